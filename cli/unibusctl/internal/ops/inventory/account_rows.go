@@ -10,7 +10,7 @@ import (
 	"unibus.internal/bus/sys"
 )
 
-// AccountRows are application accounts and their shares, as a part of an inventory.
+// AccountRows is the part of an inventory that lists application accounts and their shares (exports and imports).
 type AccountRows struct {
 	Accounts []Account
 	Shares   []bus.AppShare
@@ -24,7 +24,7 @@ func (r AccountRows) Names() []bus.AppAccount {
 // Has reports whether there is an account with this name.
 func (r AccountRows) Has(name bus.AppAccount) bool { return slices.Contains(r.Names(), name) }
 
-// AddLoaded adds what a running server has, according to its metadata.
+// AddLoaded adds the accounts and shares that a running server lists in its metadata, unless r already has them.
 func (r *AccountRows) AddLoaded(metadata map[string]string) {
 	for name, limits := range sys.AppAccountsIn(metadata) {
 		if !r.Has(name) {
@@ -47,17 +47,20 @@ func (r AccountRows) Bytes() []byte {
 	return b.Bytes()
 }
 
-// ReadAccountRows reads what [AccountRows.Bytes] writes. It ignores the sums, which earlier releases wrote. A share may name
-// an account that the file lacks.
+// ReadAccountRows reads a file of ACCOUNT_ and SHARE_ lines, as written by [AccountRows.Bytes]. It ignores the disk and
+// memory totals that earlier releases wrote. A share may refer to an account that isn't in the file.
 func ReadAccountRows(path string) (AccountRows, error) {
 	rows := AccountRows{Shares: []bus.AppShare{}}
 	data, err := bus.ReadText(path)
 	if err != nil {
 		return rows, bus.E(bus.Invalid, "%w", err)
 	}
+
 	for i, line := range strings.Split(string(data), "\n") {
 		assignments, err := splitAssignments(line)
-		if err != nil { // its text quotes the line, and this may be the old configuration with its passwords
+		if err != nil {
+			// Don't include err, which quotes the line: the user may have passed their old nats-server configuration,
+			// with its passwords.
 			return rows, bus.E(bus.Invalid, `%s:%d: expected a row such as ACCOUNT_1="shop disk=1GB"`, path, i+1).
 				WithHint("pass the accounts.env that unibusctl migrate plan wrote to its --out directory")
 		}
@@ -67,12 +70,14 @@ func ReadAccountRows(path string) (AccountRows, error) {
 			}
 		}
 	}
+
 	if len(rows.Accounts)+len(rows.Shares) == 0 {
 		return rows, bus.E(bus.Invalid, "file %s has no ACCOUNT or SHARE row", path)
 	}
 	return rows, nil
 }
 
+// add parses an ACCOUNT_ or SHARE_ assignment and appends the result to r. After an error, r must not be used.
 func (r *AccountRows) add(a assignment) error {
 	switch {
 	case accountKeyPattern.MatchString(a.key):
@@ -87,7 +92,7 @@ func (r *AccountRows) add(a assignment) error {
 		r.Shares = append(r.Shares, share)
 		return err
 	case a.key == AccountsDiskKey || a.key == AccountsMemoryKey:
-		return nil
+		return nil // totals written by earlier releases are ignored
 	}
 	return fmt.Errorf("%s is not an ACCOUNT or SHARE row", a.key)
 }

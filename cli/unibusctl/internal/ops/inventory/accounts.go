@@ -26,8 +26,9 @@ type Account struct {
 	Line         int // line of the account's row, for error messages
 }
 
-// The inventory's keys for what each node sets aside for all application accounts. The servers' own limits follow from these.
-// They are computed unless they are set; see also nodeconf.KeepSpace.
+// The inventory's keys for the disk space and memory that each node reserves for all application accounts together. The
+// servers' own limits are derived from these totals, which are computed unless the file sets them. See also
+// nodeconf.KeepSpace.
 const (
 	AccountsDiskKey   = "ACCOUNTS_DISK_GB"
 	AccountsMemoryKey = "ACCOUNTS_MEMORY_MB"
@@ -38,7 +39,7 @@ const (
 	// maxAccountNumber bounds counts, and sizes in their unit. It keeps every sum far from an overflow, and a number of connections
 	// within nats-server's 32 bits.
 	maxAccountNumber = 1_000_000
-	// MaxAccounts bounds the list of accounts, which each server repeats in every event of a connection.
+	// MaxAccounts limits the number of accounts, because each server repeats the list in every connection event.
 	MaxAccounts = 100
 )
 
@@ -53,8 +54,9 @@ func (inv *Inventory) Account(name bus.AppAccount) (Account, bool) {
 	return inv.Accounts[i], true
 }
 
-// AccountsSpace returns what each node must set aside for the accounts. That is the sum of their whole limits, because streams
-// with one replica can all be on one node.
+// AccountsSpace returns the disk space and memory that each node must reserve for the accounts. It adds up their full
+// limits, because streams with one replica could all be placed on the same node. The disk space is rounded up to whole
+// GiB.
 func AccountsSpace(accounts []Account) (diskGB, memoryMB int) {
 	var disk, memory int64
 	for _, a := range accounts {
@@ -64,11 +66,13 @@ func AccountsSpace(accounts []Account) (diskGB, memoryMB int) {
 	return int((disk + 1<<30 - 1) >> 30), int(memory >> 20)
 }
 
-// Set sets what a row calls key, such as disk, from its text.
+// Set parses value and stores it in the account setting named key. key is either a limit, such as "disk", or LeavesKey.
+// The value "0" removes an optional limit.
 func (a *Account) Set(key, value string) error {
 	if key == LeavesKey {
 		return a.setLeaves(value)
 	}
+
 	limit, ok := applimit.ByKey(key)
 	if !ok {
 		return fmt.Errorf("unknown key %q: expected %s", key, term.JoinWithOr(append(applimit.Keys(), LeavesKey)))
@@ -77,6 +81,7 @@ func (a *Account) Set(key, value string) error {
 		limit.Set(&a.Limits, 0)
 		return nil
 	}
+
 	parse := parseAccountCount
 	if limit.IsSize() {
 		parse = parseAccountSize
@@ -97,6 +102,8 @@ func parseAccountCount(key, value string) (int64, error) {
 	return n, nil
 }
 
+// parseAccountSize parses a size limit such as "3GB" into bytes. The size must be a positive, whole number of MB. key
+// is used in error messages.
 func parseAccountSize(key, value string) (int64, error) {
 	n, err := bytesize.Parse(value, maxAccountNumber<<30)
 	switch {
@@ -104,13 +111,13 @@ func parseAccountSize(key, value string) (int64, error) {
 		return 0, fmt.Errorf("%s must be a size such as 500MB or 3GB, in whole MB, not %q", key, value)
 	case err != nil, n == 0:
 		return 0, fmt.Errorf("%s must be from 1MB to %dGB, not %q", key, maxAccountNumber, value)
-	case n > maxAccountNumber<<20 && n%(1<<30) != 0: // earlier releases could not read the row
+	case n > maxAccountNumber<<20 && n%(1<<30) != 0: // earlier releases can't parse such a size
 		return 0, fmt.Errorf("%s: a size above %dMB must be a whole number of GB, not %q", key, maxAccountNumber, value)
 	}
 	return n, nil
 }
 
-// Row returns the account as the value of ACCOUNT_<number>.
+// Row formats the account as the value of an ACCOUNT_<number> line in the inventory file.
 func (a Account) Row() string {
 	words := []string{string(a.Name)}
 	for _, limit := range applimit.Of(a.Limits) {
@@ -122,27 +129,29 @@ func (a Account) Row() string {
 	return strings.Join(words, " ")
 }
 
-// parseAccount parses a row "name key=value ...".
+// parseAccount parses the value of an ACCOUNT_<number> line, "name key=value ...". Omitted limits get their defaults.
 func parseAccount(row string) (Account, error) {
 	a := Account{Limits: applimit.Defaults()}
 	words := strings.Fields(row)
 	if len(words) == 0 {
 		return a, errors.New(`the row is empty; expected "NAME disk=1GB"`)
 	}
+
 	var err error
 	if a.Name, err = bus.ParseAppAccount(words[0]); err != nil {
 		return a, err
 	}
-	given := map[string]bool{}
+
+	seenKeys := map[string]bool{}
 	for _, word := range words[1:] {
 		key, value, ok := strings.Cut(word, "=")
 		if !ok {
 			return a, fmt.Errorf("%s: expected key=value, found %q", a.Name, word)
 		}
-		if given[key] {
+		if seenKeys[key] {
 			return a, fmt.Errorf("%s: %s is given twice", a.Name, key)
 		}
-		given[key] = true
+		seenKeys[key] = true
 		if err := a.Set(key, value); err != nil {
 			return a, fmt.Errorf("%s: %w", a.Name, err)
 		}
@@ -150,41 +159,44 @@ func parseAccount(row string) (Account, error) {
 	return a, nil
 }
 
-// finishAccounts parses the rows of the accounts, and checks that the nodes have space for them.
+// finishAccounts parses the collected ACCOUNT_ lines into p.inv.Accounts. It computes the disk space and memory that
+// each node reserves for the accounts or, if the file sets those totals, checks that they are large enough.
 func (p *inventoryParser) finishAccounts() error {
-	last := 0
+	lastLine := 0
 	for _, number := range slices.Sorted(maps.Keys(p.accountRows)) {
 		row := p.accountRows[number]
 		a, err := parseAccount(row.value)
 		if err != nil {
 			return p.errorf(row.line, "%w", err)
 		}
-		if before, ok := p.inv.Account(a.Name); ok {
-			return p.errorf(row.line, "account %s is already listed on line %d", a.Name, before.Line)
+		if duplicate, ok := p.inv.Account(a.Name); ok {
+			return p.errorf(row.line, "account %s is already listed on line %d", a.Name, duplicate.Line)
 		}
 		a.Line = row.line
 		p.inv.Accounts = append(p.inv.Accounts, a)
-		last = row.line
+		lastLine = row.line
 	}
-	// The order of the rows must not change the rendered files.
+	// Sort, so that the order of the lines doesn't affect the generated configuration.
 	slices.SortFunc(p.inv.Accounts, func(a, b Account) int { return cmp.Compare(a.Name, b.Name) })
+
 	diskGB, memoryMB := AccountsSpace(p.inv.Accounts)
-	if p.inv.SetsAccountsDisk = p.seen[AccountsDiskKey] > 0; !p.inv.SetsAccountsDisk {
+	if p.inv.SetsAccountsDisk = p.lineOfKey[AccountsDiskKey] > 0; !p.inv.SetsAccountsDisk {
 		p.inv.AccountsDiskGB = diskGB
 	}
-	if p.inv.SetsAccountsMemory = p.seen[AccountsMemoryKey] > 0; !p.inv.SetsAccountsMemory {
+	if p.inv.SetsAccountsMemory = p.lineOfKey[AccountsMemoryKey] > 0; !p.inv.SetsAccountsMemory {
 		p.inv.AccountsMemoryMB = max(memoryMB, defaultAccountsMemoryMB)
 	}
+
 	switch {
 	case len(p.inv.Accounts) > MaxAccounts:
-		return p.errorf(last, "there are %d accounts, but the limit is %d", len(p.inv.Accounts), MaxAccounts)
+		return p.errorf(lastLine, "there are %d accounts, but the limit is %d", len(p.inv.Accounts), MaxAccounts)
 	case diskGB > p.inv.AccountsDiskGB:
-		return p.errorf(p.seen[AccountsDiskKey],
+		return p.errorf(p.lineOfKey[AccountsDiskKey],
 			"the accounts can store up to %d GB on one node, in addition to STORAGE_GB: set %s=%[1]d or more, "+
 				"or delete the setting to have it computed",
 			diskGB, AccountsDiskKey)
 	case memoryMB > p.inv.AccountsMemoryMB:
-		return p.errorf(p.seen[AccountsMemoryKey],
+		return p.errorf(p.lineOfKey[AccountsMemoryKey],
 			"the accounts' memory streams can use %d MB on one node: set %s=%[1]d or more, or delete the setting to have it computed",
 			memoryMB, AccountsMemoryKey)
 	}

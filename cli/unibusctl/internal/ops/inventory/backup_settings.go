@@ -19,9 +19,9 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// BackupSettings are the backups that the inventory declares:
+// BackupSettings describes the scheduled backups that the inventory configures:
 //
-//	BACKUP_RECIPIENTS=age1...      # declares them; a comma list
+//	BACKUP_RECIPIENTS=age1...      # enables them; a comma list
 //	BACKUP_EVERY=24h BACKUP_AT=02:00 BACKUP_KEEP=2   # optional; these are the defaults
 //	BACKUP_NODES=n1,n2             # optional; the default is all
 //	BACKUP_SPREAD=yes              # optional; the nodes divide BACKUP_EVERY evenly
@@ -54,10 +54,10 @@ const (
 	maxBackupKeep    = 10_000
 )
 
-// IsDeclared reports whether the nodes make backups.
+// IsDeclared reports whether scheduled backups are configured.
 func (b BackupSettings) IsDeclared() bool { return len(b.Recipients) > 0 }
 
-// LeavesSite reports whether the nodes copy their backups to another site.
+// LeavesSite reports whether the nodes upload their backups off-site.
 func (b BackupSettings) LeavesSite() bool { return b.Place != "" || b.Command != "" }
 
 // KeptOn returns the number of full backups that a node keeps, which is 0 if it makes none.
@@ -68,8 +68,8 @@ func (b BackupSettings) KeptOn(node string) int {
 	return b.Keep
 }
 
-// BackupDiskNeed returns the bytes that a node needs to keep so many backups of data that do not compress. A new backup is
-// finished before the oldest is deleted, and base64 adds a third.
+// BackupDiskNeed returns the disk space in bytes that a node needs to retain keep backups of storedBytes of
+// incompressible data. A new backup is finished before the oldest is deleted, and base64 adds a third.
 func BackupDiskNeed(keep int, storedBytes int64) int64 {
 	if keep == 0 {
 		return 0
@@ -77,6 +77,8 @@ func BackupDiskNeed(keep int, storedBytes int64) int64 {
 	return int64(keep+1) * storedBytes * 4 / 3
 }
 
+// backupSetters maps each BACKUP_ key of the inventory file to a function that validates its value and stores it in
+// p.inv.Backup.
 func (p *inventoryParser) backupSetters() map[string]func(string) error {
 	b := &p.inv.Backup
 	return map[string]func(string) error{
@@ -107,7 +109,7 @@ func (p *inventoryParser) backupSetters() map[string]func(string) error {
 	}
 }
 
-// splitSet returns the different words of a comma list, sorted.
+// splitSet splits a comma-separated list into sorted, unique words.
 func splitSet(list string) []string {
 	words := strings.Fields(strings.ReplaceAll(list, ",", " "))
 	slices.Sort(words)
@@ -117,25 +119,29 @@ func splitSet(list string) []string {
 // wholePlaceholderPattern matches only whole names, because a bucket may be called todo-app or exchange-messages.
 var wholePlaceholderPattern = regexp.MustCompile(`(?i)(^|[\s:/=@])(change[_-]?me|replace[_-]?me|xxx+|<[\w-]+>)($|[\s:/])`)
 
-func isPlaceholderOf(key, value string) bool {
+// isPlaceholderValue reports whether the value of the given inventory key looks like example text that the operator
+// must replace.
+func isPlaceholderValue(key, value string) bool {
 	if strings.HasPrefix(key, "BACKUP_") {
 		return wholePlaceholderPattern.MatchString(value)
 	}
 	return IsPlaceholder(value)
 }
 
-// urlPasswordPattern matches a URL up to the end of its password, unless the shell would expand or run a part of that.
+// urlPasswordPattern matches a URL up to the end of its password. It doesn't match a password that comes from a shell
+// variable or command.
 var urlPasswordPattern = regexp.MustCompile(`(://[\w.%@+-]*:)[\w.%+=~!*,^-]+@`)
 
 // HasURLPassword reports whether a command would put a password into the inventory.
 func HasURLPassword(command string) bool { return urlPasswordPattern.MatchString(command) }
 
-// withoutURLPassword is for plans, which the audit log keeps.
+// withoutURLPassword masks the passwords of URLs in command. Plans need this, because they are stored in the audit log.
 func withoutURLPassword(command string) string {
 	return urlPasswordPattern.ReplaceAllString(command, "${1}***@")
 }
 
-// SetOtherSite writes the Place, Command and Secrets of b, and removes those that b lacks.
+// SetOtherSite writes b's off-site upload settings (Place, Command and Secrets) to the inventory text. It removes the
+// keys whose values are empty.
 func (f *File) SetOtherSite(b BackupSettings) error {
 	for _, a := range []assignment{
 		{key: backupPlaceKey, value: string(b.Place)},
@@ -151,23 +157,26 @@ func (f *File) SetOtherSite(b BackupSettings) error {
 	return nil
 }
 
-// CheckBackupCommand returns an error unless a command fits between single quotes on one line, and a plan can show all of it.
+// CheckBackupCommand validates the shell command that uploads backups off-site. The command must use
+// $UNIBUS_BACKUP_NAME, fit between single quotes in the inventory file, and be one printable line, so that it can be
+// shown to the operator in full.
 func CheckBackupCommand(command string) error {
 	switch {
-	case strings.TrimSpace(command) == "" || isPlaceholderOf(backupCommandKey, command):
+	case strings.TrimSpace(command) == "" || isPlaceholderValue(backupCommandKey, command):
 		return errors.New("the backup command is empty or still contains a placeholder: specify the command that uploads your backups")
 	case strings.ContainsAny(command, "'\u201c\u201d\u201e\u2018\u2019\u201a"):
 		return errors.New(`the backup command may contain only " for quotes`)
 	case strings.ContainsFunc(command, func(r rune) bool { return !unicode.IsPrint(r) }):
 		return errors.New("the backup command must be one line of printable characters")
-	case !strings.Contains(command, "UNIBUS_BACKUP_NAME"): // within double quotes, the operator's shell has removed it
+	case !strings.Contains(command, "UNIBUS_BACKUP_NAME"): // in double quotes, the operator's shell has already expanded it
 		return errors.New("the backup command must use $UNIBUS_BACKUP_NAME, or each backup would overwrite the previous one. " +
 			"Put single quotes around the command so that your shell doesn't expand the variable")
 	}
 	return nil
 }
 
-// CheckBackupSecretName returns an error unless name is a plain file name. A path could send a key of the operator to the nodes.
+// CheckBackupSecretName returns an error unless name is a plain file name. A path could cause one of the operator's own
+// keys to be copied to the nodes.
 func CheckBackupSecretName(name string) error {
 	if !wordPattern.MatchString(name) {
 		return fmt.Errorf("%q is not a valid file name for secrets/offsite: start with a letter or digit, and use only letters, digits, "+
@@ -176,31 +185,39 @@ func CheckBackupSecretName(name string) error {
 	return nil
 }
 
-// setRecipients never repeats the value in an error, because it may be the secret key.
+// setRecipients parses and validates BACKUP_RECIPIENTS, the age public keys to which backups are encrypted. Its errors
+// don't quote the value, because the operator may have pasted the secret key.
 func (b *BackupSettings) setRecipients(list string) error {
 	b.Recipients = splitSet(list)
-	isForeign := func(word string) bool { return !strings.HasPrefix(word, "age1") }
+	lacksAgePrefix := func(word string) bool { return !strings.HasPrefix(word, "age1") }
 	recipients, err := age.ParseRecipients(strings.NewReader(strings.Join(b.Recipients, "\n"))) //nolint:staticcheck // operators may have X25519 keys
-	if err != nil || slices.ContainsFunc(b.Recipients, isForeign) {
+	if err != nil || slices.ContainsFunc(b.Recipients, lacksAgePrefix) {
 		return errors.New("BACKUP_RECIPIENTS must be public keys in age format (age1...). To create one, run: unibusctl backup key " +
 			"--out FILE")
 	}
+
+	// A trial encryption checks that age accepts this combination of recipients.
 	if _, err := age.Encrypt(io.Discard, recipients...); err != nil {
 		return fmt.Errorf("BACKUP_RECIPIENTS: %w", err)
 	}
 	return nil
 }
 
+// setEvery parses BACKUP_EVERY, the backup interval. It accepts "never", a whole number of minutes that divides a day
+// evenly (such as "6h"), or a whole number of days (such as "3d").
 func (b *BackupSettings) setEvery(value string) error {
 	if value == "never" {
 		b.IsOff = true
 		return nil
 	}
+
+	// Parse errors are ignored, because they leave a value that fails the range check below.
 	b.Every, _ = time.ParseDuration(value)
 	if number, isDays := strings.CutSuffix(value, "d"); isDays {
 		days, _ := strconv.ParseUint(number, 10, 8)
 		b.Every = time.Duration(days) * oneDay
 	}
+
 	isInRange := b.Every > 0 && b.Every <= maxBackupDays*oneDay && b.Every%time.Minute == 0
 	if !isInRange || (oneDay%b.Every != 0 && b.Every%oneDay != 0) {
 		return fmt.Errorf("BACKUP_EVERY must divide a day evenly (such as 30m, 6h or 24h), "+
@@ -226,58 +243,67 @@ func (b *BackupSettings) setAt(value string) error {
 	return nil
 }
 
+// finishBackup checks the backup settings against each other and against the list of nodes, and fills in their
+// defaults.
 func (p *inventoryParser) finishBackup() error {
 	b := &p.inv.Backup
 	if b.IsOff {
+		// BACKUP_EVERY=never overrides all other backup settings.
 		*b = BackupSettings{IsOff: true}
 		return nil
 	}
+
+	// Without recipients there are no scheduled backups, so any other BACKUP_ key is a mistake.
 	if !b.IsDeclared() {
 		for _, key := range slices.Sorted(maps.Keys(p.backupSetters())) {
-			if line, isSet := p.seen[key]; isSet {
+			if line, isSet := p.lineOfKey[key]; isSet {
 				return p.errorf(line, "%s needs BACKUP_RECIPIENTS, the public key used to encrypt backups", key)
 			}
 		}
 		return nil
 	}
+
 	for _, name := range b.Nodes {
 		if _, err := p.inv.Node(name); err != nil {
-			return p.errorf(p.seen["BACKUP_NODES"], "BACKUP_NODES lists %q, which is not a node in this file", name)
+			return p.errorf(p.lineOfKey["BACKUP_NODES"], "BACKUP_NODES lists %q, which is not a node in this file", name)
 		}
 	}
 	switch {
 	case len(b.Secrets) > 0 && !b.LeavesSite():
-		return p.errorf(p.seen[backupSecretsKey], "BACKUP_SECRETS needs BACKUP_COMMAND or BACKUP_PLACE")
+		return p.errorf(p.lineOfKey[backupSecretsKey], "BACKUP_SECRETS needs BACKUP_COMMAND or BACKUP_PLACE")
 	case b.Place != "" && b.Command != "":
-		return p.errorf(p.seen[backupPlaceKey], "set either BACKUP_PLACE or BACKUP_COMMAND, but not both")
+		return p.errorf(p.lineOfKey[backupPlaceKey], "set either BACKUP_PLACE or BACKUP_COMMAND, but not both")
 	case b.Place.IsRemote() && !slices.Contains(b.Secrets, offsite.RcloneConfig):
-		return p.errorf(p.seen[backupPlaceKey], "BACKUP_PLACE is an rclone remote, so it needs BACKUP_SECRETS=%s", offsite.RcloneConfig)
+		return p.errorf(p.lineOfKey[backupPlaceKey], "BACKUP_PLACE is an rclone remote, so it needs BACKUP_SECRETS=%s", offsite.RcloneConfig)
 	}
+
 	b.Every = cmp.Or(b.Every, oneDay)
 	b.Keep = cmp.Or(b.Keep, DefaultBackupKeep)
-	if _, isSet := p.seen["BACKUP_AT"]; !isSet {
+	if _, isSet := p.lineOfKey["BACKUP_AT"]; !isSet {
 		b.At = defaultBackupAt
 	}
 	return nil
 }
 
-// BackupChange is one line of a plan.
+// BackupChange describes one change to the backup settings, as a line of the plan that the operator confirms.
 type BackupChange struct {
 	Text string
-	// IsAccess is set if it changes who gets or can read the backups, and with them all messages. Never shorten such a line.
+	// IsAccess is set if the change affects who receives or can read the backups, which contain all messages. Never
+	// shorten such a line.
 	IsAccess bool
 }
 
-// BackupChanges describes how two declarations differ.
+// BackupChanges describes the differences between two sets of backup settings, for the operator to review.
 func BackupChanges(before, after BackupSettings) (changes []BackupChange) {
-	add := func(isAccess bool, format string, args ...any) {
-		changes = append(changes, BackupChange{"backups: " + fmt.Sprintf(format, args...), isAccess})
+	add := func(affectsAccess bool, format string, args ...any) {
+		changes = append(changes, BackupChange{"backups: " + fmt.Sprintf(format, args...), affectsAccess})
 	}
+
 	switch {
 	case !after.IsDeclared() && before.IsDeclared():
 		add(true, "no more are made or copied, and no alert watches them; existing ones stay")
 		return changes
-	case before.schedule() == after.schedule():
+	case before.schedule() == after.schedule(): // the schedule is unchanged
 	case before.IsDeclared():
 		add(false, "%s (was: %s)", after.schedule(), before.schedule())
 	default:
@@ -286,6 +312,8 @@ func BackupChanges(before, after BackupSettings) (changes []BackupChange) {
 	if after.Keep < before.Keep {
 		add(false, "the next one deletes all but the newest %d on its node", after.Keep)
 	}
+
+	// Changes to the off-site upload.
 	if before.Command != after.Command && before.Command != "" {
 		add(true, "no longer copied off the site by: %s", withoutURLPassword(before.Command))
 	}
@@ -304,6 +332,8 @@ func BackupChanges(before, after BackupSettings) (changes []BackupChange) {
 	if !slices.Equal(before.Secrets, after.Secrets) && after.Command != "" {
 		add(true, "the command gets from secrets/offsite: %s", cmp.Or(strings.Join(after.Secrets, ", "), "nothing"))
 	}
+
+	// Changes to the keys that can decrypt new backups.
 	for _, r := range before.Recipients {
 		if !slices.Contains(after.Recipients, r) {
 			add(true, "new ones can no longer be read by: %s", r)

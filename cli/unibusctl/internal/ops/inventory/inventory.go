@@ -40,28 +40,27 @@ type Inventory struct {
 	Nodes        []Node // sorted by the number in NODE_<number>
 
 	APIAuthorities []string // names of load balancers: HOST, or HOST:PORT if the port is not 443
-	StorageGB      int      // what JetStream may store on each node, in GiB
+	StorageGB      int      // JetStream storage limit of each node, in GiB
 
 	ConnectionPacing string // see package pacing; empty if it isn't set
 
 	Accounts         []Account // application accounts, sorted by name
-	AccountsDiskGB   int       // disk of each node for all of them, in GiB, in addition to StorageGB
-	AccountsMemoryMB int       // memory of each node for their memory streams, in MiB
+	AccountsDiskGB   int       // disk space that each node reserves for them, in GiB, in addition to StorageGB
+	AccountsMemoryMB int       // memory that each node reserves for their memory streams, in MiB
 
-	SetsAccountsDisk, SetsAccountsMemory bool // if not, that value is the sum of the accounts' limits
+	SetsAccountsDisk, SetsAccountsMemory bool // whether the file sets these values; if not, they are computed from the accounts
 
-	Shares []bus.AppShare // between the application accounts, sorted
+	Shares []bus.AppShare // exports and imports between the application accounts, sorted
 
 	Backup        BackupSettings
-	MetricsHashes []string // of the secrets with which Prometheus may scrape the nodes
+	MetricsHashes []string // SHA-256 hashes of the secrets with which Prometheus may scrape the nodes
 }
 
 // minStorageGB is the default and minimum value of Inventory.StorageGB. The control-plane account CTRL gets an eighth of the
 // storage, and its streams need an eighth of this value.
 const minStorageGB = 16
 
-// Node is one machine of the cluster. Several nodes can share a machine if their
-// ports differ.
+// Node is one host of the cluster. Several nodes can share a host if their ports differ.
 type Node struct {
 	Name     string // server name, certificate SAN and directory name
 	SSH      string // [USER@]HOST, for operators without a login of their own; empty if the node is not deployed by ssh
@@ -105,18 +104,19 @@ func (inv *Inventory) RouteAddress(n Node) string {
 // Authorities returns the host names and ports that node n accepts as the target of a signed API request. They are the names
 // in its certificate and those of the load balancers. Other nodes reject a request that was signed for n.
 func (inv *Inventory) Authorities(n Node) []string {
-	var out []string
+	var authorities []string
 	for _, host := range append(n.Addresses(), n.Name, "127.0.0.1", "localhost", "::1") {
-		if a := net.JoinHostPort(host, strconv.Itoa(n.Ports.API)); !slices.Contains(out, a) {
-			out = append(out, a)
+		if hostPort := net.JoinHostPort(host, strconv.Itoa(n.Ports.API)); !slices.Contains(authorities, hostPort) {
+			authorities = append(authorities, hostPort)
 		}
 	}
-	for _, a := range inv.APIAuthorities {
-		if !slices.Contains(out, a) {
-			out = append(out, a)
+
+	for _, loadBalancer := range inv.APIAuthorities {
+		if !slices.Contains(authorities, loadBalancer) {
+			authorities = append(authorities, loadBalancer)
 		}
 	}
-	return out
+	return authorities
 }
 
 // Node finds a node by name.
@@ -142,7 +142,7 @@ func (n Node) Addresses() []string {
 	return out
 }
 
-// Row returns the node as the value of NODE_<number>, without its ports.
+// Row formats the node as the value of a NODE_<number> line in the inventory file. It omits the ports.
 func (n Node) Row() string {
 	row := n.Name
 	for _, field := range [][2]string{{"ssh", n.SSH}, {"public", n.Public}, {"private", n.Private}, {"also", n.AltNames}} {
@@ -186,13 +186,15 @@ func unreadableInventoryError(err error) error {
 	return bus.E(bus.Invalid, "cannot read the inventory of nodes: %w", err).WithHint("specify the file with --inventory FILE")
 }
 
-// Parse is like Read, for data that is or will be the content of path.
+// Parse parses and validates the text of an inventory file. It doesn't read path, which it stores in the result and
+// uses in error messages.
 func Parse(path string, data []byte) (*Inventory, error) {
 	p := &inventoryParser{
-		inv:  &Inventory{Path: path, StorageGB: minStorageGB},
-		rows: map[int]assignment{}, accountRows: map[int]assignment{}, shareRows: map[int]assignment{}, seen: map[string]int{},
+		inv:      &Inventory{Path: path, StorageGB: minStorageGB},
+		nodeRows: map[int]assignment{}, accountRows: map[int]assignment{}, shareRows: map[int]assignment{}, lineOfKey: map[string]int{},
 		defaults: DefaultPorts(),
 	}
+
 	for i, text := range strings.Split(string(bus.NormalizeText(data)), "\n") {
 		assignments, err := splitAssignments(text)
 		if err != nil {
@@ -205,9 +207,11 @@ func Parse(path string, data []byte) (*Inventory, error) {
 			}
 		}
 	}
+
 	return p.finish()
 }
 
+// assignment is one KEY=VALUE pair in the inventory file.
 type assignment struct {
 	key, value string
 	line       int
@@ -228,8 +232,7 @@ var (
 // IsName reports whether s is a valid name of a node.
 func IsName(s string) bool { return namePattern.MatchString(s) }
 
-// IsLoopback reports whether host, an address or a name, can be reached from this
-// machine only.
+// IsLoopback reports whether host, an address or a name, can be reached from this host only.
 func IsLoopback(host string) bool {
 	ip, err := netip.ParseAddr(host)
 	return host == "localhost" || (err == nil && ip.IsLoopback())
@@ -242,31 +245,38 @@ func IsPlaceholder(s string) bool { return placeholderPattern.MatchString(s) }
 // splitAssignments splits a line into KEY=VALUE assignments as a shell would. It rejects syntax that needs a real shell,
 // because the inventory must mean the same to unibusctl and to a shell that sources it.
 func splitAssignments(text string) ([]assignment, error) {
-	var out []assignment
+	var assignments []assignment
 	for {
 		text = strings.TrimSpace(text)
 		if text == "" || text[0] == '#' {
-			return out, nil
+			return assignments, nil
 		}
-		m := assignmentPattern.FindStringSubmatch(text)
-		if m == nil {
+
+		// match[1] is the key, and match[2] is the value including its quotes.
+		match := assignmentPattern.FindStringSubmatch(text)
+		if match == nil {
 			return nil, fmt.Errorf("expected KEY=VALUE, found %q", text)
 		}
-		if strings.ContainsAny(m[2], "\u201c\u201d\u201e\u2018\u2019\u201a") {
-			return nil, fmt.Errorf("%s: the value uses typographic quotes, as from a word processor: use plain \" or ' instead", m[1])
+		if strings.ContainsAny(match[2], "\u201c\u201d\u201e\u2018\u2019\u201a") {
+			return nil, fmt.Errorf("%s: the value uses typographic quotes, as from a word processor: use plain \" or ' instead", match[1])
 		}
-		text = text[len(m[0]):]
+
+		text = text[len(match[0]):]
 		if text != "" && text[0] != ' ' && text[0] != '\t' {
-			return nil, fmt.Errorf("the value of %s is followed by %q: put the whole value in quotes", m[1], text)
+			return nil, fmt.Errorf("the value of %s is followed by %q: put the whole value in quotes", match[1], text)
 		}
-		value := unquote(m[2])
-		if m[1] == backupCommandKey && !strings.HasPrefix(m[2], "'") {
-			return nil, fmt.Errorf("%s: put single quotes around the command", m[1])
+
+		// Only the backup command may contain shell syntax. Single quotes keep a shell that sources the file from
+		// expanding it.
+		value := unquote(match[2])
+		if match[1] == backupCommandKey && !strings.HasPrefix(match[2], "'") {
+			return nil, fmt.Errorf("%s: put single quotes around the command", match[1])
 		}
-		if strings.ContainsAny(value, "$`\\") && m[1] != backupCommandKey {
-			return nil, fmt.Errorf("%s: variables, commands and backslashes are not allowed; write the value itself", m[1])
+		if strings.ContainsAny(value, "$`\\") && match[1] != backupCommandKey {
+			return nil, fmt.Errorf("%s: variables, commands and backslashes are not allowed; write the value itself", match[1])
 		}
-		out = append(out, assignment{key: m[1], value: value})
+
+		assignments = append(assignments, assignment{key: match[1], value: value})
 	}
 }
 
@@ -278,13 +288,13 @@ func unquote(value string) string {
 	return value
 }
 
-// inventoryParser collects the assignments, which may come in any order. finish
-// builds the nodes.
+// inventoryParser collects the assignments of an inventory file, which may come in any order. A "row" is a numbered
+// assignment that describes one node, account or share. Rows are parsed last, by finish.
 type inventoryParser struct {
-	inv      *Inventory
-	defaults Ports
-	rows     map[int]assignment // node rows by their number
-	seen     map[string]int     // line on which each key was assigned
+	inv       *Inventory
+	defaults  Ports
+	nodeRows  map[int]assignment // node rows by their number
+	lineOfKey map[string]int     // line on which each key was assigned
 
 	accountRows map[int]assignment // rows of application accounts by their number
 	shareRows   map[int]assignment
@@ -294,14 +304,17 @@ func (p *inventoryParser) errorf(line int, format string, args ...any) error {
 	return bus.E(bus.Invalid, "%s:%d: %w", p.inv.Path, line, fmt.Errorf(format, args...))
 }
 
+// assign validates one KEY=VALUE assignment and stores its value in the inventory. Numbered keys (NODE_1, ACCOUNT_1,
+// SHARE_1) are only collected here, and are parsed later by finish.
 func (p *inventoryParser) assign(a assignment) error {
-	if before, ok := p.seen[a.key]; ok {
-		return p.errorf(a.line, "%s is already set on line %d", a.key, before)
+	if firstLine, ok := p.lineOfKey[a.key]; ok {
+		return p.errorf(a.line, "%s is already set on line %d", a.key, firstLine)
 	}
-	p.seen[a.key] = a.line
+	p.lineOfKey[a.key] = a.line
+
 	if m := nodeKeyPattern.FindStringSubmatch(a.key); m != nil {
 		number, _ := strconv.Atoi(m[1])
-		p.rows[number] = a
+		p.nodeRows[number] = a
 		return nil
 	}
 	if m := accountKeyPattern.FindStringSubmatch(a.key); m != nil {
@@ -314,10 +327,12 @@ func (p *inventoryParser) assign(a assignment) error {
 		p.shareRows[number] = a
 		return nil
 	}
-	if a.value == "" || isPlaceholderOf(a.key, a.value) {
+
+	if a.value == "" || isPlaceholderValue(a.key, a.value) {
 		return p.errorf(a.line, "%s=%q is a placeholder: write the real value", a.key, a.value)
 	}
-	settings := map[string]func(string) error{
+
+	setters := map[string]func(string) error{
 		"UNIBUS_CLUSTER": stringSetter(&p.inv.Cluster, wordPattern, "UNIBUS_CLUSTER must consist of letters, digits, dots and dashes, not %q"),
 		"ROUTE_NETWORK":  stringSetter(&p.inv.RouteNetwork, networkPattern, "ROUTE_NETWORK must be public or private, not %q"),
 		"STORAGE_GB": intSetter(&p.inv.StorageGB, minStorageGB, math.MaxInt,
@@ -326,19 +341,20 @@ func (p *inventoryParser) assign(a assignment) error {
 		AccountsDiskKey:   intSetter(&p.inv.AccountsDiskGB, 0, maxAccountNumber, AccountsDiskKey+" must be a number of GB, not %q"),
 		AccountsMemoryKey: intSetter(&p.inv.AccountsMemoryMB, 0, maxAccountNumber, AccountsMemoryKey+" must be a number of MB, not %q"),
 	}
-	settings[PacingKey] = p.setPacing
-	settings[MetricsHashesKey] = p.setMetricsHashes
-	maps.Copy(settings, p.backupSetters())
+	setters[PacingKey] = p.setPacing
+	setters[MetricsHashesKey] = p.setMetricsHashes
+	maps.Copy(setters, p.backupSetters())
 	for name, port := range p.defaults.ByName() {
 		key := strings.ToUpper(name) + "_PORT"
-		settings[key] = intSetter(port, 1, maxPort, key+invalidPortFormat)
+		setters[key] = intSetter(port, 1, maxPort, key+invalidPortFormat)
 	}
-	set := settings[a.key]
+
+	set := setters[a.key]
 	if set == nil {
-		keys := append(slices.Collect(maps.Keys(settings)), "NODE_1", "ACCOUNT_1", "SHARE_1")
+		keys := append(slices.Collect(maps.Keys(setters)), "NODE_1", "ACCOUNT_1", "SHARE_1")
 		slices.Sort(keys)
-		if near := term.DidYouMean(a.key, keys); near != "" {
-			return p.errorf(a.line, "unknown key %s%s", a.key, near)
+		if suggestion := term.DidYouMean(a.key, keys); suggestion != "" {
+			return p.errorf(a.line, "unknown key %s%s", a.key, suggestion)
 		}
 		return p.errorf(a.line, "unknown key %s: expected NODE_<number> or one of %s", a.key, strings.Join(keys, ", "))
 	}
@@ -354,26 +370,27 @@ const (
 	maxDNSNameLength  = 253
 )
 
-// stringSetter returns a function that stores its argument in *to if it matches form, and otherwise returns an error formatted
-// with errFormat.
-func stringSetter(to *string, form *regexp.Regexp, errFormat string) func(string) error {
+// stringSetter returns a function that stores its argument in *dest if it matches pattern. Otherwise that function
+// returns an error made from errFormat and the argument.
+func stringSetter(dest *string, pattern *regexp.Regexp, errFormat string) func(string) error {
 	return func(value string) error {
-		if !form.MatchString(value) {
+		if !pattern.MatchString(value) {
 			return fmt.Errorf(errFormat, value)
 		}
-		*to = value
+		*dest = value
 		return nil
 	}
 }
 
-// intSetter is like stringSetter, for a number in an inclusive range.
-func intSetter(to *int, lowest, highest int, errFormat string) func(string) error {
+// intSetter returns a function that parses its argument as a number from lowest to highest inclusive, and stores it in
+// *dest. Otherwise that function returns an error made from errFormat and the argument.
+func intSetter(dest *int, lowest, highest int, errFormat string) func(string) error {
 	return func(value string) error {
 		n, err := strconv.Atoi(value)
 		if err != nil || n < lowest || n > highest {
 			return fmt.Errorf(errFormat, value)
 		}
-		*to = n
+		*dest = n
 		return nil
 	}
 }
@@ -382,8 +399,10 @@ func intSetter(to *int, lowest, highest int, errFormat string) func(string) erro
 // sign the name without the default port.
 func (p *inventoryParser) setAuthorities(list string) error {
 	for name := range strings.SplitSeq(list, ",") {
-		host, port, given := strings.Cut(name, ":")
-		if given && intSetter(new(int), 1, maxPort, "%s")(port) != nil {
+		host, port, hasPort := strings.Cut(name, ":")
+
+		// The setter only validates the port here. Its value and error text are discarded.
+		if hasPort && intSetter(new(int), 1, maxPort, "%s")(port) != nil {
 			return fmt.Errorf("API_AUTHORITIES: %q is not HOST or HOST:PORT", name)
 		}
 		if IsPlaceholder(host) {
@@ -392,32 +411,37 @@ func (p *inventoryParser) setAuthorities(list string) error {
 		if err := checkAddress(host); err != nil {
 			return fmt.Errorf("API_AUTHORITIES: %q %w", host, err)
 		}
+
 		p.inv.APIAuthorities = append(p.inv.APIAuthorities, strings.ToLower(strings.TrimSuffix(name, ":443")))
 	}
 	return nil
 }
 
-// finish parses the node rows once all defaults are known, checks the nodes for conflicts, and returns the inventory.
+// finish completes and returns the inventory after all assignments have been read. It checks the required settings,
+// parses the node, account and share entries, validates the backup settings, and rejects nodes with conflicting names
+// or ports.
 func (p *inventoryParser) finish() (*Inventory, error) {
-	for _, missing := range []struct{ key, value, such string }{
+	for _, required := range []struct{ key, value, such string }{
 		{"UNIBUS_CLUSTER", p.inv.Cluster, "UNIBUS_CLUSTER=unibus"},
 		{"ROUTE_NETWORK", p.inv.RouteNetwork, "ROUTE_NETWORK=private"},
 	} {
-		if missing.value == "" {
-			return nil, bus.E(bus.Invalid, "%s: %s is missing; add a line such as %s", p.inv.Path, missing.key, missing.such)
+		if required.value == "" {
+			return nil, bus.E(bus.Invalid, "%s: %s is missing; add a line such as %s", p.inv.Path, required.key, required.such)
 		}
 	}
-	if len(p.rows) == 0 {
+	if len(p.nodeRows) == 0 {
 		return nil, bus.E(bus.Invalid,
 			`%s: there is no node; add a line such as NODE_1="n1 ssh=root@HOST public=ADDRESS private=ADDRESS"`, p.inv.Path)
 	}
-	for _, number := range slices.Sorted(maps.Keys(p.rows)) {
-		n, err := p.parseNode(p.rows[number])
+
+	for _, number := range slices.Sorted(maps.Keys(p.nodeRows)) {
+		n, err := p.parseNode(p.nodeRows[number])
 		if err != nil {
 			return nil, err
 		}
 		p.inv.Nodes = append(p.inv.Nodes, n)
 	}
+
 	if err := p.finishAccounts(); err != nil {
 		return nil, err
 	}
@@ -427,6 +451,7 @@ func (p *inventoryParser) finish() (*Inventory, error) {
 	if err := p.finishBackup(); err != nil {
 		return nil, err
 	}
+
 	p.inv.setSharedNames()
 	return p.inv, p.checkCollisions()
 }
@@ -436,7 +461,7 @@ func (p *inventoryParser) finish() (*Inventory, error) {
 // it reconnects to an IP address, it expects the name of the node that it first connected to.
 func (inv *Inventory) setSharedNames() {
 	var names []string
-	byAddress := false
+	hasPublicIP := false
 	for _, n := range inv.Nodes {
 		for _, name := range append([]string{n.Name}, n.Addresses()...) {
 			if _, err := netip.ParseAddr(name); err != nil && !slices.Contains(names, name) {
@@ -444,22 +469,24 @@ func (inv *Inventory) setSharedNames() {
 			}
 		}
 		_, err := netip.ParseAddr(n.Public)
-		byAddress = byAddress || err == nil
+		hasPublicIP = hasPublicIP || err == nil
 	}
+
 	for i := range inv.Nodes {
-		if byAddress {
+		if hasPublicIP {
 			inv.Nodes[i].SharedNames = strings.Join(names, " ")
 		}
 	}
 }
 
-// parseNode parses a row "name key=value ...".
+// parseNode parses and validates a NODE_<number> assignment, whose value has the form "name key=value ...".
 func (p *inventoryParser) parseNode(row assignment) (Node, error) {
 	n := Node{Ports: p.defaults, Line: row.line}
 	words := strings.Fields(row.value)
 	if len(words) == 0 {
 		return n, p.errorf(row.line, `%s is empty; expected "NAME ssh=USER@HOST public=ADDRESS private=ADDRESS"`, row.key)
 	}
+
 	n.Name = words[0]
 	if IsPlaceholder(n.Name) {
 		return n, p.errorf(row.line, "node name %q is a placeholder: write the real name", n.Name)
@@ -467,20 +494,22 @@ func (p *inventoryParser) parseNode(row assignment) (Node, error) {
 	if !IsName(n.Name) {
 		return n, p.errorf(row.line, "node name %q must match %s", n.Name, namePattern)
 	}
-	given := map[string]bool{}
+
+	seenKeys := map[string]bool{}
 	for _, word := range words[1:] {
 		key, value, ok := strings.Cut(word, "=")
 		if !ok {
 			return n, p.errorf(row.line, "%s: expected key=value, found %q", n.Name, word)
 		}
-		if given[key] {
+		if seenKeys[key] {
 			return n, p.errorf(row.line, "%s: %s is given twice", n.Name, key)
 		}
-		given[key] = true
+		seenKeys[key] = true
 		if err := n.setField(key, value); err != nil {
 			return n, p.errorf(row.line, "%s: %w", n.Name, err)
 		}
 	}
+
 	if n.Public == "" {
 		return n, p.errorf(row.line, "%s: public=ADDRESS is missing", n.Name)
 	}
@@ -495,11 +524,13 @@ func (n *Node) setField(key, value string) error {
 	if value == "" || IsPlaceholder(value) {
 		return fmt.Errorf("%s=%s is a placeholder: write the real value", key, value)
 	}
-	text := map[string]*string{"public": &n.Public, "private": &n.Private, "also": &n.AltNames, "ssh": &n.SSH}[key]
+
+	// A known key selects either a string field or a port.
+	stringField := map[string]*string{"public": &n.Public, "private": &n.Private, "also": &n.AltNames, "ssh": &n.SSH}[key]
 	switch port := n.Ports.ByName()[key]; {
 	case port != nil:
 		return intSetter(port, 1, maxPort, key+invalidPortFormat)(value)
-	case text == nil:
+	case stringField == nil:
 		return fmt.Errorf("unknown key %q: expected ssh, public, private, also, %s", key,
 			strings.Join(slices.Sorted(maps.Keys(n.Ports.ByName())), ", "))
 	case key == "also":
@@ -517,11 +548,13 @@ func (n *Node) setField(key, value string) error {
 			return fmt.Errorf("%s=%s %w", key, value, err)
 		}
 	}
-	*text = value
+
+	*stringField = value
 	return nil
 }
 
-// CheckHost returns an error unless s can be the address of a node. Its text continues a sentence that begins with s.
+// CheckHost returns an error unless s can be the address of a node. The error text is a sentence fragment, to which
+// callers prepend s.
 func CheckHost(s string) error {
 	if IsPlaceholder(s) {
 		return errors.New("is a placeholder: write the real name")
@@ -529,17 +562,18 @@ func CheckHost(s string) error {
 	return checkAddress(s)
 }
 
-// checkAddress accepts an IP address or DNS name to which another machine can
-// connect. It refuses the address ranges for documentation, because they are
-// placeholders.
+// checkAddress returns an error unless s is an IP address or DNS name that another host could connect to. It rejects
+// the IP ranges reserved for documentation, because they are placeholders. Callers prepend s to the error text.
 func checkAddress(s string) error {
 	ip, err := netip.ParseAddr(s)
 	if err != nil {
+		// Not an IP address. A name with only digits and dots is rejected as a malformed one.
 		if !hostPattern.MatchString(s) || len(s) > maxDNSNameLength || strings.Trim(s, "0123456789.") == "" {
 			return fmt.Errorf("is neither an IP address nor a DNS name")
 		}
 		return nil
 	}
+
 	if ip.IsUnspecified() || ip.IsMulticast() || ip.Zone() != "" {
 		return fmt.Errorf("is not the address of a single host")
 	}
@@ -551,40 +585,44 @@ func checkAddress(s string) error {
 	return nil
 }
 
-// checkCollisions returns an error if two nodes have the same name, or if two
-// listeners have the same address and port. Two nodes with the same private
-// address (or public one, if there is no private one) are on one machine, so
-// their loopback listeners must differ too.
+// checkCollisions returns an error if two nodes have the same name, or if two listeners have the same address and port.
+// Two nodes with the same private address (or public one, if there is no private one) are on one host, so their
+// loopback listeners must differ too.
 func (p *inventoryParser) checkCollisions() error {
-	names := map[string]int{}
-	taken := map[string]string{} // endpoint -> "n1 nats (line 4)"
+	lineOfNode := map[string]int{}
+	endpointOwners := map[string]string{} // endpoint -> "n1 nats (line 4)"
 	for _, n := range p.inv.Nodes {
-		if before, ok := names[n.Name]; ok {
-			return p.errorf(n.Line, "node %s is already listed on line %d", n.Name, before)
+		if firstLine, ok := lineOfNode[n.Name]; ok {
+			return p.errorf(n.Line, "node %s is already listed on line %d", n.Name, firstLine)
 		}
-		names[n.Name] = n.Line
+		lineOfNode[n.Name] = n.Line
 
-		machine := n.Public
+		hostAddress := n.Public
 		if n.Private != "" {
-			machine = n.Private
+			hostAddress = n.Private
 		}
+
 		ports := p.inv.PortsInUse(n)
-		for _, name := range slices.Sorted(maps.Keys(ports)) {
-			port := ports[name]
+		for _, portName := range slices.Sorted(maps.Keys(ports)) {
+			port := ports[portName]
+
+			// Only the leaf node port can be out of range here, because its default is derived from the client port.
 			if port > maxPort {
 				return p.errorf(n.Line, "%s needs a port for leaf nodes: set LEAF_PORT", n.Name)
 			}
-			addresses := []string{machine}
-			isPublicPort := name == "nats" || name == "route" || name == "api" || name == leafPortName
-			if isPublicPort && n.Public != machine {
+
+			addresses := []string{hostAddress}
+			isPublicPort := portName == "nats" || portName == "route" || portName == "api" || portName == leafPortName
+			if isPublicPort && n.Public != hostAddress {
 				addresses = append(addresses, n.Public)
 			}
+
 			for _, address := range addresses {
 				endpoint := fmt.Sprintf("port %d on %s", port, address)
-				if other, ok := taken[endpoint]; ok {
-					return p.errorf(n.Line, "%s %s: %s is taken by %s", n.Name, name, endpoint, other)
+				if other, ok := endpointOwners[endpoint]; ok {
+					return p.errorf(n.Line, "%s %s: %s is taken by %s", n.Name, portName, endpoint, other)
 				}
-				taken[endpoint] = fmt.Sprintf("%s %s (line %d)", n.Name, name, n.Line)
+				endpointOwners[endpoint] = fmt.Sprintf("%s %s (line %d)", n.Name, portName, n.Line)
 			}
 		}
 	}
@@ -594,13 +632,14 @@ func (p *inventoryParser) checkCollisions() error {
 // IsLogin reports whether s has the form [USER@]HOST.
 func IsLogin(s string) bool { return sshPattern.MatchString(s) }
 
-// SplitLogin returns the parts of [USER@]HOST. The user keeps its @, so that another host can follow it.
+// SplitLogin splits [USER@]HOST into "USER@" and HOST. The first result keeps its @, so that callers can append a
+// different host.
 func SplitLogin(login string) (userAt, host string) {
 	at := strings.LastIndexByte(login, '@') // a domain user's name contains an @ too
 	return login[:at+1], login[at+1:]
 }
 
-// SSHHost returns the machine of the node's login, without the user.
+// SSHHost returns the host part of the node's ssh login.
 func (n Node) SSHHost() string {
 	_, host := SplitLogin(n.SSH)
 	return host

@@ -13,13 +13,13 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// File is the text of an inventory that a command edits. People own that file, so an edit touches only its own
-// assignment: comments, order, line endings and encoding stay. Nothing is written before Save.
+// File is the text of an inventory that a command edits. Operators maintain that file by hand, so an edit changes only
+// the affected assignment, and preserves comments, order, line endings and encoding. Nothing is written before Save.
 type File struct {
-	Path   string
-	lines  []string // without their endings
-	opened []byte   // the file before all edits
-	onDisk []byte   // the file as it was last read or written
+	Path     string
+	lines    []string // without their endings
+	original []byte   // the file before all edits
+	onDisk   []byte   // the file as it was last read or written
 }
 
 // Open reads an inventory for editing.
@@ -28,7 +28,7 @@ func Open(path string) (*File, error) {
 	if err != nil {
 		return nil, unreadableInventoryError(err)
 	}
-	return &File{Path: path, lines: splitLines(data), opened: data, onDisk: data}, nil
+	return &File{Path: path, lines: splitLines(data), original: data, onDisk: data}, nil
 }
 
 func splitLines(data []byte) []string {
@@ -40,16 +40,16 @@ func (f *File) Parse() (*Inventory, error) { return Parse(f.Path, f.Bytes()) }
 
 // Bytes returns the content of the file with all edits so far.
 func (f *File) Bytes() []byte {
-	if slices.Equal(f.lines, splitLines(f.opened)) {
-		return f.opened
+	if slices.Equal(f.lines, splitLines(f.original)) {
+		return f.original
 	}
-	return encodeLike(f.opened, f.lines)
+	return encodeLike(f.original, f.lines)
 }
 
-// IsSaved reports whether the file has all edits.
+// IsSaved reports whether all edits have been written to disk.
 func (f *File) IsSaved() bool { return bytes.Equal(f.Bytes(), f.onDisk) }
 
-// Save writes the edits. It refuses an invalid inventory, and a file that somebody else has changed meanwhile.
+// Save writes the edits. It fails if the inventory is invalid, or if someone else has changed the file in the meantime.
 func (f *File) Save() error {
 	if _, err := f.Parse(); err != nil {
 		return err
@@ -57,17 +57,21 @@ func (f *File) Save() error {
 	return f.write()
 }
 
-// Restore undoes all edits, also saved ones.
+// Restore undoes all edits, including saved ones.
 func (f *File) Restore() error {
-	f.lines = splitLines(f.opened)
+	f.lines = splitLines(f.original)
 	return f.write()
 }
 
+// write saves the edited text to disk, unless it is already saved. It returns a bus.Conflict error if someone else has
+// changed the file since it was last read or written.
 func (f *File) write() error {
 	if f.IsSaved() {
 		return nil
 	}
-	target, err := filepath.EvalSymlinks(f.Path) // a link into a Git checkout stays one
+
+	// Write to the target of a symbolic link, so that a link into a Git checkout remains a link.
+	target, err := filepath.EvalSymlinks(f.Path)
 	if err != nil {
 		return unreadableInventoryError(err)
 	}
@@ -79,74 +83,84 @@ func (f *File) write() error {
 		return bus.E(bus.Conflict, "the inventory %s was changed while this command was running, so it was not overwritten",
 			f.Path).WithHint("repeat the command")
 	}
-	if err := term.ReplaceSecret(target, f.Bytes()); err != nil { // it keeps owner and mode
+
+	if err := term.ReplaceSecret(target, f.Bytes()); err != nil { // keeps the file's owner and mode
 		return err
 	}
 	f.onDisk = f.Bytes()
 	return nil
 }
 
-// encodeLike joins lines with the line ending, the byte order mark and the encoding of model.
-func encodeLike(model []byte, lines []string) []byte {
-	narrow := string(bytes.ReplaceAll(model, []byte{0}, nil)) // also of UTF-16, the ASCII is now readable
+// encodeLike joins lines into a file with the same line endings, byte order mark (BOM) and encoding (UTF-8 or UTF-16)
+// as original.
+func encodeLike(original []byte, lines []string) []byte {
+	// Removing the zero bytes makes ASCII text searchable even if it is in UTF-16.
+	withoutZeros := string(bytes.ReplaceAll(original, []byte{0}, nil))
 	ending := "\n"
 	switch {
-	case 2*strings.Count(narrow, "\r\n") > strings.Count(narrow, "\n"):
+	case 2*strings.Count(withoutZeros, "\r\n") > strings.Count(withoutZeros, "\n"): // most lines end in CRLF
 		ending = "\r\n"
-	case strings.Contains(narrow, "\r") && !strings.Contains(narrow, "\n"):
+	case strings.Contains(withoutZeros, "\r") && !strings.Contains(withoutZeros, "\n"):
 		ending = "\r"
 	}
 	text := strings.Join(lines, ending) + ending
-	hasLittleMark := strings.HasPrefix(narrow, "\xff\xfe")
-	hasBigMark := strings.HasPrefix(narrow, "\xfe\xff")
-	if hasLittleMark || hasBigMark || strings.HasPrefix(narrow, "\uFEFF") {
+
+	hasLittleEndianBOM := strings.HasPrefix(withoutZeros, "\xff\xfe")
+	hasBigEndianBOM := strings.HasPrefix(withoutZeros, "\xfe\xff")
+	if hasLittleEndianBOM || hasBigEndianBOM || strings.HasPrefix(withoutZeros, "\uFEFF") {
 		text = "\uFEFF" + text
 	}
-	firstZero := bytes.IndexByte(model, 0)
-	isBigEndian := hasBigMark || firstZero == 0
-	isLittleEndian := hasLittleMark || firstZero == 1
+
+	// Without a BOM, UTF-16 shows itself by the zero byte in the first character.
+	firstZero := bytes.IndexByte(original, 0)
+	isBigEndian := hasBigEndianBOM || firstZero == 0
+	isLittleEndian := hasLittleEndianBOM || firstZero == 1
 	if !isBigEndian && !isLittleEndian {
 		return []byte(text)
 	}
-	var wide []byte
+
+	var encoded []byte
 	for _, unit := range utf16.Encode([]rune(text)) {
 		if isBigEndian {
-			wide = append(wide, byte(unit>>8), byte(unit))
+			encoded = append(encoded, byte(unit>>8), byte(unit))
 		} else {
-			wide = append(wide, byte(unit), byte(unit>>8))
+			encoded = append(encoded, byte(unit), byte(unit>>8))
 		}
 	}
-	return wide
+	return encoded
 }
 
-// span is an assignment, with its place in the text.
+// span is a KEY=VALUE assignment with its position in the text.
 type span struct {
 	key, value             string
 	line                   int // index into File.lines
 	start, valueStart, end int // offsets into that line; start is before the space that precedes the assignment
 }
 
-// spans returns the assignments whose keys begin with prefix.
-func (f *File) spans(prefix string) (all []span) {
+// assignmentsWithPrefix returns the KEY=VALUE assignments whose keys begin with prefix, in file order.
+func (f *File) assignmentsWithPrefix(prefix string) (found []span) {
 	for i, line := range f.lines {
-		for at := 0; ; {
-			m := assignmentPattern.FindStringSubmatchIndex(line[at:])
+		// A line can contain several assignments.
+		for offset := 0; ; {
+			m := assignmentPattern.FindStringSubmatchIndex(line[offset:])
 			if m == nil {
 				break
 			}
-			s := span{key: line[at+m[2] : at+m[3]], line: i, start: at, valueStart: at + m[4], end: at + m[5]}
+
+			// m[2:4] delimits the key, and m[4:6] the value including its quotes.
+			s := span{key: line[offset+m[2] : offset+m[3]], line: i, start: offset, valueStart: offset + m[4], end: offset + m[5]}
 			s.value = unquote(line[s.valueStart:s.end])
 			if strings.HasPrefix(s.key, prefix) {
-				all = append(all, s)
+				found = append(found, s)
 			}
-			at = s.end
+			offset = s.end
 		}
 	}
-	return all
+	return found
 }
 
 func (f *File) find(key string) (span, bool) {
-	for _, s := range f.spans(key) {
+	for _, s := range f.assignmentsWithPrefix(key) {
 		if s.key == key {
 			return s, true
 		}
@@ -154,26 +168,29 @@ func (f *File) find(key string) (span, bool) {
 	return span{}, false
 }
 
-// Set assigns value to key, where the key is or else at the end.
+// Set assigns value to key. It edits an existing assignment in place, or else appends one to the file.
 func (f *File) Set(key, value string) error { return f.set(key, value, len(f.lines)) }
 
-// set is like Set, and gives a new key the line with the index at.
-func (f *File) set(key, value string, at int) error {
+// set assigns value to key, editing an existing assignment in place. If key is new, set inserts a line at index
+// insertAt.
+func (f *File) set(key, value string, insertAt int) error {
 	quoted, err := quoteValue(key, value)
 	if err != nil {
 		return err
 	}
+
 	s, exists := f.find(key)
 	switch {
 	case !exists:
-		f.lines = slices.Insert(f.lines, at, key+"="+quoted)
+		f.lines = slices.Insert(f.lines, insertAt, key+"="+quoted)
 	case s.value != value:
 		f.lines[s.line] = f.lines[s.line][:s.valueStart] + quoted + f.lines[s.line][s.end:]
 	}
 	return nil
 }
 
-// quoteValue returns value as a word that means the same to a shell and to Parse.
+// quoteValue quotes the value of an inventory key so that a shell and Parse read it the same way. It returns an error
+// if that isn't possible.
 func quoteValue(key, value string) (string, error) {
 	switch {
 	case key == backupCommandKey:
@@ -202,21 +219,22 @@ func (f *File) Delete(key string) {
 	}
 }
 
-// addRow adds a row such as ACCOUNT_3 behind the others with its prefix.
+// addRow adds a numbered assignment such as ACCOUNT_3, using the next number for prefix. The new line follows the last
+// existing one with that prefix, or else ends the file.
 func (f *File) addRow(prefix, value string) error {
-	at := len(f.lines)
+	insertAt := len(f.lines)
 	highest := 0
-	for _, s := range f.spans(prefix) {
+	for _, s := range f.assignmentsWithPrefix(prefix) {
 		number, _ := strconv.Atoi(strings.TrimPrefix(s.key, prefix))
 		highest = max(highest, number)
-		at = s.line + 1
+		insertAt = s.line + 1
 	}
-	return f.set(fmt.Sprintf("%s%d", prefix, highest+1), value, at)
+	return f.set(fmt.Sprintf("%s%d", prefix, highest+1), value, insertAt)
 }
 
-// namedRow finds the row of a node or an account.
+// namedRow finds the NODE_ or ACCOUNT_ assignment, as selected by prefix, whose value starts with the given name.
 func (f *File) namedRow(prefix, name string) (span, bool) {
-	for _, s := range f.spans(prefix) {
+	for _, s := range f.assignmentsWithPrefix(prefix) {
 		if words := strings.Fields(s.value); len(words) > 0 && words[0] == name {
 			return s, true
 		}
@@ -224,26 +242,30 @@ func (f *File) namedRow(prefix, name string) (span, bool) {
 	return span{}, false
 }
 
-// editRow changes the words of a row in which before and after differ, which are two forms of it with all their words. So the
-// row keeps its order, and goes on leaving out defaults.
+// editRow applies a change to a node's or account's line, whose value has the form "name key=value ...". before and
+// after are the old and new values with every setting spelled out. Only the settings that differ between them are
+// edited, so the line keeps its order and still omits unchanged defaults.
 func (f *File) editRow(row span, before, after string) error {
 	words := strings.Fields(row.value)
 	oldWords := strings.Fields(before)
 	newWords := strings.Fields(after)
-	indexOfKey := func(in []string, word string) int {
+	indexOfKey := func(list []string, word string) int {
 		key, _, _ := strings.Cut(word, "=")
-		return slices.IndexFunc(in, func(w string) bool { return strings.HasPrefix(w, key+"=") })
+		return slices.IndexFunc(list, func(w string) bool { return strings.HasPrefix(w, key+"=") })
 	}
-	words[0] = newWords[0]
+
+	words[0] = newWords[0] // the name
 	for _, word := range newWords[1:] {
 		switch i := indexOfKey(words, word); {
-		case slices.Contains(oldWords, word):
+		case slices.Contains(oldWords, word): // unchanged
 		case i >= 0:
 			words[i] = word
 		default:
 			words = append(words, word)
 		}
 	}
+
+	// Remove the settings that after no longer has.
 	for _, word := range oldWords[1:] {
 		if i := indexOfKey(words, word); i >= 0 && indexOfKey(newWords, word) < 0 {
 			words = slices.Delete(words, i, i+1)
@@ -252,60 +274,69 @@ func (f *File) editRow(row span, before, after string) error {
 	return f.Set(row.key, strings.Join(words, " "))
 }
 
-// ReplaceNode gives the row of old the name and the addresses of n, which also takes over its backups.
+// ReplaceNode rewrites the inventory line of node old with the name and addresses of n. It also renames the node in
+// BACKUP_NODES.
 func (f *File) ReplaceNode(old, n Node) error {
 	row, exists := f.namedRow("NODE_", old.Name)
 	if !exists {
 		return bus.E(bus.NotFound, "there is no node %s in %s", old.Name, f.Path)
 	}
-	backups, _ := f.find("BACKUP_NODES")
-	if names := splitSet(backups.value); slices.Contains(names, old.Name) && n.Name != old.Name {
+
+	backupNodes, _ := f.find("BACKUP_NODES")
+	if names := splitSet(backupNodes.value); slices.Contains(names, old.Name) && n.Name != old.Name {
 		names[slices.Index(names, old.Name)] = n.Name
-		if err := f.Set(backups.key, strings.Join(names, ",")); err != nil {
+		if err := f.Set(backupNodes.key, strings.Join(names, ",")); err != nil {
 			return err
 		}
 	}
+
 	return f.editRow(row, old.Row(), n.Row())
 }
 
-// Declare makes rows the accounts and shares of the inventory. If the inventory sets a sum that is too small for them, it raises that.
+// Declare edits the inventory so that its accounts and shares are exactly those in rows. If the file sets a disk or
+// memory total that is too small for those accounts, Declare raises it.
 func (f *File) Declare(rows AccountRows) error {
 	if err := f.declareAccounts(rows.Accounts); err != nil {
 		return err
 	}
+
 	diskGB, memoryMB := AccountsSpace(rows.Accounts)
 	for key, needed := range map[string]int{AccountsDiskKey: diskGB, AccountsMemoryKey: memoryMB} {
-		s, _ := f.find(key)
-		if sum, err := strconv.Atoi(s.value); err != nil || sum >= needed {
-			continue
+		setting, _ := f.find(key)
+		if total, err := strconv.Atoi(setting.value); err != nil || total >= needed {
+			continue // the total isn't set, or is large enough
 		}
 		if err := f.Set(key, strconv.Itoa(needed)); err != nil {
 			return err
 		}
 	}
+
 	return f.declareShares(rows.Shares)
 }
 
+// declareAccounts adds, edits and deletes ACCOUNT_ lines so that the inventory lists exactly the given accounts.
 func (f *File) declareAccounts(accounts []Account) error {
-	missing := slices.Clone(accounts)
-	for _, row := range f.spans("ACCOUNT_") {
-		present, err := parseAccount(row.value)
+	remaining := slices.Clone(accounts) // accounts that haven't been found in the file yet
+	for _, row := range f.assignmentsWithPrefix("ACCOUNT_") {
+		existing, err := parseAccount(row.value)
 		if err != nil {
 			return err
 		}
-		i := slices.IndexFunc(missing, func(a Account) bool { return a.Name == present.Name })
+
+		i := slices.IndexFunc(remaining, func(a Account) bool { return a.Name == existing.Name })
 		if i < 0 {
 			f.Delete(row.key)
 			continue
 		}
-		if missing[i].Row() != present.Row() {
-			if err := f.editRow(row, present.Row(), missing[i].Row()); err != nil {
+		if remaining[i].Row() != existing.Row() {
+			if err := f.editRow(row, existing.Row(), remaining[i].Row()); err != nil {
 				return err
 			}
 		}
-		missing = slices.Delete(missing, i, i+1)
+		remaining = slices.Delete(remaining, i, i+1)
 	}
-	for _, a := range missing {
+
+	for _, a := range remaining {
 		if err := f.addRow("ACCOUNT_", a.Row()); err != nil {
 			return err
 		}
@@ -313,19 +344,21 @@ func (f *File) declareAccounts(accounts []Account) error {
 	return nil
 }
 
+// declareShares adds and deletes SHARE_ lines so that the inventory lists exactly the given shares.
 func (f *File) declareShares(shares []bus.AppShare) error {
-	var present []bus.AppShare
-	for _, row := range f.spans("SHARE_") {
+	var existing []bus.AppShare
+	for _, row := range f.assignmentsWithPrefix("SHARE_") {
 		s, err := bus.ParseShare(row.value)
 		if err != nil {
 			return err
 		}
-		present = append(present, s)
+		existing = append(existing, s)
 		if !slices.Contains(shares, s) {
 			f.Delete(row.key)
 		}
 	}
-	for _, s := range SharesNotIn(present, shares) {
+
+	for _, s := range SharesNotIn(existing, shares) {
 		if err := f.addRow("SHARE_", s.String()); err != nil {
 			return err
 		}
@@ -336,7 +369,7 @@ func (f *File) declareShares(shares []bus.AppShare) error {
 // Append adds lines, which may have comments, at the end.
 func (f *File) Append(text string) { f.lines = append(f.lines, splitLines([]byte(text))...) }
 
-// Edit is like Open for a text that is not at path yet. Take the result from Bytes.
+// Edit returns a File for editing text that hasn't been written to path yet. Use Bytes to get the result.
 func Edit(path string, text []byte) *File {
-	return &File{Path: path, lines: splitLines(text), opened: text}
+	return &File{Path: path, lines: splitLines(text), original: text}
 }

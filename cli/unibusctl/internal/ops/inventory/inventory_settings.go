@@ -6,11 +6,12 @@ import (
 	"slices"
 )
 
-// Settings returns the assignments in the text of a valid inventory, except the rows of nodes, accounts and shares.
+// Settings returns the KEY=VALUE assignments in the text of a valid inventory, except the numbered lines for nodes,
+// accounts and shares.
 func Settings(text []byte) map[string]string {
 	settings := map[string]string{}
 	f := File{lines: splitLines(text)}
-	for _, s := range f.spans("") {
+	for _, s := range f.assignmentsWithPrefix("") {
 		isRow := nodeKeyPattern.MatchString(s.key) || accountKeyPattern.MatchString(s.key) || shareKeyPattern.MatchString(s.key)
 		if !isRow {
 			settings[s.key] = s.value
@@ -19,7 +20,7 @@ func Settings(text []byte) map[string]string {
 	return settings
 }
 
-// Unusual returns the ports that are not the default ones as the words of a row, each after a space.
+// Unusual formats the ports that differ from their defaults, each preceded by a space, as in " api=8471 nats=4251".
 func (p *Ports) Unusual() (words string) {
 	defaults := DefaultPorts()
 	for _, name := range slices.Sorted(maps.Keys(p.ByName())) {
