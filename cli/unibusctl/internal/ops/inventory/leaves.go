@@ -10,7 +10,7 @@ import (
 	"unibus.internal/bus"
 )
 
-// LeavesKey is the key of an account's row that allows leaf nodes, with the value on.
+// LeavesKey is the account setting that allows leaf nodes, written as leaves=on.
 const LeavesKey = "leaves"
 
 const (
@@ -18,7 +18,8 @@ const (
 	defaultLeafPort = 7422
 )
 
-// LeafPort returns the port for leaf nodes. By default it moves with the client port, so that nodes can share a machine.
+// LeafPort returns the port for leaf nodes. The default is shifted by as much as the client port, so that nodes can
+// share a host.
 func (p Ports) LeafPort() int { return cmp.Or(p.Leaf, defaultLeafPort+p.NATS-DefaultPorts().NATS) }
 
 // LeafAddress returns the host:port for leaf nodes.
@@ -44,7 +45,7 @@ func (inv *Inventory) LeafAccounts() []bus.AppAccount {
 // HasLeafListener reports whether the nodes listen for leaf nodes.
 func (inv *Inventory) HasLeafListener() bool { return len(inv.LeafAccounts()) > 0 }
 
-// PortsInUse returns the ports on which a node listens, by their keys in its row.
+// PortsInUse returns the ports on which node n listens, keyed by their names in the inventory file, such as "nats".
 func (inv *Inventory) PortsInUse(n Node) map[string]int {
 	ports := map[string]int{}
 	for name, port := range n.Ports.ByName() {
@@ -65,11 +66,13 @@ func (a *Account) setLeaves(value string) error {
 	return nil
 }
 
-// CheckLeafShares returns an error if a share would let a leaf node reach more of another account than a client does. nats-server
-// does not check the reply subjects of a leaf node, and passes some of them on to the other account. It is a pure function.
+// CheckLeafShares returns an error if a share (an export from account From to account To) would give a leaf node more
+// access to another account than a client has. nats-server doesn't check a leaf node's reply subjects, and passes some
+// of them on to the other account. leafAccounts lists the accounts that allow leaf nodes.
 func CheckLeafShares(leafAccounts []bus.AppAccount, shares []bus.AppShare) error {
 	const refusal = "account %s cannot both allow leaf nodes and have the share %q: a leaf node could then reach the JetStream API of account %s"
 	const hint = "an account with leaf nodes can import subjects and services, but can't export any. See unibusctl help leaf-nodes"
+
 	for _, s := range shares {
 		switch {
 		case slices.Contains(leafAccounts, s.From):
@@ -81,7 +84,8 @@ func CheckLeafShares(leafAccounts []bus.AppAccount, shares []bus.AppShare) error
 	return nil
 }
 
-// CheckLeafOrder is like CheckLeafShares, for the time in which some servers have the running rows and others those of inv.
+// CheckLeafOrder returns an error if changing from the running accounts and shares to those of inv would be unsafe
+// during the rollout, when some servers have the old configuration and others the new one. See CheckLeafShares.
 func (inv *Inventory) CheckLeafOrder(running AccountRows) error {
 	err := cmp.Or(CheckLeafShares(running.LeafAccounts(), inv.Shares), CheckLeafShares(inv.LeafAccounts(), running.Shares))
 	if err != nil {

@@ -11,7 +11,8 @@ const MetricsHashesKey = "METRICS_SECRET_SHA256"
 
 var metricsHashPattern = regexp.MustCompile(`^[0-9a-f]{64}$`)
 
-// setMetricsHashes parses a comma list of hashes. Its error omits the value, which may be the secret itself.
+// setMetricsHashes parses a comma-separated list of SHA-256 hashes of the metrics secrets. Its error doesn't quote the
+// value, because the operator may have pasted the secret itself.
 func (p *inventoryParser) setMetricsHashes(list string) error {
 	for hash := range strings.SplitSeq(strings.ToLower(list), ",") {
 		hash = strings.TrimSpace(hash)

@@ -8,20 +8,22 @@ import (
 	"unibus.internal/bus"
 )
 
-// lastPipe has what an inventory such as <(sops -d nodes.env) has delivered. A command reads its inventory to choose the cluster,
-// and again for each plan, but a pipe can be read only once.
+// lastPipe caches an inventory that was read from a pipe, such as <(sops -d nodes.env). A command reads its inventory
+// to choose the cluster, and again for each plan, but a pipe can be read only once.
 var lastPipe struct {
 	sync.Mutex
 	info fs.FileInfo
 	data []byte
 }
 
-// ReadBytes returns the content of an inventory. For a pipe, each call returns the same.
+// ReadBytes returns the contents of an inventory file. If path is a pipe, which can be read only once, it caches the
+// contents and returns them again on later calls.
 func ReadBytes(path string) ([]byte, error) {
 	info, err := os.Stat(path)
 	if err != nil || info.Mode().IsRegular() {
 		return bus.ReadFile(path, bus.MaxFileSize)
 	}
+
 	lastPipe.Lock()
 	defer lastPipe.Unlock()
 	if !os.SameFile(info, lastPipe.info) {

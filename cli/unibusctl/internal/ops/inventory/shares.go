@@ -12,7 +12,8 @@ import (
 
 var shareKeyPattern = regexp.MustCompile(`^SHARE_([1-9][0-9]{0,8})$`)
 
-// finishShares parses the rows of the shares, once the accounts are known.
+// finishShares parses and validates the collected SHARE_ lines (exports between accounts) into p.inv.Shares. The
+// accounts must already have been parsed.
 func (p *inventoryParser) finishShares() error {
 	for _, number := range slices.Sorted(maps.Keys(p.shareRows)) {
 		row := p.shareRows[number]
@@ -25,7 +26,7 @@ func (p *inventoryParser) finishShares() error {
 		}
 		p.inv.Shares = append(p.inv.Shares, s)
 	}
-	// The order of the rows must not change the rendered files.
+	// Sort, so that the order of the lines doesn't affect the generated configuration.
 	slices.SortFunc(p.inv.Shares, bus.AppShare.Compare)
 	return nil
 }
@@ -35,7 +36,8 @@ func SharesNotIn(others, shares []bus.AppShare) []bus.AppShare {
 	return slices.DeleteFunc(slices.Clone(shares), func(s bus.AppShare) bool { return slices.Contains(others, s) })
 }
 
-// WarnOfIndirectShares names each [bus.IndirectShare] that arises when added joins the present shares, and reports whether there is one.
+// WarnOfIndirectShares prints a warning for each pair of shares that would let one account's messages reach a third
+// account (see [bus.IndirectShare]), if the pair involves a newly added share. It reports whether it printed any.
 func WarnOfIndirectShares(c *term.Console, present, added []bus.AppShare) (hasWarned bool) {
 	added = SharesNotIn(present, added)
 	for _, pair := range bus.IndirectShares(slices.Concat(present, added)) {
@@ -47,17 +49,17 @@ func WarnOfIndirectShares(c *term.Console, present, added []bus.AppShare) (hasWa
 	return hasWarned
 }
 
-// CheckShareOrder returns a bus.Conflict error if a reload would bring a share together with one of its accounts. isEverywhere
-// reports whether every running server has an account.
+// CheckShareOrder returns a bus.Conflict error if an added share (an export between accounts) involves an account that
+// some running server doesn't have yet. isOnAllServers reports whether every running server has an account.
 //
-// A server discards the subscriptions that the others announce for an account that it does not have yet, and a share announces
-// the importer's subscriptions at once. Messages published on that server would be lost without an error, until it restarts.
-func CheckShareOrder(added []bus.AppShare, isEverywhere func(bus.AppAccount) bool) error {
+// A server discards the subscriptions that its peers announce for an unknown account, and a share announces the
+// importer's subscriptions immediately. Messages published on that server would be silently lost until it restarts.
+func CheckShareOrder(added []bus.AppShare, isOnAllServers func(bus.AppAccount) bool) error {
 	for _, s := range added {
-		for _, side := range []bus.AppAccount{s.From, s.To} {
-			if !isEverywhere(side) {
+		for _, account := range []bus.AppAccount{s.From, s.To} {
+			if !isOnAllServers(account) {
 				return bus.E(bus.Conflict, "the share %q (an export between accounts) would lose messages if added now, "+
-					"because not every server has the account %s yet", s, side)
+					"because not every server has the account %s yet", s, account)
 			}
 		}
 	}

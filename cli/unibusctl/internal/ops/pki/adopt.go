@@ -8,7 +8,7 @@ import (
 	"unibus.internal/bus"
 )
 
-// LeafFiles returns the names of a node's files with its own certificates and their keys.
+// LeafFiles returns the names of the files on a node that hold its own certificates and their keys.
 func LeafFiles() []string {
 	var names []string
 	for _, role := range LeafRoles() {
@@ -17,8 +17,9 @@ func LeafFiles() []string {
 	return names
 }
 
-// AdoptLeaves stores the certificates that another operator has issued for a node. files holds the node's [LeafFiles]. It takes
-// only what a CA of d has signed for this node, and keeps a certificate of d that is newer, and so has yet to be installed.
+// AdoptLeaves copies a node's certificates and keys, which another operator may have issued, into the PKI directory d.
+// files holds the contents of the node's [LeafFiles]. It skips certificates that a CA in d didn't sign for this node.
+// It also keeps a newer local certificate, because that one has yet to be installed.
 func (d Dir) AdoptLeaves(node string, files map[string][]byte) (changed bool, err error) {
 	dir := d.Node(node)
 	for _, role := range LeafRoles() {
@@ -26,17 +27,19 @@ func (d Dir) AdoptLeaves(node string, files map[string][]byte) (changed bool, er
 		if err != nil {
 			return changed, fmt.Errorf("%s %w", d.CACert(role.authority()), err)
 		}
-		theirs := parseLeaf(files[leafFile(role)], files[leafKeyFile(role)])
-		if !isLeafOf(theirs, node, role, trusted) {
+
+		onNode := parseLeaf(files[leafFile(role)], files[leafKeyFile(role)])
+		if !isIssuedFor(onNode, node, role, trusted) {
 			continue
 		}
-		if ours := dir.read(role); isLeafOf(ours, node, role, trusted) && !isNewer(theirs.Cert, ours.Cert) {
+		if local := dir.read(role); isIssuedFor(local, node, role, trusted) && !isNewer(onNode.Cert, local.Cert) {
 			continue
 		}
+
 		if err := os.MkdirAll(string(dir), 0o700); err != nil {
 			return changed, fmt.Errorf("cannot create the certificate directory for %s: %w", node, err)
 		}
-		if err := theirs.write(dir.Cert(role), dir.Key(role), true); err != nil {
+		if err := onNode.write(dir.Cert(role), dir.Key(role), true /* force */); err != nil {
 			return changed, err
 		}
 		changed = true
@@ -44,7 +47,8 @@ func (d Dir) AdoptLeaves(node string, files map[string][]byte) (changed bool, er
 	return changed, nil
 }
 
-// isNewer looks at both dates, because either may be cut to that of the CA.
+// isNewer reports whether a was issued after b. It looks at both validity dates, because either may have been clamped
+// to the CA's.
 func isNewer(a, b *x509.Certificate) bool {
 	if a.NotBefore.Equal(b.NotBefore) {
 		return a.NotAfter.After(b.NotAfter)
@@ -52,22 +56,23 @@ func isNewer(a, b *x509.Certificate) bool {
 	return a.NotBefore.After(b.NotBefore)
 }
 
-func isLeafOf(pair *KeyPair, node string, role LeafRole, trusted []*x509.Certificate) bool {
+// isIssuedFor reports whether pair's certificate is for the given node and role, and is signed by a trusted CA.
+func isIssuedFor(pair *KeyPair, node string, role LeafRole, trusted []*x509.Certificate) bool {
 	if pair == nil {
 		return false
 	}
-	isMeant := pair.Cert.Subject.CommonName == node && subjectRole(pair.Cert) == string(role)
-	return isMeant && isSignedByAny(pair.Cert, trusted)
+	subjectMatches := pair.Cert.Subject.CommonName == node && subjectRole(pair.Cert) == string(role)
+	return subjectMatches && isSignedByAny(pair.Cert, trusted)
 }
 
-// read returns a certificate with its key, or nil if one of them is missing or damaged.
+// read returns a certificate with its key, or nil if one of them is missing or corrupt.
 func (d LeafDir) read(role LeafRole) *KeyPair {
 	cert, _ := bus.ReadFile(d.Cert(role), bus.MaxFileSize)
 	key, _ := bus.ReadFile(d.Key(role), bus.MaxFileSize)
 	return parseLeaf(cert, key)
 }
 
-// parseLeaf returns nil unless the texts are a certificate and its key.
+// parseLeaf parses a PEM certificate and its private key. It returns nil if either is invalid, or if they don't match.
 func parseLeaf(certText, keyText []byte) *KeyPair {
 	certs, err := parseCerts(certText)
 	if err != nil {

@@ -122,11 +122,11 @@ type Issuer struct {
 	Rand io.Reader
 }
 
-// NewCA makes a new self-signed CA that can sign only leaves.
+// NewCA creates a self-signed CA that can sign only leaf certificates.
 func (i Issuer) NewCA(role CA) (*KeyPair, error) {
 	key, _ := ecdsa.GenerateKey(elliptic.P256(), i.Rand) // the system always has randomness
 	template := &x509.Certificate{
-		// The tag distinguishes a CA from its successor in messages and tables.
+		// The random suffix distinguishes a CA from its successor in messages and tables.
 		Subject:               newSubject(string(role), fmt.Sprintf("unibus %s %08x", role, i.randomInt(tagBits))),
 		NotBefore:             i.Now.Add(-clockSkewAllowance),
 		NotAfter:              i.Now.Add(caLifetime - clockSkewAllowance),
@@ -139,10 +139,10 @@ func (i Issuer) NewCA(role CA) (*KeyPair, error) {
 	return i.sign(template, key, &KeyPair{Cert: template, Key: key})
 }
 
-// NewLeaf makes a node's certificate for one role. It is valid for exactly these names
-// (addresses or DNS names), and never longer than the CA.
+// NewLeaf creates a key and a certificate for one of a node's roles, signed by ca. The certificate is valid for exactly
+// the given names (IP addresses or DNS names), and only within the CA's validity period.
 func (i Issuer) NewLeaf(ca *KeyPair, role LeafRole, node string, names []string) (*KeyPair, error) {
-	key, _ := ecdsa.GenerateKey(elliptic.P256(), i.Rand)
+	key, _ := ecdsa.GenerateKey(elliptic.P256(), i.Rand) // the system always has randomness
 	template := &x509.Certificate{
 		Subject:   newSubject(string(role), node),
 		NotBefore: slices.MaxFunc([]time.Time{i.Now.Add(-clockSkewAllowance), ca.Cert.NotBefore}, time.Time.Compare),
@@ -152,6 +152,7 @@ func (i Issuer) NewLeaf(ca *KeyPair, role LeafRole, node string, names []string)
 		ExtKeyUsage:           role.usage(),
 		BasicConstraintsValid: true,
 	}
+
 	for _, name := range names {
 		if ip := net.ParseIP(name); ip != nil {
 			template.IPAddresses = append(template.IPAddresses, ip)
@@ -159,9 +160,11 @@ func (i Issuer) NewLeaf(ca *KeyPair, role LeafRole, node string, names []string)
 			template.DNSNames = append(template.DNSNames, name)
 		}
 	}
+
 	return i.sign(template, key, ca)
 }
 
+// sign gives template a random serial number, and creates a certificate from it for key, signed by ca.
 func (i Issuer) sign(template *x509.Certificate, key crypto.Signer, ca *KeyPair) (*KeyPair, error) {
 	template.SerialNumber = i.randomInt(serialNumberBits)
 	der, err := x509.CreateCertificate(i.Rand, template, ca.Cert, key.Public(), ca.Key)
@@ -191,7 +194,8 @@ func newSubject(role, name string) pkix.Name {
 	}
 }
 
-// subjectRole returns the role of a certificate, or "" if unibus did not make it.
+// subjectRole returns the CA or LeafRole stored in a certificate's subject, or "" if unibus didn't create the
+// certificate.
 func subjectRole(cert *x509.Certificate) string {
 	s := cert.Subject
 	if !slices.Equal(s.Organization, []string{organization}) || len(s.OrganizationalUnit) != 1 {
@@ -204,11 +208,12 @@ func subjectRole(cert *x509.Certificate) string {
 // name, and the loopback names that its own services use. The server certificate also covers n.SharedNames.
 func NodeNames(n inventory.Node, role LeafRole) []string {
 	var names []string
-	all := append(n.Addresses(), n.Name, "localhost", "127.0.0.1", "::1")
+	candidates := append(n.Addresses(), n.Name, "localhost", "127.0.0.1", "::1")
 	if role == ServerLeaf {
-		all = append(all, strings.Fields(n.SharedNames)...)
+		candidates = append(candidates, strings.Fields(n.SharedNames)...)
 	}
-	for _, name := range all {
+
+	for _, name := range candidates {
 		if name = CanonicalName(name); name != "" && !slices.Contains(names, name) {
 			names = append(names, name)
 		}
@@ -304,8 +309,8 @@ func readKey(path string) (crypto.Signer, error) {
 	return signer, nil
 }
 
-// readPEM returns the blocks of a PEM file, which must all have the given type. Its errors are sentence fragments, to
-// which callers prepend the file name.
+// readPEM returns the contents of the blocks in a PEM file, which must all be of type kind. path may also be the PEM
+// text of a certificate itself. Errors are sentence fragments, to which callers prepend the file name.
 func readPEM(path, kind string) ([][]byte, error) {
 	data, err := bus.ReadText(path)
 	switch {
@@ -316,6 +321,7 @@ func readPEM(path, kind string) ([][]byte, error) {
 	case err != nil:
 		return nil, fmt.Errorf("cannot be read: %w", errors.Unwrap(err))
 	}
+
 	var blocks [][]byte
 	for len(bytes.TrimSpace(data)) > 0 {
 		block, rest := pem.Decode(data)
@@ -328,6 +334,7 @@ func readPEM(path, kind string) ([][]byte, error) {
 		blocks = append(blocks, block.Bytes)
 		data = rest
 	}
+
 	if len(blocks) == 0 {
 		return nil, errors.New("is empty")
 	}

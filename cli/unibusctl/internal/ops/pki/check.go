@@ -39,7 +39,8 @@ type checker struct {
 	// onNode is set if dir is a node's tls directory rather than the operator's PKI directory. A tls directory holds one
 	// node's certificates and the CA certificates, but no CA key. The services' group may read the keys in it.
 	onNode bool
-	// warnsOfCAExpiry is not set for the commands that sign, because they must work to replace a CA that is about to expire.
+	// warnsOfCAExpiry is false for the commands that sign, because they must be able to replace a CA that is about to
+	// expire.
 	warnsOfCAExpiry bool
 
 	trustedCAs map[CA][]*x509.Certificate
@@ -54,7 +55,7 @@ func (c *checker) addCritical(file, problem, fix string) {
 	c.addFinding(term.Critical, file, problem, fix)
 }
 
-// addCriticalText is addCritical for a problem that may have two wordings.
+// addCriticalText records a critical finding whose problem may be worded differently for terminals and for scripts.
 func (c *checker) addCriticalText(file string, problem term.Text, fix string) {
 	c.Findings = append(c.Findings, term.Finding{
 		File: file, Problem: problem.Released, Reworded: problem.Reworded, Fix: fix, Severity: term.Critical,
@@ -71,13 +72,15 @@ func (c *checker) firstCritical() *term.Finding {
 	return nil
 }
 
-// checkCAs checks both CAs. A certificate is added to trustedCAs only if its role matches its file name.
+// checkCAs checks the files of the client CA and the cluster CA, and that the two don't share a key. It fills in
+// c.trustedCAs with the CA certificates that are suitable for their role.
 func (c *checker) checkCAs() {
 	c.checkDirMode(string(c.dir))
 	c.trustedCAs = map[CA][]*x509.Certificate{}
 	for _, role := range CAs() {
 		c.checkCA(role)
 	}
+
 	for _, client := range c.trustedCAs[ClientCA] {
 		for _, cluster := range c.trustedCAs[ClusterCA] {
 			if samePublicKey(client.PublicKey, cluster.PublicKey) {
@@ -88,6 +91,8 @@ func (c *checker) checkCAs() {
 	}
 }
 
+// checkCA checks one CA's certificate file and private key, and records any findings. It adds the suitable certificates
+// to c.trustedCAs. The file holds two certificates while the CA is being replaced.
 func (c *checker) checkCA(role CA) {
 	path := c.dir.CACert(role)
 	c.Files++
@@ -96,6 +101,7 @@ func (c *checker) checkCA(role CA) {
 		c.addCriticalText(path, term.ErrorText(err), c.restoreHint(role))
 		return
 	}
+
 	for _, cert := range certs {
 		if problem, fix := c.caProblem(role, cert); !problem.IsEmpty() {
 			c.addCriticalText(path, problem, fix)
@@ -106,28 +112,34 @@ func (c *checker) checkCA(role CA) {
 		}
 		c.trustedCAs[role] = append(c.trustedCAs[role], cert)
 	}
+
 	c.checkCAKey(role, certs)
 }
 
-// isInvalidSigner reports whether cert is the CA that signs, and is not valid now.
+// isInvalidSigner reports whether cert is outside its validity period and is the CA certificate that currently signs.
+// If the signing certificate can't be determined, it assumes that cert is the one.
 func (c *checker) isInvalidSigner(role CA, cert *x509.Certificate) bool {
 	if !c.now.Before(cert.NotBefore) && c.now.Before(cert.NotAfter) {
 		return false
 	}
 	rotation, err := c.dir.Rotation(role)
-	_, signer := rotation.TrustAfter("")
+	_, signer := rotation.TrustAfter("" /* the current stage */)
 	return err != nil || cert.Equal(signer)
 }
 
+// caProblem returns the reason why cert can't serve as the CA with the given role, and a hint for fixing that. problem
+// is empty if cert is suitable. Validity dates aren't checked.
 func (c *checker) caProblem(role CA, cert *x509.Certificate) (problem term.Text, fix string) {
-	got := subjectRole(cert)
-	if got == "" && role == ClientCA {
+	certRole := subjectRole(cert)
+	if certRole == "" && role == ClientCA {
+		// unibus didn't create this certificate, but the client CA may be an imported one.
 		return externalCAProblem(cert), c.restoreHint(role)
 	}
+
 	switch {
-	case got == string(role.other()):
+	case certRole == string(role.other()):
 		return term.Textf("holds the %s: clients and routes must never share one", role.other()), c.restoreHint(role)
-	case got != string(role):
+	case certRole != string(role):
 		return term.Textf("is not a %s of unibus (subject %s)", role, cert.Subject), c.restoreHint(role)
 	case !cert.IsCA || cert.KeyUsage&x509.KeyUsageCertSign == 0:
 		return term.Textf("cannot sign certificates"), c.restoreHint(role)
@@ -147,7 +159,7 @@ func (c *checker) caProblem(role CA, cert *x509.Certificate) (problem term.Text,
 // Importing a CA lets existing clients keep trusting it. The CA may allow more key usages than unibus needs, because routes do
 // not trust it.
 func externalCAProblem(cert *x509.Certificate) term.Text {
-	serves := func(u x509.ExtKeyUsage) bool { return u == x509.ExtKeyUsageServerAuth || u == x509.ExtKeyUsageAny }
+	allowsServerAuth := func(u x509.ExtKeyUsage) bool { return u == x509.ExtKeyUsageServerAuth || u == x509.ExtKeyUsageAny }
 	switch {
 	case !cert.IsCA || (cert.KeyUsage != 0 && cert.KeyUsage&x509.KeyUsageCertSign == 0):
 		return term.Textf("cannot sign certificates")
@@ -155,17 +167,17 @@ func externalCAProblem(cert *x509.Certificate) term.Text {
 		return term.Reworded(
 			"is signed by another CA, %s, which is the one that clients trust",
 			"is signed by another authority, %s, which is the one that clients trust", cert.Issuer)
-	case len(cert.ExtKeyUsage)+len(cert.UnknownExtKeyUsage) > 0 && !slices.ContainsFunc(cert.ExtKeyUsage, serves):
+	case len(cert.ExtKeyUsage)+len(cert.UnknownExtKeyUsage) > 0 && !slices.ContainsFunc(cert.ExtKeyUsage, allowsServerAuth):
 		return term.Textf("cannot sign certificates of servers")
 	}
 	return term.Text{}
 }
 
-// checkCAKey checks the CA's private key. A missing key is no problem: it may be
-// kept offline, and must not be on a node.
+// checkCAKey checks the permissions of a CA's private key files, and that the current key matches one of certs. A
+// missing key is fine, because it may be kept offline. Any CA key on a node is a critical finding.
 func (c *checker) checkCAKey(role CA, certs []*x509.Certificate) {
 	path := c.dir.CAKey(role)
-	// the first two exist while the CA is being replaced
+	// The next and old keys exist only while the CA is being replaced.
 	for _, path := range []string{c.dir.nextKeyPath(role), c.dir.oldKeyPath(role), path} {
 		switch {
 		case !term.Exists(path):
@@ -177,6 +189,7 @@ func (c *checker) checkCAKey(role CA, certs []*x509.Certificate) {
 			c.checkKeyMode(path)
 		}
 	}
+
 	key, err := readKey(path)
 	if errors.Is(err, errMissing) || c.onNode {
 		return
@@ -186,17 +199,18 @@ func (c *checker) checkCAKey(role CA, certs []*x509.Certificate) {
 		c.addCriticalText(path, term.ErrorText(err), c.restoreHint(role))
 		return
 	}
+
 	matches := func(cert *x509.Certificate) bool { return samePublicKey(cert.PublicKey, key.Public()) }
 	if !slices.ContainsFunc(certs, matches) {
 		c.addCritical(path, "does not belong to "+c.dir.CACert(role), c.restoreHint(role))
 	}
 }
 
-// checkLeaves checks one node's certificates. They must be valid for exactly the names of
+// checkNodeCerts checks one node's certificates. They must be valid for exactly the names of
 // the node.
-func (c *checker) checkLeaves(dir LeafDir, n inventory.Node) {
-	if !hasLeaf(dir) {
-		c.addCritical(string(dir), "has no certificates", c.issueHint(n.Name, false))
+func (c *checker) checkNodeCerts(dir LeafDir, n inventory.Node) {
+	if !hasNodeCerts(dir) {
+		c.addCritical(string(dir), "has no certificates", c.issueHint(n.Name, false /* force */))
 		return
 	}
 	c.checkDirMode(string(dir))
@@ -205,12 +219,14 @@ func (c *checker) checkLeaves(dir LeafDir, n inventory.Node) {
 	}
 }
 
-// checkLeaf checks node n's certificate and key for the given role. It returns the certificate, or nil if it cannot be read.
+// checkLeaf checks node n's certificate and key for the given role, and records any findings. It returns the
+// certificate, or nil if it can't be read.
 func (c *checker) checkLeaf(dir LeafDir, role LeafRole, n inventory.Node) *x509.Certificate {
 	certPath := dir.Cert(role)
 	keyPath := dir.Key(role)
-	fix := c.issueHint(n.Name, true)
-	c.Files += 2
+	fix := c.issueHint(n.Name, true /* force */)
+	c.Files += 2 // the certificate and its key
+
 	cert, err := ReadCert(certPath)
 	if err != nil {
 		c.addCriticalText(certPath, term.ErrorText(err), fix)
@@ -220,6 +236,7 @@ func (c *checker) checkLeaf(dir LeafDir, role LeafRole, n inventory.Node) *x509.
 		}
 		c.checkValidity(certPath, cert, c.renewHint(n.Name, role, cert))
 	}
+
 	key, err := readKey(keyPath)
 	if err != nil {
 		c.addCriticalText(keyPath, term.ErrorText(err), fix)
@@ -232,7 +249,8 @@ func (c *checker) checkLeaf(dir LeafDir, role LeafRole, n inventory.Node) *x509.
 	return cert
 }
 
-// leafProblems returns all problems of a certificate except those of its dates.
+// leafProblems returns the reasons why cert isn't a correct certificate for node n in the given role. It checks the
+// subject, signer, key usages and host names, but not the validity dates.
 func (c *checker) leafProblems(cert *x509.Certificate, role LeafRole, n inventory.Node) (problems []term.Text) {
 	if got := subjectRole(cert); got != string(role) {
 		problems = append(problems, term.Textf("%s of unibus (subject %s)", describeWrongRole(role), cert.Subject))
@@ -240,22 +258,24 @@ func (c *checker) leafProblems(cert *x509.Certificate, role LeafRole, n inventor
 	if got := cert.Subject.CommonName; got != n.Name {
 		problems = append(problems, term.Textf("belongs to node %s, not %s", got, n.Name))
 	}
-	// Without the CA no certificate can be verified, and the missing CA is a finding
-	// already.
+	// If the CA is missing, no certificate can be verified, and that has already been reported.
 	if problem := c.chainProblem(cert, role.authority()); problem != "" && len(c.trustedCAs[role.authority()]) > 0 {
 		problems = append(problems, term.Text{Released: problem})
 	}
+
 	if cert.IsCA {
 		problems = append(problems, term.Reworded("is itself a CA", "is itself an authority"))
 	}
 	if !slices.Equal(cert.ExtKeyUsage, role.usage()) || len(cert.UnknownExtKeyUsage) > 0 {
 		problems = append(problems, term.Textf("is good for %s, not for %s", usageNames(cert.ExtKeyUsage), usageNames(role.usage())))
 	}
-	got := Names(cert)
-	names := NodeNames(n, role)
-	if missing := subtract(names, got); len(missing) > 0 {
+
+	// Extra names are a problem only if there is an inventory to say which addresses the node has.
+	certNames := Names(cert)
+	wantNames := NodeNames(n, role)
+	if missing := subtract(wantNames, certNames); len(missing) > 0 {
 		problems = append(problems, term.Textf("does not name %s", strings.Join(missing, ", ")))
-	} else if extra := subtract(got, names); len(extra) > 0 && c.inventory != "" {
+	} else if extra := subtract(certNames, wantNames); len(extra) > 0 && c.inventory != "" {
 		problems = append(problems, term.Textf("names %s, which %s does not give to %s", strings.Join(extra, ", "), c.inventory, n.Name))
 	}
 	return problems
@@ -277,25 +297,27 @@ func (c *checker) chainProblem(cert *x509.Certificate, role CA) string {
 	if !isSignedByAny(cert, c.trustedCAs[role]) {
 		return fmt.Sprintf("is not signed by the %s in %s", role, c.dir)
 	}
-	if why := checkNameConstraints(cert, c.trustedCAs[role]); why != nil {
-		return "is refused by clients: " + why.Error()
+	if err := checkNameConstraints(cert, c.trustedCAs[role]); err != nil {
+		return "is refused by clients: " + err.Error()
 	}
 	return ""
 }
 
-// checkNameConstraints returns an error if a certificate has a name for which its authority may not
-// sign.
-func checkNameConstraints(cert *x509.Certificate, trust []*x509.Certificate) error {
-	// An error about dates would hide the one about names, and a renewed CA is younger than its certificates.
+// checkNameConstraints returns an error if cert contains a name that its CA's name constraints forbid. It ignores all
+// other verification errors.
+func checkNameConstraints(cert *x509.Certificate, cas []*x509.Certificate) error {
+	// Verify as of the time when all the certificates had become valid, because a date error would hide a name error. A
+	// renewed CA is younger than the certificates that it signed.
 	roots := x509.NewCertPool()
-	allValid := cert.NotBefore
-	for _, ca := range trust {
+	latestNotBefore := cert.NotBefore
+	for _, ca := range cas {
 		roots.AddCert(ca)
-		if ca.NotBefore.After(allValid) {
-			allValid = ca.NotBefore
+		if ca.NotBefore.After(latestNotBefore) {
+			latestNotBefore = ca.NotBefore
 		}
 	}
-	_, err := cert.Verify(x509.VerifyOptions{Roots: roots, KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageAny}, CurrentTime: allValid})
+
+	_, err := cert.Verify(x509.VerifyOptions{Roots: roots, KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageAny}, CurrentTime: latestNotBefore})
 	if invalid := (x509.CertificateInvalidError{}); errors.As(err, &invalid) && invalid.Reason == x509.CANotAuthorizedForThisName {
 		return err
 	}
@@ -339,8 +361,8 @@ func formatDays(d time.Duration) string {
 	return fmt.Sprintf("%d d", int(d.Hours()/24))
 }
 
-// checkKeyMode reports a private key that others than its owner can read. On a node the
-// group of the services may read it too.
+// checkKeyMode records a finding if a private key is accessible to anyone but its owner. On a node, the services' group
+// may also read the key.
 func (c *checker) checkKeyMode(path string) {
 	mask := fs.FileMode(0o077)
 	chmod := "600"
@@ -353,8 +375,8 @@ func (c *checker) checkKeyMode(path string) {
 	}
 }
 
-// checkDirMode reports a directory that others can open. If they can write to it, they
-// could put a CA of their own there.
+// checkDirMode records a finding if other users can access a directory. Write access is critical, because they could
+// add their own CA. Read access causes a warning, except on a node.
 func (c *checker) checkDirMode(path string) {
 	info, err := os.Stat(path)
 	switch {
@@ -366,8 +388,8 @@ func (c *checker) checkDirMode(path string) {
 	}
 }
 
-// checkUnknownNodes warns of certificates for nodes that are not in the inventory. Whoever owns that machine can use
-// them until they expire.
+// checkUnknownNodes warns of certificates for nodes that are not in the inventory. Whoever owns that host can use them
+// until they expire.
 func (c *checker) checkUnknownNodes(known []inventory.Node) {
 	for _, name := range c.dir.Nodes() {
 		if !slices.ContainsFunc(known, func(n inventory.Node) bool { return n.Name == name }) {
@@ -377,7 +399,7 @@ func (c *checker) checkUnknownNodes(known []inventory.Node) {
 	}
 }
 
-// Nodes returns the names of the subdirectories with certificates.
+// Nodes returns the names of the nodes that have a subdirectory with certificates in d.
 func (d Dir) Nodes() []string {
 	entries, err := os.ReadDir(string(d))
 	if err != nil {
@@ -385,86 +407,86 @@ func (d Dir) Nodes() []string {
 	}
 	var names []string
 	for _, e := range entries {
-		if e.IsDir() && hasLeaf(d.Node(e.Name())) {
+		if e.IsDir() && hasNodeCerts(d.Node(e.Name())) {
 			names = append(names, e.Name())
 		}
 	}
 	return names
 }
 
-// hasLeaf reports whether dir directly contains a node's certificate or key. This distinguishes a node's tls directory from
+// hasNodeCerts reports whether dir directly contains a node's certificate or key. This distinguishes a node's tls directory from
 // the top of a PKI directory.
-func hasLeaf(dir LeafDir) bool {
+func hasNodeCerts(dir LeafDir) bool {
 	return slices.ContainsFunc(LeafRoles(), func(r LeafRole) bool { return term.Exists(dir.Cert(r)) || term.Exists(dir.Key(r)) })
 }
 
-// Verify checks a whole PKI directory, or the tls directory of one node. inv may be
-// nil. With an inventory, the certificates must have the addresses that it gives to
-// their nodes.
+// Verify checks the certificates and keys in a PKI directory, or in the tls directory of one node. If inv is not nil,
+// the certificates must also match the nodes' addresses in that inventory.
 func Verify(dir Dir, inv *inventory.Inventory, now time.Time) Report {
-	check := &checker{dir: dir, now: now, onNode: hasLeaf(LeafDir(dir)), warnsOfCAExpiry: true}
+	check := &checker{dir: dir, now: now, onNode: hasNodeCerts(LeafDir(dir)), warnsOfCAExpiry: true}
 	var known []inventory.Node
 	if inv != nil {
 		check.inventory = inv.Path
 		known = inv.Nodes
 	}
 	check.checkCAs()
-	check.checkAllLeaves(known)
+	check.checkAllNodeCerts(known)
 	return check.Report
 }
 
-// VerifyCAs returns the findings about the two CAs alone.
+// VerifyCAs checks only the two CAs in dir, and returns the findings.
 func VerifyCAs(dir Dir, inventory string, now time.Time) term.Findings {
 	check := &checker{dir: dir, now: now, inventory: inventory, warnsOfCAExpiry: true}
 	check.checkCAs()
 	return check.Findings
 }
 
-// VerifyNode checks the tls directory of the node n. inventory is the file with the
-// addresses of n, or "". If n has no name, VerifyNode takes the name from the
-// certificates.
+// VerifyNode checks the tls directory of node n. inventory is the name of the file that n's addresses come from, or "".
+// If n has no name, VerifyNode takes the name from the certificates.
 func VerifyNode(dir Dir, n inventory.Node, inventory string, now time.Time) Report {
 	check := &checker{dir: dir, now: now, inventory: inventory, onNode: true, warnsOfCAExpiry: true}
 	if n.Name == "" {
 		n = check.localNode(nil)
 	}
 	check.checkCAs()
-	check.checkLeaves(LeafDir(dir), n)
+	check.checkNodeCerts(LeafDir(dir), n)
 	return check.Report
 }
 
-// checkAllLeaves checks the leaves of all nodes, or of one node if dir is its tls
-// directory. Without an inventory the nodes' addresses are not known, so it checks
-// only their names.
-func (c *checker) checkAllLeaves(known []inventory.Node) {
+// checkAllNodeCerts checks the certificates of every node in a PKI directory, or of one node if c.dir is that node's
+// tls directory. Without an inventory, the nodes' addresses are unknown, so only their names are checked.
+func (c *checker) checkAllNodeCerts(inventoryNodes []inventory.Node) {
 	switch {
 	case c.onNode:
-		c.checkLeaves(LeafDir(c.dir), c.localNode(known))
+		c.checkNodeCerts(LeafDir(c.dir), c.localNode(inventoryNodes))
 	case c.inventory != "":
-		for _, n := range known {
-			c.checkLeaves(c.dir.Node(n.Name), n)
+		for _, n := range inventoryNodes {
+			c.checkNodeCerts(c.dir.Node(n.Name), n)
 		}
-		c.checkUnknownNodes(known)
+		c.checkUnknownNodes(inventoryNodes)
 	default:
 		for _, name := range c.dir.Nodes() {
-			c.checkLeaves(c.dir.Node(name), inventory.Node{Name: name})
+			c.checkNodeCerts(c.dir.Node(name), inventory.Node{Name: name})
 		}
 	}
 }
 
-// localNode returns the node that the server certificate in a tls directory names.
-func (c *checker) localNode(known []inventory.Node) inventory.Node {
+// localNode identifies the node that owns the tls directory c.dir, from the name in its server certificate. If that
+// node isn't in inventoryNodes, the result has only a name, and a finding is recorded if an inventory was given.
+func (c *checker) localNode(inventoryNodes []inventory.Node) inventory.Node {
 	cert, err := ReadCert(LeafDir(c.dir).Cert(ServerLeaf))
 	if err != nil {
 		return inventory.Node{Name: "this node"} // the check of the certificate reports this
 	}
+
 	name := cert.Subject.CommonName
-	if i := slices.IndexFunc(known, func(n inventory.Node) bool { return n.Name == name }); i >= 0 {
-		return known[i]
+	if i := slices.IndexFunc(inventoryNodes, func(n inventory.Node) bool { return n.Name == name }); i >= 0 {
+		return inventoryNodes[i]
 	}
+
 	if c.inventory != "" {
 		c.addCritical(LeafDir(c.dir).Cert(ServerLeaf), fmt.Sprintf("belongs to node %s, which %s does not have", name,
-			c.inventory), c.issueHint(name, true))
+			c.inventory), c.issueHint(name, true /* force */))
 	}
 	return inventory.Node{Name: name}
 }

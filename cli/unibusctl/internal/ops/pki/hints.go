@@ -10,8 +10,8 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// This file has the fixes of findings. If one command is enough, the fix is that command. Each must be safe to follow while the
-// cluster runs.
+// This file builds the hints that tell an operator how to fix a finding. If one command is enough, the hint is that
+// command. Each hint must be safe to follow while the cluster is running.
 
 func (c *checker) inventoryName() string { return cmp.Or(c.inventory, "nodes.env") }
 
@@ -26,27 +26,30 @@ func (c *checker) issueHint(node string, force bool) string {
 	return command
 }
 
-// clockHint is for a certificate that is not valid yet. A new one from a wrong clock would be no better.
+// clockHint is the fix for a certificate that isn't valid yet. Reissuing it with a wrong clock wouldn't help.
 const clockHint = "correct the clock of this machine, or of the one that has made the certificate"
 
-// renewHint returns the fix for the dates of a node's certificate. No certificate outlives its CA, so renewing does not always help.
+// renewHint tells the operator how to fix a node certificate that has expired, expires soon or isn't valid yet.
 func (c *checker) renewHint(node string, role LeafRole, cert *x509.Certificate) string {
+	// A certificate can't outlive its CA. If both expire together, only replacing the CA helps.
 	for _, ca := range c.trustedCAs[role.authority()] {
 		if cert.NotAfter.Equal(ca.NotAfter) {
 			return c.rotateHint(role.authority(), ca)
 		}
 	}
+
 	if c.onNode {
-		return c.issueHint(node, true)
+		return c.issueHint(node, true /* force */)
 	}
 	if c.now.Before(cert.NotBefore) {
-		return clockHint + "; then: " + c.issueHint(node, true)
+		return clockHint + "; then: " + c.issueHint(node, true /* force */)
 	}
 	return bus.Command("unibusctl pki renew --dir %s --inventory %s --yes", c.dir, c.inventoryName()) +
-		"; if no node runs: " + c.issueHint(node, true)
+		"; if no node runs: " + c.issueHint(node, true /* force */)
 }
 
-// rotateHint returns the fix for the dates of a CA, which is the next stage of its replacement.
+// rotateHint tells the operator how to fix a CA that has expired, expires soon or isn't valid yet. The hint is usually
+// the command for the next stage of the CA's rotation (trust, issue, retire).
 func (c *checker) rotateHint(role CA, ca *x509.Certificate) string {
 	if c.now.Before(ca.NotBefore) {
 		return clockHint
@@ -54,22 +57,30 @@ func (c *checker) rotateHint(role CA, ca *x509.Certificate) string {
 	if c.onNode {
 		return "replace the CA from the operator's machine, with pki rotate-ca"
 	}
-	rotation, _ := c.dir.Rotation(role) // without the CA's key, no stage is known
+
+	rotation, _ := c.dir.Rotation(role) // without the CA's key the stage is unknown, and is left empty
+
+	// If the CA expired before its successor started signing, the operator needs the recovery procedure instead.
 	if c.now.After(ca.NotAfter) && rotation.stage != StageIssue {
 		return newCAsHint
 	}
-	stage := map[string]string{"": StageTrust, StageTrust: StageIssue, StageIssue: StageRetire}[rotation.stage]
-	command := bus.Command("unibusctl pki rotate-ca --authority %s --stage %s --dir %s --inventory %s", role.Name(), stage, c.dir, c.inventoryName())
-	if stage == StageTrust && subjectRole(ca) == "" {
+
+	nextStage := map[string]string{"": StageTrust, StageTrust: StageIssue, StageIssue: StageRetire}[rotation.stage]
+	command := bus.Command("unibusctl pki rotate-ca --authority %s --stage %s --dir %s --inventory %s",
+		role.Name(), nextStage, c.dir, c.inventoryName())
+	if nextStage == StageTrust && subjectRole(ca) == "" {
+		// The CA was imported, so the operator must supply its successor too.
 		command += " --client-ca SUCCESSOR.crt --client-ca-key SUCCESSOR.key"
 	}
 	return command
 }
 
-// newCAsHint names no command that makes CAs, because they help only with the other steps, which stop the cluster.
+// newCAsHint refers to the manual rather than to a command, because creating new CAs helps only together with other
+// steps, which stop the cluster.
 const newCAsHint = "follow the steps for lost or expired CAs: unibusctl help certificates"
 
-// restoreHint returns the fix for a missing or invalid file of a CA.
+// restoreHint tells the operator how to fix a missing or invalid CA file. For an empty PKI directory, it suggests
+// creating the CAs.
 func (c *checker) restoreHint(role CA) string {
 	if c.onNode {
 		return fmt.Sprintf("install %s.crt of the PKI directory again", role)

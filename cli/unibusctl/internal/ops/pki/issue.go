@@ -15,10 +15,10 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// Init creates the client CA and the cluster CA in d. If client is not nil, that existing CA becomes the client CA. If any CA
-// file exists, Init creates nothing unless force is set. Replacing the CAs invalidates every certificate that they have
-// signed.
-func (d Dir) Init(issuer Issuer, client *KeyPair, force bool) error {
+// Init creates the client CA and the cluster CA in d. If importedClientCA is not nil, that existing CA becomes the
+// client CA. If any CA file exists, Init creates nothing unless force is set. Replacing the CAs invalidates every
+// certificate that they have signed.
+func (d Dir) Init(issuer Issuer, importedClientCA *KeyPair, force bool) error {
 	for _, role := range CAs() {
 		for _, path := range []string{d.CAKey(role), d.CACert(role)} {
 			if term.Exists(path) && !force {
@@ -28,13 +28,15 @@ func (d Dir) Init(issuer Issuer, client *KeyPair, force bool) error {
 			}
 		}
 	}
+
 	if err := os.MkdirAll(string(d), 0o700); err != nil {
 		return fmt.Errorf("cannot create the PKI directory: %w", err)
 	}
+
 	for _, role := range CAs() {
-		pair := client
+		pair := importedClientCA
 		err := error(nil)
-		if role != ClientCA || client == nil {
+		if role != ClientCA || importedClientCA == nil {
 			pair, err = issuer.NewCA(role)
 		}
 		if err != nil {
@@ -47,8 +49,8 @@ func (d Dir) Init(issuer Issuer, client *KeyPair, force bool) error {
 	return nil
 }
 
-// ReadExternalCA reads a CA of another program, to use it as the client CA. It accepts
-// keys in all forms that OpenSSL writes, except encrypted ones.
+// ReadExternalCA reads and validates a CA that was created outside unibus, for use as the client CA. It accepts keys in
+// all forms that OpenSSL writes, except encrypted ones.
 func ReadExternalCA(certFile, keyFile string) (*KeyPair, error) {
 	cert, err := ReadCert(certFile)
 	if err != nil {
@@ -61,6 +63,7 @@ func ReadExternalCA(certFile, keyFile string) (*KeyPair, error) {
 	if !problem.IsEmpty() {
 		return nil, bus.E(bus.Invalid, "%s %w", certFile, problem.Err())
 	}
+
 	data, err := bus.ReadSecret(keyFile)
 	if err != nil {
 		return nil, err
@@ -77,7 +80,8 @@ func ReadExternalCA(certFile, keyFile string) (*KeyPair, error) {
 	return &KeyPair{Cert: cert, Key: key}, nil
 }
 
-// parseKey reads the first key of a PEM file, in any form that OpenSSL writes.
+// parseKey returns the first private key in PEM data. It accepts the PKCS #8, PKCS #1 and EC forms that OpenSSL writes,
+// and skips blocks of other types.
 func parseKey(data []byte) (crypto.Signer, error) {
 	for {
 		block, rest := pem.Decode(data)
@@ -85,6 +89,7 @@ func parseKey(data []byte) (crypto.Signer, error) {
 			return nil, errors.New("no PEM-encoded private key was found")
 		}
 		data = rest
+
 		var key any
 		var err error
 		switch block.Type {
@@ -97,6 +102,7 @@ func parseKey(data []byte) (crypto.Signer, error) {
 		default:
 			continue
 		}
+
 		if signer, ok := key.(crypto.Signer); ok && err == nil {
 			return signer, nil
 		}
@@ -104,20 +110,23 @@ func parseKey(data []byte) (crypto.Signer, error) {
 	}
 }
 
-// Signers loads both CAs with their private keys. It returns an error if either CA has a problem, because their files may have
-// been swapped.
+// Signers loads both CAs with their private keys. It fails if either CA has a critical problem, because their files may
+// have been swapped.
 func (d Dir) Signers(now time.Time) (map[CA]*KeyPair, error) {
 	check := &checker{dir: d, now: now}
 	check.checkCAs()
 	if f := check.firstCritical(); f != nil {
 		return nil, bus.E(bus.Invalid, "%s %s", f.File, f.ProblemText().Current()).WithHint("%s", bus.ShellLiteral(f.Fix))
 	}
+
 	cas := map[CA]*KeyPair{}
 	for _, role := range CAs() {
 		key, err := readKey(d.CAKey(role))
 		if err != nil {
 			return nil, bus.E(bus.Invalid, "%s %w", d.CAKey(role), err).WithHint("restore that key: no certificate can be signed without it")
 		}
+
+		// During a rotation there are two certificates. Use the one that matches the key.
 		for _, cert := range check.trustedCAs[role] {
 			if samePublicKey(cert.PublicKey, key.Public()) {
 				cas[role] = &KeyPair{Cert: cert, Key: key}
@@ -139,18 +148,20 @@ type IssueResult struct {
 // Issue creates the certificates of the given nodes. It keeps existing certificates that are still correct, and returns any
 // warnings about them. If an existing certificate is incorrect, it returns an error before writing any file. With force it
 // replaces all certificates.
-func (d Dir) Issue(issuer Issuer, inventory string, to []inventory.Node, force bool) (issued []IssueResult, warnings term.Findings, err error) {
+func (d Dir) Issue(issuer Issuer, inventory string, nodes []inventory.Node, force bool) (results []IssueResult, warnings term.Findings, err error) {
 	cas, err := d.Signers(issuer.Now)
 	if err != nil {
 		return nil, nil, err
 	}
+
+	// Check everything first, and collect the writes for later.
 	var writes []func() error
-	for _, n := range to {
+	for _, n := range nodes {
 		for _, role := range LeafRoles() {
 			dir := d.Node(n.Name)
-			made := IssueResult{Node: n.Name, Role: role, File: dir.Cert(role), State: "issued"}
+			result := IssueResult{Node: n.Name, Role: role, File: dir.Cert(role), State: "issued"}
 			if term.Exists(dir.Cert(role)) || term.Exists(dir.Key(role)) {
-				made.State = "replaced"
+				result.State = "replaced"
 				if !force {
 					check := &checker{dir: d, now: issuer.Now, inventory: inventory, trustedCAs: trustedCerts(cas)}
 					cert := check.checkLeaf(dir, role, n)
@@ -159,36 +170,40 @@ func (d Dir) Issue(issuer Issuer, inventory string, to []inventory.Node, force b
 							f.File, f.ProblemText().Current()).WithHint("%s", bus.ShellLiteral(f.Fix))
 					}
 					warnings = append(warnings, check.Findings...)
-					made.State = "kept"
-					made.Expires = cert.NotAfter.UTC()
+					result.State = "kept"
+					result.Expires = cert.NotAfter.UTC()
 				}
 			}
-			at := len(issued)
-			issued = append(issued, made)
-			if made.State == "kept" {
+
+			index := len(results)
+			results = append(results, result)
+			if result.State == "kept" {
 				continue
 			}
+
 			if err := issuer.CheckCanIssue(cas[role.authority()], n, role); err != nil {
 				return nil, warnings, err
 			}
 			writes = append(writes, func() error {
 				cert, err := d.issueLeaf(issuer, cas, n, role, force)
 				if err == nil {
-					issued[at].Expires = cert.NotAfter.UTC()
+					results[index].Expires = cert.NotAfter.UTC()
 				}
 				return err
 			})
 		}
 	}
+
 	for _, write := range writes {
 		if err := write(); err != nil {
 			return nil, warnings, err
 		}
 	}
-	return issued, warnings, nil
+	return results, warnings, nil
 }
 
-// issueLeaf makes one certificate and writes it.
+// issueLeaf creates a key and certificate for one of node n's roles, and writes them to the node's directory in d.
+// Existing files are replaced only if force is set.
 func (d Dir) issueLeaf(issuer Issuer, cas map[CA]*KeyPair, n inventory.Node, role LeafRole, force bool) (*x509.Certificate, error) {
 	dir := d.Node(n.Name)
 	if err := os.MkdirAll(string(dir), 0o700); err != nil {
@@ -204,6 +219,7 @@ func (d Dir) issueLeaf(issuer Issuer, cas map[CA]*KeyPair, n inventory.Node, rol
 // CheckCanIssue returns an error if clients would reject a certificate that this CA issues for a node. A corporate CA may have
 // name constraints, and every node certificate also includes the node's name and localhost.
 func (i Issuer) CheckCanIssue(ca *KeyPair, n inventory.Node, role LeafRole) error {
+	// Issue a throwaway certificate, and verify it as a client would.
 	leaf, err := i.NewLeaf(ca, role, n.Name, NodeNames(n, role))
 	if err != nil {
 		return err

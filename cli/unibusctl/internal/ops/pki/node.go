@@ -17,7 +17,7 @@ import (
 // NodeFiles returns the certificates and keys to install on a node, named relative to its etc directory. It never includes the
 // CAs' private keys. inventory is the name of the inventory file, for use in error hints.
 func (d Dir) NodeFiles(inventory, node string) ([]remote.File, error) {
-	var out []remote.File
+	var files []remote.File
 	for _, ca := range CAs() {
 		data, err := bus.ReadText(d.CACert(ca))
 		if errors.Is(err, fs.ErrNotExist) {
@@ -27,62 +27,66 @@ func (d Dir) NodeFiles(inventory, node string) ([]remote.File, error) {
 		if err != nil {
 			return nil, fmt.Errorf("cannot read a certificate: %w", err)
 		}
-		out = append(out, remote.File{Name: caFile(ca), Mode: 0o644, Data: data})
+		files = append(files, remote.File{Name: caFile(ca), Mode: 0o644, Data: data})
 	}
+
 	dir := d.Node(node)
-	for _, leaf := range LeafRoles() {
-		certificate, err := bus.ReadText(dir.Cert(leaf))
+	for _, role := range LeafRoles() {
+		certificate, err := bus.ReadText(dir.Cert(role))
 		var key []byte
 		if err == nil {
-			key, err = bus.ReadSecret(dir.Key(leaf))
+			key, err = bus.ReadSecret(dir.Key(role))
 		}
 		if errors.Is(err, fs.ErrNotExist) {
-			return nil, bus.E(bus.NotFound, "node %s is missing the certificate %s or its private key", node, dir.Cert(leaf)).
+			return nil, bus.E(bus.NotFound, "node %s is missing the certificate %s or its private key", node, dir.Cert(role)).
 				WithHint("unibusctl pki issue --dir %s --inventory %s --node %s", d, inventory, node)
 		}
 		if err != nil {
 			return nil, err
 		}
-		out = append(out,
-			remote.File{Name: leafFile(leaf), Mode: 0o644, Data: certificate},
-			remote.File{Name: leafKeyFile(leaf), Mode: 0o600, Data: key})
+		files = append(files,
+			remote.File{Name: leafFile(role), Mode: 0o644, Data: certificate},
+			remote.File{Name: leafKeyFile(role), Mode: 0o600, Data: key})
 	}
-	return out, nil
+	return files, nil
 }
 
-// Ensure issues the certificates of a node if they are missing, have other names than its row, or expire soon. It reports whether
-// it has replaced any.
+// Ensure issues node n's certificates if they are missing. It replaces all of them if any is invalid, doesn't match the
+// node's addresses in the inventory, or expires soon. It reports whether it replaced them.
 func (d Dir) Ensure(issuer Issuer, inv *inventory.Inventory, n inventory.Node) (replaced bool, err error) {
-	_, warnings, err := d.Issue(issuer, inv.Path, []inventory.Node{n}, false)
+	_, warnings, err := d.Issue(issuer, inv.Path, []inventory.Node{n}, false /* force */)
 	if err == nil && len(warnings) == 0 {
 		return false, nil
 	}
-	_, _, err = d.Issue(issuer, inv.Path, []inventory.Node{n}, true)
+	_, _, err = d.Issue(issuer, inv.Path, []inventory.Node{n}, true /* force */)
 	return err == nil, err
 }
 
-// HasOtherNames reports whether a node's certificate in d is for other addresses than the inventory now gives it. It returns
-// false if the certificate can't be read.
+// HasOtherNames reports whether the host names in a node's certificate in d differ from those that the inventory
+// requires. It returns false if the certificate can't be read.
 func (d Dir) HasOtherNames(n inventory.Node, role LeafRole) bool {
 	cert, err := ReadCert(d.Node(n.Name).Cert(role))
 	wanted := NodeNames(n, role)
 	return err == nil && (len(subtract(wanted, Names(cert))) > 0 || len(subtract(Names(cert), wanted)) > 0)
 }
 
-// Draft fills another directory with the certificates that the nodes of inv need, and leaves d as it is. It copies those that
-// are right, and issues the others: a server certificate may name every node, so a new node outdates them all.
+// Draft fills the directory draft with the certificates that the nodes of inv need, without changing d. It copies the
+// certificates in d that are still correct, and issues the rest. A server certificate may list every node's name, so
+// adding a node can make all of them outdated.
 func (d Dir) Draft(issuer Issuer, inv *inventory.Inventory, draft Dir) error {
 	check := &checker{dir: d, now: issuer.Now, inventory: inv.Path, trustedCAs: map[CA][]*x509.Certificate{}}
 	for _, ca := range CAs() {
 		if err := copyFile(d.CACert(ca), draft.CACert(ca), 0o644); err != nil {
 			return err
 		}
-		check.trustedCAs[ca], _ = ReadCerts(d.CACert(ca)) // the check of the configuration reports a damaged one
+		check.trustedCAs[ca], _ = ReadCerts(d.CACert(ca)) // the configuration check reports a corrupt file
 	}
+
 	for _, n := range inv.Nodes {
 		for _, role := range LeafRoles() {
 			check.Findings = nil
 			check.checkLeaf(d.Node(n.Name), role, n)
+
 			var err error
 			if check.firstCritical() == nil {
 				err = copyLeaf(d.Node(n.Name), draft.Node(n.Name), role)
@@ -97,6 +101,7 @@ func (d Dir) Draft(issuer Issuer, inv *inventory.Inventory, draft Dir) error {
 	return nil
 }
 
+// issueInto issues one of node n's certificates with the CAs in d, and writes it to the directory draft.
 func (d Dir) issueInto(draft Dir, issuer Issuer, n inventory.Node, role LeafRole) error {
 	cas, err := d.Signers(issuer.Now)
 	if err != nil {
@@ -105,11 +110,11 @@ func (d Dir) issueInto(draft Dir, issuer Issuer, n inventory.Node, role LeafRole
 	if err := issuer.CheckCanIssue(cas[role.authority()], n, role); err != nil {
 		return err
 	}
-	_, err = draft.issueLeaf(issuer, cas, n, role, true)
+	_, err = draft.issueLeaf(issuer, cas, n, role, true /* force */)
 	return err
 }
 
-// Accept takes the certificates of a Draft into d.
+// Accept copies the node certificates and keys from draft, which [Dir.Draft] filled, into d.
 func (d Dir) Accept(inv *inventory.Inventory, draft Dir) error {
 	for _, n := range inv.Nodes {
 		for _, role := range LeafRoles() {
@@ -136,5 +141,5 @@ func copyFile(from, to string, mode fs.FileMode) error {
 	if err != nil {
 		return fmt.Errorf("cannot copy a certificate: %w", err)
 	}
-	return term.WriteFile(to, data, mode, true)
+	return term.WriteFile(to, data, mode, true /* force */)
 }

@@ -74,7 +74,7 @@ func CertStatuses(dir Dir, known []inventory.Node, now time.Time) []CertStatus {
 		}
 	}
 	leaves := []LeafDir{LeafDir(dir)}
-	if !hasLeaf(leaves[0]) {
+	if !hasNodeCerts(leaves[0]) {
 		leaves = nil
 		for _, name := range names {
 			leaves = append(leaves, dir.Node(name))
@@ -163,7 +163,7 @@ func (c *CertStatus) Compare(dir Dir, cert *x509.Certificate, now time.Time) {
 		return
 	}
 	leaves := dir.Node(cert.Subject.CommonName)
-	if hasLeaf(LeafDir(dir)) {
+	if hasNodeCerts(LeafDir(dir)) {
 		leaves = LeafDir(dir)
 	}
 	if onDisk, err := ReadCert(leaves.Cert(role)); err == nil && !onDisk.Equal(cert) {
