@@ -16,23 +16,24 @@ import (
 	"unibus.internal/internal/applimit"
 )
 
-// Collector is a prometheus.Collector. A scrape gets the result of the last Refresh, because asking the servers takes seconds
-// while one is down.
+// Collector is a prometheus.Collector. A scrape gets the result of the last Refresh, because querying the servers takes
+// seconds while one is down.
 type Collector struct {
 	view          *lease.View
 	reservations  func(bus.AppAccount) *bus.AppReservations
 	mostConsumers func() map[bus.AppAccount]int
 
-	usage, limit, reserved, singles, bounded *prometheus.Desc
+	usage, limit, reserved, singleReplicaStreams, bounded *prometheus.Desc
 
-	mu         sync.Mutex
-	accounts   []bus.AppAccountInfo
-	measuredAt time.Time
-	isUnread   bool // no scrape has read accounts yet
+	mu               sync.Mutex
+	accounts         []bus.AppAccountInfo
+	measuredAt       time.Time
+	isAwaitingScrape bool // no scrape has read accounts since the last Refresh
 }
 
-// New returns a Collector that asks the servers over the connection of view. reservations and mostConsumers return nil if they
-// do not know.
+// New returns a Collector that queries the servers over view's connection. reservations returns the space that an
+// account's streams reserve, and mostConsumers each account's highest number of consumers on one stream. Both return
+// nil if the value is unknown.
 func New(view *lease.View, reservations func(bus.AppAccount) *bus.AppReservations, mostConsumers func() map[bus.AppAccount]int) *Collector {
 	return &Collector{
 		view: view, reservations: reservations, mostConsumers: mostConsumers,
@@ -46,7 +47,7 @@ func New(view *lease.View, reservations func(bus.AppAccount) *bus.AppReservation
 			[]string{"app_account", "resource"}, nil),
 		limit: prometheus.NewDesc("unibus_app_account_limit", "An account's limit for a resource, in the same unit as unibus_app_account_usage.",
 			[]string{"app_account", "resource"}, nil),
-		singles: prometheus.NewDesc("unibus_app_account_single_replica_streams",
+		singleReplicaStreams: prometheus.NewDesc("unibus_app_account_single_replica_streams",
 			"Streams of an application account that have only one replica.", []string{"app_account"}, nil),
 		bounded: prometheus.NewDesc("unibus_app_account_bounded",
 			"1 if high disk or memory usage in an account is harmless, because max_bytes caps its streams below the limit. Any "+
@@ -55,19 +56,25 @@ func New(view *lease.View, reservations func(bus.AppAccount) *bus.AppReservation
 	}
 }
 
-// maxUnreadAge is how old a result may get while nobody scrapes.
+// maxUnreadAge is how old the cached result may get while nobody scrapes it.
 const maxUnreadAge = 2 * time.Minute
 
-// Refresh asks the servers, unless nobody has read the last result and it is recent. After a failure nothing is exported.
+// Refresh queries the servers for the usage and limits of all application accounts, and caches them for Collect. If the
+// query fails, nothing is exported until a later one succeeds.
 func (c *Collector) Refresh(ctx context.Context) {
+	// Skip the query if the last result is recent and hasn't been scraped yet, or if the cluster's storage format level
+	// is too old.
 	c.mu.Lock()
-	canWait := c.isUnread && c.view.Config().Now().Sub(c.measuredAt).Abs() < maxUnreadAge
+	canSkip := c.isAwaitingScrape && c.view.Config().Now().Sub(c.measuredAt).Abs() < maxUnreadAge
 	c.mu.Unlock()
-	if canWait || c.view.Level() < stream.Level9 {
+	if canSkip || c.view.Level() < stream.Level9 {
 		return
 	}
+
 	var list bus.AppAccountList
-	mostConsumers := c.mostConsumers() // listing the consumers is the most expensive part of a survey
+
+	// Listing consumers is the most expensive part of the survey, so skip it if their counts are already known.
+	mostConsumers := c.mostConsumers()
 	nodes, err := c.view.Nodes(ctx)
 	if err == nil {
 		list, err = sys.AppSurvey{Conn: c.view.Config().Conn, Nodes: nodes, SkipsConsumers: mostConsumers != nil}.Run(ctx)
@@ -75,14 +82,16 @@ func (c *Collector) Refresh(ctx context.Context) {
 	if err != nil {
 		list.Accounts = nil
 	}
+
 	for i, a := range list.Accounts {
 		list.Accounts[i].Usage.Consumers = max(a.Usage.Consumers, mostConsumers[a.Name])
 	}
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.accounts = list.Accounts
 	c.measuredAt = c.view.Config().Now()
-	c.isUnread = true
+	c.isAwaitingScrape = true
 }
 
 // Describe implements prometheus.Collector.
@@ -90,7 +99,7 @@ func (c *Collector) Describe(to chan<- *prometheus.Desc) {
 	to <- c.usage
 	to <- c.limit
 	to <- c.reserved
-	to <- c.singles
+	to <- c.singleReplicaStreams
 	to <- c.bounded
 }
 
@@ -98,20 +107,22 @@ func (c *Collector) Describe(to chan<- *prometheus.Desc) {
 func (c *Collector) Collect(to chan<- prometheus.Metric) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.isUnread = false
+	c.isAwaitingScrape = false
+
 	for _, a := range c.accounts {
 		name := string(a.Name)
 		c.collectLimits(to, a)
-		singles := 0
+		singleReplicaCount := 0
 		for _, s := range a.Streams {
 			if s.SingleReplica {
-				singles++
+				singleReplicaCount++
 			}
 		}
-		to <- prometheus.MustNewConstMetric(c.singles, prometheus.GaugeValue, float64(singles), name)
+		to <- prometheus.MustNewConstMetric(c.singleReplicaStreams, prometheus.GaugeValue, float64(singleReplicaCount), name)
 	}
 }
 
+// collectLimits exports each of an account's limits, along with the usage and the reserved space where those are known.
 func (c *Collector) collectLimits(to chan<- prometheus.Metric, a bus.AppAccountInfo) {
 	reservations := c.reservations(a.Name)
 	for _, limit := range applimit.Of(a.Limits) {
@@ -127,6 +138,7 @@ func (c *Collector) collectLimits(to chan<- prometheus.Metric, a bus.AppAccountI
 	}
 }
 
+// boundedMetric returns the gauge that shows whether max_bytes keeps an account's streams below its limit.
 func (c *Collector) boundedMetric(isBounded bool, labels ...string) prometheus.Metric {
 	value := 0.0
 	if isBounded {

@@ -11,7 +11,7 @@ import (
 func TestAccountHistoryCountsNewMessages(t *testing.T) {
 	history := &samples{}
 	for minute, lastSeqs := range []map[string]uint64{{"A": 1000}, {"A": 1010, "B": 5000}, {"B": 5003}, {"B": 1}} {
-		f := &figures{}
+		f := &mergedStats{}
 		for name, last := range lastSeqs {
 			f.streams = append(f.streams, &bus.AppStreamInfo{Account: "shop", Name: name, LastSeq: last, Messages: 1})
 		}

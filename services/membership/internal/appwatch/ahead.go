@@ -12,8 +12,9 @@ const (
 	attentionConsumerAhead bus.AttentionKind = "consumer_ahead"
 )
 
-// followAhead records since when the consumer has stayed at one position beyond the end of this node's replica of the stream.
-func (r *consumerRecord) followAhead(s *serverStream, last *consumerRecord) {
+// updateAheadSince sets r.AheadSince to when the consumer's position got stuck beyond the end of s, the local replica
+// of its stream. It is zero if the consumer isn't ahead. last is the record from the previous poll.
+func (r *consumerRecord) updateAheadSince(s *serverStream, last *consumerRecord) {
 	switch {
 	case r.Position <= s.State.LastSeq:
 		r.AheadSince = time.Time{}
@@ -24,12 +25,12 @@ func (r *consumerRecord) followAhead(s *serverStream, last *consumerRecord) {
 	}
 }
 
-// isAheadOf reports whether a later reading from the stream's leader confirms that the consumer is ahead. The consumer's own
-// node can't decide this, because its replica of the stream may still be catching up.
+// isAheadOf reports whether a later poll of the stream's leader confirms that the consumer's position is beyond the end
+// of the stream. The consumer's own node can't decide this, because its replica of the stream may still be catching up.
 func (r *consumerRecord) isAheadOf(s *streamRecord) bool {
 	if r.AheadSince.IsZero() || r.Condition.NeedsAttention() || r.LossesIntended {
 		return false
 	}
 	isConfirmed := s.Leader != "" && s.MeasuredAt.After(r.AheadSince) && r.Position > s.LastSeq
-	return isConfirmed && r.MeasuredAt.Sub(r.AheadSince) >= minPatience
+	return isConfirmed && r.MeasuredAt.Sub(r.AheadSince) >= minGracePeriod
 }

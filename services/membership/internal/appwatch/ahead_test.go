@@ -26,10 +26,10 @@ func TestConsumerAheadOfItsStream(t *testing.T) {
 		if tt.isIntended {
 			c.Config.Metadata.Losses = "intended"
 		}
-		r := judgeConsumer("shop", s, c, nil, start)
+		r := evaluateConsumer("shop", s, c, nil, start)
 		for r.MeasuredAt.Sub(start) < tt.duration {
 			c.Delivered.StreamSeq += tt.step
-			r = judgeConsumer("shop", s, c, r, r.MeasuredAt.Add(readInterval))
+			r = evaluateConsumer("shop", s, c, r, r.MeasuredAt.Add(readInterval))
 		}
 		leader := &streamRecord{AppStreamInfo: bus.AppStreamInfo{Leader: "n2", LastSeq: tt.leaderEnd, MeasuredAt: r.MeasuredAt}}
 		if got := r.isAheadOf(leader); got != tt.want {

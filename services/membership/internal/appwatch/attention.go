@@ -11,47 +11,54 @@ import (
 	"unibus.internal/internal/applimit"
 )
 
-// Attention returns all that is wrong in the accounts that v allows, the worst first. It has one item for each stream and kind of
-// fault, however many consumers have that fault.
+// Attention returns the problems in the accounts that v allows, and how complete the statistics behind them are. Site
+// problems come first, then stream and consumer problems from the worst down, then account limits. Consumers of one
+// stream that have the same problem share one item.
 func (w *Watcher) Attention(v Visibility) ([]bus.AttentionItem, bus.AppCoverage) {
-	f := w.current()
-	visible, _ := f.visibleAccounts(v, bus.AppFiguresQuery{}) // only a named account can be unknown
-	type fault struct {
+	stats := w.current()
+	visible, _ := stats.visibleAccounts(v, bus.AppFiguresQuery{}) // fails only if the query names an account
+
+	type problemKey struct {
 		streamKey
 		condition bus.AppCondition
 	}
-	faulty := map[fault][]*consumerRecord{}
-	for _, c := range f.consumers {
+	consumersByProblem := map[problemKey][]*consumerRecord{}
+	for _, c := range stats.consumers {
 		if !c.Condition.NeedsAttention() {
-			break
+			break // the list is sorted worst first, so the rest are healthy
 		}
-		key := fault{c.key().streamKey, c.Condition}
-		faulty[key] = append(faulty[key], c)
+		key := problemKey{c.key().streamKey, c.Condition}
+		consumersByProblem[key] = append(consumersByProblem[key], c)
 	}
+
 	var items []bus.AttentionItem
-	for _, s := range f.sites {
+	for _, s := range stats.sites {
 		if visible[s.Account] {
 			items = append(items, s.items...)
 		}
 	}
+
 	for _, condition := range conditionOrder {
-		for _, s := range f.streams {
+		for _, s := range stats.streams {
 			if !visible[s.Account] || !condition.NeedsAttention() {
 				continue
 			}
+
+			// A stream that is silent only because remote sites are disconnected gets no item.
 			if isExpected := condition == bus.AppSilent && isOnlyAwaitingSites(s); slices.Contains(s.Faults, condition) && !isExpected {
 				items = append(items, streamItem(s, condition))
 			}
-			// An unavailable consumer gets no item: the health of the nodes already reports the cause.
-			if consumers := faulty[fault{streamKey{s.Account, s.Name}, condition}]; len(consumers) > 0 && condition != bus.AppUnavailable {
+			// An unavailable consumer gets no item, because the node health checks already report the cause.
+			if consumers := consumersByProblem[problemKey{streamKey{s.Account, s.Name}, condition}]; len(consumers) > 0 && condition != bus.AppUnavailable {
 				items = append(items, consumersItem(consumers))
 			}
 		}
 	}
+
 	for _, name := range slices.Sorted(maps.Keys(visible)) {
-		items = append(items, accountItems(name, f.accounts[name], w.cfg.Reservations(name))...)
+		items = append(items, accountItems(name, stats.accounts[name], w.cfg.Reservations(name))...)
 	}
-	return items, f.coverage(v, visible)
+	return items, stats.coverage(v, visible)
 }
 
 func fullName(account bus.AppAccount, stream string) string { return string(account) + "/" + stream }
@@ -60,10 +67,12 @@ func showCommand(account bus.AppAccount, stream string) string {
 	return bus.Command("unibusctl stream show %s", fullName(account, stream))
 }
 
-func streamItem(s *bus.AppStreamInfo, fault bus.AppCondition) bus.AttentionItem {
+// streamItem returns the attention item that describes one problem of stream s to the operator.
+func streamItem(s *bus.AppStreamInfo, problem bus.AppCondition) bus.AttentionItem {
 	item := bus.AttentionItem{Account: s.Account, Stream: s.Name, Next: showCommand(s.Account, s.Name), Urgent: true}
 	name := "Stream " + bus.ShellQuote(fullName(s.Account, s.Name))
-	switch fault {
+
+	switch problem {
 	case bus.AppLosing:
 		item.Kind = bus.AttentionStreamLosing
 		item.What = fmt.Sprintf("%s loses jobs that no consumer matches: retention has removed at least %d.", name, s.Lost)
@@ -83,34 +92,34 @@ func streamItem(s *bus.AppStreamInfo, fault bus.AppCondition) bus.AttentionItem 
 		item.Urgent = s.Retention == "interest" || s.Vanished[0].Skipped
 		item.What = describeVanished(s)
 	case bus.AppSilent:
-		o := originWith(s, fault)
+		origin := findOrigin(s, problem)
 		item.Kind = bus.AttentionStreamSilent
-		item.What = fmt.Sprintf("%s has heard nothing from its origin %s for %s.", name, describeOrigin(o),
-			formatMinutes(s.MeasuredAt.Sub(o.SilentSince)))
+		item.What = fmt.Sprintf("%s has heard nothing from its origin %s for %s.", name, describeOrigin(origin),
+			formatMinutes(s.MeasuredAt.Sub(origin.SilentSince)))
 	case bus.AppDiverged:
 		item.Kind = bus.AttentionStreamDiverged
 		item.What = fmt.Sprintf("%s is no true mirror: its origin %s was created again, and it skips the sequence numbers that it had.",
-			name, bus.ShellQuote(originWith(s, fault).Name))
+			name, bus.ShellQuote(findOrigin(s, problem).Name))
 	case bus.AppBehind:
-		o := originWith(s, fault)
+		origin := findOrigin(s, problem)
 		item.Kind = bus.AttentionStreamBehind
 		item.Urgent = false
-		item.What = fmt.Sprintf("%s falls behind its origin %s: %d messages are still to be copied.", name, describeOrigin(o), o.Lag)
+		item.What = fmt.Sprintf("%s falls behind its origin %s: %d messages are still to be copied.", name, describeOrigin(origin), origin.Lag)
 	case bus.AppFull:
 		item.Kind = bus.AttentionStreamFull
 		item.What = name + " is full, and refuses new messages."
 	case bus.AppNearlyFull:
 		item.Kind = bus.AttentionStreamNearlyFull
 		item.Urgent = false
-		then := "refuses new messages"
+		consequence := "refuses new messages"
 		if s.Discard == "old" {
-			then = "discards messages that nobody has consumed"
+			consequence = "discards messages that nobody has consumed"
 		}
-		item.What = fmt.Sprintf("%s is %d%% full. At its limit it %s.", name, s.PercentFull, then)
+		item.What = fmt.Sprintf("%s is %d%% full. At its limit it %s.", name, s.PercentFull, consequence)
 		if s.Kind == bus.AppObjectStore {
 			item.What = fmt.Sprintf("%s is %d%% full, and refuses each object that is larger than the rest.", name, s.PercentFull)
 		}
-	default:
+	default: // bus.AppUnavailable
 		item.Kind = bus.AttentionStreamUnavailable
 		item.What = name + " is unavailable: it has no leader."
 		if s.Replicas == 1 {
@@ -127,8 +136,9 @@ func describeOrigin(o bus.AppOrigin) string {
 	return bus.ShellQuote(o.Name)
 }
 
-// originWith returns the first origin of s that has the condition. Silence doesn't count if the origin's site is away.
-func originWith(s *bus.AppStreamInfo, condition bus.AppCondition) bus.AppOrigin {
+// findOrigin returns the first stream that s mirrors or sources that has the given condition, or the zero value. A
+// silent origin doesn't count if it is at a disconnected site.
+func findOrigin(s *bus.AppStreamInfo, condition bus.AppCondition) bus.AppOrigin {
 	for _, o := range s.Origins {
 		if isExpected := o.SiteAway && condition == bus.AppSilent; o.Condition == condition && !isExpected {
 			return o
@@ -137,14 +147,17 @@ func originWith(s *bus.AppStreamInfo, condition bus.AppCondition) bus.AppOrigin 
 	return bus.AppOrigin{}
 }
 
+// describeVanished returns a message about the durable consumer of s that most recently disappeared while it had a
+// backlog. s.Vanished must not be empty.
 func describeVanished(s *bus.AppStreamInfo) string {
-	v := s.Vanished[0]
-	text := fmt.Sprintf("Consumer %s of %s vanished %s ago, with a backlog of %d", bus.ShellQuote(v.Name),
-		bus.ShellQuote(fullName(s.Account, s.Name)), formatMinutes(max(time.Minute, s.MeasuredAt.Sub(v.LastSeenAt))), v.Backlog)
+	consumer := s.Vanished[0]
+	text := fmt.Sprintf("Consumer %s of %s vanished %s ago, with a backlog of %d", bus.ShellQuote(consumer.Name),
+		bus.ShellQuote(fullName(s.Account, s.Name)), formatMinutes(max(time.Minute, s.MeasuredAt.Sub(consumer.LastSeenAt))), consumer.Backlog)
+
 	switch {
 	case s.Retention == "interest":
 		text += ", which the stream does not keep for it"
-	case v.Skipped:
+	case consumer.Skipped:
 		text += ". It was created again, and skips messages of that backlog"
 	}
 	if len(s.Vanished) > 1 {
@@ -153,51 +166,57 @@ func describeVanished(s *bus.AppStreamInfo) string {
 	return text + "."
 }
 
+// describeLosses lists the ways in which a consumer has lost messages, with a count for each.
 func describeLosses(c *consumerRecord) string {
-	var ways []string
+	var causes []string
 	if c.GivenUp > 0 {
-		ways = append(ways, fmt.Sprintf("it has given up at least %d at its max_deliver", c.GivenUp))
+		causes = append(causes, fmt.Sprintf("it has given up at least %d at its max_deliver", c.GivenUp))
 	}
 	if c.Expired > 0 {
-		ways = append(ways, fmt.Sprintf("retention has removed at least %d before it acknowledged them", c.Expired))
+		causes = append(causes, fmt.Sprintf("retention has removed at least %d before it acknowledged them", c.Expired))
 	}
-	if unread := excess(c.Lost, c.GivenUp+c.Expired); unread > 0 {
-		ways = append(ways, fmt.Sprintf("retention has removed at least %d before it read them", unread))
+
+	// c.Lost is the total, so the remainder was removed before delivery.
+	if unread := subOrZero(c.Lost, c.GivenUp+c.Expired); unread > 0 {
+		causes = append(causes, fmt.Sprintf("retention has removed at least %d before it read them", unread))
 	}
-	return strings.Join(ways, "; ")
+	return strings.Join(causes, "; ")
 }
 
-// consumersItem describes consumers of one stream that have the same condition. consumers must be sorted with the worst first.
+// consumersItem returns one attention item for consumers of the same stream that have the same condition. It describes
+// the first consumer and counts the rest, so consumers must be sorted worst first.
 func consumersItem(consumers []*consumerRecord) bus.AttentionItem {
 	c := consumers[0]
 	item := bus.AttentionItem{Account: c.Account, Stream: c.Stream, Consumer: c.Name, Next: showCommand(c.Account, c.Stream), Urgent: true}
-	var fault string
+
+	var problem string
 	switch c.Condition {
 	case bus.AppLosing:
 		item.Kind = bus.AttentionConsumerLosing
-		fault = "loses messages: " + describeLosses(c)
+		problem = "loses messages: " + describeLosses(c)
 	case bus.AppStalled:
 		item.Kind = bus.AttentionConsumerStalled
-		fault = fmt.Sprintf("is stalled: %d pending, %d unacknowledged, and no progress for %s", c.Pending, c.Unacked,
+		problem = fmt.Sprintf("is stalled: %d pending, %d unacknowledged, and no progress for %s", c.Pending, c.Unacked,
 			formatMinutes(c.MeasuredAt.Sub(c.StalledSince)))
 	case appAhead:
 		item.Kind = attentionConsumerAhead
-		fault = fmt.Sprintf("is ahead of its stream, and will miss all new messages up to sequence %d", c.Position)
+		problem = fmt.Sprintf("is ahead of its stream, and will miss all new messages up to sequence %d", c.Position)
 	case bus.AppRepeating:
 		item.Kind = bus.AttentionConsumerRepeating
 		item.Urgent = false
-		fault = "repeats its work"
-		if r := c.Repeats; r != nil { // a node of an earlier release passes on only the condition
-			fault += fmt.Sprintf(": %d deliveries of at most %d messages", r.Deliveries, r.Messages)
+		problem = "repeats its work"
+		if r := c.Repeats; r != nil { // nodes of earlier releases forward the condition without these details
+			problem += fmt.Sprintf(": %d deliveries of at most %d messages", r.Deliveries, r.Messages)
 		}
-	default:
+	default: // bus.AppBehind
 		item.Kind = bus.AttentionConsumerBehind
 		item.Urgent = false
-		from, since := c.Growth.beginning()
-		fault = fmt.Sprintf("falls behind: its pending messages have grown from %d to %d in %s", from, c.Pending,
+		initialPending, since := c.Growth.beginning()
+		problem = fmt.Sprintf("falls behind: its pending messages have grown from %d to %d in %s", initialPending, c.Pending,
 			formatMinutes(c.MeasuredAt.Sub(since)))
 	}
-	item.What = fmt.Sprintf("Consumer %s of %s %s.", bus.ShellQuote(c.Name), bus.ShellQuote(fullName(c.Account, c.Stream)), fault)
+
+	item.What = fmt.Sprintf("Consumer %s of %s %s.", bus.ShellQuote(c.Name), bus.ShellQuote(fullName(c.Account, c.Stream)), problem)
 	if len(consumers) > 1 {
 		item.What += fmt.Sprintf(" The stream has %d such consumers.", len(consumers))
 	}
@@ -211,23 +230,26 @@ func formatMinutes(d time.Duration) string {
 	return fmt.Sprintf("%d h", d/time.Hour)
 }
 
-// accountItems judges an account as the alerts UnibusAppAccountNearLimit and UnibusAppAccountReserved do. r may be nil.
-func accountItems(name bus.AppAccount, a *accountFigures, r *bus.AppReservations) (items []bus.AttentionItem) {
-	for _, limit := range applimit.Of(a.limits) {
-		allowed := limit.Get(a.limits)
-		reservation, _ := limit.Reservation(r)
+// accountItems returns an attention item for each limit that an account has nearly used up or nearly reserved. It
+// applies the same rules as the alerts UnibusAppAccountNearLimit and UnibusAppAccountReserved. reservations may be nil.
+func accountItems(name bus.AppAccount, account *accountStats, reservations *bus.AppReservations) (items []bus.AttentionItem) {
+	for _, limit := range applimit.Of(account.limits) {
+		allowed := limit.Get(account.limits)
+		reservation, _ := limit.Reservation(reservations)
 		item := bus.AttentionItem{Account: name, Next: bus.Command("unibusctl account show %s", name)}
-		used := percentOf(float64(limit.Get(a.usage)), allowed)
-		reserved := percentOf(float64(reservation.Reserved), allowed)
-		if used > nearlyFullPercent && !reservation.IsBounded(allowed) {
+		usedPercent := percentOf(float64(limit.Get(account.usage)), allowed)
+		reservedPercent := percentOf(float64(reservation.Reserved), allowed)
+
+		// High usage is harmless if max_bytes keeps the streams below the limit.
+		if usedPercent > nearlyFullPercent && !reservation.IsBounded(allowed) {
 			item.Kind = bus.AttentionAccountNearLimit
-			item.What = fmt.Sprintf("Account %s uses %d%% of its limit of %s.", name, int(used), limit.Label())
+			item.What = fmt.Sprintf("Account %s uses %d%% of its limit of %s.", name, int(usedPercent), limit.Label())
 			items = append(items, item)
 		}
-		if reserved > nearlyFullPercent {
+		if reservedPercent > nearlyFullPercent {
 			item.Kind = bus.AttentionAccountReserved
 			item.What = fmt.Sprintf("The streams of account %s reserve %d%% of its %s. A new stream that needs more than the rest is refused.",
-				name, int(reserved), limit.Label())
+				name, int(reservedPercent), limit.Label())
 			items = append(items, item)
 		}
 	}

@@ -7,96 +7,104 @@ import (
 )
 
 const (
-	// minPatience is how long a stall, a silence or a growth must last, unless a setting allows more.
-	minPatience = time.Minute
-	// maxHistoryGap is the longest time between two readings that are still compared with each other. A longer gap is an outage,
-	// in which no consumer could work.
+	// minGracePeriod is how long a stall, a silent origin or a growing backlog must last before it is reported.
+	// Settings can extend it.
+	minGracePeriod = time.Minute
+	// maxHistoryGap is the longest time between two polls that are still compared with each other. A longer gap counts
+	// as an outage, during which no consumer could make progress.
 	maxHistoryGap = 2*maxReadInterval + readInterval
 )
 
-// consumerRecord has the figures of a consumer, and what its next reading is compared with. Nodes of other releases read and write
-// it too, so any part may be absent. What its pointers lead to never changes.
+// consumerRecord holds a consumer's statistics, and the history needed to evaluate the next poll. Nodes of other
+// releases exchange it too, so any field may be absent. The values that its pointers refer to are immutable.
 type consumerRecord struct {
 	bus.AppConsumerInfo
-	IsSingle bool   `json:"single,omitzero"` // it has one replica
-	AckFloor uint64 `json:"ack_floor,omitzero"`
-	Position uint64 `json:"position,omitzero"` // in the stream, of its newest delivery
+	IsSingleReplica bool   `json:"single,omitzero"`
+	AckFloor        uint64 `json:"ack_floor,omitzero"` // as a consumer sequence, comparable with Deliveries
+	Position        uint64 `json:"position,omitzero"`  // stream sequence of the newest delivery
 
-	Tally     *bus.AppRepeats `json:"tally,omitempty"`     // repeats that are no fault so far
-	Inherited *uint64         `json:"inherited,omitempty"` // see countInherited
+	RepeatTally    *bus.AppRepeats `json:"tally,omitempty"`     // redeliveries that don't amount to a problem yet
+	InitialBacklog *uint64         `json:"inherited,omitempty"` // see initialBacklogOf
 
-	AheadSince time.Time `json:"ahead_since,omitzero"` // see followAhead
+	AheadSince time.Time `json:"ahead_since,omitzero"` // see updateAheadSince
 
-	Wait      wait       `json:"wait,omitzero"`
-	Retries   *retries   `json:"retries,omitempty"`
-	Growth    *growth    `json:"growth,omitempty"`
-	Unread    *unread    `json:"unread,omitempty"`
-	Oldest    *oldest    `json:"oldest,omitempty"`
-	Abandoned *abandoned `json:"abandoned,omitempty"`
-	Cleared   uint64     `json:"cleared,omitzero"`    // it needs no job of its work queue up to this sequence number
-	MayFinish bool       `json:"may_finish,omitzero"` // its program may have finished its backlog by the next reading
+	Wait            wait             `json:"wait,omitzero"`
+	Retries         *retries         `json:"retries,omitempty"`
+	Growth          *backlogGrowth   `json:"growth,omitempty"`
+	PendingSnapshot *pendingSnapshot `json:"unread,omitempty"`
+	Oldest          *oldestUnacked   `json:"oldest,omitempty"`
+	KnownGiveUps    *knownGiveUps    `json:"abandoned,omitempty"`
+	ClearedSeq      uint64           `json:"cleared,omitzero"`    // the consumer needs no work queue message up to this sequence
+	MayFinish       bool             `json:"may_finish,omitzero"` // the application may finish the backlog before the next poll
 
-	// nextSeq is the next message to deliver, if the consumer gets each sequence number, and else 0. Every idle consumer has one, so
-	// it is not worth sending: a new leader does without it once.
+	// nextSeq is the stream sequence of the next message to deliver, or 0 unless the consumer receives every sequence.
+	// It isn't sent to other nodes, because even idle consumers have one. A new leader does without it for one poll.
 	nextSeq uint64
 }
 
-func (r *consumerRecord) backlog() uint64 { return r.Pending + unsigned(r.Unacked) }
+func (r *consumerRecord) backlog() uint64 { return r.Pending + clampToUint(r.Unacked) }
 
-func unsigned(count int) uint64 { return uint64(max(count, 0)) }
+func clampToUint(count int) uint64 { return uint64(max(count, 0)) }
 
-// excess returns by how much a is larger than b, or 0.
-func excess(a, b uint64) uint64 { return a - min(a, b) }
+// subOrZero returns a-b, or 0 if b is larger.
+func subOrZero(a, b uint64) uint64 { return a - min(a, b) }
 
-// judgeConsumer returns the record for the leader's reading of a consumer of s. last is its previous record, from any node, or nil.
-func judgeConsumer(account bus.AppAccount, s *serverStream, c *serverConsumer, last *consumerRecord, now time.Time) *consumerRecord {
-	r := describeConsumer(account, s, c, now)
-	if last == nil || !last.CreatedAt.Equal(r.CreatedAt) {
-		last = &consumerRecord{}
+// evaluateConsumer builds the record for consumer c of stream s, and detects its problems by comparing it with last,
+// the record from the previous poll. c must come from the consumer's leader. last may come from any node, or be nil.
+func evaluateConsumer(account bus.AppAccount, s *serverStream, c *serverConsumer, last *consumerRecord, now time.Time) *consumerRecord {
+	record := newConsumerRecord(account, s, c, now)
+	if last == nil || !last.CreatedAt.Equal(record.CreatedAt) {
+		last = &consumerRecord{} // a new or recreated consumer has no history
 	}
-	r.Cleared = clearedSeq(s, c)
-	if r.Durable {
-		r.countLosses(s, c, last)
-		r.Inherited = countInherited(c, last)
+
+	record.ClearedSeq = clearedSeq(s, c)
+	if record.Durable {
+		record.countLosses(s, c, last)
+		record.InitialBacklog = countInherited(c, last)
 	}
-	if r.Durable && !r.Paused && r.backlog() > 0 {
+
+	if record.Durable && !record.Paused && record.backlog() > 0 {
 		if now.Sub(last.MeasuredAt) > maxHistoryGap {
-			last = &consumerRecord{}
+			last = &consumerRecord{} // the history from before an outage isn't comparable
 		}
-		r.followStall(c, last)
-		r.Growth = last.Growth.with(r.Pending, now)
-		r.MayFinish = r.mayFinishSoon(c, last)
+		record.followStall(c, last)
+		record.Growth = last.Growth.afterPoll(record.Pending, now)
+		record.MayFinish = record.mayFinishSoon(c, last)
 	}
-	if r.Durable {
-		r.followRepeats(c, last)
-		r.followAhead(s, last)
+
+	if record.Durable {
+		record.followRepeats(c, last)
+		record.updateAheadSince(s, last)
 	}
-	r.Condition = r.condition()
-	return r
+
+	record.Condition = record.condition()
+	return record
 }
 
-func describeConsumer(account bus.AppAccount, s *serverStream, c *serverConsumer, now time.Time) *consumerRecord {
+// newConsumerRecord converts the server's data about consumer c of stream s into a record without history.
+func newConsumerRecord(account bus.AppAccount, s *serverStream, c *serverConsumer, now time.Time) *consumerRecord {
 	return &consumerRecord{
 		AppConsumerInfo: bus.AppConsumerInfo{
 			Account: account, Stream: s.Name, Name: c.Name, CreatedAt: c.Created, Leader: c.Group.Leader, MeasuredAt: now,
 			Durable: c.isDurable(), Push: bool(c.Config.Push), Connected: c.IsBound || c.Pulls > 0, Paused: c.IsPaused,
 			Pending: c.Pending, Unacked: c.Unacked, MaxUnacked: max(c.Config.MaxUnacked, 0), Redelivered: c.Redelivered,
 			Deliveries: c.Delivered.Deliveries, LastDeliveryAt: c.Delivered.At, LastAckAt: c.AckFloor.At,
-			AppIntent: c.Config.Metadata.inheriting(s.Config.Metadata).intent(),
+			AppIntent: c.Config.Metadata.withDefaults(s.Config.Metadata).intent(),
 		},
-		IsSingle: len(c.Group.Replicas) == 0, AckFloor: c.AckFloor.Deliveries, Position: c.Delivered.StreamSeq,
+		IsSingleReplica: len(c.Group.Replicas) == 0, AckFloor: c.AckFloor.Deliveries, Position: c.Delivered.StreamSeq,
 	}
 }
 
+// condition returns the consumer's status. If several apply, the first case below wins.
 func (r *consumerRecord) condition() bus.AppCondition {
 	switch {
-	case isLosing(r.AppIntent, r.LostAt, r.MeasuredAt):
+	case isRecentLoss(r.AppIntent, r.LostAt, r.MeasuredAt):
 		return bus.AppLosing
 	case r.Paused:
 		return bus.AppPaused
 	case !r.StalledSince.IsZero():
 		return bus.AppStalled
-	case r.Growth.isBehind(r.Pending, r.MeasuredAt, patienceOf(r.AppIntent)):
+	case r.Growth.isBehind(r.Pending, r.MeasuredAt, gracePeriodOf(r.AppIntent)):
 		return bus.AppBehind
 	case r.Repeats != nil:
 		return bus.AppRepeating

@@ -2,91 +2,101 @@ package appwatch
 
 import "time"
 
+// minBacklogGrowth is the number of messages by which a backlog must grow before it is reported.
 const (
-	// minGrowth is by how many the waiting messages must have grown.
-	minGrowth = 100
-	// growthPause is the time without a new peak after which a growth has ended.
+	// growthPause is how long a backlog can go without a new peak before its growth counts as over.
+	minBacklogGrowth = 100
+	// minRises keeps two overlapping bursts from counting as a trend.
 	growthPause = 35 * time.Second
 	// minRises keeps two bursts that overlap from counting as a trend.
 	minRises = 2
 )
 
-// growth is a time in which the messages that wait for a consumer, mirror or source have kept reaching new peaks. Unacknowledged
-// messages do not count, because a program that delays its jobs has ever more of them.
-type growth struct {
-	Since  time.Time `json:"since"`
-	From   uint64    `json:"from"`
-	Peak   uint64    `json:"peak"`
-	PeakAt time.Time `json:"peak_at"`
-	Trend  *trend    `json:"trend,omitempty"`
+// backlogGrowth describes a period in which the pending messages of a consumer, mirror or source have kept reaching new
+// peaks. Unacknowledged messages don't count, because an application that delays its jobs accumulates them.
+type backlogGrowth struct {
+	Since   time.Time   `json:"since"`
+	Initial uint64      `json:"from"` // pending messages at Since
+	Peak    uint64      `json:"peak"`
+	PeakAt  time.Time   `json:"peak_at"`
+	Trend   *burstTrend `json:"trend,omitempty"`
 }
 
-// trend is a series of bursts, each of which has found more messages waiting than the one before.
-type trend struct {
-	Since time.Time `json:"since"`
-	From  uint64    `json:"from"` // before the first burst
-	At    time.Time `json:"at"`
-	Low   uint64    `json:"low"` // before the latest burst
-	Rises int       `json:"rises"`
+// burstTrend describes a series of bursts, each of which began with more pending messages than the previous one.
+type burstTrend struct {
+	Since         time.Time `json:"since"`
+	FirstBaseline uint64    `json:"from"` // pending messages before the first burst
+	At            time.Time `json:"at"`
+	LastBaseline  uint64    `json:"low"`   // pending messages before the latest burst
+	Rises         int       `json:"rises"` // number of bursts after the first
 }
 
-// with returns g, which may be nil, after a reading. It returns nil if nothing waits.
-func (g *growth) with(waiting uint64, now time.Time) *growth {
-	if waiting == 0 {
+// afterPoll returns the growth period updated with the latest number of pending messages, or nil if there are none. g
+// may be nil, and isn't modified.
+func (g *backlogGrowth) afterPoll(pending uint64, now time.Time) *backlogGrowth {
+	if pending == 0 {
 		return nil
 	}
-	anew := &growth{Since: now, From: waiting, Peak: waiting, PeakAt: now}
+
+	restarted := &backlogGrowth{Since: now, Initial: pending, Peak: pending, PeakAt: now}
 	switch {
 	case g == nil:
-		return anew
-	case waiting > g.Peak:
-		grown := &growth{Since: g.Since, From: g.From, Peak: waiting, PeakAt: now, Trend: g.Trend}
-		if isNewBurst := g.Peak == g.From; isNewBurst {
-			grown.Trend = g.Trend.with(g.From, now)
+		return restarted
+	case pending > g.Peak:
+		grown := &backlogGrowth{Since: g.Since, Initial: g.Initial, Peak: pending, PeakAt: now, Trend: g.Trend}
+
+		// The first rise of a period is the start of a burst.
+		if isNewBurst := g.Peak == g.Initial; isNewBurst {
+			grown.Trend = g.Trend.afterBurst(g.Initial, now)
 		}
 		return grown
-	case waiting > g.From && now.Sub(g.PeakAt) <= growthPause:
-		return g
+	case pending > g.Initial && now.Sub(g.PeakAt) <= growthPause:
+		return g // no new peak, but too early to say that the growth is over
 	}
-	if g.Trend != nil && waiting > g.Trend.Low {
-		anew.Trend = g.Trend
+
+	// The growth is over, so start a new period. The trend continues if the backlog hasn't fallen back to where it was
+	// before the last burst.
+	if g.Trend != nil && pending > g.Trend.LastBaseline {
+		restarted.Trend = g.Trend
 	}
-	return anew
+	return restarted
 }
 
-// with returns t, which may be nil, after a burst that has found low messages waiting.
-func (t *trend) with(low uint64, now time.Time) *trend {
+// afterBurst returns the trend extended by a burst that began with baseline pending messages. t may be nil.
+func (t *burstTrend) afterBurst(baseline uint64, now time.Time) *burstTrend {
 	if t == nil {
-		return &trend{Since: now, From: low, At: now, Low: low}
+		return &burstTrend{Since: now, FirstBaseline: baseline, At: now, LastBaseline: baseline}
 	}
-	return &trend{Since: t.Since, From: t.From, At: now, Low: low, Rises: t.Rises + 1}
+	return &burstTrend{Since: t.Since, FirstBaseline: t.FirstBaseline, At: now, LastBaseline: baseline, Rises: t.Rises + 1}
 }
 
-// isBehind reports whether the waiting messages have grown for as long as patience, steadily or in bursts. g may be nil.
-func (g *growth) isBehind(waiting uint64, now time.Time, patience time.Duration) bool {
+// isBehind reports whether the backlog has grown for at least gracePeriod, either steadily or in bursts. g may be nil.
+func (g *backlogGrowth) isBehind(pending uint64, now time.Time, gracePeriod time.Duration) bool {
 	if g == nil {
 		return false
 	}
-	isSteady := g.PeakAt.Sub(g.Since) >= patience && waiting >= g.From+minGrowth
-	return isSteady || g.Trend.isRising(now, patience)
+	isSteady := g.PeakAt.Sub(g.Since) >= gracePeriod && pending >= g.Initial+minBacklogGrowth
+	return isSteady || g.Trend.isRising(now, gracePeriod)
 }
 
-func (t *trend) isRising(now time.Time, patience time.Duration) bool {
+// isRising reports whether bursts have raised the backlog significantly over at least gracePeriod, and are still
+// occurring at about their usual rate. t may be nil.
+func (t *burstTrend) isRising(now time.Time, gracePeriod time.Duration) bool {
 	if t == nil || t.Rises < minRises {
 		return false
 	}
-	lasted := t.At.Sub(t.Since)
-	usualPause := lasted / time.Duration(t.Rises)
-	return lasted >= patience && t.Low >= t.From+minGrowth && now.Sub(t.At) <= 2*usualPause
+	duration := t.At.Sub(t.Since)
+	averageGap := duration / time.Duration(t.Rises)
+	return duration >= gracePeriod && t.LastBaseline >= t.FirstBaseline+minBacklogGrowth && now.Sub(t.At) <= 2*averageGap
 }
 
-// beginning returns how many messages waited when the growth began, and when that was. g may be nil.
-func (g *growth) beginning() (from uint64, since time.Time) {
+// beginning returns how many messages were pending when the growth began, and when that was. g may be nil.
+func (g *backlogGrowth) beginning() (from uint64, since time.Time) {
 	switch {
 	case g == nil:
 		return 0, time.Time{}
 	case g.Trend != nil && g.Trend.Rises > 0:
-		return g.Trend.From, g.Trend.Since
+		return g.Trend.FirstBaseline, g.Trend.Since
 	}
-	return g.From, g.Since
+	return g.Initial, g.Since
 }

@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// history has the newest records from any node, with which the next readings are compared.
+// history holds the newest records from any node. The next poll is compared with them.
 type history struct {
 	streams   map[streamKey]*streamRecord
 	consumers map[consumerKey]*consumerRecord
@@ -16,12 +16,13 @@ func newHistory() *history {
 	return &history{consumers: map[consumerKey]*consumerRecord{}, absences: map[consumerKey]absence{}}
 }
 
-// update takes the records of f. That of a consumer which f lacks is kept for a while, because its leader may just have died.
-func (h *history) update(f *figures, now time.Time) {
-	h.followAbsences(f, now)
+// update replaces the history with the records in stats. A durable consumer that is missing from stats is kept for up
+// to maxHistoryGap, because its leader may just have died.
+func (h *history) update(stats *mergedStats, now time.Time) {
+	h.followAbsences(stats, now)
 	maps.DeleteFunc(h.consumers, func(_ consumerKey, r *consumerRecord) bool {
 		return !r.Durable || now.Sub(r.MeasuredAt) > maxHistoryGap
 	})
-	maps.Copy(h.consumers, f.byKey)
-	h.streams = f.streamsByKey
+	maps.Copy(h.consumers, stats.consumersByKey)
+	h.streams = stats.streamsByKey
 }

@@ -8,20 +8,21 @@ import (
 	"unibus.internal/bus"
 )
 
-// metadata has the only keys that are read of the metadata of a stream or consumer. Their text is never passed on.
+// metadata holds the only keys that are decoded from a stream's or consumer's metadata. Their text is never passed on.
 type metadata struct {
-	MaxRest     string    `json:"unibus.max_rest"`
-	Losses      string    `json:"unibus.losses"`
-	IsRestoring isPresent `json:"unibus.restoring"`         // unibusctl restore removes it when the stream is complete
-	IsDeferring isPresent `json:"unibus.deferred-settings"` // its last step removes this; until then the stream can lack its subjects
+	MaxRest             string    `json:"unibus.max_rest"`
+	Losses              string    `json:"unibus.losses"`
+	IsRestoring         isPresent `json:"unibus.restoring"`         // unibusctl restore removes it when the stream is complete
+	HasDeferredSettings isPresent `json:"unibus.deferred-settings"` // removed by the restore's last step; until then, subjects may be missing
 }
 
-// inheriting returns a consumer's metadata, completed by that of its stream.
-func (m metadata) inheriting(stream metadata) metadata {
+// withDefaults returns a consumer's metadata, with unset values taken from its stream's metadata.
+func (m metadata) withDefaults(stream metadata) metadata {
 	return metadata{MaxRest: cmp.Or(m.MaxRest, stream.MaxRest), Losses: cmp.Or(m.Losses, stream.Losses)}
 }
 
-// intent ignores a value that it does not understand, so that a typo silences nothing.
+// intent parses the metadata in which an application declares that message losses or long waits are expected. An
+// invalid value is flagged and otherwise ignored, so that a typo can't silence a problem.
 func (m metadata) intent() (intent bus.AppIntent) {
 	switch strings.ToLower(strings.TrimSpace(m.Losses)) {
 	case "", "reported":
@@ -30,23 +31,24 @@ func (m metadata) intent() (intent bus.AppIntent) {
 	default:
 		intent.InvalidMetadata = bus.AppLossesKey
 	}
+
 	if m.MaxRest == "" {
 		return intent
 	}
-	rest, err := bus.ParseDuration(m.MaxRest)
+	maxRest, err := bus.ParseDuration(m.MaxRest)
 	if err != nil {
 		intent.InvalidMetadata = bus.AppMaxRestKey
 	}
-	intent.MaxRestSeconds = int64(rest / time.Second)
+	intent.MaxRestSeconds = int64(maxRest / time.Second)
 	return intent
 }
 
-// patienceOf returns for how long messages may wait before that is a fault.
-func patienceOf(intent bus.AppIntent) time.Duration {
-	return max(minPatience, time.Duration(intent.MaxRestSeconds)*time.Second)
+// gracePeriodOf returns how long messages may wait before that is reported as a problem.
+func gracePeriodOf(intent bus.AppIntent) time.Duration {
+	return max(minGracePeriod, time.Duration(intent.MaxRestSeconds)*time.Second)
 }
 
-// isLosing reports whether a loss at lostAt needs attention now.
-func isLosing(intent bus.AppIntent, lostAt, now time.Time) bool {
-	return !intent.LossesIntended && !lostAt.IsZero() && now.Sub(lostAt) < lossMemory
+// isRecentLoss reports whether a loss at lostAt is recent enough to report, and isn't declared as intended.
+func isRecentLoss(intent bus.AppIntent, lostAt, now time.Time) bool {
+	return !intent.LossesIntended && !lostAt.IsZero() && now.Sub(lostAt) < lossReportPeriod
 }

@@ -205,13 +205,13 @@ func TestConsumerConditions(t *testing.T) {
 		if tt.first != nil {
 			tt.first(sc)
 		}
-		r := judgeConsumer("shop", sc.s, sc.c, nil, sc.now)
+		r := evaluateConsumer("shop", sc.s, sc.c, nil, sc.now)
 		for range tt.seconds / 10 {
 			sc.now = sc.now.Add(10 * time.Second)
 			if tt.each != nil {
 				tt.each(sc)
 			}
-			r = judgeConsumer("shop", sc.s, sc.c, r, sc.now)
+			r = evaluateConsumer("shop", sc.s, sc.c, r, sc.now)
 		}
 		if r.Condition != tt.want || r.Lost != tt.lost {
 			t.Errorf("%s: %s with %d lost, want %s with %d", tt.name, r.Condition, r.Lost, tt.want, tt.lost)
@@ -232,7 +232,7 @@ func TestGivenUpMessagesThatLeaveSoon(t *testing.T) {
 		sc.c.Unacked = min(sc.c.Unacked, 30)
 		sc.c.Redelivered = max(0, int(sc.s.State.Messages)-15)
 		sc.c.AckFloor.At = sc.now
-		if r = judgeConsumer("shop", sc.s, sc.c, r, sc.now); (r.Condition == bus.AppLosing) != (reading > 8) {
+		if r = evaluateConsumer("shop", sc.s, sc.c, r, sc.now); (r.Condition == bus.AppLosing) != (reading > 8) {
 			t.Fatalf("reading %d: %s", reading, r.Condition)
 		}
 	}
@@ -242,12 +242,12 @@ func TestGivenUpMessagesThatLeaveSoon(t *testing.T) {
 func TestStallBeginsAnew(t *testing.T) {
 	s, c := newStream(), newConsumer("billing")
 	c.Pending = 5
-	first := judgeConsumer("shop", s, c, nil, start)
-	if r := judgeConsumer("shop", s, c, first, start.Add(10*time.Minute)); r.Condition != bus.AppOK {
+	first := evaluateConsumer("shop", s, c, nil, start)
+	if r := evaluateConsumer("shop", s, c, first, start.Add(10*time.Minute)); r.Condition != bus.AppOK {
 		t.Errorf("after an outage: %s", r.Condition)
 	}
 	c.Created = start.Add(time.Minute)
-	if r := judgeConsumer("shop", s, c, first, start.Add(time.Minute)); r.Condition != bus.AppOK {
+	if r := evaluateConsumer("shop", s, c, first, start.Add(time.Minute)); r.Condition != bus.AppOK {
 		t.Errorf("created again: %s", r.Condition)
 	}
 }

@@ -12,53 +12,58 @@ import (
 
 const defaultLimit = 100
 
-// Visibility reports whether a caller may see the figures of an account.
+// Visibility reports whether a caller may see an account's statistics.
 type Visibility func(bus.AppAccount) bool
 
-// only narrows v to one account. If account is empty, it narrows nothing.
+// only restricts v to one account. If account is empty, the result is equivalent to v.
 func (v Visibility) only(account bus.AppAccount) Visibility {
 	return func(a bus.AppAccount) bool { return (account == "" || a == account) && v(a) }
 }
 
-// visibleAccounts returns which accounts are visible, and asks v only once for each. It returns a bus.NotFound
-// error if q names an account that no node has.
-func (f *figures) visibleAccounts(v Visibility, q bus.AppFiguresQuery) (map[bus.AppAccount]bool, error) {
+// visibleAccounts returns the set of accounts that v allows and q selects, calling v at most once for each. If q names
+// an account that isn't in that set although all nodes have reported, it returns a bus.NotFound error.
+func (m *mergedStats) visibleAccounts(v Visibility, q bus.AppFiguresQuery) (map[bus.AppAccount]bool, error) {
 	visible := map[bus.AppAccount]bool{}
-	for name := range f.accounts {
+	for name := range m.accounts {
 		if v.only(q.Account)(name) {
 			visible[name] = true
 		}
 	}
-	if q.Account != "" && len(visible) == 0 && len(f.missing) == 0 {
+
+	if q.Account != "" && len(visible) == 0 && len(m.missingNodes) == 0 {
 		return nil, bus.E(bus.NotFound, "there is no account %s; a new account can "+
 			"take ten seconds to appear", q.Account).WithHint("unibusctl account list")
 	}
 	return visible, nil
 }
 
-func (f *figures) coverage(v Visibility, visible map[bus.AppAccount]bool) bus.AppCoverage {
-	c := bus.AppCoverage{Missing: append([]string{}, f.missing...), Incomplete: []bus.AppAccount{}}
+// coverage describes how fresh and complete the statistics of the visible accounts are: the time of the oldest poll,
+// the nodes that haven't reported, and the accounts that were read only in part.
+func (m *mergedStats) coverage(v Visibility, visible map[bus.AppAccount]bool) bus.AppCoverage {
+	coverage := bus.AppCoverage{Missing: append([]string{}, m.missingNodes...), Incomplete: []bus.AppAccount{}}
 	for _, name := range slices.Sorted(maps.Keys(visible)) {
-		a := f.accounts[name]
-		c.Missing = append(c.Missing, a.unreadOn...)
-		if a.isIncomplete {
-			c.Incomplete = append(c.Incomplete, name)
+		account := m.accounts[name]
+		coverage.Missing = append(coverage.Missing, account.nodesWithoutPoll...)
+		if account.isIncomplete {
+			coverage.Incomplete = append(coverage.Incomplete, name)
 		}
-		isOlder := c.MeasuredAt.IsZero() || a.measuredAt.Before(c.MeasuredAt)
-		if isOlder && !a.measuredAt.IsZero() {
-			c.MeasuredAt = a.measuredAt
+		isOlder := coverage.MeasuredAt.IsZero() || account.measuredAt.Before(coverage.MeasuredAt)
+		if isOlder && !account.measuredAt.IsZero() {
+			coverage.MeasuredAt = account.measuredAt
 		}
 	}
-	c.Revision = f.revision(v)
-	slices.Sort(c.Missing)
-	c.Missing = slices.Compact(c.Missing)
-	return c
+
+	coverage.Revision = m.revision(v)
+	slices.Sort(coverage.Missing)
+	coverage.Missing = slices.Compact(coverage.Missing)
+	return coverage
 }
 
-// revision names the readings of the accounts that v allows. It is the same on each node that has them, whatever a query selects.
-func (f *figures) revision(v Visibility) string {
+// revision returns an identifier for the polls behind the accounts that v allows. It is the same on every node that has
+// those polls, whatever a query selects.
+func (m *mergedStats) revision(v Visibility) string {
 	sum := uint64(0)
-	for name, a := range f.accounts {
+	for name, a := range m.accounts {
 		if v(name) {
 			sum += a.revision
 		}
@@ -66,27 +71,29 @@ func (f *figures) revision(v Visibility) string {
 	return strconv.FormatUint(sum, 36)
 }
 
-// selects reports whether q asks for the stream or consumer with this name.
-func selects(q bus.AppFiguresQuery, stream, name string) bool {
-	isNamed := q.Name == "" || strings.Contains(strings.ToLower(name), strings.ToLower(q.Name))
-	return isNamed && (q.Stream == "" || stream == q.Stream)
+// matchesQuery reports whether q's filters match the stream or consumer called name, which belongs to stream.
+func matchesQuery(q bus.AppFiguresQuery, stream, name string) bool {
+	nameMatches := q.Name == "" || strings.Contains(strings.ToLower(name), strings.ToLower(q.Name))
+	return nameMatches && (q.Stream == "" || stream == q.Stream)
 }
 
-// isOnPage reports whether q asks for the entry with this index.
+// isOnPage reports whether the result at index falls within q's offset and limit.
 func isOnPage(q bus.AppFiguresQuery, index int) bool {
 	return index >= q.Offset && index-q.Offset < min(cmp.Or(q.Limit, defaultLimit), bus.MaxAppFigures)
 }
 
-// Streams returns the streams that q selects, among those that v allows.
+// Streams returns one page of the streams that match q, from the accounts that v allows. For graphs, it includes the
+// last hour's samples of the stream or account that q names.
 func (w *Watcher) Streams(q bus.AppFiguresQuery, v Visibility) (bus.AppStreamList, error) {
-	f := w.current()
-	visible, err := f.visibleAccounts(v, q)
-	list := bus.AppStreamList{Streams: []bus.AppStreamInfo{}, AppCoverage: f.coverage(v, visible)}
+	stats := w.current()
+	visible, err := stats.visibleAccounts(v, q)
+	list := bus.AppStreamList{Streams: []bus.AppStreamInfo{}, AppCoverage: stats.coverage(v, visible)}
 	if q.Stream == "" && visible[q.Account] {
-		list.History = w.samples.Load().upToNow(q.Account, f)
+		list.History = w.samples.Load().upToNow(q.Account, stats)
 	}
-	for _, s := range f.streams {
-		if !visible[s.Account] || !selects(q, s.Name, s.Name) {
+
+	for _, s := range stats.streams {
+		if !visible[s.Account] || !matchesQuery(q, s.Name, s.Name) {
 			continue
 		}
 		if isOnPage(q, list.Total) {
@@ -101,21 +108,23 @@ func (w *Watcher) Streams(q bus.AppFiguresQuery, v Visibility) (bus.AppStreamLis
 	return list, err
 }
 
-// Consumers returns the consumers that q selects, among those that v allows.
+// Consumers returns one page of the consumers that match q, from the accounts that v allows. If q names a stream, each
+// consumer includes the last hour's samples, for graphs.
 func (w *Watcher) Consumers(q bus.AppFiguresQuery, v Visibility) (bus.AppConsumerList, error) {
-	f := w.current()
-	visible, err := f.visibleAccounts(v, q)
-	list := bus.AppConsumerList{Consumers: []bus.AppConsumerInfo{}, AppCoverage: f.coverage(v, visible)}
-	for _, c := range f.consumers {
-		if !visible[c.Account] || !selects(q, c.Stream, c.Name) {
+	stats := w.current()
+	visible, err := stats.visibleAccounts(v, q)
+	list := bus.AppConsumerList{Consumers: []bus.AppConsumerInfo{}, AppCoverage: stats.coverage(v, visible)}
+
+	for _, c := range stats.consumers {
+		if !visible[c.Account] || !matchesQuery(q, c.Stream, c.Name) {
 			continue
 		}
 		if isOnPage(q, list.Total) {
 			info := c.AppConsumerInfo
 			if q.Stream != "" {
-				past := w.samples.Load().consumers[c.key()]
-				info.Backlog = past.backlogs.values()
-				info.DeliveryHistory = past.deliveries.values()
+				samples := w.samples.Load().consumers[c.key()]
+				info.Backlog = samples.backlogs.values()
+				info.DeliveryHistory = samples.deliveries.values()
 			}
 			list.Consumers = append(list.Consumers, info)
 		}
@@ -124,16 +133,17 @@ func (w *Watcher) Consumers(q bus.AppFiguresQuery, v Visibility) (bus.AppConsume
 	return list, err
 }
 
-// MostConsumers returns, for each account, the number of consumers of the stream that has the most. It returns nil unless every
-// node has read every account in full.
+// MostConsumers returns each account's highest number of consumers on one stream. It returns nil unless every node has
+// read every account in full.
 func (w *Watcher) MostConsumers() map[bus.AppAccount]int {
-	f := w.current()
-	if len(f.missing) > 0 {
+	stats := w.current()
+	if len(stats.missingNodes) > 0 {
 		return nil
 	}
+
 	counts := map[bus.AppAccount]int{}
-	for name, a := range f.accounts {
-		if a.isIncomplete || len(a.unreadOn) > 0 {
+	for name, a := range stats.accounts {
+		if a.isIncomplete || len(a.nodesWithoutPoll) > 0 {
 			return nil
 		}
 		counts[name] = a.usage.Consumers

@@ -6,68 +6,77 @@ import (
 	"unibus.internal/bus"
 )
 
-// nats-server counts no loss. A message leaves a consumer's backlog unacknowledged in three ways that two readings can show:
-// retention removes it before its delivery (losses_unread.go) or after it (losses_expired.go), or it reaches max_deliver
-// (losses_given_up.go). docs/programs/streams-and-consumers.md lists every other way.
+// nats-server doesn't count lost messages. Comparing two polls can reveal three ways in which a message leaves a
+// consumer's backlog unacknowledged: retention removes it before delivery (losses_unread.go) or after delivery
+// (losses_expired.go), or it reaches max_deliver (losses_given_up.go). docs/programs/streams-and-consumers.md lists the
+// other ways.
 
-// lossMemory is how long a consumer or stream counts as losing after a loss.
-const lossMemory = 15 * time.Minute
+// lossReportPeriod is how long a consumer or stream is reported as losing messages after a loss.
+const lossReportPeriod = 15 * time.Minute
 
-// countLosses sets the counts of lost messages, and what the next reading needs for them.
+// countLosses adds the messages that consumer c of stream s has lost since the previous poll (last) to r's running
+// totals. It also stores in r what the next poll needs to do the same.
 func (r *consumerRecord) countLosses(s *serverStream, c *serverConsumer, last *consumerRecord) {
-	before := last
+	baseline := last
 	if wasReset := r.Deliveries < last.Deliveries; wasReset {
-		before = &consumerRecord{}
+		baseline = &consumerRecord{} // keep the totals, but don't compare positions across a consumer reset
 	}
-	unread := max(r.followUnread(s, c, before), r.followPosition(s, c, before))
-	expired := r.followOldest(s, c, before)
+
+	// These two methods can detect the same losses, so take the larger result.
+	undelivered := max(r.countLostPending(s, c, baseline), r.countSkipped(s, c, baseline))
+	expired := r.countExpired(s, c, baseline)
 	r.Expired = last.Expired + expired
-	givenUp := r.followAbandoned(s, c, before)
+	givenUp := r.countGivenUp(s, c, baseline)
 	r.GivenUp = last.GivenUp + givenUp
-	r.Lost = last.Lost + unread + expired + givenUp
+
+	r.Lost = last.Lost + undelivered + expired + givenUp
 	r.LostAt = last.LostAt
 	if r.Lost > last.Lost {
 		r.LostAt = r.MeasuredAt
 	}
 }
 
-// hasAppliedRetention reports whether a limit can have removed messages since the oldest one was from firstAt. If not, the missing
-// messages were purged, deleted or replaced, which somebody has asked for.
+// hasAppliedRetention reports whether a stream limit can have removed messages since an earlier poll, at which the
+// oldest message dated from firstAt. If not, any missing messages were purged, deleted or replaced on purpose.
 func (s *serverStream) hasAppliedRetention(firstAt, now time.Time) bool {
-	answeredBy := now.Add(readInterval) // a reading has the time of its request
-	return s.hasAppliedMaxAge(firstAt, answeredBy) || s.isPushingOut()
+	answeredBy := now.Add(readInterval) // now is the time of the request, and the response can be later
+	return s.hasAppliedMaxAge(firstAt, answeredBy) || s.isEvicting()
 }
 
+// hasAppliedMaxAge reports whether max_age can have removed messages since an earlier poll, at which the oldest message
+// dated from firstAt.
 func (s *serverStream) hasAppliedMaxAge(firstAt, now time.Time) bool {
-	isBucket := streamKind(s.Name) != bus.AppPlainStream // its values are meant to expire
+	isBucket := streamKind(s.Name) != bus.AppPlainStream // values in KV and object stores are meant to expire
 	if isBucket || s.Config.MaxAge <= 0 || now.Sub(firstAt) < s.Config.MaxAge {
 		return false
 	}
-	return !s.isReplacing() || s.isAboutToExpire(s.removedUpTo(), now)
+	return !s.replacesPerSubject() || s.isAboutToExpire(s.removedPublishedBy(), now)
 }
 
-func (s *serverStream) isPushingOut() bool {
+// isEvicting reports whether the stream is nearly full and discards its oldest messages to make room.
+func (s *serverStream) isEvicting() bool {
 	isFull := s.isAtLimit() || s.percentFull() > nearlyFullPercent
-	return isFull && s.Config.Discard == "old" && !s.isReplacing()
+	return isFull && s.Config.Discard == "old" && !s.replacesPerSubject()
 }
 
-// isReplacing reports whether the stream keeps few messages of each subject, and so is meant to replace unread ones.
-func (s *serverStream) isReplacing() bool {
+// replacesPerSubject reports whether the stream keeps only the newest messages of each subject, and so is meant to
+// replace unread ones.
+func (s *serverStream) replacesPerSubject() bool {
 	return s.Config.MaxPerSubject > 0 && !s.Config.RefusesPerSubject
 }
 
-// removedUpTo returns a time by which all messages before the first one were published.
-func (s *serverStream) removedUpTo() time.Time {
+// removedPublishedBy returns a time by which all the messages before the stream's first one had been published.
+func (s *serverStream) removedPublishedBy() time.Time {
 	if s.State.Messages == 0 {
 		return s.State.LastTime
 	}
 	return s.State.FirstTime
 }
 
-// isAboutToExpire reports whether max_age removes a message by the next reading, if it has not done so yet.
+// isAboutToExpire reports whether max_age has removed a message published at publishedAt, or will by the next poll.
 func (s *serverStream) isAboutToExpire(publishedAt, now time.Time) bool {
 	return s.Config.MaxAge > 0 && now.Sub(publishedAt) >= s.Config.MaxAge-readInterval
 }
 
-// countHeldUpTo returns how many messages up to a sequence number the stream can still have.
-func (s *serverStream) countHeldUpTo(seq uint64) uint64 { return excess(seq+1, s.State.FirstSeq) }
+// maxStoredUpTo returns an upper bound for the number of messages up to seq that are still in the stream.
+func (s *serverStream) maxStoredUpTo(seq uint64) uint64 { return subOrZero(seq+1, s.State.FirstSeq) }

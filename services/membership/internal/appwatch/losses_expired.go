@@ -2,100 +2,123 @@ package appwatch
 
 import "time"
 
-// When retention removes a delivered message, the server acknowledges it itself (nats-server consumer.go, decStreamPending). Only the
-// moment tells that from a program's acknowledgement: the message had waited, and was settled just when a limit reached it.
+// When retention removes a delivered message, the server acknowledges it itself (nats-server consumer.go,
+// decStreamPending). Only the timing distinguishes that from an application's acknowledgement: the message had been
+// waiting, and was acknowledged just when a limit reached it.
 
-// oldest describes a consumer's oldest unacknowledged message at one reading.
-type oldest struct {
-	// The ack floor stands right before the message, unless a filter has skipped others in between.
+// oldestUnacked describes a consumer's oldest unacknowledged message at one poll.
+type oldestUnacked struct {
+	// The message's stream sequence is between MinSeq and MaxSeq. It directly follows the ack floor, unless a filter
+	// has skipped messages in between.
 	MinSeq      uint64    `json:"min_seq"`
 	MaxSeq      uint64    `json:"max_seq"`
 	PublishedBy time.Time `json:"published_by"`
-	IsOverdue   bool      `json:"overdue,omitzero"` // it is not merely on its way
+	IsOverdue   bool      `json:"overdue,omitzero"` // it has been waiting, and isn't merely in flight
 
-	NewestSeq uint64    `json:"newest_seq"` // of the delivered messages
-	FirstSeq  uint64    `json:"first_seq"`  // of the stream, as is FirstAt
-	FirstAt   time.Time `json:"first_at"`
+	LastDeliveredSeq uint64    `json:"newest_seq"`
+	StreamFirstSeq   uint64    `json:"first_seq"`
+	StreamFirstAt    time.Time `json:"first_at"`
 }
 
-// followOldest sets r.Oldest, and returns how many unacknowledged messages retention has removed.
-func (r *consumerRecord) followOldest(s *serverStream, c *serverConsumer, last *consumerRecord) (expired uint64) {
+// countExpired returns how many delivered but unacknowledged messages the stream's limits have removed since the
+// previous poll (last). It also sets r.OldestUnacked for the next poll.
+func (r *consumerRecord) countExpired(s *serverStream, c *serverConsumer, last *consumerRecord) (expired uint64) {
 	if r.Unacked > 0 && s.hasLimits() {
-		r.Oldest = r.locateOldest(s, c, last)
+		r.Oldest = r.locateOldestUnacked(s, c, last)
 	}
-	o := last.Oldest
-	if o == nil || !o.IsOverdue || s.State.FirstSeq <= o.MinSeq || r.MeasuredAt.Sub(last.MeasuredAt) > maxHistoryGap {
+
+	// There can only be a loss if a message was overdue at a recent poll, and the start of the stream has since moved
+	// past its lowest possible sequence.
+	oldest := last.Oldest
+	if oldest == nil || !oldest.IsOverdue || s.State.FirstSeq <= oldest.MinSeq ||
+		r.MeasuredAt.Sub(last.MeasuredAt) > maxHistoryGap {
 		return 0
 	}
-	gone := excess(unsigned(last.Unacked), s.countHeldUpTo(o.NewestSeq))
-	isSettled := r.AckFloor > last.AckFloor || gone > 0 // a message that was given up can hold the ack floor
-	settledBy := r.MeasuredAt
+
+	// The server acknowledges the messages that it removes, so find out whether and when there was an acknowledgement.
+	removed := subOrZero(clampToUint(last.Unacked), s.maxStoredUpTo(oldest.LastDeliveredSeq))
+	wasAcked := r.AckFloor > last.AckFloor || removed > 0 // a message that hit max_deliver can block the ack floor
+	ackedBy := r.MeasuredAt
 	if r.Leader == last.Leader && r.LastAckAt.After(last.LastAckAt) {
-		settledBy = r.LastAckAt
+		ackedBy = r.LastAckAt
 	}
+
 	switch {
-	case !isSettled:
+	case !wasAcked:
 		return 0
-	case !o.hasAgedOut(s, settledBy) && !o.isPushedOut(s):
-		return 0
-	case s.isRemovingAcked() && !s.isAboutToExpire(s.removedUpTo(), settledBy): // the others may have been acknowledged
-		return 1
+	case !oldest.hasAgedOut(s, ackedBy) && !oldest.wasEvicted(s):
+		return 0 // no limit had reached the message, so the application acknowledged it
+	case s.isRemovingAcked() && !s.isAboutToExpire(s.removedPublishedBy(), ackedBy):
+		return 1 // the other removed messages may have been acknowledged normally
 	}
-	return max(gone, 1)
+	return max(removed, 1)
 }
 
-func (r *consumerRecord) locateOldest(s *serverStream, c *serverConsumer, last *consumerRecord) *oldest {
-	o := &oldest{
-		MinSeq:      max(c.AckFloor.StreamSeq+1, s.State.FirstSeq),
-		MaxSeq:      excess(c.Delivered.StreamSeq+1, unsigned(r.Unacked)),
-		PublishedBy: s.State.LastTime,
-		NewestSeq:   c.Delivered.StreamSeq,
-		FirstSeq:    s.State.FirstSeq,
-		FirstAt:     s.State.FirstTime,
+// locateOldestUnacked estimates the stream sequence and publish time of the consumer's oldest unacknowledged message,
+// which the server doesn't report. It narrows the estimate with last, the record from the previous poll.
+func (r *consumerRecord) locateOldestUnacked(s *serverStream, c *serverConsumer, last *consumerRecord) *oldestUnacked {
+	oldest := &oldestUnacked{
+		MinSeq:           max(c.AckFloor.StreamSeq+1, s.State.FirstSeq),
+		MaxSeq:           subOrZero(c.Delivered.StreamSeq+1, clampToUint(r.Unacked)),
+		PublishedBy:      s.State.LastTime,
+		LastDeliveredSeq: c.Delivered.StreamSeq,
+		StreamFirstSeq:   s.State.FirstSeq,
+		StreamFirstAt:    s.State.FirstTime,
 	}
-	before := last.Oldest
-	wasDelivered := before != nil && r.AckFloor < last.Deliveries
-	isSame := wasDelivered && r.AckFloor == last.AckFloor && before.MaxSeq >= o.FirstSeq
-	isNext := wasDelivered && r.AckFloor > last.AckFloor
-	if isSame {
-		o.MaxSeq = min(o.MaxSeq, before.MaxSeq)
-		o.PublishedBy = before.PublishedBy
+
+	// If the message had already been delivered at the previous poll, it is either the one that was oldest then, or a
+	// later one.
+	previous := last.Oldest
+	wasDelivered := previous != nil && r.AckFloor < last.Deliveries
+	isSameMessage := wasDelivered && r.AckFloor == last.AckFloor && previous.MaxSeq >= oldest.StreamFirstSeq
+	isLaterMessage := wasDelivered && r.AckFloor > last.AckFloor
+	if isSameMessage {
+		oldest.MaxSeq = min(oldest.MaxSeq, previous.MaxSeq)
+		oldest.PublishedBy = previous.PublishedBy
 	}
-	// The floor jumps up to the next unacknowledged message if there is one (nats-server filestore.go, UpdateAcks).
-	hasFloorJumped := isNext && c.Config.AckPolicy == "explicit"
+	// In these cases the exact sequence is known. With explicit acks, the floor jumps up to the next unacknowledged
+	// message if there is one (nats-server filestore.go, UpdateAcks).
+	hasFloorJumped := isLaterMessage && c.Config.AckPolicy == "explicit"
 	isRightAfterFloor := !c.isFiltered() && r.AckFloor > last.AckFloor
-	isAllThereIs := r.backlog() >= s.State.Messages
-	if hasFloorJumped || isRightAfterFloor || isAllThereIs {
-		o.MaxSeq = o.MinSeq
+	isWholeStreamBacklog := r.backlog() >= s.State.Messages
+	if hasFloorJumped || isRightAfterFloor || isWholeStreamBacklog {
+		oldest.MaxSeq = oldest.MinSeq
 	}
-	o.IsOverdue = isSame || isNext
-	if o.isFirst() {
-		o.PublishedBy = o.FirstAt
-		// A stream may keep its messages too briefly for two readings to see the same one.
-		isHalfExpired := s.Config.MaxAge > 0 && r.MeasuredAt.Sub(o.FirstAt) > s.Config.MaxAge/2
-		staysFirst := before != nil && before.isFirst() && r.Unacked > 1 && s.isAtLimit()
-		o.IsOverdue = o.IsOverdue || isHalfExpired || staysFirst
+
+	oldest.IsOverdue = isSameMessage || isLaterMessage
+	if oldest.isFirstInStream() {
+		oldest.PublishedBy = oldest.StreamFirstAt
+		// A stream may keep its messages too briefly for two polls to see the same one, so look for other signs that
+		// the message is overdue.
+		isHalfExpired := s.Config.MaxAge > 0 && r.MeasuredAt.Sub(oldest.StreamFirstAt) > s.Config.MaxAge/2
+		staysFirst := previous != nil && previous.isFirstInStream() && r.Unacked > 1 && s.isAtLimit()
+		oldest.IsOverdue = oldest.IsOverdue || isHalfExpired || staysFirst
 	}
-	return o
+	return oldest
 }
 
-// isFirst reports whether the message is the next that retention removes.
-func (o *oldest) isFirst() bool { return o.MaxSeq <= o.FirstSeq }
+// isFirstInStream reports whether the message is the next one that retention will remove.
+func (o *oldestUnacked) isFirstInStream() bool { return o.MaxSeq <= o.StreamFirstSeq }
 
-func (o *oldest) hasAgedOut(s *serverStream, settledBy time.Time) bool {
-	if !s.hasAppliedMaxAge(o.FirstAt, settledBy) {
+// hasAgedOut reports whether max_age appears to have removed the message, given that it was acknowledged by ackedBy.
+func (o *oldestUnacked) hasAgedOut(s *serverStream, ackedBy time.Time) bool {
+	if !s.hasAppliedMaxAge(o.StreamFirstAt, ackedBy) {
 		return false
 	}
-	isRemovedAsOld := !s.isRemovingAcked() || s.isAboutToExpire(s.removedUpTo(), settledBy)
-	isProven := s.State.FirstSeq > o.MaxSeq && isRemovedAsOld
-	return isProven || s.isAboutToExpire(o.PublishedBy, settledBy)
+	isRemovedAsOld := !s.isRemovingAcked() || s.isAboutToExpire(s.removedPublishedBy(), ackedBy)
+	isConfirmed := s.State.FirstSeq > o.MaxSeq && isRemovedAsOld
+	return isConfirmed || s.isAboutToExpire(o.PublishedBy, ackedBy)
 }
 
-func (o *oldest) isPushedOut(s *serverStream) bool {
-	// The messages of other consumers push out old ones and then leave, so that no reading finds the stream quite full.
-	const touchingPercent = 95
-	isTouchingLimit := s.State.NumDeleted > 0 && s.percentFull() >= touchingPercent
-	mayBeAcked := s.isRemovingAcked() && !s.isAtLimit() && !isTouchingLimit
-	firstAtNextReading := s.State.FirstSeq + excess(s.State.FirstSeq, o.FirstSeq)
-	return s.isPushingOut() && !mayBeAcked && firstAtNextReading > o.MaxSeq
+// wasEvicted reports whether s appears to have discarded the message to stay within max_msgs or max_bytes.
+func (o *oldestUnacked) wasEvicted(s *serverStream) bool {
+	// Messages for other consumers can evict old ones and then be removed themselves, so that no poll finds the stream
+	// completely full.
+	const nearLimitPercent = 95
+	isNearLimit := s.State.NumDeleted > 0 && s.percentFull() >= nearLimitPercent
+	mayBeAcked := s.isRemovingAcked() && !s.isAtLimit() && !isNearLimit
+
+	// Project where the stream will start at the next poll, if it keeps removing messages at the same rate.
+	projectedFirstSeq := s.State.FirstSeq + subOrZero(s.State.FirstSeq, o.StreamFirstSeq)
+	return s.isEvicting() && !mayBeAcked && projectedFirstSeq > o.MaxSeq
 }

@@ -1,74 +1,90 @@
 package appwatch
 
-// A message that reaches max_deliver leaves both counts of the backlog (nats-server consumer.go, hasMaxDeliveries). It leaves two
-// traces: it counts as redelivered for as long as the stream has it, unless max_deliver is 1, and the ack floor stays below it
-// until the next acknowledgement.
+// A consumer gives up on a message that reaches max_deliver. The message is then neither pending nor unacknowledged
+// (nats-server consumer.go, hasMaxDeliveries), but it leaves two traces. It counts as redelivered while the stream has
+// it, unless max_deliver is 1, and the ack floor stays below it until the next acknowledgement.
 
-// abandoned describes the given-up messages that are counted already, or are from before the nodes watched.
-type abandoned struct {
-	Held       uint64 `json:"held,omitzero"`        // at most so many are still in the stream
-	NewestSeq  uint64 `json:"newest_seq,omitzero"`  // none has a higher sequence number
-	Deliveries uint64 `json:"deliveries,omitzero"`  // none was delivered later
+// knownGiveUps describes the given-up messages that have already been counted, or that predate monitoring.
+type knownGiveUps struct {
+	MaxStored  uint64 `json:"held,omitzero"`        // at most this many are still in the stream
+	NewestSeq  uint64 `json:"newest_seq,omitzero"`  // none has a higher stream sequence
+	Deliveries uint64 `json:"deliveries,omitzero"`  // none has a higher consumer sequence
 	AckedUpTo  uint64 `json:"acked_up_to,omitzero"` // with max_deliver 1: no later delivery is acknowledged
 }
 
-// followAbandoned sets r.Abandoned, and returns how many more messages the consumer has given up.
-func (r *consumerRecord) followAbandoned(s *serverStream, c *serverConsumer, last *consumerRecord) (givenUp uint64) {
+// countGivenUp returns how many messages have reached the consumer's max_deliver since the previous poll (last). The
+// result is a lower bound. It also sets r.KnownGiveUps, so that the next poll doesn't count them again.
+func (r *consumerRecord) countGivenUp(s *serverStream, c *serverConsumer, last *consumerRecord) (givenUp uint64) {
 	if !c.mayGiveUp() || r.Deliveries == 0 {
 		return 0
 	}
-	redelivered := unsigned(r.Redelivered)
-	a := &abandoned{}
-	r.Abandoned = a
-	isWatched := !last.MeasuredAt.IsZero() || r.MeasuredAt.Sub(r.CreatedAt) < maxReadInterval
+
+	redelivered := clampToUint(r.Redelivered)
+	known := &knownGiveUps{}
+	r.KnownGiveUps = known
+	isMonitored := !last.MeasuredAt.IsZero() || r.MeasuredAt.Sub(r.CreatedAt) < maxReadInterval
 	switch {
-	case last.Abandoned != nil:
-		*a = *last.Abandoned
-	case !isWatched || last.Deliveries > 0: // a restart or an upgrade must not report what happened long ago
-		*a = abandoned{Held: redelivered, NewestSeq: c.Delivered.StreamSeq, Deliveries: r.Deliveries}
+	case last.KnownGiveUps != nil:
+		*known = *last.KnownGiveUps
+	case !isMonitored || last.Deliveries > 0:
+		// Only record a baseline, so that a restart or an upgrade doesn't report old losses.
+		*known = knownGiveUps{MaxStored: redelivered, NewestSeq: c.Delivered.StreamSeq, Deliveries: r.Deliveries}
 		return 0
 	}
-	a.Held = min(a.Held, redelivered, s.countHeldUpTo(a.NewestSeq))
-	givenUp = excess(redelivered, unsigned(r.Unacked)+a.Held)
-	// The floor moves only when the replicas have an acknowledgement, so it gets the time of one reading.
-	isFloorLeftBehind := last.Unacked == 0 && max(r.AckFloor, a.Deliveries) < last.Deliveries
-	if isFloorLeftBehind || r.hasOutlivedOldest(s, last, a) {
+
+	// A given-up message counts as redelivered, but not as unacknowledged. Subtract those that are already known.
+	known.MaxStored = min(known.MaxStored, redelivered, s.maxStoredUpTo(known.NewestSeq))
+	givenUp = subOrZero(redelivered, clampToUint(r.Unacked)+known.MaxStored)
+	// An ack floor that lags although nothing was unacknowledged also shows a given-up message. The floor moves only
+	// once the replicas have the acknowledgement, so allow it one poll to catch up.
+	isFloorLeftBehind := last.Unacked == 0 && max(r.AckFloor, known.Deliveries) < last.Deliveries
+	if isFloorLeftBehind || r.wasOldestGivenUp(s, last, known) {
 		givenUp = max(givenUp, 1)
 	}
+
 	if c.Config.MaxDeliver == 1 {
-		return r.countSingleAttempts(a, last, givenUp)
+		return r.countSingleAttemptGiveUps(known, last, givenUp)
 	}
 	if givenUp > 0 {
-		*a = abandoned{Held: a.Held + givenUp, NewestSeq: c.Delivered.StreamSeq, Deliveries: r.Deliveries}
+		*known = knownGiveUps{MaxStored: known.MaxStored + givenUp, NewestSeq: c.Delivered.StreamSeq, Deliveries: r.Deliveries}
 	}
 	return givenUp
 }
 
-// hasOutlivedOldest reports whether the stream has removed the oldest unacknowledged message without moving the ack floor, so that it
-// must have been given up. That shows losses which leave the stream before they outnumber the unacknowledged messages. A busy
-// consumer's floor stays behind from then on, so it proves more of them only while most messages are redelivered.
-func (r *consumerRecord) hasOutlivedOldest(s *serverStream, last *consumerRecord, a *abandoned) bool {
-	o := last.Oldest
-	if o == nil || !o.IsOverdue || s.State.FirstSeq <= o.MaxSeq || r.AckFloor != last.AckFloor || r.Expired > last.Expired {
+// wasOldestGivenUp reports whether the message that was the oldest unacknowledged one at the previous poll must have
+// reached max_deliver, because the stream has removed it without moving the ack floor. This detects given-up messages
+// that leave the stream too soon to show in the redelivery count.
+func (r *consumerRecord) wasOldestGivenUp(s *serverStream, last *consumerRecord, known *knownGiveUps) bool {
+	oldest := last.Oldest
+	if oldest == nil || !oldest.IsOverdue || s.State.FirstSeq <= oldest.MaxSeq ||
+		r.AckFloor != last.AckFloor || r.Expired > last.Expired {
 		return false
 	}
-	isFirst := a.Deliveries <= r.AckFloor
-	isUncounted := o.MaxSeq > a.NewestSeq
+
+	// After the first give-up, a busy consumer's ack floor stays behind. From then on, it is evidence of further
+	// give-ups only while most messages are being redelivered.
+	isFirstGiveUp := known.Deliveries <= r.AckFloor
+	isUncounted := oldest.MaxSeq > known.NewestSeq
 	isMostlyRedelivered := r.Unacked > 1 && 2*r.Redelivered >= r.Unacked && 2*last.Redelivered >= last.Unacked
-	return isFirst || (isUncounted && isMostlyRedelivered)
+	return isFirstGiveUp || (isUncounted && isMostlyRedelivered)
 }
 
-// countSingleAttempts returns how many messages a consumer with max_deliver 1 has given up, which are at least atLeast. Each
-// delivery is another message, so those since the last acknowledgement are either unacknowledged or given up.
-func (r *consumerRecord) countSingleAttempts(a *abandoned, last *consumerRecord, atLeast uint64) uint64 {
-	hasNewLeader := last.Leader != "" && r.Leader != last.Leader // each server has its own times
+// countSingleAttemptGiveUps returns how many more messages a consumer with max_deliver 1 has given up on, or atLeast if
+// that is higher. It updates known so that they aren't counted again. last is the record from the previous poll.
+func (r *consumerRecord) countSingleAttemptGiveUps(known *knownGiveUps, last *consumerRecord, atLeast uint64) uint64 {
+	hasNewLeader := last.Leader != "" && r.Leader != last.Leader // ack times from different servers aren't comparable
+
+	// After an acknowledgement, assume that it may have covered any delivery so far.
 	if hasNewLeader || r.AckFloor > last.AckFloor || !r.LastAckAt.Equal(last.LastAckAt) {
-		a.AckedUpTo = r.Deliveries
+		known.AckedUpTo = r.Deliveries
 	}
-	settled := excess(r.Deliveries, unsigned(r.Unacked))
-	givenUp := max(atLeast, excess(settled, max(a.AckedUpTo, a.Deliveries)))
+
+	// Each delivery is a different message, so those since the last acknowledgement are either still unacknowledged or
+	// given up.
+	settled := subOrZero(r.Deliveries, clampToUint(r.Unacked))
+	givenUp := max(atLeast, subOrZero(settled, max(known.AckedUpTo, known.Deliveries)))
 	if givenUp > 0 {
-		a.Deliveries = settled
+		known.Deliveries = settled
 	}
 	return givenUp
 }

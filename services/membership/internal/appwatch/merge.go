@@ -23,96 +23,103 @@ func (r *consumerRecord) key() consumerKey {
 	return consumerKey{streamKey{r.Account, r.Stream}, r.Name}
 }
 
-// nodeReport is the last report of a node, completed by the readings from its earlier reports that are still valid.
+// nodeReport is a node's latest report, filled in with the polls from its earlier reports that are still valid.
 type nodeReport struct {
 	report
 	node      string
-	isCurrent bool
+	isCurrent bool // the node is responsive and the report is recent
 }
 
-// figures is the merged copy. It never changes once it is made.
-type figures struct {
-	accounts  map[bus.AppAccount]*accountFigures
-	streams   []*bus.AppStreamInfo // the worst first, as are the consumers
-	consumers []*consumerRecord
-	missing   []string
-	sites     []*site
+// mergedStats is the cluster-wide view that combines all nodes' reports. It is immutable once built.
+type mergedStats struct {
+	accounts     map[bus.AppAccount]*accountStats
+	streams      []*bus.AppStreamInfo // sorted worst first, as are consumers
+	consumers    []*consumerRecord
+	missingNodes []string // nodes without a current report
+	sites        []*site
 
-	byKey        map[consumerKey]*consumerRecord // as their leaders have read them
-	streamsByKey map[streamKey]*streamRecord
+	consumersByKey map[consumerKey]*consumerRecord // as reported by their leaders
+	streamsByKey   map[streamKey]*streamRecord
 }
 
-type accountFigures struct {
-	limits, usage bus.AppAccountLimits
-	measuredAt    time.Time // of the oldest current reading
-	revision      uint64    // the sum of the times of the current readings
-	isIncomplete  bool
-	unreadOn      []string // current nodes whose reading has not arrived
+type accountStats struct {
+	limits, usage    bus.AppAccountLimits
+	measuredAt       time.Time // time of the oldest current poll
+	revision         uint64    // sum of the times of the current polls
+	isIncomplete     bool
+	nodesWithoutPoll []string // current nodes whose poll of this account hasn't arrived
 }
 
-// merge combines the reports of all nodes, which are sorted by name.
-func merge(reports []nodeReport, now time.Time) *figures {
-	f := &figures{accounts: map[bus.AppAccount]*accountFigures{}}
+// merge combines the reports of all nodes into one cluster-wide view, with streams and consumers sorted worst first.
+// reports must be sorted by node name.
+func merge(reports []nodeReport, now time.Time) *mergedStats {
+	stats := &mergedStats{accounts: map[bus.AppAccount]*accountStats{}}
 	var current, outdated []nodeReport
 	for _, r := range reports {
 		if r.isCurrent {
 			current = append(current, r)
-			f.addAccounts(r)
+			stats.addAccounts(r)
 		} else {
 			outdated = append(outdated, r)
-			f.missing = append(f.missing, r.node)
+			stats.missingNodes = append(stats.missingNodes, r.node)
 		}
 	}
-	streams := f.mergeStreams(current, outdated)
-	f.mergeConsumers(current, outdated, streams)
-	f.streamsByKey = streams
-	f.addUp(streams)
-	f.addFaults(current, now)
-	slices.SortFunc(f.streams, compareStreams)
-	slices.SortFunc(f.consumers, compareConsumers)
-	return f
+
+	streams := stats.mergeStreams(current, outdated)
+	stats.mergeConsumers(current, outdated, streams)
+	stats.streamsByKey = streams
+	stats.computeTotals(streams)
+	stats.addStreamProblems(current, now)
+
+	slices.SortFunc(stats.streams, compareStreams)
+	slices.SortFunc(stats.consumers, compareConsumers)
+	return stats
 }
 
-func (f *figures) addAccounts(r nodeReport) {
-	for name, reported := range r.Accounts {
-		a := f.accounts[name]
-		if a == nil {
-			a = &accountFigures{limits: reported.Limits}
-			f.accounts[name] = a
+// addAccounts merges one node's account limits and usage into m.accounts.
+func (m *mergedStats) addAccounts(report nodeReport) {
+	for name, reported := range report.Accounts {
+		account := m.accounts[name]
+		if account == nil {
+			account = &accountStats{limits: reported.Limits}
+			m.accounts[name] = account
 		}
-		a.usage.Connections += reported.Connections
-		read := reported.Reading
-		if read == nil {
-			a.unreadOn = append(a.unreadOn, r.node)
+		account.usage.Connections += reported.Connections
+
+		poll := reported.Reading
+		if poll == nil {
+			account.nodesWithoutPoll = append(account.nodesWithoutPoll, report.node)
 			continue
 		}
-		a.usage.Disk = max(a.usage.Disk, read.Disk)
-		a.usage.Memory = max(a.usage.Memory, read.Memory)
-		a.revision += uint64(read.At.UnixNano())
-		a.isIncomplete = a.isIncomplete || read.IsIncomplete
-		if a.measuredAt.IsZero() || read.At.Before(a.measuredAt) {
-			a.measuredAt = read.At
+
+		// Each server reports cluster-wide usage, so don't add these up.
+		account.usage.Disk = max(account.usage.Disk, poll.Disk)
+		account.usage.Memory = max(account.usage.Memory, poll.Memory)
+		account.revision += uint64(poll.At.UnixNano())
+		account.isIncomplete = account.isIncomplete || poll.IsIncomplete
+		if account.measuredAt.IsZero() || poll.At.Before(account.measuredAt) {
+			account.measuredAt = poll.At
 		}
 	}
 }
 
-// eachReading calls do with the readings of those accounts that a current node has.
-func (f *figures) eachReading(reports []nodeReport, do func(node string, r *reading)) {
+// eachPoll calls visit for each account poll in reports. It skips accounts that no current node has.
+func (m *mergedStats) eachPoll(reports []nodeReport, visit func(node string, r *reading)) {
 	for _, r := range reports {
 		for name, reported := range r.Accounts {
-			if reported.Reading != nil && f.accounts[name] != nil {
-				do(r.node, reported.Reading)
+			if reported.Reading != nil && m.accounts[name] != nil {
+				visit(r.node, reported.Reading)
 			}
 		}
 	}
 }
 
-// mergeStreams takes each stream from its leader, or else from another replica. A stream that only outdated reports have is
-// unavailable, unless a current node should have it too: then it was deleted.
-func (f *figures) mergeStreams(current, outdated []nodeReport) map[streamKey]*streamRecord {
+// mergeStreams picks one record for each stream: the leader's if possible, or else another replica's. current holds the
+// recent reports, and outdated the last reports of the nodes that have stopped reporting.
+func (m *mergedStats) mergeStreams(current, outdated []nodeReport) map[streamKey]*streamRecord {
 	streams := map[streamKey]*streamRecord{}
 	ranks := map[streamKey]int{}
-	f.eachReading(current, func(node string, r *reading) {
+	m.eachPoll(current, func(node string, r *reading) {
 		for _, s := range r.Streams {
 			key := streamKey{s.Account, s.Name}
 			rank := replicaRank(s.Leader, node)
@@ -122,8 +129,11 @@ func (f *figures) mergeStreams(current, outdated []nodeReport) map[streamKey]*st
 			}
 		}
 	})
-	isCurrent := func(node string) bool { return !slices.Contains(f.missing, node) }
-	f.eachReading(outdated, func(_ string, r *reading) {
+
+	// A stream that appears only in outdated reports is unavailable. But if a current node should have a replica too,
+	// the stream was deleted.
+	isCurrent := func(node string) bool { return !slices.Contains(m.missingNodes, node) }
+	m.eachPoll(outdated, func(_ string, r *reading) {
 		for _, s := range r.Streams {
 			if key := (streamKey{s.Account, s.Name}); streams[key] == nil && !slices.ContainsFunc(s.Nodes, isCurrent) {
 				s.Condition = bus.AppUnavailable
@@ -136,7 +146,8 @@ func (f *figures) mergeStreams(current, outdated []nodeReport) map[streamKey]*st
 	return streams
 }
 
-// replicaRank says how much node knows about a stream: most as its leader, and least if it knows no leader. The result is above 0.
+// replicaRank rates how reliable node's view of a stream is: 3 if it is the leader, 2 if it knows the leader, and 1 if
+// it knows of no leader.
 func replicaRank(leader, node string) int {
 	switch leader {
 	case node:
@@ -147,35 +158,38 @@ func replicaRank(leader, node string) int {
 	return 2
 }
 
-// mergeConsumers takes the newest record of each consumer. From an outdated report it takes only durable consumers: those that no
-// other node can know, and those whose new leader may not have reported yet.
-func (f *figures) mergeConsumers(current, outdated []nodeReport, streams map[streamKey]*streamRecord) {
+// mergeConsumers fills m.consumersByKey with the newest record of each consumer of the given streams. current holds the
+// recent reports, and outdated the last reports of the nodes that have stopped reporting.
+func (m *mergedStats) mergeConsumers(current, outdated []nodeReport, streams map[streamKey]*streamRecord) {
 	count := 0
-	f.eachReading(current, func(_ string, r *reading) { count += len(r.Consumers) })
-	f.byKey = make(map[consumerKey]*consumerRecord, count)
-	f.eachReading(current, func(_ string, r *reading) {
+	m.eachPoll(current, func(_ string, r *reading) { count += len(r.Consumers) })
+	m.consumersByKey = make(map[consumerKey]*consumerRecord, count)
+
+	m.eachPoll(current, func(_ string, r *reading) {
 		for _, c := range r.Consumers {
-			if key := c.key(); streams[key.streamKey] != nil && c.supersedes(f.byKey[key]) {
-				f.byKey[key] = c
+			if key := c.key(); streams[key.streamKey] != nil && c.supersedes(m.consumersByKey[key]) {
+				m.consumersByKey[key] = c
 			}
 		}
 	})
-	f.eachReading(outdated, func(_ string, r *reading) {
+
+	// Fall back on outdated reports for durable consumers that no current node has reported.
+	m.eachPoll(outdated, func(_ string, r *reading) {
 		for _, c := range r.Consumers {
 			key := c.key()
 			switch s := streams[key.streamKey]; {
-			case s == nil || !c.Durable || f.byKey[key] != nil:
-			case c.IsSingle || s.Condition == bus.AppUnavailable:
-				f.byKey[key] = c.asUnavailable()
+			case s == nil || !c.Durable || m.consumersByKey[key] != nil: // skip
+			case c.IsSingleReplica || s.Condition == bus.AppUnavailable:
+				m.consumersByKey[key] = c.asUnavailable() // no other node can take over
 			case s.MeasuredAt.Sub(c.MeasuredAt) < maxReportAge:
-				f.byKey[key] = c
+				m.consumersByKey[key] = c // a new leader may not have reported yet
 			}
 		}
 	})
 }
 
-// supersedes reports whether r is to be shown instead of other, which may be nil. A node that is cut off repeats the last record as
-// unavailable, so of two records with the same time, the one with a leader wins.
+// supersedes reports whether r should be shown instead of other, which may be nil. A partitioned node resends its last
+// record marked as unavailable, so if two records have the same time, the one with a leader wins.
 func (r *consumerRecord) supersedes(other *consumerRecord) bool {
 	if other == nil || r.MeasuredAt.After(other.MeasuredAt) {
 		return true
@@ -183,12 +197,15 @@ func (r *consumerRecord) supersedes(other *consumerRecord) bool {
 	return r.MeasuredAt.Equal(other.MeasuredAt) && other.Leader == ""
 }
 
-// addUp lists and counts the consumers of each stream, and the streams of each account.
-func (f *figures) addUp(streams map[streamKey]*streamRecord) {
-	f.consumers = make([]*consumerRecord, 0, len(f.byKey))
-	for key, c := range f.byKey {
+// computeTotals fills in m.consumers and m.streams, and adds up the consumer counts of each stream and the usage of
+// each account. It also corrects consumer records that disagree with their stream's.
+func (m *mergedStats) computeTotals(streams map[streamKey]*streamRecord) {
+	m.consumers = make([]*consumerRecord, 0, len(m.consumersByKey))
+	for key, c := range m.consumersByKey {
 		s := streams[key.streamKey]
-		if c.Pending > s.Messages { // they were read at different moments
+
+		// Records are shared, so copy them before making a change.
+		if c.Pending > s.Messages { // the two were polled at different times
 			c = new(*c)
 			c.Pending = s.Messages
 		}
@@ -196,7 +213,8 @@ func (f *figures) addUp(streams map[streamKey]*streamRecord) {
 			c = new(*c)
 			c.Condition = appAhead
 		}
-		f.consumers = append(f.consumers, c)
+		m.consumers = append(m.consumers, c)
+
 		s.Consumers++
 		if c.Durable {
 			s.MaxPending = max(s.MaxPending, c.Pending)
@@ -213,56 +231,61 @@ func (f *figures) addUp(streams map[streamKey]*streamRecord) {
 			s.RepeatingConsumers++
 		}
 	}
+
 	for key, s := range streams {
-		f.streams = append(f.streams, &s.AppStreamInfo)
-		if a := f.accounts[key.account]; a != nil {
+		m.streams = append(m.streams, &s.AppStreamInfo)
+		if a := m.accounts[key.account]; a != nil {
 			a.usage.Streams++
 			a.usage.Consumers = max(a.usage.Consumers, s.Consumers)
 		}
 	}
 }
 
-// addFaults completes the conditions of the streams with what needs the readings of all nodes.
-func (f *figures) addFaults(current []nodeReport, now time.Time) {
+// addStreamProblems sets each stream's vanished consumers, origins and overall condition. These depend on the reports
+// of all nodes, so they are computed after merging.
+func (m *mergedStats) addStreamProblems(current []nodeReport, now time.Time) {
 	for _, r := range current {
 		for account, reported := range r.Accounts {
 			if reported.Reading != nil {
-				f.addNotices(account, reported.Reading.Notices)
+				m.addNotices(account, reported.Reading.Notices)
 			}
 		}
 	}
-	for _, s := range f.streamsByKey {
-		f.keepCurrentNotices(s, now)
-		s.Origins = s.listOrigins(f.streamsByKey)
+
+	for _, s := range m.streamsByKey {
+		m.keepCurrentNotices(s, now)
+		s.Origins = s.listOrigins(m.streamsByKey)
 		if s.Faults = s.listFaults(); len(s.Faults) > 0 {
 			s.Condition = s.Faults[0]
 		}
 	}
 }
 
-// conditionOrder has the worst condition first.
+// conditionOrder lists the conditions from worst to best.
 var conditionOrder = []bus.AppCondition{
 	bus.AppLosing, bus.AppFull, bus.AppUnavailable, appRestoring, bus.AppOverloaded, bus.AppDiverged, bus.AppSilent, bus.AppStalled,
-	appAhead, bus.AppUnmatched, bus.AppConsumerVanished, bus.AppNearlyFull, bus.AppBehind, bus.AppRepeating, bus.AppOK, bus.AppPaused, bus.AppIdle,
+	appAhead, bus.AppUnmatched, bus.AppConsumerVanished, bus.AppNearlyFull, bus.AppBehind, bus.AppRepeating,
+	bus.AppOK, bus.AppPaused, bus.AppIdle,
 }
 
 func conditionRank(c bus.AppCondition) int { return slices.Index(conditionOrder, c) }
 
 // worstCondition returns the worst of the conditions of a stream and of its consumers.
 func worstCondition(s *bus.AppStreamInfo) bus.AppCondition {
-	ofConsumers := bus.AppOK
+	consumerCondition := bus.AppOK
 	switch {
 	case s.LosingConsumers > 0:
-		ofConsumers = bus.AppLosing
+		consumerCondition = bus.AppLosing
 	case s.StalledConsumers > 0:
-		ofConsumers = bus.AppStalled
+		consumerCondition = bus.AppStalled
 	case s.BehindConsumers > 0:
-		ofConsumers = bus.AppBehind
+		consumerCondition = bus.AppBehind
 	case s.RepeatingConsumers > 0:
-		ofConsumers = bus.AppRepeating
+		consumerCondition = bus.AppRepeating
 	}
-	if conditionRank(ofConsumers) < conditionRank(s.Condition) {
-		return ofConsumers
+
+	if conditionRank(consumerCondition) < conditionRank(s.Condition) {
+		return consumerCondition
 	}
 	return s.Condition
 }
@@ -272,7 +295,8 @@ func compareStreams(a, b *bus.AppStreamInfo) int {
 		cmp.Compare(a.Account, b.Account), cmp.Compare(a.Name, b.Name))
 }
 
-// compareConsumers stops at the first difference, because it sorts many thousands for each merge.
+// compareConsumers orders consumers by worst condition, then largest backlog, then name. Unlike cmp.Or, it stops at the
+// first difference, which matters because each merge sorts many thousands.
 func compareConsumers(a, b *consumerRecord) int {
 	switch {
 	case a.Condition != b.Condition:

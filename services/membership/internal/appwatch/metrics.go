@@ -68,7 +68,7 @@ func (w *Watcher) Describe(to chan<- *prometheus.Desc) {
 // Collect implements prometheus.Collector. Every node exports the figures of the whole cluster, unless its own server is away.
 func (w *Watcher) Collect(to chan<- prometheus.Metric) {
 	f := w.current()
-	if slices.Contains(f.missing, w.cfg.Node) {
+	if slices.Contains(f.missingNodes, w.cfg.Node) {
 		return
 	}
 	streams := map[bus.AppAccount][]*bus.AppStreamInfo{}
@@ -89,7 +89,7 @@ func (w *Watcher) Collect(to chan<- prometheus.Metric) {
 		out.streams(name, streams[name])
 		out.consumers(name, consumers[name])
 		out.vanished(name, streams[name])
-		out.gauge(incompleteDesc, oneIf(a.isIncomplete || len(a.unreadOn) > 0 || len(f.missing) > 0), string(name))
+		out.gauge(incompleteDesc, oneIf(a.isIncomplete || len(a.nodesWithoutPoll) > 0 || len(f.missingNodes) > 0), string(name))
 		if !a.measuredAt.IsZero() {
 			out.gauge(ageDesc, max(0, w.cfg.Now().Sub(a.measuredAt).Seconds()), string(name))
 		}

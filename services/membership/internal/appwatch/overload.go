@@ -59,7 +59,7 @@ func (w *Watcher) noteQueues(queues map[string]serverQueue) {
 // followQueue adds the length of the stream's queue to what the last reading knew of it.
 func (r *streamRecord) followQueue(queued int) {
 	now := r.MeasuredAt
-	if now.Sub(r.Overload.SeenAt) >= lossMemory {
+	if now.Sub(r.Overload.SeenAt) >= lossReportPeriod {
 		r.Overload = bus.AppOverload{}
 	}
 	// The server does not tell the size of a queue, so the stored messages stand for those that wait.
@@ -75,7 +75,7 @@ func (r *streamRecord) followQueue(queued int) {
 }
 
 func hasDropped(s *bus.AppStreamInfo) bool {
-	return isLosing(s.AppIntent, s.Overload.FullAt, s.MeasuredAt)
+	return isRecentLoss(s.AppIntent, s.Overload.FullAt, s.MeasuredAt)
 }
 
 // describeOverload continues a sentence that begins with the stream's name.

@@ -130,10 +130,10 @@ func (a *accountReader) interpret(held serverAccount, h *history, now time.Time)
 func (a *accountReader) recordOf(s *serverStream, c *serverConsumer, last *consumerRecord, now time.Time) *consumerRecord {
 	switch c.Group.Leader {
 	case a.node:
-		return judgeConsumer(a.account, s, c, last, now)
+		return evaluateConsumer(a.account, s, c, last, now)
 	case "":
 		if last == nil {
-			last = describeConsumer(a.account, s, c, now)
+			last = newConsumerRecord(a.account, s, c, now)
 		}
 		return last.asUnavailable()
 	}

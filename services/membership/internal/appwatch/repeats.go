@@ -25,7 +25,7 @@ func (r *consumerRecord) followRepeats(c *serverConsumer, last *consumerRecord) 
 	if mayDelayJobs := r.MaxRestSeconds > 0; mayDelayJobs {
 		return
 	}
-	if last.Repeats != nil && r.MeasuredAt.Sub(last.Repeats.Until) < lossMemory {
+	if last.Repeats != nil && r.MeasuredAt.Sub(last.Repeats.Until) < lossReportPeriod {
 		r.Repeats = last.Repeats
 	}
 	hasOtherFault := !r.StalledSince.IsZero() || r.Lost > last.Lost
@@ -34,12 +34,12 @@ func (r *consumerRecord) followRepeats(c *serverConsumer, last *consumerRecord) 
 	}
 	deliveries := r.Deliveries - last.Deliveries
 	firstDeliveries := min(r.Position-last.Position, deliveries)
-	if last.Tally == nil && deliveries == firstDeliveries {
+	if last.RepeatTally == nil && deliveries == firstDeliveries {
 		return
 	}
-	tally := bus.AppRepeats{Messages: unsigned(last.Unacked), Since: last.MeasuredAt}
-	if last.Tally != nil {
-		tally = *last.Tally
+	tally := bus.AppRepeats{Messages: clampToUint(last.Unacked), Since: last.MeasuredAt}
+	if last.RepeatTally != nil {
+		tally = *last.RepeatTally
 	}
 	tally.Deliveries += deliveries
 	tally.Messages += firstDeliveries
@@ -48,7 +48,7 @@ func (r *consumerRecord) followRepeats(c *serverConsumer, last *consumerRecord) 
 	case isRepeating(tally, r.Unacked):
 		r.Repeats = &tally
 	case tally.Until.Sub(tally.Since)/maxTallyWaits < max(time.Minute, c.Config.AckWait):
-		r.Tally = &tally
+		r.RepeatTally = &tally
 	}
 }
 
@@ -60,7 +60,7 @@ func (r *consumerRecord) hasGoneOnFrom(last *consumerRecord) bool {
 }
 
 func isRepeating(tally bus.AppRepeats, unacked int) bool {
-	finished := excess(tally.Messages, unsigned(unacked))
-	repeats := excess(tally.Deliveries, tally.Messages)
+	finished := subOrZero(tally.Messages, clampToUint(unacked))
+	repeats := subOrZero(tally.Deliveries, tally.Messages)
 	return finished >= minFinished && repeats >= minRepeats && tally.Deliveries >= minDeliveriesPerMessage*tally.Messages
 }

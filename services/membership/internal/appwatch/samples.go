@@ -42,7 +42,7 @@ func (s series) values() []uint64 {
 }
 
 // upToNow returns the samples of an account, which end with the figures of f, so that a graph agrees with the list beside it.
-func (s *samples) upToNow(account bus.AppAccount, f *figures) []bus.AppStreamSample {
+func (s *samples) upToNow(account bus.AppAccount, f *mergedStats) []bus.AppStreamSample {
 	streams := slices.DeleteFunc(slices.Clone(f.streams), func(info *bus.AppStreamInfo) bool { return info.Account != account })
 	all := s.extendAccounts(streams)[account]
 	if n := len(all); n > 1 && all[n-1].At.Sub(all[n-2].At) < readInterval/2 { // too short a time for a rate
@@ -52,7 +52,7 @@ func (s *samples) upToNow(account bus.AppAccount, f *figures) []bus.AppStreamSam
 }
 
 // with returns s with a new sample from f, if one is due. It forgets the streams and consumers that f lacks.
-func (s *samples) with(f *figures, now time.Time) *samples {
+func (s *samples) with(f *mergedStats, now time.Time) *samples {
 	if len(f.streams) == 0 || now.Sub(s.at).Abs() < sampleInterval-readInterval/2 {
 		return s
 	}
@@ -63,7 +63,7 @@ func (s *samples) with(f *figures, now time.Time) *samples {
 			At: info.MeasuredAt, Messages: info.Messages, Bytes: info.Bytes, LastSeq: info.LastSeq, MaxPending: info.MaxPending,
 		})
 	}
-	for key, c := range f.byKey {
+	for key, c := range f.consumersByKey {
 		if c.Durable {
 			past := s.consumers[key]
 			next.consumers[key] = consumerSamples{past.backlogs.with(c.backlog()), past.deliveries.with(c.Deliveries)}

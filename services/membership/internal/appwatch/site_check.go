@@ -67,7 +67,7 @@ func (c *siteCheck) next() *siteCheck {
 }
 
 // update asks the site, and compares its answer with the previous one and with the cluster's streams in f.
-func (c *siteCheck) update(ctx context.Context, server siteServer, s *site, f *figures, now time.Time) {
+func (c *siteCheck) update(ctx context.Context, server siteServer, s *site, f *mergedStats, now time.Time) {
 	last := *c
 	c.Version = s.Version
 	answer, err := server.streams(ctx)

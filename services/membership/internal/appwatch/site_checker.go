@@ -100,7 +100,7 @@ func (c *siteChecker) disconnectExcept(isNeeded map[bus.AppAccount]bool) {
 	}
 }
 
-func (c *siteChecker) checkAccount(ctx context.Context, nc *nats.Conn, list []*site, f *figures) {
+func (c *siteChecker) checkAccount(ctx context.Context, nc *nats.Conn, list []*site, f *mergedStats) {
 	answers := countAnswers(ctx, nc, slices.DeleteFunc(slices.Clone(list), func(s *site) bool { return !s.hasNamesakes }))
 	var checking sync.WaitGroup
 	for _, s := range list {

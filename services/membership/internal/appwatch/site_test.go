@@ -176,7 +176,7 @@ func TestSiteCannotSpoilAReport(t *testing.T) {
 	tr.held.created = time.Date(2027, 1, 1, 0, 0, 0, 0, time.FixedZone("", 24*3600))
 	tr.held.stored[49] = tr.held.created
 	tr.check(1)
-	if missing := tr.watchers["n2"].current().missing; len(missing) > 0 {
+	if missing := tr.watchers["n2"].current().missingNodes; len(missing) > 0 {
 		t.Errorf("the reports of %v are missing", missing)
 	}
 }

@@ -24,7 +24,7 @@ func (r *consumerRecord) followStall(c *serverConsumer, last *consumerRecord) {
 	if hasProgressed || r.Deliveries != last.Deliveries || r.hasAnsweredSince(last) || r.isWaitingForServer() {
 		r.Wait = wait{r.MeasuredAt, r.Deliveries}
 	}
-	patience := patienceOf(r.AppIntent)
+	patience := gracePeriodOf(r.AppIntent)
 	if r.Unacked > 0 {
 		patience = max(patience, c.Config.AckWait) // the server sets it to the first step of a backoff
 	}
@@ -51,8 +51,8 @@ func (r *consumerRecord) followRetries(last *consumerRecord, patience time.Durat
 		run = nil
 	}
 	// Since nothing was finished, each first delivery has added to the unacknowledged messages.
-	firstDeliveries := unsigned(r.Unacked - last.Unacked)
-	hasRedelivered := r.Redelivered > 0 && excess(r.Deliveries, last.Deliveries) > firstDeliveries
+	firstDeliveries := clampToUint(r.Unacked - last.Unacked)
+	hasRedelivered := r.Redelivered > 0 && subOrZero(r.Deliveries, last.Deliveries) > firstDeliveries
 	switch {
 	case !hasRedelivered:
 		return run

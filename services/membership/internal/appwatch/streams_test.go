@@ -139,7 +139,7 @@ func TestMirrorConditions(t *testing.T) {
 		{"a restored origin", func(_, o *serverStream) { o.Created = later }, bus.AppOK},
 		{"a restored origin that keeps less", func(_, o *serverStream) { again(o, 60); o.State.FirstSeq = 51 }, bus.AppOK},
 		{"an unfinished restore", func(m, _ *serverStream) { m.Config.Metadata.IsRestoring = true }, appRestoring},
-		{"a restore without its last step", func(m, _ *serverStream) { m.Config.Metadata.IsDeferring = true }, appRestoring},
+		{"a restore without its last step", func(m, _ *serverStream) { m.Config.Metadata.HasDeferredSettings = true }, appRestoring},
 	} {
 		tr := newTrio(t)
 		origin := newStream()

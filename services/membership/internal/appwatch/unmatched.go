@@ -40,10 +40,10 @@ func (r *streamRecord) followUnmatched(s *serverStream, last *streamRecord, cons
 		if before == nil {
 			return
 		}
-		cleared = min(cleared, before.Cleared, clearedSeq(s, c))
+		cleared = min(cleared, before.ClearedSeq, clearedSeq(s, c))
 		isTaken = isTaken || !c.isFiltered() || c.Created.After(last.MeasuredAt)
 		if c.mayGiveUp() {
-			givenUp += max(unsigned(c.Redelivered), unsigned(before.Redelivered))
+			givenUp += max(clampToUint(c.Redelivered), clampToUint(before.Redelivered))
 		}
 	}
 	since := r.MeasuredAt
@@ -54,8 +54,8 @@ func (r *streamRecord) followUnmatched(s *serverStream, last *streamRecord, cons
 	if s.State.Messages == 0 || s.State.FirstSeq > cleared {
 		return
 	}
-	passed := max(1, excess(s.State.Messages, s.State.LastSeq-cleared))
-	if r.Unmatched = excess(passed, givenUp); r.Unmatched == 0 {
+	passed := max(1, subOrZero(s.State.Messages, s.State.LastSeq-cleared))
+	if r.Unmatched = subOrZero(passed, givenUp); r.Unmatched == 0 {
 		return
 	}
 	if s.State.FirstTime.After(since) && r.Lost == last.Lost { // the earlier ones were taken
@@ -66,11 +66,11 @@ func (r *streamRecord) followUnmatched(s *serverStream, last *streamRecord, cons
 
 func (r *streamRecord) countLostJobs(s *serverStream, last *streamRecord) {
 	if s.State.FirstSeq > last.FirstSeq && s.hasAppliedRetention(last.FirstAt, r.MeasuredAt) {
-		r.Lost += max(1, excess(last.Unmatched, s.countHeldUpTo(last.Waiting.LastSeq)))
+		r.Lost += max(1, subOrZero(last.Unmatched, s.maxStoredUpTo(last.Waiting.LastSeq)))
 		r.LostAt = r.MeasuredAt
 	}
 }
 
 func (r *streamRecord) hasUnmatchedJobs() bool {
-	return r.Waiting != nil && !r.LossesIntended && r.MeasuredAt.Sub(r.Waiting.Since) >= patienceOf(r.AppIntent)
+	return r.Waiting != nil && !r.LossesIntended && r.MeasuredAt.Sub(r.Waiting.Since) >= gracePeriodOf(r.AppIntent)
 }

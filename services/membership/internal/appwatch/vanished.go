@@ -34,7 +34,7 @@ type absence struct {
 // mayFinishSoon reports whether the consumer's program may finish its backlog before the next reading. Many programs delete their
 // consumer when they are done.
 func (r *consumerRecord) mayFinishSoon(c *serverConsumer, last *consumerRecord) bool {
-	delivered := excess(r.Deliveries, last.Deliveries)
+	delivered := subOrZero(r.Deliveries, last.Deliveries)
 	isAboutToTimeOut := c.Config.InactiveThreshold > 0 && !r.Connected && delivered == 0
 	if isAboutToTimeOut || !r.StalledSince.IsZero() {
 		return false
@@ -48,9 +48,9 @@ func (r *consumerRecord) wouldLeaveBacklog() bool {
 }
 
 // followAbsences compares f with the consumers that h has from the round before.
-func (h *history) followAbsences(f *figures, now time.Time) {
+func (h *history) followAbsences(f *mergedStats, now time.Time) {
 	isPresent := func(key consumerKey, last *consumerRecord) bool {
-		c := f.byKey[key]
+		c := f.consumersByKey[key]
 		return c != nil && !c.CreatedAt.After(last.MeasuredAt)
 	}
 	for key, a := range h.absences {
@@ -69,9 +69,9 @@ func (h *history) followAbsences(f *figures, now time.Time) {
 }
 
 // isReadInFull reports whether f would have a consumer of the account that node has led.
-func (f *figures) isReadInFull(account bus.AppAccount, node string) bool {
-	a := f.accounts[account]
-	return a != nil && !a.isIncomplete && !slices.Contains(a.unreadOn, node)
+func (m *mergedStats) isReadInFull(account bus.AppAccount, node string) bool {
+	a := m.accounts[account]
+	return a != nil && !a.isIncomplete && !slices.Contains(a.nodesWithoutPoll, node)
 }
 
 // listNotices returns the account's notices that have not ended, and new ones for the streams that this node leads.
@@ -125,23 +125,23 @@ func confirmAbsences(s *serverStream, absent map[string]*consumerRecord) (notice
 	return notices
 }
 
-func (f *figures) addNotices(account bus.AppAccount, notices []notice) {
+func (m *mergedStats) addNotices(account bus.AppAccount, notices []notice) {
 	for _, n := range notices {
-		if s := f.streamsByKey[streamKey{account, n.Stream}]; s != nil {
+		if s := m.streamsByKey[streamKey{account, n.Stream}]; s != nil {
 			s.Vanished = append(s.Vanished, n.AppVanishedConsumer)
 		}
 	}
 }
 
 // keepCurrentNotices reduces the notices of all nodes about s to the newest of each consumer, unless it has ended.
-func (f *figures) keepCurrentNotices(s *streamRecord, now time.Time) {
+func (m *mergedStats) keepCurrentNotices(s *streamRecord, now time.Time) {
 	slices.SortFunc(s.Vanished, func(a, b bus.AppVanishedConsumer) int {
 		return cmp.Or(b.LastSeenAt.Compare(a.LastSeenAt), cmp.Compare(a.Name, b.Name))
 	})
 	var current []bus.AppVanishedConsumer
 	for _, v := range s.Vanished {
 		isListed := slices.ContainsFunc(current, func(newer bus.AppVanishedConsumer) bool { return newer.Name == v.Name })
-		successor := f.byKey[consumerKey{s.key(), v.Name}]
+		successor := m.consumersByKey[consumerKey{s.key(), v.Name}]
 		v.Skipped = isSkipped(v, s, successor)
 		if !isListed && len(current) < maxNotices && !hasEnded(v, s, successor, now) {
 			current = append(current, v)
@@ -160,7 +160,7 @@ func hasEnded(v bus.AppVanishedConsumer, s *streamRecord, successor *consumerRec
 	case successor == nil:
 		return false
 	}
-	return !v.Skipped || now.Sub(successor.CreatedAt) >= lossMemory
+	return !v.Skipped || now.Sub(successor.CreatedAt) >= lossReportPeriod
 }
 
 // isSkipped reports whether successor, which may be nil, does not get the backlog of v. The vanished consumer may have finished up
@@ -170,14 +170,14 @@ func isSkipped(v bus.AppVanishedConsumer, s *streamRecord, successor *consumerRe
 		return false
 	}
 	isDropped := s.Retention == "interest"
-	beginsLater := successor.Inherited != nil && *successor.Inherited*2 < v.Backlog
+	beginsLater := successor.InitialBacklog != nil && *successor.InitialBacklog*2 < v.Backlog
 	return isDropped || beginsLater
 }
 
 // countInherited returns at most how many messages from before its creation a consumer gets, or nil if it gets all that matter.
 func countInherited(c *serverConsumer, last *consumerRecord) *uint64 {
-	if last.Inherited != nil {
-		return last.Inherited
+	if last.InitialBacklog != nil {
+		return last.InitialBacklog
 	}
 	switch c.Config.DeliverPolicy {
 	case "new":

@@ -55,7 +55,7 @@ type Watcher struct {
 
 	mu       sync.Mutex
 	received map[string]receivedReport // by node
-	merged   *figures                  // nil if a report has arrived since
+	merged   *mergedStats              // nil if a report has arrived since
 	mergedAt time.Time
 
 	knownSites []KnownSite
@@ -184,7 +184,7 @@ func (w *Watcher) receive(node string, r report) {
 }
 
 // current returns the merged copy. It leaves out the nodes that are no longer part of the cluster.
-func (w *Watcher) current() *figures {
+func (w *Watcher) current() *mergedStats {
 	isSilent := map[string]bool{}
 	for _, n := range w.cfg.Cluster().Nodes {
 		isSilent[n.Node] = n.Status == bus.NodeUnresponsive
@@ -207,7 +207,7 @@ func (w *Watcher) current() *figures {
 }
 
 // remember keeps what the next readings and the graphs need of f.
-func (w *Watcher) remember(f *figures) {
+func (w *Watcher) remember(f *mergedStats) {
 	now := w.cfg.Now()
 	w.history.update(f, now)
 	w.samples.Store(w.samples.Load().with(f, now))
