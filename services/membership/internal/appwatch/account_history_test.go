@@ -15,7 +15,7 @@ func TestAccountHistoryCountsNewMessages(t *testing.T) {
 		for name, last := range lastSeqs {
 			f.streams = append(f.streams, &bus.AppStreamInfo{Account: "shop", Name: name, LastSeq: last, Messages: 1})
 		}
-		history = history.with(f, time.Unix(int64(60*minute), 0))
+		history = history.withSample(f, time.Unix(int64(60*minute), 0))
 		got := history.accounts["shop"][minute]
 		if want := []uint64{0, 10, 13, 13}[minute]; got.LastSeq != want || got.Messages != uint64(len(lastSeqs)) {
 			t.Errorf("minute %d: %+v, want %d new messages", minute, got, want)

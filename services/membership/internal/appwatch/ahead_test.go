@@ -29,7 +29,7 @@ func TestConsumerAheadOfItsStream(t *testing.T) {
 		r := evaluateConsumer("shop", s, c, nil, start)
 		for r.MeasuredAt.Sub(start) < tt.duration {
 			c.Delivered.StreamSeq += tt.step
-			r = evaluateConsumer("shop", s, c, r, r.MeasuredAt.Add(readInterval))
+			r = evaluateConsumer("shop", s, c, r, r.MeasuredAt.Add(pollInterval))
 		}
 		leader := &streamRecord{AppStreamInfo: bus.AppStreamInfo{Leader: "n2", LastSeq: tt.leaderEnd, MeasuredAt: r.MeasuredAt}}
 		if got := r.isAheadOf(leader); got != tt.want {

@@ -12,7 +12,7 @@ const (
 	minGracePeriod = time.Minute
 	// maxHistoryGap is the longest time between two polls that are still compared with each other. A longer gap counts
 	// as an outage, during which no consumer could make progress.
-	maxHistoryGap = 2*maxReadInterval + readInterval
+	maxHistoryGap = 2*maxPollInterval + pollInterval
 )
 
 // consumerRecord holds a consumer's statistics, and the history needed to evaluate the next poll. Nodes of other
@@ -73,7 +73,7 @@ func evaluateConsumer(account bus.AppAccount, s *serverStream, c *serverConsumer
 	}
 
 	if record.Durable {
-		record.followRepeats(c, last)
+		record.updateRepeats(c, last)
 		record.updateAheadSince(s, last)
 	}
 
@@ -86,7 +86,7 @@ func newConsumerRecord(account bus.AppAccount, s *serverStream, c *serverConsume
 	return &consumerRecord{
 		AppConsumerInfo: bus.AppConsumerInfo{
 			Account: account, Stream: s.Name, Name: c.Name, CreatedAt: c.Created, Leader: c.Group.Leader, MeasuredAt: now,
-			Durable: c.isDurable(), Push: bool(c.Config.Push), Connected: c.IsBound || c.Pulls > 0, Paused: c.IsPaused,
+			Durable: c.isDurable(), Push: bool(c.Config.Push), Connected: c.IsBound || c.WaitingPulls > 0, Paused: c.IsPaused,
 			Pending: c.Pending, Unacked: c.Unacked, MaxUnacked: max(c.Config.MaxUnacked, 0), Redelivered: c.Redelivered,
 			Deliveries: c.Delivered.Deliveries, LastDeliveryAt: c.Delivered.At, LastAckAt: c.AckFloor.At,
 			AppIntent: c.Config.Metadata.withDefaults(s.Config.Metadata).intent(),

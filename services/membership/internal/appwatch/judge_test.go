@@ -144,7 +144,7 @@ func TestConsumerConditions(t *testing.T) {
 		{"rests as its stream has said", func(sc *scene) { waiting(sc); sc.s.Config.Metadata.MaxRest = "1d" }, nil, 890, bus.AppOK, 0},
 		{"rests for longer", func(sc *scene) { waiting(sc); sc.c.Config.Metadata.MaxRest = "15m" }, nil, 900, bus.AppStalled, 0},
 		{"a mistyped rest", func(sc *scene) { waiting(sc); sc.c.Config.Metadata.MaxRest = "15" }, nil, 60, bus.AppStalled, 0},
-		{"delays every message", func(sc *scene) { sc.c.Pulls = 1 }, func(sc *scene) { sc.take(20) }, 600, bus.AppOK, 0},
+		{"delays every message", func(sc *scene) { sc.c.WaitingPulls = 1 }, func(sc *scene) { sc.take(20) }, 600, bus.AppOK, 0},
 		{"a backlog that grows in bursts", nil, bursts(300, 5), 250, bus.AppBehind, 0},
 		{"the same, just before a burst", nil, bursts(300, 5), 600, bus.AppBehind, 0},
 		{"bursts that it nearly works off", nil, bursts(300, 40), 600, bus.AppBehind, 0},
@@ -167,8 +167,8 @@ func TestConsumerConditions(t *testing.T) {
 		{"its job is done just in time", expiring, settleAt(43*time.Second, 45*time.Second), 60, bus.AppIdle, 0},
 		{"its job is purged", expiring, settleAt(25*time.Second, 25*time.Second), 60, bus.AppIdle, 0},
 		{"a long job in progress", taken, func(sc *scene) { sc.c.Delivered.At = sc.now }, 600, bus.AppOK, 0},
-		{"a message that was put off", func(sc *scene) { taken(sc); sc.c.Pulls = 1 }, nil, 600, bus.AppOK, 0},
-		{"fails on each delivery", func(sc *scene) { taken(sc); sc.c.Pulls = 1 }, func(sc *scene) {
+		{"a message that was put off", func(sc *scene) { taken(sc); sc.c.WaitingPulls = 1 }, nil, 600, bus.AppOK, 0},
+		{"fails on each delivery", func(sc *scene) { taken(sc); sc.c.WaitingPulls = 1 }, func(sc *scene) {
 			sc.c.Delivered.Deliveries++
 			sc.c.Redelivered = 1
 			sc.c.Delivered.At = sc.now
@@ -226,7 +226,7 @@ func TestGivenUpMessagesThatLeaveSoon(t *testing.T) {
 	sc.s.Config.MaxAge, sc.c.Config.MaxDeliver = 80*time.Second, 2
 	var r *consumerRecord
 	for reading := 1; reading <= 200; reading++ {
-		sc.now = sc.now.Add(readInterval)
+		sc.now = sc.now.Add(pollInterval)
 		sc.take(5)
 		sc.keep(40, 0)
 		sc.c.Unacked = min(sc.c.Unacked, 30)

@@ -39,7 +39,7 @@ func (r *consumerRecord) countLosses(s *serverStream, c *serverConsumer, last *c
 // hasAppliedRetention reports whether a stream limit can have removed messages since an earlier poll, at which the
 // oldest message dated from firstAt. If not, any missing messages were purged, deleted or replaced on purpose.
 func (s *serverStream) hasAppliedRetention(firstAt, now time.Time) bool {
-	answeredBy := now.Add(readInterval) // now is the time of the request, and the response can be later
+	answeredBy := now.Add(pollInterval) // now is the time of the request, and the response can be later
 	return s.hasAppliedMaxAge(firstAt, answeredBy) || s.isEvicting()
 }
 
@@ -75,7 +75,7 @@ func (s *serverStream) removedPublishedBy() time.Time {
 
 // isAboutToExpire reports whether max_age has removed a message published at publishedAt, or will by the next poll.
 func (s *serverStream) isAboutToExpire(publishedAt, now time.Time) bool {
-	return s.Config.MaxAge > 0 && now.Sub(publishedAt) >= s.Config.MaxAge-readInterval
+	return s.Config.MaxAge > 0 && now.Sub(publishedAt) >= s.Config.MaxAge-pollInterval
 }
 
 // maxStoredUpTo returns an upper bound for the number of messages up to seq that are still in the stream.

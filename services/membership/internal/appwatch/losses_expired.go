@@ -48,7 +48,7 @@ func (r *consumerRecord) countExpired(s *serverStream, c *serverConsumer, last *
 		return 0
 	case !oldest.hasAgedOut(s, ackedBy) && !oldest.wasEvicted(s):
 		return 0 // no limit had reached the message, so the application acknowledged it
-	case s.isRemovingAcked() && !s.isAboutToExpire(s.removedPublishedBy(), ackedBy):
+	case s.removesOnAck() && !s.isAboutToExpire(s.removedPublishedBy(), ackedBy):
 		return 1 // the other removed messages may have been acknowledged normally
 	}
 	return max(removed, 1)
@@ -105,7 +105,7 @@ func (o *oldestUnacked) hasAgedOut(s *serverStream, ackedBy time.Time) bool {
 	if !s.hasAppliedMaxAge(o.StreamFirstAt, ackedBy) {
 		return false
 	}
-	isRemovedAsOld := !s.isRemovingAcked() || s.isAboutToExpire(s.removedPublishedBy(), ackedBy)
+	isRemovedAsOld := !s.removesOnAck() || s.isAboutToExpire(s.removedPublishedBy(), ackedBy)
 	isConfirmed := s.State.FirstSeq > o.MaxSeq && isRemovedAsOld
 	return isConfirmed || s.isAboutToExpire(o.PublishedBy, ackedBy)
 }
@@ -116,7 +116,7 @@ func (o *oldestUnacked) wasEvicted(s *serverStream) bool {
 	// completely full.
 	const nearLimitPercent = 95
 	isNearLimit := s.State.NumDeleted > 0 && s.percentFull() >= nearLimitPercent
-	mayBeAcked := s.isRemovingAcked() && !s.isAtLimit() && !isNearLimit
+	mayBeAcked := s.removesOnAck() && !s.isAtLimit() && !isNearLimit
 
 	// Project where the stream will start at the next poll, if it keeps removing messages at the same rate.
 	projectedFirstSeq := s.State.FirstSeq + subOrZero(s.State.FirstSeq, o.StreamFirstSeq)

@@ -15,14 +15,14 @@ type knownGiveUps struct {
 // countGivenUp returns how many messages have reached the consumer's max_deliver since the previous poll (last). The
 // result is a lower bound. It also sets r.KnownGiveUps, so that the next poll doesn't count them again.
 func (r *consumerRecord) countGivenUp(s *serverStream, c *serverConsumer, last *consumerRecord) (givenUp uint64) {
-	if !c.mayGiveUp() || r.Deliveries == 0 {
+	if !c.hasMaxDeliver() || r.Deliveries == 0 {
 		return 0
 	}
 
 	redelivered := clampToUint(r.Redelivered)
 	known := &knownGiveUps{}
 	r.KnownGiveUps = known
-	isMonitored := !last.MeasuredAt.IsZero() || r.MeasuredAt.Sub(r.CreatedAt) < maxReadInterval
+	isMonitored := !last.MeasuredAt.IsZero() || r.MeasuredAt.Sub(r.CreatedAt) < maxPollInterval
 	switch {
 	case last.KnownGiveUps != nil:
 		*known = *last.KnownGiveUps

@@ -86,7 +86,7 @@ func (m *mergedStats) addAccounts(report nodeReport) {
 		}
 		account.usage.Connections += reported.Connections
 
-		poll := reported.Reading
+		poll := reported.Poll
 		if poll == nil {
 			account.nodesWithoutPoll = append(account.nodesWithoutPoll, report.node)
 			continue
@@ -104,11 +104,11 @@ func (m *mergedStats) addAccounts(report nodeReport) {
 }
 
 // eachPoll calls visit for each account poll in reports. It skips accounts that no current node has.
-func (m *mergedStats) eachPoll(reports []nodeReport, visit func(node string, r *reading)) {
+func (m *mergedStats) eachPoll(reports []nodeReport, visit func(node string, r *accountPoll)) {
 	for _, r := range reports {
 		for name, reported := range r.Accounts {
-			if reported.Reading != nil && m.accounts[name] != nil {
-				visit(r.node, reported.Reading)
+			if reported.Poll != nil && m.accounts[name] != nil {
+				visit(r.node, reported.Poll)
 			}
 		}
 	}
@@ -119,7 +119,7 @@ func (m *mergedStats) eachPoll(reports []nodeReport, visit func(node string, r *
 func (m *mergedStats) mergeStreams(current, outdated []nodeReport) map[streamKey]*streamRecord {
 	streams := map[streamKey]*streamRecord{}
 	ranks := map[streamKey]int{}
-	m.eachPoll(current, func(node string, r *reading) {
+	m.eachPoll(current, func(node string, r *accountPoll) {
 		for _, s := range r.Streams {
 			key := streamKey{s.Account, s.Name}
 			rank := replicaRank(s.Leader, node)
@@ -133,7 +133,7 @@ func (m *mergedStats) mergeStreams(current, outdated []nodeReport) map[streamKey
 	// A stream that appears only in outdated reports is unavailable. But if a current node should have a replica too,
 	// the stream was deleted.
 	isCurrent := func(node string) bool { return !slices.Contains(m.missingNodes, node) }
-	m.eachPoll(outdated, func(_ string, r *reading) {
+	m.eachPoll(outdated, func(_ string, r *accountPoll) {
 		for _, s := range r.Streams {
 			if key := (streamKey{s.Account, s.Name}); streams[key] == nil && !slices.ContainsFunc(s.Nodes, isCurrent) {
 				s.Condition = bus.AppUnavailable
@@ -162,10 +162,10 @@ func replicaRank(leader, node string) int {
 // recent reports, and outdated the last reports of the nodes that have stopped reporting.
 func (m *mergedStats) mergeConsumers(current, outdated []nodeReport, streams map[streamKey]*streamRecord) {
 	count := 0
-	m.eachPoll(current, func(_ string, r *reading) { count += len(r.Consumers) })
+	m.eachPoll(current, func(_ string, r *accountPoll) { count += len(r.Consumers) })
 	m.consumersByKey = make(map[consumerKey]*consumerRecord, count)
 
-	m.eachPoll(current, func(_ string, r *reading) {
+	m.eachPoll(current, func(_ string, r *accountPoll) {
 		for _, c := range r.Consumers {
 			if key := c.key(); streams[key.streamKey] != nil && c.supersedes(m.consumersByKey[key]) {
 				m.consumersByKey[key] = c
@@ -174,7 +174,7 @@ func (m *mergedStats) mergeConsumers(current, outdated []nodeReport, streams map
 	})
 
 	// Fall back on outdated reports for durable consumers that no current node has reported.
-	m.eachPoll(outdated, func(_ string, r *reading) {
+	m.eachPoll(outdated, func(_ string, r *accountPoll) {
 		for _, c := range r.Consumers {
 			key := c.key()
 			switch s := streams[key.streamKey]; {
@@ -246,8 +246,8 @@ func (m *mergedStats) computeTotals(streams map[streamKey]*streamRecord) {
 func (m *mergedStats) addStreamProblems(current []nodeReport, now time.Time) {
 	for _, r := range current {
 		for account, reported := range r.Accounts {
-			if reported.Reading != nil {
-				m.addNotices(account, reported.Reading.Notices)
+			if reported.Poll != nil {
+				m.addNotices(account, reported.Poll.Notices)
 			}
 		}
 	}

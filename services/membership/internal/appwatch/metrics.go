@@ -10,8 +10,9 @@ import (
 	"unibus.internal/bus"
 )
 
-// Programs choose how many streams and consumers they have. So only this many of each account get series: first those with a fault,
-// then consumers with a backlog, which an autoscaler must see, and then by name, which keeps the choice steady.
+// Applications decide how many streams and consumers they have, so the number exported per account is limited. Those
+// with a problem come first, then consumers with a backlog, which an autoscaler must see. The rest are chosen by name,
+// which keeps the selection stable.
 const (
 	maxExportedStreams   = 100
 	maxExportedConsumers = 200
@@ -65,33 +66,36 @@ func (w *Watcher) Describe(to chan<- *prometheus.Desc) {
 	}
 }
 
-// Collect implements prometheus.Collector. Every node exports the figures of the whole cluster, unless its own server is away.
+// Collect implements prometheus.Collector. Every node exports the statistics of the whole cluster, unless it has no
+// current report from its own server.
 func (w *Watcher) Collect(to chan<- prometheus.Metric) {
-	f := w.current()
-	if slices.Contains(f.missingNodes, w.cfg.Node) {
+	stats := w.current()
+	if slices.Contains(stats.missingNodes, w.cfg.Node) {
 		return
 	}
+
 	streams := map[bus.AppAccount][]*bus.AppStreamInfo{}
-	for _, s := range f.streams {
+	for _, s := range stats.streams {
 		streams[s.Account] = append(streams[s.Account], s)
 	}
 	consumers := map[bus.AppAccount][]*consumerRecord{}
-	for _, c := range f.consumers {
+	for _, c := range stats.consumers {
 		if c.Durable {
 			consumers[c.Account] = append(consumers[c.Account], c)
 		}
 	}
+
 	out := exporter(to)
-	for _, s := range f.sites {
+	for _, s := range stats.sites {
 		out.site(s.SiteStatus)
 	}
-	for name, a := range f.accounts {
+	for name, account := range stats.accounts {
 		out.streams(name, streams[name])
-		out.consumers(name, consumers[name])
-		out.vanished(name, streams[name])
-		out.gauge(incompleteDesc, oneIf(a.isIncomplete || len(a.nodesWithoutPoll) > 0 || len(f.missingNodes) > 0), string(name))
-		if !a.measuredAt.IsZero() {
-			out.gauge(ageDesc, max(0, w.cfg.Now().Sub(a.measuredAt).Seconds()), string(name))
+		out.exportConsumers(name, consumers[name])
+		out.exportVanished(name, streams[name])
+		out.gauge(incompleteDesc, oneIf(account.isIncomplete || len(account.nodesWithoutPoll) > 0 || len(stats.missingNodes) > 0), string(name))
+		if !account.measuredAt.IsZero() {
+			out.gauge(ageDesc, max(0, w.cfg.Now().Sub(account.measuredAt).Seconds()), string(name))
 		}
 	}
 }
@@ -106,10 +110,12 @@ func (e exporter) counter(desc *prometheus.Desc, value uint64, labels ...string)
 	e <- prometheus.MustNewConstMetric(desc, prometheus.CounterValue, float64(value), labels...)
 }
 
+// exportStreams exports the metrics of an account's first maxExportedStreams streams, and the number left out.
 func (e exporter) streams(name bus.AppAccount, worstFirst []*bus.AppStreamInfo) {
 	account := string(name)
 	exported := worstFirst[:min(len(worstFirst), maxExportedStreams)]
 	e.gauge(omittedDesc, float64(len(worstFirst)-len(exported)), account, "streams")
+
 	for _, s := range exported {
 		stream := labelOf(s.Name)
 		e.gauge(messagesDesc, float64(s.Messages), account, stream)
@@ -117,6 +123,7 @@ func (e exporter) streams(name bus.AppAccount, worstFirst []*bus.AppStreamInfo) 
 		e.counter(storedDesc, s.LastSeq, account, stream)
 		e.gauge(fillDesc, float64(s.PercentFull)/100, account, stream)
 		e.gauge(maxPendingDesc, float64(s.MaxPending), account, stream)
+
 		for _, condition := range conditionOrder {
 			isAlwaysExported := condition == bus.AppFull || condition == bus.AppNearlyFull || condition == bus.AppUnavailable
 			if hasFault := slices.Contains(s.Faults, condition); hasFault || isAlwaysExported {
@@ -126,15 +133,20 @@ func (e exporter) streams(name bus.AppAccount, worstFirst []*bus.AppStreamInfo) 
 		if isOnlyAwaitingSites(s) {
 			e.gauge(conditionDesc, 1, account, stream, "sites_away")
 		}
+
 		e.gauge(faultyDesc, float64(s.LosingConsumers), account, stream, string(bus.AppLosing))
 		e.gauge(faultyDesc, float64(s.StalledConsumers), account, stream, string(bus.AppStalled))
 		e.gauge(faultyDesc, float64(s.BehindConsumers), account, stream, string(bus.AppBehind))
 	}
 }
 
-// consumers exports the series of an account's durable consumers, up to maxExportedConsumers. It sorts durable in place.
-func (e exporter) consumers(name bus.AppAccount, durable []*consumerRecord) {
+// exportConsumers exports the metrics of an account's durable consumers, up to maxExportedConsumers. It sorts durable
+// in place.
+func (e exporter) exportConsumers(name bus.AppAccount, durable []*consumerRecord) {
 	account := string(name)
+
+	// Sort consumers with a problem first, then those with a backlog, then by name. All healthy conditions rank the
+	// same.
 	rank := func(c *consumerRecord) int { return min(conditionRank(c.Condition), conditionRank(bus.AppOK)) }
 	slices.SortFunc(durable, func(a, b *consumerRecord) int {
 		if a.Condition != b.Condition && rank(a) != rank(b) {
@@ -145,8 +157,10 @@ func (e exporter) consumers(name bus.AppAccount, durable []*consumerRecord) {
 		}
 		return compareNames(a, b)
 	})
+
 	exported := durable[:min(len(durable), maxExportedConsumers)]
 	e.gauge(omittedDesc, float64(len(durable)-len(exported)), account, "consumers")
+
 	for _, c := range exported {
 		labels := []string{account, labelOf(c.Stream), labelOf(c.Name)}
 		e.gauge(pendingDesc, float64(c.Pending), labels...)
@@ -156,25 +170,29 @@ func (e exporter) consumers(name bus.AppAccount, durable []*consumerRecord) {
 		if c.Condition.NeedsAttention() {
 			e.gauge(consumerConditionDesc, 1, append(labels, string(c.Condition))...)
 		}
+
+		// A consumer has only one Condition, and losing messages would otherwise hide a stall.
 		if c.Condition == bus.AppLosing && !c.StalledSince.IsZero() {
 			e.gauge(consumerConditionDesc, 1, append(labels, string(bus.AppStalled))...)
 		}
 	}
 }
 
-// vanished exports the vanished consumers of an account, up to maxExportedVanished.
-func (e exporter) vanished(name bus.AppAccount, streams []*bus.AppStreamInfo) {
-	left := maxExportedVanished
+// exportVanished exports a condition for each consumer that disappeared while it had a backlog, up to
+// maxExportedVanished per account.
+func (e exporter) exportVanished(name bus.AppAccount, streams []*bus.AppStreamInfo) {
+	remaining := maxExportedVanished
 	for _, s := range streams {
-		for _, v := range s.Vanished[:min(len(s.Vanished), left)] {
+		for _, v := range s.Vanished[:min(len(s.Vanished), remaining)] {
 			e.gauge(consumerConditionDesc, 1, string(name), labelOf(s.Name), labelOf(v.Name), "vanished")
-			left--
+			remaining--
 		}
 	}
 }
 
-// labelOf escapes a name that could control a terminal or hide text, because labels end up in alerts. It also escapes a name that
-// looks escaped already: two equal series would fail the whole scrape.
+// labelOf returns name as a metric label value. Labels end up in alerts, so it quotes a name that could control a
+// terminal or hide text. It also quotes a name that already looks escaped, because two identical series would fail the
+// whole scrape.
 func labelOf(name string) string {
 	for character, isSafe := range bus.Characters(name) {
 		if !isSafe || character == `\` {

@@ -60,11 +60,11 @@ func runOracle(t *testing.T, seed uint64, speed time.Duration) (isJudged bool) {
 	}
 	watch := func(rounds int) (hasKeptUp bool) {
 		for range rounds {
-			nodes.now = clock.now().Add(-readInterval)
+			nodes.now = clock.now().Add(-pollInterval)
 			nodes.run(1, trioNodes...)
 			collectVerdicts(nodes.watchers["n2"], found)
-			clock.pass(t.Context(), readInterval-clock.now().Sub(nodes.now))
-			if clock.now().Sub(nodes.now) > 2*readInterval {
+			clock.pass(t.Context(), pollInterval-clock.now().Sub(nodes.now))
+			if clock.now().Sub(nodes.now) > 2*pollInterval {
 				return false
 			}
 		}
@@ -165,7 +165,7 @@ func collectVerdicts(w *Watcher, found map[string]*verdicts) {
 // isLossHidden has the rows of the guide's table of what cannot be seen that these trials can meet.
 func (tr *trial) isLossHidden(v *verdicts, lost uint64) bool {
 	isSingleAttemptAmongGood := tr.MaxDeliver == 1 && tr.Habit == choking
-	isOvertakenAsItWorks := tr.IsFiltered && tr.Habit == batch && tr.MaxAge > longJob-readInterval
+	isOvertakenAsItWorks := tr.IsFiltered && tr.Habit == batch && tr.MaxAge > longJob-pollInterval
 	isOutnumbered := tr.MaxDeliver > 1 && tr.MaxAge == 0 && tr.MaxMsgs == 0 && lost <= uint64(v.unacked)
 	return isOutnumbered || isSingleAttemptAmongGood || isOvertakenAsItWorks
 }

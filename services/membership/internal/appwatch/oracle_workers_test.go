@@ -319,7 +319,7 @@ func (tr *trial) hasNearMiss() bool {
 	defer tr.mu.Unlock()
 	for _, f := range tr.fates {
 		for _, kept := range []time.Duration{tr.MaxAge, ringTime} {
-			if kept > 0 && !f.isDropped && f.ackedAt.Sub(f.publishedAt) > kept-2*readInterval {
+			if kept > 0 && !f.isDropped && f.ackedAt.Sub(f.publishedAt) > kept-2*pollInterval {
 				return true
 			}
 		}

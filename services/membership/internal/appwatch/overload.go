@@ -11,14 +11,15 @@ import (
 	"unibus.internal/internal/monitoring"
 )
 
-// Messages wait in a queue of a stream's leader until it stores them. At one of these limits nats-server drops new ones, and counts
-// that nowhere. They are its defaults of max_buffered_msgs and max_buffered_size.
+// Messages wait in a queue on the stream's leader until it stores them. At either of these limits, nats-server drops
+// new messages without counting them. The values are its defaults for max_buffered_msgs and max_buffered_size.
 const (
 	maxQueuedMessages = 100_000
 	maxQueuedBytes    = 128 << 20
 )
 
-// A queue is filling from these figures on. The first is above what a library lets one publisher send without acknowledgements.
+// A queue counts as filling up from these thresholds. The first is more than a client library lets one publisher send
+// without acknowledgements.
 const (
 	fillingMessages = maxQueuedMessages / 10
 	fillingBytes    = maxQueuedBytes / 2
@@ -28,8 +29,8 @@ const queueNameSuffix = "' messages"
 
 var queueNamePattern = regexp.MustCompile(`^\[ACC:(\S+)\] stream '([^ ]+)` + queueNameSuffix + `$`)
 
-// serverQueue is one queue of a server. A stream takes all pending messages at once, and they are in progress until it has stored
-// the last. So InProgress tells how long the queue was at that moment.
+// serverQueue is one of a server's internal queues. A stream takes all pending messages at once, and they count as in
+// progress until it has stored the last one. InProgress is therefore the queue's length at that moment.
 type serverQueue struct {
 	Pending    int `json:"pending"`
 	InProgress int `json:"in_progress"`
@@ -40,33 +41,36 @@ func (m monitorSource) queues(ctx context.Context) (queues map[string]serverQueu
 	return queues, err
 }
 
-// noteQueues gives each reader the lengths of its streams' queues. A large account is not read in every round, so its reader
-// keeps the greatest.
-func (w *Watcher) noteQueues(queues map[string]serverQueue) {
+// recordQueueLengths passes the lengths of the server's stream queues to the pollers of the streams' accounts. A large
+// account isn't polled in every round, so its poller keeps the maximum.
+func (w *Watcher) recordQueueLengths(queues map[string]serverQueue) {
 	for name, q := range queues {
 		match := queueNamePattern.FindStringSubmatch(name)
 		if match == nil {
-			continue
+			continue // not a stream's message queue
 		}
+
 		account, isApp := bus.AppAccountOf(match[1])
 		stream := match[2]
 		if reader := w.readers[account]; isApp && reader != nil {
-			reader.queued[stream] = max(reader.queued[stream], q.Pending, q.InProgress)
+			reader.maxQueueLengths[stream] = max(reader.maxQueueLengths[stream], q.Pending, q.InProgress)
 		}
 	}
 }
 
-// followQueue adds the length of the stream's queue to what the last reading knew of it.
-func (r *streamRecord) followQueue(queued int) {
+// updateOverload records in r.Overload whether the stream's queue of messages waiting to be stored is filling up or
+// full. queued is the queue's greatest length since the last poll.
+func (r *streamRecord) updateOverload(queued int) {
 	now := r.MeasuredAt
 	if now.Sub(r.Overload.SeenAt) >= lossReportPeriod {
-		r.Overload = bus.AppOverload{}
+		r.Overload = bus.AppOverload{} // the last overload is too old to report
 	}
-	// The server does not tell the size of a queue, so the stored messages stand for those that wait.
+	// The server doesn't report a queue's size in bytes, so estimate it from the average stored message.
 	queuedBytes := uint64(queued) * (r.Bytes / max(r.Messages, 1))
 	if queued < fillingMessages && queuedBytes < fillingBytes {
 		return
 	}
+
 	r.Overload.Queued = max(r.Overload.Queued, queued)
 	r.Overload.SeenAt = now
 	if queued >= maxQueuedMessages {
@@ -74,11 +78,13 @@ func (r *streamRecord) followQueue(queued int) {
 	}
 }
 
+// hasDropped reports whether the stream's queue was recently full, so that the server dropped messages.
 func hasDropped(s *bus.AppStreamInfo) bool {
 	return isRecentLoss(s.AppIntent, s.Overload.FullAt, s.MeasuredAt)
 }
 
-// describeOverload continues a sentence that begins with the stream's name.
+// describeOverload describes how far a stream's queue of unstored messages has filled up. The text continues a sentence
+// that begins with the stream's name.
 func describeOverload(s *bus.AppStreamInfo) string {
 	ago := func(at time.Time) string {
 		if age := s.MeasuredAt.Sub(at); age >= time.Minute {
@@ -86,6 +92,7 @@ func describeOverload(s *bus.AppStreamInfo) string {
 		}
 		return "in the last minute"
 	}
+
 	text := fmt.Sprintf("is overloaded: up to %d messages have waited to be stored, most recently %s. A full queue drops new ones.",
 		s.Overload.Queued, ago(s.Overload.SeenAt))
 	if hasDropped(s) {

@@ -61,17 +61,17 @@ func TestOverloadIsRemembered(t *testing.T) {
 	tr.replicate("n1")
 	tr.servers["n1"].queued = map[string]serverQueue{ordersQueue: {Pending: 100_000}}
 	tr.run(1, trioNodes...)
-	if sent := tr.watchers["n1"].readers["shop"].last.Streams[0].Condition; sent != bus.AppOK {
+	if sent := tr.watchers["n1"].readers["shop"].lastPoll.Streams[0].Condition; sent != bus.AppOK {
 		t.Errorf("the reading has the condition %s", sent)
 	}
 	tr.servers["n1"].queued = nil
-	tr.run(int(7*time.Minute/readInterval), trioNodes...)
+	tr.run(int(7*time.Minute/pollInterval), trioNodes...)
 	tr.replicate("n2")
-	tr.run(int(7*time.Minute/readInterval), "n2", "n3")
+	tr.run(int(7*time.Minute/pollInterval), "n2", "n3")
 	if item := overloadItem(tr.watchers["n3"]); !strings.Contains(item.What, "full 14 min ago") {
 		t.Errorf("after 14 minutes: %+v", item)
 	}
-	tr.run(int(time.Minute/readInterval), "n2", "n3")
+	tr.run(int(time.Minute/pollInterval), "n2", "n3")
 	if item := overloadItem(tr.watchers["n3"]); item.What != "" {
 		t.Errorf("after 15 minutes: %+v", item)
 	}

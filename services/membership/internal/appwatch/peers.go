@@ -21,7 +21,7 @@ const (
 	maxReportBytes = 256 << 20 // after decompression
 )
 
-// report is what a node sends in each round.
+// report is what a node sends to its peers after each round of polling.
 type report struct {
 	Accounts map[bus.AppAccount]accountReport `json:"accounts"`
 }
@@ -29,32 +29,33 @@ type report struct {
 type accountReport struct {
 	Limits      bus.AppAccountLimits `json:"limits"`
 	Connections int                  `json:"connections"`       // to this node
-	Reading     *reading             `json:"reading,omitempty"` // nil: the previous reading is still valid
+	Poll        *accountPoll         `json:"reading,omitempty"` // nil if the previous poll is still valid
 	Sites       *siteReport          `json:"sites,omitempty"`
 }
 
-// page is one part of a compressed report.
-type page struct {
-	Report string `json:"report"` // a random ID
-	Index  int    `json:"index"`
-	Count  int    `json:"count"`
-	Data   []byte `json:"data"`
+// reportPage is one part of a compressed report.
+type reportPage struct {
+	ReportID string `json:"report"` // random
+	Index    int    `json:"index"`
+	Count    int    `json:"count"`
+	Data     []byte `json:"data"`
 }
 
-// encodeReport returns the messages that carry r.
+// encodeReport compresses r and splits it into pages, each small enough for one NATS message.
 func encodeReport(r report) (messages [][]byte, err error) {
-	var packed bytes.Buffer
-	zip, _ := gzip.NewWriterLevel(&packed, gzip.BestSpeed) // the level is valid
-	if err := json.NewEncoder(zip).Encode(r); err != nil {
+	var compressed bytes.Buffer
+	gzipWriter, _ := gzip.NewWriterLevel(&compressed, gzip.BestSpeed) // the level is valid
+	if err := json.NewEncoder(gzipWriter).Encode(r); err != nil {
 		return nil, err
 	}
-	if err := zip.Close(); err != nil {
+	if err := gzipWriter.Close(); err != nil {
 		return nil, err
 	}
+
 	id := rand.Text()
-	parts := slices.Collect(slices.Chunk(packed.Bytes(), pageBytes))
+	parts := slices.Collect(slices.Chunk(compressed.Bytes(), pageBytes))
 	for i, part := range parts {
-		message, err := json.Marshal(page{id, i, len(parts), part})
+		message, err := json.Marshal(reportPage{id, i, len(parts), part})
 		if err != nil {
 			return nil, err
 		}
@@ -63,36 +64,41 @@ func encodeReport(r report) (messages [][]byte, err error) {
 	return messages, nil
 }
 
-// assembly collects the pages of one node's report.
-type assembly struct {
-	id     string
-	next   int
-	packed []byte
+// reportAssembler collects the pages of one node's report.
+type reportAssembler struct {
+	id         string
+	next       int
+	compressed []byte
 }
 
-// add returns the report after its last page. A report that lacks a page is dropped.
-func (a *assembly) add(message []byte) (r report, isWhole bool) {
-	var p page
-	if json.Unmarshal(message, &p) != nil || p.Count > maxPages {
+// add takes the next page of a peer's report. After the last page, it returns the decoded report and true. A report
+// that is invalid or misses a page is dropped.
+func (a *reportAssembler) add(message []byte) (r report, isComplete bool) {
+	var page reportPage
+	if json.Unmarshal(message, &page) != nil || page.Count > maxPages {
 		return r, false
 	}
-	if p.Index == 0 {
-		*a = assembly{id: p.Report}
+
+	if page.Index == 0 {
+		*a = reportAssembler{id: page.ReportID}
 	}
-	if p.Report != a.id || p.Index != a.next {
+	if page.ReportID != a.id || page.Index != a.next {
 		return r, false
 	}
-	a.packed = append(a.packed, p.Data...)
-	if a.next++; a.next < p.Count {
+	a.compressed = append(a.compressed, page.Data...)
+	if a.next++; a.next < page.Count {
 		return r, false
 	}
-	zip, err := gzip.NewReader(bytes.NewReader(a.packed))
-	*a = assembly{}
-	if err != nil || json.NewDecoder(io.LimitReader(zip, maxReportBytes)).Decode(&r) != nil {
+
+	gzipReader, err := gzip.NewReader(bytes.NewReader(a.compressed))
+	*a = reportAssembler{}
+	if err != nil || json.NewDecoder(io.LimitReader(gzipReader, maxReportBytes)).Decode(&r) != nil {
 		return report{}, false
 	}
+
+	// Reject null consumer records, which later code would dereference.
 	for _, account := range r.Accounts {
-		if account.Reading != nil && slices.Contains(account.Reading.Consumers, nil) {
+		if account.Poll != nil && slices.Contains(account.Poll.Consumers, nil) {
 			return report{}, false
 		}
 	}

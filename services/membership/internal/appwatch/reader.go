@@ -9,22 +9,23 @@ import (
 )
 
 const (
-	readInterval = 10 * time.Second
-	// An account is read less often if reading it takes more than 1/restFactor of the time, but at least once in maxReadInterval.
-	restFactor      = 50
-	maxReadInterval = time.Minute
-	readTimeout     = 15 * time.Second
+	pollInterval = 10 * time.Second
+	// An account is polled less often if polling it takes more than 1/pollPauseFactor of the time, but at least once
+	// every maxPollInterval.
+	pollPauseFactor = 50
+	maxPollInterval = time.Minute
+	pollTimeout     = 15 * time.Second
 	// oversizeInterval is how long a node waits before it repeats a request whose response was too large. Each attempt makes
 	// the server build the whole response in memory.
 	oversizeInterval = 10 * time.Minute
 
-	// A node reports at most so many streams and consumers of one account.
+	// A node reports at most this many streams and consumers per account.
 	maxStreams   = 5000
 	maxConsumers = 20_000
 )
 
-// reading is what one node has read of one account. It never changes once it is made.
-type reading struct {
+// accountPoll is the result of one node polling one account. It is immutable once built.
+type accountPoll struct {
 	At           time.Time         `json:"at"`
 	IsIncomplete bool              `json:"incomplete,omitzero"`
 	Disk         int64             `json:"disk"`
@@ -34,110 +35,126 @@ type reading struct {
 	Notices      []notice          `json:"notices,omitempty"`
 }
 
-// accountReader reads one account from the node's own server.
-type accountReader struct {
+// accountPoller polls the local nats-server for one account's statistics.
+type accountPoller struct {
 	account bus.AppAccount
 	node    string
-	server  source
+	server  statsSource
 	now     func() time.Time
 
-	last                     *reading
-	dueAt                    time.Time
-	consumersDueAt, allDueAt time.Time // when to ask again after a response that was too large
+	lastPoll                         *accountPoll
+	dueAt                            time.Time
+	retryConsumersAt, retryStreamsAt time.Time // set after a response that was too large
 
-	queued map[string]int // by stream: the greatest length of its queue since the last reading
+	maxQueueLengths map[string]int // by stream, since the last poll
 }
 
-// readIfDue returns a new reading of the account, or nil if the last reading is still valid. After an error the node
-// must not report, so that its streams count as those of a node that is down.
-func (a *accountReader) readIfDue(ctx context.Context, h *history) (*reading, error) {
+// pollIfDue polls the account and compares the result with h. It returns nil if the previous poll is still valid.
+//
+// It fails only if the server has JetStream disabled. The node must then send no report, so that its streams are
+// treated like those of a node that is down.
+func (a *accountPoller) pollIfDue(ctx context.Context, h *history) (*accountPoll, error) {
 	began := a.now()
 	if began.Before(a.dueAt) {
 		return nil, nil
 	}
-	held, isComplete, err := a.fetch(ctx)
+
+	account, isComplete, err := a.fetch(ctx)
 	if errors.Is(err, errNoJetStream) {
 		return nil, err
 	}
-	// Subtract half an interval, so that the round that comes at the end of the pause finds the account due.
-	a.dueAt = began.Add(min(restFactor*a.now().Sub(began), maxReadInterval) - readInterval/2)
+	// Back off if the poll was slow. Subtract half an interval, so that the round at the end of the pause finds the
+	// account due.
+	a.dueAt = began.Add(min(pollPauseFactor*a.now().Sub(began), maxPollInterval) - pollInterval/2)
+
 	switch {
 	case err == nil:
-		a.last = a.interpret(held, h, began)
-		a.last.IsIncomplete = a.last.IsIncomplete || !isComplete
-		clear(a.queued)
-	case a.last != nil && began.Sub(a.last.At) < maxHistoryGap: // keep the last reading, whose time shows its age
+		a.lastPoll = a.buildPoll(account, h, began)
+		a.lastPoll.IsIncomplete = a.lastPoll.IsIncomplete || !isComplete
+		clear(a.maxQueueLengths)
+	case a.lastPoll != nil && began.Sub(a.lastPoll.At) < maxHistoryGap:
+		// The request failed. Keep the previous poll, whose timestamp shows its age.
 		return nil, nil
 	default:
-		a.last = &reading{At: began, IsIncomplete: true}
-		clear(a.queued)
+		// The request failed, and there is no recent poll to fall back on.
+		a.lastPoll = &accountPoll{At: began, IsIncomplete: true}
+		clear(a.maxQueueLengths)
 	}
-	return a.last, nil
+	return a.lastPoll, nil
 }
 
-// fetch reads the account from the server. It leaves out the consumers, and then the streams, if the response is
-// too large with them.
-func (a *accountReader) fetch(ctx context.Context) (held serverAccount, isComplete bool, err error) {
-	ctx, cancel := context.WithTimeout(ctx, readTimeout)
+// fetch requests the account's streams and consumers from the server. If the response is too large, it tries again
+// without consumers, and if that is too large as well, it returns an empty account. In both cases isComplete is false,
+// and the oversized request isn't repeated for oversizeInterval.
+func (a *accountPoller) fetch(ctx context.Context) (account serverAccount, isComplete bool, err error) {
+	ctx, cancel := context.WithTimeout(ctx, pollTimeout)
 	defer cancel()
+
 	for _, attempt := range []struct {
 		withConsumers bool
 		dueAt         *time.Time
-	}{{true, &a.consumersDueAt}, {false, &a.allDueAt}} {
+	}{{true, &a.retryConsumersAt}, {false, &a.retryStreamsAt}} {
 		if a.now().Before(*attempt.dueAt) {
 			continue
 		}
-		held, err = a.server.account(ctx, a.account, attempt.withConsumers)
+		account, err = a.server.account(ctx, a.account, attempt.withConsumers)
 		if !errors.Is(err, errTooLarge) {
-			return held, attempt.withConsumers, err
+			return account, attempt.withConsumers, err
 		}
 		*attempt.dueAt = a.now().Add(oversizeInterval)
 	}
 	return serverAccount{}, false, nil
 }
 
-func (a *accountReader) interpret(held serverAccount, h *history, now time.Time) *reading {
-	r := &reading{At: now, Disk: held.Disk, Memory: held.Memory, IsIncomplete: len(held.Streams) > maxStreams}
-	r.Notices = a.listNotices(held, h, now)
+// buildPoll turns the server's response about an account into stream and consumer records, and detects problems by
+// comparing them with h. The result is marked incomplete if it exceeds maxStreams or maxConsumers.
+func (a *accountPoller) buildPoll(account serverAccount, h *history, now time.Time) *accountPoll {
+	poll := &accountPoll{At: now, Disk: account.Disk, Memory: account.Memory, IsIncomplete: len(account.Streams) > maxStreams}
+	poll.Notices = a.listNotices(account, h, now)
+
 	wasLeaderless := map[string]bool{}
-	if a.last != nil {
-		for _, s := range a.last.Streams {
+	if a.lastPoll != nil {
+		for _, s := range a.lastPoll.Streams {
 			wasLeaderless[s.Name] = s.Leader == ""
 		}
 	}
-	for i := range min(len(held.Streams), maxStreams) {
-		s := &held.Streams[i]
+
+	for i := range min(len(account.Streams), maxStreams) {
+		s := &account.Streams[i]
 		info := describeStream(a.account, s, a.node, wasLeaderless[s.Name], now)
-		judged := judgeStream(info, s, a.node, h)
-		judged.followQueue(a.queued[s.Name])
-		r.Streams = append(r.Streams, judged)
+		streamRec := judgeStream(info, s, a.node, h)
+		streamRec.updateOverload(a.maxQueueLengths[s.Name])
+		poll.Streams = append(poll.Streams, streamRec)
+
 		for j := range s.Consumers {
 			c := &s.Consumers[j]
-			record := a.recordOf(s, c, h.consumers[consumerKey{streamKey{a.account, s.Name}, c.Name}], now)
+			consumerRec := a.consumerRecordToReport(s, c, h.consumers[consumerKey{streamKey{a.account, s.Name}, c.Name}], now)
 			switch {
-			case record == nil:
-			case len(r.Consumers) == maxConsumers:
-				r.IsIncomplete = true
+			case consumerRec == nil: // another node reports this consumer
+			case len(poll.Consumers) == maxConsumers:
+				poll.IsIncomplete = true
 			default:
-				r.Consumers = append(r.Consumers, record)
+				poll.Consumers = append(poll.Consumers, consumerRec)
 			}
 		}
 	}
-	return r
+	return poll
 }
 
-// recordOf returns what this node reports of a consumer, or nil if that is up to another node.
-func (a *accountReader) recordOf(s *serverStream, c *serverConsumer, last *consumerRecord, now time.Time) *consumerRecord {
+// consumerRecordToReport returns the record that this node should report for consumer c of stream s, or nil if that is
+// up to another node. last is the previous record from any node, or nil.
+func (a *accountPoller) consumerRecordToReport(s *serverStream, c *serverConsumer, last *consumerRecord, now time.Time) *consumerRecord {
 	switch c.Group.Leader {
 	case a.node:
 		return evaluateConsumer(a.account, s, c, last, now)
-	case "":
+	case "": // no leader
 		if last == nil {
 			last = newConsumerRecord(a.account, s, c, now)
 		}
 		return last.asUnavailable()
 	}
-	// The new leader may have read its server before the election. Until it reports, the consumer must not seem deleted.
+	// Another node leads the consumer. If it has just been elected, it may have polled its server before the election.
+	// Repeat the last record until it reports, so that the consumer doesn't appear deleted.
 	if last != nil && now.Sub(last.MeasuredAt) < maxHistoryGap && last.Leader != c.Group.Leader {
 		return last
 	}

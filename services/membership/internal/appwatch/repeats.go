@@ -6,37 +6,46 @@ import (
 	"unibus.internal/bus"
 )
 
-// Workers that fetch more than they finish within the ack wait do each job several times, and in the end acknowledge it. The server
-// forgets a redelivery at the acknowledgement. But only a first delivery moves a consumer's position, so the deliveries beyond that
-// move are repeats. That is a lower bound, because the position also passes the messages that a filter leaves out.
+// Workers that fetch more than they can finish within the ack wait process each job several times, but eventually
+// acknowledge it, and the server then forgets the redeliveries. However, only a first delivery advances a consumer's
+// position, so any deliveries beyond that advance are repeats. This is a lower bound, because the position also passes
+// messages that a filter excludes.
 
 const (
-	// minDeliveriesPerMessage lets a program put each message off once.
+	// minDeliveriesPerMessage allows an application to postpone each message once.
 	minDeliveriesPerMessage = 3
-	// A few bad messages, or the restart of a worker, reach neither of these.
+	// A few bad messages, or a worker restart, reach neither of these thresholds.
 	minRepeats  = 50
 	minFinished = 10
-	// A tally lasts for so many ack waits, or minutes, so that earlier good work does not hide repeats.
+	// A tally is reset after this many ack waits (or minutes, if longer), so that earlier good work doesn't hide
+	// repeats.
 	maxTallyWaits = 5
 )
 
-// followRepeats sets r.Tally and r.Repeats.
-func (r *consumerRecord) followRepeats(c *serverConsumer, last *consumerRecord) {
+// updateRepeats detects a consumer that processes the same messages many times over. It adds the deliveries since the
+// previous poll (last) to r.RepeatTally, and sets r.Repeats once they amount to a problem.
+func (r *consumerRecord) updateRepeats(c *serverConsumer, last *consumerRecord) {
+	// An application that has declared long waits may be postponing jobs on purpose.
 	if mayDelayJobs := r.MaxRestSeconds > 0; mayDelayJobs {
 		return
 	}
+
+	// Keep reporting a recent problem.
 	if last.Repeats != nil && r.MeasuredAt.Sub(last.Repeats.Until) < lossReportPeriod {
 		r.Repeats = last.Repeats
 	}
-	hasOtherFault := !r.StalledSince.IsZero() || r.Lost > last.Lost
-	if hasOtherFault || !r.hasGoneOnFrom(last) {
+	hasOtherProblem := !r.StalledSince.IsZero() || r.Lost > last.Lost
+	if hasOtherProblem || !r.isComparableWith(last) {
 		return
 	}
+
+	// Only a first delivery advances the position. Don't start a tally until there is a redelivery.
 	deliveries := r.Deliveries - last.Deliveries
 	firstDeliveries := min(r.Position-last.Position, deliveries)
 	if last.RepeatTally == nil && deliveries == firstDeliveries {
 		return
 	}
+
 	tally := bus.AppRepeats{Messages: clampToUint(last.Unacked), Since: last.MeasuredAt}
 	if last.RepeatTally != nil {
 		tally = *last.RepeatTally
@@ -44,21 +53,23 @@ func (r *consumerRecord) followRepeats(c *serverConsumer, last *consumerRecord) 
 	tally.Deliveries += deliveries
 	tally.Messages += firstDeliveries
 	tally.Until = r.MeasuredAt
+
 	switch {
 	case isRepeating(tally, r.Unacked):
 		r.Repeats = &tally
 	case tally.Until.Sub(tally.Since)/maxTallyWaits < max(time.Minute, c.Config.AckWait):
-		r.RepeatTally = &tally
+		r.RepeatTally = &tally // still recent; an older tally is dropped so that it can't hide new repeats
 	}
 }
 
-// hasGoneOnFrom reports whether the positions of two readings can be compared. A reset moves it back, and nodes of earlier releases
-// send none.
-func (r *consumerRecord) hasGoneOnFrom(last *consumerRecord) bool {
+// isComparableWith reports whether the positions in r and last can be compared. A consumer reset moves the position
+// back, and nodes of earlier releases don't send it.
+func (r *consumerRecord) isComparableWith(last *consumerRecord) bool {
 	hasPosition := !last.MeasuredAt.IsZero() && (last.Position > 0 || last.Deliveries == 0)
 	return hasPosition && r.Position >= last.Position && r.Deliveries >= last.Deliveries
 }
 
+// isRepeating reports whether tally shows a consumer that finishes its messages, but only after many redeliveries.
 func isRepeating(tally bus.AppRepeats, unacked int) bool {
 	finished := subOrZero(tally.Messages, clampToUint(unacked))
 	repeats := subOrZero(tally.Deliveries, tally.Messages)

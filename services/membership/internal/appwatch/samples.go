@@ -12,7 +12,7 @@ const (
 	maxSamples     = 60
 )
 
-// samples has the last hour, for graphs. It never changes once it is made.
+// samples holds the last hour of statistics, for graphs. It is immutable once built.
 type samples struct {
 	at        time.Time
 	streams   map[streamKey][]bus.AppStreamSample
@@ -22,14 +22,15 @@ type samples struct {
 
 type consumerSamples struct{ backlogs, deliveries series }
 
-// series has up to maxSamples values. It only counts how often the newest is repeated, because most consumers are idle.
+// series holds up to maxSamples values. Repeats of the newest value are stored as a count, because most consumers are
+// idle.
 type series struct {
 	earlier []uint64
 	newest  uint64
 	repeats int
 }
 
-func (s series) with(value uint64) series {
+func (s series) withValue(value uint64) series {
 	if value == s.newest {
 		return series{s.earlier, value, min(s.repeats+1, maxSamples)}
 	}
@@ -41,49 +42,55 @@ func (s series) values() []uint64 {
 	return slices.Concat(kept, slices.Repeat([]uint64{s.newest}, s.repeats))
 }
 
-// upToNow returns the samples of an account, which end with the figures of f, so that a graph agrees with the list beside it.
-func (s *samples) upToNow(account bus.AppAccount, f *mergedStats) []bus.AppStreamSample {
-	streams := slices.DeleteFunc(slices.Clone(f.streams), func(info *bus.AppStreamInfo) bool { return info.Account != account })
+// upToNow returns an account's samples plus a final one taken from stats, so that a graph agrees with the list beside
+// it.
+func (s *samples) upToNow(account bus.AppAccount, stats *mergedStats) []bus.AppStreamSample {
+	streams := slices.DeleteFunc(slices.Clone(stats.streams),
+		func(info *bus.AppStreamInfo) bool { return info.Account != account })
 	all := s.extendAccounts(streams)[account]
-	if n := len(all); n > 1 && all[n-1].At.Sub(all[n-2].At) < readInterval/2 { // too short a time for a rate
+	if n := len(all); n > 1 && all[n-1].At.Sub(all[n-2].At) < pollInterval/2 { // too close together to compute a rate
 		all = slices.Delete(all, n-2, n-1)
 	}
 	return all
 }
 
-// with returns s with a new sample from f, if one is due. It forgets the streams and consumers that f lacks.
-func (s *samples) with(f *mergedStats, now time.Time) *samples {
-	if len(f.streams) == 0 || now.Sub(s.at).Abs() < sampleInterval-readInterval/2 {
+// withSample returns a copy of s with a new sample from stats, or s itself if no sample is due. Streams and consumers
+// that aren't in stats are dropped.
+func (s *samples) withSample(stats *mergedStats, now time.Time) *samples {
+	if len(stats.streams) == 0 || now.Sub(s.at).Abs() < sampleInterval-pollInterval/2 {
 		return s
 	}
-	next := &samples{now, map[streamKey][]bus.AppStreamSample{}, make(map[consumerKey]consumerSamples, len(s.consumers)), s.extendAccounts(f.streams)}
-	for _, info := range f.streams {
+
+	next := &samples{now, map[streamKey][]bus.AppStreamSample{}, make(map[consumerKey]consumerSamples, len(s.consumers)), s.extendAccounts(stats.streams)}
+	for _, info := range stats.streams {
 		key := streamKey{info.Account, info.Name}
-		next.streams[key] = extend(s.streams[key], bus.AppStreamSample{
+		next.streams[key] = appendSample(s.streams[key], bus.AppStreamSample{
 			At: info.MeasuredAt, Messages: info.Messages, Bytes: info.Bytes, LastSeq: info.LastSeq, MaxPending: info.MaxPending,
 		})
 	}
-	for key, c := range f.consumersByKey {
+
+	for key, c := range stats.consumersByKey {
 		if c.Durable {
-			past := s.consumers[key]
-			next.consumers[key] = consumerSamples{past.backlogs.with(c.backlog()), past.deliveries.with(c.Deliveries)}
+			previous := s.consumers[key]
+			next.consumers[key] = consumerSamples{previous.backlogs.withValue(c.backlog()), previous.deliveries.withValue(c.Deliveries)}
 		}
 	}
 	return next
 }
 
-// extendAccounts returns the samples of each account, with a new sample that adds up the account's streams. Its LastSeq counts the
-// messages that these streams have stored since the first sample, so that it does not jump when a stream is created or deleted.
+// extendAccounts returns each account's samples, extended by a new sample that sums up the account's streams.
 func (s *samples) extendAccounts(streams []*bus.AppStreamInfo) map[bus.AppAccount][]bus.AppStreamSample {
 	accounts := map[bus.AppAccount][]bus.AppStreamSample{}
 	for _, info := range streams {
+		// At an account's first stream, append the new sample.
 		if accounts[info.Account] == nil {
-			var first bus.AppStreamSample
+			var initial bus.AppStreamSample
 			if earlier := s.accounts[info.Account]; len(earlier) > 0 {
-				first.LastSeq = earlier[len(earlier)-1].LastSeq
+				initial.LastSeq = earlier[len(earlier)-1].LastSeq
 			}
-			accounts[info.Account] = extend(s.accounts[info.Account], first)
+			accounts[info.Account] = appendSample(s.accounts[info.Account], initial)
 		}
+
 		sum := &accounts[info.Account][len(accounts[info.Account])-1]
 		if info.MeasuredAt.After(sum.At) {
 			sum.At = info.MeasuredAt
@@ -91,6 +98,9 @@ func (s *samples) extendAccounts(streams []*bus.AppStreamInfo) map[bus.AppAccoun
 		sum.Messages += info.Messages
 		sum.Bytes += info.Bytes
 		sum.MaxPending = max(sum.MaxPending, info.MaxPending)
+
+		// An account's LastSeq counts the messages stored since its first sample. Add only each stream's increase, so
+		// that it doesn't jump when a stream is created or deleted.
 		if earlier := s.streams[streamKey{info.Account, info.Name}]; len(earlier) > 0 {
 			sum.LastSeq += info.LastSeq - min(info.LastSeq, earlier[len(earlier)-1].LastSeq)
 		}
@@ -98,6 +108,7 @@ func (s *samples) extendAccounts(streams []*bus.AppStreamInfo) map[bus.AppAccoun
 	return accounts
 }
 
-func extend[T any](earlier []T, newest T) []T {
+// appendSample returns a copy of earlier with newest added, keeping at most maxSamples values.
+func appendSample[T any](earlier []T, newest T) []T {
 	return slices.Concat(earlier[max(0, len(earlier)-maxSamples+1):], []T{newest})
 }

@@ -16,7 +16,7 @@ import (
 // maxResponseBytes bounds what a node reads of one account. It suffices for about 40,000 consumers with ordinary settings.
 const maxResponseBytes = 64 << 20
 
-// serverAccount is what a server has of one account.
+// serverAccount is one account in the server's /jsz response.
 type serverAccount struct {
 	Name    string         `json:"name"`
 	Disk    int64          `json:"storage"` // on all servers, as far as this one has heard
@@ -40,7 +40,7 @@ type serverStream struct {
 	} `json:"config"`
 	State     jsapi.StreamState `json:"state"`
 	Consumers []serverConsumer  `json:"consumer_detail"`
-	Mirror    *serverOrigin     `json:"mirror"` // only the leader follows its origins
+	Mirror    *serverOrigin     `json:"mirror"` // only the leader reports its origins
 	Sources   []serverOrigin    `json:"sources"`
 }
 
@@ -48,8 +48,8 @@ func (s *serverStream) hasLimits() bool {
 	return s.Config.MaxAge > 0 || s.Config.MaxMsgs > 0 || s.Config.MaxBytes > 0
 }
 
-// isRemovingAcked reports whether an acknowledgement can remove a message.
-func (s *serverStream) isRemovingAcked() bool { return s.Config.Retention != "limits" }
+// removesOnAck reports whether an acknowledgement can remove a message.
+func (s *serverStream) removesOnAck() bool { return s.Config.Retention != "limits" }
 
 // serverSource is the configuration of a source.
 type serverSource struct {
@@ -63,9 +63,9 @@ type serverOrigin struct {
 	External *jsapi.External `json:"external"`
 	Seq      uint64          `json:"seq"` // of a source: the last message that was copied
 	Lag      uint64          `json:"lag"`
-	Silence  time.Duration   `json:"active"` // negative if this server has never heard of it
+	Silence  time.Duration   `json:"active"` // negative if this server has never heard from the origin
 	Error    struct {
-		Code int `json:"err_code"` // its description can name a subject
+		Code int `json:"err_code"` // the description isn't decoded, because it can contain a subject
 	} `json:"error"`
 }
 
@@ -86,14 +86,14 @@ type serverConsumer struct {
 		Metadata          metadata      `json:"metadata"`
 		MaxUnacked        int           `json:"max_ack_pending"`
 	} `json:"config"`
-	Delivered   serverPosition `json:"delivered"`
-	AckFloor    serverPosition `json:"ack_floor"`
-	Unacked     int            `json:"num_ack_pending"`
-	Redelivered int            `json:"num_redelivered"`
-	Pulls       int            `json:"num_waiting"`
-	Pending     uint64         `json:"num_pending"` // only the leader counts it
-	IsBound     bool           `json:"push_bound"`
-	IsPaused    bool           `json:"paused"`
+	Delivered    serverPosition `json:"delivered"`
+	AckFloor     serverPosition `json:"ack_floor"`
+	Unacked      int            `json:"num_ack_pending"`
+	Redelivered  int            `json:"num_redelivered"`
+	WaitingPulls int            `json:"num_waiting"`
+	Pending      uint64         `json:"num_pending"` // only the leader counts it
+	IsBound      bool           `json:"push_bound"`
+	IsPaused     bool           `json:"paused"`
 }
 
 type serverPosition struct {
@@ -113,7 +113,8 @@ func (p *isPresent) UnmarshalJSON(text []byte) error {
 // maxEphemeralThreshold is far above the inactive_threshold that libraries give to the consumers that they create by themselves.
 const maxEphemeralThreshold = time.Hour
 
-// isDurable reports whether the consumer was given a durable name, or is meant to keep its messages while its program is away.
+// isDurable reports whether the consumer has a durable name, or is configured to keep its messages while its
+// application is offline.
 func (c *serverConsumer) isDurable() bool {
 	isLongLived := c.Config.InactiveThreshold > maxEphemeralThreshold && c.Config.AckPolicy != "none"
 	return bool(c.Config.Durable) || c.Config.InactiveThreshold <= 0 || isLongLived
@@ -121,18 +122,19 @@ func (c *serverConsumer) isDurable() bool {
 
 func (c *serverConsumer) isFiltered() bool { return bool(c.Config.Filter) || len(c.Config.Filters) > 0 }
 
-func (c *serverConsumer) mayGiveUp() bool {
-	isAckedByProgram := c.Config.AckPolicy == "explicit" || c.Config.AckPolicy == "all"
-	return c.Config.MaxDeliver > 0 && isAckedByProgram
+// hasMaxDeliver reports whether the consumer gives up on a message after a number of unacknowledged deliveries.
+func (c *serverConsumer) hasMaxDeliver() bool {
+	requiresAcks := c.Config.AckPolicy == "explicit" || c.Config.AckPolicy == "all"
+	return c.Config.MaxDeliver > 0 && requiresAcks
 }
 
-// source is a node's own nats-server.
-type source interface {
+// statsSource provides the statistics of the local nats-server.
+type statsSource interface {
 	// accounts returns the limits of each application account, and the number of its connections to this server.
 	accounts(ctx context.Context) (sys.AppAccounts, map[bus.AppAccount]int, error)
 	// account reads one account. It returns errTooLarge if the response exceeds maxResponseBytes, or errNoJetStream.
 	account(ctx context.Context, name bus.AppAccount, withConsumers bool) (serverAccount, error)
-	// queues returns the queues of streams that are not empty, by the server's names for them.
+	// queues returns the non-empty stream queues, keyed by the server's names for them.
 	queues(ctx context.Context) (map[string]serverQueue, error)
 }
 
@@ -144,6 +146,8 @@ var (
 
 type monitorSource struct{ monitor *sys.Monitor }
 
+// accounts returns the limits of each application account, and its number of connections to the local server. The
+// limits are read from the server's metadata.
 func (m monitorSource) accounts(ctx context.Context) (sys.AppAccounts, map[bus.AppAccount]int, error) {
 	var varz struct {
 		Metadata map[string]string `json:"metadata"`
@@ -155,6 +159,7 @@ func (m monitorSource) accounts(ctx context.Context) (sys.AppAccounts, map[bus.A
 	if len(limits) == 0 {
 		return nil, nil, nil
 	}
+
 	var statz struct {
 		Accounts []struct {
 			Name        string `json:"acc"`
@@ -164,6 +169,7 @@ func (m monitorSource) accounts(ctx context.Context) (sys.AppAccounts, map[bus.A
 	if err := monitoring.Get(ctx, m.monitor, "/accstatz", &statz); err != nil {
 		return nil, nil, err
 	}
+
 	connections := map[bus.AppAccount]int{}
 	for _, a := range statz.Accounts {
 		if name, isApp := bus.AppAccountOf(a.Name); isApp {
@@ -173,11 +179,15 @@ func (m monitorSource) accounts(ctx context.Context) (sys.AppAccounts, map[bus.A
 	return limits, connections, nil
 }
 
+// account reads an account's streams, and optionally its consumers, from /jsz. It returns an empty result if the server
+// doesn't list the account, errTooLarge if the response exceeds maxResponseBytes, and errNoJetStream if JetStream is
+// disabled.
 func (m monitorSource) account(ctx context.Context, name bus.AppAccount, withConsumers bool) (serverAccount, error) {
 	path := "/jsz?streams=true&config=true&acc=" + url.QueryEscape(name.NATSAccount())
 	if withConsumers {
 		path += "&consumers=true"
 	}
+
 	var jsz struct {
 		Accounts   []serverAccount `json:"account_details"`
 		IsDisabled bool            `json:"disabled"`

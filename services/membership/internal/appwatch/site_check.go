@@ -17,17 +17,19 @@ import (
 
 const (
 	maxSiteStreams = 100
-	// skipMemory is how long a site is reported after it has stopped skipping messages, unless its stream is recreated sooner.
-	skipMemory = 7 * 24 * time.Hour
+	// skipReportPeriod is how long a site is reported after it has stopped skipping messages, unless its stream is
+	// recreated sooner.
+	skipReportPeriod = 7 * 24 * time.Hour
 	// maxComparedBytes is the largest average message size at which a check fetches a message. The answer contains the
 	// payload in base64, and would close the link if that exceeded max_payload.
 	maxComparedBytes = 32 << 10
-	// maxComparisonRetries ends the attempts to fetch a message, which may be the rare large one that closes the link.
+	// maxComparisonRetries limits the attempts to fetch a message, which may be the rare large one that closes the
+	// link.
 	maxComparisonRetries = 3
 	maxStreamName        = 255
 )
 
-// siteCheck is the result of asking a site about its streams. It never changes once it is shared.
+// siteCheck is the result of querying a remote site about its streams. It is immutable once shared.
 type siteCheck struct {
 	Round     uint64    `json:"round"`             // orders the checks of different nodes without relying on their clocks
 	Failures  int       `json:"failures,omitzero"` // checks in a row that the site hasn't answered
@@ -40,7 +42,7 @@ type siteCheck struct {
 	Streams []siteStream `json:"streams,omitempty"` // those that are copied to or from the cluster
 }
 
-// siteStream is what the next check of a site's stream is compared with.
+// siteStream holds what the next check needs to know about one of a site's streams.
 type siteStream struct {
 	Name string `json:"name"`
 	// The site's times are kept as Unix nanoseconds, because Go decodes some times that it then refuses to encode.
@@ -49,62 +51,77 @@ type siteStream struct {
 	LastAt   int64  `json:"last_at,omitzero"`
 	IsMirror bool   `json:"mirror,omitzero"` // of one of the cluster's streams
 
-	// Awaited is the position of the reader while that is beyond the end of the origin. The two are read at different moments,
-	// so it only counts once the next check has seen the same.
-	Awaited    uint64    `json:"awaited,omitzero"`
-	IsSkipping bool      `json:"skipping,omitzero"`
-	SkippedAt  time.Time `json:"skipped_at,omitzero"` // when it was found to have reused sequence numbers
+	// AheadPosition is the position of the stream that copies, while that is beyond the end of its origin, and
+	// otherwise 0. The two are read at different times, so this counts as skipping only if the next check sees it too.
+	AheadPosition uint64    `json:"awaited,omitzero"`
+	IsSkipping    bool      `json:"skipping,omitzero"`
+	SkippedAt     time.Time `json:"skipped_at,omitzero"` // when it was found to have reused sequence numbers
 }
 
 func (s siteStream) hasProblem(now time.Time) bool {
-	return s.IsSkipping || (!s.SkippedAt.IsZero() && now.Sub(s.SkippedAt) < skipMemory)
+	return s.IsSkipping || (!s.SkippedAt.IsZero() && now.Sub(s.SkippedAt) < skipReportPeriod)
 }
 
+// next returns a copy of c for the next round.
 func (c *siteCheck) next() *siteCheck {
 	next := *c
 	next.Round++
 	return &next
 }
 
-// update asks the site, and compares its answer with the previous one and with the cluster's streams in f.
-func (c *siteCheck) update(ctx context.Context, server siteServer, s *site, f *mergedStats, now time.Time) {
+// update queries a remote site for the streams that are copied to or from the cluster, and records in c whether
+// messages are being skipped because a stream reuses sequence numbers. It compares the response with the previous
+// check, which c holds on entry, and with the cluster's streams in stats. If the site doesn't respond, it increments
+// c.Failures.
+func (c *siteCheck) update(ctx context.Context, server siteServer, site *site, stats *mergedStats, now time.Time) {
 	last := *c
-	c.Version = s.Version
-	answer, err := server.streams(ctx)
+	c.Version = site.Version
+	response, err := server.streams(ctx)
 	if err != nil {
 		c.Failures++
 		return
 	}
+
 	c.Failures = 0
 	c.At = now
-	c.LinkStart = s.Since
-	c.Backlog = backlogOf(answer)
+	c.LinkStart = site.Since
+	c.Backlog = siteBacklog(response)
 	c.Streams = nil
-	for _, info := range answer.List {
-		position, isRead := s.positionIn(info.Config.Name, last.At)
-		readsCluster := slices.ContainsFunc(info.Config.Origins(), func(o jsapi.Origin) bool { return sites.IsInCluster(o.Selection) })
-		if isCopied := isRead || readsCluster; !isCopied || !isStreamName(info.Config.Name) || len(c.Streams) == maxSiteStreams {
+
+	for _, info := range response.List {
+		position, isReadByCluster := site.positionIn(info.Config.Name, last.At)
+		readsCluster := slices.ContainsFunc(info.Config.Origins(),
+			func(o jsapi.Origin) bool { return sites.IsInCluster(o.Selection) })
+		if isCopied := isReadByCluster || readsCluster; !isCopied || !isStreamName(info.Config.Name) ||
+			len(c.Streams) == maxSiteStreams {
 			continue
 		}
+
 		before := last.find(info)
 		record := before
 		record.LastSeq = info.State.LastSeq
 		record.LastAt = unixNanos(info.State.LastTime)
 		record.IsMirror = readsCluster && info.Config.Mirror != nil
 		if record.IsMirror {
-			origin := f.streamsByKey[streamKey{s.Account, info.Config.Mirror.Name}]
-			if origin != nil && origin.isSettledSince(last.At) && !last.At.IsZero() {
+			// The site mirrors a cluster stream, so check that the mirror isn't ahead of that stream.
+			origin := stats.streamsByKey[streamKey{site.Account, info.Config.Mirror.Name}]
+			if origin != nil && origin.isReliableSince(last.At) && !last.At.IsZero() {
 				record.comparePositions(min(before.LastSeq, record.LastSeq), origin.LastSeq, now)
 			}
 		} else {
+			// Check that the cluster hasn't read beyond the end of the site's stream.
 			if position != nil {
 				record.comparePositions(*position, record.LastSeq, now)
 			}
+
+			// Check that the site's stream hasn't gone back in time.
 			isRewound := record.LastSeq < before.LastSeq
-			if !isRewound && !s.Since.Equal(last.LinkStart) { // a disk can only be swapped while the server is down
+			if !isRewound && !site.Since.Equal(last.LinkStart) { // a disk can only be swapped while the link is down
 				isRewound, err = isRewritten(ctx, server, info, before)
 			}
-			if errors.Is(err, sites.ErrNoAnswer) && last.Failures < maxComparisonRetries { // a backlog may have filled the link
+			if errors.Is(err, sites.ErrNoAnswer) && last.Failures < maxComparisonRetries {
+				// A backlog may have congested the link. Discard this check, so that the next one repeats the
+				// comparison.
 				*c = last
 				c.Failures++
 				return
@@ -115,8 +132,10 @@ func (c *siteCheck) update(ctx context.Context, server siteServer, s *site, f *m
 		}
 		c.Streams = append(c.Streams, record)
 	}
+
+	// If the site's list was truncated, keep the records of the streams that it left out.
 	for _, before := range last.Streams {
-		if _, isListed := answer.Find(before.Name); !isListed && !answer.IsComplete() && len(c.Streams) < maxSiteStreams {
+		if _, isListed := response.Find(before.Name); !isListed && !response.IsComplete() && len(c.Streams) < maxSiteStreams {
 			c.Streams = append(c.Streams, before)
 		}
 	}
@@ -132,29 +151,33 @@ func (c *siteCheck) find(info jsapi.StreamInfo) siteStream {
 	return siteStream{Name: info.Config.Name, Created: unixNanos(info.Created)}
 }
 
-// comparePositions takes the position of a reader, and the end of its origin at a later moment.
-func (s *siteStream) comparePositions(position, end uint64, now time.Time) {
-	if s.IsSkipping && end >= s.Awaited {
-		s.SkippedAt = now
+// comparePositions updates whether a mirror or source is skipping messages, because its position is beyond its origin's
+// last sequence in two consecutive checks. originLastSeq must have been read after position.
+func (s *siteStream) comparePositions(position, originLastSeq uint64, now time.Time) {
+	if s.IsSkipping && originLastSeq >= s.AheadPosition {
+		s.SkippedAt = now // the origin has caught up by reusing the skipped sequence numbers
 	}
-	s.IsSkipping = position > end && s.Awaited > 0
-	s.Awaited = 0
-	if position > end {
-		s.Awaited = position
+
+	s.IsSkipping = position > originLastSeq && s.AheadPosition > 0
+	s.AheadPosition = 0
+	if position > originLastSeq {
+		s.AheadPosition = position
 	}
 }
 
-// isRewritten reports whether a different message now has the sequence number at which the stream ended before. That
-// finds a site that was restored from an image, and has already written past its old position.
-func isRewritten(ctx context.Context, server siteServer, info jsapi.StreamInfo, before siteStream) (bool, error) {
+// isRewritten reports whether a different message now has the sequence number at which a site's stream ended at the
+// previous check. That detects a site that was restored from an image and has already written past its old position. It
+// returns false if the message can't be compared, because it is gone or may be too large to fetch.
+func isRewritten(ctx context.Context, server siteServer, info jsapi.StreamInfo, previous siteStream) (bool, error) {
 	state := info.State
-	isUnchanged := state.LastSeq == before.LastSeq && unixNanos(state.LastTime) == before.LastAt
-	isGone := state.Messages == 0 || state.FirstSeq > before.LastSeq
-	if isUnchanged || isGone || before.LastAt == 0 || uint64(state.Bytes)/state.Messages > maxComparedBytes {
+	isUnchanged := state.LastSeq == previous.LastSeq && unixNanos(state.LastTime) == previous.LastAt
+	isGone := state.Messages == 0 || state.FirstSeq > previous.LastSeq
+	if isUnchanged || isGone || previous.LastAt == 0 || uint64(state.Bytes)/state.Messages > maxComparedBytes {
 		return false, nil
 	}
-	at, err := server.storedAt(ctx, before.Name, before.LastSeq)
-	return err == nil && unixNanos(at) != before.LastAt, err
+
+	at, err := server.storedAt(ctx, previous.Name, previous.LastSeq)
+	return err == nil && unixNanos(at) != previous.LastAt, err
 }
 
 func unixNanos(t time.Time) int64 {
@@ -164,28 +187,33 @@ func unixNanos(t time.Time) int64 {
 	return t.UnixNano()
 }
 
-func (r *streamRecord) isSettledSince(t time.Time) bool {
+// isReliableSince reports whether the record was polled after t, from a stream that has a leader and isn't being
+// restored.
+func (r *streamRecord) isReliableSince(t time.Time) bool {
 	return r.Leader != "" && !r.IsRestoring && r.MeasuredAt.After(t)
 }
 
-func backlogOf(answer sites.Streams) *uint64 {
+// siteBacklog returns how many messages a remote site's mirrors and sources have yet to copy from the cluster. It
+// returns nil if that is unknown, because one of them is out of contact or the site's stream list is truncated.
+func siteBacklog(response sites.Streams) *uint64 {
 	var sum uint64
-	for _, info := range answer.List {
+	for _, info := range response.List {
 		origins := info.Sources
 		if info.Mirror != nil {
 			origins = []jsapi.OriginInfo{*info.Mirror}
 		}
-		for _, o := range origins {
-			if !sites.IsInCluster(o.Selection) {
+		for _, origin := range origins {
+			if !sites.IsInCluster(origin.Selection) {
 				continue
 			}
-			if o.Silence < 0 || o.Silence > heartbeatTimeout || o.Error != nil {
+			if origin.Silence < 0 || origin.Silence > heartbeatTimeout || origin.Error != nil {
 				return nil
 			}
-			sum += o.Lag
+			sum += origin.Lag
 		}
 	}
-	if !answer.IsComplete() {
+
+	if !response.IsComplete() {
 		return nil
 	}
 	return &sum

@@ -23,7 +23,7 @@ const (
 	// maxSiteBackoff is how often the interval doubles for a site that doesn't answer. An answer above max_payload closes the
 	// link, so asking again and again could do harm.
 	maxSiteBackoff = 5
-	// cloneTimeout is how long to wait for a second machine's answer.
+	// cloneTimeout is how long to wait for a response from a second host that runs as the same site.
 	cloneTimeout = 5 * time.Second
 )
 
@@ -34,15 +34,18 @@ type siteChecker struct {
 	askedAt map[siteKey]time.Time
 }
 
-// checkSites runs until ctx ends. It is separate from Run's loop, so that a slow site delays no statistics.
+// checkSites periodically checks the streams of remote sites, until ctx is canceled. It is separate from Run's loop, so
+// that a slow site doesn't delay the statistics.
 func (w *Watcher) checkSites(ctx context.Context) {
 	c := siteChecker{w, map[bus.AppAccount]*nats.Conn{}, map[siteKey]time.Time{}}
 	defer c.disconnectExcept(nil)
-	for stream.Pause(ctx, readInterval/2) == nil {
+	for stream.Pause(ctx, pollInterval/2) == nil {
 		c.checkDueSites(ctx)
 	}
 }
 
+// checkDueSites checks, in parallel, the remote sites that this node is responsible for and that are due. It closes the
+// account connections that are no longer needed.
 func (c *siteChecker) checkDueSites(ctx context.Context) {
 	c.mu.Lock()
 	hasSites := len(c.knownSites) > 0
@@ -51,35 +54,39 @@ func (c *siteChecker) checkDueSites(ctx context.Context) {
 		c.disconnectExcept(nil)
 		return
 	}
-	f := c.current()
-	isNeeded := map[bus.AppAccount]bool{}
-	due := map[bus.AppAccount][]*site{}
-	for _, s := range f.sites {
+
+	stats := c.current()
+	neededAccounts := map[bus.AppAccount]bool{}
+	dueSites := map[bus.AppAccount][]*site{}
+	for _, s := range stats.sites {
 		if s.checkedBy != c.cfg.Node {
 			delete(c.askedAt, s.key())
 			continue
 		}
-		isNeeded[s.Account] = true
+		neededAccounts[s.Account] = true
+
+		// Back off exponentially from a site that doesn't respond.
 		interval := siteCheckInterval << min(max(s.check.Failures-1, 0), maxSiteBackoff)
-		if time.Since(c.askedAt[s.key()]) >= interval-readInterval/4 {
-			due[s.Account] = append(due[s.Account], s)
+		if time.Since(c.askedAt[s.key()]) >= interval-pollInterval/4 {
+			dueSites[s.Account] = append(dueSites[s.Account], s)
 			c.askedAt[s.key()] = time.Now()
 		}
 	}
-	c.disconnectExcept(isNeeded)
-	var checking sync.WaitGroup
-	for account, list := range due {
+
+	c.disconnectExcept(neededAccounts)
+	var wg sync.WaitGroup
+	for account, accountSites := range dueSites {
 		nc, err := c.connect(account)
 		if err != nil {
 			c.cfg.Log.Warn("cannot log in to check the account's sites", "account", account, "err", err)
 			continue
 		}
-		checking.Go(func() { c.checkAccount(ctx, nc, list, f) })
+		wg.Go(func() { c.checkAccount(ctx, nc, accountSites, stats) })
 	}
-	checking.Wait()
+	wg.Wait()
 }
 
-// connect keeps the connection open, because every login is written to the audit log.
+// connect returns a connection to account. Connections are cached, because every login is written to the audit log.
 func (c *siteChecker) connect(account bus.AppAccount) (*nats.Conn, error) {
 	if nc := c.conns[account]; nc != nil && !nc.IsClosed() {
 		return nc, nil
@@ -91,59 +98,71 @@ func (c *siteChecker) connect(account bus.AppAccount) (*nats.Conn, error) {
 	return nc, err
 }
 
-func (c *siteChecker) disconnectExcept(isNeeded map[bus.AppAccount]bool) {
+func (c *siteChecker) disconnectExcept(neededAccounts map[bus.AppAccount]bool) {
 	for account, nc := range c.conns {
-		if !isNeeded[account] {
+		if !neededAccounts[account] {
 			nc.Close()
 			delete(c.conns, account)
 		}
 	}
 }
 
-func (c *siteChecker) checkAccount(ctx context.Context, nc *nats.Conn, list []*site, f *mergedStats) {
-	answers := countAnswers(ctx, nc, slices.DeleteFunc(slices.Clone(list), func(s *site) bool { return !s.hasNamesakes }))
-	var checking sync.WaitGroup
-	for _, s := range list {
-		checking.Go(func() {
+// checkAccount checks the given remote sites of one account in parallel, and stores the results.
+func (c *siteChecker) checkAccount(ctx context.Context, nc *nats.Conn, dueSites []*site, stats *mergedStats) {
+	// A site with two links under the same server name may have been cloned onto a second host, so count how many
+	// servers respond for it.
+	responders := countResponders(ctx, nc,
+		slices.DeleteFunc(slices.Clone(dueSites), func(s *site) bool { return !s.hasNamesakes }))
+
+	var wg sync.WaitGroup
+	for _, s := range dueSites {
+		wg.Go(func() {
 			check := s.check.next()
-			if check.IsCloned = answers[s.Name] > 1; !check.IsCloned { // otherwise either machine could answer
+
+			// Don't check a cloned site's streams, because either host could respond.
+			if check.IsCloned = responders[s.Name] > 1; !check.IsCloned {
 				ctx, cancel := context.WithTimeout(ctx, siteTimeout)
 				defer cancel()
-				check.update(ctx, linkedSite{nc, s.Name}, s, f, c.cfg.Now())
+				check.update(ctx, linkedSite{nc, s.Name}, s, stats, c.cfg.Now())
 			}
+
 			c.mu.Lock()
 			defer c.mu.Unlock()
-			c.keepNewerCheck(s.key(), check)
+			c.keepNewerCheckLocked(s.key(), check)
 		})
 	}
-	checking.Wait()
+	wg.Wait()
 }
 
-// countAnswers sends one request to each site, and counts the servers that answer it. In a site's own cluster, only the leader
-// answers. A link that is dead, but not closed yet, doesn't answer at all.
-func countAnswers(ctx context.Context, nc *nats.Conn, list []*site) map[bus.Handle]int {
-	answers := map[bus.Handle]int{}
-	if len(list) == 0 {
-		return answers
+// countResponders sends one JetStream request to each remote site, and counts the servers that respond within
+// cloneTimeout. More than one means that the site was cloned: in a site's own cluster only the leader responds, and a
+// dead link that isn't closed yet doesn't respond at all.
+func countResponders(ctx context.Context, nc *nats.Conn, targets []*site) map[bus.Handle]int {
+	responders := map[bus.Handle]int{}
+	if len(targets) == 0 {
+		return responders
 	}
+
 	inbox := nc.NewInbox() + "."
 	sub, err := nc.SubscribeSync(inbox + "*")
 	if err != nil {
-		return answers
+		return responders
 	}
 	defer func() { _ = sub.Unsubscribe() }()
-	for _, s := range list {
+
+	for _, s := range targets {
 		// The offset keeps the answer small. If the request can't be sent, the site is asked again at its next check.
 		_ = nc.PublishRequest(sites.Subject(s.Name, "STREAM.LIST"), inbox+string(s.Name), []byte(`{"offset":1000000}`))
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, cloneTimeout)
 	defer cancel()
 	for ctx.Err() == nil && sub.IsValid() {
 		if m, err := sub.NextMsgWithContext(ctx); err == nil && sites.Decode(m.Data, &sites.Streams{}) == nil {
-			answers[bus.Handle(m.Subject[len(inbox):])]++
+			responders[bus.Handle(m.Subject[len(inbox):])]++
 		}
 	}
-	return answers
+	return responders
 }
 
 // siteServer is the nats-server at a site.

@@ -18,7 +18,7 @@ import (
 // maxSiteText limits the server name and version, which a site chooses itself.
 const maxSiteText = 64
 
-// KnownSite is a site that may link, with what other parts of the service know about it.
+// KnownSite is a remote site that is allowed to connect, with what other parts of the service know about it.
 type KnownSite struct {
 	sites.Site
 	LastSeen   time.Time
@@ -47,27 +47,31 @@ type siteReport struct {
 	Checks map[bus.Handle]*siteCheck `json:"checks,omitempty"`
 }
 
-// linkSource is a node's own nats-server.
+// linkSource lists the leaf node connections of the local nats-server.
 type linkSource interface {
 	// links returns an entry for each account that allows leaf nodes.
 	links(ctx context.Context) (map[bus.AppAccount][]siteLink, error)
 }
 
 type monitorLinks struct {
-	monitor *sys.Monitor
-	server  string              // the ID of the server that known is from
-	known   map[uint64]siteLink // by connection ID
+	monitor  *sys.Monitor
+	serverID string              // the server that the cache was filled from
+	cache    map[uint64]siteLink // by connection ID
 }
 
+// links returns the local server's leaf node connections, with an entry for each account that allows leaf nodes. The
+// details of each connection are cached until it closes.
 func (m *monitorLinks) links(ctx context.Context) (map[bus.AppAccount][]siteLink, error) {
 	varz, err := m.monitor.Varz(ctx)
 	if err != nil {
 		return nil, err
 	}
+
 	byAccount := map[bus.AppAccount][]siteLink{}
 	for _, account := range sys.LeafAccountsIn(varz.Metadata) {
 		byAccount[account] = nil
 	}
+
 	var leafz struct {
 		Server string `json:"server_id"`
 		Links  []struct {
@@ -78,33 +82,39 @@ func (m *monitorLinks) links(ctx context.Context) (map[bus.AppAccount][]siteLink
 	if err := monitoring.Get(ctx, m.monitor, "/leafz", &leafz); err != nil {
 		return nil, err
 	}
-	if leafz.Server != m.server {
-		m.server = leafz.Server
-		m.known = map[uint64]siteLink{}
+
+	// Connection IDs are valid for only one run of the server.
+	if leafz.Server != m.serverID {
+		m.serverID = leafz.Server
+		m.cache = map[uint64]siteLink{}
 	}
+
 	isOpen := map[uint64]bool{}
-	for _, l := range leafz.Links {
-		isOpen[l.ID] = true
-		account, _ := bus.AppAccountOf(l.Account)
+	for _, leaf := range leafz.Links {
+		isOpen[leaf.ID] = true
+		account, _ := bus.AppAccountOf(leaf.Account)
 		if _, isAllowed := byAccount[account]; !isAllowed {
 			continue
 		}
-		if err := m.describe(ctx, l.ID); err != nil {
+		if err := m.cacheLink(ctx, leaf.ID); err != nil {
 			return nil, err
 		}
-		if link, isKnown := m.known[l.ID]; isKnown {
+		if link, isKnown := m.cache[leaf.ID]; isKnown {
 			byAccount[account] = append(byAccount[account], link)
 		}
 	}
-	maps.DeleteFunc(m.known, func(id uint64, _ siteLink) bool { return !isOpen[id] })
+
+	maps.DeleteFunc(m.cache, func(id uint64, _ siteLink) bool { return !isOpen[id] })
 	return byAccount, nil
 }
 
-// describe asks for the details of a new link. They never change, so each link costs one request.
-func (m *monitorLinks) describe(ctx context.Context, id uint64) error {
-	if _, isKnown := m.known[id]; isKnown {
+// cacheLink fetches the details of the leaf node connection with this ID, unless they are already cached. They never
+// change, so each connection costs one request.
+func (m *monitorLinks) cacheLink(ctx context.Context, id uint64) error {
+	if _, isKnown := m.cache[id]; isKnown {
 		return nil
 	}
+
 	var connz struct {
 		Connections []siteLink `json:"connections"`
 	}
@@ -114,24 +124,28 @@ func (m *monitorLinks) describe(ctx context.Context, id uint64) error {
 	for _, link := range connz.Connections { // there is none if the link has just closed
 		link.Server = bus.Truncate(link.Server, maxSiteText)
 		link.Version = bus.Truncate(link.Version, maxSiteText)
-		m.known[id] = link
+		m.cache[id] = link
 	}
 	return nil
 }
 
-// addSites adds this node's links and all checks to its report. A cluster without sites makes no request.
+// addSites adds the local leaf node connections and the newest check of every remote site to this node's report. It
+// also refreshes w.knownSites. In a cluster without sites, it makes no request.
 func (w *Watcher) addSites(ctx context.Context, r report) {
 	known := w.cfg.Sites()
 	var links map[bus.AppAccount][]siteLink
 	if len(known) > 0 {
-		links, _ = w.links.links(ctx) // without them, the rest of the report is still valid, and unlinked sites count as unknown
+		// On error, the rest of the report is still valid, and sites without a link are shown as unknown.
+		links, _ = w.links.links(ctx)
 	}
+
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.knownSites = known
 	maps.DeleteFunc(w.siteChecks, func(key siteKey, _ *siteCheck) bool {
 		return !slices.ContainsFunc(known, func(s KnownSite) bool { return s.key() == key })
 	})
+
 	for name, account := range r.Accounts {
 		if _, isAllowed := links[name]; isAllowed {
 			account.Sites = &siteReport{Links: links[name], Checks: map[bus.Handle]*siteCheck{}}
@@ -145,9 +159,9 @@ func (w *Watcher) addSites(ctx context.Context, r report) {
 	}
 }
 
-// keepNewerCheck needs w.mu.
-func (w *Watcher) keepNewerCheck(key siteKey, check *siteCheck) {
-	if have := w.siteChecks[key]; check != nil && (have == nil || check.Round > have.Round) {
+// keepNewerCheckLocked stores check if it is newer than the site's stored check. The caller must hold w.mu.
+func (w *Watcher) keepNewerCheckLocked(key siteKey, check *siteCheck) {
+	if stored := w.siteChecks[key]; check != nil && (stored == nil || check.Round > stored.Round) {
 		w.siteChecks[key] = check
 		w.merged = nil
 	}

@@ -93,7 +93,7 @@ func (tr siteTrio) check(times int) {
 		s := w.current().sites[0]
 		check := s.check.next()
 		check.update(tr.t.Context(), tr.held, s, w.current(), tr.now)
-		w.keepNewerCheck(s.key(), check)
+		w.keepNewerCheckLocked(s.key(), check)
 	}
 	tr.run(1, trioNodes...)
 }
@@ -131,7 +131,7 @@ func TestRewoundSiteIsFoundAfterARollingRestart(t *testing.T) {
 	tr.check(2)
 	tr.wantProblems("while the site doesn't answer", bus.SiteRewound)
 	tr.held.isMute = false
-	tr.now = tr.now.Add(skipMemory)
+	tr.now = tr.now.Add(skipReportPeriod)
 	tr.check(1)
 	tr.wantProblems("a week later")
 }

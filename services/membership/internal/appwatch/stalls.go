@@ -57,7 +57,7 @@ func (r *consumerRecord) followRetries(last *consumerRecord, patience time.Durat
 	case !hasRedelivered:
 		return run
 	case run == nil: // however long ago the last reading is, one redelivery is no stall
-		return &retries{Since: r.MeasuredAt.Add(-readInterval), LastAt: r.MeasuredAt}
+		return &retries{Since: r.MeasuredAt.Add(-pollInterval), LastAt: r.MeasuredAt}
 	}
 	return &retries{Since: run.Since, LastAt: r.MeasuredAt}
 }

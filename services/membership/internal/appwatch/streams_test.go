@@ -126,7 +126,7 @@ func TestMirrorConditions(t *testing.T) {
 	}{
 		{"current", func(_, _ *serverStream) {}, bus.AppOK},
 		{"never heard of", func(m, _ *serverStream) { m.Mirror.Silence = -1 }, bus.AppSilent},
-		{"no more heartbeats", func(m, _ *serverStream) { m.Mirror.Silence += readInterval }, bus.AppSilent},
+		{"no more heartbeats", func(m, _ *serverStream) { m.Mirror.Silence += pollInterval }, bus.AppSilent},
 		{"may rest", func(m, _ *serverStream) { m.Mirror.Silence, m.Config.Metadata.MaxRest = -1, "1h" }, bus.AppOK},
 		{"one of two sources is silent", func(m, _ *serverStream) {
 			m.Mirror, m.Sources = nil, []serverOrigin{{Name: "ORDERS", Silence: -1}, {Name: "ORDERS"}}
@@ -157,7 +157,7 @@ func TestMirrorConditions(t *testing.T) {
 		if list, _ := tr.watchers["n3"].Streams(bus.AppFiguresQuery{Stream: "COPY"}, all); list.Streams[0].Condition != tt.want {
 			t.Errorf("%s: %+v", tt.name, list.Streams[0])
 		}
-		if sent := tr.watchers["n2"].readers["shop"].last.Streams[0].Condition; sent != bus.AppOK {
+		if sent := tr.watchers["n2"].readers["shop"].lastPoll.Streams[0].Condition; sent != bus.AppOK {
 			t.Errorf("%s: a node of an earlier release would get the condition %s", tt.name, sent)
 		}
 	}
@@ -212,7 +212,7 @@ func TestSeriesKeepsTheLastHour(t *testing.T) {
 	var want []uint64
 	for minute := range uint64(200) {
 		value := min(minute/3, 30)
-		s, want = s.with(value), extend(want, value)
+		s, want = s.withValue(value), appendSample(want, value)
 		if !slices.Equal(s.values(), want) {
 			t.Fatalf("minute %d: %v, want %v", minute, s.values(), want)
 		}

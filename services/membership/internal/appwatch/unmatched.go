@@ -42,7 +42,7 @@ func (r *streamRecord) followUnmatched(s *serverStream, last *streamRecord, cons
 		}
 		cleared = min(cleared, before.ClearedSeq, clearedSeq(s, c))
 		isTaken = isTaken || !c.isFiltered() || c.Created.After(last.MeasuredAt)
-		if c.mayGiveUp() {
+		if c.hasMaxDeliver() {
 			givenUp += max(clampToUint(c.Redelivered), clampToUint(before.Redelivered))
 		}
 	}

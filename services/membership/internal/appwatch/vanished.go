@@ -13,7 +13,7 @@ import (
 
 const (
 	// vanishTimeout is how long no node must have reported a consumer. One that moves to another node is missed for a moment.
-	vanishTimeout = readInterval + readInterval/2
+	vanishTimeout = pollInterval + pollInterval/2
 	noticeTTL     = 24 * time.Hour
 	// maxNotices bounds the notices of one stream.
 	maxNotices = 10
@@ -75,7 +75,7 @@ func (m *mergedStats) isReadInFull(account bus.AppAccount, node string) bool {
 }
 
 // listNotices returns the account's notices that have not ended, and new ones for the streams that this node leads.
-func (a *accountReader) listNotices(held serverAccount, h *history, now time.Time) (notices []notice) {
+func (a *accountPoller) listNotices(held serverAccount, h *history, now time.Time) (notices []notice) {
 	for key, s := range h.streams {
 		if key.account != a.account {
 			continue
@@ -84,7 +84,7 @@ func (a *accountReader) listNotices(held serverAccount, h *history, now time.Tim
 			notices = append(notices, notice{s.Name, v})
 		}
 	}
-	if a.last != nil && now.Sub(a.last.At) >= maxReportAge { // after an outage, the merged figures are empty
+	if a.lastPoll != nil && now.Sub(a.lastPoll.At) >= maxReportAge { // after an outage, the merged figures are empty
 		notices = append(notices, a.listUnmergedNotices(h, now)...)
 	}
 	absent := map[string]map[string]*consumerRecord{} // by stream and name
@@ -105,8 +105,8 @@ func (a *accountReader) listNotices(held serverAccount, h *history, now time.Tim
 	return notices
 }
 
-func (a *accountReader) listUnmergedNotices(h *history, now time.Time) []notice {
-	return slices.DeleteFunc(slices.Clone(a.last.Notices), func(n notice) bool {
+func (a *accountPoller) listUnmergedNotices(h *history, now time.Time) []notice {
+	return slices.DeleteFunc(slices.Clone(a.lastPoll.Notices), func(n notice) bool {
 		return h.streams[streamKey{a.account, n.Stream}] != nil || now.Sub(n.LastSeenAt) >= noticeTTL
 	})
 }

@@ -18,7 +18,7 @@ import (
 
 const (
 	// maxReportAge lets a node miss two rounds.
-	maxReportAge = 3*readInterval + readInterval/2
+	maxReportAge = 3*pollInterval + pollInterval/2
 	// maxMergeAge is how long a merged copy is used if no report arrives. The reports in it get old meanwhile.
 	maxMergeAge = 2 * time.Second
 )
@@ -44,11 +44,11 @@ type Config struct {
 // Watcher has one node's copy of the figures. Its methods make no requests, apart from Run, and may be called concurrently.
 type Watcher struct {
 	cfg    Config
-	server source
+	server statsSource
 	links  linkSource
 
 	// Only Run uses these.
-	readers map[bus.AppAccount]*accountReader
+	readers map[bus.AppAccount]*accountPoller
 	history *history
 
 	samples atomic.Pointer[samples]
@@ -71,7 +71,7 @@ type receivedReport struct {
 func New(cfg Config) *Watcher {
 	w := &Watcher{
 		cfg: cfg, server: monitorSource{cfg.Monitor}, links: &monitorLinks{monitor: cfg.Monitor},
-		readers: map[bus.AppAccount]*accountReader{}, received: map[string]receivedReport{},
+		readers: map[bus.AppAccount]*accountPoller{}, received: map[string]receivedReport{},
 		history: newHistory(), siteChecks: map[siteKey]*siteCheck{},
 	}
 	w.samples.Store(&samples{})
@@ -80,14 +80,14 @@ func New(cfg Config) *Watcher {
 
 // Run keeps the copy current until ctx ends.
 func (w *Watcher) Run(ctx context.Context) {
-	assemblies := map[string]*assembly{}
+	assemblies := map[string]*reportAssembler{}
 	sub, err := w.cfg.Conn.Subscribe(reportPrefix+"*", func(m *nats.Msg) {
 		node := strings.TrimPrefix(m.Subject, reportPrefix)
 		if node == w.cfg.Node {
 			return
 		}
 		if assemblies[node] == nil {
-			assemblies[node] = &assembly{}
+			assemblies[node] = &reportAssembler{}
 		}
 		if r, isWhole := assemblies[node].add(m.Data); isWhole {
 			w.receive(node, r)
@@ -108,14 +108,14 @@ func (w *Watcher) Run(ctx context.Context) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-bus.NextTick(time.Now(), readInterval):
+		case <-bus.NextTick(time.Now(), pollInterval):
 		}
 	}
 }
 
 // readServer reads the accounts that are due, adds them to the copy, and returns the report for the other nodes.
 func (w *Watcher) readServer(ctx context.Context) (report, error) {
-	listing, cancel := context.WithTimeout(ctx, readInterval/2)
+	listing, cancel := context.WithTimeout(ctx, pollInterval/2)
 	defer cancel()
 	limits, connections, err := w.server.accounts(listing)
 	if err != nil {
@@ -125,26 +125,26 @@ func (w *Watcher) readServer(ctx context.Context) (report, error) {
 	if err != nil {
 		return report{}, err
 	}
-	maps.DeleteFunc(w.readers, func(name bus.AppAccount, _ *accountReader) bool {
+	maps.DeleteFunc(w.readers, func(name bus.AppAccount, _ *accountPoller) bool {
 		_, isDeclared := limits[name]
 		return !isDeclared
 	})
 	w.remember(w.current())
 	for name := range limits {
 		if w.readers[name] == nil {
-			w.readers[name] = &accountReader{account: name, node: w.cfg.Node, server: w.server, now: w.cfg.Now, queued: map[string]int{}}
+			w.readers[name] = &accountPoller{account: name, node: w.cfg.Node, server: w.server, now: w.cfg.Now, maxQueueLengths: map[string]int{}}
 		}
 	}
-	w.noteQueues(queues)
+	w.recordQueueLengths(queues)
 	r := report{Accounts: map[bus.AppAccount]accountReport{}}
 	for name, limit := range limits {
-		read, err := w.readers[name].readIfDue(ctx, w.history)
+		read, err := w.readers[name].pollIfDue(ctx, w.history)
 		if err != nil {
 			return report{}, err
 		}
-		r.Accounts[name] = accountReport{Limits: limit, Connections: connections[name], Reading: read}
+		r.Accounts[name] = accountReport{Limits: limit, Connections: connections[name], Poll: read}
 	}
-	linking, cancel := context.WithTimeout(ctx, readInterval/2)
+	linking, cancel := context.WithTimeout(ctx, pollInterval/2)
 	defer cancel()
 	w.addSites(linking, r)
 	w.receive(w.cfg.Node, r)
@@ -169,13 +169,13 @@ func (w *Watcher) receive(node string, r report) {
 	defer w.mu.Unlock()
 	whole := report{Accounts: map[bus.AppAccount]accountReport{}}
 	for name, account := range r.Accounts {
-		if account.Reading == nil {
-			account.Reading = w.received[node].Accounts[name].Reading
+		if account.Poll == nil {
+			account.Poll = w.received[node].Accounts[name].Poll
 		}
 		whole.Accounts[name] = account
 		if account.Sites != nil {
 			for site, check := range account.Sites.Checks {
-				w.keepNewerCheck(siteKey{name, site}, check)
+				w.keepNewerCheckLocked(siteKey{name, site}, check)
 			}
 		}
 	}
@@ -210,5 +210,5 @@ func (w *Watcher) current() *mergedStats {
 func (w *Watcher) remember(f *mergedStats) {
 	now := w.cfg.Now()
 	w.history.update(f, now)
-	w.samples.Store(w.samples.Load().with(f, now))
+	w.samples.Store(w.samples.Load().withSample(f, now))
 }

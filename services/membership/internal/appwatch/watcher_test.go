@@ -80,7 +80,7 @@ func (tr *trio) restart(node string) {
 func (tr *trio) run(rounds int, running ...string) {
 	tr.t.Helper()
 	for range rounds {
-		tr.now = tr.now.Add(readInterval)
+		tr.now = tr.now.Add(pollInterval)
 		for _, node := range running {
 			r, err := tr.watchers[node].readServer(tr.t.Context())
 			if err != nil {
@@ -98,7 +98,7 @@ func (tr *trio) run(rounds int, running ...string) {
 func transmit(t *testing.T, r report) (arrived report) {
 	t.Helper()
 	messages, err := encodeReport(r)
-	var pages assembly
+	var pages reportAssembler
 	isWhole := false
 	for _, m := range messages {
 		arrived, isWhole = pages.add(m)
@@ -275,19 +275,19 @@ func TestSeriesAreBounded(t *testing.T) {
 }
 
 func TestReportWithoutAPageIsDropped(t *testing.T) {
-	large := &reading{}
+	large := &accountPoll{}
 	for range 40_000 {
 		large.Consumers = append(large.Consumers, &consumerRecord{AppConsumerInfo: bus.AppConsumerInfo{Name: rand.Text()}})
 	}
-	r := report{Accounts: map[bus.AppAccount]accountReport{"shop": {Reading: large}}}
-	if n := len(transmit(t, r).Accounts["shop"].Reading.Consumers); n != 40_000 {
+	r := report{Accounts: map[bus.AppAccount]accountReport{"shop": {Poll: large}}}
+	if n := len(transmit(t, r).Accounts["shop"].Poll.Consumers); n != 40_000 {
 		t.Errorf("%d consumers have arrived", n)
 	}
 	messages, err := encodeReport(r)
 	if err != nil || len(messages) < 3 {
 		t.Fatalf("%d pages: %v", len(messages), err)
 	}
-	var pages assembly
+	var pages reportAssembler
 	for _, m := range slices.Delete(messages, 1, 2) {
 		if _, isWhole := pages.add(m); isWhole {
 			t.Error("it has arrived")
