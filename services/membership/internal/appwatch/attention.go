@@ -15,7 +15,7 @@ import (
 // problems come first, then stream and consumer problems from the worst down, then account limits. Consumers of one
 // stream that have the same problem share one item.
 func (w *Watcher) Attention(v Visibility) ([]bus.AttentionItem, bus.AppCoverage) {
-	stats := w.current()
+	stats := w.currentStats()
 	visible, _ := stats.visibleAccounts(v, bus.AppFiguresQuery{}) // fails only if the query names an account
 
 	type problemKey struct {
@@ -45,7 +45,7 @@ func (w *Watcher) Attention(v Visibility) ([]bus.AttentionItem, bus.AppCoverage)
 			}
 
 			// A stream that is silent only because remote sites are disconnected gets no item.
-			if isExpected := condition == bus.AppSilent && isOnlyAwaitingSites(s); slices.Contains(s.Faults, condition) && !isExpected {
+			if isExpected := condition == bus.AppSilent && isSilentOnlyForAwaySites(s); slices.Contains(s.Faults, condition) && !isExpected {
 				items = append(items, streamItem(s, condition))
 			}
 			// An unavailable consumer gets no item, because the node health checks already report the cause.

@@ -28,8 +28,8 @@ type consumerRecord struct {
 
 	AheadSince time.Time `json:"ahead_since,omitzero"` // see updateAheadSince
 
-	Wait            wait             `json:"wait,omitzero"`
-	Retries         *retries         `json:"retries,omitempty"`
+	Wait            inactivity       `json:"wait,omitzero"`
+	Retries         *retryPeriod     `json:"retries,omitempty"`
 	Growth          *backlogGrowth   `json:"growth,omitempty"`
 	PendingSnapshot *pendingSnapshot `json:"unread,omitempty"`
 	Oldest          *oldestUnacked   `json:"oldest,omitempty"`
@@ -60,14 +60,14 @@ func evaluateConsumer(account bus.AppAccount, s *serverStream, c *serverConsumer
 	record.ClearedSeq = clearedSeq(s, c)
 	if record.Durable {
 		record.countLosses(s, c, last)
-		record.InitialBacklog = countInherited(c, last)
+		record.InitialBacklog = initialBacklogOf(c, last)
 	}
 
 	if record.Durable && !record.Paused && record.backlog() > 0 {
 		if now.Sub(last.MeasuredAt) > maxHistoryGap {
 			last = &consumerRecord{} // the history from before an outage isn't comparable
 		}
-		record.followStall(c, last)
+		record.updateStall(c, last)
 		record.Growth = last.Growth.afterPoll(record.Pending, now)
 		record.MayFinish = record.mayFinishSoon(c, last)
 	}

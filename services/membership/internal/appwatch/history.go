@@ -19,7 +19,7 @@ func newHistory() *history {
 // update replaces the history with the records in stats. A durable consumer that is missing from stats is kept for up
 // to maxHistoryGap, because its leader may just have died.
 func (h *history) update(stats *mergedStats, now time.Time) {
-	h.followAbsences(stats, now)
+	h.updateAbsences(stats, now)
 	maps.DeleteFunc(h.consumers, func(_ consumerKey, r *consumerRecord) bool {
 		return !r.Durable || now.Sub(r.MeasuredAt) > maxHistoryGap
 	})

@@ -85,7 +85,7 @@ func isOnPage(q bus.AppFiguresQuery, index int) bool {
 // Streams returns one page of the streams that match q, from the accounts that v allows. For graphs, it includes the
 // last hour's samples of the stream or account that q names.
 func (w *Watcher) Streams(q bus.AppFiguresQuery, v Visibility) (bus.AppStreamList, error) {
-	stats := w.current()
+	stats := w.currentStats()
 	visible, err := stats.visibleAccounts(v, q)
 	list := bus.AppStreamList{Streams: []bus.AppStreamInfo{}, AppCoverage: stats.coverage(v, visible)}
 	if q.Stream == "" && visible[q.Account] {
@@ -111,7 +111,7 @@ func (w *Watcher) Streams(q bus.AppFiguresQuery, v Visibility) (bus.AppStreamLis
 // Consumers returns one page of the consumers that match q, from the accounts that v allows. If q names a stream, each
 // consumer includes the last hour's samples, for graphs.
 func (w *Watcher) Consumers(q bus.AppFiguresQuery, v Visibility) (bus.AppConsumerList, error) {
-	stats := w.current()
+	stats := w.currentStats()
 	visible, err := stats.visibleAccounts(v, q)
 	list := bus.AppConsumerList{Consumers: []bus.AppConsumerInfo{}, AppCoverage: stats.coverage(v, visible)}
 
@@ -136,7 +136,7 @@ func (w *Watcher) Consumers(q bus.AppFiguresQuery, v Visibility) (bus.AppConsume
 // MostConsumers returns each account's highest number of consumers on one stream. It returns nil unless every node has
 // read every account in full.
 func (w *Watcher) MostConsumers() map[bus.AppAccount]int {
-	stats := w.current()
+	stats := w.currentStats()
 	if len(stats.missingNodes) > 0 {
 		return nil
 	}

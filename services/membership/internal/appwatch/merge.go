@@ -255,7 +255,7 @@ func (m *mergedStats) addStreamProblems(current []nodeReport, now time.Time) {
 	for _, s := range m.streamsByKey {
 		m.keepCurrentNotices(s, now)
 		s.Origins = s.listOrigins(m.streamsByKey)
-		if s.Faults = s.listFaults(); len(s.Faults) > 0 {
+		if s.Faults = s.listProblems(); len(s.Faults) > 0 {
 			s.Condition = s.Faults[0]
 		}
 	}

@@ -69,7 +69,7 @@ func (w *Watcher) Describe(to chan<- *prometheus.Desc) {
 // Collect implements prometheus.Collector. Every node exports the statistics of the whole cluster, unless it has no
 // current report from its own server.
 func (w *Watcher) Collect(to chan<- prometheus.Metric) {
-	stats := w.current()
+	stats := w.currentStats()
 	if slices.Contains(stats.missingNodes, w.cfg.Node) {
 		return
 	}
@@ -87,7 +87,7 @@ func (w *Watcher) Collect(to chan<- prometheus.Metric) {
 
 	out := exporter(to)
 	for _, s := range stats.sites {
-		out.site(s.SiteStatus)
+		out.exportSite(s.SiteStatus)
 	}
 	for name, account := range stats.accounts {
 		out.streams(name, streams[name])
@@ -130,7 +130,7 @@ func (e exporter) streams(name bus.AppAccount, worstFirst []*bus.AppStreamInfo) 
 				e.gauge(conditionDesc, oneIf(hasFault), account, stream, string(condition))
 			}
 		}
-		if isOnlyAwaitingSites(s) {
+		if isSilentOnlyForAwaySites(s) {
 			e.gauge(conditionDesc, 1, account, stream, "sites_away")
 		}
 

@@ -113,7 +113,7 @@ func (tr *trio) checkFullDisk(stopJetStream func(node string)) {
 	stopJetStream("n3")
 	for range 20 {
 		tr.run(1, "n1", "n2")
-		if r, err := tr.watchers["n3"].readServer(tr.t.Context()); err == nil {
+		if r, err := tr.watchers["n3"].pollServer(tr.t.Context()); err == nil {
 			tr.watchers["n2"].receive("n3", r)
 		}
 	}

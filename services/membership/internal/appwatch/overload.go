@@ -52,7 +52,7 @@ func (w *Watcher) recordQueueLengths(queues map[string]serverQueue) {
 
 		account, isApp := bus.AppAccountOf(match[1])
 		stream := match[2]
-		if reader := w.readers[account]; isApp && reader != nil {
+		if reader := w.pollers[account]; isApp && reader != nil {
 			reader.maxQueueLengths[stream] = max(reader.maxQueueLengths[stream], q.Pending, q.InProgress)
 		}
 	}

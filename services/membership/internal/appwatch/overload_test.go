@@ -61,7 +61,7 @@ func TestOverloadIsRemembered(t *testing.T) {
 	tr.replicate("n1")
 	tr.servers["n1"].queued = map[string]serverQueue{ordersQueue: {Pending: 100_000}}
 	tr.run(1, trioNodes...)
-	if sent := tr.watchers["n1"].readers["shop"].lastPoll.Streams[0].Condition; sent != bus.AppOK {
+	if sent := tr.watchers["n1"].pollers["shop"].lastPoll.Streams[0].Condition; sent != bus.AppOK {
 		t.Errorf("the reading has the condition %s", sent)
 	}
 	tr.servers["n1"].queued = nil

@@ -32,7 +32,7 @@ type accountPoll struct {
 	Memory       int64             `json:"memory"`
 	Streams      []streamRecord    `json:"streams"`   // the streams of which this node has a replica
 	Consumers    []*consumerRecord `json:"consumers"` // the consumers that this node leads or has just led, and those without a leader
-	Notices      []notice          `json:"notices,omitempty"`
+	Notices      []vanishNotice    `json:"notices,omitempty"`
 }
 
 // accountPoller polls the local nats-server for one account's statistics.
@@ -122,7 +122,7 @@ func (a *accountPoller) buildPoll(account serverAccount, h *history, now time.Ti
 	for i := range min(len(account.Streams), maxStreams) {
 		s := &account.Streams[i]
 		info := describeStream(a.account, s, a.node, wasLeaderless[s.Name], now)
-		streamRec := judgeStream(info, s, a.node, h)
+		streamRec := evaluateStream(info, s, a.node, h)
 		streamRec.updateOverload(a.maxQueueLengths[s.Name])
 		poll.Streams = append(poll.Streams, streamRec)
 

@@ -55,7 +55,7 @@ func (c *siteChecker) checkDueSites(ctx context.Context) {
 		return
 	}
 
-	stats := c.current()
+	stats := c.currentStats()
 	neededAccounts := map[bus.AppAccount]bool{}
 	dueSites := map[bus.AppAccount][]*site{}
 	for _, s := range stats.sites {
@@ -112,7 +112,7 @@ func (c *siteChecker) checkAccount(ctx context.Context, nc *nats.Conn, dueSites 
 	// A site with two links under the same server name may have been cloned onto a second host, so count how many
 	// servers respond for it.
 	responders := countResponders(ctx, nc,
-		slices.DeleteFunc(slices.Clone(dueSites), func(s *site) bool { return !s.hasNamesakes }))
+		slices.DeleteFunc(slices.Clone(dueSites), func(s *site) bool { return !s.hasDuplicateServerName }))
 
 	var wg sync.WaitGroup
 	for _, s := range dueSites {

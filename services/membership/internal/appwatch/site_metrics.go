@@ -22,7 +22,8 @@ var (
 		[]string{"app_account", "site", "problem"}, nil)
 )
 
-func (e exporter) site(s bus.SiteStatus) {
+// exportSite exports the metrics of one remote site, leaving out values that are unknown.
+func (e exporter) exportSite(s bus.SiteStatus) {
 	account, name := string(s.Account), string(s.Name)
 	if s.State != bus.SiteUnknown {
 		e.gauge(siteLinkedDesc, oneIf(s.State == bus.SiteLinked), account, name)

@@ -89,10 +89,10 @@ func (tr siteTrio) linkTo(node string) {
 func (tr siteTrio) check(times int) {
 	for range times {
 		tr.run(3, trioNodes...)
-		w := tr.watchers[tr.watchers["n1"].current().sites[0].checkedBy]
-		s := w.current().sites[0]
+		w := tr.watchers[tr.watchers["n1"].currentStats().sites[0].checkedBy]
+		s := w.currentStats().sites[0]
 		check := s.check.next()
-		check.update(tr.t.Context(), tr.held, s, w.current(), tr.now)
+		check.update(tr.t.Context(), tr.held, s, w.currentStats(), tr.now)
 		w.keepNewerCheckLocked(s.key(), check)
 	}
 	tr.run(1, trioNodes...)
@@ -176,7 +176,7 @@ func TestSiteCannotSpoilAReport(t *testing.T) {
 	tr.held.created = time.Date(2027, 1, 1, 0, 0, 0, 0, time.FixedZone("", 24*3600))
 	tr.held.stored[49] = tr.held.created
 	tr.check(1)
-	if missing := tr.watchers["n2"].current().missingNodes; len(missing) > 0 {
+	if missing := tr.watchers["n2"].currentStats().missingNodes; len(missing) > 0 {
 		t.Errorf("the reports of %v are missing", missing)
 	}
 }

@@ -2,77 +2,86 @@ package appwatch
 
 import "time"
 
-// A consumer stalls in two ways: its programs are gone, or they get the same messages again and again and finish none. A program
-// that delays its jobs does neither, and one with a long job has its ack wait.
+// A consumer can stall in two ways: its applications are gone, or they keep receiving the same messages and finish
+// none. An application that delays its jobs does neither, and one with a long job is allowed its ack wait.
 
-// wait is a time in which a consumer has had messages, and no sign of a program.
-type wait struct {
+// inactivity is a period in which a consumer has had messages, but no sign of an application.
+type inactivity struct {
 	Since      time.Time `json:"since"`
-	Deliveries uint64    `json:"deliveries,omitzero"` // at its beginning; only nodes of level 10's first release read it
+	Deliveries uint64    `json:"deliveries,omitzero"` // at the start; read only by nodes of the first release with storage format level 10
 }
 
-// retries is a time in which a consumer has kept redelivering messages, and has finished none.
-type retries struct {
+// retryPeriod is a period in which a consumer has kept redelivering messages, and none was finished.
+type retryPeriod struct {
 	Since  time.Time `json:"since"`
 	LastAt time.Time `json:"last_at"`
 }
 
-// followStall sets r.Wait, r.Retries and r.StalledSince.
-func (r *consumerRecord) followStall(c *serverConsumer, last *consumerRecord) {
+// updateStall sets r.StalledSince if a consumer with a backlog has, for a whole grace period, shown no sign of an
+// application or done nothing but redeliver. It tracks these two periods in r.Inactivity and r.Retries. last is the
+// record from the previous poll.
+func (r *consumerRecord) updateStall(c *serverConsumer, last *consumerRecord) {
+	// Restart the inactivity period at any sign of an application. A consumer without history counts as progressing.
 	hasProgressed := last.Wait.Since.IsZero() || r.hasFinishedSince(last)
 	r.Wait = last.Wait
-	if hasProgressed || r.Deliveries != last.Deliveries || r.hasAnsweredSince(last) || r.isWaitingForServer() {
-		r.Wait = wait{r.MeasuredAt, r.Deliveries}
+	if hasProgressed || r.Deliveries != last.Deliveries || r.hasRespondedSince(last) || r.isWaitingForServer() {
+		r.Wait = inactivity{r.MeasuredAt, r.Deliveries}
 	}
-	patience := gracePeriodOf(r.AppIntent)
+
+	gracePeriod := gracePeriodOf(r.AppIntent)
 	if r.Unacked > 0 {
-		patience = max(patience, c.Config.AckWait) // the server sets it to the first step of a backoff
+		gracePeriod = max(gracePeriod, c.Config.AckWait) // with a backoff, the server sets AckWait to its first step
 	}
 	if !hasProgressed {
-		r.Retries = r.followRetries(last, patience)
+		r.Retries = r.nextRetryPeriod(last, gracePeriod)
 	}
+
 	switch {
-	case r.Retries != nil && r.Retries.LastAt.Sub(r.Retries.Since) >= patience:
+	case r.Retries != nil && r.Retries.LastAt.Sub(r.Retries.Since) >= gracePeriod:
 		r.StalledSince = r.Retries.Since
-	case r.MeasuredAt.Sub(r.Wait.Since) >= patience:
+	case r.MeasuredAt.Sub(r.Wait.Since) >= gracePeriod:
 		r.StalledSince = r.Wait.Since
 	}
 }
 
-// isWaitingForServer reports whether a program asks for messages, and the server has none that are due.
+// isWaitingForServer reports whether an application is asking for messages, but the server has none to deliver yet.
 func (r *consumerRecord) isWaitingForServer() bool {
 	isAtUnackedLimit := r.MaxUnacked > 0 && r.Unacked >= r.MaxUnacked
 	return r.Connected && (r.Pending == 0 || isAtUnackedLimit)
 }
 
-func (r *consumerRecord) followRetries(last *consumerRecord, patience time.Duration) *retries {
-	run := last.Retries
-	if run != nil && r.MeasuredAt.Sub(run.LastAt)/2 > patience { // the messages were put off
-		run = nil
+// nextRetryPeriod returns the period during which the consumer has only been redelivering messages, or nil if there is
+// none. It assumes that no message has been finished since the previous poll (last).
+func (r *consumerRecord) nextRetryPeriod(last *consumerRecord, gracePeriod time.Duration) *retryPeriod {
+	period := last.Retries
+	if period != nil && r.MeasuredAt.Sub(period.LastAt)/2 > gracePeriod { // so long a pause means that the messages were postponed
+		period = nil
 	}
-	// Since nothing was finished, each first delivery has added to the unacknowledged messages.
+	// Since nothing was finished, each first delivery has added an unacknowledged message. The rest were redeliveries.
 	firstDeliveries := clampToUint(r.Unacked - last.Unacked)
 	hasRedelivered := r.Redelivered > 0 && subOrZero(r.Deliveries, last.Deliveries) > firstDeliveries
 	switch {
 	case !hasRedelivered:
-		return run
-	case run == nil: // however long ago the last reading is, one redelivery is no stall
-		return &retries{Since: r.MeasuredAt.Add(-pollInterval), LastAt: r.MeasuredAt}
+		return period
+	case period == nil:
+		// Backdate by only one interval, so that a single redelivery after a long gap between polls isn't a stall.
+		return &retryPeriod{Since: r.MeasuredAt.Add(-pollInterval), LastAt: r.MeasuredAt}
 	}
-	return &retries{Since: run.Since, LastAt: r.MeasuredAt}
+	return &retryPeriod{Since: period.Since, LastAt: r.MeasuredAt}
 }
 
-// hasFinishedSince reports whether a program has finished a message.
+// hasFinishedSince reports whether an application has acknowledged a message since the previous poll (last).
 func (r *consumerRecord) hasFinishedSince(last *consumerRecord) bool {
 	// When the stream removes a message that is unacknowledged or given up, the server acknowledges it itself.
 	hasOnlyForgotten := r.Redelivered < last.Redelivered && r.Unacked == last.Unacked
-	isServersAck := r.Deliveries == last.Deliveries && (r.Expired > last.Expired || hasOnlyForgotten)
-	hasNewAck := r.Leader == last.Leader && r.LastAckAt.After(last.LastAckAt) // each server has its own times
-	return !isServersAck && (r.AckFloor > last.AckFloor || hasNewAck)
+	isAckByServer := r.Deliveries == last.Deliveries && (r.Expired > last.Expired || hasOnlyForgotten)
+	hasNewAck := r.Leader == last.Leader && r.LastAckAt.After(last.LastAckAt) // times from different servers aren't comparable
+	return !isAckByServer && (r.AckFloor > last.AckFloor || hasNewAck)
 }
 
-// hasAnsweredSince reports whether a program has said "in progress", or has refused a message with a delay. For both the server only
-// updates the time of the last delivery. So that shows a program, and does not end its retries.
-func (r *consumerRecord) hasAnsweredSince(last *consumerRecord) bool {
+// hasRespondedSince reports whether an application has sent an in-progress ack or a delayed nak since the previous
+// poll. For both, the server only updates the last delivery time. They show that an application is alive, but don't end
+// a retry period.
+func (r *consumerRecord) hasRespondedSince(last *consumerRecord) bool {
 	return r.Leader == last.Leader && r.LastDeliveryAt.After(last.LastDeliveryAt) && r.GivenUp == last.GivenUp
 }

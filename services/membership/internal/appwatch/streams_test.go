@@ -157,7 +157,7 @@ func TestMirrorConditions(t *testing.T) {
 		if list, _ := tr.watchers["n3"].Streams(bus.AppFiguresQuery{Stream: "COPY"}, all); list.Streams[0].Condition != tt.want {
 			t.Errorf("%s: %+v", tt.name, list.Streams[0])
 		}
-		if sent := tr.watchers["n2"].readers["shop"].lastPoll.Streams[0].Condition; sent != bus.AppOK {
+		if sent := tr.watchers["n2"].pollers["shop"].lastPoll.Streams[0].Condition; sent != bus.AppOK {
 			t.Errorf("%s: a node of an earlier release would get the condition %s", tt.name, sent)
 		}
 	}

@@ -2,16 +2,17 @@ package appwatch
 
 import "time"
 
-// A work queue keeps a job until a consumer has finished it. So a job that is still there after every consumer has passed it
-// matches no filter, unless it was given up. That needs no subject.
+// A work queue keeps a job until a consumer has finished it. A job that is still there after every consumer has passed
+// it therefore matches no filter, unless it reached max_deliver. Detecting this doesn't require reading any subjects.
 
-// unmatched is a time in which a work queue has had jobs that no consumer will take.
-type unmatched struct {
+// unmatchedPeriod is a period in which a work queue has held jobs that no consumer will take.
+type unmatchedPeriod struct {
 	Since   time.Time `json:"since"`
-	LastSeq uint64    `json:"last_seq"` // none of those that are counted has a higher sequence number
+	LastSeq uint64    `json:"last_seq"` // none of the counted jobs has a higher sequence
 }
 
-// clearedSeq returns up to which sequence number a consumer of a work queue needs no job. It returns 0 if it matches them all.
+// clearedSeq returns the stream sequence up to which consumer c needs no more messages from work queue s. It returns 0
+// if s isn't a work queue, or if c has no filter and so matches every message.
 func clearedSeq(s *serverStream, c *serverConsumer) uint64 {
 	switch {
 	case s.Config.Retention != "workqueue" || !c.isFiltered():
@@ -24,53 +25,63 @@ func clearedSeq(s *serverStream, c *serverConsumer) uint64 {
 	return s.State.LastSeq
 }
 
-// followUnmatched counts the unmatched jobs of the leader's reading, and those that retention has removed since the last one.
-func (r *streamRecord) followUnmatched(s *serverStream, last *streamRecord, consumers map[consumerKey]*consumerRecord) {
+// updateUnmatched counts the jobs in work queue s that no consumer's filter matches, and adds those that retention has
+// removed since the previous poll to r.Lost. s must come from the stream's leader. last and consumers are the previous
+// poll's records.
+func (r *streamRecord) updateUnmatched(s *serverStream, last *streamRecord, consumers map[consumerKey]*consumerRecord) {
 	isEveryConsumerRead := len(s.Consumers) >= s.State.Consumers
 	if s.Config.Retention != "workqueue" || !isEveryConsumerRead {
 		return
 	}
-	cleared := s.State.LastSeq
+
+	// Find the sequence that every consumer has passed.
+	clearedByAll := s.State.LastSeq
 	givenUp := uint64(0)
-	isTaken := false // a new consumer, or one with a new filter, may have taken the jobs
+	mayBeTaken := false // a new consumer, or one with a new filter, may have taken the jobs
 	for i := range s.Consumers {
 		c := &s.Consumers[i]
-		// Only a consumer's leader knows what is pending. Its record is one reading old, in which time finished jobs have left.
-		before := consumers[consumerKey{r.key(), c.Name}]
-		if before == nil {
+		// Only a consumer's leader knows what is pending, so use its record. That is one poll old, which gives finished
+		// jobs time to leave the stream.
+		previous := consumers[consumerKey{r.key(), c.Name}]
+		if previous == nil {
 			return
 		}
-		cleared = min(cleared, before.ClearedSeq, clearedSeq(s, c))
-		isTaken = isTaken || !c.isFiltered() || c.Created.After(last.MeasuredAt)
+		clearedByAll = min(clearedByAll, previous.ClearedSeq, clearedSeq(s, c))
+		mayBeTaken = mayBeTaken || !c.isFiltered() || c.Created.After(last.MeasuredAt)
 		if c.hasMaxDeliver() {
-			givenUp += max(clampToUint(c.Redelivered), clampToUint(before.Redelivered))
+			givenUp += max(clampToUint(c.Redelivered), clampToUint(previous.Redelivered))
 		}
 	}
+
 	since := r.MeasuredAt
-	if last.Waiting != nil && !isTaken {
-		since = last.Waiting.Since
+	if last.UnmatchedPeriod != nil && !mayBeTaken {
+		since = last.UnmatchedPeriod.Since
 		r.countLostJobs(s, last)
 	}
-	if s.State.Messages == 0 || s.State.FirstSeq > cleared {
+
+	// Jobs that remain although every consumer has passed them are unmatched, unless they reached max_deliver.
+	if s.State.Messages == 0 || s.State.FirstSeq > clearedByAll {
 		return
 	}
-	passed := max(1, subOrZero(s.State.Messages, s.State.LastSeq-cleared))
-	if r.Unmatched = subOrZero(passed, givenUp); r.Unmatched == 0 {
+	leftBehind := max(1, subOrZero(s.State.Messages, s.State.LastSeq-clearedByAll))
+	if r.Unmatched = subOrZero(leftBehind, givenUp); r.Unmatched == 0 {
 		return
 	}
-	if s.State.FirstTime.After(since) && r.Lost == last.Lost { // the earlier ones were taken
+
+	if s.State.FirstTime.After(since) && r.Lost == last.Lost { // the earlier jobs were consumed after all
 		since = s.State.FirstTime
 	}
-	r.Waiting = &unmatched{Since: since, LastSeq: cleared}
+	r.UnmatchedPeriod = &unmatchedPeriod{Since: since, LastSeq: clearedByAll}
 }
 
+// countLostJobs adds to r.Lost the unmatched jobs that the stream's limits have removed since the previous poll.
 func (r *streamRecord) countLostJobs(s *serverStream, last *streamRecord) {
 	if s.State.FirstSeq > last.FirstSeq && s.hasAppliedRetention(last.FirstAt, r.MeasuredAt) {
-		r.Lost += max(1, subOrZero(last.Unmatched, s.maxStoredUpTo(last.Waiting.LastSeq)))
+		r.Lost += max(1, subOrZero(last.Unmatched, s.maxStoredUpTo(last.UnmatchedPeriod.LastSeq)))
 		r.LostAt = r.MeasuredAt
 	}
 }
 
 func (r *streamRecord) hasUnmatchedJobs() bool {
-	return r.Waiting != nil && !r.LossesIntended && r.MeasuredAt.Sub(r.Waiting.Since) >= gracePeriodOf(r.AppIntent)
+	return r.UnmatchedPeriod != nil && !r.LossesIntended && r.MeasuredAt.Sub(r.UnmatchedPeriod.Since) >= gracePeriodOf(r.AppIntent)
 }

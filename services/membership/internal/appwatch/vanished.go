@@ -8,37 +8,39 @@ import (
 	"unibus.internal/bus"
 )
 
-// A stream's leader notices that a durable consumer is gone. From then on every node repeats the notice in its readings, so that it
-// outlasts a restart of one node after the other. Each node ends it by the same rules.
+// A stream's leader notices that a durable consumer is gone, and creates a notice. From then on, every node repeats the
+// notice in its reports, so that it survives a rolling restart. All nodes expire it by the same rules.
 
 const (
-	// vanishTimeout is how long no node must have reported a consumer. One that moves to another node is missed for a moment.
+	// vanishTimeout is how long a consumer must be missing from all reports. A consumer that moves to another node goes
+	// missing briefly.
 	vanishTimeout = pollInterval + pollInterval/2
 	noticeTTL     = 24 * time.Hour
 	// maxNotices bounds the notices of one stream.
 	maxNotices = 10
 )
 
-// notice says that a consumer has vanished with a backlog.
-type notice struct {
+// vanishNotice records that a consumer disappeared while it had a backlog.
+type vanishNotice struct {
 	Stream string `json:"stream"`
 	bus.AppVanishedConsumer
 }
 
-// absence is a consumer with a backlog that the merged figures no longer have.
+// absence tracks a consumer that had a backlog and is missing from the merged statistics.
 type absence struct {
 	last  *consumerRecord
 	since time.Time
 }
 
-// mayFinishSoon reports whether the consumer's program may finish its backlog before the next reading. Many programs delete their
-// consumer when they are done.
+// mayFinishSoon reports whether the application may finish the consumer's backlog before the next poll. Many
+// applications delete their consumer when they are done, which must not be reported as a vanished consumer.
 func (r *consumerRecord) mayFinishSoon(c *serverConsumer, last *consumerRecord) bool {
 	delivered := subOrZero(r.Deliveries, last.Deliveries)
 	isAboutToTimeOut := c.Config.InactiveThreshold > 0 && !r.Connected && delivered == 0
 	if isAboutToTimeOut || !r.StalledSince.IsZero() {
 		return false
 	}
+
 	isPaceUnknown := last.MeasuredAt.IsZero()
 	return isPaceUnknown || r.Pending <= 2*delivered
 }
@@ -47,47 +49,55 @@ func (r *consumerRecord) wouldLeaveBacklog() bool {
 	return r.Durable && r.backlog() > 0 && !r.MayFinish && !r.LossesIntended
 }
 
-// followAbsences compares f with the consumers that h has from the round before.
-func (h *history) followAbsences(f *mergedStats, now time.Time) {
+// updateAbsences updates h.absences, the consumers that had a backlog in an earlier round but are missing from stats.
+func (h *history) updateAbsences(stats *mergedStats, now time.Time) {
 	isPresent := func(key consumerKey, last *consumerRecord) bool {
-		c := f.consumersByKey[key]
+		// A consumer that was recreated under the same name doesn't count.
+		c := stats.consumersByKey[key]
 		return c != nil && !c.CreatedAt.After(last.MeasuredAt)
 	}
-	for key, a := range h.absences {
-		if isPresent(key, a.last) || now.Sub(a.since) > maxHistoryGap || !f.isReadInFull(key.account, a.last.Leader) {
+
+	// Forget absences that have ended, are too old, or can't be confirmed because the statistics are incomplete.
+	for key, absent := range h.absences {
+		if isPresent(key, absent.last) || now.Sub(absent.since) > maxHistoryGap ||
+			!stats.isReadInFull(key.account, absent.last.Leader) {
 			delete(h.absences, key)
 		}
 	}
+
 	for key, last := range h.consumers {
 		if !last.wouldLeaveBacklog() || isPresent(key, last) {
 			continue
 		}
-		if _, isKnown := h.absences[key]; !isKnown && f.isReadInFull(key.account, last.Leader) {
+		if _, isKnown := h.absences[key]; !isKnown && stats.isReadInFull(key.account, last.Leader) {
 			h.absences[key] = absence{last, now}
 		}
 	}
 }
 
-// isReadInFull reports whether f would have a consumer of the account that node has led.
+// isReadInFull reports whether the account's statistics are complete enough to include any consumer that node leads.
 func (m *mergedStats) isReadInFull(account bus.AppAccount, node string) bool {
 	a := m.accounts[account]
 	return a != nil && !a.isIncomplete && !slices.Contains(a.nodesWithoutPoll, node)
 }
 
-// listNotices returns the account's notices that have not ended, and new ones for the streams that this node leads.
-func (a *accountPoller) listNotices(held serverAccount, h *history, now time.Time) (notices []notice) {
+// listNotices returns the account's notices about consumers that disappeared with a backlog. It repeats the unexpired
+// notices, and adds new ones for the streams that this node leads.
+func (a *accountPoller) listNotices(account serverAccount, h *history, now time.Time) (notices []vanishNotice) {
 	for key, s := range h.streams {
 		if key.account != a.account {
 			continue
 		}
 		for _, v := range s.Vanished {
-			notices = append(notices, notice{s.Name, v})
+			notices = append(notices, vanishNotice{s.Name, v})
 		}
 	}
-	if a.lastPoll != nil && now.Sub(a.lastPoll.At) >= maxReportAge { // after an outage, the merged figures are empty
+	if a.lastPoll != nil && now.Sub(a.lastPoll.At) >= maxReportAge { // after an outage, the merged statistics are empty
 		notices = append(notices, a.listUnmergedNotices(h, now)...)
 	}
-	absent := map[string]map[string]*consumerRecord{} // by stream and name
+
+	// Collect the consumers that have been missing for at least vanishTimeout.
+	absent := map[string]map[string]*consumerRecord{} // by stream and consumer name
 	for key, gone := range h.absences {
 		if key.account != a.account || now.Sub(gone.since) < vanishTimeout {
 			continue
@@ -97,35 +107,39 @@ func (a *accountPoller) listNotices(held serverAccount, h *history, now time.Tim
 		}
 		absent[key.stream][key.consumer] = gone.last
 	}
-	for i := range held.Streams {
-		if s := &held.Streams[i]; s.Group.Leader == a.node && len(absent[s.Name]) > 0 {
+
+	for i := range account.Streams {
+		if s := &account.Streams[i]; s.Group.Leader == a.node && len(absent[s.Name]) > 0 {
 			notices = append(notices, confirmAbsences(s, absent[s.Name])...)
 		}
 	}
 	return notices
 }
 
-func (a *accountPoller) listUnmergedNotices(h *history, now time.Time) []notice {
-	return slices.DeleteFunc(slices.Clone(a.lastPoll.Notices), func(n notice) bool {
+// listUnmergedNotices returns the unexpired notices from this node's last poll whose streams are missing from h.
+func (a *accountPoller) listUnmergedNotices(h *history, now time.Time) []vanishNotice {
+	return slices.DeleteFunc(slices.Clone(a.lastPoll.Notices), func(n vanishNotice) bool {
 		return h.streams[streamKey{a.account, n.Stream}] != nil || now.Sub(n.LastSeenAt) >= noticeTTL
 	})
 }
 
-// confirmAbsences leaves out the consumers that this server still has: their leader's node does not report.
-func confirmAbsences(s *serverStream, absent map[string]*consumerRecord) (notices []notice) {
+// confirmAbsences returns a notice for each absent consumer that is really gone from stream s. Consumers that the local
+// server still has are deleted from absent: they are missing only because their leader's node isn't reporting.
+func confirmAbsences(s *serverStream, absent map[string]*consumerRecord) (notices []vanishNotice) {
 	for i := range s.Consumers {
 		if c := &s.Consumers[i]; absent[c.Name] != nil && !c.Created.After(absent[c.Name].MeasuredAt) {
 			delete(absent, c.Name)
 		}
 	}
+
 	for _, last := range absent {
-		v := bus.AppVanishedConsumer{Name: last.Name, CreatedAt: last.CreatedAt, LastSeenAt: last.MeasuredAt, Backlog: last.backlog()}
-		notices = append(notices, notice{s.Name, v})
+		vanished := bus.AppVanishedConsumer{Name: last.Name, CreatedAt: last.CreatedAt, LastSeenAt: last.MeasuredAt, Backlog: last.backlog()}
+		notices = append(notices, vanishNotice{s.Name, vanished})
 	}
 	return notices
 }
 
-func (m *mergedStats) addNotices(account bus.AppAccount, notices []notice) {
+func (m *mergedStats) addNotices(account bus.AppAccount, notices []vanishNotice) {
 	for _, n := range notices {
 		if s := m.streamsByKey[streamKey{account, n.Stream}]; s != nil {
 			s.Vanished = append(s.Vanished, n.AppVanishedConsumer)
@@ -133,52 +147,61 @@ func (m *mergedStats) addNotices(account bus.AppAccount, notices []notice) {
 	}
 }
 
-// keepCurrentNotices reduces the notices of all nodes about s to the newest of each consumer, unless it has ended.
+// keepCurrentNotices reduces s.Vanished, which holds all nodes' notices about deleted consumers, to the newest
+// unexpired notice for each consumer. It keeps at most maxNotices.
 func (m *mergedStats) keepCurrentNotices(s *streamRecord, now time.Time) {
 	slices.SortFunc(s.Vanished, func(a, b bus.AppVanishedConsumer) int {
 		return cmp.Or(b.LastSeenAt.Compare(a.LastSeenAt), cmp.Compare(a.Name, b.Name))
 	})
+
 	var current []bus.AppVanishedConsumer
-	for _, v := range s.Vanished {
-		isListed := slices.ContainsFunc(current, func(newer bus.AppVanishedConsumer) bool { return newer.Name == v.Name })
-		successor := m.consumersByKey[consumerKey{s.key(), v.Name}]
-		v.Skipped = isSkipped(v, s, successor)
-		if !isListed && len(current) < maxNotices && !hasEnded(v, s, successor, now) {
-			current = append(current, v)
+	for _, vanished := range s.Vanished {
+		isListed := slices.ContainsFunc(current, func(newer bus.AppVanishedConsumer) bool { return newer.Name == vanished.Name })
+		successor := m.consumersByKey[consumerKey{s.key(), vanished.Name}]
+		vanished.Skipped = isBacklogSkipped(vanished, s, successor)
+		if !isListed && len(current) < maxNotices && !isNoticeExpired(vanished, s, successor, now) {
+			current = append(current, vanished)
 		}
 	}
 	s.Vanished = current
 }
 
-// hasEnded reports whether a notice needs no more attention. successor is the consumer that has its name now, or nil.
-func hasEnded(v bus.AppVanishedConsumer, s *streamRecord, successor *consumerRecord, now time.Time) bool {
-	age := now.Sub(v.LastSeenAt)
-	isOfEarlierStream := s.CreatedAt.After(v.LastSeenAt)
+// isNoticeExpired reports whether a consumer that disappeared from stream s no longer needs reporting. successor is the
+// consumer that now has its name, or nil.
+func isNoticeExpired(vanished bus.AppVanishedConsumer, s *streamRecord, successor *consumerRecord, now time.Time) bool {
+	age := now.Sub(vanished.LastSeenAt)
+	isStreamRecreated := s.CreatedAt.After(vanished.LastSeenAt)
 	switch {
-	case age >= noticeTTL || isOfEarlierStream || s.LossesIntended:
+	case age >= noticeTTL || isStreamRecreated || s.LossesIntended:
 		return true
 	case successor == nil:
 		return false
 	}
-	return !v.Skipped || now.Sub(successor.CreatedAt) >= lossReportPeriod
+
+	// A successor resolves the problem. If it skipped the backlog, that is reported for a while as a loss.
+	return !vanished.Skipped || now.Sub(successor.CreatedAt) >= lossReportPeriod
 }
 
-// isSkipped reports whether successor, which may be nil, does not get the backlog of v. The vanished consumer may have finished up
-// to half of that after its last reading: see mayFinishSoon.
-func isSkipped(v bus.AppVanishedConsumer, s *streamRecord, successor *consumerRecord) bool {
-	if successor == nil || !successor.CreatedAt.After(v.LastSeenAt) {
+// isBacklogSkipped reports whether successor, a consumer recreated under the same name, misses the vanished consumer's
+// backlog. successor may be nil.
+func isBacklogSkipped(vanished bus.AppVanishedConsumer, s *streamRecord, successor *consumerRecord) bool {
+	if successor == nil || !successor.CreatedAt.After(vanished.LastSeenAt) {
 		return false
 	}
-	isDropped := s.Retention == "interest"
-	beginsLater := successor.InitialBacklog != nil && *successor.InitialBacklog*2 < v.Backlog
+	isDropped := s.Retention == "interest" // an interest stream drops a deleted consumer's messages
+
+	// The vanished consumer may have finished up to half of its backlog after the last poll (see mayFinishSoon).
+	beginsLater := successor.InitialBacklog != nil && *successor.InitialBacklog*2 < vanished.Backlog
 	return isDropped || beginsLater
 }
 
-// countInherited returns at most how many messages from before its creation a consumer gets, or nil if it gets all that matter.
-func countInherited(c *serverConsumer, last *consumerRecord) *uint64 {
+// initialBacklogOf returns an upper bound for how many messages from before its creation consumer c receives. It
+// returns nil if the deliver policy skips none that matter. A value from the previous poll (last) is kept.
+func initialBacklogOf(c *serverConsumer, last *consumerRecord) *uint64 {
 	if last.InitialBacklog != nil {
 		return last.InitialBacklog
 	}
+
 	switch c.Config.DeliverPolicy {
 	case "new":
 		return new(uint64(0))

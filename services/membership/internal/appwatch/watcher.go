@@ -19,18 +19,18 @@ import (
 const (
 	// maxReportAge lets a node miss two rounds.
 	maxReportAge = 3*pollInterval + pollInterval/2
-	// maxMergeAge is how long a merged copy is used if no report arrives. The reports in it get old meanwhile.
+	// maxMergeAge is how long the merged statistics are cached if no report arrives. The reports in them age meanwhile.
 	maxMergeAge = 2 * time.Second
 )
 
 // Config configures a Watcher.
 type Config struct {
 	Node    string
-	Conn    *nats.Conn // in CTRL
+	Conn    *nats.Conn // in the CTRL account
 	Monitor *sys.Monitor
 	// Cluster returns all nodes with their status, without a request.
 	Cluster func() bus.Cluster
-	// Reservations returns nil if they are unknown.
+	// Reservations returns the space that an account's streams reserve, or nil if that is unknown.
 	Reservations func(bus.AppAccount) *bus.AppReservations
 	// Sites returns the remote sites, without a request.
 	Sites func() []KnownSite
@@ -41,14 +41,15 @@ type Config struct {
 	Now         func() time.Time
 }
 
-// Watcher has one node's copy of the figures. Its methods make no requests, apart from Run, and may be called concurrently.
+// Watcher holds one node's copy of the cluster's stream and consumer statistics. Its methods may be called concurrently
+// and, apart from Run, make no requests.
 type Watcher struct {
 	cfg    Config
 	server statsSource
 	links  linkSource
 
 	// Only Run uses these.
-	readers map[bus.AppAccount]*accountPoller
+	pollers map[bus.AppAccount]*accountPoller
 	history *history
 
 	samples atomic.Pointer[samples]
@@ -67,29 +68,30 @@ type receivedReport struct {
 	at time.Time
 }
 
-// New returns a Watcher without figures.
+// New returns a Watcher, which has no statistics until Run is called.
 func New(cfg Config) *Watcher {
 	w := &Watcher{
 		cfg: cfg, server: monitorSource{cfg.Monitor}, links: &monitorLinks{monitor: cfg.Monitor},
-		readers: map[bus.AppAccount]*accountPoller{}, received: map[string]receivedReport{},
+		pollers: map[bus.AppAccount]*accountPoller{}, received: map[string]receivedReport{},
 		history: newHistory(), siteChecks: map[siteKey]*siteCheck{},
 	}
 	w.samples.Store(&samples{})
 	return w
 }
 
-// Run keeps the copy current until ctx ends.
+// Run keeps the statistics up to date until ctx is canceled. It polls the local server, exchanges reports with the
+// other nodes, and checks remote sites.
 func (w *Watcher) Run(ctx context.Context) {
-	assemblies := map[string]*reportAssembler{}
+	assemblers := map[string]*reportAssembler{}
 	sub, err := w.cfg.Conn.Subscribe(reportPrefix+"*", func(m *nats.Msg) {
 		node := strings.TrimPrefix(m.Subject, reportPrefix)
 		if node == w.cfg.Node {
 			return
 		}
-		if assemblies[node] == nil {
-			assemblies[node] = &reportAssembler{}
+		if assemblers[node] == nil {
+			assemblers[node] = &reportAssembler{}
 		}
-		if r, isWhole := assemblies[node].add(m.Data); isWhole {
+		if r, isComplete := assemblers[node].add(m.Data); isComplete {
 			w.receive(node, r)
 		}
 	})
@@ -98,11 +100,13 @@ func (w *Watcher) Run(ctx context.Context) {
 		return
 	}
 	defer func() { _ = sub.Unsubscribe() }()
-	var checking sync.WaitGroup
-	defer checking.Wait()
-	checking.Go(func() { w.checkSites(ctx) })
+
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	wg.Go(func() { w.checkSites(ctx) })
+
 	for {
-		if r, err := w.readServer(ctx); err == nil { // the node's health tells of a server that does not answer
+		if r, err := w.pollServer(ctx); err == nil { // the node's health check reports a server that doesn't respond
 			w.send(r)
 		}
 		select {
@@ -113,50 +117,55 @@ func (w *Watcher) Run(ctx context.Context) {
 	}
 }
 
-// readServer reads the accounts that are due, adds them to the copy, and returns the report for the other nodes.
-func (w *Watcher) readServer(ctx context.Context) (report, error) {
-	listing, cancel := context.WithTimeout(ctx, pollInterval/2)
+// pollServer polls the local server for the accounts that are due, stores the resulting report, and returns it so that
+// it can be sent to the other nodes.
+func (w *Watcher) pollServer(ctx context.Context) (report, error) {
+	listCtx, cancel := context.WithTimeout(ctx, pollInterval/2)
 	defer cancel()
-	limits, connections, err := w.server.accounts(listing)
+	limits, connections, err := w.server.accounts(listCtx)
 	if err != nil {
 		return report{}, err
 	}
-	queues, err := w.server.queues(listing)
+	queues, err := w.server.queues(listCtx)
 	if err != nil {
 		return report{}, err
 	}
-	maps.DeleteFunc(w.readers, func(name bus.AppAccount, _ *accountPoller) bool {
+
+	maps.DeleteFunc(w.pollers, func(name bus.AppAccount, _ *accountPoller) bool {
 		_, isDeclared := limits[name]
 		return !isDeclared
 	})
-	w.remember(w.current())
+	w.updateHistory(w.currentStats())
 	for name := range limits {
-		if w.readers[name] == nil {
-			w.readers[name] = &accountPoller{account: name, node: w.cfg.Node, server: w.server, now: w.cfg.Now, maxQueueLengths: map[string]int{}}
+		if w.pollers[name] == nil {
+			w.pollers[name] = &accountPoller{account: name, node: w.cfg.Node, server: w.server, now: w.cfg.Now, maxQueueLengths: map[string]int{}}
 		}
 	}
 	w.recordQueueLengths(queues)
-	r := report{Accounts: map[bus.AppAccount]accountReport{}}
+
+	localReport := report{Accounts: map[bus.AppAccount]accountReport{}}
 	for name, limit := range limits {
-		read, err := w.readers[name].pollIfDue(ctx, w.history)
+		poll, err := w.pollers[name].pollIfDue(ctx, w.history)
 		if err != nil {
 			return report{}, err
 		}
-		r.Accounts[name] = accountReport{Limits: limit, Connections: connections[name], Poll: read}
+		localReport.Accounts[name] = accountReport{Limits: limit, Connections: connections[name], Poll: poll}
 	}
-	linking, cancel := context.WithTimeout(ctx, pollInterval/2)
+	linksCtx, cancel := context.WithTimeout(ctx, pollInterval/2)
 	defer cancel()
-	w.addSites(linking, r)
-	w.receive(w.cfg.Node, r)
-	return r, nil
+	w.addSites(linksCtx, localReport)
+	w.receive(w.cfg.Node, localReport)
+	return localReport, nil
 }
 
+// send publishes this node's report to the other nodes, on a best-effort basis.
 func (w *Watcher) send(r report) {
 	messages, err := encodeReport(r)
 	if err != nil {
 		w.cfg.Log.Warn("cannot encode the figures of application accounts", "err", err)
 	}
-	if !w.cfg.Conn.IsConnected() { // a report would be stale after a reconnect, and must not fill the buffer for it
+
+	if !w.cfg.Conn.IsConnected() { // don't fill the reconnect buffer with a report that will be stale
 		return
 	}
 	for _, message := range messages {
@@ -164,51 +173,58 @@ func (w *Watcher) send(r report) {
 	}
 }
 
+// receive stores a report from node, which may be the local node, and invalidates the merged statistics.
 func (w *Watcher) receive(node string, r report) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	whole := report{Accounts: map[bus.AppAccount]accountReport{}}
+
+	complete := report{Accounts: map[bus.AppAccount]accountReport{}}
 	for name, account := range r.Accounts {
+		// An account without a poll means that the node's previous poll is still valid.
 		if account.Poll == nil {
 			account.Poll = w.received[node].Accounts[name].Poll
 		}
-		whole.Accounts[name] = account
+		complete.Accounts[name] = account
 		if account.Sites != nil {
 			for site, check := range account.Sites.Checks {
 				w.keepNewerCheckLocked(siteKey{name, site}, check)
 			}
 		}
 	}
-	w.received[node] = receivedReport{whole, w.cfg.Now()}
+
+	w.received[node] = receivedReport{complete, w.cfg.Now()}
 	w.merged = nil
 }
 
-// current returns the merged copy. It leaves out the nodes that are no longer part of the cluster.
-func (w *Watcher) current() *mergedStats {
-	isSilent := map[string]bool{}
+// currentStats returns the cluster-wide statistics, merged from the latest report of each node that is still in the
+// cluster. The result is cached for maxMergeAge, or until a report arrives.
+func (w *Watcher) currentStats() *mergedStats {
+	isUnresponsive := map[string]bool{}
 	for _, n := range w.cfg.Cluster().Nodes {
-		isSilent[n.Node] = n.Status == bus.NodeUnresponsive
+		isUnresponsive[n.Node] = n.Status == bus.NodeUnresponsive
 	}
-	isSilent[w.cfg.Node] = false
+	isUnresponsive[w.cfg.Node] = false
+
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	now := w.cfg.Now()
 	if w.merged != nil && now.Sub(w.mergedAt).Abs() < maxMergeAge {
 		return w.merged
 	}
+
 	var reports []nodeReport
-	for _, node := range slices.Sorted(maps.Keys(isSilent)) {
+	for _, node := range slices.Sorted(maps.Keys(isUnresponsive)) {
 		r := w.received[node]
-		reports = append(reports, nodeReport{r.report, node, !isSilent[node] && now.Sub(r.at) < maxReportAge})
+		reports = append(reports, nodeReport{r.report, node, !isUnresponsive[node] && now.Sub(r.at) < maxReportAge})
 	}
 	w.merged, w.mergedAt = merge(reports, now), now
 	w.merged.addSites(reports, w.knownSites, w.siteChecks, now)
 	return w.merged
 }
 
-// remember keeps what the next readings and the graphs need of f.
-func (w *Watcher) remember(f *mergedStats) {
+// updateHistory saves the parts of stats that the next poll and the graphs need.
+func (w *Watcher) updateHistory(stats *mergedStats) {
 	now := w.cfg.Now()
-	w.history.update(f, now)
-	w.samples.Store(w.samples.Load().withSample(f, now))
+	w.history.update(stats, now)
+	w.samples.Store(w.samples.Load().withSample(stats, now))
 }

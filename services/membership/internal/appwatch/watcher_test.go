@@ -82,7 +82,7 @@ func (tr *trio) run(rounds int, running ...string) {
 	for range rounds {
 		tr.now = tr.now.Add(pollInterval)
 		for _, node := range running {
-			r, err := tr.watchers[node].readServer(tr.t.Context())
+			r, err := tr.watchers[node].pollServer(tr.t.Context())
 			if err != nil {
 				tr.t.Fatal(err)
 			}

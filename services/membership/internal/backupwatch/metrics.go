@@ -26,31 +26,34 @@ func (*Monitor) Describe(to chan<- *prometheus.Desc) {
 	to <- problemDesc
 }
 
-// Collect implements prometheus.Collector. It makes no requests.
+// Collect implements prometheus.Collector. It exports the result of the last Refresh, and makes no requests.
 func (m *Monitor) Collect(to chan<- prometheus.Metric) {
 	gauge := func(desc *prometheus.Desc, value float64, labels ...string) {
 		to <- prometheus.MustNewConstMetric(desc, prometheus.GaugeValue, max(0, value), labels...)
 	}
-	r := m.lastReading()
+
+	snapshot := m.lastSnapshot()
 	now := m.now()
-	if r.ofTimers.isExpected || r.ofDeclaration.isExpected {
-		gauge(stateLagDesc, r.stateLag(now).Seconds())
+	if snapshot.operatorRun.isExpected || snapshot.scheduled.isExpected {
+		gauge(stateLagDesc, snapshot.stateLag(now).Seconds())
 	}
-	s := r.status(now)
-	if s == nil {
+
+	status := snapshot.status(now)
+	if status == nil {
 		return
 	}
-	if s.Newest != nil {
-		gauge(ageDesc, now.Sub(s.Newest.CreatedAt).Seconds())
+	if status.Newest != nil {
+		gauge(ageDesc, now.Sub(status.Newest.CreatedAt).Seconds())
 	}
-	if s.Offsite != nil {
-		gauge(offsiteAgeDesc, now.Sub(s.Offsite.CreatedAt).Seconds())
+	if status.Offsite != nil {
+		gauge(offsiteAgeDesc, now.Sub(status.Offsite.CreatedAt).Seconds())
 	}
+
 	for _, kind := range []string{backups.Late, backups.Failed, backups.NotCopied} {
 		switch {
-		case backups.HasProblem(*s, kind):
+		case backups.HasProblem(*status, kind):
 			gauge(problemDesc, 1, kind)
-		case s.MaxAgeSeconds > 0:
+		case status.MaxAgeSeconds > 0: // backups are scheduled
 			gauge(problemDesc, 0, kind)
 		}
 	}

@@ -16,29 +16,31 @@ import (
 	"unibus.internal/internal/backups"
 )
 
-// Monitor has the latest reading of the cluster's backups. It is a prometheus.Collector.
+// Monitor caches the status of the cluster's backups. It is a prometheus.Collector.
 type Monitor struct {
 	view            *lease.View
-	declarationPath string
+	declarationPath string // the file that configures scheduled backups
 
 	mu   sync.Mutex
-	last reading
+	last backupSnapshot
 }
 
-type reading struct {
-	isKnown        bool
+// backupSnapshot is what Refresh has found out about the backups.
+type backupSnapshot struct {
+	isKnown        bool // record has been loaded at least once
 	declaration    *backups.Declaration
 	declarationErr error
 	record         backups.Record
 
-	ofTimers, ofDeclaration stateProgress
+	// The progress of the state backups that the operator runs with `backup state`, and of those that unibus schedules.
+	operatorRun, scheduled stateProgress
 }
 
-// stateProgress is how far one series of state backups has come.
+// stateProgress describes how up to date one series of state backups (backups of users and permissions) is.
 type stateProgress struct {
 	isExpected    bool
 	newestBackup  string
-	oldestPending time.Time // of the oldest change that is not backed up; zero if there is none
+	oldestPending time.Time // time of the oldest change that isn't backed up; zero if there is none
 }
 
 // NewMonitor returns a new Monitor. view must be configured to retain encryption keys (access.Keep.EncryptionKeys).
@@ -46,63 +48,75 @@ func NewMonitor(view *lease.View, declarationPath string) *Monitor {
 	return &Monitor{view: view, declarationPath: declarationPath}
 }
 
-// Refresh takes a new reading. If a lookup fails, its previous result is kept, so the ages keep growing. Calls must not overlap.
+// Refresh reloads the status of full backups and of state backups (users and permissions). If a lookup fails, its
+// previous result is kept, so the reported ages keep growing. Calls must not overlap.
 func (m *Monitor) Refresh(ctx context.Context) {
 	if _, held := m.view.Lease(); !held || m.view.Level() < backups.MinLevel {
 		return
 	}
+
 	nc := m.view.Config().Conn
-	r := m.lastReading()
-	r.declaration, r.declarationErr = backups.ReadDeclaration(m.declarationPath)
-	// An update without a change keeps the record from expiring, which would end the alert about a timer that is long gone.
+	snapshot := m.lastSnapshot()
+	snapshot.declaration, snapshot.declarationErr = backups.ReadDeclaration(m.declarationPath)
+	// The empty update keeps the record from expiring, which would clear the alert about a backup timer that stopped
+	// long ago.
 	if record, err := backups.Update(ctx, nc, m.now(), func(*backups.Record) {}); err == nil {
-		r.record = record
-		r.isKnown = true
+		snapshot.record = record
+		snapshot.isKnown = true
 	}
+
+	// Each series of state backups has a cursor, which marks the last change that was backed up.
 	if cursor, err := rescue.LoadStateCursor(ctx, nc); err == nil {
-		r.ofTimers = m.advance(ctx, r.ofTimers, cursor)
+		snapshot.operatorRun = m.loadProgress(ctx, snapshot.operatorRun, cursor)
 	}
-	expectsCopies := r.declaration != nil && r.declaration.Command != "" && m.view.State().UserRecordCount() > 0
-	if !expectsCopies {
-		r.ofDeclaration = stateProgress{}
-	} else if cursor, err := (backups.StateCursor{Conn: nc, Declaration: r.declaration}).Load(ctx); err == nil {
+
+	expectsScheduled := snapshot.declaration != nil && snapshot.declaration.Command != "" && m.view.State().UserRecordCount() > 0
+	if !expectsScheduled {
+		snapshot.scheduled = stateProgress{}
+	} else if cursor, err := (backups.StateCursor{Conn: nc, Declaration: snapshot.declaration}).Load(ctx); err == nil {
 		if !cursor.Enabled() { // no timer has run yet
 			cursor = rescue.StateCursor{V: 1, PendingSince: m.now()}
 		}
-		r.ofDeclaration = m.advance(ctx, r.ofDeclaration, cursor)
-		// A command that is declared again finds its old cursor.
-		if pending := r.ofDeclaration.oldestPending; !pending.IsZero() && pending.Before(r.declaration.WrittenAt) {
-			r.ofDeclaration.oldestPending = r.declaration.WrittenAt
+		snapshot.scheduled = m.loadProgress(ctx, snapshot.scheduled, cursor)
+		// A backup command that is configured again reuses its old cursor. Don't count the time before that.
+		if pending := snapshot.scheduled.oldestPending; !pending.IsZero() && pending.Before(snapshot.declaration.WrittenAt) {
+			snapshot.scheduled.oldestPending = snapshot.declaration.WrittenAt
 		}
 	}
+
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.last = r
+	m.last = snapshot
 }
 
-// advance finds the oldest change after a cursor.
-func (m *Monitor) advance(ctx context.Context, before stateProgress, cursor rescue.StateCursor) stateProgress {
+// loadProgress finds the oldest change to users or permissions that a series of state backups hasn't covered yet, given
+// the series' cursor. It returns previous if the lookup fails.
+func (m *Monitor) loadProgress(ctx context.Context, previous stateProgress, cursor rescue.StateCursor) stateProgress {
 	if !cursor.Enabled() {
 		return stateProgress{}
 	}
+
+	// If the cursor already records a pending change, there is no need to search the stream.
 	var writes rescue.Writes
 	if cursor.PendingSince.IsZero() {
 		var err error
 		if writes, err = cursor.WritesAfter(ctx, m.view.Config().Conn); err != nil {
-			return before
+			return previous
 		}
 	}
+
 	oldest := cursor.OldestChange(writes, m.view.State())
-	// The stream keeps only the last revisions of a key, so the first write may have been dropped.
-	if cursor.Name == before.newestBackup && !before.oldestPending.IsZero() && oldest.After(before.oldestPending) {
-		oldest = before.oldestPending
+	// The stream keeps only a key's latest revisions, so the oldest write may have been dropped. Unless there has been
+	// a backup since, keep the earlier time.
+	if cursor.Name == previous.newestBackup && !previous.oldestPending.IsZero() && oldest.After(previous.oldestPending) {
+		oldest = previous.oldestPending
 	}
 	return stateProgress{isExpected: true, newestBackup: cursor.Name, oldestPending: oldest}
 }
 
 func (m *Monitor) now() time.Time { return m.view.Config().Now() }
 
-func (m *Monitor) lastReading() reading {
+func (m *Monitor) lastSnapshot() backupSnapshot {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.last
@@ -112,24 +126,26 @@ func (m *Monitor) lastReading() reading {
 func (m *Monitor) AddTo(report func() bus.Cluster) func() bus.Cluster {
 	return func() bus.Cluster {
 		cluster := report()
-		cluster.Backups = m.lastReading().status(m.now())
+		cluster.Backups = m.lastSnapshot().status(m.now())
 		return cluster
 	}
 }
 
-func (r reading) status(now time.Time) *bus.BackupStatus {
-	if !r.isKnown {
+// status evaluates the backups as of now. It returns nil until the backup record has been loaded.
+func (s backupSnapshot) status(now time.Time) *bus.BackupStatus {
+	if !s.isKnown {
 		return nil
 	}
-	s := backups.Judge(r.declaration, r.record, r.stateLag(now), now)
-	if r.declarationErr != nil {
-		s.Problems = append(s.Problems, bus.BackupProblem{Kind: backups.Failed, What: r.declarationErr.Error(), Next: "unibusctl cluster apply"})
+	status := backups.Judge(s.declaration, s.record, s.stateLag(now), now)
+	if s.declarationErr != nil {
+		status.Problems = append(status.Problems, bus.BackupProblem{Kind: backups.Failed, What: s.declarationErr.Error(), Next: "unibusctl cluster apply"})
 	}
-	return &s
+	return &status
 }
 
-func (r reading) stateLag(now time.Time) (lag time.Duration) {
-	for _, p := range []stateProgress{r.ofTimers, r.ofDeclaration} {
+// stateLag returns how long the oldest change has been waiting for a state backup. It is 0 only if none is waiting.
+func (s backupSnapshot) stateLag(now time.Time) (lag time.Duration) {
+	for _, p := range []stateProgress{s.operatorRun, s.scheduled} {
 		if !p.oldestPending.IsZero() {
 			lag = max(lag, time.Millisecond, now.Sub(p.oldestPending))
 		}
