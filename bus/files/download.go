@@ -35,7 +35,7 @@ func (s *Store) Read(ctx context.Context, roomID bus.RoomID, blob bus.StoredBlob
 		}
 	}()
 
-	window := window{make(slots, downloadSlots), s.shared}
+	window := window{make(slots, downloadSlots), s.sharedSlots}
 	nextToFetch := offset / ChunkSize
 	firstChunk := offset / ChunkSize
 	lastChunk := (offset + n - 1) / ChunkSize

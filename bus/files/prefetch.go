@@ -50,9 +50,9 @@ func (s *Store) prefetchFiles(ctx context.Context, roomID bus.RoomID, blobs []bu
 					continue
 				}
 
-				pool := s.largeCopies
+				pool := s.largeChunkSlots
 				if blob.Size-index*ChunkSize <= smallChunkBytes {
-					pool = s.smallCopies
+					pool = s.smallChunkSlots
 				}
 				pool <- struct{}{} // wait for a free slot
 				go func() {

@@ -64,7 +64,7 @@ func (s *Store) checkSpace(ctx context.Context, size int64) error {
 	}
 
 	info := blobStream.CachedInfo()
-	need := int64(info.State.Bytes) + size + reservedBytes
+	need := int64(info.State.Bytes) + size + headroomBytes
 	if limit := s.sizeLimit(info.Config); limit > 0 && need > limit {
 		return limitError(info.Config, limit)
 	}
@@ -127,12 +127,12 @@ func (s *Store) grow(ctx context.Context) *bus.Error {
 	switch {
 	case limit > 0 && used+maxMessageSize > limit:
 		return limitError(info.Config, limit)
-	case !isResizable(info.Config) || used+reservedBytes <= info.Config.MaxBytes:
+	case !isResizable(info.Config) || used+headroomBytes <= info.Config.MaxBytes:
 		return nil
 	}
 
 	var reserveErr *bus.Error
-	_ = errors.As(s.reserve(ctx, info.Config, used+reservedBytes), &reserveErr) // reserve returns either nil or a *bus.Error
+	_ = errors.As(s.reserve(ctx, info.Config, used+headroomBytes), &reserveErr) // reserve returns either nil or a *bus.Error
 	return reserveErr
 }
 
@@ -154,7 +154,7 @@ func (s *Store) releaseSpace(ctx context.Context) error {
 	}
 
 	info := blobStream.CachedInfo()
-	need := int64(info.State.Bytes) + reservedBytes
+	need := int64(info.State.Bytes) + headroomBytes
 	if !isResizable(info.Config) || info.Config.MaxBytes < need+reservationStep {
 		return nil
 	}

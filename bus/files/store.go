@@ -45,15 +45,15 @@ const (
 	// ChunkSize is the size of a chunk in bytes. A chunk is one message. Only the
 	// last one of a file may be shorter. The size is part of the format.
 	ChunkSize = 128 << 10
-	// StreamBytes is the space that Stream reserves on each node before level 8, in bytes. From then on it reserves what the
-	// files use, and StreamBytes is the default of the limit.
+	// StreamBytes is the space that Stream reserves on each node before storage format level 8, in bytes. From that
+	// level on, the stream reserves what the files use, and StreamBytes is the default limit.
 	StreamBytes = 4 << 30
 	// maxMessageSize is the size of the largest message of Stream, in bytes: a directory.
 	maxMessageSize = 512 << 10
-	// reservedBytes is the space in the file stream that uploads may not use, so that deleting and reading still work when
+	// headroomBytes is the space in the file stream that uploads may not use, so that deleting and reading still work when
 	// it is full. Deleting a file writes a marker and the room's new directory, of up to 512 KiB. Reading writes a small
 	// message to confirm that the replica is current.
-	reservedBytes = 16 << 20
+	headroomBytes = 16 << 20
 
 	// chunkTotalTimeout bounds all attempts to read or write one chunk. It is long enough for two leader elections of 5 to
 	// 8 s.
@@ -85,7 +85,7 @@ func streamConfig(level stream.Level) jetstream.StreamConfig {
 // Config configures a Store.
 type Config struct {
 	Conn   *nats.Conn  // connection to account BUS
-	View   *lease.View // holds the callers of changes, and gives the name of this instance
+	View   *lease.View // provides permission checks, the storage format level and this instance's name
 	Limits bus.BlobLimits
 	Log    *slog.Logger
 	Now    func() time.Time // nil: time.Now
@@ -100,12 +100,12 @@ type Config struct {
 // Store stores the files of rooms. Writes check permissions by calling Check on their change.Caller. Reads do not check
 // permissions; the caller must. A Store is safe for concurrent use.
 type Store struct {
-	cfg     Config
-	js      jetstream.JetStream
-	buffers sync.Pool // pool of *[ChunkSize]byte
-	shared  slots     // see window
+	cfg         Config
+	js          jetstream.JetStream
+	buffers     sync.Pool // pool of *[ChunkSize]byte
+	sharedSlots slots     // extra slots that all transfers may borrow; see window
 
-	smallCopies, largeCopies slots // see prefetchFiles
+	smallChunkSlots, largeChunkSlots slots // see prefetchFiles
 
 	growMu sync.Mutex // held while the full stream is enlarged
 
@@ -120,8 +120,8 @@ func Open(cfg Config) *Store {
 		cfg.Now = time.Now
 	}
 	s := &Store{
-		cfg: cfg, js: stream.JetStream(cfg.Conn), shared: make(slots, cfg.ExtraChunks),
-		smallCopies: make(slots, smallCopySlots), largeCopies: make(slots, largeCopySlots),
+		cfg: cfg, js: stream.JetStream(cfg.Conn), sharedSlots: make(slots, cfg.ExtraChunks),
+		smallChunkSlots: make(slots, smallCopySlots), largeChunkSlots: make(slots, largeCopySlots),
 		pendingBytes: map[bus.RoomID]int64{}, purged: map[bus.RoomID]bool{},
 	}
 	s.buffers.New = func() any { return new([ChunkSize]byte) }
@@ -132,25 +132,29 @@ func Open(cfg Config) *Store {
 // level, it upgrades the stream to that level. It returns a bus.Unavailable error if the servers do not respond, and a
 // bus.Conflict error if the configuration is wrong.
 func (s *Store) Bootstrap(ctx context.Context) error {
-	want := s.cfg.View.Level()
-	config := streamConfig(want)
+	clusterLevel := s.cfg.View.Level()
+	config := streamConfig(clusterLevel)
 	if isResizable(config) {
-		config = withReservation(config, reservedBytes)
+		config = withReservation(config, headroomBytes)
 	}
-	is, err := stream.Ensure(ctx, s.js, config, stream.APITimeout)
+
+	actual, err := stream.Ensure(ctx, s.js, config, stream.APITimeout)
 	if err != nil {
 		return err
 	}
-	has, err := stream.LevelOf(is)
+
+	// Verify the stream against the settings of its own level, then upgrade it.
+	streamLevel, err := stream.LevelOf(actual)
 	if err == nil {
-		err = stream.Verify(is, streamConfig(has))
+		err = stream.Verify(actual, streamConfig(streamLevel))
 	}
 	if err == nil {
-		_, err = stream.RaiseLevel(ctx, s.js, Stream, want)
+		_, err = stream.RaiseLevel(ctx, s.js, Stream, clusterLevel)
 	}
-	if err == nil && want >= stream.Level8 {
-		_ = s.releaseSpace(ctx) // Reconcile tries again
+	if err == nil && clusterLevel >= stream.Level8 {
+		_ = s.releaseSpace(ctx) // on failure, Reconcile tries again
 	}
+
 	return err
 }
 
@@ -169,48 +173,51 @@ func markerSubject(id bus.RoomID, blob string) string {
 }
 
 // List returns the files of a room. The result reflects every change that completed before the call.
-func (s *Store) List(ctx context.Context, id bus.RoomID) (bus.BlobList, error) {
-	d, _, err := s.readDirectory(ctx, id)
+func (s *Store) List(ctx context.Context, roomID bus.RoomID) (bus.BlobList, error) {
+	dir, _, err := s.readDirectory(ctx, roomID)
 	if err != nil {
 		return bus.BlobList{}, err
 	}
-	out := bus.BlobList{Room: id, Blobs: make([]bus.BlobInfo, len(d.Blobs)), MaxBytes: s.cfg.Limits.Bytes, MaxCount: s.cfg.Limits.Count}
-	for i, blob := range d.Blobs {
-		out.Blobs[i] = blob.BlobInfo
-		out.Bytes += blob.Size
+
+	list := bus.BlobList{Room: roomID, Blobs: make([]bus.BlobInfo, len(dir.Blobs)), MaxBytes: s.cfg.Limits.Bytes, MaxCount: s.cfg.Limits.Count}
+	for i, blob := range dir.Blobs {
+		list.Blobs[i] = blob.BlobInfo
+		list.Bytes += blob.Size
 	}
-	return out, nil
+	return list, nil
 }
 
 // Usage returns how many bytes all files together use on each node, and how many they may use.
-func (s *Store) Usage(ctx context.Context) (used, may int64, err error) {
+func (s *Store) Usage(ctx context.Context) (used, limit int64, err error) {
 	ctx, cancel := context.WithTimeout(ctx, stream.APITimeout)
 	defer cancel()
 	blobStream, err := s.js.Stream(ctx, Stream)
 	if err != nil {
 		return 0, 0, err
 	}
-	i := blobStream.CachedInfo()
-	return int64(i.State.Bytes), cmp.Or(s.sizeLimit(i.Config), StreamBytes) - reservedBytes, nil
+
+	info := blobStream.CachedInfo()
+	return int64(info.State.Bytes), cmp.Or(s.sizeLimit(info.Config), StreamBytes) - headroomBytes, nil
 }
 
-// Size returns the total size of the files of some rooms, in bytes.
+// Size returns the total size of the given rooms' files, in bytes.
 func (s *Store) Size(ctx context.Context, rooms []bus.Room) (bytes int64, err error) {
-	for some := range slices.Chunk(rooms, subjectsPerRead) {
-		subjects := make([]string, len(some))
-		for i, r := range some {
+	for batch := range slices.Chunk(rooms, subjectsPerRead) {
+		subjects := make([]string, len(batch))
+		for i, r := range batch {
 			subjects[i] = directorySubject(r.ID)
 		}
 		msgs, err := s.readCurrent(ctx, subjects...)
 		if err != nil {
 			return 0, err
 		}
+
 		for _, m := range msgs {
-			var d bus.BlobDirectory
-			if err := json.Unmarshal(m.Data, &d); err != nil {
+			var dir bus.BlobDirectory
+			if err := json.Unmarshal(m.Data, &dir); err != nil {
 				return 0, bus.E(bus.Internal, "a room's file list cannot be read: %w", err)
 			}
-			for _, f := range d.Blobs {
+			for _, f := range dir.Blobs {
 				bytes += f.Size
 			}
 		}
@@ -220,20 +227,21 @@ func (s *Store) Size(ctx context.Context, rooms []bus.Room) (bytes int64, err er
 
 // Find returns the room's file with the given name. It returns a bus.NotFound error only if the file definitely does not
 // exist. The error's hint suggests a file with a similar name, if there is one.
-func (s *Store) Find(ctx context.Context, id bus.RoomID, name bus.BlobName) (bus.StoredBlob, error) {
-	d, _, err := s.readDirectory(ctx, id)
+func (s *Store) Find(ctx context.Context, roomID bus.RoomID, name bus.BlobName) (bus.StoredBlob, error) {
+	dir, _, err := s.readDirectory(ctx, roomID)
 	if err != nil {
 		return bus.StoredBlob{}, err
 	}
-	i, ok := findBlob(d, name)
+	i, ok := findBlob(dir, name)
 	if ok {
-		return d.Blobs[i], nil
+		return dir.Blobs[i], nil
 	}
-	none := bus.E(bus.NotFound, "room %s has no file %s", id, name).WithHint("unibusctl room files %s", id)
-	if i := slices.IndexFunc(d.Blobs, func(blob bus.StoredBlob) bool { return normalizeName(blob.Name) == normalizeName(name) }); i >= 0 {
-		none = none.WithHint("unibusctl room get %s %s", id, string(d.Blobs[i].Name))
+
+	notFound := bus.E(bus.NotFound, "room %s has no file %s", roomID, name).WithHint("unibusctl room files %s", roomID)
+	if i := slices.IndexFunc(dir.Blobs, func(blob bus.StoredBlob) bool { return normalizeName(blob.Name) == normalizeName(name) }); i >= 0 {
+		notFound = notFound.WithHint("unibusctl room get %s %s", roomID, string(dir.Blobs[i].Name))
 	}
-	return bus.StoredBlob{}, none
+	return bus.StoredBlob{}, notFound
 }
 
 // normalizeName normalizes a file name, so that names which differ only in case or in the kind of space are equal. macOS, for
@@ -242,9 +250,11 @@ func normalizeName(n bus.BlobName) string {
 	return strings.ToLower(strings.Join(strings.Fields(string(n)), " "))
 }
 
+// findBlob returns the index of the named file in d, and whether it exists. If it doesn't, the index is where it would
+// be inserted.
 func findBlob(d bus.BlobDirectory, name bus.BlobName) (int, bool) {
-	if only, err := bus.ParseBlobName(string(name)); err == nil {
-		name = only
+	if canonical, err := bus.ParseBlobName(string(name)); err == nil {
+		name = canonical
 	}
 	return slices.BinarySearchFunc(d.Blobs, name, func(blob bus.StoredBlob, n bus.BlobName) int {
 		return strings.Compare(string(blob.Name), string(n))
@@ -253,25 +263,27 @@ func findBlob(d bus.BlobDirectory, name bus.BlobName) (int, bool) {
 
 // readDirectory returns a room's current file directory and its stream sequence. The sequence is 0 if the room has no
 // directory yet.
-func (s *Store) readDirectory(ctx context.Context, id bus.RoomID) (bus.BlobDirectory, uint64, error) {
-	d := bus.BlobDirectory{V: bus.BlobDirectoryVersion, Room: id}
-	msgs, err := s.readCurrent(ctx, directorySubject(id))
+func (s *Store) readDirectory(ctx context.Context, roomID bus.RoomID) (bus.BlobDirectory, uint64, error) {
+	dir := bus.BlobDirectory{V: bus.BlobDirectoryVersion, Room: roomID}
+	msgs, err := s.readCurrent(ctx, directorySubject(roomID))
 	if err == nil && len(msgs) == 0 {
+		// The replica that responded may have lost the directory, so ask the others before treating the room as empty.
 		var m *stream.Message
-		if m, err = replica.Last(ctx, s.cfg.Conn, Stream, directorySubject(id)); m != nil {
+		if m, err = replica.Last(ctx, s.cfg.Conn, Stream, directorySubject(roomID)); m != nil {
 			msgs = []stream.Message{*m}
 		}
 	}
 	if err != nil || len(msgs) == 0 {
-		return d, 0, err
+		return dir, 0, err
 	}
-	if err := json.Unmarshal(msgs[0].Data, &d); err != nil {
-		return d, 0, bus.E(bus.Internal, "the file list of room %s cannot be read: %w", id, err)
+
+	if err := json.Unmarshal(msgs[0].Data, &dir); err != nil {
+		return dir, 0, bus.E(bus.Internal, "the file list of room %s cannot be read: %w", roomID, err)
 	}
-	if err := d.Validate(); err != nil || d.Room != id {
-		return d, 0, bus.E(bus.Internal, "the file list of room %s is invalid: %v", id, err)
+	if err := dir.Validate(); err != nil || dir.Room != roomID {
+		return dir, 0, bus.E(bus.Internal, "the file list of room %s is invalid: %v", roomID, err)
 	}
-	return d, msgs[0].Sequence, nil
+	return dir, msgs[0].Sequence, nil
 }
 
 // readCurrent returns the up-to-date last message of every subject that matches one of filters. It first writes a barrier
@@ -280,29 +292,33 @@ func (s *Store) readDirectory(ctx context.Context, id bus.RoomID) (bus.BlobDirec
 func (s *Store) readCurrent(ctx context.Context, filters ...string) ([]stream.Message, error) {
 	ctx, cancel := context.WithTimeout(ctx, chunkTimeout)
 	defer cancel()
+
 	barrier := subjectPrefix + "B." + s.cfg.View.Instance()
 	ack, err := s.publish(ctx, barrier, nil)
 	if err != nil {
 		return nil, s.wrapStoreError(err, "the blob store cannot be read now")
 	}
+
 	for {
 		msgs, err := s.getLastMessages(ctx, append([]string{barrier}, filters...))
 		if err != nil {
 			return nil, bus.E(bus.Unavailable, "file storage cannot be read right now: %w", err)
 		}
-		proven := false
-		rest := msgs[:0]
+
+		isCurrent := false
+		results := msgs[:0]
 		for _, m := range msgs {
 			if m.Subject == barrier {
-				proven = m.Sequence >= ack.Sequence
+				isCurrent = m.Sequence >= ack.Sequence
 				continue
 			}
-			rest = append(rest, m)
+			results = append(results, m)
 		}
-		if proven {
-			return rest, nil
+
+		if isCurrent {
+			return results, nil
 		}
-		if stream.Pause(ctx, 10*time.Millisecond) != nil { // the replica lags
+		if stream.Pause(ctx, 10*time.Millisecond) != nil { // the replica lags, so retry
 			return nil, bus.E(bus.Unavailable, "file storage cannot be read right now: %w", context.Cause(ctx))
 		}
 	}
@@ -313,15 +329,18 @@ func (s *Store) readCurrent(ctx context.Context, filters ...string) ([]stream.Me
 // with a newer message.
 func (s *Store) getLastMessages(ctx context.Context, filters []string) ([]stream.Message, error) {
 	last := map[string]stream.Message{}
-	for from := uint64(0); ; {
+
+	// Each request continues after the highest sequence number seen so far.
+	for nextSeq := uint64(0); ; {
 		msgs, more, err := stream.DirectGet(ctx, s.cfg.Conn, Stream,
-			map[string]any{"multi_last": filters, "seq": from, "max_bytes": maxResponseSize})
+			map[string]any{"multi_last": filters, "seq": nextSeq, "max_bytes": maxResponseSize})
 		if err != nil {
 			return nil, err
 		}
+
 		for _, m := range msgs {
 			last[m.Subject] = m
-			from = max(from, m.Sequence+1)
+			nextSeq = max(nextSeq, m.Sequence+1)
 		}
 		if !more || len(msgs) == 0 {
 			return slices.Collect(maps.Values(last)), nil
@@ -331,43 +350,48 @@ func (s *Store) getLastMessages(ctx context.Context, filters []string) ([]stream
 
 // wrapStoreError converts a JetStream error to a bus.Conflict error if the account or the stream is full, and to a
 // bus.Unavailable error otherwise. The error codes come from nats-server's errors.json.
-func (s *Store) wrapStoreError(err error, what string) *bus.Error {
-	const errAccount, errInsufficient, errStorage = 10002, 10023, 10047
+func (s *Store) wrapStoreError(err error, message string) *bus.Error {
+	const codeAccountLimit, codeNoResources, codeNoStorage = 10002, 10023, 10047
 	if growth := new(growthError); errors.As(err, &growth) {
 		return growth.growErr
 	}
-	var api *jetstream.APIError
-	isAccountFull := errors.As(err, &api) && (api.ErrorCode == errAccount || api.ErrorCode == errInsufficient || api.ErrorCode == errStorage)
+
+	var apiErr *jetstream.APIError
+	isAccountFull := errors.As(err, &apiErr) && (apiErr.ErrorCode == codeAccountLimit || apiErr.ErrorCode == codeNoResources || apiErr.ErrorCode == codeNoStorage)
 	if stream.IsFull(err) || isAccountFull {
 		return bus.E(bus.Conflict, "the nodes have no space for more files: %w", err).
 			WithHint("unibusctl room rm ROOM FILE, or archive a durable room; or ask an operator to raise STORAGE_GB in nodes.env")
 	}
-	return bus.E(bus.Unavailable, "%s: %w", what, err).WithHint("unibusctl cluster status")
+	return bus.E(bus.Unavailable, "%s: %w", message, err).WithHint("unibusctl cluster status")
 }
 
-// Delete removes a file from a room. already is true if the file did not exist.
+// Delete removes a file from a room, if c has permission, and returns the file's description. alreadyGone is true if
+// the file did not exist.
 func (s *Store) Delete(
-	ctx context.Context, id bus.RoomID, name bus.BlobName, c change.Caller,
-) (gone bus.BlobInfo, already bool, err error) {
-	var old bus.StoredBlob
-	err = s.updateDirectory(ctx, id, c, func(d bus.BlobDirectory) (bus.BlobDirectory, error) {
-		i, there := findBlob(d, name)
-		already = !there
-		if already {
+	ctx context.Context, roomID bus.RoomID, name bus.BlobName, c change.Caller,
+) (deleted bus.BlobInfo, alreadyGone bool, err error) {
+	var file bus.StoredBlob
+	err = s.updateDirectory(ctx, roomID, c, func(d bus.BlobDirectory) (bus.BlobDirectory, error) {
+		i, exists := findBlob(d, name)
+		alreadyGone = !exists
+		if alreadyGone {
 			return d, errNothingToDo
 		}
-		old = d.Blobs[i]
-		if err := s.writeMarker(ctx, id, old.ID); err != nil {
+		file = d.Blobs[i]
+
+		// Mark the file's chunks as garbage first, so that Reconcile removes them if this call is interrupted.
+		if err := s.writeMarker(ctx, roomID, file.ID); err != nil {
 			return d, err
 		}
 		d.Blobs = slices.Delete(slices.Clone(d.Blobs), i, i+1)
 		return d, nil
 	})
-	if err != nil || already {
-		return bus.BlobInfo{Name: name}, already, err
+	if err != nil || alreadyGone {
+		return bus.BlobInfo{Name: name}, alreadyGone, err
 	}
-	s.removeChunks(ctx, id, old.ID)
-	return old.BlobInfo, false, nil
+
+	s.removeChunks(ctx, roomID, file.ID)
+	return file.BlobInfo, false, nil
 }
 
 var (
@@ -380,63 +404,71 @@ var (
 	errNothingToDo = errors.New("nothing to do")
 )
 
-// updateDirectory applies edit to a room's file directory with a compare-and-set, retrying if another writer got there
-// first. From the final permission check until the write completes, it delays the acknowledgement of changes to c's
-// access: see lease.View.Hold.
+// updateDirectory applies edit to a room's file directory with a compare-and-set. If another writer got there first, it
+// retries up to 64 times. The write requires c's permission, and a revocation of that permission waits until the write
+// completes.
 func (s *Store) updateDirectory(
-	ctx context.Context, id bus.RoomID, c change.Caller, edit func(bus.BlobDirectory) (bus.BlobDirectory, error),
+	ctx context.Context, roomID bus.RoomID, c change.Caller, edit func(bus.BlobDirectory) (bus.BlobDirectory, error),
 ) error {
-	for try := 0; ; try++ {
-		err := s.tryUpdateDirectory(ctx, id, c, edit)
+	for attempt := 0; ; attempt++ {
+		err := s.tryUpdateDirectory(ctx, roomID, c, edit)
 		switch {
 		case errors.Is(err, errNothingToDo):
 			return nil
-		case !errors.Is(err, errDirectoryChanged) || try == 64:
+		case !errors.Is(err, errDirectoryChanged) || attempt == 64:
 			return err
 		}
 	}
 }
 
+// tryUpdateDirectory makes one attempt to read a room's file directory, apply edit and write it back. The error wraps
+// errDirectoryChanged if another writer got there first, and errUnconfirmed if the outcome is unknown.
 func (s *Store) tryUpdateDirectory(
-	ctx context.Context, id bus.RoomID, c change.Caller, edit func(bus.BlobDirectory) (bus.BlobDirectory, error),
+	ctx context.Context, roomID bus.RoomID, c change.Caller, edit func(bus.BlobDirectory) (bus.BlobDirectory, error),
 ) error {
-	d, sequence, err := s.readDirectory(ctx, id)
+	dir, sequence, err := s.readDirectory(ctx, roomID)
 	if err != nil {
 		return err
 	}
+
 	// Check permission before edit, which writes markers and whose error reveals which files exist.
 	if err := c.Allowed(s.cfg.View); err != nil {
 		return err
 	}
-	if d, err = edit(d); err != nil {
+	if dir, err = edit(dir); err != nil {
 		return err
 	}
-	value, err := encodeDirectory(d)
+	value, err := encodeDirectory(dir)
 	if err != nil {
 		return err
 	}
+
+	// Check permission again under a hold, which makes a concurrent revocation wait until this write has completed.
 	release := s.cfg.View.Hold(c.Key)
 	defer release()
 	if err := c.Allowed(s.cfg.View); err != nil {
 		return err
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, stream.WriteTimeout)
 	defer cancel()
-	_, err = s.publish(ctx, directorySubject(id), value, jetstream.WithExpectLastSequencePerSubject(sequence))
-	var api *jetstream.APIError
+	_, err = s.publish(ctx, directorySubject(roomID), value, jetstream.WithExpectLastSequencePerSubject(sequence))
+	var apiErr *jetstream.APIError
 	switch {
 	case err == nil:
 		return nil
 	case stream.IsConflict(err):
 		return fmt.Errorf("%w: %w", errDirectoryChanged,
-			bus.E(bus.Conflict, "somebody else changed the files of room %s at the same moment", id))
-	case errors.As(err, &api):
+			bus.E(bus.Conflict, "somebody else changed the files of room %s at the same moment", roomID))
+	case errors.As(err, &apiErr):
 		return s.wrapStoreError(err, "the file cannot be stored now")
 	}
-	e := bus.E(bus.Unavailable, "%s: the change to the files of room %s may or may not be stored", quorum.Fault(err), id).
-		WithHint("unibusctl room files %s", id)
-	e.Err = errors.Join(errUnconfirmed, err)
-	return e
+
+	// The server didn't respond, so the write may have succeeded.
+	unconfirmedErr := bus.E(bus.Unavailable, "%s: the change to the files of room %s may or may not be stored", quorum.Fault(err), roomID).
+		WithHint("unibusctl room files %s", roomID)
+	unconfirmedErr.Err = errors.Join(errUnconfirmed, err)
+	return unconfirmedErr
 }
 
 // encodeDirectory encodes a room's file directory as JSON. It returns a bus.Conflict error if long file names make it too
@@ -444,10 +476,12 @@ func (s *Store) tryUpdateDirectory(
 func encodeDirectory(d bus.BlobDirectory) ([]byte, error) {
 	var b bytes.Buffer
 	e := json.NewEncoder(&b)
-	e.SetEscapeHTML(false) // six bytes instead of one
+	e.SetEscapeHTML(false) // escaping would turn one byte into six
 	if err := e.Encode(d); err != nil {
 		return nil, bus.E(bus.Internal, "encode the directory of room %s: %w", d.Room, err)
 	}
+
+	// Stay 1 KiB below the stream's message size limit.
 	if b.Len() > maxMessageSize-1<<10 {
 		return nil, bus.E(bus.Conflict, "can't add another file: the names of the %d files in room %s have filled its file list",
 			len(d.Blobs), d.Room).WithHint("unibusctl room rm %s FILE", d.Room)

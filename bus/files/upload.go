@@ -34,15 +34,15 @@ const unicodeNamesLevel = 7
 // It ends with Commit or Abort.
 type Upload struct {
 	store           *Store
-	ctx             context.Context // ends the storing of chunks
+	ctx             context.Context // canceled to stop storing chunks
 	cancel          context.CancelFunc
 	room            bus.RoomID
 	info            bus.StoredBlob
-	chunks          int64
-	keepCreatedAt   bool // info has its time already, from a backup
+	chunks          int64 // number of chunks written so far
+	keepCreatedAt   bool  // info has its time already, from a backup
 	markerRenewedAt time.Time
 	window          window
-	writing         sync.WaitGroup
+	writing         sync.WaitGroup // chunk writes in flight
 
 	mu  sync.Mutex
 	err error // first errors of storing chunks
@@ -67,31 +67,39 @@ func (s *Store) checkNameAllowed(name bus.BlobName) error {
 	return nil
 }
 
-func (s *Store) newUpload(id bus.RoomID, info bus.BlobInfo, own slots) *Upload {
-	raw := make([]byte, 16)
-	_, _ = rand.Read(raw) // never fails
-	return &Upload{store: s, room: id, info: bus.StoredBlob{BlobInfo: info, ID: hex.EncodeToString(raw)}, window: window{own, s.shared}}
+// newUpload returns an Upload with a random file ID. ownSlots limits its chunks in flight, apart from those it borrows
+// from s.
+func (s *Store) newUpload(roomID bus.RoomID, info bus.BlobInfo, ownSlots slots) *Upload {
+	randomID := make([]byte, 16)
+	_, _ = rand.Read(randomID) // never fails
+	return &Upload{store: s, room: roomID, info: bus.StoredBlob{BlobInfo: info, ID: hex.EncodeToString(randomID)}, window: window{ownSlots, s.sharedSlots}}
 }
 
-func (s *Store) begin(ctx context.Context, id bus.RoomID, info bus.BlobInfo) (*Upload, error) {
+// begin starts the upload of a file to a room. It checks the room's limits, reserves space, and writes the upload's
+// marker, by which Reconcile can find the chunks if the upload is interrupted.
+func (s *Store) begin(ctx context.Context, roomID bus.RoomID, info bus.BlobInfo) (*Upload, error) {
 	if err := s.checkNameAllowed(info.Name); err != nil {
 		return nil, err
 	}
-	d, _, err := s.readDirectory(ctx, id)
+	dir, _, err := s.readDirectory(ctx, roomID)
 	if err != nil {
 		return nil, err
 	}
-	u := s.newUpload(id, info, make(slots, uploadSlots))
+
+	// Check that the file fits into the room together with this process's other uploads, and count it as pending.
+	u := s.newUpload(roomID, info, make(slots, uploadSlots))
 	s.mu.Lock()
-	if _, err = s.withFile(d, u.info, s.pendingBytes[id]); err == nil {
-		s.pendingBytes[id] += info.Size
+	if _, err = s.withFile(dir, u.info, s.pendingBytes[roomID]); err == nil {
+		s.pendingBytes[roomID] += info.Size
 	}
 	s.mu.Unlock()
 	if err != nil {
 		return nil, err
 	}
+
+	// Reserve stream space last, so that a rejected upload reserves nothing.
 	u.ctx, u.cancel = context.WithCancel(ctx)
-	if err = s.checkSpace(ctx, info.Size); err == nil { // only now, so that a refused upload reserves nothing
+	if err = s.checkSpace(ctx, info.Size); err == nil {
 		err = u.renewMarker(ctx)
 	}
 	if err != nil {
@@ -101,9 +109,12 @@ func (s *Store) begin(ctx context.Context, id bus.RoomID, info bus.BlobInfo) (*U
 	return u, nil
 }
 
+// release stops the upload's chunk writes, waits for them, and removes the file from the room's pending bytes. It
+// leaves the stored chunks in place.
 func (u *Upload) release() {
 	u.cancel()
 	u.writing.Wait()
+
 	u.store.mu.Lock()
 	defer u.store.mu.Unlock()
 	u.store.pendingBytes[u.room] -= u.info.Size
@@ -116,31 +127,34 @@ func (u *Upload) release() {
 // of other uploads in progress. It returns a bus.Invalid error if the file alone exceeds the room's limit, and a
 // bus.Conflict error if the room is full.
 func (s *Store) withFile(d bus.BlobDirectory, blob bus.StoredBlob, pendingBytes int64) (bus.BlobDirectory, error) {
-	i, there := findBlob(d, blob.Name)
+	i, exists := findBlob(d, blob.Name)
 	blobs := slices.Clone(d.Blobs)
-	if there {
+	if exists {
 		blobs[i] = blob
 	} else {
 		blobs = slices.Insert(blobs, i, blob)
 	}
+
 	total := pendingBytes
 	for _, blob := range blobs {
 		total += blob.Size
 	}
-	l := s.cfg.Limits
+
+	limits := s.cfg.Limits
 	switch {
-	case len(blobs) > min(l.Count, bus.MaxBlobCount):
+	case len(blobs) > min(limits.Count, bus.MaxBlobCount):
 		return d, bus.E(bus.Conflict, "room %s has %d files and has reached its limit", d.Room,
 			len(d.Blobs)).WithHint("unibusctl room rm %s FILE; the limit is UNIBUS_BLOB_LIMITS, at most %d", d.Room, bus.MaxBlobCount)
-	case blob.Size > l.Bytes:
-		return d, bus.E(bus.Invalid, "a file may have at most %d bytes", l.Bytes).WithHint("ask an operator to raise UNIBUS_BLOB_LIMITS")
-	case total > l.Bytes:
+	case blob.Size > limits.Bytes:
+		return d, bus.E(bus.Invalid, "a file may have at most %d bytes", limits.Bytes).WithHint("ask an operator to raise UNIBUS_BLOB_LIMITS")
+	case total > limits.Bytes:
 		return d, bus.E(bus.Conflict, "the files in room %s would total %d bytes, but the limit is %d (including uploads in progress)",
 			d.Room,
-			total, l.Bytes).
+			total, limits.Bytes).
 			WithHint("unibusctl room files %s; delete files that you don't need, or ask an operator to raise UNIBUS_BLOB_LIMITS",
 				d.Room)
 	}
+
 	d.Blobs = blobs
 	return d, nil
 }
@@ -157,44 +171,50 @@ func (u *Upload) renewMarker(ctx context.Context) error {
 }
 
 // markerAge returns the time since the upload last renewed its marker message. It uses the larger of the monotonic and
-// wall-clock durations, because the monotonic clock may stop while a machine sleeps.
+// wall-clock durations, because the monotonic clock may stop while a host sleeps.
 func (u *Upload) markerAge() time.Duration {
 	now := u.store.cfg.Now()
 	return max(now.Sub(u.markerRenewedAt), now.Round(0).Sub(u.markerRenewedAt.Round(0)))
 }
 
-func (s *Store) writeMarker(ctx context.Context, id bus.RoomID, blob string) error {
+// writeMarker writes a marker message for a file. Once the marker is stale, Reconcile removes the file's chunks unless
+// the room's directory lists the file.
+func (s *Store) writeMarker(ctx context.Context, roomID bus.RoomID, blobID string) error {
 	ctx, cancel := context.WithTimeout(ctx, chunkTotalTimeout)
 	defer cancel()
-	return s.publishWithRetry(ctx, markerSubject(id, blob), []byte(s.cfg.View.Instance()))
+	return s.publishWithRetry(ctx, markerSubject(roomID, blobID), []byte(s.cfg.View.Instance()))
 }
 
-// publishWithRetry publishes one message, retrying temporary failures until ctx ends. Storing the message twice is
-// harmless. It waits for the current attempt even after ctx has ended, because the message could otherwise arrive after
-// the purge that should remove it. An error that wraps errUnconfirmed means that this may still happen.
+// publishWithRetry publishes one message, retrying temporary failures until ctx is canceled. Storing the message twice
+// is harmless. If the error wraps errUnconfirmed, an attempt got no response, and the message may still be stored
+// later.
 func (s *Store) publishWithRetry(ctx context.Context, subject string, data []byte) error {
 	unconfirmed := false
-	failed := func(err error) *bus.Error {
+	wrapError := func(err error) *bus.Error {
 		e := s.wrapStoreError(err, "the file cannot be stored now")
 		if unconfirmed {
 			e.Err = errors.Join(errUnconfirmed, e.Err)
 		}
 		return e
 	}
+
 	for {
-		try, cancel := context.WithTimeout(context.WithoutCancel(ctx), chunkTimeout)
-		_, err := s.publish(try, subject, data)
+		// Finish each attempt even if ctx is canceled. Otherwise the message could arrive after the purge that should
+		// remove it.
+		attemptCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), chunkTimeout)
+		_, err := s.publish(attemptCtx, subject, data)
 		cancel()
 		if err == nil {
 			return nil
 		}
-		var api *jetstream.APIError
-		unconfirmed = unconfirmed || !errors.As(err, &api)
-		if err := failed(err); err.Code != bus.Unavailable {
+
+		var apiErr *jetstream.APIError
+		unconfirmed = unconfirmed || !errors.As(err, &apiErr)
+		if err := wrapError(err); err.Code != bus.Unavailable {
 			return err
 		}
 		if stream.Pause(ctx, retryInterval) != nil {
-			return failed(err)
+			return wrapError(err)
 		}
 	}
 }
@@ -214,10 +234,12 @@ func (u *Upload) Write(buf *[ChunkSize]byte, n int) error {
 			return err
 		}
 	}
+
 	slot := u.window.acquire(u.ctx.Done())
 	if slot == nil {
 		return cmp.Or(u.chunkErr(), error(bus.E(bus.Unavailable, "the upload was interrupted: %w", context.Cause(u.ctx))))
 	}
+
 	subject := chunkSubject(u.room, u.info.ID, u.chunks)
 	u.chunks++
 	u.writing.Go(func() {
@@ -250,18 +272,20 @@ func (u *Upload) Abort(ctx context.Context) {
 		u.store.removeChunks(ctx, u.room, u.info.ID)
 		return
 	}
+
+	// Remove only the chunks, and keep the marker.
 	if err := u.store.purge(ctx, chunksFilter(u.room, u.info.ID)); err != nil {
 		u.store.cfg.Log.Warn("chunks not removed; the reconciler will", "room", u.room, "blob", u.info.ID, "err", err)
 	}
 }
 
-// Commit waits until all chunks are stored, and then adds the file to the room with one compare-and-set on the directory.
-// It replaces a file of the same name, or returns a bus.Conflict error instead if fresh is true.
+// Commit waits until all chunks are stored, and then adds the file to the room with one compare-and-set on the
+// directory. It replaces a file of the same name, or returns a bus.Conflict error instead if mustBeNew is true.
 //
 // Just before the write, Commit checks c's permission again. Changes to c's access are not acknowledged until the write
-// completes. After a bus.Unavailable error, the file may exist. After any other error, nothing has changed and the chunks
-// are removed.
-func (u *Upload) Commit(ctx context.Context, c change.Caller, fresh bool) (bus.BlobInfo, error) {
+// completes. After a bus.Unavailable error, the file may exist. After any other error, nothing has changed and the
+// chunks are removed.
+func (u *Upload) Commit(ctx context.Context, c change.Caller, mustBeNew bool) (bus.BlobInfo, error) {
 	u.writing.Wait()
 	if err := u.chunkErr(); err != nil {
 		u.Abort(ctx)
@@ -271,24 +295,26 @@ func (u *Upload) Commit(ctx context.Context, c change.Caller, fresh bool) (bus.B
 		u.Abort(ctx)
 		return bus.BlobInfo{}, err
 	}
-	var old []string
+
+	var replacedIDs []string
 	err := u.store.updateDirectory(ctx, u.room, c, func(d bus.BlobDirectory) (bus.BlobDirectory, error) {
-		old = old[:0]
-		if i, there := findBlob(d, u.info.Name); there {
-			if fresh {
+		replacedIDs = replacedIDs[:0]
+		if i, exists := findBlob(d, u.info.Name); exists {
+			if mustBeNew {
 				return d, AlreadyExistsError(u.room, u.info.Name)
 			}
-			old = append(old, d.Blobs[i].ID)
+			replacedIDs = append(replacedIDs, d.Blobs[i].ID)
 		}
-		// This check must come after reading the directory. Reconcile writes the
-		// directory before it removes the chunks of a sleeping upload. So if it has
-		// done both already, the marker is too old; if it does so later, the
+		// This check must come after reading the directory. Reconcile rewrites the directory before it removes the
+		// chunks of a paused upload. If it has already done so, the marker is too old. If it does so later, the
 		// compare-and-set fails.
 		if u.markerAge() > maxCommitMarkerAge {
 			return d, bus.E(bus.Unavailable, "the upload paused for too long")
 		}
-		for _, blob := range old {
-			if err := u.store.writeMarker(ctx, u.room, blob); err != nil {
+
+		// Mark the replaced file, so that Reconcile removes its chunks if this call is interrupted.
+		for _, blobID := range replacedIDs {
+			if err := u.store.writeMarker(ctx, u.room, blobID); err != nil {
 				return d, err
 			}
 		}
@@ -299,15 +325,16 @@ func (u *Upload) Commit(ctx context.Context, c change.Caller, fresh bool) (bus.B
 	})
 	switch {
 	case errors.Is(err, errUnconfirmed):
-		u.release() // the file may exist, so the chunks stay until Reconcile has looked
+		u.release() // the file may exist, so leave the chunks to Reconcile
 		return bus.BlobInfo{}, err
 	case err != nil:
 		u.Abort(ctx)
 		return bus.BlobInfo{}, err
 	}
+
 	u.release()
-	for _, blob := range old {
-		u.store.removeChunks(ctx, u.room, blob)
+	for _, blobID := range replacedIDs {
+		u.store.removeChunks(ctx, u.room, blobID)
 	}
 	u.removeMarker(ctx)
 	return u.info.BlobInfo, nil

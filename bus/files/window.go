@@ -12,7 +12,8 @@ func (s slots) release() { <-s }
 // window limits the chunks of one transfer.
 type window struct{ own, shared slots }
 
-// tryAcquire takes a slot, and returns where to release it. It returns nil if none is free.
+// tryAcquire takes a free slot, preferring the transfer's own slots to the shared ones. It returns the semaphore on
+// which to release the slot, or nil if none is free.
 func (w window) tryAcquire() slots {
 	for _, s := range [...]slots{w.own, w.shared} {
 		select {
@@ -24,7 +25,8 @@ func (w window) tryAcquire() slots {
 	return nil
 }
 
-// acquire is like tryAcquire, but waits for a slot until done is closed.
+// acquire takes one of the transfer's own slots or a shared one, waiting until one is free. It returns the semaphore on
+// which to release the slot, or nil if done is closed first.
 func (w window) acquire(done <-chan struct{}) slots {
 	if s := w.tryAcquire(); s != nil {
 		return s

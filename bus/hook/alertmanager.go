@@ -39,7 +39,7 @@ type alertmanagerPayload struct {
 	Omitted      int    // number of alerts that the option max_alerts has dropped
 	Unread       string // the beginning of the first part that could not be read; empty: all was read
 
-	hasGroupKey, hasReceiver, hasList, hasNamedAlert bool
+	hasGroupKey, hasReceiver, hasAlertList, hasNamedAlert bool
 }
 
 type alertmanagerAlert struct {
@@ -59,28 +59,32 @@ func parseAlertmanager(body []byte) *alertmanagerPayload {
 	if open, _ := d.Token(); open != json.Delim('{') {
 		return nil
 	}
+
 	var a alertmanagerPayload
-	broken := a.readFields(d) != nil
-	if broken {
+	isMalformed := a.readFields(d) != nil
+	if isMalformed {
 		a.recordUnparsed(body[d.InputOffset():])
 	}
-	// Alertmanager writes the receiver before the alerts, and the group key after them.
-	cutInFirstAlert := broken && a.hasReceiver && len(a.Alerts) == 0
-	isKnown := a.hasGroupKey || a.hasNamedAlert || cutInFirstAlert
+	// Decide whether this is Alertmanager's format. It writes the receiver before the alerts and the group key after
+	// them, so a body that is truncated within the first alert has only the receiver.
+	cutInFirstAlert := isMalformed && a.hasReceiver && len(a.Alerts) == 0
+	isRecognized := a.hasGroupKey || a.hasNamedAlert || cutInFirstAlert
 	isEmpty := len(a.Alerts) == 0 && a.Unread == ""
-	if !a.hasList || !isKnown || isEmpty {
+	if !a.hasAlertList || !isRecognized || isEmpty {
 		return nil
 	}
 	return &a
 }
 
-// readFields reads the fields of the document, up to the first syntax error.
+// readFields reads the fields of the payload's top-level object into a, up to the first syntax error. d must be
+// positioned after the opening brace.
 func (a *alertmanagerPayload) readFields(d *json.Decoder) error {
 	for d.More() {
 		token, err := d.Token()
 		if err != nil {
 			return err
 		}
+
 		name, _ := token.(string)
 		name = strings.ToLower(name)
 		if name == "alerts" {
@@ -92,6 +96,8 @@ func (a *alertmanagerPayload) readFields(d *json.Decoder) error {
 			return err
 		}
 	}
+
+	// Read the closing brace, which must end the input.
 	if _, err := d.Token(); err != nil {
 		return err
 	}
@@ -101,11 +107,13 @@ func (a *alertmanagerPayload) readFields(d *json.Decoder) error {
 	return nil
 }
 
+// readField decodes the value of the top-level field name, which is in lower case, into a. It skips unknown fields.
 func (a *alertmanagerPayload) readField(d *json.Decoder, name string) error {
 	var value json.RawMessage
 	if err := d.Decode(&value); err != nil {
 		return err
 	}
+
 	switch name {
 	case "groupkey":
 		a.GroupKey = decodeText(value)
@@ -121,7 +129,7 @@ func (a *alertmanagerPayload) readField(d *json.Decoder, name string) error {
 	case "commonlabels":
 		a.CommonLabels = decodeTexts(value)
 	case "truncatedalerts":
-		n, _ := strconv.ParseUint(decodeText(value), 10, 30)
+		n, _ := strconv.ParseUint(decodeText(value), 10, 30) // an invalid number counts as 0
 		a.Omitted += int(n)
 	}
 	return nil
@@ -131,13 +139,14 @@ func (a *alertmanagerPayload) readField(d *json.Decoder, name string) error {
 // kept.
 func (a *alertmanagerPayload) readAlerts(d *json.Decoder) error {
 	open, err := d.Token()
-	if err != nil || open == nil {
+	if err != nil || open == nil { // a nil token is JSON null
 		return err
 	}
-	a.hasList = true
+	a.hasAlertList = true
 	if open != json.Delim('[') {
 		return errors.New("the alerts are not a list")
 	}
+
 	for d.More() {
 		var value json.RawMessage
 		if err := d.Decode(&value); err != nil {
@@ -149,10 +158,12 @@ func (a *alertmanagerPayload) readAlerts(d *json.Decoder) error {
 			a.addAlert(value)
 		}
 	}
-	_, err = d.Token()
+	_, err = d.Token() // the closing bracket
 	return err
 }
 
+// addAlert decodes one element of the alerts array and appends it to a.Alerts. If the element isn't an object, it is
+// recorded as unparsed. An alert with an unknown status counts as firing.
 func (a *alertmanagerPayload) addAlert(value json.RawMessage) {
 	var fields struct {
 		Status, Labels, Annotations, StartsAt, EndsAt, Fingerprint, GeneratorURL, DashboardURL, PanelURL json.RawMessage
@@ -161,20 +172,23 @@ func (a *alertmanagerPayload) addAlert(value json.RawMessage) {
 		a.recordUnparsed(value)
 		return
 	}
-	one := alertmanagerAlert{
+
+	alert := alertmanagerAlert{
 		Status: strings.ToLower(decodeText(fields.Status)), Labels: decodeTexts(fields.Labels), Annotations: decodeTexts(fields.Annotations),
 		StartsAt: decodeTime(fields.StartsAt), EndsAt: decodeTime(fields.EndsAt), Fingerprint: decodeText(fields.Fingerprint),
 		Generator: decodeText(fields.GeneratorURL), Dashboard: decodeText(fields.DashboardURL), Panel: decodeText(fields.PanelURL),
 	}
-	if one.Labels["alertname"] != "" && (one.Status == statusFiring || one.Status == statusResolved) {
+
+	if alert.Labels["alertname"] != "" && (alert.Status == statusFiring || alert.Status == statusResolved) {
 		a.hasNamedAlert = true
 	}
-	if one.Status != statusResolved {
-		one.Status = statusFiring
+	if alert.Status != statusResolved {
+		alert.Status = statusFiring
 	}
-	a.Alerts = append(a.Alerts, one)
+	a.Alerts = append(a.Alerts, alert)
 }
 
+// recordUnparsed keeps an excerpt of the first part of the payload that could not be parsed.
 func (a *alertmanagerPayload) recordUnparsed(part []byte) {
 	if a.Unread == "" {
 		const maxExcerptBytes = 500
@@ -206,10 +220,12 @@ func decodeTexts(value json.RawMessage) map[string]string {
 	return out
 }
 
-// decodeTime reads RFC 3339, the similar forms that date(1) writes, and Unix time. Anything else is the zero time.
+// decodeTime parses a JSON value as RFC 3339, one of the similar forms that date(1) writes, or Unix time in seconds or
+// milliseconds. It returns the zero time for anything else.
 func decodeTime(value json.RawMessage) time.Time {
 	text := strings.Replace(decodeText(value), " ", "T", 1)
 	var t time.Time
+
 	if n, err := strconv.ParseUint(text, 10, 62); err == nil && n > 0 {
 		const maxSeconds = 1e11 // the year 5138: a larger number counts milliseconds
 		t = time.Unix(int64(n), 0)
@@ -217,12 +233,14 @@ func decodeTime(value json.RawMessage) time.Time {
 			t = time.UnixMilli(int64(n))
 		}
 	}
+
 	for _, layout := range []string{time.RFC3339, "2006-01-02T15:04:05Z0700", "2006-01-02T15:04:05Z07", "2006-01-02T15:04:05"} {
 		if parsed, err := time.Parse(layout, text); err == nil {
 			t = parsed
 			break
 		}
 	}
+
 	t = t.UTC()
 	if t.Year() < 1970 || t.Year() > 9999 { // Go parses times that it cannot marshal again
 		return time.Time{}
@@ -230,15 +248,16 @@ func decodeTime(value json.RawMessage) time.Time {
 	return t
 }
 
+// isReminder reports whether Alertmanager sent the notification only because its repeat interval had passed.
 func (a *alertmanagerPayload) isReminder() bool {
 	return strings.Contains(strings.ToLower(a.Reason), "repeat")
 }
 
 // alerts returns the alerts that the document lists.
 func (a *alertmanagerPayload) alerts() (out []Alert) {
-	for _, one := range a.Alerts {
+	for _, alert := range a.Alerts {
 		out = append(out, Alert{
-			ID: one.name() + one.formatLabels(), Says: one.describe(), Firing: one.Status == statusFiring, About: one.details(),
+			ID: alert.name() + alert.formatLabels(), Says: alert.describe(), Firing: alert.Status == statusFiring, About: alert.details(),
 		})
 	}
 	return out
@@ -249,25 +268,28 @@ func (a *alertmanagerPayload) alerts() (out []Alert) {
 func (a *alertmanagerPayload) report() Report {
 	r := Report{Alerts: a.alerts(), Reminds: true}
 	omittedID := "omitted " + bus.Truncate(a.GroupKey, maxDescriptionBytes)
+
 	switch {
 	case a.Omitted > 0:
 		// Which alerts are left out is unknown, so every notification but a reminder may be about a new one. Alertmanager
 		// computes the status and the common labels after it has cut the list, so neither describes the omitted alerts.
-		one := newOmittedAlert(fmt.Sprintf("%d more alerts were left out of the notification (max_alerts)", a.Omitted))
-		one.ID = omittedID
-		one.Restarts = !a.isReminder()
+		placeholder := newOmittedAlert(fmt.Sprintf("%d more alerts were left out of the notification (max_alerts)", a.Omitted))
+		placeholder.ID = omittedID
+		placeholder.Restarts = !a.isReminder()
 		if name := singleLine(a.CommonLabels["alertname"]); name != "" {
-			one.Labels = map[string]string{"after": name}
+			placeholder.Labels = map[string]string{"after": name}
 		}
 		if strings.HasPrefix(a.From, "http") {
-			one.Links = []string{singleLine(a.From)}
+			placeholder.Links = []string{singleLine(a.From)}
 		}
-		r.Alerts = append(r.Alerts, one)
+		r.Alerts = append(r.Alerts, placeholder)
 	case a.Unread == "":
+		// The payload is complete, so resolve any earlier placeholder for this group.
 		r.Ends = []string{omittedID}
 	}
-	if lost, ok := a.unparsedAlert(); ok {
-		r.Alerts = append(r.Alerts, lost)
+
+	if unparsed, ok := a.unparsedAlert(); ok {
+		r.Alerts = append(r.Alerts, unparsed)
 	}
 	return r
 }
@@ -275,9 +297,9 @@ func (a *alertmanagerPayload) report() Report {
 // unparsedAlert returns a placeholder alert for the unparsable part of the document, if that part may
 // contain a firing alert. It has no ID, because no later document can resolve it.
 func (a *alertmanagerPayload) unparsedAlert() (Alert, bool) {
-	one := newOmittedAlert("a part of the notification could not be read, and may contain more alerts")
-	one.Description = a.Unread
-	return one, a.Unread != "" && a.Status != statusResolved
+	placeholder := newOmittedAlert("a part of the notification could not be read, and may contain more alerts")
+	placeholder.Description = a.Unread
+	return placeholder, a.Unread != "" && a.Status != statusResolved
 }
 
 func newOmittedAlert(summary string) Alert {

@@ -63,53 +63,61 @@ func parseSimpleAlerts(text, document []byte) (out []Alert) {
 	return out
 }
 
+// details converts the alert's labels, annotations, times and links to an About, with each text collapsed to one line.
 func (a alertmanagerAlert) details() About {
-	b := About{Name: a.name(), Summary: a.summary(), Labels: map[string]string{}, Since: a.StartsAt.UTC(), Links: a.links()}
-	if text := singleLine(cmp.Or(a.Annotations["description"], a.Annotations["message"])); text != b.Summary {
-		b.Description = bus.Truncate(text, maxDescriptionBytes)
+	about := About{Name: a.name(), Summary: a.summary(), Labels: map[string]string{}, Since: a.StartsAt.UTC(), Links: a.links()}
+	if text := singleLine(cmp.Or(a.Annotations["description"], a.Annotations["message"])); text != about.Summary {
+		about.Description = bus.Truncate(text, maxDescriptionBytes)
 	}
+
 	for k, v := range a.Labels {
 		if k != "alertname" {
-			b.Labels[singleLine(k)] = singleLine(v)
+			about.Labels[singleLine(k)] = singleLine(v)
 		}
 	}
-	b.Severity = severityLabel(b.Labels)
+	about.Severity = severityLabel(about.Labels)
 	if a.Status == statusResolved {
-		b.Until = a.EndsAt
+		about.Until = a.EndsAt
 	}
+
 	for _, link := range []string{a.Dashboard, a.Panel, a.Generator} {
 		link = singleLine(link)
-		if link != "" && !slices.Contains(b.Links, link) {
-			b.Links = append(b.Links, link)
+		if link != "" && !slices.Contains(about.Links, link) {
+			about.Links = append(about.Links, link)
 		}
 	}
-	return b
+	return about
 }
 
 func severityLabel(labels map[string]string) string {
 	return cmp.Or(labels["severity"], labels["priority"], labels["level"])
 }
 
-// parseDetails builds an alert's details from the name, summary, labels and times of a text line written by formatLine.
+// parseDetails builds an alert's details from the parts of a text line written by formatLine. labels has the form "
+// (a=1, b=2)". times has the form "T UTC" or "T UTC, no longer reported since T UTC". A missing or invalid time is left
+// zero.
 func parseDetails(name, summary, labels, times string) About {
-	b := About{Name: name, Summary: summary, Labels: map[string]string{}}
-	at := labelPattern.FindAllStringSubmatchIndex(labels, -1)
-	for i, begin := range at {
+	about := About{Name: name, Summary: summary, Labels: map[string]string{}}
+
+	// Each label runs from its own match to the next. match[2] is the start of the label, after the leading space.
+	matches := labelPattern.FindAllStringSubmatchIndex(labels, -1)
+	for i, match := range matches {
 		end := len(labels)
-		if i+1 < len(at) {
-			end = at[i+1][0]
+		if i+1 < len(matches) {
+			end = matches[i+1][0]
 		}
-		k, v, _ := strings.Cut(strings.TrimLeft(labels[begin[2]:end], "("), "=")
-		if i+1 == len(at) {
+		k, v, _ := strings.Cut(strings.TrimLeft(labels[match[2]:end], "("), "=")
+		if i+1 == len(matches) {
 			v = strings.TrimSuffix(v, ")")
 		}
-		b.Labels[k] = strings.TrimSuffix(v, ",")
+		about.Labels[k] = strings.TrimSuffix(v, ",")
 	}
-	b.Severity = severityLabel(b.Labels)
+	about.Severity = severityLabel(about.Labels)
+
 	since, until, _ := strings.Cut(times, " UTC, no longer reported since ")
-	b.Since, _ = time.Parse(time.DateTime, strings.TrimSuffix(since, " UTC"))
-	b.Until, _ = time.Parse(time.DateTime, strings.TrimSuffix(until, " UTC"))
-	return b
+	about.Since, _ = time.Parse(time.DateTime, strings.TrimSuffix(since, " UTC"))
+	about.Until, _ = time.Parse(time.DateTime, strings.TrimSuffix(until, " UTC"))
+	return about
 }
 
 // dottedLabelPattern matches the first label in an alert's text line, even if its name contains dots, like k8s.pod.name.
@@ -117,40 +125,46 @@ func parseDetails(name, summary, labels, times string) About {
 var dottedLabelPattern = regexp.MustCompile(` \([\w./-]+=`)
 
 // parseAlertLine parses a text line that begins with FIRING, TRIGGERED or RESOLVED into an alert. The line comes either
-// from the sender, or from formatLine if the message was stored without a Report.
+// from the sender, or from formatLine if the message was stored without a Report. Its full form is "FIRING name:
+// summary (a=1, b=2), since TIME", in which only the status and the name are required.
 func parseAlertLine(line string) (a Alert, ok bool) {
-	status, about, _ := strings.Cut(line, " ")
+	status, rest, _ := strings.Cut(line, " ")
 	status = strings.TrimSuffix(status, ":")
-	a.Firing = status == "FIRING" || status == "TRIGGERED" // the second is the word of Gatus
-	if (!a.Firing && status != "RESOLVED") || about == "" {
+	a.Firing = status == "FIRING" || status == "TRIGGERED" // Gatus sends TRIGGERED
+	if (!a.Firing && status != "RESOLVED") || rest == "" {
 		return a, false
 	}
+
 	times := ""
-	if since := strings.LastIndex(about, ", since "); since > 0 {
-		times = about[since+len(", since "):]
-		about = about[:since]
+	if since := strings.LastIndex(rest, ", since "); since > 0 {
+		times = rest[since+len(", since "):]
+		rest = rest[:since]
 	}
-	name, labels := about, ""
-	at := labelPattern.FindStringIndex(about)
-	if at == nil || about[at[0]+1] != '(' {
-		if dotted := dottedLabelPattern.FindStringIndex(about); dotted != nil && (at == nil || dotted[0] < at[0]) {
-			at = dotted
+
+	// Find where the labels begin. If the first match isn't at an opening parenthesis, look for an earlier label with a
+	// dotted name.
+	name, labels := rest, ""
+	labelsAt := labelPattern.FindStringIndex(rest)
+	if labelsAt == nil || rest[labelsAt[0]+1] != '(' {
+		if dotted := dottedLabelPattern.FindStringIndex(rest); dotted != nil && (labelsAt == nil || dotted[0] < labelsAt[0]) {
+			labelsAt = dotted
 		}
 	}
-	if at != nil {
-		name = about[:at[0]]
-		labels = about[at[0]:]
+	if labelsAt != nil {
+		name = rest[:labelsAt[0]]
+		labels = rest[labelsAt[0]:]
 	}
+
 	name, summary, _ := strings.Cut(name, ": ")
 	a.ID = name + labels
-	a.Says = about
+	a.Says = rest
 	a.About = parseDetails(name, summary, labels, times)
 	return a, true
 }
 
 // parseSingleAlert parses an Uptime Kuma or GitHub payload, which describes a single alert.
 func parseSingleAlert(document []byte) (a Alert, ok bool) {
-	var d struct {
+	var payload struct {
 		Action    string `json:"action"` // GitHub
 		Heartbeat struct {
 			Status    *int            `json:"status"`
@@ -169,28 +183,31 @@ func parseSingleAlert(document []byte) (a Alert, ok bool) {
 			Advisory struct{ Summary, Severity string }     `json:"security_advisory"`
 		} `json:"alert"`
 	}
-	if json.Unmarshal(document, &d) != nil {
+	if json.Unmarshal(document, &payload) != nil {
 		return a, false
 	}
+
 	const down, up = 0, 1 // other statuses mean pending or maintenance
-	switch beat := d.Heartbeat; {
+	switch beat := payload.Heartbeat; {
 	case beat.Status != nil && (*beat.Status == down || *beat.Status == up):
 		// Kuma does not report that a monitor has come up during maintenance, so the next change to down is
 		// the only sign of a new outage.
 		isChange := slices.Contains([]string{"true", "1"}, string(beat.Important))
 		return Alert{
-			ID: "monitor " + d.Monitor.ID.String(), Says: singleLine(d.Monitor.Name + ": " + beat.Msg),
+			ID: "monitor " + payload.Monitor.ID.String(), Says: singleLine(payload.Monitor.Name + ": " + beat.Msg),
 			Firing: *beat.Status == down, Restarts: *beat.Status == down && isChange,
-			About: About{Name: singleLine(d.Monitor.Name), Summary: singleLine(beat.Msg)},
+			About: About{Name: singleLine(payload.Monitor.Name), Summary: singleLine(beat.Msg)},
 		}, true
-	case d.Alert.URL != "":
-		isResolved := slices.Contains([]string{"fixed", "dismissed", "auto_dismissed", statusResolved}, cmp.Or(d.Alert.State, d.Action))
-		summary := cmp.Or(d.Alert.Advisory.Summary, d.Alert.Rule.Description, d.Alert.Secret, "an alert")
+
+	// A GitHub security alert.
+	case payload.Alert.URL != "":
+		isResolved := slices.Contains([]string{"fixed", "dismissed", "auto_dismissed", statusResolved}, cmp.Or(payload.Alert.State, payload.Action))
+		summary := cmp.Or(payload.Alert.Advisory.Summary, payload.Alert.Rule.Description, payload.Alert.Secret, "an alert")
 		return Alert{
-			ID: d.Alert.URL, Says: singleLine(summary + " " + d.Alert.URL), Firing: !isResolved,
+			ID: payload.Alert.URL, Says: singleLine(summary + " " + payload.Alert.URL), Firing: !isResolved,
 			About: About{
-				Name: singleLine(summary), Severity: cmp.Or(d.Alert.Advisory.Severity, d.Alert.Rule.Severity),
-				Links: []string{singleLine(d.Alert.URL)},
+				Name: singleLine(summary), Severity: cmp.Or(payload.Alert.Advisory.Severity, payload.Alert.Rule.Severity),
+				Links: []string{singleLine(payload.Alert.URL)},
 			},
 		}, true
 	}

@@ -48,24 +48,25 @@ const maxTemplateInput = 2 << 20
 // template does not lose the message: the text is then the error, followed by the text that Read produces without a
 // template.
 func Read(topic string, body []byte, t *Template) Message {
-	a := parseAlertmanager(body)
-	if a == nil {
+	payload := parseAlertmanager(body)
+	if payload == nil {
 		m := readDocument(topic, body, t)
 		m.report = readSimpleReport(topic, []byte(m.Text), m.Original)
 		return m
 	}
-	m := Message{Text: a.formatText(), Original: body, ID: contentID(topic, "alerts", a.dedupeParts()...), Alerts: true, report: a.report()}
+
+	m := Message{Text: payload.formatText(), Original: body, ID: contentID(topic, "alerts", payload.dedupeParts()...), Alerts: true, report: payload.report()}
 	if t != nil && len(body) <= maxTemplateInput {
 		if document, isJSON := decodeObject(body); isJSON {
-			flattenLabels(document, false)
+			flattenLabels(document, false /* allStrings */)
 			m.applyTemplate(t, document, body)
 		}
 	}
 	return m
 }
 
-// readDocument converts a webhook body that is not an Alertmanager payload into a message, applying the template t if
-// there is one.
+// readDocument converts a webhook body that is not an Alertmanager payload into a message. The text is a JSON object's
+// "text" or "msg" field, or else the whole body. The template t, if not nil, is applied only to JSON objects.
 func readDocument(topic string, body []byte, t *Template) Message {
 	m := Message{Text: string(body)}
 	document, isJSON := decodeObject(body)
@@ -73,23 +74,29 @@ func readDocument(topic string, body []byte, t *Template) Message {
 		m.ID = contentID(topic, "text", body)
 		return m
 	}
-	canonical, _ := json.Marshal(document) // it was JSON
+
+	// Re-encode the document, so that spacing and key order don't affect the ID.
+	canonical, _ := json.Marshal(document) // cannot fail for decoded JSON
 	m.ID = contentID(topic, "document", canonical)
+
 	text, _ := document["text"].(string)
-	message, _ := document["msg"].(string) // Uptime Kuma
+	message, _ := document["msg"].(string) // sent by Uptime Kuma
 	text = cmp.Or(text, message)
 	if text != "" {
 		m.Text = text
-		if len(document) > 1 {
+		if len(document) > 1 { // keep the document only if it has more than the text
 			m.Original = body
 		}
 	}
+
 	if t != nil {
 		m.applyTemplate(t, document, body)
 	}
 	return m
 }
 
+// applyTemplate replaces m's text with the output of t, and keeps body as the original. If t fails, the error is put
+// before the existing text. Empty output leaves m unchanged.
 func (m *Message) applyTemplate(t *Template, document map[string]any, body []byte) {
 	text, err := t.execute(document)
 	switch {
@@ -101,7 +108,7 @@ func (m *Message) applyTemplate(t *Template, document map[string]any, body []byt
 	}
 }
 
-// decodeObject parses a JSON object. Numbers keep all their digits.
+// decodeObject parses body as a single JSON object, and reports whether it is one. Numbers keep all their digits.
 func decodeObject(body []byte) (map[string]any, bool) {
 	d := json.NewDecoder(bytes.NewReader(body))
 	d.UseNumber()
@@ -109,10 +116,14 @@ func decodeObject(body []byte) (map[string]any, bool) {
 	if d.Decode(&document) != nil || document == nil {
 		return nil, false
 	}
+
+	// Reject any data after the object.
 	_, err := d.Token()
 	return document, err == io.EOF
 }
 
+// contentID returns a message ID that is the SHA-256 hash of its arguments. Each is prefixed with its length, so that
+// different splits of the same bytes get different IDs.
 func contentID(topic, kind string, parts ...[]byte) string {
 	sum := sha256.New()
 	for _, p := range append([][]byte{[]byte(topic), []byte(kind)}, parts...) {
@@ -126,12 +137,14 @@ func contentID(topic, kind string, parts ...[]byte) string {
 // document in data, or 0 if data does not contain it. If the message is too long, Payload first omits the document and
 // then truncates the text. It appends a note about this to the text.
 func (m Message) Payload(maxSize int) (data []byte, original int) {
-	switch whole := len(m.Text) + 1 + len(m.Original); {
+	switch fullSize := len(m.Text) + 1 + len(m.Original); {
 	case m.Original == nil && len(m.Text) <= maxSize:
 		return []byte(m.Text), 0
-	case m.Original != nil && whole <= maxSize:
+	case m.Original != nil && fullSize <= maxSize:
 		return slices.Concat([]byte(m.Text), []byte("\n"), m.Original), len(m.Text) + 1
 	}
+
+	// The message is too long. Drop the document, and truncate the text too if necessary.
 	text := m.Text
 	note := fmt.Sprintf("\n[cut: the document of %d bytes does not fit into a message]", len(m.Original))
 	if len(text)+len(note) > maxSize || m.Original == nil {
@@ -145,18 +158,19 @@ func (m Message) Payload(maxSize int) (data []byte, original int) {
 // differ between the two instances of a redundant Alertmanager pair, or between receivers. A reminder gets a different ID
 // from the message that it repeats.
 func (a *alertmanagerPayload) dedupeParts() (parts [][]byte) {
-	for _, one := range a.Alerts {
-		name := one.Fingerprint
-		if name == "" { // before Alertmanager 0.19
-			labels, _ := json.Marshal(one.Labels) // strings
-			name = string(labels)
+	for _, alert := range a.Alerts {
+		identity := alert.Fingerprint
+		if identity == "" { // before Alertmanager 0.19
+			labels, _ := json.Marshal(alert.Labels) // strings
+			identity = string(labels)
 		}
-		part := fmt.Appendf(nil, "%s %s %d", name, one.Status, one.StartsAt.UnixNano())
-		if one.Status == statusResolved {
-			part = fmt.Appendf(part, " %d", one.EndsAt.UnixNano())
+		part := fmt.Appendf(nil, "%s %s %d", identity, alert.Status, alert.StartsAt.UnixNano())
+		if alert.Status == statusResolved {
+			part = fmt.Appendf(part, " %d", alert.EndsAt.UnixNano())
 		}
 		parts = append(parts, part)
 	}
+
 	slices.SortFunc(parts, bytes.Compare)
 	if a.Omitted > 0 {
 		parts = append(parts, fmt.Appendf(nil, "and %d more", a.Omitted))
@@ -170,12 +184,12 @@ func (a *alertmanagerPayload) dedupeParts() (parts [][]byte) {
 	return parts
 }
 
-// Returned reports whether the Alertmanager payload now, which repeats an earlier payload, is a real return to that state
-// instead of a duplicate. That is the case if the latest payload, last, has the same alert group and sender but different
+// Returned reports whether an Alertmanager payload that repeats an earlier one is a real return to that state, instead
+// of a duplicate. That is the case if the latest payload has the same alert group and sender as repeated, but different
 // content. The sender must match because the other instance of an Alertmanager pair may just be late.
-func Returned(last, now []byte) bool {
-	a := parseAlertmanager(last)
-	b := parseAlertmanager(now)
+func Returned(latest, repeated []byte) bool {
+	a := parseAlertmanager(latest)
+	b := parseAlertmanager(repeated)
 	return a != nil && b != nil && a.GroupKey == b.GroupKey && a.From == b.From &&
 		!slices.EqualFunc(a.dedupeParts(), b.dedupeParts(), bytes.Equal)
 }
@@ -185,15 +199,17 @@ func Returned(last, now []byte) bool {
 func (a *alertmanagerPayload) formatText() string {
 	sorted := slices.Clone(a.Alerts)
 	slices.SortStableFunc(sorted, func(x, y alertmanagerAlert) int { return cmp.Compare(sortRank(x), sortRank(y)) })
+
 	lines := make([]string, len(sorted))
-	for i, one := range sorted {
-		lines[i] = one.formatLine()
+	for i, alert := range sorted {
+		lines[i] = alert.formatLine()
 	}
+
 	if a.Omitted > 0 {
 		lines = append(lines, fmt.Sprintf("and %d more", a.Omitted))
 	}
-	if lost, ok := a.unparsedAlert(); ok { // as a line, so that pagers which read only the text page for it too
-		lines = append(lines, "FIRING "+lost.Says)
+	if placeholder, ok := a.unparsedAlert(); ok { // as a line, so that pagers which read only the text page for it too
+		lines = append(lines, "FIRING "+placeholder.Says)
 	}
 	return strings.Join(lines, "\n")
 }
@@ -267,20 +283,20 @@ func singleLine(s string) string {
 	return labelPattern.ReplaceAllString(s, "\u00a0$1")
 }
 
-// flattenLabels collapses each label and summary in a decoded Alertmanager or Grafana document to one line, in place. It
-// prepares the document for a template. If all is true, it collapses every string field.
-func flattenLabels(value any, all bool) {
+// flattenLabels collapses each label and summary in a decoded Alertmanager or Grafana document to one line, in place.
+// It prepares the document for a template. If allStrings is true, it collapses every string field.
+func flattenLabels(value any, allStrings bool) {
 	switch value := value.(type) {
 	case []any:
 		for _, v := range value {
-			flattenLabels(v, all)
+			flattenLabels(v, allStrings)
 		}
 	case map[string]any:
 		for k, v := range value {
-			if s, ok := v.(string); ok && (all || k == "summary" || k == "valueString") {
+			if s, ok := v.(string); ok && (allStrings || k == "summary" || k == "valueString") {
 				value[k] = strings.Join(strings.Fields(s), " ")
 			}
-			flattenLabels(v, all || k == "labels" || k == "commonLabels" || k == "groupLabels")
+			flattenLabels(v, allStrings || k == "labels" || k == "commonLabels" || k == "groupLabels")
 		}
 	}
 }
