@@ -50,25 +50,29 @@ const (
 
 // ReadReport extracts the alerts from a stored webhook message. header is the value of [AlertsHeader], and text and
 // document are the results of [bus.SplitOriginal]. Messages from before storage level 8 lack that header, so ReadReport
-// parses their document, or else their text. It does the same if the stored report is damaged or has a newer format.
+// parses their document, or else their text. It does the same if the stored report is corrupt or has a newer format.
 func ReadReport(topic, header string, text, document []byte) Report {
 	packed, _ := strings.CutPrefix(header, reportInline)
 	if header == reportPacked {
 		var d packedDocument
-		_ = json.Unmarshal(document, &d) // an empty report is refused below
+		_ = json.Unmarshal(document, &d) // on error the report stays empty, and unpackReport rejects it
 		packed = d.Report
 	}
 	if r, ok := unpackReport(packed); ok {
 		return r
 	}
+
+	// There is no usable packed report, so parse the message itself.
 	source := document
-	if source == nil && header == "" { // earlier builds stored a document that they could not read as the text
+	if source == nil && header == "" { // earlier releases stored an unparsable document as the text
 		source = text
 	}
 	if a := parseAlertmanager(source); a != nil {
 		return a.report()
 	}
 	r := readSimpleReport(topic, text, document)
+
+	// The header says that the message has alerts, so report a placeholder instead of none.
 	if len(r.Alerts) == 0 && header != "" {
 		r.Alerts = []Alert{newOmittedAlert("the alerts of a message could not be read")}
 	}
@@ -80,38 +84,44 @@ func isAlertTopic(topic string) bool {
 	return topic == topicAlert || strings.HasPrefix(topic, topicAlert+".")
 }
 
-// readSimpleReport extracts the alerts from a message whose sender is neither Alertmanager nor Grafana.
+// readSimpleReport extracts the alerts from a message whose sender is neither Alertmanager nor Grafana. It first looks
+// for a known document or for FIRING and RESOLVED lines. Otherwise, "NAME is up" is a possible resolution, and any
+// other text under the "alert" topic is a firing alert.
 func readSimpleReport(topic string, text, document []byte) Report {
-	line, rest, _ := strings.Cut(strings.TrimSpace(string(text)), "\n")
-	if all := parseSimpleAlerts(text, document); all != nil {
-		// A later line that only looks like a resolution must not swallow what the first line reports.
-		_, isStatusLine := parseAlertLine(strings.TrimSpace(line))
+	firstLine, rest, _ := strings.Cut(strings.TrimSpace(string(text)), "\n")
+	if alerts := parseSimpleAlerts(text, document); alerts != nil {
+		// If only a later line looks like a resolution, mark the report as a guess, so that the first line's alert
+		// isn't lost.
+		_, isStatusLine := parseAlertLine(strings.TrimSpace(firstLine))
 		_, isKnownDocument := parseSingleAlert(document)
-		isAnyFiring := slices.ContainsFunc(all, func(a Alert) bool { return a.Firing })
+		isAnyFiring := slices.ContainsFunc(alerts, func(a Alert) bool { return a.Firing })
 		isGuess := isAlertTopic(topic) && !isStatusLine && !isKnownDocument && !isAnyFiring
 		if isGuess {
-			all[0].Says = bus.Truncate(strings.TrimSpace(line), maxDescriptionBytes)
+			alerts[0].Says = bus.Truncate(strings.TrimSpace(firstLine), maxDescriptionBytes)
 		}
-		return Report{Alerts: all, IsGuess: isGuess}
+		return Report{Alerts: alerts, IsGuess: isGuess}
 	}
-	// healthchecks.io sends only "NAME is down", which is an alert under the topic alert, and "NAME is up".
-	if strings.HasPrefix(rest, "[this hook expires at ") { // the API's addition to a stored text
+	// Ignore the expiry notice that the API appends to a stored text.
+	if strings.HasPrefix(rest, "[this hook expires at ") {
 		rest = ""
 	}
-	line = bus.Truncate(strings.TrimSpace(line), maxDescriptionBytes)
-	one := Alert{Says: line, Firing: true, About: About{Name: line, Description: singleLine(bus.Truncate(rest, maxDescriptionBytes))}}
-	if name, isUp := strings.CutSuffix(line, " is up"); isUp && rest == "" {
-		one.ID = "check " + name
-		one.Firing = false
-		return Report{Alerts: []Alert{one}, IsGuess: true}
+	firstLine = bus.Truncate(strings.TrimSpace(firstLine), maxDescriptionBytes)
+	alert := Alert{Says: firstLine, Firing: true, About: About{Name: firstLine, Description: singleLine(bus.Truncate(rest, maxDescriptionBytes))}}
+
+	// healthchecks.io sends only "NAME is down" and "NAME is up". Both get the same ID, so that the second resolves the
+	// first.
+	if name, isUp := strings.CutSuffix(firstLine, " is up"); isUp && rest == "" {
+		alert.ID = "check " + name
+		alert.Firing = false
+		return Report{Alerts: []Alert{alert}, IsGuess: true}
 	}
 	if !isAlertTopic(topic) {
 		return Report{}
 	}
-	if name, isDown := strings.CutSuffix(line, " is down"); isDown && rest == "" {
-		one.ID = "check " + name
+	if name, isDown := strings.CutSuffix(firstLine, " is down"); isDown && rest == "" {
+		alert.ID = "check " + name
 	}
-	return Report{Alerts: []Alert{one}}
+	return Report{Alerts: []Alert{alert}}
 }
 
 // NewMessage returns a message with the given ID and human-readable text that reports the single alert a.
@@ -128,16 +138,21 @@ func (m Message) WithoutWatchdog() Message {
 	return m
 }
 
-// Encode is like [Message.Payload], but also returns the value for [AlertsHeader]. header is empty if the message reports
-// no alerts. If the message is too long, a compressed list of its alerts replaces the original document. If even that does
-// not fit, some alerts are dropped, and a placeholder alert gives their number.
+// Encode encodes the message for storage in a room, in at most maxSize bytes. original is the offset of the JSON
+// document in data, or 0. header is the value for [AlertsHeader], and is empty if the message reports no alerts.
+//
+// If the message is too long, a compressed list of its alerts replaces the original document. If even that does not
+// fit, some alerts are dropped, and a placeholder alert gives their number.
 func (m Message) Encode(maxSize int) (data []byte, original int, header string) {
 	data, original = m.Payload(maxSize)
 	if len(m.report.Alerts)+len(m.report.Ends) == 0 {
 		return data, original, ""
 	}
+
+	// Prefer to put the packed report in the header. Otherwise readers can parse the payload, provided that it wasn't
+	// truncated.
 	isComplete := original > 0 || (m.Original == nil && len(m.Text) <= maxSize)
-	if isComplete && len(data) > 64*maxInlineBytes && len(m.report.Alerts) > 1 { // packing is unlikely to be worth the time
+	if isComplete && len(data) > 64*maxInlineBytes && len(m.report.Alerts) > 1 { // too large for packing to be worth trying
 		return data, original, reportInPayload
 	}
 	packed := packReport(m.report)
@@ -147,7 +162,9 @@ func (m Message) Encode(maxSize int) (data []byte, original int, header string) 
 	case isComplete:
 		return data, original, reportInPayload
 	}
-	// The text gets only a quarter of the space: a storm is reported again with each change, and must not fill the room.
+	// Replace the document with the packed report, halving the number of alerts until it fits. 64 bytes are left for
+	// the JSON wrapper. The text gets only a quarter of the space, because an alert storm is reported again with each
+	// change, and must not fill the room.
 	text, _ := m.Payload(maxSize / 4)
 	for keep := len(m.report.Alerts); keep > 0 && (packed == "" || len(packed) > maxSize-len(text)-64); keep /= 2 {
 		packed = packReport(m.report.shorten(keep))
@@ -155,22 +172,23 @@ func (m Message) Encode(maxSize int) (data []byte, original int, header string) 
 	if packed == "" || len(packed) > maxSize-len(text)-64 {
 		packed = packReport(m.report.shorten(0))
 	}
-	document, _ := json.Marshal(packedDocument{packed}) // a string
+	document, _ := json.Marshal(packedDocument{packed}) // encoding a string cannot fail
 	return slices.Concat(text, []byte("\n"), document), len(text) + 1, reportPacked
 }
 
 // shorten returns a copy of the report with only n alerts, preferring firing ones, and without descriptions. If it drops a
 // firing alert, it adds a placeholder alert.
 func (r Report) shorten(n int) Report {
-	all := slices.Clone(r.Alerts)
+	sorted := slices.Clone(r.Alerts)
 	rank := map[bool]int{true: 0, false: 1}
-	slices.SortStableFunc(all, func(a, b Alert) int { return cmp.Compare(rank[a.Firing], rank[b.Firing]) })
-	r.Alerts = all[:n:n]
+	slices.SortStableFunc(sorted, func(a, b Alert) int { return cmp.Compare(rank[a.Firing], rank[b.Firing]) })
+
+	r.Alerts = sorted[:n:n]
 	for i := range r.Alerts {
 		r.Alerts[i].Description = ""
 	}
-	if n < len(all) && all[n].Firing {
-		r.Alerts = append(r.Alerts, newOmittedAlert(fmt.Sprintf("%d more alerts do not fit into a message of this room", len(all)-n)))
+	if n < len(sorted) && sorted[n].Firing {
+		r.Alerts = append(r.Alerts, newOmittedAlert(fmt.Sprintf("%d more alerts do not fit into a message of this room", len(sorted)-n)))
 	}
 	return r
 }
@@ -215,10 +233,12 @@ func packReport(r Report) string {
 	for _, a := range r.Alerts {
 		s.Alerts = append(s.Alerts, storedAlert{a.ID, a.Says, !a.Firing, a.Restarts, storedAbout(a.About)})
 	}
+
 	plain, err := json.Marshal(s)
-	if err != nil || len(plain) > maxReportBytes || len(s.Alerts) > maxAlerts+2 {
+	if err != nil || len(plain) > maxReportBytes || len(s.Alerts) > maxAlerts+2 { // +2 allows for the placeholder alerts
 		return ""
 	}
+
 	var packed bytes.Buffer
 	w := gzip.NewWriter(&packed)
 	_, _ = w.Write(plain) // a buffer never fails
@@ -226,23 +246,27 @@ func packReport(r Report) string {
 	return base64.StdEncoding.EncodeToString(packed.Bytes())
 }
 
+// unpackReport decodes a report that packReport encoded. ok is false if packed is empty, corrupt or too large.
 func unpackReport(packed string) (r Report, ok bool) {
 	if packed == "" {
 		return r, false
 	}
+
 	unzipped, err := gzip.NewReader(base64.NewDecoder(base64.StdEncoding, strings.NewReader(packed)))
 	if err != nil {
 		return r, false
 	}
 	plain, err := io.ReadAll(io.LimitReader(unzipped, maxReportBytes))
-	// Counted first, because an empty alert takes three bytes here and hundreds in memory.
-	var size struct{ Alerts []struct{} }
-	var s storedReport
-	if err != nil || json.Unmarshal(plain, &size) != nil || len(size.Alerts) > maxAlerts+2 || json.Unmarshal(plain, &s) != nil {
+	// Count the alerts before decoding them, because an empty alert takes three bytes of JSON but hundreds in memory.
+	// The +2 allows for the placeholder alerts.
+	var countOnly struct{ Alerts []struct{} }
+	var stored storedReport
+	if err != nil || json.Unmarshal(plain, &countOnly) != nil || len(countOnly.Alerts) > maxAlerts+2 || json.Unmarshal(plain, &stored) != nil {
 		return r, false
 	}
-	r = Report{Ends: s.Ends, Reminds: s.Reminds, IsGuess: s.IsGuess}
-	for _, a := range s.Alerts {
+
+	r = Report{Ends: stored.Ends, Reminds: stored.Reminds, IsGuess: stored.IsGuess}
+	for _, a := range stored.Alerts {
 		r.Alerts = append(r.Alerts, Alert{ID: a.ID, Says: a.Text, Firing: !a.Resolved, Restarts: a.Restarts, About: About(a.storedAbout)})
 	}
 	return r, true

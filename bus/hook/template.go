@@ -37,11 +37,11 @@ const deadlineCheckFunc = "tick"
 // four or more digits, a width taken from an argument, or an explicit argument index, which can repeat an argument.
 var expandingFormatPattern = regexp.MustCompile(`%[^a-zA-Z%]*([0-9]{4}|[*\[])`)
 
-// templateFuncs returns replacements for the functions of text/template that produce text.
-// They fail after the deadline. They also refuse large arguments before they process
-// them, because a text that does not fit into memory would end the process.
+// templateFuncs returns the functions that a hook template may call, including replacements for the built-in ones that
+// produce text. They fail after the deadline. They also reject large arguments before processing them, because running
+// out of memory would crash the process.
 func templateFuncs(deadline time.Time) template.FuncMap {
-	allow := func(size int) error {
+	checkLimits := func(size int) error {
 		switch {
 		case size > maxOutputSize:
 			return errTemplateTooLarge
@@ -50,6 +50,9 @@ func templateFuncs(deadline time.Time) template.FuncMap {
 		}
 		return nil
 	}
+
+	// bounded wraps f so that the limits are checked before and after the call. It passes nil arguments as empty
+	// strings.
 	bounded := func(f func(...any) string) func(...any) (string, error) {
 		return func(args ...any) (string, error) {
 			for i, v := range args {
@@ -57,15 +60,16 @@ func templateFuncs(deadline time.Time) template.FuncMap {
 					args[i] = ""
 				}
 			}
-			if err := allow(sizeOf(args...)); err != nil {
+			if err := checkLimits(sizeOf(args...)); err != nil {
 				return "", err
 			}
 			s := f(args...)
-			return s, allow(len(s))
+			return s, checkLimits(len(s))
 		}
 	}
+
 	return template.FuncMap{
-		deadlineCheckFunc: func() (string, error) { return "", allow(0) },
+		deadlineCheckFunc: func() (string, error) { return "", checkLimits(0) },
 		"print":           bounded(fmt.Sprint),
 		"println":         bounded(fmt.Sprintln),
 		"html":            bounded(template.HTMLEscaper),
@@ -84,7 +88,7 @@ func templateFuncs(deadline time.Time) template.FuncMap {
 			return bounded(func(...any) string { return strings.ToLower(s) })(s)
 		},
 		"join": func(sep string, list []any) (string, error) {
-			if err := allow(sizeOf(list...) + len(sep)*len(list)); err != nil {
+			if err := checkLimits(sizeOf(list...) + len(sep)*len(list)); err != nil {
 				return "", err
 			}
 			words := make([]string, len(list))
@@ -109,8 +113,8 @@ func sizeOf(values ...any) (n int) {
 		case []any:
 			n += sizeOf(v...)
 		case map[string]any:
-			for name, of := range v {
-				n += len(name) + sizeOf(of)
+			for name, field := range v {
+				n += len(name) + sizeOf(field)
 			}
 		}
 	}
@@ -125,6 +129,7 @@ func Parse(text string) (*Template, error) {
 	if len(text) > bus.MaxHookTemplate {
 		return nil, bus.E(bus.Invalid, "a template may have at most %d bytes", bus.MaxHookTemplate)
 	}
+
 	t, err := template.New("hook").Funcs(templateFuncs(time.Time{})).Parse(text)
 	if err != nil {
 		return nil, bus.E(bus.Invalid, "the template cannot be read: %w", err)
@@ -132,36 +137,40 @@ func Parse(text string) (*Template, error) {
 	if len(t.Templates()) > 1 || t.Tree == nil {
 		return nil, bus.E(bus.Invalid, "the template of a hook cannot use define or block")
 	}
+
 	if err := addDeadlineChecks(t.Root); err != nil {
 		return nil, err
 	}
 	return &Template{t}, nil
 }
 
-// addDeadlineChecks inserts a call of deadlineCheckFunc into every loop, so that a template cannot run for
-// too long. It refuses a template that calls another one.
+// addDeadlineChecks inserts a call of deadlineCheckFunc into every loop, so that a template cannot run for too long. It
+// rejects a template that calls another one.
 func addDeadlineChecks(list *parse.ListNode) error {
 	if list == nil {
 		return nil
 	}
 	for _, n := range list.Nodes {
-		var lists []*parse.ListNode
+		var children []*parse.ListNode
 		switch n := n.(type) {
 		case *parse.TemplateNode:
 			return bus.E(bus.Invalid, "the template of a hook cannot call another template")
 		case *parse.IfNode:
-			lists = []*parse.ListNode{n.List, n.ElseList}
+			children = []*parse.ListNode{n.List, n.ElseList}
 		case *parse.WithNode:
-			lists = []*parse.ListNode{n.List, n.ElseList}
+			children = []*parse.ListNode{n.List, n.ElseList}
 		case *parse.RangeNode:
-			lists = []*parse.ListNode{n.List, n.ElseList}
+			children = []*parse.ListNode{n.List, n.ElseList}
 		}
-		for _, l := range lists {
+
+		for _, l := range children {
 			if err := addDeadlineChecks(l); err != nil {
 				return err
 			}
 		}
+
 		if loop, ok := n.(*parse.RangeNode); ok {
+			// Insert the action {{tick}} at the start of the loop's body.
 			call := &parse.CommandNode{
 				NodeType: parse.NodeCommand,
 				Args:     []parse.Node{parse.NewIdentifier(deadlineCheckFunc).SetPos(loop.Pos)},
@@ -174,16 +183,21 @@ func addDeadlineChecks(list *parse.ListNode) error {
 	return nil
 }
 
+// execute renders document with the template, within the limits on time and output size. It returns the trimmed output.
 func (t *Template) execute(document any) (string, error) {
-	run, err := t.text.Clone()
+	// Clone the template, because each run needs functions with its own deadline.
+	clone, err := t.text.Clone()
 	if err != nil {
 		return "", err
 	}
+
 	var out strings.Builder
-	err = run.Funcs(templateFuncs(time.Now().Add(templateTimeout))).Execute(&limitedWriter{&out}, document)
-	for _, known := range []error{errTemplateTimeout, errTemplateTooLarge} {
-		if errors.Is(err, known) {
-			err = known
+	err = clone.Funcs(templateFuncs(time.Now().Add(templateTimeout))).Execute(&limitedWriter{&out}, document)
+
+	// Return a limit error without text/template's wrapping.
+	for _, limitErr := range []error{errTemplateTimeout, errTemplateTooLarge} {
+		if errors.Is(err, limitErr) {
+			err = limitErr
 		}
 	}
 	return strings.TrimSpace(out.String()), err

@@ -8,9 +8,10 @@ import (
 	"unibus.internal/bus/history"
 )
 
-// The server keeps one value of a state room for each key and topic. This file makes a new value also replace the values that
-// its sender has published with earlier keys, as after a rotation or the rebuild of a host. It deletes nothing before the new
-// value is stored. If it fails, the next value of that topic causes another try.
+// This file cleans up state rooms after key changes. The server keeps one value for each sender key and topic. Here, a
+// new value also replaces the values that its sender published with earlier keys, as after a key rotation or the
+// rebuild of a host. Nothing is deleted before the new value is stored. After a failure, the next value on that topic
+// causes another attempt.
 
 const (
 	// maxFormerKeys bounds the requests that one value causes.
@@ -21,69 +22,77 @@ const (
 	maxSettledValues = 1 << 16
 )
 
-// stateValue names the value of one key and topic.
+// stateValue identifies one value in a state room, which keeps the newest message for each sender key and topic.
 type stateValue struct {
 	room   bus.RoomID
 	sender bus.UserKey
 	topic  string
 }
 
-// formerValues is the work of replaceFormerValues. Recorder.mu guards known.
+// formerValues tracks the values whose predecessors, published with the sender's earlier keys, must be removed.
+// Recorder.mu guards seen.
 type formerValues struct {
 	queue chan stateValue
-	known map[stateValue]bool // queued or settled
+	seen  map[stateValue]bool // queued or already cleaned up
 }
 
-// notingStoredValue returns onResult, extended by noteStoredValue. A duplicate stores nothing, so it replaces nothing.
-func (r *Recorder) notingStoredValue(v stateValue, onResult func(bus.Recorded)) func(bus.Recorded) {
+// withFormerValueCleanup wraps onResult so that, once v is stored, the values of the sender's earlier keys are queued
+// for removal. A duplicate stores nothing, so it replaces nothing.
+func (r *Recorder) withFormerValueCleanup(v stateValue, onResult func(bus.Recorded)) func(bus.Recorded) {
 	return func(result bus.Recorded) {
 		onResult(result)
 		if result.Seq != 0 && !result.Duplicate {
-			r.noteStoredValue(v)
+			r.queueFormerValueCleanup(v)
 		}
 	}
 }
 
-// noteStoredValue queues a stored value if its sender has had other keys. It does not block.
-func (r *Recorder) noteStoredValue(v stateValue) {
-	if u, _, _ := r.cfg.View.State().User(v.sender); u.Rotates == nil {
+// queueFormerValueCleanup is called after v was stored in a state room. If the sender has had earlier keys, it queues v
+// so that their values on the same topic are removed. It does not block.
+func (r *Recorder) queueFormerValueCleanup(v stateValue) {
+	if u, _, _ := r.cfg.View.State().User(v.sender); u.Rotates == nil { // the key didn't replace an earlier one
 		return
 	}
+
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.former.known[v] {
+	if r.formerValues.seen[v] {
 		return
 	}
-	if len(r.former.known) >= maxSettledValues {
-		clear(r.former.known)
+	if len(r.formerValues.seen) >= maxSettledValues {
+		clear(r.formerValues.seen)
 	}
+
 	select {
-	case r.former.queue <- v:
-		r.former.known[v] = true
-	default:
+	case r.formerValues.queue <- v:
+		r.formerValues.seen[v] = true
+	default: // the queue is full; the next value on this topic tries again
 	}
 }
 
-// replaceFormerValues works on the queue until ctx ends.
+// replaceFormerValues runs until ctx is canceled. For each queued value of a state room, it removes the values that the
+// sender published on that topic with earlier keys.
 func (r *Recorder) replaceFormerValues(ctx context.Context) {
 	for {
 		select {
 		case <-ctx.Done():
 			return
-		case v := <-r.former.queue:
+		case v := <-r.formerValues.queue:
 			if err := r.removePredecessors(ctx, v); err != nil {
 				r.cfg.Log.Warn("cannot remove the value of a former key yet", "room", v.room, "err", err)
 				r.mu.Lock()
-				delete(r.former.known, v)
+				delete(r.formerValues.seen, v) // so that the next value on this topic is queued again
 				r.mu.Unlock()
 			}
 		}
 	}
 }
 
+// removePredecessors deletes the values that v replaces: those on the same topic from the sender's earlier keys.
 func (r *Recorder) removePredecessors(ctx context.Context, v stateValue) error {
 	ctx, cancel := context.WithTimeout(ctx, streamTimeout)
 	defer cancel()
+
 	for _, key := range formerKeys(r.cfg.View.State(), v.sender) {
 		old, err := r.lastBySubject(ctx, v.room, bus.StoreSubject(v.room, key, v.topic))
 		if err == nil && old != nil {
@@ -96,15 +105,15 @@ func (r *Recorder) removePredecessors(ctx context.Context, v stateValue) error {
 	return nil
 }
 
-// formerKeys returns the newest keys that k has replaced. A rotation that was begun and never finished replaces nothing.
+// formerKeys returns the keys that k has replaced through key rotation, newest first, up to maxFormerKeys.
 func formerKeys(state access.State, k bus.UserKey) (keys []bus.UserKey) {
-	for u, _, _ := state.User(k); u.Rotates != nil && len(keys) < maxFormerKeys; {
-		before, _, _ := state.User(*u.Rotates)
-		if before.RotatedTo == nil || *before.RotatedTo != u.Key {
-			break
+	for user, _, _ := state.User(k); user.Rotates != nil && len(keys) < maxFormerKeys; {
+		previous, _, _ := state.User(*user.Rotates)
+		if previous.RotatedTo == nil || *previous.RotatedTo != user.Key {
+			break // the rotation was never finished, so it replaced nothing
 		}
-		keys = append(keys, before.Key)
-		u = before
+		keys = append(keys, previous.Key)
+		user = previous
 	}
 	return keys
 }

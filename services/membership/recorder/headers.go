@@ -26,27 +26,29 @@ const (
 // serverHeaderPrefix begins the names of the headers that nats-server executes.
 const serverHeaderPrefix = "nats-"
 
-// storedHeaders returns the headers with which a sender's message goes to the stream of a room. JetStream executes
-// headers, so this is an allow-list: see bus.IsKeptHeader and checkServerHeader. It does no I/O.
+// storedHeaders returns the headers with which a sender's message is written to a room's stream. in holds the headers
+// that the sender set. JetStream acts on headers, so only allowed ones are copied: unibus's own, those that
+// bus.IsKeptHeader accepts, and expected-sequence conditions.
 func storedHeaders(room bus.RoomID, sender bus.UserKey, in nats.Header, level stream.Level) (nats.Header, error) {
 	out := nats.Header{}
-	var others []string
+	var otherNames []string
 	for name, values := range in {
 		if strings.HasPrefix(name, bus.HeaderPrefix) {
 			out[name] = values
 		} else {
-			others = append(others, name)
+			otherNames = append(otherNames, name)
 		}
 	}
 	if err := bus.CheckHeaders(out); err != nil {
 		return nil, err
 	}
-	slices.Sort(others) // so that a retry has the same result
+
+	slices.Sort(otherNames) // so that a retry has the same result
 	var conditions nats.Header
-	for _, name := range others {
+	for _, name := range otherNames {
 		switch {
 		case bus.IsKeptHeader(name) && level >= stream.Level8:
-			// Libraries add these by themselves, so a malformed one is dropped, and costs no message.
+			// Libraries add these headers automatically, so drop a malformed one instead of rejecting the message.
 			out[name] = in[name]
 			if bus.CheckHeaders(out) != nil {
 				delete(out, name)
@@ -65,22 +67,27 @@ func storedHeaders(room bus.RoomID, sender bus.UserKey, in nats.Header, level st
 		}
 	}
 	maps.Copy(out, conditions)
+
+	// Prefix the message ID with the sender's key, so that another user can't make the message look like a duplicate.
 	id, err := messageID(in)
-	if id != "" { // with the sender's key, so that no other user can use up an id
+	if id != "" {
 		out.Set(nats.MsgIdHdr, sender.NKey()+":"+id)
 	}
 	return out, err
 }
 
-// messageID returns the id that the sender has chosen, or "".
+// messageID returns the deduplication ID that the sender set in the unibus header or in Nats-Msg-Id, or "" if there is
+// none.
 func messageID(in nats.Header) (string, error) {
 	if id := in.Get(bus.MessageIDHeader); id != "" {
 		return bus.ParseMessageID(id)
 	}
+
+	// Standard NATS clients may use any text of any length, so replace an invalid ID with its hash.
 	id := in.Get(nats.MsgIdHdr)
-	if _, err := bus.ParseMessageID(id); err != nil && id != "" { // stock clients may use any text of any length
+	if _, err := bus.ParseMessageID(id); err != nil && id != "" {
 		sum := sha256.Sum256([]byte(id))
-		id = "sha256=" + hex.EncodeToString(sum[:16]) // no other id has this sign
+		id = "sha256=" + hex.EncodeToString(sum[:16]) // a valid ID never contains "=", so this can't collide with one
 	}
 	return id, nil
 }
@@ -95,7 +102,7 @@ var (
 // the sender relies on their effect. Below storage level 8 they are silently dropped instead, as in earlier releases.
 func checkServerHeader(room bus.RoomID, name string, in nats.Header, level stream.Level) (isCondition bool, err error) {
 	value := in.Get(name)
-	valid := len(in[name]) == 1
+	hasOneValue := len(in[name]) == 1
 	switch name {
 	case nats.MsgIdHdr:
 		return false, nil
@@ -106,11 +113,11 @@ func checkServerHeader(room bus.RoomID, name string, in nats.Header, level strea
 		return false, nil
 	case jetstream.ExpectedLastSeqHeader, jetstream.ExpectedLastSubjSeqHeader:
 		_, err := strconv.ParseUint(value, 10, 63)
-		if !valid || err != nil || len(value) > maxSequenceDigits {
+		if !hasOneValue || err != nil || len(value) > maxSequenceDigits {
 			return false, bus.E(bus.Invalid, "the header %s must be a single sequence number", name)
 		}
 	case jetstream.ExpectedLastSubjSeqSubjHeader:
-		if !valid || !isStoreFilter(room, value) || in.Get(jetstream.ExpectedLastSubjSeqHeader) == "" {
+		if !hasOneValue || !isStoreFilter(room, value) || in.Get(jetstream.ExpectedLastSubjSeqHeader) == "" {
 			return false, bus.E(bus.Invalid, "the header %s needs a subject such as store.%s.*.TOPIC, and the header %s",
 				name, room, jetstream.ExpectedLastSubjSeqHeader)
 		}
@@ -120,6 +127,7 @@ func checkServerHeader(room bus.RoomID, name string, in nats.Header, level strea
 		}
 		return false, bus.E(bus.Invalid, "the header %.64q is not supported in rooms", name)
 	}
+
 	if level < stream.Level8 { // the recorder of an earlier release would store the message unconditionally
 		return false, errConditionsTooNew
 	}

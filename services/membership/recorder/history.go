@@ -25,7 +25,7 @@ const (
 // Page is a part of the history of a room. No list is nil.
 type Page struct {
 	Messages []bus.StoredMessage // the oldest first
-	Hidden   []uint64            // the hidden messages in the same range
+	Hidden   []uint64            // the deleted messages in the same range
 	Lost     []history.Gap       // gaps in that range that no replica has and retention does not explain
 	Last     uint64              // only from Latest: the newest sequence, even if that is no longer stored
 
@@ -36,7 +36,7 @@ type Page struct {
 	// Through is set only by Matching and LatestMatching. No message up to this sequence is left out of the page.
 	Through uint64
 
-	full bool // more may follow
+	hasMore bool // the page reached a limit, so more messages may follow
 }
 
 // Messages returns a page of a room's stored messages with sequences above after. If since is not zero, it returns
@@ -57,12 +57,13 @@ func (r *Recorder) Messages(ctx context.Context, room bus.RoomID, after uint64, 
 // Latest returns up to limit of a room's newest messages, and fewer if they are large. Errors have the code
 // bus.Unavailable.
 func (r *Recorder) Latest(ctx context.Context, room bus.RoomID, limit int) (Page, error) {
-	last, err := r.lastSequence(ctx, room)
+	lastSeq, err := r.lastSequence(ctx, room)
 	if err != nil {
 		return Page{}, err
 	}
+
 	for {
-		after, err := r.startOfNewest(ctx, room, last, limit)
+		after, err := r.startOfNewest(ctx, room, lastSeq, limit)
 		if err != nil {
 			return Page{}, err
 		}
@@ -70,13 +71,16 @@ func (r *Recorder) Latest(ctx context.Context, room bus.RoomID, limit int) (Page
 		if err != nil {
 			return Page{}, err
 		}
-		n := len(page.Messages)
-		hasNewest := n > 0 && page.Messages[n-1].Seq >= last
-		if hasNewest || !page.full || limit == 1 {
-			page.Last = last
+
+		count := len(page.Messages)
+		hasNewest := count > 0 && page.Messages[count-1].Seq >= lastSeq
+		if hasNewest || !page.hasMore || limit == 1 {
+			page.Last = lastSeq
 			return r.withoutHidden(room, page, after, time.Time{}), nil
 		}
-		limit = max(1, min(n, limit/2)) // the page was full before it reached the newest message
+
+		// The page filled up before it reached the newest message, so retry with fewer messages.
+		limit = max(1, min(count, limit/2))
 	}
 }
 
@@ -95,81 +99,88 @@ func (r *Recorder) StreamCreated(ctx context.Context, room bus.RoomID) (created 
 // withoutHidden removes deleted (hidden) messages from a page and lists them in Page.Hidden. It uses the room's current
 // record, so that a message deleted during the read is not reported as a gap.
 func (r *Recorder) withoutHidden(room bus.RoomID, page Page, after uint64, since time.Time) Page {
-	rec, _, _ := r.cfg.View.State().Room(room)
-	page.Messages, page.Hidden = filterHidden(rec, page.Messages, page.full, after, since)
+	record, _, _ := r.cfg.View.State().Room(room)
+	page.Messages, page.Hidden = filterHidden(record, page.Messages, page.hasMore, after, since)
 	if page.Lost == nil {
 		page.Lost = []history.Gap{}
 	}
 	return page
 }
 
-// filterHidden removes the messages that rec marks as deleted (hidden) from page. It returns the remaining messages,
-// and the deleted sequences in the range that the page covers.
+// filterHidden removes the messages that the room's record marks as deleted (hidden) from page. It returns the
+// remaining messages, and the deleted sequence numbers in the range that the page covers.
+//
+// That range begins after the sequence number after, or at the page's first message if since is set. It ends at the
+// page's last message if hasMore is true, and is open-ended otherwise.
 func filterHidden(
-	rec bus.Room, page []bus.StoredMessage, full bool, after uint64, since time.Time,
+	record bus.Room, page []bus.StoredMessage, hasMore bool, after uint64, since time.Time,
 ) (messages []bus.StoredMessage, hidden []uint64) {
 	first := after + 1
 	last := uint64(math.MaxInt64)
 	if !since.IsZero() {
-		first = last
+		first = last // an empty page covers nothing
 		if len(page) > 0 {
 			first = page[0].Seq
 		}
 	}
-	if full && len(page) > 0 {
+	if hasMore && len(page) > 0 {
 		last = page[len(page)-1].Seq
 	}
+
 	// A replica may still have a hidden message.
-	page = slices.DeleteFunc(page, func(m bus.StoredMessage) bool { return rec.Hidden.Has(m.Seq) })
-	return page, rec.Hidden.Between(first, last, MaxMessages)
+	page = slices.DeleteFunc(page, func(m bus.StoredMessage) bool { return record.Hidden.Has(m.Seq) })
+	return page, record.Hidden.Between(first, last, MaxMessages)
 }
 
-// readPage reads a page of a room's messages from its stream. The page includes messages that are marked as deleted but
-// still stored.
+// readPage reads up to limit messages from a room's stream, starting after the sequence number after, or at the time
+// since if that is set. The page includes messages that are marked as deleted but still stored.
 func (r *Recorder) readPage(ctx context.Context, room bus.RoomID, after uint64, since time.Time, limit int) (Page, error) {
 	ctx, cancel := context.WithTimeout(ctx, streamTimeout)
 	defer cancel()
-	type get struct {
+
+	type directGetRequest struct {
 		Seq       uint64     `json:"seq,omitempty"`
 		StartTime *time.Time `json:"start_time,omitempty"`
 		Batch     int        `json:"batch"`
 		MaxBytes  int        `json:"max_bytes"`
 		Next      string     `json:"next_by_subj"`
 	}
-	req := get{Seq: after + 1, Batch: min(limit, MaxMessages), MaxBytes: maxPageBytes, Next: bus.StoreSubscribe(room)}
+	req := directGetRequest{Seq: after + 1, Batch: min(limit, MaxMessages), MaxBytes: maxPageBytes, Next: bus.StoreSubscribe(room)}
 	if !since.IsZero() {
 		req.Seq = 0
 		req.StartTime = &since
 	}
+
 	msgs, more, err := r.directGet(ctx, room, req)
 	if err != nil {
 		return Page{}, historyUnavailable(room, err)
 	}
-	out := make([]bus.StoredMessage, len(msgs))
+
+	messages := make([]bus.StoredMessage, len(msgs))
 	for i, m := range msgs {
-		if out[i], err = r.toStoredMessage(room, m); err != nil {
+		if messages[i], err = r.toStoredMessage(room, m); err != nil {
 			return Page{}, err
 		}
 	}
-	return r.fillGaps(ctx, room, req.Seq, req.Batch, Page{Messages: out, full: more || len(out) == req.Batch})
+	return r.fillGaps(ctx, room, req.Seq, req.Batch, Page{Messages: messages, hasMore: more || len(messages) == req.Batch})
 }
 
-// errPageFull ends the reading of a page.
+// errPageFull stops the read once a page is full.
 var errPageFull = errors.New("the page is full")
 
-// hasGap reports whether any sequence from first to last is missing from page without being in hidden, the set of
-// deleted messages.
-func hasGap(page []bus.StoredMessage, first, last uint64, hidden bus.Sequences) bool {
+// hasGap reports whether any sequence number from next to last is missing from page without being in hidden, the set of
+// deleted messages. page must be in ascending order.
+func hasGap(page []bus.StoredMessage, next, last uint64, hidden bus.Sequences) bool {
 	for _, m := range page {
-		for ; first < m.Seq && first <= last; first++ {
-			if !hidden.Has(first) {
+		for ; next < m.Seq && next <= last; next++ {
+			if !hidden.Has(next) {
 				return true
 			}
 		}
-		first = max(first, m.Seq+1)
+		next = max(next, m.Seq+1)
 	}
-	for ; first <= last; first++ {
-		if !hidden.Has(first) {
+	for ; next <= last; next++ {
+		if !hidden.Has(next) {
 			return true
 		}
 	}
@@ -181,56 +192,62 @@ func hasGap(page []bus.StoredMessage, first, last uint64, hidden bus.Sequences) 
 //
 // Apart from explicitly deleted messages, a room drops only its oldest ones, so a page with no other gap is complete.
 // Messages that no replica has are reported as lost.
-func (r *Recorder) fillGaps(ctx context.Context, room bus.RoomID, first uint64, limit int, read Page) (Page, error) {
-	rec, _, _ := r.cfg.View.State().Room(room)
-	if rec.Retention.IsSparse() { // nearly every gap is a replaced value or a finished job
-		return read, nil
+func (r *Recorder) fillGaps(ctx context.Context, room bus.RoomID, first uint64, limit int, original Page) (Page, error) {
+	record, _, _ := r.cfg.View.State().Room(room)
+	if record.Retention.IsSparse() { // nearly every gap is a replaced value or a finished job
+		return original, nil
 	}
-	page := read.Messages
-	full := read.full
-	hidden := rec.Hidden
-	n := len(page)
-	if n > 0 && first == 0 {
+
+	page := original.Messages
+	hasMore := original.hasMore
+	hidden := record.Hidden
+	count := len(page)
+	if count > 0 && first == 0 {
 		first = page[0].Seq
 	}
-	dense := n == 0 || !hasGap(page, page[0].Seq, page[n-1].Seq, hidden)
-	startsLate := n > 0 && hasGap(page, first, page[0].Seq, hidden)
-	isComplete := dense && full && n > 0 && !startsLate
+	isContiguous := count == 0 || !hasGap(page, page[0].Seq, page[count-1].Seq, hidden)
+	startsLate := count > 0 && hasGap(page, first, page[0].Seq, hidden)
+	isComplete := isContiguous && hasMore && count > 0 && !startsLate
 	if first == 0 || isComplete {
-		return read, nil
+		return original, nil
 	}
+
 	s, err := r.js.Stream(ctx, bus.RoomStream(room))
-	maySkipMessages := !dense || (first > 1 && startsLate)
+	maySkipMessages := !isContiguous || (first > 1 && startsLate)
 	switch {
 	case err != nil && !maySkipMessages:
 		// The stream has no leader, so its newest messages may be missing for a moment. But a reader that
 		// resumes from a cursor must not skip messages that only this replica has lost.
-		return read, nil
+		return original, nil
 	case err != nil:
 		return Page{}, historyUnavailable(room, err)
 	}
+
+	// Narrow the range to what the stream should still contain, and check it for gaps.
 	state := s.CachedInfo().State
-	if n == 0 {
-		read.ExpiredTo = expiredTo(s.CachedInfo(), first)
+	if count == 0 {
+		original.ExpiredTo = expiredTo(s.CachedInfo(), first)
 	}
 	last := state.LastSeq
-	if full && n > 0 {
-		last = page[n-1].Seq
+	if hasMore && count > 0 {
+		last = page[count-1].Seq
 	}
 	first = max(first, state.FirstSeq)
 	if state.Msgs == 0 || !hasGap(page, first, last, hidden) {
-		return read, nil
+		return original, nil
 	}
-	out := []bus.StoredMessage{}
+
+	// Read the range again, this time from all replicas.
+	merged := []bus.StoredMessage{}
 	size := 0
 	err = replica.ReadRange(ctx, r.cfg.Conn, bus.RoomStream(room), first, last, func(m stream.Message) error {
-		s, err := r.toStoredMessage(room, m)
+		stored, err := r.toStoredMessage(room, m)
 		if err != nil {
 			return err
 		}
-		out = append(out, s)
+		merged = append(merged, stored)
 		size += len(m.Data)
-		if len(out) == limit || size >= maxPageBytes {
+		if len(merged) == limit || size >= maxPageBytes {
 			return errPageFull
 		}
 		return nil
@@ -238,15 +255,16 @@ func (r *Recorder) fillGaps(ctx context.Context, room bus.RoomID, first uint64, 
 	if err != nil && !errors.Is(err, errPageFull) {
 		return Page{}, historyUnavailable(room, err)
 	}
-	if !dense && len(out) > n {
+	if !isContiguous && len(merged) > count {
 		r.cfg.Log.Warn("a node has lost messages of a room: unibusctl cluster check --deep", "room", room)
 	}
 	if err != nil { // the page is full
-		full = true
-		last = out[len(out)-1].Seq
+		hasMore = true
+		last = merged[len(merged)-1].Seq
 	}
-	lost, err := r.lostBetween(ctx, room, out, first, last)
-	return Page{Messages: out, Lost: lost, full: full}, err
+
+	lost, err := r.lostBetween(ctx, room, merged, first, last)
+	return Page{Messages: merged, Lost: lost, hasMore: hasMore}, err
 }
 
 // expiredTo returns Page.ExpiredTo for an empty page that begins at the sequence first. A stream that was recreated
@@ -263,22 +281,26 @@ func expiredTo(info *jetstream.StreamInfo, first uint64) uint64 {
 func (r *Recorder) lostBetween(
 	ctx context.Context, room bus.RoomID, page []bus.StoredMessage, first, last uint64,
 ) (lost []history.Gap, err error) {
-	if rec, _, _ := r.cfg.View.State().Room(room); !hasGap(page, first, last, rec.Hidden) {
+	if record, _, _ := r.cfg.View.State().Room(room); !hasGap(page, first, last, record.Hidden) {
 		return nil, nil
 	}
-	s, err := r.js.Stream(ctx, bus.RoomStream(room)) // again, because retention goes on during the read
+
+	// Fetch the stream's state and the room's record again, because messages may have expired or been deleted during
+	// the read.
+	s, err := r.js.Stream(ctx, bus.RoomStream(room))
 	if err != nil {
 		return nil, historyUnavailable(room, err)
 	}
-	rec, _, _ := r.cfg.View.State().Room(room)
+	record, _, _ := r.cfg.View.State().Room(room)
 	oldest := s.CachedInfo().State.FirstSeq
+
 	for _, m := range page {
 		if m.Seq > first {
-			lost = append(lost, history.Unexplained(history.Gap{First: first, Last: m.Seq - 1}, oldest, rec.Hidden)...)
+			lost = append(lost, history.Unexplained(history.Gap{First: first, Last: m.Seq - 1}, oldest, record.Hidden)...)
 		}
 		first = m.Seq + 1
 	}
-	return append(lost, history.Unexplained(history.Gap{First: first, Last: last}, oldest, rec.Hidden)...), nil
+	return append(lost, history.Unexplained(history.Gap{First: first, Last: last}, oldest, record.Hidden)...), nil
 }
 
 // lastSequence asks the stream leader for the sequence of a room's newest message, even if that message is no longer
@@ -297,19 +319,20 @@ func historyUnavailable(room bus.RoomID, err error) error {
 	return bus.E(bus.Unavailable, "the messages of room %s cannot be read now: %w", room, err).WithHint("unibusctl cluster status")
 }
 
-// toStoredMessage converts a message from the server. It leaves out the headers that are
+// toStoredMessage converts a message from a room's stream to the form that readers get, without the headers that are
 // only for the server.
 func (r *Recorder) toStoredMessage(room bus.RoomID, m stream.Message) (bus.StoredMessage, error) {
-	in, sender, topic, err := r.senders.ParseRoomSubject(m.Subject)
-	if err != nil || in != room {
+	subjectRoom, sender, topic, err := r.senders.ParseRoomSubject(m.Subject)
+	if err != nil || subjectRoom != room {
 		return bus.StoredMessage{}, bus.E(bus.Internal, "the server returned a message that does not belong to room %s: %w", room, err)
 	}
-	s := bus.StoredMessage{
+
+	stored := bus.StoredMessage{
 		Seq: m.Sequence, Time: m.At.UTC(), Sender: sender, NKey: sender.NKey(), Topic: topic,
 		Headers: publicHeaders(m.Header), Data: m.Data,
 	}
-	if s.Data == nil {
-		s.Data = []byte{}
+	if stored.Data == nil {
+		stored.Data = []byte{}
 	}
-	return s, nil
+	return stored, nil
 }

@@ -98,7 +98,7 @@ func (r *Recorder) selectMatching(
 		size += len(m.Data)
 		if len(page.Messages) >= limit || size >= maxPageBytes || r.cfg.Now().After(deadline) {
 			page.Through = after
-			page.full = true
+			page.hasMore = true
 			return page, nil
 		}
 	}
@@ -133,7 +133,7 @@ func (r *Recorder) scanMatching(
 		page.Through = after
 	}
 	page.Lost = slices.DeleteFunc(page.Lost, func(g history.Gap) bool { return g.First > page.Through })
-	page.full = true
+	page.hasMore = true
 	return page, nil
 }
 
@@ -164,7 +164,7 @@ func (r *Recorder) LatestMatching(ctx context.Context, room bus.RoomID, filters 
 			}
 		}
 		out.Lost = append(out.Lost, page.Lost...)
-		if !page.full {
+		if !page.hasMore {
 			break
 		}
 		after = page.Through

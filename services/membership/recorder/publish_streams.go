@@ -273,7 +273,7 @@ func (s *PublishStreams) enqueue(q *queuedMessage, id bus.RoomID) {
 	r := s.r
 	r.mu.Lock()
 	n := r.rooms[id]
-	if n != nil && n.wasPlain {
+	if n != nil && n.wasConverted {
 		n = nil
 	}
 	waits := n != nil && (n.batch.last != nil || n.batch.flushing)

@@ -82,11 +82,11 @@ type Recorder struct {
 
 	mu             sync.Mutex
 	rooms          map[bus.RoomID]*room
-	draining       map[*room]bool             // rooms whose subscription drains; their last messages are still handled
-	pending        map[string]*pendingMessage // messages that wait for their stream, by number
-	purged         map[bus.RoomID]bool
-	erased         map[bus.RoomID]map[uint64]bool
-	former         formerValues
+	draining       map[*room]bool                 // rooms whose subscription drains; their last messages are still handled
+	pending        map[string]*pendingMessage     // messages that await their JetStream ack, by reply token
+	purged         map[bus.RoomID]bool            // rooms whose stream this recorder has deleted
+	erased         map[bus.RoomID]map[uint64]bool // deleted messages that this recorder has removed from the streams
+	formerValues   formerValues
 	wakeTimers     chan struct{} // wakes runTimers
 	lastToken      uint64
 	senderLimiters map[bus.UserKey]senderLimiter // rate limiter of each sender
@@ -94,8 +94,8 @@ type Recorder struct {
 	pendingBytes   int
 	otherStreams   int // number of streams of the account that belong to no room
 
-	unrecorded    atomic.Int64 // rooms that the last sync could not record, including lost ones
-	unrecordedFor condition.Lasting
+	unrecorded    atomic.Int64      // rooms that the last sync could not record, including lost ones
+	unrecordedFor condition.Lasting // how long some rooms have been unrecorded
 	outcomes      storeOutcomes
 	contention    contentionTracker
 	fileBytes     int64         // bytes that the files reserve on a node
@@ -107,19 +107,19 @@ type Recorder struct {
 type room struct {
 	id               bus.RoomID
 	retention        bus.Retention
-	level            stream.Level // feature level whose settings the stream has
+	level            stream.Level // storage format level whose settings the stream has
 	durableDeadline  time.Time    // until then the room's record may still become durable; see Ensure
-	wasPlain         bool         // converted from plain: old subscribers use subjects that publish streams bypass
+	wasConverted     bool         // once a plain room: old subscribers use subjects that publish streams bypass
 	needsStreamCheck bool         // the stream may be missing, so syncRooms checks it again
 	// encrypted is set for an end-to-end encrypted room. The recorder then rejects messages that are not in the
 	// encrypted format.
-	encrypted bool
-	isState   bool        // see bus.Retention.State
-	isForJobs atomic.Bool // retention.Jobs, for readers without mu
-	loss      messageLoss
-	sub       *nats.Subscription
-	limiter   *rate.Limiter
-	usage     roomUsage
+	encrypted   bool
+	isStateRoom bool        // see bus.Retention.State
+	isJobRoom   atomic.Bool // retention.Jobs, for readers without mu
+	loss        messageLoss
+	sub         *nats.Subscription
+	limiter     *rate.Limiter
+	usage       roomUsage
 	// measurementDone is closed when the running measurement of usage ends. It is nil if none is running.
 	measurementDone chan struct{}
 	batch           batch
@@ -135,11 +135,11 @@ type room struct {
 // pendingMessage is a message that JetStream has not acked yet.
 type pendingMessage struct {
 	room          *room
-	release       func()
+	release       func() // releases the hold that delays changes to the sender's access
 	onResult      func(bus.Recorded)
 	size          int   // see Message.size
 	storedSize    int64 // bytes in the stream; see storedSizeOf
-	share         *senderUsage
+	senderShare   *senderUsage
 	sentAt        time.Time
 	lastSeqAtSend uint64 // the highest sequence that was known to be stored at that time
 }
@@ -151,16 +151,16 @@ func New(cfg Config) *Recorder {
 		inbox: cfg.Conn.NewInbox(), rooms: map[bus.RoomID]*room{}, draining: map[*room]bool{},
 		pending: map[string]*pendingMessage{}, purged: map[bus.RoomID]bool{},
 		erased: map[bus.RoomID]map[uint64]bool{}, senderLimiters: map[bus.UserKey]senderLimiter{},
-		wakeTimers: make(chan struct{}, 1),
-		former:     formerValues{queue: make(chan stateValue, maxQueuedValues), known: map[stateValue]bool{}},
+		wakeTimers:   make(chan struct{}, 1),
+		formerValues: formerValues{queue: make(chan stateValue, maxQueuedValues), seen: map[stateValue]bool{}},
 	}
 	r.PublishStreams = newPublishStreams(r)
 	return r
 }
 
-// Run stores the messages of durable rooms until ctx ends. Before returning, it stores and acknowledges the messages
-// that this node has already received, because no other node will get them. The View must keep its lease until Run
-// returns.
+// Run stores the messages of durable rooms until ctx is canceled. Before returning, it stores and acknowledges the
+// messages that this node has already received, because no other node will get them. The View must keep its lease until
+// Run returns.
 func (r *Recorder) Run(ctx context.Context) {
 	acks, err := r.cfg.Conn.Subscribe(r.inbox+".*", r.handlePubAck)
 	if err != nil {
@@ -168,18 +168,23 @@ func (r *Recorder) Run(ctx context.Context) {
 		return
 	}
 	defer func() { _ = acks.Unsubscribe() }()
+
 	if unsubscribe, err := r.PublishStreams.subscribeQueries(); err != nil {
 		r.cfg.Log.Error("cannot serve requests to list this node's publish streams", "err", err)
 	} else {
 		defer unsubscribe()
 	}
+
 	var wg sync.WaitGroup
 	defer wg.Wait()
+
+	// The timers must keep running during shutdown, to expire the last pending messages.
 	timerCtx, stop := context.WithCancel(context.WithoutCancel(ctx))
 	defer stop()
 	wg.Go(func() { r.runTimers(timerCtx) })
 	wg.Go(func() { r.watchLostRooms(ctx) })
 	wg.Go(func() { r.replaceFormerValues(ctx) })
+
 	for {
 		began := time.Now()
 		r.syncRooms(ctx)
@@ -199,75 +204,84 @@ func (r *Recorder) Run(ctx context.Context) {
 // waiting for unhandled messages after drainTimeout, or if the NATS connection is down, because their senders could not
 // be answered.
 func (r *Recorder) waitForPending() {
-	begun := r.cfg.Now()
+	start := r.cfg.Now()
 	tick := time.NewTicker(10 * time.Millisecond)
 	defer tick.Stop()
+
 	for range tick.C {
-		waiting := r.cfg.Conn.IsConnected() && r.cfg.Now().Sub(begun) < drainTimeout
+		waitForDrain := r.cfg.Conn.IsConnected() && r.cfg.Now().Sub(start) < drainTimeout
 		r.mu.Lock()
-		left := len(r.pending)
-		if waiting {
-			left += len(r.draining)
+		remaining := len(r.pending)
+		if waitForDrain {
+			remaining += len(r.draining)
 		}
 		r.mu.Unlock()
-		if left == 0 {
+		if remaining == 0 {
 			return
 		}
 	}
 }
 
-// syncRooms subscribes to all active durable rooms and unsubscribes from the others. If the View has no lease, and so
-// may be stale, it unsubscribes from every room.
+// syncRooms subscribes to all active durable rooms and unsubscribes from the others, then finishes interrupted purges
+// and deletions. If the View has no lease, and so may be stale, it unsubscribes from every room.
 func (r *Recorder) syncRooms(parent context.Context) {
 	if _, held := r.cfg.View.Lease(); !held {
 		r.unsubscribeAll()
 		return
 	}
+
 	ctx, cancel := context.WithTimeout(parent, syncInterval) // rooms without a leader must not delay the others for longer
 	defer cancel()
-	want := map[bus.RoomID]bus.Room{}
-	for _, rec := range r.cfg.View.State().DurableRooms() {
-		if rec.Status == bus.RoomActive {
-			want[rec.ID] = rec
+	activeRooms := map[bus.RoomID]bus.Room{}
+	for _, record := range r.cfg.View.State().DurableRooms() {
+		if record.Status == bus.RoomActive {
+			activeRooms[record.ID] = record
 		}
 	}
+
+	// Stop recording the rooms that are no longer active, or whose queue group has changed.
 	r.mu.Lock()
-	for id, known := range r.rooms {
-		switch rec, isWanted := want[id]; {
-		case isWanted && known.sub.Queue == bus.RecorderQueue(rec):
-			known.durableDeadline = time.Time{}
-		case isWanted: // a restore has replaced the record, or the level rose while the room became durable
-			r.drainRoom(known)
-		case !r.cfg.Now().Before(known.durableDeadline):
-			r.drainRoom(known)
+	for id, room := range r.rooms {
+		switch record, isActive := activeRooms[id]; {
+		case isActive && room.sub.Queue == bus.RecorderQueue(record):
+			room.durableDeadline = time.Time{}
+		case isActive: // a restore has replaced the record, or the level rose while the room became durable
+			r.drainRoom(room)
+		case !r.cfg.Now().Before(room.durableDeadline): // inactive, and not in the middle of becoming durable
+			r.drainRoom(room)
 		}
 	}
 	r.mu.Unlock()
-	unrecorded := r.recordAll(ctx, want)
+
+	unrecorded := r.recordAll(ctx, activeRooms)
 	if r.refreshStorageLimit(ctx) {
-		unrecorded = r.recordAll(ctx, want)
+		// A stream has disappeared, and all rooms are now marked to be checked again.
+		unrecorded = r.recordAll(ctx, activeRooms)
 	}
-	r.metrics.rooms.Set(float64(len(want)))
+
+	r.metrics.rooms.Set(float64(len(activeRooms)))
 	r.unrecorded.Store(unrecorded)
 	r.metrics.unrecorded.Set(float64(unrecorded))
 	r.cleanUpRooms(parent)
 }
 
-// recordAll starts recording each room in want, several at a time. It returns the number of rooms that could not be
-// recorded.
-func (r *Recorder) recordAll(ctx context.Context, want map[bus.RoomID]bus.Room) int64 {
+// recordAll starts recording (storing the messages of) each of the rooms, several at a time. It returns the number of
+// rooms that could not be recorded.
+func (r *Recorder) recordAll(ctx context.Context, rooms map[bus.RoomID]bus.Room) int64 {
 	var wg sync.WaitGroup
 	var unrecorded atomic.Int64
 	sem := make(chan struct{}, maxParallelRooms)
-	for _, rec := range want {
+
+	for _, record := range rooms {
 		wg.Go(func() {
 			sem <- struct{}{}
 			defer func() { <-sem }()
+
 			// The room may have waited seconds for its turn. Applying outdated limits could delete messages.
-			if current, _, _ := r.cfg.View.State().Room(rec.ID); current.Durable {
-				rec.Retention = current.Retention
+			if current, _, _ := r.cfg.View.State().Room(record.ID); current.Durable {
+				record.Retention = current.Retention
 			}
-			if !r.recordRoom(ctx, rec) {
+			if !r.recordRoom(ctx, record) {
 				unrecorded.Add(1)
 			}
 		})
@@ -281,19 +295,21 @@ func (r *Recorder) recordAll(ctx context.Context, want map[bus.RoomID]bus.Room) 
 func (r *Recorder) cleanUpRooms(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, cleanupTimeout)
 	defer cancel()
-	for _, rec := range r.cfg.View.State().DurableRooms() {
-		if !rec.MustPurge() { // a restore can take a purge back
+
+	for _, record := range r.cfg.View.State().DurableRooms() {
+		if !record.MustPurge() { // a restore can undo a purge
 			r.mu.Lock()
-			delete(r.purged, rec.ID)
+			delete(r.purged, record.ID)
 			r.mu.Unlock()
 		}
+
 		switch {
 		case ctx.Err() != nil:
 			return
-		case rec.MustPurge():
-			r.purgeOnce(ctx, rec.ID)
-		case rec.Hidden != "":
-			r.eraseOnce(ctx, rec.ID, rec.Hidden)
+		case record.MustPurge():
+			r.purgeOnce(ctx, record.ID)
+		case record.Hidden != "":
+			r.eraseOnce(ctx, record.ID, record.Hidden)
 		}
 	}
 }
@@ -302,9 +318,9 @@ func (r *Recorder) cleanUpRooms(ctx context.Context) {
 // interrupted. It does nothing if this recorder has already purged the room.
 func (r *Recorder) purgeOnce(ctx context.Context, id bus.RoomID) {
 	r.mu.Lock()
-	done := r.purged[id]
+	alreadyPurged := r.purged[id]
 	r.mu.Unlock()
-	if rec, _, _ := r.cfg.View.State().Room(id); done || !rec.MustPurge() { // a restore may have begun since
+	if record, _, _ := r.cfg.View.State().Room(id); alreadyPurged || !record.MustPurge() { // a restore may have begun since
 		return
 	}
 	if err := r.Purge(ctx, id); err != nil {
@@ -314,57 +330,64 @@ func (r *Recorder) purgeOnce(ctx context.Context, id bus.RoomID) {
 
 // recordRoom creates or updates a room's stream and subscribes to the room's messages. It reports whether this node can
 // now store them. If the room's stream has been lost it still subscribes, so that senders get an error.
-func (r *Recorder) recordRoom(ctx context.Context, rec bus.Room) bool {
-	id := rec.ID
-	retention := rec.Retention
+func (r *Recorder) recordRoom(ctx context.Context, record bus.Room) bool {
+	id := record.ID
+	retention := record.Retention
 	level := r.cfg.View.Level()
 	r.mu.Lock()
-	known := r.rooms[id]
-	upToDate := known != nil && known.retention == retention && known.level >= level && !known.needsStreamCheck
+	existing := r.rooms[id]
+	upToDate := existing != nil && existing.retention == retention && existing.level >= level && !existing.needsStreamCheck
 	r.mu.Unlock()
 	if upToDate {
 		return true
 	}
-	err := ensureStream(ctx, r, id, retention, rec.Hidden)
-	lost := errors.Is(err, history.ErrLost)
-	limitsWait := errors.Is(err, history.ErrLimitsWait)
-	if limitsWait { // the next sync tries again
+
+	err := ensureStream(ctx, r, id, retention, record.Hidden)
+	isLost := errors.Is(err, history.ErrLost)
+	limitsUnconfirmed := errors.Is(err, history.ErrLimitsWait)
+	if limitsUnconfirmed { // the next sync tries again
 		r.cfg.Log.Warn("a durable room's higher limits are not confirmed on all nodes yet", "room", id, "err", err)
 	} else if err != nil {
 		r.metrics.streamErrors.Inc()
-		if !lost {
+		if !isLost {
 			r.cfg.Log.Warn("a durable room cannot be recorded", "room", id, "err", err)
 			return false
 		}
 	}
-	if known != nil {
-		empty := !lost && r.wasRecreatedEmpty(ctx, known)
+
+	// If the room is already being recorded, only update its settings.
+	if existing != nil {
+		recreatedEmpty := !isLost && r.wasRecreatedEmpty(ctx, existing)
 		r.mu.Lock()
-		known.retention = retention
-		known.level = level
-		known.isForJobs.Store(retention.Jobs)
-		r.setStreamLostLocked(known, lost)
-		known.needsStreamCheck = known.needsStreamCheck || limitsWait
-		if empty {
-			r.recordSequenceReset(known, 0)
+		existing.retention = retention
+		existing.level = level
+		existing.isJobRoom.Store(retention.Jobs)
+		r.setStreamLostLocked(existing, isLost)
+		existing.needsStreamCheck = existing.needsStreamCheck || limitsUnconfirmed
+		if recreatedEmpty {
+			r.recordSequenceReset(existing, 0)
 		}
 		r.mu.Unlock()
-		return !lost
+		return !isLost
 	}
-	if !r.cfg.IsFenced(id) { // the other nodes get its messages meanwhile
+
+	// Wait until no consumer can deliver to a former member. The other nodes store the room's messages meanwhile.
+	if !r.cfg.IsFenced(id) {
 		return false
 	}
-	n := &room{
-		id: id, retention: retention, level: level, encrypted: rec.Encrypted, isState: retention.State,
-		wasPlain: !rec.Durable || rec.DurableSince != nil,
-		limiter:  rate.NewLimiter(clusterSize*r.cfg.Rate, clusterSize*r.cfg.Burst),
+
+	newRoom := &room{
+		id: id, retention: retention, level: level, encrypted: record.Encrypted, isStateRoom: retention.State,
+		wasConverted: !record.Durable || record.DurableSince != nil,
+		limiter:      rate.NewLimiter(clusterSize*r.cfg.Rate, clusterSize*r.cfg.Burst),
 	}
-	n.isForJobs.Store(retention.Jobs)
-	if !rec.Durable {
-		n.durableDeadline = r.cfg.Now().Add(durableRecordTimeout)
-		rec.ReservedQueue = level >= stream.Level8 // as its record will say
+	newRoom.isJobRoom.Store(retention.Jobs)
+	if !record.Durable { // Ensure is converting the room to a durable one
+		newRoom.durableDeadline = r.cfg.Now().Add(durableRecordTimeout)
+		record.ReservedQueue = level >= stream.Level8 // as its record will say
 	}
-	sub, err := r.cfg.Conn.QueueSubscribe(bus.RoomSubscribe(id), bus.RecorderQueue(rec), func(m *nats.Msg) { r.handleMsg(n, m) })
+
+	sub, err := r.cfg.Conn.QueueSubscribe(bus.RoomSubscribe(id), bus.RecorderQueue(record), func(m *nats.Msg) { r.handleMsg(newRoom, m) })
 	if err == nil {
 		err = sub.SetPendingLimits(maxQueuedMsgs, maxQueuedBytes)
 	}
@@ -372,22 +395,23 @@ func (r *Recorder) recordRoom(ctx context.Context, rec bus.Room) bool {
 		r.cfg.Log.Warn("cannot subscribe to a durable room", "room", id, "err", err)
 		return false
 	}
-	n.sub = sub
+	newRoom.sub = sub
 	sub.SetClosedHandler(func(string) { // called after the last message was handled
 		r.mu.Lock()
 		defer r.mu.Unlock()
-		delete(r.draining, n)
+		delete(r.draining, newRoom)
 	})
+
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.rooms[id] != nil { // Ensure and syncRooms can race
 		_ = sub.Drain()
 		return true
 	}
-	r.rooms[id] = n
-	r.setStreamLostLocked(n, lost)
-	n.needsStreamCheck = n.needsStreamCheck || limitsWait
-	return !lost
+	r.rooms[id] = newRoom
+	r.setStreamLostLocked(newRoom, isLost)
+	newRoom.needsStreamCheck = newRoom.needsStreamCheck || limitsUnconfirmed
+	return !isLost
 }
 
 // durableRecordTimeout is how long a recorder waits for a room that is being converted to be marked durable in its
@@ -399,8 +423,8 @@ const durableRecordTimeout = 30 * time.Second
 func (r *Recorder) drainAll() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	for _, n := range r.rooms {
-		r.drainRoom(n)
+	for _, room := range r.rooms {
+		r.drainRoom(room)
 	}
 }
 
@@ -414,19 +438,18 @@ func (r *Recorder) unsubscribeAll() {
 	r.PublishStreams.closeMatching(func(*streamConn) bool { return true })
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	for _, n := range r.rooms {
-		delete(r.rooms, n.id)
-		_ = n.sub.Unsubscribe() // fails only if the connection is closed
+	for _, room := range r.rooms {
+		delete(r.rooms, room.id)
+		_ = room.sub.Unsubscribe() // fails only if the connection is closed
 	}
 }
 
-// drainRoom ends the recording of a room, after the received messages are handled. The
-// caller must hold mu.
-func (r *Recorder) drainRoom(n *room) {
-	delete(r.rooms, n.id)
-	if err := n.sub.Drain(); err != nil {
-		_ = n.sub.Unsubscribe() // without a connection no more messages can arrive
+// drainRoom stops the recording of a room, after the received messages are handled. The caller must hold mu.
+func (r *Recorder) drainRoom(room *room) {
+	delete(r.rooms, room.id)
+	if err := room.sub.Drain(); err != nil {
+		_ = room.sub.Unsubscribe() // without a connection no more messages can arrive
 		return
 	}
-	r.draining[n] = true
+	r.draining[room] = true
 }

@@ -313,7 +313,7 @@ func (r *Recorder) refreshRoomUsage(n *room) {
 	}
 	state := s.CachedInfo().State
 	n.usage = roomUsage{measuredAt: at, bytes: int64(state.Bytes), oldest: state.FirstTime}
-	if cluster := s.CachedInfo().Cluster; cluster != nil && !n.wasPlain {
+	if cluster := s.CachedInfo().Cluster; cluster != nil && !n.wasConverted {
 		// senders open publish streams to the leader
 		n.usage.leader = cluster.Leader
 	}

@@ -82,8 +82,8 @@ func (m Message) rateTokens() int {
 // storeMessage checks whether a message may be stored, and sends it to the room's stream. It calls onResult once
 // with the result, or never if the result stays unknown.
 func (r *Recorder) storeMessage(n *room, m Message, onResult func(bus.Recorded)) {
-	if n.isState {
-		onResult = r.notingStoredValue(stateValue{n.id, m.Sender, m.Topic}, onResult)
+	if n.isStateRoom {
+		onResult = r.withFormerValueCleanup(stateValue{n.id, m.Sender, m.Topic}, onResult)
 	}
 	if rejection := r.publishToStream(n, m, onResult); rejection != nil {
 		onResult(*rejection)
@@ -98,7 +98,7 @@ func (r *Recorder) publishToStream(n *room, m Message, onResult func(bus.Recorde
 			"the room is encrypted and only accepts encrypted messages: send it with unibusctl room pub or the Go SDK")
 	}
 	header, err := storedHeaders(n.id, m.Sender, m.Header, r.cfg.View.Level())
-	isForJobs := n.isForJobs.Load()
+	isForJobs := n.isJobRoom.Load()
 	if isForJobs && m.fromSystem {
 		header = systemHeaders(m.Header)
 		err = nil
@@ -109,7 +109,7 @@ func (r *Recorder) publishToStream(n *room, m Message, onResult func(bus.Recorde
 	if err != nil {
 		return r.reject("malformed", bus.Invalid, err.Error())
 	}
-	if n.isState || isForJobs { // subscribers would otherwise wait for a sender's messages that were removed
+	if n.isStateRoom || isForJobs { // subscribers would otherwise wait for a sender's messages that were removed
 		delete(header, bus.OrderHeader)
 	}
 	out := &nats.Msg{Subject: bus.StoreSubject(n.id, m.Sender, m.Topic), Header: header, Data: m.Data}
@@ -117,7 +117,7 @@ func (r *Recorder) publishToStream(n *room, m Message, onResult func(bus.Recorde
 	if rejection := r.checkLimits(n, m, space); rejection != nil {
 		return rejection
 	}
-	if n.isState {
+	if n.isStateRoom {
 		if rejection := r.checkStateSpace(n, m.Sender, out); rejection != nil {
 			return rejection
 		}
@@ -252,9 +252,9 @@ func (r *Recorder) addPending(p *pendingMessage, m Message) (token string, rejec
 	if !r.hasCapacity(n, p.size) || (!idle && !n.limiter.AllowN(p.sentAt, m.rateTokens())) {
 		return "", r.rejectFor(reasonRateLimited, "quota", bus.Unavailable, roomOverloadText)
 	}
-	p.share = n.shareFor(m.RateKey, r.firstKeyOf)
+	p.senderShare = n.shareFor(m.RateKey, r.firstKeyOf)
 	// Shares do not apply to state rooms and job rooms, where a replaced value or a finished job frees its space again.
-	if !n.retention.IsSparse() && !p.share.reserve(p.storedSize, n.retention.WithDefaults(), p.sentAt) {
+	if !n.retention.IsSparse() && !p.senderShare.reserve(p.storedSize, n.retention.WithDefaults(), p.sentAt) {
 		return "", r.reject("share", bus.Conflict, shareExceededText(n.id, n.retention.WithDefaults(), p.storedSize))
 	}
 	p.lastSeqAtSend = n.lastSeq
@@ -285,7 +285,7 @@ func (r *Recorder) wakeTimerLoop() {
 func (r *Recorder) refundShare(p *pendingMessage) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	p.share.refund(p.storedSize, p.sentAt)
+	p.senderShare.refund(p.storedSize, p.sentAt)
 }
 
 // removePending removes a message from pending. It returns nil if the message is not there any
@@ -342,9 +342,9 @@ func (r *Recorder) handlePubAck(m *nats.Msg) {
 	case err == nil && ack.Error != nil && ack.Error.ErrorCode == errCodeSubjectInFlight:
 		r.refundShare(p)
 		p.onResult(*r.rejectFor(reasonSubjectInFlight, "condition", bus.Unavailable, subjectInFlightText))
-	case err == nil && ack.Error != nil && p.room.isState && stream.IsFull(ack.Error):
+	case err == nil && ack.Error != nil && p.room.isStateRoom && stream.IsFull(ack.Error):
 		p.onResult(*r.rejectFullState(p.room.id))
-	case err == nil && ack.Error != nil && p.room.isForJobs.Load() && stream.IsFull(ack.Error):
+	case err == nil && ack.Error != nil && p.room.isJobRoom.Load() && stream.IsFull(ack.Error):
 		p.onResult(*r.rejectFullJobRoom(p.room.id))
 	case err != nil || ack.Error != nil || ack.Stream != bus.RoomStream(p.room.id) || ack.Seq == 0:
 		r.refundShare(p)
