@@ -17,7 +17,8 @@ import (
 	"unibus.internal/bus"
 )
 
-// This file has the limits of job rooms, whose streams drop nothing. Package queues removes their finished jobs.
+// This file enforces the size limits of job rooms (rooms used as job queues), whose streams drop nothing. Package
+// queues removes their finished jobs.
 
 // Priority says how much of a job room a message may fill. The rest is reserved for the messages that empty a full room: a
 // failed job needs space for its dead letter, and a dead letter for its retry.
@@ -60,9 +61,10 @@ const (
 	spaceFull
 )
 
-// judgeJobSpace decides whether a room takes a message. inFlight are the bytes that this node has sent, and that the measurement may
-// lack. The other nodes are assumed to have sent as many.
-func judgeJobSpace(measured, inFlight, size, limit int64) jobSpace {
+// estimateJobSpace decides whether a message of the given size fits within limit. measured is the room's last measured
+// size. inFlight is the bytes that this node has sent and that the measurement may not include. The other nodes are
+// assumed to have sent as many.
+func estimateJobSpace(measured, inFlight, size, limit int64) jobSpace {
 	switch {
 	case measured+size > limit:
 		return spaceFull
@@ -72,24 +74,27 @@ func judgeJobSpace(measured, inFlight, size, limit int64) jobSpace {
 	return spaceFree
 }
 
-// checkJobSpace returns the rejection of a message for which a job room has no space, or nil. The caller must hold mu.
-func (r *Recorder) checkJobSpace(n *room, m Message, size int64) *bus.Recorded {
-	roomBytes := n.retention.WithDefaults().MaxBytes
-	largest := min(roomBytes/jobSizeDivisor, r.cfg.Conn.MaxPayload()-deadLetterOverhead)
-	if size > largest && !m.fromSystem {
+// checkJobSpace checks whether a message of size bytes fits into a job room (a room used as a job queue). It returns
+// the rejection for the sender, or nil if it fits. If the room is filling up, it also requests the removal of finished
+// jobs. The caller must hold mu.
+func (r *Recorder) checkJobSpace(room *room, m Message, size int64) *bus.Recorded {
+	roomBytes := room.retention.WithDefaults().MaxBytes
+	maxJobSize := min(roomBytes/jobSizeDivisor, r.cfg.Conn.MaxPayload()-deadLetterOverhead)
+	if size > maxJobSize && !m.fromSystem {
 		return r.reject("malformed", bus.Invalid,
 			fmt.Sprintf("the message is too large: this job room limits a job to %d bytes, including topic and "+
-				"headers, so that its dead letter fits if it fails", largest))
+				"headers, so that its dead letter fits if it fails", maxJobSize))
 	}
-	inFlight := max(n.usage.bytesSince, int64(n.pendingBytes))
-	mayShrink := n.usage.bytes+inFlight+size > FinishedJobsLimit(roomBytes) && r.cfg.RequestCleanup(n.id)
-	switch space := judgeJobSpace(n.usage.bytes, inFlight, size, m.Priority.limit(roomBytes)); {
+
+	inFlight := max(room.usage.bytesSince, int64(room.pendingBytes))
+	mayShrink := room.usage.bytes+inFlight+size > FinishedJobsLimit(roomBytes) && r.cfg.RequestCleanup(room.id)
+	switch space := estimateJobSpace(room.usage.bytes, inFlight, size, m.Priority.limit(roomBytes)); {
 	case space == spaceFree:
 		return nil
 	case space == spaceUnknown, mayShrink:
 		return r.reject("unavailable", bus.Unavailable, "the job room is nearly full, but space may be freed soon; try again")
 	}
-	return r.rejectFullJobRoom(n.id)
+	return r.rejectFullJobRoom(room.id)
 }
 
 func (r *Recorder) rejectFullJobRoom(id bus.RoomID) *bus.Recorded {
@@ -98,8 +103,9 @@ func (r *Recorder) rejectFullJobRoom(id bus.RoomID) *bus.Recorded {
 		"with: unibusctl room set "+string(id)+" --max-bytes SIZE")
 }
 
-// systemHeaders is storedHeaders for a dead letter or a retry in a job room. The size limit for headers does not apply, because
-// the job's own headers may have used it up, and the copy is all that remains of the job.
+// systemHeaders returns the headers with which a dead letter or a retry is stored in a job room. The size limit for
+// headers does not apply, because the job's own headers may have used it up, and this message is all that remains of
+// the job.
 func systemHeaders(in nats.Header) nats.Header {
 	out := nats.Header{}
 	maps.Copy(out, in)
@@ -116,11 +122,13 @@ const removeTimeout = 2 * time.Second
 // maxRemovals is how many deletions RemoveMessages has in flight. Each waits for the disks of a quorum.
 const maxRemovals = 64
 
-// RemoveMessages deletes messages of a job room, without overwriting their bytes. A message that is gone already is no error.
+// RemoveMessages deletes messages from a job room (a room used as a job queue), without overwriting their bytes. A
+// message that is already gone is not an error.
 func (r *Recorder) RemoveMessages(ctx context.Context, room bus.RoomID, seqs []uint64) error {
-	if rec, _, _ := r.cfg.View.State().Room(room); !rec.Retention.Jobs { // readers would take the gaps for lost messages
+	if rec, _, _ := r.cfg.View.State().Room(room); !rec.Retention.Jobs { // elsewhere, readers would see the gaps as data loss
 		return bus.E(bus.Conflict, "room %s is not a job room", room)
 	}
+
 	for batch := range slices.Chunk(seqs, maxRemovals) {
 		errs := make([]error, len(batch))
 		var removals sync.WaitGroup
@@ -135,23 +143,27 @@ func (r *Recorder) RemoveMessages(ctx context.Context, room bus.RoomID, seqs []u
 	return nil
 }
 
+// removeMessage deletes one message from a room's stream, without overwriting its bytes. It succeeds if the message is
+// already gone.
 func (r *Recorder) removeMessage(ctx context.Context, room bus.RoomID, seq uint64) error {
 	ctx, cancel := context.WithTimeout(ctx, removeTimeout)
 	defer cancel()
+
 	request := fmt.Appendf(nil, `{"seq":%d,"no_erase":true}`, seq)
 	reply, err := r.cfg.Conn.RequestWithContext(ctx, "$JS.API.STREAM.MSG.DELETE."+bus.RoomStream(room), request)
 	if err != nil {
 		return fmt.Errorf("remove message %d: %w", seq, err)
 	}
+
 	var response struct {
 		Error *jetstream.APIError `json:"error"`
 	}
 	if err := json.Unmarshal(reply.Data, &response); err != nil || response.Error == nil {
 		return err
 	}
-	// The server has several codes for a message that is gone.
-	left, err := r.getFromLeader(ctx, room, map[string]any{"seq": seq})
-	if left != nil || err != nil {
+	// The server has several error codes for a message that is already gone, so check whether it still exists.
+	remaining, err := r.getFromLeader(ctx, room, map[string]any{"seq": seq})
+	if remaining != nil || err != nil {
 		return fmt.Errorf("remove message %d: %w", seq, errors.Join(response.Error, err))
 	}
 	return nil

@@ -8,11 +8,11 @@ func TestJobRoomReservesSpace(t *testing.T) {
 	const largest = room/jobSizeDivisor + deadLetterOverhead
 	for p := PriorityJob; p < PriorityRetry; p++ {
 		full := p.limit(room)
-		if judgeJobSpace(full, 0, 1, p.limit(room)) != spaceFull || judgeJobSpace(full, 0, largest, (p+1).limit(room)) != spaceFree {
+		if estimateJobSpace(full, 0, 1, p.limit(room)) != spaceFull || estimateJobSpace(full, 0, largest, (p+1).limit(room)) != spaceFree {
 			t.Errorf("priority %d leaves no space for the next", p)
 		}
 	}
-	if got := judgeJobSpace(700, 20, 10, 750); got != spaceUnknown {
+	if got := estimateJobSpace(700, 20, 10, 750); got != spaceUnknown {
 		t.Errorf("with messages in flight: %d", got)
 	}
 }

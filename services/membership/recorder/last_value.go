@@ -21,6 +21,7 @@ import (
 func (r *Recorder) Last(ctx context.Context, room bus.RoomID, topic string) (*bus.StoredMessage, error) {
 	ctx, cancel := context.WithTimeout(ctx, streamTimeout)
 	defer cancel()
+
 	m, err := r.lastBySubject(ctx, room, bus.StoreTopic(room, topic))
 	if err != nil {
 		return nil, historyUnavailable(room, err)
@@ -28,7 +29,8 @@ func (r *Recorder) Last(ctx context.Context, room bus.RoomID, topic string) (*bu
 	if m == nil {
 		return nil, nil
 	}
-	if rec, _, _ := r.cfg.View.State().Room(room); rec.Hidden.Has(m.Sequence) {
+
+	if record, _, _ := r.cfg.View.State().Room(room); record.Hidden.Has(m.Sequence) {
 		return nil, historyUnavailable(room, errors.New("the newest message of the topic is being deleted"))
 	}
 	out, err := r.toStoredMessage(room, *m)
@@ -52,6 +54,7 @@ func (r *Recorder) getFromLeader(ctx context.Context, room bus.RoomID, query map
 	if err != nil {
 		return nil, err
 	}
+
 	var response struct {
 		Error   *jetstream.APIError `json:"error"`
 		Message struct {
@@ -70,6 +73,7 @@ func (r *Recorder) getFromLeader(ctx context.Context, room bus.RoomID, query map
 	case response.Error != nil:
 		return nil, response.Error
 	}
+
 	m := response.Message
 	out := &stream.Message{Subject: m.Subject, Sequence: m.Seq, At: m.Time, Data: m.Data}
 	if len(m.Header) > 0 {
@@ -78,29 +82,34 @@ func (r *Recorder) getFromLeader(ctx context.Context, room bus.RoomID, query map
 	return out, err
 }
 
-// startOfNewest returns the sequence after which to read in order to get a room's newest limit messages, ending at
-// last. In a state room or a job room, most sequences no longer have a message, so it
-// uses a binary search.
+// startOfNewest returns the sequence number after which to read in order to get a room's newest limit messages. last is
+// the room's newest sequence number.
 func (r *Recorder) startOfNewest(ctx context.Context, room bus.RoomID, last uint64, limit int) (uint64, error) {
 	want := uint64(limit)
 	low := uint64(0)
 	high := last - min(last, want)
+
 	if rec, _, _ := r.cfg.View.State().Room(room); !rec.Retention.IsSparse() {
 		return high, nil
 	}
+
+	// In a state room or a job room, most sequence numbers no longer have a message. Do a binary search for a position
+	// that is followed by exactly limit messages. The first probe is at 0, because most rooms fit into one page.
 	ctx, cancel := context.WithTimeout(ctx, streamTimeout)
 	defer cancel()
-	for after := low; low < high; after = low + (high-low)/2 { // begins with 0, because most rooms fit into a page
+	for after := low; low < high; after = low + (high-low)/2 {
+		// Fetch one message, whose header tells how many more follow it.
 		request := map[string]any{"seq": after + 1, "batch": 1, "next_by_subj": bus.StoreSubscribe(room)}
-		first, _, err := r.directGet(ctx, room, request)
+		firstMatch, _, err := r.directGet(ctx, room, request)
 		if err != nil {
 			return 0, historyUnavailable(room, err)
 		}
-		count := uint64(len(first))
+		count := uint64(len(firstMatch))
 		if count > 0 {
-			following, _ := strconv.ParseUint(first[0].Header.Get("Nats-Num-Pending"), 10, 64) // absent: none
+			following, _ := strconv.ParseUint(firstMatch[0].Header.Get("Nats-Num-Pending"), 10, 64) // 0 if the header is absent
 			count += following
 		}
+
 		switch {
 		case count == want:
 			return after, nil

@@ -17,8 +17,9 @@ import (
 // This file reads the history of some topics. Their sequences have gaps, so a reader cannot notice a message that a
 // lagging replica has left out. Therefore the stream's leader selects the messages.
 
-// Matching is like Messages, but returns only the messages whose topic matches one of filters. It sets Page.Through, and
-// sets Page.ExpiredTo whenever messages of any topic have expired since after.
+// Matching returns a page of up to limit stored messages whose topic matches one of filters. The page starts after the
+// sequence number after, or at the time since if that is set. It sets Page.Through, and sets Page.ExpiredTo if messages
+// of any topic have expired beyond after.
 func (r *Recorder) Matching(
 	ctx context.Context, room bus.RoomID, filters []string, after uint64, since time.Time, limit int,
 ) (Page, error) {
@@ -28,16 +29,20 @@ func (r *Recorder) Matching(
 	if err != nil {
 		return Page{}, historyUnavailable(room, err)
 	}
+
+	// Normally the leader selects the messages. If it has lost some, scan the history instead, which also reads the
+	// other replicas.
 	info := s.CachedInfo()
 	var page Page
-	if rec, _, _ := r.cfg.View.State().Room(room); hasUnexplainedGaps(rec, info.State) {
+	if record, _, _ := r.cfg.View.State().Room(room); hasUnexplainedGaps(record, info.State) {
 		page, err = r.scanMatching(ctx, room, filters, after, since, limit)
 	} else {
-		page, err = r.selectMatching(ctx, room, filters, after, since, limit, info.State.LastSeq)
+		page, err = r.selectMatchingOnLeader(ctx, room, filters, after, since, limit, info.State.LastSeq)
 	}
 	if err != nil {
 		return Page{}, err
 	}
+
 	page = r.withoutHidden(room, page, after, since)
 	if first := info.State.FirstSeq; since.IsZero() && first > max(after+1, info.Config.FirstSeq) {
 		page.ExpiredTo = first - 1
@@ -51,18 +56,23 @@ func hasUnexplainedGaps(room bus.Room, state jetstream.StreamState) bool {
 		state.NumDeleted > len(room.Hidden.Between(state.FirstSeq, state.LastSeq, math.MaxInt))
 }
 
-// selectMatching requests the matching messages up to the sequence last from the leader, one at a time. So its cost depends
-// on what it returns, and not on the traffic of other topics.
-func (r *Recorder) selectMatching(
+// selectMatchingOnLeader returns a page of the messages that match filters, starting after the sequence number after
+// (or at since, if set) and ending at last. It requests them from the stream's leader one at a time, so its cost
+// doesn't depend on the traffic of other topics.
+func (r *Recorder) selectMatchingOnLeader(
 	ctx context.Context, room bus.RoomID, filters []string, after uint64, since time.Time, limit int, last uint64,
 ) (Page, error) {
-	deadline := r.cfg.Now().Add(streamTimeout / 2) // then a short page is better than none
+	deadline := r.cfg.Now().Add(streamTimeout / 2) // after this, return a partial page instead of timing out
 	ctx, cancel := context.WithTimeout(ctx, streamTimeout)
 	defer cancel()
-	rec, _, _ := r.cfg.View.State().Room(room)
+
+	record, _, _ := r.cfg.View.State().Room(room)
 	page := Page{Messages: []bus.StoredMessage{}, Through: last}
 	size := 0
 	next := make([]*stream.Message, len(filters)) // the next message of each filter, or nil if it has no more
+
+	// Merge the filters' messages in sequence order. Each round refills the entries of next that were used, and takes
+	// the oldest.
 	for isFirst := true; ; isFirst = false {
 		var oldest *stream.Message
 		for i, filter := range filters {
@@ -76,7 +86,7 @@ func (r *Recorder) selectMatching(
 					return Page{}, historyUnavailable(room, err)
 				}
 			}
-			// Beyond last, a filter that has found nothing may have a message by now.
+			// Ignore messages beyond last, because a filter that found nothing earlier may have a match there by now.
 			m := next[i]
 			isInRange := m != nil && m.Sequence <= last
 			if isInRange && (oldest == nil || m.Sequence < oldest.Sequence) {
@@ -86,8 +96,9 @@ func (r *Recorder) selectMatching(
 		if oldest == nil {
 			return page, nil
 		}
+
 		after = oldest.Sequence
-		if rec.Hidden.Has(after) {
+		if record.Hidden.Has(after) {
 			continue
 		}
 		m, err := r.toStoredMessage(room, *oldest)
@@ -104,25 +115,27 @@ func (r *Recorder) selectMatching(
 	}
 }
 
-// scanMatching reads all messages until some match, and so also finds those that only other replicas have, and the lost ones.
+// scanMatching returns a page of the messages that match filters, by reading the room's whole history page by page
+// until some match. This also finds messages that the leader lacks, and reports those that are lost.
 func (r *Recorder) scanMatching(
 	ctx context.Context, room bus.RoomID, filters []string, after uint64, since time.Time, limit int,
 ) (Page, error) {
 	topics := &bus.TopicPermissions{Subscribe: filters}
 	page := Page{Messages: []bus.StoredMessage{}}
-	for ; len(page.Messages) == 0; since = (time.Time{}) {
-		all, err := r.readPage(ctx, room, after, since, MaxMessages)
+	for ; len(page.Messages) == 0; since = (time.Time{}) { // since applies only to the first read
+		unfiltered, err := r.readPage(ctx, room, after, since, MaxMessages)
 		if err != nil {
 			return Page{}, err
 		}
-		page.Lost = append(page.Lost, all.Lost...)
-		if len(all.Messages) == 0 {
+		page.Lost = append(page.Lost, unfiltered.Lost...)
+		if len(unfiltered.Messages) == 0 {
 			return page, nil
 		}
-		rec, _, _ := r.cfg.View.State().Room(room)
-		for _, m := range all.Messages {
+
+		record, _, _ := r.cfg.View.State().Room(room)
+		for _, m := range unfiltered.Messages {
 			after = m.Seq
-			if !topics.MaySubscribe(m.Topic) || rec.Hidden.Has(m.Seq) {
+			if !topics.MaySubscribe(m.Topic) || record.Hidden.Has(m.Seq) {
 				continue
 			}
 			page.Messages = append(page.Messages, m)
@@ -132,12 +145,15 @@ func (r *Recorder) scanMatching(
 		}
 		page.Through = after
 	}
+
+	// Drop the gaps that lie beyond the end of this page.
 	page.Lost = slices.DeleteFunc(page.Lost, func(g history.Gap) bool { return g.First > page.Through })
 	page.hasMore = true
 	return page, nil
 }
 
-// LatestMatching is like Latest, but returns only the messages whose topic matches one of filters.
+// LatestMatching returns up to limit of a room's newest messages whose topic matches one of filters, and fewer if they
+// are large.
 func (r *Recorder) LatestMatching(ctx context.Context, room bus.RoomID, filters []string, limit int) (Page, error) {
 	last, err := r.lastSequence(ctx, room)
 	if err != nil {
@@ -147,7 +163,9 @@ func (r *Recorder) LatestMatching(ctx context.Context, room bus.RoomID, filters 
 	if err != nil {
 		return Page{}, err
 	}
-	out := Page{Messages: []bus.StoredMessage{}, Last: last, Through: last}
+
+	// Read forward from start, dropping the oldest messages whenever the result exceeds a page.
+	result := Page{Messages: []bus.StoredMessage{}, Last: last, Through: last}
 	for after, size := start, 0; after < last; {
 		page, err := r.Matching(ctx, room, filters, after, time.Time{}, MaxMessages)
 		if err != nil {
@@ -155,21 +173,21 @@ func (r *Recorder) LatestMatching(ctx context.Context, room bus.RoomID, filters 
 		}
 		for _, m := range page.Messages {
 			if m.Seq <= last {
-				out.Messages = append(out.Messages, m)
+				result.Messages = append(result.Messages, m)
 				size += len(m.Data)
 			}
-			for len(out.Messages) > limit || isFullWithoutOldest(out.Messages, size) {
-				size -= len(out.Messages[0].Data)
-				out.Messages = out.Messages[1:]
+			for len(result.Messages) > limit || isFullWithoutOldest(result.Messages, size) {
+				size -= len(result.Messages[0].Data)
+				result.Messages = result.Messages[1:]
 			}
 		}
-		out.Lost = append(out.Lost, page.Lost...)
+		result.Lost = append(result.Lost, page.Lost...)
 		if !page.hasMore {
 			break
 		}
 		after = page.Through
 	}
-	return r.withoutHidden(room, out, start, time.Time{}), nil
+	return r.withoutHidden(room, result, start, time.Time{}), nil
 }
 
 // isFullWithoutOldest reports whether messages, whose payloads have size bytes, fill a page even without the first.
@@ -177,24 +195,29 @@ func isFullWithoutOldest(messages []bus.StoredMessage, size int) bool {
 	return len(messages) > 1 && size-len(messages[0].Data) >= maxPageBytes
 }
 
-// startOfNewestMatching returns a sequence after which a room has its newest limit matching messages, and few others. It
-// searches for the last sequence after which one filter alone has that many, because filters may overlap.
+// startOfNewestMatching returns a sequence number from which to read forward to get a room's newest limit messages that
+// match filters. The read may include some older matches too. last is the room's newest sequence number.
 func (r *Recorder) startOfNewestMatching(ctx context.Context, room bus.RoomID, filters []string, last uint64, limit int) (uint64, error) {
 	ctx, cancel := context.WithTimeout(ctx, streamTimeout)
 	defer cancel()
+
+	// For each filter, do a binary search for the latest position that is followed by at least limit matches. Filters
+	// may overlap, so their counts can't be added up.
 	low := uint64(0)
 	for _, filter := range filters {
 		for after, high := low, last; low < high; after = high - (high-low)/2 {
+			// Fetch one match, whose header tells how many more follow it.
 			request := map[string]any{"seq": after + 1, "batch": 1, "next_by_subj": bus.StoreTopic(room, filter)}
-			first, _, err := r.directGet(ctx, room, request)
+			firstMatch, _, err := r.directGet(ctx, room, request)
 			if err != nil {
 				return 0, historyUnavailable(room, err)
 			}
-			count := len(first)
+			count := len(firstMatch)
 			if count > 0 {
-				following, _ := strconv.Atoi(first[0].Header.Get("Nats-Num-Pending")) // absent: none
+				following, _ := strconv.Atoi(firstMatch[0].Header.Get("Nats-Num-Pending")) // 0 if the header is absent
 				count += following
 			}
+
 			switch {
 			case count < limit:
 				high = max(after, 1) - 1

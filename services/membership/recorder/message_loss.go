@@ -38,31 +38,35 @@ const (
 // isClosedByLoss reports whether a room rejects messages because its stream is missing. It checks whether the stream
 // has been restored, and reopens the room at once if so. Polling is necessary because a restore changes no record and
 // so causes no notification.
-func (r *Recorder) isClosedByLoss(n *room) bool {
+func (r *Recorder) isClosedByLoss(room *room) bool {
 	r.mu.Lock()
-	lost := n.loss.streamLost
-	probe := lost && r.cfg.Now().Sub(n.loss.probedAt) >= minProbeInterval
+	lost := room.loss.streamLost
+	shouldProbe := lost && r.cfg.Now().Sub(room.loss.probedAt) >= minProbeInterval
 	r.mu.Unlock()
-	if !probe {
+	if !shouldProbe {
 		return lost
 	}
+
 	ctx, cancel := context.WithTimeout(context.Background(), usageTimeout) //nolint:forbidigo // a message has no context
 	defer cancel()
-	s, err := r.js.Stream(ctx, bus.RoomStream(n.id))
+	s, err := r.js.Stream(ctx, bus.RoomStream(room.id))
+
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	n.loss.probedAt = r.cfg.Now()
-	if err != nil || !n.loss.streamLost {
-		return n.loss.streamLost
+	room.loss.probedAt = r.cfg.Now()
+	if err != nil || !room.loss.streamLost {
+		return room.loss.streamLost
 	}
+
+	// The stream exists again. Reopen the room if its configuration is right.
 	info := s.CachedInfo()
-	if history.Verify(info.Config, history.Stream(n.id, n.retention, n.level)) != nil {
+	if history.Verify(info.Config, history.Stream(room.id, room.retention, room.level)) != nil {
 		return true
 	}
-	r.setStreamLostLocked(n, false)
-	n.needsStreamCheck = true                     // syncRooms sets its limits
-	if info.State.LastSeq == 0 && n.lastSeq > 0 { // see wasRecreatedEmpty
-		r.recordSequenceReset(n, 0)
+	r.setStreamLostLocked(room, false)
+	room.needsStreamCheck = true                     // syncRooms sets its limits
+	if info.State.LastSeq == 0 && room.lastSeq > 0 { // the stream was recreated empty, not restored
+		r.recordSequenceReset(room, 0)
 	}
 	return false
 }
@@ -73,15 +77,16 @@ func (r *Recorder) watchLostRooms(ctx context.Context) {
 	for stream.Pause(ctx, lostRoomInterval) == nil {
 		var lost []*room
 		r.mu.Lock()
-		for _, n := range r.rooms {
-			if n.loss.streamLost {
-				lost = append(lost, n)
+		for _, room := range r.rooms {
+			if room.loss.streamLost {
+				lost = append(lost, room)
 			}
 		}
 		r.mu.Unlock()
-		for _, n := range lost {
+
+		for _, room := range lost {
 			if ctx.Err() == nil {
-				r.isClosedByLoss(n)
+				r.isClosedByLoss(room) // reopens the room if its stream is back
 			}
 		}
 	}
@@ -90,15 +95,15 @@ func (r *Recorder) watchLostRooms(ctx context.Context) {
 const streamLostText = "the room has lost its stored messages, and takes no new ones until an admin restores it"
 
 // setStreamLostLocked closes a room whose stream is gone, or opens it again. The caller holds mu.
-func (r *Recorder) setStreamLostLocked(n *room, lost bool) {
+func (r *Recorder) setStreamLostLocked(room *room, lost bool) {
 	switch {
-	case lost && !n.loss.streamLost:
-		r.cfg.Log.Error("a room has lost its stored messages, and takes no new ones", "room", n.id, "next", restoreHint(n.id))
-	case !lost && n.loss.streamLost:
-		r.cfg.Log.Info("a room that had lost its messages has a stream again", "room", n.id)
+	case lost && !room.loss.streamLost:
+		r.cfg.Log.Error("a room has lost its stored messages, and takes no new ones", "room", room.id, "next", restoreHint(room.id))
+	case !lost && room.loss.streamLost:
+		r.cfg.Log.Info("a room that had lost its messages has a stream again", "room", room.id)
 	}
-	n.loss.streamLost = lost
-	n.needsStreamCheck = lost
+	room.loss.streamLost = lost
+	room.needsStreamCheck = lost
 }
 
 func restoreHint(id bus.RoomID) string {
@@ -117,46 +122,49 @@ func (r *Recorder) detectSequenceReset(p *pendingMessage, seq uint64) {
 
 // recordSequenceReset records that the stream of a room was reset, and is now at this sequence. The caller holds
 // mu.
-func (r *Recorder) recordSequenceReset(n *room, seq uint64) {
-	r.cfg.Log.Error("a room has lost stored messages, and reuses their sequence numbers", "room", n.id, "from", seq,
-		"to", n.lastSeq, "next", restoreHint(n.id))
-	n.loss.resetAt = r.cfg.Now()
-	n.lastSeq = seq
+func (r *Recorder) recordSequenceReset(room *room, seq uint64) {
+	r.cfg.Log.Error("a room has lost stored messages, and reuses their sequence numbers", "room", room.id, "from", seq,
+		"to", room.lastSeq, "next", restoreHint(room.id))
+	room.loss.resetAt = r.cfg.Now()
+	room.lastSeq = seq
 }
 
 // wasRecreatedEmpty reports whether a room's lost stream has been replaced by an empty one. Operator
 // commands never do that, but an older release does, and so does a service that never saw the room.
-func (r *Recorder) wasRecreatedEmpty(ctx context.Context, n *room) bool {
+func (r *Recorder) wasRecreatedEmpty(ctx context.Context, room *room) bool {
 	r.mu.Lock()
-	closed := n.loss.streamLost
-	had := n.lastSeq > 0
+	isLost := room.loss.streamLost
+	hadMessages := room.lastSeq > 0
 	r.mu.Unlock()
-	if !closed || !had {
+	if !isLost || !hadMessages {
 		return false
 	}
-	newest, err := r.lastSequence(ctx, n.id)
+
+	newest, err := r.lastSequence(ctx, room.id)
 	return err == nil && newest == 0
 }
 
-// detectMissingStreams reports whether a stream has disappeared, given the account's current number of streams. It
-// allows for rooms that were created or purged. If one has, it marks every room so that recordRoom checks its stream.
-// As long as nothing is lost, this needs no extra request.
-func (r *Recorder) detectMissingStreams(streams int) (fewer bool) {
+// detectMissingStreams reports whether a stream has disappeared since the last call, given the account's current number
+// of streams. If so, it marks every room so that recordRoom checks its stream. Comparing counts avoids a request per
+// room while nothing is lost.
+func (r *Recorder) detectMissingStreams(streamCount int) (isMissing bool) {
+	// Subtract the streams that rooms should have. The remainder doesn't change when rooms are created or purged.
 	for _, room := range r.cfg.View.State().DurableRooms() {
 		if !room.Purged {
-			streams--
+			streamCount--
 		}
 	}
+
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	fewer = streams < r.otherStreams
-	if fewer {
-		for _, n := range r.rooms {
-			n.needsStreamCheck = true
+	isMissing = streamCount < r.otherStreams
+	if isMissing {
+		for _, room := range r.rooms {
+			room.needsStreamCheck = true
 		}
 	}
-	r.otherStreams = streams
-	return fewer
+	r.otherStreams = streamCount
+	return isMissing
 }
 
 // Conditions reports the rooms that have lost messages or cannot be recorded. It counts the rooms without naming them, because
@@ -164,32 +172,36 @@ func (r *Recorder) detectMissingStreams(streams int) (fewer bool) {
 func (r *Recorder) Conditions() (out []bus.NodeFault) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	closed, reset := 0, 0
-	for _, n := range r.rooms {
-		if n.loss.streamLost {
-			closed++
-		} else if r.cfg.Now().Sub(n.loss.resetAt) < lossReportPeriod {
-			reset++
+
+	lostRooms, resetRooms := 0, 0
+	for _, room := range r.rooms {
+		if room.loss.streamLost {
+			lostRooms++
+		} else if r.cfg.Now().Sub(room.loss.resetAt) < lossReportPeriod {
+			resetRooms++
 		}
 	}
-	if closed > 0 {
+
+	if lostRooms > 0 {
 		out = append(out, bus.NodeFault{
 			Code: condition.RoomLost,
-			What: fmt.Sprintf("%d durable rooms have lost their stored messages and take no new ones", closed),
+			What: fmt.Sprintf("%d durable rooms have lost their stored messages and take no new ones", lostRooms),
 			Next: "unibusctl cluster check --deep",
 		})
 	}
-	if reset > 0 {
+	if resetRooms > 0 {
 		out = append(out, bus.NodeFault{
 			Code: condition.RoomReset,
-			What: fmt.Sprintf("%d durable rooms have lost stored messages", reset),
+			What: fmt.Sprintf("%d durable rooms have lost stored messages", resetRooms),
 			Next: "journalctl -u unibus-membership | grep lost",
 		})
 	}
-	if others := int(r.unrecorded.Load()) - closed; r.unrecordedFor.Observe(others > 0, r.cfg.Now()) >= unrecordedGrace {
+
+	// Lost rooms also count as unrecorded, but are reported above.
+	if unrecordedRooms := int(r.unrecorded.Load()) - lostRooms; r.unrecordedFor.Observe(unrecordedRooms > 0, r.cfg.Now()) >= unrecordedGrace {
 		out = append(out, bus.NodeFault{
 			Code: condition.RoomsUnrecorded,
-			What: fmt.Sprintf("it cannot store messages for %d of the durable rooms", others),
+			What: fmt.Sprintf("it cannot store messages for %d of the durable rooms", unrecordedRooms),
 			Next: "journalctl -u unibus-membership",
 		})
 	}

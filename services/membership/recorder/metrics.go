@@ -20,13 +20,14 @@ type metrics struct {
 }
 
 func newMetrics(reg prometheus.Registerer) *metrics {
-	made := promauto.With(reg)
+	factory := promauto.With(reg)
 	gauge := func(name, help string) prometheus.Gauge {
-		return made.NewGauge(prometheus.GaugeOpts{Name: name, Help: help})
+		return factory.NewGauge(prometheus.GaugeOpts{Name: name, Help: help})
 	}
 	counter := func(name, help string) prometheus.Counter {
-		return made.NewCounter(prometheus.CounterOpts{Name: name, Help: help})
+		return factory.NewCounter(prometheus.CounterOpts{Name: name, Help: help})
 	}
+
 	m := &metrics{
 		rooms: gauge("unibus_recorder_rooms", "Durable rooms (rooms that store their messages) known to this node."),
 		unrecorded: gauge("unibus_recorder_unrecorded_rooms",
@@ -38,7 +39,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 		duplicates:     counter("unibus_recorder_duplicates_total", "Messages to durable rooms that were ignored as duplicates."),
 		streamErrors:   counter("unibus_recorder_stream_errors_total", "Failed attempts to open the stream of a durable room."),
 		publishStreams: gauge("unibus_recorder_lines", "Dedicated connections that clients have opened to publish to durable rooms at a high rate."),
-		rejected: made.NewCounterVec(prometheus.CounterOpts{
+		rejected: factory.NewCounterVec(prometheus.CounterOpts{
 			Name: "unibus_recorder_refused_total",
 			Help: "Messages that a durable room did not accept. Client errors are malformed, forbidden, clear_text (the room requires " +
 				"encryption) and condition (wrong expected sequence number). Limits are rate, quota, full (no message is old enough to " +
@@ -46,11 +47,12 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 				"still being removed), not_sent, no_leader, not_stored, lost (the stream is gone) and unknown (timed out, so it may " +
 				"have been stored).",
 		}, []string{"why"}),
-		storeDuration: made.NewHistogram(prometheus.HistogramOpts{
+		storeDuration: factory.NewHistogram(prometheus.HistogramOpts{
 			Name: "unibus_recorder_duration_seconds", Help: "Time from the arrival of a message until a quorum has stored it.",
 			Buckets: []float64{.0005, .001, .0025, .005, .01, .025, .05, .1, .25, .5, 1, 2},
 		}),
 	}
+
 	for _, why := range []string{
 		"malformed", "clear_text", "forbidden", "unavailable", "quota", "full", "share",
 		"rate", "not_sent", "no_leader", "not_stored", "lost", "unknown", "condition",

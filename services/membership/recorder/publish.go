@@ -61,12 +61,14 @@ const (
 func (r *Recorder) Publish(ctx context.Context, id bus.RoomID, m Message) bus.Recorded {
 	ctx, cancel := context.WithTimeout(ctx, publishTimeout)
 	defer cancel()
-	n := r.waitForRoom(ctx, id)
-	if n == nil {
+
+	room := r.waitForRoom(ctx, id)
+	if room == nil {
 		return bus.Recorded{Code: bus.Unavailable, Detail: "this node cannot store messages for the room right now"}
 	}
+
 	done := make(chan bus.Recorded, 1)
-	r.storeMessage(n, m, func(result bus.Recorded) { done <- result })
+	r.storeMessage(room, m, func(result bus.Recorded) { done <- result })
 	select {
 	case result := <-done:
 		return result
@@ -84,6 +86,7 @@ func (r *Recorder) LastMessage(
 	if err != nil {
 		return nil, historyUnavailable(id, err)
 	}
+
 	m, err := s.GetLastMsgForSubject(ctx, bus.StoreSubject(id, sender, topic))
 	switch {
 	case errors.Is(err, jetstream.ErrMsgNotFound):
@@ -106,12 +109,13 @@ func (r *Recorder) MaxPayload(retention bus.Retention) int {
 func (r *Recorder) waitForRoom(ctx context.Context, id bus.RoomID) *room {
 	ctx, cancel := context.WithTimeout(ctx, newRoomTimeout)
 	defer cancel()
+
 	for {
 		r.mu.Lock()
-		n := r.rooms[id]
+		room := r.rooms[id]
 		r.mu.Unlock()
-		if n != nil || stream.Pause(ctx, newRoomPollInterval) != nil {
-			return n
+		if room != nil || stream.Pause(ctx, newRoomPollInterval) != nil {
+			return room
 		}
 	}
 }

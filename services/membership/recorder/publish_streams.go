@@ -37,7 +37,7 @@ type PublishStreams struct {
 	mu      sync.Mutex
 	conns   map[*streamConn]struct{}
 	lastCID uint64
-	closed  bool // the recorder has ended
+	closed  bool // the recorder has stopped
 
 	queuedBytes int // size of all messages that wait for a batch; guarded by the recorder's mu
 }
@@ -72,12 +72,12 @@ func newPublishStreams(r *Recorder) *PublishStreams {
 
 // Serve accepts a publish stream on conn and stores its messages until it is closed. The caller must have read the HTTP
 // upgrade request from conn, and nothing beyond it.
-func (s *PublishStreams) Serve(conn net.Conn, who Caller) {
+func (s *PublishStreams) Serve(conn net.Conn, caller Caller) {
 	now := s.r.cfg.Now()
 	c := &streamConn{
-		caller: who, conn: conn, out: line.NewOutbox(conn, maxUnreadAckBytes), closed: make(chan struct{}),
+		caller: caller, conn: conn, out: line.NewOutbox(conn, maxUnreadAckBytes), closed: make(chan struct{}),
 		slots:   make(chan struct{}, maxQueuedPerStream),
-		session: access.Session{Start: now, Revision: who.Access.Newest, Ends: who.Access.CredentialExpiry(), Rooms: who.Access.Rooms},
+		session: access.Session{Start: now, Revision: caller.Access.Newest, Ends: caller.Access.CredentialExpiry(), Rooms: caller.Access.Rooms},
 	}
 	c.lastActive.Store(now.UnixNano())
 	c.close = sync.OnceFunc(func() {
@@ -85,12 +85,13 @@ func (s *PublishStreams) Serve(conn net.Conn, who Caller) {
 		line.ForceClose(conn)
 	})
 	defer c.close()
+
 	if !s.addConn(c) {
 		return
 	}
 	defer s.removeConn(c)
-	// From here on Changed sees the stream. This check covers the access changes made since the request
-	// was authenticated.
+	// From here on, Changed closes this stream if its user loses access. Check for access changes between the
+	// authentication of the request and now.
 	if err := s.r.cfg.View.Recheck(func(state access.State) error {
 		if s.exceedsAccess(state, c) {
 			return errWriteForbidden
@@ -99,23 +100,28 @@ func (s *PublishStreams) Serve(conn net.Conn, who Caller) {
 	}); err != nil {
 		return
 	}
-	left := maxStreamLifetime
+
+	// Close the stream when it reaches its maximum age, or when the user's credential expires.
+	lifetime := maxStreamLifetime
 	if c.session.Ends != 0 {
-		left = min(left, time.Unix(c.session.Ends, 0).Sub(now))
+		lifetime = min(lifetime, time.Unix(c.session.Ends, 0).Sub(now))
 	}
-	defer time.AfterFunc(left, c.close).Stop()
+	defer time.AfterFunc(lifetime, c.close).Stop()
+
 	if _, err := conn.Write([]byte("HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: " + line.Protocol + "\r\n\r\n")); err != nil {
 		return
 	}
 	s.readLoop(c)
 }
 
+// addConn registers c and assigns its connection ID. It returns false if the recorder has shut down.
 func (s *PublishStreams) addConn(c *streamConn) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.closed {
 		return false
 	}
+
 	s.lastCID++
 	c.cid = s.lastCID
 	s.conns[c] = struct{}{}
@@ -140,11 +146,14 @@ func (s *PublishStreams) exceedsAccess(state access.State, c *streamConn) bool {
 // has applied the change, and before the change is acknowledged.
 func (s *PublishStreams) Changed(change access.Change) {
 	state := s.r.cfg.View.State()
+
+	// Act as if there were other traffic, so that rate limits apply to publish streams again and they can't delay the
+	// change.
 	s.r.mu.Lock()
-	// reapply rate limits, so that the change is not delayed
 	s.r.contention.otherRoomAt = state.Now
 	s.r.contention.otherSenderAt = state.Now
 	s.r.mu.Unlock()
+
 	s.closeMatching(func(c *streamConn) bool {
 		isAffected := change.User == bus.UserKey{} || change.User == c.caller.Key
 		return isAffected && s.exceedsAccess(state, c)
@@ -174,15 +183,19 @@ func (s *PublishStreams) shutdown() {
 	s.closeMatching(func(*streamConn) bool { return true })
 }
 
-// listConns returns the publish streams that match q. If q.Close is set, it also closes them.
+// listConns returns the publish streams (direct connections from clients) that match q. If q.Close is set, it also
+// closes them.
 func (s *PublishStreams) listConns(q line.Query) []bus.ConnectionInfo {
 	out := []bus.ConnectionInfo{}
+
+	// closeMatching visits every open stream, and closes it if the callback returns true.
 	s.closeMatching(func(c *streamConn) bool {
 		isOtherUser := q.User != nil && *q.User != c.caller.Key
 		isOtherConn := q.CID != 0 && q.CID != c.cid
 		if isOtherUser || isOtherConn {
 			return false
 		}
+
 		out = append(out, bus.ConnectionInfo{
 			Server: s.r.cfg.View.Config().Node, CID: c.cid, SignPub: c.caller.Key, NKey: c.caller.Key.NKey(), Line: true,
 			Address: c.caller.From, Since: c.session.Start.UTC(), LastActivity: time.Unix(0, c.lastActive.Load()).UTC(),
@@ -194,30 +207,37 @@ func (s *PublishStreams) listConns(q line.Query) []bus.ConnectionInfo {
 	return out
 }
 
-// readLoop stores messages until the stream is closed.
+// readLoop reads messages from a publish stream and queues them for storing, until the connection closes or is idle for
+// too long.
 func (s *PublishStreams) readLoop(c *streamConn) {
 	in := bufio.NewReaderSize(c.conn, streamReadBufferSize)
-	var until time.Time
+	var readDeadline time.Time
 	for {
+		// Extend the idle timeout, but not for every message.
 		now := s.r.cfg.Now()
-		if until.Sub(now) < streamIdleTimeout/2 {
-			until = now.Add(streamIdleTimeout)
-			_ = c.conn.SetReadDeadline(until) // fails only if it is closed
+		if readDeadline.Sub(now) < streamIdleTimeout/2 {
+			readDeadline = now.Add(streamIdleTimeout)
+			_ = c.conn.SetReadDeadline(readDeadline) // fails only if the connection is closed
 		}
+
 		m, size, err := line.NextMessage(in)
-		if limit, ok := errors.AsType[*line.LimitError](err); ok {
-			(&queuedMessage{conn: c, id: limit.ID}).sendAck(*s.r.reject("malformed", bus.Invalid, limit.Reason))
+		if limitErr, ok := errors.AsType[*line.LimitError](err); ok {
+			// The message is too large, but the stream is still usable.
+			(&queuedMessage{conn: c, id: limitErr.ID}).sendAck(*s.r.reject("malformed", bus.Invalid, limitErr.Reason))
 			continue
 		}
 		if err != nil {
 			c.queuedWG.Wait() // store the queued messages even if the client has disconnected
 			return
 		}
+
+		// Wait for a free slot in this connection's queue.
 		select {
 		case c.slots <- struct{}{}:
-		case <-c.closed: // what is left in the buffer came too late
+		case <-c.closed: // drop the messages that are still buffered
 			return
 		}
+
 		c.lastActive.Store(now.UnixNano())
 		c.messages.Add(1)
 		c.bytes.Add(int64(len(m.Data)))
@@ -254,12 +274,13 @@ type batch struct {
 	flushing bool // flushBatch is running
 }
 
-// complete notes that a message was acked or has timed out. It reports whether the next batch must be
-// flushed.
+// complete is called when the pending message p is acked or times out. If p was the last message in flight and others
+// are waiting, it marks the batch as flushing and returns true. The caller must then run flushBatch.
 func (b *batch) complete(p *pendingMessage) bool {
 	if p != b.last {
 		return false
 	}
+
 	b.last = nil
 	if b.flushing || len(b.waiting) == 0 {
 		return false
@@ -268,30 +289,33 @@ func (b *batch) complete(p *pendingMessage) bool {
 	return true
 }
 
-// enqueue sends a message at once, or queues it for the next batch.
+// enqueue handles a message that arrived on a publish stream. It sends the message to JetStream at once if the room has
+// no batch in flight, and otherwise adds it to the room's next batch. It rejects the message if too much is queued, or
+// if this node can't accept it for the room.
 func (s *PublishStreams) enqueue(q *queuedMessage, id bus.RoomID) {
 	r := s.r
 	r.mu.Lock()
-	n := r.rooms[id]
-	if n != nil && n.wasConverted {
-		n = nil
+	room := r.rooms[id]
+	if room != nil && room.wasConverted {
+		room = nil // a formerly plain room has subscribers that publish streams would bypass
 	}
-	waits := n != nil && (n.batch.last != nil || n.batch.flushing)
-	full := waits && s.queuedBytes+q.size() > maxPendingBytes
-	if waits && !full {
-		n.batch.waiting = append(n.batch.waiting, q)
+	mustWait := room != nil && (room.batch.last != nil || room.batch.flushing)
+	isQueueFull := mustWait && s.queuedBytes+q.size() > maxPendingBytes
+	if mustWait && !isQueueFull {
+		room.batch.waiting = append(room.batch.waiting, q)
 		s.queuedBytes += q.size()
 	}
 	r.mu.Unlock()
+
 	switch {
-	case n == nil:
+	case room == nil:
 		s.finishMessage(q, func() {
 			q.sendAck(bus.Recorded{Code: bus.Unavailable, Detail: "this node cannot take messages for the room on a publish stream now"})
 		})
-	case full:
+	case isQueueFull:
 		s.finishMessage(q, func() { q.sendAck(*r.rejectFor(reasonRateLimited, "quota", bus.Unavailable, roomOverloadText)) })
-	case !waits:
-		s.finishMessage(q, func() { s.sendQueued(n, q, new(time.Time), func() bool { return false }) })
+	case !mustWait:
+		s.finishMessage(q, func() { s.sendQueued(room, q, new(time.Time), func() bool { return false }) })
 	}
 }
 
@@ -302,47 +326,53 @@ func (s *PublishStreams) finishMessage(q *queuedMessage, do func()) {
 	q.conn.queuedWG.Done()
 }
 
-// flushBatch sends the next batch of a room.
-func (s *PublishStreams) flushBatch(n *room) {
+// flushBatch sends the messages that are waiting in a room's batch to JetStream. It repeats if more are waiting and
+// none is in flight, because no ack would then trigger the next flush.
+func (s *PublishStreams) flushBatch(room *room) {
 	r := s.r
 	var blockedSince time.Time // see waitForCapacity
 	for again := true; again; {
 		r.mu.Lock()
-		next := n.batch.waiting
-		n.batch.waiting = nil
-		for _, q := range next {
+		messages := room.batch.waiting
+		room.batch.waiting = nil
+		for _, q := range messages {
 			s.queuedBytes -= q.size()
 		}
 		r.mu.Unlock()
-		for i, q := range next {
-			s.finishMessage(q, func() { s.sendQueued(n, q, &blockedSince, func() bool { return i < len(next)-1 }) })
+
+		for i, q := range messages {
+			s.finishMessage(q, func() { s.sendQueued(room, q, &blockedSince, func() bool { return i < len(messages)-1 }) })
 		}
+
 		r.mu.Lock()
-		again = n.batch.last == nil && len(n.batch.waiting) > 0 // all of them were refused, or answered already
-		n.batch.flushing = again
+		again = room.batch.last == nil && len(room.batch.waiting) > 0
+		room.batch.flushing = again
 		r.mu.Unlock()
 	}
 }
 
-// sendQueued sends a message to JetStream if its publish stream is still open. The sender is authorized
-// here rather than on receipt, so that access changes never wait for queued messages.
-func (s *PublishStreams) sendQueued(n *room, q *queuedMessage, blockedSince *time.Time, more func() bool) {
+// sendQueued sends a message to JetStream if its publish stream is still open, or else drops it. The sender is
+// authorized here rather than on receipt, so that access changes never wait for queued messages. blockedSince and
+// hasMore describe the message's queue, for waitForCapacity.
+func (s *PublishStreams) sendQueued(room *room, q *queuedMessage, blockedSince *time.Time, hasMore func() bool) {
 	r := s.r
 	select {
 	case <-q.conn.closed:
-		return // its sender repeats it elsewhere
+		return // the sender republishes it over NATS
 	default:
 	}
+
 	if _, err := bus.ParseTopic(q.Topic); err != nil {
 		q.sendAck(*r.reject("malformed", bus.Invalid, err.Error()))
 		return
 	}
-	r.waitForCapacity(n, q.size(), blockedSince, more)
-	if r.cfg.Now().Sub(q.receivedAt) > maxQueueWait { // the sender has repeated it already
+
+	r.waitForCapacity(room, q.size(), blockedSince, hasMore)
+	if r.cfg.Now().Sub(q.receivedAt) > maxQueueWait { // the sender has already retried it
 		q.sendAck(*r.rejectFor(reasonRateLimited, "quota", bus.Unavailable, roomOverloadText))
 		return
 	}
-	r.storeMessage(n, q.Message, q.sendAck)
+	r.storeMessage(room, q.Message, q.sendAck)
 }
 
 // subscribeQueries subscribes to the requests that list or close publish streams.

@@ -42,7 +42,7 @@ type watchedHook struct {
 // silenceAlert is the latest silence alert that the nodes have published about a hook. It is zero if there is none.
 type silenceAlert struct {
 	isFiring  bool
-	since, at time.Time
+	since, at time.Time // when the silence became overdue, and when the alert was stored
 	seq       uint64
 }
 
@@ -50,21 +50,24 @@ type silenceAlert struct {
 // Call it periodically. Several nodes may do so concurrently; the room stores each alert only once.
 func (w *SilenceWatcher) Check(ctx context.Context) {
 	state := w.Recorder.cfg.View.State()
+
+	// Rebuild the cache on each call, so that hooks that are no longer watched drop out of it.
 	watched := map[bus.UserKey]*watchedHook{}
-	for _, u := range state.HooksOf("") {
-		if u.Hook.ExpectSeconds <= 0 || !access.AcceptsAnnouncements(state, u.Hook.Room) || ctx.Err() != nil {
+	for _, hookUser := range state.HooksOf("") {
+		if hookUser.Hook.ExpectSeconds <= 0 || !access.AcceptsAnnouncements(state, hookUser.Hook.Room) || ctx.Err() != nil {
 			continue
 		}
-		h := w.hooks[u.Key]
-		if h == nil {
-			h = &watchedHook{lastMessageAt: u.CreatedAt}
+
+		cached := w.hooks[hookUser.Key]
+		if cached == nil {
+			cached = &watchedHook{lastMessageAt: hookUser.CreatedAt}
 		}
-		watched[u.Key] = h
-		if h.hasNoOpenAlert && !isSilent(u.User, h.lastMessageAt, state.Now) {
+		watched[hookUser.Key] = cached
+		if cached.hasNoOpenAlert && !isSilent(hookUser.User, cached.lastMessageAt, state.Now) {
 			continue
 		}
-		if err := w.checkHook(ctx, u.User, h, state.Now); err != nil {
-			w.Recorder.cfg.Log.Warn("cannot check whether a hook is silent", "room", u.Hook.Room, "hook", u.Hook.Name, "err", err)
+		if err := w.checkHook(ctx, hookUser.User, cached, state.Now); err != nil {
+			w.Recorder.cfg.Log.Warn("cannot check whether a hook is silent", "room", hookUser.Hook.Room, "hook", hookUser.Hook.Name, "err", err)
 		}
 	}
 	w.hooks = watched
@@ -88,32 +91,37 @@ func (a silenceAlert) needsUpdate(u bus.User, lastMessageAt, now time.Time) bool
 	return !a.isFiring || silenceDeadline(u, lastMessageAt).Unix() > a.since.Unix() || now.Sub(a.at) >= silenceReminderInterval
 }
 
-func (w *SilenceWatcher) checkHook(ctx context.Context, u bus.User, h *watchedHook, now time.Time) error {
+// checkHook publishes, repeats or resolves the silence alert for one webhook, u, depending on when it last posted. It
+// updates cached with what it reads from the room.
+func (w *SilenceWatcher) checkHook(ctx context.Context, u bus.User, cached *watchedHook, now time.Time) error {
 	ctx, cancel := context.WithTimeout(ctx, silenceCheckTimeout)
 	defer cancel()
 	r := w.Recorder
 	topic := "alert.silence." + string(u.Handle)
-	h.hasNoOpenAlert = false
-	// The alert is read first. Then a node that sees another node's resolution also sees the message that has caused it.
+	cached.hasNoOpenAlert = false
+	// Read the last alert before the hook's newest message. A node that sees another node's resolution then also sees
+	// the message that caused it.
 	stored, err := r.LastMessage(ctx, u.Hook.Room, bus.SystemKey(), topic)
 	if err != nil {
 		return err
 	}
-	last := silenceAlert{at: stored.Time, seq: stored.Sequence}
-	all := hook.ReadReport(topic, stored.Header.Get(hook.AlertsHeader), stored.Data, nil).Alerts
-	if stored.Sequence > 0 && len(all) > 0 { // under this topic, the empty text of a missing message would read as an alert
-		last.isFiring = all[0].Firing
-		last.since = all[0].Since
+	lastAlert := silenceAlert{at: stored.Time, seq: stored.Sequence}
+	alerts := hook.ReadReport(topic, stored.Header.Get(hook.AlertsHeader), stored.Data, nil).Alerts
+	if stored.Sequence > 0 && len(alerts) > 0 { // under this topic, the empty text of a missing message would read as an alert
+		lastAlert.isFiring = alerts[0].Firing
+		lastAlert.since = alerts[0].Since
 	}
+
 	newest, err := r.LastMessage(ctx, u.Hook.Room, u.Key, ">")
 	if err != nil {
 		return err
 	}
-	if newest.Time.After(h.lastMessageAt) {
-		h.lastMessageAt = newest.Time
+	if newest.Time.After(cached.lastMessageAt) {
+		cached.lastMessageAt = newest.Time
 	}
-	if last.needsUpdate(u, h.lastMessageAt, now) {
-		m := newSilenceMessage(u, h.lastMessageAt, last, now)
+
+	if lastAlert.needsUpdate(u, cached.lastMessageAt, now) {
+		m := newSilenceMessage(u, cached.lastMessageAt, lastAlert, now)
 		data, _, report := m.Encode(bus.MaxHeaderBytes)
 		result := r.Publish(ctx, u.Hook.Room, Message{
 			Sender: bus.SystemKey(), RateKey: bus.SystemKey(), Topic: topic, Data: data, fromSystem: true,
@@ -124,35 +132,38 @@ func (w *SilenceWatcher) checkHook(ctx context.Context, u bus.User, h *watchedHo
 		}
 		return nil
 	}
-	h.hasNoOpenAlert = !last.isFiring
+	cached.hasNoOpenAlert = !lastAlert.isFiring
 	return nil
 }
 
 // newSilenceMessage builds the firing or resolved alert for hook u, given the previously published alert last. Every
 // node computes the same message ID, so duplicates are dropped.
 func newSilenceMessage(u bus.User, lastMessageAt time.Time, last silenceAlert, now time.Time) hook.Message {
+	// Start with the resolved form, and change it below if the hook is silent or revoked.
 	name := string(u.Hook.Name)
 	status := "RESOLVED"
-	a := hook.Alert{
+	alert := hook.Alert{
 		ID: fmt.Sprintf("%s (hook=%s)", silenceAlertName, name), Firing: isSilent(u, lastMessageAt, now),
 		About: hook.About{
 			Name: silenceAlertName, Summary: "hook " + name + " sends again", Severity: "critical", Labels: map[string]string{"hook": name},
 			Since: last.since, Until: now,
 		},
 	}
+
 	switch {
-	case a.Firing:
+	case alert.Firing:
 		status = "FIRING"
-		a.Since = silenceDeadline(u, lastMessageAt)
-		a.Until = time.Time{}
-		a.Summary = fmt.Sprintf("hook %s has sent nothing for %s", name, bus.BriefDuration(a.Since.Sub(lastMessageAt)))
-		a.Description = "Nothing has arrived since " + lastMessageAt.UTC().Format(time.DateTime) + " UTC."
+		alert.Since = silenceDeadline(u, lastMessageAt)
+		alert.Until = time.Time{}
+		alert.Summary = fmt.Sprintf("hook %s has sent nothing for %s", name, bus.BriefDuration(alert.Since.Sub(lastMessageAt)))
+		alert.Description = "Nothing has arrived since " + lastMessageAt.UTC().Format(time.DateTime) + " UTC."
 		if !u.ActiveAt(now) {
-			a.Description += " The hook has expired or is suspended: " + bus.Command("unibusctl hook list %s", u.Hook.Room)
+			alert.Description += " The hook has expired or is suspended: " + bus.Command("unibusctl hook list %s", u.Hook.Room)
 		}
 	case u.Status == bus.Revoked:
-		a.Summary = "hook " + name + " was revoked"
+		alert.Summary = "hook " + name + " was revoked"
 	}
-	a.Says = fmt.Sprintf("%s: %s (hook=%s)", silenceAlertName, a.Summary, name)
-	return hook.NewMessage(fmt.Sprintf("%s.%s.%d", u.Handle, strings.ToLower(status), last.seq), status+" "+a.Says, a)
+
+	alert.Says = fmt.Sprintf("%s: %s (hook=%s)", silenceAlertName, alert.Summary, name)
+	return hook.NewMessage(fmt.Sprintf("%s.%s.%d", u.Handle, strings.ToLower(status), last.seq), status+" "+alert.Says, alert)
 }
