@@ -124,7 +124,7 @@ func TestStockAck(t *testing.T) {
 			Code: bus.Conflict, Detail: "x", Reason: reasonWrongSequence,
 		},
 	} {
-		if got, err := json.Marshal(newStockAck("ops", result)); err != nil || string(got) != want {
+		if got, err := json.Marshal(newPubAck("ops", result)); err != nil || string(got) != want {
 			t.Errorf("%s %v, want %s", got, err, want)
 		}
 	}

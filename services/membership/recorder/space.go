@@ -74,51 +74,58 @@ func (u roomUsage) isStale(limit, size int64, now time.Time) bool {
 
 func isLargeMessage(limit, size int64) bool { return size > limit/largeMessageDivisor }
 
-// evictsRetained reports whether one more message would evict a message that the room must still keep, because
-// it is younger than the minimum age.
+// evictsRetained reports whether storing a message of the given size would evict a message that the room must still
+// keep, because it is younger than the minimum age. It returns false if the room hasn't been measured yet.
 func evictsRetained(retention bus.Retention, usage roomUsage, size int64, now time.Time) bool {
 	if usage.measuredAt.IsZero() {
 		return false
 	}
-	if retention.IsSparse() { // its stream never evicts: see checkStateSpace and checkJobSpace
+	if retention.IsSparse() { // state rooms and job rooms never evict messages
 		return false
 	}
+
 	retention = retention.WithDefaults()
 	return usage.projectedSize(size) > retention.MaxBytes && now.Sub(usage.oldest) < time.Duration(retention.MinAgeSeconds)*time.Second
 }
 
-// checkLimits checks a message against the room's space limit and the sender's rate limit. It returns the rejection for
-// the sender, or nil if the message may be stored. size is the result of storedSizeOf.
-func (r *Recorder) checkLimits(n *room, m Message, size int64) *bus.Recorded {
-	if r.isClosedByLoss(n) {
+// checkLimits checks a message against the room's space limit and the sender's rate limit. size is the message's size
+// in the stream. It returns the rejection for the sender, or else adds size to the room's usage and returns nil.
+func (r *Recorder) checkLimits(room *room, m Message, size int64) *bus.Recorded {
+	if r.isClosedByLoss(room) {
 		return r.reject("lost", bus.Conflict, streamLostText)
 	}
+
 	now := r.cfg.Now()
 	r.mu.Lock()
-	limit := n.retention.WithDefaults().MaxBytes
-	outdated := n.usage.isStale(limit, size, now)
+	limit := room.retention.WithDefaults().MaxBytes
+	outdated := room.usage.isStale(limit, size, now)
 	r.mu.Unlock()
 	if outdated {
-		r.refreshRoomUsage(n)
+		r.refreshRoomUsage(room)
 	}
+
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	usage := &n.usage
-	if usage.measuredAt.After(r.cfg.Now()) && isLargeMessage(limit, size) { // the leader did not answer
+	usage := &room.usage
+
+	// A measurement time in the future means that the leader didn't respond to the last request.
+	if usage.measuredAt.After(r.cfg.Now()) && isLargeMessage(limit, size) {
 		return r.reject("unavailable", bus.Unavailable, usageUnknownText)
 	}
-	if evictsRetained(n.retention, *usage, size, now) {
+	if evictsRetained(room.retention, *usage, size, now) {
 		return r.reject("full", bus.Conflict,
 			"the room is full of messages that are too recent to be removed; an owner "+
-				"can add space with: unibusctl room set "+string(n.id)+" --max-bytes SIZE")
+				"can add space with: unibusctl room set "+string(room.id)+" --max-bytes SIZE")
 	}
-	if n.retention.Jobs {
-		if rejection := r.checkJobSpace(n, m, size); rejection != nil {
+	if room.retention.Jobs {
+		if rejection := r.checkJobSpace(room, m, size); rejection != nil {
 			return rejection
 		}
 	}
-	idle := m.viaStream && now.Sub(r.contention.otherSenderAt) > uncontendedAfter
-	if !idle && !r.limiterFor(m.RateKey).allows(int(size), m.rateTokens(), now) {
+
+	// On a publish stream, a sender that has this node to itself is exempt from the rate limit.
+	isUncontended := m.viaStream && now.Sub(r.contention.otherSenderAt) > uncontendedAfter
+	if !isUncontended && !r.limiterFor(m.RateKey).allows(int(size), m.rateTokens(), now) {
 		return r.rejectFor(reasonRateLimited, "rate", bus.Unavailable, senderRateText)
 	}
 	usage.bytesSince += size
@@ -136,14 +143,18 @@ type senderUsage struct {
 // the room that one sender may fill.
 func (s *senderUsage) reserve(size int64, retention bus.Retention, now time.Time) bool {
 	period := time.Duration(retention.MinAgeSeconds) * time.Second
+
+	// Start a new period if the current one is over.
 	switch age := now.Sub(s.periodStart); {
 	case age >= 2*period:
 		*s = senderUsage{periodStart: now}
 	case age >= period:
 		*s = senderUsage{periodStart: s.periodStart.Add(period), previous: s.current}
 	}
-	young := s.previous - int64(float64(s.previous)*now.Sub(s.periodStart).Seconds()/period.Seconds())
-	if young+s.current+size > retention.MaxBytes/senderShareDivisor {
+
+	// Estimate a sliding window: the previous period counts less and less as the current one passes.
+	stillRecent := s.previous - int64(float64(s.previous)*now.Sub(s.periodStart).Seconds()/period.Seconds())
+	if stillRecent+s.current+size > retention.MaxBytes/senderShareDivisor {
 		return false
 	}
 	s.current += size
@@ -160,24 +171,28 @@ func shareExceededText(id bus.RoomID, retention bus.Retention, size int64) strin
 }
 
 // refund undoes a reservation of size bytes made at the time taken.
-func (s *senderUsage) refund(size int64, taken time.Time) {
-	period := &s.current
-	if taken.Before(s.periodStart) {
-		period = &s.previous
+func (s *senderUsage) refund(size int64, reservedAt time.Time) {
+	counter := &s.current
+	if reservedAt.Before(s.periodStart) {
+		counter = &s.previous
 	}
-	*period = max(0, *period-size) // it is 0 if the reservation was two periods ago
+	*counter = max(0, *counter-size) // it is 0 if the reservation was two periods ago
 }
 
-// shareFor returns the tracker of how much of the room a sender has recently filled, creating it if necessary. All keys of a
-// person share one tracker, which is found through firstKey. The caller must hold Recorder.mu.
+// shareFor returns the tracker of how much of the room a sender has recently filled, creating it if necessary. All keys
+// of a person share one tracker, which is stored under the person's first key, as returned by firstKey. The caller must
+// hold Recorder.mu.
 func (r *room) shareFor(sender bus.UserKey, firstKey func(bus.UserKey) bus.UserKey) *senderUsage {
 	s := r.senderUsage[sender]
 	if s != nil {
 		return s
 	}
+
+	// Bound the memory by starting afresh when too many senders are tracked.
 	if r.senderUsage == nil || len(r.senderUsage) >= maxTrackedSenders {
 		r.senderUsage = map[bus.UserKey]*senderUsage{}
 	}
+
 	first := firstKey(sender)
 	if r.senderUsage[first] == nil {
 		r.senderUsage[first] = &senderUsage{}
@@ -202,9 +217,9 @@ type contentionTracker struct {
 	otherRoomAt, otherSenderAt time.Time // when another room, or another sender, had a message
 }
 
-func (c *contentionTracker) observe(n *room, sender bus.UserKey, now time.Time) {
-	if c.room != n {
-		c.room = n
+func (c *contentionTracker) observe(room *room, sender bus.UserKey, now time.Time) {
+	if c.room != room {
+		c.room = room
 		c.otherRoomAt = now
 	}
 	if c.sender != sender {
@@ -217,18 +232,22 @@ func (c *contentionTracker) observe(n *room, sender bus.UserKey, now time.Time) 
 // of messages is half of that of a room, so that the rest remains for others.
 type senderLimiter struct{ bytes, messages *rate.Limiter }
 
+// allows reports whether the sender may store a message of size bytes now, and charges it to both limits if so. tokens
+// is the message's weight: see Message.rateTokens.
 func (l senderLimiter) allows(size, tokens int, now time.Time) bool {
 	size *= tokens
 	return l.bytes.TokensAt(now) >= float64(size) && l.messages.AllowN(now, tokens) && l.bytes.AllowN(now, size)
 }
 
-// limiterFor returns the limits of a sender. The caller must hold mu.
+// limiterFor returns a sender's rate limiters, creating them if necessary. The caller must hold mu.
 func (r *Recorder) limiterFor(sender bus.UserKey) senderLimiter {
 	l, known := r.senderLimiters[sender]
 	if !known {
 		if len(r.senderLimiters) >= maxTrackedSenders {
-			clear(r.senderLimiters)
+			clear(r.senderLimiters) // bounds the memory, at the cost of resetting all limits
 		}
+
+		// The limits are in tokens, and a message that arrives over NATS costs clusterSize tokens.
 		l = senderLimiter{
 			rate.NewLimiter(clusterSize*r.cfg.SenderRate, clusterSize*r.cfg.SenderBurst),
 			rate.NewLimiter(clusterSize*r.cfg.Rate/2, clusterSize*r.cfg.Burst/2),
@@ -257,64 +276,71 @@ func (r *Recorder) knownSpace() (reserved, capacity int64) {
 	return reserved + r.fileBytes, r.storageLimit
 }
 
-// refreshStorageLimit fetches the JetStream account's storage limit and stores the part available on one node; the
-// account limit covers all replicas. It reports whether the account has fewer streams than expected, which means that a
-// room may have lost its stream.
-func (r *Recorder) refreshStorageLimit(ctx context.Context) (fewer bool) {
+// refreshStorageLimit updates the cached storage limit of one node, the space reserved for files, and the related
+// metrics. It reports whether the account has fewer streams than expected, which means that a room may have lost its
+// stream.
+func (r *Recorder) refreshStorageLimit(ctx context.Context) (isStreamMissing bool) {
 	info, err := r.js.AccountInfo(ctx)
 	if err != nil {
 		return false // keep the previous value
 	}
-	fewer = r.detectMissingStreams(info.Streams)
-	lookup, cancel := context.WithTimeout(ctx, usageTimeout) // a stream without a leader does not respond
+	isStreamMissing = r.detectMissingStreams(info.Streams)
+
+	lookupCtx, cancel := context.WithTimeout(ctx, usageTimeout) // a stream without a leader does not respond
 	defer cancel()
-	fileStream, err := r.js.Stream(lookup, files.Stream)
+	fileStream, err := r.js.Stream(lookupCtx, files.Stream)
 	r.mu.Lock()
 	if err == nil { // otherwise keep the previous value
 		r.fileBytes = fileStream.CachedInfo().Config.MaxBytes
 	}
-	r.storageLimit = info.Limits.MaxStore / stream.Replicas
+	r.storageLimit = info.Limits.MaxStore / stream.Replicas // the account's limit covers all replicas
 	r.mu.Unlock()
+
 	reserved, capacity := r.knownSpace()
 	r.metrics.reserved.Set(float64(reserved))
 	r.metrics.reservable.Set(float64(capacity))
-	return fewer
+	return isStreamMissing
 }
 
 // refreshRoomUsage fetches the size of a room's stream from its leader. If the leader does not respond, the previous
 // measurement is kept. Concurrent callers share one request.
-func (r *Recorder) refreshRoomUsage(n *room) {
+func (r *Recorder) refreshRoomUsage(room *room) {
+	// Wait for a measurement that is already in progress, or else register this one.
 	r.mu.Lock()
-	running := n.measurementDone
-	if running == nil {
+	inProgress := room.measurementDone
+	if inProgress == nil {
 		done := make(chan struct{})
-		n.measurementDone = done
+		room.measurementDone = done
 		defer func() {
 			r.mu.Lock()
 			defer r.mu.Unlock()
-			n.measurementDone = nil
+			room.measurementDone = nil
 			close(done)
 		}()
 	}
 	r.mu.Unlock()
-	if running != nil {
-		<-running
+	if inProgress != nil {
+		<-inProgress
 		return
 	}
+
 	ctx, cancel := context.WithTimeout(context.Background(), usageTimeout) //nolint:forbidigo // a message has no context
 	defer cancel()
-	at := r.cfg.Now()
-	s, err := r.js.Stream(ctx, bus.RoomStream(n.id))
+	requestedAt := r.cfg.Now()
+	s, err := r.js.Stream(ctx, bus.RoomStream(room.id))
+
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if err != nil {
-		n.usage.measuredAt = at.Add(usageRetryDelay)
+		// A measurement time in the future delays the next attempt.
+		room.usage.measuredAt = requestedAt.Add(usageRetryDelay)
 		return
 	}
+
 	state := s.CachedInfo().State
-	n.usage = roomUsage{measuredAt: at, bytes: int64(state.Bytes), oldest: state.FirstTime}
-	if cluster := s.CachedInfo().Cluster; cluster != nil && !n.wasConverted {
-		// senders open publish streams to the leader
-		n.usage.leader = cluster.Leader
+	room.usage = roomUsage{measuredAt: requestedAt, bytes: int64(state.Bytes), oldest: state.FirstTime}
+	if cluster := s.CachedInfo().Cluster; cluster != nil && !room.wasConverted {
+		// Senders are told the leader, so that they can open a publish stream to it.
+		room.usage.leader = cluster.Leader
 	}
 }

@@ -9,8 +9,9 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// This file shares out the last eighth of a state room. Nothing expires there, and the server accounts for a new value before it
-// removes the old one. So no value could change in a room that is completely full.
+// This file divides up the last eighth of a state room (a room that keeps the newest message of each sender and topic).
+// Nothing expires there, and the server accounts for a new value before it removes the old one. So no value could
+// change in a room that is completely full.
 
 // The size of a state room is counted in parts. The last two parts are reserved for values that do not grow.
 const (
@@ -19,7 +20,8 @@ const (
 	partsForAll = 28
 	// partsForGrowth is the limit for existing values that grow, so that they can still vary in length.
 	partsForGrowth = 29
-	// partsForSmallSenders is the limit for small senders, who so keep some space when one sender has filled the room.
+	// partsForSmallSenders is the limit for small senders, so that they keep some space when one sender has filled the
+	// room.
 	partsForSmallSenders = 30
 )
 
@@ -35,8 +37,9 @@ type valueChange struct {
 	isNewTopic, grows, bySmallSender bool
 }
 
-// fitsStateRoom reports whether a state room of limit bytes accepts a change. used is the size of the room with the new
-// value. It is a pure function.
+// fitsStateRoom reports whether a state room of limit bytes has space for a change. used is the room's size including
+// the new value. The room is divided into stateParts parts, and each kind of change may fill a different number of
+// them.
 func fitsStateRoom(c valueChange, used, limit int64) bool {
 	part := limit / stateParts
 	switch {
@@ -50,42 +53,52 @@ func fitsStateRoom(c valueChange, used, limit int64) bool {
 	return used <= partsForGrowth*part
 }
 
-// checkStateSpace returns nil to accept a value for a state room. The check need not be exact, because the server enforces the limit
-// itself. checkLimits must already have added the message to the room's usage.
-func (r *Recorder) checkStateSpace(n *room, sender bus.UserKey, value *nats.Msg) *bus.Recorded {
+// checkStateSpace checks whether value fits into a state room, which keeps the newest message of each sender and topic.
+// It returns the rejection for the sender, or nil if it fits. The check need not be exact, because the server enforces
+// the limit itself. checkLimits must already have added the message to the room's usage.
+func (r *Recorder) checkStateSpace(room *room, sender bus.UserKey, value *nats.Msg) *bus.Recorded {
 	r.mu.Lock()
-	limit := n.retention.WithDefaults().MaxBytes
-	used := n.usage.bytes + n.usage.bytesSince
+	limit := room.retention.WithDefaults().MaxBytes
+	used := room.usage.bytes + room.usage.bytesSince
 	r.mu.Unlock()
+
+	// Assume the worst case first, which needs no request.
 	change := valueChange{isNewTopic: true, grows: true}
 	if fitsStateRoom(change, used, limit) {
 		return nil
 	}
+
+	// The room is nearly full. Find out whether value replaces an existing one, and by how much it grows.
 	ctx, cancel := context.WithTimeout(context.Background(), usageTimeout) //nolint:forbidigo // a message has no context
 	defer cancel()
 	growth := storedSizeOf(value)
-	old, err := r.lastBySubject(ctx, n.id, value.Subject)
+	old, err := r.lastBySubject(ctx, room.id, value.Subject)
 	if old != nil {
 		growth -= sizeInStream(*old)
 		change = valueChange{grows: growth > 0}
 	}
+
+	// Senders that use little space get a higher limit.
 	if err == nil && !fitsStateRoom(change, used, limit) {
-		change.bySmallSender, err = r.holdsAtMost(ctx, n.id, sender, min(limit/smallSenderDivisor, maxSmallSenderBytes)-growth)
+		change.bySmallSender, err = r.senderUsesAtMost(ctx, room.id, sender, min(limit/smallSenderDivisor, maxSmallSenderBytes)-growth)
 	}
+
 	switch {
 	case err != nil:
 		return r.reject("unavailable", bus.Unavailable, usageUnknownText)
 	case !fitsStateRoom(change, used, limit):
-		return r.rejectFullState(n.id)
+		return r.rejectFullState(room.id)
 	}
 	return nil
 }
 
-// holdsAtMost reports whether all values of a sender together take at most size bytes, with the headers that a direct get adds.
-func (r *Recorder) holdsAtMost(ctx context.Context, room bus.RoomID, sender bus.UserKey, size int64) (bool, error) {
+// senderUsesAtMost reports whether all of a sender's values in a state room take at most size bytes together. The count
+// includes the headers that a direct get adds.
+func (r *Recorder) senderUsesAtMost(ctx context.Context, room bus.RoomID, sender bus.UserKey, size int64) (bool, error) {
 	if size < 0 {
 		return false, nil
 	}
+
 	request := map[string]any{"seq": 1, "batch": maxSmallSenderCount, "max_bytes": size + 1, "next_by_subj": bus.StoreSubject(room, sender, ">")}
 	values, hasMore, err := r.directGet(ctx, room, request)
 	for _, m := range values {

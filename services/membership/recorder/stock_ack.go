@@ -37,28 +37,31 @@ type jetStreamPubAck struct {
 	Error  *jetstream.APIError `json:"error,omitempty"`
 }
 
-func newStockAck(room bus.RoomID, result bus.Recorded) jetStreamPubAck {
+// newPubAck converts the result of storing a message to a response that standard NATS clients understand. A rejection
+// gets the matching JetStream error.
+func newPubAck(room bus.RoomID, result bus.Recorded) jetStreamPubAck {
 	ack := jetStreamPubAck{Recorded: result, Stream: bus.RoomStream(room)}
 	if result.Seq != 0 {
 		return ack
 	}
-	e := &jetstream.APIError{Code: http.StatusBadRequest, ErrorCode: errCodeBadRequest, Description: result.Detail}
+
+	apiErr := &jetstream.APIError{Code: http.StatusBadRequest, ErrorCode: errCodeBadRequest, Description: result.Detail}
 	switch {
 	case result.Reason == reasonWrongStream:
-		e.ErrorCode = errCodeWrongStream
+		apiErr.ErrorCode = errCodeWrongStream
 	case result.Reason == reasonSubjectInFlight:
-		e.ErrorCode = errCodeSubjectInFlight
+		apiErr.ErrorCode = errCodeSubjectInFlight
 	case result.Reason == reasonWrongSequence:
-		e.ErrorCode = errCodeWrongSequence
+		apiErr.ErrorCode = errCodeWrongSequence
 	case result.Code == bus.Forbidden:
-		e.Code = http.StatusForbidden
+		apiErr.Code = http.StatusForbidden
 	case result.Code == bus.Conflict: // the room is full or lost
-		e.Code = http.StatusServiceUnavailable
-		e.ErrorCode = errCodeStoreFailed
+		apiErr.Code = http.StatusServiceUnavailable
+		apiErr.ErrorCode = errCodeStoreFailed
 	case result.Code == bus.Unavailable:
-		e.Code = http.StatusServiceUnavailable
-		e.ErrorCode = errCodeUnavailable
+		apiErr.Code = http.StatusServiceUnavailable
+		apiErr.ErrorCode = errCodeUnavailable
 	}
-	ack.Error = e
+	ack.Error = apiErr
 	return ack
 }

@@ -17,20 +17,21 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// handleMsg handles one message of a room. The calls for a room come one after the other,
-// in the order in which the server received the messages.
-func (r *Recorder) handleMsg(n *room, m *nats.Msg) {
-	sender, topic, err := r.parseSubject(n.id, m)
+// handleMsg stores a message that arrived on a room's NATS subscription, and replies to its sender. For each room it is
+// called sequentially, in the order in which the server received the messages.
+func (r *Recorder) handleMsg(room *room, m *nats.Msg) {
+	sender, topic, err := r.parseSubject(room.id, m)
 	if err != nil {
-		r.replyToSender(n.id, m.Reply, sender, *r.reject("malformed", bus.Invalid, err.Error()))
+		r.replyToSender(room.id, m.Reply, sender, *r.reject("malformed", bus.Invalid, err.Error()))
 		return
 	}
+
 	message := Message{Sender: sender, RateKey: sender, Topic: topic, Header: m.Header, Data: m.Data, wireSize: m.Size()}
-	r.waitForCapacity(n, message.size(), &n.blockedSince, func() bool {
+	r.waitForCapacity(room, message.size(), &room.blockedSince, func() bool {
 		queued, _, err := m.Sub.Pending()
 		return err == nil && queued > 1 // the number includes m
 	})
-	r.storeMessage(n, message, func(result bus.Recorded) { r.replyToSender(n.id, m.Reply, sender, result) })
+	r.storeMessage(room, message, func(result bus.Recorded) { r.replyToSender(room.id, m.Reply, sender, result) })
 }
 
 // Message is a message to be stored in a durable room.
@@ -81,25 +82,26 @@ func (m Message) rateTokens() int {
 
 // storeMessage checks whether a message may be stored, and sends it to the room's stream. It calls onResult once
 // with the result, or never if the result stays unknown.
-func (r *Recorder) storeMessage(n *room, m Message, onResult func(bus.Recorded)) {
-	if n.isStateRoom {
-		onResult = r.withFormerValueCleanup(stateValue{n.id, m.Sender, m.Topic}, onResult)
+func (r *Recorder) storeMessage(room *room, m Message, onResult func(bus.Recorded)) {
+	if room.isStateRoom {
+		onResult = r.withFormerValueCleanup(stateValue{room.id, m.Sender, m.Topic}, onResult)
 	}
-	if rejection := r.publishToStream(n, m, onResult); rejection != nil {
+	if rejection := r.publishToStream(room, m, onResult); rejection != nil {
 		onResult(*rejection)
 	}
 }
 
 // publishToStream validates and authorizes a message and publishes it to the room's stream. It returns the rejection if
 // the message was not sent. Otherwise it returns nil, and onResult is called when JetStream's ack arrives.
-func (r *Recorder) publishToStream(n *room, m Message, onResult func(bus.Recorded)) (rejection *bus.Recorded) {
-	if n.encrypted && !seal.IsMessage(m.Data) {
+func (r *Recorder) publishToStream(room *room, m Message, onResult func(bus.Recorded)) (rejection *bus.Recorded) {
+	if room.encrypted && !seal.IsMessage(m.Data) {
 		return r.reject("clear_text", bus.Invalid,
 			"the room is encrypted and only accepts encrypted messages: send it with unibusctl room pub or the Go SDK")
 	}
-	header, err := storedHeaders(n.id, m.Sender, m.Header, r.cfg.View.Level())
-	isForJobs := n.isJobRoom.Load()
-	if isForJobs && m.fromSystem {
+
+	header, err := storedHeaders(room.id, m.Sender, m.Header, r.cfg.View.Level())
+	isJobRoom := room.isJobRoom.Load()
+	if isJobRoom && m.fromSystem {
 		header = systemHeaders(m.Header)
 		err = nil
 	}
@@ -109,26 +111,29 @@ func (r *Recorder) publishToStream(n *room, m Message, onResult func(bus.Recorde
 	if err != nil {
 		return r.reject("malformed", bus.Invalid, err.Error())
 	}
-	if n.isStateRoom || isForJobs { // subscribers would otherwise wait for a sender's messages that were removed
+	if room.isStateRoom || isJobRoom { // subscribers would otherwise wait for a sender's messages that were removed
 		delete(header, bus.OrderHeader)
 	}
-	out := &nats.Msg{Subject: bus.StoreSubject(n.id, m.Sender, m.Topic), Header: header, Data: m.Data}
-	space := storedSizeOf(out)
-	if rejection := r.checkLimits(n, m, space); rejection != nil {
+
+	out := &nats.Msg{Subject: bus.StoreSubject(room.id, m.Sender, m.Topic), Header: header, Data: m.Data}
+	storedSize := storedSizeOf(out)
+	if rejection := r.checkLimits(room, m, storedSize); rejection != nil {
 		return rejection
 	}
-	if n.isStateRoom {
-		if rejection := r.checkStateSpace(n, m.Sender, out); rejection != nil {
+	if room.isStateRoom {
+		if rejection := r.checkStateSpace(room, m.Sender, out); rejection != nil {
 			return rejection
 		}
 	}
+
+	// Authorize last, because the checks above can take longer than the lease lasts. Changes to the sender's access
+	// wait until release is called.
 	release, err := r.cfg.View.Decide(m.Sender, func(state access.State) error {
-		// last, because checkLimits can take longer than the lease lasts
-		// The server has checked this too, but the message may have waited in a queue since.
-		if !canWrite(r.cfg.View, state, n.id, m) {
+		// The server has checked the permission too, but the message may have waited in a queue since.
+		if !canWrite(r.cfg.View, state, room.id, m) {
 			return errWriteForbidden
 		}
-		if !r.cfg.IsFenced(n.id) {
+		if !r.cfg.IsFenced(room.id) {
 			return errNotFenced
 		}
 		return nil
@@ -141,21 +146,25 @@ func (r *Recorder) publishToStream(n *room, m Message, onResult func(bus.Recorde
 	case err != nil:
 		return r.reject("unavailable", bus.Unavailable, "this node cannot decide now")
 	}
+
 	token, rejection := r.addPending(&pendingMessage{
-		room: n, release: release, onResult: onResult, size: m.size(),
-		storedSize: space, sentAt: r.cfg.Now(),
+		room: room, release: release, onResult: onResult, size: m.size(),
+		storedSize: storedSize, sentAt: r.cfg.Now(),
 	}, m)
 	if rejection != nil {
 		release()
 		return rejection
 	}
+
 	out.Reply = r.inbox + "." + token
 	if err = r.cfg.Conn.PublishMsg(out); err == nil {
 		return nil
 	}
+
+	// The publish failed, so undo the registration.
 	p := r.removePending(token)
 	if p == nil {
-		return nil
+		return nil // it has already timed out, and was released then
 	}
 	r.refundShare(p)
 	release()
@@ -171,7 +180,7 @@ func (r *Recorder) reject(why string, code bus.Code, detail string) *bus.Recorde
 	return &bus.Recorded{Code: code, Detail: detail}
 }
 
-// rejectFor is like reject, for a rejection on which later code acts.
+// rejectFor is like reject, but also sets a machine-readable reason, for callers that act on it.
 func (r *Recorder) rejectFor(reason bus.ErrorReason, why string, code bus.Code, detail string) *bus.Recorded {
 	result := r.reject(why, code, detail)
 	result.Reason = reason
@@ -181,8 +190,8 @@ func (r *Recorder) rejectFor(reason bus.ErrorReason, why string, code bus.Code, 
 // parseSubject returns the sender and the topic of a message. The sender is authenticated,
 // because the server lets only that user publish on this subject.
 func (r *Recorder) parseSubject(id bus.RoomID, m *nats.Msg) (sender bus.UserKey, topic string, err error) {
-	in, sender, topic, err := r.senders.ParseRoomSubject(m.Subject)
-	if err == nil && in != id {
+	subjectRoom, sender, topic, err := r.senders.ParseRoomSubject(m.Subject)
+	if err == nil && subjectRoom != id {
 		err = bus.E(bus.Invalid, "the subject belongs to another room")
 	}
 	return sender, topic, err
@@ -190,7 +199,7 @@ func (r *Recorder) parseSubject(id bus.RoomID, m *nats.Msg) (sender bus.UserKey,
 
 var errNotFenced = errors.New("the room is not accepting messages yet, because a consumer may still deliver to a former member; try again")
 
-// errWriteForbidden is the rejection of a sender without the right to write.
+// errWriteForbidden is the rejection of a sender without permission to write.
 var errWriteForbidden = bus.E(bus.Forbidden, "not allowed to write into this room")
 
 // waitForCapacity blocks while too many messages are awaiting JetStream acks to admit another of the given size.
@@ -200,11 +209,11 @@ var errWriteForbidden = bus.E(bus.Forbidden, "not allowed to write into this roo
 // Blocking also delays the messages queued behind this one, so maxQueueWait applies to the queue as a whole. It runs
 // from *blockedSince, the time when the first message had to wait. Once it has passed, queued messages that do not fit
 // are rejected without waiting. Otherwise the recorder would only store messages that their senders have already given
-// up on. more reports whether further messages are queued; if none are, *blockedSince is reset.
-func (r *Recorder) waitForCapacity(n *room, size int, blockedSince *time.Time, more func() bool) {
+// up on. hasMore reports whether further messages are queued; if none are, *blockedSince is reset.
+func (r *Recorder) waitForCapacity(room *room, size int, blockedSince *time.Time, hasMore func() bool) {
 	for {
 		r.mu.Lock()
-		fits := r.hasCapacity(n, size)
+		fits := r.hasCapacity(room, size)
 		if !fits && r.slotFreed == nil {
 			r.slotFreed = make(chan struct{})
 		}
@@ -213,30 +222,32 @@ func (r *Recorder) waitForCapacity(n *room, size int, blockedSince *time.Time, m
 		if fits {
 			break
 		}
+
 		now := r.cfg.Now()
 		if blockedSince.IsZero() {
 			*blockedSince = now
 		}
-		left := maxQueueWait - now.Sub(*blockedSince)
-		if left <= 0 {
+		remaining := maxQueueWait - now.Sub(*blockedSince)
+		if remaining <= 0 {
 			break
 		}
-		late := time.NewTimer(left)
+		timeout := time.NewTimer(remaining)
 		select {
 		case <-freed:
-		case <-late.C:
+		case <-timeout.C:
 		}
-		late.Stop()
+		timeout.Stop()
 	}
-	if !more() {
+
+	if !hasMore() {
 		*blockedSince = time.Time{}
 	}
 }
 
 // hasCapacity reports whether the limits allow one more message of this size. The caller must
 // hold mu.
-func (r *Recorder) hasCapacity(n *room, size int) bool {
-	return n.pendingMsgs < maxPendingMsgsPerRoom && n.pendingBytes+size <= maxPendingBytesPerRoom &&
+func (r *Recorder) hasCapacity(room *room, size int) bool {
+	return room.pendingMsgs < maxPendingMsgsPerRoom && room.pendingBytes+size <= maxPendingBytesPerRoom &&
 		r.pendingMsgs < maxPendingMsgs && r.pendingBytes+size <= maxPendingBytes
 }
 
@@ -246,27 +257,32 @@ func (r *Recorder) hasCapacity(n *room, size int) bool {
 func (r *Recorder) addPending(p *pendingMessage, m Message) (token string, rejection *bus.Recorded) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	n := p.room
-	r.contention.observe(n, m.RateKey, p.sentAt)
-	idle := m.viaStream && p.sentAt.Sub(r.contention.otherRoomAt) > uncontendedAfter
-	if !r.hasCapacity(n, p.size) || (!idle && !n.limiter.AllowN(p.sentAt, m.rateTokens())) {
+	room := p.room
+
+	// On a publish stream, a room that has this node to itself is exempt from the rate limit.
+	r.contention.observe(room, m.RateKey, p.sentAt)
+	isUncontended := m.viaStream && p.sentAt.Sub(r.contention.otherRoomAt) > uncontendedAfter
+	if !r.hasCapacity(room, p.size) || (!isUncontended && !room.limiter.AllowN(p.sentAt, m.rateTokens())) {
 		return "", r.rejectFor(reasonRateLimited, "quota", bus.Unavailable, roomOverloadText)
 	}
-	p.senderShare = n.shareFor(m.RateKey, r.firstKeyOf)
+
+	p.senderShare = room.shareFor(m.RateKey, r.firstKeyOf)
 	// Shares do not apply to state rooms and job rooms, where a replaced value or a finished job frees its space again.
-	if !n.retention.IsSparse() && !p.senderShare.reserve(p.storedSize, n.retention.WithDefaults(), p.sentAt) {
-		return "", r.reject("share", bus.Conflict, shareExceededText(n.id, n.retention.WithDefaults(), p.storedSize))
+	if !room.retention.IsSparse() && !p.senderShare.reserve(p.storedSize, room.retention.WithDefaults(), p.sentAt) {
+		return "", r.reject("share", bus.Conflict, shareExceededText(room.id, room.retention.WithDefaults(), p.storedSize))
 	}
-	p.lastSeqAtSend = n.lastSeq
-	n.pendingMsgs++
-	n.pendingBytes += p.size
+
+	p.lastSeqAtSend = room.lastSeq
+	room.pendingMsgs++
+	room.pendingBytes += p.size
 	r.pendingMsgs++
 	r.pendingBytes += p.size
+
 	r.lastToken++
 	token = strconv.FormatUint(r.lastToken, 36)
 	r.pending[token] = p
 	if m.viaStream {
-		n.batch.last = p
+		room.batch.last = p
 	}
 	r.wakeTimerLoop()
 	return token, nil
@@ -288,8 +304,9 @@ func (r *Recorder) refundShare(p *pendingMessage) {
 	p.senderShare.refund(p.storedSize, p.sentAt)
 }
 
-// removePending removes a message from pending. It returns nil if the message is not there any
-// more.
+// removePending removes and returns the message that is awaiting its JetStream ack under token, or nil if there is
+// none. It frees the message's capacity, wakes those waiting for capacity, and starts the room's next batch if one is
+// due.
 func (r *Recorder) removePending(token string) *pendingMessage {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -298,16 +315,18 @@ func (r *Recorder) removePending(token string) *pendingMessage {
 		return nil
 	}
 	delete(r.pending, token)
+
 	if r.slotFreed != nil {
 		close(r.slotFreed)
 		r.slotFreed = nil
 	}
-	n := p.room
-	if n.batch.complete(p) {
-		go r.PublishStreams.flushBatch(n)
+
+	room := p.room
+	if room.batch.complete(p) {
+		go r.PublishStreams.flushBatch(room)
 	}
-	n.pendingMsgs--
-	n.pendingBytes -= p.size
+	room.pendingMsgs--
+	room.pendingBytes -= p.size
 	r.pendingMsgs--
 	r.pendingBytes -= p.size
 	return p
@@ -321,16 +340,18 @@ type pubAck struct {
 	Error     *jetstream.APIError `json:"error"`
 }
 
-// handlePubAck handles JetStream's ack for a pending message.
+// handlePubAck handles JetStream's ack for a pending message, and passes the result to the message's sender. The last
+// token of the ack's subject identifies the message.
 func (r *Recorder) handlePubAck(m *nats.Msg) {
 	p := r.removePending(m.Subject[strings.LastIndexByte(m.Subject, '.')+1:])
 	if p == nil {
 		return // too late: the message has timed out, and the sender may have retried it
 	}
 	defer p.release()
+
 	var ack pubAck
 	switch err := json.Unmarshal(m.Data, &ack); {
-	case len(m.Data) == 0 && m.Header.Get("Status") == "503":
+	case len(m.Data) == 0 && m.Header.Get("Status") == "503": // no responders
 		r.refundShare(p)
 		p.onResult(*r.reject("no_leader", bus.Unavailable, "the room has no leader now; try again"))
 		r.mu.Lock()
@@ -348,7 +369,7 @@ func (r *Recorder) handlePubAck(m *nats.Msg) {
 		p.onResult(*r.rejectFullJobRoom(p.room.id))
 	case err != nil || ack.Error != nil || ack.Stream != bus.RoomStream(p.room.id) || ack.Seq == 0:
 		r.refundShare(p)
-		if ack.Error == nil || !stream.IsDuplicateInFlight(ack.Error) { // a slow stream gets each message again while it stores it
+		if ack.Error == nil || !stream.IsDuplicateInFlight(ack.Error) { // a duplicate in flight is only a retry to a slow stream
 			r.cfg.Log.Warn("a message is not stored", "room", p.room.id, "answer", string(m.Data[:min(len(m.Data), 200)]))
 		}
 		p.onResult(*r.reject("not_stored", bus.Unavailable, "not stored; try again"))
@@ -360,18 +381,21 @@ func (r *Recorder) handlePubAck(m *nats.Msg) {
 			r.refundShare(p)
 		}
 		r.metrics.storeDuration.Observe(r.cfg.Now().Sub(p.sentAt).Seconds())
+
 		r.mu.Lock()
 		leader := p.room.usage.leader
 		r.mu.Unlock()
 		p.onResult(bus.Recorded{Seq: ack.Seq, Duplicate: ack.Duplicate, Leader: leader})
+
+		// Track the room's newest sequence number, and schedule its announcement to subscribers.
 		r.mu.Lock()
 		if !ack.Duplicate {
 			r.detectSequenceReset(p, ack.Seq)
 		}
-		if n := p.room; ack.Seq > n.lastSeq {
-			n.lastSeq = ack.Seq
-			n.headsSent = 0
-			n.nextHeadAt = r.cfg.Now().Add(headAnnounceDelays[0])
+		if room := p.room; ack.Seq > room.lastSeq {
+			room.lastSeq = ack.Seq
+			room.headsSent = 0
+			room.nextHeadAt = r.cfg.Now().Add(headAnnounceDelays[0])
 			r.wakeTimerLoop()
 		}
 		r.mu.Unlock()
@@ -385,7 +409,7 @@ func (r *Recorder) replyToSender(id bus.RoomID, reply string, sender bus.UserKey
 	if reply == "" || !bus.IsOwnInbox(sender, reply) {
 		return
 	}
-	if err := r.publishJSON(reply, newStockAck(id, result)); err != nil {
+	if err := r.publishJSON(reply, newPubAck(id, result)); err != nil {
 		r.cfg.Log.Debug("cannot respond to a sender", "err", err)
 	}
 }

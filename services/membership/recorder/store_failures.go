@@ -28,8 +28,9 @@ type outcomeSample struct {
 	stored, failed uint64
 }
 
-// countRejection counts a rejected message. It is a failure only if the cluster is at fault, except in a lost room, which has its
-// own condition.
+// countRejection counts a rejected message in the metrics under the label why. If the cluster is at fault, it also
+// counts as a failure to store. Rejections in a room that has lost its stream don't, because that has its own health
+// condition.
 func (r *Recorder) countRejection(why string) {
 	r.metrics.rejected.WithLabelValues(why).Inc()
 	switch why {
@@ -38,14 +39,16 @@ func (r *Recorder) countRejection(why string) {
 	}
 }
 
-// isMostlyFailing reports whether the failures within failureWindow have outnumbered the stored messages for failureGrace. Call it
-// regularly, with Recorder.mu held.
+// isMostlyFailing reports whether more messages failed than were stored during the last failureWindow, and whether that
+// has been so for at least failureGrace. Call it regularly, with Recorder.mu held, because it also samples the
+// counters.
 func (o *storeOutcomes) isMostlyFailing(now time.Time) bool {
 	current := outcomeSample{now, o.stored.Load(), o.failed.Load()}
 	o.samples = slices.DeleteFunc(o.samples, func(s outcomeSample) bool { return now.Sub(s.at) > failureWindow || s.at.After(now) })
 	if len(o.samples) == 0 || now.Sub(o.samples[len(o.samples)-1].at) >= failureSampleInterval {
 		o.samples = append(o.samples, current)
 	}
+
 	oldest := o.samples[0]
 	return o.failingFor.Observe(current.failed-oldest.failed > current.stored-oldest.stored, now) >= failureGrace
 }

@@ -8,19 +8,22 @@ import (
 	"unibus.internal/bus/history"
 )
 
-// Ensure creates the stream of a new durable room, or updates the limits of an existing one. It returns the errors of
-// history.EnsureUnlessLost. If the room is plain and about to become durable, this node also starts recording it, so
-// that messages are stored as soon as the first client sees the change.
+// Ensure creates the stream of a new durable room, or updates the limits of an existing one. hidden lists the room's
+// deleted messages. It returns the errors of history.EnsureUnlessLost.
 func (r *Recorder) Ensure(ctx context.Context, room bus.RoomID, retention bus.Retention, hidden bus.Sequences) error {
 	if err := ensureStream(ctx, r, room, retention, hidden); err != nil {
 		return err
 	}
-	plain, _, known := r.cfg.View.State().Room(room)
-	if !known || plain.Durable {
+
+	record, _, exists := r.cfg.View.State().Room(room)
+	if !exists || record.Durable {
 		return nil
 	}
-	plain.Retention = retention
-	if r.recordRoom(ctx, plain) && r.cfg.Conn.FlushTimeout(streamTimeout) == nil {
+
+	// The room is plain (it stores no messages) and about to become durable. Start recording it now, so that messages
+	// are stored as soon as the first client sees the change.
+	record.Retention = retention
+	if r.recordRoom(ctx, record) && r.cfg.Conn.FlushTimeout(streamTimeout) == nil {
 		return nil
 	}
 	return bus.E(bus.Unavailable, "this node cannot store messages for room %s right now", room).WithHint("unibusctl cluster status")
@@ -28,9 +31,9 @@ func (r *Recorder) Ensure(ctx context.Context, room bus.RoomID, retention bus.Re
 
 func ensureStream(ctx context.Context, r *Recorder, room bus.RoomID, retention bus.Retention, hidden bus.Sequences) error {
 	r.mu.Lock()
-	recorded := r.rooms[room] != nil
+	isRecording := r.rooms[room] != nil
 	r.mu.Unlock()
-	return history.EnsureUnlessLost(ctx, r.cfg.Conn, r.cfg.View.State(), room, retention, hidden, r.cfg.View.Level(), recorded)
+	return history.EnsureUnlessLost(ctx, r.cfg.Conn, r.cfg.View.State(), room, retention, hidden, r.cfg.View.Level(), isRecording)
 }
 
 // Shrink reduces the stream of an archived room to its content; see history.Shrink.
@@ -66,21 +69,22 @@ func (r *Recorder) Sender(ctx context.Context, room bus.RoomID, seq uint64) (bus
 // deletion was interrupted. It skips those that this recorder has already removed.
 func (r *Recorder) eraseOnce(ctx context.Context, room bus.RoomID, hidden bus.Sequences) {
 	r.mu.Lock()
-	known := r.erased[room]
-	if known == nil {
-		known = map[uint64]bool{}
-		r.erased[room] = known
+	erased := r.erased[room]
+	if erased == nil {
+		erased = map[uint64]bool{}
+		r.erased[room] = erased
 	}
 	r.mu.Unlock()
+
 	for _, seq := range hidden.Between(1, math.MaxInt64, math.MaxInt) {
-		if known[seq] {
+		if erased[seq] {
 			continue
 		}
 		if err := history.Remove(ctx, r.cfg.Conn, room, seq); err != nil {
 			r.cfg.Log.Warn("cannot erase a deleted message yet", "room", room, "seq", seq, "err", err)
 			return
 		}
-		known[seq] = true
+		erased[seq] = true
 	}
 }
 

@@ -14,14 +14,14 @@ import (
 var headAnnounceDelays = [...]time.Duration{200 * time.Millisecond, time.Second, 5 * time.Second, 20 * time.Second}
 
 // runTimers expires messages that JetStream has not acked in time, and announces each room's latest sequence to
-// subscribers when due. It runs until ctx ends and sleeps while there is nothing to do.
+// subscribers when due. It runs until ctx is canceled and sleeps while there is nothing to do.
 func (r *Recorder) runTimers(ctx context.Context) {
 	tick := time.NewTicker(100 * time.Millisecond)
 	defer tick.Stop()
 	for {
 		due := tick.C
 		if r.isIdle() {
-			due = nil
+			due = nil // a nil channel never fires, so sleep until woken
 		}
 		select {
 		case <-ctx.Done():
@@ -35,11 +35,13 @@ func (r *Recorder) runTimers(ctx context.Context) {
 	}
 }
 
+// isIdle reports whether the timers have nothing to do: no message awaits an ack, and no room has a sequence
+// announcement left to send.
 func (r *Recorder) isIdle() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	for _, n := range r.rooms {
-		if n.lastSeq != 0 && n.headsSent < len(headAnnounceDelays) {
+	for _, room := range r.rooms {
+		if room.lastSeq != 0 && room.headsSent < len(headAnnounceDelays) {
 			return false
 		}
 	}
@@ -50,14 +52,15 @@ func (r *Recorder) isIdle() bool {
 // the result is unknown. Such a message may have been stored, so it stays charged to the sender's share of the room.
 func (r *Recorder) expirePending(now time.Time) {
 	r.mu.Lock()
-	var late []string
+	var expired []string
 	for token, p := range r.pending {
 		if now.Sub(p.sentAt) > storeTimeout {
-			late = append(late, token)
+			expired = append(expired, token)
 		}
 	}
 	r.mu.Unlock()
-	for _, token := range late {
+
+	for _, token := range expired {
 		if p := r.removePending(token); p != nil {
 			p.release()
 			r.countRejection("unknown")
@@ -70,17 +73,19 @@ func (r *Recorder) expirePending(now time.Time) {
 func (r *Recorder) publishStreamHeads(now time.Time) {
 	r.mu.Lock()
 	due := map[bus.RoomID]bus.StreamHead{}
-	for id, n := range r.rooms {
-		if n.lastSeq == 0 || n.headsSent == len(headAnnounceDelays) || now.Before(n.nextHeadAt) {
+	for id, room := range r.rooms {
+		if room.lastSeq == 0 || room.headsSent == len(headAnnounceDelays) || now.Before(room.nextHeadAt) {
 			continue
 		}
-		due[id] = bus.StreamHead{Seq: n.lastSeq}
-		n.headsSent++
-		if n.headsSent < len(headAnnounceDelays) {
-			n.nextHeadAt = now.Add(headAnnounceDelays[n.headsSent] - headAnnounceDelays[n.headsSent-1])
+
+		due[id] = bus.StreamHead{Seq: room.lastSeq}
+		room.headsSent++
+		if room.headsSent < len(headAnnounceDelays) {
+			room.nextHeadAt = now.Add(headAnnounceDelays[room.headsSent] - headAnnounceDelays[room.headsSent-1])
 		}
 	}
 	r.mu.Unlock()
+
 	for id, head := range due {
 		if err := r.publishJSON(bus.StreamHeadSubject(id), head); err != nil {
 			r.cfg.Log.Debug("cannot announce a room's last sequence number", "room", id, "err", err)
