@@ -25,11 +25,11 @@ func DeclaredAccounts(text []byte) (names []bus.AppAccount) {
 	return names
 }
 
-// RenderAccounts returns the text of AccountsConf for a node with these application accounts and shares, without keys and limits.
-// It tells which exports, imports and mappings are those of unibus.
+// RenderAccounts renders AccountsConf for a node with the given application accounts and shares, leaving out keys and
+// limits. Callers use the result to recognize the exports, imports and mappings that unibus generates.
 func RenderAccounts(node string, accounts, leafAccounts []bus.AppAccount, shares []bus.AppShare) string {
 	c := nodeConfig{Mappings: Mappings(node), Shares: shares, Key: map[string]string{}, Both: map[string][]string{}}
-	for _, k := range Keys() { // the template demands an entry for each
+	for _, k := range Keys() { // the template requires an entry for each key
 		c.Key[k.Name] = ""
 		c.Both[k.Name] = nil
 	}

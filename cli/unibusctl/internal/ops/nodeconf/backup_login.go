@@ -7,8 +7,9 @@ import (
 	"unibus.internal/internal/backuplogin"
 )
 
-// deriveBackupLogins finds the public keys of the backup logins: see [backuplogin.Derive]. There are two for a key that is being
-// replaced.
+// deriveBackupLogins fills in s.backupLogins with the public keys that unibus uses to log in to application accounts
+// for backups. Each is derived from a parent key (see [backuplogin.Derive]), so there are two while the parent is being
+// rotated.
 func (s *secrets) deriveBackupLogins() error {
 	s.backupLogins = map[string][]string{}
 	for _, parent := range []string{"membership-ctrl", "ops"} {
@@ -24,6 +25,8 @@ func (s *secrets) deriveBackupLogins() error {
 			}
 			keys = append(keys, public)
 		}
+
+		// Outside a rotation both seeds are the same, which leaves one key.
 		slices.Sort(keys)
 		s.backupLogins[parent] = slices.Compact(keys)
 	}

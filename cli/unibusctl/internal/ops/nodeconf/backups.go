@@ -14,61 +14,65 @@ import (
 	"unibus.internal/internal/backups"
 )
 
-// These are in the directory of secrets.
+// These names are relative to the secrets directory.
 const (
-	BackupKeyFile = "backup.key" // reads backups, and never comes onto a node
-	OffsiteDir    = "offsite"    // has the files of BACKUP_SECRETS
+	BackupKeyFile = "backup.key" // decrypts backups; never copied to a node
+	OffsiteDir    = "offsite"    // holds the files listed in BACKUP_SECRETS
 )
 
 // maxOffsiteBytes limits the files of BACKUP_SECRETS. systemd gives a unit 1 MiB for all its credentials.
 const maxOffsiteBytes = 256 << 10
 
-// backupFiles returns the declaration of backups, and the secrets of the other site. Without a declaration both are emptied.
+// backupFiles returns the two files that configure scheduled backups on a node: the backup settings, and the
+// credentials for uploading off-site. If the inventory has no scheduled backups, both files are empty and only
+// overwrite existing ones.
 func backupFiles(inv *inventory.Inventory, secretsDir string) ([]remote.File, error) {
-	b := inv.Backup
-	declaration := remote.File{Name: backups.DeclarationFile, Mode: 0o644, ReplaceOnly: !b.IsDeclared()}
-	secretsFile := remote.File{Name: remote.OffsiteSecretsFile, Mode: 0o600, ReplaceOnly: !b.IsDeclared()}
-	if !b.IsDeclared() {
-		return []remote.File{declaration, secretsFile}, nil
+	settings := inv.Backup
+	settingsFile := remote.File{Name: backups.DeclarationFile, Mode: 0o644, ReplaceOnly: !settings.IsDeclared()}
+	secretsFile := remote.File{Name: remote.OffsiteSecretsFile, Mode: 0o600, ReplaceOnly: !settings.IsDeclared()}
+	if !settings.IsDeclared() {
+		return []remote.File{settingsFile, secretsFile}, nil
 	}
-	d := backups.Declaration{
-		EveryMinutes: int(b.Every.Minutes()),
-		AtMinute:     int(b.At.Minutes()),
-		Keep:         b.Keep,
-		Command:      b.Command,
-		Recipients:   b.Recipients,
-		Place:        string(b.Place),
-		IsSpread:     b.IsSpread,
+
+	config := backups.Declaration{
+		EveryMinutes: int(settings.Every.Minutes()),
+		AtMinute:     int(settings.At.Minutes()),
+		Keep:         settings.Keep,
+		Command:      settings.Command,
+		Recipients:   settings.Recipients,
+		Place:        string(settings.Place),
+		IsSpread:     settings.IsSpread,
 	}
-	if b.Place != "" {
-		d.Command = b.Place.BackupCommand()
+	if settings.Place != "" {
+		config.Command = settings.Place.BackupCommand()
 	}
 	for _, n := range inv.Nodes {
-		if b.KeptOn(n.Name) > 0 {
-			d.Nodes = append(d.Nodes, n.Name)
+		if settings.KeptOn(n.Name) > 0 {
+			config.Nodes = append(config.Nodes, n.Name)
 		}
 	}
+
 	var text bytes.Buffer
-	e := json.NewEncoder(&text)
-	e.SetEscapeHTML(false) // people read the command in the diff of a plan
-	e.SetIndent("", "  ")
-	if err := e.Encode(d); err != nil {
+	encoder := json.NewEncoder(&text)
+	encoder.SetEscapeHTML(false) // people read the command in the diff of a plan
+	encoder.SetIndent("", "  ")
+	if err := encoder.Encode(config); err != nil {
 		return nil, err
 	}
-	declaration.Data = text.Bytes()
+	settingsFile.Data = text.Bytes()
 
-	files, err := ReadOffsiteSecrets(OffsitePaths(secretsDir, b.Secrets))
+	credentials, err := ReadOffsiteSecrets(OffsitePaths(secretsDir, settings.Secrets))
 	if err != nil {
 		return nil, err
 	}
-	if b.Place != "" {
-		files = offsite.Files(files)
+	if settings.Place != "" {
+		credentials = offsite.Files(credentials)
 	}
-	secretsFile.Data, err = json.Marshal(files)
-	return []remote.File{declaration, secretsFile}, err
+	secretsFile.Data, err = json.Marshal(credentials)
+	return []remote.File{settingsFile, secretsFile}, err
 }
 
-// OffsitePaths returns where a cluster directory has the files of BACKUP_SECRETS.
+// OffsitePaths returns the paths of the named BACKUP_SECRETS files in a secrets directory.
 func OffsitePaths(secretsDir string, names []string) (paths []string) {
 	for _, name := range names {
 		paths = append(paths, filepath.Join(secretsDir, OffsiteDir, name))
@@ -76,19 +80,21 @@ func OffsitePaths(secretsDir string, names []string) (paths []string) {
 	return paths
 }
 
-// ReadOffsiteSecrets returns the files that the backup command needs, by their names without a directory.
+// ReadOffsiteSecrets reads the credential files for uploading backups off-site, and returns their contents by base
+// name. It rejects files that are too large in total, have the same name, or contain a key that decrypts backups.
 func ReadOffsiteSecrets(paths []string) (map[string][]byte, error) {
 	files := map[string][]byte{}
-	size := 0
+	totalSize := 0
 	for _, path := range paths {
 		name := filepath.Base(path)
 		if err := inventory.CheckBackupSecretName(name); err != nil {
 			return nil, bus.E(bus.Invalid, "%w", err)
 		}
+
 		data, err := bus.ReadFile(path, maxOffsiteBytes)
-		size += len(data)
+		totalSize += len(data)
 		switch {
-		case size > maxOffsiteBytes, errors.Is(err, bus.ErrFileTooLarge):
+		case totalSize > maxOffsiteBytes, errors.Is(err, bus.ErrFileTooLarge):
 			return nil, bus.E(bus.Invalid, "cannot add file %s: the secret files for uploading backups are limited to %d KiB in total",
 				path, maxOffsiteBytes>>10)
 		case err != nil:
@@ -105,7 +111,7 @@ func ReadOffsiteSecrets(paths []string) (map[string][]byte, error) {
 	return files, nil
 }
 
-// CheckBackupsApplied returns an error unless the node has the inventory's declaration of backups, and its secrets.
+// CheckBackupsApplied returns an error unless the backup settings and upload credentials on node h match the inventory.
 func CheckBackupsApplied(ctx context.Context, h *remote.Host, inv *inventory.Inventory, secretsDir string) error {
 	files, err := backupFiles(inv, secretsDir)
 	if err != nil {

@@ -5,7 +5,8 @@ import (
 	"strings"
 )
 
-// CommonText returns the text of CommonFile from which a node's CommonConf was rendered.
+// CommonText recovers the operator's shared nats-server settings (the text of CommonFile) from a node's CommonConf, by
+// removing the generated header and introduction.
 func CommonText(commonConf []byte) string {
 	if rest, isGenerated := bytes.CutPrefix(commonConf, []byte(headerLine+headerChecksumPrefix)); isGenerated {
 		_, commonConf, _ = bytes.Cut(rest, []byte("\n"))

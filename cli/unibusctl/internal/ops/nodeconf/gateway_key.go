@@ -14,11 +14,12 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// GatewayKey is the name of the nkey with which the membership service's JetStream gateway connects to the NATS account BUS.
+// GatewayKey is the name of the nkey with which the membership service's JetStream gateway connects to the NATS account
+// BUS.
 //
-// A secrets directory created before storage level 8 has no file for this key. The key is then derived from three other keys,
-// so that an upgrade needs no extra step and every copy of the directory yields the same key. Two of the three are on no node,
-// so only someone with the whole directory can derive it.
+// A secrets directory created before storage level 8 has no file for this key. The key is then derived from three other
+// keys, so that an upgrade needs no extra step and every copy of the directory yields the same key. Two of the three
+// aren't stored on any node, so only someone with the whole directory can derive it.
 const GatewayKey = "membership-gateway"
 
 const gatewayKeyFile = GatewayKey + ".nk"
@@ -42,10 +43,10 @@ func readCurrentSeed(dir string, k Key) (seed []byte, public string, err error) 
 	return seed, public, err
 }
 
-// deriveGatewaySeed derives the seed of GatewayKey from the ops, sys and issuer seeds in dir. It serves directories that have
-// no file for that key.
+// deriveGatewaySeed derives the seed of GatewayKey from the ops, sys and issuer seeds in dir. It is used for secrets
+// directories that have no file for that key.
 func deriveGatewaySeed(dir string) ([]byte, error) {
-	var material []byte
+	var keyMaterial []byte
 	for _, k := range Keys() {
 		if k.Name != "ops" && k.Name != "sys" && k.Name != "issuer" {
 			continue
@@ -54,9 +55,10 @@ func deriveGatewaySeed(dir string) ([]byte, error) {
 		if err != nil {
 			return nil, err
 		}
-		material = append(material, bytes.TrimSpace(seed)...)
+		keyMaterial = append(keyMaterial, bytes.TrimSpace(seed)...)
 	}
-	raw, err := hkdf.Key(sha256.New, material, nil, "unibus/v1/"+GatewayKey, 32)
+
+	raw, err := hkdf.Key(sha256.New, keyMaterial, nil, "unibus/v1/"+GatewayKey, 32)
 	if err != nil {
 		return nil, fmt.Errorf("cannot derive the key file %s: %w", gatewayKeyFile, err)
 	}
@@ -74,5 +76,5 @@ func saveDerivedGatewayKey(dir string) error {
 	if err != nil {
 		return err
 	}
-	return term.WriteFile(filepath.Join(dir, gatewayKeyFile), seed, 0o600, false)
+	return term.WriteFile(filepath.Join(dir, gatewayKeyFile), seed, 0o600, false /* force */)
 }

@@ -23,7 +23,7 @@ import (
 type Key struct {
 	Name   string
 	Prefix nkeys.PrefixByte
-	OnNode bool // a service of every node needs the seed
+	OnNode bool // whether the seed is installed on the nodes, for one of their services
 }
 
 // Keys lists every nkey. The auth service has one key per account, because a user
@@ -54,7 +54,7 @@ func (k Key) NextFile() string { return pki.GenerationPath(k.File(), "next") }
 func (k Key) Public(seed []byte) (string, error) {
 	seed = bytes.TrimSpace(seed)
 	if got, _, err := nkeys.DecodeSeed(seed); err != nil || got != k.Prefix {
-		return "", fmt.Errorf("does not hold one %s seed (S%c...)", k.Prefix, 'A'+rune(k.Prefix>>3)) // the letters of base32
+		return "", fmt.Errorf("does not hold one %s seed (S%c...)", k.Prefix, 'A'+rune(k.Prefix>>3)) // the prefix's first base32 letter
 	}
 	pair, err := nkeys.FromSeed(seed)
 	if err != nil {
@@ -78,11 +78,13 @@ func Init(dir string, random io.Reader, force bool) (map[string]string, error) {
 		currentFiles = append(currentFiles, s.file)
 		rotationFiles = append(rotationFiles, pki.GenerationPath(s.file, "next"), pki.GenerationPath(s.file, "old"))
 	}
+
 	if !force {
-		if err := refuseExisting(dir, append(currentFiles, rotationFiles...)); err != nil {
+		if err := checkNoneExist(dir, append(currentFiles, rotationFiles...)); err != nil {
 			return nil, err
 		}
 	}
+
 	if err := makePrivateDir(dir); err != nil {
 		return nil, err
 	}
@@ -91,6 +93,7 @@ func Init(dir string, random io.Reader, force bool) (map[string]string, error) {
 			return nil, fmt.Errorf("cannot remove a replaced secret: %w", err)
 		}
 	}
+
 	public := map[string]string{}
 	for _, k := range Keys() {
 		var err error
@@ -101,9 +104,9 @@ func Init(dir string, random io.Reader, force bool) (map[string]string, error) {
 	return public, makePassword(filepath.Join(dir, routePasswordFile), random, force)
 }
 
-// refuseExisting returns a bus.Conflict error if any of the named files exists in dir. Call it before the first write, so that
+// checkNoneExist returns a bus.Conflict error if any of the named files exists in dir. Call it before the first write, so that
 // a failure never leaves a mixture of old and new keys.
-func refuseExisting(dir string, names []string) error {
+func checkNoneExist(dir string, names []string) error {
 	for _, name := range names {
 		path := filepath.Join(dir, name)
 		switch _, err := os.Lstat(path); {
@@ -134,13 +137,14 @@ func makePrivateDir(dir string) error {
 	return nil
 }
 
+// makeKey generates an nkey of the given type, writes its seed to path, and returns its public key.
 func makeKey(path string, prefix nkeys.PrefixByte, random io.Reader, force bool) (public string, err error) {
 	pair, err := nkeys.CreatePairWithRand(prefix, random)
 	if err != nil {
 		return "", fmt.Errorf("cannot generate a key: %w", err)
 	}
 	defer pair.Wipe()
-	seed, _ := pair.Seed() // a new pair has both
+	seed, _ := pair.Seed() // can't fail for a new key pair
 	public, _ = pair.PublicKey()
 	return public, term.WriteFile(path, append(seed, '\n'), 0o600, force)
 }
@@ -154,7 +158,7 @@ func makePassword(path string, random io.Reader, force bool) error {
 	return term.WriteFile(path, []byte(base64.RawURLEncoding.EncodeToString(raw)+"\n"), 0o600, force)
 }
 
-// secrets are the checked contents of the secrets directory.
+// secrets holds the validated contents of the secrets directory.
 type secrets struct {
 	publicKeys    map[string]string // by key name
 	seeds         map[string][]byte // by key name, with the line break of the file
@@ -170,13 +174,14 @@ type secrets struct {
 	backupLogins map[string][]string // public keys, by the name of the key from which they are derived
 }
 
-// Check returns an error for the first secret in dir that is missing, damaged or
-// readable for others.
+// Check returns an error for the first secret in dir that is missing, corrupt or readable by other users.
 func Check(dir string) error {
 	_, err := readSecrets(dir)
 	return err
 }
 
+// readSecrets reads and validates the cluster's nkeys and route password from the secrets directory dir. For a key that
+// is being rotated, it also loads the second key that the nodes must accept.
 func readSecrets(dir string) (*secrets, error) {
 	s := &secrets{
 		publicKeys: map[string]string{}, seeds: map[string][]byte{}, alternateSeeds: map[string][]byte{},
@@ -187,26 +192,32 @@ func readSecrets(dir string) (*secrets, error) {
 		if err != nil {
 			return nil, err
 		}
+
 		s.seeds[k.Name] = seed
 		s.publicKeys[k.Name] = public
 		s.alternateSeeds[k.Name] = seed
 		s.acceptedPublicKeys[k.Name] = []string{public}
-		for _, word := range []string{"old", "next"} {
-			file := pki.GenerationPath(k.File(), word)
+
+		// If both files exist, "next" wins.
+		for _, generation := range []string{"old", "next"} {
+			file := pki.GenerationPath(k.File(), generation)
 			if !term.Exists(filepath.Join(dir, file)) {
 				continue
 			}
-			other, public, err := readSeed(dir, file, k)
+			alternateSeed, alternatePublic, err := readSeed(dir, file, k)
 			if err != nil {
 				return nil, err
 			}
-			s.alternateSeeds[k.Name] = other
-			s.acceptedPublicKeys[k.Name] = slices.Compact(slices.Sorted(slices.Values([]string{s.publicKeys[k.Name], public})))
+			s.alternateSeeds[k.Name] = alternateSeed
+			s.acceptedPublicKeys[k.Name] = slices.Compact(slices.Sorted(slices.Values([]string{s.publicKeys[k.Name], alternatePublic})))
 		}
 	}
+
 	if err := s.deriveBackupLogins(); err != nil {
 		return nil, err
 	}
+
+	// While the route password is being rotated, the servers don't require it.
 	s.routePasswordOptional = Secret{file: routePasswordFile}.completedStage(dir) != ""
 	path := filepath.Join(dir, routePasswordFile)
 	raw, err := readRequiredSecret(path, dir)

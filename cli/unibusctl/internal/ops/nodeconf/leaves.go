@@ -6,7 +6,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 )
 
-// LeafAccounts returns the accounts that allow leaf nodes, for the server's metadata.
+// LeafAccounts returns the space-separated names of the accounts that allow leaf nodes, for the server's metadata.
 func (c nodeConfig) LeafAccounts() string {
 	var names []string
 	for _, name := range (inventory.AccountRows{Accounts: c.Accounts}).LeafAccounts() {

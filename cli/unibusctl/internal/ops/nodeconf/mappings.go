@@ -6,8 +6,9 @@ type Mapping struct {
 	Purpose  string // a comment for accounts.conf
 }
 
-// Mappings returns the subject mappings of the NATS account BUS on the given node. They route a user's JetStream calls and
-// requests to the gateway, which authorizes them, on the node to which the user is connected.
+// Mappings returns the subject mappings of the NATS account BUS, which holds the rooms, on the given node. They route a
+// user's JetStream calls and requests to the gateway, which authorizes them, on the node to which the user is
+// connected.
 func Mappings(node string) []Mapping {
 	return []Mapping{
 		{"js.*.>", "js.$1." + node + ".>", "the JetStream API of a user"},

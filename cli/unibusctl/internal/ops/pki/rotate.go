@@ -31,21 +31,20 @@ func Stages() []string { return []string{StageTrust, StageIssue, StageRetire} }
 // StagesFrom returns first and the stages that follow it.
 func StagesFrom(first string) []string { return Stages()[slices.Index(Stages(), first):] }
 
-// Rotation is the state of the replacement of one CA. It is read from the files of the
-// PKI directory. Each step is one rename, so a crash always leaves one of these
-// states:
+// Rotation is the progress of replacing one CA. It is inferred from the files in the PKI directory. Each step is a
+// single rename, so a crash always leaves one of these states:
 //
 //	CA.crt    CA.key  CA-next.key  CA-old.key   stage
-//	old       old                               none under way
+//	old       old                               none in progress
 //	old, new  old     new                       trust
 //	old, new  new                  old          issue
 type Rotation struct {
 	Role  CA
 	stage string            // the last stage that was begun: "", trust or issue
 	old   *x509.Certificate // the current CA
-	next  *x509.Certificate // the new CA; nil if none is under way
+	next  *x509.Certificate // the new CA; nil if no rotation is in progress
 
-	successor *KeyPair // the CA that the stage trust adds; nil: it makes one
+	successor *KeyPair // the imported CA that the trust stage adds; if nil, that stage creates one
 }
 
 // GenerationPath returns the path of another generation ("next" or "old") of a secret file.
@@ -54,35 +53,36 @@ func GenerationPath(file, generation string) string {
 	return strings.TrimSuffix(file, ext) + "-" + generation + ext
 }
 
-// PromoteNext replaces the secret in file with its "next" version (see GenerationPath), and keeps the previous secret as the
-// "old" version. doing describes the operation in error messages.
-func PromoteNext(file, doing string) error {
+// PromoteNext replaces the secret in file with its "next" version (see GenerationPath), and keeps the previous secret
+// as the "old" version. operation is used as a prefix in error messages.
+func PromoteNext(file, operation string) error {
 	old, err := bus.ReadSecret(file)
 	if err != nil {
 		return err
 	}
-	if err := term.WriteFile(GenerationPath(file, "old"), old, 0o600, true); err != nil {
+	if err := term.WriteFile(GenerationPath(file, "old"), old, 0o600, true /* force */); err != nil {
 		return err
 	}
 	if err := os.Rename(GenerationPath(file, "next"), file); err != nil {
-		return fmt.Errorf("%s: %w", doing, err)
+		return fmt.Errorf("%s: %w", operation, err)
 	}
 	return nil
 }
 
-// CheckStageOrder returns an error if rotation stage want cannot follow stage done. The error text is used if the new secret
-// is already in use, missing if there is no new secret, and unused if the new secret is not in use yet.
-func CheckStageOrder(done, want, used, missing, unused string) error {
+// CheckStageOrder returns an error if rotation stage want can't follow stage done, which is "" before the first stage.
+// The last three arguments are alternative beginnings for the error message: for when the new secret is already in use,
+// doesn't exist, or isn't in use yet.
+func CheckStageOrder(done, want, ifInUse, ifMissing, ifNotInUse string) error {
 	switch {
 	case want == StageTrust && done == StageIssue:
 		return bus.E(bus.Conflict, "%s: this CA rotation has already completed --stage issue, so continue with --stage retire",
-			used).WithHint("run the same command with --stage retire")
+			ifInUse).WithHint("run the same command with --stage retire")
 	case want == StageIssue && done == "":
 		return bus.E(bus.Conflict, "%s: cannot run --stage issue of the CA rotation yet: the stage before is trust, so run --stage trust first",
-			missing).WithHint("first run the same command with --stage trust")
+			ifMissing).WithHint("first run the same command with --stage trust")
 	case want == StageRetire && done == StageTrust:
 		return bus.E(bus.Conflict, "%s: cannot run --stage retire of the CA rotation yet: the stage before is issue, so run --stage issue first",
-			unused).WithHint("first run the same command with --stage issue")
+			ifNotInUse).WithHint("first run the same command with --stage issue")
 	}
 	return nil
 }
@@ -91,6 +91,8 @@ func (d Dir) nextKeyPath(role CA) string { return GenerationPath(d.CAKey(role), 
 
 func (d Dir) oldKeyPath(role CA) string { return GenerationPath(d.CAKey(role), "old") }
 
+// Rotation infers from the files in d how far the replacement of a CA has progressed. During a rotation the certificate
+// file holds both the old and the new CA, and the current private key shows which of them signs.
 func (d Dir) Rotation(role CA) (Rotation, error) {
 	r := Rotation{Role: role}
 	certs, err := ReadCerts(d.CACert(role))
@@ -101,27 +103,33 @@ func (d Dir) Rotation(role CA) (Rotation, error) {
 	if err != nil {
 		return r, bus.E(bus.Invalid, "%s %w", d.CAKey(role), err).WithHint("restore that key: no certificate can be signed without it")
 	}
-	signs := slices.IndexFunc(certs, func(c *x509.Certificate) bool { return samePublicKey(c.PublicKey, key.Public()) })
+
+	signerIndex := slices.IndexFunc(certs, func(c *x509.Certificate) bool { return samePublicKey(c.PublicKey, key.Public()) })
 	switch {
-	case signs < 0:
+	case signerIndex < 0:
 		return r, bus.E(bus.Invalid, "the private key %s does not belong to the CA certificate %s",
 			d.CAKey(role), d.CACert(role)).WithHint("unibusctl pki verify --dir %s", d)
-	case len(certs) == 1:
+	case len(certs) == 1: // no rotation is in progress
 		r.old = certs[0]
 		return r, nil
 	case len(certs) > 2:
 		return r, bus.E(bus.Invalid, "file %s holds %d CAs, but at most two are allowed", d.CACert(role),
 			len(certs)).WithHint("unibusctl pki verify --dir %s", d)
 	}
-	signing := certs[signs]
-	other := certs[1-signs]
-	if next, err := readKey(d.nextKeyPath(role)); err == nil && samePublicKey(other.PublicKey, next.Public()) {
+
+	// If the other certificate belongs to the "next" key, the new CA is trusted but doesn't sign yet.
+	signing := certs[signerIndex]
+	other := certs[1-signerIndex]
+	if nextKey, err := readKey(d.nextKeyPath(role)); err == nil && samePublicKey(other.PublicKey, nextKey.Public()) {
 		r.stage = StageTrust
 		r.old = signing
 		r.next = other
 		return r, nil
 	}
-	if samePublicKey(other.PublicKey, signing.PublicKey) { // the CA was renewed with its key, and the new one is the second
+
+	// Otherwise the new CA is already signing. If the CA was renewed with the same key, both certificates match that
+	// key, and the new one comes second in the file.
+	if samePublicKey(other.PublicKey, signing.PublicKey) {
 		signing, other = other, signing
 	}
 	r.stage = StageIssue
@@ -130,15 +138,16 @@ func (d Dir) Rotation(role CA) (Rotation, error) {
 	return r, nil
 }
 
-// ResumeStage returns the stage at which a whole rotation begins or continues. A stage that has begun is repeated, because it
-// may not have reached every node.
+// ResumeStage returns the stage at which to start or continue a full rotation, given the certificates on each node. A
+// stage that has begun is repeated, because it may not have reached every node.
 func (r Rotation) ResumeStage(states []*State) string {
-	// After the retire stage, the directory shows no rotation. A node that missed it still has the former CA, followed by ours.
-	missesRetire := func(s *State) bool { return len(s.trustedCAs[r.Role]) == 2 && s.trustedCAs[r.Role][1].Equal(r.old) }
+	// After the retire stage, the PKI directory shows no rotation. A node that missed that stage still has the former
+	// CA, followed by the current one (r.old).
+	missedRetireStage := func(s *State) bool { return len(s.trustedCAs[r.Role]) == 2 && s.trustedCAs[r.Role][1].Equal(r.old) }
 	switch {
 	case r.stage != "":
 		return r.stage
-	case slices.ContainsFunc(states, missesRetire):
+	case slices.ContainsFunc(states, missedRetireStage):
 		return StageRetire
 	}
 	return StageTrust
@@ -150,7 +159,8 @@ func (r Rotation) CheckOrder(want string) error {
 		fmt.Sprintf("there is no new %s to issue from", r.Role), fmt.Sprintf("the new %s has signed nothing yet", r.Role))
 }
 
-// TrustAfter returns the CAs that are trusted, and the CA that signs, once the given rotation stage is complete.
+// TrustAfter returns the CAs that are trusted, and the CA that signs, once the given rotation stage is complete. An
+// empty stage means the current state.
 func (r Rotation) TrustAfter(stage string) (bundle []*x509.Certificate, signer *x509.Certificate) {
 	switch {
 	case r.next == nil:
@@ -163,11 +173,11 @@ func (r Rotation) TrustAfter(stage string) (bundle []*x509.Certificate, signer *
 	return []*x509.Certificate{r.old, r.next}, r.old
 }
 
-// CheckTrustOverlap returns an error if a certificate change would break connections between nodes or with clients. All nodes
-// must already trust signer, the CA that will sign. And bundle, the CAs that will be trusted, must verify every
+// CheckTrustOverlap returns an error if a certificate change would break connections between nodes or with clients. All
+// nodes must already trust signer, the CA that will sign. Also, the CAs that will be trusted (bundle) must verify every
 // certificate that a node still serves or has on disk.
-func CheckTrustOverlap(role CA, bundle []*x509.Certificate, signer *x509.Certificate, states []*State) error {
-	for _, s := range states {
+func CheckTrustOverlap(role CA, bundle []*x509.Certificate, signer *x509.Certificate, nodes []*State) error {
+	for _, s := range nodes {
 		if why := s.distrustReason(role, signer); why != "" {
 			e := bus.E(bus.Conflict, "node %s does not trust %s: %s", s.Node, signer.Subject.CommonName, why)
 			if signer.Equal(bundle[0]) { // signer is the current CA, not the new one of a rotation
@@ -176,6 +186,7 @@ func CheckTrustOverlap(role CA, bundle []*x509.Certificate, signer *x509.Certifi
 			}
 			return e.WithHint("unibusctl pki rotate-ca --authority %s --stage trust ... --yes", role.Name())
 		}
+
 		for _, leaf := range LeafRoles() {
 			if leaf.authority() != role {
 				continue
@@ -193,7 +204,8 @@ func CheckTrustOverlap(role CA, bundle []*x509.Certificate, signer *x509.Certifi
 	return nil
 }
 
-// Files returns the names of the files that the given rotation stage changes on the node with state s.
+// Files returns the names of the files that the given rotation stage changes on the node with state s. A trust or
+// retire stage that is already done changes none.
 func (r Rotation) Files(stage string, s *State) []string {
 	switch {
 	case stage == StageTrust && r.stage == "", stage == StageRetire && r.stage == StageIssue:
@@ -201,16 +213,18 @@ func (r Rotation) Files(stage string, s *State) []string {
 	case stage != StageIssue:
 		return nil
 	}
-	var out []string
+
+	// The issue stage replaces the certificates that are missing or come from the old CA.
+	var names []string
 	for _, leaf := range LeafRoles() {
 		if leaf.authority() != r.Role {
 			continue
 		}
 		if cert := s.diskCerts[leaf]; cert == nil || r.isFromOldCA(cert) {
-			out = append(out, leafFile(leaf), leafKeyFile(leaf))
+			names = append(names, leafFile(leaf), leafKeyFile(leaf))
 		}
 	}
-	return out
+	return names
 }
 
 // IsReadByServer reports whether nats-server reads a file when it loads its
@@ -219,8 +233,10 @@ func IsReadByServer(name string) bool {
 	return name == caFile(ClusterCA) || strings.HasPrefix(name, "tls/server.") || strings.HasPrefix(name, "tls/route.")
 }
 
-// ApplyStage updates the PKI directory for a rotation stage. After a crash, a second call completes the stage.
-func (d Dir) ApplyStage(issuer Issuer, known []inventory.Node, rotation Rotation, stage string, cas map[CA]*KeyPair) error {
+// ApplyStage updates the PKI directory for one stage of a CA rotation. The trust stage adds the new CA, the issue stage
+// makes it the signer and reissues the nodes' certificates, and the retire stage removes the old CA. After a crash, a
+// second call completes the stage.
+func (d Dir) ApplyStage(issuer Issuer, nodes []inventory.Node, rotation Rotation, stage string, signers map[CA]*KeyPair) error {
 	switch stage {
 	case StageTrust:
 		if rotation.stage != "" {
@@ -233,16 +249,18 @@ func (d Dir) ApplyStage(issuer Issuer, known []inventory.Node, rotation Rotation
 				return err
 			}
 			var err error
-			if cas, err = d.Signers(issuer.Now); err != nil {
+			if signers, err = d.Signers(issuer.Now); err != nil {
 				return err
 			}
 		}
-		return d.IssueAll(issuer, known, cas, func(n inventory.Node, role LeafRole, cert *x509.Certificate) bool {
+		return d.IssueAll(issuer, nodes, signers, func(n inventory.Node, role LeafRole, cert *x509.Certificate) bool {
 			return role.authority() == rotation.Role && rotation.isFromOldCA(cert)
 		})
 	}
+
+	// The retire stage.
 	if rotation.stage == StageIssue {
-		if err := term.WriteFile(d.CACert(rotation.Role), encodeCerts(rotation.next), 0o644, true); err != nil {
+		if err := term.WriteFile(d.CACert(rotation.Role), encodeCerts(rotation.next), 0o644, true /* force */); err != nil {
 			return err
 		}
 	}
@@ -254,7 +272,8 @@ func (d Dir) ApplyStage(issuer Issuer, known []inventory.Node, rotation Rotation
 	return nil
 }
 
-// addNextCA puts the new CA beside the old one.
+// addNextCA performs the trust stage of a rotation: it stores the new CA beside the old one. It creates the new CA,
+// unless rotation has an imported successor.
 func (d Dir) addNextCA(issuer Issuer, rotation Rotation) (err error) {
 	next := rotation.successor
 	if next == nil {
@@ -262,15 +281,16 @@ func (d Dir) addNextCA(issuer Issuer, rotation Rotation) (err error) {
 			return err
 		}
 	}
-	// A new CA that is given up goes before its key. Without the key it would look like the old CA of the stage issue.
-	if err := term.WriteFile(d.CACert(rotation.Role), encodeCerts(rotation.old), 0o644, true); err != nil {
+	// Remove any abandoned new CA from the certificate file before overwriting its key. Without that key, the
+	// certificate would be mistaken for the old CA in the issue stage.
+	if err := term.WriteFile(d.CACert(rotation.Role), encodeCerts(rotation.old), 0o644, true /* force */); err != nil {
 		return err
 	}
 	// The key is written first, because a CA whose key is lost is useless.
-	if err := next.writeKey(d.nextKeyPath(rotation.Role), true); err != nil {
+	if err := next.writeKey(d.nextKeyPath(rotation.Role), true /* force */); err != nil {
 		return err
 	}
-	return term.WriteFile(d.CACert(rotation.Role), encodeCerts(rotation.old, next.Cert), 0o644, true)
+	return term.WriteFile(d.CACert(rotation.Role), encodeCerts(rotation.old, next.Cert), 0o644, true /* force */)
 }
 
 func encodeCerts(certs ...*x509.Certificate) []byte {
@@ -283,10 +303,10 @@ func encodeCerts(certs ...*x509.Certificate) []byte {
 
 // IssueAll issues each node certificate that is missing from the PKI directory, and reissues each one for which due returns
 // true.
-func (d Dir) IssueAll(issuer Issuer, known []inventory.Node, cas map[CA]*KeyPair, due func(inventory.Node, LeafRole, *x509.Certificate) bool) error {
-	for _, n := range known {
-		for _, role := range d.dueLeaves(n, due) {
-			if _, err := d.issueLeaf(issuer, cas, n, role, true); err != nil {
+func (d Dir) IssueAll(issuer Issuer, nodes []inventory.Node, cas map[CA]*KeyPair, due func(inventory.Node, LeafRole, *x509.Certificate) bool) error {
+	for _, n := range nodes {
+		for _, role := range d.rolesToIssue(n, due) {
+			if _, err := d.issueLeaf(issuer, cas, n, role, true /* force */); err != nil {
 				return err
 			}
 		}
@@ -294,8 +314,9 @@ func (d Dir) IssueAll(issuer Issuer, known []inventory.Node, cas map[CA]*KeyPair
 	return nil
 }
 
-// dueLeaves returns the certificates that IssueAll replaces for one node.
-func (d Dir) dueLeaves(n inventory.Node, due func(inventory.Node, LeafRole, *x509.Certificate) bool) []LeafRole {
+// rolesToIssue returns the roles for which node n's certificate is missing or unreadable, or for which due returns
+// true.
+func (d Dir) rolesToIssue(n inventory.Node, due func(inventory.Node, LeafRole, *x509.Certificate) bool) []LeafRole {
 	return slices.DeleteFunc(LeafRoles(), func(role LeafRole) bool {
 		cert, err := ReadCert(d.Node(n.Name).Cert(role))
 		return err == nil && !due(n, role, cert)
@@ -303,18 +324,18 @@ func (d Dir) dueLeaves(n inventory.Node, due func(inventory.Node, LeafRole, *x50
 }
 
 // DueFiles returns the names of the files that IssueAll would replace for one node.
-func (d Dir) DueFiles(n inventory.Node, due func(inventory.Node, LeafRole, *x509.Certificate) bool) (out []string) {
-	for _, role := range d.dueLeaves(n, due) {
-		out = append(out, leafFile(role), leafKeyFile(role))
+func (d Dir) DueFiles(n inventory.Node, due func(inventory.Node, LeafRole, *x509.Certificate) bool) (names []string) {
+	for _, role := range d.rolesToIssue(n, due) {
+		names = append(names, leafFile(role), leafKeyFile(role))
 	}
-	return out
+	return names
 }
 
-// NeedsRenewal reports whether a certificate expires soon, or differs from the one that would
-// be issued now.
+// NeedsRenewal reports whether a node's certificate expires soon, differs from the one that would be issued now, or
+// lacks its private key in d.
 func (d Dir) NeedsRenewal(now time.Time, inventory string, n inventory.Node, role LeafRole, cert *x509.Certificate, cas map[CA]*KeyPair) bool {
 	check := &checker{dir: d, inventory: inventory, trustedCAs: trustedCerts(cas)}
-	s, _ := validityStatus(cert, now)
+	severity, _ := validityStatus(cert, now)
 	key, err := readKey(d.Node(n.Name).Key(role))
-	return s != term.OK || len(check.leafProblems(cert, role, n)) > 0 || err != nil || !samePublicKey(cert.PublicKey, key.Public())
+	return severity != term.OK || len(check.leafProblems(cert, role, n)) > 0 || err != nil || !samePublicKey(cert.PublicKey, key.Public())
 }

@@ -33,7 +33,7 @@ type CertStatus struct {
 	rewordedNote string
 }
 
-// NoteText returns the note in both wordings.
+// NoteText returns the note in both of its wordings, for terminals and for scripts.
 func (c CertStatus) NoteText() term.Text {
 	return term.Text{Released: c.Note, Reworded: c.rewordedNote}
 }
@@ -44,11 +44,11 @@ func (c CertStatus) TimeLeft() string { return formatDays(c.timeLeft) }
 
 func newCertStatus(source string, cert *x509.Certificate, now time.Time) CertStatus {
 	left := cert.NotAfter.Sub(now)
-	s, note := validityStatus(cert, now)
+	severity, note := validityStatus(cert, now)
 	return CertStatus{
 		Source: source, Role: cmp.Or(subjectRole(cert), "foreign"), Subject: cert.Subject.CommonName, Issuer: cert.Issuer.CommonName,
 		Serial: cert.SerialNumber.Text(16), Expires: cert.NotAfter.UTC(), Days: int(left.Hours() / 24),
-		Severity: s, Note: note, timeLeft: left,
+		Severity: severity, Note: note, timeLeft: left,
 	}
 }
 
@@ -61,48 +61,55 @@ func (c *CertStatus) addProblem(s term.Severity, note term.Text) {
 	c.rewordedNote = note.Reworded
 }
 
-// CertStatuses returns the certificates in a PKI directory, or in the tls directory of a node.
-func CertStatuses(dir Dir, known []inventory.Node, now time.Time) []CertStatus {
+// CertStatuses returns the status of each certificate in a PKI directory, or in the tls directory of one node.
+// inventoryNodes lists nodes that should have certificates in a PKI directory, so that missing ones are reported too.
+func CertStatuses(dir Dir, inventoryNodes []inventory.Node, now time.Time) []CertStatus {
 	var paths []string
 	for _, role := range CAs() {
 		paths = append(paths, dir.CACert(role))
 	}
-	names := dir.Nodes()
-	for _, n := range known {
-		if !slices.Contains(names, n.Name) {
-			names = append(names, n.Name)
+
+	nodeNames := dir.Nodes()
+	for _, n := range inventoryNodes {
+		if !slices.Contains(nodeNames, n.Name) {
+			nodeNames = append(nodeNames, n.Name)
 		}
 	}
-	leaves := []LeafDir{LeafDir(dir)}
-	if !hasNodeCerts(leaves[0]) {
-		leaves = nil
-		for _, name := range names {
-			leaves = append(leaves, dir.Node(name))
+
+	// A node's tls directory holds its certificates directly. A PKI directory has a subdirectory for each node.
+	certDirs := []LeafDir{LeafDir(dir)}
+	if !hasNodeCerts(certDirs[0]) {
+		certDirs = nil
+		for _, name := range nodeNames {
+			certDirs = append(certDirs, dir.Node(name))
 		}
 	}
-	for _, l := range leaves {
+	for _, certDir := range certDirs {
 		for _, role := range LeafRoles() {
-			paths = append(paths, l.Cert(role))
+			paths = append(paths, certDir.Cert(role))
 		}
 	}
+
 	var rows []CertStatus
 	for _, path := range paths {
 		rows = append(rows, FileCertStatuses(path, now)...)
+
+		// Also check each node certificate against its CA's name constraints.
 		cert, err := ReadCert(path)
 		if err != nil || cert.IsCA {
 			continue
 		}
-		if trust, err := ReadCerts(dir.CACert(LeafRole(subjectRole(cert)).authority())); err == nil {
-			if why := checkNameConstraints(cert, trust); why != nil {
-				rows[len(rows)-1].addProblem(term.Critical, term.Textf("is refused by clients: %v", why))
+		if cas, err := ReadCerts(dir.CACert(LeafRole(subjectRole(cert)).authority())); err == nil {
+			if violation := checkNameConstraints(cert, cas); violation != nil {
+				rows[len(rows)-1].addProblem(term.Critical, term.Textf("is refused by clients: %v", violation))
 			}
 		}
 	}
 	return rows
 }
 
-// FileCertStatuses returns all certificates in one file. A CA file contains two while the CA is
-// being replaced.
+// FileCertStatuses returns the status of each certificate in a file, or a single critical status if the file can't be
+// read. A CA file contains two certificates while the CA is being replaced.
 func FileCertStatuses(path string, now time.Time) []CertStatus {
 	certs, err := ReadCerts(path)
 	if err != nil {
@@ -120,67 +127,71 @@ func FileCertStatuses(path string, now time.Time) []CertStatus {
 
 // PortCertStatus returns the status of the certificate that a TLS port presented, including any problems with its dates, names
 // and role.
-func PortCertStatus(shown *remote.Handshake, now time.Time) CertStatus {
-	row := newCertStatus(shown.Address, shown.Cert, now)
-	row.TrustedCAs = subjectNames(shown.AcceptedCAs)
-	host, _, _ := net.SplitHostPort(shown.Address)
-	if err := shown.Cert.VerifyHostname(host); err != nil {
+func PortCertStatus(handshake *remote.Handshake, now time.Time) CertStatus {
+	row := newCertStatus(handshake.Address, handshake.Cert, now)
+	row.TrustedCAs = subjectNames(handshake.AcceptedCAs)
+	host, _, _ := net.SplitHostPort(handshake.Address)
+	if err := handshake.Cert.VerifyHostname(host); err != nil {
 		row.addProblem(term.Critical, term.Textf("does not name %s", host))
 	}
-	if shown.CertRole != "" && row.Role != shown.CertRole {
-		row.addProblem(term.Critical, term.Textf("%s, as this port needs", describeWrongRole(LeafRole(shown.CertRole))))
+	if handshake.CertRole != "" && row.Role != handshake.CertRole {
+		row.addProblem(term.Critical, term.Textf("%s, as this port needs", describeWrongRole(LeafRole(handshake.CertRole))))
 	}
 	return row
 }
 
-// subjectNames returns the common names in raw subjects, for tables.
+// subjectNames returns the common names in DER-encoded certificate subjects, for display.
 func subjectNames(raw [][]byte) []string {
-	var out []string
+	var names []string
 	for _, der := range raw {
 		var rdn pkix.RDNSequence
 		var name pkix.Name
 		if _, err := asn1.Unmarshal(der, &rdn); err != nil {
-			out = append(out, "unreadable")
+			names = append(names, "unreadable")
 			continue
 		}
 		name.FillFromRDNSequence(&rdn)
-		out = append(out, name.CommonName)
+		names = append(names, name.CommonName)
 	}
-	return out
+	return names
 }
 
-// Compare adds a problem to c if cert, which a node's port presented, does not match the files in the PKI directory dir.
+// Compare checks cert, which a node's port presented, against the PKI directory dir. It adds a problem to c if the
+// right CA didn't sign cert, or if dir holds a different certificate for that node and role.
 func (c *CertStatus) Compare(dir Dir, cert *x509.Certificate, now time.Time) {
 	role := LeafRole(subjectRole(cert))
 	if !slices.Contains(LeafRoles(), role) {
 		c.addProblem(term.Critical, term.Reworded("is not a certificate of unibus", "is no certificate of unibus"))
 		return
 	}
+
 	check := &checker{dir: dir, now: now}
 	check.checkCAs()
 	if problem := check.chainProblem(cert, role.authority()); problem != "" {
 		c.addProblem(term.Critical, term.Text{Released: problem})
 		return
 	}
-	leaves := dir.Node(cert.Subject.CommonName)
-	if hasNodeCerts(LeafDir(dir)) {
-		leaves = LeafDir(dir)
+
+	certDir := dir.Node(cert.Subject.CommonName)
+	if hasNodeCerts(LeafDir(dir)) { // dir is the node's own tls directory
+		certDir = LeafDir(dir)
 	}
-	if onDisk, err := ReadCert(leaves.Cert(role)); err == nil && !onDisk.Equal(cert) {
-		c.addProblem(term.Warning, term.Textf("is not the one in %s: install that and reload", leaves.Cert(role)))
+	if onDisk, err := ReadCert(certDir.Cert(role)); err == nil && !onDisk.Equal(cert) {
+		c.addProblem(term.Warning, term.Textf("is not the one in %s: install that and reload", certDir.Cert(role)))
 	}
 }
 
-// Summary returns a one-line summary of rows for a monitoring system. It names the certificate with the worst status or, if
-// all are OK, the one that expires first.
-func Summary(rows []CertStatus, s term.Severity) term.Text {
+// Summary returns a one-line summary of rows for a monitoring system. worst must be the worst severity in rows. Of the
+// certificates with that severity, the summary names the one that expires first.
+func Summary(rows []CertStatus, worst term.Severity) term.Text {
 	var first *CertStatus
 	for i, r := range rows {
-		if r.Severity == s && (first == nil || r.timeLeft < first.timeLeft) {
+		if r.Severity == worst && (first == nil || r.timeLeft < first.timeLeft) {
 			first = &rows[i]
 		}
 	}
-	if s == term.OK {
+
+	if worst == term.OK {
 		return term.Textf("%s, the first expires in %s (%s)", term.ReleasedCount(len(rows), "certificate"), formatDays(first.timeLeft), first.Source)
 	}
 	return term.Textf("%s %s", first.Source, first.NoteText())

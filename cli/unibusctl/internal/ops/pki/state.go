@@ -34,9 +34,9 @@ func CertificateFiles() []string {
 	return []string{caFile(ClientCA), caFile(ClusterCA), leafFile(ServerLeaf), leafFile(APILeaf), leafFile(RouteLeaf)}
 }
 
-// ReadNodeCerts parses the certificates on a node's disk. files holds the contents of the files named by CertificateFiles. A
-// missing CA file means that the node trusts no CA for that role. A damaged file is an error, because callers must know what
-// the node trusts before they change anything.
+// ReadNodeCerts parses the certificates on a node's disk. files holds the contents of the files named by
+// CertificateFiles. A missing CA file means that the node trusts no CA for that role. A corrupt file is an error,
+// because callers must know what the node trusts before they change anything.
 func ReadNodeCerts(node string, files map[string][]byte) (*State, error) {
 	s := &State{Node: node, trustedCAs: map[CA][]*x509.Certificate{}, diskCerts: map[LeafRole]*x509.Certificate{}}
 	for name, data := range files {
@@ -45,6 +45,7 @@ func ReadNodeCerts(node string, files map[string][]byte) (*State, error) {
 			return nil, bus.E(bus.Invalid, "%s: %s %w", s.Node, name,
 				err).WithHint("unibusctl deploy stage --node %s --inventory nodes.env --secrets secrets --pki pki", s.Node)
 		}
+
 		for _, role := range CAs() {
 			if name == caFile(role) {
 				s.trustedCAs[role] = certs
@@ -59,22 +60,22 @@ func ReadNodeCerts(node string, files map[string][]byte) (*State, error) {
 	return s, nil
 }
 
-// UntrustedCAs returns the names of the CAs in a PKI directory that are missing from the node's CA files, because they
-// were replaced or are new. A node without a CA file is ignored.
+// UntrustedCAs returns the names of the CAs in the PKI directory dir that the node doesn't trust, because they are new
+// or were replaced. It ignores a CA role for which the node has no file at all.
 func (s *State) UntrustedCAs(dir Dir) ([]string, error) {
-	var out []string
+	var names []string
 	for _, role := range CAs() {
-		onDisk, err := ReadCerts(dir.CACert(role))
+		dirCAs, err := ReadCerts(dir.CACert(role))
 		if err != nil {
 			return nil, bus.E(bus.Invalid, "%s %w", dir.CACert(role), err).WithHint("unibusctl pki verify --dir %s", dir)
 		}
-		for _, ca := range onDisk {
+		for _, ca := range dirCAs {
 			if len(s.trustedCAs[role]) > 0 && !slices.ContainsFunc(s.trustedCAs[role], ca.Equal) {
-				out = append(out, ca.Subject.CommonName)
+				names = append(names, ca.Subject.CommonName)
 			}
 		}
 	}
-	return out, nil
+	return names, nil
 }
 
 // SetServedCerts records the certificates and accepted CAs that the node's TLS ports present.
@@ -98,12 +99,13 @@ func (s *State) Expired(now time.Time) bool {
 	return false
 }
 
-// CertStatuses lists the certificates on the node's disk. It flags those that differ from the PKI directory, if there is one,
-// and from the running servers, if they were probed.
+// CertStatuses returns the status of each certificate on the node's disk. It warns if a certificate differs from the
+// one in the PKI directory dir (unless dir is ""), or from what the running servers use (if they were probed).
 func (s *State) CertStatuses(dir Dir, now time.Time) []CertStatus {
 	source := func(name string) string { return s.Node + ":" + name }
-	live := s.servedCerts != nil
+	wasProbed := s.servedCerts != nil
 	var rows []CertStatus
+
 	for _, role := range CAs() {
 		name := caFile(role)
 		if len(s.trustedCAs[role]) == 0 {
@@ -112,28 +114,32 @@ func (s *State) CertStatuses(dir Dir, now time.Time) []CertStatus {
 		for _, cert := range s.trustedCAs[role] {
 			rows = append(rows, newCertStatus(source(name), cert, now))
 		}
+
+		// Problems with the CA file as a whole go on its last row.
 		last := &rows[len(rows)-1]
-		if onDisk, err := ReadCerts(dir.CACert(role)); dir != "" && err == nil &&
-			!slices.EqualFunc(onDisk, s.trustedCAs[role], (*x509.Certificate).Equal) {
+		if inPKIDir, err := ReadCerts(dir.CACert(role)); dir != "" && err == nil &&
+			!slices.EqualFunc(inPKIDir, s.trustedCAs[role], (*x509.Certificate).Equal) {
 			last.addProblem(term.Warning, term.Textf("is not %s", dir.CACert(role)))
 		}
-		if live && role == ClusterCA && !sameSubjects(s.acceptedCASubjects, s.trustedCAs[ClusterCA]) {
+		if wasProbed && role == ClusterCA && !sameSubjects(s.acceptedCASubjects, s.trustedCAs[ClusterCA]) {
 			last.addProblem(term.Warning, term.Reworded(
 				"the running server still trusts other CAs: reload it",
 				"the running server trusts others: reload it"))
 		}
 	}
+
 	for _, role := range LeafRoles() {
 		cert := s.diskCerts[role]
 		if cert == nil {
 			rows = append(rows, CertStatus{Source: source(leafFile(role)), Role: string(role), Severity: term.Critical, Note: "is missing"})
 			continue
 		}
+
 		row := newCertStatus(source(leafFile(role)), cert, now)
-		if onDisk, err := ReadCert(dir.Node(s.Node).Cert(role)); dir != "" && err == nil && !onDisk.Equal(cert) {
+		if inPKIDir, err := ReadCert(dir.Node(s.Node).Cert(role)); dir != "" && err == nil && !inPKIDir.Equal(cert) {
 			row.addProblem(term.Warning, term.Textf("is not %s", dir.Node(s.Node).Cert(role)))
 		}
-		if live && !cert.Equal(s.servedCerts[role]) {
+		if wasProbed && !cert.Equal(s.servedCerts[role]) {
 			row.addProblem(term.Warning, term.Reworded(
 				"the node still presents another certificate: reload it",
 				"the node shows another one: reload it"))
@@ -143,8 +149,10 @@ func (s *State) CertStatuses(dir Dir, now time.Time) []CertStatus {
 	return rows
 }
 
+// parseCerts parses the PEM certificates in data, of which there must be at least one. Callers prepend the file name to
+// its errors.
 func parseCerts(data []byte) ([]*x509.Certificate, error) {
-	var out []*x509.Certificate
+	var certs []*x509.Certificate
 	for {
 		block, rest := pem.Decode(data)
 		if block == nil {
@@ -154,20 +162,21 @@ func parseCerts(data []byte) ([]*x509.Certificate, error) {
 		if err != nil {
 			return nil, fmt.Errorf("is damaged: %w", err)
 		}
-		out = append(out, cert)
+		certs = append(certs, cert)
 		data = rest
 	}
-	if len(out) == 0 {
+	if len(certs) == 0 {
 		return nil, errors.New("holds no certificate")
 	}
-	return out, nil
+	return certs, nil
 }
 
-// StaleServerCerts describes the certificates that the node's nats-server still uses although newer ones are on disk, or
-// returns "". The route port reveals the subjects of its trusted CAs; the client CA cannot be observed.
+// StaleServerCerts describes how the certificates that the node's nats-server is using differ from those on its disk,
+// or returns "" if they match. The trusted cluster CAs are compared too, because the route port reveals them. The
+// client CA can't be observed.
 func (s *State) StaleServerCerts() string {
 	for _, role := range []LeafRole{ServerLeaf, RouteLeaf} {
-		if d := s.diskCerts[role]; d == nil || !d.Equal(s.servedCerts[role]) {
+		if onDisk := s.diskCerts[role]; onDisk == nil || !onDisk.Equal(s.servedCerts[role]) {
 			return fmt.Sprintf("still presents a %s certificate that differs from %s", role, leafFile(role))
 		}
 	}
@@ -177,17 +186,20 @@ func (s *State) StaleServerCerts() string {
 	return ""
 }
 
+// sameSubjects reports whether the DER-encoded subjects in raw are exactly the subjects of certs, in any order.
 func sameSubjects(raw [][]byte, certs []*x509.Certificate) bool {
-	var a, b []string
+	var rawSubjects, certSubjects []string
 	for _, r := range raw {
-		a = append(a, string(r))
+		rawSubjects = append(rawSubjects, string(r))
 	}
 	for _, c := range certs {
-		b = append(b, string(c.RawSubject))
+		certSubjects = append(certSubjects, string(c.RawSubject))
 	}
-	return len(subtract(a, b)) == 0 && len(subtract(b, a)) == 0
+	return len(subtract(rawSubjects, certSubjects)) == 0 && len(subtract(certSubjects, rawSubjects)) == 0
 }
 
+// StaleAPICert describes the mismatch if the node's API serves a different certificate than the one on its disk, or
+// returns "".
 func (s *State) StaleAPICert() string {
 	if d := s.diskCerts[APILeaf]; d == nil || !d.Equal(s.servedCerts[APILeaf]) {
 		return "still presents an API certificate that differs from " + leafFile(APILeaf)
