@@ -26,12 +26,13 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// ConnectionName is the name of these connections, by which they differ from those of the old cluster's programs.
+// ConnectionName is the client name of this package's connections. It tells them apart from the connections of the old
+// cluster's applications.
 const ConnectionName = "unibusctl migrate"
 
 const connectTimeout = 10 * time.Second
 
-// Source is how a command line names a login.
+// Source holds the command-line flags that specify how to log in to the old cluster.
 type Source struct {
 	From  string // a URL, which may have a password or token, or the name of a context of the nats CLI
 	Creds string // a creds file, or a file with an nkey's seed; it overrides that of a context
@@ -43,7 +44,7 @@ type Login struct {
 	settings settings
 }
 
-// settings are those fields of a context of the nats CLI that a login needs.
+// settings holds the fields of a nats CLI context that are needed to log in.
 type settings struct {
 	URL         string `json:"url"`
 	User        string `json:"user"`
@@ -62,29 +63,32 @@ type settings struct {
 
 var contextNamePattern = regexp.MustCompile(`^[A-Za-z0-9_][A-Za-z0-9_.-]{0,63}$`)
 
-// Resolve returns the login that s names. contexts is the directory of the nats CLI's contexts. Unlike that CLI it ignores
-// NATS_URL and the like, which often point to unibus during a move.
-func (s Source) Resolve(contexts string) (l Login, err error) {
+// Resolve returns the login that s specifies. contextDir is the directory of the nats CLI's contexts. Unlike that CLI,
+// Resolve ignores NATS_URL and similar variables, which often point to unibus during a migration.
+func (s Source) Resolve(contextDir string) (login Login, err error) {
 	if contextNamePattern.MatchString(s.From) {
-		l.settings, err = readContext(contexts, s.From)
+		login.settings, err = readContext(contextDir, s.From)
 	} else {
-		l.settings.URL = s.From
+		login.settings.URL = s.From
 	}
 	if err != nil {
-		return l, err
+		return login, err
 	}
+
 	if s.Creds != "" {
-		l.settings.Creds = s.Creds
-		l.settings.NKey = ""
+		login.settings.Creds = s.Creds
+		login.settings.NKey = ""
 	}
-	l.settings.CA = cmp.Or(s.CA, l.settings.CA)
-	if len(l.servers()) == 0 {
-		return l, term.Usagef("--from needs a URL such as USER:PASSWORD@HOST:4222, or a nats CLI context. " +
+	login.settings.CA = cmp.Or(s.CA, login.settings.CA)
+
+	if len(login.servers()) == 0 {
+		return login, term.Usagef("--from needs a URL such as USER:PASSWORD@HOST:4222, or a nats CLI context. " +
 			"Percent-encode special characters in the password: '/' as %%2F, '?' as %%3F, '#' as %%23, '%%' as %%25 and ',' as %%2C")
 	}
-	return l, nil
+	return login, nil
 }
 
+// readContext reads the connection settings of the named nats CLI context in dir, and expands "~/" in its file paths.
 func readContext(dir, name string) (s settings, err error) {
 	text, err := bus.ReadText(filepath.Join(dir, name+".json"))
 	switch {
@@ -100,25 +104,29 @@ func readContext(dir, name string) (s settings, err error) {
 		return s, bus.E(bus.Invalid, "the nats CLI context %s uses a SOCKS proxy or nsc, which this command doesn't support", name).
 			WithHint("the same command with --from URL --from-creds FILE")
 	}
+
 	s.URL = cmp.Or(s.URL, nats.DefaultURL)
 	for _, path := range []*string{&s.Creds, &s.NKey, &s.Cert, &s.Key, &s.CA} {
 		if rest, ok := strings.CutPrefix(*path, "~/"); ok {
-			home, _ := os.UserHomeDir() // without one, the file is reported as missing
+			home, _ := os.UserHomeDir() // without a home directory, the file is reported as missing
 			*path = filepath.Join(home, rest)
 		}
 	}
 	return s, nil
 }
 
-// servers returns the parsed URLs, or nil if one is invalid.
+// servers parses the login's comma-separated server URLs. It returns nil if any of them is invalid.
 func (l Login) servers() (servers []*url.URL) {
 	for text := range strings.SplitSeq(l.settings.URL, ",") {
 		if text = strings.TrimSpace(text); !strings.Contains(text, "://") {
-			if len(servers) > 0 && strings.Contains(text, "@") { // the comma is part of a secret
+			// This is probably the rest of a password that contains an unescaped comma.
+			if len(servers) > 0 && strings.Contains(text, "@") {
 				return nil
 			}
 			text = "nats://" + text
 		}
+
+		// An "@" after the host means that a password contains an unescaped "/", "?" or "#".
 		server, err := url.Parse(text)
 		if err != nil || server.Hostname() == "" || strings.Contains(server.Path+server.RawQuery+server.Fragment, "@") {
 			return nil
@@ -141,14 +149,15 @@ func (l Login) String() string {
 func (l Login) user() string {
 	text, _ := bus.ReadFile(cmp.Or(l.settings.Creds, l.settings.NKey), bus.MaxFileSize) // Connect reports an unreadable file
 	if pair, err := nkeys.ParseDecoratedUserNKey(text); err == nil {
-		public, _ := pair.PublicKey() // a seed has one
+		public, _ := pair.PublicKey() // can't fail, because the pair was made from a seed
 		return public
 	}
 	return cmp.Or(l.settings.User, l.servers()[0].User.Username())
 }
 
-// Connect logs in. The caller closes the connection. Options in more override those of the login.
-func (l Login) Connect(ctx context.Context, more ...nats.Option) (*nats.Conn, error) {
+// Connect opens a connection to the old cluster, which the caller must close. extraOptions override the login's own
+// options.
+func (l Login) Connect(ctx context.Context, extraOptions ...nats.Option) (*nats.Conn, error) {
 	if err := ctx.Err(); err != nil {
 		return nil, err
 	}
@@ -156,7 +165,8 @@ func (l Login) Connect(ctx context.Context, more ...nats.Option) (*nats.Conn, er
 	if err != nil {
 		return nil, err
 	}
-	nc, err := nats.Connect(l.settings.URL, append(options, more...)...)
+
+	nc, err := nats.Connect(l.settings.URL, append(options, extraOptions...)...)
 	switch {
 	case err == nil:
 		return nc, nil
@@ -179,21 +189,26 @@ func (l Login) loadCertificate() (tls.Certificate, error) {
 	return tls.X509KeyPair(cert, key)
 }
 
+// options converts the login's credentials and TLS settings into NATS connection options.
 func (l Login) options() ([]nats.Option, error) {
 	s := l.settings
 	options := []nats.Option{
 		nats.Name(ConnectionName), nats.Timeout(connectTimeout),
-		nats.ErrorHandler(func(*nats.Conn, *nats.Subscription, error) {}), // the default writes to stderr; LastError has it
+		// The default error handler writes to stderr. Callers use LastError instead.
+		nats.ErrorHandler(func(*nats.Conn, *nats.Subscription, error) {}),
 	}
-	add := func(isSet bool, option nats.Option) {
+	addIf := func(isSet bool, option nats.Option) {
 		if isSet {
 			options = append(options, option)
 		}
 	}
-	add(s.User != "" && s.Password != "", nats.UserInfo(s.User, s.Password))
-	add(s.User != "" && s.Password == "" && s.Token == "", nats.Token(s.User)) // as the nats CLI does
-	add(s.Token != "", nats.Token(s.Token))
-	var loadCert nats.TLSCertHandler // nats.ClientCert and nats.RootCAs would read files of any size
+
+	addIf(s.User != "" && s.Password != "", nats.UserInfo(s.User, s.Password))
+	addIf(s.User != "" && s.Password == "" && s.Token == "", nats.Token(s.User)) // as in the nats CLI, a lone username is a token
+	addIf(s.Token != "", nats.Token(s.Token))
+
+	// Load the TLS files here, because nats.ClientCert and nats.RootCAs would read files of any size.
+	var loadCert nats.TLSCertHandler
 	var loadCAs nats.RootCAsHandler
 	if s.Cert != "" {
 		loadCert = l.loadCertificate
@@ -201,9 +216,11 @@ func (l Login) options() ([]nats.Option, error) {
 	if s.CA != "" {
 		loadCAs = func() (*x509.CertPool, error) { return bus.LoadRootCAs(s.CA) }
 	}
-	add(s.Cert != "" || s.CA != "", nats.ClientTLSConfig(loadCert, loadCAs))
-	add(s.TLSFirst, nats.TLSHandshakeFirst())
-	add(s.InboxPrefix != "", nats.CustomInboxPrefix(s.InboxPrefix))
+	addIf(s.Cert != "" || s.CA != "", nats.ClientTLSConfig(loadCert, loadCAs))
+	addIf(s.TLSFirst, nats.TLSHandshakeFirst())
+	addIf(s.InboxPrefix != "", nats.CustomInboxPrefix(s.InboxPrefix))
+
+	// The credential file may be either a creds file or an nkey seed.
 	path := cmp.Or(s.Creds, s.NKey)
 	if path == "" {
 		return options, nil

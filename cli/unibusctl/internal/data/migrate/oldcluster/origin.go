@@ -10,18 +10,20 @@ import (
 	"unibus.internal/internal/jsapi"
 )
 
-// SharedConsumer names the consumer through which a stream of importer reads an origin in another account after the move. The plan
-// shares that consumer, and the copy finds the share by this name.
+// SharedConsumer returns the name of the consumer through which a stream in the importer account will mirror or source
+// o, a stream in another account, after the migration. The plan shares that consumer between the accounts, and the
+// stream copy finds the share by this name.
 func SharedConsumer(importer bus.AppAccount, stream string, o jsapi.Origin) string {
 	if o.Consumer != nil {
 		return o.Consumer.Name
 	}
-	identity, _ := json.Marshal([]any{stream, o.Selection}) // these are only texts
+
+	identity, _ := json.Marshal([]any{stream, o.Selection}) // can't fail: the values contain only strings
 	digest := sha256.Sum256(identity)
 	return fmt.Sprintf("to-%s-%x", importer, digest[:4])
 }
 
-// FiltersOf returns the subjects that are taken from an origin. Without any, all are.
+// FiltersOf returns the subject filters of a mirror or source. An empty result means that it takes all subjects.
 func FiltersOf(o jsapi.Origin) (filters []string) {
 	if o.Filter != "" {
 		return []string{o.Filter}

@@ -17,11 +17,12 @@ import (
 	"unibus.internal/internal/jsapi"
 )
 
-// This file reads what the old cluster's programs really use. It only sends requests that change nothing.
+// This file reads which streams and connections the old cluster really has. It sends only read-only requests.
 
 const (
 	requestTimeout = 8 * time.Second
-	// quietInterval ends the wait for further servers after a response. Nothing says how many there are.
+	// quietInterval is how long to wait for another server's response after the last one. The number of servers is
+	// unknown, so there is no other way to tell that all have responded.
 	quietInterval = time.Second
 	// maxConnections is how many connections each server is asked to list.
 	maxConnections = 1 << 16
@@ -29,13 +30,13 @@ const (
 	globalAccount = "$G"
 )
 
-// Usage is what one login has seen of the old cluster.
+// Usage holds the streams and connections of the old cluster that are visible to one login.
 type Usage struct {
-	Version string // of the server that took the login
+	Version string // of the server that accepted the login
 	Servers int    // how many have responded; 0 if the login may not ask them
 
-	// IsSystem says that the login is one of the system account, which sees all accounts. Any other login sees
-	// only its own account.
+	// IsSystem is true if the login belongs to the system account, which sees all accounts. Any other login sees only
+	// its own account.
 	IsSystem bool
 	// Account is the name of the login's account, as the servers call it. It is empty if they do not say; the
 	// account may then be found through User.
@@ -73,7 +74,7 @@ type Placement struct {
 	Tags    []string `json:"tags"`
 }
 
-// Connection is a connection of a program or of a leaf node.
+// Connection is a client or leaf node connection to the old cluster.
 type Connection struct {
 	Account string `json:"account"`
 	// User is a user's name or public key. Older servers put a token here, so it may be compared, and never printed.
@@ -85,41 +86,49 @@ type Connection struct {
 	Subscriptions []string `json:"subscriptions_list"`
 }
 
-// ReadUsage logs in, and reads the streams and connections that the login may see.
+// ReadUsage connects to the old cluster, and reads the streams and connections that the login is allowed to see. If
+// only one of the two can't be read, the error is recorded in the result instead of being returned.
 func (l Login) ReadUsage(ctx context.Context) (Usage, error) {
 	nc, err := l.Connect(ctx)
 	if err != nil {
 		return Usage{}, err
 	}
 	defer nc.Close()
-	u := Usage{Version: nc.ConnectedServerVersion(), User: l.user()}
-	connz := "$SYS.REQ.SERVER.PING.CONNZ"
-	if u.IsSystem = u.readAllStreams(ctx, nc) == nil; !u.IsSystem {
-		connz = "$SYS.REQ.ACCOUNT.PING.CONNZ"
-		u.StreamsErr = u.readOwnStreams(ctx, nc)
+
+	// Only the system account can list the streams of all accounts. If that fails, query just the login's own account.
+	usage := Usage{Version: nc.ConnectedServerVersion(), User: l.user()}
+	connzSubject := "$SYS.REQ.SERVER.PING.CONNZ"
+	if usage.IsSystem = usage.readAllStreams(ctx, nc) == nil; !usage.IsSystem {
+		connzSubject = "$SYS.REQ.ACCOUNT.PING.CONNZ"
+		usage.StreamsErr = usage.readAccountStreams(ctx, nc)
 	}
-	u.ConnectionsErr = u.readConnections(ctx, nc, connz)
-	if u.StreamsErr != nil && u.ConnectionsErr != nil && ctx.Err() == nil {
-		return u, bus.E(bus.Invalid, "cannot inspect the old cluster: the login to %s sees neither streams nor connections: %w", l, u.StreamsErr).
+	usage.ConnectionsErr = usage.readConnections(ctx, nc, connzSubject)
+
+	if usage.StreamsErr != nil && usage.ConnectionsErr != nil && ctx.Err() == nil {
+		return usage, bus.E(bus.Invalid, "cannot inspect the old cluster: the login to %s sees neither streams nor connections: %w", l, usage.StreamsErr).
 			WithHint("use --from with a user of the system account, or with one whose permissions are unrestricted")
 	}
-	return u, ctx.Err()
+	return usage, ctx.Err()
 }
 
-// AccountName returns the name of the login's account. It is empty if the server does not say, or if the account has no name that a
-// person has chosen: the global account, or one of operator mode.
+// AccountName returns the name of the login's account. It returns "" if the server doesn't report the account, or if
+// the account has no human-chosen name, like the global account and the accounts in operator mode.
 func (l Login) AccountName(ctx context.Context) string {
 	const timeout = 2 * time.Second
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	nc, err := l.Connect(ctx) // a separate connection, because a refused request would remain its last error
+
+	// Use a separate connection, because a rejected request would remain in the connection's LastError.
+	nc, err := l.Connect(ctx)
 	if err != nil {
 		return ""
 	}
 	defer nc.Close()
-	id, _ := nc.GetClientID() // without one, the server lists all connections of the account
+
+	// Ask the servers about this very connection. If the request fails, name stays empty.
+	clientID, _ := nc.GetClientID() // without an ID, the server lists all of the account's connections
 	name := ""
-	_ = request(ctx, nc, "$SYS.REQ.ACCOUNT.PING.CONNZ", fmt.Sprintf(`{"auth":true,"cid":%d}`, id), func(data []byte) (isValid, isLast bool) {
+	_ = request(ctx, nc, "$SYS.REQ.ACCOUNT.PING.CONNZ", fmt.Sprintf(`{"auth":true,"cid":%d}`, clientID), func(data []byte) (isValid, isLast bool) {
 		var response struct {
 			Server struct{ ID string }
 			Data   struct{ Connections []Connection }
@@ -130,12 +139,14 @@ func (l Login) AccountName(ctx context.Context) string {
 		}
 		return isValid, true
 	})
+
 	if name == globalAccount || nkeys.IsValidPublicAccountKey(name) {
 		return ""
 	}
 	return name
 }
 
+// readAllStreams adds the streams of every account to u.Streams. It fails unless nc is logged in to the system account.
 func (u *Usage) readAllStreams(ctx context.Context, nc *nats.Conn) error {
 	type jsz struct {
 		Accounts []struct {
@@ -143,20 +154,22 @@ func (u *Usage) readAllStreams(ctx context.Context, nc *nats.Conn) error {
 			Streams []Stream `json:"stream_detail"`
 		} `json:"account_details"`
 	}
-	pages, err := askServers[jsz](ctx, nc, "$SYS.REQ.SERVER.PING.JSZ", `{"accounts":true,"streams":true,"config":true}`)
-	seen := map[[2]string]int{}
-	for _, page := range pages {
-		for _, account := range page.Accounts {
+	responses, err := requestAllServers[jsz](ctx, nc, "$SYS.REQ.SERVER.PING.JSZ", `{"accounts":true,"streams":true,"config":true}`)
+
+	// Each server reports its own replica of a stream. Merge the replicas, and keep the highest counts.
+	streamIndex := map[[2]string]int{} // account and stream name -> index in u.Streams
+	for _, response := range responses {
+		for _, account := range response.Accounts {
 			for _, s := range account.Streams {
 				s.Account = account.ID
 				key := [2]string{s.Account, s.Config.Name}
-				if i, isReplica := seen[key]; isReplica {
+				if i, isDuplicate := streamIndex[key]; isDuplicate {
 					state := &u.Streams[i].State
 					state.Bytes = max(state.Bytes, s.State.Bytes)
 					state.Consumers = max(state.Consumers, s.State.Consumers)
 					continue
 				}
-				seen[key] = len(u.Streams)
+				streamIndex[key] = len(u.Streams)
 				u.Streams = append(u.Streams, s)
 			}
 		}
@@ -164,8 +177,10 @@ func (u *Usage) readAllStreams(ctx context.Context, nc *nats.Conn) error {
 	return err
 }
 
-func (u *Usage) readOwnStreams(ctx context.Context, nc *nats.Conn) error {
-	const notEnabled, notEnabledForAccount = 10076, 10039
+// readAccountStreams adds the streams of nc's account to u.Streams, one page at a time. An account without JetStream
+// has no streams, which is not an error.
+func (u *Usage) readAccountStreams(ctx context.Context, nc *nats.Conn) error {
+	const notEnabled, notEnabledForAccount = 10076, 10039 // JetStream API error codes
 	for {
 		var page struct {
 			Error   *jsapi.Error `json:"error"`
@@ -176,6 +191,7 @@ func (u *Usage) readOwnStreams(ctx context.Context, nc *nats.Conn) error {
 		err := request(ctx, nc, "$JS.API.STREAM.LIST", fmt.Sprintf(`{"offset":%d}`, len(u.Streams)), func(data []byte) (isValid, isLast bool) {
 			return strings.Contains(string(data), "io.nats.jetstream.api") && json.Unmarshal(data, &page) == nil, true
 		})
+
 		switch {
 		case errors.Is(err, nats.ErrNoResponders): // a server without JetStream
 			return nil
@@ -188,6 +204,7 @@ func (u *Usage) readOwnStreams(ctx context.Context, nc *nats.Conn) error {
 		case len(page.Missing) > 0:
 			return fmt.Errorf("these streams do not respond: %s", strings.Join(page.Missing, " "))
 		}
+
 		u.Streams = append(u.Streams, page.Streams...)
 		if len(page.Streams) == 0 || len(u.Streams) >= page.Total {
 			return nil
@@ -195,16 +212,19 @@ func (u *Usage) readOwnStreams(ctx context.Context, nc *nats.Conn) error {
 	}
 }
 
+// readConnections sends a CONNZ request to subject, and adds every server's connections to u.Connections. It also sets
+// u.Servers and u.Account.
 func (u *Usage) readConnections(ctx context.Context, nc *nats.Conn, subject string) error {
 	type connz struct {
 		Connections []Connection `json:"connections"`
 	}
-	pages, err := askServers[connz](ctx, nc, subject, fmt.Sprintf(`{"auth":true,"subscriptions":true,"limit":%d}`, maxConnections))
-	u.Servers = len(pages)
-	for _, page := range pages {
-		for _, c := range page.Connections {
+	responses, err := requestAllServers[connz](ctx, nc, subject, fmt.Sprintf(`{"auth":true,"subscriptions":true,"limit":%d}`, maxConnections))
+	u.Servers = len(responses)
+
+	for _, response := range responses {
+		for _, c := range response.Connections {
 			c.Account = cmp.Or(c.Account, globalAccount)
-			if c.Name == ConnectionName {
+			if c.Name == ConnectionName { // unibusctl's own connection reveals the login's account
 				u.Account = c.Account
 			} else {
 				u.Connections = append(u.Connections, c)
@@ -214,9 +234,9 @@ func (u *Usage) readConnections(ctx context.Context, nc *nats.Conn, subject stri
 	return err
 }
 
-// askServers returns the data in the response of each server.
-func askServers[T any](ctx context.Context, nc *nats.Conn, subject, body string) (pages []T, err error) {
-	var servers []string
+// requestAllServers sends a system request, and returns the "data" field of the response from each server.
+func requestAllServers[T any](ctx context.Context, nc *nats.Conn, subject, body string) (results []T, err error) {
+	var seenServerIDs []string
 	err = request(ctx, nc, subject, body, func(data []byte) (isValid, isLast bool) {
 		var response struct {
 			Server struct {
@@ -225,49 +245,55 @@ func askServers[T any](ctx context.Context, nc *nats.Conn, subject, body string)
 			Data *T `json:"data"`
 		}
 		isValid = json.Unmarshal(data, &response) == nil && response.Data != nil && response.Server.ID != ""
-		if isValid && !slices.Contains(servers, response.Server.ID) {
-			servers = append(servers, response.Server.ID)
-			pages = append(pages, *response.Data)
+		if isValid && !slices.Contains(seenServerIDs, response.Server.ID) {
+			seenServerIDs = append(seenServerIDs, response.Server.ID)
+			results = append(results, *response.Data)
 		}
 		return isValid, false
 	})
-	return pages, err
+	return results, err
 }
 
-// request passes the responses to take, until take reports the last response or no more arrive. A program that subscribes to all
-// subjects may respond too, so take also says whether a response is valid. Without a valid response, request returns an error.
-func request(ctx context.Context, nc *nats.Conn, subject, body string, take func(data []byte) (isValid, isLast bool)) error {
-	earlier := nc.LastError()
+// request publishes a request and passes each response to handle, until handle reports the last response or no more
+// arrive. An application that subscribes to all subjects may respond too, so handle also reports whether a response is
+// valid. request returns an error if there is no valid response.
+func request(ctx context.Context, nc *nats.Conn, subject, body string, handle func(data []byte) (isValid, isLast bool)) error {
+	previousErr := nc.LastError()
 	inbox := nc.NewInbox()
 	sub, err := nc.SubscribeSync(inbox)
 	if err != nil {
 		return err
 	}
 	defer sub.Unsubscribe() //nolint:errcheck // it ends with the connection at the latest
+
 	if err := errors.Join(nc.PublishRequest(subject, inbox, []byte(body)), nc.FlushTimeout(requestTimeout)); err != nil {
 		return err
 	}
-	if refusal := nc.LastError(); errors.Is(refusal, nats.ErrPermissionViolation) && !errors.Is(earlier, refusal) {
+
+	// The server reports a permission violation asynchronously, so look for a new one after the flush.
+	if lastErr := nc.LastError(); errors.Is(lastErr, nats.ErrPermissionViolation) && !errors.Is(previousErr, lastErr) {
 		return fmt.Errorf("its permissions allow no request to %s", subject)
 	}
+
 	deadline := time.Now().Add(requestTimeout)
-	hasValid := false
+	hasValidResponse := false
 	for {
-		wait, cancel := context.WithDeadline(ctx, deadline)
-		msg, err := sub.NextMsgWithContext(wait)
+		waitCtx, cancel := context.WithDeadline(ctx, deadline)
+		msg, err := sub.NextMsgWithContext(waitCtx)
 		cancel()
 		switch {
-		case err != nil && hasValid:
-			return ctx.Err()
+		case err != nil && hasValidResponse:
+			return ctx.Err() // nil unless the caller canceled: silence just means that all servers have responded
 		case err != nil:
 			return fmt.Errorf("no response to %s: %w", subject, err)
 		}
-		isValid, isLast := take(msg.Data)
+
+		isValid, isLast := handle(msg.Data)
 		if isValid && isLast {
 			return nil
 		}
 		if isValid {
-			hasValid = true
+			hasValidResponse = true
 			deadline = time.Now().Add(quietInterval)
 		}
 	}

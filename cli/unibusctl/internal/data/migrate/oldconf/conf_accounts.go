@@ -11,6 +11,7 @@ import (
 const otherAccountJetStreamSettings = `max_bytes_required max_stream_bytes max_bytes mem_max_stream_bytes memory_max_stream_bytes
 	disk_max_stream_bytes store_max_stream_bytes max_ack_pending`
 
+// readAccounts reads the "accounts" setting, which is either a list of names or a block with a block for each account.
 func (r *reader) readAccounts(v value) {
 	if !v.isBlock() {
 		for _, item := range r.items(v) {
@@ -18,13 +19,15 @@ func (r *reader) readAccounts(v value) {
 		}
 		return
 	}
+
 	for _, field := range r.fields(v) {
-		if !field.isVariable {
+		if !field.isVariable { // skip variable definitions
 			r.readAccount(r.addAccount(field, field.key), field)
 		}
 	}
 }
 
+// addAccount adds an empty account, which v defines. It records an error if the name is invalid or already taken.
 func (r *reader) addAccount(v value, name string) *Account {
 	if name == GlobalAccount || name == "" || r.Account(name) != nil {
 		r.fail(v, "the name of this account is empty, reserved or given twice")
@@ -34,10 +37,11 @@ func (r *reader) addAccount(v value, name string) *Account {
 	return a
 }
 
+// readAccount fills in a from the account's block in the configuration file.
 func (r *reader) readAccount(a *Account, v value) {
 	var users value
 	var defaults *Permissions
-	isClosed := false
+	forbidsConnections := false
 	for _, field := range r.fields(v) {
 		switch field.name() {
 		case "users":
@@ -47,7 +51,7 @@ func (r *reader) readAccount(a *Account, v value) {
 		case "jetstream":
 			r.readAccountJetStream(a, field)
 		case "limits":
-			isClosed = r.readAccountLimits(a, field)
+			forbidsConnections = r.readAccountLimits(a, field)
 		case "mappings", "maps":
 			r.readMappings(a, field)
 		case "exports":
@@ -64,28 +68,33 @@ func (r *reader) readAccount(a *Account, v value) {
 			r.noteOther(field, "accounts.", "nkey", a.ID)
 		}
 	}
+
+	// Read the users last, because the default permissions and the limits may come after them in the block.
 	a.Users = r.readUsers(users, defaults, a.ID)
 	for i := range a.Users {
-		if isClosed {
-			a.Users[i].Refusal = noConnections
+		if forbidsConnections {
+			a.Users[i].RejectReason = reasonNoConnections
 		}
 	}
 }
 
-func (r *reader) count(v value) int { return int(min(r.limit(v), math.MaxInt32)) }
+// countLimit returns a limit on a number of things, capped to fit an int32, or 0 for no limit.
+func (r *reader) countLimit(v value) int { return int(min(r.limit(v), math.MaxInt32)) }
 
 // accountLimit returns the value of a limit of an account, or 0 for no limit.
 func (r *reader) accountLimit(limit applimit.Limit, v value) int64 {
 	if limit.IsSize() {
 		return r.limit(v)
 	}
-	return int64(r.count(v))
+	return int64(r.countLimit(v))
 }
 
+// readAccountJetStream reads an account's "jetstream" setting, which is either an on/off value or a block of limits.
 func (r *reader) readAccountJetStream(a *Account, v value) {
 	if a.HasJetStream = v.isBlock() || r.isOn(v); !v.isBlock() {
 		return
 	}
+
 	for _, field := range r.fields(v) {
 		switch limit, isLimit := applimit.BySetting(applimit.JetStreamBlock, field.name()); {
 		case isLimit:
@@ -98,62 +107,67 @@ func (r *reader) readAccountJetStream(a *Account, v value) {
 	}
 }
 
-// readAccountLimits reports whether the account may have no connection at all.
-func (r *reader) readAccountLimits(a *Account, v value) (isClosed bool) {
+// readAccountLimits reads an account's "limits" block into a.Limits. It reports whether the block sets the maximum
+// number of connections to 0, which a.Limits can't express because 0 means no limit there.
+func (r *reader) readAccountLimits(a *Account, v value) (forbidsConnections bool) {
 	for _, field := range r.fields(v) {
 		limit, isLimit := applimit.BySetting(applimit.LimitsBlock, field.name())
 		if !isLimit {
 			r.noteOther(field, "limits.", "max_subscriptions max_subs max_payload max_pay max_leafnodes max_leafs", a.ID)
 			continue
 		}
+
 		limit.Set(&a.Limits, r.accountLimit(limit, field))
 		if limit.Key == "connections" {
-			isClosed = r.number(field) == 0
+			forbidsConnections = r.number(field) == 0
 		}
 	}
-	return isClosed
+	return forbidsConnections
 }
 
-// readMappings reads the mappings of a configuration or of a JWT.
+// readMappings adds the subject mappings in v, which comes from a configuration file or a JWT, to the account.
 func (r *reader) readMappings(a *Account, v value) {
 	for _, field := range r.fields(v) {
-		m := Mapping{At: field.at(), Source: field.key}
+		mapping := Mapping{At: field.at(), Source: field.key}
 		for _, item := range r.items(field) {
+			// A destination is either a plain subject, or a block that can also have a weight and a cluster.
 			if !item.isBlock() {
-				m.Destinations = append(m.Destinations, r.text(item))
+				mapping.Destinations = append(mapping.Destinations, r.text(item))
 				continue
 			}
 			for _, part := range r.fields(item) {
 				switch part.name() {
 				case "dest", "destination", "subject":
-					m.Destinations = append(m.Destinations, r.text(part))
+					mapping.Destinations = append(mapping.Destinations, r.text(part))
 				case "weight", "cluster":
+					// A destination that is limited to one cluster counts as weighted too.
 					text, _ := part.raw.(string)
-					isWhole := text == "100%" || text == "100" || (text == "" && r.number(part) == 100)
-					m.IsWeighted = m.IsWeighted || !isWhole
+					isFullWeight := text == "100%" || text == "100" || (text == "" && r.number(part) == 100)
+					mapping.IsWeighted = mapping.IsWeighted || !isFullWeight
 				default:
 					r.noteOther(part, "mappings.", "", a.ID)
 				}
 			}
 		}
-		a.Mappings = append(a.Mappings, m)
+		a.Mappings = append(a.Mappings, mapping)
 	}
 }
 
-func (r *reader) readExport(a *Account, v value) (e Export) {
+// readExport parses one entry of the "exports" list in account a's configuration.
+func (r *reader) readExport(a *Account, v value) (export Export) {
 	for _, field := range r.fields(v) {
 		switch field.name() {
 		case "stream", "service":
-			e.At = field.at()
-			e.Subject = r.text(field)
-			e.IsService = field.name() == "service"
+			export.At = field.at()
+			export.Subject = r.text(field)
+			export.IsService = field.name() == "service"
 		case "accounts":
-			e.Importers = r.texts(field)
-			e.IsPrivate = len(e.Importers) > 0
+			export.Importers = r.texts(field)
+			export.IsPrivate = len(export.Importers) > 0
 		case "account_token_position":
-			e.AccountPosition = r.count(field)
+			export.AccountPosition = r.countLimit(field)
 		case "response", "response_type":
-			e.HasManyResponses = !strings.HasPrefix(strings.ToLower(r.text(field)), "single")
+			export.HasManyResponses = !strings.HasPrefix(strings.ToLower(r.text(field)), "single")
 		case "threshold", "response_threshold", "response_max_time", "response_time":
 			r.note(field, "exports.response_threshold", a.ID)
 		case "latency", "allow_trace":
@@ -162,25 +176,27 @@ func (r *reader) readExport(a *Account, v value) (e Export) {
 			r.noteOther(field, "exports.", "", a.ID)
 		}
 	}
-	if e.Subject == "" {
+
+	if export.Subject == "" {
 		r.fail(v, "an export needs a stream or a service")
 	}
-	return e
+	return export
 }
 
-func (r *reader) readImport(a *Account, v value) (i Import) {
+// readImport parses one entry of the "imports" list in account a's configuration.
+func (r *reader) readImport(a *Account, v value) (imp Import) {
 	prefix := ""
 	for _, field := range r.fields(v) {
 		switch field.name() {
 		case "stream", "service":
-			i.At = field.at()
-			i.IsService = field.name() == "service"
+			imp.At = field.at()
+			imp.IsService = field.name() == "service"
 			for _, part := range r.fields(field) {
 				switch part.name() {
 				case "account":
-					i.From = r.text(part)
+					imp.From = r.text(part)
 				case "subject":
-					i.Subject = r.text(part)
+					imp.Subject = r.text(part)
 				default:
 					r.noteOther(part, "imports.", "", a.ID)
 				}
@@ -188,21 +204,24 @@ func (r *reader) readImport(a *Account, v value) (i Import) {
 		case "prefix":
 			prefix = r.text(field)
 		case "to":
-			i.As = r.text(field)
+			imp.As = r.text(field)
 		case "allow_trace":
 			r.note(field, "tracing", a.ID)
 		default:
 			r.noteOther(field, "imports.", "share", a.ID)
 		}
 	}
-	if i.From == "" || i.Subject == "" {
+
+	if imp.From == "" || imp.Subject == "" {
 		r.fail(v, "an import needs a stream or a service, with an account and a subject")
 	}
-	if prefix != "" && !i.IsService { // the server ignores the prefix of a service
-		i.As = withPrefix(prefix, i.Subject)
+
+	// Work out the subject in the importing account. The server ignores the prefix of a service.
+	if prefix != "" && !imp.IsService {
+		imp.As = withPrefix(prefix, imp.Subject)
 	}
-	i.As = cmp.Or(i.As, i.Subject)
-	return i
+	imp.As = cmp.Or(imp.As, imp.Subject)
+	return imp
 }
 
 func withPrefix(prefix, subject string) string {

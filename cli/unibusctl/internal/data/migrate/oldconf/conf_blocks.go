@@ -12,8 +12,9 @@ const (
 	fullAuthSettings   = simpleAuthSettings + "users default_permission default_permissions permissions auth_callout auth_hook proxy_required"
 )
 
-// blockSettings has what nats-server knows inside the blocks of which no value moves, by the path of the block, or by its last
-// name if it is the same everywhere. A block whose keys are free, such as server_metadata, has no entry.
+// blockSettings lists the settings that nats-server accepts inside the blocks whose values aren't migrated. The key is
+// the block's path, or just its name if the block is the same wherever it appears. A block with free-form keys, such as
+// server_metadata, has no entry.
 var blockSettings = map[string]string{
 	"websocket": listenerSettings + `advertise no_tls same_origin allowed_origins allowed_origin allow_origins allow_origin origins origin
 		handshake_timeout compress compression authentication jwt_cookie user_cookie pass_cookie token_cookie no_auth_user headers ping_interval`,
@@ -36,7 +37,7 @@ var blockSettings = map[string]string{
 		dial_timeout disabled proxy ignore_discovered_servers`,
 	"leafnodes.remotes.proxy": "url username password timeout tls",
 
-	"jetstream.key":          "keys_file encryption_password srk_password pcr cipher", // the block tpm
+	"jetstream.key":          "keys_file encryption_password srk_password pcr cipher", // the "tpm" block
 	"jetstream.limits":       "max_ack_pending max_ha_assets max_request_batch default_max_consumers duplicate_window batch",
 	"jetstream.limits.batch": "max_inflight_per_stream max_inflight_total max_msgs timeout",
 
@@ -59,33 +60,37 @@ var blockSettings = map[string]string{
 
 const allTLSSettings = otherTLSSettings + " verify verify_and_map handshake_first first immediate"
 
-// maxInnerValues bounds the time for nested lists, which a few variables can make huge.
-const maxInnerValues = 1 << 20
+// maxNestedValues limits the time spent on nested lists, which a few variables can make huge.
+const maxNestedValues = 1 << 20
 
-// noteUnknownInside records the unknown fields of the block at path, or of each block of that list, and of the blocks in them.
-func (r *reader) noteUnknownInside(v value, path, account string) {
-	known, isListed := blockSettings[path]
+// recordUnknownNested searches a block whose values aren't migrated, and the blocks nested in it, for settings that
+// this package doesn't know, and records them so that the plan can report them. v is a block or a list of blocks, and
+// path is its dotted name, such as "leafnodes.remotes".
+func (r *reader) recordUnknownNested(v value, path, account string) {
+	knownNames, isListed := blockSettings[path]
 	if !isListed {
-		known, isListed = blockSettings[v.name()]
+		knownNames, isListed = blockSettings[v.name()]
 	}
 	if !isListed {
-		return
+		return // the block's keys are free-form, or v is a plain value
 	}
+
 	for _, block := range r.items(v) {
 		fields, isBlock := block.raw.(map[string]any)
-		if r.innerValues += 1 + len(fields); r.innerValues > maxInnerValues {
-			r.fail(v, "the server configuration is too large: its blocks have more than %d settings", maxInnerValues)
+		if r.innerValues += 1 + len(fields); r.innerValues > maxNestedValues {
+			r.fail(v, "the server configuration is too large: its blocks have more than %d settings", maxNestedValues)
 			return
 		}
 		if !isBlock {
 			continue
 		}
+
 		for _, field := range r.fields(block) {
-			switch inner := path + "." + field.name(); {
-			case inner == "websocket.no_auth_user":
-				r.note(field, inner, account)
-			case slices.Contains(strings.Fields(known), field.name()):
-				r.noteUnknownInside(field, inner, account)
+			switch fieldPath := path + "." + field.name(); {
+			case fieldPath == "websocket.no_auth_user": // known, but the plan reports it separately
+				r.note(field, fieldPath, account)
+			case slices.Contains(strings.Fields(knownNames), field.name()):
+				r.recordUnknownNested(field, fieldPath, account)
 			default:
 				r.noteOther(field, path+".", "", account)
 			}

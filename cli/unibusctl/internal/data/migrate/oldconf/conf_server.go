@@ -6,7 +6,7 @@ import (
 	"path/filepath"
 )
 
-// The settings that nats-server knows, and whose values do not matter for a move.
+// These lists have the other settings that nats-server accepts. Their values don't matter for a migration.
 const (
 	otherServerSettings = `client_advertise port server_name debug trace trace_verbose trace_headers logtime logtime_utc
 		disable_sublist_cache no_sublist_cache http_base_path store_dir storedir logfile log_file logfile_size_limit log_size_limit
@@ -26,15 +26,16 @@ const (
 	otherResolverSettings = `type allow_delete hard_delete interval sync limit ttl timeout`
 )
 
-// serverAliases has the usual spelling of the settings that the plan explains.
+// serverAliases maps the spellings of some settings to the canonical name under which the plan explains them.
 var serverAliases = map[string]string{
 	"leaf": "leafnodes", "leafnodes": "leafnodes", "ws": "websocket", "websocket": "websocket",
 	"max_sub_tokens": "max_sub_tokens", "max_subscription_tokens": "max_sub_tokens",
 	"default_js_domain": "jetstream.domain", "streaming": "streaming", "stan": "streaming",
 }
 
+// readServerSetting reads one top-level setting of a nats-server configuration file.
 func (r *reader) readServerSetting(v value) {
-	s := &r.Server
+	server := &r.Server
 	switch name := v.name(); name {
 	case "accounts":
 		r.readAccounts(v)
@@ -61,7 +62,7 @@ func (r *reader) readServerSetting(v value) {
 	case "tls":
 		r.readTLS(v)
 	case "allow_non_tls":
-		s.AllowsPlain = v.raw != false
+		server.AllowsPlain = v.raw != false
 		r.note(v, name, "")
 	case "listen", "host", "net":
 		r.host = cmp.Or(hostOf(v), r.host)
@@ -72,29 +73,29 @@ func (r *reader) readServerSetting(v value) {
 		}
 		r.note(v, "http_port", "")
 	case "cluster":
-		s.IsCluster = true
+		server.IsCluster = true
 		for _, field := range r.fields(v) {
 			r.noteOther(field, "cluster.", otherClusterSettings, "")
 		}
 	case "max_payload":
-		s.MaxPayload = r.limit(v)
+		server.MaxPayload = r.limit(v)
 	case "max_pending":
-		s.MaxPending = r.limit(v)
+		server.MaxPending = r.limit(v)
 	case "max_control_line":
-		s.MaxControlLine = r.limit(v)
+		server.MaxControlLine = r.limit(v)
 	case "max_connections", "max_conn":
-		s.MaxConnections = r.limit(v)
+		server.MaxConnections = r.limit(v)
 	case "max_subscriptions", "max_subs":
-		s.MaxSubscriptions = r.limit(v)
+		server.MaxSubscriptions = r.limit(v)
 	case "write_deadline":
-		s.WriteDeadline = r.duration(v)
+		server.WriteDeadline = r.duration(v)
 	case "ping_interval":
-		s.PingInterval = r.duration(v)
+		server.PingInterval = r.duration(v)
 	case "ping_max":
-		s.PingMax = r.limit(v)
+		server.PingMax = r.limit(v)
 	default:
-		if usual, ok := serverAliases[name]; ok {
-			r.note(v, usual, "")
+		if canonical, ok := serverAliases[name]; ok {
+			r.note(v, canonical, "")
 		} else {
 			r.noteOther(v, "", otherServerSettings, "")
 		}
@@ -112,11 +113,13 @@ func hostOf(v value) string {
 
 func isLoopback(host string) bool { return host == "localhost" || net.ParseIP(host).IsLoopback() }
 
+// readJetStream reads the server's "jetstream" setting, which is either an on/off value or a block.
 func (r *reader) readJetStream(v value) {
 	if !v.isBlock() {
 		r.Server.HasJetStream = r.isOn(v)
 		return
 	}
+
 	r.Server.HasJetStream = true
 	for _, field := range r.fields(v) {
 		switch field.name() {
@@ -134,6 +137,7 @@ func (r *reader) readJetStream(v value) {
 	}
 }
 
+// readTLS reads the "tls" block of the client port, to find out whether clients use TLS and need certificates.
 func (r *reader) readTLS(v value) {
 	for _, field := range r.fields(v) {
 		r.Server.HasTLS = true
@@ -153,21 +157,23 @@ func (r *reader) readTLS(v value) {
 	}
 }
 
-// readOperators reads the operators' JWTs, each of which is the value itself or in a file. A missing file is no error, because a
-// copy of the configuration may be read on another machine, together with nsc's directory.
+// readOperators reads the "operator" setting, in which each entry is either a JWT or the path of a JWT file. A missing
+// file is not an error, because the user may have copied the configuration to another host and passed nsc's directory
+// with it.
 func (r *reader) readOperators(v value) {
 	r.isOperatorMode = true
 	for _, item := range r.items(v) {
 		text, _ := item.raw.(string)
 		if jwtPattern.MatchString(text) {
 			r.addJWT(item, text)
-		} else if path := besideConf(item, text); isRegularFile(path) {
+		} else if path := resolvePath(item, text); isRegularFile(path) {
 			r.readJWTFile(path)
 		}
 	}
 }
 
-// readResolver reads the accounts in the resolver's directory, if that is on this machine. It never asks a resolver's URL.
+// readResolver reads the account JWTs in the resolver's directory, if that exists on this host. It never queries a URL
+// resolver.
 func (r *reader) readResolver(v value) {
 	if !v.isBlock() {
 		r.note(v, "resolver", "")
@@ -178,16 +184,19 @@ func (r *reader) readResolver(v value) {
 			r.noteOther(field, "resolver.", otherResolverSettings, "")
 			continue
 		}
+
+		// Each JWT file is named after its account's public key, which starts with "A".
 		dir, _ := field.raw.(string)
-		files, _ := filepath.Glob(filepath.Join(besideConf(field, dir), "A*.jwt")) // a malformed pattern finds nothing
+		files, _ := filepath.Glob(filepath.Join(resolvePath(field, dir), "A*.jwt")) // a malformed pattern finds nothing
 		for _, path := range files {
 			r.readJWTFile(path)
 		}
 	}
 }
 
-// besideConf resolves a relative path from the directory of v's file. The server's own working directory is unknown.
-func besideConf(v value, path string) string {
+// resolvePath resolves a relative path against the directory of v's file, because the server's working directory is
+// unknown.
+func resolvePath(v value, path string) string {
 	if filepath.IsAbs(path) {
 		return path
 	}

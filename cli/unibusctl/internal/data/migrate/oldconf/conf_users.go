@@ -12,6 +12,7 @@ import (
 
 const defaultSystemAccount = "$SYS"
 
+// globalAccount returns the global account. If it doesn't exist yet, it is created with v as its location.
 func (r *reader) globalAccount(v value) *Account {
 	if r.Account(GlobalAccount) == nil {
 		r.appendAccount(&Account{Name: GlobalAccount, ID: GlobalAccount, At: v.at()})
@@ -19,91 +20,98 @@ func (r *reader) globalAccount(v value) *Account {
 	return r.Account(GlobalAccount)
 }
 
+// readAuthorization reads the top-level "authorization" block, and adds its users to the global account. The block can
+// have a list of users, a single user, or a token.
 func (r *reader) readAuthorization(v value) {
 	r.hasAuthBlock = true
-	var list value
+	var userList value
 	var defaults *Permissions
-	var defaultsAt value
-	single := User{At: v.at()}
+	var defaultsField value
+	singleUser := User{At: v.at()}
+
 	for _, field := range r.fields(v) {
 		switch field.name() {
 		case "user", "username":
-			single.Name = r.text(field)
-			single.Login = LoginPassword
-		case "pass", "password":
+			singleUser.Name = r.text(field)
+			singleUser.Login = LoginPassword
+		case "pass", "password": // passwords are never kept
 		case "token":
 			if field.raw != "" {
-				single.Login = LoginToken
+				singleUser.Login = LoginToken
 			}
 		case "users":
-			list = field
+			userList = field
 		case "default_permission", "default_permissions", "permissions":
 			defaults = new(r.readPermissions(field, GlobalAccount))
-			defaultsAt = field
+			defaultsField = field
 		case "auth_callout", "auth_hook":
 			r.note(field, "auth_callout", "")
 		default:
 			r.noteOther(field, "authorization.", "timeout proxy_required", "")
 		}
 	}
-	users := r.readUsers(list, defaults, GlobalAccount)
-	if single.Name != "" || single.Login == LoginToken {
-		users = append(users, single)
-		if defaults != nil { // the server applies them only to a list of users
-			r.note(defaultsAt, "authorization.permissions", GlobalAccount)
+
+	users := r.readUsers(userList, defaults, GlobalAccount)
+	if singleUser.Name != "" || singleUser.Login == LoginToken {
+		users = append(users, singleUser)
+		if defaults != nil { // the server applies default permissions only to a list of users
+			r.note(defaultsField, "authorization.permissions", GlobalAccount)
 		}
 	}
+
 	if len(users) > 0 {
 		global := r.globalAccount(v)
 		global.Users = append(global.Users, users...)
 	}
 }
 
-// readUsers reads a list of users. Those without permissions get defaults, which may be nil.
+// readUsers parses a list of users in a configuration file. Users without their own permissions get defaults, which may
+// be nil.
 func (r *reader) readUsers(list value, defaults *Permissions, account string) (users []User) {
 	for _, item := range r.items(list) {
-		u := User{At: item.at(), Login: LoginPassword}
+		user := User{At: item.at(), Login: LoginPassword}
 		hasPermissions := false
 		for i, field := range r.fields(item) {
-			if i == 0 { // for a block in a list, the parser gives the line of its end
-				u.At = field.at()
+			if i == 0 { // the parser locates a block in a list at its last line, so use the first field's line
+				user.At = field.at()
 			}
 			switch field.name() {
 			case "user", "username":
-				u.Name = r.text(field)
-			case "pass", "password":
+				user.Name = r.text(field)
+			case "pass", "password": // passwords are never kept
 			case "nkey":
-				u.Login = LoginNKey
-				if u.NKey = r.text(field); !nkeys.IsValidPublicUserKey(u.NKey) {
+				user.Login = LoginNKey
+				if user.NKey = r.text(field); !nkeys.IsValidPublicUserKey(user.NKey) {
 					r.fail(field, "nkey must be the public key of a user, which begins with U and has 56 characters")
 				}
 			case "permission", "permissions", "authorization":
 				r.failIfRepeated(field, &hasPermissions)
-				u.Permissions = r.readPermissions(field, account)
+				user.Permissions = r.readPermissions(field, account)
 			case "allowed_connection_types", "connection_types", "clients":
-				u.ConnectionTypes = r.connectionTypes(field)
+				user.ConnectionTypes = r.connectionTypes(field)
 			case "proxy_required":
 				if r.isOn(field) {
-					u.Restrictions = append(u.Restrictions, onlyThroughProxy)
+					user.Restrictions = append(user.Restrictions, restrictionProxyOnly)
 				}
 			default:
 				r.noteOther(field, "users.", "", account)
 			}
 		}
-		if u.Name == "" && u.NKey == "" {
+
+		if user.Name == "" && user.NKey == "" {
 			r.fail(item, "each entry in the users list needs a user or an nkey field")
 		}
 		if !hasPermissions && defaults != nil {
-			u.Permissions = *defaults
+			user.Permissions = *defaults
 		}
-		users = append(users, u)
+		users = append(users, user)
 	}
 	return users
 }
 
 const (
-	onlyThroughProxy = "only through a trusted proxy"
-	noConnections    = "their account may have no connection"
+	restrictionProxyOnly = "only through a trusted proxy"
+	reasonNoConnections  = "their account may have no connection"
 )
 
 func (r *reader) connectionTypes(v value) (types []string) {
@@ -113,8 +121,8 @@ func (r *reader) connectionTypes(v value) (types []string) {
 	return types
 }
 
-// failIfRepeated refuses a setting that a block has twice, under different spellings. nats-server takes either value, and may
-// take another at each start.
+// failIfRepeated records an error if *isSeen shows that the block already had this setting under another spelling, and
+// then sets *isSeen. nats-server uses either value, and may pick a different one at each start.
 func (r *reader) failIfRepeated(v value, isSeen *bool) {
 	if *isSeen {
 		r.fail(v, "%s repeats a setting of its block in another spelling, and nats-server picks one at random: remove one", term.Quote(v.key))
@@ -122,6 +130,7 @@ func (r *reader) failIfRepeated(v value, isSeen *bool) {
 	*isSeen = true
 }
 
+// readPermissions parses a permissions block in a configuration file.
 func (r *reader) readPermissions(v value, account string) (p Permissions) {
 	var hasPublish, hasSubscribe, hasResponses bool
 	for _, field := range r.fields(v) {
@@ -142,16 +151,21 @@ func (r *reader) readPermissions(v value, account string) (p Permissions) {
 	return p
 }
 
+// readPatterns parses the publish or subscribe permissions in v, which is either a list of allowed subjects or a block
+// with "allow" and "deny" lists.
 func (r *reader) readPatterns(v value, account string) (p bus.SubjectPatterns) {
 	readAllow := func(list value) {
+		// In nats-server, an empty allow list allows everything. That is surprising, so the plan points it out.
 		if p.Allow = r.texts(list); len(p.Allow) == 0 {
 			r.note(list, "permissions.empty", account)
 		}
 	}
+
 	if !v.isBlock() {
 		readAllow(v)
 		return p
 	}
+
 	var hasAllow, hasDeny bool
 	for _, field := range r.fields(v) {
 		switch field.name() {
@@ -168,6 +182,8 @@ func (r *reader) readPatterns(v value, account string) (p bus.SubjectPatterns) {
 	return p
 }
 
+// readResponses parses an allow_responses setting, which is either an on/off value or a block of limits. It returns nil
+// if the setting is off.
 func (r *reader) readResponses(v value, account string) *Responses {
 	responses := &Responses{}
 	if !v.isBlock() && !r.isOn(v) {
@@ -176,6 +192,7 @@ func (r *reader) readResponses(v value, account string) *Responses {
 	if !v.isBlock() {
 		return responses
 	}
+
 	for _, field := range r.fields(v) {
 		switch field.name() {
 		case "max", "max_msgs", "max_messages", "max_responses":
@@ -189,7 +206,8 @@ func (r *reader) readResponses(v value, account string) *Responses {
 	return responses
 }
 
-// finishConfUsers applies the settings that change how users log in, and adds the user that stands for clients without a login.
+// finishConfUsers runs after the whole configuration file has been read. It applies the server settings that change how
+// users log in, and adds a user to represent anonymous clients if the server accepts them.
 func (r *reader) finishConfUsers() {
 	hasUsers := false
 	for _, a := range r.Accounts {
@@ -204,16 +222,19 @@ func (r *reader) finishConfUsers() {
 			}
 		}
 	}
-	isApplication := func(a *Account) bool {
+
+	isAppAccount := func(a *Account) bool {
 		return a.ID != GlobalAccount && a.ID != r.system && a.ID != defaultSystemAccount
 	}
-	hasAccounts := slices.ContainsFunc(r.Accounts, isApplication)
-	// If only the system account has a login, the server still admits clients without one.
-	if isOpenBesideSystem := !hasAccounts && !r.hasAuthBlock && r.noAuthUser == ""; !hasUsers || isOpenBesideSystem {
+	hasAppAccounts := slices.ContainsFunc(r.Accounts, isAppAccount)
+	// The server accepts anonymous clients if it has no users, or if only the system account has any.
+	if onlySystemNeedsLogin := !hasAppAccounts && !r.hasAuthBlock && r.noAuthUser == ""; !hasUsers || onlySystemNeedsLogin {
 		global := r.globalAccount(value{})
 		global.Users = append(global.Users, User{Login: LoginNone})
 	}
+
+	// The global account has JetStream only if the configuration defines no application accounts.
 	if global := r.Account(GlobalAccount); global != nil {
-		global.HasJetStream = r.Server.HasJetStream && !hasAccounts
+		global.HasJetStream = r.Server.HasJetStream && !hasAppAccounts
 	}
 }

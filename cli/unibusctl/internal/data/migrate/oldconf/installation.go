@@ -12,7 +12,7 @@ import (
 	"unibus.internal/bus"
 )
 
-// GlobalAccount is nats-server's name for the account of all users who are in no other.
+// GlobalAccount is nats-server's name for the account of users who aren't assigned to any other account.
 const GlobalAccount = "$G"
 
 // Installation is a plain NATS server or cluster.
@@ -21,7 +21,8 @@ type Installation struct {
 	Server   Server
 	Settings []Setting // the settings that have no field of their own
 
-	// ConfPath is the main file of the configuration that has the users. It is empty in operator mode.
+	// ConfPath is the path of the main configuration file, if the configuration defines the users. It is empty in
+	// operator mode.
 	ConfPath string
 	// RevokedKeys has the public keys of the users who are known to have a revoked JWT. They may have a newer one too.
 	RevokedKeys map[string]bool
@@ -55,7 +56,7 @@ type Server struct {
 type Account struct {
 	Name         string
 	ID           string // what the servers and other accounts call it: its name, or in operator mode its public key
-	At           string // FILE:LINE, or the file of a JWT; likewise in the other types
+	At           string // where it is defined: FILE:LINE, or the file of a JWT; likewise in the other types
 	IsSystem     bool
 	HasJetStream bool
 	Limits       bus.AppAccountLimits // zero: no limit
@@ -64,11 +65,12 @@ type Account struct {
 	Imports      []Import
 	Mappings     []Mapping
 
-	// HasRevokedAll is set if it has revoked the JWTs of all users up to some time, which does not tell whose these were.
+	// HasRevokedAll is set if the account has revoked all user JWTs issued before some time. Such a revocation doesn't
+	// say which users it affected.
 	HasRevokedAll bool
 }
 
-// Login is how a user has logged in.
+// Login is the way in which a user logs in to the old cluster.
 type Login string
 
 // The logins.
@@ -93,10 +95,10 @@ type User struct {
 
 	// ConnectionTypes are the only ways in which they may connect, such as WEBSOCKET. Without any, all are allowed.
 	ConnectionTypes []string
-	// Restrictions are the further limits of their login, in words.
+	// Restrictions describes any other limits on the user's login, in words.
 	Restrictions []string
-	// Refusal says why the servers do not admit them now. It is empty if they do.
-	Refusal string
+	// RejectReason says why the old servers currently reject the user. It is empty if they accept the user.
+	RejectReason string
 }
 
 // Permissions are those of nats-server. A pattern for subscribing may have a queue group after a space.
@@ -125,7 +127,7 @@ type Export struct {
 	HasManyResponses bool // a service's response is a stream, or has chunks
 	IsPrivate        bool
 	Importers        []string // IDs of the accounts that may import it, if it is private
-	AccountPosition  int      // if not 0, this token of an import must be the importer's ID
+	AccountPosition  int      // if not 0, the subject token at this position (from 1) of an import must be the importer's ID
 }
 
 // Import takes subjects or a service from another account.

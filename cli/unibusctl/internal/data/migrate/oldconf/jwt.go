@@ -15,29 +15,31 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/lint"
 )
 
-// This file decodes JWTs into plain values. The structs of nats-io/jwt would drop the fields that they do not know, and the plan
-// must name those.
+// This file decodes JWTs into plain values. The structs in nats-io/jwt would drop unknown fields, which the plan must
+// report.
 
 var jwtPattern = regexp.MustCompile(`eyJ[\w-]+\.[\w-]+\.[\w-]+`)
 
-// claims is a JWT whose issuer has signed it.
+// claims is the content of a JWT whose signature has been verified.
 type claims struct {
-	kind     string // operator, account, user or activation
-	subject  string
-	issuer   string
-	name     string
-	issuedAt int64 // in Unix time, like the next two fields; 0 if the JWT lacks it
-	expires  int64
-	begins   int64
-	nats     value
+	kind      string // operator, account, user or activation
+	subject   string
+	issuer    string
+	name      string
+	issuedAt  int64 // in Unix time, like the next two fields; 0 if the JWT lacks it
+	expiresAt int64
+	notBefore int64
+	nats      value // the "nats" object, which has the NATS-specific claims
 }
 
-// decodeJWT checks the signature of a JWT that was found at v.
-func decodeJWT(v value, text string) (claims, error) {
+// decodeJWT decodes the first JWT in text, and verifies that its issuer signed it. source is the file or setting that
+// text came from, and gives the claims their location.
+func decodeJWT(source value, text string) (claims, error) {
 	parts := strings.Split(jwtPattern.FindString(text), ".")
 	if len(parts) != 3 {
 		return claims{}, errors.New("there is no JWT in this file or setting")
 	}
+
 	payload, payloadErr := base64.RawURLEncoding.DecodeString(parts[1])
 	signature, signatureErr := base64.RawURLEncoding.DecodeString(parts[2])
 	var fields struct {
@@ -47,7 +49,7 @@ func decodeJWT(v value, text string) (claims, error) {
 		IssuedAt int64          `json:"iat"`
 		Expires  int64          `json:"exp"`
 		Begins   int64          `json:"nbf"`
-		OldType  string         `json:"type"`
+		OldType  string         `json:"type"` // only version 1 JWTs have the type at the top level
 		NATS     map[string]any `json:"nats"`
 	}
 	decoder := json.NewDecoder(bytes.NewReader(payload))
@@ -58,13 +60,15 @@ func decodeJWT(v value, text string) (claims, error) {
 	if fields.OldType != "" {
 		return claims{}, errors.New("the JWT uses the unsupported version 1 format: convert it with nsc upgrade-jwt")
 	}
+
 	issuer, err := nkeys.FromPublicKey(fields.Issuer)
 	if err != nil || issuer.Verify([]byte(parts[0]+"."+parts[1]), signature) != nil {
 		return claims{}, errors.New("the JWT has an invalid signature")
 	}
-	v.raw = fields.NATS
+
+	source.raw = fields.NATS
 	kind, _ := fields.NATS["type"].(string)
-	return claims{kind, fields.Subject, fields.Issuer, fields.Name, fields.IssuedAt, fields.Expires, fields.Begins, v}, nil
+	return claims{kind, fields.Subject, fields.Issuer, fields.Name, fields.IssuedAt, fields.Expires, fields.Begins, source}, nil
 }
 
 func (r *reader) readJWTFile(path string) {
@@ -76,34 +80,37 @@ func (r *reader) readJWTFile(path string) {
 	r.addJWT(value{file: path}, string(bus.NormalizeText(text)))
 }
 
-// addJWT keeps the newest JWT of each operator, account and user apart from the older ones.
-func (r *reader) addJWT(v value, text string) {
-	c, err := decodeJWT(v, text)
+// addJWT decodes the JWT in text, which came from source. The newest JWT of each operator, account and user is kept in
+// r.jwts, and the ones that it supersedes in r.olderJWTs.
+func (r *reader) addJWT(source value, text string) {
+	jwt, err := decodeJWT(source, text)
 	if err != nil {
-		r.fail(v, "%v", err)
+		r.fail(source, "%v", err)
 		return
 	}
-	key := jwtKey{kind: c.kind, subject: c.subject}
-	if c.kind == "user" {
-		key.account = r.accountOf(c)
+
+	key := jwtKey{kind: jwt.kind, subject: jwt.subject}
+	if jwt.kind == "user" {
+		key.account = r.issuerAccount(jwt)
 	}
 	i, exists := r.jwtAt[key]
 	if !exists {
 		r.jwtAt[key] = len(r.jwts)
-		r.jwts = append(r.jwts, c)
+		r.jwts = append(r.jwts, jwt)
 		return
 	}
-	if c.issuedAt > r.jwts[i].issuedAt {
-		r.jwts[i], c = c, r.jwts[i]
+
+	if jwt.issuedAt > r.jwts[i].issuedAt {
+		r.jwts[i], jwt = jwt, r.jwts[i]
 	}
-	r.olderJWTs = append(r.olderJWTs, c)
+	r.olderJWTs = append(r.olderJWTs, jwt)
 }
 
-// jwtKey is the same for the JWTs that replace each other.
+// jwtKey identifies what a JWT describes. A JWT supersedes older JWTs with the same key.
 type jwtKey struct{ kind, subject, account string }
 
-// accountOf returns the public key of the account in whose name a user's JWT or an activation was signed.
-func (r *reader) accountOf(c claims) string {
+// issuerAccount returns the public key of the account on whose behalf a user JWT or an activation token was signed.
+func (r *reader) issuerAccount(c claims) string {
 	if account := r.text(c.nats.get("issuer_account")); account != "" {
 		return account
 	}

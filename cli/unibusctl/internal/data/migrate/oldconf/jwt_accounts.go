@@ -77,7 +77,7 @@ func (r *reader) readRevokedKeys(accounts []claims) {
 		}
 	}
 	for _, c := range r.olderJWTs {
-		account, isKnown := r.jwtOf(r.accountOf(c))
+		account, isKnown := r.jwtOf(r.issuerAccount(c))
 		if c.kind != "user" || !isKnown {
 			continue
 		}
@@ -193,7 +193,7 @@ func (r *reader) readExportClaim(a *Account, v value) Export {
 		case "token_req":
 			e.IsPrivate = r.isOn(field)
 		case "account_token_position":
-			e.AccountPosition = r.count(field)
+			e.AccountPosition = r.countLimit(field)
 		case "response_type":
 			e.HasManyResponses = r.text(field) != "Singleton"
 		case "response_threshold":
@@ -267,7 +267,7 @@ func (r *reader) isActivated(importer *Account, i Import, token value) bool {
 			return true
 		case isValid && !r.isRevoked(claim.get("revocations"), activation):
 			e.Importers = append(e.Importers, importer.ID)
-			if activation.expires != 0 {
+			if activation.expiresAt != 0 {
 				r.note(token, "imports.expires", importer.ID)
 			}
 			return true
@@ -279,5 +279,5 @@ func (r *reader) isActivated(importer *Account, i Import, token value) bool {
 }
 
 func (r *reader) isInForce(c claims) bool {
-	return c.begins <= r.now.Unix() && (c.expires == 0 || c.expires > r.now.Unix())
+	return c.notBefore <= r.now.Unix() && (c.expiresAt == 0 || c.expiresAt > r.now.Unix())
 }

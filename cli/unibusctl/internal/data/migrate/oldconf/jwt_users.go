@@ -14,7 +14,7 @@ import (
 const maxTemplatePatterns = 4096
 
 func (r *reader) readUserJWT(c claims, operators []claims) {
-	account, isKnown := r.jwtOf(r.accountOf(c))
+	account, isKnown := r.jwtOf(r.issuerAccount(c))
 	if !isKnown {
 		r.note(c.nats, "users.without_account", "")
 		return
@@ -42,25 +42,25 @@ func (r *reader) readUserJWT(c claims, operators []claims) {
 	}
 	switch {
 	case len(operators) > 0 && !slices.ContainsFunc(operators, isTrusted):
-		u.Refusal = "the operator has not signed the JWT of their account"
+		u.RejectReason = "the operator has not signed the JWT of their account"
 	case !r.isInForce(account):
-		u.Refusal = "the JWT of their account has expired, or is not valid yet"
+		u.RejectReason = "the JWT of their account has expired, or is not valid yet"
 	case r.number(account.nats.get("limits").get("conn")) == 0:
-		u.Refusal = noConnections
+		u.RejectReason = reasonNoConnections
 	case !r.isInForce(c):
-		u.Refusal = "their JWT has expired, or is not valid yet"
+		u.RejectReason = "their JWT has expired, or is not valid yet"
 	case !isSigned:
-		u.Refusal = "the key that has signed their JWT is no signing key of the account"
+		u.RejectReason = "the key that has signed their JWT is no signing key of the account"
 	case c.issuer == account.subject && r.isOn(account.nats.get("strict_signing_key_usage")):
-		u.Refusal = "their account accepts only JWTs of its signing keys"
+		u.RejectReason = "their account accepts only JWTs of its signing keys"
 	case r.isRevoked(account.nats.get("revocations"), c):
-		u.Refusal = "their JWT is revoked"
+		u.RejectReason = "their JWT is revoked"
 	case scope.isBlock() && hasOwnRights:
-		u.Refusal = "their JWT has rights of its own, although a scoped key has signed it"
+		u.RejectReason = "their JWT has rights of its own, although a scoped key has signed it"
 	case u.Login == LoginBearer && r.isOn(account.nats.get("limits").get("disallow_bearer")):
-		u.Refusal = "their account allows no bearer JWT"
+		u.RejectReason = "their account allows no bearer JWT"
 	}
-	for _, expires := range []int64{c.expires, account.expires} {
+	for _, expires := range []int64{c.expiresAt, account.expiresAt} {
 		if end := time.Unix(expires, 0).UTC(); expires != 0 && (u.ExpiresAt == nil || end.Before(*u.ExpiresAt)) {
 			u.ExpiresAt = &end
 		}
@@ -90,7 +90,7 @@ func (r *reader) readUserClaims(u *User, v value, account string) {
 		case "allowed_connection_types":
 			u.ConnectionTypes = r.connectionTypes(field)
 		case "proxy_required":
-			restrict(r.isOn(field), "%s", onlyThroughProxy)
+			restrict(r.isOn(field), "%s", restrictionProxyOnly)
 		case "src":
 			restrict(len(r.items(field)) > 0, "only from %s", strings.Join(r.texts(field), " "))
 		case "times":
@@ -115,7 +115,7 @@ func (r *reader) expandTemplates(u *User, user, account claims) {
 		for _, pattern := range list.Deny {
 			patterns := r.expandTemplate(pattern, user, account)
 			if len(patterns) == 0 {
-				u.Refusal = "a denied pattern of their signing key needs a tag that they lack"
+				u.RejectReason = "a denied pattern of their signing key needs a tag that they lack"
 			}
 			expanded.Deny = append(expanded.Deny, patterns...)
 		}

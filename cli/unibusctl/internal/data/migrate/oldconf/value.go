@@ -71,7 +71,7 @@ type reader struct {
 	jwtAt     map[jwtKey]int // indexes jwts
 	olderJWTs []claims
 
-	innerValues int // how many noteUnknownInside has seen
+	innerValues int // how many recordUnknownNested has seen
 
 	system          string // the ID of the system account
 	isOperatorMode  bool
@@ -213,7 +213,7 @@ func (r *reader) isOn(v value) bool {
 func (r *reader) note(v value, name, account string) {
 	if v.raw != false {
 		r.Settings = append(r.Settings, Setting{Name: name, At: v.at(), Account: account})
-		r.noteUnknownInside(v, name, account)
+		r.recordUnknownNested(v, name, account)
 	}
 }
 

@@ -51,9 +51,9 @@ func (p *planner) canMove(a *Account, u oldconf.User) bool {
 	f := Finding{At: []string{u.At}, Who: []string{a.OldName + "/" + describeOldUser(u)}}
 	isClient := len(u.ConnectionTypes) == 0 || slices.Contains(u.ConnectionTypes, "STANDARD") || slices.Contains(u.ConnectionTypes, "WEBSOCKET")
 	switch {
-	case u.Refusal != "":
+	case u.RejectReason != "":
 		f.Kind = Note
-		f.What = "A user is left out, because the old servers refuse them too: " + u.Refusal + "."
+		f.What = "A user is left out, because the old servers refuse them too: " + u.RejectReason + "."
 	case !isClient:
 		f.Kind = CannotMove
 		f.What = "A user who may connect only as " + strings.Join(u.ConnectionTypes, " or ") + " is left out: unibus takes only NATS clients."
