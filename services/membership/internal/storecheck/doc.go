@@ -35,5 +35,5 @@
 // amount of their data. Files are never moved if the stream has fewer than three replicas. Crash repair works at every
 // storage format version, but a DamageNotice for such a stream requires version 10.
 //
-// The files doubt*.go replace replicas whose files are intact, but which may lack messages: see [Resync].
+// The package also resyncs replicas whose files are intact, but which may be missing messages. See [ResyncState].
 package storecheck
