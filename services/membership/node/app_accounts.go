@@ -14,8 +14,8 @@ import (
 	"unibus.internal/internal/condition"
 )
 
-// appFaultsInterval is how often a node that holds nothing of application accounts looks for their faults. The check covers the
-// streams of all rooms too.
+// appFaultsInterval is how often a node that has no application replicas checks for faults in application accounts. It
+// is long because that check covers the streams of all rooms too.
 const appFaultsInterval = time.Minute
 
 const (
@@ -23,54 +23,62 @@ const (
 	deepCheckCommand    = "unibusctl cluster check --deep"
 )
 
-// appCollector measures the application accounts on the local server. Whatever it finds, and also its own failure, is at most a
-// warning: programs in these accounts must not be able to take a node out of service.
+// appCollector collects statistics about the application accounts on the local server. Whatever it finds, including its
+// own failure, causes at most a warning, because applications must not be able to take a node out of service.
 type appCollector struct {
 	monitor *sys.Monitor
 
 	replicas  []appstream.Replica
 	faults    []sys.StoreFault
 	checkedAt time.Time
-	isCurrent bool // the last measurement is complete
+	isCurrent bool // the last refresh succeeded
 
 	progress        stallDetector
-	faultySince     map[string]time.Time
-	leaderlessSince map[string]time.Time
+	faultySince     map[string]time.Time // by stream ID
+	leaderlessSince map[string]time.Time // by stream ID
 }
 
-// addTo adds the application accounts to a node's stats.
-func (c *appCollector) addTo(out *nodeStats) {
-	for _, s := range c.replicas {
-		if !s.Memory {
-			out.Space.Used += s.Bytes
+// addTo adds the application streams' disk usage to a node's stats, and lists the streams that have only one replica.
+func (c *appCollector) addTo(stats *nodeStats) {
+	for _, replica := range c.replicas {
+		if !replica.Memory {
+			stats.Space.Used += replica.Bytes
 		}
-		if !s.SingleReplica {
+
+		if !replica.SingleReplica {
 			continue
 		}
-		out.SingleReplicaCount++
-		if out.SingleReplicaCount <= maxReportedStreams {
-			out.SingleReplicas = append(out.SingleReplicas, s.FullName())
+		stats.SingleReplicaCount++
+		if stats.SingleReplicaCount <= maxReportedStreams {
+			stats.SingleReplicas = append(stats.SingleReplicas, replica.FullName())
 		}
 	}
 }
 
-// refresh measures the accounts. If the server does not answer in time, the earlier values stay.
+// refresh polls the local server for its application replicas and their faults. If the server doesn't answer in time,
+// the earlier values are kept and c.isCurrent becomes false.
 func (c *appCollector) refresh(ctx context.Context, now time.Time) {
 	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
+
 	replicas, err := appstream.LocalReplicas(ctx, c.monitor)
 	c.isCurrent = err == nil
 	if err == nil {
 		c.replicas = replicas
 	}
+
+	// The fault check covers all rooms too, so run it less often if there are no application streams.
 	isIdle := len(c.replicas) == 0 && len(c.faults) == 0
 	if isIdle && now.Sub(c.checkedAt).Abs() < appFaultsInterval {
 		return
 	}
+
 	faults, err := c.monitor.AppFaults(ctx)
 	if c.isCurrent = c.isCurrent && err == nil; !c.isCurrent {
 		return
 	}
+
+	// A replica that claims to be catching up, but makes no progress, counts as faulty.
 	lastSeqs := map[string]uint64{}
 	for _, r := range c.replicas {
 		lastSeqs[r.FullName()] = r.State.LastSeq
@@ -87,91 +95,108 @@ func (c *appCollector) hasOnlyCopyInMemory() bool {
 	})
 }
 
-// leaderless returns the streams whose local replica has known no leader for missingStreamTimeout. isLedElsewhere tells whether
-// another node leads a stream, and so only the local replica is cut off.
+// leaderless returns the application streams whose local replica has had no leader for missingStreamTimeout. It leaves
+// out those for which isLedElsewhere is true, where only the local replica is disconnected. It updates
+// c.leaderlessSince.
 func (c *appCollector) leaderless(isLedElsewhere func(appstream.Replica) bool, now time.Time) (streams []bus.AppStream) {
 	since := map[string]time.Time{}
 	for _, r := range c.replicas {
 		if r.Leader != "" {
 			continue
 		}
+
 		id := r.FullName()
 		since[id] = cmp.Or(c.leaderlessSince[id], now)
 		if now.Sub(since[id]) >= missingStreamTimeout && !isLedElsewhere(r) {
 			streams = append(streams, r.AppStream)
 		}
 	}
+
 	c.leaderlessSince = since
 	return streams
 }
 
-// warnings reports the accounts that the configuration has lost, the streams without a leader, and the other replicas that have not
-// worked for missingStreamTimeout.
-func (c *appCollector) warnings(leaderless []bus.AppStream, now time.Time) (out []bus.NodeFault) {
+// warnings returns the warnings about application accounts: accounts that are missing from the server's configuration,
+// the given leaderless streams, and other replicas that have been faulty for missingStreamTimeout. It updates
+// c.faultySince.
+func (c *appCollector) warnings(leaderless []bus.AppStream, now time.Time) (warnings []bus.NodeFault) {
 	isLeaderless := map[string]bool{}
 	for _, s := range leaderless {
 		isLeaderless[s.FullName()] = true
-		out = append(out, bus.NodeFault{Code: condition.AccountStreamLeaderless, What: s.FullName() + " has no leader, and stores nothing", Next: accountsHelpCommand})
+		warnings = append(warnings, bus.NodeFault{
+			Code: condition.AccountStreamLeaderless, What: s.FullName() + " has no leader, and stores nothing",
+			Next: accountsHelpCommand,
+		})
 	}
+
 	since := map[string]time.Time{}
 	for _, f := range c.faults {
 		if f.Kind == sys.FaultCopying {
 			continue
 		}
+
 		since[f.Stream] = cmp.Or(c.faultySince[f.Stream], now)
 		switch {
-		case f.Kind == sys.FaultUnknownAccount:
-			out = slices.Insert(out, 0, bus.NodeFault{
+		case f.Kind == sys.FaultUnknownAccount: // f.Stream holds the account's name
+			warnings = slices.Insert(warnings, 0, bus.NodeFault{
 				Code: condition.AccountMissing,
 				What: "its configuration lacks the account " + f.Stream + ", which has streams", Next: accountsHelpCommand,
 			})
 		case now.Sub(since[f.Stream]) >= missingStreamTimeout && !isLeaderless[f.Stream]:
-			out = append(out, replicaFailure(f.Stream, shortCause(f.Detail), accountsHelpCommand))
+			warnings = append(warnings, replicaFailure(f.Stream, shortCause(f.Detail), accountsHelpCommand))
 		}
 	}
+
 	c.faultySince = since
-	return out
+	return warnings
 }
 
-// limitWarnings returns the first maxReportedStreams warnings about application accounts. It counts the rest in one further warning
-// per code, so that a frequent condition cannot hide another.
+// limitWarnings returns the first maxReportedStreams warnings. It summarizes the rest in one more warning per code, so
+// that a frequent condition can't hide another.
 func limitWarnings(all []bus.NodeFault) []bus.NodeFault {
 	if len(all) <= maxReportedStreams {
 		return all
 	}
+
 	omitted := map[bus.FaultCode]int{}
 	for _, w := range all[maxReportedStreams:] {
 		omitted[w.Code]++
 	}
-	out := all[:maxReportedStreams]
+
+	limited := all[:maxReportedStreams]
 	for _, code := range slices.Sorted(maps.Keys(omitted)) {
-		out = append(out, bus.NodeFault{
+		limited = append(limited, bus.NodeFault{
 			Code: code, What: fmt.Sprintf("it has %d more warnings about streams of accounts", omitted[code]), Next: deepCheckCommand,
 		})
 	}
-	return out
+	return limited
 }
 
-// measureAccounts adds the application accounts to this node's stats, and tells the other nodes its counts.
-func (n *Node) measureAccounts(ctx context.Context, c *appCollector, out *nodeStats) {
+// measureAccounts polls the local server's application accounts, and adds their usage and warnings to stats. It also
+// sends the replicas' message counts to the other nodes, and updates n.accounts.
+func (n *Node) measureAccounts(ctx context.Context, apps *appCollector, stats *nodeStats) {
 	now := n.cfg.Now()
-	c.refresh(ctx, now)
-	c.addTo(out)
-	if c.isCurrent {
-		n.publishAccountCounts(c.replicas, c.faults, now)
+	apps.refresh(ctx, now)
+	apps.addTo(stats)
+	if apps.isCurrent {
+		n.publishAccountCounts(apps.replicas, apps.faults, now)
 	}
-	out.Reservations = c.measureReservations(ctx)
-	leaderless := c.leaderless(n.isLedElsewhere, now)
-	out.Warnings = append(out.Warnings, limitWarnings(c.warnings(leaderless, now))...)
+
+	stats.Reservations = apps.measureReservations(ctx)
+	leaderless := apps.leaderless(n.isLedElsewhere, now)
+	stats.Warnings = append(stats.Warnings, limitWarnings(apps.warnings(leaderless, now))...)
+
+	// Count the leaderless streams for the metric, with a zero for each account that has none.
 	leaderlessCounts := map[bus.AppAccount]int{}
-	for _, r := range c.replicas {
+	for _, r := range apps.replicas {
 		leaderlessCounts[r.Account] = 0
 	}
 	for _, s := range leaderless {
 		leaderlessCounts[s.Account]++
 	}
+
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.accounts.leaderless = leaderlessCounts
-	n.accounts.hasOnlyCopyInMemory = c.hasOnlyCopyInMemory()
+	n.accounts.hasOnlyCopyInMemory = apps.hasOnlyCopyInMemory()
 }

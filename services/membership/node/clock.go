@@ -12,24 +12,29 @@ import (
 	"unibus.internal/services/membership/internal/clockguard"
 )
 
-// updateClockOffset computes the peer's clock offset from its last report, which has just arrived at the node self. isSkewed
-// means that either node sees the clocks too far apart, and hasJumped that the offset differs much from the previous one.
-func (p *peer) updateClockOffset(self string, now time.Time) (isSkewed, hasJumped bool) {
+// updateClockOffset computes the peer's clock offset from its last report, which has just arrived at localNode.
+// isSkewed means that either node sees the clocks as too far apart. hasJumped means that the offset has changed by more
+// than the tolerance since the previous report.
+func (p *peer) updateClockOffset(localNode string, now time.Time) (isSkewed, hasJumped bool) {
 	previous := p.rawClockOffset
 	p.rawClockOffset = p.Time.Sub(now)
-	theirMillis, hasMeasured := p.Ahead[self]
+
+	// The peer's report includes its own measurement of our clock, if it has one.
+	theirMillis, hasMeasured := p.Ahead[localNode]
 	theirOffset := time.Duration(theirMillis) * time.Millisecond
 	if hasMeasured {
 		p.clockOffset = minimumOffset(p.rawClockOffset, -theirOffset)
 		p.hasClockOffset = true
 	}
+
 	isSkewed = max(p.rawClockOffset.Abs(), theirOffset.Abs()) > stream.ClockTolerance
 	hasJumped = (p.rawClockOffset - previous).Abs() > stream.ClockTolerance
 	return isSkewed, hasJumped
 }
 
-// minimumOffset returns the offset nearest to zero between two readings. A delay makes the sender's clock look behind, so the
-// readings of the two directions enclose the true offset. Their mean would take a queue in one direction for a wrong clock.
+// minimumOffset returns the clock offset closest to zero between two measurements, one made in each direction. A
+// network delay makes the sender's clock look behind, so the two enclose the true offset. Their mean would mistake a
+// delay in one direction for a wrong clock.
 func minimumOffset(ours, theirs time.Duration) time.Duration {
 	lowest := min(ours, theirs)
 	highest := max(ours, theirs)
@@ -38,35 +43,41 @@ func minimumOffset(ours, theirs time.Duration) time.Duration {
 
 // clockFault reports whether the local clock is wrong, and if so returns the fault. The clock is considered wrong if at
 // least two peers disagree with it while agreeing with each other.
-func (i healthInput) clockFault() (bool, fault) {
+func (in healthInput) clockFault() (bool, fault) {
 	var offsets []time.Duration
 	var peers []string
-	for _, p := range i.peers {
-		if i.isFresh(p) && p.hasClockOffset {
+	for _, p := range in.peers {
+		if in.isFresh(p) && p.hasClockOffset {
 			offsets = append(offsets, p.clockOffset)
 			peers = append(peers, p.Node)
 		}
 	}
+
 	if len(offsets) < minServingPeers || slices.Max(offsets)-slices.Min(offsets) > stream.ClockTolerance {
 		return false, fault{}
 	}
+
+	// Use the smaller offset, so that the clock is wrong only if every peer says so.
 	nearest := slices.MinFunc(offsets, func(a, b time.Duration) int { return int(a.Abs() - b.Abs()) })
 	if nearest.Abs() <= stream.ClockTolerance {
 		return false, fault{}
 	}
+
 	direction := "ahead of"
 	if nearest > 0 {
 		direction = "behind"
 	}
 	return true, fault{bus.NodeFault{
 		Code: condition.ClockWrong,
-		What: fmt.Sprintf(condition.ClockWrongPrefix+"%s %s %s", nearest.Abs().Round(time.Second), direction, strings.Join(peers, " and ")),
-		Next: bus.Command(clockCommand, i.node),
-	}, true}
+		What: fmt.Sprintf(condition.ClockWrongPrefix+"%s %s %s",
+			nearest.Abs().Round(time.Second), direction, strings.Join(peers, " and ")),
+		Next: bus.Command(clockCommand, in.node),
+	}, true} // the server must stop
 }
 
-// IsClockConfirmed reports whether another node agrees with this node's clock right now. Call it after finding that something
-// has expired, and before making that permanent. A lease is no such proof, because the node may lead the stream itself.
+// IsClockConfirmed reports whether another node agrees with this node's clock right now. Call it after finding that
+// something has expired, and before making that permanent. Holding a lease doesn't confirm the clock, because the node
+// may lead the stream itself.
 func (n *Node) IsClockConfirmed() bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -74,8 +85,8 @@ func (n *Node) IsClockConfirmed() bool {
 	return slices.ContainsFunc(n.allNodes, func(p peer) bool { return p.Node != n.cfg.Node && p.confirmsTime(now) })
 }
 
-// IsClockContradicted reports whether both other nodes are far from this node's clock right now, and the operator has not chosen
-// to trust it. The health check takes such a node out of service, but needs several seconds for that.
+// IsClockContradicted reports whether both other nodes' clocks are far from this node's right now, and the operator
+// hasn't chosen to trust it. The health check takes such a node out of service, but needs several seconds for that.
 func (n *Node) IsClockContradicted() bool {
 	n.mu.Lock()
 	now := n.cfg.Now()
@@ -86,6 +97,7 @@ func (n *Node) IsClockContradicted() bool {
 		}
 	}
 	n.mu.Unlock()
+
 	return contradicting >= minServingPeers && !n.cfg.Clock.IsOverridden()
 }
 
@@ -94,7 +106,8 @@ func (p *peer) confirmsTime(now time.Time) bool {
 	return isRecent && skew <= stream.ClockTolerance
 }
 
-// skewAt advances the time of the peer's last report by the monotonic clock, so a local step shows before the next report.
+// skewAt returns how far the local wall clock is from the peer's, and whether the peer's last report is recent. It
+// extrapolates the peer's time with the monotonic clock, so a local clock step shows before the next report arrives.
 func (p *peer) skewAt(now time.Time) (skew time.Duration, isRecent bool) {
 	age := now.Sub(p.lastSeen)
 	return p.Time.Add(age).Sub(now.Round(0)).Abs(), age < silenceTimeout

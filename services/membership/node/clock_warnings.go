@@ -20,13 +20,14 @@ import (
 const (
 	// expiringStreamsInterval is how often a node lists the streams in which messages expire.
 	expiringStreamsInterval = 30 * time.Second
-	// maxExpiryDelay is how far in the future a stream's first message may be dated without a warning.
+	// maxExpiryDelay is how far in the future a stream's first message may be dated without causing a warning.
 	maxExpiryDelay = time.Minute
 	// maxNamedStreams limits the names in one warning. The log has all of them.
 	maxNamedStreams = 8
 )
 
-// ClockFault returns why the clock guard keeps this node's server stopped, or the zero value.
+// ClockFault returns the fault if the clock guard is keeping this node's server stopped because of a wrong clock, and
+// otherwise the zero value.
 func (n *Node) ClockFault() bus.NodeFault {
 	skew := n.cfg.Clock.Hold()
 	if skew == nil {
@@ -46,10 +47,13 @@ type expiringStream struct {
 	Cluster jsapi.Cluster     `json:"cluster"`
 }
 
-// listExpiringStreams leaves out unibus's own streams, except for the invites: the others expire nothing that lasts.
+// listExpiringStreams returns the local replicas in which a wrong clock could expire messages too early, sorted by
+// name. Those are the streams with a max_age, and application streams that allow per-message TTLs. The nonces bucket is
+// left out, because it holds nothing of lasting value.
 func listExpiringStreams(ctx context.Context, server *sys.Monitor) (streams []expiringStream, err error) {
 	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
+
 	var jsz struct {
 		Accounts []struct {
 			Name    string           `json:"name"`
@@ -57,6 +61,7 @@ func listExpiringStreams(ctx context.Context, server *sys.Monitor) (streams []ex
 		} `json:"account_details"`
 	}
 	err = monitoring.Get(ctx, server, "/jsz?accounts=true&streams=true&config=true", &jsz)
+
 	for _, a := range jsz.Accounts {
 		for _, s := range a.Streams {
 			hasExpiry := s.Config.MaxAge > 0
@@ -69,11 +74,13 @@ func listExpiringStreams(ctx context.Context, server *sys.Monitor) (streams []ex
 			}
 		}
 	}
+
 	slices.SortFunc(streams, func(a, b expiringStream) int { return strings.Compare(a.Name, b.Name) })
 	return streams, err
 }
 
-// clockWarner reports what a wrong clock has left behind.
+// clockWarner produces the warnings about the effects of a wrong clock, and about the clock guard, which stops the
+// server when the clock is wrong.
 type clockWarner struct {
 	cfg Config
 
@@ -81,9 +88,11 @@ type clockWarner struct {
 	listedAt time.Time
 	logged   string // the incident and streams that were last written to the log
 
-	hasProbeFailed bool
+	hasProbeFailed bool // the previous check of the clock guard failed
 }
 
+// warnings returns all current clock warnings. It refreshes the list of streams with expiring messages if that is due,
+// and keeps the old list on error.
 func (w *clockWarner) warnings(ctx context.Context) []bus.NodeFault {
 	now := w.cfg.Now()
 	if now.Sub(w.listedAt) >= expiringStreamsInterval {
@@ -95,10 +104,13 @@ func (w *clockWarner) warnings(ctx context.Context) []bus.NodeFault {
 	return slices.Concat(w.incidentWarning(), w.blockedExpiryWarnings(now), w.unguardedWarning())
 }
 
+// unguardedWarning returns a warning if the clock guard, which stops the server when the clock is wrong, is turned off
+// or not working.
 func (w *clockWarner) unguardedWarning() []bus.NodeFault {
 	err := w.cfg.Clock.Probe()
-	isLasting := err != nil && w.hasProbeFailed // a guard starts a moment after its server
+	isLasting := err != nil && w.hasProbeFailed // wait for a second failure, because a guard starts a moment after its server
 	w.hasProbeFailed = err != nil
+
 	warning := bus.NodeFault{Code: condition.ClockUnguarded}
 	switch {
 	case w.cfg.Clock.IsOverridden():
@@ -116,21 +128,26 @@ func (w *clockWarner) unguardedWarning() []bus.NodeFault {
 	return []bus.NodeFault{warning}
 }
 
+// incidentWarning returns a warning if the server recently ran with a wrong clock. It lists the streams whose messages
+// may have expired at the wrong time, and also logs the full list whenever it changes.
 func (w *clockWarner) incidentWarning() []bus.NodeFault {
 	skew := w.cfg.Clock.Incident()
 	if skew == nil {
 		return nil
 	}
+
 	var names []string
 	for _, s := range w.streams {
 		if s.State.LastSeq > 0 {
 			names = append(names, s.Name)
 		}
 	}
+
 	if entry := fmt.Sprint(skew.At, names); entry != w.logged {
 		w.logged = entry
 		w.cfg.Log.Warn("a wrong clock may have affected these streams", "at", skew.PeerTime(), "clock", skew.String(), "streams", names)
 	}
+
 	if len(names) == 0 {
 		return nil
 	}
@@ -145,20 +162,23 @@ func (w *clockWarner) incidentWarning() []bus.NodeFault {
 	}}
 }
 
-// blockedExpiryWarnings reports the streams that this node leads and whose first message is dated in the future. The server applies
-// max_age from the front of a stream, so that message keeps all later ones. An expired invite is rejected even if it is still stored.
-func (w *clockWarner) blockedExpiryWarnings(now time.Time) (out []bus.NodeFault) {
+// blockedExpiryWarnings returns a warning for each stream that this node leads and whose first message is dated in the
+// future. The server applies max_age from the front of a stream, so that message keeps all later ones from expiring.
+func (w *clockWarner) blockedExpiryWarnings(now time.Time) (warnings []bus.NodeFault) {
 	for _, s := range w.streams {
 		isBlocked := s.Config.MaxAge > 0 && s.State.Messages > 0 && s.State.FirstTime.Sub(now) > maxExpiryDelay
+
+		// Invites need no warning, because an expired invite is rejected even if it is still stored.
 		if !isBlocked || s.Cluster.Leader != w.cfg.Node || s.Name == stream.Name(stream.Invites) {
 			continue
 		}
-		out = append(out, bus.NodeFault{
+
+		warnings = append(warnings, bus.NodeFault{
 			Code: condition.ExpiryBlocked,
 			What: fmt.Sprintf("messages in %s do not expire, because its first message (sequence %d) is dated in the future, at %s",
 				s.Name, s.State.FirstSeq, s.State.FirstTime.UTC().Format(time.RFC3339)),
 			Next: "delete that message: unibusctl help clocks",
 		})
 	}
-	return out[:min(len(out), maxReportedStreams)]
+	return warnings[:min(len(warnings), maxReportedStreams)]
 }

@@ -21,22 +21,28 @@ type conditionSeries struct {
 	alert    string
 }
 
+// collectConditions sends the unibus_node_condition metric, with one series for each health condition that currently
+// holds.
 func (n *Node) collectConditions(ch chan<- prometheus.Metric, cluster bus.Cluster) {
 	n.mu.Lock()
 	unavailable := n.unavailableStreamsLocked()
 	n.mu.Unlock()
+
 	values := conditionValues(cluster, unavailable)
-	// A refused disk keeps the server stopped, so no report between the nodes can carry this condition.
+	// A missing or swapped disk keeps the server stopped, so no report between the nodes can carry this condition.
 	if !n.cfg.Conn.IsConnected() && n.DiskFault().Code != "" {
 		row := condition.Lookup(condition.DiskRefused)
 		values[conditionSeries{n.cfg.Node, row.Code, row.Severity, row.Alert}] = 1
 	}
+
 	for s, value := range values {
-		ch <- prometheus.MustNewConstMetric(conditionDesc, prometheus.GaugeValue, value, s.peer, string(s.code), string(s.severity), s.alert)
+		ch <- prometheus.MustNewConstMetric(conditionDesc, prometheus.GaugeValue, value,
+			s.peer, string(s.code), string(s.severity), s.alert)
 	}
 }
 
-// conditionValues returns a series for each condition that holds. unavailable names the streams that have no quorum.
+// conditionValues returns the values of the unibus_node_condition metric: 1 for each fault, warning, notice or broken
+// link in the cluster. unavailable lists the streams that have no quorum.
 func conditionValues(cluster bus.Cluster, unavailable []string) map[conditionSeries]float64 {
 	values := map[conditionSeries]float64{}
 	set := func(peer string, row condition.Row, value float64) {
@@ -45,6 +51,7 @@ func conditionValues(cluster bus.Cluster, unavailable []string) map[conditionSer
 		}
 		values[conditionSeries{peer, row.Code, row.Severity, row.Alert}] = value
 	}
+
 	for _, p := range cluster.Nodes {
 		// This series always exists, so that the alert rules can tell a healthy node from a release without this metric.
 		set(p.Node, condition.Lookup(condition.Unclassified), 0)
@@ -54,20 +61,23 @@ func conditionValues(cluster bus.Cluster, unavailable []string) map[conditionSer
 		case bus.NodeUnavailable, bus.NodeOutOfService:
 			set(p.Node, condition.Lookup(condition.NotReady), 1)
 		}
+
 		for _, f := range p.Faults {
 			row := condition.Of(f)
-			row.Severity = condition.Critical // also for a code that this release does not know
+			row.Severity = condition.Critical // even for a code that this release doesn't know
 			row.Alert = condition.FaultAlert
 			set(p.Node, row, 1)
 		}
+
 		for _, f := range slices.Concat(p.Warnings, p.Notices) {
 			row := condition.Of(f)
-			if row.Code == condition.ReplicaFails && slices.Contains(unavailable, f.Stream) { // one outage pages once
+			if row.Code == condition.ReplicaFails && slices.Contains(unavailable, f.Stream) { // so that one outage pages only once
 				row = condition.Lookup(condition.StreamsUnavailable)
 			}
 			set(p.Node, row, 1)
 		}
 	}
+
 	for _, l := range cluster.Links {
 		code := condition.LinkCut
 		if l.State == bus.LinkCongested {

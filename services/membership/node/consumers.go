@@ -15,7 +15,7 @@ import (
 // damagedRoom is a room whose consumers are being protected from this node's replica.
 type damagedRoom struct {
 	queues.Damage
-	noticeFoundAt time.Time // identifies the notice of the damage
+	noticeFoundAt time.Time // identifies the damage notice
 }
 
 // isAbout reports whether the progress in r belongs to this notice, and no further loss has been found since.
@@ -23,24 +23,29 @@ func (r *damagedRoom) isAbout(notice storecheck.DamageNotice) bool {
 	return r.Exposure != nil && r.noticeFoundAt.Equal(notice.FoundAt) && slices.Equal(r.Exposure.Lost, notice.Exposure.Lost)
 }
 
-// protectConsumers moves the leaders of a room's consumers away from this node's damaged replica, and rewinds the consumers
-// that may have skipped a lost message. It runs until ctx ends, in its own goroutine, because a consumer without a leader
-// delays it.
+// protectConsumers moves the leadership of a room's consumers away from this node's damaged replica, and rewinds the
+// consumers that may have skipped a lost message. It runs until ctx is canceled. It has its own goroutine, because a
+// consumer without a leader delays it.
 func (n *Node) protectConsumers(ctx context.Context) {
 	if n.cfg.CheckSkips == nil {
 		return
 	}
+
 	rooms := map[string]*damagedRoom{}
 	for {
 		began := time.Now()
 		rooms = n.damagedRooms(rooms)
 		for name, room := range rooms {
+			// Once a room's consumers are dealt with, record that for the next orders to the store check.
 			if n.cfg.CheckSkips(ctx, &room.Damage) && room.Exposure != nil {
 				n.mu.Lock()
-				n.recovery.consumerChecks[name] = storecheck.Order{FoundAt: room.noticeFoundAt, ConsumersChecked: true, Skipped: room.Skipped()}
+				n.recovery.consumerChecks[name] = storecheck.Order{
+					FoundAt: room.noticeFoundAt, ConsumersChecked: true, Skipped: room.Skipped(),
+				}
 				n.mu.Unlock()
 			}
 		}
+
 		select {
 		case <-ctx.Done():
 			return
@@ -49,28 +54,34 @@ func (n *Node) protectConsumers(ctx context.Context) {
 	}
 }
 
-// damagedRooms returns the rooms whose replica is damaged, or whose consumers have not been checked since it was. It
-// keeps the progress of the known ones.
-func (n *Node) damagedRooms(known map[string]*damagedRoom) map[string]*damagedRoom {
+// damagedRooms returns, by stream name, the rooms whose local replica is damaged or missing messages, or whose
+// consumers haven't been checked since it was. previous is the last result, whose progress is carried over.
+func (n *Node) damagedRooms(previous map[string]*damagedRoom) map[string]*damagedRoom {
 	successors := n.successors()
 	rooms := map[string]*damagedRoom{}
 	n.mu.Lock()
 	defer n.mu.Unlock()
+
 	for name := range successors {
 		rooms[name] = &damagedRoom{}
 	}
+
+	// Add the rooms that have lost messages, unless their consumers were already checked for this notice.
 	for _, notice := range n.storeReport.Notices {
 		checked := n.recovery.consumerChecks[notice.Stream]
 		if notice.Exposure == nil || (checked.ConsumersChecked && checked.FoundAt.Equal(notice.FoundAt)) {
 			continue
 		}
-		room := known[notice.Stream]
+
+		room := previous[notice.Stream]
 		if room == nil || !room.isAbout(notice) {
 			room = &damagedRoom{noticeFoundAt: notice.FoundAt}
 		}
 		room.Exposure = notice.Exposure
 		rooms[notice.Stream] = room
 	}
+
+	// Drop the streams that aren't rooms, and fill in the remaining fields.
 	maps.DeleteFunc(rooms, func(name string, _ *damagedRoom) bool { return !strings.HasPrefix(name, bus.RoomStream("")) })
 	for name, room := range rooms {
 		room.Room = bus.RoomID(strings.TrimPrefix(name, bus.RoomStream("")))

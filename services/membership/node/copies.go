@@ -13,39 +13,40 @@ import (
 	"unibus.internal/services/membership/internal/storecheck"
 )
 
-// This file describes this node's replica of a stream to the other nodes, while one of them has trouble with it.
+// This file describes this node's replica of a stream to the other nodes, while any of them has trouble with that
+// stream.
 
-// overrideTTL is how long "cluster recover" lets the nodes go on without a silent one.
+// overrideTTL is how long "cluster recover" lets the nodes continue without an unresponsive one.
 const overrideTTL = 10 * time.Minute
 
 // replicaState is the condition of a node's replica of a stream.
 type replicaState string
 
 const (
-	replicaGood      replicaState = "good"      // complete, and either not suspected of damage or chosen as the source
-	replicaDamaged   replicaState = "suspected" // the server runs on suspected files
-	replicaUntrusted replicaState = "doubted"   // like replicaDamaged, but only an operator may replace the files
-	replicaSetAside  replicaState = "set_aside" // its messages are set aside; it votes, and cannot be elected
-	replicaHeld      replicaState = "held"      // its log is set aside too, and it does not run
-	replicaStalled   replicaState = "stalled"   // not suspected, but it waits for messages from a leader
-	replicaEmpty     replicaState = "empty"     // it has no log
+	replicaGood      replicaState = "good"      // complete, and either undamaged or chosen as the source
+	replicaDamaged   replicaState = "suspected" // the server is running on files that were found corrupt
+	replicaUntrusted replicaState = "doubted"   // like replicaDamaged, but only an operator or a resync may replace the files
+	replicaSetAside  replicaState = "set_aside" // its messages are set aside; it votes, but can't be elected
+	replicaHeld      replicaState = "held"      // its Raft log is set aside too, and it doesn't run
+	replicaStalled   replicaState = "stalled"   // not damaged, but waiting for messages from a leader
+	replicaEmpty     replicaState = "empty"     // it has no Raft log
 	replicaFailed    replicaState = "failed"    // the server has stopped it after an error
 )
 
-// replicaStatus is one node's replica of a stream.
+// replicaStatus is what a node tells its peers about its replica of a stream, so that they can plan a recovery.
 type replicaStatus struct {
 	State    replicaState        `json:"state"`
-	Position storecheck.Position `json:"position"`
+	Position storecheck.Position `json:"position"` // where its Raft log ends
 	LastSeq  uint64              `json:"last_seq,omitempty"`
 	Leads    bool                `json:"leads,omitempty"`
 
-	LostBytes  int64 `json:"lost_bytes,omitempty"`
-	Marked     bool  `json:"marked,omitempty"` // an operator wants it replaced, whatever its state
-	Preserved  bool  `json:"preserved,omitempty"`
-	Overridden bool  `json:"overridden,omitempty"`
+	LostBytes  int64 `json:"lost_bytes,omitempty"` // an estimate of the damage
+	Marked     bool  `json:"marked,omitempty"`     // an operator wants it replaced, whatever its state
+	Preserved  bool  `json:"preserved,omitempty"`  // its files were recently backed up
+	Overridden bool  `json:"overridden,omitempty"` // an operator allows a recovery without the third node
 
-	// Only replicas of application accounts have these.
-	Replicas    int    `json:"replicas,omitempty"` // of the stream
+	// The remaining fields are set only for streams in application accounts.
+	Replicas    int    `json:"replicas,omitempty"` // the stream's configured number of replicas
 	Messages    uint64 `json:"messages,omitempty"`
 	FirstSeq    uint64 `json:"first_seq,omitempty"`
 	WaitsForSeq uint64 `json:"waits_for_seq,omitempty"` // see storecheck.Report.Stalled
@@ -53,27 +54,27 @@ type replicaStatus struct {
 
 // recoveryReport is the part of a health report that is about the recovery of streams.
 type recoveryReport struct {
-	Recovers bool                     `json:"recovers,omitempty"` // false in the reports of earlier releases
-	Troubled []string                 `json:"troubled,omitempty"` // the streams whose copies this node asks its peers to describe
-	Copies   map[string]replicaStatus `json:"copies,omitempty"`
+	Recovers bool                     `json:"recovers,omitempty"` // the node takes part in recovery; false for earlier releases
+	Troubled []string                 `json:"troubled,omitempty"` // the streams whose replicas this node asks its peers to describe
+	Copies   map[string]replicaStatus `json:"copies,omitempty"`   // by stream
 
 	EmptyStart  *emptyStartReport `json:"empty_start,omitempty"` // nil in the reports of earlier releases
-	Doubted     []string          `json:"doubted,omitempty"`     // the streams whose replica is in doubt for another reason
-	IsRepairing bool              `json:"repairing,omitempty"`   // the node expects to end those doubts by itself
+	Doubted     []string          `json:"doubted,omitempty"`     // the streams whose replica is a suspect for a reason other than an empty start
+	IsRepairing bool              `json:"repairing,omitempty"`   // the node expects to resync its suspects automatically
 }
 
 // wireReport is a health report as it is published. Earlier releases read only its first part.
 type wireReport struct {
 	bus.NodeReport
 	recoveryReport
-	// Unrepaired says what the streams of application accounts have lost that cannot be repaired. Backups read it.
+	// Unrepaired describes, by stream, the losses in application streams that can't be repaired. Backups read it.
 	Unrepaired map[string]string `json:"unrepaired,omitempty"`
 }
 
-// liveReplica is what the local server says about a replica.
+// liveReplica is what the local server reports about a running replica.
 type liveReplica struct {
-	State   string `json:"state"` // of its Raft group
-	Paused  bool   `json:"paused"`
+	State   string `json:"state"`  // of its Raft group
+	Paused  bool   `json:"paused"` // it is waiting for messages from a leader
 	Term    uint64 `json:"pterm"`
 	Index   uint64 `json:"pindex"`
 	Applied uint64 `json:"applied"`
@@ -84,70 +85,79 @@ type liveReplica struct {
 	lastSeq  uint64
 	leader   string // name of the node
 	isFailed bool
-	account  appstream.Replica // the zero value for a stream of unibus itself
+	account  appstream.Replica // the zero value for unibus's own streams
 }
 
-// describeReplica combines the store check's notice with the server's state. It returns false if the server does not run the
-// replica and no notice explains that, because the server may still be starting, and may have the best copy.
+// describeReplica determines the status of a local replica from its damage notice and from live, the server's view of
+// it. live is nil if the server isn't running the replica. If no notice explains that, the bool result is false,
+// because the server may still be starting, and may have the best copy.
 func describeReplica(notice storecheck.DamageNotice, live *liveReplica, now time.Time) (replicaStatus, bool) {
 	isRecent := func(at time.Time) bool { return now.Sub(at) < overrideTTL }
-	c := replicaStatus{
+	status := replicaStatus{
 		LostBytes: notice.LostBytes, Marked: notice.Forced,
 		Preserved: notice.Preserved && isRecent(notice.FoundAt), Overridden: isRecent(notice.OverriddenAt),
 	}
+
 	switch {
 	case notice.Held:
-		c.State = replicaHeld
-		c.Position = notice.Copy.Position
-		return c, true
+		status.State = replicaHeld
+		status.Position = notice.Copy.Position
+		return status, true
 	case live == nil && notice.Forced:
-		c.State = replicaFailed
-		return c, true
+		status.State = replicaFailed
+		return status, true
 	case live == nil:
-		return c, false
+		return status, false
 	}
-	c.Position = storecheck.Position{Term: live.Term, Index: live.Index}
-	c.LastSeq = live.lastSeq
-	c.Replicas = live.account.Replicas
-	c.Messages = live.account.State.Messages
-	c.FirstSeq = live.account.State.FirstSeq
+
+	status.Position = storecheck.Position{Term: live.Term, Index: live.Index}
+	status.LastSeq = live.lastSeq
+	status.Replicas = live.account.Replicas
+	status.Messages = live.account.State.Messages
+	status.FirstSeq = live.account.State.FirstSeq
+
 	switch {
 	case live.isFailed:
-		c.State = replicaFailed
+		status.State = replicaFailed
 	case notice.AwaitsReplacement():
-		c.State = replicaSetAside
+		status.State = replicaSetAside
 	case notice.State == storecheck.StateInUse:
-		c.State = replicaDamaged
+		status.State = replicaDamaged
 	case notice.UsesDamagedFiles():
-		c.State = replicaUntrusted
+		status.State = replicaUntrusted
 	case live.Index == 0:
-		c.State = replicaEmpty
+		status.State = replicaEmpty
 	case live.Paused:
-		c.State = replicaStalled
+		status.State = replicaStalled
 	default:
-		c.State = replicaGood
+		status.State = replicaGood
 	}
-	c.Leads = live.State == "LEADER" && !live.isFailed
-	return c, true
+	status.Leads = live.State == "LEADER" && !live.isFailed
+	return status, true
 }
 
-// readLiveReplicas returns the replicas that the local server runs, by name of the stream.
+// readLiveReplicas returns the Raft state of the local server's replicas of unibus's own streams and of the meta group,
+// by stream name.
 func readLiveReplicas(ctx context.Context, monitor *sys.Monitor) (map[string]*liveReplica, error) {
 	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
-	groups, err := readRaftGroups(ctx, monitor, "SYS", "")
+
+	groups, err := readRaftGroups(ctx, monitor, "SYS", "" /* all groups */)
 	if err != nil {
 		return nil, err
 	}
-	out := map[string]*liveReplica{storecheck.MetaGroup: groups[storecheck.MetaGroup]}
+	byStream := map[string]*liveReplica{storecheck.MetaGroup: groups[storecheck.MetaGroup]}
+
 	for _, account := range []string{monitoredAccount, sys.UserAccount} {
-		if groups, err = readRaftGroups(ctx, monitor, account, ""); err != nil {
+		if groups, err = readRaftGroups(ctx, monitor, account, "" /* all groups */); err != nil {
 			return nil, err
 		}
 		streams, err := monitor.Streams(ctx, account)
 		if err != nil {
 			return nil, err
 		}
+
+		// Match each stream with its Raft group.
 		for _, data := range streams {
 			var s struct {
 				Name    string
@@ -163,14 +173,14 @@ func readLiveReplicas(ctx context.Context, monitor *sys.Monitor) (map[string]*li
 			if live := groups[s.Cluster.Group]; live != nil {
 				live.lastSeq = s.State.LastSeq
 				live.leader = s.Cluster.Leader
-				out[s.Name] = live
+				byStream[s.Name] = live
 			}
 		}
 	}
-	return out, nil
+	return byStream, nil
 }
 
-// readRaftGroups reads the Raft groups of an account from /raftz: the named one, or all if group is empty.
+// readRaftGroups reads an account's Raft groups from /raftz: the named one, or all of them if group is empty.
 func readRaftGroups(ctx context.Context, monitor *sys.Monitor, account, group string) (map[string]*liveReplica, error) {
 	query := url.Values{"acc": {account}, "group": {group}}
 	var accounts map[string]map[string]*liveReplica

@@ -16,8 +16,8 @@ const (
 	// reportTTL, so by then the first node knows that its permission has expired.
 	permitTTL      = 8 * time.Second
 	permitCooldown = 15 * time.Second
-	// clockSkewGrace is how long two peers must disagree with the local clock before that is a fault. Both
-	// send a new report within that time; a process that was paused first receives stale ones.
+	// clockSkewGrace is how long two peers must disagree with the local clock before that is a fault. It gives both
+	// time to send a new report, because a process that was paused first receives stale ones.
 	clockSkewGrace = time.Second
 	// peerExpiry is how long a peer must be unresponsive before a faulty node may leave service without that peer's
 	// permission. It is longer than a restart takes.
@@ -33,11 +33,11 @@ const clockCommand = "timedatectl timesync-status, on %s"
 type healthInput struct {
 	now         time.Time
 	node        string
-	operational bool    // the services of this node run and its server answers
+	operational bool    // this node's services are running and its server answers
 	faults      []fault // current faults of its server
 	peers       []peer  // all other nodes that have ever reported, sorted by name
 
-	restartsToRecover bool // its server must stop now, without a permit: see isTurnToRecover
+	restartsToRecover bool // its server must stop now, without a permit; see isTurnToRecover
 	isClockTrusted    bool // the operator has turned off the clock guard
 
 	// permit and skewSince are carried over from the previous decision.
@@ -56,7 +56,7 @@ type peer struct {
 	bus.NodeReport
 	lastSeen       time.Time     // time of its last report, by our clock
 	returnedAt     time.Time     // when it last reported after a silence, or after it was out of service
-	rawClockOffset time.Duration // its clock minus ours, too low by the delay of the report
+	rawClockOffset time.Duration // its clock minus ours, too low by the report's network delay
 	clockOffset    time.Duration // the part of the offset that no delay can explain
 	hasClockOffset bool          // clockOffset is known
 }
@@ -79,7 +79,7 @@ func (p drainPermit) holder(now time.Time) string {
 type decision struct {
 	faults       []fault
 	outOfService bool   // the node must leave service, or stay out of it
-	stayReason   string // why the node serves in spite of its faults
+	stayReason   string // why the node is serving despite its faults
 
 	permit    drainPermit
 	skewSince time.Time // since when peers disagree with the local clock; zero if they agree
@@ -92,77 +92,86 @@ type decision struct {
 // permits, and each node grants only one at a time. Two nodes therefore never leave together: each would need the
 // other's permit.
 func evaluate(in healthInput) decision {
-	d := decision{faults: in.faults}
-	if isWrong, clock := in.clockFault(); isWrong && !in.isClockTrusted {
-		d.skewSince = in.skewSince
-		if d.skewSince.IsZero() {
-			d.skewSince = in.now
+	result := decision{faults: in.faults}
+
+	// A wrong clock becomes a fault once it has lasted for clockSkewGrace.
+	if isWrong, clockFault := in.clockFault(); isWrong && !in.isClockTrusted {
+		result.skewSince = in.skewSince
+		if result.skewSince.IsZero() {
+			result.skewSince = in.now
 		}
-		if in.now.Sub(d.skewSince) >= clockSkewGrace {
-			d.faults = append(slices.Clip(d.faults), clock)
+		if in.now.Sub(result.skewSince) >= clockSkewGrace {
+			result.faults = append(slices.Clip(result.faults), clockFault)
 		}
 	}
-	d.permit = in.nextPermit(len(d.faults) == 0)
-	if len(d.faults) == 0 {
-		return d
+
+	result.permit = in.nextPermit(len(result.faults) == 0)
+	if len(result.faults) == 0 {
+		return result
 	}
+
 	if !in.restartsToRecover {
-		d.stayReason = in.drainBlocker()
+		result.stayReason = in.drainBlocker()
 	}
-	d.outOfService = d.stayReason == ""
-	return d
+	result.outOfService = result.stayReason == ""
+	return result
 }
 
-func (i healthInput) isFresh(p peer) bool { return i.now.Sub(p.lastSeen) < reportTTL }
+func (in healthInput) isFresh(p peer) bool { return in.now.Sub(p.lastSeen) < reportTTL }
 
-// isExpired reports whether a peer has been silent for so long that it no longer has a say.
-func (i healthInput) isExpired(p peer) bool { return i.now.Sub(p.lastSeen) > peerExpiry }
+// isExpired reports whether a peer has been unresponsive for so long that its permission is no longer needed.
+func (in healthInput) isExpired(p peer) bool { return in.now.Sub(p.lastSeen) > peerExpiry }
 
 // nextPermit decides which faulty peer, if any, this node now permits to leave service. It renews or keeps the current
 // permit until permitCooldown has passed. It grants a new one only if this node is healthy and operational.
-func (i healthInput) nextPermit(healthy bool) drainPermit {
+func (in healthInput) nextPermit(healthy bool) drainPermit {
 	needsPermit := func(p peer) bool {
-		return i.isFresh(p) && len(p.Faults) > 0 && !hasFault(p, condition.RestartToRecover)
+		return in.isFresh(p) && len(p.Faults) > 0 && !hasFault(p, condition.RestartToRecover)
 	}
-	permit := i.permit
-	mayGrant := healthy && i.operational
+
+	permit := in.permit
+	mayGrant := healthy && in.operational
 	// A node that fails again need not wait for the cooldown, because no other node has had a permit since.
-	mayRenew := mayGrant || permit.holder(i.now) != ""
-	for _, p := range i.peers {
+	mayRenew := mayGrant || permit.holder(in.now) != ""
+	for _, p := range in.peers {
 		if p.Node == permit.node && needsPermit(p) && mayRenew {
-			permit.renewedAt = i.now
+			permit.renewedAt = in.now
 		}
 	}
+
 	switch {
-	case i.now.Sub(permit.renewedAt) < permitCooldown:
+	case in.now.Sub(permit.renewedAt) < permitCooldown:
 		return permit
 	case !mayGrant:
 		return drainPermit{}
 	}
-	for _, p := range i.peers {
+
+	for _, p := range in.peers {
 		if needsPermit(p) {
-			return drainPermit{p.Node, i.now}
+			return drainPermit{p.Node, in.now}
 		}
 	}
 	return drainPermit{}
 }
 
-// drainBlocker returns the reason why a faulty node may not leave service, or "".
-func (i healthInput) drainBlocker() string {
+// drainBlocker returns the reason why this faulty node may not leave service, or "" if it may. That needs the
+// permission of at least two peers, and every peer that hasn't expired must be serving and agree.
+func (in healthInput) drainBlocker() string {
 	serving := 0
-	for _, p := range i.peers {
+	for _, p := range in.peers {
 		switch {
-		case i.isExpired(p):
-		case !i.isFresh(p):
+		case in.isExpired(p): // unresponsive for so long that it has no say
+		case !in.isFresh(p):
 			return p.Node + " does not report"
 		case p.Away || !p.Able:
 			return p.Node + " does not serve"
-		case p.Grant != i.node:
+		case p.Grant != in.node:
 			return p.Node + " has not agreed to it"
 		default:
 			serving++
 		}
 	}
+
 	if serving < minServingPeers {
 		return "fewer than two other nodes serve"
 	}

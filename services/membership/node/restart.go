@@ -147,17 +147,17 @@ func keepsServerRunning(p peer) bool {
 
 // isTurnToRecover reports whether this node may stop its server without a permit. The other streams keep their quorum,
 // because the nodes restart one at a time, in the order of their names, and only while the others report.
-func (i healthInput) isTurnToRecover(overridden bool) bool {
+func (in healthInput) isTurnToRecover(overridden bool) bool {
 	running := 0
-	for _, p := range i.peers {
-		goesFirst := hasFault(p, condition.RestartToRecover) && p.Node < i.node && i.isFresh(p)
+	for _, p := range in.peers {
+		goesFirst := hasFault(p, condition.RestartToRecover) && p.Node < in.node && in.isFresh(p)
 		isStopped := p.Away && !keepsServerRunning(p)
-		isStarting := i.now.Sub(p.returnedAt) < startTime
+		isStarting := in.now.Sub(p.returnedAt) < startTime
 		switch {
-		case i.isExpired(p):
+		case in.isExpired(p):
 		case isStopped, isStarting, goesFirst:
 			return false
-		case i.isFresh(p):
+		case in.isFresh(p):
 			running++
 		}
 	}
@@ -167,13 +167,13 @@ func (i healthInput) isTurnToRecover(overridden bool) bool {
 // mayRequestRestart reports whether this node may now request a restart of its server that needs a permit. The
 // request marks the node as faulty, which prevents any other node from leaving service. It is therefore allowed only
 // while all other nodes are serving. If two nodes request a restart at once, the one whose name sorts last waits.
-func (i healthInput) mayRequestRestart() bool {
+func (in healthInput) mayRequestRestart() bool {
 	serving := 0
-	for _, p := range i.peers {
-		waits := p.Node > i.node && !p.Away && len(p.Faults) == 1 && isPermitRequest(p.Faults[0])
+	for _, p := range in.peers {
+		waits := p.Node > in.node && !p.Away && len(p.Faults) == 1 && isPermitRequest(p.Faults[0])
 		switch {
-		case i.isExpired(p):
-		case i.isFresh(p) && p.Why == "" && (p.Able || waits):
+		case in.isExpired(p):
+		case in.isFresh(p) && p.Why == "" && (p.Able || waits):
 			serving++
 		default:
 			return false
