@@ -6,17 +6,20 @@ import (
 	"unibus.internal/services/membership/internal/storecheck"
 )
 
-// DiskFault returns why this node's server must not start on the files that it finds, or the zero value. It names no stream.
+// DiskFault returns the fault if this node's server must not start because its store's disk is missing or was swapped,
+// and otherwise the zero value. The text mentions no stream names.
 //
-// It does not rely on the report of the store check, whose unit cannot start while a mount of fstab fails.
+// It doesn't rely on the store check's report, because that systemd unit can't start while a mount in fstab is failing.
 func (n *Node) DiskFault() bus.NodeFault {
 	if n.cfg.StoreReport == "" {
 		return bus.NodeFault{}
 	}
-	refusal := storecheck.DiskRecords(n.cfg.StoreReport).FindLocalBlocker()
-	if refusal == nil {
+
+	blocker := storecheck.DiskRecords(n.cfg.StoreReport).FindLocalBlocker()
+	if blocker == nil {
 		return bus.NodeFault{}
 	}
+
 	next := bus.Command(condition.AcceptDiskCommand+" %s", n.cfg.Node)
-	return bus.NodeFault{Code: condition.DiskRefused, What: refusal.Summary() + ": " + next, Next: next}
+	return bus.NodeFault{Code: condition.DiskRefused, What: blocker.Summary() + ": " + next, Next: next}
 }

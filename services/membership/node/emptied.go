@@ -16,8 +16,8 @@ const emptiedWarningTime = time.Hour
 
 // emptiedWatch reports the single-replica memory streams that the last restart of the local server has emptied.
 //
-// It needs no measurement from before the restart, because such a stream comes back with its original creation time. So it also
-// works after a crash or a reboot, and for a stream that was created or filled just before the restart.
+// It needs no measurement from before the restart, because such a stream comes back with its original creation time. So
+// it also works after a crash or a reboot, and for a stream that was created or filled just before the restart.
 type emptiedWatch struct {
 	cfg Config
 
@@ -28,8 +28,10 @@ type emptiedWatch struct {
 	wasEmptied map[string]bool
 }
 
-// check returns a warning for each emptied stream. serverID identifies the run of the server that apps has just measured.
+// check returns a warning for each single-replica memory stream that the server's last restart emptied, for up to
+// emptiedWarningTime after that restart. serverID identifies the run of the server that apps has just polled.
 func (w *emptiedWatch) check(ctx context.Context, serverID string, apps *appCollector) []bus.NodeFault {
+	// A new ID means that the server has restarted, so start over.
 	if serverID != "" && serverID != w.serverID {
 		ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 		defer cancel()
@@ -39,12 +41,14 @@ func (w *emptiedWatch) check(ctx context.Context, serverID string, apps *appColl
 		}
 		*w = emptiedWatch{cfg: w.cfg, serverID: serverID, startedAt: varz.Start, wasEmptied: map[string]bool{}}
 	}
+
 	if w.cfg.Now().Sub(w.startedAt) >= emptiedWarningTime {
 		return nil
 	}
 	if apps.isCurrent {
 		w.recordNewStreams(apps.replicas)
 	}
+
 	var warnings []bus.NodeFault
 	for _, r := range apps.replicas {
 		if w.wasEmptied[r.FullName()] && r.Created.Before(w.startedAt) {
@@ -55,6 +59,7 @@ func (w *emptiedWatch) check(ctx context.Context, serverID string, apps *appColl
 			})
 		}
 	}
+
 	if more := len(warnings) - maxReportedStreams; more > 0 {
 		warnings = append(warnings[:maxReportedStreams], bus.NodeFault{
 			Code: condition.MemoryStreamEmptied,
@@ -65,7 +70,8 @@ func (w *emptiedWatch) check(ctx context.Context, serverID string, apps *appColl
 	return warnings
 }
 
-// recordNewStreams classifies the memory streams that it sees for the first time, and logs those that were emptied.
+// recordNewStreams decides, for each memory stream that it hasn't seen since the server started, whether the restart
+// emptied it. It writes the emptied ones to the log and the audit log.
 func (w *emptiedWatch) recordNewStreams(replicas []appstream.Replica) {
 	var emptied []string
 	for _, r := range replicas {
@@ -73,12 +79,16 @@ func (w *emptiedWatch) recordNewStreams(replicas []appstream.Replica) {
 		if _, isKnown := w.wasEmptied[name]; isKnown || !r.Memory {
 			continue
 		}
+
+		// A stream was emptied if it predates the restart, has no other replica, and has no message from before the
+		// restart.
 		hasOlderMessages := r.Messages > 0 && r.OldestAt.Before(w.startedAt)
 		w.wasEmptied[name] = r.SingleReplica && r.Created.Before(w.startedAt) && !hasOlderMessages
 		if w.wasEmptied[name] {
 			emptied = append(emptied, name)
 		}
 	}
+
 	if len(emptied) == 0 {
 		return
 	}

@@ -8,16 +8,19 @@ import (
 	"unibus.internal/internal/condition"
 )
 
-// codeOf returns the code of a fault, which may come from an older release.
+// codeOf returns a fault's code, deriving it if the fault comes from an older release.
 func codeOf(f bus.NodeFault) bus.FaultCode { return condition.Of(f).Code }
 
 // replicaFailure returns the warning that the local replica of a stream does not work.
 func replicaFailure(stream, cause, next string) bus.NodeFault {
-	return bus.NodeFault{Code: condition.ReplicaFails, Stream: stream, What: fmt.Sprintf(condition.ReplicaFailsFormat, stream, cause), Next: next}
+	return bus.NodeFault{
+		Code: condition.ReplicaFails, Stream: stream, What: fmt.Sprintf(condition.ReplicaFailsFormat, stream, cause), Next: next,
+	}
 }
 
+// isReplicaFailure reports whether f is the warning that a node's replica of stream doesn't work.
 func isReplicaFailure(f bus.NodeFault, stream string) bool {
-	if f.Code == "" { // from a release up to level 10
+	if f.Code == "" { // releases up to storage format level 10 send no code
 		return strings.HasPrefix(f.What, fmt.Sprintf(condition.ReplicaFailsFormat, stream, ""))
 	}
 	return f.Code == condition.ReplicaFails && f.Stream == stream

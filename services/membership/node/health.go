@@ -20,8 +20,8 @@ const (
 	checkInterval = 2 * time.Second
 	checkTimeout  = 1500 * time.Millisecond
 	// hangTimeout is how long health checks must hang, and missingStreamTimeout how long a stream must be missing,
-	// before that is treated as a fault. The delays allow for a busy machine, and for a starting server, which loads
-	// its streams one at a time.
+	// before that is treated as a fault. The delays allow for a busy host, and for a starting server, which loads its
+	// streams one at a time.
 	hangTimeout          = 6 * time.Second
 	missingStreamTimeout = 30 * time.Second
 	// recoveryTime is how long the JetStream store must go without a failed write before it is considered healthy
@@ -42,30 +42,32 @@ type serverHealth struct {
 	hangingSince, missingSince, writeFailedAt time.Time // zero if there is no such fault
 	missingStreams, writeError                string
 	unreachableSince                          time.Time // since when the server accepts no connection
-	unknownStreams                            []string  // streams that both other nodes hold and this server does not know
+	unknownStreams                            []string  // streams that both other nodes have and this server doesn't know
 	// peersServing is set if two other nodes are serving. It is checked only while the local server is unresponsive.
 	peersServing      bool
-	jetStreamDisabled bool   // the server has switched its streams off, until it is restarted
+	jetStreamDisabled bool   // the server has turned JetStream off until it is restarted
 	storeDir          string // directory of the server's streams; "" until the first measurement
 }
 
-// checkServer asks the server for its state once.
+// checkServer runs one health check of the local server, and returns the faults in monitoredAccount.
 func checkServer(ctx context.Context, monitor *sys.Monitor) ([]sys.StoreFault, error) {
 	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
 	return monitor.StoreFaults(ctx, monitoredAccount)
 }
 
-// observe updates the server's health with the result (found, err) of a check that began at now.
-func (h *serverHealth) observe(now time.Time, found []sys.StoreFault, err error) {
-	trackSince := func(t *time.Time, isPresent bool) {
+// observe updates the server's health with the result (faults, err) of a check that began at now.
+func (h *serverHealth) observe(now time.Time, faults []sys.StoreFault, err error) {
+	// trackSince keeps the time at which a condition began, and clears it when the condition ends.
+	trackSince := func(since *time.Time, isPresent bool) {
 		switch {
 		case !isPresent:
-			*t = time.Time{}
-		case t.IsZero():
-			*t = now
+			*since = time.Time{}
+		case since.IsZero():
+			*since = now
 		}
 	}
+
 	hangs := errors.Is(err, context.DeadlineExceeded)
 	trackSince(&h.hangingSince, hangs)
 	trackSince(&h.unreachableSince, err != nil && !hangs)
@@ -73,9 +75,10 @@ func (h *serverHealth) observe(now time.Time, found []sys.StoreFault, err error)
 		trackSince(&h.missingSince, false)
 		return
 	}
+
 	missing := []string{}
 	h.jetStreamDisabled = false
-	for _, f := range found {
+	for _, f := range faults {
 		switch f.Kind {
 		case sys.FaultWriteFailed:
 			h.writeFailedAt = now
@@ -85,12 +88,13 @@ func (h *serverHealth) observe(now time.Time, found []sys.StoreFault, err error)
 			missing = append(missing, f.Stream)
 		}
 	}
+
 	slices.Sort(missing)
 	h.missingStreams = strings.Join(missing, ", ")
 	trackSince(&h.missingSince, len(missing) > 0)
 }
 
-// isJetStreamDisabled recognises an error of nats-server's health check, which has no codes.
+// isJetStreamDisabled recognizes an error from nats-server's health check by its text, because those have no codes.
 func isJetStreamDisabled(detail string) bool { return strings.Contains(detail, "not enabled") }
 
 // shortCause reduces the error text of a failed write to its final cause. The rest contains file paths, which must not
@@ -103,32 +107,38 @@ func shortCause(detail string) string {
 	return strings.TrimSpace(detail[strings.LastIndex(detail, ": ")+1:])
 }
 
-// faults returns the current faults of the server.
-func (h *serverHealth) faults(now time.Time) (out []fault) {
+// faults returns the server's current faults: failed writes, a hang, or missing streams. Each says whether the server
+// must be stopped for it.
+func (h *serverHealth) faults(now time.Time) (faults []fault) {
 	add := func(code bus.FaultCode, mustStop bool, next, format string, args ...any) {
-		out = append(out, fault{bus.NodeFault{Code: code, What: fmt.Sprintf(format, args...), Next: next}, mustStop})
+		faults = append(faults, fault{bus.NodeFault{Code: code, What: fmt.Sprintf(format, args...), Next: next}, mustStop})
 	}
+
 	if !h.writeFailedAt.IsZero() && now.Sub(h.writeFailedAt) < recoveryTime {
 		next := diskCommand
 		if h.jetStreamDisabled {
 			next = "df -h /var/lib/unibus; systemctl restart unibus-nats"
 		}
-		add(condition.WriteFailed, true, next+", on "+h.node, "its store takes no writes: %s", h.writeError)
+		add(condition.WriteFailed, true /* mustStop */, next+", on "+h.node, "its store takes no writes: %s", h.writeError)
 	}
+
 	if !h.hangingSince.IsZero() && now.Sub(h.hangingSince) >= hangTimeout {
 		// The stop empties single-replica memory streams, but leaving service is not enough: while a server with a stalled disk
 		// runs, some of the replicated streams that it leads stay blocked, which can include those needed for logins.
-		add(condition.ServerHangs, true, diskCommand+", on "+h.node, "its nats-server has not answered a health check for %s",
+		add(condition.ServerHangs, true /* mustStop */, diskCommand+", on "+h.node,
+			"its nats-server has not answered a health check for %s",
 			now.Sub(h.hangingSince).Round(time.Second))
 	}
-	refill := bus.Command("unibusctl cluster refill %s", h.node)
+
+	resyncCommand := bus.Command("unibusctl cluster refill %s", h.node)
 	if !h.missingSince.IsZero() && now.Sub(h.missingSince) >= missingStreamTimeout {
-		add(condition.LacksStreams, false, refill, condition.LacksStreamsPrefix+"%s", h.missingStreams)
+		add(condition.LacksStreams, false /* mustStop */, resyncCommand, condition.LacksStreamsPrefix+"%s", h.missingStreams)
 	}
 	if len(h.unknownStreams) > 0 && h.missingSince.IsZero() {
-		add(condition.LacksStreams, false, refill, condition.LacksStreamsPrefix+"%s", strings.Join(h.unknownStreams, ", "))
+		add(condition.LacksStreams, false /* mustStop */, resyncCommand,
+			condition.LacksStreamsPrefix+"%s", strings.Join(h.unknownStreams, ", "))
 	}
-	return out
+	return faults
 }
 
 const jetStreamDisabledText = "JetStream is disabled, as happens after a full disk"

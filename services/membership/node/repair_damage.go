@@ -26,78 +26,89 @@ const (
 	maxNotices = 100
 )
 
-// readStoreReport reads the report of the background store check. started is when this process began to watch for it.
+// readStoreReport loads the background store check's report into n.storeReport, and flags it if the check seems to have
+// stopped. started is when this process began to watch for the report.
 func (n *Node) readStoreReport(started time.Time) {
 	if n.cfg.StoreReport == "" {
 		return
 	}
-	r, checked, _ := storecheck.ReadReport(n.cfg.StoreReport) // a report that cannot be read becomes too old
+
+	report, checkedAt, _ := storecheck.ReadReport(n.cfg.StoreReport) // an unreadable report shows up as too old
 	now := n.cfg.Now()
-	if now.Sub(started) > reportTimeout && now.Sub(checked) > reportTimeout {
-		r.Problem = "the background check does not run"
+	if now.Sub(started) > reportTimeout && now.Sub(checkedAt) > reportTimeout {
+		report.Problem = "the background check does not run"
 	}
+
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.storeReport = r
+	n.storeReport = report
 }
 
-// storeWarnings returns the warnings for the report of a node's store check.
-func storeWarnings(node string, r storecheck.Report) (out []bus.NodeFault) {
-	for _, d := range r.Notices[:min(len(r.Notices), maxNotices)] {
-		if d.State == storecheck.StateUnrepaired {
-			out = append(out, unrepairedWarning(node, d))
+// storeWarnings turns the report of a node's store check into warnings for operators: corrupt replicas, their effect on
+// consumers, and files that can't be checked.
+func storeWarnings(node string, report storecheck.Report) (warnings []bus.NodeFault) {
+	for _, notice := range report.Notices[:min(len(report.Notices), maxNotices)] {
+		if notice.State == storecheck.StateUnrepaired {
+			warnings = append(warnings, unrepairedWarning(node, notice))
 			continue
 		}
-		out = append(out, bus.NodeFault{Code: condition.ReplicaDamaged, What: describeNotice(d), Next: refillCommand(node, d.Stream)})
-		if d.RewoundConsumers != "" {
-			out = append(out, bus.NodeFault{
+
+		warnings = append(warnings, bus.NodeFault{
+			Code: condition.ReplicaDamaged, What: describeNotice(notice), Next: refillCommand(node, notice.Stream),
+		})
+		if notice.RewoundConsumers != "" {
+			warnings = append(warnings, bus.NodeFault{
 				Code: condition.ConsumerRewound,
-				What: fmt.Sprintf("in %s, consumers with one replica get all messages again: %s", d.Stream, d.RewoundConsumers), Next: accountsHelpCommand,
+				What: fmt.Sprintf("in %s, consumers with one replica get all messages again: %s", notice.Stream, notice.RewoundConsumers),
+				Next: accountsHelpCommand,
 			})
 		}
-		if d.Skipped != "" {
-			out = append(out, bus.NodeFault{
+		if notice.Skipped != "" {
+			warnings = append(warnings, bus.NodeFault{
 				Code: condition.ConsumerSkipped,
-				What: fmt.Sprintf("in %s, %s", d.Stream, d.Skipped),
-				Next: bus.Command("unibusctl history %s", strings.TrimPrefix(d.Stream, bus.RoomStream(""))),
+				What: fmt.Sprintf("in %s, %s", notice.Stream, notice.Skipped),
+				Next: bus.Command("unibusctl history %s", strings.TrimPrefix(notice.Stream, bus.RoomStream(""))),
 			})
 		}
 	}
-	if more := len(r.Notices) - maxNotices; more > 0 {
-		out = append(out, bus.NodeFault{
+
+	if more := len(report.Notices) - maxNotices; more > 0 {
+		warnings = append(warnings, bus.NodeFault{
 			Code: condition.ReplicaDamaged,
 			What: fmt.Sprintf("%d more of its replicas are damaged", more),
 			Next: bus.Command("unibusctl cluster refill %s --anyway", node),
 		})
 	}
-	if r.Problem != "" {
-		out = append(out, bus.NodeFault{
+
+	if report.Problem != "" {
+		warnings = append(warnings, bus.NodeFault{
 			Code: condition.StoreUnchecked,
-			What: "its store is not checked for damage: " + r.Problem,
+			What: "its store is not checked for damage: " + report.Problem,
 			Next: "systemctl status unibus-store unibus-nats, on " + node,
 		})
 	}
-	return out
+	return warnings
 }
 
-func describeNotice(d storecheck.DamageNotice) string {
+// describeNotice returns the text of the warning about a corrupt replica, which includes the state of its repair.
+func describeNotice(notice storecheck.DamageNotice) string {
 	state := "was damaged, and is replaced"
 	switch {
-	case d.State == storecheck.StateInUse:
+	case notice.State == storecheck.StateInUse:
 		state = "is damaged"
-	case d.Chosen:
+	case notice.Chosen:
 		state = "was suspected of damage, but was the best one, and the nodes have recovered the stream from it"
-	case d.State == storecheck.StateRestored:
+	case notice.State == storecheck.StateRestored:
 		state = "is damaged, and was put back"
-	case d.Preserved:
+	case notice.Preserved:
 		state = "follows a suspected one, and its former files are kept"
 	}
-	return fmt.Sprintf("its replica of %s %s: %s", d.Stream, state, d.What)
+	return fmt.Sprintf("its replica of %s %s: %s", notice.Stream, state, notice.What)
 }
 
-// sharedNotices returns the notices that a node sends to its peers.
-func sharedNotices(r storecheck.Report) []storecheck.DamageNotice {
-	notices := slices.Clone(r.Notices[:min(len(r.Notices), maxNotices)])
+// sharedNotices returns the damage notices in the form that a node sends to its peers, at most maxNotices of them.
+func sharedNotices(report storecheck.Report) []storecheck.DamageNotice {
+	notices := slices.Clone(report.Notices[:min(len(report.Notices), maxNotices)])
 	for i := range notices {
 		notices[i].Exposure = nil // omitted, because its size grows with the number of consumers
 		if notices[i].Chosen {
@@ -111,46 +122,49 @@ func refillCommand(node, stream string) string {
 	return bus.Command("unibusctl cluster refill %s --stream %s", node, stream)
 }
 
-// DamagedReplicas returns the number of replicas of this node that are damaged or that differ from the others, until an
-// operator has repaired them. It counts only some of the replicas of application accounts: see blocksReadiness.
+// DamagedReplicas returns the number of this node's replicas that have a damage notice or differ from their peers. A
+// notice counts until an operator clears it. Only some application replicas are included: see blocksReadiness.
 func (n *Node) DamagedReplicas() int {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	return n.countDamagedLocked(n.cfg.Node, blocksReadiness)
 }
 
-// countAllDamagedLocked returns the number of replicas of a node that are damaged or differ. Unlike DamagedReplicas, it
-// counts every notice.
+// countAllDamagedLocked returns the number of a node's replicas that are damaged or differ from their peers. Unlike
+// DamagedReplicas, it counts every notice.
 func (n *Node) countAllDamagedLocked(node string) int {
 	return n.countDamagedLocked(node, func(storecheck.DamageNotice) bool { return true })
 }
 
-func (n *Node) countDamagedLocked(node string, counts func(storecheck.DamageNotice) bool) int {
+// countDamagedLocked returns the number of a node's replicas that have a damage notice matching shouldCount, or that
+// differ from their peers in a way that indicates damage.
+func (n *Node) countDamagedLocked(node string, shouldCount func(storecheck.DamageNotice) bool) int {
 	streams := map[string]bool{}
-	for _, d := range n.noticesLocked(node) {
-		if counts(d) {
-			streams[d.Stream] = true
+	for _, notice := range n.noticesLocked(node) {
+		if shouldCount(notice) {
+			streams[notice.Stream] = true
 		}
 	}
-	for _, d := range n.differences {
-		if affectsNode(d, node) && indicatesDamage(d) {
-			streams[d.Stream] = true
+	for _, difference := range n.differences {
+		if affectsNode(difference, node) && indicatesDamage(difference) {
+			streams[difference.Stream] = true
 		}
 	}
 	return len(streams)
 }
 
+// noticesLocked returns a node's damage notices, from the local store check or from the peer's last stats.
 func (n *Node) noticesLocked(node string) []storecheck.DamageNotice {
 	if node == n.cfg.Node {
 		return n.storeReport.Notices
 	}
-	if m := n.stats[node]; m != nil {
-		return m.Damage
+	if stats := n.stats[node]; stats != nil {
+		return stats.Damage
 	}
 	return nil
 }
 
-// indicatesDamage reports whether a difference between replicas can only have been caused by damage. Lag is not damage.
+// indicatesDamage reports whether a difference between replicas can only have been caused by damage. Lag isn't damage.
 // Neither is a difference in a KV bucket, because a server that was killed may keep expired messages forever. The users
 // bucket is an exception, because its counts exclude those messages.
 func indicatesDamage(d replica.Difference) bool {
@@ -163,15 +177,20 @@ func affectsNode(d replica.Difference, node string) bool {
 	return d.Node == node || (d.Node == "" && indicatesDamage(d))
 }
 
-// differenceWarning returns the warning of a node for a difference that concerns it.
+// differenceWarning returns the warning to show for a node that is affected by a difference between replicas.
 func differenceWarning(d replica.Difference) bus.NodeFault {
 	code := condition.ReplicaLags
 	if indicatesDamage(d) {
 		code = condition.ReplicaDamaged
 	}
+
 	switch {
-	case d.Node == "":
-		return bus.NodeFault{Code: code, What: "the replicas of " + d.Stream + " differ: " + d.Found, Next: "unibusctl cluster check --deep"}
+	case d.Node == "": // no single node can be blamed
+		return bus.NodeFault{
+			Code: code,
+			What: "the replicas of " + d.Stream + " differ: " + d.Found,
+			Next: "unibusctl cluster check --deep",
+		}
 	case d.Lags:
 		return bus.NodeFault{
 			Code: code,
@@ -186,24 +205,26 @@ func differenceWarning(d replica.Difference) bus.NodeFault {
 	}
 }
 
-// damagedStreamsLocked returns the streams whose replica on a node is damaged, and must not be the source
-// of a catch-up.
+// damagedStreamsLocked returns the streams whose replica on node is corrupt or missing messages, so that no other
+// replica may catch up from it. The result may contain duplicates.
 func (n *Node) damagedStreamsLocked(node string) (streams []string) {
-	for _, d := range n.noticesLocked(node) {
-		if d.UsesDamagedFiles() {
-			streams = append(streams, d.Stream)
+	for _, notice := range n.noticesLocked(node) {
+		if notice.UsesDamagedFiles() {
+			streams = append(streams, notice.Stream)
 		}
 	}
-	for _, d := range n.differences {
-		if d.Node == node && indicatesDamage(d) {
-			streams = append(streams, d.Stream)
+	for _, difference := range n.differences {
+		if difference.Node == node && indicatesDamage(difference) {
+			streams = append(streams, difference.Stream)
 		}
 	}
+
+	// Add the suspects that a peer has reported itself.
 	streams = append(streams, n.recovery.peers[node].Doubted...)
 	return streams
 }
 
-// healthyPeerLocked returns the name of a live peer whose replica of the named stream is not known to be damaged, or ""
+// healthyPeerLocked returns the name of a live peer whose replica of the named stream isn't known to be damaged, or ""
 // if there is none. The caller must hold mu.
 func (n *Node) healthyPeerLocked(name string) string {
 	for _, p := range n.allNodes {
@@ -221,44 +242,50 @@ func (n *Node) isReportingLocked(node string) bool {
 	return slices.ContainsFunc(n.allNodes, func(p peer) bool { return p.Node == node && n.cfg.Now().Sub(p.lastSeen) < reportTTL })
 }
 
-// successors returns for each stream whose local replica is damaged or short the node that should lead instead, if there is one.
+// successors returns the node that should lead each of unibus's own streams whose local replica is corrupt or missing
+// messages. The value is "" if no peer is suitable.
 func (n *Node) successors() map[string]string {
-	out := map[string]string{}
+	successorByStream := map[string]string{}
 	n.mu.Lock()
 	defer n.mu.Unlock()
+
 	for _, name := range n.damagedStreamsLocked(n.cfg.Node) {
-		if !storecheck.IsAccountStream(name) { // see stepDownInAccounts
-			out[name] = n.healthyPeerLocked(name)
+		if !storecheck.IsAccountStream(name) { // stepDownInAccounts handles application streams
+			successorByStream[name] = n.healthyPeerLocked(name)
 		}
 	}
 	for name, nodes := range n.resync.successors {
 		if suspect.IsRoomStream(name) {
-			out[name] = nodes[max(0, slices.IndexFunc(nodes, n.isReportingLocked))]
+			// Take the best candidate that is reporting, or else the best one.
+			successorByStream[name] = nodes[max(0, slices.IndexFunc(nodes, n.isReportingLocked))]
 		}
 	}
-	return out
+	return successorByStream
 }
 
-// stepDownDamaged makes this node give up the leadership of each stream whose local replica is damaged. This keeps the
-// damage from spreading, because followers catch up only from the leader. The server cannot decline the next election,
-// so the call must be repeated until the replica is replaced.
+// stepDownDamaged makes this node give up leadership of each of unibus's own streams whose local replica is damaged.
+// This keeps the damage from spreading, because followers catch up only from the leader. The server can't decline the
+// next election, so the call must be repeated until the replica is replaced.
 func (n *Node) stepDownDamaged(ctx context.Context) {
 	successors := n.successors()
 	if len(successors) == 0 {
 		return
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
-	j, err := n.cfg.Monitor.JszStreams(ctx)
+	jsz, err := n.cfg.Monitor.JszStreams(ctx)
 	if err != nil {
 		return // runChecks reports an unresponsive server
 	}
-	for _, a := range j.Accounts {
+
+	for _, account := range jsz.Accounts {
 		nc := n.cfg.Rooms
-		if a.Name == monitoredAccount {
+		if account.Name == monitoredAccount {
 			nc = n.cfg.Conn
 		}
-		for _, s := range a.Streams {
+
+		for _, s := range account.Streams {
 			successor := successors[s.Name]
 			if successor == "" || s.Cluster.Leader != n.cfg.Node {
 				continue
@@ -278,6 +305,7 @@ const streamStepDownPrefix = "$JS.API.STREAM.LEADER.STEPDOWN."
 // handover is a request that makes a stream or consumer change its leader.
 type handover struct{ subject, successor string }
 
+// request sends the step-down request with the successor as the preferred leader, and waits for the response.
 func (h handover) request(ctx context.Context, nc *nats.Conn) error {
 	response, err := nc.RequestWithContext(ctx, h.subject, fmt.Appendf(nil, `{"placement":{"preferred":%q}}`, h.successor))
 	if err != nil {
@@ -294,7 +322,7 @@ func (n *Node) logStepDown(id, successor string, err error) {
 	n.cfg.Log.Warn("this node steps down as the leader of a damaged replica", "stream", id, "to", successor)
 }
 
-// parseAPIError returns the error in a response of the JetStream API.
+// parseAPIError returns the error in a JetStream API response, or nil if it reports none.
 func parseAPIError(response []byte) error {
 	var parsed struct{ Error *struct{ Description string } }
 	if err := json.Unmarshal(response, &parsed); err != nil || parsed.Error == nil {
@@ -303,8 +331,9 @@ func parseAPIError(response []byte) error {
 	return errors.New(parsed.Error.Description)
 }
 
-// watchStore periodically reads the report of the background check for damaged JetStream files, gives up the leadership
-// of damaged replicas, and gives the check its orders. It runs until ctx ends.
+// watchStore drives the repair of corrupt replicas, until ctx is canceled. It periodically reads the store check's
+// report, gives up leadership of damaged replicas, and writes the check's orders. It polls faster while any node has
+// trouble with a stream.
 func (n *Node) watchStore(ctx context.Context) {
 	for started := n.cfg.Now(); ; {
 		began := time.Now()
@@ -314,6 +343,7 @@ func (n *Node) watchStore(ctx context.Context) {
 		if n.recoverStreams(ctx) {
 			interval = recoveryInterval
 		}
+
 		select {
 		case <-ctx.Done():
 			return

@@ -9,37 +9,37 @@ import (
 	"unibus.internal/services/membership/internal/storecheck"
 )
 
-// replicaSet are the replicas of one stream on the nodes that have described theirs.
+// replicaSet holds the status of one stream's replicas by node, for the nodes that have described theirs.
 type replicaSet map[string]replicaStatus
 
-// nodesIn returns the nodes whose copy has one of these states, sorted by name.
-func (cs replicaSet) nodesIn(states ...replicaState) []string {
-	return slices.DeleteFunc(slices.Sorted(maps.Keys(cs)), func(node string) bool { return !slices.Contains(states, cs[node].State) })
+// nodesIn returns the nodes whose replica is in one of the given states, sorted by name.
+func (rs replicaSet) nodesIn(states ...replicaState) []string {
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(rs)), func(node string) bool { return !slices.Contains(states, rs[node].State) })
 }
 
-func (cs replicaSet) anyReplica(is func(replicaStatus) bool) bool {
-	return slices.ContainsFunc(slices.Collect(maps.Values(cs)), is)
+func (rs replicaSet) anyReplica(matches func(replicaStatus) bool) bool {
+	return slices.ContainsFunc(slices.Collect(maps.Values(rs)), matches)
 }
 
-func (cs replicaSet) isOverridden() bool {
-	return cs.anyReplica(func(c replicaStatus) bool { return c.Overridden })
+func (rs replicaSet) isOverridden() bool {
+	return rs.anyReplica(func(c replicaStatus) bool { return c.Overridden })
 }
 
-func (cs replicaSet) hasLeader() bool {
-	return cs.anyReplica(func(c replicaStatus) bool { return c.Leads })
+func (rs replicaSet) hasLeader() bool {
+	return rs.anyReplica(func(c replicaStatus) bool { return c.Leads })
 }
 
-// areAll reports whether every copy has one of these states.
-func (cs replicaSet) areAll(states ...replicaState) bool {
-	return len(cs.nodesIn(states...)) == len(cs)
+// areAll reports whether every replica is in one of the given states.
+func (rs replicaSet) areAll(states ...replicaState) bool {
+	return len(rs.nodesIn(states...)) == len(rs)
 }
 
 // recoveryPlan is the next step for a stream with which a node has trouble.
 type recoveryPlan struct {
 	actions   map[string]storecheck.Action // by node
-	isRoutine bool                         // the stream goes on without the nodes that act
-	isWaiting bool                         // it waits for a node that may have the good copy
-	isLost    bool                         // no copy could be elected
+	isRoutine bool                         // the stream keeps working without the nodes that act
+	isWaiting bool                         // the plan is waiting for another node
+	isLost    bool                         // no replica could be elected
 }
 
 func (p *recoveryPlan) assign(action storecheck.Action, nodes ...string) {
@@ -48,65 +48,76 @@ func (p *recoveryPlan) assign(action storecheck.Action, nodes ...string) {
 	}
 }
 
-// planRecovery decides what becomes of the suspected replicas of a stream. It does no I/O. All nodes compute the same
-// plan from the same reports, and each carries out its own part.
+// planRecovery decides what each node should do with its replica of a stream that is damaged or stalled somewhere. All
+// nodes compute the same plan from the same reports, and each carries out its own part. It does no I/O.
 //
-// Replicas apply the same log, so a check that wrongly suspects one may suspect all. A log is therefore discarded only if a
-// trusted copy has all confirmed messages. If there is no such copy, the best suspected one becomes trusted.
-func planRecovery(name string, all replicaSet) recoveryPlan {
-	p := recoveryPlan{actions: map[string]storecheck.Action{}}
-	good := all.nodesIn(replicaGood)
-	suspected := all.nodesIn(replicaDamaged)
-	haveAllReported := len(all) >= stream.Replicas
-	hasGoodLeader := all.anyReplica(func(c replicaStatus) bool { return c.Leads && c.State == replicaGood })
-	// Any leader of the meta group will do: that group has no messages that it could have lost, and no node can make it step down.
-	isWorkingMetaGroup := name == storecheck.MetaGroup && all.hasLeader() && len(good) > 0
+// Replicas apply the same log, so a check that wrongly finds one damaged may find them all damaged. A log is therefore
+// discarded only if a good replica has all confirmed messages. If there is no such replica, the best damaged one
+// becomes the source.
+func planRecovery(name string, replicas replicaSet) recoveryPlan {
+	plan := recoveryPlan{actions: map[string]storecheck.Action{}}
+	good := replicas.nodesIn(replicaGood)
+	damaged := replicas.nodesIn(replicaDamaged)
+	haveAllReported := len(replicas) >= stream.Replicas
+	hasGoodLeader := replicas.anyReplica(func(c replicaStatus) bool { return c.Leads && c.State == replicaGood })
+	// Any leader of the meta group will do. That group has no messages that it could have lost, and no node can make it
+	// step down.
+	isWorkingMetaGroup := name == storecheck.MetaGroup && replicas.hasLeader() && len(good) > 0
+
 	switch {
 	case len(good) >= minServingPeers, hasGoodLeader, isWorkingMetaGroup:
-		p.isRoutine = true
-		p.assign(storecheck.ActionReplace, all.nodesIn(replicaHeld)...)
-		for node, c := range all {
+		// The stream has a good source, so the bad replicas can simply be replaced.
+		plan.isRoutine = true
+		plan.assign(storecheck.ActionReplace, replicas.nodesIn(replicaHeld)...)
+		for node, c := range replicas {
 			if c.Marked && len(good) >= minServingPeers {
-				p.assign(storecheck.ActionReplace, node)
+				plan.assign(storecheck.ActionReplace, node)
 			}
 		}
+
 		// Replace one replica at a time, because two empty replicas would elect the third even if it lagged.
-		if haveAllReported && len(suspected) > 0 && all.areAll(replicaGood, replicaDamaged, replicaUntrusted) {
-			p.assign(storecheck.ActionReplace, suspected[0])
+		if haveAllReported && len(damaged) > 0 && replicas.areAll(replicaGood, replicaDamaged, replicaUntrusted) {
+			plan.assign(storecheck.ActionReplace, damaged[0])
 		}
-	case all.hasLeader():
-		if haveAllReported && all.areAll(replicaDamaged, replicaHeld) {
-			byLostBytes := func(a, b string) int { return cmp.Compare(all[a].LostBytes, all[b].LostBytes) }
-			p.assign(storecheck.ActionRestore, slices.MinFunc(suspected, byLostBytes))
+	case replicas.hasLeader():
+		// A bad replica is leading. If no replica is good, accept the running one that has lost the least.
+		if haveAllReported && replicas.areAll(replicaDamaged, replicaHeld) {
+			byLostBytes := func(a, b string) int { return cmp.Compare(replicas[a].LostBytes, replicas[b].LostBytes) }
+			plan.assign(storecheck.ActionRestore, slices.MinFunc(damaged, byLostBytes))
 		}
-	case haveAllReported && len(all.nodesIn(replicaFailed)) > 0: // their positions are unknown until they run again
-		p.assign(storecheck.ActionRestart, all.nodesIn(replicaFailed)...)
-	case haveAllReported, len(all) >= minServingPeers && all.isOverridden():
-		p.planElection(all)
+	case haveAllReported && len(replicas.nodesIn(replicaFailed)) > 0: // their log positions are unknown until they run again
+		plan.assign(storecheck.ActionRestart, replicas.nodesIn(replicaFailed)...)
+	case haveAllReported, len(replicas) >= minServingPeers && replicas.isOverridden(): // there is no leader, but enough is known to choose one
+		plan.planElection(replicas)
 	default:
-		p.isWaiting = true
+		plan.isWaiting = true // a node that hasn't reported may have the only good replica
 	}
-	return p
+	return plan
 }
 
-// planElection plans for a stream without a leader, so that its best copy can be elected.
-func (p *recoveryPlan) planElection(all replicaSet) {
-	source := chooseSource(all)
-	unpreserved := slices.DeleteFunc(all.nodesIn(replicaGood), func(node string) bool { return all[node].Preserved })
+// planElection adds the actions that let a stream without a leader elect its best replica.
+func (p *recoveryPlan) planElection(replicas replicaSet) {
+	source := chooseSource(replicas)
+	unpreserved := slices.DeleteFunc(replicas.nodesIn(replicaGood), func(node string) bool { return replicas[node].Preserved })
+
 	switch {
 	case source == "":
-		p.isLost = !all.areAll(replicaEmpty) // if all are empty, the stream is new, and elects an empty replica
-	case all[source].State != replicaGood && len(unpreserved) > 0 && !all.isOverridden():
-		// Once the good copies follow the source, they delete the messages that the source has lost. So preserve them first.
+		p.isLost = !replicas.areAll(replicaEmpty) // if all are empty, the stream is new and will elect an empty replica
+	case replicas[source].State != replicaGood && len(unpreserved) > 0 && !replicas.isOverridden():
+		// Once the good replicas follow the damaged source, they delete the messages that it has lost. So back them up
+		// first.
 		p.assign(storecheck.ActionPreserve, unpreserved...)
 		p.isWaiting = true
-	case all[source].State != replicaGood:
+	case replicas[source].State != replicaGood:
 		p.assign(storecheck.ActionRestore, source)
-	case len(all) >= stream.Replicas:
-		p.assign(storecheck.ActionReplace, all.nodesIn(replicaHeld)...)
-	default: // the vote of an empty replica counts only if all three vote
-		for _, node := range all.nodesIn(replicaHeld) {
-			p.isLost = all[node].Position.Index == 0
+	case len(replicas) >= stream.Replicas:
+		// The source is good, and only needs the votes of the held (stopped) replicas, which can restart empty.
+		p.assign(storecheck.ActionReplace, replicas.nodesIn(replicaHeld)...)
+	default:
+		// With a node missing, a held replica needs its old log back, because an empty replica's vote counts only if
+		// all three vote.
+		for _, node := range replicas.nodesIn(replicaHeld) {
+			p.isLost = replicas[node].Position.Index == 0
 			if !p.isLost {
 				p.assign(storecheck.ActionRestoreLog, node)
 			}
@@ -114,45 +125,51 @@ func (p *recoveryPlan) planElection(all replicaSet) {
 	}
 }
 
-// chooseSource returns the node from whose copy a stream is recovered, or "". Among the copies that have all
-// confirmed messages it prefers an unsuspected copy, and otherwise takes the copy with the fewest losses.
-func chooseSource(all replicaSet) string {
-	candidates := all.nodesIn(replicaGood, replicaDamaged, replicaUntrusted, replicaSetAside, replicaHeld)
-	if stalled := all.nodesIn(replicaStalled); len(stalled) >= stream.Replicas {
-		// Choose the stalled replica with the newest message, because the other replicas delete whatever the source lacks.
-		var newest uint64
+// chooseSource returns the node from whose replica a stream should be recovered, or "" if none qualifies. Among the
+// replicas whose Raft log has all confirmed entries, it prefers an undamaged one, then the one that has lost the least,
+// then the one with the newest log.
+func chooseSource(replicas replicaSet) string {
+	candidates := replicas.nodesIn(replicaGood, replicaDamaged, replicaUntrusted, replicaSetAside, replicaHeld)
+	if stalled := replicas.nodesIn(replicaStalled); len(stalled) >= stream.Replicas {
+		// All replicas are stalled. Choose one with the newest message, because the others delete whatever the source
+		// is missing.
+		var newestSeq uint64
 		for _, node := range stalled {
-			newest = max(newest, all[node].LastSeq)
+			newestSeq = max(newestSeq, replicas[node].LastSeq)
 		}
-		candidates = slices.DeleteFunc(stalled, func(node string) bool { return all[node].LastSeq < newest })
+		candidates = slices.DeleteFunc(stalled, func(node string) bool { return replicas[node].LastSeq < newestSeq })
 	}
-	confirmed := confirmedPosition(all)
+
+	confirmed := confirmedPosition(replicas)
 	candidates = slices.DeleteFunc(candidates, func(node string) bool {
-		return all[node].Position.Index == 0 || all[node].Position.Compare(confirmed) < 0
+		return replicas[node].Position.Index == 0 || replicas[node].Position.Compare(confirmed) < 0
 	})
 	if len(candidates) == 0 {
 		return ""
 	}
-	losses := func(c replicaStatus) int64 {
+
+	lossRank := func(c replicaStatus) int64 {
 		if c.State == replicaGood {
 			return -1
 		}
 		return c.LostBytes
 	}
 	return slices.MinFunc(candidates, func(a, b string) int {
-		return cmp.Or(cmp.Compare(losses(all[a]), losses(all[b])), all[b].Position.Compare(all[a].Position))
+		return cmp.Or(cmp.Compare(lossRank(replicas[a]), lossRank(replicas[b])), replicas[b].Position.Compare(replicas[a].Position))
 	})
 }
 
-// confirmedPosition returns an upper bound on the position of the last confirmed log entry. Every confirmed entry is on two
-// replicas, so the bound is the second newest position. If a log is missing or may have lost its end, it is the newest.
-func confirmedPosition(all replicaSet) storecheck.Position {
+// confirmedPosition returns an upper bound on the position of the last confirmed (committed) Raft log entry. Every such
+// entry is on two replicas, so the bound is the second newest position. If a log is missing or may have lost its end,
+// it is the newest.
+func confirmedPosition(replicas replicaSet) storecheck.Position {
 	var positions []storecheck.Position
-	for _, c := range all {
+	for _, c := range replicas {
 		positions = append(positions, c.Position)
 	}
 	slices.SortFunc(positions, func(a, b storecheck.Position) int { return b.Compare(a) })
-	if len(all) >= stream.Replicas && len(all.nodesIn(replicaHeld, replicaEmpty)) == 0 {
+
+	if len(replicas) >= stream.Replicas && len(replicas.nodesIn(replicaHeld, replicaEmpty)) == 0 {
 		return positions[1]
 	}
 	return positions[0]

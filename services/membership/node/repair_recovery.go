@@ -16,34 +16,36 @@ import (
 	"unibus.internal/services/membership/internal/storecheck"
 )
 
-// This file collects the copies of each troubled stream from all nodes, and turns this node's part of their plan into
-// orders for the check of its store.
+// This file collects the status of each troubled stream's replicas from all nodes, and turns this node's part of the
+// recovery plan into orders for its store check.
 
 const (
 	// recoveryInterval replaces checkInterval while a node has trouble with a stream.
 	recoveryInterval = time.Second
 	// settleTime is how long a plan must stay the same before it is carried out, so that all nodes have the same facts.
 	settleTime = time.Second
-	// electionTime replaces settleTime where an election may end the trouble without any order.
+	// electionTime replaces settleTime where an election may fix the problem without any order.
 	electionTime = 12 * time.Second
 )
 
-// recovery is the state of the recovery of streams. Node.mu guards all fields but the last four, which only watchStore uses.
+// recovery is the state of the recovery of damaged or stalled streams. Node.mu guards all fields except the last four,
+// which only watchStore uses.
 type recovery struct {
 	local          recoveryReport
 	peers          map[string]peerReport
-	stalled        map[string][]sys.StoreFault // by account: streams that wait for messages or have failed
+	stalled        map[string][]sys.StoreFault // by account: streams that are waiting for messages or have failed
 	restartNeeds   []restartNeed
 	warnings       []bus.NodeFault
-	blocker        bus.NodeFault               // the warning about a stream without which no node serves
+	blocker        bus.NodeFault               // the warning about a stream without which no node can serve
 	consumerChecks map[string]storecheck.Order // by stream: the result of protectConsumers
 
 	orders      storecheck.Orders       // as they were last written
 	steps       map[string]recoveryStep // by stream
 	stuckStarts stuckStartWatch
-	stoppingAt  time.Time // when the server was last seen to stop for an order
+	stoppingAt  time.Time // when the server was last seen stopping for an order
 }
 
+// peerReport is the last recoveryReport from a peer.
 type peerReport struct {
 	recoveryReport
 	receivedAt time.Time
@@ -54,12 +56,16 @@ type recoveryStep struct {
 	action    storecheck.Action
 	isWaiting bool
 	isLost    bool
-	since     time.Time
+	since     time.Time // when the step last changed
 }
 
+// newRecovery returns the initial recovery state, including the orders that an earlier process has written.
 func newRecovery(cfg Config) recovery {
-	r := recovery{peers: map[string]peerReport{}, stalled: map[string][]sys.StoreFault{}, consumerChecks: map[string]storecheck.Order{}}
+	r := recovery{
+		peers: map[string]peerReport{}, stalled: map[string][]sys.StoreFault{}, consumerChecks: map[string]storecheck.Order{},
+	}
 	r.stuckStarts.resetIfRestarted("")
+
 	r.local.Recovers = cfg.StoreReport != ""
 	if r.local.Recovers {
 		r.orders = storecheck.ReadOrders(storecheck.OrdersPath(cfg.StoreReport))
@@ -68,12 +74,13 @@ func newRecovery(cfg Config) recovery {
 	return r
 }
 
+// localRecoveryReport returns what this node tells its peers about its damaged and suspect replicas.
 func (n *Node) localRecoveryReport() recoveryReport {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	own := n.recovery.local
-	n.addSuspectsLocked(&own)
-	return own
+	report := n.recovery.local
+	n.addSuspectsLocked(&report)
+	return report
 }
 
 func (n *Node) setPeerRecoveryReport(node string, r recoveryReport) {
@@ -82,53 +89,62 @@ func (n *Node) setPeerRecoveryReport(node string, r recoveryReport) {
 	n.recovery.peers[node] = peerReport{r, n.cfg.Now()}
 }
 
-// recordStalled remembers the streams of an account that the local server cannot bring up by itself. A failed write in
-// monitoredAccount is a fault of the whole node.
+// recordStalled saves those of an account's faults that show a stream which the local server can't bring up by itself,
+// because it is waiting for messages or a write has failed.
 func (n *Node) recordStalled(account string, faults []sys.StoreFault) {
 	faults = slices.DeleteFunc(slices.Clone(faults), func(f sys.StoreFault) bool {
+		// A failed write in monitoredAccount is handled elsewhere, as a fault of the whole node.
 		hasFailed := f.Kind == sys.FaultWriteFailed && account != monitoredAccount
 		isStalled := f.Kind == sys.FaultCopying || hasFailed
 		return f.Stream == "" || !isStalled
 	})
+
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.recovery.stalled[account] = faults
 }
 
 // Blocker returns the reason why no node can serve until another one returns or an operator steps in, with the command
-// for that. It is the zero value if there is none. It names no room.
+// to run. It returns the zero value if there is no such reason. The text mentions no room names.
 func (n *Node) Blocker() bus.NodeFault {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	return n.recovery.blocker
 }
 
-// recoverStreams takes one step of the recovery, and reports whether any node has trouble with a stream.
+// recoverStreams advances the recovery of damaged or stalled ("troubled") streams by one step. It publishes the status
+// of the local replicas, plans this node's part, and writes the resulting orders for the store check. It reports
+// whether any node has a troubled stream.
 func (n *Node) recoverStreams(ctx context.Context) (isTroubled bool) {
 	if n.cfg.StoreReport == "" {
 		return false
 	}
-	if !n.cfg.Conn.IsConnected() { // the orders must outlast the stop of the server for which they wait
+	if !n.cfg.Conn.IsConnected() { // leave the orders alone, because they must survive the restart that they wait for
 		n.setLocalRecoveryReport(recoveryReport{Recovers: true})
 		return false
 	}
+
 	version := n.cfg.Conn.ConnectedServerVersion()
 	n.recovery.stuckStarts.resetIfRestarted(n.cfg.Conn.ConnectedServerId())
 	n.checkStuckStarts(ctx)
-	ownTroubled, allTroubled := n.troubledStreams(storecheck.IsKnownServer(version))
+
+	localTroubled, allTroubled := n.troubledStreams(storecheck.IsKnownServer(version))
 	var live map[string]*liveReplica
 	if len(allTroubled) > 0 {
 		var err error
 		if live, err = readLiveReplicas(ctx, n.cfg.Monitor); err != nil { // runChecks reports an unresponsive server
-			n.setLocalRecoveryReport(recoveryReport{Recovers: true, Troubled: ownTroubled})
+			n.setLocalRecoveryReport(recoveryReport{Recovers: true, Troubled: localTroubled})
 			return true
 		}
 		addLiveAccountReplicas(ctx, n.cfg.Monitor, allTroubled, live)
 	}
-	n.setLocalRecoveryReport(recoveryReport{Recovers: true, Troubled: ownTroubled, Copies: n.describeLocalReplicas(allTroubled, live)})
+
+	n.setLocalRecoveryReport(recoveryReport{Recovers: true, Troubled: localTroubled, Copies: n.describeLocalReplicas(allTroubled, live)})
+
 	orders := n.planOrders(allTroubled, live)
 	orders.ServerVersion = version
 	orders.Level = n.cfg.Level()
+
 	if !reflect.DeepEqual(orders, n.recovery.orders) {
 		if err := storecheck.WriteOrders(storecheck.OrdersPath(n.cfg.StoreReport), orders); err != nil {
 			n.cancelRestarts(err)
@@ -139,7 +155,7 @@ func (n *Node) recoverStreams(ctx context.Context) (isTroubled bool) {
 	return len(allTroubled) > 0
 }
 
-// cancelRestarts drops the restarts for orders that could not be written.
+// cancelRestarts drops the pending restarts and adds a warning, because their orders couldn't be written.
 func (n *Node) cancelRestarts(err error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -152,185 +168,230 @@ func (n *Node) cancelRestarts(err error) {
 	}
 }
 
-func (n *Node) setLocalRecoveryReport(r recoveryReport) {
+// setLocalRecoveryReport stores what this node tells its peers about its replicas. If that describes any replica, it
+// triggers an immediate health report.
+func (n *Node) setLocalRecoveryReport(report recoveryReport) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.recovery.local = r
-	if len(r.Copies) > 0 {
+	n.recovery.local = report
+	if len(report.Copies) > 0 {
 		wake(n.reportDue)
 	}
 }
 
-// troubledStreams returns the streams with which this node has trouble, and those with which any node has.
-func (n *Node) troubledStreams(isKnownServer bool) (own, all []string) {
+// troubledStreams returns the streams whose replica is damaged, waiting for a replacement, or stalled: local lists
+// those on this node, and all those on any node, sorted. Both are nil unless isKnownServer, which means that the store
+// check supports this nats-server version.
+func (n *Node) troubledStreams(isKnownServer bool) (local, all []string) {
 	now := n.cfg.Now()
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	for _, d := range n.storeReport.Notices {
-		if !storecheck.IsAccountStream(d.Stream) && (d.AwaitsReplacement() || d.UsesDamagedFiles()) {
-			own = append(own, d.Stream)
+
+	for _, notice := range n.storeReport.Notices {
+		if !storecheck.IsAccountStream(notice.Stream) && (notice.AwaitsReplacement() || notice.UsesDamagedFiles()) {
+			local = append(local, notice.Stream)
 		}
 	}
 	for _, account := range []string{monitoredAccount, sys.UserAccount} {
 		for _, f := range n.recovery.stalled[account] {
-			own = append(own, f.Stream)
+			local = append(local, f.Stream)
 		}
 	}
+
 	if !isKnownServer { // no order would be carried out
 		return nil, nil
 	}
-	slices.Sort(own)
-	own = slices.Compact(own)
-	own = own[:min(len(own), maxNotices)] // the cut keeps the streams of monitoredAccount, which sort first, apart from the audit log
-	own = append(own, n.troubledAccountStreamsLocked()...)
-	all = slices.Clone(own)
+
+	slices.Sort(local)
+	local = slices.Compact(local)
+
+	// Limit the list. The streams of monitoredAccount sort first, apart from the audit log, so they are kept.
+	local = local[:min(len(local), maxNotices)]
+	local = append(local, n.troubledAccountStreamsLocked()...)
+
+	all = slices.Clone(local)
 	for _, p := range n.recovery.peers {
 		if now.Sub(p.receivedAt) < reportTTL {
 			all = append(all, p.Troubled...)
 		}
 	}
 	slices.Sort(all)
-	return own, slices.Compact(all)
+	return local, slices.Compact(all)
 }
 
+// noticeLocked returns the local damage notice for the named stream, or the zero value.
 func (n *Node) noticeLocked(name string) storecheck.DamageNotice {
-	if i := slices.IndexFunc(n.storeReport.Notices, func(d storecheck.DamageNotice) bool { return d.Stream == name }); i >= 0 {
+	if i := slices.IndexFunc(n.storeReport.Notices, func(notice storecheck.DamageNotice) bool {
+		return notice.Stream == name
+	}); i >= 0 {
 		return n.storeReport.Notices[i]
 	}
 	return storecheck.DamageNotice{}
 }
 
+// describeLocalReplicas returns the status of this node's replica of each of the given streams, for planning their
+// recovery. live is the server's view of the running replicas. A replica whose status isn't known yet is left out.
 func (n *Node) describeLocalReplicas(streams []string, live map[string]*liveReplica) map[string]replicaStatus {
-	out := map[string]replicaStatus{}
+	statuses := map[string]replicaStatus{}
 	n.mu.Lock()
 	defer n.mu.Unlock()
+
 	for _, name := range streams {
 		replica := live[name]
 		isFailure := func(f sys.StoreFault) bool { return f.Stream == name && f.Kind == sys.FaultWriteFailed }
 		if slices.ContainsFunc(n.recovery.stalled[sys.UserAccount], isFailure) {
 			replica = &liveReplica{isFailed: true}
 		}
-		c, known := describeReplica(n.noticeLocked(name), replica, n.cfg.Now())
+
+		status, isKnown := describeReplica(n.noticeLocked(name), replica, n.cfg.Now())
+
+		// A replica with intact files is no good source either if its message counts show a loss.
 		hasFewerMessages := slices.Contains(n.damagedStreamsLocked(n.cfg.Node), name) || slices.Contains(n.resync.suspectIDs, name)
-		if c.State == replicaGood && hasFewerMessages {
-			c.State = replicaUntrusted
+		if status.State == replicaGood && hasFewerMessages {
+			status.State = replicaUntrusted
 		}
-		c.WaitsForSeq = n.storeReport.Stalled[name]
-		if known {
-			out[name] = c
+
+		status.WaitsForSeq = n.storeReport.Stalled[name]
+		if isKnown {
+			statuses[name] = status
 		}
 	}
-	return out
+	return statuses
 }
 
-// replicaSetLocked returns the copies of a stream that the nodes have described. leader is its leader, as the local server
-// knows it.
+// replicaSetLocked returns the status of a stream's replicas on all nodes that have recently described theirs. leader
+// is the stream's leader, as the local server knows it.
 func (n *Node) replicaSetLocked(name, leader string) replicaSet {
 	now := n.cfg.Now()
-	all := replicaSet{}
-	if c, known := n.recovery.local.Copies[name]; known {
-		all[n.cfg.Node] = c
+	replicas := replicaSet{}
+	if status, isKnown := n.recovery.local.Copies[name]; isKnown {
+		replicas[n.cfg.Node] = status
 	}
-	for node, p := range n.recovery.peers {
-		if now.Sub(p.receivedAt) >= reportTTL {
+
+	for node, report := range n.recovery.peers {
+		if now.Sub(report.receivedAt) >= reportTTL {
 			continue
 		}
-		if c, known := p.Copies[name]; known {
-			all[node] = c
-		} else if !p.Recovers && n.isGoodByStatsLocked(node, name) {
-			all[node] = replicaStatus{State: replicaGood, Leads: node == leader}
+		if status, isKnown := report.Copies[name]; isKnown {
+			replicas[node] = status
+		} else if !report.Recovers && n.isGoodByStatsLocked(node, name) { // an earlier release doesn't describe its replicas
+			replicas[node] = replicaStatus{State: replicaGood, Leads: node == leader}
 		}
 	}
-	return all
+	return replicas
 }
 
-// isGoodByStatsLocked reports whether the replica of a node that does not describe its copies is good, judging by its stats.
-// Its position stays unknown, so any sign of trouble counts against it.
+// isGoodByStatsLocked reports whether a peer's replica of the named stream is good, judging only by the peer's stats.
+// It is for earlier releases, which don't describe their replicas. The log position stays unknown, so any sign of
+// trouble counts against the replica.
 func (n *Node) isGoodByStatsLocked(node, name string) bool {
 	stats := n.stats[node]
 	if stats == nil || !stats.isFresh(n.cfg.Now()) || stats.CatchingUp {
 		return false
 	}
+
 	state, hasStream := stats.Replicas[name]
-	// A node of an earlier release discards a suspected log without asking, and its replica may not have been filled since.
-	wasEmptied := state.LastSeq == 0 && slices.ContainsFunc(stats.Damage, func(d storecheck.DamageNotice) bool { return d.Stream == name })
+	// An earlier release discards a damaged log without asking, and its replica may still be empty.
+	wasEmptied := state.LastSeq == 0 &&
+		slices.ContainsFunc(stats.Damage, func(d storecheck.DamageNotice) bool { return d.Stream == name })
 	hasReplica := hasStream || name == storecheck.MetaGroup
 	return hasReplica && !wasEmptied && !slices.Contains(n.damagedStreamsLocked(node), name)
 }
 
-// planOrders returns the orders for this node's store. It also updates the needed restarts and the warnings.
+// planOrders returns the orders for this node's store check: its part of the recovery plan for each of the given
+// troubled streams, and any resync. live is the server's view of the running replicas. It also rebuilds the pending
+// restarts and the warnings in n.recovery.
 func (n *Node) planOrders(streams []string, live map[string]*liveReplica) storecheck.Orders {
 	now := n.cfg.Now()
-	r := &n.recovery
+	state := &n.recovery
 	orders := storecheck.Orders{}
 	steps := map[string]recoveryStep{}
-	setOrder := func(name string, o storecheck.Order) {
+	setOrder := func(name string, order storecheck.Order) {
 		if orders.Streams == nil {
 			orders.Streams = map[string]storecheck.Order{}
 		}
-		orders.Streams[name] = o
+		orders.Streams[name] = order
 	}
+
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	r.restartNeeds = nil
-	r.warnings = nil
-	r.blocker = bus.NodeFault{}
-	for _, d := range n.storeReport.Notices {
-		if o := r.consumerChecks[d.Stream]; d.Exposure != nil && o.ConsumersChecked && o.FoundAt.Equal(d.FoundAt) {
-			setOrder(d.Stream, storecheck.Order{FoundAt: d.FoundAt, ConsumersChecked: true, Skipped: o.Skipped})
+	state.restartNeeds = nil
+	state.warnings = nil
+	state.blocker = bus.NodeFault{}
+
+	// Tell the store check which damaged rooms have had their consumers checked.
+	for _, notice := range n.storeReport.Notices {
+		if result := state.consumerChecks[notice.Stream]; notice.Exposure != nil && result.ConsumersChecked && result.FoundAt.Equal(notice.FoundAt) {
+			setOrder(notice.Stream, storecheck.Order{FoundAt: notice.FoundAt, ConsumersChecked: true, Skipped: result.Skipped})
 		}
 	}
+
 	for _, name := range streams {
 		leader := ""
 		if live[name] != nil {
 			leader = live[name].leader
 		}
-		all := n.replicaSetLocked(name, leader)
+
+		replicas := n.replicaSetLocked(name, leader)
 		notice := n.noticeLocked(name)
-		own := all[n.cfg.Node]
-		isOfAccount := storecheck.IsAccountStream(name)
-		plan := planRecovery(name, all)
-		if isOfAccount {
-			plan = planAccountRecovery(name, all)
-			r.stuckStarts.observe(name, own, notice, leader != "")
+		local := replicas[n.cfg.Node]
+		isAppStream := storecheck.IsAccountStream(name)
+
+		// Make the plan for all nodes.
+		plan := planRecovery(name, replicas)
+		if isAppStream {
+			plan = planAccountRecovery(name, replicas)
+			state.stuckStarts.observe(name, local, notice, leader != "")
 		}
-		if !plan.isRoutine && n.hasOlderPeerLocked() { // that peer's position is unknown, and it would not do its part
-			plan = recoveryPlan{isWaiting: !all.hasLeader()}
+		if !plan.isRoutine && n.hasOlderPeerLocked() { // that peer's log position is unknown, and it wouldn't do its part
+			plan = recoveryPlan{isWaiting: !replicas.hasLeader()}
 		}
-		s := recoveryStep{action: plan.actions[n.cfg.Node], isWaiting: plan.isWaiting, isLost: plan.isLost, since: r.steps[name].since}
-		if s != r.steps[name] || s.since.IsZero() {
-			s.since = now
+
+		// Act only once this node's step has been stable for a while.
+		step := recoveryStep{
+			action: plan.actions[n.cfg.Node], isWaiting: plan.isWaiting, isLost: plan.isLost, since: state.steps[name].since,
 		}
-		steps[name] = s
-		if now.Sub(s.since) < s.delay(own, plan) {
+		if step != state.steps[name] || step.since.IsZero() {
+			step.since = now
+		}
+		steps[name] = step
+		if now.Sub(step.since) < step.delay(local, plan) {
 			continue
 		}
-		n.warnOfStepLocked(name, s, all)
-		if s.action == "" {
+
+		n.warnOfStepLocked(name, step, replicas)
+		if step.action == "" {
 			continue
 		}
+
 		order := orders.Streams[name]
 		order.FoundAt = notice.FoundAt
-		order.Action = s.action
-		if own.State == replicaStalled {
-			order.Index = own.Position.Index
+		order.Action = step.action
+		if local.State == replicaStalled {
+			order.Index = local.Position.Index
 		}
 		setOrder(name, order)
-		isNewOrder := r.orders.Streams[name].Action != s.action
+
+		isNewOrder := state.orders.Streams[name].Action != step.action
 		if isNewOrder && !plan.isRoutine {
-			n.cfg.Log.Warn("the nodes recover a stream that has fewer than two good copies", "stream", name, "step", s.action, "copies", all)
+			n.cfg.Log.Warn("the nodes recover a stream that has fewer than two good copies",
+				"stream", name, "step", step.action, "copies", replicas)
 		}
-		if isOfAccount && !mayRestartForAccount(notice, s.action, plan, all, n.accounts.hasOnlyCopyInMemory) {
-			n.warnOfManualRestartLocked(name, s.action, plan)
+
+		// Request the restart that carries out the order, unless that is left to an operator.
+		if isAppStream && !mayRestartForAccount(notice, step.action, plan, replicas, n.accounts.hasOnlyCopyInMemory) {
+			n.warnOfManualRestartLocked(name, step.action, plan)
 			continue
 		}
-		if need, isDue := restartFor(name, notice, s.action, plan, all, now); isDue {
-			r.restartNeeds = append(r.restartNeeds, need)
+		if need, isDue := restartFor(name, notice, step.action, plan, replicas, now); isDue {
+			state.restartNeeds = append(state.restartNeeds, need)
 		}
 	}
-	r.steps = steps
+
+	state.steps = steps
 	n.warnOfStuckStartLocked()
 	orders.Resync = n.planResyncLocked()
+
 	for name, order := range n.ordersToKeepLocked(now) {
 		if orders.Streams[name].Action == "" {
 			setOrder(name, order)
@@ -339,21 +400,21 @@ func (n *Node) planOrders(streams []string, live map[string]*liveReplica) storec
 	return orders
 }
 
-// ordersToKeepLocked returns the orders that must stay although the plan no longer has them. A server that stops for an order
-// closes its streams while it still responds, and that changes the plan.
-//
-// Without an order, the check leaves the replica of an account alone, and sets any other suspected replica aside. That would
-// replace a chosen replica with a worse one.
+// ordersToKeepLocked returns the previous orders that must stay in force while the server is stopping for a repair. A
+// stopping server closes its streams while it still responds, which changes the plan and would withdraw the orders.
 func (n *Node) ordersToKeepLocked(now time.Time) map[string]storecheck.Order {
-	r := &n.recovery
+	state := &n.recovery
 	if n.outOfService != "" && condition.IsRepairRestart(n.causeCode) {
-		r.stoppingAt = now
+		state.stoppingAt = now
 	}
-	if now.Sub(r.stoppingAt) > commandTimeout {
+	if now.Sub(state.stoppingAt) > commandTimeout {
 		return nil
 	}
+
+	// Without an order, the store check leaves an application replica alone, and sets any other damaged replica aside.
+	// That would replace a replica that was chosen as the source with a worse one.
 	kept := map[string]storecheck.Order{}
-	for id, order := range r.orders.Streams {
+	for id, order := range state.orders.Streams {
 		if storecheck.IsAccountStream(id) || order.Action == storecheck.ActionRestore {
 			kept[id] = order
 		}
@@ -361,7 +422,7 @@ func (n *Node) ordersToKeepLocked(now time.Time) map[string]storecheck.Order {
 	return kept
 }
 
-// hasOlderPeerLocked reports whether a live peer takes no part in the recovery of streams.
+// hasOlderPeerLocked reports whether a live peer takes no part in stream recovery, as with an earlier release.
 func (n *Node) hasOlderPeerLocked() bool {
 	now := n.cfg.Now()
 	return slices.ContainsFunc(slices.Collect(maps.Values(n.recovery.peers)), func(p peerReport) bool {
@@ -369,76 +430,86 @@ func (n *Node) hasOlderPeerLocked() bool {
 	})
 }
 
-// delay returns how long a step must have been planned before it is taken.
-func (s recoveryStep) delay(own replicaStatus, plan recoveryPlan) time.Duration {
+// delay returns how long the step must have been unchanged before it is carried out. The wait is longer if an election
+// may still fix the problem. local is the status of this node's replica.
+func (s recoveryStep) delay(local replicaStatus, plan recoveryPlan) time.Duration {
 	switch {
 	case plan.isRoutine:
 		return 0
-	case s.action == "", own.State == replicaStalled, own.State == replicaFailed, own.State == replicaDamaged, own.State == replicaUntrusted:
+	case s.action == "",
+		local.State == replicaStalled, local.State == replicaFailed, local.State == replicaDamaged, local.State == replicaUntrusted:
 		return electionTime
 	}
 	return settleTime
 }
 
-// restartFor returns the restart that an order needs, and whether it is due.
+// restartFor describes the server restart that is needed to carry out action on the named stream. The bool result is
+// false if the action needs no restart, or if an operator has just marked the replica and is expected to restart the
+// server.
 func restartFor(
-	name string, notice storecheck.DamageNotice, action storecheck.Action, plan recoveryPlan, all replicaSet, now time.Time,
+	name string, notice storecheck.DamageNotice, action storecheck.Action, plan recoveryPlan, replicas replicaSet, now time.Time,
 ) (restartNeed, bool) {
 	need := restartNeed{
 		restartReason: restartReason{name, action, notice.Since.UnixNano()},
-		needsPermit:   plan.isRoutine && !notice.Held,
-		overridden:    len(all) < stream.Replicas && all.isOverridden(),
+		needsPermit:   plan.isRoutine && !notice.Held, // otherwise there may be no serving peers to give one
+		overridden:    len(replicas) < stream.Replicas && replicas.isOverridden(),
 	}
 	isLeftToOperator := notice.Forced && plan.isRoutine && now.Sub(notice.FoundAt) < markGrace
 	return need, action != storecheck.ActionPreserve && !isLeftToOperator
 }
 
-// warnOfStepLocked adds the warning for a stream that this node has set aside, and that nothing recovers.
-func (n *Node) warnOfStepLocked(name string, s recoveryStep, all replicaSet) {
-	state := all[n.cfg.Node].State
+// warnOfStepLocked adds a warning if this node has set its replica of the named stream aside, and the recovery is
+// blocked or impossible. For a control-plane stream, the warning also becomes the node's Blocker.
+func (n *Node) warnOfStepLocked(name string, step recoveryStep, replicas replicaSet) {
+	state := replicas[n.cfg.Node].State
 	if state != replicaSetAside && state != replicaHeld {
 		return
 	}
-	var w bus.NodeFault
+
+	var warning bus.NodeFault
 	switch {
-	case s.isLost:
-		w = bus.NodeFault{
+	case step.isLost:
+		warning = bus.NodeFault{
 			Code: condition.StreamUnrecoverable,
 			What: "no node has a copy from which " + name + " can be recovered", Next: "unibusctl help when-something-is-wrong",
 		}
-	case s.isWaiting && n.hasOlderPeerLocked():
-		w = bus.NodeFault{Code: condition.RecoveryBlocked, What: name + " waits until all nodes run this release", Next: "unibusctl help upgrade"}
-	case s.isWaiting && len(all) >= stream.Replicas:
-		w = bus.NodeFault{
+	case step.isWaiting && n.hasOlderPeerLocked():
+		warning = bus.NodeFault{
+			Code: condition.RecoveryBlocked, What: name + " waits until all nodes run this release", Next: "unibusctl help upgrade",
+		}
+	case step.isWaiting && len(replicas) >= stream.Replicas: // all have reported, so it is waiting for a backup of the good replicas
+		warning = bus.NodeFault{
 			Code: condition.RecoveryBlocked,
 			What: fmt.Sprintf("%s waits until the store check of %s has kept its files; repair that, or go on without them", name,
-				strings.Join(all.nodesIn(replicaGood), " and ")),
+				strings.Join(replicas.nodesIn(replicaGood), " and ")),
 			Next: bus.Command("unibusctl cluster recover %s --stream %s", n.cfg.Node, name),
 		}
-	case s.isWaiting:
-		w = bus.NodeFault{
+	case step.isWaiting:
+		warning = bus.NodeFault{
 			Code: condition.RecoveryBlocked,
-			What: fmt.Sprintf("%s waits for %s, which may have the only good copy; start it, or go on without it", name, n.silentNodesLocked(all)),
+			What: fmt.Sprintf("%s waits for %s, which may have the only good copy; start it, or go on without it", name,
+				n.silentNodesLocked(replicas)),
 			Next: bus.Command("unibusctl cluster recover %s --stream %s", n.cfg.Node, name),
 		}
 	default:
 		return
 	}
-	n.recovery.warnings = append(n.recovery.warnings, w)
-	if slices.Contains(stream.Names(), name) { // no node serves without the control-plane state
-		n.recovery.blocker = w
+
+	n.recovery.warnings = append(n.recovery.warnings, warning)
+	if slices.Contains(stream.Names(), name) { // no node can serve without the control-plane state
+		n.recovery.blocker = warning
 	}
 }
 
-// silentNodesLocked names the nodes that have not described their copy.
-func (n *Node) silentNodesLocked(all replicaSet) string {
+// silentNodesLocked lists, for use in a warning, the nodes that haven't described their replica.
+func (n *Node) silentNodesLocked(replicas replicaSet) string {
 	var silent []string
 	for _, p := range n.allNodes {
-		if _, known := all[p.Node]; !known {
+		if _, known := replicas[p.Node]; !known {
 			silent = append(silent, p.Node)
 		}
 	}
-	if len(silent) == 0 { // it has not reported since this service started
+	if len(silent) == 0 { // the missing node hasn't reported since this service started
 		return "the third node"
 	}
 	return strings.Join(silent, " and ")

@@ -9,12 +9,12 @@ import (
 	"unibus.internal/services/membership/internal/storecheck"
 )
 
-// This file decides when the local server restarts, so that the check of its store carries out an order.
+// This file decides when the local server restarts, so that the store check can carry out an order.
 
 const (
-	// announceTime is how long the other nodes have to see a request for a restart without their permit.
+	// announceTime is how long the other nodes get to see that this node is about to restart without their permit.
 	announceTime = 2 * time.Second
-	// startTime is how long a server that has returned gets to load its streams before the next one stops.
+	// startTime is how long a restarted server gets to load its streams before the next one stops.
 	startTime = 3 * time.Second
 	// markGrace is how long the node waits for an operator who has marked a replica to restart the
 	// server, before it does so itself.
@@ -24,21 +24,21 @@ const (
 	repeatRestartAfter = 10 * time.Minute
 )
 
-// restartReason identifies the order for which the server restarts, so that a restart that has not helped is not repeated.
+// restartReason identifies the order that the server restarts for, so that a restart that hasn't helped isn't repeated.
 type restartReason struct {
 	stream string
 	action storecheck.Action
-	since  int64 // time of the notice, in Unix nanoseconds; later findings add to the same one
+	since  int64 // when the notice was created, in Unix nanoseconds; later findings don't change it
 }
 
-// restartNeed is an order that waits for a restart.
+// restartNeed is an order that is waiting for a server restart.
 type restartNeed struct {
 	restartReason
 	needsPermit bool
-	overridden  bool // the operator allows the restart even if a node is silent
+	overridden  bool // the operator allows the restart even if a node is unresponsive
 }
 
-// code returns the fault with which a node requests this restart.
+// code returns the fault code with which a node requests this restart.
 func (need restartNeed) code() bus.FaultCode {
 	switch {
 	case need.stream == storecheck.SuspectStreams:
@@ -50,19 +50,22 @@ func (need restartNeed) code() bus.FaultCode {
 	}
 }
 
-// isPermitRequest reports whether a fault is the request for a restart that needs the permit of the other nodes. A recovery
-// needs none, because it may be that no node can serve until it has happened.
+// isPermitRequest reports whether a fault is a request for a repair restart that needs the peers' permit. A recovery
+// needs none, because it's possible that no node can serve until it has happened.
 func isPermitRequest(f bus.NodeFault) bool {
 	code := codeOf(f)
 	return condition.IsRepairRestart(code) && code != condition.RestartToRecover
 }
 
-// restartFaults returns the fault with which this node requests a restart of its server, if one is needed and is safe now. A
-// restart that recovers a stream comes first; for it, restartFaults also sets in.restartsToRecover.
+// restartFaults returns the fault with which this node requests a server restart for a repair, or nil if none is needed
+// or it isn't safe now. A restart that recovers a stream takes priority and needs no permit from the peers. For that
+// kind, restartFaults also sets in.restartsToRecover once the server may stop.
 func (n *Node) restartFaults(in *healthInput) []fault {
-	if len(n.cfg.ServerCommand) == 0 {
+	if len(n.cfg.ServerCommand) == 0 { // this node can't restart its server
 		return nil
 	}
+
+	// Announce a restart without a permit first, and then wait for this node's turn.
 	if needs := n.pendingRestarts(condition.RestartToRecover); len(needs) > 0 {
 		if n.recoveryRequestedAt.IsZero() {
 			n.recoveryRequestedAt = in.now
@@ -73,7 +76,10 @@ func (n *Node) restartFaults(in *healthInput) []fault {
 		in.restartsToRecover = mayStop || n.isStoppingFor(condition.RestartToRecover)
 		return restartRequest(condition.RestartToRecover)
 	}
+
 	n.recoveryRequestedAt = time.Time{}
+
+	// Other restarts need healthy peers. Keep requesting one that is already under way.
 	for _, code := range []bus.FaultCode{condition.RestartForDamage, condition.RestartToCopy} {
 		if len(n.pendingRestarts(code)) == 0 {
 			continue
@@ -86,6 +92,7 @@ func (n *Node) restartFaults(in *healthInput) []fault {
 	return nil
 }
 
+// restartRequest returns the fault that asks for the kind of repair restart given by code.
 func restartRequest(code bus.FaultCode) []fault {
 	what := map[bus.FaultCode]string{
 		condition.RestartForDamage: condition.RestartForDamageText,
@@ -100,17 +107,19 @@ func (n *Node) isStoppingFor(code bus.FaultCode) bool {
 	return n.decision.outOfService && slices.ContainsFunc(n.decision.faults, func(f fault) bool { return f.Code == code })
 }
 
-// pendingRestarts returns the untried orders that need the restart with this code. If the server has stopped for that restart, it
-// marks all orders as tried.
+// pendingRestarts returns the orders that need the kind of restart given by code, and for which the server hasn't
+// restarted yet. If the server is now down for such a restart, it marks all orders as tried.
 func (n *Node) pendingRestarts(code bus.FaultCode) (needs []restartNeed) {
 	hasStopped := !n.health.unreachableSince.IsZero() && n.supervisor.stopCode == code
 	now := n.cfg.Now()
 	n.mu.Lock()
 	defer n.mu.Unlock()
+
 	for _, need := range n.recovery.restartNeeds {
-		if hasStopped { // the check carries out all orders
+		if hasStopped { // the store check carries out all orders, whichever caused the restart
 			n.restartedFor[need.restartReason] = now
 		}
+
 		triedAt, wasTried := n.restartedFor[need.restartReason]
 		mayRepeat := !need.needsPermit && now.Sub(triedAt) >= repeatRestartAfter
 		isTried := wasTried && !mayRepeat
@@ -121,6 +130,7 @@ func (n *Node) pendingRestarts(code bus.FaultCode) (needs []restartNeed) {
 	return needs
 }
 
+// isPeerCatchingUp reports whether any peer's latest stats, unless expired, say that it is copying a stream.
 func (n *Node) isPeerCatchingUp() bool {
 	now := n.cfg.Now()
 	n.mu.Lock()
@@ -138,29 +148,32 @@ func hasFault(p peer, code bus.FaultCode) bool {
 	return slices.ContainsFunc(p.Faults, func(f bus.NodeFault) bool { return codeOf(f) == code })
 }
 
-// keepsServerRunning reports whether a faulty peer's server runs on when it leaves service. That is so only if all its faults
-// are missing streams.
+// keepsServerRunning reports whether a faulty peer's server keeps running when the peer leaves service. That is so only
+// if all its faults are missing streams.
 func keepsServerRunning(p peer) bool {
 	stopsServer := func(f bus.NodeFault) bool { return codeOf(f) != condition.LacksStreams }
 	return len(p.Faults) > 0 && !slices.ContainsFunc(p.Faults, stopsServer)
 }
 
-// isTurnToRecover reports whether this node may stop its server without a permit. The other streams keep their quorum,
-// because the nodes restart one at a time, in the order of their names, and only while the others report.
+// isTurnToRecover reports whether this node may stop its server to recover a stream, without the peers' permit. The
+// other streams keep their quorum, because the nodes restart one at a time, in name order, and only while both peers
+// are reporting. If overridden is set, an operator has waived that last condition.
 func (in healthInput) isTurnToRecover(overridden bool) bool {
 	running := 0
 	for _, p := range in.peers {
 		goesFirst := hasFault(p, condition.RestartToRecover) && p.Node < in.node && in.isFresh(p)
 		isStopped := p.Away && !keepsServerRunning(p)
 		isStarting := in.now.Sub(p.returnedAt) < startTime
+
 		switch {
-		case in.isExpired(p):
+		case in.isExpired(p): // unresponsive for so long that it has no say
 		case isStopped, isStarting, goesFirst:
 			return false
 		case in.isFresh(p):
 			running++
 		}
 	}
+
 	return overridden || running >= minServingPeers
 }
 
@@ -170,10 +183,11 @@ func (in healthInput) isTurnToRecover(overridden bool) bool {
 func (in healthInput) mayRequestRestart() bool {
 	serving := 0
 	for _, p := range in.peers {
-		waits := p.Node > in.node && !p.Away && len(p.Faults) == 1 && isPermitRequest(p.Faults[0])
+		// A peer that only wants a restart itself, and sorts after this node, counts as serving.
+		yieldsToUs := p.Node > in.node && !p.Away && len(p.Faults) == 1 && isPermitRequest(p.Faults[0])
 		switch {
-		case in.isExpired(p):
-		case in.isFresh(p) && p.Why == "" && (p.Able || waits):
+		case in.isExpired(p): // unresponsive for so long that it has no say
+		case in.isFresh(p) && p.Why == "" && (p.Able || yieldsToUs):
 			serving++
 		default:
 			return false
