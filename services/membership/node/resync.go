@@ -13,267 +13,323 @@ import (
 	"unibus.internal/services/membership/internal/suspect"
 )
 
-// This file supplies package suspect with facts, and turns its decision into an order and a restart.
+// This file resyncs replicas that may be missing messages (suspects). It gathers the facts for package suspect, and
+// turns that package's decision into an order for the store check and a server restart.
 
 const (
-	// suspectPollInterval is the pause between two readings of the suspects. A consumer can skip messages meanwhile.
+	// suspectPollInterval is the shortest pause between two polls of the suspects. A consumer can skip messages during
+	// it.
 	suspectPollInterval = 250 * time.Millisecond
-	// pollPauseFactor makes a pause longer than a reading took, because programs choose how much there is to read.
+	// pollPauseFactor is the ratio of the pause to the time that a poll took, because applications control how much
+	// there is to read.
 	pollPauseFactor = 4
-	// pollTimeout limits one reading. A server that makes hundreds of streams responds slowly.
+	// pollTimeout limits one poll. A server that is creating hundreds of streams responds slowly.
 	pollTimeout = 10 * time.Second
-	// newWaitAfter is the time after which a further short replica makes the gate wait anew, although others are still in doubt.
+	// After newWaitAfter, a new suspect makes the readiness check wait again, even though earlier suspects remain.
 	newWaitAfter = 10 * time.Minute
-	// maxReportedSuspects is how many streams a health report names. The other nodes compare the counts of the rest themselves.
+	// maxReportedSuspects is how many streams a health report lists. The other nodes compare the counts of the rest
+	// themselves.
 	maxReportedSuspects = 500
 )
 
-// emptyStartReport is the part of a health report that says whether the node can be the source of a new replica.
+// emptyStartReport is the part of a health report that says whether the node started with an empty store, and so may be
+// unfit as the source for a new replica.
 type emptyStartReport struct {
-	At        time.Time `json:"at,omitzero"`
-	HasDoubts bool      `json:"doubts,omitempty"`
+	At        time.Time `json:"at,omitzero"`      // when the store was last empty
+	HasDoubts bool      `json:"doubts,omitempty"` // replicas may still be missing messages because of that
 }
 
-// resyncState is what a node knows about its replicas that may lack messages. Node.mu guards it.
+// resyncState is what a node knows about its replicas that may be missing messages. Node.mu guards it.
 type resyncState struct {
-	replicas map[string]suspect.Replica // those of this node that are counted, by suspect.Key
+	replicas map[string]suspect.Replica // the local replicas that are being counted, by suspect.Key
 
-	rejoinedAt       time.Time // when this node or another was last seen to return
-	comparedRejoinAt time.Time // the returnedAt after which all replicas have been compared
+	rejoinedAt       time.Time // when this node or another last rejoined the cluster
+	comparedRejoinAt time.Time // the last rejoinedAt after which all replicas were compared
 
 	resyncResult
 }
 
+// isComparing reports whether the replicas still have to be compared after the last rejoin.
 func (s *resyncState) isComparing() bool { return !s.comparedRejoinAt.Equal(s.rejoinedAt) }
 
-// resyncResult is the newest result of monitorSuspects. Its lists are only ever replaced.
+// resyncResult is the latest result of monitorSuspects. Its slices and maps are replaced, never modified.
 type resyncResult struct {
 	suspect.Decision
 	order    *storecheck.ResyncOrder // nil before the first decision
 	warnings []bus.NodeFault
 
-	suspectIDs []string            // the streams whose replica is short, or is being copied again
-	successors map[string][]string // by stream that this node should not lead: the nodes that should, the best first
+	suspectIDs []string            // the streams whose replica is missing messages, or is being copied again
+	successors map[string][]string // for each stream that this node shouldn't lead: the nodes that should, best first
 
-	hasEmptyStartSuspects bool // about a stream that another node could replace
+	hasEmptyStartSuspects bool // an empty start has left a suspect that could be copied from a peer
 }
 
-// isResyncing reports whether the node expects to end its doubts by itself.
+// isResyncing reports whether the node expects to resolve its suspects automatically.
 func (r resyncResult) isResyncing() bool { return r.Status != nil && r.Status.BlocksRestarts }
 
 func (r resyncResult) warnsOfResync() bool { return r.isResyncing() && r.Status.IsWarning }
 
-// comparisonFindings is what one survey has found.
+// comparisonFindings is the result of comparing the watched streams with their peers once.
 type comparisonFindings struct {
-	comparisons map[string]suspect.Comparison // of the suspects and of the streams that differ, by ID
+	comparisons map[string]suspect.Comparison // by stream ID
 	warnings    []bus.NodeFault
-	isUnsettled bool
+	isUnsettled bool // more readings will soon confirm or refute a loss
 }
 
-// suspectMonitor is what monitorSuspects remembers.
+// suspectMonitor is the state that monitorSuspects keeps between polls.
 type suspectMonitor struct {
 	suspect.Tracker
 	serverID        string
 	connectedAt     time.Time
-	store           storecheck.ResyncState
-	completeStreams []string
+	storeState      storecheck.ResyncState // from the store check's last report
+	completeStreams []string               // interest streams that were found complete after an empty start
 
-	countsVersion int
-	differing     map[string]time.Time      // by ID: since when its counts differ
-	streams       map[string]suspect.Stream // by ID: the newest reading of the accounts that have suspects or differences
+	countsVersion int                       // the version of Node.counts that differing was computed from
+	differing     map[string]time.Time      // by stream ID: since when its counts have differed
+	streams       map[string]suspect.Stream // by stream ID: the last poll of the accounts with suspects or differences
 	polledAt      time.Time
 
 	rejoin       suspect.RejoinCheck
 	skipDetector suspect.SkipDetector
 	skips        []storecheck.Skip
-	peerHadLoss  map[string]bool // by ID: another replica has been short since all were last equal
+	peerHadLoss  map[string]bool // by stream ID: a peer has been missing messages since all replicas were last equal
 
 	previousSuspectCount                           int
-	waitBeganAt, peersServingSince, peersDownSince time.Time
-	listedAt, nextStepDownAt                       time.Time
+	waitBeganAt, peersServingSince, peersDownSince time.Time // see gatherFactsLocked
+	listedAt, nextStepDownAt                       time.Time // when all suspects were known; the earliest retry of a failed step-down
 }
 
-// monitorSuspects finds and repairs the replicas that may lack messages, until ctx ends.
+// monitorSuspects finds and resyncs the local replicas that may be missing messages (suspects), until ctx is canceled.
+// In each iteration it polls the server if necessary, decides what to do, and hands over leadership of the suspects.
 func (n *Node) monitorSuspects(ctx context.Context) {
-	run := suspectMonitor{peerHadLoss: map[string]bool{}}
+	monitor := suspectMonitor{peerHadLoss: map[string]bool{}}
 	for pause := suspectPollInterval; stream.Pause(ctx, pause) == nil; {
 		pause = recoveryInterval
 		serverID := n.cfg.Conn.ConnectedServerId()
-		if serverID == "" {
+		if serverID == "" { // the server is down
 			continue
 		}
+
 		began := n.cfg.Now()
-		isUrgent, isReadingDue := n.preparePoll(&run, serverID, began)
+		needsFastPoll, isPollDue := n.preparePoll(&monitor, serverID, began)
 		var err error
-		if isReadingDue {
-			err = run.pollStreams(ctx, n, began)
+		if isPollDue {
+			err = monitor.pollStreams(ctx, n, began)
 		}
-		if isUrgent {
+
+		if needsFastPoll {
 			pause = min(max(suspectPollInterval, pollPauseFactor*n.cfg.Now().Sub(began)), checkInterval)
 		}
-		n.decideResync(&run)
-		if isReadingDue && err == nil && began.After(run.nextStepDownAt) && n.stepDownSuspects(ctx, &run) != nil {
-			run.nextStepDownAt = n.cfg.Now().Add(checkInterval) // each attempt adds a login to the audit log
+
+		n.decideResync(&monitor)
+
+		// Step down only on fresh data, and back off after a failure, because each attempt adds a login to the audit
+		// log.
+		if isPollDue && err == nil && began.After(monitor.nextStepDownAt) && n.stepDownSuspects(ctx, &monitor) != nil {
+			monitor.nextStepDownAt = n.cfg.Now().Add(checkInterval)
 		}
 	}
 }
 
-// preparePoll brings the run up to date with the server, the store and the counts.
-func (n *Node) preparePoll(run *suspectMonitor, serverID string, now time.Time) (isUrgent, isReadingDue bool) {
+// preparePoll updates monitor with the current server ID, store report and message counts. needsFastPoll means that a
+// resync or comparison is in progress. isPollDue means that the server's streams should be polled now.
+func (n *Node) preparePoll(monitor *suspectMonitor, serverID string, now time.Time) (needsFastPoll, isPollDue bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if serverID != run.serverID {
-		n.counts.Forget(n.cfg.Node) // they may be those of replaced files
+
+	// A new server ID means a restart, which counts as a rejoin.
+	if serverID != monitor.serverID {
+		n.counts.Forget(n.cfg.Node) // the counts may be those of replaced files
 		n.resync.rejoinedAt = now
 		wake(n.roundDue)
 	}
-	run.resetIfChanged(serverID, n.storeReport.Resync.OrDefault(), now)
-	if run.countsVersion != n.counts.Version {
-		run.countsVersion = n.counts.Version
-		run.differing = n.differingStreamsLocked(run.differing, now)
+
+	monitor.resetIfChanged(serverID, n.storeReport.Resync.OrDefault(), now)
+	if monitor.countsVersion != n.counts.Version {
+		monitor.countsVersion = n.counts.Version
+		monitor.differing = n.differingStreamsLocked(monitor.differing, now)
 	}
-	isUrgent = len(run.Suspects) > 0 || run.store.IsResyncing() || n.needsRoundsLocked()
-	isUnread := func(id string) bool { _, wasRead := run.streams[id]; return !wasRead }
-	return isUrgent, isUrgent || now.Sub(run.polledAt) >= statsInterval || slices.ContainsFunc(run.watchedStreams(), isUnread)
+
+	needsFastPoll = len(monitor.Suspects) > 0 || monitor.storeState.IsResyncing() || n.needsRoundsLocked()
+	isUnpolled := func(id string) bool { _, wasPolled := monitor.streams[id]; return !wasPolled }
+	return needsFastPoll, needsFastPoll || now.Sub(monitor.polledAt) >= statsInterval ||
+		slices.ContainsFunc(monitor.watchedStreams(), isUnpolled)
 }
 
-// resetIfChanged forgets what was known about another run of the server, or about other files.
-func (r *suspectMonitor) resetIfChanged(serverID string, store storecheck.ResyncState, now time.Time) {
-	beginsRepair := store.IsResyncing() && !r.store.IsResyncing()
-	isOtherStore := beginsRepair || !store.At.Equal(r.store.At) || store.Replacements != r.store.Replacements
-	if serverID != r.serverID {
-		r.ResetForNewServer()
-		r.connectedAt = now
-		r.peersDownSince = now
+// resetIfChanged records the current server ID and the store's resync state. If the server has restarted, or the store
+// check has replaced files, it forgets the conclusions that no longer hold.
+func (m *suspectMonitor) resetIfChanged(serverID string, storeState storecheck.ResyncState, now time.Time) {
+	beginsResync := storeState.IsResyncing() && !m.storeState.IsResyncing()
+	filesChanged := beginsResync || !storeState.At.Equal(m.storeState.At) || storeState.Replacements != m.storeState.Replacements
+
+	if serverID != m.serverID {
+		m.ResetForNewServer()
+		m.connectedAt = now
+		m.peersDownSince = now
 	}
-	if serverID != r.serverID || isOtherStore {
-		r.completeStreams = nil
-		r.listedAt = time.Time{}
-		r.peersServingSince = now
+	if serverID != m.serverID || filesChanged {
+		m.completeStreams = nil
+		m.listedAt = time.Time{}
+		m.peersServingSince = now
 	}
-	if isOtherStore {
-		r.Relist(store.SafeCopies)
+	if filesChanged {
+		m.Relist(storeState.SafeCopies)
 	}
-	r.serverID = serverID
-	r.store = store
+
+	m.serverID = serverID
+	m.storeState = storeState
 }
 
-func (r *suspectMonitor) pollStreams(ctx context.Context, n *Node, now time.Time) error {
+// pollStreams fetches the details of the watched streams from the local server, and updates the suspects. On error it
+// keeps the previous streams.
+func (m *suspectMonitor) pollStreams(ctx context.Context, n *Node, now time.Time) error {
 	ctx, cancel := context.WithTimeout(ctx, pollTimeout)
 	defer cancel()
-	streams, err := r.Refresh(ctx, n.cfg.Monitor, r.store, r.watchedStreams(), now)
-	r.polledAt = now
+
+	streams, err := m.Refresh(ctx, n.cfg.Monitor, m.storeState, m.watchedStreams(), now)
+	m.polledAt = now
 	if err == nil { // runChecks reports an unresponsive server
-		r.streams = streams
+		m.streams = streams
 	}
 	return err
 }
 
-// watchedStreams returns the IDs of the suspects, and of the streams that differ or have differed.
-func (r *suspectMonitor) watchedStreams() []string {
-	ids := slices.Collect(maps.Keys(r.differing))
-	ids = slices.AppendSeq(ids, maps.Keys(r.Suspects))
-	ids = slices.AppendSeq(ids, maps.Keys(r.peerHadLoss))
+// watchedStreams returns the sorted IDs of the suspects, and of the streams whose replicas differ or have differed.
+func (m *suspectMonitor) watchedStreams() []string {
+	ids := slices.Collect(maps.Keys(m.differing))
+	ids = slices.AppendSeq(ids, maps.Keys(m.Suspects))
+	ids = slices.AppendSeq(ids, maps.Keys(m.peerHadLoss))
 	slices.Sort(ids)
 	return slices.Compact(ids)
 }
 
-func (r *suspectMonitor) isGone(id string) bool {
-	_, exists := r.streams[id]
+func (m *suspectMonitor) isGone(id string) bool {
+	_, exists := m.streams[id]
 	return !exists
 }
 
-// decideResync publishes the node's verdicts.
-func (n *Node) decideResync(run *suspectMonitor) {
+// decideResync compares the local replicas with their peers, and decides what to do about the suspects (replicas that
+// may be missing messages). It stores the result in n.resync: the order for the store check, whether to restart, who
+// should lead instead, and the warnings.
+func (n *Node) decideResync(monitor *suspectMonitor) {
 	now := n.cfg.Now()
 	isKnownServer := storecheck.IsKnownServer(n.cfg.Conn.ConnectedServerVersion())
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	found := n.checkDifferencesLocked(run, now)
-	n.recordSkips(run, now)
-	f, hasNewerPeer := n.gatherFactsLocked(run, now)
-	f.CanRestart = f.CanRestart && isKnownServer
-	isStopping := f.IsRequested || (n.outOfService != "" && n.causeCode == condition.RestartToCopy)
-	if n.resync.ShouldReplace && isStopping && f.PeersServing && run.IsListComplete && n.resync.order.AppliesTo(&run.store) {
-		return // a server that stops closes its streams, which would change the order
+
+	findings := n.checkDifferencesLocked(monitor, now)
+	n.recordSkips(monitor, now)
+	facts, peerEmptiedSince := n.gatherFactsLocked(monitor, now)
+	facts.CanRestart = facts.CanRestart && isKnownServer
+
+	// Keep the previous order while the server is stopping to carry it out. A stopping server closes its streams, which
+	// would change the order.
+	isStopping := facts.IsRequested || (n.outOfService != "" && n.causeCode == condition.RestartToCopy)
+	if n.resync.ShouldReplace && isStopping && facts.PeersServing &&
+		monitor.IsListComplete && n.resync.order.AppliesTo(&monitor.storeState) {
+		return
 	}
-	replace := n.judgeSuspectsLocked(run, found.comparisons, &f, now)
-	result := resyncResult{Decision: suspect.Decide(f), order: run.newOrder()}
-	if len(replace) < f.Verdicts[suspect.Replace] { // some cannot be compared at this moment
+
+	toReplace := n.judgeSuspectsLocked(monitor, findings.comparisons, &facts, now)
+	result := resyncResult{Decision: suspect.Decide(facts), order: monitor.newOrder()}
+
+	// A remembered verdict isn't enough to discard files. If any suspect can't be compared at this moment, wait.
+	if len(toReplace) < facts.Verdicts[suspect.Replace] {
 		result.ShouldReplace = false
 		result.ShouldRestart = false
 	}
+
+	// Complete the order. The old files are kept if a peer is down or has lost its store, as they may be the last copy.
 	result.order.HasNoSuspects = result.Status == nil
-	result.order.DeleteOldFiles = result.order.Finish && f.PeersServing && !hasNewerPeer
+	result.order.DeleteOldFiles = result.order.Finish && facts.PeersServing && !peerEmptiedSince
 	if result.ShouldReplace {
-		result.order.Replace = replace
-		result.order.IssuedAt = now.UTC().Truncate(statsInterval) // each new order wakes the store check
-		if f.IsEmptyStart {
-			result.order.CompleteStreams = slices.Clone(run.completeStreams)
+		result.order.Replace = toReplace
+		result.order.IssuedAt = now.UTC().Truncate(statsInterval) // rounded, because each changed order wakes up the store check
+		if facts.IsEmptyStart {
+			result.order.CompleteStreams = slices.Clone(monitor.completeStreams)
 		}
 	}
-	n.listUnfitReplicasLocked(&result, run, found.comparisons)
+
+	n.listUnfitReplicasLocked(&result, monitor, findings.comparisons)
 	result.warnings = slices.Concat(
-		n.missingMessageWarningsLocked(run, found.comparisons, result.Status),
-		limitWarnings(found.warnings),
-		skipWarnings(n.cfg.Node, run.store.SkipsWith(run.skips)),
+		n.missingMessageWarningsLocked(monitor, findings.comparisons, result.Status),
+		limitWarnings(findings.warnings),
+		skipWarnings(n.cfg.Node, monitor.storeState.SkipsWith(monitor.skips)),
 	)
+
 	n.logResyncStatus(n.resync.Status, result.Status)
 	hadWarnings := len(n.resyncWarningsLocked()) > 0
 	n.resync.resyncResult = result
-	if hasWarnings := len(n.resyncWarningsLocked()) > 0; hasWarnings != hadWarnings { // the gate counts them
+
+	// The readiness check counts the warnings in the published stats, so publish a change early.
+	if hasWarnings := len(n.resyncWarningsLocked()) > 0; hasWarnings != hadWarnings {
 		wake(n.statsDue)
 	}
-	n.updateRejoinCheckLocked(run, now)
-	n.rounds.isNeeded = found.isUnsettled || result.isResyncing() || (f.IsRequested && result.Status != nil)
+
+	n.updateRejoinCheckLocked(monitor, now)
+	n.rounds.isNeeded = findings.isUnsettled || result.isResyncing() || (facts.IsRequested && result.Status != nil)
 	if n.rounds.isNeeded {
 		wake(n.roundDue)
 	}
 }
 
-// gatherFactsLocked returns all facts but those about the suspects, and whether another node has begun empty since this one has
-// begun its repair.
-func (n *Node) gatherFactsLocked(run *suspectMonitor, now time.Time) (f suspect.Facts, hasNewerPeer bool) {
-	store := &run.store
-	f, hasNewerPeer = n.describePeersLocked(store, now)
-	isFirstDoubt := run.previousSuspectCount == 0 && !store.IsResyncing()
-	if len(run.Suspects) > run.previousSuspectCount && run.IsListComplete && (isFirstDoubt || now.Sub(run.waitBeganAt) > newWaitAfter) {
-		run.waitBeganAt = now
-		run.peersServingSince = now
-		run.listedAt = now
+// gatherFactsLocked returns the inputs for suspect.Decide, except for the verdicts and the disk space. peerEmptiedSince
+// means that a peer has started with an empty store since this node began its resync. The function also updates
+// monitor's timers, which limit how long the resync blocks the readiness check.
+func (n *Node) gatherFactsLocked(monitor *suspectMonitor, now time.Time) (facts suspect.Facts, peerEmptiedSince bool) {
+	store := &monitor.storeState
+	facts, peerEmptiedSince = n.describePeersLocked(store, now)
+
+	// A new suspect restarts the timers, but only if it is the first one or the last restart was long ago.
+	isFirstSuspect := monitor.previousSuspectCount == 0 && !store.IsResyncing()
+	if len(monitor.Suspects) > monitor.previousSuspectCount && monitor.IsListComplete &&
+		(isFirstSuspect || now.Sub(monitor.waitBeganAt) > newWaitAfter) {
+		monitor.waitBeganAt = now
+		monitor.peersServingSince = now
+		monitor.listedAt = now
 	}
-	run.previousSuspectCount = len(run.Suspects)
-	if run.IsListComplete && run.listedAt.IsZero() {
-		run.listedAt = now
+	monitor.previousSuspectCount = len(monitor.Suspects)
+
+	if monitor.IsListComplete && monitor.listedAt.IsZero() {
+		monitor.listedAt = now
 	}
-	if f.PeersServing || run.peersDownSince.IsZero() {
-		run.peersDownSince = now
+	if facts.PeersServing || monitor.peersDownSince.IsZero() {
+		monitor.peersDownSince = now
 	}
-	if !f.PeersServing || (store.IsEmptyStart() && !run.HasJoined) { // no program can cause either
-		run.peersServingSince = now
+
+	// Don't count the time in which a peer is down, or a new node has no replicas yet. No application can cause either.
+	if !facts.PeersServing || (store.IsEmptyStart() && !monitor.HasJoined) {
+		monitor.peersServingSince = now
 	}
-	f.IsEmptyStart = store.IsEmptyStart()
-	f.IsListComplete = run.IsListComplete
-	f.WaitedFor = now.Sub(run.peersServingSince)
-	f.ComparedFor = min(f.WaitedFor, now.Sub(run.listedAt))
-	f.PeersDownFor = now.Sub(run.peersDownSince)
-	f.RequestAge = now.Sub(store.RequestedAt)
-	f.IsRequested = f.RequestAge < storecheck.ResyncOrderTTL
-	f.HasRestarted = store.IsEmptyStart() && store.Replacements > 0
-	f.RestartsInLastDay = len(store.ReplacementsInLastDay(now))
-	isCheckWorking := n.cfg.StoreReport != "" && n.storeReport.Exchange == nil && (!store.IsEmptyStart() || !store.At.IsZero())
-	f.CanRestart = len(n.cfg.ServerCommand) > 0 && isCheckWorking && !n.storeReport.HasFailedAtStart
-	f.HasOnlyCopyInMemory = n.accounts.hasOnlyCopyInMemory
-	return f, hasNewerPeer
+
+	facts.IsEmptyStart = store.IsEmptyStart()
+	facts.IsListComplete = monitor.IsListComplete
+	facts.WaitedFor = now.Sub(monitor.peersServingSince)
+	facts.ComparedFor = min(facts.WaitedFor, now.Sub(monitor.listedAt))
+	facts.PeersDownFor = now.Sub(monitor.peersDownSince)
+
+	facts.RequestAge = now.Sub(store.RequestedAt)
+	facts.IsRequested = facts.RequestAge < storecheck.ResyncOrderTTL
+	facts.HasRestarted = store.IsEmptyStart() && store.Replacements > 0
+	facts.RestartsInLastDay = len(store.ReplacementsInLastDay(now))
+
+	// The server can be restarted automatically only if the store check is able to carry out the order.
+	isCheckWorking := n.cfg.StoreReport != "" && n.storeReport.Exchange == nil &&
+		(!store.IsEmptyStart() || !store.At.IsZero())
+	facts.CanRestart = len(n.cfg.ServerCommand) > 0 && isCheckWorking && !n.storeReport.HasFailedAtStart
+	facts.HasOnlyCopyInMemory = n.accounts.hasOnlyCopyInMemory
+	return facts, peerEmptiedSince
 }
 
-// describePeersLocked returns the facts about the other nodes, and whether one of them has begun empty during the repair.
-func (n *Node) describePeersLocked(store *storecheck.ResyncState, now time.Time) (f suspect.Facts, hasNewerPeer bool) {
-	f.Node = n.cfg.Node
-	repairBegan := store.SetAsideAt
+// describePeersLocked returns the facts about the peers that suspect.Decide needs. peerEmptiedSince means that a peer
+// has started with an empty store since this node began its resync.
+func (n *Node) describePeersLocked(store *storecheck.ResyncState, now time.Time) (facts suspect.Facts, peerEmptiedSince bool) {
+	facts.Node = n.cfg.Node
+	resyncBegan := store.SetAsideAt
 	if store.IsEmptyStart() {
-		repairBegan = store.At
+		resyncBegan = store.At
 	}
+
 	serving := 0
 	for _, p := range n.allNodes {
 		if p.Node == n.cfg.Node || now.Sub(p.lastSeen) >= reportTTL {
@@ -282,74 +338,96 @@ func (n *Node) describePeersLocked(store *storecheck.ResyncState, now time.Time)
 		if p.Able && peerStatus(p, now) == bus.NodeServing {
 			serving++
 		}
-		start := n.recovery.peers[p.Node].EmptyStart
-		if start == nil {
-			f.HasOlderPeer = true
+
+		emptyStart := n.recovery.peers[p.Node].EmptyStart
+		if emptyStart == nil { // an earlier release doesn't report this
+			facts.HasOlderPeer = true
 			continue
 		}
-		hasNewerPeer = hasNewerPeer || (store.IsResyncing() && start.At.After(repairBegan))
-		f.PeerStartedEmpty = f.PeerStartedEmpty || start.HasDoubts || hasNewerPeer
+		peerEmptiedSince = peerEmptiedSince || (store.IsResyncing() && emptyStart.At.After(resyncBegan))
+		facts.PeerStartedEmpty = facts.PeerStartedEmpty || emptyStart.HasDoubts || peerEmptiedSince
 	}
-	f.PeersServing = serving >= minServingPeers
-	return f, hasNewerPeer
+
+	facts.PeersServing = serving >= minServingPeers
+	return facts, peerEmptiedSince
 }
 
-// judgeSuspectsLocked drops the suspects that are whole, adds the verdicts about the others to f, and returns the Raft groups of
-// those that can be replaced.
-func (n *Node) judgeSuspectsLocked(run *suspectMonitor, standings map[string]suspect.Comparison, f *suspect.Facts, now time.Time) map[string]string {
-	f.Verdicts = map[suspect.Verdict]int{}
-	if !run.IsListComplete {
-		f.Verdicts[suspect.Undecided] = len(run.Suspects)
+// judgeSuspectsLocked decides what each suspect (a replica that may be missing messages) needs, and returns the Raft
+// groups of those to replace, by stream ID. It drops the suspects that are complete or are being repaired for
+// corruption. It also fills in facts.Verdicts and facts.HasSpace.
+func (n *Node) judgeSuspectsLocked(
+	monitor *suspectMonitor, comparisons map[string]suspect.Comparison, facts *suspect.Facts, now time.Time,
+) map[string]string {
+	facts.Verdicts = map[suspect.Verdict]int{}
+	if !monitor.IsListComplete {
+		facts.Verdicts[suspect.Undecided] = len(monitor.Suspects)
 		return nil
 	}
-	replace := map[string]string{}
-	var bytes uint64
-	for id, s := range run.Suspects {
-		verdict := suspect.Judge(s, standings[id], suspect.JudgeOptions{IsRequested: f.IsRequested, ProtectConsumerPositions: !f.IsEmptyStart}, now)
+
+	toReplace := map[string]string{}
+	var bytesToCopy uint64
+	for id, s := range monitor.Suspects {
+		verdict := suspect.Judge(s, comparisons[id], suspect.JudgeOptions{
+			IsRequested: facts.IsRequested, ProtectConsumerPositions: !facts.IsEmptyStart,
+		}, now)
 		isLeftToDamageRepair := s.HasConfirmedLoss() && n.noticeLocked(id).IsBeingRepaired()
-		if verdict == suspect.Complete && f.IsEmptyStart && s.HasInterestRetention() {
-			run.completeStreams = append(run.completeStreams, id)
+		if verdict == suspect.Complete && facts.IsEmptyStart && s.HasInterestRetention() {
+			monitor.completeStreams = append(monitor.completeStreams, id)
 		}
 		if verdict == suspect.Complete || isLeftToDamageRepair {
-			delete(run.Suspects, id)
+			delete(monitor.Suspects, id)
 			continue
 		}
-		f.Verdicts[run.RecordVerdict(id, verdict, now)]++
+
+		facts.Verdicts[monitor.RecordVerdict(id, verdict, now)]++
 		if verdict == suspect.Replace {
-			replace[id] = s.Group.Name
-			bytes += s.State.Bytes
+			toReplace[id] = s.Group.Name
+			bytesToCopy += s.State.Bytes
 		}
 	}
-	own := n.stats[n.cfg.Node]
-	f.HasSpace = own != nil && own.Space.Free > 2*bytes // the other streams grow too
-	return replace
+
+	localStats := n.stats[n.cfg.Node]
+	facts.HasSpace = localStats != nil && localStats.Space.Free > 2*bytesToCopy // twice the size, because the other streams grow too
+	return toReplace
 }
 
-// newOrder returns the order without its replacements. A repair is finished when its own suspects are whole, even if others remain.
-func (r *suspectMonitor) newOrder() *storecheck.ResyncOrder {
-	isOfRepair := func(id string) bool { return r.store.IsEmptyStart() || slices.Contains(r.store.SafeCopies, id) }
-	isOver := r.IsListComplete && !slices.ContainsFunc(slices.Collect(maps.Keys(r.Suspects)), isOfRepair)
-	return &storecheck.ResyncOrder{At: r.store.At, Replacements: r.store.Replacements, Finish: r.store.IsResyncing() && isOver, Skips: r.skips}
+// newOrder returns an order for the store check, without any replicas to replace. It declares the current resync
+// finished once that resync's own suspects are complete, even if others remain.
+func (m *suspectMonitor) newOrder() *storecheck.ResyncOrder {
+	belongsToResync := func(id string) bool {
+		return m.storeState.IsEmptyStart() || slices.Contains(m.storeState.SafeCopies, id)
+	}
+	isOver := m.IsListComplete && !slices.ContainsFunc(slices.Collect(maps.Keys(m.Suspects)), belongsToResync)
+	return &storecheck.ResyncOrder{
+		At: m.storeState.At, Replacements: m.storeState.Replacements, Finish: m.storeState.IsResyncing() && isOver, Skips: m.skips,
+	}
 }
 
-// listUnfitReplicasLocked adds the replicas of this node that should neither lead nor be copied.
-func (n *Node) listUnfitReplicasLocked(result *resyncResult, run *suspectMonitor, standings map[string]suspect.Comparison) {
-	result.hasEmptyStartSuspects = run.store.IsEmptyStart() && !run.IsListComplete
+// listUnfitReplicasLocked adds to result the local replicas that should neither lead nor be copied from, because they
+// may be missing messages, and the peers that should lead instead.
+func (n *Node) listUnfitReplicasLocked(
+	result *resyncResult, monitor *suspectMonitor, comparisons map[string]suspect.Comparison,
+) {
+	result.hasEmptyStartSuspects = monitor.storeState.IsEmptyStart() && !monitor.IsListComplete // assume so until all are known
 	result.successors = map[string][]string{}
-	for _, id := range run.watchedStreams() {
-		s, isSuspect := run.Suspects[id]
-		isPresumed := isSuspect && run.store.IsEmptyStart() && s.HasInterestRetention()
-		result.hasEmptyStartSuspects = result.hasEmptyStartSuspects || (isPresumed && s.IsReplaceable())
-		if isSuspect && !isPresumed {
+
+	for _, id := range monitor.watchedStreams() {
+		// Suspects from an empty start are reported with a single flag, and all others by ID.
+		s, isSuspect := monitor.Suspects[id]
+		isFromEmptyStart := isSuspect && monitor.storeState.IsEmptyStart() && s.HasInterestRetention()
+		result.hasEmptyStartSuspects = result.hasEmptyStartSuspects || (isFromEmptyStart && s.IsReplaceable())
+		if isSuspect && !isFromEmptyStart {
 			result.suspectIDs = append(result.suspectIDs, id)
 		}
-		if nodes := n.chooseSuccessorsLocked(run.streams[id], standings[id], isSuspect); len(nodes) > 0 {
+
+		if nodes := n.chooseSuccessorsLocked(monitor.streams[id], comparisons[id], isSuspect); len(nodes) > 0 {
 			result.successors[id] = nodes
 		}
 	}
 }
 
-// resyncResultLocked returns the newest result, or the first state of an empty start about which nothing has been decided.
+// resyncResultLocked returns the latest result of monitorSuspects. If the store has started empty and no decision
+// covers that yet, it returns a result that treats the replicas as suspects.
 func (n *Node) resyncResultLocked() resyncResult {
 	store := n.storeReport.Resync
 	if store.IsEmptyStart() && !n.resync.order.AppliesTo(store) {
@@ -358,21 +436,23 @@ func (n *Node) resyncResultLocked() resyncResult {
 	return n.resync.resyncResult
 }
 
-// Doubts returns why replicas of this node may lack messages, or nil. isComparing is true from the return of any node until this
-// one has compared all its replicas.
+// Doubts returns the status of this node's replicas that may be missing messages, or nil if there are none. isComparing
+// is true from when any node rejoins the cluster until this node has compared all its replicas.
 func (n *Node) Doubts() (status *suspect.Status, isComparing bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
+
 	status = n.resyncResultLocked().Status
-	// The gate counts the warnings in the published stats, so it would open with those of a repair that has just ended.
-	own := n.stats[n.cfg.Node]
-	if status == nil && own != nil && own.IsRepairing && own.isFresh(n.cfg.Now()) {
+	// The readiness check counts the warnings in the published stats. Keep it waiting until those no longer include the
+	// warnings of a resync that has just finished.
+	localStats := n.stats[n.cfg.Node]
+	if status == nil && localStats != nil && localStats.IsRepairing && localStats.isFresh(n.cfg.Now()) {
 		status = suspect.FinishingStatus()
 	}
 	return status, n.resync.isComparing()
 }
 
-// addSuspectsLocked tells the other nodes which replicas of this one they must not trust.
+// addSuspectsLocked adds to a health report which of this node's replicas its peers must not trust.
 func (n *Node) addSuspectsLocked(report *recoveryReport) {
 	result := n.resyncResultLocked()
 	report.EmptyStart = &emptyStartReport{At: n.storeReport.Resync.OrDefault().At, HasDoubts: result.hasEmptyStartSuspects}
@@ -380,11 +460,16 @@ func (n *Node) addSuspectsLocked(report *recoveryReport) {
 	report.IsRepairing = result.isResyncing()
 }
 
-// planResyncLocked adds the restart for the replicas in doubt, and returns their order, which may be nil.
+// planResyncLocked returns the store check's order for the suspect replicas, which may be nil. If the resync needs a
+// server restart, it also adds that to the pending restarts.
 func (n *Node) planResyncLocked() *storecheck.ResyncOrder {
 	result := n.resyncResultLocked()
 	if result.ShouldRestart {
-		reason := restartReason{storecheck.SuspectStreams, storecheck.ActionReplace, result.order.At.UnixNano() + int64(result.order.Replacements)}
+		// Include the number of earlier replacements in the reason, so that each new resync counts as an untried
+		// restart.
+		reason := restartReason{
+			storecheck.SuspectStreams, storecheck.ActionReplace, result.order.At.UnixNano() + int64(result.order.Replacements),
+		}
 		n.recovery.restartNeeds = append(n.recovery.restartNeeds, restartNeed{restartReason: reason, needsPermit: true})
 	}
 	return result.order

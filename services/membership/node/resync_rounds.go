@@ -12,30 +12,31 @@ import (
 	"unibus.internal/services/membership/internal/suspect"
 )
 
-// This file exchanges the counts of all replicas each second, for as long as any node has one to compare.
+// This file exchanges rounds, which are messages with a node's counts for all its replicas. The nodes publish one about
+// every second, for as long as any node has a replica to compare.
 
 const (
 	// roundInterval is the mean pause between two rounds. It varies, so that no periodic workload looks the same in each.
 	roundInterval = time.Second
-	// roundPausePerReplica is added for each replica, which bounds the bytes that the rounds put on the links.
+	// roundPausePerReplica is added to the pause for each replica, which limits the bandwidth that rounds use.
 	roundPausePerReplica = time.Millisecond
-	// roundRequestTTL is how long a node publishes rounds after another has asked for them.
+	// roundRequestTTL is how long a node keeps publishing rounds after another has asked for them.
 	roundRequestTTL = 15 * time.Second
-	// echoTTL is how long a node names a round that it has heard.
+	// echoTTL is how long a node keeps mentioning a round that it has received.
 	echoTTL = time.Minute
-	// outageThreshold is the pause between two health reports of a node after which one of the two nodes has been away.
+	// outageThreshold is the gap between a peer's health reports that shows that either it or this node has been down.
 	outageThreshold = checkInterval + 1500*time.Millisecond
 )
 
-// rounds is the state of the exchange. Node.mu guards it.
+// rounds is the state of the exchange of rounds. Node.mu guards it.
 type rounds struct {
-	isNeeded    bool // this node has a replica to compare
-	requestedAt time.Time
+	isNeeded    bool      // this node has a replica to compare
+	requestedAt time.Time // when a peer last asked for rounds
 
-	sentAt       map[uint64]time.Time // by the number of this node's round
-	lastReceived map[string]receivedRound
+	sentAt       map[uint64]time.Time     // when this node sent each of its rounds, by number
+	lastReceived map[string]receivedRound // by peer
 
-	completeAt [2]time.Time // when the two newest complete rounds of this node began, the older first
+	completeAt [2]time.Time // when this node's two newest complete rounds began, the older first
 }
 
 type receivedRound struct {
@@ -43,7 +44,7 @@ type receivedRound struct {
 	at     time.Time
 }
 
-// recordRejoin begins a comparison of all replicas, because this node or another has been away.
+// recordRejoin starts a comparison of all replicas, because this node or another has been down.
 func (n *Node) recordRejoin() {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -51,7 +52,7 @@ func (n *Node) recordRejoin() {
 	wake(n.roundDue)
 }
 
-// wake signals a channel that has room for one signal.
+// wake signals a channel with a buffer of one, unless a signal is already pending.
 func wake(due chan<- struct{}) {
 	select {
 	case due <- struct{}{}:
@@ -59,6 +60,7 @@ func wake(due chan<- struct{}) {
 	}
 }
 
+// isRoundWanted reports whether this node or a peer currently needs rounds of message counts.
 func (n *Node) isRoundWanted() bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -67,10 +69,13 @@ func (n *Node) isRoundWanted() bool {
 
 func (n *Node) needsRoundsLocked() bool { return n.rounds.isNeeded || n.resync.isComparing() }
 
-// publishRounds runs until ctx ends.
+// publishRounds sends this node's message counts to its peers about once a second, for as long as any node has a
+// replica to compare. Otherwise it sleeps until woken through n.roundDue. It runs until ctx is canceled.
 func (n *Node) publishRounds(ctx context.Context) {
 	var counter suspect.Counter
-	for number := uint64(time.Now().UnixNano()); ctx.Err() == nil; number++ { // a peer may still echo those of an earlier process
+
+	// Start the numbers at the current time, because a peer may still echo the rounds of an earlier process.
+	for number := uint64(time.Now().UnixNano()); ctx.Err() == nil; number++ {
 		if !n.isRoundWanted() {
 			select {
 			case <-ctx.Done():
@@ -78,25 +83,33 @@ func (n *Node) publishRounds(ctx context.Context) {
 			}
 			continue
 		}
+
 		began := time.Now()
-		replicas := n.publishRound(ctx, &counter, number)
-		pause := roundInterval*3/4 + rand.N(roundInterval/2) + time.Duration(replicas)*roundPausePerReplica
+		replicaCount := n.publishRound(ctx, &counter, number)
+
+		// Add jitter, so that no periodic workload looks the same in every round. Slow down if there is much to count.
+		pause := roundInterval*3/4 + rand.N(roundInterval/2) + time.Duration(replicaCount)*roundPausePerReplica
 		_ = stream.Pause(ctx, max(pause, pollPauseFactor*time.Since(began)))
 	}
 }
 
-// publishRound returns the number of replicas that it has counted.
+// publishRound counts the messages in all local replicas, stores the counts for comparison, and sends them to the peers
+// as the round with the given number. It returns how many replicas it counted, or 0 if the server is unavailable.
 func (n *Node) publishRound(ctx context.Context, counter *suspect.Counter, number uint64) int {
-	round := suspect.Round{Node: n.cfg.Node, ServerID: n.cfg.Conn.ConnectedServerId(), Number: number, LastReceived: map[string]suspect.Echo{}}
+	round := suspect.Round{
+		Node: n.cfg.Node, ServerID: n.cfg.Conn.ConnectedServerId(), Number: number, LastReceived: map[string]suspect.Echo{},
+	}
 	if round.ServerID == "" {
 		return 0
 	}
+
+	// Echo each peer's last round and its age, from which the peer can tell when these counts were taken.
 	began := n.cfg.Now()
 	n.mu.Lock()
 	round.WantsRounds = n.needsRoundsLocked()
-	for node, heard := range n.rounds.lastReceived {
-		if age := began.Sub(heard.at); age >= 0 && age < echoTTL {
-			round.LastReceived[node] = suspect.Echo{Number: heard.number, Age: age}
+	for node, received := range n.rounds.lastReceived {
+		if age := began.Sub(received.at); age >= 0 && age < echoTTL {
+			round.LastReceived[node] = suspect.Echo{Number: received.number, Age: age}
 		}
 	}
 	n.mu.Unlock()
@@ -116,16 +129,20 @@ func (n *Node) publishRound(ctx context.Context, counter *suspect.Counter, numbe
 	if isComplete {
 		n.rounds.completeAt = [2]time.Time{n.rounds.completeAt[1], began}
 	}
+
+	// Remember when the round was sent, to make sense of the peers' echoes.
 	maps.DeleteFunc(n.rounds.sentAt, func(_ uint64, at time.Time) bool { return now.Sub(at) > 2*echoTTL })
 	n.rounds.sentAt[number] = now
 	n.mu.Unlock()
+
 	if data, err := json.Marshal(round); err == nil {
 		_ = n.cfg.Conn.Publish(bus.NodeSubject(n.cfg.Node)+statsSubjectSuffix, data)
 	}
 	return len(counts)
 }
 
-// recordRound stores the round that another node has published. It reports false if the message is of another kind.
+// recordRound stores a round, which is a peer's message with the counts of all its replicas. If the peer asks for
+// rounds, it also wakes up publishRounds. It returns false if data is some other kind of message.
 func (n *Node) recordRound(data []byte) bool {
 	var round suspect.Round
 	if json.Unmarshal(data, &round) != nil || round.Node == "" {
@@ -134,6 +151,7 @@ func (n *Node) recordRound(data []byte) bool {
 	if round.Node == n.cfg.Node {
 		return true
 	}
+
 	now := n.cfg.Now()
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -142,8 +160,11 @@ func (n *Node) recordRound(data []byte) bool {
 		n.rounds.requestedAt = now
 		wake(n.roundDue)
 	}
+
+	// The peer echoes our last round, and says how much later it began to count. That dates its counts by our clock.
+	// Without a known echo, the counts may be of any age, so wait for the next round.
 	echo := round.LastReceived[n.cfg.Node]
-	if sentAt, isKnown := n.rounds.sentAt[echo.Number]; isKnown { // otherwise the round may be of any age, and the next one tells
+	if sentAt, isKnown := n.rounds.sentAt[echo.Number]; isKnown {
 		n.counts.AddRound(round, sentAt.Add(echo.Age), now)
 	}
 	return true

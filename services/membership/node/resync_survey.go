@@ -59,27 +59,27 @@ func (n *Node) isReplicaTrustedLocked(node, streamID string) bool {
 // checkDifferencesLocked examines the streams whose replicas are suspect, differ, or recently differed. It marks
 // a local replica as a suspect if it is missing messages, and returns a warning if it has unexplained extra
 // messages. It doesn't decide on repairs.
-func (n *Node) checkDifferencesLocked(run *suspectMonitor, now time.Time) (found comparisonFindings) {
-	found.comparisons = map[string]suspect.Comparison{}
+func (n *Node) checkDifferencesLocked(monitor *suspectMonitor, now time.Time) (findings comparisonFindings) {
+	findings.comparisons = map[string]suspect.Comparison{}
 	var checked []suspect.Stream
-	for _, id := range run.watchedStreams() {
-		s, wasFetched := run.streams[id]
+	for _, id := range monitor.watchedStreams() {
+		s, wasFetched := monitor.streams[id]
 		if !wasFetched {
 			continue
 		}
 
 		comparison := n.compareWithPeersLocked(s.Key(), id, s.Config.Expiry, now)
-		found.comparisons[id] = comparison
+		findings.comparisons[id] = comparison
 		checked = append(checked, s)
-		found.isUnsettled = found.isUnsettled || comparison.IsUnsettled()
+		findings.isUnsettled = findings.isUnsettled || comparison.IsUnsettled()
 
 		switch {
 		case n.noticeLocked(id).IsBeingRepaired():
 			// The replica is corrupt, and is already being repaired for that reason.
 		case comparison.IsMissingMessages(s.Config.Replicas):
-			n.markMissingMessages(run, s, comparison, now)
-		case comparison.HasSurplus() && !run.explainsSurplus(s, comparison):
-			found.warnings = append(found.warnings, bus.NodeFault{
+			n.markMissingMessages(monitor, s, comparison, now)
+		case comparison.HasSurplus() && !monitor.explainsSurplus(s, comparison):
+			findings.warnings = append(findings.warnings, bus.NodeFault{
 				Code: condition.ReplicaSurplus,
 				What: "its replica of " + id + " has messages that both others lack: " + comparison.String(),
 				Next: deepCheckCommand,
@@ -90,40 +90,40 @@ func (n *Node) checkDifferencesLocked(run *suspectMonitor, now time.Time) (found
 		if slices.ContainsFunc(comparison.Peers, func(p suspect.Peer) bool {
 			return !p.IsTrusted && p.HasFewer >= suspect.Certain
 		}) {
-			run.peerHadLoss[id] = true
+			monitor.peerHadLoss[id] = true
 		}
 	}
 
 	// Forget a loss once all replicas are equal again, or the stream is deleted.
-	maps.DeleteFunc(run.peerHadLoss, func(id string, _ bool) bool {
-		return found.comparisons[id].AreAllEqual() || run.isGone(id)
+	maps.DeleteFunc(monitor.peerHadLoss, func(id string, _ bool) bool {
+		return findings.comparisons[id].AreAllEqual() || monitor.isGone(id)
 	})
 
 	// Track consumer leaders, because a consumer led by an incomplete replica may skip messages.
-	run.skipDetector.Observe(n.cfg.Node, checked)
-	return found
+	monitor.skipDetector.Observe(n.cfg.Node, checked)
+	return findings
 }
 
 // markMissingMessages records that the local replica of s is missing messages, and logs it the first time.
-func (n *Node) markMissingMessages(run *suspectMonitor, s suspect.Stream, comparison suspect.Comparison, now time.Time) {
-	if !run.Suspects[s.ID()].HasConfirmedLoss() {
+func (n *Node) markMissingMessages(monitor *suspectMonitor, s suspect.Stream, comparison suspect.Comparison, now time.Time) {
+	if !monitor.Suspects[s.ID()].HasConfirmedLoss() {
 		n.cfg.Log.Warn("this node's replica of a stream is short", "stream", s.ID(), "found", comparison.String())
 	}
-	run.MarkMissingMessages(s, comparison.MissingRange(), now)
+	monitor.MarkMissingMessages(s, comparison.MissingRange(), now)
 }
 
 // explainsSurplus reports whether there is a harmless explanation for the local replica of s having more
 // messages than both peers.
-func (r *suspectMonitor) explainsSurplus(s suspect.Stream, comparison suspect.Comparison) bool {
+func (m *suspectMonitor) explainsSurplus(s suspect.Stream, comparison suspect.Comparison) bool {
 	// If one peer lost messages, the loss may have spread to the other. Ours may then be the last copy.
-	if r.peerHadLoss[s.ID()] {
+	if m.peerHadLoss[s.ID()] {
 		return false
 	}
 
 	// When a restarted server replays its log, it keeps messages that were originally dropped because no
 	// consumer wanted them. That explains a difference that began soon after the restart.
 	if s.HasInterestRetention() {
-		return s.Created.Before(r.connectedAt) && r.differing[s.ID()].Sub(r.connectedAt) < replayTime
+		return s.Created.Before(m.connectedAt) && m.differing[s.ID()].Sub(m.connectedAt) < replayTime
 	}
 
 	// The peers may have removed the messages because of a TTL or a stream limit.
@@ -132,10 +132,10 @@ func (r *suspectMonitor) explainsSurplus(s suspect.Stream, comparison suspect.Co
 
 // updateRejoinCheckLocked advances the check of all local replicas that runs after any node rejoins the cluster.
 // The check finishes when every replica has been compared with its peers or is a suspect, or when it times out.
-func (n *Node) updateRejoinCheckLocked(run *suspectMonitor, now time.Time) {
+func (n *Node) updateRejoinCheckLocked(monitor *suspectMonitor, now time.Time) {
 	// Start over if a node has rejoined since the last call.
-	if !run.rejoin.At.Equal(n.resync.rejoinedAt) {
-		run.rejoin = suspect.RejoinCheck{At: n.resync.rejoinedAt}
+	if !monitor.rejoin.At.Equal(n.resync.rejoinedAt) {
+		monitor.rejoin = suspect.RejoinCheck{At: n.resync.rejoinedAt}
 	}
 	if !n.resync.isComparing() {
 		return
@@ -150,22 +150,22 @@ func (n *Node) updateRejoinCheckLocked(run *suspectMonitor, now time.Time) {
 
 	// The first round of message counts after the rejoin may be stale, so wait for two. completeAt[0] is when
 	// the older of the last two rounds began.
-	allCompared := !n.rounds.completeAt[0].Before(run.rejoin.At)
+	allCompared := !n.rounds.completeAt[0].Before(monitor.rejoin.At)
 	for key, replica := range n.resync.replicas {
-		_, isSuspect := run.Suspects[replica.ID]
-		if isSuspect || replica.Created.After(run.rejoin.At) {
+		_, isSuspect := monitor.Suspects[replica.ID]
+		if isSuspect || replica.Created.After(monitor.rejoin.At) {
 			continue
 		}
 
 		// IsCompared also records each replica's progress, so call it even if allCompared is already false.
-		expiry := run.streams[replica.ID].Config.Expiry
+		expiry := monitor.streams[replica.ID].Config.Expiry
 		peerReplicas := min(replica.Replicas, stream.Replicas, livePeers+1) - 1
-		allCompared = run.rejoin.IsCompared(
+		allCompared = monitor.rejoin.IsCompared(
 			key, n.compareWithPeersLocked(key, replica.ID, expiry, now), peerReplicas, expiry,
 		) && allCompared
 	}
 
-	if allCompared || run.rejoin.HasTimedOut(now) {
-		n.resync.comparedRejoinAt = run.rejoin.At // marks the check as finished
+	if allCompared || monitor.rejoin.HasTimedOut(now) {
+		n.resync.comparedRejoinAt = monitor.rejoin.At // marks the check as finished
 	}
 }

@@ -14,9 +14,11 @@ import (
 	"unibus.internal/services/membership/internal/suspect"
 )
 
-// This file tells operators about the replicas in doubt, and about the consumers that they have led.
+// This file tells operators about the replicas that may be missing messages, and about the consumers that those have
+// led.
 
-// resyncWarningsLocked returns the state of the repair, followed by the streams and consumers concerned.
+// resyncWarningsLocked returns a warning with the state of the resync, followed by warnings about the affected streams
+// and consumers.
 func (n *Node) resyncWarningsLocked() (warnings []bus.NodeFault) {
 	result := n.resyncResultLocked()
 	if s := result.Status; s != nil && s.IsWarning {
@@ -25,26 +27,36 @@ func (n *Node) resyncWarningsLocked() (warnings []bus.NodeFault) {
 	return append(warnings, result.warnings...)
 }
 
-// missingMessageWarningsLocked names the replicas whose counts have shown a loss.
-func (n *Node) missingMessageWarningsLocked(run *suspectMonitor, standings map[string]suspect.Comparison, status *suspect.Status) (warnings []bus.NodeFault) {
-	for _, id := range slices.Sorted(maps.Keys(run.Suspects)) {
-		s := run.Suspects[id]
-		hasWarning := slices.ContainsFunc(n.differences, func(d replica.Difference) bool { return d.Stream == id && d.Node == n.cfg.Node })
-		if !s.HasConfirmedLoss() || len(standings[id].Peers) == 0 || hasWarning {
+// missingMessageWarningsLocked returns a warning for each local replica whose counts have confirmed a loss, unless the
+// periodic comparison in n.differences already warns about it. status supplies the suggested command.
+func (n *Node) missingMessageWarningsLocked(
+	monitor *suspectMonitor, comparisons map[string]suspect.Comparison, status *suspect.Status,
+) (warnings []bus.NodeFault) {
+	for _, id := range slices.Sorted(maps.Keys(monitor.Suspects)) {
+		s := monitor.Suspects[id]
+		hasWarning := slices.ContainsFunc(n.differences, func(d replica.Difference) bool {
+			return d.Stream == id && d.Node == n.cfg.Node
+		})
+		if !s.HasConfirmedLoss() || len(comparisons[id].Peers) == 0 || hasWarning {
 			continue
 		}
-		w := bus.NodeFault{
-			Code: condition.ReplicaIncomplete, What: "its replica of " + id + " differs from the others: " + standings[id].String(), Next: status.Next,
+
+		warning := bus.NodeFault{
+			Code: condition.ReplicaIncomplete,
+			What: "its replica of " + id + " differs from the others: " + comparisons[id].String(),
+			Next: status.Next,
 		}
-		if s.Config.Replicas < stream.Replicas {
-			w.What = "its replica of " + id + " differs from the other: " + standings[id].String()
-			w.Next = accountsHelpCommand
+		if s.Config.Replicas < stream.Replicas { // there is only one peer, and no automatic repair
+			warning.What = "its replica of " + id + " differs from the other: " + comparisons[id].String()
+			warning.Next = accountsHelpCommand
 		}
-		warnings = append(warnings, w)
+		warnings = append(warnings, warning)
 	}
 	return limitWarnings(warnings)
 }
 
+// skipWarnings returns a warning for each consumer that may have skipped messages because node led it with an
+// incomplete replica.
 func skipWarnings(node string, skips []storecheck.Skip) (warnings []bus.NodeFault) {
 	for _, s := range skips {
 		warnings = append(warnings, bus.NodeFault{
@@ -57,34 +69,40 @@ func skipWarnings(node string, skips []storecheck.Skip) (warnings []bus.NodeFaul
 	return warnings
 }
 
-// recordSkips remembers the consumers that a short replica has led past messages that it may lack.
-func (n *Node) recordSkips(run *suspectMonitor, now time.Time) {
-	isCleared := func(s storecheck.Skip) bool { return !s.FoundAt.After(run.store.SkipsClearedAt) }
-	run.skips = slices.DeleteFunc(slices.Clone(run.skips), isCleared)
-	for _, s := range run.Suspects {
-		for _, skip := range run.skipDetector.NewSkips(s, now) {
+// recordSkips logs and remembers the consumers that may have skipped messages because a local replica with missing
+// messages led them. It forgets those that an operator has cleared.
+func (n *Node) recordSkips(monitor *suspectMonitor, now time.Time) {
+	isCleared := func(s storecheck.Skip) bool { return !s.FoundAt.After(monitor.storeState.SkipsClearedAt) }
+	monitor.skips = slices.DeleteFunc(slices.Clone(monitor.skips), isCleared)
+
+	for _, s := range monitor.Suspects {
+		for _, skip := range monitor.skipDetector.NewSkips(s, now) {
 			n.cfg.Log.Error("a consumer may have skipped messages, because a short replica led it",
 				"stream", skip.Stream, "consumer", skip.Consumer, "first", skip.First, "last", skip.Last)
-			run.skips = storecheck.AddSkip(run.skips, skip)
+			monitor.skips = storecheck.AddSkip(monitor.skips, skip)
 		}
 	}
 }
 
-func (n *Node) logResyncStatus(was, is *suspect.Status) {
-	wasWarning := was != nil && was.IsWarning
+// logResyncStatus logs when the warning about this node's suspect replicas appears, changes or clears. Either status
+// may be nil.
+func (n *Node) logResyncStatus(previous, current *suspect.Status) {
+	wasWarning := previous != nil && previous.IsWarning
 	switch {
-	case is == nil && wasWarning:
+	case current == nil && wasWarning:
 		n.cfg.Log.Info("this node's replicas are whole")
-	case is != nil && is.IsWarning && (!wasWarning || *was != *is):
-		n.cfg.Log.Warn("this node's replicas may lack messages", "state", is.What, "next", is.Next)
+	case current != nil && current.IsWarning && (!wasWarning || *previous != *current):
+		n.cfg.Log.Warn("this node's replicas may lack messages", "state", current.What, "next", current.Next)
 	}
 }
 
-// isHandledByResyncLocked reports whether a difference is that of a room whose node compares or repairs it, and so needs no operator yet.
+// isHandledByResyncLocked reports whether a difference between replicas needs no operator yet, because the replicas are
+// still being compared after a rejoin, or the affected node is resyncing its replica.
 func (n *Node) isHandledByResyncLocked(d replica.Difference) bool {
 	if n.resync.isComparing() && suspect.IsRoomStream(d.Stream) && !d.Lags {
 		return true
 	}
+
 	if d.Node == n.cfg.Node {
 		return n.resync.isResyncing() && slices.Contains(n.resync.suspectIDs, d.Stream)
 	}

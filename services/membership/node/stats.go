@@ -53,7 +53,7 @@ type nodeStats struct {
 	RecordCounts []replica.Report          `json:"records,omitempty"` // the newest counts of the records in its users bucket
 	Damage       []storecheck.DamageNotice `json:"damage,omitempty"`
 	CatchingUp   bool                      `json:"catches_up,omitempty"` // its server copies a stream from another one
-	IsRepairing  bool                      `json:"repairing,omitempty"`  // measured during a repair of replicas in doubt, whose warnings it may have
+	IsRepairing  bool                      `json:"repairing,omitempty"`  // collected during a resync, so it may include that resync's warnings
 	Idle         []string                  `json:"idle,omitempty"`       // see statsCollector.idleReplicas
 
 	SingleReplicas     []string `json:"single_replicas,omitempty"` // see bus.ClusterNode
@@ -66,7 +66,7 @@ type nodeStats struct {
 
 	Notices []bus.NodeFault `json:"notices,omitempty"` // see bus.ClusterNode
 
-	// Advisories are kept apart from Warnings, for each of which a node of an earlier release would raise an alert.
+	// Advisories are separate from Warnings, because a node of an earlier release raises an alert for every warning.
 	Advisories []bus.NodeFault `json:"advisories,omitempty"`
 }
 
@@ -81,7 +81,7 @@ type statsCollector struct {
 	varz         sys.Varz // read at sampledAt, at most a minute ago
 	lastReceived int64    // number of received messages at sampledAt
 	sampledAt    time.Time
-	perMinute    []int64 // messages of each minute, oldest first
+	perMinute    []int64 // number of messages in each minute, oldest first
 
 	config      loadedconf.Reader
 	progress    stallDetector
@@ -90,22 +90,27 @@ type statsCollector struct {
 	idleSince   map[string]time.Time // by stream: since when the local replica has failed, or has known no leader
 }
 
-// collect reads the measurements from the local server.
-func (c *statsCollector) collect(ctx context.Context, now time.Time) (out nodeStats, err error) {
+// collect gathers the local server's statistics and warnings, apart from those for application accounts. It fails only
+// if the server's basic state can't be read. Other errors just leave parts of the result empty.
+func (c *statsCollector) collect(ctx context.Context, now time.Time) (stats nodeStats, err error) {
 	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
+
+	// The server's general state (varz) is read only once a minute.
 	if c.sampledAt.IsZero() || now.Sub(c.sampledAt) >= time.Minute {
 		if c.varz, err = c.monitor.Varz(ctx); err != nil {
-			return out, err
+			return stats, err
 		}
 		c.recordMessageRate(now, c.meter.Total())
 	}
+
 	jsz, err := c.monitor.JszStreams(ctx)
 	if err != nil {
-		return out, err
+		return stats, err
 	}
+
 	varz := &c.varz
-	out = nodeStats{
+	stats = nodeStats{
 		Node: c.node, Server: varz.Version, Store: jsz.Config.Directory, Replicas: jsz.Replicas(),
 		MetaLeader:   jsz.Meta != nil && jsz.Meta.Leader == varz.Name,
 		Space:        bus.NodeSpace{Reserved: jsz.ReservedStorage, Limit: uint64(max(0, jsz.Config.MaxStorage))},
@@ -114,52 +119,58 @@ func (c *statsCollector) collect(ctx context.Context, now time.Time) (out nodeSt
 		Messages:     append([]int64{}, c.perMinute...),
 	}
 	if jsz.Meta != nil {
-		out.Servers = jsz.Meta.Size
+		stats.Servers = jsz.Meta.Size
 	}
-	for role, at := range map[string]time.Time{"server": varz.CertNotAfter, "route": varz.Cluster.CertNotAfter} {
-		if !at.IsZero() {
-			out.Certificates = append(out.Certificates, bus.NodeCertificate{Role: role, NotAfter: at.UTC()})
+
+	for role, notAfter := range map[string]time.Time{"server": varz.CertNotAfter, "route": varz.Cluster.CertNotAfter} {
+		if !notAfter.IsZero() {
+			stats.Certificates = append(stats.Certificates, bus.NodeCertificate{Role: role, NotAfter: notAfter.UTC()})
 		}
 	}
-	for _, a := range jsz.Accounts {
-		out.Space.Used += a.LocalStorage()
-		for _, s := range a.Streams {
+
+	// Add up the disk usage, and list the fullest of the streams that this node leads.
+	for _, account := range jsz.Accounts {
+		stats.Space.Used += account.LocalStorage()
+		for _, s := range account.Streams {
 			if s.Cluster.Leader != varz.Name {
 				continue
 			}
-			out.LeaderCount++
+			stats.LeaderCount++
 			if s.Config.MaxBytes > 0 && !c.isArchived(s.Name) {
-				out.Streams = append(out.Streams,
+				stats.Streams = append(stats.Streams,
 					bus.NodeStream{Stream: s.Name, Bytes: s.State.Bytes, MaxBytes: uint64(s.Config.MaxBytes)})
 			}
 		}
 	}
-	filled := func(s bus.NodeStream) float64 { return float64(s.Bytes) / float64(s.MaxBytes) }
-	slices.SortFunc(out.Streams, func(a, b bus.NodeStream) int { return cmp.Compare(filled(b), filled(a)) })
-	out.Streams = out.Streams[:min(len(out.Streams), maxReportedStreams)]
+	fillRatio := func(s bus.NodeStream) float64 { return float64(s.Bytes) / float64(s.MaxBytes) }
+	slices.SortFunc(stats.Streams, func(a, b bus.NodeStream) int { return cmp.Compare(fillRatio(b), fillRatio(a)) })
+	stats.Streams = stats.Streams[:min(len(stats.Streams), maxReportedStreams)]
+
 	diskSize := uint64(0)
-	out.Space.Free, diskSize = diskSpace(jsz.Config.Directory)
-	out.Warnings = resourceWarnings(c.node, out, diskSize, now)
+	stats.Space.Free, diskSize = diskSpace(jsz.Config.Directory)
+	stats.Warnings = resourceWarnings(c.node, stats, diskSize, now)
+
 	if faults, err := c.monitor.StoreFaults(ctx, sys.UserAccount); err == nil { // runChecks reports an unresponsive server
 		c.faults = faults
-		out.CatchingUp = slices.ContainsFunc(faults, func(f sys.StoreFault) bool { return f.Kind == sys.FaultCopying })
-		lastSeqOf := func(name string) uint64 { return out.Replicas[name].LastSeq }
-		out.Warnings = append(out.Warnings, c.persistentFaults(c.progress.markStalled(faults, lastSeqOf), now)...)
-		markBehind(out.Replicas, faults)
+		stats.CatchingUp = slices.ContainsFunc(faults, func(f sys.StoreFault) bool { return f.Kind == sys.FaultCopying })
+		lastSeqOf := func(name string) uint64 { return stats.Replicas[name].LastSeq }
+		stats.Warnings = append(stats.Warnings, c.persistentFaults(c.progress.markStalled(faults, lastSeqOf), now)...)
+		markBehind(stats.Replicas, faults)
 	}
-	out.Idle = c.idleReplicas(&jsz, c.faults, now)
-	if measured, err := c.meter.Measure(ctx, roomStreams(&jsz, varz.Name), now); err == nil { // the other stats do without rates
-		out.Rates = measured.Rates
-		out.Flow = &measured.Flow
+
+	stats.Idle = c.idleReplicas(&jsz, c.faults, now)
+	if measured, err := c.meter.Measure(ctx, roomStreams(&jsz, varz.Name), now); err == nil { // the other stats are useful without rates
+		stats.Rates = measured.Rates
+		stats.Flow = &measured.Flow
 	}
-	out.Config = c.config.Read(ctx, c.monitor, now)
-	return out, nil
+	stats.Config = c.config.Read(ctx, c.monitor, now)
+	return stats, nil
 }
 
-// roomStreams returns the server's replicas of durable rooms.
-func roomStreams(j *sys.Jsz, server string) map[bus.RoomID]traffic.RoomStream {
+// roomStreams returns the last sequence number of each durable room's local replica, and whether server leads it.
+func roomStreams(jsz *sys.Jsz, server string) map[bus.RoomID]traffic.RoomStream {
 	rooms := map[bus.RoomID]traffic.RoomStream{}
-	for _, a := range j.Accounts {
+	for _, a := range jsz.Accounts {
 		for _, s := range a.Streams {
 			if id, isRoom := strings.CutPrefix(s.Name, bus.RoomStream("")); isRoom {
 				rooms[bus.RoomID(id)] = traffic.RoomStream{LastSeq: s.State.LastSeq, IsLeader: s.Cluster.Leader == server}
@@ -169,26 +180,29 @@ func roomStreams(j *sys.Jsz, server string) map[bus.RoomID]traffic.RoomStream {
 	return rooms
 }
 
-// persistentFaults returns warnings for the streams of rooms and files that have been unhealthy for
-// missingStreamTimeout. A fault in one room does not take the node out of service.
-func (c *statsCollector) persistentFaults(faults []sys.StoreFault, now time.Time) (out []bus.NodeFault) {
+// persistentFaults returns warnings for the room and file streams that have been unhealthy for missingStreamTimeout,
+// and updates c.faultySince. A fault in one room doesn't take the node out of service.
+func (c *statsCollector) persistentFaults(faults []sys.StoreFault, now time.Time) (warnings []bus.NodeFault) {
 	since := map[string]time.Time{}
 	for _, f := range faults {
-		if _, again := since[f.Stream]; again || f.Stream == "" || f.Kind == sys.FaultCopying {
+		if _, isDuplicate := since[f.Stream]; isDuplicate || f.Stream == "" || f.Kind == sys.FaultCopying {
 			continue
 		}
+
 		since[f.Stream] = cmp.Or(c.faultySince[f.Stream], now)
-		if now.Sub(since[f.Stream]) >= missingStreamTimeout && len(out) < maxReportedStreams {
-			out = append(out, replicaFailure(f.Stream, shortCause(f.Detail), refillCommand(c.node, f.Stream)))
+		if now.Sub(since[f.Stream]) >= missingStreamTimeout && len(warnings) < maxReportedStreams {
+			warnings = append(warnings, replicaFailure(f.Stream, shortCause(f.Detail), refillCommand(c.node, f.Stream)))
 		}
 	}
+
 	c.faultySince = since
-	return out
+	return warnings
 }
 
-// recordMessageRate keeps the number of messages of each minute, for an hour.
+// recordMessageRate appends the messages per minute since the last sample to an hour of history. received is the
+// running total of messages.
 func (c *statsCollector) recordMessageRate(now time.Time, received int64) {
-	if !c.sampledAt.IsZero() && received >= c.lastReceived { // the messages of a removed account leave the total
+	if !c.sampledAt.IsZero() && received >= c.lastReceived { // the total falls when an account is removed
 		c.perMinute = append(c.perMinute, int64(float64(received-c.lastReceived)/now.Sub(c.sampledAt).Minutes()+0.5))
 		c.perMinute = c.perMinute[max(0, len(c.perMinute)-minutesPerHour):]
 	}
@@ -213,32 +227,34 @@ func diskSpace(dir string) (free, size uint64) {
 	return 0, 0
 }
 
-// resourceWarnings returns the problems that need an operator soon. Disks often fill up on
-// all nodes at once, so no warning takes a node out of service.
+// resourceWarnings returns warnings about resources that need an operator soon: disk space, JetStream's storage limit
+// and expiring certificates. Disks often fill up on all nodes at once, so no warning takes a node out of service.
 func resourceWarnings(node string, stats nodeStats, diskSize uint64, now time.Time) []bus.NodeFault {
-	out := []bus.NodeFault{}
+	warnings := []bus.NodeFault{}
 	if float64(stats.Space.Free) < lowSpaceRatio*float64(diskSize) {
-		out = append(out, bus.NodeFault{
+		warnings = append(warnings, bus.NodeFault{
 			Code: condition.DiskLow,
 			What: fmt.Sprintf("its disk has %d MiB of %d MiB left", stats.Space.Free>>20, diskSize>>20),
 			Next: "df -h /var/lib/unibus, on " + node,
 		})
 	}
+
 	if stats.Space.Limit > 0 && float64(stats.Space.Used) > (1-lowSpaceRatio)*float64(stats.Space.Limit) {
-		out = append(out, bus.NodeFault{
+		warnings = append(warnings, bus.NodeFault{
 			Code: condition.StoreNearLimit,
 			What: "its streams have nearly reached the limit of JetStream",
 			Next: "unibusctl room list",
 		})
 	}
-	for _, c := range stats.Certificates {
-		if c.NotAfter.Sub(now) < expiry.CertificateNotice {
-			out = append(out, bus.NodeFault{
+
+	for _, cert := range stats.Certificates {
+		if cert.NotAfter.Sub(now) < expiry.CertificateNotice {
+			warnings = append(warnings, bus.NodeFault{
 				Code: condition.CertificateExpiring,
-				What: fmt.Sprintf("its %s certificate ends on %s", c.Role, c.NotAfter.Format(time.DateOnly)),
+				What: fmt.Sprintf("its %s certificate ends on %s", cert.Role, cert.NotAfter.Format(time.DateOnly)),
 				Next: "unibusctl pki renew --dir pki --inventory nodes.env",
 			})
 		}
 	}
-	return out
+	return warnings
 }

@@ -67,10 +67,12 @@ func (s *supervisor) setAPI(node, api string) {
 	s.peerAPIs[node] = api
 }
 
-// decide requests that the local nats-server be stopped or started, as required by the node's health decision d and the
-// server's health. It returns the reason why the server was stopped, or "" if it was not.
+// decide asks for the local nats-server to be stopped or started, as required by the node's health decision d and the
+// server's health. It returns the reason why the server was stopped, or "" if it wasn't.
 func (s *supervisor) decide(d decision, health *serverHealth) string {
 	now := s.cfg.Now()
+
+	// request queues the command, unless one was requested within interval or is still queued.
 	request := func(action string, interval time.Duration) {
 		if now.Sub(s.requestedAt) < interval {
 			return
@@ -81,52 +83,55 @@ func (s *supervisor) decide(d decision, health *serverHealth) string {
 		default:
 		}
 	}
+
 	switch {
-	case len(s.cfg.ServerCommand) == 0:
-	case !health.unreachableSince.IsZero():
+	case len(s.cfg.ServerCommand) == 0: // this node can't control its server
+	case !health.unreachableSince.IsZero(): // the server is down
 		if s.isStoppedToRestart(now.Sub(health.unreachableSince)) {
 			request("start", checkInterval/2)
 		} else if now.Sub(health.unreachableSince) >= startDelay {
 			request("start", startRetryInterval)
 		}
-	case d.outOfService && d.stopFault().mustStop:
+	case d.outOfService && d.stopFault().mustStop: // the peers have agreed that this node leaves service
 		f := d.stopFault()
 		s.recordStop(f.Code, "its nats-server was stopped: "+f.What, condition.IsRepairRestart(f.Code))
 		request("stop", stopRetryInterval)
 	case health.jetStreamDisabled && hasSpace(health.storeDir):
-		// Restart without the peers' consent: if all disks were full, none can give it. This server runs no
-		// streams, so the restart harms nothing, and nothing else enables JetStream again.
-		s.recordStop(condition.WriteFailed, enableJetStreamText, true)
+		// A full disk disabled JetStream, and there is space again. Restart without the peers' consent, because if all
+		// disks were full, none can give it. This server runs no streams, so the restart harms nothing, and nothing
+		// else enables JetStream again.
+		s.recordStop(condition.WriteFailed, enableJetStreamText, true /* restartsImmediately */)
 		request("stop", stopRetryInterval)
-	case !health.hangingSince.IsZero() && now.Sub(health.hangingSince) >= frozenTimeout && !s.isConnected():
+	case !health.hangingSince.IsZero() && now.Sub(health.hangingSince) >= frozenTimeout && !s.isConnected(): // frozen
 		switch hasTriedStop := s.requestedAt.After(health.hangingSince); {
 		case hasTriedStop && s.stopCode == condition.ServerHangs && s.restartsImmediately:
-			// A firewall that drops packets looks like a frozen server, but a stop does not
-			// help. The server may be down now, or somebody has started it.
+			// A firewall that drops packets looks like a frozen server, but stopping the server doesn't help. It may be
+			// down now, or someone may have started it.
 			request("start", startRetryInterval)
 		case !hasTriedStop && health.peersServing:
 			// Stop without the peers' consent, which cannot arrive through a frozen server. They already
 			// serve without it, and its clients move to them only when their connections close.
-			s.recordStop(condition.ServerHangs, frozenText, true)
+			s.recordStop(condition.ServerHangs, frozenText, true /* restartsImmediately */)
 			request("stop", stopRetryInterval)
 		}
 	case health.hangingSince.IsZero():
-		// The server responds again, so a later fault need not wait for a retry interval.
+		// The server is responding, so clear the stop. A later fault needn't wait for a retry interval.
 		s.recordStop("", "", false)
 		s.requestedAt = time.Time{}
 	}
 	return s.stopReason
 }
 
-func (s *supervisor) recordStop(code bus.FaultCode, reason string, restartsAtOnce bool) {
+func (s *supervisor) recordStop(code bus.FaultCode, reason string, restartsImmediately bool) {
 	s.stopCode = code
 	s.stopReason = reason
-	s.restartsImmediately = restartsAtOnce
+	s.restartsImmediately = restartsImmediately
 }
 
-// isStoppedToRestart reports whether this node has stopped its server only to start it again, and not for a fault of the disk or
-// the clock that takes time to pass. Until the server is back, its streams with one replica are away, and a second failure costs
-// the quorum. A start that does not help is repeated at the usual pace.
+// isStoppedToRestart reports whether this node stopped its server only to start it again, and not for a disk or clock
+// fault that takes time to pass. The start is then urgent: until the server is back, its single-replica streams are
+// unavailable, and a second failure costs the quorum. After stopRetryInterval of downtime, starts are repeated at the
+// usual pace.
 func (s *supervisor) isStoppedToRestart(downtime time.Duration) bool {
 	return s.restartsImmediately && downtime < stopRetryInterval
 }
@@ -150,15 +155,18 @@ func (d decision) stopFault() fault {
 	return fault{}
 }
 
+// run executes the requested start and stop commands one at a time, until ctx is canceled.
 func (s *supervisor) run(ctx context.Context) {
 	for {
 		select {
 		case <-ctx.Done():
 			return
 		case action := <-s.actions:
+			// Let the services release their leases first, which they can't do without the server. If that times out,
+			// the other nodes must wait for the leases to expire.
 			if action == "stop" {
-				releasing, cancel := context.WithTimeout(ctx, releaseTimeout)
-				_ = s.cfg.WaitReleased(releasing)
+				releaseCtx, cancel := context.WithTimeout(ctx, releaseTimeout)
+				_ = s.cfg.WaitReleased(releaseCtx)
 				cancel()
 			}
 			s.runCommand(ctx, action)
@@ -166,9 +174,12 @@ func (s *supervisor) run(ctx context.Context) {
 	}
 }
 
+// runCommand runs the operator's server command with action ("start" or "stop") as its last argument, and logs any
+// failure or output.
 func (s *supervisor) runCommand(ctx context.Context, action string) {
 	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
 	defer cancel()
+
 	args := append(slices.Clone(s.cfg.ServerCommand[1:]), action)
 	cmd := exec.CommandContext(ctx, s.cfg.ServerCommand[0], args...)
 	output, err := cmd.CombinedOutput()
@@ -180,13 +191,14 @@ func (s *supervisor) runCommand(ctx context.Context, action string) {
 	}
 }
 
-// peersAreServing reports whether two other nodes serve. It queries their HTTPS APIs, because this node receives no health
-// reports while its nats-server is down.
+// peersAreServing reports whether two other nodes are serving. It queries their HTTPS APIs, because this node receives
+// no health reports while its nats-server is down.
 func (s *supervisor) peersAreServing(ctx context.Context) bool {
 	roots, err := s.cfg.Roots()
 	if err != nil {
 		return false
 	}
+
 	client := &http.Client{
 		Timeout: checkTimeout,
 		Transport: &http.Transport{
@@ -194,10 +206,12 @@ func (s *supervisor) peersAreServing(ctx context.Context) bool {
 			TLSClientConfig:   &tls.Config{RootCAs: roots, MinVersion: tls.VersionTLS12},
 		},
 	}
+
 	s.mu.Lock()
 	apis := slices.Collect(maps.Values(s.peerAPIs))
 	s.mu.Unlock()
-	count := 0
+
+	serving := 0
 	for _, api := range apis {
 		req, err := http.NewRequestWithContext(ctx, http.MethodHead, "https://"+api+"/healthz", nil)
 		if err != nil {
@@ -206,9 +220,9 @@ func (s *supervisor) peersAreServing(ctx context.Context) bool {
 		if resp, err := client.Do(req); err == nil {
 			_ = resp.Body.Close()
 			if resp.StatusCode == http.StatusOK {
-				count++
+				serving++
 			}
 		}
 	}
-	return count >= minServingPeers
+	return serving >= minServingPeers
 }
