@@ -19,10 +19,10 @@ const ReportsPerNode = 3
 // Difference describes a stream whose replicas have different content.
 type Difference struct {
 	Stream string `json:"stream"`
-	Node   string `json:"node"`           // the node that lacks something, if two others agree; else ""
-	Found  string `json:"found"`          // one line for people
-	Lags   bool   `json:"lags,omitempty"` // a replica has not received the newest messages or removals, which is no proof of damage
-	// Holder is the only compared node that has the messages in question, or "". Compare does not set it.
+	Node   string `json:"node"`           // the node that is missing something, if two others agree; else ""
+	Found  string `json:"found"`          // a one-line description for people
+	Lags   bool   `json:"lags,omitempty"` // a replica hasn't received the newest messages or removals, which doesn't imply damage
+	// Holder is the only compared node that has the messages in question, or "". Compare doesn't set it.
 	Holder string `json:"holder,omitempty"`
 }
 
@@ -40,43 +40,46 @@ type Difference struct {
 // a node with fewer than ReportsPerNode reports. A replica lags if its newest report is behind the oldest reports of two
 // others.
 func Compare(reports map[string][]Report, servers int) []Difference {
+	// Collect the nodes that have enough reports, and every stream that they mention.
 	nodes := []string{}
 	streams := map[string]bool{}
-	for node, all := range reports {
-		if len(all) < ReportsPerNode {
+	for node, nodeReports := range reports {
+		if len(nodeReports) < ReportsPerNode {
 			continue
 		}
 		nodes = append(nodes, node)
-		for _, r := range all[len(all)-ReportsPerNode:] {
+		for _, r := range nodeReports[len(nodeReports)-ReportsPerNode:] {
 			for name := range r {
 				streams[name] = true
 			}
 		}
 	}
 	slices.Sort(nodes)
-	out := []Difference{}
+
+	differences := []Difference{}
 	for _, name := range slices.Sorted(maps.Keys(streams)) {
 		var holders []string
-		var seen []replicaSummary
+		var summaries []replicaSummary
 		for _, node := range nodes {
-			s := summarize(reports[node], name)
-			if s.reports == 0 && servers > stream.Replicas {
+			summary := summarize(reports[node], name)
+			if summary.reports == 0 && servers > stream.Replicas { // in a larger cluster, not every node has a replica
 				continue
 			}
-			s.ignoreCounts = name == stream.Name(stream.Users)
+			summary.ignoreCounts = name == stream.Name(stream.Users)
 			holders = append(holders, node)
-			seen = append(seen, s)
+			summaries = append(summaries, summary)
 		}
-		if d, found := findDifference(holders, seen); found {
+
+		if d, found := findDifference(holders, summaries); found {
 			d.Stream = name
-			out = append(out, d)
-		} else if i := findLagging(seen); i >= 0 {
-			other := (i + 1) % len(seen)
-			found := fmt.Sprintf("%s holds %s, %s holds %s", holders[i], seen[i], holders[other], seen[other])
-			out = append(out, Difference{Stream: name, Node: holders[i], Found: found, Lags: true})
+			differences = append(differences, d)
+		} else if i := findLagging(summaries); i >= 0 {
+			other := (i + 1) % len(summaries)
+			description := fmt.Sprintf("%s holds %s, %s holds %s", holders[i], summaries[i], holders[other], summaries[other])
+			differences = append(differences, Difference{Stream: name, Node: holders[i], Found: description, Lags: true})
 		}
 	}
-	return out
+	return differences
 }
 
 // UserRecords is the pseudo stream name for the users bucket in a Report passed to CompareRecords. Its counts include only
@@ -86,32 +89,33 @@ const UserRecords = "records"
 // CompareRecords is like Compare, but for the record counts of the users bucket. The reports need not be recent, so it
 // does not report lagging replicas.
 func CompareRecords(reports map[string][]Report) []Difference {
-	out := slices.DeleteFunc(Compare(reports, 0), func(d Difference) bool { return d.Lags })
-	for i := range out {
-		out[i].Stream = stream.Name(stream.Users)
+	differences := slices.DeleteFunc(Compare(reports, 0 /* servers */), func(d Difference) bool { return d.Lags })
+	for i := range differences {
+		differences[i].Stream = stream.Name(stream.Users)
 	}
-	return out
+	return differences
 }
 
 // findLagging returns the index of the replica that is behind all the others, or -1 if there is none. It needs at least
 // two other replicas to compare with.
-func findLagging(seen []replicaSummary) int {
-	return slices.IndexFunc(seen, func(s replicaSummary) bool {
+func findLagging(summaries []replicaSummary) int {
+	return slices.IndexFunc(summaries, func(s replicaSummary) bool {
 		ahead := 0
-		for _, o := range seen {
-			if s.reports == ReportsPerNode && o.reports == ReportsPerNode && s.lastSeq.high < o.lastSeq.low {
+		for _, other := range summaries {
+			if s.reports == ReportsPerNode && other.reports == ReportsPerNode && s.lastSeq.high < other.lastSeq.low {
 				ahead++
 			}
 		}
-		return ahead >= 2 && ahead == len(seen)-1
+		return ahead >= 2 && ahead == len(summaries)-1
 	})
 }
 
 // countRange is a range of counts, including both ends.
 type countRange struct{ low, high uint64 }
 
-func (r *countRange) include(n uint64, first bool) {
-	if first {
+// include widens the range to contain n. If isFirst is set, the range is reset to just n.
+func (r *countRange) include(n uint64, isFirst bool) {
+	if isFirst {
 		r.low = n
 		r.high = n
 	}
@@ -125,32 +129,35 @@ func (r countRange) overlaps(o countRange) bool { return r.low <= o.high && o.lo
 type replicaSummary struct {
 	reports                                   int        // number of reports that contain the stream
 	ignoreCounts                              bool       // only the existence of the stream counts
-	lastSeq, messages, absent                 countRange // absent: sequences without a message between the first and the last message
+	lastSeq, messages, absent                 countRange // absent: the gaps between the first and last message
 	firstSeq                                  countRange
-	isStateRoom, expires, isOverdue, isBehind bool // in any report
+	isStateRoom, expires, isOverdue, isBehind bool // true if so in any report
 }
 
+// summarize returns the ranges of the named stream's counts over one node's newest ReportsPerNode reports.
 func summarize(reports []Report, name string) (s replicaSummary) {
 	for _, r := range reports[len(reports)-ReportsPerNode:] {
 		state, ok := r[name]
 		if !ok {
 			continue
 		}
+
 		absent := uint64(0)
-		// In a state room or a job room the number of absent messages rises and falls with each write, so even
-		// healthy replicas can differ in it.
-		if held := state.LastSeq + 1 - state.FirstSeq; !state.IsStateRoom && state.Messages > 0 && held > state.Messages {
-			absent = held - state.Messages
+		// Count the gaps, except in rooms that remove messages from the middle of the stream. There the number rises
+		// and falls with each write, so even healthy replicas can differ in it.
+		if seqSpan := state.LastSeq + 1 - state.FirstSeq; !state.IsStateRoom && state.Messages > 0 && seqSpan > state.Messages {
+			absent = seqSpan - state.Messages
 		}
-		first := s.reports == 0
-		s.lastSeq.include(state.LastSeq, first)
-		s.firstSeq.include(state.FirstSeq, first)
+
+		isFirst := s.reports == 0
+		s.lastSeq.include(state.LastSeq, isFirst)
+		s.firstSeq.include(state.FirstSeq, isFirst)
 		s.isStateRoom = s.isStateRoom || state.IsStateRoom
 		s.expires = s.expires || state.Expires
 		s.isOverdue = s.isOverdue || state.IsOverdue
 		s.isBehind = s.isBehind || state.IsBehind
-		s.messages.include(state.Messages, first)
-		s.absent.include(absent, first)
+		s.messages.include(state.Messages, isFirst)
+		s.absent.include(absent, isFirst)
 		s.reports++
 	}
 	return s
@@ -165,19 +172,21 @@ const (
 	relationDifferent
 )
 
+// compareSummaries decides whether two replicas of a stream have the same content, judging by their counts over several
+// reports. It returns relationUnknown if a harmless cause could explain a difference.
 func compareSummaries(a, b replicaSummary) relation {
 	switch {
-	case a.reports == 0 && b.reports == 0:
+	case a.reports == 0 && b.reports == 0: // neither node has the stream
 		return relationSame
-	case a.reports == 0 && b.reports == ReportsPerNode, b.reports == 0 && a.reports == ReportsPerNode:
+	case a.reports == 0 && b.reports == ReportsPerNode, b.reports == 0 && a.reports == ReportsPerNode: // only one has it
 		return relationDifferent
 	case a.reports < ReportsPerNode || b.reports < ReportsPerNode || !a.lastSeq.overlaps(b.lastSeq):
-		return relationUnknown // somebody creates or removes the stream, or one replica lags
+		return relationUnknown // the stream is being created or deleted, or one replica lags
 	case a.ignoreCounts, a.messages.overlaps(b.messages) && a.absent.overlaps(b.absent):
 		return relationSame
 	case a.expiresInStepWith(b):
 		return relationSame
-	case a.isBehind, b.isBehind: // it may have missed a removal, or have dropped messages that it will replay
+	case a.isBehind, b.isBehind: // it may have missed a removal, or dropped messages that it will replay
 		return relationUnknown
 	case a.hasYetToExpire(b), b.hasYetToExpire(a):
 		return relationUnknown
@@ -185,8 +194,8 @@ func compareSummaries(a, b replicaSummary) relation {
 	return relationDifferent
 }
 
-// expiresInStepWith reports whether both replicas keep dropping their oldest messages, have reached the same place, and have the
-// same gaps. Their counts then differ only by the moments at which their timers run.
+// expiresInStepWith reports whether both replicas keep dropping their oldest messages, have reached the same position,
+// and have the same gaps. Their counts then differ only because their timers run at different moments.
 func (s replicaSummary) expiresInStepWith(o replicaSummary) bool {
 	bothDrop := s.firstSeq.low < s.firstSeq.high && o.firstSeq.low < o.firstSeq.high
 	return bothDrop && s.expires && !s.isStateRoom && s.firstSeq.overlaps(o.firstSeq) && s.absent.overlaps(o.absent)
@@ -194,41 +203,47 @@ func (s replicaSummary) expiresInStepWith(o replicaSummary) bool {
 
 // hasYetToExpire reports whether s may differ from o only by expired messages, which o has removed and s has not yet.
 func (s replicaSummary) hasYetToExpire(o replicaSummary) bool {
-	if s.messages.high < o.messages.low { // s lacks something
+	if s.messages.high < o.messages.low { // s is the one that is missing something
 		return false
 	}
 	// Expiry removes only the oldest messages, and so explains no gap that o alone has.
 	return s.isOverdue && s.firstSeq.low < o.firstSeq.low && o.absent.low <= s.absent.high
 }
 
-func findDifference(nodes []string, seen []replicaSummary) (d Difference, found bool) {
+// findDifference compares every pair of a stream's replicas, and reports whether any two differ. summaries[i] belongs
+// to nodes[i]. The result blames a node only if the other replicas agree with each other and have more than it does.
+func findDifference(nodes []string, summaries []replicaSummary) (difference Difference, found bool) {
 	differs := make([]int, len(nodes))
 	agrees := make([]int, len(nodes))
 	for i := range nodes {
 		for j := range nodes {
 			switch {
 			case i == j:
-			case compareSummaries(seen[i], seen[j]) == relationDifferent:
+			case compareSummaries(summaries[i], summaries[j]) == relationDifferent:
 				differs[i]++
 				found = true
-			case compareSummaries(seen[i], seen[j]) == relationSame:
+			case compareSummaries(summaries[i], summaries[j]) == relationSame:
 				agrees[i]++
 			}
 		}
 	}
+
 	if !found {
-		return d, false
+		return difference, false
 	}
+
+	// Describe every replica, and look for the odd one out.
 	for i, node := range nodes {
-		if d.Found != "" {
-			d.Found += ", "
+		if difference.Found != "" {
+			difference.Found += ", "
 		}
-		d.Found += node + " holds " + seen[i].String()
-		if agrees[i] == 0 && differs[i] > 1 && slices.Max(agrees) > 0 && seen[i].hasLessThan(seen[(i+1)%len(seen)]) {
-			d.Node = node
+		difference.Found += node + " holds " + summaries[i].String()
+		if agrees[i] == 0 && differs[i] > 1 && slices.Max(agrees) > 0 &&
+			summaries[i].hasLessThan(summaries[(i+1)%len(summaries)]) {
+			difference.Node = node
 		}
 	}
-	return d, true
+	return difference, true
 }
 
 // hasLessThan reports whether replica s has fewer messages or more gaps than o, from which it is known to differ. The

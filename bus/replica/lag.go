@@ -11,7 +11,7 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// laggingNodes returns the followers that have not applied all of the leader's log.
+// laggingNodes returns the followers that haven't applied all of the leader's log.
 func laggingNodes(cluster *jetstream.ClusterInfo) (nodes []string) {
 	for _, p := range cluster.Replicas {
 		if !p.Current {
@@ -21,30 +21,33 @@ func laggingNodes(cluster *jetstream.ClusterInfo) (nodes []string) {
 	return nodes
 }
 
-// refreshLagging forgets the nodes that have caught up. From now on, a message that one of them lacks counts as lost.
+// refreshLagging asks the leader which nodes have caught up, and removes them from r.lagging. From then on, a message
+// that one of them is missing counts as lost.
 func (r *replicaReader) refreshLagging(ctx context.Context) {
 	if len(r.lagging) == 0 {
 		return
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, stream.APITimeout)
 	defer cancel()
 	s, err := stream.JetStream(r.nc).Stream(ctx, r.name)
 	if err != nil { // the next pass asks again
 		return
 	}
-	if c := s.CachedInfo().Cluster; c != nil && c.Leader != "" {
-		still := laggingNodes(c)
-		r.lagging = slices.DeleteFunc(r.lagging, func(node string) bool { return !slices.Contains(still, node) })
+
+	if cluster := s.CachedInfo().Cluster; cluster != nil && cluster.Leader != "" {
+		stillLagging := laggingNodes(cluster)
+		r.lagging = slices.DeleteFunc(r.lagging, func(node string) bool { return !slices.Contains(stillLagging, node) })
 	}
 }
 
-// isExplainedByLag reports whether lag explains that only some replicas have the message seq: either the
-// replicas that lack it have not received it yet, or the replicas that have it have not removed it yet. A gap
-// before a replica's end is a loss, even if it lags.
-func (r *replicaReader) isExplainedByLag(seq uint64, has, lacks []*replicaSource) bool {
+// isExplainedByLag reports whether lag explains why only some replicas have message seq. Either the replicas without it
+// haven't received it yet, or those with it haven't removed it yet. A replica that already has a later message has lost
+// this one, even if it lags.
+func (r *replicaReader) isExplainedByLag(seq uint64, withMessage, withoutMessage []*replicaSource) bool {
 	isCurrent := func(src *replicaSource) bool { return !slices.Contains(r.lagging, src.node) }
 	hasLost := func(src *replicaSource) bool { return isCurrent(src) || src.head.Sequence > seq }
-	return !slices.ContainsFunc(lacks, hasLost) || !slices.ContainsFunc(has, isCurrent)
+	return !slices.ContainsFunc(withoutMessage, hasLost) || !slices.ContainsFunc(withMessage, isCurrent)
 }
 
 func (r *replicaReader) markUnexplained(f finding) {
@@ -55,7 +58,7 @@ func (r *replicaReader) markUnexplained(f finding) {
 }
 
 // isPastRetention reports whether a message is older than the stream's maximum age, by the leader's clock. Each replica
-// removes such messages by a timer of its own, which can be a whole retention period late.
+// removes such messages on its own timer, which can be a whole retention period late.
 func (r *replicaReader) isPastRetention(m stream.Message) bool {
 	isKeptForever := strings.EqualFold(m.Header.Get(jetstream.MsgTTLHeader), "never")
 	return r.maxAge > 0 && r.ageOf(m) > r.maxAge && !isKeptForever
@@ -68,14 +71,15 @@ func (r *replicaReader) isPastTTL(m stream.Message) bool {
 	if ttl == "" {
 		return false
 	}
-	life, err := time.ParseDuration(ttl)
+
+	lifetime, err := time.ParseDuration(ttl)
 	if err != nil {
-		life, err = time.ParseDuration(ttl + "s")
+		lifetime, err = time.ParseDuration(ttl + "s")
 	}
-	return err == nil && life > 0 && r.ageOf(m) > life
+	return err == nil && lifetime > 0 && r.ageOf(m) > lifetime
 }
 
 // ageOf returns the age of a message by the leader's clock.
 func (r *replicaReader) ageOf(m stream.Message) time.Duration {
-	return r.startedAt.Add(time.Since(r.askedAt)).Sub(m.At)
+	return r.startedAt.Add(time.Since(r.localStartedAt)).Sub(m.At)
 }

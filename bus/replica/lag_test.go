@@ -29,7 +29,7 @@ func TestMergeTellsLagFromLoss(t *testing.T) {
 		"has an expired one":         {seq, later, nil, 2 * time.Hour, ""},
 		"alone has expired one":      {later, seq, nil, 2 * time.Hour, ""},
 	} {
-		r := replicaReader{sources: map[string]*replicaSource{}, lagging: c.lagging, startedAt: now, askedAt: now, maxAge: time.Hour}
+		r := replicaReader{sources: map[string]*replicaSource{}, lagging: c.lagging, startedAt: now, localStartedAt: now, maxAge: time.Hour}
 		for node, at := range map[string]uint64{"n1": c.others, "n2": c.others, "n3": c.n3} {
 			r.sources[node] = &replicaSource{node: node, head: stream.Message{Sequence: at, At: now.Add(-c.age)}, hasHead: at != ended}
 		}
@@ -103,7 +103,7 @@ func TestExpiredMessagesAreNotCompared(t *testing.T) {
 		{"0", 0, true},
 	} {
 		m := stream.Message{Sequence: 7, At: leadersNow.Add(-time.Minute), Header: nats.Header{"Nats-TTL": {c.ttl}}}
-		r := replicaReader{startedAt: leadersNow, askedAt: time.Now(), maxAge: c.maxAge, sources: map[string]*replicaSource{
+		r := replicaReader{startedAt: leadersNow, localStartedAt: time.Now(), maxAge: c.maxAge, sources: map[string]*replicaSource{
 			"n1": {node: "n1", head: m, hasHead: true}, "n2": {node: "n2"},
 		}}
 		found := map[finding][]uint64{}

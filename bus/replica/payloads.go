@@ -10,26 +10,28 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// The payloads of a room cross the link once: one replica sends them, and the others only their headers. From the first message for
-// which that is not enough, all replicas send them.
+// To save bandwidth, a room's payloads are transferred only once: one replica sends them, and the others send only
+// headers. From the first message for which that isn't enough, all replicas send payloads.
 
-// sharePayload completes the headers that replicas have sent of message seq with the payload from another. It reports false if
-// none has sent a payload that fits them all.
+// sharePayload copies the payload of message seq from the replica that sends payloads to the replicas that sent only
+// its headers. It returns false if that replica doesn't have the message, or if another replica's headers don't match
+// it.
 func (r *replicaReader) sharePayload(seq uint64) bool {
-	whole := r.payloadSource()
-	if whole == nil || !whole.isAt(seq) {
+	full := r.payloadSource()
+	if full == nil || !full.isAt(seq) {
 		return false
 	}
-	headers := withoutPayload(whole.head)
+
+	expected := withoutPayload(full.head)
 	for _, src := range r.sources {
 		if !src.headersOnly || !src.isAt(seq) {
 			continue
 		}
-		if !sameMessage(src.head, headers) {
+		if !sameMessage(src.head, expected) {
 			return false
 		}
-		src.head.Header = whole.head.Header
-		src.head.Data = whole.head.Data
+		src.head.Header = full.head.Header
+		src.head.Data = full.head.Data
 	}
 	return true
 }
@@ -44,7 +46,7 @@ func (r *replicaReader) payloadSource() *replicaSource {
 	return nil
 }
 
-// withoutPayload returns m as a consumer of headers delivers it.
+// withoutPayload returns m as a headers-only consumer would deliver it.
 func withoutPayload(m stream.Message) stream.Message {
 	header := nats.Header{}
 	maps.Copy(header, m.Header)

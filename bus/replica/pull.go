@@ -14,8 +14,9 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// A push consumer sends up to 32 MiB ahead. On a slow link the heartbeats, pings and responses of the whole connection wait behind
-// that, and time out. So rooms, which can be large, are pulled, in batches whose size follows the speed of the link.
+// A push consumer sends up to 32 MiB ahead. On a slow link, the heartbeats, pings and responses of the whole connection
+// wait behind that and time out. So rooms, which can be large, are pulled in batches whose size adapts to the speed of
+// the link.
 
 const (
 	// batchDuration is how long a batch should take to arrive: many round trips, and well below stream.APITimeout.
@@ -26,11 +27,13 @@ const (
 	maxBatchGrowth   = 4
 	maxBatchMessages = 8192
 
-	// silenceTimeout is how long a server may send nothing, although it ends each pull after stream.Heartbeat.
+	// silenceTimeout is how long a server may send nothing, although it should end each pull after stream.Heartbeat.
 	silenceTimeout = 3 * stream.Heartbeat
-	// keepAlivesPerThreshold is how many empty pulls keep a consumer in each inactive threshold, while nobody takes its messages.
+	// keepAlivesPerThreshold is how many empty pulls are sent per inactive threshold, to keep a consumer alive while
+	// its messages aren't being read.
 	keepAlivesPerThreshold = 4
-	// lostTimeout replaces idleTimeout while a replica counts further messages. It has lost them, or is only busy.
+	// lostTimeout replaces idleTimeout while a replica claims to have more messages. It has either lost them, or is
+	// just busy.
 	lostTimeout = 4 * idleTimeout
 )
 
@@ -39,26 +42,30 @@ type puller struct {
 	nc          *nats.Conn
 	consumer    *nats.ConsumerInfo
 	consumerSeq uint64 // of the last message
-	pending     uint64
+	pending     uint64 // how many more messages the server claims to have
 }
 
-// newPuller creates a consumer, which the servers place on any replica.
-func newPuller(ctx context.Context, nc *nats.Conn, name string, start nats.ConsumerConfig) (*puller, error) {
+// newPuller creates a temporary pull consumer on the named stream, starting as config says. The servers place it on any
+// one of the stream's replicas.
+func newPuller(ctx context.Context, nc *nats.Conn, name string, config nats.ConsumerConfig) (*puller, error) {
 	js, err := nc.JetStream()
 	if err != nil {
 		return nil, err
 	}
-	start.AckPolicy = nats.AckNonePolicy
-	start.Replicas = 1
-	start.MemoryStorage = true
-	start.InactiveThreshold = cmp.Or(start.InactiveThreshold, stallTimeout)
-	consumer, err := js.AddConsumer(name, &start, nats.Context(ctx))
+
+	config.AckPolicy = nats.AckNonePolicy
+	config.Replicas = 1
+	config.MemoryStorage = true
+	config.InactiveThreshold = cmp.Or(config.InactiveThreshold, stallTimeout)
+
+	consumer, err := js.AddConsumer(name, &config, nats.Context(ctx))
 	if err != nil {
 		return nil, err
 	}
 	return &puller{nc: nc, consumer: consumer, pending: consumer.NumPending}, nil
 }
 
+// node returns the name of the server whose replica the consumer reads.
 func (p *puller) node() string {
 	if p.consumer.Cluster == nil {
 		return ""
@@ -70,31 +77,36 @@ func (p *puller) subject(verb string) string {
 	return "$JS.API.CONSUMER." + verb + "." + p.consumer.Stream + "." + p.consumer.Name
 }
 
-// deleteConsumer waits for no response, because the consumer expires anyway.
+// deleteConsumer asks the server to delete the consumer. It doesn't wait for a response, because the consumer expires
+// anyway.
 func (p *puller) deleteConsumer() { _ = p.nc.PublishRequest(p.subject("DELETE"), p.nc.NewInbox(), nil) }
 
-// startSource pulls one batch ahead of the source's reader, until the source is stopped.
+// startSource returns a replicaSource that yields the consumer's messages. A goroutine pulls one batch ahead of the
+// reader until the source is stopped.
 func (p *puller) startSource(ctx context.Context) *replicaSource {
 	ctx, cancel := context.WithCancel(ctx)
 	src := &replicaSource{node: p.node(), headersOnly: p.consumer.Config.HeadersOnly}
 	src.head.Pending = p.pending
+
 	batches := make(chan []stream.Message)
-	var end error // set before batches is closed
+	var finalErr error // set before batches is closed
 	go func() {
 		defer close(batches)
-		end = p.sendBatches(ctx, batches)
+		finalErr = p.sendBatches(ctx, batches)
 	}()
+
 	src.stop = func() {
 		cancel()
-		for range batches { // waits for the end of the subscription, because a login may have only a few
+		for range batches { // wait until the goroutine has unsubscribed, because a login may have only a few subscriptions
 		}
 		p.deleteConsumer()
 	}
+
 	var batch []stream.Message
 	src.next = func() (stream.Message, error, bool) {
 		if len(batch) == 0 {
 			if batch = <-batches; batch == nil {
-				return stream.Message{}, end, true
+				return stream.Message{}, finalErr, true
 			}
 		}
 		m := batch[0]
@@ -104,41 +116,48 @@ func (p *puller) startSource(ctx context.Context) *replicaSource {
 	return src
 }
 
-// sendBatches always returns an error, which is errIdle at the end of the replica. It sends no empty batch.
+// sendBatches pulls the replica's messages and sends them to batches, never as an empty batch. It always returns an
+// error, which is errIdle at the end of the replica.
 func (p *puller) sendBatches(ctx context.Context, batches chan<- []stream.Message) error {
-	size := firstBatchBytes
-	var idle time.Duration // counted in pulls, so that one pause of the server or the link cannot end the replica
+	batchBytes := firstBatchBytes
+
+	// Idle time is counted in empty pulls, so that a single pause of the server or the link doesn't look like the end.
+	var idle time.Duration
 	for idle < idleTimeout || (p.pending > 0 && idle < lostTimeout) {
 		began := time.Now()
-		batch, err := p.pull(ctx, maxBatchMessages, size)
+		batch, err := p.pull(ctx, maxBatchMessages, batchBytes)
 		if errors.Is(err, errTooLarge) {
-			batch, err = p.pull(ctx, 1, 0)
+			batch, err = p.pull(ctx, 1, 0 /* no size limit */)
 		}
 		if err != nil {
 			return err
 		}
+
 		if len(batch) == 0 {
 			idle += stream.Heartbeat
-			_ = stream.Pause(ctx, stream.Heartbeat-time.Since(began)) // the next pull returns the error
+			_ = stream.Pause(ctx, stream.Heartbeat-time.Since(began)) // if ctx is canceled, the next pull returns the error
 			continue
 		}
+
 		idle = 0
-		size = nextBatchBytes(size, time.Since(began))
-		if err := p.handOver(ctx, batch, batches); err != nil {
+		batchBytes = nextBatchBytes(batchBytes, time.Since(began))
+		if err := p.deliverBatch(ctx, batch, batches); err != nil {
 			return err
 		}
 	}
 	return errIdle
 }
 
-// nextBatchBytes returns the size that would have taken batchDuration. Readers that share a link delay each other, and so divide it.
+// nextBatchBytes returns the batch size that would have taken batchDuration, given that the last one took this long.
+// Readers that share a link delay each other, and so end up dividing its bandwidth.
 func nextBatchBytes(size int, took time.Duration) int {
 	factor := min(float64(batchDuration)/float64(max(took, 1)), maxBatchGrowth)
 	return min(max(int(factor*float64(size)), minBatchBytes), maxBatchBytes)
 }
 
-// handOver waits until the reader takes the batch, and keeps the consumer meanwhile.
-func (p *puller) handOver(ctx context.Context, batch []stream.Message, batches chan<- []stream.Message) error {
+// deliverBatch waits until the reader takes the batch. Meanwhile it sends empty pulls, so that the server doesn't
+// delete the consumer as inactive.
+func (p *puller) deliverBatch(ctx context.Context, batch []stream.Message, batches chan<- []stream.Message) error {
 	for {
 		select {
 		case batches <- batch:
@@ -146,25 +165,31 @@ func (p *puller) handOver(ctx context.Context, batch []stream.Message, batches c
 		case <-ctx.Done():
 			return context.Cause(ctx)
 		case <-time.After(p.consumer.Config.InactiveThreshold / keepAlivesPerThreshold):
-			_, _ = p.pull(ctx, 1, 1) // no message fits into a byte, and the next pull finds a lasting fault
+			_, _ = p.pull(ctx, 1, 1) // no message fits in one byte, and the next real pull finds any lasting error
 		}
 	}
 }
 
 var errTooLarge = errors.New("the next message is larger than the batch")
 
-// pull returns the next messages within both limits. A maxBytes of 0 is no limit.
+// pull requests the next batch of at most maxMessages and maxBytes, and returns the messages, which may be none. A
+// maxBytes of 0 means no limit. It returns errTooLarge if the next message alone exceeds maxBytes.
 func (p *puller) pull(ctx context.Context, maxMessages, maxBytes int) (batch []stream.Message, err error) {
-	request, err := json.Marshal(map[string]any{"batch": maxMessages, "max_bytes": maxBytes, "no_wait": true, "expires": stream.Heartbeat})
+	request, err := json.Marshal(map[string]any{
+		"batch": maxMessages, "max_bytes": maxBytes, "no_wait": true, "expires": stream.Heartbeat,
+	})
 	if err != nil {
 		return nil, err
 	}
-	inbox := make(chan *nats.Msg, maxMessages+1) // NextMsg would take a stored header "Status: 503" for an error
+
+	// Use a channel, because NextMsg would mistake a stored message with the header "Status: 503" for an error.
+	inbox := make(chan *nats.Msg, maxMessages+1)
 	sub, err := p.nc.ChanSubscribe(p.nc.NewInbox(), inbox)
 	if err != nil {
 		return nil, err
 	}
 	defer func() { _ = sub.Unsubscribe() }()
+
 	err = stream.RetryWithoutResponders(ctx, func() (err error) {
 		if err = p.nc.PublishRequest(p.subject("MSG.NEXT"), sub.Subject, request); err == nil {
 			batch, err = p.receiveBatch(ctx, inbox, maxMessages, maxBytes)
@@ -174,18 +199,23 @@ func (p *puller) pull(ctx context.Context, maxMessages, maxBytes int) (batch []s
 	return batch, err
 }
 
+// receiveBatch collects the response to one pull request, until the batch is full or the server ends it with a status
+// message.
 func (p *puller) receiveBatch(ctx context.Context, inbox <-chan *nats.Msg, maxMessages, maxBytes int) (batch []stream.Message, _ error) {
 	for bytes := 0; ; {
 		msg, err := p.receive(ctx, inbox)
 		if err != nil {
 			return nil, err
 		}
+
+		// Stored messages have an ack subject, and anything else is a status.
 		if isStored := strings.HasPrefix(msg.Reply, "$JS.ACK."); !isStored {
-			if len(batch) > 0 { // the next pull finds a lasting fault
+			if len(batch) > 0 { // if it is a lasting error, the next pull finds it
 				return batch, nil
 			}
 			return nil, statusError(msg.Header)
 		}
+
 		m, err := p.toMessage(msg)
 		if err != nil {
 			return nil, err
@@ -198,10 +228,11 @@ func (p *puller) receiveBatch(ctx context.Context, inbox <-chan *nats.Msg, maxMe
 	}
 }
 
-// statusError explains a pull without messages. It returns nil if there were none to send.
+// statusError converts the status that ended a pull without messages into an error. It returns nil if there just were
+// none to send.
 func statusError(h nats.Header) error {
 	switch status, description := h.Get("Status"), h.Get("Description"); {
-	case status == "404", status == "408":
+	case status == "404", status == "408": // no messages, or the request expired
 		return nil
 	case status == "503":
 		return nats.ErrNoResponders
@@ -212,11 +243,13 @@ func statusError(h nats.Header) error {
 	}
 }
 
-// receive tells a silent replica from a full link by a ping, whose response waits in the same queue as the messages.
+// receive waits for the next message on inbox, and fails if the replica stays silent. To tell a silent replica from a
+// congested link, it sends one ping, whose response waits in the same queue as the messages, and then waits once more.
 func (p *puller) receive(ctx context.Context, inbox <-chan *nats.Msg) (*nats.Msg, error) {
 	if len(inbox) > 0 { // saves a timer
 		return <-inbox, nil
 	}
+
 	for hasPinged := false; ; hasPinged = true {
 		select {
 		case msg := <-inbox:
@@ -237,19 +270,23 @@ func (p *puller) ping(ctx context.Context) error {
 	return p.nc.FlushWithContext(ctx)
 }
 
+// toMessage converts a delivered NATS message into a stream.Message, and updates the puller's position. It fails if the
+// message didn't come from JetStream, or if a delivery was missed.
 func (p *puller) toMessage(msg *nats.Msg) (stream.Message, error) {
-	md, err := msg.Metadata()
+	metadata, err := msg.Metadata()
 	if err != nil {
 		return stream.Message{}, fmt.Errorf("%w: %w", stream.ErrForeign, err)
 	}
-	if p.consumerSeq++; md.Sequence.Consumer != p.consumerSeq {
-		return stream.Message{}, fmt.Errorf("gap before consumer sequence %d, want %d", md.Sequence.Consumer, p.consumerSeq)
+	if p.consumerSeq++; metadata.Sequence.Consumer != p.consumerSeq {
+		return stream.Message{}, fmt.Errorf("gap before consumer sequence %d, want %d", metadata.Sequence.Consumer, p.consumerSeq)
 	}
-	p.pending = md.NumPending
+
+	p.pending = metadata.NumPending
 	if msg.Data == nil {
 		msg.Data = []byte{}
 	}
 	return stream.Message{
-		Subject: msg.Subject, Sequence: md.Sequence.Stream, At: md.Timestamp, Header: msg.Header, Data: msg.Data, Pending: md.NumPending,
+		Subject: msg.Subject, Sequence: metadata.Sequence.Stream, At: metadata.Timestamp,
+		Header: msg.Header, Data: msg.Data, Pending: metadata.NumPending,
 	}, nil
 }

@@ -10,20 +10,24 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// This file reads replicas for a login that may not pull: a node's key for the control-plane state, and a login to an application
-// account. No permission can tell the pulls of a comparison from those that would take the messages of a program's consumer.
+// This file reads replicas for logins that may not use pull consumers: a node's key for the control-plane state, and a
+// login to an application account. No permission could allow the pulls of a comparison without also allowing those that
+// take messages from an application's consumer.
 //
-// Without payloads, a push consumer's full window has some 300,000 messages. A few such consumers overrun both the client and the
-// server's limit for its connection. So a comparison takes only the first window of each consumer, and then creates the next.
+// Without payloads, a push consumer's full flow-control window holds some 300,000 messages. A few such consumers
+// overrun both the client and the server's limit for its connection. So a comparison reads only the first window of
+// each consumer, and then creates the next one.
 
-// openPushed tries to open the replicas of these nodes through push consumers.
+// openPushed tries to open a push consumer on each of the given nodes' replicas, starting at sequence from, and adds
+// them to r.sources. A consumer may land on a different node, and is closed if that replica is already open.
 func (r *replicaReader) openPushed(ctx context.Context, from uint64, nodes []string) error {
-	readers, err := openAtOnce(ctx, len(nodes), func(ctx context.Context, i int) (*stream.Reader, error) {
+	readers, err := openConcurrently(ctx, len(nodes), func(ctx context.Context, i int) (*stream.Reader, error) {
 		return stream.Open(ctx, r.nc, r.name, nodes[i], r.consumerConfig(from))
 	})
+
 	for _, reader := range readers {
 		if r.sources[reader.Node] == nil {
-			reader.EndsWithWindow = r.callback == nil
+			reader.EndsWithWindow = r.callback == nil // without payloads, a larger window would overrun the connection
 			r.sources[reader.Node] = newPushedSource(ctx, reader)
 		} else {
 			reader.Close()
@@ -32,10 +36,13 @@ func (r *replicaReader) openPushed(ctx context.Context, from uint64, nodes []str
 	return err
 }
 
+// newPushedSource wraps a push consumer's reader as a replicaSource, which ends with errIdle after idleTimeout without
+// messages.
 func newPushedSource(ctx context.Context, reader *stream.Reader) *replicaSource {
 	next, stop := iter.Pull2(reader.Messages(ctx))
 	src := &replicaSource{node: reader.Node, next: next, stop: func() { stop(); reader.Close() }}
 	src.head.Pending = reader.Pending
+
 	reader.Idle = func(waited time.Duration) error {
 		if waited > idleTimeout {
 			return errIdle
@@ -45,7 +52,8 @@ func newPushedSource(ctx context.Context, reader *stream.Reader) *replicaSource 
 	return src
 }
 
-// openNextWindow opens the replica of a node again. It waits longer than openSources, because that replica has just been sending.
+// openNextWindow reopens a node's replica at sequence from, after its push consumer has delivered one flow-control
+// window. It retries for longer than openSources waits for a third replica, because this one has just been responding.
 func (r *replicaReader) openNextWindow(ctx context.Context, from uint64, node string) error {
 	for began := time.Now(); ; {
 		err := r.openPushed(ctx, from, []string{node})

@@ -22,10 +22,10 @@ const (
 	// stallTimeout is how long a read may go without progress before it fails. It is long enough for two leader elections.
 	stallTimeout  = 20 * time.Second
 	retryInterval = 250 * time.Millisecond
-	// reopenTimeout is how long a read reopens replicas that fail again before they deliver a message.
+	// reopenTimeout is how long a read keeps reopening replicas that fail again before they deliver a message.
 	reopenTimeout = 3 * stallTimeout
-	// thirdReplicaTimeout is how long a read waits for a third replica while two are available. On a busy machine a healthy
-	// replica can take longer.
+	// thirdReplicaTimeout is how long a read waits for a third replica while two are available. On a busy host a
+	// healthy replica can take longer.
 	thirdReplicaTimeout = 3 * time.Second
 	// confirmPeriod is how long a difference between replicas must persist before it is reported. Replicas drop expired
 	// messages with a delay and by their own clocks, which may differ by stream.ClockTolerance.
@@ -47,7 +47,7 @@ type Comparison struct {
 	Stream string `json:"stream"`
 	stream.Extent
 	Nodes       []string     `json:"nodes"`   // nodes whose replicas were read from the start to the end
-	Missing     []string     `json:"missing"` // the other nodes that should have a replica. Slow ones too, so this proves no loss
+	Missing     []string     `json:"missing"` // the other nodes that should have a replica, including slow ones, so it doesn't imply a loss
 	Differences []Difference `json:"differences"`
 
 	// Gaps lists the sequence ranges after the first message for which no replica has a message, up to maxGaps of them.
@@ -56,13 +56,13 @@ type Comparison struct {
 	// Lost is set by the caller: a description of the unexplained gaps, or "".
 	Lost string `json:"lost,omitempty"`
 
-	differing part // contains all Differences
+	differing seqRange // covers all Differences
 }
 
-// part is a range of a stream, including both ends. The zero value is the whole stream.
-type part struct {
+// seqRange is an inclusive range of sequence numbers. The zero value is the whole stream.
+type seqRange struct {
 	from uint64
-	to   uint64 // 0: the end
+	to   uint64 // 0 means the end of the stream
 }
 
 // Read calls each with the messages of a stream, oldest first, up to the newest one at the time of the call. It compares
@@ -79,29 +79,34 @@ type part struct {
 // the stream is confirmed not to exist. If each returns an error, Read stops and returns it unchanged.
 func Read(ctx context.Context, nc *nats.Conn, name string, each func(stream.Message) error) (Comparison, error) {
 	isRoomCopy := each != nil && strings.HasPrefix(name, bus.RoomStream(""))
-	r := &replicaReader{nc: nc, name: name, callback: each, compareAll: true, mayPull: isRoomCopy, sharesPayloads: isRoomCopy}
-	return r.compare(ctx, part{})
+	r := &replicaReader{
+		nc: nc, name: name, callback: each, compareAll: true, mayPull: isRoomCopy, sharesPayloads: isRoomCopy,
+	}
+	return r.compare(ctx, seqRange{})
 }
 
 // CheckOptions are the options of [Check].
 type CheckOptions struct {
-	// MayPull says that the connection may publish on $JS.API.CONSUMER.MSG.NEXT. Check then follows the speed of the link. Otherwise
-	// it creates a consumer for every 2 MiB of each replica's headers.
+	// MayPull means that the connection may publish on $JS.API.CONSUMER.MSG.NEXT. Check then adapts to the speed of the
+	// link. Otherwise it creates a consumer for every 2 MiB of each replica's headers.
 	MayPull bool
 	// OnProgress, if not nil, is called from time to time with the number of messages that were compared since its last call.
 	OnProgress func(messages int)
 }
 
-// Check is [Read] without a callback: it only compares. It needs no deadline, because it fails when it stops advancing.
+// Check is like [Read] without a callback: it only compares the replicas. It needs no deadline, because it fails when
+// it stops making progress.
 func Check(ctx context.Context, nc *nats.Conn, name string, o CheckOptions) (Comparison, error) {
-	return newChecker(nc, name, o).compare(ctx, part{})
+	return newChecker(nc, name, o).compare(ctx, seqRange{})
 }
 
-// Recheck returns what another [Check] of the same stream would, and saves the time for the part in which all replicas have agreed.
+// Recheck repeats a [Check] whose result was first. To save time, it reads only the range in which the replicas
+// differed, unless a node was missing from the first check.
 func Recheck(ctx context.Context, nc *nats.Conn, first Comparison, o CheckOptions) (Comparison, error) {
 	if len(first.Missing) > 0 {
 		return Check(ctx, nc, first.Stream, o)
 	}
+
 	second, err := newChecker(nc, first.Stream, o).compare(ctx, first.differing)
 	second.Extent = first.Extent
 	second.Gaps = first.Gaps
@@ -112,101 +117,118 @@ func newChecker(nc *nats.Conn, name string, o CheckOptions) *replicaReader {
 	return &replicaReader{nc: nc, name: name, compareAll: true, mayPull: o.MayPull, onProgress: o.OnProgress}
 }
 
-func (r *replicaReader) compare(ctx context.Context, only part) (Comparison, error) {
-	out := Comparison{Stream: r.name, Nodes: []string{}, Missing: []string{}, Differences: []Difference{}}
+// compare reads the given range from all replicas, passing the messages to r.callback if there is one, and returns how
+// the replicas differ. It reads any differing range again, and reports only the differences that persist.
+func (r *replicaReader) compare(ctx context.Context, within seqRange) (Comparison, error) {
+	result := Comparison{Stream: r.name, Nodes: []string{}, Missing: []string{}, Differences: []Difference{}}
 	if err := r.loadStreamInfo(ctx); err != nil {
-		return out, err
+		return result, err
 	}
-	out.LastSeq = r.lastSeq
-	found, err := r.readAll(ctx, max(only.from, 1), only.to)
-	out.Messages = r.messages
-	out.FirstSeq = r.firstSeq
-	out.LastSeq = max(out.LastSeq, r.newestSeq)
-	if out.Messages == 0 {
-		out.FirstSeq = out.LastSeq + 1
+
+	result.LastSeq = r.lastSeq
+	findings, err := r.readAll(ctx, max(within.from, 1), within.to)
+	result.Messages = r.messages
+	result.FirstSeq = r.firstSeq
+	result.LastSeq = max(result.LastSeq, r.newestSeq)
+	if result.Messages == 0 {
+		result.FirstSeq = result.LastSeq + 1
 	}
-	r.addGapBefore(out.LastSeq + 1)
-	out.Gaps = r.gaps
-	out.Nodes = slices.Sorted(slices.Values(slices.Concat(r.nodes, r.offline)))
-	out.keepNodes(r.endPass())
+	r.addGapBefore(result.LastSeq + 1)
+	result.Gaps = r.gaps
+	result.Nodes = slices.Sorted(slices.Values(slices.Concat(r.nodes, r.offline)))
+	result.keepNodes(r.endPass())
 	if err != nil {
-		return out, err
+		return result, err
 	}
+
+	// The remaining passes only compare, so they need no payloads.
 	r.callback = nil
 	r.sharesPayloads = false
-	for len(found) > 0 {
-		unrecorded := firstUnrecorded(found)
-		if err := r.confirm(ctx, found, &out); err != nil || unrecorded == 0 {
-			return out, err
+	for len(findings) > 0 {
+		// The number of recorded sequences is limited, so there may be more differences from unrecorded onwards.
+		unrecorded := firstUnrecorded(findings)
+		if err := r.confirm(ctx, findings, &result); err != nil || unrecorded == 0 {
+			return result, err
 		}
-		if len(out.Differences) > 0 {
-			out.differing = part{from: min(out.differing.from, unrecorded)}
-			return out, nil
+
+		// A difference is confirmed. Extend the range for Recheck to the end of the stream, to cover the unrecorded
+		// part.
+		if len(result.Differences) > 0 {
+			result.differing = seqRange{from: min(result.differing.from, unrecorded)}
+			return result, nil
 		}
-		// The differences that were recorded have passed. They may have crowded out one that lasts.
-		found, err = r.readPass(ctx, unrecorded, cmp.Or(only.to, out.LastSeq))
-		out.keepNodes(r.endPass())
+		// The recorded differences were temporary, but they may have crowded out a lasting one. Read the rest again.
+		findings, err = r.readPass(ctx, unrecorded, cmp.Or(within.to, result.LastSeq))
+		result.keepNodes(r.endPass())
 		if err != nil {
-			return out, err
+			return result, err
 		}
 	}
-	return out, nil
+	return result, nil
 }
 
-// keepNodes moves all nodes but those that were read from c.Nodes to c.Missing.
-func (c *Comparison) keepNodes(read []string) {
+// keepNodes moves the nodes that aren't in readNodes from c.Nodes to c.Missing.
+func (c *Comparison) keepNodes(readNodes []string) {
 	kept := []string{}
 	for _, node := range c.Nodes {
-		if slices.Contains(read, node) {
+		if slices.Contains(readNodes, node) {
 			kept = append(kept, node)
 		} else {
 			c.Missing = append(c.Missing, node)
 		}
 	}
+
 	c.Nodes = kept
 	slices.Sort(c.Missing)
 }
 
-// endPass closes the replicas, and returns the nodes of those that were read without leaving out a part.
+// endPass closes the replicas, and returns the nodes whose replica was read without skipping any part.
 func (r *replicaReader) endPass() []string {
-	read := slices.DeleteFunc(slices.Collect(maps.Keys(r.sources)), func(node string) bool { return r.skipped[node] })
+	readNodes := slices.DeleteFunc(slices.Collect(maps.Keys(r.sources)), func(node string) bool { return r.skipped[node] })
 	r.close()
 	r.skipped = nil
-	return read
+	return readNodes
 }
 
-// confirm compares the differing part again before a node is reported, and notes in out the differences that last. A node that
-// cannot be read again becomes missing.
-func (r *replicaReader) confirm(ctx context.Context, found map[finding][]uint64, out *Comparison) error {
-	var unexplained map[finding]bool // none without a confirmation, because healthy replicas of a busy stream differ in a single pass
-	var read []string
+// confirm re-reads the range that contains the findings for confirmPeriod, and stores the differences that persist in
+// result. If the replicas can't all be read again within stallTimeout, the unreadable nodes are moved to
+// result.Missing.
+func (r *replicaReader) confirm(ctx context.Context, findings map[finding][]uint64, result *Comparison) error {
+	// Until a pass confirms them, all findings are put down to lag, because healthy replicas of a busy stream differ in
+	// a single pass.
+	var unexplained map[finding]bool
+	var readNodes []string
 	period, isConfirmed := stallTimeout, false
+
 	for begun := time.Now(); time.Since(begun) < period; {
-		from, to := findingRange(found)
+		from, to := findingRange(findings)
 		r.refreshLagging(ctx)
 		r.unexplained = nil
-		again, err := r.readPass(ctx, from, to)
-		read = r.endPass()
+		newFindings, err := r.readPass(ctx, from, to)
+		readNodes = r.endPass()
 		if err != nil {
 			return err
 		}
-		if len(read) >= len(out.Nodes) { // fewer replicas cannot show which one is wrong
-			found = commonFindings(found, again)
+
+		if len(readNodes) >= len(result.Nodes) { // with fewer replicas, a pass can't show which one is wrong
+			findings = commonFindings(findings, newFindings)
 			unexplained = r.unexplained
 			period, isConfirmed = confirmPeriod, true
 		}
-		if len(found) == 0 {
+
+		if len(findings) == 0 {
 			break
 		}
 		if err := stream.Pause(ctx, 2*retryInterval); err != nil {
-			return r.unavailable(err)
+			return r.unavailableError(err)
 		}
 	}
+
 	if !isConfirmed {
-		out.keepNodes(read)
+		result.keepNodes(readNodes)
 	}
-	out.Differences = toDifferences(r.name, found, unexplained)
-	out.differing.from, out.differing.to = findingRange(found)
+	result.Differences = toDifferences(r.name, findings, unexplained)
+	result.differing.from, result.differing.to = findingRange(findings)
 	return nil
 }
 
@@ -215,7 +237,7 @@ func (r *replicaReader) confirm(ctx context.Context, found map[finding][]uint64,
 // message of the same subject may come first. It reports no differences. Its
 // errors are those of Read.
 func ReadLastPerSubject(ctx context.Context, nc *nats.Conn, name, filter string, each func(stream.Message) error) error {
-	return collect(ctx, &replicaReader{nc: nc, name: name, filter: filter, callback: each}, 1, 0)
+	return collect(ctx, &replicaReader{nc: nc, name: name, filter: filter, callback: each}, 1, 0 /* to the end */)
 }
 
 // ReadRange calls each for the messages with sequence numbers in [from, to], oldest first. It takes each message from any
@@ -229,27 +251,30 @@ func ReadRange(ctx context.Context, nc *nats.Conn, name string, from, to uint64,
 // only one more request, because the leader counts each subject's messages in memory, including those lost from its disk.
 // Errors have the code bus.Unavailable.
 func Last(ctx context.Context, nc *nats.Conn, name, filter string) (*stream.Message, error) {
-	unread := func(err error) error {
+	unavailable := func(err error) error {
 		return bus.E(bus.Unavailable, "stream %s cannot be read: %w", name, err).WithHint("unibusctl cluster status")
 	}
+
 	js := stream.JetStream(nc)
 	s, err := js.Stream(ctx, name)
 	if err != nil {
-		return nil, unread(err)
+		return nil, unavailable(err)
 	}
+
 	info, err := s.Info(ctx, jetstream.WithSubjectFilter(filter))
 	if err != nil || len(info.State.Subjects) == 0 {
 		if err != nil {
-			err = unread(err)
+			err = unavailable(err)
 		}
 		return nil, err
 	}
-	var out *stream.Message
-	err = ReadLastPerSubject(ctx, nc, name, filter, func(m stream.Message) error { out = &m; return nil })
-	if err == nil && out == nil {
-		err = unread(errors.New("the leader counts a message that no node can read"))
+
+	var last *stream.Message
+	err = ReadLastPerSubject(ctx, nc, name, filter, func(m stream.Message) error { last = &m; return nil })
+	if err == nil && last == nil {
+		err = unavailable(errors.New("the leader counts a message that no node can read"))
 	}
-	return out, err
+	return last, err
 }
 
 // ReadLeaderless calls each for the messages of a stream that has no leader, merging the replicas. last maps each
@@ -258,9 +283,11 @@ func ReadLeaderless(ctx context.Context, nc *nats.Conn, name string, last map[st
 	r := &replicaReader{nc: nc, name: name, callback: each, startedAt: time.Now(), leaderless: true}
 	r.nodes = slices.SortedFunc(maps.Keys(last), func(a, b string) int { return cmp.Compare(last[b], last[a]) })
 	r.lastSeq = last[r.nodes[0]]
-	return collect(ctx, r, 1, 0)
+	return collect(ctx, r, 1, 0 /* to the end */)
 }
 
+// collect reads the sequence numbers in [from, to] with r, and ignores any differences between the replicas. A to of 0
+// means the end of the stream.
 func collect(ctx context.Context, r *replicaReader, from, to uint64) error {
 	defer r.close()
 	if err := r.loadStreamInfo(ctx); err != nil {
@@ -280,21 +307,21 @@ type replicaReader struct {
 	mayPull    bool // the login may use pull consumers
 	onProgress func(messages int)
 
-	compareAll bool // all replicas are compared, so a failed one is reopened
-	leaderless bool
-	nodes      []string      // running nodes with a replica: the leader first, or without a leader the one with the newest message
-	offline    []string      // nodes with a replica that are offline
-	lastSeq    uint64        // the leader's newest sequence at the start
-	startedAt  time.Time     // time of the start, by the leader's clock
-	askedAt    time.Time     // the same, by the local clock
-	maxAge     time.Duration // of the stream's messages; 0: they do not expire
-	lagging    []string      // nodes that the leader has reported as not current in each of its responses
+	compareAll     bool // all replicas are compared, so a failed one is reopened
+	leaderless     bool
+	nodes          []string      // running nodes with a replica: the leader first, or without a leader the one with the newest message
+	offline        []string      // nodes with a replica that are offline
+	lastSeq        uint64        // the leader's newest sequence at the start
+	startedAt      time.Time     // time of the start, by the leader's clock
+	localStartedAt time.Time     // the same, by the local clock
+	maxAge         time.Duration // of the stream's messages; 0: they do not expire
+	lagging        []string      // nodes that the leader has reported as not current in each of its responses
 
 	consumerLimits jetstream.StreamConsumerLimits
 	sharesPayloads bool // only one replica sends the payloads
 
-	unexplained map[finding]bool // the findings that lag does not explain
-	hasSeenLive bool             // a message that has not expired was read
+	unexplained      map[finding]bool // the findings that lag does not explain
+	hasSeenUnexpired bool
 
 	sources                       map[string]*replicaSource // open replicas by node
 	skipped                       map[string]bool           // nodes whose replica was not open when a message was merged
@@ -304,68 +331,72 @@ type replicaReader struct {
 	gaps                          [][2]uint64
 }
 
-func (r *replicaReader) unavailable(err error) error {
+func (r *replicaReader) unavailableError(err error) error {
 	return bus.E(bus.Unavailable, "stream %s cannot be read: %w", r.name, err).WithHint("unibusctl cluster status")
 }
 
-// loadStreamInfo fetches the stream's last sequence and replica nodes from its leader. It retries until the leader has an
-// online, current follower, because an isolated leader cannot be trusted.
+// loadStreamInfo fetches the stream's last sequence number, limits and replica nodes from its leader. It retries for up
+// to stallTimeout until the leader has an online, current follower, because an isolated leader can't be trusted.
 func (r *replicaReader) loadStreamInfo(ctx context.Context) error {
 	if r.leaderless {
 		return nil
 	}
+
 	js := stream.JetStream(r.nc)
 	for deadline := time.Now().Add(stallTimeout); ; {
-		actx, cancel := context.WithTimeout(ctx, stream.APITimeout)
-		s, err := stream.Find(actx, js, r.name)
+		attemptCtx, cancel := context.WithTimeout(ctx, stream.APITimeout)
+		s, err := stream.Find(attemptCtx, js, r.name)
 		cancel()
 		if errors.Is(err, jetstream.ErrStreamNotFound) {
 			return bus.E(bus.NotFound, "stream %s does not exist: %w", r.name, err)
 		}
+
 		if err == nil {
 			info := s.CachedInfo()
 			r.nodes = nil
 			r.offline = nil
 			r.lastSeq = info.State.LastSeq
 			r.startedAt = info.TimeStamp
-			r.askedAt = time.Now()
+			r.localStartedAt = time.Now()
 			r.maxAge = info.Config.MaxAge
 			r.consumerLimits = info.Config.ConsumerLimits
-			if c := info.Cluster; c != nil && c.Leader != "" {
-				r.lagging = laggingNodes(c)
-				r.nodes = []string{c.Leader}
-				follows := len(c.Replicas) == 0
-				for _, p := range c.Replicas {
-					follows = follows || (p.Current && !p.Offline)
+
+			if cluster := info.Cluster; cluster != nil && cluster.Leader != "" {
+				r.lagging = laggingNodes(cluster)
+				r.nodes = []string{cluster.Leader}
+				hasCurrentFollower := len(cluster.Replicas) == 0 // a stream with one replica needs none
+				for _, p := range cluster.Replicas {
+					hasCurrentFollower = hasCurrentFollower || (p.Current && !p.Offline)
 					if p.Offline {
 						r.offline = append(r.offline, p.Name)
 					} else {
 						r.nodes = append(r.nodes, p.Name)
 					}
 				}
-				if follows {
+				if hasCurrentFollower {
 					return nil
 				}
 			}
 			err = errors.New("its leader reaches no other replica")
 		}
+
 		if time.Now().After(deadline) || r.nc.IsClosed() {
-			return r.unavailable(err)
+			return r.unavailableError(err)
 		}
-		if ended := stream.Pause(ctx, retryInterval); ended != nil {
-			return r.unavailable(fmt.Errorf("%w: %w", err, ended))
+		if ctxErr := stream.Pause(ctx, retryInterval); ctxErr != nil {
+			return r.unavailableError(fmt.Errorf("%w: %w", err, ctxErr))
 		}
 	}
 }
 
-// peekNextMessage reads the replica's next message into src.head, unless one is already there. It sets src.done at the end of the
-// replica, or beyond the sequence to if that is not 0.
+// peekNextMessage reads the replica's next message into src.head, unless one is already waiting there. It sets src.done
+// at the end of the replica, or after sequence number to, unless to is 0.
 func (r *replicaReader) peekNextMessage(src *replicaSource, to uint64) error {
 	if src.hasHead || src.done {
 		return nil
 	}
-	// The message with the newest sequence may have been removed. The leader knows:
-	// its replica ends with the newest existing message.
+	// The message with the newest sequence number may have been removed. The leader's replica (r.nodes[0]) ends with
+	// the newest existing message, so lower the target when it has no more.
 	if src.head.Pending == 0 && src.node == r.nodes[0] {
 		r.lastSeq = min(r.lastSeq, src.head.Sequence)
 	}
@@ -375,6 +406,7 @@ func (r *replicaReader) peekNextMessage(src *replicaSource, to uint64) error {
 		src.done = true
 		return nil
 	}
+
 	m, err, ok := src.next()
 	switch {
 	case errors.Is(err, errIdle) || !ok:
@@ -383,10 +415,9 @@ func (r *replicaReader) peekNextMessage(src *replicaSource, to uint64) error {
 	case err != nil:
 		return err
 	}
-	// Some message may be newer than the leader's newest one. If it was stored before
-	// the leader was asked, the leader has lost it, so it counts. If it was stored
-	// later, it does not count, except if only the newest message of each subject is
-	// read: then it stands for the message that it replaced.
+	// A replica may have a message that is newer than the leader's newest. If it was stored before the read began, the
+	// leader has lost it, so include it. If it was stored later, stop, unless only the last message of each subject is
+	// being read. In that case it stands in for the message that it replaced.
 	storedLater := r.filter == "" && m.Sequence > r.lastSeq && m.At.After(r.startedAt)
 	beyondLimit := to > 0 && m.Sequence > to
 	src.done = storedLater || beyondLimit
@@ -395,38 +426,44 @@ func (r *replicaReader) peekNextMessage(src *replicaSource, to uint64) error {
 	return nil
 }
 
-// finding is one kind of difference between replicas. node and holder are those of Difference.
+// finding is one kind of difference between replicas. node and holder have the same meaning as in Difference.
 type finding struct{ node, holder, description string }
 
 // maxLeaderRetries is how many successive leader failures one read tolerates.
 const maxLeaderRetries = 3
 
-// readAll reads to the end of the stream. Only the leader is sure to have the most recently acknowledged messages. If it
-// fails before any replica has delivered the newest message, the read continues with the next leader.
+// readAll reads the sequence numbers in [from, to] from all replicas, and returns the differences, each with the
+// sequence numbers that it affects. A to of 0 means the end of the stream.
+//
+// Only the leader is sure to have the most recently acknowledged messages. If it fails before any replica has delivered
+// the newest message, the read continues with the next leader.
 func (r *replicaReader) readAll(ctx context.Context, from, to uint64) (map[finding][]uint64, error) {
-	found := map[finding][]uint64{}
+	findings := map[finding][]uint64{}
 	for try := 0; ; try++ {
-		more, err := r.readPass(ctx, from, to)
-		for f, seqs := range more {
-			found[f] = append(found[f], seqs...)
+		passFindings, err := r.readPass(ctx, from, to)
+		for f, seqs := range passFindings {
+			findings[f] = append(findings[f], seqs...)
 		}
+
 		last := r.lastSeq
 		if to > 0 {
 			last = min(last, to)
 		}
 		switch {
-		case err != nil || r.sources[r.nodes[0]] != nil || r.newestSeq >= last:
-			return found, err
+		case err != nil || r.sources[r.nodes[0]] != nil || r.newestSeq >= last: // r.nodes[0] is the leader
+			return findings, err
 		case try == maxLeaderRetries:
-			return found, r.unavailable(fmt.Errorf("node %s has the newest message and does not answer", r.nodes[0]))
+			return findings, r.unavailableError(fmt.Errorf("node %s has the newest message and does not answer", r.nodes[0]))
 		}
+
+		// Continue after the last message. A read of each subject's last message can't be resumed, so it starts over.
 		r.close()
 		from = max(from, r.newestSeq+1)
 		if r.filter != "" {
 			from = 1
 		}
 		if err := r.loadStreamInfo(ctx); err != nil {
-			return found, err
+			return findings, err
 		}
 	}
 }
@@ -434,40 +471,46 @@ func (r *replicaReader) readAll(ctx context.Context, from, to uint64) (map[findi
 // readPass merges the messages with sequences in [from, to] from all replicas, and passes them to the callback. A to of 0
 // means the end of the stream. It returns each difference found, with the first sequences that it affects.
 func (r *replicaReader) readPass(ctx context.Context, from, to uint64) (map[finding][]uint64, error) {
-	found := map[finding][]uint64{}
+	findings := map[finding][]uint64{}
 	r.sources = map[string]*replicaSource{}
 	if err := r.openSources(ctx, from); err != nil {
 		return nil, err
 	}
+
 	for {
-		next, err := r.nextSeq(ctx, from, to)
-		if err != nil || next == 0 {
-			return found, err
+		seq, err := r.nextSeq(ctx, from, to)
+		if err != nil || seq == 0 {
+			return findings, err
 		}
-		if r.sharesPayloads && !r.sharePayload(next) {
+
+		// If one replica's payload doesn't do for all of them, reopen them so that each sends its own.
+		if r.sharesPayloads && !r.sharePayload(seq) {
 			r.sharesPayloads = false
 			r.close()
 			r.sources = map[string]*replicaSource{}
 			if err := r.openSources(ctx, from); err != nil {
-				return found, err
+				return findings, err
 			}
 			continue
 		}
+
 		r.markSkipped(r.nodes)
 		r.markSkipped(r.offline)
-		m := r.mergeAt(next, found)
+		m := r.mergeAt(seq, findings)
 		if r.callback != nil {
 			if err := r.callback(m); err != nil {
 				return nil, err
 			}
 		}
+
 		r.countMessage(m)
 		r.reopened = 0
-		from = next + 1
+		from = seq + 1
 	}
 }
 
-// markSkipped notes those of nodes whose replica is not open. If it is opened later, it still has not been compared in full.
+// markSkipped records which of the nodes have no open replica at the moment. Even if it is opened later, such a replica
+// hasn't been compared in full.
 func (r *replicaReader) markSkipped(nodes []string) {
 	for _, node := range nodes {
 		if r.sources[node] != nil {
@@ -481,42 +524,45 @@ func (r *replicaReader) markSkipped(nodes []string) {
 }
 
 // nextSeq returns the lowest unread sequence number on any replica, or 0 if all are exhausted. A replica that fails or
-// stalls is dropped. It is reopened if all replicas must be compared, or if fewer than two remain.
+// stalls is dropped. It is reopened, at sequence from, if all replicas must be compared or if fewer than two remain.
 func (r *replicaReader) nextSeq(ctx context.Context, from, to uint64) (uint64, error) {
 	for {
-		low := uint64(0)
-		broken := error(nil)
+		lowest := uint64(0)
+		replicaErr := error(nil)
 		for _, node := range r.nodes {
 			if r.sources[node] == nil {
 				continue
 			}
 			if src, err := r.peekOrDrop(ctx, node, from, to); err != nil {
-				broken = err
-			} else if src.hasHead && (low == 0 || src.head.Sequence < low) {
-				low = src.head.Sequence
+				replicaErr = err
+			} else if src.hasHead && (lowest == 0 || src.head.Sequence < lowest) {
+				lowest = src.head.Sequence
 			}
 		}
+
 		switch {
-		case broken == nil:
-			return low, nil
+		case replicaErr == nil:
+			return lowest, nil
 		case ctx.Err() != nil:
-			return 0, r.unavailable(ctx.Err())
+			return 0, r.unavailableError(ctx.Err())
 		case r.nc.IsClosed():
-			return 0, r.unavailable(nats.ErrConnectionClosed)
+			return 0, r.unavailableError(nats.ErrConnectionClosed)
 		case r.reopened > 0 && len(r.sources) < 2 && time.Since(r.firstReopenedAt) > reopenTimeout:
-			return 0, r.unavailable(fmt.Errorf("no progress at sequence %d: %w", from, broken))
+			return 0, r.unavailableError(fmt.Errorf("no progress at sequence %d: %w", from, replicaErr))
 		case len(r.sources) < 2, r.compareAll && r.reopened < maxLeaderRetries:
 			if r.reopened++; r.reopened == 1 {
 				r.firstReopenedAt = time.Now()
 			}
 			if err := r.openSources(ctx, from); err != nil {
-				return 0, fmt.Errorf("%w; before that: %w", err, broken)
+				return 0, fmt.Errorf("%w; before that: %w", err, replicaErr)
 			}
 		}
 	}
 }
 
-// peekOrDrop calls peekNextMessage for the open replica of a node, and closes the replica if that fails.
+// peekOrDrop loads the next message of a node's open replica, and returns that replica. If a push consumer has used up
+// its flow-control window, it is reopened at sequence from. On any other error, the replica is closed and removed from
+// r.sources.
 func (r *replicaReader) peekOrDrop(ctx context.Context, node string, from, to uint64) (*replicaSource, error) {
 	for {
 		src := r.sources[node]
@@ -524,6 +570,7 @@ func (r *replicaReader) peekOrDrop(ctx context.Context, node string, from, to ui
 		if err == nil {
 			return src, nil
 		}
+
 		src.stop()
 		delete(r.sources, node)
 		if errors.Is(err, stream.ErrWindowEnded) {
@@ -537,18 +584,20 @@ func (r *replicaReader) peekOrDrop(ctx context.Context, node string, from, to ui
 
 // addGapBefore records a gap if sequence numbers are missing between the newest message read so far and seq.
 func (r *replicaReader) addGapBefore(seq uint64) {
-	if r.compareAll && r.hasSeenLive && seq > r.newestSeq+1 && len(r.gaps) < maxGaps {
+	if r.compareAll && r.hasSeenUnexpired && seq > r.newestSeq+1 && len(r.gaps) < maxGaps {
 		r.gaps = append(r.gaps, [2]uint64{r.newestSeq + 1, seq - 1})
 	}
 }
 
+// countMessage adds a merged message to the read's statistics and gaps, and reports progress every progressMessages.
 func (r *replicaReader) countMessage(m stream.Message) {
 	r.addGapBefore(m.Sequence)
-	r.hasSeenLive = r.hasSeenLive || !r.isPastRetention(m)
+	r.hasSeenUnexpired = r.hasSeenUnexpired || !r.isPastRetention(m)
 	if r.messages++; r.messages == 1 {
 		r.firstSeq = m.Sequence
 	}
 	r.newestSeq = max(r.newestSeq, m.Sequence)
+
 	if r.onProgress != nil && r.messages%progressMessages == 0 {
 		r.onProgress(progressMessages)
 	}
@@ -559,62 +608,71 @@ func (r *replicaReader) countMessage(m stream.Message) {
 // dropped.
 var barrierSubjectPrefix = stream.Subject(stream.Users, stream.BarrierPrefix)
 
-// mergeAt compares the replicas' messages at sequence seq, and returns the version that most of them have. It records
-// differences in found.
-func (r *replicaReader) mergeAt(seq uint64, found map[finding][]uint64) stream.Message {
-	var has, lacks []*replicaSource
+// mergeAt consumes the message with sequence number seq from the replicas, and returns the version that most of them
+// have. If some replicas are missing it or have different content, it adds that to findings.
+func (r *replicaReader) mergeAt(seq uint64, findings map[finding][]uint64) stream.Message {
+	var withMessage, withoutMessage []*replicaSource
 	for _, node := range slices.Sorted(maps.Keys(r.sources)) {
 		if src := r.sources[node]; src.isAt(seq) {
 			src.hasHead = false
-			has = append(has, src)
+			withMessage = append(withMessage, src)
 		} else {
-			lacks = append(lacks, src)
+			withoutMessage = append(withoutMessage, src)
 		}
 	}
-	note := func(f finding, isLag bool) {
-		if len(found[f]) < maxSequences {
-			found[f] = append(found[f], seq)
+
+	record := func(f finding, isLag bool) {
+		if len(findings[f]) < maxSequences {
+			findings[f] = append(findings[f], seq)
 		}
 		if !isLag {
 			r.markUnexplained(f)
 		}
 	}
+
+	// Record the replicas that are missing the message.
 	switch {
-	case len(lacks) == 0 || r.isPastTTL(has[0].head) || r.isPastRetention(has[0].head):
-	case len(has) <= len(lacks) && strings.HasPrefix(has[0].head.Subject, barrierSubjectPrefix):
-	case len(has) > len(lacks):
-		note(finding{node: lacks[0].node, description: lacks[0].node + " lacks messages that the others hold"}, r.isExplainedByLag(seq, has, lacks))
-	case len(has) < len(lacks): // this may be the last copy, so its node must not be refilled
-		what := lacks[0].node + " and " + lacks[1].node + " lack messages that " + has[0].node + " holds"
-		note(finding{holder: has[0].node, description: what}, r.isExplainedByLag(seq, has, lacks))
-	default:
-		what := lacks[0].node + " lacks messages that " + has[0].node + " holds"
-		note(finding{holder: has[0].node, description: what}, r.isExplainedByLag(seq, has, lacks))
+	// Replicas remove expired messages at different times, and a restarted server may bring back old barriers
+	// (synchronization messages). Neither is a difference.
+	case len(withoutMessage) == 0 || r.isPastTTL(withMessage[0].head) || r.isPastRetention(withMessage[0].head):
+	case len(withMessage) <= len(withoutMessage) && strings.HasPrefix(withMessage[0].head.Subject, barrierSubjectPrefix):
+	case len(withMessage) > len(withoutMessage):
+		record(finding{node: withoutMessage[0].node, description: withoutMessage[0].node + " lacks messages that the others hold"},
+			r.isExplainedByLag(seq, withMessage, withoutMessage))
+	case len(withMessage) < len(withoutMessage): // this may be the last copy, so its node must not be resynced
+		what := withoutMessage[0].node + " and " + withoutMessage[1].node + " lack messages that " + withMessage[0].node + " holds"
+		record(finding{holder: withMessage[0].node, description: what}, r.isExplainedByLag(seq, withMessage, withoutMessage))
+	default: // one against one
+		what := withoutMessage[0].node + " lacks messages that " + withMessage[0].node + " holds"
+		record(finding{holder: withMessage[0].node, description: what}, r.isExplainedByLag(seq, withMessage, withoutMessage))
 	}
-	best := has[0]
-	most := 0
-	for _, src := range has {
-		agree := 0
-		for _, o := range has {
-			if sameMessage(src.head, o.head) {
-				agree++
+
+	// Find the most common content, and record the replicas that differ from it.
+	majority := withMessage[0]
+	majoritySize := 0
+	for _, src := range withMessage {
+		matching := 0
+		for _, other := range withMessage {
+			if sameMessage(src.head, other.head) {
+				matching++
 			}
 		}
-		if agree > most {
-			best, most = src, agree
+		if matching > majoritySize {
+			majority, majoritySize = src, matching
 		}
 	}
-	if most < len(has) {
-		for _, src := range has {
+
+	if majoritySize < len(withMessage) {
+		for _, src := range withMessage {
 			switch {
-			case most == 1:
-				note(finding{description: "no two nodes hold the same message"}, false)
-			case !sameMessage(src.head, best.head):
-				note(finding{node: src.node, description: src.node + " holds other messages than the others"}, false)
+			case majoritySize == 1:
+				record(finding{description: "no two nodes hold the same message"}, false /* isLag */)
+			case !sameMessage(src.head, majority.head):
+				record(finding{node: src.node, description: src.node + " holds other messages than the others"}, false /* isLag */)
 			}
 		}
 	}
-	return best.head
+	return majority.head
 }
 
 func sameMessage(a, b stream.Message) bool {
@@ -622,9 +680,9 @@ func sameMessage(a, b stream.Message) bool {
 		maps.EqualFunc(a.Header, b.Header, func(x, y []string) bool { return slices.Equal(x, y) })
 }
 
-// findingRange returns the range that contains all differing sequences.
-func findingRange(found map[finding][]uint64) (from, to uint64) {
-	for _, seqs := range found {
+// findingRange returns the smallest range that contains the sequence numbers of all findings.
+func findingRange(findings map[finding][]uint64) (from, to uint64) {
+	for _, seqs := range findings {
 		if from == 0 || seqs[0] < from {
 			from = seqs[0]
 		}
@@ -633,9 +691,10 @@ func findingRange(found map[finding][]uint64) (from, to uint64) {
 	return from, to
 }
 
-// firstUnrecorded returns the first sequence from which found may lack differences because of maxSequences, or 0 if it has all.
-func firstUnrecorded(found map[finding][]uint64) (first uint64) {
-	for _, seqs := range found {
+// firstUnrecorded returns the first sequence number from which findings may be incomplete, because a finding has
+// reached maxSequences. It returns 0 if nothing was left out.
+func firstUnrecorded(findings map[finding][]uint64) (first uint64) {
+	for _, seqs := range findings {
 		if len(seqs) < maxSequences {
 			continue
 		}
@@ -646,33 +705,37 @@ func firstUnrecorded(found map[finding][]uint64) (first uint64) {
 	return first
 }
 
-// commonFindings returns the differences that a and b have in common.
+// commonFindings returns the findings that are in both a and b, with only the sequence numbers that both list.
 func commonFindings(a, b map[finding][]uint64) map[finding][]uint64 {
-	out := map[finding][]uint64{}
+	common := map[finding][]uint64{}
 	for f, seqs := range a {
-		if left := slices.DeleteFunc(slices.Clone(seqs), func(s uint64) bool {
+		if shared := slices.DeleteFunc(slices.Clone(seqs), func(s uint64) bool {
 			_, ok := slices.BinarySearch(b[f], s)
 			return !ok
-		}); len(left) > 0 {
-			out[f] = left
+		}); len(shared) > 0 {
+			common[f] = shared
 		}
 	}
-	return out
+	return common
 }
 
-func toDifferences(name string, found map[finding][]uint64, unexplained map[finding]bool) []Difference {
-	out := []Difference{}
-	for f, seqs := range found {
-		number := fmt.Sprint(len(seqs))
-		first := fmt.Sprint(seqs[:min(len(seqs), 5)])
+// toDifferences converts the findings for the named stream into Differences, sorted by description. A finding is marked
+// as lag unless it is in unexplained.
+func toDifferences(name string, findings map[finding][]uint64, unexplained map[finding]bool) []Difference {
+	differences := []Difference{}
+	for f, seqs := range findings {
+		count := fmt.Sprint(len(seqs))
+		firstSeqs := fmt.Sprint(seqs[:min(len(seqs), 5)])
 		if len(seqs) == maxSequences {
-			number += " or more"
+			count += " or more"
 		}
-		out = append(out, Difference{
+
+		differences = append(differences, Difference{
 			Stream: name, Node: f.node, Holder: f.holder, Lags: !unexplained[f],
-			Found: fmt.Sprintf("%s: %s in all, the first at %s", f.description, number, strings.Trim(first, "[]")),
+			Found: fmt.Sprintf("%s: %s in all, the first at %s", f.description, count, strings.Trim(firstSeqs, "[]")),
 		})
 	}
-	slices.SortFunc(out, func(a, b Difference) int { return cmp.Compare(a.Found, b.Found) })
-	return out
+
+	slices.SortFunc(differences, func(a, b Difference) int { return cmp.Compare(a.Found, b.Found) })
+	return differences
 }

@@ -14,7 +14,8 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// The servers place a consumer on a random replica, so it takes several to reach each node. Those of a round are created at once.
+// The servers place a consumer on a random replica, so it takes several attempts to reach each node. The attempts in
+// one round are made concurrently.
 const (
 	attemptsPerNode    = 2
 	maxPlacementRounds = 10
@@ -36,7 +37,7 @@ type replicaSource struct {
 func (s *replicaSource) isAt(seq uint64) bool { return s.hasHead && s.head.Sequence == seq }
 
 // openSources opens a reader, starting at sequence from, on each replica that has none yet. Once two are open, it waits
-// only thirdReplicaTimeout for the third.
+// only thirdReplicaTimeout for the third. It fails if it can't open enough of them within stallTimeout.
 func (r *replicaReader) openSources(ctx context.Context, from uint64) error {
 	for began := time.Now(); ; {
 		var err error
@@ -45,16 +46,18 @@ func (r *replicaReader) openSources(ctx context.Context, from uint64) error {
 		} else {
 			err = r.openPushed(ctx, from, r.missingNodes())
 		}
+
 		missing := r.missingNodes()
 		if len(missing) == 0 || (len(r.sources) > 1 && time.Since(began)+retryInterval > thirdReplicaTimeout) {
 			return nil
 		}
+
 		err = cmp.Or(err, fmt.Errorf("the replica on %s cannot be read", missing[0]))
 		if time.Since(began) > stallTimeout || r.nc.IsClosed() {
-			return r.unavailable(fmt.Errorf("two replicas are needed to compare: %w", err))
+			return r.unavailableError(fmt.Errorf("two replicas are needed to compare: %w", err))
 		}
-		if ended := stream.Pause(ctx, retryInterval); ended != nil {
-			return r.unavailable(fmt.Errorf("%w: %w", err, ended))
+		if ctxErr := stream.Pause(ctx, retryInterval); ctxErr != nil {
+			return r.unavailableError(fmt.Errorf("%w: %w", err, ctxErr))
 		}
 	}
 }
@@ -63,44 +66,53 @@ func (r *replicaReader) missingNodes() []string {
 	return slices.DeleteFunc(slices.Clone(r.nodes), func(node string) bool { return r.sources[node] != nil })
 }
 
-// openAtOnce calls open n times at once. It returns what has been opened, in the order of the calls, and one of the errors.
-func openAtOnce[T any](ctx context.Context, n int, open func(ctx context.Context, i int) (*T, error)) ([]*T, error) {
+// openConcurrently calls open n times in parallel, with a timeout. It returns the successful results in the order of
+// the calls, and the error of the first call that failed.
+func openConcurrently[T any](ctx context.Context, n int, open func(ctx context.Context, i int) (*T, error)) ([]*T, error) {
 	ctx, cancel := context.WithTimeout(ctx, stream.APITimeout)
 	defer cancel()
+
 	opened := make([]*T, n)
-	failed := make([]error, n)
-	var all sync.WaitGroup
+	errs := make([]error, n)
+	var wg sync.WaitGroup
 	for i := range n {
-		all.Go(func() { opened[i], failed[i] = open(ctx, i) })
+		wg.Go(func() { opened[i], errs[i] = open(ctx, i) })
 	}
-	all.Wait()
-	return slices.DeleteFunc(opened, func(t *T) bool { return t == nil }), cmp.Or(failed...)
+	wg.Wait()
+
+	return slices.DeleteFunc(opened, func(t *T) bool { return t == nil }), cmp.Or(errs...)
 }
 
-// consumerConfig returns the settings that pull and push consumers share. An InactiveThreshold of 0 leaves the choice to them.
+// consumerConfig returns the settings for a pull or push consumer that reads a replica from sequence from, or reads
+// each subject's last message if r has a filter.
 func (r *replicaReader) consumerConfig(from uint64) nats.ConsumerConfig {
-	start := nats.ConsumerConfig{DeliverPolicy: nats.DeliverByStartSequencePolicy, OptStartSeq: from, HeadersOnly: r.callback == nil}
+	config := nats.ConsumerConfig{DeliverPolicy: nats.DeliverByStartSequencePolicy, OptStartSeq: from, HeadersOnly: r.callback == nil}
 	if r.filter != "" {
-		start = nats.ConsumerConfig{DeliverPolicy: nats.DeliverLastPerSubjectPolicy, FilterSubject: r.filter}
+		config = nats.ConsumerConfig{DeliverPolicy: nats.DeliverLastPerSubjectPolicy, FilterSubject: r.filter}
 	}
-	start.InactiveThreshold = min(r.consumerLimits.InactiveThreshold, stallTimeout)
-	if r.consumerLimits.MaxAckPending > 0 { // the server would apply the stream's limit, and then refuse a consumer without acks
-		start.MaxAckPending = -1
+
+	// Stay within the stream's limit. If it has none, this is 0, which leaves the choice to the caller.
+	config.InactiveThreshold = min(r.consumerLimits.InactiveThreshold, stallTimeout)
+	if r.consumerLimits.MaxAckPending > 0 { // the server would apply the stream's limit, and then reject a consumer without acks
+		config.MaxAckPending = -1
 	}
-	return start
+	return config
 }
 
-// openPulled tries to open the missing replicas through pull consumers.
+// openPulled tries to open the missing replicas through pull consumers, and adds them to r.sources. The servers place
+// each consumer on a random replica, so it creates several and deletes those that aren't needed. A nil error doesn't
+// mean that all replicas are open.
 func (r *replicaReader) openPulled(ctx context.Context, from uint64) error {
 	for range maxPlacementRounds {
-		lacksPayloads := r.payloadSource() == nil
-		pullers, err := openAtOnce(ctx, attemptsPerNode*len(r.missingNodes()), func(ctx context.Context, i int) (*puller, error) {
-			start := r.consumerConfig(from)
-			if r.sharesPayloads {
-				start.HeadersOnly = !lacksPayloads || i > 0
+		needsPayloadSource := r.payloadSource() == nil
+		pullers, err := openConcurrently(ctx, attemptsPerNode*len(r.missingNodes()), func(ctx context.Context, i int) (*puller, error) {
+			config := r.consumerConfig(from)
+			if r.sharesPayloads { // only the first consumer asks for payloads, and only if no open one does
+				config.HeadersOnly = !needsPayloadSource || i > 0
 			}
-			return newPuller(ctx, r.nc, r.name, start)
+			return newPuller(ctx, r.nc, r.name, config)
 		})
+
 		for _, p := range pullers {
 			if slices.Contains(r.missingNodes(), p.node()) {
 				r.sources[p.node()] = p.startSource(ctx)
@@ -118,11 +130,12 @@ func (r *replicaReader) openPulled(ctx context.Context, from uint64) error {
 // errIdle ends the reading of a replica that has no more messages.
 var errIdle = errors.New("no more messages")
 
+// close stops all open replicas concurrently, and waits for them.
 func (r *replicaReader) close() {
-	var all sync.WaitGroup
+	var wg sync.WaitGroup
 	for _, src := range r.sources {
-		all.Go(src.stop)
+		wg.Go(src.stop)
 	}
-	all.Wait()
+	wg.Wait()
 	r.sources = nil
 }
