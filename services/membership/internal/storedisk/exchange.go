@@ -11,19 +11,19 @@ import (
 	"unibus.internal/bus"
 )
 
-// Exchange records that the path of the store led to other files while the server ran. It is the zero value if the details
-// could not be saved.
+// Exchange records that the store's disk was swapped: its path began to lead to other files while the server was
+// running. It is the zero value if the details couldn't be saved.
 type Exchange struct {
 	At             time.Time `json:"at,omitzero"`
-	FormerLocation string    `json:"former,omitempty"`  // where the files are on which the server ran
+	FormerLocation string    `json:"former,omitempty"`  // where the files are that the server was running on
 	Present        string    `json:"present,omitempty"` // where the path led afterwards
 
-	// The server ran these streams, so it may have written to them in either place.
-	SingleReplica []string `json:"only_copies,omitempty"` // they have one replica
+	// The server was running these streams, so it may have written to them in either location.
+	SingleReplica []string `json:"only_copies,omitempty"`
 	Replicated    []string `json:"replicated,omitempty"`
 }
 
-// readExchange returns nil if there was none.
+// readExchange returns the recorded disk swap, or nil if there was none.
 func (r Records) readExchange() *Exchange {
 	if !exists(r.exchangeFile()) {
 		return nil
@@ -33,7 +33,7 @@ func (r Records) readExchange() *Exchange {
 	return &e
 }
 
-// markExchange refuses further starts by an empty file, for which even a full disk has room.
+// markExchange blocks further starts by creating an empty record file, which fits even on a full disk.
 func (r Records) markExchange() error {
 	f, err := r.create(r.exchangeFile())
 	if err != nil {
@@ -42,7 +42,7 @@ func (r Records) markExchange() error {
 	return f.Close()
 }
 
-// addStreams names the streams in the directory that a server has made in its store_dir.
+// addStreams lists the streams in a server's JetStream directory, and adds each to e.Replicated or e.SingleReplica.
 func (e *Exchange) addStreams(root *os.Root) {
 	dirs, _ := fs.Glob(root.FS(), "*/streams/*") // the pattern is valid
 	for _, dir := range dirs {
@@ -50,10 +50,11 @@ func (e *Exchange) addStreams(root *os.Root) {
 		if account, isApp := bus.AppAccountOf(natsAccount); isApp {
 			name = bus.AppStream{Account: account, Name: name}.FullName()
 		}
+
 		var config struct {
 			Replicas int `json:"num_replicas"`
 		}
-		data, _ := root.ReadFile(path.Join(dir, "meta.inf")) // without it, no other replica is known
+		data, _ := root.ReadFile(path.Join(dir, "meta.inf")) // if it can't be read, assume that there is no other replica
 		if json.Unmarshal(data, &config) == nil && config.Replicas > 1 {
 			e.Replicated = append(e.Replicated, name)
 		} else {

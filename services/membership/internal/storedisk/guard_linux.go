@@ -11,51 +11,63 @@ import (
 )
 
 const (
-	// guardInterval is for what the kernel does not announce, such as a renamed parent directory.
+	// guardInterval is how often to poll for changes that the kernel doesn't announce, such as a renamed parent
+	// directory.
 	guardInterval = time.Second
-	// firstStartInterval is the first wait for the directory that a new server is about to make.
+	// firstStartInterval is the first wait for the directory that a new server is about to create.
 	firstStartInterval = 10 * time.Millisecond
-	// recordTimeout is the longest that a frozen server waits for the record of its exchange.
+	// recordTimeout is the longest that a server stays frozen while its disk swap is being recorded.
 	recordTimeout = time.Second
 )
 
-// Guard waits until the server with this pid ends, and returns nil. If the store is exchanged before that, it kills the server,
-// and returns the Exchange, with an error if that could not be recorded. It must see the same mounts as the server.
+// Guard watches for a disk being mounted, unmounted or moved at the store's path while the server with the given pid is
+// running. If that happens, it kills the server and returns the Exchange, with an error if that couldn't be recorded.
+// It returns nil when the server exits. The caller must see the same mounts as the server.
 func (r Records) Guard(storeDir string, pid int, now func() time.Time) (*Exchange, error) {
 	g, err := newGuard(pid)
 	if err != nil {
 		return nil, err
 	}
 	defer g.close()
+
 	store, err := g.waitForRoot(rootOf(storeDir))
 	if store == nil {
 		return nil, err
 	}
 	defer store.close()
-	_, _ = unix.InotifyAddWatch(g.renamesFD, storeDir, unix.IN_MOVE_SELF|unix.IN_MOVE|unix.IN_DELETE) // else guardInterval must do
+
+	// Also wake up for renames in the store's directory. If the watch fails, polling every guardInterval still finds
+	// them.
+	_, _ = unix.InotifyAddWatch(g.renamesFD, storeDir, unix.IN_MOVE_SELF|unix.IN_MOVE|unix.IN_DELETE)
+
 	for {
-		if store.isExchanged() && g.isServerRunning() { // whoever has stopped the server may change its store
+		if store.isExchanged() && g.isServerRunning() { // once the server has stopped, its store may be changed
 			return r.killServer(g, store, now())
 		}
-		if hasEnded, err := g.wait(guardInterval); hasEnded || err != nil {
+		if hasExited, err := g.wait(guardInterval); hasExited || err != nil {
 			return nil, err
 		}
 	}
 }
 
-// killServer freezes the server at once, and kills it when the exchange is recorded, because its supervisor then starts it again.
+// killServer stops the server from writing to a swapped disk, and returns the recorded Exchange. It freezes the server
+// immediately, but kills it only once the record is written or recordTimeout has passed, because its supervisor then
+// starts it again.
 func (r Records) killServer(g *guard, store *openStore, now time.Time) (*Exchange, error) {
 	g.signal(unix.SIGSTOP)
 	defer g.signal(unix.SIGKILL)
 	defer time.AfterFunc(recordTimeout, func() { g.signal(unix.SIGKILL) }).Stop()
+
 	markErr := r.markExchange()
 	e := store.describeExchange(now)
 	return e, errors.Join(markErr, r.write(r.exchangeFile(), e))
 }
 
-// guard has the descriptors by which the kernel announces changes. They are no os.File, whose poller would consume the events.
+// guard holds the file descriptors through which the kernel announces that the server has exited, the mounts have
+// changed, or a directory was renamed. They aren't os.Files, whose poller would consume the events.
 type guard struct{ serverFD, mountsFD, renamesFD int }
 
+// newGuard opens the descriptors for watching the process with the given pid, the mount table, and renames.
 func newGuard(pid int) (*guard, error) {
 	server, err := unix.PidfdOpen(pid, 0)
 	if err != nil {
@@ -65,7 +77,10 @@ func newGuard(pid int) (*guard, error) {
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("open %s: %w", mountInfoFile, err), unix.Close(server))
 	}
-	renames, _ := unix.InotifyInit1(unix.IN_CLOEXEC | unix.IN_NONBLOCK) // a user has only few; poll ignores the -1 of a failure
+
+	// A user has only a few inotify instances, so this may fail. That is harmless, because poll ignores the resulting
+	// -1.
+	renames, _ := unix.InotifyInit1(unix.IN_CLOEXEC | unix.IN_NONBLOCK)
 	return &guard{server, mounts, renames}, nil
 }
 
@@ -75,8 +90,9 @@ func (g *guard) close() {
 	}
 }
 
-// wait returns when something may have changed, or after the timeout.
-func (g *guard) wait(timeout time.Duration) (hasServerEnded bool, err error) {
+// wait blocks until the server exits, the mounts change, something is renamed in the store's directory, or the timeout
+// passes.
+func (g *guard) wait(timeout time.Duration) (hasServerExited bool, err error) {
 	events := []unix.PollFd{
 		{Fd: int32(g.serverFD), Events: unix.POLLIN},
 		{Fd: int32(g.mountsFD), Events: unix.POLLPRI},
@@ -85,34 +101,37 @@ func (g *guard) wait(timeout time.Duration) (hasServerEnded bool, err error) {
 	if _, err := unix.Poll(events, int(timeout.Milliseconds())); err != nil && !errors.Is(err, unix.EINTR) {
 		return false, fmt.Errorf("wait for a change of the mounts: %w", err)
 	}
+
 	if events[2].Revents != 0 {
-		_, _ = unix.Read(g.renamesFD, make([]byte, 4096)) // which name it was does not matter
+		_, _ = unix.Read(g.renamesFD, make([]byte, 4096)) // drain the events, whose details don't matter
 	}
 	return events[0].Revents != 0, nil
 }
 
-// waitForRoot opens the directory of the server, once that has made it. It returns nil if the server ends before.
+// waitForRoot opens the server's JetStream directory, waiting until the server has created it. It returns nil if the
+// server exits first.
 func (g *guard) waitForRoot(path string) (*openStore, error) {
 	for pause := firstStartInterval; ; pause = min(2*pause, guardInterval) {
 		if store, err := openRoot(path); !errors.Is(err, fs.ErrNotExist) {
 			return store, err
 		}
-		if hasEnded, err := g.wait(pause); hasEnded || err != nil {
+		if hasExited, err := g.wait(pause); hasExited || err != nil {
 			return nil, err
 		}
 	}
 }
 
 func (g *guard) isServerRunning() bool {
-	hasEnded, _ := g.wait(0) // in doubt it runs
-	return !hasEnded
+	hasExited, _ := g.wait(0) // on error, assume that it is running
+	return !hasExited
 }
 
 func (g *guard) signal(sig unix.Signal) {
-	_ = unix.PidfdSendSignal(g.serverFD, sig, nil, 0) // it fails if the server has ended
+	_ = unix.PidfdSendSignal(g.serverFD, sig, nil, 0) // fails if the server has exited
 }
 
-// openStore is the directory on which the server runs. It stays readable after it was covered, unmounted or moved.
+// openStore is an open handle on the directory that the server is running on. It stays readable after the directory has
+// been covered by a mount, unmounted or moved.
 type openStore struct {
 	path     string
 	root     *os.Root
@@ -121,23 +140,28 @@ type openStore struct {
 	mount    mount
 }
 
+// openRoot opens the server's JetStream directory, and records its identity and mount so that a swap can be detected
+// later.
 func openRoot(path string) (*openStore, error) {
 	root, err := os.OpenRoot(path)
 	if err != nil {
 		return nil, err
 	}
+
 	s := &openStore{path: path, root: root, realPath: resolveSymlinks(path)}
 	if s.dirInfo, err = root.Stat("."); err != nil {
 		return nil, errors.Join(err, root.Close())
 	}
-	mounts, _ := OwnMounts() // only for the words of an Exchange
+
+	mounts, _ := OwnMounts() // only needed to describe a swap
 	s.mount = mounts.containing(s.realPath)
 	return s, nil
 }
 
 func (s *openStore) close() { _ = s.root.Close() }
 
-// isExchanged reports whether the path leads elsewhere. The errors of a failing disk are no exchange.
+// isExchanged reports whether the store's path now leads to a different directory, or to none. Other errors, as from a
+// failing disk, don't count.
 func (s *openStore) isExchanged() bool {
 	present, err := os.Stat(s.path)
 	if err != nil {
@@ -146,26 +170,33 @@ func (s *openStore) isExchanged() bool {
 	return !os.SameFile(present, s.dirInfo)
 }
 
+// describeExchange returns the record of a disk swap: where the server's files are now, what has taken their place, and
+// which streams are affected.
 func (s *openStore) describeExchange(now time.Time) *Exchange {
-	mounts, _ := OwnMounts() // only for the words
-	presentPath := resolveSymlinks(s.path)
-	present := mounts.containing(presentPath)
+	mounts, _ := OwnMounts() // without them, the description just has plain paths
+	currentPath := resolveSymlinks(s.path)
+	currentMount := mounts.containing(currentPath)
+
+	// If the mount is the same, then the directory itself was moved or deleted.
 	formerPath := s.realPath
-	if present == s.mount {
+	if currentMount == s.mount {
 		formerPath = s.movedPath()
 	}
-	e := &Exchange{At: now.UTC(), FormerLocation: s.mount.describe(formerPath), Present: present.describe(presentPath)}
+
+	e := &Exchange{At: now.UTC(), FormerLocation: s.mount.describe(formerPath), Present: currentMount.describe(currentPath)}
 	e.addStreams(s.root)
 	return e
 }
 
-// movedPath returns the path that the directory has now. The kernel marks that of a deleted one.
+// movedPath returns the open directory's current path, or its original path if that can't be determined. If the
+// directory was deleted, the kernel adds a suffix that says so.
 func (s *openStore) movedPath() string {
 	dir, err := s.root.Open(".")
 	if err != nil {
 		return s.realPath
 	}
 	defer dir.Close() //nolint:errcheck // nothing was written
+
 	path, err := os.Readlink(fmt.Sprint("/proc/self/fd/", dir.Fd()))
 	if err != nil {
 		return s.realPath

@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// Guard needs Linux.
+// Guard returns errors.ErrUnsupported, because it needs Linux.
 func (Records) Guard(string, int, func() time.Time) (*Exchange, error) {
 	return nil, errors.ErrUnsupported
 }

@@ -15,8 +15,8 @@ const mountInfoFile = "/proc/self/mountinfo"
 // mount is a line of mountinfo: see proc_pid_mountinfo(5).
 type mount struct {
 	id, parent string
-	device     string // major:minor, which lasts only until a reboot
-	root       string // the directory of its file system that it shows
+	device     string // major:minor, which is valid only until a reboot
+	root       string // the directory within its file system that is mounted
 	point      string
 	fsType     string
 	source     string
@@ -25,8 +25,8 @@ type mount struct {
 // Mounts is the table of mounts that a process sees.
 type Mounts struct{ all []mount }
 
-// OwnMounts returns the mounts of this process. In the sandbox of a unit they include bind mounts that systemd has made, so a
-// directory may look mounted when it is not.
+// ProcessMounts returns the mounts that this process sees. In a systemd unit's sandbox they include bind mounts that
+// systemd has made, so a directory may look mounted when it isn't.
 func OwnMounts() (Mounts, error) {
 	f, err := os.Open(mountInfoFile)
 	if err != nil {
@@ -36,50 +36,61 @@ func OwnMounts() (Mounts, error) {
 	return ReadMounts(f)
 }
 
-// ReadMounts parses the format of /proc/PID/mountinfo.
+// ReadMounts parses a mount table in the format of /proc/PID/mountinfo. An empty table is an error.
 func ReadMounts(r io.Reader) (Mounts, error) {
 	text, err := io.ReadAll(r)
 	if err != nil {
 		return Mounts{}, err
 	}
+
+	// The kernel escapes whitespace and backslashes in paths as octal.
 	unescape := strings.NewReplacer(`\040`, " ", `\011`, "\t", `\012`, "\n", `\134`, `\`).Replace
 	var table Mounts
 	for line := range strings.Lines(string(text)) {
-		ofMount, ofFileSystem, _ := strings.Cut(line, " - ")
-		m := strings.Split(ofMount, " ")
-		fs := strings.Split(ofFileSystem, " ")
-		if len(m) < 5 || len(fs) < 2 {
+		mountPart, fsPart, _ := strings.Cut(line, " - ")
+		mountFields := strings.Split(mountPart, " ")
+		fsFields := strings.Split(fsPart, " ")
+		if len(mountFields) < 5 || len(fsFields) < 2 {
 			return Mounts{}, fmt.Errorf("not a line of mountinfo: %q", line)
 		}
 		table.all = append(table.all, mount{
-			id: m[0], parent: m[1], device: m[2], root: unescape(m[3]), point: unescape(m[4]), fsType: fs[0], source: unescape(fs[1]),
+			id: mountFields[0], parent: mountFields[1], device: mountFields[2],
+			root: unescape(mountFields[3]), point: unescape(mountFields[4]),
+			fsType: fsFields[0], source: unescape(fsFields[1]),
 		})
 	}
+
 	if len(table.all) == 0 {
 		return Mounts{}, errors.New("the table of mounts is empty")
 	}
 	return table, nil
 }
 
-// leadingTo returns the mounts through which the kernel reaches a path, the root first. It leaves out those that a later mount has
-// covered, and the placeholder of an automount.
+// leadingTo returns the mounts that the kernel passes through to reach path, starting at the root. It leaves out mounts
+// that a later one has covered, and automount placeholders.
 func (m Mounts) leadingTo(path string) (chain []mount) {
-	left := slices.DeleteFunc(slices.Clone(m.all), func(other mount) bool { return !isWithin(path, other.point) })
-	slices.SortStableFunc(left, func(a, b mount) int { return len(a.point) - len(b.point) })
+	// Consider the mounts at path or above it, outermost first.
+	candidates := slices.DeleteFunc(slices.Clone(m.all), func(other mount) bool { return !isWithin(path, other.point) })
+	slices.SortStableFunc(candidates, func(a, b mount) int { return len(a.point) - len(b.point) })
+
+	// The chain starts with a mount that has no parent among the candidates, and continues with a child of the last
+	// link.
 	isNext := func(next mount) bool {
 		if len(chain) > 0 {
 			return next.parent == chain[len(chain)-1].id
 		}
-		return !slices.ContainsFunc(left, func(other mount) bool { return other.id == next.parent && other.id != next.id })
+		return !slices.ContainsFunc(candidates, func(other mount) bool { return other.id == next.parent && other.id != next.id })
 	}
-	for i := slices.IndexFunc(left, isNext); i >= 0; i = slices.IndexFunc(left, isNext) {
-		chain = append(chain, left[i])
-		left = slices.Delete(left, i, i+1)
+
+	for i := slices.IndexFunc(candidates, isNext); i >= 0; i = slices.IndexFunc(candidates, isNext) {
+		chain = append(chain, candidates[i])
+		candidates = slices.Delete(candidates, i, i+1)
 	}
 	return slices.DeleteFunc(chain, func(link mount) bool { return link.fsType == "autofs" })
 }
 
-// containing returns the mount that has the files of a path. It is the zero value in a chroot, whose root is not listed.
+// containing returns the mount that holds the files at path. That can be the zero value in a chroot, whose root isn't
+// listed.
 func (m Mounts) containing(path string) mount {
 	chain := m.leadingTo(path)
 	if len(chain) == 0 {
@@ -88,7 +99,8 @@ func (m Mounts) containing(path string) mount {
 	return chain[len(chain)-1]
 }
 
-// describe says where a path of this mount is, in words that stay true when the mount is gone or covered.
+// describe returns the location of a path within this mount's file system and device, which stays meaningful after the
+// mount is gone or covered.
 func (m mount) describe(path string) string {
 	if m == (mount{}) {
 		return path
@@ -96,7 +108,7 @@ func (m mount) describe(path string) string {
 	return filepath.Join(m.root, strings.TrimPrefix(path, m.point)) + " of " + m.source
 }
 
-// DescribeStore says on which file system the server with this store_dir would find its files now.
+// DescribeStore describes the file system and directory in which a server with this store_dir would find its files now.
 func (m Mounts) DescribeStore(storeDir string) string {
 	path := resolveSymlinks(rootOf(storeDir))
 	return m.containing(path).describe(path)
@@ -106,12 +118,13 @@ func isWithin(path, dir string) bool {
 	return path == dir || strings.HasPrefix(path, strings.TrimSuffix(dir, "/")+"/")
 }
 
-// resolveSymlinks follows the symbolic links in as much of a path as exists.
+// resolveSymlinks returns path as an absolute path, with symbolic links resolved in as much of it as exists.
 func resolveSymlinks(path string) string {
 	path, _ = filepath.Abs(path) // it fails only without a working directory
 	if resolved, err := filepath.EvalSymlinks(path); err == nil {
 		return resolved
 	}
+
 	if parent := filepath.Dir(path); parent != path {
 		return filepath.Join(resolveSymlinks(parent), filepath.Base(path))
 	}

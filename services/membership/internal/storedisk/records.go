@@ -9,77 +9,90 @@ import (
 	"slices"
 )
 
-// DefaultDir is where the units keep the Records. Unlike anything in /var, it cannot be missing while the node has a configuration.
+// DefaultDir is where the systemd units keep the Records. Unlike anything in /var, it can't be missing while the node
+// has a configuration.
 const DefaultDir = "/etc/unibus/disk"
 
-// Records is the directory, outside the store, in which a node notes where its store is. The user of nats-server writes there, and
-// the membership service reads.
+// Records is the directory, outside the store, in which a node records where its store is mounted. The user that runs
+// nats-server writes there, and the membership service reads.
 type Records string
 
 func (r Records) locationFile() string { return filepath.Join(string(r), "mount.json") }
 
 func (r Records) exchangeFile() string { return filepath.Join(string(r), "exchange.json") }
 
-// storeLocation is where the store was at the last start of the server.
+// storeLocation is where the store was mounted when the server last started.
 type storeLocation struct {
-	// Mount is the mount point. It is empty if the store has no mount of its own, and so cannot be missing without the Records.
+	// Mount is the mount point. It is empty if the store has no mount of its own, and so can't go missing unless the
+	// Records do too.
 	Mount string `json:"mount"`
-	// IsOwnDevice tells the disk from a bind mount of the empty directory on which the disk belongs.
+	// IsOwnDevice distinguishes the real disk from a bind mount of the empty directory that the disk should be mounted
+	// on.
 	IsOwnDevice bool `json:"own_device,omitempty"`
 }
 
-// locationOf returns the place of a path that has no symbolic links.
+// locationOf returns the mount that holds path, which must have no symbolic links. It returns the zero value if that
+// mount is unknown, or if the Records depend on it too.
 func (r Records) locationOf(path string, mounts Mounts) storeLocation {
-	records := resolveSymlinks(string(r))
+	recordsDir := resolveSymlinks(string(r))
 	m := mounts.containing(path)
-	if m == (mount{}) || slices.Contains(mounts.leadingTo(records), m) {
+	if m == (mount{}) || slices.Contains(mounts.leadingTo(recordsDir), m) {
 		return storeLocation{}
 	}
-	return storeLocation{Mount: m.point, IsOwnDevice: m.device != mounts.containing(records).device}
+	return storeLocation{Mount: m.point, IsOwnDevice: m.device != mounts.containing(recordsDir).device}
 }
 
-func (r Records) isMounted(was storeLocation, mounts Mounts) bool {
-	now := r.locationOf(was.Mount, mounts)
-	return now.Mount == was.Mount && (now.IsOwnDevice || !was.IsOwnDevice)
+// isMounted reports whether the recorded mount point still has a mount, and still has a separate device if it had one.
+func (r Records) isMounted(recorded storeLocation, mounts Mounts) bool {
+	current := r.locationOf(recorded.Mount, mounts)
+	return current.Mount == recorded.Mount && (current.IsOwnDevice || !recorded.IsOwnDevice)
 }
 
-// Refusal returns why the server must not start, or nil. It touches no store, so it returns even if the disk hangs.
+// FindBlocker returns the reason why the server must not start, or nil if it may: a recorded disk swap, a missing
+// mount, or an unreadable record. It doesn't touch the store, so it returns even if the disk hangs.
 func (r Records) Refusal(mounts Mounts) *Refusal {
-	refusal := Refusal{Exchange: r.readExchange()}
-	var was storeLocation
+	blocker := Refusal{Exchange: r.readExchange()}
+
+	var recorded storeLocation
 	if exists(r.locationFile()) {
-		refusal.Unreadable = readJSON(r.locationFile(), &was)
+		blocker.Unreadable = readJSON(r.locationFile(), &recorded)
 	}
-	if was.Mount != "" && !r.isMounted(was, mounts) {
-		refusal.MissingMount = was.Mount
+	if recorded.Mount != "" && !r.isMounted(recorded, mounts) {
+		blocker.MissingMount = recorded.Mount
 	}
-	if refusal == (Refusal{}) {
+
+	if blocker == (Refusal{}) {
 		return nil
 	}
-	return &refusal
+	return &blocker
 }
 
-// FindLocalBlocker is Refusal with the mounts of this process. In a sandbox it may miss what Admit refuses.
+// FindLocalBlocker is like FindBlocker, using the mounts that this process sees. In a sandbox, it may miss a problem
+// that Admit would find.
 func (r Records) FindLocalBlocker() *Refusal {
 	mounts, _ := OwnMounts() // without them, a recorded mount counts as missing
 	return r.Refusal(mounts)
 }
 
-// Admit decides whether a server may start with this store_dir, and if so notes where that is. A node without records adopts what
-// it finds. An error means that nothing was noted; the server may start all the same, because a full disk must not keep it down.
+// Admit returns the reason why a server must not start with this store_dir, or nil if it may. In that case it records
+// where the store is mounted, so that later starts can detect a missing disk. A node without records accepts what it
+// finds.
+//
+// An error means that nothing was recorded. The server may start anyway, because a full disk must not keep it down.
 func (r Records) Admit(storeDir string, mounts Mounts) (*Refusal, error) {
-	if refusal := r.Refusal(mounts); refusal != nil {
-		return refusal, nil
+	if blocker := r.Refusal(mounts); blocker != nil {
+		return blocker, nil
 	}
-	var was storeLocation
-	now := r.locationOf(resolveSymlinks(rootOf(storeDir)), mounts)
-	if readJSON(r.locationFile(), &was) == nil && was == now {
+
+	var recorded storeLocation
+	current := r.locationOf(resolveSymlinks(rootOf(storeDir)), mounts)
+	if readJSON(r.locationFile(), &recorded) == nil && recorded == current {
 		return nil, nil
 	}
-	return nil, r.write(r.locationFile(), now)
+	return nil, r.write(r.locationFile(), current)
 }
 
-// Accept ends a refusal: the next start adopts what it finds. It needs no free space.
+// Accept deletes the records, so that the next start is allowed with the disk as it is then. It needs no free space.
 func (r Records) Accept() error {
 	for _, file := range []string{r.locationFile(), r.exchangeFile()} {
 		if err := os.Remove(file); err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -89,7 +102,7 @@ func (r Records) Accept() error {
 	return nil
 }
 
-// rootOf returns the directory that nats-server makes in its store_dir.
+// rootOf returns the directory that nats-server creates in its store_dir.
 func rootOf(storeDir string) string { return filepath.Join(storeDir, "jetstream") }
 
 func exists(path string) bool {
@@ -105,12 +118,13 @@ func readJSON(path string, into any) error {
 	return json.Unmarshal(data, into)
 }
 
-// write replaces a file durably.
+// write atomically and durably replaces the file at path with v, encoded as JSON.
 func (r Records) write(path string, v any) error {
 	data, err := json.Marshal(v)
 	if err != nil {
 		return err
 	}
+
 	f, err := r.create(path + ".tmp")
 	if err != nil {
 		return err
@@ -119,9 +133,12 @@ func (r Records) write(path string, v any) error {
 	if err := errors.Join(err, f.Sync(), f.Close()); err != nil {
 		return errors.Join(err, os.Remove(f.Name()))
 	}
+
 	if err := os.Rename(f.Name(), path); err != nil {
 		return err
 	}
+
+	// Sync the directory, so that the rename survives a power cut.
 	dir, err := os.Open(string(r))
 	if err != nil {
 		return err
@@ -129,11 +146,12 @@ func (r Records) write(path string, v any) error {
 	return errors.Join(dir.Sync(), dir.Close())
 }
 
-// create makes an empty file that the membership service can read, in spite of the umask.
+// create creates an empty file in the Records directory that the membership service can read, regardless of the umask.
 func (r Records) create(path string) (*os.File, error) {
-	if err := os.Mkdir(string(r), 0o700); err != nil && !errors.Is(err, fs.ErrExist) { // on a node, tmpfiles.d has made it
+	if err := os.Mkdir(string(r), 0o700); err != nil && !errors.Is(err, fs.ErrExist) { // on a node, tmpfiles.d has already created it
 		return nil, err
 	}
+
 	f, err := os.Create(path)
 	if err != nil {
 		return nil, err

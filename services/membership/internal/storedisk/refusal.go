@@ -6,14 +6,15 @@ import (
 	"time"
 )
 
-// Refusal says why a server must not start. At least one field is set.
+// StartBlocker says why a server must not start. At least one field is set.
 type Refusal struct {
-	Exchange     *Exchange
-	MissingMount string // the mount point at which the store was
-	Unreadable   error  // of the record of that mount point
+	Exchange     *Exchange // the disk was swapped under the running server
+	MissingMount string    // the mount point where the store used to be
+	Unreadable   error     // the error from reading the record of that mount point
 }
 
-// Summary is one line for anybody, without paths or the names of streams. The command that accepts the change may follow it.
+// Summary describes the problem in one line that is safe to show to anyone, because it has no paths or stream names. It
+// is worded so that the command that accepts the change can follow it.
 func (b *Refusal) Summary() string {
 	switch {
 	case b.Exchange != nil:
@@ -26,7 +27,7 @@ func (b *Refusal) Summary() string {
 		"Mount it, and the server starts. Accept the change only if it is meant"
 }
 
-// Details returns all that an operator needs for the decision, as lines.
+// Details returns, as lines of text, everything that an operator needs to decide whether to accept the change of disk.
 func (b *Refusal) Details() (lines []string) {
 	if b.Exchange != nil {
 		lines = b.Exchange.describe()
@@ -42,10 +43,13 @@ func (b *Refusal) Details() (lines []string) {
 	return lines
 }
 
+// describe returns lines of text that tell an operator when the disk was swapped, where the old and new files are, and
+// which streams may be harmed.
 func (e *Exchange) describe() []string {
 	if e.At.IsZero() {
 		return []string{"The store was exchanged under the running server, which was killed. No more is known: any stream may be harmed."}
 	}
+
 	lines := []string{
 		fmt.Sprintf("At %s the store was exchanged under the running server, which was killed.", e.At.Format(time.RFC3339)),
 		"The files on which it ran: " + e.FormerLocation,
