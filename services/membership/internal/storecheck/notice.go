@@ -162,7 +162,8 @@ func addFindings(old DamageNotice, stream string, findings []damage, now time.Ti
 	switch isAlreadyRepaired := severity(worst.part) <= severity(PartConsumer); {
 	// Leave the notice alone if an operator has restored the files, or equally serious damage is already awaiting
 	// repair.
-	case notice.State == StateRestored && !notice.Chosen, notice.State == StateInUse && severity(notice.Part) >= severity(worst.part):
+	case notice.State == StateRestored && !notice.Chosen,
+		notice.State == StateInUse && severity(notice.Part) >= severity(worst.part):
 	case isAlreadyRepaired && notice.State == "": // only a warning remains
 		notice.Part = worst.part
 		notice.What = worst.description
