@@ -23,17 +23,20 @@ type AccessRequest struct {
 	Refused bool      `json:"refused,omitempty"` // denied by an owner, or withdrawn by the user
 }
 
-// Validate rejects a role above writer, a duration out of bounds, and a reason that is too long.
+// Validate returns an Invalid error if the room ID is malformed, the role isn't reader or writer, the duration is out
+// of range, or the reason isn't one short line.
 func (r AccessRequest) Validate() error {
 	if _, err := ParseRoomID(string(r.Room)); err != nil {
 		return err
 	}
+
 	switch {
 	case r.Role != Reader && r.Role != Writer:
 		return E(Invalid, "the requested role must be reader or writer, not %s", quoteInput(string(r.Role)))
 	case r.Duration() < time.Minute || r.Duration() > MaxAccessDuration:
 		return E(Invalid, "the requested duration must be 1m to 30d")
 	}
+
 	if _, err := ParseDescription(r.Why); err != nil {
 		return E(Invalid, "the reason must be one line of at most %d characters", MaxDescription)
 	}
@@ -42,6 +45,7 @@ func (r AccessRequest) Validate() error {
 
 // Duration returns the requested duration of access, counted from the approval.
 func (r AccessRequest) Duration() time.Duration {
+	// Cap the seconds just above the maximum, so that a huge value can't overflow into a valid duration.
 	return time.Duration(min(r.Seconds, int64(MaxAccessDuration/time.Second)+1)) * time.Second
 }
 

@@ -13,7 +13,7 @@ type Problem struct {
 	RequestID string `json:"request_id,omitempty"`
 
 	Reason ErrorReason `json:"reason,omitempty"`
-	Room   RoomID      `json:"room,omitempty"` // that Reason is about
+	Room   RoomID      `json:"room,omitempty"` // the room that Reason is about
 }
 
 // ProblemType is the part of Problem.Type before the code.

@@ -5,8 +5,8 @@ import "time"
 // UnknownNodes is the placeholder in Change.Unproven when the list of nodes cannot be read.
 const UnknownNodes = "unknown nodes (their list cannot be read)"
 
-// Change is the result of a write to users, rooms or memberships. It reports how many services have confirmed that they no
-// longer use the previous state, and how many connections with outdated rights were closed.
+// Change is the result of a write to users, rooms or memberships. It reports how many services have confirmed that they
+// no longer use the previous state, and how many connections with outdated permissions were closed.
 type Change struct {
 	What      string   `json:"what"`
 	Revision  uint64   `json:"revision"`
@@ -24,15 +24,15 @@ type Change struct {
 	Ended     *UserKey `json:"ended,omitempty"`    // after a revoke: the revoked key, if it is a successor of the named one
 	Kept      *UserKey `json:"kept,omitempty"`     // after a revoke: a successor that an admin created, and that stays valid
 
-	// Congestion names, in words, a congested link that has probably delayed a change that is not confirmed.
+	// Congestion describes a congested network link that has probably delayed the confirmation of this change.
 	Congestion string `json:"congestion,omitempty"`
 
 	// Hooks lists the webhooks whose valid secret the user has seen. The user has just lost the right to write in the
 	// room, but can still post through these hooks.
 	Hooks []HookInfo `json:"hooks,omitempty"`
 
-	// Tokens lists the valid login tokens of machines that the user has created. The user has just lost access, but has seen their
-	// secrets.
+	// Tokens lists the valid login tokens that the user has created for machine users. The user has just lost access,
+	// but has seen the secrets of these tokens.
 	Tokens []LoginTokenInfo `json:"tokens,omitempty"`
 
 	Remains *AccessLossImpact `json:"remains,omitempty"`
@@ -40,8 +40,8 @@ type Change struct {
 	// Workload is the workload login that the request has set.
 	Workload *WorkloadInfo `json:"workload_login,omitempty"`
 
-	// Consequences is set after a change of a user, of their key or of a grant, and after the revoke of a login token. Nodes of
-	// storage level 9 and before do not set it.
+	// Consequences is set after a change to a user, their key or a grant, and after a login token is revoked. Nodes at
+	// storage level 9 or earlier do not set it.
 	Consequences *Consequences `json:"consequences,omitempty"`
 
 	// UnerasedOn lists the nodes that may keep a deleted message on disk until they are wiped and resynced.

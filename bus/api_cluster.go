@@ -110,7 +110,7 @@ type ClusterNode struct {
 	Memory       NodeMemory        `json:"memory"`
 	Streams      []NodeStream      `json:"streams"` // the 20 fullest streams that it leads, fullest first
 	Certificates []NodeCertificate `json:"certificates"`
-	Messages     []int64           `json:"messages"` // that users have published, per minute, for the last 60 minutes, oldest first
+	Messages     []int64           `json:"messages"` // messages that users have published per minute, for the last 60 minutes, oldest first
 
 	// SingleReplicas names, as ACCOUNT/STREAM, the first 20 streams of application accounts whose only replica is on this node.
 	SingleReplicas     []string `json:"single_replicas"`
@@ -126,12 +126,13 @@ type ClusterNode struct {
 
 	// Copying is set while the node copies replicas from the others. Warnings then has one with the code FaultCopying.
 	Copying *CopyProgress `json:"copying,omitempty"`
-	// Starting says that the node has not yet seen what its server lacks after a start. A node tells this only of itself.
+	// Starting is true after a restart, until the node has found out which replicas its server must copy. A node
+	// reports this only about itself.
 	Starting bool `json:"starting,omitempty"`
 }
 
-// NodeRates are the messages per second of users in the ten seconds before At, without the traffic of unibus itself. Those of all
-// nodes add up to the rates of the cluster.
+// NodeRates holds the messages per second that users sent in the ten seconds before At, without the traffic of unibus
+// itself. The rates of all nodes add up to the rates of the cluster.
 type NodeRates struct {
 	At       time.Time     `json:"at"`
 	Plain    float64       `json:"plain"`    // of all plain rooms, a period or two earlier; only one node reports it

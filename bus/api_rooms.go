@@ -54,7 +54,8 @@ type MemberInfo struct {
 
 	UserExpiresAt *time.Time `json:"user_expires_at,omitempty"` // when the user's access expires; absent if never
 
-	// Topics is absent if the member has the whole room. To a caller who is limited too, the lists of others are empty.
+	// Topics is absent if the member has access to the whole room. A caller who is also limited to topics sees empty
+	// lists for the other members.
 	Topics *TopicPermissions `json:"topics,omitempty"`
 }
 

@@ -56,7 +56,7 @@ type UnfinishedJob struct {
 // JobList is the beginning of a queue, oldest job first.
 type JobList struct {
 	QueueStatus
-	// Jobs lacks a delivered job about which its worker has reported nothing yet.
+	// Jobs omits delivered jobs whose worker hasn't reported on them yet.
 	Jobs []UnfinishedJob `json:"jobs"`
 }
 
@@ -143,6 +143,7 @@ type ConsumerInfo struct {
 	Lag     uint64     `json:"lag"`     // messages that it has not delivered yet
 	Unacked int        `json:"unacked"` // messages that it has delivered, and that are not acknowledged
 	LastAt  *time.Time `json:"last_at"` // of the last delivery; null if its present leader has made none
-	// Silent is true if the consumer has not responded, as during an election. Its kind and its figures are then unknown.
+	// Silent is true if the consumer has not responded, for example during an election. Its kind and statistics are
+	// then unknown.
 	Silent bool `json:"silent,omitempty"`
 }

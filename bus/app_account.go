@@ -2,15 +2,15 @@ package bus
 
 import "strings"
 
-// AppAccount is the name of an application account: an ordinary NATS account for programs that choose their own subjects and
-// streams.
+// AppAccount is the name of an application account: an ordinary NATS account for applications that choose their own
+// subjects and streams.
 type AppAccount string
 
 // appAccountPrefix begins the name by which nats-server knows an application account. nats-server lets the auth service admit a
 // client to any account, so this prefix is what keeps a grant from naming SYS, CTRL, AUTH or BUS.
 const appAccountPrefix = "APP_"
 
-// ParseAppAccount accepts the names that are also valid as a handle.
+// ParseAppAccount validates the name of an application account. The rules are the same as for usernames.
 func ParseAppAccount(s string) (AppAccount, error) {
 	if !isHandle(s) {
 		return "", E(Invalid, "invalid account name %s: use 1 to 32 characters from a-z 0-9 _ - and start with a letter%s",

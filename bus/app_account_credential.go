@@ -7,93 +7,110 @@ import (
 	"unibus.internal/bus/internal/wildcard"
 )
 
-// This file turns the rights of a grant into the permissions of a credential.
+// This file converts the permissions stored in a grant into the NATS permissions that a connection gets at login.
 
 // The inbox prefixes that unibus itself uses in application accounts. Only a full grant may subscribe below them.
 const (
-	// BackupInboxPrefix gets the responses and snapshots of backups, restores and repairs.
+	// BackupInboxPrefix is the inbox for the responses and snapshots of backups, restores and repairs.
 	BackupInboxPrefix = "_INBOX.unibus-backup"
 
-	// CheckInboxPrefix gets the stored messages with which replicas are compared. It is not below _INBOX, because the server checks a
-	// deny against the stored subject of such a message. No deny could then keep the message from a subscription to _INBOX.>.
+	// CheckInboxPrefix is the inbox for the stored messages that are read to compare replicas. It is not below _INBOX,
+	// because the server checks deny rules against the stored subject of such a message. No deny rule could then hide
+	// the message from a subscription to _INBOX.>.
 	CheckInboxPrefix = "_INBOX_unibus.check"
 )
 
-// maxAddedDenyBytes limits the total size of what lengthDenies returns, because a credential must fit into one NATS message.
+// maxAddedDenyBytes limits the total size of the rules that leakDenies returns, because a credential must fit into one
+// NATS message.
 const maxAddedDenyBytes = 32 << 10
 
-// CredentialPermissions returns the permissions that the auth service gives a connection with these rights. They are those of
-// [AccountRights.Permissions], with [StreamLookupSubject] if a preset reads a stream, and with two kinds of further denies:
+// CredentialPermissions returns the NATS permissions that the auth service gives a connection at login. They are the
+// result of [AccountRights.Permissions], plus [StreamLookupSubject] if a preset reads a stream. Unless r is full
+// access, two kinds of subscribe deny rules are added:
 //
-//   - the subjects below a pattern for subscribing that ends in *, as far as no other pattern allows any of them. For the rest, see
-//     [SubjectPermissions.Leaks];
-//   - the subjects on which unibus itself moves the account's data, unless the grant is full.
+//   - Rules that stop a pattern such as orders.* from also delivering longer subjects, as it does on nats-server
+//     2.15.3. Subjects that another pattern allows can't be denied: see [SubjectPermissions.Leaks].
+//   - Rules that hide the subjects on which unibus itself transfers the account's data.
 func (r AccountRights) CredentialPermissions() SubjectPermissions {
 	publish, subscribe := r.Permissions()
 	if r.Mode != AccountFull {
-		subscribe.Deny = slices.Concat(subscribe.Deny, subscribe.inAnyQueue().lengthDenies())
-		subscribe.Deny = slices.Concat(subscribe.Deny, subscribe.inAnyQueue().ownTrafficDenies())
+		subscribe.Deny = slices.Concat(subscribe.Deny, subscribe.inAnyQueue().leakDenies())
+		subscribe.Deny = slices.Concat(subscribe.Deny, subscribe.inAnyQueue().internalTrafficDenies())
 	}
-	p := SubjectPermissions{Publish: r.withStreamLookup(publish), Subscribe: subscribe}
+
+	permissions := SubjectPermissions{Publish: r.withStreamLookup(publish), Subscribe: subscribe}
 	if r.Mode == AccountPatterns {
-		p.Responses = r.Responses
+		permissions.Responses = r.Responses
 	}
-	return p
+	return permissions
 }
 
-// mayLeak reports whether a pattern for subscribing ends in *. Most rights have none, which spares each login the search for leaks.
+// mayLeak reports whether a subscribe pattern or a preset ends in *, which nats-server 2.15.3 lets match longer
+// subjects too. Most grants have no such pattern, so this cheap test spares their logins the full search for leaks.
 func (r AccountRights) mayLeak() bool {
 	endsInStar := func(p Preset) bool { return strings.HasSuffix(string(p), "*") }
 	return len(r.Subscribe.inAnyQueue().allowsEndingInStar()) > 0 || slices.ContainsFunc(r.Presets, endsInStar)
 }
 
-// lengthDenies returns the denies that keep a subscription to orders.> from receiving more than the pattern orders.* names.
-func (p SubjectPatterns) lengthDenies() (added []string) {
-	size := 0
+// leakDenies returns deny rules that work around a flaw in nats-server 2.15.3: if orders.* is allowed, a client can
+// subscribe to orders.> and also receive longer subjects, such as orders.a.b. The rules deny those longer subjects
+// where that blocks nothing that p allows. Rules that would exceed maxAddedDenyBytes in total are omitted.
+func (p SubjectPatterns) leakDenies() (denies []string) {
+	totalBytes := 0
 	for _, pattern := range p.allowsEndingInStar() {
-		allow := overlapping(p.Allow, pattern+".>")
-		deny := overlapping(p.Deny, pattern+".>")
-		isHarmless := func(subjects string) bool {
-			return !slices.ContainsFunc(allow, func(other string) bool {
-				both, overlaps := wildcard.Intersect(other, subjects)
-				return overlaps && !anyPatternCovers(deny, both)
+		// Only the rules that match subjects below pattern are relevant.
+		longerAllows := overlapping(p.Allow, pattern+".>")
+		longerDenies := overlapping(p.Deny, pattern+".>")
+
+		// A candidate is safe to deny if every allowed subject that it matches is denied anyway.
+		isSafeToDeny := func(candidate string) bool {
+			return !slices.ContainsFunc(longerAllows, func(allowed string) bool {
+				overlap, overlaps := wildcard.Intersect(allowed, candidate)
+				return overlaps && !anyPatternCovers(longerDenies, overlap)
 			})
 		}
-		for _, subjects := range selectLonger(pattern, slices.Concat(allow, deny), isHarmless) {
-			fits := size+len(subjects) <= maxAddedDenyBytes
-			if fits && !coverTogether(deny, subjects) && !anyPatternCovers(added, subjects) {
-				added = append(added, subjects)
-				size += len(subjects)
+
+		for _, candidate := range selectLonger(pattern, slices.Concat(longerAllows, longerDenies), isSafeToDeny) {
+			fits := totalBytes+len(candidate) <= maxAddedDenyBytes
+			if fits && !coverTogether(longerDenies, candidate) && !anyPatternCovers(denies, candidate) {
+				denies = append(denies, candidate)
+				totalBytes += len(candidate)
 			}
 		}
 	}
-	return added
+	return denies
 }
 
-// ownTrafficDenies returns the subjects on which unibus itself moves an account's data, and that p would let a user read.
-func (p SubjectPatterns) ownTrafficDenies() (added []string) {
+// internalTrafficDenies returns the deny rules that keep a user with the subscribe permissions p from reading unibus's
+// own transfers of account data: backups, replica checks and restores. It omits subjects that p can't reach or already
+// denies.
+func (p SubjectPatterns) internalTrafficDenies() (denies []string) {
 	const restoreUploads = "$JS.SNAPSHOT.RESTORE.>"
-	reaches := func(pattern, subjects string) bool { return wildcard.Overlaps(widestSubscription(pattern), subjects) }
-	for _, subjects := range []string{BackupInboxPrefix + ".>", CheckInboxPrefix + ".>", restoreUploads} {
-		if anyPatternMatches(p.allowed(), subjects, reaches) && !anyPatternCovers(p.Deny, subjects) {
-			added = append(added, subjects)
+	canReceive := func(pattern, subjects string) bool { return wildcard.Overlaps(widestSubscription(pattern), subjects) }
+
+	for _, internalSubjects := range []string{BackupInboxPrefix + ".>", CheckInboxPrefix + ".>", restoreUploads} {
+		if anyPatternMatches(p.allowed(), internalSubjects, canReceive) && !anyPatternCovers(p.Deny, internalSubjects) {
+			denies = append(denies, internalSubjects)
 		}
 	}
-	return added
+	return denies
 }
 
-// deniesLeakOf reports whether p denies a subject that a pattern of other leaks: see PatternLeak. This is how the removal of an
-// allowed pattern can widen access. A credential that allows a.b.* denies a.b.*.>, and without that deny a.b.c.d leaks through a.*.
+// deniesLeakOf reports whether p denies a subject that a connection with the permissions other can receive through a
+// [PatternLeak]. In this way, removing an allowed pattern can widen access: a credential that allows a.b.* denies
+// a.b.*.>, and without that deny rule a.b.c.d leaks through a.*.
 func (p SubjectPermissions) deniesLeakOf(other SubjectPermissions) bool {
-	_, subjects := other.firstLeakInto(p.Subscribe.inAnyQueue().Deny)
+	_, subjects := other.firstLeakMatching(p.Subscribe.inAnyQueue().Deny)
 	return len(subjects) > 0
 }
 
-// firstLeakInto returns the first leak of p that delivers subjects which match one of patterns, and these subjects. subjects is
-// nil if there is no such leak.
-func (p SubjectPermissions) firstLeakInto(patterns []string) (_ PatternLeak, subjects []string) {
+// firstLeakMatching looks for an allowed pattern of p, such as a.*, that leaks longer subjects matching one of
+// patterns. It returns the first such leak, and the matching subjects that p's deny rules don't block. subjects is nil
+// if there is no such leak.
+func (p SubjectPermissions) firstLeakMatching(patterns []string) (_ PatternLeak, subjects []string) {
 	denied := p.Subscribe.inAnyQueue().Deny
 	isDelivered := func(subjects string) bool { return !coverTogether(denied, subjects) }
+
 	for _, leak := range p.Leaks() {
 		for _, leaked := range leak.Subjects {
 			if subjects = selectWhere(intersectEach(patterns, leaked), isDelivered); len(subjects) > 0 {

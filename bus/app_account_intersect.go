@@ -75,7 +75,7 @@ func inQueuesOf(patterns, others []string) (queued []string) {
 // credential also loses the deny that was added for that pattern, and this deny may have held back the leak of another pattern.
 func (p SubjectPatterns) withoutLeaksOf(denied []string) SubjectPatterns {
 	for {
-		leak, subjects := AccountRights{Mode: AccountPatterns, Subscribe: p}.CredentialPermissions().firstLeakInto(denied)
+		leak, subjects := AccountRights{Mode: AccountPatterns, Subscribe: p}.CredentialPermissions().firstLeakMatching(denied)
 		if len(subjects) == 0 {
 			return p
 		}
