@@ -2,27 +2,28 @@ package bus
 
 import "time"
 
-// The figures of streams and consumers hold names, counts and times. They have no subject, filter, description or metadata,
-// because those can contain the key of a bucket, and admins and auditors see the figures without a grant. Of the metadata, only
-// an [AppIntent] is read.
+// The types in this file hold statistics ("figures") of streams and consumers: names, counts and times. They contain no
+// subject, filter, description or metadata, because those can reveal the keys of a bucket, and admins and auditors see
+// the statistics without a grant. The only metadata that is read is an [AppIntent].
 
 // AppFiguresQuery selects streams or consumers of application accounts.
 type AppFiguresQuery struct {
 	Account AppAccount // empty: all that the caller may see
 	Stream  string     // only this stream, or its consumers
 	Name    string     // only those whose name contains this, in any case
-	Offset  int        // skip this many; the order changes with the figures
+	Offset  int        // number of results to skip; their order changes as the statistics change
 	Limit   int        // at most MaxAppFigures; 0 means 100
 }
 
 // MaxAppFigures is the largest number of streams or consumers in one response.
 const MaxAppFigures = 1000
 
-// AppCoverage says how old and how complete figures are. Each node reads its own server about every ten seconds.
+// AppCoverage describes how old and how complete the statistics are. Each node polls its own server about every ten
+// seconds.
 type AppCoverage struct {
 	MeasuredAt time.Time `json:"measured_at,omitzero" doc:"when the oldest of the current figures was read; absent before the first reading"`
-	// Missing names the nodes without current figures: they are down, have just started, or run an earlier release. A stream
-	// or consumer that only these nodes have is listed as unavailable, if it was seen before.
+	// Missing names the nodes without current statistics: they are down, have just started, or run an earlier release.
+	// A stream or consumer that only these nodes have is listed as unavailable, if it was seen before.
 	Missing []string `json:"missing"`
 	// Incomplete names the accounts with more streams or consumers, or larger settings, than a node reads.
 	Incomplete []AppAccount `json:"incomplete"`
@@ -62,7 +63,7 @@ type AppCondition string
 // The conditions of both streams and consumers.
 const (
 	AppOK          AppCondition = "ok"
-	AppUnavailable AppCondition = "unavailable" // it has no leader, or its only node does not report; the figures are the last known
+	AppUnavailable AppCondition = "unavailable" // it has no leader, or its only node does not report; the last known statistics are shown
 	AppLosing      AppCondition = "losing"      // its Lost has risen in the last 15 minutes
 	AppBehind      AppCondition = "behind"      // it makes progress, but the messages that wait for it have grown for a minute
 )
@@ -89,7 +90,8 @@ const (
 // NeedsAttention reports whether the condition is a fault.
 func (c AppCondition) NeedsAttention() bool { return c != AppOK && c != AppPaused && c != AppIdle }
 
-// AppStreamInfo has the figures of a stream, bucket or object store. Sizes are in bytes, and a limit of 0 means none.
+// AppStreamInfo holds the statistics of a stream, bucket or object store. Sizes are in bytes, and a limit of 0 means
+// none.
 type AppStreamInfo struct {
 	Account   AppAccount    `json:"app_account"`
 	Name      string        `json:"name"`
@@ -170,7 +172,7 @@ type AppVanishedConsumer struct {
 	Skipped    bool      `json:"skipped,omitzero" doc:"a new consumer has its name, and does not get that backlog"`
 }
 
-// AppRepeats is a time in which a consumer has delivered the same messages many times over.
+// AppRepeats describes a period in which a consumer redelivered the same messages many times.
 type AppRepeats struct {
 	Deliveries uint64    `json:"deliveries"`
 	Messages   uint64    `json:"messages" doc:"the deliveries were of at most so many messages"`
@@ -184,15 +186,15 @@ const (
 	AppLossesKey  = "unibus.losses"   // "intended"
 )
 
-// AppIntent is what the metadata of a consumer or stream declares to be no fault. That of a stream also holds for its consumers,
-// unless they state their own.
+// AppIntent holds the behaviour that the metadata of a consumer or stream declares as intended, so that it isn't
+// reported as a problem. A stream's intent also applies to its consumers, unless they declare their own.
 type AppIntent struct {
 	MaxRestSeconds  int64  `json:"max_rest_seconds,omitzero" doc:"from unibus.max_rest in the metadata: for how long messages may wait for a program"`
 	LossesIntended  bool   `json:"losses_intended,omitzero" doc:"from unibus.losses in the metadata: losses are counted, and need no attention"`
 	InvalidMetadata string `json:"invalid_metadata,omitzero" doc:"one of these two keys, if its value is not understood, and so ignored"`
 }
 
-// AppStreamSample has figures of a stream at one time.
+// AppStreamSample holds the statistics of a stream at one point in time.
 type AppStreamSample struct {
 	At         time.Time `json:"at"`
 	Messages   uint64    `json:"messages"`
@@ -201,7 +203,7 @@ type AppStreamSample struct {
 	MaxPending uint64    `json:"max_pending"`
 }
 
-// AppConsumerInfo has the figures of a consumer.
+// AppConsumerInfo holds the statistics of a consumer.
 type AppConsumerInfo struct {
 	Account   AppAccount   `json:"app_account"`
 	Stream    string       `json:"stream"`

@@ -7,32 +7,33 @@ import (
 	"time"
 )
 
-// The limits of grants. They keep a user's record small enough to be written, and so to be revoked.
+// These limits keep a user's record small enough to be written. Otherwise the user could no longer be revoked.
 const (
 	MaxAccountsPerUser = 32
 
 	maxAccountAccessBytes = 12 << 10
 )
 
-// AccountAccess is an application account with the rights in it, as a single sign-on group or an invite gives them.
+// AccountAccess is an application account and the permissions in it, as granted by a single sign-on group or an invite.
 type AccountAccess struct {
 	Account AppAccount `json:"app_account"`
 	AccountRights
 }
 
-// Validate checks the name and the rights.
+// Validate checks the account name and the permissions.
 func (a AccountAccess) Validate() error {
 	_, err := ParseAppAccount(string(a.Account))
 	return cmp.Or(err, a.AccountRights.Validate())
 }
 
-// storedSize returns the most bytes that a takes in a user's record.
+// storedSize returns the maximum number of bytes that a occupies in a user's record.
 func (a AccountAccess) storedSize() int {
 	encoded, _ := json.Marshal(a)
 	return len(withLongestHandle(string(encoded)))
 }
 
-// ValidateAccountAccess checks each entry of a list, that no account is in it twice, and that it fits into a user's record.
+// ValidateAccountAccess checks that each entry of list is valid, that no account is listed twice, and that the list
+// fits into a user's record.
 func ValidateAccountAccess(list []AccountAccess) error {
 	seen := map[AppAccount]bool{}
 	for _, a := range list {
@@ -44,9 +45,12 @@ func ValidateAccountAccess(list []AccountAccess) error {
 		}
 		seen[a.Account] = true
 	}
+
 	if len(list) > MaxAccountsPerUser {
 		return E(Invalid, "a user may have at most %d application accounts", MaxAccountsPerUser)
 	}
+
+	// The {handle} placeholder is replaced with a username before the list is stored, so assume the longest one.
 	if encoded, _ := json.Marshal(list); len(withLongestHandle(string(encoded))) > maxAccountAccessBytes {
 		return E(Invalid, "too many subject patterns: a user's patterns can total at most %d KiB across all accounts",
 			maxAccountAccessBytes>>10)
@@ -66,9 +70,10 @@ type AccountGrant struct {
 	// MaxConnections is stored from storage level 10 on. The grant of a group has none.
 	MaxConnections ConnectionLimit `json:"max_connections,omitempty"`
 
-	// EndedAt is when the grant was revoked, or when its expiry was recorded. An ended grant stays in the record, so that a later
-	// grant starts from its limits. If RevokedBy is set, no group and no invite gives the account again. From storage level 10 on,
-	// a temporary grant that replaces a revoked grant keeps its RevokedBy, and the revoke applies again at the expiry.
+	// EndedAt is when the grant was revoked, or when its expiry was recorded. An ended grant stays in the record, so
+	// that a later grant starts from its limits. If RevokedBy is set, neither a group nor an invite can grant the
+	// account again. From storage level 10 on, a temporary grant that replaces a revoked grant keeps its RevokedBy, so
+	// the revocation applies again at the expiry.
 	EndedAt   *time.Time `json:"ended_at,omitempty"`
 	RevokedBy string     `json:"revoked_by,omitempty"`
 
@@ -82,7 +87,8 @@ type AccountGrant struct {
 	Afterwards *AccountGrant `json:"afterwards,omitempty"`
 }
 
-// At returns g, or the grant that has taken its place by now.
+// At returns the grant that is in effect at now: g itself, or the follow-up grant (Afterwards) that has replaced g
+// since it expired.
 func (g AccountGrant) At(now time.Time) AccountGrant {
 	for g.Afterwards != nil && g.EndedAt == nil && !g.IsValidAt(now) {
 		g = *g.Afterwards
@@ -90,12 +96,15 @@ func (g AccountGrant) At(now time.Time) AccountGrant {
 	return g
 }
 
-// IsRevokedAt reports whether a revoke keeps the user out of the account at now, whatever their groups give.
+// IsRevokedAt reports whether a revocation keeps the user out of the account at now, regardless of what their single
+// sign-on groups grant. A temporary grant overrides the revocation until it expires.
 func (g AccountGrant) IsRevokedAt(now time.Time) bool {
-	isSetAside := g.ExpiresAt != nil && g.IsValidAt(now)
-	return g.RevokedBy != "" && !isSetAside
+	hasTemporaryAccess := g.ExpiresAt != nil && g.IsValidAt(now)
+	return g.RevokedBy != "" && !hasTemporaryAccess
 }
 
+// validate checks g and the chain of grants that follow it when it expires. A follow-up grant must be for the same
+// account, and can't come from a single sign-on group.
 func (g AccountGrant) validate() error {
 	err := cmp.Or(g.Validate(), g.MaxConnections.Validate())
 	switch next := g.Afterwards; {
@@ -111,8 +120,9 @@ func (g AccountGrant) validate() error {
 // IsByGroup reports whether the grant comes from single sign-on groups.
 func (g AccountGrant) IsByGroup() bool { return g.GrantedBy == SSOActor }
 
-// FollowsGroups reports whether g is a permanent limit that limits nothing. It follows an exception to the grant of a group, so that
-// the exception is not taken for the user's former rights once they have left the group.
+// FollowsGroups reports whether g is a permanent limit that restricts nothing, so the user gets whatever their single
+// sign-on groups grant. Such a grant is stored after a temporary exception to a group's grant, so that the exception
+// isn't mistaken for the user's former permissions once they have left the group.
 func (g AccountGrant) FollowsGroups() bool {
 	return g.LimitsGroup && g.Mode == AccountFull && g.MaxConnections == 0 && g.ExpiresAt == nil && g.EndedAt == nil
 }
@@ -122,7 +132,8 @@ func (g AccountGrant) IsValidAt(now time.Time) bool {
 	return g.EndedAt == nil && (g.ExpiresAt == nil || now.Before(*g.ExpiresAt))
 }
 
-// AccountGrants returns the grants in the user's record, also those that have ended. The caller must not modify the list.
+// AccountGrants returns the grants in the user's record, including those that have ended. The caller must not modify
+// the list.
 func (u User) AccountGrants() []AccountGrant {
 	if u.Grants == nil {
 		return nil
@@ -139,7 +150,8 @@ func (u User) WithAccountGrants(grants []AccountGrant) User {
 	return u
 }
 
-// OwnGrant returns u's grant for an account that is not from a group, as it is at now. It may have ended.
+// OwnGrant returns u's individual grant for an account, as opposed to one from a single sign-on group. It returns the
+// grant that is in effect at now, which may have been revoked or have expired.
 func (u User) OwnGrant(account AppAccount, now time.Time) (AccountGrant, bool) {
 	for _, g := range u.AccountGrants() {
 		if g.Account == account && !g.IsByGroup() {
@@ -149,7 +161,8 @@ func (u User) OwnGrant(account AppAccount, now time.Time) (AccountGrant, bool) {
 	return AccountGrant{}, false
 }
 
-// GroupGrant returns what u's groups give in an account, whether or not OwnGrant overrules it.
+// GroupGrant returns the grant for an account that u has through single sign-on groups, even if an individual grant
+// overrides it.
 func (u User) GroupGrant(account AppAccount) (AccountGrant, bool) {
 	for _, g := range u.AccountGrants() {
 		if g.Account == account && g.IsByGroup() {
@@ -159,41 +172,49 @@ func (u User) GroupGrant(account AppAccount) (AccountGrant, bool) {
 	return AccountGrant{}, false
 }
 
-// GrantFor returns the grant by which u may use an account at now. It does not consider the user's own status and expiry. If
-// u's own grant limits that of their groups, the result is the groups' grant within these limits, with the expiry of the
-// limits, and with LimitsGroup set.
+// GrantFor returns the grant that lets u use an application account at now. ok is false if there is none. It does not
+// consider the user's own status and expiry.
+//
+// A user can have an individual grant and a grant from single sign-on groups. The individual grant takes precedence,
+// unless it only limits the group grant. In that case the result is the group grant narrowed to those limits, with
+// their expiry and with LimitsGroup set.
 func (u User) GrantFor(account AppAccount, now time.Time) (grant AccountGrant, ok bool) {
-	own, hasOwn := u.OwnGrant(account, now)
-	isOwnValid := hasOwn && own.IsValidAt(now)
+	individual, hasIndividual := u.OwnGrant(account, now)
+	isIndividualValid := hasIndividual && individual.IsValidAt(now)
 	grant, ok = u.GroupGrant(account)
+
 	switch {
-	case own.IsRevokedAt(now):
+	case individual.IsRevokedAt(now):
+		// A revocation also overrides the groups.
 		return AccountGrant{}, false
-	case isOwnValid && !own.LimitsGroup:
-		return own, true
+	case isIndividualValid && !individual.LimitsGroup:
+		return individual, true
 	case !ok || !grant.IsValidAt(now) || grant.RevokedBy != "":
+		// From here on, access depends on a valid group grant.
 		return AccountGrant{}, false
-	case isOwnValid && !own.FollowsGroups():
-		grant.AccountRights = grant.Intersect(own.AccountRights)
-		grant.MaxConnections = own.MaxConnections
-		grant.ExpiresAt = own.ExpiresAt
+	case isIndividualValid && !individual.FollowsGroups():
+		// The individual grant sets limits on the group grant.
+		grant.AccountRights = grant.Intersect(individual.AccountRights)
+		grant.MaxConnections = individual.MaxConnections
+		grant.ExpiresAt = individual.ExpiresAt
 		grant.LimitsGroup = true
 	}
 	return grant, true
 }
 
-// ValidGrants returns what GrantFor returns for each account, sorted by account.
+// ValidGrants returns the grant in effect at now for each account that u may use, sorted by account. See GrantFor.
 func (u User) ValidGrants(now time.Time) (grants []AccountGrant) {
-	for _, g := range u.AccountGrants() {
-		if valid, ok := u.GrantFor(g.Account, now); ok && valid.IsByGroup() == g.IsByGroup() {
-			grants = append(grants, valid)
+	for _, stored := range u.AccountGrants() {
+		// An account can have both an individual and a group grant. Comparing their origins lists it only once.
+		if effective, ok := u.GrantFor(stored.Account, now); ok && effective.IsByGroup() == stored.IsByGroup() {
+			grants = append(grants, effective)
 		}
 	}
 	slices.SortFunc(grants, func(a, b AccountGrant) int { return cmp.Compare(a.Account, b.Account) })
 	return grants
 }
 
-// validateLogins checks the user's grants, default account and login tokens.
+// validateLogins checks the user's grants, default account, login tokens and workload logins.
 func (u User) validateLogins() error {
 	for _, g := range u.AccountGrants() {
 		if err := g.validate(); err != nil {
@@ -205,6 +226,7 @@ func (u User) validateLogins() error {
 			return err
 		}
 	}
+
 	for _, t := range u.LoginTokens() {
 		if err := t.validate(); err != nil {
 			return err
@@ -218,14 +240,21 @@ func (u User) validateLogins() error {
 	return nil
 }
 
-// GrantChange is the request to give a user an application account, or to change their grant. What it does not name stays as it
-// is. For a user without a grant that means: permanently, and with their lasting former rights, or else in full. A request that
-// would add any other right or time is refused with a Conflict, whose hint has the command that names it. So is one that
-// has only limits or denies for a grant that has ended, and one that changes an exception and prolongs rights that it does not name.
+// GrantChange is a request to give a user access to an application account, or to change their grant. Whatever it omits
+// stays unchanged. For a user without a grant, the defaults are permanent access with their former permanent
+// permissions, or else full access.
 //
-// From storage level 10 on, a request for a user who has the account through a group only limits what the group gives, so the
-// user still loses the account with the group. They get an independent grant only if the request gives more than the group
-// does, or names an expiry without Temporary. No expiry lifts a revoke or a limit.
+// These requests are rejected with a Conflict error:
+//
+//   - One that would add any other permission or time without specifying it. The error's hint has the command that
+//     does.
+//   - One that sets only limits or deny rules on a grant that has ended.
+//   - One that changes a temporary exception, and extends permissions that it does not mention.
+//
+// From storage level 10 on, a request for a user who has the account through a single sign-on group only limits what
+// the group grants, so the user still loses the account when they leave the group. They get an independent grant only
+// if the request grants more than the group does, or sets an expiry without Temporary. An expiry never lifts a
+// revocation or a limit.
 type GrantChange struct {
 	Rights    *AccountRights
 	Expires   bool       // set the expiry to ExpiresAt
@@ -245,23 +274,26 @@ type GrantChange struct {
 	// ExpiresAt, or below storage level 10.
 	Temporary bool
 
-	// FollowGroups returns a user of single sign-on to what their groups give, now and later, which may be nothing. It drops their
-	// own grant, their limits and a revoke. It excludes all other fields.
+	// FollowGroups resets a single sign-on user to whatever their groups grant, now and later, which may be nothing. It
+	// removes their individual grant, their limits and any revocation. It can't be combined with other fields.
 	FollowGroups bool
 }
 
-// ChangeRights returns the change for a command that names these rights, which may be nil. Unless dropsEarlier is true, the
-// named patterns amend the user's present rights, so that a limit which the command does not mention stays.
-func ChangeRights(named *AccountRights, dropsEarlier bool) GrantChange {
-	return GrantChange{Rights: named, Amend: named != nil && !dropsEarlier}
+// ChangeRights returns the change for a command that specifies the permissions in rights, which may be nil. Unless
+// replace is true, they amend the user's current permissions, so that limits which the command does not mention are
+// kept.
+func ChangeRights(rights *AccountRights, replace bool) GrantChange {
+	return GrantChange{Rights: rights, Amend: rights != nil && !replace}
 }
 
-// Validate checks the rights and the limit, and that a new expiry is after now.
+// Validate checks the permissions, the connection limit and the expiry, which must be after now. FollowGroups must not
+// be combined with any other field.
 func (c GrantChange) Validate(now time.Time) error {
 	if c.FollowGroups && c != (GrantChange{FollowGroups: true}) {
 		return E(Invalid,
 			"when resetting a user to their groups' access, you can't also set permissions, an expiry, a limit or a default account")
 	}
+
 	if c.MaxConnections != nil {
 		if err := c.MaxConnections.Validate(); err != nil {
 			return err
@@ -272,10 +304,13 @@ func (c GrantChange) Validate(now time.Time) error {
 			return err
 		}
 	}
+
 	if c.ExpiresAt != nil && !c.ExpiresAt.After(now) {
 		return E(Invalid, "the expiry %s is in the past", c.ExpiresAt.UTC().Format(time.RFC3339)).
 			WithHint("unibusctl account revoke takes access away now")
 	}
+
+	// A grant's expiry has the same upper bound as a user's.
 	return UserPatch{Expires: c.Expires, ExpiresAt: c.ExpiresAt}.Validate(now)
 }
 
@@ -310,7 +345,7 @@ type NextGrant struct {
 	Afterwards     *NextGrant      `json:"afterwards,omitempty" doc:"as in a grant"`
 }
 
-// String returns words such as "subscribe-only, through a group", and those for all that follows.
+// String describes the grant and any grants that follow it, as in "subscribe-only, through a group".
 func (g NextGrant) String() string {
 	text := g.AccountRights.String()
 	if g.MaxConnections != 0 {
@@ -328,7 +363,7 @@ func (g NextGrant) String() string {
 	return text
 }
 
-// GrantQuery selects grants for application accounts. Anybody but an admin gets only their own.
+// GrantQuery selects grants for application accounts. Users who aren't admins get only their own grants.
 type GrantQuery struct {
 	Account AppAccount
 	User    string

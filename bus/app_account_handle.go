@@ -6,22 +6,24 @@ import (
 )
 
 // PrivateInbox is the value of [AccountRights.Inbox] that gives each user an inbox of their own.
-const PrivateInbox = inboxStart + HandlePlaceholder
+const PrivateInbox = inboxRoot + HandlePlaceholder
 
-const inboxStart = "_INBOX."
+const inboxRoot = "_INBOX."
 
-// For returns the rights of the user with the handle h: it replaces {handle}, and makes a private inbox theirs. Groups and reusable
-// invites store the placeholder, and a user's record stores this result. After a rename, a user's own grant keeps the old handle.
+// For returns r as it applies to the user named h: it fills in the {handle} placeholder and the user's private inbox.
+// Groups and reusable invites store the placeholder, whereas a user's record stores this result. After a user is
+// renamed, their individual grant keeps the old name.
 func (r AccountRights) For(h Handle) AccountRights {
 	r.Publish = SubjectPatterns{Allow: withHandle(r.Publish.Allow, h), Deny: withHandle(r.Publish.Deny, h)}
 	r.Subscribe = SubjectPatterns{Allow: withHandle(r.Subscribe.Allow, h), Deny: withHandle(r.Subscribe.Deny, h)}
 	r.Presets = withHandle(r.Presets, h)
 	if r.Inbox != "" {
-		r.Inbox = inboxStart + string(h)
+		r.Inbox = inboxRoot + string(h)
 	}
 	return r
 }
 
+// withHandle returns a copy of texts in which the {handle} placeholder is replaced with h.
 func withHandle[T ~string](texts []T, h Handle) []T {
 	replaced := slices.Clone(texts)
 	for i, text := range replaced {
@@ -32,7 +34,8 @@ func withHandle[T ~string](texts []T, h Handle) []T {
 
 func hasPlaceholder(text string) bool { return strings.Contains(text, HandlePlaceholder) }
 
-// longestHandle stands in for {handle} wherever a limit of size must hold for every user.
+// longestHandle is a username of the maximum length. It replaces {handle} wherever a size limit must hold for every
+// user.
 const longestHandle = "abcdefghijklmnopqrstuvwxyz012345"
 
 func withLongestHandle(text string) string {

@@ -6,11 +6,12 @@ type AppAccountList struct {
 	// Missing names the nodes that have not answered. Their connections are not counted, and streams that only they have are not
 	// listed.
 	Missing []string `json:"missing"`
-	// Leftovers has what is left of the accounts that no server has. It is absent if the query names a user.
+	// Leftovers lists the grants, tokens and other records that still refer to accounts which no server has. It is
+	// absent if the query names a user.
 	Leftovers []AppAccountLeftovers `json:"leftovers,omitempty" doc:"what is left of the accounts that no server has; only for admins and auditors"`
 }
 
-// AppAccountQuery selects application accounts. Anybody but an admin gets only those that they may use.
+// AppAccountQuery selects application accounts. Users who aren't admins get only the accounts that they may use.
 type AppAccountQuery struct {
 	Account AppAccount
 	User    string // only the accounts for which this user has a grant

@@ -7,13 +7,15 @@ import (
 	"unibus.internal/bus/internal/wildcard"
 )
 
-// Intersect returns rights that allow only what both r and other allow. Two allow patterns that overlap without one covering the
-// other are both left out. A preset keeps its name if both allow all of its subjects.
+// Intersect returns permissions that allow only what both r and other allow. If two allow patterns overlap and neither
+// covers the other, both are dropped. A preset keeps its name if both sides allow all of its subjects.
 func (r AccountRights) Intersect(other AccountRights) AccountRights {
 	return r.intersect(other).limitStreamLookup(r, other)
 }
 
-// intersect must give the same result in every release, because the digest of a limited member's session is made from it.
+// intersect implements Intersect, except that it doesn't restrict [StreamLookupSubject]. It must give the same result
+// in every release, because the permission digest that identifies a session is computed from it when a user's group
+// grant has limits.
 func (r AccountRights) intersect(other AccountRights) AccountRights {
 	switch {
 	case other.Includes(r):
@@ -21,45 +23,64 @@ func (r AccountRights) intersect(other AccountRights) AccountRights {
 	case r.Includes(other):
 		return other
 	}
+
 	publish, subscribe := r.Permissions()
 	otherPublish, otherSubscribe := other.Permissions()
-	both := AccountRights{
+	result := AccountRights{
 		Mode: AccountPatterns, Publish: publish.intersect(otherPublish), Subscribe: subscribe.intersect(otherSubscribe),
 	}
 	if !r.Responses.IsZero() || !other.Responses.IsZero() {
-		both.Responses = r.possibleResponses().intersect(other.possibleResponses())
+		// Allow a response (allow_responses) only if both sides could send it.
+		result.Responses = r.possibleResponses().intersect(other.possibleResponses())
 	}
-	if both.mayLeak() {
-		denied := slices.Concat(r.CredentialPermissions().Subscribe.Deny, other.CredentialPermissions().Subscribe.Deny)
-		both.Subscribe = both.Subscribe.withoutLeaksOf(slices.DeleteFunc(denied, hasQueue))
+
+	// On nats-server 2.15.3, a pattern that ends in * also delivers ("leaks") longer subjects. The result must not leak
+	// any subject that either side denies.
+	if result.mayLeak() {
+		originalDenies := slices.Concat(r.CredentialPermissions().Subscribe.Deny, other.CredentialPermissions().Subscribe.Deny)
+		result.Subscribe = result.Subscribe.withoutLeaksOf(slices.DeleteFunc(originalDenies, hasQueue))
 	}
-	return both.withPresets(slices.Concat(r.Presets, other.Presets), cmp.Or(r.Inbox, other.Inbox))
+
+	// The presets and the inbox were expanded into patterns above. Restore their names where possible.
+	return result.collapseToPresets(slices.Concat(r.Presets, other.Presets), cmp.Or(r.Inbox, other.Inbox))
 }
 
+// intersect returns patterns that allow only what both p and other allow. It keeps the deny rules of both, and the
+// allow patterns that both sides cover completely.
 func (p SubjectPatterns) intersect(other SubjectPatterns) SubjectPatterns {
-	both := SubjectPatterns{Deny: withoutRepetitions(slices.Concat(p.Deny, other.Deny))}
+	result := SubjectPatterns{Deny: withoutDuplicates(slices.Concat(p.Deny, other.Deny))}
 	if len(p.Allow) == 0 && len(other.Allow) == 0 {
-		return both
+		return result // neither side has an allow list
 	}
-	candidates := slices.Concat(p.Allow, other.Allow, inQueuesOf(p.Allow, other.Allow), inQueuesOf(other.Allow, p.Allow))
-	both.Allow = withoutRepetitions(candidates)
-	ours, theirs := indexAllowed(p.allowed()), indexAllowed(other.allowed())
-	for { // repeat: once a pattern with a queue group is dropped, a plain pattern allows every group again
-		queued := selectWhere(both.Allow, hasQueue)
-		both.Allow = selectWhere(both.Allow, func(pattern string) bool { return ours.admits(pattern, queued) && theirs.admits(pattern, queued) })
-		if len(selectWhere(both.Allow, hasQueue)) == len(queued) {
+
+	// The candidates are the allow patterns of each side, also combined with the queue groups that the other side
+	// requires.
+	candidates := slices.Concat(p.Allow, other.Allow, withQueueGroupsOf(p.Allow, other.Allow), withQueueGroupsOf(other.Allow, p.Allow))
+	result.Allow = withoutDuplicates(candidates)
+	allowedByP, allowedByOther := indexAllowed(p.allowed()), indexAllowed(other.allowed())
+
+	// Drop the candidates that either side doesn't allow. Repeat while that drops patterns with a queue group, because
+	// without them a plain pattern allows every queue group again.
+	for {
+		queued := selectWhere(result.Allow, hasQueue)
+		result.Allow = selectWhere(result.Allow, func(pattern string) bool {
+			return allowedByP.admits(pattern, queued) && allowedByOther.admits(pattern, queued)
+		})
+		if len(selectWhere(result.Allow, hasQueue)) == len(queued) {
 			break
 		}
 	}
-	if len(both.Allow) == 0 { // an empty list would allow everything
+
+	if len(result.Allow) == 0 { // an empty list would allow everything
 		return noSubjects()
 	}
-	return both
+	return result
 }
 
-// inQueuesOf returns each plain pattern of patterns with a queue group added, once for every wider pattern in
-// others that names a group.
-func inQueuesOf(patterns, others []string) (queued []string) {
+// withQueueGroupsOf adds the queue groups of others to the plain patterns that they cover. For example, the pattern
+// "orders.eu" and the other pattern "orders.> workers" yield "orders.eu workers". Patterns that already have a queue
+// group are skipped.
+func withQueueGroupsOf(patterns, others []string) (queued []string) {
 	for _, other := range selectWhere(others, hasQueue) {
 		subject, queue := splitQueue(other)
 		for _, pattern := range patterns {
@@ -71,58 +92,71 @@ func inQueuesOf(patterns, others []string) (queued []string) {
 	return queued
 }
 
-// withoutLeaksOf returns p, narrowed until none of its patterns leaks a denied subject. When an intersection drops a pattern, the
-// credential also loses the deny that was added for that pattern, and this deny may have held back the leak of another pattern.
+// withoutLeaksOf narrows the subscribe patterns p until none of them leaks a subject in denied. A leak is a flaw of
+// nats-server 2.15.3, where an allowed pattern such as a.* also delivers longer subjects.
+//
+// An intersection can open such a leak: when it drops an allowed pattern, the deny rule generated for that pattern goes
+// too, and that rule may have blocked the leak of another pattern.
 func (p SubjectPatterns) withoutLeaksOf(denied []string) SubjectPatterns {
 	for {
-		leak, subjects := AccountRights{Mode: AccountPatterns, Subscribe: p}.CredentialPermissions().firstLeakMatching(denied)
-		if len(subjects) == 0 {
+		leak, leakedSubjects := AccountRights{Mode: AccountPatterns, Subscribe: p}.CredentialPermissions().firstLeakMatching(denied)
+		if len(leakedSubjects) == 0 {
 			return p
 		}
-		if !slices.ContainsFunc(subjects, func(s string) bool { return !isGrantPattern(s) }) {
-			p.Deny = slices.Concat(p.Deny, subjects)
+
+		// Deny the leaked subjects, if all of them are valid patterns for a grant.
+		if !slices.ContainsFunc(leakedSubjects, func(s string) bool { return !isGrantPattern(s) }) {
+			p.Deny = slices.Concat(p.Deny, leakedSubjects)
 			continue
 		}
-		p.Allow = selectWhere(p.Allow, func(pattern string) bool { // the deny is too long to store, so drop the pattern that leaks
+
+		// The deny rule is too long to store, so drop the pattern that leaks. If any pattern has a queue group, drop
+		// the plain patterns too.
+		p.Allow = selectWhere(p.Allow, func(pattern string) bool {
 			subject, queue := splitQueue(pattern)
 			return subject != leak.Pattern && (queue != "" || !slices.ContainsFunc(p.Allow, hasQueue))
 		})
 		if len(p.Allow) == 0 {
-			return noSubjects()
+			return noSubjects() // an empty allow list would allow everything
 		}
 	}
 }
 
-// withPresets is given rights r that consist only of patterns. Where these patterns include the private inbox, or all
-// subjects of one of presets, it replaces them with that inbox or preset.
-func (r AccountRights) withPresets(presets []Preset, inbox string) AccountRights {
-	named := r
-	mayPublish, maySubscribe := indexAllowed(r.Publish.Allow), indexAllowed(r.Subscribe.Allow)
-	if inbox != "" && maySubscribe.has[inbox+".>"] {
-		named.Inbox = inbox
+// collapseToPresets rewrites r, which must consist only of subject patterns, to use presets and a private inbox. Each
+// of the candidates whose subjects are all in r's allow lists replaces those subjects, and so does inbox. If the result
+// would be invalid, it returns r unchanged.
+func (r AccountRights) collapseToPresets(candidates []Preset, inbox string) AccountRights {
+	collapsed := r
+	publishAllows, subscribeAllows := indexAllowed(r.Publish.Allow), indexAllowed(r.Subscribe.Allow)
+	if inbox != "" && subscribeAllows.has[inbox+".>"] {
+		collapsed.Inbox = inbox
 	}
-	hasAll := func(x allowIndex, subjects []string) bool {
-		return !slices.ContainsFunc(subjects, func(subject string) bool { return !x.has[subject] })
+
+	containsAll := func(allows allowIndex, subjects []string) bool {
+		return !slices.ContainsFunc(subjects, func(subject string) bool { return !allows.has[subject] })
 	}
-	named.Presets = selectWhere(withoutRepetitions(presets), func(p Preset) bool {
-		publish, subscribe := p.Subjects(named.Inboxes())
-		return hasAll(mayPublish, publish) && hasAll(maySubscribe, subscribe)
+	collapsed.Presets = selectWhere(withoutDuplicates(candidates), func(p Preset) bool {
+		publish, subscribe := p.Subjects(collapsed.Inboxes())
+		return containsAll(publishAllows, publish) && containsAll(subscribeAllows, subscribe)
 	})
-	publish, subscribe := named.impliedSubjects()
+
+	// Remove the patterns that the chosen presets and inbox imply.
+	impliedPublish, impliedSubscribe := collapsed.impliedSubjects()
 	without := func(patterns, implied []string) []string {
 		isImplied := indexAllowed(implied).has
 		return selectWhere(patterns, func(pattern string) bool { return !isImplied[pattern] })
 	}
-	named.Publish.Allow = without(r.Publish.Allow, publish)
-	named.Subscribe.Allow = without(r.Subscribe.Allow, subscribe)
-	if len(named.Presets) > MaxPresets || named.validateInbox() != nil {
+	collapsed.Publish.Allow = without(r.Publish.Allow, impliedPublish)
+	collapsed.Subscribe.Allow = without(r.Subscribe.Allow, impliedSubscribe)
+
+	if len(collapsed.Presets) > MaxPresets || collapsed.validateInbox() != nil {
 		return r
 	}
-	return named
+	return collapsed
 }
 
-// withoutRepetitions returns the first of each value in list, in their order.
-func withoutRepetitions[T comparable](list []T) []T {
+// withoutDuplicates returns a copy of list that keeps only the first occurrence of each value.
+func withoutDuplicates[T comparable](list []T) []T {
 	seen := make(map[T]bool, len(list))
 	return selectWhere(list, func(value T) bool {
 		isNew := !seen[value]

@@ -2,8 +2,8 @@ package bus
 
 import "time"
 
-// HubDomain is the JetStream domain under which the clients of a leaf node reach the streams of its account. The nodes have no
-// domain: subject mappings in that account stand for it.
+// HubDomain is the JetStream domain through which the clients of a leaf node reach the streams of its account. The
+// cluster's servers have no real domain: subject mappings in that account emulate it.
 const HubDomain = "hub"
 
 // LeafSettings are what a leaf node must know of the cluster.
@@ -13,8 +13,9 @@ type LeafSettings struct {
 	CA         string   `json:"ca,omitempty" doc:"the CA certificates that a leaf node must trust, as PEM; only if the request names one account"`
 }
 
-// MayBeLeaf reports whether u's tokens for leaf nodes admit one to an account at now. That needs full rights, because patterns do
-// not hold for a leaf node: nats-server checks its subjects before the account's mappings, and its reply subjects not at all.
+// MayBeLeaf reports whether u may connect a leaf node to account at now. Only an active machine user with full access
+// may, because subject permissions can't restrict a leaf node: nats-server checks its subjects before it applies the
+// account's mappings, and doesn't check its reply subjects at all.
 func (u User) MayBeLeaf(account AppAccount, now time.Time) bool {
 	grant, hasGrant := u.GrantFor(account, now)
 	return hasGrant && grant.Mode == AccountFull && u.Kind().IsMachine() && u.ActiveAt(now)

@@ -1,7 +1,8 @@
 package bus
 
-// AppAccountLeftovers is what the control-plane state has under the name of an application account. It stays when the servers lose
-// the account, and applies to a new account with that name. Each list is sorted.
+// AppAccountLeftovers lists the grants, tokens and other records that refer to an application account by name. They
+// remain when the account is removed from the servers, and would apply to a new account with the same name. Each list
+// is sorted.
 type AppAccountLeftovers struct {
 	Account  AppAccount `json:"app_account"`
 	Grants   []Handle   `json:"grants,omitempty" doc:"users with a grant that no listed group gives; also revoked ones, who keep it with a new key"`
@@ -17,7 +18,7 @@ type AppAccountLeftovers struct {
 	EndedInvites []string `json:"ended_invites,omitempty" doc:"IDs of reusable invites that would grant it after a renewal"`
 }
 
-// HasOnlyEnded reports whether l has nothing but grants and invites that have ended.
+// HasOnlyEnded reports whether l contains nothing but grants and invites that have ended.
 func (l AppAccountLeftovers) HasOnlyEnded() bool {
 	return len(l.Grants)+len(l.Tokens)+len(l.Defaults)+len(l.Invites)+len(l.Groups) == 0
 }

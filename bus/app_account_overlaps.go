@@ -9,31 +9,37 @@ import (
 // maxOverlaps bounds the patterns that WithOverlaps adds in one direction.
 const maxOverlaps = 32
 
-// WithOverlaps returns rights that allow the same as r, and also name what their allowed patterns share with those of other:
-// orders.eu.created for orders.*.created and orders.eu.>. [AccountRights.Intersect] then keeps that. It must not find overlaps
-// itself, because the services of all releases have to read the same rights from a stored record.
+// WithOverlaps returns permissions that are equivalent to r, but that also list the overlaps between r's allow patterns
+// and those of other. For example, orders.*.created and orders.eu.> overlap in orders.eu.created.
+//
+// [AccountRights.Intersect] then keeps these overlaps. It must not compute them itself, because the services of all
+// releases have to derive the same permissions from a stored record.
 func (r AccountRights) WithOverlaps(other AccountRights) AccountRights {
 	publish, subscribe := r.Permissions()
 	otherPublish, otherSubscribe := other.Permissions()
-	spelled := r
-	spelled.Publish.Allow = slices.Concat(r.Publish.Allow, partialOverlaps(publish.Allow, otherPublish.Allow))
-	spelled.Subscribe.Allow = slices.Concat(r.Subscribe.Allow, partialOverlaps(subscribe.Allow, otherSubscribe.Allow))
-	if spelled.Validate() != nil || !r.Includes(spelled) {
+
+	expanded := r
+	expanded.Publish.Allow = slices.Concat(r.Publish.Allow, partialOverlaps(publish.Allow, otherPublish.Allow))
+	expanded.Subscribe.Allow = slices.Concat(r.Subscribe.Allow, partialOverlaps(subscribe.Allow, otherSubscribe.Allow))
+
+	// Give up if the added patterns are invalid or might allow more than r does.
+	if expanded.Validate() != nil || !r.Includes(expanded) {
 		return r
 	}
-	return spelled
+	return expanded
 }
 
-// partialOverlaps returns what the plain patterns of two lists share, unless one of the lists names it.
-func partialOverlaps(ours, theirs []string) (overlaps []string) {
-	for _, a := range ours {
-		for _, b := range theirs {
-			both, ok := wildcard.Intersect(a, b)
+// partialOverlaps intersects each pattern in first with each pattern in second, and returns up to maxOverlaps results
+// that neither list already contains. It skips patterns that have a queue group.
+func partialOverlaps(first, second []string) (overlaps []string) {
+	for _, a := range first {
+		for _, b := range second {
+			overlap, ok := wildcard.Intersect(a, b)
 			if !ok || hasQueue(a) || hasQueue(b) || len(overlaps) == maxOverlaps {
 				continue
 			}
-			if !slices.Contains(ours, both) && !slices.Contains(theirs, both) && !slices.Contains(overlaps, both) {
-				overlaps = append(overlaps, both)
+			if !slices.Contains(first, overlap) && !slices.Contains(second, overlap) && !slices.Contains(overlaps, overlap) {
+				overlaps = append(overlaps, overlap)
 			}
 		}
 	}

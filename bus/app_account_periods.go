@@ -2,32 +2,38 @@ package bus
 
 import "time"
 
-// This file says what a user has in an application account from now on. Whatever shows or compares grants starts here.
+// This file computes a user's current and future access to an application account. Code that shows or compares grants
+// starts here.
 
-// GrantPeriod is a time in which a user's rights in an account stay the same. It lasts until ExpiresAt.
+// GrantPeriod is a period in which a user's permissions in an account stay the same. It lasts from From until
+// ExpiresAt.
 type GrantPeriod struct {
 	From time.Time
 	AccountGrant
 }
 
-// GrantPeriods returns each period from now on in which u may use an account, in order, with what [User.GrantFor] gives a login
-// then. It assumes that u stays in their groups, and does not consider the user's own status and expiry.
+// GrantPeriods returns, in order, the current and future periods in which u may use an account. Each has the grant that
+// [User.GrantFor] returns at that time. It assumes that u stays in their single sign-on groups, and does not consider
+// the user's own status and expiry.
 func (u User) GrantPeriods(account AppAccount, now time.Time) (periods []GrantPeriod) {
 	for from := now; ; {
-		if g, ok := u.GrantFor(account, from); ok {
-			g.Afterwards = nil
-			periods = append(periods, GrantPeriod{from, g})
+		if grant, ok := u.GrantFor(account, from); ok {
+			grant.Afterwards = nil // the follow-up grant gets a period of its own
+			periods = append(periods, GrantPeriod{from, grant})
 		}
-		own, _ := u.OwnGrant(account, from)
-		if own.ExpiresAt == nil || !own.IsValidAt(from) {
+
+		// The next period begins when the user's individual grant expires. Without such an expiry, this period is the
+		// last.
+		individual, _ := u.OwnGrant(account, from)
+		if individual.ExpiresAt == nil || !individual.IsValidAt(from) {
 			return periods
 		}
-		from = *own.ExpiresAt
+		from = *individual.ExpiresAt
 	}
 }
 
-// GroupLimit is what keeps a user from all that their single sign-on groups may give in an account: a revoke, or limits. It stays
-// while no group gives the account.
+// GroupLimit is a revocation or a set of limits that keeps a user from getting everything that their single sign-on
+// groups grant in an account. It remains even while no group grants the account.
 type GroupLimit struct {
 	Account        AppAccount      `json:"app_account"`
 	Rights         *AccountRights  `json:"rights,omitempty" doc:"the most that groups can give; if absent, the account is revoked"`
@@ -36,19 +42,25 @@ type GroupLimit struct {
 	ExpiresAt      *time.Time      `json:"expires_at"`
 }
 
-// GroupLimits returns the revokes and limits in u's record that apply at now or later, sorted by account and time.
+// GroupLimits returns the current and future restrictions (limits and revocations) on what u's single sign-on groups
+// can grant, sorted by account and time.
 func (u User) GroupLimits(now time.Time) (limits []GroupLimit) {
 	for _, stored := range u.AccountGrants() {
-		var from *time.Time
-		for g := new(stored.At(now)); g != nil; g = g.Afterwards {
-			if g.IsValidAt(now) {
-				if g.LimitsGroup && !g.FollowsGroups() {
-					limits = append(limits, GroupLimit{g.Account, new(g.AccountRights), g.MaxConnections, from, g.ExpiresAt})
+		var startsAt *time.Time // nil means now
+
+		// Walk the chain of grants that replace each other as they expire.
+		for grant := new(stored.At(now)); grant != nil; grant = grant.Afterwards {
+			if grant.IsValidAt(now) {
+				// FollowsGroups marks a limit that restricts nothing, so it isn't listed.
+				if grant.LimitsGroup && !grant.FollowsGroups() {
+					limits = append(limits, GroupLimit{grant.Account, new(grant.AccountRights), grant.MaxConnections, startsAt, grant.ExpiresAt})
 				}
-				from = g.ExpiresAt
+				startsAt = grant.ExpiresAt
 			}
-			if g.RevokedBy != "" && g.Afterwards == nil {
-				limits = append(limits, GroupLimit{Account: g.Account, From: from})
+
+			// A revocation on the last grant of the chain applies permanently. It is listed without Rights.
+			if grant.RevokedBy != "" && grant.Afterwards == nil {
+				limits = append(limits, GroupLimit{Account: grant.Account, From: startsAt})
 			}
 		}
 	}

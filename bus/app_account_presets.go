@@ -5,8 +5,9 @@ import (
 	"strings"
 )
 
-// Preset names one job of a program in an application account, as KIND:TARGET. A grant stores the name, and each login gets the
-// subjects that the job needs. Presets guard against mistakes, and are no isolation.
+// Preset is a named set of permissions for one task of an application, written as KIND:TARGET. A grant stores the name,
+// and each login gets the subjects that the task needs. Presets guard against mistakes, but don't isolate users from
+// each other.
 //
 //	publish:SUBJECT           publish to a stream, and get its acknowledgements
 //	consume:STREAM/CONSUMER   take and acknowledge the messages of a consumer that exists
@@ -32,13 +33,14 @@ const (
 // presetKind is the part of a Preset before the colon.
 type presetKind struct {
 	name   string
-	target string // its form, for errors
-	// subjects returns what the job needs, apart from an inbox. ok is false if target does not have the form.
+	target string // shown in error messages
+	// subjects returns the subjects that the preset needs, apart from an inbox. ok is false if target is malformed.
 	subjects func(target string) (publish, subscribe []string, ok bool)
 
 	readsStream bool
 }
 
+// presetKinds returns the table of all kinds of [Preset].
 func presetKinds() []presetKind {
 	return []presetKind{
 		{name: "publish", target: "SUBJECT", subjects: publisherSubjects},
@@ -53,35 +55,40 @@ func presetKinds() []presetKind {
 	}
 }
 
-// ParsePreset checks the kind and the target. A name may contain {handle}, and a subject may have it as a token.
+// ParsePreset validates a permission preset of the form KIND:TARGET, such as read-bucket:carts. The username
+// placeholder {handle} may appear within a name, or as a whole token of a subject.
 func ParsePreset(s string) (Preset, error) {
-	name, target, _ := strings.Cut(s, ":")
-	var names []string
+	kindName, target, _ := strings.Cut(s, ":")
+	var knownKinds []string
 	for _, kind := range presetKinds() {
-		names = append(names, kind.name)
-		if kind.name != name {
+		knownKinds = append(knownKinds, kind.name)
+		if kind.name != kindName {
 			continue
 		}
-		_, _, hasForm := kind.subjects(target)
-		publish, subscribe, _ := kind.subjects(withLongestHandle(target))
-		if !hasForm && !strings.Contains(kind.target, "SUBJECT") {
-			return "", E(Invalid, "invalid permission preset %s: write %s:%s", quoteInput(s), name, kind.target)
+
+		_, _, isValidTarget := kind.subjects(target)
+		publish, subscribe, _ := kind.subjects(withLongestHandle(target)) // assume the longest username for the length check
+		if !isValidTarget && !strings.Contains(kind.target, "SUBJECT") {
+			return "", E(Invalid, "invalid permission preset %s: write %s:%s", quoteInput(s), kindName, kind.target)
 		}
-		if !hasForm {
+		if !isValidTarget {
 			return "", E(Invalid,
 				"invalid permission preset %s: write %s:%s, starting the subject with a literal token that doesn't begin with $ or _",
-				quoteInput(s), name, kind.target)
+				quoteInput(s), kindName, kind.target)
 		}
+
 		if slices.ContainsFunc(slices.Concat(publish, subscribe), func(subject string) bool { return !isSubjectPattern(subject) }) {
 			return "", E(Invalid, "invalid permission preset %s: its subjects would be longer than %d characters",
 				quoteInput(s), maxAccountPatternLength)
 		}
 		return Preset(s), nil
 	}
+
 	return "", E(Invalid, "invalid permission preset %s: it must be KIND:TARGET, and the kinds are %s",
-		quoteInput(s), strings.Join(names, ", "))
+		quoteInput(s), strings.Join(knownKinds, ", "))
 }
 
+// split returns the kind and the target of p. isKnown is false if there is no such kind.
 func (p Preset) split() (kind presetKind, target string, isKnown bool) {
 	name, target, _ := strings.Cut(string(p), ":")
 	for _, kind := range presetKinds() {
@@ -92,8 +99,10 @@ func (p Preset) split() (kind presetKind, target string, isKnown bool) {
 	return presetKind{}, "", false
 }
 
-// Subjects returns the patterns that p allows a user whose inboxes match the pattern inboxes. An invalid preset allows none.
-// They are the same in every release. A credential may have one more: see [Preset.ReadsStream].
+// Subjects returns the subject patterns that the preset allows, or none if it is invalid. inboxes is the pattern of the
+// user's reply inboxes, which is included if the preset receives replies.
+//
+// The result is the same in every release. A connection may also get [StreamLookupSubject]: see [Preset.ReadsStream].
 func (p Preset) Subjects(inboxes string) (publish, subscribe []string) {
 	kind, target, isKnown := p.split()
 	if !isKnown {
@@ -103,29 +112,32 @@ func (p Preset) Subjects(inboxes string) (publish, subscribe []string) {
 	if !ok {
 		return nil, nil
 	}
+
 	if p.needsInbox() {
 		subscribe = append(subscribe, inboxes)
 	}
 	return publish, subscribe
 }
 
-// needsInbox reports whether the job gets replies. A responder only sends them.
+// needsInbox reports whether the preset receives replies. All kinds do except serve, which only sends them.
 func (p Preset) needsInbox() bool { return !strings.HasPrefix(string(p), "serve:") }
 
 func publisherSubjects(subject string) (publish, subscribe []string, ok bool) {
-	return []string{subject}, nil, isProgramSubject(subject)
+	return []string{subject}, nil, isApplicationSubject(subject)
 }
 
+// consumerSubjects returns the subjects for fetching and acknowledging the messages of an existing consumer. ok is
+// false unless target has the form STREAM/CONSUMER.
 func consumerSubjects(target string) (publish, subscribe []string, ok bool) {
 	stream, consumer, _ := strings.Cut(target, "/")
-	both := stream + "." + consumer
+	streamAndConsumer := stream + "." + consumer
 	return []string{
 		accountInfo,                     // nats.js asks whether the account has JetStream
 		"$JS.API.STREAM.INFO." + stream, // nats.go and the nats CLI look the stream up first
-		"$JS.API.CONSUMER.INFO." + both,
-		"$JS.API.CONSUMER.MSG.NEXT." + both,
-		"$JS.ACK." + both + ".>", // acks have this form because the servers' configuration pins js_ack_fc_v2
-		"$JS.FC." + both + ".>",
+		"$JS.API.CONSUMER.INFO." + streamAndConsumer,
+		"$JS.API.CONSUMER.MSG.NEXT." + streamAndConsumer,
+		"$JS.ACK." + streamAndConsumer + ".>", // acks have this form because the servers' configuration pins js_ack_fc_v2
+		"$JS.FC." + streamAndConsumer + ".>",
 	}, nil, isJetStreamName(stream) && isJetStreamName(consumer)
 }
 
@@ -140,13 +152,15 @@ func streamInspectorSubjects(stream string) (publish, subscribe []string, ok boo
 		"$JS.API.CONSUMER.LIST." + stream,
 		"$JS.API.CONSUMER.INFO." + stream + ".*",
 	}
+
 	if stream == "*" {
 		return append(publish, "$JS.API.DIRECT.GET.>", StreamLookupSubject, streamList), nil, true
 	}
 	return append(publish, "$JS.API.DIRECT.GET."+stream, "$JS.API.DIRECT.GET."+stream+".>"), nil, isJetStreamName(stream)
 }
 
-// streamReaderSubjects returns the subjects for getting the messages of a stream, and for following it with consumers of one's own.
+// streamReaderSubjects returns the publish subjects that a client needs to get a stream's messages directly, and to
+// watch the stream through consumers that it creates itself.
 func streamReaderSubjects(stream string) []string {
 	return []string{
 		accountInfo,
@@ -197,25 +211,25 @@ func serviceSubjects(target string) (subjects []string, ok bool) {
 	name, subject, hasSubject := strings.Cut(target, "/")
 	discovery := []string{"$SRV.*." + name, "$SRV.*." + name + ".>"}
 	if hasSubject {
-		return append([]string{subject}, discovery...), isPlainName(name) && isProgramSubject(subject)
+		return append([]string{subject}, discovery...), isPlainName(name) && isApplicationSubject(subject)
 	}
-	return append([]string{name, name + ".>"}, discovery...), isPlainName(name) && isProgramSubject(withLongestHandle(name))
+	return append([]string{name, name + ".>"}, discovery...), isPlainName(name) && isApplicationSubject(withLongestHandle(name))
 }
 
-// isProgramSubject reports whether a pattern stays clear of the subjects of JetStream and of inboxes. Otherwise a preset could give
-// much more than its kind says.
-func isProgramSubject(pattern string) bool {
+// isApplicationSubject reports whether pattern is valid and can't match JetStream or inbox subjects. Otherwise a preset
+// could grant much more than its kind suggests.
+func isApplicationSubject(pattern string) bool {
 	return isGrantPattern(pattern) && !strings.ContainsAny(pattern[:1], "$_*>")
 }
 
 // isPlainName reports whether the client libraries accept name for a bucket, an object store or a service.
 func isPlainName(name string) bool {
-	isOdd := func(r rune) bool {
+	isForbidden := func(r rune) bool {
 		isLetter := ('a' <= r && r <= 'z') || ('A' <= r && r <= 'Z')
 		isDigit := '0' <= r && r <= '9'
 		return !isLetter && !isDigit && r != '_' && r != '-'
 	}
-	return name != "" && !strings.ContainsFunc(withLongestHandle(name), isOdd)
+	return name != "" && !strings.ContainsFunc(withLongestHandle(name), isForbidden)
 }
 
 func isJetStreamName(name string) bool {

@@ -41,9 +41,9 @@ func ReadOnlyRightsWith(extra AccountRights) (AccountRights, error) {
 			WithHint("to allow more than reading, use the preset %s instead of read-only", ReadAllStreams)
 	}
 	r := ReadOnlyRights()
-	r.Presets = withoutRepetitions(slices.Concat(r.Presets, extra.Presets))
+	r.Presets = withoutDuplicates(slices.Concat(r.Presets, extra.Presets))
 	r.Publish = extra.Publish
-	r.Subscribe = SubjectPatterns{Allow: extra.Subscribe.Allow, Deny: withoutRepetitions(slices.Concat(r.Subscribe.Deny, extra.Subscribe.Deny))}
+	r.Subscribe = SubjectPatterns{Allow: extra.Subscribe.Allow, Deny: withoutDuplicates(slices.Concat(r.Subscribe.Deny, extra.Subscribe.Deny))}
 	return r, r.Validate()
 }
 

@@ -50,7 +50,7 @@ func (p SubjectPatterns) isOpen() bool { return len(p.Allow) == 0 && !slices.Con
 // limitedTo returns p with implied added to its allow list. If the list is still empty, the result allows nothing,
 // instead of everything.
 func (p SubjectPatterns) limitedTo(implied []string) SubjectPatterns {
-	if p.Allow = withoutRepetitions(slices.Concat(p.Allow, implied)); len(p.Allow) == 0 {
+	if p.Allow = withoutDuplicates(slices.Concat(p.Allow, implied)); len(p.Allow) == 0 {
 		return noSubjects()
 	}
 	return p
@@ -164,7 +164,7 @@ func (r AccountRights) validateInbox() error {
 	if r.Inbox == "" {
 		return nil
 	}
-	if owner, isInbox := strings.CutPrefix(r.Inbox, inboxStart); !isInbox || !isHandle(withLongestHandle(owner)) {
+	if owner, isInbox := strings.CutPrefix(r.Inbox, inboxRoot); !isInbox || !isHandle(withLongestHandle(owner)) {
 		return E(Invalid, "private inbox %s is refused: it must be %s", quoteInput(r.Inbox), PrivateInbox)
 	}
 	for _, pattern := range r.Subscribe.inAnyQueue().Allow {
