@@ -25,7 +25,7 @@ func (w *Writer) abortUpload(ctx context.Context, u *upload) {
 
 	var info jsapi.StreamInfo
 	err := w.Client.send(ctx, "$JS.API.STREAM.INFO."+w.name(), nil, &info, cleanupTimeout/4)
-	if w.hasOnlyUploadedMessages(info, err, u.isWhole) {
+	if w.hasOnlyUploadedMessages(info, err, u.mayBeComplete) {
 		_ = w.Client.DeleteStream(ctx, w.name()) // the caller reports the upload's error instead
 	}
 }

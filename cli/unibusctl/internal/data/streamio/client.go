@@ -59,7 +59,7 @@ type Client struct {
 	nc *nats.Conn
 
 	permissionsMu sync.Mutex
-	permissions   *rights // cached by fetchPermissions; nil until they are known
+	permissions   *permissions // cached by fetchPermissions; nil until they are known
 }
 
 // NewClient returns a client that calls dial whenever it has no connection. The connection must not reconnect

@@ -50,7 +50,7 @@ func (w *Writer) interimConsumerConfig(c Consumer, isPaused bool) json.RawMessag
 	}
 
 	// Extend the inactive threshold so that the consumer can't expire. ReleaseConsumers undoes this.
-	if w.rights.updatesConsumers && needsHold(original.InactiveThreshold) {
+	if w.rights.canUpdateConsumers && needsHold(original.InactiveThreshold) {
 		changes["inactive_threshold"] = original.InactiveThreshold + holdTime
 	}
 	return jsapi.WithFields(c.Config, changes)
@@ -101,7 +101,7 @@ func (w *Writer) scaleConsumers(ctx context.Context) error {
 		return err
 	}
 
-	if !w.rights.updatesConsumers {
+	if !w.rights.canUpdateConsumers {
 		for _, c := range toScale {
 			w.note("consumer %s has num_replicas 0 in place of %d, because the auth services are too old",
 				c.Name, originalByName[c.Name].Replicas)

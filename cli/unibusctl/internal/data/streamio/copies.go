@@ -86,7 +86,7 @@ func sumLags(info jsapi.StreamInfo) (sum uint64) {
 func (w *Writer) waitForCopies(ctx context.Context, startDelay time.Duration) (jsapi.StreamInfo, error) {
 	began := time.Now()
 	return w.pollLeaderUntil(ctx, func(info jsapi.StreamInfo) error {
-		followers := replicaCount{waited: time.Since(began)}
+		followers := followerSummary{waited: time.Since(began)}
 		followers.add(info, true /* isAwaited */)
 		mayYetBegin := followers.waited < copyStartDelay || (followers.waited < startDelay && !w.sawFollowerCopying)
 		if followers.isBehind || mayYetBegin || info.State.LastSeq < w.LastSeq {

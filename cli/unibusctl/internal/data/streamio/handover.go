@@ -59,7 +59,7 @@ func (d *SpareDisk) TakePair(s Stream, replicas int) bool {
 func (w *Writer) shouldUploadToPair() bool {
 	config := w.own()
 	syncsEachMessage := !config.IsInMemory() && config.PersistMode != "async"
-	if w.Messages < minPairMessages || !syncsEachMessage || !w.rights.updatesStreams {
+	if w.Messages < minPairMessages || !syncsEachMessage || !w.rights.canUpdateStreams {
 		return false
 	}
 
@@ -121,7 +121,7 @@ func (w *Writer) handOver(ctx context.Context) error {
 	}
 
 	// Prefer the uploader's view of what was stored, because it has applied the stream's limits.
-	uploaded := w.state()
+	uploaded := w.uploadState()
 	if info.Cluster.Leader == uploader {
 		uploaded = info.State
 	}

@@ -39,7 +39,7 @@ func (w *Writer) startsWithOneReplica() bool {
 	if w.isPair {
 		return true
 	}
-	return w.own().Replicas > 1 && w.rights.updatesStreams
+	return w.own().Replicas > 1 && w.rights.canUpdateStreams
 }
 
 // mayDropNeededMessages reports whether a new replica of an interest stream could remove messages that a consumer still

@@ -50,7 +50,7 @@ func (w *Writer) newRequiredMessages(began time.Time) *requiredMessages {
 func (r *requiredMessages) add(m Message) {
 	mayHaveAcknowledged := func(c consumerProgress) bool {
 		return m.Seq <= c.delivered &&
-			selects(c.settings, m.Subject)
+			matchesFilter(c.settings, m.Subject)
 	}
 	isSchedule := r.config.AllowSchedules && bytes.Contains(m.Header, []byte(scheduleHeader))
 	if isSchedule || slices.ContainsFunc(r.removingConsumers, mayHaveAcknowledged) {
@@ -95,7 +95,7 @@ func (w *Writer) countLost(present *requiredMessages, from uint64, after jsapi.S
 
 	// A mirror, source or schedule may have added messages that pushed out uploaded ones.
 	var replaced uint64
-	if added := excess(after.State.LastSeq, w.LastSeq); added > 0 && config.IsSelfDriven() {
+	if added := subOrZero(after.State.LastSeq, w.LastSeq); added > 0 && config.IsSelfDriven() {
 		if config.AllowRollup { // one new message can replace all others
 			return 0
 		}
@@ -109,6 +109,6 @@ func (w *Writer) countLost(present *requiredMessages, from uint64, after jsapi.S
 		}
 	}
 
-	return excess(w.lasting.count(from, w.LastSeq, after.Now),
+	return subOrZero(w.lasting.count(from, w.LastSeq, after.Now),
 		present.count(from, w.LastSeq, after.Now)+replaced)
 }

@@ -10,44 +10,52 @@ import (
 	"unibus.internal/internal/jsapi"
 )
 
-// This file gives an uploaded stream its other replicas, and compares them.
+// This file adds the remaining replicas to an uploaded stream, and checks that they are complete.
 
-// MaxConcurrentStreams is how many streams are worth writing at once. Each waits for up to 20 s while it is scaled.
+// MaxConcurrentStreams is how many streams are worth writing at once. Each spends up to 20 s waiting to be scaled.
 const MaxConcurrentStreams = 32
 
 var errUnsettled = term.Reworded("the servers have not finished adding the stream's replicas",
 	"the servers have not finished scaling it").Err()
 
-// ErrConsumerDropped is worth another upload. Once, 30 s after its start, a server deletes the consumers that the cluster does not know,
-// and the cluster learns those of an upload only at its end.
+// ErrConsumerDropped means that a server deleted an uploaded consumer. Another upload may succeed. Once, 30 s after it
+// starts, a server deletes the consumers that the cluster doesn't know about, and the cluster only learns of uploaded
+// consumers when the upload ends.
 var ErrConsumerDropped = term.Reworded("a server deleted the consumer, which can happen shortly after a server starts",
 	"the servers have dropped it, as one does that has just started").Err()
 
-// Replicate returns when the stream and its consumers have their own numbers of replicas. Only the leader has then said that these
-// have the messages of a large stream or an interest stream; those of others may still be copying.
+// Replicate scales the uploaded stream and its consumers to their final numbers of replicas. For a large or interest
+// stream, it also waits until the leader reports that the followers have caught up. Otherwise, they may still be
+// copying when it returns.
 func (w *Writer) Replicate(ctx context.Context) (err error) {
 	replicas := w.own().Replicas
-	if w.rights, err = w.Client.findRights(ctx); err != nil {
+	if w.rights, err = w.Client.fetchPermissions(ctx); err != nil {
 		return err
 	}
+
 	if replicas < 2 {
 		return w.scaleConsumers(ctx)
 	}
+
+	// Scale the stream unless an earlier run has. If the servers reject a setting that can be dropped, retry without
+	// it.
 	info, err := w.Client.WaitForLeader(ctx, w.name())
 	for isDone := err != nil || info.Config.Replicas == replicas; !isDone; isDone = !w.dropRejectedSetting(err) {
 		changes := jsapi.Fields{"num_replicas": replicas, "placement": w.own().Placement}
-		if size, isGivenUp := w.Changes["max_msg_size"]; isGivenUp {
+		if size, isChanged := w.Changes["max_msg_size"]; isChanged {
 			changes["max_msg_size"] = size
 		}
 		err = w.Client.UpdateStream(ctx, info.Config.With(changes))
 	}
+
 	if err == nil {
 		err = w.waitUntilSettled(ctx)
 	}
 	if err == nil {
 		err = w.scaleConsumers(ctx)
 	}
-	if err == nil && (w.isPair || w.Bytes > MaxSmallStream || w.mayDropNeededMessages()) {
+	if err == nil && (w.isPair ||
+		w.Bytes > MaxSmallStream || w.mayDropNeededMessages()) {
 		_, err = w.waitForCopies(ctx, copyStartDelay)
 	}
 	if err != nil {
@@ -56,25 +64,27 @@ func (w *Writer) Replicate(ctx context.Context) (err error) {
 	return nil
 }
 
-// waitUntilSettled waits until the stream and its consumers have leaders, and none is being scaled. A consumer that the other servers
-// do not know yet would lose its position when the stream is scaled.
+// waitUntilSettled waits until the stream and its consumers have leaders, and none of them is being scaled. This must
+// precede any scaling, because a consumer that the other servers don't know about yet would lose its position.
 func (w *Writer) waitUntilSettled(ctx context.Context) error {
 	if err := w.waitForStream(ctx); err != nil || len(w.Consumers) == 0 {
 		return err
 	}
+
 	return w.Client.retryEagerly(ctx, loadTimeout, func(ctx context.Context) error {
 		list, err := w.Client.ListOnce(ctx, "CONSUMER.LIST."+w.name())
 		if err != nil {
 			return err
 		}
+
 		for _, want := range w.Consumers {
 			i := slices.IndexFunc(list.Consumers, func(c jsapi.ConsumerInfo) bool { return c.Name == want.Name })
-			switch isLacking := i < 0 && !w.mayHaveExpired(want); {
-			case isLacking && !slices.Contains(list.Missing, want.Name):
+			switch isAbsent := i < 0 && !w.mayHaveExpired(want); {
+			case isAbsent && !slices.Contains(list.Missing, want.Name): // the cluster doesn't know the consumer at all
 				return fmt.Errorf("its consumer %s: %w", want.Name, ErrConsumerDropped)
-			case isLacking:
+			case isAbsent: // the consumer exists, but didn't respond
 				return fmt.Errorf("its consumer %s: %w", want.Name, ErrNoResponse)
-			case i >= 0 && list.Consumers[i].Cluster.Desired != nil:
+			case i >= 0 && list.Consumers[i].Cluster.Desired != nil: // the consumer is being scaled
 				return errUnsettled
 			}
 		}
@@ -82,12 +92,15 @@ func (w *Writer) waitUntilSettled(ctx context.Context) error {
 	})
 }
 
-// mayHaveExpired is false for a consumer that this writer has held itself.
+// mayHaveExpired reports whether c may have been deleted for inactivity. That can't happen if this writer uploaded c
+// with an extended inactive threshold.
 func (w *Writer) mayHaveExpired(c Consumer) bool {
-	isHeld := w.mayHaveBegun && w.rights.updatesConsumers
+	isHeld := w.mayHaveBegun && w.rights.canUpdateConsumers
 	return c.settings().InactiveThreshold > 0 && !isHeld
 }
 
+// waitForStream waits until the stream's leader has all uploaded messages, the stream has all of its replicas, and no
+// scaling is in progress.
 func (w *Writer) waitForStream(ctx context.Context) error {
 	_, err := w.pollLeaderUntil(ctx, func(info jsapi.StreamInfo) error {
 		hasAllPeers := len(info.Cluster.Replicas)+1 >= info.Config.Replicas
@@ -99,38 +112,54 @@ func (w *Writer) waitForStream(ctx context.Context) error {
 	return err
 }
 
-// CompareReplicas returns an error unless enough replicas are whole, by what each server that answers says about its own. The leader's
-// report is not enough: it calls its followers current even before they have begun to copy.
+// CompareReplicas returns an error unless enough of the stream's replicas are complete. byNode has what each responding
+// server reports about its own replicas, by node and stream name. The leader's report isn't enough, because it calls
+// its followers current before they have begun to copy.
 func (w *Writer) CompareReplicas(byNode map[string]map[string]appstream.Holding) error {
-	var all []appstream.Holding
+	var reported []appstream.Holding
 	for _, streams := range byNode {
-		if held, ok := streams[w.name()]; ok {
-			all = append(all, held)
+		if replica, ok := streams[w.name()]; ok {
+			reported = append(reported, replica)
 		}
 	}
-	whole := len(slices.DeleteFunc(slices.Clone(all), func(held appstream.Holding) bool { return !w.isWhole(held, all) }))
+
+	complete := len(slices.DeleteFunc(slices.Clone(reported),
+		func(replica appstream.Holding) bool { return !w.isReplicaComplete(replica, reported) }))
 	replicas := w.own().Replicas
-	if !isReplicated(whole, replicas, len(byNode)) {
+	if !hasEnoughReplicas(complete, replicas, len(byNode)) {
 		return term.Reworded("only %d of the stream's %d replicas have all messages and consumer positions",
-			"only %d of its %d replicas have all its messages and the positions of its consumers", whole, replicas).Err()
+			"only %d of its %d replicas have all its messages and the positions of its consumers", complete, replicas).Err()
 	}
-	if whole < replicas {
-		w.note("it has %d of its %d replicas, until the node that does not answer is back: unibusctl cluster status", whole, replicas)
+
+	// A majority is enough while a node is down.
+	if complete < replicas {
+		w.note("it has %d of its %d replicas, until the node that does not answer is back: unibusctl cluster status",
+			complete, replicas)
 	}
 	return nil
 }
 
-func (w *Writer) isWhole(held appstream.Holding, all []appstream.Holding) bool {
+// isReplicaComplete reports whether replica has all uploaded messages, its consumers are at their planned positions,
+// and it has the same creation time as the others. all has every reported replica of the stream.
+func (w *Writer) isReplicaComplete(replica appstream.Holding, all []appstream.Holding) bool {
+	// Another replica may be ahead by new messages, but not by more than that.
 	hasMore := func(other appstream.Holding) bool {
-		return other.State.Messages > held.State.Messages+excess(other.State.LastSeq, held.State.LastSeq)
+		return other.State.Messages > replica.State.Messages+subOrZero(other.State.LastSeq, replica.State.LastSeq)
 	}
-	isOlder := func(other appstream.Holding) bool { return other.Created.Before(held.Created) }
+	isOlder := func(other appstream.Holding) bool { return other.Created.Before(replica.Created) }
 	isMisplaced := func(c jsapi.ConsumerInfo) bool { return !w.isAtPlannedPosition(c.Name, c.Position) }
-	hasOwnIdentity := (w.mayHaveBegun || w.isPair) && w.startsWithOneReplica() && slices.ContainsFunc(all, isOlder)
-	return held.State.LastSeq >= w.LastSeq && !slices.ContainsFunc(all, hasMore) && !hasOwnIdentity && !slices.ContainsFunc(held.Consumers, isMisplaced)
+
+	// The creation time identifies the stream, and it should be the same everywhere if all replicas were copied from
+	// one.
+	hasLaterCreationTime := (w.mayHaveBegun || w.isPair) && w.startsWithOneReplica() &&
+		slices.ContainsFunc(all, isOlder)
+
+	return replica.State.LastSeq >= w.LastSeq && !slices.ContainsFunc(all, hasMore) &&
+		!hasLaterCreationTime && !slices.ContainsFunc(replica.Consumers, isMisplaced)
 }
 
-// isReplicated reports whether enough replicas of a stream are whole: all of them, or a majority if they are all that answer.
-func isReplicated(whole, replicas, answeringNodes int) bool {
-	return whole >= replicas || (whole == answeringNodes && whole > replicas/2)
+// hasEnoughReplicas reports whether enough replicas of a stream are complete: either all of them, or a majority that
+// includes every node that responds.
+func hasEnoughReplicas(complete, replicas, respondingNodes int) bool {
+	return complete >= replicas || (complete == respondingNodes && complete > replicas/2)
 }

@@ -21,7 +21,7 @@ func TestRestoreWaitsForEachReplicaThatAnswers(t *testing.T) {
 		"one of two":            {1, 2, 1, false},
 		"no answer":             {0, 3, 0, false},
 	} {
-		if got := isReplicated(c.whole, c.replicas, c.answeringNodes); got != c.isReplicated {
+		if got := hasEnoughReplicas(c.whole, c.replicas, c.answeringNodes); got != c.isReplicated {
 			t.Errorf("%s: %v", name, got)
 		}
 	}

@@ -5,23 +5,24 @@ import (
 	"iter"
 )
 
-// SequenceSet holds ascending sequence numbers. It takes a few bytes for each gap between them, so that a bucket with millions of keys
-// fits into memory.
+// SequenceSet is a set of sequence numbers, which must be added in ascending order. It stores runs of consecutive
+// numbers in a few bytes each, so that a bucket with millions of keys fits into memory.
 type SequenceSet struct {
 	count       uint64
-	earlier     []byte // for each run before the last: its distance from the previous run, and its length
-	earlierEnd  uint64
-	first, last uint64 // of the last run
+	earlierRuns []byte // for each run before the last, two varints: first - the previous run's last, and last - first
+	earlierEnd  uint64 // the last number in earlierRuns
+	first, last uint64 // the bounds of the last run
 }
 
-// Add adds a number that is greater than all others.
+// Add adds seq, which must be greater than all numbers in the set.
 func (s *SequenceSet) Add(seq uint64) {
 	switch {
 	case s.count == 0:
 		s.first = seq
 	case seq != s.last+1:
-		s.earlier = binary.AppendUvarint(s.earlier, s.first-s.earlierEnd)
-		s.earlier = binary.AppendUvarint(s.earlier, s.last-s.first)
+		// There is a gap, so encode the current run and start a new one.
+		s.earlierRuns = binary.AppendUvarint(s.earlierRuns, s.first-s.earlierEnd)
+		s.earlierRuns = binary.AppendUvarint(s.earlierRuns, s.last-s.first)
 		s.earlierEnd = s.last
 		s.first = seq
 	}
@@ -29,35 +30,37 @@ func (s *SequenceSet) Add(seq uint64) {
 	s.count++
 }
 
-// runs returns the first and last number of each run without a gap.
+// runs iterates over the runs of consecutive numbers in the set, yielding the first and last number of each.
 func (s *SequenceSet) runs() iter.Seq2[uint64, uint64] {
 	return func(yield func(first, last uint64) bool) {
 		last := uint64(0)
-		for rest := s.earlier; len(rest) > 0; {
-			distance, n := binary.Uvarint(rest)
-			length, m := binary.Uvarint(rest[n:])
-			rest = rest[n+m:]
+		for encoded := s.earlierRuns; len(encoded) > 0; {
+			distance, n := binary.Uvarint(encoded)
+			length, m := binary.Uvarint(encoded[n:])
+			encoded = encoded[n+m:]
 			first := last + distance
 			last = first + length
 			if !yield(first, last) {
 				return
 			}
 		}
+
+		// The last run isn't encoded.
 		if s.count > 0 {
 			yield(s.first, s.last)
 		}
 	}
 }
 
-// CountIn returns how many of the numbers lie in [from, to].
+// CountIn returns how many numbers of the set lie in [from, to].
 func (s *SequenceSet) CountIn(from, to uint64) (count uint64) {
 	for first, last := range s.runs() {
-		count += excess(min(last, to)+1, max(first, from))
+		count += subOrZero(min(last, to)+1, max(first, from))
 	}
 	return count
 }
 
-// CountOf returns how many of the given ascending numbers are in the set.
+// CountOf returns how many of the given numbers are in the set. numbers must be sorted in ascending order.
 func (s *SequenceSet) CountOf(numbers []uint64) (count uint64) {
 	for first, last := range s.runs() {
 		for ; len(numbers) > 0 && numbers[0] <= last; numbers = numbers[1:] {
@@ -69,17 +72,18 @@ func (s *SequenceSet) CountOf(numbers []uint64) (count uint64) {
 	return count
 }
 
-// nthLast returns the number that is the nth from the end, or the first if there are fewer. It returns 0 for an empty set.
+// nthLast returns the nth largest number in the set, or the smallest if the set has fewer than n. An n of 0 counts as
+// 1. It returns 0 for an empty set.
 func (s *SequenceSet) nthLast(n uint64) uint64 {
-	skipped := excess(s.count, max(n, 1))
+	toSkip := subOrZero(s.count, max(n, 1))
 	for first, last := range s.runs() {
-		if skipped <= last-first {
-			return first + skipped
+		if toSkip <= last-first {
+			return first + toSkip
 		}
-		skipped -= last - first + 1
+		toSkip -= last - first + 1
 	}
 	return 0
 }
 
-// excess returns by how much a exceeds b, or 0.
-func excess(a, b uint64) uint64 { return a - min(a, b) }
+// subOrZero returns a - b, or 0 if b is greater than a.
+func subOrZero(a, b uint64) uint64 { return a - min(a, b) }

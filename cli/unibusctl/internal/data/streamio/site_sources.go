@@ -8,33 +8,36 @@ import (
 	"unibus.internal/internal/jsapi"
 )
 
-// This file has what differs for a source whose origin is at a remote site.
+// This file handles sources whose origin (the stream that they copy from) is at a remote site.
 
-// FoundOrigin says what a site has under the name of a source's origin.
+// FoundOrigin says which stream a remote site has under the name of a source's origin.
 type FoundOrigin int
 
-// What a site can have.
+// The values of FoundOrigin.
 const (
 	UnknownOrigin FoundOrigin = iota // the site didn't answer, or its answer doesn't fit the position
 	SameOrigin                       // the stream that the source has read
 	NewOrigin                        // a stream with none of the messages that the source has read, or no stream
 )
 
-// carrierMargin is how long a carrier must last for a site's position to rely on it. The restore has to finish in that time.
+// carrierMargin is how long the message that holds a source's position must remain unexpired to be relied on. The
+// restore has to finish in that time.
 const carrierMargin = time.Hour
 
-// SetSite records that the origin is at a site, and sets IsOtherOrigin. of is the stream that has the source.
-//
-// A restore never replaces a site's stream. So a carrier that has the origin's identity keeps it, and the servers compare it
-// themselves whenever the site links.
-func (p *SourcePosition) SetSite(site bus.Handle, found FoundOrigin, of jsapi.StreamConfig) {
-	words, _ := sourceWords(p.carried.Header)
-	isCarried := len(words) == sourceHeaderWords && !p.carried.IsExpired(of, time.Now().Add(carrierMargin))
+// SetSite records that the source copies from a stream at a remote site, and sets IsOtherOrigin. config belongs to the
+// stream that has the source.
+func (p *SourcePosition) SetSite(site bus.Handle, found FoundOrigin, config jsapi.StreamConfig) {
+	// A restore never replaces a site's stream. So if a message's header has that stream's identity, the header is
+	// kept, and the servers compare the identity themselves whenever the site connects.
+	words, _ := sourceWords(p.carrierMsg.Header)
+	headerHasIdentity := len(words) == sourceHeaderWords && !p.carrierMsg.IsExpired(config, time.Now().Add(carrierMargin))
+
 	p.site = site
-	p.IsOtherOrigin = isCarried || found != SameOrigin
-	p.mayRepeat = !isCarried && found == UnknownOrigin && p.Reached > 0 && p.Consumer == nil
+	p.IsOtherOrigin = headerHasIdentity || found != SameOrigin
+	p.mayRepeat = !headerHasIdentity && found == UnknownOrigin && p.Reached > 0 && p.Consumer == nil
 }
 
+// describe returns the name of the source's origin, with its site if it has one.
 func (p SourcePosition) describe() string {
 	if p.site == "" {
 		return p.Name
@@ -42,11 +45,12 @@ func (p SourcePosition) describe() string {
 	return fmt.Sprintf("%s at site %s", p.Name, p.site)
 }
 
+// siteWarning returns a warning for the user if messages from a remote site may be copied a second time, or "".
 func (p SourcePosition) siteWarning() string {
 	switch {
 	case !p.mayRepeat:
 		return ""
-	case p.carrier > 0: // the server then ignores opt_start_seq
+	case p.carrierSeq > 0: // a message holds the position, so the server would ignore opt_start_seq
 		return fmt.Sprintf("it may get the messages of %s up to %d again, because the site couldn't confirm that it still has the same stream",
 			p.describe(), p.Reached)
 	}

@@ -24,19 +24,20 @@ const (
 	// SnapshotWindow is how many bytes of a snapshot may be in flight. It is small, because the connection's pings
 	// wait behind these bytes.
 	SnapshotWindow = 1 << 20
-	// MaxSmallStream is the size up to which the round trips around a transfer matter as much as its bytes.
+	// MaxSmallStream is the stream size up to which the round trips around a transfer take as long as its bytes do.
 	MaxSmallStream = 4 << 20
 
-	// The server gives up a snapshot after 5 s without an acknowledgement, and cannot resume it. So while the backup's output is
-	// blocked, a small chunk is still accepted in each keepAliveInterval. maxHeldChunks are 64 MiB, and last for over an hour.
+	// The server abandons a snapshot after 5 s without an acknowledgement, and can't resume it. So while the backup's
+	// output is blocked, one small chunk is still accepted every keepAliveInterval. maxBufferedChunks of them take 64
+	// MiB, and last for over an hour.
 	SmallChunkBytes   = 16 << 10
 	keepAliveInterval = time.Second
-	maxHeldChunks     = 4096
-	// LargeChunkBytes is faster, for a reader that does not pause.
+	maxBufferedChunks = 4096
+	// LargeChunkBytes is a faster chunk size, for a reader that doesn't pause.
 	LargeChunkBytes = 256 << 10
 )
 
-// WindowFor returns how much of a stream of this size is in flight. A small one leaves room for others.
+// WindowFor returns how many bytes may be in flight for a stream of this size. A small stream leaves room for others.
 func WindowFor(streamBytes int64) int64 {
 	if streamBytes <= MaxSmallStream {
 		return SnapshotWindow / 2
@@ -44,28 +45,29 @@ func WindowFor(streamBytes int64) int64 {
 	return SnapshotWindow
 }
 
-// SnapshotStart is a stream at the beginning of its snapshot.
+// SnapshotStart is a stream's configuration and state at the beginning of its snapshot.
 type SnapshotStart struct {
 	Config json.RawMessage   `json:"config"`
 	State  jsapi.StreamState `json:"state"`
 }
 
-// Snapshot calls each for the messages of a stream, up to its present last one. A message that is removed before its turn is not
-// among them, and neither is one that the leader cannot read. each may take its time.
-//
-// It leaves out the consumers, because a consumer that does not answer would make the server abort the snapshot.
+// Snapshot downloads a stream and calls each for every message, up to the one that was last when it began. It omits
+// messages that are removed before they are sent, and messages that the leader can't read. each may be slow.
+// streamBytes is the stream's approximate size.
 func (c *Client) Snapshot(ctx context.Context, name string, streamBytes int64, chunkBytes int, each func(Message) error) (SnapshotStart, error) {
+	// Leave out the consumers, because one that doesn't respond would make the server abort the snapshot.
 	options := jsapi.Fields{"no_consumers": true, "window_size": WindowFor(streamBytes)}
-	read := longwork.Counter{What: "stream " + name + ": read", Total: streamBytes}
+	progress := longwork.Counter{What: "stream " + name + ": read", Total: streamBytes}
 	return c.receiveSnapshot(ctx, name, chunkBytes, options, func(r io.Reader) error {
 		return readArchive(r, func(m Message) error {
-			read.Add(ctx, m.StoredBytes())
+			progress.Add(ctx, m.StoredBytes())
 			return each(m)
 		})
 	})
 }
 
-// receiveSnapshot requests a snapshot with these options, and hands its compressed bytes to read.
+// receiveSnapshot requests a snapshot of the named stream, and passes its compressed bytes to read. options are added
+// to the request.
 func (c *Client) receiveSnapshot(
 	ctx context.Context, name string, chunkBytes int, options jsapi.Fields, read func(io.Reader) error,
 ) (start SnapshotStart, err error) {
@@ -73,19 +75,22 @@ func (c *Client) receiveSnapshot(
 	if err != nil {
 		return start, err
 	}
+
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	chunks := &chunkReader{ctx: ctx, held: make(chan *nats.Msg, maxHeldChunks), taken: make(chan struct{}, 1), window: SnapshotWindow / chunkBytes}
+	chunks := &chunkReader{ctx: ctx, buffered: make(chan *nats.Msg, maxBufferedChunks), chunkTaken: make(chan struct{}, 1), window: SnapshotWindow / chunkBytes}
 	sub, err := nc.Subscribe(nc.NewInbox(), chunks.accept)
 	if err != nil {
 		return start, err
 	}
 	defer sub.Unsubscribe() //nolint:errcheck // only fails on a closed connection
+
 	request := jsapi.Fields{"deliver_subject": sub.Subject, "chunk_size": chunkBytes}
 	maps.Copy(request, options)
 	if err := c.Call(ctx, "STREAM.SNAPSHOT."+name, request, &start); err != nil {
 		return start, err
 	}
+
 	if err := read(chunks); err != nil {
 		return start, err
 	}
@@ -93,22 +98,22 @@ func (c *Client) receiveSnapshot(
 	return start, nil
 }
 
-// chunkReader reads the messages in which a snapshot arrives.
+// chunkReader is an io.Reader over the NATS messages (chunks) in which a snapshot arrives.
 type chunkReader struct {
-	ctx    context.Context
-	held   chan *nats.Msg
-	taken  chan struct{} // wakes accept
-	window int           // the number of held chunks beyond which Read is behind
+	ctx        context.Context
+	buffered   chan *nats.Msg
+	chunkTaken chan struct{} // signals accept that Read has taken a chunk from buffered
+	window     int           // the number of buffered chunks above which accept slows the server down
 
-	unread  []byte
+	unread  []byte // the rest of the current chunk
 	isEnded bool
 }
 
-// accept holds a chunk for Read. Acknowledging the chunk makes the server send another, so accept delays the
-// acknowledgement if Read is behind.
+// accept is the subscription's handler. It buffers a chunk for Read and acknowledges it, which makes the server send
+// another.
 func (r *chunkReader) accept(m *nats.Msg) {
 	select {
-	case r.held <- m:
+	case r.buffered <- m:
 		longwork.Advance(r.ctx)
 	case <-r.ctx.Done():
 		return
@@ -116,15 +121,17 @@ func (r *chunkReader) accept(m *nats.Msg) {
 	if m.Reply == "" {
 		return
 	}
-	waiting, cancel := context.WithTimeout(r.ctx, keepAliveInterval)
+
+	// If Read is behind, delay the acknowledgement, but not for so long that the server gives up.
+	waitCtx, cancel := context.WithTimeout(r.ctx, keepAliveInterval)
 	defer cancel()
-	for len(r.held) > r.window && waiting.Err() == nil {
+	for len(r.buffered) > r.window && waitCtx.Err() == nil {
 		select {
-		case <-r.taken:
-		case <-waiting.Done():
+		case <-r.chunkTaken:
+		case <-waitCtx.Done():
 		}
 	}
-	_ = m.Respond(nil) // without it no more chunks come, which Read reports
+	_ = m.Respond(nil) // if this fails, no more chunks arrive, which Read reports
 }
 
 func (r *chunkReader) Read(p []byte) (int, error) {
@@ -138,36 +145,44 @@ func (r *chunkReader) Read(p []byte) (int, error) {
 	return n, nil
 }
 
+// receive waits for the next chunk and stores it in r.unread. It returns io.EOF at the end of the snapshot, or the
+// server's reason if the snapshot was aborted.
 func (r *chunkReader) receive() error {
 	if r.isEnded {
 		return io.EOF
 	}
+
 	var m *nats.Msg
 	select {
-	case m = <-r.held:
+	case m = <-r.buffered:
 	case <-time.After(chunkTimeout):
 		return ErrNoResponse
 	case <-r.ctx.Done():
 		return r.ctx.Err()
 	}
+
+	// Wake accept, in case it is waiting for room.
 	select {
-	case r.taken <- struct{}{}:
+	case r.chunkTaken <- struct{}{}:
 	default:
 	}
+
 	if len(m.Data) > 0 {
 		r.unread = m.Data
 		return nil
 	}
+
+	// An empty chunk ends the snapshot.
 	r.isEnded = true
-	if why := m.Header.Get("Description"); why != "" {
-		return errors.New(why)
+	if reason := m.Header.Get("Description"); reason != "" {
+		return errors.New(reason)
 	}
 	return io.EOF
 }
 
 // SnapshotReader says how to read a snapshot, whose format depends on the server.
 type SnapshotReader struct {
-	// IsOld must be set for a server before 2.15. It may refuse newer options, and does not wait for a slow reader.
+	// IsOld must be set for a server before 2.15, which may reject newer options and doesn't wait for a slow reader.
 	IsOld         bool
 	WithConsumers bool
 	// Entry gets the messages of a newer server's snapshot. It also gets the snapshot's files, as messages with sequence 0 and the
@@ -177,7 +192,8 @@ type SnapshotReader struct {
 	Tar func(io.Reader) error
 }
 
-// ForeignSnapshot reads a snapshot from a server of any version.
+// ForeignSnapshot downloads a snapshot of a stream from a server of any version. Depending on the format that the
+// server sends, it calls reader.Entry or reader.Tar.
 func (c *Client) ForeignSnapshot(ctx context.Context, stream string, reader SnapshotReader) error {
 	options := jsapi.Fields{"no_consumers": !reader.WithConsumers}
 	chunkBytes := SmallChunkBytes // nats-server 2.9 sends a chunk every 10 ms, even if none is acknowledged
@@ -185,9 +201,10 @@ func (c *Client) ForeignSnapshot(ctx context.Context, stream string, reader Snap
 		chunkBytes = LargeChunkBytes
 		options["window_size"] = SnapshotWindow
 	}
+
 	_, err := c.receiveSnapshot(ctx, stream, chunkBytes, options, func(compressed io.Reader) error {
 		r := bufio.NewReader(s2.NewReader(compressed))
-		if magic, _ := r.Peek(len(archiveMagic)); string(magic) != archiveMagic { // an error comes again with the next read
+		if magic, _ := r.Peek(len(archiveMagic)); string(magic) != archiveMagic { // if Peek fails, the next read reports the error
 			return reader.Tar(r)
 		}
 		return readEntries(r, func(e Message) error { return reader.Entry(e) })

@@ -28,7 +28,7 @@ func FuzzSourceHeader(f *testing.F) {
 	f.Add([]byte("NATS/1.0" + sourceHeader + "A 4 x\r\n\r\n"))
 	f.Fuzz(func(t *testing.T, header []byte) {
 		if words, _ := sourceWords(header); words != nil {
-			newSourcePosition(jsapi.Origin{}).hasSent(words)
+			newSourcePosition(jsapi.Origin{}).matchesHeader(words)
 			if _, seq := sourceWords(newSourcePosition(jsapi.Origin{}).withPosition(header, 9)); seq != 9 {
 				t.Errorf("%q gets the position %d", header, seq)
 			}
@@ -84,10 +84,10 @@ func TestSourceGoesOnWhereItWas(t *testing.T) {
 		if w.Sources[0].IsOtherOrigin = c.isOtherOrigin; c.isCaughtUp {
 			w.Sources[0].CatchUp(50)
 		}
-		w.startSources()
+		w.setSourceStarts()
 		var words []string
 		if c.carrier > 0 {
-			words, _ = sourceWords(withPositions(carrier, w.Sources).Header)
+			words, _ = sourceWords(withSourcePositions(carrier, w.Sources).Header)
 		}
 		start := w.own().Sources[0].StartSeq
 		if strings.Join(words, " ") != c.want || start != c.wantStart || strings.Contains(fmt.Sprint(w.Notes), "again") != c.wantsRepeatNote {
@@ -109,9 +109,9 @@ func TestLargeMessageCarriesNoPosition(t *testing.T) {
 			}
 			return nil
 		})
-		w.startSources()
+		w.setSourceStarts()
 		p := w.Sources[0]
-		if got := fmt.Sprintf("carrier %d, reached %d, start %d", p.carrier, p.Reached, w.own().Sources[0].StartSeq); got != want || !p.IsExact {
+		if got := fmt.Sprintf("carrier %d, reached %d, start %d", p.carrierSeq, p.Reached, w.own().Sources[0].StartSeq); got != want || !p.IsExact {
 			t.Errorf("%s, want %s", got, want)
 		}
 	}

@@ -12,59 +12,62 @@ import (
 
 // This file decides where the consumers of a restored stream resume.
 //
-// nats-server does not say which messages are unacknowledged, so a consumer goes back to its ack floor. But the ack floor is 0 until the
-// first message is acknowledged, wherever the consumer has started. In that case the start is worked out from the consumer's settings
-// and the stream's messages. In doubt the consumer gets too many messages, never too few.
+// nats-server doesn't say which messages are unacknowledged, so a consumer is rewound to its ack floor. But the ack
+// floor is 0 until the first message is acknowledged, wherever the consumer started. In that case, the start is worked
+// out from the consumer's settings and the stream's messages. If in doubt, the consumer gets too many messages rather
+// than too few.
 
-// maxPendingRestored bounds the messages that a consumer's state lists one by one. The servers send that state to
-// each other in one message.
+// maxPendingRestored limits how many pending messages a restored consumer's state may list. The servers send that state
+// to each other in a single message.
 const maxPendingRestored = 20_000
 
-// searchStarts returns a finished search for each consumer. It calls read for the stream's messages only if a search needs them.
-func searchStarts(of *Stream, read ReadFunc) ([]*startSearch, error) {
-	var all, searching []*startSearch
-	for _, c := range of.Consumers {
-		s := newStartSearch(c, of)
-		all = append(all, s)
+// searchStarts works out where each of the stream's consumers started, and returns one finished search per consumer. It
+// calls read for the stream's messages only if a search needs them.
+func searchStarts(original *Stream, read ReadFunc) ([]*startSearch, error) {
+	var searches, needMessages []*startSearch
+	for _, c := range original.Consumers {
+		s := newStartSearch(c, original)
+		searches = append(searches, s)
 		if s.needsMessages() {
-			searching = append(searching, s)
+			needMessages = append(needMessages, s)
 		}
 	}
-	if len(searching) == 0 {
-		return all, nil
+	if len(needMessages) == 0 {
+		return searches, nil
 	}
-	return all, read(func(e Message) error {
-		for _, s := range searching {
-			s.add(e)
+
+	return searches, read(func(m Message) error {
+		for _, s := range needMessages {
+			s.add(m)
 		}
 		return nil
 	})
 }
 
-// startSearch finds the start of one consumer while its stream's messages go by.
+// startSearch works out where one consumer started, by looking at its stream's messages in order.
 type startSearch struct {
 	Consumer
 	settings jsapi.ConsumerConfig
 	stream   *Stream
 
-	previous      uint64            // the last message so far
-	delivered     SequenceSet       // messages that match the consumer's filter, up to its last delivery
-	beforeStart   uint64            // the last message before the consumer's start time
-	before        Message           // the last message before the consumer was created, without its contents
-	earlier       SequenceSet       // messages that match the filter, from before the consumer was created
-	lastBySubject map[string]uint64 // the last of earlier for each subject; nil if not needed, or if there are too many subjects
+	previousSeq         uint64      // the last message seen so far
+	delivered           SequenceSet // messages that match the consumer's filter, up to its last delivery
+	lastBeforeStartTime uint64
+	lastBeforeCreation  Message           // without its contents
+	preexisting         SequenceSet       // messages that match the filter and are older than the consumer
+	lastBySubject       map[string]uint64 // the last preexisting message of each subject; nil if not needed, or if there are too many
 }
 
-func newStartSearch(c Consumer, of *Stream) *startSearch {
-	s := &startSearch{Consumer: c, settings: jsapi.ConsumerConfigOf(c.Config), stream: of}
+func newStartSearch(c Consumer, original *Stream) *startSearch {
+	s := &startSearch{Consumer: c, settings: jsapi.ConsumerConfigOf(c.Config), stream: original}
 	if s.skipsReplacedValues() {
 		s.lastBySubject = map[string]uint64{}
 	}
 	return s
 }
 
-// skipsReplacedValues reports whether the consumer starts with the last message of each subject and so skips older ones, and whether the
-// backup has the creation time from which these can be worked out.
+// skipsReplacedValues reports whether the consumer started with the last message of each subject, and so skipped older
+// ones. It also requires the consumer's creation time, from which the skipped messages are worked out.
 func (s *startSearch) skipsReplacedValues() bool {
 	return s.settings.DeliverPolicy == "last_per_subject" && s.stream.Config.MaxPerSubject != 1 && !s.Created.IsZero()
 }
@@ -80,13 +83,14 @@ func (s *startSearch) needsMessages() bool {
 	return s.lastBySubject != nil || (s.hasLostStart() && !s.hasFixedStart())
 }
 
+// hasFixedStart reports whether the consumer's start follows from its settings alone.
 func (s *startSearch) hasFixedStart() bool {
 	return s.settings.DeliverPolicy == "all" || s.settings.DeliverPolicy == "by_start_sequence"
 }
 
-// markStarted keeps the servers from choosing the consumer's start again. A new replica takes a state of only zeros for no state.
-// If it becomes the leader, it applies the deliver policy to the whole stream, and skips messages (nats-server consumer.go,
-// setLeader). So such a consumer counts one delivery.
+// markStarted returns state with one delivery counted, if the servers might otherwise choose the consumer's start
+// again. A new replica treats an all-zero state as no state. If it becomes the leader, it applies the deliver policy to
+// the whole stream, and skips messages (see setLeader in nats-server's consumer.go).
 func (s *startSearch) markStarted(state jsapi.ConsumerState) jsapi.ConsumerState {
 	if state.Delivered == (jsapi.SequencePair{}) && !s.hasFixedStart() && s.stream.Messages > 0 {
 		state.Delivered.Consumer = 1
@@ -95,122 +99,142 @@ func (s *startSearch) markStarted(state jsapi.ConsumerState) jsapi.ConsumerState
 	return state
 }
 
-func selects(c jsapi.ConsumerConfig, subject string) bool {
+// matchesFilter reports whether a consumer's filters match subject.
+func matchesFilter(c jsapi.ConsumerConfig, subject string) bool {
 	if len(c.Filters) == 0 {
 		return wildcard.Matches(cmp.Or(c.Filter, ">"), subject)
 	}
 	return slices.ContainsFunc(c.Filters, func(filter string) bool { return wildcard.Matches(filter, subject) })
 }
 
-func (s *startSearch) add(e Message) {
-	stored := time.Unix(0, e.Nanos)
-	// After a change of the leader, the times of messages need not ascend. So the search stops at the first message
-	// that is not before the start time.
-	if stored.Before(s.settings.StartTime) && s.beforeStart == s.previous {
-		s.beforeStart = e.Seq
+// add updates the search with the stream's next message.
+func (s *startSearch) add(m Message) {
+	storedAt := time.Unix(0, m.Nanos)
+	// Timestamps may go backwards after a leader change. So both "last before" fields advance only as long as every
+	// message so far was before the time in question.
+	if storedAt.Before(s.settings.StartTime) && s.lastBeforeStartTime == s.previousSeq {
+		s.lastBeforeStartTime = m.Seq
 	}
-	isEarlier := stored.Before(s.Created) && s.before.Seq == s.previous
-	s.previous = e.Seq
-	if isEarlier {
-		s.before = Message{Seq: e.Seq, Nanos: e.Nanos}
+
+	isPreexisting := storedAt.Before(s.Created) && s.lastBeforeCreation.Seq == s.previousSeq
+	s.previousSeq = m.Seq
+	if isPreexisting {
+		s.lastBeforeCreation = Message{Seq: m.Seq, Nanos: m.Nanos}
 	}
-	isDelivered := e.Seq <= s.Reached.Stream
-	isOfInterest := isEarlier || isDelivered
-	if !isOfInterest || !selects(s.settings, e.Subject) {
+
+	// Record the messages that match the consumer's filter.
+	isDelivered := m.Seq <= s.Reached.Stream
+	isRelevant := isPreexisting || isDelivered
+	if !isRelevant || !matchesFilter(s.settings, m.Subject) {
 		return
 	}
 	if isDelivered {
-		s.delivered.Add(e.Seq)
+		s.delivered.Add(m.Seq)
 	}
-	if !isEarlier {
+
+	if !isPreexisting {
 		return
 	}
-	s.earlier.Add(e.Seq)
+	s.preexisting.Add(m.Seq)
 	if s.lastBySubject != nil {
-		s.lastBySubject[e.Subject] = e.Seq
+		s.lastBySubject[m.Subject] = m.Seq
 	}
-	if len(s.lastBySubject) > maxPendingRestored {
+	if len(s.lastBySubject) > maxPendingRestored { // too many to restore as pending messages
 		s.lastBySubject = nil
 	}
 }
 
-// isCreationPlaced reports whether the times of the messages show which of them the stream had when the consumer was created. They do
-// not in a mirror, whose messages have the times of its origin. Nor do they if an earlier restore has recreated the consumer, which
-// shows in messages that are older than their stream.
-func (s *startSearch) isCreationPlaced() bool {
-	followsRestore := s.before.Seq > 0 && time.Unix(0, s.before.Nanos).Before(s.stream.Created)
-	return !s.Created.IsZero() && s.stream.Config.Mirror == nil && !followsRestore
+// canLocateCreation reports whether the messages' timestamps show which of them existed when the consumer was created.
+// They don't in a mirror, whose messages keep their origin's timestamps. Nor do they if an earlier restore recreated
+// the consumer, which shows in messages that are older than their stream.
+func (s *startSearch) canLocateCreation() bool {
+	wasRestored := s.lastBeforeCreation.Seq > 0 && time.Unix(0, s.lastBeforeCreation.Nanos).Before(s.stream.Created)
+	return !s.Created.IsZero() && s.stream.Config.Mirror == nil && !wasRestored
 }
 
-// state returns the state to restore, and a remark if the consumer may get messages from before its start.
-func (s *startSearch) state() (state jsapi.ConsumerState, doubt string) {
-	state.Position = s.State
+// restoredState returns the delivery state with which to restore the consumer. warning is set if the consumer may get
+// messages from before its original start.
+func (s *startSearch) state() (restoredState jsapi.ConsumerState, warning string) {
+	restoredState.Position = s.State
 	position := s.State.Delivered.Stream
 	if s.hasLostStart() {
-		position, doubt = s.findStart()
+		position, warning = s.findStart()
 	}
-	position = max(position, excess(s.settings.StartSeq, 1)) // even if the stream has not reached that sequence
+
+	// Honor opt_start_seq, even if the stream hasn't reached that sequence.
+	position = max(position, subOrZero(s.settings.StartSeq, 1))
 	if s.State.Delivered.Consumer == 0 && s.settings.DeliverPolicy != "all" {
-		state.AckFloor.Stream = position // so that the next backup knows the start
+		restoredState.AckFloor.Stream = position // nothing was delivered yet; let the next backup know the start
 	}
-	state.Delivered.Stream = position
+	restoredState.Delivered.Stream = position
+
+	// A last_per_subject consumer may not have received all of its initial values yet.
 	switch {
-	case !s.skipsReplacedValues() || position >= s.earlier.last:
-		return state, doubt
-	case s.lastBySubject != nil && s.isCreationPlaced():
-		return s.skipReplacedValues(state)
+	case !s.skipsReplacedValues() || position >= s.preexisting.last:
+		return restoredState, warning
+	case s.lastBySubject != nil && s.canLocateCreation():
+		return s.skipReplacedValues(restoredState)
 	}
-	return state, doubtOfReplacedValues
+	return restoredState, replacedValuesWarning
 }
 
-const doubtOfReplacedValues = "may also get values that had been replaced when it was made"
+const replacedValuesWarning = "may also get values that had been replaced when it was made"
 
-// findStart returns the last sequence before the consumer's start.
-func (s *startSearch) findStart() (position uint64, doubt string) {
+// findStart works out where a consumer started when its saved state doesn't say. It returns the last sequence before
+// that start, which is 0 for the beginning of the stream. warning is set if the start can't be determined.
+func (s *startSearch) findStart() (position uint64, warning string) {
 	policy := s.settings.DeliverPolicy
-	// nats-server begins with the next message if the start time is yet to come.
+	// If the start time was still in the future at creation, nats-server began with the next message instead.
 	startsInPast := policy == "by_start_time" && (s.Created.IsZero() || s.settings.StartTime.Before(s.Created))
-	// The numbers of deliveries and of unacknowledged messages bound the start. Counted back from the last delivery, the consumer's
-	// first message is at most all its deliveries away, and at least all its unacknowledged messages.
-	earliest := excess(s.delivered.nthLast(excess(s.Reached.Consumer, uint64(s.Redelivered))), 1)
-	latest := excess(s.delivered.nthLast(uint64(s.Unacknowledged)), 1)
+	// Counting back from the last delivery gives bounds for the start. The consumer's first message is at most its
+	// number of deliveries away, and at least its number of unacknowledged messages.
+	earliest := subOrZero(s.delivered.nthLast(subOrZero(s.Reached.Consumer, uint64(s.Redelivered))), 1)
+	latest := subOrZero(s.delivered.nthLast(uint64(s.Unacknowledged)), 1)
+
 	switch {
 	case policy == "all", policy == "by_start_sequence", s.stream.Messages == 0:
-		return 0, ""
+		return 0, "" // the settings are enough, or there is nothing to skip
 	case startsInPast:
-		return s.beforeStart, ""
+		return s.lastBeforeStartTime, ""
 	case s.Created.IsZero():
 		return 0, "begins with the first message of the stream, because this backup does not say where it had begun"
 	case policy == "last_per_subject":
-		return 0, ""
-	case !s.isCreationPlaced():
+		return 0, "" // skipReplacedValues adjusts this
+	case !s.canLocateCreation():
 		return earliest, ""
-	case policy == "last" && earliest < s.earlier.last:
-		position = s.earlier.last - 1
+	case policy == "last" && earliest < s.preexisting.last:
+		position = s.preexisting.last - 1 // it started with the last message that existed at its creation
 	default:
-		position = s.before.Seq
+		position = s.lastBeforeCreation.Seq // it started with the first message after its creation
 	}
-	if position > latest { // the clocks of two servers differ
+
+	// If the timestamps contradict the counts, the servers' clocks differ. Prefer duplicates to skipped messages.
+	if position > latest {
 		return earliest, ""
 	}
 	return position, ""
 }
 
-// skipReplacedValues adjusts the state of a consumer that starts with the last message of each subject. nats-server keeps the list of
-// these messages only in memory, and cannot restore it. So the messages that the consumer has yet to get are restored as delivered and
-// overdue, which makes the server redeliver exactly them.
+// skipReplacedValues adjusts the state of a last_per_subject consumer, so that it gets only the initial values that it
+// hasn't received yet. It returns a warning if the consumer may get replaced values too.
 func (s *startSearch) skipReplacedValues(state jsapi.ConsumerState) (jsapi.ConsumerState, string) {
-	left := slices.DeleteFunc(slices.Sorted(maps.Values(s.lastBySubject)), func(seq uint64) bool { return seq <= state.Delivered.Stream })
-	state.Delivered.Stream = left[0] - 1
-	state.AckFloor.Stream = left[0] - 1
-	if s.earlier.CountIn(left[0], s.earlier.last) == uint64(len(left)) {
-		return state, ""
+	undelivered := slices.DeleteFunc(slices.Sorted(maps.Values(s.lastBySubject)),
+		func(seq uint64) bool { return seq <= state.Delivered.Stream })
+
+	state.Delivered.Stream = undelivered[0] - 1
+	state.AckFloor.Stream = undelivered[0] - 1
+	if s.preexisting.CountIn(undelivered[0], s.preexisting.last) == uint64(len(undelivered)) {
+		return state, "" // there are no replaced values in between
 	}
+
+	// nats-server keeps the list of initial values only in memory, and can't restore it. So restore them as delivered
+	// and long overdue, which makes the server redeliver exactly those messages. That only works if the consumer allows
+	// redelivery.
 	if s.settings.AckPolicy == "none" || s.settings.MaxDeliver == 1 {
-		return state, doubtOfReplacedValues
+		return state, replacedValuesWarning
 	}
 	state.Pending = map[uint64]jsapi.PendingMessage{}
-	for _, seq := range left {
+	for _, seq := range undelivered {
 		state.Delivered = jsapi.SequencePair{Consumer: state.Delivered.Consumer + 1, Stream: seq}
 		state.Pending[seq] = jsapi.PendingMessage{Sequence: state.Delivered.Consumer, Timestamp: int64(time.Second)}
 	}

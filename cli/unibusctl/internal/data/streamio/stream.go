@@ -14,18 +14,20 @@ import (
 	"unibus.internal/internal/jsapi"
 )
 
-// This file has the requests about one stream.
+// This file implements the requests that concern a single stream.
 
-// ErrStreamDeleted says that the servers no longer list a stream.
+// ErrStreamDeleted means that the servers no longer list a stream.
 var ErrStreamDeleted = errors.New("the stream has been deleted")
 
-// WaitForLeader returns what the leader of a stream says about it, or ErrStreamDeleted.
+// WaitForLeader waits up to LeaderTimeout for the named stream to have a leader, and returns the leader's info about
+// it. It returns ErrStreamDeleted if the stream doesn't exist.
 func (c *Client) WaitForLeader(ctx context.Context, name string) (info jsapi.StreamInfo, err error) {
 	isDeleted := false
 	err = c.retryEagerly(ctx, LeaderTimeout, func(ctx context.Context) error {
 		info = jsapi.StreamInfo{}
 		err := c.Call(ctx, "STREAM.INFO."+name, nil, &info)
 		if jsapi.HasErrCode(err, jsapi.CodeStreamNotFound) {
+			// One server's "not found" isn't conclusive: it may be starting, or receiving a replica.
 			isListed, err := c.isListed(ctx, name)
 			if err != nil || isListed {
 				return ErrNoLeader
@@ -38,19 +40,22 @@ func (c *Client) WaitForLeader(ctx context.Context, name string) (info jsapi.Str
 		}
 		return err
 	})
+
 	if isDeleted {
 		return info, ErrStreamDeleted
 	}
 	return info, err
 }
 
-// Subjects returns the subjects of a stream's messages, and its last sequence at about that time.
-func (c *Client) Subjects(ctx context.Context, name string) (subjects []string, last uint64, err error) {
+// Subjects returns the subjects of a stream's messages, and the stream's last sequence at about that time.
+func (c *Client) Subjects(ctx context.Context, name string) (subjects []string, lastSeq uint64, err error) {
 	for {
 		var page jsapi.StreamInfo
-		if err := c.Query(ctx, "STREAM.INFO."+name, jsapi.Fields{"subjects_filter": ">", "offset": len(subjects)}, &page); err != nil {
+		if err := c.Query(ctx, "STREAM.INFO."+name,
+			jsapi.Fields{"subjects_filter": ">", "offset": len(subjects)}, &page); err != nil {
 			return nil, 0, err
 		}
+
 		subjects = slices.AppendSeq(subjects, maps.Keys(page.State.Subjects))
 		if len(page.State.Subjects) == 0 || len(subjects) >= page.Total {
 			return subjects, page.State.LastSeq, nil
@@ -58,7 +63,8 @@ func (c *Client) Subjects(ctx context.Context, name string) (subjects []string, 
 	}
 }
 
-// Message returns the message that request selects. It reports false if there is none.
+// Message fetches the message that request selects from the named stream, using STREAM.MSG.GET. The bool is false if
+// there is no such message.
 func (c *Client) Message(ctx context.Context, name string, request jsapi.Fields) (Message, bool, error) {
 	var response struct {
 		Message struct {
@@ -69,6 +75,7 @@ func (c *Client) Message(ctx context.Context, name string, request jsapi.Fields)
 			Time    time.Time `json:"time"`
 		} `json:"message"`
 	}
+
 	err := c.Query(ctx, "STREAM.MSG.GET."+name, request, &response)
 	if jsapi.HasErrCode(err, jsapi.CodeMessageNotFound) {
 		return Message{}, false, nil
@@ -76,33 +83,35 @@ func (c *Client) Message(ctx context.Context, name string, request jsapi.Fields)
 	if err == nil {
 		longwork.Advance(ctx)
 	}
+
 	m := response.Message
 	return Message{Subject: m.Subject, Nanos: m.Time.UnixNano(), Seq: m.Seq, Header: m.Header, Data: m.Data}, err == nil, err
 }
 
-// IsEmpty reports whether a listed stream has never had a message. That includes what a failed upload leaves behind: a stream that no
-// server has, or a pair without a leader. Both also appear while a server starts, so they count only once they have lasted for the time
-// patience.
-func (c *Client) IsEmpty(ctx context.Context, name string, patience time.Duration) (isEmpty bool, err error) {
-	trustedFrom := time.Now().Add(patience)
-	err = Retry(ctx, LeaderTimeout+patience, func() error {
+// IsEmpty reports whether a listed stream has never had a message. That includes the remains of a failed upload: a
+// stream that no server has, or two replicas without a leader. Both states also occur while a server starts, so they
+// count only once they have lasted for gracePeriod.
+func (c *Client) IsEmpty(ctx context.Context, name string, gracePeriod time.Duration) (isEmpty bool, err error) {
+	graceEnd := time.Now().Add(gracePeriod)
+	err = Retry(ctx, LeaderTimeout+gracePeriod, func() error {
+		// Returning ErrNoResponse or ErrNoLeader causes another attempt.
 		var info jsapi.StreamInfo
 		err := c.Call(ctx, "STREAM.INFO."+name, nil, &info)
 		switch isAbsent := jsapi.HasErrCode(err, jsapi.CodeStreamNotFound); {
-		case isAbsent && time.Now().Before(trustedFrom):
+		case isAbsent && time.Now().Before(graceEnd):
 			return ErrNoResponse
 		case isAbsent:
 			isEmpty = true
 			return nil
 		case err != nil:
-			trustedFrom = time.Now().Add(patience)
+			graceEnd = time.Now().Add(gracePeriod)
 			return err
-		case IsAbandonedPair(info) && time.Now().Before(trustedFrom):
+		case IsAbandonedPair(info) && time.Now().Before(graceEnd):
 			return ErrNoLeader
 		case IsAbandonedPair(info):
 			isEmpty = true
 			return nil
-		case info.Cluster.Leader == "" && info.State.LastSeq == 0: // another replica may have more
+		case info.Cluster.Leader == "" && info.State.LastSeq == 0: // another replica may have messages
 			return ErrNoLeader
 		}
 		isEmpty = info.State.LastSeq == 0
@@ -111,9 +120,9 @@ func (c *Client) IsEmpty(ctx context.Context, name string, patience time.Duratio
 	return isEmpty, err
 }
 
-// DeleteStream deletes a stream, whatever it holds.
+// DeleteStream deletes a stream, whatever it contains, and waits until it is no longer listed.
 func (c *Client) DeleteStream(ctx context.Context, name string) error {
-	// The response may get lost with the stream's leader. The list shows whether it is gone.
+	// The response may be lost along with the stream's leader, so check the list instead.
 	_ = c.Call(ctx, "STREAM.DELETE."+name, nil, nil)
 	return Retry(ctx, LeaderTimeout, func() error {
 		isListed, err := c.isListed(ctx, name)
@@ -135,12 +144,12 @@ func ParseStreamName(name string) (string, error) {
 	return name, nil
 }
 
-// NextMessage returns a stream's first message from seq on. It reports false if there is none.
+// NextMessage returns a stream's first message at or after seq. The bool is false if there is none.
 func (c *Client) NextMessage(ctx context.Context, name string, seq uint64) (Message, bool, error) {
 	return c.Message(ctx, name, jsapi.Fields{"seq": seq, "next_by_subj": ">"})
 }
 
-// UpdateStream gives a stream these settings.
+// UpdateStream replaces a stream's configuration.
 func (c *Client) UpdateStream(ctx context.Context, config jsapi.StreamConfig) error {
 	return c.update(ctx, "STREAM.UPDATE."+config.Name, config.Raw)
 }

@@ -10,31 +10,37 @@ import (
 	"unibus.internal/internal/jsapi"
 )
 
-// This file keeps consumers with an inactive_threshold from expiring, and taking their messages along, before their programs can come
-// back. A pause does not stop that timer. So such a consumer is held: it has holdTime added to its threshold.
+// This file keeps consumers with an inactive_threshold from expiring, and taking their messages with them, before their
+// applications can reconnect. Pausing a consumer doesn't stop that timer. So such a consumer is "held": holdTime is
+// added to its threshold until ReleaseConsumers is called.
 
 const (
-	// holdTime outlasts any restore or move. It is no round number, which a program might have chosen.
+	// holdTime outlasts any restore or migration. It isn't a round number, which an application might have chosen.
 	holdTime = 137 * 365 * 24 * time.Hour
-	// maxHeldThreshold is longer than anything that needs a hold.
+	// maxHeldThreshold is the longest inactive threshold that needs a hold.
 	maxHeldThreshold = 300 * 24 * time.Hour
-	// deferredKey is in the metadata of a stream whose own settings do not allow a held consumer. Its value has these settings as JSON.
+	// deferredKey is a metadata key of streams whose final settings don't allow a held consumer. Its value has those
+	// settings as JSON.
 	deferredKey = "unibus.deferred-settings"
 )
 
+// needsHold reports whether a consumer with this inactive threshold could expire before a restore or migration ends.
 func needsHold(threshold time.Duration) bool { return threshold > 0 && threshold <= maxHeldThreshold }
 
-// CanExpire reports whether the stream has a consumer that a writer holds.
+// CanExpire reports whether the stream has a consumer whose inactive threshold a Writer extends, and which therefore
+// needs [Client.ReleaseConsumers].
 func (s Stream) CanExpire() bool {
 	return slices.ContainsFunc(s.Consumers, func(c Consumer) bool { return needsHold(c.settings().InactiveThreshold) })
 }
 
-// DescribeThresholds returns a note for each consumer that expires after its release.
+// DescribeThresholds returns a warning for each consumer that will expire for inactivity unless an application uses it
+// soon after the stream is restored.
 func (s Stream) DescribeThresholds() (notes []string) {
 	consequence := ""
 	if s.Config.Retention == "interest" {
 		consequence = ", and with it the messages that only it needs"
 	}
+
 	for _, c := range s.Consumers {
 		if threshold := c.settings().InactiveThreshold; needsHold(threshold) && !c.settings().Sourcing {
 			notes = append(notes, fmt.Sprintf("consumer %s has inactive_threshold %s: unless a program uses it within that time from now, it expires%s",
@@ -44,44 +50,51 @@ func (s Stream) DescribeThresholds() (notes []string) {
 	return notes
 }
 
-// untilRelease returns the settings of the open stream while its consumers are held.
-func (w *Writer) untilRelease(own jsapi.StreamConfig) jsapi.StreamConfig {
-	changes := w.settingsForConsumers(own)
+// configUntilRelease returns the stream configuration to use from Open until ReleaseConsumers, while consumers have
+// extended inactive thresholds. If final would reject or alter those consumers, the conflicting settings are deferred:
+// they are saved in the metadata for ReleaseConsumers to apply.
+func (w *Writer) configUntilRelease(final jsapi.StreamConfig) jsapi.StreamConfig {
+	changes := w.settingsForConsumers(final)
 	if !w.CanExpire() || len(changes) == 0 {
-		return own
+		return final
 	}
-	deferred := jsapi.WithFields(nil, jsapi.Fields{"consumer_limits": own.ConsumerLimits, "subjects": own.Subjects})
-	return own.With(changes).With(Mark{deferredKey, string(deferred)}.AddTo(own))
+	deferred := jsapi.WithFields(nil, jsapi.Fields{"consumer_limits": final.ConsumerLimits, "subjects": final.Subjects})
+	return final.With(changes).With(Mark{deferredKey, string(deferred)}.AddTo(final))
 }
 
-// ReleaseConsumers gives the held consumers of an open stream their own thresholds, which begin to run. It changes no others, and
-// reports whether it has changed anything.
+// ReleaseConsumers is the last step of writing the named stream. It restores the original inactive thresholds of
+// consumers that a Writer has extended, so that they can expire again, and applies any stream settings that had to wait
+// for that. It reports whether it changed anything.
 func (c *Client) ReleaseConsumers(ctx context.Context, name string) (hasChanged bool, err error) {
 	consumers, err := c.Consumers(ctx, name)
 	if err != nil {
 		return false, err
 	}
+
 	err = forEachConsumer(consumers, func(consumer jsapi.ConsumerInfo) error {
 		if !IsHeld(consumer) {
 			return nil
 		}
-		own := jsapi.ConsumerConfigOf(consumer.Config).InactiveThreshold - holdTime
-		return c.updateConsumer(ctx, name, consumer, jsapi.Fields{"inactive_threshold": own})
+		originalThreshold := jsapi.ConsumerConfigOf(consumer.Config).InactiveThreshold - holdTime
+		return c.updateConsumer(ctx, name, consumer, jsapi.Fields{"inactive_threshold": originalThreshold})
 	})
 	if err != nil {
 		return false, err
 	}
+
+	// Apply the deferred stream settings. If there are none, Unmarshal fails on the empty string.
 	info, err := c.WaitForLeader(ctx, name)
 	var deferred jsapi.Fields
 	if err != nil || json.Unmarshal([]byte(info.Config.Metadata[deferredKey]), &deferred) != nil {
 		return slices.ContainsFunc(consumers, IsHeld), err
 	}
+
 	delete(info.Config.Metadata, deferredKey)
 	changes := jsapi.Fields{"consumer_limits": deferred["consumer_limits"], "subjects": deferred["subjects"], "metadata": info.Config.Metadata}
 	return true, c.UpdateStream(ctx, info.Config.With(changes))
 }
 
-// IsHeld reports whether a consumer still lacks its own inactive_threshold.
+// IsHeld reports whether a consumer still has the extended inactive_threshold that a Writer gave it.
 func IsHeld(c jsapi.ConsumerInfo) bool {
 	return needsHold(jsapi.ConsumerConfigOf(c.Config).InactiveThreshold - holdTime)
 }

@@ -20,16 +20,17 @@ import (
 // This file sends a stream to the server that restores it.
 
 const (
-	// The server gives up if it needs more than 5 s for a chunk, and a single replica syncs each message to its disk. So chunks
-	// are small, and not compressed.
+	// The server gives up if it needs more than 5 s for a chunk, and a single replica syncs each message to disk. So
+	// chunks are small, and aren't compressed.
 	maxChunkBytes    = 64 << 10
 	maxChunkMessages = 128
-	// uploadTimeout limits the wait for the server to take a chunk, and loadTimeout for it to have the whole stream.
+	// uploadTimeout limits the wait for the server to accept a chunk, and loadTimeout the wait for it to load the whole
+	// stream.
 	uploadTimeout = 20 * time.Second
 	loadTimeout   = 2 * time.Minute
 )
 
-// TooLargeError is a message above the max_payload of the servers.
+// TooLargeError reports a message that exceeds the servers' max_payload.
 type TooLargeError struct {
 	Seq   uint64
 	Bytes int
@@ -39,60 +40,72 @@ func (e *TooLargeError) Error() string {
 	return fmt.Sprintf("its message %d has %d bytes: the servers need max_payload: %dMB", e.Seq, e.Bytes, (e.Bytes+1<<20-1)>>20)
 }
 
-// Upload creates the stream with the messages of read, which the servers refuse if it exists. It returns when one server has all
-// messages, and all consumers answer. If sending fails, it removes what the servers have got, also after an interrupt.
+// Upload creates the stream with the messages that read supplies. It fails if the stream already exists. It returns
+// when one server has all messages and all consumers respond. If sending fails or ctx is canceled, it removes the
+// partly written stream.
 func (w *Writer) Upload(ctx context.Context, read ReadFunc) error {
 	nc, err := w.Client.Conn(ctx)
 	if err != nil {
 		return err
 	}
-	if w.rights, err = w.Client.findRights(ctx); err != nil {
+	if w.rights, err = w.Client.fetchPermissions(ctx); err != nil {
 		return err
 	}
-	w.startSources()
-	w.noteLackingRights()
+
+	w.setSourceStarts()
+	w.noteMissingPermissions()
 	w.isPair = w.shouldUploadToPair()
+
 	u := &upload{client: w.Client}
-	if u.subject, err = w.begin(ctx); err != nil {
+	if u.subject, err = w.requestRestore(ctx); err != nil {
 		return err
 	}
-	u.syncsEach = !w.isPair
+	u.syncsEachMessage = !w.isPair
 	defer u.close()
-	if err := w.send(ctx, u, int(nc.MaxPayload()), read); err != nil {
+
+	if err := w.sendArchive(ctx, u, int(nc.MaxPayload()), read); err != nil {
 		w.abortUpload(ctx, u)
-		return explainStall(err)
+		return markStallRetryable(err)
 	}
+
+	// If the stream was uploaded to two replicas for speed, finish by handing it over to the second.
 	if err := w.waitUntilSettled(ctx); err != nil || !w.isPair {
 		return err
 	}
 	return w.handOver(ctx)
 }
 
-// explainStall makes it worth another upload if the server has needed over 5 s for a chunk, as on a busy disk. It has no code for that.
-func explainStall(err error) error {
-	refusal, isRefusal := errors.AsType[*jsapi.Error](err)
-	if !isRefusal {
+// markStallRetryable wraps err in ErrNoResponse if the server gave up because a chunk took over 5 s, as happens on a
+// busy disk. The caller then retries the upload. The server has no error code for this, so the text is matched.
+func markStallRetryable(err error) error {
+	apiErr, isAPIError := errors.AsType[*jsapi.Error](err)
+	if !isAPIError {
 		return err
 	}
-	if strings.HasSuffix(refusal.Description, " is stalled") || strings.HasSuffix(refusal.Description, io.ErrClosedPipe.Error()) {
+
+	if strings.HasSuffix(apiErr.Description, " is stalled") || strings.HasSuffix(apiErr.Description, io.ErrClosedPipe.Error()) {
 		return fmt.Errorf("%w in time: %w", ErrNoResponse, err)
 	}
 	return err
 }
 
-// begin returns the subject for the chunks.
-func (w *Writer) begin(ctx context.Context) (subject string, err error) {
-	// An interrupt must not cancel the request at once: without its response, the stream that it creates could not be removed.
-	beginning, cancel := context.WithCancel(context.WithoutCancel(ctx))
+// requestRestore asks the servers to restore the stream, and returns the subject to which its chunks must be sent. If
+// the servers reject two replicas or a setting that can be dropped, it retries without that.
+func (w *Writer) requestRestore(ctx context.Context) (subject string, err error) {
+	// Delay the cancellation of the request by cleanupTimeout. Without its response, the stream that it creates
+	// couldn't be removed.
+	requestCtx, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	defer cancel()
 	defer context.AfterFunc(ctx, func() { time.AfterFunc(cleanupTimeout, cancel) })()
+
 	for ctx.Err() == nil {
 		var response struct {
 			Subject string `json:"deliver_subject"`
 		}
-		request := jsapi.WithFields(nil, jsapi.Fields{"config": w.own().With(w.interimSettings()).Raw, "state": w.state()})
-		err := w.Client.send(beginning, "$JS.API.STREAM.RESTORE."+w.name(), request, &response, uploadTimeout)
-		w.mayHaveBegun = !errors.As(err, new(*jsapi.Error))
+		request := jsapi.WithFields(nil,
+			jsapi.Fields{"config": w.own().With(w.interimSettings()).Raw, "state": w.uploadState()})
+		err := w.Client.send(requestCtx, "$JS.API.STREAM.RESTORE."+w.name(), request, &response, uploadTimeout)
+		w.mayHaveBegun = !errors.As(err, new(*jsapi.Error)) // only an API error proves that nothing was created
 		if !w.fallBackToOneReplica(err) && !w.dropRejectedSetting(err) {
 			return response.Subject, err
 		}
@@ -100,68 +113,80 @@ func (w *Writer) begin(ctx context.Context) (subject string, err error) {
 	return "", ctx.Err()
 }
 
-// state omits the stream's size. The server would count the size as a reservation, and refuse streams that did fit into the account
-// together.
-func (w *Writer) state() jsapi.StreamState {
+// uploadState returns the stream state that is announced to the server. It omits the size, because the server would
+// count that as a reservation, and reject streams that did fit into the account together.
+func (w *Writer) uploadState() jsapi.StreamState {
 	return jsapi.StreamState{Messages: w.Messages, FirstSeq: w.FirstSeq, LastSeq: w.LastSeq, Consumers: len(w.Consumers)}
 }
 
-func (w *Writer) send(ctx context.Context, u *upload, maxPayload int, read ReadFunc) error {
-	if err := u.start(ctx, w.state()); err != nil {
+// sendArchive sends the stream's state, consumers and messages to the server. It records the messages in a checksum and
+// in w.required, so that the stored stream can be verified later.
+func (w *Writer) sendArchive(ctx context.Context, u *upload, maxPayload int, read ReadFunc) error {
+	if err := u.start(ctx, w.uploadState()); err != nil {
 		return err
 	}
+
 	isPaused := w.pausesConsumers()
 	for _, c := range w.Consumers {
-		if err := u.addFile(ctx, "consumers/"+c.Name, jsapi.Fields{"config": w.interimConsumerConfig(c, isPaused), "state": w.states[c.Name]}); err != nil {
+		if err := u.addFile(ctx, "consumers/"+c.Name,
+			jsapi.Fields{"config": w.interimConsumerConfig(c, isPaused), "state": w.states[c.Name]}); err != nil {
 			return err
 		}
 	}
+
 	fitter := messageFitter{maxPayload: maxPayload, keepsExpired: !w.own().AllowTTL}
 	w.sent = checksum{seed: maphash.MakeSeed()}
 	w.lasting = w.newRequiredMessages(time.Now())
-	sent := longwork.Counter{What: "stream " + w.name() + ": sent", Total: w.Bytes}
+	progress := longwork.Counter{What: "stream " + w.name() + ": sent", Total: w.Bytes}
 	err := read(func(m Message) error {
+		// Only messages with headers can have a TTL, so skip reading the clock for the others.
 		if len(m.Header) > 0 {
 			fitter.now = time.Now()
 		}
-		if m = fitter.fit(withPositions(m, w.Sources)); m.Size() > maxPayload {
+		if m = fitter.fit(withSourcePositions(m, w.Sources)); m.Size() > maxPayload {
 			return &TooLargeError{m.Seq, m.Size()}
 		}
+
 		w.noteLostPosition(m)
 		w.sent.add(m)
 		w.lasting.add(m)
-		sent.Add(ctx, m.StoredBytes())
+		progress.Add(ctx, m.StoredBytes())
 		return u.add(ctx, m)
 	})
 	if err != nil {
 		return err
 	}
+
 	w.Notes = append(w.Notes, fitter.notes()...)
 	return u.finish(ctx)
 }
 
-// upload writes an archive in chunks.
+// upload sends a snapshot archive to the server in chunks.
 type upload struct {
-	client    *Client
-	subject   string
-	syncsEach bool // the server syncs each message
-	archive   *s2.Writer
-	unsent    bytes.Buffer
-	waiting   int // messages since the last flush
-	scratch   []byte
-	window    *chunkWindow // nil until the first chunk has its response
-	isWhole   bool         // the server may have the end of the archive
+	client           *Client
+	subject          string
+	syncsEachMessage bool
+	archive          *s2.Writer
+	unsent           bytes.Buffer
+	unflushed        int // messages since the last flush
+	scratch          []byte
+	window           *chunkWindow // nil until the first chunk has its response
+	mayBeComplete    bool         // the server may have the end of the archive
 }
 
+// start begins the archive with the stream's state, and sets up the flow control for the remaining chunks.
 func (u *upload) start(ctx context.Context, state jsapi.StreamState) error {
 	nc, err := u.client.Conn(ctx)
 	if err != nil {
 		return err
 	}
+
 	u.archive = s2.NewWriter(&u.unsent, s2.WriterUncompressed(), s2.WriterConcurrency(1), s2.WriterBlockSize(maxChunkBytes))
 	if _, err := u.archive.Write([]byte(archiveMagic)); err != nil {
 		return err
 	}
+
+	// The first chunk's round trip is the baseline for the window.
 	began := time.Now()
 	if err := u.addFile(ctx, "state.json", state); err != nil {
 		return err
@@ -176,7 +201,8 @@ func (u *upload) close() {
 	}
 }
 
-// addFile sends a file at once, because the server takes longer to create a consumer than to store a message.
+// addFile adds content to the archive as a JSON file. It sends the file immediately, because the server takes longer to
+// create a consumer than to store a message.
 func (u *upload) addFile(ctx context.Context, name string, content any) error {
 	data, err := json.Marshal(content)
 	if err != nil {
@@ -188,30 +214,34 @@ func (u *upload) addFile(ctx context.Context, name string, content any) error {
 	return u.flush(ctx)
 }
 
+// add appends m to the archive, and sends any chunks that are full.
 func (u *upload) add(ctx context.Context, m Message) error {
 	u.scratch = m.AppendTo(u.scratch[:0])
 	if _, err := u.archive.Write(u.scratch); err != nil {
 		return err
 	}
-	if u.waiting++; u.syncsEach && u.waiting == maxChunkMessages {
+
+	// If the server syncs each message, limit the messages per chunk so that it can store the chunk in time.
+	if u.unflushed++; u.syncsEachMessage && u.unflushed == maxChunkMessages {
 		return u.flush(ctx)
 	}
 	return u.sendChunks(ctx, maxChunkBytes)
 }
 
+// flush sends everything that has been added so far.
 func (u *upload) flush(ctx context.Context) error {
-	u.waiting = 0
+	u.unflushed = 0
 	if err := u.archive.Flush(); err != nil {
 		return err
 	}
 	return u.sendChunks(ctx, 1)
 }
 
-// sendChunks sends what makes chunks of at least minBytes.
+// sendChunks sends chunks of the archive until fewer than minBytes are left unsent.
 func (u *upload) sendChunks(ctx context.Context, minBytes int) (err error) {
 	for u.unsent.Len() >= minBytes && err == nil {
 		chunk := u.unsent.Next(maxChunkBytes)
-		if u.window == nil { // the first chunk is repeated until the server has subscribed
+		if u.window == nil { // the first chunk is retried until the server has subscribed
 			err = u.client.send(ctx, u.subject, chunk, nil, uploadTimeout)
 		} else {
 			err = u.window.send(ctx, chunk)
@@ -220,15 +250,18 @@ func (u *upload) sendChunks(ctx context.Context, minBytes int) (err error) {
 	return err
 }
 
-// finish returns when the server has everything.
+// finish ends the archive, and waits until the server has stored all of it.
 func (u *upload) finish(ctx context.Context) error {
-	u.isWhole = true
+	u.mayBeComplete = true
+
+	// An empty entry marks the end of the archive.
 	if err := u.add(ctx, Message{}); err != nil {
 		return err
 	}
 	if err := u.flush(ctx); err != nil {
 		return err
 	}
+
 	if err := u.window.drain(ctx); err != nil {
 		return err
 	}

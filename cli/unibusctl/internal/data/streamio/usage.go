@@ -10,63 +10,68 @@ import (
 	"unibus.internal/internal/jsapi"
 )
 
-// maxFollowerSilence is how long a follower may be silent before it counts as down. Its leader reports it as down
-// only after some minutes.
+// maxFollowerSilence is how long a follower may be silent before it counts as down. Its leader only reports it as down
+// after several minutes.
 const maxFollowerSilence = 15 * time.Second
 
-// WaitForFollowers waits until the followers of some streams have what their leaders have, and returns the nodes that are down. It is for
-// a login that cannot ask each server, as [Writer.CompareReplicas] needs.
+// WaitForFollowers waits until the followers of the named streams have caught up with their leaders, and returns the
+// nodes that are down. Use it if the login can't query each server, as [Writer.CompareReplicas] requires.
 //
-// A leader calls its followers current before they have begun to copy. So this also watches the account's usage, which is the sum of
-// what each server really holds.
+// A leader calls its followers current before they have begun to copy. So this also waits for the account's usage,
+// which is the sum of what the servers really store, to reach the expected size.
 func (c *Client) WaitForFollowers(ctx context.Context, names []string) (down []string, err error) {
 	began := time.Now()
-	// Programs may add messages all the time, and the usage is always a little old. So it is compared with the
-	// lowest size seen so far.
-	least := int64(math.MaxInt64)
+	// Applications may add messages all the time, and the usage is always slightly out of date. So compare it with the
+	// lowest expected size seen so far.
+	expectedBytes := int64(math.MaxInt64)
+
 	err = WaitWhileGrowing(ctx, func() (int64, error) {
 		list, err := c.ListOnce(ctx, "STREAM.LIST")
 		if err != nil {
 			return 0, err
 		}
-		count := replicaCount{waited: time.Since(began)}
+
+		followers := followerSummary{waited: time.Since(began)}
 		for _, s := range list.Streams {
-			count.add(s, slices.Contains(names, s.Config.Name))
+			followers.add(s, slices.Contains(names, s.Config.Name))
 		}
-		down = count.down
-		least = min(least, count.bytes)
+		down = followers.down
+		expectedBytes = min(expectedBytes, followers.bytes)
+
 		var account jsapi.AccountInfo
 		if err := c.Query(ctx, "INFO", nil, &account); err != nil {
 			return 0, err
 		}
-		if count.isBehind || account.Disk+account.Memory < least {
-			return min(account.Disk+account.Memory, least), errCopyStalled
+		if followers.isBehind || account.Disk+account.Memory < expectedBytes {
+			return min(account.Disk+account.Memory, expectedBytes), errCopyStalled
 		}
-		return least, nil
+		return expectedBytes, nil
 	})
 	return down, err
 }
 
-// replicaCount is what the leaders of an account's streams say about their followers.
-type replicaCount struct {
-	waited   time.Duration // for the followers, so far
-	bytes    int64         // of all replicas that should have them by now
-	isBehind bool          // a follower of a copy is up, but not current
-	down     []string      // nodes with a replica of a copy
+// followerSummary sums up what the leaders of an account's streams report about their followers.
+type followerSummary struct {
+	waited   time.Duration // how long the caller has waited; used for followers whose silence isn't reported
+	bytes    int64         // the total size of the leaders' and current followers' replicas
+	isBehind bool          // a follower of an awaited stream is up, but not current
+	down     []string      // nodes that are down and have a replica of an awaited stream
 }
 
-func (c *replicaCount) add(s jsapi.StreamInfo, isCopy bool) {
-	c.bytes += s.State.Bytes
+// add includes the replicas of stream s in the summary. isAwaited is true if the caller is waiting for this stream's
+// followers. Other streams only add to the size.
+func (f *followerSummary) add(s jsapi.StreamInfo, isAwaited bool) {
+	f.bytes += s.State.Bytes
 	for _, follower := range s.Cluster.Replicas {
-		isDown := follower.Offline || cmp.Or(follower.Silence, c.waited) > maxFollowerSilence
+		isDown := follower.Offline || cmp.Or(follower.Silence, f.waited) > maxFollowerSilence
 		switch {
-		case isDown && isCopy && !slices.Contains(c.down, follower.Node):
-			c.down = append(c.down, follower.Node)
-		case isDown:
+		case isDown && isAwaited && !slices.Contains(f.down, follower.Node):
+			f.down = append(f.down, follower.Node)
+		case isDown: // already listed, or not of interest
 		case follower.Current:
-			c.bytes += s.State.Bytes
-		case isCopy:
-			c.isBehind = true
+			f.bytes += s.State.Bytes
+		case isAwaited:
+			f.isBehind = true
 		}
 	}
 }

@@ -55,7 +55,7 @@ type Writer struct {
 	// Notes say how the stream differs from its original.
 	Notes []string
 
-	rights             rights
+	rights             permissions
 	states             map[string]jsapi.ConsumerState // by the consumer's name
 	sent               checksum
 	lasting            *requiredMessages // of those that were sent
@@ -104,7 +104,7 @@ func (w *Writer) Adopt(ctx context.Context, read ReadFunc) error {
 	for i, o := range info.Config.Sources {
 		sources = append(sources, o.Raw)
 		if i < len(w.Config.Sources) && o.StartSeq != w.Config.Sources[i].StartSeq {
-			w.noteStart(o.Name, o.StartSeq)
+			w.noteSourceStart(o.Name, o.StartSeq)
 		}
 	}
 	w.Changes["sources"] = sources
@@ -129,7 +129,7 @@ func (w *Writer) Open(ctx context.Context) error {
 		return err
 	}
 	for {
-		err = w.Client.UpdateStream(ctx, w.untilRelease(w.own()))
+		err = w.Client.UpdateStream(ctx, w.configUntilRelease(w.own()))
 		if !w.dropRejectedSetting(err) {
 			break
 		}

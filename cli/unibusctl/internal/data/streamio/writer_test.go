@@ -14,7 +14,7 @@ import (
 // testWriter has all rights, and a stream with three replicas that ends with message 10.
 func testWriter(t *testing.T, config string, consumers ...string) *Writer {
 	t.Helper()
-	w := &Writer{Mark: Mark{"mark", "1"}, Changes: jsapi.Fields{}, rights: rights{true, true}, mayHaveBegun: true}
+	w := &Writer{Mark: Mark{"mark", "1"}, Changes: jsapi.Fields{}, rights: permissions{true, true}, mayHaveBegun: true}
 	w.LastSeq = 10
 	if err := json.Unmarshal([]byte(`{"name":"S","subjects":["s"],"retention":"limits","num_replicas":3`+config+`}`), &w.Config); err != nil {
 		t.Fatal(err)
@@ -38,7 +38,7 @@ func TestInterimSettings(t *testing.T) {
 		"a work queue":    {config: `,"retention":"workqueue"`, want: "1 workqueue [$UNIBUS.unused.S] true"},
 		"with schedules":  {config: `,"allow_msg_schedules":true`, want: "1 limits [s] true"},
 		"one replica":     {config: `,"retention":"interest","num_replicas":1`, want: "1 interest [s] false"},
-		"without rights":  {edit: func(w *Writer) { w.rights = rights{} }, want: "3 limits [s] false"},
+		"without rights":  {edit: func(w *Writer) { w.rights = permissions{} }, want: "3 limits [s] false"},
 	} {
 		w := testWriter(t, c.config, `{}`)
 		if c.edit != nil {
@@ -129,7 +129,7 @@ func TestStalledUploadIsWorthRepeating(t *testing.T) {
 		"restore failed: restore for stream 'A > S' is stalled": true,
 		"restore failed: message sequence 3 out of order":       false,
 	} {
-		if got := IsUnreachable(explainStall(&jsapi.Error{Code: 500, Description: description})); got != want {
+		if got := IsUnreachable(markStallRetryable(&jsapi.Error{Code: 500, Description: description})); got != want {
 			t.Errorf("%s: %t", description, got)
 		}
 	}
