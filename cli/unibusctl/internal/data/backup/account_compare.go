@@ -12,18 +12,21 @@ import (
 // This file compares a stream in the cluster with its copy in the backup.
 
 var (
-	errOtherMessage = errors.New("differs from the backup's")
-	errStopReading  = errors.New("no more messages are needed")
+	errMessageDiffers = errors.New("differs from the backup's")
+	errStopReading    = errors.New("no more messages are needed")
 )
 
-// compare returns how many of the backup's messages a stream lacks. It returns an error if the stream has a different message within
-// the backup's range, or cannot be read.
-func (r *accountRestorer) compare(ctx context.Context, c *streamio.Client, report *StreamReport) (missing uint64, err error) {
+// compareWithBackup reads a stream from the cluster, and returns how many of the backup's messages it is missing. It
+// returns an error if a message within the backup's range differs, or if the stream can't be read after several
+// attempts.
+func (r *accountRestorer) compareWithBackup(ctx context.Context, c *streamio.Client, report *StreamReport) (missing uint64, err error) {
 	for range maxCopyAttempts {
 		missing, err = r.compareOnce(ctx, c, report)
-		if err == nil || errors.Is(err, errOtherMessage) {
+		if err == nil || errors.Is(err, errMessageDiffers) {
 			return missing, err
 		}
+
+		// The read failed. Try again if the stream still has a leader.
 		if _, err := c.WaitForLeader(ctx, report.name()); err != nil {
 			break
 		}
@@ -31,32 +34,38 @@ func (r *accountRestorer) compare(ctx context.Context, c *streamio.Client, repor
 	return 0, fmt.Errorf("it cannot be read back: %w", err)
 }
 
-// compareOnce goes through the stream and the backup side by side.
+// compareOnce reads the cluster's stream and the backup's copy side by side, and returns how many of the backup's
+// messages the stream is missing. It fails with errMessageDiffers if the stream has a message that doesn't match the
+// backup.
 func (r *accountRestorer) compareOnce(ctx context.Context, c *streamio.Client, report *StreamReport) (missing uint64, err error) {
+	// Turn the backup's messages into an iterator.
 	var readErr error
-	next, stop := iter.Pull(func(yield func(streamio.Message) bool) {
-		readErr = r.reader(report)(func(e streamio.Message) error {
-			if !yield(e) {
+	nextSaved, stop := iter.Pull(func(yield func(streamio.Message) bool) {
+		readErr = r.reader(report)(func(m streamio.Message) error {
+			if !yield(m) {
 				return errStopReading
 			}
 			return nil
 		})
 	})
 	defer stop()
+
 	missing = report.Messages
 	_, err = c.Snapshot(ctx, report.name(), report.Bytes, streamio.LargeChunkBytes, func(got streamio.Message) error {
 		if got.Seq > report.LastSeq {
-			return nil
+			return nil // newer than the backup
 		}
-		want, ok := next()
+
+		// Skip the backup's messages that the stream doesn't have. They stay counted in missing.
+		want, ok := nextSaved()
 		for ok && want.Seq < got.Seq {
-			want, ok = next()
+			want, ok = nextSaved()
 		}
 		if readErr != nil {
 			return readErr
 		}
 		if !ok || !streamio.IsRestoredAs(want, got) {
-			return fmt.Errorf("its message %d %w", got.Seq, errOtherMessage)
+			return fmt.Errorf("its message %d %w", got.Seq, errMessageDiffers)
 		}
 		missing--
 		return nil

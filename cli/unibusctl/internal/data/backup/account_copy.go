@@ -7,11 +7,12 @@ import (
 	"unibus.internal/internal/jsapi"
 )
 
-// This file changes a stream that is restored under another name.
+// This file adapts a stream that is restored under another name.
 
-// settingsOfCopy returns the changes that keep a copy from taking, sending or removing any message. The limit of messages per subject
-// stays, because clients recognize a key-value bucket by it.
-func settingsOfCopy(name string) jsapi.Fields {
+// readOnlyCopySettings returns the configuration changes for a stream that is restored under a different name. They
+// keep the copy from receiving, sending or removing any message. The per-subject limit stays, because clients recognize
+// a key-value bucket by it.
+func readOnlyCopySettings(name string) jsapi.Fields {
 	return jsapi.Fields{
 		"name": name, "subjects": []string{streamio.UnusedSubject(name)}, "subject_transform": nil,
 		"mirror": nil, "mirror_direct": false, "sources": nil, "republish": nil, "allow_msg_schedules": false,
@@ -20,18 +21,21 @@ func settingsOfCopy(name string) jsapi.Fields {
 	}
 }
 
-// renameSubject returns a message as it is in the copy of a bucket or object store. Clients derive the subjects from its name.
-func (r *StreamReport) renameSubject(e streamio.Message) streamio.Message {
+// renameSubject adapts a message's subject if a key-value bucket or object store is restored under another name,
+// because clients derive the subjects from the bucket's name. Other messages are returned unchanged.
+func (r *StreamReport) renameSubject(m streamio.Message) streamio.Message {
 	for streamPrefix, subjectPrefix := range map[string]string{"KV_": "$KV.", "OBJ_": "$O."} {
-		bucket, staysBucket := strings.CutPrefix(r.As, streamPrefix)
-		if !staysBucket || !strings.HasPrefix(r.Stream, streamPrefix) {
+		bucket, isBucketName := strings.CutPrefix(r.As, streamPrefix)
+		if !isBucketName || !strings.HasPrefix(r.Stream, streamPrefix) {
 			continue
 		}
-		if rest, isOfBucket := strings.CutPrefix(e.Subject, subjectPrefix); isOfBucket {
+
+		// The subject has the form <prefix><bucket>.<key>.
+		if rest, hasPrefix := strings.CutPrefix(m.Subject, subjectPrefix); hasPrefix {
 			if _, key, hasKey := strings.Cut(rest, "."); hasKey {
-				e.Subject = subjectPrefix + bucket + "." + key
+				m.Subject = subjectPrefix + bucket + "." + key
 			}
 		}
 	}
-	return e
+	return m
 }

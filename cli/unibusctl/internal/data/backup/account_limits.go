@@ -14,51 +14,60 @@ import (
 	"unibus.internal/internal/jsapi"
 )
 
-// This file checks that an account can take the streams of a backup.
+// This file checks that an account can hold the streams of a backup.
 
-// maxDiskOverrun is about what an account can store before all servers know that it is full.
+// maxDiskOverrun is roughly how much an account can store beyond its limit before all servers know that it is full.
 const maxDiskOverrun = 32 << 20
 
-// declareHint tells how to give an account a row or other limits.
+// declareHint is the end of the hints about creating an account or raising its limits.
 const declareHint = "with unibusctl account add (or local account add, which takes --dir); or add --skip-account %s"
 
+// checkDeclared returns a bus.Conflict error unless every server in declared, which is keyed by node, has the account.
+// The error says which limits the account needs for the given streams.
 func checkDeclared(account bus.AppAccount, declared map[string]sys.AppAccounts, streams []*StreamReport) error {
 	for _, node := range slices.Sorted(maps.Keys(declared)) {
 		if _, ok := declared[node][account]; ok {
 			continue
 		}
-		needs := needsOf(streams, jsapi.AccountInfo{})
+
+		needs := requiredLimits(streams, jsapi.AccountInfo{})
 		return bus.E(bus.Conflict, "create the missing account before you restore: the backup has streams of account %s, "+
 			"which %s does not declare. These streams need the account limits %s%s",
-			account, node, strings.Join(applimit.Lacking(jsapi.AccountLimits{}, needs, needs), " "), adviseHeadroom(streams, jsapi.AccountInfo{})).
+			account, node, strings.Join(applimit.Lacking(jsapi.AccountLimits{}, needs, needs), " "),
+			adviseHeadroom(streams, jsapi.AccountInfo{})).
 			WithHint("declare the account "+declareHint, account)
 	}
 	return nil
 }
 
-// needsOf returns the limits that an account needs for the streams to be written. The disk must hold both all that is stored and
-// all that max_bytes reserves.
-func needsOf(streams []*StreamReport, now jsapi.AccountInfo) jsapi.AccountLimits {
-	needs := jsapi.AccountLimits{Streams: now.Streams}
+// requiredLimits returns the limits that an account with the given current usage needs in order to restore streams. The
+// disk limit must cover both the stored bytes and the bytes that max_bytes reserves.
+func requiredLimits(streams []*StreamReport, usage jsapi.AccountInfo) jsapi.AccountLimits {
+	needs := jsapi.AccountLimits{Streams: usage.Streams}
 	for _, report := range streams {
 		if report.Action != ActionWrite {
 			continue
 		}
-		now.Disk += report.Bytes * int64(report.Replicas)
+
+		usage.Disk += report.Bytes * int64(report.Replicas)
 		needs.Consumers = max(needs.Consumers, int64(report.Consumers))
+
+		// A stream that replaces an empty one is already counted in usage. A renamed copy has no max_bytes.
 		if !report.isReplaced {
 			needs.Streams++
 		}
 		if !report.isReplaced && report.As == "" {
-			now.Reserved += max(report.saved.settings.MaxBytes, 0) * int64(report.Replicas)
+			usage.Reserved += max(report.saved.settings.MaxBytes, 0) * int64(report.Replicas)
 		}
 	}
-	needs.Disk = max(now.Disk, now.Reserved)
+
+	needs.Disk = max(usage.Disk, usage.Reserved)
 	return needs
 }
 
-// planPairs finds the streams for whose fast upload the account has no room.
-func planPairs(streams []*StreamReport, spare streamio.SpareDisk) {
+// reservePairSpace marks the streams for which the account has too little disk space to use the faster upload to two
+// replicas.
+func reservePairSpace(streams []*StreamReport, spare streamio.SpareDisk) {
 	for _, report := range streams {
 		if report.Action == ActionWrite && !spare.TakePair(report.original(), report.Replicas) {
 			report.whyAlone = streamio.AloneForRoom
@@ -66,36 +75,39 @@ func planPairs(streams []*StreamReport, spare streamio.SpareDisk) {
 	}
 }
 
-// adviseHeadroom returns a clause that names the disk limit which the streams to be written need in order to discard their old
-// messages when full. It returns "" if the account has that much. This is only advice, because a backup must always fit into the
-// account that it was made from.
-func adviseHeadroom(streams []*StreamReport, now jsapi.AccountInfo) string {
-	// What is stored already may or may not be within a reservation, so this errs on the large side.
-	space := bus.AppReservation{Reserved: now.Reserved, Unreserved: now.Disk}
+// adviseHeadroom returns a clause for an error message. It recommends the disk limit that lets the restored streams
+// discard old messages when they are full, or is "" if the account has that much. This is only advice, because a backup
+// must always fit into the account that it was made from.
+func adviseHeadroom(streams []*StreamReport, usage jsapi.AccountInfo) string {
+	// The stored bytes may or may not be within a reservation, so this errs on the large side.
+	space := bus.AppReservation{Reserved: usage.Reserved, Unreserved: usage.Disk}
 	for _, report := range streams {
 		if report.Action != ActionWrite {
 			continue
 		}
 		switch maxBytes := report.saved.settings.MaxBytes; {
-		case maxBytes <= 0 || report.As != "":
+		case maxBytes <= 0 || report.As != "": // a renamed copy has no max_bytes
 			space.Unreserved += report.Bytes * int64(report.Replicas)
 		case !report.isReplaced:
 			space.Reserved += maxBytes * int64(report.Replicas)
 		}
 	}
-	if now.Limits.Disk < 0 || !space.LacksHeadroom(now.Limits.Disk) {
+
+	if usage.Limits.Disk < 0 || !space.LacksHeadroom(usage.Limits.Disk) {
 		return ""
 	}
-	return fmt.Sprintf("; disk=%dMB leaves the headroom that a full stream needs to discard old messages", (space.Needed()+1<<20-1)>>20)
+	return fmt.Sprintf("; disk=%dMB leaves the headroom that a full stream needs to discard old messages",
+		(space.Needed()+1<<20-1)>>20)
 }
 
-// checkMaxPayload returns a bus.Conflict error if the servers would refuse a message of the backup, because max_payload was higher
-// when the message was stored.
+// checkMaxPayload returns a bus.Conflict error if the servers would reject a message in the backup, because max_payload
+// was higher when it was stored. It also records the servers' max_payload in each report.
 func checkMaxPayload(ctx context.Context, c *streamio.Client, account bus.AppAccount, streams []*StreamReport) error {
 	nc, err := c.Conn(ctx)
 	if err != nil {
 		return accountError(account, err)
 	}
+
 	for _, report := range streams {
 		report.maxPayload = int(nc.MaxPayload())
 		if size := report.saved.sizes.published; report.Action == ActionWrite && int64(size) > nc.MaxPayload() {

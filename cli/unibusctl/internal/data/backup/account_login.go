@@ -14,18 +14,18 @@ import (
 	"unibus.internal/internal/appstream"
 )
 
-// AccountLogin is the way into a cluster's application accounts.
+// AccountLogin provides access to a cluster's application accounts.
 type AccountLogin struct {
-	// Declared returns the accounts of each server that answers, by node.
+	// Declared returns the accounts that each responding server has, by node.
 	Declared func(context.Context) (map[string]sys.AppAccounts, error)
-	// Shares returns the shares that any server has. It is nil in a drill.
+	// Shares returns the shares between accounts that any server has. It is nil in a drill.
 	Shares func(context.Context) ([]bus.AppShare, error)
 	Dial   func(context.Context, bus.AppAccount) (*nats.Conn, error)
-	// Replicas returns what each server that answers holds of an account, by node. It is nil in a drill.
+	// Replicas returns each responding server's replicas of an account's streams, by node. It is nil in a drill.
 	Replicas func(context.Context, bus.AppAccount) (map[string][]appstream.Replica, error)
-	// Holdings is like Replicas, with the consumers. Only a restore needs it.
+	// Holdings is like Replicas, but includes the consumers. Only a restore needs it.
 	Holdings func(context.Context, bus.AppAccount) (map[string]map[string]appstream.Holding, error)
-	// Losses returns what the nodes know to be lost of streams with one replica, by ACCOUNT/STREAM. Only a backup needs it.
+	// Losses describes the known data loss in streams with one replica, by ACCOUNT/STREAM. Only a backup needs it.
 	Losses func() map[string]string
 }
 
@@ -33,7 +33,8 @@ func (l AccountLogin) client(account bus.AppAccount) *streamio.Client {
 	return streamio.NewClient(func(ctx context.Context) (*nats.Conn, error) { return l.Dial(ctx, account) })
 }
 
-// AccountHoldings asks the servers of view's cluster what each has of an account's streams and consumers, until one of them responds.
+// AccountHoldings returns each server's own state of an account's streams and consumers, by node and stream name. It
+// retries until at least one server responds.
 func AccountHoldings(ctx context.Context, view *lease.View, account bus.AppAccount) (byNode map[string]map[string]appstream.Holding, err error) {
 	byNode, err = askUntilOneResponds(ctx, view, func(nodes []string) (map[string]map[string]appstream.Holding, error) {
 		return appstream.Holdings(ctx, sys.AppSurvey{Conn: view.Config().Conn, Nodes: nodes}, account)
@@ -64,7 +65,8 @@ func DeclaredAccounts(ctx context.Context, view *lease.View) (byNode map[string]
 	return byNode, nil
 }
 
-// askUntilOneResponds repeats a request to all servers until at least one has responded.
+// askUntilOneResponds calls ask with the names of all nodes, until at least one of them responds or
+// streamio.LeaderTimeout has passed. It returns the responses by node.
 func askUntilOneResponds[T any](ctx context.Context, view *lease.View, ask func(nodes []string) (map[string]T, error)) (byNode map[string]T, err error) {
 	err = streamio.Retry(ctx, streamio.LeaderTimeout, func() error {
 		nodes, err := view.Nodes(ctx)

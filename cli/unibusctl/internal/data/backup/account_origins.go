@@ -10,13 +10,16 @@ import (
 	"unibus.internal/internal/jsapi"
 )
 
-// This file keeps mirrors and sources from repeating or skipping the messages of their origins after a restore.
+// This file keeps mirrors and sources from repeating or skipping messages after a restore. A "reader" is a stream that
+// mirrors or sources another stream, and that other stream is its "origin".
 
-// originOf returns the stream that a mirror or source in an account reads. Its account is empty if no share of the backup leads there.
+// originOf returns the account and name of the stream that o, a mirror or source in account, copies from. The account
+// is "" if o is external and no share in the backup leads to it.
 func (r *accountRestorer) originOf(account bus.AppAccount, o jsapi.Origin) (_ bus.AppAccount, name string) {
 	if o.External == nil {
 		return account, o.Name
 	}
+
 	for _, a := range r.backup.accounts {
 		for _, s := range sharesTo(account, a.Shares) {
 			if s.Kind == bus.ShareConsumer && s.APIPrefix() == o.External.APIPrefix {
@@ -27,31 +30,39 @@ func (r *accountRestorer) originOf(account bus.AppAccount, o jsapi.Origin) (_ bu
 	return "", o.Name
 }
 
-// leadsTo reports whether a mirror or source in an account reads the stream of a report.
-func (r *accountRestorer) leadsTo(account bus.AppAccount, o jsapi.Origin, to *StreamReport) bool {
-	from, name := r.originOf(account, o)
-	return from == to.Account && name == to.name()
+// pointsTo reports whether o, a mirror or source in account, copies from target's stream.
+func (r *accountRestorer) pointsTo(account bus.AppAccount, o jsapi.Origin, target *StreamReport) bool {
+	originAccount, name := r.originOf(account, o)
+	return originAccount == target.Account && name == target.name()
 }
 
-func (r *accountRestorer) follows(reader, origin *StreamReport) bool {
-	return slices.ContainsFunc(reader.saved.settings.Origins(), func(o jsapi.Origin) bool { return r.leadsTo(reader.Account, o, origin) })
+// copiesFrom reports whether reader mirrors or sources origin.
+func (r *accountRestorer) copiesFrom(reader, origin *StreamReport) bool {
+	return slices.ContainsFunc(reader.saved.settings.Origins(),
+		func(o jsapi.Origin) bool { return r.pointsTo(reader.Account, o, origin) })
 }
 
-// comesAfter puts origins first, so that their mirrors and sources find them with their own settings. But the servers accept a lower
-// max_msg_size than the origin's only while the origin does not exist.
-func (r *accountRestorer) comesAfter(report, other *StreamReport) bool {
-	isNarrower := func(reader, origin *StreamReport) bool {
+// isRestoredAfter reports whether report's stream must be restored after other's. A stream normally comes before its
+// mirrors and sources, so that they find it with its final settings. The order is reversed if a mirror or source has a
+// lower max_msg_size, which the servers accept only while the stream that it copies from doesn't exist.
+func (r *accountRestorer) isRestoredAfter(report, other *StreamReport) bool {
+	hasLowerSizeLimit := func(reader, origin *StreamReport) bool {
 		size := reader.saved.settings.MaxMessageSize
 		return size > 0 && size < origin.saved.settings.MaxMessageSize
 	}
-	return (r.follows(report, other) && !isNarrower(report, other)) || (r.follows(other, report) && isNarrower(other, report))
+	return (r.copiesFrom(report, other) && !hasLowerSizeLimit(report, other)) ||
+		(r.copiesFrom(other, report) && hasLowerSizeLimit(other, report))
 }
 
-// planOrigins decides where the sources of the written streams go on, and where the numbers of their origins do.
+// planOrigins plans how mirrors and sources continue after the restore. It decides where each restored stream resumes
+// its sources, and which sequence number comes next in streams that others copy from. It adds notes about possible
+// duplicates.
 func (r *accountRestorer) planOrigins(ctx context.Context) (err error) {
-	if r.options.As != "" {
+	if r.options.As != "" { // a renamed copy has no mirror or sources
 		return nil
 	}
+
+	// Find out how far each stream had read its sources.
 	for _, report := range r.report {
 		if report.Action != ActionWrite {
 			continue
@@ -60,31 +71,37 @@ func (r *accountRestorer) planOrigins(ctx context.Context) (err error) {
 			return err
 		}
 	}
+
+	// Look at each stream from the side of those that copy from it, in the cluster and at remote sites.
 	r.askSites(ctx)
 	for _, report := range r.report {
 		if report.Action != ActionWrite {
 			continue
 		}
-		r.listImporters(ctx, report)
-		r.continueAfterReaders(report)
-		r.noteLivingSources(report)
+		r.listImporterStreams(ctx, report)
+		r.skipUsedSequences(report)
+		r.noteExistingSources(report)
 		if err := r.noteSiteSources(report); err != nil {
 			return err
 		}
 	}
+
+	// Check whether each source will find the same stream that it was reading before.
 	for _, report := range r.report {
 		for i, p := range report.sources {
 			if site := r.siteOf(report.Account, p.Origin); site != nil {
 				site.placeSource(report, &report.sources[i], r.backup.CreatedAt)
 				continue
 			}
-			report.sources[i].IsOtherOrigin = !r.isRestoredOrigin(report.Account, p) && !r.isLivingOrigin(ctx, report.Account, p)
+			report.sources[i].IsOtherOrigin = !r.isRestoredOrigin(report.Account, p) &&
+				!r.hasExistingOrigin(ctx, report.Account, p)
 		}
 	}
 	return ctx.Err()
 }
 
-// warnOfDuplicates gives a dry run the warnings about sources that a real restore gets while it writes the streams.
+// warnOfDuplicates adds the warnings about sources that may copy messages again. It is for a dry run: a real restore
+// adds them while it writes the streams.
 func (r *accountRestorer) warnOfDuplicates() {
 	for _, report := range r.report {
 		for _, p := range report.sources {
@@ -95,70 +112,82 @@ func (r *accountRestorer) warnOfDuplicates() {
 	}
 }
 
-// listImporters finds the streams of the other accounts that may mirror a stream.
-func (r *accountRestorer) listImporters(ctx context.Context, origin *StreamReport) {
-	isOfOrigin := func(s bus.AppShare) bool {
+// listImporterStreams loads the stream lists of accounts that import a consumer of origin, because they may have a
+// mirror of it. It adds them to r.existing. If an account can't be read, it adds a note to origin.
+func (r *accountRestorer) listImporterStreams(ctx context.Context, origin *StreamReport) {
+	sharesOrigin := func(s bus.AppShare) bool {
 		return s.Kind == bus.ShareConsumer && s.From == origin.Account && s.Stream == origin.Stream
 	}
+
 	for _, a := range r.backup.accounts {
 		_, isListed := r.living[a.Account]
-		if isListed || slices.Contains(r.options.Skip, a.Account) || !slices.ContainsFunc(a.Shares, isOfOrigin) {
+		if isListed || slices.Contains(r.options.Skip, a.Account) || !slices.ContainsFunc(a.Shares, sharesOrigin) {
 			continue
 		}
+
 		list, err := r.client(a.Account).ListOnce(ctx, "STREAM.LIST")
 		if r.living[a.Account] = list.Streams; err != nil {
-			origin.note("if account %s has a mirror that is ahead of it, that skips new messages; the account cannot be read: %v", a.Account, err)
+			origin.note("if account %s has a mirror that is ahead of it, that skips new messages; the account cannot be read: %v",
+				a.Account, err)
 		}
 	}
 }
 
-// hasLivingImporter reports whether another account has a mirror or source of a stream.
-func (r *accountRestorer) hasLivingImporter(origin *StreamReport) bool {
+// isCopiedByOtherAccount reports whether an existing stream in another account mirrors or sources origin.
+func (r *accountRestorer) isCopiedByOtherAccount(origin *StreamReport) bool {
 	for account, streams := range r.living {
-		isOfOrigin := func(o jsapi.Origin) bool { return o.External != nil && r.leadsTo(account, o, origin) }
-		if slices.ContainsFunc(streams, func(s jsapi.StreamInfo) bool { return slices.ContainsFunc(s.Config.Origins(), isOfOrigin) }) {
+		copiesOrigin := func(o jsapi.Origin) bool { return o.External != nil && r.pointsTo(account, o, origin) }
+		if slices.ContainsFunc(streams,
+			func(s jsapi.StreamInfo) bool { return slices.ContainsFunc(s.Config.Origins(), copiesOrigin) }) {
 			return true
 		}
 	}
 	return false
 }
 
-// continueAfterReaders makes a stream give its next message a number that none of its readers has had, because they take no number twice.
-// A mirror that the cluster or a site still has can be ahead of the backup. So can the copy of any reader of a stream that removes consumed
-// messages, because it was made later (see isCopiedAfter).
-func (r *accountRestorer) continueAfterReaders(origin *StreamReport) {
-	last := max(origin.LastSeq, r.lastReadAtSites(origin))
+// skipUsedSequences raises origin's last sequence past any that its mirrors and sources have already seen, because they
+// would ignore a new message with such a number.
+func (r *accountRestorer) skipUsedSequences(origin *StreamReport) {
+	// A mirror that still exists, in the cluster or at a remote site, can be ahead of the backup. So can any reader in
+	// the backup itself if origin removes consumed messages, because the readers were then backed up later.
+	lastRead := max(origin.LastSeq, r.lastReadAtSites(origin))
 	if origin.saved.settings.RemovesConsumed() {
-		last = max(last, r.lastReadInBackup(origin))
+		lastRead = max(lastRead, r.lastReadInBackup(origin))
 	}
+
 	for account, streams := range r.living {
 		for _, s := range streams {
-			if s.Config.Mirror != nil && r.leadsTo(account, *s.Config.Mirror, origin) {
-				last = max(last, s.State.LastSeq)
+			if s.Config.Mirror != nil && r.pointsTo(account, *s.Config.Mirror, origin) {
+				lastRead = max(lastRead, s.State.LastSeq)
 			}
 		}
 	}
-	if last == origin.LastSeq || origin.saved.settings.Mirror != nil { // a mirror gets the same messages under the same numbers again
+
+	// If origin is itself a mirror, it will get the same messages under the same numbers again.
+	if lastRead == origin.LastSeq || origin.saved.settings.Mirror != nil {
 		return
 	}
-	origin.note("a mirror or source has its messages up to %d, so it continues with %d", last, last+1)
-	origin.LastSeq = last
+
+	origin.note("a mirror or source has its messages up to %d, so it continues with %d", lastRead, lastRead+1)
+	origin.LastSeq = lastRead
 	if origin.Messages == 0 {
-		origin.FirstSeq = last + 1
+		origin.FirstSeq = lastRead + 1
 	}
 }
 
+// lastReadInBackup returns the highest sequence of origin that any mirror or source in the backup had read.
 func (r *accountRestorer) lastReadInBackup(origin *StreamReport) (last uint64) {
 	for _, a := range r.backup.accounts {
 		for _, s := range a.saved {
-			if s.settings.Mirror != nil && r.leadsTo(a.Account, *s.settings.Mirror, origin) {
+			if s.settings.Mirror != nil && r.pointsTo(a.Account, *s.settings.Mirror, origin) {
 				last = max(last, s.LastSeq)
 			}
 		}
 	}
+
 	for _, reader := range r.report {
 		for _, p := range reader.sources {
-			if r.leadsTo(reader.Account, p.Origin, origin) {
+			if r.pointsTo(reader.Account, p.Origin, origin) {
 				last = max(last, p.Reached)
 			}
 		}
@@ -166,14 +195,17 @@ func (r *accountRestorer) lastReadInBackup(origin *StreamReport) (last uint64) {
 	return last
 }
 
-// noteLivingSources names the streams that will take a restored stream for a new one, and read it from their opt_start_seq. A restore
-// changes no stream that exists.
-func (r *accountRestorer) noteLivingSources(origin *StreamReport) {
+// noteExistingSources adds a warning for each existing stream in the same account that sources origin, and may skip or
+// repeat messages. Such a stream treats the restored origin as new, and reads it from its opt_start_seq. The operator
+// has to fix that, because a restore doesn't change existing streams.
+func (r *accountRestorer) noteExistingSources(origin *StreamReport) {
 	for _, s := range r.living[origin.Account] {
 		for _, o := range s.Config.Sources {
-			if o.Consumer != nil || !r.leadsTo(origin.Account, o, origin) {
+			// A source with its own consumer doesn't depend on opt_start_seq.
+			if o.Consumer != nil || !r.pointsTo(origin.Account, o, origin) {
 				continue
 			}
+
 			const advice = "%s sources it, is not restored with it, and %s; to prevent that, set opt_start_seq %d for the source %s of %[1]s"
 			switch next := min(s.NextOf(o), origin.LastSeq+1); {
 			case o.StartSeq > origin.LastSeq+1:
@@ -185,23 +217,27 @@ func (r *accountRestorer) noteLivingSources(origin *StreamReport) {
 	}
 }
 
-// isRestoredOrigin reports whether the origin of a source has, or will have, the backup's messages up to its position.
+// isRestoredOrigin reports whether the stream that the source p copies from is restored from this backup, and so has,
+// or will have, the same messages up to p's position.
 func (r *accountRestorer) isRestoredOrigin(account bus.AppAccount, p streamio.SourcePosition) bool {
 	return slices.ContainsFunc(r.report, func(origin *StreamReport) bool {
-		isOfBackup := origin.Action == ActionWrite || origin.Action == ActionSame
-		// An interrupted restore has let a queue continue after its readers, and a mirror catches up under the same numbers.
-		reachesIt := p.Reached <= origin.LastSeq || origin.saved.settings.RemovesConsumed() || origin.saved.settings.Mirror != nil
-		return isOfBackup && reachesIt && r.leadsTo(account, p.Origin, origin)
+		isFromBackup := origin.Action == ActionWrite || origin.Action == ActionSame
+		// Two kinds of stream may be behind the position in the backup. A queue has had its sequence raised past its
+		// readers, possibly by an interrupted restore, and a mirror catches up under the same numbers.
+		reachesPosition := p.Reached <= origin.LastSeq || origin.saved.settings.RemovesConsumed() ||
+			origin.saved.settings.Mirror != nil
+		return isFromBackup && reachesPosition && r.pointsTo(account, p.Origin, origin)
 	})
 }
 
-// isLivingOrigin reports whether the cluster has the stream that a source had read: it is older than the backup, or has been restored
-// with the message at that position.
-func (r *accountRestorer) isLivingOrigin(ctx context.Context, account bus.AppAccount, p streamio.SourcePosition) bool {
+// hasExistingOrigin reports whether the cluster still has the stream that the source p was reading. That stream must
+// have reached p's position, and either be older than the backup or have been restored. Errors count as false.
+func (r *accountRestorer) hasExistingOrigin(ctx context.Context, account bus.AppAccount, p streamio.SourcePosition) bool {
 	account, name := r.originOf(account, p.Origin)
 	if account == "" || slices.Contains(r.options.Skip, account) {
 		return false
 	}
+
 	c := r.client(account)
 	info, err := c.WaitForLeader(ctx, name)
 	if err != nil || info.State.LastSeq < p.Reached {
@@ -210,6 +246,8 @@ func (r *accountRestorer) isLivingOrigin(ctx context.Context, account bus.AppAcc
 	if info.Created.Before(r.backup.CreatedAt) {
 		return true
 	}
+
+	// The stream is newer than the backup. It was restored if its message at that position is older.
 	m, isFound, _ := c.NextMessage(ctx, name, max(p.Reached, 1))
 	return isFound && time.Unix(0, m.Nanos).Before(r.backup.CreatedAt)
 }

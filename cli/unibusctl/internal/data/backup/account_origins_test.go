@@ -41,7 +41,7 @@ func TestQueueContinuesAfterItsMirrors(t *testing.T) {
 		w.Messages = c.messages
 		w.FirstSeq = 1
 		w.LastSeq = 2
-		r.continueAfterReaders(w)
+		r.skipUsedSequences(w)
 		if w.FirstSeq != c.wantFirst || w.LastSeq != c.wantLast {
 			t.Errorf("%s: the queue goes from %d to %d, want %d to %d", name, w.FirstSeq, w.LastSeq, c.wantFirst, c.wantLast)
 		}

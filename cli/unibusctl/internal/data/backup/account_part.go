@@ -15,10 +15,11 @@ import (
 	"unibus.internal/internal/jsapi"
 )
 
-// This file has the format of the part account:<name>, which holds the streams of one application account.
+// This file defines the format of the backup part account:<name>, which holds the streams of one application account.
 //
-// Each attempt to copy a stream has a number, which its records have as their revision: any number of keyMessages, and then
-// keyStream. A copy counts only with that last record, so an attempt that fails halfway spoils nothing.
+// Each attempt to copy a stream has a number, which is stored as the revision of its records. An attempt consists of
+// any number of keyMessages records, followed by a keyStream record. It counts only if it has that last record, so an
+// attempt that fails halfway does no harm.
 
 const (
 	accountPartPrefix = "account:"
@@ -40,7 +41,7 @@ type AccountContents struct {
 	Shares  []bus.AppShare   `json:"shares,omitempty"` // the shares that the account imports
 
 	saved       []*savedStream
-	differences []replica.Difference // leaders that lacked messages, so that another replica was copied
+	differences []replica.Difference // leaders that were missing messages, so that another replica was copied
 }
 
 func newAccountContents(account bus.AppAccount) *AccountContents {
@@ -55,14 +56,14 @@ func (a *AccountContents) addStream(s *savedStream) {
 // StreamContents describes the copy of one stream.
 type StreamContents struct {
 	Stream        string `json:"stream"`
-	stream.Extent        // without messages FirstSeq is LastSeq+1, or 0 if there never were any
+	stream.Extent        // without messages, FirstSeq is LastSeq+1, or 0 if there never were any
 	Bytes         int64  `json:"bytes"` // of one replica
 	Replicas      int    `json:"replicas"`
 	Consumers     int    `json:"consumers"`
 }
 
-// Omission is a part of an account that a backup lacks: a consumer, a stream, or some messages of a stream. If it names neither a stream
-// nor a consumer, all streams are lacking.
+// Omission is something in an account that a backup is missing: a consumer, a stream, or some messages of a stream. If
+// it names neither a stream nor a consumer, all streams are missing.
 type Omission struct {
 	Stream   string `json:"stream,omitempty"`
 	Consumer string `json:"consumer,omitempty"`
@@ -71,7 +72,7 @@ type Omission struct {
 	Partial  bool   `json:"partial,omitempty"` // the backup has the stream, but not all of its messages
 }
 
-// Describe returns one line about an omission from the account.
+// Describe returns a one-line description of what is missing from account, and why.
 func (o Omission) Describe(account bus.AppAccount) string {
 	switch {
 	case o.Consumer != "":
@@ -84,15 +85,15 @@ func (o Omission) Describe(account bus.AppAccount) string {
 	return fmt.Sprintf("the streams of account %s: %s", account, o.Why)
 }
 
-// savedStream is all that a backup has of a stream besides its messages. Configurations stay as the server has written them, so
-// that no setting is lost which this program does not know.
+// savedStream is everything that a backup stores about a stream, apart from its messages. Configurations are kept as
+// the server wrote them, so that settings unknown to this release aren't lost.
 type savedStream struct {
 	StreamContents
-	SHA256         string              `json:"sha256"` // of the messages, as entries
+	SHA256         string              `json:"sha256"` // of the messages, encoded as archive entries
 	Config         json.RawMessage     `json:"config"`
 	ConsumerStates []streamio.Consumer `json:"consumer_states"`
-	Created        time.Time           `json:"created,omitzero"` // when a program or a restore created the stream
-	// Sources is nil in backups of earlier releases, whose positions are only in the headers of messages.
+	Created        time.Time           `json:"created,omitzero"` // when an application or a restore created the stream
+	// Sources is nil in backups from earlier releases, where the positions are only in the messages' headers.
 	Sources *streamio.SourcePositions `json:"source_positions,omitempty"`
 
 	attempt  uint64
@@ -101,15 +102,16 @@ type savedStream struct {
 	sizes    messageSizes
 }
 
-// accountValidator checks the parts of accounts while they are read, and collects their descriptions.
+// accountValidator checks a backup's account parts while they are read, and collects their descriptions.
 type accountValidator struct {
 	accounts []*AccountContents
 
-	attempt uint64
-	read    *tally // the messages of the current attempt; nil once its keyStream record is read
+	attempt uint64 // the number of the current attempt to copy a stream
+	tally   *tally // counts the current attempt's messages; nil once its keyStream record has been read
 	records span   // where these messages are in the backup
 }
 
+// beginPart starts validating the backup part that holds one account's streams.
 func (v *accountValidator) beginPart(part string) error {
 	account, err := bus.ParseAppAccount(strings.TrimPrefix(part, accountPartPrefix))
 	if err != nil {
@@ -118,50 +120,58 @@ func (v *accountValidator) beginPart(part string) error {
 	if slices.ContainsFunc(v.accounts, func(a *AccountContents) bool { return a.Account == account }) {
 		return fmt.Errorf("the backup is invalid: section %s appears twice", part)
 	}
+
 	v.accounts = append(v.accounts, newAccountContents(account))
 	v.attempt = 0
-	v.read = nil
+	v.tally = nil
 	return nil
 }
 
+// addRecord validates one record of the current account's part, and adds what it describes to that account. line is the
+// record's position in the backup. Unknown keys are ignored.
 func (v *accountValidator) addRecord(r stream.Record, line span) (err error) {
-	a := v.accounts[len(v.accounts)-1]
+	account := v.accounts[len(v.accounts)-1]
 	switch r.Key {
 	case keyOmitted:
 		var o Omission
 		err = json.Unmarshal(r.Value, &o)
-		a.Omitted = append(a.Omitted, o)
+		account.Omitted = append(account.Omitted, o)
 	case keyShares:
-		err = json.Unmarshal(r.Value, &a.Shares)
+		err = json.Unmarshal(r.Value, &account.Shares)
 	case keyMessages:
 		if err = v.enterAttempt(r.Revision); err == nil {
-			v.records = span{cmp.Or(v.records.start, line.start), line.end}
-			err = readBatch(r.Value, v.read.add)
+			v.records = span{cmp.Or(v.records.start, line.start), line.end} // extend the span to this line
+			err = readBatch(r.Value, v.tally.add)
 		}
 	case keyStream:
 		if err = v.enterAttempt(r.Revision); err == nil {
-			err = v.addStream(a, r.Value)
+			err = v.addStream(account, r.Value)
 		}
 	}
 	if err != nil {
-		return fmt.Errorf("account %s: %w", a.Account, err)
+		return fmt.Errorf("account %s: %w", account.Account, err)
 	}
 	return nil
 }
 
+// enterAttempt checks the attempt number of a record, where an attempt is one try at copying a stream into the backup.
+// A higher number starts a new attempt. A lower one, or a record after the attempt's last, is an error.
 func (v *accountValidator) enterAttempt(number uint64) error {
 	if number > v.attempt {
 		v.attempt = number
-		v.read = newTally()
+		v.tally = newTally()
 		v.records = span{}
 	}
-	if number < v.attempt || v.read == nil {
+
+	if number < v.attempt || v.tally == nil {
 		return fmt.Errorf("the backup is invalid: a stream's records are out of order (in attempt %d to back up that stream)", number)
 	}
 	return nil
 }
 
-func (v *accountValidator) addStream(a *AccountContents, description []byte) error {
+// addStream handles the record that ends a stream's copy. It checks the JSON description against the messages that were
+// read, and adds the stream to account.
+func (v *accountValidator) addStream(account *AccountContents, description []byte) error {
 	s := &savedStream{attempt: v.attempt}
 	if err := json.Unmarshal(description, s); err != nil {
 		return err
@@ -169,25 +179,27 @@ func (v *accountValidator) addStream(a *AccountContents, description []byte) err
 	if err := json.Unmarshal(s.Config, &s.settings); err != nil {
 		return err
 	}
-	read := v.read
-	v.read = nil
+
+	counted := v.tally
+	v.tally = nil
 	s.records = v.records
-	s.sizes = read.sizes
+	s.sizes = counted.sizes
 	s.Replicas = cmp.Or(s.settings.Replicas, s.Replicas) // the two differ if the stream was being scaled
-	isInRange := read.messages == 0 || (read.first == s.FirstSeq && read.last <= s.LastSeq)
+
+	isInRange := counted.messages == 0 || (counted.first == s.FirstSeq && counted.last <= s.LastSeq)
 	switch {
 	case s.Stream == "" || s.Stream != s.settings.Name || strings.ContainsAny(s.Stream, ".*> \t\r\n"):
 		return fmt.Errorf("invalid stream name %.80q", s.Stream)
-	case slices.ContainsFunc(a.Streams, func(other StreamContents) bool { return other.Stream == s.Stream }):
+	case slices.ContainsFunc(account.Streams, func(other StreamContents) bool { return other.Stream == s.Stream }):
 		return fmt.Errorf("the backup is invalid: it has stream %s twice", s.Stream)
-	case read.messages != s.Messages || read.digest() != s.SHA256 || !isInRange:
+	case counted.messages != s.Messages || counted.digest() != s.SHA256 || !isInRange:
 		return fmt.Errorf("the messages of stream %s do not match its description in the backup, so the backup may be corrupt", s.Stream)
 	}
-	a.addStream(s)
+	account.addStream(s)
 	return nil
 }
 
-// SummarizeAccounts sums up the streams of accounts in one line. It returns "" if there are none.
+// SummarizeAccounts describes the streams of the given accounts in one line. It returns "" if there are no streams.
 func SummarizeAccounts(accounts []*AccountContents) string {
 	var accountsWithStreams, streams, consumers int
 	var messages uint64
@@ -201,8 +213,10 @@ func SummarizeAccounts(accounts []*AccountContents) string {
 			messages += s.Messages
 		}
 	}
+
 	if streams == 0 {
 		return ""
 	}
-	return fmt.Sprintf("%d streams of %d accounts with %d messages and %d consumers", streams, accountsWithStreams, messages, consumers)
+	return fmt.Sprintf("%d streams of %d accounts with %d messages and %d consumers",
+		streams, accountsWithStreams, messages, consumers)
 }

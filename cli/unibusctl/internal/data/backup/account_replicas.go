@@ -18,62 +18,66 @@ import (
 	"unibus.internal/internal/jsapi"
 )
 
-// This file finds out whether the copy of a stream lacks messages that a replica still holds.
+// This file checks whether the backup's copy of a stream is missing messages that some replica still has.
 //
-// Only the leader sends snapshots, and it leaves out what it cannot read. A flipped bit leaves the leader's count
-// of messages as it was, and a lost block lowers that count. But a stream in use also loses messages all the time,
-// and its replicas do so at different moments. So a replica's additional messages count only if it still has them
-// after settleTimeout, as shown by the counts that it reports after the copy.
+// Only the leader sends snapshots, and it leaves out what it can't read. A flipped bit leaves the leader's message
+// count unchanged, whereas a lost block lowers it. But a stream in use also removes messages all the time, and its
+// replicas do so at different moments. So a replica's extra messages count only if the counts that it reports after the
+// copy still show them after settleTimeout.
 
 const (
 	retryInterval = 250 * time.Millisecond
 	// settleTimeout is how long a replica may take to remove what its leader has removed.
 	settleTimeout = 15 * time.Second
-	// shortSettleTimeout replaces settleTimeout once a gap is known, because a bad disk may have damaged hundreds of streams.
+	// shortSettleTimeout replaces settleTimeout once a gap has been found, because a bad disk may have corrupted
+	// hundreds of streams.
 	shortSettleTimeout = 3 * time.Second
-	// maxUnclearObservations bounds the attempts to catch the replicas of a busy stream at the same message.
+	// maxUnclearObservations limits the attempts to catch the replicas of a busy stream at the same message.
 	maxUnclearObservations = 12
-	// maxDeletedListed bounds the list of deleted messages that a leader is asked for.
+	// maxDeletedListed limits the size of the list of deleted messages that is requested from a leader.
 	maxDeletedListed = 1 << 20
 )
 
-// gap is the result of a comparison. Its zero value means that the copy is whole.
+// gap describes why a stream's copy may be missing messages. The zero value means that the copy is complete.
 type gap struct {
-	what       string // one line that names the nodes
-	better     string // the node to copy from instead, if any
-	isOutvoted bool   // all followers contradict the leader, which holds no more than they do
-	isOutdated bool   // the stream has changed its leader or was made anew, so only a new copy can tell
+	description      string // one line that names the nodes
+	betterNode       string // the node to copy from instead, if any
+	isLeaderOutvoted bool   // all followers contradict the leader, which has no more messages than they do
+	needsNewCopy     bool   // the stream changed its leader or was recreated, so the copy can't be checked
 }
 
-// replicaSearch looks for a whole replica of one stream.
+// replicaSearch looks for a complete replica of one stream.
 type replicaSearch struct {
 	saver *accountSaver
 	name  string
 
-	replicas    map[string][]appstream.Replica // the reports of the servers, by node
-	abandoned   []string                       // nodes whose replicas were not whole
-	outvoted    []string                       // the abandoned nodes that all other replicas contradicted
-	failedOn    string                         // the leader that could not finish the last snapshot
-	differences []replica.Difference
+	replicas         map[string][]appstream.Replica // the servers' latest reports, by node
+	abandoned        []string                       // former leaders whose replicas were incomplete
+	outvoted         []string                       // those of the abandoned nodes that all other replicas contradicted
+	lastFailedLeader string                         // the leader that couldn't finish the last snapshot
+	differences      []replica.Difference
 }
 
-// replicaOn returns the replica in the node's latest report.
+// replicaOn returns the stream's replica from node's latest report, and whether the report has it.
 func (r *replicaSearch) replicaOn(node string) (appstream.Replica, bool) {
 	all := r.replicas[node]
-	i, found := slices.BinarySearchFunc(all, r.name, func(held appstream.Replica, name string) int { return cmp.Compare(held.Name, name) })
+	i, found := slices.BinarySearchFunc(all, r.name,
+		func(other appstream.Replica, name string) int { return cmp.Compare(other.Name, name) })
 	if !found {
 		return appstream.Replica{}, false
 	}
 	return all[i], true
 }
 
-// fetchReplicas returns new reports of the servers, in which a silent node is absent. They tell of all streams of the account, so the
-// copies that wait meanwhile share the next ones.
+// fetchReplicas asks the servers for their replicas of all the account's streams, and returns the reports by node.
+// Nodes that don't respond are omitted.
 func (s *accountSaver) fetchReplicas(ctx context.Context) map[string][]appstream.Replica {
-	wanted := time.Now()
+	calledAt := time.Now()
 	s.replicasMu.Lock()
 	defer s.replicasMu.Unlock()
-	if !s.replicasAt.After(wanted) {
+
+	// If another goroutine started a request while this one waited for the lock, its result is recent enough.
+	if !s.replicasAt.After(calledAt) {
 		s.replicasAt = time.Now()
 		s.replicas, _ = s.login.Replicas(ctx, s.contents.Account)
 	}
@@ -86,104 +90,122 @@ func (s *accountSaver) latestReplicas() map[string][]appstream.Replica {
 	return s.replicas
 }
 
-// isPlainlyWhole reports whether the leader has sent all that it counted, and each follower has reported the same
-// counts. A report from before the copy is good enough, because a replica never gains a message below its last
-// sequence. So idle streams need no request of their own.
-func (r *replicaSearch) isPlainlyWhole(c *streamCopy) bool {
-	isCompared := len(c.before.Cluster.Replicas) == 0
-	for _, follower := range c.before.Cluster.Replicas {
-		held, isKnown := r.replicaOn(follower.Node)
+// isObviouslyComplete reports whether the leader sent every message that it counted, and the followers' latest reports
+// match the copy. A report from before the copy is good enough, because a replica never gains a message below its last
+// sequence. This saves a request for each idle stream.
+func (r *replicaSearch) isObviouslyComplete(copied *streamCopy) bool {
+	wasCompared := len(copied.before.Cluster.Replicas) == 0 // a single replica has nothing to be compared with
+	for _, follower := range copied.before.Cluster.Replicas {
+		replica, isKnown := r.replicaOn(follower.Node)
 		if !isKnown && !follower.Current {
-			continue
+			continue // an unresponsive follower that is behind proves nothing
 		}
-		isSame := held.State.LastSeq == c.start.LastSeq && held.State.Messages == c.messages && held.Bytes == uint64(c.bytes)
+
+		isSame := replica.State.LastSeq == copied.start.LastSeq && replica.State.Messages == copied.messages &&
+			replica.Bytes == uint64(copied.bytes)
 		if !isKnown || !isSame {
 			return false
 		}
-		isCompared = true
+		wasCompared = true
 	}
-	return isCompared && c.ofSnapshot == c.start.Messages
+
+	return wasCompared && copied.ofSnapshot == copied.start.Messages
 }
 
-// findGap compares a copy with the replicas until they agree with it, or have had the time to.
-func (r *replicaSearch) findGap(ctx context.Context, c *streamCopy) gap {
+// findGap checks whether a stream's copy is missing messages that a replica has. It polls the replicas until they agree
+// with the copy, or have had enough time to. It returns the zero gap if the copy is complete.
+func (r *replicaSearch) findGap(ctx context.Context, copied *streamCopy) gap {
 	r.replicas = r.saver.latestReplicas()
-	if r.isPlainlyWhole(c) {
+	if r.isObviouslyComplete(copied) {
 		return gap{}
 	}
+
 	timeout := settleTimeout
 	if r.saver.hasFoundGap.Load() {
 		timeout = shortSettleTimeout
 	}
-	check := newCopyCheck(c, r.outvoted)
+
+	check := newCopyCheck(copied, r.outvoted)
 	for deadline := time.Now().Add(timeout); ; {
-		isLast := time.Now().After(deadline)
-		now, err := r.observe(ctx, check)
+		isLastPoll := time.Now().After(deadline)
+		obs, err := r.observe(ctx, check)
 		switch {
 		case errors.Is(err, streamio.ErrStreamDeleted):
 			return gap{}
 		case err != nil:
-			return gap{what: "its copy could not be compared with its replicas: " + err.Error()}
-		case now.leader.Cluster.Leader != c.before.Cluster.Leader || !now.leader.Created.Equal(c.before.Created):
-			return gap{what: "its leader kept changing, so its copy could not be compared with its replicas", isOutdated: true}
+			return gap{description: "its copy could not be compared with its replicas: " + err.Error()}
+		case obs.leader.Cluster.Leader != copied.before.Cluster.Leader || !obs.leader.Created.Equal(copied.before.Created):
+			return gap{description: "its leader kept changing, so its copy could not be compared with its replicas", needsNewCopy: true}
 		}
-		check.update(now)
-		if check.isSettled(now) {
+
+		check.update(obs)
+		if check.isSettled(obs) {
 			return gap{}
 		}
-		if isLast || stream.Pause(ctx, retryInterval) != nil {
-			found := check.verdict(now, r.abandoned)
-			r.saver.hasFoundGap.CompareAndSwap(false, found.what != "")
+		if isLastPoll || stream.Pause(ctx, retryInterval) != nil {
+			found := check.verdict(obs, r.abandoned)
+			r.saver.hasFoundGap.CompareAndSwap(false, found.description != "")
 			return found
 		}
 	}
 }
 
-// observation is what the servers say about a stream at about one moment.
+// observation is what the servers report about a stream at roughly one moment.
 type observation struct {
-	leader   jsapi.StreamInfo
-	replicas map[string]appstream.Replica // by node, with the leader's
-	consumed uint64                       // the stream is to remove all messages up to this one
+	leader      jsapi.StreamInfo
+	replicas    map[string]appstream.Replica // by node, including the leader
+	consumedSeq uint64                       // all messages up to this sequence are consumed, and due to be removed
 }
 
-func (r *replicaSearch) observe(ctx context.Context, check *copyCheck) (now observation, err error) {
+// observe collects the stream's current state from its leader and from each replica, for comparison with the copy that
+// check describes.
+func (r *replicaSearch) observe(ctx context.Context, check *copyCheck) (obs observation, err error) {
 	client := r.saver.client
-	if now.leader, err = client.WaitForLeader(ctx, r.name); err != nil {
-		return now, err
+	if obs.leader, err = client.WaitForLeader(ctx, r.name); err != nil {
+		return obs, err
 	}
-	state := now.leader.State
-	// New messages may have replaced older ones, and the counts cannot tell which. So ask for the list of deleted messages.
-	if check.isLeaderSuspect && state.LastSeq > check.end && state.NumDeleted > 0 && state.NumDeleted <= maxDeletedListed {
+	state := obs.leader.State
+	// If the leader seems to have withheld messages, new ones may simply have replaced them. The counts can't show
+	// that, so ask for the list of deleted messages.
+	if check.isLeaderSuspect && state.LastSeq > check.endSeq && state.NumDeleted > 0 && state.NumDeleted <= maxDeletedListed {
 		var detailed jsapi.StreamInfo
-		if client.Call(ctx, "STREAM.INFO."+r.name, jsapi.Fields{"deleted_details": true}, &detailed) == nil && detailed.Cluster.Leader != "" {
-			now.leader = detailed
+		if client.Call(ctx, "STREAM.INFO."+r.name, jsapi.Fields{"deleted_details": true}, &detailed) == nil &&
+			detailed.Cluster.Leader != "" {
+			obs.leader = detailed
 		}
 	}
-	if len(now.leader.Cluster.Replicas) == 0 {
-		return now, nil
+
+	// A stream without followers has nothing more to compare.
+	if len(obs.leader.Cluster.Replicas) == 0 {
+		return obs, nil
 	}
+
 	r.replicas = r.saver.fetchReplicas(ctx)
-	now.replicas = map[string]appstream.Replica{}
+	obs.replicas = map[string]appstream.Replica{}
 	for node := range r.replicas {
-		if held, ok := r.replicaOn(node); ok {
-			now.replicas[node] = held
+		if replica, ok := r.replicaOn(node); ok {
+			obs.replicas[node] = replica
 		}
 	}
-	if now.leader.Config.RemovesConsumed() && check.observations > 0 {
+
+	// If the first observation wasn't conclusive, find out which messages are only waiting to be removed.
+	if obs.leader.Config.RemovesConsumed() && check.observations > 0 {
 		if list, err := client.ListOnce(ctx, "CONSUMER.LIST."+r.name); err == nil && len(list.Missing) == 0 {
-			now.consumed = consumedUpTo(now.leader.Config, list.Consumers)
+			obs.consumedSeq = consumedUpTo(obs.leader.Config, list.Consumers)
 		}
 	}
-	return now, nil
+	return obs, nil
 }
 
-// consumedUpTo returns the sequence up to which nobody will get a message any more. A follower that has missed an acknowledgement
-// keeps such a message for minutes.
-func consumedUpTo(s jsapi.StreamConfig, consumers []jsapi.ConsumerInfo) uint64 {
-	takesAll := func(c jsapi.ConsumerInfo) bool { return !jsapi.ConsumerConfigOf(c.Config).IsFiltered() }
-	if s.Retention == "workqueue" && !slices.ContainsFunc(consumers, takesAll) { // it keeps jobs for consumers that are yet to come
+// consumedUpTo returns the sequence up to which all messages of an interest or work queue stream have been consumed.
+// Differences up to there don't matter: a follower that missed an acknowledgement keeps the message for minutes.
+func consumedUpTo(config jsapi.StreamConfig, consumers []jsapi.ConsumerInfo) uint64 {
+	isUnfiltered := func(c jsapi.ConsumerInfo) bool { return !jsapi.ConsumerConfigOf(c.Config).IsFiltered() }
+	if config.Retention == "workqueue" && !slices.ContainsFunc(consumers, isUnfiltered) { // the queue keeps jobs for future consumers
 		return 0
 	}
+
+	// Without consumers, everything counts as consumed. Callers add 1 to the result, so leave room for that.
 	floor := uint64(math.MaxUint64 - 1)
 	for _, c := range consumers {
 		floor = min(floor, c.AckFloor.Stream)
@@ -191,205 +213,242 @@ func consumedUpTo(s jsapi.StreamConfig, consumers []jsapi.ConsumerInfo) uint64 {
 	return floor
 }
 
-// copyCheck collects what observations say about one copy. A suspicion is dropped as soon as one observation contradicts it.
+// copyCheck accumulates what observations say about one copy of a stream. A suspicion is dropped as soon as one
+// observation contradicts it.
 type copyCheck struct {
-	sequences *streamio.SequenceSet
-	end       uint64   // the leader's last sequence when the copy began
-	outvoted  []string // nodes that are known to be damaged
+	sequences *streamio.SequenceSet // the messages in the copy
+	endSeq    uint64                // the leader's last sequence when the copy began
+	outvoted  []string              // nodes whose replicas are known to be corrupt
 
 	observations    int
-	isLeaderSuspect bool              // the leader counts messages that it has not sent
-	unread          uint64            // the number of these unsent messages
-	stances         map[string]stance // of the followers, by node
+	isLeaderSuspect bool                      // the leader counts messages that it didn't send
+	unsent          uint64                    // how many messages that is
+	followerResults map[string]followerResult // by node
 }
 
-func newCopyCheck(c *streamCopy, outvoted []string) *copyCheck {
+func newCopyCheck(copied *streamCopy, outvoted []string) *copyCheck {
 	return &copyCheck{
-		sequences: &c.sequences, end: c.start.LastSeq, outvoted: outvoted,
-		isLeaderSuspect: c.ofSnapshot < c.start.Messages, stances: map[string]stance{},
+		sequences: &copied.sequences, endSeq: copied.start.LastSeq, outvoted: outvoted,
+		isLeaderSuspect: copied.ofSnapshot < copied.start.Messages, followerResults: map[string]followerResult{},
 	}
 }
 
-// surplus returns a lower bound for the messages that a replica holds and the copy lacks. It counts only sequences after consumed,
-// and up to the end of the copy.
-func (c *copyCheck) surplus(held sys.ReplicaState, consumed uint64) uint64 {
-	from := max(held.FirstSeq, consumed+1)
-	if held.Messages == 0 || from > c.end {
+// countNotCopied returns a lower bound for the number of messages that replica has and the copy doesn't. It counts only
+// sequences after consumedSeq, and up to the end of the copy.
+func (c *copyCheck) countNotCopied(replica sys.ReplicaState, consumedSeq uint64) uint64 {
+	from := max(replica.FirstSeq, consumedSeq+1)
+	if replica.Messages == 0 || from > c.endSeq {
 		return 0
 	}
-	mayBeOutside := excess(held.LastSeq, c.end) + from - held.FirstSeq
-	return excess(excess(held.Messages, mayBeOutside), c.sequences.CountIn(from, c.end))
+
+	// Assume that the replica has a message for every sequence outside that range.
+	mayBeOutside := subOrZero(replica.LastSeq, c.endSeq) + from - replica.FirstSeq
+	return subOrZero(subOrZero(replica.Messages, mayBeOutside), c.sequences.CountIn(from, c.endSeq))
 }
 
-// unreadOn is like surplus, for the leader. The result is exact if the leader has listed its deleted messages.
-func (c *copyCheck) unreadOn(leader jsapi.StreamState) uint64 {
+// countUnsent returns how many messages the leader has within the copy's range, but didn't send. The result is exact if
+// the leader has listed its deleted messages, and a lower bound otherwise.
+func (c *copyCheck) countUnsent(leader jsapi.StreamState) uint64 {
 	if len(leader.Deleted) == 0 {
-		return c.surplus(countsOf(leader), 0)
+		return c.countNotCopied(countsOf(leader), 0)
 	}
-	notCopied := excess(c.end+1, leader.FirstSeq) - c.sequences.CountIn(leader.FirstSeq, c.end)
-	deleted := slices.DeleteFunc(slices.Sorted(slices.Values(leader.Deleted)), func(seq uint64) bool { return seq < leader.FirstSeq || seq > c.end })
-	return excess(notCopied, uint64(len(deleted))-c.sequences.CountOf(deleted))
+
+	// Of the sequences that aren't in the copy, subtract those that the leader has deleted.
+	notCopied := subOrZero(c.endSeq+1, leader.FirstSeq) - c.sequences.CountIn(leader.FirstSeq, c.endSeq)
+	deleted := slices.DeleteFunc(slices.Sorted(slices.Values(leader.Deleted)),
+		func(seq uint64) bool { return seq < leader.FirstSeq || seq > c.endSeq })
+	return subOrZero(notCopied, uint64(len(deleted))-c.sequences.CountOf(deleted))
 }
 
 func countsOf(s jsapi.StreamState) sys.ReplicaState {
 	return sys.ReplicaState{Messages: s.Messages, FirstSeq: s.FirstSeq, LastSeq: s.LastSeq}
 }
 
-// stance is what a follower's counts say about a copy.
-type stance int
+// followerResult is what a follower's message counts say about a copy.
+type followerResult int
 
 const (
-	isSilent  stance = iota // it has not answered, or has not reached the end of the copy
-	agrees                  // it holds nothing that the copy lacks
-	differs                 // it holds other messages than the leader, but perhaps because of its own damage
-	isAhead                 // it has messages after the leader's last, which counts as holdsMore while it lasts
-	holdsMore               // it holds more than the copy or the leader
+	followerUndecided followerResult = iota // it hasn't responded, or hasn't reached the end of the copy
+	followerAgrees                          // it has nothing that the copy lacks
+	followerDiffers                         // it has different messages than the leader, but may be corrupt itself
+	followerAhead                           // it has messages after the leader's last; counts as followerHasMore while that lasts
+	followerHasMore                         // it has more messages than the copy or the leader
 )
 
-func (c *copyCheck) stanceOf(node string, now observation) stance {
-	follower, isKnown := now.replicas[node]
-	held := follower.State
-	earlier := c.stances[node]
-	if earlier == agrees || !isKnown || held.LastSeq < c.end {
-		return earlier
+// compareFollower decides whether the follower on node agrees with the backup's copy of the stream, or has messages
+// that the copy lacks. If obs is inconclusive, the previous result stands. Agreement is final.
+func (c *copyCheck) compareFollower(node string, obs observation) followerResult {
+	follower, isKnown := obs.replicas[node]
+	state := follower.State
+	previous := c.followerResults[node]
+	if previous == followerAgrees || !isKnown || state.LastSeq < c.endSeq {
+		return previous
 	}
-	leader, isLeaderKnown := now.replicas[now.leader.Cluster.Leader]
-	settings := now.leader.Config
-	// If replicas remove in step, two with the same first and last message also have the same messages in between.
+
+	leader, isLeaderKnown := obs.replicas[obs.leader.Cluster.Leader]
+	settings := obs.leader.Config
+	// Without acknowledgements and per-message TTLs, replicas remove messages in the same order. Two with the same
+	// first and last message then have the same messages in between.
 	removesInStep := isLeaderKnown && !settings.RemovesConsumed() && !settings.AllowTTL
-	isLeaderStuck := isLeaderKnown && leader.State.LastSeq == c.end && held.LastSeq > c.end
-	isOldestLacking := held.Messages > 0 && held.FirstSeq > now.consumed && held.FirstSeq <= c.end &&
-		c.sequences.CountIn(held.FirstSeq, held.FirstSeq) == 0
+	isLeaderStuck := isLeaderKnown && leader.State.LastSeq == c.endSeq && state.LastSeq > c.endSeq
+	isOldestNotCopied := state.Messages > 0 && state.FirstSeq > obs.consumedSeq && state.FirstSeq <= c.endSeq &&
+		c.sequences.CountIn(state.FirstSeq, state.FirstSeq) == 0
+
 	switch {
-	case c.surplus(held, now.consumed) > 0:
-		return holdsMore
+	case c.countNotCopied(state, obs.consumedSeq) > 0:
+		return followerHasMore
 	case isLeaderStuck:
-		return isAhead
-	case removesInStep && excess(held.Messages, leader.State.Messages) > distance(held, leader.State): // a busy bucket
-		return holdsMore
+		return followerAhead
+	case removesInStep && subOrZero(state.Messages, leader.State.Messages) > timingSlack(state, leader.State):
+		// The follower has more messages than timing can explain, as may be seen in a busy bucket.
+		return followerHasMore
 	case !isLeaderKnown:
-		return earlier
-	case removesInStep && held.Messages > leader.State.Messages && (earlier == holdsMore || c.observations < maxUnclearObservations):
-		return earlier // the servers have answered at different moments, which hides a small difference
-	case isOldestLacking:
-		return differs
-	case removesInStep && distance(held, leader.State) == 0 && follower.Bytes != leader.Bytes:
-		return differs
+		return previous
+	case removesInStep && state.Messages > leader.State.Messages &&
+		(previous == followerHasMore || c.observations < maxUnclearObservations):
+		return previous // the servers responded at different moments, which hides a small difference
+	case isOldestNotCopied:
+		return followerDiffers
+	case removesInStep && timingSlack(state, leader.State) == 0 && follower.Bytes != leader.Bytes:
+		return followerDiffers
 	}
-	return agrees
+	return followerAgrees
 }
 
-// distance returns by how many messages two healthy replicas can differ because one has stored or expired them first.
-func distance(a, b sys.ReplicaState) uint64 {
+// timingSlack returns by how many messages two healthy replicas can differ because one of them stored or expired
+// messages first.
+func timingSlack(a, b sys.ReplicaState) uint64 {
 	return max(a.FirstSeq, b.FirstSeq) - min(a.FirstSeq, b.FirstSeq) + max(a.LastSeq, b.LastSeq) - min(a.LastSeq, b.LastSeq)
 }
 
-func (c *copyCheck) update(now observation) {
+// update revises the suspicion of the leader, and the result for each follower, with a new observation.
+func (c *copyCheck) update(obs observation) {
 	c.observations++
 	if c.isLeaderSuspect {
-		c.unread = c.unreadOn(now.leader.State)
-		c.isLeaderSuspect = c.unread > 0
+		c.unsent = c.countUnsent(obs.leader.State)
+		c.isLeaderSuspect = c.unsent > 0
 	}
-	for _, follower := range now.leader.Cluster.Replicas {
-		c.stances[follower.Node] = c.stanceOf(follower.Node, now)
+	for _, follower := range obs.leader.Cluster.Replicas {
+		c.followerResults[follower.Node] = c.compareFollower(follower.Node, obs)
 	}
 }
 
-// followersBy returns the followers by their stance. A follower that disagrees but is not current counts as
-// silent, because it may have missed a purge.
-func (c *copyCheck) followersBy(now observation) map[stance][]string {
-	by := map[stance][]string{}
-	for _, follower := range now.leader.Cluster.Replicas {
-		s := c.stances[follower.Node]
-		if s == isAhead {
-			s = holdsMore
+// groupFollowers returns the names of the followers, grouped by what their counts say about the copy.
+func (c *copyCheck) groupFollowers(obs observation) map[followerResult][]string {
+	groups := map[followerResult][]string{}
+	for _, follower := range obs.leader.Cluster.Replicas {
+		result := c.followerResults[follower.Node]
+		if result == followerAhead {
+			result = followerHasMore
 		}
-		if s != agrees && !follower.Current {
-			s = isSilent
+
+		// A follower that isn't current may have missed a purge, so its disagreement doesn't count.
+		if result != followerAgrees && !follower.Current {
+			result = followerUndecided
 		}
-		by[s] = append(by[s], follower.Node)
+		groups[result] = append(groups[result], follower.Node)
 	}
-	if len(by[agrees]) > 0 {
-		by[holdsMore] = slices.DeleteFunc(by[holdsMore], func(node string) bool { return slices.Contains(c.outvoted, node) })
+
+	// Once a follower agrees, ignore extra messages on replicas that are known to be corrupt.
+	if len(groups[followerAgrees]) > 0 {
+		groups[followerHasMore] = slices.DeleteFunc(groups[followerHasMore], func(node string) bool { return slices.Contains(c.outvoted, node) })
 	}
-	return by
+	return groups
 }
 
-// isSettled reports whether no suspicion about the copy is left, and there is no follower to wait for.
-func (c *copyCheck) isSettled(now observation) bool {
-	by := c.followersBy(now)
-	if c.isLeaderSuspect || len(by[holdsMore]) > 0 {
+// isSettled reports whether the copy can be accepted: nothing suggests that it is missing messages, and either a
+// follower agrees with it or all followers are offline.
+func (c *copyCheck) isSettled(obs observation) bool {
+	groups := c.groupFollowers(obs)
+	if c.isLeaderSuspect || len(groups[followerHasMore]) > 0 {
 		return false
 	}
-	return len(by[agrees]) > 0 || !slices.ContainsFunc(now.leader.Cluster.Replicas, func(f jsapi.Peer) bool { return !f.Offline })
+	return len(groups[followerAgrees]) > 0 ||
+		!slices.ContainsFunc(obs.leader.Cluster.Replicas, func(f jsapi.Peer) bool { return !f.Offline })
 }
 
-// verdict judges the suspicions that have lasted. It proposes no node in abandoned.
-func (c *copyCheck) verdict(now observation, abandoned []string) (found gap) {
-	leader := now.leader.Cluster.Leader
-	by := c.followersBy(now)
-	opposed := slices.Sorted(slices.Values(slices.Concat(by[holdsMore], by[differs])))
-	found.isOutvoted = len(opposed) > 1 && len(by[agrees]) == 0
-	own := countsOf(now.leader.State)
-	hasLess := func(node string) bool {
-		held := now.replicas[node].State
-		return excess(own.Messages, held.Messages) > c.unread+distance(own, held)
+// verdict describes the problem with a copy whose differences from the replicas have outlasted the wait. If another
+// replica is likely to be more complete, it proposes that node, unless it is in abandoned. It returns the zero gap if
+// no problem is evident.
+func (c *copyCheck) verdict(obs observation, abandoned []string) (found gap) {
+	leader := obs.leader.Cluster.Leader
+	groups := c.groupFollowers(obs)
+	disagreeing := slices.Sorted(slices.Values(slices.Concat(groups[followerHasMore], groups[followerDiffers])))
+	found.isLeaderOutvoted = len(disagreeing) > 1 && len(groups[followerAgrees]) == 0
+
+	leaderCounts := countsOf(obs.leader.State)
+	hasFewerThanLeader := func(node string) bool {
+		counts := obs.replicas[node].State
+		return subOrZero(leaderCounts.Messages, counts.Messages) > c.unsent+timingSlack(leaderCounts, counts)
 	}
+
+	// Describe the problem, and collect the nodes that might have a better replica.
 	var candidates []string
 	switch {
 	case c.isLeaderSuspect:
-		found.what = fmt.Sprintf("%s cannot read %d of the messages that it counts", leader, c.unread)
-		candidates = slices.Concat(opposed, by[agrees])
-	case len(by[holdsMore]) > 0 && len(by[agrees]) > 0:
-		// Damage can also bring deleted messages back. So a replica that two others contradict is not made the leader.
-		found.what = fmt.Sprintf("%s holds messages that %s and %s lack", by[holdsMore][0], leader, by[agrees][0])
-	case found.isOutvoted && len(by[holdsMore]) == 0 && hasLess(opposed[0]) && hasLess(opposed[1]):
+		found.description = fmt.Sprintf("%s cannot read %d of the messages that it counts", leader, c.unsent)
+		candidates = slices.Concat(disagreeing, groups[followerAgrees])
+	case len(groups[followerHasMore]) > 0 && len(groups[followerAgrees]) > 0:
+		// Corruption can also bring deleted messages back. So a replica that two others contradict isn't made the
+		// leader.
+		found.description = fmt.Sprintf("%s holds messages that %s and %s lack", groups[followerHasMore][0], leader, groups[followerAgrees][0])
+	case found.isLeaderOutvoted && len(groups[followerHasMore]) == 0 &&
+		hasFewerThanLeader(disagreeing[0]) && hasFewerThanLeader(disagreeing[1]):
 		// The leader may have the only complete replica, so it stays the leader and its copy is kept.
-		return gap{what: fmt.Sprintf("%s holds messages that %s lack; the backup used the replica on %[1]s, but no other "+
-			"replica confirms that it is complete", leader, strings.Join(opposed, " and "))}
-	case len(by[holdsMore]) > 0, found.isOutvoted:
-		found.what = fmt.Sprintf("%s lacks messages that are on %s", leader, strings.Join(opposed, " and "))
-		candidates = opposed
-	case len(now.replicas) < 2 && slices.ContainsFunc(now.leader.Cluster.Replicas, func(f jsapi.Peer) bool { return f.Current }):
-		found.what = fmt.Sprintf("its copy from %s could not be compared, because the other servers do not report their replicas", leader)
+		return gap{description: fmt.Sprintf("%s holds messages that %s lack; the backup used the replica on %[1]s, but no other "+
+			"replica confirms that it is complete", leader, strings.Join(disagreeing, " and "))}
+	case len(groups[followerHasMore]) > 0, found.isLeaderOutvoted:
+		found.description = fmt.Sprintf("%s lacks messages that are on %s", leader, strings.Join(disagreeing, " and "))
+		candidates = disagreeing
+	case len(obs.replicas) < 2 &&
+		slices.ContainsFunc(obs.leader.Cluster.Replicas, func(f jsapi.Peer) bool { return f.Current }):
+		found.description = fmt.Sprintf("its copy from %s could not be compared, because the other servers do not report their replicas", leader)
 	}
+
+	// Choose the candidate with the most messages.
 	for _, node := range candidates {
-		isWorse := !slices.Contains(opposed, node) && hasLess(node)
-		isBest := found.better == "" || now.replicas[node].State.Messages > now.replicas[found.better].State.Messages
+		isWorse := !slices.Contains(disagreeing, node) && hasFewerThanLeader(node)
+		isBest := found.betterNode == "" || obs.replicas[node].State.Messages > obs.replicas[found.betterNode].State.Messages
 		if isBest && !isWorse && !slices.Contains(abandoned, node) {
-			found.better = node
+			found.betterNode = node
 		}
 	}
-	// A leader that holds more than the replica which takes over may be the only whole one. It then still counts against the next copy,
-	// as it would if it had followed from the start.
-	if hasLess(found.better) {
-		found.isOutvoted = false
+	// If the leader has more messages than its replacement, it may be the only complete replica. Don't treat it as
+	// corrupt, so that it still counts as evidence against the next copy, like any other follower.
+	if hasFewerThanLeader(found.betterNode) {
+		found.isLeaderOutvoted = false
 	}
 	return found
 }
 
-// noteFailure moves the leader away from a replica whose server has twice failed to load a message. A single
-// failure may be due to a purge.
-func (r *replicaSearch) noteFailure(ctx context.Context, info jsapi.StreamInfo, failure error) {
+// handleSnapshotFailure moves the stream's leadership to a current follower if the same leader has twice in a row
+// failed to load a message for a snapshot. A single failure may be caused by a purge.
+func (r *replicaSearch) handleSnapshotFailure(ctx context.Context, info jsapi.StreamInfo, failure error) {
 	leader := info.Cluster.Leader
-	isUnreadable := strings.Contains(failure.Error(), "couldn't load next message") && !strings.Contains(failure.Error(), "closed")
-	isRepeated := r.failedOn == leader
-	r.failedOn = ""
+	isUnreadable := strings.Contains(failure.Error(), "couldn't load next message") &&
+		!strings.Contains(failure.Error(), "closed")
+
+	isRepeated := r.lastFailedLeader == leader
+	r.lastFailedLeader = ""
 	if !isUnreadable {
 		return
 	}
-	r.failedOn = leader
-	i := slices.IndexFunc(info.Cluster.Replicas, func(f jsapi.Peer) bool { return f.Current && !slices.Contains(r.abandoned, f.Node) })
+
+	r.lastFailedLeader = leader
+	i := slices.IndexFunc(info.Cluster.Replicas,
+		func(f jsapi.Peer) bool { return f.Current && !slices.Contains(r.abandoned, f.Node) })
 	if isRepeated && i >= 0 {
-		// If the leader does not move, the next attempts fail and say why.
-		_ = r.moveLeader(ctx, leader, gap{what: leader + " cannot read its replica", better: info.Cluster.Replicas[i].Node})
+		// If leadership doesn't move, the next attempts fail and report why.
+		_ = r.moveLeader(ctx, leader, gap{description: leader + " cannot read its replica", betterNode: info.Cluster.Replicas[i].Node})
 	}
 }
 
-// moveLeader returns nil once the stream has another leader.
+// moveLeader asks leader to step down in favor of found.betterNode, and waits until the stream has a different leader.
+// It then records the old leader's replica as incomplete.
 func (r *replicaSearch) moveLeader(ctx context.Context, leader string, found gap) error {
 	client := r.saver.client
-	err := client.Call(ctx, "STREAM.LEADER.STEPDOWN."+r.name, jsapi.Fields{"placement": jsapi.Fields{"preferred": found.better}}, nil)
+	err := client.Call(ctx, "STREAM.LEADER.STEPDOWN."+r.name,
+		jsapi.Fields{"placement": jsapi.Fields{"preferred": found.betterNode}}, nil)
 	if errors.Is(err, streamio.ErrNoResponse) { // a server does not respond to a forbidden request
 		err = errors.New("no server responds, or the auth services are too old to allow it")
 	}
@@ -403,16 +462,17 @@ func (r *replicaSearch) moveLeader(ctx context.Context, leader string, found gap
 		})
 	}
 	if err != nil {
-		return fmt.Errorf("%s could not be made the leader: %w", found.better, err)
+		return fmt.Errorf("%s could not be made the leader: %w", found.betterNode, err)
 	}
+
 	r.abandoned = append(r.abandoned, leader)
-	if found.isOutvoted {
+	if found.isLeaderOutvoted {
 		r.outvoted = append(r.outvoted, leader)
 	}
 	name := string(r.saver.contents.Account) + "/" + r.name
-	r.differences = append(r.differences, replica.Difference{Stream: name, Node: leader, Found: found.what})
+	r.differences = append(r.differences, replica.Difference{Stream: name, Node: leader, Found: found.description})
 	return nil
 }
 
-// excess returns by how much a exceeds b, or 0.
-func excess(a, b uint64) uint64 { return a - min(a, b) }
+// subOrZero returns a - b, or 0 if b is greater than a.
+func subOrZero(a, b uint64) uint64 { return a - min(a, b) }

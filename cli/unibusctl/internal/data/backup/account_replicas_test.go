@@ -62,7 +62,7 @@ func TestGapVerdicts(t *testing.T) {
 		check := newCopyCheck(made, nil)
 		var found gap
 		for _, report := range c.reports {
-			now := observation{consumed: c.consumed, replicas: map[string]appstream.Replica{}}
+			now := observation{consumedSeq: c.consumed, replicas: map[string]appstream.Replica{}}
 			now.leader.Config.Retention = "limits"
 			if c.retention != "" {
 				now.leader.Config.Retention = c.retention
@@ -83,7 +83,7 @@ func TestGapVerdicts(t *testing.T) {
 			}
 			found = check.verdict(now, nil)
 		}
-		if !strings.Contains(found.what, c.what) || (found.what == "") != (c.what == "") || found.better != c.better {
+		if !strings.Contains(found.description, c.what) || (found.description == "") != (c.what == "") || found.betterNode != c.better {
 			t.Errorf("%s: %+v, want %q and %q", name, found, c.what, c.better)
 		}
 	}
@@ -93,9 +93,9 @@ func TestGapVerdicts(t *testing.T) {
 // have the last copy of some messages, so the backup keeps its copy and leaves it the leader.
 func TestLeaderWithMoreMessagesIsNotOutvoted(t *testing.T) {
 	for followersHold, want := range map[[2]uint64]gap{
-		{70, 70}: {what: "n1 holds messages that n2 and n3 lack"},
-		{95, 95}: {what: "n1 lacks", better: "n2", isOutvoted: true},
-		{70, 95}: {what: "n1 lacks", better: "n3", isOutvoted: true},
+		{70, 70}: {description: "n1 holds messages that n2 and n3 lack"},
+		{95, 95}: {description: "n1 lacks", betterNode: "n2", isLeaderOutvoted: true},
+		{70, 95}: {description: "n1 lacks", betterNode: "n3", isLeaderOutvoted: true},
 	} {
 		made := &streamCopy{start: jsapi.StreamState{Messages: 90, LastSeq: 100}, ofSnapshot: 90}
 		for seq := uint64(1); seq <= 100; seq++ {
@@ -115,7 +115,7 @@ func TestLeaderWithMoreMessagesIsNotOutvoted(t *testing.T) {
 		check := newCopyCheck(made, nil)
 		check.update(now)
 		found := check.verdict(now, nil)
-		if found.isOutvoted != want.isOutvoted || found.better != want.better || !strings.HasPrefix(found.what, want.what) {
+		if found.isLeaderOutvoted != want.isLeaderOutvoted || found.betterNode != want.betterNode || !strings.HasPrefix(found.description, want.description) {
 			t.Errorf("the followers hold %d messages: %+v", followersHold, found)
 		}
 	}

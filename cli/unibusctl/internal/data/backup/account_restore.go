@@ -110,7 +110,7 @@ type accountRestorer struct {
 	knownSites []sites.Site
 	sites      []*askedSite // those of the accounts in which a stream is written
 
-	up, down link
+	up, down transferLimiter
 	logMu    sync.Mutex
 }
 
@@ -217,10 +217,10 @@ func (r *accountRestorer) planAccount(ctx context.Context, account bus.AppAccoun
 	if err := c.Query(ctx, "INFO", nil, &usage); err != nil {
 		return accountError(account, err)
 	}
-	needs := needsOf(streams, usage)
+	needs := requiredLimits(streams, usage)
 	lacking := applimit.Lacking(usage.Limits, needs, needs)
 	if len(lacking) == 0 {
-		planPairs(streams, streamio.SpareDisk{Limit: usage.Limits.Disk, Needed: needs.Disk})
+		reservePairSpace(streams, streamio.SpareDisk{Limit: usage.Limits.Disk, Needed: needs.Disk})
 		return nil
 	}
 	why := ""
@@ -292,7 +292,7 @@ func (r *accountRestorer) planExistingStream(ctx context.Context, c *streamio.Cl
 		isOwn = !began.IsZero() && here.Created.After(began.Add(-stream.ClockTolerance))
 	}
 	if here.State.LastSeq >= report.LastSeq && (isOwn || here.State.Messages >= report.Messages) {
-		missing, err := r.compare(ctx, c, report)
+		missing, err := r.compareWithBackup(ctx, c, report)
 		mayLack := isOwn && report.As == "" && report.saved.settings.RemovesMessages()
 		if err == nil && (missing == 0 || mayLack) {
 			report.Action = ActionSame

@@ -256,24 +256,24 @@ func (s *streamSaver) copyWhole(ctx context.Context, name string, consumers *lis
 			return nil, "", err
 		}
 		if err != nil {
-			search.noteFailure(ctx, info, err)
+			search.handleSnapshotFailure(ctx, info, err)
 			continue
 		}
 		found := search.findGap(ctx, copied)
 		switch {
-		case found.what == "":
+		case found.description == "":
 			s.takeTurn()
 			s.contents.differences = append(s.contents.differences, search.differences...)
 			return copied.saved, "", nil
 		case isLast:
-			return copied.saved, found.what, nil
-		case found.isOutdated:
+			return copied.saved, found.description, nil
+		case found.needsNewCopy:
 			continue
-		case found.better == "":
-			return copied.saved, found.what, nil
+		case found.betterNode == "":
+			return copied.saved, found.description, nil
 		}
 		if err := search.moveLeader(ctx, info.Cluster.Leader, found); err != nil {
-			return copied.saved, fmt.Sprintf("%s; %v", found.what, err), nil
+			return copied.saved, fmt.Sprintf("%s; %v", found.description, err), nil
 		}
 	}
 }

@@ -118,7 +118,7 @@ func TestLimitsThatARestoreNeeds(t *testing.T) {
 		"disk=7MB streams=2 consumers=4": {Limits: jsapi.AccountLimits{Disk: 7<<20 - 1, Streams: 1, Consumers: 3}},
 		"disk=9MB streams=3":             {Disk: 2<<20 + 1, Streams: 1, Limits: jsapi.AccountLimits{Disk: 7 << 20, Streams: 2, Consumers: -1}},
 	} {
-		needs := needsOf(streams, usage)
+		needs := requiredLimits(streams, usage)
 		if got := strings.Join(applimit.Lacking(usage.Limits, needs, needs), " "); got != want {
 			t.Errorf("%q, want %q", got, want)
 		}

@@ -31,11 +31,11 @@ func (s *accountSaver) saveTogether(ctx context.Context, savers []*streamSaver) 
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	down := newLink()
+	down := newTransferLimiter()
 	turn := make(chan struct{})
 	close(turn)
 	for _, saver := range savers {
-		leave := down.enter(ctx, saver.listed.State.Bytes)
+		leave := down.acquire(ctx, saver.listed.State.Bytes)
 		if ctx.Err() != nil {
 			break
 		}

@@ -28,11 +28,11 @@ const (
 
 // write restores the streams. One that fails is marked in its report, and keeps no other from being restored.
 func (r *accountRestorer) write(ctx context.Context) error {
-	r.up, r.down = newLink(), newLink()
+	r.up, r.down = newTransferLimiter(), newTransferLimiter()
 	r.deleteEmptyReaders(ctx)
 	left := slices.DeleteFunc(slices.Clone(r.report), func(report *StreamReport) bool { return report.Action != ActionWrite && !report.isUnfinished })
 	var begun []*StreamReport
-	for _, wave := range streamio.InWaves(left, r.comesAfter) {
+	for _, wave := range streamio.InWaves(left, r.isRestoredAfter) {
 		begun = append(begun, wave...)
 		var jobs []*streamJob
 		for _, report := range wave {
@@ -80,9 +80,9 @@ type streamJob struct {
 // newJob takes the streams that are written before this one, or together with it.
 func (r *accountRestorer) newJob(report *StreamReport, begun []*StreamReport) *streamJob {
 	j := &streamJob{StreamReport: report, restorer: r, client: r.clients[report.Account]}
-	j.hasEarlyReader = slices.ContainsFunc(begun, func(other *StreamReport) bool { return r.follows(other, report) }) ||
+	j.hasEarlyReader = slices.ContainsFunc(begun, func(other *StreamReport) bool { return r.copiesFrom(other, report) }) ||
 		slices.ContainsFunc(r.living[report.Account], func(s jsapi.StreamInfo) bool { return s.Config.Follows(report.name()) })
-	if r.hasLivingImporter(report) {
+	if r.isCopiedByOtherAccount(report) {
 		j.whyAlone = "a mirror or source of it exists already in another account"
 	}
 	j.resetWriter()
@@ -95,7 +95,7 @@ func (j *streamJob) resetWriter() {
 		Changes: jsapi.Fields{}, Sources: j.sources, HasEarlyReader: j.hasEarlyReader, WhyAlone: j.whyAlone, Log: j.log,
 	}
 	if j.As != "" {
-		j.writer.Changes = settingsOfCopy(j.As)
+		j.writer.Changes = readOnlyCopySettings(j.As)
 	}
 	if j.restorer.options.anyPlacement {
 		j.writer.Changes["placement"] = nil
@@ -157,7 +157,7 @@ func (j *streamJob) log(text string) {
 }
 
 func (j *streamJob) upload(ctx context.Context) error {
-	defer j.restorer.up.enter(ctx, max(j.Bytes, int64(j.Messages)*minUploadBytes))()
+	defer j.restorer.up.acquire(ctx, max(j.Bytes, int64(j.Messages)*minUploadBytes))()
 	if ctx.Err() != nil {
 		return ctx.Err()
 	}
@@ -170,11 +170,11 @@ func (j *streamJob) upload(ctx context.Context) error {
 }
 
 func (j *streamJob) readBack(ctx context.Context) error {
-	defer j.restorer.down.enter(ctx, j.Bytes)()
+	defer j.restorer.down.acquire(ctx, j.Bytes)()
 	if _, j.Verified, _ = j.writer.ReadBack(ctx); j.Verified { // otherwise the comparison says what is wrong
 		return nil
 	}
-	missing, err := j.restorer.compare(ctx, j.client, j.StreamReport)
+	missing, err := j.restorer.compareWithBackup(ctx, j.client, j.StreamReport)
 	removesMessages := j.As == "" && j.saved.settings.RemovesMessages()
 	switch {
 	case err != nil:

@@ -42,7 +42,7 @@ func (w *Writer) hasOnlyUploadedMessages(info jsapi.StreamInfo, infoErr error, m
 	}
 
 	// The stream must be empty, or be marked as this writer's unfinished work and have no newer messages.
-	return info.State.LastSeq == 0 || (w.isMarked(info.Config) && info.State.LastSeq <= w.LastSeq)
+	return info.State.LastSeq == 0 || (w.isMarkedUnfinished(info.Config) && info.State.LastSeq <= w.LastSeq)
 }
 
 // RemoveStranded deletes the writer's stream after it has become unreachable, for example because the node that
@@ -50,7 +50,7 @@ func (w *Writer) hasOnlyUploadedMessages(info jsapi.StreamInfo, infoErr error, m
 // stream was deleted.
 func (w *Writer) RemoveStranded(ctx context.Context) bool {
 	// A stream that gets messages from a mirror, source or schedule is never closed.
-	if !w.mayHaveBegun || w.own().With(w.Interim).IsSelfDriven() {
+	if !w.mayHaveCreatedStream || w.finalConfig().With(w.Interim).IsSelfDriven() {
 		return false
 	}
 
@@ -58,7 +58,7 @@ func (w *Writer) RemoveStranded(ctx context.Context) bool {
 	// then list it as missing.
 	var closedStreams Listing
 	err := w.Client.Query(ctx, "STREAM.LIST", jsapi.Fields{"subject": UnusedSubject(w.name())}, &closedStreams)
-	isThisUpload := func(s jsapi.StreamInfo) bool { return s.Config.Name == w.name() && w.isMarked(s.Config) }
+	isThisUpload := func(s jsapi.StreamInfo) bool { return s.Config.Name == w.name() && w.isMarkedUnfinished(s.Config) }
 	isClosed := slices.Contains(closedStreams.Missing, w.name()) || slices.ContainsFunc(closedStreams.Streams, isThisUpload)
 	return err == nil && isClosed && w.Client.DeleteStream(ctx, w.name()) == nil
 }

@@ -34,8 +34,8 @@ func (w *Writer) interimConsumerConfig(c Consumer, isPaused bool) json.RawMessag
 	changes := jsapi.Fields{"name": c.Name} // the configuration lacks the name if the server chose it
 
 	// With num_replicas 0, the consumer has as many replicas as its stream, which may still be scaled.
-	inheritsReplicas := w.isPair || (w.startsWithOneReplica() && original.Replicas > 1)
-	if inheritsReplicas || !hasValidReplicas(original, w.own()) {
+	inheritsReplicas := w.usesTwoReplicas || (w.startsWithOneReplica() && original.Replicas > 1)
+	if inheritsReplicas || !hasValidReplicas(original, w.finalConfig()) {
 		changes["num_replicas"] = 0
 	}
 
@@ -50,7 +50,7 @@ func (w *Writer) interimConsumerConfig(c Consumer, isPaused bool) json.RawMessag
 	}
 
 	// Extend the inactive threshold so that the consumer can't expire. ReleaseConsumers undoes this.
-	if w.rights.canUpdateConsumers && needsHold(original.InactiveThreshold) {
+	if w.permissions.canUpdateConsumers && needsHold(original.InactiveThreshold) {
 		changes["inactive_threshold"] = original.InactiveThreshold + holdTime
 	}
 	return jsapi.WithFields(c.Config, changes)
@@ -89,7 +89,7 @@ func (w *Writer) findDifferingConsumers(
 // scaleConsumers gives consumers their original number of replicas, which may not have been possible during the upload.
 // If the login may not update consumers, it adds a note for each of them instead.
 func (w *Writer) scaleConsumers(ctx context.Context) error {
-	streamConfig := w.own()
+	streamConfig := w.finalConfig()
 	if !slices.ContainsFunc(w.Consumers, func(c Consumer) bool { return c.settings().Replicas > 0 }) {
 		return nil
 	}
@@ -101,9 +101,9 @@ func (w *Writer) scaleConsumers(ctx context.Context) error {
 		return err
 	}
 
-	if !w.rights.canUpdateConsumers {
+	if !w.permissions.canUpdateConsumers {
 		for _, c := range toScale {
-			w.note("consumer %s has num_replicas 0 in place of %d, because the auth services are too old",
+			w.addNote("consumer %s has num_replicas 0 in place of %d, because the auth services are too old",
 				c.Name, originalByName[c.Name].Replicas)
 		}
 		return nil

@@ -79,7 +79,7 @@ func (w *Writer) PlaceConsumers(exactStates map[string]jsapi.ConsumerState, read
 		return err
 	}
 
-	w.states = map[string]jsapi.ConsumerState{}
+	w.plannedStates = map[string]jsapi.ConsumerState{}
 	for _, search := range searches {
 		state, warning := search.state()
 
@@ -89,24 +89,24 @@ func (w *Writer) PlaceConsumers(exactStates map[string]jsapi.ConsumerState, read
 		skipsReplacedValues := len(state.Pending) > 0
 		if hasExact && search.canUseExactState(exact) && !skipsReplacedValues {
 			maps.DeleteFunc(exact.Redelivered, func(seq, _ uint64) bool { return seq > search.Reached.Stream })
-			w.states[search.Name] = exact
+			w.plannedStates[search.Name] = exact
 			continue
 		}
 
-		w.states[search.Name] = search.markStarted(state)
+		w.plannedStates[search.Name] = search.markStarted(state)
 		if warning != "" {
-			w.note("consumer %s %s", search.Name, warning)
+			w.addNote("consumer %s %s", search.Name, warning)
 		}
 
 		// A mirror or source discards messages that it already has, so a rewind is harmless there.
 		if search.Unacknowledged > 0 && !search.feedsMirrorOrSource() {
-			w.note("consumer %s %s", search.Name, search.describeRewind(w.Config))
+			w.addNote("consumer %s %s", search.Name, search.describeRewind(w.Config))
 		}
 	}
 
 	// Older backups don't record when consumers were created, or their unacknowledged messages.
 	if slices.ContainsFunc(w.Consumers, func(c Consumer) bool { return c.Created.IsZero() }) {
-		w.note("this backup does not say which consumers had unacknowledged messages: those come again at once, even if they were delayed")
+		w.addNote("this backup does not say which consumers had unacknowledged messages: those come again at once, even if they were delayed")
 	}
 	return nil
 }
@@ -137,15 +137,15 @@ func (c Consumer) describeRewind(streamConfig jsapi.StreamConfig) string {
 }
 
 func (w *Writer) hasPendingMessages() bool {
-	return slices.ContainsFunc(w.Consumers, func(c Consumer) bool { return len(w.states[c.Name].Pending) > 0 })
+	return slices.ContainsFunc(w.Consumers, func(c Consumer) bool { return len(w.plannedStates[c.Name].Pending) > 0 })
 }
 
 // isAtPlannedPosition reports whether the named consumer has reached the position that was planned for it. It may be
 // further ahead, because a server can skip messages that don't match its filter or that were removed.
 func (w *Writer) isAtPlannedPosition(name string, current jsapi.Position) bool {
-	planned := w.states[name].Delivered
+	planned := w.plannedStates[name].Delivered
 	if slices.ContainsFunc(w.Consumers, func(c Consumer) bool { return c.Name == name && c.feedsMirrorOrSource() }) {
-		planned = w.states[name].AckFloor
+		planned = w.plannedStates[name].AckFloor
 	}
 	return current.Delivered.Stream >= min(planned.Stream, w.LastSeq)
 }
@@ -167,7 +167,7 @@ func (w *Writer) CheckPositions(existing []jsapi.ConsumerInfo) error {
 				"the copy lacks its consumer %s", want.Name).Err()
 		}
 
-		got, planned := existing[i], w.states[want.Name].Delivered
+		got, planned := existing[i], w.plannedStates[want.Name].Delivered
 		hasSameDeliveries := got.Delivered.Consumer == planned.Consumer || want.feedsMirrorOrSource()
 		if !hasSameDeliveries || !w.isAtPlannedPosition(got.Name, got.Position) {
 			return term.Reworded("consumer %s is at message %d in the new copy of the stream, but should be at message %d",

@@ -57,9 +57,9 @@ func (d *SpareDisk) TakePair(s Stream, replicas int) bool {
 // shouldUploadToPair reports whether to upload the stream to two replicas, which avoids a disk sync for each message.
 // If a large stream would benefit but can't use a pair, it logs the reason.
 func (w *Writer) shouldUploadToPair() bool {
-	config := w.own()
+	config := w.finalConfig()
 	syncsEachMessage := !config.IsInMemory() && config.PersistMode != "async"
-	if w.Messages < minPairMessages || !syncsEachMessage || !w.rights.canUpdateStreams {
+	if w.Messages < minPairMessages || !syncsEachMessage || !w.permissions.canUpdateStreams {
 		return false
 	}
 
@@ -85,11 +85,11 @@ func (w *Writer) logSlowUpload(why string) {
 func (w *Writer) fallBackToOneReplica(err error) bool {
 	isRejected := errors.As(err, new(*jsapi.Error)) && !jsapi.HasErrCode(err, jsapi.CodeStreamExists)
 	isAboutMaxMsgSize := jsapi.HasErrCode(err, jsapi.CodeMirrorSizeTooSmall) || jsapi.HasErrCode(err, jsapi.CodeSourceSizeTooSmall)
-	if !w.isPair || !isRejected || isAboutMaxMsgSize {
+	if !w.usesTwoReplicas || !isRejected || isAboutMaxMsgSize {
 		return false
 	}
 
-	w.isPair = false
+	w.usesTwoReplicas = false
 	w.logSlowUpload(fmt.Sprintf("the servers refuse a second replica: %v", err))
 	return true
 }
@@ -190,7 +190,7 @@ func (w *Writer) checkFollower(ctx context.Context, uploaded jsapi.StreamState, 
 	}
 
 	// Read the follower's messages, and make sure that it was still the leader at the end.
-	present := w.newRequiredMessages(w.lasting.began)
+	present := w.newRequiredMessages(w.required.began)
 	if _, err := w.Client.Snapshot(ctx, w.name(), w.Bytes, LargeChunkBytes, present.collect); err != nil {
 		return fmt.Errorf("%w: %w", errNotHandedOver, err)
 	}

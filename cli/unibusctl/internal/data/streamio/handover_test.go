@@ -24,7 +24,7 @@ func TestManyMessagesGoToAPair(t *testing.T) {
 		"few messages":    {edit: func(w *Writer) { w.Messages-- }, want: "1 limits [$UNIBUS.unused.S] map[mark:1]"},
 		"in memory":       {config: `,"storage":"memory"`, want: "1 limits [$UNIBUS.unused.S] map[mark:1]"},
 		"never synced":    {config: `,"num_replicas":1,"persist_mode":"async"`, want: "1 limits [s] map[]"},
-		"without rights":  {edit: func(w *Writer) { w.rights = permissions{} }, want: "3 limits [s] map[]"},
+		"without rights":  {edit: func(w *Writer) { w.permissions = permissions{} }, want: "3 limits [s] map[]"},
 		"an early reader": {edit: func(w *Writer) { w.HasEarlyReader = true }, want: "1 limits [$UNIBUS.unused.S] map[mark:1]", isTold: true},
 		"no room":         {`,"num_replicas":1`, func(w *Writer) { w.WhyAlone = AloneForRoom }, "1 limits [s] map[]", true},
 	} {
@@ -35,8 +35,8 @@ func TestManyMessagesGoToAPair(t *testing.T) {
 		if c.edit != nil {
 			c.edit(w)
 		}
-		w.isPair = w.shouldUploadToPair()
-		s := w.own().With(w.interimSettings())
+		w.usesTwoReplicas = w.shouldUploadToPair()
+		s := w.finalConfig().With(w.interimSettings())
 		if got := fmt.Sprintf("%d %s %s %s", s.Replicas, s.Retention, s.Subjects, s.Metadata); got != c.want || isTold != c.isTold {
 			t.Errorf("%s: %s, told: %t", name, got, isTold)
 		}
@@ -84,17 +84,17 @@ func TestShortFollowerIsNotKept(t *testing.T) {
 		"rolled up":              {config: sourcing + `,"allow_rollup_hdrs":true`, lacks: []uint64{2, 4}, added: 1},
 	} {
 		w := testWriter(t, c.config, `{"filter_subject":"s.0"}`)
-		w.isPair = true
-		w.states = map[string]jsapi.ConsumerState{"c": {Position: jsapi.Position{Delivered: jsapi.SequencePair{Stream: 4}}}}
+		w.usesTwoReplicas = true
+		w.plannedStates = map[string]jsapi.ConsumerState{"c": {Position: jsapi.Position{Delivered: jsapi.SequencePair{Stream: 4}}}}
 		began := time.Now()
-		w.lasting = w.newRequiredMessages(began)
+		w.required = w.newRequiredMessages(began)
 		read := w.newRequiredMessages(began)
 		after := jsapi.StreamInfo{Now: began.Add(c.took), State: jsapi.StreamState{LastSeq: 10 + c.added}}
 		for seq := uint64(1); seq <= after.State.LastSeq; seq++ {
 			stored := began.Add((time.Duration(seq) - 10) * time.Hour)
 			m := Message{Seq: seq, Subject: fmt.Sprint("s.", seq%2), Nanos: stored.UnixNano(), Header: []byte(headers[seq])}
 			if seq <= w.LastSeq {
-				w.lasting.add(m)
+				w.required.add(m)
 			}
 			if !slices.Contains(c.lacks, seq) {
 				read.add(m)

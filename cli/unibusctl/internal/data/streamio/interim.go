@@ -36,10 +36,10 @@ func (m Mark) AddTo(c jsapi.StreamConfig) jsapi.Fields {
 // identifies the stream, so a stream that sources it would mistake each new leader for a new stream, and copy
 // everything again.
 func (w *Writer) startsWithOneReplica() bool {
-	if w.isPair {
+	if w.usesTwoReplicas {
 		return true
 	}
-	return w.own().Replicas > 1 && w.rights.canUpdateStreams
+	return w.finalConfig().Replicas > 1 && w.permissions.canUpdateStreams
 }
 
 // mayDropNeededMessages reports whether a new replica of an interest stream could remove messages that a consumer still
@@ -49,14 +49,14 @@ func (w *Writer) startsWithOneReplica() bool {
 // The result is false if a mirror or source already reads the stream, because with limits retention that reader would
 // not return to its own consumer.
 func (w *Writer) mayDropNeededMessages() bool {
-	return w.own().Retention == "interest" && w.startsWithOneReplica() && !w.HasEarlyReader
+	return w.finalConfig().Retention == "interest" && w.startsWithOneReplica() && !w.HasEarlyReader
 }
 
 // interimSettings returns the temporary configuration changes with which the stream is uploaded. Without them, the
 // servers would reject or alter some of its messages or consumers. If any work remains after the upload, the changes
 // also mark the stream as unfinished.
 func (w *Writer) interimSettings() jsapi.Fields {
-	final := w.own()
+	final := w.finalConfig()
 	changes := w.settingsForConsumers(final)
 
 	// Lift the limits that the existing messages or consumers exceed.
@@ -89,7 +89,7 @@ func (w *Writer) interimSettings() jsapi.Fields {
 	}
 
 	// A large stream is first uploaded to two replicas. handOver fills in the name of the receiving node.
-	if w.isPair {
+	if w.usesTwoReplicas {
 		changes["num_replicas"] = 2
 		maps.Copy(changes, Mark{Key: uploaderKey}.AddTo(final.With(changes)))
 	}
@@ -137,6 +137,6 @@ func (w *Writer) dropRejectedSetting(err error) bool {
 	}
 
 	w.Changes[setting] = unsetValue
-	w.note("it has no %s any more, because the servers say: %v", setting, err)
+	w.addNote("it has no %s any more, because the servers say: %v", setting, err)
 	return true
 }

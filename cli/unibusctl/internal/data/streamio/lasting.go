@@ -36,10 +36,10 @@ type consumerProgress struct {
 // newRequiredMessages returns an empty set for the stream as it is configured during the upload. Expiry times are
 // measured from began.
 func (w *Writer) newRequiredMessages(began time.Time) *requiredMessages {
-	required := &requiredMessages{config: w.own().With(w.interimSettings()), began: began, byTimeLeft: map[time.Duration]*SequenceSet{}}
+	required := &requiredMessages{config: w.finalConfig().With(w.interimSettings()), began: began, byTimeLeft: map[time.Duration]*SequenceSet{}}
 	if required.config.RemovesConsumed() {
 		for _, c := range w.Consumers {
-			required.removingConsumers = append(required.removingConsumers, consumerProgress{c.settings(), w.states[c.Name].Delivered.Stream})
+			required.removingConsumers = append(required.removingConsumers, consumerProgress{c.settings(), w.plannedStates[c.Name].Delivered.Stream})
 		}
 	}
 	return required
@@ -91,7 +91,7 @@ func (r *requiredMessages) count(from, to uint64, now time.Time) (count uint64) 
 // removed them. present has the messages that were read back from the stream, and after is the stream's info at the end
 // of that read.
 func (w *Writer) countLost(present *requiredMessages, from uint64, after jsapi.StreamInfo) uint64 {
-	config := w.lasting.config
+	config := w.required.config
 
 	// A mirror, source or schedule may have added messages that pushed out uploaded ones.
 	var replaced uint64
@@ -109,6 +109,6 @@ func (w *Writer) countLost(present *requiredMessages, from uint64, after jsapi.S
 		}
 	}
 
-	return subOrZero(w.lasting.count(from, w.LastSeq, after.Now),
+	return subOrZero(w.required.count(from, w.LastSeq, after.Now),
 		present.count(from, w.LastSeq, after.Now)+replaced)
 }

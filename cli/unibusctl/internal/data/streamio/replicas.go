@@ -28,8 +28,8 @@ var ErrConsumerDropped = term.Reworded("a server deleted the consumer, which can
 // stream, it also waits until the leader reports that the followers have caught up. Otherwise, they may still be
 // copying when it returns.
 func (w *Writer) Replicate(ctx context.Context) (err error) {
-	replicas := w.own().Replicas
-	if w.rights, err = w.Client.fetchPermissions(ctx); err != nil {
+	replicas := w.finalConfig().Replicas
+	if w.permissions, err = w.Client.fetchPermissions(ctx); err != nil {
 		return err
 	}
 
@@ -41,7 +41,7 @@ func (w *Writer) Replicate(ctx context.Context) (err error) {
 	// it.
 	info, err := w.Client.WaitForLeader(ctx, w.name())
 	for isDone := err != nil || info.Config.Replicas == replicas; !isDone; isDone = !w.dropRejectedSetting(err) {
-		changes := jsapi.Fields{"num_replicas": replicas, "placement": w.own().Placement}
+		changes := jsapi.Fields{"num_replicas": replicas, "placement": w.finalConfig().Placement}
 		if size, isChanged := w.Changes["max_msg_size"]; isChanged {
 			changes["max_msg_size"] = size
 		}
@@ -54,7 +54,7 @@ func (w *Writer) Replicate(ctx context.Context) (err error) {
 	if err == nil {
 		err = w.scaleConsumers(ctx)
 	}
-	if err == nil && (w.isPair ||
+	if err == nil && (w.usesTwoReplicas ||
 		w.Bytes > MaxSmallStream || w.mayDropNeededMessages()) {
 		_, err = w.waitForCopies(ctx, copyStartDelay)
 	}
@@ -95,7 +95,7 @@ func (w *Writer) waitUntilSettled(ctx context.Context) error {
 // mayHaveExpired reports whether c may have been deleted for inactivity. That can't happen if this writer uploaded c
 // with an extended inactive threshold.
 func (w *Writer) mayHaveExpired(c Consumer) bool {
-	isHeld := w.mayHaveBegun && w.rights.canUpdateConsumers
+	isHeld := w.mayHaveCreatedStream && w.permissions.canUpdateConsumers
 	return c.settings().InactiveThreshold > 0 && !isHeld
 }
 
@@ -125,7 +125,7 @@ func (w *Writer) CompareReplicas(byNode map[string]map[string]appstream.Holding)
 
 	complete := len(slices.DeleteFunc(slices.Clone(reported),
 		func(replica appstream.Holding) bool { return !w.isReplicaComplete(replica, reported) }))
-	replicas := w.own().Replicas
+	replicas := w.finalConfig().Replicas
 	if !hasEnoughReplicas(complete, replicas, len(byNode)) {
 		return term.Reworded("only %d of the stream's %d replicas have all messages and consumer positions",
 			"only %d of its %d replicas have all its messages and the positions of its consumers", complete, replicas).Err()
@@ -133,7 +133,7 @@ func (w *Writer) CompareReplicas(byNode map[string]map[string]appstream.Holding)
 
 	// A majority is enough while a node is down.
 	if complete < replicas {
-		w.note("it has %d of its %d replicas, until the node that does not answer is back: unibusctl cluster status",
+		w.addNote("it has %d of its %d replicas, until the node that does not answer is back: unibusctl cluster status",
 			complete, replicas)
 	}
 	return nil
@@ -151,7 +151,7 @@ func (w *Writer) isReplicaComplete(replica appstream.Holding, all []appstream.Ho
 
 	// The creation time identifies the stream, and it should be the same everywhere if all replicas were copied from
 	// one.
-	hasLaterCreationTime := (w.mayHaveBegun || w.isPair) && w.startsWithOneReplica() &&
+	hasLaterCreationTime := (w.mayHaveCreatedStream || w.usesTwoReplicas) && w.startsWithOneReplica() &&
 		slices.ContainsFunc(all, isOlder)
 
 	return replica.State.LastSeq >= w.LastSeq && !slices.ContainsFunc(all, hasMore) &&

@@ -41,7 +41,7 @@ func TestEachReplicaMustBeWhole(t *testing.T) {
 	} {
 		w := testWriter(t, "")
 		at := jsapi.Position{Delivered: pair(3, 3)}
-		w.states = map[string]jsapi.ConsumerState{"c": {Position: at}}
+		w.plannedStates = map[string]jsapi.ConsumerState{"c": {Position: at}}
 		good := appstream.Holding{State: jsapi.StreamState{Messages: 10, LastSeq: 10}, Consumers: []jsapi.ConsumerInfo{{Name: "c", Position: at}}}
 		third := good
 		c.edit(&third)

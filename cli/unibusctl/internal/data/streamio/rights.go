@@ -67,12 +67,12 @@ func (c *Client) mayPublish(ctx context.Context, subject string) (bool, error) {
 
 // noteMissingPermissions adds a note for each risk that arises because the login may not update streams or consumers.
 func (w *Writer) noteMissingPermissions() {
-	if !w.rights.canUpdateStreams && w.own().Replicas > 1 {
-		w.note("a stream that sources it can get its messages again, because the auth services are too old: after the upgrade, run unibusctl cluster check --deep")
+	if !w.permissions.canUpdateStreams && w.finalConfig().Replicas > 1 {
+		w.addNote("a stream that sources it can get its messages again, because the auth services are too old: after the upgrade, run unibusctl cluster check --deep")
 	}
 	for _, c := range w.Consumers {
-		if !w.rights.canUpdateConsumers && c.settings().InactiveThreshold > 0 {
-			w.note("consumer %s can expire before the restore ends, because the auth services are too old", c.Name)
+		if !w.permissions.canUpdateConsumers && c.settings().InactiveThreshold > 0 {
+			w.addNote("consumer %s can expire before the restore ends, because the auth services are too old", c.Name)
 		}
 	}
 }

@@ -173,7 +173,7 @@ func (s Stream) keepsSourceHeader(m Message) bool {
 func (w *Writer) noteLostPosition(m Message) {
 	for i := range w.Sources {
 		if p := &w.Sources[i]; p.carrierSeq == m.Seq && !bytes.Contains(m.Header, []byte(sourceHeader)) {
-			w.note("it may get messages of %s again, because its message %d is too large to hold that position", p.Name, m.Seq)
+			w.addNote("it may get messages of %s again, because its message %d is too large to hold that position", p.Name, m.Seq)
 		}
 	}
 }
@@ -230,7 +230,7 @@ func (w *Writer) setSourceStarts() {
 	for i, p := range w.Sources {
 		configs[i] = p.Raw
 		if warning := p.DuplicatesWarning(); warning != "" {
-			w.note("%s", warning)
+			w.addNote("%s", warning)
 		}
 
 		if start := p.requiredStartSeq(p.carrierMsg.IsExpired(w.Config, replicatedBy)); start > 0 {
@@ -238,7 +238,7 @@ func (w *Writer) setSourceStarts() {
 			w.Changes["sources"] = configs
 			w.noteSourceStart(p.describe(), start)
 			if p.site != "" && start > 1 {
-				w.note("after that, set opt_start_seq back to 1, or the source will skip messages if site %s replaces its disk", p.site)
+				w.addNote("after that, set opt_start_seq back to 1, or the source will skip messages if site %s replaces its disk", p.site)
 			}
 		}
 	}
@@ -246,7 +246,7 @@ func (w *Writer) setSourceStarts() {
 
 // noteSourceStart tells the user that a source was given an opt_start_seq.
 func (w *Writer) noteSourceStart(origin string, start uint64) {
-	w.note("its source %s has opt_start_seq %d, because no lasting message holds that position: "+
+	w.addNote("its source %s has opt_start_seq %d, because no lasting message holds that position: "+
 		"its programs must keep that setting until a new message has come from there", origin, start)
 }
 

@@ -89,7 +89,7 @@ func TestSourceGoesOnWhereItWas(t *testing.T) {
 		if c.carrier > 0 {
 			words, _ = sourceWords(withSourcePositions(carrier, w.Sources).Header)
 		}
-		start := w.own().Sources[0].StartSeq
+		start := w.finalConfig().Sources[0].StartSeq
 		if strings.Join(words, " ") != c.want || start != c.wantStart || strings.Contains(fmt.Sprint(w.Notes), "again") != c.wantsRepeatNote {
 			t.Errorf("%s: header %s, start %d, notes %q", name, words, start, w.Notes)
 		}
@@ -111,7 +111,7 @@ func TestLargeMessageCarriesNoPosition(t *testing.T) {
 		})
 		w.setSourceStarts()
 		p := w.Sources[0]
-		if got := fmt.Sprintf("carrier %d, reached %d, start %d", p.carrierSeq, p.Reached, w.own().Sources[0].StartSeq); got != want || !p.IsExact {
+		if got := fmt.Sprintf("carrier %d, reached %d, start %d", p.carrierSeq, p.Reached, w.finalConfig().Sources[0].StartSeq); got != want || !p.IsExact {
 			t.Errorf("%s, want %s", got, want)
 		}
 	}

@@ -48,19 +48,19 @@ func (w *Writer) Upload(ctx context.Context, read ReadFunc) error {
 	if err != nil {
 		return err
 	}
-	if w.rights, err = w.Client.fetchPermissions(ctx); err != nil {
+	if w.permissions, err = w.Client.fetchPermissions(ctx); err != nil {
 		return err
 	}
 
 	w.setSourceStarts()
 	w.noteMissingPermissions()
-	w.isPair = w.shouldUploadToPair()
+	w.usesTwoReplicas = w.shouldUploadToPair()
 
 	u := &upload{client: w.Client}
 	if u.subject, err = w.requestRestore(ctx); err != nil {
 		return err
 	}
-	u.syncsEachMessage = !w.isPair
+	u.syncsEachMessage = !w.usesTwoReplicas
 	defer u.close()
 
 	if err := w.sendArchive(ctx, u, int(nc.MaxPayload()), read); err != nil {
@@ -69,7 +69,7 @@ func (w *Writer) Upload(ctx context.Context, read ReadFunc) error {
 	}
 
 	// If the stream was uploaded to two replicas for speed, finish by handing it over to the second.
-	if err := w.waitUntilSettled(ctx); err != nil || !w.isPair {
+	if err := w.waitUntilSettled(ctx); err != nil || !w.usesTwoReplicas {
 		return err
 	}
 	return w.handOver(ctx)
@@ -103,9 +103,9 @@ func (w *Writer) requestRestore(ctx context.Context) (subject string, err error)
 			Subject string `json:"deliver_subject"`
 		}
 		request := jsapi.WithFields(nil,
-			jsapi.Fields{"config": w.own().With(w.interimSettings()).Raw, "state": w.uploadState()})
+			jsapi.Fields{"config": w.finalConfig().With(w.interimSettings()).Raw, "state": w.uploadState()})
 		err := w.Client.send(requestCtx, "$JS.API.STREAM.RESTORE."+w.name(), request, &response, uploadTimeout)
-		w.mayHaveBegun = !errors.As(err, new(*jsapi.Error)) // only an API error proves that nothing was created
+		w.mayHaveCreatedStream = !errors.As(err, new(*jsapi.Error)) // only an API error proves that nothing was created
 		if !w.fallBackToOneReplica(err) && !w.dropRejectedSetting(err) {
 			return response.Subject, err
 		}
@@ -129,14 +129,14 @@ func (w *Writer) sendArchive(ctx context.Context, u *upload, maxPayload int, rea
 	isPaused := w.pausesConsumers()
 	for _, c := range w.Consumers {
 		if err := u.addFile(ctx, "consumers/"+c.Name,
-			jsapi.Fields{"config": w.interimConsumerConfig(c, isPaused), "state": w.states[c.Name]}); err != nil {
+			jsapi.Fields{"config": w.interimConsumerConfig(c, isPaused), "state": w.plannedStates[c.Name]}); err != nil {
 			return err
 		}
 	}
 
-	fitter := messageFitter{maxPayload: maxPayload, keepsExpired: !w.own().AllowTTL}
-	w.sent = checksum{seed: maphash.MakeSeed()}
-	w.lasting = w.newRequiredMessages(time.Now())
+	fitter := messageFitter{maxPayload: maxPayload, keepsExpired: !w.finalConfig().AllowTTL}
+	w.sentChecksum = checksum{seed: maphash.MakeSeed()}
+	w.required = w.newRequiredMessages(time.Now())
 	progress := longwork.Counter{What: "stream " + w.name() + ": sent", Total: w.Bytes}
 	err := read(func(m Message) error {
 		// Only messages with headers can have a TTL, so skip reading the clock for the others.
@@ -148,8 +148,8 @@ func (w *Writer) sendArchive(ctx context.Context, u *upload, maxPayload int, rea
 		}
 
 		w.noteLostPosition(m)
-		w.sent.add(m)
-		w.lasting.add(m)
+		w.sentChecksum.add(m)
+		w.required.add(m)
 		progress.Add(ctx, m.StoredBytes())
 		return u.add(ctx, m)
 	})

@@ -7,22 +7,23 @@ import (
 	"github.com/nats-io/nats.go"
 )
 
-// This file keeps as many chunks of an upload in flight as the link and the server can take.
+// This file keeps as many chunks of an upload in flight as the network and the server can handle.
 
 const (
-	// maxChunksInFlight fills a link of 300 Mbit/s from 100 ms away.
+	// maxChunksInFlight is enough to fill a 300 Mbit/s link with a round trip of 100 ms.
 	maxChunksInFlight = 64
-	// maxQueueDelay bounds the time for which a chunk waits behind others. The server reads nothing else from a route while it stores a
-	// chunk, so the leases of the services wait as long.
+	// maxQueueDelay limits how long a chunk may wait behind others. The server reads nothing else from a route while it
+	// stores a chunk, so the lease traffic of unibus's services is delayed just as long.
 	maxQueueDelay = 250 * time.Millisecond
 )
 
-// windowSize is the number of chunks that may lack their response. It grows until they begin to queue.
+// windowSize is the number of chunks that may be awaiting a response. It grows until the chunks begin to queue.
 type windowSize struct {
 	chunks  int
-	fastest time.Duration // of all round trips
+	fastest time.Duration // the shortest round trip so far
 }
 
+// adapt grows or shrinks the window by one chunk, depending on how long the latest chunk was queued.
 func (s *windowSize) adapt(roundTrip time.Duration) {
 	s.fastest = min(s.fastest, roundTrip)
 	if roundTrip-s.fastest < maxQueueDelay {
@@ -47,24 +48,30 @@ type chunkWindow struct {
 	size      windowSize
 }
 
+// newChunkWindow returns a window that sends chunks to subject, and subscribes to their responses. roundTrip is a first
+// measurement of the time that a chunk takes. The caller must close the window.
 func newChunkWindow(nc *nats.Conn, subject string, roundTrip time.Duration) (w *chunkWindow, err error) {
 	const initialChunks = 2
 	w = &chunkWindow{nc: nc, subject: subject, responses: make(chan chunkResponse, maxChunksInFlight+1), size: windowSize{initialChunks, roundTrip}}
+
 	w.inbox, err = nc.Subscribe(nc.NewInbox(), func(m *nats.Msg) {
 		if m.Header.Get("Status") != "" { // no responders
-			w.accept(ErrNoResponse)
+			w.queueResponse(ErrNoResponse)
 		} else {
-			w.accept(decodeResponse(m.Data, nil))
+			w.queueResponse(decodeResponse(m.Data, nil))
 		}
 	})
 	if err != nil {
 		return nil, err
 	}
-	w.inbox.SetClosedHandler(func(string) { w.accept(ErrNoResponse) })
+
+	// Don't leave the sender waiting if the connection closes.
+	w.inbox.SetClosedHandler(func(string) { w.queueResponse(ErrNoResponse) })
 	return w, nil
 }
 
-func (w *chunkWindow) accept(err error) {
+// queueResponse passes the result of one chunk to receive.
+func (w *chunkWindow) queueResponse(err error) {
 	select {
 	case w.responses <- chunkResponse{time.Now(), err}:
 	default: // there are more responses than chunks
@@ -73,6 +80,7 @@ func (w *chunkWindow) accept(err error) {
 
 func (w *chunkWindow) close() { _ = w.inbox.Unsubscribe() } // only fails on a closed connection
 
+// send publishes a chunk. If the window is full, it first waits for responses to earlier chunks.
 func (w *chunkWindow) send(ctx context.Context, chunk []byte) error {
 	for len(w.sentAt) >= w.size.chunks {
 		if err := w.receive(ctx); err != nil {
@@ -91,6 +99,8 @@ func (w *chunkWindow) drain(ctx context.Context) (err error) {
 	return err
 }
 
+// receive waits for the response to the oldest chunk in flight, adapts the window's size, and returns that chunk's
+// error.
 func (w *chunkWindow) receive(ctx context.Context) error {
 	select {
 	case response := <-w.responses:

@@ -11,95 +11,103 @@ import (
 	"unibus.internal/internal/jsapi"
 )
 
-// minCatchUpRate is the bytes per second at which followers are expected to get a stream from its leader.
+// minCatchUpRate is the lowest expected rate, in bytes per second, at which followers copy a stream from its leader.
 const minCatchUpRate = 256 << 10
 
-// ReadFunc calls each for the messages of a stream, in their order.
+// ReadFunc calls each for every message of a stream, in order.
 type ReadFunc func(each func(Message) error) error
 
-// Stream is all that is known of an original besides its messages.
+// Stream describes the stream to be recreated, apart from its messages.
 type Stream struct {
 	Config  jsapi.StreamConfig
 	Created time.Time
 	stream.Extent
 	Bytes          int64
-	LargestMessage int // in bytes, or more
-	MaxPayload     int // of the servers that will get it, for FindSources; 0 is no limit
+	LargestMessage int // in bytes; may be an overestimate
+	MaxPayload     int // the max_payload of the destination servers, for FindSources; 0 means no limit
 	Consumers      []Consumer
 }
 
-// TransferTimeout is a generous time for so many bytes to get from one machine to another.
+// TransferTimeout returns a generous time limit for sending this many bytes from one host to another.
 func TransferTimeout(bytes int64) time.Duration {
 	return loadTimeout + time.Duration(bytes/minCatchUpRate)*time.Second
 }
 
-// Mark is the metadata by which a later run knows that a stream is not open yet.
+// Mark is a stream metadata entry. It tells a later run that the stream hasn't been opened yet (see [Writer.Open]).
 type Mark struct{ Key, Value string }
 
-// Writer writes one stream. It is not safe for concurrent use.
+// Writer recreates one stream. It is not safe for concurrent use.
 type Writer struct {
 	Client *Client
 	Stream
 	Mark Mark
-	// Changes are the settings in which the open stream differs from its original. The writer adds those that it must make.
+	// Changes are the settings in which the finished stream differs from the original. The writer adds any that it has
+	// to make.
 	Changes jsapi.Fields
-	// Interim are settings that apply until the stream is open, besides the writer's own.
+	// Interim are settings that apply only until the stream is opened, in addition to those that the writer chooses.
 	Interim jsapi.Fields
 	Sources []SourcePosition
-	// HasEarlyReader is set if a mirror or source of the stream exists before the stream is open.
+	// HasEarlyReader must be set if another stream mirrors or sources this one before it is opened.
 	HasEarlyReader bool
-	// WhyAlone, unless it is empty, is the caller's reason not to upload to a pair of replicas.
+	// SingleReplicaReason, if not empty, prevents the faster upload to two replicas and says why.
 	WhyAlone string
-	// Log is told at once why an upload will be slow. It may be nil.
+	// Log is called immediately with the reason if an upload will be slow. It may be nil.
 	Log func(text string)
-	// Notes say how the stream differs from its original.
+	// Notes tell the user how the new stream differs from the original.
 	Notes []string
 
-	rights             permissions
-	states             map[string]jsapi.ConsumerState // by the consumer's name
-	sent               checksum
-	lasting            *requiredMessages // of those that were sent
-	mayHaveBegun       bool
-	sawFollowerCopying bool // a follower was copying, since the last step down
-	isPair             bool // it is, or was, uploaded to two replicas
+	permissions          permissions
+	plannedStates        map[string]jsapi.ConsumerState // by consumer name
+	sentChecksum         checksum
+	required             *requiredMessages // the uploaded messages that the stream must still have
+	mayHaveCreatedStream bool              // this writer's restore request wasn't rejected
+	sawFollowerCopying   bool              // since the leader last stepped down
+	usesTwoReplicas      bool              // the stream is, or was, uploaded to two replicas; see handover.go
 }
 
-// own returns the settings of the open stream.
-func (w *Writer) own() jsapi.StreamConfig { return w.Config.With(w.Changes) }
+// finalConfig returns the configuration that the stream has once it is opened.
+func (w *Writer) finalConfig() jsapi.StreamConfig { return w.Config.With(w.Changes) }
 
+// name returns the name of the new stream.
 func (w *Writer) name() string {
 	changed, _ := w.Changes["name"].(string)
 	return cmp.Or(changed, w.Config.Name)
 }
 
-func (w *Writer) isMarked(c jsapi.StreamConfig) bool { return c.Metadata[w.Mark.Key] == w.Mark.Value }
+func (w *Writer) isMarkedUnfinished(c jsapi.StreamConfig) bool {
+	return c.Metadata[w.Mark.Key] == w.Mark.Value
+}
 
-func (w *Writer) note(format string, args ...any) {
+func (w *Writer) addNote(format string, args ...any) {
 	w.Notes = append(w.Notes, fmt.Sprintf(format, args...))
 }
 
-// ReadBack returns how many of the uploaded messages the stream has, and whether it has all of them unchanged.
+// ReadBack reads the new stream to verify the upload. It returns how many of the uploaded messages the stream has, and
+// whether it has all of them unchanged.
 func (w *Writer) ReadBack(ctx context.Context) (messages uint64, isSame bool, err error) {
-	read := checksum{seed: w.sent.seed}
+	readChecksum := checksum{seed: w.sentChecksum.seed}
 	_, err = w.Client.Snapshot(ctx, w.name(), w.Bytes, LargeChunkBytes, func(m Message) error {
-		if m.Seq <= w.LastSeq {
-			read.add(m)
+		if m.Seq <= w.LastSeq { // ignore messages that arrived after the upload
+			readChecksum.add(m)
 			messages++
 		}
 		return nil
 	})
-	return messages, err == nil && read == w.sent, err
+	return messages, err == nil && readChecksum == w.sentChecksum, err
 }
 
-// Adopt takes the place of Upload for a stream that an earlier run has uploaded. It keeps the changes that this run had to make.
+// Adopt replaces Upload for a stream that an earlier, interrupted run has already uploaded. It takes over the changes
+// that the earlier run made to the placement and sources, and finishes any pending handover.
 func (w *Writer) Adopt(ctx context.Context, read ReadFunc) error {
 	info, err := w.Client.WaitForLeader(ctx, w.name())
 	if err != nil {
 		return err
 	}
+
 	if info.Config.Placement == nil {
 		w.Changes["placement"] = nil
 	}
+
 	var sources []json.RawMessage
 	for i, o := range info.Config.Sources {
 		sources = append(sources, o.Raw)
@@ -108,33 +116,44 @@ func (w *Writer) Adopt(ctx context.Context, read ReadFunc) error {
 		}
 	}
 	w.Changes["sources"] = sources
-	_, w.isPair = info.Config.Metadata[uploaderKey]
-	if err := w.waitUntilSettled(ctx); err != nil || !w.isPair {
+
+	// If the stream still has the two replicas that it was uploaded to, hand it over. That requires knowing which
+	// messages it must have.
+	_, w.usesTwoReplicas = info.Config.Metadata[uploaderKey]
+	if err := w.waitUntilSettled(ctx); err != nil || !w.usesTwoReplicas {
 		return err
 	}
-	w.lasting = w.newRequiredMessages(time.Now())
-	if err := read(w.lasting.collect); err != nil {
+
+	w.required = w.newRequiredMessages(time.Now())
+	if err := read(w.required.collect); err != nil {
 		return err
 	}
 	return w.handOver(ctx)
 }
 
-// Open lets the consumers go on, and gives the stream its own settings. The settings come last, because they remove the mark.
+// Open finishes the stream: it resumes the consumers, and replaces the temporary settings with the final ones. It does
+// nothing if the stream isn't marked as unfinished.
 func (w *Writer) Open(ctx context.Context) error {
 	info, err := w.Client.WaitForLeader(ctx, w.name())
-	if err != nil || !w.isMarked(info.Config) {
+	if err != nil || !w.isMarkedUnfinished(info.Config) {
 		return err
 	}
+
 	if err := w.resumeConsumers(ctx); err != nil {
 		return err
 	}
+
+	// The settings come last, because they remove the mark. If the servers reject a setting that can be dropped, retry
+	// without it.
 	for {
-		err = w.Client.UpdateStream(ctx, w.configUntilRelease(w.own()))
+		err = w.Client.UpdateStream(ctx, w.configUntilRelease(w.finalConfig()))
 		if !w.dropRejectedSetting(err) {
 			break
 		}
 	}
-	if err == nil && info.Config.Retention != w.own().Retention {
+
+	// Wait for a change of retention to be applied.
+	if err == nil && info.Config.Retention != w.finalConfig().Retention {
 		return w.waitForStream(ctx)
 	}
 	return err

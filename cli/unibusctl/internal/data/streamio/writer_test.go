@@ -14,7 +14,7 @@ import (
 // testWriter has all rights, and a stream with three replicas that ends with message 10.
 func testWriter(t *testing.T, config string, consumers ...string) *Writer {
 	t.Helper()
-	w := &Writer{Mark: Mark{"mark", "1"}, Changes: jsapi.Fields{}, rights: permissions{true, true}, mayHaveBegun: true}
+	w := &Writer{Mark: Mark{"mark", "1"}, Changes: jsapi.Fields{}, permissions: permissions{true, true}, mayHaveCreatedStream: true}
 	w.LastSeq = 10
 	if err := json.Unmarshal([]byte(`{"name":"S","subjects":["s"],"retention":"limits","num_replicas":3`+config+`}`), &w.Config); err != nil {
 		t.Fatal(err)
@@ -38,14 +38,14 @@ func TestInterimSettings(t *testing.T) {
 		"a work queue":    {config: `,"retention":"workqueue"`, want: "1 workqueue [$UNIBUS.unused.S] true"},
 		"with schedules":  {config: `,"allow_msg_schedules":true`, want: "1 limits [s] true"},
 		"one replica":     {config: `,"retention":"interest","num_replicas":1`, want: "1 interest [s] false"},
-		"without rights":  {edit: func(w *Writer) { w.rights = permissions{} }, want: "3 limits [s] false"},
+		"without rights":  {edit: func(w *Writer) { w.permissions = permissions{} }, want: "3 limits [s] false"},
 	} {
 		w := testWriter(t, c.config, `{}`)
 		if c.edit != nil {
 			c.edit(w)
 		}
-		s := w.own().With(w.interimSettings())
-		if got := fmt.Sprintf("%d %s %s %t", s.Replicas, s.Retention, s.Subjects, w.isMarked(s)); got != c.want {
+		s := w.finalConfig().With(w.interimSettings())
+		if got := fmt.Sprintf("%d %s %s %t", s.Replicas, s.Retention, s.Subjects, w.isMarkedUnfinished(s)); got != c.want {
 			t.Errorf("%s: %s, want %s", name, got, c.want)
 		}
 	}
@@ -69,8 +69,8 @@ func TestDelayIsKeptOrNamed(t *testing.T) {
 		w.Consumers[0].Reached, w.Consumers[0].Unacknowledged = pair(1, 1), 1
 		err := w.PlaceConsumers(exact, nil)
 		isNamed := strings.Contains(fmt.Sprint(w.Notes), "delayed messages come at once")
-		if err != nil || w.states["c"].Pending[1].Timestamp != wantTimestamp || isNamed != (exact == nil) {
-			t.Errorf("%+v, %q, %v", w.states, w.Notes, err)
+		if err != nil || w.plannedStates["c"].Pending[1].Timestamp != wantTimestamp || isNamed != (exact == nil) {
+			t.Errorf("%+v, %q, %v", w.plannedStates, w.Notes, err)
 		}
 	}
 }
