@@ -82,7 +82,7 @@ func (c Comparison) AreAllEqual() bool {
 	return len(c.Peers) == stream.Replicas-1 && c.allPeers(func(p Peer) bool { return areEqual(c.Local, p.History) })
 }
 
-// IsUnsettled reports whether more readings will soon confirm or refute that the local replica lacks messages.
+// IsUnsettled reports whether more readings will soon confirm or refute that the local replica is missing messages.
 func (c Comparison) IsUnsettled() bool {
 	return c.anyPeer(func(p Peer) bool { return p.HasMore == Likely || p.HasMore == Certain })
 }

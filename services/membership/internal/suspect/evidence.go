@@ -174,6 +174,7 @@ func evidenceFromRanges(replica, peer History, expiry Expiry) Evidence {
 		}
 		series := replica[first : last+1]
 		peerSeries := peer[peerFirst:]
+
 		// Older messages that only the replica has would add gaps too, so compare gaps only if it has none of those.
 		hasMoreGaps := replica[last].FirstSeq >= peer[peerFirst].FirstSeq && isAlwaysLower(peerSeries, series, Counts.gapCount)
 		hasFewer := !expiry.mayBeExpiring(peer.Newest()) && isAlwaysLower(series, peerSeries, func(c Counts) uint64 { return c.Messages })

@@ -39,6 +39,7 @@ func Judge(suspect Suspect, comparison Comparison, opts JudgeOptions, now time.T
 		len(comparison.Peers) != suspect.Config.Replicas-1 || !comparison.allPeers(isComparable) {
 		return Undecided
 	}
+
 	// In a busy stream a small loss can hide in the counts, so clearing a suspect takes more than an absence of
 	// evidence. It must be a safe new copy, the peers must no longer have the messages in question, or the counts must
 	// be equal.
