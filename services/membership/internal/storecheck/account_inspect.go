@@ -304,6 +304,7 @@ func (in *inspection) hasLostOnlyEndMarker(highest uint64) bool {
 		heldMissingMessages := last > highest && first != 0 && first <= in.snapshot.lastSeq
 		return heldMissingMessages && (account.fileExists[index] || index > newest.Index)
 	}
+
 	// A replay can renumber the blocks without updating the index, so ignore an index that is older than the last
 	// block.
 	isIndexStale := len(in.Blocks) > 0 && in.Blocks[len(in.Blocks)-1].File.ModTime > in.app.index.file.ModTime

@@ -36,6 +36,7 @@ func (c *replicaCheck) restoreInterestSettings() error {
 		if config.Retention != interestRetention {
 			return nil
 		}
+
 		// Write meta.inf last, so that the next check finishes an interrupted copy.
 		if err := writeFile(filepath.Join(r.streamDir, "meta.sum"), checksum, 0o600, true /* sync */); err != nil {
 			return err

@@ -109,6 +109,7 @@ func (in *inspection) isCertainlyLost(indexed indexedBlock, current, previous bl
 		oldest.Time = min(oldest.Time, previous.FirstAt)
 	}
 	mayHaveExpired := indexed.hasTimers || previous.HasTTL || config.mayHaveExpired(oldest, in.now)
+
 	// Unchanged limits prove nothing. An application may have lowered them and raised them again, even just after the
 	// server started.
 	isReconfigured := in.nextLedger.ConfigModTime >= indexedAt.UnixNano()
