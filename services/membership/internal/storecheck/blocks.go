@@ -232,6 +232,7 @@ const maxFileLen = 1 << 40
 // The block keeps one sample per subject, and at most maxSamples.
 func (b *block) addSample(r *record) {
 	sample := sampleMessage{Seq: r.seq, Time: r.time, Size: r.size}
+
 	// Keep one sample per subject, because the older message is the first to be removed on purpose.
 	switch i := slices.IndexFunc(b.Samples, func(other sampleMessage) bool { return other.Subject == string(r.subject) }); {
 	case i >= 0:

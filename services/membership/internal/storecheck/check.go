@@ -228,6 +228,7 @@ func (c *replicaCheck) repair(result *inspection, isInspected bool) error {
 			return err
 		}
 	}
+
 	// A log that was damaged but is intact now is kept, because the server has replaced that part with a snapshot. But
 	// messages that look intact may still have gaps, which the server has recorded as deletions.
 	isLogDamaged := result.hasDamage(PartLog) || (!isInspected && notice.Part == PartLog)

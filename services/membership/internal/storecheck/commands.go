@@ -138,6 +138,7 @@ func (s *Store) RestoreQuarantined(ctx context.Context, name string) error {
 		if err := r.releaseHold(); err != nil {
 			return err
 		}
+
 		// The log and the messages belong together, so move all of the current replica aside instead of mixing it with
 		// the old one.
 		currentPaths := r.movedPaths(withLog)
@@ -175,6 +176,7 @@ func (s *Store) updateNotice(ctx context.Context, name string, update func(Damag
 	if r == nil || !r.isAppStream() {
 		return update(s.noticeForGroup(notices[name], r), r)
 	}
+
 	// An application may have recreated or scaled the stream since its ledger was saved.
 	result := &inspection{replica: r, now: s.now()}
 	if _, err := result.readAccountConfig(); err != nil {

@@ -14,6 +14,7 @@ func (in *inspection) repairAfterCrash() (changed bool, err error) {
 	if in.raftDir != "" {
 		err = dropMisleadingIndex(in.raftDir, in.nextLedger.Log)
 	}
+
 	// With one replica, only the index keeps the server from reusing the sequence numbers of lost messages.
 	isIndexNeeded := in.raftDir == "" && in.account.index.lastSeq > in.account.highest()
 	if in.streamDir != "" && err == nil && !isIndexNeeded {
@@ -78,6 +79,7 @@ func (in *inspection) appendBlock(encode func(key string) []byte) error {
 		if b.Fault == "" || (in.isAppStream() && !in.mayTruncateFault(b)) {
 			continue
 		}
+
 		// Cut off an invalid end now. Once the new block follows it, it would no longer look like the result of a
 		// crash.
 		if err := os.Truncate(filepath.Join(dir, b.name()), b.Valid); err != nil {

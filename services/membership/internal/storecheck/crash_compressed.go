@@ -51,6 +51,7 @@ func (in *inspection) protectCompressed() (changed bool, err error) {
 	if !usesCompression || !willTruncate || oldest.Index != newest.Index {
 		return changed, nil
 	}
+
 	// Append a block, which the server compresses instead of the one that it truncates, and then deletes. The block
 	// needs a record, because the server would skip an empty block, and a tombstone would remove a message. So it gets
 	// the record of an erased message, which only repeats the last sequence number.
