@@ -109,7 +109,8 @@ func (s missingSample) isExplained() bool {
 		return true
 	case slices.ContainsFunc(log.purgeFilters, func(filter string) bool { return matchesFilter(filter, s.Subject) }):
 		return true
-	case config.MaxPerSubject > 0 && (log.lastWriteBySubject[s.Subject] > s.Time || s.reconfigured): // a newer message on the subject may have replaced it
+	// A newer message on the same subject may have replaced it.
+	case config.MaxPerSubject > 0 && (log.lastWriteBySubject[s.Subject] > s.Time || s.reconfigured):
 		return true
 	case !s.isOldest: // the remaining limits only remove the oldest messages
 		return false

@@ -119,6 +119,7 @@ func (in *inspection) checkMessages(files *messageFiles) error {
 	if err := in.checkLastMessages(files); err != nil {
 		return err
 	}
+
 	// If the blocks end before the snapshot, the snapshot came from the leader, and the replica is still catching up.
 	in.isComplete = files.highestSeq >= in.snapshot.lastSeq
 	if in.isComplete {
@@ -167,6 +168,7 @@ func (in *inspection) checkBlocks() {
 		// The server truncates a torn end, and gets those messages again. If it had synced them, checkSamples finds the
 		// loss.
 		tornEnd := b.isTorn() && i == len(in.nextLedger.Blocks)-1
+
 		// A new block may have reached the disk with no more than the tombstone that it begins with.
 		unsynced := in.serverStopped && b.Last == 0 && b.File.ModTime > in.snapshot.file.ModTime
 
@@ -232,6 +234,7 @@ func (in *inspection) checkLastMessages(files *messageFiles) (err error) {
 			return err
 		}
 	}
+
 	// A replica that is catching up may not have synced all the messages up to its snapshot's last.
 	expectedLastSeq = min(expectedLastSeq, max(files.indexLastSeq, in.SyncedSeq))
 	if expectedLastSeq > files.highestSeq {
@@ -332,6 +335,7 @@ func (in *inspection) findMissingSample(previous block, files *messageFiles) (st
 		// Skip a sample that is still there, that the server will replay from its log, or that was never synced.
 		isReplayed := in.willReplay(sample.Seq) && !in.lostSyncedPart(previous)
 		isCoveredByEndMarker := in.needsEndMarker && sample.Seq <= in.snapshot.lastSeq
+
 		// The leader's snapshot can end a replay early, and the server then copies the messages that it dropped.
 		mayBeDropped := in.serverStopped || sample.Seq <= in.ReplayEndSeq
 		wasUnsynced := mayBeDropped && sample.Seq > max(files.highestSeq, in.SyncedSeq) && !isCoveredByEndMarker
@@ -408,6 +412,7 @@ func (in *inspection) describeMissing(sample sampleMessage, files *messageFiles)
 		if b.Last > sample.Seq {
 			missing.newerBytes += b.File.Size
 		}
+
 		// A block with tombstones may outlive its messages, so it proves nothing.
 		if b.Last != 0 && b.Last < sample.Seq && !b.HasTombstones {
 			missing.isOldest = false
