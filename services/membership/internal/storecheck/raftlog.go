@@ -90,6 +90,7 @@ func (in *inspection) mayBeUnsynced(b block) bool {
 	if err != nil || int64(len(data)) <= b.Valid {
 		return false
 	}
+
 	// A valid record after the bad one proves that the bad one was synced.
 	return len(salvageRecords(data[b.Valid:], blockKey(in.Group, b.Index)).data) == 0
 }

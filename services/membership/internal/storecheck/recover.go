@@ -99,7 +99,8 @@ func (c *replicaCheck) makeUsable() error {
 	if err := errors.Join(dropIndex(r.streamDir), dropIndex(r.raftDir)); err != nil {
 		return err
 	}
-	if result, err = c.inspect(r, true /* server stopped */, rereadAll); err != nil || highestSeq(result.nextLedger.Blocks) >= result.snapshot.lastSeq {
+	if result, err = c.inspect(r, true /* server stopped */, rereadAll); err != nil ||
+		highestSeq(result.nextLedger.Blocks) >= result.snapshot.lastSeq {
 		return err
 	}
 	return result.writeEndMarker()

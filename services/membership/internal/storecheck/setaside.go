@@ -29,6 +29,7 @@ func (r *replica) messagePaths() []movedPath {
 	if !r.isAppStream() {
 		return []movedPath{{"stream", r.streamDir}}
 	}
+
 	// In an application stream, the consumers' files stay. A consumer with a single replica then gets the messages
 	// again, whereas it would skip them if it were recreated with the policy "new". The settings are moved, so that the
 	// server recreates the stream instead of loading it. An interest stream gets them back in restoreInterestSettings.

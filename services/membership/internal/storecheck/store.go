@@ -194,6 +194,7 @@ func (s *Store) commitInspection(result *inspection) error {
 	isUrgent := !isOnDisk || result.serverStopped || result.streamDir == "" || // the meta group
 		result.Term != result.nextLedger.Term || result.Snapshot != result.nextLedger.Snapshot ||
 		!slices.EqualFunc(result.Blocks, result.nextLedger.Blocks, sameSamples) || result.hasUrgentAccountChange()
+
 	// Applications may have thousands of streams, and a sync for each would delay every start of the server.
 	needsSync := !result.isAppStream() || !isOnDisk || result.hasUrgentAccountChange()
 
