@@ -74,9 +74,11 @@ func mayRestartForAccount(
 	notice storecheck.DamageNotice, action storecheck.Action, plan recoveryPlan, replicas replicaSet, hasOnlyCopyInMemory bool,
 ) bool {
 	isWantedByOperator := notice.Forced || replicas.isOverridden()
+
 	// A restart loses the streams whose only copy is in memory. A stream that still works with two replicas can wait
 	// for an operator instead.
 	isWorthTheLoss := !hasOnlyCopyInMemory || !plan.isRoutine
+
 	// No application can cause ActionMarkEnd, because the replica must already have been stalled when the server was
 	// last stopped.
 	return isWantedByOperator || action == storecheck.ActionMarkEnd || (notice.NotCausedByApp && isWorthTheLoss)

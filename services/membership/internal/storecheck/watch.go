@@ -254,14 +254,16 @@ func (w *watcher) checkReplicas(
 
 		result, err := w.inspect(r, false /* server stopped */, shouldReread)
 		switch {
-		case errors.Is(err, errSnapshotChanged), notice.isAcceptedDamage(result): // the result is unreliable, or the nodes have accepted this damage
+		// The result is unreliable, or the nodes have accepted this damage.
+		case errors.Is(err, errSnapshotChanged), notice.isAcceptedDamage(result):
 			continue
 		case err == nil && len(result.findings) == 0:
 			if notice, err = w.upgradeOldNotice(notice, result); err == nil {
 				w.setNotice(notices, notice.withoutObsoleteQuarantine(result))
 				err = w.commitInspection(result)
 			}
-		case err == nil && (notice.State != StateInUse || result.hasDamage(PartMessages)): // skip a replica that is awaiting repair, unless its messages are now damaged too
+		// Skip a replica that is already awaiting repair, unless its messages are now damaged too.
+		case err == nil && (notice.State != StateInUse || result.hasDamage(PartMessages)):
 			suspects = append(suspects, result)
 		}
 
