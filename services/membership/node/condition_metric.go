@@ -29,6 +29,7 @@ func (n *Node) collectConditions(ch chan<- prometheus.Metric, cluster bus.Cluste
 	n.mu.Unlock()
 
 	values := conditionValues(cluster, unavailable)
+
 	// A missing or swapped disk keeps the server stopped, so no report between the nodes can carry this condition.
 	if !n.cfg.Conn.IsConnected() && n.DiskFault().Code != "" {
 		row := condition.Lookup(condition.DiskRefused)

@@ -131,6 +131,7 @@ func (in healthInput) nextPermit(healthy bool) drainPermit {
 
 	permit := in.permit
 	mayGrant := healthy && in.operational
+
 	// A node that fails again need not wait for the cooldown, because no other node has had a permit since.
 	mayRenew := mayGrant || permit.holder(in.now) != ""
 	for _, p := range in.peers {
