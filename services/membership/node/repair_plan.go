@@ -60,6 +60,7 @@ func planRecovery(name string, replicas replicaSet) recoveryPlan {
 	damaged := replicas.nodesIn(replicaDamaged)
 	haveAllReported := len(replicas) >= stream.Replicas
 	hasGoodLeader := replicas.anyReplica(func(c replicaStatus) bool { return c.Leads && c.State == replicaGood })
+
 	// Any leader of the meta group will do. That group has no messages that it could have lost, and no node can make it
 	// step down.
 	isWorkingMetaGroup := name == storecheck.MetaGroup && replicas.hasLeader() && len(good) > 0

@@ -291,6 +291,7 @@ func (n *Node) isGoodByStatsLocked(node, name string) bool {
 	}
 
 	state, hasStream := stats.Replicas[name]
+
 	// An earlier release discards a damaged log without asking, and its replica may still be empty.
 	wasEmptied := state.LastSeq == 0 &&
 		slices.ContainsFunc(stats.Damage, func(d storecheck.DamageNotice) bool { return d.Stream == name })
@@ -321,7 +322,8 @@ func (n *Node) planOrders(streams []string, live map[string]*liveReplica) storec
 
 	// Tell the store check which damaged rooms have had their consumers checked.
 	for _, notice := range n.storeReport.Notices {
-		if result := state.consumerChecks[notice.Stream]; notice.Exposure != nil && result.ConsumersChecked && result.FoundAt.Equal(notice.FoundAt) {
+		if result := state.consumerChecks[notice.Stream]; notice.Exposure != nil &&
+			result.ConsumersChecked && result.FoundAt.Equal(notice.FoundAt) {
 			setOrder(notice.Stream, storecheck.Order{FoundAt: notice.FoundAt, ConsumersChecked: true, Skipped: result.Skipped})
 		}
 	}
