@@ -280,7 +280,7 @@ func (n *Node) gatherFactsLocked(monitor *suspectMonitor, now time.Time) (facts 
 	store := &monitor.storeState
 	facts, peerEmptiedSince = n.describePeersLocked(store, now)
 
-	// A new suspect restarts the timers, but only if it is the first one or the last restart was long ago.
+	// A new suspect resets the timers, but only if it is the first one or they were last reset long ago.
 	isFirstSuspect := monitor.previousSuspectCount == 0 && !store.IsResyncing()
 	if len(monitor.Suspects) > monitor.previousSuspectCount && monitor.IsListComplete &&
 		(isFirstSuspect || now.Sub(monitor.waitBeganAt) > newWaitAfter) {
@@ -443,6 +443,7 @@ func (n *Node) Doubts() (status *suspect.Status, isComparing bool) {
 	defer n.mu.Unlock()
 
 	status = n.resyncResultLocked().Status
+
 	// The readiness check counts the warnings in the published stats. Keep it waiting until those no longer include the
 	// warnings of a resync that has just finished.
 	localStats := n.stats[n.cfg.Node]
