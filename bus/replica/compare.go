@@ -143,6 +143,7 @@ func summarize(reports []Report, name string) (s replicaSummary) {
 		}
 
 		absent := uint64(0)
+
 		// Count the gaps, except in rooms that remove messages from the middle of the stream. There the number rises
 		// and falls with each write, so even healthy replicas can differ in it.
 		if seqSpan := state.LastSeq + 1 - state.FirstSeq; !state.IsStateRoom && state.Messages > 0 && seqSpan > state.Messages {

@@ -157,6 +157,7 @@ func (r *replicaReader) compare(ctx context.Context, within seqRange) (Compariso
 			result.differing = seqRange{from: min(result.differing.from, unrecorded)}
 			return result, nil
 		}
+
 		// The recorded differences were temporary, but they may have crowded out a lasting one. Read the rest again.
 		findings, err = r.readPass(ctx, unrecorded, cmp.Or(within.to, result.LastSeq))
 		result.keepNodes(r.endPass())
@@ -395,6 +396,7 @@ func (r *replicaReader) peekNextMessage(src *replicaSource, to uint64) error {
 	if src.hasHead || src.done {
 		return nil
 	}
+
 	// The message with the newest sequence number may have been removed. The leader's replica (r.nodes[0]) ends with
 	// the newest existing message, so lower the target when it has no more.
 	if src.head.Pending == 0 && src.node == r.nodes[0] {
@@ -415,6 +417,7 @@ func (r *replicaReader) peekNextMessage(src *replicaSource, to uint64) error {
 	case err != nil:
 		return err
 	}
+
 	// A replica may have a message that is newer than the leader's newest. If it was stored before the read began, the
 	// leader has lost it, so include it. If it was stored later, stop, unless only the last message of each subject is
 	// being read. In that case it stands in for the message that it replaced.
