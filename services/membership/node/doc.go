@@ -18,8 +18,9 @@
 //
 // If one of a node's stream replicas is corrupt, the node immediately gives up leadership of that stream, and normally
 // goes on to replace the replica automatically. It shows a warning, and keeps the old files, until an operator clears
-// them. An operator has to act if the automatic restart didn't help, if an application may have caused the damage, if a
-// restart would lose a memory stream, or if the stream has fewer than three replicas.
+// them. The repair itself needs an operator if the automatic restart didn't help. For an application stream, it also
+// does if the application may have caused the damage, if a restart would lose a memory stream, or if there are fewer
+// than three replicas.
 //
 // Two automatic repairs restart the node's nats-server, so they also need the other nodes' agreement. One moves the
 // files of a corrupt replica aside, and the server then copies the stream from a peer. The other, a resync, does the
