@@ -18,29 +18,33 @@ import (
 func (g *Gateway) handleAPI(ctx context.Context, m *nats.Msg) {
 	nkey, api := splitAPISubject(m.Subject)
 	user, err := g.senders.Key(nkey)
+
 	// Any other reply subject would make the gateway or the server publish where the caller may not.
 	if err != nil || inboxOwner(m.Reply) != nkey {
 		g.metrics.count(opUnknown, errNoStream)
 		return
 	}
+
 	if target, ok := strings.CutPrefix(api, pullPrefix); ok {
 		g.metrics.count(opPull, g.handlePull(user, nkey, target, m))
 		return
 	}
-	if !g.limits.calls.allow(user, g.cfg.Now()) || !g.inFlight.acquire(user) {
+
+	if !g.limits.calls.allow(user, g.cfg.Now()) || !g.callsInFlight.acquire(user) {
 		g.metrics.count(opUnknown, errRateLimit)
 		g.respondError(api, m.Reply, errRateLimit)
 		return
 	}
+
 	go func() {
-		defer g.inFlight.release(user)
-		c, err := parseCall(api, m.Data)
+		defer g.callsInFlight.release(user)
+		call, err := parseCall(api, m.Data)
 		if err == nil {
-			err = g.serveCall(ctx, user, &c, m.Reply)
+			err = g.serveCall(ctx, user, &call, m.Reply)
 		}
-		g.metrics.count(c.op, err)
+		g.metrics.count(call.op, err)
 		if err != nil {
-			g.auditDenial(user, &c, err)
+			g.auditDenial(user, &call, err)
 			g.respondError(api, m.Reply, err)
 		}
 	}()
@@ -51,7 +55,7 @@ func (g *Gateway) handleAPI(ctx context.Context, m *nats.Msg) {
 // response as the end of a batch.
 func (g *Gateway) respondError(api, reply string, err error) {
 	if !strings.HasPrefix(api, "DIRECT.GET.") {
-		_ = g.respond(reply, errorResponse{toAPIError(err)}) // the client times out
+		_ = g.respond(reply, errorResponse{toAPIError(err)}) // if this fails, the client times out
 	}
 }
 
@@ -61,47 +65,52 @@ type errorResponse struct {
 
 // serveCall authorizes a JetStream API call, executes it and sends the response to reply. If it returns an error, it
 // has sent no response.
-func (g *Gateway) serveCall(ctx context.Context, user bus.UserKey, c *apiCall, reply string) error {
-	if err := g.checkCall(user, c); err != nil {
+func (g *Gateway) serveCall(ctx context.Context, user bus.UserKey, call *apiCall, reply string) error {
+	if err := g.checkCall(user, call); err != nil {
 		return err
 	}
-	if c.op == opMessageGet || c.op == opDirectGet {
-		return g.getMessage(ctx, user, c, reply)
+	if call.op == opMessageGet || call.op == opDirectGet {
+		return g.getMessage(ctx, user, call, reply)
 	}
-	response, err := g.makeCall(ctx, user, c)
+
+	response, err := g.executeCall(ctx, user, call)
 	if err != nil {
 		return err
 	}
-	return g.sendIfStillAllowed(user, c, func() error { return g.respond(reply, response) })
+	return g.sendIfStillAllowed(user, call, func() error { return g.respond(reply, response) })
 }
 
-func (g *Gateway) makeCall(ctx context.Context, user bus.UserKey, c *apiCall) (response any, err error) {
-	switch c.op {
+// executeCall performs an authorized JetStream API call for user, and returns the response for the client. Message gets
+// and pulls are handled elsewhere.
+func (g *Gateway) executeCall(ctx context.Context, user bus.UserKey, call *apiCall) (response any, err error) {
+	switch call.op {
 	case opAccountInfo:
 		return g.accountInfo(ctx)
 	case opStreamNames, opStreamList:
-		return g.listStreams(ctx, user, c)
+		return g.listStreams(ctx, user, call)
 	case opStreamInfo:
-		return g.streamInfo(ctx, c.room, c.info)
+		return g.streamInfo(ctx, call.room, call.info)
 	case opConsumerCreate:
-		return g.createConsumer(ctx, user, c)
+		return g.createConsumer(ctx, user, call)
 	case opConsumerInfo:
-		info, err := g.consumerInfo(ctx, c.room, resolveConsumer(user.NKey(), c.room, c.consumer))
+		info, err := g.consumerInfo(ctx, call.room, resolveConsumer(user.NKey(), call.room, call.consumer))
 		return info.forClient(), err
 	case opConsumerDelete:
-		return g.deleteConsumer(ctx, user, c)
-	default:
-		return g.listConsumers(ctx, user, c)
+		return g.deleteConsumer(ctx, user, call)
+	default: // opConsumerNames or opConsumerList
+		return g.listConsumers(ctx, user, call)
 	}
 }
 
 // sendIfStillAllowed authorizes a call again and, if it is still allowed, calls send. The second check is needed
 // because the response may contain data from after the user was removed from the room.
-func (g *Gateway) sendIfStillAllowed(user bus.UserKey, c *apiCall, send func() error) error {
+func (g *Gateway) sendIfStillAllowed(user bus.UserKey, call *apiCall, send func() error) error {
+	// The hold makes a change to the user's access wait until the response has been sent.
 	defer g.cfg.View.Hold(user)()
-	if err := g.checkCall(user, c); err != nil {
+	if err := g.checkCall(user, call); err != nil {
 		return err
 	}
+
 	err := send()
 	if errors.Is(err, nats.ErrMaxPayload) {
 		return badRequest("the response exceeds the maximum payload; request less, or read the message with a consumer")
@@ -135,9 +144,10 @@ func (g *Gateway) accountInfo(ctx context.Context) (any, error) {
 	}, err
 }
 
-// getMessage reads one message.
-func (g *Gateway) getMessage(ctx context.Context, user bus.UserKey, c *apiCall, reply string) error {
-	if c.op == opMessageGet {
+// getMessage serves a request for one stored message, through either STREAM.MSG.GET or a direct get, and sends the
+// response to reply. A message that is marked as deleted, or that user may not read, is reported as not found.
+func (g *Gateway) getMessage(ctx context.Context, user bus.UserKey, call *apiCall, reply string) error {
+	if call.op == opMessageGet {
 		var response struct {
 			Type    string `json:"type"`
 			Message struct {
@@ -148,31 +158,35 @@ func (g *Gateway) getMessage(ctx context.Context, user bus.UserKey, c *apiCall, 
 				Time    json.RawMessage `json:"time"`
 			} `json:"message"`
 		}
-		if err := g.callAPI(ctx, "STREAM.MSG.GET."+bus.RoomStream(c.room), c.get, &response); err != nil {
+		if err := g.callAPI(ctx, "STREAM.MSG.GET."+bus.RoomStream(call.room), call.get, &response); err != nil {
 			return err
 		}
-		if g.isDeleted(c.room, response.Message.Seq) {
+		if g.isDeleted(call.room, response.Message.Seq) {
 			return errNoMessage
 		}
-		return g.sendIfStillAllowed(user, c, func() error {
-			if !g.mayRead(user, c.room, response.Message.Subject) {
+
+		return g.sendIfStillAllowed(user, call, func() error {
+			if !g.mayRead(user, call.room, response.Message.Subject) {
 				return errNoMessage
 			}
 			return g.respond(reply, response)
 		})
 	}
-	subject := "DIRECT.GET." + bus.RoomStream(c.room)
-	found, err := g.request(ctx, subject, c.get)
+
+	// A direct get returns the message itself, with its subject and sequence number in headers.
+	subject := "DIRECT.GET." + bus.RoomStream(call.room)
+	msg, err := g.request(ctx, subject, call.get)
 	if err != nil {
 		return err
 	}
-	seq, _ := strconv.ParseUint(found.Header.Get(nats.JSSequence), 10, 64)
-	return g.sendIfStillAllowed(user, c, func() error {
-		if seq == 0 || g.isDeleted(c.room, seq) || !g.mayRead(user, c.room, found.Header.Get(nats.JSSubject)) {
-			// nats.go cannot write a status line. So the server says "not found" itself, to a request that cannot match.
+	seq, _ := strconv.ParseUint(msg.Header.Get(nats.JSSequence), 10, 64) // 0 if there is no such message
+	return g.sendIfStillAllowed(user, call, func() error {
+		if seq == 0 || g.isDeleted(call.room, seq) || !g.mayRead(user, call.room, msg.Header.Get(nats.JSSubject)) {
+			// "Not found" is a status line, which nats.go cannot write. So make the server send it, with a request that
+			// cannot match.
 			return g.nc.PublishRequest(apiPrefix+subject, reply, []byte(`{"last_by_subj":"none"}`))
 		}
-		return g.nc.PublishMsg(&nats.Msg{Subject: reply, Header: found.Header, Data: found.Data})
+		return g.nc.PublishMsg(&nats.Msg{Subject: reply, Header: msg.Header, Data: msg.Data})
 	})
 }
 

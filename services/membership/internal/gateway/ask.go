@@ -17,10 +17,12 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// This file passes on live requests and their responses. bus/subject_request.go describes their subjects.
+// This file relays live requests (NATS request-reply within a room) and their responses. bus/subject_request.go
+// describes their subjects.
 //
-// They need neither a hold nor a fence: each message is decided by itself, and is then sent at once. So one that is
-// published after the confirmation of a change meets the new state, or a node without a lease.
+// They need neither a hold nor a fence, because each message is authorized separately and then sent at once. A message
+// that is published after an access change was confirmed is checked against the new state, or reaches a node without a
+// lease.
 
 const (
 	// responseTimeout is how long after a live (NATS request-reply) request the gateway still relays responses to it.
@@ -84,38 +86,44 @@ func (g *Gateway) awaitLastResponses(ctx context.Context) {
 // the topic and a ticket that says where responses go. ok is false if the request has no valid inbox for a response or
 // an error. The room and the topic are not validated.
 func parseLiveRequest(senders *bus.Senders, m *nats.Msg) (t ticket, topic string, ok bool) {
-	token := strings.SplitN(m.Subject, ".", 5)
-	if len(token) != 5 {
+	tokens := strings.SplitN(m.Subject, ".", 5)
+	if len(tokens) != 5 {
 		return t, "", false
 	}
-	requester, err := senders.Key(token[3])
+	requester, err := senders.Key(tokens[3])
 	if err != nil || !bus.IsOwnInbox(requester, m.Reply) {
 		return t, "", false
 	}
-	t = ticket{room: bus.RoomID(token[2]), requester: requester, inbox: m.Reply, wantsErrors: m.Header.Get(bus.ErrorsHeader) == "true"}
+
+	t = ticket{room: bus.RoomID(tokens[2]), requester: requester, inbox: m.Reply, wantsErrors: m.Header.Get(bus.ErrorsHeader) == "true"}
 	t.oneEach = m.Header.Get(bus.OneEachHeader) == "true"
-	return t, token[4], true
+	return t, tokens[4], true
 }
 
+// handleLiveRequest relays a user's request-reply request to the responders in its room, and counts the outcome. If the
+// request is rejected, the requester may get an error response.
 func (g *Gateway) handleLiveRequest(m *nats.Msg) {
-	t, topic, ok := parseLiveRequest(&g.senders, m)
+	ticket, topic, ok := parseLiveRequest(&g.senders, m)
 	if !ok {
 		g.live.metrics.requests[liveInvalid].Inc()
 		return
 	}
-	err := g.relayRequest(t, topic, m)
+
+	err := g.relayRequest(ticket, topic, m)
 	g.live.metrics.requests[liveResultOf(err)].Inc()
 	if err != nil {
-		g.refuseRequest(t, err)
+		g.rejectRequest(ticket, err)
 	}
 }
 
-// relayRequest publishes a request for the responders, with a reply subject on which only the room's writers can publish.
+// relayRequest authorizes the request m and publishes it to the responders on topic. The new reply subject contains t
+// in encrypted form, and only the room's writers can publish on it.
 func (g *Gateway) relayRequest(t ticket, topic string, m *nats.Msg) error {
 	now := g.cfg.Now()
 	if !g.live.requestLimit.allow(t.requester, m.Size(), now) {
 		return errTooManyRequests
 	}
+
 	if _, err := bus.ParseRoomID(string(t.room)); err != nil {
 		return err
 	}
@@ -129,22 +137,25 @@ func (g *Gateway) relayRequest(t ticket, topic string, m *nats.Msg) error {
 	if !topics.MayPublish(topic) {
 		return errTopicForbidden
 	}
+
 	header, err := relayedHeaders(m.Header)
 	if err != nil {
 		return err
 	}
+
 	t.topic = topic
 	t.expires = now.Add(responseTimeout)
 	g.live.lastRequest.Store(now.UnixNano())
 	return g.publishLive(&nats.Msg{
-		Subject: "asked." + strings.SplitN(m.Subject, ".", 3)[2], // the server maps it to ask.
+		Subject: "asked." + strings.SplitN(m.Subject, ".", 3)[2], // keeps <room>.<U>.<topic>; the server maps "asked." to "ask."
 		Reply:   "reply." + string(t.room) + "._answer." + g.cfg.Node + "." + g.live.tickets.seal(t),
 		Header:  header, Data: m.Data,
 	})
 }
 
-// checkWriter checks that user may write in room, and so may send and answer live requests on the returned topics. A room of
-// which the user is not a member yields the same error as one that does not exist.
+// checkWriter checks that user may write in room, and so may send and answer live (request-reply) requests. It returns
+// the user's topic permissions. A room of which the user is not a member yields the same error as one that does not
+// exist.
 func (g *Gateway) checkWriter(user bus.UserKey, room bus.RoomID) (*bus.TopicPermissions, error) {
 	switch grant, err := g.authorize(user, room, bus.Writer); {
 	case err == nil:
@@ -158,6 +169,7 @@ func (g *Gateway) checkWriter(user bus.UserKey, room bus.RoomID) (*bus.TopicPerm
 	return nil, bus.E(bus.Forbidden, "you may not write into room %s", room).WithRoomReason(bus.ReasonNoRoom, room) // frozen text
 }
 
+// publishLive publishes a relayed request or response, and converts a failure to a bus.Error.
 func (g *Gateway) publishLive(m *nats.Msg) error {
 	switch err := g.nc.PublishMsg(m); {
 	case err == nil:
@@ -169,28 +181,30 @@ func (g *Gateway) publishLive(m *nats.Msg) error {
 	}
 }
 
-// refuseRequest sends the requester an error response that explains why a live request was not delivered. Most clients
+// rejectRequest sends the requester an error response that explains why a live request was not delivered. Most clients
 // treat any response as a success, so it is sent only if the requester opted in to errors or the request itself is
 // invalid.
-func (g *Gateway) refuseRequest(t ticket, why error) {
-	code := bus.CodeOf(why)
+func (g *Gateway) rejectRequest(t ticket, cause error) {
+	code := bus.CodeOf(cause)
 	if !t.wantsErrors && code != bus.Invalid {
 		return
 	}
+
 	status := http.StatusServiceUnavailable
 	switch {
 	case code == bus.Invalid:
 		status = http.StatusBadRequest
 	case code == bus.Forbidden:
 		status = http.StatusForbidden
-	case errors.Is(why, errTooManyRequests):
+	case errors.Is(cause, errTooManyRequests):
 		status = http.StatusTooManyRequests
 	}
-	body, _ := json.Marshal(map[string]string{"code": string(code), "detail": why.Error()})
+
+	body, _ := json.Marshal(map[string]string{"code": string(code), "detail": cause.Error()})
 	header := nats.Header{
-		bus.RefusedHeader: {string(code)}, bus.ServiceErrorHeader: {why.Error()}, bus.ServiceErrorCodeHeader: {strconv.Itoa(status)},
+		bus.RefusedHeader: {string(code)}, bus.ServiceErrorHeader: {cause.Error()}, bus.ServiceErrorCodeHeader: {strconv.Itoa(status)},
 	}
-	if reason, _ := bus.ReasonOf(why); reason != "" {
+	if reason, _ := bus.ReasonOf(cause); reason != "" {
 		header.Set(bus.ReasonHeader, string(reason))
 	}
 	_ = g.nc.PublishMsg(&nats.Msg{Subject: t.inbox, Data: body, Header: header})
@@ -200,9 +214,9 @@ func (g *Gateway) handleLiveResponse(m *nats.Msg) {
 	g.live.metrics.responses[liveResultOf(g.relayResponse(m))].Inc()
 }
 
-// relayResponse forwards a response to a live request to the requester's inbox. The response arrives on
-// reply.<origin>._answer.<node>.<ticket>, where origin is a room or a user's nkey. The server has already checked that
-// the publisher is a writer in that room, or is that user.
+// relayResponse authorizes a response to a live (request-reply) request and forwards it to the requester's inbox. The
+// response arrives on reply.<origin>._answer.<node>.<ticket>, where origin is a room or a user's nkey. The server has
+// already checked that the publisher is a writer in that room, or is that user.
 func (g *Gateway) relayResponse(m *nats.Msg) error {
 	now := g.cfg.Now()
 	origin, _, _ := strings.Cut(strings.TrimPrefix(m.Subject, "reply."), ".")
@@ -210,6 +224,8 @@ func (g *Gateway) relayResponse(m *nats.Msg) error {
 	if !ok {
 		return errUnknownTicket
 	}
+
+	// A responder either identifies itself with its nkey, or responds anonymously under the room's name.
 	isNamed := origin != string(t.room)
 	if isNamed {
 		responder, err := g.senders.Key(origin)
@@ -220,6 +236,8 @@ func (g *Gateway) relayResponse(m *nats.Msg) error {
 			return cmp.Or(err, error(errTopicForbidden))
 		}
 	}
+
+	// The requester may have lost access since sending the request.
 	if topics, err := g.checkWriter(t.requester, t.room); err != nil || !topics.MayPublish(t.topic) {
 		return cmp.Or(err, error(errTopicForbidden))
 	}
@@ -227,9 +245,10 @@ func (g *Gateway) relayResponse(m *nats.Msg) error {
 		return errTooManyRequests
 	}
 	if isNoRespondersStatus(m, isNamed) {
-		g.refuseRequest(t, errNoResponders)
+		g.rejectRequest(t, errNoResponders)
 		return errNoResponders
 	}
+
 	send := func(header nats.Header, data []byte) error {
 		if isNamed {
 			header = withHeader(header, bus.ResponderHeader, origin)
@@ -240,7 +259,10 @@ func (g *Gateway) relayResponse(m *nats.Msg) error {
 	if err == nil {
 		err = send(header, m.Data)
 	}
-	if bus.CodeOf(err) == bus.Invalid { // the responder has acted, so this is its failure and no refusal
+
+	// If the response can't be relayed, report it as the responder's failure and not as a rejection, because the
+	// responder has already acted on the request.
+	if bus.CodeOf(err) == bus.Invalid {
 		_ = send(nats.Header{
 			bus.ServiceErrorHeader:     {"the response cannot be passed on: " + err.Error()},
 			bus.ServiceErrorCodeHeader: {strconv.Itoa(http.StatusBadGateway)},
@@ -258,8 +280,9 @@ func (l *liveRequests) allowResponse(t ticket, origin string, size int, now time
 	return l.responseLimit.allow(origin, size, now)
 }
 
-// isNoRespondersStatus reports whether m is the server's report that nobody subscribes to a request. The server never
-// responds under a name, so a named responder cannot end a request to all hosts with these headers.
+// isNoRespondersStatus reports whether m is the server's report that nobody subscribes to a request. isNamed says that
+// the responder identified itself. The server never does that, so a named responder can't use these headers to cut
+// short a request that went to many hosts.
 func isNoRespondersStatus(m *nats.Msg, isNamed bool) bool {
 	return !isNamed && len(m.Data) == 0 && m.Header.Get("Status") == "503" && m.Header.Get("Nats-Subject") != ""
 }

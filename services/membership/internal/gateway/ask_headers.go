@@ -11,14 +11,15 @@ import (
 // maxRelayedHeaderBytes limits the headers of a live request or response.
 const maxRelayedHeaderBytes = 8 << 10
 
-// relayedHeaders returns the headers of a live request or response that the gateway passes on. The result is nil if
-// there are none.
+// relayedHeaders returns the headers of a live (request-reply) request or response that the gateway passes on, or nil
+// if there are none. It returns a bus.Invalid error if they are too large or malformed.
 func relayedHeaders(in nats.Header) (out nats.Header, err error) {
 	size := 0
 	for name, values := range in {
 		if !isRelayedHeader(name) {
 			continue
 		}
+
 		for _, value := range values {
 			size += len(name) + len(value)
 			if size > maxRelayedHeaderBytes {
@@ -28,8 +29,9 @@ func relayedHeaders(in nats.Header) (out nats.Header, err error) {
 				return nil, bus.E(bus.Invalid, "a header has a character that is not allowed")
 			}
 		}
+
 		if out == nil {
-			out = make(nats.Header, len(in)+1)
+			out = make(nats.Header, len(in)+1) // +1 for the responder header
 		}
 		out[name] = values
 	}

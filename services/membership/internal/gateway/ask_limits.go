@@ -21,22 +21,23 @@ var (
 // volumeLimiter limits the messages and bytes per second for each key, with a burst of one second's worth. It never
 // evicts keys. Its size is still bounded, because the only keys are users who can connect and rooms that exist.
 type volumeLimiter[K comparable] struct {
-	bytes, minSize int // a smaller message counts as minSize
+	bytesPerSecond, minSize int // counting each message as at least minSize bytes enforces the message limit
 
 	mu      sync.Mutex
 	buckets map[K]*rate.Limiter
 }
 
 func newVolumeLimiter[K comparable](messages, bytes int) *volumeLimiter[K] {
-	return &volumeLimiter[K]{bytes: bytes, minSize: bytes / messages, buckets: map[K]*rate.Limiter{}}
+	return &volumeLimiter[K]{bytesPerSecond: bytes, minSize: bytes / messages, buckets: map[K]*rate.Limiter{}}
 }
 
+// allow reports whether key may send a message of size bytes now, and charges it if so.
 func (l *volumeLimiter[K]) allow(key K, size int, now time.Time) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	b := l.buckets[key]
 	if b == nil {
-		b = rate.NewLimiter(rate.Limit(l.bytes), l.bytes)
+		b = rate.NewLimiter(rate.Limit(l.bytesPerSecond), l.bytesPerSecond)
 		l.buckets[key] = b
 	}
 	return b.AllowN(now, max(size, l.minSize))
@@ -61,6 +62,7 @@ func (a *answeredRequests) add(origin string, id uint64) (isFirst bool) {
 	if slices.Contains(ids, id) {
 		return false
 	}
+
 	if len(ids) == maxRememberedResponses {
 		ids = slices.Delete(ids, 0, 1)
 	}
@@ -85,6 +87,7 @@ const (
 	numLiveResults
 )
 
+// liveResultOf classifies the error from relaying a live request or response, for metrics.
 func liveResultOf(err error) liveResult {
 	switch code := bus.CodeOf(err); {
 	case err == nil:
@@ -108,19 +111,22 @@ type liveMetrics struct {
 	requests, responses [numLiveResults]prometheus.Counter
 }
 
+// newLiveMetrics registers the counters for relayed requests and responses, and resolves one counter per result.
 func newLiveMetrics(reg prometheus.Registerer) (m liveMetrics) {
 	counters := func(name, help, label string) *prometheus.CounterVec {
 		return promauto.With(reg).NewCounterVec(prometheus.CounterOpts{Name: name, Help: help}, []string{label})
 	}
+
 	requests := counters("unibus_gateway_live_requests_total",
 		"Request-reply requests in rooms. The result is ok (forwarded), invalid, forbidden, limited (rate limit) or unavailable "+
 			"(the node cannot confirm that its access data is current).", "result")
 	responses := counters("unibus_gateway_live_responses_total",
 		"Replies to requests in rooms. The results are the same as for requests, plus expired (the reply came after a minute or a "+
 			"restart) and no_responders (nobody was subscribed).", "result")
+
 	for result, label := range [numLiveResults]string{"ok", "invalid", "forbidden", "limited", "unavailable", "expired", "no_responders"} {
 		m.responses[result] = responses.WithLabelValues(label)
-		if liveResult(result) < liveExpired {
+		if liveResult(result) < liveExpired { // the later results apply only to responses
 			m.requests[result] = requests.WithLabelValues(label)
 		}
 	}

@@ -14,7 +14,7 @@ import (
 )
 
 // ticket says where the responses to one live request go. The gateway stores none: it encrypts the ticket into the last
-// token of the request's reply subject. So open requests take no memory, and nobody can evict those of others.
+// token of the request's reply subject. So open requests take no memory, and nobody can evict another user's.
 type ticket struct {
 	id          uint64 // random; set by open
 	room        bus.RoomID
@@ -56,23 +56,28 @@ func newTicketSealer(now time.Time) ticketSealer {
 	return ticketSealer{aead, now}
 }
 
-// seal encrypts t and encodes it as a single NATS subject token.
+// seal encrypts t and encodes it as a single NATS subject token. The token is the base64 of a random nonce and the
+// ciphertext.
 func (s ticketSealer) seal(t ticket) string {
 	const nonceSize = chacha20poly1305.NonceSizeX
-	b := make([]byte, nonceSize, nonceSize+ticketHeaderSize+len(t.room)+len(t.topic)+len(t.inbox)+2+chacha20poly1305.Overhead)
-	_, _ = rand.Read(b)
-	b = binary.BigEndian.AppendUint64(b, uint64(t.expires.Sub(s.start)))
-	flag := byte(0)
+	buf := make([]byte, nonceSize, nonceSize+ticketHeaderSize+len(t.room)+len(t.topic)+len(t.inbox)+2+chacha20poly1305.Overhead)
+	_, _ = rand.Read(buf)
+
+	// Append the plaintext after the nonce: expiry, flags, the requester's key, and "<room> <topic> <inbox>".
+	buf = binary.BigEndian.AppendUint64(buf, uint64(t.expires.Sub(s.start)))
+	flags := byte(0)
 	if t.wantsErrors {
-		flag |= flagWantsErrors
+		flags |= flagWantsErrors
 	}
 	if t.oneEach {
-		flag |= flagOneEach
+		flags |= flagOneEach
 	}
-	b = append(append(b, flag), t.requester[:]...)
-	b = append(append(b, t.room...), ' ')
-	b = append(append(append(b, t.topic...), ' '), t.inbox...)
-	return base64.RawURLEncoding.EncodeToString(s.aead.Seal(b[:nonceSize], b[:nonceSize], b[nonceSize:], nil))
+	buf = append(append(buf, flags), t.requester[:]...)
+	buf = append(append(buf, t.room...), ' ')
+	buf = append(append(append(buf, t.topic...), ' '), t.inbox...)
+
+	// Encrypt in place.
+	return base64.RawURLEncoding.EncodeToString(s.aead.Seal(buf[:nonceSize], buf[:nonceSize], buf[nonceSize:], nil))
 }
 
 // open decrypts a subject token produced by seal. ok is false if this process did not produce the token or the ticket
@@ -82,20 +87,24 @@ func (s ticketSealer) open(token string, now time.Time) (t ticket, ok bool) {
 	if len(token) > maxTokenLength {
 		return t, false
 	}
-	b, err := base64.RawURLEncoding.DecodeString(token)
-	if err != nil || len(b) < nonceSize {
+	buf, err := base64.RawURLEncoding.DecodeString(token)
+	if err != nil || len(buf) < nonceSize {
 		return t, false
 	}
-	id := binary.BigEndian.Uint64(b) // of the nonce, which the decryption authenticates
-	if b, err = s.aead.Open(b[nonceSize:nonceSize], b[:nonceSize], b[nonceSize:], nil); err != nil {
+
+	// The start of the nonce serves as the ticket's ID. Decryption authenticates it.
+	id := binary.BigEndian.Uint64(buf)
+	if buf, err = s.aead.Open(buf[nonceSize:nonceSize], buf[:nonceSize], buf[nonceSize:], nil); err != nil {
 		return t, false
 	}
-	room, rest, _ := strings.Cut(string(b[ticketHeaderSize:]), " ")
+
+	// The plaintext is a fixed header (expiry, flags, the requester's key), followed by "<room> <topic> <inbox>".
+	room, rest, _ := strings.Cut(string(buf[ticketHeaderSize:]), " ")
 	topic, inbox, _ := strings.Cut(rest, " ")
 	t = ticket{
-		id: id, room: bus.RoomID(room), topic: topic, requester: bus.UserKey(b[ticketKeyOffset:ticketHeaderSize]), inbox: inbox,
-		wantsErrors: b[ticketFlagsOffset]&flagWantsErrors != 0, oneEach: b[ticketFlagsOffset]&flagOneEach != 0,
-		expires: s.start.Add(time.Duration(binary.BigEndian.Uint64(b))),
+		id: id, room: bus.RoomID(room), topic: topic, requester: bus.UserKey(buf[ticketKeyOffset:ticketHeaderSize]), inbox: inbox,
+		wantsErrors: buf[ticketFlagsOffset]&flagWantsErrors != 0, oneEach: buf[ticketFlagsOffset]&flagOneEach != 0,
+		expires: s.start.Add(time.Duration(binary.BigEndian.Uint64(buf))),
 	}
 	return t, now.Before(t.expires)
 }

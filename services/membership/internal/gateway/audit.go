@@ -41,19 +41,21 @@ func (g *Gateway) auditCleanup(action string, room bus.RoomID, name consumerName
 	g.audit(e)
 }
 
-// auditDenial records a call that was refused for lack of a right. It ignores other errors.
-func (g *Gateway) auditDenial(user bus.UserKey, c *apiCall, err error) {
+// auditDenial writes an audit entry for a call that was rejected for lack of permission, subject to a rate limit. It
+// ignores other errors.
+func (g *Gateway) auditDenial(user bus.UserKey, call *apiCall, err error) {
 	code := bus.Forbidden
-	switch e, ok := errors.AsType[*jsapi.Error](err); {
-	case e == errNoStream && c.room != "":
+	switch apiErr, ok := errors.AsType[*jsapi.Error](err); {
+	case apiErr == errNoStream && call.room != "": // also returned to users who aren't members of the room
 		code = bus.NotFound
-	case !ok || e.Code != http.StatusForbidden:
+	case !ok || apiErr.Code != http.StatusForbidden:
 		return
 	}
+
 	if g.limits.denials.allow(user, g.cfg.Now()) {
 		g.audit(bus.AuditEntry{
-			Kind: bus.AuditDenial, Result: "refused", Action: actionCall, Actor: user.NKey(), Room: c.room,
-			Code: code, Detail: c.op.String(),
+			Kind: bus.AuditDenial, Result: "refused", Action: actionCall, Actor: user.NKey(), Room: call.room,
+			Code: code, Detail: call.op.String(),
 		})
 	}
 }

@@ -12,7 +12,7 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// This file decides when a room is fenced.
+// This file decides when to fence a room, that is, to stop its consumers from delivering to users who have lost access.
 
 const (
 	// moveTimeout is the longest that a user's key rotation waits for their consumers to be moved to the new key.
@@ -44,31 +44,34 @@ func (g *Gateway) HandleLease(held bool) {
 
 // HandleChange enforces a change that the View has applied, and calls done when it has finished. It stops deliveries to
 // users who lost access to a room, and moves consumers after a key rotation. It does not block.
-func (g *Gateway) HandleChange(c access.Change, done func(lease.EnforcementResult)) {
+func (g *Gateway) HandleChange(change access.Change, done func(lease.EnforcementResult)) {
 	state := g.cfg.View.State()
 	before := g.fences.previous
 	g.fences.previous = &state
-	user, _, _ := state.User(c.User)
-	isRepeat := g.fences.repeats.isRepeat(state, c)
-	switch rooms := roomsToFence(before, state, c); {
-	case len(rooms) > 0:
-		// The writer waits for this node at most until the present lease is over. If the fence takes longer, or if the
-		// lease is over already, the change may count as confirmed, and so the recorder has to wait.
+	user, _, _ := state.User(change.User)
+	isRepeat := g.fences.repeats.isRepeat(state, change)
+
+	switch rooms := roomsToFence(before, state, change); {
+	case len(rooms) > 0: // fence the rooms: stop their deliveries to users who lost access
+		// The writer of the change waits for this node at most until the current lease expires. After that, the change
+		// may count as confirmed, so the recorder must stop storing messages until the fence is done.
 		deadline, held := g.cfg.View.Lease()
 		if !held {
 			deadline = state.Now
 		}
+
 		var results []<-chan error
 		for _, room := range rooms {
 			results = append(results, g.fences.add(room, fenceRequest{endPulls: !isRepeat, blockAt: deadline, isLate: !held}))
 		}
+
 		go func() {
 			err := g.waitForFences(deadline, results...)
 			g.metrics.fenceDuration.Observe(g.cfg.Now().Sub(state.Now).Seconds())
 			done(lease.EnforcementResult{Unproven: err != nil})
 		}()
 		return
-	case state.Level >= stream.Level8 && c.Room == "" && user.RotatedTo != nil:
+	case state.Level >= stream.Level8 && change.Room == "" && user.RotatedTo != nil: // a key rotation: a fence also moves consumers to the new key
 		var results []<-chan error
 		for _, m := range state.MembershipsOf(*user.RotatedTo) {
 			if hasConsumers(state, m.Room) {
@@ -76,7 +79,8 @@ func (g *Gateway) HandleChange(c access.Change, done func(lease.EnforcementResul
 			}
 		}
 		go func() {
-			_ = g.waitForFences(state.Now.Add(min(moveTimeout, g.cfg.View.Config().Lease/2)), results...) // the old key cannot connect
+			// A failure is harmless, because the old key cannot connect.
+			_ = g.waitForFences(state.Now.Add(min(moveTimeout, g.cfg.View.Config().Lease/2)), results...)
 			done(lease.EnforcementResult{})
 		}()
 		return
@@ -94,11 +98,13 @@ func hasConsumers(state access.State, id bus.RoomID) bool {
 // roomsToFence returns the rooms in which, after change c, a consumer may be delivering to a user who is no longer
 // entitled to the messages. before is the state at the previous change, or nil. It is a pure function.
 func roomsToFence(before *access.State, state access.State, c access.Change) []bus.RoomID {
-	if state.Level < stream.Level8 {
+	if state.Level < stream.Level8 { // consumers don't exist before storage format level 8
 		return nil
 	}
+
 	var rooms []bus.RoomID
-	// Most changes of rooms concern nobody's access, and finding the dependent rooms reads every member's records.
+	// Also include the rooms whose access depends on the changed record. Skip that for a change to an active room's own
+	// record, which affects nobody's access, because the search reads every member's records.
 	if room, _, _ := state.Room(c.Room); c.User != (bus.UserKey{}) || room.Status != bus.RoomActive {
 		rooms = state.DependentRooms(c)
 	}
@@ -108,32 +114,34 @@ func roomsToFence(before *access.State, state access.State, c access.Change) []b
 	return slices.DeleteFunc(rooms, func(room bus.RoomID) bool { return !hasConsumers(state, room) })
 }
 
-// needsFence reports whether change c may have taken away somebody's right to deliveries in c.Room, so that the room's
-// consumers must be checked (fenced).
-//
-// A record that is rewritten unchanged also needs a fence, because rewriting is how a change is confirmed after a
-// failure. A change to a user's own record needs none, because a user who may not connect has no inbox.
+// needsFence reports whether change c may have taken away somebody's permission to receive deliveries in c.Room, so
+// that the room's consumers must be checked (fenced). before is the state at the previous change, or nil if unknown.
 func needsFence(before *access.State, state access.State, c access.Change) bool {
 	if c.Room == "" {
-		return false
+		return false // a user who may not connect has no inbox, so changes to users need no fence
 	}
-	if c.User == (bus.UserKey{}) {
+	if c.User == (bus.UserKey{}) { // a change to the room itself
 		room, _, _ := state.Room(c.Room)
 		return room.Status != bus.RoomActive
 	}
+
 	role := roleIn(state, c.Room, c.User)
-	m, _, _ := state.Membership(c.Room, c.User)
+	membership, _, _ := state.Membership(c.Room, c.User)
 	user, _, _ := state.User(c.User)
-	hasAllRights := role.MayPublish() && m.Topics == nil
-	if hasAllRights || user.Status == bus.Revoked {
+	hasFullAccess := role.MayPublish() && membership.Topics == nil
+	if hasFullAccess || user.Status == bus.Revoked {
 		return false
 	}
+
 	mayHaveBeenMember := before == nil || roleIn(*before, c.Room, c.User) != ""
-	hasChangedTopics := role != "" && m.Topics != nil && m.TopicsChangedAt != nil
+	hasChangedTopics := role != "" && membership.Topics != nil && membership.TopicsChangedAt != nil
 	if mayHaveBeenMember || hasChangedTopics {
 		return true
 	}
-	return role == "" && m.Status != bus.Invited && m.Status != bus.Declined
+
+	// A removal that is written again unchanged also needs a fence, because that is how a change is confirmed after a
+	// failure.
+	return role == "" && membership.Status != bus.Invited && membership.Status != bus.Declined
 }
 
 // waitForFences waits for a result from each channel, as returned by fenceQueue.add, and returns the first error. It
@@ -165,7 +173,7 @@ func (g *Gateway) handleFenceRequest(ctx context.Context, room bus.RoomID) error
 	if _, err := bus.ParseRoomID(string(room)); err != nil {
 		return err
 	}
-	// The requester's change must be in this View.
+	// Bring the View up to date, so that it includes the requester's change.
 	if _, err := withStepTimeout(ctx, func(ctx context.Context) (any, error) { return nil, g.cfg.View.Barrier(ctx) }); err != nil {
 		return err
 	}
@@ -173,29 +181,31 @@ func (g *Gateway) handleFenceRequest(ctx context.Context, room bus.RoomID) error
 }
 
 // fenceBeforeExpiries stops deliveries to users whose temporary membership is about to expire. It fences each affected
-// room expiryMargin before the expiry, and runs until ctx ends.
+// room expiryMargin before the expiry, and runs until ctx is canceled.
 func (g *Gateway) fenceBeforeExpiries(ctx context.Context) {
 	const interval = time.Second
 	scheduled := map[access.ExpiredMembership]bool{}
 	for {
+		// Look two intervals ahead, and start one timer for each membership that expires by then.
 		state := g.stateAfterMargin()
 		state.Now = state.Now.Add(2 * interval)
 		upcoming := map[access.ExpiredMembership]bool{}
-		for _, e := range state.ExpiredMemberships() {
-			upcoming[e] = true
-			if scheduled[e] {
+		for _, expiry := range state.ExpiredMemberships() {
+			upcoming[expiry] = true
+			if scheduled[expiry] {
 				continue
 			}
-			time.AfterFunc(e.At.Sub(g.cfg.Now())-expiryMargin+time.Millisecond, func() {
-				// Somebody may have extended it meanwhile, and then there is nothing to fence.
-				if state := g.stateAfterMargin(); state.IsExpiryPending(e) {
-					for _, room := range roomsToFence(nil, state, access.Change{Room: e.Room, User: e.User}) {
-						g.fences.add(room, fenceRequest{endPulls: true, blockAt: e.At})
+			time.AfterFunc(expiry.At.Sub(g.cfg.Now())-expiryMargin+time.Millisecond, func() {
+				// The membership may have been extended since the timer was started.
+				if state := g.stateAfterMargin(); state.IsExpiryPending(expiry) {
+					for _, room := range roomsToFence(nil, state, access.Change{Room: expiry.Room, User: expiry.User}) {
+						g.fences.add(room, fenceRequest{endPulls: true, blockAt: expiry.At})
 					}
 				}
 			})
 		}
 		scheduled = upcoming
+
 		select {
 		case <-ctx.Done():
 			return
@@ -206,14 +216,17 @@ func (g *Gateway) fenceBeforeExpiries(ctx context.Context) {
 
 // sweepConsumers periodically goes through all rooms and cleans up consumers that no membership change has dealt with.
 // It deletes those whose owner has lost access, and moves those whose owner has a new key. Only one node does the work.
-// It runs until ctx ends.
+// It runs until ctx is canceled.
 func (g *Gateway) sweepConsumers(ctx context.Context) {
 	for stream.Pause(ctx, bus.UntilNextTick(time.Now(), sweepInterval)) == nil {
 		g.creations.prune(g.cfg.Now())
+
 		account, err := g.serverAccount(ctx)
 		if err != nil || account.Consumers == 0 || !g.isFirstGateway() {
 			continue
 		}
+
+		// Fencing a room checks each of its consumers.
 		failures := 0
 		for _, room := range g.cfg.View.State().DurableRooms() {
 			if room.MustPurge() || room.Encrypted || failures == maxSweepFailures || ctx.Err() != nil {

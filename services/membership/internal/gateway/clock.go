@@ -18,16 +18,17 @@ import (
 // messages in the room, so the consumer that it has kept receives nothing new from it.
 var errClockUnconfirmed = errors.New("a membership has expired by this node's clock, but no other node agrees about the time")
 
-// withoutDoubtfulExpiries removes from names the consumers that would be deleted only because of this node's clock, unless another
-// node agrees about the time. It reports whether it removed any.
-func (g *Gateway) withoutDoubtfulExpiries(
+// withoutUnconfirmedExpiries protects consumers from a fast clock. It removes from names those that would be deleted
+// only because a membership has expired by this node's clock, unless another node agrees about the time. isPostponed
+// reports whether it removed any.
+func (g *Gateway) withoutUnconfirmedExpiries(
 	ctx context.Context, state access.State, room bus.RoomID, names []consumerName,
 ) (rest []consumerName, isPostponed bool) {
 	rest = slices.DeleteFunc(slices.Clone(names), func(name consumerName) bool { return isDroppedByClock(state, room, name) })
 	if len(rest) == len(names) {
 		return names, false
 	}
-	// A confirmation says nothing about state if the clock has been set back in between.
+	// The confirmation doesn't apply to state.Now if the clock has been set back since then.
 	if g.isClockConfirmed(ctx) && !g.stateAfterMargin().Now.Before(state.Now.Round(0)) {
 		return names, false
 	}
@@ -39,13 +40,16 @@ func isDroppedByClock(state access.State, room bus.RoomID, name consumerName) bo
 	if action, _ := judgeConsumer(state, room, name); action != dropConsumer {
 		return false
 	}
+
+	// Decide again as if no membership had expired yet.
 	state.Now = time.Time{}
 	action, _ := judgeConsumer(state, room, name)
 	return action != dropConsumer
 }
 
-// isClockConfirmed also accepts the time of another node's server. Otherwise, an expiry would block its room for as long as the
-// other membership services are down.
+// isClockConfirmed reports whether another node's membership service or nats-server agrees with this node's clock. The
+// server counts too, because an expiry would otherwise block its room for as long as the other membership services are
+// down.
 func (g *Gateway) isClockConfirmed(ctx context.Context) bool {
 	ctx, cancel := context.WithTimeout(ctx, fenceStepTimeout)
 	defer cancel()

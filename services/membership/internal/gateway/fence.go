@@ -86,8 +86,8 @@ func roleIn(state access.State, room bus.RoomID, user bus.UserKey) bus.RoomRole 
 // fenceRoom deletes the consumers whose owner may no longer read the room. With endPulls it also ends the waiting pulls of
 // shared consumers, because the server cannot tell whose they are.
 func (g *Gateway) fenceRoom(ctx context.Context, room bus.RoomID, endPulls bool) error {
-	g.pulls.Lock()
-	g.pulls.Unlock() //nolint:staticcheck // a barrier: every pull that was decided on an earlier state is written now
+	g.pullBarrier.Lock()
+	g.pullBarrier.Unlock() //nolint:staticcheck // a barrier: every pull that was decided on an earlier state is written now
 	unlisted, err := g.creations.await(ctx, room, g.cfg.Now())
 	if err != nil {
 		return err
@@ -101,7 +101,7 @@ func (g *Gateway) fenceRoom(ctx context.Context, room bus.RoomID, endPulls bool)
 	if err != nil {
 		return err
 	}
-	names, isPostponed := g.withoutDoubtfulExpiries(ctx, state, room, names)
+	names, isPostponed := g.withoutUnconfirmedExpiries(ctx, state, room, names)
 	var isLeaderSilent atomic.Bool
 	err = forEach(len(names), func(i int) error {
 		err := g.fenceConsumer(ctx, state, room, names[i], endPulls, unlisted[names[i]])

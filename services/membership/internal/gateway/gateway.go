@@ -53,16 +53,16 @@ type Gateway struct {
 	opened     chan struct{} // closed when nc is set
 	connectErr atomic.Pointer[error]
 	stopped    chan struct{} // closed when Run returns
-	leaseCh    chan struct{} // gets a value when the lease begins or ends
+	leaseCh    chan struct{} // signaled when the lease is gained or lost
 
-	// pulls is read-locked from the authorization of a pull request until the request is published. Taking the write
-	// lock thus waits for all pulls that were authorized earlier.
-	pulls     sync.RWMutex
-	fences    fenceQueue
-	creations creationTracker
-	limits    rateLimits
-	inFlight  callSlots
-	live      *liveRequests
+	// pullBarrier is read-locked from the authorization of a pull request until the request is published. Taking the
+	// write lock thus waits for all pulls that were authorized earlier.
+	pullBarrier   sync.RWMutex
+	fences        fenceQueue
+	creations     creationTracker
+	limits        rateLimits
+	callsInFlight callSlots
+	live          *liveRequests
 }
 
 // New returns a Gateway, which serves while Run runs.
@@ -101,7 +101,8 @@ func (g *Gateway) tasks() []func(context.Context) {
 	}
 }
 
-// Run serves until ctx ends. It then hands its clients over to the other nodes, and finishes the requests in flight.
+// Run serves until ctx is canceled. It then hands its clients over to the other nodes, and finishes the requests in
+// flight.
 func (g *Gateway) Run(ctx context.Context) {
 	defer close(g.stopped)
 	sub, err := fence.Serve(g.cfg.View.Config().Conn, g.cfg.Node, func(room bus.RoomID) error { return g.handleFenceRequest(ctx, room) })
@@ -110,37 +111,41 @@ func (g *Gateway) Run(ctx context.Context) {
 	} else {
 		defer func() { _ = sub.Unsubscribe() }()
 	}
+
 	if !g.connect(ctx) {
 		return
 	}
 	defer g.nc.Close()
+
 	g.subscribeResponses()
 	var running sync.WaitGroup
 	for _, task := range g.tasks() {
 		running.Go(func() { task(ctx) })
 	}
 	running.Wait()
-	g.inFlight.wait()
+
+	g.callsInFlight.wait()
 	g.awaitLastResponses(ctx)
 	_ = g.nc.FlushTimeout(time.Second)
 }
 
 // connect waits until the cluster's storage format is at level 8, and then opens the gateway's NATS connection. It
-// returns false if ctx ends first. It must not connect earlier, because an auth service configured for an earlier
-// release would close the connection.
+// returns false if ctx is canceled first. It must not connect earlier, because an auth service configured for an
+// earlier release would close the connection.
 func (g *Gateway) connect(ctx context.Context) bool {
 	for {
 		if g.cfg.View.Level() >= stream.Level8 {
-			nc, err := g.cfg.Connect(false)
+			nc, err := g.cfg.Connect(false /* once */)
 			if err == nil {
 				g.nc = nc
 				close(g.opened)
 				return true
 			}
-			if g.connectErr.Swap(&err) == nil {
+			if g.connectErr.Swap(&err) == nil { // log only the first failure
 				g.cfg.Log.Error("the gateway cannot connect, so this node stores no messages", "err", err)
 			}
 		}
+
 		select {
 		case <-ctx.Done():
 			return false
@@ -174,14 +179,15 @@ func (g *Gateway) conn() *nats.Conn {
 // Fault describes a configuration problem that keeps the gateway from working and needs an operator. It returns "" if
 // there is none.
 func (g *Gateway) Fault() string {
-	const next = "; it needs the configuration of this release: unibusctl deploy stage, then cluster rollout restart"
+	const fixHint = "; it needs the configuration of this release: unibusctl deploy stage, then cluster rollout restart"
 	nc := g.conn()
-	err := g.connectErr.Load()
+	connectErr := g.connectErr.Load()
+
 	switch {
-	case nc == nil && err != nil:
-		return "its gateway has no key" + next
+	case nc == nil && connectErr != nil:
+		return "its gateway has no key" + fixHint
 	case nc != nil && !nc.IsConnected() && errors.Is(nc.LastError(), nats.ErrAuthorization):
-		return "its server refuses the key of its gateway" + next
+		return "its server refuses the key of its gateway" + fixHint
 	}
 	return ""
 }
@@ -193,15 +199,18 @@ const kickDelay = 300 * time.Millisecond
 // checkSetup tests whether the gateway will work once the cluster's storage format is raised to level 8. It returns an
 // error if the gateway's key, the server or an auth service is still configured for an earlier release.
 func (g *Gateway) checkSetup(ctx context.Context) error {
-	nc, err := g.cfg.Connect(true)
+	nc, err := g.cfg.Connect(true /* once */)
 	if err != nil {
 		return fmt.Errorf("it cannot connect: %w", err)
 	}
 	defer nc.Close()
-	// Only the mapping turns this into a subject that is not denied. No consumer has the name.
+	// Publish a dummy ack for a consumer that doesn't exist. It causes a permission error unless the server has this
+	// release's subject mappings.
 	if err := nc.Publish("acked.check.check.0.0.0.0.0", nil); err != nil {
 		return err
 	}
+
+	// Wait to see whether an auth service closes the connection.
 	if err := stream.Pause(ctx, kickDelay); err != nil {
 		return err
 	}

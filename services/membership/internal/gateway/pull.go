@@ -27,8 +27,8 @@ func (g *Gateway) handlePull(user bus.UserKey, nkey, target string, m *nats.Msg)
 	consumer := resolveConsumer(nkey, c.room, c.consumer)
 	subject := apiPrefix + pullPrefix + streamPrefix + string(c.room) + "." + consumer.owner + "~" + consumer.name
 	body := pull.appendJSON(make([]byte, 0, 128))
-	g.pulls.RLock()
-	defer g.pulls.RUnlock()
+	g.pullBarrier.RLock()
+	defer g.pullBarrier.RUnlock()
 	if _, err := g.check(user, c.requirement()); err != nil {
 		return err
 	}
