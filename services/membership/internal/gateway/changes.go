@@ -35,7 +35,7 @@ var errFenceTimeout = errors.New("the room is not fenced yet")
 func (g *Gateway) HandleLease(held bool) {
 	if !held {
 		g.fences.mu.Lock()
-		g.fences.isCurrent = false
+		g.fences.allRoomsQueued = false
 		g.fences.mu.Unlock()
 	}
 	notify(g.fences.wake)
@@ -46,8 +46,8 @@ func (g *Gateway) HandleLease(held bool) {
 // users who lost access to a room, and moves consumers after a key rotation. It does not block.
 func (g *Gateway) HandleChange(change access.Change, done func(lease.EnforcementResult)) {
 	state := g.cfg.View.State()
-	before := g.fences.previous
-	g.fences.previous = &state
+	before := g.fences.previousState
+	g.fences.previousState = &state
 	user, _, _ := state.User(change.User)
 	isRepeat := g.fences.repeats.isRepeat(state, change)
 
@@ -62,7 +62,7 @@ func (g *Gateway) HandleChange(change access.Change, done func(lease.Enforcement
 
 		var results []<-chan error
 		for _, room := range rooms {
-			results = append(results, g.fences.add(room, fenceRequest{endPulls: !isRepeat, blockAt: deadline, isLate: !held}))
+			results = append(results, g.fences.add(room, fenceRequest{cancelPulls: !isRepeat, blockAt: deadline, isLate: !held}))
 		}
 
 		go func() {
@@ -177,7 +177,7 @@ func (g *Gateway) handleFenceRequest(ctx context.Context, room bus.RoomID) error
 	if _, err := withStepTimeout(ctx, func(ctx context.Context) (any, error) { return nil, g.cfg.View.Barrier(ctx) }); err != nil {
 		return err
 	}
-	return g.waitForFences(g.cfg.Now().Add(fenceRequestTimeout), g.fences.add(room, fenceRequest{endPulls: true}))
+	return g.waitForFences(g.cfg.Now().Add(fenceRequestTimeout), g.fences.add(room, fenceRequest{cancelPulls: true}))
 }
 
 // fenceBeforeExpiries stops deliveries to users whose temporary membership is about to expire. It fences each affected
@@ -199,7 +199,7 @@ func (g *Gateway) fenceBeforeExpiries(ctx context.Context) {
 				// The membership may have been extended since the timer was started.
 				if state := g.stateAfterMargin(); state.IsExpiryPending(expiry) {
 					for _, room := range roomsToFence(nil, state, access.Change{Room: expiry.Room, User: expiry.User}) {
-						g.fences.add(room, fenceRequest{endPulls: true, blockAt: expiry.At})
+						g.fences.add(room, fenceRequest{cancelPulls: true, blockAt: expiry.At})
 					}
 				}
 			})

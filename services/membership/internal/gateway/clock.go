@@ -37,13 +37,13 @@ func (g *Gateway) withoutUnconfirmedExpiries(
 
 // isDroppedByClock reports whether the only reason to delete a consumer is an expiry that has not been recorded yet.
 func isDroppedByClock(state access.State, room bus.RoomID, name consumerName) bool {
-	if action, _ := judgeConsumer(state, room, name); action != dropConsumer {
+	if action, _ := chooseFenceAction(state, room, name); action != dropConsumer {
 		return false
 	}
 
 	// Decide again as if no membership had expired yet.
 	state.Now = time.Time{}
-	action, _ := judgeConsumer(state, room, name)
+	action, _ := chooseFenceAction(state, room, name)
 	return action != dropConsumer
 }
 

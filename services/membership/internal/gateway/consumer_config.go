@@ -73,25 +73,25 @@ type startPosition struct {
 	OptStartTime  *time.Time `json:"opt_start_time,omitempty"`
 }
 
-func (p startPosition) hasStart(other startPosition) bool {
-	none := new(time.Time)
+func (p startPosition) hasSameStart(other startPosition) bool {
+	zeroTime := new(time.Time)
 	return cmp.Or(p.DeliverPolicy, "all") == cmp.Or(other.DeliverPolicy, "all") && p.OptStartSeq == other.OptStartSeq &&
-		cmp.Or(p.OptStartTime, none).Equal(*cmp.Or(other.OptStartTime, none))
+		cmp.Or(p.OptStartTime, zeroTime).Equal(*cmp.Or(other.OptStartTime, zeroTime))
 }
 
 const (
-	// ownMetadataPrefix begins the keys of a consumer's metadata that only unibus sets.
-	ownMetadataPrefix = "unibus."
+	// unibusMetadataPrefix begins the keys of a consumer's metadata that only unibus sets.
+	unibusMetadataPrefix = "unibus."
 	// startMetadata is the consumer metadata key that stores the original startPosition, as JSON, when the gateway
 	// recreates a consumer at its acknowledged position. Clients are shown the original, because they compare it with
 	// the configuration that they would create.
-	startMetadata = ownMetadataPrefix + "start"
+	startMetadata = unibusMetadataPrefix + "start"
 )
 
 // checkConsumerConfig validates a user's consumer configuration and returns the one to send to the server. Values that
 // client libraries set above our limits by default are clamped instead of rejected. It is a pure function.
 func checkConsumerConfig(c consumerConfig, room bus.RoomID, name consumerName) (consumerConfig, error) {
-	if err := cmp.Or(checkDelivery(&c, name), checkFilters(&c, room), checkTimes(&c)); err != nil {
+	if err := cmp.Or(checkDelivery(&c, name), checkFilters(&c, room), checkTimeSettings(&c)); err != nil {
 		return consumerConfig{}, err
 	}
 	if name.isShared() {
@@ -99,10 +99,12 @@ func checkConsumerConfig(c consumerConfig, room bus.RoomID, name consumerName) (
 			return consumerConfig{}, badRequest("%v", err)
 		}
 	}
+
 	if c.SampleFrequency != "" || c.Direct || c.Sourcing || len(c.PriorityGroups) > 0 || c.PriorityTimeout != 0 ||
 		cmp.Or(c.PriorityPolicy, "none") != "none" {
 		return consumerConfig{}, badRequest("sample_freq, direct, sourcing and priority groups are not supported in unibus")
 	}
+
 	c.Name = name.String()
 	c.PriorityPolicy = ""
 	c.MaxWaiting = min(c.MaxWaiting, maxWaiting)
@@ -112,8 +114,8 @@ func checkConsumerConfig(c consumerConfig, room bus.RoomID, name consumerName) (
 	case c.MaxAckPending < 0 || c.MaxAckPending > maxAckPending:
 		c.MaxAckPending = maxAckPending
 	}
-	// Every consumer has three replicas: one with a single replica on a paused node would survive its deletion, and
-	// deliver when the node wakes up. For a durable, 0 means as many as the stream.
+	// Every consumer has three replicas. With a single replica on a paused node, it would survive its deletion, and
+	// deliver when the node wakes up. For a durable consumer, Replicas 0 means as many as the stream.
 	switch {
 	case name.isShared():
 		c.Durable = c.Name
@@ -125,28 +127,33 @@ func checkConsumerConfig(c consumerConfig, room bus.RoomID, name consumerName) (
 		c.Replicas = 0
 		c.MemoryStorage = false
 		c.InactiveThreshold = min(cmp.Or(c.InactiveThreshold, maxDurableInactive), maxDurableInactive)
-	default:
+	default: // ephemeral
 		c.Replicas = stream.Replicas
 		c.MemoryStorage = true
 		c.InactiveThreshold = min(c.InactiveThreshold, maxEphemeralInactive)
 	}
+
+	// Users may not set the metadata of unibus or nats-server.
 	c.Metadata = maps.Clone(c.Metadata)
 	maps.DeleteFunc(c.Metadata, func(key, _ string) bool {
-		return strings.HasPrefix(key, ownMetadataPrefix) || strings.HasPrefix(key, "_nats.")
+		return strings.HasPrefix(key, unibusMetadataPrefix) || strings.HasPrefix(key, "_nats.")
 	})
 	return c, nil
 }
 
-// checkDelivery checks where messages go and how they are acknowledged, and fills in the ack policy.
+// checkDelivery validates where a consumer delivers messages and how they are acknowledged, and fills in the default
+// ack policy.
 func checkDelivery(c *consumerConfig, name consumerName) error {
 	if name.isShared() {
-		// The fence relies on both: it ends pulls, and only with acks does a delivery need the consumer's quorum.
+		// Cutting off a removed user relies on both rules. It works by canceling pending pulls, and a delivery needs
+		// the consumer's quorum only if acks are on.
 		c.AckPolicy = cmp.Or(c.AckPolicy, "explicit")
 		if c.AckPolicy != "explicit" || c.DeliverSubject != "" {
 			return badRequest("a shared consumer is a pull consumer: it must have ack_policy explicit, and no deliver_subject")
 		}
 		return nil
 	}
+
 	c.AckPolicy = cmp.Or(c.AckPolicy, "none")
 	switch {
 	case c.DeliverSubject != "" && inboxOwner(c.DeliverSubject) != name.owner:
@@ -159,10 +166,12 @@ func checkDelivery(c *consumerConfig, name consumerName) error {
 	return nil
 }
 
+// checkFilters checks that a consumer doesn't have too many filters, and that each lies within the room's stream.
 func checkFilters(c *consumerConfig, room bus.RoomID) error {
 	if len(c.FilterSubjects) > maxFilters {
 		return badRequest("a consumer may have at most %d filters", maxFilters)
 	}
+
 	prefix := strings.TrimSuffix(bus.StoreSubscribe(room), ">")
 	for _, filter := range append(slices.Clip(c.FilterSubjects), c.FilterSubject) {
 		if filter != "" && filter != ">" && !strings.HasPrefix(filter, prefix) {
@@ -172,7 +181,8 @@ func checkFilters(c *consumerConfig, room bus.RoomID) error {
 	return nil
 }
 
-func checkTimes(c *consumerConfig) error {
+// checkTimeSettings checks that a consumer's durations and timestamps are within the allowed ranges.
+func checkTimeSettings(c *consumerConfig) error {
 	isTooShort := func(wait time.Duration) bool { return wait < minAckWait }
 	switch {
 	case c.AckWait != 0 && isTooShort(c.AckWait), slices.ContainsFunc(c.BackOff, isTooShort):
@@ -195,9 +205,9 @@ func isPortableTime(t *time.Time) bool {
 	if t == nil {
 		return true
 	}
-	_, ownErr := t.MarshalJSON()
+	_, localErr := t.MarshalJSON()
 	_, utcErr := t.UTC().MarshalJSON()
-	return ownErr == nil && utcErr == nil
+	return localErr == nil && utcErr == nil
 }
 
 // originalStart returns the start with which a user has created the consumer.
@@ -213,11 +223,11 @@ func (c *consumerConfig) originalStart() startPosition {
 // asUpdateOf returns c adjusted for use as an update of existing. It carries over the metadata that unibus added. If c
 // asks for the consumer's original start position, it also keeps the existing, possibly advanced, one.
 func (c consumerConfig) asUpdateOf(existing *consumerConfig) consumerConfig {
-	if c.hasStart(existing.originalStart()) {
+	if c.hasSameStart(existing.originalStart()) {
 		c.startPosition = existing.startPosition
 	}
 	for key, value := range existing.Metadata {
-		if strings.HasPrefix(key, ownMetadataPrefix) {
+		if strings.HasPrefix(key, unibusMetadataPrefix) {
 			c.Metadata = cloneWithEntry(c.Metadata, key, value)
 		}
 	}
@@ -238,9 +248,10 @@ func (info *consumerInfo) forClient() *consumerInfo {
 	if info == nil {
 		return nil
 	}
+
 	out := *info
 	for _, name := range []*string{&out.Name, &out.Config.Name, &out.Config.Durable} {
-		_, *name, _ = strings.Cut(*name, "~")
+		_, *name, _ = strings.Cut(*name, "~") // the server's name is "<owner>~<name>"
 	}
 	out.Config.startPosition = info.Config.originalStart()
 	out.Config.setFilters(info.Config.ownFilters(info.Name))
@@ -252,27 +263,30 @@ func (info *consumerInfo) forClient() *consumerInfo {
 // configForSuccessor returns the configuration for a consumer called name that resumes where this durable consumer
 // stopped. It is used after a user's key is rotated. Messages from the first unacknowledged one on are delivered again.
 func (info *consumerInfo) configForSuccessor(name consumerName) consumerConfig {
-	c := info.Config
-	c.Name = name.String()
-	c.Durable = name.String()
-	if owner := inboxOwner(c.DeliverSubject); owner != "" {
-		c.DeliverSubject = inboxPrefix + name.owner + strings.TrimPrefix(c.DeliverSubject, inboxPrefix+owner)
+	config := info.Config
+	config.Name = name.String()
+	config.Durable = name.String()
+	if owner := inboxOwner(config.DeliverSubject); owner != "" {
+		config.DeliverSubject = inboxPrefix + name.owner + strings.TrimPrefix(config.DeliverSubject, inboxPrefix+owner)
 	}
-	original, _ := json.Marshal(c.originalStart()) // it was decoded from JSON
-	c.Metadata = cloneWithEntry(c.Metadata, startMetadata, string(original))
-	maps.DeleteFunc(c.Metadata, func(key, _ string) bool { return strings.HasPrefix(key, "_nats.") })
+
+	original, _ := json.Marshal(config.originalStart()) // it was decoded from JSON
+	config.Metadata = cloneWithEntry(config.Metadata, startMetadata, string(original))
+	maps.DeleteFunc(config.Metadata, func(key, _ string) bool { return strings.HasPrefix(key, "_nats.") })
+
+	// Resume after the last message up to which everything is acknowledged.
 	resumeAfter := info.AckFloor.Stream
 	if info.NumAckPending == 0 {
 		resumeAfter = info.Delivered.Stream
 	}
 	switch {
-	case c.DeliverPolicy == "last_per_subject" && info.AckFloor.Consumer == 0:
+	case config.DeliverPolicy == "last_per_subject" && info.AckFloor.Consumer == 0: // nothing is acknowledged yet, so keep the start position
 	case resumeAfter > 0:
-		c.startPosition = startPosition{DeliverPolicy: "by_start_sequence", OptStartSeq: resumeAfter + 1}
-	case c.DeliverPolicy == "new": // nothing is acknowledged yet, and "new" would skip what has come since
-		c.startPosition = startPosition{DeliverPolicy: "by_start_time", OptStartTime: &info.Created}
-	case c.DeliverPolicy == "last": // the server does not say which message was the last one then
-		c.startPosition = startPosition{DeliverPolicy: "all"}
+		config.startPosition = startPosition{DeliverPolicy: "by_start_sequence", OptStartSeq: resumeAfter + 1}
+	case config.DeliverPolicy == "new": // nothing is acknowledged yet, and "new" would skip what has come since
+		config.startPosition = startPosition{DeliverPolicy: "by_start_time", OptStartTime: &info.Created}
+	case config.DeliverPolicy == "last": // the server does not say which message was the last one then
+		config.startPosition = startPosition{DeliverPolicy: "all"}
 	}
-	return c
+	return config
 }

@@ -81,13 +81,13 @@ func TestConfigForSuccessor(t *testing.T) {
 			AckFloor: sequenceInfo{Consumer: tt.floor, Stream: tt.floor}, Delivered: sequenceInfo{Stream: tt.delivered},
 		}
 		moved := consumerInfo{Config: info.configForSuccessor(consumerName{"V", "x"})}
-		if c := moved.Config; !c.hasStart(tt.want) || c.Durable != "V~x" || c.DeliverSubject != "_INBOX_V.a" {
+		if c := moved.Config; !c.hasSameStart(tt.want) || c.Durable != "V~x" || c.DeliverSubject != "_INBOX_V.a" {
 			t.Errorf("%+v: %+v", tt, c)
 		}
 		if shown := moved.forClient().Config; shown.startPosition != original || shown.Durable != "x" || len(shown.Metadata) > 0 {
 			t.Errorf("%+v is shown as %+v", tt, shown)
 		}
-		if update := (consumerConfig{startPosition: original}).asUpdateOf(&moved.Config); !update.hasStart(tt.want) {
+		if update := (consumerConfig{startPosition: original}).asUpdateOf(&moved.Config); !update.hasSameStart(tt.want) {
 			t.Errorf("%+v is updated to %+v", tt, update)
 		}
 	}

@@ -57,14 +57,15 @@ type sentCreation struct {
 // mayAppear reports whether the consumer may still be created.
 func (c unlistedConsumer) mayAppear() bool { return len(c.unanswered) > 0 }
 
-// at returns c without the creations that can no longer take effect. Each creation has its own deadline, so that a
+// asOf returns c without the creations that can no longer take effect. Each creation has its own deadline, so that a
 // later request does not prolong an earlier one.
-func (c unlistedConsumer) at(now time.Time) unlistedConsumer {
+func (c unlistedConsumer) asOf(now time.Time) unlistedConsumer {
 	c.unanswered = slices.DeleteFunc(slices.Clone(c.unanswered), func(s sentCreation) bool { return now.After(s.until) })
 	return c
 }
 
-// lockOwner serializes the creations of one owner in a room. Otherwise parallel requests would all pass the quota.
+// lockOwner takes a lock that serializes the consumer creations of one owner in a room. Otherwise parallel requests
+// would all pass the quota check. It returns errRateLimit if ctx is canceled while it waits.
 func (t *creationTracker) lockOwner(ctx context.Context, room bus.RoomID, owner string) (unlock func(), err error) {
 	key := roomOwner{room, owner}
 	for {
@@ -82,6 +83,7 @@ func (t *creationTracker) lockOwner(ctx context.Context, room bus.RoomID, owner 
 			}, nil
 		}
 		t.mu.Unlock()
+
 		select {
 		case <-released:
 		case <-ctx.Done():
@@ -94,25 +96,25 @@ func (t *creationTracker) lockOwner(ctx context.Context, room bus.RoomID, owner 
 type creationOutcome int
 
 const (
-	notSent    creationOutcome = iota // the gateway itself refused the request
+	notSent    creationOutcome = iota // the gateway itself rejected the request
 	answered                          // the consumer may exist, although the server does not list it yet
 	unanswered                        // the consumer may still appear later
 )
 
 // outcomeOf returns the outcome of a CREATE request that ended with err.
 func outcomeOf(err error) creationOutcome {
-	switch _, isRefused := errors.AsType[*jsapi.Error](err); {
+	switch _, isRejected := errors.AsType[*jsapi.Error](err); {
 	case errors.Is(err, errUnencodable):
 		return notSent
-	case err != nil && !isRefused:
+	case err != nil && !isRejected:
 		return unanswered
 	}
 	return answered
 }
 
 // begin registers that this node is creating a consumer, and returns the other consumers that it is creating in the
-// room. The caller must call finish afterwards. A name that was never sent is not remembered, or a member could slow down
-// their own removal with thousands of refused requests.
+// room. The caller must call finish afterwards, which remembers for listingDelay that the consumer may exist although
+// the server doesn't list it.
 func (t *creationTracker) begin(room bus.RoomID, name consumerName) (others []consumerName, finish func(time.Time, sentCreation)) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -121,8 +123,10 @@ func (t *creationTracker) begin(room bus.RoomID, name consumerName) (others []co
 			others = append(others, other.name)
 		}
 	}
-	c := &pendingCreation{room, name, make(chan struct{})}
-	setEntry(&t.inFlight, c, struct{}{})
+
+	creation := &pendingCreation{room, name, make(chan struct{})}
+	setEntry(&t.inFlight, creation, struct{}{})
+
 	return others, func(now time.Time, sent sentCreation) {
 		sent.until = now.Add(listingDelay)
 		switch sent.outcome {
@@ -131,11 +135,13 @@ func (t *creationTracker) begin(room bus.RoomID, name consumerName) (others []co
 		case unanswered:
 			t.remember(room, name, now, unlistedConsumer{sent.until, []sentCreation{sent}})
 		case notSent:
+			// Remember nothing, or a member could slow down their own removal with thousands of rejected requests.
 		}
+
 		t.mu.Lock()
 		defer t.mu.Unlock()
-		delete(t.inFlight, c)
-		close(c.done)
+		delete(t.inFlight, creation)
+		close(creation.done)
 	}
 }
 
@@ -145,7 +151,9 @@ func (t *creationTracker) remember(room bus.RoomID, name consumerName, now time.
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	names := t.unlisted[room]
-	c.unanswered = append(names[name].at(now).unanswered, c.unanswered...)
+
+	// Keep the earlier requests that may still take effect.
+	c.unanswered = append(names[name].asOf(now).unanswered, c.unanswered...)
 	setEntry(&names, name, c)
 	setEntry(&t.unlisted, room, names)
 }
@@ -178,6 +186,7 @@ func (t *creationTracker) await(ctx context.Context, room bus.RoomID, now time.T
 		}
 	}
 	t.mu.Unlock()
+
 	for _, done := range pending {
 		select {
 		case <-done:
@@ -185,12 +194,13 @@ func (t *creationTracker) await(ctx context.Context, room bus.RoomID, now time.T
 			return nil, ctx.Err()
 		}
 	}
+
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	unlisted := map[consumerName]unlistedConsumer{}
 	for name, c := range t.unlisted[room] {
 		if !now.After(c.until) {
-			unlisted[name] = c.at(now)
+			unlisted[name] = c.asOf(now)
 		}
 	}
 	return unlisted, nil

@@ -16,19 +16,20 @@ const expiryMargin = 2 * time.Second
 
 // requirement describes the permission that a request requires of its caller.
 type requirement struct {
-	room    bus.RoomID // empty: the caller only has to be admitted
+	room    bus.RoomID // empty: the caller only has to be a valid user
 	role    bus.RoomRole
 	durable bool // the room must have a stream
-	// obeysTopics says that the caller of decide applies the grant's topic permissions. Otherwise a limited member is refused.
-	obeysTopics bool
+	// appliesTopics says that the caller of decide enforces the grant's topic permissions. Otherwise a member who is
+	// limited to some topics is rejected.
+	appliesTopics bool
 }
 
 // requirement returns the permission that the call requires. Every member may read, using their own consumers. A shared
 // consumer delivers each message to only one caller, so only writers may pull from it and only owners may configure it.
 func (c *apiCall) requirement() requirement {
-	r := requirement{room: c.room, role: bus.Reader, durable: true, obeysTopics: true}
+	r := requirement{room: c.room, role: bus.Reader, durable: true, appliesTopics: true}
 	if isSharedName(c.consumer) {
-		r.obeysTopics = false // its filters and its jobs belong to the whole room
+		r.appliesTopics = false // its filters and its jobs belong to the whole room
 		switch c.op {
 		case opPull:
 			r.role = bus.Writer
@@ -39,28 +40,29 @@ func (c *apiCall) requirement() requirement {
 	return r
 }
 
-// decide checks whether a caller with access a meets need, and returns the caller's grant for the room. Every gateway
-// request is authorized here. a must be the access as of expiryMargin after now, or nil if the caller has none. It is a
-// pure function.
-func decide(a *access.Access, now time.Time, need requirement) (access.Grant, error) {
-	if a == nil || !a.Gateway {
+// decide checks whether a caller meets need, and returns the caller's grant for the room. Every gateway request is
+// authorized here. userAccess must be the caller's access as of expiryMargin after now, or nil if they have none. It is
+// a pure function.
+func decide(userAccess *access.Access, now time.Time, need requirement) (access.Grant, error) {
+	if userAccess == nil || !userAccess.Gateway {
 		return access.Grant{}, errNoStream
 	}
-	if admitted, _ := a.Admitted(now); !admitted {
+	if admitted, _ := userAccess.Admitted(now); !admitted {
 		return access.Grant{}, errNoStream
 	}
 	if need.room == "" {
 		return access.Grant{}, nil
 	}
-	grant := findGrant(a, need.room)
+
+	grant := findGrant(userAccess, need.room)
 	switch {
-	case grant.Role.Rank() == 0:
+	case grant.Role.Rank() == 0: // not a member, which must look the same as a missing room
 		return access.Grant{}, errNoStream
 	case grant.Encrypted:
 		return grant, errEncrypted
 	case need.durable && !grant.Durable:
 		return grant, errNotDurable
-	case grant.Topics != nil && !need.obeysTopics:
+	case grant.Topics != nil && !need.appliesTopics:
 		return grant, errLimited
 	case grant.Role.Rank() >= need.role.Rank():
 		return grant, nil
@@ -82,35 +84,36 @@ func findGrant(a *access.Access, room bus.RoomID) access.Grant {
 // because the data may then be stale. It does not delay concurrent changes to the user; callers that need that must
 // call View.Hold.
 func (g *Gateway) check(user bus.UserKey, need requirement) (access.Grant, error) {
-	until, _ := g.cfg.View.Lease()
+	// Read the lease before the decision and check it afterwards, so that it covers the whole decision.
+	leaseExpiry, _ := g.cfg.View.Lease()
 	now := g.cfg.Now()
 	grant, err := decide(g.accessOf(user, now), now, need)
-	if !g.cfg.View.IsLeaseValid(until) {
+	if !g.cfg.View.IsLeaseValid(leaseExpiry) {
 		return access.Grant{}, errNoLease
 	}
 	return grant, err
 }
 
 // checkCall authorizes a JetStream call, including the subjects that it names.
-func (g *Gateway) checkCall(user bus.UserKey, c *apiCall) error {
-	grant, err := g.check(user, c.requirement())
+func (g *Gateway) checkCall(user bus.UserKey, call *apiCall) error {
+	grant, err := g.check(user, call.requirement())
 	if err != nil {
 		return err
 	}
-	return decideTopics(grant, c)
+	return decideTopics(grant, call)
 }
 
 // authorize checks that user has at least the given role in room. Unlike a JetStream call, it does not require the room
 // to be durable. The caller must apply the topic permissions of the grant.
 func (g *Gateway) authorize(user bus.UserKey, room bus.RoomID, role bus.RoomRole) (access.Grant, error) {
-	return g.check(user, requirement{room: room, role: role, obeysTopics: true})
+	return g.check(user, requirement{room: room, role: role, appliesTopics: true})
 }
 
 // grantOf returns a user's grant for a room, whose Role is empty if the user has no access. It does not check the
 // View's lease, so the result may be stale.
 func (g *Gateway) grantOf(user bus.UserKey, room bus.RoomID) access.Grant {
 	now := g.cfg.Now()
-	grant, _ := decide(g.accessOf(user, now), now, requirement{room: room, obeysTopics: true})
+	grant, _ := decide(g.accessOf(user, now), now, requirement{room: room, appliesTopics: true})
 	return grant
 }
 

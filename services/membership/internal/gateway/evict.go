@@ -7,8 +7,9 @@ import (
 	"unibus.internal/bus/sys"
 )
 
-// This file closes the connection of a gateway that hangs. Until its server notices that, which takes a minute, it
-// would stay in the queue group, and swallow its share of the requests that the others have taken over.
+// This file closes the connection of a gateway that hangs. Its server takes a minute to notice the hang. Until then,
+// the gateway would stay in the queue group, and swallow its share of the requests that the other gateways have taken
+// over.
 
 const (
 	// evictionDelay is how long after taking over from a silent gateway this one waits before disconnecting it. If this
@@ -19,17 +20,17 @@ const (
 	evictionTimeout  = 2 * time.Second
 )
 
-// evictions maps each node whose gateway has stopped sending heartbeats to the time of the next attempt to disconnect
+// evictionSchedule maps each node whose gateway has stopped sending heartbeats to the time of the next attempt to disconnect
 // that gateway.
-type evictions map[string]time.Time
+type evictionSchedule map[string]time.Time
 
 // due updates the schedule and returns the nodes whose silent gateways should be disconnected now. lastHeard holds each
-// node's last heartbeat. A zero time means that the gateway announced its absence; it is skipped, because it leaves the
-// queue group by itself.
-func (e evictions) due(hasLease bool, lastHeard map[string]time.Time, now time.Time) (nodes []string) {
-	for node, at := range lastHeard {
+// node's last heartbeat. Nothing is scheduled while this node has no lease (confirmed access data).
+func (e evictionSchedule) due(hasLease bool, lastHeard map[string]time.Time, now time.Time) (nodes []string) {
+	for node, heardAt := range lastHeard {
 		switch next, isScheduled := e[node]; {
-		case !hasLease || at.IsZero() || now.Sub(at) <= silenceTimeout:
+		// A zero time means that the gateway announced that it is away. It leaves the queue group by itself.
+		case !hasLease || heardAt.IsZero() || now.Sub(heardAt) <= silenceTimeout:
 			delete(e, node)
 		case !isScheduled:
 			e[node] = now.Add(evictionDelay)
@@ -46,11 +47,12 @@ func (e evictions) due(hasLease bool, lastHeard map[string]time.Time, now time.T
 func (g *Gateway) evict(ctx context.Context, node string) {
 	ctx, cancel := context.WithTimeout(ctx, evictionTimeout)
 	defer cancel()
-	control := g.cfg.View.Config().Conn
-	for _, list := range sys.List(ctx, control, []string{node}, g.nc.Opts.Nkey, g.cfg.Now).Whole {
-		for _, c := range list.Rows {
-			if list.Node == node && string(c.User) == g.nc.Opts.Nkey {
-				outcome := sys.Kick(ctx, control, list.Server, c.CID)
+
+	systemConn := g.cfg.View.Config().Conn
+	for _, list := range sys.List(ctx, systemConn, []string{node}, g.nc.Opts.Nkey, g.cfg.Now).Whole {
+		for _, conn := range list.Rows {
+			if list.Node == node && string(conn.User) == g.nc.Opts.Nkey {
+				outcome := sys.Kick(ctx, systemConn, list.Server, conn.CID)
 				g.cfg.Log.Warn("disconnecting the silent gateway of another node", "node", node, "outcome", outcome)
 			}
 		}

@@ -10,7 +10,7 @@ import (
 func TestOnlySilentGatewaysAreEvicted(t *testing.T) {
 	start := time.Unix(1000, 0)
 	for _, hasLease := range []bool{true, false} {
-		e, got := evictions{}, ""
+		e, got := evictionSchedule{}, ""
 		for s := range 10 {
 			now := start.Add(time.Duration(s) * time.Second)
 			late := start.Add(time.Duration(s/4*4) * time.Second)

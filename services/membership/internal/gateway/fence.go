@@ -17,8 +17,9 @@ import (
 	"unibus.internal/internal/jsapi"
 )
 
-// This file fences one room. Closing a user's connection is not enough for that: the user can connect again, and the
-// server would go on delivering into their inbox.
+// This file fences one room, that is, stops its consumers from delivering to users who have lost access. Closing a
+// user's connection is not enough, because the user can connect again, and the server would continue to deliver into
+// their inbox.
 
 const (
 	// fenceStepTimeout limits each JetStream request made while stopping a room's deliveries to removed users. A
@@ -46,33 +47,36 @@ const (
 	moveConsumer // to the key that has replaced its owner's
 )
 
-// judgeConsumer decides whether an existing consumer must be kept, deleted, or moved to its owner's new key. For a
-// move, heir is the consumer's new name. It is a pure function.
+// chooseFenceAction decides whether an existing consumer must be kept, deleted, or moved to its owner's new key. For a
+// move, successor is the consumer's new name. It is a pure function.
 //
 // A suspended or expired user keeps their consumers. Such a user has no connection in account BUS, so nothing reaches
 // them, and they continue from their position when their access is restored.
-func judgeConsumer(state access.State, room bus.RoomID, name consumerName) (action fenceAction, heir consumerName) {
+func chooseFenceAction(state access.State, room bus.RoomID, name consumerName) (action fenceAction, successor consumerName) {
 	record, _, known := state.Room(room)
 	if name.isShared() {
-		// A missing or unreadable record may be repaired, and until then nobody can pull.
+		// A shared consumer belongs to the room. Keep it if the room's record is missing or unreadable, because the
+		// record may be repaired, and until then nobody can pull.
 		if name.owner != string(room) || (known && record.Status != bus.RoomActive) {
-			return dropConsumer, heir
+			return dropConsumer, successor
 		}
-		return keepConsumer, heir
+		return keepConsumer, successor
 	}
+
 	owner, err := bus.ParseUserKey(name.owner)
 	if err != nil || record.Status != bus.RoomActive || record.Encrypted {
-		return dropConsumer, heir
+		return dropConsumer, successor
 	}
+
 	newest := state.NewestKey(owner)
 	user, _, known := state.User(newest)
 	switch {
 	case !known || user.Status == bus.Revoked || roleIn(state, room, newest) == "":
-		return dropConsumer, heir
+		return dropConsumer, successor
 	case newest != owner:
 		return moveConsumer, consumerName{newest.NKey(), name.name}
 	}
-	return keepConsumer, heir
+	return keepConsumer, successor
 }
 
 // roleIn returns a user's role in a room, or "".
@@ -83,11 +87,15 @@ func roleIn(state access.State, room bus.RoomID, user bus.UserKey) bus.RoomRole 
 	return ""
 }
 
-// fenceRoom deletes the consumers whose owner may no longer read the room. With endPulls it also ends the waiting pulls of
-// shared consumers, because the server cannot tell whose they are.
-func (g *Gateway) fenceRoom(ctx context.Context, room bus.RoomID, endPulls bool) error {
+// fenceRoom stops a room's consumers from delivering to users who have lost access. It deletes the consumers whose
+// owner may no longer read the room. If cancelPulls is set, it also cancels all pulls that are waiting at shared
+// consumers, because the server cannot tell whose they are.
+func (g *Gateway) fenceRoom(ctx context.Context, room bus.RoomID, cancelPulls bool) error {
+	// Wait until every pull that was authorized earlier has been published.
 	g.pullBarrier.Lock()
 	g.pullBarrier.Unlock() //nolint:staticcheck // a barrier: every pull that was decided on an earlier state is written now
+
+	// Collect the consumers, including new ones that the server may not list yet.
 	unlisted, err := g.creations.await(ctx, room, g.cfg.Now())
 	if err != nil {
 		return err
@@ -97,20 +105,23 @@ func (g *Gateway) fenceRoom(ctx context.Context, room bus.RoomID, endPulls bool)
 		return fmt.Errorf("list the consumers: %w", err)
 	}
 	names = union(names, slices.Collect(maps.Keys(unlisted)))
-	state, err := g.stateToJudge(ctx, room, names)
+
+	state, err := g.stateForFence(ctx, room, names)
 	if err != nil {
 		return err
 	}
 	names, isPostponed := g.withoutUnconfirmedExpiries(ctx, state, room, names)
+
 	var isLeaderSilent atomic.Bool
 	err = forEach(len(names), func(i int) error {
-		err := g.fenceConsumer(ctx, state, room, names[i], endPulls, unlisted[names[i]])
+		err := g.fenceConsumer(ctx, state, room, names[i], cancelPulls, unlisted[names[i]])
 		if errors.Is(err, errLeaderSilent) { // the other consumers must still be fenced
 			isLeaderSilent.Store(true)
 			return nil
 		}
 		return err
 	})
+
 	if err == nil && isPostponed {
 		return errClockUnconfirmed
 	}
@@ -126,37 +137,42 @@ func withStepTimeout[T any](ctx context.Context, step func(context.Context) (T, 
 	return step(ctx)
 }
 
-// stateToJudge returns the state to use for deciding which of the named consumers to keep. If any would be deleted or
-// moved, it first brings the View up to date. The View may lag, and another node may have created the consumer for a
-// new member.
-func (g *Gateway) stateToJudge(ctx context.Context, room bus.RoomID, names []consumerName) (access.State, error) {
+// stateForFence returns the access state from which to decide which of the named consumers to keep. If any would be
+// deleted or moved, it first brings the View up to date. The View may lag, and another node may have created the
+// consumer for a new member.
+func (g *Gateway) stateForFence(ctx context.Context, room bus.RoomID, names []consumerName) (access.State, error) {
 	state := g.stateAfterMargin()
 	needsAction := func(name consumerName) bool {
-		action, _ := judgeConsumer(state, room, name)
+		action, _ := chooseFenceAction(state, room, name)
 		return action != keepConsumer
 	}
 	if !slices.ContainsFunc(names, needsAction) {
 		return state, nil
 	}
+
 	return withStepTimeout(ctx, func(ctx context.Context) (access.State, error) {
 		err := g.cfg.View.Barrier(ctx)
 		return g.stateAfterMargin(), err
 	})
 }
 
+// fenceConsumer stops one consumer from delivering to users who have lost access. Depending on its owner's access in
+// state, it deletes the consumer, moves it to the owner's new key, or checks its topic filters. For a shared consumer,
+// it cancels the waiting pulls if cancelPulls is set. unlisted holds this node's unanswered requests to create the
+// consumer.
 func (g *Gateway) fenceConsumer(
-	ctx context.Context, state access.State, room bus.RoomID, name consumerName, endPulls bool, unlisted unlistedConsumer,
+	ctx context.Context, state access.State, room bus.RoomID, name consumerName, cancelPulls bool, unlisted unlistedConsumer,
 ) error {
-	switch action, heir := judgeConsumer(state, room, name); {
+	switch action, successor := chooseFenceAction(state, room, name); {
 	case action == dropConsumer:
 		return g.dropConsumer(ctx, room, name, unlisted.mayAppear())
 	case action == moveConsumer:
 		// The old key cannot connect, so a failure here does not fail the fence. The next sweep tries again.
-		if err := g.moveConsumer(ctx, room, name, heir); err != nil {
+		if err := g.moveConsumer(ctx, room, name, successor); err != nil {
 			g.cfg.Log.Warn("a consumer was not moved to its owner's new key", "room", room, "consumer", name, "err", err)
 		}
-	case endPulls && name.isShared():
-		return g.endPulls(ctx, room, name)
+	case cancelPulls && name.isShared():
+		return g.cancelPulls(ctx, room, name)
 	case !name.isShared():
 		return g.fenceTopics(ctx, state, room, name, mayAppearTooWide(state, room, name, unlisted))
 	}
@@ -165,10 +181,15 @@ func (g *Gateway) fenceConsumer(
 
 // dropConsumer deletes a consumer, and waits until its leader has stopped. The response to the deletion does not prove
 // that, because all nodes delete it at the same time and only one gets the leader's response.
+//
+// mayAppear says that an unanswered request may still create the consumer. If it isn't found then, the result is
+// errConsumerMayAppear.
 func (g *Gateway) dropConsumer(ctx context.Context, room bus.RoomID, name consumerName, mayAppear bool) error {
 	if !mayAppear {
+		// Keep checking this consumer until it is seen to stop, although the server will no longer list it.
 		g.creations.remember(room, name, g.cfg.Now(), unlistedConsumer{until: g.cfg.Now().Add(lingerTimeout)})
 	}
+
 	_, err := withStepTimeout(ctx, func(ctx context.Context) (any, error) {
 		return nil, g.callConsumer(ctx, "DELETE", room, name, nil, nil)
 	})
@@ -183,7 +204,8 @@ func (g *Gateway) dropConsumer(ctx context.Context, room bus.RoomID, name consum
 	return g.awaitStopped(ctx, room, name)
 }
 
-// awaitStopped waits until a deleted consumer has no leader any more.
+// awaitStopped waits until a deleted consumer has no leader any more, and then stops tracking it. It returns an error
+// if the leader is still running after fenceStepTimeout.
 func (g *Gateway) awaitStopped(ctx context.Context, room bus.RoomID, name consumerName) error {
 	for deadline := g.cfg.Now().Add(fenceStepTimeout); ; {
 		hasLeader, err := g.probeLeader(ctx, room, name)
@@ -222,29 +244,32 @@ func (g *Gateway) probeLeader(ctx context.Context, room bus.RoomID, name consume
 	return false, errLeaderSilent
 }
 
-// endPulls cancels the pull requests currently waiting at a shared consumer, by forcing a leader election. Waiting
+// cancelPulls cancels the pull requests currently waiting at a shared consumer, by forcing a leader election. Waiting
 // pulls exist only in the leader's memory. Workers are notified of the new leader and pull again.
-func (g *Gateway) endPulls(ctx context.Context, room bus.RoomID, name consumerName) error {
+func (g *Gateway) cancelPulls(ctx context.Context, room bus.RoomID, name consumerName) error {
 	if hasLeader, err := g.probeLeader(ctx, room, name); !hasLeader {
 		return err
 	}
-	var first leaderTerm
+
+	// Ask the leader to step down until no pulls are waiting or a new leader has been elected.
+	var initialTerm leaderTerm
 	deadline := g.cfg.Now().Add(2 * fenceStepTimeout)
 	for timeout := electionPollTimeout; g.cfg.Now().Before(deadline); timeout += electionPollTimeout {
 		stepCtx, cancel := context.WithTimeout(ctx, timeout)
 		info, err := g.consumerInfo(stepCtx, room, name)
-		hasEnded := isGone(err)
+		arePullsGone := isGone(err)
 		if err == nil && info.leadership() != (leaderTerm{}) {
-			if first == (leaderTerm{}) {
-				first = info.leadership()
+			if initialTerm == (leaderTerm{}) {
+				initialTerm = info.leadership()
 			}
-			hasEnded = info.NumWaiting == 0 || info.leadership() != first
-			if !hasEnded {
+			arePullsGone = info.NumWaiting == 0 || info.leadership() != initialTerm
+			if !arePullsGone {
 				_ = g.callConsumer(stepCtx, "LEADER.STEPDOWN", room, name, nil, nil) // the next round shows the result
 			}
 		}
 		cancel()
-		if hasEnded {
+
+		if arePullsGone {
 			return nil
 		}
 		if err := stream.Pause(ctx, 2*pollInterval); err != nil {
@@ -255,9 +280,9 @@ func (g *Gateway) endPulls(ctx context.Context, room bus.RoomID, name consumerNa
 }
 
 // moveConsumer transfers a consumer to its owner's new key after a key rotation. A durable consumer is recreated under
-// the name heir and the old one is deleted; an ephemeral one is only deleted. All nodes may do this concurrently,
+// the name successor and the old one is deleted; an ephemeral one is only deleted. All nodes may do this concurrently,
 // because they create the same consumer.
-func (g *Gateway) moveConsumer(ctx context.Context, room bus.RoomID, old, heir consumerName) error {
+func (g *Gateway) moveConsumer(ctx context.Context, room bus.RoomID, old, successor consumerName) error {
 	info, err := g.consumerInfo(ctx, room, old)
 	if isGone(err) {
 		return nil
@@ -265,14 +290,16 @@ func (g *Gateway) moveConsumer(ctx context.Context, room bus.RoomID, old, heir c
 	if err != nil {
 		return err
 	}
+
 	if info.Config.Durable != "" {
-		if err := g.createSuccessor(ctx, room, info, heir); err != nil {
+		if err := g.createSuccessor(ctx, room, info, successor); err != nil {
 			return err
 		}
 	}
+
 	err = g.callConsumer(ctx, "DELETE", room, old, nil, nil)
 	if err == nil && info.Config.Durable != "" {
-		g.auditCleanup(actionMove, room, heir)
+		g.auditCleanup(actionMove, room, successor)
 	}
 	if isGone(err) {
 		return nil
@@ -280,19 +307,24 @@ func (g *Gateway) moveConsumer(ctx context.Context, room bus.RoomID, old, heir c
 	return err
 }
 
-func (g *Gateway) createSuccessor(ctx context.Context, room bus.RoomID, info *consumerInfo, heir consumerName) error {
-	_, finish := g.creations.begin(room, heir) // as in createConsumer
+// createSuccessor recreates the durable consumer info under the name successor, for its owner's new key, at the same
+// position. It does nothing if the successor already exists, or if the owner may no longer read the consumer's topics.
+func (g *Gateway) createSuccessor(ctx context.Context, room bus.RoomID, info *consumerInfo, successor consumerName) error {
+	// Register the creation before authorizing it, so that a concurrent check for lost access finds the new consumer.
+	_, finish := g.creations.begin(room, successor)
 	var sent sentCreation
 	defer func() { finish(g.cfg.Now(), sent) }()
-	until, _ := g.cfg.View.Lease()
-	if action, _ := judgeConsumer(g.stateAfterMargin(), room, heir); action != keepConsumer || !g.cfg.View.IsLeaseValid(until) {
+
+	leaseExpiry, _ := g.cfg.View.Lease()
+	if action, _ := chooseFenceAction(g.stateAfterMargin(), room, successor); action != keepConsumer || !g.cfg.View.IsLeaseValid(leaseExpiry) {
 		return errNoLease
 	}
-	if !mayKeepFilters(g.stateAfterMargin(), room, heir, &info.Config) {
+	if !mayKeepFilters(g.stateAfterMargin(), room, successor, &info.Config) {
 		return nil
 	}
-	request := createRequest{Stream: bus.RoomStream(room), Config: info.configForSuccessor(heir), Action: "create"}
-	err := g.callConsumer(ctx, "CREATE", room, heir, request, nil)
+
+	request := createRequest{Stream: bus.RoomStream(room), Config: info.configForSuccessor(successor), Action: "create"}
+	err := g.callConsumer(ctx, "CREATE", room, successor, request, nil)
 	sent = sentCreation{outcome: outcomeOf(err), config: &request.Config}
 	if jsapi.HasErrCode(err, jsapi.CodeConsumerExists) {
 		return nil

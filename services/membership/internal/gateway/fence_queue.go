@@ -12,7 +12,8 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// This file runs the fences that are due, and knows in which rooms the recorder has to wait for one.
+// This file runs the queued fences, which stop a room's deliveries to users who have lost access. It also tracks the
+// rooms in which the recorder must wait for a fence.
 
 const (
 	maxParallelFences = 16
@@ -23,8 +24,8 @@ const (
 // fenceRequest is a request to fence a room, that is, to stop its deliveries to users who have lost access. Only a
 // fence that starts after the request was made satisfies it.
 type fenceRequest struct {
-	endPulls bool
-	blockAt  time.Time // from then on the recorder stores nothing in the room until the fence is done; zero: never
+	cancelPulls bool      // also cancel the pulls that are waiting at shared consumers
+	blockAt     time.Time // from then on the recorder stores nothing in the room until the fence is done; zero: never
 	// isLate means that the user's removal may already have been confirmed. The recorder then stays blocked from
 	// storing in the room even if the fence fails because a consumer's leader does not respond.
 	isLate bool
@@ -39,10 +40,10 @@ type fenceQueue struct {
 	mu      sync.Mutex
 	pending map[bus.RoomID][]fenceRequest
 	running map[bus.RoomID]bool
-	// isCurrent is set once every room has been queued for fencing since the View last acquired its lease.
-	isCurrent bool
-	previous  *access.State  // the state at the last change; only HandleChange uses it
-	repeats   repeatDetector // only HandleChange uses it
+	// allRoomsQueued is set once every room has been queued for fencing since the View last acquired its lease.
+	allRoomsQueued bool
+	previousState  *access.State  // the state at the last change; only HandleChange uses it
+	repeats        repeatDetector // only HandleChange uses it
 }
 
 func newFenceQueue() fenceQueue {
@@ -71,15 +72,17 @@ func notify(ch chan struct{}) {
 	}
 }
 
-func isBlocked(requests []fenceRequest, now time.Time) bool {
+// blocksRecorder reports whether any of the requests forbids storing messages in its room at this time.
+func blocksRecorder(requests []fenceRequest, now time.Time) bool {
 	return slices.ContainsFunc(requests, func(r fenceRequest) bool { return !r.blockAt.IsZero() && !now.Before(r.blockAt) })
 }
 
+// countBlocked returns the number of rooms in which storing messages is paused until a fence has finished.
 func (q *fenceQueue) countBlocked(now time.Time) (rooms int) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	for _, requests := range q.pending {
-		if isBlocked(requests, now) {
+		if blocksRecorder(requests, now) {
 			rooms++
 		}
 	}
@@ -95,38 +98,41 @@ func (g *Gateway) IsFenced(room bus.RoomID) bool {
 	defer q.mu.Unlock()
 	g.requestAllFencesLocked()
 	requests := q.pending[room]
-	return q.isCurrent && (len(requests) == 0 || !isBlocked(requests, g.cfg.Now()))
+	return q.allRoomsQueued && (len(requests) == 0 || !blocksRecorder(requests, g.cfg.Now()))
 }
 
 // requestAllFencesLocked queues a check of every room's consumers, once each time the View acquires its lease. While
 // this node had no lease, removals were confirmed without it, and possibly without any gateway stopping the deliveries.
 // The caller must hold g.fences.mu.
 func (g *Gateway) requestAllFencesLocked() {
-	if g.fences.isCurrent {
+	if g.fences.allRoomsQueued {
 		return
 	}
 	if _, held := g.cfg.View.Lease(); !held {
 		return
 	}
-	g.fences.isCurrent = true
+
+	g.fences.allRoomsQueued = true
 	state := g.cfg.View.State()
-	if state.Level < stream.Level8 { // there are no consumers yet
+	if state.Level < stream.Level8 { // consumers don't exist before storage format level 8
 		return
 	}
+
 	for _, room := range state.DurableRooms() {
 		if room.Status == bus.RoomActive && !room.Encrypted {
-			g.fences.addLocked(room.ID, fenceRequest{endPulls: true, blockAt: state.Now, isLate: true})
+			g.fences.addLocked(room.ID, fenceRequest{cancelPulls: true, blockAt: state.Now, isLate: true})
 		}
 	}
 }
 
-// runFences processes the queue of requests to stop deliveries to removed users, until ctx ends. It starts one worker
-// for each room that has requests.
+// runFences processes the queue of requests to stop deliveries to removed users, until ctx is canceled. It starts one
+// worker for each room that has requests.
 func (g *Gateway) runFences(ctx context.Context) {
 	q := &g.fences
 	slots := make(chan struct{}, maxParallelFences)
 	var workers sync.WaitGroup
 	defer workers.Wait()
+
 	for {
 		q.mu.Lock()
 		g.requestAllFencesLocked()
@@ -137,6 +143,7 @@ func (g *Gateway) runFences(ctx context.Context) {
 			}
 		}
 		q.mu.Unlock()
+
 		select {
 		case <-ctx.Done():
 			return
@@ -145,8 +152,8 @@ func (g *Gateway) runFences(ctx context.Context) {
 	}
 }
 
-// fenceUntilDone calls fenceRoom for a room, backing off after failures, until the room has no queued requests left.
-// slots limits how many rooms are processed concurrently.
+// fenceUntilDone stops a room's deliveries to users who have lost access (fences it), and repeats that until the room
+// has no queued requests left. It backs off after failures. slots limits how many rooms are processed concurrently.
 func (g *Gateway) fenceUntilDone(ctx context.Context, room bus.RoomID, slots chan struct{}) {
 	q := &g.fences
 	for backoff := minFenceBackoff; ; {
@@ -155,18 +162,21 @@ func (g *Gateway) fenceUntilDone(ctx context.Context, room bus.RoomID, slots cha
 		case <-ctx.Done():
 			return
 		}
+
+		// One pass serves all the requests that were queued before it began.
 		q.mu.Lock()
 		requests := slices.Clone(q.pending[room])
 		q.mu.Unlock()
-		endPulls := slices.ContainsFunc(requests, func(r fenceRequest) bool { return r.endPulls })
-		err := g.fenceRoom(ctx, room, endPulls)
+		cancelPulls := slices.ContainsFunc(requests, func(r fenceRequest) bool { return r.cancelPulls })
+		err := g.fenceRoom(ctx, room, cancelPulls)
 		<-slots
 		if ctx.Err() != nil {
 			return
 		}
+
 		isIdle := q.finish(room, requests, err)
-		if err == nil && isBlocked(requests, g.cfg.Now()) {
-			g.cfg.OnFenced()
+		if err == nil && blocksRecorder(requests, g.cfg.Now()) {
+			g.cfg.OnFenced() // the recorder can store messages again
 		}
 		if isIdle {
 			return
@@ -175,8 +185,9 @@ func (g *Gateway) fenceUntilDone(ctx context.Context, room bus.RoomID, slots cha
 			backoff = minFenceBackoff
 			continue
 		}
+
 		g.metrics.fenceFailures.Inc()
-		if backoff == minFenceBackoff {
+		if backoff == minFenceBackoff { // log only the first failure
 			g.cfg.Log.Warn("a room is not fenced yet", "room", room, "err", err)
 		}
 		if stream.Pause(ctx, backoff) != nil {
@@ -186,28 +197,33 @@ func (g *Gateway) fenceUntilDone(ctx context.Context, room bus.RoomID, slots cha
 	}
 }
 
-// finish sends err, the result of one fenceRoom call, to the requests that the call covered, and removes them from the
-// queue. It reports whether the room has no requests left. After errLeaderSilent it queues a retry. After any other
-// error it leaves the requests queued and sends nothing.
+// finish reports err, the result of one attempt to fence a room, to the requests that the attempt covered, and removes
+// them from the queue. It returns true if the room has no requests left.
+//
+// If a consumer's leader didn't respond (errLeaderSilent), it also queues a retry. After any other error it leaves the
+// requests queued and reports nothing.
 func (q *fenceQueue) finish(room bus.RoomID, requests []fenceRequest, err error) (isIdle bool) {
 	if err != nil && !errors.Is(err, errLeaderSilent) {
 		return false
 	}
+
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	var retry fenceRequest // for the moment at which the silent server responds again
+	var retry fenceRequest // combines the requests, in case a retry is needed
 	for _, r := range requests {
 		r.done <- err
-		retry.endPulls = retry.endPulls || r.endPulls
-		if r.isLate {
+		retry.cancelPulls = retry.cancelPulls || r.cancelPulls
+		if r.isLate { // the recorder must stay blocked during the retry
 			retry.blockAt = r.blockAt
 			retry.isLate = true
 		}
 	}
+
 	q.pending[room] = q.pending[room][len(requests):]
 	if err != nil {
 		q.addLocked(room, retry)
 	}
+
 	if len(q.pending[room]) > 0 {
 		return false
 	}

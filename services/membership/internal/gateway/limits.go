@@ -15,7 +15,7 @@ type rateLimits struct {
 	calls     *limiter // every other API request
 	creations *limiter // new consumers; each is a write of the whole cluster
 	changes   *limiter // changes of durable consumers; each is an entry of the audit log
-	denials   *limiter // refusals that the audit log gets
+	denials   *limiter // rejections that are written to the audit log
 }
 
 func newRateLimits() rateLimits {
@@ -97,7 +97,7 @@ func (s *callSlots) release(user bus.UserKey) {
 	s.running.Done()
 }
 
-// wait refuses further requests, and waits for those in flight.
+// wait rejects further requests, and waits for those in flight.
 func (s *callSlots) wait() {
 	s.mu.Lock()
 	s.closed = true

@@ -16,38 +16,40 @@ const (
 	infosPerPage = 256
 )
 
-// listPage builds the JetStream list response for the page of all that c requests, with the items under the JSON key
-// field. describe converts one item, and returns nil for an item that no longer exists.
-func listPage[T any](c *apiCall, field string, all []T, describe func(T) (any, error)) (any, error) {
+// listPage builds a JetStream list response with the page of all that the call requests, under the JSON key field.
+// describe converts one item, and returns nil for an item that no longer exists.
+func listPage[T any](call *apiCall, field string, all []T, describe func(T) (any, error)) (any, error) {
 	limit := infosPerPage
-	if c.op == opStreamNames || c.op == opConsumerNames {
+	if call.op == opStreamNames || call.op == opConsumerNames {
 		limit = namesPerPage
 	}
-	offset := min(max(c.list.Offset, 0), len(all))
+	offset := min(max(call.list.Offset, 0), len(all))
 	page := all[offset:min(offset+limit, len(all))]
+
 	items := make([]any, len(page))
 	err := forEach(len(page), func(i int) (err error) {
 		items[i], err = describe(page[i])
 		return err
 	})
 	items = slices.DeleteFunc(items, func(item any) bool { return item == nil })
-	// Clients request pages until they have as many items as the total says.
+	// Leave vanished items out of the total, because clients request pages until they have that many items.
 	total := len(all) - (len(page) - len(items))
-	return map[string]any{"type": responseType(c.op.String()), "total": total, "offset": offset, "limit": limit, field: items}, err
+	return map[string]any{"type": responseType(call.op.String()), "total": total, "offset": offset, "limit": limit, field: items}, err
 }
 
-// listStreams lists the streams of the caller's rooms.
-func (g *Gateway) listStreams(ctx context.Context, user bus.UserKey, c *apiCall) (any, error) {
+// listStreams responds to STREAM.NAMES or STREAM.LIST with the streams of the rooms that user may read.
+func (g *Gateway) listStreams(ctx context.Context, user bus.UserKey, call *apiCall) (any, error) {
 	rooms := slices.DeleteFunc(roomsWithStreams(g.accessOf(user, g.cfg.Now())), func(room bus.RoomID) bool {
-		return c.list.Subject != "" && !overlapsRoom(c.list.Subject, room)
+		return call.list.Subject != "" && !overlapsRoom(call.list.Subject, room)
 	})
-	return listPage(c, "streams", rooms, func(room bus.RoomID) (any, error) {
-		if c.op == opStreamNames {
+
+	return listPage(call, "streams", rooms, func(room bus.RoomID) (any, error) {
+		if call.op == opStreamNames {
 			return bus.RoomStream(room), nil
 		}
 		info, err := g.streamInfo(ctx, room, streamInfoRequest{})
 		if isGone(err) || g.grantOf(user, room).Role == "" { // the caller may have been removed meanwhile
-			return nil, nil // see listPage
+			return nil, nil // omit it from the list
 		}
 		return info, err
 	})
@@ -71,26 +73,30 @@ func overlapsRoom(subject string, room bus.RoomID) bool {
 	return wildcard.Overlaps(subject, bus.StoreSubscribe(room))
 }
 
-// listConsumers lists the caller's own consumers, and the shared ones unless the caller is limited to some topics.
-func (g *Gateway) listConsumers(ctx context.Context, user bus.UserKey, c *apiCall) (any, error) {
-	names, err := g.consumerNames(ctx, c.room)
+// listConsumers responds to CONSUMER.NAMES or CONSUMER.LIST. It lists user's own consumers, and the room's shared ones
+// unless user is limited to some topics.
+func (g *Gateway) listConsumers(ctx context.Context, user bus.UserKey, call *apiCall) (any, error) {
+	names, err := g.consumerNames(ctx, call.room)
 	if err != nil {
 		return nil, err
 	}
+
+	// Leave out other users' consumers.
 	nkey := user.NKey()
-	names = slices.DeleteFunc(names, func(n consumerName) bool { return n != resolveConsumer(nkey, c.room, n.name) })
-	if g.grantOf(user, c.room).Topics != nil {
+	names = slices.DeleteFunc(names, func(n consumerName) bool { return n != resolveConsumer(nkey, call.room, n.name) })
+	if g.grantOf(user, call.room).Topics != nil {
 		names = slices.DeleteFunc(names, consumerName.isShared)
 	}
-	c.listsShared = slices.ContainsFunc(names, consumerName.isShared)
+	call.listsShared = slices.ContainsFunc(names, consumerName.isShared)
+
 	slices.SortFunc(names, func(a, b consumerName) int { return strings.Compare(a.name, b.name) })
-	return listPage(c, "consumers", names, func(n consumerName) (any, error) {
-		if c.op == opConsumerNames {
+	return listPage(call, "consumers", names, func(n consumerName) (any, error) {
+		if call.op == opConsumerNames {
 			return n.name, nil
 		}
-		info, err := g.consumerInfo(ctx, c.room, n)
+		info, err := g.consumerInfo(ctx, call.room, n)
 		if isGone(err) {
-			return nil, nil // see listPage
+			return nil, nil // omit it from the list
 		}
 		return info.forClient(), err
 	})

@@ -91,7 +91,7 @@ func (g *Gateway) configureQueue(ctx context.Context, c QueueChange) (already bo
 	return existing != nil && reflect.DeepEqual(existing.Config, info.Config), err
 }
 
-// findOrAdmitQueue is findOrAdmit without the rate limits of members.
+// findOrAdmitQueue is findOrAllowNew without the rate limits of members.
 func (g *Gateway) findOrAdmitQueue(ctx context.Context, c QueueChange, name consumerName, inFlight []consumerName) (*consumerInfo, error) {
 	names, err := g.consumerNames(ctx, c.Room)
 	if err != nil {

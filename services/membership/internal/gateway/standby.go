@@ -53,7 +53,7 @@ func (g *Gateway) serveNodes(ctx context.Context) {
 	routes := g.routes(context.WithoutCancel(ctx)) // requests in flight are finished
 	lastHeard := map[string]time.Time{}
 	serving := map[string][]*nats.Subscription{}
-	silent := evictions{}
+	silent := evictionSchedule{}
 	evicting := sync.WaitGroup{}
 	defer evicting.Wait()
 	beat := bus.NextTick(time.Now(), heartbeatInterval)

@@ -73,7 +73,7 @@ func mayAppearTooWide(state access.State, room bus.RoomID, name consumerName, c 
 // Only the consumer's leader can tell its filters, and a fence holds up the room. So it skips members whose topics have
 // never changed, such as the hosts of a fleet: their filters were checked at the creation.
 func (g *Gateway) fenceTopics(ctx context.Context, state access.State, room bus.RoomID, name consumerName, mayAppear bool) error {
-	owner, _ := bus.ParseUserKey(name.owner) // judgeConsumer has checked it
+	owner, _ := bus.ParseUserKey(name.owner) // chooseFenceAction has checked it
 	if m, _, _ := state.Membership(room, owner); m.Topics == nil || m.TopicsChangedAt == nil {
 		return nil
 	}
