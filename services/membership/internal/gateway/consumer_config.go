@@ -254,7 +254,7 @@ func (info *consumerInfo) forClient() *consumerInfo {
 		_, *name, _ = strings.Cut(*name, "~") // the server's name is "<owner>~<name>"
 	}
 	out.Config.startPosition = info.Config.originalStart()
-	out.Config.setFilters(info.Config.ownFilters(info.Name))
+	out.Config.setFilters(info.Config.creatorFilters(info.Name))
 	out.Config.Metadata = maps.Clone(out.Config.Metadata)
 	delete(out.Config.Metadata, startMetadata)
 	return &out

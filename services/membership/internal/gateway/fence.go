@@ -174,7 +174,7 @@ func (g *Gateway) fenceConsumer(
 	case cancelPulls && name.isShared():
 		return g.cancelPulls(ctx, room, name)
 	case !name.isShared():
-		return g.fenceTopics(ctx, state, room, name, mayAppearTooWide(state, room, name, unlisted))
+		return g.fenceTopics(ctx, state, room, name, mayAppearWithForbiddenFilters(state, room, name, unlisted))
 	}
 	return nil
 }
@@ -258,11 +258,11 @@ func (g *Gateway) cancelPulls(ctx context.Context, room bus.RoomID, name consume
 		stepCtx, cancel := context.WithTimeout(ctx, timeout)
 		info, err := g.consumerInfo(stepCtx, room, name)
 		arePullsGone := isGone(err)
-		if err == nil && info.leadership() != (leaderTerm{}) {
+		if err == nil && info.currentTerm() != (leaderTerm{}) {
 			if initialTerm == (leaderTerm{}) {
-				initialTerm = info.leadership()
+				initialTerm = info.currentTerm()
 			}
-			arePullsGone = info.NumWaiting == 0 || info.leadership() != initialTerm
+			arePullsGone = info.NumWaiting == 0 || info.currentTerm() != initialTerm
 			if !arePullsGone {
 				_ = g.callConsumer(stepCtx, "LEADER.STEPDOWN", room, name, nil, nil) // the next round shows the result
 			}

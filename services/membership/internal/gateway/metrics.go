@@ -28,31 +28,34 @@ type metrics struct {
 }
 
 func newMetrics(g *Gateway) *metrics {
-	made := promauto.With(g.cfg.Metrics)
+	factory := promauto.With(g.cfg.Metrics)
 	gauge := func(name, help string) prometheus.Gauge {
-		return made.NewGauge(prometheus.GaugeOpts{Name: name, Help: help})
+		return factory.NewGauge(prometheus.GaugeOpts{Name: name, Help: help})
 	}
+
 	m := &metrics{
 		consumers: gauge("unibus_gateway_consumers", "JetStream consumers in all rooms, counted within the last minute."),
 		servedNodes: gauge("unibus_gateway_served_nodes",
 			"Number of nodes for which this service handles JetStream requests in rooms. Normally 1, and higher while it covers for "+
 				"an unresponsive node."),
-		fenceFailures: made.NewCounter(prometheus.CounterOpts{
+		fenceFailures: factory.NewCounter(prometheus.CounterOpts{
 			Name: "unibus_gateway_fence_failures_total",
 			Help: "Failed attempts to stop JetStream deliveries to a user who was removed from a room. They are retried automatically.",
 		}),
-		fenceDuration: made.NewHistogram(prometheus.HistogramOpts{
+		fenceDuration: factory.NewHistogram(prometheus.HistogramOpts{
 			Name:    "unibus_gateway_fence_duration_seconds",
 			Help:    "Time from removing a user from a room until this node has stopped JetStream deliveries to them.",
 			Buckets: []float64{.005, .01, .025, .05, .1, .25, .5, 1, 2.5, 5, 10},
 		}),
 	}
+
 	gauge("unibus_gateway_consumers_limit", "Maximum number of JetStream consumers in all rooms together.").Set(float64(g.cfg.Limits.PerCluster))
-	made.NewGaugeFunc(prometheus.GaugeOpts{
+	factory.NewGaugeFunc(prometheus.GaugeOpts{
 		Name: "unibus_gateway_unfenced_rooms",
 		Help: "Rooms in which this node has paused storing messages until deliveries to a removed user have stopped. Should be 0.",
 	}, func() float64 { return float64(g.fences.countBlocked(g.cfg.Now())) })
-	requests := made.NewCounterVec(prometheus.CounterOpts{
+
+	requests := factory.NewCounterVec(prometheus.CounterOpts{
 		Name: "unibus_gateway_requests_total",
 		Help: "JetStream API requests, pulls and acks in rooms. The result is ok, refused, limited (quota or rate limit) or failed (no " +
 			"quorum or stream leader).",
@@ -69,10 +72,10 @@ func newMetrics(g *Gateway) *metrics {
 func (m *metrics) count(op operation, err error) {
 	result := resultOK
 	if err != nil {
-		switch e := toAPIError(err); {
-		case e.Code == http.StatusTooManyRequests || e.ErrCode == jsapi.CodeMaxConsumers:
+		switch apiErr := toAPIError(err); {
+		case apiErr.Code == http.StatusTooManyRequests || apiErr.ErrCode == jsapi.CodeMaxConsumers:
 			result = resultLimited
-		case e.Code == http.StatusServiceUnavailable:
+		case apiErr.Code == http.StatusServiceUnavailable:
 			result = resultFailed
 		default:
 			result = resultRefused

@@ -14,8 +14,8 @@ import (
 // do not call View.Hold.
 
 // handlePull authorizes a pull request and forwards it with the caller's reply subject, so that the messages go from
-// the server straight to the caller. A rejected pull gets no response: nats.go cannot write a status line, and some
-// clients would mistake any other response for a message.
+// the server straight to the caller. target is "<stream>.<consumer>". A rejected pull gets no response: nats.go cannot
+// write a status line, and some clients would mistake any other response for a message.
 func (g *Gateway) handlePull(user bus.UserKey, nkey, target string, m *nats.Msg) error {
 	c, pull, err := parsePull(target, m.Data)
 	if err != nil {
@@ -24,9 +24,13 @@ func (g *Gateway) handlePull(user bus.UserKey, nkey, target string, m *nats.Msg)
 	if !g.limits.pulls.allow(user, g.cfg.Now()) {
 		return errRateLimit
 	}
+
 	consumer := resolveConsumer(nkey, c.room, c.consumer)
 	subject := apiPrefix + pullPrefix + streamPrefix + string(c.room) + "." + consumer.owner + "~" + consumer.name
 	body := pull.appendJSON(make([]byte, 0, 128))
+
+	// Hold the read lock until the pull is published, so that the removal of a user can wait for pulls that were
+	// already authorized.
 	g.pullBarrier.RLock()
 	defer g.pullBarrier.RUnlock()
 	if _, err := g.check(user, c.requirement()); err != nil {
@@ -36,27 +40,30 @@ func (g *Gateway) handlePull(user bus.UserKey, nkey, target string, m *nats.Msg)
 }
 
 // handleAck forwards a user's ack to the consumer. It performs no authorization of its own. The server has already
-// checked that the sender may ack for the consumer's owner, and a connection that loses a permission is closed.
+// checked that the sender may ack for the consumer's owner, and a connection that loses a permission is closed. Acks
+// for a shared consumer (a job queue) are also reported to the OnAck or OnTerminate callback.
 func (g *Gateway) handleAck(m *nats.Msg) {
-	a, ok := parseAck(m.Subject, m.Data)
+	parsed, ok := parseAck(m.Subject, m.Data)
 	if !ok {
 		g.metrics.count(opAck, errConsumerName)
 		return
 	}
-	if !a.consumer.isShared() {
-		g.forwardAck(a, m)
+	if !parsed.consumer.isShared() {
+		g.forwardAck(parsed, m)
 		return
 	}
-	deliveries, seq, err := a.parseNumbers()
+
+	deliveries, seq, err := parsed.parseNumbers()
 	if err != nil {
 		return
 	}
 	if reason, isTerm := bytes.CutPrefix(m.Data, []byte("+TERM")); isTerm {
-		g.cfg.OnTerminate(a.room, a.consumer.name, seq, deliveries, string(reason), func() { g.forwardAck(a, m) })
+		// The callback forwards the ack once the job's dead letter is stored.
+		g.cfg.OnTerminate(parsed.room, parsed.consumer.name, seq, deliveries, string(reason), func() { g.forwardAck(parsed, m) })
 		return
 	}
-	g.cfg.OnAck(a.room, a.consumer.name, seq, m.Data)
-	g.forwardAck(a, m)
+	g.cfg.OnAck(parsed.room, parsed.consumer.name, seq, m.Data)
+	g.forwardAck(parsed, m)
 }
 
 // parseNumbers returns how often the message was delivered, and its sequence number.
@@ -70,6 +77,8 @@ func (a ack) parseNumbers() (deliveries, seq uint64, err error) {
 	return deliveries, seq, err
 }
 
+// forwardAck passes the ack m on to the server. It keeps m's reply subject only if the server may send a confirmation
+// there.
 func (g *Gateway) forwardAck(a ack, m *nats.Msg) {
 	subject := "acked." + streamPrefix + string(a.room) + "." + a.consumer.owner + "~" + a.consumer.name + "." + a.numbers
 	if m.Reply != "" && g.mayConfirmAck(a, m.Reply) {
@@ -87,6 +96,7 @@ func (g *Gateway) mayConfirmAck(a ack, reply string) bool {
 	if !a.consumer.isShared() || nkey == "" {
 		return nkey == a.consumer.owner
 	}
+
 	user, err := g.senders.Key(nkey)
 	if err != nil {
 		return false

@@ -11,7 +11,8 @@ import (
 	"unibus.internal/services/membership/internal/queues"
 )
 
-// This file has what the gateway adds to the configuration of a queue. Clients see the configuration that they have sent.
+// This file completes the consumer configuration of a queue (a shared consumer). Clients are shown the configuration
+// that they sent.
 
 func (c *consumerConfig) filters() queues.Filters {
 	return queues.Filters{Subject: c.FilterSubject, Subjects: c.FilterSubjects, Metadata: c.Metadata}
@@ -23,8 +24,8 @@ func (c *consumerConfig) setFilters(f queues.Filters) {
 	c.Metadata = f.Metadata
 }
 
-// ownFilters returns the filters of a consumer as its creator has set them. fullName is its name on the servers.
-func (c *consumerConfig) ownFilters(fullName string) queues.Filters {
+// creatorFilters returns the filters of a consumer as its creator has set them. fullName is its name on the servers.
+func (c *consumerConfig) creatorFilters(fullName string) queues.Filters {
 	room, queue, isQueue := strings.Cut(fullName, "~"+bus.SharedConsumerPrefix)
 	if !isQueue {
 		return c.filters()
@@ -32,19 +33,24 @@ func (c *consumerConfig) ownFilters(fullName string) queues.Filters {
 	return c.filters().WithoutRetries(bus.RoomID(room), queue)
 }
 
-// completeQueueConfig returns the configuration of a queue for the server. existing is nil for a new queue.
+// completeQueueConfig adds unibus's own settings to c, the requested configuration of a queue (a shared consumer), and
+// returns the result to send to the server. It adds the filter for retried jobs, and fixes the start position. existing
+// is nil for a new queue.
 func (g *Gateway) completeQueueConfig(
 	ctx context.Context, room bus.RoomID, name consumerName, c consumerConfig, existing *consumerInfo,
 ) (consumerConfig, error) {
 	if existing != nil { // keep the pause, or the server would see a different configuration
 		c.PauseUntil = existing.Config.PauseUntil
 	}
-	keepsFilters := existing != nil && c.filters().SelectsSame(existing.Config.ownFilters(name.String()))
+
+	keepsFilters := existing != nil && c.filters().SelectsSame(existing.Config.creatorFilters(name.String()))
 	if keepsFilters { // keep the order of the filters, or the server would see a change
 		c.FilterSubject = existing.Config.FilterSubject
 		c.FilterSubjects = existing.Config.FilterSubjects
 		return c, nil
 	}
+
+	// Retry filters require storage format level 9.
 	if g.cfg.View.Level() < stream.Level9 {
 		return c, nil
 	}
@@ -52,14 +58,18 @@ func (g *Gateway) completeQueueConfig(
 	if existing == nil && c.DeliverPolicy != "new" {
 		return c, nil
 	}
+
+	// The remaining cases need the stream's current last sequence number.
 	var info jsapi.StreamInfo
 	if err := g.callAPI(ctx, "STREAM.INFO."+bus.RoomStream(room), nil, &info); err != nil {
 		return c, err
 	}
 	if existing != nil {
+		// Record where in the stream the filters changed.
 		c.setFilters(c.filters().ChangedAfter(info.State.LastSeq))
 		return c, nil
 	}
+
 	// The server can neither purge nor rewind a consumer whose deliver policy is "new". So start it at a sequence number instead.
 	original, err := json.Marshal(c.startPosition)
 	c.Metadata = cloneWithEntry(c.Metadata, startMetadata, string(original))

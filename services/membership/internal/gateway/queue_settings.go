@@ -23,12 +23,13 @@ type QueueChange struct {
 	Guard    queues.Guard
 }
 
-// SetQueue makes the same consumer as an owner's request over NATS would. The API authorizes and audits the change. already
-// reports that the queue had these settings. The error is a *bus.Error.
-func (g *Gateway) SetQueue(ctx context.Context, c QueueChange) (already bool, err error) {
-	switch room, _, _ := g.cfg.View.State().Room(c.Room); {
+// SetQueue creates or updates a queue for an admin, with the same consumer that an owner's request over NATS would
+// create. The API authorizes and audits the change. unchanged reports that the queue already had these settings. The
+// error is a *bus.Error.
+func (g *Gateway) SetQueue(ctx context.Context, change QueueChange) (unchanged bool, err error) {
+	switch room, _, _ := g.cfg.View.State().Room(change.Room); {
 	case room.Encrypted, room.Retention.State:
-		return false, bus.E(bus.Conflict, "room %s cannot have queues, because it is encrypted or a state room", c.Room)
+		return false, bus.E(bus.Conflict, "room %s cannot have queues, because it is encrypted or a state room", change.Room)
 	case g.cfg.View.Level() < stream.Level8:
 		return false, bus.E(bus.Conflict, "queues need a cluster of level 8 (the storage format version); finish the "+
 			"upgrade with `unibusctl cluster rollout finish`").WithHint("unibusctl cluster rollout finish")
@@ -36,54 +37,63 @@ func (g *Gateway) SetQueue(ctx context.Context, c QueueChange) (already bool, er
 		return false, bus.E(bus.Unavailable, "this node's JetStream gateway is not connected to "+
 			"nats-server yet; try again").WithHint("unibusctl cluster status")
 	}
-	already, err = g.configureQueue(ctx, c)
-	if _, isOurs := errors.AsType[*bus.Error](err); err == nil || isOurs {
-		return already, err
+
+	unchanged, err = g.configureQueue(ctx, change)
+	if _, isBusError := errors.AsType[*bus.Error](err); err == nil || isBusError {
+		return unchanged, err
 	}
-	switch refusal := toAPIError(err); {
-	case refusal.ErrCode == jsapi.CodeMaxConsumers:
-		return false, bus.E(bus.Forbidden, "%s", refusal.Description)
-	case refusal.Code == http.StatusBadRequest:
-		return false, bus.E(bus.Invalid, "%s", refusal.Description)
+
+	// Convert a JetStream API error.
+	switch apiErr := toAPIError(err); {
+	case apiErr.ErrCode == jsapi.CodeMaxConsumers:
+		return false, bus.E(bus.Forbidden, "%s", apiErr.Description)
+	case apiErr.Code == http.StatusBadRequest:
+		return false, bus.E(bus.Invalid, "%s", apiErr.Description)
 	default:
-		return false, bus.E(bus.Unavailable, "queue %s of room %s: %s", c.Name, c.Room, refusal.Description).WithHint("unibusctl cluster status")
+		return false, bus.E(bus.Unavailable, "queue %s of room %s: %s", change.Name, change.Room, apiErr.Description).WithHint("unibusctl cluster status")
 	}
 }
 
-func (g *Gateway) configureQueue(ctx context.Context, c QueueChange) (already bool, err error) {
-	name := resolveConsumer("", c.Room, bus.SharedConsumerPrefix+c.Name)
-	unlock, err := g.creations.lockOwner(ctx, c.Room, name.owner)
+// configureQueue creates or updates the shared consumer for an admin's queue change. unchanged reports that the queue
+// already had these settings.
+func (g *Gateway) configureQueue(ctx context.Context, change QueueChange) (unchanged bool, err error) {
+	name := resolveConsumer("", change.Room, bus.SharedConsumerPrefix+change.Name)
+	unlock, err := g.creations.lockOwner(ctx, change.Room, name.owner)
 	if err != nil {
 		return false, err
 	}
 	defer unlock()
-	others, finish := g.creations.begin(c.Room, name)
+	otherCreations, finish := g.creations.begin(change.Room, name)
 	var sent sentCreation
 	defer func() { finish(g.cfg.Now(), sent) }()
 
-	existing, err := g.findOrAdmitQueue(ctx, c, name, others)
+	existing, err := g.findOrAllowNewQueue(ctx, change, name, otherCreations)
 	if err != nil {
 		return false, err
 	}
-	config, err := checkConsumerConfig(c.requestedConfig(existing), c.Room, name)
+	config, err := checkConsumerConfig(change.requestedConfig(existing), change.Room, name)
 	if err != nil {
 		return false, err
 	}
-	action := "create" // not update: the server may have missed the queue briefly, and an update would lose what a NATS client has set
+
+	action := "create" // "create" fails if the lookup missed the queue, whereas "update" would overwrite its settings
 	if existing != nil {
 		action = "update"
 		config = config.asUpdateOf(&existing.Config)
 	}
-	if config, err = g.completeQueueConfig(ctx, c.Room, name, config, existing); err != nil {
+	if config, err = g.completeQueueConfig(ctx, change.Room, name, config, existing); err != nil {
 		return false, err
 	}
-	release, err := c.Guard()
+
+	// Check the admin's permission again just before the write.
+	release, err := change.Guard()
 	if err != nil {
 		return false, err
 	}
 	defer release()
+
 	info := new(consumerInfo)
-	err = g.callConsumer(ctx, "CREATE", c.Room, name, createRequest{Stream: bus.RoomStream(c.Room), Config: config, Action: action}, info)
+	err = g.callConsumer(ctx, "CREATE", change.Room, name, createRequest{Stream: bus.RoomStream(change.Room), Config: config, Action: action}, info)
 	sent = sentCreation{outcome: outcomeOf(err), config: &config}
 	if jsapi.HasErrCode(err, jsapi.CodeConsumerExists) {
 		return false, unavailable("it has just been created; try again")
@@ -91,19 +101,23 @@ func (g *Gateway) configureQueue(ctx context.Context, c QueueChange) (already bo
 	return existing != nil && reflect.DeepEqual(existing.Config, info.Config), err
 }
 
-// findOrAdmitQueue is findOrAllowNew without the rate limits of members.
-func (g *Gateway) findOrAdmitQueue(ctx context.Context, c QueueChange, name consumerName, inFlight []consumerName) (*consumerInfo, error) {
-	names, err := g.consumerNames(ctx, c.Room)
+// findOrAllowNewQueue returns the existing queue with the given name. If there is none, it returns nil, with an error
+// if a quota forbids a new one. inFlight lists the other consumers that this node is creating in the room. No rate
+// limit applies.
+func (g *Gateway) findOrAllowNewQueue(ctx context.Context, change QueueChange, name consumerName, inFlight []consumerName) (*consumerInfo, error) {
+	names, err := g.consumerNames(ctx, change.Room)
 	if err != nil {
 		return nil, err
 	}
+
 	if slices.Contains(names, name) {
-		return g.consumerInfo(ctx, c.Room, name)
+		return g.consumerInfo(ctx, change.Room, name)
 	}
-	return nil, g.checkQuotas(ctx, c.Admin, c.Room, name, union(names, inFlight))
+	return nil, g.checkQuotas(ctx, change.Admin, change.Room, name, union(names, inFlight))
 }
 
-// requestedConfig returns what a client would send for this change. existing is nil for a new queue.
+// requestedConfig returns the consumer configuration that a NATS client would send for this change. existing is nil for
+// a new queue.
 func (c QueueChange) requestedConfig(existing *consumerInfo) consumerConfig {
 	config := consumerConfig{Durable: bus.SharedConsumerPrefix + c.Name}
 	if existing != nil {
@@ -111,6 +125,7 @@ func (c QueueChange) requestedConfig(existing *consumerInfo) consumerConfig {
 	} else if c.FromNow {
 		config.DeliverPolicy = "new"
 	}
+
 	config.MaxDeliver = c.Settings.MaxDeliver
 	config.AckWait = c.Settings.AckWait()
 	config.MaxAckPending = c.Settings.MaxAckPending

@@ -57,13 +57,14 @@ func (g *Gateway) checkQuotas(ctx context.Context, user bus.UserKey, room bus.Ro
 	case len(inRoom) >= limits.PerRoom:
 		return quotaError("a room has at most %d consumers", limits.PerRoom)
 	}
+
 	account, err := g.serverAccount(ctx)
 	switch {
 	case err != nil:
 		return err
 	case account.Consumers >= limits.PerCluster:
 		return quotaError("the cluster may have at most %d consumers; an operator can raise UNIBUS_CONSUMER_LIMITS", limits.PerCluster)
-	case account.Consumers < limits.PerUser:
+	case account.Consumers < limits.PerUser: // no user can have reached their limit, so skip the costly count
 		return nil
 	}
 	return g.checkUserQuota(ctx, user)
@@ -75,15 +76,19 @@ func (g *Gateway) checkUserQuota(ctx context.Context, user bus.UserKey) error {
 	limits := g.cfg.Limits
 	nkey := user.NKey()
 	rooms := roomsWithStreams(g.accessOf(user, g.cfg.Now()))
-	paysFor := g.roomsChargedTo(user)
-	for _, room := range paysFor {
+	chargedRooms := g.roomsChargedTo(user)
+	for _, room := range chargedRooms {
 		if !slices.Contains(rooms, room) {
 			rooms = append(rooms, room)
 		}
 	}
+
+	// Skip the count if the limit is out of reach. Each room has at most PerOwner consumers of the user and PerOwner
+	// shared ones.
 	if 2*limits.PerOwner*len(rooms) <= limits.PerUser {
 		return nil
 	}
+
 	var total atomic.Int64
 	err := forEach(len(rooms), func(i int) error {
 		names, err := g.consumerNames(ctx, rooms[i])
@@ -91,11 +96,12 @@ func (g *Gateway) checkUserQuota(ctx context.Context, user bus.UserKey) error {
 			return nil
 		}
 		total.Add(int64(countOwnedBy(names, nkey)))
-		if g.grantOf(user, rooms[i]).Role == bus.Owner || slices.Contains(paysFor, rooms[i]) {
+		if g.grantOf(user, rooms[i]).Role == bus.Owner || slices.Contains(chargedRooms, rooms[i]) { // shared consumers count too
 			total.Add(int64(countOwnedBy(names, string(rooms[i]))))
 		}
 		return err
 	})
+
 	if err == nil && total.Load() >= int64(limits.PerUser) {
 		return quotaError("you may have %d consumers in all rooms together, including the shared consumers in "+
 			"rooms that you own or have left without an owner", limits.PerUser)

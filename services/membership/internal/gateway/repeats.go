@@ -11,23 +11,25 @@ import (
 // in full, which costs an election.
 const maxRemembered = 10_000
 
-// repeatDetector recognizes a membership that is written again with the same rights. The fence for such a write need not end any
-// pulls, because the fence for the first write has ended them, or is still queued. Otherwise a former member could make the queues
-// elect a leader with each "room leave". The zero value is ready to use.
+// repeatDetector recognizes a membership that is written again with the same permissions. The fence for such a write
+// need not cancel any pulls, because the fence for the first write has canceled them, or is still queued. Otherwise a
+// former member could make the queues elect a leader with each "room leave". The zero value is ready to use.
 type repeatDetector struct {
 	last map[access.Change]bus.Membership // by room and user, as of the last change
 }
 
-// isRepeat reports whether change c has written a membership again with the same rights. It must be called with
+// isRepeat reports whether change c has written a membership again with the same permissions. It must be called with
 // every change, in order. state may have later changes already.
 func (d *repeatDetector) isRepeat(state access.State, c access.Change) bool {
 	key := access.Change{Room: c.Room, User: c.User}
 	before, wasKnown := d.last[key]
 	delete(d.last, key)
+
 	m, revision, ok := state.Membership(c.Room, c.User)
-	if !ok || revision != c.Revision { // what this change wrote is unknown
+	if !ok || revision != c.Revision { // state has a later write, so what this change wrote is unknown
 		return false
 	}
+
 	if len(d.last) >= maxRemembered {
 		clear(d.last)
 	}

@@ -128,9 +128,11 @@ func parseCall(api string, body []byte) (c apiCall, err error) {
 		err = decodeBody(body, &c.list)
 		return c, err
 	}
-	for _, o := range roomOperations {
-		if rest, ok := strings.CutPrefix(api, o.prefix); ok {
-			c.op = o.op
+
+	// All other supported calls name a stream.
+	for _, candidate := range roomOperations {
+		if rest, ok := strings.CutPrefix(api, candidate.prefix); ok {
+			c.op = candidate.op
 			streamName, argument, _ := strings.Cut(rest, ".")
 			c.room = roomOfStream(streamName)
 			if c.room == "" {
@@ -140,14 +142,15 @@ func parseCall(api string, body []byte) (c apiCall, err error) {
 			return c, err
 		}
 	}
-	refusal := forbidden("the JetStream call %.64q is not available in unibus; rooms are managed with unibusctl", api)
-	if strings.HasPrefix(api, "STREAM.PURGE.") { // for the usual code, nats.go's older API says "invalid purge request body"
-		refusal.ErrCode = jsapi.CodePurgeFailed
+
+	rejection := forbidden("the JetStream call %.64q is not available in unibus; rooms are managed with unibusctl", api)
+	if strings.HasPrefix(api, "STREAM.PURGE.") { // with the usual code, nats.go's older API would report "invalid purge request body"
+		rejection.ErrCode = jsapi.CodePurgeFailed
 	}
-	return c, refusal
+	return c, rejection
 }
 
-// parseArguments parses the body, and the part of the subject after the name of the stream.
+// parseArguments fills in c from the request's body and from argument, the part of the subject after the stream's name.
 func (c *apiCall) parseArguments(argument string, body []byte) error {
 	switch c.op {
 	case opConsumerCreate:
@@ -163,6 +166,8 @@ func (c *apiCall) parseArguments(argument string, body []byte) error {
 		}
 		return decodeBody(body, &c.get)
 	}
+
+	// The remaining calls take no argument in the subject.
 	switch {
 	case argument != "":
 		return errNoStream
@@ -174,11 +179,14 @@ func (c *apiCall) parseArguments(argument string, body []byte) error {
 	return decodeBody(body, &c.list)
 }
 
+// parseCreate parses the body of a request to create a consumer into c, and sets c.consumer. name is the consumer's
+// name in the subject, if any. All the names in the request must agree.
 func (c *apiCall) parseCreate(name string, body []byte) error {
 	c.create = new(createRequest)
 	if err := decodeBody(body, c.create); err != nil {
 		return err
 	}
+
 	config := &c.create.Config
 	c.consumer = cmp.Or(name, config.Durable, config.Name)
 	switch {
@@ -187,7 +195,7 @@ func (c *apiCall) parseCreate(name string, body []byte) error {
 	case c.create.Action != "" && c.create.Action != "create" && c.create.Action != "update":
 		return badRequest("action must be create, update or empty")
 	case c.consumer == "":
-		return nil
+		return nil // the gateway will generate a name
 	}
 	return checkConsumerName(c.consumer)
 }
@@ -202,6 +210,7 @@ func decodeBody(body []byte, into any) error {
 	if len(bytes.TrimSpace(body)) == 0 {
 		return nil
 	}
+
 	d := json.NewDecoder(bytes.NewReader(body))
 	d.DisallowUnknownFields()
 	if err := d.Decode(into); err != nil {
@@ -281,6 +290,7 @@ func inboxOwner(subject string) string {
 	if !ok || hasEmptyToken || len(rest) > maxInboxSuffixLength {
 		return ""
 	}
+
 	for i := range len(rest) {
 		if c := rest[i]; c <= ' ' || c > '~' || c == '*' || c == '>' {
 			return ""
@@ -316,6 +326,8 @@ func parsePull(target string, body []byte) (c apiCall, p pullRequest, err error)
 	if err := checkConsumerName(name); err != nil {
 		return c, p, err
 	}
+
+	// The body is empty, a JSON object, or just the batch size.
 	body = bytes.TrimSpace(body)
 	switch {
 	case len(body) > maxBodyBytes:
@@ -329,6 +341,7 @@ func parsePull(target string, body []byte) (c apiCall, p pullRequest, err error)
 	if err != nil {
 		return c, p, errPullBody
 	}
+
 	p.Batch = max(p.Batch, 1)
 	p.MaxBytes = max(p.MaxBytes, 0)
 	p.Expires = max(p.Expires, 0)
@@ -369,9 +382,10 @@ func parseAck(subject string, body []byte) (a ack, ok bool) {
 	rest := strings.TrimPrefix(subject, "reply.")
 	a.consumer.owner, rest, _ = strings.Cut(rest, ".")
 	a.consumer.name, rest, _ = strings.Cut(rest, ".")
-	_, rest, _ = strings.Cut(strings.TrimPrefix(rest, "ack."), ".")
+	_, rest, _ = strings.Cut(strings.TrimPrefix(rest, "ack."), ".") // skip the node
 	streamName, a.numbers, _ = strings.Cut(rest, ".")
 	a.room = roomOfStream(streamName)
+
 	if a.room == "" || checkConsumerName(a.consumer.name) != nil || !isAckNumbersSuffix(a.numbers) {
 		return a, false
 	}
@@ -381,11 +395,13 @@ func parseAck(subject string, body []byte) (a ack, ok bool) {
 	return a, isAllowedAck(body)
 }
 
+// isAckNumbersSuffix reports whether s is five dot-separated decimal numbers, as at the end of an ack subject.
 func isAckNumbersSuffix(s string) bool {
 	const (
 		ackNumbers = 5  // see ack.numbers
 		maxDigits  = 20 // of a uint64
 	)
+
 	count := 0
 	for number := range strings.SplitSeq(s, ".") {
 		count++

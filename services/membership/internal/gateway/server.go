@@ -26,7 +26,8 @@ const (
 	maxParallelCalls = 8
 )
 
-// request sends a request to the API. A nil body is sent as an empty one.
+// request sends body as JSON to a JetStream API subject, given without its prefix, and returns the raw reply. A nil
+// body is sent as an empty one.
 func (g *Gateway) request(ctx context.Context, subject string, body any) (*nats.Msg, error) {
 	var data []byte
 	if body != nil {
@@ -35,6 +36,7 @@ func (g *Gateway) request(ctx context.Context, subject string, body any) (*nats.
 			return nil, errUnencodable
 		}
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, apiTimeout)
 	defer cancel()
 	return g.nc.RequestWithContext(ctx, apiPrefix+subject, data)
@@ -47,6 +49,7 @@ func (g *Gateway) callAPI(ctx context.Context, subject string, request, response
 	if err != nil {
 		return err
 	}
+
 	var failure errorResponse
 	switch err := json.Unmarshal(m.Data, &failure); {
 	case err != nil:
@@ -90,11 +93,13 @@ func (g *Gateway) consumerNames(ctx context.Context, room bus.RoomID) (names []c
 		if err := g.callAPI(ctx, "CONSUMER.NAMES."+bus.RoomStream(room), listRequest{Offset: offset}, &page); err != nil {
 			return nil, err
 		}
-		for _, full := range page.Consumers {
-			if owner, name, ok := strings.Cut(full, "~"); ok {
+
+		for _, fullName := range page.Consumers {
+			if owner, name, ok := strings.Cut(fullName, "~"); ok {
 				names = append(names, consumerName{owner, name})
 			}
 		}
+
 		offset += len(page.Consumers)
 		if offset >= page.Total || len(page.Consumers) == 0 {
 			return names, nil
@@ -142,23 +147,24 @@ type leaderTerm struct {
 	Since  string `json:"leader_since"` // by the leader's clock, so only equality means anything
 }
 
-func (info *consumerInfo) leadership() (l leaderTerm) {
+func (info *consumerInfo) currentTerm() (l leaderTerm) {
 	if json.Unmarshal(info.Cluster, &l) != nil || l.Leader == "" {
 		return leaderTerm{}
 	}
 	return l
 }
 
-// forEach calls do for 0 to n-1, in parallel, and begins no further call after an error. It returns all errors.
+// forEach calls do for each i from 0 to n-1, with up to maxParallelCalls calls at once. It starts no further call after
+// an error, and returns all errors.
 func forEach(n int, do func(i int) error) error {
-	errs := make([]error, min(n, maxParallelCalls))
+	errs := make([]error, min(n, maxParallelCalls)) // one entry per worker
 	var next atomic.Int64
 	var workers sync.WaitGroup
-	for w := range errs {
+	for worker := range errs {
 		workers.Go(func() {
 			for i := int(next.Add(1)) - 1; i < n; i = int(next.Add(1)) - 1 {
-				if errs[w] = do(i); errs[w] != nil {
-					next.Store(int64(n))
+				if errs[worker] = do(i); errs[worker] != nil {
+					next.Store(int64(n)) // makes the other workers stop
 					return
 				}
 			}

@@ -12,8 +12,8 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// This file decides whose clients a gateway serves. Normally those are the clients of its own node: a pull that goes
-// over a third node can reach the consumer before the subscription to its inbox does, and the server then drops it.
+// This file decides whose clients a gateway serves. Normally it serves those of its own node. A pull that goes through
+// another node can reach the consumer before the subscription to its inbox does, and the server then drops the pull.
 
 const (
 	heartbeatPrefix   = "gateway.alive."
@@ -28,44 +28,51 @@ const (
 	queueGroup    = "gateway"
 )
 
-// nodesToServe reports, for each node, whether this gateway should serve that node's clients. own is this node, and
-// lastHeard holds the last heartbeat of every other node. With a lease, the gateway serves its own node and every
-// silent one. Without a lease it can only reject requests, so it serves its own node only if all other gateways are
-// silent; an error is better than no response.
-func nodesToServe(own string, hasLease bool, lastHeard map[string]time.Time, now time.Time) map[string]bool {
-	serve := map[string]bool{own: true}
-	for node, at := range lastHeard {
-		isSilent := now.Sub(at) > silenceTimeout
+// nodesToServe reports, for each node, whether this gateway should serve that node's clients. lastHeard holds the last
+// heartbeat of every node other than localNode.
+//
+// With a lease (confirmed access data), the gateway serves its own node and every silent one. Without a lease it can
+// only reject requests, so it serves its own node only if all other gateways are silent; an error is better than no
+// response.
+func nodesToServe(localNode string, hasLease bool, lastHeard map[string]time.Time, now time.Time) map[string]bool {
+	serve := map[string]bool{localNode: true}
+	for node, heardAt := range lastHeard {
+		isSilent := now.Sub(heardAt) > silenceTimeout
 		serve[node] = hasLease && isSilent
-		serve[own] = serve[own] && (hasLease || isSilent)
+		serve[localNode] = serve[localNode] && (hasLease || isSilent)
 	}
 	return serve
 }
 
-// serveNodes exchanges heartbeats with the other gateways until ctx ends. It subscribes to the requests of each node
-// that this gateway should serve, as decided by nodesToServe, and unsubscribes from the rest.
+// serveNodes exchanges heartbeats with the other gateways until ctx is canceled. It subscribes to the requests of each
+// node that this gateway should serve, as decided by nodesToServe, and unsubscribes from the rest.
 func (g *Gateway) serveNodes(ctx context.Context) {
 	heartbeats := make(chan *nats.Msg, 64)
 	if _, err := g.nc.ChanSubscribe(heartbeatPrefix+"*", heartbeats); err != nil {
 		g.cfg.Log.Error("the gateway cannot subscribe", "err", err)
 		return
 	}
-	routes := g.routes(context.WithoutCancel(ctx)) // requests in flight are finished
+
+	routes := g.routes(context.WithoutCancel(ctx)) // lets requests in flight finish during shutdown
 	lastHeard := map[string]time.Time{}
 	serving := map[string][]*nats.Subscription{}
-	silent := evictionSchedule{}
+	evictions := evictionSchedule{}
 	evicting := sync.WaitGroup{}
 	defer evicting.Wait()
-	beat := bus.NextTick(time.Now(), heartbeatInterval)
+	heartbeatTick := bus.NextTick(time.Now(), heartbeatInterval)
 	isHeartbeatDue := true
+
 	for {
 		now := g.cfg.Now()
 		_, hasLease := g.cfg.View.Lease()
-		for _, h := range g.cfg.View.Holders() {
-			if _, known := lastHeard[h.Node]; !known && h.OnNode() && h.Node != g.cfg.Node {
-				lastHeard[h.Node] = now
+
+		// Treat a newly discovered node as if it had just sent a heartbeat.
+		for _, holder := range g.cfg.View.Holders() {
+			if _, known := lastHeard[holder.Node]; !known && holder.OnNode() && holder.Node != g.cfg.Node {
+				lastHeard[holder.Node] = now
 			}
 		}
+
 		for node, serve := range nodesToServe(g.cfg.Node, hasLease, lastHeard, now) {
 			switch subs, isServed := serving[node]; {
 			case serve && !isServed:
@@ -75,27 +82,30 @@ func (g *Gateway) serveNodes(ctx context.Context) {
 				go g.drain(subs)
 			}
 		}
-		for _, node := range silent.due(hasLease, lastHeard, now) {
+
+		for _, node := range evictions.due(hasLease, lastHeard, now) {
 			evicting.Go(func() { g.evict(ctx, node) })
 		}
+
 		g.metrics.servedNodes.Set(float64(len(serving)))
 		if isHeartbeatDue {
 			g.sendHeartbeat(hasLease)
 		}
 		isHeartbeatDue = true
+
 		select {
 		case <-ctx.Done():
 			g.handOver(context.WithoutCancel(ctx), serving)
 			return
 		case <-g.leaseCh:
-		case <-beat:
-			beat = bus.NextTick(time.Now(), heartbeatInterval)
+		case <-heartbeatTick:
+			heartbeatTick = bus.NextTick(time.Now(), heartbeatInterval)
 		case m := <-heartbeats:
-			isHeartbeatDue = false
+			isHeartbeatDue = false // don't answer a heartbeat with another
 			switch node := strings.TrimPrefix(m.Subject, heartbeatPrefix); {
-			case node == g.cfg.Node:
+			case node == g.cfg.Node: // this gateway's own heartbeat
 			case string(m.Data) == awayHeartbeat:
-				lastHeard[node] = time.Time{}
+				lastHeard[node] = time.Time{} // counts as silent at once
 			default:
 				lastHeard[node] = g.cfg.Now()
 			}
@@ -103,21 +113,25 @@ func (g *Gateway) serveNodes(ctx context.Context) {
 	}
 }
 
+// sendHeartbeat tells the other gateways that this one is alive. If canServe is false, it asks them to take over its
+// clients.
 func (g *Gateway) sendHeartbeat(canServe bool) {
 	var payload []byte
 	if !canServe {
 		payload = []byte(awayHeartbeat)
 	}
-	_ = g.nc.Publish(heartbeatPrefix+g.cfg.Node, payload) // without it the others take over
+	_ = g.nc.Publish(heartbeatPrefix+g.cfg.Node, payload) // if it is lost, the others take over
 }
 
+// subscribeRoutes subscribes to the requests of node's clients on every route, and returns the subscriptions.
 func (g *Gateway) subscribeRoutes(routes []route, node string) (subs []*nats.Subscription) {
 	if node != g.cfg.Node {
 		g.cfg.Log.Info("the gateway serves the clients of another node", "node", node)
 	}
+
 	for _, r := range routes {
 		sub, err := g.nc.QueueSubscribe(r.subject(node), queueGroup, r.handle)
-		if err != nil { // the connection is closed, and the process ends
+		if err != nil { // the connection is closed, so the process is exiting
 			g.cfg.Log.Error("the gateway cannot subscribe", "err", err)
 			continue
 		}
@@ -128,10 +142,11 @@ func (g *Gateway) subscribeRoutes(routes []route, node string) (subs []*nats.Sub
 
 // handOver makes the other gateways take over before this one stops, so that no request is lost.
 func (g *Gateway) handOver(ctx context.Context, serving map[string][]*nats.Subscription) {
-	g.sendHeartbeat(false)
+	g.sendHeartbeat(false /* canServe */)
 	if g.nc.FlushTimeout(drainTimeout) == nil {
 		_ = stream.Pause(ctx, handoverDelay)
 	}
+
 	var all []*nats.Subscription
 	for _, subs := range serving {
 		all = append(all, subs...)
@@ -139,7 +154,7 @@ func (g *Gateway) handOver(ctx context.Context, serving map[string][]*nats.Subsc
 	g.drain(all)
 }
 
-// drain ends subscriptions after their received messages are handled.
+// drain closes the subscriptions after their received messages are handled, or after drainTimeout.
 func (g *Gateway) drain(subs []*nats.Subscription) {
 	reconnects := g.nc.Stats().Reconnects
 	closed := make(chan struct{}, len(subs))
@@ -149,6 +164,7 @@ func (g *Gateway) drain(subs []*nats.Subscription) {
 			_ = sub.Unsubscribe()
 		}
 	}
+
 	timeout := time.NewTimer(drainTimeout)
 	defer timeout.Stop()
 	for range subs {
@@ -156,13 +172,13 @@ func (g *Gateway) drain(subs []*nats.Subscription) {
 		case <-closed:
 		case <-timeout.C:
 			for _, sub := range subs {
-				_ = sub.Unsubscribe() // fails for those that are closed
+				_ = sub.Unsubscribe() // fails for those that are already closed
 			}
 			return
 		}
 	}
-	// After a reconnect during a drain, the client library subscribes again and then forgets the subscription. The
-	// server would send it a share of the requests for ever.
+	// After a reconnect during a drain, nats.go subscribes again and then forgets the subscription. The server would
+	// keep sending it a share of the requests, so reconnect to clear it.
 	if g.nc.Stats().Reconnects != reconnects {
 		_ = g.nc.ForceReconnect()
 	}

@@ -13,6 +13,8 @@ import (
 // 100,000 subjects, which no message holds.
 const maxSubjectBytes = 512 << 10
 
+// streamInfo returns the server's JSON description of a room's stream. It shortens a list of subjects that is too long
+// for one message.
 func (g *Gateway) streamInfo(ctx context.Context, room bus.RoomID, request streamInfoRequest) (info json.RawMessage, err error) {
 	err = g.callAPI(ctx, "STREAM.INFO."+bus.RoomStream(room), request, &info)
 	if err != nil || request.SubjectsFilter == "" || len(info) <= maxSubjectBytes {
@@ -21,8 +23,8 @@ func (g *Gateway) streamInfo(ctx context.Context, room bus.RoomID, request strea
 	return shortenSubjectPage(info)
 }
 
-// shortenSubjectPage keeps the first subjects of a stream info, in the server's order, and lowers the page's limit to their number.
-// Clients then ask for the next page.
+// shortenSubjectPage truncates the subjects in a STREAM.INFO response to maxSubjectBytes. It keeps the first ones in
+// the server's order, and lowers the page's limit to their number, so that clients ask for the next page.
 func shortenSubjectPage(info json.RawMessage) (json.RawMessage, error) {
 	var response, state map[string]json.RawMessage
 	var subjects map[string]uint64
@@ -35,6 +37,7 @@ func shortenSubjectPage(info json.RawMessage) (json.RawMessage, error) {
 	if err := json.Unmarshal(state["subjects"], &subjects); err != nil {
 		return nil, err
 	}
+
 	const bytesAroundSubject = 24 // quotes, separators and the count
 	size := 0
 	for _, subject := range slices.Sorted(maps.Keys(subjects)) {
@@ -43,6 +46,7 @@ func shortenSubjectPage(info json.RawMessage) (json.RawMessage, error) {
 			delete(subjects, subject)
 		}
 	}
+
 	var err error
 	if state["subjects"], err = json.Marshal(subjects); err != nil {
 		return nil, err

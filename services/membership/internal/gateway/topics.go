@@ -12,36 +12,39 @@ import (
 
 // This file applies the topic permissions of limited members to JetStream calls and consumers.
 
-// decideTopics checks the subjects that a call names against the caller's grant. It refuses a filter that reaches beyond
-// the caller's topics, because a narrowed result would look like a complete one. It is a pure function.
-func decideTopics(grant access.Grant, c *apiCall) error {
-	if grant.Topics == nil {
+// decideTopics checks the subjects that a call names against the topics in the caller's grant. It rejects a filter that
+// reaches beyond those topics, because a narrowed result would look like a complete one. It is a pure function.
+func decideTopics(grant access.Grant, call *apiCall) error {
+	if grant.Topics == nil { // the member isn't limited to some topics
 		return nil
 	}
+
 	mayRead := func(subject string) bool {
-		return subject == "" || access.MayReadSubject(grant.Topics, c.room, subject)
+		return subject == "" || access.MayReadSubject(grant.Topics, call.room, subject)
 	}
 	allowed := false
-	switch c.op {
+	switch call.op {
 	case opStreamInfo:
-		allowed = mayRead(c.info.SubjectsFilter)
+		allowed = mayRead(call.info.SubjectsFilter)
 	case opMessageGet, opDirectGet: // getMessage also checks the subject of the result
-		hasFilter := c.get.LastBySubject != "" || c.get.NextBySubject != ""
-		searchesAllByTime := !hasFilter && c.get.StartTime != nil
-		allowed = mayRead(c.get.LastBySubject) && mayRead(c.get.NextBySubject) && !searchesAllByTime
+		hasFilter := call.get.LastBySubject != "" || call.get.NextBySubject != ""
+		searchesAllByTime := !hasFilter && call.get.StartTime != nil
+		allowed = mayRead(call.get.LastBySubject) && mayRead(call.get.NextBySubject) && !searchesAllByTime
 	case opConsumerCreate:
-		allowed = access.MayConsume(grant.Topics, c.room, c.create.Config.FilterSubject, c.create.Config.FilterSubjects)
+		allowed = access.MayConsume(grant.Topics, call.room, call.create.Config.FilterSubject, call.create.Config.FilterSubjects)
 	case opConsumerNames, opConsumerList:
-		allowed = !c.listsShared
+		allowed = !call.listsShared
 	case opConsumerInfo, opConsumerDelete:
 		allowed = true
 	}
 	if allowed {
 		return nil
 	}
+
+	// Tell the caller which subjects they may use.
 	var subjects []string
 	for _, pattern := range grant.Topics.Readable(">") {
-		subjects = append(subjects, bus.StoreTopic(c.room, pattern))
+		subjects = append(subjects, bus.StoreTopic(call.room, pattern))
 	}
 	if len(subjects) == 0 {
 		return forbidden("you do not have permission to read any topic in this room")
@@ -61,22 +64,24 @@ func mayKeepFilters(state access.State, room bus.RoomID, name consumerName, conf
 	return err == nil && access.MayConsume(access.TopicsOf(state, room, owner), room, config.FilterSubject, config.FilterSubjects)
 }
 
-// mayAppearTooWide reports whether a consumer may still be created with filters that its owner has lost since
-// the request. A creation within the owner's topics does not count: the owner can repeat that request, and could
-// so hold up every fence. It is a pure function.
-func mayAppearTooWide(state access.State, room bus.RoomID, name consumerName, c unlistedConsumer) bool {
+// mayAppearWithForbiddenFilters reports whether an unanswered request may still create the consumer with filters for
+// topics that its owner has since lost. A request within the owner's topics does not count, or the owner could delay
+// every fence by repeating it. It is a pure function.
+func mayAppearWithForbiddenFilters(state access.State, room bus.RoomID, name consumerName, c unlistedConsumer) bool {
 	return slices.ContainsFunc(c.unanswered, func(s sentCreation) bool { return !mayKeepFilters(state, room, name, s.config) })
 }
 
-// fenceTopics deletes a member's consumer if it selects topics that the member has lost.
-//
-// Only the consumer's leader can tell its filters, and a fence holds up the room. So it skips members whose topics have
-// never changed, such as the hosts of a fleet: their filters were checked at the creation.
+// fenceTopics deletes a member's consumer if its filters select topics that the member may no longer read. mayAppear
+// says that an unanswered request may still create such a consumer.
 func (g *Gateway) fenceTopics(ctx context.Context, state access.State, room bus.RoomID, name consumerName, mayAppear bool) error {
-	owner, _ := bus.ParseUserKey(name.owner) // chooseFenceAction has checked it
+	owner, _ := bus.ParseUserKey(name.owner) // the caller has validated it
+
+	// Only the consumer's leader can report its filters, and asking it can delay the room's messages. So skip members
+	// whose topics have never changed, because their filters were checked at creation.
 	if m, _, _ := state.Membership(room, owner); m.Topics == nil || m.TopicsChangedAt == nil {
 		return nil
 	}
+
 	info, err := withStepTimeout(ctx, func(ctx context.Context) (*consumerInfo, error) { return g.consumerInfo(ctx, room, name) })
 	switch {
 	case isGone(err) && mayAppear:
@@ -88,7 +93,7 @@ func (g *Gateway) fenceTopics(ctx context.Context, state access.State, room bus.
 	case mayKeepFilters(state, room, name, &info.Config):
 		return nil
 	}
-	// This View may lag behind that of the node that has created the consumer.
+	// Update the View and check again, because it may lag behind that of the node that created the consumer.
 	if _, err := withStepTimeout(ctx, func(ctx context.Context) (any, error) { return nil, g.cfg.View.Barrier(ctx) }); err != nil {
 		return err
 	}
