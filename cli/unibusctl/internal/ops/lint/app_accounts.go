@@ -24,8 +24,9 @@ const (
 	maxConnectionsFraction = 0.5
 )
 
-// CheckAppAccounts returns only the findings about the application accounts in a node's directory, and about what accounts share.
-// It returns none if the configuration cannot be read, which the server reports itself.
+// CheckAppAccounts runs only the checks of application accounts, exports, imports and mappings on a node's
+// configuration directory. It returns no findings if the configuration can't be read, because the server reports that
+// itself.
 func CheckAppAccounts(dir string) term.Findings {
 	l := &linter{dir: filepath.Clean(dir)}
 	if !l.loadConfig() {
@@ -36,7 +37,7 @@ func CheckAppAccounts(dir string) term.Findings {
 	return l.findings
 }
 
-// appAccounts returns the blocks of the application accounts.
+// appAccounts returns the configuration block of each application account, by account name.
 func (l *linter) appAccounts() map[bus.AppAccount]*confValue {
 	all := map[bus.AppAccount]*confValue{}
 	for _, f := range l.accountFields() {
@@ -47,6 +48,8 @@ func (l *linter) appAccounts() map[bus.AppAccount]*confValue {
 	return all
 }
 
+// checkAppAccounts checks each application account's users, connection events and limits, and then the limits of all
+// accounts together.
 func (l *linter) checkAppAccounts() {
 	blocks := l.appAccounts()
 	configured := sys.AppAccounts{}
@@ -57,18 +60,22 @@ func (l *linter) checkAppAccounts() {
 			configured[name] = limits
 		}
 	}
+
 	if len(blocks) > 0 {
 		l.checkEventSubscribers()
 	}
+
+	// The combined checks make sense only if every account has all its required limits.
 	if len(configured) == len(blocks) {
 		l.checkAppTotals(configured)
 		l.checkAccountsList(configured)
 	}
 }
 
-// checkAppIsolation checks that only the auth callout lets clients into an account. checkSharing checks what leaves and enters it.
+// checkAppIsolation checks that an application account has no static users, so that clients can enter it only through
+// the auth callout. It also warns if the account requires streams to set max_bytes.
 func (l *linter) checkAppIsolation(name bus.AppAccount, block *confValue) {
-	for _, users := range block.every("users") {
+	for _, users := range block.lookupAll("users") {
 		if len(users.list()) > 0 {
 			l.addCritical(users.pos,
 				fmt.Sprintf("account %s has users: they would bypass the auth callout, and could not be revoked", name.NATSAccount()), "remove them")
@@ -80,16 +87,17 @@ func (l *linter) checkAppIsolation(name bus.AppAccount, block *confValue) {
 	}
 }
 
-// checkAppLimits returns the limits of an account, and whether it has all of them.
+// checkAppLimits reads an application account's limits from its configuration block. It records a finding for each
+// required limit that is missing, in which case ok is false.
 func (l *linter) checkAppLimits(name bus.AppAccount, block *confValue) (limits bus.AppAccountLimits, ok bool) {
 	ok = true
-	listed := sys.AppAccountsIn(map[string]string{sys.AppAccountsKey: l.setting(accountsListPath).string()})[name]
+	metadataLimits := sys.AppAccountsIn(map[string]string{sys.AppAccountsKey: l.setting(accountsListPath).string()})[name]
 	for _, limit := range applimit.All() {
 		n, isNumber := block.lookup(limit.Block + "." + settingNames(limit)).number()
 		isSet := isNumber && n > 0 // to the server, 0 streams or consumers means any number
 		switch {
 		case isSet:
-			limit.Set(&limits, declaredValue(limit, int64(n), limit.Get(listed)))
+			limit.Set(&limits, declaredValue(limit, int64(n), limit.Get(metadataLimits)))
 		case !limit.IsOptional():
 			ok = false
 			l.addCritical(block.pos, fmt.Sprintf("account %s has no limit %s: it could take what the rooms and the control plane need",
@@ -99,11 +107,12 @@ func (l *linter) checkAppLimits(name bus.AppAccount, block *confValue) (limits b
 	return limits, ok
 }
 
-// settingNames returns the names of a limit as one step of a path for lookup.
+// settingNames joins the aliases of a limit's setting with "|", for use in a lookup path.
 func settingNames(limit applimit.Limit) string { return strings.Join(limit.SettingNames(), "|") }
 
-// declaredValue returns the value that an account has declared for a limit. That is the one listed in the server's metadata if the
-// configured value follows from it. Otherwise it is the configured value itself, as for connections in the configurations of level 9.
+// declaredValue converts a limit in the server's configuration back to the value that the operator declared in the
+// inventory. That is the value listed in the server's metadata, if the configured value was derived from it. Otherwise
+// it is the configured value itself, as for connection limits that were rendered at storage format level 9.
 func declaredValue(limit applimit.Limit, configured, listed int64) int64 {
 	if configured == limit.ServerValue(listed) {
 		return listed
@@ -111,24 +120,31 @@ func declaredValue(limit applimit.Limit, configured, listed int64) int64 {
 	return configured
 }
 
-// checkAppEvents checks that the services learn of the connections to an account.
+// checkAppEvents checks that unibus's control account CTRL imports an application account's system events, from which
+// the auth service learns about the account's connections. at is the position at which to report a problem.
 func (l *linter) checkAppEvents(name bus.AppAccount, at confPos) {
 	events := "$SYS.ACCOUNT." + name.NATSAccount() + ".*"
-	isImport := func(v *confValue) bool {
+	importsEvents := func(v *confValue) bool {
 		return v.lookup("stream.account").string() == "SYS" && v.lookup("stream.subject").string() == events &&
 			v.lookup("to").string() == "sys.app."+string(name)+".*"
 	}
-	if !slices.ContainsFunc(l.setting("accounts.CTRL.imports").list(), isImport) { // the server refuses an import without its export
+
+	// The export needn't be checked, because the server rejects an import without one.
+	if !slices.ContainsFunc(l.setting("accounts.CTRL.imports").list(), importsEvents) {
 		l.addCritical(at, fmt.Sprintf("CTRL does not import %s as sys.app.%s.*: the auth service would not see the account's connections",
 			events, name), hintRenderAgain)
 	}
 }
 
+// checkEventSubscribers checks that the services' users in the control account CTRL may subscribe to the connection
+// events of application accounts. The operator's emergency (break-glass) user is exempt.
 func (l *linter) checkEventSubscribers() {
 	for _, u := range l.staticUsers() {
 		if u.account != "CTRL" || u.isBreakGlass() {
 			continue
 		}
+
+		// The permission is either a list of subjects or a block with an "allow" list.
 		allowed := u.permissions.lookup("subscribe|sub|export")
 		if allowed != nil && allowed.kind == confMap {
 			allowed = allowed.lookup("allow")
@@ -140,35 +156,41 @@ func (l *linter) checkEventSubscribers() {
 	}
 }
 
-// checkAppTotals checks that all accounts together leave memory and connections to unibus. checkStorageLimits checks the disk.
+// checkAppTotals checks that the application accounts' combined memory and connection limits fit within the server's,
+// with room left for unibus itself. checkStorageLimits does the same for disk space.
 func (l *linter) checkAppTotals(accounts sys.AppAccounts) {
 	if len(accounts) == 0 {
 		return
 	}
+
 	var memory, connections float64
 	for _, limits := range accounts {
 		memory += float64(limits.Memory)
 		connections += float64(limits.Connections)
 	}
+
 	const memoryPath = "jetstream.max_memory_store|max_mem_store|max_mem"
-	switch server, isSet := l.setting(memoryPath).number(); {
+	switch serverMemory, isSet := l.setting(memoryPath).number(); {
 	case !isSet:
 		l.addCritical(l.settingPos(memoryPath), "max_memory_store is not set, so the application accounts could take each other's memory",
 			"remove your own jetstream block, which replaces the generated one; "+hintRenderAgain)
-	case memory >= server:
+	case memory >= serverMemory:
 		l.addCritical(l.settingPos(memoryPath), "max_memory_store is not above the sum of the application accounts' max_mem: one could take another's",
 			"raise "+inventory.AccountsMemoryKey+" in nodes.env; "+hintRenderAgain)
 	}
+
 	const connectionsPath = "max_connections|max_conn"
-	if server := l.numberOrDefault(connectionsPath, defaultMaxConnections); server > 0 && connections > maxConnectionsFraction*server {
+	if serverConnections := l.numberOrDefault(connectionsPath, defaultMaxConnections); serverConnections > 0 && connections > maxConnectionsFraction*serverConnections {
 		l.addCritical(l.settingPos(connectionsPath),
 			fmt.Sprintf("the application accounts may open %.0f connections, and a server takes %.0f: they could lock out the rooms and the services",
-				connections, server),
-			fmt.Sprintf("lower connections in nodes.env, remove your own max_connections, or write max_connections: %.0f into nats.conf", connections/maxConnectionsFraction))
+				connections, serverConnections),
+			fmt.Sprintf("lower connections in nodes.env, remove your own max_connections, or write max_connections: %.0f into nats.conf",
+				connections/maxConnectionsFraction))
 	}
 }
 
-// checkAccountsList compares the accounts with the list in the server's metadata, and with the inventory.
+// checkAccountsList checks that the application accounts and limits in the configuration match the list in the server's
+// metadata and, if there is one, the inventory.
 func (l *linter) checkAccountsList(configured sys.AppAccounts) {
 	if got := l.setting(accountsListPath).string(); got != configured.String() {
 		l.addCritical(l.settingPos(accountsListPath),
@@ -176,6 +198,7 @@ func (l *linter) checkAccountsList(configured sys.AppAccounts) {
 				accountsListPath, got, configured), hintRenderAgain)
 		return
 	}
+
 	if l.inventory == nil {
 		return
 	}
@@ -189,24 +212,27 @@ func (l *linter) checkAccountsList(configured sys.AppAccounts) {
 	}
 }
 
-// checkRemovedAccounts checks that the configuration has every account that has streams. The streams are visible only on the node
-// itself. Elsewhere it warns of each account that the running configuration has and the new one lacks.
+// checkRemovedAccounts reports application accounts that are missing from the configuration being checked. On the node
+// itself, a missing account that still has streams in the store is critical. Otherwise, it warns about the accounts
+// that the running configuration has and this one lacks.
 func (l *linter) checkRemovedAccounts() {
-	kept := slices.Collect(maps.Keys(l.appAccounts()))
+	configured := slices.Collect(maps.Keys(l.appAccounts()))
 	at := l.settingPos("accounts")
+
 	if l.isOnNode() {
-		stored, _ := remote.StoredAppStreams(l.setting("jetstream.store_dir|store|storedir").string()) // only root may read the store
-		if err := remote.CheckAccountsKept(kept, stored); err != nil {
+		stored, _ := remote.StoredAppStreams(l.setting("jetstream.store_dir|store|storedir").string()) // reading the store needs root, so errors are ignored
+		if err := remote.CheckAccountsKept(configured, stored); err != nil {
 			l.addCritical(at, err.Error(), "keep its row in nodes.env until they are deleted")
 			return
 		}
 	}
+
 	if l.running == nil {
 		return
 	}
 	var removed []string
 	for name := range l.running.appAccounts() {
-		if !slices.Contains(kept, name) {
+		if !slices.Contains(configured, name) {
 			removed = append(removed, string(name))
 		}
 	}
@@ -217,7 +243,8 @@ func (l *linter) checkRemovedAccounts() {
 	}
 }
 
-// isOnNode reports whether the store that the configuration names is on this machine.
+// isOnNode reports whether the linter is running on the node that the configuration is for, so that the node's store is
+// on this host. It assumes so if the configuration's certificate paths lead to the checked or the running directory.
 func (l *linter) isOnNode() bool {
 	etc := l.configuredEtcDir()
 	return sameFile(etc, l.dir) || (l.running != nil && sameFile(etc, l.running.dir))

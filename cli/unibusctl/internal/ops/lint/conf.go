@@ -15,10 +15,9 @@ import (
 	"github.com/nats-io/nats-server/v2/conf"
 )
 
-// This file reads a configuration with nats-server's own parser. The parser does
-// not say which files are included and which blocks are replaced by later ones,
-// and for some bad includes it ends the process instead of returning an error. So
-// a simple scan of each file runs first and finds these cases.
+// This file reads a configuration with nats-server's own parser. That parser doesn't report which files are included or
+// which blocks are replaced by later ones, and some bad includes make it crash the process. So a simple scan of each
+// file runs first, to find these cases.
 
 // confPos is a position in a nats-server configuration file.
 type confPos struct {
@@ -59,12 +58,12 @@ func (v *confValue) lookup(path string) *confValue {
 	if v == nil {
 		return nil
 	}
-	names, rest, more := strings.Cut(path, ".")
-	for name := range strings.SplitSeq(names, "|") {
+	aliases, rest, hasRest := strings.Cut(path, ".")
+	for name := range strings.SplitSeq(aliases, "|") {
 		for _, f := range slices.Backward(v.fields) {
 			switch {
 			case !strings.EqualFold(f.key, name):
-			case more:
+			case hasRest:
 				return f.value.lookup(rest)
 			default:
 				return f.value
@@ -74,21 +73,23 @@ func (v *confValue) lookup(path string) *confValue {
 	return nil
 }
 
-// every returns the values of all keys that nats-server takes for one of names, which are in lower case and separated by "|".
-// For some settings, such as exports, the server merges the values under all spellings of the key.
-func (v *confValue) every(names string) (values []*confValue) {
+// lookupAll returns the values of all keys in v that match one of names, which are lower-case aliases separated by "|".
+// Unlike lookup, it returns every match, because for some settings, such as exports, the server merges the values under
+// all spellings of the key.
+func (v *confValue) lookupAll(names string) (values []*confValue) {
 	if v == nil {
 		return nil
 	}
 	for _, f := range v.fields {
-		if slices.Contains(strings.Split(names, "|"), strings.ToLower(f.key)) { // as the server does; EqualFold differs for İ
+		// Compare with ToLower, as the server does. EqualFold treats İ differently.
+		if slices.Contains(strings.Split(names, "|"), strings.ToLower(f.key)) {
 			values = append(values, f.value)
 		}
 	}
 	return values
 }
 
-// canonical returns a text that is the same for two values that differ only in layout, and in the order and case of their keys.
+// canonical returns a normalized text form of v for comparisons. It ignores layout, and the order and case of keys.
 func (v *confValue) canonical() string {
 	var parts []string
 	switch v.kind {
@@ -181,8 +182,8 @@ type confFile struct {
 
 	tree        map[string]any // result of the parser
 	rawValues   map[confKey]string
-	size        int               // of all files
-	beforeParse func(text string) // gets each file; may be nil
+	size        int               // total bytes of all files
+	beforeParse func(text string) // if not nil, called with each file's text before it is parsed
 }
 
 // replacedBlock is a configuration block that has no effect because a later block with the same name replaces it.
@@ -202,7 +203,7 @@ type confKey struct {
 // comes from the environment of this process.
 func readConf(path string) (*confFile, error) {
 	c := &confFile{rawValues: map[confKey]string{}}
-	tree, err := c.parseFile(path, confPos{path, 1}, nil, &confBlock{blocks: map[string]confPos{}})
+	tree, err := c.parseFile(path, confPos{path, 1}, nil /* includeStack */, &confBlock{blocks: map[string]confPos{}})
 	if err != nil {
 		return nil, err
 	}
@@ -221,83 +222,92 @@ type confBlock struct {
 var confTokenPattern = regexp.MustCompile(`(?i)#.*|//.*|"(?:\\.|[^"\\])*"|'[^']*'|` +
 	`include[ \t]+("[^"]*"|'[^']*'|[^\s;}]+)|[a-z+-]+://[^\s,;\]}]*|[{}\[\]]|[^\s{}\[\],;:=]+`)
 
-// parseFile parses the configuration file at path and, recursively, the files that it includes. from is the position of the
-// include directive that named path, and outer is the block containing that directive.
+// parseFile parses the configuration file at path and, recursively, the files that it includes. Like the server, it
+// parses each file separately, so that an error refers to a line of that file. It also records in c the files read, the
+// source text of values, and blocks that replace earlier ones.
 //
-// Like the server, it parses each file separately, so an error always refers to a line of that file.
-func (c *confFile) parseFile(path string, from confPos, open []string, outer *confBlock) (map[string]any, error) {
-	if slices.Contains(open, path) {
-		return nil, &confError{pos: from, problem: "includes itself through " + path, fix: "remove the include"}
+// includePos is the position of the include directive that named path, outerBlock is the block containing that
+// directive, and includeStack lists the files that are including this one.
+func (c *confFile) parseFile(path string, includePos confPos, includeStack []string, outerBlock *confBlock) (map[string]any, error) {
+	if slices.Contains(includeStack, path) {
+		return nil, &confError{pos: includePos, problem: "includes itself through " + path, fix: "remove the include"}
 	}
-	if len(open) > maxIncludeDepth || len(c.files) == maxConfFiles {
+	if len(includeStack) > maxIncludeDepth || len(c.files) == maxConfFiles {
 		problem := fmt.Sprintf("includes may be nested %d deep, and number %d", maxIncludeDepth, maxConfFiles)
-		return nil, &confError{pos: from, problem: problem, fix: "join some of the files"}
+		return nil, &confError{pos: includePos, problem: problem, fix: "join some of the files"}
 	}
-	data, err := c.readPart(path)
+
+	data, err := c.readWithinTotalLimit(path)
 	switch {
 	case errors.Is(err, errTooLarge):
 		return nil, &confError{pos: confPos{path, 1}, problem: errTooLarge.Error(), fix: "check that this is the right file"}
-	case errors.Is(err, fs.ErrNotExist) && len(open) > 0:
+	case errors.Is(err, fs.ErrNotExist) && len(includeStack) > 0:
 		return nil, &confError{
-			pos: from, problem: fmt.Sprintf("the included file %s does not exist: the server would not start", path),
+			pos: includePos, problem: fmt.Sprintf("the included file %s does not exist: the server would not start", path),
 			fix: "create it, it may be empty, or remove the include (paths are relative to this file)",
 		}
 	case err != nil:
-		return nil, &confError{pos: from, problem: err.Error(), fix: "run as a user who may read the configuration", readErr: err}
+		return nil, &confError{pos: includePos, problem: err.Error(), fix: "run as a user who may read the configuration", readErr: err}
 	}
+
 	c.files = append(c.files, path)
-	open = append(slices.Clip(open), path)
+	includeStack = append(slices.Clip(includeStack), path)
 	if bytes.HasPrefix(data, []byte("\uFEFF")) || bytes.ContainsRune(data, 0) { // UTF-16 has a zero byte beside each Latin letter
 		return nil, &confError{
 			pos: confPos{path, 1}, problem: "it has the byte order mark or the encoding of Notepad, and nats-server would not start",
 			fix: "save it as UTF-8 without a byte order mark (BOM)",
 		}
 	}
+
+	// Scan the tokens first, to follow includes and track the nesting of blocks.
 	text := string(data)
-	opened := []*confBlock{outer}
-	last := confKey{}
-	at := confPos{path, 1}
-	counted := 0 // at has the line of this offset
+	openBlocks := []*confBlock{outerBlock}
+	previous := confKey{} // the previous word, which is the key if a value or block follows
+	pos := confPos{path, 1}
+	countedOffset := 0 // pos.line is the line of this offset
 	for _, span := range confTokenPattern.FindAllStringSubmatchIndex(text, -1) {
 		word := text[span[0]:span[1]]
-		at.line += strings.Count(text[counted:span[0]], "\n")
-		counted = span[0]
-		inner := opened[len(opened)-1]
+		pos.line += strings.Count(text[countedOffset:span[0]], "\n")
+		countedOffset = span[0]
+		currentBlock := openBlocks[len(openBlocks)-1]
 		switch {
 		case word[0] == '#', strings.HasPrefix(word, "//"):
 			continue
-		case span[2] >= 0:
+		case span[2] >= 0: // an include directive; span[2:4] delimits the file name
 			included := strings.Trim(text[span[2]:span[3]], `"'`)
-			if _, err := c.parseFile(filepath.Join(filepath.Dir(path), included), at, open, inner); err != nil {
+			if _, err := c.parseFile(filepath.Join(filepath.Dir(path), included), pos, includeStack, currentBlock); err != nil {
 				return nil, err
 			}
 		case word == "{", word == "[":
-			name := strings.ToLower(last.key)
-			if was, ok := inner.blocks[name]; ok && name != "" && word == "{" {
-				c.replaced = append(c.replaced, replacedBlock{last.key, last.pos, was})
+			name := strings.ToLower(previous.key)
+			if earlierPos, ok := currentBlock.blocks[name]; ok && name != "" && word == "{" {
+				c.replaced = append(c.replaced, replacedBlock{previous.key, previous.pos, earlierPos})
 			}
-			inner.blocks[name] = last.pos
-			opened = append(opened, &confBlock{at, map[string]confPos{}})
-		case (word == "}" || word == "]") && len(opened) > 1:
-			opened = opened[:len(opened)-1]
+			currentBlock.blocks[name] = previous.pos
+			openBlocks = append(openBlocks, &confBlock{pos, map[string]confPos{}})
+		case (word == "}" || word == "]") && len(openBlocks) > 1:
+			openBlocks = openBlocks[:len(openBlocks)-1]
 		default:
-			if last.key != "" {
-				c.rawValues[last] = word
+			if previous.key != "" {
+				c.rawValues[previous] = word
 			}
+
+			// Treat an unterminated quote as an open block, so that a parse error points to it.
 			if quote := word[:1]; strings.Contains(`"'`, quote) && (len(word) == 1 || !strings.HasSuffix(word, quote)) {
-				opened = append(opened, &confBlock{at, map[string]confPos{}})
+				openBlocks = append(openBlocks, &confBlock{pos, map[string]confPos{}})
 			}
-			last = confKey{at, strings.Trim(word, `"'`)}
+			previous = confKey{pos, strings.Trim(word, `"'`)}
 			continue
 		}
-		last = confKey{pos: at}
+		previous = confKey{pos: pos}
 	}
+
 	if c.beforeParse != nil {
 		c.beforeParse(text)
 	}
 	tree, err := conf.ParseFileWithChecks(path)
 	if err != nil {
-		return nil, locateParseError(err, path, opened[1:])
+		return nil, locateParseError(err, path, openBlocks[1:])
 	}
 	return tree, nil
 }
@@ -306,26 +316,28 @@ var parseErrorPattern = regexp.MustCompile(`^(?:Parse error|variable reference f
 
 // locateParseError converts an error from the nats-server configuration parser to a confError with a position. If the file
 // ends inside a block, the position is the start of the innermost open block.
-func locateParseError(err error, path string, open []*confBlock) error {
-	out := &confError{pos: confPos{path, 1}, problem: err.Error(), fix: "correct the line; nats-server -t shows what it expects"}
+func locateParseError(err error, path string, openBlocks []*confBlock) error {
+	confErr := &confError{pos: confPos{path, 1}, problem: err.Error(), fix: "correct the line; nats-server -t shows what it expects"}
+
+	// m[1] is the name of an undefined variable, m[2] the line, and m[3] the parser's message.
 	m := parseErrorPattern.FindStringSubmatch(err.Error())
 	if m == nil {
-		return out
+		return confErr
 	}
-	out.pos.line, _ = strconv.Atoi(m[2])
+	confErr.pos.line, _ = strconv.Atoi(m[2])
 	switch {
 	case m[1] != "":
-		out.variable = m[1]
-		out.problem = "nothing defines $" + m[1] + ": the server would not start"
-		out.fix = "set " + m[1] + " before this line; an included file does not see the variables of the file that includes it"
-	case len(open) > 0:
-		out.pos = open[len(open)-1].pos
-		out.problem = "this block, list or text is never closed"
-		out.fix = "add the missing bracket or quote"
+		confErr.variable = m[1]
+		confErr.problem = "nothing defines $" + m[1] + ": the server would not start"
+		confErr.fix = "set " + m[1] + " before this line; an included file does not see the variables of the file that includes it"
+	case len(openBlocks) > 0:
+		confErr.pos = openBlocks[len(openBlocks)-1].pos
+		confErr.problem = "this block, list or text is never closed"
+		confErr.fix = "add the missing bracket or quote"
 	default:
-		out.problem = m[3]
+		confErr.problem = m[3]
 	}
-	return out
+	return confErr
 }
 
 // confToken is a value returned by the nats-server configuration parser, together with the position of its key.
@@ -337,20 +349,25 @@ type confToken interface {
 
 func tokenPos(t confToken) confPos { return confPos{t.SourceFile(), t.Line()} }
 
+// convertValue recursively converts a value from nats-server's parser into a confValue. key is the value's key, or ""
+// for the root and for list items.
 func (c *confFile) convertValue(key string, parsed any) *confValue {
 	v := &confValue{}
-	written := ""
+	sourceText := ""
 	if token, ok := parsed.(confToken); ok {
 		v.pos = tokenPos(token)
 		parsed = token.Value()
-		written = c.rawValues[confKey{v.pos, key}]
-		if name, ok := strings.CutPrefix(written, "$"); ok {
+		sourceText = c.rawValues[confKey{v.pos, key}]
+
+		// For a reference to a top-level variable, use the position and text of the variable's definition.
+		if name, ok := strings.CutPrefix(sourceText, "$"); ok {
 			if definition, ok := c.tree[name].(confToken); ok {
 				v.pos = tokenPos(definition)
-				written = c.rawValues[confKey{v.pos, name}]
+				sourceText = c.rawValues[confKey{v.pos, name}]
 			}
 		}
 	}
+
 	switch x := parsed.(type) {
 	case map[string]any:
 		for name, value := range x {
@@ -359,7 +376,9 @@ func (c *confFile) convertValue(key string, parsed any) *confValue {
 		slices.SortFunc(v.fields, func(a, b confField) int {
 			return cmp.Or(c.comparePos(a.value.pos, b.value.pos), cmp.Compare(a.key, b.key))
 		})
-		if key == "" && len(v.fields) > 0 { // for a block in a list the parser returns the position of its end
+
+		// For a block in a list, the parser returns the position of its end. Use that of its first field instead.
+		if key == "" && len(v.fields) > 0 {
 			v.pos = v.fields[0].value.pos
 		}
 	case []any:
@@ -383,13 +402,16 @@ func (c *confFile) convertValue(key string, parsed any) *confValue {
 		v.kind = confString
 		v.text = fmt.Sprint(x)
 	}
+
+	// Keep numbers and booleans as they were written, such as "1m" rather than "1000000".
 	isConverted := v.kind == confNumber || v.kind == confBool
-	if isConverted && written != "" && written[0] != '$' {
-		v.text = written
+	if isConverted && sourceText != "" && sourceText[0] != '$' {
+		v.text = sourceText
 	}
 	return v
 }
 
+// comparePos orders positions by the order in which their files were included, and then by line.
 func (c *confFile) comparePos(a, b confPos) int {
 	return cmp.Or(cmp.Compare(slices.Index(c.files, a.file), slices.Index(c.files, b.file)), cmp.Compare(a.line, b.line))
 }

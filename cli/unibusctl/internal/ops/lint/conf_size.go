@@ -7,7 +7,8 @@ import (
 	"unibus.internal/bus"
 )
 
-// These bounds keep the time for a configuration linear. A file is parsed again with each file above it, and as often as it is included.
+// These limits keep the parsing time linear in the configuration's size. A file is parsed again for each file that
+// includes it, directly or indirectly, and each time it is included.
 const (
 	maxConfSize     = 8 << 20
 	maxConfFiles    = 20_000
@@ -25,8 +26,9 @@ func ReadLimited(path string) ([]byte, error) {
 	return data, err
 }
 
-// readPart reads one more file of the configuration.
-func (c *confFile) readPart(path string) ([]byte, error) {
+// readWithinTotalLimit reads one file of the configuration. It returns errTooLarge once all files together exceed
+// maxConfSize.
+func (c *confFile) readWithinTotalLimit(path string) ([]byte, error) {
 	data, err := ReadLimited(path)
 	if c.size += len(data); c.size > maxConfSize {
 		return nil, errTooLarge

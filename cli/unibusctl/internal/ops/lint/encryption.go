@@ -56,8 +56,8 @@ func (l *linter) checkEncryption() {
 }
 
 func (l *linter) encryptionKey() *confValue {
-	for _, block := range l.conf.root.every("jetstream") {
-		for _, v := range block.every(encryptionSettings) {
+	for _, block := range l.conf.root.lookupAll("jetstream") {
+		for _, v := range block.lookupAll(encryptionSettings) {
 			if isSet(v) || len(v.fields) > 0 {
 				return v
 			}

@@ -151,7 +151,7 @@ func (l *linter) checkKeyInConfig(k nodeconf.Key, at confPos, public string) {
 		v := l.setting(calloutPath + "." + k.Name)
 		valid := nkeys.IsValidPublicAccountKey(v.string()) || nkeys.IsValidPublicCurveKey(v.string())
 		if valid && v.text != public {
-			l.addText(term.Critical, v.pos, term.Reworded(
+			l.addFindingText(term.Critical, v.pos, term.Reworded(
 				"auth_callout.%s is not the public key of %s: the server would reject every answer of the auth callout",
 				"auth_callout.%s is not the public key of %s: no answer of the callout would be believed",
 				k.Name, at.file), hintRenderAgain)
@@ -167,7 +167,7 @@ func (l *linter) checkKeyInConfig(k nodeconf.Key, at confPos, public string) {
 				return
 			}
 		}
-		l.addText(term.Critical, at, term.Reworded(
+		l.addFindingText(term.Critical, at, term.Reworded(
 			"its public key %s is not a user of account %s: the service cannot log in",
 			"its public key %s is no user of account %s: the service cannot log in",
 			public, account), hintRenderAgain)

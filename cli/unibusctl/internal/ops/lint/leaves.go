@@ -18,7 +18,7 @@ func (l *linter) leafAccounts() []bus.AppAccount {
 
 // checkLeaves accepts only the leafnodes block that unibus has rendered. Any other could have users who bypass the auth callout.
 func (l *linter) checkLeaves() {
-	for _, block := range l.conf.root.every("leafnodes|leaf") {
+	for _, block := range l.conf.root.lookupAll("leafnodes|leaf") {
 		if !isOff(block) && !l.isRenderedIn(mainConf, block) {
 			l.addCritical(block.pos, "leafnodes is set: "+unguarded, "remove it")
 		}

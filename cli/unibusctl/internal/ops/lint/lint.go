@@ -26,12 +26,11 @@ type Options struct {
 	Server     string               // nats-server binary; "": the one beside this program, or on PATH
 	Now        time.Time
 
-	IsKeyInUse bool // the caller knows that the cluster may have stores that JetStream has encrypted
+	IsKeyInUse bool // the caller knows that the cluster may have stores encrypted by JetStream
 }
 
-// Check returns the findings about a node's configuration, the worst first. It
-// reads files and runs nats-server -t. If it cannot read or run something, it
-// adds a finding of severity Unknown.
+// Check validates a node's configuration and returns the findings, worst first. It reads files and runs nats-server -t.
+// If it can't read or run something, it adds a finding of severity Unknown.
 func Check(ctx context.Context, o Options) term.Findings {
 	l := &linter{dir: filepath.Clean(o.Dir), inventory: o.Inventory, now: o.Now, isKeyInUse: o.IsKeyInUse}
 	l.check(o.RunningDir)
@@ -53,11 +52,12 @@ type linter struct {
 }
 
 func (l *linter) addFinding(s term.Severity, at confPos, problem, fix string) {
-	l.addText(s, at, term.Text{Released: problem}, fix)
+	l.addFindingText(s, at, term.Text{Released: problem}, fix)
 }
 
-// addText is addFinding for a problem with two wordings.
-func (l *linter) addText(s term.Severity, at confPos, problem term.Text, fix string) {
+// addFindingText records a finding whose problem may be worded differently for terminals and for scripts. It redacts
+// secrets and drops duplicates.
+func (l *linter) addFindingText(s term.Severity, at confPos, problem term.Text, fix string) {
 	f := term.Finding{
 		File: at.file, Line: at.line, Severity: s, Fix: fix,
 		Problem: bus.RedactSecrets(problem.Released), Reworded: bus.RedactSecrets(problem.Reworded),
@@ -97,12 +97,13 @@ func (l *linter) settingPos(path string) confPos {
 	return confPos{l.path(mainConf), 1}
 }
 
-// check runs all checks that do not need the nats-server binary. If against is not empty, it also checks a reload from the
-// configuration in that directory.
-func (l *linter) check(against string) {
+// check runs all checks that don't need the nats-server binary. If runningDir isn't empty, it also checks the effects
+// of reloading a server that runs with the configuration in that directory.
+func (l *linter) check(runningDir string) {
 	if !l.loadConfig() {
 		return
 	}
+
 	l.checkSettings()
 	l.checkFeatures()
 	l.checkValues()
@@ -112,30 +113,32 @@ func (l *linter) check(against string) {
 	l.checkKeys()
 	l.checkCertificates()
 	l.checkManualEdits()
-	if against != "" {
-		l.checkReloadFrom(filepath.Clean(against))
+	if runningDir != "" {
+		l.checkReloadFrom(filepath.Clean(runningDir))
 	}
+
 	l.checkRemovedAccounts()
 	l.checkEncryption()
 }
 
-// loadConfig parses the configuration, and reports whether that worked.
+// loadConfig parses the configuration into l.conf. On failure, it records a finding and returns false. The finding is
+// critical if the text is wrong, and has severity Unknown if a file couldn't be read.
 func (l *linter) loadConfig() bool {
 	conf, err := readConf(l.path(mainConf))
-	var broken *confError
+	var confErr *confError
 	switch {
 	case err == nil:
 		l.conf = conf
 		return true
-	case !errors.As(err, &broken):
+	case !errors.As(err, &confErr):
 		l.addFinding(term.Unknown, confPos{file: l.path(mainConf)}, err.Error(), "check the directory")
 	case errors.Is(err, fs.ErrNotExist):
-		l.addFinding(term.Unknown, confPos{file: broken.pos.file}, "there is no such file",
+		l.addFinding(term.Unknown, confPos{file: confErr.pos.file}, "there is no such file",
 			"name with --dir what unibusctl config render wrote")
-	case broken.readErr != nil:
-		l.addFinding(term.Unknown, broken.pos, broken.problem, broken.fix)
+	case confErr.readErr != nil:
+		l.addFinding(term.Unknown, confErr.pos, confErr.problem, confErr.fix)
 	default:
-		l.addCritical(broken.pos, broken.problem, broken.fix)
+		l.addCritical(confErr.pos, confErr.problem, confErr.fix)
 	}
 	return false
 }

@@ -230,7 +230,7 @@ func (l *linter) staticUsers() []staticUser {
 }
 
 func usersIn(account *confValue) (users []*confValue) {
-	for _, list := range account.every("users") {
+	for _, list := range account.lookupAll("users") {
 		users = append(users, list.list()...)
 	}
 	return users
@@ -239,7 +239,7 @@ func usersIn(account *confValue) (users []*confValue) {
 func (l *linter) accountFields() []confField { return accountsIn(l.conf.root) }
 
 func accountsIn(root *confValue) (accounts []confField) {
-	for _, block := range root.every("accounts") {
+	for _, block := range root.lookupAll("accounts") {
 		accounts = append(accounts, block.fields...)
 	}
 	return accounts
@@ -266,7 +266,7 @@ func (l *linter) checkAuthUsers(static []staticUser) {
 		seen[v.text] = true
 		switch isStatic := func(u staticUser) bool { return u.nkey == v.text }; {
 		case !nkeys.IsValidPublicUserKey(v.text):
-			l.addText(term.Critical, v.pos, term.Reworded(
+			l.addFindingText(term.Critical, v.pos, term.Reworded(
 				"auth_users lists %s, which is not a user's public key (U...)",
 				"auth_users lists %s, which is no user's public key (U...)",
 				term.Quote(v.text)), hintRenderAgain)
@@ -277,7 +277,7 @@ func (l *linter) checkAuthUsers(static []staticUser) {
 	}
 	for _, u := range static {
 		if nkeys.IsValidPublicUserKey(u.nkey) && !seen[u.nkey] {
-			l.addText(term.Critical, u.pos, term.Reworded(
+			l.addFindingText(term.Critical, u.pos, term.Reworded(
 				"%s is not listed in auth_users: the auth callout would be asked for it, and refuse",
 				"%s is in no auth_users: the auth callout would be asked for it, and refuse",
 				u), "add its nkey to auth_callout.auth_users")
@@ -490,7 +490,7 @@ func (l *linter) checkRoutes() {
 		delete(listed, address)
 	}
 	for address := range listed {
-		l.addText(term.Critical, at, term.Reworded(
+		l.addFindingText(term.Critical, at, term.Reworded(
 			"cluster.routes names %s, which is not a node of %s",
 			"cluster.routes names %s, which is no node of %s",
 			address, l.inventory.Path), hintRenderAgain)

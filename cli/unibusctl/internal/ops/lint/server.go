@@ -75,7 +75,7 @@ func (l *linter) validateReload(ctx context.Context, binary, file string) {
 	case err == nil:
 	case errors.As(err, &failed) && failed.ExitCode() == exitNeedsRestart:
 		reason, _, _ := strings.Cut(output, ": old=") // the old and new values may be secrets
-		l.addText(term.Warning, at, term.Reworded("the server would refuse a reload: %s", "a reload is refused as a whole: %s", reason),
+		l.addFindingText(term.Warning, at, term.Reworded("the server would refuse a reload: %s", "a reload is refused as a whole: %s", reason),
 			"restart the nodes one at a time: unibusctl cluster rollout restart")
 	default:
 		l.addFinding(term.Unknown, at, "a reload was not tried: "+cmp.Or(output, err.Error()), "check the directory of --against by itself")

@@ -85,7 +85,7 @@ func sharesIn(root *confValue) []share {
 	for _, account := range accountsIn(root) {
 		all = append(all, mappingsIn(account.key, account.value)...)
 		for _, kind := range []shareKind{exportsKind, importsKind} {
-			for _, list := range account.value.every(string(kind)) {
+			for _, list := range account.value.lookupAll(string(kind)) {
 				for _, item := range list.list() {
 					// What comes from an environment variable has no position of its own.
 					all = append(all, share{account.key, kind, item.canonical(), cmp.Or(item.pos, list.pos, account.value.pos)})
@@ -97,7 +97,7 @@ func sharesIn(root *confValue) []share {
 }
 
 func mappingsIn(account string, block *confValue) (all []share) {
-	for _, mappings := range block.every(mappingsNames) {
+	for _, mappings := range block.lookupAll(mappingsNames) {
 		for _, f := range mappings.fields {
 			all = append(all, share{account, mappingsKind, f.key + " " + f.value.canonical(), cmp.Or(f.value.pos, mappings.pos, block.pos)})
 		}

@@ -23,41 +23,44 @@ type NodeSecrets map[string][]byte
 
 // NodeSecretFiles returns the names of the files on a node that contain secrets.
 func NodeSecretFiles() []string {
-	out := []string{SecretsConf}
+	names := []string{SecretsConf}
 	for _, k := range Keys() {
 		if k.OnNode {
-			out = append(out, "creds/"+k.File())
+			names = append(names, "creds/"+k.File())
 		}
 		if k.HasAlternateFile() {
-			out = append(out, "creds/"+k.NextFile())
+			names = append(names, "creds/"+k.NextFile())
 		}
 	}
-	return out
+	return names
 }
 
 var routeURLPattern = regexp.MustCompile(`"nats-route://unibus-route:([A-Za-z0-9_-]+)@`)
 
-// ParseNodeSecrets extracts the secrets from files read from a node, keyed by file name. The result is empty if the node has
-// none.
+// ParseNodeSecrets extracts the secrets from files that were read from a node, keyed by their names on that node. If a
+// secret is being rotated, the result also has an "old" version of it. The result is empty if the node has no secrets.
 func ParseNodeSecrets(files map[string][]byte) NodeSecrets {
-	out := NodeSecrets{}
+	nodeSecrets := NodeSecrets{}
 	for _, k := range Keys() {
 		seed, ok := files["creds/"+k.File()]
 		if !ok {
 			continue
 		}
-		out[k.File()] = seed
-		if other := files["creds/"+k.NextFile()]; other != nil && !equalTrimmed(other, seed) {
-			out[pki.GenerationPath(k.File(), "old")] = other
+		nodeSecrets[k.File()] = seed
+
+		// The node's second seed file differs from the first only during a rotation.
+		if alternate := files["creds/"+k.NextFile()]; alternate != nil && !equalTrimmed(alternate, seed) {
+			nodeSecrets[pki.GenerationPath(k.File(), "old")] = alternate
 		}
 	}
+
 	if m := routeURLPattern.FindSubmatch(files[SecretsConf]); m != nil {
-		out[routePasswordFile] = append(slices.Clone(m[1]), '\n')
+		nodeSecrets[routePasswordFile] = append(slices.Clone(m[1]), '\n')
 		if !bytes.Contains(files[SecretsConf], []byte("ROUTE_PASSWORD:")) { // a rotation is in progress
-			out[pki.GenerationPath(routePasswordFile, "old")] = out[routePasswordFile]
+			nodeSecrets[pki.GenerationPath(routePasswordFile, "old")] = nodeSecrets[routePasswordFile]
 		}
 	}
-	return out
+	return nodeSecrets
 }
 
 func equalTrimmed(a, b []byte) bool { return bytes.Equal(bytes.TrimSpace(a), bytes.TrimSpace(b)) }
@@ -65,29 +68,33 @@ func equalTrimmed(a, b []byte) bool { return bytes.Equal(bytes.TrimSpace(a), byt
 // Unknown returns the names of the node's secrets that the secrets directory dir does not contain, either as the current value
 // or as the next or old value of a rotation.
 func (n NodeSecrets) Unknown(dir string) ([]string, error) {
-	var out []string
+	var names []string
 	for _, s := range Secrets() {
 		nodeValue, ok := n[s.file]
 		if !ok {
 			continue
 		}
-		knows := false
+
+		isKnown := false
 		for _, file := range []string{s.file, pki.GenerationPath(s.file, "next"), pki.GenerationPath(s.file, "old")} {
 			data, err := bus.ReadSecret(filepath.Join(dir, file))
 			if err != nil && !errors.Is(err, fs.ErrNotExist) {
 				return nil, err
 			}
-			knows = knows || (err == nil && equalTrimmed(data, nodeValue))
+			isKnown = isKnown || (err == nil && equalTrimmed(data, nodeValue))
 		}
+
+		// Older secrets directories have no file for the gateway's key, which is derived instead.
 		if s.Name == GatewayKey && lacksGatewayKey(dir) {
 			derived, err := deriveGatewaySeed(dir)
-			knows = err == nil && equalTrimmed(derived, nodeValue)
+			isKnown = err == nil && equalTrimmed(derived, nodeValue)
 		}
-		if !knows {
-			out = append(out, s.Name)
+
+		if !isKnown {
+			names = append(names, s.Name)
 		}
 	}
-	return out, nil
+	return names, nil
 }
 
 // Recovered reports what NodeSecrets.Recover did with one secret.
@@ -96,13 +103,14 @@ type Recovered struct {
 	State  string `json:"state"` // kept, taken (from the node), or new
 }
 
-// Recover fills in the secrets directory dir from a running node's secrets. It generates new ops and sys keys if they are
-// missing, because no node has them. A secret in dir that the node does not know is replaced only if force is set. rotating
-// lists the secrets whose rotation was in progress.
-func (n NodeSecrets) Recover(dir string, random io.Reader, force bool) (out []Recovered, rotating []string, err error) {
+// Recover fills in the secrets directory dir from a running node's secrets, and reports what it did with each one. It
+// generates new ops and sys keys if they are missing, because no node has them. A secret in dir that differs from the
+// node's is replaced only if force is set. rotating lists the secrets whose rotation was in progress.
+func (n NodeSecrets) Recover(dir string, random io.Reader, force bool) (results []Recovered, rotating []string, err error) {
+	// Check that the node has every secret that a node should have.
 	for _, k := range Keys() {
 		seed := n[k.File()]
-		if seed == nil && k.Name == GatewayKey { // the node has the files of a release before level 8
+		if seed == nil && k.Name == GatewayKey { // releases before storage format level 8 don't install this key
 			continue
 		}
 		if _, err := k.Public(seed); k.OnNode && err != nil {
@@ -114,54 +122,59 @@ func (n NodeSecrets) Recover(dir string, random io.Reader, force bool) (out []Re
 		return nil, nil, bus.E(bus.NotFound, "cannot recover the keys: the node has no route password").WithHint("recover the password from " +
 			"another node with --node")
 	}
-	unknown, err := n.Unknown(dir)
+
+	notInDir, err := n.Unknown(dir)
 	if err != nil {
 		return nil, nil, err
 	}
-	var wrong []string
+	var conflicting []string
 	for _, s := range Secrets() {
-		if term.Exists(filepath.Join(dir, s.file)) && slices.Contains(unknown, s.Name) {
-			wrong = append(wrong, s.file)
+		if term.Exists(filepath.Join(dir, s.file)) && slices.Contains(notInDir, s.Name) {
+			conflicting = append(conflicting, s.file)
 		}
 	}
-	if len(wrong) > 0 && !force {
+	if len(conflicting) > 0 && !force {
 		return nil, nil, bus.E(bus.Conflict, "your local secrets don't match the cluster's, so nothing was changed: "+
-			"the node does not know %s (your secrets are in %s)", strings.Join(wrong, ", "), dir).
+			"the node does not know %s (your secrets are in %s)", strings.Join(conflicting, ", "), dir).
 			WithHint("to replace your local secrets with the ones on the node, add --force")
 	}
+
 	if err := makePrivateDir(dir); err != nil {
 		return nil, nil, err
 	}
 	for _, s := range Secrets() {
-		r := Recovered{s.Name, "kept"}
+		result := Recovered{s.Name, "kept"}
 		path := filepath.Join(dir, s.file)
-		old := pki.GenerationPath(s.file, "old")
+		oldFile := pki.GenerationPath(s.file, "old")
 		switch nodeValue := n[s.file]; {
-		case slices.Contains(unknown, s.Name):
-			r.State = "taken"
-			for _, file := range []string{pki.GenerationPath(s.file, "next"), old} {
+		case slices.Contains(notInDir, s.Name):
+			// Use the node's value, and replace any local rotation files with the node's.
+			result.State = "taken"
+			for _, file := range []string{pki.GenerationPath(s.file, "next"), oldFile} {
 				if err := os.Remove(filepath.Join(dir, file)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 					return nil, nil, fmt.Errorf("cannot remove an unused secret: %w", err)
 				}
 			}
-			if other := n[old]; other != nil {
+			if oldValue := n[oldFile]; oldValue != nil {
 				rotating = append(rotating, s.Name)
-				err = term.WriteFile(filepath.Join(dir, old), other, 0o600, true)
+				err = term.WriteFile(filepath.Join(dir, oldFile), oldValue, 0o600, true /* force */)
 			}
 			if err == nil {
-				err = term.WriteFile(path, nodeValue, 0o600, true)
+				err = term.WriteFile(path, nodeValue, 0o600, true /* force */)
 			}
-		case !term.Exists(path) && nodeValue != nil: // it was derived, from keys that may be replaced below
-			r.State = "taken"
-			err = term.WriteFile(path, nodeValue, 0o600, true)
+		case !term.Exists(path) && nodeValue != nil:
+			// This is the derived gateway key. Save it, because the keys it is derived from may be replaced below.
+			result.State = "taken"
+			err = term.WriteFile(path, nodeValue, 0o600, true /* force */)
 		case !term.Exists(path):
-			r.State = "new"
+			result.State = "new"
 			err = s.generate(path, random)
 		}
 		if err != nil {
 			return nil, nil, err
 		}
-		out = append(out, r)
+
+		results = append(results, result)
 	}
-	return out, rotating, Check(dir)
+	return results, rotating, Check(dir)
 }

@@ -50,14 +50,16 @@ type Node struct {
 	Etc       string // the directory of the files on the node
 	State     string // the directory for data on the node
 
-	// ListenHost is the address of the ports for clients. If it is empty, it follows from the node's public address.
+	// ListenHost is the address on which the client-facing ports listen. If it is empty, it is derived from the node's
+	// public address.
 	ListenHost string
 	// Common is rendered in place of CommonFile, unless it is nil.
 	Common *string
 }
 
-// Files returns all configuration files of the node. It writes nothing, so an
-// error leaves no incomplete configuration. The same input gives the same bytes.
+// Files generates everything that belongs in the node's configuration directory: rendered templates, certificates,
+// metrics and backup settings, and key seeds. It writes nothing, so an error can't leave an incomplete configuration.
+// The output is deterministic.
 func (node Node) Files() ([]remote.File, error) {
 	inv := node.Inventory
 	n, err := inv.Node(node.Name)
@@ -69,62 +71,67 @@ func (node Node) Files() ([]remote.File, error) {
 			inv.Path, len(inv.Nodes), stream.Replicas, stream.Replicas).
 			WithHint("add the missing NODE_ rows to %s", inv.Path)
 	}
+
 	for _, p := range []*string{&node.Etc, &node.State} {
 		if *p, err = ConfigPath(*p); err != nil {
 			return nil, err
 		}
 	}
-	s, err := readSecrets(node.Secrets)
+
+	clusterSecrets, err := readSecrets(node.Secrets)
 	if err != nil {
 		return nil, err
 	}
-	c := newNodeConfig(inv, n, s, node.Etc, node.State)
+	config := newNodeConfig(inv, n, clusterSecrets, node.Etc, node.State)
 	if node.ListenHost != "" {
-		c.Listen = hostPort(node.ListenHost, n.Ports.NATS)
-		c.LeafListen = hostPort(node.ListenHost, n.Ports.LeafPort())
-		c.APIListen = hostPort(node.ListenHost, n.Ports.API)
+		config.Listen = hostPort(node.ListenHost, n.Ports.NATS)
+		config.LeafListen = hostPort(node.ListenHost, n.Ports.LeafPort())
+		config.APIListen = hostPort(node.ListenHost, n.Ports.API)
 	}
+
 	common, err := bus.ReadText(filepath.Join(filepath.Dir(inv.Path), CommonFile))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, bus.E(bus.Invalid, "cannot read the nats-server settings shared by all nodes: %w", err)
 	}
-	c.Common = strings.TrimSpace(string(common))
+	config.Common = strings.TrimSpace(string(common))
 	if node.Common != nil {
-		c.Common = *node.Common
+		config.Common = *node.Common
 	}
-	files := renderTemplates(c)
-	tls, err := node.PKI.NodeFiles(inv.Path, n.Name)
+
+	files := renderTemplates(config)
+	tlsFiles, err := node.PKI.NodeFiles(inv.Path, n.Name)
 	if err != nil {
 		return nil, err
 	}
-	files = append(files, tls...)
+	files = append(files, tlsFiles...)
 	files = append(files, metricsFiles(inv, n)...)
-	ofBackups, err := backupFiles(inv, node.Secrets)
+	backupConfig, err := backupFiles(inv, node.Secrets)
 	if err != nil {
 		return nil, err
 	}
-	files = append(files, ofBackups...)
+	files = append(files, backupConfig...)
+
 	for _, k := range Keys() {
 		if k.OnNode {
-			files = append(files, remote.File{Name: "creds/" + k.File(), Mode: 0o600, Data: s.seeds[k.Name]})
+			files = append(files, remote.File{Name: "creds/" + k.File(), Mode: 0o600, Data: clusterSecrets.seeds[k.Name]})
 		}
 		if k.HasAlternateFile() {
-			files = append(files, remote.File{Name: "creds/" + k.NextFile(), Mode: 0o600, Data: s.alternateSeeds[k.Name]})
+			files = append(files, remote.File{Name: "creds/" + k.NextFile(), Mode: 0o600, Data: clusterSecrets.alternateSeeds[k.Name]})
 		}
 	}
 	return files, nil
 }
 
-// ConfigPath makes a path absolute, because a server may start in any directory.
-// It refuses characters that nats-server, systemd and a shell quote differently.
+// ConfigPath makes a path absolute, because a server may start in any directory. It rejects characters that
+// nats-server, systemd and a shell quote differently.
 func ConfigPath(p string) (string, error) {
 	abs, err := filepath.Abs(p)
 	if err != nil {
 		return "", fmt.Errorf("cannot resolve the path %s: %w", p, err)
 	}
-	for _, c := range abs {
-		if c <= ' ' || c == 0x7f || strings.ContainsRune("\"'`\\$;#&|<>(){}*?!", c) {
-			return "", bus.E(bus.Invalid, "the path %s contains %q, which cannot be quoted safely in configuration files", term.Quote(abs), c).
+	for _, char := range abs {
+		if char <= ' ' || char == 0x7f || strings.ContainsRune("\"'`\\$;#&|<>(){}*?!", char) {
+			return "", bus.E(bus.Invalid, "the path %s contains %q, which cannot be quoted safely in configuration files", term.Quote(abs), char).
 				WithHint("choose a directory without spaces or special shell characters in its path")
 		}
 	}
@@ -152,7 +159,7 @@ type nodeConfig struct {
 	Static        []string            // names of the users in the server's configuration
 	Mappings      []Mapping           // subject mappings of account BUS
 	RoutePassword string
-	RouteDemands  bool // the servers demand the route password, and not only a certificate
+	RouteDemands  bool // the servers require the route password as well as a certificate
 
 	Buckets, Streams []string
 	Users            string // bucket of the users, rooms and members
@@ -182,8 +189,8 @@ type storageLimits struct {
 	CtrlNode, BusNode int // each account's share on one node
 }
 
-// splitStorage divides a node's storage, in GiB, between the NATS accounts CTRL and BUS. Together they get less than 70%, so
-// that full rooms never prevent a revocation from being stored.
+// splitStorage divides a node's storage, in GiB, between the NATS accounts CTRL (access records) and BUS (rooms).
+// Together they get less than 70%, so that full rooms never prevent a revocation from being stored.
 func splitStorage(store int) storageLimits {
 	ctrl := store / 8            // at least 2 GiB, of which its streams reserve 1.875
 	bus := (7*store-1)/10 - ctrl // the largest whole number below 70%, less CTRL's part
@@ -199,25 +206,26 @@ type serverLimits struct {
 // minServerConnections is the max_connections of a server whose application accounts need no more.
 const minServerConnections = 10_000
 
-// ownMemoryMB is the memory for streams that the accounts CTRL and BUS may use together.
-const ownMemoryMB = 128
+// builtinAccountsMemoryMB is the memory for streams that unibus's own accounts, CTRL and BUS, may use together.
+const builtinAccountsMemoryMB = 128
 
-// newServerLimits adds the space for application accounts to a node's storage. Like the other accounts, they
-// may fill at most 70% of the space set aside for them: the servers exchange an account's usage with a
-// delay, and so can let it store more than its limit.
+// newServerLimits computes a nats-server's total limits, including the share of the application accounts. Those
+// accounts may fill at most 70% of the disk space reserved for them, because the servers exchange an account's usage
+// with a delay, and so can let it exceed its limit.
 func newServerLimits(inv *inventory.Inventory) serverLimits {
-	inAccounts := 0
+	appConnections := 0
 	for _, a := range inv.Accounts {
-		inAccounts += a.Limits.Connections
+		appConnections += a.Limits.Connections
 	}
 	return serverLimits{
-		Connections: max(minServerConnections, 2*inAccounts),     // the other half is for rooms, services and logins in progress
+		Connections: max(minServerConnections, 2*appConnections), // the other half is for rooms, services and logins in progress
 		DiskGB:      inv.StorageGB + (10*inv.AccountsDiskGB+6)/7, // divided by 70%, and rounded up
-		MemoryMB:    ownMemoryMB + inv.AccountsMemoryMB,
+		MemoryMB:    builtinAccountsMemoryMB + inv.AccountsMemoryMB,
 	}
 }
 
-func listAccounts(accounts []inventory.Account) string {
+// formatAccounts formats the accounts and their limits for the server's metadata.
+func formatAccounts(accounts []inventory.Account) string {
 	all := sys.AppAccounts{}
 	for _, a := range accounts {
 		all[a.Name] = a.Limits
@@ -225,6 +233,8 @@ func listAccounts(accounts []inventory.Account) string {
 	return all.String()
 }
 
+// newNodeConfig builds the template data for node n's configuration files. etc and state are the node's configuration
+// and data directories.
 func newNodeConfig(inv *inventory.Inventory, n inventory.Node, s *secrets, etc, state string) nodeConfig {
 	c := nodeConfig{
 		Node: n.Name, Cluster: inv.Cluster, Etc: etc, State: state,
@@ -240,9 +250,11 @@ func newNodeConfig(inv *inventory.Inventory, n inventory.Node, s *secrets, etc, 
 		Mappings:    Mappings(n.Name),
 		Users:       stream.Users, Audit: stream.Audit,
 		Caps: splitStorage(inv.StorageGB), Server: newServerLimits(inv), ConnectionPacing: inv.ConnectionPacing,
-		Accounts: inv.Accounts, AccountsList: listAccounts(inv.Accounts), Shares: inv.Shares,
+		Accounts: inv.Accounts, AccountsList: formatAccounts(inv.Accounts), Shares: inv.Shares,
 		LeafListen: hostPort(listenHost(n.Public), n.Ports.LeafPort()), LeafAdvertise: n.LeafAddress(), LeafAddresses: listLeafAddresses(inv),
 	}
+
+	// The URL lists start with this node. The routes lead to the other nodes only.
 	natsURLs := []string{n.NATSURL()}
 	apiURLs := []string{n.APIURL()}
 	for _, other := range inv.Nodes {
@@ -257,14 +269,17 @@ func newNodeConfig(inv *inventory.Inventory, n inventory.Node, s *secrets, etc, 
 	c.Authorities = strings.Join(inv.Authorities(n), ",")
 	c.NATSURLs = strings.Join(natsURLs, ",")
 	c.APIURLs = strings.Join(apiURLs, ",")
+
+	// All keys except the auth callout's signing and encryption keys are static users of nats-server.
 	for _, k := range Keys() {
 		if k.Name != "issuer" && k.Name != "xkey" {
 			c.Static = append(c.Static, k.Name)
 		}
 	}
-	for _, s := range stream.Definitions() {
-		c.Streams = append(c.Streams, s.Name)
-		if bucket, ok := strings.CutPrefix(s.Name, "KV_"); ok {
+
+	for _, definition := range stream.Definitions() {
+		c.Streams = append(c.Streams, definition.Name)
+		if bucket, ok := strings.CutPrefix(definition.Name, "KV_"); ok {
 			c.Buckets = append(c.Buckets, bucket)
 		}
 	}
@@ -273,10 +288,9 @@ func newNodeConfig(inv *inventory.Inventory, n inventory.Node, s *secrets, etc, 
 
 func hostPort(host string, port int) string { return net.JoinHostPort(host, strconv.Itoa(port)) }
 
-// listenHost returns the address on which a node listens. For a cluster on
-// loopback that is loopback. Other nodes listen on all addresses, because the
-// public address may belong to a router in front of the node, and the node's own
-// services connect over loopback.
+// listenHost returns the address on which a node with the given public address listens. A node on loopback listens on
+// loopback. Other nodes listen on all addresses, because the public address may belong to a router in front of the
+// node, and the node's own services connect over loopback.
 func listenHost(address string) string {
 	ip, err := netip.ParseAddr(address)
 	switch {
@@ -301,29 +315,28 @@ func routeListenHost(inv *inventory.Inventory, n inventory.Node) string {
 
 const NodeConf = "nats/node.conf"
 
-// renderTemplates returns the rendered files. The same input gives the same
-// bytes.
+// renderTemplates renders all of a node's configuration files. It also embeds a digest of the nats-server files, except
+// the operator's LocalConf, in node.conf. The output is deterministic.
 func renderTemplates(c nodeConfig) []remote.File {
 	names := TemplateNames()
-	out := make([]remote.File, len(names))
+	files := make([]remote.File, len(names))
 	digest := sha256.New()
 	for i, name := range names {
 		body := renderTemplate(name, c)
-		out[i] = withGeneratedHeader(name, body)
+		files[i] = withGeneratedHeader(name, body)
 		if strings.HasPrefix(name, "nats/") && name != LocalConf {
 			fmt.Fprintf(digest, "%s %d\n%s", name, len(body), body)
 		}
 	}
-	// The digest cannot cover itself, so it covers node.conf with an empty
-	// digest.
+	// The digest can't cover itself, so it covers node.conf with an empty digest. Render that file again to include it.
 	c.Digest = hex.EncodeToString(digest.Sum(nil))
-	out[slices.Index(names, NodeConf)] = withGeneratedHeader(NodeConf, renderTemplate(NodeConf, c))
-	return out
+	files[slices.Index(names, NodeConf)] = withGeneratedHeader(NodeConf, renderTemplate(NodeConf, c))
+	return files
 }
 
 // TemplateNames returns the names of the rendered files, sorted.
 func TemplateNames() (names []string) {
-	_ = fs.WalkDir(templates, "templates", func(p string, d fs.DirEntry, err error) error { // they are embedded in the program
+	_ = fs.WalkDir(templates, "templates", func(p string, d fs.DirEntry, err error) error { // walking embedded files can't fail
 		if err == nil && !d.IsDir() {
 			names = append(names, strings.TrimPrefix(p, "templates/"))
 		}
@@ -368,8 +381,8 @@ func bodyChecksum(body []byte) string {
 	return hex.EncodeToString(sum[:])
 }
 
-// Edited inspects a configuration file's contents. rendered reports whether unibusctl generated the file, and edited whether
-// it has been modified since.
+// Edited checks the header and checksum of a configuration file's contents. edited reports whether a generated file has
+// been modified since. rendered reports whether unibusctl generated the file at all.
 func Edited(data []byte) (edited, rendered bool) {
 	rest, ok := bytes.CutPrefix(data, []byte(headerLine))
 	if !ok {

@@ -16,26 +16,27 @@ import (
 // time.
 type Secret struct {
 	Name         string
-	file         string // file name in the secrets directory, beside NAME-next and NAME-old
-	generate     func(path string, random io.Reader) error
-	ApplyCommand string // command that applies a stage on the nodes when they have the new files
+	file         string                                    // file name in the secrets directory, beside NAME-next and NAME-old
+	generate     func(path string, random io.Reader) error // the command that activates a rotation stage, once the nodes have the new files
+	ApplyCommand string                                    // command that applies a stage on the nodes when they have the new files
 }
 
 // Secrets returns all secrets that can be rotated without downtime.
 func Secrets() []Secret {
 	const restart = "unibusctl cluster rollout upgrade"
 	const reload = "unibusctl cluster rollout reload"
-	out := []Secret{{
+	all := []Secret{{
 		"route-password", routePasswordFile,
-		func(path string, random io.Reader) error { return makePassword(path, random, true) }, reload,
+		func(path string, random io.Reader) error { return makePassword(path, random, true /* force */) }, reload,
 	}}
+
 	for _, k := range Keys() {
-		out = append(out, Secret{k.Name, k.File(), func(path string, random io.Reader) error {
-			_, err := makeKey(path, k.Prefix, random, true)
+		all = append(all, Secret{k.Name, k.File(), func(path string, random io.Reader) error {
+			_, err := makeKey(path, k.Prefix, random, true /* force */)
 			return err
 		}, restart})
 	}
-	return out
+	return all
 }
 
 // completedStage returns the last completed stage of the secret's rotation, or "" if no rotation is in progress. It infers the
@@ -54,8 +55,8 @@ func (s Secret) completedStage(dir string) string {
 // IsBeingRotated reports whether dir has both an old and a new value of the secret.
 func (s Secret) IsBeingRotated(dir string) bool { return s.completedStage(dir) != "" }
 
-// ResumeStage returns the stage at which a whole rotation begins or continues. isUnapplied says that some node lacks the secret's
-// current files, which is all that shows an interrupted retire stage.
+// ResumeStage returns the stage at which to start or continue a full rotation of the secret. isUnapplied means that
+// some node lacks the secret's current files, which is the only sign of an interrupted retire stage.
 func (s Secret) ResumeStage(dir string, isUnapplied bool) string {
 	switch done := s.completedStage(dir); {
 	case done != "":
@@ -82,15 +83,18 @@ func (s Secret) checkStageOrder(done, want string) error {
 		"the new "+s.Name+" is not in use yet")
 }
 
-// ApplyStage updates the secrets directory for a pending rotation stage. After a crash, a second call completes the stage. If
-// the stage is already done, it changes nothing.
+// ApplyStage updates the secrets directory for one stage of the secret's rotation. The trust stage generates the next
+// value, the issue stage makes it current, and the retire stage deletes the old value. After a crash, a second call
+// completes the stage. If the stage is already done, it changes nothing.
 func (s Secret) ApplyStage(dir, stage string, random io.Reader) error {
 	if err := saveDerivedGatewayKey(dir); err != nil {
 		return err
 	}
+
 	current := filepath.Join(dir, s.file)
 	next := filepath.Join(dir, pki.GenerationPath(s.file, "next"))
 	old := filepath.Join(dir, pki.GenerationPath(s.file, "old"))
+
 	switch stage {
 	case pki.StageTrust:
 		if term.Exists(next) {
@@ -103,6 +107,8 @@ func (s Secret) ApplyStage(dir, stage string, random io.Reader) error {
 		}
 		return pki.PromoteNext(current, "put the new "+s.Name+" in its place")
 	}
+
+	// The retire stage.
 	if err := os.Remove(old); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("cannot remove the old %s: %w", s.Name, err)
 	}

@@ -21,90 +21,95 @@ func DeclaredShares(text []byte) []bus.AppShare {
 	return sys.AppSharesIn(map[string]string{sys.AppSharesKey: string(m[1])})
 }
 
-// crossing is one export of nats-server, which a share needs together with its import.
-type crossing struct {
+// natsExport is one entry in an account's exports in the nats-server configuration.
+type natsExport struct {
 	kind          string // stream or service
 	subject       string // in the exporting account
 	manyResponses bool
 }
 
-// importedCrossing is a crossing with its subject in the importing account, if that is another.
-type importedCrossing struct {
-	crossing
-	as string
+// natsImport is an export together with the subject under which another account imports it. localSubject is empty if
+// the subject is the same in both accounts.
+type natsImport struct {
+	natsExport
+	localSubject string
 }
 
-func crossingsOf(s bus.AppShare) []importedCrossing {
+// importsForShare returns the nats-server exports and imports that implement a share between two accounts.
+func importsForShare(s bus.AppShare) []natsImport {
 	switch s.Kind {
 	case bus.ShareSubjects:
-		return []importedCrossing{{crossing{kind: "stream", subject: s.Subject}, s.As}}
+		return []natsImport{{natsExport{kind: "stream", subject: s.Subject}, s.As}}
 	case bus.ShareService:
-		return []importedCrossing{{crossing{kind: "service", subject: s.Subject}, s.As}}
+		return []natsImport{{natsExport{kind: "service", subject: s.Subject}, s.As}}
 	default:
-		return consumerCrossings(s)
+		return consumerImports(s)
 	}
 }
 
-// consumerCrossings returns the crossings of a shared consumer. It leaves out every call that creates or changes a consumer: with
-// such a call, the importer could read the whole stream, change the exporter's other consumers, and have messages delivered to
-// any subject of that account.
-func consumerCrossings(s bus.AppShare) []importedCrossing {
+// consumerImports returns the exports and imports that let another account use a shared JetStream consumer. It omits
+// every API call that creates or changes a consumer. With such a call, the importer could read the whole stream, change
+// the exporter's other consumers, and have messages delivered to any subject of that account.
+func consumerImports(s bus.AppShare) []natsImport {
 	name := s.Stream + "." + s.Consumer
-	call := func(verb string, manyResponses bool) importedCrossing {
-		rest := ".CONSUMER." + verb + "." + name
-		return importedCrossing{crossing{"service", "$JS.API" + rest, manyResponses}, s.APIPrefix() + rest}
+	apiCall := func(verb string, manyResponses bool) natsImport {
+		suffix := ".CONSUMER." + verb + "." + name
+		return natsImport{natsExport{"service", "$JS.API" + suffix, manyResponses}, s.APIPrefix() + suffix}
 	}
-	return []importedCrossing{
-		call("INFO", false),
-		call("MSG.NEXT", true),
-		call("RESET", false), // a mirror uses this call to set where it resumes
-		// A final > would also match the longer format of acks, in which other tokens stand where the names of
-		// stream and consumer are here.
-		{crossing: crossing{kind: "service", subject: "$JS.ACK." + name + ".*.*.*.*.*"}},
-		{crossing: crossing{kind: "service", subject: "$JS.FC." + name + ".*"}},
-		{crossing: crossing{kind: "stream", subject: s.DeliverSubject()}},
+
+	return []natsImport{
+		apiCall("INFO", false /* manyResponses */),
+		apiCall("MSG.NEXT", true /* manyResponses */),
+		apiCall("RESET", false /* manyResponses */), // a mirror uses this call to set where it resumes
+		// A final ">" would also match the longer ack format, which has other tokens in the positions of the stream and
+		// consumer names.
+		{natsExport: natsExport{kind: "service", subject: "$JS.ACK." + name + ".*.*.*.*.*"}},
+		{natsExport: natsExport{kind: "service", subject: "$JS.FC." + name + ".*"}},
+		{natsExport: natsExport{kind: "stream", subject: s.DeliverSubject()}},
 	}
 }
 
-// Exports returns the exports of an application account, as the items of a list in AccountsConf.
+// Exports formats the exports that an application account's shares need, as list items for the AccountsConf template.
+// If several accounts import the same subject, they are listed in one export.
 func (c nodeConfig) Exports(account bus.AppAccount) (items []string) {
-	var exports []crossing
-	importers := map[crossing][]string{}
+	var exports []natsExport
+	importers := map[natsExport][]string{}
 	for _, s := range c.Shares {
 		if s.From != account {
 			continue
 		}
-		for _, x := range crossingsOf(s) {
-			if importers[x.crossing] == nil {
-				exports = append(exports, x.crossing)
+		for _, imp := range importsForShare(s) {
+			if importers[imp.natsExport] == nil {
+				exports = append(exports, imp.natsExport)
 			}
-			if to := s.To.NATSAccount(); !slices.Contains(importers[x.crossing], to) {
-				importers[x.crossing] = append(importers[x.crossing], to)
+			if importer := s.To.NATSAccount(); !slices.Contains(importers[imp.natsExport], importer) {
+				importers[imp.natsExport] = append(importers[imp.natsExport], importer)
 			}
 		}
 	}
-	for _, x := range exports {
+
+	for _, export := range exports {
 		response := ""
-		if x.manyResponses {
+		if export.manyResponses {
 			response = ", response: stream"
 		}
-		items = append(items, fmt.Sprintf("{ %s: %q%s, accounts: [%s] }", x.kind, x.subject, response, strings.Join(importers[x], ", ")))
+		items = append(items, fmt.Sprintf("{ %s: %q%s, accounts: [%s] }", export.kind, export.subject, response, strings.Join(importers[export], ", ")))
 	}
 	return items
 }
 
-// Imports is like Exports.
+// Imports formats the imports that an application account's shares need, as list items for the AccountsConf template.
 func (c nodeConfig) Imports(account bus.AppAccount) (items []string) {
 	for _, s := range c.Shares {
 		if s.To != account {
 			continue
 		}
-		for _, x := range crossingsOf(s) {
+		for _, imp := range importsForShare(s) {
 			to := ""
-			if x.as != "" {
-				to = fmt.Sprintf(", to: %q", x.as)
+			if imp.localSubject != "" {
+				to = fmt.Sprintf(", to: %q", imp.localSubject)
 			}
-			items = append(items, fmt.Sprintf("{ %s: { account: %s, subject: %q }%s }", x.kind, s.From.NATSAccount(), x.subject, to))
+			items = append(items, fmt.Sprintf("{ %s: { account: %s, subject: %q }%s }", imp.kind, s.From.NATSAccount(), imp.subject, to))
 		}
 	}
 	return items

@@ -15,23 +15,26 @@ var (
 	memoryStorePattern = regexp.MustCompile(`(?m)^max_memory_store: +([0-9]{1,9})MB$`)
 )
 
-// KeepSpace returns the inventory from which to render a node whose JetStreamConf has the text installed, which may be empty.
-// A reload cannot lower a server's limits, so a computed sum never falls: removing an account would otherwise take a restart.
-// A sum that the inventory sets stays as it is.
+// KeepSpace returns a copy of inv whose disk and memory totals for application accounts are large enough to preserve a
+// node's current JetStream limits. installed is the text of the node's JetStreamConf, and may be empty. A reload can't
+// lower a server's limits, so removing an account would otherwise need a restart. Totals that the inventory sets
+// explicitly are left unchanged.
 func KeepSpace(inv *inventory.Inventory, installed []byte) *inventory.Inventory {
-	kept := *inv
+	adjusted := *inv
 	if !inv.SetsAccountsDisk {
-		forAccounts := findLimit(fileStorePattern, installed) - inv.StorageGB
-		if forAccounts > 0 { // the smallest sum from which newServerLimits makes that much
-			kept.AccountsDiskGB = max(inv.AccountsDiskGB, 7*(forAccounts-1)/10+1)
+		installedAccountsGB := findLimit(fileStorePattern, installed) - inv.StorageGB
+		if installedAccountsGB > 0 {
+			// This inverts newServerLimits: it is the smallest total that yields the installed limit.
+			adjusted.AccountsDiskGB = max(inv.AccountsDiskGB, 7*(installedAccountsGB-1)/10+1)
 		}
 	}
 	if !inv.SetsAccountsMemory {
-		kept.AccountsMemoryMB = max(inv.AccountsMemoryMB, findLimit(memoryStorePattern, installed)-ownMemoryMB)
+		adjusted.AccountsMemoryMB = max(inv.AccountsMemoryMB, findLimit(memoryStorePattern, installed)-builtinAccountsMemoryMB)
 	}
-	return &kept
+	return &adjusted
 }
 
+// findLimit returns the number that pattern captures in text, or 0 if pattern doesn't match.
 func findLimit(pattern *regexp.Regexp, text []byte) int {
 	m := pattern.FindSubmatch(text)
 	if m == nil {
