@@ -59,8 +59,8 @@ type Notification struct {
 	Text   string
 	Urgent bool   // ring at the highest priority; otherwise arrive silently
 	Button string // token that the button posts; empty: no button
-	Label  string // of the button
-	Link   string // what a second button opens; empty: there is none
+	Label  string // text on the acknowledge button
+	Link   string // URL that a second button opens; empty: no second button
 }
 
 // ButtonPress is a press of a notification's acknowledge button.
@@ -72,12 +72,14 @@ type ButtonPress struct {
 // ParseURL parses the URL of a server. Its errors never quote the URL, which may contain a password.
 func ParseURL(s string) (*url.URL, error) {
 	u, err := url.Parse(s)
-	// An unescaped / ? or # ends the host, so the rest of the password would be taken for the path, and printed.
+	// An unescaped / ? or # ends the host, so the rest of the password would be taken for the path, and could be
+	// printed.
 	isMisparsed := err != nil || strings.Contains(u.EscapedPath()+u.RawQuery+u.Fragment, "@")
 	if strings.Contains(s, "@") && isMisparsed {
 		return nil, bus.E(bus.Invalid, "the password in the ntfy URL contains a reserved character such as / ? # or %%: set NTFY_USER "+
 			"and NTFY_PASSWORD in the --env-file instead")
 	}
+
 	if err != nil || !slices.Contains([]string{"http", "https"}, u.Scheme) || u.Host == "" || u.RawQuery+u.Fragment != "" {
 		return nil, bus.E(bus.Invalid, "invalid ntfy address: it must look like https://ntfy.example.org")
 	}
@@ -85,7 +87,8 @@ func ParseURL(s string) (*url.URL, error) {
 	return u, nil
 }
 
-func (s *Server) mac(words ...string) []byte {
+// computeMAC returns the HMAC of words, keyed with the server's secret.
+func (s *Server) computeMAC(words ...string) []byte {
 	mac := hmac.New(sha256.New, s.Secret)
 	_, _ = mac.Write([]byte(strings.Join(words, "\x00"))) // never fails
 	return mac.Sum(nil)
@@ -93,8 +96,10 @@ func (s *Server) mac(words ...string) []byte {
 
 var lowerBase32 = base32.NewEncoding("abcdefghijklmnopqrstuvwxyz234567").WithPadding(base32.NoPadding)
 
+// topic derives one of a user's two ntfy topics from the secret. purpose is "hears" for the topic that receives
+// notifications, or "says" for the topic to which the user's buttons post.
 func (s *Server) topic(purpose string, user bus.Handle) string {
-	return "ub" + lowerBase32.EncodeToString(s.mac(purpose, string(user))[:16])
+	return "ub" + lowerBase32.EncodeToString(s.computeMAC(purpose, string(user))[:16])
 }
 
 // topicURL returns the URL of a topic without the server's credentials, for use by a phone.
@@ -107,21 +112,22 @@ func (s *Server) topicURL(topic string) *url.URL {
 
 // SubscribeLinks returns the ntfy:// link with which the user's ntfy app subscribes to their notifications, and the equivalent
 // URL for a browser.
-func (s *Server) SubscribeLinks(user bus.Handle) (link, page string) {
+func (s *Server) SubscribeLinks(user bus.Handle) (appLink, browserURL string) {
 	u := s.topicURL(s.topic("hears", user))
-	page = u.String()
+	browserURL = u.String()
+
 	if u.Scheme == "http" {
-		u.RawQuery = "secure=false"
+		u.RawQuery = "secure=false" // tells the app not to use HTTPS
 	}
 	u.Scheme = "ntfy"
-	return u.String(), page
+	return u.String(), browserURL
 }
 
 // SignButton returns a signed token for a notification's button, which binds payload to a user, a room and an expiry time. A
 // stolen token can do nothing but submit that payload.
 func (s *Server) SignButton(room bus.RoomID, user bus.Handle, payload string, until time.Time) string {
 	text := fmt.Sprintf("%s.%s.%d", payload, user, until.Unix())
-	return text + "." + hex.EncodeToString(s.mac("says", string(room), text)[:16])
+	return text + "." + hex.EncodeToString(s.computeMAC("says", string(room), text)[:16])
 }
 
 // VerifyButton returns the payload of a button press, and whether its token is unexpired and valid for this room
@@ -136,7 +142,7 @@ func (s *Server) VerifyButton(room bus.RoomID, p ButtonPress, now time.Time) (pa
 // ButtonExpiry returns the time until which a token is valid. It does not verify the token.
 func ButtonExpiry(token string) time.Time {
 	var until int64
-	if part := strings.Split(token, "."); len(part) == 4 {
+	if part := strings.Split(token, "."); len(part) == 4 { // PAYLOAD.USER.EXPIRY.MAC
 		until, _ = strconv.ParseInt(part[2], 10, 64)
 	}
 	return time.Unix(until, 0)
@@ -144,15 +150,17 @@ func ButtonExpiry(token string) time.Time {
 
 // PhoneID identifies a user's subscription without revealing its topic. It changes with the server and the secret.
 func (s *Server) PhoneID(user bus.Handle) string {
-	return hex.EncodeToString(s.mac("phone", s.URL.Host+s.URL.Path, string(user))[:8])
+	return hex.EncodeToString(s.computeMAC("phone", s.URL.Host+s.URL.Path, string(user))[:8])
 }
 
-// Notify sends a notification. A nil error means that the ntfy server has accepted it, not that any phone is subscribed.
+// Notify sends a notification, shortening it if necessary. A nil error means that the ntfy server has accepted it, not
+// that any phone is subscribed.
 func (s *Server) Notify(ctx context.Context, n Notification) error {
 	body, err := s.encode(n)
+
 	const shortTitleBytes = 200
 	isTooLong := func() bool { return len(body) > maxRequestBytes || len(n.Text) > maxTextBytes }
-	// The server refuses what is too long, and a shorter page is better than none.
+	// The server rejects a request that is too long, and a shorter page is better than none.
 	for err == nil && isTooLong() && n.Text != "" {
 		n.Link = ""
 		n.Title = bus.Truncate(n.Title, shortTitleBytes)
@@ -165,6 +173,7 @@ func (s *Server) Notify(ctx context.Context, n Notification) error {
 	return s.send(ctx, http.MethodPost, "/", body)
 }
 
+// encode returns the JSON request that publishes n to its recipient's notification topic.
 func (s *Server) encode(n Notification) ([]byte, error) {
 	message := map[string]any{
 		"topic": s.topic("hears", n.To), "sequence_id": n.ID, "title": n.Title, "message": n.Text,
@@ -173,6 +182,8 @@ func (s *Server) encode(n Notification) ([]byte, error) {
 	if n.Urgent {
 		message["priority"] = priorityUrgent
 	}
+
+	// The acknowledge button posts its token to the user's second topic, where Listen receives it.
 	var actions []map[string]any
 	if n.Button != "" {
 		actions = append(actions, map[string]any{
@@ -180,12 +191,16 @@ func (s *Server) encode(n Notification) ([]byte, error) {
 			"url": s.topicURL(s.topic("says", n.To)).String(), "body": n.Button,
 		})
 	}
-	if n.Link != "" { // not the field click: a tap would also dismiss the notification, with its button
+
+	// Show the link as a button. With ntfy's "click" field, a tap would also dismiss the notification and its
+	// acknowledge button.
+	if n.Link != "" {
 		actions = append(actions, map[string]any{"action": "view", "label": "Open", "url": n.Link})
 	}
 	if actions != nil {
 		message["actions"] = actions
 	}
+
 	var body bytes.Buffer
 	encoder := json.NewEncoder(&body)
 	encoder.SetEscapeHTML(false)
@@ -198,17 +213,20 @@ func (s *Server) Delete(ctx context.Context, user bus.Handle, id string) error {
 	return s.send(ctx, http.MethodDelete, "/"+s.topic("hears", user)+"/"+id, nil)
 }
 
-// HasRung reports whether the ntfy server accepted an urgent notification for the user within the last period. It considers
-// only notifications whose ID starts with prefix and that no silent notification has replaced.
-func (s *Server) HasRung(ctx context.Context, user bus.Handle, prefix string, period time.Duration) (bool, error) {
+// HasRecentUrgent reports whether the ntfy server accepted an urgent notification for the user within the last period.
+// It considers only notifications whose ID starts with prefix and that no silent notification has replaced.
+func (s *Server) HasRecentUrgent(ctx context.Context, user bus.Handle, prefix string, period time.Duration) (bool, error) {
 	ctx, cancel := context.WithTimeout(ctx, notifyTimeout)
 	defer cancel()
+
 	path := fmt.Sprintf("/%s/json?poll=1&since=%ds", s.topic("hears", user), int(period.Seconds()))
 	resp, err := s.doRequest(ctx, http.MethodGet, path, nil)
 	if err != nil {
 		return false, err
 	}
 	defer resp.Close() //nolint:errcheck // it is read only
+
+	// The response has one JSON message per line. A later message replaces an earlier one with the same ID.
 	urgent := map[string]bool{}
 	for lines := bufio.NewScanner(resp); lines.Scan(); {
 		var m struct {
@@ -229,10 +247,12 @@ func (s *Server) HasRung(ctx context.Context, user bus.Handle, prefix string, pe
 // checking access.
 func (s *Server) Check(ctx context.Context, user bus.Handle) error {
 	const query = "?priority=unibus-check"
-	err := s.send(ctx, http.MethodPost, "/"+s.topic("hears", user)+query, nil)
+	err := s.send(ctx, http.MethodPost, "/"+s.topic("hears", user)+query, nil) // status 400 means that access was granted
 	if err != nil && statusOf(err) != http.StatusBadRequest {
 		return fmt.Errorf("pages cannot be sent: %w", err)
 	}
+
+	// Repeat the test as a phone would, without credentials.
 	phone := Server{URL: s.topicURL(s.topic("says", user))}
 	if err := phone.send(ctx, http.MethodPost, query, nil); err != nil && statusOf(err) != http.StatusBadRequest {
 		return fmt.Errorf("phones cannot acknowledge without ntfy access everyone 'ub*' write-only: %w", err)
@@ -255,48 +275,53 @@ func statusOf(err error) int {
 	return 0
 }
 
-// IsLimitReached reports whether the server has refused a request because of a rate limit or quota.
+// IsLimitReached reports whether the server has rejected a request because of a rate limit or quota.
 func IsLimitReached(err error) bool { return statusOf(err) == http.StatusTooManyRequests }
 
 // send makes a request, and discards the response.
 func (s *Server) send(ctx context.Context, method, path string, body []byte) error {
 	ctx, cancel := context.WithTimeout(ctx, notifyTimeout)
 	defer cancel()
+
 	resp, err := s.doRequest(ctx, method, path, bytes.NewReader(body))
 	if err != nil {
 		return err
 	}
-	_, _ = io.CopyN(io.Discard, resp, 2*maxRequestBytes) // so that the connection is used again
+	_, _ = io.CopyN(io.Discard, resp, 2*maxRequestBytes) // drain the body, so that the connection can be reused
 	return resp.Close()
 }
 
+// doRequest sends an HTTP request to the ntfy server, and returns the response body if the status is 200. path may
+// include a query. Its errors leave out the request URL, which contains secrets.
 func (s *Server) doRequest(ctx context.Context, method, path string, body io.Reader) (io.ReadCloser, error) {
-	to := *s.URL
-	to.Path, to.RawQuery, _ = strings.Cut(to.Path+path, "?")
-	r, err := http.NewRequestWithContext(ctx, method, to.String(), body)
+	target := *s.URL
+	target.Path, target.RawQuery, _ = strings.Cut(target.Path+path, "?")
+	req, err := http.NewRequestWithContext(ctx, method, target.String(), body)
 	if err != nil {
 		return nil, bus.E(bus.Internal, "request to the ntfy server: %w", redactURL(err))
 	}
-	client := http.Client{CheckRedirect: func(next *http.Request, before []*http.Request) error {
-		// a redirect that changes the method drops the notification, and still returns 200
-		if next.Method != method || len(before) >= maxRedirects {
+
+	client := http.Client{CheckRedirect: func(next *http.Request, via []*http.Request) error {
+		// A redirect that changes the method would drop the notification and still return 200, so don't follow it.
+		if next.Method != method || len(via) >= maxRedirects {
 			return http.ErrUseLastResponse
 		}
 		return nil
 	}}
-	resp, err := client.Do(r)
+	resp, err := client.Do(req)
 	if err != nil {
 		return nil, bus.E(bus.Unavailable, "the ntfy server does not answer: %w", redactURL(err))
 	}
+
 	if resp.StatusCode != http.StatusOK {
 		defer resp.Body.Close() //nolint:errcheck // it is read only
-		if to, err := resp.Location(); err == nil {
-			return nil, bus.E(bus.Unavailable, "the ntfy server redirects to %s://%s: use that address", to.Scheme, to.Host)
+		if location, err := resp.Location(); err == nil {
+			return nil, bus.E(bus.Unavailable, "the ntfy server redirects to %s://%s: use that address", location.Scheme, location.Host)
 		}
-		var why struct{ Error string }
-		_ = json.NewDecoder(io.LimitReader(resp.Body, 4096)).Decode(&why)
+		var errorBody struct{ Error string }
+		_ = json.NewDecoder(io.LimitReader(resp.Body, 4096)).Decode(&errorBody) // the reason is optional
 		return nil, bus.E(bus.Unavailable, "the ntfy server answers %w",
-			&statusError{resp.StatusCode, resp.Status + ": " + cmp.Or(why.Error, "no reason")})
+			&statusError{resp.StatusCode, resp.Status + ": " + cmp.Or(errorBody.Error, "no reason")})
 	}
 	return resp.Body, nil
 }
@@ -309,14 +334,15 @@ func redactURL(err error) error {
 	return err
 }
 
-// Listen calls pressed for each button press by these users, including those within replayWindow, until the
-// connection ends. It calls opened when the server has accepted the subscription.
-func (s *Server) Listen(ctx context.Context, users []bus.Handle, opened func(), pressed func(ButtonPress)) error {
+// Listen calls onPress for each button press by these users, including those within replayWindow, until the connection
+// ends. It calls onOpen when the server has accepted the subscription.
+func (s *Server) Listen(ctx context.Context, users []bus.Handle, onOpen func(), onPress func(ButtonPress)) error {
 	if len(users) == 0 {
-		opened()
+		onOpen()
 		<-ctx.Done()
 		return ctx.Err()
 	}
+
 	userByTopic := map[string]bus.Handle{}
 	topics := []string{}
 	for _, user := range users {
@@ -324,20 +350,23 @@ func (s *Server) Listen(ctx context.Context, users []bus.Handle, opened func(), 
 		userByTopic[topic] = user
 		topics = append(topics, topic)
 	}
+
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	idleTimer := time.AfterFunc(idleTimeout, cancel) // detects a dead connection
+	idleTimer := time.AfterFunc(idleTimeout, cancel) // detects a dead connection, because the server sends keepalives
 	defer idleTimer.Stop()
+
 	resp, err := s.doRequest(ctx, http.MethodGet, "/"+strings.Join(topics, ",")+"/json?since="+replayWindow, nil)
 	if err != nil {
 		return err
 	}
 	defer resp.Close() //nolint:errcheck // it is read only
-	opened()
+	onOpen()
+
 	for lines := bufio.NewScanner(resp); lines.Scan(); idleTimer.Reset(idleTimeout) {
 		var m struct{ Event, Topic, Message string }
 		if json.Unmarshal(lines.Bytes(), &m) == nil && m.Event == "message" && userByTopic[m.Topic] != "" {
-			pressed(ButtonPress{userByTopic[m.Topic], strings.TrimSpace(m.Message)})
+			onPress(ButtonPress{userByTopic[m.Topic], strings.TrimSpace(m.Message)})
 		}
 	}
 	return bus.E(bus.Unavailable, "the ntfy server has closed the connection")

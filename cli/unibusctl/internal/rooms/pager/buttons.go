@@ -24,32 +24,38 @@ const (
 	maxListenRetryInterval = 30 * time.Second
 )
 
-// press is a press of an acknowledge button whose token is valid.
-type press struct {
+// verifiedPress is a press of an acknowledge button whose token is valid.
+type verifiedPress struct {
 	ntfy.ButtonPress
 	payload string
 }
 
 // sentAt returns when the notification with this button was sent, rounded down to a second.
-func (p press) sentAt() time.Time { return ntfy.ButtonExpiry(p.Button).Add(-buttonLifetime) }
+func (p verifiedPress) sentAt() time.Time { return ntfy.ButtonExpiry(p.Button).Add(-buttonLifetime) }
 
-// buttonPayload returns the payload of the acknowledge button for the alerts in shown, and a time at which all of them were
-// due. If possible, the payload is a range of sequence numbers, FIRST-LAST, which pagers of earlier releases understand.
-func (s *scheduler) buttonPayload(shown []group, now time.Time) (payload string, sent time.Time) {
-	all := slices.Concat(shown...)
-	first := slices.MinFunc(all, compareSeq).Seq
-	last := slices.MaxFunc(all, compareSeq).Seq
-	sent = now
-	for _, t := range all {
-		if at := t.DueAt(); at.After(sent) { // the clocks of nodes differ a little
-			sent = at
+// buttonPayload returns the payload that tells which alerts a notification's acknowledge button covers, namely those in
+// shown. sentAt is the time to record in the button, which is no earlier than when any of those alerts became due.
+func (s *scheduler) buttonPayload(shown []group, now time.Time) (payload string, sentAt time.Time) {
+	shownAlerts := slices.Concat(shown...)
+	first := slices.MinFunc(shownAlerts, compareSeq).Seq
+	last := slices.MaxFunc(shownAlerts, compareSeq).Seq
+
+	sentAt = now
+	for _, t := range shownAlerts {
+		if at := t.DueAt(); at.After(sentAt) { // the clocks of nodes differ a little
+			sentAt = at
 		}
 	}
-	inRange := filter(s.open, func(t *tracked) bool { return first <= t.Seq && t.Seq <= last })
-	// A message within the range may still be on its way, since senders are not ordered among each other.
-	if len(inRange) == len(all) && (first == last || last < s.next) {
-		return fmt.Sprintf("%d-%d", first, last), sent
+
+	// Prefer a range of sequence numbers, FIRST-LAST, which pagers of earlier releases understand. The range must
+	// contain no other alert, and no message that may still arrive: messages from different senders can be out of
+	// order.
+	inRange := filter(s.open, func(t *trackedAlert) bool { return first <= t.Seq && t.Seq <= last })
+	if len(inRange) == len(shownAlerts) && (first == last || last < s.next) {
+		return fmt.Sprintf("%d-%d", first, last), sentAt
 	}
+
+	// Otherwise list the IDs, with one ID for each group of alerts.
 	selection := alerts.Selection{AsOf: last}
 	for _, g := range shown {
 		if len(g) == 1 {
@@ -58,27 +64,30 @@ func (s *scheduler) buttonPayload(shown []group, now time.Time) (payload string,
 			selection.IDs = append(selection.IDs, g[0].groupID)
 		}
 	}
-	return selection.String(), sent
+	return selection.String(), sentAt
 }
 
-// selectPressed returns the alerts that a button press acknowledges: those that its notification showed and that have stayed
-// unacknowledged since. A press that ntfy replays therefore cannot renew an acknowledgement that was withdrawn or has expired.
-func (s *scheduler) selectPressed(p press, now time.Time) []alerts.Alert {
-	var named []alerts.Alert
-	if a, b, isRange := strings.Cut(p.payload, "-"); isRange {
-		first, _ := strconv.ParseUint(a, 10, 64)
-		last, _ := strconv.ParseUint(b, 10, 64)
-		named = filter(s.state.Open(), func(a alerts.Alert) bool { return first <= a.Seq && a.Seq <= last })
-	} else if selection, ok := alerts.ParseSelection(p.payload); ok {
-		named = s.state.Select(selection)
+// selectPressed returns the alerts that a button press acknowledges: those that its notification showed and that have
+// stayed unacknowledged since. A press that ntfy replays therefore cannot renew an acknowledgement that was withdrawn
+// or has expired.
+func (s *scheduler) selectPressed(press verifiedPress, now time.Time) []alerts.Alert {
+	// The payload is either a range of sequence numbers or a list of IDs.
+	var covered []alerts.Alert
+	if firstText, lastText, isRange := strings.Cut(press.payload, "-"); isRange {
+		first, _ := strconv.ParseUint(firstText, 10, 64)
+		last, _ := strconv.ParseUint(lastText, 10, 64)
+		covered = filter(s.state.Open(), func(a alerts.Alert) bool { return first <= a.Seq && a.Seq <= last })
+	} else if selection, ok := alerts.ParseSelection(press.payload); ok {
+		covered = s.state.Select(selection)
 	}
-	return filter(named, func(a alerts.Alert) bool {
-		return !a.AutoGranted && a.Status(now) == alerts.Firing && a.DueAt().Unix() <= p.sentAt().Unix()
+
+	return filter(covered, func(a alerts.Alert) bool {
+		return !a.AutoGranted && a.Status(now) == alerts.Firing && a.DueAt().Unix() <= press.sentAt().Unix()
 	})
 }
 
-// listenForButtons receives the button presses of everyone who can be paged, until ctx is done. A standby pager listens too,
-// so that it knows which phones are confirmed to receive pages when it takes over.
+// listenForButtons receives the button presses of everyone who can be paged, until ctx is canceled. A standby pager
+// listens too, so that it knows which phones are confirmed to receive pages when it takes over.
 func (p *pager) listenForButtons(ctx context.Context) {
 	for {
 		select {
@@ -90,8 +99,8 @@ func (p *pager) listenForButtons(ctx context.Context) {
 	}
 }
 
-// listenUntilChanged receives the button presses of the users who can currently be paged. It returns when that set of users
-// changes or ctx is done.
+// listenUntilChanged receives the button presses of the users who can currently be paged. It returns when that set of
+// users changes or ctx is canceled.
 func (p *pager) listenUntilChanged(ctx context.Context) {
 	people := p.cachedRoster().pageable(p.now())
 	listenCtx, cancel := context.WithCancel(ctx)
@@ -100,10 +109,11 @@ func (p *pager) listenUntilChanged(ctx context.Context) {
 		defer close(done)
 		p.listen(listenCtx, people)
 	}()
+
 	select {
 	case <-ctx.Done():
 	case <-p.listenersChanged:
-		signal(p.listenersChanged)
+		wake(p.listenersChanged) // pass the signal on to listenForButtons, which subscribes again
 	}
 	cancel()
 	<-done
@@ -123,9 +133,10 @@ func (p *pager) listen(ctx context.Context, people []bus.Handle) {
 		if ctx.Err() != nil {
 			return
 		}
+
 		if !hasOpened {
 			p.status.set(checkButtons, fmt.Errorf("acknowledgements from phones are not received: %w", err))
-		} else if time.Since(start) >= time.Minute { // a connection may end at any time
+		} else if time.Since(start) >= time.Minute { // the connection lasted, so its end is no reason to back off
 			wait = time.Second
 		}
 		if !sleep(ctx, wait) {
@@ -142,29 +153,33 @@ func (p *pager) handlePress(pressed ntfy.ButtonPress) {
 	if !ok {
 		return
 	}
+
 	p.mu.Lock()
-	phone := p.opts.Ntfy.PhoneID(pressed.By)
-	isNew := !p.memory.Confirmed[phone]
-	p.memory.Confirmed[phone] = true
-	p.presses = slices.DeleteFunc(p.presses, func(old press) bool { return ntfy.ButtonExpiry(old.Button).Before(now) })
-	if one := (press{pressed, payload}); payload != confirmPayload && !slices.Contains(p.presses, one) {
-		p.presses = append(p.presses, one)
+	phoneID := p.opts.Ntfy.PhoneID(pressed.By)
+	isNewlyConfirmed := !p.persistent.Confirmed[phoneID]
+	p.persistent.Confirmed[phoneID] = true
+
+	// Drop expired presses, and queue this one unless it is a duplicate or only confirms the phone.
+	p.presses = slices.DeleteFunc(p.presses, func(old verifiedPress) bool { return ntfy.ButtonExpiry(old.Button).Before(now) })
+	if press := (verifiedPress{pressed, payload}); payload != confirmPayload && !slices.Contains(p.presses, press) {
+		p.presses = append(p.presses, press)
 	}
 	p.mu.Unlock()
-	signal(p.pressed)
-	if isNew {
+
+	wake(p.pressQueued)
+	if isNewlyConfirmed {
 		p.Infof("the phone of %s is confirmed to receive pages", pressed.By)
-		p.review()
-		p.save()
+		p.handleRosterChange()
+		p.saveState()
 	}
 }
 
 // RequestConfirmation sends the user a silent notification with a Confirm button. Pressing it proves that the user's phone is
 // subscribed, which ntfy itself cannot report. ntfy keeps the notification for a phone that subscribes later.
-func RequestConfirmation(ctx context.Context, server *ntfy.Server, room bus.RoomID, who bus.Handle, now time.Time) error {
+func RequestConfirmation(ctx context.Context, server *ntfy.Server, room bus.RoomID, user bus.Handle, now time.Time) error {
 	return server.Notify(ctx, ntfy.Notification{
-		To: who, ID: notificationPrefix(room, kindConfirm), Title: string(room) + ": confirm this phone",
-		Text:   fmt.Sprintf("Press Confirm to show that this phone gets the pages for %s.", who),
-		Button: server.SignButton(room, who, confirmPayload, now.Add(confirmLifetime)), Label: "Confirm",
+		To: user, ID: notificationPrefix(room, kindConfirm), Title: string(room) + ": confirm this phone",
+		Text:   fmt.Sprintf("Press Confirm to show that this phone gets the pages for %s.", user),
+		Button: server.SignButton(room, user, confirmPayload, now.Add(confirmLifetime)), Label: "Confirm",
 	})
 }

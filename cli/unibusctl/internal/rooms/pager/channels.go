@@ -23,7 +23,7 @@ const quotaPeriod = 24 * time.Hour
 type channels struct {
 	ntfy     *ntfy.Server       // nil: there is only the command
 	command  *forward.Forwarder // its Command may be empty
-	execFrom int
+	execFrom int                // see Options.ExecFrom
 	quota    int
 	now      func() time.Time
 	status   *status
@@ -42,8 +42,8 @@ func (r route) isEmpty() bool { return r == route{} }
 // delivery is one notification for one person.
 type delivery struct {
 	ntfy.Notification
-	via  route
-	open int // for UNIBUS_OPEN
+	via          route
+	unackedCount int // number of alerts that need a response, passed to the command as UNIBUS_OPEN
 }
 
 // routeAt returns the delivery channels to use at the given escalation step.
@@ -52,20 +52,23 @@ func (c *channels) routeAt(step int) route {
 	return route{ntfy: c.ntfy != nil, exec: c.command.Command != "" && isCommandDue}
 }
 
-// sendAll sends the notifications concurrently and returns, for each one, the channels that accepted it.
-func (c *channels) sendAll(ctx context.Context, all []delivery) []route {
-	accepted := make([]route, len(all))
-	ntfyErrs := make([]error, len(all))
-	execErrs := make([]error, len(all))
+// sendAll sends the notifications concurrently and returns, for each one, the channels that accepted it. It also
+// updates the pager's health status for both channels.
+func (c *channels) sendAll(ctx context.Context, deliveries []delivery) []route {
+	accepted := make([]route, len(deliveries))
+	ntfyErrs := make([]error, len(deliveries))
+	execErrs := make([]error, len(deliveries))
+
 	var running sync.WaitGroup
-	for i, d := range all {
-		run := func() {
+	for i, d := range deliveries {
+		runCommand := func() {
 			execErrs[i] = c.runCommand(ctx, d)
 			accepted[i].exec = execErrs[i] == nil
 		}
 		if d.via.exec {
-			running.Go(run)
+			running.Go(runCommand)
 		}
+
 		if !d.via.ntfy {
 			continue
 		}
@@ -73,16 +76,20 @@ func (c *channels) sendAll(ctx context.Context, all []delivery) []route {
 			ntfyErrs[i] = c.ntfy.Notify(ctx, d.Notification)
 			accepted[i].ntfy = ntfyErrs[i] == nil
 			if accepted[i].ntfy {
-				c.count()
-			} else if d.Urgent && !d.via.exec && c.command.Command != "" { // a page takes any way that is left
-				run()
+				c.countTowardQuota()
+			} else if d.Urgent && !d.via.exec && c.command.Command != "" {
+				// ntfy failed to send an urgent page, so fall back to the command.
+				runCommand()
 			}
 		})
 	}
 	running.Wait()
+
 	if ctx.Err() != nil {
 		return accepted
 	}
+
+	// A channel's problem is cleared only if it has delivered something.
 	if err := cmp.Or(ntfyErrs...); err != nil {
 		c.status.set(checkSending, fmt.Errorf("a notification was not sent: %w", err))
 	} else if slices.ContainsFunc(accepted, func(r route) bool { return r.ntfy }) {
@@ -102,7 +109,7 @@ func (c *channels) runCommand(ctx context.Context, d delivery) error {
 	m.Topic = "alert"
 	m.Data = []byte(d.Text)
 	return c.command.RunOnce(ctx, m, string(handle),
-		"UNIBUS_TO="+string(d.To), "UNIBUS_OPEN="+strconv.Itoa(d.open), "UNIBUS_RINGS="+strconv.FormatBool(d.Urgent))
+		"UNIBUS_TO="+string(d.To), "UNIBUS_OPEN="+strconv.Itoa(d.unackedCount), "UNIBUS_RINGS="+strconv.FormatBool(d.Urgent))
 }
 
 // deleteAll deletes superseded notifications from users' phones. It ignores errors, because a failure only leaves an extra
@@ -112,14 +119,15 @@ func (c *channels) deleteAll(ctx context.Context, ids map[bus.Handle]string) {
 	for user, id := range ids {
 		running.Go(func() {
 			if c.ntfy.Delete(ctx, user, id) == nil {
-				c.count()
+				c.countTowardQuota()
 			}
 		})
 	}
 	running.Wait()
 }
 
-func (c *channels) count() {
+// countTowardQuota records that ntfy has accepted a message.
+func (c *channels) countTowardQuota() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.quota > 0 {
@@ -127,14 +135,17 @@ func (c *channels) count() {
 	}
 }
 
-// hasUsed reports whether the ntfy messages sent in the last day have reached the given fraction of the daily quota.
-func (c *channels) hasUsed(share float64) bool {
+// hasUsedQuota reports whether the ntfy messages sent in the last day have reached the given fraction of the daily
+// quota.
+func (c *channels) hasUsedQuota(fraction float64) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
+	// Forget the messages that no longer count.
 	for start := c.now().Add(-quotaPeriod); len(c.sent) > 0 && c.sent[0].Before(start); {
 		c.sent = c.sent[1:]
 	}
-	return c.quota > 0 && float64(len(c.sent)) >= share*float64(c.quota)
+	return c.quota > 0 && float64(len(c.sent)) >= fraction*float64(c.quota)
 }
 
 // newNotificationID returns an ID that no earlier notification of this kind has.

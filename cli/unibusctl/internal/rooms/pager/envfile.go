@@ -36,33 +36,36 @@ func (f EnvFile) Values() map[string]string {
 // ParseEnvFile parses NAME=VALUE lines using the quoting rules of systemd's EnvironmentFile, without expanding variables.
 // Unlike systemd, it accepts a byte order mark, UTF-16 and an "export" prefix. Errors never quote the file, because it contains
 // secrets.
-func ParseEnvFile(data []byte) (f EnvFile, err error) {
+func ParseEnvFile(data []byte) (file EnvFile, err error) {
 	text := string(bus.NormalizeText(data))
 	for rest := text; ; {
-		// A byte order mark also comes in the middle of files that were joined.
+		// A byte order mark can also appear in the middle of concatenated files.
 		rest = strings.TrimLeft(rest, " \t\r\n\uFEFF")
 		if rest == "" {
-			return f, nil
+			return file, nil
 		}
-		line := 1 + strings.Count(text[:len(text)-len(rest)], "\n")
+
+		lineNumber := 1 + strings.Count(text[:len(text)-len(rest)], "\n")
 		match := assignmentPattern.FindStringSubmatch(rest)
 		if match == nil {
-			if rest[0] != '#' && rest[0] != ';' {
-				f.Ignored = append(f.Ignored, line)
+			if rest[0] != '#' && rest[0] != ';' { // lines that start with # or ; are comments
+				file.Ignored = append(file.Ignored, lineNumber)
 			}
 			_, rest, _ = strings.Cut(rest, "\n")
 			continue
 		}
-		a := Assignment{Name: match[1], Line: line}
-		a.BeforeComment = valueBeforeComment(rest[strings.IndexByte(rest, '=')+1:])
+
+		assignment := Assignment{Name: match[1], Line: lineNumber}
+		assignment.BeforeComment = valueBeforeComment(rest[strings.IndexByte(rest, '=')+1:])
 		var isClosed bool
-		if a.Value, rest, isClosed = cutValue(rest[len(match[0]):]); !isClosed {
-			return EnvFile{}, bus.E(bus.Invalid, "line %d: the value of %s is missing its closing quote", line, a.Name)
+		if assignment.Value, rest, isClosed = cutValue(rest[len(match[0]):]); !isClosed {
+			return EnvFile{}, bus.E(bus.Invalid, "line %d: the value of %s is missing its closing quote", lineNumber, assignment.Name)
 		}
-		if strings.ContainsRune(a.Value, 0) {
-			return EnvFile{}, bus.E(bus.Invalid, "line %d: %s contains a NUL byte", line, a.Name)
+		if strings.ContainsRune(assignment.Value, 0) {
+			return EnvFile{}, bus.E(bus.Invalid, "line %d: %s contains a NUL byte", lineNumber, assignment.Name)
 		}
-		f.Assignments = append(f.Assignments, a)
+
+		file.Assignments = append(file.Assignments, assignment)
 	}
 }
 
@@ -90,6 +93,7 @@ func cutValue(s string) (value, rest string, isClosed bool) {
 		value += part
 		s = strings.TrimLeft(after, " \t")
 	}
+
 	part, rest := cutUnquoted(s)
 	return value + part, rest, true
 }
@@ -107,6 +111,8 @@ func cutQuoted(s string) (part, rest string, isClosed bool) {
 		if isEscape {
 			i++
 		}
+
+		// An escaped newline continues the line, and is dropped.
 		if isContinuation := isEscape && s[i] == '\n'; !isContinuation {
 			out = append(out, s[i])
 		}
@@ -114,8 +120,8 @@ func cutQuoted(s string) (part, rest string, isClosed bool) {
 	return "", "", false
 }
 
-// cutUnquoted parses the rest of a line, without its trailing blanks. A backslash escapes any character, and continues the line
-// at its end.
+// cutUnquoted parses the unquoted text up to the end of the line, and drops its trailing blanks. A backslash escapes
+// any character, and a backslash at the end of the line continues it on the next.
 func cutUnquoted(s string) (part, rest string) {
 	var out []byte
 	end := 0 // the length of out without trailing blanks
@@ -126,8 +132,9 @@ func cutUnquoted(s string) (part, rest string) {
 			i++
 		}
 		if s[i] == '\n' {
-			continue
+			continue // an escaped newline is dropped
 		}
+
 		out = append(out, s[i])
 		if isBlank := s[i] == ' ' || s[i] == '\t' || s[i] == '\r'; isEscape || !isBlank {
 			end = len(out)

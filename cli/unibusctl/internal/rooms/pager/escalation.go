@@ -18,28 +18,29 @@ type escalation struct {
 	extraPages int // pages for new alerts between two steps
 }
 
-// policy holds the parameters that determine the timing of pages.
-type policy struct {
-	steps    int // at least 1
-	wait     time.Duration
-	isSaving bool // the quota is running out
+// timingPolicy holds the parameters that determine the timing of pages.
+type timingPolicy struct {
+	steps      int           // number of escalation steps; at least 1
+	wait       time.Duration // time between steps
+	isQuotaLow bool
 }
 
-// demand summarizes a non-empty set of unacknowledged alerts, for deciding when the next page is due.
-type demand struct {
-	hasPaged bool // one has been paged for
-	hasNew   bool // one has not
-	isUrgent bool // a new one must not wait: it is more severe than the others, or no notification shows any of them
+// dueSummary describes a non-empty set of unacknowledged alerts, for deciding when the next page is due.
+type dueSummary struct {
+	hasPaged bool // a page was already sent for at least one of the alerts
+	hasNew   bool // at least one of the alerts has not been paged for
+	isUrgent bool // a new alert must not wait: it is more severe than the others, or no notification shows any of them
 }
 
-// duration returns how long the given escalation step lasts before the next page. Each repeat of the last step lasts twice as
-// long as the one before, up to a limit.
-func (p policy) duration(step int) time.Duration {
+// duration returns how long the given escalation step lasts before the next page. Each repeat of the last step lasts
+// twice as long as the one before, up to a limit. If the ntfy quota is low, repeats use that limit right away.
+func (p timingPolicy) duration(step int) time.Duration {
 	limit := max(maxRepeatInterval, p.wait)
 	d := p.wait
-	if step > p.steps && p.isSaving {
+	if step > p.steps && p.isQuotaLow {
 		return limit
 	}
+
 	for n := p.steps; n < step && d < limit; n++ {
 		d *= 2
 	}
@@ -47,37 +48,46 @@ func (p policy) duration(step int) time.Duration {
 }
 
 // next returns the time at which the next page is due, and the escalation state that results if that page is sent now.
-func (e escalation) next(d demand, p policy, now time.Time) (due time.Time, after escalation) {
-	if !d.hasPaged {
+// pending describes the unacknowledged alerts.
+func (e escalation) next(pending dueSummary, policy timingPolicy, now time.Time) (due time.Time, after escalation) {
+	// If all the alerts are new, start a new escalation immediately.
+	if !pending.hasPaged {
 		return now, escalation{step: 1, since: now, lastPage: now}
 	}
-	due = e.since.Add(p.duration(e.step))
+
+	due = e.since.Add(policy.duration(e.step))
 	after = e
 	after.lastPage = now
-	if d.hasNew && now.Before(due) { // an extra page does not delay the next step
-		extra := now
-		if !d.isUrgent && e.extraPages >= maxExtraPages {
-			extra = e.lastPage.Add(p.wait)
+
+	// A new alert gets an extra page before the next step, without delaying that step. After maxExtraPages, an alert
+	// that isn't urgent must wait for policy.wait since the last page.
+	if pending.hasNew && now.Before(due) {
+		extraPageAt := now
+		if !pending.isUrgent && e.extraPages >= maxExtraPages {
+			extraPageAt = e.lastPage.Add(policy.wait)
 		}
-		if extra.Before(due) {
-			due = extra
+		if extraPageAt.Before(due) {
+			due = extraPageAt
 		}
 		after.extraPages++
 	} else {
 		after.step = e.step + 1
 		after.since = now
 	}
-	if d.hasNew && after.step > p.steps { // a new alert has not been ignored yet, so repeats are quick again
-		after.step = p.steps
+
+	// Repeats of the last step slow down because they are being ignored. That doesn't apply to a new alert, so reset
+	// them.
+	if pending.hasNew && after.step > policy.steps {
+		after.step = policy.steps
 		after.since = now
 	}
 	after.step = max(1, after.step)
 	return due, after
 }
 
-// hurry returns the escalation state to use after a page has reached nobody. The next step begins at the given time, and
-// repeats do not back off.
-func (e escalation) hurry(p policy, at time.Time) escalation {
+// afterFailedPage returns the escalation state to use after a page has reached nobody. The next step begins at the
+// given time, and repeats do not back off.
+func (e escalation) afterFailedPage(p timingPolicy, at time.Time) escalation {
 	e.step = min(e.step, p.steps-1)
 	e.since = at.Add(-p.wait)
 	return e

@@ -16,23 +16,26 @@ type alertKey struct {
 
 func keyOf(a alerts.Alert) alertKey { return alertKey{a.ID(), a.Seq} }
 
-// tracked is an alert together with the pager's record of paging for it. Notifications may still refer to it after the alert
-// has ended.
-type tracked struct {
+// trackedAlert is an alert together with the pager's record of paging for it. Notifications may still refer to it after
+// the alert has ended.
+type trackedAlert struct {
 	alerts.Alert
-	groupID   string
-	pagedFor  time.Time // its DueAt when it was last paged for
-	isShown   bool      // the last page named it
-	hasEnded  bool
-	outcome   string // how it has ended, if that is news
-	isDeleted bool
+	groupID         string
+	pagedDueAt      time.Time // the alert's DueAt when it was last paged for
+	shownInLastPage bool
+	hasEnded        bool
+	outcome         string // how the alert ended, such as "Resolved"; empty if that isn't worth showing
+	isDeleted       bool
 }
 
-func (t *tracked) isPaged() bool { return !t.pagedFor.IsZero() && t.pagedFor.Equal(t.DueAt()) }
+// isPaged reports whether a page was sent for t since it last became due.
+func (t *trackedAlert) isPaged() bool { return !t.pagedDueAt.IsZero() && t.pagedDueAt.Equal(t.DueAt()) }
 
-func (t *tracked) isOpen() bool { return !t.hasEnded }
+func (t *trackedAlert) isOpen() bool { return !t.hasEnded }
 
-func (t *tracked) isFiring(now time.Time) bool { return !t.hasEnded && t.Status(now) == alerts.Firing }
+func (t *trackedAlert) isFiring(now time.Time) bool {
+	return !t.hasEnded && t.Status(now) == alerts.Firing
+}
 
 // lane holds the paging state for one kind of notification, such as pages or access requests. All alerts in a lane share one
 // notification and one escalation, because a hundred notifications would bury the important one. Access requests have their
@@ -40,26 +43,26 @@ func (t *tracked) isFiring(now time.Time) bool { return !t.hasEnded && t.Status(
 type lane struct {
 	kind string
 	escalation
-	phones map[bus.Handle]*phone
+	phones map[bus.Handle]*phoneNotification
 
-	unreached     []bus.Handle // whom the last page has failed to reach
+	unreached     []bus.Handle // users whom the last page failed to reach
 	retryAt       time.Time
 	retryInterval time.Duration
 }
 
-// phone describes the notification that is currently shown on one user's phone.
-type phone struct {
-	id     string // at ntfy; empty: there is none
+// phoneNotification describes the notification that is currently shown on one user's phone.
+type phoneNotification struct {
+	id     string // ID at ntfy; empty: there is no ntfy notification
 	via    route
-	alerts []*tracked
-	text   string // as last sent; empty: another worker has sent it
+	alerts []*trackedAlert
+	text   string // as last sent; empty if another process sent it
 }
 
 // outgoingPage is one page, which all people of an escalation step get.
 type outgoingPage struct {
 	content
 	id      string
-	due     []*tracked
+	due     []*trackedAlert
 	skipped []skip
 }
 
@@ -70,60 +73,67 @@ type pageResult struct {
 	replaced  map[bus.Handle]string // the IDs of the notifications that the page supersedes
 }
 
-// noteDeliveries records the outcome of sending p. accepted has the channels that have accepted it for each person in who.
-func (l *lane) noteDeliveries(p outgoingPage, who []bus.Handle, accepted []route) pageResult {
+// recordDeliveries updates l with the outcome of sending page, and returns whom it reached. accepted[i] holds the
+// channels that accepted the page for recipients[i].
+func (l *lane) recordDeliveries(page outgoingPage, recipients []bus.Handle, accepted []route) pageResult {
 	result := pageResult{replaced: map[bus.Handle]string{}}
 	l.unreached = nil
-	for i, h := range who {
+
+	for i, user := range recipients {
 		if accepted[i].isEmpty() {
-			l.unreached = append(l.unreached, h)
+			l.unreached = append(l.unreached, user)
 			continue
 		}
-		result.reached = append(result.reached, h)
+
+		result.reached = append(result.reached, user)
 		if accepted[i].exec {
-			result.byCommand = append(result.byCommand, h)
+			result.byCommand = append(result.byCommand, user)
 		}
-		if old := l.notePage(h, p.id, accepted[i], p.due); old != "" {
-			result.replaced[h] = old
+		if replacedID := l.recordPageTo(user, page.id, accepted[i], page.due); replacedID != "" {
+			result.replaced[user] = replacedID
 		}
-		l.phones[h].text = p.text
+		l.phones[user].text = page.text
 	}
 	return result
 }
 
-// notePage records that user who was paged with notification id. It returns the ID of the user's previous notification, which
-// the new one supersedes.
-func (l *lane) notePage(who bus.Handle, id string, via route, due []*tracked) (replaced string) {
-	p := l.phoneOf(who)
-	if !slices.ContainsFunc(p.alerts, (*tracked).isOpen) {
-		p.via.exec = false
+// recordPageTo records that user was paged for the due alerts, with notification id and through the channels in via. It
+// returns the ID of the user's previous ntfy notification if the new one supersedes it.
+func (l *lane) recordPageTo(user bus.Handle, id string, via route, due []*trackedAlert) (replacedID string) {
+	phone := l.phoneOf(user)
+
+	// Once all earlier alerts have ended, it no longer matters that the command ran for them.
+	if !slices.ContainsFunc(phone.alerts, (*trackedAlert).isOpen) {
+		phone.via.exec = false
 	}
-	p.add(due)
-	p.via = route{ntfy: p.via.ntfy || via.ntfy, exec: p.via.exec || via.exec}
-	p.text = ""
-	if via.ntfy && p.id != id {
-		replaced = p.id
-		p.id = id
+
+	phone.add(due)
+	phone.via = route{ntfy: phone.via.ntfy || via.ntfy, exec: phone.via.exec || via.exec}
+	phone.text = ""
+
+	if via.ntfy && phone.id != id {
+		replacedID = phone.id
+		phone.id = id
 	}
-	return replaced
+	return replacedID
 }
 
-func (l *lane) phoneOf(who bus.Handle) *phone {
-	if l.phones[who] == nil {
-		l.phones[who] = &phone{}
+func (l *lane) phoneOf(user bus.Handle) *phoneNotification {
+	if l.phones[user] == nil {
+		l.phones[user] = &phoneNotification{}
 	}
-	return l.phones[who]
+	return l.phones[user]
 }
 
-func (p *phone) undeletedAlerts() []*tracked {
-	return filter(p.alerts, func(t *tracked) bool { return !t.isDeleted })
+func (p *phoneNotification) undeletedAlerts() []*trackedAlert {
+	return filter(p.alerts, func(t *trackedAlert) bool { return !t.isDeleted })
 }
 
 // add adds alerts to the notification. It keeps earlier alerts that are still open, so that the user is told when they end.
-func (p *phone) add(all []*tracked) {
-	isAdded := make(map[*tracked]bool, len(all))
-	for _, t := range all {
+func (p *phoneNotification) add(added []*trackedAlert) {
+	isAdded := make(map[*trackedAlert]bool, len(added))
+	for _, t := range added {
 		isAdded[t] = true
 	}
-	p.alerts = append(filter(p.alerts, func(t *tracked) bool { return !t.hasEnded && !isAdded[t] }), all...)
+	p.alerts = append(filter(p.alerts, func(t *trackedAlert) bool { return !t.hasEnded && !isAdded[t] }), added...)
 }

@@ -10,57 +10,65 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// memory is the state that a pager saves in a local file, because it cannot get it from the cluster after a restart. It
-// contains no secrets and no alert text. Losing it affects only warnings.
-type memory struct {
+// persistentState is the state that a pager saves in a local file, because it cannot get it from the cluster after a
+// restart. It contains no secrets and no alert text. Losing it affects only warnings.
+type persistentState struct {
 	Roster    roster          // whom to tell if the cluster is down; its Room is empty if nobody is known
 	Confirmed map[string]bool // the phones that have pressed a button, by ntfy.Server.PhoneID
 	Announced map[string]bool // the keys of the notes that were sent, and still apply
 }
 
-func newMemory() memory { return memory{Confirmed: map[string]bool{}, Announced: map[string]bool{}} }
+func newPersistentState() persistentState {
+	return persistentState{Confirmed: map[string]bool{}, Announced: map[string]bool{}}
+}
 
-// load reads p.memory from the state file that an earlier run saved, if there is one.
-func (p *pager) load() {
+// loadState reads p.persistent from the state file that an earlier run saved, if there is one. An unreadable file
+// causes only a warning.
+func (p *pager) loadState() {
 	if p.opts.MemoryFile == "" {
 		return
 	}
-	m := newMemory()
+
+	state := newPersistentState()
 	raw, err := bus.ReadFile(p.opts.MemoryFile, bus.MaxFileSize)
 	if err == nil {
-		err = json.Unmarshal(bus.NormalizeText(raw), &m)
+		err = json.Unmarshal(bus.NormalizeText(raw), &state)
 	}
+
 	switch {
-	case errors.Is(err, fs.ErrNotExist):
-	case err != nil || m.Confirmed == nil || m.Announced == nil:
+	case errors.Is(err, fs.ErrNotExist): // first run
+	case err != nil || state.Confirmed == nil || state.Announced == nil:
 		p.WarnAlways("the pager's state file %s cannot be read, so the pager no longer knows which users have confirmed that their "+
 			"phone receives pages", p.opts.MemoryFile)
 	default:
-		if m.Roster.Room != p.opts.Room || m.Roster.Pager != p.api.Key() {
-			m.Roster = roster{}
+		// Ignore a member list that was saved for another room or pager.
+		if state.Roster.Room != p.opts.Room || state.Roster.Pager != p.api.Key() {
+			state.Roster = roster{}
 		}
-		p.memory = m
-		p.saved = raw
+		p.persistent = state
+		p.lastSavedJSON = raw
 	}
 }
 
-// save writes p.memory to the pager's state file if it has changed.
-func (p *pager) save() {
+// saveState writes p.persistent to the pager's state file if it has changed. It warns only about the first failure.
+func (p *pager) saveState() {
 	p.saveMu.Lock()
 	defer p.saveMu.Unlock()
+
 	p.mu.Lock()
-	raw, err := json.Marshal(p.memory)
+	raw, err := json.Marshal(p.persistent)
 	p.mu.Unlock()
-	if p.opts.MemoryFile == "" || bytes.Equal(raw, p.saved) {
+	if p.opts.MemoryFile == "" || bytes.Equal(raw, p.lastSavedJSON) {
 		return
 	}
+
 	if err == nil {
-		err = term.WriteFile(p.opts.MemoryFile, raw, 0o600, true)
+		err = term.WriteFile(p.opts.MemoryFile, raw, 0o600, true /* overwrite */)
 	}
 	if err == nil {
-		p.saved = raw
-	} else if !p.hasWarned {
-		p.hasWarned = true
+		p.lastSavedJSON = raw
+	} else if !p.warnedSaveFailed {
+		p.warnedSaveFailed = true
 		p.WarnAlways("cannot save the pager's state, so after a restart it won't know the confirmed phones or whom to notify of an "+
 			"outage: %v. Choose another file with --state", err)
 	}

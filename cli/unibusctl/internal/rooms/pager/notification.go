@@ -33,10 +33,10 @@ type content struct {
 
 // group is a set of alerts with the same name and severity, shown as one line of a notification. The first alert represents
 // the group.
-type group []*tracked
+type group []*trackedAlert
 
 // foldGroups groups alerts by name and severity. The groups are in order of first appearance.
-func foldGroups(all []*tracked) (groups []group) {
+func foldGroups(all []*trackedAlert) (groups []group) {
 	index := map[string]int{}
 	for _, t := range all {
 		i, ok := index[t.groupID]
@@ -51,21 +51,21 @@ func foldGroups(all []*tracked) (groups []group) {
 }
 
 // sortByUrgency returns the alerts sorted with those not yet paged for first, then by descending severity, then newest first.
-func sortByUrgency(all []*tracked) []*tracked {
-	rank := func(t *tracked) int {
+func sortByUrgency(all []*trackedAlert) []*trackedAlert {
+	rank := func(t *trackedAlert) int {
 		if t.isPaged() {
 			return 1
 		}
 		return 0
 	}
-	return slices.SortedStableFunc(slices.Values(all), func(a, b *tracked) int {
+	return slices.SortedStableFunc(slices.Values(all), func(a, b *trackedAlert) int {
 		return cmp.Or(cmp.Compare(rank(a), rank(b)), cmp.Compare(b.Level(), a.Level()), cmp.Compare(b.Seq, a.Seq))
 	})
 }
 
 // composePage builds the notification that pages for the given unacknowledged alerts. The most urgent alert comes first, with
 // all its details.
-func composePage(room bus.RoomID, due []*tracked, skipped []skip) content {
+func composePage(room bus.RoomID, due []*trackedAlert, skipped []skip) content {
 	groups := foldGroups(sortByUrgency(due))
 	lead := groups[0][0]
 	c := content{title: clip(string(room)+": "+formatName(lead.Alert)+" "+lead.Where(), maxTitleBytes), shown: groups[:1]}
@@ -101,9 +101,9 @@ func composePage(room bus.RoomID, due []*tracked, skipped []skip) content {
 
 // composeUpdate builds a silent notification with one status line for each group of similar alerts. The text stays the same
 // when only part of a group resolves, because every change costs an ntfy message.
-func composeUpdate(room bus.RoomID, all []*tracked) content {
+func composeUpdate(room bus.RoomID, all []*trackedAlert) content {
 	c := content{text: "The alert was deleted."}
-	groups := foldGroups(slices.SortedStableFunc(slices.Values(all), func(a, b *tracked) int { return cmp.Compare(b.Seq, a.Seq) }))
+	groups := foldGroups(slices.SortedStableFunc(slices.Values(all), func(a, b *trackedAlert) int { return cmp.Compare(b.Seq, a.Seq) }))
 	var lines []string
 	size := 0
 	for i, g := range groups {
@@ -126,7 +126,7 @@ func composeUpdate(room bus.RoomID, all []*tracked) content {
 // formatStatus returns the status prefix for the group's line in a notification. It is the status of the first alert that is
 // still open or, if all have ended, how the first alert ended.
 func (g group) formatStatus() string {
-	t := g[max(0, slices.IndexFunc(g, (*tracked).isOpen))]
+	t := g[max(0, slices.IndexFunc(g, (*trackedAlert).isOpen))]
 	switch {
 	case t.outcome != "":
 		return t.outcome + ": "

@@ -33,7 +33,7 @@ type outage struct {
 	retryAt  time.Time
 	repeatAt time.Time
 	interval time.Duration
-	phones   map[bus.Handle]*phone // the notices that this process has sent
+	phones   map[bus.Handle]*phoneNotification // the notices that this process has sent
 }
 
 // reportOutage pages the people last known to be on call once the cluster has been unreachable for outageTimeout. The notice
@@ -42,7 +42,7 @@ type outage struct {
 func (p *pager) reportOutage(ctx context.Context, o *outage, cause error) {
 	now := time.Now()
 	if o.since.IsZero() {
-		*o = outage{since: now, phones: map[bus.Handle]*phone{}}
+		*o = outage{since: now, phones: map[bus.Handle]*phoneNotification{}}
 	}
 	timeout := outageTimeout
 	if !p.status.isActive() {
@@ -79,7 +79,7 @@ func (p *pager) reportOutage(ctx context.Context, o *outage, cause error) {
 		if old := o.phones[h]; old != nil && old.via.ntfy && via.ntfy {
 			replaced[h] = old.id
 		}
-		o.phones[h] = &phone{id: id, via: via}
+		o.phones[h] = &phoneNotification{id: id, via: via}
 	}
 	p.channels.deleteAll(ctx, replaced)
 }
@@ -113,7 +113,7 @@ func (p *pager) sendLastNotice(ctx context.Context, cause error) {
 	if !isFinal || len(who) == 0 {
 		return
 	}
-	if !p.hasWorked.Load() && !sleep(ctx, requestTimeout) { // a standby waits, so that the active worker sends the notice first
+	if !p.hasHeldLease.Load() && !sleep(ctx, requestTimeout) { // a standby waits, so that the active worker sends the notice first
 		return
 	}
 	told, _ := p.sendNotice(ctx, who, kindStopped, ntfy.Notification{
@@ -122,9 +122,9 @@ func (p *pager) sendLastNotice(ctx context.Context, cause error) {
 	})
 	if len(told) > 0 {
 		p.mu.Lock()
-		p.memory.Roster = roster{}
+		p.persistent.Roster = roster{}
 		p.mu.Unlock()
-		p.save()
+		p.saveState()
 	}
 }
 
@@ -138,7 +138,7 @@ func (p *pager) sendNotice(
 	var deliveries []delivery
 	for _, h := range who {
 		if p.opts.Ntfy != nil && !p.status.isActive() {
-			if has, _ := p.opts.Ntfy.HasRung(checkCtx, h, notificationPrefix(p.opts.Room, kind), duplicateWindow); has {
+			if has, _ := p.opts.Ntfy.HasRecentUrgent(checkCtx, h, notificationPrefix(p.opts.Room, kind), duplicateWindow); has {
 				told = append(told, h)
 				continue
 			}

@@ -21,7 +21,7 @@ func TestOutageNoticeHonoursExpiries(t *testing.T) {
 	s := newSimulation(t, newRoster(writer("ann", until(time.Hour)), writer("bob", lapses), writer("cat")))
 	s.Now = func() time.Time { return s.clock }
 	p := newPager(s.Console, nil, s.opts)
-	p.memory.Roster = s.members
+	p.persistent.Roster = s.members
 	p.status.setActive(func(error) {})
 	var o outage
 	fail := func(after time.Duration) {

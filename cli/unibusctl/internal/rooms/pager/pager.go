@@ -30,7 +30,7 @@ import (
 // requestTimeout limits API requests. It is short, so that pages are barely delayed when the cluster has no quorum.
 const requestTimeout = 3 * time.Second
 
-// maxQueuedNotes limits the notes that wait for the worker. Further ones are logged, but not published.
+// maxQueuedNotes limits the notes that are waiting to be published in the room. Further ones are only logged.
 const maxQueuedNotes = 100
 
 // Options configures a pager. At least one delivery channel must be set: Ntfy or Forwarder.Command.
@@ -40,10 +40,10 @@ type Options struct {
 	Wait        time.Duration   // time between escalation steps
 	MinSeverity alerts.Severity // less severe alerts arrive silently, and do not escalate
 	Ntfy        *ntfy.Server    // may be nil
-	ExecFrom    int             // the first step at which the command runs beside ntfy
+	ExecFrom    int             // the first step at which the command runs in addition to ntfy
 	Quota       int             // messages that ntfy accepts in a day; 0: no limit
 	Ping        *url.URL        // requested every minute while the pager works; may be nil
-	MemoryFile  string          // keeps the members and the confirmed phones across restarts; empty: nothing does
+	MemoryFile  string          // stores the members and the confirmed phones across restarts; empty: they aren't stored
 }
 
 // pager is the state of one call of Run.
@@ -54,40 +54,42 @@ type pager struct {
 	channels *channels
 	status   *status
 
-	clockOffset atomic.Int64 // the cluster's time minus the local time
-	isConnected atomic.Bool  // to a NATS server
-	hasWorked   atomic.Bool  // this process has held the lease
-	hasListened atomic.Bool  // ntfy has accepted a subscription to the buttons
-	hasChecked  atomic.Bool  // the login to ntfy has been checked
+	clockOffset     atomic.Int64 // the cluster's time minus the local time
+	isConnected     atomic.Bool  // to a NATS server
+	hasHeldLease    atomic.Bool  // this process has held the lease
+	hasListened     atomic.Bool  // ntfy has accepted a subscription to the buttons
+	hasCheckedLogin atomic.Bool  // the login to ntfy has been checked
 
-	pressed          chan struct{} // presses has grown
+	pressQueued      chan struct{} // a press was added to presses
 	listenersChanged chan struct{} // the people who can be paged have changed
 	notes            chan string   // for the active worker to publish
 
 	probedRosterAt time.Time // only watchCluster uses it
 
 	mu          sync.Mutex
-	memory      memory
-	refreshedAt time.Time // when the request for memory.Roster began
-	presses     []press
+	persistent  persistentState
+	refreshedAt time.Time // when the request for persistent.Roster began
+	presses     []verifiedPress
 
-	reviewMu           sync.Mutex // before mu
-	printed            []string   // the escalation steps as last printed
+	reviewMu           sync.Mutex // lock before mu
+	printedSchedule    []string   // the escalation steps as last printed
 	printedUnconfirmed []bus.Handle
-	listeners          []bus.Handle
+	listeners          []bus.Handle // the users whose button presses are subscribed to
 
-	saveMu    sync.Mutex // before mu
-	saved     []byte
-	hasWarned bool // that the memory cannot be saved
+	saveMu           sync.Mutex // lock before mu
+	lastSavedJSON    []byte
+	warnedSaveFailed bool
 }
 
-// Run runs the pager. It pages people while this process is the active worker, and stands by otherwise. It returns when ctx is
-// done, or when the pager loses its access, in which case it first notifies the people on call.
+// Run runs the pager. It pages people while this process is the active worker, and stands by otherwise. It returns when
+// ctx is canceled, or when the pager loses its access, in which case it first notifies the people on call.
 func Run(ctx context.Context, session *messaging.Session, o Options) error {
 	p := newPager(session.Console, session.API, o)
-	p.load()
-	watched := *session
-	watched.Dial = func(ctx context.Context, configure func(*client.DialConfig)) (*client.Conn, error) {
+	p.loadState()
+
+	// Wrap the session's Dial, so that the pager knows whether it is connected.
+	watchedSession := *session
+	watchedSession.Dial = func(ctx context.Context, configure func(*client.DialConfig)) (*client.Conn, error) {
 		conn, err := session.Dial(ctx, func(cfg *client.DialConfig) {
 			configure(cfg)
 			onStatus := cfg.OnStatus
@@ -100,6 +102,7 @@ func Run(ctx context.Context, session *messaging.Session, o Options) error {
 		return conn, err
 	}
 
+	// These goroutines also run while this process is a standby.
 	watchCtx, stop := context.WithCancel(ctx)
 	var watchers sync.WaitGroup
 	watchers.Go(func() { p.watchCluster(watchCtx) })
@@ -110,9 +113,11 @@ func Run(ctx context.Context, session *messaging.Session, o Options) error {
 	if o.Ping != nil {
 		watchers.Go(func() { p.pingMonitor(watchCtx) })
 	}
-	err := watched.WithLease(ctx, o.ForwarderOptions, p.work)
+
+	err := watchedSession.WithLease(ctx, o.ForwarderOptions, p.work)
 	stop()
 	watchers.Wait()
+
 	if ctx.Err() == nil && err != nil {
 		p.sendLastNotice(ctx, err)
 	}
@@ -121,9 +126,10 @@ func Run(ctx context.Context, session *messaging.Session, o Options) error {
 
 func newPager(c *term.Console, api *client.Client, o Options) *pager {
 	p := &pager{
-		Console: c, opts: o, api: api, status: &status{Console: c}, memory: newMemory(),
-		pressed: make(chan struct{}, 1), listenersChanged: make(chan struct{}, 1), notes: make(chan string, maxQueuedNotes),
+		Console: c, opts: o, api: api, status: &status{Console: c}, persistent: newPersistentState(),
+		pressQueued: make(chan struct{}, 1), listenersChanged: make(chan struct{}, 1), notes: make(chan string, maxQueuedNotes),
 	}
+
 	p.channels = &channels{
 		ntfy: o.Ntfy, command: o.Forwarder, execFrom: o.ExecFrom, quota: o.Quota, now: p.now, status: p.status,
 		sender: func() (client.Message, bus.Handle) {
@@ -138,7 +144,7 @@ func newPager(c *term.Console, api *client.Client, o Options) *pager {
 // now returns the time of the cluster, even if the local clock is wrong.
 func (p *pager) now() time.Time { return p.Now().Round(0).Add(time.Duration(p.clockOffset.Load())) }
 
-// sleep waits, and returns false if ctx ends first.
+// sleep waits for d, and returns false if ctx is canceled first.
 func sleep(ctx context.Context, d time.Duration) bool {
 	select {
 	case <-ctx.Done():
@@ -148,8 +154,8 @@ func sleep(ctx context.Context, d time.Duration) bool {
 	}
 }
 
-// signal does a non-blocking send on c, which must have a buffer of one.
-func signal(c chan<- struct{}) {
+// wake does a non-blocking send on c, which must have a buffer of one.
+func wake(c chan<- struct{}) {
 	select {
 	case c <- struct{}{}:
 	default:

@@ -88,7 +88,7 @@ func (s *scheduler) applyRecord(m client.Message, r pageRecord) {
 	}
 	s.sync()
 	for _, l := range []*lane{s.lanes[kindPage], s.lanes[kindRequest]} {
-		due := filter(s.due(l, m.Time), func(t *tracked) bool { return t.Seq <= r.lastSeq })
+		due := filter(s.due(l, m.Time), func(t *trackedAlert) bool { return t.Seq <= r.lastSeq })
 		isOfLane := isEarlierRelease || strings.HasPrefix(id, notificationPrefix(s.opts.Room, l.kind))
 		if len(due) == 0 || !isOfLane {
 			continue
@@ -99,7 +99,7 @@ func (s *scheduler) applyRecord(m client.Message, r pageRecord) {
 		for h := range strings.SplitSeq(m.Header.Get(alerts.PagedHeader), ",") {
 			via := s.channels.routeAt(1)
 			via.exec = via.exec || (s.channels.command.Command != "" && slices.Contains(byCommand, h))
-			l.notePage(bus.Handle(h), id, via, due)
+			l.recordPageTo(bus.Handle(h), id, via, due)
 		}
 	}
 }

@@ -61,9 +61,9 @@ type scheduler struct {
 	now      func() time.Time
 
 	state    alerts.State
-	next     uint64     // all messages before this sequence number are applied
-	open     []*tracked // as of the last call of sync
-	byKey    map[alertKey]*tracked
+	next     uint64          // all messages before this sequence number are applied
+	open     []*trackedAlert // as of the last call of sync
+	byKey    map[alertKey]*trackedAlert
 	lanes    map[string]*lane
 	ownPages map[string]bool // IDs of the pages whose records have not come back yet
 
@@ -75,10 +75,10 @@ type scheduler struct {
 func newScheduler(c *term.Console, o Options, pager bus.UserKey, cl cluster, ch *channels) *scheduler {
 	s := &scheduler{
 		Console: c, opts: o, cluster: cl, channels: ch, now: ch.now, state: alerts.State{Pager: pager},
-		byKey: map[alertKey]*tracked{}, lanes: map[string]*lane{}, ownPages: map[string]bool{},
+		byKey: map[alertKey]*trackedAlert{}, lanes: map[string]*lane{}, ownPages: map[string]bool{},
 	}
 	for _, kind := range []string{kindPage, kindRequest, kindInfo} {
-		s.lanes[kind] = &lane{kind: kind, phones: map[bus.Handle]*phone{}}
+		s.lanes[kind] = &lane{kind: kind, phones: map[bus.Handle]*phoneNotification{}}
 	}
 	return s
 }
@@ -134,7 +134,7 @@ func (s *scheduler) sync() {
 	for _, a := range s.state.Open() {
 		t := s.byKey[keyOf(a)]
 		if t == nil {
-			t = &tracked{}
+			t = &trackedAlert{}
 			s.byKey[keyOf(a)] = t
 		}
 		t.Alert = a
@@ -143,10 +143,10 @@ func (s *scheduler) sync() {
 		t.outcome = ""
 		s.open = append(s.open, t)
 	}
-	maps.DeleteFunc(s.byKey, func(_ alertKey, t *tracked) bool { return t.hasEnded })
+	maps.DeleteFunc(s.byKey, func(_ alertKey, t *trackedAlert) bool { return t.hasEnded })
 }
 
-func (s *scheduler) kindOf(t *tracked) string {
+func (s *scheduler) kindOf(t *trackedAlert) string {
 	switch {
 	case !t.Rings(s.opts.MinSeverity):
 		return kindInfo
@@ -157,18 +157,18 @@ func (s *scheduler) kindOf(t *tracked) string {
 }
 
 // due returns the firing alerts that belong to lane l, that is, those that are neither acknowledged nor snoozed.
-func (s *scheduler) due(l *lane, now time.Time) []*tracked {
-	return filter(s.open, func(t *tracked) bool { return t.isFiring(now) && s.kindOf(t) == l.kind })
+func (s *scheduler) due(l *lane, now time.Time) []*trackedAlert {
+	return filter(s.open, func(t *trackedAlert) bool { return t.isFiring(now) && s.kindOf(t) == l.kind })
 }
 
-func demandOf(due []*tracked) (d demand) {
+func demandOf(due []*trackedAlert) (d dueSummary) {
 	var worstPaged, worstNew alerts.Severity
 	isAnyShown := false
 	for _, t := range due {
 		if t.isPaged() {
 			d.hasPaged = true
 			worstPaged = max(worstPaged, t.Level())
-			isAnyShown = isAnyShown || t.isShown
+			isAnyShown = isAnyShown || t.shownInLastPage
 		} else {
 			d.hasNew = true
 			worstNew = max(worstNew, t.Level())
@@ -182,8 +182,8 @@ func demandOf(due []*tracked) (d demand) {
 	return d
 }
 
-func (s *scheduler) policy(l *lane, plan schedule) policy {
-	p := policy{steps: max(1, len(plan.steps)), wait: s.opts.Wait, isSaving: s.channels.hasUsed(savingShare)}
+func (s *scheduler) policy(l *lane, plan schedule) timingPolicy {
+	p := timingPolicy{steps: max(1, len(plan.steps)), wait: s.opts.Wait, isQuotaLow: s.channels.hasUsedQuota(savingShare)}
 	if l.kind == kindRequest {
 		p.steps = 1
 	}
@@ -230,7 +230,7 @@ func (s *scheduler) page(ctx context.Context, l *lane, isRetry bool) {
 	members := s.cluster.currentRoster(ctx)
 	due := s.dropDeleted(ctx, l)
 	if isRetry { // newer alerts are for all people of the step
-		due = filter(due, (*tracked).isPaged)
+		due = filter(due, (*trackedAlert).isPaged)
 	}
 	if len(due) == 0 {
 		return
@@ -254,7 +254,7 @@ func (s *scheduler) page(ctx context.Context, l *lane, isRetry bool) {
 	markPaged(due, slices.Concat(p.shown...))
 	deliveries := make([]delivery, len(who))
 	for i, h := range who {
-		deliveries[i] = delivery{Notification: s.notification(h, p.id, p.content, now), via: s.channels.routeAt(l.step), open: len(due)}
+		deliveries[i] = delivery{Notification: s.notification(h, p.id, p.content, now), via: s.channels.routeAt(l.step), unackedCount: len(due)}
 		deliveries[i].Urgent = true
 	}
 	accepted := s.channels.sendAll(ctx, deliveries)
@@ -262,7 +262,7 @@ func (s *scheduler) page(ctx context.Context, l *lane, isRetry bool) {
 		return
 	}
 
-	result := l.noteDeliveries(p, who, accepted)
+	result := l.recordDeliveries(p, who, accepted)
 	hasReached := len(result.reached) > 0
 	s.scheduleRetry(l, rules, hasReached || isRetry) // a retry is for the rest of a step that has reached somebody
 	if hasReached {
@@ -271,21 +271,21 @@ func (s *scheduler) page(ctx context.Context, l *lane, isRetry bool) {
 	s.channels.deleteAll(ctx, result.replaced) // afterwards, so that a phone is never without a notification
 }
 
-func compareSeq(a, b *tracked) int { return cmp.Compare(a.Seq, b.Seq) }
+func compareSeq(a, b *trackedAlert) int { return cmp.Compare(a.Seq, b.Seq) }
 
-func markPaged(due, shown []*tracked) {
+func markPaged(due, shown []*trackedAlert) {
 	for _, t := range due {
-		t.pagedFor = t.DueAt()
-		t.isShown = false
+		t.pagedDueAt = t.DueAt()
+		t.shownInLastPage = false
 	}
 	for _, t := range shown {
-		t.isShown = true
+		t.shownInLastPage = true
 	}
 }
 
 // dropDeleted returns l's due alerts, without those whose message has been deleted. Before a repeated page it asks the cluster
 // about the messages that the page would show, because the subscription misses deletions while disconnected.
-func (s *scheduler) dropDeleted(ctx context.Context, l *lane) []*tracked {
+func (s *scheduler) dropDeleted(ctx context.Context, l *lane) []*trackedAlert {
 	due := s.due(l, s.now())
 	if len(due) == 0 || demandOf(due).hasNew {
 		return due
@@ -305,7 +305,7 @@ func (s *scheduler) dropDeleted(ctx context.Context, l *lane) []*tracked {
 // recipients returns the users to page at l's current escalation step. For a new alert it includes the users of earlier steps,
 // who would otherwise be the last to learn of it. For access requests it returns the owners of the requested rooms, who alone
 // can approve them.
-func (s *scheduler) recipients(ctx context.Context, l *lane, due []*tracked, members roster, hasNew bool) (who []bus.Handle) {
+func (s *scheduler) recipients(ctx context.Context, l *lane, due []*trackedAlert, members roster, hasNew bool) (who []bus.Handle) {
 	plan := members.scheduleAt(s.now())
 	switch {
 	case l.kind == kindRequest:
@@ -340,7 +340,7 @@ func (s *scheduler) notification(to bus.Handle, id string, c content, now time.T
 
 // scheduleRetry schedules another attempt, with backoff, if a page did not reach all its recipients. If the page reached
 // nobody, the retry also moves on to the next escalation step.
-func (s *scheduler) scheduleRetry(l *lane, rules policy, hasReached bool) {
+func (s *scheduler) scheduleRetry(l *lane, rules timingPolicy, hasReached bool) {
 	if hasReached && len(l.unreached) == 0 {
 		l.retryInterval = 0
 		return
@@ -348,7 +348,7 @@ func (s *scheduler) scheduleRetry(l *lane, rules policy, hasReached bool) {
 	l.retryInterval = min(max(2*l.retryInterval, minRetryInterval), maxRetryInterval)
 	l.retryAt = s.now().Add(l.retryInterval)
 	if !hasReached {
-		l.escalation = l.hurry(rules, l.retryAt)
+		l.escalation = l.afterFailedPage(rules, l.retryAt)
 	}
 	if len(l.unreached) == 0 {
 		s.WarnAlways("an alert is unacknowledged, and nobody can be paged")

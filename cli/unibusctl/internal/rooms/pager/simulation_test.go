@@ -251,7 +251,7 @@ func (s *simulation) press(n received) (names []string) {
 	if !ok {
 		s.t.Fatalf("the button %q is refused", pressed.Button)
 	}
-	all := s.selectPressed(press{pressed, payload}, s.clock)
+	all := s.selectPressed(verifiedPress{pressed, payload}, s.clock)
 	for _, m := range s.state.Messages(alerts.Action{Verb: alerts.Ack, By: string(n.to)}, all) {
 		s.store(pagerKey, m)
 	}

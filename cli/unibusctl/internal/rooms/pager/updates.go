@@ -26,18 +26,18 @@ const (
 func (s *scheduler) addInfo(ctx context.Context, now time.Time) {
 	l := s.lanes[kindInfo]
 	members := s.cluster.cachedRoster()
-	fresh := filter(s.open, func(t *tracked) bool {
+	fresh := filter(s.open, func(t *trackedAlert) bool {
 		isNews := t.AutoGranted || t.isFiring(now)
-		return isNews && t.pagedFor.IsZero() && s.kindOf(t) == kindInfo
+		return isNews && t.pagedDueAt.IsZero() && s.kindOf(t) == kindInfo
 	})
 	if len(fresh) == 0 {
 		return
 	}
 	onCall := members.scheduleAt(now).peopleAt(1)
-	byPerson := map[bus.Handle][]*tracked{}
+	byPerson := map[bus.Handle][]*trackedAlert{}
 	for _, t := range fresh {
 		who := onCall
-		t.pagedFor = now
+		t.pagedDueAt = now
 		if t.AutoGranted {
 			who = s.pageableOwners(ctx, t.Room, members)
 		}
@@ -57,7 +57,7 @@ func (s *scheduler) addInfo(ctx context.Context, now time.Time) {
 type pendingUpdate struct {
 	to    bus.Handle
 	lane  *lane
-	phone *phone
+	phone *phoneNotification
 	content
 	hasDeleted bool // the outdated one shows a deleted message
 }
@@ -69,7 +69,7 @@ func (s *scheduler) outdated(now time.Time) (all []pendingUpdate) {
 	for _, l := range s.lanes {
 		for h, p := range l.phones {
 			kept := p.undeletedAlerts()
-			due := filter(kept, func(t *tracked) bool { return l.kind != kindInfo && t.isFiring(now) })
+			due := filter(kept, func(t *trackedAlert) bool { return l.kind != kindInfo && t.isFiring(now) })
 			u := pendingUpdate{to: h, lane: l, phone: p, hasDeleted: len(kept) < len(p.alerts)}
 			switch {
 			case len(p.alerts) == 0, len(due) > 0 && !u.hasDeleted:
@@ -84,7 +84,7 @@ func (s *scheduler) outdated(now time.Time) (all []pendingUpdate) {
 				continue
 			}
 			p.alerts = kept
-			if !slices.ContainsFunc(kept, (*tracked).isOpen) {
+			if !slices.ContainsFunc(kept, (*trackedAlert).isOpen) {
 				p.alerts = nil // the person knows how all of them have ended
 			}
 		}
@@ -117,7 +117,7 @@ func (s *scheduler) update(ctx context.Context, now time.Time) time.Duration {
 	open := len(s.due(s.lanes[kindPage], now)) + len(s.due(s.lanes[kindRequest], now))
 	s.nextUpdateAt = now
 	for i, u := range all {
-		d := delivery{Notification: s.notification(u.to, u.phone.id, u.content, now), via: u.phone.via, open: open}
+		d := delivery{Notification: s.notification(u.to, u.phone.id, u.content, now), via: u.phone.via, unackedCount: open}
 		if d.via.ntfy && !u.hasDeleted { // a deleted text must leave the phone, even beyond the quota
 			d.via.ntfy = s.isWithinQuota(u.lane.kind, now)
 		}
@@ -144,7 +144,7 @@ func (s *scheduler) isWithinQuota(kind string, now time.Time) bool {
 	if kind == kindInfo {
 		share = infoShare
 	}
-	if !s.channels.hasUsed(share) {
+	if !s.channels.hasUsedQuota(share) {
 		return true
 	}
 	if now.Sub(s.quotaWarnedAt) >= time.Hour {

@@ -37,14 +37,14 @@ type worker struct {
 	ownersByRoom      map[bus.RoomID][]bus.Handle // as last known
 	lookedUpAt        map[bus.UserKey]time.Time
 	publishedRequests map[string]bool // topics of the request messages that are published already
-	handledPresses    map[press]bool
+	handledPresses    map[verifiedPress]bool
 	retryPressesAt    time.Time // zero: no press waits
 }
 
 // work reads the alert room from the cursor (next, at) and pages for its alerts until ctx is done.
 func (p *pager) work(ctx context.Context, room *client.Room, next uint64, at time.Time) error {
 	p.clockOffset.Store(int64(p.opts.Forwarder.Lease.ServerTime().Sub(p.Now().Round(0))))
-	if _, err := p.refresh(ctx); err != nil { // without the members, acknowledgements would be ignored
+	if _, err := p.refreshRoster(ctx); err != nil { // without the members, acknowledgements would be ignored
 		return err
 	}
 	if room.IsState() { // only a warning: refusing would silence a pager that partly works there
@@ -53,7 +53,7 @@ func (p *pager) work(ctx context.Context, room *client.Room, next uint64, at tim
 	}
 	w := &worker{
 		pager: p, room: room, ownersByRoom: map[bus.RoomID][]bus.Handle{}, lookedUpAt: map[bus.UserKey]time.Time{},
-		publishedRequests: map[string]bool{}, handledPresses: map[press]bool{},
+		publishedRequests: map[string]bool{}, handledPresses: map[verifiedPress]bool{},
 	}
 	w.scheduler = newScheduler(p.Console, p.opts, p.api.Key(), w, p.channels)
 	for _, c := range []check{checkSubscription, checkAcknowledging} {
@@ -61,7 +61,7 @@ func (p *pager) work(ctx context.Context, room *client.Room, next uint64, at tim
 	}
 	p.status.setActive(p.opts.Forwarder.Lease.SetStalled)
 	defer p.status.setActive(nil)
-	p.hasWorked.Store(true)
+	p.hasHeldLease.Store(true)
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	return w.run(ctx, next, at)
@@ -115,7 +115,7 @@ func (w *worker) run(ctx context.Context, next uint64, at time.Time) error {
 			w.scheduler.remove(seq)
 		case all := <-requests:
 			w.publishRequests(ctx, all)
-		case <-w.pressed:
+		case <-w.pressQueued:
 			w.retryPressesAt = time.Time{}
 		case text := <-w.notes:
 			w.publishAsync(ctx, client.OutgoingMessage{Topic: noteTopic, Data: []byte(text)})
@@ -159,7 +159,7 @@ func (w *worker) handlePresses(ctx context.Context) {
 	w.mu.Lock()
 	all := slices.Clone(w.presses)
 	w.mu.Unlock()
-	maps.DeleteFunc(w.handledPresses, func(p press, _ bool) bool { return w.now().Sub(p.sentAt()) > 2*buttonLifetime })
+	maps.DeleteFunc(w.handledPresses, func(p verifiedPress, _ bool) bool { return w.now().Sub(p.sentAt()) > 2*buttonLifetime })
 	for _, p := range all {
 		if w.handledPresses[p] {
 			continue
@@ -179,12 +179,12 @@ func (w *worker) handlePresses(ctx context.Context) {
 
 // acknowledge publishes the acknowledgement for a button press, provided that the user who pressed it may still write in the
 // room.
-func (w *worker) acknowledge(ctx context.Context, p press) error {
+func (w *worker) acknowledge(ctx context.Context, p verifiedPress) error {
 	pressed := w.scheduler.selectPressed(p, w.now())
 	if len(pressed) == 0 {
 		return nil
 	}
-	members, err := w.refresh(ctx)
+	members, err := w.refreshRoster(ctx)
 	if err != nil {
 		return err
 	}
@@ -238,7 +238,7 @@ func (w *worker) publishRequests(ctx context.Context, all []bus.AccessRequestInf
 }
 
 func (w *worker) currentRoster(ctx context.Context) roster {
-	members, err := w.refresh(ctx)
+	members, err := w.refreshRoster(ctx)
 	if err != nil && ctx.Err() == nil {
 		w.Infof("WARNING: cannot refresh the room's member list, so the pager is using the last known members: %v", err)
 	}
