@@ -40,7 +40,7 @@ func CheckAppAccounts(dir string) term.Findings {
 // appAccounts returns the configuration block of each application account, by account name.
 func (l *linter) appAccounts() map[bus.AppAccount]*confValue {
 	all := map[bus.AppAccount]*confValue{}
-	for _, f := range l.accountFields() {
+	for _, f := range l.accountBlocks() {
 		if name, isApp := bus.AppAccountOf(f.key); isApp {
 			all[name] = f.value
 		}

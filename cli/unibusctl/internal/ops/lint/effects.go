@@ -1,30 +1,33 @@
 package lint
 
-// Effects are what a change of its configuration does to a running server and its clients.
+// Effects describes how a configuration change affects a running server and its clients.
 type Effects struct {
 	RenamesCluster   bool
-	ClosesAllClients bool // even if it only reloads
-	LowerPayload     int  // the new max_payload, if it falls
-	LowerConnections int  // the new max_connections, if it falls
+	ClosesAllClients bool // even if the server only reloads
+	LowerPayload     int  // the new max_payload if it was lowered, or else 0
+	LowerConnections int  // the new max_connections if it was lowered, or else 0
 }
 
-// EffectsOf compares the configurations in two directories of a node. It finds nothing if it cannot read one of them.
+// EffectsOf compares a node's configurations in the directories before and after, and returns the disruptive effects of
+// the change. It returns the zero value if it can't read either of them.
 func EffectsOf(before, after string) (e Effects) {
 	running := &linter{dir: before}
 	next := &linter{dir: after}
 	if !running.loadConfig() || !next.loadConfig() {
 		return e
 	}
-	ifLower := func(name string, fallback float64) int {
+
+	newLimitIfLowered := func(name string, fallback float64) int {
 		if limit := next.numberOrDefault(name, fallback); limit < running.numberOrDefault(name, fallback) {
 			return int(limit)
 		}
 		return 0
 	}
+
 	return Effects{
 		RenamesCluster:   next.setting("cluster.name").string() != running.setting("cluster.name").string(),
 		ClosesAllClients: len(next.changedAuthSettings(running)) > 0,
-		LowerPayload:     ifLower("max_payload", defaultMaxPayload),
-		LowerConnections: ifLower("max_connections|max_conn", defaultMaxConnections),
+		LowerPayload:     newLimitIfLowered("max_payload", defaultMaxPayload),
+		LowerConnections: newLimitIfLowered("max_connections|max_conn", defaultMaxConnections),
 	}
 }

@@ -11,11 +11,12 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// encryptionSettings are the names in the block jetstream that turn its encryption on.
+// encryptionSettings are the keys in the jetstream block that turn on encryption at rest.
 const encryptionSettings = "key|ek|encryption_key|tpm"
 
-// CheckEncryption returns only the findings about JetStream's encryption, for the directories of one cluster's nodes. A key is in
-// use if isInUse says so, or if the store of any of these nodes is encrypted.
+// CheckEncryption runs only the check for JetStream encryption keys, on the configuration directories of one cluster's
+// nodes. A new key is a critical finding, and a key that is already in use is a warning. A key counts as in use if
+// isInUse is set, or if the store of any of these nodes may be encrypted. Unreadable configurations are skipped.
 func CheckEncryption(isInUse bool, dirs ...string) (findings term.Findings) {
 	var linters []*linter
 	for _, dir := range dirs {
@@ -23,6 +24,7 @@ func CheckEncryption(isInUse bool, dirs ...string) (findings term.Findings) {
 			linters = append(linters, l)
 		}
 	}
+
 	isInUse = isInUse || slices.ContainsFunc(linters, (*linter).mayHaveEncryptedStore)
 	for _, l := range linters {
 		l.isKeyInUse = isInUse
@@ -32,14 +34,17 @@ func CheckEncryption(isInUse bool, dirs ...string) (findings term.Findings) {
 	return findings
 }
 
-// NamesEncryptionKey reports whether the text of an operator's file has such a setting. It is for a node on another machine.
+// NamesEncryptionKey reports whether the text of an operator's configuration file contains the name of a JetStream
+// encryption setting. It is used for remote nodes, whose stores can't be inspected.
 func NamesEncryptionKey(text []byte) bool {
 	return slices.ContainsFunc(confTokenPattern.FindAllString(string(text), -1), func(word string) bool {
 		return slices.Contains(strings.Split(encryptionSettings, "|"), strings.ToLower(strings.Trim(word, `"'`)))
 	})
 }
 
-// checkEncryption refuses a new key. It only warns of one in use, because the server cannot read its store without it.
+// checkEncryption reports a JetStream encryption key, because unibus can't check encrypted files for corruption. A new
+// key is a critical finding. A key that is already in use causes only a warning, because the server can't read its
+// store without it.
 func (l *linter) checkEncryption() {
 	const problem = "jetstream has an encryption key: the node cannot check encrypted files for damage, not even those of the users"
 	key := l.encryptionKey()
@@ -48,13 +53,14 @@ func (l *linter) checkEncryption() {
 	case key == nil:
 	case l.isKeyInUse, isRunningWithKey, l.mayHaveEncryptedStore():
 		l.addFinding(term.Warning, key.pos, problem, "keep it while a store is encrypted with it, and run unibusctl cluster check --deep regularly")
-	case l.isOnNode(), l.running != nil:
+	case l.isOnNode(), l.running != nil: // the store or the running configuration shows that the key is new
 		l.addCritical(key.pos, problem, "remove it, and encrypt the disk instead")
-	default:
+	default: // there is no way to tell whether the key is in use
 		l.addCritical(key.pos, problem, "if the node runs with it already, keep it, and check with --against; otherwise encrypt the disk instead")
 	}
 }
 
+// encryptionKey returns the setting that turns on JetStream encryption, or nil.
 func (l *linter) encryptionKey() *confValue {
 	for _, block := range l.conf.root.lookupAll("jetstream") {
 		for _, v := range block.lookupAll(encryptionSettings) {
@@ -66,7 +72,8 @@ func (l *linter) encryptionKey() *confValue {
 	return nil
 }
 
-// mayHaveEncryptedStore reports whether the node's store is on this machine, and is encrypted or closed to this user.
+// mayHaveEncryptedStore reports whether the node's JetStream store is on this host, and is either encrypted or
+// unreadable for the current user.
 func (l *linter) mayHaveEncryptedStore() bool {
 	if !l.isOnNode() {
 		return false
@@ -75,6 +82,8 @@ func (l *linter) mayHaveEncryptedStore() bool {
 	if _, err := fs.ReadDir(store, "."); err != nil {
 		return !errors.Is(err, fs.ErrNotExist)
 	}
+
+	// nats-server writes a meta.key file for each encrypted stream.
 	keys, _ := fs.Glob(store, "*/streams/*/meta.key") // the pattern is valid
 	return len(keys) > 0
 }

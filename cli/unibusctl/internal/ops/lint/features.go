@@ -14,8 +14,8 @@ const (
 	sourcesFlag   = "js_snapshot_sources"
 )
 
-// CheckFeatures returns only the findings about the feature flags in a node's directory. It returns none if the configuration
-// cannot be read, which the server reports itself.
+// CheckFeatures runs only the check of nats-server's feature flags on a node's configuration directory. It returns no
+// findings if the configuration can't be read, because the server reports that itself.
 func CheckFeatures(dir string) term.Findings {
 	l := &linter{dir: filepath.Clean(dir)}
 	if !l.loadConfig() {
@@ -25,19 +25,24 @@ func CheckFeatures(dir string) term.Findings {
 	return l.findings
 }
 
+// checkFeatures checks the feature_flags block: it must pin the format of ack subjects, and a block written by the
+// operator must keep sourcesFlag on.
 func (l *linter) checkFeatures() {
 	block := l.setting(featuresBlock)
 	l.checkAckFormat(block)
-	isOperators := block != nil && block.pos.file != l.path(mainConf) // the generated block of an earlier release lacks the flag
-	if isOperators && !block.lookup(sourcesFlag).isTrue() {
+
+	// The generated block is exempt, because earlier releases generated it without this flag.
+	isOperatorBlock := block != nil && block.pos.file != l.path(mainConf)
+	if isOperatorBlock && !block.lookup(sourcesFlag).isTrue() {
 		l.addFinding(term.Warning, block.pos,
 			"this "+featuresBlock+" block turns "+sourcesFlag+" off, so a stream with sources can get finished jobs again",
 			"add "+sourcesFlag+": true")
 	}
 }
 
-// checkAckFormat checks the format of ack subjects. A configuration without the block of feature flags comes from an earlier
-// release, and works as long as the server's default format stays the same.
+// checkAckFormat checks that block, the feature_flags block, keeps the server on the ack subject format that unibus
+// needs. A nil block is accepted: it comes from an earlier release, and works as long as the server's default format
+// stays the same.
 func (l *linter) checkAckFormat(block *confValue) {
 	switch flag := block.lookup(sys.AckFormatFlag); {
 	case flag.isTrue():
@@ -49,8 +54,8 @@ func (l *linter) checkAckFormat(block *confValue) {
 	}
 }
 
-// isFeatures reports whether the replaced block has the feature flags. An operator can add a flag only by replacing the
-// generated block, and checkFeatures checks the result.
-func (r replacedBlock) isFeatures(mainFile string) bool {
+// isGeneratedFeatureFlags reports whether the replaced block is the generated feature_flags block. Replacing that block
+// is the only way for an operator to add a flag, and checkFeatures checks the result.
+func (r replacedBlock) isGeneratedFeatureFlags(mainFile string) bool {
 	return strings.EqualFold(r.name, featuresBlock) && r.oldPos.file == mainFile
 }

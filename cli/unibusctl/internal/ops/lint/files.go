@@ -18,9 +18,10 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// checkFiles checks the permissions of the node's directory, and the environment files
-// of the services.
+// checkFiles reports files in the node's directory that other users can modify, and checks the services' environment
+// files.
 func (l *linter) checkFiles() {
+	// The callback records errors as findings, so the walk doesn't fail.
 	_ = filepath.WalkDir(l.dir, func(path string, d fs.DirEntry, err error) error {
 		if err != nil {
 			l.addFinding(term.Unknown, confPos{file: path}, err.Error(), "run as a user who may read it, such as root")
@@ -60,15 +61,17 @@ func (l *linter) checkEnvFile(path string) {
 		l.addFinding(term.Unknown, confPos{file: path}, err.Error(), "run as a user who may read it, such as root")
 		return
 	}
-	n := 0
+
+	lineNumber := 0
 	for line := range strings.Lines(string(data)) {
-		n++
+		lineNumber++
 		key, value, ok := strings.Cut(strings.TrimSpace(line), "=")
 		if !ok || strings.HasPrefix(key, "#") {
 			continue
 		}
+
 		value = strings.Trim(value, `"'`)
-		at := confPos{path, n}
+		at := confPos{path, lineNumber}
 		switch {
 		case inventory.IsPlaceholder(value) || strings.Contains(value, "{{"):
 			l.addCritical(at, fmt.Sprintf("%s is still the placeholder %s", key, term.Quote(value)), "write the real value")
@@ -79,9 +82,9 @@ func (l *linter) checkEnvFile(path string) {
 	}
 }
 
-// seedNames maps the public keys of this node's seeds to their names. It skips unreadable seeds, which checkKeys
-// reports.
-func (l *linter) seedNames() map[string]string {
+// keyNamesByPublicKey maps the public key of each seed file on this node to the key's name. It skips unreadable seeds,
+// which checkKeys reports.
+func (l *linter) keyNamesByPublicKey() map[string]string {
 	names := map[string]string{}
 	for _, k := range nodeconf.Keys() {
 		if data, err := bus.ReadFile(l.seedPath(k), bus.MaxFileSize); err == nil {
@@ -95,44 +98,49 @@ func (l *linter) seedNames() map[string]string {
 
 func (l *linter) seedPath(k nodeconf.Key) string { return l.path("creds/" + k.File()) }
 
-// checkKeys checks each seed file, and that the configuration has its public key.
+// checkKeys checks the node's nkey seed files, and that the nats-server configuration lists their public keys. It also
+// reports the operator's emergency (break-glass) keys, which must not be on a node.
 func (l *linter) checkKeys() {
 	for _, k := range nodeconf.Keys() {
-		if k.Name == nodeconf.GatewayKey && l.predatesGateway() { // checkMappings warns of it
+		if k.Name == nodeconf.GatewayKey && l.predatesGateway() { // checkMappings warns about this
 			continue
 		}
+
 		at := confPos{file: l.seedPath(k)}
-		missing := "a service cannot log in"
+		effectIfMissing := "a service cannot log in"
 		if !k.OnNode {
-			missing = ""
+			effectIfMissing = "" // the file is not required
 			if term.Exists(at.file) {
 				l.addCritical(at, "is a break-glass key, and no service of a node needs it",
 					"keep it off the nodes: move it to where config init made it")
 			}
 		}
-		if public, ok := l.checkSeedFile(k, at, missing); ok {
+
+		if public, ok := l.checkSeedFile(k, at, effectIfMissing); ok {
 			l.checkKeyInConfig(k, at, public)
 		}
-		if k.HasAlternateFile() { // while a key is replaced, the auth services accept both generations
+		if k.HasAlternateFile() { // during a rotation, the auth service accepts both keys
 			l.checkSeedFile(k, confPos{file: l.path("creds/" + k.NextFile())}, "unibus-authcallout does not start without it")
 		}
 	}
 }
 
-// checkSeedFile validates the seed file of key k, named by at, and returns its public key. missing describes the consequence
-// of an absent file, or is "" if the file is optional.
-func (l *linter) checkSeedFile(k nodeconf.Key, at confPos, missing string) (public string, ok bool) {
+// checkSeedFile validates the seed file at.file of key k, records any findings, and returns the public key. ok is false
+// if the file is missing, unreadable or invalid. effectIfMissing describes the consequence of a missing file, or is ""
+// if the file is optional.
+func (l *linter) checkSeedFile(k nodeconf.Key, at confPos, effectIfMissing string) (public string, ok bool) {
 	data, err := bus.ReadFile(at.file, bus.MaxFileSize)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
-		if missing != "" {
-			l.addCritical(at, "is missing: "+missing, hintRenderAgain)
+		if effectIfMissing != "" {
+			l.addCritical(at, "is missing: "+effectIfMissing, hintRenderAgain)
 		}
 		return "", false
 	case err != nil:
 		l.addFinding(term.Unknown, at, err.Error(), "run as a user who may read it, such as root")
 		return "", false
 	}
+
 	if mode, ok := fileMode(at.file); ok && mode&0o077 != 0 {
 		l.addCritical(at, fmt.Sprintf("is a secret that others can read (mode %04o)", mode),
 			bus.Command("chmod 600 %s, and make a new one if others were on this machine", at.file))
@@ -144,10 +152,12 @@ func (l *linter) checkSeedFile(k nodeconf.Key, at confPos, missing string) (publ
 	return public, true
 }
 
-// checkKeyInConfig checks that the nats-server configuration lists public, the public key of k, in the setting that needs it.
+// checkKeyInConfig checks that the nats-server configuration lists public, the public key of k, in the setting that
+// needs it. at is the position of k's seed file.
 func (l *linter) checkKeyInConfig(k nodeconf.Key, at confPos, public string) {
 	switch k.Prefix {
 	case nkeys.PrefixByteAccount, nkeys.PrefixByteCurve:
+		// The issuer and xkey belong in the auth_callout block. checkAuthCallout reports malformed ones.
 		v := l.setting(calloutPath + "." + k.Name)
 		valid := nkeys.IsValidPublicAccountKey(v.string()) || nkeys.IsValidPublicCurveKey(v.string())
 		if valid && v.text != public {
@@ -157,6 +167,8 @@ func (l *linter) checkKeyInConfig(k nodeconf.Key, at confPos, public string) {
 				k.Name, at.file), hintRenderAgain)
 		}
 	default:
+		// A user key's name ends in its account, as in "membership-ctrl". A name without that suffix matches any
+		// account.
 		_, account, _ := strings.Cut(k.Name, "-")
 		account = strings.ToUpper(account)
 		if k.Name == nodeconf.GatewayKey {
@@ -174,40 +186,44 @@ func (l *linter) checkKeyInConfig(k nodeconf.Key, at confPos, public string) {
 	}
 }
 
-// checkCertificates checks the certificate files that the configuration names. It also
-// checks the tls directory, by the rules of `unibusctl pki verify`.
+// checkCertificates checks the certificate paths in the configuration, and the files in the tls directory by the rules
+// of `unibusctl pki verify`. The certificates' names are compared with the inventory if it lists this node, or else
+// with the configured addresses.
 func (l *linter) checkCertificates() {
 	l.checkTLSPaths()
-	n, known := l.inventoryNode()
-	inventory := ""
+
+	n, isInInventory := l.inventoryNode()
+	inventoryPath := ""
 	switch name := l.setting("server_name").string(); {
-	case known:
-		inventory = l.inventory.Path
+	case isInInventory:
+		inventoryPath = l.inventory.Path
 	case l.inventory == nil:
 		n.Name = name
 	}
-	l.findings = append(l.findings, pki.VerifyNode(pki.Dir(l.path("tls")), n, inventory, l.now).Findings...)
-	if !known {
-		l.checkCertificateNames()
+	l.findings = append(l.findings, pki.VerifyNode(pki.Dir(l.path("tls")), n, inventoryPath, l.now).Findings...)
+
+	if !isInInventory {
+		l.checkCertsCoverAddresses()
 	}
 }
 
-// checkCertificateNames checks that the certificates name the addresses of the
-// configuration. It is used if there is no inventory with the addresses.
-func (l *linter) checkCertificateNames() {
-	for _, c := range []struct {
+// checkCertsCoverAddresses checks that the client and route certificates are valid for the listen and advertise
+// addresses in the configuration. It is used when no inventory supplies the node's addresses.
+func (l *linter) checkCertsCoverAddresses() {
+	for _, listener := range []struct {
 		role  pki.LeafRole
 		paths []string
 	}{
 		{pki.ServerLeaf, []string{"listen", "host|net", "client_advertise"}},
 		{pki.RouteLeaf, []string{"cluster.listen", "cluster.host|net", "cluster.cluster_advertise|advertise"}},
 	} {
-		file := pki.LeafDir(l.path("tls")).Cert(c.role)
+		file := pki.LeafDir(l.path("tls")).Cert(listener.role)
 		cert, err := pki.ReadCert(file)
 		if err != nil {
 			continue // pki.VerifyNode has reported it
 		}
-		for _, path := range c.paths {
+
+		for _, path := range listener.paths {
 			v := l.setting(path)
 			host := v.string()
 			if h, _, err := net.SplitHostPort(host); err == nil {
@@ -216,7 +232,7 @@ func (l *linter) checkCertificateNames() {
 			ip := net.ParseIP(host)
 			isEveryAddress := ip != nil && ip.IsUnspecified()
 			if v == nil || host == "" || v.kind == confNumber || isEveryAddress {
-				continue
+				continue // there is no specific host to check
 			}
 			if !slices.Contains(pki.Names(cert), pki.CanonicalName(host)) {
 				l.addCritical(v.pos, fmt.Sprintf("%s is %s, which %s does not name: TLS to it fails", canonicalPath(path),
@@ -229,30 +245,32 @@ func (l *linter) checkCertificateNames() {
 // checkTLSPaths checks that each TLS setting names the expected certificate or key file. Manual edits easily mix up the files
 // of the client CA and the cluster CA.
 func (l *linter) checkTLSPaths() {
-	for _, r := range []struct{ path, want, why string }{ // want: the file of the tls directory that the setting must name
+	for _, rule := range []struct{ path, want, why string }{ // want: the file of the tls directory that the setting must name
 		{"tls.cert_file", "server.crt", "clients trust the client CA alone"},
 		{"tls.key_file", "server.key", "it belongs to server.crt"},
 		{"cluster.tls.cert_file", "route.crt", "the other nodes trust the cluster CA alone"},
 		{"cluster.tls.key_file", "route.key", "it belongs to route.crt"},
 		{"cluster.tls.ca_file", "cluster-ca.crt", "with another CA, whoever has one of its certificates could join as a node"},
 	} {
-		v := l.setting(r.path)
-		block := r.path[:strings.LastIndexByte(r.path, '.')]
-		switch list := l.setting(block + ".certs|certificates"); {
-		case list != nil && !strings.HasSuffix(r.path, ".ca_file"):
-			l.addCritical(list.pos, block+".certs is set: unibus checks, renews and watches only one certificate on each port",
+		v := l.setting(rule.path)
+		block := rule.path[:strings.LastIndexByte(rule.path, '.')]
+		switch certList := l.setting(block + ".certs|certificates"); {
+		case certList != nil && !strings.HasSuffix(rule.path, ".ca_file"):
+			l.addCritical(certList.pos, block+".certs is set: unibus checks, renews and watches only one certificate on each port",
 				"remove the block; a public certificate belongs on a load balancer: unibusctl help load-balancer")
 		case !isSet(v):
-			l.addCritical(l.settingPos(r.path),
-				r.path+" is missing: this connection would be without encryption or authentication", hintRenderAgain)
+			l.addCritical(l.settingPos(rule.path),
+				rule.path+" is missing: this connection would be without encryption or authentication", hintRenderAgain)
 		case !filepath.IsAbs(v.text):
-			l.addCritical(v.pos, fmt.Sprintf("%s is %s: relative to wherever the server is started", r.path, v.text), hintRenderAgain)
-		case filepath.Base(v.text) != r.want || filepath.Base(filepath.Dir(v.text)) != "tls":
-			l.addCritical(v.pos, fmt.Sprintf("%s is %s, not tls/%s: %s", r.path, v.text, r.want, r.why), "name tls/"+r.want)
+			l.addCritical(v.pos, fmt.Sprintf("%s is %s: relative to wherever the server is started", rule.path, v.text), hintRenderAgain)
+		case filepath.Base(v.text) != rule.want || filepath.Base(filepath.Dir(v.text)) != "tls":
+			l.addCritical(v.pos, fmt.Sprintf("%s is %s, not tls/%s: %s", rule.path, v.text, rule.want, rule.why), "name tls/"+rule.want)
 		}
 	}
+
 	if v := l.setting("tls.ca_file"); isSet(v) && filepath.Base(v.text) != "client-ca.crt" {
-		l.addCritical(v.pos, fmt.Sprintf("tls.ca_file is %s, not tls/client-ca.crt: clients and routes must never share a CA", v.text), "remove it, or name tls/client-ca.crt")
+		l.addCritical(v.pos, fmt.Sprintf("tls.ca_file is %s, not tls/client-ca.crt: clients and routes must never share a CA", v.text),
+			"remove it, or name tls/client-ca.crt")
 	}
 }
 

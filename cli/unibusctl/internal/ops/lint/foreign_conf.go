@@ -12,10 +12,10 @@ import (
 	"unibus.internal/bus"
 )
 
-// This file parses a configuration that is not one of unibus.
+// This file parses the configuration of a nats-server that unibus doesn't manage.
 
-// UnsetVariableError says that neither a configuration nor the environment has a usable value for a variable. Its text omits the
-// name, which may be a password that begins with a dollar sign.
+// UnsetVariableError reports that neither a configuration nor the environment has a usable value for a variable. Its
+// text omits the name, which may be a password that begins with a dollar sign.
 type UnsetVariableError struct {
 	Name string
 	At   string // FILE:LINE
@@ -23,10 +23,12 @@ type UnsetVariableError struct {
 
 func (e *UnsetVariableError) Error() string { return e.At + ": the variable on this line has no value" }
 
-// ParseForeignConf parses a configuration and its includes as nats-server does. Each value in the result has the methods Value, Line,
-// SourceFile and IsUsedVariable. An error names the place and the cause, and quotes no value, because any may be a secret.
+// ParseForeignConf parses a configuration that unibus didn't generate, and its includes, as nats-server does. Each
+// value in the result has the methods Value, Line, SourceFile and IsUsedVariable. Errors give the position and the
+// cause, but don't quote values, which may be secrets.
 //
-// The parser stops at the first variable without a value. So define is first called for each that a file may use and the environment lacks.
+// The parser stops at the first variable without a value. So before each file is parsed, define is called for every
+// variable that the file may use and the environment lacks, which lets the caller supply a value.
 func ParseForeignConf(path string, define func(variable string)) (tree map[string]any, err error) {
 	defer func() {
 		if recover() != nil { // the parser panics on some unbalanced brackets
@@ -34,6 +36,7 @@ func ParseForeignConf(path string, define func(variable string)) (tree map[strin
 				WithHint("check its brackets and quotes")
 		}
 	}()
+
 	c := &confFile{rawValues: map[confKey]string{}}
 	c.beforeParse = func(text string) {
 		for _, match := range variablePattern.FindAllStringSubmatch(text, -1) {
@@ -42,27 +45,31 @@ func ParseForeignConf(path string, define func(variable string)) (tree map[strin
 			}
 		}
 	}
+
 	tree, err = c.parseFile(path, confPos{path, 1}, nil, &confBlock{blocks: map[string]confPos{}})
-	var wrong *confError
-	if !errors.As(err, &wrong) {
+	var confErr *confError
+	if !errors.As(err, &confErr) {
 		return tree, err
 	}
-	at := fmt.Sprintf("%s:%d", wrong.pos.file, wrong.pos.line)
+
+	// Reword the error so that it contains none of the input.
+	at := fmt.Sprintf("%s:%d", confErr.pos.file, confErr.pos.line)
 	switch {
-	case wrong.variable != "":
-		return nil, &UnsetVariableError{Name: wrong.variable, At: at}
-	case wrong.readErr != nil:
-		return nil, bus.E(bus.Invalid, "%w", wrong.readErr).WithHint("%s", bus.ShellLiteral(wrong.fix))
-	case numberErrorPattern.MatchString(wrong.problem): // the parser gives no line for these
-		return nil, bus.E(bus.Invalid, "%s: a value starts like a number or a date, but is invalid or too large", wrong.pos.file).
+	case confErr.variable != "":
+		return nil, &UnsetVariableError{Name: confErr.variable, At: at}
+	case confErr.readErr != nil:
+		return nil, bus.E(bus.Invalid, "%w", confErr.readErr).WithHint("%s", bus.ShellLiteral(confErr.fix))
+	case numberErrorPattern.MatchString(confErr.problem): // the parser gives no line for these
+		return nil, bus.E(bus.Invalid, "%s: a value starts like a number or a date, but is invalid or too large", confErr.pos.file).
 			WithHint("put the value in quotes")
-	case strings.HasPrefix(wrong.problem, "config is invalid"):
-		return nil, bus.E(bus.Invalid, "%s: the last setting has no value, or this is not a nats-server configuration file", wrong.pos.file)
+	case strings.HasPrefix(confErr.problem, "config is invalid"):
+		return nil, bus.E(bus.Invalid, "%s: the last setting has no value, or this is not a nats-server configuration file", confErr.pos.file)
 	}
-	return nil, bus.E(bus.Invalid, "%s: %s", at, quotedInputPattern.ReplaceAllString(wrong.problem, "")).WithHint("%s", bus.ShellLiteral(wrong.fix))
+	return nil, bus.E(bus.Invalid, "%s: %s", at, quotedInputPattern.ReplaceAllString(confErr.problem, "")).WithHint("%s",
+		bus.ShellLiteral(confErr.fix))
 }
 
-// isInEnvironment reports whether the environment has a value for a variable that the parser can read.
+// isInEnvironment reports whether the environment sets variable to a value that nats-server's parser accepts.
 func isInEnvironment(variable string) bool {
 	value, isSet := os.LookupEnv(variable)
 	if !isSet {
@@ -76,6 +83,6 @@ var (
 	variablePattern    = regexp.MustCompile(`\$([^\s,;}\]'"]+)`)
 	numberErrorPattern = regexp.MustCompile(`^(integer|float|expected (integer|float|Zulu|boolean))`)
 
-	// quotedInputPattern matches the end of a message of the parser, from its first quotation of the input on.
+	// quotedInputPattern matches the end of a parser error, starting where it first quotes the input.
 	quotedInputPattern = regexp.MustCompile(`(?s),? (but got |not )?'.*`)
 )

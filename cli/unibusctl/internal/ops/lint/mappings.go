@@ -25,8 +25,8 @@ func (l *linter) predatesGateway() bool {
 		!term.Exists(l.seedPath(nodeconf.Key{Name: nodeconf.GatewayKey}))
 }
 
-// nodeName returns the server_name. isRight is false if it is missing or wrong, which other rules report.
-func (l *linter) nodeName() (name string, isRight bool) {
+// nodeName returns the server_name. ok is false if it is missing or wrong, which other rules report.
+func (l *linter) nodeName() (name string, ok bool) {
 	v := l.setting("server_name")
 	_, isListed := l.inventoryNode()
 	if !isSet(v) || l.hasCriticalAt(v.pos) || (l.inventory != nil && !isListed) {
@@ -35,8 +35,8 @@ func (l *linter) nodeName() (name string, isRight bool) {
 	return v.text, true
 }
 
-// checkMappings checks that the NATS account BUS has the subject mappings that the JetStream gateway needs. checkSharing reports
-// any other.
+// checkMappings checks that the NATS account BUS, which holds the rooms, has the subject mappings that route users'
+// JetStream calls and requests to unibus's authorizing gateway. checkSharing reports any extra mappings.
 func (l *linter) checkMappings() {
 	if l.predatesGateway() {
 		l.addFinding(term.Warning, l.settingPos(mappingsPath),
@@ -44,10 +44,13 @@ func (l *linter) checkMappings() {
 			hintRenderAgain)
 		return
 	}
-	name, isNameRight := l.nodeName()
-	if l.setting("accounts.BUS") == nil || !isNameRight {
+
+	name, isNameValid := l.nodeName()
+	if l.setting("accounts.BUS") == nil || !isNameValid {
 		return // other rules report that
 	}
+
+	// Remove each configured mapping from the required ones, to leave those that are missing.
 	missing := nodeconf.Mappings(name)
 	var fields []confField
 	if v := l.setting(mappingsPath); v != nil {
@@ -64,6 +67,7 @@ func (l *linter) checkMappings() {
 		}
 		missing = slices.Delete(missing, i, i+1)
 	}
+
 	if len(missing) > 0 {
 		l.addCritical(l.settingPos(mappingsPath),
 			fmt.Sprintf("account BUS has no mapping of %s: JetStream and requests would not work for users", missing[0].From),

@@ -13,31 +13,37 @@ const (
 	defaultMaxConnections = 64 << 10
 )
 
-// checkReloadFrom warns about changes that would be disruptive if a server running the configuration in directory old reloaded
-// the one being checked. nats-server accepts these changes at a reload; validateReload finds those that it rejects.
-func (l *linter) checkReloadFrom(old string) {
-	running := &linter{dir: old}
+// checkReloadFrom warns about changes that would be disruptive if a server running the configuration in runningDir
+// reloaded the one being checked. nats-server accepts these changes at a reload; validateReload finds those that it
+// rejects. It also sets l.running for later checks.
+func (l *linter) checkReloadFrom(runningDir string) {
+	running := &linter{dir: runningDir}
 	var err error
 	if running.conf, err = readConf(running.path(mainConf)); err != nil {
-		l.addFinding(term.Unknown, confPos{file: old}, "cannot be compared: "+err.Error(),
+		l.addFinding(term.Unknown, confPos{file: runningDir}, "cannot be compared: "+err.Error(),
 			"name with --against the directory that the server runs with")
 		return
 	}
 	l.running = running
+
 	l.checkShareOrder()
 	if l.setting("cluster.name").string() != running.setting("cluster.name").string() {
 		l.addFinding(term.Warning, l.settingPos("cluster.name"), "cluster.name was changed: after a reload the other nodes refuse this one",
 			"keep it; a cluster gets another name only when all nodes are stopped")
 	}
+
 	if l.numberOrDefault("max_payload", defaultMaxPayload) < running.numberOrDefault("max_payload", defaultMaxPayload) {
 		l.addFinding(term.Warning, l.settingPos("max_payload"),
 			"max_payload was lowered: after a reload this server closes each client that sends a larger message",
 			"keep it until no client sends messages of that size")
 	}
-	if l.numberOrDefault("max_connections|max_conn", defaultMaxConnections) < running.numberOrDefault("max_connections|max_conn", defaultMaxConnections) {
+
+	if l.numberOrDefault("max_connections|max_conn", defaultMaxConnections) <
+		running.numberOrDefault("max_connections|max_conn", defaultMaxConnections) {
 		l.addFinding(term.Warning, l.settingPos("max_connections|max_conn"),
 			"max_connections was lowered: a reload closes the clients that are too many", "keep it above the number of clients")
 	}
+
 	if changed := l.changedAuthSettings(running); len(changed) > 0 {
 		l.addFinding(term.Warning, l.settingPos(changed[0]),
 			strings.Join(changed, ", ")+" changed: a reload closes the connections of all bus users on this server; they reconnect",
@@ -57,23 +63,25 @@ func (l *linter) numberOrDefault(name string, fallback float64) float64 {
 // changes, nats-server disconnects every client that the callout has authorized (calloutInputsChanged in its
 // reload.go). There are more such settings, but the linter forbids those altogether.
 func (l *linter) changedAuthSettings(running *linter) (changed []string) {
-	static := func(l *linter) (users []string) {
+	sortedStaticUsers := func(l *linter) (users []string) {
 		for _, u := range l.staticUsers() {
 			users = append(users, u.account+" "+u.nkey)
 		}
 		slices.Sort(users)
 		return users
 	}
-	if !slices.Equal(static(l), static(running)) {
+	if !slices.Equal(sortedStaticUsers(l), sortedStaticUsers(running)) {
 		changed = append(changed, "accounts")
 	}
+
 	if !slices.Equal(l.setting("server_tags").strings(), running.setting("server_tags").strings()) {
 		changed = append(changed, "server_tags")
 	}
-	verifies := func(l *linter) bool {
+
+	verifiesClientCerts := func(l *linter) bool {
 		return l.setting("tls.verify").isTrue() || l.setting("tls.verify_and_map").isTrue()
 	}
-	if verifies(l) != verifies(running) {
+	if verifiesClientCerts(l) != verifiesClientCerts(running) {
 		changed = append(changed, "tls.verify")
 	}
 	return changed

@@ -29,17 +29,18 @@ type requiredSetting struct {
 	fix     string
 }
 
+// requiredSettings lists the nats-server settings that every node must have, with the values that unibus needs.
 func requiredSettings() []requiredSetting {
-	over := func(seconds float64) func(v *confValue) bool {
+	longerThan := func(seconds float64) func(v *confValue) bool {
 		return func(v *confValue) bool { n, ok := v.number(); return ok && n > seconds }
 	}
-	const refusal = "is shorter than clients wait for a connection: they would see refusals, and a client gives up after two"
+	const timeoutTooShort = "is shorter than clients wait for a connection: they would see refusals, and a client gives up after two"
 	return []requiredSetting{
 		{"server_name", isSet, "is missing: a server of a JetStream cluster does not start without it", "server_name: <the node's name in nodes.env>"},
 		{"system_account|system", equalTo("SYS"), "is not SYS: connections could neither be watched nor closed", "system_account: SYS"},
-		{"tls.timeout", over(4), refusal, "tls { timeout: 10 }"},
-		{"authorization.timeout", over(20), refusal, "authorization { timeout: 25 }"},
-		{"cluster.tls.timeout", over(4), "is shorter than a busy peer needs: routes would flap", "cluster { tls { timeout: 10 } }"},
+		{"tls.timeout", longerThan(4), timeoutTooShort, "tls { timeout: 10 }"},
+		{"authorization.timeout", longerThan(20), timeoutTooShort, "authorization { timeout: 25 }"},
+		{"cluster.tls.timeout", longerThan(4), "is shorter than a busy peer needs: routes would flap", "cluster { tls { timeout: 10 } }"},
 		{"cluster.name", isSet, "is missing", "cluster { name: <UNIBUS_CLUSTER of nodes.env> }"},
 		{"cluster.listen|port", isSet, "is missing: this node would have no routes", `cluster { listen: "0.0.0.0:6250" }`},
 		{"cluster.pool_size", equalTo("-1"), "is not -1: each pair of nodes opens several connections, and a kick can overtake its notice", "cluster { pool_size: -1 }"},
@@ -62,13 +63,14 @@ type forbiddenSetting struct {
 	reason string
 }
 
-const unguarded = "opens a listener whose connections this bus does not expect"
+const reasonUnexpectedListener = "opens a listener whose connections this bus does not expect"
 
+// forbiddenSettings lists the nats-server settings that no node may enable, each with the reason.
 func forbiddenSettings() []forbiddenSetting {
 	return []forbiddenSetting{
-		{"gateway", unguarded},
-		{"websocket|ws", unguarded},
-		{"mqtt", unguarded},
+		{"gateway", reasonUnexpectedListener},
+		{"websocket|ws", reasonUnexpectedListener},
+		{"mqtt", reasonUnexpectedListener},
 		{"prof_port", "opens a profiler without a password on every address"},
 		{"no_auth_user", "lets clients in without a key"},
 		{"allow_non_tls", "lets clients in without TLS"},
@@ -92,7 +94,8 @@ func forbiddenSettings() []forbiddenSetting {
 	}
 }
 
-// checkSettings checks the settings that do not depend on other settings.
+// checkSettings checks the settings that can be judged on their own: required and forbidden settings, the minimum TLS
+// version, and tracing.
 func (l *linter) checkSettings() {
 	for _, required := range requiredSettings() {
 		v := l.setting(required.path)
@@ -105,6 +108,7 @@ func (l *linter) checkSettings() {
 		}
 		l.addCritical(l.settingPos(required.path), setting+" "+required.problem, required.fix)
 	}
+
 	l.checkForbidden()
 	for _, path := range []string{"tls.min_version", "cluster.tls.min_version"} {
 		if v := l.setting(path); v != nil && v.text != "1.2" && v.text != "1.3" {
@@ -116,7 +120,8 @@ func (l *linter) checkSettings() {
 	}
 }
 
-// CheckForbidden is like CheckFeatures, for the settings that no node may have.
+// CheckForbidden runs only the checks for forbidden settings, exports, imports and mappings on a node's configuration
+// directory. It returns no findings if the configuration can't be read.
 func CheckForbidden(dir string) term.Findings {
 	l := &linter{dir: filepath.Clean(dir)}
 	if !l.loadConfig() {
@@ -128,7 +133,7 @@ func CheckForbidden(dir string) term.Findings {
 }
 
 func (l *linter) checkForbidden() {
-	l.checkLeaves()
+	l.checkLeafNodes()
 	for _, forbidden := range forbiddenSettings() {
 		if v := l.setting(forbidden.path); v != nil && !isOff(v) {
 			l.addCritical(v.pos, canonicalPath(forbidden.path)+" is set: "+forbidden.reason, "remove it")
@@ -136,6 +141,7 @@ func (l *linter) checkForbidden() {
 	}
 }
 
+// isOff reports whether a setting is explicitly false or 0.
 func isOff(v *confValue) bool {
 	if n, isNumber := v.number(); isNumber {
 		return n == 0
@@ -149,8 +155,8 @@ var aliasSuffixPattern = regexp.MustCompile(`\|[^.]*`)
 // "cluster.listen".
 func canonicalPath(path string) string { return aliasSuffixPattern.ReplaceAllString(path, "") }
 
-// checkAccounts checks the auth callout, and the rights of the users in the
-// configuration.
+// checkAccounts checks the auth callout, the permissions of the static users, and the accounts' limits, mappings,
+// exports and imports.
 func (l *linter) checkAccounts() {
 	static := l.staticUsers()
 	if l.checkAuthCallout() {
@@ -159,6 +165,7 @@ func (l *linter) checkAccounts() {
 	for _, u := range static {
 		l.checkStaticUser(u)
 	}
+
 	l.checkAppAccounts()
 	l.checkStorageLimits()
 	l.checkMappings()
@@ -169,7 +176,8 @@ const calloutPath = "authorization.auth_callout|auth_hook"
 
 const hintRenderAgain = "render again: unibusctl config render"
 
-// checkAuthCallout checks the auth_callout block. It returns false if there is none.
+// checkAuthCallout checks the keys and accounts in the auth_callout block, and records any findings. It returns false
+// only if the block is missing.
 func (l *linter) checkAuthCallout() bool {
 	callout := l.setting(calloutPath)
 	if callout == nil {
@@ -177,7 +185,8 @@ func (l *linter) checkAuthCallout() bool {
 			"remove the block that replaces it, or "+hintRenderAgain)
 		return false
 	}
-	for _, k := range []struct {
+
+	for _, key := range []struct {
 		name  string
 		valid func(string) bool
 		want  string
@@ -185,15 +194,17 @@ func (l *linter) checkAuthCallout() bool {
 		{"issuer", nkeys.IsValidPublicAccountKey, "an account's public key (A...)"},
 		{"xkey", nkeys.IsValidPublicCurveKey, "a public curve key (X...); without it requests cross the routes readable"},
 	} {
-		if at := l.settingPos(calloutPath + "." + k.name); !k.valid(callout.lookup(k.name).string()) && !l.hasCriticalAt(at) {
-			l.addCritical(at, fmt.Sprintf("auth_callout.%s is not %s", k.name, k.want),
-				fmt.Sprintf("the public key of creds/%s.nk; %s", k.name, hintRenderAgain))
+		if at := l.settingPos(calloutPath + "." + key.name); !key.valid(callout.lookup(key.name).string()) && !l.hasCriticalAt(at) {
+			l.addCritical(at, fmt.Sprintf("auth_callout.%s is not %s", key.name, key.want),
+				fmt.Sprintf("the public key of creds/%s.nk; %s", key.name, hintRenderAgain))
 		}
 	}
+
 	if v := callout.lookup("account|acc"); v.string() != "AUTH" {
 		l.addCritical(l.settingPos(calloutPath+".account|acc"),
 			"auth_callout.account is not AUTH: others could read its requests", "account: AUTH")
 	}
+
 	allowed := callout.lookup("allowed_accounts").strings()
 	slices.Sort(allowed)
 	if !slices.Equal(allowed, []string{"AUTH", "BUS", "WAIT"}) {
@@ -213,20 +224,22 @@ type staticUser struct {
 	permissions *confValue
 }
 
+// staticUsers returns the users that the configuration defines in all its accounts. A user without permissions gets its
+// account's default permissions.
 func (l *linter) staticUsers() []staticUser {
-	names := l.seedNames()
-	var out []staticUser
-	for _, account := range l.accountFields() {
+	keyNames := l.keyNamesByPublicKey()
+	var users []staticUser
+	for _, account := range l.accountBlocks() {
 		for _, u := range usersIn(account.value) {
-			rights := u.lookup("permissions|permission|authorization")
-			if rights == nil {
-				rights = account.value.lookup("default_permissions|default_permission")
+			permissions := u.lookup("permissions|permission|authorization")
+			if permissions == nil {
+				permissions = account.value.lookup("default_permissions|default_permission")
 			}
 			key := u.lookup("nkey").string()
-			out = append(out, staticUser{account: account.key, nkey: key, name: names[key], pos: u.pos, permissions: rights})
+			users = append(users, staticUser{account: account.key, nkey: key, name: keyNames[key], pos: u.pos, permissions: permissions})
 		}
 	}
-	return out
+	return users
 }
 
 func usersIn(account *confValue) (users []*confValue) {
@@ -236,7 +249,8 @@ func usersIn(account *confValue) (users []*confValue) {
 	return users
 }
 
-func (l *linter) accountFields() []confField { return accountsIn(l.conf.root) }
+// accountBlocks returns the name and configuration block of every account.
+func (l *linter) accountBlocks() []confField { return accountsIn(l.conf.root) }
 
 func accountsIn(root *confValue) (accounts []confField) {
 	for _, block := range root.lookupAll("accounts") {
@@ -245,25 +259,29 @@ func accountsIn(root *confValue) (accounts []confField) {
 	return accounts
 }
 
-// checkAuthUsers compares the auth_users of auth_callout with the users of the accounts. A service that is missing from
-// auth_users is sent to the auth callout, which denies it.
+// checkAuthUsers checks that auth_callout.auth_users lists exactly the static users, which are those defined in the
+// accounts. A service that is missing from auth_users is sent to the auth callout, which denies it.
 func (l *linter) checkAuthUsers(static []staticUser) {
 	const path = calloutPath + ".auth_users|users"
-	list := l.setting(path).list()
+	authUsers := l.setting(path).list()
 	at := l.settingPos(path)
-	users := 0
+
+	wantCount := 0
 	for _, k := range nodeconf.Keys() {
-		isExcused := k.Name == nodeconf.GatewayKey && l.predatesGateway()
-		if k.Prefix == nkeys.PrefixByteUser && !isExcused {
-			users++
+		// Configurations from before the JetStream gateway existed don't have its key.
+		isOptional := k.Name == nodeconf.GatewayKey && l.predatesGateway()
+		if k.Prefix == nkeys.PrefixByteUser && !isOptional {
+			wantCount++
 		}
 	}
-	if len(list) < users {
-		l.addCritical(at, fmt.Sprintf("auth_callout.auth_users lists %d keys, and there are %d services and break-glass keys", len(list), users), hintRenderAgain)
+	if len(authUsers) < wantCount {
+		l.addCritical(at, fmt.Sprintf("auth_callout.auth_users lists %d keys, and there are %d services and break-glass keys",
+			len(authUsers), wantCount), hintRenderAgain)
 	}
-	seen := map[string]bool{}
-	for _, v := range list {
-		seen[v.text] = true
+
+	isListed := map[string]bool{}
+	for _, v := range authUsers {
+		isListed[v.text] = true
 		switch isStatic := func(u staticUser) bool { return u.nkey == v.text }; {
 		case !nkeys.IsValidPublicUserKey(v.text):
 			l.addFindingText(term.Critical, v.pos, term.Reworded(
@@ -275,8 +293,9 @@ func (l *linter) checkAuthUsers(static []staticUser) {
 				"remove it, or add the user to its account")
 		}
 	}
+
 	for _, u := range static {
-		if nkeys.IsValidPublicUserKey(u.nkey) && !seen[u.nkey] {
+		if nkeys.IsValidPublicUserKey(u.nkey) && !isListed[u.nkey] {
 			l.addFindingText(term.Critical, u.pos, term.Reworded(
 				"%s is not listed in auth_users: the auth callout would be asked for it, and refuse",
 				"%s is in no auth_users: the auth callout would be asked for it, and refuse",
@@ -292,6 +311,8 @@ func (u staticUser) String() string {
 	return fmt.Sprintf("the user %s in %s", term.Quote(u.nkey), u.account)
 }
 
+// checkStaticUser checks that a user defined in the configuration logs in with an nkey, isn't an outsider in the auth
+// callout's account, and has restricted permissions.
 func (l *linter) checkStaticUser(u staticUser) {
 	switch {
 	case !nkeys.IsValidPublicUserKey(u.nkey):
@@ -299,7 +320,7 @@ func (l *linter) checkStaticUser(u staticUser) {
 			u.account), `{ nkey: "U..." }`)
 	case u.account == "AUTH" && u.name != "" && u.name != "authcallout-auth":
 		l.addCritical(u.pos, u.String()+" shares the callout's account, and could read its requests", "move it out of AUTH")
-	case u.isBreakGlass():
+	case u.isBreakGlass(): // the operator's emergency users may do everything
 	case !isRestrictive(u.permissions.lookup("publish|pub|import")):
 		l.addCritical(u.pos, u.String()+" may publish anything: an empty list, or none, allows all",
 			"list its subjects in permissions.publish; "+hintRenderAgain)
@@ -340,49 +361,58 @@ const maxStorageFraction = 0.7
 // its whole limit on one node, in streams with one replica.
 func (l *linter) checkStorageLimits() {
 	const path = "jetstream.max_file_store|max_file"
-	store, ok := l.setting(path).number()
-	if !ok || store <= 0 {
-		l.addCritical(l.settingPos(path), "jetstream.max_file_store is not set: it would depend on what the disk has free at each start", "max_file_store: 16GB")
+	maxStore, ok := l.setting(path).number()
+	if !ok || maxStore <= 0 {
+		l.addCritical(l.settingPos(path), "jetstream.max_file_store is not set: it would depend on what the disk has free at each start",
+			"max_file_store: 16GB")
 		return
 	}
-	sum := 0.0
-	last := l.settingPos(path)
-	for _, account := range l.accountFields() {
-		js := account.value.lookup("jetstream")
-		if js == nil || isOff(js) || strings.EqualFold(js.text, "disabled") {
+
+	bytesPerNode := 0.0
+	reportPos := l.settingPos(path) // the position of the last limit found
+	for _, account := range l.accountBlocks() {
+		jetStream := account.value.lookup("jetstream")
+		if jetStream == nil || isOff(jetStream) || strings.EqualFold(jetStream.text, "disabled") {
 			continue
 		}
+
 		disk, _ := applimit.ByKey("disk")
-		limit := js.lookup(settingNames(disk))
-		n, ok := limit.number()
+		limit := jetStream.lookup(settingNames(disk))
+		limitBytes, ok := limit.number()
 		if _, isApp := bus.AppAccountOf(account.key); isApp {
-			if ok && n > 0 { // checkAppLimits reports an invalid limit
-				sum += n
-				last = limit.pos
+			if ok && limitBytes > 0 { // checkAppLimits reports an invalid limit
+				bytesPerNode += limitBytes
+				reportPos = limit.pos
 			}
 			continue
 		}
-		if !ok || n < 0 {
-			l.addCritical(js.pos, fmt.Sprintf("account %s may fill the whole store: then nothing can be written, not even a revoke", account.key), "jetstream: { max_file: 6GB }")
+
+		// The remaining accounts are unibus's own, whose streams are replicated.
+		if !ok || limitBytes < 0 {
+			l.addCritical(jetStream.pos, fmt.Sprintf("account %s may fill the whole store: then nothing can be written, not even a revoke", account.key),
+				"jetstream: { max_file: 6GB }")
 			continue
 		}
-		sum += n / stream.Replicas
-		last = limit.pos
+		bytesPerNode += limitBytes / stream.Replicas
+		reportPos = limit.pos
 	}
-	if sum >= maxStorageFraction*store {
-		l.addCritical(last, fmt.Sprintf("the accounts may fill %.0f %% of max_file_store on each node (caps count %d replicas): a full store cannot take a revoke", 100*sum/store, stream.Replicas),
+
+	if bytesPerNode >= maxStorageFraction*maxStore {
+		l.addCritical(reportPos, fmt.Sprintf("the accounts may fill %.0f %% of max_file_store on each node (caps count %d replicas): a full store cannot take a revoke",
+			100*bytesPerNode/maxStore, stream.Replicas),
 			fmt.Sprintf("lower max_file of the accounts to under %.0f %% together, or raise max_file_store", 100*maxStorageFraction))
 	}
 }
 
-// checkNetwork checks listeners and routes, and compares them with the inventory if
-// there is one.
+// checkNetwork checks the monitoring port and the routes. If there is an inventory, it also checks that the node's
+// name, cluster name, advertised address and ports match it.
 func (l *linter) checkNetwork() {
 	l.checkMonitor()
 	l.checkRoutes()
 	if l.inventory == nil {
 		return
 	}
+
 	self, ok := l.inventoryNode()
 	if !ok {
 		name := l.setting("server_name")
@@ -392,6 +422,7 @@ func (l *linter) checkNetwork() {
 		}
 		return
 	}
+
 	if v := l.setting("cluster.name"); isSet(v) && v.text != l.inventory.Cluster && !l.hasCriticalAt(v.pos) {
 		l.addCritical(v.pos, fmt.Sprintf("cluster.name is %s, and %s says %s: this node would not join",
 			term.Quote(v.text), l.inventory.Path, l.inventory.Cluster), "name: "+l.inventory.Cluster)
@@ -400,13 +431,14 @@ func (l *linter) checkNetwork() {
 		l.addCritical(v.pos, fmt.Sprintf("client_advertise is %s, and %s says %s: clients would be sent elsewhere",
 			v.text, l.inventory.Path, self.NATSAddress()), hintRenderAgain)
 	}
-	for _, p := range []struct {
+
+	for _, listener := range []struct {
 		path string
 		want int
 	}{{"listen|port", self.Ports.NATS}, {"cluster.listen|port", self.Ports.Route}, {"http", self.Ports.Monitor}} {
-		if v := l.setting(p.path); v != nil && portOf(v.text) != p.want {
-			l.addCritical(v.pos, fmt.Sprintf("%s is %s, and %s says port %d", canonicalPath(p.path), v.text,
-				l.inventory.Path, p.want), hintRenderAgain)
+		if v := l.setting(listener.path); v != nil && portOf(v.text) != listener.want {
+			l.addCritical(v.pos, fmt.Sprintf("%s is %s, and %s says port %d", canonicalPath(listener.path), v.text,
+				l.inventory.Path, listener.want), hintRenderAgain)
 		}
 	}
 }
@@ -420,6 +452,7 @@ func (l *linter) inventoryNode() (inventory.Node, bool) {
 	return n, err == nil
 }
 
+// portOf returns the port in address, which is either host:port or just a port. It returns 0 if there is none.
 func portOf(address string) int {
 	if _, port, err := net.SplitHostPort(address); err == nil {
 		address = port
@@ -431,26 +464,28 @@ func portOf(address string) int {
 	return n
 }
 
-// checkMonitor checks that the HTTP monitoring port is reachable only from the node itself. The port needs no password and
-// reveals subjects, users and addresses.
+// checkMonitor checks that the HTTP monitoring port is enabled, and reachable only from the node itself. The port needs
+// no password and reveals subjects, users and addresses.
 func (l *linter) checkMonitor() {
-	found := false
-	for _, names := range []string{"http", "https", "http_port|monitor_port", "https_port"} {
-		v := l.setting(names)
+	hasMonitor := false
+	for _, aliases := range []string{"http", "https", "http_port|monitor_port", "https_port"} {
+		v := l.setting(aliases)
 		if v == nil || isOff(v) {
 			continue
 		}
-		found = true
+		hasMonitor = true
+
 		host, _, err := net.SplitHostPort(v.text)
 		if err != nil {
 			host = l.setting("host|net").string() // without a host the monitor listens on the address for clients
 		}
 		if !inventory.IsLoopback(host) {
-			l.addCritical(v.pos, fmt.Sprintf("the monitor (%s: %s) answers everyone who can reach this node, without a password", canonicalPath(names), v.text),
+			l.addCritical(v.pos, fmt.Sprintf("the monitor (%s: %s) answers everyone who can reach this node, without a password", canonicalPath(aliases), v.text),
 				`http: "127.0.0.1:8222"`)
 		}
 	}
-	if !found {
+
+	if !hasMonitor {
 		l.addCritical(l.settingPos("http"), "there is no monitor: the services cannot check their server", `http: "127.0.0.1:8222"`)
 	}
 }
@@ -458,38 +493,44 @@ func (l *linter) checkMonitor() {
 // checkRoutes checks that cluster.routes lists every other node once, and not this
 // node.
 func (l *linter) checkRoutes() {
-	list := l.setting("cluster.routes").list()
+	routes := l.setting("cluster.routes").list()
 	at := l.settingPos("cluster.routes")
-	own := l.ownRouteAddresses()
-	listed := map[string]bool{}
-	for _, v := range list {
+	ownAddresses := l.ownRouteAddresses()
+	routedPeers := map[string]bool{}
+
+	for _, v := range routes {
 		u, err := url.Parse(v.text)
 		if err != nil || u.Host == "" {
 			continue // nats-server -t reports it, and checkValues checks its content
 		}
-		address := routeKey(u.Host)
-		if slices.Contains(own, address) {
+		address := normalizeRouteAddress(u.Host)
+		if slices.Contains(ownAddresses, address) {
 			l.addCritical(v.pos, "cluster.routes lists this node itself ("+u.Host+"): JetStream may fail to elect a leader", "name the other nodes only")
 			continue
 		}
-		listed[address] = true
+		routedPeers[address] = true
 	}
-	self, known := l.inventoryNode()
-	if !known {
-		if want := stream.Replicas - 1; len(listed) != want {
-			l.addCritical(at, fmt.Sprintf("cluster.routes names %d other nodes, not %d", len(listed), want),
+
+	// Without an inventory entry, only the number of routes can be checked.
+	self, isInInventory := l.inventoryNode()
+	if !isInInventory {
+		if want := stream.Replicas - 1; len(routedPeers) != want {
+			l.addCritical(at, fmt.Sprintf("cluster.routes names %d other nodes, not %d", len(routedPeers), want),
 				"name each of the other nodes once")
 		}
 		return
 	}
+
 	for _, other := range l.inventory.Nodes {
-		address := routeKey(l.inventory.RouteAddress(other))
-		if other.Name != self.Name && !listed[address] {
+		address := normalizeRouteAddress(l.inventory.RouteAddress(other))
+		if other.Name != self.Name && !routedPeers[address] {
 			l.addCritical(at, fmt.Sprintf("cluster.routes does not name %s (%s)", other.Name, address), hintRenderAgain)
 		}
-		delete(listed, address)
+		delete(routedPeers, address)
 	}
-	for address := range listed {
+
+	// Any remaining route leads to a host that isn't in the inventory.
+	for address := range routedPeers {
 		l.addFindingText(term.Critical, at, term.Reworded(
 			"cluster.routes names %s, which is not a node of %s",
 			"cluster.routes names %s, which is no node of %s",
@@ -497,7 +538,8 @@ func (l *linter) checkRoutes() {
 	}
 }
 
-func routeKey(address string) string {
+// normalizeRouteAddress returns a route's host:port in a form that can be compared.
+func normalizeRouteAddress(address string) string {
 	host, port, err := net.SplitHostPort(address)
 	if err != nil {
 		host = address
@@ -517,11 +559,12 @@ func (l *linter) ownRouteAddresses() []string {
 	if self, ok := l.inventoryNode(); ok {
 		names = append(names, pki.NodeNames(self, pki.RouteLeaf)...)
 	}
-	var out []string
+
+	var addresses []string
 	for _, name := range names {
-		out = append(out, net.JoinHostPort(name, port))
+		addresses = append(addresses, net.JoinHostPort(name, port))
 	}
-	return out
+	return addresses
 }
 
 var (
@@ -532,18 +575,20 @@ var (
 	urlVariablePattern     = regexp.MustCompile(`^[a-z+-]+://[^/]*\$`)
 )
 
-// checkValues checks every configuration value for mistakes involving units, variables, passwords, seeds and placeholders.
+// checkValues checks every configuration value for mistakes involving units, variables, passwords, seeds and
+// placeholders. It also warns about blocks that replace an earlier block of the same name.
 func (l *linter) checkValues() {
-	for _, r := range l.conf.replaced {
-		if r.isFeatures(l.path(mainConf)) {
+	for _, block := range l.conf.replaced {
+		if block.isGeneratedFeatureFlags(l.path(mainConf)) {
 			continue
 		}
-		l.addFinding(term.Warning, r.newPos, fmt.Sprintf("this %s block replaces the whole one at %s:%d", r.name,
-			r.oldPos.file, r.oldPos.line), "make one block of both")
+		l.addFinding(term.Warning, block.newPos, fmt.Sprintf("this %s block replaces the whole one at %s:%d", block.name,
+			block.oldPos.file, block.oldPos.line), "make one block of both")
 	}
+
 	l.conf.root.walk("", func(key string, v *confValue) {
 		switch {
-		case v.kind == confMap || v.kind == confArray:
+		case v.kind == confMap || v.kind == confArray: // walk visits the contents separately
 		case v.kind == confNumber && durationKeyPattern.MatchString(key) && unquotedMinutesPattern.MatchString(v.text):
 			if l.hasCriticalAt(v.pos) {
 				return // checkSettings has already reported this value
@@ -559,10 +604,11 @@ func (l *linter) checkValues() {
 		case isSeed(v.text):
 			l.addCritical(v.pos, key+" holds a secret seed, where a public key belongs: whoever read this file has it",
 				"make new keys (unibusctl config init), and render again")
-		case isShareText(key):
+		case isShareText(key): // a valid shared subject may look like a placeholder
 		case inventory.IsPlaceholder(v.text) || strings.Contains(mappingFunctionPattern.ReplaceAllString(v.text, ""), "{{"):
 			l.addCritical(v.pos, fmt.Sprintf("%s is still the placeholder %s", key, term.Quote(v.text)), "write the real value")
 		}
+
 		if urlPasswordPattern.MatchString(v.text) || passwordKeyPattern.MatchString(key) {
 			l.checkPasswordFileMode(v.pos)
 		}
@@ -577,7 +623,7 @@ func isSeed(text string) bool {
 // checkPasswordFileMode reports a file that holds a password and that others can read. It
 // reports each file once.
 func (l *linter) checkPasswordFileMode(at confPos) {
-	at.line = 0
+	at.line = 0 // without a line number, repeated findings for the file are identical and get dropped
 	if mode, ok := fileMode(at.file); ok && mode&0o037 != 0 {
 		l.addCritical(at, fmt.Sprintf("%s holds a password and others can read it (mode %04o)", filepath.Base(at.file), mode),
 			bus.Command("chmod 640 %s, and make a new password if others were on this machine", at.file))
