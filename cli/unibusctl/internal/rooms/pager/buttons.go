@@ -35,7 +35,7 @@ func (p verifiedPress) sentAt() time.Time { return ntfy.ButtonExpiry(p.Button).A
 
 // buttonPayload returns the payload that tells which alerts a notification's acknowledge button covers, namely those in
 // shown. sentAt is the time to record in the button, which is no earlier than when any of those alerts became due.
-func (s *scheduler) buttonPayload(shown []group, now time.Time) (payload string, sentAt time.Time) {
+func (s *scheduler) buttonPayload(shown []alertGroup, now time.Time) (payload string, sentAt time.Time) {
 	shownAlerts := slices.Concat(shown...)
 	first := slices.MinFunc(shownAlerts, compareSeq).Seq
 	last := slices.MaxFunc(shownAlerts, compareSeq).Seq

@@ -63,7 +63,7 @@ type outgoingPage struct {
 	content
 	id      string
 	due     []*trackedAlert
-	skipped []skip
+	skipped []skippedUser
 }
 
 // pageResult says whom a page has reached.

@@ -134,7 +134,7 @@ func describeSchedule(plan schedule, o Options) []string {
 	}
 
 	for i, step := range plan.steps {
-		lines = append(lines, fmt.Sprintf("step %d, %s: %s (%s)", i+1, describeDelay(i+1), joinHandles(step.people, ", "), step.reason))
+		lines = append(lines, fmt.Sprintf("step %d, %s: %s (%s)", i+1, describeDelay(i+1), joinHandles(step.people, ", "), step.label))
 	}
 	if len(plan.steps) > 0 {
 		lines = append(lines, fmt.Sprintf("the last step repeats after %s, then more slowly, and at least every %s",

@@ -20,23 +20,23 @@ const (
 	maxDescriptionBytes = 600
 	maxLinkBytes        = 400
 	maxSeverityBytes    = 20
-	maxHeadlineBytes    = maxLineBytes * 3 / 5 // leaves the rest of a line for the places
-	maxLeadPlaces       = 3                    // hosts or pods that are named for the first group
+	maxHeadlineBytes    = maxLineBytes * 3 / 5 // leaves the rest of a line for the hosts or pods
+	maxLeadLocations    = 3                    // hosts or pods that are named for the first group
 	maxGroups           = 24                   // each group takes 11 bytes in the notification's button
 )
 
 // content is what a notification shows.
 type content struct {
 	title, text, link string
-	shown             []group // the alerts that the text names, and that the button acknowledges
+	shown             []alertGroup // the alerts that the text names, and that the button acknowledges
 }
 
-// group is a set of alerts with the same name and severity, shown as one line of a notification. The first alert represents
+// alertGroup is a set of alerts with the same name and severity, shown as one line of a notification. The first alert represents
 // the group.
-type group []*trackedAlert
+type alertGroup []*trackedAlert
 
-// foldGroups groups alerts by name and severity. The groups are in order of first appearance.
-func foldGroups(all []*trackedAlert) (groups []group) {
+// groupAlerts groups alerts by name and severity. The groups are in order of first appearance.
+func groupAlerts(all []*trackedAlert) (groups []alertGroup) {
 	index := map[string]int{}
 	for _, t := range all {
 		i, ok := index[t.groupID]
@@ -63,51 +63,56 @@ func sortByUrgency(all []*trackedAlert) []*trackedAlert {
 	})
 }
 
-// composePage builds the notification that pages for the given unacknowledged alerts. The most urgent alert comes first, with
-// all its details.
-func composePage(room bus.RoomID, due []*trackedAlert, skipped []skip) content {
-	groups := foldGroups(sortByUrgency(due))
+// composePage builds the notification that pages for the given unacknowledged alerts. The most urgent alert comes
+// first, with all its details. skipped lists the users who cannot be paged, who are mentioned at the end.
+func composePage(room bus.RoomID, due []*trackedAlert, skipped []skippedUser) content {
+	groups := groupAlerts(sortByUrgency(due))
 	lead := groups[0][0]
-	c := content{title: clip(string(room)+": "+formatName(lead.Alert)+" "+lead.Where(), maxTitleBytes), shown: groups[:1]}
-	if link := lead.Link(); link == clip(link, maxLinkBytes) { // a part of a link leads nowhere
-		c.link = link
-	}
-	lines := []string{clip(formatHeadline(lead.Alert), maxLineBytes), clip(groups[0].formatPlaces(maxLeadPlaces), maxLineBytes)}
-	if lead.Description != lead.Summary {
-		lines = append(lines, clip(lead.Description, maxDescriptionBytes))
-	}
-	c.text = strings.Join(filter(append(lines, c.link), func(s string) bool { return s != "" }), "\n")
 
+	page := content{title: clipLine(string(room)+": "+formatName(lead.Alert)+" "+lead.Where(), maxTitleBytes), shown: groups[:1]}
+	if link := lead.Link(); link == clipLine(link, maxLinkBytes) { // omit a link that would be truncated, because it would lead nowhere
+		page.link = link
+	}
+
+	lines := []string{clipLine(formatHeadline(lead.Alert), maxLineBytes), clipLine(groups[0].formatLocations(maxLeadLocations), maxLineBytes)}
+	if lead.Description != lead.Summary {
+		lines = append(lines, clipLine(lead.Description, maxDescriptionBytes))
+	}
+	page.text = strings.Join(filter(append(lines, page.link), func(s string) bool { return s != "" }), "\n")
+
+	// Add one line for each further group of alerts, as long as there is room.
 	hidden := len(due) - len(groups[0])
 	heading := "\n\nAlso unacknowledged:"
 	for i := 1; i < min(len(groups), maxGroups); i++ {
-		line := heading + "\n" + clip(groups[i].formatLine(), maxLineBytes)
-		if len(c.text)+len(line) > maxBodyBytes {
+		line := heading + "\n" + clipLine(groups[i].formatLine(), maxLineBytes)
+		if len(page.text)+len(line) > maxBodyBytes {
 			break
 		}
-		c.text += line
-		c.shown = groups[:i+1]
+		page.text += line
+		page.shown = groups[:i+1]
 		hidden -= len(groups[i])
-		heading = ""
+		heading = "" // the heading appears only once
 	}
+
 	if hidden > 0 {
-		c.text += fmt.Sprintf("\nand %d more, which the button does not acknowledge: %s", hidden, bus.Command("unibusctl alert list %s", room))
+		page.text += fmt.Sprintf("\nand %d more, which the button does not acknowledge: %s", hidden, bus.Command("unibusctl alert list %s", room))
 	}
 	if len(skipped) > 0 {
-		c.text += "\n\n" + clip(formatSkipped(skipped), maxLineBytes)
+		page.text += "\n\n" + clipLine(formatSkipped(skipped), maxLineBytes)
 	}
-	return c
+	return page
 }
 
-// composeUpdate builds a silent notification with one status line for each group of similar alerts. The text stays the same
-// when only part of a group resolves, because every change costs an ntfy message.
+// composeUpdate builds a silent notification with one status line for each group of similar alerts, newest first. The
+// text stays the same when only part of a group resolves, because every change costs an ntfy message.
 func composeUpdate(room bus.RoomID, all []*trackedAlert) content {
-	c := content{text: "The alert was deleted."}
-	groups := foldGroups(slices.SortedStableFunc(slices.Values(all), func(a, b *trackedAlert) int { return cmp.Compare(b.Seq, a.Seq) }))
+	update := content{text: "The alert was deleted."} // shown if no alerts remain
+	groups := groupAlerts(slices.SortedStableFunc(slices.Values(all), func(a, b *trackedAlert) int { return cmp.Compare(b.Seq, a.Seq) }))
+
 	var lines []string
 	size := 0
 	for i, g := range groups {
-		line := clip(g.formatStatus()+g.formatLine(), maxLineBytes)
+		line := clipLine(g.formatStatus()+g.formatLine(), maxLineBytes)
 		size += len(line) + 1
 		if size > maxBodyBytes || i == maxGroups {
 			lines = append(lines, "and more: "+bus.Command("unibusctl alert list %s", room))
@@ -115,51 +120,54 @@ func composeUpdate(room bus.RoomID, all []*trackedAlert) content {
 		}
 		lines = append(lines, line)
 	}
-	c.title = string(room)
+
+	update.title = string(room)
 	if len(groups) > 0 {
-		c.text = strings.Join(lines, "\n")
-		c.title = clip(string(room)+": "+groups[0].formatStatus()+formatName(groups[0][0].Alert), maxTitleBytes)
+		update.text = strings.Join(lines, "\n")
+		update.title = clipLine(string(room)+": "+groups[0].formatStatus()+formatName(groups[0][0].Alert), maxTitleBytes)
 	}
-	return c
+	return update
 }
 
 // formatStatus returns the status prefix for the group's line in a notification. It is the status of the first alert that is
 // still open or, if all have ended, how the first alert ended.
-func (g group) formatStatus() string {
-	t := g[max(0, slices.IndexFunc(g, (*trackedAlert).isOpen))]
+func (g alertGroup) formatStatus() string {
+	alert := g[max(0, slices.IndexFunc(g, (*trackedAlert).isOpen))]
 	switch {
-	case t.outcome != "":
-		return t.outcome + ": "
-	case t.hasEnded && t.Room != "": // an access request was approved, denied or withdrawn, or the access has ended
+	case alert.outcome != "":
+		return alert.outcome + ": "
+	case alert.hasEnded && alert.Room != "": // an access request was approved, denied or withdrawn, or the access has ended
 		return "Closed: "
-	case t.SnoozedBy != "":
-		return fmt.Sprintf("Snoozed by %s until %s: ", t.SnoozedBy, t.SnoozedUntil.UTC().Format("Mon 15:04 UTC"))
-	case t.AckedBy != "":
-		return "Acknowledged by " + t.AckedBy + ": "
-	case t.hasEnded:
+	case alert.SnoozedBy != "":
+		return fmt.Sprintf("Snoozed by %s until %s: ", alert.SnoozedBy, alert.SnoozedUntil.UTC().Format("Mon 15:04 UTC"))
+	case alert.AckedBy != "":
+		return "Acknowledged by " + alert.AckedBy + ": "
+	case alert.hasEnded:
 		return "Ended: "
 	}
 	return ""
 }
 
 // formatLine returns a one-line summary of the group: its first alert's headline and the affected hosts or pods.
-func (g group) formatLine() string {
-	places := g.formatPlaces(1)
-	if places == "" {
+func (g alertGroup) formatLine() string {
+	locations := g.formatLocations(1)
+	if locations == "" {
 		return formatHeadline(g[0].Alert)
 	}
-	return clip(formatHeadline(g[0].Alert), maxHeadlineBytes) + " (" + places + ")"
+	return clipLine(formatHeadline(g[0].Alert), maxHeadlineBytes) + " (" + locations + ")"
 }
 
-// formatPlaces names the hosts or pods of up to limit alerts, and counts the others.
-func (g group) formatPlaces(limit int) string {
-	var places []string
+// formatLocations describes where the group's alerts are firing. It names the hosts or pods of up to limit alerts and,
+// if the group has several alerts, says how many.
+func (g alertGroup) formatLocations(limit int) string {
+	var locations []string
 	for _, t := range g[:min(len(g), limit)] {
-		if where := t.Where(); where != "" && !slices.Contains(places, where) {
-			places = append(places, where)
+		if where := t.Where(); where != "" && !slices.Contains(locations, where) {
+			locations = append(locations, where)
 		}
 	}
-	switch text := strings.Join(places, "; "); {
+
+	switch text := strings.Join(locations, "; "); {
 	case len(g) == 1:
 		return text
 	case text == "":
@@ -176,7 +184,7 @@ func formatName(a alerts.Alert) string {
 	if a.Severity == "" {
 		return cmp.Or(a.Name, a.Text, "Alert")
 	}
-	return "[" + clip(a.Severity, maxSeverityBytes) + "] " + cmp.Or(a.Name, a.Text, "Alert")
+	return "[" + clipLine(a.Severity, maxSeverityBytes) + "] " + cmp.Or(a.Name, a.Text, "Alert")
 }
 
 func formatHeadline(a alerts.Alert) string {
@@ -186,14 +194,15 @@ func formatHeadline(a alerts.Alert) string {
 	return formatName(a) + ": " + a.Summary
 }
 
-// clip returns one line of valid UTF-8 without control characters, cut to about limit bytes.
-func clip(s string, limit int) string {
+// clipLine converts s to one line of valid UTF-8 without control characters, and cuts it to about limit bytes.
+func clipLine(s string, limit int) string {
 	s = strings.TrimSpace(strings.Map(func(r rune) rune { // Map replaces invalid bytes
 		if unicode.IsControl(r) || r == '\u2028' || r == '\u2029' {
 			return ' '
 		}
 		return r
 	}, s))
+
 	if short := bus.Truncate(s, limit); short != s {
 		return short + "…"
 	}

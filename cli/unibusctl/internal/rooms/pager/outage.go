@@ -29,21 +29,24 @@ const (
 // means no outage.
 type outage struct {
 	since    time.Time
-	told     []bus.Handle // since the last repeat, by any worker
+	notified []bus.Handle // users notified since the last repeat, by any pager process
 	retryAt  time.Time
 	repeatAt time.Time
-	interval time.Duration
+	interval time.Duration                     // current time between repeats
 	phones   map[bus.Handle]*phoneNotification // the notices that this process has sent
 }
 
-// reportOutage pages the people last known to be on call once the cluster has been unreachable for outageTimeout. The notice
-// contains no alert text and no button, because the recipients' access cannot be checked. Nobody can acknowledge it, so it
-// does not escalate.
+// reportOutage is called after each failed probe of the cluster. Once the cluster has been unreachable for
+// outageTimeout, it pages the people last known to be on call, and repeats that at growing intervals.
+//
+// The notice contains no alert text and no button, because the recipients' access cannot be checked. Nobody can
+// acknowledge it, so it does not escalate.
 func (p *pager) reportOutage(ctx context.Context, o *outage, cause error) {
 	now := time.Now()
 	if o.since.IsZero() {
 		*o = outage{since: now, phones: map[bus.Handle]*phoneNotification{}}
 	}
+
 	timeout := outageTimeout
 	if !p.status.isActive() {
 		timeout += standbyDelay
@@ -51,35 +54,41 @@ func (p *pager) reportOutage(ctx context.Context, o *outage, cause error) {
 	if now.Sub(o.since) < timeout || now.Before(o.retryAt) {
 		return
 	}
+
 	p.status.set(checkCluster, fmt.Errorf("the pager has lost the cluster: %w", cause))
+
+	// When a repeat is due, start over with everyone.
 	if !now.Before(o.repeatAt) {
 		o.interval = min(max(2*o.interval, firstOutageRepeat), maxRepeatInterval)
-		o.told = nil
+		o.notified = nil
 		o.repeatAt = now.Add(o.interval)
 	}
-	// A shift can end during the outage, and then others are on call.
-	who := filter(p.cachedRoster().scheduleAt(p.now()).peopleAt(1), func(h bus.Handle) bool { return !slices.Contains(o.told, h) })
-	if len(who) == 0 {
+	// Look up who is on call each time, because a shift can end during the outage.
+	recipients := filter(p.cachedRoster().scheduleAt(p.now()).peopleAt(1), func(h bus.Handle) bool { return !slices.Contains(o.notified, h) })
+	if len(recipients) == 0 {
 		return
 	}
-	verb := "has not reached the cluster"
+
+	problem := "has not reached the cluster"
 	if code := bus.CodeOf(cause); code == bus.Unauthenticated || code == bus.Forbidden || code == bus.NotFound {
-		verb = "has been refused by the cluster"
+		problem = "has been refused by the cluster"
 	}
 	id := newNotificationID(p.opts.Room, kindOutage, p.now())
-	told, sent := p.sendNotice(ctx, who, kindOutage, ntfy.Notification{
+	notified, sent := p.sendNotice(ctx, recipients, kindOutage, ntfy.Notification{
 		ID: id, Title: string(p.opts.Room) + ": the pager has lost the cluster",
 		Text: fmt.Sprintf("%s %s since %s. New alerts may page nobody. Check your monitoring, and run: unibusctl cluster status",
-			p.describeSelf(), verb, p.now().Add(-now.Sub(o.since)).UTC().Format("15:04 UTC")),
+			p.describeSelf(), problem, p.now().Add(-now.Sub(o.since)).UTC().Format("15:04 UTC")),
 	})
-	o.told = append(o.told, told...)
+	o.notified = append(o.notified, notified...)
 	o.retryAt = time.Now().Add(minRetryInterval)
+
+	// Remove the earlier outage notices that the new ones supersede.
 	replaced := map[bus.Handle]string{}
-	for h, via := range sent {
-		if old := o.phones[h]; old != nil && old.via.ntfy && via.ntfy {
-			replaced[h] = old.id
+	for user, via := range sent {
+		if old := o.phones[user]; old != nil && old.via.ntfy && via.ntfy {
+			replaced[user] = old.id
 		}
-		o.phones[h] = &phoneNotification{id: id, via: via}
+		o.phones[user] = &phoneNotification{id: id, via: via}
 	}
 	p.channels.deleteAll(ctx, replaced)
 }
@@ -87,40 +96,45 @@ func (p *pager) reportOutage(ctx context.Context, o *outage, cause error) {
 // reportRecovery ends outage o, and replaces the notifications sent about it with silent ones that announce the recovery.
 func (p *pager) reportRecovery(ctx context.Context, o *outage) {
 	p.status.set(checkCluster, nil)
+
 	var deliveries []delivery
-	for _, h := range p.cachedRoster().pageable(p.now()) {
-		if told := o.phones[h]; told != nil {
-			deliveries = append(deliveries, delivery{via: told.via, Notification: ntfy.Notification{
-				To: h, ID: told.id, Title: string(p.opts.Room) + ": the pager has the cluster again",
+	for _, user := range p.cachedRoster().pageable(p.now()) {
+		if notice := o.phones[user]; notice != nil {
+			deliveries = append(deliveries, delivery{via: notice.via, Notification: ntfy.Notification{
+				To: user, ID: notice.id, Title: string(p.opts.Room) + ": the pager has the cluster again",
 				Text: fmt.Sprintf("%s reaches the cluster again, after %s.", p.describeSelf(),
 					bus.BriefDuration(time.Since(o.since).Round(time.Second))),
 			}})
 		}
 	}
+
 	*o = outage{}
 	p.channels.sendAll(ctx, deliveries)
 }
 
-// sendLastNotice tells the people on call that the pager is stopping because of cause. It then clears the saved list of
-// people, so that a service that is restarted repeatedly notifies them only once.
+// sendLastNotice tells the people on call that the pager is stopping, if cause shows that it has lost its access. It
+// then clears the saved list of people, so that a service that is restarted repeatedly notifies them only once.
 func (p *pager) sendLastNotice(ctx context.Context, cause error) {
-	why, isFinal := map[bus.Code]string{
+	reason, hasLostAccess := map[bus.Code]string{
 		bus.Unauthenticated: "the cluster refuses its key",
 		bus.Forbidden:       "it has lost access to the room",
 		bus.NotFound:        "it has lost access to the room",
 	}[bus.CodeOf(cause)]
-	who := p.cachedRoster().scheduleAt(p.now()).peopleAt(1)
-	if !isFinal || len(who) == 0 {
+	onCall := p.cachedRoster().scheduleAt(p.now()).peopleAt(1)
+	if !hasLostAccess || len(onCall) == 0 {
 		return
 	}
-	if !p.hasHeldLease.Load() && !sleep(ctx, requestTimeout) { // a standby waits, so that the active worker sends the notice first
+
+	// A standby waits, so that the active process sends the notice first.
+	if !p.hasHeldLease.Load() && !sleep(ctx, requestTimeout) {
 		return
 	}
-	told, _ := p.sendNotice(ctx, who, kindStopped, ntfy.Notification{
+
+	notified, _ := p.sendNotice(ctx, onCall, kindStopped, ntfy.Notification{
 		ID: newNotificationID(p.opts.Room, kindStopped, p.now()), Title: string(p.opts.Room) + ": the pager has stopped",
-		Text: fmt.Sprintf("%s has stopped, because %s. Alerts page nobody until an admin starts another one.", p.describeSelf(), why),
+		Text: fmt.Sprintf("%s has stopped, because %s. Alerts page nobody until an admin starts another one.", p.describeSelf(), reason),
 	})
-	if len(told) > 0 {
+	if len(notified) > 0 {
 		p.mu.Lock()
 		p.persistent.Roster = roster{}
 		p.mu.Unlock()
@@ -128,37 +142,41 @@ func (p *pager) sendLastNotice(ctx context.Context, cause error) {
 	}
 }
 
-// sendNotice sends the urgent notification n to the users in who. A standby pager skips users to whom another pager process
-// has just sent a notice of the same kind; if ntfy cannot report that, it skips nobody. told includes the skipped users.
+// sendNotice sends n to recipients as an urgent notification. notified lists the users who now have the notice, and
+// sent holds the channels through which this call reached each user.
 func (p *pager) sendNotice(
-	ctx context.Context, who []bus.Handle, kind string, n ntfy.Notification,
-) (told []bus.Handle, sent map[bus.Handle]route) {
+	ctx context.Context, recipients []bus.Handle, kind string, n ntfy.Notification,
+) (notified []bus.Handle, sent map[bus.Handle]route) {
 	checkCtx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
+
 	var deliveries []delivery
-	for _, h := range who {
+	for _, user := range recipients {
+		// A standby skips users to whom another pager process has just sent this kind of notice. If ntfy can't tell, it
+		// sends the notice anyway.
 		if p.opts.Ntfy != nil && !p.status.isActive() {
-			if has, _ := p.opts.Ntfy.HasRecentUrgent(checkCtx, h, notificationPrefix(p.opts.Room, kind), duplicateWindow); has {
-				told = append(told, h)
+			if alreadySent, _ := p.opts.Ntfy.HasRecentUrgent(checkCtx, user, notificationPrefix(p.opts.Room, kind), duplicateWindow); alreadySent {
+				notified = append(notified, user)
 				continue
 			}
 		}
-		n.To = h
+		n.To = user
 		n.Urgent = true
 		deliveries = append(deliveries, delivery{Notification: n, via: p.channels.routeAt(1)})
 	}
+
 	sent = map[bus.Handle]route{}
 	for i, via := range p.channels.sendAll(ctx, deliveries) {
-		if h := deliveries[i].To; !via.isEmpty() {
-			told = append(told, h)
-			sent[h] = via
-			p.Infof("notified user %s: %s", h, n.Text)
+		if user := deliveries[i].To; !via.isEmpty() {
+			notified = append(notified, user)
+			sent[user] = via
+			p.Infof("notified user %s: %s", user, n.Text)
 		}
 	}
-	return told, sent
+	return notified, sent
 }
 
 func (p *pager) describeSelf() string {
-	machine, _, _ := strings.Cut(p.opts.WorkerID, "/")
-	return fmt.Sprintf("The pager of room %s on %s", p.opts.Room, machine)
+	host, _, _ := strings.Cut(p.opts.WorkerID, "/")
+	return fmt.Sprintf("The pager of room %s on %s", p.opts.Room, host)
 }

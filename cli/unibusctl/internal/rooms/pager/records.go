@@ -40,66 +40,78 @@ func (s *scheduler) parseRecord(m client.Message) (r pageRecord, ok bool) {
 	if m.Sender != s.state.Pager || len(topic) != tokens || topic[0] != pageTopic || topic[tokens-1] != string(s.opts.Name) {
 		return r, false
 	}
+
 	r.lastSeq, _ = strconv.ParseUint(topic[1], 10, 64)
 	r.step, _ = strconv.Atoi(topic[2])
 	return r, true
 }
 
-// record logs that a page was sent, and publishes a record of it in the alert room for standby pagers.
-func (s *scheduler) record(ctx context.Context, l *lane, p outgoingPage, result pageResult) {
+// publishRecord logs that a page was sent, and publishes a record of it in the alert room, so that a standby pager can
+// continue the escalation.
+func (s *scheduler) publishRecord(ctx context.Context, l *lane, page outgoingPage, result pageResult) {
 	text := "paged " + joinHandles(result.reached, ", ")
 	byPhoneOnly := filter(result.reached, func(h bus.Handle) bool { return !slices.Contains(result.byCommand, h) })
-	if doubtful := s.cluster.unconfirmed(byPhoneOnly); doubtful != nil {
-		text += ". No confirmed phone: " + joinHandles(doubtful, ", ")
+	if unconfirmed := s.cluster.unconfirmed(byPhoneOnly); unconfirmed != nil {
+		text += ". No confirmed phone: " + joinHandles(unconfirmed, ", ")
 	}
-	if len(p.skipped) > 0 {
-		text += ". " + formatSkipped(p.skipped)
+	if len(page.skipped) > 0 {
+		text += ". " + formatSkipped(page.skipped)
 	}
 	s.Infof("%s", text)
+
 	header := nats.Header{
-		alerts.PagedHeader: {joinHandles(result.reached, ",")}, sinceHeader: {l.since.UTC().Format(time.RFC3339Nano)}, idHeader: {p.id},
+		alerts.PagedHeader: {joinHandles(result.reached, ",")}, sinceHeader: {l.since.UTC().Format(time.RFC3339Nano)}, idHeader: {page.id},
 	}
 	if len(result.byCommand) > 0 {
 		header.Set(execHeader, joinHandles(result.byCommand, ","))
 	}
-	s.ownPages[p.id] = true
-	last := slices.MaxFunc(p.due, compareSeq).Seq
+
+	// Remember the ID, so that applyRecord ignores this record when it comes back from the room.
+	s.pendingRecordIDs[page.id] = true
+	lastSeq := slices.MaxFunc(page.due, compareSeq).Seq
 	s.cluster.publishAsync(ctx, client.OutgoingMessage{
-		Topic: fmt.Sprintf("%s.%d.%d.%s", pageTopic, last, max(1, l.step), s.opts.Name), Data: []byte(text), Header: header,
+		Topic: fmt.Sprintf("%s.%d.%d.%s", pageTopic, lastSeq, max(1, l.step), s.opts.Name), Data: []byte(text), Header: header,
 	})
 }
 
-// applyRecord updates the escalation state from m, the room's record of a page sent by another pager process. It ignores this
-// process's own records.
-func (s *scheduler) applyRecord(m client.Message, r pageRecord) {
+// applyRecord updates the escalation state from m, the room's record of a page sent by another pager process. record is
+// m's parsed topic. It ignores this process's own records.
+func (s *scheduler) applyRecord(m client.Message, record pageRecord) {
 	id := m.Header.Get(idHeader)
-	if s.ownPages[id] {
-		delete(s.ownPages, id)
+	if s.pendingRecordIDs[id] {
+		delete(s.pendingRecordIDs, id)
 		return
 	}
-	e := escalation{step: r.step, since: m.Time, lastPage: m.Time}
+
+	recorded := escalation{step: record.step, since: m.Time, lastPage: m.Time}
 	if since, err := time.Parse(time.RFC3339, m.Header.Get(sinceHeader)); err == nil {
-		e.since = since
+		recorded.since = since
 	}
+
+	// Earlier releases use one notification ID for a whole room, and don't slow down their repeats.
 	isEarlierRelease := id == ""
-	if isEarlierRelease { // an earlier release uses one ID for a whole room, and does not slow its repeats
+	if isEarlierRelease {
 		id = string(s.opts.Room)
-		e.step = min(e.step, max(1, len(s.cluster.cachedRoster().scheduleAt(m.Time).steps)))
+		recorded.step = min(recorded.step, max(1, len(s.cluster.cachedRoster().scheduleAt(m.Time).steps)))
 	}
-	s.sync()
+
+	// Treat the alerts that the page covered as paged. Alerts and access requests escalate separately, each in its own
+	// lane.
+	s.syncOpenAlerts()
 	for _, l := range []*lane{s.lanes[kindPage], s.lanes[kindRequest]} {
-		due := filter(s.due(l, m.Time), func(t *trackedAlert) bool { return t.Seq <= r.lastSeq })
-		isOfLane := isEarlierRelease || strings.HasPrefix(id, notificationPrefix(s.opts.Room, l.kind))
-		if len(due) == 0 || !isOfLane {
+		due := filter(s.dueAlerts(l, m.Time), func(t *trackedAlert) bool { return t.Seq <= record.lastSeq })
+		belongsToLane := isEarlierRelease || strings.HasPrefix(id, notificationPrefix(s.opts.Room, l.kind))
+		if len(due) == 0 || !belongsToLane {
 			continue
 		}
-		markPaged(due, due)
-		l.escalation = e
+
+		markPaged(due, due /* shown */)
+		l.escalation = recorded
 		byCommand := strings.Split(m.Header.Get(execHeader), ",")
-		for h := range strings.SplitSeq(m.Header.Get(alerts.PagedHeader), ",") {
+		for user := range strings.SplitSeq(m.Header.Get(alerts.PagedHeader), ",") {
 			via := s.channels.routeAt(1)
-			via.exec = via.exec || (s.channels.command.Command != "" && slices.Contains(byCommand, h))
-			l.recordPageTo(bus.Handle(h), id, via, due)
+			via.exec = via.exec || (s.channels.command.Command != "" && slices.Contains(byCommand, user))
+			l.recordPageTo(bus.Handle(user), id, via, due)
 		}
 	}
 }

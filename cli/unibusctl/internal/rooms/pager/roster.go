@@ -29,17 +29,17 @@ type stepRoom struct {
 // schedule lists who is paged at each escalation step, as of one point in time.
 type schedule struct {
 	steps   []step // none is empty, and the last one is everybody; nil if nobody can be paged
-	skipped []skip
+	skipped []skippedUser
 }
 
 // step is one escalation step.
 type step struct {
-	reason string // why these people are paged together
+	label  string // describes who these people are, such as "on call"
 	people []bus.Handle
 }
 
-// skip is a person who would be paged, but cannot be.
-type skip struct {
+// skippedUser is a person who would be paged, but cannot be.
+type skippedUser struct {
 	handle   bus.Handle
 	reason   string
 	isOnCall bool // the team relies on this person
@@ -55,6 +55,8 @@ const (
 // memberAt returns m as it will be at the given time, after any expiry of the membership or of the user has taken effect.
 func memberAt(m bus.MemberInfo, now time.Time) bus.MemberInfo {
 	m.Expired = m.Expired || (m.UserExpiresAt != nil && !now.Before(*m.UserExpiresAt))
+
+	// A temporary membership falls back to the role in m.Afterwards, or ends if there is none.
 	if m.ExpiresAt != nil && !now.Before(*m.ExpiresAt) {
 		m.Role = m.Afterwards
 		if m.Afterwards == "" {
@@ -72,6 +74,8 @@ func memberAt(m bus.MemberInfo, now time.Time) bus.MemberInfo {
 // earlier releases do not set m.ByRequest.
 func isByRequest(m bus.MemberInfo) bool { return m.ByRequest || m.Through != "" }
 
+// isOnShift reports whether m is on an on-call shift, which is a temporary membership that didn't come from an access
+// request.
 func isOnShift(m bus.MemberInfo) bool { return m.ExpiresAt != nil && !isByRequest(m) }
 
 // member returns the member of the alert room who has this key.
@@ -82,9 +86,9 @@ func (r roster) member(k bus.UserKey) (m bus.MemberInfo, ok bool) {
 	return m, false
 }
 
-// people returns the members that are present at the given time, excluding revoked users, webhooks, machines and the pager
-// itself.
-func (r roster) people(members []bus.MemberInfo, now time.Time) (out []bus.MemberInfo) {
+// activePeople returns the members that are in the room at the given time, excluding revoked users, webhooks, machine
+// users and the pager itself.
+func (r roster) activePeople(members []bus.MemberInfo, now time.Time) (out []bus.MemberInfo) {
 	for _, m := range members {
 		if !m.Kind().MayBePaged() {
 			continue
@@ -100,7 +104,7 @@ func (r roster) people(members []bus.MemberInfo, now time.Time) (out []bus.Membe
 // writers returns the people who have a role that may write in the alert room. It leaves out those who are limited to some
 // topics, because a page would show them the others.
 func (r roster) writers(now time.Time) []bus.MemberInfo {
-	return slices.DeleteFunc(r.people(r.Members, now), func(m bus.MemberInfo) bool { return !m.Role.MayPublish() || m.Topics != nil })
+	return slices.DeleteFunc(r.activePeople(r.Members, now), func(m bus.MemberInfo) bool { return !m.Role.MayPublish() || m.Topics != nil })
 }
 
 // pageable returns the users who can be paged: the active members who may write in the alert room, and so may see and
@@ -118,7 +122,8 @@ func (r roster) pageable(now time.Time) (out []bus.Handle) {
 // on-call shift, then everybody. Users who are in a room only through an access request are paged only if nobody else can be.
 func (r roster) scheduleAt(now time.Time) (s schedule) {
 	pageable := r.pageable(now)
-	selectPeople := func(members []bus.MemberInfo) (out []bus.Handle) {
+
+	pageableAmong := func(members []bus.MemberInfo) (out []bus.Handle) {
 		for _, m := range members {
 			if slices.Contains(pageable, m.Handle) {
 				out = append(out, m.Handle)
@@ -126,36 +131,43 @@ func (r roster) scheduleAt(now time.Time) (s schedule) {
 		}
 		return sortHandles(out)
 	}
-	noteSkipped := func(members []bus.MemberInfo, isOnCall func(reason string) bool) {
+
+	// recordSkipped lists the members who cannot be paged. isOnCall decides whether the team was relying on them.
+	recordSkipped := func(members []bus.MemberInfo, isOnCall func(reason string) bool) {
 		for _, m := range members {
 			if !slices.Contains(pageable, m.Handle) {
-				s.addSkip(skip{m.Handle, skipReason(m), isOnCall(skipReason(m))})
+				s.addSkip(skippedUser{m.Handle, skipReason(m), isOnCall(skipReason(m))})
 			}
 		}
 	}
 	always := func(string) bool { return true }
 
+	// Each --first room is one step: its on-call shift if anyone on it can be paged, and otherwise all its members.
 	for _, room := range r.First {
-		members := slices.DeleteFunc(r.people(room.Members, now), func(m bus.MemberInfo) bool { return isByRequest(m) && m.Afterwards == "" })
+		members := slices.DeleteFunc(r.activePeople(room.Members, now), func(m bus.MemberInfo) bool { return isByRequest(m) && m.Afterwards == "" })
 		shift := filter(members, isOnShift)
-		noteSkipped(shift, always)
-		if people := selectPeople(shift); people != nil {
+		recordSkipped(shift, always)
+		if people := pageableAmong(shift); people != nil {
 			s.addStep("on call in room "+string(room.Room), people)
 			continue
 		}
-		// The owner of such a room often only manages it, and is not in the alert room.
-		noteSkipped(members, func(reason string) bool { return reason != notWriter })
-		s.addStep("room "+string(room.Room), selectPeople(members))
+		// Not being a writer is no problem here, because a room's owner often only manages it, and isn't in the alert
+		// room.
+		recordSkipped(members, func(reason string) bool { return reason != notWriter })
+		s.addStep("room "+string(room.Room), pageableAmong(members))
 	}
 
+	// The next step is the alert room's own on-call shift.
 	team := slices.DeleteFunc(r.writers(now), func(m bus.MemberInfo) bool { return isByRequest(m) && !m.Afterwards.MayPublish() })
 	shift := filter(team, isOnShift)
-	noteSkipped(shift, always)
-	s.addStep("on call", selectPeople(shift))
-	// Without earlier steps everybody is on call. A suspension is deliberate, but an expiry comes unnoticed.
-	noteSkipped(team, func(reason string) bool { return s.steps == nil && reason == accessExpired })
+	recordSkipped(shift, always)
+	s.addStep("on call", pageableAmong(shift))
+	// Without earlier steps, everybody is on call. Only an expiry counts as a problem, because a suspension is
+	// deliberate.
+	recordSkipped(team, func(reason string) bool { return s.steps == nil && reason == accessExpired })
 
-	everybody := sortHandles(append(selectPeople(team), s.peopleUpTo(len(s.steps))...))
+	// The last step is everybody. It replaces the previous step if that has the same people.
+	everybody := sortHandles(append(pageableAmong(team), s.peopleUpTo(len(s.steps))...))
 	if everybody == nil {
 		everybody = pageable
 	}
@@ -163,7 +175,7 @@ func (r roster) scheduleAt(now time.Time) (s schedule) {
 		s.steps = s.steps[:n-1]
 	}
 	s.addStep("everybody", everybody)
-	slices.SortFunc(s.skipped, func(a, b skip) int { return strings.Compare(string(a.handle), string(b.handle)) })
+	slices.SortFunc(s.skipped, func(a, b skippedUser) int { return strings.Compare(string(a.handle), string(b.handle)) })
 	return s
 }
 
@@ -177,18 +189,19 @@ func skipReason(m bus.MemberInfo) string {
 	return notWriter
 }
 
-func (s *schedule) addStep(reason string, people []bus.Handle) {
+func (s *schedule) addStep(label string, people []bus.Handle) {
 	if len(people) > 0 {
-		s.steps = append(s.steps, step{reason, people})
+		s.steps = append(s.steps, step{label, people})
 	}
 }
 
-func (s *schedule) addSkip(k skip) {
-	if i := slices.IndexFunc(s.skipped, func(other skip) bool { return other.handle == k.handle }); i >= 0 {
-		s.skipped[i].isOnCall = s.skipped[i].isOnCall || k.isOnCall
+// addSkip adds user to s.skipped, or merges it with an existing entry for the same user.
+func (s *schedule) addSkip(user skippedUser) {
+	if i := slices.IndexFunc(s.skipped, func(other skippedUser) bool { return other.handle == user.handle }); i >= 0 {
+		s.skipped[i].isOnCall = s.skipped[i].isOnCall || user.isOnCall
 		return
 	}
-	s.skipped = append(s.skipped, k)
+	s.skipped = append(s.skipped, user)
 }
 
 // peopleAt returns the users to page at escalation step n, counting from 1. Beyond the last step it returns the last step's
@@ -209,13 +222,13 @@ func (s schedule) peopleUpTo(n int) (out []bus.Handle) {
 }
 
 // formatSkipped returns a line that names the people who are skipped, or "".
-func formatSkipped(skipped []skip) string {
+func formatSkipped(skipped []skippedUser) string {
 	if len(skipped) == 0 {
 		return ""
 	}
 	var names []string
-	for _, k := range skipped {
-		names = append(names, fmt.Sprintf("%s (%s)", k.handle, k.reason))
+	for _, user := range skipped {
+		names = append(names, fmt.Sprintf("%s (%s)", user.handle, user.reason))
 	}
 	return "Not paged: " + strings.Join(names, ", ")
 }

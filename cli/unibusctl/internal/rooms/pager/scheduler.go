@@ -24,8 +24,8 @@ const (
 
 // The kinds of notifications. A person has at most one of each kind for a room.
 const (
-	kindPage    = "page"    // alerts that ring
-	kindRequest = "request" // pending access requests, which ring for the owners of their rooms
+	kindPage    = "page"    // alerts that page urgently
+	kindRequest = "request" // pending access requests, which page the owners of their rooms
 	kindInfo    = "info"    // alerts below the threshold, and access that was granted without approval
 	kindNote    = "note"    // somebody is skipped, or soon will be
 	kindOutage  = "outage"  // the pager has lost the cluster
@@ -60,22 +60,22 @@ type scheduler struct {
 	channels *channels
 	now      func() time.Time
 
-	state    alerts.State
-	next     uint64          // all messages before this sequence number are applied
-	open     []*trackedAlert // as of the last call of sync
-	byKey    map[alertKey]*trackedAlert
-	lanes    map[string]*lane
-	ownPages map[string]bool // IDs of the pages whose records have not come back yet
+	state            alerts.State
+	next             uint64          // all messages before this sequence number are applied
+	open             []*trackedAlert // as of the last call of syncOpenAlerts
+	byKey            map[alertKey]*trackedAlert
+	lanes            map[string]*lane
+	pendingRecordIDs map[string]bool // IDs of the pages whose records have not come back yet
 
 	nextUpdateAt  time.Time // no silent update before this time
-	hasUpdates    bool      // a silent update waits for that time
+	hasUpdates    bool      // a silent update is waiting for nextUpdateAt
 	quotaWarnedAt time.Time
 }
 
 func newScheduler(c *term.Console, o Options, pager bus.UserKey, cl cluster, ch *channels) *scheduler {
 	s := &scheduler{
 		Console: c, opts: o, cluster: cl, channels: ch, now: ch.now, state: alerts.State{Pager: pager},
-		byKey: map[alertKey]*trackedAlert{}, lanes: map[string]*lane{}, ownPages: map[string]bool{},
+		byKey: map[alertKey]*trackedAlert{}, lanes: map[string]*lane{}, pendingRecordIDs: map[string]bool{},
 	}
 	for _, kind := range []string{kindPage, kindRequest, kindInfo} {
 		s.lanes[kind] = &lane{kind: kind, phones: map[bus.Handle]*phoneNotification{}}
@@ -85,34 +85,37 @@ func newScheduler(c *term.Console, o Options, pager bus.UserKey, cl cluster, ch 
 
 // apply updates the scheduler with the next message from the alert room. from is the message's sender.
 func (s *scheduler) apply(m client.Message, from bus.MemberInfo) {
-	s.noteEvents(s.state.Apply(m, from))
+	s.applyEvents(s.state.Apply(m, from))
 	s.next = m.Next
 	if r, ok := s.parseRecord(m); ok {
 		s.applyRecord(m, r)
 	}
 }
 
-func (s *scheduler) noteEvents(events []alerts.Event) {
-	for _, e := range events {
-		t := s.byKey[keyOf(e.Alert)]
-		if t == nil {
+// applyEvents updates the tracked alerts with changes from the alert state, and records how alerts have ended, for
+// display in notifications.
+func (s *scheduler) applyEvents(events []alerts.Event) {
+	for _, event := range events {
+		alert := s.byKey[keyOf(event.Alert)]
+		if alert == nil {
 			continue
 		}
-		t.Alert = e.Alert
+
+		alert.Alert = event.Alert
 		switch {
-		case e.Kind == alerts.Acked:
-			s.nextUpdateAt = time.Time{} // the others may go back to sleep
-		case e.Kind == alerts.Closed && t.AckedBy == "":
-			t.outcome = "Closed"
-		case e.Kind == alerts.Resolved && e.By != "":
-			t.outcome = "Resolved by " + e.By
-		case e.Kind == alerts.Resolved:
-			t.outcome = "Resolved"
+		case event.Kind == alerts.Acked:
+			s.nextUpdateAt = time.Time{} // send the update immediately, so that the others who were paged can stop responding
+		case event.Kind == alerts.Closed && alert.AckedBy == "":
+			alert.outcome = "Closed"
+		case event.Kind == alerts.Resolved && event.By != "":
+			alert.outcome = "Resolved by " + event.By
+		case event.Kind == alerts.Resolved:
+			alert.outcome = "Resolved"
 		}
 	}
 }
 
-// remove drops the alerts reported by the deleted message seq. The next call to run removes their text from users'
+// remove drops the alerts reported by the deleted message seq. The next call to runOnce removes their text from users'
 // notifications.
 func (s *scheduler) remove(seq uint64) {
 	s.state.Remove(seq)
@@ -125,11 +128,14 @@ func (s *scheduler) remove(seq uint64) {
 	}
 }
 
-// sync updates s.open and s.byKey to match the open alerts in s.state, and marks the other tracked alerts as ended.
-func (s *scheduler) sync() {
+// syncOpenAlerts updates s.open and s.byKey to match the open alerts in s.state, and marks the other tracked alerts as
+// ended.
+func (s *scheduler) syncOpenAlerts() {
+	// Mark all alerts as ended, and then clear the mark on those that are still open.
 	for _, t := range s.open {
 		t.hasEnded = true
 	}
+
 	s.open = nil
 	for _, a := range s.state.Open() {
 		t := s.byKey[keyOf(a)]
@@ -143,9 +149,11 @@ func (s *scheduler) sync() {
 		t.outcome = ""
 		s.open = append(s.open, t)
 	}
+
 	maps.DeleteFunc(s.byKey, func(_ alertKey, t *trackedAlert) bool { return t.hasEnded })
 }
 
+// kindOf returns the kind of notification that reports t. Only access requests have a Room.
 func (s *scheduler) kindOf(t *trackedAlert) string {
 	switch {
 	case !t.Rings(s.opts.MinSeverity):
@@ -156,105 +164,122 @@ func (s *scheduler) kindOf(t *trackedAlert) string {
 	return kindPage
 }
 
-// due returns the firing alerts that belong to lane l, that is, those that are neither acknowledged nor snoozed.
-func (s *scheduler) due(l *lane, now time.Time) []*trackedAlert {
+// dueAlerts returns the firing alerts that belong to lane l, that is, those that are neither acknowledged nor snoozed.
+func (s *scheduler) dueAlerts(l *lane, now time.Time) []*trackedAlert {
 	return filter(s.open, func(t *trackedAlert) bool { return t.isFiring(now) && s.kindOf(t) == l.kind })
 }
 
-func demandOf(due []*trackedAlert) (d dueSummary) {
+// summarizeDue describes the unacknowledged alerts in due, for deciding when to send the next page.
+func summarizeDue(due []*trackedAlert) (summary dueSummary) {
 	var worstPaged, worstNew alerts.Severity
 	isAnyShown := false
 	for _, t := range due {
 		if t.isPaged() {
-			d.hasPaged = true
+			summary.hasPaged = true
 			worstPaged = max(worstPaged, t.Level())
 			isAnyShown = isAnyShown || t.shownInLastPage
 		} else {
-			d.hasNew = true
+			summary.hasNew = true
 			worstNew = max(worstNew, t.Level())
 		}
 	}
-	d.isUrgent = d.hasNew && worstNew > worstPaged
-	if !isAnyShown { // every alert that the last page showed is acknowledged, so the rest is new to everybody
-		d.hasNew = true
-		d.isUrgent = true
+
+	summary.isUrgent = summary.hasNew && worstNew > worstPaged
+
+	// If every alert that the last page showed has been dealt with, nobody has seen the remaining ones, so treat them
+	// as new.
+	if !isAnyShown {
+		summary.hasNew = true
+		summary.isUrgent = true
 	}
-	return d
+	return summary
 }
 
-func (s *scheduler) policy(l *lane, plan schedule) timingPolicy {
-	p := timingPolicy{steps: max(1, len(plan.steps)), wait: s.opts.Wait, isQuotaLow: s.channels.hasUsedQuota(savingShare)}
+// policyFor returns the timing of pages for lane l. Access requests don't escalate, so they have a single step.
+func (s *scheduler) policyFor(l *lane, plan schedule) timingPolicy {
+	p := timingPolicy{steps: max(1, len(plan.steps)), wait: s.opts.Wait, isQuotaLow: s.channels.hasUsedQuota(lowQuotaShare)}
 	if l.kind == kindRequest {
 		p.steps = 1
 	}
 	return p
 }
 
-// run sends one round of the pages and updates that are due, and returns how long to wait before calling it again.
-func (s *scheduler) run(ctx context.Context) time.Duration {
+// runOnce sends one round of the pages and updates that are due, and returns how long to wait before calling it again.
+func (s *scheduler) runOnce(ctx context.Context) time.Duration {
 	now := s.now()
-	s.noteEvents(s.state.Expire(now))
-	s.sync()
+	s.applyEvents(s.state.Expire(now))
+	s.syncOpenAlerts()
+
 	wait := idleInterval
 	if at := s.state.NextChange(); !at.IsZero() {
 		wait = min(wait, at.Sub(now))
 	}
+
+	// Alerts and access requests escalate separately, each in its own lane.
 	for _, l := range []*lane{s.lanes[kindPage], s.lanes[kindRequest]} {
-		due := s.due(l, now)
+		due := s.dueAlerts(l, now)
 		if len(due) == 0 {
 			l.unreached = nil
 			l.retryInterval = 0
 			continue
 		}
-		at, _ := l.next(demandOf(due), s.policy(l, s.cluster.cachedRoster().scheduleAt(now)), now)
-		isRetry := len(l.unreached) > 0 && l.retryAt.Before(at) && now.Before(at)
+
+		// The next page is due at the next escalation step, or earlier to retry users whom the last page didn't reach.
+		pageAt, _ := l.next(summarizeDue(due), s.policyFor(l, s.cluster.cachedRoster().scheduleAt(now)), now)
+		isRetry := len(l.unreached) > 0 && l.retryAt.Before(pageAt) && now.Before(pageAt)
 		if isRetry {
-			at = l.retryAt
+			pageAt = l.retryAt
 		}
-		if !now.Before(at) {
-			s.page(ctx, l, isRetry)
-			return 0
+
+		if !now.Before(pageAt) {
+			s.sendPage(ctx, l, isRetry)
+			return 0 // look at the state again right away
 		}
-		wait = min(wait, at.Sub(now))
+		wait = min(wait, pageAt.Sub(now))
 	}
-	s.addInfo(ctx, now)
-	return max(0, min(wait, s.update(ctx, now)))
+
+	// No page is due, so there is time for silent notifications.
+	s.queueInfoNotifications(ctx, now)
+	return max(0, min(wait, s.sendUpdates(ctx, now)))
 }
 
-// page sends a page for l's due alerts to the users of the next escalation step. If isRetry is set, it pages only the users
-// whom the previous page failed to reach.
-func (s *scheduler) page(ctx context.Context, l *lane, isRetry bool) {
+// sendPage sends a page for l's due alerts to the users of the next escalation step. If isRetry is set, it pages only
+// the users whom the previous page failed to reach.
+func (s *scheduler) sendPage(ctx context.Context, l *lane, isRetry bool) {
 	if !s.cluster.isStillActive(ctx) {
 		return
 	}
+
 	members := s.cluster.currentRoster(ctx)
 	due := s.dropDeleted(ctx, l)
-	if isRetry { // newer alerts are for all people of the step
+	if isRetry { // newer alerts must go to everyone in the step, so leave them out of a retry
 		due = filter(due, (*trackedAlert).isPaged)
 	}
 	if len(due) == 0 {
 		return
 	}
+
+	// Choose the recipients: those missed last time and, unless this is a retry, those of the next step.
 	now := s.now()
-	d := demandOf(due)
+	summary := summarizeDue(due)
 	plan := members.scheduleAt(now)
-	rules := s.policy(l, plan)
-	who := slices.Clone(l.unreached)
+	policy := s.policyFor(l, plan)
+	recipients := slices.Clone(l.unreached)
 	if !isRetry {
-		_, l.escalation = l.next(d, rules, now)
-		who = append(who, s.recipients(ctx, l, due, members, d.hasNew)...)
+		_, l.escalation = l.next(summary, policy, now)
+		recipients = append(recipients, s.recipients(ctx, l, due, members, summary.hasNew)...)
 	}
 	pageable := members.pageable(now)
-	who = filter(sortHandles(who), func(h bus.Handle) bool { return slices.Contains(pageable, h) })
+	recipients = filter(sortHandles(recipients), func(h bus.Handle) bool { return slices.Contains(pageable, h) })
 
-	p := outgoingPage{
+	page := outgoingPage{
 		id: newNotificationID(s.opts.Room, l.kind, now), due: due, content: composePage(s.opts.Room, due, plan.skipped),
 		skipped: plan.skipped,
 	}
-	markPaged(due, slices.Concat(p.shown...))
-	deliveries := make([]delivery, len(who))
-	for i, h := range who {
-		deliveries[i] = delivery{Notification: s.notification(h, p.id, p.content, now), via: s.channels.routeAt(l.step), unackedCount: len(due)}
+	markPaged(due, slices.Concat(page.shown...))
+	deliveries := make([]delivery, len(recipients))
+	for i, user := range recipients {
+		deliveries[i] = delivery{Notification: s.buildNotification(user, page.id, page.content, now), via: s.channels.routeAt(l.step), unackedCount: len(due)}
 		deliveries[i].Urgent = true
 	}
 	accepted := s.channels.sendAll(ctx, deliveries)
@@ -262,17 +287,20 @@ func (s *scheduler) page(ctx context.Context, l *lane, isRetry bool) {
 		return
 	}
 
-	result := l.recordDeliveries(p, who, accepted)
-	hasReached := len(result.reached) > 0
-	s.scheduleRetry(l, rules, hasReached || isRetry) // a retry is for the rest of a step that has reached somebody
-	if hasReached {
-		s.record(ctx, l, p, result)
+	result := l.recordDeliveries(page, recipients, accepted)
+	reachedSomeone := len(result.reached) > 0
+
+	// A retry that reaches nobody doesn't speed up the escalation, because its step has already reached someone.
+	s.scheduleRetry(l, policy, reachedSomeone || isRetry)
+	if reachedSomeone {
+		s.publishRecord(ctx, l, page, result)
 	}
-	s.channels.deleteAll(ctx, result.replaced) // afterwards, so that a phone is never without a notification
+	s.channels.deleteAll(ctx, result.replaced) // last, so that a phone is never without a notification
 }
 
 func compareSeq(a, b *trackedAlert) int { return cmp.Compare(a.Seq, b.Seq) }
 
+// markPaged records that a page was sent for the due alerts, and that its text showed those in shown.
 func markPaged(due, shown []*trackedAlert) {
 	for _, t := range due {
 		t.pagedDueAt = t.DueAt()
@@ -283,40 +311,43 @@ func markPaged(due, shown []*trackedAlert) {
 	}
 }
 
-// dropDeleted returns l's due alerts, without those whose message has been deleted. Before a repeated page it asks the cluster
-// about the messages that the page would show, because the subscription misses deletions while disconnected.
+// dropDeleted returns l's due alerts, without those whose message has been deleted. Before a repeated page, it asks the
+// cluster about the messages that the page would show, because the subscription misses deletions while disconnected.
 func (s *scheduler) dropDeleted(ctx context.Context, l *lane) []*trackedAlert {
-	due := s.due(l, s.now())
-	if len(due) == 0 || demandOf(due).hasNew {
+	due := s.dueAlerts(l, s.now())
+	if len(due) == 0 || summarizeDue(due).hasNew {
 		return due
 	}
+
 	var seqs []uint64
-	for _, g := range composePage(s.opts.Room, due, nil).shown {
-		seqs = append(seqs, g[0].Seq)
+	for _, group := range composePage(s.opts.Room, due, nil).shown {
+		seqs = append(seqs, group[0].Seq)
 	}
+
 	slices.Sort(seqs)
 	for _, seq := range s.cluster.deleted(ctx, slices.Compact(seqs)) {
 		s.remove(seq)
 	}
-	s.sync()
-	return s.due(l, s.now())
+	s.syncOpenAlerts()
+	return s.dueAlerts(l, s.now())
 }
 
 // recipients returns the users to page at l's current escalation step. For a new alert it includes the users of earlier steps,
 // who would otherwise be the last to learn of it. For access requests it returns the owners of the requested rooms, who alone
 // can approve them.
-func (s *scheduler) recipients(ctx context.Context, l *lane, due []*trackedAlert, members roster, hasNew bool) (who []bus.Handle) {
+func (s *scheduler) recipients(ctx context.Context, l *lane, due []*trackedAlert, members roster, hasNew bool) (users []bus.Handle) {
 	plan := members.scheduleAt(s.now())
+
 	switch {
 	case l.kind == kindRequest:
 		for _, t := range due {
 			owners := s.pageableOwners(ctx, t.Room, members)
 			if len(owners) == 0 {
-				owners = plan.peopleAt(1)
+				owners = plan.peopleAt(1) // no owner can be paged, so fall back to the first step
 			}
-			who = append(who, owners...)
+			users = append(users, owners...)
 		}
-		return who
+		return users
 	case hasNew:
 		return plan.peopleUpTo(l.step)
 	}
@@ -328,7 +359,9 @@ func (s *scheduler) pageableOwners(ctx context.Context, room bus.RoomID, members
 	return filter(s.cluster.owners(ctx, room), func(h bus.Handle) bool { return slices.Contains(pageable, h) })
 }
 
-func (s *scheduler) notification(to bus.Handle, id string, c content, now time.Time) ntfy.Notification {
+// buildNotification returns the notification that shows c to one user, with a signed acknowledge button if it has
+// alerts to acknowledge.
+func (s *scheduler) buildNotification(to bus.Handle, id string, c content, now time.Time) ntfy.Notification {
 	n := ntfy.Notification{To: to, ID: id, Title: c.title, Text: c.text, Link: c.link}
 	if s.channels.ntfy != nil && len(c.shown) > 0 {
 		payload, sent := s.buttonPayload(c.shown, now)
@@ -340,16 +373,18 @@ func (s *scheduler) notification(to bus.Handle, id string, c content, now time.T
 
 // scheduleRetry schedules another attempt, with backoff, if a page did not reach all its recipients. If the page reached
 // nobody, the retry also moves on to the next escalation step.
-func (s *scheduler) scheduleRetry(l *lane, rules timingPolicy, hasReached bool) {
-	if hasReached && len(l.unreached) == 0 {
+func (s *scheduler) scheduleRetry(l *lane, policy timingPolicy, reachedSomeone bool) {
+	if reachedSomeone && len(l.unreached) == 0 {
 		l.retryInterval = 0
 		return
 	}
+
 	l.retryInterval = min(max(2*l.retryInterval, minRetryInterval), maxRetryInterval)
 	l.retryAt = s.now().Add(l.retryInterval)
-	if !hasReached {
-		l.escalation = l.afterFailedPage(rules, l.retryAt)
+	if !reachedSomeone {
+		l.escalation = l.afterFailedPage(policy, l.retryAt)
 	}
+
 	if len(l.unreached) == 0 {
 		s.WarnAlways("an alert is unacknowledged, and nobody can be paged")
 		return

@@ -176,7 +176,7 @@ func (s *simulation) pass(d time.Duration) {
 				s.apply(m, from)
 			}
 		}
-		wait := s.run(s.t.Context())
+		wait := s.runOnce(s.t.Context())
 		if spins++; wait > 0 {
 			spins = 0
 		} else if spins > 20 {

@@ -37,32 +37,35 @@ type status struct {
 	report   func(error) // nil while this process stands by
 }
 
-// set records the result of a check.
+// set records the result of check c, where a nil problem means that it passed. It logs changes and, in the active
+// pager, reports the combined status.
 func (s *status) set(c check, problem error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	was := s.problems[c]
+
+	previous := s.problems[c]
 	s.problems[c] = problem
 	switch {
-	case problem == nil && was != nil:
-		s.Infof("this problem is now solved: %v", was)
-	case problem != nil && s.isWorthLogging(c, was, problem):
+	case problem == nil && previous != nil:
+		s.Infof("this problem is now solved: %v", previous)
+	case problem != nil && s.isWorthLogging(c, previous, problem):
 		s.loggedAt[c] = time.Now()
 		s.WarnAlways("%v", problem)
 	}
+
 	if s.report != nil {
-		s.report(s.join())
+		s.report(s.combinedProblemsLocked())
 	}
 }
 
-// isWorthLogging reports whether problem differs enough from the previous problem, was, to be logged. The text of a network
-// error can differ at each attempt, so a change is logged once a minute at most. A change in the recipients is always logged,
+// isWorthLogging reports whether problem differs enough from the previous one to be logged. The text of a network error
+// can differ at each attempt, so a change is logged once a minute at most. A change in the recipients is always logged,
 // because only people cause it. The caller must hold mu.
-func (s *status) isWorthLogging(c check, was, problem error) bool {
-	if was == nil {
+func (s *status) isWorthLogging(c check, previous, problem error) bool {
+	if previous == nil {
 		return true
 	}
-	if was.Error() == problem.Error() {
+	if previous.Error() == problem.Error() {
 		return false
 	}
 	return c == checkRecipients || time.Since(s.loggedAt[c]) > time.Minute
@@ -81,7 +84,7 @@ func (s *status) setActive(report func(error)) {
 	defer s.mu.Unlock()
 	s.report = report
 	if report != nil {
-		report(s.join())
+		report(s.combinedProblemsLocked())
 	}
 }
 
@@ -95,10 +98,11 @@ func (s *status) isActive() bool {
 func (s *status) isWorking() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.report != nil && s.join() == nil
+	return s.report != nil && s.combinedProblemsLocked() == nil
 }
 
-func (s *status) join() error {
+// combinedProblemsLocked returns all current problems as one error, or nil if there are none.
+func (s *status) combinedProblemsLocked() error {
 	var texts []string
 	for _, problem := range s.problems {
 		if problem != nil {

@@ -15,41 +15,44 @@ const (
 	// updateRetryInterval is the pause after a silent notification has failed.
 	updateRetryInterval = time.Minute
 
-	// infoShare and savingShare are fractions of the daily ntfy quota that reserve the rest for pages. Once infoShare is used,
-	// alerts below the paging threshold are not sent to ntfy. Once savingShare is used, no silent notifications are sent, and
+	// infoShare and lowQuotaShare are fractions of the daily ntfy quota that reserve the rest for pages. Once infoShare is used,
+	// alerts below the paging threshold are not sent to ntfy. Once lowQuotaShare is used, no silent notifications are sent, and
 	// pages repeat at the longest interval.
-	infoShare, savingShare = 0.25, 0.5
+	infoShare, lowQuotaShare = 0.25, 0.5
 )
 
-// addInfo queues silent notifications about new alerts below the paging threshold, for the users of the first escalation step.
-// Notices of automatically granted access go to the owners of the affected room instead.
-func (s *scheduler) addInfo(ctx context.Context, now time.Time) {
+// queueInfoNotifications queues silent notifications about new alerts below the paging threshold, for the users of the
+// first escalation step. Notices of automatically granted access go to the owners of the affected room instead.
+// sendUpdates later sends them.
+func (s *scheduler) queueInfoNotifications(ctx context.Context, now time.Time) {
 	l := s.lanes[kindInfo]
 	members := s.cluster.cachedRoster()
-	fresh := filter(s.open, func(t *trackedAlert) bool {
-		isNews := t.AutoGranted || t.isFiring(now)
-		return isNews && t.pagedDueAt.IsZero() && s.kindOf(t) == kindInfo
+	unannounced := filter(s.open, func(t *trackedAlert) bool {
+		isReportable := t.AutoGranted || t.isFiring(now)
+		return isReportable && t.pagedDueAt.IsZero() && s.kindOf(t) == kindInfo
 	})
-	if len(fresh) == 0 {
+	if len(unannounced) == 0 {
 		return
 	}
+
 	onCall := members.scheduleAt(now).peopleAt(1)
 	byPerson := map[bus.Handle][]*trackedAlert{}
-	for _, t := range fresh {
-		who := onCall
-		t.pagedDueAt = now
+	for _, t := range unannounced {
+		recipients := onCall
+		t.pagedDueAt = now // marks the alert as announced
 		if t.AutoGranted {
-			who = s.pageableOwners(ctx, t.Room, members)
+			recipients = s.pageableOwners(ctx, t.Room, members)
 		}
-		for _, h := range who {
-			byPerson[h] = append(byPerson[h], t)
+		for _, user := range recipients {
+			byPerson[user] = append(byPerson[user], t)
 		}
 	}
-	for h, all := range byPerson {
-		p := l.phoneOf(h)
-		p.add(all)
-		p.id = notificationPrefix(s.opts.Room, kindInfo)
-		p.via = s.channels.routeAt(1)
+
+	for user, userAlerts := range byPerson {
+		phone := l.phoneOf(user)
+		phone.add(userAlerts)
+		phone.id = notificationPrefix(s.opts.Room, kindInfo)
+		phone.via = s.channels.routeAt(1)
 	}
 }
 
@@ -59,43 +62,50 @@ type pendingUpdate struct {
 	lane  *lane
 	phone *phoneNotification
 	content
-	hasDeleted bool // the outdated one shows a deleted message
+	hasDeleted bool // the outdated notification shows a deleted message
 }
 
-// outdated returns the notifications whose content is out of date and that need a silent update. It skips a page while any of
-// its alerts is unacknowledged, because an offline phone receives only the last version of a notification and would never
-// ring.
-func (s *scheduler) outdated(now time.Time) (all []pendingUpdate) {
+// findOutdated returns a silent update for each notification whose content is out of date. For the other notifications,
+// it forgets the alerts that need no further update.
+func (s *scheduler) findOutdated(now time.Time) (updates []pendingUpdate) {
 	for _, l := range s.lanes {
-		for h, p := range l.phones {
-			kept := p.undeletedAlerts()
+		for user, phone := range l.phones {
+			kept := phone.undeletedAlerts()
 			due := filter(kept, func(t *trackedAlert) bool { return l.kind != kindInfo && t.isFiring(now) })
-			u := pendingUpdate{to: h, lane: l, phone: p, hasDeleted: len(kept) < len(p.alerts)}
+			update := pendingUpdate{to: user, lane: l, phone: phone, hasDeleted: len(kept) < len(phone.alerts)}
+
 			switch {
-			case len(p.alerts) == 0, len(due) > 0 && !u.hasDeleted:
+			case len(phone.alerts) == 0, len(due) > 0 && !update.hasDeleted:
+				// Leave a page alone while any of its alerts is unacknowledged, unless it shows deleted text. An
+				// offline phone receives only the last version of a notification, so a silent update would keep it from
+				// ringing.
 				continue
 			case len(due) > 0:
-				u.content = composePage(s.opts.Room, due, nil)
+				update.content = composePage(s.opts.Room, due, nil)
 			default:
-				u.content = composeUpdate(s.opts.Room, kept)
+				update.content = composeUpdate(s.opts.Room, kept)
 			}
-			if u.text != p.text {
-				all = append(all, u)
+
+			if update.text != phone.text {
+				updates = append(updates, update)
 				continue
 			}
-			p.alerts = kept
+
+			// The notification is current.
+			phone.alerts = kept
 			if !slices.ContainsFunc(kept, (*trackedAlert).isOpen) {
-				p.alerts = nil // the person knows how all of them have ended
+				phone.alerts = nil // the user has been told how all of them ended
 			}
 		}
 	}
-	return all
+	return updates
 }
 
-// update silently replaces outdated notifications, and returns the time until it must run again.
-func (s *scheduler) update(ctx context.Context, now time.Time) time.Duration {
-	all := s.outdated(now)
-	s.hasUpdates = len(all) > 0
+// sendUpdates silently replaces outdated notifications, and returns the time until it must run again. It paces the
+// updates, to leave ntfy's rate limit for pages.
+func (s *scheduler) sendUpdates(ctx context.Context, now time.Time) time.Duration {
+	updates := s.findOutdated(now)
+	s.hasUpdates = len(updates) > 0
 	if !s.hasUpdates {
 		return idleInterval
 	}
@@ -105,20 +115,24 @@ func (s *scheduler) update(ctx context.Context, now time.Time) time.Duration {
 	if !s.cluster.isStillActive(ctx) {
 		return 0
 	}
+
+	// Users who have lost access must learn nothing more, so forget their notifications.
 	pageable := s.cluster.currentRoster(ctx).pageable(now)
-	all = slices.DeleteFunc(all, func(u pendingUpdate) bool {
+	updates = slices.DeleteFunc(updates, func(u pendingUpdate) bool {
 		if slices.Contains(pageable, u.to) {
 			return false
 		}
-		delete(u.lane.phones, u.to) // who has lost access learns nothing more
+		delete(u.lane.phones, u.to)
 		return true
 	})
-	deliveries := make([]delivery, len(all))
-	open := len(s.due(s.lanes[kindPage], now)) + len(s.due(s.lanes[kindRequest], now))
+
+	// Each update that is sent delays the next round by updateInterval.
+	deliveries := make([]delivery, len(updates))
+	unackedCount := len(s.dueAlerts(s.lanes[kindPage], now)) + len(s.dueAlerts(s.lanes[kindRequest], now))
 	s.nextUpdateAt = now
-	for i, u := range all {
-		d := delivery{Notification: s.notification(u.to, u.phone.id, u.content, now), via: u.phone.via, unackedCount: open}
-		if d.via.ntfy && !u.hasDeleted { // a deleted text must leave the phone, even beyond the quota
+	for i, u := range updates {
+		d := delivery{Notification: s.buildNotification(u.to, u.phone.id, u.content, now), via: u.phone.via, unackedCount: unackedCount}
+		if d.via.ntfy && !u.hasDeleted { // deleted text must leave the phone, even beyond the quota
 			d.via.ntfy = s.isWithinQuota(u.lane.kind, now)
 		}
 		if !d.via.isEmpty() {
@@ -126,27 +140,30 @@ func (s *scheduler) update(ctx context.Context, now time.Time) time.Duration {
 		}
 		deliveries[i] = d
 	}
+
 	for i, accepted := range s.channels.sendAll(ctx, deliveries) {
 		if accepted.isEmpty() && !deliveries[i].via.isEmpty() {
-			s.nextUpdateAt = now.Add(updateRetryInterval)
+			s.nextUpdateAt = now.Add(updateRetryInterval) // sending failed, so try again later
 			continue
 		}
-		p := all[i].phone
-		p.text = all[i].text
-		p.alerts = p.undeletedAlerts()
+		phone := updates[i].phone
+		phone.text = updates[i].text
+		phone.alerts = phone.undeletedAlerts()
 	}
 	return 0
 }
 
-// isWithinQuota reports whether enough of the daily ntfy quota is left to send a silent notification of this kind.
+// isWithinQuota reports whether enough of the daily ntfy quota is left to send a silent notification of this kind. If
+// not, it warns, at most once an hour.
 func (s *scheduler) isWithinQuota(kind string, now time.Time) bool {
-	share := savingShare
+	share := lowQuotaShare
 	if kind == kindInfo {
 		share = infoShare
 	}
 	if !s.channels.hasUsedQuota(share) {
 		return true
 	}
+
 	if now.Sub(s.quotaWarnedAt) >= time.Hour {
 		s.quotaWarnedAt = now
 		s.WarnAlways("silent notifications are being skipped, so that enough of the daily ntfy quota (%d messages) is left for urgent "+

@@ -41,37 +41,47 @@ type worker struct {
 	retryPressesAt    time.Time // zero: no press waits
 }
 
-// work reads the alert room from the cursor (next, at) and pages for its alerts until ctx is done.
+// work runs while this process is the active pager. It reads the alert room from the cursor (next, at) and pages for
+// its alerts until ctx is canceled.
 func (p *pager) work(ctx context.Context, room *client.Room, next uint64, at time.Time) error {
 	p.clockOffset.Store(int64(p.opts.Forwarder.Lease.ServerTime().Sub(p.Now().Round(0))))
 	if _, err := p.refreshRoster(ctx); err != nil { // without the members, acknowledgements would be ignored
 		return err
 	}
-	if room.IsState() { // only a warning: refusing would silence a pager that partly works there
+
+	if room.IsState() { // only warn, because a pager that partly works is better than none
 		p.WarnAlways("room %s is a state room, which keeps only the latest message per topic, "+
 			"so alerts and acknowledgements can be overwritten. Use a durable room instead", room.ID())
 	}
+
 	w := &worker{
 		pager: p, room: room, ownersByRoom: map[bus.RoomID][]bus.Handle{}, lookedUpAt: map[bus.UserKey]time.Time{},
 		publishedRequests: map[string]bool{}, handledPresses: map[verifiedPress]bool{},
 	}
 	w.scheduler = newScheduler(p.Console, p.opts, p.api.Key(), w, p.channels)
+
+	// Clear the problems left from an earlier turn as the active pager, and start reporting the status in the lease
+	// record.
 	for _, c := range []check{checkSubscription, checkAcknowledging} {
 		p.status.set(c, nil)
 	}
 	p.status.setActive(p.opts.Forwarder.Lease.SetStalled)
 	defer p.status.setActive(nil)
 	p.hasHeldLease.Store(true)
+
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	return w.run(ctx, next, at)
 }
 
+// run is the active pager's main loop. It replays the alert room from the cursor (next, at), and then handles messages,
+// deletions, access requests and button presses, and sends the pages that are due, until ctx is canceled.
 func (w *worker) run(ctx context.Context, next uint64, at time.Time) error {
-	end, _, err := w.room.Cursor(ctx, client.FromNow())
+	backlogEnd, _, err := w.room.Cursor(ctx, client.FromNow())
 	if err != nil {
 		return err
 	}
+
 	incoming := make(chan client.Message, queueLength)
 	deletions := make(chan uint64, queueLength)
 	requests := make(chan []bus.AccessRequestInfo)
@@ -81,7 +91,7 @@ func (w *worker) run(ctx context.Context, next uint64, at time.Time) error {
 		OnHidden: func(seq uint64) {
 			select {
 			case deletions <- seq:
-			default: // dropDeleted finds it before the next repeat
+			default: // the queue is full, but dropDeleted will find the deletion before the next repeated page
 			}
 		},
 	}, func(m client.Message) {
@@ -96,25 +106,26 @@ func (w *worker) run(ctx context.Context, next uint64, at time.Time) error {
 	defer sub.Unsubscribe()
 	go w.pollRequests(ctx, requests)
 
-	// A worker catches up before it acts: a later message may acknowledge, or announce a request already.
-	for next < end {
+	// Read the backlog before acting, because a later message may acknowledge an alert or already announce a request.
+	for next < backlogEnd {
 		select {
 		case m := <-incoming:
 			next, at = w.apply(ctx, m)
 		case <-time.After(catchUpTimeout): // the last messages may be deleted, or not meant for subscribers
-			end = 0
+			backlogEnd = 0
 		case <-ctx.Done():
 			return ctx.Err()
 		}
 	}
+
 	for wait := time.Duration(0); ; {
 		select {
 		case m := <-incoming:
 			next, at = w.apply(ctx, m)
 		case seq := <-deletions:
 			w.scheduler.remove(seq)
-		case all := <-requests:
-			w.publishRequests(ctx, all)
+		case current := <-requests:
+			w.publishRequests(ctx, current)
 		case <-w.pressQueued:
 			w.retryPressesAt = time.Time{}
 		case text := <-w.notes:
@@ -122,19 +133,25 @@ func (w *worker) run(ctx context.Context, next uint64, at time.Time) error {
 		case <-time.After(wait):
 		case <-ctx.Done():
 		}
-		for range len(incoming) { // not until it is empty, which a flood would prevent
+
+		// Apply the messages that are waiting now. Don't loop until the channel is empty, which a flood would prevent.
+		for range len(incoming) {
 			next, at = w.apply(ctx, <-incoming)
 		}
 		if ctx.Err() != nil {
 			return ctx.Err()
 		}
+
 		w.handlePresses(ctx)
-		wait = w.scheduler.run(ctx)
+		wait = w.scheduler.runOnce(ctx)
 		if !w.retryPressesAt.IsZero() {
 			wait = min(wait, time.Until(w.retryPressesAt))
 		}
+
+		// Save the cursor. But if all alerts have ended and the phones don't show that yet, keep the old one, so that a
+		// standby would replay those messages.
 		arePhonesCurrent := wait > 0 && !w.scheduler.hasUpdates
-		if len(w.scheduler.open) > 0 || arePhonesCurrent { // otherwise keep the cursor, so that a standby replays what the phones do not show yet
+		if len(w.scheduler.open) > 0 || arePhonesCurrent {
 			w.opts.Forwarder.Lease.Advance(w.scheduler.state.Cursor(next, at))
 		}
 	}
@@ -142,12 +159,14 @@ func (w *worker) run(ctx context.Context, next uint64, at time.Time) error {
 
 // apply passes a message to the scheduler, and returns the cursor after it.
 func (w *worker) apply(ctx context.Context, m client.Message) (next uint64, at time.Time) {
-	from, isKnown := w.cachedRoster().member(m.Sender)
+	sender, isKnown := w.cachedRoster().member(m.Sender)
+
+	// An unknown sender may have just joined, so reload the members, at most once per lookupInterval.
 	if !isKnown && time.Since(w.lookedUpAt[m.Sender]) >= lookupInterval {
 		w.lookedUpAt[m.Sender] = time.Now()
-		from, _ = w.currentRoster(ctx).member(m.Sender)
+		sender, _ = w.currentRoster(ctx).member(m.Sender)
 	}
-	w.scheduler.apply(m, from)
+	w.scheduler.apply(m, sender)
 	return m.Next, m.Time
 }
 
@@ -156,64 +175,74 @@ func (w *worker) handlePresses(ctx context.Context) {
 	if time.Now().Before(w.retryPressesAt) {
 		return
 	}
+
 	w.mu.Lock()
-	all := slices.Clone(w.presses)
+	presses := slices.Clone(w.presses)
 	w.mu.Unlock()
+
+	// Forget the presses whose buttons expired long ago.
 	maps.DeleteFunc(w.handledPresses, func(p verifiedPress, _ bool) bool { return w.now().Sub(p.sentAt()) > 2*buttonLifetime })
-	for _, p := range all {
-		if w.handledPresses[p] {
+
+	for _, press := range presses {
+		if w.handledPresses[press] {
 			continue
 		}
-		if err := w.acknowledge(ctx, p); err != nil {
+		if err := w.acknowledge(ctx, press); err != nil {
 			w.retryPressesAt = time.Now().Add(minRetryInterval)
 			if ctx.Err() == nil {
-				w.status.set(checkAcknowledging, fmt.Errorf("the acknowledgement of %s is not stored yet: %w", p.By, err))
+				w.status.set(checkAcknowledging, fmt.Errorf("the acknowledgement of %s is not stored yet: %w", press.By, err))
 			}
 			return
 		}
-		w.handledPresses[p] = true
+		w.handledPresses[press] = true
 	}
+
 	w.retryPressesAt = time.Time{}
 	w.status.set(checkAcknowledging, nil)
 }
 
 // acknowledge publishes the acknowledgement for a button press, provided that the user who pressed it may still write in the
 // room.
-func (w *worker) acknowledge(ctx context.Context, p verifiedPress) error {
-	pressed := w.scheduler.selectPressed(p, w.now())
-	if len(pressed) == 0 {
+func (w *worker) acknowledge(ctx context.Context, press verifiedPress) error {
+	targets := w.scheduler.selectPressed(press, w.now())
+	if len(targets) == 0 {
 		return nil
 	}
+
 	members, err := w.refreshRoster(ctx)
 	if err != nil {
 		return err
 	}
-	if !slices.Contains(members.pageable(w.now()), p.By) {
-		w.WarnAlways("ignored a button press from the phone of user %s, who may not write in room %s any more", p.By, w.opts.Room)
+	if !slices.Contains(members.pageable(w.now()), press.By) {
+		w.WarnAlways("ignored a button press from the phone of user %s, who may not write in room %s any more", press.By, w.opts.Room)
 		return nil
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, ackTimeout)
 	defer cancel()
 	state := &w.scheduler.state
-	action := alerts.Action{Verb: alerts.Ack, By: string(p.By)}
-	for _, m := range state.Messages(action, pressed) {
+	action := alerts.Action{Verb: alerts.Ack, By: string(press.By)}
+	for _, m := range state.Messages(action, targets) {
 		if _, err := w.room.PublishAsync(ctx, m).Wait(ctx); err != nil {
 			return err
 		}
 	}
-	w.scheduler.noteEvents(state.Do(action, pressed, w.now())) // a step may be due before the messages come back
+
+	// Apply the acknowledgement locally too, because the next page may be due before the messages come back from the
+	// room.
+	w.scheduler.applyEvents(state.Do(action, targets, w.now()))
 	return nil
 }
 
-// pollRequests sends the access requests for the pager's rooms to out, until ctx ends.
+// pollRequests sends the access requests for the pager's rooms to out, every requestsInterval, until ctx is canceled.
 func (p *pager) pollRequests(ctx context.Context, out chan<- []bus.AccessRequestInfo) {
 	for {
 		reqCtx, cancel := context.WithTimeout(ctx, requestTimeout)
-		all, err := p.api.AccessRequests(reqCtx, "")
+		requests, err := p.api.AccessRequests(reqCtx, "")
 		cancel()
-		if err == nil {
+		if err == nil { // after an error, just wait for the next poll
 			select {
-			case out <- all:
+			case out <- requests:
 			case <-ctx.Done():
 			}
 		}
@@ -225,11 +254,11 @@ func (p *pager) pollRequests(ctx context.Context, out chan<- []bus.AccessRequest
 
 // publishRequests publishes access requests in the alert room, so that they are paged like alerts. It does not
 // repeat a message that is still in flight.
-func (w *worker) publishRequests(ctx context.Context, all []bus.AccessRequestInfo) {
+func (w *worker) publishRequests(ctx context.Context, requests []bus.AccessRequestInfo) {
 	owners := func(id bus.RoomID) string {
 		return joinHandles(w.scheduler.pageableOwners(ctx, id, w.cachedRoster()), ",")
 	}
-	for _, m := range w.scheduler.state.RequestMessages(all, owners) {
+	for _, m := range w.scheduler.state.RequestMessages(requests, owners) {
 		if !w.publishedRequests[m.Topic] {
 			w.publishedRequests[m.Topic] = true
 			w.publishAsync(ctx, m)
@@ -245,12 +274,14 @@ func (w *worker) currentRoster(ctx context.Context) roster {
 	return members
 }
 
+// roomOwners returns the usernames of a room's owners. If the request fails, it returns the last known owners.
 func (w *worker) owners(ctx context.Context, id bus.RoomID) []bus.Handle {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	if all, err := w.api.Members(ctx, id, false); err == nil {
+
+	if members, err := w.api.Members(ctx, id, false /* include former members */); err == nil {
 		w.ownersByRoom[id] = nil
-		for _, m := range all {
+		for _, m := range members {
 			if m.Role == bus.Owner && m.UserStatus != bus.Revoked {
 				w.ownersByRoom[id] = append(w.ownersByRoom[id], m.Handle)
 			}
@@ -259,20 +290,24 @@ func (w *worker) owners(ctx context.Context, id bus.RoomID) []bus.Handle {
 	return w.ownersByRoom[id]
 }
 
+// findDeleted returns the sequence numbers in seqs whose messages have been deleted. It checks them concurrently, and
+// treats a failed check as not deleted.
 func (w *worker) deleted(ctx context.Context, seqs []uint64) []uint64 {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	found := make([]uint64, len(seqs))
+
+	deletedSeqs := make([]uint64, len(seqs))
 	var running sync.WaitGroup
 	for i, seq := range seqs {
 		running.Go(func() {
-			if is, err := w.room.IsDeleted(ctx, seq); err == nil && is {
-				found[i] = seq
+			if isDeleted, err := w.room.IsDeleted(ctx, seq); err == nil && isDeleted {
+				deletedSeqs[i] = seq
 			}
 		})
 	}
 	running.Wait()
-	return filter(found, func(seq uint64) bool { return seq > 0 })
+
+	return filter(deletedSeqs, func(seq uint64) bool { return seq > 0 })
 }
 
 func (w *worker) isStillActive(ctx context.Context) bool {
@@ -284,9 +319,9 @@ func (w *worker) isStillActive(ctx context.Context) bool {
 // outage would fill the room's queue of in-flight messages and block paging.
 func (w *worker) publishAsync(ctx context.Context, m client.OutgoingMessage) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Hour)
-	sending := w.room.PublishAsync(ctx, m)
+	future := w.room.PublishAsync(ctx, m)
 	go func() {
 		defer cancel()
-		<-sending.Done()
+		<-future.Done()
 	}()
 }
