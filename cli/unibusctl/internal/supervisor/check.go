@@ -18,36 +18,41 @@ import (
 // checkTimeout limits each shell that Check runs.
 const checkTimeout = 10 * time.Second
 
-// Check finds out, without running it, whether a command can start at all. The exit codes 126 and 127 cannot tell, because a
-// correct script also exits with them when one input makes it call a missing tool.
+// Check determines whether the shell command in line can start at all, without running it. Exit codes 126 and 127 don't
+// prove that it can't, because a correct script also exits with them when one input makes it call a missing tool.
 //
-// It returns a *StartError if no process can be started at present. Any other error proves that the command fails for every
-// input: there is no shell, its syntax is wrong, or the program with which it begins cannot be run. nil proves nothing.
+// It returns a *StartError if no process can be started at present. Any other error proves that the command fails for
+// every input: there is no shell, its syntax is wrong, or its first program cannot be run. A nil result proves nothing.
 func (s *Supervisor) Check(ctx context.Context, line string, environ []string) error {
 	c := checker{Supervisor: s, environ: environ}
 	if _, err := os.Stat(shell); errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("the shell %s was not found", shell)
 	}
-	// Only a syntax error gives exit code 2. Any other failure is a fault of the machine, and not of the command.
-	complaint, ok, err := c.ask(ctx, shell+" -n -c "+quote(line)+" 2>&1 || exit $(($? == 2 ? 1 : 3))")
+	// Check the syntax with sh -n, which exits with code 2 only for a syntax error. That is mapped to 1, which means
+	// "no" to runProbe. Any other failure is the host's fault, and is mapped to 3.
+	syntaxError, ok, err := c.runProbe(ctx, shell+" -n -c "+shellQuote(line)+" 2>&1 || exit $(($? == 2 ? 1 : 3))")
 	switch {
 	case err != nil:
 		return err
 	case !ok:
-		return errors.New(complaint)
+		return errors.New(syntaxError)
 	}
+
+	// Check that the first program exists and is executable.
 	dir, words := parseFirstProgram(line)
 	if len(words) == 0 {
 		return nil
 	}
 	c.dir = dir
-	if err := c.checkProgram(ctx, words[0], true); err != nil {
+	if err := c.checkProgram(ctx, words[0], true /* checkInterpreter */); err != nil {
 		return err
 	}
+
+	// For "sh SCRIPT" or "bash SCRIPT", check that the script exists too.
 	isShell := words[0] == "sh" || words[0] == "bash"
 	if isShell && len(words) > 1 && !strings.HasPrefix(words[1], "-") {
 		_, err := os.Stat(c.path(words[1]))
-		if errors.Is(err, fs.ErrNotExist) && c.checkProgram(ctx, words[1], false) != nil { // bash also searches PATH
+		if errors.Is(err, fs.ErrNotExist) && c.checkProgram(ctx, words[1], false /* checkInterpreter */) != nil { // bash also searches PATH
 			return fmt.Errorf("%s is not found", words[1])
 		}
 	}
@@ -57,10 +62,10 @@ func (s *Supervisor) Check(ctx context.Context, line string, environ []string) e
 type checker struct {
 	*Supervisor
 	environ []string
-	dir     string // in which the program is started
+	dir     string // directory in which the program is started
 }
 
-func quote(s string) string { return "'" + strings.ReplaceAll(s, "'", `'\''`) + "'" }
+func shellQuote(s string) string { return "'" + strings.ReplaceAll(s, "'", `'\''`) + "'" }
 
 func (c checker) path(name string) string {
 	if filepath.IsAbs(name) {
@@ -69,57 +74,66 @@ func (c checker) path(name string) string {
 	return filepath.Join(c.dir, name)
 }
 
-// ask runs a line of our own, and returns the last line of its stdout and whether it has succeeded.
-func (c checker) ask(ctx context.Context, line string) (answer string, ok bool, err error) {
+// runProbe runs a shell line that answers a yes-or-no question by exiting with 0 or 1. It returns the last line of its
+// stdout, and whether the answer was yes. Any other outcome is returned as a *StartError.
+func (c checker) runProbe(ctx context.Context, line string) (answer string, ok bool, err error) {
 	stdin, err := NewInput(nil) // a real run needs one too
 	if err != nil {
 		return "", false, err
 	}
 	defer stdin.Close() //nolint:errcheck // it is empty
+
 	stdout := &Output{MaxTail: 4 << 10}
 	_, err = c.Run(ctx, Command{Line: line, Environ: c.environ, Stdin: stdin, Stdout: stdout, Timeout: checkTimeout})
+
 	exit := new(exec.ExitError)
 	switch {
 	case err == nil, errors.As(err, new(*StartError)):
 		return stdout.LastLine(), err == nil, err
-	case errors.As(err, &exit) && exit.ExitCode() == 1: // the line has ended with 1 on purpose
+	case errors.As(err, &exit) && exit.ExitCode() == 1:
 		return stdout.LastLine(), false, nil
 	}
 	return "", false, &StartError{err}
 }
 
-// checkProgram returns an error if name, or with followsInterpreter the program in its #! line, cannot be run.
-func (c checker) checkProgram(ctx context.Context, name string, followsInterpreter bool) error {
+// checkProgram returns an error if the program called name cannot be run. With checkInterpreter, it also checks the
+// interpreter in the program's #! line.
+func (c checker) checkProgram(ctx context.Context, name string, checkInterpreter bool) error {
 	path := c.path(name)
+
+	// Let the shell resolve a bare name, using the command's own PATH.
 	if !strings.Contains(name, "/") {
-		found, ok, err := c.ask(ctx, "cd "+quote(c.path("."))+" >/dev/null; command -v "+quote(name)+" || exit 1")
+		resolved, ok, err := c.runProbe(ctx, "cd "+shellQuote(c.path("."))+" >/dev/null; command -v "+shellQuote(name)+" || exit 1")
 		switch {
 		case err != nil:
 			return err
 		case !ok:
 			return fmt.Errorf("%q is not found", name)
-		case !filepath.IsAbs(found): // a builtin or keyword
+		case !filepath.IsAbs(resolved): // a builtin or keyword
 			return nil
 		}
-		path = found
+		path = resolved
 	}
+
 	switch info, err := os.Stat(path); {
 	case errors.Is(err, fs.ErrNotExist):
 		return fmt.Errorf("%q is not found", name)
 	case errors.Is(err, fs.ErrPermission), err == nil && !isExecutable(path, info):
 		return fmt.Errorf("%q is not executable", name)
 	}
-	if !followsInterpreter {
+
+	if !checkInterpreter {
 		return nil
 	}
 	for _, interpreter := range readInterpreters(path) {
-		if err := c.checkProgram(ctx, interpreter, false); err != nil {
+		if err := c.checkProgram(ctx, interpreter, false /* checkInterpreter */); err != nil {
 			return fmt.Errorf("the interpreter of %s: %w", name, err)
 		}
 	}
 	return nil
 }
 
+// isExecutable reports whether the file at path may be executed. If that can't be determined, it returns true.
 func isExecutable(path string, info fs.FileInfo) bool {
 	abs, err := filepath.Abs(path)
 	if err != nil {
@@ -129,13 +143,15 @@ func isExecutable(path string, info fs.FileInfo) bool {
 	return !info.IsDir() && !errors.Is(err, fs.ErrPermission)
 }
 
-// readInterpreters returns the programs that the #! line of a file needs.
+// readInterpreters returns the programs that a script's #! line needs: the interpreter, or both env and its argument
+// for "#!/usr/bin/env NAME". It returns nil if the file is not a readable script.
 func readInterpreters(path string) []string {
 	f, err := os.Open(path)
 	if err != nil {
 		return nil
 	}
 	defer f.Close() //nolint:errcheck // only read
+
 	line, err := bufio.NewReader(io.LimitReader(f, 256)).ReadString('\n')
 	line, isScript := strings.CutPrefix(line, "#!")
 	// A carriage return counts as part of the name, as it does for the kernel.
@@ -156,13 +172,18 @@ var (
 	literalWord = regexp.MustCompile(`^[ \t]*(&&|[\w./+@:,=-]+|'[^']+'|"[^"$\\` + "`" + `]+")(?:[ \t]|$)`)
 )
 
-// parseFirstProgram returns the leading literal words of the first program that line runs, and the directory of a cd before it.
-// It returns no words if the program depends on the input, or if line can succeed without it.
+// parseFirstProgram finds the first program that a shell command line runs. It returns that program's name and leading
+// literal arguments, and the directory of a preceding "cd DIR &&". It returns no words if it can't be sure which
+// program runs, or if line can succeed without that program.
 func parseFirstProgram(line string) (dir string, words []string) {
 	line = strings.TrimSpace(line)
+
+	// Give up on pipelines, lists and background jobs, which can hide the program's failure.
 	if strings.ContainsAny(inertText.ReplaceAllString(line, ""), ";|&\n") {
 		return "", nil
 	}
+
+	// Collect words up to the first one that the shell would expand.
 	for m := literalWord.FindStringSubmatch(line); m != nil; m = literalWord.FindStringSubmatch(line) {
 		word := m[1]
 		if word[0] == '\'' || word[0] == '"' {
@@ -171,6 +192,7 @@ func parseFirstProgram(line string) (dir string, words []string) {
 		words = append(words, word)
 		line = line[len(m[0]):]
 	}
+
 	if len(words) > 2 && words[0] == "cd" && words[2] == "&&" {
 		if info, err := os.Stat(words[1]); err != nil || !info.IsDir() {
 			return "", nil
@@ -178,12 +200,16 @@ func parseFirstProgram(line string) (dir string, words []string) {
 		dir = words[1]
 		words = words[3:]
 	}
+
+	// Skip "exec" and variable assignments. A changed PATH makes the program unknown.
 	for len(words) > 0 && (words[0] == "exec" || strings.Contains(words[0], "=")) {
 		if strings.HasPrefix(words[0], "PATH=") {
 			return "", nil
 		}
 		words = words[1:]
 	}
+
+	// What remains must start with a program name, and not with an operator or an option of exec.
 	if len(words) > 0 && (words[0] == "&&" || strings.HasPrefix(words[0], "-")) {
 		return "", nil
 	}

@@ -8,9 +8,9 @@ import (
 	"syscall"
 )
 
-// guardScript reads the pid of an attempt's shell, and kills the attempt's processes if no second line follows. It finds
-// them by the rule of processSet.refresh, with builtins alone, since it may run when memory has run out. It gives them no time
-// to clean up, because another worker may get their job within a second.
+// guardScript reads the pid of a command's shell, and kills the command's processes if no second line follows. It finds
+// them by the same rule as processSet.refresh, using only shell builtins, since it may run when memory has run out. It
+// gives them no time to clean up, because another worker may get their job within a second.
 const guardScript = `
 trap '' HUP INT TERM
 read -r root || exit
@@ -35,12 +35,15 @@ for pid in $members; do
 done
 `
 
-// guard is a process that kills an attempt if this process ends first, in whatever way: the kernel then closes its stdin. It is
-// a shell, and not a copy of this program, so that it is cheap, and is not hit by a kill of all processes with our name.
+// guard is a process that kills a command's processes if this process dies first, which it notices because the kernel
+// closes its stdin. It is a shell, and not a copy of this program, so that it is cheap and survives a kill of all
+// processes with our name.
 type guard struct {
 	lifeline *os.File // the write end of its stdin
 }
 
+// startGuard starts a guard: a shell in its own session that kills a command's processes if this process dies. It
+// detects that when the lifeline pipe on its stdin is closed.
 func (s *Supervisor) startGuard() (*guard, error) {
 	stdin, lifeline, err := os.Pipe()
 	if err != nil {
@@ -53,7 +56,7 @@ func (s *Supervisor) startGuard() (*guard, error) {
 	cmd.Stdin = stdin
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	if _, err := s.start(cmd); err != nil {
-		_ = lifeline.Close() // nothing was written
+		_ = lifeline.Close() // nothing was written, so the error doesn't matter
 		return nil, err
 	}
 	return &guard{lifeline: lifeline}, nil
@@ -67,7 +70,7 @@ func (g *guard) command(line string) *exec.Cmd {
 	return cmd
 }
 
-// dismiss ends the guard, and leaves the processes of the attempt as they are.
+// dismiss makes the guard exit without killing the command's processes.
 func (g *guard) dismiss() {
 	_, _ = g.lifeline.WriteString("\n\n") // two lines, in case the shell has not written the first; it fails if the guard is gone
 	_ = g.lifeline.Close()

@@ -6,7 +6,7 @@ import (
 	"os"
 )
 
-// NewInput returns a file without a name that contains data, for Command.Stdin. With a pipe, a command could mistake part of
+// NewInput returns an unnamed file that contains data, for Command.Stdin. With a pipe, a command could mistake part of
 // the input for all of it if this process were killed. The error is a *StartError.
 func NewInput(data []byte) (*os.File, error) {
 	f, err := createMemoryFile()
@@ -16,6 +16,7 @@ func NewInput(data []byte) (*os.File, error) {
 	if err != nil {
 		return nil, &StartError{err}
 	}
+
 	if _, err = f.Write(data); err == nil {
 		_, err = f.Seek(0, io.SeekStart)
 	}
@@ -25,6 +26,7 @@ func NewInput(data []byte) (*os.File, error) {
 	return f, nil
 }
 
+// createTempFile creates a temporary file and unlinks it, so that it disappears when it is closed.
 func createTempFile() (*os.File, error) {
 	f, err := os.CreateTemp("", "unibus-exec-")
 	if err != nil {

@@ -32,28 +32,31 @@ func (o *Output) Head() (head []byte, omitted int64) {
 	return o.head, o.size - int64(len(o.head))
 }
 
-// Tail returns the last lines of the output, at most maxLines, and the number of bytes before them. It begins within a line
-// only if the last one is too long by itself.
+// Tail returns up to maxLines of the last lines of the output, and the number of bytes before them. The first line is
+// complete, unless the last line alone is longer than MaxTail.
 func (o *Output) Tail(maxLines int) (lines []string, omitted int64) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
+
 	omitted = o.size - int64(len(o.tail))
 	text := bytes.TrimRight(o.tail, " \t\r\n")
 	if len(text) == 0 {
 		return nil, omitted
 	}
+
 	lines = strings.Split(string(text), "\n")
 	first := max(0, len(lines)-maxLines)
 	if omitted > 0 && len(lines) > 1 {
-		first = max(first, 1)
+		first = max(first, 1) // the first line may have lost its beginning
 	}
+
 	for _, line := range lines[:first] {
 		omitted += int64(len(line)) + 1
 	}
 	return lines[first:], omitted
 }
 
-// LastLine returns the end of the last line that is not blank, or "".
+// LastLine returns the last line of output that is not blank, or "". A long line is cut to its last 2 KiB.
 func (o *Output) LastLine() string {
 	const maxBytes = 2 << 10
 	lines, _ := o.Tail(1)

@@ -16,51 +16,53 @@ const maxPipeBytes = 1 << 20
 // processes that outlive the command.
 type outputPipe struct {
 	readEnd, writeEnd *os.File
-	to                io.Writer
+	dest              io.Writer
 	copied            chan error
 }
 
-func newOutputPipe(to io.Writer) (*outputPipe, error) {
+func newOutputPipe(dest io.Writer) (*outputPipe, error) {
 	readEnd, writeEnd, err := os.Pipe()
 	if err != nil {
 		return nil, &StartError{err}
 	}
-	if to == nil {
-		to = io.Discard
+	if dest == nil {
+		dest = io.Discard
 	}
-	return &outputPipe{readEnd: readEnd, writeEnd: writeEnd, to: to, copied: make(chan error, 1)}, nil
+	return &outputPipe{readEnd: readEnd, writeEnd: writeEnd, dest: dest, copied: make(chan error, 1)}, nil
 }
 
-// startCopy is called once the command has its own copy of the write end.
+// startCopy starts copying the pipe in the background. Call it once the command has its own copy of the write end.
 func (p *outputPipe) startCopy() {
 	_ = p.writeEnd.Close() // nothing was written here
 	go func() {
-		_, err := io.Copy(p.to, p.readEnd)
+		_, err := io.Copy(p.dest, p.readEnd)
 		p.copied <- err
 	}()
 }
 
-// finishCopy copies until the output ends or the deadline has passed, and reports whether a process can still write.
+// finishCopy waits until the output ends or the deadline has passed. isOpen reports whether some process still has the
+// pipe open for writing.
 func (p *outputPipe) finishCopy(deadline time.Time) (isOpen bool) {
 	_ = p.readEnd.SetReadDeadline(deadline) // pipes support it
 	if <-p.copied == nil {
 		return false
 	}
-	// On a busy machine the deadline can pass before everything that the command has written is read.
+	// On a busy host, the deadline can pass before all of the command's output is read. Drain what is left in the pipe
+	// with raw non-blocking reads, which ignore the deadline.
 	raw, err := p.readEnd.SyscallConn()
 	if err != nil {
 		return true
 	}
 	isOpen = true
 	_ = raw.Control(func(fd uintptr) { // it fails only for a closed file
-		for rest := make([]byte, maxPipeBytes); len(rest) > 0; {
-			n, err := syscall.Read(int(fd), rest)
+		for buf := make([]byte, maxPipeBytes); len(buf) > 0; {
+			n, err := syscall.Read(int(fd), buf)
 			if n <= 0 {
-				isOpen = err != nil
+				isOpen = err != nil // EOF gives no error; an empty pipe with a writer gives EAGAIN
 				return
 			}
-			_, _ = p.to.Write(rest[:n]) // as with the copy, the writer keeps its own errors
-			rest = rest[n:]
+			_, _ = p.dest.Write(buf[:n]) // the writer is responsible for its own errors
+			buf = buf[n:]
 		}
 	})
 	return isOpen

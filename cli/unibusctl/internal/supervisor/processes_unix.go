@@ -15,7 +15,7 @@ import (
 )
 
 const (
-	// minPollInterval and maxPollInterval limit the time between two looks at processes that should end.
+	// minPollInterval and maxPollInterval limit the time between two checks of processes that should be exiting.
 	minPollInterval = 2 * time.Millisecond
 	maxPollInterval = 100 * time.Millisecond
 	// survivorInterval is the time between two calls of Command.OnSurvivors.
@@ -26,7 +26,7 @@ const (
 type process struct {
 	pid, parent, group, session int
 	isZombie                    bool
-	waitsForTerminal            bool // the kernel has stopped it, because it has used the terminal from the background
+	waitsForTerminal            bool // stopped by the kernel for using the terminal from the background
 }
 
 // listProcesses returns all processes. ok is false if there is no /proc, or if it shows the pids of another namespace.
@@ -34,16 +34,18 @@ func listProcesses() (all []process, ok bool) {
 	if self, _ := os.Readlink("/proc/self"); self != strconv.Itoa(os.Getpid()) {
 		return nil, false
 	}
+
 	entries, err := os.ReadDir("/proc")
 	if err != nil {
 		return nil, false
 	}
+
 	for _, entry := range entries {
 		pid, err := strconv.Atoi(entry.Name())
 		if err != nil {
-			continue
+			continue // not a process
 		}
-		stat, _ := os.ReadFile("/proc/" + entry.Name() + "/stat") // it may have ended
+		stat, _ := os.ReadFile("/proc/" + entry.Name() + "/stat") // the process may have exited, in which case parseStat fails
 		if p, ok := parseStat(pid, stat); ok {
 			all = append(all, p)
 		}
@@ -51,31 +53,36 @@ func listProcesses() (all []process, ok bool) {
 	return all, len(all) > 0
 }
 
+// parseStat parses the contents of /proc/PID/stat. ok is false if they are incomplete.
 func parseStat(pid int, stat []byte) (p process, ok bool) {
+	// Indexes of the fields that follow the process name.
 	const state, parent, group, session, threads, exitCode = 0, 1, 2, 3, 17, 49
-	fields := strings.Fields(string(stat[bytes.LastIndexByte(stat, ')')+1:])) // the name before it may contain anything
+	fields := strings.Fields(string(stat[bytes.LastIndexByte(stat, ')')+1:])) // the name may itself contain spaces and parentheses
 	if len(fields) <= threads {
 		return p, false
 	}
+
 	p.pid = pid
 	p.parent, _ = strconv.Atoi(fields[parent])
 	p.group, _ = strconv.Atoi(fields[group])
 	p.session, _ = strconv.Atoi(fields[session])
-	p.isZombie = fields[state] == "Z" && fields[threads] == "1" // state describes only the first thread
+	p.isZombie = fields[state] == "Z" && fields[threads] == "1" // the state describes only the first thread
+
+	// A process that was stopped by something other than SIGSTOP or SIGTSTP has tried to use the terminal.
 	if fields[state] == "T" && len(fields) > exitCode {
-		// The code is the signal that has stopped the process. It is 0 if the parent has already collected it,
-		// or if the process is another user's.
+		// This field holds the signal that stopped the process. It is 0 if the parent has already collected it, or if
+		// the process belongs to another user.
 		code, _ := strconv.Atoi(fields[exitCode])
 		p.waitsForTerminal = syscall.Signal(code) != syscall.SIGSTOP && syscall.Signal(code) != syscall.SIGTSTP
 	}
 	return p, true
 }
 
-// processSet follows the processes of one attempt while they are ended.
+// processSet tracks the processes that belong to one run of a command, in order to terminate them.
 type processSet struct {
-	root int
-	// members has the pids of the processes, and of ended processes whose group or session still exists. The kernel gives none
-	// of these numbers to another process.
+	root int // pid of the command's shell
+	// members holds the pids of the processes, and of exited processes whose group or session still exists. The kernel
+	// doesn't reuse any of these numbers.
 	members map[int]bool
 	// waitsForTerminal is true if a member was waiting for the terminal at the last refresh.
 	waitsForTerminal bool
@@ -85,15 +92,18 @@ func newProcessSet(root int) *processSet {
 	return &processSet{root: root, members: map[int]bool{root: true}}
 }
 
-// refresh updates the members, and returns those that still run.
+// refresh updates the set from /proc, and returns the pids of the members that are still running.
 func (s *processSet) refresh() (running []int) {
 	all, ok := listProcesses()
 	if !ok {
+		// Without /proc, only test whether the shell's process group still exists.
 		if syscall.Kill(-s.root, 0) != nil {
 			return nil
 		}
 		return []int{s.root}
 	}
+
+	// Add every process whose parent, process group or session is already in the set, until nothing changes.
 	for hasGrown := true; hasGrown; {
 		hasGrown = false
 		for _, p := range all {
@@ -104,6 +114,8 @@ func (s *processSet) refresh() (running []int) {
 			}
 		}
 	}
+
+	// Find the running members, and the IDs that they keep in use.
 	isInUse := map[int]bool{}
 	s.waitsForTerminal = false
 	for _, p := range all {
@@ -118,14 +130,16 @@ func (s *processSet) refresh() (running []int) {
 			running = append(running, p.pid)
 		}
 	}
-	// A process that forks and exits while /proc is read can hide its child from that listing, but the child is still in its
-	// process group, which Kill probes.
+	// Forget pids that are no longer in use, because the kernel may reuse them. A process that forks and exits while
+	// /proc is read can hide its child from that listing, but the child is still in its process group, which Kill
+	// probes.
 	maps.DeleteFunc(s.members, func(pid int, _ bool) bool { return !isInUse[pid] && syscall.Kill(-pid, 0) != nil })
 	slices.Sort(running)
 	return running
 }
 
-// signal sends sig once to each member. It prefers groups, because these include a child that is being forked.
+// signal sends sig once to each member. It signals whole process groups where it can, because a group includes a child
+// that is being forked.
 func (s *processSet) signal(sig syscall.Signal) {
 	for pid := range s.members {
 		_ = syscall.Kill(-pid, sig) // fails for most members, which lead no group
@@ -135,14 +149,17 @@ func (s *processSet) signal(sig syscall.Signal) {
 	}
 }
 
-// end ends the processes, and waits until they are gone. See Command for the arguments.
-func (s *processSet) end(killDelay time.Duration, onSurvivors func([]int) bool) {
+// terminate stops the processes and waits until they are gone. If killDelay is positive, it first sends SIGTERM and
+// waits that long, before sending SIGKILL. While some survive SIGKILL, it calls onSurvivors periodically, and gives up
+// if that is nil or returns false.
+func (s *processSet) terminate(killDelay time.Duration, onSurvivors func([]int) bool) {
 	running := s.refresh()
 	if killDelay > 0 && len(running) > 0 {
 		s.signal(syscall.SIGTERM)
 		s.signal(syscall.SIGCONT) // a stopped process cannot clean up
 		s.wait(killDelay, func() {})
 	}
+
 	for {
 		running = s.wait(survivorInterval, func() { s.signal(syscall.SIGKILL) })
 		if len(running) == 0 || onSurvivors == nil || !onSurvivors(running) {
@@ -151,11 +168,12 @@ func (s *processSet) end(killDelay time.Duration, onSurvivors func([]int) bool) 
 	}
 }
 
-// wait returns when no member runs, or after timeout with those that do. It calls beforeLook each time.
-func (s *processSet) wait(timeout time.Duration, beforeLook func()) (running []int) {
+// wait polls until no member is running or timeout has passed, and returns the members that still run. It calls
+// beforePoll before each poll.
+func (s *processSet) wait(timeout time.Duration, beforePoll func()) (running []int) {
 	deadline := time.Now().Add(timeout)
 	for interval := minPollInterval; len(s.members) > 0; interval = min(2*interval, maxPollInterval) {
-		beforeLook()
+		beforePoll()
 		running = s.refresh()
 		if len(running) == 0 || time.Now().After(deadline) {
 			break
@@ -165,16 +183,17 @@ func (s *processSet) wait(timeout time.Duration, beforeLook func()) (running []i
 	return running
 }
 
-// startReaper makes process 1 collect the orphans that the kernel gives to it. They would stay as zombies, until the container
-// has no pids left.
+// startReaper starts reaping orphaned processes if this process is PID 1, as in a container. Otherwise they would
+// remain as zombies until the container had no pids left.
 func (s *Supervisor) startReaper() {
 	if os.Getpid() != 1 {
 		return
 	}
-	ended := make(chan os.Signal, 1)
-	signal.Notify(ended, syscall.SIGCHLD)
+
+	childExited := make(chan os.Signal, 1)
+	signal.Notify(childExited, syscall.SIGCHLD)
 	go func() {
-		for range ended {
+		for range childExited {
 			all, _ := listProcesses()
 			for _, p := range all {
 				if p.isZombie && p.parent == 1 {

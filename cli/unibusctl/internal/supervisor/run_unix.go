@@ -10,16 +10,20 @@ import (
 	"time"
 )
 
-// exitDelay is how long Run waits for the shell's exit before it gives up an attempt. If this process wakes from a pause, it
-// learns of the exit and of the timeout at once, and the exit should count.
+// exitDelay is how long Run still waits for the shell to exit before it stops the command. If this process wakes from a
+// pause, it learns of the exit and of the timeout at the same time, and the exit should take precedence.
 const exitDelay = 20 * time.Millisecond
 
+// run is the Unix implementation of Run. It runs c in a shell, and terminates all of its processes if it fails or ctx
+// is canceled. hasLeftovers reports that a successful command has left a process with its stdout or stderr open.
 func (s *Supervisor) run(ctx context.Context, c Command) (hasLeftovers bool, err error) {
+	// The guard kills the command if this process dies.
 	guard, err := s.startGuard()
 	if err != nil {
 		return false, err
 	}
 	defer guard.dismiss()
+
 	stdout, err := newOutputPipe(c.Stdout)
 	if err != nil {
 		return false, err
@@ -38,7 +42,7 @@ func (s *Supervisor) run(ctx context.Context, c Command) (hasLeftovers bool, err
 	if c.Stdin != nil {
 		cmd.Stdin = c.Stdin
 	}
-	cmd.SysProcAttr = isolation()
+	cmd.SysProcAttr = isolationAttrs()
 	exited, err := s.start(cmd)
 	if err != nil {
 		return false, err
@@ -52,10 +56,13 @@ func (s *Supervisor) run(ctx context.Context, c Command) (hasLeftovers bool, err
 	if sharesTerminal := cmd.SysProcAttr.Setpgid; sharesTerminal {
 		go watchForPrompt(ctx, cmd.Process.Pid, giveUp)
 	}
+
 	hasExited, err := waitForExit(ctx, exited)
 	if !hasExited {
-		processes.end(c.KillDelay, c.OnSurvivors)
+		processes.terminate(c.KillDelay, c.OnSurvivors)
 	}
+
+	// Collect the remaining output. A pipe that is still open belongs to a background process.
 	deadline := time.Now().Add(outputDelay)
 	for _, pipe := range []*outputPipe{stdout, stderr} {
 		if isOpen := pipe.finishCopy(deadline); isOpen {
@@ -63,19 +70,22 @@ func (s *Supervisor) run(ctx context.Context, c Command) (hasLeftovers bool, err
 			s.discard(pipe)
 		}
 	}
+
 	if hasExited && (err != nil || c.EndsLeftovers) {
-		processes.end(c.KillDelay, c.OnSurvivors)
+		processes.terminate(c.KillDelay, c.OnSurvivors)
 	}
 	return hasLeftovers && err == nil, err
 }
 
-// waitForExit returns the result of the shell, or the cause of ctx if that ends first.
+// waitForExit returns the shell's result from exited. If ctx is canceled and the shell doesn't exit within exitDelay,
+// it returns false and the cause of the cancellation.
 func waitForExit(ctx context.Context, exited <-chan error) (hasExited bool, err error) {
 	select {
 	case err := <-exited:
 		return true, err
 	case <-ctx.Done():
 	}
+
 	select {
 	case err := <-exited:
 		return true, err
@@ -84,10 +94,10 @@ func waitForExit(ctx context.Context, exited <-chan error) (hasExited bool, err 
 	}
 }
 
-// isolation returns the attributes that keep Ctrl-C from reaching a command, and that mark its processes. A new session is
-// best, because it also holds orphans that have a group of their own, as under timeout(1). But a session would take /dev/tty
-// from the command, so at a terminal the command gets only a process group.
-func isolation() *syscall.SysProcAttr {
+// isolationAttrs returns the process attributes that keep Ctrl-C from reaching a command, and that let its processes be
+// found later. A new session is best, because it also contains orphans with their own process group, as under
+// timeout(1). But a new session has no /dev/tty, so at a terminal the command gets only a process group.
+func isolationAttrs() *syscall.SysProcAttr {
 	terminal, err := os.OpenFile("/dev/tty", os.O_WRONLY|syscall.O_NONBLOCK, 0)
 	if err != nil {
 		return &syscall.SysProcAttr{Setsid: true}
@@ -96,12 +106,12 @@ func isolation() *syscall.SysProcAttr {
 	return &syscall.SysProcAttr{Setpgid: true}
 }
 
-// discard gives a pipe to a process that reads it to its end. Without a reader, a service that a command has started would die
-// of SIGPIPE at its next line, at the latest when this process ends.
+// discard hands pipe to a cat process that reads and discards everything. Without a reader, a service that a command
+// has started would die of SIGPIPE on its next write, at the latest when this process exits.
 func (s *Supervisor) discard(pipe *outputPipe) {
 	cmd := exec.Command(shell, "-c", "PATH=$PATH:/usr/bin:/bin; exec cat")
 	cmd.Stdin = pipe.readEnd
 	cmd.Dir = "/"
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
-	_, _ = s.start(cmd) // the caller warns of the leftover in any case
+	_, _ = s.start(cmd) // the caller warns about the leftover process in any case
 }

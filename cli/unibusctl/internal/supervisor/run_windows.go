@@ -6,7 +6,7 @@ import (
 	"os/exec"
 )
 
-// run is untested on Windows, where it ends only the shell.
+// run is the Windows implementation of Run. It is untested, and terminates only the shell.
 func (s *Supervisor) run(ctx context.Context, c Command) (hasLeftovers bool, err error) {
 	cmd := exec.CommandContext(ctx, shell, "-c", c.Line)
 	cmd.Env = c.Environ
@@ -16,13 +16,15 @@ func (s *Supervisor) run(ctx context.Context, c Command) (hasLeftovers bool, err
 		cmd.Stdin = c.Stdin
 	}
 	cmd.WaitDelay = outputDelay
+
 	exited, err := s.start(cmd)
 	if err != nil {
 		return false, err
 	}
+
 	err = <-exited
 	switch {
-	case errors.Is(err, exec.ErrWaitDelay):
+	case errors.Is(err, exec.ErrWaitDelay): // the shell succeeded, but another process still has its output open
 		return true, nil
 	case err != nil && ctx.Err() != nil:
 		return false, context.Cause(ctx)

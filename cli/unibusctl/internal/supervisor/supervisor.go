@@ -25,8 +25,8 @@ const (
 	outputDelay = time.Second
 )
 
-// Supervisor runs commands. The zero value is ready, and safe for concurrent use. As process 1 of a container it collects all
-// children that it has not started, so such a process must start every child through one Supervisor.
+// Supervisor runs commands. The zero value is ready, and safe for concurrent use. When running as PID 1 of a container,
+// it reaps all children that it didn't start itself, so such a process must start every child through one Supervisor.
 type Supervisor struct {
 	mu       sync.Mutex
 	children map[int]bool // started, and not yet waited for; nil before the first
@@ -41,25 +41,25 @@ type Command struct {
 	Timeout        time.Duration // after which the attempt is given up
 	// KillDelay is the time between SIGTERM and SIGKILL. With 0 there is no SIGTERM, and so no chance to finish partial work.
 	KillDelay time.Duration
-	// EndsLeftovers ends the processes that a successful command has left running, too.
+	// EndsLeftovers makes Run also terminate the processes that a successful command has left running.
 	EndsLeftovers bool
-	// OnSurvivors is called every few seconds while processes survive SIGKILL: those of another user, or on a hanging disk. Run
-	// goes on waiting for them while it returns true. If it is nil, Run does not wait.
+	// OnSurvivors is called every few seconds while processes survive SIGKILL, because they belong to another user or
+	// are blocked on a hanging disk. Run keeps waiting for them while it returns true. If it is nil, Run does not wait.
 	OnSurvivors func(pids []int) (keepsWaiting bool)
 }
 
-// StartError reports that a command has not begun to run, because this process or its machine lacks something.
+// StartError reports that a command could not be started, because this process or its host lacks a resource.
 type StartError struct{ Err error }
 
 func (e *StartError) Error() string { return "the command cannot be started: " + e.Err.Error() }
 
 func (e *StartError) Unwrap() error { return e.Err }
 
-// Run runs c until its shell exits, c.Timeout has passed or ctx ends. Unless the command succeeds, Run returns only when its
-// processes are gone. hasLeftovers reports that a successful command has left a process that still had its stdout or stderr.
-// What that process prints later is discarded.
+// Run runs c until its shell exits, c.Timeout has passed or ctx is canceled. Unless the command succeeds, Run returns
+// only when its processes are gone. hasLeftovers reports that a successful command has left a process running that
+// still has its stdout or stderr open. What that process prints later is discarded.
 //
-// The error is an *exec.ExitError, a *StartError, or the reason for which the attempt was given up.
+// The error is an *exec.ExitError, a *StartError, or the reason why the command was stopped.
 func (s *Supervisor) Run(ctx context.Context, c Command) (hasLeftovers bool, err error) {
 	timeout := bus.E(bus.Unavailable, "the command was stopped after %s; --exec-timeout changes this limit", c.Timeout)
 	ctx, cancel := context.WithTimeoutCause(ctx, c.Timeout, timeout)
@@ -70,19 +70,23 @@ func (s *Supervisor) Run(ctx context.Context, c Command) (hasLeftovers bool, err
 	return s.run(ctx, c)
 }
 
-// start starts a child, and returns the channel that gets the result of its Wait.
+// start starts cmd, and returns a channel that receives the result of cmd.Wait. It registers the child in s.children
+// until then, so that the reaper of orphaned processes leaves it alone.
 func (s *Supervisor) start(cmd *exec.Cmd) (<-chan error, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	if s.children == nil {
 		s.children = map[int]bool{}
 		s.startReaper()
 	}
+
 	if err := cmd.Start(); err != nil {
 		return nil, &StartError{err}
 	}
 	pid := cmd.Process.Pid
 	s.children[pid] = true
+
 	exited := make(chan error, 1)
 	go func() {
 		err := cmd.Wait()

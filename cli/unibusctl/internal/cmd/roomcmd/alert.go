@@ -20,6 +20,7 @@ import (
 const alertOperandHelp = "ALERT is an ID from `unibusctl alert list`, an alert name, or the sequence number of the alert's " +
 	"message. As a shortcut, you can give just the room or just the alert, provided that only one alert matches.\n\n"
 
+// AlertCommand returns `unibusctl alert` and its subcommands.
 func AlertCommand(a *cmdutil.App) *cli.Command {
 	return &cli.Command{
 		Name: "alert", Usage: "list, acknowledge, snooze and resolve alerts",
@@ -62,22 +63,25 @@ func alertListCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
+// runAlertList prints the open alerts of rooms, or of all the user's durable rooms if none are given.
 func runAlertList(ctx context.Context, a *cmdutil.App, session *messaging.Session, rooms []bus.RoomID) error {
-	namesRooms := len(rooms) > 0
-	if !namesRooms {
+	hasExplicitRooms := len(rooms) > 0
+	if !hasExplicitRooms {
 		me, err := loadSelf(ctx, a, session)
 		if err != nil {
 			return err
 		}
 		rooms = durableRooms(me)
 	}
+
 	open, err := session.ListAlerts(ctx, rooms, func() time.Time { return cmdutil.ClusterNow(a) })
 	if err != nil {
 		return err
 	}
+
 	alerts := describeAlerts(open, cmdutil.ClusterNow(a))
 	err = printAlerts(a, alerts)
-	if len(alerts) == 0 && !namesRooms {
+	if len(alerts) == 0 && !hasExplicitRooms {
 		a.Infof("This lists only alerts that were sent to your %s. For the cluster and its streams: unibusctl status",
 			term.Pluralize(len(open), "durable room"))
 	}
@@ -102,14 +106,15 @@ func loadSelf(ctx context.Context, a *cmdutil.App, session *messaging.Session) (
 // alertActionOptions holds the arguments and flags of the commands that respond to alerts.
 type alertActionOptions struct {
 	alerts.Action
-	room  bus.RoomID
-	words []string
-	all   bool
+	room      bus.RoomID
+	alertArgs []string
+	all       bool
 }
 
+// alertActionCommand returns the subcommand that applies verb to alerts, such as `alert ack` or `alert snooze`.
 func alertActionCommand(a *cmdutil.App, verb alerts.Verb, usage, description string) *cli.Command {
 	o := alertActionOptions{Action: alerts.Action{Verb: verb}}
-	var first string // a room, or an alert
+	var firstArg string // a room, or an alert
 	flags := []cli.Flag{&cli.BoolFlag{Name: "all", Usage: "select every alert in the room that this command applies to", Destination: &o.all}}
 	if verb == alerts.Ack || verb == alerts.Snooze {
 		flags = append(flags, &cli.StringFlag{
@@ -117,21 +122,24 @@ func alertActionCommand(a *cmdutil.App, verb alerts.Verb, usage, description str
 			Action: cmdutil.ParseInto(&o.For, parseActionTime),
 		})
 	}
+
 	return &cli.Command{
 		Name: string(verb), ArgsUsage: "ROOM [ALERT...]", Usage: usage, Description: description, Flags: flags,
-		Before: cmdutil.ParseArgs(cmdutil.StringArg(&first), cmdutil.AppendArg(&o.words, cmdutil.ParseString)),
+		Before: cmdutil.ParseArgs(cmdutil.StringArg(&firstArg), cmdutil.AppendArg(&o.alertArgs, cmdutil.ParseString)),
 		Action: func(c *cli.Context) error {
-			if o.all && len(o.words) > 0 {
+			if o.all && len(o.alertArgs) > 0 {
 				return term.Usagef("specify either individual alerts or --all, not both")
 			}
+
 			return WithMessagingSession(a, func(session *messaging.Session) error {
 				me, err := loadSelf(c.Context, a, session)
 				if err != nil {
 					return err
 				}
-				if err := o.findRoom(c.Context, a, session, me, first); err != nil {
+				if err := o.findRoom(c.Context, a, session, me, firstArg); err != nil {
 					return err
 				}
+
 				change, err := session.ChangeAlerts(c.Context, o.room, o.Action, func() time.Time { return cmdutil.ClusterNow(a) }, o.choose)
 				if err != nil {
 					return err
@@ -143,33 +151,36 @@ func alertActionCommand(a *cmdutil.App, verb alerts.Verb, usage, description str
 	}
 }
 
-// findRoom sets the room to first. If first is not one of the user's rooms but names an open alert, it is
-// taken as the first ALERT argument instead.
-func (o *alertActionOptions) findRoom(ctx context.Context, a *cmdutil.App, session *messaging.Session, me bus.UserDetail, first string) error {
-	room, notARoom := bus.ParseRoomID(first)
+// findRoom sets o.room from the command's first argument. As a shortcut, that argument may name an open alert instead
+// of one of the user's rooms. In that case, findRoom uses the alert's room and adds the argument to o.alertArgs.
+func (o *alertActionOptions) findRoom(ctx context.Context, a *cmdutil.App, session *messaging.Session, me bus.UserDetail, firstArg string) error {
+	room, parseErr := bus.ParseRoomID(firstArg)
 	o.room = room
 	if o.all || slices.ContainsFunc(me.Rooms, func(g bus.RoomGrant) bool { return g.Room == room }) {
-		return notARoom
+		return parseErr
 	}
+
+	// Look for a matching alert in all of the user's rooms.
 	open, err := session.ListAlerts(ctx, durableRooms(me), func() time.Time { return cmdutil.ClusterNow(a) })
 	if err != nil {
 		return err
 	}
-	var found []string
+	var matchingRooms []string
 	for _, id := range slices.Sorted(maps.Keys(open)) {
-		if _, err := alerts.Find(open[id], first); bus.CodeOf(err) != bus.NotFound {
-			found = append(found, string(id))
+		if _, err := alerts.Find(open[id], firstArg); bus.CodeOf(err) != bus.NotFound {
+			matchingRooms = append(matchingRooms, string(id))
 		}
 	}
+
 	switch {
-	case len(found) > 1:
-		return bus.E(bus.Invalid, "alert %s is open in the rooms %s: specify which room you mean", term.Quote(first), strings.Join(found, ", ")).
-			WithHint("%s %s %s", bus.ShellLiteral(a.Command), found[0], first)
-	case len(found) == 1:
-		o.room = bus.RoomID(found[0])
-		o.words = slices.Insert(o.words, 0, first)
-	case notARoom != nil:
-		return bus.E(bus.NotFound, "%s is neither a room nor an open alert", term.Quote(first)).WithHint("unibusctl alert list")
+	case len(matchingRooms) > 1:
+		return bus.E(bus.Invalid, "alert %s is open in the rooms %s: specify which room you mean", term.Quote(firstArg), strings.Join(matchingRooms, ", ")).
+			WithHint("%s %s %s", bus.ShellLiteral(a.Command), matchingRooms[0], firstArg)
+	case len(matchingRooms) == 1:
+		o.room = bus.RoomID(matchingRooms[0])
+		o.alertArgs = slices.Insert(o.alertArgs, 0, firstArg)
+	case parseErr != nil:
+		return bus.E(bus.NotFound, "%s is neither a room nor an open alert", term.Quote(firstArg)).WithHint("unibusctl alert list")
 	}
 	return nil
 }
@@ -184,35 +195,41 @@ func parseActionTime(s string) (time.Duration, error) {
 
 // choose returns the open alerts that the command's arguments and flags select. It returns an error if they select none.
 func (o alertActionOptions) choose(open []alerts.Alert) (chosen []alerts.Alert, err error) {
-	list := bus.Command("unibusctl alert list %s", o.room)
-	inQuestion := func(all []alerts.Alert) []alerts.Alert {
+	listCommand := bus.Command("unibusctl alert list %s", o.room)
+
+	applicable := func(all []alerts.Alert) []alerts.Alert {
 		return slices.DeleteFunc(slices.Clone(all), func(one alerts.Alert) bool { return !o.Verb.AppliesTo(one) })
 	}
-	if len(o.words) == 0 {
-		chosen = inQuestion(open)
+
+	// Without arguments, choose every alert that the action applies to.
+	if len(o.alertArgs) == 0 {
+		chosen = applicable(open)
 	}
+
 	isChosen := map[string]bool{}
-	for _, word := range o.words {
-		found, err := alerts.Find(open, word)
+	for _, arg := range o.alertArgs {
+		matches, err := alerts.Find(open, arg)
 		if err != nil {
-			return nil, &bus.Error{Code: bus.CodeOf(err), Msg: "room " + string(o.room) + ": " + err.Error(), Hint: list}
+			return nil, &bus.Error{Code: bus.CodeOf(err), Msg: "room " + string(o.room) + ": " + err.Error(), Hint: listCommand}
 		}
-		// Alerts that others have are taken over only if the word names nothing else.
-		if some := inQuestion(found); len(some) > 0 || o.Verb == alerts.Unack {
-			found = some
+		// Prefer the matches that the action applies to. Take over alerts that are already acknowledged or snoozed only
+		// if the argument matches nothing else.
+		if applicableMatches := applicable(matches); len(applicableMatches) > 0 || o.Verb == alerts.Unack {
+			matches = applicableMatches
 		}
-		for _, one := range found {
-			if !isChosen[one.ID()] && !one.AutoGranted {
-				isChosen[one.ID()] = true
-				chosen = append(chosen, one)
+		for _, alert := range matches {
+			if !isChosen[alert.ID()] && !alert.AutoGranted {
+				isChosen[alert.ID()] = true
+				chosen = append(chosen, alert)
 			}
 		}
 	}
+
 	switch {
 	case len(chosen) == 0:
-		return nil, &bus.Error{Code: bus.NotFound, Msg: "room " + string(o.room) + " has no alert that can be " + o.Verb.Past(), Hint: list}
-	case len(chosen) > 1 && len(o.words) == 0 && !o.all:
-		return nil, &term.UsageError{Problem: term.Pluralize(len(chosen), "alert") + " match: specify which ones you mean, or use --all", Next: list}
+		return nil, &bus.Error{Code: bus.NotFound, Msg: "room " + string(o.room) + " has no alert that can be " + o.Verb.Past(), Hint: listCommand}
+	case len(chosen) > 1 && len(o.alertArgs) == 0 && !o.all:
+		return nil, &term.UsageError{Problem: term.Pluralize(len(chosen), "alert") + " match: specify which ones you mean, or use --all", Next: listCommand}
 	}
 	return chosen, nil
 }
@@ -255,7 +272,7 @@ func roomAckCommand(a *cmdutil.App) *cli.Command {
 		Description: "Stops the paging for the alerts in the message with sequence number NUMBER. Omit NUMBER to acknowledge\n" +
 			"all unacknowledged alerts in the room.\n\n" +
 			"   unibusctl room ack alerts 4711",
-		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&o.room, bus.ParseRoomID), cmdutil.AppendArg(&o.words, func(s string) (string, error) {
+		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&o.room, bus.ParseRoomID), cmdutil.AppendArg(&o.alertArgs, func(s string) (string, error) {
 			if _, err := strconv.ParseUint(s, 10, 62); err != nil {
 				return "", &term.UsageError{Problem: "NUMBER must be the sequence number of the alert's message", Next: "unibusctl alert ack --help"}
 			}

@@ -69,7 +69,7 @@ func TestAlertOperands(t *testing.T) {
 		{alerts.Unack, "DiskFull", "room alerts has no alert that can be unacknowledged"},
 	} {
 		o := alertActionOptions{Action: alerts.Action{Verb: c.verb}, room: "alerts", all: c.line == "--all"}
-		o.words = slices.DeleteFunc(strings.Fields(c.line), func(word string) bool { return word == "--all" })
+		o.alertArgs = slices.DeleteFunc(strings.Fields(c.line), func(word string) bool { return word == "--all" })
 		chosen, err := o.choose(open)
 		var seqs []uint64
 		for _, a := range chosen {

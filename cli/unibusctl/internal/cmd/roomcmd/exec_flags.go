@@ -24,18 +24,21 @@ func execTimeoutFlag(to *time.Duration, byDefault time.Duration) cli.Flag {
 	return &cli.StringFlag{Name: "exec-timeout", Usage: execTimeoutUsage(byDefault), Action: cmdutil.ParseInto(to, bus.ParseDuration)}
 }
 
-// resolveExecTimeout sets the limit of --exec, unless --exec-timeout has set it. The flag --timeout sets the limit too, as it did
-// before --exec-timeout existed. The environment variables for --timeout do not, because they are meant for network calls, often
-// those of another program.
+// resolveExecTimeout sets *limit, the timeout of the --exec command, unless --exec-timeout has set it. It falls back to
+// the --timeout flag, then to execTimeoutVariable, and then to byDefault.
 func resolveExecTimeout(a *cmdutil.App, limit *time.Duration, byDefault time.Duration) (err error) {
+	// The --timeout flag set this limit before --exec-timeout existed. Its environment variables don't count, because
+	// they are meant for network calls, often those of another application.
 	if a.SettingSource("timeout") == "flag --timeout" {
 		*limit = cmp.Or(*limit, a.Timeout)
 	}
+
 	if text := a.Getenv(execTimeoutVariable); *limit == 0 && text != "" {
 		if *limit, err = bus.ParseDuration(text); err != nil {
 			return term.Usagef("environment variable %s: %v", execTimeoutVariable, err)
 		}
 	}
+
 	*limit = cmp.Or(*limit, byDefault)
 	return nil
 }

@@ -20,6 +20,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
+// HookCommand returns `unibusctl hook` and its subcommands.
 func HookCommand(a *cmdutil.App) *cli.Command {
 	return &cli.Command{
 		Name: "hook", Usage: "manage webhooks for HTTP access to rooms",
@@ -65,7 +66,7 @@ func hookOutFlag(o *hookOptions) cli.Flag {
 
 func hookCreateCommand(a *cmdutil.App) *cli.Command {
 	var o hookOptions
-	var h bus.NewHook
+	var newHook bus.NewHook
 	return &cli.Command{
 		Name: "create", ArgsUsage: "ROOM", Usage: "create a hook, and print its URL and a curl command",
 		Description: "Creates a webhook that lets an HTTP client publish to a durable room. Keep the URL private, because it\n" +
@@ -85,31 +86,32 @@ func hookCreateCommand(a *cmdutil.App) *cli.Command {
 			&cli.BoolFlag{
 				Name:        "signed",
 				Usage:       "for senders that sign requests, such as GitHub and Gitea: print a signing secret and a URL without a secret",
-				Destination: &h.Signed,
+				Destination: &newHook.Signed,
 			},
-			&cli.BoolFlag{Name: "read", Usage: "create a token that can read the room but not publish", Destination: &h.Reads},
+			&cli.BoolFlag{Name: "read", Usage: "create a token that can read the room but not publish", Destination: &newHook.Reads},
 			&cli.StringFlag{
 				Name: "expect", Usage: "raise an alert if the hook sends nothing for this `TIME`",
-				Action: cmdutil.ParseInto(&h.Expect, bus.ParseSeconds),
+				Action: cmdutil.ParseInto(&newHook.Expect, bus.ParseSeconds),
 			},
-			&cli.StringFlag{Name: "topic", Usage: "`TOPIC` to publish under; default: the hook's name", Destination: &h.Topic},
+			&cli.StringFlag{Name: "topic", Usage: "`TOPIC` to publish under; default: the hook's name", Destination: &newHook.Topic},
 			&cli.StringFlag{
 				Name: "template", TakesFile: true,
 				Usage:  "Go text/template `FILE` that converts incoming JSON to message text",
-				Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&h.Template, readTemplate)),
+				Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&newHook.Template, readTemplate)),
 			},
 		},
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&o.room, bus.ParseRoomID)),
 		Action: func(c *cli.Context) error {
-			h.Name = o.name
-			if strings.HasPrefix(h.Template, "```") {
+			newHook.Name = o.name
+			if strings.HasPrefix(newHook.Template, "```") {
 				a.Infof("WARNING: the template begins with a Markdown code fence, which will be part of every message")
 			}
-			return runHookCreate(c.Context, a, o, h)
+			return runHookCreate(c.Context, a, o, newHook)
 		},
 	}
 }
 
+// readTemplate reads a webhook's message template from file, and checks that it is valid.
 func readTemplate(file string) (string, error) {
 	text, err := bus.ReadText(file)
 	if err == nil && !utf8.Valid(text) {
@@ -118,6 +120,7 @@ func readTemplate(file string) (string, error) {
 	if err != nil {
 		return "", bus.E(bus.Invalid, "cannot use the template: %w", err)
 	}
+
 	if len(bytes.TrimSpace(text)) == 0 {
 		return "", bus.E(bus.Invalid, "the template %s is empty", file).WithHint("omit --template to use the default message format")
 	}
@@ -127,35 +130,42 @@ func readTemplate(file string) (string, error) {
 	return string(text), nil
 }
 
-func runHookCreate(ctx context.Context, a *cmdutil.App, o hookOptions, h bus.NewHook) error {
-	if err := h.Validate(); err != nil {
+// runHookCreate creates a webhook and prints its secret. It doesn't overwrite existing secret files.
+func runHookCreate(ctx context.Context, a *cmdutil.App, o hookOptions, newHook bus.NewHook) error {
+	if err := newHook.Validate(); err != nil {
 		return err
 	}
+
 	for _, file := range secretFiles(o.out) {
 		if term.Exists(file) {
 			return bus.E(bus.Conflict, "output file %s exists already, and may contain the secret of another hook", file).
 				WithHint("choose another name with --out, or move the existing file")
 		}
 	}
+
 	return issueHookSecret(ctx, a, o, func(ctx context.Context, b cmdutil.Backend) (bus.HookCreated, error) {
 		ttl, err := o.lifetime(ctx, a, b)
 		if ttl != nil {
-			h.TTL = *ttl
+			newHook.TTL = *ttl
 		}
-		if err = cmp.Or(err, h.Validate()); err != nil {
+		if err = cmp.Or(err, newHook.Validate()); err != nil {
 			return bus.HookCreated{}, err
 		}
-		made, err := b.CreateHook(ctx, o.room, h)
-		end := made.Hook.ExpiresAt
-		isCutShort := end != nil && (h.TTL == 0 || cmdutil.ClusterNow(a).Add(h.TTL-time.Minute).After(*end))
+
+		created, err := b.CreateHook(ctx, o.room, newHook)
+
+		// A hook can't outlast its creator's access, so say if it expires sooner than requested, allowing a minute of
+		// slack.
+		expiresAt := created.Hook.ExpiresAt
+		isCutShort := expiresAt != nil && (newHook.TTL == 0 || cmdutil.ClusterNow(a).Add(newHook.TTL-time.Minute).After(*expiresAt))
 		if err == nil && isCutShort {
 			a.Infof("the hook expires with your own access, at %s. To keep it working longer, ask a room owner with "+
-				"permanent access to renew it", term.FormatTime(end))
+				"permanent access to renew it", term.FormatTime(expiresAt))
 		}
-		if err == nil && h.Expect > 0 {
-			a.Infof("from now on, an alert fires in room %s whenever the hook sends nothing for %s", o.room, bus.BriefDuration(h.Expect))
+		if err == nil && newHook.Expect > 0 {
+			a.Infof("from now on, an alert fires in room %s whenever the hook sends nothing for %s", o.room, bus.BriefDuration(newHook.Expect))
 		}
-		return made, err
+		return created, err
 	})
 }
 
@@ -211,30 +221,33 @@ func hookListCommand(a *cmdutil.App) *cli.Command {
 			if err != nil {
 				return err
 			}
+
 			if len(hooks) == 0 {
 				a.Infof("no matching hooks are visible to you. To create one: unibusctl hook create ROOM NAME")
 			}
 			if a.IsBrief() {
 				return showHooks(a, hooks)
 			}
+
 			return term.PrintRows(&a.Console, map[string]any{"hooks": hooks}, hooks,
 				table.Row{"room", "name", "topic", "expires", "secret seen by"}, func(h bus.HookInfo) table.Row {
-					seen := []string{}
+					seenBy := []string{}
 					expires := term.FormatTime(h.ExpiresAt)
 					topic := h.Topic
 					if h.Reads {
 						topic = "(reads the room)"
 					}
 					for _, s := range h.Secrets {
-						seen = append(seen, cmp.Or(string(s.Handle), s.SeenBy))
+						seenBy = append(seenBy, cmp.Or(string(s.Handle), s.SeenBy))
 					}
-					renew := bus.Command("unibusctl hook renew %s %s", h.Room, h.Name)
+
+					renewCommand := bus.Command("unibusctl hook renew %s %s", h.Room, h.Name)
 					if len(h.Secrets) == 0 {
-						expires = "expired: " + renew
+						expires = "expired: " + renewCommand
 					} else if h.Stopped {
-						expires = "stopped, because who has seen the secret has lost the room: " + renew
+						expires = "stopped, because who has seen the secret has lost the room: " + renewCommand
 					}
-					return table.Row{h.Room, h.Name, topic, expires, strings.Join(seen, ", ")}
+					return table.Row{h.Room, h.Name, topic, expires, strings.Join(seenBy, ", ")}
 				})
 		},
 	}
@@ -248,70 +261,80 @@ func secretFiles(out string) []string {
 	return []string{out + ".token", out + ".auth"}
 }
 
-// issueHookSecret creates or renews a hook, and prints the secret, which cannot be shown again.
+// issueHookSecret calls issue to create or renew a hook. It then prints the secret or saves it as --out specifies,
+// because it cannot be shown again. It returns an error if the change isn't confirmed by all nodes.
 func issueHookSecret(
-	ctx context.Context, a *cmdutil.App, o hookOptions, do func(ctx context.Context, b cmdutil.Backend) (bus.HookCreated, error),
+	ctx context.Context, a *cmdutil.App, o hookOptions, issue func(ctx context.Context, b cmdutil.Backend) (bus.HookCreated, error),
 ) (err error) {
-	var alone io.Writer // with --out -, receives only the secret
+	var secretOut io.Writer // set with --out -, and receives only the secret
 	if o.out == "-" {
-		if alone, err = a.Stdout(); err != nil {
+		if secretOut, err = a.Stdout(); err != nil {
 			return err
 		}
 	}
-	lost := bus.Command("unibusctl hook renew %s %s: the new secret is lost, and any previous secret expires within an hour", o.room, o.name)
-	return a.RunWithInterruptGrace(ctx, lost, func(ctx context.Context, b cmdutil.Backend) error {
-		made, err := do(ctx, b)
+
+	interruptHint := bus.Command("unibusctl hook renew %s %s: the new secret is lost, and any previous secret expires within an hour", o.room, o.name)
+	return a.RunWithInterruptGrace(ctx, interruptHint, func(ctx context.Context, b cmdutil.Backend) error {
+		created, err := issue(ctx, b)
 		if err != nil {
 			return err
 		}
-		header := cmdutil.BearerHeaderPrefix + made.Secret
+
+		// With --out FILE, save the secret both bare and as an HTTP header. The curl example then reads the header from
+		// its file.
+		header := cmdutil.BearerHeaderPrefix + created.Secret
 		if files := secretFiles(o.out); files != nil {
-			for i, text := range []string{made.Secret, header} {
+			for i, text := range []string{created.Secret, header} {
 				if err := term.ReplaceSecret(files[i], []byte(text+"\n")); err != nil {
 					return bus.E(bus.Invalid, "the hook was created, but its secret is lost: %w", err).
-						WithHint("unibusctl hook renew %s %s", made.Hook.Room, made.Hook.Name)
+						WithHint("unibusctl hook renew %s %s", created.Hook.Room, created.Hook.Name)
 				}
 			}
 			header = "@" + files[1]
 		}
+
 		switch {
-		case alone != nil:
-			_, err = fmt.Fprintln(alone, made.Secret)
-			a.Infof("hook %s of room %s, %s", made.Hook.Name, made.Hook.Room, describeHookExpiry(made.Hook.ExpiresAt))
-		case o.out != "" && a.IsPretty() && !made.Hook.Signed: // the files don't contain a signed hook's signing secret
-			err = printSavedHook(a, made, secretFiles(o.out))
+		case secretOut != nil:
+			_, err = fmt.Fprintln(secretOut, created.Secret)
+			a.Infof("hook %s of room %s, %s", created.Hook.Name, created.Hook.Room, describeHookExpiry(created.Hook.ExpiresAt))
+		case o.out != "" && a.IsPretty() && !created.Hook.Signed: // the files don't contain a signed hook's signing secret
+			err = printSavedHook(a, created, secretFiles(o.out))
 		default:
-			err = printSecret(a, made, header)
+			err = printSecret(a, created, header)
 		}
+
 		if line := cmdutil.ReplicaStatusLine(ctx, b); line != "" { // stdout contains only the URL
 			a.Infof("%s", line)
 		}
-		if err == nil && !made.Change.Verified {
+		if err == nil && !created.Change.Verified {
 			err = &cmdutil.UnconfirmedError{Err: bus.E(bus.Unavailable,
-				"%s: %w: a node may briefly reject the hook's new secret", made.Change.What, term.ErrNotConfirmed).WithHint("unibusctl hook list %s", made.Hook.Room)}
+				"%s: %w: a node may briefly reject the hook's new secret", created.Change.What, term.ErrNotConfirmed).WithHint("unibusctl hook list %s", created.Hook.Room)}
 		}
 		return err
 	})
 }
 
 // printSavedHook shows how to use a hook whose secret is in files, without leaving the secret in the terminal's scrollback.
-func printSavedHook(a *cmdutil.App, made bus.HookCreated, files []string) error {
-	h := made.Hook
-	_, curl := cmdutil.HookURLAndCurl(a, made, "@"+files[1])
+func printSavedHook(a *cmdutil.App, created bus.HookCreated, files []string) error {
+	h := created.Hook
+	_, curl := cmdutil.HookURLAndCurl(a, created, "@"+files[1])
 	a.Infof("Saved the secret in %s.", strings.Join(files, " and "))
 	a.Infof("It is for hook %s of room %s, %s. To try it:", h.Name, h.Room, describeHookExpiry(h.ExpiresAt))
 	return a.Printf("%s", curl)
 }
 
-func printSecret(a *cmdutil.App, made bus.HookCreated, header string) (err error) {
-	h := made.Hook
-	url, curl := cmdutil.HookURLAndCurl(a, made, header)
+// printSecret prints a new webhook secret, with instructions that suit the kind of hook. header is the authorization
+// header for the curl example.
+func printSecret(a *cmdutil.App, created bus.HookCreated, header string) (err error) {
+	h := created.Hook
+	url, curl := cmdutil.HookURLAndCurl(a, created, header)
+
 	switch {
 	case a.JSON:
-		out := map[string]any{"hook": h, "change": made.Change, "secret": made.Secret, "url": url, "curl": curl}
+		out := map[string]any{"hook": h, "change": created.Change, "secret": created.Secret, "url": url, "curl": curl}
 		if h.Signed {
-			out["signed_url"] = signedURL(url, made)
-			out["signing_secret"] = bus.HookSigningKey(made.Secret)
+			out["signed_url"] = signedURL(url, created)
+			out["signing_secret"] = bus.HookSigningKey(created.Secret)
 		}
 		return a.Print(out, nil)
 	case h.Reads:
@@ -323,7 +346,7 @@ func printSecret(a *cmdutil.App, made bus.HookCreated, header string) (err error
 		a.Infof("hook %s of room %s, %s. Enter this URL and secret in the webhook settings of GitHub, Gitea or Forgejo. They "+
 			"are shown only once:", h.Name,
 			h.Room, describeHookExpiry(h.ExpiresAt))
-		err = errors.Join(a.Printf("%s", signedURL(url, made)), a.Printf("%s", bus.HookSigningKey(made.Secret)))
+		err = errors.Join(a.Printf("%s", signedURL(url, created)), a.Printf("%s", bus.HookSigningKey(created.Secret)))
 		a.RevealSecretf("For senders that don't sign their requests: %s", curl)
 	default:
 		a.Infof("hook %s of room %s, %s. Its secret is shown only once:", h.Name, h.Room, describeHookExpiry(h.ExpiresAt))
@@ -335,8 +358,8 @@ func printSecret(a *cmdutil.App, made bus.HookCreated, header string) (err error
 }
 
 // signedURL returns the webhook's URL for senders that sign their requests. Unlike url, it does not contain the secret.
-func signedURL(url string, made bus.HookCreated) string {
-	return strings.TrimSuffix(url, made.Secret) + string(made.Hook.Handle)
+func signedURL(url string, created bus.HookCreated) string {
+	return strings.TrimSuffix(url, created.Secret) + string(created.Hook.Handle)
 }
 
 func describeHookExpiry(t *time.Time) string {
