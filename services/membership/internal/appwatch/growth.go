@@ -25,8 +25,8 @@ type backlogGrowth struct {
 // burstTrend describes a series of bursts, each of which began with more pending messages than the previous one.
 type burstTrend struct {
 	Since         time.Time `json:"since"`
-	FirstBaseline uint64    `json:"from"` // pending messages before the first burst
-	At            time.Time `json:"at"`
+	FirstBaseline uint64    `json:"from"`  // pending messages before the first burst
+	At            time.Time `json:"at"`    // time of the latest burst
 	LastBaseline  uint64    `json:"low"`   // pending messages before the latest burst
 	Rises         int       `json:"rises"` // number of bursts after the first
 }

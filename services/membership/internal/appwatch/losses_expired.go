@@ -21,7 +21,7 @@ type oldestUnacked struct {
 }
 
 // countExpired returns how many delivered but unacknowledged messages the stream's limits have removed since the
-// previous poll (last). It also sets r.OldestUnacked for the next poll.
+// previous poll (last). It also sets r.Oldest for the next poll.
 func (r *consumerRecord) countExpired(s *serverStream, c *serverConsumer, last *consumerRecord) (expired uint64) {
 	if r.Unacked > 0 && s.hasLimits() {
 		r.Oldest = r.locateOldestUnacked(s, c, last)
