@@ -110,7 +110,7 @@ func (e exporter) counter(desc *prometheus.Desc, value uint64, labels ...string)
 	e <- prometheus.MustNewConstMetric(desc, prometheus.CounterValue, float64(value), labels...)
 }
 
-// exportStreams exports the metrics of an account's first maxExportedStreams streams, and the number left out.
+// streams exports the metrics of an account's first maxExportedStreams streams, and the number left out.
 func (e exporter) streams(name bus.AppAccount, worstFirst []*bus.AppStreamInfo) {
 	account := string(name)
 	exported := worstFirst[:min(len(worstFirst), maxExportedStreams)]

@@ -67,7 +67,7 @@ func encodeReport(r report) (messages [][]byte, err error) {
 // reportAssembler collects the pages of one node's report.
 type reportAssembler struct {
 	id         string
-	next       int
+	next       int // index of the page expected next
 	compressed []byte
 }
 

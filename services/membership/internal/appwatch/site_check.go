@@ -97,8 +97,8 @@ func (c *siteCheck) update(ctx context.Context, server siteServer, site *site, s
 			continue
 		}
 
-		before := last.find(info)
-		record := before
+		previous := last.find(info)
+		record := previous
 		record.LastSeq = info.State.LastSeq
 		record.LastAt = unixNanos(info.State.LastTime)
 		record.IsMirror = readsCluster && info.Config.Mirror != nil
@@ -106,7 +106,7 @@ func (c *siteCheck) update(ctx context.Context, server siteServer, site *site, s
 			// The site mirrors a cluster stream, so check that the mirror isn't ahead of that stream.
 			origin := stats.streamsByKey[streamKey{site.Account, info.Config.Mirror.Name}]
 			if origin != nil && origin.isReliableSince(last.At) && !last.At.IsZero() {
-				record.comparePositions(min(before.LastSeq, record.LastSeq), origin.LastSeq, now)
+				record.comparePositions(min(previous.LastSeq, record.LastSeq), origin.LastSeq, now)
 			}
 		} else {
 			// Check that the cluster hasn't read beyond the end of the site's stream.
@@ -115,9 +115,9 @@ func (c *siteCheck) update(ctx context.Context, server siteServer, site *site, s
 			}
 
 			// Check that the site's stream hasn't gone back in time.
-			isRewound := record.LastSeq < before.LastSeq
+			isRewound := record.LastSeq < previous.LastSeq
 			if !isRewound && !site.Since.Equal(last.LinkStart) { // a disk can only be swapped while the link is down
-				isRewound, err = isRewritten(ctx, server, info, before)
+				isRewound, err = isRewritten(ctx, server, info, previous)
 			}
 			if errors.Is(err, sites.ErrNoAnswer) && last.Failures < maxComparisonRetries {
 				// A backlog may have congested the link. Discard this check, so that the next one repeats the
@@ -134,9 +134,9 @@ func (c *siteCheck) update(ctx context.Context, server siteServer, site *site, s
 	}
 
 	// If the site's list was truncated, keep the records of the streams that it left out.
-	for _, before := range last.Streams {
-		if _, isListed := response.Find(before.Name); !isListed && !response.IsComplete() && len(c.Streams) < maxSiteStreams {
-			c.Streams = append(c.Streams, before)
+	for _, previous := range last.Streams {
+		if _, isListed := response.Find(previous.Name); !isListed && !response.IsComplete() && len(c.Streams) < maxSiteStreams {
+			c.Streams = append(c.Streams, previous)
 		}
 	}
 }
