@@ -18,8 +18,8 @@ type retryPeriod struct {
 }
 
 // updateStall sets r.StalledSince if a consumer with a backlog has, for a whole grace period, shown no sign of an
-// application or done nothing but redeliver. It tracks these two periods in r.Inactivity and r.Retries. last is the
-// record from the previous poll.
+// application or done nothing but redeliver. It tracks these two periods in r.Wait and r.Retries. last is the record
+// from the previous poll.
 func (r *consumerRecord) updateStall(c *serverConsumer, last *consumerRecord) {
 	// Restart the inactivity period at any sign of an application. A consumer without history counts as progressing.
 	hasProgressed := last.Wait.Since.IsZero() || r.hasFinishedSince(last)
