@@ -13,31 +13,36 @@ import (
 	"time"
 )
 
-// holdTimeout is how long a refusal outlasts the last time that two peers supported it. A refused server is retried every few
-// seconds, and would otherwise start the first time that a peer restarts or the network is slow.
+// holdTimeout is how long the server stays blocked after two peers last contradicted the clock. A blocked server is
+// retried every few seconds, and would otherwise start as soon as a peer restarts or the network is slow.
 const holdTimeout = time.Minute
 
 // Guard checks the clock of one node.
 type Guard struct {
-	Dir     string // for its records; the user of nats-server writes there, and the membership service reads
+	Dir     string // for the guard's state files; written by nats-server's user, read by the membership service
 	EnvFile string // the node's node.env, which lists the other nodes and the CA
 	Now     func() time.Time
 }
 
-// Admit returns why the server must not start, or nil. An error only means that the result could not be recorded.
+// Admit checks the clock before nats-server starts. It returns the skew if the server must not start, or nil if it may,
+// and records the decision in the hold file. An error only means that the decision couldn't be recorded.
 func (g Guard) Admit(ctx context.Context) (*Skew, error) {
-	v := g.check(ctx)
-	if v.isWrong {
-		return &v.Skew, g.write(holdFile, v.Skew)
+	result := g.check(ctx)
+	if result.isWrong {
+		return &result.Skew, g.write(holdFile, result.Skew)
 	}
-	isUndecided := !v.isConfirmed && len(v.Peers) <= 1
-	if held := g.Hold(); held != nil && held.isLarge() && isUndecided && !g.IsOverridden() {
-		return held, nil
+
+	// If too few peers responded to decide, a recent block for a large skew stays in force.
+	isUndecided := !result.isConfirmed && len(result.Peers) <= 1
+	if previousSkew := g.Hold(); previousSkew != nil && previousSkew.isLarge() && isUndecided && !g.IsOverridden() {
+		return previousSkew, nil
 	}
+
 	return nil, g.remove(holdFile)
 }
 
-// CorrectedNow returns the time of the other nodes while they hold the server back for a large skew, and otherwise Now.
+// CorrectedNow returns the other nodes' time while the server is blocked for a large skew, and otherwise the local
+// time.
 func (g Guard) CorrectedNow() time.Time {
 	if held := g.Hold(); held != nil && held.isLarge() {
 		return g.Now().Round(0).Add(-held.Ahead)
@@ -45,26 +50,29 @@ func (g Guard) CorrectedNow() time.Time {
 	return g.Now()
 }
 
-// PeerClock is like CorrectedNow, but asks the other nodes once, and returns a clock that no later step affects. The store check
-// needs it: by a slow clock, messages that have expired would look lost.
+// PeerClock is like CorrectedNow, but queries the other nodes once and returns a clock that later clock jumps don't
+// affect. The store check needs it, because with a slow clock, expired messages would look lost.
 func (g Guard) PeerClock(ctx context.Context) func() time.Time {
-	if held, _ := g.Admit(ctx); held == nil { // admit reports an error in the records
+	if held, _ := g.Admit(ctx); held == nil { // an error only concerns the hold file
 		return g.Now
 	}
 	began, corrected := g.Now(), g.CorrectedNow()
 	return func() time.Time { return corrected.Add(g.Now().Sub(began)) }
 }
 
+// check compares the local clock with the other nodes. The verdict is undecided if the operator has turned the guard
+// off.
 func (g Guard) check(ctx context.Context) verdict {
 	if g.IsOverridden() {
 		return verdict{}
 	}
-	v := judge(g.askPeers(ctx))
+	v := evaluateClock(g.queryPeers(ctx))
 	v.At = g.Now().UTC()
 	return v
 }
 
-// recordExposure notes the verdict on a clock that the server has already run on.
+// recordExposure saves the verdict on a clock that the server has already been running with: a hold file if the clock
+// is wrong, and an incident file if the skew is large.
 func (g Guard) recordExposure(v verdict) (err error) {
 	if v.isWrong {
 		err = g.write(holdFile, v.Skew)

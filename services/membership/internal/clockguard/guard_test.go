@@ -15,23 +15,23 @@ import (
 
 func TestVerdicts(t *testing.T) {
 	const s, h = time.Second, time.Hour
-	serving := func(d time.Duration) reading { return reading{ahead: d, isServing: true} }
+	serving := func(d time.Duration) peerClock { return peerClock{ahead: d, isServing: true} }
 	for name, c := range map[string]struct {
-		readings []reading
+		readings []peerClock
 		isWrong  bool
 	}{
 		"no peer":                          {nil, false},
-		"one peer":                         {[]reading{serving(h)}, false},
-		"one agrees":                       {[]reading{serving(h), serving(2 * s)}, false},
-		"small skew":                       {[]reading{serving(-4 * s), serving(-5 * s)}, true},
-		"small skew, needed for a quorum":  {[]reading{serving(5 * s), {ahead: 5 * s}}, false},
-		"large skew, needed for a quorum":  {[]reading{{ahead: h}, {ahead: h}}, true},
-		"the peers are a little apart":     {[]reading{serving(h), serving(h + 9*s)}, true},
-		"three different times":            {[]reading{serving(h), serving(2 * h)}, false},
-		"between the peers":                {[]reading{serving(h), serving(-h)}, false},
-		"two against two among four nodes": {[]reading{serving(h), serving(h), serving(0)}, false},
+		"one peer":                         {[]peerClock{serving(h)}, false},
+		"one agrees":                       {[]peerClock{serving(h), serving(2 * s)}, false},
+		"small skew":                       {[]peerClock{serving(-4 * s), serving(-5 * s)}, true},
+		"small skew, needed for a quorum":  {[]peerClock{serving(5 * s), {ahead: 5 * s}}, false},
+		"large skew, needed for a quorum":  {[]peerClock{{ahead: h}, {ahead: h}}, true},
+		"the peers are a little apart":     {[]peerClock{serving(h), serving(h + 9*s)}, true},
+		"three different times":            {[]peerClock{serving(h), serving(2 * h)}, false},
+		"between the peers":                {[]peerClock{serving(h), serving(-h)}, false},
+		"two against two among four nodes": {[]peerClock{serving(h), serving(h), serving(0)}, false},
 	} {
-		if got := judge(c.readings); got.isWrong != c.isWrong {
+		if got := evaluateClock(c.readings); got.isWrong != c.isWrong {
 			t.Errorf("%s: wrong = %t", name, got.isWrong)
 		}
 	}

@@ -31,10 +31,11 @@ func (g Guard) IsOverridden() bool {
 	return g.Dir != "" && err == nil
 }
 
-// LastHold returns why the guard has stopped or refused the server, or nil if it has admitted the server since.
+// LastHold returns the skew for which the guard last killed or blocked the server, or nil if it has admitted the server
+// since.
 func (g Guard) LastHold() *Skew { return g.read(holdFile) }
 
-// Hold is like LastHold, but returns nil if that verdict is old, or the clock has since been corrected by a large step.
+// Hold is like LastHold, but returns nil if that verdict is old, or the clock has since been corrected by a large jump.
 func (g Guard) Hold() *Skew {
 	if s := g.LastHold(); s != nil && g.Now().Sub(s.At).Abs() < holdTimeout {
 		return s
@@ -42,8 +43,8 @@ func (g Guard) Hold() *Skew {
 	return nil
 }
 
-// Incident returns the last large skew on which the server has run, however briefly, or nil. It must be recent by either
-// clock, because it is not known which of them was corrected.
+// Incident returns the last large skew with which the server has run, however briefly, or nil. It must be recent by
+// either the local clock or the peers', because it isn't known which of them was corrected.
 func (g Guard) Incident() *Skew {
 	if s := g.read(incidentFile); s != nil && min(g.Now().Sub(s.PeerTime()).Abs(), g.Now().Sub(s.At).Abs()) < incidentRetention {
 		return s
@@ -54,6 +55,7 @@ func (g Guard) Incident() *Skew {
 // PeerTime returns when the skew was found, by the clocks of the other nodes.
 func (s Skew) PeerTime() time.Time { return s.At.Add(-s.Ahead) }
 
+// read returns the skew stored in the named file in g.Dir, or nil if the file is missing or invalid.
 func (g Guard) read(name string) *Skew {
 	var s Skew
 	data, err := os.ReadFile(filepath.Join(g.Dir, name))
@@ -63,18 +65,20 @@ func (g Guard) read(name string) *Skew {
 	return &s
 }
 
+// write atomically stores s in the named file in g.Dir.
 func (g Guard) write(name string, s Skew) error {
 	data, err := json.Marshal(s)
 	if err != nil {
 		return err
 	}
+
 	path := filepath.Join(g.Dir, name)
-	draft := path + ".tmp"
-	// The unit's umask would hide the file from the membership service.
-	if err := errors.Join(os.MkdirAll(g.Dir, 0o700), os.WriteFile(draft, data, 0o600), os.Chmod(draft, 0o644)); err != nil {
+	tmpPath := path + ".tmp"
+	// Chmod is needed because the systemd unit's umask would hide the file from the membership service.
+	if err := errors.Join(os.MkdirAll(g.Dir, 0o700), os.WriteFile(tmpPath, data, 0o600), os.Chmod(tmpPath, 0o644)); err != nil {
 		return err
 	}
-	return os.Rename(draft, path)
+	return os.Rename(tmpPath, path)
 }
 
 func (g Guard) remove(name string) error {

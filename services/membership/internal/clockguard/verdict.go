@@ -11,12 +11,12 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// LargeSkew is the skew from which protecting the data matters more than keeping the quorum.
+// LargeSkew is the skew above which protecting the data matters more than keeping the quorum.
 const LargeSkew = time.Minute
 
 // Skew describes a clock that other nodes contradict.
 type Skew struct {
-	At    time.Time     `json:"at"`       // by that clock
+	At    time.Time     `json:"at"`       // by the local clock
 	Ahead time.Duration `json:"ahead_ns"` // negative if it is behind
 	Peers []string      `json:"peers"`    // their API addresses
 }
@@ -31,10 +31,12 @@ func (s Skew) String() string {
 	case s.isLarge():
 		amount = bus.BriefDuration(s.Ahead.Abs().Round(time.Minute))
 	}
+
 	direction := "ahead of"
 	if s.Ahead < 0 {
 		direction = "behind"
 	}
+
 	others := "the other nodes"
 	if len(s.Peers) == 1 {
 		others = "another node"
@@ -44,35 +46,40 @@ func (s Skew) String() string {
 
 func (s Skew) isLarge() bool { return s.Ahead.Abs() > LargeSkew }
 
-// reading is one peer's response.
-type reading struct {
+// peerClock is the result of comparing the local clock with one peer's.
+type peerClock struct {
 	peer      string
-	ahead     time.Duration // by how much our clock is ahead, beyond what delay and rounding explain
-	isServing bool
+	ahead     time.Duration // how far the local clock is ahead, beyond what delay and rounding explain
+	isServing bool          // the peer's /healthz returned 200
 }
 
-func (r reading) isAgreeing() bool { return r.ahead.Abs() <= stream.ClockTolerance }
+func (p peerClock) isAgreeing() bool { return p.ahead.Abs() <= stream.ClockTolerance }
 
-// verdict is neither confirmed nor wrong if too few peers respond, or if they contradict each other.
+// verdict is the result of a clock check. It is neither confirmed nor wrong if too few peers respond, or if they
+// contradict each other.
 type verdict struct {
-	Skew             // relative to the nearest peer; zero unless all that responded contradict us
+	Skew             // relative to the nearest peer; zero unless all that responded contradict the local clock
 	isConfirmed bool // a peer agrees
 	isWrong     bool
 }
 
-// judge calls the clock wrong if at least two peers contradict it, they roughly agree with each other, and none agrees with us.
-// For a small skew they must also be serving, so that stopping this server leaves a quorum.
-func judge(readings []reading) (v verdict) {
-	v.isConfirmed = slices.ContainsFunc(readings, reading.isAgreeing)
-	if v.isConfirmed || len(readings) == 0 {
+// evaluateClock decides whether the local clock is right. It is confirmed if any peer agrees with it. Otherwise it is
+// wrong if at least two peers contradict it and roughly agree with each other.
+func evaluateClock(peers []peerClock) (v verdict) {
+	v.isConfirmed = slices.ContainsFunc(peers, peerClock.isAgreeing)
+	if v.isConfirmed || len(peers) == 0 {
 		return v
 	}
-	v.Ahead = slices.MinFunc(readings, func(a, b reading) int { return cmp.Compare(a.ahead.Abs(), b.ahead.Abs()) }).ahead
-	v.isWrong = len(readings) >= stream.Replicas-1
-	for _, r := range readings {
-		v.Peers = append(v.Peers, r.peer)
-		isConsistent := (r.ahead - v.Ahead).Abs() <= max(stream.ClockTolerance, v.Ahead.Abs()/10)
-		v.isWrong = v.isWrong && isConsistent && (r.isServing || v.isLarge())
+
+	// Take the skew from the peer whose clock is closest to the local one.
+	v.Ahead = slices.MinFunc(peers, func(a, b peerClock) int { return cmp.Compare(a.ahead.Abs(), b.ahead.Abs()) }).ahead
+	v.isWrong = len(peers) >= stream.Replicas-1
+	for _, peer := range peers {
+		v.Peers = append(v.Peers, peer.peer)
+		isConsistent := (peer.ahead - v.Ahead).Abs() <= max(stream.ClockTolerance, v.Ahead.Abs()/10)
+
+		// For a small skew, the peers must also be serving, so that stopping this server leaves a quorum.
+		v.isWrong = v.isWrong && isConsistent && (peer.isServing || v.isLarge())
 	}
 	return v
 }

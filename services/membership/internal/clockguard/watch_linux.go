@@ -14,8 +14,8 @@ import (
 )
 
 const (
-	// pollInterval is how long the server may run on a stepped clock before it is frozen, if the guard gets a CPU in time. A
-	// timerfd would be faster, but no test could exercise it without setting the clock of the host.
+	// pollInterval is how long the server may run after a clock jump before it is frozen, if the guard gets CPU time. A
+	// timerfd would be faster, but no test could exercise it without setting the host's clock.
 	pollInterval = 10 * time.Millisecond
 	// recheckInterval applies while no peer has confirmed the clock, such as on the first node of a cold start.
 	recheckInterval = 2 * time.Second
@@ -23,56 +23,71 @@ const (
 	recordTimeout = time.Second
 )
 
-// Watch guards the server with this pid until ctx ends or it has killed the server. When the clock steps, it freezes the server
-// and asks the other nodes. It then kills the server if the new time is wrong, and otherwise lets it continue.
+// Watch guards the nats-server process pid until ctx is canceled or it has killed the server. When the clock jumps, it
+// freezes the server and asks the other nodes for the time. It then kills the server if the new time is wrong, and
+// otherwise resumes it.
 func (g Guard) Watch(ctx context.Context, pid int, log *slog.Logger) error {
 	server, err := os.FindProcess(pid)
 	if err != nil {
 		return err
 	}
+
+	// Never leave the server frozen, even if this process is killed.
 	resume, err := resumeOnExit(pid)
 	if err != nil {
 		return err
 	}
 	defer resume()
-	last := g.Now()
+
+	baseline := g.Now()
 	lock, err := g.markRunning()
 	if err != nil {
 		log.Warn("cannot record that the clock guard is running", "err", err)
 	}
-	defer func() { _ = lock.Close() }() // also safe if it is nil
+	defer func() { _ = lock.Close() }() // also safe if lock is nil
 	if _, _, err := g.readPeers(); err != nil {
 		log.Warn("cannot compare the clock with the other nodes", "err", err)
 	}
-	for v := (verdict{}); !v.isWrong; {
-		wasConfirmed := g.waitForDoubt(ctx, last, v.isConfirmed)
+
+	for result := (verdict{}); !result.isWrong; {
+		wasConfirmed := g.waitForClockProblem(ctx, baseline, result.isConfirmed)
 		if ctx.Err() != nil {
 			break
 		}
-		step := stepBetween(last, g.Now())
+
+		jump := jumpBetween(baseline, g.Now())
 		_ = server.Signal(unix.SIGSTOP) // it only fails if the server has exited
-		for last = g.Now(); ; last = g.Now() {
-			if v = g.check(ctx); !hasStepped(last, g.Now()) {
+
+		// Repeat the check if the clock jumps again while it runs.
+		for baseline = g.Now(); ; baseline = g.Now() {
+			if result = g.check(ctx); !hasJumped(baseline, g.Now()) {
 				break
 			}
 		}
-		if v.isConfirmed && !wasConfirmed { // the step was a correction, so the server has run on a wrong clock until now
-			v.Skew = Skew{At: v.At.Add(-step), Ahead: -step}
+
+		// If the clock is confirmed for the first time, the jump was a correction, and the server has been running with
+		// a wrong clock until now.
+		if result.isConfirmed && !wasConfirmed {
+			result.Skew = Skew{At: result.At.Add(-jump), Ahead: -jump}
 		}
-		g.applyVerdict(v, server, log)
+		g.applyVerdict(result, server, log)
 	}
 	return nil
 }
 
-// applyVerdict kills or resumes the frozen server. It writes first, because systemd stops the guard when the server exits.
+// applyVerdict records the verdict, and then kills the frozen server if the clock is wrong, or else resumes it.
 func (g Guard) applyVerdict(v verdict, server *os.Process, log *slog.Logger) {
 	signal := unix.SIGCONT
 	if v.isWrong {
 		signal = unix.SIGKILL
 	}
+
+	// Record and log before signaling, because systemd stops the guard when the server exits. If the disk or log hangs,
+	// signal after recordTimeout anyway.
 	send := func() { _ = server.Signal(signal) }
 	defer send()
 	defer time.AfterFunc(recordTimeout, send).Stop()
+
 	if err := g.recordExposure(v); err != nil {
 		log.Error("cannot record the wrong clock", "err", err)
 	}
@@ -83,51 +98,57 @@ func (g Guard) applyVerdict(v verdict, server *os.Process, log *slog.Logger) {
 	log.Info("the clock has stepped, and nats-server continues", "confirmed", v.isConfirmed, "contradicted_by", v.Peers)
 }
 
-// waitForDoubt returns when the clock has stepped since last, when the peers contradict an unconfirmed clock, or when ctx ends. It
-// reports whether a peer had confirmed the clock by then.
-func (g Guard) waitForDoubt(ctx context.Context, last time.Time, isConfirmed bool) bool {
-	trusted, doubt := context.WithCancel(ctx)
-	defer doubt()
+// waitForClockProblem blocks until the clock has jumped since baseline, the peers contradict a clock that isn't
+// confirmed yet, or ctx is canceled. It reports whether a peer had confirmed the clock by then.
+func (g Guard) waitForClockProblem(ctx context.Context, baseline time.Time, isConfirmed bool) bool {
+	waitCtx, stopWaiting := context.WithCancel(ctx)
+	defer stopWaiting()
+
+	// Keep checking in the background until a peer confirms the clock.
 	var confirmed atomic.Bool
 	confirmed.Store(isConfirmed)
 	go func() {
-		for !confirmed.Load() && stream.Pause(trusted, recheckInterval) == nil {
-			v := g.check(trusted)
-			confirmed.Store(v.isConfirmed && !hasStepped(last, g.Now()))
+		for !confirmed.Load() && stream.Pause(waitCtx, recheckInterval) == nil {
+			v := g.check(waitCtx)
+			confirmed.Store(v.isConfirmed && !hasJumped(baseline, g.Now()))
 			if v.isWrong {
-				doubt()
+				stopWaiting()
 			}
 		}
 	}()
+
 	poll := time.NewTicker(pollInterval)
 	defer poll.Stop()
-	for trusted.Err() == nil && !hasStepped(last, g.Now()) {
+	for waitCtx.Err() == nil && !hasJumped(baseline, g.Now()) {
 		<-poll.C
 	}
 	return confirmed.Load()
 }
 
-// stepBetween compares the wall clock with the monotonic one. NTP's gradual corrections affect both alike.
-func stepBetween(last, now time.Time) time.Duration {
+// jumpBetween returns how far the wall clock has jumped between two times, by comparing it with the monotonic clock.
+// NTP's gradual corrections affect both alike.
+func jumpBetween(last, now time.Time) time.Duration {
 	return now.Round(0).Sub(last.Round(0)) - now.Sub(last)
 }
 
-func hasStepped(last, now time.Time) bool {
-	return stepBetween(last, now).Abs() > stream.ClockTolerance
+func hasJumped(last, now time.Time) bool {
+	return jumpBetween(last, now).Abs() > stream.ClockTolerance
 }
 
-// resumeOnExit has the kernel send SIGCONT to pid when this process exits, even by SIGKILL, or calls resume. Closing one end of a
-// pipe signals the owner of the other end. Both ends are set up, because the kernel may close them in either order.
+// resumeOnExit makes the kernel send SIGCONT to pid when this process exits, even by SIGKILL, or when resume is called.
+// It relies on O_ASYNC: closing one end of a pipe signals the owner of the other end.
 func resumeOnExit(pid int) (resume func(), err error) {
-	var ends [2]int
-	if err := unix.Pipe2(ends[:], unix.O_CLOEXEC); err != nil {
+	var pipeFDs [2]int
+	if err := unix.Pipe2(pipeFDs[:], unix.O_CLOEXEC); err != nil {
 		return nil, err
 	}
-	resume = func() { _ = errors.Join(unix.Close(ends[0]), unix.Close(ends[1])) }
-	for _, end := range ends {
+	resume = func() { _ = errors.Join(unix.Close(pipeFDs[0]), unix.Close(pipeFDs[1])) }
+
+	// Set up both ends, because the kernel may close them in either order.
+	for _, fd := range pipeFDs {
 		// F_SETSIG comes first, because the default signal, SIGIO, may kill a process.
-		for _, set := range [][2]int{{unix.F_SETSIG, int(unix.SIGCONT)}, {unix.F_SETOWN, pid}, {unix.F_SETFL, unix.O_ASYNC}} {
-			if _, err := unix.FcntlInt(uintptr(end), set[0], set[1]); err != nil {
+		for _, setting := range [][2]int{{unix.F_SETSIG, int(unix.SIGCONT)}, {unix.F_SETOWN, pid}, {unix.F_SETFL, unix.O_ASYNC}} {
+			if _, err := unix.FcntlInt(uintptr(fd), setting[0], setting[1]); err != nil {
 				resume()
 				return nil, err
 			}

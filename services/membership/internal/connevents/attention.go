@@ -12,59 +12,63 @@ import (
 )
 
 const (
-	// AttentionWindow is how long a refusal or a dropped slow consumer needs attention. It is three times the longest pause of a
-	// pod that Kubernetes keeps restarting.
+	// AttentionWindow is how long a rejected login or a dropped slow consumer is reported. It is three times the
+	// longest pause of a pod that Kubernetes keeps restarting.
 	AttentionWindow = 15 * time.Minute
-	// recoveredWindow takes its place once the user has connected again.
+	// recoveredWindow replaces AttentionWindow once the user has connected again.
 	recoveredWindow = time.Minute
-	// lockoutWindow takes its place for a machine that has not come back. Most libraries give up after a few refusals, and leave
-	// their program running without a connection.
+	// lockoutWindow replaces AttentionWindow for a machine user that hasn't reconnected. Most client libraries give up
+	// after a few rejections, and leave the application running without a connection.
 	lockoutWindow = 24 * time.Hour
-	// minRunCount is the number of refusals from which logins keep being refused.
+	// minRunCount is the number of occurrences without a long pause from which an event counts as repeated.
 	minRunCount = 3
-	// maxRefusedSeries bounds the series of the metric of refused machines, for each node.
+	// maxRefusedSeries limits the number of series in each metric about rejected machine users, per node.
 	maxRefusedSeries = 50
 )
 
 // Trouble is an event that somebody should look at now.
 type Trouble struct {
 	bus.ConnectionEvent
-	RunStart    time.Time // since when it has happened without a long pause
-	RunCount    int       // how often since then
-	IsLockedOut bool      // it is a machine that should run, and has not connected since
-	IsLink      bool      // of a leaf node
+	RunStart    time.Time // start of the current run of occurrences without a long pause
+	RunCount    int       // occurrences in that run
+	IsLockedOut bool      // a machine user that should be running hasn't connected since
+	IsLink      bool      // the event concerns a leaf node connection
 }
 
 // IsRepeated reports whether the trouble has happened again and again.
 func (t Trouble) IsRepeated() bool { return t.RunCount >= minRunCount }
 
-// Troubles returns the programs that are being kept out, the slow consumers that were dropped lately, and the links that keep
-// failing, the newest first.
+// Troubles returns the events that need attention, newest first: applications whose logins are being rejected, recently
+// dropped slow consumers, and leaf node connections that keep failing.
 func (t *Tracker) Troubles(state access.State) (troubles []Trouble) {
 	now := t.cfg.Now()
-	events, _ := t.ledger.find(now, func(e event) bool {
+	events, _ := t.events.find(now, func(e event) bool {
 		if e.Kind == bus.Disconnect {
-			hasLostMessages := e.Reason == reasonSlowConsumer && now.Sub(e.Last) < AttentionWindow // although it reconnects at once
+			hasLostMessages := e.Reason == reasonSlowConsumer && now.Sub(e.Last) < AttentionWindow // even if it reconnected immediately
 			return hasLostMessages || (isFailingLink(e) && e.isCurrent(now))
 		}
-		return isOwnFault(e) && (e.isCurrent(now) || isLockedOut(state, e, now))
+		return needsUserAction(e) && (e.isCurrent(now) || isLockedOut(state, e, now))
 	})
+
+	// A rejection counts only if it comes from an application, or from an unknown client that keeps sending a token.
 	for _, e := range events {
-		trouble := Trouble{describe(state, e), e.RunStart, e.RunCount, isLockedOut(state, e, now), isOfLink(state, e)}
-		isProgram := trouble.Machine || e.Token != ""
+		trouble := Trouble{describe(state, e), e.RunStart, e.RunCount, isLockedOut(state, e, now), isLeafEvent(state, e)}
+		isApplication := trouble.Machine || e.Token != ""
 		keepsSendingToken := e.User == "" && trouble.IsRepeated()
-		if e.Kind == bus.Disconnect || isProgram || keepsSendingToken {
+		if e.Kind == bus.Disconnect || isApplication || keepsSendingToken {
 			troubles = append(troubles, trouble)
 		}
 	}
 	return troubles
 }
 
-// isLockedOut reports whether e is the refusal of a machine that has not come back, although no admin has put it out of service.
+// isLockedOut reports whether e is a rejected login of a machine user that hasn't connected since, although no admin
+// has withdrawn its access. Rejections older than lockoutWindow don't count.
 func isLockedOut(state access.State, e event, now time.Time) bool {
 	if e.Kind != bus.Refusal || e.Unverified || e.LastLogin.After(e.Last) || now.Sub(e.Last) >= lockoutWindow {
 		return false
 	}
+
 	key, err := bus.ParseUserKey(e.User)
 	if err != nil {
 		return false
@@ -73,55 +77,61 @@ func isLockedOut(state access.State, e event, now time.Time) bool {
 	if !isUser || !u.Kind().IsMachine() || u.Status != bus.Active {
 		return false
 	}
+
 	return !isGrantRevoked(u, e) && !hasReplacedToken(u, e, now)
 }
 
-// isGrantRevoked reports whether an admin has taken u out of the account. A grant that has expired was nobody's decision.
+// isGrantRevoked reports whether an admin has revoked u's access to e's account. A grant that merely expired doesn't
+// count, because nobody decided that.
 func isGrantRevoked(u bus.User, e event) bool {
 	return slices.ContainsFunc(u.AccountGrants(), func(g bus.AccountGrant) bool {
 		return g.Account == e.Account && g.EndedAt != nil && g.RevokedBy != ""
 	})
 }
 
-// hasReplacedToken reports whether an admin has revoked the refused token after u got a newer one and logged in. That is how a
-// token is replaced without a gap, and the refusal comes from the old process.
+// hasReplacedToken reports whether the token rejected in e was revoked, and u has logged in since getting a newer one.
+// That is how a token is rotated without downtime, and the rejection comes from the old process.
 func hasReplacedToken(u bus.User, e event, now time.Time) bool {
-	refused, isKnown := u.LoginToken(e.Token)
-	if !isKnown || refused.Ended != bus.TokenRevoked {
+	rejected, isKnown := u.LoginToken(e.Token)
+	if !isKnown || rejected.Ended != bus.TokenRevoked {
 		return false
 	}
+
 	return slices.ContainsFunc(u.LoginTokens(), func(t bus.LoginToken) bool {
-		isSuccessor := t.Account == refused.Account && t.Leaf == refused.Leaf && !t.CreatedAt.Before(refused.CreatedAt) && u.TokenEnd(t, now) == ""
+		isSuccessor := t.Account == rejected.Account && t.Leaf == rejected.Leaf && !t.CreatedAt.Before(rejected.CreatedAt) &&
+			u.TokenEnd(t, now) == ""
 		return isSuccessor && e.LastLogin.After(t.CreatedAt)
 	})
 }
 
-// isOwnFault reports whether a refusal lasts until somebody changes the program or its access. Those in an outage pass by
-// themselves, and the alerts of the cluster tell of it. A suspension is meant to keep clients waiting.
-func isOwnFault(e event) bool {
+// needsUserAction reports whether a rejected login will keep failing until somebody changes the application or its
+// access.
+func needsUserAction(e event) bool {
 	switch e.Reason {
 	case "no_lease", "no_barrier", "lease_lost", "unswept", "overloaded", "server_stalled", "no_users", "restoring", "pace", "suspended":
+		// Rejections during an outage stop by themselves, and the cluster's alerts cover them. A suspension is meant to
+		// keep clients waiting.
 		return false
-	case "token", "malformed_token", "workload_unknown_key": // nothing else tells of pasted keys that are stale
+	case "token", "malformed_token", "workload_unknown_key": // nothing else reveals that an issuer's manually entered keys are stale
 		return true
 	}
-	return e.User != "" && !e.Unverified // anybody can name a public key
+	return e.User != "" && !e.Unverified // anybody can claim a public key
 }
 
-// refusedCollector exports the machines whose logins keep being refused.
+// refusedCollector exports metrics about machine users whose logins keep being rejected.
 type refusedCollector struct {
-	tracker                    *Tracker
-	seconds, number, lockedOut *prometheus.Desc
+	tracker                                   *Tracker
+	rejectedSeconds, rejectedCount, lockedOut *prometheus.Desc
 }
 
-// Collector returns the metrics of refused machines. Every node exports the same.
+// Collector returns the metrics about rejected machine users. Every node exports the same values.
 func (t *Tracker) Collector() prometheus.Collector {
 	return refusedCollector{
 		tracker: t,
-		seconds: prometheus.NewDesc("unibus_machine_refused_seconds",
+		rejectedSeconds: prometheus.NewDesc("unibus_machine_refused_seconds",
 			"Time between the first and the latest rejection of a machine user whose logins keep failing. Only the 50 longest are exported.",
 			[]string{"user", "app_account", "reason"}, nil),
-		number: prometheus.NewDesc("unibus_machines_refused",
+		rejectedCount: prometheus.NewDesc("unibus_machines_refused",
 			"Number of machine users whose logins keep being rejected. All nodes report the same values for rejected machine users.", nil, nil),
 		lockedOut: prometheus.NewDesc("unibus_machine_locked_out_seconds",
 			"Time since a machine user's last rejected login, if it has not connected since. The 50 most recent are exported, for one day.",
@@ -130,8 +140,8 @@ func (t *Tracker) Collector() prometheus.Collector {
 }
 
 func (c refusedCollector) Describe(ch chan<- *prometheus.Desc) {
-	ch <- c.seconds
-	ch <- c.number
+	ch <- c.rejectedSeconds
+	ch <- c.rejectedCount
 	ch <- c.lockedOut
 }
 
@@ -141,26 +151,37 @@ func (c refusedCollector) Collect(ch chan<- prometheus.Metric) {
 	c.collectRepeated(ch, troubles)
 }
 
+// collectLockedOut exports the time since the last rejected login of each machine user that hasn't connected since. It
+// exports one series per user and account, up to maxRefusedSeries.
 func (c refusedCollector) collectLockedOut(ch chan<- prometheus.Metric, newestFirst []Trouble) {
 	exported := map[[2]string]bool{}
 	for _, t := range newestFirst {
-		machine := [2]string{string(t.Handle), string(t.Account)}
-		if !t.IsLockedOut || exported[machine] || len(exported) == maxRefusedSeries {
+		userAndAccount := [2]string{string(t.Handle), string(t.Account)}
+		if !t.IsLockedOut || exported[userAndAccount] || len(exported) == maxRefusedSeries {
 			continue
 		}
-		exported[machine] = true
+
+		exported[userAndAccount] = true
+
+		// A series with invalid labels is skipped.
 		seconds := max(0, c.tracker.cfg.Now().Sub(t.Last).Seconds())
-		if m, err := prometheus.NewConstMetric(c.lockedOut, prometheus.GaugeValue, seconds, machine[0], machine[1], t.Reason); err == nil {
+		if m, err := prometheus.NewConstMetric(c.lockedOut, prometheus.GaugeValue, seconds, userAndAccount[0], userAndAccount[1], t.Reason); err == nil {
 			ch <- m
 		}
 	}
 }
 
+// collectRepeated exports how long each user's logins have kept being rejected, for the maxRefusedSeries longest cases,
+// and the total number of such users. It modifies troubles.
 func (c refusedCollector) collectRepeated(ch chan<- prometheus.Metric, troubles []Trouble) {
 	troubles = slices.DeleteFunc(troubles, func(t Trouble) bool {
 		return t.Kind != bus.Refusal || t.Handle == "" || !t.IsRepeated()
 	})
-	slices.SortStableFunc(troubles, func(a, b Trouble) int { return cmp.Or(a.RunStart.Compare(b.RunStart), cmp.Compare(a.Handle, b.Handle)) })
+	slices.SortStableFunc(troubles, func(a, b Trouble) int {
+		return cmp.Or(a.RunStart.Compare(b.RunStart),
+			cmp.Compare(a.Handle, b.Handle))
+	})
+
 	machines := map[bus.Handle]bool{}
 	exported := map[[3]string]bool{} // two tokens can have the same labels
 	for _, t := range troubles {
@@ -169,10 +190,13 @@ func (c refusedCollector) collectRepeated(ch chan<- prometheus.Metric, troubles 
 		if exported[labels] || len(exported) == maxRefusedSeries {
 			continue
 		}
+
 		exported[labels] = true
-		if m, err := prometheus.NewConstMetric(c.seconds, prometheus.GaugeValue, max(0, t.Last.Sub(t.RunStart).Seconds()), labels[:]...); err == nil {
+		if m, err := prometheus.NewConstMetric(c.rejectedSeconds, prometheus.GaugeValue,
+			max(0, t.Last.Sub(t.RunStart).Seconds()), labels[:]...); err == nil {
 			ch <- m
 		}
 	}
-	ch <- prometheus.MustNewConstMetric(c.number, prometheus.GaugeValue, float64(len(machines)))
+
+	ch <- prometheus.MustNewConstMetric(c.rejectedCount, prometheus.GaugeValue, float64(len(machines)))
 }

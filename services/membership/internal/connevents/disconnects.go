@@ -17,9 +17,10 @@ const (
 	reasonExpired      = "session_expired"
 )
 
-// disconnectReason turns a server's words for the end of a connection into a reason (nats-server monitor.go, ClosedState).
-func disconnectReason(serverWords string) string {
-	switch serverWords {
+// disconnectReason converts nats-server's description of why a connection closed (monitor.go, ClosedState) to a reason
+// code.
+func disconnectReason(serverText string) string {
+	switch serverText {
 	case "Slow Consumer (Pending Bytes)", "Slow Consumer (Write Deadline)":
 		return reasonSlowConsumer
 	case "Read Error", "Write Error":
@@ -35,10 +36,10 @@ func disconnectReason(serverWords string) string {
 	case "Authentication Failure":
 		return "reloaded"
 	}
-	return strings.ReplaceAll(strings.ToLower(serverWords), " ", "_")
+	return strings.ReplaceAll(strings.ToLower(serverText), " ", "_")
 }
 
-// isRoutine reports whether e is part of the life of a healthy program.
+// isRoutine reports whether e is a disconnect that healthy applications go through as well.
 func isRoutine(e event) bool {
 	switch e.Reason {
 	case "client_closed", "session", "widened", "resumed", "shares_changed", "server_shutdown":
@@ -48,11 +49,11 @@ func isRoutine(e event) bool {
 }
 
 const (
-	// closingWait is how long the disconnect of a kicked connection waits for the auth service's report of the reason.
-	closingWait = 8 * connreport.Interval
-	// closingTTL is how long such a report waits for its disconnect.
-	closingTTL = 30 * time.Second
-	// maxWaiting bounds each of the two.
+	// kickReasonTimeout is how long a kick waits for the auth service to report its reason.
+	kickReasonTimeout = 8 * connreport.Interval
+	// kickReasonTTL is how long a reported reason waits for its kick.
+	kickReasonTTL = 30 * time.Second
+	// maxWaiting limits the number of waiting kicks, and of waiting reasons.
 	maxWaiting = 64 << 10
 )
 
@@ -61,34 +62,34 @@ type connID struct {
 	cid    uint64
 }
 
-type closing struct {
+type kickReason struct {
 	reason string
 	at     time.Time
 }
 
-// kickMatcher finds the reason for each kick. A server says only "Kicked", and the auth service's report comes before or after
-// that. It is safe for concurrent use.
+// kickMatcher finds the reason for each kicked connection. The server says only "Kicked", and the auth service's report
+// can arrive before or after that. It is safe for concurrent use.
 type kickMatcher struct {
-	mu       sync.Mutex
-	closings map[connID]closing
-	kicked   map[connID]event
+	mu      sync.Mutex
+	reasons map[connID]kickReason
+	kicked  map[connID]event
 }
 
 func newKickMatcher() *kickMatcher {
-	return &kickMatcher{closings: map[connID]closing{}, kicked: map[connID]event{}}
+	return &kickMatcher{reasons: map[connID]kickReason{}, kicked: map[connID]event{}}
 }
 
-// noteClosing keeps the first reason for a connection. Each auth service may report one.
-func (m *kickMatcher) noteClosing(c connreport.Closing, now time.Time) {
+// addReason stores why a connection is being closed. Each auth service may report a reason, and the first one wins.
+func (m *kickMatcher) addReason(c connreport.Closing, now time.Time) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	id := connID{c.Server, c.CID}
-	if _, isKnown := m.closings[id]; !isKnown && len(m.closings) < maxWaiting {
-		m.closings[id] = closing{c.Reason, now}
+	if _, isKnown := m.reasons[id]; !isKnown && len(m.reasons) < maxWaiting {
+		m.reasons[id] = kickReason{c.Reason, now}
 	}
 }
 
-func (m *kickMatcher) noteKicked(id connID, e event) {
+func (m *kickMatcher) addKick(id connID, e event) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if len(m.kicked) < maxWaiting {
@@ -96,22 +97,25 @@ func (m *kickMatcher) noteKicked(id connID, e event) {
 	}
 }
 
-// takeSettled returns the disconnects whose reason has arrived, or is no longer expected, the oldest first.
-func (m *kickMatcher) takeSettled(now time.Time) (settled []event) {
+// takeResolved removes and returns the kicks whose reason has arrived or is no longer expected, oldest first. It also
+// discards expired reasons.
+func (m *kickMatcher) takeResolved(now time.Time) (resolved []event) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	for id, e := range m.kicked {
-		c, isReported := m.closings[id]
-		if !isReported && now.Sub(e.Last) < closingWait {
+		reported, isReported := m.reasons[id]
+		if !isReported && now.Sub(e.Last) < kickReasonTimeout {
 			continue
 		}
 		if isReported {
-			e.Reason = c.reason
+			e.Reason = reported.reason
 		}
-		settled = append(settled, e)
+		resolved = append(resolved, e)
 		delete(m.kicked, id)
 	}
-	maps.DeleteFunc(m.closings, func(_ connID, c closing) bool { return now.Sub(c.at) > closingTTL })
-	slices.SortFunc(settled, func(a, b event) int { return a.Last.Compare(b.Last) })
-	return settled
+
+	maps.DeleteFunc(m.reasons, func(_ connID, c kickReason) bool { return now.Sub(c.at) > kickReasonTTL })
+	slices.SortFunc(resolved, func(a, b event) int { return a.Last.Compare(b.Last) })
+	return resolved
 }

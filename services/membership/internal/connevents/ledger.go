@@ -14,13 +14,14 @@ import (
 const (
 	// retention is how long an event is kept after its last occurrence.
 	retention = 7 * 24 * time.Hour
-	// maxUsers, maxEventsPerKind and maxEventsOfNobody bound the memory to about 50 MB.
-	maxUsers          = 10_000
-	maxEventsPerKind  = 8
-	maxEventsOfNobody = 50
+	// maxUsers, maxEventsPerKind and maxAnonymousEvents bound the memory to about 50 MB.
+	maxUsers           = 10_000
+	maxEventsPerKind   = 8
+	maxAnonymousEvents = 50
 )
 
-// event stands for the refusals or disconnects that have the same Kind and Login. Those of no user also have the same Address.
+// event aggregates the rejected logins or disconnects that have the same Kind and Login. Events without a user must
+// also have the same Address.
 type event struct {
 	Kind bus.ConnectionEventKind `json:"kind"`
 	connreport.Login
@@ -32,66 +33,73 @@ type event struct {
 	First   time.Time `json:"first"`
 	Last    time.Time `json:"last"`
 
-	// LinkStart is set only for the disconnect of a leaf node, and says when its last link began.
+	// LinkStart is set only for a leaf node's disconnect. It is when the connection was opened.
 	LinkStart time.Time `json:"link_start,omitzero"`
 
-	// A run is the occurrences since the last long pause.
+	// A run is the series of occurrences since the last long pause.
 	RunStart time.Time `json:"run_start"`
 	RunCount int       `json:"run_count"`
 
-	// These are set only in the copies that the ledger returns.
-	Recovered bool      `json:"recovered,omitempty"`
-	LastLogin time.Time `json:"last_login,omitzero"` // to this account; if there was none, to any
+	// These are set only in the copies that eventLog.find returns.
+	Recovered bool      `json:"recovered,omitempty"` // the user has connected to this account since
+	LastLogin time.Time `json:"last_login,omitzero"` // to this account or, failing that, to any
 }
 
 func (e event) isSameAs(other event) bool {
 	return e.Kind == other.Kind && e.Login == other.Login && (e.User != "" || e.Address == other.Address)
 }
 
-// isCurrent reports whether what e stands for may still be going on. A program that its supervisor restarts can pause for minutes
-// between two attempts. If the user has connected since, the fault was either mended or is that of another of its programs, which
-// would soon have tried again.
+// isCurrent reports whether the problem behind e may still be occurring.
 func (e event) isCurrent(now time.Time) bool {
 	if !e.LinkStart.IsZero() {
 		return now.Sub(e.Last) < linkWindow
 	}
+
+	// The user has connected since. Either the problem is fixed, or it affects another of the user's applications,
+	// which would have retried soon.
 	if e.Recovered {
 		return now.Sub(e.Last) < recoveredWindow
 	}
+
+	// An application that a supervisor keeps restarting can pause for minutes between attempts.
 	return now.Sub(e.Last) < AttentionWindow
 }
 
-// history is what the ledger has about one user.
-type history struct {
+// userHistory holds one user's events and logins.
+type userHistory struct {
 	events      []event
 	connectedAt map[bus.AppAccount]time.Time // the last login to each account; "" stands for the rooms
 	lastLogin   time.Time
 	changedAt   time.Time
 }
 
-func (h *history) withRecovery(e event) event {
+// withRecovery returns e with LastLogin and Recovered filled in from the user's logins.
+func (h *userHistory) withRecovery(e event) event {
 	e.LastLogin = h.connectedAt[e.Account]
 	e.Recovered = e.LastLogin.After(e.Last)
-	if e.LastLogin.IsZero() { // the program may have named the wrong account
+	if e.LastLogin.IsZero() { // the application may have asked for the wrong account
 		e.LastLogin = h.lastLogin
 	}
 	return e
 }
 
-// ledger holds the events. It is safe for concurrent use.
-type ledger struct {
+// eventLog holds the recent events of all users. It is safe for concurrent use.
+type eventLog struct {
 	mu         sync.Mutex
-	users      map[string]*history // by nkey; "" has the refusals of clients that are no user
+	users      map[string]*userHistory // by nkey; "" holds the rejections of clients that aren't a known user
 	knownSince time.Time
 }
 
-func newLedger(now time.Time) *ledger { return &ledger{users: map[string]*history{}, knownSince: now} }
+func newEventLog(now time.Time) *eventLog {
+	return &eventLog{users: map[string]*userHistory{}, knownSince: now}
+}
 
-func (l *ledger) historyLocked(nkey string, now time.Time) *history {
+// historyLocked returns the history of the user with this nkey, creating it if needed, and marks it as changed at now.
+func (l *eventLog) historyLocked(nkey string, now time.Time) *userHistory {
 	h := l.users[nkey]
 	if h == nil {
-		l.makeRoomLocked()
-		h = &history{connectedAt: map[bus.AppAccount]time.Time{}}
+		l.evictIfFullLocked()
+		h = &userHistory{connectedAt: map[bus.AppAccount]time.Time{}}
 		l.users[nkey] = h
 	}
 	if now.After(h.changedAt) {
@@ -100,32 +108,35 @@ func (l *ledger) historyLocked(nkey string, now time.Time) *history {
 	return h
 }
 
-// makeRoomLocked forgets a tenth of the users if there are too many, first those to whom nothing has happened.
-func (l *ledger) makeRoomLocked() {
+// evictIfFullLocked drops a tenth of the users once there are maxUsers. Users with only routine events go first, and
+// among equals the least recently changed.
+func (l *eventLog) evictIfFullLocked() {
 	if len(l.users) < maxUsers {
 		return
 	}
-	trouble := func(h *history) int {
-		return count(slices.ContainsFunc(h.events, func(e event) bool { return !isRoutine(e) }))
+
+	hasProblems := func(h *userHistory) int {
+		return boolToInt(slices.ContainsFunc(h.events, func(e event) bool { return !isRoutine(e) }))
 	}
 	nkeys := slices.SortedFunc(maps.Keys(l.users), func(a, b string) int {
-		x, y := l.users[a], l.users[b]
-		return cmp.Or(cmp.Compare(trouble(x), trouble(y)), x.changedAt.Compare(y.changedAt))
+		historyA, historyB := l.users[a], l.users[b]
+		return cmp.Or(cmp.Compare(hasProblems(historyA), hasProblems(historyB)), historyA.changedAt.Compare(historyB.changedAt))
 	})
+
 	for _, nkey := range nkeys[:maxUsers/10] {
 		delete(l.users, nkey)
 	}
 }
 
-func count(isTrue bool) int {
+func boolToInt(isTrue bool) int {
 	if isTrue {
 		return 1
 	}
 	return 0
 }
 
-// noteLogin records that a user has connected.
-func (l *ledger) noteLogin(nkey string, account bus.AppAccount, now time.Time) {
+// recordLogin records that a user has connected.
+func (l *eventLog) recordLogin(nkey string, account bus.AppAccount, now time.Time) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	h := l.historyLocked(nkey, now)
@@ -133,10 +144,12 @@ func (l *ledger) noteLogin(nkey string, account bus.AppAccount, now time.Time) {
 	h.lastLogin = now
 }
 
-// add records e.Count occurrences at e.Last.
-func (l *ledger) add(e event) {
+// add records e.Count occurrences of an event at time e.Last. If the user already has the same kind of event, they are
+// merged into it.
+func (l *eventLog) add(e event) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	h := l.historyLocked(e.User, e.Last)
 	e.First = e.Last
 	e.RunStart = e.Last
@@ -146,44 +159,56 @@ func (l *ledger) add(e event) {
 		h.insert(e)
 		return
 	}
-	before := h.withRecovery(h.events[i])
-	e.First = before.First
-	e.Count += before.Count
-	if before.isCurrent(e.Last) {
-		e.RunStart = before.RunStart
-		e.RunCount += before.RunCount
+
+	previous := h.withRecovery(h.events[i])
+	e.First = previous.First
+	e.Count += previous.Count
+	if previous.isCurrent(e.Last) { // no long pause, so the run of occurrences continues
+		e.RunStart = previous.RunStart
+		e.RunCount += previous.RunCount
 	}
-	if before.Last.After(e.Last) { // the reports of several auth services arrive in any order
-		e.Last = before.Last
+	if previous.Last.After(e.Last) { // the reports of several auth services arrive in any order
+		e.Last = previous.Last
 	}
 	h.events[i] = e
 }
 
-// insert adds a new event, and makes room for it. What anybody can cause, and what is routine, goes first.
-func (h *history) insert(e event) {
+// insert adds a new event to a user's history. If there are then too many of its kind, it drops the least useful one.
+func (h *userHistory) insert(e event) {
 	h.events = append(h.events, e)
+
 	limit := maxEventsPerKind
 	if e.User == "" {
-		limit = maxEventsOfNobody
+		limit = maxAnonymousEvents
 	}
 	sameKind := slices.DeleteFunc(slices.Clone(h.events), func(other event) bool { return other.Kind != e.Kind })
 	if len(sameKind) <= limit {
 		return
 	}
-	worth := func(e event) int { return count(!e.Unverified && !isRoutine(e)) }
-	least := slices.MinFunc(sameKind, func(a, b event) int { return cmp.Or(cmp.Compare(worth(a), worth(b)), a.Last.Compare(b.Last)) })
-	h.events = slices.DeleteFunc(h.events, least.isSameAs)
+
+	// Drop the oldest routine event, or one that anybody could have caused. If there is none, drop the oldest of the
+	// rest.
+	importance := func(e event) int { return boolToInt(!e.Unverified && !isRoutine(e)) }
+	leastUseful := slices.MinFunc(sameKind, func(a, b event) int {
+		return cmp.Or(cmp.Compare(importance(a), importance(b)),
+			a.Last.Compare(b.Last))
+	})
+	h.events = slices.DeleteFunc(h.events, leastUseful.isSameAs)
 }
 
-// merge adds what another node knows. Both may have seen the same occurrences, so the counts do not add up.
-func (l *ledger) merge(events []event, knownSince time.Time) {
+// merge adds the events that another node has recorded since knownSince, along with the logins that they imply.
+func (l *eventLog) merge(events []event, knownSince time.Time) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	if !knownSince.IsZero() && knownSince.Before(l.knownSince) {
 		l.knownSince = knownSince
 	}
+
 	for _, e := range events {
 		h := l.historyLocked(e.User, e.Last)
+
+		// Logins aren't sent separately, so reconstruct them from Recovered and LastLogin.
 		if e.Recovered && !h.connectedAt[e.Account].After(e.Last) {
 			h.connectedAt[e.Account] = e.Last.Add(time.Millisecond)
 		}
@@ -193,7 +218,8 @@ func (l *ledger) merge(events []event, knownSince time.Time) {
 		case e.LastLogin.Before(e.Last) && e.LastLogin.After(h.connectedAt[e.Account]):
 			h.connectedAt[e.Account] = e.LastLogin
 		}
-		e.Recovered = false
+
+		e.Recovered = false // recomputed when the event is read
 		if i := slices.IndexFunc(h.events, e.isSameAs); i >= 0 {
 			h.events[i] = combine(h.events[i], e)
 			continue
@@ -202,14 +228,19 @@ func (l *ledger) merge(events []event, knownSince time.Time) {
 	}
 }
 
+// combine merges two nodes' records of the same event. Both may have seen the same occurrences, so it takes the larger
+// count instead of the sum.
 func combine(a, b event) event {
 	if b.Last.After(a.Last) {
-		a, b = b, a
+		a, b = b, a // make a the more recent one
 	}
+
 	a.Count = max(a.Count, b.Count)
 	if b.First.Before(a.First) {
 		a.First = b.First
 	}
+
+	// Extend a's run of occurrences if b's began earlier and continues into it.
 	if isSameRun := b.isCurrent(a.RunStart); isSameRun && b.RunStart.Before(a.RunStart) {
 		a.RunStart = b.RunStart
 		a.RunCount = max(a.RunCount, b.RunCount)
@@ -217,8 +248,8 @@ func combine(a, b event) event {
 	return a
 }
 
-// find returns the events that match, the newest first, and since when events are known.
-func (l *ledger) find(now time.Time, match func(event) bool) (events []event, knownSince time.Time) {
+// find returns the unexpired events that match, newest first, and the time since which events are known.
+func (l *eventLog) find(now time.Time, match func(event) bool) (events []event, knownSince time.Time) {
 	l.mu.Lock()
 	for _, h := range l.users {
 		for _, e := range h.events {
@@ -229,6 +260,7 @@ func (l *ledger) find(now time.Time, match func(event) bool) (events []event, kn
 	}
 	knownSince = l.knownSince
 	l.mu.Unlock()
+
 	slices.SortFunc(events, func(a, b event) int {
 		return cmp.Or(b.Last.Compare(a.Last), cmp.Compare(a.User, b.User), cmp.Compare(a.Reason, b.Reason))
 	})

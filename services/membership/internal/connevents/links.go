@@ -7,57 +7,59 @@ import (
 	"unibus.internal/bus/access"
 )
 
-// This file has what differs for the link of a leaf node.
+// This file handles the events of leaf node connections (links).
 
-// linkWindow is how long after its last failure a link counts as failing. A site waits 30 s after a loop, and the servers may break
-// that loop elsewhere in some rounds.
+// linkWindow is how long a link counts as failing after its last failure. A site waits 30 s after detecting a loop, and
+// in some rounds the servers may break that loop elsewhere.
 const linkWindow = 3 * time.Minute
 
-// linkFault returns the words for a reason of a disconnect that nobody in the cluster has decided.
-func linkFault(reason string) (x bus.Explanation, isFault bool) {
+// explainLinkFailure explains why a remote site's leaf node connection closed, and how to fix it. isFailure is false
+// for other reasons, such as a disconnect that the cluster decided on.
+func explainLinkFailure(reason string) (explanation bus.Explanation, isFailure bool) {
 	const checkNetwork = "Check the site's server, and its network."
 	switch reason {
 	case "max_payload":
-		x.Summary = "the site sent a message that is larger than the cluster allows"
-		x.Advice = "Delete that message from the site's stream, and give the site the cluster's max_payload."
+		explanation.Summary = "the site sent a message that is larger than the cluster allows"
+		explanation.Advice = "Delete that message from the site's stream, and give the site the cluster's max_payload."
 	case reasonSlowConsumer:
-		x.Summary = "the site read too slowly, and lost the messages that waited for it"
-		x.Advice = "Subscribe to fewer subjects at the site. If it mirrors or sources a stream, see the steps for a slow link in unibusctl help site-streams."
+		explanation.Summary = "the site read too slowly, and lost the messages that waited for it"
+		explanation.Advice = "Subscribe to fewer subjects at the site. If it mirrors or sources a stream, see the steps for a slow link in unibusctl help site-streams."
 	case "duplicate_remote_leafnode_connection":
-		x.Summary = "a server with the same name has replaced the link"
-		x.Advice = "If this repeats, two servers have the same server_name. Give each its own."
+		explanation.Summary = "a server with the same name has replaced the link"
+		explanation.Advice = "If this repeats, two servers have the same server_name. Give each its own."
 	case "cluster_names_identical":
-		x.Summary = "the site's cluster has the same name as this one"
-		x.Advice = "Rename the site's cluster."
-	case "protocol": // a server has no reason of its own for a loop
-		x.Summary = "the links form a loop, or the site broke the NATS protocol"
-		x.Advice = `Look for "Loop detected" in the site's log. A site may have only one way into the account.`
+		explanation.Summary = "the site's cluster has the same name as this one"
+		explanation.Advice = "Rename the site's cluster."
+	case "protocol": // the server has no separate reason for a loop
+		explanation.Summary = "the links form a loop, or the site broke the NATS protocol"
+		explanation.Advice = `Look for "Loop detected" in the site's log. A site may have only one way into the account.`
 	case "network":
-		x.Summary = "the network connection broke"
-		x.Advice = checkNetwork
+		explanation.Summary = "the network connection broke"
+		explanation.Advice = checkNetwork
 	case "stale_connection":
-		x.Summary = "the site did not answer the server's pings"
-		x.Advice = checkNetwork
+		explanation.Summary = "the site did not answer the server's pings"
+		explanation.Advice = checkNetwork
 	case "client_closed":
-		x.Summary = "the site closed the link, or its server ended"
-		x.Advice = "If this repeats, read the site's log. Its max_payload may be below the cluster's."
+		explanation.Summary = "the site closed the link, or its server ended"
+		explanation.Advice = "If this repeats, read the site's log. Its max_payload may be below the cluster's."
 	default:
-		return x, false
+		return explanation, false
 	}
-	return x, true
+	return explanation, true
 }
 
-// explainForLink returns e's explanation in words and commands that suit a site.
+// explainForLink returns e's explanation, with wording and commands that suit a remote site's leaf node connection.
 func explainForLink(e bus.ConnectionEvent) bus.Explanation {
-	if x, isFault := linkFault(e.Reason); isFault && e.Kind == bus.Disconnect {
-		return x
+	if explanation, isFailure := explainLinkFailure(e.Reason); isFailure && e.Kind == bus.Disconnect {
+		return explanation
 	}
-	x := e.Explanation
+
+	explanation := e.Explanation
 	if needsNewToken(e) {
-		x.Advice = "Give the site the link.conf of a new token."
-		x.Next = bus.Command("unibusctl token create %s --account %s --leaf --out DIR", e.Handle, e.Account)
+		explanation.Advice = "Give the site the link.conf of a new token."
+		explanation.Next = bus.Command("unibusctl token create %s --account %s --leaf --out DIR", e.Handle, e.Account)
 	}
-	return x
+	return explanation
 }
 
 // needsNewToken reports whether a new login token would fix the cause of e.
@@ -71,21 +73,21 @@ func needsNewToken(e bus.ConnectionEvent) bool {
 	return false
 }
 
-// isOfLink reports whether e is about the token of a leaf node, and not about a client that has sent one.
-func isOfLink(state access.State, e event) bool {
+// isLeafEvent reports whether e concerns a leaf node, which is recognized by its login token.
+func isLeafEvent(state access.State, e event) bool {
 	key, err := bus.ParseUserKey(e.User)
 	if err != nil {
 		return false
 	}
 	u, _, _ := state.User(key)
 	token, _ := u.LoginToken(e.Token)
-	return token.Leaf && e.Reason != "leaf_token"
+	return token.Leaf && e.Reason != "leaf_token" // that reason means that an ordinary client used the token
 }
 
-// isFailingLink reports whether the disconnect e ends a link again and again. The count alone does not show that, because one
-// fault ends the links of all servers of a site.
+// isFailingLink reports whether disconnect e shows a leaf node connection that fails repeatedly. The count alone isn't
+// enough, because one failure closes the connections of all of a site's servers.
 func isFailingLink(e event) bool {
-	_, isFault := linkFault(e.Reason)
+	_, isFailure := explainLinkFailure(e.Reason)
 	isRepeated := e.RunCount >= minRunCount && e.LinkStart.After(e.RunStart)
-	return isFault && isRepeated
+	return isFailure && isRepeated
 }

@@ -28,8 +28,8 @@ func (f fixture) disconnect(login connreport.Login, opened time.Time) {
 		login.User, opened.Format(time.RFC3339Nano), login.Token, login.Reason)
 	e, _ := sys.ParseEvent(data)
 	f.HandleServerEvent(&nats.Msg{Subject: "sys.app.shop.DISCONNECT", Data: data}, e)
-	for _, kicked := range f.kicks.takeSettled(f.records.T.Add(closingWait)) {
-		f.ledger.add(kicked)
+	for _, kicked := range f.kicks.takeResolved(f.records.T.Add(kickReasonTimeout)) {
+		f.events.add(kicked)
 	}
 }
 

@@ -10,23 +10,25 @@ import (
 
 // Query selects events. The zero value selects all that are not routine.
 type Query struct {
-	Keys    []bus.UserKey // nil: of all users, and of clients that are none
+	Keys    []bus.UserKey // nil selects all users, and unknown clients
 	Account bus.AppAccount
 	Since   time.Time
-	All     bool // also routine ones
+	All     bool // include routine events
 }
 
-// Find returns the newest events that q selects, at most limit.
+// Find returns up to limit of the newest events that match q, each with an explanation.
 func (t *Tracker) Find(state access.State, q Query, limit int) bus.ConnectionEventList {
 	nkeys := make([]string, len(q.Keys))
 	for i, k := range q.Keys {
 		nkeys[i] = k.NKey()
 	}
-	events, knownSince := t.ledger.find(t.cfg.Now(), func(e event) bool {
-		isOfUser := q.Keys == nil || slices.Contains(nkeys, e.User)
-		isOfAccount := q.Account == "" || e.Account == q.Account
-		return isOfUser && isOfAccount && !e.Last.Before(q.Since) && (q.All || !isRoutine(e))
+
+	events, knownSince := t.events.find(t.cfg.Now(), func(e event) bool {
+		matchesUser := q.Keys == nil || slices.Contains(nkeys, e.User)
+		matchesAccount := q.Account == "" || e.Account == q.Account
+		return matchesUser && matchesAccount && !e.Last.Before(q.Since) && (q.All || !isRoutine(e))
 	})
+
 	list := bus.ConnectionEventList{Events: []bus.ConnectionEvent{}, Total: len(events), KnownSince: apiTime(knownSince)}
 	for _, e := range events[:min(len(events), limit)] {
 		list.Events = append(list.Events, describe(state, e))
@@ -36,7 +38,8 @@ func (t *Tracker) Find(state access.State, q Query, limit int) bus.ConnectionEve
 
 func apiTime(t time.Time) time.Time { return t.UTC().Truncate(time.Millisecond) }
 
-// describe adds to e what the records say now, and the words for its reason.
+// describe converts e to its API form. It adds the user's current details from state, and an explanation of the reason
+// with advice on fixing it.
 func describe(state access.State, e event) bus.ConnectionEvent {
 	out := bus.ConnectionEvent{
 		Kind: e.Kind, NKey: e.User, Account: e.Account, Token: e.Token, Reason: e.Reason,
@@ -49,13 +52,15 @@ func describe(state access.State, e event) bus.ConnectionEvent {
 		out.Handle = u.Handle
 		out.Machine = u.Kind().IsMachine()
 	}
+
 	out.Explanation = out.Explain()
-	if isOfLink(state, e) {
+	if isLeafEvent(state, e) {
 		out.Explanation = explainForLink(out)
 	}
 	out.Explanation = adviseOnToken(out, u, state.Now)
+
 	detail := e.Detail
-	if token, ok := u.LoginToken(e.Token); ok && e.Reason == "token_ended" {
+	if token, ok := u.LoginToken(e.Token); ok && e.Reason == "token_ended" { // say why the token no longer works
 		detail = string(u.TokenEnd(token, state.Now))
 	}
 	if detail != "" {

@@ -7,43 +7,49 @@ import (
 	"unibus.internal/bus"
 )
 
-// adviseOnToken adapts the advice to create a token to the tokens that u has. It mentions a newer token that already works, and
-// gives the new token the lifetime of the credential that it replaces. Otherwise a service that had a permanent credential would
-// be locked out again when the default lifetime is over.
+// adviseOnToken returns e's explanation, with its advice to create a new login token adapted to the tokens that u has.
+// The suggested command keeps the lifetime of the credential that it replaces. Otherwise, a service that had a
+// permanent credential would be locked out again when the default lifetime runs out.
 func adviseOnToken(e bus.ConnectionEvent, u bus.User, now time.Time) bus.Explanation {
-	x := e.Explanation
+	explanation := e.Explanation
 	if e.Reason == "key_disabled" { // a key has no expiry of its own
-		x.Next += " --expires never"
-		return x
+		explanation.Next += " --expires never"
+		return explanation
 	}
-	old, isKnown := u.LoginToken(e.Token)
+
+	oldToken, isKnown := u.LoginToken(e.Token)
 	if !isKnown || (e.Reason != "token_ended" && e.Reason != "token") {
-		return x
+		return explanation
 	}
-	x.Next += lifetimeFlag(old)
-	if u.TokenEnd(old, now) == "" { // the client sent a wrong secret for a token that still works
-		return x
+	explanation.Next += lifetimeFlag(oldToken)
+	if u.TokenEnd(oldToken, now) == "" { // the client sent a wrong secret for a token that still works
+		return explanation
 	}
+
+	// Mention a newer token that already works.
 	for _, t := range u.LoginTokens() {
-		isSuccessor := t.Account == old.Account && t.Name == old.Name && t.Leaf == old.Leaf && t.CreatedAt.After(old.CreatedAt)
+		isSuccessor := t.Account == oldToken.Account && t.Name == oldToken.Name && t.Leaf == oldToken.Leaf &&
+			t.CreatedAt.After(oldToken.CreatedAt)
 		if isSuccessor && u.TokenEnd(t, now) == "" {
-			x.Advice = fmt.Sprintf("The user already has the newer token %s. Switch to it, or create another if it is lost.", t.ID)
+			explanation.Advice = fmt.Sprintf("The user already has the newer token %s. Switch to it, or create another if it is lost.", t.ID)
 		}
 	}
-	return x
+	return explanation
 }
 
-// lifetimeFlag returns the flag of "token create" that gives a token the lifetime of t, or "" for the default. It rounds
-// to whole days, unless the lifetime is shorter than one.
+// lifetimeFlag returns the "token create" flag that gives a new token the same lifetime as t, or "" for the default. It
+// rounds to whole days, unless the lifetime is shorter than a day.
 func lifetimeFlag(t bus.LoginToken) string {
 	if t.ExpiresAt == nil {
 		return " --expires never"
 	}
+
 	const day = 24 * time.Hour
 	lifetime := max(time.Minute, t.ExpiresAt.Sub(t.CreatedAt).Round(time.Minute))
 	if lifetime < day {
 		return " --expires " + bus.BriefDuration(lifetime)
 	}
+
 	lifetime = lifetime.Round(day)
 	if lifetime == bus.DefaultLoginTokenTTL {
 		return ""

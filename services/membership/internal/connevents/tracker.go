@@ -17,8 +17,8 @@ import (
 	"unibus.internal/internal/connreport"
 )
 
-// A node asks the others for their events on requestPrefix, and gets them on responsePrefix. Its name follows both. They have the
-// form unibus.ask.*.*, which every release's accounts.conf allows.
+// A node requests its peers' events on requestPrefix, and receives them on responsePrefix. Its name follows either
+// prefix. The subjects have the form unibus.ask.*.*, which every release's accounts.conf allows.
 const (
 	requestPrefix  = "unibus.ask.conn-events."
 	responsePrefix = "unibus.ask.conn-history."
@@ -27,11 +27,12 @@ const (
 const (
 	// eventsPerPage keeps a page well below the largest message.
 	eventsPerPage = 250
-	// maxSharedEvents bounds what a node sends to another: the newest ones.
+	// maxSharedEvents limits how many events a node sends to a peer.
 	maxSharedEvents = 5000
 	// maxClientName bounds the name that a client has chosen, in bytes.
 	maxClientName = 64
-	// shareDelay is how long after an outage a node tells the others what only it has seen. By then it has routes to all of them.
+	// shareDelay is how long after an outage a node sends its peers the events that only it has seen. By then it has
+	// routes to all of them.
 	shareDelay = 5 * time.Second
 )
 
@@ -49,18 +50,18 @@ type Config struct {
 	Now  func() time.Time
 }
 
-// Tracker is one node's knowledge of refusals and disconnects. It is safe for concurrent use.
+// Tracker records rejected logins and disconnects on one node. It is safe for concurrent use.
 type Tracker struct {
 	cfg    Config
 	state  func() access.State
-	ledger *ledger
+	events *eventLog
 	kicks  *kickMatcher
 }
 
-// New subscribes to the reports of the auth services and to the other nodes. The subscriptions end with cfg.Conn. The caller must
-// pass the servers' events to HandleServerEvent.
+// New returns a Tracker that is subscribed to the auth services' reports and to the other nodes. The subscriptions last
+// until cfg.Conn closes. The caller must pass the servers' events to HandleServerEvent.
 func New(cfg Config) (*Tracker, error) {
-	t := &Tracker{cfg: cfg, state: cfg.View.State, ledger: newLedger(cfg.Now()), kicks: newKickMatcher()}
+	t := &Tracker{cfg: cfg, state: cfg.View.State, events: newEventLog(cfg.Now()), kicks: newKickMatcher()}
 	for subject, handle := range map[string]nats.MsgHandler{
 		connreport.Subject: t.handleReport, requestPrefix + "*": t.handleRequest, responsePrefix + cfg.Node: t.handlePage,
 	} {
@@ -71,25 +72,32 @@ func New(cfg Config) (*Tracker, error) {
 	return t, nil
 }
 
-// Run completes the disconnects of kicked connections, and catches up after each outage, until ctx ends.
+// Run records kicked connections once their reason is known, and exchanges events with the other nodes at startup and
+// after each outage. It returns when ctx is canceled.
 func (t *Tracker) Run(ctx context.Context) {
 	isCaughtUp := false
 	var shareAt time.Time
 	reconnects := uint64(0)
+
 	for stream.Pause(ctx, connreport.Interval) == nil {
-		for _, e := range t.kicks.takeSettled(t.cfg.Now()) {
-			t.ledger.add(e)
+		for _, e := range t.kicks.takeResolved(t.cfg.Now()) {
+			t.events.add(e)
 		}
-		_, held := t.cfg.View.Lease()
-		if n := t.cfg.Conn.Stats().Reconnects; !held || n != reconnects {
+
+		// Without a lease (a recent confirmation from a quorum), or across a reconnect, this node may have missed
+		// events.
+		_, hasLease := t.cfg.View.Lease()
+		if n := t.cfg.Conn.Stats().Reconnects; !hasLease || n != reconnects {
 			reconnects = n
 			isCaughtUp = false
 		}
-		if held && !isCaughtUp { // with a lease, this node reaches another one
+
+		// A lease shows that a peer is reachable. Request the peers' events first, and send ours a little later.
+		if hasLease && !isCaughtUp {
 			isCaughtUp = t.cfg.Conn.Publish(requestPrefix+t.cfg.Node, nil) == nil
 			shareAt = t.cfg.Now().Add(shareDelay)
 		}
-		if held && !shareAt.IsZero() && t.cfg.Now().After(shareAt) {
+		if hasLease && !shareAt.IsZero() && t.cfg.Now().After(shareAt) {
 			shareAt = time.Time{}
 			t.sendEventsToAll()
 		}
@@ -108,14 +116,19 @@ func (t *Tracker) handleRequest(m *nats.Msg) {
 	t.sendEvents(strings.TrimPrefix(m.Subject, requestPrefix))
 }
 
+// sendEvents sends up to maxSharedEvents of the recorded events to another node, in pages, on a best-effort basis.
 func (t *Tracker) sendEvents(node string) {
 	if node == t.cfg.Node {
 		return
 	}
-	events, knownSince := t.ledger.find(t.cfg.Now(), func(event) bool { return true })
-	slices.SortStableFunc(events, func(a, b event) int { return count(isRoutine(a)) - count(isRoutine(b)) })
+
+	// Put routine events last, so that they are the ones cut off.
+	events, knownSince := t.events.find(t.cfg.Now(), func(event) bool { return true })
+	slices.SortStableFunc(events, func(a, b event) int { return boolToInt(isRoutine(a)) - boolToInt(isRoutine(b)) })
 	pages := slices.Collect(slices.Chunk(events[:min(len(events), maxSharedEvents)], eventsPerPage))
-	for _, part := range append(pages, nil) { // an empty page, too, tells since when nothing has happened
+
+	// Always end with an empty page, so that the node gets knownSince even if there are no events.
+	for _, part := range append(pages, nil) {
 		if body, err := json.Marshal(page{part, knownSince}); err == nil {
 			_ = t.cfg.Conn.Publish(responsePrefix+node, body)
 		}
@@ -125,79 +138,92 @@ func (t *Tracker) sendEvents(node string) {
 func (t *Tracker) handlePage(m *nats.Msg) {
 	var p page
 	if json.Unmarshal(m.Data, &p) == nil {
-		t.ledger.merge(p.Events, p.KnownSince)
+		t.events.merge(p.Events, p.KnownSince)
 	}
 }
 
+// handleReport records a batch from an auth service: its reasons for closing connections, and the logins it has
+// rejected.
 func (t *Tracker) handleReport(m *nats.Msg) {
 	var batch connreport.Batch
 	if json.Unmarshal(m.Data, &batch) != nil {
 		return
 	}
+
 	now := t.cfg.Now()
 	for _, c := range batch.Closings {
-		t.kicks.noteClosing(c, now)
+		t.kicks.addReason(c, now)
 	}
 	for _, r := range batch.Refusals {
-		t.ledger.add(event{
+		t.events.add(event{
 			Kind: bus.Refusal, Login: r.Login, Detail: r.Detail, Node: r.Node, Address: r.Address, Client: r.Client,
 			Count: r.Count, Last: r.At,
 		})
 	}
 }
 
-// HandleServerEvent records that a connection has opened or closed. m is the server's message, from which e was read.
+// HandleServerEvent records that a user's connection has opened or closed. e is the event parsed from the server's
+// message m.
 func (t *Tracker) HandleServerEvent(m *nats.Msg, e sys.Event) {
 	key, err := bus.ParseUserKey(string(e.User))
-	if _, _, isUser := t.state().User(key); err != nil || !isUser { // a service, or a backup
+	if _, _, isUser := t.state().User(key); err != nil || !isUser { // ignore services and backups
 		return
 	}
+
 	now := t.cfg.Now()
 	account, _ := bus.AppAccountOf(string(e.Account))
 	if strings.HasSuffix(m.Subject, ".CONNECT") {
-		t.ledger.noteLogin(string(e.User), account, now)
+		t.events.recordLogin(string(e.User), account, now)
 		return
 	}
+
 	reason := disconnectReason(readReason(m.Data))
 	if !strings.HasSuffix(m.Subject, ".DISCONNECT") || reason == "" {
 		return
 	}
 	login := access.ReadSession(e.Tags, e.Start, false).Login
 	if reason == reasonExpired {
-		reason = t.findExpiry(key, login, now)
+		reason = t.expiryReason(key, login, now)
 	}
+
 	client := bus.RedactSecrets(string(e.Name))
 	closed := event{
 		Kind: bus.Disconnect, Node: string(e.Node), Address: string(e.Host), Count: 1, Last: now,
 		Client: strings.Clone(bus.Truncate(client, maxClientName)), // a substring would keep the whole long text in memory
 		Login:  connreport.Login{User: string(e.User), Account: account, Token: strings.Clone(login.Token), Reason: reason},
 	}
-	if isOfLink(t.state(), closed) {
+	if isLeafEvent(t.state(), closed) {
 		closed.LinkStart = e.Start
 	}
+
+	// The server doesn't say why it kicked a client, so wait for the auth service's report.
 	if reason == reasonKicked {
-		t.kicks.noteKicked(connID{string(e.Server), e.CID}, closed)
+		t.kicks.addKick(connID{string(e.Server), e.CID}, closed)
 		return
 	}
-	t.ledger.add(closed)
+	t.events.add(closed)
 }
 
-// findExpiry returns what has expired together with a session. The server may end it a moment before the records do.
-func (t *Tracker) findExpiry(key bus.UserKey, login access.Login, now time.Time) (reason string) {
-	a, _ := t.cfg.View.Access(key)
-	if a == nil {
+// expiryReason returns a more specific reason for an expired session, if the user or the credential in login expired
+// along with it. Otherwise it returns reasonExpired.
+func (t *Tracker) expiryReason(key bus.UserKey, login access.Login, now time.Time) (reason string) {
+	userAccess, _ := t.cfg.View.Access(key)
+	if userAccess == nil {
 		return reasonExpired
 	}
-	soon := now.Add(stream.ClockTolerance)
-	if ok, reason := a.Admitted(soon); !ok {
+
+	// Look slightly ahead, because the server may close the session a moment before the access expires here.
+	checkAt := now.Add(stream.ClockTolerance)
+	if ok, reason := userAccess.Admitted(checkAt); !ok {
 		return reason
 	}
-	if part, reason := a.ForLogin(login, soon); part == nil {
+	if loginAccess, reason := userAccess.ForLogin(login, checkAt); loginAccess == nil {
 		return reason
 	}
 	return reasonExpired
 }
 
+// readReason returns the "reason" field of a server's disconnect event.
 func readReason(disconnectEvent []byte) (reason string) {
 	sys.ForEachMember(disconnectEvent, func(key, value []byte) {
 		if string(key) == "reason" {

@@ -25,7 +25,7 @@ type fixture struct {
 func newFixture(t *testing.T) fixture {
 	records := accesstest.New(t)
 	now := func() time.Time { return records.T }
-	return fixture{&Tracker{cfg: Config{Now: now}, state: records.State, ledger: newLedger(now()), kicks: newKickMatcher()}, t, records}
+	return fixture{&Tracker{cfg: Config{Now: now}, state: records.State, events: newEventLog(now()), kicks: newKickMatcher()}, t, records}
 }
 
 func (f fixture) pass(d time.Duration) { f.records.T = f.records.T.Add(d) }
@@ -122,7 +122,7 @@ func TestKicksGetTheirReason(t *testing.T) {
 	}
 	reasons := ""
 	settle := func() {
-		for _, e := range f.kicks.takeSettled(f.records.T) {
+		for _, e := range f.kicks.takeResolved(f.records.T) {
 			reasons += e.Reason + ";"
 		}
 	}
@@ -146,11 +146,11 @@ func TestFloodsAreBounded(t *testing.T) {
 		f.refuse(connreport.Login{User: victim, Token: fmt.Sprint(i), Reason: "token", Unverified: true})
 	}
 	for i := range 2 * maxUsers {
-		f.ledger.noteLogin(fmt.Sprint("U", i), "shop", f.records.T)
+		f.events.recordLogin(fmt.Sprint("U", i), "shop", f.records.T)
 	}
 	events := f.Find(f.state(), Query{}, 100).Events
-	if len(f.ledger.users) > maxUsers || len(events) != 8 || events[7].Reason != "revoked" {
-		t.Errorf("%d users, and the events %+v", len(f.ledger.users), events)
+	if len(f.events.users) > maxUsers || len(events) != 8 || events[7].Reason != "revoked" {
+		t.Errorf("%d users, and the events %+v", len(f.events.users), events)
 	}
 
 	for i := range 80 {
@@ -184,14 +184,14 @@ func TestCatchingUp(t *testing.T) {
 	}
 	restarted := newFixture(t)
 	restarted.records.T = old.records.T
-	restarted.ledger = newLedger(old.records.T)
+	restarted.events = newEventLog(old.records.T)
 	restarted.refuse(login)
-	events, knownSince := old.ledger.find(old.records.T, func(event) bool { return true })
+	events, knownSince := old.events.find(old.records.T, func(event) bool { return true })
 	body, _ := json.Marshal(page{events, knownSince})
 	for range 2 {
 		restarted.handlePage(&nats.Msg{Data: body})
 	}
-	got, since := restarted.ledger.find(old.records.T, func(event) bool { return true })
+	got, since := restarted.events.find(old.records.T, func(event) bool { return true })
 	if len(got) != 1 || got[0].Count != 5 || got[0].RunCount != 5 || got[0].Last.Sub(got[0].RunStart) != 4*time.Minute || !since.Equal(began) {
 		t.Errorf("%+v since %s", got, since)
 	}
@@ -226,9 +226,9 @@ func TestLockedOutMachine(t *testing.T) {
 		f.refuse(connreport.Login{User: u.Key.NKey(), Account: "shop", Token: revoked, Reason: "token_ended"})
 		f.wantTroubles(tt.name, "billing token_ended 1;")
 		f.pass(18 * time.Minute)
-		events, since := f.ledger.find(f.records.T, func(event) bool { return true })
-		f.ledger = newLedger(f.records.T) // the node restarts, and catches up
-		f.ledger.merge(events, since)
+		events, since := f.events.find(f.records.T, func(event) bool { return true })
+		f.events = newEventLog(f.records.T) // the node restarts, and catches up
+		f.events.merge(events, since)
 		if troubles := f.Troubles(f.state()); (len(troubles) == 1) != tt.isListed {
 			t.Errorf("%s: %+v", tt.name, troubles)
 		}
