@@ -7,15 +7,16 @@ import (
 	"unibus.internal/bus"
 )
 
-func describe(subject string, end, now time.Time) string {
-	when := end.UTC().Format("2006-01-02 at 15:04 UTC")
-	if !end.After(now) {
+// describe returns a sentence that says when subject expires or has expired.
+func describe(subject string, expiresAt, now time.Time) string {
+	when := expiresAt.UTC().Format("2006-01-02 at 15:04 UTC")
+	if !expiresAt.After(now) {
 		return fmt.Sprintf("%s expired on %s.", subject, when)
 	}
-	return fmt.Sprintf("%s expires in %s, on %s.", subject, formatTimeLeft(end.Sub(now)), when)
+	return fmt.Sprintf("%s expires in %s, on %s.", subject, formatTimeLeft(expiresAt.Sub(now)), when)
 }
 
-// formatTimeLeft rounds down, so that it never promises more time than there is.
+// formatTimeLeft formats d in one unit. It rounds down, so that it never promises more time than there is.
 func formatTimeLeft(d time.Duration) string {
 	switch {
 	case d >= 2*day:
@@ -39,9 +40,11 @@ func describeToken(u bus.User, t bus.LoginToken) string {
 	return fmt.Sprintf("Token %s of %s for account %s", name, u.Handle, t.Account)
 }
 
-// replaceTokenCommand returns the next step in replacing t. Only a revoke ends the warning: that a successor exists does not show
-// that every instance of the program has it.
+// replaceTokenCommand returns the command that the operator should run next to replace u's expiring token t, which must
+// have an expiry.
 func replaceTokenCommand(u bus.User, t bus.LoginToken, now time.Time) string {
+	// If a replacement exists, suggest revoking t. Only that clears the warning, because having a replacement doesn't
+	// show that every instance of the application uses it.
 	for _, other := range u.LoginTokens() {
 		lastsLonger := other.ExpiresAt == nil || other.ExpiresAt.Sub(*t.ExpiresAt) > minNotice
 		isNewer := other.Account == t.Account && other.Leaf == t.Leaf && other.CreatedAt.After(t.CreatedAt)
@@ -49,9 +52,11 @@ func replaceTokenCommand(u bus.User, t bus.LoginToken, now time.Time) string {
 			return bus.Command("unibusctl token revoke %s, once its program has a newer token", t.ID)
 		}
 	}
+
 	if t.Leaf {
 		return bus.Command("unibusctl token create %s --account %s --leaf --expires never --out DIR", u.Handle, t.Account)
 	}
+
 	target := bus.ShellLiteral("--rooms")
 	if t.Account != "" {
 		target = bus.ShellLiteral(bus.Command("--account %s", t.Account))

@@ -14,12 +14,14 @@ import (
 const (
 	day = 24 * time.Hour
 
-	// The notice of an expiry is a part of the lifetime, within these bounds: 15 days for a token with the default of 90.
+	// The warning period before an expiry is a fraction of the lifetime, within these bounds. A token with the default
+	// lifetime of 90 days gets 15.
 	noticeDivisor = 6
 	minNotice     = 7 * day
 	maxNotice     = 30 * day
 
-	// minWatchedLifetime is the shortest lifetime that gets a notice. It leaves out what was given for a short task.
+	// minWatchedLifetime is the shortest lifetime that gets a warning. It excludes access that was granted for a short
+	// task.
 	minWatchedLifetime = 2 * minNotice
 
 	// useWindow is how long something counts as in use after its last connection. It covers a monthly job.
@@ -29,46 +31,49 @@ const (
 	CertificateNotice = 30 * day
 )
 
-// Presence says when a user or a login token last had a connection, or returns the zero time. An open connection must count
-// however long ago it has logged in.
+// Presence reports when a user or login token was last connected, or the zero time. An open connection must count,
+// however long ago it logged in.
 type Presence interface {
 	LastSeen(bus.UserKey) time.Time
 	TokenLastSeen(id string) time.Time
 }
 
-// holder says who is stopped by an expiry.
+// holder is who is affected by an expiry.
 type holder string
 
 const (
-	program holder = "program"
-	person  holder = "person"
-	node    holder = "node"
+	holderApplication holder = "program"
+	holderPerson      holder = "person"
+	holderNode        holder = "node"
 )
 
-// Item is one entry of the list.
+// Item is one thing that will expire.
 type Item struct {
 	bus.UpcomingExpiry
 	holder holder
-	user   bus.UserKey // zero unless the access is a user's
+	user   bus.UserKey // zero unless the item belongs to a user
 }
 
-func newItem(kind bus.ExpiryKind, h holder, next string) Item {
-	return Item{UpcomingExpiry: bus.UpcomingExpiry{Kind: kind, Next: next}, holder: h}
+func newItem(kind bus.ExpiryKind, h holder, fixCommand string) Item {
+	return Item{UpcomingExpiry: bus.UpcomingExpiry{Kind: kind, Next: fixCommand}, holder: h}
 }
 
-// NeedsAttentionOf reports whether viewer, who may see the item, is to be warned of it.
+// NeedsAttentionOf reports whether viewer should be warned about the item. The caller has checked that viewer may see
+// it.
 func (i Item) NeedsAttentionOf(viewer bus.UserKey) bool {
 	switch {
-	case !i.Soon, i.holder == node: // a node has its own warnings
+	case !i.Soon, i.holder == holderNode: // a node has its own warnings
 		return false
-	case i.holder == person && i.Kind != bus.ExpiryOfToken:
-		// An admin has chosen that end, and could not silence the warning. A token gets its end by default, and serves a program.
+	case i.holder == holderPerson && i.Kind != bus.ExpiryOfToken:
+		// Warn only the person, because an admin chose this expiry and couldn't silence the warning. Tokens are
+		// different: they expire by default, and applications use them.
 		return i.user == viewer
 	}
 	return true
 }
 
-// All returns the whole list: first what ends soon, and then by time.
+// All returns everything that is in use and will expire. Items that expire soon come first, and each group is sorted by
+// time.
 func All(state access.State, presence Presence, nodes []bus.ClusterNode) []Item {
 	l := lister{state: state, presence: presence}
 	for _, u := range state.Users() {
@@ -80,7 +85,7 @@ func All(state access.State, presence Presence, nodes []bus.ClusterNode) []Item 
 	return l.sorted()
 }
 
-// OfUser returns the part of the list that is about the access of one user.
+// OfUser is like All, but returns only one user's items.
 func OfUser(state access.State, presence Presence, key bus.UserKey) []Item {
 	l := lister{state: state, presence: presence}
 	if u, _, isKnown := state.User(key); isKnown {
@@ -103,49 +108,55 @@ func (l *lister) sorted() []Item {
 	return l.items
 }
 
-// use is what the nodes know of whether something is needed.
-type use int
+// usage is what the nodes know about whether a credential or permission is needed.
+type usage int
 
 const (
-	unused use = iota
-	// unseen is a machine's access without a recent connection. Its program may run rarely, or the nodes may have been restored.
+	unused usage = iota
+	// unseen is a machine user's access without a recent connection. Its application may run rarely, or the nodes may
+	// have been restored from a backup.
 	unseen
 	inUse
 )
 
-// term is the time for which some access was given.
-type term struct {
+// validity is the period for which access was granted, and whether it is being used.
+type validity struct {
 	from, until time.Time
-	use         use
+	usage       usage
 }
 
-// judge decides whether the access is on the list at now, and whether it is time to renew it.
-func (t term) judge(now time.Time) (isListed, isSoon bool) {
-	lifetime := t.until.Sub(t.from)
-	left := t.until.Sub(now)
-	isLasting := lifetime >= minWatchedLifetime
+// evaluate reports whether the access belongs on the list of upcoming expiries, and whether it expires soon enough to
+// warn about. Short-lived access never gets a warning.
+func (v validity) evaluate(now time.Time) (isListed, isSoon bool) {
+	lifetime := v.until.Sub(v.from)
+	remaining := v.until.Sub(now)
+	isLongLived := lifetime >= minWatchedLifetime
+
 	switch {
-	case left <= 0, t.use == unused:
+	case remaining <= 0, v.usage == unused:
 		return false, false
-	case t.use == unseen:
-		isSoon = isLasting && left <= minNotice
+	case v.usage == unseen: // possibly unused, so list it only in its last week
+		isSoon = isLongLived && remaining <= minNotice
 		return isSoon, isSoon
 	}
-	notice := min(max(lifetime/noticeDivisor, minNotice), maxNotice)
-	return true, isLasting && left <= notice
+
+	warningPeriod := min(max(lifetime/noticeDivisor, minNotice), maxNotice)
+	return true, isLongLived && remaining <= warningPeriod
 }
 
-// add lists the item if its term calls for that. subject begins its sentence.
-func (l *lister) add(i Item, t term, subject string) {
-	isListed, isSoon := t.judge(l.state.Now)
+// add appends item to the list of upcoming expiries, unless its validity period rules that out. subject names the item
+// at the start of its description.
+func (l *lister) add(item Item, period validity, subject string) {
+	isListed, isSoon := period.evaluate(l.state.Now)
 	if !isListed {
 		return
 	}
-	i.ExpiresAt = t.until
-	i.Soon = isSoon
-	i.What = describe(subject, t.until, l.state.Now)
-	if t.use == unseen {
-		i.What += " The nodes have seen no recent use of it."
+
+	item.ExpiresAt = period.until
+	item.Soon = isSoon
+	item.What = describe(subject, period.until, l.state.Now)
+	if period.usage == unseen {
+		item.What += " The nodes have seen no recent use of it."
 	}
-	l.items = append(l.items, i)
+	l.items = append(l.items, item)
 }

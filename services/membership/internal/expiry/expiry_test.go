@@ -71,7 +71,7 @@ func giveToken(u *bus.User, id string, age time.Duration, end *time.Time) {
 func TestNotice(t *testing.T) {
 	for _, c := range []struct {
 		lifetime, left   time.Duration
-		use              use
+		use              usage
 		isListed, isSoon bool
 	}{
 		{90 * day, 54 * time.Second, inUse, true, true},
@@ -88,7 +88,7 @@ func TestNotice(t *testing.T) {
 		{2 * day, day, unseen, false, false},
 		{90 * day, day, unused, false, false},
 	} {
-		isListed, isSoon := term{*in(c.left - c.lifetime), *in(c.left), c.use}.judge(now)
+		isListed, isSoon := validity{*in(c.left - c.lifetime), *in(c.left), c.use}.evaluate(now)
 		if isListed != c.isListed || isSoon != c.isSoon {
 			t.Errorf("%+v: listed %t, soon %t", c, isListed, isSoon)
 		}

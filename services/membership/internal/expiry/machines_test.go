@@ -48,7 +48,7 @@ func TestExpiringMachines(t *testing.T) {
 		{"a grant that a group's follows", granted(lastingGrant, grant(bus.SSOActor, 90*day, nil)), 0, false},
 		{"the grant of a person", edit(granted(lastingGrant), func(u *bus.User) { u.Machine = false }), 0, false},
 	} {
-		_, machines := countLastWeek(listUser(t, c.user, c.seenAgo), now)
+		_, machines := countExpiringWithinWeek(listUser(t, c.user, c.seenAgo), now)
 		if got := machines == 1; got != c.isWanted {
 			t.Errorf("%s: expiring is %t", c.name, got)
 		}

@@ -20,16 +20,16 @@ var (
 
 // holdersByKind has the labels of all series of unibus_expiring.
 var holdersByKind = map[bus.ExpiryKind][]holder{
-	bus.ExpiryOfToken:       {program, person},
-	bus.ExpiryOfUser:        {program, person},
-	bus.ExpiryOfGrant:       {program, person},
-	bus.ExpiryOfMembership:  {program, person},
-	bus.ExpiryOfHook:        {program},
-	bus.ExpiryOfInvite:      {program},
-	bus.ExpiryOfCertificate: {node},
+	bus.ExpiryOfToken:       {holderApplication, holderPerson},
+	bus.ExpiryOfUser:        {holderApplication, holderPerson},
+	bus.ExpiryOfGrant:       {holderApplication, holderPerson},
+	bus.ExpiryOfMembership:  {holderApplication, holderPerson},
+	bus.ExpiryOfHook:        {holderApplication},
+	bus.ExpiryOfInvite:      {holderApplication},
+	bus.ExpiryOfCertificate: {holderNode},
 }
 
-// Collector exports the counts of the list.
+// Collector exports the number of items that expire soon.
 type Collector struct {
 	List func() []Item
 	Now  func() time.Time
@@ -47,13 +47,15 @@ func (c Collector) Collect(to chan<- prometheus.Metric) {
 	gauge := func(desc *prometheus.Desc, value int, labels ...string) {
 		to <- prometheus.MustNewConstMetric(desc, prometheus.GaugeValue, float64(value), labels...)
 	}
+
 	items := c.List()
 	for kind, holders := range holdersByKind {
 		for _, h := range holders {
 			gauge(expiringDesc, countSoon(items, kind, h), string(kind), string(h))
 		}
 	}
-	tokens, machines := countLastWeek(items, c.Now())
+
+	tokens, machines := countExpiringWithinWeek(items, c.Now())
 	gauge(tokensDesc, tokens)
 	gauge(machinesDesc, machines)
 }
@@ -67,17 +69,18 @@ func countSoon(items []Item, kind bus.ExpiryKind, h holder) (n int) {
 	return n
 }
 
-// countLastWeek counts the tokens of machines that end within a week, and the machines that then end or lose a grant.
-func countLastWeek(items []Item, now time.Time) (tokens, machines int) {
-	losing := map[bus.UserKey]bool{}
-	for _, i := range items {
+// countExpiringWithinWeek counts the machine users' tokens that expire within a week, and the machine users that expire
+// or lose access to an account in that time.
+func countExpiringWithinWeek(items []Item, now time.Time) (tokens, machines int) {
+	affected := map[bus.UserKey]bool{}
+	for _, item := range items {
 		switch {
-		case !i.Soon, i.holder != program, i.ExpiresAt.Sub(now) > minNotice:
-		case i.Kind == bus.ExpiryOfToken:
+		case !item.Soon, item.holder != holderApplication, item.ExpiresAt.Sub(now) > minNotice: // skip
+		case item.Kind == bus.ExpiryOfToken:
 			tokens++
-		case i.Kind == bus.ExpiryOfUser, i.Kind == bus.ExpiryOfGrant:
-			losing[i.user] = true
+		case item.Kind == bus.ExpiryOfUser, item.Kind == bus.ExpiryOfGrant:
+			affected[item.user] = true
 		}
 	}
-	return tokens, len(losing)
+	return tokens, len(affected)
 }

@@ -8,7 +8,8 @@ import (
 	"unibus.internal/bus/change"
 )
 
-// addHooks takes every working hook to be in use, because one for alerts may rightly be silent for a year.
+// addHooks lists the working webhooks and read tokens that have an expiry. They all count as in use, because a hook for
+// alerts may rightly be silent for a year.
 func (l *lister) addHooks() {
 	hooks, _ := l.state.Hooks(bus.HookQuery{}) // only an unknown user causes an error
 	for _, h := range hooks {
@@ -16,17 +17,18 @@ func (l *lister) addHooks() {
 		if h.ExpiresAt == nil || !isWorking {
 			continue
 		}
+
 		noun := "Hook"
 		if h.Reads {
 			noun = "Read token"
 		}
-		i := newItem(bus.ExpiryOfHook, program, bus.Command("unibusctl hook renew %s %s", h.Room, h.Name))
-		i.Room = h.Room
-		l.add(i, term{h.Secrets[0].MadeAt, *h.ExpiresAt, inUse}, fmt.Sprintf("%s %s of room %s", noun, h.Name, h.Room))
+		item := newItem(bus.ExpiryOfHook, holderApplication, bus.Command("unibusctl hook renew %s %s", h.Room, h.Name))
+		item.Room = h.Room
+		l.add(item, validity{h.Secrets[0].MadeAt, *h.ExpiresAt, inUse}, fmt.Sprintf("%s %s of room %s", noun, h.Name, h.Room))
 	}
 }
 
-// addInvites lists the reusable invites that have enrolled a host, and can enrol another.
+// addInvites lists the reusable invites that have enrolled a host, and can still enroll another.
 func (l *lister) addInvites() {
 	for invite := range access.ReusableInvites(l.state) {
 		uses := access.InviteUses(l.state, invite.ID)
@@ -36,24 +38,26 @@ func (l *lister) addInvites() {
 		if uses == 0 || isUsedUp || !isWorking {
 			continue
 		}
-		t := term{invite.HeldSince, invite.ExpiresAt, inUse}
-		if invite.TakenOverFrom != "" { // that sets HeldSince as a renewal does, but leaves the expiry
-			t.from = invite.CreatedAt
+
+		period := validity{invite.HeldSince, invite.ExpiresAt, inUse}
+		if invite.TakenOverFrom != "" { // a takeover resets HeldSince like a renewal, but doesn't extend the expiry
+			period.from = invite.CreatedAt
 		}
-		i := newItem(bus.ExpiryOfInvite, program, bus.Command("unibusctl invite renew %s --expires DURATION", invite.ID))
-		l.add(i, t, fmt.Sprintf("Invite %s for the hosts %s", invite.ID, invite.Reuse.Handles))
+		item := newItem(bus.ExpiryOfInvite, holderApplication, bus.Command("unibusctl invite renew %s --expires DURATION", invite.ID))
+		l.add(item, period, fmt.Sprintf("Invite %s for the hosts %s", invite.ID, invite.Reuse.Handles))
 	}
 }
 
-// addCertificates covers the CAs too, because unibusctl issues no certificate that outlasts its CA.
+// addCertificates lists the nodes' TLS certificates. That covers the CAs too, because unibusctl issues no certificate
+// that outlasts its CA.
 func (l *lister) addCertificates(nodes []bus.ClusterNode) {
 	for _, n := range nodes {
 		for _, c := range n.Certificates {
-			i := newItem(bus.ExpiryOfCertificate, node, "unibusctl pki renew --dir pki --inventory nodes.env")
-			i.ExpiresAt = c.NotAfter
-			i.Soon = c.NotAfter.Sub(l.state.Now) < CertificateNotice
-			i.What = describe(fmt.Sprintf("The %s certificate of %s", c.Role, n.Node), c.NotAfter, l.state.Now)
-			l.items = append(l.items, i)
+			item := newItem(bus.ExpiryOfCertificate, holderNode, "unibusctl pki renew --dir pki --inventory nodes.env")
+			item.ExpiresAt = c.NotAfter
+			item.Soon = c.NotAfter.Sub(l.state.Now) < CertificateNotice
+			item.What = describe(fmt.Sprintf("The %s certificate of %s", c.Role, n.Node), c.NotAfter, l.state.Now)
+			l.items = append(l.items, item)
 		}
 	}
 }

@@ -39,7 +39,7 @@ func TestCountExpiringTokens(t *testing.T) {
 	} {
 		l := lister{state: newRecords(t).State(), presence: seenAgo(0)}
 		l.addUser(c.user.WithLoginTokens(c.tokens))
-		if got, _ := countLastWeek(l.items, now); got != c.want {
+		if got, _ := countExpiringWithinWeek(l.items, now); got != c.want {
 			t.Errorf("%s: %d tokens expire, want %d", c.name, got, c.want)
 		}
 	}

@@ -8,26 +8,32 @@ import (
 	"unibus.internal/bus"
 )
 
-// doctorPattern matches the test users of unibusctl doctor. They are old, and each run lets them in for another minute.
+// doctorPattern matches the test users of unibusctl doctor. They are long-lived, but each run gives them access for
+// only another minute.
 var doctorPattern = regexp.MustCompile(`^doctor-[0-9a-f]{8}-(in|out)$`)
 
+// addUser lists the upcoming expiries of an active user: login tokens, the user itself, account grants and room
+// memberships.
 func (l *lister) addUser(u bus.User) {
 	if !u.Kind().MayConnect() || !u.ActiveAt(l.state.Now) || doctorPattern.MatchString(string(u.Handle)) {
 		return
 	}
 	l.addTokens(u)
+
 	lastSeen := l.presence.LastSeen(u.Key)
-	// The hosts of a fleet disappear all the time, and their users are meant to expire afterwards.
+	// Hosts in a fleet disappear all the time, and their users are meant to expire afterwards.
 	if u.Kind().IsHost() && l.state.Now.Sub(lastSeen) > minNotice {
 		return
 	}
-	use := l.judgeUse(u, lastSeen)
-	l.addOwnExpiry(u, use)
+
+	use := l.usageOf(u, lastSeen)
+	l.addUserExpiry(u, use)
 	l.addGrants(u, use)
 	l.addMemberships(u, use)
 }
 
-func (l *lister) judgeUse(u bus.User, lastSeen time.Time) use {
+// usageOf classifies u's access by when it was last used.
+func (l *lister) usageOf(u bus.User, lastSeen time.Time) usage {
 	switch {
 	case l.state.Now.Sub(lastSeen) <= useWindow:
 		return inUse
@@ -37,55 +43,62 @@ func (l *lister) judgeUse(u bus.User, lastSeen time.Time) use {
 	return unused
 }
 
-func newUserItem(kind bus.ExpiryKind, u bus.User, next string) Item {
-	i := newItem(kind, person, next)
-	i.User = u.Handle
-	i.user = u.Key
+func newUserItem(kind bus.ExpiryKind, u bus.User, fixCommand string) Item {
+	item := newItem(kind, holderPerson, fixCommand)
+	item.User = u.Handle
+	item.user = u.Key
 	if u.Kind().IsMachine() {
-		i.holder = program
+		item.holder = holderApplication
 	}
-	return i
+	return item
 }
 
+// addTokens lists u's login tokens that still work and have an expiry.
 func (l *lister) addTokens(u bus.User) {
 	now := l.state.Now
 	for _, t := range u.LoginTokens() {
 		if t.ExpiresAt == nil || u.TokenEnd(t, now) != "" {
 			continue
 		}
-		i := newUserItem(bus.ExpiryOfToken, u, replaceTokenCommand(u, t, now))
-		i.Account = t.Account
-		use := l.judgeUse(u, l.presence.TokenLastSeen(t.ID))
-		l.add(i, term{t.CreatedAt, *t.ExpiresAt, use}, describeToken(u, t))
+
+		item := newUserItem(bus.ExpiryOfToken, u, replaceTokenCommand(u, t, now))
+		item.Account = t.Account
+		use := l.usageOf(u, l.presence.TokenLastSeen(t.ID))
+		l.add(item, validity{t.CreatedAt, *t.ExpiresAt, use}, describeToken(u, t))
 	}
 }
 
-func (l *lister) addOwnExpiry(u bus.User, use use) {
-	end := u.FixedExpiry()
-	if end == nil {
+// addUserExpiry lists the expiry of user u itself, if it has one.
+func (l *lister) addUserExpiry(u bus.User, use usage) {
+	expiresAt := u.FixedExpiry()
+	if expiresAt == nil {
 		return
 	}
-	first, _, _ := l.state.User(l.state.Person(u.Key).First) // a new key does not make a user short-lived
-	i := newUserItem(bus.ExpiryOfUser, u, bus.Command("unibusctl user set %s --expires TIME", u.Handle))
-	l.add(i, term{first.CreatedAt, *end, use}, fmt.Sprintf("All access of %s", u.Handle))
+
+	// Measure the lifetime from the user's first key, so that a key rotation doesn't make the user look short-lived.
+	original, _, _ := l.state.User(l.state.Person(u.Key).First)
+	item := newUserItem(bus.ExpiryOfUser, u, bus.Command("unibusctl user set %s --expires TIME", u.Handle))
+	l.add(item, validity{original.CreatedAt, *expiresAt, use}, fmt.Sprintf("All access of %s", u.Handle))
 }
 
-func (l *lister) addGrants(u bus.User, use use) {
+// addGrants lists u's grants for application accounts that have an expiry.
+func (l *lister) addGrants(u bus.User, use usage) {
 	now := l.state.Now
 	for _, g := range u.ValidGrants(now) {
-		end := u.GrantEnd(g.Account, now)
-		if end == nil {
+		expiresAt := u.GrantEnd(g.Account, now)
+		if expiresAt == nil {
 			continue
 		}
-		i := newUserItem(bus.ExpiryOfGrant, u, bus.Command("unibusctl account grant %s %s --expires TIME", g.Account, u.Handle))
-		i.Account = g.Account
-		l.add(i, term{heldSince(u, g, now), *end, use}, fmt.Sprintf("The grant of %s for account %s", u.Handle, g.Account))
+
+		item := newUserItem(bus.ExpiryOfGrant, u, bus.Command("unibusctl account grant %s %s --expires TIME", g.Account, u.Handle))
+		item.Account = g.Account
+		l.add(item, validity{grantHeldSince(u, g, now), *expiresAt, use}, fmt.Sprintf("The grant of %s for account %s", u.Handle, g.Account))
 	}
 }
 
-// heldSince returns the earliest time since which u is known to have had the account of g. Each change of a grant renews its
-// date, but a token that still works proves that the access is older.
-func heldSince(u bus.User, g bus.AccountGrant, now time.Time) time.Time {
+// grantHeldSince returns the earliest time at which u is known to have had access to g's account. Each change to a
+// grant resets its date, but an older token that still works shows that the access is older.
+func grantHeldSince(u bus.User, g bus.AccountGrant, now time.Time) time.Time {
 	since := g.GrantedAt
 	for _, t := range u.LoginTokens() {
 		if t.Account == g.Account && t.CreatedAt.Before(since) && u.TokenEnd(t, now) == "" {
@@ -95,19 +108,23 @@ func heldSince(u bus.User, g bus.AccountGrant, now time.Time) time.Time {
 	return since
 }
 
-func (l *lister) addMemberships(u bus.User, use use) {
+// addMemberships lists u's memberships of active rooms that have an expiry.
+func (l *lister) addMemberships(u bus.User, use usage) {
 	for _, m := range l.state.MembershipsOf(u.Key) {
 		if m.Status != bus.Present || m.ExpiresAt == nil || !l.isActiveRoom(m.Room) {
 			continue
 		}
-		t := term{m.AddedAt, *m.ExpiresAt, use}
-		// No record says when a permanent member got a higher role. For a person that is usually an on-call shift.
+
+		period := validity{m.AddedAt, *m.ExpiresAt, use}
+		// For a temporary promotion of a permanent member, no record says when it began. For a person, it is usually an
+		// on-call shift, so treat it as short-lived to avoid a warning.
 		if m.Afterwards != "" && !u.Kind().IsMachine() {
-			t.from = t.until
+			period.from = period.until
 		}
-		i := newUserItem(bus.ExpiryOfMembership, u, bus.Command("unibusctl room add %s %s --expires TIME", m.Room, u.Handle))
-		i.Room = m.Room
-		l.add(i, t, fmt.Sprintf("The role %s of %s in room %s", m.Role, u.Handle, m.Room))
+
+		item := newUserItem(bus.ExpiryOfMembership, u, bus.Command("unibusctl room add %s %s --expires TIME", m.Room, u.Handle))
+		item.Room = m.Room
+		l.add(item, period, fmt.Sprintf("The role %s of %s in room %s", m.Role, u.Handle, m.Room))
 	}
 }
 

@@ -21,16 +21,19 @@ const (
 	maxRedirects    = 3
 )
 
-// fetchKeys reads the signing keys of an issuer, by OpenID Connect Discovery. Its errors never quote a response.
+// fetchKeys downloads an issuer's signing keys using OpenID Connect Discovery. Its errors don't quote a response, apart
+// from a mismatched issuer name.
 func fetchKeys(ctx context.Context, issuer bus.Issuer) ([]bus.IssuerKey, error) {
 	ctx, cancel := context.WithTimeout(ctx, fetchTimeout)
 	defer cancel()
 	client := newClient(issuer)
 	defer client.CloseIdleConnections()
+
 	body, err := get(ctx, client, strings.TrimSuffix(issuer.URL, "/")+"/.well-known/openid-configuration")
 	if err != nil {
 		return nil, err
 	}
+
 	var config struct {
 		Issuer string `json:"issuer"`
 		Keys   string `json:"jwks_uri"`
@@ -43,6 +46,7 @@ func fetchKeys(ctx context.Context, issuer bus.Issuer) ([]bus.IssuerKey, error) 
 	case !allowsEndpoint(issuer, config.Keys):
 		return nil, errors.New("its OpenID configuration names no keys at an https address")
 	}
+
 	if body, err = get(ctx, client, config.Keys); err != nil {
 		return nil, err
 	}
@@ -53,13 +57,15 @@ func allowsEndpoint(issuer bus.Issuer, address string) bool {
 	return bus.SSOOffer{Issuer: issuer.URL}.AllowsEndpoint(address)
 }
 
-// newClient returns a client that trusts only the issuer's CA, if it has one, and obeys HTTPS_PROXY.
+// newClient returns an HTTP client for an issuer. It trusts only the issuer's CA, if it has one, and honors
+// HTTPS_PROXY.
 func newClient(issuer bus.Issuer) *http.Client {
 	config := &tls.Config{MinVersion: tls.VersionTLS12}
 	if issuer.CA != "" {
 		config.RootCAs = x509.NewCertPool()
 		config.RootCAs.AppendCertsFromPEM([]byte(issuer.CA)) // an empty pool trusts nobody
 	}
+
 	return &http.Client{
 		Transport: &http.Transport{Proxy: http.ProxyFromEnvironment, TLSClientConfig: config},
 		CheckRedirect: func(next *http.Request, earlier []*http.Request) error {
@@ -71,6 +77,7 @@ func newClient(issuer bus.Issuer) *http.Client {
 	}
 }
 
+// get returns up to maxResponseSize bytes of the body at address. Any status other than 200 is an error.
 func get(ctx context.Context, client *http.Client, address string) ([]byte, error) {
 	request, err := http.NewRequestWithContext(ctx, http.MethodGet, address, nil)
 	if err != nil {
@@ -81,6 +88,7 @@ func get(ctx context.Context, client *http.Client, address string) ([]byte, erro
 		return nil, err
 	}
 	defer response.Body.Close() //nolint:errcheck // the body is only read
+
 	if response.StatusCode != http.StatusOK {
 		return nil, fmt.Errorf("%s responds with status %d", address, response.StatusCode)
 	}

@@ -22,7 +22,8 @@ import (
 )
 
 const (
-	// statusPrefix, with an issuer's name, is the subject of a status. Every release's accounts.conf allows unibus.ask.*.*.
+	// statusPrefix, followed by an issuer's name, is the subject for its fetch status. Every release's accounts.conf
+	// allows unibus.ask.*.*.
 	statusPrefix = "unibus.ask.issuer-status."
 	// statusInterval is how often the primary repeats each status, for a node that has restarted.
 	statusInterval = 15 * time.Second
@@ -30,7 +31,7 @@ const (
 	storeTimeout   = 30 * time.Second
 	maxErrorLength = 300
 
-	// keysAction is the entry in the audit log for keys that a fetch has changed.
+	// keysAction is the audit log action for keys that a fetch has changed.
 	keysAction = "issuer.keys"
 )
 
@@ -41,14 +42,14 @@ type Config struct {
 	Log       *slog.Logger
 }
 
-// Fetcher fetches keys, and knows how that went. It is a prometheus.Collector, and safe for concurrent use.
+// Fetcher downloads issuers' keys and tracks the results. It is a prometheus.Collector, and safe for concurrent use.
 type Fetcher struct {
 	cfg     Config
 	fetches *prometheus.CounterVec
 	failing *prometheus.Desc
 
 	mu           sync.Mutex
-	statuses     map[bus.IssuerName]status
+	statuses     map[bus.IssuerName]fetchStatus
 	unknownKeyAt map[bus.IssuerName]time.Time
 	isRunning    map[bus.IssuerName]bool
 }
@@ -56,7 +57,7 @@ type Fetcher struct {
 // New returns a Fetcher. Call Run to start it.
 func New(cfg Config) *Fetcher {
 	f := &Fetcher{
-		cfg: cfg, statuses: map[bus.IssuerName]status{}, unknownKeyAt: map[bus.IssuerName]time.Time{}, isRunning: map[bus.IssuerName]bool{},
+		cfg: cfg, statuses: map[bus.IssuerName]fetchStatus{}, unknownKeyAt: map[bus.IssuerName]time.Time{}, isRunning: map[bus.IssuerName]bool{},
 		fetches: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Name: "unibus_issuer_fetches_total",
 			Help: "Attempts to download the signing keys of a token issuer such as Kubernetes, by result (ok or failed). One node downloads " +
@@ -64,18 +65,25 @@ func New(cfg Config) *Fetcher {
 		}, []string{"result"}),
 		failing: prometheus.NewDesc("unibus_issuers_failing", "Token issuers whose signing keys could not be downloaded or stored at the last attempt.", nil, nil),
 	}
+
+	// Create both series, so that they are exported from the start.
 	f.fetches.WithLabelValues("ok")
 	f.fetches.WithLabelValues("failed")
 	return f
 }
 
-// Run fetches keys until ctx ends.
+// Run keeps the token issuers' signing keys up to date until ctx is canceled. Only the primary node fetches keys, and
+// it regularly sends the results to the other nodes.
 func (f *Fetcher) Run(ctx context.Context) {
-	for prefix, handle := range map[string]nats.MsgHandler{workload.KeyRequestPrefix: f.handleUnknownKey, statusPrefix: f.handleStatus} {
+	for prefix, handle := range map[string]nats.MsgHandler{
+		workload.KeyRequestPrefix: f.handleUnknownKey,
+		statusPrefix:              f.handleStatus,
+	} {
 		if _, err := f.cfg.Admin.Conn.Subscribe(prefix+"*", handle); err != nil {
 			f.cfg.Log.Error("new keys of issuers are noticed only hourly", "err", err)
 		}
 	}
+
 	var running sync.WaitGroup
 	defer running.Wait()
 	var announcedAt time.Time
@@ -85,16 +93,19 @@ func (f *Fetcher) Run(ctx context.Context) {
 			return
 		case <-bus.NextTick(time.Now(), checkInterval):
 		}
+
 		issuers := f.cfg.Admin.View.State().Issuers()
 		if len(issuers) == 0 || !f.cfg.IsPrimary() {
 			continue
 		}
+
 		now := f.cfg.Admin.Now()
 		for _, issuer := range issuers {
-			if f.begin(issuer, now) { // each fetch has its own goroutine, so that a silent issuer delays no other
+			if f.claimIfDue(issuer, now) { // in parallel, so that an unresponsive issuer doesn't delay the others
 				running.Go(func() { f.refresh(ctx, issuer, now) })
 			}
 		}
+
 		if now.Sub(announcedAt).Abs() >= statusInterval {
 			announcedAt = now
 			for _, issuer := range issuers {
@@ -104,8 +115,8 @@ func (f *Fetcher) Run(ctx context.Context) {
 	}
 }
 
-// begin reports whether a fetch is due, and then marks it as running.
-func (f *Fetcher) begin(issuer bus.Issuer, now time.Time) bool {
+// claimIfDue reports whether a fetch for issuer should start now, and if so marks it as running.
+func (f *Fetcher) claimIfDue(issuer bus.Issuer, now time.Time) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.isRunning[issuer.Name] || !isDue(issuer, f.statuses[issuer.Name], f.unknownKeyAt[issuer.Name], now) {
@@ -115,6 +126,8 @@ func (f *Fetcher) begin(issuer bus.Issuer, now time.Time) bool {
 	return true
 }
 
+// refresh downloads an issuer's signing keys and stores them if they have changed. It then records the outcome and
+// sends it to the other nodes.
 func (f *Fetcher) refresh(ctx context.Context, issuer bus.Issuer, startedAt time.Time) {
 	keys, err := fetchKeys(ctx, issuer)
 	if err == nil && !issuer.HasKeys(keys) {
@@ -123,26 +136,33 @@ func (f *Fetcher) refresh(ctx context.Context, issuer bus.Issuer, startedAt time
 	if ctx.Err() != nil {
 		return
 	}
-	last, _ := f.statusOf(issuer)
-	next := status{Issuer: issuer.Name, ChangedAt: issuer.ChangedAt, StartedAt: startedAt, FetchedAt: new(startedAt.UTC().Truncate(time.Second))}
+
+	previous, _ := f.statusOf(issuer)
+	outcome := fetchStatus{
+		Issuer: issuer.Name, ChangedAt: issuer.ChangedAt, StartedAt: startedAt,
+		FetchedAt: new(startedAt.UTC().Truncate(time.Second)),
+	}
 	result := "ok"
 	if err != nil {
 		result = "failed"
-		next.FetchedAt = last.FetchedAt
-		next.Error = bus.Truncate(bus.RedactSecrets(err.Error()), maxErrorLength)
-		f.cfg.Log.Warn("cannot fetch the keys of an issuer; the former ones stay", "issuer", issuer.Name, "err", next.Error)
+		outcome.FetchedAt = previous.FetchedAt
+		outcome.Error = bus.Truncate(bus.RedactSecrets(err.Error()), maxErrorLength)
+		f.cfg.Log.Warn("cannot fetch the keys of an issuer; the former ones stay", "issuer", issuer.Name, "err", outcome.Error)
 	}
 	f.fetches.WithLabelValues(result).Inc()
+
 	f.mu.Lock()
-	f.statuses[issuer.Name] = next
+	f.statuses[issuer.Name] = outcome
 	delete(f.isRunning, issuer.Name)
 	f.mu.Unlock()
 	f.announce(issuer)
 }
 
+// store saves an issuer's new signing keys, and records the change in the audit log.
 func (f *Fetcher) store(ctx context.Context, issuer bus.Issuer, keys []bus.IssuerKey) error {
 	ctx, cancel := context.WithTimeout(ctx, storeTimeout)
 	defer cancel()
+
 	entry := bus.AuditEntry{Detail: fmt.Sprintf("issuer %s, keys %s", issuer.Name, strings.Join(bus.IssuerKeyIDs(keys), " "))}
 	_, err := f.cfg.Admin.Change(ctx, keysAction, entry, func() (change.Result, error) {
 		return f.cfg.Admin.Store.StoreFetchedKeys(ctx, issuer, keys)
@@ -153,16 +173,18 @@ func (f *Fetcher) store(ctx context.Context, issuer bus.Issuer, keys []bus.Issue
 	return nil
 }
 
-// statusOf returns the status of an issuer, if a fetch with its present settings has ended.
-func (f *Fetcher) statusOf(issuer bus.Issuer) (status, bool) {
+// statusOf returns the outcome of the last fetch for issuer. It returns false if no fetch has finished with the
+// issuer's current settings, or its keys aren't fetched.
+func (f *Fetcher) statusOf(issuer bus.Issuer) (fetchStatus, bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if s := f.statuses[issuer.Name]; isFetched(issuer) && s.isOf(issuer) {
+	if s := f.statuses[issuer.Name]; hasFetchedKeys(issuer) && s.matchesSettings(issuer) {
 		return s, true
 	}
-	return status{}, false
+	return fetchStatus{}, false
 }
 
+// announce sends the outcome of the last fetch for issuer to the other nodes.
 func (f *Fetcher) announce(issuer bus.Issuer) {
 	s, isKnown := f.statusOf(issuer)
 	if body, err := json.Marshal(s); isKnown && err == nil {
@@ -170,11 +192,14 @@ func (f *Fetcher) announce(issuer bus.Issuer) {
 	}
 }
 
+// handleStatus stores a fetch outcome that a node has announced, if it is newer or was made with different issuer
+// settings.
 func (f *Fetcher) handleStatus(m *nats.Msg) {
-	var s status
+	var s fetchStatus
 	if json.Unmarshal(m.Data, &s) != nil {
 		return
 	}
+
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if known := f.statuses[s.Issuer]; !known.ChangedAt.Equal(s.ChangedAt) || s.StartedAt.After(known.StartedAt) {
@@ -182,8 +207,8 @@ func (f *Fetcher) handleStatus(m *nats.Msg) {
 	}
 }
 
-// handleUnknownKey notes that an auth service has seen an unknown key of an issuer. It runs on every node, because
-// the primary may die before it has fetched the keys.
+// handleUnknownKey records that an auth service has seen a token signed with an unknown key, which triggers a fetch for
+// that issuer. It runs on every node, because the primary may die before it has fetched the keys.
 func (f *Fetcher) handleUnknownKey(m *nats.Msg) {
 	issuer, exists := f.cfg.Admin.View.State().Issuer(bus.IssuerName(strings.TrimPrefix(m.Subject, workload.KeyRequestPrefix)))
 	if !exists {
@@ -194,7 +219,7 @@ func (f *Fetcher) handleUnknownKey(m *nats.Msg) {
 	f.unknownKeyAt[issuer.Name] = f.cfg.Admin.Now()
 }
 
-// FillStatus adds to each issuer how its last fetch went. f may be nil.
+// FillStatus adds the time and error of the last key fetch to each issuer. f may be nil.
 func (f *Fetcher) FillStatus(issuers []bus.IssuerInfo) {
 	if f == nil {
 		return

@@ -27,7 +27,7 @@ func TestFetchesAreBounded(t *testing.T) {
 		"pasted":  {isFlooded: true, isPasted: true},
 	} {
 		issuer := bus.Issuer{Name: "prod", ChangedAt: start, Pasted: c.isPasted}
-		var last status
+		var last fetchStatus
 		var unknownKeyAt time.Time
 		fetches := 0
 		for now := start; now.Sub(start) < 2*time.Hour; now = now.Add(time.Second) {
@@ -36,7 +36,7 @@ func TestFetchesAreBounded(t *testing.T) {
 			}
 			if isDue(issuer, last, unknownKeyAt, now) {
 				fetches++
-				last = status{ChangedAt: issuer.ChangedAt, StartedAt: now, Error: map[bool]string{true: "down"}[c.fails]}
+				last = fetchStatus{ChangedAt: issuer.ChangedAt, StartedAt: now, Error: map[bool]string{true: "down"}[c.fails]}
 			}
 		}
 		if fetches != c.want {

@@ -14,8 +14,9 @@ const (
 	minFetchInterval = time.Minute
 )
 
-// status is what the nodes know about the last fetch for one issuer. They tell each other, so that the next primary keeps the pace.
-type status struct {
+// fetchStatus is the outcome of the last fetch for one issuer. The nodes share it, so that a new primary keeps to the
+// schedule.
+type fetchStatus struct {
 	Issuer    bus.IssuerName `json:"issuer"`
 	ChangedAt time.Time      `json:"changed_at"` // identifies the issuer's settings with which the fetch was made
 	StartedAt time.Time      `json:"started_at"`
@@ -23,18 +24,22 @@ type status struct {
 	Error     string         `json:"error,omitempty"`
 }
 
-func (s status) isOf(issuer bus.Issuer) bool { return s.ChangedAt.Equal(issuer.ChangedAt) }
+func (s fetchStatus) matchesSettings(issuer bus.Issuer) bool {
+	return s.ChangedAt.Equal(issuer.ChangedAt)
+}
 
-// isFetched reports whether the nodes fetch the keys of an issuer.
-func isFetched(issuer bus.Issuer) bool { return !issuer.Pasted && !issuer.Removed }
+// hasFetchedKeys reports whether the nodes download an issuer's keys, which they don't if the keys were entered
+// manually.
+func hasFetchedKeys(issuer bus.Issuer) bool { return !issuer.Pasted && !issuer.Removed }
 
-// isDue reports whether to fetch now. unknownKeyAt is when a token last had an unknown key. It is a pure function.
-func isDue(issuer bus.Issuer, last status, unknownKeyAt, now time.Time) bool {
+// isDue reports whether an issuer's keys should be fetched now. unknownKeyAt is when a token was last signed with an
+// unknown key. It is a pure function.
+func isDue(issuer bus.Issuer, last fetchStatus, unknownKeyAt, now time.Time) bool {
 	age := now.Sub(last.StartedAt).Abs() // a clock that was set back must not stop the fetches
 	switch {
-	case !isFetched(issuer):
+	case !hasFetchedKeys(issuer):
 		return false
-	case !last.isOf(issuer): // new settings need no rate limit, because only an admin can change them
+	case !last.matchesSettings(issuer): // new settings need no rate limit, because only an admin can change them
 		return true
 	case age < minFetchInterval:
 		return false

@@ -30,16 +30,17 @@ type Config struct {
 	Log     *slog.Logger
 }
 
-// WatchReloads closes outdated links until ctx ends. unibusctl closes them itself before it reports a change as done. This is for
-// a reload by hand, and for a command that was interrupted.
+// WatchReloads closes leaf node connections that were opened under an outdated server configuration, until ctx is
+// canceled. unibusctl closes them itself before it reports a change as done, so this covers manual reloads and
+// interrupted commands.
 func WatchReloads(ctx context.Context, cfg Config) {
 	w := reloadWatch{Config: cfg}
 	for stream.Pause(ctx, bus.UntilNextTick(time.Now(), checkInterval)) == nil {
-		server := cfg.Conn.ConnectedServerId()
-		if server == "" || server == w.withoutListener {
+		serverID := cfg.Conn.ConnectedServerId()
+		if serverID == "" || serverID == w.serverWithoutListener {
 			continue
 		}
-		if err := w.check(ctx, server); err != nil && ctx.Err() == nil {
+		if err := w.check(ctx, serverID); err != nil && ctx.Err() == nil {
 			cfg.Log.Warn("links of leaf nodes may still follow the server's former configuration", "err", err)
 		}
 	}
@@ -47,30 +48,38 @@ func WatchReloads(ctx context.Context, cfg Config) {
 
 type reloadWatch struct {
 	Config
-	withoutListener string            // ID of a server that has no leaf listener, which only a restart changes
-	metadata        map[string]string // of the configuration that all links follow; nil: unknown
+	serverWithoutListener string            // ID of a server without a leaf listener; only a restart changes that
+	appliedMetadata       map[string]string // of the configuration that all connections follow; nil if unknown
 }
 
-func (w *reloadWatch) check(ctx context.Context, server string) error {
+// check closes the local server's leaf node connections that a configuration reload has made outdated, or whose account
+// no longer allows leaf nodes.
+func (w *reloadWatch) check(ctx context.Context, serverID string) error {
 	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
+
 	varz, err := w.Monitor.Varz(ctx)
 	if err != nil {
 		return nil //nolint:nilerr // the node's health reports a silent monitor
 	}
 	if varz.Leaf.Port == 0 {
-		w.withoutListener = server
+		w.serverWithoutListener = serverID
 		return nil
 	}
-	links := leaflink.Selection{
-		Node: w.Node, Accounts: leaflink.Outdated(w.metadata, varz.Metadata), Allowed: sys.LeafAccountsIn(varz.Metadata),
+
+	toClose := leaflink.Selection{
+		Node: w.Node, Accounts: leaflink.Outdated(w.appliedMetadata, varz.Metadata), Allowed: sys.LeafAccountsIn(varz.Metadata),
 		Before: varz.ConfigLoadTime,
 	}
-	if w.metadata == nil {
-		links.Accounts = links.Allowed
+
+	// At the first check, the previous configuration is unknown, so any connection from before the last reload may be
+	// outdated.
+	if w.appliedMetadata == nil {
+		toClose.Accounts = toClose.Allowed
 	}
-	if len(links.Accounts) > 0 || w.hasLinkOutside(ctx, links.Allowed) {
-		closed, err := leaflink.Close(ctx, w.Conn, links)
+
+	if len(toClose.Accounts) > 0 || w.hasLinkOutside(ctx, toClose.Allowed) {
+		closed, err := leaflink.Close(ctx, w.Conn, toClose)
 		if err != nil {
 			return err
 		}
@@ -78,12 +87,13 @@ func (w *reloadWatch) check(ctx context.Context, server string) error {
 			w.Log.Info("links of leaf nodes were closed after a reload", "links", closed)
 		}
 	}
-	w.metadata = varz.Metadata
+
+	w.appliedMetadata = varz.Metadata
 	return nil
 }
 
-// hasLinkOutside reports whether the server has a link to an application account that is not allowed. Its login can have overlapped
-// the reload.
+// hasLinkOutside reports whether the server has a leaf node connection to an application account that isn't in allowed.
+// That can happen if its login overlapped the reload.
 func (w *reloadWatch) hasLinkOutside(ctx context.Context, allowed []bus.AppAccount) bool {
 	type link struct {
 		Account string `json:"account"`
@@ -91,7 +101,7 @@ func (w *reloadWatch) hasLinkOutside(ctx context.Context, allowed []bus.AppAccou
 	var leafz struct {
 		Links []link `json:"leafs"`
 	}
-	_ = monitoring.Get(ctx, w.Monitor, "/leafz", &leafz) // the next check asks again
+	_ = monitoring.Get(ctx, w.Monitor, "/leafz", &leafz) // on error, the next check tries again
 	return slices.ContainsFunc(leafz.Links, func(l link) bool {
 		account, isApp := bus.AppAccountOf(l.Account)
 		return isApp && !slices.Contains(allowed, account)

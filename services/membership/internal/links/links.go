@@ -14,25 +14,29 @@ import (
 )
 
 const (
-	// slowRoundTrip is more than any distance explains.
+	// slowRoundTrip is a round-trip time that distance alone can't explain.
 	slowRoundTrip = time.Second
-	// congestionGrace is how long a link must be slow. After a pause of a process, or a step of a clock, it seems so for two reports.
+	// congestionGrace is how long a link must be slow before it is reported. After a process pause or a clock jump, it
+	// looks slow for two reports.
 	congestionGrace = 6 * time.Second
 	// congestionMemory is how long a slow round trip explains missing reports, and so how long a queue may grow between two reports.
 	congestionMemory = 20 * time.Second
-	// recoveryTime is how long a link must be well before its congestion is over. Programs send in batches.
+	// recoveryTime is how long a link must be healthy before its congestion is over, because applications send in
+	// batches.
 	recoveryTime = 5 * time.Second
-	// cutGrace is how long two running nodes must miss each other. One that starts or dies does so for the others at different times.
+	// cutGrace is how long two running nodes must miss each other's reports. When a node starts or dies, its peers
+	// notice at different times.
 	cutGrace = 12 * time.Second
 )
 
 // Report is the last report of a node.
 type Report struct {
 	Node    string
-	Ahead   map[string]int64 // see bus.NodeReport; it lacks the nodes from which no report has come lately
-	IsFresh bool             // it has come lately
+	Ahead   map[string]int64 // clock offsets in ms (see bus.NodeReport); omits peers not heard from recently
+	IsFresh bool             // the report arrived recently
 }
 
+// hears reports whether the node that sent r has recently heard from node.
 func (r Report) hears(node string) bool {
 	_, hasReading := r.Ahead[node]
 	return r.IsFresh && hasReading
@@ -40,7 +44,7 @@ func (r Report) hears(node string) bool {
 
 func (r Report) misses(node string) bool { return r.IsFresh && !r.hears(node) }
 
-// Watcher follows all links. The zero value is ready for use.
+// Watcher tracks the state of all links. The zero value is ready for use.
 type Watcher struct {
 	links  map[[2]string]link
 	faults []bus.LinkFault
@@ -48,30 +52,34 @@ type Watcher struct {
 
 // link is the recent past of a link.
 type link struct {
-	missingSince      time.Time // since when an end misses the other, although both run
+	missingSince      time.Time // since when one node has missed the other's reports, although both run
 	slowSince, slowAt time.Time // the first and the last slow round trip of a congestion
 	congestion        bus.LinkFault
 }
 
-// Observe takes the reports of all nodes, sorted by name, with that of this node. Call it every few seconds.
+// Observe updates the list of congested and broken links between nodes. reports must have the latest report of every
+// node, including this one, sorted by name. Call it every few seconds.
 func (w *Watcher) Observe(reports []Report, now time.Time) {
-	runs := func(node Report) bool {
+	// A node is running if any node has heard from it recently.
+	isRunning := func(node Report) bool {
 		return node.IsFresh || slices.ContainsFunc(reports, func(other Report) bool { return other.hears(node.Node) })
 	}
-	past := w.links
+
+	previous := w.links
 	w.links = map[[2]string]link{}
 	w.faults = nil
 	for i, a := range reports {
 		for _, b := range reports[i+1:] {
-			ends := [2]string{a.Node, b.Node}
-			l := past[ends]
-			l.noteRoundTrip(a, b, now)
-			l.noteMissing(runs(a) && runs(b) && (a.misses(b.Node) || b.misses(a.Node)), now)
-			w.links[ends] = l
+			pair := [2]string{a.Node, b.Node}
+			state := previous[pair]
+			state.updateCongestion(a, b, now)
+			state.updateMissing(isRunning(a) && isRunning(b) && (a.misses(b.Node) || b.misses(a.Node)), now)
+			w.links[pair] = state
+
 			switch {
-			case l.slowAt.Sub(l.slowSince) >= congestionGrace:
-				w.faults = append(w.faults, l.congestion)
-			case !l.missingSince.IsZero() && now.Sub(l.missingSince) >= cutGrace:
+			case state.slowAt.Sub(state.slowSince) >= congestionGrace:
+				w.faults = append(w.faults, state.congestion)
+			case !state.missingSince.IsZero() && now.Sub(state.missingSince) >= cutGrace:
 				w.faults = append(w.faults, bus.LinkFault{From: a.Node, To: b.Node, State: bus.LinkCut})
 			}
 		}
@@ -81,7 +89,7 @@ func (w *Watcher) Observe(reports []Report, now time.Time) {
 // Faults returns the faults that have lasted, as of the last Observe.
 func (w *Watcher) Faults() []bus.LinkFault { return slices.Clone(w.faults) }
 
-func (l *link) noteMissing(isMissing bool, now time.Time) {
+func (l *link) updateMissing(isMissing bool, now time.Time) {
 	switch {
 	case !isMissing:
 		l.missingSince = time.Time{}
@@ -90,23 +98,27 @@ func (l *link) noteMissing(isMissing bool, now time.Time) {
 	}
 }
 
-func (l *link) noteRoundTrip(a, b Report, now time.Time) {
+// updateCongestion tracks how long the round trip between nodes a and b has been slow, based on their latest reports.
+func (l *link) updateCongestion(a, b Report, now time.Time) {
+	// Each one-way delay includes the difference between the clocks, which cancels out in the sum.
 	isMeasured := a.hears(b.Node) && b.hears(a.Node)
-	toA := -a.Ahead[b.Node]
-	toB := -b.Ahead[a.Node]
+	delayToA := -a.Ahead[b.Node]
+	delayToB := -b.Ahead[a.Node]
 	sinceSlow := now.Sub(l.slowAt)
+
 	switch {
-	case isMeasured && toA+toB > slowRoundTrip.Milliseconds():
+	case isMeasured && delayToA+delayToB > slowRoundTrip.Milliseconds():
 		if sinceSlow > congestionMemory {
-			l.slowSince = now
+			l.slowSince = now // a new congestion begins
 		}
 		l.slowAt = now
-		l.congestion = bus.LinkFault{From: a.Node, To: b.Node, State: bus.LinkCongested, DelayMS: toA + toB}
-		if toA > toB {
+		l.congestion = bus.LinkFault{From: a.Node, To: b.Node, State: bus.LinkCongested, DelayMS: delayToA + delayToB}
+		if delayToA > delayToB { // report the slower direction
 			l.congestion.From = b.Node
 			l.congestion.To = a.Node
 		}
 	case sinceSlow > congestionMemory, isMeasured && sinceSlow > recoveryTime:
+		// The last slow round trip was long ago, or the link has recovered.
 		l.slowSince = time.Time{}
 		l.slowAt = time.Time{}
 	}

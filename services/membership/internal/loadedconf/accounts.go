@@ -10,13 +10,14 @@ import (
 	"unibus.internal/internal/condition"
 )
 
-// accountz lists the accounts that a server really has. Its metadata only declares them, in another file.
+// accountz lists the accounts that a server has actually loaded. Its metadata, which comes from another file, only
+// declares them.
 type accountz struct {
 	Accounts []string `json:"accounts"`
 }
 
-// compareAccounts sets the mismatches of the last configuration. One counts from its second reading on, because a reload can fall
-// between the two requests of a reading.
+// compareAccounts stores in r.last the differences between the application accounts that the server's metadata declares
+// and those that it has loaded.
 func (r *Reader) compareAccounts(declared sys.AppAccounts, loaded accountz) {
 	var mismatches []string
 	for _, name := range slices.Sorted(maps.Keys(declared)) {
@@ -30,12 +31,15 @@ func (r *Reader) compareAccounts(declared sys.AppAccounts, loaded accountz) {
 			mismatches = append(mismatches, "also has account "+string(name))
 		}
 	}
+
+	// Report a mismatch only from its second poll on, because a reload can happen between a poll's two requests.
 	isNew := func(mismatch string) bool { return !slices.Contains(r.seenMismatches, mismatch) }
 	r.last.mismatches = slices.DeleteFunc(slices.Clone(mismatches), isNew)
 	r.seenMismatches = mismatches
 }
 
-// CheckAccounts warns if the server has other accounts than it declares, as after an older accounts.conf was put back.
+// CheckAccounts returns a warning if the server's loaded accounts differ from those it declares, as happens after an
+// older accounts.conf is restored.
 func (c Config) CheckAccounts() []bus.NodeFault {
 	if len(c.mismatches) == 0 {
 		return nil

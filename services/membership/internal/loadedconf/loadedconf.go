@@ -23,10 +23,11 @@ import (
 )
 
 const (
-	// settleTime is how long no server may have loaded a change before a difference counts. Servers reload one after the other.
+	// settleTime is how long all servers' configurations must be unchanged before a difference is reported, because
+	// servers reload one after another.
 	settleTime = 25 * time.Second
-	// maxNamed is the number of differences that a warning names.
-	maxNamed = 3
+	// maxListed is the number of differences that a warning lists.
+	maxListed = 3
 	// revisionFile is where unibusctl notes the last revision that it has applied to this node.
 	revisionFile = "/etc/unibus/revision"
 	applyCommand = "unibusctl cluster apply"
@@ -42,7 +43,7 @@ type Config struct {
 	AccountsDisk   int64             `json:"-"` // the sum of the accounts' limits, in bytes
 	AccountsMemory int64             `json:"-"`
 
-	mismatches []string // between the accounts that the server declares and those that it has
+	mismatches []string // between the accounts that the server's metadata declares and those it has loaded
 }
 
 type varz struct {
@@ -55,7 +56,7 @@ type varz struct {
 	revision int // not from the server
 }
 
-// Reader follows the configuration of one server. The zero value is ready for use.
+// Reader tracks the configuration of one server. The zero value is ready for use.
 type Reader struct {
 	last           Config
 	changedAt      time.Time
@@ -80,6 +81,7 @@ func readRevision() int {
 	return revision
 }
 
+// update sets r.last to the settings in the server's /varz response, and tracks how long they have been unchanged.
 func (r *Reader) update(v varz, now time.Time) {
 	c := Config{Settings: map[string]string{"max_payload": strconv.Itoa(v.MaxPayload)}, RoutePort: v.Cluster.Port, Revision: v.revision}
 	for name, limits := range sys.AppAccountsIn(v.Metadata) {
@@ -90,6 +92,7 @@ func (r *Reader) update(v varz, now time.Time) {
 	for _, share := range sys.AppSharesIn(v.Metadata) {
 		c.Settings["share "+strconv.Quote(share.String())] = "on"
 	}
+
 	if !maps.Equal(c.Settings, r.last.Settings) || c.Revision != r.last.Revision {
 		r.changedAt = now
 	}
@@ -110,13 +113,16 @@ func (c Config) CheckMemory(limit int64) []bus.NodeFault {
 	return checkSpace(condition.MemoryOvercommitted, "memory", c.AccountsMemory, limit)
 }
 
-// checkSpace warns if limits do not fit even when every stream has three replicas. The worst case, in which all have one and are
-// on this node, would be a lasting warning for a cluster of the right size.
+// checkSpace returns a warning if the accounts' combined limits for a resource (disk or memory) exceed what this node
+// has available. Both values are in bytes.
 func checkSpace(code bus.FaultCode, resource string, limits, available int64) []bus.NodeFault {
+	// Assume that every stream has three replicas. Assuming the worst case, with all data on this node, would cause a
+	// permanent warning in a correctly sized cluster.
 	replicated := limits / stream.Replicas
 	if replicated <= available {
 		return nil
 	}
+
 	return []bus.NodeFault{{
 		Code: code,
 		What: fmt.Sprintf("the accounts may store %d MiB here with three replicas, more than the %d MiB that its %s has for them",
@@ -125,53 +131,60 @@ func checkSpace(code bus.FaultCode, resource string, limits, available int64) []
 	}}
 }
 
-// Compare warns if a node has missed a revision, or has a setting that is not that of most nodes. all has the known configurations, by node.
+// Compare returns a warning if node has missed a configuration revision, or has a setting that differs from the
+// majority of nodes. all holds the known configurations, by node. Nothing is reported while any of them has changed
+// recently.
 func Compare(node string, all map[string]Config) []bus.NodeFault {
-	own, isKnown := all[node]
+	local, isKnown := all[node]
 	if !isKnown {
 		return nil
 	}
-	newest := 0
-	anywhere := map[string]string{}
+
+	newestRevision := 0
+	allSettings := map[string]string{}
 	for _, c := range all {
 		if !c.IsSettled {
 			return nil
 		}
-		maps.Copy(anywhere, c.Settings)
-		newest = max(newest, c.Revision)
+		maps.Copy(allSettings, c.Settings)
+		newestRevision = max(newestRevision, c.Revision)
 	}
+
 	var differences []string
-	for _, name := range slices.Sorted(maps.Keys(anywhere)) {
-		value := own.Settings[name]
-		nodesWith := map[string]int{}
+	for _, name := range slices.Sorted(maps.Keys(allSettings)) {
+		value := local.Settings[name]
+		nodesByValue := map[string]int{}
 		for _, c := range all {
-			nodesWith[c.Settings[name]]++
+			nodesByValue[c.Settings[name]]++
 		}
+
 		switch {
-		case 2*nodesWith[value] > len(all):
+		case 2*nodesByValue[value] > len(all): // the majority has the same value
 		case value == "":
 			differences = append(differences, "lacks "+name)
-		case nodesWith[value]+nodesWith[""] == len(all):
+		case nodesByValue[value]+nodesByValue[""] == len(all): // no node has a different value, but some lack the setting
 			differences = append(differences, "also has "+name)
 		default:
 			differences = append(differences, "has another limit for "+name)
 		}
 	}
+
 	differences = limitDifferences(differences)
-	what := "its configuration differs from the others: it "
-	if own.Revision > 0 && own.Revision < newest {
-		what = "it is behind: it "
-		differences = slices.Insert(differences, 0, fmt.Sprintf("has revision %d of %d", own.Revision, newest))
+	prefix := "its configuration differs from the others: it "
+	if local.Revision > 0 && local.Revision < newestRevision {
+		prefix = "it is behind: it "
+		differences = slices.Insert(differences, 0, fmt.Sprintf("has revision %d of %d", local.Revision, newestRevision))
 	}
+
 	if len(differences) == 0 {
 		return nil
 	}
-	return []bus.NodeFault{{Code: condition.ConfigDiffers, What: what + strings.Join(differences, ", "), Next: applyCommand}}
+	return []bus.NodeFault{{Code: condition.ConfigDiffers, What: prefix + strings.Join(differences, ", "), Next: applyCommand}}
 }
 
 func limitDifferences(all []string) []string {
-	if more := len(all) - maxNamed; more > 0 {
-		return append(slices.Clip(all[:maxNamed]), fmt.Sprintf("and %d more", more))
+	if more := len(all) - maxListed; more > 0 {
+		return append(slices.Clip(all[:maxListed]), fmt.Sprintf("and %d more", more))
 	}
 	return all
 }
