@@ -94,7 +94,7 @@ func forbiddenSettings() []forbiddenSetting {
 	}
 }
 
-// checkSettings checks the settings that can be judged on their own: required and forbidden settings, the minimum TLS
+// checkSettings checks the settings that don't depend on other settings: required and forbidden ones, the minimum TLS
 // version, and tracing.
 func (l *linter) checkSettings() {
 	for _, required := range requiredSettings() {
