@@ -32,7 +32,7 @@ func (r *reader) addAccount(v value, name string) *Account {
 	if name == GlobalAccount || name == "" || r.Account(name) != nil {
 		r.fail(v, "the name of this account is empty, reserved or given twice")
 	}
-	a := &Account{Name: name, ID: name, At: v.at()}
+	a := &Account{Name: name, ID: name, At: v.location()}
 	r.appendAccount(a)
 	return a
 }
@@ -43,7 +43,7 @@ func (r *reader) readAccount(a *Account, v value) {
 	var defaults *Permissions
 	forbidsConnections := false
 	for _, field := range r.fields(v) {
-		switch field.name() {
+		switch field.lowerKey() {
 		case "users":
 			users = field
 		case "default_permissions":
@@ -63,9 +63,9 @@ func (r *reader) readAccount(a *Account, v value) {
 				a.Imports = append(a.Imports, r.readImport(a, item))
 			}
 		case "msg_trace", "trace_dest":
-			r.note(field, "tracing", a.ID)
+			r.recordSetting(field, "tracing", a.ID)
 		default:
-			r.noteOther(field, "accounts.", "nkey", a.ID)
+			r.recordOtherSetting(field, "accounts.", "nkey", a.ID)
 		}
 	}
 
@@ -91,18 +91,18 @@ func (r *reader) accountLimit(limit applimit.Limit, v value) int64 {
 
 // readAccountJetStream reads an account's "jetstream" setting, which is either an on/off value or a block of limits.
 func (r *reader) readAccountJetStream(a *Account, v value) {
-	if a.HasJetStream = v.isBlock() || r.isOn(v); !v.isBlock() {
+	if a.HasJetStream = v.isBlock() || r.isEnabled(v); !v.isBlock() {
 		return
 	}
 
 	for _, field := range r.fields(v) {
-		switch limit, isLimit := applimit.BySetting(applimit.JetStreamBlock, field.name()); {
+		switch limit, isLimit := applimit.BySetting(applimit.JetStreamBlock, field.lowerKey()); {
 		case isLimit:
 			limit.Set(&a.Limits, r.accountLimit(limit, field))
-		case field.name() == "cluster_traffic":
-			r.note(field, "accounts.cluster_traffic", a.ID)
+		case field.lowerKey() == "cluster_traffic":
+			r.recordSetting(field, "accounts.cluster_traffic", a.ID)
 		default:
-			r.noteOther(field, "limits.", otherAccountJetStreamSettings, a.ID)
+			r.recordOtherSetting(field, "limits.", otherAccountJetStreamSettings, a.ID)
 		}
 	}
 }
@@ -111,9 +111,9 @@ func (r *reader) readAccountJetStream(a *Account, v value) {
 // number of connections to 0, which a.Limits can't express because 0 means no limit there.
 func (r *reader) readAccountLimits(a *Account, v value) (forbidsConnections bool) {
 	for _, field := range r.fields(v) {
-		limit, isLimit := applimit.BySetting(applimit.LimitsBlock, field.name())
+		limit, isLimit := applimit.BySetting(applimit.LimitsBlock, field.lowerKey())
 		if !isLimit {
-			r.noteOther(field, "limits.", "max_subscriptions max_subs max_payload max_pay max_leafnodes max_leafs", a.ID)
+			r.recordOtherSetting(field, "limits.", "max_subscriptions max_subs max_payload max_pay max_leafnodes max_leafs", a.ID)
 			continue
 		}
 
@@ -128,7 +128,7 @@ func (r *reader) readAccountLimits(a *Account, v value) (forbidsConnections bool
 // readMappings adds the subject mappings in v, which comes from a configuration file or a JWT, to the account.
 func (r *reader) readMappings(a *Account, v value) {
 	for _, field := range r.fields(v) {
-		mapping := Mapping{At: field.at(), Source: field.key}
+		mapping := Mapping{At: field.location(), Source: field.key}
 		for _, item := range r.items(field) {
 			// A destination is either a plain subject, or a block that can also have a weight and a cluster.
 			if !item.isBlock() {
@@ -136,7 +136,7 @@ func (r *reader) readMappings(a *Account, v value) {
 				continue
 			}
 			for _, part := range r.fields(item) {
-				switch part.name() {
+				switch part.lowerKey() {
 				case "dest", "destination", "subject":
 					mapping.Destinations = append(mapping.Destinations, r.text(part))
 				case "weight", "cluster":
@@ -145,7 +145,7 @@ func (r *reader) readMappings(a *Account, v value) {
 					isFullWeight := text == "100%" || text == "100" || (text == "" && r.number(part) == 100)
 					mapping.IsWeighted = mapping.IsWeighted || !isFullWeight
 				default:
-					r.noteOther(part, "mappings.", "", a.ID)
+					r.recordOtherSetting(part, "mappings.", "", a.ID)
 				}
 			}
 		}
@@ -156,11 +156,11 @@ func (r *reader) readMappings(a *Account, v value) {
 // readExport parses one entry of the "exports" list in account a's configuration.
 func (r *reader) readExport(a *Account, v value) (export Export) {
 	for _, field := range r.fields(v) {
-		switch field.name() {
+		switch field.lowerKey() {
 		case "stream", "service":
-			export.At = field.at()
+			export.At = field.location()
 			export.Subject = r.text(field)
-			export.IsService = field.name() == "service"
+			export.IsService = field.lowerKey() == "service"
 		case "accounts":
 			export.Importers = r.texts(field)
 			export.IsPrivate = len(export.Importers) > 0
@@ -169,11 +169,11 @@ func (r *reader) readExport(a *Account, v value) (export Export) {
 		case "response", "response_type":
 			export.HasManyResponses = !strings.HasPrefix(strings.ToLower(r.text(field)), "single")
 		case "threshold", "response_threshold", "response_max_time", "response_time":
-			r.note(field, "exports.response_threshold", a.ID)
+			r.recordSetting(field, "exports.response_threshold", a.ID)
 		case "latency", "allow_trace":
-			r.note(field, "tracing", a.ID)
+			r.recordSetting(field, "tracing", a.ID)
 		default:
-			r.noteOther(field, "exports.", "", a.ID)
+			r.recordOtherSetting(field, "exports.", "", a.ID)
 		}
 	}
 
@@ -187,18 +187,18 @@ func (r *reader) readExport(a *Account, v value) (export Export) {
 func (r *reader) readImport(a *Account, v value) (imp Import) {
 	prefix := ""
 	for _, field := range r.fields(v) {
-		switch field.name() {
+		switch field.lowerKey() {
 		case "stream", "service":
-			imp.At = field.at()
-			imp.IsService = field.name() == "service"
+			imp.At = field.location()
+			imp.IsService = field.lowerKey() == "service"
 			for _, part := range r.fields(field) {
-				switch part.name() {
+				switch part.lowerKey() {
 				case "account":
 					imp.From = r.text(part)
 				case "subject":
 					imp.Subject = r.text(part)
 				default:
-					r.noteOther(part, "imports.", "", a.ID)
+					r.recordOtherSetting(part, "imports.", "", a.ID)
 				}
 			}
 		case "prefix":
@@ -206,9 +206,9 @@ func (r *reader) readImport(a *Account, v value) (imp Import) {
 		case "to":
 			imp.As = r.text(field)
 		case "allow_trace":
-			r.note(field, "tracing", a.ID)
+			r.recordSetting(field, "tracing", a.ID)
 		default:
-			r.noteOther(field, "imports.", "share", a.ID)
+			r.recordOtherSetting(field, "imports.", "share", a.ID)
 		}
 	}
 

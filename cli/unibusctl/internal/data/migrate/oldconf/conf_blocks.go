@@ -69,7 +69,7 @@ const maxNestedValues = 1 << 20
 func (r *reader) recordUnknownNested(v value, path, account string) {
 	knownNames, isListed := blockSettings[path]
 	if !isListed {
-		knownNames, isListed = blockSettings[v.name()]
+		knownNames, isListed = blockSettings[v.lowerKey()]
 	}
 	if !isListed {
 		return // the block's keys are free-form, or v is a plain value
@@ -77,7 +77,7 @@ func (r *reader) recordUnknownNested(v value, path, account string) {
 
 	for _, block := range r.items(v) {
 		fields, isBlock := block.raw.(map[string]any)
-		if r.innerValues += 1 + len(fields); r.innerValues > maxNestedValues {
+		if r.nestedValueCount += 1 + len(fields); r.nestedValueCount > maxNestedValues {
 			r.fail(v, "the server configuration is too large: its blocks have more than %d settings", maxNestedValues)
 			return
 		}
@@ -86,13 +86,13 @@ func (r *reader) recordUnknownNested(v value, path, account string) {
 		}
 
 		for _, field := range r.fields(block) {
-			switch fieldPath := path + "." + field.name(); {
+			switch fieldPath := path + "." + field.lowerKey(); {
 			case fieldPath == "websocket.no_auth_user": // known, but the plan reports it separately
-				r.note(field, fieldPath, account)
-			case slices.Contains(strings.Fields(knownNames), field.name()):
+				r.recordSetting(field, fieldPath, account)
+			case slices.Contains(strings.Fields(knownNames), field.lowerKey()):
 				r.recordUnknownNested(field, fieldPath, account)
 			default:
-				r.noteOther(field, path+".", "", account)
+				r.recordOtherSetting(field, path+".", "", account)
 			}
 		}
 	}

@@ -36,7 +36,7 @@ var serverAliases = map[string]string{
 // readServerSetting reads one top-level setting of a nats-server configuration file.
 func (r *reader) readServerSetting(v value) {
 	server := &r.Server
-	switch name := v.name(); name {
+	switch name := v.lowerKey(); name {
 	case "accounts":
 		r.readAccounts(v)
 	case "authorization":
@@ -46,7 +46,7 @@ func (r *reader) readServerSetting(v value) {
 	case "no_auth_user":
 		r.noAuthUser = r.text(v)
 	case "system_account", "system":
-		r.system = r.text(v)
+		r.systemAccountID = r.text(v)
 	case "operator", "operators", "roots", "root", "root_operators", "root_operator":
 		r.readOperators(v)
 	case "trusted", "trusted_keys":
@@ -63,19 +63,19 @@ func (r *reader) readServerSetting(v value) {
 		r.readTLS(v)
 	case "allow_non_tls":
 		server.AllowsPlain = v.raw != false
-		r.note(v, name, "")
+		r.recordSetting(v, name, "")
 	case "listen", "host", "net":
-		r.host = cmp.Or(hostOf(v), r.host)
-		r.note(v, name, "")
+		r.listenHost = cmp.Or(hostOf(v), r.listenHost)
+		r.recordSetting(v, name, "")
 	case "http", "https", "http_port", "https_port", "monitor_port":
 		if v.raw != int64(0) {
 			r.monitorHosts = append(r.monitorHosts, hostOf(v))
 		}
-		r.note(v, "http_port", "")
+		r.recordSetting(v, "http_port", "")
 	case "cluster":
 		server.IsCluster = true
 		for _, field := range r.fields(v) {
-			r.noteOther(field, "cluster.", otherClusterSettings, "")
+			r.recordOtherSetting(field, "cluster.", otherClusterSettings, "")
 		}
 	case "max_payload":
 		server.MaxPayload = r.limit(v)
@@ -95,9 +95,9 @@ func (r *reader) readServerSetting(v value) {
 		server.PingMax = r.limit(v)
 	default:
 		if canonical, ok := serverAliases[name]; ok {
-			r.note(v, canonical, "")
+			r.recordSetting(v, canonical, "")
 		} else {
-			r.noteOther(v, "", otherServerSettings, "")
+			r.recordOtherSetting(v, "", otherServerSettings, "")
 		}
 	}
 }
@@ -116,23 +116,23 @@ func isLoopback(host string) bool { return host == "localhost" || net.ParseIP(ho
 // readJetStream reads the server's "jetstream" setting, which is either an on/off value or a block.
 func (r *reader) readJetStream(v value) {
 	if !v.isBlock() {
-		r.Server.HasJetStream = r.isOn(v)
+		r.Server.HasJetStream = r.isEnabled(v)
 		return
 	}
 
 	r.Server.HasJetStream = true
 	for _, field := range r.fields(v) {
-		switch field.name() {
+		switch field.lowerKey() {
 		case "enable", "enabled":
-			r.Server.HasJetStream = r.isOn(field)
+			r.Server.HasJetStream = r.isEnabled(field)
 		case "max_memory_store", "max_mem_store", "max_mem":
 			r.Server.Memory = r.limit(field)
 		case "max_file_store", "max_file":
 			r.Server.Disk = r.limit(field)
 		case "key", "ek", "encryption_key", "tpm":
-			r.note(field, "jetstream.key", "")
+			r.recordSetting(field, "jetstream.key", "")
 		default:
-			r.noteOther(field, "jetstream.", otherJetStreamSettings, "")
+			r.recordOtherSetting(field, "jetstream.", otherJetStreamSettings, "")
 		}
 	}
 }
@@ -141,18 +141,18 @@ func (r *reader) readJetStream(v value) {
 func (r *reader) readTLS(v value) {
 	for _, field := range r.fields(v) {
 		r.Server.HasTLS = true
-		switch field.name() {
+		switch field.lowerKey() {
 		case "verify":
 			r.Server.VerifiesClients = r.Server.VerifiesClients || field.raw != false
-			r.note(field, "tls.verify", "")
+			r.recordSetting(field, "tls.verify", "")
 		case "verify_and_map":
-			r.mapsCertificate = r.isOn(field)
-			r.Server.VerifiesClients = r.Server.VerifiesClients || r.mapsCertificate
-			r.note(field, "tls.verify_and_map", "")
+			r.hasVerifyAndMap = r.isEnabled(field)
+			r.Server.VerifiesClients = r.Server.VerifiesClients || r.hasVerifyAndMap
+			r.recordSetting(field, "tls.verify_and_map", "")
 		case "handshake_first", "first", "immediate":
-			r.note(field, "tls.handshake_first", "")
+			r.recordSetting(field, "tls.handshake_first", "")
 		default:
-			r.noteOther(field, "tls.", otherTLSSettings, "")
+			r.recordOtherSetting(field, "tls.", otherTLSSettings, "")
 		}
 	}
 }
@@ -176,12 +176,12 @@ func (r *reader) readOperators(v value) {
 // resolver.
 func (r *reader) readResolver(v value) {
 	if !v.isBlock() {
-		r.note(v, "resolver", "")
+		r.recordSetting(v, "resolver", "")
 		return
 	}
 	for _, field := range r.fields(v) {
-		if field.name() != "dir" {
-			r.noteOther(field, "resolver.", otherResolverSettings, "")
+		if field.lowerKey() != "dir" {
+			r.recordOtherSetting(field, "resolver.", otherResolverSettings, "")
 			continue
 		}
 

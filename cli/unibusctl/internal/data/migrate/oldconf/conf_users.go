@@ -15,7 +15,7 @@ const defaultSystemAccount = "$SYS"
 // globalAccount returns the global account. If it doesn't exist yet, it is created with v as its location.
 func (r *reader) globalAccount(v value) *Account {
 	if r.Account(GlobalAccount) == nil {
-		r.appendAccount(&Account{Name: GlobalAccount, ID: GlobalAccount, At: v.at()})
+		r.appendAccount(&Account{Name: GlobalAccount, ID: GlobalAccount, At: v.location()})
 	}
 	return r.Account(GlobalAccount)
 }
@@ -27,10 +27,10 @@ func (r *reader) readAuthorization(v value) {
 	var userList value
 	var defaults *Permissions
 	var defaultsField value
-	singleUser := User{At: v.at()}
+	singleUser := User{At: v.location()}
 
 	for _, field := range r.fields(v) {
-		switch field.name() {
+		switch field.lowerKey() {
 		case "user", "username":
 			singleUser.Name = r.text(field)
 			singleUser.Login = LoginPassword
@@ -45,9 +45,9 @@ func (r *reader) readAuthorization(v value) {
 			defaults = new(r.readPermissions(field, GlobalAccount))
 			defaultsField = field
 		case "auth_callout", "auth_hook":
-			r.note(field, "auth_callout", "")
+			r.recordSetting(field, "auth_callout", "")
 		default:
-			r.noteOther(field, "authorization.", "timeout proxy_required", "")
+			r.recordOtherSetting(field, "authorization.", "timeout proxy_required", "")
 		}
 	}
 
@@ -55,7 +55,7 @@ func (r *reader) readAuthorization(v value) {
 	if singleUser.Name != "" || singleUser.Login == LoginToken {
 		users = append(users, singleUser)
 		if defaults != nil { // the server applies default permissions only to a list of users
-			r.note(defaultsField, "authorization.permissions", GlobalAccount)
+			r.recordSetting(defaultsField, "authorization.permissions", GlobalAccount)
 		}
 	}
 
@@ -69,13 +69,13 @@ func (r *reader) readAuthorization(v value) {
 // be nil.
 func (r *reader) readUsers(list value, defaults *Permissions, account string) (users []User) {
 	for _, item := range r.items(list) {
-		user := User{At: item.at(), Login: LoginPassword}
+		user := User{At: item.location(), Login: LoginPassword}
 		hasPermissions := false
 		for i, field := range r.fields(item) {
 			if i == 0 { // the parser locates a block in a list at its last line, so use the first field's line
-				user.At = field.at()
+				user.At = field.location()
 			}
-			switch field.name() {
+			switch field.lowerKey() {
 			case "user", "username":
 				user.Name = r.text(field)
 			case "pass", "password": // passwords are never kept
@@ -90,11 +90,11 @@ func (r *reader) readUsers(list value, defaults *Permissions, account string) (u
 			case "allowed_connection_types", "connection_types", "clients":
 				user.ConnectionTypes = r.connectionTypes(field)
 			case "proxy_required":
-				if r.isOn(field) {
+				if r.isEnabled(field) {
 					user.Restrictions = append(user.Restrictions, restrictionProxyOnly)
 				}
 			default:
-				r.noteOther(field, "users.", "", account)
+				r.recordOtherSetting(field, "users.", "", account)
 			}
 		}
 
@@ -134,7 +134,7 @@ func (r *reader) failIfRepeated(v value, isSeen *bool) {
 func (r *reader) readPermissions(v value, account string) (p Permissions) {
 	var hasPublish, hasSubscribe, hasResponses bool
 	for _, field := range r.fields(v) {
-		switch field.name() {
+		switch field.lowerKey() {
 		case "pub", "publish", "import":
 			r.failIfRepeated(field, &hasPublish)
 			p.Publish = r.readPatterns(field, account)
@@ -145,7 +145,7 @@ func (r *reader) readPermissions(v value, account string) (p Permissions) {
 			r.failIfRepeated(field, &hasResponses)
 			p.Responses = r.readResponses(field, account)
 		default:
-			r.noteOther(field, "permissions.", "", account)
+			r.recordOtherSetting(field, "permissions.", "", account)
 		}
 	}
 	return p
@@ -157,7 +157,7 @@ func (r *reader) readPatterns(v value, account string) (p bus.SubjectPatterns) {
 	readAllow := func(list value) {
 		// In nats-server, an empty allow list allows everything. That is surprising, so the plan points it out.
 		if p.Allow = r.texts(list); len(p.Allow) == 0 {
-			r.note(list, "permissions.empty", account)
+			r.recordSetting(list, "permissions.empty", account)
 		}
 	}
 
@@ -168,7 +168,7 @@ func (r *reader) readPatterns(v value, account string) (p bus.SubjectPatterns) {
 
 	var hasAllow, hasDeny bool
 	for _, field := range r.fields(v) {
-		switch field.name() {
+		switch field.lowerKey() {
 		case "allow":
 			r.failIfRepeated(field, &hasAllow)
 			readAllow(field)
@@ -176,7 +176,7 @@ func (r *reader) readPatterns(v value, account string) (p bus.SubjectPatterns) {
 			r.failIfRepeated(field, &hasDeny)
 			p.Deny = r.texts(field)
 		default:
-			r.noteOther(field, "permissions."+v.name()+".", "", account)
+			r.recordOtherSetting(field, "permissions."+v.lowerKey()+".", "", account)
 		}
 	}
 	return p
@@ -186,7 +186,7 @@ func (r *reader) readPatterns(v value, account string) (p bus.SubjectPatterns) {
 // if the setting is off.
 func (r *reader) readResponses(v value, account string) *Responses {
 	responses := &Responses{}
-	if !v.isBlock() && !r.isOn(v) {
+	if !v.isBlock() && !r.isEnabled(v) {
 		return nil
 	}
 	if !v.isBlock() {
@@ -194,13 +194,13 @@ func (r *reader) readResponses(v value, account string) *Responses {
 	}
 
 	for _, field := range r.fields(v) {
-		switch field.name() {
+		switch field.lowerKey() {
 		case "max", "max_msgs", "max_messages", "max_responses":
 			responses.Max = r.number(field)
 		case "expires", "expiration", "ttl":
 			responses.Expires = r.duration(field)
 		default:
-			r.noteOther(field, "allow_responses.", "", account)
+			r.recordOtherSetting(field, "allow_responses.", "", account)
 		}
 	}
 	return responses
@@ -217,14 +217,14 @@ func (r *reader) finishConfUsers() {
 			switch {
 			case r.noAuthUser != "" && (u.Name == r.noAuthUser || u.NKey == r.noAuthUser):
 				u.Login = LoginNone
-			case r.mapsCertificate && u.Login == LoginPassword:
+			case r.hasVerifyAndMap && u.Login == LoginPassword:
 				u.Login = LoginCertificate
 			}
 		}
 	}
 
 	isAppAccount := func(a *Account) bool {
-		return a.ID != GlobalAccount && a.ID != r.system && a.ID != defaultSystemAccount
+		return a.ID != GlobalAccount && a.ID != r.systemAccountID && a.ID != defaultSystemAccount
 	}
 	hasAppAccounts := slices.ContainsFunc(r.Accounts, isAppAccount)
 	// The server accepts anonymous clients if it has no users, or if only the system account has any.

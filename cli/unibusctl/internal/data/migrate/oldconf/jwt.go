@@ -93,9 +93,9 @@ func (r *reader) addJWT(source value, text string) {
 	if jwt.kind == "user" {
 		key.account = r.issuerAccount(jwt)
 	}
-	i, exists := r.jwtAt[key]
+	i, exists := r.jwtIndex[key]
 	if !exists {
-		r.jwtAt[key] = len(r.jwts)
+		r.jwtIndex[key] = len(r.jwts)
 		r.jwts = append(r.jwts, jwt)
 		return
 	}

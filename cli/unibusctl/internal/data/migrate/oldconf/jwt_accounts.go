@@ -10,26 +10,29 @@ import (
 	"unibus.internal/internal/wildcard"
 )
 
-// descriptiveClaims are the fields of a JWT that change nothing for a client, or that another function reads.
-const descriptiveClaims = "type version tags description info_url public_key name"
+// ignoredClaims lists the JWT fields that either don't affect clients, or are read elsewhere.
+const ignoredClaims = "type version tags description info_url public_key name"
 
 func isOneOf(word, words string) bool { return slices.Contains(strings.Fields(words), word) }
 
-func (r *reader) jwtsOf(kind string) []claims {
+func (r *reader) jwtsOfKind(kind string) []claims {
 	return slices.DeleteFunc(slices.Clone(r.jwts), func(c claims) bool { return c.kind != kind })
 }
 
-func (r *reader) jwtOf(account string) (claims, bool) {
-	i, exists := r.jwtAt[jwtKey{kind: "account", subject: account}]
+func (r *reader) accountJWT(accountKey string) (claims, bool) {
+	i, exists := r.jwtIndex[jwtKey{kind: "account", subject: accountKey}]
 	if !exists {
 		return claims{}, false
 	}
 	return r.jwts[i], true
 }
 
+// readOperatorMode builds the installation's accounts and users from the JWTs that have been collected, in place of any
+// accounts from the configuration file. It sets r.err if the inputs don't describe exactly one installation.
 func (r *reader) readOperatorMode() {
-	operators := r.jwtsOf("operator")
-	accounts := r.jwtsOf("account")
+	operators := r.jwtsOfKind("operator")
+	accounts := r.jwtsOfKind("account")
+
 	switch {
 	case len(accounts) == 0:
 		r.err = bus.E(bus.Invalid, "the old cluster is in operator mode, but the paths you specified contain no account JWTs").
@@ -40,31 +43,35 @@ func (r *reader) readOperatorMode() {
 			WithHint("pass either the configuration file or the JWTs, but not both")
 	case len(operators) > 1 && !r.isOperatorMode:
 		r.err = bus.E(bus.Invalid, "only one NATS operator can be migrated at a time, but %s and %s are different operators",
-			operators[0].nats.at(), operators[1].nats.at()).
+			operators[0].nats.location(), operators[1].nats.location()).
 			WithHint("pass the directory of a single operator")
 	}
+
 	r.Accounts = nil
 	clear(r.accountsByID)
 	r.isOperatorMode = true
 	for _, operator := range operators {
-		r.system = cmp.Or(r.system, r.text(operator.nats.get("system_account")))
+		r.systemAccountID = cmp.Or(r.systemAccountID, r.text(operator.nats.get("system_account")))
 	}
-	for _, c := range accounts {
-		r.appendAccount(r.readAccountJWT(c))
+
+	// Read all accounts first, because imports and users refer to them.
+	for _, account := range accounts {
+		r.appendAccount(r.readAccountJWT(account))
 	}
-	for _, c := range accounts {
-		for _, item := range r.items(c.nats.get("imports")) {
-			r.readImportClaim(r.Account(c.subject), item)
+	for _, account := range accounts {
+		for _, item := range r.items(account.nats.get("imports")) {
+			r.readImportClaim(r.Account(account.subject), item)
 		}
 	}
-	for _, c := range r.jwtsOf("user") {
-		r.readUserJWT(c, operators)
+
+	for _, user := range r.jwtsOfKind("user") {
+		r.readUserJWT(user, operators)
 	}
 	r.readRevokedKeys(accounts)
 }
 
-// readRevokedKeys finds the keys that a revocation names, and those of the older JWTs that are withdrawn in another way: by a
-// revocation of all users, or by the removal of their signing key.
+// readRevokedKeys fills in r.RevokedKeys with the keys of users who have a revoked JWT, and marks the accounts that
+// have revoked all their users. accounts are the account JWTs.
 func (r *reader) readRevokedKeys(accounts []claims) {
 	r.RevokedKeys = map[string]bool{}
 	for _, account := range accounts {
@@ -76,19 +83,23 @@ func (r *reader) readRevokedKeys(accounts []claims) {
 			}
 		}
 	}
-	for _, c := range r.olderJWTs {
-		account, isKnown := r.jwtOf(r.issuerAccount(c))
-		if c.kind != "user" || !isKnown {
+
+	// Also include superseded user JWTs that were withdrawn without naming the user: by revoking all users, or by
+	// removing the key that signed them.
+	for _, jwt := range r.olderJWTs {
+		account, isKnown := r.accountJWT(r.issuerAccount(jwt))
+		if jwt.kind != "user" || !isKnown {
 			continue
 		}
-		if _, isSigned := r.signer(account, c.issuer); !isSigned || r.isRevoked(account.nats.get("revocations"), c) {
-			r.RevokedKeys[c.subject] = true
+		if _, isSigned := r.findSigningKey(account, jwt.issuer); !isSigned || r.isRevoked(account.nats.get("revocations"), jwt) {
+			r.RevokedKeys[jwt.subject] = true
 		}
 	}
 }
 
-// signer returns the entry of key among the signing keys of an operator or account, which for a scoped key is an object.
-func (r *reader) signer(owner claims, key string) (entry value, ok bool) {
+// findSigningKey reports whether key may sign on behalf of owner, an operator or account: it is either a signing key or
+// the owner's own key. entry is the matching item of the signing keys, which is an object if the key is scoped.
+func (r *reader) findSigningKey(owner claims, key string) (entry value, ok bool) {
 	for _, item := range r.items(owner.nats.get("signing_keys")) {
 		if item.raw == key || item.get("key").raw == key {
 			return item, true
@@ -104,9 +115,10 @@ func (r *reader) isRevoked(revocations value, c claims) bool {
 	})
 }
 
-func (r *reader) readAccountJWT(c claims) *Account {
-	a := &Account{Name: cmp.Or(c.name, c.subject), ID: c.subject, At: c.nats.at()}
-	for _, field := range r.fields(c.nats) {
+// readAccountJWT converts an account JWT into an Account, without its imports and users.
+func (r *reader) readAccountJWT(jwt claims) *Account {
+	a := &Account{Name: cmp.Or(jwt.name, jwt.subject), ID: jwt.subject, At: jwt.nats.location()}
+	for _, field := range r.fields(jwt.nats) {
 		switch field.key {
 		case "limits":
 			r.readLimitClaims(a, field)
@@ -118,166 +130,182 @@ func (r *reader) readAccountJWT(c claims) *Account {
 			}
 		case "authorization":
 			if len(r.items(field.get("auth_users"))) > 0 {
-				r.note(field, "auth_callout", a.ID)
+				r.recordSetting(field, "auth_callout", a.ID)
 			}
 		case "trace":
-			r.note(field, "tracing", a.ID)
-		case "imports", "signing_keys", "strict_signing_key_usage", "revocations", "default_permissions": // read with the imports and users
+			r.recordSetting(field, "tracing", a.ID)
+		case "imports", "signing_keys", "strict_signing_key_usage", "revocations", "default_permissions":
 		default:
-			r.noteOtherClaim(field, "accounts.", "cluster_traffic", a.ID)
+			r.recordOtherClaim(field, "accounts.", "cluster_traffic", a.ID)
 		}
 	}
 	return a
 }
 
-func (r *reader) noteOtherClaim(v value, prefix, known, account string) {
-	if !isOneOf(v.key, descriptiveClaims) {
-		r.noteOther(v, prefix, known, account)
+// recordOtherClaim records a JWT field as recordOtherSetting does, unless the field is one of the ignoredClaims.
+func (r *reader) recordOtherClaim(v value, prefix, known, account string) {
+	if !isOneOf(v.key, ignoredClaims) {
+		r.recordOtherSetting(v, prefix, known, account)
 	}
 }
 
-// readLimitClaims reads an account's limits, or the limits of one tier; the tiers add up. In a JWT, 0 allows
-// nothing, and -1 means no limit.
+// readLimitClaims reads the limits in an account JWT, or in one of its JetStream tiers, and combines them with the
+// limits of the tiers read so far. In a JWT, 0 allows nothing, and -1 means no limit.
 func (r *reader) readLimitClaims(a *Account, v value) {
 	for _, field := range r.fields(v) {
 		if limit, ok := applimit.ByClaim(field.key); ok {
 			r.readLimitClaim(a, limit, field)
 			continue
 		}
+
+		// The remaining claims have no equivalent among unibus's account limits.
 		switch field.key {
 		case "tiered_limits":
 			for _, tier := range r.fields(field) {
 				r.readLimitClaims(a, tier)
 			}
-		case "imports", "exports", "wildcards", "leaf", "disallow_bearer": // they limit what the JWTs may say
+		case "imports", "exports", "wildcards", "leaf", "disallow_bearer": // these limit only what the JWTs may say
 		case "max_bytes_required":
-			r.note(field, "limits."+field.key, a.ID)
+			r.recordSetting(field, "limits."+field.key, a.ID)
 		case "subs", "data", "payload", "max_ack_pending", "mem_max_stream_bytes", "disk_max_stream_bytes":
-			if r.isOwnLimit(field) {
-				r.note(field, "limits."+field.key, a.ID)
+			if r.isEffectiveLimit(field) {
+				r.recordSetting(field, "limits."+field.key, a.ID)
 			}
 		default:
-			r.noteOther(field, "limits.", "", a.ID)
+			r.recordOtherSetting(field, "limits.", "", a.ID)
 		}
 	}
 }
 
+// readLimitClaim merges one limit from an account JWT into a.Limits. A JWT can set the same limit for several JetStream
+// tiers, in which case the account gets their sum or their maximum, depending on the limit.
 func (r *reader) readLimitClaim(a *Account, limit applimit.Limit, v value) {
 	if limit.IsStorage() && r.number(v) != 0 {
 		a.HasJetStream = true
 	}
-	ofOtherTiers := limit.Get(a.Limits)
-	if n := r.accountLimit(limit, v); limit.TiersAddUp {
-		limit.Set(&a.Limits, ofOtherTiers+n)
+
+	soFar := limit.Get(a.Limits)
+	if tierValue := r.accountLimit(limit, v); limit.TiersAddUp {
+		limit.Set(&a.Limits, soFar+tierValue)
 	} else {
-		limit.Set(&a.Limits, max(ofOtherTiers, n))
+		limit.Set(&a.Limits, max(soFar, tierValue))
 	}
 }
 
-// isOwnLimit reports whether a claim limits anything. A payload limit that is not below the servers' own does not count,
-// because the nats CLI writes the default into each JWT.
-func (r *reader) isOwnLimit(v value) bool {
-	const usualPayload = 1 << 20
-	isAsServers := v.key == "payload" && r.limit(v) >= max(r.Server.MaxPayload, usualPayload)
-	return r.limit(v) > 0 && !isAsServers
+// isEffectiveLimit reports whether a limit claim restricts anything. A payload limit counts only if it is below the
+// servers' limit, because the nats CLI writes the default into each JWT.
+func (r *reader) isEffectiveLimit(v value) bool {
+	const defaultMaxPayload = 1 << 20
+	isServerPayloadLimit := v.key == "payload" && r.limit(v) >= max(r.Server.MaxPayload, defaultMaxPayload)
+	return r.limit(v) > 0 && !isServerPayloadLimit
 }
 
+// readExportClaim parses one entry of the "exports" list in account a's JWT.
 func (r *reader) readExportClaim(a *Account, v value) Export {
-	e := Export{At: v.at()}
+	export := Export{At: v.location()}
 	for _, field := range r.fields(v) {
 		switch field.key {
 		case "subject":
-			e.Subject = r.text(field)
+			export.Subject = r.text(field)
 		case "type":
-			e.IsService = r.text(field) == "service"
+			export.IsService = r.text(field) == "service"
 		case "token_req":
-			e.IsPrivate = r.isOn(field)
+			export.IsPrivate = r.isEnabled(field)
 		case "account_token_position":
-			e.AccountPosition = r.countLimit(field)
+			export.AccountPosition = r.countLimit(field)
 		case "response_type":
-			e.HasManyResponses = r.text(field) != "Singleton"
+			export.HasManyResponses = r.text(field) != "Singleton"
 		case "response_threshold":
-			r.note(field, "exports.response_threshold", a.ID)
+			r.recordSetting(field, "exports.response_threshold", a.ID)
 		case "service_latency", "allow_trace":
-			r.note(field, "tracing", a.ID)
-		case "revocations", "advertise":
+			r.recordSetting(field, "tracing", a.ID)
+		case "revocations", "advertise": // isImportAuthorized reads the revocations; advertising doesn't affect access
 		default:
-			r.noteOtherClaim(field, "exports.", "", a.ID)
+			r.recordOtherClaim(field, "exports.", "", a.ID)
 		}
 	}
-	return e
+	return export
 }
 
+// readImportClaim parses one entry of the "imports" list in account a's JWT, and adds it to a.Imports. An import that
+// lacks a valid activation token is recorded for the plan to report instead.
 func (r *reader) readImportClaim(a *Account, v value) {
-	i := Import{At: v.at()}
-	oldTo := ""
+	imp := Import{At: v.location()}
+	legacyTo := ""
 	for _, field := range r.fields(v) {
 		switch field.key {
 		case "account":
-			i.From = r.text(field)
+			imp.From = r.text(field)
 		case "subject":
-			i.Subject = r.text(field)
+			imp.Subject = r.text(field)
 		case "local_subject":
-			i.As = r.text(field)
+			imp.As = r.text(field)
 		case "to":
-			oldTo = r.text(field)
+			legacyTo = r.text(field)
 		case "type":
-			i.IsService = r.text(field) == "service"
+			imp.IsService = r.text(field) == "service"
 		case "allow_trace":
-			r.note(field, "tracing", a.ID)
-		case "token":
+			r.recordSetting(field, "tracing", a.ID)
+		case "token": // the activation token is checked below
 		default:
-			r.noteOtherClaim(field, "imports.", "share", a.ID)
+			r.recordOtherClaim(field, "imports.", "share", a.ID)
 		}
 	}
+
+	// Work out the subject in the importing account, unless "local_subject" gave it. Older JWTs use "to" instead.
 	switch {
-	case i.As != "":
-	case oldTo == "":
-		i.As = i.Subject
-	case i.IsService: // here subject is the importer's
-		i.As = i.Subject
-		i.Subject = oldTo
+	case imp.As != "":
+	case legacyTo == "":
+		imp.As = imp.Subject
+	case imp.IsService: // "subject" is the importer's subject, and "to" is the exporter's
+		imp.As = imp.Subject
+		imp.Subject = legacyTo
 	default:
-		i.As = withPrefix(oldTo, i.Subject)
+		imp.As = withPrefix(legacyTo, imp.Subject)
 	}
-	if r.isActivated(a, i, v.get("token")) {
-		a.Imports = append(a.Imports, i)
+
+	if r.isImportAuthorized(a, imp, v.get("token")) {
+		a.Imports = append(a.Imports, imp)
 	} else {
-		r.note(v, "imports.inactive", a.ID)
+		r.recordSetting(v, "imports.inactive", a.ID)
 	}
 }
 
-// isActivated reports whether an import is allowed. It is not if only private exports cover the import, and its activation
-// token is valid for none of them. If the token is valid for an export, isActivated adds the importer to that export.
-func (r *reader) isActivated(importer *Account, i Import, token value) bool {
-	exporter, isKnown := r.jwtOf(i.From)
+// isImportAuthorized reports whether the activation rules allow an import. They reject it if only private exports cover
+// it, and token, its activation token, is valid for none of them. If the token is valid for a private export, the
+// importer is added to that export's Importers.
+func (r *reader) isImportAuthorized(importer *Account, imp Import, token value) bool {
+	exporter, isKnown := r.accountJWT(imp.From)
 	if !isKnown {
-		return true // the plan says that the exporter is missing
+		return true // the plan reports the missing exporter
 	}
+
 	activation, err := decodeJWT(token, r.text(token))
-	_, isSigned := r.signer(exporter, activation.issuer)
-	isValid := err == nil && isSigned && activation.subject == importer.ID && r.isInForce(activation) &&
-		wildcard.Covers(r.text(activation.nats.get("subject")), i.Subject)
-	isRefused := false
-	for n, claim := range r.items(exporter.nats.get("exports")) {
-		e := &r.Account(i.From).Exports[n]
+	_, isSigned := r.findSigningKey(exporter, activation.issuer)
+	isTokenValid := err == nil && isSigned && activation.subject == importer.ID && r.isCurrent(activation) &&
+		wildcard.Covers(r.text(activation.nats.get("subject")), imp.Subject)
+
+	isRejected := false
+	for n, exportClaim := range r.items(exporter.nats.get("exports")) {
+		export := &r.Account(imp.From).Exports[n]
 		switch {
-		case e.IsService != i.IsService || !wildcard.Covers(e.Subject, i.Subject):
-		case !e.IsPrivate:
+		case export.IsService != imp.IsService || !wildcard.Covers(export.Subject, imp.Subject): // this export doesn't cover the import
+		case !export.IsPrivate:
 			return true
-		case isValid && !r.isRevoked(claim.get("revocations"), activation):
-			e.Importers = append(e.Importers, importer.ID)
+		case isTokenValid && !r.isRevoked(exportClaim.get("revocations"), activation):
+			export.Importers = append(export.Importers, importer.ID)
 			if activation.expiresAt != 0 {
-				r.note(token, "imports.expires", importer.ID)
+				r.recordSetting(token, "imports.expires", importer.ID)
 			}
 			return true
 		default:
-			isRefused = true
+			isRejected = true
 		}
 	}
-	return !isRefused
+	return !isRejected
 }
 
-func (r *reader) isInForce(c claims) bool {
+// isCurrent reports whether a JWT has become valid and hasn't expired.
+func (r *reader) isCurrent(c claims) bool {
 	return c.notBefore <= r.now.Unix() && (c.expiresAt == 0 || c.expiresAt > r.now.Unix())
 }

@@ -10,71 +10,83 @@ import (
 	"unibus.internal/bus"
 )
 
-// maxTemplatePatterns bounds what one pattern of a scoped signing key expands to.
+// maxTemplatePatterns limits how many patterns one permission template of a scoped signing key can expand to.
 const maxTemplatePatterns = 4096
 
-func (r *reader) readUserJWT(c claims, operators []claims) {
-	account, isKnown := r.jwtOf(r.issuerAccount(c))
+// readUserJWT adds the user that jwt describes to its account, with the permissions that nats-server would give it. If
+// the servers would reject the user, RejectReason says why. operators are the trusted operators' JWTs, if known.
+func (r *reader) readUserJWT(jwt claims, operators []claims) {
+	account, isKnown := r.accountJWT(r.issuerAccount(jwt))
 	if !isKnown {
-		r.note(c.nats, "users.without_account", "")
+		r.recordSetting(jwt.nats, "users.without_account", "")
 		return
 	}
+
 	a := r.Account(account.subject)
-	u := User{Name: c.name, NKey: c.subject, At: c.nats.at(), Login: LoginCreds}
-	r.readUserClaims(&u, c.nats, a.ID)
-	scope, isSigned := r.signer(account, c.issuer)
-	hasOwnRights := !u.Permissions.isZero() || len(u.Restrictions)+len(u.ConnectionTypes) > 0 || u.Login == LoginBearer
-	limits := c.nats
+	user := User{Name: jwt.name, NKey: jwt.subject, At: jwt.nats.location(), Login: LoginCreds}
+	r.readUserClaims(&user, jwt.nats, a.ID)
+
+	// If a scoped signing key signed the JWT, the key's template supplies the permissions and limits.
+	scope, isSigned := r.findSigningKey(account, jwt.issuer)
+	hasOwnPermissions := !user.Permissions.isZero() || len(user.Restrictions)+len(user.ConnectionTypes) > 0 || user.Login == LoginBearer
+	effectiveClaims := jwt.nats
 	if scope.isBlock() {
-		limits = scope.get("template")
-		r.readUserClaims(&u, limits, a.ID)
-		r.expandTemplates(&u, c, account)
+		effectiveClaims = scope.get("template")
+		r.readUserClaims(&user, effectiveClaims, a.ID)
+		r.expandTemplates(&user, jwt, account)
 	}
-	if r.number(limits.get("subs")) == 0 || r.number(account.nats.get("limits").get("subs")) == 0 { // a JWT omits a limit of 0
-		u.Restrictions = append(u.Restrictions, "only without subscriptions")
+
+	if r.number(effectiveClaims.get("subs")) == 0 || r.number(account.nats.get("limits").get("subs")) == 0 { // a JWT omits a limit of 0
+		user.Restrictions = append(user.Restrictions, "only without subscriptions")
 	}
-	if u.Permissions.isZero() {
-		r.readUserClaims(&u, account.nats.get("default_permissions"), a.ID)
+	if user.Permissions.isZero() {
+		r.readUserClaims(&user, account.nats.get("default_permissions"), a.ID)
 	}
+
+	// Find out whether the servers would reject this user.
 	isTrusted := func(operator claims) bool {
-		_, ok := r.signer(operator, account.issuer)
+		_, ok := r.findSigningKey(operator, account.issuer)
 		return ok
 	}
 	switch {
 	case len(operators) > 0 && !slices.ContainsFunc(operators, isTrusted):
-		u.RejectReason = "the operator has not signed the JWT of their account"
-	case !r.isInForce(account):
-		u.RejectReason = "the JWT of their account has expired, or is not valid yet"
+		user.RejectReason = "the operator has not signed the JWT of their account"
+	case !r.isCurrent(account):
+		user.RejectReason = "the JWT of their account has expired, or is not valid yet"
 	case r.number(account.nats.get("limits").get("conn")) == 0:
-		u.RejectReason = reasonNoConnections
-	case !r.isInForce(c):
-		u.RejectReason = "their JWT has expired, or is not valid yet"
+		user.RejectReason = reasonNoConnections
+	case !r.isCurrent(jwt):
+		user.RejectReason = "their JWT has expired, or is not valid yet"
 	case !isSigned:
-		u.RejectReason = "the key that has signed their JWT is no signing key of the account"
-	case c.issuer == account.subject && r.isOn(account.nats.get("strict_signing_key_usage")):
-		u.RejectReason = "their account accepts only JWTs of its signing keys"
-	case r.isRevoked(account.nats.get("revocations"), c):
-		u.RejectReason = "their JWT is revoked"
-	case scope.isBlock() && hasOwnRights:
-		u.RejectReason = "their JWT has rights of its own, although a scoped key has signed it"
-	case u.Login == LoginBearer && r.isOn(account.nats.get("limits").get("disallow_bearer")):
-		u.RejectReason = "their account allows no bearer JWT"
+		user.RejectReason = "the key that has signed their JWT is no signing key of the account"
+	case jwt.issuer == account.subject && r.isEnabled(account.nats.get("strict_signing_key_usage")):
+		user.RejectReason = "their account accepts only JWTs of its signing keys"
+	case r.isRevoked(account.nats.get("revocations"), jwt):
+		user.RejectReason = "their JWT is revoked"
+	case scope.isBlock() && hasOwnPermissions:
+		user.RejectReason = "their JWT has rights of its own, although a scoped key has signed it"
+	case user.Login == LoginBearer && r.isEnabled(account.nats.get("limits").get("disallow_bearer")):
+		user.RejectReason = "their account allows no bearer JWT"
 	}
-	for _, expires := range []int64{c.expiresAt, account.expiresAt} {
-		if end := time.Unix(expires, 0).UTC(); expires != 0 && (u.ExpiresAt == nil || end.Before(*u.ExpiresAt)) {
-			u.ExpiresAt = &end
+
+	// The user expires with whichever JWT expires first: the user's or the account's.
+	for _, expires := range []int64{jwt.expiresAt, account.expiresAt} {
+		if expiry := time.Unix(expires, 0).UTC(); expires != 0 && (user.ExpiresAt == nil || expiry.Before(*user.ExpiresAt)) {
+			user.ExpiresAt = &expiry
 		}
 	}
-	a.Users = append(a.Users, u)
+	a.Users = append(a.Users, user)
 }
 
-// readUserClaims reads the rights in a user's JWT, in the template of a signing key, or in an account's defaults.
+// readUserClaims reads permissions and login restrictions into u. v is a user's JWT, the template of a scoped signing
+// key, or an account's default permissions.
 func (r *reader) readUserClaims(u *User, v value, account string) {
-	restrict := func(applies bool, format string, args ...any) {
+	restrictIf := func(applies bool, format string, args ...any) {
 		if applies {
 			u.Restrictions = append(u.Restrictions, fmt.Sprintf(format, args...))
 		}
 	}
+
 	for _, field := range r.fields(v) {
 		switch field.key {
 		case "pub":
@@ -84,34 +96,36 @@ func (r *reader) readUserClaims(u *User, v value, account string) {
 		case "resp":
 			u.Permissions.Responses = &Responses{Max: r.number(field.get("max")), Expires: time.Duration(r.number(field.get("ttl")))}
 		case "bearer_token":
-			if r.isOn(field) {
+			if r.isEnabled(field) {
 				u.Login = LoginBearer
 			}
 		case "allowed_connection_types":
 			u.ConnectionTypes = r.connectionTypes(field)
 		case "proxy_required":
-			restrict(r.isOn(field), "%s", restrictionProxyOnly)
+			restrictIf(r.isEnabled(field), "%s", restrictionProxyOnly)
 		case "src":
-			restrict(len(r.items(field)) > 0, "only from %s", strings.Join(r.texts(field), " "))
+			restrictIf(len(r.items(field)) > 0, "only from %s", strings.Join(r.texts(field), " "))
 		case "times":
-			restrict(len(r.items(field)) > 0, "only at certain times of the day")
+			restrictIf(len(r.items(field)) > 0, "only at certain times of the day")
 		case "subs", "data", "payload":
-			restrict(r.isOwnLimit(field), "only with the limit %s=%d", field.key, r.limit(field))
-		case "issuer_account", "times_location":
+			restrictIf(r.isEffectiveLimit(field), "only with the limit %s=%d", field.key, r.limit(field))
+		case "issuer_account", "times_location": // neither restricts the user by itself
 		default:
-			r.noteOtherClaim(field, "users.", "", account)
+			r.recordOtherClaim(field, "users.", "", account)
 		}
 	}
 }
 
-// expandTemplates fills in the patterns that a user has from a scoped signing key. As in nats-server, an allowed pattern with a
-// missing tag is dropped, and a denied pattern with a missing tag keeps the user from logging in.
+// expandTemplates expands templates such as {{name()}} in the permissions that u got from a scoped signing key. As in
+// nats-server, an allowed pattern with a missing tag is dropped, and a denied pattern with a missing tag keeps the user
+// from logging in.
 func (r *reader) expandTemplates(u *User, user, account claims) {
 	for _, list := range []*bus.SubjectPatterns{&u.Permissions.Publish, &u.Permissions.Subscribe} {
 		var expanded bus.SubjectPatterns
 		for _, pattern := range list.Allow {
 			expanded.Allow = append(expanded.Allow, r.expandTemplate(pattern, user, account)...)
 		}
+
 		for _, pattern := range list.Deny {
 			patterns := r.expandTemplate(pattern, user, account)
 			if len(patterns) == 0 {
@@ -119,6 +133,8 @@ func (r *reader) expandTemplates(u *User, user, account claims) {
 			}
 			expanded.Deny = append(expanded.Deny, patterns...)
 		}
+
+		// An empty allow list would allow everything, so deny everything instead.
 		if len(list.Allow) > 0 && len(expanded.Allow) == 0 {
 			expanded.Deny = append(expanded.Deny, ">")
 		}
@@ -131,46 +147,54 @@ var (
 	tagCallPattern  = regexp.MustCompile(`^(account-)?tag\((.*)\)$`)
 )
 
+// expandTemplate replaces each template call in pattern, such as {{name()}} or {{tag(team)}}, with its values, and
+// returns every combination. It returns nil if a call has no value, or if there are too many combinations.
 func (r *reader) expandTemplate(pattern string, user, account claims) []string {
 	patterns := []string{""}
-	end := 0
+	consumed := 0 // length of the part of pattern that has been expanded
 	for _, span := range templatePattern.FindAllStringIndex(pattern, -1) {
+		// The offsets of 2 strip the "{{" and "}}".
 		values := r.templateValues(strings.ToLower(strings.TrimSpace(pattern[span[0]+2:span[1]-2])), user, account)
 		if len(patterns)*len(values) > maxTemplatePatterns {
 			return nil
 		}
-		var longer []string
-		for _, begun := range patterns {
+
+		var extended []string
+		for _, prefix := range patterns {
 			for _, text := range values {
-				longer = append(longer, begun+pattern[end:span[0]]+text)
+				extended = append(extended, prefix+pattern[consumed:span[0]]+text)
 			}
 		}
-		patterns = longer
-		end = span[1]
+		patterns = extended
+		consumed = span[1]
 	}
+
 	for i := range patterns {
-		patterns[i] += pattern[end:]
+		patterns[i] += pattern[consumed:]
 	}
 	return patterns
 }
 
-// templateValues returns the texts for which a call such as name() stands. It leaves out those with a space, which would turn the
-// rest of a pattern into a queue group.
+// templateValues returns the values of a permission template call such as name() or tag(team). It omits empty values,
+// and values that contain a space, which would turn the rest of a pattern into a queue group.
 func (r *reader) templateValues(call string, user, account claims) (values []string) {
 	fixed := map[string]string{"name()": user.name, "subject()": user.subject, "account-name()": account.name, "account-subject()": account.subject}
 	if text, ok := fixed[call]; ok {
 		values = []string{text}
 	}
-	if m := tagCallPattern.FindStringSubmatch(call); m != nil {
+
+	// tag(NAME) yields the value of each of the user's NAME:VALUE tags. account-tag(NAME) uses the account's tags.
+	if match := tagCallPattern.FindStringSubmatch(call); match != nil {
 		owner := user
-		if m[1] != "" {
+		if match[1] != "" {
 			owner = account
 		}
 		for _, tag := range r.texts(owner.nats.get("tags")) {
-			if text, ok := strings.CutPrefix(tag, m[2]+":"); ok {
+			if text, ok := strings.CutPrefix(tag, match[2]+":"); ok {
 				values = append(values, text)
 			}
 		}
 	}
+
 	return slices.DeleteFunc(values, func(text string) bool { return len(strings.Fields(text)) != 1 })
 }

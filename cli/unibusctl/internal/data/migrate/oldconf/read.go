@@ -16,11 +16,11 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// Read reads an installation. One of the paths may be a nats-server.conf. The others are JWTs, creds files, or directories with
-// such files, as nsc and a resolver keep them. now decides which JWTs have expired.
+// Read reads the description of a NATS installation. One of the paths may be a nats-server.conf. The others are JWTs,
+// creds files, or directories of such files, as kept by nsc or a resolver. now determines which JWTs have expired.
 func Read(now time.Time, paths ...string) (*Installation, error) {
 	r := newReader(now)
-	conf := ""
+	confPath := ""
 	for _, path := range paths {
 		info, err := os.Stat(path)
 		switch {
@@ -34,51 +34,61 @@ func Read(now time.Time, paths ...string) (*Installation, error) {
 				"file, and pass that file's path")
 		case hasJWTExtension(path):
 			r.readJWTFile(path)
-		case conf != "":
-			return nil, bus.E(bus.Invalid, "both %s and %s look like configuration files, but only one is allowed", conf, path).
+		case confPath != "":
+			return nil, bus.E(bus.Invalid, "both %s and %s look like configuration files, but only one is allowed", confPath, path).
 				WithHint("pass only the main configuration file of one server. JWT files must end in .jwt or .creds")
 		default:
-			conf = path
+			confPath = path
 		}
 	}
-	if conf != "" {
-		r.readConf(conf)
+
+	if confPath != "" {
+		r.readConf(confPath)
 	}
+
+	// The users come from either the JWTs or the configuration file.
 	if r.err == nil && (r.isOperatorMode || len(r.jwts) > 0) {
 		r.readOperatorMode()
 	} else {
-		r.ConfPath = conf
+		r.ConfPath = confPath
 		r.finishConfUsers()
 	}
 	if r.err != nil {
 		return nil, r.err
 	}
+
 	for _, a := range r.Accounts {
-		a.IsSystem = a.ID == cmp.Or(r.system, defaultSystemAccount)
+		a.IsSystem = a.ID == cmp.Or(r.systemAccountID, defaultSystemAccount)
 	}
 	slices.SortFunc(r.Accounts, func(a, b *Account) int { return cmp.Or(cmp.Compare(a.Name, b.Name), cmp.Compare(a.ID, b.ID)) })
 	return &r.Installation, nil
 }
 
+// readConf parses the nats-server configuration file at path, and reads its settings. Errors are left in r.err.
 func (r *reader) readConf(path string) {
 	tree, err := r.parseConf(path)
 	if err != nil {
 		r.err = cmp.Or(r.err, err)
 		return
 	}
+
 	root := value{file: path, raw: tree}
 	for _, v := range r.fields(root) {
 		r.readServerSetting(v)
 	}
-	r.Server.HasOpenMonitor = slices.ContainsFunc(r.monitorHosts, func(host string) bool { return !isLoopback(cmp.Or(host, r.host)) })
-	knowsNothing := len(r.Accounts) == 0 && r.Server == (Server{}) && !r.isOperatorMode && !r.hasAuthBlock &&
+
+	// A monitor port without a host of its own listens on the server's host.
+	r.Server.HasOpenMonitor = slices.ContainsFunc(r.monitorHosts, func(host string) bool { return !isLoopback(cmp.Or(host, r.listenHost)) })
+
+	// If nothing in the file was recognized, the user probably passed the wrong file.
+	hasNoKnownSettings := len(r.Accounts) == 0 && r.Server == (Server{}) && !r.isOperatorMode && !r.hasAuthBlock &&
 		!slices.ContainsFunc(r.Settings, func(s Setting) bool { return !s.Unknown })
-	if knowsNothing {
-		only := ""
+	if hasNoKnownSettings {
+		detail := ""
 		if len(r.Settings) > 0 {
-			only = ", only unknown settings such as " + term.Quote(r.Settings[0].Name)
+			detail = ", only unknown settings such as " + term.Quote(r.Settings[0].Name)
 		}
-		r.err = cmp.Or(r.err, error(bus.E(bus.Invalid, "file %s contains no nats-server settings%s", path, only).
+		r.err = cmp.Or(r.err, error(bus.E(bus.Invalid, "file %s contains no nats-server settings%s", path, detail).
 			WithHint("pass the server's main configuration file. If it runs without one, create a file with the line port: 4222")))
 	}
 }
@@ -86,41 +96,47 @@ func (r *reader) readConf(path string) {
 // environmentLock keeps two calls of parseConf from seeing the placeholders that the other has put into the environment.
 var environmentLock sync.Mutex
 
-// parseConf parses a configuration. It gives each variable without a value a placeholder, so that nobody has to fetch the old
-// passwords for a plan. The parser takes such variables only from the environment of the process.
+// parseConf parses a nats-server configuration file and its includes. Each undefined variable gets a placeholder value,
+// so that users don't need the old passwords to make a plan. The parser looks up such variables only in the process
+// environment, so the placeholders are set there until parseConf returns.
 func (r *reader) parseConf(path string) (map[string]any, error) {
 	environmentLock.Lock()
 	defer environmentLock.Unlock()
-	restores := map[string]func(){}
+
+	restoreFuncs := map[string]func(){}
 	defer func() {
-		for _, restore := range restores {
+		for _, restore := range restoreFuncs {
 			restore()
 		}
 	}()
-	define := func(name string) bool {
-		if restores[name] != nil {
+
+	// setPlaceholder returns false if the variable already has a placeholder, or can't be set.
+	setPlaceholder := func(name string) bool {
+		if restoreFuncs[name] != nil {
 			return false
 		}
-		restores[name] = keepVariable(name)
-		standIn := fmt.Sprintf("unset variable %d", len(r.unset))
-		r.unset[standIn] = name
-		return os.Setenv(name, "'"+standIn+"'") == nil
+		restoreFuncs[name] = saveEnvVar(name)
+		placeholder := fmt.Sprintf("unset variable %d", len(r.unsetVariables))
+		r.unsetVariables[placeholder] = name
+		return os.Setenv(name, "'"+placeholder+"'") == nil
 	}
-	for { // only a variable that the scan has missed takes another round
-		tree, err := lint.ParseForeignConf(path, func(name string) { define(name) })
-		var unset *lint.UnsetVariableError
-		if !errors.As(err, &unset) {
+
+	// ParseForeignConf scans for undefined variables before it parses, so this repeats only if the scan missed one.
+	for {
+		tree, err := lint.ParseForeignConf(path, func(name string) { setPlaceholder(name) })
+		var unsetErr *lint.UnsetVariableError
+		if !errors.As(err, &unsetErr) {
 			return tree, err
 		}
-		if !define(unset.Name) {
+		if !setPlaceholder(unsetErr.Name) {
 			return nil, bus.E(bus.Invalid, "%w", err).WithHint("set the variable in the environment. " +
 				"If the $ is part of a literal value, put that value in quotes")
 		}
 	}
 }
 
-// keepVariable returns a function that gives a variable of the environment its present state again.
-func keepVariable(name string) (restore func()) {
+// saveEnvVar returns a function that restores an environment variable to its current state.
+func saveEnvVar(name string) (restore func()) {
 	if before, isSet := os.LookupEnv(name); isSet {
 		return func() { _ = os.Setenv(name, before) } // the name is valid
 	}
@@ -131,7 +147,8 @@ func hasJWTExtension(path string) bool {
 	return filepath.Ext(path) == ".jwt" || filepath.Ext(path) == ".creds"
 }
 
-// readJWTDirectory reads the JWTs in and below dir. It opens no other file, and so none of nsc's seeds.
+// readJWTDirectory reads the JWT and creds files in dir and its subdirectories. It opens no other files, so it never
+// reads nsc's seeds.
 func (r *reader) readJWTDirectory(dir string) {
 	found := false
 	err := fs.WalkDir(os.DirFS(dir), ".", func(name string, entry fs.DirEntry, err error) error {
@@ -141,8 +158,9 @@ func (r *reader) readJWTDirectory(dir string) {
 		}
 		return err
 	})
+
 	switch {
-	case r.err != nil:
+	case r.err != nil: // keep the first error
 	case err != nil:
 		r.err = bus.E(bus.Invalid, "cannot read the JWTs in directory %s: %w", dir, err)
 	case !found:

@@ -13,8 +13,8 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// value is a value of a configuration or of a JWT. Its parts are wrapped only on demand, because variables that refer to each
-// other can stand for a huge tree.
+// value is a node in a parsed configuration file or JWT, with its location. Its children are wrapped only on demand,
+// because variables that refer to each other can expand to a huge tree.
 type value struct {
 	key        string // as written; an item of a list has the list's key
 	file       string
@@ -31,6 +31,7 @@ type parsedValue interface {
 	IsUsedVariable() bool
 }
 
+// child wraps raw, a field or list item of v. Only values from a configuration file have a location of their own.
 func (v value) child(key string, raw any) value {
 	if parsed, ok := raw.(parsedValue); ok {
 		file := cmp.Or(parsed.SourceFile(), v.file)
@@ -39,15 +40,16 @@ func (v value) child(key string, raw any) value {
 	return value{key: key, file: v.file, line: v.line, raw: raw}
 }
 
-func (v value) at() string {
+// location returns FILE:LINE, or just the file for a value in a JWT.
+func (v value) location() string {
 	if v.line == 0 {
 		return v.file
 	}
 	return fmt.Sprintf("%s:%d", v.file, v.line)
 }
 
-// name returns the key as nats-server compares it.
-func (v value) name() string { return strings.ToLower(v.key) }
+// lowerKey returns the key in lower case, because nats-server ignores the case of setting names.
+func (v value) lowerKey() string { return strings.ToLower(v.key) }
 
 func (v value) isBlock() bool {
 	_, ok := v.raw.(map[string]any)
@@ -60,64 +62,68 @@ func (v value) get(key string) value {
 	return v.child(key, block[key])
 }
 
-// reader fills an Installation. Its methods return zero values for what is wrong, and err keeps the first such mistake.
+// reader builds an Installation from a configuration file and JWTs. Its methods return zero values for invalid input,
+// and keep the first error in err.
 type reader struct {
 	Installation
 	err error
 	now time.Time
 
-	unset     map[string]string // the names of the variables without a value, by the text that stands in for each
-	jwts      []claims
-	jwtAt     map[jwtKey]int // indexes jwts
-	olderJWTs []claims
+	unsetVariables map[string]string // maps each placeholder to the name of the undefined variable
+	jwts           []claims          // the newest JWT of each operator, account and user
+	jwtIndex       map[jwtKey]int    // index in jwts
+	olderJWTs      []claims          // superseded JWTs
 
-	innerValues int // how many recordUnknownNested has seen
+	nestedValueCount int // how many values recordUnknownNested has visited
 
-	system          string // the ID of the system account
+	systemAccountID string // the ID of the system account
 	isOperatorMode  bool
 	hasAuthBlock    bool
-	mapsCertificate bool
+	hasVerifyAndMap bool
 	noAuthUser      string
-	host            string   // on which the server listens; empty: all
-	monitorHosts    []string // empty texts stand for host
+	listenHost      string   // empty: all interfaces
+	monitorHosts    []string // an empty string means listenHost
 }
 
 func newReader(now time.Time) *reader {
-	r := &reader{now: now, unset: map[string]string{}, jwtAt: map[jwtKey]int{}}
+	r := &reader{now: now, unsetVariables: map[string]string{}, jwtIndex: map[jwtKey]int{}}
 	r.accountsByID = map[string]*Account{}
 	return r
 }
 
+// fail records an error at v's location, unless there is an earlier error.
 func (r *reader) fail(v value, format string, args ...any) {
 	if r.err == nil {
-		r.err = bus.E(bus.Invalid, "%s: %s", v.at(), fmt.Sprintf(format, args...))
+		r.err = bus.E(bus.Invalid, "%s: %s", v.location(), fmt.Sprintf(format, args...))
 	}
 }
 
-// failType reports that v is not what its place needs. It never quotes v.
+// failType records that v doesn't have the expected type. It never quotes the value, which may be a secret.
 func (r *reader) failType(v value, expected string) {
 	if !r.failIfUnset(v) {
 		r.fail(v, "setting %s must be %s", term.Quote(v.key), expected)
 	}
 }
 
+// failIfUnset reports whether v is the placeholder for an undefined variable, and records an error if so.
 func (r *reader) failIfUnset(v value) bool {
 	text, _ := v.raw.(string)
-	name, isUnset := r.unset[text]
+	name, isUnset := r.unsetVariables[text]
 	if isUnset && r.err == nil {
 		r.err = bus.E(bus.Invalid, "%s: the plan needs the variable %s, which isn't set in the environment or earlier in this file",
-			v.at(), term.Quote(name)).WithHint("export the variable with the value that the old server uses. " +
+			v.location(), term.Quote(name)).WithHint("export the variable with the value that the old server uses. " +
 			"Variables for passwords and tokens aren't needed")
 	}
 	return isUnset
 }
 
-// fields returns the fields of a block, in the order of their lines.
+// fields returns the fields of a block in source order. It records an error if v is present but isn't a block.
 func (r *reader) fields(v value) (fields []value) {
 	block, ok := v.raw.(map[string]any)
 	if !ok && v.raw != nil {
 		r.failType(v, "a block in { }")
 	}
+
 	for key, raw := range block {
 		fields = append(fields, v.child(key, raw))
 	}
@@ -139,6 +145,8 @@ func (r *reader) items(v value) (items []value) {
 	return items
 }
 
+// text returns v as a string, or "" if it is absent. It records an error if v has another type or is an undefined
+// variable.
 func (r *reader) text(v value) string {
 	text, ok := v.raw.(string)
 	if !ok && v.raw != nil {
@@ -157,8 +165,8 @@ func (r *reader) texts(v value) (texts []string) {
 	return texts
 }
 
-// number returns an integer. It also reads a size in quotes, such as "10G", in which nats-server takes the
-// letter as a power of 1024.
+// number returns v as an integer, or 0 if it is absent. It also accepts a quoted size such as "10G", whose suffix
+// nats-server takes as a power of 1024. For anything else, it records an error.
 func (r *reader) number(v value) int64 {
 	switch raw := v.raw.(type) {
 	case nil:
@@ -172,11 +180,14 @@ func (r *reader) number(v value) int64 {
 	case string:
 		for i, suffix := range []string{"K", "M", "G", "T"} {
 			digits, hasSuffix := strings.CutSuffix(raw, suffix)
+
+			// Limit the number to 23 bits, so that even the 40-bit shift for "T" can't overflow.
 			if n, err := strconv.ParseInt(digits, 10, 23); hasSuffix && err == nil {
 				return n << (10 * (i + 1))
 			}
 		}
 	}
+
 	r.failType(v, "a whole number, or a size such as 10GB")
 	return 0
 }
@@ -184,7 +195,7 @@ func (r *reader) number(v value) int64 {
 // limit is like number, but returns 0 for nats-server's -1, which means no limit.
 func (r *reader) limit(v value) int64 { return max(r.number(v), 0) }
 
-// duration returns a duration. A plain number means seconds.
+// duration returns v as a duration, or records an error if it isn't one. A plain number means seconds.
 func (r *reader) duration(v value) time.Duration {
 	if seconds, ok := v.raw.(int64); ok {
 		return time.Duration(seconds) * time.Second
@@ -197,7 +208,9 @@ func (r *reader) duration(v value) time.Duration {
 	return d
 }
 
-func (r *reader) isOn(v value) bool {
+// isEnabled returns the value of an on/off setting, which is a boolean or one of the words enable(d) and disable(d). An
+// absent setting is off. For anything else, it records an error.
+func (r *reader) isEnabled(v value) bool {
 	if on, ok := v.raw.(bool); ok || v.raw == nil {
 		return on
 	}
@@ -209,21 +222,23 @@ func (r *reader) isOn(v value) bool {
 	return word == "enable"
 }
 
-// note records a setting that Installation does not model, so that the plan can report it. It skips one that is switched off.
-func (r *reader) note(v value, name, account string) {
+// recordSetting records a setting for which Installation has no field, so that the plan can report it. It skips a
+// setting whose value is false. account is the ID of the account that the setting belongs to, or "".
+func (r *reader) recordSetting(v value, name, account string) {
 	if v.raw != false {
-		r.Settings = append(r.Settings, Setting{Name: name, At: v.at(), Account: account})
+		r.Settings = append(r.Settings, Setting{Name: name, At: v.location(), Account: account})
 		r.recordUnknownNested(v, name, account)
 	}
 }
 
-// noteOther records a field of the block called prefix. The field is marked as unknown unless its name is among the words of
-// known, or it defines a variable that is in use.
-func (r *reader) noteOther(v value, prefix, known, account string) {
+// recordOtherSetting records a field that the caller doesn't handle, under the name prefix+key, so that the plan can
+// report it. The field is marked as unknown unless it is in the space-separated knownNames. An unknown field that
+// defines a variable in use is skipped.
+func (r *reader) recordOtherSetting(v value, prefix, knownNames, account string) {
 	switch {
-	case slices.Contains(strings.Fields(known), v.name()):
-		r.note(v, prefix+v.name(), account)
+	case slices.Contains(strings.Fields(knownNames), v.lowerKey()):
+		r.recordSetting(v, prefix+v.lowerKey(), account)
 	case !v.isVariable:
-		r.Settings = append(r.Settings, Setting{Name: prefix + bus.RedactSecrets(v.key), At: v.at(), Account: account, Unknown: true})
+		r.Settings = append(r.Settings, Setting{Name: prefix + bus.RedactSecrets(v.key), At: v.location(), Account: account, Unknown: true})
 	}
 }

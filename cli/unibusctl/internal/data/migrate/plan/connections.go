@@ -7,71 +7,84 @@ import (
 	"unibus.internal/cli/unibusctl/internal/data/migrate/oldconf"
 )
 
-// This file decides how each program connects, and names what it will notice of that.
+// This file decides how each application connects to unibus, and reports the differences that it will notice.
 
 const proxyGuide = "unibusctl help sidecar"
 
-// planConnections gives a proxy to each program that is not known to manage TLS and a login. A key shows that a program has settings
-// for its security, and a proxy has no WebSocket.
+// planConnections decides which of the account's applications need a proxy, which adds TLS and a login on their behalf,
+// and reports what will change for each. An application gets a proxy unless it is known to handle both itself.
 func (p *planner) planConnections(a *Account) {
-	seen := a.findTLSUse()
+	tlsByUser := a.tlsUseByUser()
 	for _, program := range a.programs {
-		u := program.old
-		hasTLS, isConnected := seen[cmp.Or(u.NKey, u.Name)]
+		user := program.old
+
+		// If the user isn't connected at the moment, assume TLS only if the old servers required it.
+		hasTLS, isConnected := tlsByUser[cmp.Or(user.NKey, user.Name)]
 		if !isConnected {
 			hasTLS = p.old.Server.HasTLS && !p.old.Server.AllowsPlain
 		}
-		hasLogin := u.Login != oldconf.LoginNone && u.Login != oldconf.LoginCertificate
-		isOnlyWebSocket := len(u.ConnectionTypes) > 0 && !slices.Contains(u.ConnectionTypes, "STANDARD")
-		canUseProxy := u.NKey == "" && !isOnlyWebSocket
+
+		// A proxy doesn't serve WebSocket. An application with an nkey has security settings, so it should manage TLS
+		// itself.
+		hasLogin := user.Login != oldconf.LoginNone && user.Login != oldconf.LoginCertificate
+		isOnlyWebSocket := len(user.ConnectionTypes) > 0 && !slices.Contains(user.ConnectionTypes, "STANDARD")
+		canUseProxy := user.NKey == "" && !isOnlyWebSocket
 		program.UsesProxy = (canUseProxy && !hasTLS) || (!hasLogin && !isOnlyWebSocket)
-		p.explainConnection(program, hasTLS, hasLogin)
+		p.reportConnectionChanges(program, hasTLS, hasLogin)
 	}
 }
 
-// findTLSUse reports for each connected user whether all their connections have TLS. The empty name stands for all users.
-func (a *Account) findTLSUse() map[string]bool {
+// tlsUseByUser reports, for each user connected to the old account, whether all of that user's connections use TLS. The
+// entry for "" covers all users.
+func (a *Account) tlsUseByUser() map[string]bool {
 	hasTLS := map[string]bool{}
 	for _, c := range a.connections {
 		for _, user := range []string{c.User, ""} {
-			allHave, isSeen := hasTLS[user]
-			hasTLS[user] = c.TLSVersion != "" && (allHave || !isSeen)
+			allUseTLS, isSeen := hasTLS[user]
+			hasTLS[user] = c.TLSVersion != "" && (allUseTLS || !isSeen)
 		}
 	}
 	return hasTLS
 }
 
-func (p *planner) explainConnection(program *Program, hasTLS, hasLogin bool) {
-	about := func(kind Kind, what, instead string) {
-		p.add(Finding{Kind: kind, What: what, Instead: instead, Who: []string{string(program.Handle)}})
+// reportConnectionChanges adds findings about how an application's way of connecting changes. hasTLS says whether it is
+// known to use TLS, and hasLogin whether it sends a password, token or key.
+func (p *planner) reportConnectionChanges(program *Program, hasTLS, hasLogin bool) {
+	report := func(kind Kind, what, instead string) {
+		p.addFinding(Finding{Kind: kind, What: what, Instead: instead, Who: []string{string(program.Handle)}})
 	}
+
 	const lacksTLS = "The nodes demand TLS, and these programs are not known to use it."
 	switch {
 	case !hasTLS && program.UsesProxy:
-		about(Change, lacksTLS, "Give each the CA and its token if it has such settings. Otherwise run a separate proxy beside each: "+proxyGuide)
+		report(Change, lacksTLS, "Give each the CA and its token if it has such settings. Otherwise run a separate proxy beside each: "+proxyGuide)
 	case !hasTLS:
-		about(Change, lacksTLS, "Give each the CA. One that cannot take it needs a login token and its own proxy, which checks no key: "+proxyGuide)
+		report(Change, lacksTLS, "Give each the CA. One that cannot take it needs a login token and its own proxy, which checks no key: "+proxyGuide)
 	case program.UsesProxy && p.old.Server.VerifiesClients:
-		about(Change, "A client certificate is no login in unibus.", "Give each a proxy that checks it, with --client-ca and --client-name: "+proxyGuide)
+		report(Change, "A client certificate is no login in unibus.", "Give each a proxy that checks it, with --client-ca and --client-name: "+proxyGuide)
 	case program.UsesProxy:
-		about(Change, "These programs expect TLS of their proxy too.", "Give it --tls-cert and --tls-key: "+proxyGuide)
+		report(Change, "These programs expect TLS of their proxy too.", "Give it --tls-cert and --tls-key: "+proxyGuide)
 	}
+
 	if program.OldLogin == oldconf.LoginNone {
-		about(Change, "Connections without a login: in unibus each belongs to a user.",
+		report(Change, "Connections without a login: in unibus each belongs to a user.",
 			"These programs share one login token, which a proxy adds for them. To tell them apart, give each an entry in access.yaml.")
 	}
+
+	// Report the checks that the old servers made, but that won't be made any more.
 	switch {
 	case program.UsesProxy && hasLogin:
-		about(MoreRights, "Behind a proxy, the old password or token is no longer checked: whoever reaches the proxy's port has that user's rights.",
+		report(MoreRights, "Behind a proxy, the old password or token is no longer checked: whoever reaches the proxy's port has that user's rights.",
 			"Keep each proxy on the loopback interface of its program, or change the program's settings instead.")
 	case program.OldLogin == oldconf.LoginCertificate:
-		about(MoreRights, "A client certificate is no longer checked, unless the proxy has --client-ca. No proxy checks whether it is revoked.",
+		report(MoreRights, "A client certificate is no longer checked, unless the proxy has --client-ca. No proxy checks whether it is revoked.",
 			"List only the name of its own user at each proxy.")
 	}
 }
 
-func (p *planner) explainSessions() {
-	p.add(Finding{
+// reportSessionRules adds the finding, common to all plans, that says when unibus disconnects applications.
+func (p *planner) reportSessionRules() {
+	p.addFinding(Finding{
 		Kind: Change,
 		What: "A program is disconnected when its rights change or its expiry is extended, and if its node has had no quorum for " +
 			"UNIBUS_USER_TTL, by default 12 hours. Libraries reconnect by default, and a core subscriber misses what is published in that moment.",
@@ -79,8 +92,9 @@ func (p *planner) explainSessions() {
 	})
 }
 
-// explainProxyLimits names what the old servers have done for a program, and a proxy does not.
-func (p *planner) explainProxyLimits(a *Account) {
+// reportProxyLimits adds findings for what a proxy can't do for the account's applications: serve WebSocket to those
+// without a login, and follow the nodes' ping_max setting.
+func (p *planner) reportProxyLimits(a *Account) {
 	withoutLogin := a.handles(func(program *Program) bool {
 		u := program.old
 		mayUseWebSocket := len(u.ConnectionTypes) == 0 || slices.Contains(u.ConnectionTypes, "WEBSOCKET")
@@ -88,7 +102,7 @@ func (p *planner) explainProxyLimits(a *Account) {
 	})
 	for _, s := range p.old.Settings {
 		if s.Name == "websocket" && len(withoutLogin) > 0 {
-			p.add(Finding{
+			p.addFinding(Finding{
 				Kind: CannotMove, At: []string{s.At}, Who: withoutLogin,
 				What:    "WebSocket without a password, token or key: the nodes demand one, and a proxy serves no WebSocket.",
 				Instead: "Give those programs a login token.",
@@ -96,10 +110,11 @@ func (p *planner) explainProxyLimits(a *Account) {
 			})
 		}
 	}
+
 	proxied := a.handles(func(program *Program) bool { return program.UsesProxy })
 	for _, s := range p.ServerSettings {
 		if s.Name == "ping_max" && len(proxied) > 0 {
-			p.add(Finding{
+			p.addFinding(Finding{
 				Kind: Change, Who: proxied,
 				What:    "A proxy pings its subscribers itself, so the nodes' ping_max does not apply to them.",
 				Instead: "Give each proxy --ping-max " + s.Value + ".",

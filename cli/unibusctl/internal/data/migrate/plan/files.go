@@ -20,7 +20,7 @@ const (
 	ServerFile   = "nats.conf" // only if a setting must be raised
 )
 
-// accountsHeading begins the AccountsFile of every release.
+// accountsHeading is the start of the AccountsFile in every release. Write uses it to recognize that file.
 const accountsHeading = "# Rows for nodes.env."
 
 // File is a file of a plan.
@@ -29,7 +29,8 @@ type File struct {
 	Text []byte
 }
 
-// Files returns the files that make a cluster match the plan.
+// Files renders the plan's files: the accounts and shares for the inventory, the users and permissions for the access
+// file, and any server settings that must be raised.
 func (p *Plan) Files() ([]File, error) {
 	rows := inventory.AccountRows{Shares: p.Shares}
 	var names []bus.AppAccount
@@ -37,19 +38,21 @@ func (p *Plan) Files() ([]File, error) {
 		rows.Accounts = append(rows.Accounts, inventory.Account{Name: a.Name, Limits: a.Limits})
 		names = append(names, a.Name)
 	}
+
 	var machines []access.Machine
-	for _, m := range p.Programs {
-		machines = append(machines, access.Machine{Handle: m.Handle, Account: m.Account, Rights: m.Rights, NKey: m.NKey, ExpiresAt: m.ExpiresAt})
+	for _, program := range p.Programs {
+		machines = append(machines, access.Machine{Handle: program.Handle, Account: program.Account, Rights: program.Rights, NKey: program.NKey, ExpiresAt: program.ExpiresAt})
 	}
-	file := access.FileOfMachines(names, machines)
-	file.Installations = p.installations
-	users, err := file.Bytes()
+	accessFile := access.FileOfMachines(names, machines)
+	accessFile.Installations = p.installations
+	accessText, err := accessFile.Bytes()
 	if err != nil {
 		return nil, err
 	}
+
 	files := []File{
 		{AccountsFile, append([]byte(accountsHeading+" Add them with: unibusctl account import FILE\n"), rows.Bytes()...)},
-		{AccessFile, append([]byte("# The programs and their rights, for: unibusctl apply FILE\n"), users...)},
+		{AccessFile, append([]byte("# The programs and their rights, for: unibusctl apply FILE\n"), accessText...)},
 	}
 	if len(p.ServerSettings) > 0 {
 		text := []byte("# Lines for the nats.conf beside nodes.env.\n")
@@ -61,23 +64,28 @@ func (p *Plan) Files() ([]File, error) {
 	return files, nil
 }
 
-// Write writes the files into dir, and returns their paths. Without force it writes none if one exists with another text: somebody
-// may have edited it.
+// Write writes the plan's files into dir, and returns their paths. If a file from an earlier plan has different
+// content, someone may have edited it, so nothing is written unless force is set. A file that didn't come from a plan
+// is never overwritten.
 func (p *Plan) Write(dir string, force bool) (paths []string, err error) {
 	files, err := p.Files()
 	if err != nil {
 		return nil, err
 	}
+
+	// Check all the files before writing any.
 	var differing []string
 	for _, f := range files {
 		path := filepath.Join(dir, f.Name)
 		paths = append(paths, path)
-		present, _ := bus.ReadText(path) // an unreadable file differs
-		present = bytes.ReplaceAll(present, []byte("\r\n"), []byte("\n"))
-		isOurs := bytes.HasPrefix(present, f.Text[:bytes.IndexByte(f.Text, '\n')]) || bytes.HasPrefix(present, []byte(accountsHeading))
+		existing, _ := bus.ReadText(path) // an unreadable file counts as different
+		existing = bytes.ReplaceAll(existing, []byte("\r\n"), []byte("\n"))
+
+		// A file from an earlier plan starts with the same heading.
+		isFromPlan := bytes.HasPrefix(existing, f.Text[:bytes.IndexByte(f.Text, '\n')]) || bytes.HasPrefix(existing, []byte(accountsHeading))
 		switch {
-		case !term.Exists(path) || bytes.Equal(present, f.Text):
-		case !isOurs: // the old server's configuration is often called nats.conf too
+		case !term.Exists(path) || bytes.Equal(existing, f.Text): // new or unchanged
+		case !isFromPlan: // the old server's configuration is often called nats.conf too
 			return nil, bus.E(bus.Conflict, "nothing was written: %s exists, but was not created by unibusctl migrate plan", path).
 				WithHint("choose a new directory for --out")
 		default:
@@ -90,11 +98,12 @@ func (p *Plan) Write(dir string, force bool) (paths []string, err error) {
 			WithHint("to compare the plans, or to plan another installation, choose another --out. --force replaces the files, " +
 				"including any edits you made")
 	}
+
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return nil, bus.E(bus.Invalid, "%w", err)
 	}
 	for i, f := range files {
-		if err := term.WriteFile(paths[i], f.Text, 0o644, true); err != nil {
+		if err := term.WriteFile(paths[i], f.Text, 0o644, true /* overwrite */); err != nil {
 			return nil, bus.E(bus.Invalid, "%w", err)
 		}
 	}

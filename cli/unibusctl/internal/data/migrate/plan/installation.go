@@ -14,8 +14,9 @@ import (
 	"unibus.internal/cli/unibusctl/internal/access"
 )
 
-// planInstallation makes the section of the access file with which apply tells this installation from others, and finds the users
-// who have left it. The ID is random, because two installations can differ in nothing but their passwords.
+// planInstallation builds the access file's record of this installation. "unibusctl apply" uses the record to tell
+// installations apart, and to find users who have been removed from one. If the output directory has an earlier plan
+// for the same installation, its ID is kept.
 func (p *planner) planInstallation() error {
 	sources, err := p.sources()
 	if err != nil {
@@ -25,16 +26,19 @@ func (p *planner) planInstallation() error {
 	if err != nil {
 		return err
 	}
-	keys := p.oldKeys()
-	id, isContinued := findInstallation(earlier, sources)
-	if isContinued {
-		keys = append(keys, earlier.Installations[id].LeftOut...)
-		keys = append(keys, p.explainDepartures(earlier, id)...)
+
+	knownKeys := p.oldUserKeys()
+	id, isSameInstallation := findInstallation(earlier, sources)
+	if isSameInstallation {
+		knownKeys = append(knownKeys, earlier.Installations[id].LeftOut...)
+		knownKeys = append(knownKeys, p.reportRemovedUsers(earlier, id)...)
 	} else {
+		// The ID is random, because two installations may differ in nothing but their passwords.
 		id = strings.ToLower(rand.Text())
-		p.explainReplacedPlan(earlier)
+		p.reportReplacedPlan(earlier)
 	}
-	installation := access.Installation{Sources: sources, LeftOut: p.withoutKeptKeys(keys)}
+
+	installation := access.Installation{Sources: sources, LeftOut: p.leftOutKeys(knownKeys)}
 	for _, a := range p.Accounts {
 		installation.Accounts = append(installation.Accounts, a.Name)
 	}
@@ -42,31 +46,34 @@ func (p *planner) planInstallation() error {
 	return nil
 }
 
-// sources returns by what a later plan recognizes the installation: the keys of its accounts, or else the path of its configuration.
-// That path is relative to the plan, so that it holds in another checkout.
-func (p *planner) sources() (sources []string, err error) {
+// installationSources returns the values by which a later plan recognizes the same installation: the account keys in
+// operator mode, and otherwise the path of the configuration file.
+func (p *planner) sources() (installationSources []string, err error) {
 	if p.old.ConfPath == "" {
 		for _, a := range p.Accounts {
-			sources = append(sources, a.old.ID)
+			installationSources = append(installationSources, a.old.ID)
 		}
-		return sources, nil
+		return installationSources, nil
 	}
+
+	// Make the path relative to the plan's directory, so that it stays valid in another checkout.
 	dir, dirErr := filepath.Abs(p.opts.Dir)
 	conf, confErr := filepath.Abs(p.old.ConfPath)
 	if err := errors.Join(dirErr, confErr); err != nil {
 		return nil, bus.E(bus.Invalid, "%w", err)
 	}
-	if relative, err := filepath.Rel(dir, conf); err == nil { // there is none to another drive
+	if relative, err := filepath.Rel(dir, conf); err == nil { // fails if the file is on another drive
 		conf = relative
 	}
 	return []string{filepath.ToSlash(conf)}, nil
 }
 
-// readEarlierPlan returns the access file in dir, or an empty one if there is none.
+// readEarlierPlan returns the access file that an earlier plan wrote to dir, or an empty one if there is none.
 func readEarlierPlan(dir string) (f access.File, err error) {
 	if dir == "" {
 		return f, nil
 	}
+
 	path := filepath.Join(dir, AccessFile)
 	text, err := bus.ReadText(path)
 	if err == nil {
@@ -79,6 +86,7 @@ func readEarlierPlan(dir string) (f access.File, err error) {
 	return f, nil
 }
 
+// findInstallation returns the ID of the installation in f that has any of these sources.
 func findInstallation(f access.File, sources []string) (id string, ok bool) {
 	for _, id := range slices.Sorted(maps.Keys(f.Installations)) {
 		if slices.ContainsFunc(f.Installations[id].Sources, func(s string) bool { return slices.Contains(sources, s) }) {
@@ -88,8 +96,8 @@ func findInstallation(f access.File, sources []string) (id string, ok bool) {
 	return "", false
 }
 
-// oldKeys returns the keys of users that the old files name, also in a revocation.
-func (p *planner) oldKeys() []string {
+// oldUserKeys returns the public keys of all users in the old files, including those that appear only in a revocation.
+func (p *planner) oldUserKeys() []string {
 	keys := slices.Collect(maps.Keys(p.old.RevokedKeys))
 	for _, a := range p.Accounts {
 		for _, u := range a.old.Users {
@@ -99,37 +107,40 @@ func (p *planner) oldKeys() []string {
 	return keys
 }
 
-// withoutKeptKeys returns the valid keys among these that no program keeps, sorted.
-func (p *planner) withoutKeptKeys(keys []string) []string {
-	left := map[string]bool{}
+// leftOutKeys returns, in sorted order, the valid user keys in keys that no migrated application will continue to use.
+func (p *planner) leftOutKeys(keys []string) []string {
+	leftOut := map[string]bool{}
 	for _, text := range keys {
 		if key, err := bus.ParseUserKey(text); err == nil {
-			left[key.NKey()] = true
+			leftOut[key.NKey()] = true
 		}
 	}
+
 	for _, program := range p.Programs {
-		delete(left, program.NKey)
+		delete(leftOut, program.NKey)
 	}
-	return slices.Sorted(maps.Keys(left))
+	return slices.Sorted(maps.Keys(leftOut))
 }
 
-// explainDepartures names the machines of the earlier plan that this one lacks. It returns the keys of all machines of that plan.
-func (p *planner) explainDepartures(earlier access.File, id string) (keys []string) {
-	gone := map[string]bool{}
+// reportRemovedUsers adds a finding for the machine users that the earlier plan had for installation id, and that this
+// plan doesn't have. It returns the keys of all the earlier plan's machine users, removed or not.
+func (p *planner) reportRemovedUsers(earlier access.File, id string) (keys []string) {
+	removed := map[string]bool{}
 	for _, account := range earlier.Installations[id].Accounts {
-		for h := range earlier.Accounts[account].Users {
-			if u := earlier.Users[h]; u.Machine != nil && *u.Machine {
+		for username := range earlier.Accounts[account].Users {
+			if u := earlier.Users[username]; u.Machine != nil && *u.Machine {
 				keys = append(keys, u.Key)
-				gone[string(h)] = true
+				removed[string(username)] = true
 			}
 		}
 	}
+
 	for _, program := range p.Programs {
-		delete(gone, string(program.Handle))
+		delete(removed, string(program.Handle))
 	}
-	if len(gone) > 0 {
-		p.add(Finding{
-			Kind: Note, Who: slices.Sorted(maps.Keys(gone)),
+	if len(removed) > 0 {
+		p.addFinding(Finding{
+			Kind: Note, Who: slices.Sorted(maps.Keys(removed)),
 			What:    "The earlier plan has programs that this one lacks. If it has added them, apply suspends them.",
 			Instead: "To end one for good: unibusctl user revoke USER",
 		})
@@ -137,12 +148,13 @@ func (p *planner) explainDepartures(earlier access.File, id string) (keys []stri
 	return keys
 }
 
-// explainReplacedPlan says that nothing ends the access of the users in an earlier file that the plan does not continue.
-func (p *planner) explainReplacedPlan(earlier access.File) {
+// reportReplacedPlan is called when the output directory's earlier plan isn't for this installation. It adds a finding
+// to warn that the earlier plan's users keep their access.
+func (p *planner) reportReplacedPlan(earlier access.File) {
 	if len(earlier.Users) == 0 {
 		return
 	}
-	p.add(Finding{
+	p.addFinding(Finding{
 		Kind: Note, At: []string{filepath.Join(p.opts.Dir, AccessFile)},
 		What:    "The earlier plan does not name these sources, and so counts as that of another installation. Its programs keep their access.",
 		Instead: "To end that of one: unibusctl user suspend USER",

@@ -2,7 +2,7 @@ package plan
 
 import "slices"
 
-// This file proposes a leaf node for what neither the nodes nor a proxy serve.
+// This file proposes a leaf node for features that neither the unibus nodes nor a proxy provide.
 
 const (
 	leafForMQTT      = "Connect the devices to a leaf node, as its own users: unibusctl token create SITE --account ACCOUNT --leaf --mqtt --out DIR"
@@ -11,14 +11,15 @@ const (
 	leafForSites     = "Link each leaf node to unibus. It keeps its own users: unibusctl token create SITE --account ACCOUNT --leaf --out DIR"
 )
 
-// leafForSetting returns how a leaf node stands in for a setting, or "".
+// leafForSetting returns advice on replacing an old server setting with a leaf node, or "" if that doesn't help.
 func leafForSetting(setting string) string {
 	return map[string]string{
 		"mqtt": leafForMQTT, "websocket.no_auth_user": leafForWebSocket, "auth_callout": leafForOwnUsers, "leafnodes": leafForSites,
 	}[setting]
 }
 
-// leafForConnectionTypes returns how a leaf node serves a user who may connect only in these ways, or "".
+// leafForConnectionTypes returns advice on using a leaf node for a user who is limited to these connection types, or ""
+// if a leaf node doesn't help.
 func leafForConnectionTypes(types []string) string {
 	switch {
 	case slices.Contains(types, "MQTT"), slices.Contains(types, "MQTT_WS"):
@@ -29,12 +30,12 @@ func leafForConnectionTypes(types []string) string {
 	return ""
 }
 
-// explainLeaves says once what the proposed leaf nodes mean for access.
-func (p *planner) explainLeaves() {
+// reportLeafAccess adds a note on what leaf nodes mean for access control, if any finding proposes one.
+func (p *planner) reportLeafAccess() {
 	if !slices.ContainsFunc(p.Findings, func(f Finding) bool { return f.Leaf != "" }) {
 		return
 	}
-	p.add(Finding{
+	p.addFinding(Finding{
 		Kind: Note,
 		What: "The programs on a leaf node are the users of that server. To unibus all of them are one machine with full rights " +
 			"in the account, so it cannot list, limit or revoke one alone. " +

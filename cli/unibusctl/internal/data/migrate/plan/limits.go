@@ -132,7 +132,7 @@ func countFor(used, old, usual int) int {
 func (p *planner) explainLimits(a *Account, wanted bus.AppAccountLimits) {
 	at := []string{a.old.At}
 	if wanted.Disk > a.Limits.Disk || wanted.Memory > a.Limits.Memory {
-		p.add(Finding{
+		p.addFinding(Finding{
 			Kind: Note, At: at, Instead: "If the nodes have that much, raise them in accounts.env.",
 			What: fmt.Sprintf("Account %s would need disk=%s memory=%s, and gets lower limits.",
 				a.Name, applimit.FormatSize(wanted.Disk), applimit.FormatSize(wanted.Memory)),
@@ -140,7 +140,7 @@ func (p *planner) explainLimits(a *Account, wanted bus.AppAccountLimits) {
 	}
 	users := a.handles(func(program *Program) bool { return mayUse(program.Rights, true, "$JS.API.>") })
 	if !a.old.HasJetStream && len(a.streams) == 0 && len(users) > 0 {
-		p.add(Finding{
+		p.addFinding(Finding{
 			Kind: MoreRights, At: at, Who: users,
 			What: "These programs had no JetStream, and in unibus every account has it. A stream can store any subject, " +
 				"also one that its creator may not subscribe to.",
@@ -194,11 +194,11 @@ func (p *planner) explainLowerServerLimits() {
 		{"max_subscriptions", old.MaxSubscriptions, defaultMaxSubscriptions},
 	} {
 		if limit.value != 0 && limit.value < limit.ours {
-			p.add(Finding{Kind: Note, What: fmt.Sprintf("%s was %d, and the nodes allow %d.", limit.name, limit.value, limit.ours)})
+			p.addFinding(Finding{Kind: Note, What: fmt.Sprintf("%s was %d, and the nodes allow %d.", limit.name, limit.value, limit.ours)})
 		}
 	}
 	if old.MaxConnections != 0 {
-		p.add(Finding{
+		p.addFinding(Finding{
 			Kind: Note, What: fmt.Sprintf("max_connections was %d for each server. In unibus each account has its own limit.", old.MaxConnections),
 			Instead: "Check connections in accounts.env.",
 		})

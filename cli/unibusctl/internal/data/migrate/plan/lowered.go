@@ -42,7 +42,7 @@ func (p *planner) explainLoweredLimits(a *Account) {
 		instead += " Sizes count each replica, so they hold a third of that in messages."
 	}
 	if len(lowered) > 0 {
-		p.add(Finding{
+		p.addFinding(Finding{
 			Kind: Change, At: []string{a.old.At}, Instead: instead,
 			What: fmt.Sprintf("Account %s has lower limits than before: %s.", a.Name, strings.Join(lowered, ", ")),
 		})
@@ -59,7 +59,7 @@ func (p *planner) explainNewServerLimits(subscriptions int64) {
 	if old.PingInterval == 0 && old.PingMax == 0 {
 		limits = append(limits, "a program that answers no ping is closed after 40 to 80 s, and not after 4 to 8 minutes")
 	}
-	p.add(Finding{
+	p.addFinding(Finding{
 		Kind: Change, What: "The nodes have lower limits than plain NATS: " + strings.Join(limits, "; ") + ".",
 		Instead: "An operator can raise them: unibusctl help differences",
 	})

@@ -29,7 +29,7 @@ func (p *planner) planOrigins(a *Account) {
 				f.What = fmt.Sprintf("A mirror or source of a stream in %s goes on through a shared consumer, and so gets other settings.", share.From)
 				f.Instead = fmt.Sprintf("Copy %s before %s. A program that creates or updates the stream must keep the new settings.", share.From, a.Name)
 			}
-			p.add(f)
+			p.addFinding(f)
 		}
 	}
 }

@@ -22,7 +22,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 )
 
-// Plan is an installation as unibus will have it.
+// Plan describes how an existing NATS installation will be set up in unibus.
 type Plan struct {
 	Accounts       []*Account      `json:"accounts"`
 	Programs       []*Program      `json:"programs"`
@@ -30,12 +30,12 @@ type Plan struct {
 	ServerSettings []ServerSetting `json:"server_settings"`
 	Findings       []Finding       `json:"findings"`
 
-	// Replaced names the settings of the old servers that unibus replaces with its own, without any program noticing.
+	// Replaced lists the old server settings that unibus replaces with its own, without affecting any application.
 	Replaced []string `json:"replaced_settings"`
-	// OldVersion is the version of the old server that was asked for the usage, if any was.
+	// OldVersion is the version of the old server, if one was queried for its streams and connections.
 	OldVersion string `json:"old_version,omitempty"`
 
-	installations map[string]access.Installation // the section of the access file
+	installations map[string]access.Installation // the "installations" section of the access file
 }
 
 // Account is an application account.
@@ -45,11 +45,11 @@ type Account struct {
 	Limits  bus.AppAccountLimits `json:"limits"`
 	Usage   *Usage               `json:"usage"` // nil if its streams were not read
 
-	old            *oldconf.Account
-	programs       []*Program
-	streams        []oldcluster.Stream
-	connections    []oldcluster.Connection
-	hasConnections bool // its connections were read from the old cluster
+	old                *oldconf.Account
+	programs           []*Program
+	streams            []oldcluster.Stream
+	connections        []oldcluster.Connection
+	hasReadConnections bool // whether its connections were read from the old cluster
 }
 
 // Usage is what an account has in the old cluster.
@@ -59,7 +59,7 @@ type Usage struct {
 	Connections int   `json:"connections"`
 }
 
-// Program is a user of the old cluster, who becomes a machine.
+// Program is an application's user in the old cluster, which becomes a machine user in unibus.
 type Program struct {
 	Handle    bus.Handle        `json:"handle"`
 	Account   bus.AppAccount    `json:"app_account"`
@@ -68,7 +68,7 @@ type Program struct {
 	NKey      string            `json:"nkey,omitempty"` // set if it keeps its key; otherwise it gets a login token
 	Rights    bus.AccountRights `json:"rights"`
 	ExpiresAt *time.Time        `json:"expires_at,omitempty"`
-	UsesProxy bool              `json:"proxy"` // it gets a proxy of its own in place of new settings
+	UsesProxy bool              `json:"proxy"` // it connects through its own proxy, instead of changing its settings
 
 	old oldconf.User
 }
@@ -80,14 +80,14 @@ type ServerSetting struct {
 	Why   string `json:"why"`
 }
 
-// Kind says how a finding matters.
+// Kind classifies a finding by its effect.
 type Kind string
 
 // The kinds of findings, ordered by how much harm they do.
 const (
 	CannotMove     Kind = "cannot_move"
 	MoreRights     Kind = "more_rights"
-	Change         Kind = "change" // it moves, and programs will notice
+	Change         Kind = "change" // it is migrated, but applications will notice
 	FewerRights    Kind = "fewer_rights"
 	UnknownSetting Kind = "unknown_setting"
 	Note           Kind = "note"
@@ -99,8 +99,8 @@ var kinds = []Kind{CannotMove, MoreRights, Change, FewerRights, UnknownSetting, 
 type Finding struct {
 	Kind    Kind     `json:"kind"`
 	What    string   `json:"what"`
-	At      []string `json:"at,omitempty"`             // places in the old files
-	Who     []string `json:"who,omitempty"`            // handles of the programs that it concerns, and streams as "stream NAME"
+	At      []string `json:"at,omitempty"`             // locations in the old files
+	Who     []string `json:"who,omitempty"`            // usernames of the affected applications, and streams as "stream NAME"
 	Instead string   `json:"instead,omitempty"`        // what to do
 	Leaf    string   `json:"with_leaf_node,omitempty"` // how a leaf node helps, if one does
 
@@ -108,33 +108,41 @@ type Finding struct {
 	Subjects []string `json:"subjects,omitempty"`
 }
 
-// Options are the choices of whoever plans.
+// Options holds the operator's choices for a plan.
 type Options struct {
-	// Names has the names that accounts and users get, by their old name or public key. A user's may be ACCOUNT/USER.
+	// Names maps the old names or public keys of accounts and users to their new names. A user's key may be
+	// ACCOUNT/USER.
 	Names map[string]string
-	// Usage is what the logins to the old cluster have seen.
+	// Usage holds the streams and connections that each login to the old cluster could see.
 	Usage []oldcluster.Usage
-	// Dir is where the files will be written, if they will. The plan continues an earlier one there for the same installation.
+	// Dir is the directory for the plan's files, or "" if they won't be written. If it has an earlier plan for the same
+	// installation, the new plan continues that one.
 	Dir string
 }
 
+// planner holds the state that Make needs while it builds a Plan.
 type planner struct {
 	Plan
-	old       *oldconf.Installation
-	opts      Options
-	usedNames map[string]bool   // the keys of opts.Names that have named something
-	findingAt map[[2]string]int // the index of each finding, by What and Instead
+	old          *oldconf.Installation
+	opts         Options
+	usedNames    map[string]bool   // the keys of opts.Names that matched an account or user
+	findingIndex map[[2]string]int // the index of each finding, by What and Instead
 }
 
-// Make plans the move of an installation. An error is about the options, or says that nothing can move.
+// Make plans the migration of an existing NATS installation to unibus. It fails if the options are invalid or the
+// installation can't be migrated at all. Lesser problems are reported as findings in the plan.
 func Make(old *oldconf.Installation, o Options) (*Plan, error) {
-	p := &planner{old: old, opts: o, usedNames: map[string]bool{}, findingAt: map[[2]string]int{}}
+	p := &planner{old: old, opts: o, usedNames: map[string]bool{}, findingIndex: map[[2]string]int{}}
+
+	// Use empty slices, so that the JSON output has [] instead of null.
 	p.Plan = Plan{Programs: []*Program{}, Shares: []bus.AppShare{}, ServerSettings: []ServerSetting{}, Findings: []Finding{}, Replaced: []string{}}
+
 	for _, step := range []func() error{p.planAccounts, p.takeUsage, p.planPrograms, p.checkNamesUsed, p.planInstallation} {
 		if err := step(); err != nil {
 			return nil, err
 		}
 	}
+
 	for _, a := range p.Accounts {
 		p.planConnections(a)
 		p.planLimits(a)
@@ -143,16 +151,19 @@ func Make(old *oldconf.Installation, o Options) (*Plan, error) {
 		p.explainMappings(a)
 		p.explainStreams(a)
 	}
+
 	p.explainIndirectShares()
 	p.explainUnusedExports()
 	p.explainSettings()
 	p.planServerSettings()
-	p.explainSessions()
+	p.reportSessionRules()
 	for _, a := range p.Accounts {
 		p.explainOneReplica(a)
-		p.explainProxyLimits(a)
+		p.reportProxyLimits(a)
 	}
-	p.explainLeaves()
+	p.reportLeafAccess()
+
+	// Merging findings can repeat list entries. Remove the repeats, and put the most harmful findings first.
 	for i := range p.Findings {
 		f := &p.Findings[i]
 		f.At = withoutRepeats(f.At)
@@ -163,16 +174,18 @@ func Make(old *oldconf.Installation, o Options) (*Plan, error) {
 	return &p.Plan, nil
 }
 
+// planAccounts adds each old account except the system account to the plan, and chooses its name in unibus.
 func (p *planner) planAccounts() error {
-	var wishes []nameWish
+	var nameRequests []nameWish
 	for _, old := range p.old.Accounts {
 		if old.IsSystem {
-			p.explainSystemAccount(old)
+			p.reportSystemUsers(old)
 			continue
 		}
 		p.Accounts = append(p.Accounts, &Account{OldName: old.Name, old: old})
-		wishes = append(wishes, p.accountWish(old))
+		nameRequests = append(nameRequests, p.accountWish(old))
 	}
+
 	switch {
 	case len(p.Accounts) == 0:
 		return bus.E(bus.Invalid, "there is nothing to migrate: the installation has no account besides the system account").
@@ -182,29 +195,33 @@ func (p *planner) planAccounts() error {
 			len(p.Accounts), inventory.MaxAccounts).
 			WithHint("split the accounts across several clusters, and make a plan for each")
 	}
-	names, err := assignNames(wishes, func(string) bool { return true })
+
+	// No account names are reserved.
+	names, err := assignNames(nameRequests, func(string) bool { return true })
 	for i, name := range names {
 		p.Accounts[i].Name = bus.AppAccount(name)
 	}
 	return err
 }
 
-func (p *planner) explainSystemAccount(old *oldconf.Account) {
+// reportSystemUsers adds a finding that the users of the old system account can't be migrated, if it has any.
+func (p *planner) reportSystemUsers(old *oldconf.Account) {
 	if len(old.Users) == 0 {
 		return
 	}
+
 	var users []string
 	for _, u := range old.Users {
 		users = append(users, describeOldUser(u))
 	}
-	p.add(Finding{
+	p.addFinding(Finding{
 		Kind: CannotMove, At: []string{old.At}, Who: users,
 		What:    fmt.Sprintf("The users of the system account %s do not move: no user of unibus can reach that account.", old.Name),
 		Instead: "Operators have a key for it: unibusctl help monitoring",
 	})
 }
 
-// account returns the account that the old cluster calls id, or nil if it does not move.
+// account returns the planned account for the old account with this ID, or nil if that account isn't migrated.
 func (p *planner) account(id string) *Account {
 	if i := slices.IndexFunc(p.Accounts, func(a *Account) bool { return a.old.ID == id }); i >= 0 {
 		return p.Accounts[i]
@@ -219,20 +236,23 @@ func (p *planner) accountNames() (names []bus.AppAccount) {
 	return names
 }
 
-// add adds a finding, or joins it to one that says the same.
-func (p *planner) add(f Finding) {
+// addFinding adds f to the plan. If a finding with the same description and advice exists, f's locations, users and
+// subjects are merged into that one instead.
+func (p *planner) addFinding(f Finding) {
 	f.At = slices.DeleteFunc(f.At, func(at string) bool { return at == "" })
+
 	key := [2]string{f.What, f.Instead}
-	i, exists := p.findingAt[key]
+	i, exists := p.findingIndex[key]
 	if !exists {
-		p.findingAt[key] = len(p.Findings)
+		p.findingIndex[key] = len(p.Findings)
 		p.Findings = append(p.Findings, f)
 		return
 	}
-	same := &p.Findings[i]
-	same.At = append(same.At, f.At...)
-	same.Who = append(same.Who, f.Who...)
-	same.Subjects = append(same.Subjects, f.Subjects...)
+
+	existing := &p.Findings[i]
+	existing.At = append(existing.At, f.At...)
+	existing.Who = append(existing.Who, f.Who...)
+	existing.Subjects = append(existing.Subjects, f.Subjects...)
 }
 
 func withoutRepeats(list []string) (distinct []string) {
@@ -246,14 +266,14 @@ func withoutRepeats(list []string) (distinct []string) {
 	return distinct
 }
 
-// handles returns the handles of the account's programs for which keep is true.
-func (a *Account) handles(keep func(*Program) bool) (handles []string) {
+// usernamesWhere returns the new usernames of the account's applications for which keep returns true.
+func (a *Account) handles(keep func(*Program) bool) (usernames []string) {
 	for _, program := range a.programs {
 		if keep(program) {
-			handles = append(handles, string(program.Handle))
+			usernames = append(usernames, string(program.Handle))
 		}
 	}
-	return handles
+	return usernames
 }
 
 func anyProgram(*Program) bool { return true }

@@ -62,7 +62,7 @@ func (p *planner) canMove(a *Account, u oldconf.User) bool {
 	default:
 		return true
 	}
-	p.add(f)
+	p.addFinding(f)
 	return false
 }
 
@@ -71,7 +71,7 @@ func (p *planner) canMove(a *Account, u oldconf.User) bool {
 func (p *planner) planLogin(a *Account, program *Program, usedKeys map[string]bool) {
 	u := program.old
 	about := func(kind Kind, what, instead string) {
-		p.add(Finding{Kind: kind, What: what, Instead: instead, At: []string{u.At}, Who: []string{string(program.Handle)}})
+		p.addFinding(Finding{Kind: kind, What: what, Instead: instead, At: []string{u.At}, Who: []string{string(program.Handle)}})
 	}
 	if u.Login == oldconf.LoginNKey || u.Login == oldconf.LoginCreds {
 		key, err := bus.ParseUserKey(u.NKey)
@@ -119,7 +119,7 @@ func (p *planner) explainMissingUsers(a *Account) {
 			names = append(names, "connection "+cmp.Or(c.Name, "without a name"))
 		}
 		slices.Sort(names)
-		p.add(Finding{
+		p.addFinding(Finding{
 			Kind: CannotMove, At: []string{a.old.At}, Who: names, Instead: instead,
 			What: fmt.Sprintf("Account %s has %s of users that these files lack.", a.Name, term.Pluralize(len(unknown), "connection")),
 		})
@@ -128,6 +128,6 @@ func (p *planner) explainMissingUsers(a *Account) {
 		if isOperatorMode := p.old.ConfPath == ""; isOperatorMode { // it may have any number of users
 			kind = CannotMove
 		}
-		p.add(Finding{Kind: kind, At: []string{a.old.At}, What: fmt.Sprintf("These files have no user of account %s.", a.Name), Instead: instead})
+		p.addFinding(Finding{Kind: kind, At: []string{a.old.At}, What: fmt.Sprintf("These files have no user of account %s.", a.Name), Instead: instead})
 	}
 }

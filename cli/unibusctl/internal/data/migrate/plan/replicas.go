@@ -14,7 +14,7 @@ func (p *planner) explainOneReplica(a *Account) {
 	if !isUnknown && !slices.ContainsFunc(a.streams, func(s oldcluster.Stream) bool { return s.Config.Replicas <= 1 }) {
 		return
 	}
-	p.add(Finding{
+	p.addFinding(Finding{
 		Kind: Change,
 		What: "Libraries declare streams with one replica by default. In unibus such a stream syncs each message to disk alone, so it can be " +
 			"10 to 25 times slower than on plain NATS. If core publishes keep coming faster, it drops them without an error.",

@@ -27,7 +27,7 @@ func (p *planner) planRights(a *Account, program *Program) bool {
 		rights.Mode = bus.AccountFull
 	}
 	if err := bus.ValidateAccountAccess([]bus.AccountAccess{{Account: a.Name, AccountRights: rights}}); err != nil {
-		p.add(Finding{
+		p.addFinding(Finding{
 			Kind: CannotMove, At: []string{program.old.At}, Who: []string{a.OldName + "/" + describeOldUser(program.old)},
 			What:    fmt.Sprintf("A user is left out, because no grant can hold their permissions: %v.", err),
 			Instead: "Add them to access.yaml with fewer patterns.",
@@ -43,7 +43,7 @@ func (p *planner) planRights(a *Account, program *Program) bool {
 // carryPatterns returns the patterns of one direction for a grant. Where a grant cannot have a pattern, it allows less.
 func (p *planner) carryPatterns(program *Program, old bus.SubjectPatterns, direction string) (carried bus.SubjectPatterns) {
 	explain := func(subjects, format string, args ...any) {
-		p.add(Finding{
+		p.addFinding(Finding{
 			Kind: FewerRights, At: []string{program.old.At}, Who: []string{string(program.Handle)}, Subjects: []string{subjects},
 			What:    fmt.Sprintf(format, args...),
 			Instead: "A grant's pattern has up to 128 characters of ASCII, and * only as a whole token. Write one that fits into access.yaml.",
@@ -133,7 +133,7 @@ func (p *planner) explainStars(a *Account, program *Program) {
 				instead = fmt.Sprintf("The program has this subscription now: allow %s in access.yaml.", c.Subscriptions[i])
 			}
 		}
-		p.add(Finding{
+		p.addFinding(Finding{
 			Kind: FewerRights, At: []string{program.old.At}, Who: []string{string(program.Handle)}, Subjects: []string{widest},
 			What: fmt.Sprintf("With the pattern %s, older servers also accept a subscription to %s. "+
 				"nats-server 2.15.4, which unibus ships, refuses it, so it gets no message at all.", pattern, widest),
@@ -152,7 +152,7 @@ func (p *planner) explainStricterDenies(program *Program) {
 	for _, deny := range program.old.Permissions.Subscribe.Deny {
 		subject, _, _ := strings.Cut(normalizePattern(deny), " ")
 		if deny != ">" && strings.ContainsAny(deny, "*> \t") && mayUse(allowed, false, subject) {
-			p.add(Finding{
+			p.addFinding(Finding{
 				Kind: FewerRights, At: []string{program.old.At}, Who: []string{string(program.Handle)}, Subjects: []string{subject},
 				What: "Older servers, such as 2.9, deliver some subjects that a pattern with wildcards or a queue group denies. " +
 					"unibus delivers none of them.",

@@ -84,7 +84,7 @@ func (p *planner) explainSettings() {
 		old := p.old.Account(s.Account)
 		switch {
 		case s.Unknown:
-			p.add(Finding{
+			p.addFinding(Finding{
 				Kind: UnknownSetting, At: []string{s.At},
 				What:    fmt.Sprintf("%s is no setting that this release knows, and no variable in use. Nothing of it moves.", term.Quote(s.Name)),
 				Instead: "If the old server acts on it, check what it does, above all to rights.",
@@ -98,7 +98,7 @@ func (p *planner) explainSettings() {
 			}
 			p.Replaced = append(p.Replaced, block)
 		default:
-			p.add(Finding{Kind: e.kind, What: e.what, Instead: e.instead, Leaf: leafForSetting(s.Name), At: []string{s.At}, Who: p.usersOfSetting(s, e)})
+			p.addFinding(Finding{Kind: e.kind, What: e.what, Instead: e.instead, Leaf: leafForSetting(s.Name), At: []string{s.At}, Who: p.usersOfSetting(s, e)})
 		}
 	}
 	slices.Sort(p.Replaced)
@@ -109,7 +109,7 @@ func (p *planner) usersOfSetting(s oldconf.Setting, e explanation) (who []string
 	switch a := p.account(s.Account); {
 	case e.connections != "":
 		who = p.connectedAs(e.connections)
-		wereAllRead := !slices.ContainsFunc(p.Accounts, func(a *Account) bool { return !a.hasConnections })
+		wereAllRead := !slices.ContainsFunc(p.Accounts, func(a *Account) bool { return !a.hasReadConnections })
 		if len(who) == 0 && wereAllRead {
 			return []string{"nobody is connected in this way now"}
 		}

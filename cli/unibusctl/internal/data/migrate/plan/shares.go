@@ -25,7 +25,7 @@ func (p *planner) planShares(a *Account) {
 		if exporter == nil {
 			f.What = name + " cannot move: these files lack that account."
 			f.Instead = "Add its JWT."
-			p.add(f)
+			p.addFinding(f)
 			continue
 		}
 		export, isOffered := findExport(exporter, a.old, i)
@@ -56,14 +56,14 @@ func (p *planner) planShares(a *Account) {
 			p.Shares = append(p.Shares, share)
 			continue
 		}
-		p.add(f)
+		p.addFinding(f)
 	}
 }
 
 // explainIndirectShares announces what the import of the accounts will ask about.
 func (p *planner) explainIndirectShares() {
 	for _, pair := range bus.IndirectShares(p.Shares) {
-		p.add(Finding{
+		p.addFinding(Finding{
 			Kind: Note, What: fmt.Sprintf("As in the old cluster, %s.", pair),
 			Instead: "If that is not meant, share narrower subjects: " + sharingGuide,
 		})
@@ -164,7 +164,7 @@ func (p *planner) explainUnusedExports() {
 				})
 			}
 			if !slices.ContainsFunc(p.old.Accounts, isImported) {
-				p.add(Finding{
+				p.addFinding(Finding{
 					Kind: Note, At: []string{e.At},
 					What: fmt.Sprintf("No account imports %s from %s, so it gets no share.", e.Subject, a.OldName),
 				})
@@ -173,7 +173,7 @@ func (p *planner) explainUnusedExports() {
 	}
 	for _, old := range p.old.Accounts {
 		if old.IsSystem && len(old.Imports)+len(old.Mappings) > 0 {
-			p.add(Finding{Kind: CannotMove, At: []string{old.At}, What: "The imports and mappings of the system account do not move."})
+			p.addFinding(Finding{Kind: CannotMove, At: []string{old.At}, What: "The imports and mappings of the system account do not move."})
 		}
 	}
 }
@@ -197,6 +197,6 @@ func (p *planner) explainMappings(a *Account) {
 		if m.IsWeighted || len(m.Destinations) > 1 {
 			f.Instead = "Let the publishers choose the subject, or let a queue group share the messages."
 		}
-		p.add(f)
+		p.addFinding(f)
 	}
 }

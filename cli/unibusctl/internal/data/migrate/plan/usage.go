@@ -39,11 +39,11 @@ func (p *planner) takeUsage() error {
 		}
 	}
 	if len(unread) > 0 {
-		p.add(Finding{
+		p.addFinding(Finding{
 			Kind: Note, What: "The streams of " + strings.Join(unread, ", ") + " were not read, so the limits may be too low for them.",
 			Instead: "Add --from with a login of the system account, or one for each account.",
 		})
-		p.add(Finding{
+		p.addFinding(Finding{
 			Kind: Change, What: "Each copied stream gets three replicas. " + replicasEffect +
 				" A mirror or source of a stream in another account gets no share, and so no new messages.",
 			Instead: "With --from, the plan lists those streams and writes those shares.",
@@ -81,7 +81,7 @@ func (a *Account) takeUsage(u oldcluster.Usage) {
 		}
 	}
 	if u.ConnectionsErr == nil {
-		a.hasConnections = true
+		a.hasReadConnections = true
 		a.connections = slices.DeleteFunc(slices.Clone(u.Connections), func(c oldcluster.Connection) bool { return u.IsSystem && c.Account != a.old.ID })
 	}
 }
@@ -89,7 +89,7 @@ func (a *Account) takeUsage(u oldcluster.Usage) {
 // explainGaps names what a login could not read, and what it has seen that the files lack.
 func (p *planner) explainGaps(u oldcluster.Usage, seen []*Account) {
 	if err := cmp.Or(u.StreamsErr, u.ConnectionsErr); err != nil {
-		p.add(Finding{Kind: Note, What: fmt.Sprintf("The login to %s sees only a part of the usage: %v.", seen[0].OldName, err)})
+		p.addFinding(Finding{Kind: Note, What: fmt.Sprintf("The login to %s sees only a part of the usage: %v.", seen[0].OldName, err)})
 	}
 	var accounts []string
 	for _, s := range u.Streams {
@@ -101,7 +101,7 @@ func (p *planner) explainGaps(u oldcluster.Usage, seen []*Account) {
 	slices.Sort(accounts)
 	for _, id := range slices.Compact(accounts) {
 		if u.IsSystem && id != "$SYS" && p.old.Account(id) == nil {
-			p.add(Finding{
+			p.addFinding(Finding{
 				Kind: CannotMove, What: fmt.Sprintf("The old cluster has streams or connections in account %s, which these files lack.", id),
 				Instead: "Plan with the files that the servers run with.",
 			})
@@ -137,24 +137,24 @@ func (p *planner) explainStreams(a *Account) {
 		who := []string{a.nameStream(s)}
 		switch had := max(s.Config.Replicas, 1); {
 		case had < replicas:
-			p.add(Finding{
+			p.addFinding(Finding{
 				Kind: Change, Who: who, What: fmt.Sprintf("A stream with %s gets three. %s", term.Pluralize(had, "replica"), replicasEffect),
 				Instead: "Let the program ask for three. Or copy with --keep-replicas NAME: the loss of one node can then stop the stream.",
 			})
 		case had > replicas:
-			p.add(Finding{
+			p.addFinding(Finding{
 				Kind: CannotMove, Who: who, What: fmt.Sprintf("A stream with %d replicas gets three, because unibus has three nodes.", had),
 				Instead: "If a program creates or updates the stream, let it ask for three.",
 			})
 		}
 		if s.Config.Persist == "async" {
-			p.add(Finding{
+			p.addFinding(Finding{
 				Kind: Change, Who: who, What: "A stream with three replicas cannot have persist_mode async, and so stores more slowly.",
 				Instead: "The copy drops it, except with --keep-replicas. If a program creates or updates the stream, remove it there too.",
 			})
 		}
 		if place := s.Config.Placement; place != nil && (place.Cluster != "" || len(place.Tags) > 0) {
-			p.add(Finding{
+			p.addFinding(Finding{
 				Kind: CannotMove, Who: who, What: "A stream's placement does not move: the nodes have no tags, and their cluster has another name.",
 				Instead: "The copy drops it. If a program creates or updates the stream, remove it there too.",
 			})
