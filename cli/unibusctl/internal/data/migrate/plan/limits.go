@@ -12,16 +12,16 @@ import (
 )
 
 const (
-	megabyte = 1 << 20
-	gigabyte = 1 << 30
-	replicas = 3
+	megabyte        = 1 << 20
+	gigabyte        = 1 << 30
+	clusterReplicas = 3
 
 	// These maximums keep the sums over all accounts valid in an inventory.
 	maxAccountDisk   = 10_000 * gigabyte
 	maxAccountMemory = 9 * gigabyte
 	maxAccountCount  = 1_000_000
 
-	// The limits that the nodes have without a nats.conf.
+	// The unibus nodes' default limits, which a nats.conf can override.
 	defaultMaxPayload       = megabyte
 	defaultMaxPending       = 64 * megabyte
 	defaultMaxControlLine   = 4096
@@ -35,47 +35,55 @@ const (
 	plainPingInterval = 2 * time.Minute
 )
 
-// planLimits gives an account limits that its real usage fits into. Without that usage it goes by the old limits.
+// planLimits sets the account's limits in unibus, and reports how they differ from the old ones. The limits are sized
+// to fit the account's real usage if that is known, and otherwise follow the old limits.
 func (p *planner) planLimits(a *Account) {
 	old := a.old.Limits
-	if len(p.Accounts) == 1 {
+	if len(p.Accounts) == 1 { // the only account could use all of the servers' storage
 		old.Disk = cmp.Or(old.Disk, p.old.Server.Disk)
 		old.Memory = cmp.Or(old.Memory, p.old.Server.Memory)
 	}
+
+	// Choose the storage limits.
 	limits := applimit.ForNewAccount()
 	switch {
 	case len(a.streams) > 0:
-		limits.Disk = max(limits.Disk, p.spaceFor(a, "file"))
-		limits.Memory = max(applimit.Defaults().Memory, p.spaceFor(a, "memory"))
-	case !a.old.HasJetStream && a.OldName != oldconf.GlobalAccount: // the global account may have it by the flag -js
+		limits.Disk = max(limits.Disk, p.storageLimit(a, "file"))
+		limits.Memory = max(applimit.Defaults().Memory, p.storageLimit(a, "memory"))
+	case !a.old.HasJetStream && a.OldName != oldconf.GlobalAccount: // the global account may have JetStream through the -js flag
+		// The account has no JetStream, so give it minimal limits.
 		limits = bus.AppAccountLimits{Disk: 8 * megabyte, Memory: 8 * megabyte, Streams: 1, Consumers: 1}
-	case a.Usage == nil:
-		limits.Disk = cmp.Or(p.withReplicas(old.Disk, a.old.Limits.Disk), limits.Disk)
-		limits.Memory = cmp.Or(p.withReplicas(old.Memory, a.old.Limits.Memory), limits.Memory)
+	case a.Usage == nil: // the streams weren't read
+		limits.Disk = cmp.Or(p.scaleForReplicas(old.Disk, a.old.Limits.Disk), limits.Disk)
+		limits.Memory = cmp.Or(p.scaleForReplicas(old.Memory, a.old.Limits.Memory), limits.Memory)
 	}
-	consumers := 0
+
+	// The consumer limit applies to each stream.
+	maxConsumers := 0
 	for _, s := range a.streams {
-		consumers = max(consumers, s.State.Consumers)
+		maxConsumers = max(maxConsumers, s.State.Consumers)
 	}
 	// All accounts together may have half of a server's connections.
 	connections := min(applimit.Defaults().Connections, defaultMaxConnections/2/len(p.Accounts))
-	connections = countFor(len(a.programs), 0, connections) // also for those that are not connected now
+	connections = countLimit(len(a.programs), 0, connections) // allow for applications that aren't connected at the moment
+
 	a.Limits = bus.AppAccountLimits{
 		Disk: min(limits.Disk, maxAccountDisk), Memory: min(limits.Memory, maxAccountMemory),
-		Streams:     countFor(len(a.streams), old.Streams, limits.Streams),
-		Consumers:   countFor(consumers, old.Consumers, limits.Consumers),
-		Connections: countFor(len(a.connections), old.Connections, connections),
+		Streams:     countLimit(len(a.streams), old.Streams, limits.Streams),
+		Consumers:   countLimit(maxConsumers, old.Consumers, limits.Consumers),
+		Connections: countLimit(len(a.connections), old.Connections, connections),
 	}
 	keepOptionalLimits(a)
-	p.explainLimits(a, limits)
-	p.explainLoweredLimits(a)
+	p.reportJetStreamLimits(a, limits)
+	p.reportLoweredLimits(a)
 }
 
-// keepOptionalLimits takes over the old limits that an account can also be without, as far as a row of the inventory can hold them.
+// keepOptionalLimits copies the old account's optional limits, which have no default in unibus, into a.Limits. It caps
+// them, and rounds sizes up to whole megabytes, so that they fit a row of the inventory.
 func keepOptionalLimits(a *Account) {
 	for _, limit := range applimit.All() {
 		switch old := limit.Get(a.old.Limits); {
-		case !limit.IsOptional():
+		case !limit.IsOptional(): // planLimits sets the others
 		case limit.IsSize():
 			limit.Set(&a.Limits, (min(old, maxAccountCount*megabyte)+megabyte-1)/megabyte*megabyte)
 		default:
@@ -84,33 +92,37 @@ func keepOptionalLimits(a *Account) {
 	}
 }
 
-// spaceFor returns the account's limit for one kind of storage. It is so large that streams without max_bytes can double and still
-// leave a fifth of the limit free, so that no alert fires.
-func (p *planner) spaceFor(a *Account, storage string) int64 {
+// storageLimit returns the account's limit for one type of storage, "file" or "memory", counting all replicas. Streams
+// without max_bytes can double in size and still leave a fifth of the limit free, so that no alert fires.
+func (p *planner) storageLimit(a *Account, storage string) int64 {
 	var size int64
 	for _, s := range a.streams {
 		switch {
-		case s.Config.Storage != storage:
+		case s.Config.Storage != storage: // counts toward the other limit
 		case s.Config.MaxBytes > 0:
 			size += min(s.Config.MaxBytes, maxAccountDisk)
 		default:
 			size += 2 * s.State.Bytes
 		}
 	}
+
+	// A full stream needs room for a few more messages before it can discard old ones.
 	headroom := 4 * max(p.old.Server.MaxPayload, defaultMaxPayload)
-	return roundSize(min(size, maxAccountDisk)*replicas*5/4 + min(headroom, gigabyte))
+	return roundSize(min(size, maxAccountDisk)*clusterReplicas*5/4 + min(headroom, gigabyte))
 }
 
-// withReplicas scales an old limit for streams with three replicas. own is the account's own old limit: if it is set and the old
-// installation is a cluster, the limit counts all replicas already.
-func (p *planner) withReplicas(limit, own int64) int64 {
-	if p.old.Server.IsCluster && own != 0 {
+// scaleForReplicas scales an old storage limit for streams with three replicas. limit comes from either the account or
+// the server, and accountLimit is the account's own, or 0. In a cluster, an account's limit already counts all
+// replicas.
+func (p *planner) scaleForReplicas(limit, accountLimit int64) int64 {
+	if p.old.Server.IsCluster && accountLimit != 0 {
 		return roundSize(min(limit, maxAccountDisk))
 	}
-	return roundSize(min(limit, maxAccountDisk) * replicas)
+	return roundSize(min(limit, maxAccountDisk) * clusterReplicas)
 }
 
-// roundSize rounds up coarsely, so that a second plan has the same limits although the streams have grown a little.
+// roundSize rounds size up coarsely, so that planning again gives the same limits even if the streams have grown a
+// little.
 func roundSize(size int64) int64 {
 	unit := int64(32 * megabyte)
 	if size > gigabyte {
@@ -119,17 +131,19 @@ func roundSize(size int64) int64 {
 	return (size + unit - 1) / unit * unit
 }
 
-// countFor returns the old limit, or without one the usual limit or twice what is used.
-func countFor(used, old, usual int) int {
-	const unit = 10
-	if old != 0 {
-		return min(max(old, used), maxAccountCount)
+// countLimit returns the new limit for a count, such as the number of streams. It keeps oldLimit if that is set and
+// large enough. Without an old limit, it returns defaultLimit or twice the number in use, whichever is higher.
+func countLimit(used, oldLimit, defaultLimit int) int {
+	const unit = 10 // round up to a multiple of this
+	if oldLimit != 0 {
+		return min(max(oldLimit, used), maxAccountCount)
 	}
-	return min(max(usual, (2*used+unit-1)/unit*unit), maxAccountCount)
+	return min(max(defaultLimit, (2*used+unit-1)/unit*unit), maxAccountCount)
 }
 
-// explainLimits says where an account's JetStream differs from before. wanted are its limits before they were capped.
-func (p *planner) explainLimits(a *Account, wanted bus.AppAccountLimits) {
+// reportJetStreamLimits adds findings if the account gets less storage than it needs, or if its applications gain
+// access to JetStream. wanted holds the account's limits before they were capped.
+func (p *planner) reportJetStreamLimits(a *Account, wanted bus.AppAccountLimits) {
 	at := []string{a.old.At}
 	if wanted.Disk > a.Limits.Disk || wanted.Memory > a.Limits.Memory {
 		p.addFinding(Finding{
@@ -138,7 +152,8 @@ func (p *planner) explainLimits(a *Account, wanted bus.AppAccountLimits) {
 				a.Name, applimit.FormatSize(wanted.Disk), applimit.FormatSize(wanted.Memory)),
 		})
 	}
-	users := a.handles(func(program *Program) bool { return mayUse(program.Rights, true, "$JS.API.>") })
+
+	users := a.handles(func(program *Program) bool { return mayUse(program.Rights, true /* publish */, "$JS.API.>") })
 	if !a.old.HasJetStream && len(a.streams) == 0 && len(users) > 0 {
 		p.addFinding(Finding{
 			Kind: MoreRights, At: at, Who: users,
@@ -149,41 +164,47 @@ func (p *planner) explainLimits(a *Account, wanted bus.AppAccountLimits) {
 	}
 }
 
-// planServerSettings raises each setting of the nodes that is lower than the old servers had it.
+// planServerSettings fills in p.ServerSettings with the nats.conf settings that must be raised above unibus's defaults
+// to match the old servers. It also reports the server limits that will differ.
 func (p *planner) planServerSettings() {
 	old := p.old.Server
-	raise := func(name string, value, usual int64, why string) {
-		if value > usual {
+	raise := func(name string, value, defaultValue int64, why string) {
+		if value > defaultValue {
 			p.ServerSettings = append(p.ServerSettings, ServerSetting{name, fmt.Sprint(value), why})
 		}
 	}
-	var connections, subscriptions int64
+
+	var totalConnections, maxSubscriptions int64
 	for _, a := range p.Accounts {
-		connections += int64(a.Limits.Connections)
+		totalConnections += int64(a.Limits.Connections)
 		for _, c := range a.connections {
-			subscriptions = max(subscriptions, int64(len(c.Subscriptions)))
+			maxSubscriptions = max(maxSubscriptions, int64(len(c.Subscriptions)))
 		}
 	}
+
 	const asBefore = "as in the old configuration"
 	raise("max_payload", old.MaxPayload, defaultMaxPayload, asBefore)
 	raise("max_pending", max(old.MaxPending, old.MaxPayload), defaultMaxPending, asBefore)
 	raise("max_control_line", old.MaxControlLine, defaultMaxControlLine, asBefore)
-	raise("max_connections", 2*connections, defaultMaxConnections, "twice the connections of all accounts")
-	raise("max_subscriptions", max(old.MaxSubscriptions, 2*subscriptions), defaultMaxSubscriptions, "the old limit, or twice the most in use")
+	raise("max_connections", 2*totalConnections, defaultMaxConnections, "twice the connections of all accounts")
+	raise("max_subscriptions", max(old.MaxSubscriptions, 2*maxSubscriptions), defaultMaxSubscriptions, "the old limit, or twice the most in use")
 	if old.WriteDeadline > defaultWriteDeadline {
 		p.ServerSettings = append(p.ServerSettings, ServerSetting{"write_deadline", fmt.Sprintf("%q", old.WriteDeadline), asBefore})
 	}
+
+	// Keep the nodes' ping interval, and raise ping_max until a client can stay silent for as long as before.
 	if old.PingInterval != 0 || old.PingMax != 0 {
-		silence := cmp.Or(old.PingInterval, plainPingInterval).Seconds() * float64(cmp.Or(old.PingMax, defaultPingMax))
-		raise("ping_max", int64(math.Ceil(silence/defaultPingInterval.Seconds())), defaultPingMax, "programs may be silent as long as before")
+		silentSeconds := cmp.Or(old.PingInterval, plainPingInterval).Seconds() * float64(cmp.Or(old.PingMax, defaultPingMax))
+		raise("ping_max", int64(math.Ceil(silentSeconds/defaultPingInterval.Seconds())), defaultPingMax, "programs may be silent as long as before")
 	}
-	p.explainLowerServerLimits()
-	p.explainNewServerLimits(max(2*subscriptions, defaultMaxSubscriptions))
+
+	p.reportRelaxedServerLimits()
+	p.reportNewServerLimits(max(2*maxSubscriptions, defaultMaxSubscriptions))
 }
 
-// explainLowerServerLimits names the limits that the old servers had below those of the nodes. The plan keeps the higher limits,
-// because rooms and services need them.
-func (p *planner) explainLowerServerLimits() {
+// reportRelaxedServerLimits adds a note for each limit that was stricter on the old servers than it is on the unibus
+// nodes. The plan keeps the higher limits, because unibus's rooms and services need them.
+func (p *planner) reportRelaxedServerLimits() {
 	old := p.old.Server
 	for _, limit := range []struct {
 		name        string
@@ -197,6 +218,7 @@ func (p *planner) explainLowerServerLimits() {
 			p.addFinding(Finding{Kind: Note, What: fmt.Sprintf("%s was %d, and the nodes allow %d.", limit.name, limit.value, limit.ours)})
 		}
 	}
+
 	if old.MaxConnections != 0 {
 		p.addFinding(Finding{
 			Kind: Note, What: fmt.Sprintf("max_connections was %d for each server. In unibus each account has its own limit.", old.MaxConnections),

@@ -19,19 +19,21 @@ import (
 
 const (
 	maxNameLength = 32
-	// globalName is the name of the account of an installation without accounts.
-	globalName = "app"
-	// shownKeyLength is how much of a public key tells the users of one installation apart.
+	// globalAccountName is the new name of the global account, which has the users of an installation without accounts.
+	globalAccountName = "app"
+	// shownKeyLength is how many characters of a public key are enough to tell the users of one installation apart.
 	shownKeyLength = 7
 )
 
-// nameWish is what an account or a user should be called.
-type nameWish struct {
-	chosen     string   // by the options
-	candidates []string // the best first
-	identity   string   // unique among all wishes
+// nameRequest lists the possible unibus names for one account or user.
+type nameRequest struct {
+	chosen     string   // set with --rename; overrides the candidates
+	candidates []string // best first
+	identity   string   // unique among all requests
 }
 
+// chosenName returns the new name that --rename gives to the first of these old names or keys, or "" if there is none.
+// It marks that entry as used.
 func (p *planner) chosenName(keys ...string) string {
 	for _, key := range keys {
 		if name, ok := p.opts.Names[key]; ok && key != "" {
@@ -42,6 +44,7 @@ func (p *planner) chosenName(keys ...string) string {
 	return ""
 }
 
+// checkNamesUsed returns an error if a --rename entry didn't match any account or user.
 func (p *planner) checkNamesUsed() error {
 	for _, key := range slices.Sorted(maps.Keys(p.opts.Names)) {
 		if !p.usedNames[key] {
@@ -51,67 +54,75 @@ func (p *planner) checkNamesUsed() error {
 	return nil
 }
 
-func (p *planner) accountWish(old *oldconf.Account) nameWish {
+func (p *planner) accountNameRequest(old *oldconf.Account) nameRequest {
 	name := toName(old.Name, "account")
 	if old.ID == oldconf.GlobalAccount {
-		name = globalName
+		name = globalAccountName
 	}
-	return nameWish{chosen: p.chosenName(old.Name, old.ID), candidates: []string{name}, identity: old.ID}
+	return nameRequest{chosen: p.chosenName(old.Name, old.ID), candidates: []string{name}, identity: old.ID}
 }
 
-// AccountNameFor returns the name that a plan gives an old account, unless it is renamed or has a namesake.
+// AccountNameFor returns the name that a plan gives an old account, unless it is renamed or the name collides with
+// another.
 func AccountNameFor(old string) bus.AppAccount { return bus.AppAccount(toName(old, "account")) }
 
-func (p *planner) userWish(a *Account, u oldconf.User) nameWish {
-	wish := nameWish{identity: a.old.ID + "/" + cmp.Or(u.NKey, u.Name)}
+// userNameRequest returns the possible unibus usernames for an old user of account a, based on the user's name, public
+// key or account.
+func (p *planner) userNameRequest(a *Account, u oldconf.User) nameRequest {
+	request := nameRequest{identity: a.old.ID + "/" + cmp.Or(u.NKey, u.Name)}
 	switch {
 	case u.Name != "":
-		wish.chosen = p.chosenName(a.OldName+"/"+u.Name, u.NKey, u.Name)
-		wish.candidates = []string{toName(u.Name, "user"), toName(string(a.Name)+"-"+u.Name, "user")}
+		request.chosen = p.chosenName(a.OldName+"/"+u.Name, u.NKey, u.Name)
+		request.candidates = []string{toName(u.Name, "user"), toName(string(a.Name)+"-"+u.Name, "user")}
 	case u.NKey != "":
-		wish.chosen = p.chosenName(u.NKey)
-		wish.candidates = []string{withSuffix(string(a.Name), strings.ToLower(u.NKey[:shownKeyLength]))}
+		request.chosen = p.chosenName(u.NKey)
+		request.candidates = []string{withSuffix(string(a.Name), strings.ToLower(u.NKey[:shownKeyLength]))}
 	default: // a token, or no login
-		wish.candidates = []string{string(a.Name), withSuffix(string(a.Name), "user")}
+		request.candidates = []string{string(a.Name), withSuffix(string(a.Name), "user")}
 	}
-	return wish
+	return request
 }
 
-// isFreeHandle reports whether a program may get this handle. It also refuses admin, which is the first user of most clusters.
+// isFreeHandle reports whether a migrated user may have this username. It rejects reserved names, and "admin", which is
+// the first user in most clusters.
 func isFreeHandle(name string) bool {
 	return name != "admin" && bus.CheckReservedHandle(bus.Handle(name), false) == nil
 }
 
-// assignNames gives each wish its first candidate that no other wish asks for in the same round. So no name depends on the order
-// of the files, and if two users want the same name, neither gets it and can be mistaken for the other.
-func assignNames(wishes []nameWish, isFree func(string) bool) ([]string, error) {
-	names := make([]string, len(wishes))
+// assignNames returns a unique name for each request, in the same order. isAllowed returns false for reserved names.
+func assignNames(requests []nameRequest, isAllowed func(string) bool) ([]string, error) {
+	names := make([]string, len(requests))
 	taken := map[string]bool{}
-	for i, wish := range wishes {
-		if wish.chosen == "" {
+
+	// Names chosen with --rename come first.
+	for i, request := range requests {
+		if request.chosen == "" {
 			continue
 		}
-		if _, err := bus.ParseHandle(wish.chosen); err != nil {
+		if _, err := bus.ParseHandle(request.chosen); err != nil {
 			return nil, term.Usagef("--rename: %v", err)
 		}
-		if taken[wish.chosen] || !isFree(wish.chosen) {
+		if taken[request.chosen] || !isAllowed(request.chosen) {
 			return nil, term.Usagef("--rename: the name %s is reserved, or two accounts or users would end up sharing it. "+
-				"To rename one of several users with the same name, write ACCOUNT/USER", wish.chosen)
+				"To rename one of several users with the same name, write ACCOUNT/USER", request.chosen)
 		}
-		names[i] = wish.chosen
-		taken[wish.chosen] = true
+		names[i] = request.chosen
+		taken[request.chosen] = true
 	}
+
+	// In each round, every unnamed request tries its next candidate. If two requests want the same name, neither gets
+	// it. That way no name depends on the order of the files, and one user can't be mistaken for the other.
 	for round := 0; slices.Contains(names, ""); round++ {
-		wanted := map[string][]int{}
-		for i, wish := range wishes {
+		requestersByName := map[string][]int{}
+		for i, request := range requests {
 			if names[i] == "" {
-				name := wish.candidate(round, i)
-				wanted[name] = append(wanted[name], i)
+				name := request.candidate(round, i)
+				requestersByName[name] = append(requestersByName[name], i)
 			}
 		}
-		for name, by := range wanted {
-			if len(by) == 1 && !taken[name] && isFree(name) {
-				names[by[0]] = name
+		for name, requesters := range requestersByName {
+			if len(requesters) == 1 && !taken[name] && isAllowed(name) {
+				names[requesters[0]] = name
 				taken[name] = true
 			}
 		}
@@ -119,22 +130,24 @@ func assignNames(wishes []nameWish, isFree func(string) bool) ([]string, error) 
 	return names, nil
 }
 
-// candidate returns the name to try in a round. After w.candidates come names with a digest. In the end the digest includes the
-// wish's position, which makes it unique.
-func (w nameWish) candidate(round, position int) string {
-	if round < len(w.candidates) {
-		return w.candidates[round]
+// candidate returns the name to try in a round of assignNames. Once the listed candidates run out, it appends a hash of
+// the request's identity. In later rounds the hash also covers position, the request's index, to make the name unique.
+func (r nameRequest) candidate(round, position int) string {
+	if round < len(r.candidates) {
+		return r.candidates[round]
 	}
-	base := w.candidates[0]
-	input := []byte(w.identity)
-	if round > len(w.candidates) {
-		base = "old-" + base // its beginning may be reserved
+
+	base := r.candidates[0]
+	input := []byte(r.identity)
+	if round > len(r.candidates) {
+		base = "old-" + base // the name's prefix may be reserved
 		input = fmt.Appendf(input, "/%d/%d", round, position)
 	}
 	digest := sha256.Sum256(input)
 	return withSuffix(base, hex.EncodeToString(digest[:3]))
 }
 
+// withSuffix returns name-suffix, shortening name if needed to fit maxNameLength.
 func withSuffix(name, suffix string) string {
 	return strings.TrimRight(name[:min(len(name), maxNameLength-len(suffix)-1)], "-") + "-" + suffix
 }
@@ -144,12 +157,13 @@ var (
 	separatorPattern = regexp.MustCompile(`[^a-z0-9_]+`)
 )
 
-// toName returns a valid name that resembles text. If the name would not begin with a letter, noun is put in front.
-func toName(text, noun string) string {
+// toName converts text to a valid account name or username. If the name wouldn't start with a letter, it gets
+// fallbackPrefix.
+func toName(text, fallbackPrefix string) string {
 	text = accentPattern.ReplaceAllString(norm.NFD.String(strings.ToLower(text)), "")
 	name := strings.Trim(separatorPattern.ReplaceAllString(text, "-"), "-_")
 	if name == "" || name[0] < 'a' {
-		name = noun + "-" + name
+		name = fallbackPrefix + "-" + name
 	}
 	return strings.TrimRight(name[:min(len(name), maxNameLength)], "-")
 }

@@ -12,58 +12,68 @@ import (
 	"unibus.internal/internal/wildcard"
 )
 
-// planOrigins shares a consumer for each mirror or source of a stream in another account. The copy creates that consumer.
+// planOrigins handles the account's streams that mirror or source a stream in another account (their origin). In
+// unibus, they read through a consumer that the other account shares, so this adds a share for each, or a finding if
+// that isn't possible. The stream copy creates the consumers later.
 func (p *planner) planOrigins(a *Account) {
 	for _, s := range a.streams {
-		for _, o := range append([]*jsapi.Origin{s.Config.Mirror}, s.Config.Sources...) {
-			if o == nil || o.External == nil {
+		for _, origin := range append([]*jsapi.Origin{s.Config.Mirror}, s.Config.Sources...) {
+			if origin == nil || origin.External == nil {
 				continue
 			}
-			f := Finding{Kind: Change, Who: []string{a.nameStream(s)}}
-			if share, err := p.shareOfOrigin(a, s, *o); err != nil {
-				f.Kind = CannotMove
-				f.What = fmt.Sprintf("A mirror or source of a stream in another account or domain gets no new messages: %v.", err)
-				f.Instead = "Keep the old cluster for it, or run a relay that is a client of both."
+
+			finding := Finding{Kind: Change, Who: []string{a.nameStream(s)}}
+			if share, err := p.shareForOrigin(a, s, *origin); err != nil {
+				finding.Kind = CannotMove
+				finding.What = fmt.Sprintf("A mirror or source of a stream in another account or domain gets no new messages: %v.", err)
+				finding.Instead = "Keep the old cluster for it, or run a relay that is a client of both."
 			} else {
 				p.Shares = append(p.Shares, share)
-				f.What = fmt.Sprintf("A mirror or source of a stream in %s goes on through a shared consumer, and so gets other settings.", share.From)
-				f.Instead = fmt.Sprintf("Copy %s before %s. A program that creates or updates the stream must keep the new settings.", share.From, a.Name)
+				finding.What = fmt.Sprintf("A mirror or source of a stream in %s goes on through a shared consumer, and so gets other settings.", share.From)
+				finding.Instead = fmt.Sprintf("Copy %s before %s. A program that creates or updates the stream must keep the new settings.", share.From, a.Name)
 			}
-			p.addFinding(f)
+			p.addFinding(finding)
 		}
 	}
 }
 
-func (p *planner) shareOfOrigin(a *Account, s oldcluster.Stream, o jsapi.Origin) (bus.AppShare, error) {
-	exporter := p.findExporter(a, o)
+// shareForOrigin returns the consumer share through which stream s of account a can go on reading origin, a stream in
+// another account. The error says why no such share is possible.
+func (p *planner) shareForOrigin(a *Account, s oldcluster.Stream, origin jsapi.Origin) (bus.AppShare, error) {
+	exporter := p.findExporter(a, origin)
 	if exporter == nil {
 		return bus.AppShare{}, errors.New("no import leads to its origin in an account that moves")
 	}
-	isOrigin := func(other oldcluster.Stream) bool { return other.Config.Name == o.Name }
+
+	// Check that the origin exists, if the exporter's streams were read.
+	isOrigin := func(other oldcluster.Stream) bool { return other.Config.Name == origin.Name }
 	if exporter.Usage != nil && !slices.ContainsFunc(exporter.streams, isOrigin) {
-		return bus.AppShare{}, fmt.Errorf("%s has no stream %s", exporter.OldName, o.Name)
+		return bus.AppShare{}, fmt.Errorf("%s has no stream %s", exporter.OldName, origin.Name)
 	}
+
 	share := bus.AppShare{
 		From: exporter.Name, To: a.Name, Kind: bus.ShareConsumer,
-		Stream: o.Name, Consumer: oldcluster.SharedConsumer(a.Name, s.Config.Name, o),
+		Stream: origin.Name, Consumer: oldcluster.SharedConsumer(a.Name, s.Config.Name, origin),
 	}
 	return share, share.ValidateAmong(p.Shares, p.accountNames())
 }
 
-// findExporter returns the account that lets a read an origin today, or nil. Any program can name any origin in a stream's settings,
-// so the very request with which the server begins to read must pass an import and its export.
-func (p *planner) findExporter(a *Account, o jsapi.Origin) *Account {
-	for _, i := range a.old.Imports {
-		exporter := p.account(i.From)
-		if exporter == nil || !i.IsService {
+// findExporter returns the account from which a can currently mirror or source origin, or nil if there is none. A
+// stream's settings can name any origin, so they prove nothing. Instead, it checks that an import and its export allow
+// the JetStream API request with which the server starts to read.
+func (p *planner) findExporter(a *Account, origin jsapi.Origin) *Account {
+	for _, imp := range a.old.Imports {
+		exporter := p.account(imp.From)
+		if exporter == nil || !imp.IsService {
 			continue
 		}
-		if _, isOffered := findExport(exporter.old, a.old, i); !isOffered {
+		if _, isOffered := findExport(exporter.old, a.old, imp); !isOffered {
 			continue
 		}
-		for _, request := range requestsToRead(o) {
-			isImported := wildcard.Covers(withWildcards(i.As), strings.TrimSuffix(o.External.APIPrefix, ".")+request)
-			if isImported && wildcard.Covers(i.Subject, "$JS.API"+request) {
+
+		for _, request := range sourcingRequests(origin) {
+			isImported := wildcard.Covers(destinationPattern(imp.As), strings.TrimSuffix(origin.External.APIPrefix, ".")+request)
+			if isImported && wildcard.Covers(imp.Subject, "$JS.API"+request) {
 				return exporter
 			}
 		}
@@ -71,8 +81,9 @@ func (p *planner) findExporter(a *Account, o jsapi.Origin) *Account {
 	return nil
 }
 
-// requestsToRead returns the subjects, after the API prefix, of which a server needs one to read an origin.
-func requestsToRead(o jsapi.Origin) []string {
+// sourcingRequests returns the JetStream API subjects, without the API prefix, that a server can use to start mirroring
+// or sourcing o. Access to any one of them is enough.
+func sourcingRequests(o jsapi.Origin) []string {
 	create := ".CONSUMER.CREATE." + o.Name
 	switch filters := oldcluster.FiltersOf(o); {
 	case o.Consumer != nil:

@@ -148,17 +148,17 @@ func Make(old *oldconf.Installation, o Options) (*Plan, error) {
 		p.planLimits(a)
 		p.planOrigins(a)
 		p.planShares(a)
-		p.explainMappings(a)
+		p.reportMappings(a)
 		p.explainStreams(a)
 	}
 
-	p.explainIndirectShares()
-	p.explainUnusedExports()
-	p.explainSettings()
+	p.reportIndirectShares()
+	p.reportUnusedExports()
+	p.reportSettings()
 	p.planServerSettings()
 	p.reportSessionRules()
 	for _, a := range p.Accounts {
-		p.explainOneReplica(a)
+		p.reportSingleReplicaCost(a)
 		p.reportProxyLimits(a)
 	}
 	p.reportLeafAccess()
@@ -176,14 +176,14 @@ func Make(old *oldconf.Installation, o Options) (*Plan, error) {
 
 // planAccounts adds each old account except the system account to the plan, and chooses its name in unibus.
 func (p *planner) planAccounts() error {
-	var nameRequests []nameWish
+	var nameRequests []nameRequest
 	for _, old := range p.old.Accounts {
 		if old.IsSystem {
 			p.reportSystemUsers(old)
 			continue
 		}
 		p.Accounts = append(p.Accounts, &Account{OldName: old.Name, old: old})
-		nameRequests = append(nameRequests, p.accountWish(old))
+		nameRequests = append(nameRequests, p.accountNameRequest(old))
 	}
 
 	switch {

@@ -15,23 +15,25 @@ import (
 )
 
 const (
-	// width is the same everywhere, because a plan is often saved for a review.
+	// width is fixed, instead of following the terminal, because a plan is often saved for review.
 	width = 79
-	// maxListed shortens a list of places or users, unless all details are wanted.
+	// maxListed is how many locations or users a finding shows without -v.
 	maxListed = 12
 )
 
-// printer builds the text of a plan. Each name in it is from foreign files, and goes through term.OneLine.
+// printer builds the text of a plan. The names in it come from the old installation's files, so they go through
+// term.OneLine.
 type printer struct {
 	strings.Builder
 	con *term.Console
 }
 
-// Print prints the plan for people. What cannot move comes last, where a terminal still shows it.
+// Print prints the plan as human-readable text.
 func (p *Plan) Print(con *term.Console) error {
 	out := &printer{con: con}
 	out.writeAccounts(p)
 	out.writePrograms(p)
+
 	if len(p.Shares) > 0 {
 		out.writeHeading("Shares")
 		for _, s := range p.Shares {
@@ -48,9 +50,12 @@ func (p *Plan) Print(con *term.Console) error {
 		out.writeHeading("Settings in whose place unibus has its own")
 		out.writeWrapped("  ", strings.Join(p.Replaced, ", "))
 	}
+
+	// The most harmful findings come last, where they remain visible in a terminal.
 	for _, kind := range slices.Backward(kinds) {
 		out.writeFindings(p, kind)
 	}
+
 	out.WriteString("\n")
 	out.WriteString(p.summary())
 	return con.PrintText(strings.TrimPrefix(out.String(), "\n"))
@@ -68,17 +73,19 @@ func (p *Plan) summary() string {
 
 func (p *printer) writeHeading(title string) { p.WriteString("\n" + title + "\n") }
 
-// writeWrapped writes text after prefix, and indents further lines as far. It does not break a command of unibusctl.
+// writeWrapped writes prefix and then text, wrapped to the page width with a hanging indent. If text ends with a
+// unibusctl command, the command is kept on one line.
 func (p *printer) writeWrapped(prefix, text string) {
 	prose, command, hasCommand := strings.Cut(term.OneLine(text), ": unibusctl ")
 	words := strings.Fields(prose)
 	if hasCommand {
 		words = append(strings.Fields(prose+":"), "unibusctl "+command)
 	}
+
 	line := prefix
 	for i, word := range words {
 		switch {
-		case i == 0:
+		case i == 0: // the first word follows the prefix directly
 		case utf8.RuneCountInString(line+word) >= width:
 			p.WriteString(line + "\n")
 			line = strings.Repeat(" ", len(prefix))
@@ -90,26 +97,30 @@ func (p *printer) writeWrapped(prefix, text string) {
 	p.WriteString(line + "\n")
 }
 
+// writeAccounts writes each account's new name and limits, followed by its old name and usage.
 func (p *printer) writeAccounts(plan *Plan) {
 	p.writeHeading("Accounts")
 	for _, a := range plan.Accounts {
 		p.writeWrapped("  ", inventory.Account{Name: a.Name, Limits: a.Limits}.Row())
-		was := "was " + a.OldName
+
+		history := "was " + a.OldName
 		if a.OldName == oldconf.GlobalAccount {
-			was = "was the global account"
+			history = "was the global account"
 		}
-		if u := a.Usage; u != nil {
-			was += fmt.Sprintf(", with %s of %s and %s",
-				term.Pluralize(u.Streams, "stream"), term.FormatSize(u.Bytes), term.Pluralize(u.Connections, "connection"))
+		if usage := a.Usage; usage != nil {
+			history += fmt.Sprintf(", with %s of %s and %s",
+				term.Pluralize(usage.Streams, "stream"), term.FormatSize(usage.Bytes), term.Pluralize(usage.Connections, "connection"))
 		}
-		p.writeWrapped("    ", was)
+		p.writeWrapped("    ", history)
 	}
 }
 
+// writePrograms writes each migrated application's permissions, and then a table of how each one logs in to unibus.
 func (p *printer) writePrograms(plan *Plan) {
 	if len(plan.Programs) == 0 {
 		return
 	}
+
 	p.writeHeading("Rights")
 	for _, program := range plan.Programs {
 		rights := program.Rights.String()
@@ -118,23 +129,26 @@ func (p *printer) writePrograms(plan *Plan) {
 		}
 		p.writeWrapped(fmt.Sprintf("  %s: ", program.Handle), rights)
 	}
+
 	p.writeHeading("Each program sets the addresses of the nodes, the CA, and:")
 	t := term.NewTable()
 	t.AppendHeader(table.Row{"program", "account", "was", "sets", "in"})
 	for _, program := range plan.Programs {
-		place := "its settings"
+		configuredIn := "its settings"
 		if program.UsesProxy {
-			place = "its own proxy"
+			configuredIn = "its own proxy"
 		}
-		t.AppendRow(table.Row{program.Handle, program.Account, term.OneLine(program.describeOld()), program.describeLogin(), place})
+		t.AppendRow(table.Row{program.Handle, program.Account, term.OneLine(program.describeOldLogin()), program.describeNewLogin(), configuredIn})
 	}
 	p.WriteString(p.con.RenderTable(t) + "\n")
+
 	if slices.ContainsFunc(plan.Programs, func(program *Program) bool { return program.UsesProxy }) {
 		p.writeWrapped("", "A proxy runs beside its program, which then needs only the address 127.0.0.1:4222. Two on one machine need two ports.")
 	}
 }
 
-func (p *Program) describeOld() string {
+// describeOldLogin says how the application logged in to the old cluster, and under which name if that changes.
+func (p *Program) describeOldLogin() string {
 	switch {
 	case p.OldName != "" && p.OldName != string(p.Handle):
 		return fmt.Sprintf("%s of %s", p.OldLogin, p.OldName)
@@ -144,7 +158,8 @@ func (p *Program) describeOld() string {
 	return string(p.OldLogin)
 }
 
-func (p *Program) describeLogin() string {
+// describeNewLogin says which credential the application needs for unibus.
+func (p *Program) describeNewLogin() string {
 	switch {
 	case p.NKey != "" && p.OldLogin == oldconf.LoginCreds:
 		return "the same file, and its key in the URL"
@@ -156,11 +171,13 @@ func (p *Program) describeLogin() string {
 	return "a login token"
 }
 
+// writeFindings writes the plan's findings of one kind under a heading. It writes nothing if there are none.
 func (p *printer) writeFindings(plan *Plan, kind Kind) {
 	titles := map[Kind]string{
 		CannotMove: "CANNOT MOVE", MoreRights: "MORE RIGHTS THAN BEFORE", FewerRights: "Fewer rights than before",
 		Change: "PROGRAMS WILL NOTICE", UnknownSetting: "Unknown settings", Note: "Notes",
 	}
+
 	for i, f := range plan.findingsOf(kind) {
 		if i == 0 {
 			p.writeHeading(titles[kind])

@@ -12,24 +12,28 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// planPrograms makes a machine of each user who can move.
+// planPrograms turns each old user who can be migrated into a Program: a unibus machine user with a name, permissions
+// and a login. It adds findings for the users who can't be migrated.
 func (p *planner) planPrograms() error {
-	var wishes []nameWish
+	// These three slices are parallel.
+	var nameRequests []nameRequest
 	var programs []*Program
 	var accounts []*Account
 	for _, a := range p.Accounts {
 		for _, u := range a.old.Users {
-			if p.canMove(a, u) {
-				wishes = append(wishes, p.userWish(a, u))
+			if p.checkMigratable(a, u) {
+				nameRequests = append(nameRequests, p.userNameRequest(a, u))
 				programs = append(programs, &Program{Account: a.Name, OldName: u.Name, OldLogin: u.Login, ExpiresAt: u.ExpiresAt, old: u})
 				accounts = append(accounts, a)
 			}
 		}
 	}
-	names, err := assignNames(wishes, isFreeHandle)
+
+	names, err := assignNames(nameRequests, isFreeHandle)
 	if err != nil {
 		return err
 	}
+
 	usedKeys := map[string]bool{}
 	for i, program := range programs {
 		program.Handle = bus.Handle(names[i])
@@ -38,96 +42,108 @@ func (p *planner) planPrograms() error {
 			accounts[i].programs = append(accounts[i].programs, program)
 		}
 	}
+
 	for _, a := range p.Accounts {
 		slices.SortFunc(a.programs, func(x, y *Program) int { return cmp.Compare(x.Handle, y.Handle) })
 		p.Programs = append(p.Programs, a.programs...)
-		p.explainMissingUsers(a)
+		p.reportMissingUsers(a)
 	}
 	return nil
 }
 
-// canMove reports whether the old servers admit a user in a way that unibus has too.
-func (p *planner) canMove(a *Account, u oldconf.User) bool {
-	f := Finding{At: []string{u.At}, Who: []string{a.OldName + "/" + describeOldUser(u)}}
+// checkMigratable reports whether a user can be migrated: the old servers accept the user, and over a type of
+// connection that unibus supports. If not, it adds a finding that says why.
+func (p *planner) checkMigratable(a *Account, u oldconf.User) bool {
+	finding := Finding{At: []string{u.At}, Who: []string{a.OldName + "/" + describeOldUser(u)}}
 	isClient := len(u.ConnectionTypes) == 0 || slices.Contains(u.ConnectionTypes, "STANDARD") || slices.Contains(u.ConnectionTypes, "WEBSOCKET")
+
 	switch {
 	case u.RejectReason != "":
-		f.Kind = Note
-		f.What = "A user is left out, because the old servers refuse them too: " + u.RejectReason + "."
+		finding.Kind = Note
+		finding.What = "A user is left out, because the old servers refuse them too: " + u.RejectReason + "."
 	case !isClient:
-		f.Kind = CannotMove
-		f.What = "A user who may connect only as " + strings.Join(u.ConnectionTypes, " or ") + " is left out: unibus takes only NATS clients."
-		f.Instead = "Keep the old cluster for them, or run a relay that is a client of unibus."
-		f.Leaf = leafForConnectionTypes(u.ConnectionTypes)
+		finding.Kind = CannotMove
+		finding.What = "A user who may connect only as " + strings.Join(u.ConnectionTypes, " or ") + " is left out: unibus takes only NATS clients."
+		finding.Instead = "Keep the old cluster for them, or run a relay that is a client of unibus."
+		finding.Leaf = leafForConnectionTypes(u.ConnectionTypes)
 	default:
 		return true
 	}
-	p.addFinding(f)
+
+	p.addFinding(finding)
 	return false
 }
 
-// planLogin lets a program keep its key if it logs in with that key today. unibus checks only the key of a creds file, and so
-// cannot tell a revoked file from its successor.
+// planLogin sets program.NKey if the application can keep logging in with its current key. Otherwise, the application
+// will get a login token. It also reports the login checks that unibus won't make. usedKeys holds the keys that other
+// applications have kept, and is updated.
 func (p *planner) planLogin(a *Account, program *Program, usedKeys map[string]bool) {
-	u := program.old
-	about := func(kind Kind, what, instead string) {
-		p.addFinding(Finding{Kind: kind, What: what, Instead: instead, At: []string{u.At}, Who: []string{string(program.Handle)}})
+	user := program.old
+	report := func(kind Kind, what, instead string) {
+		p.addFinding(Finding{Kind: kind, What: what, Instead: instead, At: []string{user.At}, Who: []string{string(program.Handle)}})
 	}
-	if u.Login == oldconf.LoginNKey || u.Login == oldconf.LoginCreds {
-		key, err := bus.ParseUserKey(u.NKey)
+
+	// unibus checks only the key in a creds file, so it can't tell a revoked file from a newer one with the same key.
+	if user.Login == oldconf.LoginNKey || user.Login == oldconf.LoginCreds {
+		key, err := bus.ParseUserKey(user.NKey)
 		switch {
-		case p.old.RevokedKeys[u.NKey]:
-			about(CannotMove, "A key that a revoked creds file has too cannot be kept: that file would work again.", "The program gets a login token.")
-		case err == nil && bus.CheckUserKey(key) == nil && !usedKeys[u.NKey]:
-			program.NKey = u.NKey
-			usedKeys[u.NKey] = true
+		case p.old.RevokedKeys[user.NKey]:
+			report(CannotMove, "A key that a revoked creds file has too cannot be kept: that file would work again.", "The program gets a login token.")
+		case err == nil && bus.CheckUserKey(key) == nil && !usedKeys[user.NKey]:
+			program.NKey = user.NKey
+			usedKeys[user.NKey] = true
 		default:
-			about(CannotMove, "A key that another user has too, or that is no valid key, cannot be kept.", "The program gets a login token.")
+			report(CannotMove, "A key that another user has too, or that is no valid key, cannot be kept.", "The program gets a login token.")
 		}
 	}
-	if u.Login == oldconf.LoginCreds && program.NKey != "" {
+
+	if user.Login == oldconf.LoginCreds && program.NKey != "" {
 		const instead = "If somebody else may hold such a file, write generate_key: true in place of the key in access.yaml."
 		if a.old.HasRevokedAll {
-			about(MoreRights, "Account "+a.OldName+" has revoked all earlier creds files. One with a key that is kept works again.", instead)
+			report(MoreRights, "Account "+a.OldName+" has revoked all earlier creds files. One with a key that is kept works again.", instead)
 		} else {
-			about(Note, "unibus checks only the key of a creds file. So each earlier file with that key works too, "+
+			report(Note, "unibus checks only the key of a creds file. So each earlier file with that key works too, "+
 				"even if it has expired or its signing key was removed.", instead)
 		}
 	}
-	limits := slices.Clone(u.Restrictions)
-	hasBothWays := slices.Contains(u.ConnectionTypes, "STANDARD") && slices.Contains(u.ConnectionTypes, "WEBSOCKET")
-	if len(u.ConnectionTypes) > 0 && !hasBothWays {
-		limits = append(limits, "only as "+strings.Join(u.ConnectionTypes, " or "))
+
+	// unibus has no equivalent of the old login restrictions.
+	restrictions := slices.Clone(user.Restrictions)
+	allowsTCPAndWebSocket := slices.Contains(user.ConnectionTypes, "STANDARD") && slices.Contains(user.ConnectionTypes, "WEBSOCKET")
+	if len(user.ConnectionTypes) > 0 && !allowsTCPAndWebSocket {
+		restrictions = append(restrictions, "only as "+strings.Join(user.ConnectionTypes, " or "))
 	}
-	for _, limit := range limits {
-		about(MoreRights, "A user who could connect "+limit+" has no such limit in unibus.", "If that is not acceptable, remove them from access.yaml.")
+	for _, restriction := range restrictions {
+		report(MoreRights, "A user who could connect "+restriction+" has no such limit in unibus.", "If that is not acceptable, remove them from access.yaml.")
 	}
 }
 
-// explainMissingUsers adds a finding if the files lack some of an account's programs, as when only the
-// programs hold their JWTs.
-func (p *planner) explainMissingUsers(a *Account) {
-	const instead = "In operator mode, add nsc's directory or the creds files. Otherwise add these programs to access.yaml."
-	unknown := slices.DeleteFunc(slices.Clone(a.connections), func(c oldcluster.Connection) bool {
-		isTheirs := func(u oldconf.User) bool { return u.Name+u.NKey == "" || isUser(u, c.User) }
-		return c.Kind == "Leafnode" || slices.ContainsFunc(a.old.Users, isTheirs)
+// reportMissingUsers adds a finding if the old files seem to lack some of the account's users: either it has
+// connections from unknown users, or no users at all. That happens when only the applications have their JWTs.
+func (p *planner) reportMissingUsers(a *Account) {
+	const advice = "In operator mode, add nsc's directory or the creds files. Otherwise add these programs to access.yaml."
+	unknownConns := slices.DeleteFunc(slices.Clone(a.connections), func(c oldcluster.Connection) bool {
+		// A user without a name or key (a token, or no login) may own any connection.
+		ownsConnection := func(u oldconf.User) bool { return u.Name+u.NKey == "" || isUser(u, c.User) }
+		return c.Kind == "Leafnode" || slices.ContainsFunc(a.old.Users, ownsConnection)
 	})
+
 	switch {
-	case len(unknown) > 0:
+	case len(unknownConns) > 0:
 		var names []string
-		for _, c := range unknown {
+		for _, c := range unknownConns {
 			names = append(names, "connection "+cmp.Or(c.Name, "without a name"))
 		}
 		slices.Sort(names)
 		p.addFinding(Finding{
-			Kind: CannotMove, At: []string{a.old.At}, Who: names, Instead: instead,
-			What: fmt.Sprintf("Account %s has %s of users that these files lack.", a.Name, term.Pluralize(len(unknown), "connection")),
+			Kind: CannotMove, At: []string{a.old.At}, Who: names, Instead: advice,
+			What: fmt.Sprintf("Account %s has %s of users that these files lack.", a.Name, term.Pluralize(len(unknownConns), "connection")),
 		})
 	case len(a.old.Users) == 0:
 		kind := Note
-		if isOperatorMode := p.old.ConfPath == ""; isOperatorMode { // it may have any number of users
+		if isOperatorMode := p.old.ConfPath == ""; isOperatorMode { // the account may have any number of users whose JWTs weren't passed
 			kind = CannotMove
 		}
-		p.addFinding(Finding{Kind: kind, At: []string{a.old.At}, What: fmt.Sprintf("These files have no user of account %s.", a.Name), Instead: instead})
+		p.addFinding(Finding{Kind: kind, At: []string{a.old.At}, What: fmt.Sprintf("These files have no user of account %s.", a.Name), Instead: advice})
 	}
 }

@@ -7,13 +7,15 @@ import (
 	"unibus.internal/cli/unibusctl/internal/data/migrate/oldconf"
 )
 
-// explainOneReplica tells what the default of all libraries costs, unless the account's streams show that its programs ask for more.
-func (p *planner) explainOneReplica(a *Account) {
+// reportSingleReplicaCost warns about streams with one replica, which is the default in client libraries and is slow in
+// unibus. It skips accounts without JetStream, and accounts whose streams all have several replicas.
+func (p *planner) reportSingleReplicaCost(a *Account) {
 	mayHaveStreams := a.old.HasJetStream || a.OldName == oldconf.GlobalAccount
-	isUnknown := mayHaveStreams && len(a.streams) == 0
-	if !isUnknown && !slices.ContainsFunc(a.streams, func(s oldcluster.Stream) bool { return s.Config.Replicas <= 1 }) {
+	areStreamsUnknown := mayHaveStreams && len(a.streams) == 0
+	if !areStreamsUnknown && !slices.ContainsFunc(a.streams, func(s oldcluster.Stream) bool { return s.Config.Replicas <= 1 }) {
 		return
 	}
+
 	p.addFinding(Finding{
 		Kind: Change,
 		What: "Libraries declare streams with one replica by default. In unibus such a stream syncs each message to disk alone, so it can be " +

@@ -11,21 +11,24 @@ import (
 	"unibus.internal/internal/wildcard"
 )
 
-// maxResponseTime is the longest that a grant can name.
+// maxResponseTime is the longest expiry that a grant's response permission can have.
 const maxResponseTime = 365 * 24 * time.Hour
 
-// planRights gives a program its old permissions as a grant. It returns false if no grant can hold them.
+// planRights converts an application's old permissions into program.Rights, the permissions of its unibus grant, and
+// reports the differences. It adds a finding and returns false if no grant can express them.
 func (p *planner) planRights(a *Account, program *Program) bool {
 	old := program.old.Permissions
 	rights := bus.AccountRights{Mode: bus.AccountPatterns}
-	rights.Publish = p.carryPatterns(program, old.Publish, "publish")
-	rights.Subscribe = p.carryPatterns(program, old.Subscribe, "subscribe")
+	rights.Publish = p.convertPatterns(program, old.Publish, "publish")
+	rights.Subscribe = p.convertPatterns(program, old.Subscribe, "subscribe")
 	if r := old.Responses; r != nil {
+		// A Max of -1 means no limit.
 		rights.Responses = bus.NewResponses(int(max(min(r.Max, math.MaxInt32), -1)), min(r.Expires, maxResponseTime))
 	}
 	if rights.Publish.IsZero() && rights.Subscribe.IsZero() && rights.Responses.IsZero() {
 		rights.Mode = bus.AccountFull
 	}
+
 	if err := bus.ValidateAccountAccess([]bus.AccountAccess{{Account: a.Name, AccountRights: rights}}); err != nil {
 		p.addFinding(Finding{
 			Kind: CannotMove, At: []string{program.old.At}, Who: []string{a.OldName + "/" + describeOldUser(program.old)},
@@ -34,51 +37,60 @@ func (p *planner) planRights(a *Account, program *Program) bool {
 		})
 		return false
 	}
+
 	program.Rights = rights
-	p.explainStars(a, program)
-	p.explainStricterDenies(program)
+	p.reportTrailingStars(a, program)
+	p.reportStricterDenies(program)
 	return true
 }
 
-// carryPatterns returns the patterns of one direction for a grant. Where a grant cannot have a pattern, it allows less.
-func (p *planner) carryPatterns(program *Program, old bus.SubjectPatterns, direction string) (carried bus.SubjectPatterns) {
-	explain := func(subjects, format string, args ...any) {
+// convertPatterns converts an application's old publish or subscribe permissions, as direction says, for a unibus
+// grant. If a grant can't express a pattern, the result allows less than before, and a finding reports that.
+func (p *planner) convertPatterns(program *Program, old bus.SubjectPatterns, direction string) (converted bus.SubjectPatterns) {
+	report := func(subjects, format string, args ...any) {
 		p.addFinding(Finding{
 			Kind: FewerRights, At: []string{program.old.At}, Who: []string{string(program.Handle)}, Subjects: []string{subjects},
 			What:    fmt.Sprintf(format, args...),
 			Instead: "A grant's pattern has up to 128 characters of ASCII, and * only as a whole token. Write one that fits into access.yaml.",
 		})
 	}
+
+	// Drop the allowed patterns that a grant can't express.
 	for _, pattern := range old.Allow {
 		pattern = normalizePattern(pattern)
 		subject, queue, _ := strings.Cut(pattern, " ")
 		if fitsGrant(pattern, direction) {
-			carried.Allow = append(carried.Allow, pattern)
+			converted.Allow = append(converted.Allow, pattern)
 			continue
 		}
-		explain(widenToFit(subject), "A grant cannot allow to %s %q, so that pattern is left out.", direction, pattern)
+
+		report(widenToFit(subject), "A grant cannot allow to %s %q, so that pattern is left out.", direction, pattern)
 		if queue != "" && direction == "subscribe" { // the dropped pattern kept other queue groups out, so deny them
-			carried.Deny = append(carried.Deny, widenToFit(subject)+" >")
+			converted.Deny = append(converted.Deny, widenToFit(subject)+" >")
 		}
 	}
-	if len(old.Allow) > 0 && len(carried.Allow) == 0 { // an empty list would allow everything
+	if len(old.Allow) > 0 && len(converted.Allow) == 0 { // an empty list would allow everything
 		return bus.SubjectPatterns{Deny: []string{">"}}
 	}
+
+	// Widen the denied patterns that a grant can't express.
 	for _, pattern := range old.Deny {
 		pattern = normalizePattern(pattern)
 		if !fitsGrant(pattern, direction) {
 			subject, _, _ := strings.Cut(pattern, " ")
-			explain(widenToFit(subject), "A grant cannot deny to %s %q, so it denies %s.", direction, pattern, widenToFit(subject))
+			report(widenToFit(subject), "A grant cannot deny to %s %q, so it denies %s.", direction, pattern, widenToFit(subject))
 			pattern = widenToFit(subject)
 		}
-		carried.Deny = append(carried.Deny, pattern)
+		converted.Deny = append(converted.Deny, pattern)
 	}
-	return bus.SubjectPatterns{Allow: withoutRepeats(carried.Allow), Deny: withoutRepeats(carried.Deny)}
+
+	return bus.SubjectPatterns{Allow: withoutRepeats(converted.Allow), Deny: withoutRepeats(converted.Deny)}
 }
 
 // normalizePattern puts one space between a subject and its queue group, where nats-server accepts any white space.
 func normalizePattern(pattern string) string { return strings.Join(strings.Fields(pattern), " ") }
 
+// fitsGrant reports whether a grant can express pattern with its old meaning. direction is "publish" or "subscribe".
 func fitsGrant(pattern, direction string) bool {
 	rights := bus.AccountRights{Mode: bus.AccountPatterns, Subscribe: bus.SubjectPatterns{Allow: []string{pattern}}}
 	if direction == "publish" {
@@ -87,7 +99,8 @@ func fitsGrant(pattern, direction string) bool {
 	return rights.Validate() == nil && !strings.Contains(pattern, bus.HandlePlaceholder) // the old server took {handle} as plain text
 }
 
-// widenToFit returns a pattern that a grant can have, and that matches all that subject does.
+// widenToFit returns a pattern that is valid in a unibus grant, and that matches at least the subjects that subject
+// matches. Invalid tokens become "*".
 func widenToFit(subject string) string {
 	tokens := strings.Split(subject, ".")
 	for i, token := range tokens {
@@ -96,7 +109,9 @@ func widenToFit(subject string) string {
 			tokens[i] = "*"
 		}
 	}
-	for !fitsGrant(strings.Join(tokens, "."), "publish") { // it is too long
+
+	// If the pattern is still too long, replace tokens at its end with ">".
+	for !fitsGrant(strings.Join(tokens, "."), "publish") {
 		tokens = append(tokens[:len(tokens)-2], ">")
 	}
 	return strings.Join(tokens, ".")
@@ -109,49 +124,60 @@ func (p *planner) isOldServerAtLeast(major, minor, patch int) bool {
 	return slices.Compare(old[:], []int{major, minor, patch}) >= 0
 }
 
-// explainStars names the patterns that end in *. Up to nats-server 2.15.3 they also allow a subscription that ends in >. The server
-// of a release refuses it, so the program then lacks even the subjects that its pattern names.
-func (p *planner) explainStars(a *Account, program *Program) {
+// reportTrailingStars adds a finding for each of the application's allowed subscribe patterns that ends in "*". Up to
+// nats-server 2.15.3, a pattern such as "a.*" also allows a subscription to "a.>". The server that unibus ships rejects
+// that subscription, so the application wouldn't even get the messages that match "a.*".
+func (p *planner) reportTrailingStars(a *Account, program *Program) {
 	if p.isOldServerAtLeast(2, 15, 4) {
 		return
 	}
+
 	permissions := bus.SubjectPermissions{Subscribe: program.Rights.Subscribe}
 	for _, pattern := range permissions.Subscribe.Allow {
 		subject, queue, _ := strings.Cut(pattern, " ")
-		isLost := func(subscription string) bool {
-			d := permissions.Decide(bus.SubjectUse{Subject: subscription, Queue: queue})
-			return wildcard.Matches(subject, subscription) && d.Allowed && d.NewerServersDiffer
+		isNoLongerAllowed := func(subscription string) bool {
+			decision := permissions.Decide(bus.SubjectUse{Subject: subscription, Queue: queue})
+			return wildcard.Matches(subject, subscription) && decision.Allowed && decision.NewerServersDiffer
 		}
+
 		prefix, endsInStar := strings.CutSuffix(subject, "*")
-		widest := prefix + ">"
-		if !endsInStar || !isLost(widest) {
+		fullWildcard := prefix + ">"
+		if !endsInStar || !isNoLongerAllowed(fullWildcard) {
 			continue
 		}
-		instead := fmt.Sprintf("If a program has it, subscribe to %s, or allow %s in access.yaml.", subject, widest)
+
+		// Give more specific advice if the application has such a subscription at the moment.
+		advice := fmt.Sprintf("If a program has it, subscribe to %s, or allow %s in access.yaml.", subject, fullWildcard)
 		for _, c := range a.connectionsOf(program.old) {
-			if i := slices.IndexFunc(c.Subscriptions, isLost); i >= 0 {
-				instead = fmt.Sprintf("The program has this subscription now: allow %s in access.yaml.", c.Subscriptions[i])
+			if i := slices.IndexFunc(c.Subscriptions, isNoLongerAllowed); i >= 0 {
+				advice = fmt.Sprintf("The program has this subscription now: allow %s in access.yaml.", c.Subscriptions[i])
 			}
 		}
+
 		p.addFinding(Finding{
-			Kind: FewerRights, At: []string{program.old.At}, Who: []string{string(program.Handle)}, Subjects: []string{widest},
+			Kind: FewerRights, At: []string{program.old.At}, Who: []string{string(program.Handle)}, Subjects: []string{fullWildcard},
 			What: fmt.Sprintf("With the pattern %s, older servers also accept a subscription to %s. "+
-				"nats-server 2.15.4, which unibus ships, refuses it, so it gets no message at all.", pattern, widest),
-			Instead: instead,
+				"nats-server 2.15.4, which unibus ships, refuses it, so it gets no message at all.", pattern, fullWildcard),
+			Instead: advice,
 		})
 	}
 }
 
-// explainStricterDenies names the denies that an older server has not always enforced: nats-server 2.9 delivers their subjects to a
-// subscription that overlaps the pattern only in part, and to a subscription with wildcards in a denied queue group.
-func (p *planner) explainStricterDenies(program *Program) {
+// reportStricterDenies adds a finding for the application's denied subscribe patterns that older servers didn't fully
+// enforce. nats-server 2.9 still delivers their subjects to a subscription that overlaps the pattern only in part, and
+// to a wildcard subscription in a denied queue group.
+func (p *planner) reportStricterDenies(program *Program) {
 	if p.isOldServerAtLeast(2, 15, 0) {
 		return
 	}
+
 	allowed := bus.AccountRights{Mode: bus.AccountPatterns, Subscribe: bus.SubjectPatterns{Allow: program.Rights.Subscribe.Allow}}
 	for _, deny := range program.old.Permissions.Subscribe.Deny {
 		subject, _, _ := strings.Cut(normalizePattern(deny), " ")
-		if deny != ">" && strings.ContainsAny(deny, "*> \t") && mayUse(allowed, false, subject) {
+
+		// Only patterns with a wildcard or a queue group are affected, and only if the allow list covers some of their
+		// subjects.
+		if deny != ">" && strings.ContainsAny(deny, "*> \t") && mayUse(allowed, false /* subscribe */, subject) {
 			p.addFinding(Finding{
 				Kind: FewerRights, At: []string{program.old.At}, Who: []string{string(program.Handle)}, Subjects: []string{subject},
 				What: "Older servers, such as 2.9, deliver some subjects that a pattern with wildcards or a queue group denies. " +
@@ -162,25 +188,27 @@ func (p *planner) explainStricterDenies(program *Program) {
 	}
 }
 
-// mayUse reports whether rights allow to publish, or to subscribe, on some of the subjects that pattern matches.
+// mayUse reports whether rights allow publishing (or, if isPublishing is false, subscribing) to at least some of the
+// subjects that pattern matches.
 func mayUse(rights bus.AccountRights, isPublishing bool, pattern string) bool {
 	publish, patterns := rights.Permissions()
 	if isPublishing {
 		patterns = publish
 	}
+
 	allowed := patterns.Allow
 	if len(allowed) == 0 {
-		allowed = []string{">"}
+		allowed = []string{">"} // an empty list allows everything
 	}
 	return slices.ContainsFunc(allowed, func(allow string) bool {
-		subject, _, _ := strings.Cut(allow, " ")
-		both, overlaps := wildcard.Intersect(subject, pattern)
-		return overlaps && !slices.ContainsFunc(patterns.Deny, func(deny string) bool { return wildcard.Covers(deny, both) })
+		subject, _, _ := strings.Cut(allow, " ") // drop the queue group
+		overlap, overlaps := wildcard.Intersect(subject, pattern)
+		return overlaps && !slices.ContainsFunc(patterns.Deny, func(deny string) bool { return wildcard.Covers(deny, overlap) })
 	})
 }
 
-// storing returns the account's streams that store some of the subjects that pattern matches.
-func (a *Account) storing(pattern string) (names []string) {
+// streamsStoring returns labels for the account's streams that store any of the subjects that pattern matches.
+func (a *Account) streamsStoring(pattern string) (names []string) {
 	for _, s := range a.streams {
 		if slices.ContainsFunc(s.Config.Subjects, func(subject string) bool { return wildcard.Overlaps(subject, pattern) }) {
 			names = append(names, a.nameStream(s))

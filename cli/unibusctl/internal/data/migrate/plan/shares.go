@@ -14,54 +14,59 @@ import (
 
 const sharingGuide = "unibusctl help sharing"
 
-// planShares makes a share of each import that works in the old cluster.
+// planShares converts the account's imports into shares, which are how unibus passes subjects and services between
+// accounts. It adds a finding for each import that is left out or will behave differently.
 func (p *planner) planShares(a *Account) {
 	accounts := p.accountNames()
-	for _, i := range a.old.Imports {
-		local := withWildcards(i.As)
-		f := Finding{Kind: CannotMove, At: []string{i.At}, Subjects: []string{local}, Who: a.usersOfImport(i)}
-		name := fmt.Sprintf("The import of %s from %s into %s", i.Subject, p.oldAccountName(i.From), a.OldName)
-		exporter := p.old.Account(i.From)
+	for _, imp := range a.old.Imports {
+		localSubject := destinationPattern(imp.As)
+		finding := Finding{Kind: CannotMove, At: []string{imp.At}, Subjects: []string{localSubject}, Who: a.usersOfImport(imp)}
+		label := fmt.Sprintf("The import of %s from %s into %s", imp.Subject, p.oldAccountName(imp.From), a.OldName)
+
+		exporter := p.old.Account(imp.From)
 		if exporter == nil {
-			f.What = name + " cannot move: these files lack that account."
-			f.Instead = "Add its JWT."
-			p.addFinding(f)
+			finding.What = label + " cannot move: these files lack that account."
+			finding.Instead = "Add its JWT."
+			p.addFinding(finding)
 			continue
 		}
-		export, isOffered := findExport(exporter, a.old, i)
-		share, err := p.shareOf(a, i)
+
+		export, isExported := findExport(exporter, a.old, imp)
+		share, err := p.shareForImport(a, imp)
 		if err == nil {
 			err = share.ValidateAmong(p.Shares, accounts)
 		}
+
 		switch {
 		case exporter.IsSystem:
-			f.What = name + " cannot move: no account can reach the system account."
-			f.Instead = "Operators have a key for it, and metrics: unibusctl help monitoring"
-		case !isOffered:
-			f.Kind = Note
-			f.What = name + " is left out: no export allows it, so it does not work in the old cluster either."
+			finding.What = label + " cannot move: no account can reach the system account."
+			finding.Instead = "Operators have a key for it, and metrics: unibusctl help monitoring"
+		case !isExported:
+			finding.Kind = Note
+			finding.What = label + " is left out: no export allows it, so it does not work in the old cluster either."
 		case slices.Contains(p.Shares, share):
-			continue
+			continue // a duplicate import
 		case err != nil:
-			f.What = fmt.Sprintf("%s cannot move: %v.", name, err)
-			f.Instead = adviseOnImport(i)
-			if strings.HasPrefix(i.Subject, "$JS.") && p.sharesConsumer(share.From, share.To) {
-				f.Instead = "Mirrors and sources do not need it. If a program does, share a consumer: " + sharingGuide
+			finding.What = fmt.Sprintf("%s cannot move: %v.", label, err)
+			finding.Instead = adviseOnImport(imp)
+			if strings.HasPrefix(imp.Subject, "$JS.") && p.sharesConsumer(share.From, share.To) {
+				finding.Instead = "Mirrors and sources do not need it. If a program does, share a consumer: " + sharingGuide
 			}
 		case export.HasManyResponses:
 			p.Shares = append(p.Shares, share)
-			f.What = name + " moves, but a caller gets only the first response to each request."
-			f.Instead = "Move callers that need more into the service's account."
+			finding.What = label + " moves, but a caller gets only the first response to each request."
+			finding.Instead = "Move callers that need more into the service's account."
 		default:
 			p.Shares = append(p.Shares, share)
 			continue
 		}
-		p.addFinding(f)
+		p.addFinding(finding)
 	}
 }
 
-// explainIndirectShares announces what the import of the accounts will ask about.
-func (p *planner) explainIndirectShares() {
+// reportIndirectShares adds a note for each pair of shares that passes messages on to a third account, because
+// "unibusctl account import" will ask about those.
+func (p *planner) reportIndirectShares() {
 	for _, pair := range bus.IndirectShares(p.Shares) {
 		p.addFinding(Finding{
 			Kind: Note, What: fmt.Sprintf("As in the old cluster, %s.", pair),
@@ -77,13 +82,15 @@ func (p *planner) oldAccountName(id string) string {
 	return id
 }
 
+// usersOfImport returns the applications that have permission to use an import, and the streams that store its
+// messages.
 func (a *Account) usersOfImport(i oldconf.Import) []string {
-	local := withWildcards(i.As)
+	local := destinationPattern(i.As)
 	users := a.handles(func(program *Program) bool { return mayUse(program.Rights, i.IsService, local) })
 	if i.IsService {
 		return users
 	}
-	return append(users, a.storing(local)...)
+	return append(users, a.streamsStoring(local)...)
 }
 
 func adviseOnImport(i oldconf.Import) string {
@@ -93,59 +100,65 @@ func adviseOnImport(i oldconf.Import) string {
 	return "Add SHARE rows for narrower subjects, or move both programs into one account: " + sharingGuide
 }
 
-// findExport returns the export that lets importer have an import.
-func findExport(exporter, importer *oldconf.Account, i oldconf.Import) (oldconf.Export, bool) {
-	tokens := strings.Split(i.Subject, ".")
-	for _, e := range exporter.Exports {
-		isAllowed := !e.IsPrivate || slices.Contains(e.Importers, importer.ID)
-		if e.AccountPosition > 0 { // the server then ignores the list
-			isAllowed = e.AccountPosition <= len(tokens) && tokens[e.AccountPosition-1] == importer.ID
+// findExport returns the export of exporter that allows importer's import imp. It returns false if there is none.
+func findExport(exporter, importer *oldconf.Account, imp oldconf.Import) (oldconf.Export, bool) {
+	tokens := strings.Split(imp.Subject, ".")
+	for _, export := range exporter.Exports {
+		isAllowed := !export.IsPrivate || slices.Contains(export.Importers, importer.ID)
+		if export.AccountPosition > 0 { // the server then checks that subject token, and ignores the list of importers
+			isAllowed = export.AccountPosition <= len(tokens) && tokens[export.AccountPosition-1] == importer.ID
 		}
-		if isAllowed && e.IsService == i.IsService && wildcard.Covers(e.Subject, i.Subject) {
-			return e, true
+		if isAllowed && export.IsService == imp.IsService && wildcard.Covers(export.Subject, imp.Subject) {
+			return export, true
 		}
 	}
 	return oldconf.Export{}, false
 }
 
-// referencePattern matches a token that stands for a wildcard of the original subject.
-var referencePattern = regexp.MustCompile(`^(?:\$(\d+)|{{\s*[wW]ildcard\s*\(\s*(\d+)\s*\)\s*}})$`)
+// wildcardRefPattern matches a token that refers to a wildcard in the original subject: $1 or {{wildcard(1)}}.
+var wildcardRefPattern = regexp.MustCompile(`^(?:\$(\d+)|{{\s*[wW]ildcard\s*\(\s*(\d+)\s*\)\s*}})$`)
 
-func (p *planner) shareOf(a *Account, i oldconf.Import) (bus.AppShare, error) {
-	share := bus.AppShare{To: a.Name, Kind: bus.ShareSubjects, Subject: i.Subject}
-	if exporter := p.account(i.From); exporter != nil {
+// shareForImport converts one of account a's imports into a share. It fails if the import's local subject reorders the
+// wildcards of the original subject.
+func (p *planner) shareForImport(a *Account, imp oldconf.Import) (bus.AppShare, error) {
+	share := bus.AppShare{To: a.Name, Kind: bus.ShareSubjects, Subject: imp.Subject}
+	if exporter := p.account(imp.From); exporter != nil {
 		share.From = exporter.Name
 	}
-	if i.IsService {
+	if imp.IsService {
 		share.Kind = bus.ShareService
 	}
-	tokens := strings.Split(i.As, ".")
-	wildcards := 0
+
+	// A share writes each wildcard in the local subject as a plain "*", so references such as $1 must be in order.
+	tokens := strings.Split(imp.As, ".")
+	wildcardCount := 0
 	for n, token := range tokens {
-		m := referencePattern.FindStringSubmatch(token)
-		if m != nil || token == "*" {
-			wildcards++
+		ref := wildcardRefPattern.FindStringSubmatch(token)
+		if ref != nil || token == "*" {
+			wildcardCount++
 			tokens[n] = "*"
 		}
-		if m != nil && m[1]+m[2] != strconv.Itoa(wildcards) {
-			return share, fmt.Errorf("a share cannot reorder wildcards, as %s does", i.As)
+		if ref != nil && ref[1]+ref[2] != strconv.Itoa(wildcardCount) { // only one of the two groups matches
+			return share, fmt.Errorf("a share cannot reorder wildcards, as %s does", imp.As)
 		}
 	}
-	if as := strings.Join(tokens, "."); as != i.Subject {
-		share.As = as
+
+	if localSubject := strings.Join(tokens, "."); localSubject != imp.Subject {
+		share.As = localSubject
 	}
 	return share, nil
 }
 
 var computedTokenPattern = regexp.MustCompile(`^\$\d+$|{{`)
 
-// withWildcards returns a pattern for all subjects that the destination of a mapping or import can yield.
-func withWildcards(destination string) string {
+// destinationPattern returns a pattern that matches every subject that the destination of a mapping or import can
+// produce. It replaces computed tokens, such as $1 or {{partition(3,1)}}, with wildcards.
+func destinationPattern(destination string) string {
 	tokens := strings.Split(destination, ".")
 	for i, token := range tokens {
 		lower := strings.ToLower(token)
 		switch {
-		case !computedTokenPattern.MatchString(token):
+		case !computedTokenPattern.MatchString(token): // a literal token
 		case strings.Contains(lower, "split") || strings.Contains(lower, "slice"): // these yield several tokens
 			return strings.Join(append(tokens[:i], ">"), ".")
 		default:
@@ -155,22 +168,25 @@ func withWildcards(destination string) string {
 	return strings.Join(tokens, ".")
 }
 
-func (p *planner) explainUnusedExports() {
+// reportUnusedExports adds a note for each export that no account imports, and which therefore gets no share. It also
+// reports the system account's imports and mappings, which aren't migrated.
+func (p *planner) reportUnusedExports() {
 	for _, a := range p.Accounts {
-		for _, e := range a.old.Exports {
+		for _, export := range a.old.Exports {
 			isImported := func(other *oldconf.Account) bool {
 				return slices.ContainsFunc(other.Imports, func(i oldconf.Import) bool {
-					return i.From == a.old.ID && i.IsService == e.IsService && wildcard.Overlaps(e.Subject, i.Subject)
+					return i.From == a.old.ID && i.IsService == export.IsService && wildcard.Overlaps(export.Subject, i.Subject)
 				})
 			}
 			if !slices.ContainsFunc(p.old.Accounts, isImported) {
 				p.addFinding(Finding{
-					Kind: Note, At: []string{e.At},
-					What: fmt.Sprintf("No account imports %s from %s, so it gets no share.", e.Subject, a.OldName),
+					Kind: Note, At: []string{export.At},
+					What: fmt.Sprintf("No account imports %s from %s, so it gets no share.", export.Subject, a.OldName),
 				})
 			}
 		}
 	}
+
 	for _, old := range p.old.Accounts {
 		if old.IsSystem && len(old.Imports)+len(old.Mappings) > 0 {
 			p.addFinding(Finding{Kind: CannotMove, At: []string{old.At}, What: "The imports and mappings of the system account do not move."})
@@ -178,25 +194,28 @@ func (p *planner) explainUnusedExports() {
 	}
 }
 
-// explainMappings names each mapping with those who can publish through it. nats-server checks their permissions after the mapping.
-func (p *planner) explainMappings(a *Account) {
-	for _, m := range a.old.Mappings {
-		var who, streams []string
-		for _, destination := range m.Destinations {
-			pattern := withWildcards(destination)
-			who = append(who, a.handles(func(program *Program) bool { return mayUse(program.Rights, true, pattern) })...)
-			streams = append(streams, a.storing(pattern)...)
+// reportMappings adds a finding for each of the account's subject mappings, which unibus doesn't support. The finding
+// lists the applications and streams that the mapping affects.
+func (p *planner) reportMappings(a *Account) {
+	for _, mapping := range a.old.Mappings {
+		// nats-server checks publish permissions after the mapping, so look at the destinations.
+		var publishers, streams []string
+		for _, destination := range mapping.Destinations {
+			pattern := destinationPattern(destination)
+			publishers = append(publishers, a.handles(func(program *Program) bool { return mayUse(program.Rights, true /* publish */, pattern) })...)
+			streams = append(streams, a.streamsStoring(pattern)...)
 		}
-		targets := strings.Join(m.Destinations, ", ")
-		f := Finding{
-			Kind: CannotMove, At: []string{m.At}, Who: append(who, streams...), Subjects: []string{m.Source},
+
+		targets := strings.Join(mapping.Destinations, ", ")
+		finding := Finding{
+			Kind: CannotMove, At: []string{mapping.At}, Who: append(publishers, streams...), Subjects: []string{mapping.Source},
 			What: fmt.Sprintf("The mapping of %s to %s in %s: a message stays on %[1]s, and its publisher gets no error. "+
-				"Permissions then apply to %[1]s.", m.Source, targets, a.OldName),
+				"Permissions then apply to %[1]s.", mapping.Source, targets, a.OldName),
 			Instead: fmt.Sprintf("Publish to %s. For a stream, its subject transform does the same: %s", targets, sharingGuide),
 		}
-		if m.IsWeighted || len(m.Destinations) > 1 {
-			f.Instead = "Let the publishers choose the subject, or let a queue group share the messages."
+		if mapping.IsWeighted || len(mapping.Destinations) > 1 {
+			finding.Instead = "Let the publishers choose the subject, or let a queue group share the messages."
 		}
-		p.addFinding(f)
+		p.addFinding(finding)
 	}
 }

@@ -136,12 +136,12 @@ func (p *planner) explainStreams(a *Account) {
 	for _, s := range a.streams {
 		who := []string{a.nameStream(s)}
 		switch had := max(s.Config.Replicas, 1); {
-		case had < replicas:
+		case had < clusterReplicas:
 			p.addFinding(Finding{
 				Kind: Change, Who: who, What: fmt.Sprintf("A stream with %s gets three. %s", term.Pluralize(had, "replica"), replicasEffect),
 				Instead: "Let the program ask for three. Or copy with --keep-replicas NAME: the loss of one node can then stop the stream.",
 			})
-		case had > replicas:
+		case had > clusterReplicas:
 			p.addFinding(Finding{
 				Kind: CannotMove, Who: who, What: fmt.Sprintf("A stream with %d replicas gets three, because unibus has three nodes.", had),
 				Instead: "If a program creates or updates the stream, let it ask for three.",
