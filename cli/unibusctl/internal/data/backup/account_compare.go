@@ -41,7 +41,7 @@ func (r *accountRestorer) compareOnce(ctx context.Context, c *streamio.Client, r
 	// Turn the backup's messages into an iterator.
 	var readErr error
 	nextSaved, stop := iter.Pull(func(yield func(streamio.Message) bool) {
-		readErr = r.reader(report)(func(m streamio.Message) error {
+		readErr = r.backupReader(report)(func(m streamio.Message) error {
 			if !yield(m) {
 				return errStopReading
 			}

@@ -28,7 +28,7 @@ func (r *StreamReport) findMissingConsumers(ctx context.Context, c *streamio.Cli
 
 	present, err := c.Consumers(ctx, r.name())
 	if err != nil {
-		r.note("its consumers were not compared: %v", err)
+		r.addNote("its consumers were not compared: %v", err)
 		return
 	}
 

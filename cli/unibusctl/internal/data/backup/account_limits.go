@@ -53,10 +53,10 @@ func requiredLimits(streams []*StreamReport, usage jsapi.AccountInfo) jsapi.Acco
 		needs.Consumers = max(needs.Consumers, int64(report.Consumers))
 
 		// A stream that replaces an empty one is already counted in usage. A renamed copy has no max_bytes.
-		if !report.isReplaced {
+		if !report.replacesEmpty {
 			needs.Streams++
 		}
-		if !report.isReplaced && report.As == "" {
+		if !report.replacesEmpty && report.As == "" {
 			usage.Reserved += max(report.saved.settings.MaxBytes, 0) * int64(report.Replicas)
 		}
 	}
@@ -70,7 +70,7 @@ func requiredLimits(streams []*StreamReport, usage jsapi.AccountInfo) jsapi.Acco
 func reservePairSpace(streams []*StreamReport, spare streamio.SpareDisk) {
 	for _, report := range streams {
 		if report.Action == ActionWrite && !spare.TakePair(report.original(), report.Replicas) {
-			report.whyAlone = streamio.AloneForRoom
+			report.singleReplicaReason = streamio.AloneForRoom
 		}
 	}
 }
@@ -88,7 +88,7 @@ func adviseHeadroom(streams []*StreamReport, usage jsapi.AccountInfo) string {
 		switch maxBytes := report.saved.settings.MaxBytes; {
 		case maxBytes <= 0 || report.As != "": // a renamed copy has no max_bytes
 			space.Unreserved += report.Bytes * int64(report.Replicas)
-		case !report.isReplaced:
+		case !report.replacesEmpty:
 			space.Reserved += maxBytes * int64(report.Replicas)
 		}
 	}

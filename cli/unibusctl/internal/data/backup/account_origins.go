@@ -63,18 +63,18 @@ func (r *accountRestorer) planOrigins(ctx context.Context) (err error) {
 	}
 
 	// Find out how far each stream had read its sources.
-	for _, report := range r.report {
+	for _, report := range r.reports {
 		if report.Action != ActionWrite {
 			continue
 		}
-		if report.sources, err = report.original().FindSources(report.saved.Sources, r.reader(report)); err != nil {
+		if report.sources, err = report.original().FindSources(report.saved.Sources, r.backupReader(report)); err != nil {
 			return err
 		}
 	}
 
 	// Look at each stream from the side of those that copy from it, in the cluster and at remote sites.
 	r.askSites(ctx)
-	for _, report := range r.report {
+	for _, report := range r.reports {
 		if report.Action != ActionWrite {
 			continue
 		}
@@ -87,10 +87,10 @@ func (r *accountRestorer) planOrigins(ctx context.Context) (err error) {
 	}
 
 	// Check whether each source will find the same stream that it was reading before.
-	for _, report := range r.report {
+	for _, report := range r.reports {
 		for i, p := range report.sources {
 			if site := r.siteOf(report.Account, p.Origin); site != nil {
-				site.placeSource(report, &report.sources[i], r.backup.CreatedAt)
+				site.planSource(report, &report.sources[i], r.backup.CreatedAt)
 				continue
 			}
 			report.sources[i].IsOtherOrigin = !r.isRestoredOrigin(report.Account, p) &&
@@ -103,10 +103,10 @@ func (r *accountRestorer) planOrigins(ctx context.Context) (err error) {
 // warnOfDuplicates adds the warnings about sources that may copy messages again. It is for a dry run: a real restore
 // adds them while it writes the streams.
 func (r *accountRestorer) warnOfDuplicates() {
-	for _, report := range r.report {
+	for _, report := range r.reports {
 		for _, p := range report.sources {
 			if warning := p.DuplicatesWarning(); warning != "" {
-				report.note("%s", warning)
+				report.addNote("%s", warning)
 			}
 		}
 	}
@@ -120,14 +120,14 @@ func (r *accountRestorer) listImporterStreams(ctx context.Context, origin *Strea
 	}
 
 	for _, a := range r.backup.accounts {
-		_, isListed := r.living[a.Account]
+		_, isListed := r.existing[a.Account]
 		if isListed || slices.Contains(r.options.Skip, a.Account) || !slices.ContainsFunc(a.Shares, sharesOrigin) {
 			continue
 		}
 
 		list, err := r.client(a.Account).ListOnce(ctx, "STREAM.LIST")
-		if r.living[a.Account] = list.Streams; err != nil {
-			origin.note("if account %s has a mirror that is ahead of it, that skips new messages; the account cannot be read: %v",
+		if r.existing[a.Account] = list.Streams; err != nil {
+			origin.addNote("if account %s has a mirror that is ahead of it, that skips new messages; the account cannot be read: %v",
 				a.Account, err)
 		}
 	}
@@ -135,7 +135,7 @@ func (r *accountRestorer) listImporterStreams(ctx context.Context, origin *Strea
 
 // isCopiedByOtherAccount reports whether an existing stream in another account mirrors or sources origin.
 func (r *accountRestorer) isCopiedByOtherAccount(origin *StreamReport) bool {
-	for account, streams := range r.living {
+	for account, streams := range r.existing {
 		copiesOrigin := func(o jsapi.Origin) bool { return o.External != nil && r.pointsTo(account, o, origin) }
 		if slices.ContainsFunc(streams,
 			func(s jsapi.StreamInfo) bool { return slices.ContainsFunc(s.Config.Origins(), copiesOrigin) }) {
@@ -155,7 +155,7 @@ func (r *accountRestorer) skipUsedSequences(origin *StreamReport) {
 		lastRead = max(lastRead, r.lastReadInBackup(origin))
 	}
 
-	for account, streams := range r.living {
+	for account, streams := range r.existing {
 		for _, s := range streams {
 			if s.Config.Mirror != nil && r.pointsTo(account, *s.Config.Mirror, origin) {
 				lastRead = max(lastRead, s.State.LastSeq)
@@ -168,7 +168,7 @@ func (r *accountRestorer) skipUsedSequences(origin *StreamReport) {
 		return
 	}
 
-	origin.note("a mirror or source has its messages up to %d, so it continues with %d", lastRead, lastRead+1)
+	origin.addNote("a mirror or source has its messages up to %d, so it continues with %d", lastRead, lastRead+1)
 	origin.LastSeq = lastRead
 	if origin.Messages == 0 {
 		origin.FirstSeq = lastRead + 1
@@ -185,7 +185,7 @@ func (r *accountRestorer) lastReadInBackup(origin *StreamReport) (last uint64) {
 		}
 	}
 
-	for _, reader := range r.report {
+	for _, reader := range r.reports {
 		for _, p := range reader.sources {
 			if r.pointsTo(reader.Account, p.Origin, origin) {
 				last = max(last, p.Reached)
@@ -199,7 +199,7 @@ func (r *accountRestorer) lastReadInBackup(origin *StreamReport) (last uint64) {
 // repeat messages. Such a stream treats the restored origin as new, and reads it from its opt_start_seq. The operator
 // has to fix that, because a restore doesn't change existing streams.
 func (r *accountRestorer) noteExistingSources(origin *StreamReport) {
-	for _, s := range r.living[origin.Account] {
+	for _, s := range r.existing[origin.Account] {
 		for _, o := range s.Config.Sources {
 			// A source with its own consumer doesn't depend on opt_start_seq.
 			if o.Consumer != nil || !r.pointsTo(origin.Account, o, origin) {
@@ -209,9 +209,9 @@ func (r *accountRestorer) noteExistingSources(origin *StreamReport) {
 			const advice = "%s sources it, is not restored with it, and %s; to prevent that, set opt_start_seq %d for the source %s of %[1]s"
 			switch next := min(s.NextOf(o), origin.LastSeq+1); {
 			case o.StartSeq > origin.LastSeq+1:
-				origin.note(advice, s.Config.Name, "may skip its first new messages", origin.LastSeq+1, o.Describe())
+				origin.addNote(advice, s.Config.Name, "may skip its first new messages", origin.LastSeq+1, o.Describe())
 			case next > max(o.StartSeq, origin.FirstSeq):
-				origin.note(advice, s.Config.Name, "may get its messages again", next, o.Describe())
+				origin.addNote(advice, s.Config.Name, "may get its messages again", next, o.Describe())
 			}
 		}
 	}
@@ -220,7 +220,7 @@ func (r *accountRestorer) noteExistingSources(origin *StreamReport) {
 // isRestoredOrigin reports whether the stream that the source p copies from is restored from this backup, and so has,
 // or will have, the same messages up to p's position.
 func (r *accountRestorer) isRestoredOrigin(account bus.AppAccount, p streamio.SourcePosition) bool {
-	return slices.ContainsFunc(r.report, func(origin *StreamReport) bool {
+	return slices.ContainsFunc(r.reports, func(origin *StreamReport) bool {
 		isFromBackup := origin.Action == ActionWrite || origin.Action == ActionSame
 		// Two kinds of stream may be behind the position in the backup. A queue has had its sequence raised past its
 		// readers, possibly by an interrupted restore, and a mirror catches up under the same numbers.

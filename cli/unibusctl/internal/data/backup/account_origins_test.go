@@ -55,7 +55,7 @@ func TestOnlyARestoredOriginIsTrusted(t *testing.T) {
 		r.Stream, r.LastSeq, r.saved.settings.Retention = name, 9, "limits"
 		return r
 	}
-	r := &accountRestorer{backup: &Restorable{}, report: []*StreamReport{
+	r := &accountRestorer{backup: &Restorable{}, reports: []*StreamReport{
 		report("shop", "NEW", ActionWrite), report("shop", "SAME", ActionSame), report("shop", "OTHER", ActionSkip), report("ci", "CI", ActionWrite),
 	}}
 	for position, want := range map[string]bool{"NEW 9": true, "SAME 1": true, "NEW 10": false, "OTHER 1": false, "CI 1": false} {

@@ -109,7 +109,7 @@ func (r *replicaSearch) isObviouslyComplete(copied *streamCopy) bool {
 		wasCompared = true
 	}
 
-	return wasCompared && copied.ofSnapshot == copied.start.Messages
+	return wasCompared && copied.snapshotMessages == copied.start.Messages
 }
 
 // findGap checks whether a stream's copy is missing messages that a replica has. It polls the replicas until they agree
@@ -229,7 +229,7 @@ type copyCheck struct {
 func newCopyCheck(copied *streamCopy, outvoted []string) *copyCheck {
 	return &copyCheck{
 		sequences: &copied.sequences, endSeq: copied.start.LastSeq, outvoted: outvoted,
-		isLeaderSuspect: copied.ofSnapshot < copied.start.Messages, followerResults: map[string]followerResult{},
+		isLeaderSuspect: copied.snapshotMessages < copied.start.Messages, followerResults: map[string]followerResult{},
 	}
 }
 

@@ -21,22 +21,22 @@ import (
 	"unibus.internal/internal/sites"
 )
 
-// This file decides which streams of application accounts a restore writes, and writes them.
+// This file decides which streams of application accounts a restore writes.
 
 // ActionFail is the StreamReport.Action of a stream that could not be restored.
 const ActionFail = "fail"
 
-// AccountOptions say how the streams of application accounts are copied and restored.
+// AccountOptions control how the streams of application accounts are backed up and restored.
 type AccountOptions struct {
 	Login AccountLogin
 	Skip  []bus.AppAccount
-	// ReplaceEmpty deletes a stream that has never had a message, so that the backup's stream can take its place. A restore that is
-	// interrupted leaves such a stream, and a program creates one when it finds its stream missing.
+	// ReplaceEmpty deletes a stream that has never had a message, so that the backup's stream can replace it. An
+	// interrupted restore leaves such a stream, and an application creates one when it finds its stream missing.
 	ReplaceEmpty bool
-	// As is the name under which [Restorable.RestoreAccount] writes its one stream, as a copy that is only for reading.
+	// As is a new name for the one stream that [Restorable.RestoreAccount] writes. The result is a read-only copy.
 	As string
 
-	anyPlacement bool // the servers have other names and tags than those of the backup's cluster
+	anyPlacement bool // drop placements, because the servers have different names and tags than the original ones
 }
 
 // StreamReport is the result of a restore, or of its plan, for one stream of an application account.
@@ -52,20 +52,20 @@ type StreamReport struct {
 
 	MissingConsumers []MissingConsumer `json:"missing_consumers,omitempty"`
 
-	reworded     string // Reason as a terminal shows it, if Action is ActionFail
-	saved        *savedStream
-	sources      []streamio.SourcePosition
-	maxPayload   int    // of the servers
-	whyAlone     string // see streamio.Writer
-	isLiving     bool   // the cluster had a stream of its name, which answered
-	isReplaced   bool   // an empty stream is deleted first
-	isUnfinished bool   // an interrupted restore has written it, but may not have given it its settings
+	reworded            string // Reason as a terminal shows it, if Action is ActionFail
+	saved               *savedStream
+	sources             []streamio.SourcePosition
+	maxPayload          int    // the servers' max_payload
+	singleReplicaReason string // see streamio.Writer
+	alreadyExists       bool   // the cluster had a stream with this name, which responded
+	replacesEmpty       bool   // an existing empty stream is deleted first
+	isUnfinished        bool   // an interrupted restore wrote the stream, but may not have applied its final settings
 }
 
 // name returns the stream's name in the cluster.
 func (r *StreamReport) name() string { return cmp.Or(r.As, r.Stream) }
 
-// original describes the stream as it is to be written.
+// original describes the backed-up stream, as it is to be written.
 func (r *StreamReport) original() streamio.Stream {
 	return streamio.Stream{
 		Config: r.saved.settings, Created: r.saved.Created, Extent: r.Extent, Bytes: r.Bytes,
@@ -82,18 +82,18 @@ func (r *StreamReport) consumers() []streamio.Consumer {
 	return r.saved.ConsumerStates
 }
 
-func (r *StreamReport) note(format string, args ...any) {
+func (r *StreamReport) addNote(format string, args ...any) {
 	r.Notes = append(r.Notes, fmt.Sprintf(format, args...))
 }
 
-// AccountOmission is something that the backup lacks, and so was not restored.
+// AccountOmission is something that the backup is missing, and that therefore wasn't restored.
 type AccountOmission struct {
 	Account bus.AppAccount `json:"account"`
 	Omission
 }
 
-// accountRestorer restores the streams of application accounts. It runs before the users are restored, because a program that
-// can log in creates its streams anew.
+// accountRestorer restores the streams of application accounts. It runs before the users are restored, because an
+// application that can log in would recreate its streams itself.
 type accountRestorer struct {
 	backup  *Restorable
 	options AccountOptions
@@ -103,18 +103,18 @@ type accountRestorer struct {
 	// interruptedSince returns when an unfinished restore of the same streams from this backup began, or the zero time. It may be nil.
 	interruptedSince func(context.Context) (time.Time, error)
 
-	clients map[bus.AppAccount]*streamio.Client
-	living  map[bus.AppAccount][]jsapi.StreamInfo // the streams that the cluster had, and that stay
-	report  []*StreamReport
+	clients  map[bus.AppAccount]*streamio.Client
+	existing map[bus.AppAccount][]jsapi.StreamInfo // the streams that the cluster already had, and that aren't replaced
+	reports  []*StreamReport
 
 	knownSites []sites.Site
-	sites      []*askedSite // those of the accounts in which a stream is written
+	sites      []*askedSite // the sites of the accounts in which a stream is written
 
-	up, down transferLimiter
-	logMu    sync.Mutex
+	uploads, downloads transferLimiter
+	logMu              sync.Mutex
 }
 
-// client may be called only during the plan.
+// client returns the account's client, and creates it if needed. It may be called only while planning.
 func (r *accountRestorer) client(account bus.AppAccount) *streamio.Client {
 	if r.clients[account] == nil {
 		r.clients[account] = r.options.Login.client(account)
@@ -122,7 +122,8 @@ func (r *accountRestorer) client(account bus.AppAccount) *streamio.Client {
 	return r.clients[account]
 }
 
-func (r *accountRestorer) reader(report *StreamReport) streamio.ReadFunc {
+// backupReader returns a function that reads the backup's messages of report's stream.
+func (r *accountRestorer) backupReader(report *StreamReport) streamio.ReadFunc {
 	return func(each func(streamio.Message) error) error {
 		return r.backup.readMessages(report.saved, func(m streamio.Message) error { return each(report.renameSubject(m)) })
 	}
@@ -134,30 +135,36 @@ func (r *accountRestorer) close() {
 	}
 }
 
-// plan decides about each stream of accounts without writing anything, and adds the result to out. It returns a bus.Conflict
-// error if an account is not declared or too small.
+// plan decides what to do with each backed-up stream of the given accounts, without writing anything, and adds the
+// result to out. It returns a bus.Conflict error if an account doesn't exist or is too small.
 func (r *accountRestorer) plan(ctx context.Context, accounts []*AccountContents, out *Report) error {
 	r.clients = map[bus.AppAccount]*streamio.Client{}
-	r.living = map[bus.AppAccount][]jsapi.StreamInfo{}
+	r.existing = map[bus.AppAccount][]jsapi.StreamInfo{}
 	var declared map[string]sys.AppAccounts
+
 	for _, a := range accounts {
 		isSkipped := slices.Contains(r.options.Skip, a.Account)
 		for _, o := range a.Omitted {
 			out.Omitted = append(out.Omitted, AccountOmission{a.Account, o})
 		}
+
 		var reports []*StreamReport
 		for _, s := range a.saved {
-			report := &StreamReport{Account: a.Account, StreamContents: s.StreamContents, Action: ActionWrite, As: r.options.As, saved: s}
+			report := &StreamReport{
+				Account: a.Account, StreamContents: s.StreamContents,
+				Action: ActionWrite, As: r.options.As, saved: s,
+			}
 			report.Consumers = len(report.consumers())
 			if isSkipped {
 				report.skip("--skip-account names its account")
 			}
 			reports = append(reports, report)
 		}
-		r.report = append(r.report, reports...)
+		r.reports = append(r.reports, reports...)
 		if isSkipped || len(reports) == 0 {
 			continue
 		}
+
 		var err error
 		if declared == nil {
 			if declared, err = r.options.Login.Declared(ctx); err != nil {
@@ -171,16 +178,19 @@ func (r *accountRestorer) plan(ctx context.Context, accounts []*AccountContents,
 			return err
 		}
 	}
-	out.Streams = r.report
+
+	out.Streams = r.reports
 	err := r.planOrigins(ctx)
 	if err != nil {
 		return err
 	}
+
 	out.UncheckedSites = r.uncheckedSites()
 	out.MissingShares, err = r.findMissingShares(ctx, accounts)
 	return err
 }
 
+// fail marks the stream as not restored because of err.
 func (r *StreamReport) fail(err error) {
 	r.Action = ActionFail
 	r.Verified = false
@@ -193,23 +203,30 @@ func (r *StreamReport) skip(format string, args ...any) {
 	r.Reason = fmt.Sprintf(format, args...)
 }
 
+// planAccount decides what to do with each of one account's backed-up streams. It returns a bus.Conflict error if those
+// that need writing don't fit within the account's limits.
 func (r *accountRestorer) planAccount(ctx context.Context, account bus.AppAccount, streams []*StreamReport) error {
 	c := r.client(account)
 	list, err := c.ListStreams(ctx)
 	if err != nil {
 		return accountError(account, err)
 	}
+
 	for _, report := range streams {
 		if err := r.planStream(ctx, c, report, list); err != nil {
 			return err
 		}
 	}
-	r.living[account] = slices.DeleteFunc(list.Streams, func(s jsapi.StreamInfo) bool {
-		return slices.ContainsFunc(streams, func(report *StreamReport) bool { return report.isReplaced && report.name() == s.Config.Name })
+
+	r.existing[account] = slices.DeleteFunc(list.Streams, func(s jsapi.StreamInfo) bool {
+		return slices.ContainsFunc(streams,
+			func(report *StreamReport) bool { return report.replacesEmpty && report.name() == s.Config.Name })
 	})
 	if !slices.ContainsFunc(streams, func(report *StreamReport) bool { return report.Action == ActionWrite }) {
 		return nil
 	}
+
+	// Check that the servers and the account can take the streams to be written.
 	if err := checkMaxPayload(ctx, c, account, streams); err != nil {
 		return err
 	}
@@ -217,21 +234,25 @@ func (r *accountRestorer) planAccount(ctx context.Context, account bus.AppAccoun
 	if err := c.Query(ctx, "INFO", nil, &usage); err != nil {
 		return accountError(account, err)
 	}
+
 	needs := requiredLimits(streams, usage)
 	lacking := applimit.Lacking(usage.Limits, needs, needs)
 	if len(lacking) == 0 {
 		reservePairSpace(streams, streamio.SpareDisk{Limit: usage.Limits.Disk, Needed: needs.Disk})
 		return nil
 	}
-	why := ""
+
+	// The account is too small. If it only just is, it was probably full when it was backed up.
+	explanation := ""
 	if overrun := needs.Disk - usage.Limits.Disk; overrun > 0 && overrun <= max(maxDiskOverrun, usage.Limits.Disk/10) {
-		why = " (a full account exceeds its limit a little, but a restore must fit within the limit)"
+		explanation = " (a full account exceeds its limit a little, but a restore must fit within the limit)"
 	}
 	return bus.E(bus.Conflict, "account %s is too small for the streams of the backup: it needs at least %s%s%s",
-		account, strings.Join(lacking, " "), why, adviseHeadroom(streams, usage)).
+		account, strings.Join(lacking, " "), explanation, adviseHeadroom(streams, usage)).
 		WithHint("raise its limits "+declareHint, account)
 }
 
+// accountError wraps an error from restoring account as bus.Unavailable, unless it is already a *bus.Error.
 func accountError(account bus.AppAccount, err error) error {
 	if errors.As(err, new(*bus.Error)) {
 		return err
@@ -239,20 +260,23 @@ func accountError(account bus.AppAccount, err error) error {
 	return bus.E(bus.Unavailable, "cannot restore account %s: %w", account, err).WithHint("repeat the command, or add --skip-account %s", account)
 }
 
+// planStream decides what to do with one backed-up stream, given the cluster's list of streams, and records that in
+// report. The report's action stays ActionWrite if the stream doesn't exist.
 func (r *accountRestorer) planStream(ctx context.Context, c *streamio.Client, report *StreamReport, list streamio.Listing) error {
 	i := slices.IndexFunc(list.Streams, func(s jsapi.StreamInfo) bool { return s.Config.Name == report.name() })
-	isMissing := slices.Contains(list.Missing, report.name())
-	if i < 0 && !isMissing {
+	isUnresponsive := slices.Contains(list.Missing, report.name()) // listed, but its state is unknown
+	if i < 0 && !isUnresponsive {
 		return nil
 	}
-	isEmpty, err := c.IsEmpty(ctx, report.name(), 0)
-	backupHasMore := isMissing || report.LastSeq > 0 || report.Consumers > list.Streams[i].State.Consumers
+
+	isEmpty, err := c.IsEmpty(ctx, report.name(), 0 /* gracePeriod */)
+	backupHasMore := isUnresponsive || report.LastSeq > 0 || report.Consumers > list.Streams[i].State.Consumers
 	switch {
 	case err != nil:
 		report.skip("it exists, and does not answer: %v", err)
 	case isEmpty && backupHasMore:
 		return r.planEmptyStream(report)
-	case isMissing:
+	case isUnresponsive:
 		report.skip("it exists, and stays as it is")
 	default:
 		if err := r.planExistingStream(ctx, c, report, list.Streams[i]); err != nil {
@@ -263,10 +287,12 @@ func (r *accountRestorer) planStream(ctx context.Context, c *streamio.Client, re
 	return ctx.Err()
 }
 
+// planEmptyStream decides what to do if the cluster has an empty stream with the name of a backed-up one. It returns a
+// bus.Conflict error unless the options say to replace or to keep the empty stream.
 func (r *accountRestorer) planEmptyStream(report *StreamReport) error {
 	switch {
 	case r.options.ReplaceEmpty:
-		report.isReplaced = true
+		report.replacesEmpty = true
 	case r.merge:
 		report.skip("it exists, and has never had a message: --replace-empty replaces it")
 	default:
@@ -277,24 +303,29 @@ func (r *accountRestorer) planEmptyStream(report *StreamReport) error {
 	return nil
 }
 
-// planExistingStream finds out whether a stream that exists in the cluster is the same as in the backup. It counts
-// as the same if it has all messages of the backup, or if an interrupted restore has written it and it lacks only
-// messages that its limits or consumers remove.
-func (r *accountRestorer) planExistingStream(ctx context.Context, c *streamio.Client, report *StreamReport, here jsapi.StreamInfo) error {
-	report.isLiving = true
-	isMarked := here.Config.Metadata[unfinishedKey] == report.saved.SHA256
-	isOwn := isMarked
-	if !isOwn && r.interruptedSince != nil && here.Config.RemovesMessages() {
+// planExistingStream marks a stream that already exists in the cluster as either the same as in the backup, or skipped.
+// It counts as the same if it has all of the backup's messages. It also does if an interrupted restore wrote it, and
+// its limits or consumers can have removed the missing messages.
+func (r *accountRestorer) planExistingStream(ctx context.Context, c *streamio.Client, report *StreamReport, existing jsapi.StreamInfo) error {
+	report.alreadyExists = true
+
+	// Find out whether an interrupted restore of this backup created the stream. Once the stream has lost its mark,
+	// only the audit log can tell.
+	isMarked := existing.Config.Metadata[unfinishedKey] == report.saved.SHA256
+	isFromEarlierRestore := isMarked
+	if !isFromEarlierRestore && r.interruptedSince != nil && existing.Config.RemovesMessages() {
 		began, err := r.interruptedSince(ctx)
 		if err != nil {
 			return err
 		}
-		isOwn = !began.IsZero() && here.Created.After(began.Add(-stream.ClockTolerance))
+		isFromEarlierRestore = !began.IsZero() && existing.Created.After(began.Add(-stream.ClockTolerance))
 	}
-	if here.State.LastSeq >= report.LastSeq && (isOwn || here.State.Messages >= report.Messages) {
+
+	// Compare the messages only if the counts allow a match.
+	if existing.State.LastSeq >= report.LastSeq && (isFromEarlierRestore || existing.State.Messages >= report.Messages) {
 		missing, err := r.compareWithBackup(ctx, c, report)
-		mayLack := isOwn && report.As == "" && report.saved.settings.RemovesMessages()
-		if err == nil && (missing == 0 || mayLack) {
+		mayHaveRemoved := isFromEarlierRestore && report.As == "" && report.saved.settings.RemovesMessages()
+		if err == nil && (missing == 0 || mayHaveRemoved) {
 			report.Action = ActionSame
 			report.Verified = missing == 0
 			report.isUnfinished = isMarked
@@ -304,16 +335,20 @@ func (r *accountRestorer) planExistingStream(ctx context.Context, c *streamio.Cl
 			return nil
 		}
 	}
-	report.skip("it exists with %d messages up to %d, and stays as it is", here.State.Messages, here.State.LastSeq)
+
+	report.skip("it exists with %d messages up to %d, and stays as it is", existing.State.Messages, existing.State.LastSeq)
 	return ctx.Err()
 }
 
-// StreamsError returns an error if a stream of an account could not be restored. All else in the report is done then.
+// StreamsError returns an error if a stream of an application account couldn't be restored. Everything else in the
+// report has still been done.
 func (r Report) StreamsError() error {
-	failed := slices.DeleteFunc(slices.Clone(r.Streams), func(report *StreamReport) bool { return report.Action != ActionFail })
+	failed := slices.DeleteFunc(slices.Clone(r.Streams),
+		func(report *StreamReport) bool { return report.Action != ActionFail })
 	if len(failed) == 0 {
 		return nil
 	}
+
 	first := failed[0]
 	reason := term.Text{Released: first.Reason, Reworded: first.reworded}
 	return bus.E(bus.Unavailable, "%d application streams were not restored; the first is %s in account %s: %w",
@@ -322,7 +357,8 @@ func (r Report) StreamsError() error {
 			first.Account)
 }
 
-// SkippedError returns a bus.Conflict error if a stream was skipped. It is for a restore that was asked for that stream by name.
+// SkippedError returns a bus.Conflict error if a stream was skipped. Use it when the user asked for that stream by
+// name.
 func (r Report) SkippedError() error {
 	i := slices.IndexFunc(r.Streams, func(report *StreamReport) bool { return report.Action == ActionSkip })
 	if i < 0 {
@@ -334,8 +370,9 @@ func (r Report) SkippedError() error {
 			"which loses everything written since the backup")
 }
 
-// RestoreAccount writes the streams of one application account that the cluster lacks, or only the one named onlyStream. It
-// writes no records, and so changes nobody's access. See also [Report.StreamsError].
+// RestoreAccount restores the streams of one application account that the cluster is missing, or just onlyStream if
+// that is set. It writes no records, and so changes nobody's access. A stream that fails is recorded in the report
+// instead of being returned as an error: see [Report.StreamsError].
 func (r *Restorable) RestoreAccount(
 	ctx context.Context, live *admin.Live, account bus.AppAccount, onlyStream string, o Options, logf func(format string, args ...any),
 ) (Report, error) {
@@ -346,54 +383,61 @@ func (r *Restorable) RestoreAccount(
 	if err != nil {
 		return out, err
 	}
+
+	// detail is the text of the audit entry, by which a repeated restore finds this one.
 	detail := fmt.Sprintf("streams of account %s, backup of %s sha256 %s", account, r.CreatedAt.UTC().Format(time.RFC3339), r.Digest)
 	if onlyStream != "" {
 		detail += fmt.Sprintf(", only %q", cmp.Or(o.Accounts.As, onlyStream))
 	}
-	streams := &accountRestorer{backup: r, options: o.Accounts, merge: true, logf: logf, knownSites: r.listSites(live.View.State())}
-	streams.interruptedSince = func(ctx context.Context) (time.Time, error) { return r.findUnfinishedRestore(ctx, live, detail) }
-	defer streams.close()
-	if err := streams.plan(ctx, []*AccountContents{selected}, &out); err != nil {
+
+	restorer := &accountRestorer{backup: r, options: o.Accounts, merge: true, logf: logf, knownSites: r.listSites(live.View.State())}
+	restorer.interruptedSince = func(ctx context.Context) (time.Time, error) { return r.findUnfinishedRestore(ctx, live, detail) }
+	defer restorer.close()
+	if err := restorer.plan(ctx, []*AccountContents{selected}, &out); err != nil {
 		return out, err
 	}
 	if o.DryRun {
-		streams.warnOfDuplicates()
+		restorer.warnOfDuplicates()
 		return out, nil
 	}
-	var failure error
+
+	var streamsErr error
 	_, err = live.Record(ctx, "cluster.restore", bus.AuditEntry{Detail: detail}, func() (bus.Change, error) {
-		if err := streams.write(ctx); err != nil {
+		if err := restorer.write(ctx); err != nil {
 			return bus.Change{}, err
 		}
-		streams.releaseConsumers(ctx)
-		failure = out.StreamsError() // recorded in the audit log, where a repeated restore learns that this one is unfinished
-		return bus.Change{Verified: failure == nil}, failure
+		restorer.releaseConsumers(ctx)
+		streamsErr = out.StreamsError() // audit the failure, so that a repeated restore knows that this one is unfinished
+		return bus.Change{Verified: streamsErr == nil}, streamsErr
 	})
-	if failure != nil {
-		err = nil
+	if streamsErr != nil {
+		err = nil // the caller gets it from the report
 	}
 	out.ElapsedMS = time.Since(started).Milliseconds()
 	return out, err
 }
 
-// findUnfinishedRestore searches the audit log for restores with this detail since the last successful one. It returns when the first
-// of them began, or the zero time if there is none.
+// findUnfinishedRestore searches the audit log for restores with this detail since the last successful one. It returns
+// when the first of them began, or the zero time if there is none.
 func (r *Restorable) findUnfinishedRestore(ctx context.Context, live *admin.Live, detail string) (began time.Time, err error) {
 	for q := (bus.AuditQuery{Action: "cluster.restore", Since: r.CreatedAt, Limit: auditPageSize}); ; {
 		page, next, err := live.Audit(ctx, q)
 		if err != nil {
 			return began, err
 		}
+
 		for _, e := range page {
-			// A prefix matches, because a restore of the whole account counts too, and because the audit log truncates a long name.
+			// Match by prefix, because a restore of the whole account counts too, and because the audit log truncates
+			// long text.
 			isSame := strings.Contains(e.Detail, r.Digest) && strings.HasPrefix(detail, e.Detail)
 			switch {
-			case isSame && e.Kind == bus.AuditOutcome && e.Code == "":
+			case isSame && e.Kind == bus.AuditOutcome && e.Code == "": // it succeeded
 				began = time.Time{}
 			case isSame && began.IsZero():
 				began = e.At
 			}
 		}
+
 		if next == "" {
 			return began, nil
 		}
@@ -401,6 +445,8 @@ func (r *Restorable) findUnfinishedRestore(ctx context.Context, live *admin.Live
 	}
 }
 
+// selectStreams returns the backup's contents for account, reduced to onlyStream if that is set. If there is no such
+// stream, it returns a bus.NotFound error that may suggest a similar name.
 func (r *Restorable) selectStreams(account bus.AppAccount, onlyStream string) (*AccountContents, error) {
 	selected := newAccountContents(account)
 	for _, a := range r.accounts {
@@ -421,6 +467,7 @@ func (r *Restorable) selectStreams(account bus.AppAccount, onlyStream string) (*
 	if len(selected.saved) > 0 {
 		return selected, nil
 	}
+
 	what := "stream"
 	if onlyStream != "" {
 		what += " " + onlyStream
@@ -429,6 +476,7 @@ func (r *Restorable) selectStreams(account bus.AppAccount, onlyStream string) (*
 	if similar := r.FindSimilar(Wanted{Account: account, Stream: onlyStream}); similar != "" {
 		suggestion = "; did you mean " + similar + "?"
 	}
-	return nil, bus.E(bus.NotFound, "cannot restore the requested streams: backup file %s has no %s of account %s%s", r.path, what, account, suggestion).
+	return nil, bus.E(bus.NotFound, "cannot restore the requested streams: backup file %s has no %s of account %s%s",
+		r.path, what, account, suggestion).
 		WithHint("list the streams in this file with unibusctl backup verify and --age-identity, or use an older backup")
 }

@@ -22,12 +22,13 @@ import (
 	"unibus.internal/internal/jsapi"
 )
 
-// This file copies the streams of application accounts into a backup. Unlike a room, a stream that cannot be read does not fail
-// the backup: it may have one replica, and belongs to a program whose faults must not cost the cluster its backups.
+// This file copies the streams of application accounts into a backup. Unlike a room, a stream that can't be read
+// doesn't fail the backup. It may have just one replica, and one application's problems must not cost the cluster its
+// backups.
 
 const (
-	// maxCopyAttempts bounds the incomplete copies of one stream that a backup can contain. It allows for two damaged replicas, and for
-	// changes of the leader.
+	// maxCopyAttempts limits the attempts to copy one stream, each of which may take space in the backup. It allows for
+	// two corrupt replicas, and for leader changes.
 	maxCopyAttempts = 5
 	// maxConcurrentLists is the number of streams whose consumers are listed at once. Each list waits if a node is frozen.
 	maxConcurrentLists = 32
@@ -35,8 +36,8 @@ const (
 	whyMemory = "it is stored in memory"
 )
 
-// accountSources returns a part for each application account that any server declares, except those in skip. The descriptions
-// are filled while the parts are written.
+// accountSources returns a backup part for each application account that any server has, except those in skip. It also
+// returns a description of each account's contents, which is filled in while its part is written.
 func accountSources(ctx context.Context, login AccountLogin, skip []bus.AppAccount, at time.Time) ([]partSource, []*AccountContents, error) {
 	byNode, err := login.Declared(ctx)
 	if err != nil {
@@ -46,51 +47,55 @@ func accountSources(ctx context.Context, login AccountLogin, skip []bus.AppAccou
 	for _, accounts := range byNode {
 		maps.Copy(declared, accounts)
 	}
+
 	var shares []bus.AppShare
 	if login.Shares != nil && len(declared) > 1 {
 		if shares, err = login.Shares(ctx); err != nil {
 			return nil, nil, withSkipFlagHint(err, "--without-messages")
 		}
 	}
+
+	// Order the accounts so that a stream and its mirrors or sources in other accounts are copied consistently.
 	names := slices.DeleteFunc(slices.Sorted(maps.Keys(declared)), func(a bus.AppAccount) bool { return slices.Contains(skip, a) })
 	var sources []partSource
-	var all []*AccountContents
+	var allContents []*AccountContents
 	precedences, early := findPrecedences(ctx, login, shares, names)
 	for _, account := range orderAccounts(names, precedences) {
 		contents := newAccountContents(account)
 		contents.Shares = sharesTo(account, shares)
-		all = append(all, contents)
+		allContents = append(allContents, contents)
 		sources = append(sources, partSource{
 			name: accountPartPrefix + string(account), created: at,
 			forEachRecord: func(emit func(stream.Record) error) (stream.Extent, error) {
-				s := &accountSaver{client: login.client(account), login: login, contents: contents, at: at, emit: emit, early: early}
+				s := &accountSaver{client: login.client(account), login: login, contents: contents, at: at, emit: emit, earlyConsumers: early}
 				defer s.client.Close()
 				return stream.Extent{}, s.save(ctx)
 			},
 		})
 	}
-	return sources, all, nil
+	return sources, allContents, nil
 }
 
-// accountSaver writes the part of one account.
+// accountSaver writes the backup part of one account.
 type accountSaver struct {
-	client   *streamio.Client
-	login    AccountLogin
-	contents *AccountContents
-	at       time.Time
-	emit     func(stream.Record) error
-	early    []earlyConsumer
+	client         *streamio.Client
+	login          AccountLogin
+	contents       *AccountContents
+	at             time.Time
+	emit           func(stream.Record) error
+	earlyConsumers []earlyConsumer
 
 	replicasMu  sync.Mutex
-	replicasAt  time.Time                      // when they were requested
-	replicas    map[string][]appstream.Replica // the latest reports of the servers, by node
+	replicasAt  time.Time                      // when the latest reports were requested
+	replicas    map[string][]appstream.Replica // the servers' latest reports, by node
 	hasFoundGap atomic.Bool
 
-	// These, and contents, belong to the stream whose turn it is.
+	// Only the streamSaver whose turn it is may use these fields and contents.
 	attempt  uint64
-	writeErr error // writing the backup has failed; unlike an error of the cluster, that ends the backup
+	writeErr error // writing the backup failed; unlike an error from the cluster, this ends the backup
 }
 
+// write adds a record to the backup, unless an earlier write failed. It returns the first write error.
 func (s *accountSaver) write(key string, value []byte) error {
 	if s.writeErr == nil {
 		s.writeErr = s.emit(stream.Record{Key: key, Revision: s.attempt, At: s.at, Value: value})
@@ -106,87 +111,98 @@ func (s *accountSaver) writeJSON(key string, value any) error {
 	return s.write(key, data)
 }
 
+// omit records, in the summary and in the backup itself, that something was left out.
 func (s *accountSaver) omit(o Omission) {
 	s.contents.Omitted = append(s.contents.Omitted, o)
 	_ = s.writeJSON(keyOmitted, o) // save returns writeErr
 }
 
+// save writes the account's shares and streams to the backup. Anything that can't be read is recorded as an omission,
+// so save fails only if the backup can't be written or ctx is canceled.
 func (s *accountSaver) save(ctx context.Context) error {
 	if len(s.contents.Shares) > 0 {
-		_ = s.writeJSON(keyShares, s.contents.Shares) // writeErr has the error
+		_ = s.writeJSON(keyShares, s.contents.Shares) // returned below, as writeErr
 	}
+
 	streams, err := s.listStreams(ctx)
 	if err != nil {
 		s.omit(Omission{Why: withHint(err), Failed: true})
 	}
-	// Consumers are read first, so that none is ahead of the copy of its stream.
+	// Read the consumers first, so that none is ahead of the copy of its stream. Meanwhile, fetch the replica reports
+	// with which the copies are compared.
 	savers := make([]*streamSaver, len(streams))
-	var surveying sync.WaitGroup
+	var replicaFetch sync.WaitGroup
 	if slices.ContainsFunc(streams, func(info jsapi.StreamInfo) bool { return info.Config.Replicas > 1 }) {
-		surveying.Go(func() { s.fetchReplicas(ctx) })
+		replicaFetch.Go(func() { s.fetchReplicas(ctx) })
 	}
 	streamio.ForEach(streams, maxConcurrentLists, func(i int, info jsapi.StreamInfo) {
 		savers[i] = &streamSaver{accountSaver: s, listed: info, consumers: s.listConsumers(ctx, info)}
 	})
-	surveying.Wait()
+	replicaFetch.Wait()
+
 	for _, wave := range streamio.InWaves(savers, isCopiedAfter) {
-		s.saveTogether(ctx, wave)
+		s.saveConcurrently(ctx, wave)
 	}
 	return cmp.Or(s.writeErr, ctx.Err())
 }
 
-// withHint returns the text of an error with its next command, for a report that has one line for both.
+// withHint returns an error's text followed by its hint, for a report that has only one line for both.
 func withHint(err error) string {
-	var known *bus.Error
-	if errors.As(err, &known) && known.Hint != "" {
-		return fmt.Sprintf("%v (%s)", err, known.Hint)
+	var busErr *bus.Error
+	if errors.As(err, &busErr) && busErr.Hint != "" {
+		return fmt.Sprintf("%v (%s)", err, busErr.Hint)
 	}
 	return err.Error()
 }
 
-// listStreams returns the streams to copy, and reports the others.
+// listStreams returns the account's streams that can be backed up. It records memory streams and unresponsive streams
+// as omissions.
 func (s *accountSaver) listStreams(ctx context.Context) ([]jsapi.StreamInfo, error) {
 	list, err := s.client.List(ctx, "STREAM.LIST", time.Now().Add(streamio.LeaderTimeout))
 	if err != nil {
 		return nil, err
 	}
-	missing := map[string]bool{}
+
+	unresponsive := map[string]bool{}
 	for _, name := range list.Missing {
-		missing[name] = true
+		unresponsive[name] = true
 	}
+
 	var streams []jsapi.StreamInfo
-	listed := map[string]bool{} // a stream created during the listing can make another appear on two pages
+	seen := map[string]bool{} // a stream created during the listing can make another appear on two pages
 	for _, info := range list.Streams {
 		name := info.Config.Name
 		switch {
-		case listed[name]:
+		case seen[name]: // a duplicate
 		case info.Config.Storage == "memory":
-			delete(missing, name)
+			delete(unresponsive, name)
 			s.omit(Omission{Stream: name, Why: whyMemory})
-		case !missing[name]:
+		case !unresponsive[name]:
 			streams = append(streams, info)
 		}
-		listed[name] = true
+		seen[name] = true
 	}
-	for _, name := range slices.Sorted(maps.Keys(missing)) {
+
+	for _, name := range slices.Sorted(maps.Keys(unresponsive)) {
 		s.omit(Omission{Stream: name, Why: streamio.ErrNoLeader.Error(), Failed: true})
 	}
 	return streams, nil
 }
 
-// isCopiedAfter orders the streams so that no message gets lost between an origin and a stream that mirrors or sources it. The copy of the
-// mirror or sourcing stream must not be ahead of its origin's, or it would skip new messages after a restore. But an origin that
-// removes what it has delivered comes first, or a message could be in neither copy.
+// isCopiedAfter reports whether s must be backed up after other, so that no message is lost between a stream and its
+// mirrors or sources. These normally come first: if their copy were ahead of the stream's, they would skip new messages
+// after a restore. But a stream that removes consumed messages comes first, or a message could be in neither copy.
 func isCopiedAfter(s, other *streamSaver) bool {
-	own, others := &s.listed.Config, &other.listed.Config
-	return (others.Follows(own.Name) && !own.RemovesConsumed()) || (own.Follows(others.Name) && others.RemovesConsumed())
+	config, otherConfig := &s.listed.Config, &other.listed.Config
+	return (otherConfig.Follows(config.Name) && !config.RemovesConsumed()) ||
+		(config.Follows(otherConfig.Name) && otherConfig.RemovesConsumed())
 }
 
 // listedConsumers are the consumers of one stream.
 type listedConsumers struct {
 	streamio.Listing
 	err           error
-	streamCreated time.Time // tells their stream from a later one of its name
+	streamCreated time.Time // distinguishes their stream from a later one with the same name
 }
 
 func (s *accountSaver) listConsumers(ctx context.Context, info jsapi.StreamInfo) listedConsumers {
@@ -195,10 +211,13 @@ func (s *accountSaver) listConsumers(ctx context.Context, info jsapi.StreamInfo)
 	return out
 }
 
+// saveStream backs up one stream with its consumers, and records anything that it couldn't read as an omission. A
+// stream that was deleted in the meantime is skipped.
 func (s *streamSaver) saveStream(ctx context.Context) {
 	name, consumers := s.listed.Config.Name, &s.consumers
-	saved, lacks, err := s.copyWhole(ctx, name, consumers)
-	s.takeTurn()
+	saved, whyIncomplete, err := s.copyFromBestReplica(ctx, name, consumers)
+	s.waitForTurn()
+
 	if errors.Is(err, streamio.ErrStreamDeleted) {
 		return
 	}
@@ -206,21 +225,27 @@ func (s *streamSaver) saveStream(ctx context.Context) {
 		s.omit(Omission{Stream: name, Why: withHint(err), Failed: true})
 		return
 	}
+
+	// Write the stream's description, which makes its copy count.
 	var unknown []string
 	appStream := bus.AppStream{Account: s.contents.Account, Name: name}
-	saved.ConsumerStates, unknown = streamio.SelectConsumers(withEarlyPositions(consumers.Listing, appStream, s.early), saved.LastSeq)
+	saved.ConsumerStates, unknown = streamio.SelectConsumers(withEarlyPositions(consumers.Listing, appStream, s.earlyConsumers),
+		saved.LastSeq)
 	saved.Consumers = len(saved.ConsumerStates)
 	if err := s.writeJSON(keyStream, saved); err != nil {
 		s.writeErr = err
 		return
 	}
 	s.contents.addStream(saved)
-	if lacks == "" && saved.Replicas == 1 {
-		// Nothing else shows this loss, and a complete backup would let --keep remove the last one that has those messages.
-		lacks = s.login.Losses()[appStream.FullName()]
+
+	// Record what is missing.
+	if whyIncomplete == "" && saved.Replicas == 1 {
+		// With one replica, only the nodes' own reports show a loss. It must be recorded, or --keep could remove the
+		// last backup that still has those messages.
+		whyIncomplete = s.login.Losses()[appStream.FullName()]
 	}
-	if lacks != "" {
-		s.omit(Omission{Stream: name, Why: lacks, Failed: true, Partial: true})
+	if whyIncomplete != "" {
+		s.omit(Omission{Stream: name, Why: whyIncomplete, Failed: true, Partial: true})
 	}
 	if consumers.err != nil {
 		s.omit(Omission{Stream: name, Consumer: "*", Why: withHint(consumers.err), Failed: true})
@@ -230,77 +255,93 @@ func (s *streamSaver) saveStream(ctx context.Context) {
 	}
 }
 
-// copyWhole copies a stream from its leader, and again from another replica if that replica has more messages. Only the last attempt
-// counts. lacks says why even the last attempt may not have all messages.
-func (s *streamSaver) copyWhole(ctx context.Context, name string, consumers *listedConsumers) (saved *savedStream, lacks string, err error) {
+// copyFromBestReplica copies a stream's messages from its leader. If another replica turns out to have more, it makes
+// that replica the leader and copies again. Only the last attempt counts. whyIncomplete is set if even that attempt may
+// be missing messages. If the stream was recreated, *consumers is listed again.
+func (s *streamSaver) copyFromBestReplica(ctx context.Context, name string, consumers *listedConsumers) (saved *savedStream, whyIncomplete string, err error) {
 	search := replicaSearch{saver: s.accountSaver, name: name}
 	listedCreated := consumers.streamCreated
 	for attempt := 1; ; attempt++ {
-		// A request for a snapshot gets no response if the stream is gone or has no leader. waitForLeader tells the two cases apart.
+		// A snapshot request gets no response if the stream is gone or has no leader. WaitForLeader tells the two
+		// apart.
 		info, err := s.client.WaitForLeader(ctx, name)
 		if err != nil {
 			return nil, "", err
 		}
-		isLast := attempt == maxCopyAttempts
-		if isLast && !info.Created.Equal(listedCreated) && info.Created.After(s.at) { // a program keeps recreating the stream
+
+		isLastAttempt := attempt == maxCopyAttempts
+		if isLastAttempt && !info.Created.Equal(listedCreated) && info.Created.After(s.at) { // an application keeps recreating the stream
 			return nil, "", streamio.ErrStreamDeleted
 		}
+
+		// The listed consumers may belong to an earlier stream with this name.
 		if !info.Created.Equal(consumers.streamCreated) || jsapi.HasErrCode(consumers.err, jsapi.CodeStreamNotFound) {
 			*consumers = s.listConsumers(ctx, info)
 		}
-		if jsapi.HasErrCode(consumers.err, jsapi.CodeStreamNotFound) && !isLast {
+		if jsapi.HasErrCode(consumers.err, jsapi.CodeStreamNotFound) && !isLastAttempt {
 			continue
 		}
+
 		copied, err := s.copyMessages(ctx, info)
-		if err != nil && (isLast || ctx.Err() != nil || s.hasFailedToWrite()) {
+		if err != nil && (isLastAttempt || ctx.Err() != nil || s.hasFailedToWrite()) {
 			return nil, "", err
 		}
 		if err != nil {
 			search.handleSnapshotFailure(ctx, info, err)
 			continue
 		}
+
 		found := search.findGap(ctx, copied)
 		switch {
-		case found.description == "":
-			s.takeTurn()
+		case found.description == "": // the copy is complete
+			s.waitForTurn()
 			s.contents.differences = append(s.contents.differences, search.differences...)
 			return copied.saved, "", nil
-		case isLast:
+		case isLastAttempt:
 			return copied.saved, found.description, nil
 		case found.needsNewCopy:
 			continue
-		case found.betterNode == "":
+		case found.betterNode == "": // there is no better replica to try
 			return copied.saved, found.description, nil
 		}
+
 		if err := search.moveLeader(ctx, info.Cluster.Leader, found); err != nil {
 			return copied.saved, fmt.Sprintf("%s; %v", found.description, err), nil
 		}
 	}
 }
 
-// copyMessages makes one attempt to write the messages of a stream.
+// copyMessages makes one attempt to write a stream's messages to the backup. before is the stream's info from just
+// before the attempt. The result's saved field describes what was written.
 func (s *streamSaver) copyMessages(ctx context.Context, before jsapi.StreamInfo) (*streamCopy, error) {
 	s.beginAttempt(before.State.Bytes)
 	name := before.Config.Name
 	c := &streamCopy{saver: s, name: name, before: before, tally: newTally(), seed: maphash.MakeSeed()}
 	if before.Config.ReplacesMessages() {
-		c.subjects = map[uint64]bool{}
+		c.subjectHashes = map[uint64]bool{}
 	}
+
 	start, err := s.client.Snapshot(ctx, name, before.State.Bytes, streamio.SmallChunkBytes, c.add)
 	c.start = start.State
-	c.ofSnapshot = c.messages
-	if err == nil && c.subjects != nil && c.messages < start.State.Messages {
+	c.snapshotMessages = c.messages
+
+	// Messages that were replaced during the snapshot are missing from it, so fetch their replacements.
+	if err == nil && c.subjectHashes != nil && c.messages < start.State.Messages {
 		err = c.addReplacements(ctx, start.State.LastSeq)
 	}
 	if err == nil {
 		err = c.flush()
 	}
-	if wanted := before.Config; err == nil && before.Cluster.Desired != nil { // during scaling or a move, a snapshot still has the old settings
-		start.Config = jsapi.WithFields(start.Config, jsapi.Fields{"num_replicas": wanted.Replicas, "retention": wanted.Retention, "placement": wanted.Placement})
+
+	// While a stream is being scaled or moved, its snapshot still has the old settings.
+	if wanted := before.Config; err == nil && before.Cluster.Desired != nil {
+		start.Config = jsapi.WithFields(start.Config,
+			jsapi.Fields{"num_replicas": wanted.Replicas, "retention": wanted.Retention, "placement": wanted.Placement})
 	}
 	if err != nil {
 		return nil, err
 	}
+
 	saved := &savedStream{SHA256: c.digest(), Config: start.Config, Created: before.Created, Sources: streamio.SourcePositionsOf(before)}
 	saved.Stream = name
 	saved.Bytes = c.bytes
@@ -318,33 +359,36 @@ type streamCopy struct {
 	*tally
 	saver *streamSaver
 	name  string
-	batch []byte
+	batch []byte // archive entries that haven't been written yet
 
-	before     jsapi.StreamInfo
-	start      jsapi.StreamState    // of the leader, when its snapshot began
-	ofSnapshot uint64               // the number of messages in the snapshot
-	sequences  streamio.SequenceSet // of all messages
-	saved      *savedStream         // the result
+	before           jsapi.StreamInfo     // the stream just before the snapshot
+	start            jsapi.StreamState    // the leader's state when the snapshot began
+	snapshotMessages uint64               // how many messages the snapshot had
+	sequences        streamio.SequenceSet // of all copied messages
+	saved            *savedStream         // the result
 
-	subjects map[uint64]bool // hashes of the subjects that the copy has; nil unless the stream replaces messages
-	seed     maphash.Seed
+	subjectHashes map[uint64]bool // the subjects that the copy has; nil unless the stream replaces messages
+	seed          maphash.Seed
 }
 
-func (c *streamCopy) add(e streamio.Message) error {
-	if err := c.tally.add(e); err != nil {
+// add counts m and appends it to the current batch, which is written to the backup once it is large enough.
+func (c *streamCopy) add(m streamio.Message) error {
+	if err := c.tally.add(m); err != nil {
 		return err
 	}
-	c.sequences.Add(e.Seq)
-	if c.subjects != nil {
-		c.subjects[maphash.String(c.seed, e.Subject)] = true
+	c.sequences.Add(m.Seq)
+	if c.subjectHashes != nil {
+		c.subjectHashes[maphash.String(c.seed, m.Subject)] = true
 	}
-	c.batch = e.AppendTo(c.batch)
+
+	c.batch = m.AppendTo(c.batch)
 	if len(c.batch) < batchBytes {
 		return nil
 	}
 	return c.flush()
 }
 
+// flush compresses the current batch and writes it as one record.
 func (c *streamCopy) flush() error {
 	if len(c.batch) == 0 {
 		return nil
@@ -354,45 +398,49 @@ func (c *streamCopy) flush() error {
 	return c.saver.writeMessages(block)
 }
 
-// addReplacements adds the messages that have replaced others during the snapshot, which ended at sequence end. Without them, a
-// key that was written before the snapshot reached it would have no value at all.
-func (c *streamCopy) addReplacements(ctx context.Context, end uint64) error {
+// addReplacements adds the messages that replaced others while the snapshot was running. snapshotEnd is the snapshot's
+// last sequence. Without them, a key that was overwritten before the snapshot reached it would have no value at all.
+func (c *streamCopy) addReplacements(ctx context.Context, snapshotEnd uint64) error {
 	client := c.saver.client
-	subjects, last, err := client.Subjects(ctx, c.name)
+	subjects, lastSeq, err := client.Subjects(ctx, c.name)
 	if err != nil {
 		return err
 	}
-	for next := end + 1; next <= last; next = c.last + 1 {
-		e, found, err := client.NextMessage(ctx, c.name, next)
+
+	// Copy the messages that arrived after the snapshot began.
+	for next := snapshotEnd + 1; next <= lastSeq; next = c.last + 1 {
+		m, found, err := client.NextMessage(ctx, c.name, next)
 		if err != nil {
 			return err
 		}
 		if !found {
 			break
 		}
-		if err := c.add(e); err != nil {
+		if err := c.add(m); err != nil {
 			return err
 		}
 	}
-	// A key that was replaced yet again is still missing, and reading on in order might never catch up with it. So fetch the last
-	// message of each missing subject.
+	// A key that was replaced yet again is still missing, and reading on in order might never catch up with it. So
+	// fetch the last message of each missing subject.
 	var latest []streamio.Message
 	for _, subject := range subjects {
-		if c.subjects[maphash.String(c.seed, subject)] {
+		if c.subjectHashes[maphash.String(c.seed, subject)] {
 			continue
 		}
-		e, found, err := client.Message(ctx, c.name, jsapi.Fields{"last_by_subj": subject})
+		m, found, err := client.Message(ctx, c.name, jsapi.Fields{"last_by_subj": subject})
 		if err != nil {
 			return err
 		}
 		if found {
-			latest = append(latest, e)
-			c.subjects[maphash.String(c.seed, subject)] = true
+			latest = append(latest, m)
+			c.subjectHashes[maphash.String(c.seed, subject)] = true
 		}
 	}
+
+	// The backup must have its messages in sequence order.
 	slices.SortFunc(latest, func(a, b streamio.Message) int { return cmp.Compare(a.Seq, b.Seq) })
-	for _, e := range latest {
-		if err := c.add(e); err != nil {
+	for _, m := range latest {
+		if err := c.add(m); err != nil {
 			return err
 		}
 	}

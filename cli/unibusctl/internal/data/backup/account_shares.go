@@ -12,17 +12,19 @@ import (
 	"unibus.internal/internal/jsapi"
 )
 
-// This file has what a backup and a restore must know of the shares between accounts.
+// This file handles shares, through which one account uses subjects or consumers of another, in backups and restores.
 
-// DeclaredShares returns the shares that any server of view's cluster has.
+// DeclaredShares returns the shares between accounts that any server of view's cluster has. It retries until at least
+// one server responds.
 func DeclaredShares(ctx context.Context, view *lease.View) (shares []bus.AppShare, err error) {
 	err = streamio.Retry(ctx, streamio.LeaderTimeout, func() error {
-		names, err := view.Nodes(ctx)
+		nodes, err := view.Nodes(ctx)
 		if err != nil {
 			return err
 		}
+
 		var responded int
-		if shares, responded, err = sys.RequestAppShares(ctx, view.Config().Conn, names); responded == 0 {
+		if shares, responded, err = sys.RequestAppShares(ctx, view.Config().Conn, nodes); responded == 0 {
 			return streamio.ErrNoResponse
 		}
 		return err
@@ -33,88 +35,95 @@ func DeclaredShares(ctx context.Context, view *lease.View) (shares []bus.AppShar
 	return shares, nil
 }
 
-// precedence says that one account is copied before another.
+// precedence says that the account first is backed up before the account then.
 type precedence struct{ first, then bus.AppAccount }
 
-// earlyConsumer is a shared consumer as it was before any account was copied. It delivers to a mirror or source that is copied before
-// the consumer's own account. After a restore that stream goes on from the consumer's position, and would skip the messages between
-// its own copy and a later position.
+// earlyConsumer is a shared consumer as it was before any account was backed up. It delivers to a mirror or source that
+// is backed up before the consumer's own account. After a restore, that stream continues from the consumer's position,
+// so a later position would make it skip messages.
 type earlyConsumer struct {
 	share bus.AppShare
 	info  jsapi.ConsumerInfo
 }
 
-// findPrecedences extends isCopiedAfter across accounts, for each shared consumer.
+// findPrecedences works out in which order to back up accounts that share a consumer. If the consumer feeds a mirror or
+// source from a stream that keeps consumed messages, the importing account comes first, and the consumer's current
+// state is returned in early. Otherwise the exporting account comes first. isCopiedAfter explains why.
 func findPrecedences(
 	ctx context.Context, login AccountLogin, shares []bus.AppShare, accounts []bus.AppAccount,
-) (all []precedence, early []earlyConsumer) {
-	for _, s := range shares {
-		if s.Kind != bus.ShareConsumer || !slices.Contains(accounts, s.From) || !slices.Contains(accounts, s.To) {
+) (precedences []precedence, early []earlyConsumer) {
+	for _, share := range shares {
+		if share.Kind != bus.ShareConsumer || !slices.Contains(accounts, share.From) || !slices.Contains(accounts, share.To) {
 			continue
 		}
-		if info, isFound := findConsumerOfCopy(ctx, login, s); isFound {
-			all = append(all, precedence{s.To, s.From})
-			early = append(early, earlyConsumer{s, info})
+
+		if info, isFound := findFeedingConsumer(ctx, login, share); isFound {
+			precedences = append(precedences, precedence{share.To, share.From})
+			early = append(early, earlyConsumer{share, info})
 		} else {
-			all = append(all, precedence{s.From, s.To})
+			precedences = append(precedences, precedence{share.From, share.To})
 		}
 	}
-	return all, early
+	return precedences, early
 }
 
-// findConsumerOfCopy returns a shared consumer if it delivers to a mirror or source, from a stream that keeps what was consumed. If the
-// exporter cannot be read, the backup says so when it comes to that account.
-func findConsumerOfCopy(ctx context.Context, login AccountLogin, s bus.AppShare) (_ jsapi.ConsumerInfo, isFound bool) {
-	c := login.client(s.From)
+// findFeedingConsumer looks up the consumer of a share. isFound is true if it is a push consumer, as mirrors and
+// sources use, and its stream keeps consumed messages. Errors are ignored, because the backup reports them when it
+// reaches the exporting account.
+func findFeedingConsumer(ctx context.Context, login AccountLogin, share bus.AppShare) (_ jsapi.ConsumerInfo, isFound bool) {
+	c := login.client(share.From)
 	defer c.Close()
+
 	var info jsapi.StreamInfo
-	if c.Query(ctx, "STREAM.INFO."+s.Stream, nil, &info) != nil || info.Config.RemovesConsumed() {
+	if c.Query(ctx, "STREAM.INFO."+share.Stream, nil, &info) != nil || info.Config.RemovesConsumed() {
 		return jsapi.ConsumerInfo{}, false
 	}
-	list, _ := c.List(ctx, "CONSUMER.LIST."+s.Stream, time.Now().Add(streamio.LeaderTimeout))
+
+	list, _ := c.List(ctx, "CONSUMER.LIST."+share.Stream, time.Now().Add(streamio.LeaderTimeout))
 	for _, consumer := range list.Consumers {
-		if consumer.Name == s.Consumer {
+		if consumer.Name == share.Consumer {
 			return consumer, jsapi.ConsumerConfigOf(consumer.Config).DeliverSubject != ""
 		}
 	}
 	return jsapi.ConsumerInfo{}, false
 }
 
-// withEarlyPositions returns the consumers of a stream, with those of early at the positions that they had then. A consumer that was
-// made again in between keeps its own position.
-func withEarlyPositions(list streamio.Listing, of bus.AppStream, early []earlyConsumer) streamio.Listing {
+// withEarlyPositions returns the consumers of appStream, with those in early set back to the positions that they had at
+// the start of the backup. A consumer that was recreated since then keeps its current position.
+func withEarlyPositions(list streamio.Listing, appStream bus.AppStream, early []earlyConsumer) streamio.Listing {
 	list.Consumers = slices.Clone(list.Consumers)
-	for i, now := range list.Consumers {
-		for _, e := range early {
-			isOfStream := e.share.From == of.Account && e.share.Stream == of.Name
-			if isOfStream && e.info.Name == now.Name && e.info.Created.Equal(now.Created) {
-				list.Consumers[i] = e.info
-				list.Consumers[i].Config = now.Config
+	for i, current := range list.Consumers {
+		for _, earlier := range early {
+			isSameStream := earlier.share.From == appStream.Account && earlier.share.Stream == appStream.Name
+			if isSameStream && earlier.info.Name == current.Name && earlier.info.Created.Equal(current.Created) {
+				list.Consumers[i] = earlier.info
+				list.Consumers[i].Config = current.Config
 			}
 		}
 	}
 	return list
 }
 
-// orderAccounts returns the accounts in their order, except where a precedence demands another. If the
-// precedences form a cycle, one of them is ignored.
+// orderAccounts sorts accounts topologically by precedences, and otherwise keeps their order. If the precedences form a
+// cycle, one of them is ignored.
 func orderAccounts(accounts []bus.AppAccount, precedences []precedence) (ordered []bus.AppAccount) {
-	isEntered := map[bus.AppAccount]bool{}
-	var enter func(account bus.AppAccount)
-	enter = func(account bus.AppAccount) {
-		if isEntered[account] {
+	visited := map[bus.AppAccount]bool{}
+	var visit func(account bus.AppAccount)
+	visit = func(account bus.AppAccount) {
+		if visited[account] {
 			return
 		}
-		isEntered[account] = true
+		visited[account] = true
 		for _, p := range precedences {
 			if p.then == account {
-				enter(p.first)
+				visit(p.first)
 			}
 		}
 		ordered = append(ordered, account)
 	}
+
 	for _, account := range accounts {
-		enter(account)
+		visit(account)
 	}
 	return ordered
 }
@@ -124,12 +133,13 @@ func sharesTo(account bus.AppAccount, shares []bus.AppShare) []bus.AppShare {
 	return slices.DeleteFunc(slices.Clone(shares), func(s bus.AppShare) bool { return s.To != account })
 }
 
-// findMissingShares returns the backup's shares to these accounts that the cluster lacks. A restore adds none: they belong to the
-// inventory, and one may have been ended on purpose.
+// findMissingShares returns the shares that these accounts imported in the backup, but that the cluster doesn't have. A
+// restore doesn't add them, because they are defined in the inventory, and may have been removed on purpose.
 func (r *accountRestorer) findMissingShares(ctx context.Context, accounts []*AccountContents) ([]bus.AppShare, error) {
 	var saved []bus.AppShare
 	for _, a := range r.backup.accounts {
-		isRestored := slices.ContainsFunc(accounts, func(other *AccountContents) bool { return other.Account == a.Account })
+		isRestored := slices.ContainsFunc(accounts,
+			func(other *AccountContents) bool { return other.Account == a.Account })
 		if isRestored && !slices.Contains(r.options.Skip, a.Account) {
 			saved = append(saved, a.Shares...)
 		}
@@ -137,6 +147,7 @@ func (r *accountRestorer) findMissingShares(ctx context.Context, accounts []*Acc
 	if len(saved) == 0 || r.options.Login.Shares == nil {
 		return nil, nil
 	}
-	running, err := r.options.Login.Shares(ctx)
-	return slices.DeleteFunc(saved, func(s bus.AppShare) bool { return slices.Contains(running, s) }), err
+
+	current, err := r.options.Login.Shares(ctx)
+	return slices.DeleteFunc(saved, func(s bus.AppShare) bool { return slices.Contains(current, s) }), err
 }

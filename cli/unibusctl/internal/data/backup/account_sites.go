@@ -14,7 +14,7 @@ import (
 	"unibus.internal/internal/wildcard"
 )
 
-// This file does for the streams at remote sites what account_origins.go does for those in the cluster.
+// This file does for streams at remote sites (leaf nodes) what account_origins.go does for streams in the cluster.
 
 const (
 	// siteTimeout is how long a restore waits for the sites, which it asks all at once.
@@ -32,11 +32,11 @@ type UncheckedSite struct {
 	Site    bus.Handle     `json:"site"`
 }
 
-// askedSite is a site and its answer.
+// askedSite is a remote site and the list of streams that it returned.
 type askedSite struct {
 	sites.Site
 	sites.Streams
-	askedAt time.Time
+	askedAt time.Time // zero if the site gave no usable answer
 }
 
 // listSites returns the sites that are in the backup or in the cluster, apart from those that the cluster has revoked since.
@@ -50,29 +50,33 @@ func (r *Restorable) listSites(live access.State) []sites.Site {
 	return all
 }
 
-// askSites lists the streams at the sites of each account in which a stream is written.
+// askSites lists the streams at the remote sites of each account in which a stream is restored, and stores the answers
+// in r.sites. A site that fails to respond, or whose answer is too large, is left unchecked.
 func (r *accountRestorer) askSites(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, siteTimeout)
 	defer cancel()
-	var asking sync.WaitGroup
+
+	var wg sync.WaitGroup
 	for _, site := range r.knownSites {
-		isWritten := func(report *StreamReport) bool { return report.Account == site.Account && report.Action == ActionWrite }
-		if !slices.ContainsFunc(r.report, isWritten) {
+		isWrittenInAccount := func(report *StreamReport) bool { return report.Account == site.Account && report.Action == ActionWrite }
+		if !slices.ContainsFunc(r.reports, isWrittenInAccount) {
 			continue
 		}
+
 		s := &askedSite{Site: site}
 		r.sites = append(r.sites, s)
 		if nc, err := r.client(site.Account).Conn(ctx); err == nil {
-			asking.Go(func() {
+			wg.Go(func() {
 				if streams, err := sites.ListStreams(ctx, nc, site.Name); err == nil && countFilters(streams) <= maxSiteFilters {
 					s.Streams, s.askedAt = streams, time.Now()
 				}
 			})
 		}
 	}
-	asking.Wait()
+	wg.Wait()
 }
 
+// countFilters returns how many subject filters a site's mirrors and sources apply to streams in the cluster.
 func countFilters(streams sites.Streams) (n int) {
 	for _, info := range streams.List {
 		for _, o := range info.Config.Origins() {
@@ -95,7 +99,7 @@ func (r *accountRestorer) uncheckedSites() (unchecked []UncheckedSite) {
 	return unchecked
 }
 
-// siteOf returns the site that has the origin of a source, or nil.
+// siteOf returns the remote site that has the stream from which o copies, or nil.
 func (r *accountRestorer) siteOf(account bus.AppAccount, o jsapi.Origin) *askedSite {
 	for _, s := range r.sites {
 		if s.Account == account && s.Name == sites.DomainOf(o.External) {
@@ -105,38 +109,44 @@ func (r *accountRestorer) siteOf(account bus.AppAccount, o jsapi.Origin) *askedS
 	return nil
 }
 
-// placeSource decides where a restored stream resumes its source at the site.
-func (s *askedSite) placeSource(report *StreamReport, p *streamio.SourcePosition, backedUpAt time.Time) {
+// planSource decides where report's stream resumes its source p, which copies from a stream at this site. That depends
+// on whether the site's stream is still the one from the time of the backup. It adds notes about messages that will be
+// repeated or missed.
+func (s *askedSite) planSource(report *StreamReport, p *streamio.SourcePosition, backedUpAt time.Time) {
 	info, isFound := s.Find(p.Name)
 	// The site's clock may be wrong, so compare ages rather than times.
 	isBeforeBackup := func(t time.Time) bool { return info.Now.Sub(t) > s.askedAt.Sub(backedUpAt) }
-	isOlder := isFound && isBeforeBackup(info.Created)
+	predatesBackup := isFound && isBeforeBackup(info.Created)
 	hasOldMessages := info.State.Messages > 0 && isBeforeBackup(info.State.FirstTime)
-	// A stream that was created before the site had set its clock only seems old. Its first message gives it away.
+	// A stream that was created before the site had set its clock only seems old. Its first message gives that away.
 	reusesNumbers := info.State.Messages > 0 && info.State.FirstSeq <= p.Reached && !hasOldMessages
-	found := streamio.UnknownOrigin
+
+	origin := streamio.UnknownOrigin
 	switch {
-	case isOlder && info.State.LastSeq >= p.Reached && !reusesNumbers:
-		found = streamio.SameOrigin
-	case !isOlder && (isFound || s.isChecked()):
-		found = streamio.NewOrigin
+	case predatesBackup && info.State.LastSeq >= p.Reached && !reusesNumbers:
+		origin = streamio.SameOrigin
+	case !predatesBackup && (isFound || s.isChecked()):
+		origin = streamio.NewOrigin
 	}
-	p.SetSite(s.Name, found, report.saved.settings)
-	if found == streamio.NewOrigin && hasOldMessages && p.Reached > 0 {
-		report.note("site %s has recreated %s with its old messages since the backup, so this stream will copy them again", s.Name, p.Name)
+
+	p.SetSite(s.Name, origin, report.saved.settings)
+	if origin == streamio.NewOrigin && hasOldMessages && p.Reached > 0 {
+		report.addNote("site %s has recreated %s with its old messages since the backup, so this stream will copy them again", s.Name, p.Name)
 	}
+
+	// If the source has its own consumer at the site, that consumer may already be past the restored position.
 	next := p.Reached + 1
-	if found == streamio.NewOrigin {
+	if origin == streamio.NewOrigin {
 		next = 1
 	}
-	if p.Consumer != nil && (found == streamio.UnknownOrigin || info.State.LastSeq >= next) {
-		report.note("site %s won't resend the messages that this stream copied after the backup, because the site's consumer has passed "+
+	if p.Consumer != nil && (origin == streamio.UnknownOrigin || info.State.LastSeq >= next) {
+		report.addNote("site %s won't resend the messages that this stream copied after the backup, because the site's consumer has passed "+
 			"them. To get them, run this at the site before the restored stream connects to it: %s", s.Name,
 			bus.Command(`nats request %s '{"seq": %d}'`, "$JS.API.CONSUMER.RESET."+p.Name+"."+p.Consumer.Name, next))
 	}
 }
 
-// eachSiteReader calls do for each mirror or source, at a site that has answered, that reads a restored stream.
+// eachSiteReader calls do for each mirror or source at a remote site that copies from origin.
 func (r *accountRestorer) eachSiteReader(origin *StreamReport, do func(site bus.Handle, reader jsapi.StreamInfo, o jsapi.Origin)) {
 	for _, s := range r.sites {
 		for _, reader := range s.List {
@@ -149,54 +159,61 @@ func (r *accountRestorer) eachSiteReader(origin *StreamReport, do func(site bus.
 	}
 }
 
-// lastReadAtSites returns the highest plausible sequence number of a stream that a site won't take again. That applies to mirrors,
-// and to sources with a consumer of their own, which can stay attached to it throughout the restore.
+// lastReadAtSites returns the highest sequence of origin that a stream at a remote site has read, and won't accept
+// again. That applies to mirrors, and to sources with their own consumer, which can stay attached throughout the
+// restore. It adds notes about site streams that the operator should recreate.
 func (r *accountRestorer) lastReadAtSites(origin *StreamReport) (last uint64) {
 	r.eachSiteReader(origin, func(site bus.Handle, reader jsapi.StreamInfo, o jsapi.Origin) {
-		end := reader.State.LastSeq
+		position := reader.State.LastSeq
 		if reader.Config.Mirror == nil {
-			end = positionOf(reader, o)
+			position = positionOf(reader, o)
 		}
-		recreate := "delete it at the site and create it again"
+
+		advice := "delete it at the site and create it again"
 		if o.Consumer != nil {
-			recreate += ", together with its consumer in the cluster"
+			advice += ", together with its consumer in the cluster"
 		}
+
 		switch {
-		case end <= origin.LastSeq, reader.Config.Mirror == nil && o.Consumer == nil:
-		case end-origin.LastSeq > maxSiteLead:
-			origin.note("stream %s at site %s is at message %d, too far ahead of the backup to continue from there, so it will "+
-				"miss new messages: "+recreate, bus.ShellQuote(reader.Config.Name), site, end)
+		// Nothing to do: the site isn't ahead, or this is a plain source, which reads the restored stream from its
+		// start.
+		case position <= origin.LastSeq, reader.Config.Mirror == nil && o.Consumer == nil:
+		case position-origin.LastSeq > maxSiteLead: // implausibly far ahead
+			origin.addNote("stream %s at site %s is at message %d, too far ahead of the backup to continue from there, so it will "+
+				"miss new messages: "+advice, bus.ShellQuote(reader.Config.Name), site, position)
 		case reader.Config.Mirror == nil:
-			last = max(last, end)
+			last = max(last, position)
 		default:
-			origin.note("the mirror %s at site %s keeps messages up to %d that the backup doesn't have. To make it match the restored "+
-				"stream, "+recreate, bus.ShellQuote(reader.Config.Name), site, end)
-			last = max(last, end)
+			origin.addNote("the mirror %s at site %s keeps messages up to %d that the backup doesn't have. To make it match the restored "+
+				"stream, "+advice, bus.ShellQuote(reader.Config.Name), site, position)
+			last = max(last, position)
 		}
 	})
 	return last
 }
 
-// positionOf returns how far a site's stream has read a source in the cluster. It returns 0 for a mirror.
+// positionOf returns how far reader, a stream at a remote site, has read its source o in the cluster. It returns 0 for
+// a mirror.
 func positionOf(reader jsapi.StreamInfo, o jsapi.Origin) (seq uint64) {
-	for _, told := range reader.Sources {
-		if sites.IsInCluster(told.Selection) && told.Describe() == o.Describe() {
-			seq = max(seq, told.Seq)
+	for _, source := range reader.Sources {
+		if sites.IsInCluster(source.Selection) && source.Describe() == o.Describe() {
+			seq = max(seq, source.Seq)
 		}
 	}
 	return seq
 }
 
-// siteSource is a source at a site, and the range of a restored stream that it will read a second time.
+// siteSource is a source at a remote site, with the range of a restored stream that it will read a second time.
 type siteSource struct {
 	jsapi.Origin
 	site     bus.Handle
-	reader   string
+	reader   string // the name of the site's stream
 	from, to uint64
-	repeats  int
+	repeats  int // how many restored messages it will copy again
 }
 
-func (s *siteSource) selects(m streamio.Message) bool {
+// willCopyAgain reports whether m is in the range that the source reads a second time, and matches its filters.
+func (s *siteSource) willCopyAgain(m streamio.Message) bool {
 	filters := []string{s.Filter}
 	if len(s.Transforms) > 0 {
 		filters = nil
@@ -204,16 +221,21 @@ func (s *siteSource) selects(m streamio.Message) bool {
 			filters = append(filters, t.From)
 		}
 	}
+
 	matches := func(filter string) bool { return filter == "" || wildcard.Matches(filter, m.Subject) }
 	return m.Seq >= s.from && m.Seq <= s.to && slices.ContainsFunc(filters, matches)
 }
 
-// noteSiteSources names the sites that will get restored messages which they already have. A site takes the restored stream
-// for a new one, and forgets its position.
+// noteSiteSources adds a warning for each source at a remote site that will copy restored messages of origin that it
+// already has. This happens because the site treats the restored stream as new, and forgets its position.
 func (r *accountRestorer) noteSiteSources(origin *StreamReport) error {
+	// Find the range that each source will read again.
 	var sources []*siteSource
 	r.eachSiteReader(origin, func(site bus.Handle, reader jsapi.StreamInfo, o jsapi.Origin) {
-		s := &siteSource{Origin: o, site: site, reader: bus.ShellQuote(reader.Config.Name), from: o.StartSeq, to: positionOf(reader, o)}
+		s := &siteSource{
+			Origin: o, site: site, reader: bus.ShellQuote(reader.Config.Name),
+			from: o.StartSeq, to: positionOf(reader, o),
+		}
 		for _, c := range origin.consumers() {
 			if o.Consumer != nil && c.Name == o.Consumer.Name {
 				s.from = c.State.AckFloor.Stream + 1
@@ -226,22 +248,25 @@ func (r *accountRestorer) noteSiteSources(origin *StreamReport) error {
 	if len(sources) == 0 {
 		return nil
 	}
-	err := r.reader(origin)(func(m streamio.Message) error {
+
+	// Count the backup's messages in those ranges.
+	err := r.backupReader(origin)(func(m streamio.Message) error {
 		for _, s := range sources {
-			if s.selects(m) {
+			if s.willCopyAgain(m) {
 				s.repeats++
 			}
 		}
 		return nil
 	})
+
 	for _, s := range sources {
 		const again = "stream %s at site %s already has %d of these messages, and will copy them again"
 		switch {
-		case s.repeats == 0:
+		case s.repeats == 0: // nothing to warn about
 		case s.Consumer != nil || origin.saved.settings.RemovesConsumed():
-			origin.note(again, s.reader, s.site, s.repeats)
+			origin.addNote(again, s.reader, s.site, s.repeats)
 		default:
-			origin.note(again+"; to prevent that, set opt_start_seq %d for its source before you restore",
+			origin.addNote(again+"; to prevent that, set opt_start_seq %d for its source before you restore",
 				s.reader, s.site, s.repeats, min(s.to, origin.LastSeq)+1)
 		}
 	}

@@ -12,13 +12,14 @@ import (
 	"unibus.internal/cli/unibusctl/internal/data/streamio"
 )
 
-// This file counts and checks the messages in the records of a backup.
+// This file counts and checks the stream messages in a backup's records.
 
-// batchBytes is the size from which the collected messages are written as one record of a backup.
+// batchBytes is the size at which collected messages are written as one record of a backup.
 const batchBytes = 256 << 10
 
-// readBatch calls each for the messages in one record of a backup: entries, compressed as one S2 block.
+// readBatch calls each for every message in one backup record. The record is an S2 block of snapshot archive entries.
 func readBatch(block []byte, each func(streamio.Message) error) error {
+	// Reject a block that is larger than any batch, before allocating memory for it.
 	if size, err := s2.DecodedLen(block); err == nil && size > 2*batchBytes+streamio.MaxMessageBytes {
 		return streamio.ErrMessageTooLarge
 	}
@@ -26,12 +27,13 @@ func readBatch(block []byte, each func(streamio.Message) error) error {
 	if err != nil {
 		return err
 	}
+
 	for r := bytes.NewBuffer(entries); r.Len() > 0; {
-		e, err := streamio.ReadMessage(r)
+		m, err := streamio.ReadMessage(r)
 		if err != nil {
 			return fmt.Errorf("a stream message cannot be read: %w", err)
 		}
-		if err := each(e); err != nil {
+		if err := each(m); err != nil {
 			return err
 		}
 	}
@@ -58,24 +60,28 @@ func newTally() *tally {
 	return &tally{hash: sha256.New()}
 }
 
-// add returns an error if the message is out of order, because nats-server would refuse to restore it.
-func (t *tally) add(e streamio.Message) error {
-	if e.Seq <= t.last {
-		return fmt.Errorf("the stream's messages are out of order: message %d comes after message %d", e.Seq, t.last)
+// add counts and hashes m. It returns an error if m is out of order, because nats-server would refuse to restore it.
+func (t *tally) add(m streamio.Message) error {
+	if m.Seq <= t.last {
+		return fmt.Errorf("the stream's messages are out of order: message %d comes after message %d", m.Seq, t.last)
 	}
+
 	if t.messages == 0 {
-		t.first = e.Seq
+		t.first = m.Seq
 	}
 	t.messages++
-	t.bytes += e.StoredBytes()
-	t.last = e.Seq
-	t.sizes.stored = max(t.sizes.stored, e.Size())
-	if e.Size() > t.sizes.published {
-		t.sizes.published = max(t.sizes.published, streamio.WithoutSource(e).Size())
+	t.bytes += m.StoredBytes()
+	t.last = m.Seq
+
+	t.sizes.stored = max(t.sizes.stored, m.Size())
+	if m.Size() > t.sizes.published {
+		t.sizes.published = max(t.sizes.published, streamio.WithoutSource(m).Size())
 	}
-	t.scratch = streamio.WithoutSourceIdentity(e).AppendHead(t.scratch[:0]) // a restore may remove the origin's identity
+
+	// Hash the message without the identity in its source header, because a restore may remove that.
+	t.scratch = streamio.WithoutSourceIdentity(m).AppendHead(t.scratch[:0])
 	t.hash.Write(t.scratch)
-	t.hash.Write(e.Data)
+	t.hash.Write(m.Data)
 	return nil
 }
 

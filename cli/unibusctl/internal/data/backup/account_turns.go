@@ -7,11 +7,11 @@ import (
 	"unibus.internal/internal/jsapi"
 )
 
-// This file reads several streams of an account at once. A backup has them one after the other, so each keeps its messages in memory
-// until it is its turn.
+// This file reads several streams of an account at once. The backup stores them one after the other, so each stream
+// buffers its messages in memory until it is its turn to write.
 
-// maxHeldBytes is the size from which a stream waits for its turn.
-const maxHeldBytes = streamio.MaxSmallStream
+// maxBufferedBytes is the size above which a stream waits for its turn instead of buffering.
+const maxBufferedBytes = streamio.MaxSmallStream
 
 // streamSaver copies one stream.
 type streamSaver struct {
@@ -19,73 +19,87 @@ type streamSaver struct {
 	listed    jsapi.StreamInfo
 	consumers listedConsumers
 
-	turn      <-chan struct{} // closed when the streams before it are written
-	hasTurn   bool
-	held      [][]byte
-	heldBytes int
+	turn          <-chan struct{} // closed when the preceding streams have been written
+	hasTurn       bool
+	buffered      [][]byte
+	bufferedBytes int
 }
 
-func (s *accountSaver) saveTogether(ctx context.Context, savers []*streamSaver) {
+// saveConcurrently backs up several streams at once, and waits until all are done. They write to the backup in the
+// given order. It stops early if a write fails.
+func (s *accountSaver) saveConcurrently(ctx context.Context, savers []*streamSaver) {
 	if s.writeErr != nil {
 		return
 	}
+
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	down := newTransferLimiter()
+	limiter := newTransferLimiter()
+
+	// Each saver's turn begins when the previous saver closes its channel. The first can start immediately.
 	turn := make(chan struct{})
 	close(turn)
 	for _, saver := range savers {
-		leave := down.acquire(ctx, saver.listed.State.Bytes)
+		release := limiter.acquire(ctx, saver.listed.State.Bytes)
 		if ctx.Err() != nil {
 			break
 		}
+
 		next := make(chan struct{})
 		saver.turn = turn
 		turn = next
 		go func() {
 			defer close(next)
-			defer leave()
+			defer release()
 			if saver.saveStream(ctx); saver.hasFailedToWrite() {
 				cancel()
 			}
 		}()
 	}
+
 	<-turn
 }
 
 func (s *streamSaver) hasFailedToWrite() bool { return s.hasTurn && s.writeErr != nil }
 
-// beginAttempt drops what is held of an earlier attempt.
+// beginAttempt starts a new attempt to copy a stream of the given size, and drops anything buffered by an earlier
+// attempt. A stream that is too large to buffer first waits for its turn to write.
 func (s *streamSaver) beginAttempt(bytes int64) {
-	s.held = nil
-	s.heldBytes = 0
+	s.buffered = nil
+	s.bufferedBytes = 0
 	switch {
 	case s.hasTurn:
 		s.attempt++
-	case bytes > maxHeldBytes:
-		s.takeTurn()
+	case bytes > maxBufferedBytes:
+		s.waitForTurn()
 	}
 }
 
-func (s *streamSaver) takeTurn() {
+// waitForTurn waits until the preceding streams have been written to the backup, and then writes this stream's buffered
+// messages.
+func (s *streamSaver) waitForTurn() {
 	if s.hasTurn {
 		return
 	}
+
 	<-s.turn
 	s.hasTurn = true
 	s.attempt++
-	for _, block := range s.held {
-		_ = s.write(keyMessages, block) // writeErr has the error
+
+	for _, block := range s.buffered {
+		_ = s.write(keyMessages, block) // the error is kept in writeErr
 	}
-	s.held = nil
+	s.buffered = nil
 }
 
+// writeMessages writes a block of messages to the backup. Until it is this stream's turn, it buffers the block instead,
+// or waits if the buffer is full.
 func (s *streamSaver) writeMessages(block []byte) error {
-	if !s.hasTurn && s.heldBytes < maxHeldBytes {
-		s.held = append(s.held, block)
-		s.heldBytes += len(block)
+	if !s.hasTurn && s.bufferedBytes < maxBufferedBytes {
+		s.buffered = append(s.buffered, block)
+		s.bufferedBytes += len(block)
 		return nil
 	}
-	s.takeTurn()
+	s.waitForTurn()
 	return s.write(keyMessages, block)
 }

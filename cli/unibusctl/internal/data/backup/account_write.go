@@ -28,9 +28,9 @@ const (
 
 // write restores the streams. One that fails is marked in its report, and keeps no other from being restored.
 func (r *accountRestorer) write(ctx context.Context) error {
-	r.up, r.down = newTransferLimiter(), newTransferLimiter()
+	r.uploads, r.downloads = newTransferLimiter(), newTransferLimiter()
 	r.deleteEmptyReaders(ctx)
-	left := slices.DeleteFunc(slices.Clone(r.report), func(report *StreamReport) bool { return report.Action != ActionWrite && !report.isUnfinished })
+	left := slices.DeleteFunc(slices.Clone(r.reports), func(report *StreamReport) bool { return report.Action != ActionWrite && !report.isUnfinished })
 	var begun []*StreamReport
 	for _, wave := range streamio.InWaves(left, r.isRestoredAfter) {
 		begun = append(begun, wave...)
@@ -50,9 +50,9 @@ func (r *accountRestorer) write(ctx context.Context) error {
 
 // releaseConsumers is the last step of a restore. It includes the streams that an interrupted restore has written.
 func (r *accountRestorer) releaseConsumers(ctx context.Context) {
-	streamio.ForEach(r.report, streamio.MaxConcurrentStreams, func(_ int, report *StreamReport) {
+	streamio.ForEach(r.reports, streamio.MaxConcurrentStreams, func(_ int, report *StreamReport) {
 		original := report.original()
-		isThere := report.Action == ActionWrite || (report.isLiving && report.Action != ActionFail)
+		isThere := report.Action == ActionWrite || (report.alreadyExists && report.Action != ActionFail)
 		if !isThere || !original.CanExpire() {
 			return
 		}
@@ -81,9 +81,9 @@ type streamJob struct {
 func (r *accountRestorer) newJob(report *StreamReport, begun []*StreamReport) *streamJob {
 	j := &streamJob{StreamReport: report, restorer: r, client: r.clients[report.Account]}
 	j.hasEarlyReader = slices.ContainsFunc(begun, func(other *StreamReport) bool { return r.copiesFrom(other, report) }) ||
-		slices.ContainsFunc(r.living[report.Account], func(s jsapi.StreamInfo) bool { return s.Config.Follows(report.name()) })
+		slices.ContainsFunc(r.existing[report.Account], func(s jsapi.StreamInfo) bool { return s.Config.Follows(report.name()) })
 	if r.isCopiedByOtherAccount(report) {
-		j.whyAlone = "a mirror or source of it exists already in another account"
+		j.singleReplicaReason = "a mirror or source of it exists already in another account"
 	}
 	j.resetWriter()
 	return j
@@ -92,7 +92,7 @@ func (r *accountRestorer) newJob(report *StreamReport, begun []*StreamReport) *s
 func (j *streamJob) resetWriter() {
 	j.writer = &streamio.Writer{
 		Client: j.client, Stream: j.original(), Mark: streamio.Mark{Key: unfinishedKey, Value: j.saved.SHA256},
-		Changes: jsapi.Fields{}, Sources: j.sources, HasEarlyReader: j.hasEarlyReader, WhyAlone: j.whyAlone, Log: j.log,
+		Changes: jsapi.Fields{}, Sources: j.sources, HasEarlyReader: j.hasEarlyReader, WhyAlone: j.singleReplicaReason, Log: j.log,
 	}
 	if j.As != "" {
 		j.writer.Changes = readOnlyCopySettings(j.As)
@@ -117,7 +117,7 @@ func (j *streamJob) load(ctx context.Context) error {
 	if j.isUnfinished {
 		return j.resume(ctx)
 	}
-	if j.isReplaced {
+	if j.replacesEmpty {
 		if err := j.restorer.deleteIfEmpty(ctx, j.StreamReport); err != nil {
 			return err
 		}
@@ -135,7 +135,7 @@ func (j *streamJob) load(ctx context.Context) error {
 		}
 		j.log(fmt.Sprintf("%v; trying again", err))
 		if errors.Is(err, streamio.ErrIncompleteFollower) && attempt == maxWriteAttempts-1 {
-			j.whyAlone = "its second replica has lacked messages"
+			j.singleReplicaReason = "its second replica has lacked messages"
 		}
 		j.resetWriter()
 	}
@@ -157,12 +157,12 @@ func (j *streamJob) log(text string) {
 }
 
 func (j *streamJob) upload(ctx context.Context) error {
-	defer j.restorer.up.acquire(ctx, max(j.Bytes, int64(j.Messages)*minUploadBytes))()
+	defer j.restorer.uploads.acquire(ctx, max(j.Bytes, int64(j.Messages)*minUploadBytes))()
 	if ctx.Err() != nil {
 		return ctx.Err()
 	}
 	j.log(term.Pluralize(j.Messages, "message"))
-	read := j.restorer.reader(j.StreamReport)
+	read := j.restorer.backupReader(j.StreamReport)
 	if err := j.writer.PlaceConsumers(nil, read); err != nil {
 		return err
 	}
@@ -170,7 +170,7 @@ func (j *streamJob) upload(ctx context.Context) error {
 }
 
 func (j *streamJob) readBack(ctx context.Context) error {
-	defer j.restorer.down.acquire(ctx, j.Bytes)()
+	defer j.restorer.downloads.acquire(ctx, j.Bytes)()
 	if _, j.Verified, _ = j.writer.ReadBack(ctx); j.Verified { // otherwise the comparison says what is wrong
 		return nil
 	}
@@ -196,10 +196,10 @@ func describeRemoved(count uint64) string {
 
 // resume goes on with a stream that an interrupted restore has left with its interim settings.
 func (j *streamJob) resume(ctx context.Context) error {
-	if err := j.writer.PlaceConsumers(nil, j.restorer.reader(j.StreamReport)); err != nil {
+	if err := j.writer.PlaceConsumers(nil, j.restorer.backupReader(j.StreamReport)); err != nil {
 		return err
 	}
-	if err := j.writer.Adopt(ctx, j.restorer.reader(j.StreamReport)); err != nil {
+	if err := j.writer.Adopt(ctx, j.restorer.backupReader(j.StreamReport)); err != nil {
 		return err
 	}
 	return j.writer.Replicate(ctx)
@@ -251,8 +251,8 @@ func (j *streamJob) open(ctx context.Context) error {
 
 // deleteEmptyReaders comes before any upload, because a mirror or source that is to be replaced would not stay empty beside its origin.
 func (r *accountRestorer) deleteEmptyReaders(ctx context.Context) {
-	streamio.ForEach(r.report, streamio.MaxConcurrentStreams, func(_ int, report *StreamReport) {
-		if report.isReplaced && len(report.saved.settings.Origins()) > 0 {
+	streamio.ForEach(r.reports, streamio.MaxConcurrentStreams, func(_ int, report *StreamReport) {
+		if report.replacesEmpty && len(report.saved.settings.Origins()) > 0 {
 			_ = r.deleteIfEmpty(ctx, report) // its job tries again, and reports a failure
 		}
 	})
