@@ -15,47 +15,57 @@ import (
 	"unibus.internal/internal/jsapi"
 )
 
-// This file writes the streams of application accounts that the plan has chosen.
+// This file writes the streams of application accounts that the plan selected.
 
 const (
-	// unfinishedKey is in the metadata of a stream while it has interim settings. Its value is the digest of the messages.
+	// unfinishedKey is a metadata key of streams that still have their temporary settings. Its value is the digest of
+	// the messages.
 	unfinishedKey = "unibus.restoring"
 	// maxWriteAttempts allows for a node that dies with the only replica of a stream.
 	maxWriteAttempts = 3
-	// minUploadBytes is what a message counts on the way to a server, which may sync each one to its disk.
+	// minUploadBytes is the minimum size that each message counts as when uploads are limited, because a server may
+	// sync each one to disk.
 	minUploadBytes = 8 << 10
 )
 
-// write restores the streams. One that fails is marked in its report, and keeps no other from being restored.
+// write restores the planned streams, and finishes those that an interrupted restore left. A stream that fails is
+// marked in its report, and doesn't stop the others. write only returns an error if ctx is canceled.
 func (r *accountRestorer) write(ctx context.Context) error {
 	r.uploads, r.downloads = newTransferLimiter(), newTransferLimiter()
 	r.deleteEmptyReaders(ctx)
-	left := slices.DeleteFunc(slices.Clone(r.reports), func(report *StreamReport) bool { return report.Action != ActionWrite && !report.isUnfinished })
-	var begun []*StreamReport
-	for _, wave := range streamio.InWaves(left, r.isRestoredAfter) {
-		begun = append(begun, wave...)
+
+	pending := slices.DeleteFunc(slices.Clone(r.reports),
+		func(report *StreamReport) bool { return report.Action != ActionWrite && !report.isUnfinished })
+	var started []*StreamReport
+
+	// Restore the streams in groups, so that each exists before the streams that copy from it.
+	for _, wave := range streamio.InWaves(pending, r.isRestoredAfter) {
+		started = append(started, wave...)
 		var jobs []*streamJob
 		for _, report := range wave {
-			jobs = append(jobs, r.newJob(report, begun))
+			jobs = append(jobs, r.newJob(report, started))
 		}
+
 		forEachJob(ctx, jobs, (*streamJob).load)
 		r.compareReplicas(ctx, jobs)
 		forEachJob(ctx, jobs, (*streamJob).open)
 		for _, j := range jobs {
-			j.record()
+			j.recordOutcome()
 		}
 	}
 	return ctx.Err()
 }
 
-// releaseConsumers is the last step of a restore. It includes the streams that an interrupted restore has written.
+// releaseConsumers is the last step of a restore. It gives consumers back their original inactive thresholds, which
+// were extended so that they couldn't expire in the meantime. It includes streams that an interrupted restore wrote.
 func (r *accountRestorer) releaseConsumers(ctx context.Context) {
 	streamio.ForEach(r.reports, streamio.MaxConcurrentStreams, func(_ int, report *StreamReport) {
 		original := report.original()
-		isThere := report.Action == ActionWrite || (report.alreadyExists && report.Action != ActionFail)
-		if !isThere || !original.CanExpire() {
+		exists := report.Action == ActionWrite || (report.alreadyExists && report.Action != ActionFail)
+		if !exists || !original.CanExpire() {
 			return
 		}
+
 		hasChanged, err := r.clients[report.Account].ReleaseConsumers(ctx, report.name())
 		switch {
 		case err != nil && report.Action != ActionSkip:
@@ -71,16 +81,17 @@ type streamJob struct {
 	*StreamReport
 	restorer       *accountRestorer
 	client         *streamio.Client
-	hasEarlyReader bool
+	hasEarlyReader bool // a mirror or source of the stream exists before it is opened
 
-	writer *streamio.Writer // of the latest attempt
+	writer *streamio.Writer // the latest attempt's writer
 	err    error
 }
 
-// newJob takes the streams that are written before this one, or together with it.
-func (r *accountRestorer) newJob(report *StreamReport, begun []*StreamReport) *streamJob {
+// newJob returns the job that restores report's stream. started has the streams that are written before it, or together
+// with it.
+func (r *accountRestorer) newJob(report *StreamReport, started []*StreamReport) *streamJob {
 	j := &streamJob{StreamReport: report, restorer: r, client: r.clients[report.Account]}
-	j.hasEarlyReader = slices.ContainsFunc(begun, func(other *StreamReport) bool { return r.copiesFrom(other, report) }) ||
+	j.hasEarlyReader = slices.ContainsFunc(started, func(other *StreamReport) bool { return r.copiesFrom(other, report) }) ||
 		slices.ContainsFunc(r.existing[report.Account], func(s jsapi.StreamInfo) bool { return s.Config.Follows(report.name()) })
 	if r.isCopiedByOtherAccount(report) {
 		j.singleReplicaReason = "a mirror or source of it exists already in another account"
@@ -89,6 +100,7 @@ func (r *accountRestorer) newJob(report *StreamReport, begun []*StreamReport) *s
 	return j
 }
 
+// resetWriter gives the job a new writer for its next attempt.
 func (j *streamJob) resetWriter() {
 	j.writer = &streamio.Writer{
 		Client: j.client, Stream: j.original(), Mark: streamio.Mark{Key: unfinishedKey, Value: j.saved.SHA256},
@@ -102,7 +114,7 @@ func (j *streamJob) resetWriter() {
 	}
 }
 
-// forEachJob takes one step with the jobs that have not failed.
+// forEachJob runs step concurrently for the jobs that haven't failed, and stores each result in the job's err.
 func forEachJob(ctx context.Context, jobs []*streamJob, step func(*streamJob, context.Context) error) {
 	streamio.ForEach(jobs, streamio.MaxConcurrentStreams, func(_ int, j *streamJob) {
 		if j.err = cmp.Or(j.err, ctx.Err()); j.err == nil {
@@ -112,7 +124,8 @@ func forEachJob(ctx context.Context, jobs []*streamJob, step func(*streamJob, co
 	})
 }
 
-// load returns when the stream has been read back, and has its replicas.
+// load uploads the stream, verifies it by reading it back, and adds its replicas. If a node is lost along the way, it
+// starts again, up to maxWriteAttempts times.
 func (j *streamJob) load(ctx context.Context) error {
 	if j.isUnfinished {
 		return j.resume(ctx)
@@ -122,6 +135,7 @@ func (j *streamJob) load(ctx context.Context) error {
 			return err
 		}
 	}
+
 	for attempt := 1; ; attempt++ {
 		err := j.upload(ctx)
 		if err == nil {
@@ -130,10 +144,14 @@ func (j *streamJob) load(ctx context.Context) error {
 		if err == nil {
 			err = j.writer.Replicate(ctx)
 		}
-		if err == nil || !j.isWorthRepeating(ctx, err) || attempt == maxWriteAttempts {
+		if err == nil || !j.prepareRetry(ctx, err) || attempt == maxWriteAttempts {
 			return err
 		}
+
 		j.log(fmt.Sprintf("%v; trying again", err))
+
+		// Make the last attempt with the slower upload to a single replica, if the second replica keeps missing
+		// messages.
 		if errors.Is(err, streamio.ErrIncompleteFollower) && attempt == maxWriteAttempts-1 {
 			j.singleReplicaReason = "its second replica has lacked messages"
 		}
@@ -141,8 +159,9 @@ func (j *streamJob) load(ctx context.Context) error {
 	}
 }
 
-// isWorthRepeating reports whether an attempt has failed because of a lost node, and nothing of it is left.
-func (j *streamJob) isWorthRepeating(ctx context.Context, err error) bool {
+// prepareRetry reports whether the upload should be repeated after err. That requires that err came from a lost node,
+// and that nothing is left of the stream. It deletes an unreachable, unfinished stream if that is safe.
+func (j *streamJob) prepareRetry(ctx context.Context, err error) bool {
 	if !streamio.IsUnreachable(err) {
 		return false
 	}
@@ -156,24 +175,31 @@ func (j *streamJob) log(text string) {
 	j.restorer.logf("account %s: stream %s: %s", j.Account, j.Stream, text)
 }
 
+// upload sends the stream's consumers and messages to the cluster, once the limit on concurrent uploads allows it.
 func (j *streamJob) upload(ctx context.Context) error {
 	defer j.restorer.uploads.acquire(ctx, max(j.Bytes, int64(j.Messages)*minUploadBytes))()
 	if ctx.Err() != nil {
 		return ctx.Err()
 	}
+
 	j.log(term.Pluralize(j.Messages, "message"))
 	read := j.restorer.backupReader(j.StreamReport)
-	if err := j.writer.PlaceConsumers(nil, read); err != nil {
+	if err := j.writer.PlaceConsumers(nil /* exactStates */, read); err != nil {
 		return err
 	}
 	return j.writer.Upload(ctx, read)
 }
 
+// readBack verifies the uploaded stream against the backup, and sets j.Verified if it has every message. Missing
+// messages are an error, unless the stream's limits or consumers can have removed them.
 func (j *streamJob) readBack(ctx context.Context) error {
 	defer j.restorer.downloads.acquire(ctx, j.Bytes)()
-	if _, j.Verified, _ = j.writer.ReadBack(ctx); j.Verified { // otherwise the comparison says what is wrong
+
+	// Try the fast checksum comparison first. If that fails, the full comparison finds out what is wrong.
+	if _, j.Verified, _ = j.writer.ReadBack(ctx); j.Verified {
 		return nil
 	}
+
 	missing, err := j.restorer.compareWithBackup(ctx, j.client, j.StreamReport)
 	removesMessages := j.As == "" && j.saved.settings.RemovesMessages()
 	switch {
@@ -194,9 +220,9 @@ func describeRemoved(count uint64) string {
 	return fmt.Sprintf("its limits or consumers have removed %d of them since", count)
 }
 
-// resume goes on with a stream that an interrupted restore has left with its interim settings.
+// resume continues with a stream that an interrupted restore left with its temporary settings.
 func (j *streamJob) resume(ctx context.Context) error {
-	if err := j.writer.PlaceConsumers(nil, j.restorer.backupReader(j.StreamReport)); err != nil {
+	if err := j.writer.PlaceConsumers(nil /* exactStates */, j.restorer.backupReader(j.StreamReport)); err != nil {
 		return err
 	}
 	if err := j.writer.Adopt(ctx, j.restorer.backupReader(j.StreamReport)); err != nil {
@@ -205,34 +231,39 @@ func (j *streamJob) resume(ctx context.Context) error {
 	return j.writer.Replicate(ctx)
 }
 
-// compareReplicas waits until each server says that its own replicas are whole. One request tells of all streams of an account.
+// compareReplicas waits until the servers confirm that the replicas of the jobs' streams are complete. If they don't,
+// it sets the job's err.
 func (r *accountRestorer) compareReplicas(ctx context.Context, jobs []*streamJob) {
 	if r.options.Login.Holdings == nil {
-		return
+		return // a drill
 	}
+
+	// One request covers all streams of an account.
 	byAccount := map[bus.AppAccount][]*streamJob{}
 	for _, j := range jobs {
 		if j.err == nil && j.Replicas > 1 {
 			byAccount[j.Account] = append(byAccount[j.Account], j)
 		}
 	}
-	for account, waiting := range byAccount {
-		all := slices.Clone(waiting)
-		_ = streamio.WaitWhileGrowing(ctx, func() (int64, error) { // the jobs have the errors
+
+	for account, unconfirmed := range byAccount {
+		accountJobs := slices.Clone(unconfirmed)
+		_ = streamio.WaitWhileGrowing(ctx, func() (int64, error) { // errors are stored in the jobs
 			byNode, err := r.options.Login.Holdings(ctx, account)
-			for _, j := range waiting {
+			for _, j := range unconfirmed {
 				j.err = cmp.Or(err, j.writer.CompareReplicas(byNode))
 			}
-			waiting = slices.DeleteFunc(waiting, func(j *streamJob) bool { return j.err == nil })
-			if err != nil || len(waiting) == 0 {
-				return 0, nil
+			unconfirmed = slices.DeleteFunc(unconfirmed, func(j *streamJob) bool { return j.err == nil })
+			if err != nil || len(unconfirmed) == 0 {
+				return 0, nil // stop waiting
 			}
-			return sumRestored(all, byNode), waiting[0].err
+			return sumRestored(accountJobs, byNode), unconfirmed[0].err
 		})
 	}
 }
 
-// sumRestored returns how many bytes of the jobs' streams the servers have, without those that sources have added since.
+// sumRestored returns how many bytes of the jobs' streams the servers store in total, not counting what sources have
+// added since.
 func sumRestored(jobs []*streamJob, byNode map[string]map[string]appstream.Holding) (bytes int64) {
 	for _, streams := range byNode {
 		for _, j := range jobs {
@@ -242,6 +273,7 @@ func sumRestored(jobs []*streamJob, byNode map[string]map[string]appstream.Holdi
 	return bytes
 }
 
+// open gives the stream its final settings and resumes its consumers.
 func (j *streamJob) open(ctx context.Context) error {
 	if err := j.writer.Open(ctx); err != nil {
 		return fmt.Errorf("it has its messages, but not all of its settings yet: %w", err)
@@ -249,7 +281,8 @@ func (j *streamJob) open(ctx context.Context) error {
 	return nil
 }
 
-// deleteEmptyReaders comes before any upload, because a mirror or source that is to be replaced would not stay empty beside its origin.
+// deleteEmptyReaders deletes the empty mirrors and sourcing streams that are to be replaced. It must run before any
+// upload, because they wouldn't stay empty once the stream that they copy from is restored.
 func (r *accountRestorer) deleteEmptyReaders(ctx context.Context) {
 	streamio.ForEach(r.reports, streamio.MaxConcurrentStreams, func(_ int, report *StreamReport) {
 		if report.replacesEmpty && len(report.saved.settings.Origins()) > 0 {
@@ -258,13 +291,14 @@ func (r *accountRestorer) deleteEmptyReaders(ctx context.Context) {
 	})
 }
 
-// deleteIfEmpty deletes the stream if it has never had a message. It checks that again, because much time may
-// have passed since the plan.
+// deleteIfEmpty deletes report's stream if it exists and has never had a message. It checks that again, because a lot
+// of time may have passed since the plan.
 func (r *accountRestorer) deleteIfEmpty(ctx context.Context, report *StreamReport) error {
 	c := r.clients[report.Account]
 	if names, err := c.StreamNames(ctx); err != nil || !slices.Contains(names, report.name()) {
 		return err
 	}
+
 	isEmpty, err := c.IsEmpty(ctx, report.name(), streamio.LeaderTimeout/2)
 	if err != nil || !isEmpty {
 		return err
@@ -272,8 +306,8 @@ func (r *accountRestorer) deleteIfEmpty(ctx context.Context, report *StreamRepor
 	return c.DeleteStream(ctx, report.name())
 }
 
-// record puts the job's outcome into its report.
-func (j *streamJob) record() {
+// recordOutcome puts the job's outcome into its report.
+func (j *streamJob) recordOutcome() {
 	switch {
 	case j.err == nil:
 		j.Notes = append(j.Notes, j.writer.Notes...)

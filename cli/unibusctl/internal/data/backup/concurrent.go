@@ -6,10 +6,12 @@ import (
 	"unibus.internal/bus/admin"
 )
 
-// maxConcurrentRequests is the number of rooms or consumers that share their round trips while only small responses are expected.
+// maxConcurrentRequests is the number of rooms or consumers that are queried at once when only small responses are
+// expected.
 const maxConcurrentRequests = 16
 
-// mapConcurrently returns what do returns for each item, of which it runs up to limit at once. After an error it starts no more.
+// mapConcurrently calls do for each item, at most limit at a time, and returns the results in the same order. After an
+// error, it starts no more calls.
 func mapConcurrently[T, R any](items []T, limit int, do func(T) (R, error)) ([]R, error) {
 	results := make([]R, len(items))
 	err := admin.RunConcurrently(len(items), limit, strconv.Itoa,
@@ -18,7 +20,7 @@ func mapConcurrently[T, R any](items []T, limit int, do func(T) (R, error)) ([]R
 	return results, err
 }
 
-// runTogether runs independent steps at once, and returns the first error when none runs any more.
+// runTogether runs independent steps concurrently, waits for all of them, and returns the first error.
 func runTogether(steps ...func() error) error {
 	_, err := mapConcurrently(steps, len(steps), func(step func() error) (struct{}, error) { return struct{}{}, step() })
 	return err

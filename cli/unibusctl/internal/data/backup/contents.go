@@ -76,15 +76,18 @@ func (v *roomValidator) contentsFor(id bus.RoomID) *RoomContents {
 func (v *roomValidator) beginPart(part string) error {
 	v.room = nil
 	v.files = nil
-	name, ofFiles := strings.CutPrefix(part, filesPartPrefix)
-	name, ofMessages := strings.CutPrefix(name, messagesPartPrefix)
-	if ofFiles == ofMessages {
+
+	name, isFiles := strings.CutPrefix(part, filesPartPrefix)
+	name, isMessages := strings.CutPrefix(name, messagesPartPrefix)
+	if isFiles == isMessages { // neither prefix, or both
 		return nil
 	}
+
 	id, err := bus.ParseRoomID(name)
 	if err != nil {
 		return err
 	}
+
 	if v.seenParts[part] {
 		return fmt.Errorf("the backup is invalid: section %s appears twice", part)
 	}
@@ -92,7 +95,8 @@ func (v *roomValidator) beginPart(part string) error {
 		v.seenParts = map[string]bool{}
 	}
 	v.seenParts[part] = true
-	if ofFiles {
+
+	if isFiles {
 		v.files = &files.CopyChecker{Room: id}
 		return nil
 	}
@@ -101,13 +105,15 @@ func (v *roomValidator) beginPart(part string) error {
 	return nil
 }
 
+// addRecord validates one record of the current part, and adds it to the room's totals.
 func (v *roomValidator) addRecord(r stream.Record) error {
 	switch {
 	case v.files != nil:
 		return v.files.Add(r)
 	case v.room == nil:
-		return nil
+		return nil // not a room's part
 	}
+
 	if err := history.CheckMessage(v.room.Room, r, v.lastSeq); err != nil {
 		return err
 	}
@@ -134,29 +140,34 @@ func storedSize(r stream.Record) int64 {
 	return int64(size)
 }
 
+// endPart finishes the current part and stores its totals. e is the sequence range from the part's last line, which
+// must match the messages that were read.
 func (v *roomValidator) endPart(e stream.Extent) error {
 	switch {
 	case v.files != nil:
 		v.contentsFor(v.files.Room).setFiles(v.files.Files)
 	case v.room != nil:
-		if !v.hasRead(e) {
-			return fmt.Errorf("the messages of room %s do not match its sequence range %d to %d, so the backup may be corrupt", v.room.Room, e.FirstSeq, e.LastSeq)
+		if !v.matchesExtent(e) {
+			return fmt.Errorf("the messages of room %s do not match its sequence range %d to %d, so the backup may be corrupt",
+				v.room.Room, e.FirstSeq, e.LastSeq)
 		}
 		v.room.Extent = e
 	}
+
 	v.room = nil
 	v.files = nil
 	return nil
 }
 
-// hasRead reports whether the messages of the current part lie in the range that its last line states.
-func (v *roomValidator) hasRead(e stream.Extent) bool {
+// matchesExtent reports whether the messages of the current part lie in e, the range stated on the part's last line.
+func (v *roomValidator) matchesExtent(e stream.Extent) bool {
 	if e.Messages == 0 {
 		return e.LastSeq == 0 || e.FirstSeq == e.LastSeq+1
 	}
 	return v.room.FirstSeq == e.FirstSeq && v.lastSeq <= e.LastSeq
 }
 
+// rooms returns the rooms that have ever had a message or that have files, sorted by ID.
 func (v *roomValidator) rooms() []*RoomContents {
 	out := []*RoomContents{}
 	for _, r := range v.byRoom {
@@ -187,8 +198,8 @@ type Rooms struct {
 	files *files.Store
 }
 
-// OpenRooms returns a Rooms that uses nc, which must have the membership service's rights in the NATS account BUS. It takes
-// ownership of nc, which Close closes.
+// OpenRooms returns a Rooms that uses nc, which must have the membership service's permissions in the NATS account BUS.
+// It takes ownership of nc, which Close closes.
 func OpenRooms(nc *nats.Conn, view *lease.View) *Rooms {
 	// The services enforce the limits of rooms. A restore must accept every file
 	// that was within the limits when it was stored.
@@ -202,19 +213,22 @@ func (r *Rooms) Close() {
 	}
 }
 
-// contentSources returns the backup parts for room contents: one for each durable room's messages and one for each room's
-// files. A part includes the messages stored when reading of it begins, and only completely uploaded files. If something
-// cannot be read, the backup fails with an error that names it.
+// contentSources returns the backup parts for room contents: one for each durable room's messages and one for each
+// room's files. A part includes the messages stored when reading of it begins, and only completely uploaded files. If
+// something cannot be read, the backup fails with an error that names it.
 //
-// The caller must call done when it has finished with the sources.
+// summarize describes what the parts contained, once they are written. The caller must call done when it has finished
+// with the sources.
 func contentSources(
 	ctx context.Context, snap *rescue.Snapshot, view *lease.View, rooms *Rooms, want Contents,
-) (sources []partSource, counted func() []*RoomContents, done func(), err error) {
-	seen := roomValidator{byRoom: map[bus.RoomID]*RoomContents{}}
-	var mu sync.Mutex // guards seen and snap.Differences while rooms are read concurrently
-	var messages, copies []partSource
-	all := snap.UnpurgedRooms()
-	hasFiles, err := mapConcurrently(all, maxConcurrentRequests, func(room bus.Room) (bool, error) {
+) (sources []partSource, summarize func() []*RoomContents, done func(), err error) {
+	totals := roomValidator{byRoom: map[bus.RoomID]*RoomContents{}}
+	var mu sync.Mutex // guards totals and snap.Differences while rooms are read concurrently
+	var messageParts, fileParts []partSource
+
+	// Find out which rooms have files.
+	allRooms := snap.UnpurgedRooms()
+	hasFiles, err := mapConcurrently(allRooms, maxConcurrentRequests, func(room bus.Room) (bool, error) {
 		if !want.Files {
 			return false, nil
 		}
@@ -227,9 +241,10 @@ func contentSources(
 	if err != nil {
 		return nil, nil, nil, err
 	}
-	for i, room := range all {
+
+	for i, room := range allRooms {
 		if want.Messages && room.Durable {
-			messages = append(messages, partSource{
+			messageParts = append(messageParts, partSource{
 				name:   messagesPartPrefix + string(room.ID),
 				stream: bus.RoomStream(room.ID), created: room.CreatedAt,
 				forEachRecord: func(emit func(stream.Record) error) (stream.Extent, error) {
@@ -240,15 +255,16 @@ func contentSources(
 					mu.Lock()
 					defer mu.Unlock()
 					snap.Differences = append(snap.Differences, differences...)
-					seen.contentsFor(room.ID).Extent = kept
+					totals.contentsFor(room.ID).Extent = kept
 					return kept, nil
 				},
 			})
 		}
+
 		if !hasFiles[i] {
 			continue
 		}
-		copies = append(copies, partSource{
+		fileParts = append(fileParts, partSource{
 			name: filesPartPrefix + string(room.ID), stream: files.Stream,
 			created: room.CreatedAt, forEachRecord: func(emit func(stream.Record) error) (stream.Extent, error) {
 				saved, err := rooms.files.Save(ctx, room.ID, emit)
@@ -257,45 +273,48 @@ func contentSources(
 				}
 				mu.Lock()
 				defer mu.Unlock()
-				seen.contentsFor(room.ID).setFiles(saved)
+				totals.contentsFor(room.ID).setFiles(saved)
 				return stream.Extent{}, nil
 			},
 		})
 	}
-	// Files are not read beside messages: their requests have short timeouts, and would wait behind large messages.
-	messages, cancelMessages := prefetch(messages)
-	copies, cancelCopies := prefetch(copies)
-	return append(messages, copies...), seen.rooms, func() { cancelMessages(); cancelCopies() }, nil
+	// Prefetch the two kinds separately. Requests for files have short timeouts, and would wait behind large messages.
+	messageParts, cancelMessages := prefetch(messageParts)
+	fileParts, cancelFiles := prefetch(fileParts)
+	return append(messageParts, fileParts...), totals.rooms, func() { cancelMessages(); cancelFiles() }, nil
 }
 
-// saveMessages emits the messages of a room that nobody has deleted, and returns their range. The range is
-// zero if the room has been purged meanwhile.
+// saveMessages emits a room's messages, except those that users have deleted, and returns their range. The range is
+// zero if the room has been purged meanwhile. differences lists replicas that were missing messages.
 func (r *Rooms) saveMessages(
 	ctx context.Context, view *lease.View, room bus.Room, emit func(stream.Record) error,
 ) (kept stream.Extent, differences []replica.Difference, err error) {
-	last := uint64(0)
+	lastSeq := uint64(0)
 	read, err := history.ReadRoom(ctx, r.nc, room, func(m stream.Record) error {
-		// A message that a restore would refuse fails the backup now.
-		if err := history.CheckMessage(room.ID, m, last); err != nil {
+		// A message that a restore would reject fails the backup now.
+		if err := history.CheckMessage(room.ID, m, lastSeq); err != nil {
 			return err
 		}
-		last = m.Revision
-		// deleted by a user, but still in the stream
+		lastSeq = m.Revision
+		// Skip a message that a user has deleted, but that is still in the stream.
 		if latest, _, _ := view.State().Room(room.ID); latest.Hidden.Has(m.Revision) {
 			return nil
 		}
+
 		kept.Messages++
 		if kept.Messages == 1 {
 			kept.FirstSeq = m.Revision
 		}
 		return emit(m)
 	})
+
 	if latest, _, _ := view.State().Room(room.ID); bus.CodeOf(err) == bus.NotFound && latest.Purged {
 		return stream.Extent{}, nil, nil
 	}
 	if err != nil {
 		return read.Extent, nil, withSkipFlagHint(err, "--without-messages")
 	}
+
 	kept.LastSeq = read.LastSeq
 	if kept.Messages == 0 {
 		kept.FirstSeq = kept.LastSeq + 1
@@ -303,7 +322,7 @@ func (r *Rooms) saveMessages(
 	return kept, read.Differences, nil
 }
 
-// withSkipFlagHint adds a hint that names the flag which leaves the unreadable part out of the backup.
+// withSkipFlagHint adds a hint to err that names the flag which leaves the unreadable data out of the backup.
 func withSkipFlagHint(err error, flag string) error {
 	code := bus.CodeOf(err)
 	if code == bus.NotFound { // NotFound would mean that the command's own object is missing, not a stream
@@ -352,7 +371,7 @@ type contentRestorer struct {
 	backup   *Restorable
 	merge    bool
 	onlyRoom bus.RoomID // if set, restore only this room, even if it was purged; otherwise all rooms that were not purged
-	report   []*RoomReport
+	reports  []*RoomReport
 
 	mu               sync.Mutex                     // guards the caches below
 	archivedMaxBytes map[bus.RoomID]int64           // reduced MaxBytes of rooms archived in the backup, or 0; see retentionFor
@@ -370,11 +389,14 @@ func (r *RoomReport) partName() string {
 // plan decides what to restore for each room, without writing anything. Unless r.merge is set, it returns a bus.Conflict error
 // if the cluster holds data that is not in the backup.
 func (r *contentRestorer) plan(ctx context.Context, want Contents) error {
-	byRoom, err := mapConcurrently(r.backup.rooms, maxConcurrentRequests, func(c *RoomContents) ([]*RoomReport, error) { return r.planRoom(ctx, c, want) })
+	byRoom, err := mapConcurrently(r.backup.rooms, maxConcurrentRequests,
+		func(c *RoomContents) ([]*RoomReport, error) { return r.planRoom(ctx, c, want) })
 	if err != nil {
 		return err
 	}
-	r.report = slices.Concat(byRoom...)
+	r.reports = slices.Concat(byRoom...)
+
+	// Some rooms may have a stream in the cluster already.
 	streams, err := r.readExistingStreams(ctx)
 	if err != nil {
 		return err
@@ -382,7 +404,9 @@ func (r *contentRestorer) plan(ctx context.Context, want Contents) error {
 	if err := r.compareExistingStreams(streams); err != nil || r.merge {
 		return err
 	}
-	for _, report := range r.report {
+
+	// Without --merge, anything that would be skipped is a conflict.
+	for _, report := range r.reports {
 		if report.Action == ActionSkip {
 			return bus.E(bus.Conflict, "the cluster is not empty, so the restore cannot write the %s of room %s: %s",
 				report.Kind, report.Room, report.Reason).
@@ -392,75 +416,86 @@ func (r *contentRestorer) plan(ctx context.Context, want Contents) error {
 	return nil
 }
 
-// planRoom returns the reports of one room.
+// planRoom decides what to do with the backed-up messages and files of one room. It returns one report for the
+// messages, and one for each outcome among the files.
 func (r *contentRestorer) planRoom(ctx context.Context, c *RoomContents, want Contents) (reports []*RoomReport, err error) {
 	if r.onlyRoom != "" && c.Room != r.onlyRoom {
 		return nil, nil
 	}
-	room, known, why := r.backup.snap.Restorable(r.live.View.State(), c.Room)
-	if r.onlyRoom != "" && room.Purged { // a purged room has received no messages since
-		known = false
-		why = ""
+
+	room, isKnown, skipReason := r.backup.snap.Restorable(r.live.View.State(), c.Room)
+
+	// A purged room can be restored by name, and has received no messages since.
+	if r.onlyRoom != "" && room.Purged {
+		isKnown = false
+		skipReason = ""
 	}
+
 	if c.LastSeq > 0 && want.Messages {
 		report := &RoomReport{
 			Room: c.Room, Kind: "messages", Count: c.Messages, LastSeq: c.LastSeq, Action: ActionWrite,
 			room: room, extent: c.Extent,
 		}
 		reports = append(reports, report)
-		if why != "" {
+		if skipReason != "" {
 			report.Action = ActionSkip
-			report.Reason = why
+			report.Reason = skipReason
 			return reports, nil
 		}
-		lookup, cancel := context.WithTimeout(ctx, stream.APITimeout)
+
+		// Find out cheaply whether the room has a stream. After any other error, reading the stream will try again.
+		lookupCtx, cancel := context.WithTimeout(ctx, stream.APITimeout)
 		defer cancel()
-		_, err := history.InitialSequence(lookup, r.rooms.nc, c.Room)
-		report.mayHaveStream = !errors.Is(err, history.ErrLost) // the read of the stream tries again after any other error
-		report.hasRoomRecord = known
+		_, err := history.InitialSequence(lookupCtx, r.rooms.nc, c.Room)
+		report.mayHaveStream = !errors.Is(err, history.ErrLost)
+		report.hasRoomRecord = isKnown
 	}
+
 	if c.Files == 0 || !want.Files {
 		return reports, nil
 	}
-	ofFiles, err := r.planFiles(ctx, c, room, why)
-	return append(reports, ofFiles...), err
+	fileReports, err := r.planFiles(ctx, c, room, skipReason)
+	return append(reports, fileReports...), err
 }
 
 // existingStream describes the cluster's current stream of a room that is also in the backup.
 type existingStream struct {
 	*RoomReport
-	clusterExtent stream.Extent
-	current       map[string]uint64 // in a state room, the sequence of each subject's message
-	remaining     map[uint64]bool   // in a job room, the messages of the backup's range that it still has; otherwise nil
-	recreated     bool              // the stream was lost after the backup, and recreated at a later sequence
-	clusterDigest string            // digest of the stream's messages up to the backup's last sequence
-	backupDigest  history.Digest    // digest of the same range in the backup
+	clusterExtent   stream.Extent
+	latestBySubject map[string]uint64 // in a state room, the sequence of each subject's message
+	remainingJobs   map[uint64]bool   // in a job room, the messages of the backup's range that it still has; otherwise nil
+	recreated       bool              // the stream was lost after the backup, and recreated at a later sequence
+	clusterDigest   string            // digest of the stream's messages up to the backup's last sequence
+	backupDigest    history.Digest    // digest of the same range in the backup
 }
 
-// shouldHave reports whether the stream must have a message of the backup, if it is the stream that was backed up.
+// shouldHave reports whether the cluster's stream must still have m, a message in the backup, if it is the stream that
+// was backed up.
 func (e *existingStream) shouldHave(m stream.Record) bool {
 	isInRange := m.Revision >= e.clusterExtent.FirstSeq && m.Revision <= e.clusterExtent.LastSeq
-	isReplaced := e.current[m.Key] > m.Revision
-	isFinished := e.remaining != nil && !e.remaining[m.Revision]
+	isReplaced := e.latestBySubject[m.Key] > m.Revision
+	isFinished := e.remainingJobs != nil && !e.remainingJobs[m.Revision]
 	return isInRange && !isReplaced && !isFinished
 }
 
-// readExistingStreams returns the streams that the cluster has of the planned rooms, by the names of their parts.
+// readExistingStreams reads the streams that the cluster already has for the planned rooms. It returns them by the name
+// of the room's backup part.
 func (r *contentRestorer) readExistingStreams(ctx context.Context) (map[string]*existingStream, error) {
-	read, err := mapConcurrently(r.report, maxConcurrentRooms, func(report *RoomReport) (*existingStream, error) {
+	results, err := mapConcurrently(r.reports, maxConcurrentRooms, func(report *RoomReport) (*existingStream, error) {
 		if !report.mayHaveStream {
 			return nil, nil
 		}
-		here, err := r.readExistingStream(ctx, report)
+		existing, err := r.readExistingStream(ctx, report)
 		if bus.CodeOf(err) == bus.NotFound {
 			return nil, nil
 		}
-		return here, err
+		return existing, err
 	})
+
 	streams := map[string]*existingStream{}
-	for _, here := range read {
-		if here != nil {
-			streams[here.partName()] = here
+	for _, existing := range results {
+		if existing != nil {
+			streams[existing.partName()] = existing
 		}
 	}
 	return streams, err
@@ -470,19 +505,20 @@ func (r *contentRestorer) readExistingStreams(ctx context.Context) (map[string]*
 // error if the stream does not exist.
 func (r *contentRestorer) readExistingStream(ctx context.Context, report *RoomReport) (*existingStream, error) {
 	digest := history.NewDigest()
-	current := map[string]uint64{}
-	var remaining map[uint64]bool
+	latestBySubject := map[string]uint64{}
+	var remainingJobs map[uint64]bool
 	if report.room.Retention.Jobs {
-		remaining = map[uint64]bool{}
+		remainingJobs = map[uint64]bool{}
 	}
-	compared := longwork.Counter{What: report.partName() + ": compared"}
+
+	progress := longwork.Counter{What: report.partName() + ": compared"}
 	read, err := history.ReadRoom(ctx, r.rooms.nc, report.room, func(m stream.Record) error {
-		compared.Add(ctx, recordBytes(m))
-		if remaining != nil && m.Revision <= report.LastSeq {
-			remaining[m.Revision] = true
+		progress.Add(ctx, recordBytes(m))
+		if remainingJobs != nil && m.Revision <= report.LastSeq {
+			remainingJobs[m.Revision] = true
 		}
 		if report.room.Retention.State {
-			current[m.Key] = m.Revision
+			latestBySubject[m.Key] = m.Revision
 		}
 		if m.Revision <= report.LastSeq && !report.room.Hidden.Has(m.Revision) {
 			digest.Add(m)
@@ -492,23 +528,25 @@ func (r *contentRestorer) readExistingStream(ctx context.Context, report *RoomRe
 	if err != nil {
 		return nil, err
 	}
-	began, err := history.InitialSequence(ctx, r.rooms.nc, report.Room)
+
+	initialSeq, err := history.InitialSequence(ctx, r.rooms.nc, report.Room)
 	return &existingStream{
-		RoomReport:    report,
-		clusterExtent: read.Extent,
-		current:       current,
-		remaining:     remaining,
-		recreated:     report.Count > 0 && began > report.extent.FirstSeq,
-		clusterDigest: digest.Sum(),
-		backupDigest:  history.NewDigest(),
+		RoomReport:      report,
+		clusterExtent:   read.Extent,
+		latestBySubject: latestBySubject,
+		remainingJobs:   remainingJobs,
+		recreated:       report.Count > 0 && initialSeq > report.extent.FirstSeq,
+		clusterDigest:   digest.Sum(),
+		backupDigest:    history.NewDigest(),
 	}, err
 }
 
 // compareExistingStreams decides what to do with rooms that already have a stream, and excludes messages that were
 // deleted since the backup. It reads the backup at most once.
 func (r *contentRestorer) compareExistingStreams(streams map[string]*existingStream) error {
+	// Find the rooms in which users have deleted messages.
 	withDeletions := map[string]*RoomReport{}
-	for _, report := range r.report {
+	for _, report := range r.reports {
 		if report.Kind == "messages" && report.Action == ActionWrite && report.room.Hidden != "" {
 			withDeletions[report.partName()] = report
 		}
@@ -516,6 +554,8 @@ func (r *contentRestorer) compareExistingStreams(streams map[string]*existingStr
 	if len(streams)+len(withDeletions) == 0 {
 		return nil
 	}
+
+	// Compute the digest of the backup's messages that each existing stream should have.
 	err := r.backup.scanRooms(lineHandler{
 		onRecord: func(part string, m stream.Record) error {
 			if report := withDeletions[part]; report != nil && report.room.Hidden.Has(m.Revision) {
@@ -532,12 +572,14 @@ func (r *contentRestorer) compareExistingStreams(streams map[string]*existingStr
 	if err != nil {
 		return err
 	}
+
 	for _, e := range streams {
 		identical := e.clusterDigest == e.backupDigest.Sum() && !e.recreated
 		switch {
 		case identical && e.clusterExtent.LastSeq >= e.LastSeq:
 			e.Action = ActionSame
 			e.Verified = true
+		// The stream was left by an interrupted restore, or belongs to an archived room and is empty.
 		case identical && !e.hasRoomRecord, e.clusterExtent.Messages == 0 && e.room.Status == bus.RoomArchived:
 			e.dropStream = history.Drop
 		case e.clusterExtent.Messages == 0: // the stream was lost and recreated empty
@@ -551,24 +593,29 @@ func (r *contentRestorer) compareExistingStreams(streams map[string]*existingStr
 	return nil
 }
 
-func (r *contentRestorer) planFiles(ctx context.Context, c *RoomContents, room bus.Room, why string) (reports []*RoomReport, _ error) {
-	add := func(action, why string) *RoomReport {
+// planFiles decides for each backed-up file of a room whether it is written, skipped or already there. Files with the
+// same outcome share a report. If skipReason is set, all files are skipped.
+func (r *contentRestorer) planFiles(ctx context.Context, c *RoomContents, room bus.Room, skipReason string) (reports []*RoomReport, _ error) {
+	// reportFor returns the report for this outcome, and creates it if needed.
+	reportFor := func(action, reason string) *RoomReport {
 		i := slices.IndexFunc(reports, func(report *RoomReport) bool {
-			return report.Room == c.Room && report.Kind == "files" && report.Action == action && report.Reason == why
+			return report.Room == c.Room && report.Kind == "files" && report.Action == action && report.Reason == reason
 		})
 		if i >= 0 {
 			return reports[i]
 		}
 		report := &RoomReport{
-			Room: c.Room, Kind: "files", Action: action, Reason: why, Verified: action == ActionSame, room: room,
+			Room: c.Room, Kind: "files", Action: action, Reason: reason, Verified: action == ActionSame, room: room,
 		}
 		reports = append(reports, report)
 		return report
 	}
+
+	// Find out which files the room has now, and which were deleted after the backup.
 	stored := []bus.StoredBlob{}
 	hasNewerList := false
 	deleted := map[string]bool{}
-	if why == "" {
+	if skipReason == "" {
 		var err error
 		if stored, err = r.rooms.files.StoredBlobs(ctx, c.Room); err == nil && !room.Purged {
 			hasNewerList, err = r.rooms.files.HasDirectorySince(ctx, c.Room, r.backup.CreatedAt)
@@ -580,24 +627,25 @@ func (r *contentRestorer) planFiles(ctx context.Context, c *RoomContents, room b
 			return nil, err
 		}
 	}
-	for _, s := range c.blobs {
-		i := slices.IndexFunc(stored, func(h bus.StoredBlob) bool { return h.Name == s.Name })
+
+	for _, file := range c.blobs {
+		i := slices.IndexFunc(stored, func(other bus.StoredBlob) bool { return other.Name == file.Name })
 		var report *RoomReport
 		switch {
-		case why != "":
-			report = add(ActionSkip, why)
-		case i < 0 && (hasNewerList || deleted[string(s.Name)]):
-			report = add(ActionSkip, "deleted here since; backup extract writes them into a directory")
+		case skipReason != "":
+			report = reportFor(ActionSkip, skipReason)
+		case i < 0 && (hasNewerList || deleted[string(file.Name)]):
+			report = reportFor(ActionSkip, "deleted here since; backup extract writes them into a directory")
 		case i < 0:
-			report = add(ActionWrite, "")
-		case stored[i].SHA256 == s.SHA256:
-			report = add(ActionSame, "")
+			report = reportFor(ActionWrite, "")
+		case stored[i].SHA256 == file.SHA256:
+			report = reportFor(ActionSame, "")
 		default:
-			report = add(ActionSkip, fmt.Sprintf("the room has another file %s here, and keeps it", s.Name))
+			report = reportFor(ActionSkip, fmt.Sprintf("the room has another file %s here, and keeps it", file.Name))
 		}
 		report.Count++
-		report.Bytes += s.Size
-		report.files = append(report.files, s)
+		report.Bytes += file.Size
+		report.files = append(report.files, file)
 	}
 	return reports, nil
 }
@@ -613,25 +661,28 @@ func (r *contentRestorer) filesDeletedSinceBackup(ctx context.Context, id bus.Ro
 	if r.deletedFiles != nil {
 		return r.deletedFiles[id], nil
 	}
-	all := map[bus.RoomID]map[string]bool{}
+
+	byRoom := map[bus.RoomID]map[string]bool{}
 	q := bus.AuditQuery{Action: "room.blob.delete", Kind: bus.AuditOutcome, Since: r.backup.CreatedAt, Limit: auditPageSize}
 	for {
 		page, next, err := r.live.Audit(ctx, q)
 		if err != nil {
 			return nil, err
 		}
+
 		for _, e := range page {
 			if e.Code != "" {
-				continue
+				continue // the deletion failed
 			}
-			if all[e.Room] == nil {
-				all[e.Room] = map[string]bool{}
+			if byRoom[e.Room] == nil {
+				byRoom[e.Room] = map[string]bool{}
 			}
-			all[e.Room][e.Detail] = true
+			byRoom[e.Room][e.Detail] = true // Detail is the file name
 		}
+
 		if next == "" {
-			r.deletedFiles = all
-			return all[id], nil
+			r.deletedFiles = byRoom
+			return byRoom[id], nil
 		}
 		q.After = next
 	}
@@ -661,10 +712,11 @@ func (r *contentRestorer) retentionFor(room bus.Room) bus.Retention {
 	defer r.mu.Unlock()
 	if r.archivedMaxBytes == nil {
 		r.archivedMaxBytes = map[bus.RoomID]int64{}
-		for _, was := range r.backup.archivedRooms() {
-			r.archivedMaxBytes[was.ID] = was.Holds
+		for _, archived := range r.backup.archivedRooms() {
+			r.archivedMaxBytes[archived.ID] = archived.Holds
 		}
 	}
+
 	out := room.Retention
 	out.MaxBytes = cmp.Or(r.archivedMaxBytes[room.ID], out.MaxBytes)
 	return out
@@ -680,8 +732,7 @@ func extendPastDeleted(e stream.Extent, hidden bus.Sequences) stream.Extent {
 	return e
 }
 
-// SummarizeRooms sums up the contents of rooms in one line. It returns "" if there are
-// none.
+// SummarizeRooms describes the contents of rooms in one line. It returns "" if there are none.
 func SummarizeRooms(rooms []*RoomContents) string {
 	var messages uint64
 	var durable, files, roomsWithFiles int
@@ -697,12 +748,13 @@ func SummarizeRooms(rooms []*RoomContents) string {
 			size += r.Bytes
 		}
 	}
-	words := []string{}
+
+	phrases := []string{}
 	if durable > 0 {
-		words = append(words, fmt.Sprintf("%d messages of %d rooms", messages, durable))
+		phrases = append(phrases, fmt.Sprintf("%d messages of %d rooms", messages, durable))
 	}
 	if roomsWithFiles > 0 {
-		words = append(words, fmt.Sprintf("%d files of %d rooms, %d bytes", files, roomsWithFiles, size))
+		phrases = append(phrases, fmt.Sprintf("%d files of %d rooms, %d bytes", files, roomsWithFiles, size))
 	}
-	return strings.Join(words, ", ")
+	return strings.Join(phrases, ", ")
 }

@@ -15,8 +15,8 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// maxConcurrentRestores is the number of rooms that a restore works on at once. It uploads one, while the earlier ones wait for their
-// replicas and are read back.
+// maxConcurrentRestores is the number of rooms that a restore works on at once. It uploads one room while the earlier
+// ones wait for their replicas and are read back.
 const maxConcurrentRestores = 8
 
 // partWriter restores one part of the backup in its own goroutine.
@@ -27,10 +27,11 @@ type partWriter struct {
 	err     error // set before ended is closed
 }
 
-// write restores the messages and files that plan marked with ActionWrite. It reads the backup once.
+// write restores the messages and files that plan marked with ActionWrite. It reads the backup once, and feeds each
+// part to its own goroutine, so that earlier parts can finish while the next is read.
 func (r *contentRestorer) write(ctx context.Context) error {
 	writes := map[string]*RoomReport{}
-	for _, report := range r.report {
+	for _, report := range r.reports {
 		if report.Action == ActionWrite {
 			writes[report.partName()] = report
 		}
@@ -38,29 +39,36 @@ func (r *contentRestorer) write(ctx context.Context) error {
 	if len(writes) == 0 {
 		return nil
 	}
+
 	var previous *RoomReport
 	var current *partWriter
 	var running []*partWriter
-	shrinkTo := func(count int) (err error) {
+
+	// waitUntilAtMost waits for the oldest writers until only count are left, and returns their first error.
+	waitUntilAtMost := func(count int) (err error) {
 		for ; len(running) > count; running = running[1:] {
 			<-running[0].ended
 			err = cmp.Or(err, running[0].err)
 		}
 		return err
 	}
+
 	err := r.backup.scanRooms(lineHandler{
 		onPartBegin: func(part rescue.Part) error {
 			report := writes[part.Name]
 			if report == nil {
 				return nil
 			}
-			others := maxConcurrentRestores - 1
-			if previous != nil && r.mustEndBefore(previous, report) {
-				others = 0
+
+			// Make room for another writer.
+			maxRunning := maxConcurrentRestores - 1
+			if previous != nil && r.mustRunSequentially(previous, report) {
+				maxRunning = 0
 			}
-			if err := shrinkTo(others); err != nil {
+			if err := waitUntilAtMost(maxRunning); err != nil {
 				return err
 			}
+
 			previous = report
 			current = r.startWriter(ctx, report)
 			running = append(running, current)
@@ -86,30 +94,37 @@ func (r *contentRestorer) write(ctx context.Context) error {
 			return nil
 		},
 	})
+
+	// If the scan failed within a part, let that part's writer finish.
 	if current != nil {
 		close(current.records)
 	}
-	return cmp.Or(err, shrinkTo(0))
+	return cmp.Or(err, waitUntilAtMost(0))
 }
 
-// mustEndBefore reports whether two parts may not overlap. The requests for files would time out behind large messages. And a room that
-// is restored with higher limits than it keeps may take the space of the next one.
-func (r *contentRestorer) mustEndBefore(previous, next *RoomReport) bool {
+// mustRunSequentially reports whether previous must be finished before next starts. Requests for files would time out
+// behind large messages. And a room that is restored with temporarily raised limits may take the space that the next
+// one needs.
+func (r *contentRestorer) mustRunSequentially(previous, next *RoomReport) bool {
 	retention := r.retentionFor(previous.room)
 	return previous.Kind != next.Kind || r.backup.retentionToFit(previous.Room, retention) != retention
 }
 
+// startWriter starts a goroutine that restores the messages or files of report's room. The caller sends it the part's
+// records, and then closes its records channel.
 func (r *contentRestorer) startWriter(ctx context.Context, report *RoomReport) *partWriter {
 	w := &partWriter{records: make(chan stream.Record), ended: make(chan struct{})}
 	w.sent.What = report.partName() + ": sent"
+
 	write := func() error {
-		defer longwork.Allow(ctx, streamio.TransferTimeout(report.Bytes))() // for reading them back
+		defer longwork.Allow(ctx, streamio.TransferTimeout(report.Bytes))() // time to read the files back
 		return r.rooms.files.Restore(ctx, report.Room, report.files, w.records)
 	}
 	if report.Kind == "messages" {
 		r.logf("room %s: %s", report.Room, term.Pluralize(report.Count, "message"))
 		write = func() error { return r.writeMessages(ctx, report, w.records) }
 	}
+
 	go func() {
 		defer close(w.ended)
 		w.err = write()
@@ -118,6 +133,8 @@ func (r *contentRestorer) startWriter(ctx context.Context, report *RoomReport) *
 	return w
 }
 
+// writeMessages creates a room's stream and fills it with messages from the backup, except those that users have
+// deleted.
 func (r *contentRestorer) writeMessages(ctx context.Context, report *RoomReport, messages <-chan stream.Record) error {
 	if report.dropStream != nil {
 		if err := report.dropStream(ctx, r.rooms.nc, report.Room); err != nil {
@@ -130,25 +147,31 @@ func (r *contentRestorer) writeMessages(ctx context.Context, report *RoomReport,
 	if err := change.SetReservedBytes(ctx, r.live.Store, report.Room, retention.MaxBytes); err != nil {
 		return err
 	}
+
+	// Create the stream, with limits that are high enough for all of the backup's messages.
 	hidden := report.room.Hidden
-	fitting := r.backup.retentionToFit(report.Room, retention)
-	room, err := history.BeginRestore(ctx, r.rooms.nc, report.Room, fitting, extendPastDeleted(report.extent, hidden), r.rooms.view.Level())
+	raisedRetention := r.backup.retentionToFit(report.Room, retention)
+	restore, err := history.BeginRestore(ctx, r.rooms.nc, report.Room, raisedRetention,
+		extendPastDeleted(report.extent, hidden), r.rooms.view.Level())
 	if err != nil {
 		return err
 	}
-	defer room.Abandon()
+	defer restore.Abandon()
+
 	var bytes int64
 	for m := range messages {
 		bytes += recordBytes(m)
 		if hidden.Has(m.Revision) {
 			continue
 		}
-		if err := room.Write(ctx, m); err != nil {
+		if err := restore.Write(ctx, m); err != nil {
 			return err
 		}
 	}
-	defer longwork.Allow(ctx, 2*streamio.TransferTimeout(bytes))() // for its replicas, and for reading it back
-	if err := room.Finish(ctx); err != nil || fitting == retention {
+
+	// Allow time to replicate the stream and to read it back. Then apply the room's real limits, if they are lower.
+	defer longwork.Allow(ctx, 2*streamio.TransferTimeout(bytes))()
+	if err := restore.Finish(ctx); err != nil || raisedRetention == retention {
 		return err
 	}
 	return history.Ensure(ctx, r.rooms.nc, report.Room, retention, hidden, r.rooms.view.Level())
@@ -162,12 +185,13 @@ func (r *Restorable) retentionToFit(id bus.RoomID, retention bus.Retention) bus.
 	if i < 0 {
 		return retention
 	}
+
 	contents := r.rooms[i]
 	if contents.streamBytes >= retention.WithDefaults().MaxBytes {
 		retention.MaxBytes = contents.streamBytes + 1<<20 // with space for messages that arrive before the others are read back
 	}
 	if retention.MaxMessages != 0 && contents.Messages > uint64(retention.MaxMessages) {
-		retention.MaxMessages = 0
+		retention.MaxMessages = 0 // no limit
 	}
 	return retention
 }

@@ -23,6 +23,7 @@ func SaveCopy(
 		return extent, fmt.Errorf("cannot write the stream's copy to file %s: %w", path, err)
 	}
 	defer f.Cleanup()
+
 	w := bufio.NewWriterSize(f, 64<<10)
 	_, err = writeLines(w, snapshotInfo{at, stream.FirstLevel},
 		[]partSource{{
@@ -32,6 +33,7 @@ func SaveCopy(
 				return extent, err
 			},
 		}})
+
 	if err == nil {
 		err = w.Flush()
 	}
@@ -44,8 +46,8 @@ func SaveCopy(
 	return extent, commitFile(f.Name(), path)
 }
 
-// OpenCopy returns a function that iterates over the records in a file written by SaveCopy. The function may be called
-// repeatedly.
+// OpenCopy returns a function that iterates over the records in a file written by SaveCopy. The function fails unless
+// the file is a copy of the named stream. It may be called repeatedly.
 func OpenCopy(path, name string) rescue.Copy {
 	return func(each func(stream.Record) error) error {
 		f, err := os.Open(path)
@@ -53,13 +55,15 @@ func OpenCopy(path, name string) rescue.Copy {
 			return fmt.Errorf("cannot read the saved copy of the stream: %w", err)
 		}
 		defer f.Close() //nolint:errcheck // nothing was written
-		begin := func(p rescue.Part) error {
+
+		checkName := func(p rescue.Part) error {
 			if p.Name != name {
 				return bus.E(bus.Invalid, "file %s is a copy of stream %s, not of stream %s", path, term.Quote(p.Name), name)
 			}
 			return nil
 		}
-		_, counts, err := scanLines(f, lineHandler{onPartBegin: begin, onRecord: func(_ string, r stream.Record) error { return each(r) }})
+		_, counts, err := scanLines(f,
+			lineHandler{onPartBegin: checkName, onRecord: func(_ string, r stream.Record) error { return each(r) }})
 		if err == nil && len(counts) != 1 {
 			err = bus.E(bus.Invalid, "file %s is not a copy of a stream", path)
 		}

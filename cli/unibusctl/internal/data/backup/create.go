@@ -37,11 +37,13 @@ type Summary struct {
 	Accounts []*AccountContents `json:"accounts,omitempty"` // one entry for each application account
 }
 
-// IncompleteError returns a bus.Unavailable error if the backup lacks something of an account that could not be read.
+// IncompleteError returns a bus.Unavailable error if the backup is missing something that couldn't be read from an
+// application account.
 func (s Summary) IncompleteError() error {
 	for _, a := range s.Accounts {
 		if slices.ContainsFunc(a.Omitted, func(o Omission) bool { return o.Failed }) {
-			return bus.E(bus.Unavailable, "the backup was written and can be restored, but it is incomplete: a part of account %s could not be read", a.Account).
+			return bus.E(bus.Unavailable, "the backup was written and can be restored, but it is incomplete: a part of account %s could not be read",
+				a.Account).
 				WithHint("unibusctl status, and then repeat the backup")
 		}
 	}
@@ -66,17 +68,19 @@ func (s *Summary) addUnreadable(broken []access.Broken) {
 type Target struct {
 	Path   string
 	Stdout io.Writer
-	// NameIfIncomplete makes an incomplete backup say so in its name, which [Prune] relies on. Path must end with a [FileName].
+	// NameIfIncomplete gives an incomplete backup a name that says so, which [Prune] relies on. Path must end with a
+	// [FileName].
 	NameIfIncomplete bool
-	// LeavesTenthFree stops a large backup before the node would warn of its disk, however large that is.
+	// LeavesTenthFree stops a large backup while a tenth of the disk is still free, however large the disk is.
+	// Otherwise the node would raise a disk warning.
 	LeavesTenthFree bool
-	// Applied are files to include, by name: see [Restorable.Applied].
+	// Applied are configuration files to include, by name. See [Restorable.Applied].
 	Applied map[string][]byte
 
-	accounts []*AccountContents // they are filled while the backup is written
+	accounts []*AccountContents // filled in while the backup is written
 }
 
-// finalPath returns the name of a backup that has been written.
+// finalPath returns the path of a backup that has been written, which depends on whether it is complete.
 func (to Target) finalPath() string {
 	if to.NameIfIncomplete && (Summary{Accounts: to.accounts}).IncompleteError() != nil {
 		return incompleteName(to.Path)
@@ -103,23 +107,23 @@ func Create(
 	if err != nil {
 		return Summary{}, err
 	}
-	// These steps read the cursors, and only list the rest. Messages are read later, while the backup is written.
-	var cursors, ofRooms, ofAccounts []partSource
+	// Read the cursors, and list the rooms and accounts. Their messages are read later, while the backup is written.
+	var cursorParts, roomSources, accountParts []partSource
 	roomContents := func() []*RoomContents { return []*RoomContents{} }
 	var done func()
 	err = runTogether(func() (err error) {
 		if want.Messages {
-			cursors, err = cursorSources(ctx, view, rooms.nc, snap.UnpurgedRooms(), snap.At)
+			cursorParts, err = cursorSources(ctx, view, rooms.nc, snap.UnpurgedRooms(), snap.At)
 		}
 		return err
 	}, func() (err error) {
 		if want.Any() {
-			ofRooms, roomContents, done, err = contentSources(ctx, snap, view, rooms, want)
+			roomSources, roomContents, done, err = contentSources(ctx, snap, view, rooms, want)
 		}
 		return err
 	}, func() (err error) {
-		if want.Messages && snap.Level >= stream.Level9 { // before that nobody can use an account
-			ofAccounts, to.accounts, err = accountSources(ctx, accounts.Login, accounts.Skip, snap.At)
+		if want.Messages && snap.Level >= stream.Level9 { // accounts can't be used before this storage format level
+			accountParts, to.accounts, err = accountSources(ctx, accounts.Login, accounts.Skip, snap.At)
 		}
 		return err
 	})
@@ -129,16 +133,20 @@ func Create(
 	if err != nil {
 		return Summary{}, err
 	}
-	sources := slices.Concat(snapshotSources(snap), appliedSources(to.Applied, snap.At), cursors, ofRooms, ofAccounts)
+
+	// Write the backup.
+	sources := slices.Concat(snapshotSources(snap), appliedSources(to.Applied, snap.At), cursorParts, roomSources, accountParts)
 	countParts(ctx, sources)
 	write := to.saveToFile
 	if to.Stdout != nil {
 		write = to.writeToStdout
 	}
-	counts, written, err := write(snapshotInfo{snap.At.UTC().Truncate(time.Millisecond), snap.Level}, sources, recipients, signer)
+	counts, written, err := write(snapshotInfo{snap.At.UTC().Truncate(time.Millisecond), snap.Level},
+		sources, recipients, signer)
 	if err != nil {
 		return Summary{}, err
 	}
+
 	s := summaryOf(to.finalPath(), written)
 	s.Parts = counts
 	s.Contents = roomContents()
@@ -159,18 +167,20 @@ func Verify(ctx context.Context, path string, f *File, keys []age.Identity) (Sum
 	if keys == nil {
 		return s, nil
 	}
-	in, err := f.decode(ctx, keys)
+
+	decoded, err := f.decode(ctx, keys)
 	if err != nil {
 		return s, err
 	}
-	broken, err := in.snap.Check()
+	broken, err := decoded.snap.Check()
 	if err != nil {
 		return s, err
 	}
-	s.Parts = in.counts
-	s.Contents = in.rooms
+
+	s.Parts = decoded.counts
+	s.Contents = decoded.rooms
 	s.Decrypted = true
-	s.Accounts = in.accounts
+	s.Accounts = decoded.accounts
 	s.addUnreadable(broken)
 	return s, nil
 }

@@ -183,7 +183,7 @@ func (r *Restorable) Restore(
 		if err := contents.plan(ctx, o.Contents); err != nil {
 			return out, err
 		}
-		out.Contents = append(out.Contents, contents.report...)
+		out.Contents = append(out.Contents, contents.reports...)
 	}
 	streams := &accountRestorer{backup: r, options: o.Accounts, merge: o.Merge, logf: logf, knownSites: r.listSites(live.View.State())}
 	defer streams.close()

@@ -46,7 +46,7 @@ func newCursorRestorer(ctx context.Context, contents *contentRestorer, o Options
 		return r, nil
 	}
 	r.saved = savedCursors{slices.Clone(r.backup.cursors.consumers), r.backup.cursors.forwarders}
-	for _, report := range contents.report {
+	for _, report := range contents.reports {
 		if report.Action != ActionWrite || report.dropStream == nil || r.live.View.Level() < stream.Level8 {
 			continue
 		}
@@ -238,7 +238,7 @@ func (r *cursorRestorer) restoreConsumer(ctx context.Context, c savedConsumer) (
 // planConsumer inspects the room's stream to decide whether a saved consumer should be recreated. It returns the action and
 // the reason.
 func (r *cursorRestorer) planConsumer(ctx context.Context, c savedConsumer, name string) (action, why string, err error) {
-	isReplaced := slices.ContainsFunc(r.report, func(report *RoomReport) bool {
+	isReplaced := slices.ContainsFunc(r.reports, func(report *RoomReport) bool {
 		return report.Room == c.Room && report.Kind == "messages" && report.Action == ActionWrite
 	})
 	if _, _, known := r.live.View.State().Room(c.Room); r.dryRun && (isReplaced || !known) {

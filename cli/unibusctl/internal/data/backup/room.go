@@ -63,7 +63,7 @@ func (r *Restorable) RestoreRoom(
 	if err := contents.plan(ctx, o.Contents); err != nil {
 		return out, err
 	}
-	out.Contents = append(out.Contents, contents.report...)
+	out.Contents = append(out.Contents, contents.reports...)
 	writes := slices.ContainsFunc(out.Contents, func(p *RoomReport) bool { return p.Action == ActionWrite })
 	cursors, err := newCursorRestorer(ctx, contents, o)
 	if err != nil {
