@@ -21,8 +21,8 @@ import (
 const (
 	// cleanupInterval is the shortest pause after a complete pass over a room, before the next pass begins.
 	cleanupInterval = 200 * time.Millisecond
-	// cleanFor is how long the nodes believe that a room has no finished job left.
-	cleanFor = time.Second
+	// cleanReportTTL is how long the nodes trust a report that a room has no finished jobs left.
+	cleanReportTTL = time.Second
 	// maxPassTime limits a pass, so that the next one sees a change of the room, of its queues or of the primary.
 	maxPassTime = 2 * time.Second
 	// reexamineInterval is how often the jobs that could not be removed are read again, even if no report concerns them.
@@ -36,14 +36,15 @@ type queueCoverage struct {
 	finished seqSet
 }
 
-// isRemovable decides whether a job room may remove a message. It is a pure function.
-//
-// A job that no queue takes is unfinished: its queue may be created later. A dead letter waits for an owner.
+// isRemovable reports whether a message may be removed from a job room (a room that keeps only unfinished jobs). That
+// is the case if every queue that selects the message has finished it, or if it is a system notice that no queue
+// selects. It is a pure function.
 func isRemovable(room bus.RoomID, subject string, seq uint64, queues []queueCoverage) bool {
-	if wildcard.Overlaps(systemSubject(room, bus.DeadLetterTopics("*")), subject) {
+	if wildcard.Overlaps(systemSubject(room, bus.DeadLetterTopics("*")), subject) { // a dead letter stays until an owner deals with it
 		return false
 	}
-	isTaken := false
+
+	isSelected := false
 	for _, q := range queues {
 		if !matchesAny(q.filters, subject) {
 			continue
@@ -51,18 +52,20 @@ func isRemovable(room bus.RoomID, subject string, seq uint64, queues []queueCove
 		if !q.finished.has(seq) {
 			return false
 		}
-		isTaken = true
+		isSelected = true
 	}
+
+	// A job that no queue selects counts as unfinished, because its queue may be created later.
 	isNotice := wildcard.Overlaps(systemSubject(room, ">"), subject) && !wildcard.Overlaps(retryFilter(room, "*"), subject)
-	return isTaken || isNotice
+	return isSelected || isNotice
 }
 
-// cleanups has the state of the cleanup of all rooms. It is safe for concurrent use.
+// cleanups holds the state of the removal of finished jobs in all rooms. It is safe for concurrent use.
 type cleanups struct {
 	mu      sync.Mutex
-	cleanAt map[bus.RoomID]time.Time
-	wakers  map[bus.RoomID]chan struct{} // of the rooms that have a goroutine
-	start   func(bus.RoomID, chan struct{})
+	cleanAt map[bus.RoomID]time.Time        // when each room was last reported to have no finished jobs
+	wakers  map[bus.RoomID]chan struct{}    // wakes the cleanup goroutine of each room that has one
+	start   func(bus.RoomID, chan struct{}) // starts a room's goroutine; nil unless runCleanups is running
 }
 
 func (c *cleanups) markClean(room bus.RoomID, now time.Time) {
@@ -77,14 +80,16 @@ func (c *cleanups) markClean(room bus.RoomID, now time.Time) {
 // RequestCleanup asks the primary node to remove the finished jobs of a job room, and reports whether the room may have some. It
 // does not block.
 func (s *Service) RequestCleanup(room bus.RoomID) (mayShrink bool) {
+	// An entry without a queue name is broadcast as a request for cleanup.
 	s.outbox.add(queueID{room: room})
 	s.cleanups.mu.Lock()
 	defer s.cleanups.mu.Unlock()
-	return s.cfg.Now().Sub(s.cleanups.cleanAt[room]) > cleanFor
+	return s.cfg.Now().Sub(s.cleanups.cleanAt[room]) > cleanReportTTL
 }
 
-// mayClean returns a room if this node is to remove its finished jobs now.
-func (s *Service) mayClean(id bus.RoomID) (room bus.Room, may bool) {
+// mayClean returns a room's record, and reports whether this node should remove its finished jobs now. Only the primary
+// node does so, only for active job rooms, and only while it holds its lease.
+func (s *Service) mayClean(id bus.RoomID) (room bus.Room, ok bool) {
 	room, _, _ = s.cfg.View.State().Room(id)
 	if !room.Retention.Jobs || room.Status != bus.RoomActive {
 		return room, false
@@ -93,14 +98,17 @@ func (s *Service) mayClean(id bus.RoomID) (room bus.Room, may bool) {
 	return room, held && s.cfg.IsPrimary()
 }
 
+// scheduleCleanup wakes the goroutine that removes a room's finished jobs, and starts it if necessary. It does nothing
+// if this node isn't responsible for that cleanup.
 func (s *Service) scheduleCleanup(id bus.RoomID) {
-	if _, may := s.mayClean(id); !may {
+	if _, ok := s.mayClean(id); !ok {
 		return
 	}
+
 	c := &s.cleanups
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.start == nil {
+	if c.start == nil { // runCleanups isn't running
 		return
 	}
 	if c.wakers[id] == nil {
@@ -110,7 +118,8 @@ func (s *Service) scheduleCleanup(id bus.RoomID) {
 	signal(c.wakers[id])
 }
 
-// runCleanups serves scheduleCleanup until ctx ends. Each room has a goroutine, so that a room without a leader delays no other.
+// runCleanups lets scheduleCleanup start goroutines that remove finished jobs, until ctx is canceled. It then waits for
+// them. Each room has its own goroutine, so that a room without a leader delays no other.
 func (s *Service) runCleanups(ctx context.Context, api serverAPI) {
 	var running sync.WaitGroup
 	c := &s.cleanups
@@ -120,6 +129,7 @@ func (s *Service) runCleanups(ctx context.Context, api serverAPI) {
 		running.Go(func() { (&roomCleaner{Service: s, api: api, id: id}).run(ctx, wake) })
 	}
 	c.mu.Unlock()
+
 	<-ctx.Done()
 	c.mu.Lock()
 	c.start = nil
@@ -141,12 +151,15 @@ type roomCleaner struct {
 	isFailing bool
 }
 
+// run removes the room's finished jobs each time wake is signaled. It returns when ctx is canceled, after being idle
+// for reexamineInterval, or when this node is no longer responsible for the room.
 func (c *roomCleaner) run(ctx context.Context, wake chan struct{}) {
 	defer func() {
 		c.cleanups.mu.Lock()
 		defer c.cleanups.mu.Unlock()
 		delete(c.cleanups.wakers, c.id)
 	}()
+
 	for {
 		select {
 		case <-ctx.Done():
@@ -155,58 +168,67 @@ func (c *roomCleaner) run(ctx context.Context, wake chan struct{}) {
 			return
 		case <-wake:
 		}
-		room, may := c.mayClean(c.id)
-		if !may {
+
+		room, ok := c.mayClean(c.id)
+		if !ok {
 			return
 		}
-		isDone, err := c.pass(ctx, room)
-		if err != nil && !c.isFailing && ctx.Err() == nil {
+
+		isDone, err := c.runPass(ctx, room)
+		if err != nil && !c.isFailing && ctx.Err() == nil { // log only the first failure
 			c.cfg.Log.Warn("finished jobs are not removed yet", "room", c.id, "err", err)
 		}
 		c.isFailing = err != nil
+
 		if !isDone && !isGone(err) {
-			signal(wake)
+			signal(wake) // work remains, so run another pass
 		}
 		if isDone || err != nil {
-			_ = stream.Pause(ctx, cleanupInterval) // the loop notices the end
+			_ = stream.Pause(ctx, cleanupInterval) // the select above handles cancellation
 		}
 	}
 }
 
-// pass removes finished jobs until the room is small enough, has none left, or maxPassTime is over.
-func (c *roomCleaner) pass(ctx context.Context, room bus.Room) (isDone bool, err error) {
+// runPass removes finished jobs from the room, oldest first. isDone is true if the room is then small enough or has no
+// finished jobs left, and false if maxPassTime ran out first. If none are left, it tells the other nodes.
+func (c *roomCleaner) runPass(ctx context.Context, room bus.Room) (isDone bool, err error) {
 	state, err := c.api.streamState(ctx, c.id)
 	if err != nil {
 		return false, err
 	}
+
 	excess := int64(state.Bytes) - recorder.FinishedJobsLimit(room.Retention.WithDefaults().MaxBytes)
 	if excess <= 0 {
 		return true, nil
 	}
+
 	queues, err := c.readQueues(ctx)
 	if err != nil {
 		return false, err
 	}
 	// The newest message stays, because a subscriber that knows its sequence number would otherwise wait for it.
-	todo := c.unexamined(queues).within(state.FirstSeq, subtract(state.LastSeq, 1))
+	candidates := c.unexamined(queues).within(state.FirstSeq, subtract(state.LastSeq, 1))
 	next := state.FirstSeq
 	defer func() { c.markExamined(queues, next) }()
-	for deadline := c.cfg.Now().Add(maxPassTime); len(todo) > 0; todo = todo.within(next, state.LastSeq) {
+
+	for deadline := c.cfg.Now().Add(maxPassTime); len(candidates) > 0; candidates = candidates.within(next, state.LastSeq) {
 		if excess <= 0 || c.cfg.Now().After(deadline) {
 			return excess <= 0, nil
 		}
-		messages, err := c.api.read(ctx, c.id, bus.StoreSubscribe(c.id), todo[0].first, todo[len(todo)-1].last-todo[0].first+1)
+
+		messages, err := c.api.read(ctx, c.id, bus.StoreSubscribe(c.id), candidates[0].first, candidates[len(candidates)-1].last-candidates[0].first+1)
 		if err != nil {
 			return false, err
 		}
 		if len(messages) == 0 {
 			break
 		}
+
 		var finished []stream.Message
-		var last uint64
+		var lastRead uint64
 		for _, m := range messages {
-			last = m.Sequence
-			if todo.has(m.Sequence) && isRemovable(c.id, m.Subject, m.Sequence, queues) {
+			lastRead = m.Sequence
+			if candidates.has(m.Sequence) && isRemovable(c.id, m.Subject, m.Sequence, queues) {
 				finished = append(finished, m)
 				excess -= storedSize(m)
 			}
@@ -214,38 +236,46 @@ func (c *roomCleaner) pass(ctx context.Context, room bus.Room) (isDone bool, err
 				break
 			}
 		}
+
 		if err := c.remove(ctx, finished); err != nil {
 			return false, err
 		}
-		next = min(last+1, state.LastSeq)
+		next = min(lastRead+1, state.LastSeq)
 	}
+
 	c.broadcast(c.api, bulletin{Room: c.id, IsClean: true})
 	return true, nil
 }
 
-// readQueues returns all queues of the room, or an error. If a queue were missing from the list, a job could seem finished.
+// readQueues returns the filters and finished jobs of every queue in the room. It fails if any queue can't be read,
+// because a job could then wrongly seem finished.
 func (c *roomCleaner) readQueues(ctx context.Context) (queues []queueCoverage, err error) {
 	ids, err := c.api.queueIDs(ctx, c.id)
 	if err != nil {
 		return nil, err
 	}
-	var identity strings.Builder
+
+	var fingerprint strings.Builder
 	for _, id := range ids {
 		info, err := c.observe(ctx, c.api, id)
 		if err != nil {
-			return nil, fmt.Errorf("queue %s: %s", id.name, err.Error()) // not wrapped, because isGone would take it to mean that the room is gone
+			// Don't wrap err, because isGone would take it to mean that the room is gone.
+			return nil, fmt.Errorf("queue %s: %s", id.name, err.Error())
 		}
 		queues = append(queues, queueCoverage{id.name, filtersOf(info.Config), c.progress.finishedJobs(id, info)})
-		fmt.Fprintln(&identity, id.name, info.Created.UnixNano(), filtersOf(info.Config))
+		fmt.Fprintln(&fingerprint, id.name, info.Created.UnixNano(), filtersOf(info.Config))
 	}
-	if now := c.cfg.Now(); identity.String() != c.queues || now.Sub(c.examinedAt) >= reexamineInterval {
+
+	// Examine all jobs again if the queues have changed, and from time to time.
+	if now := c.cfg.Now(); fingerprint.String() != c.queues || now.Sub(c.examinedAt) >= reexamineInterval {
 		c.examined = map[string]seqSet{}
 		c.examinedAt = now
-		c.queues = identity.String()
+		c.queues = fingerprint.String()
 	}
 	return queues, nil
 }
 
+// unexamined returns the jobs that some queue has finished, and that no pass has examined since.
 func (c *roomCleaner) unexamined(queues []queueCoverage) (all seqSet) {
 	for _, q := range queues {
 		all = all.union(q.finished.without(c.examined[q.name]))
@@ -260,12 +290,14 @@ func (c *roomCleaner) markExamined(queues []queueCoverage, next uint64) {
 	}
 }
 
-// remove removes messages from the room. A retry or a discard is the proof that its dead letter was dealt with, so if an
-// interrupted request has left that dead letter behind, the dead letter is removed first.
+// remove deletes finished messages from the room, after any dead letters that they have closed.
 func (c *roomCleaner) remove(ctx context.Context, messages []stream.Message) error {
-	var letters, seqs []uint64
+	var deadLetterSeqs, seqs []uint64
 	for _, m := range messages {
 		seqs = append(seqs, m.Sequence)
+
+		// A retry or a discard is the only proof that its dead letter was dealt with. If an interrupted request has
+		// left that dead letter behind, it must be removed first.
 		kind, queue, job := parseSystemSubject(c.id, m.Subject)
 		if !slices.Contains([]string{kindRetry, kindDiscarded}, kind) {
 			continue
@@ -275,10 +307,11 @@ func (c *roomCleaner) remove(ctx context.Context, messages []stream.Message) err
 			return err
 		}
 		if letter != nil && letter.Seq < m.Sequence {
-			letters = append(letters, letter.Seq)
+			deadLetterSeqs = append(deadLetterSeqs, letter.Seq)
 		}
 	}
-	if err := c.cfg.Remove(ctx, c.id, letters); err != nil {
+
+	if err := c.cfg.Remove(ctx, c.id, deadLetterSeqs); err != nil {
 		return err
 	}
 	if err := c.cfg.Remove(ctx, c.id, seqs); err != nil {
@@ -288,7 +321,7 @@ func (c *roomCleaner) remove(ctx context.Context, messages []stream.Message) err
 	return nil
 }
 
-// storedSize returns a little less than the bytes that a message takes in its stream.
+// storedSize estimates the bytes that a message takes in its stream. The estimate is slightly low.
 func storedSize(m stream.Message) int64 {
 	size := len(m.Subject) + len(m.Data)
 	for name, values := range m.Header {

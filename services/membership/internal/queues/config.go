@@ -17,17 +17,20 @@ func CheckConfig(room bus.RoomID, consumer string, filters []string, maxDeliver 
 	if err != nil {
 		return err
 	}
-	// With a limit of 1 the server also hides the count by which a missed advisory is found.
+	// With a limit of 1, the server also doesn't report the redelivery count, which is needed to find jobs whose
+	// advisory was missed.
 	if maxDeliver == 1 {
 		return bus.E(bus.Invalid, "the delivery limit of a queue must be at least 2, because a delivery can be lost in a failover; "+
 			"terminate a job that must not be retried")
 	}
+
 	filters = slices.DeleteFunc(slices.Clone(filters), func(f string) bool { return f == "" })
 	deadLetters := bus.StoreSubject(room, bus.SystemKey(), bus.DeadLetterTopics(name))
 	if len(filters) == 0 || slices.ContainsFunc(filters, func(f string) bool { return wildcard.Overlaps(f, deadLetters) }) {
 		return bus.E(bus.Invalid, "a queue needs a topic that does not match its own dead letters (%s); for example, use the "+
 			"topic %s, whose filter subject is store.%s.*.%s", bus.DeadLetterTopics(name), name, room, name)
 	}
+
 	if _, ok := countTerms(filters); !ok {
 		return bus.E(bus.Invalid, "the topics of this queue overlap too much for unibus to count lost jobs; use fewer overlapping patterns")
 	}
@@ -44,31 +47,34 @@ type Filters struct {
 // singleFilterKey is the consumer metadata key that says that the queue's own filter was given as filter_subject.
 const singleFilterKey = "unibus.single_filter"
 
-// WithRetries adds the filter with which a queue takes its retries, unless its own filters select some of the retries, because
-// the server refuses filters that overlap.
+// WithRetries returns f with an extra filter through which the queue receives its retried jobs. It returns f unchanged
+// if f already selects some of the retries, because the server rejects overlapping filters.
 func (f Filters) WithRetries(room bus.RoomID, queue string) Filters {
-	own := f.Subjects
+	subjects := f.Subjects
 	metadata := maps.Clone(f.Metadata)
 	delete(metadata, singleFilterKey)
-	if f.Subject != "" {
-		own = []string{f.Subject}
+	if f.Subject != "" { // remember the original form, for WithoutRetries
+		subjects = []string{f.Subject}
 		metadata = withEntry(metadata, singleFilterKey, "true")
 	}
-	if matchesAny(own, retryFilter(room, queue)) {
+
+	if matchesAny(subjects, retryFilter(room, queue)) {
 		return f
 	}
-	return Filters{Subjects: append(slices.Clip(own), retryFilter(room, queue)), Metadata: metadata}
+	return Filters{Subjects: append(slices.Clip(subjects), retryFilter(room, queue)), Metadata: metadata}
 }
 
-// WithoutRetries undoes WithRetries. Clients see the result, because they compare it with the configuration that they would create.
+// WithoutRetries returns f without the filter for retried jobs that WithRetries added. Clients see the result, because
+// they compare it with the configuration that they would create.
 func (f Filters) WithoutRetries(room bus.RoomID, queue string) Filters {
 	last := len(f.Subjects) - 1
 	if last < 1 || f.Subjects[last] != retryFilter(room, queue) {
 		return f
 	}
+
 	out := Filters{Subjects: f.Subjects[:last:last], Metadata: maps.Clone(f.Metadata)}
 	delete(out.Metadata, singleFilterKey)
-	if f.Metadata[singleFilterKey] != "" && last == 1 {
+	if f.Metadata[singleFilterKey] != "" && last == 1 { // the client gave its only filter as filter_subject
 		out.Subject = f.Subjects[0]
 		out.Subjects = nil
 	}
@@ -83,7 +89,8 @@ func (f Filters) SelectsSame(other Filters) bool {
 	return slices.Equal(sorted(f), sorted(other))
 }
 
-// ChangedAfter records that a queue gets these filters when its room ends at the sequence number last.
+// ChangedAfter returns f with metadata saying that the queue's filters were changed when the room's last sequence
+// number was last.
 func (f Filters) ChangedAfter(last uint64) Filters {
 	f.Metadata = withEntry(maps.Clone(f.Metadata), topicsSinceKey, strconv.FormatUint(last, 10))
 	return f

@@ -8,43 +8,50 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// Copies are the dead letters and retries of one job that a room stores.
+// Copies lists the dead letters and retries of one job that a room stores.
 type Copies struct {
 	Job    uint64 // its sequence number
 	Seqs   []uint64
 	Sender bus.UserKey // of the job; zero if there are none
 }
 
-// CopiesOf returns the copies of a job. seq is the job, which may be gone, or one of its copies.
+// CopiesOf returns the dead letters and retries that a room stores for a job. seq is the sequence number of the job,
+// which may be gone, or of one of those copies.
 func (s *Service) CopiesOf(ctx context.Context, room bus.RoomID, seq uint64) (Copies, error) {
 	if s.cfg.View.Level() < stream.Level8 {
 		return Copies{}, nil
 	}
-	return withRetries(ctx, s, room, func(api serverAPI) (out Copies, err error) {
-		out.Job = seq
-		named, err := api.message(ctx, room, messageQuery{Seq: seq})
+
+	return withRetries(ctx, s, room, func(api serverAPI) (copies Copies, err error) {
+		copies.Job = seq
+
+		// If seq is itself a copy, find the original job.
+		msg, err := api.message(ctx, room, messageQuery{Seq: seq})
 		if isGone(err) { // the room has lost its stream
-			return out, nil
+			return copies, nil
 		}
 		if err != nil {
-			return out, err
+			return copies, err
 		}
-		if named != nil {
-			if o, isCopy := originOfCopy(room, named.decode()); isCopy {
-				out.Job = o.seq
+		if msg != nil {
+			if job, isCopy := originOfCopy(room, msg.decode()); isCopy {
+				copies.Job = job.seq
 			}
 		}
-		err = api.scan(ctx, room, systemSubject(room, systemTopic("*", "*", "*")), out.Job+1, func(m stream.Message) (more bool, err error) {
-			if o, isCopy := originOfCopy(room, m); isCopy && o.seq == out.Job {
-				out.Seqs = append(out.Seqs, m.Sequence)
-				out.Sender = o.sender
+
+		// Copies are system messages that were stored after the job.
+		err = api.scan(ctx, room, systemSubject(room, systemTopic("*", "*", "*")), copies.Job+1, func(m stream.Message) (more bool, err error) {
+			if job, isCopy := originOfCopy(room, m); isCopy && job.seq == copies.Job {
+				copies.Seqs = append(copies.Seqs, m.Sequence)
+				copies.Sender = job.sender
 			}
 			return true, nil
 		})
-		return out, err
+		return copies, err
 	})
 }
 
+// originOfCopy returns the original job of a dead letter or a retry. isCopy is false for any other message.
 func originOfCopy(room bus.RoomID, m stream.Message) (o origin, isCopy bool) {
 	kind, _, seq := parseSystemSubject(room, m.Subject)
 	if !slices.Contains([]string{kindDead, kindRetry}, kind) {

@@ -62,11 +62,12 @@ func (s *Service) Terminate(room bus.RoomID, consumer string, seq, deliveries ui
 	select {
 	case s.terminations <- termination{id, jobFailure{seq, deliveries, terminationReason(reason)}, forward}:
 		s.terminating[room]++
-	default:
+	default: // the backlog is full, so the job will be redelivered
 	}
 }
 
-// terminationReason returns the value of bus.DeadLetterReasonHeader for a worker's text.
+// terminationReason returns the value of bus.DeadLetterReasonHeader for the reason that a worker gave. The text is
+// truncated, and reduced to printable ASCII.
 func terminationReason(text string) string {
 	text = strings.Map(func(c rune) rune {
 		if c < ' ' || c > '~' {
@@ -80,6 +81,7 @@ func terminationReason(text string) string {
 	return reasonTerminated + ": " + strings.TrimSpace(text[:min(len(text), maxReasonBytes)])
 }
 
+// runTerminations stores the dead letters of jobs that workers have terminated, one at a time, until ctx is canceled.
 func (s *Service) runTerminations(ctx context.Context, api serverAPI) {
 	for {
 		select {
@@ -87,6 +89,7 @@ func (s *Service) runTerminations(ctx context.Context, api serverAPI) {
 			return
 		case t := <-s.terminations:
 			s.retryTermination(ctx, api, t)
+
 			s.mu.Lock()
 			s.terminating[t.room]--
 			if s.terminating[t.room] == 0 {
@@ -97,15 +100,18 @@ func (s *Service) runTerminations(ctx context.Context, api serverAPI) {
 	}
 }
 
+// retryTermination stores the dead letter of a terminated job, retrying for up to terminationTimeout. If it gives up,
+// the +TERM isn't forwarded, so the job is redelivered.
 func (s *Service) retryTermination(ctx context.Context, api serverAPI, t termination) {
 	ctx, cancel := context.WithTimeout(ctx, terminationTimeout)
 	defer cancel()
+
 	for {
 		err := s.terminate(ctx, api, t)
 		if err == nil || isGone(err) {
 			return
 		}
-		// A full room must not occupy the workers that other rooms need.
+		// Don't retry if the room is full (bus.Conflict), because that would tie up goroutines that other rooms need.
 		if bus.CodeOf(err) == bus.Conflict || stream.Pause(ctx, retryInterval) != nil {
 			s.cfg.Log.Warn("a terminated job has no dead letter, and will be redelivered", "room", t.room, "queue", t.name, "seq", t.seq,
 				"err", err)
@@ -122,18 +128,22 @@ func (s *Service) terminate(ctx context.Context, api serverAPI, t termination) e
 	if err != nil {
 		return err
 	}
+
 	if s.progress.isReportedFinished(t.queueID, info, t.seq) { // another worker has finished it, or this +TERM is a repetition
 		t.forward()
 		return nil
 	}
+
+	// The job isn't in progress. Forward the +TERM only if the dead letter already exists. Otherwise the server would
+	// forget a job that reached the delivery limit, and it would never get one.
 	if t.seq <= finishedThrough(info) || t.seq > info.Delivered.Stream {
-		// The server would forget a job at the delivery limit, so only a repeated termination is forwarded.
 		stored, err := hasDeadLetter(ctx, api, t.queueID, t.seq)
 		if stored {
 			t.forward()
 		}
 		return err
 	}
+
 	isRemoved, err := s.storeDeadLetter(ctx, api, t.queueID, filtersOf(info.Config), t.jobFailure)
 	if err != nil {
 		return err
@@ -145,12 +155,13 @@ func (s *Service) terminate(ctx context.Context, api serverAPI, t termination) e
 	return nil
 }
 
-// finishExhausted stores the dead letters of the jobs that have reached the delivery limit. After an error the next sweep
-// continues.
+// finishExhausted stores the dead letters of q's jobs that have reached the delivery limit, and then acknowledges those
+// jobs. It stops at the first error, and the next sweep continues.
 func (s *Service) finishExhausted(ctx context.Context, api serverAPI, q *queue) {
 	if len(q.exhausted) == 0 {
 		return
 	}
+
 	info, err := api.consumerInfo(ctx, q.queueID)
 	for _, seq := range slices.Sorted(maps.Keys(q.exhausted)) {
 		if err != nil {
@@ -163,29 +174,34 @@ func (s *Service) finishExhausted(ctx context.Context, api serverAPI, q *queue) 
 		if err == nil {
 			delete(q.exhausted, seq)
 		}
-		if isRemoved {
+		if isRemoved { // the job is no longer in the stream, so it may count as lost
 			q.removed[seq] = true
 		}
 	}
+
 	if err != nil && ctx.Err() == nil {
 		s.cfg.Log.Warn("dead letters are not stored yet", "room", q.room, "queue", q.name, "jobs", len(q.exhausted), "err", err)
 	}
 }
 
-// storeOverdue stores the dead letters that are still missing overdueAfter after their advisory, and reports whether it has
-// to run again. A primary that restarts misses advisories without losing its role, and the search needs an idle queue.
+// storeOverdue stores the dead letters that are still missing overdueAfter after the server's max-deliveries advisory,
+// and reports whether it has to run again. Every node runs it, because the primary node can miss advisories during a
+// restart without losing its role, and its search for missed jobs works only in an idle queue.
 //
-// It does not acknowledge the jobs, because the primary's search would attribute the falling count to another job.
+// It does not acknowledge the jobs, because that search would attribute the falling count of redeliveries to another
+// job.
 func (s *Service) storeOverdue(ctx context.Context, api serverAPI) (again bool) {
-	_, held := s.cfg.View.Lease()
+	_, hasLease := s.cfg.View.Lease()
 	now := s.cfg.Now()
-	hasTime := func() bool { return s.cfg.Now().Sub(now) < overdueAfter } // advisories and the sweep wait meanwhile
+	hasTime := func() bool { return s.cfg.Now().Sub(now) < overdueAfter } // advisories and the sweep are blocked meanwhile
+
 	for _, q := range s.queues {
 		due, expired := q.overdueJobs(now)
 		if expired > 0 {
 			s.cfg.Log.Warn("dead letters are left to the primary node", "room", q.room, "queue", q.name, "jobs", expired)
 		}
-		if len(due) > 0 && held && hasTime() {
+
+		if len(due) > 0 && hasLease && hasTime() {
 			info, err := api.consumerInfo(ctx, q.queueID)
 			for ; err == nil && len(due) > 0 && hasTime(); due = due[1:] {
 				if info.NumRedelivered > 0 { // otherwise the primary has finished the job, or a worker has
@@ -196,22 +212,24 @@ func (s *Service) storeOverdue(ctx context.Context, api serverAPI) (again bool) 
 				}
 			}
 		}
+
 		again = again || len(q.unchecked) > 0
 	}
 	return again
 }
 
-// overdueJobs returns the unchecked jobs whose advisory is at least overdueAfter old, oldest job first. It forgets those
-// that are finished, and those that have been tried for standbyRetention, which it counts.
+// overdueJobs returns the jobs in q.unchecked whose max-deliveries advisory is at least overdueAfter old, in ascending
+// order. It removes the jobs that are finished, and gives up on those older than standbyRetention, whose number is
+// expired.
 func (q *queue) overdueJobs(now time.Time) (due []uint64, expired int) {
 	for seq := range q.unchecked {
-		switch at, ok := q.exhausted[seq]; {
-		case !ok:
+		switch advisedAt, isExhausted := q.exhausted[seq]; {
+		case !isExhausted:
 			delete(q.unchecked, seq)
-		case now.Sub(at) > standbyRetention:
+		case now.Sub(advisedAt) > standbyRetention:
 			delete(q.unchecked, seq)
 			expired++
-		case now.Sub(at) >= overdueAfter:
+		case now.Sub(advisedAt) >= overdueAfter:
 			due = append(due, seq)
 		}
 	}
@@ -219,14 +237,17 @@ func (q *queue) overdueJobs(now time.Time) (due []uint64, expired int) {
 	return due, expired
 }
 
-// storeExhausted is storeDeadLetter for a job that has reached the delivery limit.
+// storeExhausted stores the dead letter for a job that has reached the delivery limit, and reports the job as finished.
+// isRemoved means that the job is no longer in the room's stream, so it gets no dead letter.
 func (s *Service) storeExhausted(
 	ctx context.Context, api serverAPI, id queueID, info *jetstream.ConsumerInfo, seq uint64,
 ) (isRemoved bool, err error) {
-	if s.progress.isReportedFinished(id, info, seq) { // a leader that is cut off misses acks, and then gives up jobs that are finished
+	// A partitioned leader misses acks, and then gives up on jobs that are in fact finished.
+	if s.progress.isReportedFinished(id, info, seq) {
 		return false, nil
 	}
-	// The server has named this job, so it counts even if an owner has changed the filters since its first delivery.
+	// Pass a filter that matches everything. The server has named this job, so it counts even if the queue's filters
+	// have changed since its first delivery.
 	isRemoved, err = s.storeDeadLetter(ctx, api, id, []string{">"}, jobFailure{seq, uint64(max(info.Config.MaxDeliver, 0)), reasonMaxDeliveries})
 	if err == nil && !isRemoved {
 		s.report(id, jobReport{Seq: seq, Kind: reportFinished})
@@ -245,6 +266,7 @@ func (s *Service) storeDeadLetter(ctx context.Context, api serverAPI, id queueID
 	if stored, err := hasDeadLetter(ctx, api, id, f.seq); err != nil || stored {
 		return false, err
 	}
+
 	job, err := api.job(ctx, id.room, messageQuery{Seq: f.seq})
 	if err != nil {
 		return false, err
@@ -255,6 +277,8 @@ func (s *Service) storeDeadLetter(ctx context.Context, api serverAPI, id queueID
 	if room, _, _ := s.cfg.View.State().Room(id.room); !needsDeadLetter(room, filters, job) {
 		return false, nil
 	}
+
+	// Try smaller versions of the dead letter while the room rejects it as invalid.
 	var result bus.Recorded
 	for _, letter := range deadLetterVersions(id.name, job, f) {
 		if result = s.cfg.Publish(ctx, id.room, letter); result.Code != bus.Invalid {
@@ -284,29 +308,31 @@ func needsDeadLetter(room bus.Room, filters []string, job *storedMessage) bool {
 func deadLetterVersions(queue string, job *storedMessage, f jobFailure) []recorder.Message {
 	room, _, _, _ := bus.ParseRoomSubject(job.Subject) // the recorder has stored it
 	m := job.decode()
-	first := originOf(room, m)
-	own := nats.Header{
+	original := originOf(room, m)
+	deadLetterHeaders := nats.Header{
 		bus.MessageIDHeader:            {messageID(queue, f.seq)},
-		bus.DeadLetterTopicHeader:      {first.topic},
-		bus.DeadLetterSenderHeader:     {first.sender.NKey()},
+		bus.DeadLetterTopicHeader:      {original.topic},
+		bus.DeadLetterSenderHeader:     {original.sender.NKey()},
 		bus.DeadLetterDeliveriesHeader: {strconv.FormatUint(f.deliveries, 10)},
 		bus.DeadLetterReasonHeader:     {f.reason},
 	}
-	if first.seq != job.Seq {
-		own.Set(bus.DeadLetterSeqHeader, strconv.FormatUint(first.seq, 10))
+	if original.seq != job.Seq { // the failed message was itself a retry
+		deadLetterHeaders.Set(bus.DeadLetterSeqHeader, strconv.FormatUint(original.seq, 10))
 	}
-	version := func(data []byte, more nats.Header) recorder.Message {
-		maps.Copy(more, own)
-		// The rate key is no user's, so dead letters have a share of the room for themselves.
+
+	newLetter := func(data []byte, header nats.Header) recorder.Message {
+		maps.Copy(header, deadLetterHeaders)
+		// This rate key belongs to no user, so dead letters have their own share of the room.
 		return recorder.Message{
 			RateKey: bus.UserKey{'d', 'e', 'a', 'd'}, Priority: recorder.PriorityDeadLetter,
-			Topic: deadLetterTopic(queue, f.seq), Header: more, Data: data,
+			Topic: deadLetterTopic(queue, f.seq), Header: header, Data: data,
 		}
 	}
+
 	return []recorder.Message{
-		version(job.Data, jobHeaders(m.Header)),
-		version(job.Data, nats.Header{bus.DeadLetterOmittedHeader: {"headers"}}),
-		version(nil, nats.Header{bus.DeadLetterOmittedHeader: {"payload"}}),
+		newLetter(job.Data, jobHeaders(m.Header)),
+		newLetter(job.Data, nats.Header{bus.DeadLetterOmittedHeader: {"headers"}}),
+		newLetter(nil, nats.Header{bus.DeadLetterOmittedHeader: {"payload"}}),
 	}
 }
 
@@ -316,8 +342,8 @@ func messageID(queue string, seq uint64) string {
 	return fmt.Sprintf("%x", sha256.Sum256([]byte(deadLetterTopic(queue, seq))))
 }
 
-// jobHeaders returns the headers that go from a job to its dead letter, and from there to its retry. It drops those that
-// describe one publication, and any that could be mistaken for the dead letter's own.
+// jobHeaders returns the headers that are copied from a job to its dead letter, and from there to its retry. It drops
+// those that apply to only one publication, and any that could be mistaken for the dead letter's own.
 func jobHeaders(stored nats.Header) nats.Header {
 	header := nats.Header{}
 	maps.Copy(header, stored)

@@ -21,15 +21,15 @@ type queueSample struct {
 
 	firstSeq, lastSeq, messages uint64 // of the room's stream
 
-	deliveries  uint64 // all deliveries so far, including repeated ones
-	delivered   uint64 // the newest job that a worker has received
-	finished    uint64 // see finishedThrough
-	waiting     uint64 // jobs that no worker has received yet
-	inProgress  int
-	redelivered int
-	hasWorkers  bool // a worker waits for a job
+	deliveries   uint64 // all deliveries so far, including repeated ones
+	deliveredSeq uint64 // the newest job that a worker has received
+	finishedSeq  uint64 // all jobs up to this one are finished; see finishedThrough
+	waiting      uint64 // jobs that no worker has received yet
+	inProgress   int
+	redelivered  int
+	hasWorkers   bool // a worker waits for a job
 
-	oldestSeq uint64 // of the oldest job that no worker has received; 0: there is none
+	oldestWaitingSeq uint64 // of the oldest job that no worker has received; 0: there is none
 
 	status     bus.QueueStatus
 	isUnserved bool // jobs wait, and no worker asks for them
@@ -47,7 +47,7 @@ func subtract(a, b uint64) uint64 { return a - min(a, b) }
 // That is the case if the stream has dropped the oldest job that was waiting at the earlier sample, or any message that
 // arrived after that sample.
 func hasRetentionPassed(before, now queueSample) bool {
-	droppedOldestJob := before.oldestSeq > 0 && now.firstSeq > before.oldestSeq
+	droppedOldestJob := before.oldestWaitingSeq > 0 && now.firstSeq > before.oldestWaitingSeq
 	droppedNewMessage := now.firstSeq > before.lastSeq+1
 	return droppedOldestJob || droppedNewMessage
 }
@@ -57,16 +57,20 @@ func hasRetentionPassed(before, now queueSample) bool {
 // In a room with a message limit, some messages may both arrive and be removed between the samples. They are assumed to
 // be jobs if the room contains nothing but jobs, or if the queue has a backlog and no workers.
 func countLost(before, now queueSample, retained retainedJobs) uint64 {
-	removed := subtract(before.waiting, subtract(retained.all, retained.new))
+	// The jobs that were waiting before, minus the earlier jobs that are still stored.
+	removedWaiting := subtract(before.waiting, subtract(retained.all, retained.new))
+
 	hasOnlyJobs := retained.all > 0 && retained.all >= now.messages
 	isAbandoned := now.waiting > 0 && now.deliveries == before.deliveries && !now.hasWorkers
 	if hasOnlyJobs || isAbandoned {
-		removed += subtract(now.firstSeq, before.lastSeq+1)
+		removedWaiting += subtract(now.firstSeq, before.lastSeq+1)
 	}
+
+	// Removed jobs that a worker received in the meantime aren't lost.
 	deliveredAndRetained := subtract(retained.all, now.waiting)
 	newDeliveries := subtract(now.deliveries, before.deliveries)
 	deliveredAndRemoved := subtract(newDeliveries, deliveredAndRetained)
-	return subtract(removed, deliveredAndRemoved)
+	return subtract(removedWaiting, deliveredAndRemoved)
 }
 
 // refresh takes a new sample of a queue's state, and adds to q.lost the jobs that retention has removed since the
@@ -81,69 +85,80 @@ func (s *Service) refresh(ctx context.Context, api serverAPI, q *queue) error {
 	if err != nil {
 		return err
 	}
+
 	filters := filtersOf(info.Config)
-	now := queueSample{
+	sample := queueSample{
 		created: info.Created, firstSeq: state.FirstSeq, lastSeq: max(state.LastSeq, info.Delivered.Stream), messages: state.Msgs,
-		deliveries: info.Delivered.Consumer, delivered: info.Delivered.Stream, finished: finishedThrough(info), waiting: info.NumPending,
+		deliveries: info.Delivered.Consumer, deliveredSeq: info.Delivered.Stream, finishedSeq: finishedThrough(info), waiting: info.NumPending,
 		inProgress: info.NumAckPending, redelivered: info.NumRedelivered, hasWorkers: info.NumWaiting > 0,
 	}
-	if now.waiting > 0 {
+
+	// Find the oldest waiting job.
+	if sample.waiting > 0 {
 		if state, err = api.streamState(ctx, q.room); err != nil {
 			return err
 		}
-		now.lastSeq = state.LastSeq
+		sample.lastSeq = state.LastSeq
 		oldest, err := api.nextJob(ctx, q.room, filters, info.Delivered.Stream+1)
 		if err != nil {
 			return err
 		}
 		if oldest != nil {
-			now.oldestSeq = oldest.Seq
+			sample.oldestWaitingSeq = oldest.Seq
 		}
 	}
-	if now.status, err = s.statusOf(ctx, api, q.queueID, info); err != nil {
+
+	if sample.status, err = s.statusOf(ctx, api, q.queueID, info); err != nil {
 		return err
 	}
-	now.isUnserved = isUnserved(now.status, now.deliveries != q.sample.deliveries)
+	sample.isUnserved = isUnserved(sample.status, sample.deliveries != q.sample.deliveries)
+
+	// Compare with the previous sample. Clearing before means that the two can't be compared.
 	room, _, _ := s.cfg.View.State().Room(q.room)
 	finished := s.progress.finishedJobs(q.queueID, info)
 	before := q.sample
 	switch {
-	case before.created.IsZero():
-	case !before.created.Equal(now.created): // another queue with the same name
+	case before.created.IsZero(): // this is the first sample
+	case !before.created.Equal(sample.created): // the queue was recreated under the same name
 		q.search = missedJobSearch{}
 		q.lost = 0
 		q.counted = nil
 		clear(q.exhausted)
 		before = queueSample{}
 	case room.Retention.Jobs: // a job room removes only finished jobs
-	case now.deliveries < before.deliveries, finished.has(before.oldestSeq) && now.deliveries == before.deliveries: // purged or rewound
+	case sample.deliveries < before.deliveries, finished.has(before.oldestWaitingSeq) && sample.deliveries == before.deliveries: // purged or rewound
 		before = queueSample{}
-	case hasRetentionPassed(before, now):
+	case hasRetentionPassed(before, sample):
 		var retained retainedJobs
 		if retained.new, err = api.countJobs(ctx, q.room, filters, before.lastSeq+1); err == nil {
-			retained.all, err = api.countJobs(ctx, q.room, filters, now.firstSeq)
+			retained.all, err = api.countJobs(ctx, q.room, filters, sample.firstSeq)
 		}
 		if err != nil {
 			return err
 		}
-		deleted := room.Hidden.Between(before.finished+1, now.firstSeq-1, math.MaxInt) // somebody wanted these to go
-		q.lost += subtract(countLost(before, now, retained), uint64(len(deleted)))
+		deleted := room.Hidden.Between(before.finishedSeq+1, sample.firstSeq-1, math.MaxInt) // deliberately deleted jobs aren't lost
+		q.lost += subtract(countLost(before, sample, retained), uint64(len(deleted)))
 	}
+
 	if s.cfg.View.Level() < stream.Level9 { // nodes before level 9 do not report which jobs their workers finish
 		before = queueSample{}
 	}
+
+	// Also count the jobs that were removed while a worker had them.
 	if !room.Retention.Jobs {
 		for seq := range s.progress.attemptsOf(q.queueID, info) {
 			q.removed[seq] = true
 		}
-		q.lost += q.countLostInProgress(before, now, finished, room.Hidden)
+		q.lost += q.countLostInProgress(before, sample, finished, room.Hidden)
 	}
+
 	clear(q.removed)
-	q.sample = now
+	q.sample = sample
 	return nil
 }
 
-// observe returns the info of a queue, and checks the workers' reports against it.
+// observe fetches a queue's consumer info, and uses it to confirm which of the jobs that workers reported as finished
+// were really delivered.
 func (s *Service) observe(ctx context.Context, api serverAPI, id queueID) (*jetstream.ConsumerInfo, error) {
 	claims := s.progress.claims(id)
 	info, err := api.consumerInfo(ctx, id)
@@ -159,34 +174,43 @@ func isUnserved(q bus.QueueStatus, hasDelivered bool) bool {
 	return q.Waiting > 0 && !hasWorkers && !q.Paused
 }
 
-// countLostInProgress returns how many delivered and unfinished jobs retention has removed between two samples. The server sends
-// no advisory if it removes a whole block. Such jobs are found in two other ways: q.removed also has the jobs on which a worker
-// has reported, and the remaining jobs can be counted once all of them are gone.
+// countLostInProgress returns how many jobs retention removed between two samples after they were delivered but before
+// they were finished. finished and deleted hold the jobs that aren't lost. It records the lost jobs in q.counted, so
+// that each is counted once.
 func (q *queue) countLostInProgress(before, now queueSample, finished seqSet, deleted bus.Sequences) (lost uint64) {
-	explained := finished.union(q.counted)
+	accountedFor := finished.union(q.counted)
+
+	// Count the jobs that are known individually, from the server's advisories or the workers' reports.
 	for seq := range q.removed {
-		if seq < now.firstSeq && seq <= now.delivered && !deleted.Has(seq) && !explained.has(seq) {
+		if seq < now.firstSeq && seq <= now.deliveredSeq && !deleted.Has(seq) && !accountedFor.has(seq) {
 			q.counted.add(seq, seq)
 			lost++
 		}
 	}
-	if before.inProgress > 0 && now.firstSeq > before.delivered {
-		ended := explained.within(before.finished+1, before.delivered).count()
-		ended += uint64(len(deleted.Between(before.finished+1, before.delivered, math.MaxInt)))
-		// The server counts a job as in progress before its delivery is replicated, and so before it is in before.delivered.
-		inProgress := min(uint64(before.inProgress), subtract(before.delivered, before.finished))
-		lost = max(lost, subtract(inProgress, ended))
-		q.counted.add(1, before.delivered)
+
+	// The server sends no advisory if it removes a whole block. But once all the jobs that were in progress are gone,
+	// they can be counted.
+	if before.inProgress > 0 && now.firstSeq > before.deliveredSeq {
+		notLost := accountedFor.within(before.finishedSeq+1, before.deliveredSeq).count()
+		notLost += uint64(len(deleted.Between(before.finishedSeq+1, before.deliveredSeq, math.MaxInt)))
+		// The server counts a job as in progress before its delivery is replicated, and so before it is in
+		// before.deliveredSeq.
+		inProgress := min(uint64(before.inProgress), subtract(before.deliveredSeq, before.finishedSeq))
+		lost = max(lost, subtract(inProgress, notLost))
+		q.counted.add(1, before.deliveredSeq)
 	}
+
 	q.counted = q.counted.newest(maxBacklog)
 	return lost
 }
 
-// recordLoss adds the lost jobs to the metadata of the queue, where its members see them, and reports them to the operator.
+// recordLoss adds q.lost, the number of jobs that retention removed unfinished, to the queue's metadata, where members
+// see it. It also logs the loss and counts it in the metrics. After a failure it keeps q.lost for the next call.
 func (s *Service) recordLoss(ctx context.Context, api serverAPI, q *queue) {
 	if q.lost == 0 {
 		return
 	}
+
 	info, err := api.consumerInfo(ctx, q.queueID)
 	if err == nil {
 		config := info.Config
@@ -202,6 +226,7 @@ func (s *Service) recordLoss(ctx context.Context, api serverAPI, q *queue) {
 		s.cfg.Log.Warn("lost jobs are not recorded in their queue yet", "room", q.room, "queue", q.name, "jobs", q.lost, "err", err)
 		return
 	}
+
 	s.cfg.Log.Error("retention has removed unfinished jobs", "room", q.room, "queue", q.name, "jobs", q.lost,
 		"next", bus.Command("unibusctl room show %s", q.room))
 	s.metrics.lost.Add(float64(q.lost))

@@ -13,13 +13,14 @@ type metrics struct {
 }
 
 func newMetrics(reg prometheus.Registerer) metrics {
-	made := promauto.With(reg)
+	factory := promauto.With(reg)
 	gauge := func(name, help string) prometheus.Gauge {
-		return made.NewGauge(prometheus.GaugeOpts{Name: name, Help: help})
+		return factory.NewGauge(prometheus.GaugeOpts{Name: name, Help: help})
 	}
 	counter := func(name, help string) prometheus.Counter {
-		return made.NewCounter(prometheus.CounterOpts{Name: name, Help: help})
+		return factory.NewCounter(prometheus.CounterOpts{Name: name, Help: help})
 	}
+
 	return metrics{
 		queues:  gauge("unibus_queues", "Work queues in all rooms. Every node reports the same value."),
 		waiting: gauge("unibus_queue_waiting_jobs", "Jobs waiting for a worker, in all queues. Every node reports the same value."),

@@ -124,7 +124,7 @@ func TestClassifyJobs(t *testing.T) {
 
 // The server counts a job as in progress before its delivery is replicated. Such a job is not lost.
 func TestUnreplicatedDeliveryIsNoLoss(t *testing.T) {
-	before, now := queueSample{firstSeq: 1, inProgress: 1}, queueSample{firstSeq: 1, delivered: 1}
+	before, now := queueSample{firstSeq: 1, inProgress: 1}, queueSample{firstSeq: 1, deliveredSeq: 1}
 	if lost := new(queue).countLostInProgress(before, now, nil, ""); lost != 0 {
 		t.Errorf("%d jobs are lost in a room that has removed nothing", lost)
 	}
@@ -132,8 +132,8 @@ func TestUnreplicatedDeliveryIsNoLoss(t *testing.T) {
 
 // Jobs in progress that retention removes count once, with or without an advisory, and finished ones never.
 func TestCountLostInProgress(t *testing.T) {
-	before := queueSample{finished: 10, delivered: 15, inProgress: 5}
-	now := queueSample{firstSeq: 40, delivered: 15}
+	before := queueSample{finishedSeq: 10, deliveredSeq: 15, inProgress: 5}
+	now := queueSample{firstSeq: 40, deliveredSeq: 15}
 	for name, c := range map[string]struct {
 		removed  map[uint64]bool
 		finished seqSet

@@ -182,7 +182,7 @@ func (r *repair) run(ctx context.Context) (bus.DeadLetterResult, error) {
 			return r.result, err
 		}
 		if r.kind == kindRetry {
-			if err := r.endDelays(ctx, api, info); err != nil {
+			if err := r.cancelDelays(ctx, api, info); err != nil {
 				return r.result, err
 			}
 		}
@@ -246,7 +246,7 @@ func (r *repair) addRetryFilter(ctx context.Context, api serverAPI, info *jetstr
 			"partly overlap the retry topics %s", r.id.name, bus.RetryTopics(r.id.name)).
 			WithHint("unibusctl queue set %s %s --topic TOPIC", r.id.room, r.id.name)
 	}
-	if err := r.guard.do(func() error { return api.update(ctx, r.id, config) }); err != nil {
+	if err := r.guard.run(func() error { return api.update(ctx, r.id, config) }); err != nil {
 		return err
 	}
 	_, err := awaitInfo(ctx, api, r.id, takesAll)
@@ -266,7 +266,7 @@ func (r *repair) handle(ctx context.Context, l deadLetter) error {
 			return nil
 		}
 	}
-	return r.guard.do(func() error {
+	return r.guard.run(func() error {
 		// A full job room may have no space for a discard, so the dead letter is deleted instead, unless it may be
 		// the room's newest message, which must stay: see roomCleaner.pass.
 		if r.kind == kindDiscarded && room.Retention.Jobs && l.Sequence < r.result.Through {

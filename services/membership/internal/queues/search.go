@@ -41,13 +41,13 @@ type missedJobSearch struct {
 func (s *Service) searchMissed(ctx context.Context, api serverAPI, q *queue) {
 	if q.sample.redelivered == 0 {
 		// One such sample proves nothing: a new leader reports zero until it has loaded the consumer's state.
-		q.search = missedJobSearch{floor: q.search.nextFloor, nextFloor: q.sample.finished}
+		q.search = missedJobSearch{floor: q.search.nextFloor, nextFloor: q.sample.finishedSeq}
 		return
 	}
 	if q.sample.inProgress > 0 || len(q.exhausted) > 0 {
 		return
 	}
-	if q.search.next <= q.search.floor && q.search.top == q.sample.finished { // nothing is left to search
+	if q.search.next <= q.search.floor && q.search.top == q.sample.finishedSeq { // nothing is left to search
 		return
 	}
 	if !q.search.isSuspected { // the advisory may still be on its way

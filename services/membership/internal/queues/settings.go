@@ -70,7 +70,7 @@ func (s *Service) Delete(ctx context.Context, room bus.RoomID, name string, forc
 			return struct{}{}, bus.E(bus.Conflict, "queue %s of room %s has %d unfinished jobs", name, room, unfinished)
 		}
 		already = false
-		return struct{}{}, guard.do(func() error {
+		return struct{}{}, guard.run(func() error {
 			return api.call(ctx, "CONSUMER.DELETE."+id.stream()+"."+id.consumer(), nil, new(struct{}))
 		})
 	})
