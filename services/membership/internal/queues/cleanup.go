@@ -216,7 +216,7 @@ func (c *roomCleaner) runPass(ctx context.Context, room bus.Room) (isDone bool, 
 			return excess <= 0, nil
 		}
 
-		messages, err := c.api.read(ctx, c.id, bus.StoreSubscribe(c.id), candidates[0].first, candidates[len(candidates)-1].last-candidates[0].first+1)
+		messages, err := c.api.readBatch(ctx, c.id, bus.StoreSubscribe(c.id), candidates[0].first, candidates[len(candidates)-1].last-candidates[0].first+1)
 		if err != nil {
 			return false, err
 		}
@@ -302,7 +302,7 @@ func (c *roomCleaner) remove(ctx context.Context, messages []stream.Message) err
 		if !slices.Contains([]string{kindRetry, kindDiscarded}, kind) {
 			continue
 		}
-		letter, err := c.api.message(ctx, c.id, messageQuery{Last: systemSubject(c.id, deadLetterTopic(queue, job))})
+		letter, err := c.api.getMessage(ctx, c.id, messageQuery{Last: systemSubject(c.id, deadLetterTopic(queue, job))})
 		if err != nil {
 			return err
 		}

@@ -26,7 +26,7 @@ func (s *Service) CopiesOf(ctx context.Context, room bus.RoomID, seq uint64) (Co
 		copies.Job = seq
 
 		// If seq is itself a copy, find the original job.
-		msg, err := api.message(ctx, room, messageQuery{Seq: seq})
+		msg, err := api.getMessage(ctx, room, messageQuery{Seq: seq})
 		if isGone(err) { // the room has lost its stream
 			return copies, nil
 		}

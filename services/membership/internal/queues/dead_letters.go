@@ -169,7 +169,7 @@ func (s *Service) finishExhausted(ctx context.Context, api serverAPI, q *queue) 
 		}
 		var isRemoved bool
 		if isRemoved, err = s.storeExhausted(ctx, api, q.queueID, info, seq); err == nil {
-			err = api.forget(ctx, q.queueID, seq)
+			err = api.ackJob(ctx, q.queueID, seq)
 		}
 		if err == nil {
 			delete(q.exhausted, seq)
@@ -256,7 +256,7 @@ func (s *Service) storeExhausted(
 }
 
 func hasDeadLetter(ctx context.Context, api serverAPI, id queueID, seq uint64) (bool, error) {
-	m, err := api.message(ctx, id.room, messageQuery{Last: systemSubject(id.room, deadLetterTopic(id.name, seq))})
+	m, err := api.getMessage(ctx, id.room, messageQuery{Last: systemSubject(id.room, deadLetterTopic(id.name, seq))})
 	return m != nil, err
 }
 
@@ -267,7 +267,7 @@ func (s *Service) storeDeadLetter(ctx context.Context, api serverAPI, id queueID
 		return false, err
 	}
 
-	job, err := api.job(ctx, id.room, messageQuery{Seq: f.seq})
+	job, err := api.getMessageWithRecheck(ctx, id.room, messageQuery{Seq: f.seq})
 	if err != nil {
 		return false, err
 	}

@@ -15,7 +15,7 @@ import (
 
 // cancelDelays makes each selected job that is waiting out a nak delay run now, and adds it to r.result.Undelayed. It
 // leaves a running job alone, which would otherwise run twice at once.
-func (r *repair) cancelDelays(ctx context.Context, api serverAPI, info *jetstream.ConsumerInfo) error {
+func (r *deadLetterRequest) cancelDelays(ctx context.Context, api serverAPI, info *jetstream.ConsumerInfo) error {
 	remaining := slices.DeleteFunc(slices.Clone(r.selection.Jobs), func(job uint64) bool {
 		return slices.Contains(r.result.Done, job) || slices.Contains(r.result.Undelayed, job)
 	})
@@ -29,7 +29,7 @@ func (r *repair) cancelDelays(ctx context.Context, api serverAPI, info *jetstrea
 			continue
 		}
 
-		m, err := api.message(ctx, r.id.room, messageQuery{Seq: seq})
+		m, err := api.getMessage(ctx, r.id.room, messageQuery{Seq: seq})
 		if err != nil {
 			return err
 		}

@@ -19,8 +19,9 @@ const (
 	maxAttempts = 20_000
 	// maxUnknownQueues limits the queues of a room about which there are only reports. A writer can report on any name.
 	maxUnknownQueues = 64
-	// settleTime applies to a job whose end no worker has reported. It is how long the queue must have been past that job before
-	// the job counts as finished. A damaged replica may have skipped the job, and the store check needs time to find that.
+	// settleTime applies to a job whose end no worker has reported. It is how long the queue must have been past that
+	// job before the job counts as finished. A corrupt replica may have skipped the job, and the store check needs time
+	// to find that.
 	settleTime = 10 * time.Minute
 )
 
@@ -45,7 +46,7 @@ type queueProgress struct {
 	claimed, finished seqSet
 	attempts          map[uint64]attempt
 
-	floor uint64 // at the last observation: see finishedThrough
+	lastFinishedThrough uint64 // the result of finishedThrough at the last observation
 
 	settled       uint64 // no job up to this one is unfinished or lacks its dead letter
 	settling      uint64 // becomes the value of settled after settleTime
@@ -58,8 +59,8 @@ type progress struct {
 	queues map[queueID]*queueProgress
 }
 
-// of returns the entry of a queue, and adds it if it is new. The caller must hold mu.
-func (p *progress) of(id queueID) *queueProgress {
+// entryFor returns the entry of a queue, and adds it if it is new. The caller must hold mu.
+func (p *progress) entryFor(id queueID) *queueProgress {
 	if p.queues == nil {
 		p.queues = map[queueID]*queueProgress{}
 	}
@@ -69,11 +70,13 @@ func (p *progress) of(id queueID) *queueProgress {
 	return p.queues[id]
 }
 
-// hasSpaceFor reports whether a queue has an entry, or may get one from a report. The caller must hold mu.
+// hasSpaceFor reports whether a queue has an entry, or may get one from a worker's report. Entries for queues that
+// haven't been seen on the server are limited per room. The caller must hold mu.
 func (p *progress) hasSpaceFor(id queueID) bool {
 	if p.queues[id] != nil {
 		return true
 	}
+
 	unknown := 0
 	for other, q := range p.queues {
 		if other.room == id.room && q.created.IsZero() {
@@ -83,19 +86,23 @@ func (p *progress) hasSpaceFor(id queueID) bool {
 	return unknown < maxUnknownQueues
 }
 
+// apply records workers' reports about a queue's jobs. It drops them if the room has too many unknown queues.
 func (p *progress) apply(id queueID, reports []jobReport, now time.Time) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if !p.hasSpaceFor(id) {
 		return
 	}
-	q := p.of(id)
+
+	q := p.entryFor(id)
 	q.touchedAt = now
 	for _, r := range reports {
 		q.apply(r, now)
 	}
 }
 
+// apply records one report. Finished or purged jobs are added to q.claimed, and any other report becomes the job's
+// latest attempt.
 func (q *queueProgress) apply(r jobReport, now time.Time) {
 	_, isKnown := q.attempts[r.Seq]
 	switch {
@@ -108,7 +115,7 @@ func (q *queueProgress) apply(r jobReport, now time.Time) {
 		for i := range r.More + 1 {
 			delete(q.attempts, r.Seq+i)
 		}
-	case q.isFinished(r.Seq): // a late report
+	case q.isFinished(r.Seq): // ignore a late report about a finished job
 	case isKnown, len(q.attempts) < maxAttempts:
 		q.attempts[r.Seq] = attempt{at: now, isHandedBack: r.Kind == reportHandedBack, delay: r.Delay}
 	}
@@ -126,79 +133,88 @@ func (p *progress) claims(id queueID) seqSet {
 	return nil
 }
 
-// observe brings a queue's entry in line with its info.
+// observe updates what is known about a queue from its current consumer info. claims holds the jobs that workers had
+// reported as finished before info was fetched. Those that the queue has delivered become finished, and the rest are
+// dropped.
 func (p *progress) observe(id queueID, claims seqSet, info *jetstream.ConsumerInfo, now time.Time) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	q := p.of(id)
-	if q.isAbout(info) {
+
+	q := p.entryFor(id)
+	if q.isSameQueue(info) {
 		q.claimed = q.claimed.without(claims)
 		q.finished = q.finished.union(claims.within(1, info.Delivered.Stream))
-	} else {
+	} else { // the queue was recreated, so start afresh
 		*q = queueProgress{attempts: map[uint64]attempt{}}
 	}
 	q.created = info.Created
 	q.touchedAt = now
-	// An attempt is kept for one observation after its job has ended, so that this observation can count the job as lost.
-	maps.DeleteFunc(q.attempts, func(seq uint64, _ attempt) bool { return seq <= min(q.floor, finishedThrough(info)) })
-	q.floor = finishedThrough(info)
+	// Keep an attempt for one more observation after its job has ended, so that the job can still be counted as lost.
+	maps.DeleteFunc(q.attempts, func(seq uint64, _ attempt) bool { return seq <= min(q.lastFinishedThrough, finishedThrough(info)) })
+	q.lastFinishedThrough = finishedThrough(info)
+
 	q.settle(info, now)
-	q.finished = q.finished.without(q.passed(info)).newest(maxRanges)
+	q.finished = q.finished.without(q.implicitlyFinished(info)).newest(maxRanges)
 }
 
-// isAbout reports whether q describes the same queue as info, and not an earlier queue with the same name.
-func (q *queueProgress) isAbout(info *jetstream.ConsumerInfo) bool {
+// isSameQueue reports whether q describes the same queue as info, and not an earlier queue with the same name.
+func (q *queueProgress) isSameQueue(info *jetstream.ConsumerInfo) bool {
 	return q.created.IsZero() || q.created.Equal(info.Created)
 }
 
-// settle advances settled. The server counts a job that has reached the delivery limit as redelivered until it has its dead
-// letter. A new leader briefly reports no redelivered jobs, so one observation proves nothing.
+// settle advances q.settled, the sequence number up to which jobs count as finished without a worker's report. It moves
+// to a position that the queue reached at least settleTime ago.
 func (q *queueProgress) settle(info *jetstream.ConsumerInfo, now time.Time) {
-	q.settled = min(q.settled, q.floor) // the queue may have been rewound
-	q.settling = min(q.settling, q.floor)
+	q.settled = min(q.settled, q.lastFinishedThrough) // the queue may have been rewound
+	q.settling = min(q.settling, q.lastFinishedThrough)
+
+	// The server counts a job at the delivery limit as redelivered until it has its dead letter. A new leader briefly
+	// reports no redelivered jobs, so a single observation isn't enough.
 	if info.NumRedelivered == 0 && now.Sub(q.settlingSince) >= settleTime {
 		q.settled = max(q.settled, q.settling)
-		q.settling = q.floor
+		q.settling = q.lastFinishedThrough
 		q.settlingSince = now
 	}
 }
 
-// passed returns the jobs that are finished whatever the workers have reported.
-func (q *queueProgress) passed(info *jetstream.ConsumerInfo) seqSet {
+// implicitlyFinished returns the jobs that count as finished even without a worker's report: those that are settled or
+// before the consumer's start. It excludes jobs from before the queue's topics last changed, which the queue may never
+// have received.
+func (q *queueProgress) implicitlyFinished(info *jetstream.ConsumerInfo) seqSet {
 	topicsSince, _ := strconv.ParseUint(info.Config.Metadata[topicsSinceKey], 10, 63) // absent if they have never changed
 	return rangeOf(topicsSince+1, max(q.settled, subtract(info.Config.OptStartSeq, 1)))
 }
 
-// view calls read with a queue's entry, which is empty if nothing is known about the queue that info describes.
-func (p *progress) view(id queueID, info *jetstream.ConsumerInfo, read func(*queueProgress)) {
+// withProgress calls read with a queue's entry, which is empty if nothing is known about the queue that info describes.
+func (p *progress) withProgress(id queueID, info *jetstream.ConsumerInfo, read func(*queueProgress)) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	q := p.queues[id]
-	if q == nil || !q.isAbout(info) {
+	if q == nil || !q.isSameQueue(info) {
 		q = new(queueProgress)
 	}
 	read(q)
 }
 
 // isReportedFinished reports whether a job is done or has got its dead letter, as far as this node has heard.
-func (p *progress) isReportedFinished(id queueID, info *jetstream.ConsumerInfo, seq uint64) (is bool) {
-	p.view(id, info, func(q *queueProgress) { is = q.isFinished(seq) })
-	return is
+func (p *progress) isReportedFinished(id queueID, info *jetstream.ConsumerInfo, seq uint64) (isFinished bool) {
+	p.withProgress(id, info, func(q *queueProgress) { isFinished = q.isFinished(seq) })
+	return isFinished
 }
 
 // finishedJobs returns the jobs that a queue has certainly finished. The set may also include messages
 // that are not jobs of this queue.
 func (p *progress) finishedJobs(id queueID, info *jetstream.ConsumerInfo) (jobs seqSet) {
-	p.view(id, info, func(q *queueProgress) { jobs = q.finished.union(q.passed(info)) })
+	p.withProgress(id, info, func(q *queueProgress) { jobs = q.finished.union(q.implicitlyFinished(info)) })
 	return jobs
 }
 
 func (p *progress) attemptsOf(id queueID, info *jetstream.ConsumerInfo) (attempts map[uint64]attempt) {
-	p.view(id, info, func(q *queueProgress) { attempts = maps.Clone(q.attempts) })
+	p.withProgress(id, info, func(q *queueProgress) { attempts = maps.Clone(q.attempts) })
 	return attempts
 }
 
-// forgetUntracked drops the entries of queues that the sweep does not know, although it has had the time to discover them.
+// forgetUntracked drops the entries of queues that aren't in tracked, once there has been enough time to discover them.
 func (p *progress) forgetUntracked(tracked map[queueID]*queue, now time.Time) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

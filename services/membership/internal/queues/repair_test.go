@@ -60,7 +60,7 @@ func TestJudgeRetry(t *testing.T) {
 		"a deleted job":       {7, "", bus.Active, "somebody has deleted it|"},
 	} {
 		l := deadLetter{stream.Message{Header: nats.Header{bus.DeadLetterOmittedHeader: {c.omitted}}}, origin{seq: c.seq}, 9}
-		if refusal, doubt := judgeRetry(room, l, bus.User{Handle: "ann", Status: c.status}); refusal+"|"+doubt != c.want {
+		if refusal, doubt := checkRetry(room, l, bus.User{Handle: "ann", Status: c.status}); refusal+"|"+doubt != c.want {
 			t.Errorf("%s: got %q and %q", name, refusal, doubt)
 		}
 	}

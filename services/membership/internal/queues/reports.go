@@ -15,7 +15,8 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// This file passes the reports of this node's workers on to the other nodes. No report is stored or sent twice.
+// This file passes the reports of this node's workers on to the other nodes, in messages called bulletins. Reports
+// aren't stored or resent.
 
 const (
 	bulletinSubject = "gateway.queues.bulletin"
@@ -62,12 +63,15 @@ type outbox struct {
 	filled  chan struct{}
 }
 
+// add queues reports about a queue's jobs for sending to the other nodes. It drops them if the outbox is full. With no
+// reports, it still causes an empty bulletin.
 func (o *outbox) add(id queueID, reports ...jobReport) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if o.size >= maxBacklog {
 		return
 	}
+
 	if o.reports == nil {
 		o.reports = map[queueID][]jobReport{}
 	}
@@ -76,13 +80,14 @@ func (o *outbox) add(id queueID, reports ...jobReport) {
 	for _, r := range reports {
 		after = appendReport(after, r)
 	}
+
 	o.reports[id] = after
 	o.size += len(after) - len(before)
 	signal(o.filled)
 }
 
-// appendReport merges r into the last report if it can. A busy worker finishes its jobs in order, and every node would otherwise
-// decode a report for each.
+// appendReport appends r to reports, or merges it into the last report if both cover consecutive finished jobs. A busy
+// worker finishes its jobs in order, and every node would otherwise decode a report for each.
 func appendReport(reports []jobReport, r jobReport) []jobReport {
 	if len(reports) > 0 {
 		last := &reports[len(reports)-1]
@@ -116,7 +121,8 @@ func (s *Service) HandleAck(room bus.RoomID, consumer string, seq uint64, body [
 	s.report(queueID{room, strings.TrimPrefix(consumer, bus.SharedConsumerPrefix)}, parseAck(seq, body))
 }
 
-// parseAck returns the report that an ack of the JetStream protocol makes.
+// parseAck converts the body of a JetStream ack for job seq to a report. Anything other than an ack or a nak means that
+// the job is still running.
 func parseAck(seq uint64, body []byte) jobReport {
 	options, isNak := bytes.CutPrefix(body, []byte("-NAK"))
 	switch {
@@ -139,12 +145,14 @@ func parseNakDelay(text []byte) time.Duration {
 	return max(options.Delay, 0)
 }
 
+// report records news about a job on this node, and queues it for the other nodes.
 func (s *Service) report(id queueID, r jobReport) {
 	s.progress.apply(id, []jobReport{r}, s.cfg.Now())
 	s.outbox.add(id, r)
 }
 
-// sendBulletins empties the outbox until ctx ends.
+// sendBulletins broadcasts the job reports in the outbox to all nodes, at most once per bulletinInterval, until ctx is
+// canceled.
 func (s *Service) sendBulletins(ctx context.Context, api serverAPI) {
 	for {
 		select {
@@ -152,16 +160,18 @@ func (s *Service) sendBulletins(ctx context.Context, api serverAPI) {
 			return
 		case <-s.outbox.filled:
 		}
+
 		for id, reports := range s.outbox.take() {
 			b := bulletin{Room: id.room, Queue: id.name}
-			if len(reports) == 0 {
+			if len(reports) == 0 { // a request for the room's cleanup
 				s.broadcast(api, b)
 			}
 			for b.Reports = range slices.Chunk(reports, maxBulletinReports) {
 				s.broadcast(api, b)
 			}
 		}
-		_ = stream.Pause(ctx, bulletinInterval) // the loop notices the end
+
+		_ = stream.Pause(ctx, bulletinInterval) // the select above handles cancellation
 	}
 }
 
@@ -169,18 +179,22 @@ func (s *Service) sendBulletins(ctx context.Context, api serverAPI) {
 func (s *Service) broadcast(api serverAPI, b bulletin) {
 	b.From = s.instance
 	if data, err := json.Marshal(b); err == nil {
-		_ = api.nc.Publish(bulletinSubject, data) // see progress.go for the effect of a loss
+		_ = api.nc.Publish(bulletinSubject, data) // a lost report only keeps a job in its room for longer
 	}
 }
 
+// handleBulletin processes a node's broadcast about job progress. It records the reports of other nodes, and starts the
+// cleanup of a job room if jobs have finished or a cleanup was requested.
 func (s *Service) handleBulletin(m *nats.Msg) {
 	var b bulletin
 	if json.Unmarshal(m.Data, &b) != nil {
 		return
 	}
-	if b.From != s.instance && len(b.Reports) > 0 {
+
+	if b.From != s.instance && len(b.Reports) > 0 { // this node's own reports are already recorded
 		s.progress.apply(queueID{b.Room, b.Queue}, b.Reports, s.cfg.Now())
 	}
+
 	hasFinished := slices.ContainsFunc(b.Reports, func(r jobReport) bool { return r.Kind == reportFinished || r.Kind == reportPurged })
 	switch {
 	case b.IsClean:

@@ -34,7 +34,7 @@ func TestOutboxMergesConsecutiveFinishedJobs(t *testing.T) {
 	}
 	var p progress
 	p.apply(id, got, time.Time{})
-	q := p.of(id)
+	q := p.entryFor(id)
 	for seq := uint64(4); seq <= 12; seq++ {
 		if want := slices.Contains([]uint64{5, 6, 7, 9, 11}, seq); q.isFinished(seq) != want {
 			t.Errorf("job %d is finished: %v, want %v", seq, !want, want)

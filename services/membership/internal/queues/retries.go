@@ -21,10 +21,11 @@ import (
 // the same number. That message is newer, so retention removes it only after the dead letter. Only a job room can delete the dead
 // letter itself at once.
 
-// maxRepairTime limits the work of one request. The client then continues with another request.
-const maxRepairTime = 3 * time.Second
+// maxRequestTime limits the work of one request. The client then continues with another request.
+const maxRequestTime = 3 * time.Second
 
-// openLetters returns the numbers that end the topics of a queue's open dead letters.
+// openLetters returns the sequence numbers of a queue's failed jobs whose dead letters are open, that is, neither
+// retried nor discarded. It reads them from the topics of the system messages.
 func openLetters(ctx context.Context, api serverAPI, id queueID) (map[uint64]bool, error) {
 	subjects, err := api.subjects(ctx, id.room, systemSubject(id.room, systemTopic("*", id.name, "*")))
 	open := map[uint64]bool{}
@@ -37,22 +38,24 @@ func openLetters(ctx context.Context, api serverAPI, id queueID) (map[uint64]boo
 			closed = append(closed, seq)
 		}
 	}
+
 	for _, seq := range closed {
 		delete(open, seq)
 	}
 	return open, err
 }
 
-// countOpenLetters returns the number of a queue's open dead letters. It lists them only if some may have been
-// retried or discarded.
+// countOpenLetters returns the number of a queue's dead letters that have been neither retried nor discarded.
 func countOpenLetters(ctx context.Context, api serverAPI, id queueID) (int, error) {
-	dead, err := api.countSubjects(ctx, id.room, systemSubject(id.room, systemTopic(kindDead, id.name, "*")))
-	if err != nil || dead == 0 {
+	deadCount, err := api.countSubjects(ctx, id.room, systemSubject(id.room, systemTopic(kindDead, id.name, "*")))
+	if err != nil || deadCount == 0 {
 		return 0, err
 	}
-	all, err := api.countSubjects(ctx, id.room, systemSubject(id.room, systemTopic("*", id.name, "*")))
-	if err != nil || all == dead {
-		return dead, err
+
+	// Listing them is necessary only if there are also retries or discards.
+	totalCount, err := api.countSubjects(ctx, id.room, systemSubject(id.room, systemTopic("*", id.name, "*")))
+	if err != nil || totalCount == deadCount {
+		return deadCount, err
 	}
 	open, err := openLetters(ctx, api, id)
 	return len(open), err
@@ -65,8 +68,8 @@ type deadLetter struct {
 	failedSeq uint64 // of the job, or of its retry; it ends the topic
 }
 
-// eachOpenLetter calls do with a queue's open dead letters that were stored after a sequence number, until do wants no more. It
-// returns the number of all open ones.
+// eachOpenLetter calls do for each of a queue's open (neither retried nor discarded) dead letters that was stored after
+// the sequence number after, until do returns false. total counts all open dead letters.
 func (s *Service) eachOpenLetter(
 	ctx context.Context, api serverAPI, id queueID, after uint64, do func(deadLetter) (more bool, err error),
 ) (total int, err error) {
@@ -74,6 +77,7 @@ func (s *Service) eachOpenLetter(
 	if err != nil || len(open) == 0 {
 		return 0, err
 	}
+
 	filter := systemSubject(id.room, bus.DeadLetterTopics(id.name))
 	return len(open), api.scan(ctx, id.room, filter, after+1, func(m stream.Message) (more bool, err error) {
 		_, _, seq := parseSystemSubject(id.room, m.Subject)
@@ -84,38 +88,40 @@ func (s *Service) eachOpenLetter(
 	})
 }
 
-// DeadLetters returns up to limit open dead letters of a queue that were stored after a sequence number.
+// DeadLetters returns up to limit of a queue's open (neither retried nor discarded) dead letters that were stored after
+// the sequence number after.
 func (s *Service) DeadLetters(ctx context.Context, room bus.RoomID, name string, after uint64, limit int) (bus.DeadLetterList, error) {
 	return withQueue(ctx, s, queueID{room, name}, func(api serverAPI, id queueID, _ *jetstream.ConsumerInfo) (bus.DeadLetterList, error) {
-		out := bus.DeadLetterList{Room: room, Queue: name, DeadLetters: []bus.DeadLetter{}}
-		total, err := s.eachOpenLetter(ctx, api, id, after, func(l deadLetter) (more bool, err error) {
-			if len(out.DeadLetters) == limit {
-				out.Next = out.DeadLetters[limit-1].Seq
+		list := bus.DeadLetterList{Room: room, Queue: name, DeadLetters: []bus.DeadLetter{}}
+		total, err := s.eachOpenLetter(ctx, api, id, after, func(letter deadLetter) (more bool, err error) {
+			if len(list.DeadLetters) == limit { // there are more, so tell the client where to continue
+				list.Next = list.DeadLetters[limit-1].Seq
 				return false, nil
 			}
-			deliveries, _ := strconv.Atoi(l.Header.Get(bus.DeadLetterDeliveriesHeader)) // the nodes have written it
-			out.DeadLetters = append(out.DeadLetters, bus.DeadLetter{
-				JobInfo: s.describe(l.origin, l.Message), Deliveries: deliveries,
-				Reason: l.Header.Get(bus.DeadLetterReasonHeader), Omitted: l.Header.Get(bus.DeadLetterOmittedHeader),
+
+			deliveries, _ := strconv.Atoi(letter.Header.Get(bus.DeadLetterDeliveriesHeader)) // the nodes have written it
+			list.DeadLetters = append(list.DeadLetters, bus.DeadLetter{
+				JobInfo: s.describe(letter.origin, letter.Message), Deliveries: deliveries,
+				Reason: letter.Header.Get(bus.DeadLetterReasonHeader), Omitted: letter.Header.Get(bus.DeadLetterOmittedHeader),
 			})
 			return true, nil
 		})
-		out.Total = total
-		return out, err
+		list.Total = total
+		return list, err
 	})
 }
 
-// judgeRetry decides whether a dead letter may run again. refusal says why it may not, and doubt why that needs a
-// confirmation. sender is the result of access.SuccessorOf for the key that has sent the job, or zero if that is no user's.
-// It is a pure function.
-func judgeRetry(room bus.Room, l deadLetter, sender bus.User) (refusal, doubt string) {
-	omitted := l.Header.Get(bus.DeadLetterOmittedHeader)
+// checkRetry decides whether the job in a dead letter may run again. rejection says why it may not, and warning says
+// why it needs the caller's confirmation. Both are empty if the retry is fine. sender is the result of
+// access.SuccessorOf for the key that sent the job, or zero if that key is no user's. It is a pure function.
+func checkRetry(room bus.Room, letter deadLetter, sender bus.User) (rejection, warning string) {
+	omitted := letter.Header.Get(bus.DeadLetterOmittedHeader)
 	switch {
 	case omitted == "payload":
 		return "its payload was too large for a dead letter", ""
-	case room.Hidden.Has(l.seq), room.Hidden.Has(l.failedSeq):
+	case room.Hidden.Has(letter.seq), room.Hidden.Has(letter.failedSeq):
 		return "somebody has deleted it", ""
-	case l.sender == bus.SystemKey():
+	case letter.sender == bus.SystemKey(): // the cluster sent it, so there is no user to check
 	case sender.Status == "":
 		return "", "its sender is unknown"
 	case sender.RotatedTo != nil:
@@ -123,14 +129,15 @@ func judgeRetry(room bus.Room, l deadLetter, sender bus.User) (refusal, doubt st
 	case sender.Status == bus.Revoked:
 		return "", fmt.Sprintf("its sender %s is revoked", sender.Handle)
 	}
+
 	if omitted != "" {
 		return "", "its headers were too many for a dead letter"
 	}
 	return "", ""
 }
 
-// repair is one request to retry or to discard dead letters.
-type repair struct {
+// deadLetterRequest is one request to retry or to discard dead letters.
+type deadLetterRequest struct {
 	*Service
 	id        queueID
 	kind      string // kindRetry or kindDiscarded
@@ -139,48 +146,54 @@ type repair struct {
 	result    bus.DeadLetterResult
 }
 
-// Retry gives dead letters to their queue again.
+// Retry sends the jobs of the selected dead letters to their queue again.
 func (s *Service) Retry(ctx context.Context, room bus.RoomID, name string, which bus.DeadLetterSelection, guard Guard) (bus.DeadLetterResult, error) {
-	return (&repair{Service: s, id: queueID{room, name}, kind: kindRetry, selection: which, guard: guard}).run(ctx)
+	return (&deadLetterRequest{Service: s, id: queueID{room, name}, kind: kindRetry, selection: which, guard: guard}).run(ctx)
 }
 
 // Discard closes dead letters without running them.
 func (s *Service) Discard(ctx context.Context, room bus.RoomID, name string, which bus.DeadLetterSelection, guard Guard) (bus.DeadLetterResult, error) {
-	return (&repair{Service: s, id: queueID{room, name}, kind: kindDiscarded, selection: which, guard: guard}).run(ctx)
+	return (&deadLetterRequest{Service: s, id: queueID{room, name}, kind: kindDiscarded, selection: which, guard: guard}).run(ctx)
 }
 
-func (r *repair) run(ctx context.Context) (bus.DeadLetterResult, error) {
+// run retries or discards the selected dead letters, oldest first. If it runs out of time, the result's After field
+// says where the next request must continue. After is 0 once all are done.
+func (r *deadLetterRequest) run(ctx context.Context) (bus.DeadLetterResult, error) {
 	if err := requireLevel(r.cfg.View.Level(), stream.Level9, "retries and discards"); err != nil {
 		return r.result, err
 	}
+
 	r.result = bus.DeadLetterResult{
 		Done: []uint64{}, Unconfirmed: []bus.SkippedJob{}, Refused: []bus.SkippedJob{}, After: r.selection.After, Through: r.selection.Through,
 	}
 	if !r.selection.All { // a dead letter is newer than its job
 		r.result.After = max(r.result.After, slices.Min(r.selection.Jobs))
 	}
-	deadline := r.cfg.Now().Add(maxRepairTime)
+
+	deadline := r.cfg.Now().Add(maxRequestTime)
 	return withQueue(ctx, r.Service, r.id, func(api serverAPI, _ queueID, info *jetstream.ConsumerInfo) (bus.DeadLetterResult, error) {
 		if err := r.prepare(ctx, api, info); err != nil {
 			return r.result, err
 		}
-		isCut := false
-		_, err := r.eachOpenLetter(ctx, api, r.id, r.result.After, func(l deadLetter) (more bool, err error) {
-			if l.Sequence > r.result.Through { // a job that fails again must not keep the request going
+
+		isOutOfTime := false
+		_, err := r.eachOpenLetter(ctx, api, r.id, r.result.After, func(letter deadLetter) (more bool, err error) {
+			if letter.Sequence > r.result.Through { // a job that fails again must not keep the request going
 				return false, nil
 			}
-			if r.selection.All || slices.Contains(r.selection.Jobs, l.seq) {
-				if err := r.handle(ctx, l); err != nil {
+			if r.selection.All || slices.Contains(r.selection.Jobs, letter.seq) {
+				if err := r.closeLetter(ctx, letter); err != nil {
 					return false, err
 				}
 			}
-			r.result.After = l.Sequence
-			isCut = r.cfg.Now().After(deadline)
-			return !isCut, nil
+			r.result.After = letter.Sequence
+			isOutOfTime = r.cfg.Now().After(deadline)
+			return !isOutOfTime, nil
 		})
-		if err != nil || isCut {
+		if err != nil || isOutOfTime {
 			return r.result, err
 		}
+
 		if r.kind == kindRetry {
 			if err := r.cancelDelays(ctx, api, info); err != nil {
 				return r.result, err
@@ -191,7 +204,9 @@ func (r *repair) run(ctx context.Context) (bus.DeadLetterResult, error) {
 	})
 }
 
-func (r *repair) prepare(ctx context.Context, api serverAPI, info *jetstream.ConsumerInfo) error {
+// prepare fixes the last sequence number that the request covers. For a retry, it also makes sure that this queue, and
+// no other, will receive the retried jobs.
+func (r *deadLetterRequest) prepare(ctx context.Context, api serverAPI, info *jetstream.ConsumerInfo) error {
 	if r.result.Through == 0 {
 		state, err := api.streamState(ctx, r.id.room)
 		if err != nil {
@@ -199,6 +214,7 @@ func (r *repair) prepare(ctx context.Context, api serverAPI, info *jetstream.Con
 		}
 		r.result.Through = state.LastSeq
 	}
+
 	if r.kind != kindRetry {
 		return nil
 	}
@@ -209,11 +225,12 @@ func (r *repair) prepare(ctx context.Context, api serverAPI, info *jetstream.Con
 }
 
 // checkOtherQueues returns an error if the filters of another queue would also select the retries of this queue.
-func (r *repair) checkOtherQueues(ctx context.Context, api serverAPI) error {
+func (r *deadLetterRequest) checkOtherQueues(ctx context.Context, api serverAPI) error {
 	ids, err := api.queueIDs(ctx, r.id.room)
 	if err != nil {
 		return err
 	}
+
 	for _, other := range ids {
 		info, err := api.consumerInfo(ctx, other)
 		if err != nil {
@@ -227,66 +244,76 @@ func (r *repair) checkOtherQueues(ctx context.Context, api serverAPI) error {
 	return nil
 }
 
-// addRetryFilter lets a queue from before level 9 take its retries.
-func (r *repair) addRetryFilter(ctx context.Context, api serverAPI, info *jetstream.ConsumerInfo) error {
+// addRetryFilter makes sure that the queue's filters select its retried jobs, and waits until the change is applied.
+// Queues created before storage format level 9 lack that filter.
+func (r *deadLetterRequest) addRetryFilter(ctx context.Context, api serverAPI, info *jetstream.ConsumerInfo) error {
 	filter := retryFilter(r.id.room, r.id.name)
-	takesAll := func(info *jetstream.ConsumerInfo) bool {
+	selectsRetries := func(info *jetstream.ConsumerInfo) bool {
 		return slices.ContainsFunc(filtersOf(info.Config), func(f string) bool { return wildcard.Covers(f, filter) })
 	}
-	if takesAll(info) {
+	if selectsRetries(info) {
 		return nil
 	}
+
 	config := info.Config
-	own := Filters{config.FilterSubject, config.FilterSubjects, config.Metadata}.WithRetries(r.id.room, r.id.name)
-	config.FilterSubject = own.Subject
-	config.FilterSubjects = own.Subjects
-	config.Metadata = own.Metadata
+	updated := Filters{config.FilterSubject, config.FilterSubjects, config.Metadata}.WithRetries(r.id.room, r.id.name)
+	config.FilterSubject = updated.Subject
+	config.FilterSubjects = updated.Subjects
+	config.Metadata = updated.Metadata
 	if !slices.Contains(config.FilterSubjects, filter) {
 		return bus.E(bus.Conflict, "cannot retry jobs in queue %s, because its topics "+
 			"partly overlap the retry topics %s", r.id.name, bus.RetryTopics(r.id.name)).
 			WithHint("unibusctl queue set %s %s --topic TOPIC", r.id.room, r.id.name)
 	}
+
 	if err := r.guard.run(func() error { return api.update(ctx, r.id, config) }); err != nil {
 		return err
 	}
-	_, err := awaitInfo(ctx, api, r.id, takesAll)
+	_, err := awaitInfo(ctx, api, r.id, selectsRetries)
 	return err
 }
 
-func (r *repair) handle(ctx context.Context, l deadLetter) error {
+// closeLetter retries or discards one dead letter, and records the outcome in r.result. It skips a retry that isn't
+// allowed, or that needs a confirmation the caller didn't give.
+func (r *deadLetterRequest) closeLetter(ctx context.Context, letter deadLetter) error {
 	state := r.cfg.View.State()
 	room, _, _ := state.Room(r.id.room)
 	if r.kind == kindRetry {
-		switch refusal, doubt := judgeRetry(room, l, access.SuccessorOf(state, l.sender)); {
-		case refusal != "":
-			r.result.Refused = append(r.result.Refused, bus.SkippedJob{Job: l.seq, Why: refusal})
+		switch rejection, warning := checkRetry(room, letter, access.SuccessorOf(state, letter.sender)); {
+		case rejection != "":
+			r.result.Refused = append(r.result.Refused, bus.SkippedJob{Job: letter.seq, Why: rejection})
 			return nil
-		case doubt != "" && !r.selection.Confirm:
-			r.result.Unconfirmed = append(r.result.Unconfirmed, bus.SkippedJob{Job: l.seq, Why: doubt})
+		case warning != "" && !r.selection.Confirm:
+			r.result.Unconfirmed = append(r.result.Unconfirmed, bus.SkippedJob{Job: letter.seq, Why: warning})
 			return nil
 		}
 	}
+
 	return r.guard.run(func() error {
-		// A full job room may have no space for a discard, so the dead letter is deleted instead, unless it may be
-		// the room's newest message, which must stay: see roomCleaner.pass.
-		if r.kind == kindDiscarded && room.Retention.Jobs && l.Sequence < r.result.Through {
-			return r.markDone(l, r.cfg.Remove(ctx, r.id.room, []uint64{l.Sequence}))
+		// A full job room may have no space for a discard message, so just delete the dead letter. The exception is a
+		// dead letter that may be the room's newest message, which must stay because subscribers would wait for it.
+		if r.kind == kindDiscarded && room.Retention.Jobs && letter.Sequence < r.result.Through {
+			return r.markDone(letter, r.cfg.Remove(ctx, r.id.room, []uint64{letter.Sequence}))
 		}
-		if err := r.markDone(l, r.publish(ctx, l)); err != nil || !room.Retention.Jobs {
+
+		// Store the retry or the discard. In a job room, then delete the dead letter.
+		if err := r.markDone(letter, r.publish(ctx, letter)); err != nil || !room.Retention.Jobs {
 			return err
 		}
-		return r.cfg.Remove(ctx, r.id.room, []uint64{l.Sequence})
+		return r.cfg.Remove(ctx, r.id.room, []uint64{letter.Sequence})
 	})
 }
 
-func (r *repair) markDone(l deadLetter, err error) error {
+// markDone adds the dead letter's job to the result if err is nil. It returns err.
+func (r *deadLetterRequest) markDone(l deadLetter, err error) error {
 	if err == nil {
 		r.result.Done = append(r.result.Done, l.seq)
 	}
 	return err
 }
 
-func (r *repair) publish(ctx context.Context, l deadLetter) error {
+// publish stores the retry or the discard of a dead letter in the room.
+func (r *deadLetterRequest) publish(ctx context.Context, l deadLetter) error {
 	switch stored := r.cfg.Publish(ctx, r.id.room, r.closingMessage(l)); {
 	case stored.Code == bus.Unavailable: // withRetries tries again
 		return fmt.Errorf("job %d: %s", l.seq, stored.Detail)
@@ -296,20 +323,21 @@ func (r *repair) publish(ctx context.Context, l deadLetter) error {
 	return nil
 }
 
-// closingMessage returns the retry or the discard of a dead letter. Both have the same ID, so of two requests at once only one
-// stores its message.
-func (r *repair) closingMessage(l deadLetter) recorder.Message {
+// closingMessage returns the message that closes a dead letter: either its retry or its discard.
+func (r *deadLetterRequest) closingMessage(letter deadLetter) recorder.Message {
 	m := recorder.Message{
 		RateKey: bus.UserKey{'r', 'e', 't', 'r', 'y'}, Priority: recorder.PriorityRetry,
-		Topic: systemTopic(r.kind, r.id.name, strconv.FormatUint(l.failedSeq, 10)), Header: nats.Header{},
+		Topic: systemTopic(r.kind, r.id.name, strconv.FormatUint(letter.failedSeq, 10)), Header: nats.Header{},
 	}
 	if r.kind == kindRetry {
-		m.Data = l.Data
-		m.Header = jobHeaders(l.Header)
-		m.Header.Set(bus.DeadLetterTopicHeader, l.topic)
-		m.Header.Set(bus.DeadLetterSenderHeader, l.sender.NKey())
-		m.Header.Set(bus.DeadLetterSeqHeader, strconv.FormatUint(l.seq, 10))
+		m.Data = letter.Data
+		m.Header = jobHeaders(letter.Header)
+		m.Header.Set(bus.DeadLetterTopicHeader, letter.topic)
+		m.Header.Set(bus.DeadLetterSenderHeader, letter.sender.NKey())
+		m.Header.Set(bus.DeadLetterSeqHeader, strconv.FormatUint(letter.seq, 10))
 	}
-	m.Header.Set(bus.MessageIDHeader, fmt.Sprint("closed:", l.Sequence, ":", l.At.UnixNano()))
+
+	// A retry and a discard get the same ID, so that only one of two concurrent requests stores its message.
+	m.Header.Set(bus.MessageIDHeader, fmt.Sprint("closed:", letter.Sequence, ":", letter.At.UnixNano()))
 	return m
 }

@@ -10,10 +10,10 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// This file finds jobs that have reached the delivery limit while no node received the advisory. The server tells only
-// their number. So the search acknowledges finished jobs again, newest first: that changes nothing, unless the job is one
-// of those, and then the number falls. The number is exact only while no worker has a job, so the search runs only in an
-// idle queue, and pauses it.
+// This file finds jobs that have reached the delivery limit while no node received the advisory. The server reports
+// only how many there are, in its count of redelivered messages. So the search acknowledges past jobs again, newest
+// first. That changes nothing for a finished job, but lowers the count for a missed one. The count is exact only while
+// no worker has a job, so the search runs only in an idle queue, and pauses it.
 
 const (
 	// searchPause is the longest that a queue is paused at a time while searching for failed jobs whose advisory was
@@ -39,21 +39,24 @@ type missedJobSearch struct {
 // their dead letters. It runs only while no worker has a job, pauses the queue meanwhile, and resumes where the
 // previous call stopped.
 func (s *Service) searchMissed(ctx context.Context, api serverAPI, q *queue) {
-	if q.sample.redelivered == 0 {
-		// One such sample proves nothing: a new leader reports zero until it has loaded the consumer's state.
+	if q.sample.redelivered == 0 { // no job was missed
+		// Raise the search's floor only after two such samples, because a new leader reports zero until it has loaded
+		// the consumer's state.
 		q.search = missedJobSearch{floor: q.search.nextFloor, nextFloor: q.sample.finishedSeq}
 		return
 	}
+
 	if q.sample.inProgress > 0 || len(q.exhausted) > 0 {
 		return
 	}
 	if q.search.next <= q.search.floor && q.search.top == q.sample.finishedSeq { // nothing is left to search
 		return
 	}
-	if !q.search.isSuspected { // the advisory may still be on its way
+	if !q.search.isSuspected { // wait one sweep, because the advisory may still be on its way
 		q.search.isSuspected = true
 		return
 	}
+
 	info, err := api.consumerInfo(ctx, q.queueID)
 	if err != nil || info.NumAckPending > 0 || info.NumRedelivered == 0 {
 		return
@@ -63,6 +66,7 @@ func (s *Service) searchMissed(ctx context.Context, api serverAPI, q *queue) {
 			defer endSearchPause(ctx, api, q.queueID)
 		}
 	}
+
 	if err == nil {
 		err = s.probeJobs(ctx, api, q)
 	}
@@ -71,7 +75,7 @@ func (s *Service) searchMissed(ctx context.Context, api serverAPI, q *queue) {
 	}
 }
 
-// endSearchPause resumes a queue, unless an owner has paused it meanwhile. After an error the pause ends by itself.
+// endSearchPause resumes a queue, unless an owner has paused it meanwhile. After an error the pause expires by itself.
 func endSearchPause(ctx context.Context, api serverAPI, id queueID) {
 	if info, err := api.consumerInfo(ctx, id); err == nil && !isPausedByOwner(info) {
 		_ = api.pause(ctx, id, time.Time{})
@@ -86,15 +90,21 @@ func (s *Service) probeJobs(ctx context.Context, api serverAPI, q *queue) error 
 	if err != nil {
 		return err
 	}
+
 	canProbe := func() bool {
 		return info.Paused && info.NumAckPending == 0 && info.NumRedelivered > 0 && len(q.exhausted) == 0 && s.cfg.Now().Before(deadline)
 	}
+
 	search := &q.search
-	if search.next <= max(search.floor, subtract(q.sample.firstSeq, 1)) { // begin, or go on with the jobs since the last round
+
+	// Start a new round, which covers the jobs delivered since the previous one.
+	if search.next <= max(search.floor, subtract(q.sample.firstSeq, 1)) {
 		search.floor = max(search.floor, search.top, subtract(q.sample.firstSeq, 1))
 		search.next = info.Delivered.Stream
 		search.top = info.Delivered.Stream
 	}
+
+	// Work backwards, one window of sequence numbers at a time.
 	for search.next > search.floor && canProbe() {
 		low := max(search.floor, subtract(search.next, searchWindow))
 		jobs, err := listJobs(ctx, api, q.queueID, info, low+1, search.next)
@@ -122,7 +132,8 @@ func (s *Service) probeJob(
 	ctx context.Context, api serverAPI, q *queue, seq uint64, before *jetstream.ConsumerInfo,
 ) (after *jetstream.ConsumerInfo, err error) {
 	// The acknowledgement may take effect although its response is lost, so only the count decides.
-	ackErr := api.forget(ctx, q.queueID, seq)
+	ackErr := api.ackJob(ctx, q.queueID, seq)
+
 	for range maxInfoAttempts {
 		after, err = api.consumerInfo(ctx, q.queueID)
 		if err == nil && after.Cluster.Leader != before.Cluster.Leader && stream.Pause(ctx, retryInterval) == nil {
@@ -135,9 +146,11 @@ func (s *Service) probeJob(
 	if err != nil {
 		return nil, err
 	}
+
 	if after.NumRedelivered >= before.NumRedelivered {
 		return after, ackErr
 	}
+
 	s.cfg.Log.Info("found a failed job whose advisory was missed", "room", q.room, "queue", q.name, "seq", seq)
 	q.exhausted[seq] = s.cfg.Now()
 	s.finishExhausted(ctx, api, q)
@@ -148,7 +161,7 @@ func (s *Service) probeJob(
 func listJobs(ctx context.Context, api serverAPI, id queueID, info *jetstream.ConsumerInfo, first, last uint64) (seqs []uint64, err error) {
 	for _, filter := range filtersOf(info.Config) {
 		for next := first; next <= last; {
-			job, err := api.job(ctx, id.room, messageQuery{Seq: next, Next: filter})
+			job, err := api.getMessageWithRecheck(ctx, id.room, messageQuery{Seq: next, Next: filter})
 			if err != nil {
 				return nil, err
 			}

@@ -11,7 +11,7 @@ type seqRange struct{ first, last uint64 }
 // seqSet is a set of sequence numbers, as sorted ranges that do not touch. Jobs finish nearly in order, so it stays short.
 type seqSet []seqRange
 
-// search returns the index of the first range that does not end before seq.
+// search returns the index of the first range that contains seq or lies after it.
 func (s seqSet) search(seq uint64) int {
 	return sort.Search(len(s), func(i int) bool { return s[i].last >= seq })
 }
@@ -21,11 +21,13 @@ func (s seqSet) has(seq uint64) bool {
 	return i < len(s) && s[i].first <= seq
 }
 
-// add adds the numbers from first to last, which may be none.
+// add adds the numbers from first to last. It does nothing if first > last.
 func (s *seqSet) add(first, last uint64) {
 	if first > last {
 		return
 	}
+
+	// Merge all the ranges that overlap or touch the new one, and replace them with the result.
 	from := s.search(subtract(first, 1))
 	to := from
 	for ; to < len(*s) && subtract((*s)[to].first, 1) <= last; to++ {
@@ -35,13 +37,16 @@ func (s *seqSet) add(first, last uint64) {
 	*s = slices.Replace(*s, from, to, seqRange{first, last})
 }
 
-// union returns a new set with the numbers of both.
+// union returns a new set with the numbers that are in s or in other.
 func (s seqSet) union(other seqSet) seqSet {
 	out := make(seqSet, 0, len(s)+len(other))
 	for len(s)+len(other) > 0 {
+		// Swap so that s has the range that starts first.
 		if len(s) == 0 || (len(other) > 0 && other[0].first < s[0].first) {
 			s, other = other, s
 		}
+
+		// Extend the last output range if this one overlaps or touches it.
 		if end := len(out) - 1; end >= 0 && subtract(s[0].first, 1) <= out[end].last {
 			out[end].last = max(out[end].last, s[0].last)
 		} else {
@@ -52,28 +57,30 @@ func (s seqSet) union(other seqSet) seqSet {
 	return out
 }
 
-// without returns a new set with the numbers that other lacks.
+// without returns a new set with the numbers in s that are not in other.
 func (s seqSet) without(other seqSet) (out seqSet) {
 	for _, r := range s {
-		isLeft := true
+		hasRemainder := true
+
+		// Cut each overlapping range of other out of r, from left to right.
 		for other = other[other.search(r.first):]; len(other) > 0 && other[0].first <= r.last; other = other[1:] {
 			if other[0].first > r.first {
 				out = append(out, seqRange{r.first, other[0].first - 1})
 			}
 			if other[0].last >= r.last {
-				isLeft = false
+				hasRemainder = false
 				break
 			}
 			r.first = other[0].last + 1
 		}
-		if isLeft {
+		if hasRemainder {
 			out = append(out, r)
 		}
 	}
 	return out
 }
 
-// within returns a new set with the numbers from first to last.
+// within returns a new set with the numbers in s that lie from first to last.
 func (s seqSet) within(first, last uint64) (out seqSet) {
 	if first > last {
 		return nil
@@ -97,7 +104,7 @@ func (s seqSet) count() (n uint64) {
 // newest returns the set without its oldest ranges, if it has more than limit.
 func (s seqSet) newest(limit int) seqSet { return s[max(len(s)-limit, 0):] }
 
-// rangeOf returns the set of the numbers from first to last, which may be none.
+// rangeOf returns the set of the numbers from first to last, which is empty if first > last.
 func rangeOf(first, last uint64) (s seqSet) {
 	s.add(first, last)
 	return s

@@ -36,6 +36,7 @@ func (a serverAPI) call(ctx context.Context, subject string, request, response a
 	if err != nil {
 		return err
 	}
+
 	var failure struct {
 		Error *jetstream.APIError `json:"error"`
 	}
@@ -48,6 +49,8 @@ func (a serverAPI) call(ctx context.Context, subject string, request, response a
 	return json.Unmarshal(m.Data, response)
 }
 
+// request sends request as JSON to a JetStream API subject, given without its prefix, and returns the raw reply. A nil
+// request is sent as an empty body.
 func (a serverAPI) request(ctx context.Context, subject string, request any) (m *nats.Msg, err error) {
 	var body []byte
 	if request != nil {
@@ -55,6 +58,7 @@ func (a serverAPI) request(ctx context.Context, subject string, request any) (m 
 			return nil, err
 		}
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	return a.nc.RequestWithContext(ctx, "$JS.API."+subject, body)
@@ -66,6 +70,7 @@ func (a serverAPI) countConsumers(ctx context.Context) (int, error) {
 	return info.Consumers, err
 }
 
+// consumerNames returns the server-side names of all of a room's consumers, reading as many pages as needed.
 func (a serverAPI) consumerNames(ctx context.Context, room bus.RoomID) (names []string, err error) {
 	for {
 		var page struct {
@@ -171,8 +176,8 @@ type messageQuery struct {
 	StartTime *time.Time `json:"start_time,omitempty"` // selects the first message from that time on
 }
 
-// message reads a message from the leader of a room's stream. It returns nil if there is none.
-func (a serverAPI) message(ctx context.Context, room bus.RoomID, q messageQuery) (*storedMessage, error) {
+// getMessage reads a message from the leader of a room's stream. It returns nil if there is none.
+func (a serverAPI) getMessage(ctx context.Context, room bus.RoomID, q messageQuery) (*storedMessage, error) {
 	var response struct {
 		Message *storedMessage `json:"message"`
 	}
@@ -183,41 +188,43 @@ func (a serverAPI) message(ctx context.Context, room bus.RoomID, q messageQuery)
 	return response.Message, err
 }
 
-// job is like message, but asks again before it returns nil, because the caller then gives a job up. A server that is
-// stopping answers "no message found" to a read that its closing store has interrupted.
-func (a serverAPI) job(ctx context.Context, room bus.RoomID, q messageQuery) (*storedMessage, error) {
-	if m, err := a.message(ctx, room, q); m != nil || err != nil {
+// getMessageWithRecheck is like getMessage, but asks a second time before it returns nil, because the caller then gives
+// up on a job. A server that is stopping answers "no message found" to a read that its closing store has interrupted.
+func (a serverAPI) getMessageWithRecheck(ctx context.Context, room bus.RoomID, q messageQuery) (*storedMessage, error) {
+	if m, err := a.getMessage(ctx, room, q); m != nil || err != nil {
 		return m, err
 	}
-	return a.message(ctx, room, q)
+	return a.getMessage(ctx, room, q)
 }
 
-// The limits of one batch of read.
+// These limit one call of readBatch.
 const (
 	maxReadMessages = 256
 	maxReadBytes    = 1 << 20
 )
 
-// read returns the next messages from seq on that match a filter, up to limit. The result is empty only if the leader has
+// readBatch returns the next messages from seq on that match a filter, up to limit. The result is empty only if the leader has
 // no such message. It may include a message that the leader has deleted a moment ago.
-func (a serverAPI) read(ctx context.Context, room bus.RoomID, filter string, seq, limit uint64) ([]stream.Message, error) {
-	limited, cancel := context.WithTimeout(ctx, requestTimeout)
+func (a serverAPI) readBatch(ctx context.Context, room bus.RoomID, filter string, seq, limit uint64) ([]stream.Message, error) {
+	requestCtx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	request := map[string]any{"seq": seq, "next_by_subj": filter, "batch": min(limit, maxReadMessages), "max_bytes": maxReadBytes}
-	if messages, _, err := stream.DirectGet(limited, a.nc, bus.RoomStream(room), request); err == nil && len(messages) > 0 {
+	if messages, _, err := stream.DirectGet(requestCtx, a.nc, bus.RoomStream(room), request); err == nil && len(messages) > 0 {
 		return messages, nil
 	}
-	m, err := a.message(ctx, room, messageQuery{Seq: seq, Next: filter}) // ask the leader: the replica that was asked may lag or be down
+
+	// Ask the leader, because the replica that got the direct get may lag or be down.
+	m, err := a.getMessage(ctx, room, messageQuery{Seq: seq, Next: filter})
 	if m == nil {
 		return nil, err
 	}
 	return []stream.Message{m.decode()}, err
 }
 
-// scan calls do with each message from seq on that matches a filter, until do wants no more.
+// scan calls do for each of a room's messages from seq on that matches filter, until do returns false or an error.
 func (a serverAPI) scan(ctx context.Context, room bus.RoomID, filter string, seq uint64, do func(stream.Message) (more bool, err error)) error {
 	for {
-		messages, err := a.read(ctx, room, filter, seq, maxReadMessages)
+		messages, err := a.readBatch(ctx, room, filter, seq, maxReadMessages)
 		if err != nil || len(messages) == 0 {
 			return err
 		}
@@ -233,7 +240,7 @@ func (a serverAPI) scan(ctx context.Context, room bus.RoomID, filter string, seq
 // nextJob returns the first message from seq on that matches one of the filters, or nil.
 func (a serverAPI) nextJob(ctx context.Context, room bus.RoomID, filters []string, seq uint64) (first *storedMessage, err error) {
 	for _, filter := range filters {
-		m, err := a.message(ctx, room, messageQuery{Seq: seq, Next: filter})
+		m, err := a.getMessage(ctx, room, messageQuery{Seq: seq, Next: filter})
 		if err != nil {
 			return nil, err
 		}
@@ -246,12 +253,15 @@ func (a serverAPI) nextJob(ctx context.Context, room bus.RoomID, filters []strin
 
 // countJobs returns how many stored messages from seq on match any of the filters.
 func (a serverAPI) countJobs(ctx context.Context, room bus.RoomID, filters []string, seq uint64) (uint64, error) {
+	// Filters may overlap, so count by inclusion and exclusion: each term is a filter with a factor.
 	terms, ok := countTerms(filters)
-	if !ok { // a queue of an earlier release: count all messages, which never reports a false loss
+	if !ok { // too many terms, from an earlier release; counting all messages never reports a false loss
 		terms = map[string]int64{">": 1}
 	}
+
 	var count int64
 	for filter, factor := range terms {
+		// Fetch the first match, whose header tells how many more follow it.
 		m, err := a.request(ctx, "DIRECT.GET."+bus.RoomStream(room), messageQuery{Seq: seq, Next: filter, Batch: 1})
 		if err != nil {
 			return 0, err
@@ -268,8 +278,8 @@ func (a serverAPI) countJobs(ctx context.Context, room bus.RoomID, filters []str
 	return uint64(max(count, 0)), nil
 }
 
-// forget acknowledges a job that no worker has, which removes it from the consumer's count of redelivered messages.
-func (a serverAPI) forget(ctx context.Context, id queueID, seq uint64) error {
+// ackJob acknowledges a job that no worker has, which removes it from the consumer's count of redelivered messages.
+func (a serverAPI) ackJob(ctx context.Context, id queueID, seq uint64) error {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	_, err := a.nc.RequestWithContext(ctx, fmt.Sprintf("acked.%s.%s.1.%d.0.0.0", id.stream(), id.consumer(), seq), []byte("+ACK"))

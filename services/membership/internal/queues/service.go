@@ -123,11 +123,13 @@ const (
 	reasonExpired = "Message deleted by stream limits"
 )
 
-// Run monitors the work queues and stores their dead letters until ctx ends. nc must be the gateway's NATS connection.
+// Run monitors the work queues and stores their dead letters until ctx is canceled. nc must be the gateway's NATS
+// connection.
 func (s *Service) Run(ctx context.Context, nc *nats.Conn) {
 	api := newServerAPI(nc)
 	s.api.Store(&api)
-	// Any reader can cause terminations in bulk. They must not push out the advisories that lead to dead letters.
+	// Terminations get their own buffer, because any reader can cause them in bulk. They must not push out the
+	// advisories that lead to dead letters.
 	advisories := make(chan *nats.Msg, maxBacklog)
 	terminations := make(chan *nats.Msg, maxBacklog)
 	for prefix, ch := range map[string]chan *nats.Msg{
@@ -140,12 +142,14 @@ func (s *Service) Run(ctx context.Context, nc *nats.Conn) {
 		}
 		defer sub.Unsubscribe() //nolint:errcheck // fails only if the connection is closed
 	}
+
 	bulletins, err := nc.Subscribe(bulletinSubject, s.handleBulletin)
 	if err != nil {
 		s.cfg.Log.Error("cannot subscribe, so this node stores no dead letters", "err", err)
 		return
 	}
 	defer bulletins.Unsubscribe() //nolint:errcheck // fails only if the connection is closed
+
 	var workers sync.WaitGroup
 	defer workers.Wait()
 	workers.Go(func() { s.sendBulletins(ctx, api) })
@@ -153,6 +157,7 @@ func (s *Service) Run(ctx context.Context, nc *nats.Conn) {
 	for range terminationWorkers {
 		workers.Go(func() { s.runTerminations(ctx, api) })
 	}
+
 	var overdue <-chan time.Time // nil while no job is unchecked
 	for nextSweep := time.After(0); ; {
 		select {
@@ -178,31 +183,34 @@ func (s *Service) Run(ctx context.Context, nc *nats.Conn) {
 	}
 }
 
+// handleAdvisory processes a JetStream advisory about a queue: it was created, one of its jobs was terminated, or a job
+// reached the delivery limit. In the last case, the primary node stores the job's dead letter.
 func (s *Service) handleAdvisory(ctx context.Context, api serverAPI, m *nats.Msg) {
-	var a struct {
+	var advisory struct {
 		Stream   string `json:"stream"`
 		Consumer string `json:"consumer"`
 		Seq      uint64 `json:"stream_seq"`
 		Reason   string `json:"reason"`
 	}
-	if json.Unmarshal(m.Data, &a) != nil {
+	if json.Unmarshal(m.Data, &advisory) != nil {
 		return
 	}
-	id, ok := parseQueueID(a.Stream, a.Consumer)
+	id, ok := parseQueueID(advisory.Stream, advisory.Consumer)
 	if !ok {
 		return
 	}
+
 	switch q := s.track(id); {
 	case strings.HasPrefix(m.Subject, advisoryCreated):
-		_ = s.refresh(ctx, api, q) // a first sample, against which losses are measured; the next sweep repeats it
+		_ = s.refresh(ctx, api, q) // take a first sample for measuring losses; on error, the next sweep does
 	case strings.HasPrefix(m.Subject, advisoryTerminated):
-		if isRemoved := a.Reason == reasonRemoved || a.Reason == reasonExpired; isRemoved && len(q.removed) < maxBacklog {
-			q.removed[a.Seq] = true
+		if isRemoved := advisory.Reason == reasonRemoved || advisory.Reason == reasonExpired; isRemoved && len(q.removed) < maxBacklog {
+			q.removed[advisory.Seq] = true
 		}
-	case len(q.exhausted) < maxBacklog: // the search finds the others
-		q.exhausted[a.Seq] = s.cfg.Now()
-		q.unchecked[a.Seq] = true
-		if len(q.exhausted) == 1 && s.cfg.IsPrimary() { // earlier ones have failed, and wait for a retry
+	case len(q.exhausted) < maxBacklog: // the delivery limit; jobs that don't fit are left to searchMissed
+		q.exhausted[advisory.Seq] = s.cfg.Now()
+		q.unchecked[advisory.Seq] = true
+		if len(q.exhausted) == 1 && s.cfg.IsPrimary() { // if earlier jobs are waiting, storing has failed, so leave it to the sweep
 			s.finishExhausted(ctx, api, q)
 		}
 	}
@@ -222,24 +230,28 @@ func (s *Service) sweep(ctx context.Context, api serverAPI) {
 	if _, held := s.cfg.View.Lease(); !held {
 		return
 	}
+
 	if s.cfg.Now().Sub(s.discoveredAt) >= discoveryInterval && s.discover(ctx, api) == nil {
 		s.discoveredAt = s.cfg.Now()
 	}
 	s.progress.forgetUntracked(s.queues, s.cfg.Now())
+
 	var waiting, delayed uint64
 	var deadLetters, unserved int
 	var oldest time.Duration
 	for id, q := range s.queues {
+		// Treat the queue of an inactive room as gone.
 		var err error = jetstream.ErrStreamNotFound
 		if room, _, _ := s.cfg.View.State().Room(id.room); room.Status == bus.RoomActive {
 			err = s.refresh(ctx, api, q)
 		}
 		if isGone(err) {
-			if len(q.unchecked) == 0 { // a server that is starting may wrongly deny that the queue exists
+			if len(q.unchecked) == 0 { // keep unchecked jobs, because a starting server may wrongly deny that the queue exists
 				delete(s.queues, id)
 			}
 			continue
 		}
+
 		if !s.cfg.IsPrimary() {
 			q.leaveToPrimary(s.cfg.Now())
 		} else if err == nil {
@@ -249,6 +261,7 @@ func (s *Service) sweep(ctx context.Context, api serverAPI) {
 			s.scheduleCleanup(id.room)
 			delayed += uint64(len(q.exhausted))
 		}
+
 		waiting += q.sample.status.Waiting
 		oldest = max(oldest, s.checkBacklog(q))
 		deadLetters += q.sample.status.DeadLetters
@@ -257,6 +270,7 @@ func (s *Service) sweep(ctx context.Context, api serverAPI) {
 			unserved++
 		}
 	}
+
 	s.metrics.open.Set(float64(deadLetters))
 	s.metrics.unserved.Set(float64(unserved))
 	s.metrics.queues.Set(float64(len(s.queues)))
@@ -285,6 +299,7 @@ func (s *Service) checkBacklog(q *queue) (age time.Duration) {
 	if at := q.sample.status.OldestAt; at != nil {
 		age = s.cfg.Now().Sub(*at)
 	}
+
 	wasStalled := q.isStalled
 	q.isStalled = age > backlogWarningAge
 	if q.isStalled && !wasStalled {
@@ -312,6 +327,7 @@ func (s *Service) discover(ctx context.Context, api serverAPI) error {
 	if count, err := api.countConsumers(ctx); err != nil || count == 0 {
 		return err
 	}
+
 	for _, room := range s.cfg.View.State().DurableRooms() {
 		if room.Status != bus.RoomActive || room.Encrypted {
 			continue

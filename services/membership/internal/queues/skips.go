@@ -189,7 +189,7 @@ func (s *Service) recoverSkipped(
 // position before that start, and the ack floor of a new consumer can lie there.
 func rewind(ctx context.Context, api serverAPI, room bus.RoomID, info *jetstream.ConsumerInfo, seq uint64) error {
 	if at := info.Config.OptStartTime; at != nil {
-		start, err := api.message(ctx, room, messageQuery{StartTime: at})
+		start, err := api.getMessage(ctx, room, messageQuery{StartTime: at})
 		if err != nil || start == nil {
 			return err
 		}

@@ -172,7 +172,7 @@ func (s *Service) listUnfinished(
 	delivered := s.classify(id, info)
 	known := slices.Sorted(maps.Keys(delivered.known))
 	for _, seq := range known[:min(limit, len(known))] {
-		m, err := api.message(ctx, id.room, messageQuery{Seq: seq})
+		m, err := api.getMessage(ctx, id.room, messageQuery{Seq: seq})
 		if err != nil {
 			return nil, err
 		}
