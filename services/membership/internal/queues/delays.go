@@ -20,7 +20,7 @@ func (r *deadLetterRequest) cancelDelays(ctx context.Context, api serverAPI, inf
 		return slices.Contains(r.result.Done, job) || slices.Contains(r.result.Undelayed, job)
 	})
 
-	states := r.classify(r.id, info).known
+	states := r.classify(r.id, info).reported
 	for _, seq := range slices.Sorted(maps.Keys(states)) {
 		if len(remaining) == 0 {
 			break

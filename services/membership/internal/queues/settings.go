@@ -22,20 +22,25 @@ func countUnfinished(info *jetstream.ConsumerInfo) uint64 {
 	return info.NumPending + uint64(info.NumAckPending)
 }
 
+// describeSettings returns a queue's settings as the API shows them. Custom is set if the consumer uses options that
+// bus.QueueSettings can't express.
 func describeSettings(id queueID, info *jetstream.ConsumerInfo) bus.ConfiguredQueue {
-	c := info.Config
-	q := bus.ConfiguredQueue{Name: id.name, Unfinished: countUnfinished(info), QueueSettings: bus.QueueSettings{
-		Topics: []string{}, MaxDeliver: c.MaxDeliver, AckWaitMillis: c.AckWait.Milliseconds(), MaxAckPending: c.MaxAckPending,
+	config := info.Config
+	queue := bus.ConfiguredQueue{Name: id.name, Unfinished: countUnfinished(info), QueueSettings: bus.QueueSettings{
+		Topics: []string{}, MaxDeliver: config.MaxDeliver, AckWaitMillis: config.AckWait.Milliseconds(), MaxAckPending: config.MaxAckPending,
 	}}
-	q.Deliveries = info.Delivered.Consumer
-	q.Custom = len(c.BackOff) > 0 || c.HeadersOnly || c.AckWait%time.Millisecond != 0
-	for _, filter := range (Filters{Subjects: filtersOf(c)}).WithoutRetries(id.room, id.name).Subjects {
+
+	queue.Deliveries = info.Delivered.Consumer
+	queue.Custom = len(config.BackOff) > 0 || config.HeadersOnly || config.AckWait%time.Millisecond != 0
+
+	// Convert the filters back to topics.
+	for _, filter := range (Filters{Subjects: filtersOf(config)}).WithoutRetries(id.room, id.name).Subjects {
 		topic, isTopic := strings.CutPrefix(filter, TopicFilter(id.room, ""))
-		q.Topics = append(q.Topics, topic)
-		q.Custom = q.Custom || !isTopic
+		queue.Topics = append(queue.Topics, topic)
+		queue.Custom = queue.Custom || !isTopic
 	}
-	q.Custom = q.Custom || q.Validate(q.Name) != nil
-	return q
+	queue.Custom = queue.Custom || queue.Validate(queue.Name) != nil
+	return queue
 }
 
 // Settings returns the queues of a room, sorted by name.
@@ -44,6 +49,7 @@ func (s *Service) Settings(ctx context.Context, room bus.RoomID) ([]bus.Configur
 	if s.cfg.View.Level() < stream.Level8 {
 		return all, nil
 	}
+
 	ids, err := withRetries(ctx, s, room, func(api serverAPI) ([]queueID, error) { return api.queueIDs(ctx, room) })
 	if err != nil {
 		return nil, err
@@ -62,14 +68,15 @@ func (s *Service) Settings(ctx context.Context, room bus.RoomID) ([]bus.Configur
 	return all, nil
 }
 
-// Delete deletes a queue. Without force it refuses a queue that has unfinished jobs. already reports that there was no such queue.
-func (s *Service) Delete(ctx context.Context, room bus.RoomID, name string, force bool, guard Guard) (already bool, err error) {
-	already = true
+// Delete deletes a queue. Unless force is set, it returns a bus.Conflict error for a queue that has unfinished jobs.
+// alreadyGone reports that there was no such queue.
+func (s *Service) Delete(ctx context.Context, room bus.RoomID, name string, force bool, guard Guard) (alreadyGone bool, err error) {
+	alreadyGone = true
 	_, err = withQueue(ctx, s, queueID{room, name}, func(api serverAPI, id queueID, info *jetstream.ConsumerInfo) (struct{}, error) {
 		if unfinished := countUnfinished(info); unfinished > 0 && !force {
 			return struct{}{}, bus.E(bus.Conflict, "queue %s of room %s has %d unfinished jobs", name, room, unfinished)
 		}
-		already = false
+		alreadyGone = false
 		return struct{}{}, guard.run(func() error {
 			return api.call(ctx, "CONSUMER.DELETE."+id.stream()+"."+id.consumer(), nil, new(struct{}))
 		})
@@ -77,5 +84,5 @@ func (s *Service) Delete(ctx context.Context, room bus.RoomID, name string, forc
 	if bus.CodeOf(err) == bus.NotFound {
 		err = nil
 	}
-	return already, err
+	return alreadyGone, err
 }

@@ -15,37 +15,39 @@ import (
 	"unibus.internal/services/membership/internal/storecheck"
 )
 
-// This file deals with the queues and durable consumers of a room whose replica on this node is damaged. The leader of a
-// consumer reads its own node's replica, and passes over what it cannot read. No server remembers which messages it has
-// delivered, so a consumer that may have passed a lost message goes back to it.
+// This file deals with the queues and durable consumers of a room whose replica on this node is corrupt. The leader of
+// a consumer reads its own node's replica, and skips what it cannot read. No server remembers which messages it has
+// delivered, so a consumer that may have skipped a lost message is rewound to it.
 
 // reasonSkipped is the reason in the dead letter of a job that a queue may have skipped, and to which it cannot go back.
 const reasonSkipped = "possibly skipped: a disk was damaged"
 
-// Damage is a damaged replica of a room, and the progress of CheckSkips with it.
+// Damage describes a corrupt replica of a room's stream, and holds the progress of CheckSkips with it.
 type Damage struct {
 	Room      bus.RoomID
-	Node      string               // that has the replica
-	IsInUse   bool                 // its server still reads the damaged files
+	Node      string               // the node that has the replica
+	IsInUse   bool                 // that node's server still reads the corrupt files
 	Successor string               // a node with a good replica, or ""
 	Exposure  *storecheck.Exposure // nil if nothing says which messages are lost
 
 	consumers map[string]checkedConsumer
-	skipped   map[string]uint64 // by consumer that cannot go back: the first message that it may have skipped
+	skipped   map[string]uint64 // for each consumer that cannot be rewound, the first message that it may have skipped
 }
 
 // checkedConsumer records up to which message, and under which leader, a consumer is known to have skipped nothing.
 type checkedConsumer struct {
 	after       uint64
 	leaderSince time.Time
-	isFinal     bool // the damaged files were no longer in use
+	isFinal     bool // the corrupt files were no longer in use
 }
 
-// Skipped says which durable consumers may have skipped messages for good. It is "" if none has.
+// Skipped describes the durable consumers that may have permanently skipped messages because of the corruption. It
+// returns "" if there are none.
 func (d *Damage) Skipped() string {
 	if len(d.skipped) == 0 {
 		return ""
 	}
+
 	name := slices.Min(slices.Collect(maps.Keys(d.skipped)))
 	text := fmt.Sprintf("consumer %s may have skipped messages from %d on, and cannot go back", name, d.skipped[name])
 	if more := len(d.skipped) - 1; more > 0 {
@@ -54,21 +56,23 @@ func (d *Damage) Skipped() string {
 	return text
 }
 
-// CheckSkips moves the leaders of a room's consumers away from a damaged replica, and rewinds each consumer that may have
-// skipped a message there. It reports whether that work is over, and must be called again until then.
+// CheckSkips moves the leaders of a room's consumers away from a corrupt replica, and rewinds each consumer that may
+// have skipped a message there. Call it repeatedly until it returns true.
 func (s *Service) CheckSkips(ctx context.Context, d *Damage) (done bool) {
 	api := s.api.Load()
-	if api == nil || (d.IsInUse && d.Successor == "") { // no other replica is better
+	if api == nil || (d.IsInUse && d.Successor == "") { // not connected yet, or there is no good replica to move to
 		return false
 	}
 	names, err := api.consumerNames(ctx, d.Room)
 	if err != nil {
 		return false
 	}
+
 	if d.consumers == nil {
 		d.consumers = map[string]checkedConsumer{}
 		d.skipped = map[string]uint64{}
 	}
+
 	done = !d.IsInUse
 	for _, name := range names {
 		if !d.consumers[name].isFinal {
@@ -81,22 +85,27 @@ func (s *Service) CheckSkips(ctx context.Context, d *Damage) (done bool) {
 
 var errDamagedLeader = errors.New("the damaged replica still leads")
 
+// checkConsumer checks whether the named consumer may have skipped messages on the corrupt replica d, recovers them,
+// and records the result in d. If the corrupt replica still leads the consumer, it instead asks that leader to step
+// down, and returns errDamagedLeader.
 func (s *Service) checkConsumer(ctx context.Context, api serverAPI, d *Damage, name string) error {
 	target := bus.RoomStream(d.Room) + "." + name
 	info, err := api.infoOf(ctx, target)
 	if err != nil {
 		return err
 	}
+
 	if d.IsInUse && info.Cluster.Leader == d.Node {
 		placement := map[string]any{"placement": map[string]string{"preferred": d.Successor}}
 		return errors.Join(errDamagedLeader, api.call(ctx, "CONSUMER.LEADER.STEPDOWN."+target, placement, new(struct{})))
 	}
-	if d.Exposure == nil || info.Config.Durable == "" {
+	if d.Exposure == nil || info.Config.Durable == "" { // the lost messages are unknown, or the consumer is ephemeral
 		return nil
 	}
+
 	checked := checkedConsumer{after: finishedThrough(info), leaderSince: leaderSince(info), isFinal: !d.IsInUse}
-	if passed := d.passedRanges(info); len(passed) > 0 {
-		if checked.after, err = s.recoverSkipped(ctx, api, d, info, passed); err != nil {
+	if skipped := d.possiblySkipped(info); len(skipped) > 0 {
+		if checked.after, err = s.recoverSkipped(ctx, api, d, info, skipped); err != nil {
 			return err
 		}
 	}
@@ -111,21 +120,27 @@ func leaderSince(info *jetstream.ConsumerInfo) time.Time {
 	return *info.Cluster.LeaderSince
 }
 
-// passedRanges returns the lost messages that a consumer has passed while the damaged node may have led it.
-func (d *Damage) passedRanges(info *jetstream.ConsumerInfo) (passed []storecheck.SeqRange) {
+// possiblySkipped returns the ranges of lost messages that a consumer has moved past while the node with the corrupt
+// replica may have been its leader.
+func (d *Damage) possiblySkipped(info *jetstream.ConsumerInfo) (skipped []storecheck.SeqRange) {
+	// Start from the consumer's recorded position, or from the previous check if there was one.
 	cursor, known := d.Exposure.Consumers[info.Name]
 	if !known {
 		cursor = storecheck.Cursor{After: subtract(info.Config.OptStartSeq, 1), Since: d.Exposure.Since}
 	}
-	since := leaderSince(info)
-	hasKeptLeader := since.Add(stream.ClockTolerance).Before(cursor.Since)
-	if checked, again := d.consumers[info.Name]; again {
+	leaderStart := leaderSince(info)
+	hasKeptLeader := leaderStart.Add(stream.ClockTolerance).Before(cursor.Since)
+	if checked, wasChecked := d.consumers[info.Name]; wasChecked {
 		cursor.After = checked.after
-		hasKeptLeader = since.Equal(checked.leaderSince)
+		hasKeptLeader = leaderStart.Equal(checked.leaderSince)
 	}
-	if hasKeptLeader && !since.IsZero() && info.Cluster.Leader != d.Node {
+
+	// Nothing was skipped if a good node has led the consumer ever since.
+	if hasKeptLeader && !leaderStart.IsZero() && info.Cluster.Leader != d.Node {
 		return nil
 	}
+
+	// Intersect the lost ranges with the part of the stream that the consumer has covered since.
 	until := info.Delivered.Stream
 	if reached, known := d.Exposure.Reached[info.Name]; known {
 		until = min(until, reached)
@@ -133,31 +148,35 @@ func (d *Damage) passedRanges(info *jetstream.ConsumerInfo) (passed []storecheck
 	for _, lost := range d.Exposure.Lost {
 		r := storecheck.SeqRange{First: max(lost.First, cursor.After+1), Last: min(lost.Last, until)}
 		if r.First <= r.Last {
-			passed = append(passed, r)
+			skipped = append(skipped, r)
 		}
 	}
-	return passed
+	return skipped
 }
 
-// recoverSkipped makes up for the messages of a consumer in these ranges. It returns the sequence number up to which the
-// consumer has then skipped nothing.
+// recoverSkipped makes up for the messages in skipped that a consumer may have missed because of a corrupt replica. It
+// rewinds the consumer if possible. Otherwise a queue's jobs become dead letters, and any other consumer is recorded in
+// d.skipped. It returns the sequence number up to which the consumer has then skipped nothing.
 func (s *Service) recoverSkipped(
-	ctx context.Context, api serverAPI, d *Damage, info *jetstream.ConsumerInfo, passed []storecheck.SeqRange,
+	ctx context.Context, api serverAPI, d *Damage, info *jetstream.ConsumerInfo, skipped []storecheck.SeqRange,
 ) (after uint64, err error) {
-	var room jetstream.StreamInfo
-	if err := api.call(ctx, "STREAM.INFO."+bus.RoomStream(d.Room), nil, &room); err != nil {
+	var streamInfo jetstream.StreamInfo
+	if err := api.call(ctx, "STREAM.INFO."+bus.RoomStream(d.Room), nil, &streamInfo); err != nil {
 		return 0, err
 	}
-	hasLeader := room.Cluster != nil && room.Cluster.Leader != ""
-	isLeaderDamaged := hasLeader && d.IsInUse && room.Cluster.Leader == d.Node
+	hasLeader := streamInfo.Cluster != nil && streamInfo.Cluster.Leader != ""
+	isLeaderDamaged := hasLeader && d.IsInUse && streamInfo.Cluster.Leader == d.Node
 	if !hasLeader || isLeaderDamaged {
-		return 0, errDamagedLeader // a leader with the damaged files would not find the lost messages either
+		return 0, errDamagedLeader // a leader with the corrupt files would not find the lost messages either
 	}
+
+	// Find the first affected message. If this is a queue that can't be rewound, store a dead letter for every affected
+	// job.
 	id, isQueue := parseQueueID(info.Stream, info.Name)
-	first := uint64(0)
-	err = eachMessage(ctx, api, d.Room, info, passed, func(seq uint64) (more bool, err error) {
-		if first == 0 || seq < first {
-			first = seq
+	firstSkipped := uint64(0)
+	err = eachMessage(ctx, api, d.Room, info, skipped, func(seq uint64) (more bool, err error) {
+		if firstSkipped == 0 || seq < firstSkipped {
+			firstSkipped = seq
 		}
 		if canRewind(info) || !isQueue {
 			return false, nil
@@ -166,26 +185,27 @@ func (s *Service) recoverSkipped(
 		return true, err
 	})
 	after = finishedThrough(info)
-	if err != nil || first == 0 {
+	if err != nil || firstSkipped == 0 {
 		return after, err
 	}
-	log := s.cfg.Log.With("room", d.Room, "consumer", info.Name, "seq", first)
+
+	log := s.cfg.Log.With("room", d.Room, "consumer", info.Name, "seq", firstSkipped)
 	switch {
 	case canRewind(info):
-		after = min(after, first-1) // a reset forgets the unfinished messages
+		after = min(after, firstSkipped-1) // rewinding forgets the unfinished messages, so include them
 		if err = rewind(ctx, api, d.Room, info, after+1); err == nil {
 			log.Warn("a consumer goes back to a message that a damaged replica may have skipped", "repeats", info.Delivered.Stream-after)
 		}
 	case isQueue:
 		log.Error("jobs that a damaged replica may have skipped have become dead letters")
 	default:
-		d.skipped[info.Name] = first
+		d.skipped[info.Name] = firstSkipped
 		log.Error("a damaged replica may have skipped messages of a consumer that cannot go back")
 	}
 	return after, err
 }
 
-// rewind makes a consumer continue at message seq, or at its configured start if that is later. The server refuses a
+// rewind makes a consumer continue at message seq, or at its configured start if that is later. The server rejects a
 // position before that start, and the ack floor of a new consumer can lie there.
 func rewind(ctx context.Context, api serverAPI, room bus.RoomID, info *jetstream.ConsumerInfo, seq uint64) error {
 	if at := info.Config.OptStartTime; at != nil {
@@ -206,7 +226,8 @@ func canRewind(info *jetstream.ConsumerInfo) bool {
 	}, info.Config.DeliverPolicy)
 }
 
-// startTime returns the time of the oldest message that a consumer can have been meant to get.
+// startTime returns the time before which messages were not meant for a consumer, or the zero time if there is no such
+// limit.
 func startTime(info *jetstream.ConsumerInfo) time.Time {
 	switch policy := info.Config.DeliverPolicy; {
 	case info.Config.OptStartTime != nil:
@@ -217,8 +238,8 @@ func startTime(info *jetstream.ConsumerInfo) time.Time {
 	return time.Time{}
 }
 
-// eachMessage calls do with the stored messages in each range that are meant for a consumer, until do wants no more of
-// that range.
+// eachMessage calls do for each stored message in ranges that is meant for the consumer info, going by its filters and
+// start time. If do returns false, it skips the rest of that range.
 func eachMessage(
 	ctx context.Context, api serverAPI, room bus.RoomID, info *jetstream.ConsumerInfo, ranges []storecheck.SeqRange,
 	do func(seq uint64) (more bool, err error),
@@ -227,6 +248,7 @@ func eachMessage(
 	if len(filters) == 0 {
 		filters = []string{">"}
 	}
+
 	for _, r := range ranges {
 		for seq, more := r.First, true; more; {
 			m, err := api.nextJob(ctx, room, filters, seq)
@@ -236,6 +258,7 @@ func eachMessage(
 			if m == nil || m.Seq > r.Last {
 				break
 			}
+
 			seq = m.Seq + 1
 			if !m.Time.Before(startTime(info)) {
 				if more, err = do(m.Seq); err != nil {

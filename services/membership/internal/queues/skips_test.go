@@ -38,8 +38,8 @@ func TestPassedRanges(t *testing.T) {
 			d.consumers = map[string]checkedConsumer{"c": *c.checked}
 		}
 		info := &jetstream.ConsumerInfo{Name: "c", Cluster: &jetstream.ClusterInfo{Leader: c.leader, LeaderSince: &c.leaderSince}}
-		if info.Delivered.Stream = c.delivered; !slices.Equal(d.passedRanges(info), c.want) {
-			t.Errorf("%s: %v, want %v", name, d.passedRanges(info), c.want)
+		if info.Delivered.Stream = c.delivered; !slices.Equal(d.possiblySkipped(info), c.want) {
+			t.Errorf("%s: %v, want %v", name, d.possiblySkipped(info), c.want)
 		}
 	}
 }
@@ -50,7 +50,7 @@ func TestPassedRangesEndWhereTheNodeStopped(t *testing.T) {
 		Lost: []storecheck.SeqRange{{First: 20, Last: 29}}, Reached: map[string]uint64{"c": 19},
 	}}
 	info := &jetstream.ConsumerInfo{Name: "c", Cluster: &jetstream.ClusterInfo{Leader: "n1"}}
-	if info.Delivered.Stream = 5000; len(d.passedRanges(info)) > 0 {
-		t.Errorf("%v", d.passedRanges(info))
+	if info.Delivered.Stream = 5000; len(d.possiblySkipped(info)) > 0 {
+		t.Errorf("%v", d.possiblySkipped(info))
 	}
 }

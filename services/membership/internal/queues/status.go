@@ -16,36 +16,42 @@ import (
 
 // This file says where the unfinished jobs of a queue are.
 
-// deliveredJobs tells apart the jobs that a queue has delivered, and that are unfinished.
+// deliveredJobs classifies the jobs that a queue has delivered but that are not finished.
 type deliveredJobs struct {
-	known  map[uint64]bus.JobState // the jobs about which a worker has reported
-	counts map[bus.JobState]int    // the number of all delivered jobs in each state
+	reported map[uint64]bus.JobState // the jobs about which a worker has reported
+	counts   map[bus.JobState]int    // the number of all delivered jobs in each state
 }
 
-// classifyJobs derives the state of delivered jobs from the workers' reports. hearsAll is false while some nodes may not pass
-// reports on. It is a pure function.
-func classifyJobs(info *jetstream.ConsumerInfo, attempts map[uint64]attempt, hearsAll bool, now time.Time) deliveredJobs {
+// classifyJobs works out which of a queue's delivered but unfinished jobs are running, delayed or waiting for
+// redelivery. The server doesn't say, so it relies on attempts, the workers' last report on each job. hasAllReports is
+// false while some nodes may not pass reports on. It is a pure function.
+func classifyJobs(info *jetstream.ConsumerInfo, attempts map[uint64]attempt, hasAllReports bool, now time.Time) deliveredJobs {
 	ackWait := slices.Max(append(slices.Clip(info.Config.BackOff), info.Config.AckWait))
 	lastDelivery := *cmp.Or(info.Delivered.Last, new(leaderSince(info)))
 	hasIdleWorker := info.NumWaiting > 0 && !info.Paused // an idle worker would have got any job that is due
+
+	// Guess the state of the jobs that have no usable report.
 	unreported := bus.JobWaiting
 	switch {
-	case !hearsAll, now.Sub(lastDelivery) <= ackWait:
+	case !hasAllReports, now.Sub(lastDelivery) <= ackWait:
 		unreported = bus.JobRunning
 	case hasIdleWorker:
 		unreported = bus.JobDelayed
 	}
-	// The server also updates the time of the last delivery when it gets a nak with a delay.
-	wasDelivery := !slices.ContainsFunc(slices.Collect(maps.Values(attempts)), func(a attempt) bool {
+	// The server also updates the time of the last delivery when it gets a nak with a delay, so rule that out.
+	isRealDelivery := !slices.ContainsFunc(slices.Collect(maps.Values(attempts)), func(a attempt) bool {
 		return a.delay > 0 && lastDelivery.Sub(a.at).Abs() < time.Second
 	})
-	out := deliveredJobs{known: map[uint64]bus.JobState{}, counts: map[bus.JobState]int{}}
-	// If the report of an end was missed, there are too many attempts. The oldest are the likeliest to be over.
+
+	jobs := deliveredJobs{reported: map[uint64]bus.JobState{}, counts: map[bus.JobState]int{}}
+	// If a job's final ack was missed, there are more attempts than unfinished jobs. Prefer the newest, because the
+	// oldest are the likeliest to be over.
 	newestFirst := slices.SortedFunc(maps.Keys(attempts), func(a, b uint64) int { return attempts[b].at.Compare(attempts[a].at) })
 	for _, seq := range newestFirst {
-		if seq <= finishedThrough(info) || seq > info.Delivered.Stream || len(out.known) == info.NumAckPending {
+		if seq <= finishedThrough(info) || seq > info.Delivered.Stream || len(jobs.reported) == info.NumAckPending {
 			continue
 		}
+
 		a := attempts[seq]
 		state := bus.JobRunning
 		dueAt := a.at.Add(ackWait)
@@ -53,33 +59,36 @@ func classifyJobs(info *jetstream.ConsumerInfo, attempts map[uint64]attempt, hea
 			state = bus.JobDelayed
 			dueAt = a.at.Add(a.delay)
 		}
+
 		switch {
-		case now.Before(dueAt):
-		case hasIdleWorker, wasDelivery && lastDelivery.After(dueAt): // the server delivers what is due before anything else
+		case now.Before(dueAt): // still running or delayed, as reported
+		case hasIdleWorker, isRealDelivery && lastDelivery.After(dueAt): // due jobs go out first, so it has been redelivered since
 			state = unreported
 		default:
 			state = bus.JobWaiting
 		}
-		out.known[seq] = state
-		out.counts[state]++
+		jobs.reported[seq] = state
+		jobs.counts[state]++
 	}
-	out.counts[unreported] += info.NumAckPending - len(out.known)
-	return out
+
+	jobs.counts[unreported] += info.NumAckPending - len(jobs.reported)
+	return jobs
 }
 
-// firstReturned returns the sequence number from which to look for the oldest waiting job that was delivered before, or 0.
-func (d deliveredJobs) firstReturned(info *jetstream.ConsumerInfo) uint64 {
-	var known []uint64
-	for seq, state := range d.known {
+// firstAwaitingRedelivery returns the sequence number from which to look for the oldest job that is waiting to be
+// delivered again. It returns 0 if there is no such job.
+func (d deliveredJobs) firstAwaitingRedelivery(info *jetstream.ConsumerInfo) uint64 {
+	var reportedWaiting []uint64
+	for seq, state := range d.reported {
 		if state == bus.JobWaiting {
-			known = append(known, seq)
+			reportedWaiting = append(reportedWaiting, seq)
 		}
 	}
 	switch {
-	case d.counts[bus.JobWaiting] > len(known):
+	case d.counts[bus.JobWaiting] > len(reportedWaiting): // some waiting jobs are unidentified, so start at the oldest unfinished one
 		return finishedThrough(info) + 1
-	case len(known) > 0:
-		return slices.Min(known)
+	case len(reportedWaiting) > 0:
+		return slices.Min(reportedWaiting)
 	}
 	return 0
 }
@@ -88,14 +97,16 @@ func (s *Service) classify(id queueID, info *jetstream.ConsumerInfo) deliveredJo
 	return classifyJobs(info, s.progress.attemptsOf(id, info), s.cfg.View.Level() >= stream.Level9, s.cfg.Now())
 }
 
-// isPausedByOwner reports whether a queue is paused for longer than the short pauses of search.go last.
+// isPausedByOwner reports whether a queue was paused by a user, as opposed to briefly by the search for missed jobs.
 func isPausedByOwner(info *jetstream.ConsumerInfo) bool {
 	return info.Paused && info.PauseRemaining > 2*searchPause
 }
 
+// statusOf builds a queue's status from its consumer info and the workers' reports. It also asks the server for the age
+// of the oldest waiting job and the number of open dead letters.
 func (s *Service) statusOf(ctx context.Context, api serverAPI, id queueID, info *jetstream.ConsumerInfo) (bus.QueueStatus, error) {
 	delivered := s.classify(id, info)
-	returned := delivered.counts[bus.JobWaiting]
+	returned := delivered.counts[bus.JobWaiting] // delivered before, and waiting again
 	status := bus.QueueStatus{
 		Room: id.room, Name: id.name, Paused: isPausedByOwner(info), IdleWorkers: info.NumWaiting,
 		Waiting: info.NumPending + uint64(returned), Returned: returned,
@@ -103,12 +114,14 @@ func (s *Service) statusOf(ctx context.Context, api serverAPI, id queueID, info 
 		Deliveries:   info.Delivered.Consumer,
 		AtMaxPending: info.NumPending > 0 && info.Config.MaxAckPending > 0 && info.NumAckPending >= info.Config.MaxAckPending,
 	}
+
 	status.LostJobs, _ = strconv.ParseUint(info.Config.Metadata[bus.QueueLostJobsKey], 10, 64) // absent if there are none
 	if at, err := time.Parse(time.RFC3339, info.Config.Metadata[bus.QueueLostAtKey]); err == nil {
 		status.LostAt = &at
 	}
+
 	if status.Waiting > 0 {
-		oldest, err := api.nextJob(ctx, id.room, filtersOf(info.Config), cmp.Or(delivered.firstReturned(info), info.Delivered.Stream+1))
+		oldest, err := api.nextJob(ctx, id.room, filtersOf(info.Config), cmp.Or(delivered.firstAwaitingRedelivery(info), info.Delivered.Stream+1))
 		if err != nil {
 			return status, err
 		}
@@ -116,6 +129,7 @@ func (s *Service) statusOf(ctx context.Context, api serverAPI, id queueID, info 
 			status.OldestAt = new(oldest.Time.UTC())
 		}
 	}
+
 	var err error
 	status.DeadLetters, err = countOpenLetters(ctx, api, id)
 	return status, err
@@ -158,28 +172,34 @@ func (s *Service) Jobs(ctx context.Context, room bus.RoomID, name string, limit 
 	})
 }
 
+// listUnfinished returns up to limit of a queue's oldest unfinished jobs, in order. Jobs that were already delivered
+// are included only if a worker has reported on them.
 func (s *Service) listUnfinished(
 	ctx context.Context, api serverAPI, id queueID, info *jetstream.ConsumerInfo, limit int,
 ) ([]bus.UnfinishedJob, error) {
 	room, _, _ := s.cfg.View.State().Room(id.room)
 	filters := filtersOf(info.Config)
-	found := map[uint64]bus.UnfinishedJob{}
+	jobsBySeq := map[uint64]bus.UnfinishedJob{}
 	add := func(m stream.Message, state bus.JobState) {
 		if !room.Hidden.Has(m.Sequence) && matchesAny(filters, m.Subject) {
-			found[m.Sequence] = bus.UnfinishedJob{JobInfo: s.describeJob(id.room, m), State: state}
+			jobsBySeq[m.Sequence] = bus.UnfinishedJob{JobInfo: s.describeJob(id.room, m), State: state}
 		}
 	}
+
+	// Add the delivered jobs.
 	delivered := s.classify(id, info)
-	known := slices.Sorted(maps.Keys(delivered.known))
-	for _, seq := range known[:min(limit, len(known))] {
+	reportedSeqs := slices.Sorted(maps.Keys(delivered.reported))
+	for _, seq := range reportedSeqs[:min(limit, len(reportedSeqs))] {
 		m, err := api.getMessage(ctx, id.room, messageQuery{Seq: seq})
 		if err != nil {
 			return nil, err
 		}
 		if m != nil {
-			add(m.decode(), delivered.known[seq])
+			add(m.decode(), delivered.reported[seq])
 		}
 	}
+
+	// Add the jobs that haven't been delivered yet.
 	for _, filter := range filters {
 		count := 0
 		err := api.scan(ctx, id.room, filter, info.Delivered.Stream+1, func(m stream.Message) (more bool, err error) {
@@ -191,7 +211,8 @@ func (s *Service) listUnfinished(
 			return nil, err
 		}
 	}
-	jobs := slices.AppendSeq([]bus.UnfinishedJob{}, maps.Values(found))
+
+	jobs := slices.AppendSeq([]bus.UnfinishedJob{}, maps.Values(jobsBySeq))
 	slices.SortFunc(jobs, func(a, b bus.UnfinishedJob) int { return cmp.Compare(a.Seq, b.Seq) })
 	return jobs[:min(limit, len(jobs))], nil
 }
@@ -207,7 +228,7 @@ func (s *Service) describe(o origin, m stream.Message) bus.JobInfo {
 	return info
 }
 
-// origin is a job as its sender has published it.
+// origin identifies a job as its sender published it, before any retries.
 type origin struct {
 	seq    uint64
 	topic  string
@@ -223,7 +244,8 @@ func originOf(room bus.RoomID, m stream.Message) origin {
 	return origin{m.Sequence, topic, sender}
 }
 
-// originInHeaders returns the origin of a dead letter or a retry, which must be from the nodes. seq ends its topic.
+// originInHeaders returns the original job of a dead letter or a retry, from its headers. The caller must have checked
+// that m is a system message. seq is the number at the end of m's topic.
 func originInHeaders(m stream.Message, seq uint64) origin {
 	first, _ := strconv.ParseUint(m.Header.Get(bus.DeadLetterSeqHeader), 10, 64) // absent if the job was never retried
 	sender, _ := bus.ParseUserKey(m.Header.Get(bus.DeadLetterSenderHeader))      // the nodes have written it

@@ -27,13 +27,15 @@ func systemSubject(room bus.RoomID, topic string) string {
 	return bus.StoreSubject(room, bus.SystemKey(), topic)
 }
 
-// parseSystemSubject returns the parts of a systemTopic. kind is "" for any other subject, and if a member is the sender.
+// parseSystemSubject parses the subject of a system message about a failed job, whose topic is
+// unibus.<kind>.<queue>.<seq>. kind is "" for any other subject, including one on which a member has published.
 func parseSystemSubject(room bus.RoomID, subject string) (kind, queue string, seq uint64) {
 	rest, isSystem := strings.CutPrefix(subject, systemSubject(room, "unibus")+".")
 	tokens := strings.Split(rest, ".")
 	if !isSystem || len(tokens) != 3 {
 		return "", "", 0
 	}
+
 	seq, err := strconv.ParseUint(tokens[2], 10, 64)
 	if err != nil {
 		return "", "", 0
@@ -59,18 +61,21 @@ const maxCountTerms = 64
 func countTerms(filters []string) (terms map[string]int64, ok bool) {
 	terms = map[string]int64{}
 	for _, filter := range filters {
+		// Add the filter, and subtract its overlap with each earlier term.
 		changes := map[string]int64{filter: 1}
 		for earlier, factor := range terms {
 			if both, overlap := wildcard.Intersect(earlier, filter); overlap {
 				changes[both] -= factor
 			}
 		}
+
 		for term, factor := range changes {
 			terms[term] += factor
 			if terms[term] == 0 {
 				delete(terms, term)
 			}
 		}
+
 		if len(terms) > maxCountTerms {
 			return nil, false
 		}
