@@ -37,7 +37,7 @@ type alertmanagerPayload struct {
 	CommonLabels map[string]string
 	Alerts       []alertmanagerAlert
 	Omitted      int    // number of alerts that the option max_alerts has dropped
-	Unread       string // the beginning of the first part that could not be read; empty: all was read
+	Unread       string // an excerpt of the first part that could not be parsed; empty if all was parsed
 
 	hasGroupKey, hasReceiver, hasAlertList, hasNamedAlert bool
 }
