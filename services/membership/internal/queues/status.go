@@ -52,12 +52,12 @@ func classifyJobs(info *jetstream.ConsumerInfo, attempts map[uint64]attempt, has
 			continue
 		}
 
-		a := attempts[seq]
+		lastReport := attempts[seq]
 		state := bus.JobRunning
-		dueAt := a.at.Add(ackWait)
-		if a.isHandedBack {
+		dueAt := lastReport.at.Add(ackWait)
+		if lastReport.isHandedBack {
 			state = bus.JobDelayed
-			dueAt = a.at.Add(a.delay)
+			dueAt = lastReport.at.Add(lastReport.delay)
 		}
 
 		switch {
