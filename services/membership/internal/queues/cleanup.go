@@ -146,7 +146,7 @@ type roomCleaner struct {
 	// A job that could not be removed is read again only when another queue has finished it, or the queues have changed.
 	examined   map[string]seqSet // by queue: its finished jobs that a pass has read
 	examinedAt time.Time
-	queues     string // the names and filters of the queues at examinedAt
+	queues     string // a fingerprint of the queues' names and filters at examinedAt
 
 	isFailing bool
 }
