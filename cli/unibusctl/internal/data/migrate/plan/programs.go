@@ -98,12 +98,12 @@ func (p *planner) planLogin(a *Account, program *Program, usedKeys map[string]bo
 	}
 
 	if user.Login == oldconf.LoginCreds && program.NKey != "" {
-		const instead = "If somebody else may hold such a file, write generate_key: true in place of the key in access.yaml."
+		const advice = "If somebody else may hold such a file, write generate_key: true in place of the key in access.yaml."
 		if a.old.HasRevokedAll {
-			report(MoreRights, "Account "+a.OldName+" has revoked all earlier creds files. One with a key that is kept works again.", instead)
+			report(MoreRights, "Account "+a.OldName+" has revoked all earlier creds files. One with a key that is kept works again.", advice)
 		} else {
 			report(Note, "unibus checks only the key of a creds file. So each earlier file with that key works too, "+
-				"even if it has expired or its signing key was removed.", instead)
+				"even if it has expired or its signing key was removed.", advice)
 		}
 	}
 
