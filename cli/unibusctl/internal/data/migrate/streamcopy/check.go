@@ -81,7 +81,7 @@ func (c *Comparison) addNote(format string, args ...any) {
 }
 
 func (s Sides) compare(ctx context.Context, c *Comparison, isListed bool) (err error) {
-	var p pair
+	var p streamPair
 	var hereErr error
 	if isListed { // first, so that what expires meanwhile is not missed here
 		p.here, hereErr = fetchCopy(ctx, s.New, c.Stream)
@@ -114,7 +114,7 @@ func (s Sides) compare(ctx context.Context, c *Comparison, isListed bool) (err e
 	return s.compareEnds(ctx, c, p)
 }
 
-func (c *Comparison) compareStates(p pair) {
+func (c *Comparison) compareStates(p streamPair) {
 	old, here := p.old.State, p.here.State
 	c.New = &Extent{Messages: here.Messages, LastSeq: here.LastSeq}
 	if p.here.isInert() {
@@ -151,7 +151,7 @@ func (c *Comparison) noteOriginsAndReplicas(here *streamInfo) {
 	}
 }
 
-func (c *Comparison) compareConsumers(p pair) {
+func (c *Comparison) compareConsumers(p streamPair) {
 	for _, old := range p.old.consumers {
 		compared := ConsumerComparison{Consumer: old.Name, Old: positionOf(old)}
 		here, exists := p.here.consumer(old.Name)
@@ -179,7 +179,7 @@ func (c *Comparison) compareConsumers(p pair) {
 // compareEnds compares the first and the last message that both sides may have. That is enough to recognize a copy,
 // because each copy was read back in full when it was made. Without a record in the ledger, it also shows whether both
 // sides have stored different messages since the copy.
-func (s Sides) compareEnds(ctx context.Context, c *Comparison, p pair) error {
+func (s Sides) compareEnds(ctx context.Context, c *Comparison, p streamPair) error {
 	first := max(p.old.State.FirstSeq, p.here.State.FirstSeq, 1)
 	last := min(p.old.State.LastSeq, p.here.State.LastSeq)
 	if p.record != nil {

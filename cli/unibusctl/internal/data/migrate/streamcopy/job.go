@@ -37,7 +37,7 @@ type verdict struct {
 func (v *verdict) Error() string { return v.why }
 
 type job struct {
-	pair
+	streamPair
 	run                    *run
 	step                   step
 	result                 Result
@@ -420,7 +420,7 @@ func (j *job) removeEarlier(ctx context.Context) error {
 			return err
 		}
 	}
-	j.pair = pair{old: j.old}
+	j.streamPair = streamPair{old: j.old}
 	j.isListedWithoutReplica = false
 	return j.run.Ledger.remove(j.name())
 }

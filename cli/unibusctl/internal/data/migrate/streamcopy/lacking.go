@@ -15,7 +15,7 @@ const clockTolerance = time.Minute
 
 // shortfall is what the counts and the first sequences show of those messages.
 type shortfall struct {
-	pair
+	streamPair
 	newest *streamio.Message // the last old message before the copy's first, if there is one
 }
 
@@ -70,8 +70,8 @@ func (s shortfall) mayBeConsumed() bool {
 	return deliveries >= s.count() || s.here.hasPassingConsumers
 }
 
-func (s Sides) compareMessages(ctx context.Context, c *Comparison, p pair) (err error) {
-	short := shortfall{pair: p}
+func (s Sides) compareMessages(ctx context.Context, c *Comparison, p streamPair) (err error) {
+	short := shortfall{streamPair: p}
 	if short.newest, err = s.findOldBefore(ctx, p.old, p.here.State.FirstSeq); err != nil {
 		return s.explainOld(ctx, err)
 	}

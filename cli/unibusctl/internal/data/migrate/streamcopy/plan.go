@@ -24,15 +24,15 @@ const (
 	stepActivate // an earlier copy is still right
 )
 
-// pair is a stream on both sides.
-type pair struct {
+// streamPair is a stream on both sides.
+type streamPair struct {
 	old    *streamInfo
 	here   *streamInfo // in unibus; nil if there is none
 	record *record     // of here; nil if the ledger has none
 }
 
 // describeOwnData returns why the stream in unibus must not be replaced, or "" if nothing would be lost with it.
-func (p pair) describeOwnData() string {
+func (p streamPair) describeOwnData() string {
 	if p.here == nil {
 		return ""
 	}
@@ -53,7 +53,7 @@ func (p pair) describeOwnData() string {
 }
 
 // decide returns the next step for the stream. If there is no step to take, it returns the result and its reason.
-func (p pair) decide(isFinal bool) (next step, action Action, why string) {
+func (p streamPair) decide(isFinal bool) (next step, action Action, why string) {
 	if p.here == nil {
 		return stepCopy, "", ""
 	}
@@ -77,7 +77,7 @@ func (p pair) decide(isFinal bool) (next step, action Action, why string) {
 	return stepCopy, "", ""
 }
 
-func (p pair) decideForActive(isFinal, isOldUnchanged bool) (next step, action Action, why string) {
+func (p streamPair) decideForActive(isFinal, isOldUnchanged bool) (next step, action Action, why string) {
 	isMoved := p.record != nil && p.record.IsActive
 	own := p.describeOwnData()
 	if !isMoved {
@@ -141,7 +141,7 @@ func (r *run) plan(ctx context.Context) error {
 		j.step, j.result.Action, j.result.Reason = j.decide(r.Final)
 		j.reviewEarlierCopy()
 	})
-	r.here = slices.DeleteFunc(here, func(s *streamInfo) bool { return s == nil })
+	r.targetStreams = slices.DeleteFunc(here, func(s *streamInfo) bool { return s == nil })
 	r.protectFollowers()
 	return ctx.Err()
 }
@@ -174,7 +174,7 @@ func (r *run) protectFollowers() {
 			if j.step != stepCopy || j.here == nil {
 				continue
 			}
-			for _, s := range r.here {
+			for _, s := range r.targetStreams {
 				if s.Config.Follows(j.name()) && r.replaceFollower(j, s.name()) {
 					hasChanged = true
 				}
@@ -235,7 +235,7 @@ func (r *run) checkLimits(ctx context.Context) error {
 			disk.add(s, replicas)
 		}
 	}
-	for _, s := range r.here {
+	for _, s := range r.targetStreams {
 		if j := r.job(s.name()); j == nil || j.step != stepCopy {
 			add(s, s.Config.Replicas)
 		}

@@ -118,7 +118,7 @@ func (r Report) Err() error {
 type run struct {
 	Options
 	jobs           []*job        // in the order of their names
-	here           []*streamInfo // all that unibus had at the start
+	targetStreams  []*streamInfo // all that unibus had at the start
 	exporters      map[bus.AppAccount]Exporter
 	notes          []string
 	hasBegunCopies bool
@@ -277,7 +277,7 @@ func (r *run) waitForFollowers(ctx context.Context, jobs []*job) {
 // noteLeftovers names the copies of streams that the old cluster has deleted since a rehearsal. They are not deleted,
 // because they may be the only copies left.
 func (r *run) noteLeftovers() {
-	for _, s := range r.here {
+	for _, s := range r.targetStreams {
 		if s.isInert() && r.Final && len(r.Streams) == 0 && r.job(s.name()) == nil {
 			r.notes = append(r.notes, fmt.Sprintf("%s is left from a rehearsal, and not in this old account: delete it if nobody needs it", s.name()))
 		}

@@ -58,42 +58,42 @@ func TestDecide(t *testing.T) {
 	for _, c := range []struct {
 		name    string
 		isInert bool
-		change  func(p *pair)
+		change  func(p *streamPair)
 		want    string // of the rehearsal, and of the final run
 	}{
-		{"nothing there", inert, func(p *pair) { p.here = nil }, "copy copy"},
-		{"rehearsed", inert, func(*pair) {}, "unchanged activate"},
-		{"new message", inert, func(p *pair) { store(p.old) }, "copy copy"},
-		{"deleted message", inert, func(p *pair) { p.old.State.Messages-- }, "copy copy"},
-		{"delivery", inert, func(p *pair) { consume(p.old) }, "copy copy"},
-		{"acknowledgement", inert, func(p *pair) { p.old.consumers[0].AckFloor.Stream++ }, "copy copy"},
-		{"consumer made anew", inert, func(p *pair) { p.old.consumers[0].Created = oldCreated }, "copy copy"},
-		{"consumer deleted", inert, func(p *pair) { p.old.consumers = nil }, "copy copy"},
-		{"other settings", inert, func(p *pair) { configure(t, p.old, `,"description":"x"`) }, "copy copy"},
-		{"upgraded server", inert, func(p *pair) { configure(t, p.old, `,"metadata":{"_nats.ver":"2.15.3"}`) }, "unchanged activate"},
-		{"made anew", inert, func(p *pair) { p.old.Created = oldCreated.Add(time.Second) }, "copy copy"},
-		{"not read back", inert, func(p *pair) { p.record = nil }, "copy copy"},
-		{"only for a rehearsal", inert, func(p *pair) { p.record.CanBeFinal = false }, "unchanged copy"},
-		{"copy has lost a message", inert, func(p *pair) { p.here.State.Messages-- }, "copy copy"},
-		{"copy was written to", inert, func(p *pair) { store(p.here) }, "refused refused"},
-		{"same cluster", inert, func(p *pair) { p.here = p.old }, "refused refused"},
+		{"nothing there", inert, func(p *streamPair) { p.here = nil }, "copy copy"},
+		{"rehearsed", inert, func(*streamPair) {}, "unchanged activate"},
+		{"new message", inert, func(p *streamPair) { store(p.old) }, "copy copy"},
+		{"deleted message", inert, func(p *streamPair) { p.old.State.Messages-- }, "copy copy"},
+		{"delivery", inert, func(p *streamPair) { consume(p.old) }, "copy copy"},
+		{"acknowledgement", inert, func(p *streamPair) { p.old.consumers[0].AckFloor.Stream++ }, "copy copy"},
+		{"consumer made anew", inert, func(p *streamPair) { p.old.consumers[0].Created = oldCreated }, "copy copy"},
+		{"consumer deleted", inert, func(p *streamPair) { p.old.consumers = nil }, "copy copy"},
+		{"other settings", inert, func(p *streamPair) { configure(t, p.old, `,"description":"x"`) }, "copy copy"},
+		{"upgraded server", inert, func(p *streamPair) { configure(t, p.old, `,"metadata":{"_nats.ver":"2.15.3"}`) }, "unchanged activate"},
+		{"made anew", inert, func(p *streamPair) { p.old.Created = oldCreated.Add(time.Second) }, "copy copy"},
+		{"not read back", inert, func(p *streamPair) { p.record = nil }, "copy copy"},
+		{"only for a rehearsal", inert, func(p *streamPair) { p.record.CanBeFinal = false }, "unchanged copy"},
+		{"copy has lost a message", inert, func(p *streamPair) { p.here.State.Messages-- }, "copy copy"},
+		{"copy was written to", inert, func(p *streamPair) { store(p.here) }, "refused refused"},
+		{"same cluster", inert, func(p *streamPair) { p.here = p.old }, "refused refused"},
 
-		{"moved", active, func(*pair) {}, "unchanged unchanged"},
-		{"moved and used", active, func(p *pair) { store(p.here) }, "unchanged unchanged"},
-		{"old one used", active, func(p *pair) { store(p.old) }, "left copy"},
-		{"both written to", active, func(p *pair) { store(p.old); store(p.here) }, "left refused"},
-		{"consumed in unibus", active, func(p *pair) { store(p.old); consume(p.here) }, "left refused"},
-		{"deleted from in unibus", active, func(p *pair) { store(p.old); p.here.State.Messages-- }, "left refused"},
-		{"old one has lost its data", active, func(p *pair) { p.old.State = jsapi.StreamState{} }, "left refused"},
-		{"another old account", active, func(p *pair) { p.old.Created = oldCreated.Add(time.Hour) }, "left refused"},
-		{"a program's stream", active, func(p *pair) { p.record = nil }, "refused refused"},
-		{"a program's empty stream", active, func(p *pair) { p.record, p.here.State = nil, jsapi.StreamState{} }, "left copy"},
+		{"moved", active, func(*streamPair) {}, "unchanged unchanged"},
+		{"moved and used", active, func(p *streamPair) { store(p.here) }, "unchanged unchanged"},
+		{"old one used", active, func(p *streamPair) { store(p.old) }, "left copy"},
+		{"both written to", active, func(p *streamPair) { store(p.old); store(p.here) }, "left refused"},
+		{"consumed in unibus", active, func(p *streamPair) { store(p.old); consume(p.here) }, "left refused"},
+		{"deleted from in unibus", active, func(p *streamPair) { store(p.old); p.here.State.Messages-- }, "left refused"},
+		{"old one has lost its data", active, func(p *streamPair) { p.old.State = jsapi.StreamState{} }, "left refused"},
+		{"another old account", active, func(p *streamPair) { p.old.Created = oldCreated.Add(time.Hour) }, "left refused"},
+		{"a program's stream", active, func(p *streamPair) { p.record = nil }, "refused refused"},
+		{"a program's empty stream", active, func(p *streamPair) { p.record, p.here.State = nil, jsapi.StreamState{} }, "left copy"},
 	} {
 		config := ""
 		if c.isInert {
 			config = `,"metadata":{"` + inertKey + `":"10"}`
 		}
-		p := pair{old: testStream(t, oldCreated, ""), here: testStream(t, copyCreated, config)}
+		p := streamPair{old: testStream(t, oldCreated, ""), here: testStream(t, copyCreated, config)}
 		p.record = &record{Old: p.old.fingerprint(), Copy: p.here.fingerprint(), CanBeFinal: true, IsActive: !c.isInert}
 		c.change(&p)
 		var got []string
