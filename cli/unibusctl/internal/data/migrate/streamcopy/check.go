@@ -84,10 +84,10 @@ func (s Sides) compare(ctx context.Context, c *Comparison, isListed bool) (err e
 	var p streamPair
 	var hereErr error
 	if isListed { // first, so that what expires meanwhile is not missed here
-		p.here, hereErr = fetchCopy(ctx, s.New, c.Stream)
+		p.here, hereErr = fetchTarget(ctx, s.New, c.Stream)
 	}
 	if p.old, err = fetchStream(ctx, s.Old, c.Stream); err != nil {
-		return s.explainOld(ctx, err)
+		return s.wrapOldError(ctx, err)
 	}
 	c.Old = &Extent{Messages: p.old.State.Messages, LastSeq: p.old.State.LastSeq}
 	if hereErr != nil {
@@ -117,7 +117,7 @@ func (s Sides) compare(ctx context.Context, c *Comparison, isListed bool) (err e
 func (c *Comparison) compareStates(p streamPair) {
 	old, here := p.old.State, p.here.State
 	c.New = &Extent{Messages: here.Messages, LastSeq: here.LastSeq}
-	if p.here.isInert() {
+	if p.here.isInactiveCopy() {
 		c.addProblem("its copy is inert, until a final run has finished")
 	}
 	if p.here.Created.Equal(p.old.Created) {
@@ -146,7 +146,7 @@ func (c *Comparison) noteOriginsAndReplicas(here *streamInfo) {
 			c.addNote("in unibus it gets nothing from its origin %s", o.Name)
 		}
 	}
-	if here.Config.Replicas < replicas {
+	if here.Config.Replicas < clusterReplicas {
 		c.addNote("in unibus it has only %s", term.Pluralize(here.Config.Replicas, "replica"))
 	}
 }
@@ -167,7 +167,7 @@ func (c *Comparison) compareConsumers(p streamPair) {
 			c.addProblem("unibus lacks its consumer %s", old.Name)
 		case !exists:
 			c.addNote("unibus lacks its consumer %s, which may have expired", old.Name)
-		case streamio.IsHeld(here) && !p.here.isInert():
+		case streamio.IsHeld(here) && !p.here.isInactiveCopy():
 			c.addProblem("its consumer %s lacks its inactive_threshold, until a final run has finished", old.Name)
 		case isBehind:
 			c.addProblem("its consumer %s has acknowledged up to message %d in the old cluster, and is at %d in unibus",
@@ -191,7 +191,7 @@ func (s Sides) compareEnds(ctx context.Context, c *Comparison, p streamPair) err
 	for _, seq := range slices.Compact([]uint64{first, last}) {
 		old, isInOld, err := s.Old.NextMessage(ctx, c.Stream, seq)
 		if err != nil {
-			return s.explainOld(ctx, err)
+			return s.wrapOldError(ctx, err)
 		}
 		here, isHere, err := s.New.NextMessage(ctx, c.Stream, seq)
 		if err != nil {

@@ -26,7 +26,7 @@ func (j *job) placeConsumers(ctx context.Context, r *reader) error {
 		exact = j.readExactStates(ctx, r)
 		j.canBeFinal = j.canBeFinal && j.run.Final // a program may yet delay such a message, which no fingerprint shows
 	}
-	return j.writer.PlaceConsumers(exact, r.bind(ctx))
+	return j.writer.PlaceConsumers(exact, r.readFunc(ctx))
 }
 
 // readExactStates returns the consumers' states from a snapshot, as far as the snapshot has them.
@@ -57,7 +57,7 @@ func (j *job) readExactStates(ctx context.Context, r *reader) map[string]jsapi.C
 
 // releaseConsumers lets the consumers of an active copy expire again, also if an interrupted run has made it. It returns a note for each.
 func (j *job) releaseConsumers(ctx context.Context) (notes []string, err error) {
-	original := j.original()
+	original := j.streamToWrite()
 	if !j.run.Final || !j.isDone() || !original.CanExpire() {
 		return nil, nil
 	}

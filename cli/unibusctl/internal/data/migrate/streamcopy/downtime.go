@@ -21,7 +21,7 @@ func (r *run) estimateDowntime(elapsed time.Duration) time.Duration {
 		}
 	}
 	var sum time.Duration
-	for _, wave := range streamio.InWaves(r.jobs, (*job).follows) {
+	for _, wave := range streamio.InWaves(r.jobs, (*job).readsFrom) {
 		var longest, large, transfers, all time.Duration
 		for _, j := range wave {
 			took := j.record.Took

@@ -115,7 +115,7 @@ func (j *job) findOriginEnds(ctx context.Context, group []*job) error {
 			continue
 		}
 		if err != nil {
-			return j.run.explainOld(ctx, err)
+			return j.run.wrapOldError(ctx, err)
 		}
 		j.originEnds[o.Name] = old.State.LastSeq
 		if slices.Contains(group, j.run.job(o.Name)) { // they source each other
@@ -126,7 +126,7 @@ func (j *job) findOriginEnds(ctx context.Context, group []*job) error {
 			return err
 		}
 		record, _ := j.run.Ledger.find(here)
-		isActive := record.IsActive && !here.isInert()
+		isActive := record.IsActive && !here.isInactiveCopy()
 		switch {
 		case !isActive && j.run.job(o.Name) == nil:
 			return &verdict{Refused, fmt.Sprintf("its origin %s must be copied with it", o.Name)}
@@ -141,14 +141,14 @@ func (j *job) findOriginEnds(ctx context.Context, group []*job) error {
 
 // do takes the steps that the plan has left.
 func (j *job) do(ctx context.Context) error {
-	if err := j.waitForReaders(ctx); err != nil {
+	if err := j.waitForSourcingConsumers(ctx); err != nil {
 		return err
 	}
 	if j.step == stepActivate {
 		// Fetch the stream again, because it may have changed since the plan.
 		old, err := fetchStream(ctx, j.run.Old, j.name())
 		if err != nil {
-			return j.run.explainOld(ctx, err)
+			return j.run.wrapOldError(ctx, err)
 		}
 		if j.record.Old.equal(old.fingerprint()) {
 			j.result.Notes = j.record.Notes
@@ -204,7 +204,7 @@ func (j *job) takeNotes() {
 	j.writer.Notes = nil
 }
 
-func (j *job) isLarge() bool { return j.old.State.Bytes > maxSharedBytes }
+func (j *job) isLarge() bool { return j.old.State.Bytes > largeStreamBytes }
 
 // transfer returns when one replica has all messages.
 func (j *job) transfer(ctx context.Context) error {
@@ -223,18 +223,18 @@ func (j *job) transfer(ctx context.Context) error {
 	}
 	old, err := fetchStream(ctx, j.run.Old, j.name())
 	if err != nil {
-		return j.run.explainOld(ctx, err)
+		return j.run.wrapOldError(ctx, err)
 	}
 	j.old = old
 	j.canBeFinal = j.run.Final || !old.Config.IsSelfDriven()
 	j.writer = j.newWriter(j.chooseChanges())
 	r, err := newReader(ctx, j.run.Old, old)
 	if err != nil {
-		return j.run.explainOld(ctx, err)
+		return j.run.wrapOldError(ctx, err)
 	}
 	r.isOneByOne = r.isOneByOne || j.mustReadOneByOne
 	if err := j.placeConsumers(ctx, r); err != nil {
-		return j.run.explainOld(ctx, err)
+		return j.run.wrapOldError(ctx, err)
 	}
 	nc, err := j.run.New.Conn(ctx)
 	if err != nil {
@@ -242,7 +242,7 @@ func (j *job) transfer(ctx context.Context) error {
 	}
 	j.writer.MaxPayload = int(nc.MaxPayload())
 	if j.writer.Sources, err = j.findSources(ctx, r); err != nil {
-		return j.run.explainOld(ctx, err)
+		return j.run.wrapOldError(ctx, err)
 	}
 	if err := j.checkOriginsUnused(ctx); err != nil {
 		return err
@@ -250,8 +250,8 @@ func (j *job) transfer(ctx context.Context) error {
 	if err := j.removeEarlier(ctx); err != nil {
 		return err
 	}
-	j.takeSharedPositions()
-	if err := j.placeShared(ctx); err != nil && !errors.Is(err, errOriginMissing) { // placeRemaining reports that
+	j.collectSharedPositions()
+	if err := j.positionSharedConsumers(ctx); err != nil && !errors.Is(err, errOriginMissing) { // positionRemainingConsumers reports that
 		return err
 	}
 	j.isListedWithoutReplica = true // from now on unibus may list the stream, even if the upload fails
@@ -288,7 +288,7 @@ func (j *job) send(ctx context.Context, r *reader, add func(streamio.Message) er
 	case uploadErr != nil:
 		return uploadErr
 	case err != nil:
-		return j.run.explainOld(ctx, err)
+		return j.run.wrapOldError(ctx, err)
 	}
 	j.addProgress(j.old.State.Bytes - j.progress)
 	return j.checkOld(ctx, j.sent)
@@ -303,7 +303,7 @@ func (j *job) addProgress(bytes int64) {
 func (j *job) checkOld(ctx context.Context, messages uint64) error {
 	now, err := fetchState(ctx, j.run.Old, j.name(), nil)
 	if err != nil {
-		return j.run.explainOld(ctx, err)
+		return j.run.wrapOldError(ctx, err)
 	}
 	before := j.old.State
 	isSame := now.State.LastSeq == before.LastSeq && now.Created.Equal(j.old.Created)
@@ -319,7 +319,7 @@ func (j *job) checkOld(ctx context.Context, messages uint64) error {
 func (j *job) checkOldUnused(ctx context.Context) error {
 	now, err := fetchStream(ctx, j.run.Old, j.name())
 	if err != nil {
-		return j.run.explainOld(ctx, err)
+		return j.run.wrapOldError(ctx, err)
 	}
 	before := j.old.fingerprint()
 	use := describeUse(before, j.run.withoutServerWrites(ctx, before, now))
@@ -341,7 +341,7 @@ func (j *job) checkOriginsUnused(ctx context.Context) error {
 	for _, name := range slices.Sorted(maps.Keys(j.originEnds)) {
 		now, err := fetchState(ctx, j.run.Old, name, nil)
 		if err != nil {
-			return j.run.explainOld(ctx, err)
+			return j.run.wrapOldError(ctx, err)
 		}
 		if now.State.LastSeq != j.originEnds[name] {
 			return &verdict{InUse, fmt.Sprintf("its origin %s has stored messages since it was copied", name)}
@@ -407,7 +407,7 @@ func (j *job) removeEarlier(ctx context.Context) error {
 		return err
 	}
 	if slices.Contains(names, j.name()) {
-		here, err := fetchCopy(ctx, j.run.New, j.name())
+		here, err := fetchTarget(ctx, j.run.New, j.name())
 		if err != nil {
 			return err
 		}
@@ -427,7 +427,7 @@ func (j *job) removeEarlier(ctx context.Context) error {
 
 // closeEarlier returns nil if the stream in unibus holds nothing of its own, and cannot get a program's message any more.
 func (j *job) closeEarlier(ctx context.Context) error {
-	if own := j.describeOwnData(); own != "" {
+	if own := j.whyNotReplaceable(); own != "" {
 		return &verdict{Refused, "in unibus " + own}
 	}
 	if err := j.checkNothingTaken(ctx); err != nil {
@@ -438,7 +438,7 @@ func (j *job) closeEarlier(ctx context.Context) error {
 	}
 	before := j.here
 	changes := streamio.ClosedSettings(j.name())
-	maps.Copy(changes, inertMark(before.State.LastSeq).AddTo(before.Config))
+	maps.Copy(changes, inactiveCopyMark(before.State.LastSeq).AddTo(before.Config))
 	if err := j.run.New.UpdateStream(ctx, before.Config.With(changes)); err != nil {
 		return err
 	}
@@ -458,7 +458,7 @@ func (j *job) checkNothingTaken(ctx context.Context) error {
 		return nil
 	}
 	for _, o := range j.here.Config.Origins() {
-		share, _ := j.shareOf(o)
+		share, _ := j.shareForOrigin(o)
 		account, isShared := j.run.exporters[share.From]
 		switch {
 		case isShared:
@@ -485,7 +485,7 @@ func (j *job) finish(ctx context.Context, action Action) error {
 		j.result.Action = action
 		return nil
 	}
-	if j.old.Config.Retention == "interest" && j.replicas() > 1 { // once it is open, each replica decides alone what to keep
+	if j.old.Config.Retention == "interest" && j.targetReplicas() > 1 { // once it is open, each replica decides alone what to keep
 		if _, err := j.run.New.WaitForFollowers(ctx, []string{j.name()}); err != nil {
 			return err
 		}
@@ -513,6 +513,6 @@ func (j *job) recordSettings(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	j.record.Copy.takeSettings(here.fingerprint())
+	j.record.Copy.updateSettings(here.fingerprint())
 	return j.run.Ledger.put(j.name(), *j.record)
 }

@@ -67,13 +67,13 @@ func (s shortfall) mayBeConsumed() bool {
 		old, _ := s.old.consumer(here.Name)
 		deliveries += here.Delivered.Consumer - min(here.Delivered.Consumer, old.AckFloor.Consumer)
 	}
-	return deliveries >= s.count() || s.here.hasPassingConsumers
+	return deliveries >= s.count() || s.here.hasTransientConsumers
 }
 
 func (s Sides) compareMessages(ctx context.Context, c *Comparison, p streamPair) (err error) {
 	short := shortfall{streamPair: p}
 	if short.newest, err = s.findOldBefore(ctx, p.old, p.here.State.FirstSeq); err != nil {
-		return s.explainOld(ctx, err)
+		return s.wrapOldError(ctx, err)
 	}
 	lacking := term.Pluralize(short.count(), "message")
 	switch cause := short.explain(); {

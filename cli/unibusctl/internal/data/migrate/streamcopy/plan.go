@@ -15,34 +15,37 @@ import (
 
 // This file decides what a run does with each stream.
 
-// step is what is left to do with a stream.
+// step is the work that remains for a stream.
 type step int
 
 const (
 	stepNone step = iota
 	stepCopy
-	stepActivate // an earlier copy is still right
+	stepActivate // an earlier copy is still up to date, and only needs activating
 )
 
-// streamPair is a stream on both sides.
+// streamPair is a stream in the old cluster, together with the stream of the same name in unibus.
 type streamPair struct {
 	old    *streamInfo
 	here   *streamInfo // in unibus; nil if there is none
-	record *record     // of here; nil if the ledger has none
+	record *record     // the ledger's record of target; nil if there is none
 }
 
-// describeOwnData returns why the stream in unibus must not be replaced, or "" if nothing would be lost with it.
-func (p streamPair) describeOwnData() string {
+// whyNotReplaceable describes the data that would be lost by replacing the stream in unibus. It returns "" if the
+// stream doesn't exist, has never had a message, or is a copy that no application has used.
+func (p streamPair) whyNotReplaceable() string {
 	if p.here == nil {
 		return ""
 	}
+
 	lastSeq := p.here.State.LastSeq
-	if end, isInert := p.here.inertEnd(); isInert {
-		if lastSeq > end && p.here.Config.Mirror == nil {
-			return "it has stored " + term.Pluralize(lastSeq-end, "message")
+	if copiedSeq, isInactive := p.here.inactiveCopyEnd(); isInactive {
+		if lastSeq > copiedSeq && p.here.Config.Mirror == nil { // a mirror's new messages also exist in its origin
+			return "it has stored " + term.Pluralize(lastSeq-copiedSeq, "message")
 		}
 		return ""
 	}
+
 	switch {
 	case lastSeq == 0:
 		return ""
@@ -52,23 +55,28 @@ func (p streamPair) describeOwnData() string {
 	return describeUse(p.record.Copy, p.here)
 }
 
-// decide returns the next step for the stream. If there is no step to take, it returns the result and its reason.
-func (p streamPair) decide(isFinal bool) (next step, action Action, why string) {
+// decide compares the two sides and returns the next step for the stream. isFinal is false in a rehearsal. If the step
+// is stepNone, action and reason give the stream's result.
+func (p streamPair) decide(isFinal bool) (next step, action Action, reason string) {
 	if p.here == nil {
 		return stepCopy, "", ""
 	}
 	if p.here.Created.Equal(p.old.Created) {
 		return stepNone, Refused, "both logins lead to the same stream"
 	}
+
 	isOldUnchanged := p.record != nil && p.record.Old.equal(p.old.fingerprint())
-	if !p.here.isInert() {
+	if !p.here.isInactiveCopy() {
 		return p.decideForActive(isFinal, isOldUnchanged)
 	}
-	isIntact := isOldUnchanged && p.record.Copy.Messages == p.here.State.Messages && p.record.Copy.LastSeq == p.here.State.LastSeq &&
+
+	// The target is an inactive copy from an earlier run. Reuse it if neither side has changed since then.
+	isIntact := isOldUnchanged && p.record.Copy.Messages == p.here.State.Messages &&
+		p.record.Copy.LastSeq == p.here.State.LastSeq &&
 		len(p.here.consumers) == len(p.old.consumers) && p.record.Copy.Settings == digestSettings(p.here.Config.Raw)
-	switch own := p.describeOwnData(); {
-	case own != "":
-		return stepNone, Refused, "in unibus " + own
+	switch obstacle := p.whyNotReplaceable(); {
+	case obstacle != "":
+		return stepNone, Refused, "in unibus " + obstacle
 	case isIntact && !isFinal:
 		return stepNone, Unchanged, ""
 	case isIntact && p.record.CanBeFinal && describeUse(p.record.Copy, p.here) == "":
@@ -77,97 +85,120 @@ func (p streamPair) decide(isFinal bool) (next step, action Action, why string) 
 	return stepCopy, "", ""
 }
 
-func (p streamPair) decideForActive(isFinal, isOldUnchanged bool) (next step, action Action, why string) {
-	isMoved := p.record != nil && p.record.IsActive
-	own := p.describeOwnData()
-	if !isMoved {
+// decideForActive chooses the next step when the stream in unibus is live: either an application created it, or a final
+// run has activated its copy. isOldUnchanged says whether the old stream still matches the ledger. If the step is
+// stepNone, action and reason give the stream's result.
+func (p streamPair) decideForActive(isFinal, isOldUnchanged bool) (next step, action Action, reason string) {
+	isActivatedCopy := p.record != nil && p.record.IsActive
+	obstacle := p.whyNotReplaceable()
+	if !isActivatedCopy {
 		switch {
-		case own != "":
-			return stepNone, Refused, "in unibus " + own
+		case obstacle != "":
+			return stepNone, Refused, "in unibus " + obstacle
 		case !isFinal:
 			return stepNone, Left, "a program has made it in unibus; the final run replaces it if it stays empty"
 		}
 		return stepCopy, "", ""
 	}
-	oldUse := describeUse(p.record.Old, p.old)
-	isOther := p.old.Created.Sub(p.record.Old.Created).Abs() > creationTolerance || p.old.State.LastSeq < p.record.Old.LastSeq
+
+	// A final run has copied the stream before. Copy it again only if the old stream has changed and nothing would be
+	// lost.
+	oldActivity := describeUse(p.record.Old, p.old)
+	wasOldRecreated := p.old.Created.Sub(p.record.Old.Created).Abs() > creationTolerance || p.old.State.LastSeq < p.record.Old.LastSeq
 	switch {
 	case isOldUnchanged:
 		return stepNone, Unchanged, ""
 	case !isFinal:
 		return stepNone, Left, "a final run has copied it, and a rehearsal does not undo that"
-	case isOther && p.here.State.LastSeq > 0: // the copy may be all that is left of that other stream
+	case wasOldRecreated && p.here.State.LastSeq > 0: // the copy may be all that is left of the earlier stream
 		return stepNone, Refused, "unibus has the copy of another stream of this name"
-	case own == "":
+	case obstacle == "":
 		return stepCopy, "", ""
-	case oldUse == "": // the old stream has changed only because messages have expired
+	case oldActivity == "": // the old stream has changed only because messages have expired
 		return stepNone, Unchanged, ""
 	}
-	return stepNone, Refused, fmt.Sprintf("both sides were used since the copy: in the old cluster %s, and in unibus %s", oldUse, own)
+	return stepNone, Refused, fmt.Sprintf("both sides were used since the copy: in the old cluster %s, and in unibus %s", oldActivity, obstacle)
 }
 
-// plan looks at both sides, and makes a job for each selected stream.
+// plan reads the streams on both sides, and creates a job with a next step for each selected stream. An error in one
+// stream fails only that stream's job.
 func (r *run) plan(ctx context.Context) error {
-	names, hereNames, err := r.listStreams(ctx)
+	names, targetNames, err := r.listStreams(ctx)
 	if err != nil {
 		return err
 	}
-	here := make([]*streamInfo, len(hereNames))
-	hereErrs := make([]error, len(hereNames))
-	streamio.ForEach(hereNames, maxConcurrentQueries, func(i int, name string) { here[i], hereErrs[i] = fetchCopy(ctx, r.New, name) })
+
+	targets := make([]*streamInfo, len(targetNames))
+	targetErrs := make([]error, len(targetNames))
+	streamio.ForEach(targetNames, maxConcurrentQueries, func(i int, name string) {
+		targets[i], targetErrs[i] = fetchTarget(ctx, r.New, name)
+	})
+
 	r.jobs = make([]*job, len(names))
 	streamio.ForEach(names, maxConcurrentQueries, func(i int, name string) {
 		j := &job{run: r, result: Result{Stream: name}}
 		r.jobs[i] = j
 		var err error
 		if j.old, err = fetchStream(ctx, r.Old, name); err != nil {
-			j.fail(r.explainOld(ctx, err))
+			j.fail(r.wrapOldError(ctx, err))
 			return
 		}
-		if k, exists := slices.BinarySearch(hereNames, name); exists {
-			j.here = here[k]
-			j.isListedWithoutReplica = here[k] == nil
-			if hereErrs[k] != nil {
-				j.fail(fmt.Errorf("it exists in unibus, and does not answer: %w", hereErrs[k]))
+
+		if k, exists := slices.BinarySearch(targetNames, name); exists {
+			j.here = targets[k]
+			j.isListedWithoutReplica = targets[k] == nil
+			if targetErrs[k] != nil {
+				j.fail(fmt.Errorf("it exists in unibus, and does not answer: %w", targetErrs[k]))
 				return
 			}
 		}
-		if found, ok := r.Ledger.find(j.here); ok {
-			j.record = &found
+
+		if entry, ok := r.Ledger.find(j.here); ok {
+			j.record = &entry
 		}
-		if j.record != nil && j.record.IsActive && !j.here.isInert() {
+
+		// The old server may have stored messages of its own since the final copy. They don't make the copy out of
+		// date.
+		if j.record != nil && j.record.IsActive && !j.here.isInactiveCopy() {
 			j.old = r.withoutServerWrites(ctx, j.record.Old, j.old)
 		}
+
 		j.step, j.result.Action, j.result.Reason = j.decide(r.Final)
 		j.reviewEarlierCopy()
 	})
-	r.targetStreams = slices.DeleteFunc(here, func(s *streamInfo) bool { return s == nil })
-	r.protectFollowers()
+
+	r.targetStreams = slices.DeleteFunc(targets, func(s *streamInfo) bool { return s == nil })
+	r.planDependentStreams()
 	return ctx.Err()
 }
 
-// fetchCopy returns a listed stream of unibus, or nil if it is only the rest of a failed upload.
-func fetchCopy(ctx context.Context, c *streamio.Client, name string) (*streamInfo, error) {
-	isAbsent := func() bool {
+// fetchTarget returns a stream that unibus lists, with its consumers. It returns nil without an error if the listing is
+// only a leftover from a failed upload.
+func fetchTarget(ctx context.Context, c *streamio.Client, name string) (*streamInfo, error) {
+	seemsAbsent := func() bool {
 		var info streamInfo
 		err := c.Query(ctx, "STREAM.INFO."+name, nil, &info)
 		return jsapi.HasErrCode(err, jsapi.CodeStreamNotFound) || streamio.IsAbandonedPair(info.StreamInfo)
 	}
-	if isAbsent() {
-		if _, err := c.IsEmpty(ctx, name, streamio.LeaderTimeout/2); err != nil { // a server that starts also denies having a stream, but not for long
+
+	if seemsAbsent() {
+		// A server that is starting also briefly denies having a stream. IsEmpty waits for that to pass.
+		if _, err := c.IsEmpty(ctx, name, streamio.LeaderTimeout/2); err != nil {
 			return nil, err
 		}
-		if isAbsent() {
+		if seemsAbsent() {
 			return nil, nil
 		}
 	}
+
 	return fetchStream(ctx, c, name)
 }
 
-// protectFollowers deals with the mirrors and sources of streams that are replaced. The server would take a replaced origin for a new
-// stream, and read it again from its start. So a mirror or sourcing stream is replaced together with its origin; if it cannot be
-// replaced, the origin is not replaced either.
-func (r *run) protectFollowers() {
+// planDependentStreams adjusts the plan for the streams in unibus that mirror or source a stream (their origin) that
+// will be replaced. The server would treat the replaced origin as a new stream, and read it again from the start. So
+// each such stream is replaced together with its origin, and if that isn't possible, the origin isn't replaced either.
+func (r *run) planDependentStreams() {
+	// A change can affect further streams, so repeat until the plan is stable.
 	for hasChanged := true; hasChanged; {
 		hasChanged = false
 		for _, j := range r.jobs {
@@ -175,7 +206,7 @@ func (r *run) protectFollowers() {
 				continue
 			}
 			for _, s := range r.targetStreams {
-				if s.Config.Follows(j.name()) && r.replaceFollower(j, s.name()) {
+				if s.Config.Follows(j.name()) && r.replaceWithOrigin(j, s.name()) {
 					hasChanged = true
 				}
 			}
@@ -183,50 +214,55 @@ func (r *run) protectFollowers() {
 	}
 }
 
-// replaceFollower plans to replace the named stream together with its origin of, or else refuses to replace the origin. It reports
-// whether it has changed the plan.
-func (r *run) replaceFollower(of *job, name string) bool {
-	follower := r.job(name)
-	isReplaceable := follower != nil && follower.here != nil && (follower.result.Action == Unchanged || follower.step == stepActivate) &&
-		follower.describeOwnData() == ""
+// replaceWithOrigin handles the named stream, which mirrors or sources a stream that the job origin will replace. It
+// plans to replace the named stream too, or else cancels the origin's replacement. It reports whether it changed the
+// plan.
+func (r *run) replaceWithOrigin(origin *job, name string) bool {
+	dependent := r.job(name)
+	isReplaceable := dependent != nil && dependent.here != nil && (dependent.result.Action == Unchanged || dependent.step == stepActivate) &&
+		dependent.whyNotReplaceable() == ""
+
 	switch {
-	case of.step != stepCopy, follower != nil && follower.step == stepCopy:
-		return false
+	case origin.step != stepCopy, dependent != nil && dependent.step == stepCopy:
+		return false // the origin is no longer being replaced, or both streams already are
 	case isReplaceable && r.Final:
-		follower.step = stepCopy
-		follower.result.Action = ""
+		dependent.step = stepCopy
+		dependent.result.Action = ""
 	default:
-		of.step = stepNone
-		of.result.Action = Refused
-		of.result.Reason = fmt.Sprintf("%s in unibus gets its messages, cannot be replaced with it, and would get them twice", name)
+		origin.step = stepNone
+		origin.result.Action = Refused
+		origin.result.Reason = fmt.Sprintf("%s in unibus gets its messages, cannot be replaced with it, and would get them twice", name)
 	}
 	return true
 }
 
-// space is what streams take of an account's disk or memory, with all replicas.
-type space struct {
+// storageUsage is how much of an account's disk or memory its streams need, counting all replicas.
+type storageUsage struct {
 	bus.AppReservation
 	stored int64
 }
 
-func (s *space) add(of *streamInfo, replicas int) {
-	stored := of.State.Bytes * int64(replicas)
+func (s *storageUsage) add(info *streamInfo, replicas int) {
+	stored := info.State.Bytes * int64(replicas)
 	s.stored += stored
-	if of.Config.MaxBytes > 0 {
-		s.Reserved += of.Config.MaxBytes * int64(replicas)
+	if info.Config.MaxBytes > 0 {
+		s.Reserved += info.Config.MaxBytes * int64(replicas)
 	} else {
 		s.Unreserved += stored
 	}
 }
 
-// checkLimits returns a bus.Conflict error, before anything is written, if the account is too small.
+// checkLimits returns a bus.Conflict error, before anything is written, if the unibus account's limits are too low for
+// the streams. Otherwise, it decides which streams can use the faster upload to two replicas at once.
 func (r *run) checkLimits(ctx context.Context) error {
 	var account jsapi.AccountInfo
 	if err := r.New.Query(ctx, "INFO", nil, &account); err != nil {
-		return r.explainNew(err)
+		return r.wrapUnibusError(err)
 	}
-	var disk, memory space
-	var streams, consumers int64
+
+	// Add up the streams that will stay in unibus, and those that will be copied.
+	var disk, memory storageUsage
+	var streams, maxConsumers int64
 	add := func(s *streamInfo, replicas int) {
 		streams++
 		if s.Config.IsInMemory() {
@@ -242,33 +278,38 @@ func (r *run) checkLimits(ctx context.Context) error {
 	}
 	copies := r.jobsAt(stepCopy)
 	for _, j := range copies {
-		add(j.old, j.replicas())
-		consumers = max(consumers, int64(len(j.old.consumers)))
+		add(j.old, j.targetReplicas())
+		maxConsumers = max(maxConsumers, int64(len(j.old.consumers)))
 	}
+
+	// Compare the totals with the account's limits.
 	needed := jsapi.AccountLimits{
 		Disk:      max(disk.stored, disk.Reserved),
 		Memory:    max(memory.stored, memory.Reserved),
 		Streams:   streams,
-		Consumers: consumers,
+		Consumers: maxConsumers,
 	}
 	advised := needed
 	advised.Disk = disk.Needed()
 	advised.Memory = memory.Needed()
 	limits := account.Limits
-	needs := applimit.Lacking(limits, needed, advised)
-	if len(needs) > 0 && len(copies) > 0 {
-		return bus.E(bus.Conflict, "account %s is too small for these streams with their replicas: it needs at least %s", r.Account, strings.Join(needs, " ")).
-			WithHint("an operator runs: unibusctl account set %s --%s", r.Account, bus.ShellLiteral(strings.Join(needs, " --")))
+	shortfalls := applimit.Lacking(limits, needed, advised)
+	if len(shortfalls) > 0 && len(copies) > 0 {
+		return bus.E(bus.Conflict, "account %s is too small for these streams with their replicas: it needs at least %s", r.Account, strings.Join(shortfalls, " ")).
+			WithHint("an operator runs: unibusctl account set %s --%s", r.Account, bus.ShellLiteral(strings.Join(shortfalls, " --")))
 	}
+
+	// Uploading to two replicas needs spare disk space. The other streams are uploaded to a single replica first.
 	spare := streamio.SpareDisk{Limit: limits.Disk, Needed: needed.Disk}
 	for _, j := range copies {
 		switch {
 		case j.mayHaveImporter():
 			j.whyAlone = "another account may already read its shared consumer"
-		case !spare.TakePair(j.original(), j.replicas()):
+		case !spare.TakePair(j.streamToWrite(), j.targetReplicas()):
 			j.whyAlone = streamio.AloneForRoom
 		}
 	}
+
 	if limits.Disk >= 0 && disk.LacksHeadroom(limits.Disk) {
 		r.notes = append(r.notes, fmt.Sprintf("disk=%dMB leaves the headroom that a full stream needs to discard old messages", megabytes(disk.Needed())))
 	}

@@ -13,13 +13,13 @@ import (
 	"unibus.internal/internal/jsapi"
 )
 
-// This file reads the messages of a stream in the old cluster. It makes no consumer there: that would change a work queue or a stream
-// with interest retention, and could exceed a limit.
+// This file reads the messages of a stream in the old cluster. It doesn't create a consumer there, because that would
+// change a work queue or a stream with interest retention, and could exceed a limit.
 
 const (
-	// maxListedDeletions bounds the list of deleted sequences that an older server is asked for.
+	// maxListedDeletions is the longest list of deleted sequences to request from an older server.
 	maxListedDeletions = 200_000
-	// Single messages are requested several at a time. A server drops a client for which 64 MiB are waiting.
+	// These limit the parallel requests for single messages. A server drops a client that has 64 MiB pending.
 	maxConcurrentRequests = 64
 	maxRequestedBytes     = 32 << 20
 )
@@ -27,11 +27,11 @@ const (
 // version is the major and minor release of nats-server, such as 209 for 2.9.
 type version int
 
-const (
-	versionRemovesByLimits   version = 210 // applies a stream's limits also during a snapshot
+const ( // keeps applying a stream's limits during a snapshot
+	versionRemovesByLimits   version = 210 // keeps removing messages for any reason during a snapshot
 	versionRemovesAnything   version = 214 // removes any message also during a snapshot
-	versionSnapshotsMessages version = 215 // snapshots have messages, not files, and so work for memory streams too
-	versionTellsSources      version = 215 // says how far each source has been read
+	versionSnapshotsMessages version = 215 // reports how far each source has been read
+	versionReportsSources    version = 215 // says how far each source has been read
 )
 
 // parseVersion returns 0, which counts as the oldest, for a text that is not a version.
@@ -41,8 +41,8 @@ func parseVersion(s string) version {
 	return version(100*major + minor)
 }
 
-// isSnapshotHarmless reports whether the server goes on removing the stream's messages during a snapshot. An older server keeps the
-// messages that are acknowledged or replaced meanwhile.
+// isSnapshotHarmless reports whether a server of this version keeps removing the stream's messages as usual during a
+// snapshot. An older server retains the messages that are acknowledged or replaced in the meantime.
 func (v version) isSnapshotHarmless(s jsapi.StreamConfig) bool {
 	switch {
 	case v >= versionRemovesAnything:
@@ -57,62 +57,72 @@ func (v version) canSnapshot(s jsapi.StreamConfig) bool {
 	return !s.IsInMemory() || v >= versionSnapshotsMessages
 }
 
-// reader reads the messages that a stream had at one moment, as far as it still has them.
+// reader reads the messages that an old stream had when its state was fetched, except those that it has since removed.
 type reader struct {
 	client     *streamio.Client
 	stream     *streamInfo
 	version    version
 	maxPayload int64
-	isOneByOne bool
+	isOneByOne bool // request each message separately, instead of taking a snapshot
 }
 
+// newReader returns a reader for the old stream s. It uses a snapshot if the server can take one without side effects,
+// and otherwise requests the messages one by one.
 func newReader(ctx context.Context, c *streamio.Client, s *streamInfo) (*reader, error) {
 	nc, err := c.Conn(ctx)
 	if err != nil {
 		return nil, err
 	}
+
+	// A snapshot from an older server includes deleted messages, which can be filtered out only with a full list of
+	// them.
 	v := parseVersion(nc.ConnectedServerVersion())
 	hasManyDeletions := v < versionSnapshotsMessages && s.State.NumDeleted > maxListedDeletions
 	isOneByOne := !v.canSnapshot(s.Config) || !v.isSnapshotHarmless(s.Config) || hasManyDeletions
 	return &reader{client: c, stream: s, version: v, maxPayload: nc.MaxPayload(), isOneByOne: isOneByOne}, nil
 }
 
-func (r *reader) bind(ctx context.Context) streamio.ReadFunc {
+func (r *reader) readFunc(ctx context.Context) streamio.ReadFunc {
 	return func(each func(streamio.Message) error) error { return r.read(ctx, each) }
 }
 
-// read calls each for the messages in their order. If a snapshot fails, the rest is read one by one, which the server may allow although
-// it refuses a snapshot, and which needs no knowledge of its files.
+// read calls each for every message, in order. If the snapshot fails, the remaining messages are requested one by one.
+// A server that rejects snapshots may allow that, and it doesn't depend on the server's file format.
 func (r *reader) read(ctx context.Context, each func(streamio.Message) error) error {
 	state := r.stream.State
 	if state.Messages == 0 {
 		return nil
 	}
-	next := max(state.FirstSeq, 1)
-	var refusal error
+
+	// accept skips messages that were already passed on, or that were stored after the stream's state was fetched.
+	nextSeq := max(state.FirstSeq, 1)
+	var callbackErr error
 	accept := func(m streamio.Message) error {
-		if m.Seq < next || m.Seq > state.LastSeq {
+		if m.Seq < nextSeq || m.Seq > state.LastSeq {
 			return nil
 		}
-		next = m.Seq + 1
-		refusal = each(m)
-		return refusal
+		nextSeq = m.Seq + 1
+		callbackErr = each(m)
+		return callbackErr
 	}
+
 	if !r.isOneByOne {
 		err := r.readSnapshot(ctx, accept)
-		if err == nil || refusal != nil || ctx.Err() != nil {
+		if err == nil || callbackErr != nil || ctx.Err() != nil {
 			return err
 		}
 		r.isOneByOne = true
 	}
-	return r.readOneByOne(ctx, next, accept)
+	return r.readOneByOne(ctx, nextSeq, accept)
 }
 
+// readSnapshot takes a snapshot of the old stream, and calls each for the messages in it.
 func (r *reader) readSnapshot(ctx context.Context, each func(streamio.Message) error) error {
 	name := r.stream.name()
 	return r.client.ForeignSnapshot(ctx, name, streamio.SnapshotReader{
 		IsOld: r.version < versionSnapshotsMessages,
 		Entry: each,
+		// Older servers send the stream's files, which still contain deleted messages.
 		Tar: func(files io.Reader) error {
 			deleted, err := r.listDeleted(ctx)
 			if err != nil {
@@ -128,59 +138,68 @@ func (r *reader) readSnapshot(ctx context.Context, each func(streamio.Message) e
 	})
 }
 
+// listDeleted returns the sorted sequences of the messages that have been deleted from the middle of the old stream.
 func (r *reader) listDeleted(ctx context.Context) ([]uint64, error) {
 	state := r.stream.State
-	if state.Messages == state.LastSeq-state.FirstSeq+1 {
+	if state.Messages == state.LastSeq-state.FirstSeq+1 { // no gaps
 		return nil, nil
 	}
 	if state.NumDeleted > maxListedDeletions {
 		return nil, errors.New("too many messages are deleted")
 	}
+
 	info, err := fetchState(ctx, r.client, r.stream.name(), jsapi.Fields{"deleted_details": true})
 	if err != nil {
 		return nil, err
 	}
+
+	// The server lists only deletions after the first message. If that has moved, some that the snapshot has may be
+	// unlisted.
 	if info.State.FirstSeq != state.FirstSeq && uint64(len(info.State.Deleted)) < state.NumDeleted {
 		return nil, errors.New("the stream's oldest messages were removed while it was being read, so the snapshot can't be used")
 	}
 	return slices.Sorted(slices.Values(info.State.Deleted)), nil
 }
 
-// readOneByOne requests the next message from each of several sequences at once. Within a gap, all requests return the same message, so
-// it adapts the number of parallel requests to the number of different messages that came back.
-func (r *reader) readOneByOne(ctx context.Context, next uint64, each func(streamio.Message) error) error {
+// readOneByOne calls each for the stream's messages from nextSeq on, in order. It fetches them with batches of parallel
+// requests, each of which asks for the first message at or after one sequence.
+func (r *reader) readOneByOne(ctx context.Context, nextSeq uint64, each func(streamio.Message) error) error {
 	type response struct {
 		message streamio.Message
 		isFound bool
 		err     error
 	}
-	last := r.stream.State.LastSeq
-	most := uint64(min(maxConcurrentRequests, max(1, maxRequestedBytes/max(r.maxPayload, 1))))
-	for width := uint64(1); next <= last; {
-		responses := make([]response, min(width, most, last-next+1))
+
+	lastSeq := r.stream.State.LastSeq
+	maxBatchSize := uint64(min(maxConcurrentRequests, max(1, maxRequestedBytes/max(r.maxPayload, 1))))
+	for batchSize := uint64(1); nextSeq <= lastSeq; {
+		responses := make([]response, min(batchSize, maxBatchSize, lastSeq-nextSeq+1))
 		var requests sync.WaitGroup
 		for i := range responses {
 			requests.Go(func() {
-				m, isFound, err := r.client.NextMessage(ctx, r.stream.name(), next+uint64(i))
+				m, isFound, err := r.client.NextMessage(ctx, r.stream.name(), nextSeq+uint64(i))
 				responses[i] = response{m, isFound, err}
 			})
 		}
 		requests.Wait()
-		width = 0
-		for _, got := range responses {
-			if got.err != nil || !got.isFound {
-				return got.err
+
+		// Within a gap, all requests return the same message. So size the next batch at twice the number of distinct
+		// messages.
+		batchSize = 0
+		for _, resp := range responses {
+			if resp.err != nil || !resp.isFound {
+				return resp.err
 			}
-			if got.message.Seq < next {
+			if resp.message.Seq < nextSeq { // a duplicate
 				continue
 			}
-			if err := each(got.message); err != nil {
+			if err := each(resp.message); err != nil {
 				return err
 			}
-			next = got.message.Seq + 1
-			width += 2
+			nextSeq = resp.message.Seq + 1
+			batchSize += 2
 		}
-		if width == 0 {
+		if batchSize == 0 {
 			return cmp.Or(ctx.Err(), errors.New("the old cluster's server returned an earlier message than the one requested"))
 		}
 	}

@@ -11,7 +11,7 @@ import (
 // This file decides how many replicas a copy gets.
 
 const (
-	replicas = 3
+	clusterReplicas = 3
 	// AllStreams stands for every stream in Options.KeepReplicas.
 	AllStreams = "all"
 )
@@ -20,15 +20,17 @@ func (j *job) keepsReplicas() bool {
 	return slices.Contains(j.run.KeepReplicas, j.name()) || slices.Contains(j.run.KeepReplicas, AllStreams)
 }
 
-func (j *job) replicas() int {
+// targetReplicas returns the number of replicas that the stream gets in unibus.
+func (j *job) targetReplicas() int {
 	if j.keepsReplicas() {
-		return min(max(j.old.Config.Replicas, 1), replicas)
+		return min(max(j.old.Config.Replicas, 1), clusterReplicas)
 	}
-	return replicas
+	return clusterReplicas
 }
 
-// checkKept refuses a mistyped name, which would otherwise show only when a program fails.
-func (r *run) checkKept(context.Context) error {
+// checkKeepReplicas rejects an unknown stream name in --keep-replicas. Otherwise, a typo would be noticed only when an
+// application fails.
+func (r *run) checkKeepReplicas(context.Context) error {
 	for _, name := range r.KeepReplicas {
 		if name != AllStreams && r.job(name) == nil {
 			return bus.E(bus.NotFound, "--keep-replicas: there is no stream %s among the streams being copied",
@@ -38,22 +40,26 @@ func (r *run) checkKept(context.Context) error {
 	return nil
 }
 
-// reviewEarlierCopy replaces the copy of a rehearsal that had another choice of replicas, or that has not measured its time.
+// reviewEarlierCopy reconsiders a copy from an earlier run that would otherwise be kept. An inactive copy is made again
+// if --keep-replicas has changed, or if a rehearsal needs its timing to estimate the downtime. For an active copy with
+// a different number of replicas than --keep-replicas asks for, it adds a note on how to change that.
 func (j *job) reviewEarlierCopy() {
 	if j.step != stepActivate && j.result.Action != Unchanged {
 		return
 	}
-	isOtherChoice := j.record.KeepsReplicas != j.keepsReplicas()
-	lacksTime := !j.run.Final && j.record.Took == (copyTime{})
-	switch has := j.here.Config.Replicas; {
-	case j.here.isInert() && (isOtherChoice || lacksTime):
+
+	hasChoiceChanged := j.record.KeepsReplicas != j.keepsReplicas()
+	lacksTiming := !j.run.Final && j.record.Took == (copyTime{})
+	switch current := j.here.Config.Replicas; {
+	case j.here.isInactiveCopy() && (hasChoiceChanged || lacksTiming):
 		j.step = stepCopy
 		j.result.Action = ""
-	case j.keepsReplicas() && has < j.replicas() && j.here.Config.Retention == "interest": // raising it directly loses messages
-		j.note("it is already active with %s. To scale it up safely: %s", term.Pluralize(has, "replica"),
-			bus.Command("nats stream edit %s --retention limits --replicas %d; nats stream edit %[1]s --retention interest", j.name(), j.replicas()))
-	case j.keepsReplicas() && has != j.replicas():
-		j.note("it is active with %s already: %s, once its program asks for that number", term.Pluralize(has, "replica"),
-			bus.Command("nats stream edit %s --replicas %d", j.name(), j.replicas()))
+	case j.keepsReplicas() && current < j.targetReplicas() && j.here.Config.Retention == "interest":
+		// Scaling up a stream with interest retention directly loses messages.
+		j.note("it is already active with %s. To scale it up safely: %s", term.Pluralize(current, "replica"),
+			bus.Command("nats stream edit %s --retention limits --replicas %d; nats stream edit %[1]s --retention interest", j.name(), j.targetReplicas()))
+	case j.keepsReplicas() && current != j.targetReplicas():
+		j.note("it is active with %s already: %s, once its program asks for that number", term.Pluralize(current, "replica"),
+			bus.Command("nats stream edit %s --replicas %d", j.name(), j.targetReplicas()))
 	}
 }

@@ -19,15 +19,16 @@ import (
 
 const (
 	maxConcurrentQueries = 16
-	// maxConcurrentTransfers bounds the streams whose messages are on their way.
+	// maxConcurrentTransfers limits how many streams are transferred at once.
 	maxConcurrentTransfers = 4
-	// Streams above maxSharedBytes take turns. The server gives up an upload whose next chunk waits for 5 s behind those of others.
-	maxSharedBytes = 32 << 20
+	// Streams above largeStreamBytes are transferred one at a time, because the server abandons an upload whose next
+	// chunk is held up for 5 s behind those of other uploads.
+	largeStreamBytes = 32 << 20
 
 	streamNamesHint = "use the stream name KV_NAME for a key-value bucket, or OBJ_NAME for an object store"
 )
 
-// Sides are one account in the old cluster and one in unibus.
+// Sides are the two ends of a migration: an account in the old cluster, and one in unibus.
 type Sides struct {
 	Old, New *streamio.Client
 	Account  bus.AppAccount // in unibus
@@ -38,18 +39,19 @@ type Sides struct {
 // Options say how to copy.
 type Options struct {
 	Sides
-	// Final makes the copies active, and demands that nobody uses the old streams. Without it the run is a rehearsal.
+	// Final activates the copies, and requires that nobody uses the old streams. Without it, the run is a rehearsal.
 	Final bool
 	// KeepReplicas names the streams that keep their number of replicas, or has AllStreams.
 	KeepReplicas []string
-	// Shares are those of the account. OpenExporter is called once for each account that shares an origin of these streams.
+	// Shares are the unibus account's shares. OpenExporter is called once for each other account that shares a stream
+	// that these streams mirror or source.
 	Shares       []bus.AppShare
 	OpenExporter func(context.Context, bus.AppAccount) (Exporter, error)
-	// ConfirmLink is called before a final run changes anything, if a leaf node's link joins both sides. Its error ends the run.
-	// It is nil for an account that allows no leaf nodes.
+	// ConfirmLink is called before a final run changes anything, if the two sides are connected as leaf node and hub.
+	// An error from it stops the run. It is nil for an account that allows no leaf nodes.
 	ConfirmLink func() error
-	// Progress gets the bytes that have been copied, Done each result, and Log why a stream will take long. They are never called at
-	// the same time.
+	// Progress is called with the bytes copied so far, Done with each stream's result, and Log with the reason why a
+	// stream will take long. They are never called concurrently.
 	Progress func(done, total int64)
 	Done     func(Result)
 	Log      func(format string, args ...any)
@@ -61,11 +63,11 @@ type Action string
 // The actions.
 const (
 	Copied    Action = "copied"
-	Activated Action = "activated" // an earlier copy was still right
+	Activated Action = "activated" // an earlier copy was still up to date
 	Unchanged Action = "unchanged"
-	Left      Action = "left"    // a rehearsal does not touch it
-	Refused   Action = "refused" // a copy would destroy or repeat messages
-	InUse     Action = "in_use"  // in the old cluster, during the final run
+	Left      Action = "left"    // skipped, because a rehearsal doesn't touch it
+	Refused   Action = "refused" // a copy would destroy or duplicate messages
+	InUse     Action = "in_use"  // still used in the old cluster during the final run
 	Failed    Action = "failed"
 )
 
@@ -87,18 +89,21 @@ type Report struct {
 	Streams   []Result       `json:"streams"`
 	Notes     []string       `json:"notes,omitempty"`
 	ElapsedMS int64          `json:"elapsed_ms"`
-	// DowntimeMS is how long the final run should take if every stream changes until then. Only a whole rehearsal has it.
+	// DowntimeMS estimates how long the final run will take if every stream changes before then. It is set only by a
+	// rehearsal that covered all its streams.
 	DowntimeMS int64 `json:"expected_downtime_ms,omitempty"`
 	// IsLinked is set if a final run has found the old cluster linked to the account.
 	IsLinked bool `json:"linked,omitempty"`
 }
 
-// Err returns an error if a stream is not as the run should leave it. Its code is bus.Unavailable if the same run may succeed later.
+// Err returns an error if the run didn't finish every stream. Its code is bus.Unavailable if simply running it again
+// may help.
 func (r Report) Err() error {
 	names := map[Action][]string{}
 	for _, s := range r.Streams {
 		names[s.Action] = append(names[s.Action], s.Stream)
 	}
+
 	switch {
 	case len(names[InUse]) > 0:
 		return bus.E(bus.Conflict, "cannot finish copying the streams, because programs still use %s in the old cluster", strings.Join(names[InUse], ", ")).
@@ -115,33 +120,39 @@ func (r Report) Err() error {
 	return nil
 }
 
+// run is the state of one call to Copy.
 type run struct {
 	Options
-	jobs           []*job        // in the order of their names
-	targetStreams  []*streamInfo // all that unibus had at the start
+	jobs           []*job        // sorted by stream name
+	targetStreams  []*streamInfo // all streams that the unibus account had at the start
 	exporters      map[bus.AppAccount]Exporter
 	notes          []string
 	hasBegunCopies bool
 	isLinked       bool
-	transfers      chan struct{} // has an item for each
-	largeTransfer  sync.Mutex
+	transfers      chan struct{} // semaphore that limits the concurrent transfers
+	largeTransfer  sync.Mutex    // held while a large stream is transferred
 
 	mu          sync.Mutex // guards the callbacks, done and total
 	done, total int64
 }
 
-// Copy makes one run. It returns an error if it cannot begin or is interrupted; see also [Report.Err].
+// Copy copies the selected streams to unibus, as a rehearsal or as the final run. It returns an error if it can't begin
+// or is interrupted. Failures of single streams are in the report; see [Report.Err].
 func Copy(ctx context.Context, o Options) (Report, error) {
 	started := time.Now()
 	r := &run{Options: o, transfers: make(chan struct{}, maxConcurrentTransfers)}
 	defer r.closeExporters()
-	for _, prepare := range []func(context.Context) error{r.plan, r.checkKept, r.checkLimits, r.checkLink, r.openExporters} {
+
+	for _, prepare := range []func(context.Context) error{r.plan, r.checkKeepReplicas, r.checkLimits, r.checkLink, r.openExporters} {
 		if err := prepare(ctx); err != nil {
 			return Report{}, err
 		}
 	}
-	prepared := time.Now() // a question may have waited for its answer
+
+	// The downtime estimate leaves out the preparation, which may have waited for the user to answer a prompt.
+	prepared := time.Now()
 	r.execute(ctx)
+
 	report := Report{Account: o.Account, Final: o.Final, Streams: []Result{}, Notes: r.notes, ElapsedMS: time.Since(started).Milliseconds()}
 	report.IsLinked = r.isLinked
 	report.DowntimeMS = r.estimateDowntime(time.Since(prepared)).Milliseconds()
@@ -151,8 +162,9 @@ func Copy(ctx context.Context, o Options) (Report, error) {
 	return report, ctx.Err()
 }
 
+// execute carries out the planned jobs, and reports the result of each.
 func (r *run) execute(ctx context.Context) {
-	var open []*job
+	var pending []*job
 	for _, j := range r.jobs {
 		if j.step == stepCopy {
 			r.total += j.old.State.Bytes
@@ -160,41 +172,48 @@ func (r *run) execute(ctx context.Context) {
 		if j.step == stepNone {
 			j.report(ctx)
 		} else {
-			open = append(open, j)
+			pending = append(pending, j)
 		}
 	}
-	groups := streamio.InWaves(open, (*job).follows)
-	for _, group := range slices.Backward(groups) { // remove a mirror or sourcing stream before its origin
-		for _, j := range group {
+
+	// Group the jobs into waves, so that a stream (an origin) is copied before the streams that mirror or source it.
+	// Earlier copies of those streams are removed first, in the opposite order.
+	waves := streamio.InWaves(pending, (*job).readsFrom)
+	for _, wave := range slices.Backward(waves) {
+		for _, j := range wave {
 			if j.step == stepCopy && j.here != nil && len(j.here.Config.Origins()) > 0 {
 				j.fail(j.removeEarlier(ctx))
 			}
 		}
 	}
+
 	r.hasBegunCopies = true
-	for _, group := range groups {
-		for _, j := range group {
-			j.hasEarlyReader = slices.ContainsFunc(group, func(other *job) bool { return other.follows(j) })
-			j.fail(j.findOriginEnds(ctx, group))
+	for _, wave := range waves {
+		for _, j := range wave {
+			j.hasEarlyReader = slices.ContainsFunc(wave, func(other *job) bool { return other.readsFrom(j) })
+			j.fail(j.findOriginEnds(ctx, wave))
 		}
-		streamio.ForEach(group, streamio.MaxConcurrentStreams, func(_ int, j *job) {
+		streamio.ForEach(wave, streamio.MaxConcurrentStreams, func(_ int, j *job) {
 			if j.result.Action == "" {
 				j.fail(j.do(ctx))
 			}
 			j.report(ctx)
 		})
 	}
+
+	// Finish the work that involves several streams.
 	r.waitForReplicas(ctx)
-	r.placeRemaining(ctx)
-	r.waitForFollowers(ctx, open)
-	r.findLateUse(ctx, open)
+	r.positionRemainingConsumers(ctx)
+	r.waitForMirrorsAndSources(ctx, pending)
+	r.checkLateActivity(ctx, pending)
 	r.releaseConsumers(ctx)
 	r.noteLeftovers()
 }
 
-func (j *job) follows(origin *job) bool { return j.old.Config.Follows(origin.name()) }
+func (j *job) readsFrom(origin *job) bool { return j.old.Config.Follows(origin.name()) }
 
-// failLate reports the failure of a job that was done.
+// failLate marks a job that had already succeeded as failed, and reports it again. It does nothing if err is nil or ctx
+// is canceled.
 func (j *job) failLate(ctx context.Context, err error) {
 	if err != nil && ctx.Err() == nil {
 		j.result.Action = ""
@@ -203,7 +222,8 @@ func (j *job) failLate(ctx context.Context, err error) {
 	}
 }
 
-// waitForReplicas includes the copies of an earlier run, which may have been interrupted here.
+// waitForReplicas waits until the replicas of all finished copies have caught up, and fails their jobs if they don't.
+// It includes the copies from an earlier run, which may have been interrupted at this step.
 func (r *run) waitForReplicas(ctx context.Context) {
 	var names []string
 	for _, j := range r.jobs {
@@ -214,6 +234,7 @@ func (r *run) waitForReplicas(ctx context.Context) {
 	if len(names) == 0 {
 		return
 	}
+
 	down, err := r.New.WaitForFollowers(ctx, names)
 	for _, node := range down {
 		r.notes = append(r.notes, fmt.Sprintf("%s is down, and gets its replicas when it is back: keep the old cluster until then", node))
@@ -223,17 +244,21 @@ func (r *run) waitForReplicas(ctx context.Context) {
 	}
 }
 
-// releaseConsumers waits for a run in which nothing is left to repeat, because the programs stay stopped until then.
+// releaseConsumers restores the inactive thresholds of the copied consumers, so that they can expire again.
 func (r *run) releaseConsumers(ctx context.Context) {
+	// Applications stay stopped until a run has finished every stream, and their consumers must not expire in the
+	// meantime.
 	if slices.ContainsFunc(r.jobs, func(j *job) bool { return !j.isDone() }) {
 		return
 	}
+
 	notes := make([][]string, len(r.jobs))
 	streamio.ForEach(r.jobs, maxConcurrentQueries, func(i int, j *job) {
 		var err error
 		notes[i], err = j.releaseConsumers(ctx)
 		j.failLate(ctx, err)
 	})
+
 	for i, j := range r.jobs {
 		for _, note := range notes[i] {
 			r.notes = append(r.notes, j.name()+": "+note)
@@ -241,49 +266,57 @@ func (r *run) releaseConsumers(ctx context.Context) {
 	}
 }
 
-// findLateUse looks at the old streams once more. A program that writes seldom may have been quiet while its stream was being copied.
-func (r *run) findLateUse(ctx context.Context, jobs []*job) {
+// checkLateActivity checks the old streams once more at the end of a final run, and marks a job as InUse if its old
+// stream has been used since the copy. An application that rarely writes may have been quiet while its stream was being
+// copied.
+func (r *run) checkLateActivity(ctx context.Context, jobs []*job) {
 	streamio.ForEach(jobs, maxConcurrentQueries, func(_ int, j *job) {
-		if !r.Final || !j.isDone() || j.old.Config.AllowSchedules {
+		if !r.Final || !j.isDone() || j.old.Config.AllowSchedules { // a stream with schedules stores messages by itself
 			return
 		}
-		now, err := fetchStream(ctx, r.Old, j.name())
-		if err != nil { // the copy is whole all the same, and the check asks again
+
+		current, err := fetchStream(ctx, r.Old, j.name())
+		if err != nil { // the copy is complete anyway, and "migrate check" will try again
 			return
 		}
-		if use := describeUse(j.record.Old, r.withoutServerWrites(ctx, j.record.Old, now)); use != "" {
+
+		if activity := describeUse(j.record.Old, r.withoutServerWrites(ctx, j.record.Old, current)); activity != "" {
 			j.result.Action = InUse
-			j.result.Reason = "after its copy became active, " + use + " in the old cluster"
+			j.result.Reason = "after its copy became active, " + activity + " in the old cluster"
 			j.report(ctx)
 		}
 	})
 }
 
-// waitForFollowers lets the run end only when mirrors and sources have found their origins, which can take long if the first try fails.
-func (r *run) waitForFollowers(ctx context.Context, jobs []*job) {
-	late := make([]bool, len(jobs))
+// waitForMirrorsAndSources waits at the end of a final run for the copied mirrors and sources to catch up with their
+// origin streams, and adds a note for each that hasn't. Connecting to an origin can take long if the first attempt
+// fails.
+func (r *run) waitForMirrorsAndSources(ctx context.Context, jobs []*job) {
+	isBehind := make([]bool, len(jobs))
 	streamio.ForEach(jobs, maxConcurrentQueries, func(i int, j *job) {
 		if r.Final && j.isDone() && len(j.old.Config.Origins()) > 0 {
-			late[i] = !j.waitForOrigins(ctx, r.New, func(name string) bool { return r.job(name) != nil })
+			isBehind[i] = !j.waitForOrigins(ctx, r.New, func(name string) bool { return r.job(name) != nil })
 		}
 	})
+
 	for i, j := range jobs {
-		if late[i] {
+		if isBehind[i] {
 			r.notes = append(r.notes, fmt.Sprintf("%s has not yet caught up with its origins, which can take two minutes", j.name()))
 		}
 	}
 }
 
-// noteLeftovers names the copies of streams that the old cluster has deleted since a rehearsal. They are not deleted,
-// because they may be the only copies left.
+// noteLeftovers adds a note, in a final run over all streams, for each rehearsal copy whose stream no longer exists in
+// the old cluster. Those copies aren't deleted, because they may be all that is left of the data.
 func (r *run) noteLeftovers() {
 	for _, s := range r.targetStreams {
-		if s.isInert() && r.Final && len(r.Streams) == 0 && r.job(s.name()) == nil {
+		if s.isInactiveCopy() && r.Final && len(r.Streams) == 0 && r.job(s.name()) == nil {
 			r.notes = append(r.notes, fmt.Sprintf("%s is left from a rehearsal, and not in this old account: delete it if nobody needs it", s.name()))
 		}
 	}
 }
 
+// job returns the job for the named stream, or nil if the stream isn't part of this run.
 func (r *run) job(name string) *job {
 	i, found := slices.BinarySearchFunc(r.jobs, name, func(j *job, name string) int { return strings.Compare(j.name(), name) })
 	if !found {
@@ -292,6 +325,7 @@ func (r *run) job(name string) *job {
 	return r.jobs[i]
 }
 
+// isAboutToCopy reports whether this run will copy the named stream, and hasn't started copying any stream yet.
 func (r *run) isAboutToCopy(name string) bool {
 	j := r.job(name)
 	return !r.hasBegunCopies && j != nil && j.step == stepCopy
@@ -308,44 +342,50 @@ func (r *run) addProgress(bytes int64) {
 	r.Progress(min(r.done, r.total), r.total)
 }
 
-// listStreams returns the selected streams of the old cluster, and all of unibus.
-func (s Sides) listStreams(ctx context.Context) (old, here []string, err error) {
+// listStreams returns the names of the selected streams in the old account, and of all streams in the unibus account.
+func (s Sides) listStreams(ctx context.Context) (oldNames, targetNames []string, err error) {
 	if err := s.checkOldLogin(ctx); err != nil {
 		return nil, nil, err
 	}
-	if old, err = s.Old.StreamNames(ctx); err != nil {
-		return nil, nil, bus.E(bus.Unavailable, "%w", s.explainOld(ctx, err)).WithHint("repeat the command once JetStream in the old " +
+	if oldNames, err = s.Old.StreamNames(ctx); err != nil {
+		return nil, nil, bus.E(bus.Unavailable, "%w", s.wrapOldError(ctx, err)).WithHint("repeat the command once JetStream in the old " +
 			"cluster has a leader")
 	}
+
 	for _, name := range s.Streams {
-		if !slices.Contains(old, name) {
+		if !slices.Contains(oldNames, name) {
 			return nil, nil, bus.E(bus.NotFound, "the source account in the old cluster has no stream %s", name).WithHint(streamNamesHint)
 		}
 	}
 	if len(s.Streams) > 0 {
-		old = slices.Compact(slices.Sorted(slices.Values(s.Streams)))
+		oldNames = slices.Compact(slices.Sorted(slices.Values(s.Streams)))
 	}
-	here, err = s.New.StreamNames(ctx)
-	return old, here, s.explainNew(err)
+
+	targetNames, err = s.New.StreamNames(ctx)
+	return oldNames, targetNames, s.wrapUnibusError(err)
 }
 
-// checkOldLogin returns an error if the login cannot list streams, however long one waits.
+// checkOldLogin returns an error if the login to the old cluster can't list streams for a reason that retrying won't
+// fix: its account has no JetStream, or it lacks permission. Other failures are left for the real request to report.
 func (s Sides) checkOldLogin(ctx context.Context) error {
 	const (
 		probeTimeout    = 2 * time.Second
-		codeNoJetStream = 10039 // JetStream is not enabled for it
+		codeNoJetStream = 10039 // JetStream is not enabled for the account
 	)
+
 	nc, err := s.Old.Conn(ctx)
 	if err != nil {
 		return err
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	var response struct{ Error jsapi.Error }
 	m, err := nc.RequestWithContext(ctx, "$JS.API.STREAM.LIST", nil)
 	if err == nil {
-		_ = json.Unmarshal(m.Data, &response) // the real request reports what is wrong with it
+		_ = json.Unmarshal(m.Data, &response) // the real request will report a malformed response
 	}
+
 	switch {
 	case errors.Is(err, nats.ErrNoResponders), response.Error.ErrCode == codeNoJetStream:
 		return bus.E(bus.Invalid, "the source account in the old cluster has no JetStream, so there are no streams to copy").
@@ -357,16 +397,18 @@ func (s Sides) checkOldLogin(ctx context.Context) error {
 	return nil
 }
 
-// explainOld adds to err that it comes from the old cluster. It also names a missing permission, which shows only in
-// that the server does not respond.
-func (s Sides) explainOld(ctx context.Context, err error) error {
+// wrapOldError marks err as coming from the old cluster. If the connection has had a permission violation, it reports
+// that instead, because the request itself would only time out.
+func (s Sides) wrapOldError(ctx context.Context, err error) error {
 	if nc, dialErr := s.Old.Conn(ctx); dialErr == nil && errors.Is(nc.LastError(), nats.ErrPermissionViolation) {
 		err = nc.LastError()
 	}
 	return fmt.Errorf("the old cluster: %w", err)
 }
 
-func (s Sides) explainNew(err error) error {
+// wrapUnibusError gives an error from the unibus account an error code and a hint, unless it is nil or already has a
+// code.
+func (s Sides) wrapUnibusError(err error) error {
 	if err == nil || errors.As(err, new(*bus.Error)) {
 		return err
 	}

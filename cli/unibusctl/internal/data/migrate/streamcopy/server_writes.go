@@ -10,10 +10,10 @@ import (
 	"unibus.internal/cli/unibusctl/internal/data/streamio"
 )
 
-// This file tells the messages that the old server writes by itself from those of programs. They go on when all programs have stopped, and
-// the requests of a copy cause some.
+// This file tells the messages that the old server writes by itself from those that applications publish. The server
+// keeps writing after all applications have stopped, and the requests of a copy even cause some of those messages.
 
-var errProgramsMessage = errors.New("the message may have been published by an application rather than the server")
+var errApplicationMessage = errors.New("the message may have been published by an application rather than the server")
 
 func isServerSubject(subject string) bool {
 	return strings.HasPrefix(subject, "$JS.") || strings.HasPrefix(subject, "$SYS.")
@@ -26,33 +26,40 @@ func isServerMessage(m streamio.Message) bool {
 	return isServerSubject(m.Subject) || isMarker || isScheduled
 }
 
-// withoutServerWrites returns an old stream without its messages since before, if the server has written all of them. Otherwise it returns
-// now, also if one of them is gone or cannot be read.
-func (s Sides) withoutServerWrites(ctx context.Context, before fingerprint, now *streamInfo) *streamInfo {
-	if now.State.LastSeq <= before.LastSeq || !s.hasOnlyServerWrites(ctx, now, before.LastSeq+1) {
-		return now
+// withoutServerWrites hides the messages that the old server has itself stored in a stream since the fingerprint
+// before, such as advisories, so that they don't count as application activity. If all new messages are from the
+// server, it returns a copy of current with the earlier last sequence. Otherwise, or if any new message is gone or
+// unreadable, it returns current.
+func (s Sides) withoutServerWrites(ctx context.Context, before fingerprint, current *streamInfo) *streamInfo {
+	if current.State.LastSeq <= before.LastSeq || !s.hasOnlyServerWrites(ctx, current, before.LastSeq+1) {
+		return current
 	}
-	without := *now
-	without.State.LastSeq = before.LastSeq
-	without.State.Messages = min(now.State.Messages, before.Messages) // they may have displaced others
-	return &without
+
+	adjusted := *current
+	adjusted.State.LastSeq = before.LastSeq
+	adjusted.State.Messages = min(current.State.Messages, before.Messages) // the new messages may have displaced older ones
+	return &adjusted
 }
 
-func (s Sides) hasOnlyServerWrites(ctx context.Context, old *streamInfo, next uint64) bool {
-	takesOthers := slices.ContainsFunc(old.Config.Subjects, func(subject string) bool { return !isServerSubject(subject) })
-	if !takesOthers && len(old.Config.Origins()) == 0 {
+// hasOnlyServerWrites reports whether the old server itself wrote all of the stream's messages from nextSeq on. It
+// returns false if any of them is missing or can't be read.
+func (s Sides) hasOnlyServerWrites(ctx context.Context, old *streamInfo, nextSeq uint64) bool {
+	// A stream that stores only the server's subjects doesn't need to be read.
+	hasAppSubjects := slices.ContainsFunc(old.Config.Subjects, func(subject string) bool { return !isServerSubject(subject) })
+	if !hasAppSubjects && len(old.Config.Origins()) == 0 {
 		return true
 	}
+
 	r, err := newReader(ctx, s.Old, old)
 	if err != nil {
 		return false
 	}
-	err = r.readOneByOne(ctx, next, func(m streamio.Message) error {
-		if m.Seq != next || !isServerMessage(m) {
-			return errProgramsMessage
+	err = r.readOneByOne(ctx, nextSeq, func(m streamio.Message) error {
+		if m.Seq != nextSeq || !isServerMessage(m) {
+			return errApplicationMessage
 		}
-		next++
+		nextSeq++
 		return nil
 	})
-	return err == nil && next > old.State.LastSeq
+	return err == nil && nextSeq > old.State.LastSeq
 }

@@ -15,12 +15,14 @@ import (
 	"unibus.internal/internal/jsapi"
 )
 
-// This file lets a mirror or source go on whose origin is in another account.
+// This file keeps a mirror or source working when the stream that it reads (its origin) is in another account.
 //
-// In unibus it reads through a shared consumer. A mirror takes that setting only when it is created, and a source no longer finds its
-// position in its messages. So the copy gets the setting at once, and the consumer is moved to the position before it can deliver.
+// In unibus, such a stream reads through a consumer that the other account shares. A mirror accepts that setting only
+// when it is created, and a source can no longer find its position from its own messages. So the copy gets the setting
+// from the start, and the consumer is moved to the right position before it can deliver.
 
-// Exporter is another account in unibus. Its ledger is only read.
+// Exporter is another unibus account, which shares a stream that the copied streams mirror or source. Its ledger is
+// only read.
 type Exporter struct {
 	Client *streamio.Client
 	Ledger *Ledger
@@ -29,14 +31,16 @@ type Exporter struct {
 // sharedPosition is how far an old stream has read an origin in another account.
 type sharedPosition struct {
 	Reached uint64 `json:"reached"`
-	// IsAtEnd is set if it had all of the origin, and no longer has the messages that show how far that is.
+	// IsAtEnd is set if the stream had read the whole origin, but no longer has the messages that show the exact
+	// position.
 	IsAtEnd bool `json:"at_end,omitempty"`
 }
 
 var errOriginMissing = errors.New("has no final copy")
 
-// shareOf returns the share that the plan has made for an origin of the stream.
-func (j *job) shareOf(o jsapi.Origin) (bus.AppShare, bool) {
+// shareForOrigin returns the share that "migrate plan" created for o, a stream in another account that the job's stream
+// mirrors or sources. It returns false if there is none.
+func (j *job) shareForOrigin(o jsapi.Origin) (bus.AppShare, bool) {
 	consumer := oldcluster.SharedConsumer(j.run.Account, j.name(), o)
 	for _, s := range j.run.Shares {
 		if o.External != nil && s.To == j.run.Account && s.Stream == o.Name && s.Consumer == consumer {
@@ -46,16 +50,17 @@ func (j *job) shareOf(o jsapi.Origin) (bus.AppShare, bool) {
 	return bus.AppShare{}, false
 }
 
-// isShared reports whether a state is that of an origin with a share.
-func (j *job) isShared(info jsapi.OriginInfo) bool {
+// isSharedOrigin reports whether info is the status of a mirror or source that reads another account through a share.
+func (j *job) isSharedOrigin(info jsapi.OriginInfo) bool {
 	return info.External != nil && slices.ContainsFunc(j.old.Config.Origins(), func(o jsapi.Origin) bool {
-		_, hasShare := j.shareOf(o)
+		_, hasShare := j.shareForOrigin(o)
 		return hasShare && o.Name == info.Name
 	})
 }
 
-// mayHaveImporter reports whether the stream brings a consumer along through which another account reads it. That account may have been
-// copied first. Other shared consumers are made only once the copy is active.
+// mayHaveImporter reports whether the old stream has a consumer through which a stream in another account mirrors or
+// sources it. That consumer is copied with the stream, and the other account may have been migrated already, so it may
+// start reading immediately. Other shared consumers are created only once the copy is active.
 func (j *job) mayHaveImporter() bool {
 	return slices.ContainsFunc(j.run.Shares, func(s bus.AppShare) bool {
 		c, exists := j.old.consumer(s.Consumer)
@@ -64,18 +69,20 @@ func (j *job) mayHaveImporter() bool {
 	})
 }
 
-// openExporters comes before any copy, because it may ask for a grant.
+// openExporters fills in r.exporters with each account that shares a stream that this run's streams mirror or source.
+// It runs before any copying, because it may prompt the user for a grant.
 func (r *run) openExporters(ctx context.Context) error {
 	r.exporters = map[bus.AppAccount]Exporter{}
 	for _, j := range r.jobs {
-		if j.old == nil {
+		if j.old == nil { // the stream couldn't be read
 			continue
 		}
 		for _, o := range j.old.Config.Origins() {
-			share, hasShare := j.shareOf(o)
+			share, hasShare := j.shareForOrigin(o)
 			if _, isOpen := r.exporters[share.From]; isOpen || !hasShare {
 				continue
 			}
+
 			exporter, err := r.OpenExporter(ctx, share.From)
 			if err != nil {
 				return err
@@ -92,13 +99,16 @@ func (r *run) closeExporters() {
 	}
 }
 
-// throughShare returns the setting with which the copy reads an origin. A shared consumer has the filter and the start.
-func (j *job) throughShare(o jsapi.Origin) jsapi.Origin {
-	share, hasShare := j.shareOf(o)
+// originViaShare rewrites the mirror or source setting o to read through its shared consumer. It returns o unchanged if
+// there is no share for it.
+func (j *job) originViaShare(o jsapi.Origin) jsapi.Origin {
+	share, hasShare := j.shareForOrigin(o)
 	if !hasShare {
 		return o
 	}
-	_ = o.UnmarshalJSON(jsapi.WithFields(o.Raw, jsapi.Fields{ // it is valid JSON
+
+	// Clear the filter and the start position, because the shared consumer has them.
+	_ = o.UnmarshalJSON(jsapi.WithFields(o.Raw, jsapi.Fields{ // can't fail: the input is valid JSON
 		"external":       jsapi.External{APIPrefix: share.APIPrefix()},
 		"consumer":       jsapi.Fields{"name": share.Consumer, "deliver_subject": share.DeliverSubject()},
 		"filter_subject": "",
@@ -108,13 +118,14 @@ func (j *job) throughShare(o jsapi.Origin) jsapi.Origin {
 	return o
 }
 
-// changeOrigins adds the settings of the origins in other accounts to changes.
-func (j *job) changeOrigins(changes jsapi.Fields) {
+// addOriginChanges adds to changes the "mirror" or "sources" setting with which the copy reads streams in other
+// accounts through shared consumers. It adds a note for each such stream.
+func (j *job) addOriginChanges(changes jsapi.Fields) {
 	var settings []json.RawMessage
 	hasShares := false
 	for _, o := range j.old.Config.Origins() {
-		settings = append(settings, j.throughShare(o).Raw)
-		switch share, hasShare := j.shareOf(o); {
+		settings = append(settings, j.originViaShare(o).Raw)
+		switch share, hasShare := j.shareForOrigin(o); {
 		case hasShare:
 			hasShares = true
 			j.note("it reads %s of %s through the shared consumer %s: its programs must keep that setting", o.Name, share.From, share.Consumer)
@@ -123,6 +134,7 @@ func (j *job) changeOrigins(changes jsapi.Fields) {
 				"migrate plan with --from writes one, which must be imported before the final copy", o.Name)
 		}
 	}
+
 	switch {
 	case hasShares && j.old.Config.Mirror != nil:
 		changes["mirror"] = settings[0]
@@ -131,19 +143,23 @@ func (j *job) changeOrigins(changes jsapi.Fields) {
 	}
 }
 
-// takeSharedPositions moves the positions in other accounts from the writer to j.unplaced.
-func (j *job) takeSharedPositions() {
+// collectSharedPositions records in j.pendingPositions how far the old stream has read each stream that it mirrors or
+// sources through a share, so that the shared consumers can be moved there. It also points the writer's sources at
+// those consumers. In a rehearsal, there are no positions to record.
+func (j *job) collectSharedPositions() {
 	j.unplaced = map[string]sharedPosition{}
 	for i, o := range j.old.Config.Origins() {
-		share, hasShare := j.shareOf(o)
+		share, hasShare := j.shareForOrigin(o)
 		if !hasShare || !j.run.Final {
 			continue
 		}
+
+		// A mirror has the same sequences as its origin. For a source, use the position that findSources found.
 		position := sharedPosition{Reached: j.old.State.LastSeq}
 		if j.old.Config.Mirror == nil {
 			source := &j.writer.Sources[i]
-			source.Origin = j.throughShare(o)
-			position = sharedPosition{Reached: source.Reached, IsAtEnd: !source.IsExact && j.old.hasAllOf(o.Name)}
+			source.Origin = j.originViaShare(o)
+			position = sharedPosition{Reached: source.Reached, IsAtEnd: !source.IsExact && j.old.isCaughtUpWith(o.Name)}
 			if !source.IsExact && !position.IsAtEnd {
 				j.note("it may get messages of %s again that it has removed, because it was not known to have all of them", o.Name)
 			}
@@ -152,38 +168,43 @@ func (j *job) takeSharedPositions() {
 	}
 }
 
-// placeShared places the consumers of j.unplaced, and removes them from it. It returns errOriginMissing if some are left.
-func (j *job) placeShared(ctx context.Context) (missing error) {
+// positionSharedConsumers moves each shared consumer in j.pendingPositions to its recorded position, and removes it
+// from that map. If some remain because their streams have no final copy yet, the error wraps errOriginMissing.
+func (j *job) positionSharedConsumers(ctx context.Context) (missingErr error) {
 	for _, o := range j.old.Config.Origins() {
-		share, hasShare := j.shareOf(o)
-		position, isUnplaced := j.unplaced[share.Name()]
-		if !hasShare || !isUnplaced {
+		share, hasShare := j.shareForOrigin(o)
+		position, isPending := j.unplaced[share.Name()]
+		if !hasShare || !isPending {
 			continue
 		}
+
 		consumer := sharedConsumer{j.run.exporters[share.From], share, o}
-		switch err := consumer.place(ctx, position, j.isDone()); {
+		switch err := consumer.moveTo(ctx, position, j.isDone()); {
 		case errors.Is(err, errOriginMissing):
-			missing = fmt.Errorf("its origin %s %w: copy account %s on this machine, and then this one again", o.Name, err, share.From)
+			missingErr = fmt.Errorf("its origin %s %w: copy account %s on this machine, and then this one again", o.Name, err, share.From)
 		case streamio.IsRefusal(err):
-			const why = "account %s refuses the consumer %s: %v. To copy it without its origin, remove that share"
-			return &verdict{Refused, fmt.Sprintf(why, share.From, share.Name(), err)}
+			const format = "account %s refuses the consumer %s: %v. To copy it without its origin, remove that share"
+			return &verdict{Refused, fmt.Sprintf(format, share.From, share.Name(), err)}
 		case err != nil:
 			return err
 		default:
 			delete(j.unplaced, share.Name())
 		}
 	}
-	return missing
+	return missingErr
 }
 
-// placeRemaining serves the copies that were made before their origins, as one of two must be that source each other.
-func (r *run) placeRemaining(ctx context.Context) {
+// positionRemainingConsumers positions the shared consumers of streams that were copied before the streams that they
+// read from in other accounts. That order is unavoidable if two streams source each other. It updates the ledger, and
+// fails the jobs whose consumers still can't be positioned.
+func (r *run) positionRemainingConsumers(ctx context.Context) {
 	for _, j := range r.jobs {
 		if !r.Final || !j.isDone() || j.record == nil || len(j.record.Unplaced) == 0 {
 			continue
 		}
+
 		j.unplaced = maps.Clone(j.record.Unplaced)
-		err := j.placeShared(ctx)
+		err := j.positionSharedConsumers(ctx)
 		j.record.Unplaced = j.unplaced
 		j.failLate(ctx, errors.Join(err, r.Ledger.put(j.name(), *j.record)))
 	}
@@ -193,53 +214,62 @@ func (r *run) placeRemaining(ctx context.Context) {
 type sharedConsumer struct {
 	Exporter
 	share  bus.AppShare
-	origin jsapi.Origin // as the old stream has it
+	origin jsapi.Origin // the mirror or source setting of the old stream
 }
 
-// place makes the consumer deliver what follows a position. If its reader exists, it never moves a consumer that already delivers.
-func (c sharedConsumer) place(ctx context.Context, position sharedPosition, hasReader bool) error {
-	next, err := c.findNext(ctx, position)
+// moveTo makes the shared consumer deliver the messages after position, and creates it if needed. readerExists says
+// that the stream that mirrors or sources through it is already active, in which case a consumer that is delivering is
+// left alone.
+func (c sharedConsumer) moveTo(ctx context.Context, position sharedPosition, readerExists bool) error {
+	nextSeq, err := c.findNextSeq(ctx, position)
 	if err != nil {
 		return err
 	}
+
 	var info jsapi.ConsumerInfo
 	err = c.query(ctx, "INFO", nil, &info)
 	if jsapi.HasErrCode(err, jsapi.CodeConsumerNotFound) && c.origin.Consumer == nil {
-		info, err = c.write(ctx, c.newConfig(next))
+		info, err = c.createOrUpdate(ctx, c.newConfig(nextSeq))
 	}
 	if err != nil {
 		return err
 	}
+
 	config := jsapi.ConsumerConfigOf(info.Config)
 	isDelivering := config.DeliverSubject == c.share.DeliverSubject()
-	if hasReader && isDelivering {
+	if readerExists && isDelivering {
 		return nil
 	}
-	// Only one that has served an earlier copy goes back. Any other has skipped nothing that the reader needs.
-	isPlaced := !isDelivering && info.AckFloor.Stream+1 >= next
-	if !isPlaced && !c.startsByTime(next) {
-		if err := c.query(ctx, "RESET", jsapi.Fields{"seq": max(next, config.StartSeq)}, nil); err != nil {
+	// Reset the consumer if it is behind, or has been delivering to an earlier copy. Any other consumer that is ahead
+	// has skipped nothing that the reading stream needs.
+	isPositioned := !isDelivering && info.AckFloor.Stream+1 >= nextSeq
+	if !isPositioned && !c.startsByTime(nextSeq) {
+		if err := c.query(ctx, "RESET", jsapi.Fields{"seq": max(nextSeq, config.StartSeq)}, nil); err != nil {
 			return err
 		}
 	}
-	_, err = c.write(ctx, jsapi.WithFields(info.Config, jsapi.Fields{"deliver_subject": c.share.DeliverSubject()}))
+
+	// Start delivery only once the position is right.
+	_, err = c.createOrUpdate(ctx, jsapi.WithFields(info.Config, jsapi.Fields{"deliver_subject": c.share.DeliverSubject()}))
 	return err
 }
 
-// findNext returns the first sequence that the reader lacks. A reader that is ahead of the origin's copy would skip the messages that
-// next get those sequences.
-func (c sharedConsumer) findNext(ctx context.Context, position sharedPosition) (uint64, error) {
-	here, err := fetchState(ctx, c.Client, c.share.Stream, nil)
+// findNextSeq returns the first sequence that the shared consumer must deliver to a stream that has read up to
+// position. It returns errOriginMissing if the consumer's own stream has no active copy in unibus yet.
+func (c sharedConsumer) findNextSeq(ctx context.Context, position sharedPosition) (uint64, error) {
+	originCopy, err := fetchState(ctx, c.Client, c.share.Stream, nil)
 	if err != nil && !jsapi.HasErrCode(err, jsapi.CodeStreamNotFound) {
 		return 0, err
 	}
-	record, _ := c.Ledger.find(here)
+
+	record, _ := c.Ledger.find(originCopy)
 	switch {
-	case !record.IsActive || here.isInert():
+	case !record.IsActive || originCopy.isInactiveCopy():
 		return 0, errOriginMissing
 	case position.Reached > record.Old.LastSeq:
-		const why = "its origin %s has stored messages since it was copied: copy account %s again"
-		return 0, &verdict{InUse, fmt.Sprintf(why, c.share.Stream, c.share.From)}
+		// The reading stream is ahead of the origin's copy, and would skip the new messages that get those sequences.
+		const format = "its origin %s has stored messages since it was copied: copy account %s again"
+		return 0, &verdict{InUse, fmt.Sprintf(format, c.share.Stream, c.share.From)}
 	case position.IsAtEnd:
 		position.Reached = record.Old.LastSeq
 	}
@@ -248,8 +278,9 @@ func (c sharedConsumer) findNext(ctx context.Context, position sharedPosition) (
 
 func (c sharedConsumer) startsByTime(next uint64) bool { return next == 1 && c.origin.StartTime != nil }
 
-// newConfig returns a consumer that delivers to nobody. It has no start sequence, which a work queue would refuse.
-func (c sharedConsumer) newConfig(next uint64) json.RawMessage {
+// newConfig returns the initial configuration of the shared consumer, which delivers to an unused subject until it has
+// been positioned. It has no start sequence, because a work queue would reject that.
+func (c sharedConsumer) newConfig(nextSeq uint64) json.RawMessage {
 	config := jsapi.Fields{
 		"durable_name":    c.share.Consumer,
 		"deliver_subject": streamio.UnusedSubject(c.share.Consumer),
@@ -259,14 +290,14 @@ func (c sharedConsumer) newConfig(next uint64) json.RawMessage {
 		"flow_control":    true,
 		"idle_heartbeat":  time.Second,
 	}
-	if c.startsByTime(next) {
+	if c.startsByTime(nextSeq) {
 		config["deliver_policy"] = "by_start_time"
 		config["opt_start_time"] = c.origin.StartTime
 	}
 	return jsapi.WithFields(nil, config)
 }
 
-func (c sharedConsumer) write(ctx context.Context, config json.RawMessage) (info jsapi.ConsumerInfo, err error) {
+func (c sharedConsumer) createOrUpdate(ctx context.Context, config json.RawMessage) (info jsapi.ConsumerInfo, err error) {
 	err = c.query(ctx, "CREATE", jsapi.Fields{"stream_name": c.share.Stream, "config": config}, &info)
 	return info, err
 }

@@ -11,12 +11,13 @@ import (
 	"unibus.internal/internal/jsapi"
 )
 
-// This file finds out how far the mirrors and sources of both sides have come.
+// This file finds out how far the mirrors and sources on both sides have read their origin streams.
 
 const (
-	// maxSilence is far longer than an origin's heartbeats are apart.
+	// maxSilence is how long an origin can be silent and still count as connected. Its heartbeats are far more
+	// frequent.
 	maxSilence = 30 * time.Second
-	// catchUpTimeout limits the wait for a stream to get what its origins have.
+	// catchUpTimeout limits the wait for a mirror or source to catch up with its origins.
 	catchUpTimeout = 15 * time.Second
 )
 
@@ -31,51 +32,59 @@ func (s *streamInfo) originInfos() []jsapi.OriginInfo {
 	return s.Sources
 }
 
-// hasAllOf reports whether the stream has got all messages of an origin. It is false for a stream that may be full, because a stream that
-// refuses messages can report no lag although it lacks some.
-func (s *streamInfo) hasAllOf(name string) bool {
+// isCaughtUpWith reports whether the stream has received all messages of the named stream that it mirrors or sources.
+// It returns false if the stream may be full, because a stream that rejects messages can report no lag although it is
+// missing some.
+func (s *streamInfo) isCaughtUpWith(name string) bool {
 	infos := slices.DeleteFunc(slices.Clone(s.originInfos()), func(o jsapi.OriginInfo) bool { return o.Name != name })
 	isBehind := slices.ContainsFunc(infos, func(o jsapi.OriginInfo) bool { return o.Lag > 0 || !isConnected(o) })
 	return len(infos) > 0 && !isBehind && !s.mayBeFull()
 }
 
+// mayBeFull reports whether the stream may be rejecting new messages because of its limits.
 func (s *streamInfo) mayBeFull() bool {
 	limits := s.Config
 	isAtLimit := (limits.MaxMsgs > 0 && int64(s.State.Messages) >= limits.MaxMsgs) || (limits.MaxBytes > 0 && s.State.Bytes > limits.MaxBytes/2)
 	return limits.Discard == "new" && (isAtLimit || limits.DiscardPerSubject)
 }
 
-// findSources finds out how far the old stream has read each origin. Where its server does not say so, it is enough that the stream has
-// caught up, because the programs are stopped.
+// findSources returns how far the old stream has read each of its sources. It returns nil in a rehearsal.
 func (j *job) findSources(ctx context.Context, r *reader) ([]streamio.SourcePosition, error) {
 	if !j.run.Final {
 		return nil, nil
 	}
-	var told *streamio.SourcePositions
-	if r.version >= versionTellsSources {
-		told = streamio.SourcePositionsOf(j.old.StreamInfo)
+
+	var reported *streamio.SourcePositions
+	if r.version >= versionReportsSources {
+		reported = streamio.SourcePositionsOf(j.old.StreamInfo)
 	}
-	positions, err := j.writer.FindSources(told, r.bind(ctx))
+	positions, err := j.writer.FindSources(reported, r.readFunc(ctx))
+
+	// The server may not report an exact position. But the applications are stopped, so a source that has caught up is
+	// at the end of its origin.
 	for i, p := range positions {
-		if end, isKnown := j.originEnds[p.Name]; isKnown && p.External == nil && p.Consumer == nil && j.old.hasAllOf(p.Name) {
-			positions[i].CatchUp(end)
+		if lastSeq, isKnown := j.originEnds[p.Name]; isKnown && p.External == nil && p.Consumer == nil && j.old.isCaughtUpWith(p.Name) {
+			positions[i].CatchUp(lastSeq)
 		}
 	}
 	return positions, err
 }
 
-// waitForOrigins waits a while until the stream has all messages of its origins that exist or are shared, and reports whether it has.
+// waitForOrigins waits up to catchUpTimeout for the job's stream, on the side that c connects to, to catch up with the
+// streams that it mirrors or sources, and reports whether it did. It considers only those that are shared by another
+// account, and those in the same account for which exists returns true.
 func (j *job) waitForOrigins(ctx context.Context, c *streamio.Client, exists func(name string) bool) bool {
 	errBehind := errors.New("the mirror or source has not caught up with its origin stream")
 	return streamio.Retry(ctx, catchUpTimeout, func() error {
-		now, err := fetchState(ctx, c, j.name(), nil)
+		current, err := fetchState(ctx, c, j.name(), nil)
 		if err != nil {
 			return err
 		}
-		for _, o := range now.originInfos() {
-			isBehind := !isConnected(o) || (o.Lag > 0 && !now.mayBeFull())
-			isOwn := j.old.Config.Follows(o.Name) && exists(o.Name)
-			if isBehind && (isOwn || j.isShared(o)) {
+
+		for _, o := range current.originInfos() {
+			isBehind := !isConnected(o) || (o.Lag > 0 && !current.mayBeFull())
+			isInSameAccount := j.old.Config.Follows(o.Name) && exists(o.Name)
+			if isBehind && (isInSameAccount || j.isSharedOrigin(o)) {
 				return errBehind
 			}
 		}
@@ -83,21 +92,24 @@ func (j *job) waitForOrigins(ctx context.Context, c *streamio.Client, exists fun
 	}) == nil
 }
 
-// waitForReaders returns a verdict if an interest stream keeps messages for a mirror or source. The consumer of such a reader is named
-// after its account, and so is not copied. The copy would drop those messages before the reader has made a new one.
-func (j *job) waitForReaders(ctx context.Context) error {
+// waitForSourcingConsumers waits, in a final run, until an old stream with interest retention no longer holds messages
+// for a mirror or source. It refuses the copy if that takes too long. The consumer that feeds such a stream is named
+// after its account, so it isn't copied, and the copy would drop those messages before a new consumer exists.
+func (j *job) waitForSourcingConsumers(ctx context.Context) error {
 	if !j.run.Final || j.old.Config.Retention != "interest" {
 		return nil
 	}
+
 	return streamio.Retry(ctx, catchUpTimeout, func() error {
 		consumers, err := j.run.Old.Consumers(ctx, j.name())
 		if err != nil {
-			return j.run.explainOld(ctx, err)
+			return j.run.wrapOldError(ctx, err)
 		}
+
 		for _, c := range consumers {
 			if jsapi.ConsumerConfigOf(c.Config).Sourcing && (c.Pending > 0 || c.Unacknowledged > 0) {
-				const why = "it keeps messages for a mirror or source that is behind: let that catch up, or delete its consumer %s to give them up"
-				return &verdict{Refused, fmt.Sprintf(why, c.Name)}
+				const format = "it keeps messages for a mirror or source that is behind: let that catch up, or delete its consumer %s to give them up"
+				return &verdict{Refused, fmt.Sprintf(format, c.Name)}
 			}
 		}
 		return nil

@@ -91,7 +91,7 @@ func TestDecide(t *testing.T) {
 	} {
 		config := ""
 		if c.isInert {
-			config = `,"metadata":{"` + inertKey + `":"10"}`
+			config = `,"metadata":{"` + inactiveCopyKey + `":"10"}`
 		}
 		p := streamPair{old: testStream(t, oldCreated, ""), here: testStream(t, copyCreated, config)}
 		p.record = &record{Old: p.old.fingerprint(), Copy: p.here.fingerprint(), CanBeFinal: true, IsActive: !c.isInert}
