@@ -34,8 +34,8 @@ const maxAddedDenyBytes = 32 << 10
 func (r AccountRights) CredentialPermissions() SubjectPermissions {
 	publish, subscribe := r.Permissions()
 	if r.Mode != AccountFull {
-		subscribe.Deny = slices.Concat(subscribe.Deny, subscribe.inAnyQueue().leakDenies())
-		subscribe.Deny = slices.Concat(subscribe.Deny, subscribe.inAnyQueue().internalTrafficDenies())
+		subscribe.Deny = slices.Concat(subscribe.Deny, subscribe.ignoringQueueGroups().leakDenies())
+		subscribe.Deny = slices.Concat(subscribe.Deny, subscribe.ignoringQueueGroups().internalTrafficDenies())
 	}
 
 	permissions := SubjectPermissions{Publish: r.withStreamLookup(publish), Subscribe: subscribe}
@@ -49,7 +49,7 @@ func (r AccountRights) CredentialPermissions() SubjectPermissions {
 // subjects too. Most grants have no such pattern, so this cheap test spares their logins the full search for leaks.
 func (r AccountRights) mayLeak() bool {
 	endsInStar := func(p Preset) bool { return strings.HasSuffix(string(p), "*") }
-	return len(r.Subscribe.inAnyQueue().allowsEndingInStar()) > 0 || slices.ContainsFunc(r.Presets, endsInStar)
+	return len(r.Subscribe.ignoringQueueGroups().allowsEndingInStar()) > 0 || slices.ContainsFunc(r.Presets, endsInStar)
 }
 
 // leakDenies returns deny rules that work around a flaw in nats-server 2.15.3: if orders.* is allowed, a client can
@@ -100,7 +100,7 @@ func (p SubjectPatterns) internalTrafficDenies() (denies []string) {
 // [PatternLeak]. In this way, removing an allowed pattern can widen access: a credential that allows a.b.* denies
 // a.b.*.>, and without that deny rule a.b.c.d leaks through a.*.
 func (p SubjectPermissions) deniesLeakOf(other SubjectPermissions) bool {
-	_, subjects := other.firstLeakMatching(p.Subscribe.inAnyQueue().Deny)
+	_, subjects := other.firstLeakMatching(p.Subscribe.ignoringQueueGroups().Deny)
 	return len(subjects) > 0
 }
 
@@ -108,7 +108,7 @@ func (p SubjectPermissions) deniesLeakOf(other SubjectPermissions) bool {
 // patterns. It returns the first such leak, and the matching subjects that p's deny rules don't block. subjects is nil
 // if there is no such leak.
 func (p SubjectPermissions) firstLeakMatching(patterns []string) (_ PatternLeak, subjects []string) {
-	denied := p.Subscribe.inAnyQueue().Deny
+	denied := p.Subscribe.ignoringQueueGroups().Deny
 	isDelivered := func(subjects string) bool { return !coverTogether(denied, subjects) }
 
 	for _, leak := range p.Leaks() {

@@ -248,7 +248,7 @@ func sequencesOf(length int, tokens ...string) []string {
 func deliveries(r AccountRights, subjects ...string) map[string]bool {
 	p, found := r.CredentialPermissions(), map[string]bool{}
 	for _, queue := range []string{"", "q", "v", "w"} {
-		denied := p.Subscribe.inQueue(queue).Deny
+		denied := p.Subscribe.forQueueGroup(queue).Deny
 		for _, filter := range sequencesOf(3, "a", "b", "*", ">") {
 			if !p.Subscribe.acceptInQueue(filter, queue, wildcard.Matches) {
 				continue

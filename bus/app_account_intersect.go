@@ -10,7 +10,7 @@ import (
 // Intersect returns permissions that allow only what both r and other allow. If two allow patterns overlap and neither
 // covers the other, both are dropped. A preset keeps its name if both sides allow all of its subjects.
 func (r AccountRights) Intersect(other AccountRights) AccountRights {
-	return r.intersect(other).limitStreamLookup(r, other)
+	return r.intersect(other).restrictStreamLookup(r, other)
 }
 
 // intersect implements Intersect, except that it doesn't restrict [StreamLookupSubject]. It must give the same result
@@ -64,7 +64,7 @@ func (p SubjectPatterns) intersect(other SubjectPatterns) SubjectPatterns {
 	for {
 		queued := selectWhere(result.Allow, hasQueue)
 		result.Allow = selectWhere(result.Allow, func(pattern string) bool {
-			return allowedByP.admits(pattern, queued) && allowedByOther.admits(pattern, queued)
+			return allowedByP.allowsAllOf(pattern, queued) && allowedByOther.allowsAllOf(pattern, queued)
 		})
 		if len(selectWhere(result.Allow, hasQueue)) == len(queued) {
 			break
@@ -128,12 +128,12 @@ func (p SubjectPatterns) withoutLeaksOf(denied []string) SubjectPatterns {
 func (r AccountRights) collapseToPresets(candidates []Preset, inbox string) AccountRights {
 	collapsed := r
 	publishAllows, subscribeAllows := indexAllowed(r.Publish.Allow), indexAllowed(r.Subscribe.Allow)
-	if inbox != "" && subscribeAllows.has[inbox+".>"] {
+	if inbox != "" && subscribeAllows.contains[inbox+".>"] {
 		collapsed.Inbox = inbox
 	}
 
 	containsAll := func(allows allowIndex, subjects []string) bool {
-		return !slices.ContainsFunc(subjects, func(subject string) bool { return !allows.has[subject] })
+		return !slices.ContainsFunc(subjects, func(subject string) bool { return !allows.contains[subject] })
 	}
 	collapsed.Presets = selectWhere(withoutDuplicates(candidates), func(p Preset) bool {
 		publish, subscribe := p.Subjects(collapsed.Inboxes())
@@ -143,7 +143,7 @@ func (r AccountRights) collapseToPresets(candidates []Preset, inbox string) Acco
 	// Remove the patterns that the chosen presets and inbox imply.
 	impliedPublish, impliedSubscribe := collapsed.impliedSubjects()
 	without := func(patterns, implied []string) []string {
-		isImplied := indexAllowed(implied).has
+		isImplied := indexAllowed(implied).contains
 		return selectWhere(patterns, func(pattern string) bool { return !isImplied[pattern] })
 	}
 	collapsed.Publish.Allow = without(r.Publish.Allow, impliedPublish)

@@ -7,14 +7,15 @@ import (
 	"unibus.internal/bus/internal/wildcard"
 )
 
-// This file has the queue groups of patterns for subscribing, as in "orders.> workers". To nats-server they are not just narrower
-// patterns. Once a subscription matches an allowed pattern with a queue group, it may join only the groups that such patterns
-// name, whatever a plain pattern allows.
+// This file handles queue groups in subscribe patterns, as in "orders.> workers". nats-server doesn't treat them simply
+// as narrower patterns. Once a subscription matches an allowed pattern with a queue group, it may join only the groups
+// that such patterns name, regardless of what a plain pattern allows.
 
 // reservedQueueGroup is the queue group that nats-server lets no client join.
 const reservedQueueGroup = "_sys_"
 
-// splitQueue returns the parts of a pattern. queue is empty if it names no queue group.
+// splitQueue splits a pattern such as "orders.> workers" into its subject and queue group. queue is empty if there is
+// no group.
 func splitQueue(pattern string) (subject, queue string) {
 	subject, queue, _ = strings.Cut(pattern, " ")
 	return subject, queue
@@ -30,7 +31,8 @@ func coversWithQueue(pattern, other string) bool {
 	return wildcard.Covers(subject, otherSubject) && (queue == "" || wildcard.Covers(queue, otherQueue))
 }
 
-// queueGroups returns "", which stands for a subscription without one, and the queue groups that p allows by name.
+// queueGroups returns the distinct queue groups that p's allow list names. The first element is always "", which stands
+// for a subscription without a queue group.
 func (p SubjectPatterns) queueGroups() []string {
 	queues := []string{""}
 	for _, pattern := range p.Allow {
@@ -41,87 +43,101 @@ func (p SubjectPatterns) queueGroups() []string {
 	return queues
 }
 
-// inQueue returns the patterns that apply to subscriptions in a queue group, or in none, as plain patterns. The server may still
-// refuse what they allow: see keepsOut.
-func (p SubjectPatterns) inQueue(queue string) SubjectPatterns {
-	applying := func(patterns []string) (subjects []string) {
+// forQueueGroup returns the allow and deny patterns of p that apply to a subscription in the given queue group, with
+// their queue groups stripped. An empty queue means a plain subscription. The server may still reject a subscription
+// that the result allows: see rejectsQueueGroup.
+func (p SubjectPatterns) forQueueGroup(queue string) SubjectPatterns {
+	applicableSubjects := func(patterns []string) (subjects []string) {
 		for _, pattern := range patterns {
-			if subject, named := splitQueue(pattern); named == "" || wildcard.Covers(named, queue) {
+			if subject, patternQueue := splitQueue(pattern); patternQueue == "" || wildcard.Covers(patternQueue, queue) {
 				subjects = append(subjects, subject)
 			}
 		}
 		return subjects
 	}
-	view := SubjectPatterns{Allow: applying(p.Allow), Deny: applying(p.Deny)}
-	if len(view.Allow) == 0 && len(p.Allow) > 0 {
-		return noSubjects()
+
+	result := SubjectPatterns{Allow: applicableSubjects(p.Allow), Deny: applicableSubjects(p.Deny)}
+	if len(result.Allow) == 0 && len(p.Allow) > 0 {
+		return noSubjects() // an empty allow list would allow everything
 	}
-	return view
+	return result
 }
 
-// inAnyQueue returns what p allows in at least one queue group, and what it denies in all, as plain patterns.
-func (p SubjectPatterns) inAnyQueue() SubjectPatterns {
-	view := SubjectPatterns{Deny: slices.DeleteFunc(slices.Clone(p.Deny), hasQueue)}
+// ignoringQueueGroups converts p to plain patterns. The result allows what p allows in at least one queue group, and
+// denies what p denies in all of them.
+func (p SubjectPatterns) ignoringQueueGroups() SubjectPatterns {
+	result := SubjectPatterns{Deny: slices.DeleteFunc(slices.Clone(p.Deny), hasQueue)}
 	for _, pattern := range p.Allow {
 		subject, _ := splitQueue(pattern)
-		view.Allow = append(view.Allow, subject)
+		result.Allow = append(result.Allow, subject)
 	}
-	return view
+	return result
 }
 
-// keepsOut reports whether the server refuses a subscription to filter in a queue group, because p names only other groups for it.
-func (p SubjectPatterns) keepsOut(filter, queue string, match func(pattern, subject string) bool) bool {
-	namesOthers := false
+// rejectsQueueGroup reports whether nats-server rejects a subscription to filter because of its queue group. It does so
+// if the allow patterns that match filter name only other groups, or if the group is the server's reserved one. match
+// is the server version's way of comparing a pattern with a subscription.
+func (p SubjectPatterns) rejectsQueueGroup(filter, queue string, match func(pattern, subject string) bool) bool {
+	namesOtherGroups := false
 	for _, pattern := range p.Allow {
-		subject, named := splitQueue(pattern)
-		if queue == "" || named == "" || !match(subject, filter) {
+		subject, allowedQueue := splitQueue(pattern)
+
+		// Only patterns with a queue group matter, and only for queue subscriptions.
+		if queue == "" || allowedQueue == "" || !match(subject, filter) {
 			continue
 		}
-		if wildcard.Covers(named, queue) {
+		if wildcard.Covers(allowedQueue, queue) {
 			return false
 		}
-		namesOthers = true
+		namesOtherGroups = true
 	}
-	return namesOthers || queue == reservedQueueGroup
+	return namesOtherGroups || queue == reservedQueueGroup
 }
 
-// allowIndex is an allow list that is prepared for many questions.
+// allowIndex is an allow list that is indexed for repeated lookups.
 type allowIndex struct {
-	patterns []string
-	queued   []string // the patterns that name a queue group
-	has      map[string]bool
+	patterns      []string
+	queuePatterns []string // the patterns that name a queue group
+	contains      map[string]bool
 }
 
 func indexAllowed(patterns []string) allowIndex {
-	index := allowIndex{patterns: patterns, queued: selectWhere(patterns, hasQueue), has: make(map[string]bool, len(patterns))}
+	index := allowIndex{patterns: patterns, queuePatterns: selectWhere(patterns, hasQueue), contains: make(map[string]bool, len(patterns))}
 	for _, pattern := range patterns {
-		index.has[pattern] = true
+		index.contains[pattern] = true
 	}
 	return index
 }
 
-// covers reports whether one pattern of the list covers pattern. Presets make long lists with many equal patterns.
+// covers reports whether a single pattern of the list covers pattern. It tries an exact match first, because presets
+// produce long lists with many identical patterns.
 func (index allowIndex) covers(pattern string) bool {
-	return index.has[pattern] || anyPatternMatches(index.patterns, pattern, coversWithQueue)
+	return index.contains[pattern] || anyPatternMatches(index.patterns, pattern, coversWithQueue)
 }
 
-// admits reports whether this list certainly allows every subscription that pattern allows. pattern belongs to another allow
-// list, and queuedBeside has the patterns of that other list that name a queue group.
-func (index allowIndex) admits(pattern string, queuedBeside []string) bool {
+// allowsAllOf reports whether this allow list certainly permits every subscription that pattern permits. pattern comes
+// from another allow list, and otherQueuePatterns are the entries of that list which name a queue group, as in
+// "orders.> workers".
+func (index allowIndex) allowsAllOf(pattern string, otherQueuePatterns []string) bool {
 	subject, queue := splitQueue(pattern)
-	if queue != "" && anyPatternMatches(index.queued, pattern, coversWithQueue) {
+	if queue != "" && anyPatternMatches(index.queuePatterns, pattern, coversWithQueue) {
 		return true
 	}
-	for _, limiting := range index.queued {
-		limited, _ := splitQueue(limiting)
-		both, overlaps := wildcard.Intersect(limited, subject)
-		isLimitedBeside := queue == "" && slices.ContainsFunc(queuedBeside, func(beside string) bool {
-			besideSubject, _ := splitQueue(beside)
-			return overlaps && wildcard.Covers(besideSubject, both)
+
+	// On subjects that match a pattern with a queue group, nats-server allows only the named groups. An overlap with
+	// such a pattern may therefore restrict pattern. That is acceptable only if pattern has no group, and its own list
+	// restricts the overlap to named groups too.
+	for _, queuePattern := range index.queuePatterns {
+		restrictedSubject, _ := splitQueue(queuePattern)
+		overlap, overlaps := wildcard.Intersect(restrictedSubject, subject)
+		otherRestrictsToo := queue == "" && slices.ContainsFunc(otherQueuePatterns, func(otherPattern string) bool {
+			otherSubject, _ := splitQueue(otherPattern)
+			return overlaps && wildcard.Covers(otherSubject, overlap)
 		})
-		if overlaps && !isLimitedBeside {
+		if overlaps && !otherRestrictsToo {
 			return false
 		}
 	}
+
 	return index.covers(pattern)
 }

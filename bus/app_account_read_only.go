@@ -33,13 +33,14 @@ func ReadOnlyRights() AccountRights {
 	}
 }
 
-// ReadOnlyRightsWith returns [ReadOnlyRights] plus the subscriptions, deny rules and presets for reading that extra contains. It
+// ReadOnlyRightsWith returns [ReadOnlyRights] plus the subscribe patterns, deny rules and read presets in extra. It
 // ignores the mode and inbox of extra, and returns an [Invalid] error if extra would let the user write.
 func ReadOnlyRightsWith(extra AccountRights) (AccountRights, error) {
 	if conflict := extra.readOnlyConflict(); conflict != "" {
 		return AccountRights{}, E(Invalid, "read-only access can't be combined with %s", conflict).
 			WithHint("to allow more than reading, use the preset %s instead of read-only", ReadAllStreams)
 	}
+
 	r := ReadOnlyRights()
 	r.Presets = withoutDuplicates(slices.Concat(r.Presets, extra.Presets))
 	r.Publish = extra.Publish
@@ -47,7 +48,8 @@ func ReadOnlyRightsWith(extra AccountRights) (AccountRights, error) {
 	return r, r.Validate()
 }
 
-// readOnlyConflict describes the first part of r that a read-only user can't have, or returns "".
+// readOnlyConflict describes, for an error message, the first permission in r that a read-only user can't have. It
+// returns "" if there is none.
 func (r AccountRights) readOnlyConflict() string {
 	doesMoreThanRead := func(p Preset) bool { return !strings.HasPrefix(string(p), "read-") }
 	switch i := slices.IndexFunc(r.Presets, doesMoreThanRead); {
@@ -63,13 +65,15 @@ func (r AccountRights) readOnlyConflict() string {
 	return ""
 }
 
-// CutReadOnly is the inverse of [ReadOnlyRightsWith]. If r is read-only, it returns what r has in addition to [ReadOnlyRights].
-// Otherwise it returns r and false.
+// CutReadOnly reports whether r is read-only access, and if so returns the permissions that r has beyond
+// [ReadOnlyRights]. Otherwise it returns r and false. It is the inverse of [ReadOnlyRightsWith].
 func (r AccountRights) CutReadOnly() (extra AccountRights, isReadOnly bool) {
-	hasAllParts := slices.Contains(r.Presets, ReadAllStreams) && r.Inbox != "" && slices.Contains(r.Subscribe.Deny, anyQueueGroup)
-	if r.Mode != AccountPatterns || !hasAllParts || r.readOnlyConflict() != "" {
+	// Read-only access consists of a preset, a private inbox and a rule that denies all queue groups.
+	hasReadOnlyParts := slices.Contains(r.Presets, ReadAllStreams) && r.Inbox != "" && slices.Contains(r.Subscribe.Deny, anyQueueGroup)
+	if r.Mode != AccountPatterns || !hasReadOnlyParts || r.readOnlyConflict() != "" {
 		return r, false
 	}
+
 	r.Presets = selectWhere(r.Presets, func(p Preset) bool { return p != ReadAllStreams })
 	r.Subscribe.Deny = selectWhere(r.Subscribe.Deny, func(pattern string) bool { return pattern != anyQueueGroup })
 	r.Inbox = ""
@@ -90,9 +94,9 @@ func (r AccountRights) HasReadStreamPreset() bool {
 // MayInspectStreams reports whether unibus shows a user with these permissions the names and statistics of all the account's streams
 // and consumers. That takes full access, or [ReadAllStreams] without a deny rule that hides any of them.
 func (r AccountRights) MayInspectStreams() bool {
-	hides := func(deny string) bool {
+	blocksListing := func(deny string) bool {
 		return wildcard.Overlaps(deny, streamList) || wildcard.Overlaps(deny, "$JS.API.CONSUMER.LIST.*")
 	}
-	readsAll := r.Mode == AccountPatterns && slices.Contains(r.Presets, ReadAllStreams) && !slices.ContainsFunc(r.Publish.Deny, hides)
+	readsAll := r.Mode == AccountPatterns && slices.Contains(r.Presets, ReadAllStreams) && !slices.ContainsFunc(r.Publish.Deny, blocksListing)
 	return r.Mode == AccountFull || readsAll
 }

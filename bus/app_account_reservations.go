@@ -11,7 +11,8 @@ type AppReservations struct {
 	Memory AppReservation `json:"memory"`
 }
 
-// AppReservation is about the streams of an account that have one kind of storage. Sizes are in bytes, and every replica counts.
+// AppReservation describes the space that an account's streams need in one kind of storage, disk or memory. Sizes are
+// in bytes, and every replica counts.
 type AppReservation struct {
 	Reserved   int64 `json:"reserved"`   // the sum of max_bytes
 	Unreserved int64 `json:"unreserved"` // what the streams without max_bytes hold
@@ -20,15 +21,15 @@ type AppReservation struct {
 	Filling bool `json:"filling"`
 }
 
-// Needed returns the lowest limit of the account at which all streams can reach their max_bytes, and then go on.
+// Needed returns the lowest account limit at which all streams can reach their max_bytes and still accept messages.
 func (r AppReservation) Needed() int64 { return r.Reserved + r.Unreserved + AppHeadroom }
 
-// LacksHeadroom reports whether a stream that should discard its old messages could refuse new ones instead, at this limit of the
-// account.
+// LacksHeadroom reports whether the account limit is so low that a full stream could reject new messages instead of
+// discarding old ones.
 func (r AppReservation) LacksHeadroom(limit int64) bool { return r.Reserved > 0 && r.Needed() > limit }
 
-// IsBounded reports whether the streams' own max_bytes keep the account below this limit, so that a high usage is no fault. The
-// streams without max_bytes may hold up to 80 % of the space that is left to them.
+// IsBounded reports whether the streams' own max_bytes keep the account below limit, so that high usage is not a
+// problem. The streams without max_bytes may hold up to 80 % of the remaining space.
 func (r AppReservation) IsBounded(limit int64) bool {
 	left := limit - r.Reserved - AppHeadroom
 	return r.Reserved > 0 && !r.Filling && left >= 0 && r.Unreserved <= left/5*4

@@ -8,8 +8,8 @@ import (
 	"time"
 )
 
-// Responses is allow_responses of nats-server: a user who receives a message may publish to its reply subject. The sender chooses
-// that subject, and no deny applies to it. The zero value allows none.
+// Responses corresponds to nats-server's allow_responses: a user who receives a message may publish to its reply
+// subject. The sender chooses that subject, and no deny rule applies to it. The zero value allows no responses.
 type Responses struct {
 	Max       int   `json:"max" doc:"responses to each request; -1: any number"`
 	TTLMillis int64 `json:"ttl_ms" doc:"for how long after the request, in milliseconds; -1: without a limit"`
@@ -22,10 +22,11 @@ const (
 	maxResponses    = 1<<31 - 1
 	maxResponseTime = 365 * 24 * time.Hour
 
-	defaultResponseTime = 2 * time.Minute // that of nats-server
+	defaultResponseTime = 2 * time.Minute // nats-server's default
 )
 
-// NewResponses reads its arguments as nats-server does: 0 is the default of 1 response or 2 minutes, and a negative value is no limit.
+// NewResponses allows count responses to each request within ttl. As in nats-server, 0 selects the default of 1
+// response or 2 minutes, and a negative value means no limit.
 func NewResponses(count int, ttl time.Duration) Responses {
 	r := Responses{Max: max(cmp.Or(count, 1), UnlimitedResponses), TTLMillis: UnlimitedResponses}
 	if ttl >= 0 {
@@ -34,9 +35,11 @@ func NewResponses(count int, ttl time.Duration) Responses {
 	return r
 }
 
-// ParseResponses parses COUNT/TIME, such as 1/2m. Either part may be "unlimited".
+// ParseResponses parses a response limit of the form COUNT/TIME, such as 1/2m. Either part may be "unlimited".
 func ParseResponses(s string) (Responses, error) {
 	countText, timeText, _ := strings.Cut(s, "/")
+
+	// Both parsers return 0 for text that isn't a number or duration. That is accepted only for "unlimited".
 	count, _ := strconv.Atoi(countText)
 	ttl, _ := ParseDuration(timeText)
 	isCountValid := count > 0 || countText == "unlimited"
@@ -44,6 +47,7 @@ func ParseResponses(s string) (Responses, error) {
 	if !isCountValid || !isTimeValid {
 		return Responses{}, E(Invalid, "invalid response limit %s: write COUNT/TIME, such as 1/2m or unlimited/30s", quoteInput(s))
 	}
+
 	r := NewResponses(cmp.Or(count, UnlimitedResponses), cmp.Or(ttl, UnlimitedResponses))
 	return r, r.validate()
 }
@@ -54,11 +58,12 @@ func (r Responses) IsZero() bool { return r == Responses{} }
 // TTL returns the time for responding. It is negative if there is no limit.
 func (r Responses) TTL() time.Duration { return time.Duration(r.TTLMillis) * time.Millisecond }
 
-// Text returns what ParseResponses reads, or "" for the zero value.
+// Text formats r as COUNT/TIME, the form that ParseResponses reads. It returns "" for the zero value.
 func (r Responses) Text() string {
 	if r.IsZero() {
 		return ""
 	}
+
 	count, ttl := "unlimited", "unlimited"
 	if r.Max > 0 {
 		count = strconv.Itoa(r.Max)
@@ -69,7 +74,7 @@ func (r Responses) Text() string {
 	return count + "/" + ttl
 }
 
-// String returns words such as "1 response within 2m to any subject that a caller names".
+// String describes r in words, such as "1 response within 2m to any subject that a caller names".
 func (r Responses) String() string {
 	text := fmt.Sprintf("%d responses", r.Max)
 	switch r.Max {
@@ -80,6 +85,7 @@ func (r Responses) String() string {
 	case UnlimitedResponses:
 		text = "unlimited responses"
 	}
+
 	if r.TTLMillis > 0 {
 		text += " within " + BriefDuration(r.TTL())
 	}
@@ -99,6 +105,7 @@ func (r Responses) intersect(other Responses) Responses {
 	return Responses{Max: lowerLimit(r.Max, other.Max), TTLMillis: lowerLimit(r.TTLMillis, other.TTLMillis)}
 }
 
+// lowerLimit returns the stricter of two limits, either of which may be UnlimitedResponses.
 func lowerLimit[T int | int64](a, b T) T {
 	if a == UnlimitedResponses || b == UnlimitedResponses {
 		return max(a, b)

@@ -11,15 +11,16 @@ import (
 // AccountMode says how much a user may do in an application account.
 type AccountMode string
 
-// The modes. A record with any other is unreadable.
+// The access modes. A record with any other mode is invalid.
 const (
 	AccountFull          AccountMode = "full"           // every subject, with JetStream
 	AccountSubscribeOnly AccountMode = "subscribe-only" // no publishing, and so no requests and no JetStream
 	AccountPatterns      AccountMode = "patterns"       // what the patterns, presets and responses allow
 )
 
-// RightsFeature is the entry of FeaturesHeader with which a client says that it knows all that [AccountRights.IsExtended] names. Every
-// other client sees the mode of such rights as AccountExtended, so that it cannot take them for their plain patterns.
+// RightsFeature is the entry of FeaturesHeader with which a client says that it understands extended permissions, such
+// as presets: see [AccountRights.IsExtended]. Other clients see the mode of such permissions as AccountExtended, so
+// that they can't mistake the plain patterns for the complete permissions.
 const (
 	RightsFeature               = "rights"
 	AccountExtended AccountMode = "extended" // it is never stored, and cannot be granted
@@ -44,38 +45,45 @@ func (p SubjectPatterns) equal(other SubjectPatterns) bool {
 // noSubjects returns the patterns that allow nothing.
 func noSubjects() SubjectPatterns { return SubjectPatterns{Deny: []string{">"}} }
 
-// isOpen reports whether p has no allow list and does not deny everything, so that it allows every subject that it does not deny.
-func (p SubjectPatterns) isOpen() bool { return len(p.Allow) == 0 && !slices.Contains(p.Deny, ">") }
+// allowsByDefault reports whether p allows every subject that it does not deny. It returns false if p denies
+// everything.
+func (p SubjectPatterns) allowsByDefault() bool {
+	return len(p.Allow) == 0 && !slices.Contains(p.Deny, ">")
+}
 
-// limitedTo returns p with implied added to its allow list. If the list is still empty, the result allows nothing,
+// withImpliedAllows returns p with implied added to its allow list. If the list is still empty, the result allows nothing,
 // instead of everything.
-func (p SubjectPatterns) limitedTo(implied []string) SubjectPatterns {
+func (p SubjectPatterns) withImpliedAllows(implied []string) SubjectPatterns {
 	if p.Allow = withoutDuplicates(slices.Concat(p.Allow, implied)); len(p.Allow) == 0 {
 		return noSubjects()
 	}
 	return p
 }
 
-// includes reports whether p certainly allows every subject that other allows.
+// includes reports whether p certainly allows every subject that other allows. If in doubt, it returns false.
 func (p SubjectPatterns) includes(other SubjectPatterns) bool {
 	if slices.Contains(other.Deny, ">") {
-		return true
+		return true // other allows nothing
 	}
+
+	// other must also deny everything that p denies.
 	if slices.ContainsFunc(p.Deny, func(pattern string) bool { return !anyPatternMatches(other.Deny, pattern, coversWithQueue) }) {
 		return false
 	}
 	if len(p.Allow) == 0 {
-		return true
+		return true // without an allow list, p allows all remaining subjects
 	}
-	allowed, queued := indexAllowed(p.Allow), selectWhere(other.Allow, hasQueue)
-	return !slices.ContainsFunc(other.allowed(), func(pattern string) bool { return !allowed.admits(pattern, queued) })
+
+	// p must allow everything that other's allow list does.
+	allowIndex2, otherQueuePatterns := indexAllowed(p.Allow), selectWhere(other.Allow, hasQueue)
+	return !slices.ContainsFunc(other.allowed(), func(pattern string) bool { return !allowIndex2.allowsAllOf(pattern, otherQueuePatterns) })
 }
 
-// AccountRights is what a user may do in an application account. Patterns protect against mistakes, and do not isolate the
-// users of one account: whoever may use JetStream can have it read and write for them.
+// AccountRights holds a user's permissions in an application account. Patterns protect against mistakes, but do not
+// isolate the users of one account: anyone who may use JetStream can make it read and write on their behalf.
 //
-// Presets, Responses and Inbox need the mode patterns and storage level 10. Each counts as an allow list: presets for both directions,
-// responses for publishing, and an inbox for subscribing.
+// Presets, Responses and Inbox need the mode [AccountPatterns] and storage level 10. Each counts as an allow list:
+// presets for both directions, responses for publishing, and an inbox for subscribing.
 type AccountRights struct {
 	Mode      AccountMode     `json:"mode"`
 	Publish   SubjectPatterns `json:"publish,omitzero" doc:"only with the mode patterns"`
@@ -84,7 +92,8 @@ type AccountRights struct {
 	Presets   []Preset  `json:"presets,omitempty" doc:"such as read-bucket:carts; the user may then do only what these and the allow lists name"`
 	Responses Responses `json:"responses,omitzero" doc:"the user may respond to any subject that a caller names, and publish only what is allowed"`
 
-	// Inbox is the prefix that the user's programs must give their inboxes, or empty for the default. See [PrivateInbox].
+	// Inbox is the prefix that the user's applications must give their inboxes, or empty for the default. See
+	// [PrivateInbox].
 	Inbox string `json:"private_inbox,omitempty" doc:"_INBOX.{handle}: the only inbox prefix below which the user may subscribe"`
 }
 
@@ -97,13 +106,15 @@ func (r AccountRights) IsExtended() bool {
 // limitsPublishing reports whether the user may publish only what is allowed, even without an allow list.
 func (r AccountRights) limitsPublishing() bool { return len(r.Presets) > 0 || !r.Responses.IsZero() }
 
+// limitsSubscribing reports whether the user may subscribe only to what is allowed, even without an allow list.
 func (r AccountRights) limitsSubscribing() bool { return len(r.Presets) > 0 || r.Inbox != "" }
 
 func (r AccountRights) patterns() []string {
 	return slices.Concat(r.Publish.Allow, r.Publish.Deny, r.Subscribe.Allow, r.Subscribe.Deny)
 }
 
-// UsesDefaultInbox reports whether a preset lets the user subscribe to _INBOX.>, and so read the replies to all programs.
+// UsesDefaultInbox reports whether a preset lets the user subscribe to _INBOX.>, and so read the replies to all
+// applications.
 func (r AccountRights) UsesDefaultInbox() bool {
 	return r.Inbox == "" && slices.ContainsFunc(r.Presets, Preset.needsInbox)
 }
@@ -116,9 +127,10 @@ func (r AccountRights) Inboxes() string {
 	return r.Inbox + ".>"
 }
 
-// Validate checks the mode and all that the rights name.
+// Validate returns an Invalid error if the mode is unknown or doesn't fit the other fields, or if a pattern, preset,
+// response limit or private inbox is malformed.
 func (r AccountRights) Validate() error {
-	namesSomething := len(r.patterns()) > 0 || r.IsExtended()
+	hasRules := len(r.patterns()) > 0 || r.IsExtended()
 	switch {
 	case r.Mode == AccountExtended:
 		return E(Invalid,
@@ -126,15 +138,16 @@ func (r AccountRights) Validate() error {
 			WithHint("upgrade unibusctl, and export again")
 	case r.Mode != AccountFull && r.Mode != AccountSubscribeOnly && r.Mode != AccountPatterns:
 		return E(Invalid, "invalid permission mode %s: it must be full, subscribe-only or patterns", quoteInput(string(r.Mode)))
-	case r.Mode == AccountPatterns && !namesSomething:
+	case r.Mode == AccountPatterns && !hasRules:
 		return E(Invalid, "permission mode \"patterns\" needs at least one pattern")
 	case r.Mode != AccountPatterns && len(r.patterns()) > 0:
 		return E(Invalid, "permission mode %s can't be combined with subject patterns", r.Mode)
-	case r.Mode != AccountPatterns && namesSomething:
+	case r.Mode != AccountPatterns && hasRules:
 		return E(Invalid, "permission mode %s can't be combined with presets, response limits or a private inbox", r.Mode)
 	case len(r.Presets) > MaxPresets:
 		return E(Invalid, "a grant may have at most %d presets", MaxPresets)
 	}
+
 	for _, p := range r.Presets {
 		if _, err := ParsePreset(string(p)); err != nil {
 			return err
@@ -143,6 +156,7 @@ func (r AccountRights) Validate() error {
 	return cmp.Or(r.validatePatterns(), r.Responses.validate(), r.validateInbox())
 }
 
+// validatePatterns checks the syntax of all allow and deny patterns. Only subscribe patterns may name a queue group.
 func (r AccountRights) validatePatterns() error {
 	for _, p := range r.patterns() {
 		if subject, queue := splitQueue(p); !isGrantPattern(subject) || (hasQueue(p) && !isGrantPattern(queue)) {
@@ -151,24 +165,28 @@ func (r AccountRights) validatePatterns() error {
 				quoteInput(p), maxAccountPatternLength, HandlePlaceholder)
 		}
 	}
-	if queued := selectWhere(slices.Concat(r.Publish.Allow, r.Publish.Deny), hasQueue); len(queued) > 0 {
+
+	if withQueue := selectWhere(slices.Concat(r.Publish.Allow, r.Publish.Deny), hasQueue); len(withQueue) > 0 {
 		return E(Invalid, "invalid pattern %s: it must be one subject, and only subscribe patterns can include a queue group",
-			quoteInput(queued[0]))
+			quoteInput(withQueue[0]))
 	}
 	return nil
 }
 
-// validateInbox checks the form of a private inbox, and refuses it beside a pattern that reads the inboxes of others. A deny
-// could not help there, because it cannot cover all inboxes except the user's own.
+// validateInbox checks that the private inbox, if any, is well formed, and that no subscribe pattern lets the user read
+// other users' inboxes. A deny rule couldn't fix such a pattern, because it can't cover all inboxes except the user's
+// own.
 func (r AccountRights) validateInbox() error {
 	if r.Inbox == "" {
 		return nil
 	}
-	if owner, isInbox := strings.CutPrefix(r.Inbox, inboxRoot); !isInbox || !isHandle(withLongestHandle(owner)) {
+	if username, hasPrefix := strings.CutPrefix(r.Inbox, inboxRoot); !hasPrefix || !isHandle(withLongestHandle(username)) {
 		return E(Invalid, "private inbox %s is refused: it must be %s", quoteInput(r.Inbox), PrivateInbox)
 	}
-	for _, pattern := range r.Subscribe.inAnyQueue().Allow {
-		if inboxes, reads := wildcard.Intersect(widestSubscription(pattern), anyInbox); reads && !wildcard.Covers(r.Inboxes(), inboxes) {
+
+	for _, pattern := range r.Subscribe.ignoringQueueGroups().Allow {
+		// Check the widest subscription, because nats-server 2.15.3 accepts a.> under the pattern a.*.
+		if readableInboxes, readsInboxes := wildcard.Intersect(widestSubscription(pattern), anyInbox); readsInboxes && !wildcard.Covers(r.Inboxes(), readableInboxes) {
 			return E(Invalid, "a private inbox can't be combined with the subscribe pattern %s, which reads the inboxes of others",
 				quoteInput(pattern))
 		}
@@ -176,14 +194,15 @@ func (r AccountRights) validateInbox() error {
 	return nil
 }
 
-// isGrantPattern is isSubjectPattern for a pattern in which a token may be {handle}.
+// isGrantPattern is like isSubjectPattern, but also accepts the placeholder {handle} as a token.
 func isGrantPattern(pattern string) bool {
 	isLiteral := func(token string) bool { return token == HandlePlaceholder || isLiteralToken(token) }
 	return len(withLongestHandle(pattern)) <= maxAccountPatternLength && wildcard.IsValid(pattern, isLiteral)
 }
 
-// isSubjectPattern is stricter than nats-server. It refuses what is more likely a mistake: a list in one value, a placeholder,
-// and a wildcard inside a token, which the server would take literally.
+// isSubjectPattern reports whether pattern is a valid subject, which may contain wildcards. It is stricter than
+// nats-server, and rejects likely mistakes: a list in one value, a placeholder, and a wildcard inside a token, which
+// the server would take literally.
 func isSubjectPattern(pattern string) bool {
 	return len(pattern) <= maxAccountPatternLength && wildcard.IsValid(pattern, isLiteralToken)
 }
@@ -192,34 +211,36 @@ func isLiteralToken(token string) bool {
 	return !strings.ContainsFunc(token, func(r rune) bool { return r <= ' ' || r > '~' || strings.ContainsRune(`,;"'\{}*>`, r) })
 }
 
-// Permissions returns the patterns that these rights stand for, with those of the presets and the inbox. An unknown mode allows
-// nothing. A credential has further denies, the lookup of streams and the responses: see [AccountRights.CredentialPermissions].
+// Permissions expands r into NATS allow and deny patterns, including those that its presets and private inbox imply. An
+// unknown mode allows nothing. For the complete permissions that a connection gets, see
+// [AccountRights.CredentialPermissions].
 func (r AccountRights) Permissions() (publish, subscribe SubjectPatterns) {
 	switch r.Mode {
 	case AccountFull:
-		return SubjectPatterns{}, SubjectPatterns{}
+		return SubjectPatterns{}, SubjectPatterns{} // empty lists allow everything
 	case AccountSubscribeOnly: // deny JetStream's traffic, and the responses to other users
 		return noSubjects(), SubjectPatterns{Deny: []string{"$JS.>", "$KV.>", "$O.>", anyInbox}}
 	case AccountPatterns:
 		publish, subscribe = r.Publish, r.Subscribe
-		mayPublish, maySubscribe := r.impliedSubjects()
+		impliedPublish, impliedSubscribe := r.impliedSubjects()
 		if r.limitsPublishing() {
-			publish = publish.limitedTo(mayPublish)
+			publish = publish.withImpliedAllows(impliedPublish)
 		}
 		if r.limitsSubscribing() {
-			subscribe = subscribe.limitedTo(maySubscribe)
+			subscribe = subscribe.withImpliedAllows(impliedSubscribe)
 		}
 		return publish, subscribe
 	}
 	return noSubjects(), noSubjects()
 }
 
-// impliedSubjects returns the patterns that the presets and the private inbox allow, with repetitions.
+// impliedSubjects returns the subject patterns that r's presets and private inbox allow. The lists may contain
+// duplicates.
 func (r AccountRights) impliedSubjects() (publish, subscribe []string) {
-	for _, p := range r.Presets {
-		mayPublish, maySubscribe := p.Subjects(r.Inboxes())
-		publish = append(publish, mayPublish...)
-		subscribe = append(subscribe, maySubscribe...)
+	for _, preset := range r.Presets {
+		presetPublish, presetSubscribe := preset.Subjects(r.Inboxes())
+		publish = append(publish, presetPublish...)
+		subscribe = append(subscribe, presetSubscribe...)
 	}
 	if r.Inbox != "" {
 		subscribe = append(subscribe, r.Inboxes())
@@ -227,11 +248,12 @@ func (r AccountRights) impliedSubjects() (publish, subscribe []string) {
 	return publish, subscribe
 }
 
-// possibleResponses returns how r lets a user respond to a subject that the caller chooses.
+// possibleResponses returns how many responses r lets a user send, and for how long, to a reply subject of the caller's
+// choice. A user who may publish to every subject has no such limits.
 func (r AccountRights) possibleResponses() Responses {
-	allowsAll := slices.Contains(r.Publish.Allow, ">") || (len(r.Publish.Allow) == 0 && !r.limitsPublishing())
+	allowsEverySubject := slices.Contains(r.Publish.Allow, ">") || (len(r.Publish.Allow) == 0 && !r.limitsPublishing())
 	switch {
-	case r.Mode == AccountFull, r.Mode == AccountPatterns && allowsAll && len(r.Publish.Deny) == 0:
+	case r.Mode == AccountFull, r.Mode == AccountPatterns && allowsEverySubject && len(r.Publish.Deny) == 0:
 		return Responses{Max: UnlimitedResponses, TTLMillis: UnlimitedResponses}
 	case r.Mode == AccountPatterns:
 		return r.Responses
@@ -246,23 +268,30 @@ func (r AccountRights) Equal(other AccountRights) bool {
 		r.Inbox == other.Inbox
 }
 
-// Includes reports whether a credential with r can send and receive everything that a credential with other can, on any
-// nats-server. If in doubt, it returns false.
+// Includes reports whether a connection with the permissions r can send and receive everything that one with other can,
+// on any nats-server version. If in doubt, it returns false.
 //
-// It ignores that presets allow [StreamLookupSubject], because its result chooses among a user's groups, and all releases must
-// make the same choice.
+// It ignores that presets allow [StreamLookupSubject], because its result decides which of a user's single sign-on
+// groups applies, and all releases must make the same choice.
 func (r AccountRights) Includes(other AccountRights) bool {
-	if r.Mode == AccountFull || other.Mode == AccountFull { // no pattern lets a user read the traffic of backups
+	// Only full access includes full access, because no pattern lets a user read the traffic of backups.
+	if r.Mode == AccountFull || other.Mode == AccountFull {
 		return r.Mode == AccountFull
 	}
+
+	// r must allow at least as many responses as other, and for at least as long.
 	if r.possibleResponses().intersect(other.Responses) != other.Responses {
 		return false
 	}
+
 	publish, subscribe := r.Permissions()
 	otherPublish, otherSubscribe := other.Permissions()
-	namesAsMuch := publish.includes(otherPublish) && subscribe.includes(otherSubscribe)
-	if !namesAsMuch || !other.mayLeak() {
-		return namesAsMuch
+	includesPatterns := publish.includes(otherPublish) && subscribe.includes(otherSubscribe)
+	if !includesPatterns || !other.mayLeak() {
+		return includesPatterns
 	}
+
+	// On nats-server 2.15.3, a pattern such as a.* also delivers ("leaks") longer subjects. r must not deny any that
+	// other receives in this way.
 	return !r.CredentialPermissions().deniesLeakOf(other.CredentialPermissions())
 }

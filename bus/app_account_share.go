@@ -11,7 +11,7 @@ import (
 // ShareKind is the form of an [AppShare].
 type ShareKind string
 
-// The forms of a share. Each is also the key that names what is shared in a row of the inventory.
+// The kinds of shares. Each value is also the key that specifies what is shared, in a share's row of the inventory.
 const (
 	ShareSubjects ShareKind = "subjects" // the importer receives what the exporter publishes
 	ShareService  ShareKind = "service"  // the importer sends requests, and gets one response to each
@@ -22,8 +22,8 @@ const (
 // allowed to publish there.
 const ShareReplies = "_R_.>"
 
-// The actions of the audit log for a share that the first server has loaded, and for one that no server has any more. Their detail
-// is the share's row.
+// The audit log actions for a share that the first server has loaded, and for one that no server has any more. The
+// entry's detail is the share's row of the inventory.
 const (
 	AuditShareAdd    = "share.add"
 	AuditShareRemove = "share.remove"
@@ -32,8 +32,9 @@ const (
 // maxShareTextLength bounds a share's subject, and the name of its stream or consumer.
 const maxShareTextLength = 100
 
-// AppShare lets one application account use a part of another. It belongs to the configuration of the servers, and needs no grant
-// in the exporting account. Shares can be compared with ==.
+// AppShare lets one application account use subjects, a service or a consumer of another, through NATS exports and
+// imports. It is part of the servers' configuration, and needs no grant in the exporting account. Shares can be
+// compared with ==.
 type AppShare struct {
 	From AppAccount `json:"from"` // the exporter
 	To   AppAccount `json:"to"`   // the importer
@@ -51,40 +52,46 @@ type AppShareInfo struct {
 	AppShare
 	// MissingOn names the nodes whose server lacks the share, although another has it: it is being added or removed.
 	MissingOn []string `json:"missing_on"`
-	// Warnings are sentences about what the row does not say: an [IndirectShare], or that the importer's acks delete messages.
+	// Warnings describe side effects that aren't obvious: an [IndirectShare], or that the importer's acks delete
+	// messages.
 	Warnings []string `json:"warnings,omitempty"`
 }
 
-// ParseShare parses and validates a row of the inventory:
+// ParseShare parses and validates a share between two accounts, written as a row of the inventory (the cluster's
+// configuration file):
 //
 //	from=shop to=stats subjects=orders.> as=shop.orders.>
 //	from=shop to=stats service=prices.* as=shop.prices.*
 //	from=shop to=stats consumer=ORDERS/to-stats
 func ParseShare(row string) (AppShare, error) {
-	var s AppShare
-	given := map[string]bool{}
+	var share AppShare
+	seenKeys := map[string]bool{}
 	for word := range strings.FieldsSeq(row) {
 		key, value, _ := strings.Cut(word, "=")
 		switch {
 		case value == "":
 			return AppShare{}, E(Invalid, "expected key=value, found %s", quoteInput(word))
-		case given[key]:
+		case seenKeys[key]:
 			return AppShare{}, E(Invalid, "%s is given twice", key)
 		}
-		given[key] = true
-		if err := s.set(key, value); err != nil {
+		seenKeys[key] = true
+		if err := share.set(key, value); err != nil {
 			return AppShare{}, err
 		}
 	}
-	if s.As == s.Subject {
-		s.As = ""
+
+	// Renaming a subject to itself is the same as not renaming it.
+	if share.As == share.Subject {
+		share.As = ""
 	}
-	if err := s.Validate(); err != nil {
+	if err := share.Validate(); err != nil {
 		return AppShare{}, err
 	}
-	return s, nil
+	return share, nil
 }
 
+// set applies one key=value pair of a share's definition to s. The keys subjects, service and consumer also set the
+// kind of the share, so only one of them may be given.
 func (s *AppShare) set(key, value string) error {
 	switch key {
 	case "from":
@@ -148,20 +155,21 @@ var (
 	shareNamePattern  = regexp.MustCompile(`^[A-Za-z0-9_:=+~%,-]+$`)
 )
 
-// Validate returns an error if the share is malformed, or could reach inboxes, buckets or the JetStream API. [ValidateShares]
-// checks it against the others.
+// Validate returns an error if the share is malformed, or could reach inboxes, buckets or the JetStream API. To check
+// for conflicts between shares, use [ValidateShares].
 func (s AppShare) Validate() error {
 	if s.From == "" || s.To == "" {
 		return E(Invalid, "a share needs from=ACCOUNT and to=ACCOUNT")
 	}
-	for _, side := range []AppAccount{s.From, s.To} {
-		if _, err := ParseAppAccount(string(side)); err != nil {
+	for _, account := range []AppAccount{s.From, s.To} {
+		if _, err := ParseAppAccount(string(account)); err != nil {
 			return err
 		}
 	}
 	if s.From == s.To {
 		return E(Invalid, "account %s cannot share with itself", s.From)
 	}
+
 	switch s.Kind {
 	case ShareSubjects, ShareService:
 		return s.validateSubjects()
@@ -171,6 +179,8 @@ func (s AppShare) Validate() error {
 	return E(Invalid, "a share needs one of subjects=PATTERN, service=PATTERN and consumer=STREAM/CONSUMER")
 }
 
+// validateConsumer checks a share of a consumer. It needs valid stream and consumer names, and can't have a subject or
+// be renamed.
 func (s AppShare) validateConsumer() error {
 	if s.As != "" || s.Subject != "" {
 		return E(Invalid, "a consumer cannot be renamed: the importer reaches it with the API prefix %s", s.APIPrefix())
@@ -184,21 +194,26 @@ func (s AppShare) validateConsumer() error {
 	return nil
 }
 
+// validateSubjects checks a share of subjects or of a service. The pattern must be valid in both accounts, and renaming
+// it must preserve its wildcards.
 func (s AppShare) validateSubjects() error {
 	if s.Stream != "" || s.Consumer != "" {
 		return E(Invalid, "%s and consumer can't be combined in one share: create a separate share for each", s.Kind)
 	}
+
 	for _, pattern := range []string{s.Subject, s.ImportedAs()} {
 		if err := validateSharePattern(pattern); err != nil {
 			return err
 		}
 	}
+
 	if wildcardsOf(s.Subject) != wildcardsOf(s.ImportedAs()) {
 		return E(Invalid, "%s cannot be renamed to %s: both need the same wildcards", s.Subject, s.As)
 	}
 	return nil
 }
 
+// validateSharePattern checks that a subject pattern is well formed and safe to share with another account.
 func validateSharePattern(pattern string) error {
 	if strings.IndexAny(pattern, "*>$_") == 0 {
 		return E(Invalid, "%s cannot be shared: a pattern that begins with a wildcard, $ or _ could reach inboxes, buckets or the JetStream API",
@@ -211,12 +226,12 @@ func validateSharePattern(pattern string) error {
 	return nil
 }
 
-// wildcardsOf returns the wildcards of a valid pattern, in their order.
+// wildcardsOf returns only the wildcards of a valid pattern, in order: "*>" for "a.*.b.>".
 func wildcardsOf(pattern string) string {
 	return strings.Map(func(r rune) rune {
 		if r == '*' || r == '>' {
 			return r
 		}
-		return -1
+		return -1 // drop the character
 	}, pattern)
 }

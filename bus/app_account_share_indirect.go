@@ -6,26 +6,27 @@ import (
 	"unibus.internal/bus/internal/wildcard"
 )
 
-// IndirectShare is what two shares of one exporter give together, although neither says so. A request to the shared service is a
-// message in the exporter's account, and nats-server passes it on to the importer of the shared subjects.
+// IndirectShare is an unintended effect of two shares from the same exporter. A request to the shared service is a
+// message in the exporter's account, so nats-server also delivers it to the importer of the shared subjects.
 type IndirectShare struct {
 	Service  AppShare // its importer sends the requests
 	Subjects AppShare // its importer can read them
 }
 
-// IndirectShares returns each pair of shares through which the messages of one account reach a third one. [ValidateShares]
-// accepts these pairs, and refuses every other chain.
-func IndirectShares(shares []AppShare) (all []IndirectShare) {
+// IndirectShares finds the pairs of shares that let one account's messages reach a third account. This happens if an
+// account exports a service to one account, and overlapping subjects to another, which can then read the requests.
+// [ValidateShares] accepts these pairs, but rejects every other chain of shares.
+func IndirectShares(shares []AppShare) (pairs []IndirectShare) {
 	for _, service := range shares {
 		for _, subjects := range shares {
-			hasBothForms := service.Kind == ShareService && subjects.Kind == ShareSubjects
-			hasThreeAccounts := service.From == subjects.From && service.To != subjects.To
-			if hasBothForms && hasThreeAccounts && wildcard.Overlaps(service.Subject, subjects.Subject) {
-				all = append(all, IndirectShare{Service: service, Subjects: subjects})
+			hasRightKinds := service.Kind == ShareService && subjects.Kind == ShareSubjects
+			reachesThirdAccount := service.From == subjects.From && service.To != subjects.To
+			if hasRightKinds && reachesThirdAccount && wildcard.Overlaps(service.Subject, subjects.Subject) {
+				pairs = append(pairs, IndirectShare{Service: service, Subjects: subjects})
 			}
 		}
 	}
-	return all
+	return pairs
 }
 
 // Includes reports whether share is one of the two.
@@ -35,7 +36,7 @@ func (i IndirectShare) Includes(share AppShare) bool {
 
 // String says who can read what, as a warning.
 func (i IndirectShare) String() string {
-	both, _ := wildcard.Intersect(i.Service.Subject, i.Subjects.Subject) // they overlap
+	overlap, _ := wildcard.Intersect(i.Service.Subject, i.Subjects.Subject) // they overlap
 	return fmt.Sprintf("account %s can read the requests that account %s sends to %s on %s, because %[3]s shares the subjects %[5]s with %[1]s",
-		i.Subjects.To, i.Service.To, i.Service.From, both, i.Subjects.Subject)
+		i.Subjects.To, i.Service.To, i.Service.From, overlap, i.Subjects.Subject)
 }

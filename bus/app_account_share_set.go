@@ -6,7 +6,7 @@ import (
 	"unibus.internal/bus/internal/wildcard"
 )
 
-// MaxShares bounds the shares of a cluster, whose list each server repeats in every event of a connection.
+// MaxShares limits the shares of a cluster, because each server repeats their list in every connection event.
 const MaxShares = 100
 
 // ValidateShares returns an error unless a cluster with these application accounts can have all of the shares.
@@ -19,66 +19,72 @@ func ValidateShares(shares []AppShare, accounts []AppAccount) error {
 	return nil
 }
 
-// ValidateAmong returns an error unless the share is valid, and can be added to a cluster with these shares and application
-// accounts.
-func (s AppShare) ValidateAmong(others []AppShare, accounts []AppAccount) error {
+// ValidateAmong returns an error unless s is valid and can be added to a cluster that has the given shares and
+// application accounts. Both of its accounts must exist, and it must not conflict with another share or create an
+// import cycle.
+func (s AppShare) ValidateAmong(existing []AppShare, accounts []AppAccount) error {
 	if err := s.Validate(); err != nil {
 		return err
 	}
-	for _, side := range []AppAccount{s.From, s.To} {
-		if !slices.Contains(accounts, side) {
-			return E(Invalid, "a share refers to %s, which is not a declared application account", side)
+	for _, account := range []AppAccount{s.From, s.To} {
+		if !slices.Contains(accounts, account) {
+			return E(Invalid, "a share refers to %s, which is not a declared application account", account)
 		}
 	}
-	if len(others) >= MaxShares {
+
+	if len(existing) >= MaxShares {
 		return E(Invalid, "a cluster can have at most %d shares", MaxShares)
 	}
-	for _, other := range others {
+	for _, other := range existing {
 		if err := s.checkConflict(other); err != nil {
 			return err
 		}
 	}
-	return checkServiceCircles(append(slices.Clone(others), s))
+	return checkServiceCycles(append(slices.Clone(existing), s))
 }
 
-// checkServiceCircles refuses shared services in which nats-server would find an import cycle, and then not start. The server
-// takes the importer's name for a service, and follows every import whose exporter uses a matching name. It does so in an
-// order that differs from start to start.
-func checkServiceCircles(shares []AppShare) error {
+// checkServiceCycles rejects service shares in which nats-server could find an import cycle, and then fail to start.
+// The server takes the importer's name for a service, and follows every import whose exporter uses a matching name. It
+// does so in an order that differs from start to start. shares is modified.
+func checkServiceCycles(shares []AppShare) error {
 	services := slices.DeleteFunc(shares, func(s AppShare) bool { return s.Kind != ShareService })
 	for _, s := range services {
-		if again, isCircle := s.followName(services, s.From, map[AppAccount]bool{s.To: true}); isCircle {
+		if closing, isCycle := s.findImportCycle(services, s.From, map[AppAccount]bool{s.To: true}); isCycle {
 			return E(Invalid,
 				"nats-server could see an import cycle between service %s of %s and %s of %s: rename the service in %s with as=NAME",
-				s.Subject, s.From, again.Subject, again.From, s.To)
+				s.Subject, s.From, closing.Subject, closing.From, s.To)
 		}
 	}
 	return nil
 }
 
-// followName repeats the server's search for a cycle, from account. It follows each import whose subject at the exporter overlaps
-// the name under which s is imported. isLeft marks the accounts that the search has passed. It returns the first import that leads
-// back to one of them.
-func (s AppShare) followName(services []AppShare, account AppAccount, isLeft map[AppAccount]bool) (again AppShare, isCircle bool) {
+// findImportCycle imitates nats-server's search for an import cycle through the service share s. Starting at account,
+// it recursively follows each import whose exported subject overlaps the name under which s is imported. visited
+// records the accounts passed so far. It returns the first import that leads back to one of them.
+func (s AppShare) findImportCycle(services []AppShare, account AppAccount, visited map[AppAccount]bool) (closing AppShare, isCycle bool) {
 	for _, next := range services {
 		if next.To != account || !wildcard.Overlaps(next.Subject, s.ImportedAs()) {
 			continue
 		}
-		if isLeft[next.From] {
+		if visited[next.From] {
 			return next, true
 		}
-		isLeft[account] = true
-		if again, isCircle = s.followName(services, next.From, isLeft); isCircle {
-			return again, true
+
+		visited[account] = true
+		if closing, isCycle = s.findImportCycle(services, next.From, visited); isCycle {
+			return closing, true
 		}
 	}
 	return AppShare{}, false
 }
 
+// checkConflict returns an Invalid error if s and other can't both be configured: they are duplicates, share the same
+// consumer ambiguously, overlap in the importing account, or form a chain that re-exports an import.
 func (s AppShare) checkConflict(other AppShare) error {
 	isSameConsumer := s.Kind == ShareConsumer && other.Kind == ShareConsumer && s.Name() == other.Name()
 	bothHavePatterns := s.Kind != ShareConsumer && other.Kind != ShareConsumer
 	isSameSubjects := s.Kind == ShareSubjects && other.Kind == ShareSubjects && s.From == other.From && s.Subject == other.Subject
+
 	switch {
 	case s == other:
 		return E(Invalid, "the share %q is given twice", s)
@@ -88,7 +94,8 @@ func (s AppShare) checkConflict(other AppShare) error {
 			s.From, s.Name(), other.To, s.To)
 	case isSameConsumer && (s.To == other.To || s.To == other.From || s.From == other.To):
 		// The subject of an ack names the stream and the consumer, but no account.
-		return E(Invalid, "%s and %s both share a consumer %s, whose acks would get mixed up: give one of them another name", other.From, s.From, s.Name())
+		return E(Invalid, "%s and %s both share a consumer %s, whose acks would get mixed up: give one of them another name",
+			other.From, s.From, s.Name())
 	case isSameSubjects && s.To == other.To:
 		// With two such imports, nats-server neither reloads nor starts.
 		return E(Invalid, "%s already imports %s from %s as %s: to rename it, remove that share first",
@@ -96,21 +103,21 @@ func (s AppShare) checkConflict(other AppShare) error {
 	case bothHavePatterns && s.To == other.To && wildcard.Overlaps(s.ImportedAs(), other.ImportedAs()):
 		return E(Invalid, "in account %s, %s from %s overlaps %s from %s: rename one of them with as=NAME",
 			s.To, s.ImportedAs(), s.From, other.ImportedAs(), other.From)
-	case s.passesOn(other):
-		return errPassedOn(s, other)
-	case other.passesOn(s):
-		return errPassedOn(other, s)
+	case s.reexports(other):
+		return reexportError(s, other)
+	case other.reexports(s):
+		return reexportError(other, s)
 	}
 	return nil
 }
 
-// passesOn reports whether s exports what its account imports through first. nats-server follows such a chain, and so would
-// connect two accounts that no share names together.
-func (s AppShare) passesOn(first AppShare) bool {
+// reexports reports whether s exports what its account imports through first. nats-server follows such a chain, and so
+// would connect two accounts that have no share between them.
+func (s AppShare) reexports(first AppShare) bool {
 	return s.Kind != ShareConsumer && s.Kind == first.Kind && s.From == first.To && wildcard.Overlaps(s.Subject, first.ImportedAs())
 }
 
-func errPassedOn(second, first AppShare) error {
+func reexportError(second, first AppShare) error {
 	return E(Invalid,
 		"%s would pass on to %s, as %s, the %s that it imports from %s: rename that import with as=NAME, or share it directly",
 		second.From, second.To, second.Subject, first.ImportedAs(), first.From)

@@ -6,14 +6,15 @@ import (
 	"unibus.internal/bus/internal/wildcard"
 )
 
-// This file has the one subject that a preset allows beyond Preset.Subjects. Those subjects decide which group a user gets and what
-// the digest of a session is, so all releases must agree on them. This one is therefore added only to the credential.
+// This file handles the one subject that a preset allows in addition to Preset.Subjects. Those subjects decide which
+// single sign-on group applies to a user, and are hashed into the digest of a session, so all releases must agree on
+// them. The extra subject is therefore added only to a connection's permissions.
 
 // StreamLookupSubject is the request with which older client libraries find the stream of a subject. It shows the names of all
 // streams of the account.
 const StreamLookupSubject = "$JS.API.STREAM.NAMES"
 
-// ReadsStream reports whether the job reads a stream, and so may publish to [StreamLookupSubject].
+// ReadsStream reports whether p is a valid preset that reads a stream, and so may publish to [StreamLookupSubject].
 func (p Preset) ReadsStream() bool {
 	kind, target, isKnown := p.split()
 	if !isKnown || !kind.readsStream {
@@ -23,7 +24,8 @@ func (p Preset) ReadsStream() bool {
 	return isValid
 }
 
-// withStreamLookup adds the lookup to publish, the patterns of r, if a preset needs it. Denies overrule it like any allowed pattern.
+// withStreamLookup adds [StreamLookupSubject] to publish, which holds r's publish patterns, if one of r's presets reads
+// a stream. Deny rules override it like any other allowed pattern.
 func (r AccountRights) withStreamLookup(publish SubjectPatterns) SubjectPatterns {
 	isNeeded := r.Mode == AccountPatterns && slices.ContainsFunc(r.Presets, Preset.ReadsStream)
 	if isNeeded && !slices.Contains(publish.Allow, StreamLookupSubject) {
@@ -37,8 +39,9 @@ func (r AccountRights) mayLookUpStreams() bool {
 	return r.withStreamLookup(publish).accept(StreamLookupSubject, wildcard.Matches)
 }
 
-// limitStreamLookup is given r, the intersection of a and b. It denies the lookup if a preset of r would bring it past one of them.
-func (r AccountRights) limitStreamLookup(a, b AccountRights) AccountRights {
+// restrictStreamLookup corrects r, the intersection of a and b. A preset in r may implicitly allow
+// [StreamLookupSubject]. If a or b doesn't allow that subject, the result denies it.
+func (r AccountRights) restrictStreamLookup(a, b AccountRights) AccountRights {
 	if len(r.Presets) == 0 || !r.mayLookUpStreams() {
 		return r
 	}

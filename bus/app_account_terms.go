@@ -8,13 +8,14 @@ import (
 	"unibus.internal/bus/internal/wildcard"
 )
 
-// This file puts the rights of a grant into words.
+// This file describes the permissions of a grant in words.
 
-// DefaultInboxTerm is how a grant says that its presets use the default inbox.
+// DefaultInboxTerm is the text that describes a grant whose presets use the default inbox.
 const DefaultInboxTerm = "default inbox (can read everybody's replies)"
 
-// String returns the mode, or all that the rights name, as in "allow publish orders.> _INBOX.>, deny subscribe audit.>".
-// It abbreviates the parts of [ReadOnlyRights] as "read-only", but still names the inbox, because clients must set it.
+// String describes the permissions: either their mode, or a list such as "allow publish orders.> _INBOX.>, deny
+// subscribe audit.>". It abbreviates the parts of [ReadOnlyRights] as "read-only", but still names the inbox, because
+// clients must set it.
 func (r AccountRights) String() string {
 	if r.Mode != AccountPatterns {
 		return string(r.Mode)
@@ -23,30 +24,35 @@ func (r AccountRights) String() string {
 		extra.Inbox = r.Inbox
 		return "read-only, " + extra.String()
 	}
-	return strings.Join(r.describe(func(words string, values []string) []string {
-		return []string{words + " " + strings.Join(values, " ")}
+
+	return strings.Join(r.describe(func(label string, values []string) []string {
+		return []string{label + " " + strings.Join(values, " ")}
 	}), ", ")
 }
 
-// Terms is like String, with one preset or pattern to an entry, as in "allow publish orders.>". It abbreviates nothing.
+// Terms describes the permissions as a list with one entry for each preset or pattern, such as "allow publish
+// orders.>". Permissions without patterns are described by their mode. Unlike String, it abbreviates nothing.
 func (r AccountRights) Terms() []string {
 	if r.Mode != AccountPatterns {
 		return []string{string(r.Mode)}
 	}
-	return r.describe(func(words string, values []string) (terms []string) {
+	return r.describe(func(label string, values []string) (terms []string) {
 		for _, value := range values {
-			terms = append(terms, words+" "+value)
+			terms = append(terms, label+" "+value)
 		}
 		return terms
 	})
 }
 
-func (r AccountRights) describe(list func(words string, values []string) []string) (parts []string) {
-	add := func(words string, values []string) {
+// describe returns human-readable descriptions of r's presets, patterns, response limit and inbox. format turns a
+// label, such as "allow publish", and its non-empty list of values into one or more descriptions.
+func (r AccountRights) describe(format func(words string, values []string) []string) (parts []string) {
+	add := func(label string, values []string) {
 		if len(values) > 0 {
-			parts = append(parts, list(words, quoteQueued(values))...)
+			parts = append(parts, format(label, quoteQueued(values))...)
 		}
 	}
+
 	var presets []string
 	for _, p := range r.Presets {
 		presets = append(presets, string(p))
@@ -56,6 +62,7 @@ func (r AccountRights) describe(list func(words string, values []string) []strin
 	add("deny publish", r.Publish.Deny)
 	add("allow subscribe", r.Subscribe.Allow)
 	add("deny subscribe", r.Subscribe.Deny)
+
 	if !r.Responses.IsZero() {
 		parts = append(parts, r.Responses.String())
 	}
@@ -68,7 +75,8 @@ func (r AccountRights) describe(list func(words string, values []string) []strin
 	return parts
 }
 
-// quoteQueued puts the patterns that name a queue group in quotes, or a list would read as if the group were a subject.
+// quoteQueued returns a copy of patterns in which those with a queue group, such as "orders.> workers", are quoted.
+// Otherwise the group would look like another subject in a space-separated list.
 func quoteQueued(patterns []string) []string {
 	quoted := slices.Clone(patterns)
 	for i, pattern := range quoted {
@@ -79,39 +87,47 @@ func quoteQueued(patterns []string) []string {
 	return quoted
 }
 
-// closedTerms returns a term for each direction in which r allows every subject that it does not deny, while next
-// allows only what its presets, responses or inbox imply. next names no allowed pattern there, so a list of changed
-// terms would otherwise not show the loss.
-func (r AccountRights) closedTerms(next AccountRights) (terms []string) {
+// implicitLossTerms describes access that is lost in a change from r to next, and that comparing their Terms wouldn't
+// reveal. This happens if r allows every subject that it doesn't deny, whereas next has no allow list either, but is
+// restricted to what its presets, responses or private inbox imply.
+func (r AccountRights) implicitLossTerms(next AccountRights) (terms []string) {
 	if r.Mode != AccountPatterns || next.Mode != AccountPatterns {
 		return nil
 	}
+
 	publish, subscribe := r.Permissions()
-	if publish.isOpen() && next.limitsPublishing() && len(next.Publish.Allow) == 0 {
+	if publish.allowsByDefault() && next.limitsPublishing() && len(next.Publish.Allow) == 0 {
 		terms = append(terms, "publish to any other subject")
 	}
-	if subscribe.isOpen() && next.limitsSubscribing() && len(next.Subscribe.Allow) == 0 {
+	if subscribe.allowsByDefault() && next.limitsSubscribing() && len(next.Subscribe.Allow) == 0 {
 		terms = append(terms, "subscribe to any other subject")
 	}
 	return terms
 }
 
-// Warnings returns a sentence for each pattern that delivers more than it names, and for each preset that a deny breaks.
+// Warnings returns a message for each subscribe pattern that delivers more subjects than it matches (see
+// [PatternLeak]), and for each preset that can't work because of a deny rule.
 func (r AccountRights) Warnings() (warnings []string) {
 	for _, leak := range r.CredentialPermissions().Leaks() {
 		warnings = append(warnings, leak.String())
 	}
-	for _, p := range r.Presets {
-		check := func(verb string, needed, denied []string) {
-			if i := slices.IndexFunc(needed, func(s string) bool { return anyPatternMatches(denied, s, wildcard.Covers) }); i >= 0 {
-				warnings = append(warnings, fmt.Sprintf("the preset %s needs to %s %s, which the grant denies", p, verb, needed[i]))
+
+	for _, preset := range r.Presets {
+		warnIfDenied := func(verb string, needed, denied []string) {
+			if i := slices.IndexFunc(needed, func(s string) bool {
+				return anyPatternMatches(denied, s, wildcard.Covers)
+			}); i >= 0 {
+				warnings = append(warnings, fmt.Sprintf("the preset %s needs to %s %s, which the grant denies", preset, verb, needed[i]))
 			}
 		}
-		publish, subscribe := p.Subjects(r.Inboxes())
-		check("publish to", publish, r.Publish.Deny)
-		check("subscribe to", subscribe, r.Subscribe.inAnyQueue().Deny)
-		if strings.HasPrefix(string(p), "serve:") && slices.Contains(r.Subscribe.Deny, anyQueueGroup) { // left over from read-only access
-			warnings = append(warnings, fmt.Sprintf("the preset %s usually needs to join a queue group, which the grant denies", p))
+
+		publish, subscribe := preset.Subjects(r.Inboxes())
+		warnIfDenied("publish to", publish, r.Publish.Deny)
+		warnIfDenied("subscribe to", subscribe, r.Subscribe.ignoringQueueGroups().Deny)
+
+		// The rule that denies all queue groups may be left over from read-only access.
+		if strings.HasPrefix(string(preset), "serve:") && slices.Contains(r.Subscribe.Deny, anyQueueGroup) {
+			warnings = append(warnings, fmt.Sprintf("the preset %s usually needs to join a queue group, which the grant denies", preset))
 		}
 	}
 	return warnings

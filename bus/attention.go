@@ -1,6 +1,6 @@
 package bus
 
-// Attention lists what is wrong in the application accounts and with their programs, the worst first, and what will expire.
+// Attention lists the problems of application accounts and their clients, the worst first, and what will expire soon.
 // The health of the nodes is in [Cluster].
 type Attention struct {
 	Items []AttentionItem `json:"items"`
@@ -13,8 +13,8 @@ type Attention struct {
 	Sites []SiteStatus `json:"sites,omitzero" doc:"the remote sites that connect as leaf nodes, by name; absent if the node runs an earlier release"`
 }
 
-// AttentionItem is one thing that somebody should look at. The field What contains names that programs have
-// chosen: show it as text.
+// AttentionItem is one thing that somebody should look at. The field What contains names that applications have chosen:
+// show it as text.
 type AttentionItem struct {
 	Kind     AttentionKind `json:"kind"`
 	Urgent   bool          `json:"urgent" doc:"messages are being lost or refused, or a program cannot work"`

@@ -49,7 +49,7 @@ type AuditEntry struct {
 
 	// Only the entries about a stream have Account and Stream. See also IsAboutAccount.
 	Account AppAccount `json:"app_account,omitempty"`
-	Stream  string     `json:"stream,omitempty"` // a program has chosen the name: show it as text
+	Stream  string     `json:"stream,omitempty"` // chosen by an application, so display it only as text
 }
 
 // AuditRecord is an audit log entry with its position. Entries are stored in batches called blocks. Seq is the stream

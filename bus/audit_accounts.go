@@ -15,23 +15,28 @@ const (
 
 var accountInDetailPattern = regexp.MustCompile(`\baccount ([a-z][a-z0-9_-]*)`)
 
-// IsAboutAccount reports whether e concerns an application account: one of its streams, grants or login tokens, or a login to it.
-// Most entries name their accounts only in Detail.
+// IsAboutAccount reports whether the audit entry concerns the given application account: one of its streams, shares,
+// grants or login tokens, or a login to it. Most entries mention their accounts only in the free text of Detail.
 func (e AuditEntry) IsAboutAccount(account AppAccount) bool {
 	if e.Account != "" {
 		return e.Account == account
 	}
+
 	if e.Action == AuditShareAdd || e.Action == AuditShareRemove {
-		s, err := ParseShare(e.Detail)
-		return err == nil && s.Involves(account)
+		share, err := ParseShare(e.Detail)
+		return err == nil && share.Involves(account)
 	}
-	if e.Action == "account.expire" { // "account shop stats; ended tokens ID"
+
+	// An expiry can list several accounts, as in "account shop stats; ended tokens ID".
+	if e.Action == "account.expire" {
 		names, _, _ := strings.Cut(strings.TrimPrefix(e.Detail, "account "), ",")
 		names, _, _ = strings.Cut(names, ";")
 		if slices.Contains(strings.Fields(names), string(account)) {
 			return true
 		}
 	}
+
+	// Otherwise, look for "account NAME" anywhere in the text.
 	return slices.ContainsFunc(accountInDetailPattern.FindAllStringSubmatch(e.Detail, -1), func(match []string) bool {
 		return match[1] == string(account)
 	})

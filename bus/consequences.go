@@ -366,8 +366,8 @@ func diffGrants(before, after UserAccess, now time.Time) (diffs []GrantDiff) {
 		d.Added = selectWhere(has, func(term string) bool { return !slices.Contains(had, term) })
 		d.Removed = selectWhere(had, func(term string) bool { return !slices.Contains(has, term) })
 		if d.Before != nil && d.After != nil {
-			d.Removed = append(d.Removed, d.Before.closedTerms(d.After.AccountRights)...)
-			d.Added = append(d.Added, d.After.closedTerms(d.Before.AccountRights)...)
+			d.Removed = append(d.Removed, d.Before.implicitLossTerms(d.After.AccountRights)...)
+			d.Added = append(d.Added, d.After.implicitLossTerms(d.Before.AccountRights)...)
 		}
 		d.Widens = grantExceeds(d.After, d.Before)
 		d.Narrows = grantExceeds(d.Before, d.After)

@@ -79,7 +79,7 @@ func (p SubjectPermissions) decide(use SubjectUse, match func(pattern, subject s
 		}
 		return d
 	}
-	applying := p.Subscribe.inQueue(use.Queue)
+	applying := p.Subscribe.forQueueGroup(use.Queue)
 	d.LeftOut = intersectEach(applying.Deny, use.Subject)
 	if !applying.accept(use.Subject, wildcard.Covers) {
 		d.Unnamed = applying.unnamedSubjects(replaceLastToken(use.Subject, "*"))
@@ -139,7 +139,7 @@ func (l PatternLeak) String() string {
 // Leaks returns the patterns that deliver more than the allow list names.
 func (p SubjectPermissions) Leaks() (leaks []PatternLeak) {
 	for _, queue := range p.Subscribe.queueGroups() {
-		for _, leak := range p.Subscribe.inQueue(queue).leaks() {
+		for _, leak := range p.Subscribe.forQueueGroup(queue).leaks() {
 			isKnown := func(known PatternLeak) bool {
 				return known.Pattern == leak.Pattern && slices.Equal(known.Subjects, leak.Subjects)
 			}
@@ -177,12 +177,12 @@ func (p SubjectPatterns) accept(subject string, match func(pattern, subject stri
 
 // acceptInQueue is accept for a subscription in a queue group, or in none.
 func (p SubjectPatterns) acceptInQueue(filter, queue string, match func(pattern, subject string) bool) bool {
-	return p.inQueue(queue).accept(filter, match) && !p.keepsOut(filter, queue, match)
+	return p.forQueueGroup(queue).accept(filter, match) && !p.rejectsQueueGroup(filter, queue, match)
 }
 
 // widerSubscription returns an accepted subscription in the queue group that includes filter and receives some of its messages, or "".
 func (p SubjectPatterns) widerSubscription(filter, queue string, match func(pattern, subject string) bool) string {
-	applying := p.inQueue(queue)
+	applying := p.forQueueGroup(queue)
 	if coverTogether(applying.Deny, filter) {
 		return ""
 	}
