@@ -59,8 +59,8 @@ func (p SubjectPatterns) leakDenies() (denies []string) {
 	totalBytes := 0
 	for _, pattern := range p.allowsEndingInStar() {
 		// Only the rules that match subjects below pattern are relevant.
-		longerAllows := overlapping(p.Allow, pattern+".>")
-		longerDenies := overlapping(p.Deny, pattern+".>")
+		longerAllows := overlappingPatterns(p.Allow, pattern+".>")
+		longerDenies := overlappingPatterns(p.Deny, pattern+".>")
 
 		// A candidate is safe to deny if every allowed subject that it matches is denied anyway.
 		isSafeToDeny := func(candidate string) bool {
@@ -70,9 +70,9 @@ func (p SubjectPatterns) leakDenies() (denies []string) {
 			})
 		}
 
-		for _, candidate := range selectLonger(pattern, slices.Concat(longerAllows, longerDenies), isSafeToDeny) {
+		for _, candidate := range selectLongerSubjects(pattern, slices.Concat(longerAllows, longerDenies), isSafeToDeny) {
 			fits := totalBytes+len(candidate) <= maxAddedDenyBytes
-			if fits && !coverTogether(longerDenies, candidate) && !anyPatternCovers(denies, candidate) {
+			if fits && !jointlyCover(longerDenies, candidate) && !anyPatternCovers(denies, candidate) {
 				denies = append(denies, candidate)
 				totalBytes += len(candidate)
 			}
@@ -89,7 +89,7 @@ func (p SubjectPatterns) internalTrafficDenies() (denies []string) {
 	canReceive := func(pattern, subjects string) bool { return wildcard.Overlaps(widestSubscription(pattern), subjects) }
 
 	for _, internalSubjects := range []string{BackupInboxPrefix + ".>", CheckInboxPrefix + ".>", restoreUploads} {
-		if anyPatternMatches(p.allowed(), internalSubjects, canReceive) && !anyPatternCovers(p.Deny, internalSubjects) {
+		if anyPatternMatches(p.effectiveAllows(), internalSubjects, canReceive) && !anyPatternCovers(p.Deny, internalSubjects) {
 			denies = append(denies, internalSubjects)
 		}
 	}
@@ -109,7 +109,7 @@ func (p SubjectPermissions) deniesLeakOf(other SubjectPermissions) bool {
 // if there is no such leak.
 func (p SubjectPermissions) firstLeakMatching(patterns []string) (_ PatternLeak, subjects []string) {
 	denied := p.Subscribe.ignoringQueueGroups().Deny
-	isDelivered := func(subjects string) bool { return !coverTogether(denied, subjects) }
+	isDelivered := func(subjects string) bool { return !jointlyCover(denied, subjects) }
 
 	for _, leak := range p.Leaks() {
 		for _, leaked := range leak.Subjects {

@@ -132,7 +132,7 @@ func TestCredentialDeliversWhatIsNamed(t *testing.T) {
 		rights := randomRights(r)
 		p := rights.CredentialPermissions()
 		leaks := leakedSubjects(p)
-		isNamed := func(subject string) bool { return rights.Subscribe.accept(subject, wildcard.Matches) }
+		isNamed := func(subject string) bool { return rights.Subscribe.accepts(subject, wildcard.Matches) }
 		for _, subject := range subjects {
 			isLeaked := anyPatternCovers(leaks, subject) && !anyPatternCovers(p.Subscribe.Deny, subject)
 			if got := canReceive(p.Subscribe, subject); got != (isNamed(subject) || isLeaked) {

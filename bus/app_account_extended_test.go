@@ -113,7 +113,7 @@ func FuzzParseRights(f *testing.F) {
 			if err := (AccountRights{Mode: AccountPatterns, Publish: publish, Subscribe: subscribe}).Validate(); err != nil {
 				t.Error(err)
 			}
-			if publish.accept("$JS.API.STREAM.DELETE.KV_x", wildcard.Matches) {
+			if publish.accepts("$JS.API.STREAM.DELETE.KV_x", wildcard.Matches) {
 				t.Errorf("%s deletes streams", p)
 			}
 		}
@@ -250,7 +250,7 @@ func deliveries(r AccountRights, subjects ...string) map[string]bool {
 	for _, queue := range []string{"", "q", "v", "w"} {
 		denied := p.Subscribe.forQueueGroup(queue).Deny
 		for _, filter := range sequencesOf(3, "a", "b", "*", ">") {
-			if !p.Subscribe.acceptInQueue(filter, queue, wildcard.Matches) {
+			if !p.Subscribe.acceptsSubscription(filter, queue, wildcard.Matches) {
 				continue
 			}
 			for _, subject := range subjects {

@@ -57,7 +57,7 @@ func (p SubjectPatterns) intersect(other SubjectPatterns) SubjectPatterns {
 	// requires.
 	candidates := slices.Concat(p.Allow, other.Allow, withQueueGroupsOf(p.Allow, other.Allow), withQueueGroupsOf(other.Allow, p.Allow))
 	result.Allow = withoutDuplicates(candidates)
-	allowedByP, allowedByOther := indexAllowed(p.allowed()), indexAllowed(other.allowed())
+	allowedByP, allowedByOther := indexAllowed(p.effectiveAllows()), indexAllowed(other.effectiveAllows())
 
 	// Drop the candidates that either side doesn't allow. Repeat while that drops patterns with a queue group, because
 	// without them a plain pattern allows every queue group again.

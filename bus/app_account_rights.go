@@ -76,7 +76,7 @@ func (p SubjectPatterns) includes(other SubjectPatterns) bool {
 
 	// p must allow everything that other's allow list does.
 	allowIndex2, otherQueuePatterns := indexAllowed(p.Allow), selectWhere(other.Allow, hasQueue)
-	return !slices.ContainsFunc(other.allowed(), func(pattern string) bool { return !allowIndex2.allowsAllOf(pattern, otherQueuePatterns) })
+	return !slices.ContainsFunc(other.effectiveAllows(), func(pattern string) bool { return !allowIndex2.allowsAllOf(pattern, otherQueuePatterns) })
 }
 
 // AccountRights holds a user's permissions in an application account. Patterns protect against mistakes, but do not

@@ -36,7 +36,7 @@ func (r AccountRights) withStreamLookup(publish SubjectPatterns) SubjectPatterns
 
 func (r AccountRights) mayLookUpStreams() bool {
 	publish, _ := r.Permissions()
-	return r.withStreamLookup(publish).accept(StreamLookupSubject, wildcard.Matches)
+	return r.withStreamLookup(publish).accepts(StreamLookupSubject, wildcard.Matches)
 }
 
 // restrictStreamLookup corrects r, the intersection of a and b. A preset in r may implicitly allow

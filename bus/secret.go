@@ -16,23 +16,24 @@ import (
 // maxSecretFileSize is the largest size of a file with a secret, in bytes.
 const maxSecretFileSize = 64 << 10
 
-// ReadSecret reads a file that contains a key or a password. It returns an Invalid error if anybody but the owner can read
-// the file. Such a secret must be replaced, because changing the mode does not undo a theft.
+// ReadSecret reads a file that contains a key or a password. It returns an Invalid error if anybody but the owner can
+// read the file. Such a secret must be replaced, because changing the mode does not undo a theft.
 //
-// Group read permission is allowed if another user owns the file, because root gives keys to services in this way. It is also
-// allowed in a Kubernetes volume, whose group is the pod's own fsGroup.
-// ReadSecret ignores the mode on Windows, in $CREDENTIALS_DIRECTORY of systemd, and in /run/secrets of a container.
+// Group read permission is allowed if another user owns the file, because root gives keys to services in this way. It
+// is also allowed in a Kubernetes volume, whose group is the pod's own fsGroup. The mode is ignored on Windows, in
+// systemd's $CREDENTIALS_DIRECTORY, and in a container's /run/secrets.
 //
 // The caller must clear the bytes after use. If the file does not exist, the error is fs.ErrNotExist.
 func ReadSecret(path string) ([]byte, error) {
 	f, err := os.Open(path)
-	if failed, ok := errors.AsType[*fs.PathError](err); ok {
-		failed.Path = RedactSecrets(path) // somebody may have given the secret itself in place of its path
+	if pathErr, ok := errors.AsType[*fs.PathError](err); ok {
+		pathErr.Path = RedactSecrets(path) // somebody may have given the secret itself in place of its path
 	}
 	if err != nil {
 		return nil, fmt.Errorf("read a secret: %w", err)
 	}
 	defer f.Close() //nolint:errcheck // nothing was written
+
 	info, err := f.Stat()
 	if err != nil {
 		return nil, fmt.Errorf("read a secret: %w", err)
@@ -43,28 +44,37 @@ func ReadSecret(path string) ([]byte, error) {
 	if err := checkSecretFileMode(path, info); err != nil {
 		return nil, err
 	}
+
 	data, err := ReadAll(f, maxSecretFileSize)
 	if errors.Is(err, ErrFileTooLarge) {
-		return nil, E(Invalid, "%s is too large for a key: it has %d bytes, and the limit is %d KiB", path, info.Size(), maxSecretFileSize>>10)
+		return nil, E(Invalid, "%s is too large for a key: it has %d bytes, and the limit is %d KiB",
+			path, info.Size(), maxSecretFileSize>>10)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("read a secret: %w", err)
 	}
-	text := bytes.Clone(NormalizeText(data)) // an editor of Windows may have saved it
+
+	// A Windows editor may have saved the file in another encoding. Return a copy, so that the original can be cleared.
+	text := bytes.Clone(NormalizeText(data))
 	clear(data)
 	return text, nil
 }
 
+// checkSecretFileMode returns an Invalid error if the permissions of a secret file give other users access to it. Group
+// read access is accepted if another user owns the file, or if Kubernetes has mounted it.
 func checkSecretFileMode(path string, info fs.FileInfo) error {
+	// The mode is ignored on Windows, and in the directories where systemd and container runtimes put secrets.
 	if runtime.GOOS == "windows" || filepath.Dir(path) == os.Getenv("CREDENTIALS_DIRECTORY") ||
 		strings.HasPrefix(filepath.Clean(path), "/run/secrets/") {
 		return nil
 	}
+
 	mode := info.Mode().Perm()
-	isReadByGroupOnly := mode&0o037 == 0
-	if mode&0o077 == 0 || (isReadByGroupOnly && (ownedByOtherUser(info) || isKubernetesVolume(path, info))) {
+	hasAtMostGroupRead := mode&0o037 == 0 // no group write or execute, and nothing for others
+	if mode&0o077 == 0 || (hasAtMostGroupRead && (ownedByOtherUser(info) || isKubernetesVolume(path, info))) {
 		return nil
 	}
+
 	err := E(Invalid, "%s is a secret that others can read (mode %04o)", path, mode)
 	if isKubernetesVolume(path, info) {
 		return err.WithHint("in Kubernetes, set defaultMode: 0400 on the Secret's volume, and set fsGroup if the pod doesn't run as root")
@@ -81,12 +91,15 @@ func isKubernetesVolume(path string, info fs.FileInfo) bool {
 	return isBelowDataLink(path) || (isInPod && (ownedByOtherUser(info) || isReadOnly))
 }
 
-// isBelowDataLink reports whether path leads into the directory to which the link ..data of a Kubernetes volume points.
+// isBelowDataLink reports whether path resolves to a file in a Kubernetes volume. Such a volume keeps its files in a
+// directory that a symbolic link named "..data" next to it points to.
 func isBelowDataLink(path string) bool {
 	file, err := filepath.EvalSymlinks(path)
 	if err != nil {
 		return false
 	}
+
+	// Look for that link next to each parent directory, up to the root.
 	for dir := filepath.Dir(file); dir != filepath.Dir(dir); dir = filepath.Dir(dir) {
 		target, err := os.Readlink(filepath.Join(filepath.Dir(dir), "..data"))
 		if err == nil && filepath.Base(target) == filepath.Base(dir) {
@@ -105,6 +118,7 @@ func ReadSeed(path string) (nkeys.KeyPair, error) {
 		return nil, err
 	}
 	defer clear(data)
+
 	seed := bytes.TrimSpace(data)
 	kind, _, err := nkeys.DecodeSeed(seed)
 	switch {

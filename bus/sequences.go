@@ -22,40 +22,43 @@ const (
 
 type sequenceRange struct{ first, last uint64 }
 
-// parseRanges parses the ranges. ok is false if they are invalid, out of order or not
-// merged.
-func (s Sequences) parseRanges() (out []sequenceRange, ok bool) {
+// parseRanges parses a set such as "7 12-14" into its ranges. ok is false if a range is malformed, or if the ranges are
+// out of order, overlap or are adjacent.
+func (s Sequences) parseRanges() (ranges []sequenceRange, ok bool) {
 	if s == "" {
 		return nil, true
 	}
+
 	for part := range strings.SplitSeq(string(s), " ") {
-		low, high, ranged := strings.Cut(part, "-")
-		if !ranged {
+		low, high, hasDash := strings.Cut(part, "-")
+		if !hasDash {
 			high = low
 		}
-		first, err1 := strconv.ParseUint(low, 10, 63)
-		last, err2 := strconv.ParseUint(high, 10, 63)
-		isRange := err1 == nil && err2 == nil && first > 0 && (!ranged || first < last)
-		touchesPrevious := len(out) > 0 && first <= out[len(out)-1].last+1
-		if !isRange || touchesPrevious {
+		first, firstErr := strconv.ParseUint(low, 10, 63)
+		last, lastErr := strconv.ParseUint(high, 10, 63)
+
+		isValid := firstErr == nil && lastErr == nil && first > 0 && (!hasDash || first < last)
+		touchesPrevious := len(ranges) > 0 && first <= ranges[len(ranges)-1].last+1
+		if !isValid || touchesPrevious {
 			return nil, false
 		}
-		out = append(out, sequenceRange{first, last})
+		ranges = append(ranges, sequenceRange{first, last})
 	}
-	return out, true
+	return ranges, true
 }
 
 // Validate returns an Invalid error if the set is not in the canonical form that With produces.
 func (s Sequences) Validate() error {
-	if spans, ok := s.parseRanges(); !ok || len(s) > MaxDeletedSetBytes || formatRanges(spans) != s {
+	if ranges, ok := s.parseRanges(); !ok || len(s) > MaxDeletedSetBytes || formatRanges(ranges) != s {
 		return E(Invalid, "invalid list of sequence numbers %s", quoteInput(string(s)))
 	}
 	return nil
 }
 
-func formatRanges(spans []sequenceRange) Sequences {
+// formatRanges encodes ranges as a set such as "7 12-14".
+func formatRanges(ranges []sequenceRange) Sequences {
 	var b strings.Builder
-	for i, r := range spans {
+	for i, r := range ranges {
 		if i > 0 {
 			b.WriteByte(' ')
 		}
@@ -71,15 +74,17 @@ func formatRanges(spans []sequenceRange) Sequences {
 // for every message of a room's history.
 func (s Sequences) Has(seq uint64) bool {
 	for s != "" {
-		begin := strings.LastIndexByte(string(s[:len(s)/2]), ' ') + 1
-		middle, rest, _ := strings.Cut(string(s[begin:]), " ")
-		spans, ok := Sequences(middle).parseRanges()
+		// Parse only the range in the middle of the text, and then continue in the half that may contain seq.
+		middleStart := strings.LastIndexByte(string(s[:len(s)/2]), ' ') + 1
+		middle, rest, _ := strings.Cut(string(s[middleStart:]), " ")
+		ranges, ok := Sequences(middle).parseRanges()
+
 		switch {
 		case !ok:
 			return false
-		case seq < spans[0].first:
-			s = s[:max(0, begin-1)]
-		case seq > spans[0].last:
+		case seq < ranges[0].first:
+			s = s[:max(0, middleStart-1)]
+		case seq > ranges[0].last:
 			s = Sequences(rest)
 		default:
 			return true
@@ -90,18 +95,18 @@ func (s Sequences) Has(seq uint64) bool {
 
 // Last returns the highest sequence of the set, or 0 if the set is empty.
 func (s Sequences) Last() uint64 {
-	spans, _ := s[strings.LastIndexByte(string(s), ' ')+1:].parseRanges()
-	if len(spans) == 0 {
+	ranges, _ := s[strings.LastIndexByte(string(s), ' ')+1:].parseRanges()
+	if len(ranges) == 0 {
 		return 0
 	}
-	return spans[0].last
+	return ranges[0].last
 }
 
 // Between returns the set's sequence numbers from first to last, inclusive. It returns at most limit numbers.
 func (s Sequences) Between(first, last uint64, limit int) []uint64 {
 	out := []uint64{}
-	spans, _ := s.parseRanges()
-	for _, r := range spans {
+	ranges, _ := s.parseRanges()
+	for _, r := range ranges {
 		for seq := max(r.first, first); seq <= min(r.last, last) && len(out) < limit; seq++ {
 			out = append(out, seq)
 		}
@@ -111,29 +116,32 @@ func (s Sequences) Between(first, last uint64, limit int) []uint64 {
 
 // From returns the set without the ranges that end before first.
 func (s Sequences) From(first uint64) Sequences {
-	spans, _ := s.parseRanges()
-	return formatRanges(slices.DeleteFunc(spans, func(r sequenceRange) bool { return r.last < first }))
+	ranges, _ := s.parseRanges()
+	return formatRanges(slices.DeleteFunc(ranges, func(r sequenceRange) bool { return r.last < first }))
 }
 
 // With returns the set with seq added. It returns a Conflict error if the encoded set would be longer than limit bytes.
 func (s Sequences) With(seq uint64, limit int) (Sequences, error) {
-	spans, ok := s.parseRanges()
+	ranges, ok := s.parseRanges()
 	if !ok || seq == 0 || seq > 1<<62 {
 		return s, E(Invalid, "invalid sequence number %d", seq)
 	}
 	if s.Has(seq) {
 		return s, nil
 	}
-	at, _ := slices.BinarySearchFunc(spans, seq, func(r sequenceRange, seq uint64) int { return cmp.Compare(r.first, seq) })
-	out := []sequenceRange{}
-	for _, r := range slices.Insert(spans, at, sequenceRange{seq, seq}) {
-		if n := len(out); n > 0 && out[n-1].last+1 == r.first {
-			out[n-1].last = r.last
+
+	// Insert seq as a range of its own, and then merge adjacent ranges.
+	index, _ := slices.BinarySearchFunc(ranges, seq, func(r sequenceRange, seq uint64) int { return cmp.Compare(r.first, seq) })
+	merged := []sequenceRange{}
+	for _, r := range slices.Insert(ranges, index, sequenceRange{seq, seq}) {
+		if n := len(merged); n > 0 && merged[n-1].last+1 == r.first {
+			merged[n-1].last = r.last
 		} else {
-			out = append(out, r)
+			merged = append(merged, r)
 		}
 	}
-	if updated := formatRanges(out); len(updated) <= limit {
+
+	if updated := formatRanges(merged); len(updated) <= limit {
 		return updated, nil
 	}
 	return s, E(Conflict, "the room has reached its limit of deleted messages; a reserve is kept for its owners and admins")

@@ -59,13 +59,15 @@ type SSOSettings struct {
 // UsesUserinfo reports whether Userinfo is set and true.
 func (s SSOSettings) UsesUserinfo() bool { return s.Userinfo != nil && *s.Userinfo }
 
-// ClientConfig returns what a client needs to sign in with these settings, without a challenge.
+// ClientConfig returns the public settings that a client needs to sign in. The caller must fill in the Challenge field.
 func (s SSOSettings) ClientConfig() SSOClientConfig {
 	c := SSOClientConfig{
 		Issuer: s.Issuer, ClientID: s.Client, Redirect: cmp.Or(s.Redirect, SSORedirect), Renews: s.NeedsRefresh(),
 		Scopes: s.Scopes, Params: s.Params, ClientSecret: s.ClientSecret, CA: s.CA, Userinfo: s.UsesUserinfo(),
 	}
-	if c.Scopes == "" && s.Claim == "hd" { // Google names the domain only with this scope
+
+	// Google includes the claim hd (hosted domain) only if the email scope is requested.
+	if c.Scopes == "" && s.Claim == "hd" {
 		c.Scopes = "openid profile email"
 	}
 	return c
@@ -78,7 +80,8 @@ type SSOProvider struct {
 	Same   bool   `json:"same_provider" doc:"people have the same subjects as then, so their accounts, revokes and suspensions go on"`
 }
 
-// PreviousOf returns the entry of Previous for the issuer and client of an account.
+// PreviousOf returns the entry of s.Previous, the earlier identity providers, that has the same issuer and client ID as
+// a.
 func (s SSOSettings) PreviousOf(a Account) (p SSOProvider, listed bool) {
 	for _, p := range s.Previous {
 		if p.Issuer == a.Issuer && p.Client == a.Client {
@@ -101,40 +104,44 @@ type SSOGroup struct {
 	Role Role `json:"role,omitempty" doc:"auditor, or member for none; if absent, it stays unless issuer or client changes"`
 }
 
-// AccountsOf returns the application accounts that these groups grant. If several groups grant the same account, the first of
-// them in the settings decides, unless a later group's rights include all that the user has from the earlier ones.
+// AccountsOf returns the application accounts that a member of the given single sign-on groups gets. Permissions aren't
+// merged: if several groups grant the same account, the first group in the settings wins, unless a later group's
+// permissions include those chosen so far.
 func (s SSOSettings) AccountsOf(groups []string) (accounts []AccountAccess) {
-	for _, g := range s.Groups {
-		if !slices.Contains(groups, g.Group) {
+	for _, group := range s.Groups {
+		if !slices.Contains(groups, group.Group) {
 			continue
 		}
-		for _, given := range g.Accounts {
-			i := slices.IndexFunc(accounts, func(a AccountAccess) bool { return a.Account == given.Account })
+
+		for _, granted := range group.Accounts {
+			i := slices.IndexFunc(accounts, func(a AccountAccess) bool { return a.Account == granted.Account })
 			switch {
 			case i < 0:
-				accounts = append(accounts, given)
-			case given.Includes(accounts[i].AccountRights):
-				accounts[i] = given
+				accounts = append(accounts, granted)
+			case granted.Includes(accounts[i].AccountRights):
+				accounts[i] = granted
 			}
 		}
 	}
 	return accounts
 }
 
-// validateAccounts checks the accounts of each group, and that those of any combination of groups fit into a user's record.
+// validateAccounts checks the application accounts that each group grants, and that they fit into a user's record for
+// any combination of groups.
 func (s SSOSettings) validateAccounts() error {
-	longest := map[AppAccount]AccountAccess{}
+	// The worst case is a user who gets every account, each with the largest permissions that any group grants.
+	largest := map[AppAccount]AccountAccess{}
 	for _, g := range s.Groups {
 		if err := ValidateAccountAccess(g.Accounts); err != nil {
 			return err
 		}
 		for _, a := range g.Accounts {
-			if a.storedSize() >= longest[a.Account].storedSize() {
-				longest[a.Account] = a
+			if a.storedSize() >= largest[a.Account].storedSize() {
+				largest[a.Account] = a
 			}
 		}
 	}
-	return ValidateAccountAccess(slices.Collect(maps.Values(longest)))
+	return ValidateAccountAccess(slices.Collect(maps.Values(largest)))
 }
 
 // The defaults and limits of SSOSettings.
@@ -143,10 +150,10 @@ const (
 	SSORedirect      = "http://127.0.0.1/"
 	SSOClaim         = "groups"
 
-	minSSO, maxSSO = 10 * time.Second, 366 * 24 * time.Hour
-	maxSSOGroups   = 200
-	maxSSOPrevious = 20
-	maxSSORooms    = 500 // total over all groups
+	minSSOLifetime, maxSSOLifetime = 10 * time.Second, 366 * 24 * time.Hour
+	maxSSOGroups                   = 200
+	maxSSOPrevious                 = 20
+	maxSSORooms                    = 500 // total over all groups
 )
 
 // reservedAuthParams are the parameters of the authorization request that unibusctl sets itself.
@@ -155,26 +162,29 @@ var reservedAuthParams = []string{
 	"code_challenge", "code_challenge_method",
 }
 
-// Validate checks every field.
+// Validate checks the provider, the sign-in durations, the earlier providers and what each group grants. Settings
+// without an issuer turn single sign-on off, and are always valid.
 func (s SSOSettings) Validate() error {
 	if s.Issuer == "" {
 		return nil
 	}
-	lasts := time.Duration(s.Lasts) * time.Second
-	signIn := time.Duration(s.SignIn) * time.Second
-	params, badParams := url.ParseQuery(s.Params)
+
+	accessLifetime := time.Duration(s.Lasts) * time.Second
+	signInLifetime := time.Duration(s.SignIn) * time.Second
+	params, paramsErr := url.ParseQuery(s.Params)
 	switch {
 	case !isSecureURL(s.Issuer):
 		return E(Invalid, "invalid issuer %s: it must be the https:// address of the identity provider", quoteInput(s.Issuer))
 	case !isValidSSOName(s.Client):
 		return E(Invalid, "invalid client %s: it must be the client ID registered for unibus at the identity provider",
 			quoteInput(s.Client))
-	case s.Lasts < 1 || s.SignIn < 1 || lasts < minSSO || s.SignIn > int64(maxSSO/time.Second) || lasts > signIn:
+	case s.Lasts < 1 || s.SignIn < 1 || accessLifetime < minSSOLifetime ||
+		s.SignIn > int64(maxSSOLifetime/time.Second) || accessLifetime > signInLifetime:
 		return E(Invalid, "sso.lasts must be at least 10s and no longer than sso.sign_in, which can be at most 366d")
 	case s.Redirect != "" && !isLoopbackURL(s.Redirect):
 		return E(Invalid, "invalid redirect %s: it must be http://127.0.0.1/ or http://localhost/, with an optional port",
 			quoteInput(s.Redirect))
-	case badParams != nil || slices.ContainsFunc(reservedAuthParams, params.Has):
+	case paramsErr != nil || slices.ContainsFunc(reservedAuthParams, params.Has):
 		return E(Invalid, "invalid params %s: use NAME=VALUE&..., and leave out the parameters that unibus sets during sign-in",
 			quoteInput(s.Params))
 	case s.CA != "" && !x509.NewCertPool().AppendCertsFromPEM([]byte(s.CA)):
@@ -184,29 +194,33 @@ func (s SSOSettings) Validate() error {
 	case len(s.Previous) > maxSSOPrevious:
 		return E(Invalid, "sso.previous may have at most %d entries", maxSSOPrevious)
 	}
-	providers := map[[2]string]bool{{s.Issuer, s.Client}: true}
+
+	// Each earlier provider must differ from the current one and from the others.
+	seenProviders := map[[2]string]bool{{s.Issuer, s.Client}: true}
 	for _, p := range s.Previous {
 		key := [2]string{p.Issuer, p.Client}
-		if !isSecureURL(p.Issuer) || !isValidSSOName(p.Client) || providers[key] {
+		if !isSecureURL(p.Issuer) || !isValidSSOName(p.Client) || seenProviders[key] {
 			return E(Invalid, "invalid entry %s in sso.previous: each entry must have an earlier issuer and client, and be listed once",
 				quoteInput(p.Issuer))
 		}
-		providers[key] = true
+		seenProviders[key] = true
 	}
-	rooms := 0
-	seen := map[string]bool{}
+
+	roomCount := 0
+	seenGroups := map[string]bool{}
 	for _, g := range s.Groups {
-		if !isValidSSOName(g.Group) || seen[g.Group] {
+		if !isValidSSOName(g.Group) || seenGroups[g.Group] {
 			return E(Invalid, "invalid group %s: each group must have a name, and be listed once", quoteInput(g.Group))
 		}
-		seen[g.Group] = true
+		seenGroups[g.Group] = true
 		if g.Role != "" && g.Role != Member && g.Role != Auditor {
 			return E(Invalid, "invalid role for group %s: the only role that a group can give is auditor", quoteInput(g.Group))
 		}
+
 		for _, r := range g.Rooms {
-			_, room := ParseRoomID(string(r.Room))
-			_, role := ParseRoomRole(string(r.Role))
-			if err := cmp.Or(room, role); err != nil {
+			_, roomErr := ParseRoomID(string(r.Room))
+			_, roleErr := ParseRoomRole(string(r.Role))
+			if err := cmp.Or(roomErr, roleErr); err != nil {
 				return err
 			}
 			if r.Topics != nil {
@@ -214,9 +228,10 @@ func (s SSOSettings) Validate() error {
 					quoteInput(g.Group))
 			}
 		}
-		rooms += len(g.Rooms)
+		roomCount += len(g.Rooms)
 	}
-	if rooms > maxSSORooms {
+
+	if roomCount > maxSSORooms {
 		return E(Invalid, "groups may grant at most %d rooms in all", maxSSORooms)
 	}
 	return s.validateAccounts()
@@ -244,7 +259,8 @@ func isValidSSOName(s string) bool {
 		!strings.ContainsFunc(s, func(r rune) bool { return r < ' ' || r == 0x7f })
 }
 
-// isSecureURL reports whether s is an https URL, or an http URL of a loopback host.
+// isSecureURL reports whether s is an https URL, or an http URL of a loopback host. It must not have a login, a query
+// or a fragment.
 func isSecureURL(s string) bool {
 	u, err := url.Parse(s)
 	if err != nil || u.Host == "" || u.User != nil || u.RawQuery != "" || u.Fragment != "" || len(s) > maxSSOURLLength {
@@ -303,17 +319,18 @@ func (a Account) BelongsTo(s SSOSettings) bool {
 	return (a.Issuer == s.Issuer && a.Client == s.Client) || (previous.Same && s.Issuer != "")
 }
 
-// Expiry returns when the account's access expires. It depends only on the times in the record, so a replayed token
-// changes nothing.
+// Expiry returns when the access of a single sign-on user expires. That is the earliest of three limits: one counted
+// from the provider's newest token, one counted from the last interactive sign-in, and any expiry that an admin has
+// set. It depends only on the times in the record, so a replayed token changes nothing.
 func (a Account) Expiry(s SSOSettings) time.Time {
-	end := a.SeenAt.Add(time.Duration(s.Lasts) * time.Second)
-	if last := a.SignedInAt.Add(time.Duration(s.SignIn) * time.Second); last.Before(end) {
-		end = last
+	expiry := a.SeenAt.Add(time.Duration(s.Lasts) * time.Second)
+	if signInExpiry := a.SignedInAt.Add(time.Duration(s.SignIn) * time.Second); signInExpiry.Before(expiry) {
+		expiry = signInExpiry
 	}
-	if a.Until != nil && a.Until.Before(end) {
-		end = *a.Until
+	if a.Until != nil && a.Until.Before(expiry) {
+		expiry = *a.Until
 	}
-	return end
+	return expiry
 }
 
 // LastTokenTime returns the issue time of the newest token that was applied to the account.
@@ -342,8 +359,8 @@ type SSOOffer struct {
 	Userinfo     bool   `json:"userinfo,omitempty"` // the nodes need the access token besides the ID token
 }
 
-// AllowsEndpoint reports whether tokens may be sent to, or keys read from, a URL that the provider's configuration names. It
-// must have TLS, unless both it and the issuer are on the loopback interface.
+// AllowsEndpoint reports whether it is safe to send tokens to, or read keys from, a URL in the identity provider's
+// configuration. The URL must use TLS, unless both it and the issuer are on the loopback interface.
 func (o SSOOffer) AllowsEndpoint(endpoint string) bool {
 	u, err := url.Parse(endpoint)
 	if err != nil || u.Host == "" {

@@ -6,8 +6,8 @@ import (
 	"slices"
 )
 
-// GroupLoss is a grant of one single sign-on group that its member does not get, because another of their groups decides. The
-// rights of groups are not joined: see [SSOSettings.AccountsOf].
+// GroupLoss is a grant of a single sign-on group that a member does not get, because the grant of another of their
+// groups takes precedence. The permissions of groups are not merged: see [SSOSettings.AccountsOf].
 type GroupLoss struct {
 	Lost        AccountAccess
 	Group       string
@@ -20,16 +20,18 @@ func (l GroupLoss) String() string {
 		l.Lost.Account, l.OverruledBy, l.Group, l.Group, l.Lost.AccountRights)
 }
 
-// LossesOf returns the grants of these groups that a member of all of them does not get in full.
+// LossesOf returns the grants that a member of all the given single sign-on groups does not get in full. Only one
+// group's grant applies to each account, so the other groups' grants are lost unless that one includes them.
 func (s SSOSettings) LossesOf(groups []string) (losses []GroupLoss) {
-	joined := selectWhere(s.Groups, func(g SSOGroup) bool { return slices.Contains(groups, g.Group) })
+	memberGroups := selectWhere(s.Groups, func(g SSOGroup) bool { return slices.Contains(groups, g.Group) })
 	for _, chosen := range s.AccountsOf(groups) {
 		isChosen := func(a AccountAccess) bool { return a.Account == chosen.Account && a.Equal(chosen.AccountRights) }
-		winner := slices.IndexFunc(joined, func(g SSOGroup) bool { return slices.ContainsFunc(g.Accounts, isChosen) })
-		for _, g := range joined {
-			for _, given := range g.Accounts {
-				if given.Account == chosen.Account && !isChosen(given) && !chosen.Includes(given.AccountRights) {
-					losses = append(losses, GroupLoss{given, g.Group, joined[winner].Group})
+		winnerIndex := slices.IndexFunc(memberGroups, func(g SSOGroup) bool { return slices.ContainsFunc(g.Accounts, isChosen) })
+
+		for _, g := range memberGroups {
+			for _, granted := range g.Accounts {
+				if granted.Account == chosen.Account && !isChosen(granted) && !chosen.Includes(granted.AccountRights) {
+					losses = append(losses, GroupLoss{granted, g.Group, memberGroups[winnerIndex].Group})
 				}
 			}
 		}
@@ -37,7 +39,8 @@ func (s SSOSettings) LossesOf(groups []string) (losses []GroupLoss) {
 	return losses
 }
 
-// LossesOfPairs yields what a member of any two groups loses. There can be thousands of pairs.
+// LossesOfPairs yields, for every pair of single sign-on groups, the grants that a member of both would lose because
+// only one group's grant applies to each account. It is an iterator because there can be thousands of pairs.
 func (s SSOSettings) LossesOfPairs() iter.Seq[GroupLoss] {
 	return func(yield func(GroupLoss) bool) {
 		for i, first := range s.Groups {

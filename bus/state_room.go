@@ -9,18 +9,22 @@ func (r Retention) checkState() error {
 	return nil
 }
 
-// withRetention returns a copy of the room with its retention set to next. It keeps Retention.State and Retention.Jobs set
-// even if next omits them, because clients of earlier releases do not know those fields.
+// withRetention returns a copy of the room with its retention set to next. It rejects changes that could delete
+// protected data in a state room (which keeps the newest message of each topic) or a job room (which keeps unfinished
+// jobs).
 func (r Room) withRetention(next Retention) (Room, error) {
 	if next.State && !r.Retention.State {
 		return r, E(Conflict, "room %s cannot become a state room: that would delete its history", r.ID).
 			WithHint("unibusctl room create NEW --state")
 	}
+
+	// Keep these flags even if next omits them, because clients of earlier releases don't know them.
 	next.State = r.Retention.State
 	next.Jobs = next.Jobs || r.Retention.Jobs
 	if err := next.Validate(); err != nil {
 		return r, err
 	}
+
 	switch shrinks := next.WithDefaults().MaxBytes < r.Retention.WithDefaults().MaxBytes; {
 	case shrinks && next.State:
 		return r, E(Conflict, "state room %s cannot shrink: a lower size limit could delete the current values of rarely updated topics",
@@ -30,6 +34,7 @@ func (r Room) withRetention(next Retention) (Room, error) {
 	case next.Jobs && r.Encrypted:
 		return r, errEncryptedJobRoom
 	}
+
 	r.Retention = next
 	return r, nil
 }

@@ -84,40 +84,45 @@ const maxCachedSenders = 4096
 // sender has exactly one token.
 func (s *Senders) Key(token string) (UserKey, error) {
 	s.mu.Lock()
-	k, ok := s.cache[token]
+	key, ok := s.cache[token]
 	s.mu.Unlock()
 	if ok {
-		return k, nil
+		return key, nil
 	}
-	k, err := ParseUserKey(token)
+
+	key, err := ParseUserKey(token)
 	if err != nil {
 		return UserKey{}, err
 	}
-	if k.NKey() != token {
+	if key.NKey() != token {
 		return UserKey{}, E(Invalid, "sender %s is not an nkey", quoteInput(token))
 	}
+
+	// When the cache is full, start again with an empty one.
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.cache == nil || len(s.cache) == maxCachedSenders {
 		s.cache = map[string]UserKey{}
 	}
-	s.cache[strings.Clone(token)] = k // a part of the subject would keep all of it in memory
-	return k, nil
+	s.cache[strings.Clone(token)] = key // cloned, because a substring would keep the whole subject in memory
+	return key, nil
 }
 
-// ParseRoomSubject does the same as the function ParseRoomSubject, and uses the cache.
+// ParseRoomSubject splits a subject of the form PREFIX.ROOM.SENDER.TOPIC, where the prefix is room, store or feed, and
+// validates the last three parts. It is like the function [ParseRoomSubject], but caches the sender's key.
 func (s *Senders) ParseRoomSubject(subject string) (room RoomID, user UserKey, topic string, err error) {
-	token := strings.SplitN(subject, ".", 4)
-	if len(token) != 4 {
+	tokens := strings.SplitN(subject, ".", 4)
+	if len(tokens) != 4 {
 		return "", UserKey{}, "", E(Invalid, "%s is not a subject of a room", quoteInput(subject))
 	}
-	if room, err = ParseRoomID(token[1]); err != nil {
+
+	if room, err = ParseRoomID(tokens[1]); err != nil {
 		return "", UserKey{}, "", err
 	}
-	if user, err = s.Key(token[2]); err != nil {
+	if user, err = s.Key(tokens[2]); err != nil {
 		return "", UserKey{}, "", err
 	}
-	topic, err = ParseTopic(token[3])
+	topic, err = ParseTopic(tokens[3])
 	return room, user, topic, err
 }
 
@@ -128,13 +133,14 @@ func InboxPrefix(user UserKey) string { return "_INBOX_" + user.NKey() }
 // InboxSubscribe returns the subjects in a user's own inbox.
 func InboxSubscribe(user UserKey) string { return InboxPrefix(user) + ".>" }
 
-// IsOwnInbox reports whether subject is in the user's own inbox and contains no
-// wildcard. A service may send its answer to the user only to such a subject.
+// IsOwnInbox reports whether subject is a well-formed subject in the user's own inbox: at most 128 bytes after the
+// prefix, of printable ASCII without wildcards. A service may send a response to the user only on such a subject.
 func IsOwnInbox(user UserKey, subject string) bool {
 	rest, ok := strings.CutPrefix(subject, InboxPrefix(user)+".")
 	if !ok || len(rest) > 128 {
 		return false
 	}
+
 	for token := range strings.SplitSeq(rest, ".") {
 		if token == "" || strings.ContainsFunc(token,
 			func(c rune) bool { return c <= ' ' || c > '~' || c == '*' || c == '>' }) {
@@ -168,13 +174,16 @@ func ParseTopic(s string) (string, error) {
 	return s, nil
 }
 
-// ReceivedTopic sanitizes the topic of a message from a non-durable room by replacing invalid characters with dashes.
-// Nothing validates what a member publishes there with a NATS client. A line feed, for example, could inject a header into
-// an email that a program builds from the message.
+// ReceivedTopic sanitizes the topic of a message from a non-durable room, and always returns a valid topic. It replaces
+// invalid characters with dashes, drops empty and excess tokens, and truncates long ones.
+//
+// Nothing validates what a member publishes in such a room with a NATS client. A line feed, for example, could inject a
+// header into an email that an application builds from the message.
 func ReceivedTopic(s string) string {
 	if _, err := ParseTopic(s); err == nil {
 		return s
 	}
+
 	var tokens []string
 	for token := range strings.SplitSeq(s, ".") {
 		token = strings.Map(func(c rune) rune {
@@ -183,6 +192,7 @@ func ReceivedTopic(s string) string {
 			}
 			return c
 		}, token)
+
 		if token != "" && len(tokens) < wildcard.MaxTopicTokens {
 			tokens = append(tokens, token[:min(len(token), wildcard.MaxTopicTokenLength)])
 		}
@@ -202,7 +212,7 @@ const (
 	NoticeRole            NoticeKind = "role"           // the user has another role in a room
 	NoticeArchived        NoticeKind = "archived"       // a room of the user was archived
 	NoticeRekey           NoticeKind = "rekey"          // for owners: a room may need a new key
-	NoticeReauthenticate  NoticeKind = "reauthenticate" // a new connection would have more rights, or have them longer
+	NoticeReauthenticate  NoticeKind = "reauthenticate" // a new connection would have more permissions, or have them longer
 	NoticeRevoked         NoticeKind = "revoked"        // the user was revoked; their connections will be closed
 	NoticeRotated         NoticeKind = "rotated"        // another key has replaced this one; a revoked notice comes too
 	NoticeConnectionLimit NoticeKind = "crowded"        // the user has too many connections; the oldest ones will be closed

@@ -8,11 +8,12 @@ import (
 	"unibus.internal/bus/internal/wildcard"
 )
 
-// This file says what nats-server does with the permissions of a credential. Tests compare it with the real server.
+// This file predicts how nats-server applies a connection's permissions. Tests compare it with the real server.
 //
-// Version 2.15.3 checks a subscription as if its wildcards were text, so the * of the pattern orders.* matches the > of the
-// subscription orders.>. Afterwards it checks each message only against the denies. From 2.15.4 on, a pattern must cover the
-// whole subscription.
+// Version 2.15.3 checks a subscription as if its wildcards were literal text, so the * of the pattern orders.* matches
+// the > of the subscription orders.>. After that, it checks each message only against the deny rules. The longer
+// subjects that the client receives in this way are called a leak. From 2.15.4 on, a pattern must cover the whole
+// subscription.
 
 // SubjectPermissions are the permissions in the credential of a connection. See [AccountRights.CredentialPermissions].
 type SubjectPermissions struct {
@@ -21,7 +22,7 @@ type SubjectPermissions struct {
 	Responses Responses       `json:"responses,omitzero"`
 }
 
-// SubjectUse is what a client wants to do.
+// SubjectUse is a client's attempt to publish or subscribe.
 type SubjectUse struct {
 	Publish bool   // false: subscribe
 	Subject string // valid; only a subscription may have wildcards
@@ -32,15 +33,17 @@ type SubjectUse struct {
 type SubjectDecision struct {
 	Allowed bool `json:"allowed"` // the server accepts the message or the subscription
 
-	// AsResponse is set for a refused message if the server accepts it as the response to a request with this reply subject.
+	// AsResponse is set for a rejected message if the server would accept it as the response to a request with this
+	// reply subject.
 	AsResponse bool `json:"as_response,omitempty"`
 
-	// LeftOut has the subjects that an accepted subscription matches, and on which it receives nothing.
+	// LeftOut lists the subjects that an accepted subscription matches, but doesn't receive because they are denied.
 	LeftOut []string `json:"left_out,omitempty"`
-	// Unnamed has the subjects, except for LeftOut, on which an accepted subscription receives more than the allow list names.
+	// Unnamed lists the subjects that an accepted subscription receives although the allow list doesn't include them.
+	// LeftOut still applies.
 	Unnamed []string `json:"unnamed,omitempty"`
-	// ReceivedThrough is set for a refused subscription. It names a wider subscription, if any, that the server accepts and that
-	// gets some of the same messages.
+	// ReceivedThrough is set for a rejected subscription. It is a wider subscription, if any, that the server accepts
+	// and that receives some of the same messages.
 	ReceivedThrough string `json:"received_through,omitempty"`
 	// ThroughQueue is the queue group that ReceivedThrough needs, if the use names none. ReceivedThrough may then be the same
 	// subject as that of the use.
@@ -49,14 +52,15 @@ type SubjectDecision struct {
 	NewerServersDiffer bool `json:"newer_servers_differ,omitempty"`
 }
 
-// Decide returns what nats-server 2.15.3, the oldest that a node may run, does if a connection with these permissions tries use. It is
-// about messages that clients publish. JetStream delivers a stored message under its stored subject, and no permission applies to a
-// reply subject.
+// Decide predicts how nats-server 2.15.3, the oldest supported version, treats an attempt to publish or subscribe with
+// these permissions. The prediction covers only messages that clients publish. JetStream delivers a stored message
+// under its stored subject, and no permission applies to a reply subject.
 func (p SubjectPermissions) Decide(use SubjectUse) SubjectDecision {
 	return p.decide(use, wildcard.Matches)
 }
 
-// DecideIn is like Decide, for the servers that account describes. The zero value stands for the oldest.
+// DecideIn is like Decide, but for the nats-server version that account reports. The zero value selects the oldest
+// version.
 func (p SubjectPermissions) DecideIn(account AppAccountInfo, use SubjectUse) SubjectDecision {
 	if account.StrictWildcards {
 		return p.decide(use, wildcard.Covers)
@@ -64,41 +68,54 @@ func (p SubjectPermissions) DecideIn(account AppAccountInfo, use SubjectUse) Sub
 	return p.Decide(use)
 }
 
-// decide is Decide for a server that compares patterns and subscriptions with match.
+// decide predicts whether nats-server allows an attempt to publish or subscribe, and what a subscription really
+// receives. match is how the server compares a pattern with a subscription: wildcard.Matches for version 2.15.3, which
+// takes the subscription's wildcards literally, and wildcard.Covers for later versions.
 func (p SubjectPermissions) decide(use SubjectUse, match func(pattern, subject string) bool) SubjectDecision {
 	if use.Publish {
-		return p.decideMessage(use.Subject)
+		return p.decidePublish(use.Subject)
 	}
-	d := SubjectDecision{Allowed: p.Subscribe.acceptInQueue(use.Subject, use.Queue, match)}
-	isCovered := p.Subscribe.acceptInQueue(use.Subject, use.Queue, wildcard.Covers)
-	d.NewerServersDiffer = d.Allowed != isCovered
-	if !d.Allowed {
-		d.ReceivedThrough = p.Subscribe.widerSubscription(use.Subject, use.Queue, match)
-		if d.ReceivedThrough == "" && use.Queue == "" {
-			d.ReceivedThrough, d.ThroughQueue = p.Subscribe.queueSubscription(use.Subject, match)
+
+	decision := SubjectDecision{Allowed: p.Subscribe.acceptsSubscription(use.Subject, use.Queue, match)}
+	allowedByNewerServers := p.Subscribe.acceptsSubscription(use.Subject, use.Queue, wildcard.Covers)
+	decision.NewerServersDiffer = decision.Allowed != allowedByNewerServers
+
+	// A rejected client may still get the messages through a wider subscription, or by joining a queue group.
+	if !decision.Allowed {
+		decision.ReceivedThrough = p.Subscribe.findWiderSubscription(use.Subject, use.Queue, match)
+		if decision.ReceivedThrough == "" && use.Queue == "" {
+			decision.ReceivedThrough, decision.ThroughQueue = p.Subscribe.findQueueSubscription(use.Subject, match)
 		}
-		return d
+		return decision
 	}
-	applying := p.Subscribe.forQueueGroup(use.Queue)
-	d.LeftOut = intersectEach(applying.Deny, use.Subject)
-	if !applying.accept(use.Subject, wildcard.Covers) {
-		d.Unnamed = applying.unnamedSubjects(replaceLastToken(use.Subject, "*"))
+
+	// An accepted subscription gets no messages on denied subjects. If no pattern covers it, it also gets longer
+	// subjects that the allow list doesn't include.
+	rules := p.Subscribe.forQueueGroup(use.Queue)
+	decision.LeftOut = intersectEach(rules.Deny, use.Subject)
+	if !rules.accepts(use.Subject, wildcard.Covers) {
+		decision.Unnamed = rules.unlistedLongerSubjects(replaceLastToken(use.Subject, "*"))
 	}
-	return d
+	return decision
 }
 
-func (p SubjectPermissions) decideMessage(subject string) SubjectDecision {
+// decidePublish predicts whether nats-server lets a client publish to subject, either freely or only as the response to
+// a request.
+func (p SubjectPermissions) decidePublish(subject string) SubjectDecision {
 	if isReservedByServer(subject) {
 		return SubjectDecision{}
 	}
-	isAllowed := p.Publish.accept(subject, wildcard.Matches)
-	// No client may name a reply subject below $JS. The server itself does, for the acks and the flow control of what it delivers.
-	canBeReply := !wildcard.Matches("$JS.>", subject) || anyPatternMatches([]string{"$JS.ACK.>", "$JS.FC.>"}, subject, wildcard.Matches)
+
+	isAllowed := p.Publish.accepts(subject, wildcard.Matches)
+	// Clients can't choose a reply subject under $JS. Only the server does, for acks and flow control.
+	canBeReply := !wildcard.Matches("$JS.>", subject) ||
+		anyPatternMatches([]string{"$JS.ACK.>", "$JS.FC.>"}, subject, wildcard.Matches)
 	mayRespond := !p.Responses.IsZero() && canBeReply
 	return SubjectDecision{Allowed: isAllowed, AsResponse: !isAllowed && mayRespond}
 }
 
-// Remarks returns a clause for each thing that Allowed alone does not say.
+// Remarks returns human-readable caveats about the decision, such as subjects that a subscription misses or receives
+// unexpectedly. They are worded to follow a statement of whether the attempt is allowed.
 func (d SubjectDecision) Remarks() (clauses []string) {
 	if len(d.LeftOut) > 0 {
 		clauses = append(clauses, "messages on the denied subjects are left out: "+strings.Join(d.LeftOut, " "))
@@ -106,14 +123,17 @@ func (d SubjectDecision) Remarks() (clauses []string) {
 	if len(d.Unnamed) > 0 {
 		clauses = append(clauses, "it also receives subjects that no pattern names: "+strings.Join(d.Unnamed, " "))
 	}
+
 	switch {
 	case d.AsResponse:
 		clauses = append(clauses, "but it is accepted as the response to a request that names it")
 	case d.ThroughQueue != "":
-		clauses = append(clauses, fmt.Sprintf("but a subscription to %s in queue group %s receives such messages", d.ReceivedThrough, d.ThroughQueue))
+		clauses = append(clauses, fmt.Sprintf("but a subscription to %s in queue group %s receives such messages",
+			d.ReceivedThrough, d.ThroughQueue))
 	case d.ReceivedThrough != "":
 		clauses = append(clauses, fmt.Sprintf("but a subscription to %s receives such messages", d.ReceivedThrough))
 	}
+
 	switch {
 	case d.NewerServersDiffer && d.Allowed:
 		clauses = append(clauses, "nats-server 2.15.4 and later refuse this subscription")
@@ -123,11 +143,12 @@ func (d SubjectDecision) Remarks() (clauses []string) {
 	return clauses
 }
 
-// PatternLeak is a pattern for subscribing that ends in *, and through which nats-server 2.15.3 delivers longer subjects too.
+// PatternLeak describes a subscribe pattern that ends in *, and through which nats-server 2.15.3 also delivers longer
+// subjects.
 type PatternLeak struct {
 	Pattern      string   // such as orders.*
-	Subscription string   // the one that receives them, such as orders.>
-	Subjects     []string // such as orders.*.*; denies still apply
+	Subscription string   // the subscription that receives the longer subjects, such as orders.>
+	Subjects     []string // the leaked subjects, such as orders.*.*; deny rules still apply
 }
 
 // String returns a warning.
@@ -136,14 +157,16 @@ func (l PatternLeak) String() string {
 		l.Pattern, l.Subscription, strings.Join(l.Subjects, " "))
 }
 
-// Leaks returns the patterns that deliver more than the allow list names.
+// Leaks returns the subscribe patterns through which nats-server 2.15.3 delivers more than the allow list includes. For
+// example, orders.* lets a client subscribe to orders.> and receive orders.a.b.
 func (p SubjectPermissions) Leaks() (leaks []PatternLeak) {
+	// Check plain subscriptions first (queue is ""), and then each queue group for leaks that aren't listed yet.
 	for _, queue := range p.Subscribe.queueGroups() {
 		for _, leak := range p.Subscribe.forQueueGroup(queue).leaks() {
-			isKnown := func(known PatternLeak) bool {
+			isSameLeak := func(known PatternLeak) bool {
 				return known.Pattern == leak.Pattern && slices.Equal(known.Subjects, leak.Subjects)
 			}
-			if queue == "" || !slices.ContainsFunc(leaks, isKnown) {
+			if queue == "" || !slices.ContainsFunc(leaks, isSameLeak) {
 				leaks = append(leaks, leak)
 			}
 		}
@@ -151,13 +174,15 @@ func (p SubjectPermissions) Leaks() (leaks []PatternLeak) {
 	return leaks
 }
 
+// leaks returns the allowed patterns, such as orders.*, through which nats-server 2.15.3 also delivers longer subjects
+// that p doesn't mention. p must not contain queue groups.
 func (p SubjectPatterns) leaks() (leaks []PatternLeak) {
 	for _, pattern := range p.allowsEndingInStar() {
 		subscription := widestSubscription(pattern)
 		if anyPatternMatches(p.Deny, subscription, wildcard.Matches) {
-			continue
+			continue // the server rejects the wider subscription
 		}
-		if subjects := p.unnamedSubjects(pattern); len(subjects) > 0 {
+		if subjects := p.unlistedLongerSubjects(pattern); len(subjects) > 0 {
 			leaks = append(leaks, PatternLeak{pattern, subscription, subjects})
 		}
 	}
@@ -169,40 +194,48 @@ func isReservedByServer(subject string) bool {
 	return anyPatternMatches([]string{"$NRG.>", "_GR_.>", "$GR.>"}, subject, wildcard.Matches)
 }
 
-// accept reports whether a server that compares patterns and subjects with match accepts subject.
-func (p SubjectPatterns) accept(subject string, match func(pattern, subject string) bool) bool {
+// accepts reports whether a server that compares patterns and subjects with match accepts subject.
+func (p SubjectPatterns) accepts(subject string, match func(pattern, subject string) bool) bool {
 	isAllowed := len(p.Allow) == 0 || anyPatternMatches(p.Allow, subject, match)
 	return isAllowed && !anyPatternMatches(p.Deny, subject, match)
 }
 
-// acceptInQueue is accept for a subscription in a queue group, or in none.
-func (p SubjectPatterns) acceptInQueue(filter, queue string, match func(pattern, subject string) bool) bool {
-	return p.forQueueGroup(queue).accept(filter, match) && !p.rejectsQueueGroup(filter, queue, match)
+// acceptsSubscription reports whether the server accepts a subscription to filter in the given queue group, which may
+// be empty.
+func (p SubjectPatterns) acceptsSubscription(filter, queue string, match func(pattern, subject string) bool) bool {
+	return p.forQueueGroup(queue).accepts(filter, match) && !p.rejectsQueueGroup(filter, queue, match)
 }
 
-// widerSubscription returns an accepted subscription in the queue group that includes filter and receives some of its messages, or "".
-func (p SubjectPatterns) widerSubscription(filter, queue string, match func(pattern, subject string) bool) string {
-	applying := p.forQueueGroup(queue)
-	if coverTogether(applying.Deny, filter) {
-		return ""
+// findWiderSubscription looks for a way around a rejected subscription. It returns a subscription that covers filter,
+// that the server accepts in the given queue group, and that receives some of filter's messages. It returns "" if it
+// finds none. match is how the server version compares a pattern with a subscription.
+func (p SubjectPatterns) findWiderSubscription(filter, queue string, match func(pattern, subject string) bool) string {
+	rules := p.forQueueGroup(queue)
+	if jointlyCover(rules.Deny, filter) {
+		return "" // deny rules block these messages for every subscription
 	}
-	candidates := applying.allowed()
-	if queue != "" { // a pattern for other groups keeps out only the subscriptions that it matches
+
+	candidates := rules.effectiveAllows()
+	if queue != "" {
+		// A pattern that names another queue group rejects only the subscriptions that it matches, so a slightly wider
+		// filter may get past it.
 		candidates = slices.Concat(candidates, withOneMoreWildcard(filter))
 	}
+
 	for _, pattern := range candidates {
 		wider := widestSubscription(pattern)
-		if !match(pattern, wider) { // this server does not take > for a final *
+		if !match(pattern, wider) { // newer servers don't accept > in place of a final *
 			wider = pattern
 		}
-		if wildcard.Covers(wider, filter) && p.acceptInQueue(wider, queue, match) {
+		if wildcard.Covers(wider, filter) && p.acceptsSubscription(wider, queue, match) {
 			return wider
 		}
 	}
 	return ""
 }
 
-// withOneMoreWildcard returns filter with each token in turn replaced by *, and with the tokens from there on by >.
+// withOneMoreWildcard returns the filters that result from widening filter at one token. For a.b, they are *.b, >, a.*
+// and a.>.
 func withOneMoreWildcard(filter string) (wider []string) {
 	tokens := strings.Split(filter, ".")
 	for i := range tokens {
@@ -212,12 +245,14 @@ func withOneMoreWildcard(filter string) (wider []string) {
 	return wider
 }
 
-// queueSubscription is like widerSubscription for the queue groups that p names, and prefers filter itself.
-func (p SubjectPatterns) queueSubscription(filter string, match func(pattern, subject string) bool) (subscription, queue string) {
-	for _, queue := range p.queueGroups()[1:] {
-		wider := p.widerSubscription(filter, queue, match)
+// findQueueSubscription looks for a queue group in which a client can receive some of filter's messages. It returns
+// that group and the subject to subscribe to: filter itself if the server accepts it, or else a wider one. Both are
+// empty if there is no such group. match is how the server version compares a pattern with a subscription.
+func (p SubjectPatterns) findQueueSubscription(filter string, match func(pattern, subject string) bool) (subscription, queue string) {
+	for _, queue := range p.queueGroups()[1:] { // skip the first entry, "", which means no group
+		wider := p.findWiderSubscription(filter, queue, match)
 		switch {
-		case wider != "" && p.acceptInQueue(filter, queue, match):
+		case wider != "" && p.acceptsSubscription(filter, queue, match):
 			return filter, queue
 		case wider != "":
 			return wider, queue
@@ -226,8 +261,8 @@ func (p SubjectPatterns) queueSubscription(filter string, match func(pattern, su
 	return "", ""
 }
 
-// allowed returns the allow list, in which no pattern means every subject.
-func (p SubjectPatterns) allowed() []string {
+// effectiveAllows returns the allow list, or ">" if it is empty, because an empty list allows every subject.
+func (p SubjectPatterns) effectiveAllows() []string {
 	if len(p.Allow) == 0 {
 		return []string{">"}
 	}
@@ -239,37 +274,47 @@ func (p SubjectPatterns) allowsEndingInStar() []string {
 	return slices.DeleteFunc(patternSet(p.Allow), func(pattern string) bool { return widestSubscription(pattern) == pattern })
 }
 
-// unnamedSubjects returns the subjects that are longer than pattern and begin like it, and that p neither allows nor denies wholly.
-func (p SubjectPatterns) unnamedSubjects(pattern string) []string {
-	named := overlapping(slices.Concat(p.Allow, p.Deny), pattern+".>")
-	return selectLonger(pattern, named, func(subjects string) bool { return !anyPatternCovers(named, subjects) })
+// unlistedLongerSubjects returns filters for the subjects that extend pattern by one or more tokens, and that no allow
+// or deny rule of p covers.
+func (p SubjectPatterns) unlistedLongerSubjects(pattern string) []string {
+	relevantRules := overlappingPatterns(slices.Concat(p.Allow, p.Deny), pattern+".>")
+	return selectLongerSubjects(pattern, relevantRules, func(subjects string) bool { return !anyPatternCovers(relevantRules, subjects) })
 }
 
-// selectLonger splits the subjects below pattern by their length, as in a.*.*, a.*.*.* and a.*.*.*.>, and returns the parts for
-// which keep is true. If the longest parts are all kept, it joins them into one pattern that ends in >. keep must give the same
-// result for all lengths that no pattern in others tells apart.
-func selectLonger(pattern string, others []string, keep func(subjects string) bool) (parts []string) {
+// selectLongerSubjects splits the subjects that extend pattern into one filter for each length, and returns the filters
+// that keep accepts, shortest first. For the pattern a, the filters are a.*, a.*.* and so on. If all lengths from some
+// point on are kept, one final filter such as a.*.*.> stands for them.
+//
+// rules are the patterns that keep consults. keep must give the same result for all lengths that the rules don't
+// distinguish.
+func selectLongerSubjects(pattern string, rules []string, keep func(filter string) bool) (filters []string) {
+	// Find how many tokens the longest rule has beyond pattern. All greater lengths behave alike.
 	depth := 0
-	for _, other := range others {
-		depth = max(depth, strings.Count(other, ".")-strings.Count(pattern, "."))
+	for _, rule := range rules {
+		depth = max(depth, strings.Count(rule, ".")-strings.Count(pattern, "."))
 	}
-	below := func(tokens int) string { return pattern + strings.Repeat(".*", tokens) }
-	if keep(below(depth) + ".>") {
-		for depth > 0 && keep(below(depth)) {
+	extendedBy := func(tokens int) string { return pattern + strings.Repeat(".*", tokens) }
+
+	// If those lengths are kept, merge them with the kept lengths just below into one filter that ends in >.
+	if keep(extendedBy(depth) + ".>") {
+		for depth > 0 && keep(extendedBy(depth)) {
 			depth--
 		}
-		parts = append(parts, below(depth)+".>")
+		filters = append(filters, extendedBy(depth)+".>")
 	}
+
+	// Check the remaining lengths one by one.
 	for ; depth > 0; depth-- {
-		if keep(below(depth)) {
-			parts = append(parts, below(depth))
+		if keep(extendedBy(depth)) {
+			filters = append(filters, extendedBy(depth))
 		}
 	}
-	slices.Reverse(parts)
-	return parts
+	slices.Reverse(filters)
+	return filters
 }
 
-// widestSubscription returns the widest subscription that nats-server 2.15.3 accepts because of an allowed pattern.
+// widestSubscription returns the widest subscription that nats-server 2.15.3 accepts under an allowed pattern. It takes
+// a subscription's wildcards literally, so orders.* allows orders.>.
 func widestSubscription(pattern string) string {
 	if pattern == "*" || strings.HasSuffix(pattern, ".*") {
 		return replaceLastToken(pattern, ">")
@@ -281,12 +326,15 @@ func replaceLastToken(pattern, token string) string {
 	return pattern[:strings.LastIndexByte(pattern, '.')+1] + token
 }
 
-// coverTogether is like anyPatternCovers, but each length of filter's subjects may have its own pattern: a.* and a.*.> cover a.>.
-func coverTogether(patterns []string, filter string) bool {
+// jointlyCover reports whether patterns match every subject that filter matches. Unlike with anyPatternCovers, subjects
+// of different lengths may be covered by different patterns: a.* and a.*.> together cover a.>.
+func jointlyCover(patterns []string, filter string) bool {
 	for !anyPatternCovers(patterns, filter) {
+		// Split a.> into a.* and a.*.>. The first part needs a pattern of its own, and the next iteration checks the
+		// rest.
 		shortest := replaceLastToken(filter, "*")
-		isOpen := filter == replaceLastToken(filter, ">")
-		if !isOpen || !anyPatternCovers(patterns, shortest) {
+		endsInFullWildcard := filter == replaceLastToken(filter, ">")
+		if !endsInFullWildcard || !anyPatternCovers(patterns, shortest) {
 			return false
 		}
 		filter = shortest + ".>"
@@ -298,26 +346,26 @@ func anyPatternMatches(patterns []string, subject string, match func(pattern, su
 	return slices.ContainsFunc(patterns, func(pattern string) bool { return match(pattern, subject) })
 }
 
-func overlapping(patterns []string, filter string) (found []string) {
+func overlappingPatterns(patterns []string, filter string) (matches []string) {
 	for _, pattern := range patterns {
 		if wildcard.Overlaps(pattern, filter) {
-			found = append(found, pattern)
+			matches = append(matches, pattern)
 		}
 	}
-	return found
+	return matches
 }
 
-// intersectEach returns filters that together match what both filter and one of patterns match.
+// intersectEach intersects filter with each of patterns, and returns the results that no other result covers.
 func intersectEach(patterns []string, filter string) (parts []string) {
 	for _, pattern := range patterns {
-		if both, ok := wildcard.Intersect(pattern, filter); ok && !anyPatternCovers(parts, both) {
-			parts = append(slices.DeleteFunc(parts, func(part string) bool { return wildcard.Covers(both, part) }), both)
+		if overlap, ok := wildcard.Intersect(pattern, filter); ok && !anyPatternCovers(parts, overlap) {
+			parts = append(slices.DeleteFunc(parts, func(part string) bool { return wildcard.Covers(overlap, part) }), overlap)
 		}
 	}
 	return parts
 }
 
-// patternSet returns a sorted copy of patterns without repetitions.
+// patternSet returns a sorted copy of patterns without duplicates.
 func patternSet[T ~string](patterns []T) []T {
 	return slices.Compact(slices.Sorted(slices.Values(patterns)))
 }
