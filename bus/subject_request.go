@@ -27,8 +27,8 @@ func RequestTopicSubscribe(room RoomID, topic string) string {
 
 // ResponseSubject returns the subject on which user responds to a live request, so that the response identifies its
 // sender. reply is the request's reply subject: reply.<room>._answer.<node>.<token>. Any writer of the room may publish
-// there, so ResponseSubject replaces the room with the user's key. ok is false if reply has another form or names another
-// room.
+// there, so ResponseSubject replaces the room with the user's key. ok is false if reply has another form or names
+// another room.
 func ResponseSubject(room RoomID, user UserKey, reply string) (subject string, ok bool) {
 	rest, inRoom := strings.CutPrefix(reply, "reply."+string(room)+"._answer.")
 	node, token, _ := strings.Cut(rest, ".")

@@ -10,43 +10,48 @@ import (
 	"golang.org/x/text/unicode/norm"
 )
 
-// Characters yields the characters of a text, and whether each is safe to display as it is. It is the single rule for
-// terminals, the web UI, names and descriptions.
+// Characters yields each character of s, and whether it is safe to display unchanged. Terminals, the web UI, names and
+// descriptions all use this one rule.
 //
-// All scripts, spaces, joined letters and emoji sequences are safe. Unsafe are the characters that could forge, move or
-// hide text: control characters, except for tabs and line feeds; direction marks; invisible characters where no script
-// needs them; and bytes that are not UTF-8. Display a replacement for those.
+// All scripts, spaces, joined letters and emoji sequences are safe. Characters that could forge, move or hide text are
+// unsafe, and need a replacement: control characters other than tabs and line feeds, direction marks, invisible
+// characters where no script needs them, and bytes that are not UTF-8.
 func Characters(s string) iter.Seq2[string, bool] {
 	return func(yield func(string, bool) bool) {
-		var before rune // the previous character, or 0 after an unsafe one
-		marks := 0      // number of combining marks on the current letter
+		var previous rune // the previous character, or 0 after an unsafe one
+		marks := 0        // number of combining marks on the current letter
 		for len(s) > 0 {
-			r, n := utf8.DecodeRuneInString(s)
-			ok := r == '\n' || r == '\t' || (' ' <= r && r <= '~')
+			r, size := utf8.DecodeRuneInString(s)
+			isSafe := r == '\n' || r == '\t' || (' ' <= r && r <= '~')
+
 			if unicode.Is(unicode.Mn, r) {
 				marks++
 			} else {
 				marks = 0
 			}
+
 			if r >= utf8.RuneSelf {
-				if flag := subdivisionFlagLen(s); flag > 0 {
-					n = flag
+				// A flag that is spelled with invisible tag characters counts as one character.
+				if flagSize := subdivisionFlagLen(s); flagSize > 0 {
+					size = flagSize
 				}
-				after, size := utf8.DecodeRuneInString(s[n:])
-				if size < 2 && after == utf8.RuneError { // the end, or no character
-					after = 0
+				next, nextSize := utf8.DecodeRuneInString(s[size:])
+				if nextSize < 2 && next == utf8.RuneError { // the end of s, or an invalid byte
+					next = 0
 				}
-				isUTF8 := r != utf8.RuneError || n > 1
-				ok = marks <= maxMarks && isUTF8 && isDisplayable(before, r, after)
+				isUTF8 := r != utf8.RuneError || size > 1
+				isSafe = marks <= maxMarks && isUTF8 && isDisplayable(previous, r, next)
 			}
-			if !yield(s[:n], ok) {
+
+			if !yield(s[:size], isSafe) {
 				return
 			}
-			before = r
-			if !ok {
-				before = 0
+
+			previous = r
+			if !isSafe {
+				previous = 0
 			}
-			s = s[n:]
+			s = s[size:]
 		}
 	}
 }
@@ -54,7 +59,8 @@ func Characters(s string) iter.Seq2[string, bool] {
 // maxMarks limits the combining marks on one letter, because more would cover the lines above. Tibetan needs the most.
 const maxMarks = 8
 
-// isDisplayable reports whether a non-ASCII character is safe to display between its neighbours.
+// isDisplayable reports whether the non-ASCII character r is safe to display between the characters before and after.
+// Variation selectors and joiners are invisible, so they are accepted only where they serve a purpose.
 func isDisplayable(before, r, after rune) bool {
 	switch {
 	case unicode.In(r, unicode.Cc, unicode.Zl, unicode.Zp, unicode.Noncharacter_Code_Point):
@@ -106,14 +112,15 @@ func isEmojiPart(r rune) bool {
 	return isSymbol || inEmojiBlocks || r == '\ufe0f'
 }
 
-// subdivisionFlagLen returns the length of the flag of England, Scotland or Wales at the start of s, or 0. These flags
-// use invisible tag characters, which are allowed nowhere else.
+// subdivisionFlagLen returns the length in bytes of the flag emoji of England, Scotland or Wales at the start of s, or
+// 0 if there is none. These flags use invisible tag characters, which are allowed nowhere else.
 func subdivisionFlagLen(s string) int {
+	// A flag is a black flag emoji, then the region's code in tag characters (ASCII + 0xe0000), then a cancel tag.
 	if rest, ok := strings.CutPrefix(s, "\U0001f3f4"); ok {
-		for _, land := range []string{"gbeng", "gbsct", "gbwls"} {
-			spelled := strings.Map(func(r rune) rune { return 0xe0000 + r }, land) + "\U000e007f"
-			if strings.HasPrefix(rest, spelled) {
-				return len("\U0001f3f4") + len(spelled)
+		for _, region := range []string{"gbeng", "gbsct", "gbwls"} {
+			tags := strings.Map(func(r rune) rune { return 0xe0000 + r }, region) + "\U000e007f"
+			if strings.HasPrefix(rest, tags) {
+				return len("\U0001f3f4") + len(tags)
 			}
 		}
 	}
@@ -130,13 +137,13 @@ func Truncate(s string, limit int) string {
 	return s[:limit]
 }
 
-// firstUnprintable returns the first character that is not allowed in a single line of text, and its position, counted
-// from 1. The character is empty if there is none.
-func firstUnprintable(s string) (character string, number int) {
-	for c, ok := range Characters(s) {
-		number++
-		if !ok || c == "\n" || c == "\t" {
-			return c, number
+// firstUnprintable returns the first character of s that is not allowed in a single line of text, and its position,
+// counted from 1. It returns "" and 0 if there is none.
+func firstUnprintable(s string) (character string, position int) {
+	for c, isSafe := range Characters(s) {
+		position++
+		if !isSafe || c == "\n" || c == "\t" {
+			return c, position
 		}
 	}
 	return "", 0
@@ -199,31 +206,36 @@ var transliterations = strings.NewReplacer(
 	"\u00df", "ss", "\u00e6", "ae", "\u00f8", "o", "\u0153", "oe", "\u0142", "l",
 )
 
-// suggestName turns a rejected name into a valid one, with a dash for characters that have no substitute. It returns ""
-// if no sensible name is left.
-func suggestName(refused string, limit int, isValid func(string) bool) string {
-	if len(refused) > 4*limit || resemblesSecret(refused) {
+// suggestName derives a valid name of at most limit bytes from a rejected one, for use in an error message. It converts
+// letters to ASCII, and replaces other invalid characters with dashes. It returns "" if the input is far too long,
+// looks like a secret, or can't be made valid.
+func suggestName(rejected string, limit int, isValid func(string) bool) string {
+	if len(rejected) > 4*limit || resemblesSecret(rejected) {
 		return ""
 	}
+
+	// NFD splits accented letters into a letter and a combining mark. Each character is tested between two letters,
+	// because names have stricter rules for their first character.
 	var b strings.Builder
-	for _, c := range transliterations.Replace(norm.NFD.String(refused)) {
+	for _, c := range transliterations.Replace(norm.NFD.String(rejected)) {
 		if !isValid("a" + string(c) + "a") {
 			c = unicode.ToLower(c)
 		}
 		switch {
-		case unicode.Is(unicode.Mn, c):
+		case unicode.Is(unicode.Mn, c): // drop accents
 		case c < 128 && isValid("a"+string(c)+"a"):
 			b.WriteRune(c)
 		case !strings.HasSuffix(b.String(), "-"):
 			b.WriteByte('-')
 		}
 	}
-	s := strings.Trim(b.String(), "- .")
-	s = strings.TrimRight(s[:min(len(s), limit)], "- .")
-	if !isValid(s) {
+
+	suggestion := strings.Trim(b.String(), "- .")
+	suggestion = strings.TrimRight(suggestion[:min(len(suggestion), limit)], "- .")
+	if !isValid(suggestion) {
 		return ""
 	}
-	return s
+	return suggestion
 }
 
 // suggestionSuffix returns a suffix for an error message that suggests the name s. It returns "" if s is empty.

@@ -13,19 +13,23 @@ var timeLayouts = []string{
 	time.DateOnly, "20060102",
 }
 
-// ParseTime parses a date, or a time with its zone: 2027-01-31, 2027-01-31T18:00Z,
-// 2027-01-31 18:00:00+01:00. A date is its first moment in UTC. Command lines, access
-// files and settings accept the same forms, because all of them call ParseTime.
+// ParseTime parses a date, or a time with its zone: 2027-01-31, 2027-01-31T18:00Z or 2027-01-31 18:00:00+01:00. A date
+// means midnight UTC. Command lines, access files and settings all use ParseTime, so they accept the same forms.
 func ParseTime(s string) (time.Time, error) {
 	text := strings.ToUpper(strings.TrimSpace(s))
-	if len(text) > 11 && text[10] == ' ' { // as date(1) prints it
+
+	// If a space follows the 10-character date, as in the output of date(1), convert the text to RFC 3339.
+	if len(text) > 11 && text[10] == ' ' {
 		text = text[:10] + "T" + strings.ReplaceAll(strings.ReplaceAll(text[10:], " ", ""), "UTC", "Z")
 	}
+
 	for _, layout := range timeLayouts {
 		if t, err := time.Parse(layout, text); err == nil {
 			return t.UTC(), nil
 		}
 	}
+
+	// Give a specific error if only the time zone is missing.
 	for _, layout := range []string{"2006-01-02T15:04:05", "2006-01-02T15:04"} {
 		if t, err := time.Parse(layout, text); err == nil {
 			return time.Time{}, E(Invalid, "%s has no time zone: in UTC it is %s", quoteInput(s),
@@ -37,13 +41,14 @@ func ParseTime(s string) (time.Time, error) {
 
 // ParseDuration parses a positive duration: 90m, 24h, or 30d for days of 24 hours.
 func ParseDuration(s string) (time.Duration, error) {
-	const maxDays = 36500 // a century; a time.Duration holds less than three
+	const maxDays = 36500 // a century; a time.Duration holds less than 300 years
 	text := strings.TrimSpace(s)
 	if days, ok := strings.CutSuffix(text, "d"); ok {
 		if n, err := strconv.ParseUint(days, 10, 16); err == nil && n > 0 && n <= maxDays {
 			return time.Duration(n) * 24 * time.Hour, nil
 		}
 	}
+
 	d, err := time.ParseDuration(text)
 	if err != nil || d <= 0 {
 		return 0, E(Invalid, "%s is not a duration such as 90m, 24h or 30d", quoteInput(s))
@@ -65,7 +70,7 @@ func ParseSeconds(s string) (time.Duration, error) {
 // process spends most of its CPU time on waking up, and each message also wakes the servers.
 func UntilNextTick(began time.Time, every time.Duration) time.Duration {
 	left := every - time.Duration(began.UnixNano())%every
-	if left < every/100 { // a timer may end just before its beat
+	if left < every/100 { // a timer may fire just before its tick
 		left += every
 	}
 	return left

@@ -39,7 +39,8 @@ const (
 	LimitedRole    RoomRole = "limited" // it is never stored, and cannot be granted
 )
 
-// Validate returns an Invalid error if a member with this role cannot have the permissions.
+// Validate returns an Invalid error if a member with this role can't have the topic permissions p, or if p has too many
+// patterns or a malformed one. A nil p means no restrictions, and is always valid.
 func (p *TopicPermissions) Validate(role RoomRole) error {
 	switch {
 	case p == nil:
@@ -51,6 +52,7 @@ func (p *TopicPermissions) Validate(role RoomRole) error {
 	case len(p.Subscribe) > MaxTopicPatterns || len(p.Publish) > MaxTopicPatterns:
 		return E(Invalid, "a membership may have at most %d patterns for subscribing, and as many for publishing", MaxTopicPatterns)
 	}
+
 	for _, pattern := range slices.Concat(p.Subscribe, p.Publish) {
 		if !isTopicPattern(pattern) {
 			return E(Invalid,
@@ -58,8 +60,9 @@ func (p *TopicPermissions) Validate(role RoomRole) error {
 				quoteInput(pattern), maxTopicPatternLength, HandlePlaceholder)
 		}
 	}
+
 	for _, pattern := range p.Subscribe {
-		// nats-server does not reliably hold a subscription to the length of such a pattern.
+		// nats-server may let a subscription under such a pattern receive longer topics too.
 		if rest, ok := strings.CutSuffix(pattern, "*"); ok {
 			return E(Invalid, "a pattern for subscribing cannot end in *, because NATS then also allows longer topics: write %s",
 				quoteInput(rest+">"))
@@ -68,9 +71,10 @@ func (p *TopicPermissions) Validate(role RoomRole) error {
 	return nil
 }
 
+// isTopicPattern reports whether pattern is a valid topic pattern, in which one token may be {handle}.
 func isTopicPattern(pattern string) bool {
 	tokens := strings.Split(pattern, ".")
-	if i := slices.Index(tokens, HandlePlaceholder); i >= 0 { // a second one is refused
+	if i := slices.Index(tokens, HandlePlaceholder); i >= 0 { // a second placeholder stays, and fails validation
 		tokens[i] = "*"
 	}
 	return len(pattern) <= maxTopicPatternLength && wildcard.IsTopicPattern(strings.Join(tokens, "."))
@@ -84,11 +88,12 @@ func (p *TopicPermissions) Equal(other *TopicPermissions) bool {
 	return areSamePatterns(p.Subscribe, other.Subscribe) && areSamePatterns(p.Publish, other.Publish)
 }
 
-// String returns a text such as "subscribe cmd.{handle}.> cmd.all.>, publish status.{handle}.>".
+// String describes the permissions, as in "subscribe cmd.{handle}.> cmd.all.>, publish status.{handle}.>".
 func (p *TopicPermissions) String() string {
 	if p == nil {
 		return "all topics"
 	}
+
 	var parts []string
 	if len(p.Subscribe) > 0 {
 		parts = append(parts, "subscribe "+strings.Join(p.Subscribe, " "))
@@ -96,17 +101,20 @@ func (p *TopicPermissions) String() string {
 	if len(p.Publish) > 0 {
 		parts = append(parts, "publish "+strings.Join(p.Publish, " "))
 	}
+
 	if len(parts) == 0 {
 		return "no topics"
 	}
 	return strings.Join(parts, ", ")
 }
 
-// Expand returns the permissions of the member with the handle h.
+// Expand returns a copy of p in which the {handle} placeholder is replaced with the username h. It returns nil if p is
+// nil.
 func (p *TopicPermissions) Expand(h Handle) *TopicPermissions {
 	if p == nil {
 		return nil
 	}
+
 	expand := func(patterns []string) []string {
 		out := make([]string, len(patterns))
 		for i, pattern := range patterns {
@@ -137,8 +145,8 @@ func (p *TopicPermissions) Includes(other *TopicPermissions) bool {
 		!slices.ContainsFunc(other.Publish, func(s string) bool { return !p.MayPublish(s) })
 }
 
-// Readable returns filters that together match the topics which filter matches and which the member may read. None of
-// them covers another, but two may match the same topic. Call Expand first.
+// Readable narrows filter to the topics that the member may read. The result is a list of filters, of which none covers
+// another, although two may overlap. Call Expand first.
 func (p *TopicPermissions) Readable(filter string) (filters []string) {
 	if p == nil {
 		return []string{filter}

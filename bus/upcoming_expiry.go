@@ -2,7 +2,8 @@ package bus
 
 import "time"
 
-// UpcomingExpiry is something in use that will end unless somebody renews it.
+// UpcomingExpiry describes a token, grant, certificate or the like that is in use, and will expire unless somebody
+// renews it.
 type UpcomingExpiry struct {
 	Kind      ExpiryKind `json:"kind"`
 	ExpiresAt time.Time  `json:"expires_at"`
@@ -28,6 +29,6 @@ const (
 	ExpiryOfCertificate ExpiryKind = "certificate"
 )
 
-// AttentionExpiring is the kind of the item about access that expires soon. A certificate has none, because it is a warning of its
-// node in [Cluster].
+// AttentionExpiring is the kind of attention item for access that expires soon. Expiring certificates have no such
+// item, because they are reported as node warnings in [Cluster].
 const AttentionExpiring AttentionKind = "expiring"

@@ -56,13 +56,13 @@ var reservedHandles = []string{
 	"authcallout-", "membership-", "unibusctl-", "unibus-", "doctor-", "hook-",
 }
 
-// CheckReservedHandle returns an error for a handle with which a user could impersonate a unibus program. byOps indicates
-// that the caller uses the operator's (ops) seed. Such a program may create users for itself, so the reserved prefixes are
-// allowed.
+// CheckReservedHandle returns an error for a username with which a user could impersonate a part of unibus. byOps
+// indicates that the caller uses the operator's (ops) seed. Such a caller may create users for itself, so the reserved
+// prefixes are allowed.
 func CheckReservedHandle(h Handle, byOps bool) error {
 	for _, name := range reservedHandles {
-		prefix := strings.HasSuffix(name, "-")
-		if string(h) == name || (prefix && !byOps && strings.HasPrefix(string(h), name)) {
+		isPrefix := strings.HasSuffix(name, "-")
+		if string(h) == name || (isPrefix && !byOps && strings.HasPrefix(string(h), name)) {
 			return E(Invalid, "handle %s is reserved: %s is the name of a program that is part of unibus", h, strings.TrimSuffix(name, "-"))
 		}
 	}
@@ -89,7 +89,7 @@ const AuditorFeature = "auditor"
 // messages or files of a room.
 func (r Role) MayInspect() bool { return r == Admin || r == Auditor }
 
-// Includes reports whether r gives every right that other gives.
+// Includes reports whether r gives every permission that other gives.
 func (r Role) Includes(other Role) bool { return r == other || r == Admin || other == Member }
 
 // ParseRole accepts the known roles only.
@@ -144,8 +144,8 @@ type User struct {
 	// them with Requests. The field is a pointer so that User stays comparable.
 	Asks *[]AccessRequest `json:"asks,omitempty"`
 
-	// Machine marks a host or program. It changes no rights: lists show machines apart from people, and they are never
-	// paged. It requires storage level 8.
+	// Machine marks a host or program. It changes no permissions: lists show machines apart from people, and they are
+	// never paged. It requires storage level 8.
 	Machine bool `json:"machine,omitempty"`
 
 	// KeyDisabled means that the key of a machine can neither connect to NATS nor sign API requests, so the machine logs in only
@@ -196,11 +196,12 @@ func (u User) Validate() error {
 	if u.V != UserVersion {
 		return E(Invalid, "user record version %d is not %d", u.V, UserVersion)
 	}
-	_, handle := ParseHandle(string(u.Handle))
-	_, role := ParseRole(string(u.Role))
-	if err := cmp.Or(CheckUserKey(u.Key), handle, role, u.validateLogins()); err != nil {
+	_, handleErr := ParseHandle(string(u.Handle))
+	_, roleErr := ParseRole(string(u.Role))
+	if err := cmp.Or(CheckUserKey(u.Key), handleErr, roleErr, u.validateLogins()); err != nil {
 		return err
 	}
+
 	if u.Hook != nil {
 		if err := u.Hook.Validate(); err != nil {
 			return err
@@ -211,6 +212,8 @@ func (u User) Validate() error {
 			return err
 		}
 	}
+
+	// Becomes is set on a user's new key while a key rotation is in progress, and Rotates is then the old key.
 	if u.Becomes != "" && (u.Status != Suspended || u.Rotates == nil) {
 		return E(Invalid, "a key in rotation must be suspended and name its predecessor; its status is %s", quoteInput(string(u.Status)))
 	}
@@ -269,21 +272,26 @@ func (m MemberLimits) Times(n int) MemberLimits {
 	return MemberLimits{f * m.Rooms, f * m.Changes, f * m.Reserved, f * m.Stored}
 }
 
-// ParseMemberLimits reads "500:5000:512MiB:2GiB": rooms, changes a day, and two sizes
-// in whole MiB or GiB.
+// ParseMemberLimits parses a member's default quota, such as "500:5000:512MiB:2GiB". The fields are the number of
+// rooms, the changes per day, the space reserved for messages and the space for files. Sizes are in whole MiB or GiB.
 func ParseMemberLimits(s string) (MemberLimits, error) {
-	var m MemberLimits
+	var limits MemberLimits
 	var sizes [2]int64
 	var units [2]string
-	bytes := map[string]int64{"MiB": 1 << 20, "GiB": 1 << 30}
-	_, err := fmt.Sscanf(s, "%d:%d:%d%3s:%d%3s", &m.Rooms, &m.Changes, &sizes[0], &units[0], &sizes[1], &units[1])
-	same := fmt.Sprintf("%d:%d:%d%s:%d%s", m.Rooms, m.Changes, sizes[0], units[0], sizes[1], units[1]) == s
-	m.Reserved = sizes[0] * bytes[units[0]]
-	m.Stored = sizes[1] * bytes[units[1]]
-	if err != nil || !same || min(m.Rooms, m.Changes, m.Reserved, m.Stored) < 1 ||
-		max(m.Rooms, m.Changes, sizes[0], sizes[1]) > 1<<20 {
+	unitBytes := map[string]int64{"MiB": 1 << 20, "GiB": 1 << 30}
+
+	_, err := fmt.Sscanf(s, "%d:%d:%d%3s:%d%3s", &limits.Rooms, &limits.Changes, &sizes[0], &units[0], &sizes[1], &units[1])
+
+	// Sscanf ignores trailing text, so check that the values reproduce the input.
+	isCanonical := fmt.Sprintf("%d:%d:%d%s:%d%s", limits.Rooms, limits.Changes, sizes[0], units[0], sizes[1], units[1]) == s
+	limits.Reserved = sizes[0] * unitBytes[units[0]]
+	limits.Stored = sizes[1] * unitBytes[units[1]] // 0 if the unit is unknown
+
+	// Every limit must be positive, and no number in the input may exceed 2^20.
+	if err != nil || !isCanonical || min(limits.Rooms, limits.Changes, limits.Reserved, limits.Stored) < 1 ||
+		max(limits.Rooms, limits.Changes, sizes[0], sizes[1]) > 1<<20 {
 		return MemberLimits{}, E(Invalid, "invalid limits %s: expected ROOMS:CHANGES:RESERVED:STORED, such as 500:5000:512MiB:2GiB",
 			quoteInput(s))
 	}
-	return m, nil
+	return limits, nil
 }

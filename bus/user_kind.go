@@ -7,7 +7,7 @@ type UserKind struct {
 	isMachine bool
 }
 
-// userOrigin is what a user's access rests on.
+// userOrigin is how a user got their access.
 type userOrigin int
 
 const (
@@ -17,45 +17,47 @@ const (
 	originHook                   // a secret that posts to one room, or reads it
 )
 
-// userAbilities is what the users of one origin may do.
+// userAbilities lists what users of one origin can do, and what can be done to them. See the May methods of UserKind.
 type userAbilities struct {
 	connect     bool
 	joinRooms   bool
-	beChanged   bool
-	beReclaimed bool
-	bePruned    bool
+	changeable  bool
+	reclaimable bool
+	prunable    bool
 }
 
-// abilities has a case for each origin. One without a case may do nothing.
+// abilities returns what users of this kind can do, and what can be done to them, which depends on how they got their
+// access. Hooks and unknown origins have no abilities.
 func (k UserKind) abilities() userAbilities {
 	switch k.origin {
 	case originKey:
-		return userAbilities{connect: true, joinRooms: true, beChanged: true, bePruned: true}
+		return userAbilities{connect: true, joinRooms: true, changeable: true, prunable: true}
 	case originSSO:
-		return userAbilities{connect: true, joinRooms: true, beChanged: true}
+		return userAbilities{connect: true, joinRooms: true, changeable: true}
 	case originHost:
-		return userAbilities{connect: true, joinRooms: true, beChanged: true, beReclaimed: true}
+		return userAbilities{connect: true, joinRooms: true, changeable: true, reclaimable: true}
 	}
 	return userAbilities{}
 }
 
 // userTraits is the part of a user's record on which their kind depends.
 type userTraits struct {
-	isHook, hasAccount, isEnrolled, isMachine bool
+	isHook, usesSSO, isEnrolled, isMachine bool
 
 	role Role
 }
 
-// kind is the one place that decides a user's kind. A host stops being one when it becomes an admin or signs in, because every
-// holder of its invite's token could otherwise take that over.
+// kind derives a user's kind from their traits. No other code makes this decision.
 func (t userTraits) kind() UserKind {
 	k := UserKind{isMachine: t.isMachine}
 	switch {
 	case t.isHook:
 		return UserKind{origin: originHook}
-	case t.hasAccount:
+	case t.usesSSO:
 		k.origin = originSSO
 	case t.isEnrolled && t.role == Member:
+		// A user who enrolled with a reusable invite stops being a host once they become an admin or use single
+		// sign-on. Otherwise anyone with the invite's token could take over that access by reclaiming the username.
 		k.origin = originHost
 	}
 	return k
@@ -64,14 +66,14 @@ func (t userTraits) kind() UserKind {
 // Kind returns the user's kind.
 func (u User) Kind() UserKind {
 	return userTraits{
-		isHook: u.Hook != nil, hasAccount: u.Account != nil, isEnrolled: u.Enrollment != nil, isMachine: u.Machine, role: u.Role,
+		isHook: u.Hook != nil, usesSSO: u.Account != nil, isEnrolled: u.Enrollment != nil, isMachine: u.Machine, role: u.Role,
 	}.kind()
 }
 
 // Kind returns the user's kind. Only admins and the user see whether they use single sign-on.
 func (u UserInfo) Kind() UserKind {
 	return userTraits{
-		isHook: u.Hook != "", hasAccount: u.Account != nil, isEnrolled: u.Invite != "", isMachine: u.Machine, role: u.Role,
+		isHook: u.Hook != "", usesSSO: u.Account != nil, isEnrolled: u.Invite != "", isMachine: u.Machine, role: u.Role,
 	}.kind()
 }
 
@@ -90,7 +92,7 @@ func (k UserKind) IsHost() bool { return k.origin == originHost }
 // UsesSSO reports whether an identity provider renews the user's access.
 func (k UserKind) UsesSSO() bool { return k.origin == originSSO }
 
-// IsMachine reports whether the user is marked as a host or program. A hook is none.
+// IsMachine reports whether the user is marked as a host or application. Hooks are never machines.
 func (k UserKind) IsMachine() bool { return k.isMachine }
 
 // MayConnect reports whether the user's key may connect to NATS and sign API requests.
@@ -100,14 +102,14 @@ func (k UserKind) MayConnect() bool { return k.abilities().connect }
 func (k UserKind) MayJoinRooms() bool { return k.abilities().joinRooms }
 
 // MayBeChanged reports whether the commands for users apply, such as to rename, suspend or rotate.
-func (k UserKind) MayBeChanged() bool { return k.abilities().beChanged }
+func (k UserKind) MayBeChanged() bool { return k.abilities().changeable }
 
 // MayBeReclaimed reports whether the user's invite, if it says so, lets them expire or lose their handle when they are absent.
-func (k UserKind) MayBeReclaimed() bool { return k.abilities().beReclaimed }
+func (k UserKind) MayBeReclaimed() bool { return k.abilities().reclaimable }
 
 // MayBePruned reports whether an access file that omits the user may suspend them. An identity provider, a reusable invite or
 // a room manages all other users.
-func (k UserKind) MayBePruned() bool { return k.abilities().bePruned }
+func (k UserKind) MayBePruned() bool { return k.abilities().prunable }
 
 // MayBePaged reports whether the user is a person, whom a pager can reach.
 func (k UserKind) MayBePaged() bool { return k.MayConnect() && !k.isMachine }
@@ -115,8 +117,9 @@ func (k UserKind) MayBePaged() bool { return k.MayConnect() && !k.isMachine }
 // MustRespond reports whether a request to all machines of a room expects a response from the user.
 func (k UserKind) MustRespond() bool { return k.MayConnect() && k.isMachine }
 
-// IsReclaimed reports whether u got its handle from a reusable invite, in place of an absent host. Anybody with the invite's
-// token can do that, so u has the former key's obligations, such as its quota, but none of its rights.
+// IsReclaimed reports whether u took over the username of an absent host through a reusable invite. Anybody with the
+// invite's token can do that, so u inherits the former key's obligations, such as its quota usage, but none of its
+// permissions.
 func (u User) IsReclaimed() bool {
 	return u.Enrollment != nil && u.Rotates != nil && u.CreatedBy == InviteActor
 }

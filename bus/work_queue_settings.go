@@ -7,7 +7,7 @@ import (
 	"unibus.internal/bus/internal/wildcard"
 )
 
-// QueueSettings is what an admin configures of a work queue.
+// QueueSettings are the settings of a work queue that an admin can configure.
 type QueueSettings struct {
 	Topics        []string `json:"topics" maxItems:"16" doc:"the topics of its jobs; * and > are wildcards"`
 	MaxDeliver    int      `json:"max_deliver" doc:"deliveries after which a job becomes a dead letter; -1: no limit"`
@@ -32,12 +32,13 @@ func (s QueueSettings) AckWait() time.Duration {
 	return time.Duration(s.AckWaitMillis) * time.Millisecond
 }
 
-// Validate checks the settings for the queue with this name.
+// Validate checks the name and the settings of a work queue. The limits must be in range, and the topic filters must be
+// valid, must not cover each other, and must not match the queue's own dead letters (failed jobs).
 func (s QueueSettings) Validate(name string) error {
 	switch _, err := ParseQueueName(name); {
 	case err != nil:
 		return err
-	case s.MaxDeliver < 2 && s.MaxDeliver != -1:
+	case s.MaxDeliver < 2 && s.MaxDeliver != -1: // -1 means no limit
 		return E(Invalid, "the delivery limit of a queue must be at least 2, because a delivery can be lost in a failover")
 	case s.AckWaitMillis < time.Second.Milliseconds() || s.AckWaitMillis > maxQueueAckWait.Milliseconds():
 		return E(Invalid, "the ack wait of a queue must be 1s to 36500d")
@@ -46,6 +47,7 @@ func (s QueueSettings) Validate(name string) error {
 	case len(s.Topics) == 0 || len(s.Topics) > maxQueueTopics:
 		return E(Invalid, "a queue must have 1 to %d topics", maxQueueTopics)
 	}
+
 	for i, topic := range s.Topics {
 		if !wildcard.IsTopicPattern(topic) {
 			return E(Invalid, "%s is not a valid topic for a queue, such as mail or mail.>", quoteInput(topic))

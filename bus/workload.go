@@ -24,7 +24,8 @@ const (
 	maxWorkloadSession = 24 * time.Hour
 )
 
-// WorkloadRule says which tokens of a platform log in as a machine, and where they lead.
+// WorkloadRule specifies which tokens of a platform, such as Kubernetes or a CI service, can log in as a machine user,
+// and to which account.
 type WorkloadRule struct {
 	Issuer  IssuerName `json:"issuer"`
 	Account AppAccount `json:"app_account"`
@@ -33,14 +34,17 @@ type WorkloadRule struct {
 	MaxSessionSeconds int64 `json:"max_session_seconds,omitempty" doc:"a connection is closed after this time, and needs a valid token again; if absent, as for any other"`
 }
 
-// Validate checks every field. CheckFor checks more, with the issuer.
+// Validate checks the issuer name, account, claims and session limit. [WorkloadRule.CheckFor] adds the checks that
+// depend on the issuer's platform.
 func (r WorkloadRule) Validate() error {
-	_, issuer := ParseIssuerName(string(r.Issuer))
-	_, account := ParseAppAccount(string(r.Account))
-	if err := cmp.Or(issuer, account, validateClaims(r.StoredClaims())); err != nil {
+	_, issuerErr := ParseIssuerName(string(r.Issuer))
+	_, accountErr := ParseAppAccount(string(r.Account))
+	if err := cmp.Or(issuerErr, accountErr, validateClaims(r.StoredClaims())); err != nil {
 		return err
 	}
-	isInRange := int64(minWorkloadSession/time.Second) <= r.MaxSessionSeconds && r.MaxSessionSeconds <= int64(maxWorkloadSession/time.Second)
+
+	isInRange := int64(minWorkloadSession/time.Second) <= r.MaxSessionSeconds &&
+		r.MaxSessionSeconds <= int64(maxWorkloadSession/time.Second)
 	if r.MaxSessionSeconds != 0 && !isInRange {
 		return E(Invalid, "the maximum session length for a workload login must be 10s to 24h")
 	}
@@ -53,7 +57,8 @@ func (r WorkloadRule) Equal(other WorkloadRule) bool {
 		slices.Equal(r.RequiredClaims(), other.RequiredClaims())
 }
 
-// Terms returns all that the rule says, one thing to an entry, such as "issuer prod" and "claim sub=system:serviceaccount:shop:web".
+// Terms describes the rule as a list with one entry for each setting, such as "issuer prod" and "claim
+// sub=system:serviceaccount:shop:web".
 func (r WorkloadRule) Terms() []string {
 	terms := []string{"issuer " + string(r.Issuer), "account " + string(r.Account)}
 	for _, c := range r.RequiredClaims() {
@@ -85,9 +90,9 @@ type WorkloadLogin struct {
 }
 
 func (w WorkloadLogin) validate() error {
-	_, id := ParseLoginTokenID(w.ID)
-	_, name := ParseWorkloadName(w.Name)
-	return cmp.Or(id, name, w.Validate())
+	_, idErr := ParseLoginTokenID(w.ID)
+	_, nameErr := ParseWorkloadName(w.Name)
+	return cmp.Or(idErr, nameErr, w.Validate())
 }
 
 // ParseWorkloadName accepts the name of a workload login, which is unique among the logins of its machine.
@@ -109,8 +114,8 @@ func IsWorkloadToken(text string) bool {
 	return strings.HasPrefix(text, "ey") && strings.Count(text, ".") == 2
 }
 
-// WorkloadLogins returns the workload logins in the user's record, sorted by name, also those that have ended. The caller must not
-// modify the list.
+// WorkloadLogins returns the workload logins in the user's record, including those that have ended, sorted by name. The
+// caller must not modify the list.
 func (u User) WorkloadLogins() []WorkloadLogin {
 	if u.Workloads == nil {
 		return nil
@@ -137,8 +142,11 @@ func (u User) WorkloadLogin(id string) (WorkloadLogin, bool) {
 	return WorkloadLogin{}, false
 }
 
-// WorkloadEnd returns why w, a workload login of u, has ended for good at now, or "" if it has not. Unlike a login token it outlasts
-// a suspension, the user's expiry and a new key, because it has no secret that could have been stolen: see OldestWorkloadToken.
+// WorkloadEnd returns the reason why u's workload login w has permanently stopped working at now, or "" if it hasn't.
+//
+// A workload login accepts the tokens of a platform such as Kubernetes, and has no secret of its own that could have
+// been stolen. Unlike a login token, it therefore survives a suspension, the user's expiry and a key rotation. See also
+// [User.OldestWorkloadToken].
 func (u User) WorkloadEnd(w WorkloadLogin, now time.Time) TokenEnd {
 	_, hasGrant := u.GrantFor(w.Account, now)
 	switch {
@@ -154,8 +162,8 @@ func (u User) WorkloadEnd(w WorkloadLogin, now time.Time) TokenEnd {
 	return ""
 }
 
-// OldestWorkloadToken returns the earliest time of issue with which a token works for w, a workload login of u. A token from before
-// a suspension may bear a later time, if its issuer's clock is ahead.
+// OldestWorkloadToken returns the earliest issue time that a token may have to be accepted by u's workload login w.
+// Tokens from before a suspension are rejected, with a margin in case the issuer's clock is ahead.
 func (u User) OldestWorkloadToken(w WorkloadLogin) time.Time {
 	if u.InterruptedAt != nil && u.InterruptedAt.Add(IssuerClockTolerance).After(w.NotBefore) {
 		return u.InterruptedAt.Add(IssuerClockTolerance)
