@@ -18,9 +18,10 @@ type BackupStatus struct {
 // BackupInfo describes a full backup.
 type BackupInfo struct {
 	CreatedAt time.Time `json:"created_at"`
-	Host      string    `json:"host"` // the node or other machine that has made it
+	Host      string    `json:"host"` // the node or other host that created it
 	Bytes     int64     `json:"bytes"`
-	// ReadBack is set for a copy that was found at the other site afterwards. Of other copies, only their command has said so.
+	// ReadBack is set if the off-site copy was found at its destination after the upload. Otherwise, only the upload
+	// command has reported success.
 	ReadBack bool `json:"read_back,omitempty"`
 }
 

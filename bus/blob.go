@@ -41,12 +41,13 @@ func blobNameProblem(s string) string {
 	if len(s) > MaxBlobName {
 		return fmt.Sprintf("a name may have at most %d bytes, and this one has %d", MaxBlobName, len(s))
 	}
-	if bad, n := firstUnprintable(s); n > 0 {
-		return fmt.Sprintf("its character %d is %s", n, describeChar(bad))
+	if character, position := firstUnprintable(s); position > 0 {
+		return fmt.Sprintf("its character %d is %s", position, describeChar(character))
 	}
-	switch at := strings.IndexAny(s, `/\`); {
-	case at >= 0:
-		return fmt.Sprintf("it contains %s, which is a path separator", s[at:at+1])
+
+	switch separatorIndex := strings.IndexAny(s, `/\`); {
+	case separatorIndex >= 0:
+		return fmt.Sprintf("it contains %s, which is a path separator", s[separatorIndex:separatorIndex+1])
 	case s[0] == '-':
 		return "it begins with a dash, like a command-line option"
 	case strings.TrimSpace(s) != s:
@@ -61,25 +62,28 @@ func isPathSegment(s string) bool {
 		!strings.ContainsFunc(s, unicode.IsControl)
 }
 
-// SuggestBlobName returns the name most similar to a refused one that ParseBlobName accepts, or "".
-func SuggestBlobName(refused string) string {
-	if resemblesSecret(refused) {
+// SuggestBlobName derives a valid file name from one that ParseBlobName rejected. It replaces forbidden characters with
+// dashes, and trims the result. It returns "" if the input looks like a secret, or if no usable name is left.
+func SuggestBlobName(rejected string) string {
+	if resemblesSecret(rejected) {
 		return ""
 	}
+
 	var b strings.Builder
-	for c, ok := range Characters(refused) {
-		if !ok || strings.Contains("/\\\n\t", c) {
+	for c, isSafe := range Characters(rejected) {
+		if !isSafe || strings.Contains("/\\\n\t", c) {
 			c = "-"
 		}
 		if b.Len()+len(c) <= MaxBlobName {
 			b.WriteString(c)
 		}
 	}
-	s := strings.TrimLeft(strings.TrimSpace(b.String()), "- ")
-	if strings.Trim(s, "-. ") == "" || blobNameProblem(s) != "" {
+
+	suggestion := strings.TrimLeft(strings.TrimSpace(b.String()), "- ")
+	if strings.Trim(suggestion, "-. ") == "" || blobNameProblem(suggestion) != "" {
 		return ""
 	}
-	return s
+	return suggestion
 }
 
 // IsLegacyName reports whether services older than storage level 7 accept the file name: see stream.Level. They can read a
@@ -143,22 +147,25 @@ func (d BlobDirectory) Validate() error {
 	if _, err := ParseRoomID(string(d.Room)); err != nil {
 		return err
 	}
-	last := BlobName("")
-	for _, b := range d.Blobs {
-		if !isPathSegment(string(b.Name)) { // a later build may accept more names than ParseBlobName
-			return E(Invalid, "the directory of room %s has the invalid file name %s", d.Room, quoteInput(string(b.Name)))
+
+	previousName := BlobName("")
+	for _, blob := range d.Blobs {
+		// Don't use ParseBlobName here, because a later release may store names that it rejects.
+		if !isPathSegment(string(blob.Name)) {
+			return E(Invalid, "the directory of room %s has the invalid file name %s", d.Room, quoteInput(string(blob.Name)))
 		}
 		switch {
-		case b.Name <= last:
+		case blob.Name <= previousName:
 			return E(Invalid, "the directory of room %s is not sorted by name, or names one twice", d.Room)
-		case b.Size < 0, !isHex(b.SHA256, 64), !isHex(b.ID, 32):
-			return E(Invalid, "the directory of room %s has an invalid entry for %s", d.Room, b.Name)
+		case blob.Size < 0, !isHex(blob.SHA256, 64), !isHex(blob.ID, 32):
+			return E(Invalid, "the directory of room %s has an invalid entry for %s", d.Room, blob.Name)
 		}
-		last = b.Name
+		previousName = blob.Name
 	}
 	return nil
 }
 
+// isHex reports whether s consists of exactly length lower-case hex digits.
 func isHex(s string, length int) bool {
 	for i := range len(s) {
 		c := s[i]
@@ -181,19 +188,23 @@ func DefaultBlobLimits() BlobLimits { return BlobLimits{Bytes: 2 << 30, Count: 1
 // MaxBlobCount is the upper bound for BlobLimits.Count. It exists because a single record lists all files of a room.
 const MaxBlobCount = 1000
 
-// ParseBlobLimits reads "2GiB:1000": a size in whole MiB or GiB, and a number of
+// ParseBlobLimits parses a room's file limits, such as "2GiB:1000": a total size in whole MiB or GiB, and a number of
 // files.
 func ParseBlobLimits(s string) (BlobLimits, error) {
-	var n int64
+	var size2 int64
 	var unit string
 	var count int
-	if _, err := fmt.Sscanf(s, "%d%3s:%d", &n, &unit, &count); err == nil && fmt.Sprintf("%d%s:%d", n, unit, count) == s {
-		for name, size := range map[string]int64{"MiB": 1 << 20, "GiB": 1 << 30} {
-			if unit == name && 1 <= n && n <= 1<<20 && 1 <= count && count <= MaxBlobCount {
-				return BlobLimits{Bytes: n * size, Count: count}, nil
+
+	// Sscanf ignores trailing text, so also check that the values reproduce the input.
+	if _, err := fmt.Sscanf(s, "%d%3s:%d", &size2, &unit, &count); err == nil &&
+		fmt.Sprintf("%d%s:%d", size2, unit, count) == s {
+		for unitName, unitBytes := range map[string]int64{"MiB": 1 << 20, "GiB": 1 << 30} {
+			if unit == unitName && 1 <= size2 && size2 <= 1<<20 && 1 <= count && count <= MaxBlobCount {
+				return BlobLimits{Bytes: size2 * unitBytes, Count: count}, nil
 			}
 		}
 	}
+
 	return BlobLimits{}, E(Invalid, "limit %s is not SIZE:FILES, such as 2GiB:1000 (MiB or GiB; at most %d files)",
 		quoteInput(s), MaxBlobCount)
 }

@@ -2,7 +2,7 @@ package bus
 
 import "time"
 
-// ConnectionEventKind says whether a client was kept out, or has lost its connection.
+// ConnectionEventKind says whether a client's login was rejected, or its connection was closed.
 type ConnectionEventKind string
 
 // The kinds of a ConnectionEvent.
@@ -11,9 +11,9 @@ const (
 	Disconnect ConnectionEventKind = "disconnect"
 )
 
-// ConnectionEvent stands for the refused logins, or the disconnects, of one user that have the same reason, account and token.
-// The nodes keep these events in memory, for at most a week. The field Client is the name that the client has given itself:
-// show it only as text.
+// ConnectionEvent summarizes the rejected logins, or the disconnects, of one user that have the same reason, account
+// and token. The nodes keep these events in memory for at most a week. The client chooses the value of Client, so
+// display it only as text.
 type ConnectionEvent struct {
 	Kind    ConnectionEventKind `json:"kind" doc:"refusal or disconnect"`
 	NKey    string              `json:"nkey,omitempty" doc:"absent if the credential belongs to no user"`
@@ -53,8 +53,8 @@ type ConnectionEventList struct {
 	KnownSince time.Time         `json:"known_since" doc:"what happened earlier is not known"`
 }
 
-// UserDiagnosis has what explains why the programs of a user work or fail. Permission violations are only in the logs of the
-// servers.
+// UserDiagnosis collects the information that explains why a user's applications work or fail. Permission violations
+// appear only in the servers' logs.
 type UserDiagnosis struct {
 	User   UserInfo         `json:"user"`
 	Grants []GrantInfo      `json:"grants" doc:"also the last grant for each account that the user has lost"`
@@ -71,7 +71,7 @@ type UserDiagnosis struct {
 	KnownSince  time.Time         `json:"known_since" doc:"earlier refusals and disconnects are not known"`
 }
 
-// The kinds of attention items about programs.
+// The kinds of attention items about applications.
 const (
 	AttentionLoginRefused  AttentionKind = "login_refused"
 	AttentionSlowConsumer  AttentionKind = "slow_consumer"

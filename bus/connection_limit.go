@@ -2,8 +2,9 @@ package bus
 
 import "fmt"
 
-// ConnectionLimit is the most connections that a grant lets one user have to an application account, on all nodes together. 0 means
-// that only the account's limit applies. At the limit, a new login is closed, and the open connections stay.
+// ConnectionLimit is the maximum number of connections that a grant lets one user have to an application account,
+// across all nodes. 0 means that only the account's limit applies. At the limit, new logins are closed and open
+// connections are kept.
 type ConnectionLimit int
 
 // MaxConnectionLimit is the largest ConnectionLimit, and the largest limit of an account.

@@ -5,40 +5,45 @@ import (
 	"strings"
 )
 
-// Explanation says in words why a login was refused or a connection has ended.
+// Explanation describes in words why a login was rejected or a connection was closed.
 type Explanation struct {
 	Summary string `json:"summary" doc:"what has happened"`
 	Advice  string `json:"advice,omitempty" doc:"what to do"`
 	Next    string `json:"next,omitempty" doc:"a command that helps"`
 }
 
-// Explain returns the words for e.Reason. It needs only Kind and Reason; Handle, Account and Token make the words more exact.
-// For a reason that this release does not know, the summary is that reason.
+// Explain translates e.Reason into a summary, advice and a suggested command. It needs only Kind and Reason, but uses
+// Handle, Account and Token to be more specific. If this release doesn't know the reason, the summary is the reason
+// itself.
 func (e ConnectionEvent) Explain() Explanation {
-	x, isKnown := accessReasons()[e.Reason]
+	// Look up the reasons that apply to both rejected logins and disconnects first.
+	explanation, isKnown := accessExplanations()[e.Reason]
 	if !isKnown {
-		x, isKnown = workloadReasons()[e.Reason]
+		explanation, isKnown = workloadExplanations()[e.Reason]
 	}
 	switch {
-	case isKnown:
+	case isKnown: // already found
 	case e.Kind == Disconnect:
-		x, isKnown = disconnectReasons()[e.Reason]
+		explanation, isKnown = disconnectExplanations()[e.Reason]
 	case e.Reason == "token" && e.Token != "":
-		x, isKnown = Explanation{"the login token has a wrong secret", adviceCopyToken, nextCreateToken}, true
+		// The token's ID is known, so it is the secret that is wrong.
+		explanation, isKnown = Explanation{"the login token has a wrong secret", adviceCopyToken, nextCreateToken}, true
 	default:
-		x, isKnown = refusalReasons()[e.Reason]
+		explanation, isKnown = refusalExplanations()[e.Reason]
 	}
 	if !isKnown {
 		return Explanation{Summary: strings.ReplaceAll(e.Reason, "_", " ")}
 	}
+
+	// Fill in the suggested command. A token without an account is a token for rooms.
 	if e.Account == "" && e.Token != "" {
-		x.Next = strings.Replace(x.Next, "--account {account}", "--rooms", 1)
+		explanation.Next = strings.Replace(explanation.Next, "--account {account}", "--rooms", 1)
 	}
-	x.Next = strings.NewReplacer(
+	explanation.Next = strings.NewReplacer(
 		"{user}", Command("%s", cmp.Or(string(e.Handle), e.NKey, "USER")),
 		"{account}", Command("%s", cmp.Or(string(e.Account), "ACCOUNT")),
-	).Replace(x.Next)
-	return x
+	).Replace(explanation.Next)
+	return explanation
 }
 
 const (
@@ -48,8 +53,9 @@ const (
 	nextStatus      = "unibusctl status"
 )
 
-// accessReasons has the reasons that can both refuse a login and end a connection.
-func accessReasons() map[string]Explanation {
+// accessExplanations maps the reason codes that can both reject a login and close a connection to their explanations.
+// Each has a summary, advice and a suggested command, in which {user} and {account} are placeholders.
+func accessExplanations() map[string]Explanation {
 	return map[string]Explanation{
 		"revoked":   {"the user was revoked, or their key was replaced", "Stop the client, or give it a valid key or token.", ""},
 		"suspended": {"the user is suspended", "Their clients receive no messages until you resume the user.", "unibusctl user resume {user}"},
@@ -76,10 +82,12 @@ func accessReasons() map[string]Explanation {
 	}
 }
 
-func refusalReasons() map[string]Explanation {
+// refusalExplanations maps the reason codes of rejected logins to their explanations. Each has a summary, advice and a
+// suggested command, in which {user} and {account} are placeholders.
+func refusalExplanations() map[string]Explanation {
 	unavailable := Explanation{"the auth service could not decide at that moment", adviceRetries, nextStatus}
 	restoring := Explanation{"the cluster had no users yet, or was being restored", adviceRetries, nextStatus}
-	faulty := Explanation{"the auth service cannot use the user's record", "Check the cluster.", "unibusctl doctor"}
+	badRecord := Explanation{"the auth service cannot use the user's record", "Check the cluster.", "unibusctl doctor"}
 	return map[string]Explanation{
 		"anonymous": {
 			"the client sent neither a key nor a login token",
@@ -126,11 +134,13 @@ func refusalReasons() map[string]Explanation {
 
 		"no_lease": unavailable, "no_barrier": unavailable, "lease_lost": unavailable, "unswept": unavailable,
 		"no_users": restoring, "restoring": restoring,
-		"broken_record": faulty, "unknown_status": faulty,
+		"broken_record": badRecord, "unknown_status": badRecord,
 	}
 }
 
-func disconnectReasons() map[string]Explanation {
+// disconnectExplanations maps the reason codes of closed connections to their explanations. Each has a summary and,
+// where the operator can help, advice and a suggested command, in which {user} is a placeholder.
+func disconnectExplanations() map[string]Explanation {
 	return map[string]Explanation{
 		"client_closed":   {Summary: "the client closed the connection, or its process ended"},
 		"session":         {Summary: "the session was renewed, which makes the client reconnect"},

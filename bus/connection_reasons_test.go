@@ -40,7 +40,7 @@ func TestExplanationsFitTheEvent(t *testing.T) {
 }
 
 func TestEveryRefusalSaysWhatToDo(t *testing.T) {
-	for _, reasons := range []map[string]Explanation{accessReasons(), refusalReasons()} {
+	for _, reasons := range []map[string]Explanation{accessExplanations(), refusalExplanations()} {
 		for reason := range reasons {
 			if x := (ConnectionEvent{Kind: Refusal, Reason: reason}).Explain(); x.Advice == "" || strings.Contains(x.Next, "{") {
 				t.Errorf("%s: %+v", reason, x)

@@ -1,23 +1,24 @@
 package bus
 
-// workloadReasons has the reasons for which a platform's token is not admitted, or its connection is closed.
-func workloadReasons() map[string]Explanation {
-	const test = "unibusctl workload test FILE"
-	const list = "unibusctl workload list --user {user} --verbose"
+// workloadExplanations maps the reason codes for failed workload logins, which use a token from a platform such as
+// Kubernetes, to their explanations. Each has a summary, advice and a suggested command.
+func workloadExplanations() map[string]Explanation {
+	const testCommand = "unibusctl workload test FILE"
+	const listCommand = "unibusctl workload list --user {user} --verbose"
 	return map[string]Explanation{
-		"workload_malformed": {"the platform's token is cut off, too large or not signed", "Test the token.", test},
+		"workload_malformed": {"the platform's token is cut off, too large or not signed", "Test the token.", testCommand},
 		"workload_audience": {
 			"no workload login has the token's audience", "Ask the platform for a token with only the login's audience.", "unibusctl workload list --verbose",
 		},
-		"workload_issuer": {"the token is from another issuer than its workload login names", "Test the token.", test},
+		"workload_issuer": {"the token is from another issuer than its workload login names", "Test the token.", testCommand},
 		"workload_unknown_key": {
 			"unknown key: the issuer has no key with the token's ID",
 			"Retry in a minute. If the issuer's keys were added manually, an admin must update them.", "unibusctl issuer list",
 		},
-		"workload_signature": {"the issuer has not signed the token", "The token was altered, or is from another cluster.", test},
-		"workload_claim":     {"a claim of the token differs from its workload login", "Test the token to see which claim.", test},
-		"workload_ended":     {"the workload login has ended, or has another rule", "If the login is gone, recreate it or stop the client.", list},
-		"workload_restored":  {"the workload login has ended with a restore", "Apply the access file, or create the login again.", list},
+		"workload_signature": {"the issuer has not signed the token", "The token was altered, or is from another cluster.", testCommand},
+		"workload_claim":     {"a claim of the token differs from its workload login", "Test the token to see which claim.", testCommand},
+		"workload_ended":     {"the workload login has ended, or has another rule", "If the login is gone, recreate it or stop the client.", listCommand},
+		"workload_restored":  {"the workload login has ended with a restore", "Apply the access file, or create the login again.", listCommand},
 		"workload_lifetime":  {"the token lasts longer than 24 hours", "Ask the platform for a shorter-lived token.", ""},
 		"workload_expired": {
 			"the platform's token has expired", "The client must reread it at each reconnect, or use a login token.", "unibusctl help workload-logins",

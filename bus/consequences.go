@@ -6,11 +6,11 @@ import (
 	"time"
 )
 
-// This file says what a change does to one user. Plans, confirmations, results and the audit log all ask ConsequencesOf, so they
-// cannot disagree. It decides nothing: package change does that.
+// This file describes the effects of a change on one user. Plans, confirmations, results and the audit log all use
+// ConsequencesOf, so they cannot disagree. It makes no decisions: package change does that.
 
-// UserAccess is what one user has at one moment, as the API describes it. The zero value is a user who does not exist. Entries
-// that have ended or expired may stay in the lists, and count as absent.
+// UserAccess is a snapshot of one user's access, as the API describes it. The zero value is a user who does not exist.
+// Entries that have ended or expired may stay in the lists, and count as absent.
 type UserAccess struct {
 	User   UserInfo         `json:"user"`
 	Rooms  []RoomGrant      `json:"rooms,omitempty"`
@@ -28,12 +28,13 @@ type Credentials struct {
 	Hooks   []HookInfo       `json:"hooks,omitempty" doc:"webhooks and read tokens"`
 	Invites []InviteInfo     `json:"invites,omitempty"`
 
-	// Workload logins and issuers have no secret, but whoever made them may have named a repository or keys of their own.
+	// Workload logins and issuers have no secret, but their creator may have specified a repository or keys that they
+	// control.
 	Workloads []WorkloadInfo `json:"workload_logins,omitempty"`
 	Issuers   []IssuerName   `json:"issuers,omitempty"`
 }
 
-// Consequences is what a change does to one user.
+// Consequences describes the effects of a change on one user.
 type Consequences struct {
 	Grants []GrantDiff `json:"grants,omitempty" doc:"the grants that begin, change or end, sorted by account"`
 
@@ -60,8 +61,8 @@ type Consequences struct {
 	// StillEnded lists the workload logins that have ended with an earlier grant for an account that the user now gets again.
 	StillEnded []WorkloadInfo `json:"still_ended,omitempty" doc:"workload logins that ended with an earlier grant, and that the new one does not bring back"`
 
-	// LeftIn lists the application accounts in which the user loses rights. What the user has set up there keeps running, whatever
-	// their rights are now: streams with their schedules and republishing, and push consumers.
+	// LeftIn lists the application accounts in which the user loses permissions. What the user has set up there keeps
+	// running regardless: streams with their schedules and republishing, and push consumers.
 	LeftIn []AppAccount `json:"left_in,omitempty" doc:"accounts in which the user loses rights, and what they have set up goes on"`
 }
 
@@ -81,46 +82,60 @@ type GrantDiff struct {
 	Narrows bool `json:"narrows,omitempty"`
 }
 
-// ConsequencesOf returns the consequences of changing a user's access from before to after, at the time now. To predict a
-// change, copy before and edit what the change names: User (for a rotation its SignPub), Rooms and Grants. Which tokens and
-// credentials then end follows from that. after.Seen is not read, and after.Tokens only for tokens that are marked as ended.
+// ConsequencesOf describes the effects of changing a user's access from before to after: whether they gain or lose
+// permissions, which credentials stop working, and which credentials that they know keep working.
 //
-// With a later time as now, the result says what differs then, such as what an expiry will have ended.
+// To predict a change, copy before and edit its User (for a key rotation, User.SignPub), Rooms and Grants. The effects
+// on credentials are derived from those. after.Seen is not read, and after.Tokens is read only for tokens that are
+// marked as ended. Pass a future time as now to see the effects at that time, such as after an expiry.
 func ConsequencesOf(before, after UserAccess, now time.Time) Consequences {
-	c := Consequences{Grants: diffGrants(before, after, now)}
-	c.Widens = after.exceeds(before, now) || slices.ContainsFunc(c.Grants, func(d GrantDiff) bool { return d.Widens })
-	c.Narrows = before.exceeds(after, now) || slices.ContainsFunc(c.Grants, func(d GrantDiff) bool { return d.Narrows })
-	losesLastUse := before.hasUse(now) && !after.hasUse(now)
-	c.LosesAccess = before.isActive(now) && (!after.isActive(now) || losesLastUse)
+	result := Consequences{Grants: diffGrants(before, after, now)}
+	result.Widens = after.exceedsIgnoringGrants(before, now) ||
+		slices.ContainsFunc(result.Grants, func(d GrantDiff) bool { return d.Widens })
+	result.Narrows = before.exceedsIgnoringGrants(after, now) ||
+		slices.ContainsFunc(result.Grants, func(d GrantDiff) bool { return d.Narrows })
+	losesLastAccess := before.hasAnyAccess(now) && !after.hasAnyAccess(now)
+	result.LosesAccess = before.isActive(now) && (!after.isActive(now) || losesLastAccess)
 
-	step := userStep{before, after, now}
-	if step.endsKey() {
-		c.Ended.Keys = []UserInfo{before.User}
+	// Find the credentials that the change invalidates, now or at a new expiry.
+	change := accessChange{before, after, now}
+	if change.invalidatesKey() {
+		result.Ended.Keys = []UserInfo{before.User}
 	}
-	c.Ended.Tokens = step.endedTokens()
-	c.Ended.Workloads = step.endedWorkloads()
-	c.Ended.Hooks = selectWhere(before.Seen.Hooks, step.endsHook)
-	c.Ended.Invites = selectWhere(before.Seen.Invites, step.endsInvite)
-	c.Expiring = step.expiring()
-	c.StillEnded = selectWhere(before.Workloads, step.leavesEnded)
-	c.LeftIn = step.leftIn()
-	c.Left.Hooks = selectWhere(before.Seen.Hooks, step.leavesHook)
-	if !step.staysAdmin() {
-		c.Left.Keys = selectWhere(before.Seen.Keys, func(u UserInfo) bool { return u.Status != Revoked }) // a suspended or expired key can work again
-		c.Left.Tokens = selectWhere(before.Seen.Tokens, func(t LoginTokenInfo) bool { return t.Ended == "" && !isOver(t.ExpiresAt, now) })
-		c.Left.Invites = selectWhere(before.Seen.Invites, func(i InviteInfo) bool { return step.isOpen(i) && !step.restsOnUser(i) })
-		c.Left.Workloads = selectWhere(before.Seen.Workloads, step.leavesWorkload)
-		c.Left.Issuers = before.Seen.Issuers
+	result.Ended.Tokens = change.endedTokens()
+	result.Ended.Workloads = change.endedWorkloads()
+	result.Ended.Hooks = selectWhere(before.Seen.Hooks, change.endsReadToken)
+	result.Ended.Invites = selectWhere(before.Seen.Invites, change.endsInvite)
+
+	result.Expiring = change.expiringCredentials()
+	result.StillEnded = selectWhere(before.Workloads, change.workloadStaysEnded)
+	result.LeftIn = change.accountsLosingAccess()
+
+	// Find the credentials that the user has created or seen and that keep working. Most of them matter only if the
+	// user doesn't remain an admin.
+	result.Left.Hooks = selectWhere(before.Seen.Hooks, change.leavesHookUsable)
+	if !change.remainsPermanentAdmin() {
+		// A suspended or expired key can work again, so only revoked keys are omitted.
+		result.Left.Keys = selectWhere(before.Seen.Keys, func(u UserInfo) bool { return u.Status != Revoked })
+		result.Left.Tokens = selectWhere(before.Seen.Tokens, func(t LoginTokenInfo) bool {
+			return t.Ended == "" && !hasExpired(t.ExpiresAt, now)
+		})
+		result.Left.Invites = selectWhere(before.Seen.Invites, func(i InviteInfo) bool {
+			return change.isInviteOpen(i) && !change.inviteDependsOnUser(i)
+		})
+		result.Left.Workloads = selectWhere(before.Seen.Workloads, change.leavesWorkloadUsable)
+		result.Left.Issuers = before.Seen.Issuers
 	}
-	return c
+	return result
 }
 
 func (a UserAccess) isActive(now time.Time) bool {
-	return a.User.Status == Active && !isOver(a.User.ExpiresAt, now)
+	return a.User.Status == Active && !hasExpired(a.User.ExpiresAt, now)
 }
 
-// hasUse reports whether the user has anything to do on the bus while they are active.
-func (a UserAccess) hasUse(now time.Time) bool {
+// hasAnyAccess reports whether the user has a room, a valid grant, or the admin or auditor role. It ignores the user's
+// status.
+func (a UserAccess) hasAnyAccess(now time.Time) bool {
 	return a.User.Role.MayInspect() || len(a.Rooms) > 0 || len(a.validGrants(now)) > 0
 }
 
@@ -132,47 +147,55 @@ func (a UserAccess) room(id RoomID) (RoomGrant, bool) {
 	return a.Rooms[i], true
 }
 
+// validGrants returns the user's grants that are in effect at now. An expired grant is replaced by the grant that
+// follows it, if there is one.
 func (a UserAccess) validGrants(now time.Time) (valid []GrantInfo) {
-	for _, g := range a.Grants {
-		for g.Afterwards != nil && isOver(g.ExpiresAt, now) {
-			g = *g.next()
+	for _, grant := range a.Grants {
+		for grant.Afterwards != nil && hasExpired(grant.ExpiresAt, now) {
+			grant = *grant.next()
 		}
-		if !g.Ended && !isOver(g.ExpiresAt, now) {
-			valid = append(valid, g)
+		if !grant.Ended && !hasExpired(grant.ExpiresAt, now) {
+			valid = append(valid, grant)
 		}
 	}
 	return valid
 }
 
-// exceeds reports whether a allows something that other does not, apart from grants.
-func (a UserAccess) exceeds(other UserAccess, now time.Time) bool {
+// exceedsIgnoringGrants reports whether a gives the user anything that other does not, in terms of status, key, expiry,
+// role or rooms. It doesn't compare grants for application accounts.
+func (a UserAccess) exceedsIgnoringGrants(other UserAccess, now time.Time) bool {
 	if a.User.Status == "" || a.User.Status == Revoked {
-		return false
+		return false // a user who doesn't exist or is revoked has nothing
 	}
+
 	hasMoreInRoom := func(g RoomGrant) bool {
-		old, ok := other.room(g.Room)
-		return !ok || g.Role.Rank() > old.Role.Rank() || !old.Topics.Includes(g.Topics)
+		otherRoom, ok := other.room(g.Room)
+		return !ok || g.Role.Rank() > otherRoom.Role.Rank() || !otherRoom.Topics.Includes(g.Topics)
 	}
-	isOnlyActive := a.isActive(now) && !other.isActive(now)
-	hasOnlyKey := !a.User.KeyDisabled && other.User.KeyDisabled
-	escapesProvider := other.User.Kind().UsesSSO() && !a.User.Kind().UsesSSO()
-	return isOnlyActive || hasOnlyKey || other.User.Status == Revoked || escapesProvider ||
-		outlasts(a.User.FixedExpiry(), other.User.FixedExpiry()) || !other.User.Role.Includes(a.User.Role) || slices.ContainsFunc(a.Rooms, hasMoreInRoom)
+
+	gainsActiveStatus := a.isActive(now) && !other.isActive(now)
+	gainsUsableKey := !a.User.KeyDisabled && other.User.KeyDisabled
+	escapesSSO := other.User.Kind().UsesSSO() && !a.User.Kind().UsesSSO() // the identity provider no longer controls the user's access
+	return gainsActiveStatus || gainsUsableKey || other.User.Status == Revoked || escapesSSO ||
+		expiresLater(a.User.FixedExpiry(), other.User.FixedExpiry()) || !other.User.Role.Includes(a.User.Role) ||
+		slices.ContainsFunc(a.Rooms, hasMoreInRoom)
 }
 
-// tokenEnd returns why t does not work at now, or "". It asks User.TokenEnd, which also decides each login, so that
-// the two cannot disagree.
-func (a UserAccess) tokenEnd(t LoginTokenInfo, now time.Time) TokenEnd {
+// tokenEndReason returns why t does not work at now, or "" if it does. It calls User.TokenEnd, which also decides each
+// login, so that the two cannot disagree.
+func (a UserAccess) tokenEndReason(t LoginTokenInfo, now time.Time) TokenEnd {
 	token := LoginToken{Account: t.Account, CreatedBy: t.CreatedBy, ExpiresAt: t.ExpiresAt, Ended: t.Ended}
-	return a.record(now).TokenEnd(token, now)
+	return a.asUserRecord(now).TokenEnd(token, now)
 }
 
-func (a UserAccess) workloadEnd(w WorkloadInfo, now time.Time) TokenEnd {
-	return a.record(now).WorkloadEnd(w.WorkloadLogin, now)
+// workloadEndReason returns why w has permanently stopped working at now, or "" if it hasn't.
+func (a UserAccess) workloadEndReason(w WorkloadInfo, now time.Time) TokenEnd {
+	return a.asUserRecord(now).WorkloadEnd(w.WorkloadLogin, now)
 }
 
-// record returns the part of the user's record on which the end of their login tokens and workload logins depends.
-func (a UserAccess) record(now time.Time) User {
+// asUserRecord converts a to a User with just the fields that determine whether login tokens and workload logins still
+// work.
+func (a UserAccess) asUserRecord(now time.Time) User {
 	var grants []AccountGrant
 	for _, g := range a.validGrants(now) {
 		grants = append(grants, AccountGrant{AccountAccess: g.AccountAccess})
@@ -181,91 +204,110 @@ func (a UserAccess) record(now time.Time) User {
 	return u.WithAccountGrants(grants)
 }
 
-// tokenExpiry returns the earliest of the expiries of t, of its user, and of their access to its account. nil means never.
+// tokenExpiry returns when t stops working: the earliest of its own expiry, its user's, and that of the user's access
+// to its account. nil means never.
 func (a UserAccess) tokenExpiry(t LoginTokenInfo, now time.Time) *time.Time {
-	return earlier(earlier(t.ExpiresAt, a.User.FixedExpiry()), a.accountExpiry(t.Account, now))
+	return earlierExpiry(earlierExpiry(t.ExpiresAt, a.User.FixedExpiry()), a.accountExpiry(t.Account, now))
 }
 
-// accountExpiry returns when the last of the user's grants for an account ends. nil means never, or that they have none.
-func (a UserAccess) accountExpiry(account AppAccount, now time.Time) (end *time.Time) {
-	for _, g := range a.validGrants(now) {
-		for g.Afterwards != nil {
-			g = *g.next()
+// accountExpiry returns when the user's access to an account expires. It returns nil if the access is permanent, or if
+// the user has none.
+func (a UserAccess) accountExpiry(account AppAccount, now time.Time) (expiry *time.Time) {
+	for _, grant := range a.validGrants(now) {
+		// Skip to the last grant in the chain of grants that replace each other.
+		for grant.Afterwards != nil {
+			grant = *grant.next()
 		}
-		if g.Account == account && !g.Limited { // when limits expire, the group's grant goes on
-			end = earlier(end, g.ExpiresAt)
+
+		// For a limited group grant, ExpiresAt is only when the limits expire. The access itself continues.
+		if grant.Account == account && !grant.Limited {
+			expiry = earlierExpiry(expiry, grant.ExpiresAt)
 		}
 	}
-	return end
+	return expiry
 }
 
-// userStep is the input of ConsequencesOf.
-type userStep struct {
+// accessChange holds one user's access before and after a change. Its methods work out the effects for ConsequencesOf.
+type accessChange struct {
 	before, after UserAccess
 	now           time.Time
 }
 
-func (s userStep) replacesKey() bool { return s.before.User.SignPub != s.after.User.SignPub }
+func (c accessChange) replacesKey() bool { return c.before.User.SignPub != c.after.User.SignPub }
 
-func (s userStep) endsKey() bool {
-	hadKey := s.before.User.Status != "" && s.before.User.Status != Revoked
-	return hadKey && (s.replacesKey() || s.after.User.Status == Revoked)
+// invalidatesKey reports whether the change revokes or replaces a key that wasn't revoked before.
+func (c accessChange) invalidatesKey() bool {
+	hadKey := c.before.User.Status != "" && c.before.User.Status != Revoked
+	return hadKey && (c.replacesKey() || c.after.User.Status == Revoked)
 }
 
-// stays reports whether whoever had the user's key before the change keeps access, without an expiry. That is not so if the
-// key is replaced, because the old key may have been stolen.
-func (s userStep) stays() bool {
-	return s.after.isActive(s.now) && s.after.User.FixedExpiry() == nil && !s.replacesKey()
+// keepsPermanentAccess reports whether whoever had the user's key before the change keeps access, without an expiry.
+// That is not so if the key is replaced, because the old key may have been stolen.
+func (c accessChange) keepsPermanentAccess() bool {
+	return c.after.isActive(c.now) && c.after.User.FixedExpiry() == nil && !c.replacesKey()
 }
 
-func (s userStep) staysAdmin() bool { return s.stays() && s.after.User.Role == Admin }
+func (c accessChange) remainsPermanentAdmin() bool {
+	return c.keepsPermanentAccess() && c.after.User.Role == Admin
+}
 
-func (s userStep) endedTokens() (ended []LoginTokenInfo) {
-	for _, t := range s.before.Tokens {
-		if s.before.tokenEnd(t, s.now) != "" {
-			continue
+// endedTokens returns the user's login tokens that worked before the change and don't work after it. The Ended field of
+// each holds the reason.
+func (c accessChange) endedTokens() (ended []LoginTokenInfo) {
+	for _, token := range c.before.Tokens {
+		if c.before.tokenEndReason(token, c.now) != "" {
+			continue // it had already ended
 		}
-		if i := slices.IndexFunc(s.after.Tokens, func(next LoginTokenInfo) bool { return next.ID == t.ID }); i >= 0 {
-			t.Ended = s.after.Tokens[i].Ended
+
+		// The change may end the token directly, by replacing the user's key, or by removing access that the token
+		// needs.
+		if i := slices.IndexFunc(c.after.Tokens, func(next LoginTokenInfo) bool { return next.ID == token.ID }); i >= 0 {
+			token.Ended = c.after.Tokens[i].Ended
 		}
-		if s.replacesKey() {
-			t.Ended = TokenInterrupted
+		if c.replacesKey() {
+			token.Ended = TokenInterrupted
 		}
-		if t.Ended = s.after.tokenEnd(t, s.now); t.Ended != "" {
-			ended = append(ended, t)
+		if token.Ended = c.after.tokenEndReason(token, c.now); token.Ended != "" {
+			ended = append(ended, token)
 		}
 	}
 	return ended
 }
 
-func (s userStep) endedWorkloads() (ended []WorkloadInfo) {
-	for _, w := range s.before.Workloads {
-		if s.before.workloadEnd(w, s.now) != "" {
-			continue
+// endedWorkloads returns the user's workload logins (logins with a platform's token) that worked before the change and
+// don't work after it. The Ended field of each holds the reason.
+func (c accessChange) endedWorkloads() (ended []WorkloadInfo) {
+	for _, login := range c.before.Workloads {
+		if c.before.workloadEndReason(login, c.now) != "" {
+			continue // it had already ended
 		}
-		if i := slices.IndexFunc(s.after.Workloads, func(next WorkloadInfo) bool { return next.ID == w.ID }); i >= 0 {
-			w.Ended = s.after.Workloads[i].Ended
+
+		// The change may end the login directly, or by removing access that the login needs.
+		if i := slices.IndexFunc(c.after.Workloads, func(next WorkloadInfo) bool { return next.ID == login.ID }); i >= 0 {
+			login.Ended = c.after.Workloads[i].Ended
 		}
-		if w.Ended = s.after.workloadEnd(w, s.now); w.Ended != "" {
-			ended = append(ended, w)
+		if login.Ended = c.after.workloadEndReason(login, c.now); login.Ended != "" {
+			ended = append(ended, login)
 		}
 	}
 	return ended
 }
 
-// leavesWorkload reports whether the workload login w, which the user has created, is left behind. The user's own login
-// counts only if their key is replaced, because it keeps working with the new key.
-func (s userStep) leavesWorkload(w WorkloadInfo) bool {
-	isOwn := w.NKey == s.before.User.SignPub.NKey()
-	return w.Ended == "" && (!isOwn || s.replacesKey())
+// leavesWorkloadUsable reports whether the workload login w, which the user has created, should be reported as still
+// working. The user's own login counts only if their key is replaced, because it keeps working with the new key.
+func (c accessChange) leavesWorkloadUsable(w WorkloadInfo) bool {
+	isOwn := w.NKey == c.before.User.SignPub.NKey()
+	return w.Ended == "" && (!isOwn || c.replacesKey())
 }
 
-// expiresSooner reports whether the user still has access, and the change has brought its end forward.
-func (s userStep) expiresSooner() bool {
-	return s.after.isActive(s.now) && outlasts(s.before.User.FixedExpiry(), s.after.User.FixedExpiry())
+// expiresSooner reports whether the user still has access, but the change has brought their expiry forward.
+func (c accessChange) expiresSooner() bool {
+	return c.after.isActive(c.now) && expiresLater(c.before.User.FixedExpiry(), c.after.User.FixedExpiry())
 }
 
-func (s userStep) expiring() Credentials {
+// expiringCredentials returns the credentials that still work after the change, but will stop working sooner because
+// the change gives the user or one of their grants an earlier expiry.
+func (s accessChange) expiringCredentials() Credentials {
 	c := Credentials{
 		Tokens:    selectWhere(s.before.Tokens, s.shortensToken),
 		Workloads: selectWhere(s.before.Workloads, s.shortensWorkload),
@@ -273,86 +315,114 @@ func (s userStep) expiring() Credentials {
 	if !s.expiresSooner() {
 		return c
 	}
-	end := s.after.User.FixedExpiry()
-	later := userStep{before: s.after, after: s.after, now: s.now}
-	later.after.User.ExpiresAt = &s.now
-	c.Hooks = selectWhere(s.before.Seen.Hooks, func(h HookInfo) bool { return later.endsHook(h) && outlasts(h.ExpiresAt, end) })
-	c.Invites = selectWhere(s.before.Seen.Invites, func(i InviteInfo) bool { return later.endsInvite(i) && i.ExpiresAt.After(*end) })
+
+	// The read tokens and invites that the user created stop working when the user expires. Simulate that expiry to
+	// find them, and list those that would otherwise last longer.
+	userExpiry := s.after.User.FixedExpiry()
+	atExpiry := accessChange{before: s.after, after: s.after, now: s.now}
+	atExpiry.after.User.ExpiresAt = &s.now
+	c.Hooks = selectWhere(s.before.Seen.Hooks, func(h HookInfo) bool {
+		return atExpiry.endsReadToken(h) && expiresLater(h.ExpiresAt, userExpiry)
+	})
+	c.Invites = selectWhere(s.before.Seen.Invites, func(i InviteInfo) bool {
+		return atExpiry.endsInvite(i) && i.ExpiresAt.After(*userExpiry)
+	})
 	return c
 }
 
-// shortensToken reports whether t works before and after the change, but no longer for as long.
-func (s userStep) shortensToken(t LoginTokenInfo) bool {
-	goesOn := s.before.tokenEnd(t, s.now) == "" && s.after.tokenEnd(t, s.now) == "" && !s.replacesKey()
-	return goesOn && outlasts(s.before.tokenExpiry(t, s.now), s.after.tokenExpiry(t, s.now))
+// shortensToken reports whether t works before and after the change, but will now expire sooner.
+func (c accessChange) shortensToken(t LoginTokenInfo) bool {
+	keepsWorking := c.before.tokenEndReason(t, c.now) == "" && c.after.tokenEndReason(t, c.now) == "" && !c.replacesKey()
+	return keepsWorking && expiresLater(c.before.tokenExpiry(t, c.now), c.after.tokenExpiry(t, c.now))
 }
 
-// shortensWorkload is like shortensToken. Only the grant counts, because a workload login outlasts its machine's expiry.
-func (s userStep) shortensWorkload(w WorkloadInfo) bool {
-	goesOn := s.before.workloadEnd(w, s.now) == "" && s.after.workloadEnd(w, s.now) == ""
-	return goesOn && outlasts(s.before.accountExpiry(w.Account, s.now), s.after.accountExpiry(w.Account, s.now))
+// shortensWorkload reports whether w works before and after the change, but will now expire sooner. Only the grant's
+// expiry counts, because a workload login survives the expiry of its user.
+func (c accessChange) shortensWorkload(w WorkloadInfo) bool {
+	keepsWorking := c.before.workloadEndReason(w, c.now) == "" && c.after.workloadEndReason(w, c.now) == ""
+	return keepsWorking && expiresLater(c.before.accountExpiry(w.Account, c.now), c.after.accountExpiry(w.Account, c.now))
 }
 
-// leavesEnded reports whether w has ended with a grant, and the change gives that account again.
-func (s userStep) leavesEnded(w WorkloadInfo) bool {
-	_, hadGrant := s.before.record(s.now).GrantFor(w.Account, s.now)
-	_, hasGrant := s.after.record(s.now).GrantFor(w.Account, s.now)
-	return !hadGrant && hasGrant && s.before.workloadEnd(w, s.now) == TokenGrantEnded
+// workloadStaysEnded reports whether w ended together with an earlier grant, and the change grants that account again.
+// The new grant doesn't revive w.
+func (c accessChange) workloadStaysEnded(w WorkloadInfo) bool {
+	_, hadGrant := c.before.asUserRecord(c.now).GrantFor(w.Account, c.now)
+	_, hasGrant := c.after.asUserRecord(c.now).GrantFor(w.Account, c.now)
+	return !hadGrant && hasGrant && c.before.workloadEndReason(w, c.now) == TokenGrantEnded
 }
 
-func (s userStep) leftIn() (accounts []AppAccount) {
-	isRevoked := s.endsKey() && !s.replacesKey()
-	isStopped := s.before.isActive(s.now) && !s.after.isActive(s.now)
-	kept := s.after.validGrants(s.now)
-	for _, g := range s.before.validGrants(s.now) {
-		keepsRights := slices.ContainsFunc(kept, func(k GrantInfo) bool { return k.Account == g.Account && k.Includes(g.AccountRights) })
-		losesRights := isRevoked || isStopped || s.expiresSooner() || !keepsRights
-		if losesRights && g.Mode != AccountSubscribeOnly { // a user who cannot publish cannot have set anything up
-			accounts = append(accounts, g.Account)
+// accountsLosingAccess returns the application accounts in which the change takes permissions from the user, now or
+// through an earlier expiry. Streams and consumers that the user set up there keep running.
+func (c accessChange) accountsLosingAccess() (accounts []AppAccount) {
+	isRevoked := c.invalidatesKey() && !c.replacesKey()
+	isDeactivated := c.before.isActive(c.now) && !c.after.isActive(c.now)
+	remaining := c.after.validGrants(c.now)
+
+	for _, grant := range c.before.validGrants(c.now) {
+		keepsPermissions := slices.ContainsFunc(remaining, func(k GrantInfo) bool {
+			return k.Account == grant.Account && k.Includes(grant.AccountRights)
+		})
+		losesPermissions := isRevoked || isDeactivated || c.expiresSooner() || !keepsPermissions
+		if losesPermissions && grant.Mode != AccountSubscribeOnly { // a user who cannot publish cannot have set anything up
+			accounts = append(accounts, grant.Account)
 		}
 	}
 	return accounts
 }
 
-func (s userStep) isWorking(h HookInfo) bool { return !h.Stopped && !isOver(h.ExpiresAt, s.now) }
-
-// endsHook reports whether h is a read token that stops, because the user can no longer read its whole room.
-func (s userStep) endsHook(h HookInfo) bool {
-	readsAll := func(a UserAccess) bool {
-		g, isMember := a.room(h.Room)
-		return a.isActive(s.now) && isMember && g.Topics == nil
-	}
-	return h.Reads && h.SeenThrough == "" && s.isWorking(h) && readsAll(s.before) && !readsAll(s.after)
+func (c accessChange) isHookActive(h HookInfo) bool {
+	return !h.Stopped && !hasExpired(h.ExpiresAt, c.now)
 }
 
-// leavesHook reports whether the hook h still gives access that the user loses. A read token ends when the user loses the room,
-// but keeps working when their key is replaced.
-func (s userStep) leavesHook(h HookInfo) bool {
+// endsReadToken reports whether h is a read token (a secret for reading one room) that the change stops, because the
+// user who has seen it can no longer read the whole room.
+func (c accessChange) endsReadToken(h HookInfo) bool {
+	readsWholeRoom := func(a UserAccess) bool {
+		g, isMember := a.room(h.Room)
+		return a.isActive(c.now) && isMember && g.Topics == nil
+	}
+	return h.Reads && h.SeenThrough == "" && c.isHookActive(h) && readsWholeRoom(c.before) && !readsWholeRoom(c.after)
+}
+
+// leavesHookUsable reports whether the webhook or read token h, whose secret the user may know, still gives access that
+// the user loses in the change.
+func (c accessChange) leavesHookUsable(h HookInfo) bool {
 	if h.SeenThrough != "" {
-		return s.isWorking(h) && !s.staysAdmin()
+		// The user may know the secret through a machine user whose key they have.
+		return c.isHookActive(h) && !c.remainsPermanentAdmin()
 	}
 	if h.Reads {
-		return s.isWorking(h) && s.replacesKey() && !s.endsHook(h)
+		// A read token stops when the user loses the room, but keeps working when their key is replaced.
+		return c.isHookActive(h) && c.replacesKey() && !c.endsReadToken(h)
 	}
-	g, _ := s.after.room(h.Room)
-	keepsWriting := s.stays() && g.Role.MayPublish()
-	return s.isWorking(h) && !s.staysAdmin() && !keepsWriting
+
+	// A webhook matters only if the user can no longer write to its room anyway.
+	membership, _ := c.after.room(h.Room)
+	keepsWriting := c.keepsPermanentAccess() && membership.Role.MayPublish()
+	return c.isHookActive(h) && !c.remainsPermanentAdmin() && !keepsWriting
 }
 
-func (s userStep) isOpen(i InviteInfo) bool {
-	return i.Status == InviteOpen && i.Dead == "" && s.now.Before(i.ExpiresAt)
+func (c accessChange) isInviteOpen(i InviteInfo) bool {
+	return i.Status == InviteOpen && i.Dead == "" && c.now.Before(i.ExpiresAt)
 }
 
-// restsOnUser reports whether invite i depends on the user's rights. A reusable invite that another admin has taken
-// over does not, although it still has the token that the user knows.
-func (s userStep) restsOnUser(i InviteInfo) bool { return i.CreatedBy == s.before.User.SignPub.NKey() }
-
-func (s userStep) endsInvite(i InviteInfo) bool {
-	mayInvite := func(a UserAccess) bool { return a.isActive(s.now) && a.User.Role == Admin }
-	return s.isOpen(i) && s.restsOnUser(i) && mayInvite(s.before) && (!mayInvite(s.after) || s.replacesKey())
+// inviteDependsOnUser reports whether the invite is valid only while the user remains an admin. A reusable invite that
+// another admin has taken over is not, although it still has the token that the user knows.
+func (c accessChange) inviteDependsOnUser(i InviteInfo) bool {
+	return i.CreatedBy == c.before.User.SignPub.NKey()
 }
 
+// endsInvite reports whether the change invalidates an open invite that the user created, because they stop being an
+// active admin or their key is replaced.
+func (c accessChange) endsInvite(i InviteInfo) bool {
+	mayInvite := func(a UserAccess) bool { return a.isActive(c.now) && a.User.Role == Admin }
+	return c.isInviteOpen(i) && c.inviteDependsOnUser(i) && mayInvite(c.before) && (!mayInvite(c.after) || c.replacesKey())
+}
+
+// diffGrants compares a user's valid grants before and after a change. It returns one entry for each application
+// account whose grant differs, sorted by account.
 func diffGrants(before, after UserAccess, now time.Time) (diffs []GrantDiff) {
+	// Pair up the old and the new grant of each account.
 	byAccount := map[AppAccount]GrantDiff{}
 	for _, g := range before.validGrants(now) {
 		byAccount[g.Account] = GrantDiff{Before: &g}
@@ -360,94 +430,108 @@ func diffGrants(before, after UserAccess, now time.Time) (diffs []GrantDiff) {
 	for _, g := range after.validGrants(now) {
 		byAccount[g.Account] = GrantDiff{Before: byAccount[g.Account].Before, After: &g}
 	}
-	for account, d := range byAccount {
-		had, has := grantTerms(d.Before), grantTerms(d.After)
-		d.Account = account
-		d.Added = selectWhere(has, func(term string) bool { return !slices.Contains(had, term) })
-		d.Removed = selectWhere(had, func(term string) bool { return !slices.Contains(has, term) })
-		if d.Before != nil && d.After != nil {
-			d.Removed = append(d.Removed, d.Before.implicitLossTerms(d.After.AccountRights)...)
-			d.Added = append(d.Added, d.After.implicitLossTerms(d.Before.AccountRights)...)
+
+	for account, diff := range byAccount {
+		oldTerms, newTerms := grantTerms(diff.Before), grantTerms(diff.After)
+		diff.Account = account
+		diff.Added = selectWhere(newTerms, func(term string) bool { return !slices.Contains(oldTerms, term) })
+		diff.Removed = selectWhere(oldTerms, func(term string) bool { return !slices.Contains(newTerms, term) })
+		if diff.Before != nil && diff.After != nil {
+			// Presets and the like can restrict access without any term appearing or disappearing.
+			diff.Removed = append(diff.Removed, diff.Before.implicitLossTerms(diff.After.AccountRights)...)
+			diff.Added = append(diff.Added, diff.After.implicitLossTerms(diff.Before.AccountRights)...)
 		}
-		d.Widens = grantExceeds(d.After, d.Before)
-		d.Narrows = grantExceeds(d.Before, d.After)
-		if d.Widens || d.Narrows || len(d.Added)+len(d.Removed) > 0 {
-			diffs = append(diffs, d)
+
+		diff.Widens = grantExceeds(diff.After, diff.Before)
+		diff.Narrows = grantExceeds(diff.Before, diff.After)
+		if diff.Widens || diff.Narrows || len(diff.Added)+len(diff.Removed) > 0 {
+			diffs = append(diffs, diff)
 		}
 	}
+
 	slices.SortFunc(diffs, func(a, b GrantDiff) int { return cmp.Compare(a.Account, b.Account) })
 	return diffs
 }
 
-// grantExceeds reports whether g allows something that other does not. nil is no grant.
+// grantExceeds reports whether g allows something that other does not, now or in the future. A nil grant allows
+// nothing. Each grant may be followed by another when it expires, and both chains are compared.
 func grantExceeds(g, other *GrantInfo) bool {
 	if g == nil || other == nil {
 		return g != nil
 	}
-	outlastsGroup := endsWithGroup(other) && !endsWithGroup(g)
+
+	// An individual grant exceeds a group grant, because it remains when the user leaves the group.
+	escapesGroup := isGroupGrant(other) && !isGroupGrant(g)
 	switch {
-	case !other.Includes(g.AccountRights) || !other.MaxConnections.Includes(g.MaxConnections) || outlastsGroup:
+	case !other.Includes(g.AccountRights) || !other.MaxConnections.Includes(g.MaxConnections) || escapesGroup:
 		return true
-	case outlasts(g.ExpiresAt, other.ExpiresAt):
+	// For now, other includes g. Continue with the successor of whichever expires first, or of both if they expire
+	// together.
+	case expiresLater(g.ExpiresAt, other.ExpiresAt):
 		return grantExceeds(g, other.next())
-	case outlasts(other.ExpiresAt, g.ExpiresAt):
+	case expiresLater(other.ExpiresAt, g.ExpiresAt):
 		return grantExceeds(g.next(), other)
 	}
 	return grantExceeds(g.next(), other.next())
 }
 
-// next returns what the user has when g has expired, or nil.
+// followUp returns the grant that replaces g when it expires, or nil if there is none.
 func (g GrantInfo) next() *GrantInfo {
-	later := g.Afterwards
-	if later == nil {
+	next := g.Afterwards
+	if next == nil {
 		return nil
 	}
-	g.AccountRights = later.AccountRights
-	g.MaxConnections = later.MaxConnections
-	g.ExpiresAt = later.ExpiresAt
-	g.Limited = later.Limited
-	g.Afterwards = later.Afterwards
-	if later.ByGroup {
+
+	g.AccountRights = next.AccountRights
+	g.MaxConnections = next.MaxConnections
+	g.ExpiresAt = next.ExpiresAt
+	g.Limited = next.Limited
+	g.Afterwards = next.Afterwards
+	if next.ByGroup {
 		g.GrantedBy = SSOActor
 	}
 	return &g
 }
 
-func endsWithGroup(g *GrantInfo) bool { return g.GrantedBy == SSOActor }
+func isGroupGrant(g *GrantInfo) bool { return g.GrantedBy == SSOActor }
 
-// grantTerms returns all that g says, in the words of GrantDiff.Added. g may be nil.
+// grantTerms describes g as a list of distinct phrases, such as "allow publish orders.>" and "through a group", so that
+// two grants can be compared. It returns nil if g is nil.
 func grantTerms(g *GrantInfo) (terms []string) {
 	if g == nil {
 		return nil
 	}
-	add := func(applies bool, term string) {
+
+	addIf := func(applies bool, term string) {
 		if applies && !slices.Contains(terms, term) {
 			terms = append(terms, term)
 		}
 	}
+
 	for _, term := range g.Terms() {
-		add(true, term)
+		addIf(true, term)
 	}
-	add(g.MaxConnections != 0, g.MaxConnections.String())
+	addIf(g.MaxConnections != 0, g.MaxConnections.String())
 	if g.ExpiresAt != nil {
-		add(true, "until "+g.ExpiresAt.UTC().Format(time.RFC3339))
+		addIf(true, "until "+g.ExpiresAt.UTC().Format(time.RFC3339))
 	}
-	add(endsWithGroup(g), "through a group")
-	add(g.Default, "default")
+	addIf(isGroupGrant(g), "through a group")
+	addIf(g.Default, "default")
 	if g.Afterwards != nil {
-		add(true, "then "+g.Afterwards.String())
+		addIf(true, "then "+g.Afterwards.String())
 	}
 	return terms
 }
 
-// isOver reports whether an expiry has passed. nil means never.
-func isOver(expiry *time.Time, now time.Time) bool { return expiry != nil && !now.Before(*expiry) }
+// hasExpired reports whether an expiry has passed. nil means never.
+func hasExpired(expiry *time.Time, now time.Time) bool { return expiry != nil && !now.Before(*expiry) }
 
-// outlasts reports whether the expiry a is later than b. nil means never.
-func outlasts(a, b *time.Time) bool { return b != nil && (a == nil || a.After(*b)) }
+// expiresLater reports whether the expiry a is later than b. nil means never.
+func expiresLater(a, b *time.Time) bool { return b != nil && (a == nil || a.After(*b)) }
 
-func earlier(a, b *time.Time) *time.Time {
-	if outlasts(a, b) {
+// earlierExpiry returns the earlier of two expiries. nil means never.
+func earlierExpiry(a, b *time.Time) *time.Time {
+	if expiresLater(a, b) {
 		return b
 	}
 	return a
