@@ -108,7 +108,7 @@ func Create(
 		return Summary{}, err
 	}
 	// Read the cursors, and list the rooms and accounts. Their messages are read later, while the backup is written.
-	var cursorParts, roomSources, accountParts []partSource
+	var cursorParts, roomParts, accountParts []partSource
 	roomContents := func() []*RoomContents { return []*RoomContents{} }
 	var done func()
 	err = runTogether(func() (err error) {
@@ -118,7 +118,7 @@ func Create(
 		return err
 	}, func() (err error) {
 		if want.Any() {
-			roomSources, roomContents, done, err = contentSources(ctx, snap, view, rooms, want)
+			roomParts, roomContents, done, err = contentSources(ctx, snap, view, rooms, want)
 		}
 		return err
 	}, func() (err error) {
@@ -135,7 +135,7 @@ func Create(
 	}
 
 	// Write the backup.
-	sources := slices.Concat(snapshotSources(snap), appliedSources(to.Applied, snap.At), cursorParts, roomSources, accountParts)
+	sources := slices.Concat(snapshotSources(snap), appliedSources(to.Applied, snap.At), cursorParts, roomParts, accountParts)
 	countParts(ctx, sources)
 	write := to.saveToFile
 	if to.Stdout != nil {
