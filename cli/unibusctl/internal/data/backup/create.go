@@ -136,7 +136,7 @@ func Create(
 
 	// Write the backup.
 	sources := slices.Concat(snapshotSources(snap), appliedSources(to.Applied, snap.At), cursorParts, roomParts, accountParts)
-	countParts(ctx, sources)
+	reportProgress(ctx, sources)
 	write := to.saveToFile
 	if to.Stdout != nil {
 		write = to.writeToStdout

@@ -19,8 +19,8 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// This file saves how far the readers of durable rooms have come: durable consumers, which include work queues, and
-// forwarders. They are read before the messages, so no cursor is ahead of its room.
+// This file backs up the positions (cursors) of the readers of durable rooms: durable consumers, which include work
+// queues, and forwarders. They are read before the messages, so that no cursor is ahead of its room.
 
 // Names of the backup parts that store the positions of consumers and forwarders. An empty part is omitted.
 const (
@@ -47,16 +47,19 @@ type savedConsumer struct {
 	Next uint64 `json:"next"`
 }
 
-// owner returns the room or the nkey that owns the consumer, and the name that clients use.
+// owner splits the consumer's durable name, which has the form <owner>~<name>. The owner is a room or a user's nkey,
+// and the name is the one that clients use.
 func (c savedConsumer) owner() (owner, name string) {
 	owner, name, _ = strings.Cut(c.Config.Durable, "~")
 	return owner, name
 }
 
+// validate checks that c has a valid room, and a name that belongs to that room or to a user.
 func (c savedConsumer) validate() error {
 	if _, err := bus.ParseRoomID(string(c.Room)); err != nil {
 		return err
 	}
+
 	owner, name := c.owner()
 	_, keyErr := bus.ParseUserKey(owner)
 	hasOwner := keyErr == nil || owner == string(c.Room)
@@ -77,16 +80,16 @@ func isCursorPart(part string) bool { return part == partConsumers || part == pa
 // add decodes and validates one record from the backup's consumers or forwarders part, and appends it to s.
 func (s *savedCursors) add(part string, r stream.Record) (err error) {
 	if part == partConsumers {
-		var c savedConsumer
-		if err = json.Unmarshal(r.Value, &c); err == nil {
-			s.consumers = append(s.consumers, c)
-			err = c.validate()
+		var consumer savedConsumer
+		if err = json.Unmarshal(r.Value, &consumer); err == nil {
+			s.consumers = append(s.consumers, consumer)
+			err = consumer.validate()
 		}
 	} else {
-		var f bus.Forward
-		if err = json.Unmarshal(r.Value, &f); err == nil {
-			s.forwarders = append(s.forwarders, f)
-			err = f.Validate()
+		var forwarder bus.Forward
+		if err = json.Unmarshal(r.Value, &forwarder); err == nil {
+			s.forwarders = append(s.forwarders, forwarder)
+			err = forwarder.Validate()
 		}
 	}
 	if err != nil {
@@ -99,6 +102,7 @@ func (s *savedCursors) add(part string, r stream.Record) (err error) {
 func cursorSources(ctx context.Context, view *lease.View, nc *nats.Conn, rooms []bus.Room, at time.Time) ([]partSource, error) {
 	var forwarders []bus.Forward
 	var consumers []savedConsumer
+
 	err := runTogether(func() (err error) {
 		if forwarders, err = readForwarders(ctx, view); err != nil {
 			return fmt.Errorf("cannot read the saved positions of room forwarders: %w", err)
@@ -106,7 +110,7 @@ func cursorSources(ctx context.Context, view *lease.View, nc *nats.Conn, rooms [
 		return nil
 	}, func() error {
 		byRoom, err := mapConcurrently(rooms, maxConcurrentRequests, func(room bus.Room) ([]savedConsumer, error) {
-			if view.Level() < stream.Level8 || !room.Durable || room.Encrypted || room.Status != bus.RoomActive {
+			if view.Level() < stream.Level8 || !room.Durable || room.Encrypted || room.Status != bus.RoomActive { // such a room can't have consumers to back up
 				return nil, nil
 			}
 			return readConsumers(ctx, nc, room.ID)
@@ -117,6 +121,7 @@ func cursorSources(ctx context.Context, view *lease.View, nc *nats.Conn, rooms [
 	if err != nil {
 		return nil, withSkipFlagHint(err, "--without-messages")
 	}
+
 	return slices.Concat(
 		jsonSource(partConsumers, at, consumers, func(c savedConsumer) string { return string(c.Room) + "." + c.Config.Durable }),
 		jsonSource(partForwarders, at, forwarders, func(f bus.Forward) string {
@@ -130,6 +135,7 @@ func jsonSource[T any](name string, at time.Time, values []T, key func(T) string
 	if len(values) == 0 {
 		return nil
 	}
+
 	return []partSource{{name: name, created: at, forEachRecord: func(emit func(stream.Record) error) (stream.Extent, error) {
 		for _, v := range values {
 			value, err := json.Marshal(v)
@@ -157,38 +163,42 @@ func readForwarders(ctx context.Context, view *lease.View) (cursors []bus.Forwar
 	return cursors, err
 }
 
-// readConsumers returns the durable consumers of a room's members. A missing stream yields no consumers and no error, because
-// backing up the room's messages reports it.
+// readConsumers returns the durable consumers that clients have created on a room's stream. A missing stream yields no
+// consumers and no error, because backing up the room's messages reports it.
 func readConsumers(ctx context.Context, nc *nats.Conn, room bus.RoomID) (saved []savedConsumer, err error) {
-	var s jetstream.Stream
+	var roomStream jetstream.Stream
 	var names []string
 	err = retryDuringElection(ctx, func(ctx context.Context) (err error) {
-		if s, err = stream.JetStream(nc).Stream(ctx, bus.RoomStream(room)); err != nil || s.CachedInfo().State.Consumers == 0 {
+		if roomStream, err = stream.JetStream(nc).Stream(ctx, bus.RoomStream(room)); err != nil || roomStream.CachedInfo().State.Consumers == 0 {
 			return err
 		}
 		names = nil
-		list := s.ConsumerNames(ctx)
+		list := roomStream.ConsumerNames(ctx)
 		for name := range list.Name() {
 			names = append(names, name)
 		}
 		return list.Err()
 	})
+
+	// Read each consumer, except the services' own, whose names have no "~".
 	var infos []*jetstream.ConsumerInfo
 	if err == nil {
-		names = slices.DeleteFunc(names, func(name string) bool { return !strings.Contains(name, "~") }) // those of the services
+		names = slices.DeleteFunc(names, func(name string) bool { return !strings.Contains(name, "~") })
 		infos, err = mapConcurrently(names, maxConcurrentRequests, func(name string) (*jetstream.ConsumerInfo, error) {
 			info, err := readConsumer(ctx, nc, room, name)
 			if errors.Is(err, jetstream.ErrConsumerNotFound) {
-				return nil, nil
+				return nil, nil // deleted since it was listed
 			}
 			return info, err
 		})
 	}
+
 	for _, info := range infos {
 		if info != nil && info.Config.Durable != "" {
-			saved = append(saved, savedConsumer{room, s.CachedInfo().Created, info.Config, nextUnfinished(info)})
+			saved = append(saved, savedConsumer{room, roomStream.CachedInfo().Created, info.Config, nextUnfinished(info)})
 		}
 	}
+
 	if err != nil && !errors.Is(err, jetstream.ErrStreamNotFound) {
 		return nil, bus.E(bus.Unavailable, "cannot read the consumers of room %s: %w", room, err)
 	}
@@ -218,6 +228,7 @@ func callConsumerAPI(ctx context.Context, nc *nats.Conn, verb string, room bus.R
 	if err != nil {
 		return err
 	}
+
 	var failure struct {
 		Error *jetstream.APIError `json:"error"`
 	}
@@ -227,20 +238,23 @@ func callConsumerAPI(ctx context.Context, nc *nats.Conn, verb string, room bus.R
 	if failure.Error != nil {
 		return failure.Error
 	}
+
 	return json.Unmarshal(m.Data, response)
 }
 
-// retryDuringElection repeats a request until it succeeds, or the servers refuse it.
+// retryDuringElection repeats request until it succeeds, the servers reject it, or consumerTimeout has passed. It
+// returns the last error.
 func retryDuringElection(ctx context.Context, request func(context.Context) error) error {
 	ctx, cancel := context.WithTimeout(ctx, consumerTimeout)
 	defer cancel()
 	for {
-		attempt, cancel := context.WithTimeout(ctx, consumerAttemptTimeout)
-		err := request(attempt)
+		attemptCtx, cancel := context.WithTimeout(ctx, consumerAttemptTimeout)
+		err := request(attemptCtx)
 		cancel()
-		var refusal *jetstream.APIError
-		isRefused := errors.As(err, &refusal) && refusal.Code != http.StatusServiceUnavailable
-		if err == nil || isRefused || stream.Pause(ctx, retryInterval) != nil {
+
+		var apiErr *jetstream.APIError
+		isRejected := errors.As(err, &apiErr) && apiErr.Code != http.StatusServiceUnavailable
+		if err == nil || isRejected || stream.Pause(ctx, retryInterval) != nil {
 			return err
 		}
 	}
@@ -250,11 +264,13 @@ func retryDuringElection(ctx context.Context, request func(context.Context) erro
 // servers do not report which messages after the first unacknowledged one are done, so those are redelivered after a restore.
 func nextUnfinished(info *jetstream.ConsumerInfo) uint64 {
 	policy := info.Config.DeliverPolicy
-	hasOwnStart := policy == jetstream.DeliverByStartSequencePolicy || policy == jetstream.DeliverByStartTimePolicy
+	hasExplicitStart := policy == jetstream.DeliverByStartSequencePolicy || policy == jetstream.DeliverByStartTimePolicy
 	switch {
-	case info.Delivered.Consumer == 0 && hasOwnStart:
+	case info.Delivered.Consumer == 0 && hasExplicitStart:
 		return 0
-	case info.NumAckPending == 0 && info.NumRedelivered == 0: // otherwise a job may still lack its dead letter
+	case info.NumAckPending == 0 && info.NumRedelivered == 0:
+		// Everything delivered is finished. Redeliveries count as unfinished, because such a job may still need its
+		// dead letter.
 		return info.Delivered.Stream + 1
 	}
 	return max(info.AckFloor.Stream+1, info.Config.OptStartSeq)

@@ -22,29 +22,30 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// drillStartTimeout limits the time for the three servers to elect a leader. It is generous for busy machines.
+// drillStartTimeout limits the time for the three servers to elect a leader. It is generous, for busy hosts.
 const drillStartTimeout = 2 * time.Minute
 
-// Drill restores the backup into three temporary servers on this machine, and
-// removes them. A drill runs the same code as a real restore, with the same
-// replicas and checks. One server would not do, because the checks demand three
-// replicas of every stream. program is the path of a nats-server. Only if verbose
-// is set does logf get the reasons for waiting, which are normal while servers start.
+// Drill tests the backup by restoring it into three temporary servers on this host, which it then removes. It runs the
+// same code as a real restore, whose checks need three replicas of every stream. serverPath is the nats-server binary.
+// If verbose is set, logf also gets the reasons for waiting, which are normal while servers start.
 func (r *Restorable) Drill(
-	ctx context.Context, program string, o Options, verbose bool, logf func(format string, args ...any),
+	ctx context.Context, serverPath string, o Options, verbose bool, logf func(format string, args ...any),
 ) (Report, error) {
 	accounts := sys.AppAccounts{}
 	for _, a := range r.accounts {
 		accounts[a.Account] = bus.AppAccountLimits{}
 	}
-	c, err := startCluster(ctx, program, accounts)
+
+	cluster, err := startDrillCluster(ctx, serverPath, accounts)
 	if err != nil {
 		return Report{}, err
 	}
-	report, err := r.drillInto(ctx, c, o, verbose, logf)
-	return report, cmp.Or(err, c.stop())
+
+	report, err := r.drillInto(ctx, cluster, o, verbose, logf)
+	return report, cmp.Or(err, cluster.stop())
 }
 
+// drillInto initializes the temporary cluster c, and restores the backup into it.
 func (r *Restorable) drillInto(
 	ctx context.Context, c *drillCluster, o Options, verbose bool, logf func(format string, args ...any),
 ) (Report, error) {
@@ -52,6 +53,8 @@ func (r *Restorable) drillInto(
 	if err != nil {
 		return Report{}, err
 	}
+
+	// Create unibus's streams, and open the connections that a restore needs.
 	progress := func(why string) {
 		if verbose {
 			logf("%s", why)
@@ -61,28 +64,33 @@ func (r *Restorable) drillInto(
 		nc.Close()
 		return Report{}, fmt.Errorf("%w; the restore drill's temporary servers logged:\n%s", err, c.logTails())
 	}
+
 	live, err := admin.Open(ctx, admin.OpenOptions{Conn: nc, Now: time.Now, By: time.Now().Add(drillStartTimeout), Raw: true})
 	if err != nil {
 		return Report{}, fmt.Errorf("%w; the restore drill's temporary servers logged:\n%s", err, c.logTails())
 	}
 	defer live.Close()
+
 	roomsConn, err := c.connect(ctx, "rooms")
 	if err != nil {
 		return Report{}, err
 	}
 	rooms := OpenRooms(roomsConn, live.View)
 	defer rooms.Close()
+
 	o.Accounts.Login = c.accountLogin()
 	o.Accounts.anyPlacement = true
 	report, err := r.Restore(ctx, live, rooms, o, logf)
-	report.EnabledKeys = nil // nobody can log in to the temporary servers
+
+	// Drop the warnings that don't apply, because no user or site can connect to the temporary servers.
+	report.EnabledKeys = nil
 	report.CanDisableKeys = false
-	report.UncheckedSites = nil // nor can a site link to them
+	report.UncheckedSites = nil
 	return report, err
 }
 
-// accountLogin returns the way into the drill's application accounts. A drill has no auth service, so each
-// account has a user with the account's name.
+// accountLogin returns access to the drill's application accounts. A drill has no auth service, so each account has a
+// user with the account's name.
 func (c *drillCluster) accountLogin() AccountLogin {
 	return AccountLogin{
 		Declared: func(context.Context) (map[string]sys.AppAccounts, error) {
@@ -94,7 +102,7 @@ func (c *drillCluster) accountLogin() AccountLogin {
 	}
 }
 
-// drillCluster is three nats-servers on loopback, in a directory of their own.
+// drillCluster is three nats-servers on the loopback interface, with their data in a temporary directory.
 type drillCluster struct {
 	dir      string
 	password string
@@ -103,13 +111,16 @@ type drillCluster struct {
 	accounts sys.AppAccounts // their limits are not applied
 }
 
-func startCluster(ctx context.Context, program string, accounts sys.AppAccounts) (_ *drillCluster, err error) {
+// startDrillCluster starts three temporary nats-servers with a random password and the given accounts. It doesn't wait
+// for them to be ready. The caller must call stop.
+func startDrillCluster(ctx context.Context, serverPath string, accounts sys.AppAccounts) (_ *drillCluster, err error) {
 	secret := make([]byte, 16)
-	_, _ = rand.Read(secret) // never fails
-	ports, err := freePorts(2 * stream.Replicas)
+	_, _ = rand.Read(secret)                     // never fails
+	ports, err := freePorts(2 * stream.Replicas) // the client ports, followed by the route ports
 	if err != nil {
 		return nil, err
 	}
+
 	c := &drillCluster{password: hex.EncodeToString(secret), accounts: accounts}
 	if c.dir, err = os.MkdirTemp("", "unibus-drill-"); err != nil {
 		return nil, err
@@ -119,18 +130,20 @@ func startCluster(ctx context.Context, program string, accounts sys.AppAccounts)
 			_ = c.stop()
 		}
 	}()
+
 	for i := range stream.Replicas {
 		c.urls = append(c.urls, fmt.Sprintf("nats://127.0.0.1:%d", ports[i]))
 		conf := filepath.Join(c.dir, fmt.Sprintf("d%d.conf", i+1))
 		if err := os.WriteFile(conf, []byte(c.config(i, ports)), 0o600); err != nil {
 			return nil, err
 		}
-		cmd := exec.CommandContext(ctx, program, "-c", conf)
+
+		cmd := exec.CommandContext(ctx, serverPath, "-c", conf)
 		cmd.Dir = c.dir
 		cmd.Env = []string{}
 		term.SetProcessGroup(cmd) // Ctrl-C reaches only unibusctl, which then stops the servers
 		if err := cmd.Start(); err != nil {
-			return nil, fmt.Errorf("the restore drill cannot start %s: %w", program, err)
+			return nil, fmt.Errorf("the restore drill cannot start %s: %w", serverPath, err)
 		}
 		c.servers = append(c.servers, cmd)
 	}
@@ -147,10 +160,12 @@ func (c *drillCluster) config(i int, ports []int) string {
 			routes = append(routes, fmt.Sprintf("nats-route://drill:%s@127.0.0.1:%d", c.password, ports[stream.Replicas+j]))
 		}
 	}
+
 	var accounts strings.Builder
 	for account := range c.accounts {
 		fmt.Fprintf(&accounts, "  %[1]s { jetstream: enabled, users: [{user: %[1]q, password: %[2]q}] }\n", account.NATSAccount(), c.password)
 	}
+
 	return fmt.Sprintf(`server_name: d%d
 listen: 127.0.0.1:%d
 log_file: %q
@@ -171,6 +186,7 @@ accounts {
 		ports[stream.Replicas+i], c.password, strings.Join(routes, ", "), c.password, c.password, accounts.String())
 }
 
+// connect connects to the temporary servers as user. It retries until they are up or ctx is canceled.
 func (c *drillCluster) connect(ctx context.Context, user string) (*nats.Conn, error) {
 	for {
 		nc, err := nats.Connect(strings.Join(c.urls, ","), nats.UserInfo(user, c.password), nats.Name("unibusctl drill"),
@@ -197,22 +213,23 @@ func (c *drillCluster) logTails() string {
 	return strings.Join(out, "\n")
 }
 
-// stop ends the servers and removes their data.
+// stop kills the servers and removes their data.
 func (c *drillCluster) stop() error {
 	for _, s := range c.servers {
 		_ = s.Process.Kill()
 	}
 	for _, s := range c.servers {
-		_ = s.Wait() // the server was killed, so its exit code says nothing
+		_ = s.Wait() // the server was killed, so its exit code means nothing
 	}
+
 	if err := os.RemoveAll(c.dir); err != nil {
 		return fmt.Errorf("cannot remove the drill's decrypted data in %s: %w", c.dir, err)
 	}
 	return nil
 }
 
-// freePorts asks the system for unused ports. It keeps all listeners open until
-// it has the last port, so that no port comes twice.
+// freePorts returns n unused TCP ports. It keeps all listeners open until it has the last port, so that no port is
+// returned twice.
 func freePorts(n int) ([]int, error) {
 	var ports []int
 	for range n {

@@ -42,7 +42,7 @@ import (
 const (
 	magic           = "unibus-backup 1\n"
 	signatureDomain = "unibus/v1/backup\x00" // domain separator: no other signed data in unibus has this prefix
-	trailerSize     = 1 + 86 + 1
+	trailerSize     = 1 + 86 + 1             // the base64 signature, between two newlines
 	maxHeadBytes    = 4 << 10
 	// maxLineBytes limits the length of a line. nats-server allows a max_payload of 64
 	// MiB, and base64 makes a message longer.
@@ -52,10 +52,12 @@ const (
 	maxSnapshotBytes int64 = 4 << 30
 )
 
+// Head is the plaintext header of a backup.
 type Head struct {
 	CreatedAt time.Time `json:"created_at"`
 	Signer    string    `json:"signer"`
-	// NamedIfIncomplete is set if the backup gets another name when it lacks something: see [Prune].
+	// NamedIfIncomplete is set if the backup would have been given a different file name had it been incomplete. See
+	// [Prune].
 	NamedIfIncomplete bool `json:"named_if_incomplete,omitempty"`
 }
 
@@ -78,13 +80,14 @@ type backupLine struct {
 	LastSeq  uint64      `json:"last_seq,omitempty"`
 }
 
-// snapshotInfo is the time of a snapshot and the cluster's storage level. An older release refuses to restore a level
-// that it does not know. The first level is stored as version 1.
+// snapshotInfo is the time of a snapshot and the cluster's storage format level. An older release rejects a level that
+// it doesn't know.
 type snapshotInfo struct {
 	at    time.Time
 	level stream.Level
 }
 
+// formatVersion returns the number by which a backup records its level. The first level is stored as version 1.
 func (i snapshotInfo) formatVersion() int {
 	if i.level == stream.FirstLevel {
 		return 1
@@ -110,6 +113,7 @@ type partSource struct {
 	forEachRecord func(emit func(stream.Record) error) (stream.Extent, error) // the Extent is set only for messages of a room
 }
 
+// snapshotSources returns a backup part for each part of the snapshot s, such as its users or rooms.
 func snapshotSources(s *rescue.Snapshot) []partSource {
 	out := make([]partSource, len(s.Parts))
 	for i, p := range s.Parts {
@@ -126,39 +130,45 @@ func snapshotSources(s *rescue.Snapshot) []partSource {
 }
 
 // writeLines writes a backup's payload to w as unencrypted JSON lines, and returns the number of records in each part.
-func writeLines(w io.Writer, from snapshotInfo, sources []partSource) ([]PartCount, error) {
-	e := json.NewEncoder(w)
-	e.SetEscapeHTML(false)
-	if err := e.Encode(backupLine{Snapshot: from.formatVersion(), Program: term.Program, At: &from.at}); err != nil {
+func writeLines(w io.Writer, info snapshotInfo, sources []partSource) ([]PartCount, error) {
+	encoder := json.NewEncoder(w)
+	encoder.SetEscapeHTML(false)
+	if err := encoder.Encode(backupLine{Snapshot: info.formatVersion(), Program: term.Program, At: &info.at}); err != nil {
 		return nil, err
 	}
+
 	counts := []PartCount{}
-	for _, s := range sources {
-		created := s.created.UTC()
-		if err := e.Encode(backupLine{Part: s.name, Stream: s.stream, At: &created}); err != nil {
+	for _, source := range sources {
+		created := source.created.UTC()
+		if err := encoder.Encode(backupLine{Part: source.name, Stream: source.stream, At: &created}); err != nil {
 			return nil, err
 		}
-		n := 0
-		extent, err := s.forEachRecord(func(r stream.Record) error {
-			n++
-			stored := r.At.UTC()
-			return e.Encode(backupLine{
-				Key: r.Key, Revision: r.Revision, At: &stored, Data: r.Value,
+
+		records := 0
+		extent, err := source.forEachRecord(func(r stream.Record) error {
+			records++
+			storedAt := r.At.UTC()
+			return encoder.Encode(backupLine{
+				Key: r.Key, Revision: r.Revision, At: &storedAt, Data: r.Value,
 				Deleted: r.Value == nil, Header: r.Header,
 			})
 		})
+
 		if err == nil {
-			err = e.Encode(backupLine{End: s.name, Count: &n, FirstSeq: extent.FirstSeq, LastSeq: extent.LastSeq})
+			err = encoder.Encode(backupLine{End: source.name, Count: &records, FirstSeq: extent.FirstSeq, LastSeq: extent.LastSeq})
 		}
 		if err != nil {
 			return nil, err
 		}
-		counts = append(counts, PartCount{s.name, n})
+		counts = append(counts, PartCount{source.name, records})
 	}
-	total := len(sources)
-	return counts, e.Encode(backupLine{End: "snapshot", Count: &total})
+
+	// The last line has the number of parts.
+	parts := len(sources)
+	return counts, encoder.Encode(backupLine{End: "snapshot", Count: &parts})
 }
 
+// PartCount is the number of records in one part of a backup.
 type PartCount struct {
 	Part    string `json:"part"`
 	Records int    `json:"records"`
@@ -171,36 +181,41 @@ type Signer interface {
 	Sign([]byte) ([]byte, error)
 }
 
-// writeBackup writes a complete backup.
+// writeBackup writes a complete backup to w, with a default header.
 func writeBackup(
-	w io.Writer, from snapshotInfo, sources []partSource, recipients []age.Recipient, signer Signer,
+	w io.Writer, info snapshotInfo, sources []partSource, recipients []age.Recipient, signer Signer,
 ) ([]PartCount, Head, error) {
-	return Target{}.write(w, from, sources, recipients, signer)
+	return Target{}.write(w, info, sources, recipients, signer)
 }
 
+// write writes a complete backup to w: the plaintext header, the parts from sources encrypted to recipients, and a
+// signature over both. It returns the number of records in each part, and the header.
 func (to Target) write(
-	w io.Writer, from snapshotInfo, sources []partSource, recipients []age.Recipient, signer Signer,
+	w io.Writer, info snapshotInfo, sources []partSource, recipients []age.Recipient, signer Signer,
 ) (counts []PartCount, head Head, err error) {
 	head.NamedIfIncomplete = to.NameIfIncomplete
-	head.CreatedAt = from.at
+	head.CreatedAt = info.at
 	if head.Signer, err = signer.PublicKey(); err != nil {
 		return nil, head, err
 	}
+
+	// Hash everything that precedes the signature.
 	hash := sha256.New()
 	out := bufio.NewWriterSize(io.MultiWriter(w, hash), 64<<10)
-	first, err := json.Marshal(head)
+	headJSON, err := json.Marshal(head)
 	if err == nil {
-		_, err = out.WriteString(magic + string(first) + "\n")
+		_, err = out.WriteString(magic + string(headJSON) + "\n")
 	}
 	if err != nil {
 		return nil, head, err
 	}
-	sealed, err := age.Encrypt(out, recipients...)
+
+	encrypted, err := age.Encrypt(out, recipients...)
 	if err != nil {
 		return nil, head, bus.E(bus.Invalid, "cannot encrypt the backup to the given age recipients: %w", err)
 	}
-	if counts, err = writeLines(sealed, from, sources); err == nil {
-		err = sealed.Close()
+	if counts, err = writeLines(encrypted, info, sources); err == nil {
+		err = encrypted.Close()
 	}
 	if err == nil {
 		err = out.Flush()
@@ -208,6 +223,8 @@ func (to Target) write(
 	if err != nil {
 		return nil, head, err
 	}
+
+	// Sign the domain separator followed by the hash.
 	sig, err := signer.Sign(hash.Sum([]byte(signatureDomain)))
 	if err != nil {
 		return nil, head, fmt.Errorf("cannot sign the backup: %w", err)
@@ -219,7 +236,7 @@ func (to Target) write(
 // saveToFile writes a backup to a temporary file, verifies it by reading it back, and then gives it its name. A full disk, a
 // crash or a concurrent run therefore never leaves an incomplete backup or replaces an existing one.
 func (to Target) saveToFile(
-	from snapshotInfo, sources []partSource, recipients []age.Recipient, signer Signer,
+	info snapshotInfo, sources []partSource, recipients []age.Recipient, signer Signer,
 ) ([]PartCount, *File, error) {
 	path := to.Path
 	dir := filepath.Dir(to.Path)
@@ -228,15 +245,18 @@ func (to Target) saveToFile(
 		return nil, nil, fmt.Errorf("cannot write backup file %s: %w", path, err)
 	}
 	defer f.Cleanup()
+
 	w := &diskReserveWriter{Writer: f, diskSpace: func() (free, size uint64, err error) { return term.DiskSpace(dir) }}
 	w.leavesTenthFree = to.LeavesTenthFree
-	counts, head, err := to.write(w, from, sources, recipients, signer)
+	counts, head, err := to.write(w, info, sources, recipients, signer)
 	if err == nil {
 		err = f.Sync()
 	}
 	if err != nil {
 		return nil, nil, fmt.Errorf("cannot write backup file %s: %w", path, err)
 	}
+
+	// Read the file back and check its signature.
 	written, err := openSigned(f.Name(), head.Signer, func(int64) io.Writer { return io.Discard })
 	if err != nil {
 		return nil, nil, fmt.Errorf("the new backup in directory %s cannot be read back: %w", dir, err)
@@ -247,19 +267,21 @@ func (to Target) saveToFile(
 
 // writeToStdout writes a backup to to.Stdout. The returned File only describes the backup and cannot be read.
 func (to Target) writeToStdout(
-	from snapshotInfo, sources []partSource, recipients []age.Recipient, signer Signer,
+	info snapshotInfo, sources []partSource, recipients []age.Recipient, signer Signer,
 ) ([]PartCount, *File, error) {
 	sum := sha256.New()
 	size := int64(0)
+
 	counts, head, err := writeBackup(writerFunc(func(p []byte) (int, error) {
 		n, err := to.Stdout.Write(p)
 		size += int64(n)
 		sum.Write(p[:n])
 		return n, err
-	}), from, sources, recipients, signer)
+	}), info, sources, recipients, signer)
 	if err != nil {
 		return nil, nil, fmt.Errorf("the backup on stdout is incomplete: %w", err)
 	}
+
 	return counts, &File{Head: head, Size: size, Digest: hex.EncodeToString(sum.Sum(nil))}, nil
 }
 
@@ -267,9 +289,9 @@ type writerFunc func([]byte) (int, error)
 
 func (f writerFunc) Write(p []byte) (int, error) { return f(p) }
 
-// diskReserveWriter is a writer that fails before the disk fills up. A full disk would make a nats-server that shares it
-// disable JetStream, and on all nodes at once, since they back up in the same night. A small backup may use more of the
-// reserved space, because it may be needed just when the disk is full.
+// diskReserveWriter is a writer that fails before the disk fills up. A full disk would make a nats-server that shares
+// it disable JetStream, and on all nodes at once, since they back up on the same night. A small backup may use more of
+// the reserved space, because it may be needed just when the disk is full.
 type diskReserveWriter struct {
 	io.Writer
 	diskSpace func() (free, size uint64, err error)
@@ -278,18 +300,20 @@ type diskReserveWriter struct {
 	leavesTenthFree bool // even beyond maxReserveBytes
 }
 
-// A backup leaves a tenth of the disk free, but at most these many bytes.
+// A backup leaves a tenth of the disk free, but no more than these amounts.
 const (
 	maxReserveBytes         = 1 << 30
 	smallBackupReserveBytes = 64 << 20 // for the first smallBackupBytes
 	smallBackupBytes        = 16 << 20
 )
 
+// Write returns a bus.Conflict error if writing p would leave less than the reserve free on the disk.
 func (w *diskReserveWriter) Write(p []byte) (int, error) {
 	free, size, err := w.diskSpace()
 	if err != nil {
 		return 0, err
 	}
+
 	reserve := min(size/10, maxReserveBytes)
 	if w.leavesTenthFree {
 		reserve = size / 10
@@ -297,10 +321,12 @@ func (w *diskReserveWriter) Write(p []byte) (int, error) {
 	if w.written < smallBackupBytes {
 		reserve = min(reserve, smallBackupReserveBytes)
 	}
+
 	if free < uint64(len(p))+reserve {
 		return 0, bus.E(bus.Conflict, "too little disk space: only %d MiB are free, so the backup was stopped to leave room for nats-server", free>>20).
 			WithHint("add disk space, or remove old backups except the newest complete one, and lower BACKUP_KEEP or --keep")
 	}
+
 	n, err := w.Writer.Write(p)
 	w.written += n
 	return n, err
@@ -343,19 +369,21 @@ func (f *File) Close() { _ = f.f.Close() }
 // Open opens the backup at path and verifies its signature over the whole file. It returns a bus.Invalid error unless the file
 // was signed by signer, a public nkey.
 func Open(ctx context.Context, path, signer string) (*File, error) {
-	f, err := openSigned(path, signer, func(size int64) io.Writer { return countChecked(ctx, "signature", size) })
+	f, err := openSigned(path, signer, func(size int64) io.Writer { return newProgressWriter(ctx, "signature", size) })
 	if err != nil {
 		return nil, cmp.Or(ctx.Err(), err)
 	}
 	return f, nil
 }
 
-// openSigned also writes what it reads to the writer that progress returns.
+// openSigned opens the backup at path and verifies that signer has signed it. To report progress, it copies what it
+// reads to the writer that progress returns for the file's size.
 func openSigned(path, signer string, progress func(size int64) io.Writer) (*File, error) {
 	f, err := os.Open(path)
 	if err != nil {
 		return nil, fmt.Errorf("cannot open the backup: %w", err)
 	}
+
 	opened := &File{f: f}
 	if err := opened.verify(signer, progress); err != nil {
 		opened.Close()
@@ -364,11 +392,14 @@ func openSigned(path, signer string, progress func(size int64) io.Writer) (*File
 	return opened, nil
 }
 
+// verify checks the file's format, and that signer has signed it. It fills in f's header, size, digest and block tags.
+// See openSigned for progress.
 func (f *File) verify(signer string, progress func(size int64) io.Writer) error {
-	refuse := func(why string) error {
+	reject := func(why string) error {
 		return bus.E(bus.Invalid, "backup file %s was refused: %s",
 			f.f.Name(), why).WithHint("use another backup; nothing was restored from this one")
 	}
+
 	info, err := f.f.Stat()
 	if err != nil {
 		return err
@@ -376,42 +407,49 @@ func (f *File) verify(signer string, progress func(size int64) io.Writer) error 
 	f.Size = info.Size()
 	f.payloadEnd = f.Size - trailerSize
 	if !info.Mode().IsRegular() || f.payloadEnd < int64(len(magic)) {
-		return refuse("it is incomplete, or not a backup")
+		return reject("it is incomplete, or not a backup")
 	}
+
+	// Parse the two header lines.
 	head := bufio.NewReaderSize(io.NewSectionReader(f.f, 0, f.payloadEnd), maxHeadBytes)
-	first, err := head.ReadSlice('\n')
-	if err != nil || string(first) != magic {
-		return refuse("it is not a backup of this version")
+	magicLine, err := head.ReadSlice('\n')
+	if err != nil || string(magicLine) != magic {
+		return reject("it is not a backup of this version")
 	}
-	line, err := head.ReadSlice('\n')
-	if err != nil || json.Unmarshal(line, &f.Head) != nil {
-		return refuse("its header cannot be read")
+	headLine, err := head.ReadSlice('\n')
+	if err != nil || json.Unmarshal(headLine, &f.Head) != nil {
+		return reject("its header cannot be read")
 	}
-	f.payloadStart = int64(len(magic) + len(line))
-	tail := make([]byte, trailerSize)
-	if _, err := f.f.ReadAt(tail, f.payloadEnd); err != nil {
+	f.payloadStart = int64(len(magic) + len(headLine))
+
+	// Parse the signature at the end.
+	trailer := make([]byte, trailerSize)
+	if _, err := f.f.ReadAt(trailer, f.payloadEnd); err != nil {
 		return fmt.Errorf("cannot read the backup: %w", err)
 	}
-	sig, err := base64.RawURLEncoding.Strict().DecodeString(string(tail[1 : trailerSize-1]))
-	if err != nil || tail[0] != '\n' || tail[trailerSize-1] != '\n' {
-		return refuse("it is incomplete: there is no signature at its end")
+	sig, err := base64.RawURLEncoding.Strict().DecodeString(string(trailer[1 : trailerSize-1]))
+	if err != nil || trailer[0] != '\n' || trailer[trailerSize-1] != '\n' {
+		return reject("it is incomplete: there is no signature at its end")
 	}
 	if f.Signer != signer {
-		return refuse("it is signed by " + term.Quote(f.Signer) + ", not by " + signer)
+		return reject("it is signed by " + term.Quote(f.Signer) + ", not by " + signer)
 	}
+
+	// Hash the file. The signature covers everything before the trailer, whereas Digest covers the whole file.
 	hash := sha256.New()
 	if f.blocks, err = readBlocks(f.f, f.payloadEnd, io.MultiWriter(hash, progress(f.Size))); err != nil {
 		return fmt.Errorf("cannot read the backup: %w", err)
 	}
 	signed := hash.Sum([]byte(signatureDomain))
-	hash.Write(tail)
+	hash.Write(trailer)
 	f.Digest = hex.EncodeToString(hash.Sum(nil))
+
 	key, err := nkeys.FromPublicKey(signer)
 	if err != nil || !nkeys.IsValidPublicUserKey(signer) {
 		return bus.E(bus.Invalid, "invalid signer %s: expected a public key (U...)", term.Quote(signer))
 	}
 	if key.Verify(signed, sig) != nil {
-		return refuse("its signature is wrong: the file was changed, or is incomplete")
+		return reject("its signature is wrong: the file was changed, or is incomplete")
 	}
 	return nil
 }
@@ -420,9 +458,9 @@ func (f *File) verify(signer string, progress func(size int64) io.Writer) error 
 func (f *File) decrypt(identities []age.Identity) (*io.SectionReader, error) {
 	size := f.payloadEnd - f.payloadStart
 	r, plainSize, err := age.DecryptReaderAt(io.NewSectionReader(f.blocks, f.payloadStart, size), size, identities...)
-	var none *age.NoIdentityMatchError
+	var noMatch *age.NoIdentityMatchError
 	switch {
-	case errors.As(err, &none):
+	case errors.As(err, &noMatch):
 		return nil, bus.E(bus.Invalid, "cannot decrypt the backup: file %s is not encrypted to this key",
 			f.f.Name()).WithHint("pass one of the keys that the backup was encrypted to with --age-identity FILE")
 	case err != nil:
@@ -453,79 +491,86 @@ func (f *File) decode(ctx context.Context, identities []age.Identity) (*decodedB
 	if err != nil {
 		return nil, err
 	}
-	in, err := readLines(io.TeeReader(r, countChecked(ctx, "contents", r.Size())))
+
+	decoded, err := readLines(io.TeeReader(r, newProgressWriter(ctx, "contents", r.Size())))
 	if ctx.Err() != nil {
 		return nil, ctx.Err()
 	}
 	if err != nil {
 		return nil, bus.E(bus.Invalid, "backup file %s is refused: %w", f.f.Name(), err)
 	}
-	in.payload = r
-	return in, nil
+	decoded.payload = r
+	return decoded, nil
 }
 
-// readLines parses a payload written by writeLines. It returns an error if the snapshot's final line is missing.
+// readLines parses and validates a decrypted payload written by writeLines. It keeps the control-plane records, cursors
+// and configuration files in memory, but only a description of the rooms' and accounts' contents. It returns an error
+// if the payload's final line is missing.
 func readLines(r io.Reader) (*decodedBackup, error) {
-	known := map[string]bool{
+	isSnapshotPart := map[string]bool{
 		rescue.PartUsers: true, rescue.PartRooms: true, rescue.PartMembers: true, rescue.PartHandles: true, rescue.PartRoomKeys: true, rescue.PartAudit: true,
 	}
-	in := &decodedBackup{snap: &rescue.Snapshot{}}
-	size := int64(0)
-	contents := roomValidator{byRoom: map[bus.RoomID]*RoomContents{}}
+	decoded := &decodedBackup{snap: &rescue.Snapshot{}}
+	bytesInMemory := int64(0)
+	rooms := roomValidator{byRoom: map[bus.RoomID]*RoomContents{}}
 	var accounts accountValidator
 	var line span
-	from, counts, err := scanLines(r, lineHandler{
+
+	info, counts, err := scanLines(r, lineHandler{
 		position: &line,
 		onPartBegin: func(p rescue.Part) error {
 			if IsAccountPart(p.Name) {
 				return accounts.beginPart(p.Name)
 			}
 			if p.Name == appliedPart {
-				in.applied = map[string][]byte{}
+				decoded.applied = map[string][]byte{}
 			}
-			if known[p.Name] {
+			if isSnapshotPart[p.Name] {
 				p.Records = []stream.Record{}
-				in.snap.Parts = append(in.snap.Parts, p)
+				decoded.snap.Parts = append(decoded.snap.Parts, p)
 				return nil
 			}
-			return contents.beginPart(p.Name)
+			return rooms.beginPart(p.Name)
 		},
 		onRecord: func(part string, r stream.Record) error {
 			if IsAccountPart(part) {
 				return accounts.addRecord(r, line)
 			}
-			if !known[part] && !isCursorPart(part) && part != appliedPart {
-				return contents.addRecord(r)
+			if !isSnapshotPart[part] && !isCursorPart(part) && part != appliedPart {
+				return rooms.addRecord(r)
 			}
-			size += int64(len(r.Key) + len(r.Value))
-			if size > maxSnapshotBytes {
+
+			// The remaining kinds of record are kept in memory.
+			bytesInMemory += int64(len(r.Key) + len(r.Value))
+			if bytesInMemory > maxSnapshotBytes {
 				return fmt.Errorf("the backup is too large to read: its records exceed %d MiB", maxSnapshotBytes>>20)
 			}
 			if part == appliedPart {
-				in.applied[r.Key] = bytes.Clone(r.Value)
+				decoded.applied[r.Key] = bytes.Clone(r.Value)
 				return nil
 			}
 			if isCursorPart(part) {
-				return in.cursors.add(part, r)
+				return decoded.cursors.add(part, r)
 			}
-			p := &in.snap.Parts[len(in.snap.Parts)-1]
+			p := &decoded.snap.Parts[len(decoded.snap.Parts)-1]
 			p.Records = append(p.Records, r)
 			return nil
 		},
 		onPartEnd: func(part string, e stream.Extent) error {
-			if known[part] {
+			if isSnapshotPart[part] {
 				return nil
 			}
 			if IsRoomPart(part) {
-				in.roomsEnd = line.end
+				decoded.roomsEnd = line.end
 			}
-			return contents.endPart(e)
+			return rooms.endPart(e)
 		},
 	})
-	in.snap.At = from.at
-	in.snap.Level = from.level
-	in.counts = counts
-	in.rooms = contents.rooms()
-	in.accounts = accounts.accounts
-	return in, err
+
+	decoded.snap.At = info.at
+	decoded.snap.Level = info.level
+	decoded.counts = counts
+	decoded.rooms = rooms.rooms()
+	decoded.accounts = accounts.accounts
+	return decoded, err
 }

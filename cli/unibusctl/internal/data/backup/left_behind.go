@@ -8,23 +8,27 @@ import (
 	"unibus.internal/cli/unibusctl/internal/consequence"
 )
 
-// KnownMachine is a machine of the backup whose key a user in Options.Revoked has created. The restore does not revoke it, as user
-// revoke does not, because a program depends on it.
+// KnownMachine is a machine user in the backup whose key was created by a user in Options.Revoked. Like `user revoke`,
+// the restore doesn't revoke it, because an application depends on it.
 type KnownMachine struct {
 	bus.UserInfo
 	KnownTo bus.Handle `json:"known_to"`
 }
 
-// findKnownMachines returns the machines that the revoked users leave behind. A restore itself ends all else that they have seen.
+// findKnownMachines returns the machine users whose keys were created by one of the revoked users, and so may still be
+// known to that user. Other credentials that these users have seen aren't listed, because the restore itself
+// invalidates them.
 func findKnownMachines(users access.State, revoked []bus.UserKey) (known []KnownMachine) {
-	for _, k := range revoked {
-		u, _, _ := users.User(k)
-		before := access.UserAccess(users, u)
-		before.Seen = access.SeenBy(users, k)
+	for _, key := range revoked {
+		user, _, _ := users.User(key)
+		before := access.UserAccess(users, user)
+		before.Seen = access.SeenBy(users, key)
+
+		// Ask which keys a revocation of this user would leave working.
 		for _, machine := range consequence.Predict(before, consequence.Revoke, users.Now).Left.Keys {
 			isListed := slices.ContainsFunc(known, func(m KnownMachine) bool { return m.SignPub == machine.SignPub })
 			if !isListed && !slices.Contains(revoked, machine.SignPub) {
-				known = append(known, KnownMachine{machine, u.Handle})
+				known = append(known, KnownMachine{machine, user.Handle})
 			}
 		}
 	}

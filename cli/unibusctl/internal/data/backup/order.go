@@ -16,7 +16,8 @@ func (r *Restorable) CheckIncludes(other *Restorable) error {
 	return err
 }
 
-// OverlayIgnoringDates is like [Restorable.Overlay], but also accepts a state backup that has an earlier date and the same records.
+// OverlayIgnoringDates is like [Restorable.Overlay], but also accepts a state backup that has an earlier date and the
+// same records.
 func (r *Restorable) OverlayIgnoringDates(state *Restorable) error {
 	r.snap = withoutDate(r.snap)
 	return r.Overlay(state)

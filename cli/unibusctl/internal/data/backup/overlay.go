@@ -20,24 +20,27 @@ type StateFile struct {
 // stateOverlay records that Overlay replaced a backup's records with those of a newer state backup.
 type stateOverlay struct {
 	StateFile
-	skipped []*RoomReport // contents of rooms that were purged between the two files
+	skipped []*RoomReport // contents of rooms that were purged between the two backups
 }
 
-// Overlay replaces the backup's control-plane records with those of state, a newer records-only backup. The file of state may
-// be closed afterwards. Overlay returns any error from rescue.Combine.
+// Overlay replaces the backup's control-plane records with those of state, a newer records-only backup. The file of
+// state may be closed afterwards. Overlay returns any error from rescue.Combine.
 //
-// The newer records also apply to the restored contents: a room that was purged between the two backups stays empty, and
-// deleted messages stay deleted.
+// The newer records also apply to the restored contents: a room that was purged between the two backups stays empty,
+// and deleted messages stay deleted.
 func (r *Restorable) Overlay(state *Restorable) error {
 	snap, err := rescue.Combine(r.snap, state.snap)
 	if err != nil {
 		return err
 	}
+
 	r.state = &stateOverlay{StateFile: StateFile{state.path, state.CreatedAt, state.Digest}}
 	r.snap = snap
 	if state.applied != nil {
 		r.applied = state.applied
 	}
+
+	// Drop the contents of rooms that no longer exist, and report them as skipped.
 	kept := map[bus.RoomID]bool{}
 	for _, room := range snap.UnpurgedRooms() {
 		kept[room.ID] = true

@@ -17,19 +17,21 @@ const (
 var errPrefetchCanceled = errors.New("reading was canceled because another part of the backup failed")
 
 // prefetch wraps sources so that the next few are read concurrently while one is being written. The returned sources
-// must be consumed in order. Most rooms are small, and for those, locating the three replicas and their last sequences
-// takes much longer than reading. After an error, cancel stops the other readers.
+// must be consumed in order. This helps because most rooms are small, and locating their replicas takes much longer
+// than reading them. Call cancel to stop the readers after an error.
 func prefetch(sources []partSource) (out []partSource, cancel func()) {
-	type reading struct {
+	type reader struct {
 		records chan stream.Record
 		extent  stream.Extent // extent and err are set before records is closed
 		err     error
 	}
+
 	canceled := make(chan struct{})
 	cancel = sync.OnceFunc(func() { close(canceled) })
-	started := []*reading{}
+
+	started := []*reader{}
 	start := func(s partSource) {
-		r := &reading{records: make(chan stream.Record, prefetchBufferSize)}
+		r := &reader{records: make(chan stream.Record, prefetchBufferSize)}
 		started = append(started, r)
 		go func() {
 			defer close(r.records)
@@ -43,8 +45,10 @@ func prefetch(sources []partSource) (out []partSource, cancel func()) {
 			})
 		}()
 	}
+
 	for i, s := range sources {
 		s.forEachRecord = func(emit func(stream.Record) error) (stream.Extent, error) {
+			// Start this source and the next few, unless they are running already.
 			for len(started) < min(i+maxConcurrentRooms, len(sources)) {
 				start(sources[len(started)])
 			}

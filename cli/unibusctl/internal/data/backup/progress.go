@@ -10,30 +10,34 @@ import (
 	"unibus.internal/cli/unibusctl/internal/longwork"
 )
 
-// This file tells package longwork of the steps that do not pass through package streamio.
+// This file reports progress to package longwork, for the steps that don't go through package streamio.
 
-// recordTimeout is a generous time for the requests about one record, room or cursor.
+// recordTimeout is a generous time limit for the requests about one record, room or cursor.
 const recordTimeout = time.Second
 
-// recordBytes is about what a record takes on its way.
+// recordBytes returns the approximate size of a record in transit.
 func recordBytes(r stream.Record) int64 { return int64(len(r.Key) + len(r.Value)) }
 
-// countParts makes the records of sources count as progress. After the last one, it allows the time to read the new file back.
-func countParts(ctx context.Context, sources []partSource) {
+// reportProgress wraps sources in place so that each record is reported as progress, which keeps the backup from timing
+// out as stalled.
+func reportProgress(ctx context.Context, sources []partSource) {
 	var total int64
 	for i, s := range sources {
 		sources[i].forEachRecord = func(emit func(stream.Record) error) (stream.Extent, error) {
-			read := longwork.Counter{What: s.name + ": read"}
+			progress := longwork.Counter{What: s.name + ": read"}
 			extent, err := s.forEachRecord(func(r stream.Record) error {
 				total += recordBytes(r)
-				if IsAccountPart(s.name) { // its streams tell how far they are
+				if IsAccountPart(s.name) { // its streams report their own byte counts
 					longwork.Advance(ctx)
 				} else {
-					read.Add(ctx, recordBytes(r))
+					progress.Add(ctx, recordBytes(r))
 				}
 				return emit(r)
 			})
+
 			longwork.Advance(ctx)
+
+			// After the last part, allow time for reading the new file back.
 			if i == len(sources)-1 {
 				longwork.Allow(ctx, streamio.TransferTimeout(total))
 			}
@@ -42,7 +46,8 @@ func countParts(ctx context.Context, sources []partSource) {
 	}
 }
 
-// allowForRecords allows the time for a step that makes requests about each record or cursor of the backup.
+// allowForRecords extends the stall timeout of ctx for a step that makes requests for each record or cursor in the
+// backup. Call done when the step ends.
 func (r *Restorable) allowForRecords(ctx context.Context) (done func()) {
 	records := 0
 	for _, p := range r.counts {
@@ -53,8 +58,9 @@ func (r *Restorable) allowForRecords(ctx context.Context) (done func()) {
 	return longwork.Allow(ctx, time.Duration(records)*recordTimeout)
 }
 
-// countChecked returns a writer for the bytes that a check of the backup has read. It fails once ctx has ended.
-func countChecked(ctx context.Context, what string, total int64) io.Writer {
+// newProgressWriter returns a writer that reports the bytes written to it as progress in checking the backup. It fails
+// once ctx is canceled.
+func newProgressWriter(ctx context.Context, what string, total int64) io.Writer {
 	checked := longwork.Counter{What: "checking the backup's " + what + ":", Total: total}
 	return writerFunc(func(p []byte) (int, error) {
 		checked.Add(ctx, int64(len(p)))
