@@ -9,14 +9,14 @@ import (
 	"time"
 )
 
-// This file names the backups of a directory, and removes old ones.
+// This file names the backups in a directory, and removes old ones.
 
 const (
 	backupSuffix     = ".backup"
 	incompleteSuffix = ".incomplete" + backupSuffix
 	timeInName       = "20060102T150405Z"
 
-	abandonedAfter = time.Hour // the age from which a temporary file is that of a killed run
+	abandonedAfter = time.Hour // the age at which a temporary file is assumed to be from a killed run
 )
 
 // FileName returns the file name of a backup that was made at the given time.
@@ -24,7 +24,8 @@ func FileName(at time.Time) string {
 	return "unibus-" + at.UTC().Format(timeInName) + backupSuffix
 }
 
-// nameOnNode adds a node to the name of a backup, because two nodes may copy to one place in the same second.
+// nameOnNode adds a node's name to a backup's file name, because two nodes may upload to the same destination in the
+// same second.
 func nameOnNode(name, node string) string {
 	if node == "" {
 		return name
@@ -43,14 +44,16 @@ var (
 	tempFilePattern   = regexp.MustCompile(`^\.unibus-[0-9]{8}T[0-9]{6}Z\.backup[0-9]+$`)
 )
 
-// Prune deletes the oldest backups in dir until keep remain. In addition it keeps the newest complete backup, which may have the
-// only copy of a stream. It never deletes the backup named newest, and must be called only after that backup has been written and
-// read back. It also deletes temporary files of killed runs once they are an hour old.
+// Prune deletes the oldest backups in dir until keep remain, and returns the deleted paths. It also keeps the newest
+// complete backup, which may have the only copy of a stream. It never deletes the backup named newest, and must be
+// called only after that backup has been written and read back. It also deletes temporary files of killed runs once
+// they are an hour old.
 func Prune(dir string, keep int, newest string, now time.Time) ([]string, error) {
 	entries, err := os.ReadDir(dir)
 	if err != nil {
 		return nil, err
 	}
+
 	newest = filepath.Base(newest)
 	var older, obsolete []string
 	for _, e := range entries {
@@ -64,15 +67,19 @@ func Prune(dir string, keep int, newest string, now time.Time) ([]string, error)
 			}
 		}
 	}
+
+	// Go from newest to oldest. ReadDir has sorted the names, and therefore the times.
 	hasComplete := !strings.HasSuffix(newest, incompleteSuffix)
-	for i, name := range slices.Backward(older) { // ReadDir has sorted them, and so by time
+	for i, name := range slices.Backward(older) {
 		mayBeNewestComplete := !hasComplete && !strings.HasSuffix(name, incompleteSuffix)
 		if mayBeNewestComplete {
+			// Keep this backup. If an earlier release wrote it, it may be incomplete despite its name, so keep looking.
 			hasComplete = isNamedIfIncomplete(filepath.Join(dir, name))
 		} else if len(older)-i >= keep {
 			obsolete = append(obsolete, name)
 		}
 	}
+
 	slices.Sort(obsolete)
 	removed := []string{}
 	for _, name := range obsolete {
@@ -84,8 +91,8 @@ func Prune(dir string, keep int, newest string, now time.Time) ([]string, error)
 	return removed, nil
 }
 
-// isNamedIfIncomplete reports whether the name of a backup tells if it is complete. Earlier releases named
-// complete and incomplete backups alike.
+// isNamedIfIncomplete reports whether a backup's file name shows if it is complete. Earlier releases gave complete and
+// incomplete backups the same kind of name.
 func isNamedIfIncomplete(path string) bool {
 	head, err := ReadHead(path)
 	return err == nil && head.NamedIfIncomplete

@@ -19,13 +19,13 @@ import (
 type Repair struct {
 	Stream    string             `json:"stream"`
 	State     rescue.StreamState `json:"state"`             // before the repair
-	Restart   string             `json:"restart,omitempty"` // the node whose server has to be restarted first, because that may help
+	Restart   string             `json:"restart,omitempty"` // a node whose server should be restarted first, because that may help
 	Copy      string             `json:"copy,omitempty"`
 	Saved     *stream.Extent     `json:"saved,omitempty"`
 	Restored  *stream.Extent     `json:"restored,omitempty"`
 	ElapsedMS int64              `json:"elapsed_ms"`
 
-	Tokens []rescue.RestoredToken `json:"tokens,omitempty"` // the login tokens of an earlier copy
+	Tokens []rescue.RestoredToken `json:"tokens,omitempty"` // the login tokens in the copy that was used
 }
 
 // InspectStream returns the current state of a stream. It changes nothing.
@@ -34,8 +34,8 @@ func InspectStream(ctx context.Context, nc *nats.Conn, name string) (*Repair, er
 	return &Repair{Stream: name, State: state}, err
 }
 
-// CheckRestart checks whether restarting a server may fix a frozen stream, and sets r.Restart. system is a connection to the
-// system account.
+// CheckRestart checks whether restarting a server may fix a frozen stream (one that accepts no writes), and sets
+// r.Restart. system is a connection to the system account.
 func (r *Repair) CheckRestart(ctx context.Context, nc, system *nats.Conn) (err error) {
 	if r.State == rescue.StreamFrozen {
 		r.Restart, err = rescue.NodeToRestart(ctx, nc, system, r.Stream)
@@ -43,22 +43,23 @@ func (r *Repair) CheckRestart(ctx context.Context, nc, system *nats.Conn) (err e
 	return err
 }
 
-// SaveAndRecreate copies a frozen stream to a file, deletes it, and recreates it from the copy.
-// It deletes the stream only after the copy is on the disk and the operator has confirmed.
-// It refuses while the restart of a server may cure the stream. dialSys connects to the
-// system account.
+// SaveAndRecreate repairs a stream that accepts no writes: it copies the stream to a file at path, deletes it, and
+// recreates it from the copy. It deletes the stream only after the copy is on disk and the operator has confirmed. It
+// fails if restarting a server may fix the stream instead. dialSys connects to the system account.
 func (r *Repair) SaveAndRecreate(
 	ctx context.Context, con *term.Console, nc *nats.Conn, dialSys func(context.Context) (*nats.Conn, error), path string,
 ) error {
 	if err := r.State.Repairable(r.Stream); err != nil {
 		return err
 	}
+
 	started := con.Now()
 	sys, err := dialSys(ctx)
 	if err != nil {
 		return err
 	}
 	defer sys.Close()
+
 	if err := r.CheckRestart(ctx, nc, sys); err != nil {
 		return err
 	}
@@ -67,6 +68,7 @@ func (r *Repair) SaveAndRecreate(
 			"anything, so try a restart first", r.Stream, r.Restart).
 			WithHint("on %s: systemctl restart unibus-nats; then: unibusctl --direct cluster repair %s --dry-run", r.Restart, r.Stream)
 	}
+
 	extent, err := SaveCopy(path, r.Stream, con.Now().UTC(), func(emit func(stream.Record) error) (stream.Extent, error) {
 		return rescue.SaveStream(ctx, nc, sys, r.Stream, emit)
 	})
@@ -74,6 +76,7 @@ func (r *Repair) SaveAndRecreate(
 		return err
 	}
 	con.Infof("copied %s, up to sequence %d, to %s", term.Pluralize(extent.Messages, "message"), extent.LastSeq, path)
+
 	if err := con.Confirm(fmt.Sprintf("delete stream %s and recreate it from the saved copy? New connections will fail until this finishes",
 		r.Stream)); err != nil {
 		return err
@@ -86,10 +89,12 @@ func (r *Repair) SaveAndRecreate(
 	return r.recreateFrom(ctx, con, nc, OpenCopy(path, r.Stream), started)
 }
 
-// Recreate recreates a missing stream from an earlier copy. revive may be nil unless the copy has login tokens.
+// Recreate recreates a missing stream from the earlier copy at path, after the operator confirms. revive selects the
+// login tokens that work again. It may be nil unless the copy has login tokens.
 func (r *Repair) Recreate(ctx context.Context, con *term.Console, nc *nats.Conn, path string, revive *rescue.TokenChoice) (err error) {
 	started := con.Now()
 	records := OpenCopy(path, r.Stream)
+
 	if r.Stream == stream.Name(stream.Users) {
 		if records, r.Tokens, err = withChosenTokens(records, revive, started); err != nil {
 			return err
@@ -97,6 +102,7 @@ func (r *Repair) Recreate(ctx context.Context, con *term.Console, nc *nats.Conn,
 		con.WarnAlways("if you disabled the key of a machine user after this copy was made, that key will work again. Disable it again " +
 			"afterwards with `unibusctl user set USER --no-key`.")
 	}
+
 	if err := con.Confirm(fmt.Sprintf("recreate stream %s from file %s? Everything written since that copy was made will be lost",
 		r.Stream, path)); err != nil {
 		return err
@@ -111,6 +117,7 @@ func (r *Repair) RecreateEmpty(ctx context.Context, con *term.Console, nc *nats.
 		return bus.E(bus.Conflict, "--empty only recreates a missing stream. Stream %s exists, so it stays as it is",
 			r.Stream).WithHint("unibusctl --direct cluster repair %s --dry-run", r.Stream)
 	}
+
 	started := con.Now()
 	if err := con.Confirm(fmt.Sprintf("recreate %s as an empty stream? Its data will be lost until you restore a backup",
 		r.Stream)); err != nil {
@@ -119,6 +126,8 @@ func (r *Repair) RecreateEmpty(ctx context.Context, con *term.Console, nc *nats.
 	return r.recreateFrom(ctx, con, nc, rescue.EmptyCopy(r.Stream, started), started)
 }
 
+// recreateFrom creates the stream from records, stores the result in r, and audits the repair. started is when the
+// repair began.
 func (r *Repair) recreateFrom(ctx context.Context, con *term.Console, nc *nats.Conn, records rescue.Copy, started time.Time) error {
 	restored, err := rescue.RecreateStream(ctx, nc, r.Stream, records)
 	if err != nil {
@@ -144,12 +153,14 @@ func (r *Repair) writeAuditEntry(ctx context.Context, con *term.Console, nc *nat
 
 // RecordInChain appends entry to the named hash chain of the audit log, and waits until it is stored.
 func RecordInChain(ctx context.Context, nc *nats.Conn, chain string, entry bus.AuditEntry, timeout time.Duration) error {
+	// The writer runs in the background until this function returns.
 	w := audit.NewWriter(audit.Config{Conn: nc, Instance: chain})
-	run, stop := context.WithCancel(ctx)
+	runCtx, stop := context.WithCancel(ctx)
 	done := make(chan struct{})
-	go func() { w.Run(run); close(done) }()
+	go func() { w.Run(runCtx); close(done) }()
 	defer func() { stop(); <-done }()
-	recording, cancel := context.WithTimeout(ctx, timeout)
+
+	recordCtx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	return w.Record(recording, entry)
+	return w.Record(recordCtx, entry)
 }

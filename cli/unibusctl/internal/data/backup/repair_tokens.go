@@ -11,25 +11,30 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// withChosenTokens returns a saved copy in which only the chosen login tokens work, and lists the tokens of the copy. The copy
-// may be seconds old, or months: only the operator knows. So if it has tokens, a nil choice is a bus.Conflict error.
-func withChosenTokens(from rescue.Copy, choice *rescue.TokenChoice, now time.Time) (rescue.Copy, []rescue.RestoredToken, error) {
+// withChosenTokens filters a saved copy of the users stream so that only the chosen login tokens work. It also lists
+// the copy's tokens. The copy may be seconds or months old, which only the operator knows. So if it has tokens, a nil
+// choice is a bus.Conflict error.
+func withChosenTokens(saved rescue.Copy, choice *rescue.TokenChoice, now time.Time) (rescue.Copy, []rescue.RestoredToken, error) {
 	var revive rescue.TokenChoice
 	if choice != nil {
 		revive = *choice
 	}
-	withhold := func(r stream.Record) (stream.Record, []rescue.RestoredToken) {
-		key, isOfUsers := strings.CutPrefix(r.Key, stream.Subject(stream.Users, ""))
-		if !isOfUsers {
+
+	// disableTokens returns r with the tokens that weren't chosen disabled, along with the tokens that r has.
+	disableTokens := func(r stream.Record) (stream.Record, []rescue.RestoredToken) {
+		key, isUserRecord := strings.CutPrefix(r.Key, stream.Subject(stream.Users, ""))
+		if !isUserRecord {
 			return r, nil
 		}
 		user, tokens := rescue.WithholdTokens(stream.Record{Key: key, Revision: r.Revision, At: r.At, Value: r.Value}, revive, now)
 		r.Value = user.Value
 		return r, tokens
 	}
-	byUser := map[string][]rescue.RestoredToken{} // of the newest record
-	err := from(func(r stream.Record) error {
-		_, byUser[r.Key] = withhold(r)
+
+	// List the tokens in each user's newest record.
+	byUser := map[string][]rescue.RestoredToken{}
+	err := saved(func(r stream.Record) error {
+		_, byUser[r.Key] = disableTokens(r)
 		if byUser[r.Key] == nil {
 			delete(byUser, r.Key)
 		}
@@ -42,6 +47,8 @@ func withChosenTokens(from rescue.Copy, choice *rescue.TokenChoice, now time.Tim
 	for _, user := range slices.Sorted(maps.Keys(byUser)) {
 		tokens = append(tokens, byUser[user]...)
 	}
+
+	// Check the choice against those tokens.
 	if choice == nil && len(tokens) > 0 {
 		return nil, tokens, bus.E(bus.Conflict, "restoring this saved stream could undo revocations: "+
 			"the copy has %d login tokens, which may have been revoked since it was made", len(tokens)).
@@ -53,9 +60,10 @@ func withChosenTokens(from rescue.Copy, choice *rescue.TokenChoice, now time.Tim
 			return nil, tokens, bus.E(bus.NotFound, "login token %s is not in the copy being restored, or was already expired or revoked in that copy", id)
 		}
 	}
+
 	return func(each func(stream.Record) error) error {
-		return from(func(r stream.Record) error {
-			r, _ = withhold(r)
+		return saved(func(r stream.Record) error {
+			r, _ = disableTokens(r)
 			return each(r)
 		})
 	}, tokens, nil

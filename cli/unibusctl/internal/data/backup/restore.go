@@ -19,8 +19,7 @@ import (
 // replicaCatchUpTimeout limits the time for followers to catch up after a restore.
 const replicaCatchUpTimeout = time.Minute
 
-// Restorable is a backup that can be restored: its signature is valid, and its
-// records are decrypted and checked.
+// Restorable is a backup that can be restored: its signature is valid, and its records are decrypted and checked.
 type Restorable struct {
 	*File
 	path string
@@ -28,16 +27,16 @@ type Restorable struct {
 	state *stateOverlay // nil without a state backup
 }
 
-// Read decrypts a backup and checks every record of it.
+// Read decrypts a backup and checks all of its records.
 func Read(ctx context.Context, path string, f *File, keys []age.Identity) (*Restorable, error) {
-	in, err := f.decode(ctx, keys)
+	decoded, err := f.decode(ctx, keys)
 	if err != nil {
 		return nil, err
 	}
-	if _, err := in.snap.Check(); err != nil {
+	if _, err := decoded.snap.Check(); err != nil {
 		return nil, err
 	}
-	return &Restorable{File: f, path: path, decodedBackup: *in}, nil
+	return &Restorable{File: f, path: path, decodedBackup: *decoded}, nil
 }
 
 // HasRoomData reports whether a restore must write to the NATS account BUS, which holds messages, files and the streams of
@@ -59,13 +58,15 @@ func (r *Restorable) archivedRooms() []bus.Room {
 	return slices.DeleteFunc(r.snap.UnpurgedRooms(), func(room bus.Room) bool { return !room.Durable || room.Status != bus.RoomArchived })
 }
 
-// CheckUsersExist returns a bus.NotFound error if any of the users is not in the backup. Each user is given by handle or key.
+// CheckUsersExist returns a bus.NotFound error if any of the users is not in the backup. Each user is given by username
+// or key.
 func (r *Restorable) CheckUsersExist(users []string) error {
 	_, err := resolveRevokedKeys(r.snap, users)
 	return err
 }
 
-// Admins returns the admins who get in at that time after a restore with Options.Revoked, sorted by handle.
+// Admins returns the admins who would have access at the time now, after a restore that revokes the given users. They
+// are sorted by username.
 func (r *Restorable) Admins(revoked []string, now time.Time) (admins []bus.Handle) {
 	revokedKeys, _ := resolveRevokedKeys(r.snap, revoked) // CheckUsersExist reports unknown names
 	for _, u := range r.snap.Users().Users() {
@@ -77,8 +78,8 @@ func (r *Restorable) Admins(revoked []string, now time.Time) (admins []bus.Handl
 	return admins
 }
 
-// LoginTokens returns the tokens that Options.ReviveTokens can choose from at that time, sorted by username. It leaves out those
-// of the users in revoked.
+// LoginTokens returns the backup's login tokens that are still valid at the time now, sorted by username. These are the
+// ones that Options.ReviveTokens can choose from. It leaves out the tokens of the users in revoked.
 func (r *Restorable) LoginTokens(revoked []string, now time.Time) (tokens []rescue.RestoredToken) {
 	revokedKeys, _ := resolveRevokedKeys(r.snap, revoked) // CheckUsersExist reports unknown names
 	for _, u := range r.snap.Users().Users() {
@@ -91,13 +92,13 @@ func (r *Restorable) LoginTokens(revoked []string, now time.Time) (tokens []resc
 	return tokens
 }
 
-// Options say how a backup is restored.
+// Options control how a backup is restored.
 type Options struct {
 	Merge    bool     // write only records that are missing; otherwise the cluster must be empty
 	DryRun   bool     // write nothing
-	Revoked  []string // handles or keys of users who were revoked after the backup was made
+	Revoked  []string // usernames or keys of users who were revoked after the backup was made
 	Contents Contents
-	Accounts AccountOptions // their streams are restored with the messages
+	Accounts AccountOptions // the accounts' streams are restored along with the messages
 
 	ReviveTokens rescue.TokenChoice
 }
@@ -162,19 +163,23 @@ func (r *Restorable) Restore(
 		File: r.path, CreatedAt: r.CreatedAt, SHA256: r.Digest, DryRun: o.DryRun, Contents: []*RoomReport{},
 		Unknown: r.unknownParts(),
 	}
-	records := rescue.RestoreOptions{Merge: o.Merge, ReviveTokens: o.ReviveTokens, DryRun: true}
+
+	// Plan everything before writing: first the records, with a dry run.
+	recordOptions := rescue.RestoreOptions{Merge: o.Merge, ReviveTokens: o.ReviveTokens, DryRun: true}
 	var err error
-	if records.Revoked, err = resolveRevokedKeys(r.snap, o.Revoked); err != nil {
+	if recordOptions.Revoked, err = resolveRevokedKeys(r.snap, o.Revoked); err != nil {
 		return out, err
 	}
-	if out.RestoreReport, err = rescue.Restore(ctx, live.View, live.Store, r.snap, records); err != nil {
+	if out.RestoreReport, err = rescue.Restore(ctx, live.View, live.Store, r.snap, recordOptions); err != nil {
 		return out, err
 	}
-	if len(records.Revoked) > 0 {
-		out.Machines = findKnownMachines(r.snap.Users(), records.Revoked)
+	if len(recordOptions.Revoked) > 0 {
+		out.Machines = findKnownMachines(r.snap.Users(), recordOptions.Revoked)
 	}
-	out.EnabledKeys = findEnabledKeys(r.snap.Users(), live.View.State(), records)
+	out.EnabledKeys = findEnabledKeys(r.snap.Users(), live.View.State(), recordOptions)
 	out.CanDisableKeys = live.View.State().Level >= stream.Level12
+
+	// Plan the contents of rooms and the streams of application accounts.
 	contents := &contentRestorer{live: live, logf: logf, rooms: rooms, backup: r, merge: o.Merge}
 	if rooms != nil {
 		if err := rooms.files.Bootstrap(ctx); err != nil {
@@ -185,13 +190,15 @@ func (r *Restorable) Restore(
 		}
 		out.Contents = append(out.Contents, contents.reports...)
 	}
-	streams := &accountRestorer{backup: r, options: o.Accounts, merge: o.Merge, logf: logf, knownSites: r.listSites(live.View.State())}
-	defer streams.close()
+	accounts := &accountRestorer{backup: r, options: o.Accounts, merge: o.Merge, logf: logf, knownSites: r.listSites(live.View.State())}
+	defer accounts.close()
 	if o.Contents.Messages {
-		if err := streams.plan(ctx, r.accounts, &out); err != nil {
+		if err := accounts.plan(ctx, r.accounts, &out); err != nil {
 			return out, err
 		}
 	}
+
+	// Describe the restore for the audit log.
 	detail := fmt.Sprintf("backup of %s sha256 %s", r.CreatedAt.UTC().Format(time.RFC3339), r.Digest)
 	if r.state != nil {
 		out.StateBackup = &r.state.StateFile
@@ -199,28 +206,32 @@ func (r *Restorable) Restore(
 		detail += fmt.Sprintf(", state of %s sha256 %.32s", r.state.CreatedAt.UTC().Format(time.RFC3339), r.state.SHA256)
 	}
 	if revived := countRevived(out.Tokens); revived > 0 {
-		detail = fmt.Sprintf("%d tokens revived, %s", revived, detail) // first, because the audit cuts a long text
+		detail = fmt.Sprintf("%d tokens revived, %s", revived, detail) // first, because the audit log truncates long text
 	}
+
 	cursors, err := newCursorRestorer(ctx, contents, o)
 	if err != nil {
 		return out, err
 	}
+
 	if o.DryRun {
-		streams.warnOfDuplicates()
+		accounts.warnOfDuplicates()
 		return out, cursors.restore(ctx, &out)
 	}
-	records.DryRun = false
+
+	// Write everything, within one audited operation.
+	recordOptions.DryRun = false
 	_, err = live.Record(ctx, "cluster.restore", bus.AuditEntry{Detail: detail}, func() (bus.Change, error) {
 		err := contents.write(ctx)
 		if err == nil {
 			err = contents.createMissingStreams(ctx)
 		}
 		if err == nil {
-			err = streams.write(ctx)
+			err = accounts.write(ctx)
 		}
 		defer r.allowForRecords(ctx)()
 		if err == nil {
-			out.RestoreReport, err = rescue.Restore(ctx, live.View, live.Store, r.snap, records)
+			out.RestoreReport, err = rescue.Restore(ctx, live.View, live.Store, r.snap, recordOptions)
 		}
 		if err == nil {
 			err = cursors.restore(ctx, &out)
@@ -233,9 +244,10 @@ func (r *Restorable) Restore(
 		}
 		return out, err
 	}
+
 	out.ElapsedMS = time.Since(started).Milliseconds()
 	err = WaitReplicas(ctx, live.Conn)
-	streams.releaseConsumers(ctx)
+	accounts.releaseConsumers(ctx)
 	return out, err
 }
 
@@ -248,8 +260,9 @@ func countRevived(tokens []rescue.RestoredToken) (n int) {
 	return n
 }
 
-// WaitReplicas waits until every stream has three current replicas. A follower
-// may be a moment behind even in a healthy cluster.
+// WaitReplicas waits until each of unibus's own streams has three current replicas. A follower may be a moment behind
+// even in a healthy cluster. It returns the last error after replicaCatchUpTimeout, or a bus.Conflict error
+// immediately.
 func WaitReplicas(ctx context.Context, nc *nats.Conn) error {
 	ctx, cancel := context.WithTimeout(ctx, replicaCatchUpTimeout)
 	defer cancel()
@@ -261,16 +274,16 @@ func WaitReplicas(ctx context.Context, nc *nats.Conn) error {
 	}
 }
 
-// checkReplicasCurrent returns an error unless every stream has its definition and three
-// current replicas.
+// checkReplicasCurrent returns an error unless each of unibus's own streams has the expected configuration, a leader
+// and two current followers.
 func checkReplicasCurrent(ctx context.Context, nc *nats.Conn) error {
-	for _, h := range stream.HealthOfAll(ctx, nc) {
+	for _, health := range stream.HealthOfAll(ctx, nc) {
 		switch {
-		case h.Err != nil:
-			return h.Err
-		case h.Leader == "" || h.FollowersCurrent < stream.Replicas-1:
+		case health.Err != nil:
+			return health.Err
+		case health.Leader == "" || health.FollowersCurrent < stream.Replicas-1:
 			return bus.E(bus.Unavailable, "a restore needs all three replicas, but stream %s isn't ready (leader=%s followers_current=%d/%d)",
-				h.Stream, h.Leader, h.FollowersCurrent, stream.Replicas-1).
+				health.Stream, health.Leader, health.FollowersCurrent, stream.Replicas-1).
 				WithHint("unibusctl cluster wait")
 		}
 	}

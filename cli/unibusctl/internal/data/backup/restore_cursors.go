@@ -46,17 +46,20 @@ func newCursorRestorer(ctx context.Context, contents *contentRestorer, o Options
 		return r, nil
 	}
 	r.saved = savedCursors{slices.Clone(r.backup.cursors.consumers), r.backup.cursors.forwarders}
+
+	// If a room has an empty stream that is about to be replaced, keep the consumers that were created on it. They
+	// continue after the restored messages.
 	for _, report := range contents.reports {
 		if report.Action != ActionWrite || report.dropStream == nil || r.live.View.Level() < stream.Level8 {
 			continue
 		}
-		// The empty stream is about to be replaced. Consumers that were created on it go on after the restored messages.
-		current, err := readConsumers(ctx, r.rooms.nc, report.Room)
+		existing, err := readConsumers(ctx, r.rooms.nc, report.Room)
 		if err != nil {
 			return nil, err
 		}
-		for _, c := range current {
-			if !slices.ContainsFunc(r.saved.consumers, func(s savedConsumer) bool { return s.Room == c.Room && s.Config.Durable == c.Config.Durable }) {
+		for _, c := range existing {
+			if !slices.ContainsFunc(r.saved.consumers,
+				func(s savedConsumer) bool { return s.Room == c.Room && s.Config.Durable == c.Config.Durable }) {
 				c.Next = report.LastSeq + 1
 				c.StreamCreated = time.Time{}
 				r.saved.consumers = append(r.saved.consumers, c)
@@ -72,24 +75,32 @@ func (r *cursorRestorer) restore(ctx context.Context, out *Report) error {
 	if len(r.saved.consumers)+len(r.saved.forwarders) == 0 {
 		return nil
 	}
+
+	// Wait until the view has the restored records.
 	if err := r.live.View.Barrier(ctx); err != nil {
 		return err
 	}
+
 	consumers, forwarders := r.saved.consumers, r.saved.forwarders
-	err := admin.RunConcurrently(len(consumers), maxConcurrentRestores, r.consumerName, func(i int) (*RoomReport, error) {
-		return r.restoreOne(partConsumers, consumers[i].Room, func() (string, string, error) { return r.restoreConsumer(ctx, consumers[i]) })
+	err := admin.RunConcurrently(len(consumers), maxConcurrentRestores, r.consumerKey, func(i int) (*RoomReport, error) {
+		return r.restoreOne(partConsumers, consumers[i].Room,
+			func() (string, string, error) { return r.restoreConsumer(ctx, consumers[i]) })
 	}, r.addResult)
 	if err != nil {
 		return err
 	}
-	byUser := func(i int) string { return forwarders[i].User.Hex() } // a user's limit is checked before each write
+
+	// Restore each user's forwarders one at a time, because the user's limit is checked before each write.
+	byUser := func(i int) string { return forwarders[i].User.Hex() }
 	return admin.RunConcurrently(len(forwarders), maxConcurrentRestores, byUser, func(i int) (*RoomReport, error) {
-		return r.restoreOne(partForwarders, forwarders[i].Room, func() (string, string, error) { return r.restoreForwarder(ctx, forwarders[i]) })
+		return r.restoreOne(partForwarders, forwarders[i].Room,
+			func() (string, string, error) { return r.restoreForwarder(ctx, forwarders[i]) })
 	}, r.addResult)
 }
 
-// consumerName identifies saved consumer i after the restore, when those of a user's former keys belong to the newest one.
-func (r *cursorRestorer) consumerName(i int) string {
+// consumerKey returns the identity that saved consumer i will have after the restore, so that consumers with the same
+// identity aren't restored concurrently. The consumers of a user's former keys then belong to the newest key.
+func (r *cursorRestorer) consumerKey(i int) string {
 	c := r.saved.consumers[i]
 	owner, name := c.owner()
 	if user, err := bus.ParseUserKey(owner); err == nil {
@@ -99,36 +110,39 @@ func (r *cursorRestorer) consumerName(i int) string {
 	return string(c.Room) + " " + owner + " " + name
 }
 
-// restoreOne calls restore for one consumer or forwarder of room id, and returns the outcome. It skips a room that is inactive, and
-// returns nil for one that is not being restored.
+// restoreOne calls restore for one consumer or forwarder of room id, and returns a report of the outcome. It reports a
+// skip instead if the room is archived or can't be restored. It returns nil if only another room was asked for.
 func (r *cursorRestorer) restoreOne(kind string, id bus.RoomID, restore func() (action, why string, err error)) (_ *RoomReport, err error) {
 	if r.onlyRoom != "" && id != r.onlyRoom {
 		return nil, nil
 	}
+
 	action := ActionSkip
-	room, _, why := r.backup.snap.Restorable(r.live.View.State(), id)
-	if why == "" && room.Status != bus.RoomActive {
-		why = "the room is archived"
+	room, _, reason := r.backup.snap.Restorable(r.live.View.State(), id)
+	if reason == "" && room.Status != bus.RoomActive {
+		reason = "the room is archived"
 	}
-	if why == "" {
-		if action, why, err = restore(); err != nil {
+	if reason == "" {
+		if action, reason, err = restore(); err != nil {
 			return nil, bus.E(bus.Unavailable, "the %s of room %s cannot be restored: %w", kind, id, err).WithHint("repeat the command to continue")
 		}
 	}
+
 	isVerified := action == ActionSame || (action == ActionWrite && !r.dryRun)
-	return &RoomReport{Room: id, Kind: kind, Count: 1, Action: action, Reason: why, Verified: isVerified}, nil
+	return &RoomReport{Room: id, Kind: kind, Count: 1, Action: action, Reason: reason, Verified: isVerified}, nil
 }
 
-// addResult counts an outcome of restoreOne together with those that are like it.
-func (r *cursorRestorer) addResult(_ int, one *RoomReport) error {
-	if one == nil {
+// addResult adds an outcome of restoreOne to r.results, merging it into an existing report with the same outcome.
+func (r *cursorRestorer) addResult(_ int, result *RoomReport) error {
+	if result == nil {
 		return nil
 	}
 	i := slices.IndexFunc(r.results, func(report *RoomReport) bool {
-		return report.Room == one.Room && report.Kind == one.Kind && report.Action == one.Action && report.Reason == one.Reason
+		return report.Room == result.Room && report.Kind == result.Kind &&
+			report.Action == result.Action && report.Reason == result.Reason
 	})
 	if i < 0 {
-		r.results = append(r.results, one)
+		r.results = append(r.results, result)
 	} else {
 		r.results[i].Count++
 	}
@@ -140,7 +154,8 @@ const (
 	reasonOtherTopics = "they select topics that their user may no longer read"
 )
 
-// mayKeepFilters reports whether a user may read all that a consumer selects. Nobody checks a consumer's filters later.
+// mayKeepFilters reports whether user may read everything that a consumer's filters select. Nothing checks the filters
+// later.
 func mayKeepFilters(state access.State, room bus.RoomID, user bus.UserKey, config jetstream.ConsumerConfig) bool {
 	return access.MayConsume(access.TopicsOf(state, room, user), room, config.FilterSubject, config.FilterSubjects)
 }
@@ -162,19 +177,23 @@ func (r *cursorRestorer) memberAfterRestore(room bus.RoomID, key bus.UserKey) (b
 	return currentMember(state, room, key)
 }
 
+// restoreForwarder restores a forwarder's position, unless the cluster already has one or its user is no longer a
+// member with the same key. It returns the action and, for a skip, the reason.
 func (r *cursorRestorer) restoreForwarder(ctx context.Context, f bus.Forward) (action, why string, err error) {
 	if key, isMember := r.memberAfterRestore(f.Room, f.User); !isMember || key != f.User {
 		return ActionSkip, reasonNoMember, nil
 	}
+
 	existing, err := change.LoadForwarder(ctx, r.live.Store, f.Room, f.User, f.Name)
 	if err != nil || existing.Revision > 0 {
 		return ActionSame, "", err
 	}
+
 	if !r.dryRun {
 		_, err = change.SaveForwarder(ctx, r.live.Store, f, 0)
 	}
 	switch bus.CodeOf(err) {
-	case bus.Conflict: // its worker was faster
+	case bus.Conflict: // its worker stored a position first
 		return ActionSame, "", nil
 	case bus.Forbidden:
 		return ActionSkip, err.Error(), nil
@@ -182,8 +201,12 @@ func (r *cursorRestorer) restoreForwarder(ctx context.Context, f bus.Forward) (a
 	return ActionWrite, "", err
 }
 
+// restoreConsumer recreates a room's consumer at its saved position, unless it exists or its owner has lost access. It
+// returns the action and, for a skip, the reason.
 func (r *cursorRestorer) restoreConsumer(ctx context.Context, c savedConsumer) (action, why string, err error) {
 	config := configAtPosition(c)
+
+	// If a user owns the consumer, rather than the room, check the user's access and move it to the user's newest key.
 	owner, name := c.owner()
 	user, keyErr := bus.ParseUserKey(owner)
 	if keyErr == nil {
@@ -199,14 +222,17 @@ func (r *cursorRestorer) restoreConsumer(ctx context.Context, c savedConsumer) (
 		config.DeliverSubject = strings.Replace(config.DeliverSubject, bus.InboxPrefix(user), bus.InboxPrefix(newest), 1)
 		user = newest
 	}
+
 	if action, why, err = r.planConsumer(ctx, c, config.Durable); err != nil || action != ActionWrite || r.dryRun {
 		return action, why, err
 	}
-	// A push consumer needs no request to deliver, and its owner may be removed at this very moment.
+	// A push consumer delivers without being asked, and its owner may be removed at this very moment. So start it
+	// paused.
 	isPush := config.DeliverSubject != ""
 	if until := time.Now().Add(pushDelay); isPush && (config.PauseUntil == nil || config.PauseUntil.Before(until)) {
 		config.PauseUntil = &until
 	}
+
 	request, err := json.Marshal(map[string]any{"stream_name": bus.RoomStream(c.Room), "config": config, "action": "create"})
 	if err != nil {
 		return "", "", err
@@ -216,9 +242,11 @@ func (r *cursorRestorer) restoreConsumer(ctx context.Context, c savedConsumer) (
 			return callConsumerAPI(ctx, r.rooms.nc, verb, c.Room, config.Durable, body, new(struct{}))
 		})
 	}
-	if err = call("CREATE", request); errors.Is(err, jetstream.ErrConsumerExists) { // its client was faster
+	if err = call("CREATE", request); errors.Is(err, jetstream.ErrConsumerExists) { // its client created it first
 		return ActionSame, "", nil
 	}
+
+	// Check the user's access again with up-to-date records, and delete the consumer if it was lost in the meantime.
 	if err == nil && keyErr == nil {
 		if err = r.live.View.Barrier(ctx); err == nil {
 			if newest, isMember := currentMember(r.live.View.State(), c.Room, user); isPush && (!isMember || newest != user) {
@@ -229,21 +257,25 @@ func (r *cursorRestorer) restoreConsumer(ctx context.Context, c savedConsumer) (
 			}
 		}
 	}
+
+	// Wait until the consumer has a leader.
 	if err == nil {
 		_, err = readConsumer(ctx, r.rooms.nc, c.Room, config.Durable)
 	}
 	return ActionWrite, "", err
 }
 
-// planConsumer inspects the room's stream to decide whether a saved consumer should be recreated. It returns the action and
-// the reason.
+// planConsumer decides whether the saved consumer c should be recreated under name. It returns the action and, for a
+// skip, the reason.
 func (r *cursorRestorer) planConsumer(ctx context.Context, c savedConsumer, name string) (action, why string, err error) {
+	// In a dry run, the room's stream hasn't been restored, so it can't be inspected.
 	isReplaced := slices.ContainsFunc(r.reports, func(report *RoomReport) bool {
 		return report.Room == c.Room && report.Kind == "messages" && report.Action == ActionWrite
 	})
 	if _, _, known := r.live.View.State().Room(c.Room); r.dryRun && (isReplaced || !known) {
 		return ActionWrite, "", nil
 	}
+
 	s, err := stream.Find(ctx, stream.JetStream(r.rooms.nc), bus.RoomStream(c.Room))
 	if errors.Is(err, jetstream.ErrStreamNotFound) {
 		return ActionSkip, "the room has no stream: " + bus.Command("unibusctl --direct cluster repair %s --empty", bus.RoomStream(c.Room)), nil
@@ -251,10 +283,11 @@ func (r *cursorRestorer) planConsumer(ctx context.Context, c savedConsumer, name
 	if err != nil {
 		return "", "", err
 	}
+
 	switch _, err := readConsumer(ctx, r.rooms.nc, c.Room, name); {
 	case !errors.Is(err, jetstream.ErrConsumerNotFound):
-		return ActionSame, "", err
-	case s.CachedInfo().Created.Equal(c.StreamCreated):
+		return ActionSame, "", err // it exists, or the lookup failed
+	case s.CachedInfo().Created.Equal(c.StreamCreated): // the stream is the same, so someone has deleted the consumer
 		return ActionSkip, "deleted here since", nil
 	}
 	return ActionWrite, "", nil
@@ -265,16 +298,20 @@ func configAtPosition(c savedConsumer) jetstream.ConsumerConfig {
 	config := c.Config
 	config.Metadata = map[string]string{}
 	maps.Copy(config.Metadata, c.Config.Metadata)
-	maps.DeleteFunc(config.Metadata, func(key, _ string) bool { return strings.HasPrefix(key, "_nats.") })
+	maps.DeleteFunc(config.Metadata, func(key, _ string) bool { return strings.HasPrefix(key, "_nats.") }) // set by the server
 	if c.Next == 0 {
 		return config
 	}
-	original, _ := json.Marshal(struct { // of values that were decoded from JSON
+
+	// Remember the start that the client asked for, unless an earlier restore has done so. Marshal can't fail, because
+	// the values were decoded from JSON.
+	original, _ := json.Marshal(struct {
 		Policy jetstream.DeliverPolicy `json:"deliver_policy"`
 		Seq    uint64                  `json:"opt_start_seq,omitempty"`
 		Time   *time.Time              `json:"opt_start_time,omitempty"`
 	}{config.DeliverPolicy, config.OptStartSeq, config.OptStartTime})
 	config.Metadata[originalStartKey] = cmp.Or(config.Metadata[originalStartKey], string(original))
+
 	config.DeliverPolicy = jetstream.DeliverByStartSequencePolicy
 	config.OptStartSeq = c.Next
 	config.OptStartTime = nil

@@ -47,15 +47,18 @@ func (r *Restorable) RestoreRoom(
 	if _, err := r.roomContents(id); err != nil {
 		return out, err
 	}
+
 	room, _, known := live.View.State().Room(id)
 	if !known {
 		return out, bus.E(bus.NotFound, "the cluster has no room %s to restore into, and --room cannot recreate a room and its members",
 			id).WithHint("restore the whole backup, without --room; --merge adds only what is missing")
 	}
-	// room keys are stored as records, which depend on the level
+	// A purged encrypted room needs its keys restored. They are records, whose format depends on the storage format
+	// level.
 	if err := r.snap.ReadableAt(live.View.Level()); err != nil && room.Purged && room.Encrypted {
 		return out, err
 	}
+
 	if err := rooms.files.Bootstrap(ctx); err != nil {
 		return out, err
 	}
@@ -64,14 +67,17 @@ func (r *Restorable) RestoreRoom(
 		return out, err
 	}
 	out.Contents = append(out.Contents, contents.reports...)
-	writes := slices.ContainsFunc(out.Contents, func(p *RoomReport) bool { return p.Action == ActionWrite })
+	hasWrites := slices.ContainsFunc(out.Contents, func(p *RoomReport) bool { return p.Action == ActionWrite })
 	cursors, err := newCursorRestorer(ctx, contents, o)
 	if err != nil {
 		return out, err
 	}
-	if o.DryRun || (!writes && !room.Purged) {
+
+	if o.DryRun || (!hasWrites && !room.Purged) {
 		return out, cursors.restore(ctx, &out)
 	}
+
+	// A purged room is marked as being restored first, and gets its keys and stream back along with its contents.
 	detail := fmt.Sprintf("backup of %s sha256 %s", r.CreatedAt.UTC().Format(time.RFC3339), r.Digest)
 	_, err = live.Record(ctx, "cluster.restore", bus.AuditEntry{Room: id, Detail: detail}, func() (c bus.Change, err error) {
 		if room.Purged {
@@ -94,12 +100,13 @@ func (r *Restorable) RestoreRoom(
 		}
 		return bus.Change{Verified: err == nil}, err
 	})
+
 	out.ElapsedMS = time.Since(started).Milliseconds()
 	return out, err
 }
 
-// SkippedRoomError returns a bus.Conflict error if the messages of a room were skipped. It is for a restore that was asked for that room
-// by name. Skipped files do not count, because most of them were deleted on purpose.
+// SkippedRoomError returns a bus.Conflict error if a room's messages were skipped. Use it when the user asked for that
+// room by name. Skipped files don't count, because most of them were deleted on purpose.
 func (r Report) SkippedRoomError() error {
 	for _, c := range r.Contents {
 		if c.Kind == "messages" && c.Action == ActionSkip {
@@ -124,6 +131,7 @@ func (r *Restorable) reportWithoutRecords(o Options) Report {
 // restoreRoomKeys restores the keys of an encrypted room that were purged with its messages. Without them its members
 // could not read it.
 func (r *Restorable) restoreRoomKeys(ctx context.Context, store *change.Store, id bus.RoomID) error {
+	// Select the room's keys, except deleted ones.
 	keys := slices.DeleteFunc(slices.Clone(r.snap.Part(rescue.PartRoomKeys).Records), func(k stream.Record) bool {
 		return k.Value == nil || !strings.HasPrefix(k.Key, string(id)+".")
 	})
@@ -132,7 +140,7 @@ func (r *Restorable) restoreRoomKeys(ctx context.Context, store *change.Store, i
 	}, func(int, struct{}) error { return nil })
 }
 
-// Extracted describes the directory that Extract has made.
+// Extracted describes the directory that Extract has written.
 type Extracted struct {
 	Room     bus.RoomID `json:"room"`
 	Dir      string     `json:"dir"`
@@ -143,15 +151,15 @@ type Extracted struct {
 // extractedMessage is a line of messages.jsonl, as `room history --json` prints it.
 type extractedMessage struct {
 	Room   bus.RoomID `json:"room"`
-	Handle bus.Handle `json:"handle"` // the sender's handle at the time of the backup
+	Handle bus.Handle `json:"handle"` // the sender's username at the time of the backup
 	bus.StoredMessage
 	Text *string `json:"text,omitempty"`
 }
 
-// Extract writes the messages and files of one room into a new directory. It needs no cluster.
-// It refuses an encrypted room, which only its members can read.
+// Extract writes the messages and files of one room into a new directory. It needs no cluster. It rejects an encrypted
+// room, which only its members can read.
 func (r *Restorable) Extract(id bus.RoomID, dir string) (out Extracted, err error) {
-	c, err := r.roomContents(id)
+	contents, err := r.roomContents(id)
 	if err != nil {
 		return out, err
 	}
@@ -161,18 +169,20 @@ func (r *Restorable) Extract(id bus.RoomID, dir string) (out Extracted, err erro
 			WithHint("if the room was purged, restore its messages so that its members can read them: "+
 				"unibusctl --direct restore %s --room %s", r.path, id)
 	}
+
 	if err := os.Mkdir(dir, 0o700); errors.Is(err, fs.ErrExist) {
 		return out, bus.E(bus.Conflict, "output directory %s exists already", dir).WithHint("choose another directory with --out")
 	} else if err != nil {
 		return out, fmt.Errorf("cannot create the output directory: %w", err)
 	}
-	e := &roomExtractor{dir: dir, room: id, names: map[string]bus.BlobName{}, nameOfUser: r.snap.Users().NameOf}
-	for _, s := range c.blobs {
-		e.names[s.ID] = s.Name
+
+	extractor := &roomExtractor{dir: dir, room: id, names: map[string]bus.BlobName{}, nameOfUser: r.snap.Users().NameOf}
+	for _, file := range contents.blobs {
+		extractor.names[file.ID] = file.Name
 	}
-	defer func() { err = errors.Join(err, e.close()) }()
-	err = r.scanRooms(lineHandler{onRecord: e.writeRecord, onPartEnd: func(string, stream.Extent) error { return e.close() }})
-	return Extracted{Room: id, Dir: dir, Messages: c.Messages, Files: c.Files}, err
+	defer func() { err = errors.Join(err, extractor.close()) }()
+	err = r.scanRooms(lineHandler{onRecord: extractor.writeRecord, onPartEnd: func(string, stream.Extent) error { return extractor.close() }})
+	return Extracted{Room: id, Dir: dir, Messages: contents.Messages, Files: contents.Files}, err
 }
 
 // roomExtractor writes a room's messages and files from a backup into a directory. It keeps one output file open at a time.
@@ -188,6 +198,7 @@ type roomExtractor struct {
 	w    *bufio.Writer
 }
 
+// close flushes and closes the open output file, if any.
 func (e *roomExtractor) close() error {
 	if e.f == nil {
 		return nil
@@ -198,7 +209,7 @@ func (e *roomExtractor) close() error {
 	return err
 }
 
-// openFile opens a new file, unless it is open already.
+// openFile creates the named file in e.dir and makes it the current output, unless it already is.
 func (e *roomExtractor) openFile(name string) error {
 	if e.name == name {
 		return nil
@@ -206,6 +217,7 @@ func (e *roomExtractor) openFile(name string) error {
 	if err := e.close(); err != nil {
 		return err
 	}
+
 	path := filepath.Join(e.dir, name)
 	err := os.MkdirAll(filepath.Dir(path), 0o700)
 	if err == nil {
@@ -214,24 +226,28 @@ func (e *roomExtractor) openFile(name string) error {
 	if err != nil {
 		return fmt.Errorf("cannot write an extracted file: %w", err)
 	}
+
 	e.name = name
 	e.w = bufio.NewWriterSize(e.f, 64<<10)
 	return nil
 }
 
+// writeRecord writes one backup record to its output file, if it belongs to the room's files or messages.
 func (e *roomExtractor) writeRecord(part string, r stream.Record) error {
 	switch part {
 	case filesPartPrefix + string(e.room):
-		id, what, _ := strings.Cut(r.Key, ".")
-		name, whole := e.names[id]
-		if !whole {
+		// A record's key is <blob ID>.<suffix>. A file's last record has its description rather than data.
+		id, suffix, _ := strings.Cut(r.Key, ".")
+		name, isComplete := e.names[id]
+		if !isComplete {
 			return nil
 		}
-		if err := e.openFile(filepath.Join("files", string(name))); err != nil || what == files.EndRecordSuffix {
+		if err := e.openFile(filepath.Join("files", string(name))); err != nil || suffix == files.EndRecordSuffix {
 			return err
 		}
 		_, err := e.w.Write(r.Value)
 		return err
+
 	case messagesPartPrefix + string(e.room):
 		m, err := e.convertMessage(r)
 		if err == nil {
@@ -240,6 +256,7 @@ func (e *roomExtractor) writeRecord(part string, r stream.Record) error {
 		if err != nil {
 			return err
 		}
+
 		encoder := json.NewEncoder(e.w)
 		encoder.SetEscapeHTML(false)
 		return encoder.Encode(m)
@@ -247,23 +264,30 @@ func (e *roomExtractor) writeRecord(part string, r stream.Record) error {
 	return nil
 }
 
+// convertMessage converts a room's message from its backup record to a line of messages.jsonl.
 func (e *roomExtractor) convertMessage(r stream.Record) (extractedMessage, error) {
 	_, sender, topic, err := e.senders.ParseRoomSubject(r.Key)
 	if err != nil {
 		return extractedMessage{}, err
 	}
+
 	m := extractedMessage{Room: e.room, StoredMessage: bus.StoredMessage{
 		Seq: r.Revision, Time: r.At.UTC(), Sender: sender, NKey: sender.NKey(), Topic: topic, Headers: []bus.MessageHeader{}, Data: r.Value,
 	}}
+
+	// nameOfUser returns the nkey if the username is unknown.
 	if name := e.nameOfUser(sender); name != m.NKey {
 		m.Handle = bus.Handle(name)
 	}
+
 	for name, values := range r.Header {
 		if bus.IsKeptHeader(name) && len(values) > 0 {
 			m.Headers = append(m.Headers, bus.MessageHeader{Name: name, Value: values[0]})
 		}
 	}
 	slices.SortFunc(m.Headers, func(a, b bus.MessageHeader) int { return strings.Compare(a.Name, b.Name) })
+
+	// Add the payload as text too, if it is valid UTF-8.
 	if text, _ := bus.SplitOriginal(r.Header.Get(bus.OriginalHeader), r.Value); utf8.Valid(text) {
 		m.Text = new(string(text))
 	}

@@ -17,45 +17,50 @@ import (
 	"unibus.internal/internal/backups"
 )
 
-// This file makes a node's declared full backups. A timer calls it every minute, and it does what is due.
+// This file makes a node's scheduled full backups. A timer runs it every minute, and it does whatever is due.
 
 const (
-	// A failed step is repeated after these times, or as soon as the settings change.
+	// A failed step is retried after these intervals, or as soon as the settings change.
 	backupRetryInterval = time.Hour
 	copyRetryInterval   = 10 * time.Minute
 
 	progressFile = ".progress"
-	// maxReportedError keeps the reports of all nodes within one record.
+	// maxReportedError limits the length of an error message, so that the reports of all nodes fit in one record.
 	maxReportedError = 400
 )
 
-// ErrNoUsers says that a cluster is empty. It may await its restore, and its backup would displace the one that is needed for that.
+// ErrNoUsers means that the cluster is empty. It may be waiting to be restored, and its backup would displace the one
+// that is needed for that.
 var ErrNoUsers = errors.New("the cluster has no users yet, so there is nothing to back up")
 
-// NotBegunError says that the cluster was not ready for a backup, as after a boot. That costs nothing, so the next run tries again.
+// NotBegunError means that the cluster wasn't ready for a backup, for example after a boot. Such an attempt costs
+// nothing, so the next run tries again.
 type NotBegunError struct{ Err error }
 
 func (e *NotBegunError) Error() string { return e.Err.Error() }
 
 func (e *NotBegunError) Unwrap() error { return e.Err }
 
-// Scheduler makes the full backups of one node, and copies them off the site. Only one may use a directory at a time: see [LockDir].
+// Scheduler makes the full backups of one node, and uploads them off-site. Only one Scheduler may use a directory at a
+// time: see [LockDir].
 type Scheduler struct {
 	Declaration *backups.Declaration
 	Node, Dir   string
-	// Settings is a digest of the declaration and the secrets, and Destination one of the command and the secrets.
+	// Settings is a digest of the declaration and the secrets. Destination is a digest of the upload command and the
+	// secrets.
 	Settings, Destination string
-	IsForced              bool // make a backup although none is due
+	IsForced              bool // make a backup even if none is due
 
-	// Create writes a backup. It may return a NotBegunError, also for ErrNoUsers.
+	// Create writes a backup. It may return a NotBegunError, which may wrap ErrNoUsers.
 	Create func(context.Context, Target) (Summary, error)
 	Upload func(ctx context.Context, name string, file io.Reader, size int64) error
-	// Report tells the cluster the node's state, and the newest complete backup that it has copied, which may be nil.
+	// Report tells the cluster about the node's backups, and the newest complete one that it has uploaded, which may be
+	// nil.
 	Report func(ctx context.Context, report backups.NodeReport, offsite *bus.BackupInfo) error
 	Now    func() time.Time
 }
 
-// progress is what a node remembers between runs. Without it, the newest backup is only copied again.
+// progress is what a node remembers between runs. If it is lost, the newest backup is merely uploaded again.
 type progress struct {
 	Backup attempt `json:"backup"`
 	Copy   attempt `json:"copy"`
@@ -65,73 +70,86 @@ type progress struct {
 	Offsite    *bus.BackupInfo `json:"offsite"`
 }
 
-// attempt is the last try of a step.
+// attempt records the last try of a step.
 type attempt struct {
 	At       time.Time `json:"at"`
 	Settings string    `json:"settings"`
 	Error    string    `json:"error"`
 }
 
-// Run does what is due. A failed backup does not keep the one before it from being copied.
+// Run makes a backup if one is due, uploads the newest backup if it hasn't been uploaded, and reports the result to the
+// cluster. If the new backup fails, the previous one is still uploaded.
 func (s Scheduler) Run(ctx context.Context) error {
-	var p progress
+	// A missing or unreadable progress file counts as empty.
+	var state progress
 	if data, err := os.ReadFile(filepath.Join(s.Dir, progressFile)); err == nil {
-		_ = json.Unmarshal(data, &p)
+		_ = json.Unmarshal(data, &state)
 	}
+
 	var backupErr, copyErr error
 	newest, _ := s.findNewest()
-	isDue := newest.at.Before(s.Declaration.LastDue(s.Node, s.Now())) && s.mayRetry(p.Backup, backupRetryInterval)
+	isDue := newest.at.Before(s.Declaration.LastDue(s.Node, s.Now())) && s.mayRetry(state.Backup, backupRetryInterval)
 	if isDue || s.IsForced {
-		backupErr = s.try(&p, &p.Backup, func() error { return s.makeBackup(ctx) })
+		backupErr = s.runStep(&state, &state.Backup, func() error { return s.makeBackup(ctx) })
 		newest, _ = s.findNewest()
-		_ = s.report(ctx, p) // the copy may take hours; the report after it has the error
+		_ = s.report(ctx, state) // report early, because the upload may take hours; the final report returns any error
 	}
-	isCopied := p.CopiedName == newest.name && p.CopiedTo == s.Destination
+
+	isCopied := state.CopiedName == newest.name && state.CopiedTo == s.Destination
 	switch {
 	case s.Declaration.Command == "" || newest.name == "" || isCopied:
-		p.Copy = attempt{}
-	case s.IsForced || s.mayRetry(p.Copy, copyRetryInterval):
-		copyErr = s.try(&p, &p.Copy, func() error { return s.copy(ctx, &p, newest) })
+		state.Copy = attempt{} // nothing to upload
+	case s.IsForced || s.mayRetry(state.Copy, copyRetryInterval):
+		copyErr = s.runStep(&state, &state.Copy, func() error { return s.upload(ctx, &state, newest) })
 	}
+
 	if errors.Is(backupErr, ErrNoUsers) && !s.IsForced {
 		backupErr = nil
 	}
-	return cmp.Or(backupErr, copyErr, s.report(ctx, p))
+	return cmp.Or(backupErr, copyErr, s.report(ctx, state))
 }
 
+// mayRetry reports whether a step may run again. After a failure, it must wait for the given time or the backup
+// interval, whichever is shorter, unless the settings have changed.
 func (s Scheduler) mayRetry(last attempt, wait time.Duration) bool {
 	hasWaited := s.Now().Sub(last.At).Abs() >= min(wait, s.Declaration.Interval())
 	return last.Error == "" || last.Settings != s.Settings || hasWaited
 }
 
-// try runs a step, and notes its result in a. The step counts as failed until it has ended, so that one which gets the process
-// killed is reported, and not repeated every minute.
-func (s Scheduler) try(p *progress, a *attempt, step func() error) error {
-	*a = attempt{At: s.Now(), Settings: s.Settings, Error: "it was interrupted"}
-	_ = s.save(p) // on a full disk the step has the better error, and a copy still works
+// runStep runs step and saves its outcome in record, which points into state. The step is saved as failed until it has
+// ended, so that a step which gets the process killed is reported, and not repeated every minute.
+func (s Scheduler) runStep(state *progress, record *attempt, step func() error) error {
+	*record = attempt{At: s.Now(), Settings: s.Settings, Error: "it was interrupted"}
+	_ = s.saveProgress(state) // on a full disk, the step has the better error, and an upload still works
 	err := step()
-	a.At = s.Now()
-	a.Error = ""
-	isStopped := errors.Is(err, context.Canceled) // as by a reboot, after which it begins again
+
+	// A step that was canceled, as by a reboot, or that never began isn't recorded as failed, so the next run repeats
+	// it.
+	record.At = s.Now()
+	record.Error = ""
+	isStopped := errors.Is(err, context.Canceled)
 	if err != nil && !isStopped && !errors.As(err, new(*NotBegunError)) {
-		a.Error = fmt.Sprintf("%.*s", maxReportedError, term.OneLine(err.Error()))
+		record.Error = fmt.Sprintf("%.*s", maxReportedError, term.OneLine(err.Error()))
 	}
-	return cmp.Or(err, s.save(p))
+	return cmp.Or(err, s.saveProgress(state))
 }
 
-func (s Scheduler) save(p *progress) error {
+func (s Scheduler) saveProgress(p *progress) error {
 	data, err := json.Marshal(p)
 	if err != nil {
 		return err
 	}
-	return term.WriteFile(filepath.Join(s.Dir, progressFile), data, 0o600, true)
+	return term.WriteFile(filepath.Join(s.Dir, progressFile), data, 0o600, true /* overwrite */)
 }
 
+// makeBackup writes a new backup into s.Dir, and removes old ones. An incomplete backup is kept, but returns an error.
 func (s Scheduler) makeBackup(ctx context.Context) error {
-	// The space may be taken by a killed run's file, or by backups beyond a number that was lowered since.
+	// Free space first. It may be taken by a killed run's file, or by backups beyond a limit that has been lowered.
 	if err := s.prune(); err != nil {
 		return err
 	}
+
+	// Make sure that the new name sorts last.
 	newest, _ := s.findNewest()
 	name := FileName(latest(s.Now(), newest.at.Add(time.Second)))
 	summary, err := s.Create(ctx, Target{Path: filepath.Join(s.Dir, name), NameIfIncomplete: true, LeavesTenthFree: true})
@@ -141,41 +159,48 @@ func (s Scheduler) makeBackup(ctx context.Context) error {
 	return cmp.Or(s.prune(), summary.IncompleteError())
 }
 
+// prune removes the backups beyond the configured number, and all temporary files.
 func (s Scheduler) prune() error {
 	keep := s.Declaration.Keep
 	newest, _ := s.findNewest()
-	if newest.name == "" { // the clock may be far behind, and Prune counts a newest one in any case
+
+	// Prune always counts the newest backup as one of keep. There may be none if the clock is far behind.
+	if newest.name == "" {
 		keep++
 	}
-	// No other run writes here, so every temporary file is abandoned.
+	// No other run writes here, so every temporary file is abandoned. Pass a later time to make them all look old.
 	_, err := Prune(s.Dir, keep, newest.name, s.Now().Add(2*abandonedAfter))
 	return err
 }
 
-func (s Scheduler) copy(ctx context.Context, p *progress, b storedBackup) error {
-	f, err := os.Open(filepath.Join(s.Dir, b.name))
+// upload sends a stored backup to the off-site destination, and records that in state.
+func (s Scheduler) upload(ctx context.Context, state *progress, file storedBackup) error {
+	f, err := os.Open(filepath.Join(s.Dir, file.name))
 	if err != nil {
 		return err
 	}
 	defer f.Close() //nolint:errcheck // only read
-	if err := s.Upload(ctx, nameOnNode(b.name, s.Node), f, b.size); err != nil {
+	if err := s.Upload(ctx, nameOnNode(file.name, s.Node), f, file.size); err != nil {
 		return err
 	}
-	p.CopiedName = b.name
-	p.CopiedTo = s.Destination
-	if b.isComplete() {
-		p.Offsite = b.info(s.Node)
-		p.Offsite.ReadBack = s.Declaration.Place != ""
+
+	state.CopiedName = file.name
+	state.CopiedTo = s.Destination
+	if file.isComplete() {
+		state.Offsite = file.info(s.Node)
+		state.Offsite.ReadBack = s.Declaration.Place != "" // a configured destination is checked after each upload
 	}
 	return nil
 }
 
+// report tells the cluster about the node's newest complete backup and its latest errors.
 func (s Scheduler) report(ctx context.Context, p progress) error {
 	_, complete := s.findNewest()
-	return s.Report(ctx, backups.NodeReport{Newest: complete.info(s.Node), BackupError: p.Backup.Error, CopyError: p.Copy.Error}, p.Offsite)
+	return s.Report(ctx,
+		backups.NodeReport{Newest: complete.info(s.Node), BackupError: p.Backup.Error, CopyError: p.Copy.Error}, p.Offsite)
 }
 
-// storedBackup is a file of the directory. The zero value stands for none.
+// storedBackup is a backup file in the scheduler's directory. The zero value means none.
 type storedBackup struct {
 	name string
 	at   time.Time
@@ -191,10 +216,10 @@ func (b storedBackup) info(node string) *bus.BackupInfo {
 	return &bus.BackupInfo{CreatedAt: b.at, Host: node, Bytes: b.size}
 }
 
-// findNewest returns the newest backup, and the newest complete one. It passes over those that a wrong clock has dated in the
-// future, after which no other would be due.
+// findNewest returns the newest backup in s.Dir, and the newest complete one. It ignores backups that a wrong clock has
+// dated in the future, because no other backup would become due after them.
 func (s Scheduler) findNewest() (newest, complete storedBackup) {
-	entries, _ := os.ReadDir(s.Dir) // then a backup is due, which fails with the reason
+	entries, _ := os.ReadDir(s.Dir) // on error, a backup becomes due, and fails with the reason
 	for _, e := range entries {
 		stamp, _, _ := strings.Cut(strings.TrimPrefix(e.Name(), "unibus-"), ".")
 		at, nameErr := time.Parse(timeInName, stamp)
@@ -202,6 +227,8 @@ func (s Scheduler) findNewest() (newest, complete storedBackup) {
 		if cmp.Or(nameErr, err) != nil || !backupNamePattern.MatchString(e.Name()) || at.Sub(s.Now()) > time.Minute {
 			continue
 		}
+
+		// ReadDir sorts by name, and therefore by time.
 		newest = storedBackup{e.Name(), at, info.Size()}
 		if newest.isComplete() {
 			complete = newest
@@ -210,11 +237,13 @@ func (s Scheduler) findNewest() (newest, complete storedBackup) {
 	return newest, complete
 }
 
-// LockDir makes a directory of backups, and waits until no other process has locked it. Closing the result ends the lock.
+// LockDir creates a backup directory if needed and locks it, waiting for any other process that has the lock. Close the
+// result to unlock it.
 func LockDir(dir string) (io.Closer, error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, fmt.Errorf("cannot create the backup directory: %w", err)
 	}
+
 	f, err := os.Open(dir)
 	if err != nil {
 		return nil, err
