@@ -308,12 +308,12 @@ func (c accessChange) expiresSooner() bool {
 // expiringCredentials returns the credentials that still work after the change, but will stop working sooner because
 // the change gives the user or one of their grants an earlier expiry.
 func (s accessChange) expiringCredentials() Credentials {
-	c := Credentials{
+	expiring := Credentials{
 		Tokens:    selectWhere(s.before.Tokens, s.shortensToken),
 		Workloads: selectWhere(s.before.Workloads, s.shortensWorkload),
 	}
 	if !s.expiresSooner() {
-		return c
+		return expiring
 	}
 
 	// The read tokens and invites that the user created stop working when the user expires. Simulate that expiry to
@@ -321,13 +321,13 @@ func (s accessChange) expiringCredentials() Credentials {
 	userExpiry := s.after.User.FixedExpiry()
 	atExpiry := accessChange{before: s.after, after: s.after, now: s.now}
 	atExpiry.after.User.ExpiresAt = &s.now
-	c.Hooks = selectWhere(s.before.Seen.Hooks, func(h HookInfo) bool {
+	expiring.Hooks = selectWhere(s.before.Seen.Hooks, func(h HookInfo) bool {
 		return atExpiry.endsReadToken(h) && expiresLater(h.ExpiresAt, userExpiry)
 	})
-	c.Invites = selectWhere(s.before.Seen.Invites, func(i InviteInfo) bool {
+	expiring.Invites = selectWhere(s.before.Seen.Invites, func(i InviteInfo) bool {
 		return atExpiry.endsInvite(i) && i.ExpiresAt.After(*userExpiry)
 	})
-	return c
+	return expiring
 }
 
 // shortensToken reports whether t works before and after the change, but will now expire sooner.
@@ -475,7 +475,7 @@ func grantExceeds(g, other *GrantInfo) bool {
 	return grantExceeds(g.next(), other.next())
 }
 
-// followUp returns the grant that replaces g when it expires, or nil if there is none.
+// next returns the grant that replaces g when it expires, or nil if there is none.
 func (g GrantInfo) next() *GrantInfo {
 	next := g.Afterwards
 	if next == nil {
