@@ -9,7 +9,8 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// ReadAccessFiles reads several files as one.
+// ReadAccessFiles reads the named access files, which declare users and their access for `unibusctl apply`, and merges
+// them into one.
 func ReadAccessFiles(a *App, names []string) (access.File, error) {
 	var parts []access.File
 	for i, name := range names {
@@ -22,10 +23,11 @@ func ReadAccessFiles(a *App, names []string) (access.File, error) {
 		}
 		parts = append(parts, part)
 	}
+
 	return access.Merge(parts...)
 }
 
-// ReadAccessFile reads and parses a file. The name - means stdin.
+// ReadAccessFile reads and parses an access file (see ReadAccessFiles). The name "-" means stdin.
 func ReadAccessFile(a *App, name string) (access.File, error) {
 	if name == "-" {
 		return access.ParseNamed("stdin", a.Stdin())

@@ -11,6 +11,7 @@ import (
 	"unibus.internal/internal/wildcard"
 )
 
+// FindGrant returns the grant for an application account, and reports whether grants contains one.
 func FindGrant(grants []bus.GrantInfo, account bus.AppAccount) (bus.GrantInfo, bool) {
 	for _, g := range grants {
 		if g.Account == account {
@@ -23,6 +24,7 @@ func FindGrant(grants []bus.GrantInfo, account bus.AppAccount) (bus.GrantInfo, b
 // AccountsTimeout is the default limit for listing accounts. It covers the wait for a server that does not answer.
 const AccountsTimeout = 15 * time.Second
 
+// CheckAccountsComplete returns an error if any node's figures are missing from list.
 func CheckAccountsComplete(list bus.AppAccountList) error {
 	if len(list.Missing) == 0 {
 		return nil
@@ -31,56 +33,67 @@ func CheckAccountsComplete(list bus.AppAccountList) error {
 		strings.Join(list.Missing, ", ")).WithHint("unibusctl cluster status")
 }
 
+// ShareHeader returns the table header for ShareRow.
 func ShareHeader() table.Row { return table.Row{"from", "to", "shares", "name", "as"} }
 
 func ShareRow(s bus.AppShareInfo) table.Row { return table.Row{s.From, s.To, s.Kind, s.Name(), s.As} }
 
+// WarnAboutShares prints warnings about shares (exports from one account to another): shares that some nodes lack, the
+// warnings that the cluster reported, and users whose grants don't let them reply to a shared service.
 func WarnAboutShares(a *App, shares []bus.AppShareInfo, grants []bus.GrantInfo) {
-	isShown := map[string]bool{} // two shares can have the same warning
-	for _, s := range shares {
-		if len(s.MissingOn) > 0 {
+	printed := map[string]bool{} // two shares can have the same warning
+	for _, share := range shares {
+		if len(share.MissingOn) > 0 {
 			a.Infof("WARNING: the share %q is missing on %s, and works on the other nodes only. A share is an export from one account to "+
 				"another. To add it everywhere, run: %s",
-				s.AppShare, strings.Join(s.MissingOn, " and "), ApplyHint(a))
+				share.AppShare, strings.Join(share.MissingOn, " and "), ApplyHint(a))
 		}
-		for _, warning := range s.Warnings {
-			if !isShown[warning] {
-				isShown[warning] = true
+
+		for _, warning := range share.Warnings {
+			if !printed[warning] {
+				printed[warning] = true
 				a.Infof("WARNING: %s", warning)
 			}
 		}
-		for _, g := range grants {
-			if isMuteResponder(g.AccountAccess, s.AppShare) {
+
+		for _, grant := range grants {
+			if isResponderUnableToReply(grant.AccountAccess, share.AppShare) {
 				a.Infof("WARNING: user %s receives the requests of account %s on subject %s, but cannot reply. To reply to another account, "+
 					"the user needs permission to publish to %s. See unibusctl help sharing",
-					g.Handle, s.To, s.Subject, bus.ShareReplies)
+					grant.Handle, share.To, share.Subject, bus.ShareReplies)
 			}
 		}
 	}
 }
 
-// isMuteResponder reports whether a grant is that of a responder of a shared service, and lacks the right to reply across the share.
-// The requester then gets only a timeout.
-func isMuteResponder(g bus.AccountAccess, s bus.AppShare) bool {
-	if s.Kind != bus.ShareService || g.Account != s.From || g.Mode != bus.AccountPatterns {
+// isResponderUnableToReply reports whether grant appears to be meant for a responder of a shared service, but doesn't
+// allow replies to the other account. The requester would then get only a timeout.
+func isResponderUnableToReply(grant bus.AccountAccess, share bus.AppShare) bool {
+	if share.Kind != bus.ShareService || grant.Account != share.From || grant.Mode != bus.AccountPatterns {
 		return false
 	}
-	permissions := g.CredentialPermissions()
+
+	permissions := grant.CredentialPermissions()
 	mayPublish := func(subject string) bool {
 		return permissions.Decide(bus.SubjectUse{Publish: true, Subject: subject}).Allowed
 	}
+
+	// Replies to another account go to subjects that match bus.ShareReplies, so test one such subject.
 	if !permissions.Responses.IsZero() || mayPublish(strings.Replace(bus.ShareReplies, ">", "server.request", 1)) {
 		return false
 	}
-	namesService := slices.ContainsFunc(permissions.Subscribe.Allow, func(pattern string) bool {
+
+	// The user can't reply. That matters if the user looks like a responder: either the grant mentions the service's
+	// subject, or it allows receiving the requests and replying to them within the account.
+	subscribesToService := slices.ContainsFunc(permissions.Subscribe.Allow, func(pattern string) bool {
 		subject, _, _ := strings.Cut(pattern, " ") // a queue group may follow
-		return subject != ">" && wildcard.Overlaps(subject, s.Subject)
+		return subject != ">" && wildcard.Overlaps(subject, share.Subject)
 	})
-	repliesInAccount := permissions.Decide(bus.SubjectUse{Subject: s.Subject}).Allowed && mayPublish("_INBOX.client.request")
-	return namesService || repliesInAccount
+	repliesInAccount := permissions.Decide(bus.SubjectUse{Subject: share.Subject}).Allowed && mayPublish("_INBOX.client.request")
+	return subscribesToService || repliesInAccount
 }
 
-// SharesIn returns each share of the accounts once.
+// SharesIn returns the shares of all accounts in list, without duplicates.
 func SharesIn(list bus.AppAccountList) (shares []bus.AppShareInfo) {
 	for _, account := range list.Accounts {
 		for _, s := range account.Shares {

@@ -23,6 +23,7 @@ func (a *App) OpenAPI() (*client.Client, error) {
 			Kind:    term.MissingProfile,
 		}
 	}
+
 	identity, err := a.Signer()
 	if err != nil {
 		return nil, err
@@ -30,6 +31,7 @@ func (a *App) OpenAPI() (*client.Client, error) {
 	return a.APIClient(a.Settings.APIURL, a.Settings.CA, identity)
 }
 
+// MissingCAError returns the usage error for a missing --ca setting.
 func MissingCAError() error {
 	return &term.UsageError{
 		Problem: "no CA certificate is configured, so the cluster's TLS certificates can't be verified: set --ca FILE or UNIBUS_CA",
@@ -37,8 +39,8 @@ func MissingCAError() error {
 	}
 }
 
-// APIClient returns a client of the membership APIs. If a setting is missing, the
-// usage error names it.
+// APIClient returns a client for the membership API at the comma-separated urls. ca is the value of --ca. If a setting
+// is missing, the usage error names it.
 func (a *App) APIClient(urls, ca string, identity sig.Signer) (*client.Client, error) {
 	if ca == "" {
 		return nil, MissingCAError()
@@ -46,14 +48,16 @@ func (a *App) APIClient(urls, ca string, identity sig.Signer) (*client.Client, e
 	if _, err := bus.LoadRootCAs(ca); err != nil {
 		return nil, err
 	}
-	// The client gets the path of the CA and not the loaded CA, because the CA can be
-	// replaced while a long command runs.
+	// Pass the CA's path rather than the loaded certificates, because the file can be replaced while a long command
+	// runs.
 	return NewClient(a, client.Config{
 		URLs: strings.Split(urls, ","), CAFile: ca, Identity: identity,
 		SignIn: a.Settings.Profile.SignIn(), Profile: a.Settings.Profile,
 	}, "set --api-url URLS or UNIBUS_API_URL; unibusctl env shows what is used")
 }
 
+// NewClient returns an API client for cfg that uses this run's clock, timeout and source of randomness. If cfg is
+// invalid, it returns a usage error with the given hint.
 func NewClient(a *App, cfg client.Config, hint string) (*client.Client, error) {
 	cfg.Now = a.Now
 	cfg.MinStepTimeout = a.Endpoints().StepTimeout(0)
@@ -67,19 +71,20 @@ func NewClient(a *App, cfg client.Config, hint string) (*client.Client, error) {
 }
 
 // recordClockOffset stores the offset of the cluster's clock, and warns once that the local clock is wrong. unibusctl
-// compensates when it signs requests, but the nodes reject other programs on this machine.
+// compensates when it signs requests, but the nodes reject other applications on this host.
 func (a *App) recordClockOffset(ahead time.Duration) {
 	a.ClockOffset.Store(int64(ahead))
 	a.clockWarning.Do(func() {
-		way := "behind"
+		direction := "behind"
 		if ahead < 0 {
-			way = "ahead of"
+			direction = "ahead of"
 		}
-		a.Infof("WARNING: the clock of this machine is %s %s the cluster's clock. Synchronize it with NTP", ahead.Abs().Round(time.Second), way)
+		a.Infof("WARNING: the clock of this machine is %s %s the cluster's clock. Synchronize it with NTP", ahead.Abs().Round(time.Second), direction)
 	})
 }
 
-// ReadSigner reads the identity that signs requests from its file.
+// ReadSigner reads the identity that signs API requests from the nkey seed file at path. Its errors explain common
+// mistakes, such as passing a pipe or a credential file.
 func ReadSigner(path string) (*sig.Identity, error) {
 	data, err := bus.ReadSecret(path)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -94,10 +99,12 @@ func ReadSigner(path string) (*sig.Identity, error) {
 		return nil, err
 	}
 	defer clear(data)
+
 	if bus.ContainsCredential(string(data)) {
 		return nil, bus.E(bus.Invalid, "%s holds a credential (a key plus connection settings), but --identity expects only a key",
 			path).WithHint("--profile FILE in place of --identity FILE")
 	}
+
 	id, err := sig.ParseIdentity(data)
 	if err != nil {
 		return nil, bus.E(bus.Invalid, "%s: %w", path, err).WithHint("unibusctl identity new --out FILE")
@@ -105,14 +112,15 @@ func ReadSigner(path string) (*sig.Identity, error) {
 	return id, nil
 }
 
-// This file has the commands with which people look into a queue, and with which owners repair it.
-
-// WithQueueAPI calls do with the API client of a member.
+// WithQueueAPI calls do with an API client that acts as the --identity user. It returns a usage error if --direct is
+// set.
 func WithQueueAPI(a *App, do func(*client.Client) error) error {
-	return WithMemberClient(a, "queues and consumers can only be accessed as a room member", func(m MemberClient) error { return do(m.API) })
+	return WithMemberClient(a, "queues and consumers can only be accessed as a room member",
+		func(m MemberClient) error { return do(m.API) })
 }
 
-// WatchAPI prints what show fetches, once or with --watch.
+// WatchAPI calls show, which fetches and prints something through the API. With --watch, it does so repeatedly, with a
+// separate timeout for each call.
 func WatchAPI(ctx context.Context, a *App, show func(context.Context, *client.Client) error) error {
 	return WithQueueAPI(a, func(api *client.Client) error {
 		return a.Watch(ctx, func() error {

@@ -22,7 +22,8 @@ type App struct {
 	ClockOffset  atomic.Int64    // cluster time minus local time, in nanoseconds; 0 if negligible or unknown
 }
 
-// SuggestInstead adds to err that another command is for the file which the user has named. The exit code stays the same.
+// SuggestInstead returns err with the explanation why appended, and with command as its hint. It is for a user who has
+// given a file that belongs to a different command. The exit code stays the same.
 func SuggestInstead(err error, why, command string) error {
 	if usage := new(term.UsageError); errors.As(err, &usage) {
 		return &term.UsageError{Problem: usage.Problem + "; " + why, Next: command}

@@ -23,13 +23,14 @@ type Backend interface {
 	workloadBackend
 	// Me returns the user of --identity.
 	Me(ctx context.Context) (bus.UserDetail, error)
-	// UserAccess returns what a user has and has seen, for the preview of a change.
+	// UserAccess returns a user's access and the credentials that the user has seen, for previewing a change.
 	UserAccess(ctx context.Context, user string) (bus.UserAccess, error)
-	// CheckMachineSetup returns the error with which a step of credential create would be refused.
+	// CheckMachineSetup returns the error that a step of `credential create` would fail with, without changing
+	// anything.
 	CheckMachineSetup(ctx context.Context, setup bus.MachineSetup) error
-	// CanDisableKeys reports whether the cluster's storage level allows bus.UserPatch.DisableKey.
+	// CanDisableKeys reports whether the cluster's storage format level allows bus.UserPatch.DisableKey.
 	CanDisableKeys(ctx context.Context) (bool, error)
-	// FormerNames returns the previous handles of renamed users, for --dry-run.
+	// FormerNames returns the previous usernames of renamed users, for --dry-run.
 	FormerNames(ctx context.Context) ([]bus.FormerName, error)
 	Close()
 }
@@ -56,15 +57,15 @@ func (a *App) OpenBackend(ctx context.Context) (Backend, error) {
 	return a.OpenAPI()
 }
 
-// WithBackend opens the backend (see OpenBackend) and calls do with a timeout of limit. Call it only after parsing the command
-// line, so that usage errors are reported before unibusctl connects.
-func (a *App) WithBackend(ctx context.Context, limit time.Duration, do func(ctx context.Context, b Backend) error) error {
+// WithBackend opens the backend (see OpenBackend) and calls do with the given default timeout. Call it only after
+// parsing the command line, so that usage errors are reported before unibusctl connects.
+func (a *App) WithBackend(ctx context.Context, timeout time.Duration, do func(ctx context.Context, b Backend) error) error {
 	b, err := a.OpenBackend(ctx)
 	if err != nil {
 		return err
 	}
 	defer b.Close()
-	ctx, cancel := a.WithTimeout(ctx, limit)
+	ctx, cancel := a.WithTimeout(ctx, timeout)
 	defer cancel()
 	return do(ctx, b)
 }
@@ -83,8 +84,8 @@ func QueryBackend[T any](ctx context.Context, a *App, query func(ctx context.Con
 	return result, err
 }
 
-// ParseUserName parses a handle or key from the command line. It returns a key in the form
-// U..., which both backends use in their messages.
+// ParseUserName parses a username or a user's public key from the command line. It returns a key as an nkey (U...), the
+// form that both backends use in their messages.
 func ParseUserName(s string) (string, error) {
 	s = strings.TrimSpace(s)
 	if _, err := bus.ParseHandle(s); err == nil {
@@ -97,8 +98,8 @@ func ParseUserName(s string) (string, error) {
 	return key.NKey(), nil
 }
 
-// ParsePastedKey parses a key that was copied from a mail or a table. It accepts spaces
-// around the key, and capital or small letters.
+// ParsePastedKey parses a public key, in hex or as an nkey, that was copied from an email or a table. It ignores
+// surrounding spaces and letter case.
 func ParsePastedKey(s string) (bus.UserKey, error) {
 	s = strings.TrimSpace(s)
 	if len(s) == hex.EncodedLen(len(bus.UserKey{})) {

@@ -26,21 +26,26 @@ func (a *App) PromptAndMakeChange(ctx context.Context, question string, do func(
 	return a.MakeChange(ctx, do)
 }
 
-// ApplyChange makes a change by calling do, prints the result, and then calls the function then. Unlike MakeChange, it prints
-// no replica status, so it also suits changes that write no control-plane record.
+// ApplyChange makes a change by calling do, prints the result and its side effects, and then calls afterChange. It
+// returns an *UnconfirmedError if the change was committed but not all nodes have confirmed it.
+//
+// Unlike MakeChange, it prints no replica status, so it also suits changes that write no control-plane record.
 func (a *App) ApplyChange(
 	ctx context.Context, do func(ctx context.Context, b Backend) (bus.Change, error),
-	then func(context.Context, Backend),
+	afterChange func(context.Context, Backend),
 ) error {
-	shows := bus.Command("%s shows it", bus.ShellLiteral(statusCommandFor(a)))
-	return a.RunWithInterruptGrace(ctx, shows, func(ctx context.Context, b Backend) error {
+	statusHint := bus.Command("%s shows it", bus.ShellLiteral(statusCommandFor(a)))
+	return a.RunWithInterruptGrace(ctx, statusHint, func(ctx context.Context, b Backend) error {
 		change, err := do(ctx, b)
 		if err != nil {
 			return err
 		}
+
+		// Print an empty list in JSON rather than null.
 		if change.Expired == nil {
 			change.Expired = []string{}
 		}
+
 		switch {
 		case a.JSON:
 			if err := a.Print(change, nil); err != nil {
@@ -52,15 +57,16 @@ func (a *App) ApplyChange(
 		PrintExposedHooks(a, change)
 		printAccessLossImpact(a, change)
 		PrintConsequences(a, change)
-		then(ctx, b)
-		next := bus.Command("repeat %s to confirm it", bus.ShellLiteral(a.Command))
+		afterChange(ctx, b)
+
+		unconfirmedHint := bus.Command("repeat %s to confirm it", bus.ShellLiteral(a.Command))
 		switch strings.TrimPrefix(a.Command, term.Program+" ") {
-		case "bootstrap", "user add": // the cluster refuses to do these twice
-			next = shows
+		case "bootstrap", "user add": // these commands can't be repeated
+			unconfirmedHint = statusHint
 		case "room create": // the owner is added last, and only the same command completes the room
-			next = bus.Command("repeat %s to complete it; if the room exists already, it is complete", bus.ShellLiteral(a.Command))
+			unconfirmedHint = bus.Command("repeat %s to complete it; if the room exists already, it is complete", bus.ShellLiteral(a.Command))
 		}
-		return CheckConfirmed(change, next)
+		return CheckConfirmed(change, unconfirmedHint)
 	})
 }
 
@@ -73,8 +79,9 @@ func ReplicaStatusLine(ctx context.Context, b Backend) string {
 	return ""
 }
 
-// CheckConfirmed returns an *UnconfirmedError if a change is not confirmed on all nodes. next is the hint of that error.
-func CheckConfirmed(c bus.Change, next string) error {
+// CheckConfirmed returns an *UnconfirmedError if a committed change has not been confirmed by all nodes. hint tells the
+// user what to do in that case.
+func CheckConfirmed(c bus.Change, hint string) error {
 	switch {
 	case c.Congestion != "":
 		where := ""
@@ -82,16 +89,17 @@ func CheckConfirmed(c bus.Change, next string) error {
 			where = " on " + strings.Join(c.Unproven, ", ")
 		}
 		return &UnconfirmedError{bus.E(bus.Unavailable, "%s: %w%s: revision %d; %s", c.What, term.ErrNotConfirmed, where, c.Revision, c.Congestion).
-			WithHint("to find the clients that congest the link, run unibusctl conn list --busiest; %s", bus.ShellLiteral(next))}
+			WithHint("to find the clients that congest the link, run unibusctl conn list --busiest; %s", bus.ShellLiteral(hint))}
 	case len(c.Unproven) > 0:
+		// These nodes haven't confirmed that they closed the affected connections.
 		if node := c.Unproven[0]; node != bus.UnknownNodes {
-			next += bus.Command("; only if the node is switched off permanently: unibusctl cluster forget %s", node)
+			hint += bus.Command("; only if the node is switched off permanently: unibusctl cluster forget %s", node)
 		}
 		return &UnconfirmedError{bus.E(bus.Unavailable, "%s: %w on %s: revision %d, closed %d, servers %s",
-			c.What, term.ErrNotConfirmed, strings.Join(c.Unproven, ", "), c.Revision, c.Closed, c.Servers).WithHint("%s", bus.ShellLiteral(next))}
+			c.What, term.ErrNotConfirmed, strings.Join(c.Unproven, ", "), c.Revision, c.Closed, c.Servers).WithHint("%s", bus.ShellLiteral(hint))}
 	case !c.Verified:
 		return &UnconfirmedError{bus.E(bus.Unavailable, "%s: %w: revision %d, still waiting for %s",
-			c.What, term.ErrNotConfirmed, c.Revision, strings.Join(c.Waiting, ", ")).WithHint("%s", bus.ShellLiteral(next))}
+			c.What, term.ErrNotConfirmed, c.Revision, strings.Join(c.Waiting, ", ")).WithHint("%s", bus.ShellLiteral(hint))}
 	}
 	return nil
 }
@@ -107,12 +115,16 @@ func (a *App) RunWithInterruptGrace(
 	if err != nil {
 		return err
 	}
+
 	defer b.Close()
+
+	// ctx is canceled only some time after parent, which the interrupt cancels.
 	ctx, cancel := a.WithTimeout(context.WithoutCancel(parent), term.ChangeTimeout)
 	defer cancel()
-	stop := context.AfterFunc(parent, func() { time.AfterFunc(interruptGracePeriod, cancel) })
+	stopWatchingInterrupt := context.AfterFunc(parent, func() { time.AfterFunc(interruptGracePeriod, cancel) })
 	err = do(ctx, b)
-	stop()
+	stopWatchingInterrupt()
+
 	switch {
 	case err == nil || parent.Err() == nil:
 		return err
@@ -120,6 +132,8 @@ func (a *App) RunWithInterruptGrace(
 		err = bus.E(bus.Unavailable, "interrupted: the change may or may not have been made").
 			WithHint("%s", bus.ShellLiteral(unknownOutcomeHint))
 	}
+
+	// OutcomeError keeps this error from being reported as a plain interrupt.
 	return &term.OutcomeError{Err: err}
 }
 
@@ -130,16 +144,18 @@ func (e *UnconfirmedError) Error() string { return e.Err.Error() }
 
 func (e *UnconfirmedError) Unwrap() error { return e.Err }
 
-// statusCommandFor returns the command that shows whether an interrupted change was made.
+// statusCommandFor returns the command that shows whether the current command's change was made, for use after an
+// interrupt.
 func statusCommandFor(a *App) string {
-	words := append(strings.Fields(a.Command), "", "")
-	about := ""
+	words := append(strings.Fields(a.Command), "", "") // "unibusctl NOUN VERB", padded so that words[1] exists
+	firstArg := ""
 	if len(a.Args) > 0 {
-		about = a.Args[0]
+		firstArg = a.Args[0]
 	}
+
 	switch noun := words[1]; {
-	case about != "" && slices.Contains([]string{"user", "room", "account"}, noun):
-		return bus.Command("unibusctl %s show %s", noun, about)
+	case firstArg != "" && slices.Contains([]string{"user", "room", "account"}, noun):
+		return bus.Command("unibusctl %s show %s", noun, firstArg)
 	case noun == "user", noun == "room", noun == "invite", noun == "conn", noun == "token", noun == "workload", noun == "issuer":
 		return "unibusctl " + noun + " list"
 	case noun == "bootstrap":
@@ -148,20 +164,22 @@ func statusCommandFor(a *App) string {
 	return "unibusctl audit list"
 }
 
+// formatChangeLine formats a confirmed change in the stable one-line form that scripts parse.
 func formatChangeLine(c bus.Change) string {
 	if c.Holders == 0 && c.Servers != "" { // nobody's access has changed
 		return fmt.Sprintf("%s: servers %s, in %d ms", c.What, c.Servers, c.ElapsedMS)
 	}
-	s := fmt.Sprintf("%s: revision %d, proven by %d of %d lease holders in %d ms", c.What, c.Revision,
+
+	line := fmt.Sprintf("%s: revision %d, proven by %d of %d lease holders in %d ms", c.What, c.Revision,
 		c.Holders-len(c.Expired), c.Holders, c.ElapsedMS)
 	if len(c.Expired) > 0 {
-		s += "; waited out the lease of " + strings.Join(c.Expired, ", ")
+		line += "; waited out the lease of " + strings.Join(c.Expired, ", ")
 	}
 	if c.Servers != "" {
-		s += fmt.Sprintf("; closed %d, servers %s", c.Closed, c.Servers)
+		line += fmt.Sprintf("; closed %d, servers %s", c.Closed, c.Servers)
 	}
 	if c.GoneBy != nil {
-		s += "; the servers will have erased its data by " + term.FormatTime(c.GoneBy)
+		line += "; the servers will have erased its data by " + term.FormatTime(c.GoneBy)
 	}
-	return s
+	return line
 }

@@ -12,7 +12,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// InventoryFlag returns the flag of a command that passes its value to FindCluster.
+// InventoryFlag returns the --inventory flag, for commands that pass its value to FindCluster.
 func InventoryFlag(to *string) *cli.StringFlag {
 	return &cli.StringFlag{
 		Name: "inventory", TakesFile: true, EnvVars: []string{"UNIBUS_INVENTORY"}, Destination: to,
@@ -20,7 +20,7 @@ func InventoryFlag(to *string) *cli.StringFlag {
 	}
 }
 
-// TargetSettings returns the settings that lead to a cluster.
+// TargetSettings returns the settings that package target needs to work out which cluster a command acts on.
 func (a *App) TargetSettings() target.Settings {
 	source := a.SettingSource("profile")
 	return target.Settings{
@@ -28,54 +28,66 @@ func (a *App) TargetSettings() target.Settings {
 	}
 }
 
-// FindCluster calls target.Resolve. The heading of plans, the hints and the settings are about that cluster from then on.
-func (a *App) FindCluster(r target.Request) (*target.Cluster, error) {
-	c, err := target.Resolve(&a.Console, a.TargetSettings(), r)
+// FindCluster determines which cluster the command acts on, and stores it in a.Cluster. From then on, plan headings and
+// hints refer to that cluster. If the selected profile is for a different cluster, FindCluster prints a note, and
+// switches to the keys next to the inventory if there are any.
+func (a *App) FindCluster(request target.Request) (*target.Cluster, error) {
+	cluster, err := target.Resolve(&a.Console, a.TargetSettings(), request)
 	if err != nil {
 		return nil, err
 	}
-	a.Cluster = c
+
+	a.Cluster = cluster
 	a.InventoryPath = ""
-	if c.LocalDir == "" && r.Scope != target.NewDirectory { // an installation keeps its own note
-		a.InventoryPath = c.Inventory
+	if cluster.LocalDir == "" && request.Scope != target.NewDirectory { // a local cluster records its unfinished changes itself
+		a.InventoryPath = cluster.Inventory
 	}
+
 	a.Heading = ""
-	if c.Parsed != nil {
-		a.Heading = c.Parsed.Heading()
+	if cluster.Parsed != nil {
+		a.Heading = cluster.Parsed.Heading()
 	}
+
 	switch profile := a.Settings.Profile.Name; {
-	case !c.IsProfileForeign:
-	case term.Exists(c.Reach(c.Parsed).OpsSeed):
-		a.Infof("Note: this command uses the cluster in %s. Your selected profile %s is for another cluster.", c.Inventory, profile)
-		a.replaceProfile(c.Reach(c.Parsed))
+	case !cluster.IsProfileForeign: // the profile needs no adjustment
+	case term.Exists(cluster.Reach(cluster.Parsed).OpsSeed):
+		a.Infof("Note: this command uses the cluster in %s. Your selected profile %s is for another cluster.", cluster.Inventory, profile)
+		a.replaceProfile(cluster.Reach(cluster.Parsed))
 	default: // the profile may lead to the same cluster through a tunnel
 		a.Infof("Note: inventory file %s doesn't list any of the addresses in your selected profile %s. This command uses the profile's "+
 			"settings, because there are no cluster keys next to the inventory.",
-			c.Inventory, profile)
+			cluster.Inventory, profile)
 	}
-	return c, nil
+	return cluster, nil
 }
 
-// replaceProfile takes from reach what no flag or variable has set.
+// replaceProfile discards the selected profile, and takes the connection settings from reach instead. Settings that
+// came from a flag or an environment variable are kept.
 func (a *App) replaceProfile(reach nodes.Reach) {
 	replace := func(name string, setting *string, value string) {
 		if source := a.SettingSource(name); source == "default" || strings.HasPrefix(source, "profile ") {
 			*setting = value
 		}
 	}
+
 	replace("ca", &a.Settings.CA, reach.CA)
 	replace("ops-seed", &a.Settings.OpsSeed, reach.OpsSeed)
 	replace("nats-url", &a.Settings.NATSURL, strings.Join(reach.NATS, ","))
 	replace("api-url", &a.Settings.APIURL, strings.Join(reach.API, ","))
+
+	// Otherwise the discarded profile would be updated with this cluster's addresses.
 	a.Settings.Profile = client.Profile{} // or it would learn the addresses of this cluster
 }
 
-// settingsHeading returns the heading of a command that reads no inventory.
+// settingsHeading returns the heading that names the cluster above plans and prompts, for a command that reads no
+// inventory.
 func (a *App) settingsHeading() string {
-	s := a.TargetSettings()
-	isOnlyNATS := a.Settings.Direct || a.SettingSource("api-url") == "default"
-	if isOnlyNATS && !slices.Equal(s.Reach.NATS, s.Profile.NATSURLs) {
-		s.Reach.API = nil
+	settings := a.TargetSettings()
+	isAPIIrrelevant := a.Settings.Direct || a.SettingSource("api-url") == "default"
+
+	// If the NATS URLs aren't the profile's, leave out API URLs that are unused or merely the default.
+	if isAPIIrrelevant && !slices.Equal(settings.Reach.NATS, settings.Profile.NATSURLs) {
+		settings.Reach.API = nil
 	}
-	return s.Heading()
+	return settings.Heading()
 }

@@ -9,58 +9,70 @@ import (
 
 // This file prints what a change does to a user. All of it goes to stderr, because stdout is frozen for scripts.
 
+// PrintNotes prints the consequences of a change for a user, such as credentials that stop working.
 func PrintNotes(a *App, c bus.Consequences) {
 	for _, note := range consequence.Describe(c) {
 		a.Infof("%s", note)
 	}
 }
 
-// PrintConsequences prints what a change has done. With --json it prints nothing, because the JSON of the change has it.
+// PrintConsequences prints the side effects of a change on the user's access and credentials. With --json it prints
+// nothing, because the JSON output of the change includes them.
 func PrintConsequences(a *App, change bus.Change) {
 	if a.JSON {
 		return
 	}
-	var c bus.Consequences
+
+	var consequences bus.Consequences
 	if change.Consequences != nil {
-		c = *change.Consequences
+		consequences = *change.Consequences
 	}
-	c.Left.Tokens = change.Tokens // older nodes send the tokens, but no Consequences
+	consequences.Left.Tokens = change.Tokens // older nodes send the tokens, but no Consequences
+
 	// Leave out the hooks that PrintExposedHooks and printAccessLossImpact print on stdout.
 	isPrinted := func(h bus.HookInfo) bool {
 		return slices.ContainsFunc(change.Hooks, func(other bus.HookInfo) bool { return other.SignPub == h.SignPub })
 	}
-	for _, hooks := range []*[]bus.HookInfo{&c.Ended.Hooks, &c.Expiring.Hooks, &c.Left.Hooks} {
+	for _, hooks := range []*[]bus.HookInfo{&consequences.Ended.Hooks, &consequences.Expiring.Hooks, &consequences.Left.Hooks} {
 		*hooks = slices.DeleteFunc(slices.Clone(*hooks), isPrinted)
 	}
+
+	// printAccessLossImpact prints the invalidated invites too.
 	if change.Remains != nil && len(change.Remains.Invites) > 0 {
-		c.Ended.Invites = nil
+		consequences.Ended.Invites = nil
 	}
-	PrintNotes(a, c)
+
+	PrintNotes(a, consequences)
 }
 
 // printAccessLossImpact prints the invites, invitations, auto-approvals and ownerless rooms that are affected when a user
 // loses access or a role. With --json it prints nothing, because the JSON output of the change includes them.
-func printAccessLossImpact(a *App, c bus.Change) {
-	if a.JSON || c.Remains == nil {
+func printAccessLossImpact(a *App, change bus.Change) {
+	if a.JSON || change.Remains == nil {
 		return
 	}
-	for _, i := range c.Remains.Invites {
+
+	for _, invite := range change.Remains.Invites {
 		next := "unibusctl invite create makes another one"
-		if i.Reusable != nil { // a new invite could not rebuild this invite's hosts
-			next = bus.Command("unibusctl invite renew %s", i.ID)
+		if invite.Reusable != nil { // a new invite could not rebuild this invite's hosts
+			next = bus.Command("unibusctl invite renew %s", invite.ID)
 		}
-		_ = a.PrintWrapped("their invite %s for %s is %s: %s", i.ID, DescribeInvite(i), LabelForOutput(a, "dead", "invalidated"), next)
+		_ = a.PrintWrapped("their invite %s for %s is %s: %s", invite.ID, DescribeInvite(invite),
+			LabelForOutput(a, "dead", "invalidated"), next)
 	}
-	for _, i := range c.Remains.Invitations {
-		_ = a.PrintWrapped("their invitation of %s to room %s is void: %s", i.Handle, i.Room,
-			bus.Command("unibusctl room add %s %s --role %s", i.Room, i.Handle, i.Role))
+
+	for _, invitation := range change.Remains.Invitations {
+		_ = a.PrintWrapped("their invitation of %s to room %s is void: %s", invitation.Handle, invitation.Room,
+			bus.Command("unibusctl room add %s %s --role %s", invitation.Room, invitation.Handle, invitation.Role))
 	}
-	for _, g := range c.Remains.GrantTo {
-		a.Infof("WARNING: room %s no longer approves access requests from members of %s automatically. To turn that back on: %s", g.Room, g.GrantTo,
-			bus.Command("unibusctl room set %s --grant-to %s", g.Room, g.GrantTo))
+
+	for _, approval := range change.Remains.GrantTo {
+		a.Infof("WARNING: room %s no longer approves access requests from members of %s automatically. To turn that back on: %s", approval.Room, approval.GrantTo,
+			bus.Command("unibusctl room set %s --grant-to %s", approval.Room, approval.GrantTo))
 	}
-	for _, id := range c.Remains.Rooms {
-		_ = a.PrintWrapped("WARNING: room %s has no owner left who stays: %s", id,
-			bus.Command("unibusctl room add %s USER --role owner", id))
+
+	for _, room := range change.Remains.Rooms {
+		_ = a.PrintWrapped("WARNING: room %s has no owner left who stays: %s", room,
+			bus.Command("unibusctl room add %s USER --role owner", room))
 	}
 }

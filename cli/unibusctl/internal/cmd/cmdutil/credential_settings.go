@@ -14,13 +14,15 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// This file lets a credential stand in for a profile. Its key and its CA stay in memory, so a command that needs them as
-// files, or that stores something next to these files, must be refused or be given another path.
+// This file lets a credential (a key plus connection settings, in one string) replace a profile. Its key and CA stay in
+// memory, so a command that needs them as files, or stores something next to those files, must be rejected or given
+// another path.
 
-// inCredential is what env shows in place of the path of a key or a CA.
+// inCredential is what `unibusctl env` shows instead of the path of a key or CA that comes from a credential.
 const inCredential = "(in memory)"
 
-// openCredential makes a credential the profile, if the settings have one. name is the value of --profile.
+// openCredential loads the credential, if any, that --profile (whose value is name) or the environment specifies, and
+// uses it as the profile. isFound reports whether a credential was specified, even if loading it failed.
 func openCredential(a *App, name string) (isFound bool, err error) {
 	if name == "" && isCredentialEmpty(a) {
 		// A CI system gives an empty value for a secret that it withholds. Do not fall back to the
@@ -28,58 +30,60 @@ func openCredential(a *App, name string) (isFound bool, err error) {
 		return true, bus.E(bus.Invalid, "%s is set but empty: is the secret available to this job?", client.CredentialVariable).
 			WithHint("set the variable to your credential, or run: unset %s", client.CredentialVariable)
 	}
-	stdin := &credentialInput{a: a}
-	c, err := client.OpenCredential(a.Getenv, name, stdin)
+
+	stdin := &credentialReader{a: a}
+	credential, err := client.OpenCredential(a.Getenv, name, stdin)
 	if stdin.reader != nil {
-		a.In = spentInput{}
+		a.In = consumedStdin{} // the credential was read from stdin
 	}
-	if c != nil {
-		a.Settings.Profile = c.Profile
-		a.Settings.CredentialKey = c.Identity
+	if credential != nil {
+		a.Settings.Profile = credential.Profile
+		a.Settings.CredentialKey = credential.Identity
 	}
-	return c != nil || err != nil, err
+	return credential != nil || err != nil, err
 }
 
+// isCredentialEmpty reports whether the credential variable is set to "", and no other variable specifies a key.
 func isCredentialEmpty(a *App) bool {
 	hasOtherKey := a.Getenv("UNIBUS_PROFILE") != "" || a.Getenv("UNIBUS_IDENTITY") != ""
 	return slices.Contains(a.Environ, client.CredentialVariable+"=") && !hasOtherKey
 }
 
-// credentialInput reads a credential from stdin. It refuses a terminal, which would show the key, and
-// would block a shell's completion.
-type credentialInput struct {
+// credentialReader reads a credential from stdin. It rejects a terminal, because typing there would show the key, and
+// reading would block shell completion.
+type credentialReader struct {
 	a      *App
 	reader io.Reader
 }
 
-func (i *credentialInput) Read(b []byte) (int, error) {
-	if i.a.IsStdinTerminal() {
+func (r *credentialReader) Read(b []byte) (int, error) {
+	if r.a.IsStdinTerminal() {
 		return 0, errors.New("the input is a terminal: pipe the credential into the command instead")
 	}
-	if i.reader == nil {
-		i.reader = i.a.Stdin()
+	if r.reader == nil {
+		r.reader = r.a.Stdin()
 	}
-	return i.reader.Read(b)
+	return r.reader.Read(b)
 }
 
-// spentInput is stdin after the credential was read from it. Reading it fails, so that a command does not
+// consumedStdin is stdin after the credential was read from it. Reading it fails, so that a command does not
 // mistake it for empty input and succeed.
-type spentInput struct{}
+type consumedStdin struct{}
 
-func (spentInput) Read([]byte) (int, error) {
+func (consumedStdin) Read([]byte) (int, error) {
 	return 0, bus.E(bus.Invalid, "stdin was already read for the credential, so the command can't read any other input from stdin. Put "+
 		"the credential in the variable %s instead",
 		client.CredentialVariable)
 }
 
-// UsesCredentialKey reports whether the identity is that of a credential, and so has no file.
+// UsesCredentialKey reports whether the user's key comes from a credential, and so is not in a file.
 func (a *App) UsesCredentialKey() bool {
 	return a.Settings.CredentialKey != nil && a.Settings.Identity == ""
 }
 
 func (a *App) HasIdentity() bool { return a.Settings.Identity != "" || a.UsesCredentialKey() }
 
-// Signer returns the identity of the settings.
+// Signer returns the user's identity, from either the credential or the --identity file.
 func (a *App) Signer() (*sig.Identity, error) {
 	if a.UsesCredentialKey() {
 		return a.Settings.CredentialKey, nil
@@ -99,12 +103,13 @@ func RequireProfileFiles(a *App, what string) error {
 	return nil
 }
 
-// noTrustFile is the client.TrustStore of a credential without --trust. It refuses to remember anything, because a key that
-// is trusted anew in each run protects against nothing.
+// noTrustFile is the client.TrustStore for a credential that is used without --trust. It rejects any update that would
+// store something, because a key that is trusted afresh on each run gives no protection.
 type noTrustFile struct{}
 
 func (noTrustFile) Update(change func(*client.Trust) error) error {
 	return client.MemoryTrust().Update(func(t *client.Trust) error {
+		// Apply the change to an empty store, and accept it only if the store stays empty.
 		if err := change(t); err != nil || len(t.Users)+len(t.Handles)+len(t.Rooms)+len(t.Admins) == 0 {
 			return err
 		}
@@ -113,9 +118,9 @@ func (noTrustFile) Update(change func(*client.Trust) error) error {
 	})
 }
 
-// CommandEnviron returns the environment for the command of --exec, which inherits the profile or credential. A credential
-// that was read from a pipe cannot be read again, so the command gets an empty credential instead. Otherwise it would
-// mistake the message on its stdin for the credential.
+// CommandEnviron returns the environment for the child process that --exec starts, which inherits the profile or
+// credential. A credential that came from a pipe can't be read again, so the child gets an empty credential instead.
+// Otherwise it would mistake the message on its stdin for the credential.
 func CommandEnviron() []string {
 	environ := os.Environ()
 	for i, line := range environ {
@@ -127,7 +132,8 @@ func CommandEnviron() []string {
 	return environ
 }
 
-// isReadOnce reports whether path is stdin, another open file of this process, or a pipe.
+// isReadOnce reports whether path names something that can be read only once: stdin, another open file descriptor of
+// this process, or a named pipe.
 func isReadOnce(path string) bool {
 	if !strings.ContainsRune(path, '/') {
 		return path == "-"
@@ -139,7 +145,8 @@ func isReadOnce(path string) bool {
 	return err == nil && info.Mode()&fs.ModeNamedPipe != 0
 }
 
-// ExplainMissingProfile adds to the error about a missing key or CA what somebody without any profile must do.
+// ExplainMissingProfile rewrites a usage error about a missing key or CA for a user who has no profile at all. It
+// points out a credential that is in the wrong environment variable, or else lists the ways to get a profile.
 func ExplainMissingProfile(a *App, usage *term.UsageError) *term.UsageError {
 	for _, line := range a.Environ {
 		if name, value, _ := strings.Cut(line, "="); name != client.CredentialVariable && bus.ContainsCredential(value) {
@@ -149,6 +156,7 @@ func ExplainMissingProfile(a *App, usage *term.UsageError) *term.UsageError {
 			}
 		}
 	}
+
 	return &term.UsageError{
 		Problem: usage.Problem,
 		Next:    "unibusctl join, with the line of your invite; unibusctl local up, for a cluster of your own; in CI, set " + client.CredentialVariable,

@@ -15,9 +15,10 @@ func (a *App) parseTimeOrDuration(s string, sign int) (time.Time, error) {
 	if d, err := bus.ParseDuration(s); err == nil {
 		return a.Now().Add(time.Duration(sign) * d).UTC().Truncate(time.Millisecond), nil
 	}
+
 	t, err := bus.ParseTime(s)
-	_, errInUTC := bus.ParseTime(strings.TrimSpace(s) + "Z")
-	if err != nil && errInUTC != nil { // if only the zone is missing, err already says so
+	_, errWithZone := bus.ParseTime(strings.TrimSpace(s) + "Z")
+	if err != nil && errWithZone != nil { // if only the zone is missing, err already says so
 		err = bus.E(bus.Invalid, "%s is neither a time (2027-01-31, 2027-01-31T12:00Z) nor a duration (90m, 24h, 30d)", term.Quote(s))
 	}
 	return t, err
@@ -45,13 +46,14 @@ type Deadline struct {
 	at       time.Time     // zero: never
 }
 
+// ParseDeadline parses s as a duration from now or as an absolute time. It rejects the zero time.
 func (a *App) ParseDeadline(s string) (d Deadline, err error) {
 	d.text = s
 	if d.duration, err = bus.ParseDuration(s); err != nil {
 		d.duration = 0
 		d.at, err = a.parseTimeOrDuration(s, 1)
 	}
-	if err == nil && d.duration == 0 && d.at.IsZero() { // the zero time, which programs print for an unset value
+	if err == nil && d.duration == 0 && d.at.IsZero() { // the zero time, which applications print for an unset value
 		err = bus.E(bus.Invalid, "%s is in the past", term.Quote(s))
 	}
 	return d, err
@@ -68,6 +70,7 @@ func (a *App) ParseDeadlineOrNever(s string) (Deadline, error) {
 // ResolveTime returns the deadline as an absolute time, or nil for never. Repeated calls return the same time.
 func (d *Deadline) ResolveTime(ctx context.Context, a *App, b Backend) (*time.Time, error) {
 	if d.duration != 0 {
+		// Convert the duration only once, so that the result doesn't move with the clock.
 		now, err := fetchClusterTime(ctx, a, b)
 		if err != nil {
 			return nil, err
@@ -75,6 +78,7 @@ func (d *Deadline) ResolveTime(ctx context.Context, a *App, b Backend) (*time.Ti
 		d.at = now.Add(d.duration).UTC().Truncate(time.Millisecond)
 		d.duration = 0
 	}
+
 	if d.at.IsZero() {
 		return nil, nil
 	}
@@ -90,6 +94,7 @@ func (d *Deadline) Remaining(ctx context.Context, a *App, b Backend) (time.Durat
 	case d.at.IsZero():
 		return 0, nil
 	}
+
 	now, err := fetchClusterTime(ctx, a, b)
 	left := d.at.Sub(now).Round(time.Second)
 	if err == nil && left <= 0 {

@@ -57,6 +57,7 @@ func RequireDirect(a *App) error {
 		}
 		return &term.UsageError{Problem: "this command needs --direct, which bypasses the API with the operator's key (the ops seed)", Next: next}
 	}
+
 	if a.Settings.OpsSeed == "" {
 		return &term.UsageError{
 			Problem: "--direct needs the ops seed (the operator key, ops.nk): set --ops-seed FILE or UNIBUS_OPS_SEED",
@@ -69,44 +70,53 @@ func RequireDirect(a *App) error {
 // LiveOptions configures the connection to the KV store.
 type LiveOptions struct {
 	Dial        func(ctx context.Context) (*nats.Conn, error)
-	Raw         bool          // the View keeps records as they are stored
+	Raw         bool          // the View also keeps records as they are stored
 	SyncTimeout time.Duration // timeout of the initial sync; 0 means DirectSyncTimeout
 }
 
-func (a *App) OpenLive(ctx context.Context, l LiveOptions) (*DirectBackend, error) {
-	by := a.Now().Add(cmp.Or(a.Timeout, l.SyncTimeout, DirectSyncTimeout))
-	dctx, cancel := context.WithDeadline(ctx, by)
+// OpenLive connects to the control-plane KV store with opts.Dial, and loads its records into a View (an in-memory
+// copy). The returned backend prints progress and warnings on stderr. The caller must close it.
+func (a *App) OpenLive(ctx context.Context, opts LiveOptions) (*DirectBackend, error) {
+	deadline := a.Now().Add(cmp.Or(a.Timeout, opts.SyncTimeout, DirectSyncTimeout))
+	dialCtx, cancel := context.WithDeadline(ctx, deadline)
 	defer cancel()
-	nc, err := l.Dial(dctx)
+	nc, err := opts.Dial(dialCtx)
 	if err != nil {
 		return nil, err
 	}
+
 	rooms := &roomStorage{app: a, seed: filepath.Join(filepath.Dir(a.Settings.OpsSeed), MembershipBusSeedFile)}
-	var loading func(loaded, total uint64)
+
+	// Without an explicit --timeout, allow extra time for a distant server, and keep waiting while records are
+	// arriving.
+	var onLoading func(loaded, total uint64)
 	auditTimeout := a.Timeout
 	if a.Timeout == 0 {
-		travel := nodes.TravelTime(nc)
-		by = by.Add(travel)
-		if travel > DirectSyncTimeout { // from nearby, the default is enough
-			auditTimeout = travel
+		travelTime := nodes.TravelTime(nc)
+		deadline = deadline.Add(travelTime)
+		if travelTime > DirectSyncTimeout { // from nearby, the default is enough
+			auditTimeout = travelTime
 		}
-		loading = func(loaded, total uint64) {
+		onLoading = func(loaded, total uint64) {
 			if loaded < total {
 				a.Infof("loading: %d of %d records", loaded, total)
 			}
 		}
 	}
+
 	live, err := admin.Open(ctx, admin.OpenOptions{
-		Conn: nc, Now: a.Now, By: by, Loading: loading, Raw: l.Raw, Contents: rooms, Patience: auditTimeout,
+		Conn: nc, Now: a.Now, By: deadline, Loading: onLoading, Raw: opts.Raw, Contents: rooms, Patience: auditTimeout,
 		Waiting: func(h lease.Holder, left time.Duration) {
-			if h.Boot == "" && a.IsInteractive() { // no real holder: the stream is younger than a lease. Scripts match on the other line
+			// An empty Boot means that no service holds this lease: the stream is just younger than one lease period.
+			// Scripts still get the usual message, which they match on.
+			if h.Boot == "" && a.IsInteractive() {
 				a.Infof("waiting for the new cluster to confirm its first change, %s", left.Round(time.Second))
 				return
 			}
 			a.Infof("waiting for the lease of %s, %s", h.Instance, left.Round(time.Second))
 		},
-		Unrecorded: func(_ bus.AuditEntry, goesOn bool, err error) {
-			if goesOn {
+		Unrecorded: func(_ bus.AuditEntry, proceeds bool, err error) {
+			if proceeds {
 				a.Infof("WARNING: the audit cannot be written, so this change may go unrecorded. It is being made anyway because it removes access: %v",
 					err)
 			}
@@ -118,21 +128,22 @@ func (a *App) OpenLive(ctx context.Context, l LiveOptions) (*DirectBackend, erro
 	if err != nil {
 		return nil, err
 	}
+
 	rooms.view = live.View
-	if lost, _ := live.View.DetectedRollback(); lost != "" {
-		a.Infof("WARNING: %s", lost)
+	if rollbackWarning, _ := live.View.DetectedRollback(); rollbackWarning != "" {
+		a.Infof("WARNING: %s", rollbackWarning)
 	}
 	return &DirectBackend{live, a, rooms}, nil
 }
 
 // Close warns about unreadable records, flushes the audit log, and disconnects.
 func (d *DirectBackend) Close() {
-	for _, b := range d.View.State().UnreadableRecords() {
-		d.app.Warn(bus.E(bus.Internal, "%s: record %s (revision %d) cannot be read, so it grants no access: %w", b.Bucket,
-			b.Key, b.Revision, b.Err).
+	for _, record := range d.View.State().UnreadableRecords() {
+		d.app.Warn(bus.E(bus.Internal, "%s: record %s (revision %d) cannot be read, so it grants no access: %w", record.Bucket,
+			record.Key, record.Revision, record.Err).
 			WithHint("to find the last good revision, run nats --context unibus-ops kv history %s %s, then restore it with nats kv revert. "+
 				"Don't restore it if unibusctl audit list shows a later change that removed access",
-				b.Bucket, b.Key))
+				record.Bucket, record.Key))
 	}
 	d.Live.Close()
 }
@@ -146,7 +157,7 @@ func (d *DirectBackend) Me(ctx context.Context) (bus.UserDetail, error) {
 	return d.User(ctx, key.NKey())
 }
 
-// CreateRoom makes a room that belongs to --owner, or else to the user of --identity.
+// CreateRoom creates a room. Its owner is r.Owner, or by default the --identity user.
 func (d *DirectBackend) CreateRoom(ctx context.Context, r bus.NewRoom) (bus.Change, error) {
 	if r.Owner == "" {
 		key, err := OwnKey(d.app)
@@ -161,11 +172,11 @@ func (d *DirectBackend) CreateRoom(ctx context.Context, r bus.NewRoom) (bus.Chan
 // HideMessage deletes a message. It rejects a sequence number that does not exist yet, because the message that later
 // gets it would be unreadable.
 func (d *DirectBackend) HideMessage(ctx context.Context, id bus.RoomID, seq uint64) (bus.Change, error) {
-	if r, _, _ := d.View.State().Room(id); r.Durable && !r.Hidden.Has(seq) {
+	if room, _, _ := d.View.State().Room(id); room.Durable && !room.Hidden.Has(seq) {
 		nc, err := d.rooms.connect(ctx)
-		if nc != nil {
+		if nc != nil { // nil if the membership seed is missing, so the check is skipped
 			defer nc.Close()
-			_, err = history.Sender(ctx, nc, id, seq)
+			_, err = history.Sender(ctx, nc, id, seq) // fails if the message doesn't exist
 		}
 		if err != nil {
 			return bus.Change{}, err
@@ -195,48 +206,55 @@ func (r *roomStorage) connect(ctx context.Context) (*nats.Conn, error) {
 	return DialMembership(r.app, r.seed)(ctx)
 }
 
-// withConn calls do with a connection to the NATS account BUS. If the seed is missing, it skips do and prints left, which
-// describes the work left to a membership service, as a warning.
-func (r *roomStorage) withConn(ctx context.Context, left string, do func(nc *nats.Conn) error) error {
+// withConn calls do with a connection to the NATS account BUS. If the seed is missing, it skips do and prints
+// skippedWarning, which describes the work left to a membership service.
+func (r *roomStorage) withConn(ctx context.Context, skippedWarning string, do func(nc *nats.Conn) error) error {
 	nc, err := r.connect(ctx)
 	if err != nil {
 		return err
 	}
 	if nc == nil {
-		r.app.Infof("WARNING: %s. This command can't do that itself, because key file %s does not exist", left, r.seed)
+		r.app.Infof("WARNING: %s. This command can't do that itself, because key file %s does not exist", skippedWarning, r.seed)
 		return nil
 	}
 	defer nc.Close()
 	return do(nc)
 }
 
-func (r *roomStorage) Ensure(ctx context.Context, id bus.RoomID, keep bus.Retention, hidden bus.Sequences) error {
-	left := fmt.Sprintf("room %s stores nothing until a unibus-membership has made its stream", id)
-	done := admin.ErrLater
-	err := r.withConn(ctx, left, func(nc *nats.Conn) error {
-		done = nil
-		return history.EnsureUnlessLost(ctx, nc, r.view.State(), id, keep, hidden, r.view.Level(), true) // only a recorder recreates a missing stream
+// Ensure creates or updates the stream that stores a room's messages. If the seed is missing, it returns
+// admin.ErrLater.
+func (r *roomStorage) Ensure(ctx context.Context, id bus.RoomID, retention bus.Retention, hidden bus.Sequences) error {
+	skippedWarning := fmt.Sprintf("room %s stores nothing until a unibus-membership has made its stream", id)
+	skippedErr := admin.ErrLater
+	err := r.withConn(ctx, skippedWarning, func(nc *nats.Conn) error {
+		skippedErr = nil
+
+		// Claim to have seen the stream, because only the membership service may recreate a missing one.
+		return history.EnsureUnlessLost(ctx, nc, r.view.State(), id, retention, hidden, r.view.Level(), true /* hasSeenStream */)
 	})
-	return cmp.Or(err, done)
+	return cmp.Or(err, skippedErr)
 }
 
+// Purge deletes a room's stored messages and files.
 func (r *roomStorage) Purge(ctx context.Context, id bus.RoomID) error {
-	left := fmt.Sprintf("room %s keeps its stored data until a running unibus-membership service deletes it", id)
-	return r.withConn(ctx, left, func(nc *nats.Conn) error {
+	skippedWarning := fmt.Sprintf("room %s keeps its stored data until a running unibus-membership service deletes it", id)
+	return r.withConn(ctx, skippedWarning, func(nc *nats.Conn) error {
 		store := files.Open(files.Config{Conn: nc, View: r.view, Log: slog.New(slog.DiscardHandler)})
 		return errors.Join(history.Drop(ctx, nc, id), store.PurgeRoom(ctx, id))
 	})
 }
 
-func (r *roomStorage) Erase(ctx context.Context, id bus.RoomID, seq uint64) (away []string, err error) {
-	left := fmt.Sprintf("message %d stays on the servers' disks until a running unibus-membership service erases it", seq)
-	err = r.withConn(ctx, left, func(nc *nats.Conn) (err error) {
-		away, err = history.Erase(ctx, nc, id, seq)
+// Erase removes message seq of a room from the servers' disks. It returns the nodes that have not confirmed this.
+func (r *roomStorage) Erase(ctx context.Context, id bus.RoomID, seq uint64) (unconfirmed []string, err error) {
+	skippedWarning := fmt.Sprintf("message %d stays on the servers' disks until a running unibus-membership service erases it", seq)
+	err = r.withConn(ctx, skippedWarning, func(nc *nats.Conn) (err error) {
+		unconfirmed, err = history.Erase(ctx, nc, id, seq)
 		return err
 	})
-	return away, err
+	return unconfirmed, err
 }
 
+// Oldest returns the lowest sequence number that any node may still store for a room, or 0 if that is unknown.
 func (r *roomStorage) Oldest(ctx context.Context, id bus.RoomID) uint64 {
 	nc, err := r.connect(ctx)
 	if err != nil || nc == nil {
@@ -246,27 +264,29 @@ func (r *roomStorage) Oldest(ctx context.Context, id bus.RoomID) uint64 {
 	return history.OldestSequence(ctx, nc, id)
 }
 
-// replicaStatus reports the state of the replicas of the users bucket. It gives them up
-// to a second to store the last write.
+// replicaStatus returns a status line about the replicas of the users bucket. It first waits up to a second for them to
+// store the last write.
 func (d *DirectBackend) replicaStatus(ctx context.Context) string {
-	bctx, cancel := context.WithTimeout(ctx, time.Second)
+	settleCtx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
-	h := stream.SettledHealthOf(bctx, d.Conn, stream.Name(stream.Users))
-	leader := h.Leader
-	if h.Err != nil || leader == "" {
+	health := stream.SettledHealthOf(settleCtx, d.Conn, stream.Name(stream.Users))
+
+	leader := health.Leader
+	if health.Err != nil || leader == "" {
 		leader = "unknown"
 	}
-	return fmt.Sprintf("%s: leader=%s followers_current=%d/%d msgs=%d", h.Stream, leader, h.FollowersCurrent,
+	return fmt.Sprintf("%s: leader=%s followers_current=%d/%d msgs=%d", health.Stream, leader, health.FollowersCurrent,
 		stream.Replicas-1, d.View.State().UserRecordCount())
 }
 
 const (
-	// patientSyncTimeout outlasts the elections that follow the loss of a node.
+	// patientSyncTimeout is long enough for the leader elections that follow the loss of a node.
 	patientSyncTimeout = 15 * time.Second
 	ChangeLogTimeout   = 30 * time.Second
 )
 
-// OpenPatiently is OpenLiveAt for a command that takes long anyway.
+// OpenPatiently is like OpenLiveAt, but waits long enough for a leader election. It suits commands that are slow
+// anyway.
 func (a *App) OpenPatiently(ctx context.Context, reach nodes.Reach) (*admin.Live, error) {
 	d, err := a.OpenLive(ctx, LiveOptions{Dial: reach.DialOps, SyncTimeout: patientSyncTimeout})
 	if err != nil {
@@ -275,7 +295,7 @@ func (a *App) OpenPatiently(ctx context.Context, reach nodes.Reach) (*admin.Live
 	return d.Live, nil
 }
 
-// CheckMachineSetup does what a node does, with the clock of this machine.
+// CheckMachineSetup implements Backend. It runs the same check as the API does, but with this host's clock.
 func (d *DirectBackend) CheckMachineSetup(_ context.Context, setup bus.MachineSetup) error {
 	return change.CheckMachineSetup(d.View.State(), change.Caller{Name: admin.Direct}, setup)
 }
@@ -302,19 +322,21 @@ func BusSeedFlag(to *string) cli.Flag {
 	}
 }
 
-// FindBusSeed returns the path of the membership service's seed for the NATS account BUS, which stores the messages and files
-// of rooms. It returns given, the value of --bus-seed, if that is set. Otherwise it looks for the default file in the same
-// directory as the file beside. If that is missing, it returns an error with the hint otherwise.
-func FindBusSeed(given, beside, otherwise string) (string, error) {
-	if given != "" {
-		return given, nil
+// FindBusSeed returns the path of the membership service's seed for the NATS account BUS, which stores the messages and
+// files of rooms. It returns flagValue, the value of --bus-seed, if that is set. Otherwise it looks for the default
+// file in the same directory as siblingFile. If that is missing, it returns an error with the given hint.
+func FindBusSeed(flagValue, siblingFile, hint string) (string, error) {
+	if flagValue != "" {
+		return flagValue, nil
 	}
-	file := filepath.Join(filepath.Dir(beside), MembershipBusSeedFile)
+
+	file := filepath.Join(filepath.Dir(siblingFile), MembershipBusSeedFile)
 	switch _, err := os.Stat(file); {
 	case errors.Is(err, fs.ErrNotExist):
 		return "", &term.UsageError{
-			Problem: "accessing the messages and files in rooms requires the key file " + MembershipBusSeedFile + ", which was not found next to " + beside + ": set --bus-seed FILE",
-			Next:    otherwise,
+			Problem: "accessing the messages and files in rooms requires the key file " + MembershipBusSeedFile +
+				", which was not found next to " + siblingFile + ": set --bus-seed FILE",
+			Next: hint,
 		}
 	case err != nil:
 		return "", err

@@ -10,6 +10,7 @@ func ForceFlag(to *bool) cli.Flag {
 	return &cli.BoolFlag{Name: "force", Usage: "replace existing files", Destination: to}
 }
 
+// WholeValues collects the values of a RepeatableFlag, without splitting them at commas.
 type WholeValues []string
 
 func (w *WholeValues) Set(s string) error {

@@ -18,11 +18,12 @@ import (
 // keyDirectoryFlags name directories in which a command may read or write keys.
 var keyDirectoryFlags = []string{"dir", "out", "pki", "secrets"}
 
-// secretFlagPattern matches the flags whose files are secret, in a form that no program can recognize.
+// secretFlagPattern matches the flags that name secret files, such as passwords, which can't be recognized by their
+// content.
 var secretFlagPattern = regexp.MustCompile(`(secret|passphrase|password|token|recovery)(-file)?$`)
 
-// InstallGitWarnings makes each command end by naming the secrets among its files that Git has or would take. That goes by the
-// flags and settings, so that no command has to remember it.
+// InstallGitWarnings wraps each command, so that it finishes by warning about secret files that Git tracks or doesn't
+// ignore. The files are found from the command's flags and settings, so that no command has to request the check.
 func InstallGitWarnings(a *App, commands []*cli.Command) {
 	for _, command := range commands {
 		InstallGitWarnings(a, command.Subcommands)
@@ -34,21 +35,25 @@ func InstallGitWarnings(a *App, commands []*cli.Command) {
 	}
 }
 
+// warnOfSecretsInGit warns, even with --quiet, about secrets in the command's files that Git tracks or doesn't ignore.
 func warnOfSecretsInGit(a *App, c *cli.Context) {
-	exposed, err := gitguard.FindExposed(context.WithoutCancel(c.Context), a.pathsOf(c))
+	exposed, err := gitguard.FindExposed(context.WithoutCancel(c.Context), a.possibleSecretPaths(c))
 	if err != nil {
 		a.Warn(fmt.Errorf("cannot check whether Git ignores the secrets in %w", err))
 	}
+
 	if files := exposed.Tracked; len(files) > 0 {
-		a.WarnAlways("Git is tracking the secret in %s. Untrack it and add it to .gitignore. If it was pushed, replace the secret", nameFiles(files))
+		a.WarnAlways("Git is tracking the secret in %s. Untrack it and add it to .gitignore. If it was pushed, replace the secret", formatFileList(files))
 	}
 	if files := exposed.Unignored; len(files) > 0 {
 		a.WarnAlways("Git doesn't ignore the secret in %s, so it could be committed. Add it to .gitignore, or move it out of the repository",
-			nameFiles(files))
+			formatFileList(files))
 	}
 }
 
-func (a *App) pathsOf(c *cli.Context) (paths []gitguard.Path) {
+// possibleSecretPaths returns the files and directories of the current command that may contain secrets. A path is
+// marked as secret if its flag's name says so. The others have to be recognized by their content.
+func (a *App) possibleSecretPaths(c *cli.Context) (paths []gitguard.Path) {
 	add := func(isSecret bool, names ...string) {
 		for _, name := range names {
 			if p := (gitguard.Path{Name: name, IsSecret: isSecret}); !slices.Contains(paths, p) {
@@ -56,19 +61,23 @@ func (a *App) pathsOf(c *cli.Context) (paths []gitguard.Path) {
 			}
 		}
 	}
-	add(false, a.Settings.Identity, a.Settings.OpsSeed)
+
+	add(false /* isSecret */, a.Settings.Identity, a.Settings.OpsSeed)
 	if a.Cluster != nil {
 		add(false, a.Cluster.Secrets, a.Cluster.PKI, filepath.Join(filepath.Dir(a.Cluster.Inventory), "recovery.age"))
 	}
 	if strings.Contains(c.Command.ArgsUsage, "FILE") {
 		add(false, c.Args().Slice()...)
 	}
+
 	for _, flag := range c.Command.Flags {
 		name := flag.Names()[0]
-		isClusterDirectory := name == "dir" && a.Cluster != nil // the rest of it is the operator's
+
+		// A cluster directory's secrets were added above. Its other files belong to the operator.
+		isClusterDirectory := name == "dir" && a.Cluster != nil
 		switch f := flag.(type) {
 		case *cli.StringFlag:
-			if namesPath := f.TakesFile || slices.Contains(keyDirectoryFlags, name); namesPath && !isClusterDirectory {
+			if isPath := f.TakesFile || slices.Contains(keyDirectoryFlags, name); isPath && !isClusterDirectory {
 				add(secretFlagPattern.MatchString(name), c.String(name))
 			}
 		case *cli.StringSliceFlag:
@@ -80,11 +89,12 @@ func (a *App) pathsOf(c *cli.Context) (paths []gitguard.Path) {
 	return paths
 }
 
-func nameFiles(files []string) string {
-	here, _ := os.Getwd() // without it the paths stay absolute
+// formatFileList formats paths as a list for a message. Paths inside the working directory are made relative.
+func formatFileList(files []string) string {
+	workDir, _ := os.Getwd() // on error, the paths stay absolute
 	var names []string
 	for _, file := range files {
-		if name, err := filepath.Rel(here, file); err == nil && filepath.IsLocal(name) {
+		if name, err := filepath.Rel(workDir, file); err == nil && filepath.IsLocal(name) {
 			file = name
 		}
 		names = append(names, file)

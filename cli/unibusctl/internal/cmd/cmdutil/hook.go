@@ -10,31 +10,34 @@ const BearerHeaderPrefix = "Authorization: Bearer "
 // HookURLAndCurl returns a webhook's URL, which contains its secret, and a curl command that sends the secret in a header
 // instead. With several nodes the command tries each in turn, because the first may be down. For a read token, the URL never
 // contains the secret.
-func HookURLAndCurl(a *App, made bus.HookCreated, header string) (url, curl string) {
+func HookURLAndCurl(a *App, created bus.HookCreated, header string) (url, curl string) {
 	var urls []string
 	path := "/hooks"
-	secret := "/" + made.Secret
-	request := bus.Command(" -H %s -d %s ", header, "it works")
-	if made.Hook.Reads {
+	secretSuffix := "/" + created.Secret
+	curlArgs := bus.Command(" -H %s -d %s ", header, "it works")
+	if created.Hook.Reads { // a read token
 		path = "/read"
-		secret = ""
-		request = bus.Command(" -H %s ", header)
+		secretSuffix = ""
+		curlArgs = bus.Command(" -H %s ", header)
 	}
+
 	for _, node := range a.Endpoints().API {
 		urls = append(urls, node+path)
 	}
+
 	switch ca := a.Settings.CA; {
 	case bus.IsInlineCA(ca):
-		request = " --cacert CA-FILE" + request
+		curlArgs = " --cacert CA-FILE" + curlArgs
 	case ca != "" && ca != bus.SystemCA:
-		request = bus.Command(" --cacert %s", ca) + request
+		curlArgs = bus.Command(" --cacert %s", ca) + curlArgs
 	}
+
 	if len(urls) == 1 {
-		curl = "curl -fsS --retry 5 --retry-connrefused" + request + bus.Command("%s", urls[0])
+		curl = "curl -fsS --retry 5 --retry-connrefused" + curlArgs + bus.Command("%s", urls[0])
 	} else {
-		curl = bus.Command("for url in %s; do ", urls) + "curl -fsS --connect-timeout 3 --retry 3" + request + "$url && break; done"
+		curl = bus.Command("for url in %s; do ", urls) + "curl -fsS --connect-timeout 3 --retry 3" + curlArgs + "$url && break; done"
 	}
-	return urls[0] + secret, curl
+	return urls[0] + secretSuffix, curl
 }
 
 // PrintExposedHooks prints the webhooks through which a user can still post after losing access, and the command that revokes
@@ -43,17 +46,19 @@ func PrintExposedHooks(a *App, c bus.Change) {
 	if a.JSON || len(c.Hooks) == 0 {
 		return
 	}
-	sends := false
-	for _, h := range c.Hooks {
-		renew := bus.Command("unibusctl hook renew %s %s", h.Room, h.Name)
-		if h.Reads {
-			_ = a.PrintWrapped("WARNING: hook %s reads room %s no more, because the user knows its secret: %s", h.Name, h.Room, renew)
+
+	canStillPost := false
+	for _, hook := range c.Hooks {
+		renew := bus.Command("unibusctl hook renew %s %s", hook.Room, hook.Name)
+		if hook.Reads { // a read token, which has stopped working
+			_ = a.PrintWrapped("WARNING: hook %s reads room %s no more, because the user knows its secret: %s", hook.Name, hook.Room, renew)
 			continue
 		}
-		sends = true
-		_ = a.PrintWrapped("WARNING: the user knows the secret of hook %s of room %s: %s", h.Name, h.Room, renew)
+		canStillPost = true
+		_ = a.PrintWrapped("WARNING: the user knows the secret of hook %s of room %s: %s", hook.Name, hook.Room, renew)
 	}
-	if !sends {
+
+	if !canStillPost {
 		return
 	}
 	_ = a.PrintWrapped("An old secret works for another hour. unibusctl hook revoke ends a hook at once, and user revoke --hooks ends all whose secret the user knows")

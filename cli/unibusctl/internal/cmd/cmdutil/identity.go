@@ -10,7 +10,8 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// MakeIdentity generates a user key, writes its seed to path, and returns the public key.
+// MakeIdentity generates a user key, writes its seed to path ("-" for stdout), and returns the public key. With force
+// it replaces an existing file, after saving a backup of it.
 func MakeIdentity(a *App, path string, force bool) (bus.UserKey, error) {
 	pair, err := nkeys.CreatePairWithRand(nkeys.PrefixByteUser, a.Rand)
 	if err != nil {
@@ -24,17 +25,17 @@ func MakeIdentity(a *App, path string, force bool) (bus.UserKey, error) {
 	if err != nil {
 		return bus.UserKey{}, err
 	}
+
 	if force && path != "-" {
-		kept, err := recovery.PreserveFile(path, a.Now())
+		backupPath, err := recovery.PreserveFile(path, a.Now())
 		if err != nil {
 			return bus.UserKey{}, err
 		}
-		if kept != "" {
-			a.Infof("The previous key was saved in file %s. Delete that file when you are sure that nothing needs it.", kept)
+		if backupPath != "" {
+			a.Infof("The previous key was saved in file %s. Delete that file when you are sure that nothing needs it.", backupPath)
 		}
 	}
-	// The file has no line feed at the end, because nats.js and older versions of
-	// nats.py refuse one.
+	// The file has no line feed at the end, because nats.js and older versions of nats.py reject one.
 	return key, a.WriteFile(path, seed, 0o600, force)
 }
 
@@ -47,6 +48,7 @@ func ReadKey(file string) (bus.UserKey, error) {
 	return UserKeyOf(pair)
 }
 
+// UserKeyOf returns the public key of a user's nkey pair.
 func UserKeyOf(pair nkeys.KeyPair) (bus.UserKey, error) {
 	pub, err := pair.PublicKey()
 	if err != nil {
