@@ -12,23 +12,28 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// FormatJoinCommand returns the join command for an invited user. It includes --nats-url only if join could not derive it.
+// FormatJoinCommand returns the `unibusctl join` command line for an invited user. token is the invite, and pin is the
+// CA's fingerprint. The command includes --nats-url only if join could not derive it from the API URL.
 func FormatJoinCommand(a *App, token, pin string) string {
 	line := bus.Command("unibusctl join %s %s --ca-pin %s", a.Settings.APIURL, token, pin)
 	if a.Settings.CA == bus.SystemCA {
 		line = bus.Command("unibusctl join %s %s --ca %s", a.Settings.APIURL, token, bus.SystemCA)
 	}
-	if id, err := a.Signer(); err == nil && !a.Settings.Direct { // the invite reaches the user out of band, so no server can forge the admin's key
+
+	// Include the inviting admin's key. The invite reaches the user out of band, so no server can forge that key.
+	if id, err := a.Signer(); err == nil && !a.Settings.Direct {
 		line += " --admin " + id.Key().NKey()
 	}
+
 	if a.Settings.NATSURL != nodes.DeriveNATSURLs(a.Settings.APIURL) && a.SettingSource("nats-url") != "default" {
 		line += bus.Command(" --nats-url %s", nodes.WithoutUserinfo(a.Settings.NATSURL))
 	}
 	return line
 }
 
-// CAPin returns the SHA-256 fingerprint, in hex, of the CA that an invited user's join command will fetch from the API. During
-// a CA rotation the local CA file holds two certificates, so CAPin asks a node which one is in use.
+// CAPin returns the SHA-256 fingerprint, in hex, of the CA that an invited user's join command will fetch from the API.
+// During a CA rotation the local CA file holds two certificates, so CAPin asks a node which one is in use. It returns
+// "" if the cluster uses the system's CAs.
 func CAPin(ctx context.Context, a *App) (string, error) {
 	file := a.Settings.CA
 	if file == "" {
@@ -37,6 +42,7 @@ func CAPin(ctx context.Context, a *App) (string, error) {
 	if file == bus.SystemCA {
 		return "", nil
 	}
+
 	certs, err := pki.ReadCerts(file)
 	if err != nil {
 		return "", bus.E(bus.Invalid, "%s %w", file, err)
@@ -44,6 +50,7 @@ func CAPin(ctx context.Context, a *App) (string, error) {
 	if len(certs) == 1 {
 		return join.Fingerprint(certs[0]), nil
 	}
+
 	health, err := a.Endpoints().Health(ctx)
 	if err != nil {
 		return "", err
@@ -58,6 +65,7 @@ func CAPin(ctx context.Context, a *App) (string, error) {
 		WithHint("unibusctl cluster status")
 }
 
+// DescribeHosts says how many hosts may join with a reusable invite, and what their usernames look like.
 func DescribeHosts(r bus.InviteReuse) string {
 	if r.MaxUses == 1 {
 		return "1 host named " + r.Handles
@@ -65,19 +73,20 @@ func DescribeHosts(r bus.InviteReuse) string {
 	return fmt.Sprintf("up to %d hosts named %s", r.MaxUses, r.Handles)
 }
 
-func DescribeInvite(i bus.InviteInfo) string {
-	s := string(i.Role)
-	if i.Reusable != nil {
-		s = DescribeHosts(*i.Reusable)
+// DescribeInvite says who can join with an invite and for how long, such as "member bob for 24h0m0s".
+func DescribeInvite(invite bus.InviteInfo) string {
+	text := string(invite.Role)
+	if invite.Reusable != nil {
+		text = DescribeHosts(*invite.Reusable)
 	}
-	if i.Handle != "" {
-		s += " " + string(i.Handle)
+	if invite.Handle != "" {
+		text += " " + string(invite.Handle)
 	}
-	if i.Access != 0 {
-		s += fmt.Sprintf(" for %s", time.Duration(i.Access)*time.Second)
+	if invite.Access != 0 { // seconds
+		text += fmt.Sprintf(" for %s", time.Duration(invite.Access)*time.Second)
 	}
-	if i.Until != nil {
-		s += " until " + term.FormatTime(i.Until)
+	if invite.Until != nil {
+		text += " until " + term.FormatTime(invite.Until)
 	}
-	return s
+	return text
 }

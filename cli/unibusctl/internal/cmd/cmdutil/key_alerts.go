@@ -16,9 +16,11 @@ const alertRepeatInterval = time.Minute
 func newAlertPrinter(a *App) func(client.Alert) {
 	var mu sync.Mutex
 	printedAt := map[string]time.Time{}
+
 	return func(alert client.Alert) {
 		mu.Lock()
 		defer mu.Unlock()
+
 		now := a.Now()
 		text := alert.Err.Error()
 		maps.DeleteFunc(printedAt, func(_ string, at time.Time) bool { return now.Sub(at) >= alertRepeatInterval })

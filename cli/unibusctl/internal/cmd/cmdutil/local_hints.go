@@ -9,7 +9,8 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/target"
 )
 
-// findLocalCluster returns the cluster of this command if that is a local one, and otherwise nil.
+// findLocalCluster returns the cluster that this command acts on if it is a local one (`unibusctl local up`), and
+// otherwise nil.
 func findLocalCluster(a *App) *local.Cluster {
 	if a.Cluster != nil {
 		return a.Cluster.Local
@@ -28,9 +29,10 @@ func LocalStartCommand(a *App) string {
 // ApplyHint returns the command that makes the nodes of the cluster in use match its files.
 func ApplyHint(a *App) string { return cmp.Or(LocalStartCommand(a), "unibusctl cluster apply") }
 
-// hintRewriter makes the commands in a text about a node fit the cluster in use.
+// hintRewriter adapts the commands that text suggests for a node, so that they work on the cluster in use.
 type hintRewriter func(node, text string) string
 
+// NewHintRewriter returns the hintRewriter for the cluster in use. Only a local cluster needs different commands.
 func NewHintRewriter(a *App) hintRewriter {
 	if cluster := findLocalCluster(a); cluster != nil {
 		return cluster.RewriteHint
@@ -38,6 +40,7 @@ func NewHintRewriter(a *App) hintRewriter {
 	return func(_, text string) string { return text }
 }
 
+// ApplyToHealth rewrites the suggested commands in the nodes' health responses, in place.
 func (rewrite hintRewriter) ApplyToHealth(health []nodes.Health) {
 	for i, h := range health {
 		health[i].Error = rewrite(h.Node, h.Error)
@@ -49,6 +52,7 @@ func (rewrite hintRewriter) ApplyToHealth(health []nodes.Health) {
 	}
 }
 
+// ApplyToReport rewrites the suggested commands in a cluster report, in place.
 func (rewrite hintRewriter) ApplyToReport(report *bus.Cluster) {
 	for i, n := range report.Nodes {
 		report.Nodes[i].Why = rewrite(n.Node, n.Why)
@@ -58,7 +62,8 @@ func (rewrite hintRewriter) ApplyToReport(report *bus.Cluster) {
 			}
 		}
 	}
+
 	for i, l := range report.Limits {
-		report.Limits[i].Next = rewrite("", l.Next)
+		report.Limits[i].Next = rewrite("" /* no particular node */, l.Next)
 	}
 }

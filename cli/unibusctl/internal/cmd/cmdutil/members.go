@@ -7,8 +7,8 @@ import (
 	"unibus.internal/bus/client"
 )
 
-// OwnersAndUser returns at least the owners of a room and the entries of one user, as backend.Members does. Over the API it
-// leaves out the other members, of whom a room can have thousands.
+// OwnersAndUser returns a list of a room's members that includes at least its owners and the given user. all is passed
+// on as in Backend.Members. Through the API, the other members are left out, because a room can have thousands.
 func OwnersAndUser(ctx context.Context, b Backend, id bus.RoomID, user string, all bool) ([]bus.MemberInfo, error) {
 	if api, ok := b.(*client.Client); ok {
 		return api.FindMembers(ctx, id, client.MemberQuery{User: user, Owners: true, All: all})
@@ -16,8 +16,8 @@ func OwnersAndUser(ctx context.Context, b Backend, id bus.RoomID, user string, a
 	return b.Members(ctx, id, all)
 }
 
-// FindMember returns the entry of a current or invited member, and the zero value for anyone else. The entries of the user's
-// revoked keys say nothing about the user.
+// FindMember returns user's entry if the user is a current or invited member, and otherwise the zero value. It skips
+// entries for the user's revoked keys.
 func FindMember(members []bus.MemberInfo, user string) bus.MemberInfo {
 	for _, m := range members {
 		isLive := m.Status == bus.Present || m.Status == bus.Invited
@@ -28,6 +28,7 @@ func FindMember(members []bus.MemberInfo, user string) bus.MemberInfo {
 	return bus.MemberInfo{}
 }
 
+// MemberMatches reports whether user is the member's username or public key.
 func MemberMatches(m bus.MemberInfo, user string) bool {
 	return string(m.Handle) == user || m.SignPub.NKey() == user || m.SignPub.Hex() == user
 }

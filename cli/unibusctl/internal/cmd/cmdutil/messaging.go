@@ -20,19 +20,23 @@ func NewMessagingSession(a *App, m MemberClient, name string) *messaging.Session
 			a.Infof("WARNING: your key was replaced by the new key %s. If you don't recognize the new key, ask an admin immediately to "+
 				"run: unibusctl user revoke YOUR_USERNAME", to)
 		},
-		OnCrowded: func(most int) {
+		OnCrowded: func(limit int) {
 			a.Infof("WARNING: you have more than %d connections, so the servers are closing the oldest. Stop some of the applications that "+
-				"use this key, or ask an admin to give each its own key", most)
+				"use this key, or ask an admin to give each its own key", limit)
 		},
 	}
+
 	return &messaging.Session{
 		Console: &a.Console, API: m.API, Keys: m.Keys,
-		Dial: func(ctx context.Context, listen func(*client.DialConfig)) (*client.Conn, error) {
+		Dial: func(ctx context.Context, configure func(*client.DialConfig)) (*client.Conn, error) {
 			ctx, cancel := a.WithTimeout(ctx, 15*time.Second)
 			defer cancel()
+
+			// If the user's key was rotated, transfer the encrypted rooms to the new key first.
 			InheritRooms(ctx, a, m)
+
 			cfg := cfg
-			listen(&cfg)
+			configure(&cfg)
 			conn, err := client.Dial(ctx, cfg)
 			return conn, addNATSURLHint(a, err)
 		},
@@ -40,18 +44,19 @@ func NewMessagingSession(a *App, m MemberClient, name string) *messaging.Session
 }
 
 // addNATSURLHint adds a hint about the source of the NATS URLs to a connection error. They may be the default, or come
-// from an environment variable that was set for another program.
+// from an environment variable that was set for another application.
 func addNATSURLHint(a *App, err error) error {
-	e := new(bus.Error)
-	if !errors.As(err, &e) || e.Code != bus.Unavailable {
+	busErr := new(bus.Error)
+	if !errors.As(err, &busErr) || busErr.Code != bus.Unavailable {
 		return err
 	}
-	switch from := a.SettingSource("nats-url"); from {
+
+	switch source := a.SettingSource("nats-url"); source {
 	case "default":
-		return e.WithHint("set --nats-url URLS or UNIBUS_NATS_URL: the default address does not answer")
+		return busErr.WithHint("set --nats-url URLS or UNIBUS_NATS_URL: the default address does not answer")
 	case "env NATS_URL":
-		return e.WithHint("unset NATS_URL, or override it with UNIBUS_NATS_URL")
+		return busErr.WithHint("unset NATS_URL, or override it with UNIBUS_NATS_URL")
 	default:
-		return e.WithHint("the addresses come from %s; unibusctl cluster status", bus.ShellLiteral(from))
+		return busErr.WithHint("the addresses come from %s; unibusctl cluster status", bus.ShellLiteral(source))
 	}
 }

@@ -12,12 +12,11 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// Each command is one function that returns a cli.Command. Its arguments and flags name the
-// variables into which they are parsed, so that what runs afterwards has only typed values:
-//
-//	Before  parses the arguments: see parseArgs
-//	Flags   Destination for a text, number or switch, and Action with parseInto for all others
-//	Action  needs a cluster, nodes or files, calls one function for them, and prints
+// Each command is one function that returns a cli.Command. Its arguments and flags name the variables that they are
+// parsed into, so that the action deals only with typed values:
+//   - Before parses the arguments. See ParseArgs.
+//   - Flags use Destination for a string, number or boolean, and Action with ParseInto for other types.
+//   - Action finds the cluster, nodes or files, calls one function with them, and prints the result.
 
 // InstallParsers wraps each command's Action so that it first runs Before and the flag actions. cli.Command.Run would do
 // this, but unibusctl does not use it.
@@ -31,18 +30,21 @@ func InstallParsers(commands []*cli.Command) {
 					return err
 				}
 			}
+
 			for _, f := range command.Flags {
-				s, text := f.(*cli.StringFlag)
-				if text && !c.IsSet(s.Name) && s.Value == "" {
-					continue
+				stringFlag, isString := f.(*cli.StringFlag)
+				if isString && !c.IsSet(stringFlag.Name) && stringFlag.Value == "" {
+					continue // neither given nor defaulted, so there is nothing to parse
 				}
-				if parsed, ok := f.(cli.ActionableFlag); ok {
-					if err := parsed.RunAction(c); err != nil {
+				if actionable, ok := f.(cli.ActionableFlag); ok {
+					if err := actionable.RunAction(c); err != nil {
 						return err
 					}
 				}
 			}
-			if err := refuseSecrets(c); err != nil { // last, because a parser can say better what it expects
+
+			// Check for misplaced secrets last, because a parser's error says better what was expected.
+			if err := rejectMisplacedSecrets(c); err != nil {
 				return err
 			}
 			return run(c)
@@ -123,9 +125,12 @@ func ParseString(s string) (string, error) { return s, nil }
 func ParseArgs(parsers ...ValueParser) cli.BeforeFunc {
 	return func(c *cli.Context) error {
 		usage := strings.Fields(c.Command.ArgsUsage)
+
+		// Report the first required argument that is missing.
 		if n := c.NArg(); n < len(usage) && !strings.HasPrefix(usage[n], "[") {
 			return term.MissingError(strings.TrimSuffix(usage[n], "..."))
 		}
+
 		for i, s := range c.Args().Slice() {
 			if err := parsers[min(i, len(parsers)-1)](c, s); err != nil {
 				return err

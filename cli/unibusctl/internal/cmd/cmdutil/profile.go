@@ -18,6 +18,7 @@ func PrintProfileStatus(a *App, name string) {
 			name, strings.Join(set, ", "), strings.Join(set, " "))
 		return
 	}
+
 	if selected := client.SelectedProfile(a.Getenv); selected != name {
 		a.Infof("unibusctl and SDK applications still use profile %s by default. To switch, run: %s",
 			selected, bus.Command("unibusctl profile use %s", name))

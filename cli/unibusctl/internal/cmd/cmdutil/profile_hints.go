@@ -14,8 +14,8 @@ var accessCommandPattern = regexp.MustCompile(
 // otherPersonPattern matches advice that someone else should follow, such as "an admin runs" or "ask an admin to run".
 var otherPersonPattern = regexp.MustCompile(` runs| must run: |\b[Aa]sk (an?|one of|the) [^:;.]* to [^:;.]*: `)
 
-// WithProfile repeats the flag --profile in the commands of text that change access. Pasted without it, they would change the cluster
-// of the selected profile.
+// WithProfile adds the current command's --profile flag, if it has one, to the commands in text that change access. If
+// the user pasted them without the flag, they would change the selected profile's cluster instead.
 func (a *App) WithProfile(text string) string {
 	for _, origin := range a.Settings.Origins {
 		if origin.From == "flag --profile" {
@@ -25,6 +25,8 @@ func (a *App) WithProfile(text string) string {
 	return text
 }
 
+// addProfile inserts --profile into the commands in text that change access, unless they are meant for someone else to
+// run.
 func addProfile(text, profile string) string {
 	if otherPersonPattern.MatchString(text) {
 		return text

@@ -11,7 +11,8 @@ import (
 // ReportTimeout is the default limit of FetchReports.
 const ReportTimeout = 3 * time.Second
 
-// SignedReports are what a node tells only a user, and only while it has a quorum. Either may be nil.
+// SignedReports holds the reports that a node gives only to an authenticated user, and only while it has a quorum.
+// Either may be nil.
 type SignedReports struct {
 	Cluster   *bus.Cluster // only for admins and auditors
 	Attention *bus.Attention
@@ -19,11 +20,14 @@ type SignedReports struct {
 	clusterErr, attentionErr error
 }
 
-// FetchReports fetches one node's report on all nodes, and optionally what needs attention.
-func FetchReports(ctx context.Context, a *App, withAttention bool) (r SignedReports) {
+// FetchReports fetches the status of all nodes from one node. With withAttention, it also fetches the problems in
+// application accounts. It fetches nothing if the user has no identity. Errors are kept in the result, for
+// WarnOfFailure.
+func FetchReports(ctx context.Context, a *App, withAttention bool) (reports SignedReports) {
 	if !a.HasIdentity() {
-		return r
+		return reports
 	}
+
 	api, err := a.OpenAPI()
 	if err != nil {
 		return SignedReports{clusterErr: err}
@@ -31,25 +35,29 @@ func FetchReports(ctx context.Context, a *App, withAttention bool) (r SignedRepo
 	defer api.Close()
 	ctx, cancel := a.WithTimeout(ctx, ReportTimeout)
 	defer cancel()
+
 	var requests sync.WaitGroup
 	if withAttention {
 		requests.Go(func() {
 			attention, err := api.Attention(ctx)
-			if r.attentionErr = err; err == nil {
-				r.Attention = &attention
+			if reports.attentionErr = err; err == nil {
+				reports.Attention = &attention
 			}
 		})
 	}
+
 	cluster, err := api.Cluster(ctx)
-	if r.clusterErr = err; err == nil {
+	if reports.clusterErr = err; err == nil {
 		NewHintRewriter(a).ApplyToReport(&cluster)
-		r.Cluster = &cluster
+		reports.Cluster = &cluster
 	}
+
 	requests.Wait()
-	return r
+	return reports
 }
 
-// BackupStatus returns nil unless the caller is an admin or auditor, and a node has answered.
+// BackupStatus returns the cluster's backup status. It is nil unless the user is an admin or auditor and a node has
+// responded.
 func (r SignedReports) BackupStatus() *bus.BackupStatus {
 	if r.Cluster == nil {
 		return nil
@@ -57,13 +65,16 @@ func (r SignedReports) BackupStatus() *bus.BackupStatus {
 	return r.Cluster.Backups
 }
 
+// WarnOfFailure prints a warning if FetchReports failed, unless the failure was to be expected. isAnyReady says whether
+// any node is ready.
 func (r SignedReports) WarnOfFailure(a *App, isAnyReady bool) {
 	code := bus.CodeOf(r.clusterErr)
 	isInSummary := code == bus.Unavailable && a.IsBrief() && !isAnyReady
-	isOlderNode := bus.CodeOf(r.attentionErr) == bus.NotFound
+	isOlderNode := bus.CodeOf(r.attentionErr) == bus.NotFound // older releases don't have this report
+
 	switch {
-	case isInSummary:
-	case r.clusterErr != nil && code != bus.Forbidden:
+	case isInSummary: // the command's summary already says that no node is ready
+	case r.clusterErr != nil && code != bus.Forbidden: // Forbidden is normal for users who aren't admins or auditors
 		a.Infof("WARNING: could not get the cluster's status from any node: %v", r.clusterErr)
 	case r.attentionErr != nil && isAnyReady && !isOlderNode:
 		a.Infof("WARNING: could not get the status of the application accounts from any node: %v", r.attentionErr)

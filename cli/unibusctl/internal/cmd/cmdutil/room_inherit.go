@@ -35,16 +35,20 @@ func FirstRetryableError(rooms []client.InheritResult) error {
 	return nil
 }
 
+// DescribeInheritResult tells the user whether an encrypted room was transferred from their previous key to the new
+// one.
 func DescribeInheritResult(r client.InheritResult) string {
 	switch {
 	case r.Err == nil:
 		return fmt.Sprintf("your new key has taken over the encrypted room %s", r.Room)
-	case r.Epochs > 0:
-		return fmt.Sprintf("your new key can read the earlier messages of the encrypted room %s. The next owner who is online opens it for new ones, or runs: %s", r.Room, RekeyAdmitCommand(r.Room, "YOU"))
+	case r.Epochs > 0: // only the keys for earlier messages were transferred
+		return fmt.Sprintf("your new key can read the earlier messages of the encrypted room %s. The next owner who is online opens it for new ones, or runs: %s",
+			r.Room, RekeyAdmitCommand(r.Room, "YOU"))
 	}
 	return fmt.Sprintf("the encrypted room %s is closed to your new key: %v", r.Room, r.Err)
 }
 
+// RekeyAdmitCommand returns the command with which an owner admits user's current key to an encrypted room.
 func RekeyAdmitCommand(id bus.RoomID, user string) string {
 	return bus.Command("unibusctl room rekey %s --admit %s", id, user)
 }
@@ -53,8 +57,9 @@ func RekeyAdmitCommand(id bus.RoomID, user string) string {
 // has saved. It only warns on failure, because a later command tries again.
 func InheritRooms(ctx context.Context, a *App, m MemberClient) {
 	if a.UsesCredentialKey() {
-		return
+		return // a credential has no key file, and so no saved seeds
 	}
+
 	path := a.Settings.Identity + previousSeedsSuffix
 	data, err := bus.ReadSecret(path)
 	if err != nil {
@@ -64,21 +69,23 @@ func InheritRooms(ctx context.Context, a *App, m MemberClient) {
 		return
 	}
 	defer clear(data)
+
 	for line := range bytes.Lines(data) {
-		former, err := sig.ParseIdentity(line)
+		previous, err := sig.ParseIdentity(line)
 		if err != nil {
 			a.Warn(bus.E(bus.Invalid, "%s: %w", path, err))
 			return
 		}
-		if former.Key() == m.Id.Key() { // the identity file still holds the old key
+		if previous.Key() == m.Id.Key() { // the identity file still holds the old key
 			return
 		}
-		got, err := m.Keys.Inherit(ctx, former)
-		for _, r := range got {
+
+		results, err := m.Keys.Inherit(ctx, previous)
+		for _, r := range results {
 			a.Infof("%s", DescribeInheritResult(r))
 		}
 		if err == nil {
-			err = FirstRetryableError(got)
+			err = FirstRetryableError(results)
 		}
 		if err != nil {
 			a.Warn(bus.E(bus.CodeOf(err),
@@ -86,47 +93,55 @@ func InheritRooms(ctx context.Context, a *App, m MemberClient) {
 			return
 		}
 	}
+
+	// All rooms are transferred, so the old seeds are no longer needed.
 	if err := os.Remove(path); err != nil {
 		a.Warn(err)
 	}
 }
 
-// RotateKey replaces a user's key with the key to, and prints what happens to the user's encrypted rooms.
-func RotateKey(ctx context.Context, a *App, b Backend, user string, to bus.UserKey) (done bus.Change, _ error) {
-	u, err := b.User(ctx, user)
+// RotateKey replaces a user's key with newKey, and prints what happens to the user's encrypted rooms. It also updates
+// this host's nats CLI contexts that use the old key.
+func RotateKey(ctx context.Context, a *App, b Backend, user string, newKey bus.UserKey) (result bus.Change, _ error) {
+	detail, err := b.User(ctx, user)
 	if err != nil { // RotateUser returns a more specific error
-		return b.RotateUser(ctx, user, to)
+		return b.RotateUser(ctx, user, newKey)
 	}
+
 	defer func() {
-		if done.What != "" { // committed, even if it is not confirmed yet
-			rotateContexts(a, u.SignPub, to)
+		if result.What != "" { // committed, even if it is not confirmed yet
+			rotateContexts(a, detail.SignPub, newKey)
 		}
 	}()
+
+	// Users who rotate their own key have the old seed, which can transfer their encrypted rooms.
 	api, viaAPI := b.(*client.Client)
-	if own, err := a.Signer(); viaAPI && err == nil && own.Key() == u.SignPub {
-		return rotateOwnKey(ctx, a, api, own, to)
+	if identity, err := a.Signer(); viaAPI && err == nil && identity.Key() == detail.SignPub {
+		return rotateOwnKey(ctx, a, api, identity, newKey)
 	}
-	change, err := b.RotateUser(ctx, user, to)
-	var rooms []string
-	for _, g := range u.Rooms {
-		if g.Encrypted {
-			rooms = append(rooms, string(g.Room))
+
+	change, err := b.RotateUser(ctx, user, newKey)
+	var encryptedRooms []string
+	for _, membership := range detail.Rooms {
+		if membership.Encrypted {
+			encryptedRooms = append(encryptedRooms, string(membership.Room))
 		}
 	}
-	if err == nil && len(rooms) > 0 {
+	if err == nil && len(encryptedRooms) > 0 {
 		a.Infof("the new key can't read the encrypted rooms %s until user %s transfers access from their old key by running: "+
-			"unibusctl room inherit OLD-KEY-FILE", strings.Join(rooms, ", "), u.Handle)
-		a.Infof("if the old key is lost, ask an owner of each room to run: %s", RekeyAdmitCommand("ROOM", string(u.Handle)))
+			"unibusctl room inherit OLD-KEY-FILE", strings.Join(encryptedRooms, ", "), detail.Handle)
+		a.Infof("if the old key is lost, ask an owner of each room to run: %s", RekeyAdmitCommand("ROOM", string(detail.Handle)))
 	}
 	return change, err
 }
 
-// rotateContexts updates this machine's nats CLI contexts after a key rotation, because their subject prefixes contain the old
-// key.
+// rotateContexts updates this host's nats CLI contexts after a key rotation, because their subject prefixes contain the
+// old key.
 func rotateContexts(a *App, from, to bus.UserKey) {
-	if from == to { // a repeated rotation
+	if from == to { // the rotation was repeated, so there is nothing to update
 		return
 	}
+
 	names, err := join.RotateContexts(&a.Console, from, to)
 	for _, name := range names {
 		a.Infof("updated the nats context %s for the new key. It will work once you put the new key in its key file", name)
@@ -137,47 +152,51 @@ func rotateContexts(a *App, from, to bus.UserKey) {
 	}
 }
 
-// rotateOwnKey is like RotateKey, but for the --identity user, whose old seed is available locally.
-func rotateOwnKey(ctx context.Context, a *App, api *client.Client, own *sig.Identity, to bus.UserKey) (bus.Change, error) {
-	mine, err := api.AllRooms(ctx, bus.RoomQuery{})
+// rotateOwnKey replaces the key of the --identity user with newKey. If the user is in encrypted rooms, it saves the old
+// seed, so that a later command can transfer those rooms to the new key.
+func rotateOwnKey(ctx context.Context, a *App, api *client.Client, identity *sig.Identity, newKey bus.UserKey) (bus.Change, error) {
+	allRooms, err := api.AllRooms(ctx, bus.RoomQuery{})
 	if err != nil {
 		return bus.Change{}, err
 	}
-	var rooms []string
-	for _, r := range mine { // include archived rooms, which are still readable
+
+	var encryptedRooms []string
+	for _, r := range allRooms { // include archived rooms, which are still readable
 		if r.Encrypted && !r.Purged {
-			rooms = append(rooms, string(r.Room))
+			encryptedRooms = append(encryptedRooms, string(r.Room))
 		}
 	}
-	if len(rooms) == 0 {
-		return api.RotateUser(ctx, own.Key().NKey(), to)
+	if len(encryptedRooms) == 0 {
+		return api.RotateUser(ctx, identity.Key().NKey(), newKey)
 	}
-	admissions := admitSuccessor(ctx, a, api, own, to)
-	forget, kept := savePreviousSeed(a)
-	change, err := api.ReplaceKey(ctx, own.Key().NKey(), to, admissions)
+
+	admissions := signAdmissions(ctx, a, api, identity, newKey)
+	undoSave, saveErr := savePreviousSeed(a)
+	change, err := api.ReplaceKey(ctx, identity.Key().NKey(), newKey, admissions)
 	switch {
-	case err != nil && bus.CodeOf(err) != bus.Unavailable: // the key is not replaced
-		forget()
-	case kept == nil:
+	case err != nil && bus.CodeOf(err) != bus.Unavailable: // the key was definitely not replaced
+		undoSave()
+	case saveErr == nil:
 		a.Infof("to keep access to your encrypted rooms %s, put the new key into %s. Your next command will transfer them to it",
-			strings.Join(rooms, ", "), a.Settings.Identity)
+			strings.Join(encryptedRooms, ", "), a.Settings.Identity)
 	default:
-		a.Warn(kept)
+		a.Warn(saveErr)
 		a.Infof("keep the old key until you have transferred your encrypted rooms %s to the new key with: unibusctl room inherit OLD-KEY-FILE",
-			strings.Join(rooms, ", "))
+			strings.Join(encryptedRooms, ", "))
 	}
 	return change, err
 }
 
-// admitSuccessor returns, for each of the user's encrypted rooms, a statement signed with the old key that admits the new key
-// to. Without it, a room owner has to admit the new key.
-func admitSuccessor(ctx context.Context, a *App, api *client.Client, own seal.Identity, to bus.UserKey) map[bus.RoomID][]byte {
-	k, err := NewRoomKeys(a, api, own, trustFile(a))
+// signAdmissions returns, for each of the user's encrypted rooms, a statement signed with the old key that admits
+// newKey. Errors are only printed as warnings: without a statement, an owner of the room has to admit the new key.
+func signAdmissions(ctx context.Context, a *App, api *client.Client, oldIdentity seal.Identity, newKey bus.UserKey) map[bus.RoomID][]byte {
+	keys, err := NewRoomKeys(a, api, oldIdentity, trustFile(a))
 	if err != nil {
 		a.Warn(err)
 		return nil
 	}
-	admissions, err := k.Successor(ctx, to)
+
+	admissions, err := keys.Successor(ctx, newKey)
 	if err != nil {
 		a.Warn(err)
 	}
@@ -185,34 +204,40 @@ func admitSuccessor(ctx context.Context, a *App, api *client.Client, own seal.Id
 }
 
 // savePreviousSeed adds the identity's current seed to its file of previous seeds, which InheritRooms reads after a key
-// rotation. Calling forget undoes this.
-func savePreviousSeed(a *App) (forget func(), err error) {
+// rotation. Calling undo reverts that change.
+func savePreviousSeed(a *App) (undo func(), err error) {
 	path := a.Settings.Identity + previousSeedsSuffix
-	nothing := func() {}
+	noUndo := func() {}
+
+	// A credential has no key file to save the seed next to. Only the key matters here, so ignore an error about the
+	// CA.
 	if err := RequireProfileFiles(a, "transferring encrypted rooms to a new key"); a.UsesCredentialKey() {
-		return nothing, err
+		return noUndo, err
 	}
+
 	seed, err := bus.ReadSecret(a.Settings.Identity)
 	if err != nil {
-		return nothing, err
+		return noUndo, err
 	}
 	defer clear(seed)
-	earlier, err := bus.ReadSecret(path)
+	previousSeeds, err := bus.ReadSecret(path)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return nothing, err
+		return noUndo, err
 	}
+
 	line := append(bytes.TrimSpace(seed), '\n')
-	if bytes.HasPrefix(earlier, line) { // already saved by an earlier attempt
-		return nothing, nil
+	if bytes.HasPrefix(previousSeeds, line) { // already saved by an earlier attempt
+		return noUndo, nil
 	}
-	if err := term.WriteFile(path, slices.Concat(line, earlier), 0o600, true); err != nil {
-		return nothing, err
+	if err := term.WriteFile(path, slices.Concat(line, previousSeeds), 0o600, true /* overwrite */); err != nil {
+		return noUndo, err
 	}
+
 	return func() {
-		if len(earlier) == 0 {
+		if len(previousSeeds) == 0 {
 			_ = os.Remove(path)
 			return
 		}
-		_ = term.WriteFile(path, earlier, 0o600, true)
+		_ = term.WriteFile(path, previousSeeds, 0o600, true /* overwrite */)
 	}, nil
 }

@@ -23,6 +23,8 @@ func trustFile(a *App) string {
 	if a.UsesCredentialKey() {
 		return a.Settings.Trust
 	}
+
+	// If the identity was overridden, don't use the profile's trust file.
 	if from := a.SettingSource("trust"); from != a.SettingSource("identity") && strings.HasPrefix(from, "profile ") {
 		return a.Settings.Identity + TrustSuffix
 	}
@@ -48,6 +50,7 @@ type MemberClient struct {
 	Keys *client.Keys // keys of encrypted rooms
 }
 
+// NewMemberClient loads the --identity user's key and room keys, and bundles them with api.
 func NewMemberClient(a *App, api *client.Client) (m MemberClient, err error) {
 	m.API = api
 	if m.Id, err = a.Signer(); err == nil {
@@ -62,11 +65,13 @@ func WithMemberClient(a *App, why string, do func(m MemberClient) error) error {
 	if a.Settings.Direct {
 		return &term.UsageError{Problem: why + ": run the command without --direct", Next: a.Command}
 	}
+
 	api, err := a.OpenAPI()
 	if err != nil {
 		return err
 	}
 	defer api.Close()
+
 	m, err := NewMemberClient(a, api)
 	if err != nil {
 		return err

@@ -12,10 +12,11 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// This file keeps commands from seeing a secret that was given by mistake as a path, name or address. They would print it,
-// name a file or a room after it, or send it to a name server. The console also removes secrets from all that goes to stderr.
+// This file keeps commands from seeing a secret that was given by mistake as a path, name or address. They would print
+// it, name a file or a room after it, or send it to a name server. The console also removes secrets from everything
+// that goes to stderr.
 
-// The flags and arguments that may have a secret: content, commands, and addresses of hooks.
+// These flags and arguments may contain a secret, because they hold content, commands or webhook URLs.
 var (
 	flagsForSecrets     = []string{"data", "description", "exec", "grep", "header", "ping", "why"}
 	argumentsForSecrets = []string{"TEXT", "INVITE", "PATH", "ALERT"}
@@ -23,24 +24,30 @@ var (
 
 const secretAdvice = "give the name of a file with the key, or - for stdin"
 
-// refuseSecrets returns an error if a flag or argument of the command c has a secret and is not meant for one.
-func refuseSecrets(c *cli.Context) error {
+// rejectMisplacedSecrets returns an error if a secret, such as a key or token, appears in a flag or argument that isn't
+// meant to hold one.
+func rejectMisplacedSecrets(c *cli.Context) error {
 	for _, f := range c.Command.Flags {
 		name := f.Names()[0]
 		values := append(c.StringSlice(name), c.String(name))
 		if slices.Contains(flagsForSecrets, name) || !slices.ContainsFunc(values, bus.ContainsSecret) {
 			continue
 		}
-		place := "--" + name
-		if d, ok := f.(cli.DocGenerationFlag); ok && len(d.GetEnvVars()) > 0 {
-			place += " or " + d.GetEnvVars()[0]
+
+		source := "--" + name
+		if documented, ok := f.(cli.DocGenerationFlag); ok && len(documented.GetEnvVars()) > 0 {
+			source += " or " + documented.GetEnvVars()[0]
 		}
 		if slices.ContainsFunc(values, bus.ContainsCredential) {
-			return misplacedCredentialError(place)
+			return misplacedCredentialError(source)
 		}
-		s, ok := f.(*cli.StringFlag)
-		return misplacedSecretError(place, ok && s.TakesFile && name != "out")
+		stringFlag, ok := f.(*cli.StringFlag)
+
+		// Suggest passing a file only if the flag names an input file.
+		return misplacedSecretError(source, ok && stringFlag.TakesFile && name != "out")
 	}
+
+	// Check the positional arguments. ArgsUsage has their names, and the last name covers any further arguments.
 	usage := strings.Fields(c.Command.ArgsUsage)
 	for i, value := range c.Args().Slice() {
 		if len(usage) == 0 || !bus.ContainsSecret(value) {
@@ -54,41 +61,43 @@ func refuseSecrets(c *cli.Context) error {
 	return nil
 }
 
-func misplacedSecretError(place string, takesFile bool) error {
+func misplacedSecretError(source string, takesFile bool) error {
 	if takesFile {
-		return term.Usagef("%s has a secret in place of a file path: %s", place, secretAdvice)
+		return term.Usagef("%s has a secret in place of a file path: %s", source, secretAdvice)
 	}
-	return term.Usagef("%s has a secret in it, such as a key or token. Remove the secret, because it could be logged or shown to others", place)
+	return term.Usagef("%s has a secret in it, such as a key or token. Remove the secret, because it could be logged or shown to others", source)
 }
 
-func misplacedCredentialError(place string) error {
-	return &term.UsageError{Problem: place + " has a secret: a credential, which belongs in " + client.CredentialVariable, Next: "unibusctl help ci"}
+func misplacedCredentialError(source string) error {
+	return &term.UsageError{Problem: source + " has a secret: a credential, which belongs in " + client.CredentialVariable, Next: "unibusctl help ci"}
 }
 
-// hideSecretVariables makes a.Getenv return each setting without its secret, and warns about each variable
-// that has a secret. That is only a warning, because a script may set a variable that its commands do not
-// use. Only a credential in the wrong variable is an error.
+// hideSecretVariables makes a.Getenv redact secrets that were put into the wrong environment variables, and warns about
+// each such variable. A warning is enough, because a script may set a variable that its commands don't use. Only a
+// credential in the wrong variable is an error.
 func hideSecretVariables(a *App) (err error) {
 	getenv := a.Getenv
-	hidden := map[string]string{}
+	redacted := map[string]string{}
 	for _, name := range append(setting.Names(term.Program), "NATS_URL", "NATS_CA", "NATS_TIMEOUT") {
 		switch value := getenv(name); {
 		case bus.ContainsCredential(value) && name != client.CredentialVariable:
-			hidden[name] = ""
+			redacted[name] = ""
 			err = misplacedCredentialError(name)
 		case bus.ContainsCredential(value), name == InviteVariable, !bus.ContainsSecret(value):
+		// The variable contains no secret, or is the right place for it.
 		case name == client.CredentialVariable:
-			hidden[name] = bus.RedactSecrets(value)
+			redacted[name] = bus.RedactSecrets(value)
 			a.Infof("WARNING: %s has a secret in it that isn't a credential (it may be a key, invite or token). Set this variable to the "+
 				"output of unibusctl credential create", name)
 		default:
-			hidden[name] = bus.RedactSecrets(value)
+			redacted[name] = bus.RedactSecrets(value)
 			a.Infof("WARNING: %s has a secret as its value, but this variable must not contain secrets: %s. For a key in a variable, see: "+
 				"unibusctl help ci", name, secretAdvice)
 		}
 	}
+
 	a.Getenv = func(name string) string {
-		if value, ok := hidden[name]; ok {
+		if value, ok := redacted[name]; ok {
 			return value
 		}
 		return getenv(name)
@@ -96,7 +105,6 @@ func hideSecretVariables(a *App) (err error) {
 	return err
 }
 
-// This file has what join needs on a host that starts unattended, as from cloud-init.
-
-// InviteVariable names the environment variable with the token of an invite.
+// InviteVariable names the environment variable with the token of an invite. `join` reads it on hosts that start
+// unattended, such as with cloud-init.
 const InviteVariable = "UNIBUS_INVITE"

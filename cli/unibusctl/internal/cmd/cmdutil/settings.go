@@ -58,13 +58,15 @@ type globalSetting struct {
 	boolDest     *bool // destination of a boolean flag
 }
 
+// globalSettings returns the definitions of all global flags. Their destinations point into a.
 func globalSettings(a *App) []globalSetting {
-	p := a.Settings.Profile
-	natsURLs := strings.Join(p.NATSURLs, ",")
-	apiURLs := strings.Join(p.APIURLs, ",")
+	profile := a.Settings.Profile
+	natsURLs := strings.Join(profile.NATSURLs, ",")
+	apiURLs := strings.Join(profile.APIURLs, ",")
+
 	return []globalSetting{
 		{
-			name: "profile", env: []string{"UNIBUS_PROFILE"}, profileValue: &p.Name,
+			name: "profile", env: []string{"UNIBUS_PROFILE"}, profileValue: &profile.Name,
 			usage: "`PROFILE` to connect with: a name, a directory or a credential file ($UNIBUS_CREDENTIAL can hold the credential itself)",
 		},
 		{name: "json", alias: "j", usage: "print data as JSON (also -o json)", boolDest: &a.JSON},
@@ -102,19 +104,19 @@ func globalSettings(a *App) []globalSetting {
 			usage:        "comma-separated `URLS` of the unibus API",
 			profileValue: &apiURLs, stringDest: &a.Settings.APIURL,
 		},
-		{name: "ca", env: []string{"UNIBUS_CA", "NATS_CA"}, usage: "`FILE` with the CA that signs the servers' certificates, or the word system", profileValue: &p.CA, stringDest: &a.Settings.CA},
+		{name: "ca", env: []string{"UNIBUS_CA", "NATS_CA"}, usage: "`FILE` with the CA that signs the servers' certificates, or the word system", profileValue: &profile.CA, stringDest: &a.Settings.CA},
 		{
 			name: "identity", env: []string{"UNIBUS_IDENTITY"}, usage: "`FILE` with your private key (an nkey seed)",
-			profileValue: &p.Identity, stringDest: &a.Settings.Identity,
+			profileValue: &profile.Identity, stringDest: &a.Settings.Identity,
 		},
 		{
 			name: "trust", env: []string{"UNIBUS_TRUST"},
 			usage:        "`FILE` with the keys that you trust in encrypted rooms; default: IDENTITY.trust",
-			profileValue: &p.Trust, stringDest: &a.Settings.Trust,
+			profileValue: &profile.Trust, stringDest: &a.Settings.Trust,
 		},
 		{
 			name: "ops-seed", env: []string{"UNIBUS_OPS_SEED"}, usage: "`FILE` with the operator's private key, for --direct",
-			profileValue: &p.OpsSeed, stringDest: &a.Settings.OpsSeed,
+			profileValue: &profile.OpsSeed, stringDest: &a.Settings.OpsSeed,
 		},
 		{
 			name: "kv-replicas", defaultValue: "3", usage: "number of replicas; must be `3`, so that data survives the loss of a node",
@@ -128,25 +130,29 @@ func globalSettings(a *App) []globalSetting {
 	}
 }
 
+// GlobalFlags returns the command-line flags for the global settings.
 func GlobalFlags(a *App) []cli.Flag {
 	var flags []cli.Flag
-	for _, g := range globalSettings(a) {
+	for _, global := range globalSettings(a) {
 		var aliases []string
-		if g.alias != "" {
-			aliases = []string{g.alias}
+		if global.alias != "" {
+			aliases = []string{global.alias}
 		}
-		usage := g.usage
-		for i, e := range g.env {
-			usage += [2]string{" ($", ", $"}[min(i, 1)] + e
+
+		// Append the environment variables to the usage text, as in " ($A, $B)".
+		usage := global.usage
+		for i, variable := range global.env {
+			usage += [2]string{" ($", ", $"}[min(i, 1)] + variable
 		}
-		if len(g.env) > 0 {
+		if len(global.env) > 0 {
 			usage += ")"
 		}
-		if g.boolDest != nil {
-			flags = append(flags, &cli.BoolFlag{Name: g.name, Aliases: aliases, Usage: usage})
+
+		if global.boolDest != nil {
+			flags = append(flags, &cli.BoolFlag{Name: global.name, Aliases: aliases, Usage: usage})
 		} else {
 			flags = append(flags, &cli.StringFlag{
-				Name: g.name, Aliases: aliases, Usage: usage, Value: g.defaultValue,
+				Name: global.name, Aliases: aliases, Usage: usage, Value: global.defaultValue,
 				TakesFile: strings.HasPrefix(usage, "`FILE`"),
 			})
 		}
@@ -161,35 +167,39 @@ func (a *App) Configure(c *cli.Context) error {
 	if err := hideSecretVariables(a); err != nil {
 		return err
 	}
-	if err := refuseSecrets(c); err != nil {
+	if err := rejectMisplacedSecrets(c); err != nil {
 		return err
 	}
 	if err := openProfile(a, c.String("profile")); err != nil {
 		return err
 	}
-	for _, g := range globalSettings(a) {
-		o := findOrigin(a, c, g)
-		if g.boolDest != nil {
-			*g.boolDest = c.Bool(g.name)
+
+	for _, global := range globalSettings(a) {
+		origin := resolveSetting(a, c, global)
+		if global.boolDest != nil {
+			*global.boolDest = c.Bool(global.name)
 		}
-		if g.stringDest != nil {
-			*g.stringDest = o.Value
+		if global.stringDest != nil {
+			*global.stringDest = origin.Value
 		}
-		if g.parse != nil {
-			if err := g.parse(o.Value); err != nil {
-				return term.Usagef("%s: %v", o.From, err)
+		if global.parse != nil {
+			if err := global.parse(origin.Value); err != nil {
+				return term.Usagef("%s: %v", origin.From, err)
 			}
 		}
-		o.Value = nodes.WithoutUserinfo(o.Value)
+
+		// Record the value and its source for display, without passwords or inline certificates.
+		origin.Value = nodes.WithoutUserinfo(origin.Value)
 		switch {
-		case bus.IsInlineCA(o.Value):
-			o.Value = inCredential
-		case g.name == "identity" && a.UsesCredentialKey():
-			o.Value = inCredential
-			o.From = "profile " + a.Settings.Profile.Name
+		case bus.IsInlineCA(origin.Value):
+			origin.Value = inCredential
+		case global.name == "identity" && a.UsesCredentialKey():
+			origin.Value = inCredential
+			origin.From = "profile " + a.Settings.Profile.Name
 		}
-		a.Settings.Origins = append(a.Settings.Origins, o)
+		a.Settings.Origins = append(a.Settings.Origins, origin)
 	}
+
 	a.Heading = a.settingsHeading()
 	if p := a.Settings.Profile; p.Dir != "" {
 		warnIfWorldWritable(a, filepath.Join(p.Dir, "profile.json"), p.CA)
@@ -198,8 +208,8 @@ func (a *App) Configure(c *cli.Context) error {
 	return nil
 }
 
-// warnAboutUnknownVariables names each UNIBUS_ variable that resembles a setting and is none. A script may have variables of its
-// own with that prefix, so other unknown variables are named only by unibusctl env.
+// warnAboutUnknownVariables warns about each UNIBUS_ variable that looks like a misspelled setting. A script may have
+// its own variables with that prefix, so only `unibusctl env` warns about the other unknown ones.
 func warnAboutUnknownVariables(a *App) {
 	for _, m := range setting.CheckEnviron(term.Program, a.Environ) {
 		if m.IsTypo || a.Command == term.Program+" env" {
@@ -211,24 +221,27 @@ func warnAboutUnknownVariables(a *App) {
 // warnIfSSOExpiresSoon warns a single sign-on user that their session expires soon. Otherwise the first sign would be a denied
 // request.
 func warnIfSSOExpiresSoon(a *App, p client.Profile) {
-	s, err := client.ReadSignIn(p.SignIn())
-	if err != nil || !s.ExpiresSoon(a.Now()) || strings.HasPrefix(a.Command, term.Program+" join") {
+	session, err := client.ReadSignIn(p.SignIn())
+	if err != nil || !session.ExpiresSoon(a.Now()) || strings.HasPrefix(a.Command, term.Program+" join") {
 		return
 	}
+
 	why := ""
-	if s.Why != "" {
-		why = " (" + s.Why + ")"
+	if session.Why != "" {
+		why = " (" + session.Why + ")"
 	}
-	a.Infof("WARNING: your access ends at %s%s: run unibusctl join to sign in again and renew it", term.FormatTime(&s.Ends), why)
+	a.Infof("WARNING: your access ends at %s%s: run unibusctl join to sign in again and renew it", term.FormatTime(&session.Ends), why)
 }
 
-// openProfile loads a credential, the named profile or the selected one into a.settings. The commands join, local, profile
-// and version work without a profile: they ignore its errors, and all but profile save ignore a credential. The proxy never has one,
-// because it lends its user to others.
+// openProfile loads a credential, the named profile or the selected profile into a.Settings.
 func openProfile(a *App, name string) (err error) {
+	// The proxy lets other clients act as its user, so it never uses a profile.
 	if a.Command == term.Program+" proxy" {
 		return nil
 	}
+
+	// These commands work without a profile. They ignore its errors, and except for `profile save` they also ignore a
+	// credential.
 	words := strings.Fields(a.Command)
 	isOptional := len(words) > 1 && slices.Contains([]string{"join", "local", "profile", "version"}, words[1])
 	if !isOptional || a.Command == term.Program+" profile save" {
@@ -236,6 +249,7 @@ func openProfile(a *App, name string) (err error) {
 			return err
 		}
 	}
+
 	a.Settings.Profile, err = client.OpenProfile(a.Getenv, name)
 	if isOptional {
 		return nil
@@ -243,37 +257,40 @@ func openProfile(a *App, name string) (err error) {
 	return err
 }
 
-// findOrigin returns a setting's value and where it came from. The profile takes precedence over other programs' environment
-// variables, which may be set for another cluster. If --profile is given, environment variables are ignored for the settings
-// that a profile has, because they could redirect the command to another cluster or identity.
-func findOrigin(a *App, c *cli.Context, g globalSetting) SettingOrigin {
-	if c.IsSet(g.name) {
-		return SettingOrigin{g.name, fmt.Sprint(c.Value(g.name)), "flag --" + g.name}
+// resolveSetting returns a setting's value and where it came from. The profile takes precedence over other applications'
+// environment variables, which may be set for another cluster. If --profile is given, environment variables are ignored
+// for the settings that a profile has, because they could redirect the command to another cluster or identity.
+func resolveSetting(a *App, c *cli.Context, global globalSetting) SettingOrigin {
+	if c.IsSet(global.name) {
+		return SettingOrigin{global.name, fmt.Sprint(c.Value(global.name)), "flag --" + global.name}
 	}
-	kept := ""
-	env := g.env
-	if g.profileValue != nil {
-		kept = *g.profileValue
+
+	profileValue := ""
+	variables := global.env
+	if global.profileValue != nil {
+		profileValue = *global.profileValue
 		if c.String("profile") != "" {
-			env = nil
+			variables = nil
 		}
 	}
-	for _, e := range env {
-		if v := strings.TrimRight(a.Getenv(e), "\r\n"); v != "" && (kept == "" || strings.HasPrefix(e, "UNIBUS_")) {
-			return SettingOrigin{g.name, v, "env " + e}
+
+	for _, variable := range variables {
+		if value := strings.TrimRight(a.Getenv(variable), "\r\n"); value != "" && (profileValue == "" || strings.HasPrefix(variable, "UNIBUS_")) {
+			return SettingOrigin{global.name, value, "env " + variable}
 		}
 	}
+
 	switch {
-	case g.name == "profile" && a.Settings.CredentialKey != nil:
-		return SettingOrigin{g.name, "(a credential)", "env " + client.CredentialVariable}
-	case kept != "" && g.name == "profile":
-		return SettingOrigin{g.name, kept, "unibusctl profile use"}
-	case kept != "":
-		return SettingOrigin{g.name, kept, "profile " + a.Settings.Profile.Name}
-	case g.boolDest != nil:
-		return SettingOrigin{g.name, "false", "default"}
+	case global.name == "profile" && a.Settings.CredentialKey != nil:
+		return SettingOrigin{global.name, "(a credential)", "env " + client.CredentialVariable}
+	case profileValue != "" && global.name == "profile":
+		return SettingOrigin{global.name, profileValue, "unibusctl profile use"}
+	case profileValue != "":
+		return SettingOrigin{global.name, profileValue, "profile " + a.Settings.Profile.Name}
+	case global.boolDest != nil:
+		return SettingOrigin{global.name, "false", "default"}
 	}
-	return SettingOrigin{g.name, g.defaultValue, "default"}
+	return SettingOrigin{global.name, global.defaultValue, "default"}
 }
 
 // SettingSource returns where the named setting's value came from, in the form of SettingOrigin.From.
@@ -298,7 +315,8 @@ func (a *App) Endpoints() nodes.Reach {
 	return r
 }
 
-// EndpointsWithSysSeed is like Endpoints, and also sets the sys seed: --sys-seed, or else sys.nk next to the ops seed.
+// EndpointsWithSysSeed is like Endpoints, and also sets the system account's seed file: seed, the value of --sys-seed,
+// or else sys.nk next to the ops seed.
 func EndpointsWithSysSeed(a *App, seed string) (nodes.Reach, error) {
 	r := a.Endpoints()
 	if seed == "" && r.OpsSeed == "" {

@@ -22,7 +22,8 @@ func (t *TopicFlags) Flags() []cli.Flag {
 	}
 }
 
-// Permissions returns nil if neither flag was given. Otherwise a direction without a flag allows no topic.
+// Permissions returns the topic permissions that the flags specify, or nil if neither flag was given. If only one was
+// given, the other direction allows no topics.
 func (t *TopicFlags) Permissions() *bus.TopicPermissions {
 	if t.subscribe == nil && t.publish == nil {
 		return nil

@@ -13,6 +13,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
+// AgeOrDash returns how long ago t was, or "-" if t is nil.
 func AgeOrDash(a *App, t *time.Time) string {
 	if t == nil {
 		return "-"
@@ -20,6 +21,7 @@ func AgeOrDash(a *App, t *time.Time) string {
 	return AgeOf(a, *t)
 }
 
+// RoomKind returns the display name of a room's kind, such as "job" or "durable, encrypted". retention may be nil.
 func RoomKind(durable, encrypted bool, retention *bus.Retention) string {
 	switch {
 	case retention != nil && retention.State:
@@ -42,10 +44,13 @@ func ShowList[T any](a *App, list []T, header table.Row, row func(T) table.Row) 
 	if len(list) == 0 {
 		return nil
 	}
+
 	rows := make([]table.Row, len(list))
 	for i, v := range list {
 		rows[i] = row(v)
 	}
+
+	// Remove the empty columns, from the right so that the remaining indexes stay valid.
 	for column := len(header) - 1; column >= 0; column-- {
 		if slices.ContainsFunc(rows, func(r table.Row) bool { return fmt.Sprint(r[column]) != "" }) {
 			continue
@@ -55,6 +60,7 @@ func ShowList[T any](a *App, list []T, header table.Row, row func(T) table.Row) 
 			rows[i] = slices.Delete(rows[i], column, column+1)
 		}
 	}
+
 	return term.PrintRows(&a.Console, nil, rows, header, func(r table.Row) table.Row { return r })
 }
 
@@ -86,7 +92,8 @@ func ExpiresIn(a *App, t *time.Time) string {
 
 var NKeyPattern = regexp.MustCompile(`\bU[A-Z2-7]{55}\b`)
 
-// ShortKey abbreviates a user nkey to its first eight characters. It returns any other string, such as a handle, unchanged.
+// ShortKey abbreviates a user nkey to its first eight characters. It returns any other string, such as a username,
+// unchanged.
 func ShortKey(s string) string {
 	const nkeyLength, shownLength = 56, 8
 	if len(s) != nkeyLength || s[0] != 'U' {
@@ -95,6 +102,7 @@ func ShortKey(s string) string {
 	return s[:shownLength] + "..."
 }
 
+// JoinEach returns the descriptions of all elements of list, separated by commas.
 func JoinEach[T any](list []T, describe func(T) string) string {
 	parts := make([]string, len(list))
 	for i, v := range list {

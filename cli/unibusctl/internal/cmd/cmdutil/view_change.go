@@ -68,40 +68,46 @@ var changeRewrites = []struct {
 	{regexp.MustCompile(`^already_\w+:?`), "No change:"},
 }
 
-// pastTenseVerbPattern matches the first word of those change descriptions that may be capitalized. Others may start with a
-// handle, which must keep its spelling.
+// pastTenseVerbPattern matches the first word of those change descriptions that may be capitalized. Others may start
+// with a username, which must keep its spelling.
 var pastTenseVerbPattern = regexp.MustCompile(`^(suspended|revoked|archived|purged|the) `)
 
 // describeChange rewords what, the value of bus.Change.What, as a sentence for a terminal.
 func describeChange(what string) string {
-	for _, s := range changeRewrites {
-		if m := s.what.FindStringSubmatchIndex(what); m != nil {
-			return string(s.what.ExpandString(nil, s.sentence, what, m)) + what[m[1]:]
+	for _, rewrite := range changeRewrites {
+		if match := rewrite.what.FindStringSubmatchIndex(what); match != nil {
+			return string(rewrite.what.ExpandString(nil, rewrite.sentence, what, match)) + what[match[1]:] // keep the text after the match
 		}
 	}
+
 	if pastTenseVerbPattern.MatchString(what) {
 		return strings.ToUpper(what[:1]) + what[1:]
 	}
 	return what
 }
 
-// PrintChange prints the result of a change that the cluster has confirmed.
+// PrintChange prints the result of a change that the cluster has confirmed: as a sentence at a terminal, and otherwise
+// in the stable format for scripts.
 func PrintChange(a *App, c bus.Change) error {
 	if !a.IsPretty() {
 		return a.Printf("%s", formatChangeLine(c))
 	}
+
 	line := describeChange(c.What)
 	if c.Closed > 0 && c.Holders > 0 {
 		line += ", and closed " + term.Pluralize(c.Closed, "connection")
 	}
-	note, isComplete := confirmationNote(c)
-	showsNote := !isComplete || a.Verbose || a.FitsOnLine(line+note+".")
+
+	// A note that all nodes have confirmed the change is left out if it would make the line wrap.
+	note, allConfirmed := confirmationNote(c)
+	showsNote := !allConfirmed || a.Verbose || a.FitsOnLine(line+note+".")
 	if showsNote && !c.Already {
 		line += note
 	}
 	if err := a.PrintWrapped("%s.", line); err != nil || !a.Verbose {
 		return err
 	}
+
 	details := fmt.Sprintf("Revision %d, acknowledged by %d of %d services in %d ms", c.Revision,
 		c.Holders-len(c.Expired), c.Holders, c.ElapsedMS)
 	if len(c.Expired) > 0 {
@@ -117,17 +123,21 @@ func PrintChange(a *App, c bus.Change) error {
 }
 
 // confirmationNote returns a note that says how many nodes have confirmed a change, and reports whether all have. The
-// remaining nodes deny access until they have applied the change.
+// remaining nodes deny access until they have applied the change. If c has no confirmations to count, it returns "" and
+// true.
 func confirmationNote(c bus.Change) (note string, all bool) {
+	// c.Callouts is "N/M": N of the M auth services with a lease have acknowledged the change.
 	var confirmed, total int
 	if _, err := fmt.Sscanf(c.Callouts, "%d/%d", &confirmed, &total); err != nil || confirmed == 0 {
 		return "", true
 	}
-	// After a crash and a quick restart, a node's auth service is counted twice until the first one's lease has ended.
+	// After a crash and a quick restart, a node's auth service is counted twice until the first one's lease has
+	// expired. So if every server is accounted for, take the total from the servers instead.
 	var checked, servers int
 	if _, err := fmt.Sscanf(c.Servers, "%d/%d", &checked, &servers); err == nil && checked == servers && confirmed == servers {
 		total = servers
 	}
+
 	total = max(total, stream.Replicas)
 	if confirmed < total {
 		return fmt.Sprintf(" (confirmed on %d of %d nodes)", confirmed, total), false
@@ -147,13 +157,13 @@ func DescribeNewRoom(r bus.NewRoom) string {
 	return s
 }
 
-// LabelForOutput chooses between two names for the same thing. It returns glossary, the current term, at a terminal, and
-// otherwise released, the older term on which scripts rely.
-func LabelForOutput(a *App, released, glossary string) string {
+// LabelForOutput chooses between two names for the same thing. It returns terminalLabel, the current term, at a
+// terminal, and otherwise scriptLabel, the older term that scripts rely on.
+func LabelForOutput(a *App, scriptLabel, terminalLabel string) string {
 	if a.IsPretty() {
-		return glossary
+		return terminalLabel
 	}
-	return released
+	return scriptLabel
 }
 
 func PermanentlyLabel(a *App) string { return LabelForOutput(a, "for good", "permanently") }
