@@ -14,14 +14,17 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-func NewApp() (a *cmdutil.App, out, errw *bytes.Buffer) {
-	out, errw = new(bytes.Buffer), new(bytes.Buffer)
+// NewApp returns an App with empty input and no environment variables, and the buffers that capture its stdout and
+// stderr.
+func NewApp() (a *cmdutil.App, stdout, stderr *bytes.Buffer) {
+	stdout, stderr = new(bytes.Buffer), new(bytes.Buffer)
 	return &cmdutil.App{Console: term.Console{
-		In: strings.NewReader(""), Out: term.NewScreen(out), Err: term.NewScreen(errw),
+		In: strings.NewReader(""), Out: term.NewScreen(stdout), Err: term.NewScreen(stderr),
 		Getenv: func(string) string { return "" },
-	}}, out, errw
+	}}, stdout, stderr
 }
 
+// CheckWidth fails the test if any line of screen is wider than 80 columns. what identifies the screen in the error.
 func CheckWidth(t *testing.T, what, screen string) {
 	t.Helper()
 	for line := range strings.SplitSeq(screen, "\n") {
@@ -31,7 +34,7 @@ func CheckWidth(t *testing.T, what, screen string) {
 	}
 }
 
-// NewTerminalApp returns an app whose stdout and stderr are one window of 80 columns.
+// NewTerminalApp returns an App whose stdout and stderr go to one 80-column terminal, and whose clock is fixed at Now.
 func NewTerminalApp() (a *cmdutil.App, screen *bytes.Buffer) {
 	a, screen, _ = NewApp()
 	a.Out = term.NewTerminalScreen(screen, 80)
@@ -40,7 +43,8 @@ func NewTerminalApp() (a *cmdutil.App, screen *bytes.Buffer) {
 	return a, screen
 }
 
-// CheckScreens compares output at 80 columns with the golden files in testdata/terminal. UNIBUS_UPDATE=1 regenerates them.
+// CheckScreens runs each function in screens on an 80-column terminal, and compares its output and exit code with a
+// golden file in testdata/terminal, which is named after the map key. UNIBUS_UPDATE=1 regenerates the files.
 func CheckScreens(t *testing.T, screens map[string]func(a *cmdutil.App) error) {
 	t.Helper()
 	for name, show := range screens {
@@ -49,6 +53,7 @@ func CheckScreens(t *testing.T, screens map[string]func(a *cmdutil.App) error) {
 			code := a.ReportError(show(a))
 			CheckWidth(t, name, screen.String())
 			got := fmt.Sprintf("%s[exit code %d]\n", screen, code)
+
 			words := strings.FieldsFunc(name, func(r rune) bool { return strings.ContainsRune(" ,-", r) })
 			file := filepath.Join("testdata", "terminal", strings.Join(words, "_")+".golden")
 			if os.Getenv("UNIBUS_UPDATE") != "" {
@@ -56,6 +61,7 @@ func CheckScreens(t *testing.T, screens map[string]func(a *cmdutil.App) error) {
 					t.Fatal(err)
 				}
 			}
+
 			if want, err := os.ReadFile(file); err != nil || got != string(want) {
 				t.Errorf("got\n%s\nwant\n%s\n%v; if the change is intended: UNIBUS_UPDATE=1 go test -run TestTerminalScreens", got, want,
 					err)

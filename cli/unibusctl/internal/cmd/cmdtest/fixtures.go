@@ -13,8 +13,10 @@ var Now = time.Date(2027, 1, 31, 12, 0, 0, 0, time.UTC)
 
 const Day = 24 * time.Hour
 
+// Time returns the time that is d after Now.
 func Time(d time.Duration) *time.Time { return new(Now.Add(d)) }
 
+// fixtureKey returns a string that looks like a user nkey, derived from handle.
 func fixtureKey(handle string) string {
 	return "U" + strings.Repeat(strings.ToUpper(handle)+"7", 55)[:55]
 }
@@ -26,8 +28,8 @@ func User(handle string, role bus.Role, status bus.Status) bus.UserInfo {
 	}
 }
 
-// Cluster returns the health responses of three nodes, of which the last down are stopped. Without a quorum there
-// is no cluster report.
+// Cluster returns sample health responses and a sample cluster report for three nodes. down is the number of stopped
+// nodes, counted from the last. If two or more are stopped, there is no quorum, and clusterReport is nil.
 func Cluster(down int) (health []nodes.Health, clusterReport *bus.Cluster) {
 	clusterReport = &bus.Cluster{Node: "n1"}
 	for i := range 3 {
@@ -41,17 +43,19 @@ func Cluster(down int) (health []nodes.Health, clusterReport *bus.Cluster) {
 			Node: name, Status: bus.NodeServing, AheadMS: int64(i), Leads: 3, Replicas: 9, Messages: []int64{120},
 			Space: bus.NodeSpace{Used: 12 << 20, Reserved: 6 << 30, Limit: 16 << 30, Free: 70 << 30},
 		}
+
 		switch {
-		case i >= 3-down:
+		case i >= 3-down: // this node is stopped
 			h = nodes.Health{URL: url, Status: "unreachable", Error: `Get "` + url + `/healthz": dial tcp: connect: connection refused`}
 			report.Status, report.Why = bus.NodeUnresponsive, "it does not report"
-		case down >= 2:
+		case down >= 2: // this node is running, but has no quorum
 			h.Status = "unavailable"
 			h.Ready = false
 			h.Error = "no lease: no answer from the stream: no leader"
 		}
 		health, clusterReport.Nodes = append(health, h), append(clusterReport.Nodes, report)
 	}
+
 	if down >= 2 {
 		return health, nil
 	}
@@ -59,6 +63,7 @@ func Cluster(down int) (health []nodes.Health, clusterReport *bus.Cluster) {
 	return health, clusterReport
 }
 
+// Change returns a sample confirmed change, in a cluster where down of the three nodes are stopped.
 func Change(what string, down int) bus.Change {
 	up := 3 - down
 	return bus.Change{What: what, Revision: 187, Holders: 2 * up, Callouts: fmt.Sprintf("%d/%d", up, up), ElapsedMS: 7, Verified: true}

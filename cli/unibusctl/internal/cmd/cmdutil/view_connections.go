@@ -11,23 +11,26 @@ import (
 
 // DescribeClient returns the name, language and version that a client reports, on one line.
 func DescribeClient(c bus.ConnectionInfo) string {
-	if c.Line {
+	if c.Line { // a direct connection for publishing to durable rooms
 		return term.OneLine(strings.TrimSpace(c.Name + " (line)"))
 	}
 	client := strings.TrimSpace(fmt.Sprintf("%s %s %s", c.Name, c.Lang, c.Version))
-	if c.Instance != "" { // preferred, because the issuer has signed it, while the client chooses the other names
+
+	// Put the workload's instance first: its token's issuer has signed it, whereas the client chooses the other names.
+	if c.Instance != "" {
 		client = c.Instance + ": " + client
 	}
 	return term.OneLine(client)
 }
 
 const (
-	// MaxShownPerList bounds each of a user's tokens, connections, refusals and disconnects at a terminal.
+	// MaxShownPerList limits how many of a user's tokens, connections, rejected logins and disconnects a terminal
+	// shows.
 	MaxShownPerList = 5
-	// MaxShownProblems bounds the entries of conn problems at a terminal.
+	// MaxShownProblems limits how many entries `conn problems` shows at a terminal.
 	MaxShownProblems = 20
-	// RecentProblemAge is how old a refusal or a slow consumer may be, and still be reported when the
-	// output goes to a pipe.
+	// RecentProblemAge is the maximum age of a rejected login or slow consumer that is reported when the output goes to
+	// a pipe.
 	RecentProblemAge = time.Hour
 )
 
@@ -38,37 +41,42 @@ func EventLabel(e bus.ConnectionEvent) string {
 	return "Disconnected"
 }
 
-// AddEvent adds a refusal or a disconnect, and its advice unless told shows that this advice was already given.
-func AddEvent(a *App, f *FieldList, e bus.ConnectionEvent, told map[bus.Explanation]bool) {
+// AddEvent adds a rejected login or a disconnect to f. It also adds the event's advice, unless shownAdvice says that
+// the same advice was already given.
+func AddEvent(a *App, f *FieldList, e bus.ConnectionEvent, shownAdvice map[bus.Explanation]bool) {
 	f.Add(EventLabel(e), DescribeEvent(a, e))
-	if advice := (bus.Explanation{Advice: e.Advice, Next: e.Next}); !told[advice] {
-		told[advice] = true
+	if advice := (bus.Explanation{Advice: e.Advice, Next: e.Next}); !shownAdvice[advice] {
+		shownAdvice[advice] = true
 		f.Add("  What to do", e.Advice)
 		f.Add("  Next", e.Next)
 	}
 }
 
+// DescribeEvent describes a rejected login or a disconnect on one line: its summary, followed by when and where it
+// happened.
 func DescribeEvent(a *App, e bus.ConnectionEvent) string {
 	when := AgeOf(a, e.Last) + " ago"
 	if e.Count > 1 {
 		when = fmt.Sprintf("%d times, last %s", e.Count, when)
 	}
-	words := []string{when}
+
+	details := []string{when}
 	if e.Account != "" {
-		words = append(words, "account "+string(e.Account))
+		details = append(details, "account "+string(e.Account))
 	}
 	if e.Token != "" {
-		words = append(words, "token "+e.Token)
+		details = append(details, "token "+e.Token)
 	}
-	words = append(words, fmt.Sprintf("from %s to %s", e.Address, e.Node))
+	details = append(details, fmt.Sprintf("from %s to %s", e.Address, e.Node))
 	if e.Client != "" {
-		words = append(words, "client "+term.Quote(e.Client))
+		details = append(details, "client "+term.Quote(e.Client))
 	}
 	if e.Unverified {
-		words = append(words, "not proven to be this user")
+		details = append(details, "not proven to be this user")
 	}
 	if e.Recovered {
-		words = append(words, "has connected since")
+		details = append(details, "has connected since")
 	}
-	return e.Summary + "; " + strings.Join(words, ", ")
+
+	return e.Summary + "; " + strings.Join(details, ", ")
 }

@@ -8,11 +8,13 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// maxListedMachines is the most machines that a terminal lists beside people. More are only counted.
+// maxListedMachines is the most machine users that a terminal lists together with people. If there are more, it only
+// counts them.
 const maxListedMachines = 10
 
-// FoldMachines returns the entries to list, people first, and the machines that are too many to list beside them. A list
-// without people is not folded.
+// FoldMachines splits a list of users for display. listed has the people, followed by the machine users. If there are
+// too many machine users, they are returned in folded instead, to be summarized by ShowFolded. A list without people is
+// never folded.
 func FoldMachines[T any](all []T, isMachine func(T) bool) (listed, folded []T) {
 	for _, v := range all {
 		if isMachine(v) {
@@ -21,13 +23,14 @@ func FoldMachines[T any](all []T, isMachine func(T) bool) (listed, folded []T) {
 			listed = append(listed, v)
 		}
 	}
+
 	if len(listed) == 0 || len(folded) <= maxListedMachines {
 		return slices.Concat(listed, folded), nil
 	}
 	return listed, folded
 }
 
-// MarkMachine returns a name, with a mark if it is that of a machine.
+// MarkMachine returns name, with " (machine)" appended if it belongs to a machine user.
 func MarkMachine[S ~string](name S, isMachine bool) string {
 	if isMachine {
 		return string(name) + " (machine)"
@@ -35,12 +38,13 @@ func MarkMachine[S ~string](name S, isMachine bool) string {
 	return string(name)
 }
 
-// ShowFolded counts the machines that a list leaves out, by their state if they have one, and names the command that lists
-// them.
+// ShowFolded prints a summary of the machine users that FoldMachines left out of a list: how many there are in total
+// and in each state. stateOf may return "". command is the command that lists them in full.
 func ShowFolded[T any](a *App, folded []T, stateOf func(T) string, command string) error {
 	if len(folded) == 0 {
 		return nil
 	}
+
 	count := map[string]int{}
 	var states []string
 	for _, v := range folded {
@@ -54,6 +58,7 @@ func ShowFolded[T any](a *App, folded []T, stateOf func(T) string, command strin
 	for i, state := range states {
 		states[i] = fmt.Sprintf("%d %s", count[state], state)
 	}
+
 	line := "and " + term.Pluralize(len(folded), "machine")
 	if len(states) > 0 {
 		line += ": " + strings.Join(states, ", ")

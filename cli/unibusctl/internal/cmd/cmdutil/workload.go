@@ -19,12 +19,12 @@ type workloadBackend interface {
 	TestWorkloadToken(ctx context.Context, token string) (bus.WorkloadTest, error)
 }
 
-// TestWorkloadToken does what a node does, with the clock of this machine.
+// TestWorkloadToken implements Backend. It runs the same check as the API does, but with this host's clock.
 func (d *DirectBackend) TestWorkloadToken(_ context.Context, token string) (bus.WorkloadTest, error) {
 	return workload.Explain(d.View.State(), token), nil
 }
 
-// CreateWorkloadCommand returns the command that creates w again.
+// CreateWorkloadCommand returns the command that recreates the workload login w.
 func CreateWorkloadCommand(w bus.WorkloadInfo) string {
 	command := bus.Command("unibusctl workload create %s %s --issuer %s --account %s", w.Handle, w.Name, w.Issuer, w.Account)
 	for _, c := range w.RequiredClaims() {
@@ -36,8 +36,9 @@ func CreateWorkloadCommand(w bus.WorkloadInfo) string {
 	return command
 }
 
-// EscapedComma is a comma within a claim. A plain one separates the values of --claim, as of other flags, and scripts rely on that.
+// EscapedComma stands for a comma within a claim. A plain comma separates the values of --claim, as it does for other
+// flags, and scripts rely on that.
 const EscapedComma = `\,`
 
-// FormatClaimFlag returns the value of --claim from which parseClaimFlags reads c.
+// FormatClaimFlag formats c as a value for the --claim flag.
 func FormatClaimFlag(c bus.Claim) string { return strings.ReplaceAll(c.String(), ",", EscapedComma) }

@@ -19,7 +19,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 )
 
-// serverTimeout limits a login at a server, and each page of its list.
+// serverTimeout limits the login to a server, and the request for each page of its connection list.
 const serverTimeout = 5 * time.Second
 
 // Servers asks each server about its own clients. That needs no quorum, no service and no link between the nodes.
@@ -29,27 +29,31 @@ type Servers struct {
 	timeout   time.Duration
 }
 
-// Dial connects to each server with the operator's key. It fails only if none answers.
+// Dial connects to each server in reach separately, with the operator's key. It fails only if no server can be reached.
 func Dial(ctx context.Context, reach nodes.Reach) (*Servers, error) {
 	timeout := reach.StepTimeout(serverTimeout)
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
+
 	conns, err := nodes.MapConcurrently(reach.NATS, func(url string) (*nats.Conn, error) {
-		one := reach
-		one.NATS = []string{url}
-		return one.DialOps(ctx)
+		singleServer := reach
+		singleServer.NATS = []string{url}
+		return singleServer.DialOps(ctx)
 	})
+
 	s := &Servers{conns: map[string]*nats.Conn{}, timeout: timeout}
 	for i, nc := range conns {
 		switch {
 		case nc == nil:
 			s.unreached = append(s.unreached, reach.NATS[i])
-		case s.conns[nc.ConnectedServerName()] != nil:
+		case s.conns[nc.ConnectedServerName()] != nil: // two URLs lead to the same server
 			nc.Close()
 		default:
 			s.conns[nc.ConnectedServerName()] = nc
 		}
 	}
+
+	// If no server was reached, report just the first of the joined errors.
 	if first := new(bus.Error); len(s.conns) == 0 && errors.As(err, &first) {
 		return nil, first
 	}
@@ -66,47 +70,51 @@ func (s *Servers) Close() {
 	}
 }
 
-// List returns the clients of users. They have no handles, which only the services know.
+// List returns the users' connections on all servers. Their usernames are left empty, because only the services know
+// those. Servers that didn't respond are listed in the result's Missing field, and the error is always nil.
 func (s *Servers) List(ctx context.Context) (bus.ConnectionList, error) {
-	out := bus.ConnectionList{Missing: append([]string{}, s.unreached...)}
-	// All at once, or a slow server would distort the rates of the others.
-	answers, _ := nodes.MapConcurrently(slices.Sorted(maps.Keys(s.conns)), func(node string) (sys.ConnectionLists, error) {
+	result := bus.ConnectionList{Missing: append([]string{}, s.unreached...)}
+	// Query the servers concurrently, or a slow one would distort the rates of the others.
+	responses, _ := nodes.MapConcurrently(slices.Sorted(maps.Keys(s.conns)), func(node string) (sys.ConnectionLists, error) {
 		return sys.ListNode(ctx, s.conns[node], node, s.timeout), nil
 	})
-	for _, lists := range answers {
-		out.Missing = append(out.Missing, lists.Missing...)
-		for _, l := range lists.Whole {
-			for _, c := range l.Rows {
-				key, err := bus.ParseUserKey(string(c.User))
-				isService := len(c.Tags) == 0
+
+	for _, lists := range responses {
+		result.Missing = append(result.Missing, lists.Missing...)
+		for _, serverList := range lists.Whole {
+			for _, conn := range serverList.Rows {
+				key, err := bus.ParseUserKey(string(conn.User))
+				isService := len(conn.Tags) == 0 // the auth service tags each user's connection
 				if err == nil && !isService {
-					out.Connections = append(out.Connections, describe(l.Node, key, c))
+					result.Connections = append(result.Connections, connectionInfo(serverList.Node, key, conn))
 				}
 			}
 		}
 	}
-	all := len(s.conns) + len(s.unreached)
-	out.Servers = fmt.Sprintf("%d/%d", all-len(out.Missing), all)
-	return out, nil
+
+	serverCount := len(s.conns) + len(s.unreached)
+	result.Servers = fmt.Sprintf("%d/%d", serverCount-len(result.Missing), serverCount)
+	return result, nil
 }
 
-func describe(node string, key bus.UserKey, c sys.Connection) bus.ConnectionInfo {
-	t := c.Traffic()
+// connectionInfo converts a connection that node's server reported for the user key into the API's format.
+func connectionInfo(node string, key bus.UserKey, c sys.Connection) bus.ConnectionInfo {
+	traffic := c.Traffic()
 	login := access.ReadSession(c.Tags, c.Start, c.IsSuspended()).Login
 	return bus.ConnectionInfo{
 		Server: node, CID: c.CID, SignPub: key, NKey: key.NKey(), Suspended: c.IsSuspended(),
-		Address: net.JoinHostPort(string(c.Host), strconv.Itoa(t.Port)), Since: c.Start.UTC(), LastActivity: t.LastActivity.UTC(),
-		Name: clientText(string(c.Name)), Lang: clientText(t.Lang), Version: clientText(t.Version), Subscriptions: t.Subs,
-		InMsgs: t.InMsgs, OutMsgs: t.OutMsgs, InBytes: t.InBytes, OutBytes: t.OutBytes, PendingBytes: t.Pending,
+		Address: net.JoinHostPort(string(c.Host), strconv.Itoa(traffic.Port)), Since: c.Start.UTC(), LastActivity: traffic.LastActivity.UTC(),
+		Name: sanitizeClientText(string(c.Name)), Lang: sanitizeClientText(traffic.Lang), Version: sanitizeClientText(traffic.Version), Subscriptions: traffic.Subs,
+		InMsgs: traffic.InMsgs, OutMsgs: traffic.OutMsgs, InBytes: traffic.InBytes, OutBytes: traffic.OutBytes, PendingBytes: traffic.Pending,
 		Account: login.Account, Token: login.Token, Instance: login.Workload.Instance,
 	}
 }
 
-// maxClientText is the length at which the API cuts such texts too.
+// maxClientText is the maximum length of a client-chosen string. The API applies the same limit.
 const maxClientText = 64
 
-// clientText shortens a text that a client has chosen.
-func clientText(s string) string {
+// sanitizeClientText redacts secrets in a string that a client has chosen, and truncates it.
+func sanitizeClientText(s string) string {
 	s = bus.RedactSecrets(s)
 	return strings.ToValidUTF8(s[:min(len(s), maxClientText)], "")
 }

@@ -24,8 +24,8 @@ const (
 	startPollInterval = 500 * time.Millisecond
 )
 
-// Cluster is one installation. Call Inspect first, and then Check, and within Run MakeKeys, Install and Start. Only the last two
-// need the inventory on the disk.
+// Cluster installs one cluster. Call Inspect and then Check. Then call MakeKeys, Install and Start from within Run.
+// Only Install and Start need the inventory to be on disk.
 type Cluster struct {
 	*term.Console
 	Inventory *inventory.Inventory
@@ -38,7 +38,8 @@ type Cluster struct {
 	lock remote.Lock // set during Run
 }
 
-// Inspect describes the machines. It returns an error unless each is empty, or has been installed with these secrets.
+// Inspect examines the hosts over ssh and stores the results in c.Machines. It returns an error unless each host is
+// empty, or was installed with this cluster's secrets.
 func (c *Cluster) Inspect(ctx context.Context) error {
 	hosts, err := remote.Hosts(c.Inventory, remote.Access{SSHConfig: c.Options.SSHConfig})
 	if err != nil {
@@ -47,6 +48,7 @@ func (c *Cluster) Inspect(ctx context.Context) error {
 	if c.Machines, err = inspect(ctx, c.Console, hosts); err != nil {
 		return err
 	}
+
 	owners, err := nodes.MapConcurrently(c.Machines, func(m *remote.Machine) (owner, error) { return c.ownerOf(ctx, m) })
 	if err != nil {
 		return err
@@ -54,7 +56,7 @@ func (c *Cluster) Inspect(ctx context.Context) error {
 	return checkOwners(c.Machines, owners)
 }
 
-// owner says whose secrets a machine has.
+// owner says which cluster's secrets a host has.
 type owner int
 
 const (
@@ -63,10 +65,12 @@ const (
 	thisCluster
 )
 
+// ownerOf determines which cluster a host belongs to, by comparing its node name and secrets with this cluster's.
 func (c *Cluster) ownerOf(ctx context.Context, m *remote.Machine) (owner, error) {
 	if m.Name != "" && m.Name != m.Host.Name {
-		return anotherCluster, nil
+		return anotherCluster, nil // installed under a different node name
 	}
+
 	files, err := m.Host.Read(ctx, nodeconf.NodeSecretFiles()...)
 	if err != nil {
 		return anotherCluster, err
@@ -81,7 +85,8 @@ func (c *Cluster) ownerOf(ctx context.Context, m *remote.Machine) (owner, error)
 	return thisCluster, nil
 }
 
-// checkOwners decides whether an installation may go on with these machines.
+// checkOwners returns an error if a host has another cluster's data or secrets, or if the cluster has already started
+// without one of the hosts. owners[i] is the owner of machines[i].
 func checkOwners(machines []*remote.Machine, owners []owner) error {
 	for i, m := range machines {
 		hasUnknownData := owners[i] == nobody && (m.HasStore || m.Name != "")
@@ -89,7 +94,8 @@ func checkOwners(machines []*remote.Machine, owners []owner) error {
 			return occupiedError(m)
 		}
 	}
-	// No node starts before all are installed, so this is not an interrupted installation.
+	// No node starts until all are installed. So if one has started and another is empty, this isn't an interrupted
+	// installation.
 	if i := slices.Index(owners, nobody); i >= 0 && slices.ContainsFunc(machines, hasStore) {
 		h := machines[i].Host
 		return bus.E(bus.Conflict, "this cluster is already installed, but node %s has no unibus installation", h.Name).
@@ -98,6 +104,7 @@ func checkOwners(machines []*remote.Machine, owners []owner) error {
 	return nil
 }
 
+// occupiedError returns the error for a host that already has another cluster's node or data.
 func occupiedError(m *remote.Machine) error {
 	if m.Name == "" {
 		return bus.E(bus.Conflict, "host %s has data or keys of another cluster, in %s or %s", m.Host.SSH, m.Host.State, m.Host.EtcDir).
@@ -112,28 +119,33 @@ func hasStore(m *remote.Machine) bool { return m.HasStore }
 // HasStarted reports whether any node had run before Inspect.
 func (c *Cluster) HasStarted() bool { return slices.ContainsFunc(c.Machines, hasStore) }
 
-// Check prints warnings about the machines and their network, and returns an error if the cluster would not work on them.
+// Check prints warnings about the hosts and their network, and returns an error if the cluster would not work on them.
+// It does nothing once a node has started.
 func (c *Cluster) Check(ctx context.Context) error {
 	if c.HasStarted() {
 		return nil
 	}
+
 	var findings term.Findings
 	for _, m := range c.Machines {
 		findings = append(findings, m.Check(c.Inventory)...)
-		lacking, err := m.CheckBackupPrograms(ctx, c.Inventory, term.Warning) // it must not hold up a recovery
+
+		// Missing backup tools are only a warning, so that they can't block a recovery.
+		missingTools, err := m.CheckBackupPrograms(ctx, c.Inventory, term.Warning)
 		if err != nil {
 			return err
 		}
-		findings = append(findings, lacking...)
+		findings = append(findings, missingTools...)
 	}
-	closed, err := findClosedPorts(ctx, c.Machines, remote.NeededPorts(c.Inventory))
+
+	closedLinks, err := findClosedPorts(ctx, c.Machines, remote.NeededPorts(c.Inventory))
 	if err != nil {
 		return err
 	}
-	return remote.ReportMachines(c.Console, append(findings, remote.LinkFindings(closed)...))
+	return remote.ReportMachines(c.Console, append(findings, remote.LinkFindings(closedLinks)...))
 }
 
-// CheckPrograms returns an error unless this machine has programs that run on all of the nodes.
+// CheckPrograms returns an error unless this host has unibus binaries that can run on all of the nodes.
 func (c *Cluster) CheckPrograms() error {
 	if c.HasStarted() {
 		return nil
@@ -141,36 +153,41 @@ func (c *Cluster) CheckPrograms() error {
 	return c.Sources.CheckPrograms(c.Machines, c.Version)
 }
 
-// Run shows a plan, asks, and runs steps under the lock, unless a machine has changed since Inspect. There is no audit log yet.
+// Run calls show to print the plan, asks the user the question, and then calls steps while the hosts are locked. It
+// fails instead if a host has changed since Inspect. Nothing is written to the audit log, which doesn't exist yet.
 func (c *Cluster) Run(ctx context.Context, show func(), question string, steps func(context.Context) error) error {
 	var hosts []*remote.Host
 	for _, m := range c.Machines {
 		hosts = append(hosts, m.Host)
 	}
-	inspected := c.describeMachines()
+
+	inspectedStates := c.machineStates()
 	act := func(ctx context.Context, lock remote.Lock) error {
 		c.lock = lock
 		defer func() { c.lock = nil }()
 		return steps(ctx)
 	}
+
 	plan := func(ctx context.Context) (operation.Plan, error) {
 		err := c.Inspect(ctx)
-		if err == nil && !slices.Equal(c.describeMachines(), inspected) {
+		if err == nil && !slices.Equal(c.machineStates(), inspectedStates) {
 			err = bus.E(bus.Conflict, "the hosts have changed since they were checked, so nothing was installed").WithHint("repeat the command")
 		}
 		return operation.Plan{Show: show, Question: question, Act: act}, err
 	}
+
 	return operation.Run(ctx, c.Console, operation.Operation{Hosts: hosts, Plan: plan})
 }
 
-func (c *Cluster) describeMachines() (states []string) {
+// machineStates returns a string for each host that changes if the host is replaced or its node starts.
+func (c *Cluster) machineStates() (states []string) {
 	for _, m := range c.Machines {
 		states = append(states, fmt.Sprint(m.MachineID, m.HasStore))
 	}
 	return states
 }
 
-// Install copies programs and configuration to the machines, unless a node has started.
+// Install copies the binaries and configuration to the hosts, unless a node has already started.
 func (c *Cluster) Install(ctx context.Context) error {
 	if c.HasStarted() {
 		return nil
@@ -178,7 +195,8 @@ func (c *Cluster) Install(ctx context.Context) error {
 	return deploy.Stage(ctx, Silent(c.Console), c.Options, c.Sources)
 }
 
-// Silent returns a console for a command that runs as a step of a confirmed plan: its results and its advice do not apply.
+// Silent returns a copy of c for running one command as a step of another, whose plan the user has already confirmed.
+// It doesn't prompt, and hides the step's results and advice, which don't apply.
 func Silent(c *term.Console) *term.Console {
 	silent := *c
 	silent.Out = term.NewScreen(io.Discard)
@@ -189,19 +207,20 @@ func Silent(c *term.Console) *term.Console {
 
 // Start starts the nodes that have never run, and waits until all are ready.
 func (c *Cluster) Start(ctx context.Context) error {
-	fresh := slices.DeleteFunc(slices.Clone(c.Machines), hasStore)
-	_, err := nodes.MapConcurrently(fresh, func(m *remote.Machine) (remote.ScriptOutput, error) { return c.lock.On(m.Host).Change(ctx, "start") })
+	neverStarted := slices.DeleteFunc(slices.Clone(c.Machines), hasStore)
+	_, err := nodes.MapConcurrently(neverStarted, func(m *remote.Machine) (remote.ScriptOutput, error) { return c.lock.On(m.Host).Change(ctx, "start") })
 	if err != nil {
 		return err
 	}
-	wait, cancel := c.WithTimeout(ctx, startTimeout)
+
+	waitCtx, cancel := c.WithTimeout(ctx, startTimeout)
 	defer cancel()
 	for {
 		err := c.Reach().AllReady(ctx)
 		if err == nil {
 			return nil
 		}
-		if stream.Pause(wait, startPollInterval) != nil {
+		if stream.Pause(waitCtx, startPollInterval) != nil {
 			return bus.E(bus.Unavailable, "the nodes did not become ready: %w", err).
 				WithHint("check the firewalls, then run: unibusctl deploy status --inventory %s", c.Inventory.Path)
 		}

@@ -55,18 +55,20 @@ func (n Network) Inventory(name string) []byte {
 		p.NATS, p.Route, p.API, p.Monitor, p.MembershipAdmin, p.AuthcalloutAdmin)
 }
 
-// MakeKeys makes the secrets, the CAs and the nodes' certificates, as far as they are missing.
+// MakeKeys creates whichever of the cluster's secrets, CAs and node certificates are missing.
 func (c *Cluster) MakeKeys() error {
 	if err := c.makeSecrets(); err != nil {
 		return err
 	}
+
 	issuer := pki.Issuer{Now: c.Now(), Rand: c.Rand}
 	issue := func(dir string) error {
-		_, _, err := pki.Dir(dir).Issue(issuer, c.Inventory.Path, c.Inventory.Nodes, false)
+		_, _, err := pki.Dir(dir).Issue(issuer, c.Inventory.Path, c.Inventory.Nodes, false /* force */)
 		return err
 	}
-	err := fillOnce(c.Sources.PKI, func(dir string) error {
-		if err := pki.Dir(dir).Init(issuer, nil, false); err != nil {
+
+	err := fillIfEmpty(c.Sources.PKI, func(dir string) error {
+		if err := pki.Dir(dir).Init(issuer, nil /* importedClientCA */, false /* force */); err != nil {
 			return err
 		}
 		return issue(dir)
@@ -74,12 +76,15 @@ func (c *Cluster) MakeKeys() error {
 	if err != nil {
 		return err
 	}
+
+	// If the directory already existed, it may still lack the certificates of some nodes.
 	return issue(c.Sources.PKI)
 }
 
+// makeSecrets generates the cluster's nkeys and route password unless they exist, and then validates them.
 func (c *Cluster) makeSecrets() error {
-	err := fillOnce(c.Sources.Secrets, func(dir string) error {
-		_, err := nodeconf.Init(dir, c.Rand, false)
+	err := fillIfEmpty(c.Sources.Secrets, func(dir string) error {
+		_, err := nodeconf.Init(dir, c.Rand, false /* force */)
 		return err
 	})
 	if err != nil {
@@ -88,40 +93,45 @@ func (c *Cluster) makeSecrets() error {
 	return nodeconf.Check(c.Sources.Secrets)
 }
 
-// HasFiles reports whether dir exists, and is not known to be empty.
+// HasFiles reports whether dir contains any files. A directory that exists but can't be read counts as having some.
 func HasFiles(dir string) bool {
 	entries, err := os.ReadDir(dir)
 	return len(entries) > 0 || (err != nil && term.Exists(dir))
 }
 
-// fillOnce has fill write a directory, unless that has files. A new directory appears whole or not at all, because half a set
-// of keys could not be told from a damaged one.
-func fillOnce(dir string, fill func(dir string) error) error {
+// fillIfEmpty calls fill to write the files of dir, unless dir already has some. If dir doesn't exist, it is created
+// atomically, because a partial set of keys would be indistinguishable from a corrupt one.
+func fillIfEmpty(dir string, fill func(dir string) error) error {
 	dir = filepath.Clean(dir)
 	switch {
 	case HasFiles(dir):
 		return nil
-	case term.Exists(dir): // it may be an encrypted volume, outside of which no key must be written
+	case term.Exists(dir): // it may be an encrypted volume, so don't write keys outside it
 		return fill(dir)
 	}
+
+	// Fill a temporary directory next to dir, and then rename it.
 	if err := os.MkdirAll(filepath.Dir(dir), 0o700); err != nil {
 		return fmt.Errorf("cannot create directory %s: %w", dir, err)
 	}
 	prefix := operation.UnfinishedPrefix + filepath.Base(dir) + "~"
-	pending, err := os.MkdirTemp(filepath.Dir(dir), prefix)
+	tempDir, err := os.MkdirTemp(filepath.Dir(dir), prefix)
 	if err != nil {
 		return fmt.Errorf("cannot create directory %s: %w", dir, err)
 	}
-	defer os.RemoveAll(pending) //nolint:errcheck // nothing uses these keys
-	if err := fill(pending); err != nil {
+	defer os.RemoveAll(tempDir) //nolint:errcheck // nothing uses these keys
+
+	if err := fill(tempDir); err != nil {
 		return err
 	}
-	if err := os.Rename(pending, dir); err != nil {
+	if err := os.Rename(tempDir, dir); err != nil {
 		return fmt.Errorf("cannot create directory %s: %w", dir, err)
 	}
+
+	// Try to remove temporary directories that killed runs have left behind.
 	siblings, _ := os.ReadDir(filepath.Dir(dir))
 	for _, entry := range siblings {
-		if strings.HasPrefix(entry.Name(), prefix) { // of a killed run
+		if strings.HasPrefix(entry.Name(), prefix) {
 			_ = os.RemoveAll(filepath.Join(filepath.Dir(dir), entry.Name()))
 		}
 	}

@@ -77,7 +77,7 @@ func TestOnlyEmptyAndOwnMachinesAreInstalled(t *testing.T) {
 func TestKeysAppearWholeAndOnce(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "secrets")
 	write := func(text string, failure error) error {
-		return fillOnce(dir+"/", func(dir string) error {
+		return fillIfEmpty(dir+"/", func(dir string) error {
 			return errors.Join(os.WriteFile(filepath.Join(dir, "key"), []byte(text), 0o600), failure)
 		})
 	}

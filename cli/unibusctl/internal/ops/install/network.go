@@ -17,44 +17,50 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// Layout is what is decided before the machines are asked. Each field may be zero.
+// Layout holds the operator's choices for a new cluster. Zero fields get defaults, which depend on the hosts.
 type Layout struct {
-	Names        []string        // of the nodes; default: n1, n2, ...
-	Ports        inventory.Ports // default: the usual ones, but free ones on loopback
-	RouteNetwork string          // default: private if a private network joins the machines
+	Names        []string        // node names; default: n1, n2, ...
+	Ports        inventory.Ports // default: the standard ports, except for loopback ports that are in use
+	RouteNetwork string          // default: "private" if a private network connects the hosts
 }
 
-// Network has the nodes of a new inventory.
+// Network holds the nodes of a new inventory, and which of their addresses ("private" or "public") the routes use.
 type Network struct {
 	RouteNetwork string
 	Nodes        []inventory.Node
 }
 
-// FindNodes finds the addresses of the machines behind the ssh logins. The public one is that to which ssh connects.
-func FindNodes(ctx context.Context, c *term.Console, by remote.Access, logins []string, l Layout) (Network, error) {
-	found := Network{RouteNetwork: "public"}
+// FindNodes works out the addresses and ports of a new cluster's nodes, given an ssh login for each host. A node's
+// public address is the one that ssh connects to. Routes use a private network if a usable one connects all hosts,
+// unless layout says otherwise.
+func FindNodes(ctx context.Context, c *term.Console, access remote.Access, logins []string, layout Layout) (Network, error) {
+	network := Network{RouteNetwork: "public"}
 	for i, login := range logins {
 		n := inventory.Node{Name: fmt.Sprintf("n%d", i+1), SSH: login}
-		if i < len(l.Names) {
-			n.Name = l.Names[i]
+		if i < len(layout.Names) {
+			n.Name = layout.Names[i]
 		}
-		found.Nodes = append(found.Nodes, n)
+		network.Nodes = append(network.Nodes, n)
 	}
-	machines, err := inspectNew(ctx, c, by, found.Nodes)
+
+	machines, err := inspectNew(ctx, c, access, network.Nodes)
 	if err != nil {
 		return Network{}, err
 	}
-	ports := cmp.Or(l.Ports, freePorts(machines))
+
+	ports := cmp.Or(layout.Ports, freePorts(machines))
 	for i, m := range machines {
-		found.Nodes[i].Public = m.Host.Public
-		found.Nodes[i].Ports = ports
+		network.Nodes[i].Public = m.Host.Public
+		network.Nodes[i].Ports = ports
 	}
-	if l.RouteNetwork == "public" {
-		return found, nil
+	if layout.RouteNetwork == "public" {
+		return network, nil
 	}
-	for _, addresses := range privateNetworks(machines, resolve(ctx, found.Nodes[0].Public)) {
+
+	// Use the first private network in which the hosts can reach each other's route port.
+	for _, addresses := range privateNetworks(machines, resolve(ctx, network.Nodes[0].Public)) {
 		routeAddress := func(n inventory.Node) string {
-			i := slices.IndexFunc(found.Nodes, func(other inventory.Node) bool { return other.Name == n.Name })
+			i := slices.IndexFunc(network.Nodes, func(other inventory.Node) bool { return other.Name == n.Name })
 			return net.JoinHostPort(addresses[i].String(), strconv.Itoa(ports.Route))
 		}
 		blocked, err := findClosedPorts(ctx, machines, []remote.NeededPort{{Name: "route", Address: routeAddress, ForNodes: term.Critical}})
@@ -65,50 +71,57 @@ func FindNodes(ctx context.Context, c *term.Console, by remote.Access, logins []
 			c.Infof("The private network with address %s can't be used for routes between the nodes: %s.", addresses[0], blocked[0])
 			continue
 		}
-		found.RouteNetwork = "private"
+
+		network.RouteNetwork = "private"
 		for i, address := range addresses {
-			found.Nodes[i].Private = address.String()
+			network.Nodes[i].Private = address.String()
 		}
-		return found, nil
+		return network, nil
 	}
-	if l.RouteNetwork == "private" {
+
+	if layout.RouteNetwork == "private" {
 		return Network{}, bus.E(bus.NotFound, "found no private network that connects the hosts").
 			WithHint("open port %d between the hosts, or add their private addresses to the inventory (nodes.env)", ports.Route)
 	}
-	return found, nil
+	return network, nil
 }
 
-// FindNode finds the addresses of one machine that is to join the nodes of inv under this name.
-func FindNode(ctx context.Context, c *term.Console, by remote.Access, inv *inventory.Inventory, name, login string) (inventory.Node, error) {
-	machines, err := inspectNew(ctx, c, by, []inventory.Node{{Name: name, SSH: login, Ports: inv.Nodes[0].Ports}})
+// FindNode works out the addresses of a host that will join the cluster in inv under the given node name. If the
+// cluster's routes use a private network and the host has no address in it, the error has the code bus.NotFound.
+func FindNode(ctx context.Context, c *term.Console, access remote.Access, inv *inventory.Inventory, name, login string) (inventory.Node, error) {
+	machines, err := inspectNew(ctx, c, access, []inventory.Node{{Name: name, SSH: login, Ports: inv.Nodes[0].Ports}})
 	if err != nil {
 		return inventory.Node{}, err
 	}
-	n := machines[0].Host.Node
+	node := machines[0].Host.Node
 	if inv.RouteNetwork != "private" {
-		return n, nil
+		return node, nil
 	}
+
 	for _, peer := range inv.Nodes {
-		known, _ := netip.ParseAddr(peer.Private) // no address is near a DNS name
-		if address := nearestPrivateAddress(machines[0], known); address.IsValid() {
-			n.Private = address.String()
-			return n, nil
+		peerAddress, _ := netip.ParseAddr(peer.Private) // invalid for a DNS name, which then matches no address
+		if address := nearestPrivateAddress(machines[0], peerAddress); address.IsValid() {
+			node.Private = address.String()
+			return node, nil
 		}
 	}
-	return n, bus.E(bus.NotFound, "found no address for host %s in the private network of the other nodes", login)
+	return node, bus.E(bus.NotFound, "found no address for host %s in the private network of the other nodes", login)
 }
 
-// inspectNew describes machines that are in no inventory yet, and sets their public addresses.
-func inspectNew(ctx context.Context, c *term.Console, by remote.Access, list []inventory.Node) ([]*remote.Machine, error) {
-	for i, n := range list {
+// inspectNew examines hosts that aren't in an inventory yet, and sets each one's public address to the address that ssh
+// connects to. It rejects invalid or duplicate logins, loopback addresses, and hosts that are installed under another
+// node name.
+func inspectNew(ctx context.Context, c *term.Console, access remote.Access, newNodes []inventory.Node) ([]*remote.Machine, error) {
+	for i, n := range newNodes {
 		if !inventory.IsLogin(n.SSH) {
 			return nil, term.Usagef("the ssh login %s is not in the form [USER@]HOST", term.Quote(n.SSH))
 		}
-		if slices.ContainsFunc(list[:i], func(other inventory.Node) bool { return other.SSH == n.SSH }) {
+		if slices.ContainsFunc(newNodes[:i], func(other inventory.Node) bool { return other.SSH == n.SSH }) {
 			return nil, term.Usagef("host %s is named twice: each node needs its own host", n.SSH)
 		}
 	}
-	hosts, err := remote.Hosts(&inventory.Inventory{Nodes: list}, by.Typed())
+
+	hosts, err := remote.Hosts(&inventory.Inventory{Nodes: newNodes}, access.Typed())
 	if err != nil {
 		return nil, err
 	}
@@ -126,6 +139,7 @@ func inspectNew(ctx context.Context, c *term.Console, by remote.Access, list []i
 				WithHint("specify the host by an address that the other hosts can reach, or write the inventory (nodes.env) yourself")
 		}
 	}
+
 	machines, err := inspect(ctx, c, hosts)
 	if err != nil {
 		return nil, err
@@ -138,7 +152,8 @@ func inspectNew(ctx context.Context, c *term.Console, by remote.Access, list []i
 	return machines, nil
 }
 
-// inspect describes the machines. At a terminal, ssh may ask about the key of one that it has not met.
+// inspect examines the hosts concurrently over ssh. It returns an error if any can't be examined, or if two are the
+// same host.
 func inspect(ctx context.Context, c *term.Console, hosts []*remote.Host) ([]*remote.Machine, error) {
 	type result struct {
 		machine *remote.Machine
@@ -148,8 +163,11 @@ func inspect(ctx context.Context, c *term.Console, hosts []*remote.Host) ([]*rem
 		m, err := h.Inspect(ctx, c.Now)
 		return result{m, err}, nil
 	})
+
 	var machines []*remote.Machine
 	for i, r := range results {
+		// ssh may have failed because it doesn't know the host's key. At a terminal, let the user confirm the key and
+		// try again.
 		if r.err != nil && c.IsInteractive() && !c.NoInput {
 			hosts[i].ConfirmHostKey(ctx)
 			r.machine, r.err = hosts[i].Inspect(ctx, c.Now)
@@ -157,6 +175,7 @@ func inspect(ctx context.Context, c *term.Console, hosts []*remote.Host) ([]*rem
 		if r.err != nil {
 			return nil, r.err
 		}
+
 		for _, other := range machines {
 			if other.MachineID == r.machine.MachineID && other.MachineID != "unknown" {
 				return nil, bus.E(bus.Conflict, "hosts %s and %s are the same machine, but each node needs its own host",
@@ -169,8 +188,9 @@ func inspect(ctx context.Context, c *term.Console, hosts []*remote.Host) ([]*rem
 	return machines, nil
 }
 
-// freePorts returns the default ports, but moves those on loopback that are taken: another nats-server has the same port for
-// monitoring. The other ports are in firewall rules, so only the operator changes them.
+// freePorts returns the default ports, but increments each loopback port until it is free on all hosts. For example,
+// another nats-server may be using the monitoring port. The other ports appear in firewall rules, so only the operator
+// changes them.
 func freePorts(machines []*remote.Machine) inventory.Ports {
 	ports := inventory.DefaultPorts()
 	for _, port := range []*int{&ports.Monitor, &ports.MembershipAdmin, &ports.AuthcalloutAdmin} {
@@ -181,37 +201,40 @@ func freePorts(machines []*remote.Machine) inventory.Ports {
 	return ports
 }
 
-// guestInterfacePattern matches the interfaces that lead to a machine's own containers and virtual machines.
+// guestInterfacePattern matches the interfaces that lead to a host's own containers and virtual machines.
 var guestInterfacePattern = regexp.MustCompile(`^(lo$|docker|podman|br-|veth|virbr|lx[cd]br|incusbr|cni|flannel|cali|cilium|kube)`)
 
-// sharedAddressSpace is private too. VPNs such as Tailscale use it.
+// sharedAddressSpace (RFC 6598) counts as private too. VPNs such as Tailscale use it.
 var sharedAddressSpace = netip.MustParsePrefix("100.64.0.0/10")
 
-func privateAddresses(m *remote.Machine) (out []netip.Addr) {
+// privateAddresses returns a host's private addresses, except those on interfaces for its containers and virtual
+// machines.
+func privateAddresses(m *remote.Machine) (addresses []netip.Addr) {
 	for _, a := range m.Addresses {
 		isPrivate := a.Addr().IsPrivate() || sharedAddressSpace.Contains(a.Addr())
 		if isPrivate && !guestInterfacePattern.MatchString(a.Interface) {
-			out = append(out, a.Addr())
+			addresses = append(addresses, a.Addr())
 		}
 	}
-	return out
+	return addresses
 }
 
-// nearestPrivateAddress returns the machine's address that shares the longest prefix with to, or the zero address. Netmasks do
-// not help: clouds give each zone its own subnet, or each machine a /32.
-func nearestPrivateAddress(m *remote.Machine, to netip.Addr) netip.Addr {
+// nearestPrivateAddress returns the host's private address that shares the longest prefix with target, or the zero
+// address if none shares at least 8 bits. Netmasks don't help here: clouds give each zone its own subnet, or each host
+// a /32.
+func nearestPrivateAddress(m *remote.Machine, target netip.Addr) netip.Addr {
 	const shortestPrefix = 8
 	addresses := privateAddresses(m)
-	for bits := to.BitLen(); bits >= shortestPrefix; bits-- {
-		if i := slices.IndexFunc(addresses, netip.PrefixFrom(to, bits).Contains); i >= 0 {
+	for bits := target.BitLen(); bits >= shortestPrefix; bits-- {
+		if i := slices.IndexFunc(addresses, netip.PrefixFrom(target, bits).Contains); i >= 0 {
 			return addresses[i]
 		}
 	}
 	return netip.Addr{}
 }
 
-// privateNetworks returns the networks that may join the machines, each as one address for every machine. A network of the
-// nodes' own comes first, then the one by which clients come, and then a VPN. public has the first machine's addresses for clients.
+// privateNetworks returns the private networks that may connect all hosts, best first. Each network is a list with one
+// address per host. public holds the addresses at which clients reach the first host.
 func privateNetworks(machines []*remote.Machine, public []string) (networks [][]netip.Addr) {
 	for _, first := range privateAddresses(machines[0]) {
 		network := []netip.Addr{first}
@@ -224,6 +247,8 @@ func privateNetworks(machines []*remote.Machine, public []string) (networks [][]
 			networks = append(networks, network)
 		}
 	}
+
+	// Prefer a network dedicated to the nodes, then the one that clients use, then a VPN, and finally IPv6.
 	rank := func(network []netip.Addr) int {
 		switch {
 		case network[0].Is6():
@@ -239,17 +264,20 @@ func privateNetworks(machines []*remote.Machine, public []string) (networks [][]
 	return networks
 }
 
-// resolve returns the addresses of a host, or none. They only rank the networks.
+// resolve returns the IP addresses of a host. It ignores errors, because the result is used only to rank networks.
 func resolve(ctx context.Context, host string) []string {
 	addresses, _ := net.DefaultResolver.LookupHost(ctx, host)
 	return addresses
 }
 
-// findClosedPorts checks the firewalls of machines on which no node runs yet.
+// findClosedPorts tests the firewalls of hosts that don't run a node yet, using temporary listeners, and returns the
+// blocked links. If any host has a node's data, it tests nothing.
 func findClosedPorts(ctx context.Context, machines []*remote.Machine, ports []remote.NeededPort) ([]remote.Link, error) {
 	check := remote.PortCheck{Ports: ports}
 	for _, m := range machines {
-		if m.HasStore { // Inspect decides about it; a listener could take the port from its node
+		// A test listener could take the port from this host's node. Cluster.Inspect decides whether the host is
+		// acceptable.
+		if m.HasStore {
 			return nil, nil
 		}
 		check.Hosts = append(check.Hosts, m.Host)

@@ -11,60 +11,68 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// FindSuccessor returns the row of a lost node, and the one that takes its place. given has the login of the new machine, and
-// whatever else the operator has chosen. If the inventory has the successor already, under another name, old has only its name.
+// FindSuccessor returns the inventory entries of the node named lost and of the node that will replace it. given has
+// the new host's ssh login, and any name or addresses that the operator has chosen. Other addresses are discovered over
+// ssh.
+//
+// If the inventory already lists the replacement, under another name, and not the lost node, then only old.Name is set.
 func FindSuccessor(
-	ctx context.Context, c *term.Console, by remote.Access, inv *inventory.Inventory, lost string, given inventory.Node,
-) (old, next inventory.Node, err error) {
+	ctx context.Context, c *term.Console, access remote.Access, inv *inventory.Inventory, lost string, given inventory.Node,
+) (old, successor inventory.Node, err error) {
 	old, err = inv.Node(lost)
-	next = old
-	listed := slices.IndexFunc(inv.Nodes, func(n inventory.Node) bool { return n.SSHHost() == given.SSHHost() })
+	successor = old
+	listedIndex := slices.IndexFunc(inv.Nodes, func(n inventory.Node) bool { return n.SSHHost() == given.SSHHost() }) // -1 if the new host isn't listed
 	switch {
-	case err != nil && listed < 0:
-		return old, next, err
-	case err != nil: // an interrupted run or the operator has changed the row
+	case err != nil && listedIndex < 0:
+		return old, successor, err
+	case err != nil: // an interrupted run or the operator has already replaced the entry
 		old = inventory.Node{Name: lost}
-		next = inv.Nodes[listed]
-	case listed >= 0 && inv.Nodes[listed].Name != lost:
-		return old, next, bus.E(bus.Conflict, "cannot use this host for a new node: %s is node %s already",
-			given.SSH, inv.Nodes[listed].Name).WithHint("choose a " +
+		successor = inv.Nodes[listedIndex]
+	case listedIndex >= 0 && inv.Nodes[listedIndex].Name != lost:
+		return old, successor, bus.E(bus.Conflict, "cannot use this host for a new node: %s is node %s already",
+			given.SSH, inv.Nodes[listedIndex].Name).WithHint("choose a " +
 			"host without unibus data")
 	}
+
 	if !inventory.IsLogin(given.SSH) {
-		return old, next, term.Usagef("the ssh login %s is not in the form [USER@]HOST", term.Quote(given.SSH))
+		return old, successor, term.Usagef("the ssh login %s is not in the form [USER@]HOST", term.Quote(given.SSH))
 	}
-	next.Name = cmp.Or(given.Name, next.Name)
-	next.SSH = given.SSH
-	if listed < 0 {
-		network := *inv
+	successor.Name = cmp.Or(given.Name, successor.Name)
+	successor.SSH = given.SSH
+
+	if listedIndex < 0 {
+		lookupInventory := *inv
 		if given.Private != "" {
-			network.RouteNetwork = "public" // so that none is looked for
+			lookupInventory.RouteNetwork = "public" // skip the search for a private address
 		}
-		found, err := FindNode(ctx, c, by, &network, next.Name, given.SSH)
+		discovered, err := FindNode(ctx, c, access, &lookupInventory, successor.Name, given.SSH)
 		if bus.CodeOf(err) == bus.NotFound {
 			err = bus.E(bus.NotFound, "%w", err).WithHint("specify the address with --private ADDRESS")
 		}
 		if err != nil {
-			return old, next, err
+			return old, successor, err
 		}
-		next.Public = found.Public
-		next.Private = found.Private
+		successor.Public = discovered.Public
+		successor.Private = discovered.Private
 	}
-	next.Public = cmp.Or(given.Public, next.Public)
-	next.Private = cmp.Or(given.Private, next.Private)
-	remote.UseLogin(ctx, next, next.SSH)
-	hosts, err := remote.Hosts(&inventory.Inventory{Nodes: []inventory.Node{next}}, by.Typed())
+
+	successor.Public = cmp.Or(given.Public, successor.Public)
+	successor.Private = cmp.Or(given.Private, successor.Private)
+
+	// Check that the new host doesn't already have a node's data.
+	remote.UseLogin(ctx, successor, successor.SSH)
+	hosts, err := remote.Hosts(&inventory.Inventory{Nodes: []inventory.Node{successor}}, access.Typed())
 	if err != nil {
-		return old, next, err
+		return old, successor, err
 	}
 	state, err := hosts[0].JoinState(ctx)
 	switch {
-	case err != nil, !state.HasStore:
-	case listed < 0: // also that of an abandoned replacement, which is out of date
+	case err != nil, !state.HasStore: // failed, or the host is empty
+	case listedIndex < 0: // includes the outdated data of an abandoned replacement
 		err = hosts[0].StoreInUseError()
-	case old.SSH == "" && state.Replaces != lost:
+	case old.SSH == "" && state.Replaces != lost: // the host isn't in the middle of replacing lost
 		err = bus.E(bus.NotFound, "the inventory %s has no node %s to replace, and host %s is already in use as node %s",
-			inv.Path, lost, next.SSH, next.Name).WithHint("unibusctl cluster status")
+			inv.Path, lost, successor.SSH, successor.Name).WithHint("unibusctl cluster status")
 	}
-	return old, next, err
+	return old, successor, err
 }
