@@ -274,7 +274,7 @@ func (w *worker) currentRoster(ctx context.Context) roster {
 	return members
 }
 
-// roomOwners returns the usernames of a room's owners. If the request fails, it returns the last known owners.
+// owners returns the usernames of a room's owners. If the request fails, it returns the last known owners.
 func (w *worker) owners(ctx context.Context, id bus.RoomID) []bus.Handle {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
@@ -290,7 +290,7 @@ func (w *worker) owners(ctx context.Context, id bus.RoomID) []bus.Handle {
 	return w.ownersByRoom[id]
 }
 
-// findDeleted returns the sequence numbers in seqs whose messages have been deleted. It checks them concurrently, and
+// deleted returns the sequence numbers in seqs whose messages have been deleted. It checks them concurrently, and
 // treats a failed check as not deleted.
 func (w *worker) deleted(ctx context.Context, seqs []uint64) []uint64 {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
