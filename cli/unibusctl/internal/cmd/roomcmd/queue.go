@@ -19,6 +19,7 @@ import (
 // jobTimeout limits one run of a worker's command, unless --exec-timeout is set.
 const jobTimeout = time.Hour
 
+// QueueCommand returns `unibusctl queue` and its subcommands.
 func QueueCommand(a *cmdutil.App) *cli.Command {
 	return &cli.Command{
 		Name: "queue", Usage: "distribute jobs to workers with work queues",
@@ -41,27 +42,28 @@ func QueueCommand(a *cmdutil.App) *cli.Command {
 // queueConfigFlags returns the flags that `queue create` and `queue set` share. showDefaults adds the default values to their
 // help, which only create wants.
 func queueConfigFlags(cfg *client.QueueConfig, showDefaults bool) []cli.Flag {
-	usage := func(text, byDefault string) string {
+	withDefault := func(text, byDefault string) string {
 		if showDefaults {
 			return text + "; default: " + byDefault
 		}
 		return text
 	}
+
 	return []cli.Flag{
 		&cli.StringSliceFlag{
-			Name: "topic", Usage: usage("take jobs published under `TOPIC`; * and > are wildcards (repeat)", "NAME and NAME.>"),
+			Name: "topic", Usage: withDefault("take jobs published under `TOPIC`; * and > are wildcards (repeat)", "NAME and NAME.>"),
 			Action: cmdutil.ParseIntoList(&cfg.Topics, parseQueueTopic),
 		},
 		&cli.StringFlag{
-			Name: "max-deliver", Usage: usage("give up on a job after `N|unlimited` delivery attempts", "5"),
+			Name: "max-deliver", Usage: withDefault("give up on a job after `N|unlimited` delivery attempts", "5"),
 			Action: cmdutil.ParseInto(&cfg.MaxDeliver, parseMaxDeliver),
 		},
 		&cli.StringFlag{
-			Name: "ack-wait", Usage: usage("redeliver a job if its worker is unresponsive for `DURATION`", "30s"),
+			Name: "ack-wait", Usage: withDefault("redeliver a job if its worker is unresponsive for `DURATION`", "30s"),
 			Action: cmdutil.ParseInto(&cfg.AckWait, bus.ParseSeconds),
 		},
 		&cli.StringFlag{
-			Name: "max-pending", Usage: usage("allow at most `N` jobs in progress; use 1 to run jobs in order", "1000"),
+			Name: "max-pending", Usage: withDefault("allow at most `N` jobs in progress; use 1 to run jobs in order", "1000"),
 			Action: cmdutil.ParseInto(&cfg.MaxAckPending, cmdutil.NumberParser("--max-pending", 1, 10_000)),
 		},
 	}
@@ -81,6 +83,7 @@ func parseMaxDeliver(s string) (int, error) {
 	return cmdutil.NumberParser("--max-deliver", 2, 1_000_000)(s)
 }
 
+// parseGrace parses the value of --grace. Unlike other durations, it may be zero.
 func parseGrace(s string) (time.Duration, error) {
 	if d, err := time.ParseDuration(s); err == nil && d == 0 {
 		return 0, nil
@@ -96,10 +99,10 @@ func queueArgs(room *bus.RoomID, name *string) cli.BeforeFunc {
 	return cmdutil.ParseArgs(cmdutil.ParseInto(room, bus.ParseRoomID), cmdutil.ParseInto(name, bus.ParseQueueName))
 }
 
-// withQueue opens a room, calls open to get one of its queues, and calls do with the room and the queue's info. With --watch
-// it calls open and do repeatedly.
+// withQueue opens a room, calls openQueue to get one of its queues, and calls do with the room and the queue's info.
+// With --watch it calls openQueue and do repeatedly.
 func withQueue(
-	ctx context.Context, a *cmdutil.App, room bus.RoomID, open func(context.Context, *client.Room) (*client.Queue, error),
+	ctx context.Context, a *cmdutil.App, room bus.RoomID, openQueue func(context.Context, *client.Room) (*client.Queue, error),
 	do func(*client.Room, client.QueueInfo) error,
 ) error {
 	return WithMessagingSession(a, func(session *messaging.Session) error {
@@ -107,7 +110,8 @@ func withQueue(
 			return a.Watch(ctx, func() error {
 				ctx, cancel := a.WithTimeout(ctx, term.ChangeTimeout)
 				defer cancel()
-				queue, err := open(ctx, r)
+
+				queue, err := openQueue(ctx, r)
 				if err != nil {
 					return err
 				}
@@ -132,7 +136,7 @@ func queueCreateCommand(a *cmdutil.App) *cli.Command {
 			"Standard NATS clients can use the queue as the JetStream consumer shared-NAME.\n\n" +
 			"   unibusctl queue create builds resize\n" +
 			"   unibusctl queue create builds mail --topic 'mail.*' --max-deliver 10 --ack-wait 2m",
-		Flags: append(queueConfigFlags(&cfg, true), &cli.StringFlag{
+		Flags: append(queueConfigFlags(&cfg, true /* showDefaults */), &cli.StringFlag{
 			Name: "from", Value: "start", Usage: "`start|now`: start includes jobs already stored in the room, and now skips them",
 			Action: cmdutil.ParseInto(&from, cmdutil.OneOf("--from", "start", "now")),
 		}),
@@ -154,12 +158,13 @@ func queueSetCommand(a *cmdutil.App) *cli.Command {
 		Description: "Changes only the settings that you specify. The queue keeps its progress, and you don't need to restart\n" +
 			"its workers.\n\n" +
 			"   unibusctl queue set builds resize --max-deliver 10",
-		Flags:  queueConfigFlags(&cfg, false),
+		Flags:  queueConfigFlags(&cfg, false /* showDefaults */),
 		Before: queueArgs(&room, &cfg.Name),
 		Action: func(c *cli.Context) error {
 			if len(cfg.Topics) == 0 && cfg.MaxDeliver == 0 && cfg.AckWait == 0 && cfg.MaxAckPending == 0 {
 				return term.Usagef("nothing to change: set --topic, --max-deliver, --ack-wait or --max-pending")
 			}
+
 			return withQueue(c.Context, a, room,
 				func(ctx context.Context, r *client.Room) (*client.Queue, error) { return r.UpdateQueue(ctx, cfg) },
 				func(_ *client.Room, info client.QueueInfo) error {
@@ -186,11 +191,11 @@ func queueListCommand(a *cmdutil.App) *cli.Command {
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&room, bus.ParseRoomID)),
 		Action: func(c *cli.Context) error {
 			return WithMessagingSession(a, func(session *messaging.Session) error {
-				return session.WatchQueues(c.Context, room, func(all []client.QueueInfo) error {
-					if len(all) == 0 && room == "" && !a.JSON {
-						defer a.Infof("This lists only the queues in rooms of which you are a member.")
+				return session.WatchQueues(c.Context, room, func(queues []client.QueueInfo) error {
+					if len(queues) == 0 && room == "" && !a.JSON {
+						defer a.Infof("This lists only the queues in rooms of which you are a member.") // deferred, so that it follows the list
 					}
-					return printQueues(a, all)
+					return printQueues(a, queues)
 				})
 			})
 		},
@@ -232,11 +237,13 @@ func queueDeleteCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
+// runQueueDelete asks for confirmation, and then deletes queue q.
 func runQueueDelete(ctx context.Context, a *cmdutil.App, r *client.Room, q client.QueueInfo) error {
 	unfinished := countOf(q.Waiting+uint64(q.InProgress), "unfinished job")
 	if err := a.Confirm(fmt.Sprintf("delete queue %s of room %s, with %s?", q.Name, q.Room, unfinished)); err != nil {
 		return err
 	}
+
 	ctx, cancel := a.WithTimeout(ctx, term.ChangeTimeout)
 	defer cancel()
 	if err := r.DeleteQueue(ctx, q.Name); err != nil {
@@ -284,7 +291,7 @@ func queueWorkCommand(a *cmdutil.App) *cli.Command {
 		},
 		Before: queueArgs(&o.Room, &o.Queue),
 		Action: func(c *cli.Context) error {
-			if strings.TrimSpace(o.Command.Command) == "" { // an unset variable in a script would finish every job
+			if strings.TrimSpace(o.Command.Command) == "" { // otherwise an unset variable in a script would make every job succeed
 				return term.Usagef("--exec needs a command")
 			}
 			if err := resolveExecTimeout(a, &o.Command.Timeout, jobTimeout); err != nil {

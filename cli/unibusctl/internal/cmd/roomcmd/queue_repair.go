@@ -15,8 +15,8 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// maxListed is the longest page that the API returns.
-const maxListed = 1000
+// maxPageSize is the largest number of jobs or dead letters that the API returns in one page.
+const maxPageSize = 1000
 
 func queueJobsCommand(a *cmdutil.App) *cli.Command {
 	var room bus.RoomID
@@ -27,7 +27,7 @@ func queueJobsCommand(a *cmdutil.App) *cli.Command {
 		Description: "Shows whether each job is waiting for a worker, running, or delayed until its next retry.\n\n" +
 			"   unibusctl queue jobs builds resize --watch",
 		Flags: []cli.Flag{
-			&cli.StringFlag{Name: "limit", Value: "100", Usage: "list at most `N` jobs", Action: cmdutil.ParseInto(&limit, cmdutil.NumberParser("--limit", 1, maxListed))},
+			&cli.StringFlag{Name: "limit", Value: "100", Usage: "list at most `N` jobs", Action: cmdutil.ParseInto(&limit, cmdutil.NumberParser("--limit", 1, maxPageSize))},
 			a.WatchFlag(),
 		},
 		Before: queueArgs(&room, &name),
@@ -75,37 +75,42 @@ func queueDeadCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
-// readDeadLetters reads pages until it has limit dead letters, or with 0 all.
+// readDeadLetters returns up to limit of a queue's dead letters (permanently failed jobs), or all if limit is 0.
 func readDeadLetters(ctx context.Context, api *client.Client, room bus.RoomID, name string, limit int) (bus.DeadLetterList, error) {
 	var list bus.DeadLetterList
 	for {
-		size := maxListed
+		size := maxPageSize
 		if limit > 0 {
 			size = min(size, limit-len(list.DeadLetters))
 		}
+
 		page, err := api.DeadLetters(ctx, room, name, list.Next, size)
+
+		// Carry the earlier entries over into the new page, which has the current cursor and totals.
 		if len(list.DeadLetters) > 0 {
 			page.DeadLetters = append(list.DeadLetters, page.DeadLetters...)
 		}
-		if list = page; err != nil || list.Next == 0 || len(list.DeadLetters) == limit {
+		if list = page; err != nil || list.Next == 0 || len(list.DeadLetters) == limit { // Next is 0 after the last page
 			return list, err
 		}
 	}
 }
 
-// deadLetterOptions are the arguments of retry and discard.
+// deadLetterOptions holds the arguments of `queue retry` and `queue discard`.
 type deadLetterOptions struct {
-	room  bus.RoomID
-	name  string
-	which bus.DeadLetterSelection
+	room      bus.RoomID
+	name      string
+	selection bus.DeadLetterSelection
 }
 
+// command adds the arguments and flags that `queue retry` and `queue discard` share to c, and makes run its action.
 func (o *deadLetterOptions) command(c *cli.Command, run func(context.Context) error) *cli.Command {
 	c.ArgsUsage = "ROOM NAME [JOB...]"
-	c.Flags = []cli.Flag{&cli.BoolFlag{Name: "all", Usage: "select all of the queue's dead letters", Destination: &o.which.All}}
-	c.Before = cmdutil.ParseArgs(cmdutil.ParseInto(&o.room, bus.ParseRoomID), cmdutil.ParseInto(&o.name, bus.ParseQueueName), cmdutil.AppendArg(&o.which.Jobs, parseJobNumber))
+	c.Flags = []cli.Flag{&cli.BoolFlag{Name: "all", Usage: "select all of the queue's dead letters", Destination: &o.selection.All}}
+	c.Before = cmdutil.ParseArgs(cmdutil.ParseInto(&o.room, bus.ParseRoomID), cmdutil.ParseInto(&o.name, bus.ParseQueueName),
+		cmdutil.AppendArg(&o.selection.Jobs, parseJobNumber))
 	c.Action = func(c *cli.Context) error {
-		if o.which.All == (len(o.which.Jobs) > 0) {
+		if o.selection.All == (len(o.selection.Jobs) > 0) { // exactly one of the two is required
 			return &term.UsageError{Problem: "specify the job numbers, or use --all for all dead letters", Next: o.listCommand()}
 		}
 		return run(c.Context)
@@ -117,6 +122,7 @@ func (o *deadLetterOptions) listCommand() string {
 	return bus.Command("unibusctl queue dead %s %s", o.room, o.name)
 }
 
+// parseJobNumber parses a job's sequence number, with an optional leading #.
 func parseJobNumber(s string) (uint64, error) {
 	n, err := strconv.ParseUint(strings.TrimPrefix(s, "#"), 10, 53)
 	if err != nil || n == 0 {
@@ -142,8 +148,12 @@ func queueRetryCommand(a *cmdutil.App) *cli.Command {
 	})
 }
 
+// runQueueRetry retries the selected dead letters (permanently failed jobs) and prints the result. It returns an error
+// if any of them weren't retried because they need confirmation or their data is gone.
 func runQueueRetry(ctx context.Context, a *cmdutil.App, api *client.Client, o deadLetterOptions) error {
-	result, err := api.RetryDeadLetters(ctx, o.room, o.name, o.which)
+	result, err := api.RetryDeadLetters(ctx, o.room, o.name, o.selection)
+
+	// Jobs whose sender was revoked or whose headers were lost are retried only in a second, confirmed request.
 	if err == nil && len(result.Unconfirmed) > 0 {
 		for _, job := range result.Unconfirmed[:min(len(result.Unconfirmed), maxNamedJobs)] {
 			a.WarnAlways("job %d: %s", job.Job, job.Why)
@@ -156,9 +166,11 @@ func runQueueRetry(ctx context.Context, a *cmdutil.App, api *client.Client, o de
 			result.Unconfirmed = more.Unconfirmed
 		}
 	}
+
 	if err := printClosedLetters(a, o, "Retried", result, err); err != nil {
 		return err
 	}
+
 	switch {
 	case len(result.Unconfirmed) > 0:
 		return bus.E(bus.Conflict, "%s not retried, because you must confirm the retry of a job whose sender has been revoked or whose "+
@@ -180,10 +192,10 @@ func jobNumbers(jobs []bus.SkippedJob) (numbers []uint64) {
 	return numbers
 }
 
-// absentJobs returns the named jobs that had no dead letter.
-func absentJobs(named []uint64, result bus.DeadLetterResult) []uint64 {
+// jobsWithoutDeadLetter returns the requested jobs that result doesn't mention.
+func jobsWithoutDeadLetter(requested []uint64, result bus.DeadLetterResult) []uint64 {
 	found := slices.Concat(result.Done, result.Undelayed, jobNumbers(result.Unconfirmed), jobNumbers(result.Refused))
-	return slices.DeleteFunc(slices.Clone(named), func(job uint64) bool { return slices.Contains(found, job) })
+	return slices.DeleteFunc(slices.Clone(requested), func(job uint64) bool { return slices.Contains(found, job) })
 }
 
 func queueDiscardCommand(a *cmdutil.App) *cli.Command {
@@ -200,13 +212,15 @@ func queueDiscardCommand(a *cmdutil.App) *cli.Command {
 	})
 }
 
+// runQueueDiscard asks for confirmation, and then discards the selected dead letters (permanently failed jobs).
 func runQueueDiscard(ctx context.Context, a *cmdutil.App, api *client.Client, o deadLetterOptions) error {
 	status, err := fetchQueueStatus(ctx, a, api, o.room, o.name)
 	if err != nil {
 		return err
 	}
-	count := len(o.which.Jobs)
-	if o.which.All {
+
+	count := len(o.selection.Jobs)
+	if o.selection.All {
 		count = status.DeadLetters
 	}
 	if count > 0 {
@@ -214,7 +228,8 @@ func runQueueDiscard(ctx context.Context, a *cmdutil.App, api *client.Client, o 
 			return err
 		}
 	}
-	result, err := api.DiscardDeadLetters(ctx, o.room, o.name, o.which)
+
+	result, err := api.DiscardDeadLetters(ctx, o.room, o.name, o.selection)
 	return printClosedLetters(a, o, "Discarded", result, err)
 }
 
@@ -225,7 +240,7 @@ func fetchQueueStatus(ctx context.Context, a *cmdutil.App, api *client.Client, r
 }
 
 func queuePauseCommand(a *cmdutil.App) *cli.Command {
-	return pauseCommand(a, true, &cli.Command{
+	return pauseCommand(a, true /* pause */, &cli.Command{
 		Name: "pause", Usage: "stop delivering jobs until the queue is resumed",
 		Description: "Pauses a queue. Running jobs continue and new jobs are stored, but workers get no more until you run\n" +
 			"`unibusctl queue resume`. You must own the room.\n\n" +
@@ -234,13 +249,14 @@ func queuePauseCommand(a *cmdutil.App) *cli.Command {
 }
 
 func queueResumeCommand(a *cmdutil.App) *cli.Command {
-	return pauseCommand(a, false, &cli.Command{
+	return pauseCommand(a, false /* pause */, &cli.Command{
 		Name: "resume", Usage: "resume delivering jobs from a paused queue",
 		Description: "Resumes a paused queue. Waiting workers start taking jobs again automatically. You must own the room.\n\n" +
 			"   unibusctl queue resume builds resize",
 	})
 }
 
+// pauseCommand completes c as the command that pauses a queue or, if pause is false, resumes it.
 func pauseCommand(a *cmdutil.App, pause bool, c *cli.Command) *cli.Command {
 	var room bus.RoomID
 	var name string
@@ -250,15 +266,16 @@ func pauseCommand(a *cmdutil.App, pause bool, c *cli.Command) *cli.Command {
 		return cmdutil.WithQueueAPI(a, func(api *client.Client) error {
 			ctx, cancel := a.WithTimeout(c.Context, term.ChangeTimeout)
 			defer cancel()
-			set := api.ResumeQueue
+
+			setPaused := api.ResumeQueue
 			if pause {
-				set = api.PauseQueue
+				setPaused = api.PauseQueue
 			}
-			already, err := set(ctx, room, name)
+			wasUnchanged, err := setPaused(ctx, room, name)
 			if err != nil {
 				return err
 			}
-			return printPaused(a, room, name, pause, already)
+			return printPaused(a, room, name, pause, wasUnchanged)
 		})
 	}
 	return c
@@ -281,6 +298,7 @@ func queuePurgeCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
+// runQueuePurge asks for confirmation, and then drops all unfinished jobs of a queue.
 func runQueuePurge(ctx context.Context, a *cmdutil.App, api *client.Client, room bus.RoomID, name string) error {
 	status, err := fetchQueueStatus(ctx, a, api, room, name)
 	if err != nil {
@@ -289,6 +307,7 @@ func runQueuePurge(ctx context.Context, a *cmdutil.App, api *client.Client, room
 	if err := a.Confirm(fmt.Sprintf("drop %s of queue %s permanently?", countOf(unfinishedJobs(status), "unfinished job"), name)); err != nil {
 		return err
 	}
+
 	ctx, cancel := a.WithTimeout(ctx, term.ChangeTimeout)
 	defer cancel()
 	purged, err := api.PurgeQueue(ctx, room, name)

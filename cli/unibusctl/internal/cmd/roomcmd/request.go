@@ -23,10 +23,11 @@ import (
 // cannot know how many responders there are.
 const defaultIdle = time.Second
 
+// RequestCommand returns `unibusctl request`, which sends a live request in a room.
 func RequestCommand(a *cmdutil.App) *cli.Command {
 	var o messaging.RequestOptions
 	o.Header = nats.Header{}
-	var words []string
+	var textArgs []string // the optional TEXT argument
 	var all bool
 	var batch messaging.BatchOptions
 	return &cli.Command{
@@ -68,7 +69,8 @@ func RequestCommand(a *cmdutil.App) *cli.Command {
 				Name: "header", Aliases: []string{"H"}, Usage: "add a header, as `NAME:VALUE` (repeat)", Value: headerValue(o.Header),
 			}},
 		},
-		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&o.Room, bus.ParseRoomID), cmdutil.ParseInto(&o.Topic, parseRequestTopic), cmdutil.AppendArg(&words, cmdutil.ParseString)),
+		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&o.Room, bus.ParseRoomID), cmdutil.ParseInto(&o.Topic, parseRequestTopic),
+			cmdutil.AppendArg(&textArgs, cmdutil.ParseString)),
 		Action: func(c *cli.Context) error {
 			if all && c.IsSet("count") {
 				return term.Usagef("--count can't be combined with --all, which waits for a response from every machine in the room")
@@ -76,12 +78,12 @@ func RequestCommand(a *cmdutil.App) *cli.Command {
 			if err := checkBatch(o, all, batch); err != nil {
 				return err
 			}
-			return runRequest(c.Context, a, o, cmp.Or(words...), all, batch)
+			return runRequest(c.Context, a, o, cmp.Or(textArgs...), all, batch)
 		},
 	}
 }
 
-// parseRequestTopic accepts a topic in which bus.HandlePlaceholder may stand for a handle.
+// parseRequestTopic parses a request's topic, which may contain bus.HandlePlaceholder in place of a username.
 func parseRequestTopic(s string) (string, error) {
 	if _, err := bus.ParseTopic(strings.ReplaceAll(s, bus.HandlePlaceholder, "x")); err == nil {
 		return s, nil
@@ -89,6 +91,7 @@ func parseRequestTopic(s string) (string, error) {
 	return bus.ParseTopic(s)
 }
 
+// checkBatch validates the combination of --all, --batch, --stop-on-failure and the request's topic.
 func checkBatch(o messaging.RequestOptions, all bool, batch messaging.BatchOptions) error {
 	switch {
 	case batch.StopOnFailure && batch.Size == 0:
@@ -99,6 +102,7 @@ func checkBatch(o messaging.RequestOptions, all bool, batch messaging.BatchOptio
 		return term.Usagef("topic %s reaches all machines at once. To use --batch, put {handle} in the topic as a placeholder for "+
 			"each machine's username, as in 'cmd.{handle}.restart'", o.Topic)
 	case !all:
+		// Without --all, nothing replaces {handle}, so the topic must be valid as it is.
 		_, err := bus.ParseTopic(o.Topic)
 		return err
 	}
@@ -119,15 +123,18 @@ func (h headerValue) Set(line string) error {
 	return nil
 }
 
+// runRequest sends a request with text as its payload, or with stdin if text is "-", and prints the responses. With
+// all, it waits for every machine user in the room.
 func runRequest(ctx context.Context, a *cmdutil.App, o messaging.RequestOptions, text string, all bool, batch messaging.BatchOptions) (err error) {
 	switch {
 	case o.Max < 0 || o.Idle < 0:
 		return term.Usagef("--count and --idle must be 0 or more")
 	case a.Timeout > messaging.MaxRequestTimeout:
 		return term.Usagef("--timeout must be at most 1m, the longest that a request can wait")
-	case o.Max == 0:
+	case o.Max == 0: // --count 0 collects responses until they stop arriving
 		o.Idle = cmp.Or(o.Idle, defaultIdle)
 	}
+
 	o.Data = []byte(text)
 	if text == "-" {
 		if o.Data, err = io.ReadAll(io.LimitReader(a.Stdin(), messaging.MaxMessageSize+1)); err != nil {
@@ -137,22 +144,24 @@ func runRequest(ctx context.Context, a *cmdutil.App, o messaging.RequestOptions,
 			return bus.E(bus.Invalid, "stdin exceeds the 1 MiB limit of a request")
 		}
 	}
+
 	return WithMessagingSession(a, func(session *messaging.Session) error {
 		if all && strings.Contains(o.Topic, bus.HandlePlaceholder) {
 			return session.RequestEach(ctx, o, batch)
 		}
 		if all {
-			debug.SetGCPercent(400) // the command is too short for collections to be worth their time
+			debug.SetGCPercent(400) // the command is too short-lived for garbage collection to pay off
 			return session.RequestAll(ctx, o)
 		}
 		return session.Request(ctx, o)
 	})
 }
 
+// ReplyCommand returns `unibusctl reply`, which responds to live requests in a room.
 func ReplyCommand(a *cmdutil.App) *cli.Command {
 	var o messaging.ReplyOptions
-	var words []string
-	f := forward.Forwarder{Console: &a.Console, Environ: cmdutil.CommandEnviron()}
+	var textArgs []string
+	forwarder := forward.Forwarder{Console: &a.Console, Environ: cmdutil.CommandEnviron()}
 	return &cli.Command{
 		Name: "reply", ArgsUsage: "ROOM TOPIC [TEXT]", Usage: "answer requests with fixed text or a command's output",
 		Description: "Listens for requests on TOPIC and answers each with TEXT. TOPIC can contain the wildcards * and >. Any\n" +
@@ -166,29 +175,31 @@ func ReplyCommand(a *cmdutil.App) *cli.Command {
 			"   unibusctl reply ops uptime --exec uptime\n" +
 			"   unibusctl reply ops upper --queue workers --exec 'tr a-z A-Z'",
 		Flags: []cli.Flag{
-			&cli.StringFlag{Name: "exec", Usage: "respond with the output of this shell `COMMAND`", Destination: &f.Command},
-			execTimeoutFlag(&f.Timeout, messaging.MaxRequestTimeout),
+			&cli.StringFlag{Name: "exec", Usage: "respond with the output of this shell `COMMAND`", Destination: &forwarder.Command},
+			execTimeoutFlag(&forwarder.Timeout, messaging.MaxRequestTimeout),
 			&cli.StringFlag{Name: "queue", Usage: "join queue `GROUP`, so that only one of its responders gets each request", Destination: &o.Queue},
 			&cli.IntFlag{Name: "concurrency", Value: 1, Usage: "run up to `N` commands at a time", Destination: &o.Concurrency},
 			&cli.IntFlag{Name: "count", Usage: "exit after `N` requests", Destination: &o.Count},
 		},
-		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&o.Room, bus.ParseRoomID), cmdutil.ParseInto(&o.Topic, cmdutil.ParseString), cmdutil.AppendArg(&words, cmdutil.ParseString)),
+		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&o.Room, bus.ParseRoomID), cmdutil.ParseInto(&o.Topic, cmdutil.ParseString),
+			cmdutil.AppendArg(&textArgs, cmdutil.ParseString)),
 		Action: func(c *cli.Context) error {
 			switch {
-			case (f.Command == "") == (len(words) == 0):
+			case (forwarder.Command == "") == (len(textArgs) == 0): // exactly one of the two is required
 				return term.Usagef("after ROOM and TOPIC, give either the TEXT of the response or --exec COMMAND")
 			case o.Topic == "":
 				return term.Usagef("TOPIC is empty; to answer requests on all topics, use '>'")
 			case o.Count < 0 || o.Concurrency < 1:
 				return term.Usagef("--count must be 0 or more, and --concurrency 1 or more")
-			case f.Command != "":
-				o.Command = &f
-				if err := resolveExecTimeout(a, &f.Timeout, messaging.MaxRequestTimeout); err != nil {
+			case forwarder.Command != "":
+				o.Command = &forwarder
+				if err := resolveExecTimeout(a, &forwarder.Timeout, messaging.MaxRequestTimeout); err != nil {
 					return err
 				}
 			default:
-				o.Text = words[0]
+				o.Text = textArgs[0]
 			}
+
 			return WithMessagingSession(a, func(session *messaging.Session) error { return session.Reply(c.Context, o) })
 		},
 	}

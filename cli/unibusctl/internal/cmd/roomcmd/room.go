@@ -17,6 +17,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
+// RoomCommand returns `unibusctl room` and its subcommands.
 func RoomCommand(a *cmdutil.App) *cli.Command {
 	return &cli.Command{
 		Name: "room", Usage: "manage rooms, their members, messages and files",
@@ -39,7 +40,7 @@ func RoomCommand(a *cmdutil.App) *cli.Command {
 }
 
 func roomCreateCommand(a *cmdutil.App) *cli.Command {
-	var r bus.NewRoom
+	var newRoom bus.NewRoom
 	return &cli.Command{
 		Name: "create", ArgsUsage: "ROOM", Usage: "create a room",
 		Description: "Creates a message channel with its own member list. You become its owner unless you set --owner. A\n" +
@@ -51,17 +52,17 @@ func roomCreateCommand(a *cmdutil.App) *cli.Command {
 			"   unibusctl room create ops --description 'what happens on the machines'\n" +
 			"   unibusctl room create alerts --durable --retention 30d",
 		Flags: []cli.Flag{
-			&cli.StringFlag{Name: "owner", Usage: "`USER` who owns the room; default: you", Action: cmdutil.ParseInto(&r.Owner, parseOwner)},
-			&cli.BoolFlag{Name: "durable", Usage: "store messages, replicated on three nodes", Destination: &r.Durable},
+			&cli.StringFlag{Name: "owner", Usage: "`USER` who owns the room; default: you", Action: cmdutil.ParseInto(&newRoom.Owner, parseOwner)},
+			&cli.BoolFlag{Name: "durable", Usage: "store messages, replicated on three nodes", Destination: &newRoom.Durable},
 			&cli.BoolFlag{
 				Name: "state", Usage: "store only each sender's latest message per topic; cannot be changed later",
-				Destination: &r.Retention.State,
+				Destination: &newRoom.Retention.State,
 			},
 			jobsFlag(),
-			&cli.BoolFlag{Name: "encrypted", Usage: "encrypt end-to-end; cannot be changed later", Destination: &r.Encrypted},
+			&cli.BoolFlag{Name: "encrypted", Usage: "encrypt end-to-end; cannot be changed later", Destination: &newRoom.Encrypted},
 			&cli.StringFlag{
 				Name: "description", Usage: "one line of `TEXT` describing the room, up to 200 characters",
-				Action: cmdutil.ParseInto(&r.Description, bus.ParseDescription),
+				Action: cmdutil.ParseInto(&newRoom.Description, bus.ParseDescription),
 			},
 			&cli.StringFlag{
 				Name: "max-age", Aliases: []string{"retention"},
@@ -74,24 +75,27 @@ func roomCreateCommand(a *cmdutil.App) *cli.Command {
 				Usage: "retention: keep at most this `NUMBER` of messages; default: no limit",
 			},
 			purgeAfterFlag(),
-			restrictQueuesFlag(&r.RestrictQueues),
+			restrictQueuesFlag(&newRoom.RestrictQueues),
 		},
-		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&r.Room, bus.ParseRoomID)),
+		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&newRoom.Room, bus.ParseRoomID)),
 		Action: func(c *cli.Context) error {
-			if err := readRetention(c, &r.Retention); err != nil {
+			if err := readRetention(c, &newRoom.Retention); err != nil {
 				return err
 			}
-			r.Durable = r.Durable || r.Retention.IsSparse()
-			if r.Owner == "" && !a.HasIdentity() {
+			newRoom.Durable = newRoom.Durable || newRoom.Retention.IsSparse() // --state and --jobs imply --durable
+			if newRoom.Owner == "" && !a.HasIdentity() {
 				return &term.UsageError{Problem: "a room needs an owner: set --owner USER, or --identity FILE"}
 			}
+
 			return a.MakeChange(c.Context, func(ctx context.Context, b cmdutil.Backend) (bus.Change, error) {
-				change, err := b.CreateRoom(ctx, r)
+				change, err := b.CreateRoom(ctx, newRoom)
 				if a.IsPretty() && change.Verified {
-					change.What = cmdutil.DescribeNewRoom(r)
+					change.What = cmdutil.DescribeNewRoom(newRoom)
 				}
-				if err == nil && r.Encrypted && r.Owner == "" {
-					rekeyIfNeeded(ctx, a, b, r.Room)
+
+				// The creator makes an encrypted room's first key, unless the room is for another owner.
+				if err == nil && newRoom.Encrypted && newRoom.Owner == "" {
+					rekeyIfNeeded(ctx, a, b, newRoom.Room)
 				}
 				return change, err
 			})
@@ -133,11 +137,11 @@ func purgeAfterFlag() cli.Flag {
 	}
 }
 
-// readRetention copies the retention flags that are set into keep, and validates the result.
-func readRetention(c *cli.Context, keep *bus.Retention) (err error) {
+// readRetention copies the retention flags that are set into retention, and validates the result.
+func readRetention(c *cli.Context, retention *bus.Retention) (err error) {
 	for flag, seconds := range map[string]*int64{
-		"max-age": &keep.MaxAgeSeconds, "min-age": &keep.MinAgeSeconds,
-		"purge-after": &keep.ArchivedSeconds,
+		"max-age": &retention.MaxAgeSeconds, "min-age": &retention.MinAgeSeconds,
+		"purge-after": &retention.ArchivedSeconds,
 	} {
 		if c.IsSet(flag) {
 			if *seconds, err = parseAge(c.String(flag)); err != nil {
@@ -145,22 +149,24 @@ func readRetention(c *cli.Context, keep *bus.Retention) (err error) {
 			}
 		}
 	}
+
 	if c.IsSet("jobs") {
-		if keep.Jobs && !c.Bool("jobs") {
+		if retention.Jobs && !c.Bool("jobs") {
 			return bus.E(bus.Conflict, "a room set up with --jobs cannot be changed back: finished jobs have been deleted from it, and "+
 				"subscribers would mistake the gaps for lost messages")
 		}
-		keep.Jobs = c.Bool("jobs")
+		retention.Jobs = c.Bool("jobs")
 	}
+
 	if c.IsSet("max-messages") {
-		keep.MaxMessages = c.Int64("max-messages")
+		retention.MaxMessages = c.Int64("max-messages")
 	}
 	if c.IsSet("max-bytes") {
-		if keep.MaxBytes, err = parseByteSize(c.String("max-bytes")); err != nil {
+		if retention.MaxBytes, err = parseByteSize(c.String("max-bytes")); err != nil {
 			return err
 		}
 	}
-	return keep.Validate()
+	return retention.Validate()
 }
 
 // parseAge parses a duration and returns it in seconds. It accepts zero, which means no limit.
@@ -192,38 +198,45 @@ func roomListCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
+// runRoomList prints the rooms that the user can see, along with pending invitations.
 func runRoomList(ctx context.Context, a *cmdutil.App) error {
-	var invited []bus.RoomInvitation
+	var invitations []bus.RoomInvitation
 	rooms, err := cmdutil.QueryBackend(ctx, a, func(ctx context.Context, b cmdutil.Backend) (rooms []bus.RoomInfo, err error) {
-		rooms, invited, err = VisibleRooms(ctx, a, b)
+		rooms, invitations, err = VisibleRooms(ctx, a, b)
 		return rooms, err
 	})
 	if err != nil {
 		return err
 	}
-	doc := map[string]any{"rooms": rooms, "invitations": invited}
-	if len(rooms)+len(invited) == 0 && !a.JSON {
+
+	doc := map[string]any{"rooms": rooms, "invitations": invitations}
+	if len(rooms)+len(invitations) == 0 && !a.JSON {
 		a.Infof("no rooms are visible to you. To create one: unibusctl room create ROOM")
 	}
-	for _, i := range invited {
+
+	// The table shows invitations as extra rows. The JSON document lists them separately.
+	for _, invitation := range invitations {
 		rooms = append(rooms, bus.RoomInfo{
-			Room: i.Room, Status: "invited", Durable: i.Durable, Encrypted: i.Encrypted, CreatedAt: i.At,
-			Description: fmt.Sprintf("as %s, by %s: unibusctl room accept %s", i.Role, i.Handle, i.Room),
+			Room: invitation.Room, Status: "invited", Durable: invitation.Durable, Encrypted: invitation.Encrypted, CreatedAt: invitation.At,
+			Description: fmt.Sprintf("as %s, by %s: unibusctl room accept %s", invitation.Role, invitation.Handle, invitation.Room),
 		})
 	}
-	over := 0
-	held := int64(0)
+
+	// Point out archived rooms that still reserve storage and aren't scheduled to be purged.
+	archivedCount := 0
+	archivedBytes := int64(0)
 	for _, r := range rooms {
 		if r.Status == bus.RoomArchived && r.Reserved > 0 && r.PurgeAt == nil {
-			over = over + 1
-			held = held + r.Reserved
+			archivedCount = archivedCount + 1
+			archivedBytes = archivedBytes + r.Reserved
 		}
 	}
-	if over > 0 && !a.JSON {
+	if archivedCount > 0 && !a.JSON {
 		defer a.Infof("%s still keeping %d MiB of messages. To delete a room's messages now: unibusctl room archive ROOM --messages "+
 			"purge; to delete them 365 days after archiving: unibusctl room set ROOM --purge-after 365d",
-			term.CountAre(over, "archived room"), (held+1<<20-1)>>20)
+			term.CountAre(archivedCount, "archived room"), (archivedBytes+1<<20-1)>>20) // rounded up to MiB
 	}
+
 	if a.IsBrief() {
 		return showRooms(a, rooms)
 	}
@@ -236,17 +249,18 @@ func runRoomList(ctx context.Context, a *cmdutil.App) error {
 // VisibleRooms returns the rooms that the caller may list: all rooms for an admin or with --direct, and otherwise the caller's
 // own. invited holds the caller's pending room invitations.
 func VisibleRooms(ctx context.Context, a *cmdutil.App, b cmdutil.Backend) (rooms []bus.RoomInfo, invited []bus.RoomInvitation, err error) {
-	all := a.Settings.Direct
+	listAll := a.Settings.Direct
 	invited = []bus.RoomInvitation{}
-	if !all {
+	if !listAll {
 		me, err := b.Me(ctx) // check the role first: a non-admin request for all rooms is audited as a denial
 		if err != nil {
 			return nil, nil, err
 		}
-		all = me.Role.MayInspect()
+		listAll = me.Role.MayInspect()
 		invited = me.Invitations
 	}
-	rooms, err = b.AllRooms(ctx, bus.RoomQuery{All: all})
+
+	rooms, err = b.AllRooms(ctx, bus.RoomQuery{All: listAll})
 	return rooms, invited, err
 }
 
@@ -262,10 +276,12 @@ func roomShowCommand(a *cmdutil.App) *cli.Command {
 			if err != nil {
 				return err
 			}
+
 			sortByHandle(r.Members)
 			if a.IsBrief() {
 				return showRoom(a, r)
 			}
+
 			return a.Print(map[string]any{"room": r}, func(t table.Writer) {
 				t.AppendRows([]table.Row{
 					{"room", r.Room},
@@ -284,8 +300,8 @@ func roomShowCommand(a *cmdutil.App) *cli.Command {
 				if r.RestrictQueues {
 					t.AppendRow(table.Row{"queue groups", "restricted: readers can join only their own"})
 				}
-				if k := r.Retention; k != nil {
-					t.AppendRow(table.Row{"keeps", formatRetention(*k, r.RoomInfo)})
+				if retention := r.Retention; retention != nil {
+					t.AppendRow(table.Row{"keeps", formatRetention(*retention, r.RoomInfo)})
 				}
 				for _, m := range r.Members {
 					t.AppendRow(table.Row{"member " + m.DisplayName(), m.Role})
@@ -295,8 +311,8 @@ func roomShowCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
-// formatRetention describes the retention of a room.
-func formatRetention(k bus.Retention, r bus.RoomInfo) string {
+// formatRetention describes what room r keeps, for the "keeps" row of `room show`.
+func formatRetention(retention bus.Retention, r bus.RoomInfo) string {
 	switch {
 	case r.Purged:
 		return "nothing: deleted"
@@ -305,20 +321,21 @@ func formatRetention(k bus.Retention, r bus.RoomInfo) string {
 	case r.Status == bus.RoomArchived:
 		return "its messages and files until somebody deletes them: " + bus.Command("unibusctl room archive %s --messages purge", r.Room)
 	}
-	s := fmt.Sprintf("%d MiB on each node", k.MaxBytes>>20)
-	if k.State {
-		s += ", the newest message of each sender's topic"
+
+	text := fmt.Sprintf("%d MiB on each node", retention.MaxBytes>>20)
+	if retention.State {
+		text += ", the newest message of each sender's topic"
 	}
-	if k.Jobs {
-		s += ", every unfinished job"
+	if retention.Jobs {
+		text += ", every unfinished job"
 	}
-	if k.MaxMessages > 0 {
-		s += fmt.Sprintf(", %d messages", k.MaxMessages)
+	if retention.MaxMessages > 0 {
+		text += fmt.Sprintf(", %d messages", retention.MaxMessages)
 	}
-	if k.MaxAgeSeconds > 0 {
-		s += fmt.Sprintf(", %s", time.Duration(k.MaxAgeSeconds)*time.Second)
+	if retention.MaxAgeSeconds > 0 {
+		text += fmt.Sprintf(", %s", time.Duration(retention.MaxAgeSeconds)*time.Second)
 	}
-	return s
+	return text
 }
 
 type roomMembersOptions struct {
@@ -344,11 +361,12 @@ func roomMembersCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
+// runRoomMembers prints the members of a room, filtered by o.
 func runRoomMembers(ctx context.Context, a *cmdutil.App, id bus.RoomID, o roomMembersOptions) error {
 	var members []bus.MemberInfo
 	var presence memberPresence
 	err := a.ReadBackend(ctx, func(ctx context.Context, b cmdutil.Backend) (err error) {
-		if members, err = b.Members(ctx, id, true); err == nil {
+		if members, err = b.Members(ctx, id, true /* include former members */); err == nil {
 			presence, err = loadPresence(ctx, a, b, id, members, o.presence)
 		}
 		return err
@@ -356,6 +374,7 @@ func runRoomMembers(ctx context.Context, a *cmdutil.App, id bus.RoomID, o roomMe
 	if err != nil {
 		return err
 	}
+
 	members = slices.DeleteFunc(members, func(m bus.MemberInfo) bool {
 		isFormer := m.Status != bus.Present && m.Status != bus.Invited
 		return (isFormer && !o.all) || (o.machines && !m.Kind().IsMachine())
@@ -364,53 +383,59 @@ func runRoomMembers(ctx context.Context, a *cmdutil.App, id bus.RoomID, o roomMe
 	if o.machines && len(members) == 0 {
 		a.Infof("room %s has no machine users. To mark a user as a machine: unibusctl user set USER --machine", id)
 	}
-	given := slices.DeleteFunc(slices.Clone(members), func(m bus.MemberInfo) bool { return m.KeyGiven == nil })
-	defer explainReplacedKeys(a, given)
+
+	// After the list, warn about members whose key was replaced by someone else.
+	withReplacedKey := slices.DeleteFunc(slices.Clone(members), func(m bus.MemberInfo) bool { return m.KeyGiven == nil })
+	defer explainReplacedKeys(a, withReplacedKey)
+
 	if a.IsBrief() {
 		return showMembers(a, id, members, presence)
 	}
 	if o.presence {
 		return printPresence(a, members, presence)
 	}
+
 	return a.Print(map[string]any{"room": id, "members": members}, func(t table.Writer) {
-		head := table.Row{"handle", "role", "status", "user", "nkey", "added", "until", "then"}
-		if len(given) > 0 {
-			head = append(head, "key")
+		// The key and topics columns appear only if some member needs them.
+		header := table.Row{"handle", "role", "status", "user", "nkey", "added", "until", "then"}
+		if len(withReplacedKey) > 0 {
+			header = append(header, "key")
 		}
 		hasTopics := slices.ContainsFunc(members, func(m bus.MemberInfo) bool { return m.Topics != nil })
 		if hasTopics {
-			head = append(head, "topics")
+			header = append(header, "topics")
 		}
-		t.AppendHeader(head)
+		t.AppendHeader(header)
+
 		for _, m := range members {
-			then := "-"
+			roleAfterExpiry := "-"
 			if m.ExpiresAt != nil {
-				then = cmp.Or(string(m.Afterwards), "out")
+				roleAfterExpiry = cmp.Or(string(m.Afterwards), "out")
 			}
 			row := table.Row{
 				m.DisplayName(), m.Role, m.Status, memberStatus(m), m.NKey, m.AddedAt.Format(time.DateOnly),
-				term.FormatTime(m.ExpiresAt), then,
+				term.FormatTime(m.ExpiresAt), roleAfterExpiry,
 			}
-			if k := m.KeyGiven; k != nil {
-				row = append(row, fmt.Sprintf("given by %s, %s", k.RotatedByName(), k.At.Format(time.DateOnly)))
+			if keyChange := m.KeyGiven; keyChange != nil {
+				row = append(row, fmt.Sprintf("given by %s, %s", keyChange.RotatedByName(), keyChange.At.Format(time.DateOnly)))
 			}
 			if hasTopics {
-				row = append(append(row, "-")[:len(head)-1], m.Topics.String())
+				// Fill the key column with "-" if the table has it but this row doesn't.
+				row = append(append(row, "-")[:len(header)-1], m.Topics.String())
 			}
 			t.AppendRow(row)
 		}
 	})
 }
 
-// sortByHandle sorts members by handle.
+// sortByHandle sorts members by username.
 func sortByHandle(members []bus.MemberInfo) {
 	slices.SortFunc(members, func(x, y bus.MemberInfo) int {
 		return cmp.Or(cmp.Compare(x.Handle, y.Handle), cmp.Compare(x.Status, y.Status), slices.Compare(x.SignPub[:], y.SignPub[:]))
 	})
 }
 
-// memberName returns the handle of the member with that key. It returns the key if no
-// member has it.
+// memberName returns the name of the member with that key. It returns the key if no member has it.
 func memberName(members []bus.MemberInfo, nkey string) string {
 	for _, m := range members {
 		if m.SignPub.NKey() == nkey {
@@ -423,7 +448,7 @@ func memberName(members []bus.MemberInfo, nkey string) string {
 func roomSetCommand(a *cmdutil.App) *cli.Command {
 	var id bus.RoomID
 	var description string
-	var trusted bus.RoomID
+	var grantTo bus.RoomID
 	var durable, restrictQueues bool
 	return &cli.Command{
 		Name: "set", ArgsUsage: "ROOM", Usage: "change a room's description, retention or other settings",
@@ -451,7 +476,7 @@ func roomSetCommand(a *cmdutil.App) *cli.Command {
 			&cli.StringFlag{
 				Name:   "grant-to",
 				Usage:  "automatically approve access requests from members of this other `ROOM`; '' turns this off",
-				Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&trusted, bus.ParseRoomID)),
+				Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&grantTo, bus.ParseRoomID)),
 			},
 			&cli.BoolFlag{Name: "durable", Usage: "start storing messages in a plain room; cannot be undone", Destination: &durable},
 			jobsFlag(),
@@ -470,21 +495,23 @@ func roomSetCommand(a *cmdutil.App) *cli.Command {
 		},
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&id, bus.ParseRoomID)),
 		Action: func(c *cli.Context) error {
-			retains := slices.ContainsFunc([]string{"max-age", "min-age", "max-bytes", "max-messages", "purge-after", "jobs"}, c.IsSet)
-			kinds := 0
-			for _, given := range []bool{retains || durable, c.IsSet("description"), c.IsSet("grant-to"), c.IsSet("restrict-queues")} {
-				if given {
-					kinds++
+			// The settings fall into four groups, and one command must change exactly one of them.
+			changesRetention := slices.ContainsFunc([]string{"max-age", "min-age", "max-bytes", "max-messages", "purge-after", "jobs"}, c.IsSet)
+			groupsSet := 0
+			for _, isSet := range []bool{changesRetention || durable, c.IsSet("description"), c.IsSet("grant-to"), c.IsSet("restrict-queues")} {
+				if isSet {
+					groupsSet++
 				}
 			}
-			if kinds > 1 {
+			if groupsSet > 1 {
 				return &term.UsageError{Problem: "these settings can't be changed together: --description, --grant-to and " +
 					"--restrict-queues each need a separate command", Next: bus.Command("unibusctl room show %s", id)}
 			}
-			if kinds == 0 {
+			if groupsSet == 0 {
 				return &term.UsageError{Problem: "nothing to change: set --description, --grant-to, --restrict-queues, --durable, " +
 					"--jobs, --max-age, --min-age, --max-bytes, --max-messages or --purge-after", Next: bus.Command("unibusctl room show %s", id)}
 			}
+
 			if err := readRetention(c, new(bus.Retention)); err != nil { // validate the flags before connecting
 				return err
 			}
@@ -493,26 +520,30 @@ func roomSetCommand(a *cmdutil.App) *cli.Command {
 				if err != nil {
 					return bus.Change{}, err
 				}
+
 				switch {
 				case c.IsSet("grant-to"):
-					return b.PatchRoom(ctx, id, bus.RoomPatch{GrantTo: &trusted, Revision: r.Revision})
+					return b.PatchRoom(ctx, id, bus.RoomPatch{GrantTo: &grantTo, Revision: r.Revision})
 				case c.IsSet("restrict-queues"):
 					return b.PatchRoom(ctx, id, bus.RoomPatch{RestrictQueues: &restrictQueues, Revision: r.Revision})
 				case c.IsSet("description"):
 					return b.PatchRoom(ctx, id, bus.RoomPatch{Description: &description, Revision: r.Revision})
 				}
-				var keep bus.Retention
+
+				// Apply the retention flags on top of the room's current retention.
+				var retention bus.Retention
 				if r.Retention != nil {
-					keep = *r.Retention
+					retention = *r.Retention
 				}
-				if err := readRetention(c, &keep); err != nil {
+				if err := readRetention(c, &retention); err != nil {
 					return bus.Change{}, err
 				}
-				p := bus.RoomPatch{Durable: durable, Revision: r.Revision}
-				if retains {
-					p.Retention = &keep
+				patch := bus.RoomPatch{Durable: durable, Revision: r.Revision}
+				if changesRetention {
+					patch.Retention = &retention
 				}
-				change, err := b.PatchRoom(ctx, id, p)
+
+				change, err := b.PatchRoom(ctx, id, patch)
 				if err == nil && durable && !r.Durable {
 					a.Infof("Restart all applications that use this room. Until then, existing subscriptions go on as in a plain room, so " +
 						"they can miss messages. Publishers from older releases don't wait for confirmation that a message was stored")
@@ -557,6 +588,7 @@ func roomArchiveCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
+// planArchive prints what `room archive` would do, including the members who would lose access.
 func planArchive(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, id bus.RoomID) error {
 	r, err := b.Room(ctx, id)
 	if err != nil {
@@ -565,11 +597,12 @@ func planArchive(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, id bus.
 	if r.Status == bus.RoomArchived {
 		return a.PrintPlan(fmt.Sprintf("prove again that room %s is archived", id))
 	}
-	lost := []string{}
+
+	members := []string{}
 	for _, m := range r.Members {
-		lost = append(lost, fmt.Sprintf("%s, %s", m.Handle, m.Role))
+		members = append(members, fmt.Sprintf("%s, %s", m.Handle, m.Role))
 	}
-	return a.PrintPlan(fmt.Sprintf("archive room %s %s, which these %d lose", id, cmdutil.PermanentlyLabel(a), len(lost)), lost...)
+	return a.PrintPlan(fmt.Sprintf("archive room %s %s, which these %d lose", id, cmdutil.PermanentlyLabel(a), len(members)), members...)
 }
 
 func roomDeleteMessageCommand(a *cmdutil.App) *cli.Command {

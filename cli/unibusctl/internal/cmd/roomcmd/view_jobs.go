@@ -87,7 +87,7 @@ func printClosedLetters(a *cmdutil.App, o deadLetterOptions, verb string, result
 	for _, job := range result.Refused[:min(len(result.Refused), maxNamedJobs)] {
 		a.WarnAlways("job %d: %s", job.Job, job.Why)
 	}
-	absent := absentJobs(o.which.Jobs, result)
+	absent := jobsWithoutDeadLetter(o.selection.Jobs, result)
 	for _, job := range absent[:min(len(absent), maxNamedJobs)] {
 		a.WarnAlways("job %d has no dead letter (a record of permanent failure). Either the job hasn't failed permanently, or it was "+
 			"already retried or discarded; see %s", job, o.listCommand())
