@@ -31,23 +31,28 @@ func roomDeleteValueCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
+// runRoomDeleteValue asks for confirmation, and then deletes every sender's message on a topic of a state room.
 func runRoomDeleteValue(ctx context.Context, a *cmdutil.App, id bus.RoomID, topic string) error {
 	if err := a.Confirm(fmt.Sprintf("delete the value of topic %s in room %s permanently?", topic, id)); err != nil {
 		return err
 	}
+
 	return cmdutil.WithMemberClient(a, "only members can read a room's values", func(m cmdutil.MemberClient) error {
 		ctx, cancel := a.WithTimeout(ctx, deleteValueTimeout)
 		defer cancel()
 		deleted, err := m.API.DeleteValue(ctx, id, topic)
-		var unerased []string
+
+		// Warn about nodes that were down, even if only some of the messages were deleted.
+		var unerasedNodes []string
 		for _, change := range deleted {
-			unerased = append(unerased, change.UnerasedOn...)
+			unerasedNodes = append(unerasedNodes, change.UnerasedOn...)
 		}
-		slices.Sort(unerased)
-		warnUnerased(a, slices.Compact(unerased))
+		slices.Sort(unerasedNodes)
+		warnUnerased(a, slices.Compact(unerasedNodes))
 		if err != nil {
 			return err
 		}
+
 		result := map[string]any{"room": id, "topic": topic, "deleted": len(deleted)}
 		if len(deleted) == 0 {
 			return a.PrintResult(result, "Topic %s in room %s has no value.", topic, id)
@@ -56,11 +61,13 @@ func runRoomDeleteValue(ctx context.Context, a *cmdutil.App, id bus.RoomID, topi
 		if err != nil {
 			return err
 		}
-		return cmdutil.CheckConfirmed(deleted[len(deleted)-1], "unibusctl status") // it confirms the earlier changes of the room too
+
+		// Confirming the last change also confirms the room's earlier ones.
+		return cmdutil.CheckConfirmed(deleted[len(deleted)-1], "unibusctl status")
 	})
 }
 
-// warnUnerased names the nodes that may still have deleted messages.
+// warnUnerased warns about nodes that may still have deleted messages on disk.
 func warnUnerased(a *cmdutil.App, nodes []string) {
 	for _, node := range nodes {
 		a.Infof("node %s was down, so the deleted data may still be on its disk. When the node is back, run: %s", node,

@@ -72,39 +72,43 @@ type upload struct {
 	name bus.BlobName
 }
 
+// putFiles uploads the files in o.paths to a room, and stops at the first failure.
 func putFiles(ctx context.Context, a *cmdutil.App, m cmdutil.MemberClient, o roomPutOptions) error {
+	// Open all files first, so that a missing file or a duplicate name is found before anything is uploaded.
 	files := make([]upload, 0, len(o.paths))
 	defer func() {
 		for _, f := range files {
-			_ = f.Close() // nothing was written
+			_ = f.Close() // read-only, so the error doesn't matter
 		}
 	}()
-	from := map[bus.BlobName]string{}
+	pathByName := map[bus.BlobName]string{}
 	for _, path := range o.paths {
 		f, err := openUpload(a, path, o.name)
 		if err != nil {
 			return err
 		}
 		files = append(files, f)
-		if other, twice := from[f.name]; twice {
+		if other, isDuplicate := pathByName[f.name]; isDuplicate {
 			return bus.E(bus.Invalid, "files %s and %s have the same name; nothing was stored", term.Quote(other), term.Quote(path)).
 				WithHint("%s %s FILE --name NAME", bus.ShellLiteral(a.Command), o.room)
 		}
-		from[f.name] = path
+		pathByName[f.name] = path
 	}
+
 	if err := publishEncryptionKey(ctx, a, m, o.room); err != nil {
 		return err
 	}
-	for n, f := range files {
-		p := a.Progress(string(f.name))
-		done, err := m.API.PutBlob(ctx, o.room, f.name, f, client.BlobOptions{Replace: o.replace, Progress: p.Update, Keys: m.Keys})
-		p.Clear()
+
+	for storedCount, f := range files {
+		progress := a.Progress(string(f.name))
+		change, err := m.API.PutBlob(ctx, o.room, f.name, f, client.BlobOptions{Replace: o.replace, Progress: progress.Update, Keys: m.Keys})
+		progress.Clear()
 		if err == nil {
-			err = printFileChange(a, done, "stored", "already there")
+			err = printFileChange(a, change, "stored", "already there")
 		}
 		if err != nil {
 			if len(files) > 1 {
-				a.Infof("%d of %s stored before file %s failed", n, term.CountWere(len(files), "file"), f.name)
+				a.Infof("%d of %s stored before file %s failed", storedCount, term.CountWere(len(files), "file"), f.name)
 			}
 			return &term.OutcomeError{Err: err}
 		}
@@ -112,7 +116,8 @@ func putFiles(ctx context.Context, a *cmdutil.App, m cmdutil.MemberClient, o roo
 	return nil
 }
 
-// openUpload opens a file and chooses the name under which it is stored.
+// openUpload opens the file at path, or stdin if path is "-", for uploading. It is stored under name, which defaults to
+// the file's base name.
 func openUpload(a *cmdutil.App, path, name string) (upload, error) {
 	if name == "" {
 		if path == "-" {
@@ -120,41 +125,46 @@ func openUpload(a *cmdutil.App, path, name string) (upload, error) {
 		}
 		name = filepath.Base(path)
 	}
-	parsed, err := bus.ParseBlobName(name)
+	blobName, err := bus.ParseBlobName(name)
 	if err != nil {
 		if e := new(bus.Error); errors.As(err, &e) {
 			return upload{}, e.WithHint("%s ROOM %s --name NAME uploads the file under another name", bus.ShellLiteral(a.Command), path)
 		}
 		return upload{}, err
 	}
+
 	if path == "-" {
 		f, err := a.SpoolStdin()
-		return upload{f, parsed}, err
+		return upload{f, blobName}, err
 	}
+
 	f, err := os.Open(path)
 	if err != nil {
 		return upload{}, bus.E(bus.Invalid, "cannot read the file to upload: %w", err)
 	}
 	if info, err := f.Stat(); err != nil || !info.Mode().IsRegular() {
-		_ = f.Close() // nothing was written
+		_ = f.Close() // read-only, so the error doesn't matter
 		return upload{}, bus.E(bus.Invalid, "%s is not a regular file", term.Quote(path)).
 			WithHint("%s ROOM - --name NAME stores what is piped", bus.ShellLiteral(a.Command))
 	}
-	return upload{f, parsed}, nil
+	return upload{f, blobName}, nil
 }
 
-func printFileChange(a *cmdutil.App, done bus.BlobChange, what, already string) error {
-	if done.Already {
-		what = already
+// printFileChange prints the result of storing or deleting a file. outcome describes the change, and unchangedOutcome
+// replaces it if there was nothing to do.
+func printFileChange(a *cmdutil.App, change bus.BlobChange, outcome, unchangedOutcome string) error {
+	if change.Already {
+		outcome = unchangedOutcome
 	}
-	s := fmt.Sprintf("%s in room %s: %s", done.Blob.Name, done.Room, what)
+
+	text := fmt.Sprintf("%s in room %s: %s", change.Blob.Name, change.Room, outcome)
 	if a.IsBrief() {
-		return a.PrintWrapped("File %s.", s)
+		return a.PrintWrapped("File %s.", text)
 	}
-	if done.Blob.SHA256 != "" {
-		s += fmt.Sprintf(", %s, sha256 %s", term.FormatSize(done.Blob.Size), done.Blob.SHA256)
+	if change.Blob.SHA256 != "" {
+		text += fmt.Sprintf(", %s, sha256 %s", term.FormatSize(change.Blob.Size), change.Blob.SHA256)
 	}
-	return a.PrintResult(done, "%s", s)
+	return a.PrintResult(change, "%s", text)
 }
 
 type roomGetOptions struct {
@@ -172,26 +182,31 @@ func roomGetCommand(a *cmdutil.App) *cli.Command {
 			"The local file appears only after the download is complete and its checksum is verified.\n\n" +
 			"To write to stdout, use - as FILE.\n\n" +
 			"   unibusctl room get ops runbook.pdf",
-		Flags:  []cli.Flag{&cli.BoolFlag{Name: "force", Usage: "overwrite FILE if it exists", Destination: &o.force}},
-		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&o.room, bus.ParseRoomID), cmdutil.ParseInto(&o.name, bus.ParseBlobName), cmdutil.StringArg(&o.path)),
+		Flags: []cli.Flag{&cli.BoolFlag{Name: "force", Usage: "overwrite FILE if it exists", Destination: &o.force}},
+		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&o.room, bus.ParseRoomID), cmdutil.ParseInto(&o.name, bus.ParseBlobName),
+			cmdutil.StringArg(&o.path)),
 		Action: func(c *cli.Context) error {
 			if c.NArg() == 2 {
-				o.path = string(o.name) // a blob name contains no path separators
+				o.path = string(o.name) // FILE was omitted; a file's name in a room contains no path separators
 			}
 			return withFiles(a, func(m cmdutil.MemberClient) error { return getFile(c.Context, a, m, o) })
 		},
 	}
 }
 
+// getFile downloads a file from a room to o.path, or to stdout if that is "-". The local file appears only once the
+// download has succeeded.
 func getFile(ctx context.Context, a *cmdutil.App, m cmdutil.MemberClient, o roomGetOptions) error {
 	if err := publishEncryptionKey(ctx, a, m, o.room); err != nil {
 		return err
 	}
-	read := func(to io.Writer) (bus.BlobInfo, error) {
-		p := a.Progress(string(o.name))
-		defer p.Clear()
-		return m.API.GetBlob(ctx, o.room, o.name, to, client.BlobOptions{Progress: p.Update, Keys: m.Keys})
+
+	download := func(to io.Writer) (bus.BlobInfo, error) {
+		progress := a.Progress(string(o.name))
+		defer progress.Clear()
+		return m.API.GetBlob(ctx, o.room, o.name, to, client.BlobOptions{Progress: progress.Update, Keys: m.Keys})
 	}
+
 	if o.path == "-" {
 		out, err := a.Out.RawWriter()
 		if err != nil {
@@ -200,9 +215,10 @@ func getFile(ctx context.Context, a *cmdutil.App, m cmdutil.MemberClient, o room
 		if a.JSON {
 			return term.Usagef("can't write both the file and JSON to stdout: omit --json")
 		}
-		_, err = read(out)
+		_, err = download(out)
 		return err
 	}
+
 	if term.Exists(o.path) && !o.force {
 		return term.ExistsError(o.path)
 	}
@@ -211,13 +227,14 @@ func getFile(ctx context.Context, a *cmdutil.App, m cmdutil.MemberClient, o room
 		return fmt.Errorf("cannot write file %s: %w", o.path, err)
 	}
 	defer f.Cleanup()
-	info, err := read(f)
+	info, err := download(f)
 	if err != nil {
 		return err
 	}
 	if err := term.CommitFile(f, o.path, o.force); err != nil {
 		return err
 	}
+
 	if a.IsBrief() {
 		return a.PrintWrapped("Downloaded %s (%s).", o.path, term.FormatSize(info.Size))
 	}
@@ -238,6 +255,7 @@ func roomFilesCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
+// listFiles prints the files in a room, followed by how much of its quota they use.
 func listFiles(ctx context.Context, a *cmdutil.App, m cmdutil.MemberClient, id bus.RoomID) error {
 	ctx, cancel := a.WithTimeout(ctx, term.ReadTimeout)
 	defer cancel()
@@ -245,10 +263,12 @@ func listFiles(ctx context.Context, a *cmdutil.App, m cmdutil.MemberClient, id b
 	if err != nil {
 		return err
 	}
+
 	var members []bus.MemberInfo
 	if !a.JSON && len(list.Blobs) > 0 {
-		members, _ = m.API.Members(ctx, id, true) // without members the table shows keys
+		members, _ = m.API.Members(ctx, id, true /* include former members */) // on error, the table shows keys instead of names
 	}
+
 	defer a.Infof("%d of %d files, %s of %s", len(list.Blobs), list.MaxCount, term.FormatSize(list.Bytes), term.FormatSize(list.MaxBytes))
 	if a.IsBrief() {
 		return showFiles(a, list.Blobs, members)
@@ -262,7 +282,7 @@ func listFiles(ctx context.Context, a *cmdutil.App, m cmdutil.MemberClient, id b
 func roomRemoveFileCommand(a *cmdutil.App) *cli.Command {
 	var id bus.RoomID
 	var name bus.BlobName
-	both := cmdutil.ParseArgs(cmdutil.ParseInto(&id, bus.ParseRoomID), cmdutil.ParseInto(&name, bus.ParseBlobName))
+	parseRoomAndName := cmdutil.ParseArgs(cmdutil.ParseInto(&id, bus.ParseRoomID), cmdutil.ParseInto(&name, bus.ParseBlobName))
 	return &cli.Command{
 		Name: "rm", ArgsUsage: "ROOM NAME", Usage: "delete a file from a room",
 		Description: "Deletes the file NAME for all members. To close the room itself, use `unibusctl room archive`.\n\n" +
@@ -276,20 +296,21 @@ func roomRemoveFileCommand(a *cmdutil.App) *cli.Command {
 						c.Args().First()),
 				}
 			}
-			return both(c)
+			return parseRoomAndName(c)
 		},
 		Action: func(c *cli.Context) error {
 			return withFiles(a, func(m cmdutil.MemberClient) error {
 				if err := a.Confirm(fmt.Sprintf("delete file %s from room %s for all its members?", name, id)); err != nil {
 					return err
 				}
+
 				ctx, cancel := a.WithTimeout(c.Context, term.ChangeTimeout)
 				defer cancel()
-				done, err := m.API.DeleteBlob(ctx, id, name)
+				change, err := m.API.DeleteBlob(ctx, id, name)
 				if err != nil {
 					return err
 				}
-				return printFileChange(a, done, "deleted", "not there")
+				return printFileChange(a, change, "deleted", "not there")
 			})
 		},
 	}

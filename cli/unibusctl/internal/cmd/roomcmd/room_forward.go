@@ -20,10 +20,10 @@ import (
 )
 
 // forwarderFlags returns the flags that room forward and room pager share.
-func forwarderFlags(a *cmdutil.App, opts *messaging.ForwarderOptions, name string) []cli.Flag {
+func forwarderFlags(a *cmdutil.App, opts *messaging.ForwarderOptions, defaultName string) []cli.Flag {
 	return []cli.Flag{
 		&cli.StringFlag{
-			Name: "name", Value: name, Usage: "`NAME` to save progress under; use different names to run several independently in one room",
+			Name: "name", Value: defaultName, Usage: "`NAME` to save progress under; use different names to run several independently in one room",
 			Action: cmdutil.ParseInto(&opts.Name, bus.ParseHookName),
 		},
 		&cli.StringFlag{Name: "from", Value: "now", Usage: fromUsage + "; only on the first run", Action: cmdutil.ParseInto(&opts.From, a.ParseFrom)},
@@ -36,9 +36,10 @@ func initWorker(a *cmdutil.App, opts *messaging.ForwarderOptions, defaultTimeout
 	if _, err := io.ReadFull(a.Rand, random[:]); err != nil {
 		return bus.E(bus.Internal, "cannot read random bytes: %w", err)
 	}
-	const maxMachineBytes = 80 // the API accepts 100 bytes of a worker ID
-	machine, _ := os.Hostname()
-	opts.WorkerID = bus.Truncate(cmp.Or(machine, "unknown"), maxMachineBytes) + "/" + hex.EncodeToString(random[:])
+
+	const maxHostBytes = 80 // the API accepts 100 bytes of a worker ID
+	host, _ := os.Hostname()
+	opts.WorkerID = bus.Truncate(cmp.Or(host, "unknown"), maxHostBytes) + "/" + hex.EncodeToString(random[:])
 	return resolveExecTimeout(a, &opts.Forwarder.Timeout, defaultTimeout)
 }
 
@@ -74,7 +75,7 @@ func roomForwardCommand(a *cmdutil.App) *cli.Command {
 
 func roomForwardersCommand(a *cmdutil.App) *cli.Command {
 	var room bus.RoomID
-	var remove bus.HookName
+	var nameToRemove bus.HookName
 	return &cli.Command{
 		Name: "forwarders", ArgsUsage: "[ROOM]", Usage: "list forwarders with their status and position",
 		Description: "A forwarder passes a room's messages to a command (see `unibusctl room forward`).\n\n" +
@@ -86,52 +87,59 @@ func roomForwardersCommand(a *cmdutil.App) *cli.Command {
 			&cli.StringFlag{
 				Name:   "remove",
 				Usage:  "delete your forwarder `NAME` in ROOM and its saved position; stop its processes first",
-				Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&remove, bus.ParseHookName)),
+				Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&nameToRemove, bus.ParseHookName)),
 			},
 		},
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&room, bus.ParseRoomID)),
 		Action: func(c *cli.Context) error {
-			if remove != "" && room == "" {
+			if nameToRemove != "" && room == "" {
 				return term.Usagef("--remove needs the ROOM argument, to identify which room's forwarder to delete")
 			}
+
 			return cmdutil.WithMemberClient(a, "forwarders belong to users", func(m cmdutil.MemberClient) error {
 				ctx, cancel := a.WithTimeout(c.Context, term.ReadTimeout)
 				defer cancel()
-				if remove != "" {
-					return removeForwarder(ctx, m, room, remove)
+				if nameToRemove != "" {
+					return removeForwarder(ctx, m, room, nameToRemove)
 				}
-				all, err := m.API.Forwarders(ctx, room)
+
+				forwarders, err := m.API.Forwarders(ctx, room)
 				if err != nil {
 					return err
 				}
-				return printForwarders(a, all)
+				return printForwarders(a, forwarders)
 			})
 		},
 	}
 }
 
+// removeForwarder marks the user's forwarder as removed. It fails if a process is still running that forwarder.
 func removeForwarder(ctx context.Context, m cmdutil.MemberClient, room bus.RoomID, name bus.HookName) error {
-	f, _, err := m.API.Forwarder(ctx, room, name)
+	record, _, err := m.API.Forwarder(ctx, room, name)
 	switch {
 	case err != nil:
 		return err
-	case f.Revision == 0 || f.Ended:
+	case record.Revision == 0 || record.Ended: // never stored, or already removed
 		return bus.E(bus.NotFound, "you have no forwarder %s in room %s", name, room).WithHint("unibusctl room forwarders %s", room)
-	case f.Is != bus.ForwarderNoWorker:
-		return bus.E(bus.Conflict, "process %s is running forwarder %s, and would recreate it after removal: stop that process first", f.Holder, name)
+	case record.Is != bus.ForwarderNoWorker:
+		return bus.E(bus.Conflict, "process %s is running forwarder %s, and would recreate it after removal: stop that process first", record.Holder, name)
 	}
-	f.Ended = true
-	f.Holder = ""
-	_, _, err = m.API.UpdateForwarder(ctx, room, name, f.Forward, f.Revision)
+
+	record.Ended = true
+	record.Holder = ""
+	_, _, err = m.API.UpdateForwarder(ctx, room, name, record.Forward, record.Revision)
 	return err
 }
 
-func printForwarders(a *cmdutil.App, all []bus.ForwardInfo) error {
+// printForwarders prints the status of the forwarders, followed by a summary line for monitoring systems. The returned
+// error carries the Nagios exit code.
+func printForwarders(a *cmdutil.App, forwarders []bus.ForwardInfo) error {
 	if a.IsPretty() {
-		return showForwarders(a, all)
+		return showForwarders(a, forwarders)
 	}
+
 	var stalled, withoutWorker int
-	for _, f := range all {
+	for _, f := range forwarders {
 		switch f.Is {
 		case bus.ForwarderStalled:
 			stalled++
@@ -139,21 +147,24 @@ func printForwarders(a *cmdutil.App, all []bus.ForwardInfo) error {
 			withoutWorker++
 		}
 	}
-	doc := map[string]any{"forwards": all}
-	if !a.JSON && len(all) > 0 {
-		if err := term.PrintRows(&a.Console, doc, all,
+
+	doc := map[string]any{"forwards": forwarders}
+	if !a.JSON && len(forwarders) > 0 {
+		if err := term.PrintRows(&a.Console, doc, forwarders,
 			table.Row{"room", "name", "user", "is", "since", "next", "machine", "why"}, func(f bus.ForwardInfo) table.Row {
+				// f.Is is the forwarder's status, which determines which timestamp is shown.
 				since := map[string]*time.Time{bus.ForwarderActive: &f.Since, bus.ForwarderStalled: f.Stuck, bus.ForwarderNoWorker: &f.Seen}[f.Is]
 				return table.Row{f.Room, f.Name, f.Handle, f.Is, term.FormatTime(since), f.Next, f.Holder, f.Why}
 			}); err != nil {
 			return err
 		}
 	}
+
 	switch {
 	case withoutWorker > 0:
-		return a.ReportCheck(doc, int(term.Critical), fmt.Sprintf("FORWARDS CRITICAL - no machine works on %d of %d", withoutWorker, len(all)))
+		return a.ReportCheck(doc, int(term.Critical), fmt.Sprintf("FORWARDS CRITICAL - no machine works on %d of %d", withoutWorker, len(forwarders)))
 	case stalled > 0:
-		return a.ReportCheck(doc, int(term.Warning), fmt.Sprintf("FORWARDS WARNING - the target of %d of %d refuses", stalled, len(all)))
+		return a.ReportCheck(doc, int(term.Warning), fmt.Sprintf("FORWARDS WARNING - the target of %d of %d refuses", stalled, len(forwarders)))
 	}
-	return a.ReportCheck(doc, int(term.OK), fmt.Sprintf("FORWARDS OK - %d", len(all)))
+	return a.ReportCheck(doc, int(term.OK), fmt.Sprintf("FORWARDS OK - %d", len(forwarders)))
 }

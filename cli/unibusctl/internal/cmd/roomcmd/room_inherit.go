@@ -21,27 +21,29 @@ func roomInheritCommand(a *cmdutil.App) *cli.Command {
 			"   unibusctl room inherit old-identity.nk",
 		Before: cmdutil.ParseArgs(cmdutil.StringArg(&file)),
 		Action: func(c *cli.Context) error {
-			former, err := cmdutil.ReadSigner(file)
+			oldKey, err := cmdutil.ReadSigner(file)
 			if err != nil {
 				return err
 			}
-			return cmdutil.WithKeys(c.Context, a, func(ctx context.Context, k *client.Keys, _ *client.Client) error {
-				got, err := k.Inherit(ctx, former)
+
+			return cmdutil.WithKeys(c.Context, a, func(ctx context.Context, keys *client.Keys, _ *client.Client) error {
+				results, err := keys.Inherit(ctx, oldKey)
 				if err != nil {
 					return err
 				}
 				if a.JSON {
-					return errors.Join(a.Print(map[string]any{"rooms": got}, nil), cmdutil.FirstRetryableError(got))
+					return errors.Join(a.Print(map[string]any{"rooms": results}, nil), cmdutil.FirstRetryableError(results))
 				}
-				if len(got) == 0 {
-					a.Printf("already_so: %s has no key of an encrypted room that you do not have", former.Key().NKey())
+
+				if len(results) == 0 {
+					a.Printf("already_so: %s has no key of an encrypted room that you do not have", oldKey.Key().NKey())
 				}
-				for _, r := range got {
+				for _, r := range results {
 					if err := a.Printf("%s", cmdutil.DescribeInheritResult(r)); err != nil {
 						return err
 					}
 				}
-				return cmdutil.FirstRetryableError(got)
+				return cmdutil.FirstRetryableError(results)
 			})
 		},
 	}

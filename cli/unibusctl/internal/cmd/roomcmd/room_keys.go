@@ -46,37 +46,39 @@ func roomRekeyCommand(a *cmdutil.App) *cli.Command {
 		},
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&o.room, bus.ParseRoomID)),
 		Action: func(c *cli.Context) error {
-			return cmdutil.WithKeys(c.Context, a, func(ctx context.Context, k *client.Keys, api *client.Client) error {
+			return cmdutil.WithKeys(c.Context, a, func(ctx context.Context, keys *client.Keys, api *client.Client) error {
 				for _, s := range o.admit {
-					who, err := resolveAdmission(ctx, k, api, o.room, s)
+					admission, err := resolveAdmission(ctx, keys, api, o.room, s)
 					if err != nil {
 						return err
 					}
-					o.Admit = append(o.Admit, who)
+					o.Admit = append(o.Admit, admission)
 				}
-				done, err := k.Rekey(ctx, o.room, o.RekeyOptions)
+
+				result, err := keys.Rekey(ctx, o.room, o.RekeyOptions)
 				if err != nil {
 					return err
 				}
-				return printRekeyResult(a, done)
+				return printRekeyResult(a, result)
 			})
 		},
 	}
 }
 
-// resolveAdmission parses USER[:ROLE] into an admission to the encrypted room id. If ROLE is omitted, it uses the user's
-// current role in the room.
-func resolveAdmission(ctx context.Context, k *client.Keys, api *client.Client, id bus.RoomID, s string) (client.Admission, error) {
-	name, roleName, given := strings.Cut(s, ":")
-	user, err := k.Resolve(ctx, name)
+// resolveAdmission parses arg, which is USER[:ROLE], into an admission to the encrypted room id. If ROLE is omitted, it
+// uses the user's current role in the room.
+func resolveAdmission(ctx context.Context, keys *client.Keys, api *client.Client, id bus.RoomID, arg string) (client.Admission, error) {
+	name, roleName, hasRole := strings.Cut(arg, ":")
+	user, err := keys.Resolve(ctx, name)
 	if err != nil {
 		return client.Admission{}, err
 	}
-	if given {
+	if hasRole {
 		role, err := bus.ParseRoomRole(roleName)
 		return client.Admission{User: user, Role: role}, err
 	}
-	members, err := api.Members(ctx, id, false)
+
+	members, err := api.Members(ctx, id, false /* include former members */)
 	if err != nil {
 		return client.Admission{}, err
 	}
@@ -88,30 +90,33 @@ func resolveAdmission(ctx context.Context, k *client.Keys, api *client.Client, i
 	return client.Admission{}, bus.E(bus.NotFound, "%s is not a member of room %s", name, id).WithHint("unibusctl room add %s %s", id, name)
 }
 
-func printRekeyResult(a *cmdutil.App, done client.RekeyResult) error {
+// printRekeyResult prints the outcome of `room rekey`: the room's epoch (key generation), and who was added, removed or
+// given another role.
+func printRekeyResult(a *cmdutil.App, result client.RekeyResult) error {
 	if a.JSON {
-		return a.Print(done, nil)
+		return a.Print(result, nil)
 	}
-	if done.Already {
-		a.Reportf("already_so: room %s needs no other key; epoch %d, %s", done.Room, done.Epoch, term.ReleasedCount(done.Members, "member"))
+	if result.Already {
+		a.Reportf("already_so: room %s needs no other key; epoch %d, %s", result.Room, result.Epoch, term.ReleasedCount(result.Members, "member"))
 		return nil
 	}
-	a.Reportf("room %s has epoch %d, of %s", done.Room, done.Epoch, term.ReleasedCount(done.Members, "member"))
-	for _, d := range done.Changes {
+
+	a.Reportf("room %s has epoch %d, of %s", result.Room, result.Epoch, term.ReleasedCount(result.Members, "member"))
+	for _, change := range result.Changes {
 		switch {
-		case d.Was == "":
-			a.Infof("  in:  %s as %s", d.User, d.Now)
-		case d.Now == "":
-			a.Infof("  out: %s", d.User)
+		case change.Was == "":
+			a.Infof("  in:  %s as %s", change.User, change.Now)
+		case change.Now == "":
+			a.Infof("  out: %s", change.User)
 		default:
-			a.Infof("  now: %s is %s, was %s", d.User, d.Now, d.Was)
+			a.Infof("  now: %s is %s, was %s", change.User, change.Now, change.Was)
 		}
 	}
 	return nil
 }
 
 func roomCheckCommand(a *cmdutil.App) *cli.Command {
-	var only bus.RoomID
+	var room bus.RoomID
 	return &cli.Command{
 		Name: "check", ArgsUsage: "[ROOM]", Usage: "find encrypted rooms that need a new key",
 		Description: "Checks whether ROOM, or any of your encrypted rooms, needs a new encryption key. You can use the exit\n" +
@@ -120,16 +125,18 @@ func roomCheckCommand(a *cmdutil.App) *cli.Command {
 			"an admin appointed an owner (review this with `unibusctl room verify`). Code 2 means that a room needs a\n" +
 			"new key. Code 3 means that the check couldn't be completed.\n\n" +
 			"   unibusctl room check",
-		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&only, bus.ParseRoomID)),
-		Action: func(c *cli.Context) error { return runRoomCheck(c.Context, a, only) },
+		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&room, bus.ParseRoomID)),
+		Action: func(c *cli.Context) error { return runRoomCheck(c.Context, a, room) },
 	}
 }
 
-func runRoomCheck(ctx context.Context, a *cmdutil.App, only bus.RoomID) error {
-	list := []client.RoomKeyStatus{}
-	err := cmdutil.WithKeys(ctx, a, func(ctx context.Context, k *client.Keys, api *client.Client) error {
-		rooms := []bus.RoomID{only}
-		if only == "" {
+// runRoomCheck checks whether an encrypted room needs a new key, and reports the result with a Nagios exit code. If
+// onlyRoom is empty, it checks all of the user's active encrypted rooms.
+func runRoomCheck(ctx context.Context, a *cmdutil.App, onlyRoom bus.RoomID) error {
+	statuses := []client.RoomKeyStatus{}
+	err := cmdutil.WithKeys(ctx, a, func(ctx context.Context, keys *client.Keys, api *client.Client) error {
+		rooms := []bus.RoomID{onlyRoom}
+		if onlyRoom == "" {
 			rooms = nil
 			infos, err := api.AllRooms(ctx, bus.RoomQuery{})
 			if err != nil {
@@ -141,12 +148,13 @@ func runRoomCheck(ctx context.Context, a *cmdutil.App, only bus.RoomID) error {
 				}
 			}
 		}
+
 		for _, id := range rooms {
-			s, err := k.RoomStatus(ctx, id)
+			s, err := keys.RoomStatus(ctx, id)
 			if err != nil {
 				return err
 			}
-			list = append(list, s)
+			statuses = append(statuses, s)
 		}
 		return nil
 	})
@@ -156,37 +164,43 @@ func runRoomCheck(ctx context.Context, a *cmdutil.App, only bus.RoomID) error {
 	if err != nil {
 		return err
 	}
+
+	// The exit code is that of the worst finding: 0 OK, 1 WARNING or 2 CRITICAL.
 	code := 0
 	var findings []string
-	addFinding := func(c int, format string, args ...any) {
-		code = max(code, c)
+	addFinding := func(severity int, format string, args ...any) {
+		code = max(code, severity)
 		findings = append(findings, fmt.Sprintf(format, args...))
 	}
-	for _, s := range list {
+
+	for _, status := range statuses {
 		switch {
-		case s.RekeyRequired:
-			addFinding(2, "%s needs another key (%s)", s.Room, formatRekeyReasons(s))
-		case len(s.Waiting) > 0:
-			addFinding(1, "in %s %d wait to be admitted", s.Room, len(s.Waiting))
-		case len(s.Appointed) > 0:
-			addFinding(1, "%s has an owner whom an admin has appointed", s.Room)
+		case status.RekeyRequired:
+			addFinding(2, "%s needs another key (%s)", status.Room, formatRekeyReasons(status))
+		case len(status.Waiting) > 0:
+			addFinding(1, "in %s %d wait to be admitted", status.Room, len(status.Waiting))
+		case len(status.Appointed) > 0:
+			addFinding(1, "%s has an owner whom an admin has appointed", status.Room)
 		}
 	}
 	if len(findings) == 0 {
-		addFinding(0, "%d encrypted rooms", len(list))
+		addFinding(0, "%d encrypted rooms", len(statuses))
 	}
-	return a.ReportCheck(map[string]any{"rooms": list}, code,
+
+	return a.ReportCheck(map[string]any{"rooms": statuses}, code,
 		[]string{"OK", "WARNING", "CRITICAL"}[code]+": "+term.OneLine(strings.Join(findings, "; ")))
 }
 
+// formatRekeyReasons lists why a room needs a new key. A reason that concerns a user begins with the start of that
+// user's key.
 func formatRekeyReasons(s client.RoomKeyStatus) string {
 	var out []string
-	for _, w := range s.Why {
-		if w.User == nil {
-			out = append(out, string(w.Why))
+	for _, reason := range s.Why {
+		if reason.User == nil {
+			out = append(out, string(reason.Why))
 			continue
 		}
-		out = append(out, fmt.Sprintf("%s %s", w.User.NKey()[:8], w.Why))
+		out = append(out, fmt.Sprintf("%s %s", reason.User.NKey()[:8], reason.Why))
 	}
 	return strings.Join(out, ", ")
 }
@@ -214,49 +228,55 @@ func roomVerifyCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
-func verifyRoom(ctx context.Context, a *cmdutil.App, k *client.Keys, id bus.RoomID, accept bool) error {
+// verifyRoom prints the fingerprint of an encrypted room's member list, for comparing with another member. With --yes,
+// it records that the user has compared it.
+func verifyRoom(ctx context.Context, a *cmdutil.App, keys *client.Keys, id bus.RoomID, accept bool) error {
+	// With --accept, forget the member list seen so far, so that an older one from a restored backup isn't rejected.
 	if accept {
-		if err := k.ForgetRoom(ctx, id); err != nil {
+		if err := keys.ForgetRoom(ctx, id); err != nil {
 			return err
 		}
 	}
-	s, err := k.RoomStatus(ctx, id)
+
+	status, err := keys.RoomStatus(ctx, id)
 	if err != nil {
 		return err
 	}
-	if s.Epoch == 0 {
+	if status.Epoch == 0 {
 		return bus.E(bus.Conflict, "room %s has no encryption key yet", id).WithHint("ask the room's creator to run: unibusctl room rekey %s", id)
 	}
-	if err := a.Print(s, func(t table.Writer) {
+
+	if err := a.Print(status, func(t table.Writer) {
 		t.AppendRows([]table.Row{
-			{"room", s.Room},
-			{"epoch", s.Epoch},
-			{cmdutil.LabelForOutput(a, "number", "fingerprint"), s.Number},
-			{"members", s.Members},
-			{"signed by", s.Signer.NKey()},
-			{"we have its key", s.HasKey},
-			{"compared", cmdutil.FormatVerifiedAt(s.Verified)},
+			{"room", status.Room},
+			{"epoch", status.Epoch},
+			{cmdutil.LabelForOutput(a, "number", "fingerprint"), status.Number},
+			{"members", status.Members},
+			{"signed by", status.Signer.NKey()},
+			{"we have its key", status.HasKey},
+			{"compared", cmdutil.FormatVerifiedAt(status.Verified)},
 		})
-		for _, o := range s.Appointed {
+		for _, appointment := range status.Appointed {
 			t.AppendRow(table.Row{
 				"appointed by an admin",
-				fmt.Sprintf("%s, at %s by %s", o.Owner.NKey(), term.FormatTime(&o.At), o.Admin.NKey()),
+				fmt.Sprintf("%s, at %s by %s", appointment.Owner.NKey(), term.FormatTime(&appointment.At), appointment.Admin.NKey()),
 			})
 		}
 	}); err != nil {
 		return err
 	}
+
 	if !a.Yes {
 		a.Infof("compare this fingerprint with another member's. If they match, you both see the same member list: run again with --yes to record that")
 		return nil
 	}
-	return k.ConfirmRoom(s)
+	return keys.ConfirmRoom(status)
 }
 
 func roomGrantCommand(a *cmdutil.App) *cli.Command {
 	var id bus.RoomID
-	var name string
-	var first uint64
+	var username string
+	var firstEpoch uint64
 	return &cli.Command{
 		Name: "grant", ArgsUsage: "ROOM USER", Usage: "let a member read messages from before they joined",
 		Description: "Gives a member the earlier keys of an encrypted room. You must own the room, and can share only keys\n" +
@@ -266,17 +286,17 @@ func roomGrantCommand(a *cmdutil.App) *cli.Command {
 			"   unibusctl room grant vault dave --from-epoch 3",
 		Flags: []cli.Flag{&cli.Uint64Flag{
 			Name: "from-epoch", Value: 1, Usage: "the first `EPOCH` that the member may read",
-			Destination: &first,
+			Destination: &firstEpoch,
 		}},
-		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&id, bus.ParseRoomID), cmdutil.StringArg(&name)),
+		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&id, bus.ParseRoomID), cmdutil.StringArg(&username)),
 		Action: func(c *cli.Context) error {
-			return withKeysForUser(c.Context, a, name, func(ctx context.Context, k *client.Keys, user bus.UserKey) error {
-				n, err := k.Grant(ctx, id, user, first)
+			return withKeysForUser(c.Context, a, username, func(ctx context.Context, k *client.Keys, user bus.UserKey) error {
+				granted, err := k.Grant(ctx, id, user, firstEpoch)
 				if err != nil {
 					return err
 				}
-				return a.PrintResult(map[string]any{"room": id, "sign_pub": user, "epochs": n},
-					"%s has the keys of %d more epochs of room %s", name, n, id)
+				return a.PrintResult(map[string]any{"room": id, "sign_pub": user, "epochs": granted},
+					"%s has the keys of %d more epochs of room %s", username, granted, id)
 			})
 		},
 	}
@@ -296,20 +316,20 @@ func roomAppointCommand(a *cmdutil.App) *cli.Command {
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&id, bus.ParseRoomID), cmdutil.StringArg(&name)),
 		Action: func(c *cli.Context) error {
 			return withKeysForUser(c.Context, a, name, func(ctx context.Context, k *client.Keys, user bus.UserKey) error {
-				text, err := k.Appoint(ctx, id, user)
+				token, err := k.Appoint(ctx, id, user)
 				if err != nil {
 					return err
 				}
 				if !a.JSON {
-					a.Infof("ask the new owner to run: %s", bus.Command("unibusctl room rekey %s --appointment %s", id, text))
+					a.Infof("ask the new owner to run: %s", bus.Command("unibusctl room rekey %s --appointment %s", id, token))
 				}
-				return a.PrintResult(map[string]any{"room": id, "sign_pub": user, "appointment": text}, "%s", text)
+				return a.PrintResult(map[string]any{"room": id, "sign_pub": user, "appointment": token}, "%s", token)
 			})
 		},
 	}
 }
 
-// withKeysForUser is like WithKeys, but also resolves name, a handle or key, and passes that user's key to do.
+// withKeysForUser is like WithKeys, but also resolves name, a username or key, and passes that user's key to do.
 func withKeysForUser(ctx context.Context, a *cmdutil.App, name string, do func(ctx context.Context, k *client.Keys, user bus.UserKey) error) error {
 	return cmdutil.WithKeys(ctx, a, func(ctx context.Context, k *client.Keys, _ *client.Client) error {
 		user, err := k.Resolve(ctx, name)
@@ -320,8 +340,8 @@ func withKeysForUser(ctx context.Context, a *cmdutil.App, name string, do func(c
 	})
 }
 
-// rekeyIfNeeded creates the first key of an encrypted room, or rotates it after a member has left. If the caller cannot
-// do that, it prints a warning, and the change still succeeds.
+// rekeyIfNeeded creates the first key of an encrypted room, or rotates it after a member has left. If that fails, it
+// only prints a warning, so that the caller's membership change still succeeds.
 func rekeyIfNeeded(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, id bus.RoomID) {
 	k, err := keysIfEncrypted(ctx, a, b, id)
 	if err == nil && k != nil {
@@ -330,26 +350,30 @@ func rekeyIfNeeded(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, id bu
 	warnRekeyFailed(a, id, err)
 }
 
-// keysIfEncrypted returns the caller's keys if the room is encrypted and the caller is a member, and nil otherwise.
+// keysIfEncrypted returns the user's encryption keys if the room is encrypted and the user can see it, and nil
+// otherwise. Before that, it publishes the user's public encryption key and takes over the rooms of their previous key,
+// if any.
 func keysIfEncrypted(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, id bus.RoomID) (*client.Keys, error) {
 	api, ok := b.(*client.Client)
 	if !ok {
-		return nil, nil // --direct has no identity; an owner who is online makes the key
+		return nil, nil // --direct has no identity, so an owner who is online will create the key
 	}
+
 	r, err := api.RoomInfo(ctx, id)
-	if bus.CodeOf(err) == bus.NotFound { // the caller has left the room, or made it for another user
+	if bus.CodeOf(err) == bus.NotFound { // the user has left the room, or created it for someone else
 		return nil, nil
 	}
 	if err != nil || !r.Encrypted {
 		return nil, err
 	}
+
 	m, err := cmdutil.NewMemberClient(a, api)
 	if err != nil {
 		return nil, err
 	}
 	if _, err = m.Keys.PublishEncryptionKey(ctx); err != nil {
 		warnRekeyFailed(a, id, err)
-		return nil, nil // the change itself is still made
+		return nil, nil // the caller's change can still be made
 	}
 	cmdutil.InheritRooms(ctx, a, m)
 	return m.Keys, nil

@@ -7,26 +7,29 @@ import (
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 )
 
-// checkOnlyLimits refuses a room add with topics and without a role, if it would bring back a membership that has ended, or prolong
-// a role above the permanent one. The cluster cannot decide that, because every request has a role. until is that of --expires.
-func (o roomAddOptions) checkOnlyLimits(members []bus.MemberInfo, user string, until *time.Time) error {
-	namesTopics := o.allTopics || o.topics.Permissions() != nil
-	if o.roleIsSet || !namesTopics {
+// checkTopicOnlyChange checks a `room add` that sets topics but no role. Such a command must not bring back a
+// membership that has ended, or extend a temporary role above the permanent one. The cluster can't check this, because
+// every request includes a role. until is the value of --expires.
+func (o roomAddOptions) checkTopicOnlyChange(members []bus.MemberInfo, user string, until *time.Time) error {
+	changesTopics := o.allTopics || o.topics.Permissions() != nil
+	if o.roleIsSet || !changesTopics {
 		return nil
 	}
+
 	current := cmdutil.FindMember(members, user)
 	former := findFormerMember(members, user)
-	isException := current.ExpiresAt != nil && current.Afterwards != ""
+	hasTemporaryRole := current.ExpiresAt != nil && current.Afterwards != ""
 	switch {
 	case current.Status == "" && former.Status != "":
-		role := bus.Reader // their last role may have been a temporary one
+		// Suggest the lowest role that fits the topics, because the user's last role may have been a temporary one.
+		role := bus.Reader
 		if o.topics.Permissions().Validate(role) != nil {
 			role = bus.Writer
 		}
 		return bus.E(bus.Conflict, "the membership of user %s in room %s has ended. Add the user to the room again to change which topics they can use",
 			user, o.room).
-			WithHint("to add them again: unibusctl room add %s %s %s", o.room, user, o.flagsWith(role, until))
-	case isException && until != nil && until.After(*current.ExpiresAt):
+			WithHint("to add them again: unibusctl room add %s %s %s", o.room, user, o.flagsWithRole(role, until))
+	case hasTemporaryRole && until != nil && until.After(*current.ExpiresAt):
 		return bus.E(bus.Conflict, "user %s is a temporary %s of room %s until %s. Your command does not name that role. To extend the "+
 			"temporary role, specify it with --role",
 			user, current.Role, o.room, current.ExpiresAt.UTC().Format(time.RFC3339)).
@@ -36,7 +39,7 @@ func (o roomAddOptions) checkOnlyLimits(members []bus.MemberInfo, user string, u
 	return nil
 }
 
-// findFormerMember returns the membership of user that has ended last, with any of their keys, or zero.
+// findFormerMember returns the user's most recently ended membership, under any of their keys, or the zero value.
 func findFormerMember(members []bus.MemberInfo, user string) (last bus.MemberInfo) {
 	for _, m := range members {
 		if m.RemovedAt == nil || !cmdutil.MemberMatches(m, user) {
@@ -49,12 +52,14 @@ func findFormerMember(members []bus.MemberInfo, user string) (last bus.MemberInf
 	return last
 }
 
-// flagsWith returns the flags of the command, with a role.
-func (o roomAddOptions) flagsWith(role bus.RoomRole, until *time.Time) []string {
+// flagsWithRole returns the flags that repeat this `room add` command with an explicit role, for use in a hint. until
+// is the value of --expires, or nil.
+func (o roomAddOptions) flagsWithRole(role bus.RoomRole, until *time.Time) []string {
 	flags := []string{"--role", string(role)}
 	if until != nil {
 		flags = append(flags, "--expires", until.UTC().Format(time.RFC3339))
 	}
+
 	if o.allTopics {
 		return append(flags, "--all-topics")
 	}

@@ -140,7 +140,7 @@ func buildMemberGrant(
 		}
 		return grant, current, err // the default role could make a permanent writer of a reader
 	}
-	if err := o.checkOnlyLimits(members, user, grant.ExpiresAt); err != nil {
+	if err := o.checkTopicOnlyChange(members, user, grant.ExpiresAt); err != nil {
 		return grant, current, err
 	}
 	current = cmdutil.FindMember(members, user)
