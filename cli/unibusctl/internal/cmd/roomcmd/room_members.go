@@ -65,8 +65,9 @@ func roomAddCommand(a *cmdutil.App) *cli.Command {
 			if o.allTopics && o.topics.Permissions() != nil {
 				return term.Usagef("--all-topics can't be combined with --subscribe or --publish")
 			}
+
 			return changeMembers(c.Context, a, o.room, o.users, func(ctx context.Context, b cmdutil.Backend, user string) (bus.Change, error) {
-				grant, before, err := buildMemberGrant(ctx, a, b, user, o)
+				grant, previous, err := buildMemberGrant(ctx, a, b, user, o)
 				if err != nil {
 					return bus.Change{}, err
 				}
@@ -75,12 +76,15 @@ func roomAddCommand(a *cmdutil.App) *cli.Command {
 				if err := grant.Topics.Validate(grant.Role); err != nil {
 					return bus.Change{}, err
 				}
+
 				change, err := addMember(ctx, a, b, o.room, user, grant)
+
+				// Warn if the membership's duration isn't what the user may expect.
 				if err == nil && o.expires != nil && change.Already {
 					warnIfPermanent(ctx, a, b, o.room, user)
 				}
-				if end := lostEnd(before, grant); err == nil && end != "" {
-					a.WarnAlways("%s is now a permanent member: the membership no longer ends %s", user, end)
+				if formerEnd := describeRemovedExpiry(previous, grant); err == nil && formerEnd != "" {
+					a.WarnAlways("%s is now a permanent member: the membership no longer ends %s", user, formerEnd)
 				}
 				return change, err
 			})
@@ -91,29 +95,30 @@ func roomAddCommand(a *cmdutil.App) *cli.Command {
 // warnIfPermanent warns that --expires had no effect if the user's membership in the room is permanent. --expires never
 // shortens a permanent role.
 func warnIfPermanent(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, id bus.RoomID, user string) {
-	members, _ := cmdutil.OwnersAndUser(ctx, b, id, user, false) // the change has succeeded
-	if has := cmdutil.FindMember(members, user); has.Role != "" && has.ExpiresAt == nil {
+	members, _ := cmdutil.OwnersAndUser(ctx, b, id, user, false /* include former members */) // the change has succeeded, so an error only skips the warning
+	if member := cmdutil.FindMember(members, user); member.Role != "" && member.ExpiresAt == nil {
 		a.WarnAlways("--expires has no effect: %s is a permanent %s of this room already. For a temporary membership, first run: %s",
-			user, has.Role, bus.Command("unibusctl room remove %s %s", id, user))
+			user, member.Role, bus.Command("unibusctl room remove %s %s", id, user))
 	}
 }
 
-// lostEnd returns how the membership m would have ended, if grant makes it permanent. Otherwise it returns "". It serves a
-// warning, because somebody who lowers a role does not expect the membership to last longer.
-func lostEnd(m bus.MemberInfo, grant bus.MemberGrant) string {
-	namesTopics := grant.Topics != nil || grant.AllTopics
+// describeRemovedExpiry says when membership m would have ended, if grant makes it permanent. Otherwise it returns "".
+// The result is for a warning, because someone who lowers a role does not expect the membership to last longer.
+func describeRemovedExpiry(m bus.MemberInfo, grant bus.MemberGrant) string {
+	changesTopics := grant.Topics != nil || grant.AllTopics
 	permanentRole := m.Role
 	if m.ExpiresAt != nil {
-		permanentRole = m.Afterwards
+		permanentRole = m.Afterwards // the role that remains after a temporary one; empty if there is none
 	}
+
 	switch {
-	case m.Status != bus.Present, grant.ExpiresAt != nil:
+	case m.Status != bus.Present, grant.ExpiresAt != nil: // there was no membership, or the new one is temporary too
 		return ""
-	case m.ByGroup && namesTopics && grant.Role == permanentRole:
+	case m.ByGroup && changesTopics && grant.Role == permanentRole: // only the topics change, so it still depends on the single sign-on group
 		return ""
 	case m.ByGroup:
 		return "with their single sign-on group"
-	case permanentRole != "":
+	case permanentRole != "": // it was permanent already
 		return ""
 	case m.Through != "":
 		return fmt.Sprintf("when they leave room %s", m.Through)
@@ -121,35 +126,38 @@ func lostEnd(m bus.MemberInfo, grant bus.MemberGrant) string {
 	return "at " + m.ExpiresAt.UTC().Format(time.RFC3339)
 }
 
-// buildMemberGrant returns the grant that `room add` requests for a user, without its topics, and the user's present membership
-// or invitation, which may be zero.
+// buildMemberGrant returns the role and expiry that `room add` requests for a user, filling in omitted flags from the
+// user's current membership. It also returns that membership or invitation, which is zero if there is none or it wasn't
+// needed. It asks for confirmation before demoting the last owner.
 func buildMemberGrant(
 	ctx context.Context, a *cmdutil.App, b cmdutil.Backend, user string, o roomAddOptions,
 ) (grant bus.MemberGrant, current bus.MemberInfo, err error) {
 	grant.Role = o.role
 	if o.expires != nil {
 		if grant.ExpiresAt, err = o.expires.ResolveTime(ctx, a, b); err != nil || o.roleIsSet {
-			return grant, current, err
+			return grant, current, err // with both --role and --expires, there is nothing to fill in
 		}
 	}
-	members, err := cmdutil.OwnersAndUser(ctx, b, o.room, user, true)
+
+	members, err := cmdutil.OwnersAndUser(ctx, b, o.room, user, true /* include former members */)
 	if err != nil {
-		isRefused := slices.Contains([]bus.Code{bus.NotFound, bus.Forbidden, bus.Invalid}, bus.CodeOf(err))
-		if o.roleIsSet || isRefused {
+		isRejected := slices.Contains([]bus.Code{bus.NotFound, bus.Forbidden, bus.Invalid}, bus.CodeOf(err))
+		if o.roleIsSet || isRejected {
 			return grant, current, nil // the change itself returns a better error
 		}
-		return grant, current, err // the default role could make a permanent writer of a reader
+		return grant, current, err // continuing with the default role could turn a reader into a permanent writer
 	}
 	if err := o.checkTopicOnlyChange(members, user, grant.ExpiresAt); err != nil {
 		return grant, current, err
 	}
+
 	current = cmdutil.FindMember(members, user)
 	switch {
 	case o.expires != nil:
 		if current.ExpiresAt != nil { // a temporary member keeps their role; anybody else gets the default role until the expiry
 			grant.Role = current.Role
 		}
-	case current.Role != "" && !o.roleIsSet:
+	case current.Role != "" && !o.roleIsSet: // without either flag, keep the current role and expiry
 		grant = bus.MemberGrant{Role: current.Role, ExpiresAt: current.ExpiresAt}
 	case o.role != bus.Owner:
 		err = confirmIfLastOwner(a, members, o.room, user)
@@ -159,27 +167,30 @@ func buildMemberGrant(
 
 // addMember adds a user to a room. In an encrypted room it also shares the room key, or prints who must do so.
 func addMember(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, id bus.RoomID, user string, grant bus.MemberGrant) (bus.Change, error) {
-	k, err := keysIfEncrypted(ctx, a, b, id)
+	keys, err := keysIfEncrypted(ctx, a, b, id)
 	if err != nil {
 		return bus.Change{}, err
 	}
-	if k == nil {
+	if keys == nil {
 		return b.AdmitMember(ctx, id, user, grant)
 	}
-	done, err := k.Admit(ctx, id, user, grant)
+
+	result, err := keys.Admit(ctx, id, user, grant)
+
+	// result.Keyless is the reason why the user couldn't be given the room's key, or nil.
 	switch {
 	case err != nil:
-	case !done.Change.Invited:
-		warnRekeyFailed(a, id, done.Keyless)
-	case done.Keyless == nil:
+	case !result.Change.Invited: // the user became a member immediately
+		warnRekeyFailed(a, id, result.Keyless)
+	case result.Keyless == nil:
 		a.Infof("after accepting the invitation, the user gets the room's key as soon as an owner is online")
 	default:
-		if bus.CodeOf(done.Keyless) != bus.Forbidden { // Forbidden is already explained, by a key alert or by the next line
-			a.Warn(done.Keyless)
+		if bus.CodeOf(result.Keyless) != bus.Forbidden { // Forbidden is already explained, by a key alert or by the next line
+			a.Warn(result.Keyless)
 		}
 		a.Infof("after the user accepts the invitation, a room owner must run: %s", cmdutil.RekeyAdmitCommand(id, user))
 	}
-	return done.Change, err
+	return result.Change, err
 }
 
 func roomRemoveCommand(a *cmdutil.App) *cli.Command {
@@ -204,7 +215,8 @@ func roomRemoveCommand(a *cmdutil.App) *cli.Command {
 
 // removeMember removes a user from a room. It asks for confirmation if the user is the last owner.
 func removeMember(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, id bus.RoomID, user string) (bus.Change, error) {
-	if members, err := cmdutil.OwnersAndUser(ctx, b, id, user, false); err == nil { // else the change itself returns a better error
+	// If the lookup fails, skip the confirmation, because the removal itself returns a better error.
+	if members, err := cmdutil.OwnersAndUser(ctx, b, id, user, false /* include former members */); err == nil {
 		if err := confirmIfLastOwner(a, members, id, user); err != nil {
 			return bus.Change{}, err
 		}
@@ -212,11 +224,12 @@ func removeMember(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, id bus
 	return b.RemoveMember(ctx, id, user)
 }
 
-// changeMembers calls do for each user, to change their membership in room id. It changes nothing if any user is unknown. It
-// continues after a change that was saved but not confirmed by all nodes, and after one that is refused for that user.
+// changeMembers calls changeOne for each user, to change their membership in room id. It changes nothing if any user is
+// unknown. It continues after a change that was saved but not confirmed by all nodes, or that was rejected for that
+// user alone. It returns the last error.
 func changeMembers(
 	parent context.Context, a *cmdutil.App, id bus.RoomID, users []string,
-	do func(ctx context.Context, b cmdutil.Backend, user string) (bus.Change, error),
+	changeOne func(ctx context.Context, b cmdutil.Backend, user string) (bus.Change, error),
 ) error {
 	if len(users) > 1 {
 		if err := a.ReadBackend(parent,
@@ -224,10 +237,11 @@ func changeMembers(
 			return err
 		}
 	}
-	var failed error
+
+	var lastErr error
 	for i, user := range users {
 		err := a.MakeChange(parent, func(ctx context.Context, b cmdutil.Backend) (bus.Change, error) {
-			change, err := do(ctx, b, user)
+			change, err := changeOne(ctx, b, user)
 			if bus.CodeOf(err) == bus.NotFound && len(users) == 1 {
 				err = addSwappedArgsHint(ctx, a, b, id, user, err)
 			}
@@ -236,23 +250,25 @@ func changeMembers(
 		if err == nil {
 			continue
 		}
-		if failed != nil {
-			a.Warn(failed) // only the last error can be returned
+
+		if lastErr != nil {
+			a.Warn(lastErr) // only the last error can be returned
 		}
-		failed = err
+		lastErr = err
+
 		isUnconfirmed := errors.As(err, new(*cmdutil.UnconfirmedError))
-		isRefused := !isUnconfirmed && slices.Contains([]bus.Code{bus.Conflict, bus.Invalid}, bus.CodeOf(err))
-		if isRefused && len(users) > 1 {
+		isRejected := !isUnconfirmed && slices.Contains([]bus.Code{bus.Conflict, bus.Invalid}, bus.CodeOf(err))
+		if isRejected && len(users) > 1 {
 			a.WarnAlways("skipping one user's room membership update: the change of %s was refused by the cluster, so that user's "+
 				"membership stays the same", user)
 		}
-		goesOn := (isUnconfirmed || isRefused) && parent.Err() == nil
-		if rest := users[i+1:]; !goesOn && len(rest) > 0 {
-			a.WarnAlways("the command stopped after an error for user %s, so these remaining users were not updated: %s", user, strings.Join(rest, ", "))
+		shouldContinue := (isUnconfirmed || isRejected) && parent.Err() == nil
+		if remaining := users[i+1:]; !shouldContinue && len(remaining) > 0 {
+			a.WarnAlways("the command stopped after an error for user %s, so these remaining users were not updated: %s", user, strings.Join(remaining, ", "))
 			break
 		}
 	}
-	return failed
+	return lastErr
 }
 
 // memberStatus returns the user status to display for a room member. An active user whose access has expired is shown as
@@ -264,8 +280,8 @@ func memberStatus(m bus.MemberInfo) string {
 	return string(m.UserStatus)
 }
 
-// confirmIfLastOwner asks for confirmation before a room loses its last owner. After that only
-// an admin can admit members, and in an encrypted room nobody can make a key.
+// confirmIfLastOwner asks for confirmation if user is the room's last permanent owner. Without an owner, only an admin
+// can add members, and in an encrypted room nobody can create a key.
 func confirmIfLastOwner(a *cmdutil.App, members []bus.MemberInfo, id bus.RoomID, user string) error {
 	members = slices.DeleteFunc(slices.Clone(members), func(m bus.MemberInfo) bool { return !m.IsPermanentOwner() })
 	if len(members) != 1 || !cmdutil.MemberMatches(members[0], user) {
@@ -274,25 +290,28 @@ func confirmIfLastOwner(a *cmdutil.App, members []bus.MemberInfo, id bus.RoomID,
 	return a.Confirm(fmt.Sprintf("leave room %s without an owner? %s is its last permanent owner", id, user))
 }
 
-// checkUsersExist checks that every name is a valid target of room add or room remove, before the first of several
-// changes.
+// checkUsersExist checks that every name in users is a valid target of `room add` or `room remove`, so that a command
+// for several users fails before it changes anything.
 func checkUsersExist(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, id bus.RoomID, users []string) error {
-	members, err := b.Members(ctx, id, true)
+	members, err := b.Members(ctx, id, true /* include former members */)
 	if err != nil {
 		return err
 	}
-	adds := strings.HasSuffix(a.Command, " add")
+
+	isAdd := strings.HasSuffix(a.Command, " add")
 	for _, user := range users {
+		// A current or former member needs no lookup, except that only active users can be added.
 		if slices.ContainsFunc(members,
 			func(m bus.MemberInfo) bool {
-				return cmdutil.MemberMatches(m, user) && (!adds || m.UserStatus == bus.Active)
+				return cmdutil.MemberMatches(m, user) && (!isAdd || m.UserStatus == bus.Active)
 			}) {
 			continue
 		}
-		u, err := b.User(ctx, user)
-		_, notRole := bus.ParseRoomRole(user)
+
+		userInfo, err := b.User(ctx, user)
+		_, roleErr := bus.ParseRoomRole(user)
 		switch {
-		case bus.CodeOf(err) == bus.NotFound && adds && notRole == nil:
+		case bus.CodeOf(err) == bus.NotFound && isAdd && roleErr == nil: // the name is a role, so the user probably forgot --role
 			return &term.UsageError{
 				Problem: fmt.Sprintf("there is no user %s, and nothing was changed: did you mean --role %s?", user, user),
 				Next: bus.Command("%s %s %s --role %s", bus.ShellLiteral(a.Command), id,
@@ -302,12 +321,12 @@ func checkUsersExist(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, id 
 			return bus.E(bus.NotFound, "there is no user %s, and nothing was changed", user).WithHint("unibusctl room members %s", id)
 		case err != nil:
 			return err
-		case !adds:
+		case !isAdd:
 			return bus.E(bus.NotFound, "%s is not a member of room %s, and nothing was changed", user, id).
 				WithHint("unibusctl room members %s", id)
-		case u.Status != bus.Active:
-			return bus.E(bus.Conflict, "user %s is %s, and nothing was changed", user, u.Status).WithHint("unibusctl user show %s", user)
-		case u.DefaultAccount != "":
+		case userInfo.Status != bus.Active:
+			return bus.E(bus.Conflict, "user %s is %s, and nothing was changed", user, userInfo.Status).WithHint("unibusctl user show %s", user)
+		case userInfo.DefaultAccount != "":
 			return bus.E(bus.Conflict, "user %s has a default account (an application account that they log in to), so they can't join "+
 				"rooms; nothing was changed", user).
 				WithHint("unibusctl user set %s --no-default-account", user)
@@ -318,20 +337,22 @@ func checkUsersExist(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, id 
 
 // addSwappedArgsHint adds a hint to err, an error about a missing room, if the ROOM and USER arguments appear to be swapped.
 func addSwappedArgsHint(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, id bus.RoomID, user string, err error) error {
-	room, not := bus.ParseRoomID(user)
-	e := new(bus.Error)
-	if not != nil || !errors.As(err, &e) {
+	room, probeErr := bus.ParseRoomID(user)
+	busErr := new(bus.Error)
+	if probeErr != nil || !errors.As(err, &busErr) {
 		return err
 	}
-	if _, not = b.Members(ctx, room, false); not != nil {
+
+	// The arguments look swapped if USER is the name of an existing room.
+	if _, probeErr = b.Members(ctx, room, false /* include former members */); probeErr != nil {
 		return err
 	}
-	return e.WithHint("%s %s %s: the room comes first", bus.ShellLiteral(a.Command), room, id)
+	return busErr.WithHint("%s %s %s: the room comes first", bus.ShellLiteral(a.Command), room, id)
 }
 
 func roomAcceptCommand(a *cmdutil.App) *cli.Command {
 	var id bus.RoomID
-	var from string
+	var autoFrom string
 	return &cli.Command{
 		Name: "accept", ArgsUsage: "[ROOM]", Usage: "accept an invitation to a room",
 		Description: "Makes you a member of a room that one of its owners invited you to.\n\n" +
@@ -342,23 +363,24 @@ func roomAcceptCommand(a *cmdutil.App) *cli.Command {
 			"   unibusctl room accept --auto-from alice,ops",
 		Flags: []cli.Flag{&cli.StringFlag{
 			Name:  "auto-from",
-			Usage: "comma-separated `NAMES` of users and rooms; write user:NAME or room:NAME if a name is ambiguous", Destination: &from,
+			Usage: "comma-separated `NAMES` of users and rooms; write user:NAME or room:NAME if a name is ambiguous", Destination: &autoFrom,
 		}},
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&id, bus.ParseRoomID)),
 		Action: func(c *cli.Context) error {
-			consents := c.IsSet("auto-from")
+			setsAutoAccept := c.IsSet("auto-from")
 			switch {
-			case consents && id != "":
+			case setsAutoAccept && id != "":
 				return term.Usagef("unexpected argument %q", id)
-			case !consents && id == "":
+			case !setsAutoAccept && id == "":
 				return term.Usagef("ROOM is missing")
 			}
+
 			if err := cmdutil.RequireAPI(a); err != nil {
 				return err
 			}
 			return a.MakeChange(c.Context, func(ctx context.Context, b cmdutil.Backend) (bus.Change, error) {
-				if consents {
-					return setAutoAccept(ctx, a, b.(*client.Client), from)
+				if setsAutoAccept {
+					return setAutoAccept(ctx, a, b.(*client.Client), autoFrom)
 				}
 				return acceptRoom(ctx, a, b.(*client.Client), id)
 			})
@@ -366,15 +388,18 @@ func roomAcceptCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
-func acceptRoom(ctx context.Context, a *cmdutil.App, b *client.Client, id bus.RoomID) (bus.Change, error) {
-	me, err := b.Me(ctx)
+// acceptRoom accepts the user's invitation to a room. An invitation to an encrypted room is accepted through the user's
+// encryption keys.
+func acceptRoom(ctx context.Context, a *cmdutil.App, api *client.Client, id bus.RoomID) (bus.Change, error) {
+	me, err := api.Me(ctx)
 	if err != nil {
 		return bus.Change{}, err
 	}
 	if !slices.ContainsFunc(me.Invitations, func(i bus.RoomInvitation) bool { return i.Room == id && i.Encrypted }) {
-		return b.AcceptRoom(ctx, id)
+		return api.AcceptRoom(ctx, id)
 	}
-	m, err := cmdutil.NewMemberClient(a, b)
+
+	m, err := cmdutil.NewMemberClient(a, api)
 	if err != nil {
 		return bus.Change{}, err
 	}
@@ -386,9 +411,10 @@ func acceptRoom(ctx context.Context, a *cmdutil.App, b *client.Client, id bus.Ro
 	return change, err
 }
 
-// setAutoAccept sets the users and rooms whose invitations the caller accepts automatically. names is a comma-separated list.
-// A name without a "user:" or "room:" prefix refers to the user with that handle if there is one, and otherwise to a room.
-func setAutoAccept(ctx context.Context, a *cmdutil.App, b *client.Client, names string) (bus.Change, error) {
+// setAutoAccept sets the users and rooms whose invitations the caller accepts automatically. names is a comma-separated
+// list. A name without a "user:" or "room:" prefix refers to the user with that name if there is one, and otherwise to
+// a room.
+func setAutoAccept(ctx context.Context, a *cmdutil.App, api *client.Client, names string) (bus.Change, error) {
 	var users, notes []string
 	var rooms []bus.RoomID
 	for name := range strings.SplitSeq(names, ",") {
@@ -396,12 +422,15 @@ func setAutoAccept(ctx context.Context, a *cmdutil.App, b *client.Client, names 
 		if name == "" {
 			continue
 		}
+
 		room, isRoom := strings.CutPrefix(name, "room:")
 		user, isUser := strings.CutPrefix(name, "user:")
 		room = strings.TrimSpace(room)
 		user = strings.TrimSpace(user)
+
+		// Unless the name is marked as a room, look it up as a user.
 		if !isRoom {
-			_, err := b.User(ctx, user)
+			_, err := api.User(ctx, user)
 			isNoUser := bus.CodeOf(err) == bus.NotFound || bus.CodeOf(err) == bus.Invalid
 			mayBeRoom := isNoUser && !isUser
 			if err != nil && !mayBeRoom {
@@ -409,6 +438,7 @@ func setAutoAccept(ctx context.Context, a *cmdutil.App, b *client.Client, names 
 			}
 			isUser = err == nil
 		}
+
 		if isUser {
 			users = append(users, user)
 			notes = append(notes, fmt.Sprintf("rooms of the user %s: you are in them without being asked", user))
@@ -421,7 +451,8 @@ func setAutoAccept(ctx context.Context, a *cmdutil.App, b *client.Client, names 
 		rooms = append(rooms, id)
 		notes = append(notes, fmt.Sprintf("the room %s: you are in it without being asked, whoever adds you", id))
 	}
-	change, err := b.SetConsent(ctx, users, rooms)
+
+	change, err := api.SetConsent(ctx, users, rooms)
 	for i := 0; err == nil && i < len(notes); i++ {
 		a.Infof("%s", notes[i])
 	}
@@ -444,11 +475,12 @@ func roomDeclineCommand(a *cmdutil.App) *cli.Command {
 				if err != nil {
 					return bus.Change{}, err
 				}
+
 				if slices.ContainsFunc(me.Rooms, func(g bus.RoomGrant) bool { return g.Room == id }) {
 					return bus.Change{}, bus.E(bus.Conflict, "you are already in room %s, so there is no "+
 						"invitation to decline", id).WithHint("unibusctl room leave %s", id)
 				}
-				return b.RemoveMember(ctx, id, me.NKey)
+				return b.RemoveMember(ctx, id, me.NKey) // declining removes the invitation
 			})
 		},
 	}

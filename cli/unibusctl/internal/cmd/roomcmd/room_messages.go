@@ -66,10 +66,12 @@ func roomPubCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
+// runRoomPub publishes the TEXT argument or stdin to a room. Stdin is sent as one message per line, unless --lines is
+// "all".
 func runRoomPub(ctx context.Context, a *cmdutil.App, o roomPubOptions) (err error) {
-	piped := len(o.words) == 0 || o.words[0] == "-"
+	fromStdin := len(o.words) == 0 || o.words[0] == "-"
 	switch {
-	case piped && o.lines != "all":
+	case fromStdin && o.lines != "all":
 		if o.IfLast != nil {
 			return term.Usagef("--if-last applies to a single message, but each line of stdin is sent separately. Pass the message as an " +
 				"argument, or add --lines all to send all of stdin as one message")
@@ -80,7 +82,7 @@ func runRoomPub(ctx context.Context, a *cmdutil.App, o roomPubOptions) (err erro
 		}
 		lines := messaging.LineOptions{Topic: o.Topic, AsJSON: o.lines == "json", ReplacesExportedTopic: o.hasTopic}
 		return WithMessagingSession(a, func(session *messaging.Session) error { return session.PublishLines(ctx, o.room, lines) })
-	case piped:
+	case fromStdin:
 		if o.Data, err = io.ReadAll(io.LimitReader(a.Stdin(), messaging.MaxMessageSize+1)); err != nil {
 			return bus.E(bus.Invalid, "cannot read the message from stdin: %w", err)
 		}
@@ -91,6 +93,7 @@ func runRoomPub(ctx context.Context, a *cmdutil.App, o roomPubOptions) (err erro
 	default:
 		o.Data = []byte(o.words[0])
 	}
+
 	if len(o.Data) == 0 {
 		return &term.UsageError{
 			Problem: "the message is empty, so it was not sent",
@@ -104,8 +107,8 @@ func runRoomPub(ctx context.Context, a *cmdutil.App, o roomPubOptions) (err erro
 const execTimeout = 5 * time.Minute
 
 func roomSubCommand(a *cmdutil.App) *cli.Command {
-	var h messaging.SubscribeOptions
-	f := forward.Forwarder{Console: &a.Console, Environ: cmdutil.CommandEnviron()}
+	var opts messaging.SubscribeOptions
+	forwarder := forward.Forwarder{Console: &a.Console, Environ: cmdutil.CommandEnviron()}
 	return &cli.Command{
 		Name: "sub", ArgsUsage: "ROOM", Usage: "subscribe to a room, and print its messages",
 		Description: "Prints new messages as they arrive, or one JSON object per line with --json. In a durable room, it\n" +
@@ -121,35 +124,36 @@ func roomSubCommand(a *cmdutil.App) *cli.Command {
 			"   unibusctl room sub ops --from 10m --follow --topic 'log.>'\n" +
 			"   unibusctl room sub ops --state ops.cursor --exec 'curl -fsS --data-binary @- https://ntfy.example.org/ops'",
 		Flags: []cli.Flag{
-			topicFlag(&h.Topic),
-			&cli.StringFlag{Name: "from", Value: "now", Usage: fromUsage, Action: cmdutil.ParseInto(&h.From, a.ParseFrom)},
+			topicFlag(&opts.Topic),
+			&cli.StringFlag{Name: "from", Value: "now", Usage: fromUsage, Action: cmdutil.ParseInto(&opts.From, a.ParseFrom)},
 			&cli.BoolFlag{Name: "follow", Aliases: []string{"f"}, Usage: "keep waiting for new messages after " +
-				"printing the stored ones", Destination: &h.Follow},
-			&cli.IntFlag{Name: "count", Usage: "exit after `N` messages", Destination: &h.Count},
+				"printing the stored ones", Destination: &opts.Follow},
+			&cli.IntFlag{Name: "count", Usage: "exit after `N` messages", Destination: &opts.Count},
 			&cli.StringFlag{
 				Name:  "exec",
-				Usage: "pipe each message to this shell `COMMAND`, and retry until it succeeds", Destination: &f.Command,
+				Usage: "pipe each message to this shell `COMMAND`, and retry until it succeeds", Destination: &forwarder.Command,
 			},
-			execTimeoutFlag(&f.Timeout, execTimeout),
+			execTimeoutFlag(&forwarder.Timeout, execTimeout),
 			&cli.StringFlag{
 				Name: "state", TakesFile: true,
-				Usage: "with --exec in a durable room, save progress in `FILE` to resume after a restart", Destination: &f.CursorFile,
+				Usage: "with --exec in a durable room, save progress in `FILE` to resume after a restart", Destination: &forwarder.CursorFile,
 			},
 		},
-		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&h.Room, bus.ParseRoomID)),
+		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&opts.Room, bus.ParseRoomID)),
 		Action: func(c *cli.Context) error {
 			switch {
-			case h.Count < 0:
+			case opts.Count < 0:
 				return term.Usagef("--count must be 0 or more")
-			case f.Command != "":
-				h.Forwarder = &f
-				if err := resolveExecTimeout(a, &f.Timeout, execTimeout); err != nil {
+			case forwarder.Command != "":
+				opts.Forwarder = &forwarder
+				if err := resolveExecTimeout(a, &forwarder.Timeout, execTimeout); err != nil {
 					return err
 				}
-			case f.CursorFile != "":
+			case forwarder.CursorFile != "":
 				return term.Usagef("--state needs --exec COMMAND")
 			}
-			return WithMessagingSession(a, func(session *messaging.Session) error { return session.Subscribe(c.Context, h) })
+
+			return WithMessagingSession(a, func(session *messaging.Session) error { return session.Subscribe(c.Context, opts) })
 		},
 	}
 }
@@ -188,6 +192,7 @@ func roomPipeCommand(a *cmdutil.App) *cli.Command {
 					Next:    "unibusctl room pipe --json; for human-readable output, use unibusctl room sub ROOM",
 				}
 			}
+
 			if responder.Queue != "" && responder.Topic == "" {
 				return term.Usagef("--queue needs --requests TOPIC")
 			}
@@ -198,7 +203,7 @@ func roomPipeCommand(a *cmdutil.App) *cli.Command {
 
 func roomHistoryCommand(a *cmdutil.App) *cli.Command {
 	var id bus.RoomID
-	var want messaging.Filter
+	var filter messaging.Filter
 	var from *messaging.From
 	var limit int
 	return &cli.Command{
@@ -209,17 +214,17 @@ func roomHistoryCommand(a *cmdutil.App) *cli.Command {
 			"   unibusctl room history ops --from 1h --json\n" +
 			"   unibusctl room history ops --grep 'certificate n2' --since 14d --until 7d --by carol",
 		Flags: []cli.Flag{
-			topicFlag(&want.Topic),
+			topicFlag(&filter.Topic),
 			&cli.StringFlag{Name: "grep", Usage: "only messages containing all these `WORDS`, ignoring case; also " +
-				"searches alert details", Destination: &want.Words},
-			&cli.StringFlag{Name: "by", Usage: "only messages sent by `HANDLE`, a username or hook name", Destination: &want.Sender},
+				"searches alert details", Destination: &filter.Words},
+			&cli.StringFlag{Name: "by", Usage: "only messages sent by `HANDLE`, a username or hook name", Destination: &filter.Sender},
 			&cli.StringFlag{
 				Name: "since", Usage: "only messages since this `TIME`, or this long ago",
-				Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&want.Since, a.ParsePastTime)),
+				Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&filter.Since, a.ParsePastTime)),
 			},
 			&cli.StringFlag{
 				Name: "until", Usage: "only messages before this `TIME`, or this long ago",
-				Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&want.Until, a.ParsePastTime)),
+				Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&filter.Until, a.ParsePastTime)),
 			},
 			&cli.StringFlag{Name: "from", Usage: fromUsage, Action: cmdutil.SkipIfEmpty(cmdutil.ParseIntoNew(&from, a.ParseFrom))},
 			&cli.IntFlag{Name: "limit", Value: 100, Usage: "print at most `N` messages; 0 prints all", Destination: &limit},
@@ -230,7 +235,7 @@ func roomHistoryCommand(a *cmdutil.App) *cli.Command {
 				return term.Usagef("--limit must be 0 or more")
 			}
 			return WithMessagingSession(a, func(session *messaging.Session) error {
-				printed, err := session.History(c.Context, id, from, want, limit)
+				printed, err := session.History(c.Context, id, from, filter, limit)
 				if printed == limit && !c.IsSet("limit") {
 					a.Infof("the limit of %d was reached, and there may be more messages: --limit 0 prints all", limit)
 				}

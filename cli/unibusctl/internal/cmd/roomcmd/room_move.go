@@ -46,7 +46,7 @@ func grantAfterMove(m bus.MemberInfo) (grant bus.MemberGrant, skipReason string)
 		return grant, "they are invited, but have not accepted yet"
 	case m.ByGroup:
 		return grant, "they have access through a single sign-on group"
-	case m.Afterwards != "":
+	case m.Afterwards != "": // copy the permanent role, and not the temporary one
 		return bus.MemberGrant{Role: m.Afterwards, Topics: m.Topics}, ""
 	case m.Through != "":
 		return grant, fmt.Sprintf("they have access only as a member of room %s", m.Through)
@@ -67,6 +67,7 @@ func runRoomMove(ctx context.Context, a *cmdutil.App, from, to bus.RoomID) error
 	if from == to {
 		return term.Usagef("ROOM and NEW are the same room: specify a different room as NEW")
 	}
+
 	var move roomMove
 	if err := a.ReadBackend(ctx, func(ctx context.Context, b cmdutil.Backend) (err error) {
 		if move.from, err = roomWithAllMembers(ctx, b, from); err != nil {
@@ -81,16 +82,18 @@ func runRoomMove(ctx context.Context, a *cmdutil.App, from, to bus.RoomID) error
 	}); err != nil {
 		return err
 	}
+
 	if err := move.check(a.Settings.Direct); err != nil {
 		return err
 	}
+
 	for _, m := range move.from.Members {
 		grant, warning := move.memberGrant(m, a.Settings.Direct)
 		if warning != "" {
 			a.Infof("WARNING: %s", warning)
 		}
 		if grant.Role == "" {
-			continue
+			continue // nothing to copy
 		}
 		if err := changeMembers(ctx, a, to, []string{m.NKey}, func(ctx context.Context, b cmdutil.Backend, user string) (bus.Change, error) {
 			return addMember(ctx, a, b, to, user, grant)
@@ -98,6 +101,7 @@ func runRoomMove(ctx context.Context, a *cmdutil.App, from, to bus.RoomID) error
 			return err
 		}
 	}
+
 	for _, setting := range move.uncopiedSettings() {
 		a.Infof("room %s has different settings, which were not changed: %s", to, setting)
 	}
@@ -105,10 +109,11 @@ func runRoomMove(ctx context.Context, a *cmdutil.App, from, to bus.RoomID) error
 	return move.announce(ctx, a)
 }
 
-// check refuses a move whose last step, the old room's description, would be refused after its members have been told to leave.
+// checkPermission rejects the move unless the caller may change the old room's description. That is the last step, and
+// would otherwise fail after the members have been told to leave.
 func (r roomMove) check(direct bool) error {
-	own := cmdutil.FindMember(r.from.Members, r.caller.NKey)
-	isOwner := own.Status == bus.Present && own.Role == bus.Owner
+	callerMembership := cmdutil.FindMember(r.from.Members, r.caller.NKey)
+	isOwner := callerMembership.Status == bus.Present && callerMembership.Role == bus.Owner
 	if direct || r.caller.Role == bus.Admin || isOwner {
 		return nil
 	}
@@ -119,37 +124,43 @@ func (r roomMove) check(direct bool) error {
 func roomWithAllMembers(ctx context.Context, b cmdutil.Backend, id bus.RoomID) (bus.RoomDetail, error) {
 	r, err := b.Room(ctx, id)
 	if err == nil {
-		r.Members, err = b.Members(ctx, id, true)
+		r.Members, err = b.Members(ctx, id, true /* include former members */)
 	}
 	return r, err
 }
 
-// memberGrant returns the grant that one member of the old room needs in the new room, or zero if
-// none is needed. warning describes any access that is not carried over.
+// memberGrant returns the grant that member m of the old room should get in the new room. The grant is zero if m is
+// skipped or already has that access. warning describes any access that is not carried over. direct is set with
+// --direct.
 func (r roomMove) memberGrant(m bus.MemberInfo, direct bool) (grant bus.MemberGrant, warning string) {
 	if m.UserStatus == bus.Revoked || (m.Status != bus.Present && m.Status != bus.Invited) {
 		return grant, ""
 	}
-	var there bus.MemberInfo
+
+	var inNewRoom bus.MemberInfo
 	if i := slices.IndexFunc(r.to.Members, func(o bus.MemberInfo) bool { return o.SignPub == m.SignPub }); i >= 0 {
-		there = r.to.Members[i]
+		inNewRoom = r.to.Members[i]
 	}
+
 	grant, skipReason := grantAfterMove(m)
 	status := memberStatus(m)
-	mayAddInactive := !r.to.Encrypted && (direct || r.caller.Role == bus.Admin) // nobody can give an inactive user the key of an encrypted room
+
+	// Nobody can give an inactive user the key of an encrypted room.
+	mayAddInactive := !r.to.Encrypted && (direct || r.caller.Role == bus.Admin)
 	switch {
-	case skipReason != "":
-	case coversGrant(there, grant):
+	case skipReason != "": // already skipped
+	case coversGrant(inNewRoom, grant):
 		return bus.MemberGrant{}, ""
-	case there.Status == bus.Removed || there.Status == bus.Declined: // a repeated move must not undo that
+	case inNewRoom.Status == bus.Removed || inNewRoom.Status == bus.Declined: // a repeated move must not undo that
 		skipReason = fmt.Sprintf("they have left room %s, or were removed", r.to.Room)
 	case m.Topics != nil && r.to.Encrypted:
 		skipReason = "they are limited to some topics, which an encrypted room does not allow"
-	case m.Topics != nil && there.Status != "" && !there.Topics.Equal(m.Topics): // the move must not change those
+	case m.Topics != nil && inNewRoom.Status != "" && !inNewRoom.Topics.Equal(m.Topics): // the move must not change existing topic limits
 		skipReason = fmt.Sprintf("they have other topics in room %s, and those limits were kept", r.to.Room)
 	case status != string(bus.Active) && !mayAddInactive:
 		skipReason = "they are " + status
 	}
+
 	switch {
 	case skipReason == "" && m.Afterwards != "":
 		return grant, fmt.Sprintf("%s becomes %s: their temporary role %s is not copied", m.DisplayName(), grant.Role, m.Role)
@@ -164,9 +175,11 @@ func coversGrant(m bus.MemberInfo, grant bus.MemberGrant) bool {
 	switch {
 	case m.Status != bus.Present && m.Status != bus.Invited:
 		return false
-	case m.ExpiresAt == nil || (grant.ExpiresAt != nil && !m.ExpiresAt.Before(*grant.ExpiresAt)):
+	case m.ExpiresAt == nil || (grant.ExpiresAt != nil && !m.ExpiresAt.Before(*grant.ExpiresAt)): // m's current role lasts at least as long as the grant
 		return m.Role.Rank() >= grant.Role.Rank()
 	}
+
+	// m's current role expires first, so only the permanent role that follows it counts.
 	return m.Afterwards.Rank() >= grant.Role.Rank()
 }
 
@@ -174,9 +187,10 @@ func coversGrant(m bus.MemberInfo, grant bus.MemberGrant) bool {
 func (r roomMove) uncopiedSettings() (out []string) {
 	from := r.from.Settings()
 	to := r.to.Settings()
-	for _, d := range to.Compare(from) {
-		switch d.Setting {
-		case bus.SettingDescription: // announce copies it
+
+	for _, difference := range to.Compare(from) {
+		switch difference.Setting {
+		case bus.SettingDescription: // announce copies the description
 		case bus.SettingDurable:
 			if from.Durable {
 				out = append(out, "it is not durable")
@@ -202,7 +216,7 @@ func (r roomMove) uncopiedSettings() (out []string) {
 				out = append(out, fmt.Sprintf("it lets the members of room %s in (--grant-to)", to.GrantTo))
 			}
 		default:
-			out = append(out, fmt.Sprintf("its %s differs", d.Setting))
+			out = append(out, fmt.Sprintf("its %s differs", difference.Setting))
 		}
 	}
 	return out
@@ -214,40 +228,44 @@ func (r roomMove) announce(ctx context.Context, a *cmdutil.App) error {
 	from := r.from.Room
 	to := r.to.Room
 	description := r.from.Description
-	sign := fmt.Sprintf("moved to room %s", to)
-	if description == sign || strings.HasPrefix(description, sign+": ") {
-		return nil
+	marker := fmt.Sprintf("moved to room %s", to)
+	if description == marker || strings.HasPrefix(description, marker+": ") {
+		return nil // an earlier run has finished the move
 	}
-	describe := func(id bus.RoomID, text string) error {
+
+	setDescription := func(id bus.RoomID, text string) error {
 		text = string([]rune(text)[:min(bus.MaxDescription, len([]rune(text)))])
 		return a.MakeChange(ctx, func(ctx context.Context, b cmdutil.Backend) (bus.Change, error) {
 			return b.PatchRoom(ctx, id, bus.RoomPatch{Description: &text})
 		})
 	}
+
 	if description != "" && r.to.Description == "" {
-		if err := describe(to, description); err != nil {
+		if err := setDescription(to, description); err != nil {
 			return err
 		}
 	}
-	if r.from.Status != bus.RoomActive { // it takes neither a message nor a description
+
+	if r.from.Status != bus.RoomActive { // an archived room accepts neither a message nor a description
 		return nil
 	}
-	text := fmt.Sprintf("this room has moved to room %s. If you are not in it yet: %s", to, bus.Command("unibusctl room accept %s", to))
+	notice := fmt.Sprintf("this room has moved to room %s. If you are not in it yet: %s", to, bus.Command("unibusctl room accept %s", to))
 	var err error
-	writes := slices.ContainsFunc(r.from.Members, func(m bus.MemberInfo) bool {
+	mayPublish := slices.ContainsFunc(r.from.Members, func(m bus.MemberInfo) bool {
 		return m.SignPub == r.caller.SignPub && m.Status == bus.Present && m.Role.MayPublish()
 	})
-	if writes {
+	if mayPublish {
 		err = WithMessagingSession(a, func(session *messaging.Session) error {
-			return session.PublishQuietly(ctx, from, client.OutgoingMessage{Topic: "moved", Data: []byte(text)})
+			return session.PublishQuietly(ctx, from, client.OutgoingMessage{Topic: "moved", Data: []byte(notice)})
 		})
 	} else {
 		a.Infof("WARNING: no notice was posted in the old room, because you don't have write access there, so anyone reading room %s is "+
 			"not told about the move. Ask a member with write access to run: %s",
-			from, bus.Command("unibusctl room pub %s --topic moved %s", from, text))
+			from, bus.Command("unibusctl room pub %s --topic moved %s", from, notice))
 	}
 	if err != nil {
 		return err
 	}
-	return describe(from, strings.TrimSuffix(sign+": "+description, ": "))
+
+	return setDescription(from, strings.TrimSuffix(marker+": "+description, ": "))
 }

@@ -24,7 +24,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// pageTimeout limits one run of the pager's command, for which the next page waits.
+// pageTimeout limits one run of the pager's command. The next page has to wait for that run.
 const pageTimeout = 20 * time.Second
 
 // pagerCommand holds the settings of room pager.
@@ -35,12 +35,14 @@ type pagerCommand struct {
 	envFile string
 }
 
-// pagerSetting is a flag that the file of --env-file can set too.
+// pagerSetting is a setting of `room pager` that can come from a flag or from a variable in the --env-file.
 type pagerSetting struct {
 	flag, variable, defaultValue, usage string
 	parse                               cmdutil.ValueParser
 }
 
+// settings lists the pager's settings. Each entry has the flag's name, the variable's name, the default, the help text
+// and the parser.
 func (p *pagerCommand) settings() []pagerSetting {
 	return []pagerSetting{
 		{"ntfy", "NTFY", "", "page through the ntfy server at this `URL`", cmdutil.ParseInto(&p.server, ntfy.ParseURL)},
@@ -76,7 +78,10 @@ func (p *pagerCommand) settings() []pagerSetting {
 
 func roomPagerCommand(a *cmdutil.App) *cli.Command {
 	p := &pagerCommand{}
-	p.Forwarder = &forward.Forwarder{Console: &a.Console, Environ: cmdutil.CommandEnviron(), MayOverlap: true} // a page must not wait
+
+	// MayOverlap keeps a page from waiting for an earlier command that can't be killed.
+	p.Forwarder = &forward.Forwarder{Console: &a.Console, Environ: cmdutil.CommandEnviron(), MayOverlap: true}
+
 	flags := append(forwarderFlags(a, &p.ForwarderOptions, "call"),
 		&cli.StringFlag{
 			Name: "link", Usage: "print the subscription link for the phone of `USER`, send it a confirmation request, and exit",
@@ -91,6 +96,7 @@ func roomPagerCommand(a *cmdutil.App) *cli.Command {
 			Name: s.flag, Value: s.defaultValue, Usage: s.usage, TakesFile: strings.HasPrefix(s.usage, "`FILE`"),
 		})
 	}
+
 	return &cli.Command{
 		Name: "pager", ArgsUsage: "[ROOM]", Usage: "run the pager: page people until an alert is acknowledged",
 		Description: "Watches ROOM for alerts and pages people in steps until someone acknowledges. It starts with the members " +
@@ -122,34 +128,41 @@ func (p *pagerCommand) configure(a *cmdutil.App, c *cli.Context) error {
 	if err != nil {
 		return err
 	}
+
 	lookup := func(name string) string {
 		if line, ok := file[name]; ok || p.envFile == "" {
 			return line.Value
 		}
 		return strings.TrimRight(a.Getenv(name), "\r\n") // a Kubernetes Secret keeps the line feed of its file
 	}
-	for _, s := range p.settings() {
-		value := c.String(s.flag)
-		source := ""
-		hasFlag := c.IsSet(s.flag) && value != ""
-		if !hasFlag && lookup(s.variable) != "" {
-			value = lookup(s.variable)
-			source = s.variable
+
+	for _, spec := range p.settings() {
+		value := c.String(spec.flag)
+		sourceVariable := "" // empty unless the value comes from a variable
+		hasFlag := c.IsSet(spec.flag) && value != ""
+		if !hasFlag && lookup(spec.variable) != "" {
+			value = lookup(spec.variable)
+			sourceVariable = spec.variable
 		}
-		err := cmdutil.SkipIfEmpty(s.parse)(c, cmp.Or(value, s.defaultValue))
-		if err != nil && source != "" {
-			return file.invalidValueError(source, err)
+
+		err := cmdutil.SkipIfEmpty(spec.parse)(c, cmp.Or(value, spec.defaultValue))
+		if err != nil && sourceVariable != "" {
+			return file.invalidValueError(sourceVariable, err)
 		}
 		if err != nil {
 			return err
 		}
 	}
+
 	if p.Room == "" && lookup("ROOM") != "" {
 		if p.Room, err = bus.ParseRoomID(lookup("ROOM")); err != nil {
 			return file.invalidValueError("ROOM", err)
 		}
 	}
-	p.warnAboutNames(a, file) // first, because a misspelt name may cause one of the errors below
+
+	p.warnUnknownVariables(a, file) // first, because a misspelled name may cause one of the errors below
+
+	// Check the combination of settings, and add the ntfy credentials to the server's URL.
 	user := lookup("NTFY_USER")
 	password := lookup("NTFY_PASSWORD")
 	token := lookup("NTFY_TOKEN")
@@ -164,13 +177,15 @@ func (p *pagerCommand) configure(a *cmdutil.App, c *cli.Context) error {
 		return term.Usagef("--exec-from needs both --ntfy URL and --exec COMMAND")
 	case (user == "") != (password == ""), token != "" && user != "":
 		return term.Usagef("to log in to ntfy, set either NTFY_TOKEN, or NTFY_USER and NTFY_PASSWORD")
-	case p.server == nil:
+	case p.server == nil: // ntfy isn't used
 	case token+user != "":
 		p.server.User = url.UserPassword(user, cmp.Or(token, password))
 	case p.server.User != nil && c.String("ntfy") != "":
 		a.Infof("WARNING: all users of this machine can read the password in --ntfy: set NTFY_USER and NTFY_PASSWORD in the --env-file instead")
 	}
-	for _, name := range slices.Sorted(maps.Keys(file)) { // the command may need secrets of its own
+
+	// Pass the file's variables to the --exec command, which may need secrets of its own.
+	for _, name := range slices.Sorted(maps.Keys(file)) {
 		p.Forwarder.Environ = append(p.Forwarder.Environ, name+"="+file[name].Value)
 	}
 	return nil
@@ -184,12 +199,12 @@ func parseWait(s string) (time.Duration, error) {
 	return wait, nil
 }
 
-// minimumParser returns a parser that accepts integers greater than or equal to least.
-func minimumParser(flag string, least int) func(string) (int, error) {
+// minimumParser returns a parser that accepts integers greater than or equal to minimum.
+func minimumParser(flag string, minimum int) func(string) (int, error) {
 	return func(s string) (int, error) {
 		n, err := strconv.Atoi(s)
-		if err != nil || n < least {
-			return 0, term.Usagef("%s must be a whole number, %d or more", flag, least)
+		if err != nil || n < minimum {
+			return 0, term.Usagef("%s must be a whole number, %d or more", flag, minimum)
 		}
 		return n, nil
 	}
@@ -206,21 +221,26 @@ func parseRooms(s string) (rooms []bus.RoomID, err error) {
 	return rooms, nil
 }
 
+// run starts the pager, or with --link only prints a user's subscription link.
 func (p *pagerCommand) run(ctx context.Context, a *cmdutil.App) error {
 	if err := initWorker(a, &p.ForwarderOptions, pageTimeout); err != nil {
 		return err
 	}
 	return cmdutil.WithMemberClient(a, "the pager runs as a member", func(m cmdutil.MemberClient) error {
 		if p.server != nil {
-			secret, err := m.Id.Sign([]byte("unibus/v1/ntfy\x00")) // Ed25519 is deterministic, so every worker derives the same secret
+			// Derive the secret for the ntfy topics from the pager's key. Ed25519 signatures are deterministic, so
+			// every pager process gets the same secret.
+			secret, err := m.Id.Sign([]byte("unibus/v1/ntfy\x00"))
 			if err != nil {
 				return err
 			}
 			p.Ntfy = &ntfy.Server{URL: p.server, Secret: secret}
 		}
+
 		if p.link != "" {
 			return printNtfyLink(ctx, a, m, p.Options, p.link)
 		}
+
 		if p.MemoryFile == "" && a.UsesCredentialKey() {
 			return term.Usagef("when the pager logs in with a credential, you must set --state FILE. The pager uses that file to " +
 				"remember which users have a working phone")
@@ -230,34 +250,40 @@ func (p *pagerCommand) run(ctx context.Context, a *cmdutil.App) error {
 	})
 }
 
-func printNtfyLink(ctx context.Context, a *cmdutil.App, m cmdutil.MemberClient, c pager.Options, who bus.Handle) error {
+// printNtfyLink prints the link and QR code with which a user's phone subscribes to pages, and sends the user a request
+// to confirm the phone. It fails if the user can't be paged.
+func printNtfyLink(ctx context.Context, a *cmdutil.App, m cmdutil.MemberClient, opts pager.Options, username bus.Handle) error {
 	ctx, cancel := a.WithTimeout(ctx, term.ReadTimeout)
 	defer cancel()
-	members, err := m.API.Members(ctx, c.Room, false)
+
+	members, err := m.API.Members(ctx, opts.Room, false /* include former members */)
 	if err != nil {
 		return err
 	}
-	if !slices.ContainsFunc(members, func(m bus.MemberInfo) bool { return m.Handle == who && m.Role.MayPublish() }) {
-		return bus.E(bus.NotFound, "user %s may not write in room %s, and only members with write access are paged", who, c.Room).
-			WithHint("unibusctl room add %s %s --role writer", c.Room, who)
+	if !slices.ContainsFunc(members, func(m bus.MemberInfo) bool { return m.Handle == username && m.Role.MayPublish() }) {
+		return bus.E(bus.NotFound, "user %s may not write in room %s, and only members with write access are paged", username, opts.Room).
+			WithHint("unibusctl room add %s %s --role writer", opts.Room, username)
 	}
-	if slices.ContainsFunc(members, func(m bus.MemberInfo) bool { return m.Handle == who && m.Kind().IsMachine() }) {
-		return bus.E(bus.Conflict, "%s is a machine user, and only people can be paged", who).WithHint("unibusctl user set %s --machine=false", who)
+	if slices.ContainsFunc(members, func(m bus.MemberInfo) bool { return m.Handle == username && m.Kind().IsMachine() }) {
+		return bus.E(bus.Conflict, "%s is a machine user, and only people can be paged", username).WithHint("unibusctl user set %s --machine=false", username)
 	}
-	if err := pager.RequestConfirmation(ctx, c.Ntfy, c.Room, who, a.Now()); err != nil {
+
+	if err := pager.RequestConfirmation(ctx, opts.Ntfy, opts.Room, username, a.Now()); err != nil {
 		a.WarnAlways("couldn't send the confirmation request to the phone: %v", err)
 	}
-	link, page := c.Ntfy.SubscribeLinks(who)
+
+	appLink, browserURL := opts.Ntfy.SubscribeLinks(username)
 	if a.JSON {
-		return a.Print(map[string]any{"user": who, "link": link, "page": page}, nil)
+		return a.Print(map[string]any{"user": username, "link": appLink, "page": browserURL}, nil)
 	}
-	picture, err := qr.Encode(link, qr.L)
+
+	qrCode, err := qr.Encode(appLink, qr.L)
 	if err != nil {
 		return bus.E(bus.Internal, "cannot draw the QR code of the link: %w", err)
 	}
 	a.Infof("Share this link only with %s. On Android, scan the code or open the link. On an iPhone, open the ntfy app, select this "+
-		"server, and subscribe to the topic at the end of the link. Then press Confirm in the app.", who)
-	return errors.Join(a.Printf("%s", link), a.Printf("%s", page), a.PrintText(renderQRCode(picture)))
+		"server, and subscribe to the topic at the end of the link. Then press Confirm in the app.", username)
+	return errors.Join(a.Printf("%s", appLink), a.Printf("%s", browserURL), a.PrintText(renderQRCode(qrCode)))
 }
 
 // renderQRCode renders a QR code with block characters for a dark terminal, two rows per line.
@@ -266,6 +292,8 @@ func renderQRCode(picture *qr.Code) string {
 	var out strings.Builder
 	for y := -margin; y < picture.Size+margin; y += 2 {
 		for x := -margin; x < picture.Size+margin; x++ {
+			// Choose the character by whether the upper and lower pixels are black. Blocks appear light, so they draw
+			// the white pixels.
 			out.WriteString(map[[2]bool]string{
 				{true, true}: " ", {true, false}: "▄", {false, true}: "▀",
 				{false, false}: "█",

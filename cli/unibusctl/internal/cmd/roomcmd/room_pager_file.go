@@ -13,7 +13,8 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// This file reads the pager's --env-file. A doubtful line gets only a warning, because a pager that does not start is worse.
+// This file reads the pager's --env-file. A questionable line gets only a warning, because a pager that does not start
+// is worse.
 
 // maxEnvFileBytes limits the file of --env-file, which may be a pipe.
 const maxEnvFileBytes = 1 << 20
@@ -26,11 +27,13 @@ var wordSettings = []string{
 	"ROOM", "NTFY", "NTFY_TOKEN", "EXEC_TIMEOUT", "EXEC_FROM", "FIRST", "WAIT", "MIN_SEVERITY", "QUOTA", "PING",
 }
 
-// readPagerFile returns the assignments in a file, or none if path is empty.
+// readPagerFile returns the assignments in the pager's --env-file, or none if path is empty. It warns about lines that
+// probably don't do what their author meant.
 func readPagerFile(a *cmdutil.App, path string) (pagerFile, error) {
 	if path == "" {
 		return nil, nil
 	}
+
 	data, err := readEnvFile(a, path)
 	if err != nil {
 		return nil, err
@@ -39,22 +42,26 @@ func readPagerFile(a *cmdutil.App, path string) (pagerFile, error) {
 	if err != nil {
 		return nil, term.Usagef("--env-file: %v", err)
 	}
+
 	for _, line := range parsed.Ignored { // systemd ignores them too
 		a.WarnAlways("line %d of --env-file is ignored, because it is not NAME=VALUE", line)
 	}
+
 	file := pagerFile{}
 	for _, line := range parsed.Assignments {
+		// Decide whether a trailing "# ..." is a comment or part of the value.
 		switch {
-		case line.BeforeComment == nil:
-		case slices.Contains(wordSettings, line.Name):
+		case line.BeforeComment == nil: // there is none
+		case slices.Contains(wordSettings, line.Name): // these values can't contain " #", so drop the comment
 			line.Value = *line.BeforeComment
 		case line.Name == "COMMAND" && strings.HasPrefix(line.Value, *line.BeforeComment+" "): // the shell that runs COMMAND skips the comment
 		default:
 			a.WarnAlways("line %d of --env-file: the # comment is treated as part of the value of %s. Put comments on a separate line, "+
 				"or quote the whole value", line.Line, line.Name)
 		}
-		if before, isSet := file[line.Name]; isSet {
-			a.WarnAlways("line %d of --env-file sets %s again, so line %d has no effect", line.Line, line.Name, before.Line)
+
+		if earlier, isSet := file[line.Name]; isSet {
+			a.WarnAlways("line %d of --env-file sets %s again, so line %d has no effect", line.Line, line.Name, earlier.Line)
 		}
 		file[line.Name] = line
 	}
@@ -80,13 +87,15 @@ func (f pagerFile) invalidValueError(name string, err error) error {
 	return term.Usagef("invalid value in the variable %s: %v", name, err)
 }
 
-// warnAboutNames names the variables of the file that have no visible use. A misspelt FIRST would page the wrong people.
-func (p *pagerCommand) warnAboutNames(a *cmdutil.App, file pagerFile) {
+// warnUnknownVariables warns about variables in the --env-file that nothing appears to use. They may be typos, and a
+// misspelled FIRST would page the wrong people.
+func (p *pagerCommand) warnUnknownVariables(a *cmdutil.App, file pagerFile) {
 	known := []string{"ROOM", "NTFY_USER", "NTFY_PASSWORD", "NTFY_TOKEN"}
 	for _, s := range p.settings() {
 		known = append(known, s.variable)
 	}
 	known = append(known, setting.Names(term.Program)...) // under systemd the file is also the environment
+
 	for _, name := range slices.Sorted(maps.Keys(file)) {
 		isForNetwork := strings.HasPrefix(name, "SSL_CERT_") || strings.HasSuffix(strings.ToUpper(name), "_PROXY")
 		if isForNetwork || slices.Contains(known, name) || strings.Contains(p.Forwarder.Command, name) {
