@@ -167,7 +167,7 @@ func runQueueRetry(ctx context.Context, a *cmdutil.App, api *client.Client, o de
 		}
 	}
 
-	if err := printClosedLetters(a, o, "Retried", result, err); err != nil {
+	if err := printDeadLetterResult(a, o, "Retried", result, err); err != nil {
 		return err
 	}
 
@@ -230,7 +230,7 @@ func runQueueDiscard(ctx context.Context, a *cmdutil.App, api *client.Client, o 
 	}
 
 	result, err := api.DiscardDeadLetters(ctx, o.room, o.name, o.selection)
-	return printClosedLetters(a, o, "Discarded", result, err)
+	return printDeadLetterResult(a, o, "Discarded", result, err)
 }
 
 func fetchQueueStatus(ctx context.Context, a *cmdutil.App, api *client.Client, room bus.RoomID, name string) (bus.QueueStatus, error) {

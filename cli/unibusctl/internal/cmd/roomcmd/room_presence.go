@@ -19,60 +19,64 @@ type memberPresence struct {
 	byNKey map[string]bus.MemberPresence
 }
 
-// loadPresence returns the presence of a room's members. Unless it is required, it is only loaded for the terminal of an
-// owner, and a failure does not keep the members from being listed.
+// loadPresence returns which of a room's members are connected. isRequired is set by --presence. Without it, presence
+// is loaded only for a room owner at a terminal, and a failure returns an empty result instead of an error.
 func loadPresence(
 	ctx context.Context, a *cmdutil.App, b cmdutil.Backend, id bus.RoomID, members []bus.MemberInfo, isRequired bool,
-) (p memberPresence, err error) {
+) (presence memberPresence, err error) {
 	api, isAPI := b.(*client.Client)
 	switch {
 	case isRequired && !isAPI:
-		return p, term.Usagef("--presence is for owners of the room, and does not work with --direct: log in as an owner instead")
+		return presence, term.Usagef("--presence is for owners of the room, and does not work with --direct: log in as an owner instead")
 	case isRequired:
-	case !isAPI || !a.IsBrief() || !isOwnerAmong(members, api.Key()): // the audit log would record a denial
-		return p, nil
+	case !isAPI || !a.IsBrief() || !isOwnerAmong(members, api.Key()): // for anyone but an owner, the audit log would record a denial
+		return presence, nil
 	}
-	if p.report, err = api.Presence(ctx, id); err != nil {
+
+	if presence.report, err = api.Presence(ctx, id); err != nil {
 		if isRequired {
-			return p, err
+			return presence, err
 		}
 		if code := bus.CodeOf(err); code != bus.NotFound && code != bus.Conflict { // these mean an older cluster
 			a.Infof("WARNING: cannot find out which members are connected: %v", err)
 		}
-		return p, nil
+		return presence, nil
 	}
-	p.byNKey = make(map[string]bus.MemberPresence, len(p.report.Members))
-	for _, m := range p.report.Members {
-		p.byNKey[m.NKey] = m
+
+	presence.byNKey = make(map[string]bus.MemberPresence, len(presence.report.Members))
+	for _, m := range presence.report.Members {
+		presence.byNKey[m.NKey] = m
 	}
-	return p, nil
+	return presence, nil
 }
 
-// describe returns a member's presence for a terminal, or "" if there is none.
+// describe returns a member's presence as text for a terminal, such as "seen 5m ago", or "" if it wasn't loaded.
 func (p memberPresence) describe(a *cmdutil.App, m bus.MemberInfo) string {
-	is, ok := p.byNKey[m.NKey]
+	presence, ok := p.byNKey[m.NKey]
 	switch {
 	case !ok:
 		return ""
-	case is.State == bus.PresenceConnected, is.State == bus.PresenceUnknown && is.LastSeen == nil:
-		return string(is.State)
-	case is.LastSeen == nil:
+	case presence.State == bus.PresenceConnected, presence.State == bus.PresenceUnknown && presence.LastSeen == nil:
+		return string(presence.State)
+	case presence.LastSeen == nil:
 		return "not seen"
-	case is.State == bus.PresenceUnknown:
-		return "unknown; seen " + cmdutil.AgeOf(a, *is.LastSeen) + " ago"
+	case presence.State == bus.PresenceUnknown:
+		return "unknown; seen " + cmdutil.AgeOf(a, *presence.LastSeen) + " ago"
 	}
-	return "seen " + cmdutil.AgeOf(a, *is.LastSeen) + " ago"
+	return "seen " + cmdutil.AgeOf(a, *presence.LastSeen) + " ago"
 }
 
 // explain prints why the presence of some of the listed members is incomplete.
 func (p memberPresence) explain(a *cmdutil.App, listed []bus.MemberInfo) {
-	if silent := p.report.Silent; len(silent) > 0 {
-		a.Infof("WARNING: %s did not respond, so members connected to those nodes may not be shown as connected", strings.Join(silent, " and "))
+	if unresponsiveNodes := p.report.Silent; len(unresponsiveNodes) > 0 {
+		a.Infof("WARNING: %s did not respond, so members connected to those nodes may not be shown as connected", strings.Join(unresponsiveNodes, " and "))
 	}
+
+	// A member who was never seen may have been connected before tracking began.
 	since := p.report.Since
 	if since != nil && slices.ContainsFunc(listed, func(m bus.MemberInfo) bool {
-		is, ok := p.byNKey[m.NKey]
-		return ok && is.State == bus.PresenceOffline && is.LastSeen == nil && m.AddedAt.Before(*since)
+		presence, ok := p.byNKey[m.NKey]
+		return ok && presence.State == bus.PresenceOffline && presence.LastSeen == nil && m.AddedAt.Before(*since)
 	}) {
 		a.Infof("presence has been tracked since %s", term.FormatTime(since))
 	}
@@ -83,10 +87,11 @@ func printPresence(a *cmdutil.App, members []bus.MemberInfo, p memberPresence) e
 	report := p.report
 	report.Members = []bus.MemberPresence{}
 	for _, m := range members {
-		if is, ok := p.byNKey[m.NKey]; ok {
-			report.Members = append(report.Members, is)
+		if presence, ok := p.byNKey[m.NKey]; ok {
+			report.Members = append(report.Members, presence)
 		}
 	}
+
 	defer p.explain(a, members)
 	header := table.Row{"handle", "state", "last seen", "nkey"}
 	return term.PrintRows(&a.Console, report, report.Members, header, func(m bus.MemberPresence) table.Row {

@@ -14,7 +14,7 @@ import (
 )
 
 func roomRequestCommand(a *cmdutil.App) *cli.Command {
-	r := bus.AccessRequest{Role: bus.Writer}
+	request := bus.AccessRequest{Role: bus.Writer}
 	return &cli.Command{
 		Name: "request", ArgsUsage: "ROOM", Usage: "request temporary access to a room",
 		Description: "Asks the room's owners for access. They see your request in `unibusctl room requests`, and are paged if\n" +
@@ -26,24 +26,24 @@ func roomRequestCommand(a *cmdutil.App) *cli.Command {
 			&cli.StringFlag{
 				Name: "for", Required: true,
 				Usage:  "how long you need access after approval: a `TIME` from 1m to 30d",
-				Action: cmdutil.ParseInto(&r.Seconds, parseAge),
+				Action: cmdutil.ParseInto(&request.Seconds, parseAge),
 			},
 			&cli.StringFlag{
 				Name: "why", Aliases: []string{"reason"},
-				Usage: "your reason, one line of `TEXT` for the approver", Action: cmdutil.ParseInto(&r.Why, bus.ParseDescription),
+				Usage: "your reason, one line of `TEXT` for the approver", Action: cmdutil.ParseInto(&request.Why, bus.ParseDescription),
 			},
 			&cli.StringFlag{
 				Name: "role", Value: string(bus.Writer), Usage: "`reader|writer`",
-				Action: cmdutil.ParseInto(&r.Role, bus.ParseRoomRole),
+				Action: cmdutil.ParseInto(&request.Role, bus.ParseRoomRole),
 			},
 		},
-		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&r.Room, bus.ParseRoomID)),
+		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&request.Room, bus.ParseRoomID)),
 		Action: func(c *cli.Context) error {
-			if err := r.Validate(); err != nil { // validate before connecting
+			if err := request.Validate(); err != nil { // validate before connecting
 				return err
 			}
 			return makeChangeViaAPI(c.Context, a, func(ctx context.Context, api *client.Client) (bus.Change, error) {
-				return api.RequestAccess(ctx, r)
+				return api.RequestAccess(ctx, request)
 			})
 		},
 	}
@@ -69,25 +69,27 @@ func roomRequestsCommand(a *cmdutil.App) *cli.Command {
 			return cmdutil.WithMemberClient(a, "requests for access are answered over the API", func(m cmdutil.MemberClient) error {
 				ctx, cancel := a.WithTimeout(c.Context, term.ReadTimeout)
 				defer cancel()
-				all, err := m.API.AccessRequests(ctx, room)
+				requests, err := m.API.AccessRequests(ctx, room)
 				if err != nil {
 					return err
 				}
-				if len(all) == 0 && !a.JSON {
+
+				if len(requests) == 0 && !a.JSON {
 					a.Infof("no access requests are visible to you")
 				}
 				if a.IsPretty() {
-					return showRequests(a, all)
+					return showRequests(a, requests)
 				}
-				return term.PrintRows(&a.Console, map[string]any{"requests": all}, all,
+
+				return term.PrintRows(&a.Console, map[string]any{"requests": requests}, requests,
 					table.Row{"room", "user", "role", "for", "asked", "why", "next"}, func(r bus.AccessRequestInfo) table.Row {
-						next := bus.Command("unibusctl room admit %s %s", r.Room, r.Handle) // scripts rely on the former command name
-						if r.Through != "" {
-							next = "is in until " + term.FormatTime(&r.ExpiresAt) + ", as a member of " + string(r.Through)
+						nextStep := bus.Command("unibusctl room admit %s %s", r.Room, r.Handle) // scripts rely on the former command name
+						if r.Through != "" {                                                    // approved automatically
+							nextStep = "is in until " + term.FormatTime(&r.ExpiresAt) + ", as a member of " + string(r.Through)
 						}
 						return table.Row{
 							r.Room, r.Handle, r.Role,
-							bus.BriefDuration(time.Duration(r.Seconds) * time.Second), term.FormatTime(&r.At), r.Why, next,
+							bus.BriefDuration(time.Duration(r.Seconds) * time.Second), term.FormatTime(&r.At), r.Why, nextStep,
 						}
 					})
 			})

@@ -41,16 +41,16 @@ type alertInfo struct {
 	level alerts.Severity
 }
 
-// describeAlerts converts the open alerts of several rooms for output. It sorts those that need a response first, and then by
-// severity and age.
+// describeAlerts converts the open alerts of several rooms for output. It sorts those that need a response first, and
+// then by severity, room and age.
 func describeAlerts(open map[bus.RoomID][]alerts.Alert, now time.Time) []alertInfo {
-	all := []alertInfo{}
-	for room, these := range open {
-		for _, a := range these {
-			if a.AutoGranted { // a notice
+	infos := []alertInfo{}
+	for room, roomAlerts := range open {
+		for _, a := range roomAlerts {
+			if a.AutoGranted { // only a notice of granted access
 				continue
 			}
-			all = append(all, alertInfo{
+			infos = append(infos, alertInfo{
 				Room: room, ID: a.ID(), GroupID: a.GroupID(), Seq: a.Seq, Status: a.Status(now), By: cmp.Or(a.AckedBy, a.SnoozedBy),
 				Until: cmp.Or(a.AckedUntil, a.SnoozedUntil).UTC(), Severity: a.Level().String(), level: a.Level(),
 				Name: a.Name, Summary: a.Summary, Description: a.Description, Where: a.Where(), Labels: a.Labels, Links: a.Links,
@@ -58,11 +58,14 @@ func describeAlerts(open map[bus.RoomID][]alerts.Alert, now time.Time) []alertIn
 			})
 		}
 	}
-	slices.SortStableFunc(all, func(a, b alertInfo) int {
+
+	// By is empty until someone acknowledges or snoozes an alert, so comparing min(len(By), 1) puts unanswered alerts
+	// first.
+	slices.SortStableFunc(infos, func(a, b alertInfo) int {
 		return cmp.Or(cmp.Compare(min(len(a.By), 1), min(len(b.By), 1)), cmp.Compare(b.level, a.level),
 			cmp.Compare(a.Room, b.Room), cmp.Compare(a.Seq, b.Seq))
 	})
-	return all
+	return infos
 }
 
 // headline returns a one-line description of the alert: its name, the affected host or pod, and its summary.
@@ -77,6 +80,8 @@ func (i alertInfo) headline() string {
 	return text
 }
 
+// printAlerts prints a list of alerts: as a short table in a terminal, in detail with --verbose, and otherwise as rows
+// or JSON.
 func printAlerts(a *cmdutil.App, all []alertInfo) error {
 	if len(all) == 0 {
 		a.Infof("No alerts are open.")
@@ -97,47 +102,51 @@ func printAlertRows(a *cmdutil.App, doc any, all []alertInfo) error {
 		})
 }
 
-// foldAlerts replaces each large group of alerts with a single entry that has the group's ID. It groups only alerts with the
-// same room, group ID, status and responding user.
+// foldAlerts replaces each large group of alerts with a single entry that has the group's ID. It groups only alerts
+// with the same room, group ID, status and responding user.
 func foldAlerts(all []alertInfo) (out []alertInfo) {
 	key := func(i alertInfo) string { return fmt.Sprint(i.Room, " ", i.GroupID, " ", i.Status, " ", i.By) }
 	groups := map[string][]alertInfo{}
 	for _, i := range all {
 		groups[key(i)] = append(groups[key(i)], i)
 	}
-	for _, i := range all {
-		switch group := groups[key(i)]; {
+
+	for _, info := range all {
+		switch group := groups[key(info)]; {
 		case len(group) <= maxUnfoldedAlerts:
-			out = append(out, i)
-		case group[0].ID == i.ID:
-			i.ID = i.GroupID
-			i.Name = fmt.Sprintf("%d × %s", len(group), i.Name)
-			if slices.ContainsFunc(group, func(other alertInfo) bool { return other.Where != i.Where }) {
-				i.Where = strings.TrimPrefix(i.Where+", …", ", ")
+			out = append(out, info)
+		case group[0].ID == info.ID: // the group's first alert stands for all of them
+			info.ID = info.GroupID
+			info.Name = fmt.Sprintf("%d × %s", len(group), info.Name)
+			if slices.ContainsFunc(group, func(other alertInfo) bool { return other.Where != info.Where }) {
+				info.Where = strings.TrimPrefix(info.Where+", …", ", ")
 			}
-			out = append(out, i)
+			out = append(out, info)
 		}
 	}
 	return out
 }
 
+// showAlerts prints a table of alerts for a terminal, with large groups folded into one row, and suggests how to
+// acknowledge the most urgent one.
 func showAlerts(a *cmdutil.App, all []alertInfo) error {
-	hasRooms := slices.ContainsFunc(all, func(i alertInfo) bool { return i.Room != all[0].Room })
-	err := cmdutil.ShowList(a, foldAlerts(all), table.Row{"room", "id", "severity", "status", "age", "alert"}, func(i alertInfo) table.Row {
-		room := bus.RoomID("")
-		status := string(i.Status)
-		if hasRooms {
-			room = i.Room
+	hasSeveralRooms := slices.ContainsFunc(all, func(i alertInfo) bool { return i.Room != all[0].Room })
+	err := cmdutil.ShowList(a, foldAlerts(all), table.Row{"room", "id", "severity", "status", "age", "alert"}, func(info alertInfo) table.Row {
+		room := bus.RoomID("") // an empty column is omitted
+		status := string(info.Status)
+		if hasSeveralRooms {
+			room = info.Room
 		}
-		text := i.headline()
-		if i.Status == alerts.Acknowledged {
+		text := info.headline()
+		if info.Status == alerts.Acknowledged {
 			status = "acked"
 		}
-		if i.By != "" {
-			text += " [" + i.By + describeTimeLeft(a, i.Until) + "]"
+		if info.By != "" {
+			text += " [" + info.By + describeTimeLeft(a, info.Until) + "]"
 		}
-		return table.Row{room, i.ID, i.Severity, status, cmdutil.AgeOf(a, i.StartsAt), text}
+		return table.Row{room, info.ID, info.Severity, status, cmdutil.AgeOf(a, info.StartsAt), text}
 	})
+
 	if len(all) > 0 && all[0].Status == alerts.Firing {
 		a.Infof("Next: %s", bus.Command("unibusctl alert ack %s %s", all[0].Room, foldAlerts(all)[0].ID))
 	}
@@ -153,35 +162,38 @@ func describeTimeLeft(a *cmdutil.App, until time.Time) string {
 	return ""
 }
 
+// showAlertDetails prints each alert as a block of fields, with blank lines between them.
 func showAlertDetails(a *cmdutil.App, all []alertInfo) error {
-	for n, i := range all {
-		var f cmdutil.FieldList
-		f.Add("Alert", i.Name)
-		f.Add("ID", fmt.Sprintf("%s, message #%d of room %s", i.ID, i.Seq, i.Room))
-		f.Add("Severity", i.Severity)
-		if i.By == "" {
-			f.Add("Status", i.Status)
+	for index, info := range all {
+		var fields cmdutil.FieldList
+		fields.Add("Alert", info.Name)
+		fields.Add("ID", fmt.Sprintf("%s, message #%d of room %s", info.ID, info.Seq, info.Room))
+		fields.Add("Severity", info.Severity)
+		if info.By == "" {
+			fields.Add("Status", info.Status)
 		} else {
-			f.Add("Status", fmt.Sprintf("%s by %s%s", i.Status, i.By, describeTimeLeft(a, i.Until)))
+			fields.Add("Status", fmt.Sprintf("%s by %s%s", info.Status, info.By, describeTimeLeft(a, info.Until)))
 		}
-		f.Add("Since", fmt.Sprintf("%s, last reported %s ago", term.FormatTime(&i.StartsAt), cmdutil.AgeOf(a, i.LastSeen)))
-		f.Add("Summary", i.Summary)
-		f.Add("Description", i.Description)
+		fields.Add("Since", fmt.Sprintf("%s, last reported %s ago", term.FormatTime(&info.StartsAt), cmdutil.AgeOf(a, info.LastSeen)))
+		fields.Add("Summary", info.Summary)
+		fields.Add("Description", info.Description)
+
 		var labels []string
-		for name, value := range i.Labels {
+		for name, value := range info.Labels {
 			labels = append(labels, name+"="+value)
 		}
 		slices.Sort(labels)
-		f.Add("Labels", cmp.Or(strings.Join(labels, " "), i.Where)) // a single event has at most its topic
-		for _, link := range i.Links {
-			f.Add("Link", link)
+		fields.Add("Labels", cmp.Or(strings.Join(labels, " "), info.Where)) // a one-off alert has no labels, only its topic
+		for _, link := range info.Links {
+			fields.Add("Link", link)
 		}
-		if n > 0 {
+
+		if index > 0 {
 			if err := a.PrintText("\n"); err != nil {
 				return err
 			}
 		}
-		if err := a.PrintFields(f); err != nil {
+		if err := a.PrintFields(fields); err != nil {
 			return err
 		}
 	}
@@ -192,34 +204,39 @@ func showAlertDetails(a *cmdutil.App, all []alertInfo) error {
 func printAlertChange(a *cmdutil.App, room bus.RoomID, act alerts.Action, change messaging.AlertChange) error {
 	now := cmdutil.ClusterNow(a)
 	after := make([]alerts.Alert, len(change.Alerts))
-	for n, one := range change.Alerts {
-		after[n] = one.After(act, now)
+	for n, alert := range change.Alerts {
+		after[n] = alert.After(act, now)
 	}
-	all := describeAlerts(map[bus.RoomID][]alerts.Alert{room: after}, now)
+	infos := describeAlerts(map[bus.RoomID][]alerts.Alert{room: after}, now)
 	if act.Verb == alerts.Resolve {
-		for n := range all {
-			all[n].Status = "resolved"
-			all[n].By = act.By
-			all[n].Until = time.Time{}
+		// After leaves a resolved alert unchanged, so set its status here.
+		for n := range infos {
+			infos[n].Status = "resolved"
+			infos[n].By = act.By
+			infos[n].Until = time.Time{}
 		}
 	}
+
 	if a.JSON || !a.IsPretty() {
-		return printAlertRows(a, map[string]any{"room": room, "seq": change.Seq, "alerts": all}, all)
+		return printAlertRows(a, map[string]any{"room": room, "seq": change.Seq, "alerts": infos}, infos)
 	}
-	done := fmt.Sprintf("%s %s in room %s", act.Verb.Past(), term.Pluralize(len(all), "alert"), room)
+
+	summary := fmt.Sprintf("%s %s in room %s", act.Verb.Past(), term.Pluralize(len(infos), "alert"), room)
 	if act.Verb == alerts.Ack || act.Verb == alerts.Snooze {
-		done += " for " + bus.BriefDuration(act.Duration())
+		summary += " for " + bus.BriefDuration(act.Duration())
 	}
-	err := a.Printf("%s%s:", strings.ToUpper(done[:1]), done[1:])
+	err := a.Printf("%s%s:", strings.ToUpper(summary[:1]), summary[1:])
+
 	if a.IsBrief() {
-		all = foldAlerts(all)
+		infos = foldAlerts(infos)
 	}
-	for _, i := range all {
+	for _, i := range infos {
 		err = cmp.Or(err, a.Printf("%s  %s", i.ID, i.headline()))
 	}
 	return err
 }
 
+// printTestAlert prints the ID of a new test alert and, in a terminal, what to do next.
 func printTestAlert(a *cmdutil.App, room bus.RoomID, raised alerts.Alert) error {
 	switch {
 	case a.JSON:
@@ -227,6 +244,7 @@ func printTestAlert(a *cmdutil.App, room bus.RoomID, raised alerts.Alert) error 
 	case !a.IsPretty():
 		return a.Printf("%s", raised.ID())
 	}
+
 	err := a.Printf("Raised test alert %s in room %s.", raised.ID(), room)
 	a.Infof("If nobody is paged: %s", bus.Command("unibusctl room forwarders %s", room))
 	a.Infof("To resolve the test alert: %s", bus.Command("unibusctl alert resolve %s %s", room, raised.ID()))

@@ -20,19 +20,25 @@ func unfinishedJobs(q bus.QueueStatus) uint64 {
 	return q.Waiting + uint64(q.Running+q.Delayed)
 }
 
+// printJobs prints a queue's unfinished jobs, followed by notes on its state. limit is the number of jobs that were
+// requested.
 func printJobs(a *cmdutil.App, list bus.JobList, limit int) error {
 	if a.JSON {
 		return a.Print(list, nil)
 	}
+
+	// The notes are deferred so that they follow the table. They appear in reverse order.
 	defer notePause(a, list.Paused, list.Room, list.Name)
 	defer noteMaxPending(a, list.AtMaxPending, list.Room, list.Name)
 	if list.DeadLetters > 0 {
-		defer a.Infof("To see the %s: %s", term.Pluralize(list.DeadLetters, "failed job"), bus.Command("unibusctl queue dead %s %s", list.Room, list.Name))
+		defer a.Infof("To see the %s: %s", term.Pluralize(list.DeadLetters, "failed job"),
+			bus.Command("unibusctl queue dead %s %s", list.Room, list.Name))
 	}
 	if unfinishedJobs(list.QueueStatus) == 0 {
 		a.Infof("Queue %s has no unfinished jobs.", list.Name)
 		return nil
 	}
+
 	if len(list.Jobs) < limit && uint64(len(list.Jobs)) < unfinishedJobs(list.QueueStatus) {
 		defer a.Infof("Not listed: jobs that a worker has taken but hasn't reported progress on yet.")
 	}
@@ -55,6 +61,8 @@ func noteMaxPending(a *cmdutil.App, isReached bool, room bus.RoomID, name string
 	}
 }
 
+// printDeadLetters prints a queue's dead letters (permanently failed jobs), with hints on how to see more and retry
+// them.
 func printDeadLetters(a *cmdutil.App, list bus.DeadLetterList) error {
 	switch {
 	case a.JSON:
@@ -63,10 +71,12 @@ func printDeadLetters(a *cmdutil.App, list bus.DeadLetterList) error {
 		a.Infof("Queue %s has no dead letters.", list.Queue)
 		return nil
 	}
+
 	header := table.Row{"job", "age", "attempts", "topic", "sender", "reason"}
-	err := cmdutil.ShowList(a, list.DeadLetters, header, func(l bus.DeadLetter) table.Row {
-		return table.Row{l.Job, cmdutil.AgeOf(a, l.Time), l.Deliveries, l.Topic, senderOf(l.JobInfo), strings.TrimPrefix(l.Reason, "terminated: ")}
+	err := cmdutil.ShowList(a, list.DeadLetters, header, func(letter bus.DeadLetter) table.Row {
+		return table.Row{letter.Job, cmdutil.AgeOf(a, letter.Time), letter.Deliveries, letter.Topic, senderOf(letter.JobInfo), strings.TrimPrefix(letter.Reason, "terminated: ")}
 	})
+
 	if list.Next != 0 {
 		a.Infof("These are the oldest %d of %d failed jobs; --limit 0 lists all.", len(list.DeadLetters), list.Total)
 	}
@@ -76,22 +86,26 @@ func printDeadLetters(a *cmdutil.App, list bus.DeadLetterList) error {
 	return err
 }
 
-// printClosedLetters prints what a retry or a discard has done, and returns its failure.
-func printClosedLetters(a *cmdutil.App, o deadLetterOptions, verb string, result bus.DeadLetterResult, failure error) error {
+// printDeadLetterResult prints the result of retrying or discarding dead letters, and warns about the jobs that were
+// skipped. verb is "Retried" or "Discarded". If the request ended with failure, it prints the partial progress and
+// returns that error.
+func printDeadLetterResult(a *cmdutil.App, o deadLetterOptions, verb string, result bus.DeadLetterResult, failure error) error {
 	if failure != nil {
 		if len(result.Done) > 0 {
 			a.Infof("%s %s. Run the command again to continue.", verb, term.Pluralize(len(result.Done), "dead letter"))
 		}
 		return failure
 	}
+
 	for _, job := range result.Refused[:min(len(result.Refused), maxNamedJobs)] {
 		a.WarnAlways("job %d: %s", job.Job, job.Why)
 	}
-	absent := jobsWithoutDeadLetter(o.selection.Jobs, result)
-	for _, job := range absent[:min(len(absent), maxNamedJobs)] {
+	withoutLetter := jobsWithoutDeadLetter(o.selection.Jobs, result)
+	for _, job := range withoutLetter[:min(len(withoutLetter), maxNamedJobs)] {
 		a.WarnAlways("job %d has no dead letter (a record of permanent failure). Either the job hasn't failed permanently, or it was "+
 			"already retried or discarded; see %s", job, o.listCommand())
 	}
+
 	doc := map[string]any{"room": o.room, "name": o.name, "done": result.Done, "unconfirmed": result.Unconfirmed, "refused": result.Refused}
 	var counts []string
 	if len(result.Done) > 0 || len(result.Undelayed) == 0 {
@@ -104,6 +118,7 @@ func printClosedLetters(a *cmdutil.App, o deadLetterOptions, verb string, result
 	return a.PrintResult(doc, "%s %s of queue %s", verb, strings.Join(counts, " and "), o.name)
 }
 
+// printPaused prints the result of pausing or resuming a queue. already means that the queue was in that state before.
 func printPaused(a *cmdutil.App, room bus.RoomID, name string, isPaused, already bool) error {
 	doc := map[string]any{"room": room, "name": name, "paused": isPaused, "already": already}
 	switch {

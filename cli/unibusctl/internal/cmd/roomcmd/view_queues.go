@@ -16,6 +16,8 @@ import (
 
 func countOf(n uint64, noun string) string { return term.Pluralize(int(n), noun) }
 
+// printCreatedQueue confirms that a queue exists, and says how to use it. Unless the room was set up with --jobs, it
+// warns that retention can drop unfinished jobs.
 func printCreatedQueue(a *cmdutil.App, q client.QueueInfo, isJobRoom bool) error {
 	err := a.PrintResult(q, "Queue %s of room %s is ready, with %s", q.Name, q.Room, countOf(q.Waiting, "waiting job"))
 	if err == nil && a.IsPretty() {
@@ -28,55 +30,61 @@ func printCreatedQueue(a *cmdutil.App, q client.QueueInfo, isJobRoom bool) error
 	return err
 }
 
-func printQueues(a *cmdutil.App, all []client.QueueInfo) error {
-	if len(all) == 0 && !a.JSON {
+// printQueues prints a table of queues, followed by notes on those that are paused or have lost or failed jobs.
+func printQueues(a *cmdutil.App, queues []client.QueueInfo) error {
+	if len(queues) == 0 && !a.JSON {
 		a.Infof("No queues. A room owner can create one: unibusctl queue create ROOM NAME")
 		return nil
 	}
-	err := term.PrintRows(&a.Console, map[string]any{"queues": all}, all,
+
+	err := term.PrintRows(&a.Console, map[string]any{"queues": queues}, queues,
 		table.Row{"room", "name", "waiting", "oldest", "active", "dead", "lost"}, func(q client.QueueInfo) table.Row {
 			return table.Row{q.Room, q.Name, q.Waiting, cmdutil.AgeOrDash(a, q.OldestAt), q.InProgress, q.DeadLetters, q.LostJobs}
 		})
-	for _, q := range all {
+
+	for _, q := range queues {
 		notePause(a, q.Paused, q.Room, q.Name)
 		warnOfLostJobs(a, q)
 	}
-	if i := slices.IndexFunc(all, func(q client.QueueInfo) bool { return q.DeadLetters > 0 }); i >= 0 && a.IsPretty() {
-		a.Infof("To see why jobs have failed: %s", bus.Command("unibusctl queue dead %s %s", all[i].Room, all[i].Name))
+	if i := slices.IndexFunc(queues, func(q client.QueueInfo) bool { return q.DeadLetters > 0 }); i >= 0 && a.IsPretty() {
+		a.Infof("To see why jobs have failed: %s", bus.Command("unibusctl queue dead %s %s", queues[i].Room, queues[i].Name))
 	}
 	return err
 }
 
+// printQueue prints a queue's settings and backlog, followed by warnings about its state.
 func printQueue(a *cmdutil.App, q client.QueueInfo) error {
 	defer warnOfLostJobs(a, q)
 	defer notePause(a, q.Paused, q.Room, q.Name)
 	if a.JSON {
 		return a.Print(q, nil)
 	}
+
 	defer noteMaxPending(a, q.Waiting > 0 && q.MaxAckPending > 0 && q.InProgress >= q.MaxAckPending, q.Room, q.Name)
 	waiting := fmt.Sprint(q.Waiting)
-	limit := "none"
+	deliveryLimit := "none"
 	if q.OldestAt != nil {
 		waiting += ", the oldest for " + cmdutil.AgeOf(a, *q.OldestAt)
 	}
 	if q.MaxDeliver > 0 {
-		limit = fmt.Sprint(q.MaxDeliver)
+		deliveryLimit = fmt.Sprint(q.MaxDeliver)
 	}
-	var f cmdutil.FieldList
-	f.Add("Queue", fmt.Sprintf("%s in room %s", q.Name, q.Room))
-	f.Add("Topics", strings.Join(q.Topics, ", "))
-	f.Add("Waiting", waiting)
-	f.Add("Active", fmt.Sprintf("%d of at most %d", q.InProgress, q.MaxAckPending))
-	if a.IsPretty() { // the output into a pipe must stay as released
-		f.Add("Running", q.Running)
+
+	var fields cmdutil.FieldList
+	fields.Add("Queue", fmt.Sprintf("%s in room %s", q.Name, q.Room))
+	fields.Add("Topics", strings.Join(q.Topics, ", "))
+	fields.Add("Waiting", waiting)
+	fields.Add("Active", fmt.Sprintf("%d of at most %d", q.InProgress, q.MaxAckPending))
+	if a.IsPretty() { // piped output must stay as in earlier releases
+		fields.Add("Running", q.Running)
 	}
-	f.Add("Idle workers", q.IdleWorkers)
-	f.Add("Dead letters", fmt.Sprintf("%d, under the topic %s", q.DeadLetters, bus.DeadLetterTopics(q.Name)))
-	f.Add("Lost jobs", q.LostJobs)
-	f.Add("Delivery limit", limit)
-	f.Add("Ack wait", term.FormatDuration(time.Duration(q.AckWaitSeconds*float64(time.Second))))
-	f.Add("Consumer", fmt.Sprintf("%s%s of stream %s", bus.SharedConsumerPrefix, q.Name, bus.RoomStream(q.Room)))
-	return a.PrintFields(f)
+	fields.Add("Idle workers", q.IdleWorkers)
+	fields.Add("Dead letters", fmt.Sprintf("%d, under the topic %s", q.DeadLetters, bus.DeadLetterTopics(q.Name)))
+	fields.Add("Lost jobs", q.LostJobs)
+	fields.Add("Delivery limit", deliveryLimit)
+	fields.Add("Ack wait", term.FormatDuration(time.Duration(q.AckWaitSeconds*float64(time.Second))))
+	fields.Add("Consumer", fmt.Sprintf("%s%s of stream %s", bus.SharedConsumerPrefix, q.Name, bus.RoomStream(q.Room)))
+	return a.PrintFields(fields)
 }
 
 // lostJobsWarningPeriod is how long after a queue has lost jobs the commands keep warning about it. The count of lost jobs is

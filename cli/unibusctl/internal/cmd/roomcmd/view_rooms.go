@@ -30,87 +30,100 @@ func showRooms(a *cmdutil.App, rooms []bus.RoomInfo) error {
 	})
 }
 
+// showRoom prints a room's settings and members for a terminal.
 func showRoom(a *cmdutil.App, r bus.RoomDetail) error {
-	var f cmdutil.FieldList
-	f.Add("Room", r.Room)
-	f.Add("Kind", cmdutil.RoomKind(r.Durable, r.Encrypted, r.Retention))
-	f.Add("Status", r.Status)
-	f.Add("Description", r.Description)
-	f.Add("Created", term.FormatTime(&r.CreatedAt)+" by "+cmdutil.ShortKey(memberName(r.Members, r.Creator.NKey())))
+	var fields cmdutil.FieldList
+	fields.Add("Room", r.Room)
+	fields.Add("Kind", cmdutil.RoomKind(r.Durable, r.Encrypted, r.Retention))
+	fields.Add("Status", r.Status)
+	fields.Add("Description", r.Description)
+	fields.Add("Created", term.FormatTime(&r.CreatedAt)+" by "+cmdutil.ShortKey(memberName(r.Members, r.Creator.NKey())))
 	if r.ArchivedAt != nil {
-		f.Add("Archived", term.FormatTime(r.ArchivedAt))
+		fields.Add("Archived", term.FormatTime(r.ArchivedAt))
 	}
-	f.Add("Retention", describeRetention(r.RoomInfo))
+	fields.Add("Retention", describeRetention(r.RoomInfo))
 	if r.GrantTo != "" {
-		f.Add("Auto-approves", "access requests of the members of "+r.GrantTo)
+		fields.Add("Auto-approves", "access requests of the members of "+r.GrantTo)
 	}
 	if r.RestrictQueues {
-		f.Add("Queue groups", "readers may join only their own")
+		fields.Add("Queue groups", "readers may join only their own")
 	}
-	listed, folded := cmdutil.FoldMachines(r.Members, isMachineMember)
-	f.Add("Members", cmdutil.JoinEach(listed, func(m bus.MemberInfo) string {
+
+	// Many machine users are shown as a count instead of by name.
+	listed, foldedMachines := cmdutil.FoldMachines(r.Members, isMachineMember)
+	fields.Add("Members", cmdutil.JoinEach(listed, func(m bus.MemberInfo) string {
 		if m.Kind().IsHook() {
 			return m.DisplayName()
 		}
 		return fmt.Sprintf("%s (%s)", m.Handle, describeRole(m))
 	}))
-	if len(folded) > 0 {
-		f.Add("Machines", len(folded))
+	if len(foldedMachines) > 0 {
+		fields.Add("Machines", len(foldedMachines))
 	}
-	return a.PrintFields(f)
+	return a.PrintFields(fields)
 }
 
+// describeRetention describes what a room keeps, for a terminal.
 func describeRetention(r bus.RoomInfo) string {
-	k := r.Retention
+	retention := r.Retention
 	switch {
-	case k == nil:
+	case retention == nil:
 		return "none: messages are not stored"
 	case r.Status == bus.RoomArchived:
-		return "keeps " + formatRetention(*k, r)
-	case k.State:
-		return fmt.Sprintf("the newest message of each sender's topic, at most %d MiB", k.MaxBytes>>20)
-	case k.Jobs:
-		return fmt.Sprintf("every unfinished job, at most %d MiB", k.MaxBytes>>20)
+		return "keeps " + formatRetention(*retention, r)
+	case retention.State:
+		return fmt.Sprintf("the newest message of each sender's topic, at most %d MiB", retention.MaxBytes>>20)
+	case retention.Jobs:
+		return fmt.Sprintf("every unfinished job, at most %d MiB", retention.MaxBytes>>20)
 	}
-	limits := []string{fmt.Sprintf("%d MiB", k.MaxBytes>>20)}
-	if k.MaxAgeSeconds > 0 {
-		limits = append(limits, term.FormatDuration(time.Duration(k.MaxAgeSeconds)*time.Second))
+
+	limits := []string{fmt.Sprintf("%d MiB", retention.MaxBytes>>20)}
+	if retention.MaxAgeSeconds > 0 {
+		limits = append(limits, term.FormatDuration(time.Duration(retention.MaxAgeSeconds)*time.Second))
 	}
-	if k.MaxMessages > 0 {
-		limits = append(limits, term.Pluralize(int(k.MaxMessages), "message"))
+	if retention.MaxMessages > 0 {
+		limits = append(limits, term.Pluralize(int(retention.MaxMessages), "message"))
 	}
 	return "at most " + strings.Join(limits, ", ")
 }
 
-func showMembers(a *cmdutil.App, id bus.RoomID, members []bus.MemberInfo, p memberPresence) error {
-	listed, folded := cmdutil.FoldMachines(members, isMachineMember)
-	defer p.explain(a, listed)
+// showMembers prints a table of a room's members for a terminal, followed by notes on topic limits and presence. Many
+// machine users are summarized by status instead of being listed.
+func showMembers(a *cmdutil.App, id bus.RoomID, members []bus.MemberInfo, presence memberPresence) error {
+	listed, foldedMachines := cmdutil.FoldMachines(members, isMachineMember)
+	defer presence.explain(a, listed)
 	defer explainTopics(a, members)
+
 	err := cmdutil.ShowList(a, listed, table.Row{"handle", "role", "status", "presence", "age", "expires", "key"}, func(m bus.MemberInfo) table.Row {
 		expires := cmdutil.ExpiresIn(a, m.ExpiresAt)
-		key := ""
+		keyNote := ""
 		if m.Afterwards != "" {
 			expires += ", then " + string(m.Afterwards)
 		}
 		if m.KeyGiven != nil {
-			key = "replaced by " + m.KeyGiven.RotatedByName()
+			keyNote = "replaced by " + m.KeyGiven.RotatedByName()
 			if m.KeyGiven.By == bus.InviteActor {
-				key = "rebuilt"
+				keyNote = "rebuilt" // the host has rejoined with a reusable invite
 			}
 		}
+
 		status := cmp.Or(statusUnlessDefault(m.Status, bus.Present), memberStatus(m))
-		return table.Row{cmdutil.MarkMachine(m.DisplayName(), m.Machine), describeRole(m), status, p.describe(a, m), cmdutil.AgeOf(a, m.AddedAt), expires, key}
+		return table.Row{
+			cmdutil.MarkMachine(m.DisplayName(), m.Machine), describeRole(m), status, presence.describe(a, m),
+			cmdutil.AgeOf(a, m.AddedAt), expires, keyNote,
+		}
 	})
 	if err != nil {
 		return err
 	}
-	return cmdutil.ShowFolded(a, folded, func(m bus.MemberInfo) string {
-		return cmp.Or(string(p.byNKey[m.NKey].State), statusUnlessDefault(m.Status, bus.Present), memberStatus(m))
+
+	return cmdutil.ShowFolded(a, foldedMachines, func(m bus.MemberInfo) string {
+		return cmp.Or(string(presence.byNKey[m.NKey].State), statusUnlessDefault(m.Status, bus.Present), memberStatus(m))
 	}, bus.Command("unibusctl room members %s --machines", id))
 }
 
-// explainReplacedKeys says what it means that these members have a key that they did not rotate themselves. Rebuilt hosts share
-// one line, because a fleet may have hundreds.
+// explainReplacedKeys warns about members whose key was replaced by someone else. Hosts that were rebuilt and rejoined
+// through their invite share one line, because a fleet may have hundreds.
 func explainReplacedKeys(a *cmdutil.App, members []bus.MemberInfo) {
 	var rebuilt []bus.MemberInfo
 	for _, m := range members {
@@ -120,6 +133,7 @@ func explainReplacedKeys(a *cmdutil.App, members []bus.MemberInfo) {
 		}
 		a.Infof("anyone who creates a key for another user can read and write as that user: ask %s whether they made their new key", m.DisplayName())
 	}
+
 	if len(rebuilt) == 1 {
 		a.Infof("%s", messaging.RebuiltHostNotice(rebuilt[0]))
 	} else if len(rebuilt) > 1 {
@@ -133,11 +147,12 @@ func showFiles(a *cmdutil.App, files []bus.BlobInfo, members []bus.MemberInfo) e
 	})
 }
 
+// showRequests prints a table of access requests for a terminal, and suggests how to answer the first pending one.
 func showRequests(a *cmdutil.App, requests []bus.AccessRequestInfo) error {
 	err := cmdutil.ShowList(a, requests, table.Row{"room", "user", "role", "for", "age", "status", "reason"},
 		func(r bus.AccessRequestInfo) table.Row {
 			status := "pending"
-			if r.Through != "" {
+			if r.Through != "" { // approved automatically, for a member of that room
 				status = "approved by " + string(r.Through)
 			}
 			return table.Row{
@@ -145,47 +160,52 @@ func showRequests(a *cmdutil.App, requests []bus.AccessRequestInfo) error {
 				cmdutil.AgeOf(a, r.At), status, r.Why,
 			}
 		})
+
 	if i := slices.IndexFunc(requests, func(r bus.AccessRequestInfo) bool { return r.Through == "" }); i >= 0 {
 		a.Infof("Next: %s, or room deny", bus.Command("unibusctl room approve %s %s", requests[i].Room, requests[i].Handle))
 	}
 	return err
 }
 
+// showHooks prints a table of webhooks for a terminal, followed by how to renew those that no longer work.
 func showHooks(a *cmdutil.App, hooks []bus.HookInfo) error {
-	var next []string
+	var advice []string
 	err := cmdutil.ShowList(a, hooks, table.Row{"room", "name", "topic", "expects", "expires", "secret seen by"}, func(h bus.HookInfo) table.Row {
 		topic := h.Topic
 		expires := cmp.Or(cmdutil.ExpiresIn(a, h.ExpiresAt), "never")
 		if h.Reads {
 			topic = "(read token)"
 		}
-		renew := bus.Command("unibusctl hook renew %s %s", h.Room, h.Name)
+
+		renewCommand := bus.Command("unibusctl hook renew %s %s", h.Room, h.Name)
 		switch {
 		case len(h.Secrets) == 0:
 			expires = cmdutil.StatusExpired
-			next = append(next, fmt.Sprintf("Hook %s has expired: %s", h.Name, renew))
+			advice = append(advice, fmt.Sprintf("Hook %s has expired: %s", h.Name, renewCommand))
 		case h.Stopped:
 			expires = "stopped"
-			next = append(next, fmt.Sprintf("Hook %s is stopped, because a former member knows its secret: %s", h.Name, renew))
+			advice = append(advice, fmt.Sprintf("Hook %s is stopped, because a former member knows its secret: %s", h.Name, renewCommand))
 		}
-		seen := cmdutil.JoinEach(h.Secrets, func(s bus.HookSecretInfo) string { return cmp.Or(string(s.Handle), cmdutil.ShortKey(s.SeenBy)) })
+
+		seenBy := cmdutil.JoinEach(h.Secrets, func(s bus.HookSecretInfo) string { return cmp.Or(string(s.Handle), cmdutil.ShortKey(s.SeenBy)) })
 		expects := ""
 		if h.ExpectSeconds > 0 {
 			expects = "every " + bus.BriefDuration(time.Duration(h.ExpectSeconds)*time.Second)
 		}
-		return table.Row{h.Room, h.Name, topic, expects, expires, seen}
+		return table.Row{h.Room, h.Name, topic, expects, expires, seenBy}
 	})
-	for _, line := range next {
+
+	for _, line := range advice {
 		a.Infof("%s", line)
 	}
 	return err
 }
 
 // showForwarders prints the status of the forwarders. The returned error carries a Nagios exit code for that status.
-func showForwarders(a *cmdutil.App, all []bus.ForwardInfo) error {
-	count := map[string]int{}
-	err := cmdutil.ShowList(a, all, table.Row{"room", "name", "user", "status", "cursor", "worker"}, func(f bus.ForwardInfo) table.Row {
-		count[f.Is]++
+func showForwarders(a *cmdutil.App, forwarders []bus.ForwardInfo) error {
+	countByStatus := map[string]int{}
+	err := cmdutil.ShowList(a, forwarders, table.Row{"room", "name", "user", "status", "cursor", "worker"}, func(f bus.ForwardInfo) table.Row {
+		countByStatus[f.Is]++
 		status := "running"
 		worker := f.Holder
 		switch f.Is {
@@ -198,15 +218,16 @@ func showForwarders(a *cmdutil.App, all []bus.ForwardInfo) error {
 		}
 		return table.Row{f.Room, f.Name, f.Handle, status, f.Next, worker}
 	})
-	verdict := &term.CheckResult{Line: "OK: " + term.Pluralize(len(all), "forwarder") + " running."}
-	switch unheld, stuck := count[bus.ForwarderNoWorker], count[bus.ForwarderStalled]; {
-	case unheld > 0:
+
+	verdict := &term.CheckResult{Line: "OK: " + term.Pluralize(len(forwarders), "forwarder") + " running."}
+	switch withoutWorker, stalled := countByStatus[bus.ForwarderNoWorker], countByStatus[bus.ForwarderStalled]; {
+	case withoutWorker > 0:
 		verdict.Code = int(term.Critical)
-		verdict.Line = "CRITICAL: " + term.Pluralize(unheld, "forwarder") + " without an active worker."
-	case stuck > 0:
+		verdict.Line = "CRITICAL: " + term.Pluralize(withoutWorker, "forwarder") + " without an active worker."
+	case stalled > 0:
 		verdict.Code = int(term.Warning)
-		verdict.Line = "WARNING: " + term.Pluralize(stuck, "forwarder") + " stalled: the --exec command keeps failing."
-	case len(all) == 0:
+		verdict.Line = "WARNING: " + term.Pluralize(stalled, "forwarder") + " stalled: the --exec command keeps failing."
+	case len(forwarders) == 0:
 		verdict.Line = "No forwarders. To start one: unibusctl room forward --help"
 	}
 	return cmp.Or(err, error(verdict))

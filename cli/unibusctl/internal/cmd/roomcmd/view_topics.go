@@ -16,24 +16,26 @@ func describeRole(m bus.MemberInfo) string {
 	return string(m.Role)
 }
 
-// explainTopics prints each set of topic permissions once, with the members who have it. The hosts of a fleet share one.
+// explainTopics prints each distinct set of topic permissions once, with the members who have it. The hosts of a fleet
+// usually share one set.
 func explainTopics(a *cmdutil.App, members []bus.MemberInfo) {
 	const maxNames = 3
 	var sets []string
-	names := map[string][]string{}
+	namesBySet := map[string][]string{}
 	for _, m := range members {
-		if m.Topics == nil || len(m.Topics.Subscribe)+len(m.Topics.Publish) == 0 { // also if the patterns are hidden from the caller
+		if m.Topics == nil || len(m.Topics.Subscribe)+len(m.Topics.Publish) == 0 { // the patterns are also empty if the caller may not see them
 			continue
 		}
 		set := m.Topics.String()
-		if names[set] == nil {
+		if namesBySet[set] == nil {
 			sets = append(sets, set)
 		}
-		names[set] = append(names[set], m.DisplayName())
+		namesBySet[set] = append(namesBySet[set], m.DisplayName())
 	}
+
 	for _, set := range sets {
-		who := strings.Join(names[set][:min(len(names[set]), maxNames)], ", ")
-		if more := len(names[set]) - maxNames; more > 0 {
+		who := strings.Join(namesBySet[set][:min(len(namesBySet[set]), maxNames)], ", ")
+		if more := len(namesBySet[set]) - maxNames; more > 0 {
 			who += fmt.Sprintf(" and %d more", more)
 		}
 		a.Infof("%s: %s", who, set)

@@ -13,6 +13,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
+// CheckCommand returns `unibusctl check`, which tests message delivery on every node.
 func CheckCommand(a *cmdutil.App) *cli.Command {
 	var o messaging.CheckOptions
 	var room string
@@ -46,6 +47,7 @@ func CheckCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
+// runCheck runs the delivery check, in room if one is given. It always returns a *term.CheckResult.
 func runCheck(ctx context.Context, a *cmdutil.App, o messaging.CheckOptions, room string) (err error) {
 	if room != "" {
 		o.Room, err = bus.ParseRoomID(room)
@@ -58,6 +60,7 @@ func runCheck(ctx context.Context, a *cmdutil.App, o messaging.CheckOptions, roo
 				return cmdutil.NewMessagingSession(a, m, "unibusctl check").Check(ctx, o)
 			})
 	}
+
 	if !errors.As(err, new(*term.CheckResult)) { // monitoring systems understand only check results
 		err = &term.CheckResult{Code: int(term.Unknown), Line: "UNKNOWN: " + err.Error()}
 	}

@@ -24,10 +24,11 @@ func fetchStreamHealth(ctx context.Context, reach nodes.Reach) ([]nodes.StreamHe
 }
 
 type clusterCheckOptions struct {
-	deep    bool
-	busSeed string
+	deepResult bool
+	busSeed    string
 }
 
+// ClusterCheckCommand returns `unibusctl cluster check`, which reports the cluster's health to monitoring systems.
 func ClusterCheckCommand(a *cmdutil.App) *cli.Command {
 	var o clusterCheckOptions
 	return &cli.Command{
@@ -48,7 +49,7 @@ func ClusterCheckCommand(a *cmdutil.App) *cli.Command {
 		Flags: []cli.Flag{
 			&cli.BoolFlag{
 				Name: "deep", Usage: "compare the contents of all replicas; requires the key files ops.nk and membership-bus.nk",
-				Destination: &o.deep,
+				Destination: &o.deepResult,
 			},
 			cmdutil.BusSeedFlag(&o.busSeed),
 		},
@@ -56,40 +57,49 @@ func ClusterCheckCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
+// runClusterCheck assesses the cluster's health, and reports it as one line with a Nagios exit code.
 func runClusterCheck(ctx context.Context, a *cmdutil.App, o clusterCheckOptions) error {
 	reach := a.Endpoints()
 	health, err := fetchHealth(ctx, a)
 	if err != nil {
 		return &term.CheckResult{Code: int(term.Unknown), Line: "UNKNOWN: " + err.Error()}
 	}
-	e := nodes.Evidence{Health: health, IsDeep: o.deep}
-	if e.NeedsReport(a.Now()) { // a check runs every minute, so it signs no request while all is well
-		e.Report = cmdutil.FetchReports(ctx, a, false).Cluster
+
+	// Monitoring runs this every minute, so make the signed request for the cluster report only if it is needed.
+	evidence := nodes.Evidence{Health: health, IsDeep: o.deepResult}
+	if evidence.NeedsReport(a.Now()) {
+		evidence.Report = cmdutil.FetchReports(ctx, a, false /* withAttention */).Cluster
 		health = followMovedNodes(ctx, a, health)
-		e.Health = health
+		evidence.Health = health
 	}
-	if a.Settings.Direct || o.deep {
-		if e.Streams, err = fetchStreamHealth(ctx, reach); err != nil {
+
+	if a.Settings.Direct || o.deepResult {
+		if evidence.Streams, err = fetchStreamHealth(ctx, reach); err != nil {
 			return &term.CheckResult{Code: 2, Line: "CRITICAL: " + err.Error()}
 		}
-		e.Writes = reach.ProbeWrites(ctx)
+		evidence.Writes = reach.ProbeWrites(ctx)
 	}
-	verdict := nodes.Assess(e, a.Now())
+
+	verdict := nodes.Assess(evidence, a.Now())
 	result := verdict.Check()
-	doc := map[string]any{"nodes": health, "streams": e.Streams, "verdict": verdict}
-	if o.deep {
+	doc := map[string]any{"nodes": health, "streams": evidence.Streams, "verdict": verdict}
+
+	// With --deep, report the replica comparison instead, unless the verdict above is more important.
+	if o.deepResult {
 		deep := checkDeep(ctx, a, reach, o.busSeed, doc)
 		isWorse := result.Code < int(term.Critical) && deep.Code > result.Code
-		namesLostRoom := verdict.State == nodes.StreamsFail && verdict.Has(condition.RoomLost)
-		isMoreExact := (verdict.State == nodes.HasWarnings || namesLostRoom) && deep.Code == result.Code
-		if verdict.State == nodes.Healthy || isWorse || isMoreExact {
+		hasLostRoom := verdict.State == nodes.StreamsFail && verdict.Has(condition.RoomLost)
+		isMoreSpecific := (verdict.State == nodes.HasWarnings || hasLostRoom) && deep.Code == result.Code
+		if verdict.State == nodes.Healthy || isWorse || isMoreSpecific {
 			result = deep
 		}
 	}
-	rewrite := cmdutil.NewHintRewriter(a)
-	result.Line = rewrite("", result.Line)
-	result.Reworded = rewrite("", result.Reworded)
-	if o.deep && !a.JSON { // its line replaces the one that lists them
+
+	// Adapt the suggested commands to the cluster in use.
+	rewriteHints := cmdutil.NewHintRewriter(a)
+	result.Line = rewriteHints("", result.Line)
+	result.Reworded = rewriteHints("", result.Reworded)
+	if o.deepResult && !a.JSON { // the comparison's line may replace the one that lists these warnings
 		defer cmdutil.WarnOfProblems(a, verdict.Advisories)
 	}
 	doc["code"] = result.Code

@@ -12,47 +12,53 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// checkDeep compares the replicas of all streams, prints the differences and what it could not judge, and adds them to doc. Only
-// --timeout limits its time, because it grows with the data, and a read that stops advancing fails by itself.
+// checkDeep compares the contents of all streams' replicas, and returns the result of that check. It prints the
+// differences and the streams that couldn't be fully compared, and adds the details to doc, the command's JSON output.
 func checkDeep(ctx context.Context, a *cmdutil.App, reach nodes.Reach, busSeed string, doc map[string]any) term.CheckResult {
 	seed, err := cmdutil.FindBusSeed(busSeed, reach.OpsSeed, "")
 	if err != nil {
 		return compare.EvaluateReplicas(nil, err)
 	}
+
+	// There is no default timeout, because the time grows with the data, and a read that stops advancing fails by
+	// itself.
 	if a.Timeout > 0 {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, a.Timeout)
 		defer cancel()
 	}
+
 	progress := a.Progress("messages compared")
 	reach.OnCompared = progress.Add
 	compared, err := compare.Replicas(ctx, reach, seed)
-	apps := []compare.AppComparison{}
+	appResults := []compare.AppComparison{}
 	if err == nil {
-		apps = compare.AppReplicas(ctx, reach)
+		appResults = compare.AppReplicas(ctx, reach)
 	}
 	progress.Clear()
 
 	printDifferences(a, compared)
-	printAppDifferences(a, apps)
-	unread := append(compare.UnreadStreams(compared, err), compare.UnreadAppStreams(apps)...)
-	unjudged := []string{}
-	for _, s := range compare.Unjudged(apps) {
-		unjudged = append(unjudged, s.Stream)
+	printAppDifferences(a, appResults)
+	unread := append(compare.UnreadStreams(compared, err), compare.UnreadAppStreams(appResults)...)
+	unverified := []string{}
+	for _, s := range compare.Unjudged(appResults) {
+		unverified = append(unverified, s.Stream)
 	}
 	doc["replicas"] = append([]replica.Comparison{}, compared...)
-	doc["app_replicas"] = apps
-	doc["not_judged"] = unjudged
+	doc["app_replicas"] = appResults
+	doc["not_judged"] = unverified
 	doc["unread"] = unread
 
-	passed := ""
+	// Tell the user if --timeout cut the comparison short.
+	expiredTimeout := ""
 	if deadline, isLimited := ctx.Deadline(); isLimited && !time.Now().Before(deadline) {
-		passed = a.Timeout.String()
+		expiredTimeout = a.Timeout.String()
 	}
-	verdict := compare.WithAppReplicas(compare.EvaluateReplicas(compared, err), len(compared), apps)
-	return compare.WithUnread(verdict, unread, passed)
+	verdict := compare.WithAppReplicas(compare.EvaluateReplicas(compared, err), len(compared), appResults)
+	return compare.WithUnread(verdict, unread, expiredTimeout)
 }
 
+// printDifferences prints how the replicas of unibus's own streams differ, and any known loss of messages.
 func printDifferences(a *cmdutil.App, compared []replica.Comparison) {
 	for _, s := range compared {
 		for _, d := range s.Differences {
@@ -64,19 +70,24 @@ func printDifferences(a *cmdutil.App, compared []replica.Comparison) {
 	}
 }
 
+// printAppDifferences prints how the replicas of application accounts' streams differ, and why any couldn't be fully
+// compared.
 func printAppDifferences(a *cmdutil.App, apps []compare.AppComparison) {
-	for _, s := range apps {
-		for _, d := range s.Differences {
-			a.Infof("%s: %s", d.Stream, d.Found)
-			if d.Holder != "" && d.Node == "" && !d.Lags && s.Replicas >= stream.Replicas {
-				a.Infof("%s", compare.DescribeRescue(d))
+	for _, result := range apps {
+		for _, diff := range result.Differences {
+			a.Infof("%s: %s", diff.Stream, diff.Found)
+
+			// If only one node has the messages, and no majority or lag explains that, say how to rescue them.
+			if diff.Holder != "" && diff.Node == "" && !diff.Lags && result.Replicas >= stream.Replicas {
+				a.Infof("%s", compare.DescribeRescue(diff))
 			}
 		}
-		if s.SplitIdentity != nil {
-			a.Infof("%s", compare.DescribeSplitIdentity(*s.SplitIdentity))
+
+		if result.SplitIdentity != nil {
+			a.Infof("%s", compare.DescribeSplitIdentity(*result.SplitIdentity))
 		}
-		if s.Why != "" {
-			a.Infof("%s: compared %s: %s", s.Stream, s.Compared, s.Why)
+		if result.Why != "" {
+			a.Infof("%s: compared %s: %s", result.Stream, result.Compared, result.Why)
 		}
 	}
 }

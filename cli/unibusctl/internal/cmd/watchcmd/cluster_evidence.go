@@ -16,87 +16,99 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 )
 
-// fetchHealth asks each address for its health.
+// fetchHealth requests the health of each configured API address, and adapts the suggested commands to the cluster in
+// use.
 func fetchHealth(ctx context.Context, a *cmdutil.App) ([]nodes.Health, error) {
 	health, err := a.Endpoints().Health(ctx)
 	cmdutil.NewHintRewriter(a).ApplyToHealth(health)
 	return health, err
 }
 
-// fetchStatus makes all requests of `cluster status` at once, and warns of those that have failed. The attention may be nil.
+// fetchStatus makes all requests of `cluster status` concurrently, and warns about those that fail. It returns the
+// evidence for assessing the cluster, and the list of things that need attention, which may be nil.
 func fetchStatus(ctx context.Context, a *cmdutil.App) (nodes.Evidence, *bus.Attention, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	e := nodes.Evidence{Streams: []nodes.StreamHealth{}}
+
+	evidence := nodes.Evidence{Streams: []nodes.StreamHealth{}}
 	var signed cmdutil.SignedReports
 	var err, streamsErr error
 	var requests sync.WaitGroup
-	requests.Go(func() { signed = cmdutil.FetchReports(ctx, a, true) })
+	requests.Go(func() { signed = cmdutil.FetchReports(ctx, a, true /* withAttention */) })
 	if a.Settings.Direct {
-		requests.Go(func() { e.Streams, streamsErr = fetchStreamHealth(ctx, a.Endpoints()) })
+		requests.Go(func() { evidence.Streams, streamsErr = fetchStreamHealth(ctx, a.Endpoints()) })
 	}
 	if a.SettingSource("nats-url") != "default" { // the default need not be an address of this cluster
-		requests.Go(func() { e.ClosedPorts = a.Endpoints().TryClientPorts(ctx) })
+		requests.Go(func() { evidence.ClosedPorts = a.Endpoints().TryClientPorts(ctx) })
 	}
-	e.Health, err = fetchHealth(ctx, a)
-	isAnyReady := nodes.CountReady(e.Health) > 0
-	if !isAnyReady { // then a long --timeout would only delay the verdict
+
+	evidence.Health, err = fetchHealth(ctx, a)
+	isAnyReady := nodes.CountReady(evidence.Health) > 0
+	if !isAnyReady { // the other requests will probably fail, so a long --timeout would only delay the verdict
 		defer time.AfterFunc(cmdutil.ReportTimeout, cancel).Stop()
 	}
 	requests.Wait()
 	if err != nil {
-		return e, nil, err
+		return evidence, nil, err
 	}
-	asked := a.Settings.APIURL
-	e.Health = followMovedNodes(ctx, a, e.Health)
-	if a.Settings.APIURL != asked { // the client port of a replaced node is rightly closed
-		e.ClosedPorts = nil
+
+	// The requests may have updated the profile with the address of a replaced node.
+	urlsBefore := a.Settings.APIURL
+	evidence.Health = followMovedNodes(ctx, a, evidence.Health)
+	if a.Settings.APIURL != urlsBefore { // the old node's client port is expected to be closed
+		evidence.ClosedPorts = nil
 	}
+
 	if streamsErr != nil {
 		a.Infof("WARNING: cannot check the streams: %v", streamsErr)
 	}
 	signed.WarnOfFailure(a, isAnyReady)
-	if e.Report = signed.Cluster; e.Report != nil {
-		nodes.NameSilent(e.Health, e.Report.Nodes)
-		e.Report = awaitCurrentReport(ctx, a, e)
+
+	if evidence.Report = signed.Cluster; evidence.Report != nil {
+		nodes.NameSilent(evidence.Health, evidence.Report.Nodes)
+		evidence.Report = awaitCurrentReport(ctx, a, evidence)
 	}
-	return e, signed.Attention, nil
+	return evidence, signed.Attention, nil
 }
 
 const (
-	// lateReportTimeout allows for two reports of a node to the others.
+	// lateReportTimeout is long enough for a node to send two reports to the others.
 	lateReportTimeout  = 5 * time.Second
 	lateReportInterval = 500 * time.Millisecond
 )
 
-// awaitCurrentReport returns e.Report, or a later one if that has not heard of a node's return yet. It never delays the verdict on
-// an outage.
-func awaitCurrentReport(ctx context.Context, a *cmdutil.App, e nodes.Evidence) *bus.Cluster {
+// awaitCurrentReport returns the cluster report in evidence, or a newer one if that report disagrees with a node's own
+// response, as it does just after the node has returned. It waits for up to lateReportTimeout, but not during an
+// outage.
+func awaitCurrentReport(ctx context.Context, a *cmdutil.App, evidence nodes.Evidence) *bus.Cluster {
 	ctx, cancel := context.WithTimeout(ctx, a.Endpoints().StepTimeout(lateReportTimeout))
 	defer cancel()
+
 	for {
-		v := nodes.Assess(e, a.Now())
-		hasOutage := len(v.Missing())+len(v.LinkProblems()) > 0
-		if hasOutage || !slices.ContainsFunc(v.Nodes, isReportedOtherwise) || stream.Pause(ctx, lateReportInterval) != nil {
-			return e.Report
+		verdict := nodes.Assess(evidence, a.Now())
+		hasOutage := len(verdict.Missing())+len(verdict.LinkProblems()) > 0
+		if hasOutage || !slices.ContainsFunc(verdict.Nodes, isReportOutdated) || stream.Pause(ctx, lateReportInterval) != nil {
+			return evidence.Report
 		}
-		e.Report = cmp.Or(cmdutil.FetchReports(ctx, a, false).Cluster, e.Report)
+		evidence.Report = cmp.Or(cmdutil.FetchReports(ctx, a, false /* withAttention */).Cluster, evidence.Report)
 	}
 }
 
-// isReportedOtherwise reports whether a node's own response and the report on it disagree about whether it serves.
-func isReportedOtherwise(n nodes.NodeVerdict) bool {
+// isReportOutdated reports whether a node's own response and the cluster report disagree about whether it is serving.
+func isReportOutdated(n nodes.NodeVerdict) bool {
 	return n.Health != nil && n.Report != nil && n.Health.Ready != (n.Report.Status == bus.NodeServing)
 }
 
-// followMovedNodes asks for the health again if a signed request has just given the profile other addresses. The old address of a
-// replaced node would otherwise count as a node that is down.
+// followMovedNodes returns health, or fetches it again if an earlier request has just updated the node addresses in the
+// profile. The old address of a replaced node would otherwise count as a node that is down.
 func followMovedNodes(ctx context.Context, a *cmdutil.App, health []nodes.Health) []nodes.Health {
 	before := a.Settings.Profile
-	if before.Dir == "" || !strings.HasPrefix(a.SettingSource("api-url"), "profile ") {
+	if before.Dir == "" || !strings.HasPrefix(a.SettingSource("api-url"), "profile ") { // the addresses don't come from a profile
 		return health
 	}
-	dir, err := filepath.Abs(before.Dir) // not to be taken for a name
+
+	// Read the profile from disk again. An absolute path keeps OpenProfile from taking it for a profile name.
+	dir, err := filepath.Abs(before.Dir)
 	if err != nil {
 		return health
 	}
@@ -105,6 +117,7 @@ func followMovedNodes(ctx context.Context, a *cmdutil.App, health []nodes.Health
 	if err != nil || !slices.ContainsFunc(before.APIURLs, isGone) {
 		return health
 	}
+
 	a.Settings.Profile.APIURLs = after.APIURLs
 	a.Settings.APIURL = strings.Join(after.APIURLs, ",")
 	if fresh, err := fetchHealth(ctx, a); err == nil {

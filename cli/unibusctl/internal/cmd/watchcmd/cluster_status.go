@@ -18,6 +18,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
+// ClusterStatusCommand returns `unibusctl cluster status`.
 func ClusterStatusCommand(a *cmdutil.App) *cli.Command {
 	return &cli.Command{
 		Name: "status", Usage: "show cluster health and how to fix any problems",
@@ -36,17 +37,22 @@ func ClusterStatusCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
+// runClusterStatus prints the state of the cluster once. It returns an error if a node isn't serving or the cluster is
+// in a critical state.
 func runClusterStatus(ctx context.Context, a *cmdutil.App) error {
 	defer noteUnfinished(a)
-	e, attention, err := fetchStatus(ctx, a)
+	evidence, attention, err := fetchStatus(ctx, a)
 	if err != nil {
 		return err
 	}
-	health := e.Health
-	streams := e.Streams
-	clusterReport := e.Report
-	verdict := nodes.Assess(e, a.Now())
-	closedPorts := verdict.ClosedAtServingNodes(e.ClosedPorts)
+
+	health := evidence.Health
+	streams := evidence.Streams
+	clusterReport := evidence.Report
+	verdict := nodes.Assess(evidence, a.Now())
+	closedPorts := verdict.ClosedAtServingNodes(evidence.ClosedPorts)
+
+	// These notes are deferred so that they follow the main output. They appear in reverse order.
 	defer noteClosedPorts(a, closedPorts)
 	defer noteUnseen(a, verdict, attention)
 	if !a.JSON && !a.IsPretty() {
@@ -55,22 +61,26 @@ func runClusterStatus(ctx context.Context, a *cmdutil.App) error {
 	if a.Verbose && !a.JSON {
 		defer noteAllExpiries(a, attention)
 	}
+
 	if a.IsPretty() {
 		nameFromInventory(a, health)
 		defer pointToProgramFaults(a, clusterReport, attention)
 		defer printClusterNotes(a, health, clusterReport)
 		return showClusterStatus(a, health, clusterReport, streams, attention)
 	}
-	rewrite := cmdutil.NewHintRewriter(a)
+
+	// The rest is the output for pipes and --json.
+	rewriteHints := cmdutil.NewHintRewriter(a)
 	doc := map[string]any{"nodes": health, "streams": streams, "cluster": clusterReport, "attention": attention, "verdict": verdict}
 	doc["closed_client_ports"] = closedPorts
 	err = term.PrintRows(&a.Console, doc, health, table.Row{"node", "status", "version", "url", "why"}, func(n nodes.Health) table.Row {
 		why := strings.TrimSuffix(n.Problem(a.Now()), ": "+nodes.StatusCommand)
-		return table.Row{n.Node, n.Status, n.Version, n.URL, rewrite(n.Node, why)}
+		return table.Row{n.Node, n.Status, n.Version, n.URL, rewriteHints(n.Node, why)}
 	})
 	if err != nil {
 		return err
 	}
+
 	if !a.JSON && clusterReport != nil {
 		err = printCluster(a, clusterReport)
 		noteLateReports(a, verdict, clusterReport.Node)
@@ -88,6 +98,7 @@ func runClusterStatus(ctx context.Context, a *cmdutil.App) error {
 				}
 			})
 	}
+
 	if !a.JSON {
 		printClusterNotes(a, health, clusterReport)
 		noteSites(a, attention)
@@ -98,22 +109,23 @@ func runClusterStatus(ctx context.Context, a *cmdutil.App) error {
 
 // printClusterNotes prints informational notes, such as an unfinished upgrade. clusterReport may be nil.
 func printClusterNotes(a *cmdutil.App, health []nodes.Health, clusterReport *bus.Cluster) {
-	count := len(health)
+	nodeCount := len(health)
 	if clusterReport != nil {
-		count = len(clusterReport.Nodes) // several addresses may lead to one node
+		nodeCount = len(clusterReport.Nodes) // several addresses may lead to one node
 		printSingleReplicas(a, clusterReport)
 		noteBackups(a, clusterReport)
 		if next := unfinishedUpgradeNote(clusterReport); next != "" {
 			a.Infof("%s", cmdutil.NewHintRewriter(a)("", next))
 		}
 	}
-	if note := nodes.ExtraNodesNote(max(count, len(a.Endpoints().NATS))); note != "" {
+
+	if note := nodes.ExtraNodesNote(max(nodeCount, len(a.Endpoints().NATS))); note != "" {
 		a.Infof("%s", note)
 	}
 }
 
-// printSingleReplicas names the streams of application accounts that depend on one node. That is their owner's choice, and so no
-// problem of the cluster.
+// printSingleReplicas lists the streams of application accounts that have only one replica. That is their owner's
+// choice, so it doesn't count as a problem of the cluster.
 func printSingleReplicas(a *cmdutil.App, clusterReport *bus.Cluster) {
 	for _, n := range clusterReport.Nodes {
 		names := nodes.NameFirst(n.SingleReplicas, n.SingleReplicaCount)
@@ -127,43 +139,45 @@ func printSingleReplicas(a *cmdutil.App, clusterReport *bus.Cluster) {
 	}
 }
 
-// printCluster prints the measurements of the nodes.
+// printCluster prints a table of each node's statistics, as seen by the node that made the report.
 func printCluster(a *cmdutil.App, clusterReport *bus.Cluster) error {
 	header := table.Row{
 		"seen by " + clusterReport.Node, "status", "clock", "leads", "stored", "reserved", "free",
 		"certificates until", "messages/min",
 	}
 	return term.PrintRows(&a.Console, nil, clusterReport.Nodes, header, func(n bus.ClusterNode) table.Row {
-		until, last := "", ""
+		certExpiry, messageRate := "", ""
 		if len(n.Certificates) > 0 {
-			first := slices.MinFunc(n.Certificates, func(x, y bus.NodeCertificate) int { return x.NotAfter.Compare(y.NotAfter) })
-			until = first.NotAfter.Format(time.DateOnly)
+			earliest := slices.MinFunc(n.Certificates, func(x, y bus.NodeCertificate) int { return x.NotAfter.Compare(y.NotAfter) })
+			certExpiry = earliest.NotAfter.Format(time.DateOnly)
 		}
 		if len(n.Messages) > 0 {
-			last = fmt.Sprint(n.Messages[len(n.Messages)-1])
+			messageRate = fmt.Sprint(n.Messages[len(n.Messages)-1])
 		}
+
 		return table.Row{
 			n.Node, n.Status, fmt.Sprintf("%+d ms", n.AheadMS), fmt.Sprintf("%d/%d", n.Leads, n.Replicas),
 			fmt.Sprintf("%d MiB", n.Space.Used>>20), fmt.Sprintf("%d of %d MiB", n.Space.Reserved>>20, n.Space.Limit>>20),
-			fmt.Sprintf("%d MiB", n.Space.Free>>20), until, last,
+			fmt.Sprintf("%d MiB", n.Space.Free>>20), certExpiry, messageRate,
 		}
 	})
 }
 
-// printClusterProblems prints the problems that no other table has, with the commands that repair them.
-func printClusterProblems(a *cmdutil.App, v nodes.Verdict) error {
+// printClusterProblems prints the problems that no other table shows, with the commands that repair them.
+func printClusterProblems(a *cmdutil.App, verdict nodes.Verdict) error {
 	var rows []table.Row
-	for _, p := range v.LinkProblems() {
+	for _, p := range verdict.LinkProblems() {
 		rows = append(rows, table.Row{strings.Join(p.Nodes, ","), p.What, p.Next})
 	}
-	for _, p := range v.ProblemsOf(nodes.ProblemFault, nodes.ProblemWarning, nodes.ProblemCopying, nodes.ProblemLimit) {
-		if p.Next == nodes.StatusCommand { // here it would lead in a circle
+	for _, p := range verdict.ProblemsOf(nodes.ProblemFault, nodes.ProblemWarning, nodes.ProblemCopying, nodes.ProblemLimit) {
+		if p.Next == nodes.StatusCommand { // don't suggest the command that is running
 			p.Next = troubleshootingCommand
 		}
-		if !p.IsOwnAnswer {
+		if !p.IsOwnAnswer { // a node's own response is already in the table of nodes
 			rows = append(rows, table.Row{cmp.Or(strings.Join(p.Nodes, ","), "all"), p.What, p.Next})
 		}
 	}
+
 	if len(rows) == 0 {
 		return nil
 	}
@@ -173,7 +187,7 @@ func printClusterProblems(a *cmdutil.App, v nodes.Verdict) error {
 // unfinishedUpgradeNote returns a reminder if an upgrade has not been finalized, or "".
 func unfinishedUpgradeNote(clusterReport *bus.Cluster) string {
 	switch {
-	case clusterReport.Level >= clusterReport.NewestLevel: // also 0 and 0, from an older release
+	case clusterReport.Level >= clusterReport.NewestLevel: // Level is the storage format level; an older release reports 0 for both
 		return ""
 	case len(clusterReport.Older) > 0:
 		return "The upgrade is under way: " + strings.Join(clusterReport.Older,

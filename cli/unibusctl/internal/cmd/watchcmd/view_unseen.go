@@ -46,7 +46,7 @@ func noteUnseen(a *cmdutil.App, v nodes.Verdict, attention *bus.Attention) {
 // noteLateReports explains why the two tables of status differ about a node. The second is that of the node called witness.
 func noteLateReports(a *cmdutil.App, v nodes.Verdict, witness string) {
 	for _, n := range v.Nodes {
-		if isReportedOtherwise(n) {
+		if isReportOutdated(n) {
 			age := (time.Duration(n.Report.HeardMS) * time.Millisecond).Round(100 * time.Millisecond)
 			a.Infof("Note: %s is %s now. The second table shows its state as %s saw it %s ago.", n.Name, n.State, witness, age)
 		}
