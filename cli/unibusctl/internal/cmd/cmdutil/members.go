@@ -7,13 +7,13 @@ import (
 	"unibus.internal/bus/client"
 )
 
-// OwnersAndUser returns a list of a room's members that includes at least its owners and the given user. all is passed
-// on as in Backend.Members. Through the API, the other members are left out, because a room can have thousands.
-func OwnersAndUser(ctx context.Context, b Backend, id bus.RoomID, user string, all bool) ([]bus.MemberInfo, error) {
+// OwnersAndUser returns a list of a room's members that includes at least its owners and the given user. Through the
+// API, the other members are left out, because a room can have thousands.
+func OwnersAndUser(ctx context.Context, b Backend, id bus.RoomID, user string, includeFormer bool) ([]bus.MemberInfo, error) {
 	if api, ok := b.(*client.Client); ok {
-		return api.FindMembers(ctx, id, client.MemberQuery{User: user, Owners: true, All: all})
+		return api.FindMembers(ctx, id, client.MemberQuery{User: user, Owners: true, All: includeFormer})
 	}
-	return b.Members(ctx, id, all)
+	return b.Members(ctx, id, includeFormer)
 }
 
 // FindMember returns user's entry if the user is a current or invited member, and otherwise the zero value. It skips
