@@ -14,6 +14,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/rollout"
 )
 
+// ClusterWaitCommand returns `unibusctl cluster wait`.
 func ClusterWaitCommand(a *cmdutil.App) *cli.Command {
 	var minReady int
 	return &cli.Command{
@@ -28,55 +29,63 @@ func ClusterWaitCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
+// runClusterWait polls the nodes until minReady of them (0: all) are ready and have finished copying or repairing
+// replicas. It prints its progress, and returns an error if the time runs out.
 func runClusterWait(parent context.Context, a *cmdutil.App, minReady int) error {
 	ctx, cancel := a.WithTimeout(parent, 120*time.Second)
 	defer cancel()
-	if asked := len(a.Endpoints().API); asked < stream.Replicas && minReady <= 0 {
-		a.Infof("Note: this command checks only %d of the %d nodes. To check them all, list their addresses in --api-url.", asked, stream.Replicas)
+
+	if addressCount := len(a.Endpoints().API); addressCount < stream.Replicas && minReady <= 0 {
+		a.Infof("Note: this command checks only %d of the %d nodes. To check them all, list their addresses in --api-url.", addressCount, stream.Replicas)
 	}
+
 	lastStatus := ""
 	var log rollout.WaitLog
-	rewrite := cmdutil.NewHintRewriter(a)
+	rewriteHints := cmdutil.NewHintRewriter(a)
 	for {
 		health, err := a.Endpoints().Health(ctx)
 		if err != nil {
 			return err
 		}
-		rewrite.ApplyToHealth(health)
+		rewriteHints.ApplyToHealth(health)
 		if minReady <= 0 || minReady > len(health) {
 			minReady = len(health)
 		}
+
+		// A node can be ready while it is still copying, comparing or repairing replicas.
 		ready := nodes.CountReady(health)
 		var incomplete []string
 		for _, h := range health {
 			if why := h.DescribeIncomplete(); h.Ready && why != "" {
-				incomplete = append(incomplete, rewrite("", why))
+				incomplete = append(incomplete, rewriteHints("", why))
 			}
 		}
-		count := fmt.Sprintf("%d of %d nodes are ready", ready, len(health))
+
+		readySummary := fmt.Sprintf("%d of %d nodes are ready", ready, len(health))
 		switch {
 		case ready-len(incomplete) >= minReady && a.IsPretty():
-			a.Printf("%s.", count)
+			a.Printf("%s.", readySummary)
 			return nil
 		case ready-len(incomplete) >= minReady:
 			a.Printf("%s", nodes.EvaluateHealth(health, nil, nil).Line)
 			return nil
-		case nodes.HasEnded(ctx) && lastStatus != "": // the nodes have not had the time to answer
+		case nodes.HasEnded(ctx) && lastStatus != "": // the timeout cut this poll short, so keep the previous status
 		case ready >= minReady:
 			lastStatus = incomplete[0]
 		case a.IsStderrBrief():
-			lastStatus = count
+			lastStatus = readySummary
 		default:
 			lastStatus = nodes.DescribeWait(health, nil, nil)
 		}
+
 		if log.IsDue(lastStatus, a.Now()) {
 			a.Infof("waiting: %s", lastStatus)
 		}
 		if err := stream.Pause(ctx, 500*time.Millisecond); err != nil {
 			if parent.Err() != nil {
-				return err
+				return err // interrupted, rather than timed out
 			}
-			hint := nextStep(a, health, true)
+			hint := nextStep(a, health, true /* waited */)
 			if ready >= minReady {
 				hint = nodes.StatusCommand
 			}

@@ -15,6 +15,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
+// ConnCommand returns `unibusctl conn` and its subcommands.
 func ConnCommand(a *cmdutil.App) *cli.Command {
 	return &cli.Command{
 		Name: "conn", Usage: "list and close connections, and see why they fail",
@@ -64,12 +65,13 @@ func connListCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
+// runConnList prints the connections that match q, and warns about users who have recently hit their connection limit.
 func runConnList(ctx context.Context, a *cmdutil.App, q bus.ConnectionQuery) error {
-	var crowded []bus.AuditRecord
+	var limitEvents []bus.AuditRecord
 	list, err := cmdutil.QueryBackend(ctx, a, func(ctx context.Context, b cmdutil.Backend) (bus.ConnectionList, error) {
 		list, err := b.Connections(ctx, q)
 		if err == nil { // the audit query only adds warnings, so its error is ignored
-			crowded, _, _ = b.Audit(ctx,
+			limitEvents, _, _ = b.Audit(ctx,
 				bus.AuditQuery{Action: bus.AuditConnectionLimit, User: q.User, Since: a.Now().Add(-bus.AuditConnectionLimitInterval)})
 		}
 		return list, err
@@ -77,14 +79,16 @@ func runConnList(ctx context.Context, a *cmdutil.App, q bus.ConnectionQuery) err
 	if err != nil {
 		return err
 	}
+
 	if err := printConnections(a, list); err != nil {
 		return err
 	}
+
 	for _, c := range list.Connections {
-		if i := slices.IndexFunc(crowded, func(r bus.AuditRecord) bool { return r.User == c.NKey }); i >= 0 {
+		if i := slices.IndexFunc(limitEvents, func(r bus.AuditRecord) bool { return r.User == c.NKey }); i >= 0 {
 			a.Infof("WARNING: %s has %s. Too many clients are connecting as this user: stop some, or create a separate user for each",
-				connectionUserLabel(c), crowded[i].Detail)
-			crowded = slices.DeleteFunc(crowded, func(r bus.AuditRecord) bool { return r.User == c.NKey })
+				connectionUserLabel(c), limitEvents[i].Detail)
+			limitEvents = slices.DeleteFunc(limitEvents, func(r bus.AuditRecord) bool { return r.User == c.NKey }) // warn once per user
 		}
 	}
 	return checkAllServersResponded(list)
@@ -100,6 +104,7 @@ func checkAllServersResponded(list bus.ConnectionList) error {
 		WithHint("unibusctl cluster status")
 }
 
+// printConnections prints a list of connections: as a short table in a terminal, and otherwise with their traffic.
 func printConnections(a *cmdutil.App, list bus.ConnectionList) error {
 	if len(list.Connections) == 0 && !a.JSON {
 		a.Infof("no matching connections (servers that responded: %s)", list.Servers)
@@ -168,6 +173,7 @@ func connKickCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
+// runConnKick asks for confirmation, and then closes a user's connections. With --dry-run, it only lists them.
 func runConnKick(ctx context.Context, a *cmdutil.App, o connKickOptions) error {
 	if o.dryRun {
 		list, err := cmdutil.QueryBackend(ctx, a, func(ctx context.Context, b cmdutil.Backend) (bus.ConnectionList, error) {
@@ -176,18 +182,21 @@ func runConnKick(ctx context.Context, a *cmdutil.App, o connKickOptions) error {
 		if err != nil {
 			return err
 		}
+
 		details := []string{}
-		for _, x := range list.Connections {
-			if o.cid == 0 || x.CID == o.cid {
-				details = append(details, fmt.Sprintf("%s/%d from %s, %s", x.Server, x.CID, x.Address, cmdutil.DescribeClient(x)))
+		for _, conn := range list.Connections {
+			if o.cid == 0 || conn.CID == o.cid {
+				details = append(details, fmt.Sprintf("%s/%d from %s, %s", conn.Server, conn.CID, conn.Address, cmdutil.DescribeClient(conn)))
 			}
 		}
-		what := term.Textf("close %s of %s", term.ReleasedCount(len(details), "connection"), o.user)
-		if err := a.PrintPlan(a.ForStdout(what), details...); err != nil {
+
+		plan := term.Textf("close %s of %s", term.ReleasedCount(len(details), "connection"), o.user)
+		if err := a.PrintPlan(a.ForStdout(plan), details...); err != nil {
 			return err
 		}
 		return checkAllServersResponded(list)
 	}
+
 	if err := a.Confirm(fmt.Sprintf("close the connections of %s?", o.user)); err != nil {
 		return err
 	}
@@ -195,15 +204,15 @@ func runConnKick(ctx context.Context, a *cmdutil.App, o connKickOptions) error {
 		func(ctx context.Context, b cmdutil.Backend) (bus.Change, error) {
 			return b.Kick(ctx, o.user, o.server, o.cid)
 		},
-		func(context.Context, cmdutil.Backend) {})
+		func(context.Context, cmdutil.Backend) {}) // nothing to do after the change
 }
 
 func showConnections(a *cmdutil.App, list []bus.ConnectionInfo) error {
 	return cmdutil.ShowList(a, list, table.Row{"user", "node", "cid", "age", "address", "client"}, func(c bus.ConnectionInfo) table.Row {
-		program := strings.Replace(cmdutil.DescribeClient(c), "(line)", "(publish stream)", 1)
-		if c.Leaf { // first, because a narrow terminal cuts the end
-			program = strings.TrimSpace("(leaf node) " + program)
+		clientName := strings.Replace(cmdutil.DescribeClient(c), "(line)", "(publish stream)", 1)
+		if c.Leaf { // put it first, because a narrow terminal cuts off the end
+			clientName = strings.TrimSpace("(leaf node) " + clientName)
 		}
-		return table.Row{cmdutil.ShortKey(connectionUserLabel(c)), c.Server, c.CID, cmdutil.AgeOf(a, c.Since), c.Address, program}
+		return table.Row{cmdutil.ShortKey(connectionUserLabel(c)), c.Server, c.CID, cmdutil.AgeOf(a, c.Since), c.Address, clientName}
 	})
 }

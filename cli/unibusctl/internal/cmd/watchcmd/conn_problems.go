@@ -39,6 +39,7 @@ func connProblemsCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
+// runConnProblems prints the rejected logins and dropped connections that match q.
 func runConnProblems(ctx context.Context, a *cmdutil.App, q bus.ConnectionEventQuery) error {
 	if a.Settings.Direct {
 		return &term.UsageError{
@@ -46,20 +47,25 @@ func runConnProblems(ctx context.Context, a *cmdutil.App, q bus.ConnectionEventQ
 			Next:    "unibusctl --direct audit list --kind denial",
 		}
 	}
+
 	api, err := a.OpenAPI()
 	if err != nil {
 		return err
 	}
 	defer api.Close()
+
 	ctx, cancel := a.WithTimeout(ctx, term.ReadTimeout)
 	defer cancel()
 	list, err := api.ConnectionEvents(ctx, q)
 	if err != nil {
 		return err
 	}
+
 	if a.JSON {
 		return a.Print(list, nil)
 	}
+
+	// The nodes' records may not reach back as far as requested.
 	if list.KnownSince.After(q.Since) {
 		q.Since = list.KnownSince
 	}
@@ -72,17 +78,19 @@ func showConnectionProblems(a *cmdutil.App, list bus.ConnectionEventList, since 
 	if a.IsBrief() {
 		events = events[:min(len(events), cmdutil.MaxShownProblems)]
 	}
-	for i, e := range events {
-		var f cmdutil.FieldList
-		f.Add("User", cmp.Or(string(e.Handle), e.NKey, "(none)"))
-		cmdutil.AddEvent(a, &f, e, map[bus.Explanation]bool{})
+
+	for i, event := range events {
+		var fields cmdutil.FieldList
+		fields.Add("User", cmp.Or(string(event.Handle), event.NKey, "(none)"))
+		cmdutil.AddEvent(a, &fields, event, map[bus.Explanation]bool{}) // a new map for each event, so that no explanation is skipped as already shown
 		if i > 0 {
 			a.PrintText("\n")
 		}
-		if err := a.PrintFields(f); err != nil {
+		if err := a.PrintFields(fields); err != nil {
 			return err
 		}
 	}
+
 	switch {
 	case list.Total == 0:
 		a.Infof("no refused logins or lost connections since %s", term.FormatTime(&since))

@@ -15,6 +15,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
+// ConsumerCommand returns `unibusctl consumer` and its subcommands.
 func ConsumerCommand(a *cmdutil.App) *cli.Command {
 	return &cli.Command{
 		Name: "consumer", Usage: "inspect JetStream consumers in accounts and rooms",
@@ -42,8 +43,9 @@ func consumerListCommand(a *cmdutil.App) *cli.Command {
 			"   unibusctl consumer list --account shop\n" +
 			"   unibusctl consumer list shop/ORDERS\n" +
 			"   unibusctl consumer list orders --watch",
-		Flags: figuresFlags(a, &q),
+		Flags: statsFlags(a, &q),
 		Before: cmdutil.ParseArgs(func(c *cli.Context, name string) (err error) {
+			// The argument is a room if it is a valid room ID and --account isn't set. Otherwise it is a stream.
 			if room, err = bus.ParseRoomID(name); err == nil && !c.IsSet("account") {
 				return nil
 			}
@@ -52,12 +54,13 @@ func consumerListCommand(a *cmdutil.App) *cli.Command {
 		}),
 		Action: func(c *cli.Context) error {
 			if room == "" {
-				return watchFigures(c.Context, a, func(ctx context.Context, api *client.Client) error { return runAppConsumerList(ctx, a, api, q) })
+				return watchStats(c.Context, a, func(ctx context.Context, api *client.Client) error { return runAppConsumerList(ctx, a, api, q) })
 			}
+
 			return cmdutil.WatchAPI(c.Context, a, func(ctx context.Context, api *client.Client) error {
 				all, err := api.Consumers(ctx, room)
 				if err != nil {
-					return listConsumersOfNamesake(ctx, a, api, q, room, err)
+					return handleRoomConsumersError(ctx, a, api, q, room, err)
 				}
 				return printConsumers(a, room, all)
 			})
@@ -65,13 +68,15 @@ func consumerListCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
-func printConsumers(a *cmdutil.App, room bus.RoomID, all []bus.ConsumerInfo) error {
-	if len(all) == 0 && !a.JSON {
+// printConsumers prints a table of a room's consumers.
+func printConsumers(a *cmdutil.App, room bus.RoomID, consumers []bus.ConsumerInfo) error {
+	if len(consumers) == 0 && !a.JSON {
 		a.Infof("Room %s has no consumers.", room)
 		return nil
 	}
+
 	header := table.Row{"name", "kind", "user", "lag", "unacked", "idle"}
-	return term.PrintRows(&a.Console, map[string]any{"room": room, "consumers": all}, all, header, func(c bus.ConsumerInfo) table.Row {
+	return term.PrintRows(&a.Console, map[string]any{"room": room, "consumers": consumers}, consumers, header, func(c bus.ConsumerInfo) table.Row {
 		user := cmp.Or(string(c.Handle), c.NKey, "-")
 		if c.Silent {
 			return table.Row{c.Name, "no response", user, "?", "?", "?"}
@@ -102,41 +107,47 @@ func consumerDeleteCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
+// runConsumerDelete asks for confirmation, and then deletes a consumer of a room. user is the consumer's owner, and is
+// looked up if it is empty.
 func runConsumerDelete(ctx context.Context, a *cmdutil.App, api *client.Client, room bus.RoomID, name, user string) (err error) {
-	if user == "" && !strings.HasPrefix(name, bus.SharedConsumerPrefix) {
+	if user == "" && !strings.HasPrefix(name, bus.SharedConsumerPrefix) { // a shared consumer has no owner
 		if user, err = findConsumerUser(ctx, a, api, room, name); err != nil {
 			return err
 		}
 	}
-	which := name
+
+	label := name
 	if user != "" {
-		which += " of " + user
+		label += " of " + user
 	}
-	if err := a.Confirm(fmt.Sprintf("delete consumer %s in room %s? Its read position will be lost", which, room)); err != nil {
+	if err := a.Confirm(fmt.Sprintf("delete consumer %s in room %s? Its read position will be lost", label, room)); err != nil {
 		return err
 	}
+
 	ctx, cancel := a.WithTimeout(ctx, term.ChangeTimeout)
 	defer cancel()
 	if err := api.DeleteConsumer(ctx, room, user, name); err != nil {
 		return err
 	}
-	return a.PrintResult(map[string]any{"room": room, "name": name, "user": user, "deleted": true}, "Deleted consumer %s in room %s", which, room)
+	return a.PrintResult(map[string]any{"room": room, "name": name, "user": user, "deleted": true}, "Deleted consumer %s in room %s", label, room)
 }
 
-// findConsumerUser returns the only user who has a consumer with this name.
+// findConsumerUser returns the user who has a consumer with this name. It fails unless there is exactly one.
 func findConsumerUser(ctx context.Context, a *cmdutil.App, api *client.Client, room bus.RoomID, name string) (string, error) {
 	ctx, cancel := a.WithTimeout(ctx, term.ChangeTimeout)
 	defer cancel()
-	all, err := api.Consumers(ctx, room)
+	consumers, err := api.Consumers(ctx, room)
 	if err != nil {
 		return "", err
 	}
+
 	var users []string
-	for _, c := range all {
+	for _, c := range consumers {
 		if c.Name == name {
 			users = append(users, cmp.Or(string(c.Handle), c.NKey))
 		}
 	}
+
 	switch len(users) {
 	case 0:
 		return "", bus.E(bus.NotFound, "room %s has no consumer %s", room, name).WithHint("unibusctl consumer list %s", room)

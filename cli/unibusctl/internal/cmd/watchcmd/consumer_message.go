@@ -29,6 +29,7 @@ func (t *consumerTarget) parseArgs() cli.BeforeFunc {
 	return cmdutil.ParseArgs(t.parseStream, cmdutil.ParseInto(&t.consumer, parseAppConsumerName), cmdutil.ParseInto(&t.seq, parseStreamSeq))
 }
 
+// parseStream parses the ACCOUNT/STREAM argument into t.
 func (t *consumerTarget) parseStream(_ *cli.Context, name string) error {
 	var q bus.AppFiguresQuery
 	if err := parseStreamName(name, &q); err != nil {
@@ -96,11 +97,13 @@ func consumerSkipCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
-// withConsumer connects to the account as the user, reads the consumer and calls do.
+// withConsumer connects to t's account as the user, inspects the consumer and its message, and calls do with the
+// stream's client and the result.
 func withConsumer(ctx context.Context, a *cmdutil.App, t consumerTarget, do func(*streamclient.Client, *streamclient.Consumer) error) error {
 	return cmdutil.WithMemberClient(a, "reading messages needs a user with access to the account", func(m cmdutil.MemberClient) error {
 		ctx, cancel := a.WithTimeout(ctx, term.ChangeTimeout)
 		defer cancel()
+
 		cfg := client.DialConfig{URLs: strings.Split(a.Settings.NATSURL, ","), CAFile: a.Settings.CA, Identity: m.Id, Name: a.Command, API: m.API}
 		var nc *nats.Conn
 		stream, err := streamclient.Open(ctx, m.API, t.account, t.stream, func(inbox string) (_ *nats.Conn, err error) {
@@ -111,6 +114,7 @@ func withConsumer(ctx context.Context, a *cmdutil.App, t consumerTarget, do func
 			return err
 		}
 		defer nc.Close()
+
 		consumer, err := stream.Inspect(ctx, t.consumer, t.seq)
 		if err != nil {
 			return err
@@ -119,6 +123,7 @@ func withConsumer(ctx context.Context, a *cmdutil.App, t consumerTarget, do func
 	})
 }
 
+// runConsumerSkip asks for confirmation, and then stops the consumer from redelivering message t.seq.
 func runConsumerSkip(ctx context.Context, a *cmdutil.App, t consumerTarget, stream *streamclient.Client, consumer *streamclient.Consumer) error {
 	if err := stream.CheckSkip(consumer); err != nil {
 		return err
@@ -126,13 +131,15 @@ func runConsumerSkip(ctx context.Context, a *cmdutil.App, t consumerTarget, stre
 	if err := a.ConfirmPlan(describeSkip(a, t, consumer), fmt.Sprintf("skip message %d?", t.seq)); err != nil {
 		return err
 	}
+
 	ctx, cancel := a.WithTimeout(ctx, term.ChangeTimeout)
 	defer cancel()
 	after, err := stream.Skip(ctx, t.consumer, consumer.CreatedAt, t.seq)
 	if err != nil {
 		return err
 	}
-	after.Message = consumer.Message
+
+	after.Message = consumer.Message // the result still shows the skipped message
 	return a.PrintResult(consumerDetail{t.account, after}, "Skipped message %d. Consumer %s now has %s.",
 		t.seq, term.OneLine(t.consumer), term.Pluralize(after.Unacked, "unacknowledged message"))
 }

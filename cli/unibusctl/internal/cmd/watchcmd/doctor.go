@@ -20,6 +20,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
+// DoctorCommand returns `unibusctl doctor`.
 func DoctorCommand(a *cmdutil.App) *cli.Command {
 	var o doctor.Options
 	var inventoryPath, sysSeed string
@@ -56,6 +57,7 @@ func DoctorCommand(a *cmdutil.App) *cli.Command {
 					return err
 				}
 			}
+
 			o.Reach = a.Endpoints()
 			o.Live = a.OpenLiveAt
 			o.Now = a.Now
@@ -66,6 +68,8 @@ func DoctorCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
+// runDoctor runs all diagnostic checks on the cluster and prints the results. inventoryPath is the value of
+// --inventory, or empty. If a check didn't pass, the returned error carries the exit code.
 func runDoctor(ctx context.Context, a *cmdutil.App, o doctor.Options, inventoryPath string) (err error) {
 	started := a.Now()
 	switch {
@@ -82,6 +86,7 @@ func runDoctor(ctx context.Context, a *cmdutil.App, o doctor.Options, inventoryP
 	if _, err := sys.TLSConfig(o.Reach.CA); err != nil {
 		return &term.CheckResult{Code: int(term.Unknown), Line: "DOCTOR UNKNOWN - " + err.Error()}
 	}
+
 	if inventoryPath != "" {
 		if o.Inventory, err = inventory.Read(inventoryPath); err != nil {
 			return err
@@ -91,59 +96,69 @@ func runDoctor(ctx context.Context, a *cmdutil.App, o doctor.Options, inventoryP
 		}
 	}
 	if inventoryPath == "" {
-		o.Inventory = findOwnInventory(a)
+		o.Inventory = findMatchingInventory(a)
 		o.MaySkipRoutes = true
 	}
-	if beside := filepath.Join(filepath.Dir(o.Reach.OpsSeed), "sys.nk"); o.Reach.SysSeed == "" {
-		if _, err := bus.ReadSeed(beside); err == nil {
-			o.Reach.SysSeed = beside
+
+	// Use the system account key if it is next to the operator key.
+	if defaultSysSeed := filepath.Join(filepath.Dir(o.Reach.OpsSeed), "sys.nk"); o.Reach.SysSeed == "" {
+		if _, err := bus.ReadSeed(defaultSysSeed); err == nil {
+			o.Reach.SysSeed = defaultSysSeed
 		}
 	}
-	limit := o.WithTimeout
+
+	withTimeout := o.WithTimeout
 	if a.Timeout != 0 {
-		limit = func(ctx context.Context) (context.Context, context.CancelFunc) { return a.WithTimeout(ctx, a.Timeout) }
+		withTimeout = func(ctx context.Context) (context.Context, context.CancelFunc) { return a.WithTimeout(ctx, a.Timeout) }
 	}
-	ctx, cancel := limit(ctx)
+	ctx, cancel := withTimeout(ctx)
 	defer cancel()
+
 	var reports cmdutil.SignedReports // stays empty without a quorum, when no node would answer
 	o.Backups = func(ctx context.Context) *bus.BackupStatus {
 		reports = cmdutil.FetchReports(ctx, a, true)
 		return reports.BackupStatus()
 	}
-	r := doctor.Run(ctx, o)
-	conditions := nodes.Assess(nodes.Evidence{Health: r.Health, Report: reports.Cluster}, a.Now()).Conditions()
+
+	report := doctor.Run(ctx, o)
+	conditions := nodes.Assess(nodes.Evidence{Health: report.Health, Report: reports.Cluster}, a.Now()).Conditions()
 	if !a.JSON {
 		defer noteDoctorExpiries(a, reports.Attention)
 		defer noteSiteProblems(a, reports.Attention)
 		defer noteConditions(a, conditions, reports.Cluster)
 	}
-	rewrite := cmdutil.NewHintRewriter(a)
-	for i, c := range r.Checks {
-		r.Checks[i].Detail = rewrite(c.Node, c.Detail)
-		r.Checks[i].Reworded = rewrite(c.Node, c.Reworded)
-		r.Checks[i].Hint = rewrite(c.Node, c.Hint)
+
+	// Adapt the suggested commands to the cluster in use.
+	rewriteHints := cmdutil.NewHintRewriter(a)
+	for i, c := range report.Checks {
+		report.Checks[i].Detail = rewriteHints(c.Node, c.Detail)
+		report.Checks[i].Reworded = rewriteHints(c.Node, c.Reworded)
+		report.Checks[i].Hint = rewriteHints(c.Node, c.Hint)
 	}
-	if note := nodes.ExtraNodesNote(r.Nodes); note != "" && !a.JSON {
+	if note := nodes.ExtraNodesNote(report.Nodes); note != "" && !a.JSON {
 		a.Infof("%s", note)
 	}
+
 	took := a.Now().Sub(started)
 	if !a.IsBrief() {
-		return printDoctorReport(a, r, conditions, expiriesOf(reports.Attention), took)
+		return printDoctorReport(a, report, conditions, expiriesOf(reports.Attention), took)
 	}
 	var names map[string]string
-	if r.Worst() != term.OK {
-		names = nodeNamesByAddress(context.WithoutCancel(ctx), a) // a dead node uses up the time of the checks
+	if report.Worst() != term.OK {
+		names = nodeNamesByAddress(context.WithoutCancel(ctx), a) // a dead node may have used up ctx's timeout
 	}
-	return showDoctor(a, r, took, names)
+	return showDoctor(a, report, took, names)
 }
 
-// findOwnInventory returns the default inventory if it has exactly the addresses of the settings, and otherwise nil. The working
-// directory may be that of another cluster, and the settings may name only one node, or a proxy.
-func findOwnInventory(a *cmdutil.App) *inventory.Inventory {
+// findMatchingInventory returns the default inventory (nodes.env) if it lists exactly the configured addresses, and
+// otherwise nil. The working directory may be that of another cluster, and the settings may name only one node, or a
+// proxy.
+func findMatchingInventory(a *cmdutil.App) *inventory.Inventory {
 	inv := target.InventoryInUse(&a.Console, a.TargetSettings())
 	if inv == nil {
 		return nil
 	}
+
 	sortedURLs := func(r nodes.Reach) []string { return slices.Sorted(slices.Values(slices.Concat(r.NATS, r.API))) }
 	if !slices.Equal(sortedURLs(a.Endpoints()), sortedURLs(a.Endpoints().ForInventory(inv))) {
 		return nil
@@ -152,37 +167,40 @@ func findOwnInventory(a *cmdutil.App) *inventory.Inventory {
 }
 
 // printDoctorReport prints the result of every check. The returned error carries the exit code of the worst result.
-func printDoctorReport(a *cmdutil.App, r doctor.Report, conditions []nodes.Problem, expiries []bus.UpcomingExpiry, took time.Duration) error {
-	worst := r.Worst()
-	bad := r.Failed()
+func printDoctorReport(a *cmdutil.App, report doctor.Report, conditions []nodes.Problem, expiries []bus.UpcomingExpiry, took time.Duration) error {
+	worst := report.Worst()
+	failedChecks := report.Failed()
+
 	if !a.JSON {
-		words := map[term.Severity]string{term.OK: "OK", term.Warning: "WARN", term.Critical: "FAIL", term.Unknown: "UNKNOWN"}
-		for _, c := range r.Checks {
-			proof := cmdutil.LabelForOutput(a, "proves", "verified")
+		statusWords := map[term.Severity]string{term.OK: "OK", term.Warning: "WARN", term.Critical: "FAIL", term.Unknown: "UNKNOWN"}
+		for _, c := range report.Checks {
+			guaranteeLabel := cmdutil.LabelForOutput(a, "proves", "verified")
 			if c.Status != term.OK {
-				proof = cmdutil.LabelForOutput(a, "not proven", "not verified")
+				guaranteeLabel = cmdutil.LabelForOutput(a, "not proven", "not verified")
 			}
 			detail := a.ForStdoutQuotingNodes(c.DetailText())
-			line := fmt.Sprintf("%-7s %-8s %-17s %s (%s: %s)", words[c.Status], c.Node, c.Name, detail, proof, c.Guarantee)
+			line := fmt.Sprintf("%-7s %-8s %-17s %s (%s: %s)", statusWords[c.Status], c.Node, c.Name, detail, guaranteeLabel, c.Guarantee)
 			if c.Hint != "" {
 				line += "; next: " + c.Hint
 			}
 			a.Printf("%s", line)
 		}
-		for _, what := range r.Skipped {
+
+		for _, what := range report.Skipped {
 			a.Infof("skipped: %s", what)
 		}
-		for _, what := range r.Recommended {
+		for _, what := range report.Recommended {
 			a.Infof("recommended: %s", what)
 		}
 	}
-	line := fmt.Sprintf("DOCTOR OK - %d checks on %d nodes in %s", len(r.Checks), r.Nodes, took.Round(100*time.Millisecond))
+
+	line := fmt.Sprintf("DOCTOR OK - %d checks on %d nodes in %s", len(report.Checks), report.Nodes, took.Round(100*time.Millisecond))
 	if worst != term.OK {
-		line = fmt.Sprintf("DOCTOR %s - %d of %d checks: %s", strings.ToUpper(worst.String()), len(bad), len(r.Checks),
-			strings.Join(bad, ", "))
+		line = fmt.Sprintf("DOCTOR %s - %d of %d checks: %s", strings.ToUpper(worst.String()), len(failedChecks), len(report.Checks),
+			strings.Join(failedChecks, ", "))
 	}
 	return a.ReportCheck(map[string]any{
 		"status": worst, "code": int(worst), "elapsed_ms": took.Milliseconds(),
-		"checks": r.Checks, "unasked": r.Skipped, "recommended": r.Recommended, "expiries": expiries, "conditions": conditions,
+		"checks": report.Checks, "unasked": report.Skipped, "recommended": report.Recommended, "expiries": expiries, "conditions": conditions,
 	}, int(worst), line)
 }

@@ -12,9 +12,10 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// maxStreamName is the limit of nats-server, in bytes.
+// maxStreamName is the longest stream name that nats-server allows, in bytes.
 const maxStreamName = 255
 
+// StreamCommand returns `unibusctl stream` and its subcommands.
 func StreamCommand(a *cmdutil.App) *cli.Command {
 	return &cli.Command{
 		Name: "stream", Usage: "inspect streams and buckets in application accounts",
@@ -27,8 +28,8 @@ func StreamCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
-// figuresFlags returns the flags of the commands that list streams or consumers of accounts.
-func figuresFlags(a *cmdutil.App, q *bus.AppFiguresQuery) []cli.Flag {
+// statsFlags returns the flags of the commands that list streams or consumers of accounts.
+func statsFlags(a *cmdutil.App, q *bus.AppFiguresQuery) []cli.Flag {
 	return []cli.Flag{
 		&cli.StringFlag{Name: "account", Usage: "show only this application `ACCOUNT`", Action: cmdutil.ParseInto(&q.Account, bus.ParseAppAccount)},
 		&cli.StringFlag{
@@ -48,10 +49,10 @@ func streamListCommand(a *cmdutil.App) *cli.Command {
 			"FULL shows how close a stream is to its own max_bytes or max_msgs. RESERVED shows how much of the\n" +
 			"account's storage limit is set aside for the stream's max_bytes, counting all replicas.\n\n" +
 			"   unibusctl stream list shop --watch",
-		Flags:  figuresFlags(a, &q),
+		Flags:  statsFlags(a, &q),
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&q.Account, bus.ParseAppAccount)),
 		Action: func(c *cli.Context) error {
-			return watchFigures(c.Context, a, func(ctx context.Context, api *client.Client) error {
+			return watchStats(c.Context, a, func(ctx context.Context, api *client.Client) error {
 				list, err := fetchStreams(ctx, api, q)
 				if err != nil {
 					return err
@@ -71,10 +72,10 @@ func streamShowCommand(a *cmdutil.App) *cli.Command {
 			"KV_carts.\n\n" +
 			"   unibusctl stream show shop/ORDERS\n" +
 			"   unibusctl stream show KV_carts --watch",
-		Flags:  figuresFlags(a, &q),
+		Flags:  statsFlags(a, &q),
 		Before: streamArg(&q),
 		Action: func(c *cli.Context) error {
-			return watchFigures(c.Context, a, func(ctx context.Context, api *client.Client) error { return runStreamShow(ctx, a, api, q) })
+			return watchStats(c.Context, a, func(ctx context.Context, api *client.Client) error { return runStreamShow(ctx, a, api, q) })
 		},
 	}
 }
@@ -97,6 +98,7 @@ func parseStreamName(s string, q *bus.AppFiguresQuery) (err error) {
 	if name == "" || len(name) > maxStreamName || strings.ContainsAny(name, " \t\r\n.*>/") {
 		return bus.E(bus.Invalid, "%s is not a valid stream name: expected STREAM or ACCOUNT/STREAM, such as shop/ORDERS", term.Quote(s))
 	}
+
 	q.Stream = name
 	if hasAccount {
 		q.Account, err = bus.ParseAppAccount(account)
@@ -104,8 +106,8 @@ func parseStreamName(s string, q *bus.AppFiguresQuery) (err error) {
 	return err
 }
 
-// watchFigures prints what show fetches, once or with --watch.
-func watchFigures(ctx context.Context, a *cmdutil.App, show func(context.Context, *client.Client) error) error {
+// watchStats calls show, which fetches and prints stream or consumer statistics. With --watch it does so repeatedly.
+func watchStats(ctx context.Context, a *cmdutil.App, show func(context.Context, *client.Client) error) error {
 	return cmdutil.WithMemberClient(a, "stream and consumer statistics come from the nodes' API", func(m cmdutil.MemberClient) error {
 		return a.Watch(ctx, func() error {
 			ctx, cancel := a.WithTimeout(ctx, term.ChangeTimeout)
@@ -123,16 +125,19 @@ func explainOlderNode(err error) error {
 	return err
 }
 
-// fetchPages returns up to q.Limit entries, or all if that is 0. The order may change between two pages, so it
-// drops repeated entries.
+// fetchPages calls fetch for successive pages, and returns up to q.Limit entries, or all if that is 0. The order may
+// change between two pages, so it drops repeated entries, which it identifies with nameOf.
 func fetchPages[T any](q bus.AppFiguresQuery, nameOf func(T) string, fetch func(bus.AppFiguresQuery) ([]T, error)) ([]T, error) {
 	all := []T{}
 	isListed := map[string]bool{}
+
+	// From here on, q.Limit is the size of the current page.
 	for wanted := q.Limit; ; q.Offset += q.Limit {
 		q.Limit = bus.MaxAppFigures
 		if wanted > 0 {
 			q.Limit = min(q.Limit, wanted-q.Offset)
 		}
+
 		page, err := fetch(q)
 		for _, entry := range page {
 			if name := nameOf(entry); !isListed[name] {
@@ -140,6 +145,7 @@ func fetchPages[T any](q bus.AppFiguresQuery, nameOf func(T) string, fetch func(
 				all = append(all, entry)
 			}
 		}
+
 		if err != nil || len(page) < q.Limit || q.Offset+q.Limit == wanted {
 			return all, err
 		}
@@ -176,6 +182,7 @@ func runStreamShow(ctx context.Context, a *cmdutil.App, api *client.Client, q bu
 	if err != nil {
 		return err
 	}
+
 	q.Account = s.Account
 	consumers, err := fetchAppConsumers(ctx, api, q)
 	if err != nil {
@@ -184,7 +191,7 @@ func runStreamShow(ctx context.Context, a *cmdutil.App, api *client.Client, q bu
 	return printAppStream(a, streamDetail{s, consumers})
 }
 
-// findStream returns the only stream that q selects.
+// findStream returns the stream that q selects. It fails unless there is exactly one.
 func findStream(ctx context.Context, a *cmdutil.App, api *client.Client, q bus.AppFiguresQuery) (bus.AppStreamInfo, error) {
 	list, err := api.AppStreams(ctx, bus.AppFiguresQuery{Account: q.Account, Stream: q.Stream})
 	switch {
@@ -196,6 +203,8 @@ func findStream(ctx context.Context, a *cmdutil.App, api *client.Client, q bus.A
 		return bus.AppStreamInfo{}, term.Usagef("%d accounts have a stream %s: specify the account too, as in %s", list.Total, term.Quote(q.Stream),
 			bus.ShellQuote(streamFullName(list.Streams[0])))
 	}
+
+	// Nothing matches. The user may have given the name of a bucket instead of its stream.
 	if s, isBucket := findBucket(ctx, api, q); isBucket {
 		return bus.AppStreamInfo{}, bus.E(bus.NotFound, "%s is a bucket, not a stream. Its data is stored in stream %s",
 			term.Quote(q.Stream), term.Quote(s.Name)).
@@ -218,10 +227,11 @@ func findBucket(ctx context.Context, api *client.Client, q bus.AppFiguresQuery) 
 	return bus.AppStreamInfo{}, false
 }
 
+// runAppConsumerList prints the consumers in application accounts that match q.
 func runAppConsumerList(ctx context.Context, a *cmdutil.App, api *client.Client, q bus.AppFiguresQuery) error {
 	list, err := fetchAppConsumers(ctx, api, q)
 	if err == nil && list.Total == 0 && q.Stream != "" {
-		_, err = findStream(ctx, a, api, q)
+		_, err = findStream(ctx, a, api, q) // no consumers: find out whether the stream exists at all
 	}
 	if err != nil {
 		return err
@@ -229,13 +239,16 @@ func runAppConsumerList(ctx context.Context, a *cmdutil.App, api *client.Client,
 	return printAppConsumers(a, list)
 }
 
-// listConsumersOfNamesake handles the failure to list the consumers of a room. If there is no such room, it lists those of the account
-// with that name, as stream list does. A script that expects the columns of a room gets the error, with a hint.
-func listConsumersOfNamesake(ctx context.Context, a *cmdutil.App, api *client.Client, q bus.AppFiguresQuery, room bus.RoomID, failure error) error {
+// handleRoomConsumersError handles failure, the error from listing the consumers of a room. If there is no such room,
+// the user may have meant an account or a stream with that name.
+func handleRoomConsumersError(ctx context.Context, a *cmdutil.App, api *client.Client, q bus.AppFiguresQuery, room bus.RoomID, failure error) error {
 	if bus.CodeOf(failure) != bus.NotFound {
 		return failure
 	}
-	accounts, _ := api.AppAccounts(ctx, bus.AppAccountQuery{Account: bus.AppAccount(room)}) // without them there is no better hint
+
+	// For an account, list its consumers. A script expects the columns of a room, so it gets the error with a hint
+	// instead. Errors from these lookups are ignored, because they only improve the hint.
+	accounts, _ := api.AppAccounts(ctx, bus.AppAccountQuery{Account: bus.AppAccount(room)})
 	if len(accounts.Accounts) > 0 {
 		q.Account = accounts.Accounts[0].Name
 		if a.IsPretty() {
@@ -243,6 +256,8 @@ func listConsumersOfNamesake(ctx context.Context, a *cmdutil.App, api *client.Cl
 		}
 		return bus.E(bus.NotFound, "%w", failure).WithHint("unibusctl consumer list --account %s", q.Account)
 	}
+
+	// For a stream, suggest its full name.
 	list, _ := api.AppStreams(ctx, bus.AppFiguresQuery{Limit: bus.MaxAppFigures})
 	for _, s := range list.Streams {
 		if s.Name == string(room) {

@@ -16,6 +16,7 @@ import (
 // readCursorsSuffix is appended to the identity path to name the file with the web UI's read cursors.
 const readCursorsSuffix = ".read"
 
+// UICommand returns `unibusctl ui`, which serves the web UI.
 func UICommand(a *cmdutil.App) *cli.Command {
 	var listen string
 	var noOpen bool
@@ -39,23 +40,30 @@ func UICommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
-func runUI(ctx context.Context, a *cmdutil.App, listen string, open bool) error {
+// runUI serves the web UI at the address listen until ctx is canceled. If openBrowser is set, it opens the UI in a
+// browser.
+func runUI(ctx context.Context, a *cmdutil.App, listen string, openBrowser bool) error {
 	if a.UsesCredentialKey() {
 		return &term.UsageError{Problem: "the web UI needs a key file, because it records which messages you have read next to that " +
 			"file. Log in with a personal profile instead of a credential", Next: "unibusctl help ci"}
 	}
+
 	return cmdutil.WithMemberClient(a, "the web UI needs a user's identity", func(m cmdutil.MemberClient) error {
-		starting, cancel := a.WithTimeout(ctx, term.ChangeTimeout)
-		cmdutil.InheritRooms(starting, a, m)
+		// If the user's key was rotated, take over the encrypted rooms of the old key.
+		startupCtx, cancel := a.WithTimeout(ctx, term.ChangeTimeout)
+		cmdutil.InheritRooms(startupCtx, a, m)
 		cancel()
-		starting, cancel = a.WithTimeout(ctx, term.ReadTimeout)
-		_, err := m.API.Me(starting)
+
+		// Check that the cluster accepts the user.
+		startupCtx, cancel = a.WithTimeout(ctx, term.ReadTimeout)
+		_, err := m.API.Me(startupCtx)
 		cancel()
 		if err != nil && bus.CodeOf(err) != bus.Unavailable { // without a quorum the web UI still starts, and shows the problem
 			return err
 		}
+
 		return ui.Run(ctx, &a.Console, ui.Options{
-			Listen: listen, Open: open, API: m.API, Reach: a.Endpoints(), PrefsFile: a.Settings.Identity + readCursorsSuffix, Rand: a.Rand,
+			Listen: listen, Open: openBrowser, API: m.API, Reach: a.Endpoints(), PrefsFile: a.Settings.Identity + readCursorsSuffix, Rand: a.Rand,
 			Bus: client.DialConfig{
 				URLs: strings.Split(a.Settings.NATSURL, ","), CAFile: a.Settings.CA, Identity: m.Id,
 				Name: term.Program + " ui", API: m.API, Keys: m.Keys,
@@ -64,21 +72,21 @@ func runUI(ctx context.Context, a *cmdutil.App, listen string, open bool) error 
 				pin, err := cmdutil.CAPin(ctx, a)
 				return cmdutil.FormatJoinCommand(a, token, pin), err
 			},
-			HookExample: func(made bus.HookCreated) (url, curl string) {
-				return cmdutil.HookURLAndCurl(a, made, cmdutil.BearerHeaderPrefix+made.Secret)
+			HookExample: func(created bus.HookCreated) (url, curl string) {
+				return cmdutil.HookURLAndCurl(a, created, cmdutil.BearerHeaderPrefix+created.Secret)
 			},
 			RewriteHints:   cmdutil.NewHintRewriter(a).ApplyToReport,
-			RotateCommands: func(of bus.Handle) []string { return keyRotationCommands(a, of) },
+			RotateCommands: func(user bus.Handle) []string { return keyRotationCommands(a, user) },
 		})
 	})
 }
 
 // keyRotationCommands returns the shell commands with which a user rotates their own key. The new seed replaces the identity
 // file, next to its trust file, only if the rotation succeeds.
-func keyRotationCommands(a *cmdutil.App, of bus.Handle) []string {
-	file := string(of) + "-new.nk"
+func keyRotationCommands(a *cmdutil.App, user bus.Handle) []string {
+	file := string(user) + "-new.nk"
 	return []string{
 		bus.Command("unibusctl identity new --out %s", file),
-		bus.Command("unibusctl user rotate %s --sign-pub U... && mv %s %s", of, file, a.Settings.Identity),
+		bus.Command("unibusctl user rotate %s --sign-pub U... && mv %s %s", user, file, a.Settings.Identity),
 	}
 }

@@ -16,11 +16,13 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// noteBackups adds the backups to `status`. They are on stderr and change no exit code, which says whether the cluster serves.
+// noteBackups prints the state of the backups and the recovery file for `status`. The lines go to stderr and don't
+// affect the exit code, which says only whether the cluster is serving.
 func noteBackups(a *cmdutil.App, clusterReport *bus.Cluster) {
 	if clusterReport == nil || clusterReport.Backups == nil {
 		return
 	}
+
 	lines := describeBackups(*clusterReport.Backups, a.Now())
 	if inv := target.InventoryInUse(&a.Console, a.TargetSettings()); inv != nil {
 		if local.IsInventory(inv.Path) && clusterReport.Backups.Declared {
@@ -28,19 +30,22 @@ func noteBackups(a *cmdutil.App, clusterReport *bus.Cluster) {
 		}
 		lines = append(lines, describeRecoveryFile(inv.Path, a.Now())...)
 	}
+
 	for _, line := range lines {
 		a.Infof("%s", line)
 	}
 }
 
-// describeRecoveryFile says nothing to somebody who lacks the keys, and so could not make a file.
+// describeRecoveryFile returns a warning if the operator's recovery file is outdated or hasn't been checked against the
+// cluster.
 func describeRecoveryFile(inventoryPath string, now time.Time) []string {
 	dir := filepath.Dir(inventoryPath)
 	secrets := filepath.Join(dir, "secrets")
 	current, err := recovery.Collect(inventoryPath, secrets, pki.Dir(filepath.Join(dir, "pki")), now)
 	if err != nil {
-		return nil
+		return nil // without the cluster's keys, this user couldn't create a recovery file anyway
 	}
+
 	switch changed, err := current.Outdated(secrets); {
 	case len(changed) > 0:
 		return []string{
@@ -54,34 +59,36 @@ func describeRecoveryFile(inventoryPath string, now time.Time) []string {
 	return nil
 }
 
-func describeBackups(s bus.BackupStatus, now time.Time) (lines []string) {
+// describeBackups returns lines about the newest backup and its off-site copy, any problems, and what to do next.
+func describeBackups(status bus.BackupStatus, now time.Time) (lines []string) {
 	age := func(b *bus.BackupInfo) string { return term.FormatDuration(now.Sub(b.CreatedAt)) }
-	isExpected := s.MaxAgeSeconds > 0
+	isScheduled := status.MaxAgeSeconds > 0
 	switch {
-	case s.Newest != nil:
-		line := fmt.Sprintf("Newest backup: %s old, %s, on %s.", age(s.Newest), term.FormatSize(s.Newest.Bytes), s.Newest.Host)
+	case status.Newest != nil:
+		line := fmt.Sprintf("Newest backup: %s old, %s, on %s.", age(status.Newest), term.FormatSize(status.Newest.Bytes), status.Newest.Host)
 		switch {
-		case s.Offsite != nil && !s.Offsite.ReadBack:
-			line += " Your upload command last accepted a backup that is " + age(s.Offsite) + " old; nothing was read back to verify the upload."
-		case s.Offsite != nil && !s.Offsite.CreatedAt.Before(s.Newest.CreatedAt):
+		case status.Offsite != nil && !status.Offsite.ReadBack:
+			line += " Your upload command last accepted a backup that is " + age(status.Offsite) + " old; nothing was read back to verify the upload."
+		case status.Offsite != nil && !status.Offsite.CreatedAt.Before(status.Newest.CreatedAt):
 			line += " It has left the site, and was found at the backup destination."
-		case s.Offsite != nil:
-			line += " Newest off-site copy: " + age(s.Offsite) + " old."
-		case s.Declared:
+		case status.Offsite != nil:
+			line += " Newest off-site copy: " + age(status.Offsite) + " old."
+		case status.Declared:
 			line += " None has left the site, so there is no off-site copy."
 		}
 		lines = append(lines, line)
-	case isExpected:
+	case isScheduled:
 		lines = append(lines, "There is no complete backup yet.")
 	}
+
 	var steps []string
-	for _, p := range s.Problems {
+	for _, p := range status.Problems {
 		lines = append(lines, "WARNING: "+p.What)
 		if step := "Next: " + p.Next; !slices.Contains(steps, step) {
 			steps = append(steps, step)
 		}
 	}
-	if !isExpected {
+	if !isScheduled {
 		steps = append(steps, "No backups are scheduled. To set them up: unibusctl help backups")
 	}
 	return append(lines, steps...)
