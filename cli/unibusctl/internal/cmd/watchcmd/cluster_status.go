@@ -54,7 +54,7 @@ func runClusterStatus(ctx context.Context, a *cmdutil.App) error {
 
 	// These notes are deferred so that they follow the main output. They appear in reverse order.
 	defer noteClosedPorts(a, closedPorts)
-	defer noteUnseen(a, verdict, attention)
+	defer noteUnchecked(a, verdict, attention)
 	if !a.JSON && !a.IsPretty() {
 		defer cmdutil.WarnOfProblems(a, verdict.Advisories)
 	}
@@ -64,7 +64,7 @@ func runClusterStatus(ctx context.Context, a *cmdutil.App) error {
 
 	if a.IsPretty() {
 		nameFromInventory(a, health)
-		defer pointToProgramFaults(a, clusterReport, attention)
+		defer noteViolationLogs(a, clusterReport, attention)
 		defer printClusterNotes(a, health, clusterReport)
 		return showClusterStatus(a, health, clusterReport, streams, attention)
 	}

@@ -22,8 +22,8 @@ import (
 
 const troubleshootingCommand = "unibusctl help troubleshooting"
 
-// diskFree returns the free space of the node's disk, or "" if it is not known. A node whose disk is full stops its server, and with it
-// its reports, so the last report that the other nodes have is from before the disk filled up.
+// diskFree returns the free space of the node's disk, or "" if it is not known. It ignores the report of a node that is
+// down: a node whose disk is full stops its server and its reports, so its last report would show too much space.
 func diskFree(n nodes.NodeVerdict) string {
 	r := n.Report
 	if r == nil || n.State == nodes.Down || r.Status == bus.NodeUnresponsive || r.Space.Free == 0 {
@@ -32,6 +32,7 @@ func diskFree(n nodes.NodeVerdict) string {
 	return term.FormatSize(int64(r.Space.Free))
 }
 
+// nodeStatusWord returns the word for a node's status in the table of nodes.
 func nodeStatusWord(n nodes.NodeVerdict) string {
 	switch {
 	case n.IsRepairing() && n.Copying == nil:
@@ -46,18 +47,18 @@ func nodeStatusWord(n nodes.NodeVerdict) string {
 	return "healthy"
 }
 
-// nextStep returns the command to suggest when some nodes are not ready. waited is true if `cluster wait` has already timed
-// out.
+// nextStep returns the command to suggest when some nodes are not ready. waited is true if `cluster wait` has already
+// timed out.
 func nextStep(a *cmdutil.App, health []nodes.Health, waited bool) string {
 	next := nodes.NextCommand(health)
-	silent := slices.DeleteFunc(slices.Clone(health), func(h nodes.Health) bool { return h.Reached })
+	unreachable := slices.DeleteFunc(slices.Clone(health), func(h nodes.Health) bool { return h.Reached })
 	switch {
-	case next != nodes.WaitCommand:
+	case next != nodes.WaitCommand: // the nodes' responses call for something more specific than waiting
 		return next
-	case len(silent) == len(health):
+	case len(unreachable) == len(health):
 		return cmp.Or(cmdutil.LocalStartCommand(a), "unibusctl env, to check the addresses; if they are right, start the nodes")
-	case len(silent) > 0:
-		return startNodesHint(a, cmdutil.JoinEach(silent, nodes.Health.Name))
+	case len(unreachable) > 0:
+		return startNodesHint(a, cmdutil.JoinEach(unreachable, nodes.Health.Name))
 	case waited:
 		return troubleshootingCommand
 	}
@@ -71,131 +72,148 @@ func startNodesHint(a *cmdutil.App, names string) string {
 	return "start " + names + ". If the host is up, find out why unibus has stopped there: systemctl status 'unibus-*'"
 }
 
-// checkAllServing returns nil if all nodes are ready and users notice no outage, and otherwise the error that `cluster status` reports.
-func checkAllServing(a *cmdutil.App, v nodes.Verdict, health []nodes.Health) error {
-	if len(v.Missing()) == 0 {
-		if v.State.Severity() == term.Critical {
-			return bus.E(bus.Unavailable, "%s", v.Headline()).WithHint(troubleshootingCommand)
+// checkAllServing returns nil if all nodes are ready and users notice no outage, and otherwise the error that `cluster
+// status` reports.
+func checkAllServing(a *cmdutil.App, verdict nodes.Verdict, health []nodes.Health) error {
+	if len(verdict.Missing()) == 0 {
+		if verdict.State.Severity() == term.Critical {
+			return bus.E(bus.Unavailable, "%s", verdict.Headline()).WithHint(troubleshootingCommand)
 		}
-		if v.State == nodes.LinkFails && !a.JSON && !a.IsPretty() { // or the last lines would be about lesser problems
-			a.Infof("WARNING: %s", v.Headline())
+		if verdict.State == nodes.LinkFails && !a.JSON && !a.IsPretty() { // otherwise the last lines of output would be about lesser problems
+			a.Infof("WARNING: %s", verdict.Headline())
 		}
 		return nil
 	}
-	why := v.QuorumHint()
-	if v.State == nodes.NoQuorum {
-		why = "; " + v.Headline()
+
+	// Some nodes aren't serving.
+	detail := verdict.QuorumHint()
+	if verdict.State == nodes.NoQuorum {
+		detail = "; " + verdict.Headline()
 	}
-	next := nextStep(a, health, false)
-	isBeyondAddresses := nodes.CountReady(health) == len(health)
-	isRepair := slices.ContainsFunc(v.Missing(), nodes.NodeVerdict.IsRepairing)
-	if isBeyondAddresses || isRepair || next == nodes.StatusCommand || v.State == nodes.LinkFails || len(v.NodesIn(nodes.Unreachable)) > 0 {
-		why = "; " + v.Headline()
-		next = nextSteps(a, v, health)[0]
+	next := nextStep(a, health, false /* waited */)
+
+	// In these cases, the nodes' own responses don't explain the problem, so use the verdict's headline and advice.
+	allQueriedAreReady := nodes.CountReady(health) == len(health)
+	isRepair := slices.ContainsFunc(verdict.Missing(), nodes.NodeVerdict.IsRepairing)
+	if allQueriedAreReady || isRepair || next == nodes.StatusCommand || verdict.State == nodes.LinkFails || len(verdict.NodesIn(nodes.Unreachable)) > 0 {
+		detail = "; " + verdict.Headline()
+		next = nextSteps(a, verdict, health)[0]
 	}
-	return bus.E(bus.Unavailable, "%w%s", v.DescribeReady().Err(), why).WithHint("%s", bus.ShellLiteral(next))
+	return bus.E(bus.Unavailable, "%w%s", verdict.DescribeReady().Err(), detail).WithHint("%s", bus.ShellLiteral(next))
 }
 
 // clusterSummary says in a sentence or two what the verdict means for users. attention may be nil.
-func clusterSummary(v nodes.Verdict, attention *bus.Attention) string {
-	serving := fmt.Sprintf("%d of %d nodes are serving", v.Serving(), len(v.Nodes))
-	severity := v.State.Severity()
+func clusterSummary(verdict nodes.Verdict, attention *bus.Attention) string {
+	serving := fmt.Sprintf("%d of %d nodes are serving", verdict.Serving(), len(verdict.Nodes))
+	severity := verdict.State.Severity()
 	switch {
-	case v.State == nodes.NoQuorum, v.State == nodes.NoneReady:
-		return fmt.Sprintf("DOWN: %s. For safety, unibus is rejecting changes and new connections.", v.Headline())
-	case v.State == nodes.NoLogins, v.State == nodes.StreamsFail:
-		return fmt.Sprintf("CRITICAL: %s. %s.", v.Headline(), serving)
-	case severity == term.Warning && len(v.Missing()) > 0:
-		return fmt.Sprintf("DEGRADED: %s. %s, without redundancy.", v.Headline(), serving)
-	case v.State == nodes.HasWarnings && len(v.ProblemsOf(nodes.ProblemCopying)) > 0:
-		return fmt.Sprintf("WARNING: %s. %s, but it isn't safe to stop one yet.", v.Headline(), serving)
+	case verdict.State == nodes.NoQuorum, verdict.State == nodes.NoneReady:
+		return fmt.Sprintf("DOWN: %s. For safety, unibus is rejecting changes and new connections.", verdict.Headline())
+	case verdict.State == nodes.NoLogins, verdict.State == nodes.StreamsFail:
+		return fmt.Sprintf("CRITICAL: %s. %s.", verdict.Headline(), serving)
+	case severity == term.Warning && len(verdict.Missing()) > 0:
+		return fmt.Sprintf("DEGRADED: %s. %s, without redundancy.", verdict.Headline(), serving)
+	case verdict.State == nodes.HasWarnings && len(verdict.ProblemsOf(nodes.ProblemCopying)) > 0:
+		return fmt.Sprintf("WARNING: %s. %s, but it isn't safe to stop one yet.", verdict.Headline(), serving)
 	case severity == term.OK && attention != nil && attention.Total > 0:
-		return fmt.Sprintf("WARNING: %s, but %s.", v.Headline(), attentionSummary(attention))
-	case severity == term.OK && len(v.Advisories) > 0:
-		return fmt.Sprintf("OK: all %d nodes are serving, but see %s below.", len(v.Nodes), term.Pluralize(len(v.Advisories), "problem"))
+		return fmt.Sprintf("WARNING: %s, but %s.", verdict.Headline(), attentionSummary(attention))
+	case severity == term.OK && len(verdict.Advisories) > 0:
+		return fmt.Sprintf("OK: all %d nodes are serving, but see %s below.", len(verdict.Nodes), term.Pluralize(len(verdict.Advisories), "problem"))
 	}
-	return fmt.Sprintf("%s: %s.", strings.ToUpper(severity.String()), v.Headline())
+	return fmt.Sprintf("%s: %s.", strings.ToUpper(severity.String()), verdict.Headline())
 }
 
 // showClusterStatus prints a summary, the nodes, their problems and the next step, and then what needs attention in the accounts.
 // clusterReport, streams and attention may be nil.
 func showClusterStatus(a *cmdutil.App, health []nodes.Health, clusterReport *bus.Cluster, streams []nodes.StreamHealth, attention *bus.Attention) error {
-	v := nodes.Assess(nodes.Evidence{Health: health, Report: clusterReport, Streams: streams}, a.Now())
-	summary := clusterSummary(v, attention)
-	isOtherwiseWell := v.State == nodes.Healthy && (attention == nil || attention.Total == 0)
-	if isOtherwiseWell && hasBackupProblem(clusterReport) {
-		summary = fmt.Sprintf("WARNING: %s, but the backups need attention.", v.Headline())
+	verdict := nodes.Assess(nodes.Evidence{Health: health, Report: clusterReport, Streams: streams}, a.Now())
+	summary := clusterSummary(verdict, attention)
+	isOtherwiseHealthy := verdict.State == nodes.Healthy && (attention == nil || attention.Total == 0)
+	if isOtherwiseHealthy && hasBackupProblem(clusterReport) {
+		summary = fmt.Sprintf("WARNING: %s, but the backups need attention.", verdict.Headline())
 	}
-	err := errors.Join(a.PrintWrapped("%s", summary), a.PrintText("\n"), showNodes(a, v.Nodes))
+
+	err := errors.Join(a.PrintWrapped("%s", summary), a.PrintText("\n"), showNodes(a, verdict.Nodes))
 	if a.Verbose {
-		err = errors.Join(err, showNodeDetails(a, v.Nodes), showStreams(a, streams))
+		err = errors.Join(err, showNodeDetails(a, verdict.Nodes), showStreams(a, streams))
 	} else if len(streams) > 0 && !slices.ContainsFunc(streams, func(s nodes.StreamHealth) bool { return !s.IsCurrent() }) {
 		err = errors.Join(err, a.PrintWrapped("All %d streams have a leader, and followers_current=2/2.", len(streams)))
 	}
-	if len(v.Conditions()) > 0 {
+
+	if len(verdict.Conditions()) > 0 {
 		err = errors.Join(err, a.PrintText("\n"))
 	}
-	for _, p := range v.Conditions() {
+	for _, p := range verdict.Conditions() {
 		err = errors.Join(err, a.PrintWrapped("%s", p.String()))
 	}
-	for _, step := range nextSteps(a, v, health) {
+	for _, step := range nextSteps(a, verdict, health) {
 		err = errors.Join(err, a.PrintWrapped("Next: %s", step))
 	}
+
 	err = errors.Join(err, showSites(a, attention), showAttention(a, attention))
-	if err == nil && checkAllServing(a, v, health) != nil {
-		return &term.CheckResult{Code: term.ExitUnavailable}
+	if err == nil && checkAllServing(a, verdict, health) != nil {
+		return &term.CheckResult{Code: term.ExitUnavailable} // the reason is printed already, so only set the exit code
 	}
 	return err
 }
 
 // nextSteps returns the suggested commands without duplicates, and at least one unless all is well. Starting stopped nodes comes first.
-func nextSteps(a *cmdutil.App, v nodes.Verdict, health []nodes.Health) (steps []string) {
-	refusesDisk := func(n nodes.NodeVerdict) bool { return slices.ContainsFunc(n.Problems, nodes.Problem.IsRefusedDisk) }
-	switch down := slices.DeleteFunc(v.NodesIn(nodes.Down), refusesDisk); {
-	case v.State == nodes.NoAnswer && len(down) == len(v.Nodes):
-		steps = append(steps, nextStep(a, health, false))
+func nextSteps(a *cmdutil.App, verdict nodes.Verdict, health []nodes.Health) (steps []string) {
+	// Starting a node doesn't help if it rejects its disk.
+	hasRejectedDisk := func(n nodes.NodeVerdict) bool { return slices.ContainsFunc(n.Problems, nodes.Problem.IsRefusedDisk) }
+	switch down := slices.DeleteFunc(verdict.NodesIn(nodes.Down), hasRejectedDisk); {
+	case verdict.State == nodes.NoAnswer && len(down) == len(verdict.Nodes):
+		steps = append(steps, nextStep(a, health, false /* waited */))
 	case len(down) > 0:
 		steps = append(steps, startNodesHint(a, cmdutil.JoinEach(down, func(n nodes.NodeVerdict) string { return n.Name })))
 	}
-	if slices.ContainsFunc(v.Nodes, nodes.NodeVerdict.IsRepairing) {
+
+	if slices.ContainsFunc(verdict.Nodes, nodes.NodeVerdict.IsRepairing) {
 		steps = append(steps, nodes.WaitCommand)
 	}
-	rewrite := cmdutil.NewHintRewriter(a)
-	for _, p := range v.Conditions() {
-		p.Next = rewrite("", p.Next) // a certificate's hint is not from a node, and so is not rewritten yet
-		// A node proposes this command in its log and on /healthz. Here it would lead in a circle.
+
+	rewriteHints := cmdutil.NewHintRewriter(a)
+	for _, p := range verdict.Conditions() {
+		p.Next = rewriteHints("", p.Next) // a certificate's hint doesn't come from a node, so it isn't adapted to this cluster yet
+		// Nodes suggest the status command in their logs and on /healthz, but it is the command that is running.
 		if p.Next != "" && p.Next != nodes.StatusCommand && !slices.Contains(steps, p.Next) {
 			steps = append(steps, p.Next)
 		}
 	}
+
 	if slices.ContainsFunc(health, func(h nodes.Health) bool { return h.HasTimedOut }) {
 		steps = append(steps, "if the network is slow, repeat this with a longer --timeout")
 	}
-	if len(steps) == 0 && v.State != nodes.Healthy {
+	if len(steps) == 0 && verdict.State != nodes.Healthy {
 		steps = append(steps, troubleshootingCommand)
 	}
 	return steps
 }
 
+// showNodes prints the table of nodes for a terminal.
 func showNodes(a *cmdutil.App, all []nodes.NodeVerdict) error {
 	return cmdutil.ShowList(a, all, table.Row{"node", "status", "version", "disk free", "cert expires"}, func(n nodes.NodeVerdict) table.Row {
-		own := cmp.Or(n.Health, &nodes.Health{})
-		expires := own.Until
+		health := cmp.Or(n.Health, &nodes.Health{}) // empty if the node didn't respond
+
+		// Show the certificate that expires first.
+		earliestExpiry := health.Until
 		if r := n.Report; r != nil && n.State != nodes.Down {
 			for _, c := range r.Certificates {
-				if expires == nil || c.NotAfter.Before(*expires) {
-					expires = &c.NotAfter
+				if earliestExpiry == nil || c.NotAfter.Before(*earliestExpiry) {
+					earliestExpiry = &c.NotAfter
 				}
 			}
 		}
-		until := ""
-		if expires != nil {
-			until = expires.Format(time.DateOnly)
+
+		expiryDate := ""
+		if earliestExpiry != nil {
+			expiryDate = earliestExpiry.Format(time.DateOnly)
 		}
-		return table.Row{n.Name, nodeStatusWord(n), own.Version, diskFree(n), until}
+		return table.Row{n.Name, nodeStatusWord(n), health.Version, diskFree(n), expiryDate}
 	})
 }
 
+// showNodeDetails prints the table of node statistics for --verbose. It omits nodes without a report.
 func showNodeDetails(a *cmdutil.App, all []nodes.NodeVerdict) error {
 	reported := slices.DeleteFunc(slices.Clone(all), func(n nodes.NodeVerdict) bool { return n.Report == nil })
 	header := table.Row{"node", "clock offset", "leader of", "stored", "reserved", "msgs/min"}
@@ -204,7 +222,7 @@ func showNodeDetails(a *cmdutil.App, all []nodes.NodeVerdict) error {
 		r := n.Report
 		rate := int64(0)
 		if len(r.Messages) > 0 {
-			rate = r.Messages[len(r.Messages)-1]
+			rate = r.Messages[len(r.Messages)-1] // the most recent minute
 		}
 		return table.Row{
 			n.Name, fmt.Sprintf("%+d ms", r.AheadMS), term.Pluralize(r.Leads, "stream"), size(r.Space.Used),
@@ -226,6 +244,7 @@ func nameFromInventory(a *cmdutil.App, health []nodes.Health) {
 	if inv == nil {
 		return
 	}
+
 	for i, h := range health {
 		if j := slices.IndexFunc(inv.Nodes, func(n inventory.Node) bool { return n.APIURL() == h.URL }); j >= 0 && h.Node == "" {
 			health[i].Node = inv.Nodes[j].Name
@@ -233,21 +252,24 @@ func nameFromInventory(a *cmdutil.App, health []nodes.Health) {
 	}
 }
 
-// nodeNamesByAddress maps the configured NATS addresses to node names, as far as the responding
-// nodes or the inventory know them.
+// nodeNamesByAddress maps the configured NATS addresses to node names, as far as the responding nodes or the inventory
+// know them.
 func nodeNamesByAddress(ctx context.Context, a *cmdutil.App) map[string]string {
 	reach := a.Endpoints()
 	names := map[string]string{}
 	health, err := reach.Health(ctx)
-	if err != nil || len(health) != len(reach.NATS) {
+	if err != nil || len(health) != len(reach.NATS) { // the API and NATS addresses can be paired only if the lists have the same length
 		return names
 	}
+
+	// Unreachable nodes can't give their names, so take those from the cluster report or the inventory.
 	if nodes.CountReady(health) > 0 {
-		if clusterReport := cmdutil.FetchReports(ctx, a, false).Cluster; clusterReport != nil {
+		if clusterReport := cmdutil.FetchReports(ctx, a, false /* withAttention */).Cluster; clusterReport != nil {
 			nodes.NameSilent(health, clusterReport.Nodes)
 		}
 	}
 	nameFromInventory(a, health)
+
 	for i, h := range health {
 		names[strings.TrimPrefix(reach.NATS[i], "tls://")] = h.Node
 	}

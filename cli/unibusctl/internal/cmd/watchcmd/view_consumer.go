@@ -26,15 +26,18 @@ type consumerDetail struct {
 // consumerCommandLine returns a command for the user to copy. verb may include flags.
 func consumerCommandLine(verb bus.ShellLiteral, stream, consumer string) string {
 	if strings.HasPrefix(consumer, "-") {
-		verb += " --"
+		verb += " --" // so that the name isn't taken for a flag
 	}
 	return bus.Command("unibusctl consumer %s %s %s", verb, stream, consumer)
 }
 
-func printConsumerDetail(a *cmdutil.App, t consumerTarget, c *streamclient.Consumer, cannotSkip error) error {
+// printConsumerDetail prints a consumer and the message that it is waiting on, with advice on its problems. skipErr
+// says why that message can't be skipped, or is nil if it can.
+func printConsumerDetail(a *cmdutil.App, t consumerTarget, c *streamclient.Consumer, skipErr error) error {
 	if a.JSON {
 		return a.Print(consumerDetail{t.account, c}, nil)
 	}
+
 	err := a.PrintFields(consumerFields(t, c))
 	if c.IsAhead {
 		a.WarnAlways("this consumer is ahead of its stream, and will miss all new messages up to sequence %d. Unless that is "+
@@ -49,10 +52,11 @@ func printConsumerDetail(a *cmdutil.App, t consumerTarget, c *streamclient.Consu
 	if c.Note != "" {
 		a.Infof("%s", c.Note)
 	}
+
 	switch {
 	case c.Message == nil:
-	case cannotSkip != nil:
-		a.Infof("You can't skip this message: %v.", cannotSkip)
+	case skipErr != nil:
+		a.Infof("You can't skip this message: %v.", skipErr)
 	default:
 		a.Infof("If the application can never process this message, you can skip it: %s %d",
 			consumerCommandLine("skip", t.fullStreamName(), c.Name), c.Message.Seq)
@@ -60,6 +64,8 @@ func printConsumerDetail(a *cmdutil.App, t consumerTarget, c *streamclient.Consu
 	return err
 }
 
+// consumerFields returns the labels and values that `consumer show` prints for a consumer and, if there is one, its
+// message.
 func consumerFields(t consumerTarget, c *streamclient.Consumer) [][2]string {
 	acks := c.AckPolicy
 	if c.AckWaitSeconds > 0 {
@@ -69,6 +75,7 @@ func consumerFields(t consumerTarget, c *streamclient.Consumer) [][2]string {
 	if c.MaxUnacked > 0 {
 		unacked += fmt.Sprintf(" (limit %d)", c.MaxUnacked)
 	}
+
 	fields := [][2]string{
 		{"Consumer", c.Name},
 		{"Stream", t.fullStreamName()},
@@ -79,6 +86,7 @@ func consumerFields(t consumerTarget, c *streamclient.Consumer) [][2]string {
 		{"Unacked", unacked},
 		{"Redelivered", fmt.Sprint(c.Redelivered)},
 	}
+
 	m := c.Message
 	if m == nil {
 		return fields
@@ -90,6 +98,7 @@ func consumerFields(t consumerTarget, c *streamclient.Consumer) [][2]string {
 	return append(fields, [2]string{"Payload", previewPayload(m.Data)})
 }
 
+// previewPayload returns a message's payload for display. It shortens long text, and only describes binary data.
 func previewPayload(data []byte) string {
 	size := term.FormatSize(int64(len(data)))
 	switch {
@@ -103,13 +112,15 @@ func previewPayload(data []byte) string {
 	return string(data)
 }
 
-// describeSkip returns what the user should know before confirming.
+// describeSkip returns what the user should know before confirming `consumer skip`, such as whether the message will be
+// deleted.
 func describeSkip(a *cmdutil.App, t consumerTarget, c *streamclient.Consumer) []string {
 	lines := []string{term.OneLine(fmt.Sprintf("Consumer %s of %s will never deliver message %d (%s) again.",
 		c.Name, t.fullStreamName(), t.seq, c.Message.Subject))}
 	if c.Note != "" {
 		lines = append(lines, "WARNING: "+c.Note)
 	}
+
 	warning := c.DeletionWarning()
 	if warning == "" {
 		return append(lines, "The message stays in the stream.")

@@ -13,39 +13,44 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// showDoctor prints a summary, and the checks that have not passed. names maps the address of a
-// node that does not answer to its name.
-func showDoctor(a *cmdutil.App, r doctor.Report, took time.Duration, names map[string]string) error {
-	failed := slices.DeleteFunc(slices.Clone(r.Checks), func(c doctor.Check) bool { return c.Status == term.OK })
+// showDoctor prints a summary of doctor's report for a terminal, and the checks that have not passed. names maps the
+// address of a node that does not answer to its name. If a check didn't pass, the returned error carries the exit code.
+func showDoctor(a *cmdutil.App, report doctor.Report, took time.Duration, names map[string]string) error {
+	failed := slices.DeleteFunc(slices.Clone(report.Checks), func(c doctor.Check) bool { return c.Status == term.OK })
 	if len(failed) == 0 {
-		err := a.PrintWrapped("OK: all %d checks passed on %d nodes in %s.", len(r.Checks), r.Nodes, took.Round(100*time.Millisecond))
-		printDoctorAdvice(a, r)
+		err := a.PrintWrapped("OK: all %d checks passed on %d nodes in %s.", len(report.Checks), report.Nodes, took.Round(100*time.Millisecond))
+		printDoctorAdvice(a, report)
 		return err
 	}
-	err := a.PrintWrapped("%s: %d of %d checks did not pass.", strings.ToUpper(r.Worst().String()), len(failed), len(r.Checks))
+
+	err := a.PrintWrapped("%s: %d of %d checks did not pass.", strings.ToUpper(report.Worst().String()), len(failed), len(report.Checks))
 	err = errors.Join(err, a.PrintText("\n"))
 	for i, c := range failed {
 		failed[i].Node = cmp.Or(names[c.Node], c.Node)
 	}
+
+	// A node that is down gets one line instead of one for each of its checks.
 	down := downNodes(failed)
 	hasSlowServer := slices.ContainsFunc(failed, func(c doctor.Check) bool { return c.Name == "nats.tls" && c.TimedOut })
-	if len(down) == r.Nodes && hasSlowServer { // this machine's link explains that too
+	if len(down) == report.Nodes && hasSlowServer { // if all nodes seem down, this host's slow link may be the cause
 		down = nil
 	}
 	for _, node := range down {
 		err = errors.Join(err, a.PrintWrapped("FAIL %s is down: neither its NATS server nor its API answers", node))
 	}
 	failed = slices.DeleteFunc(failed, func(c doctor.Check) bool { return slices.Contains(down, c.Node) })
-	// The cluster's checks come last: they mostly follow from those of a node.
+
+	// The cluster's checks come last, because their failures mostly follow from those of a node.
 	slices.SortStableFunc(failed, func(x, y doctor.Check) int {
 		return cmp.Or(cmp.Compare(rankOfNode(x.Node), rankOfNode(y.Node)), cmp.Compare(x.Node, y.Node))
 	})
-	err = errors.Join(err, showFailedChecks(a, failed, len(down) == 0))
-	if len(down) > 0 { // the remedies of the other checks assume that all nodes run
+
+	err = errors.Join(err, showFailedChecks(a, failed, len(down) == 0 /* withRemedies */))
+	if len(down) > 0 { // the remedies of the other checks assume that all nodes are running
 		err = errors.Join(err, a.PrintWrapped("Next: %s", startNodesHint(a, strings.Join(down, ", "))))
 	}
-	printDoctorAdvice(a, r)
-	return cmp.Or(err, error(&term.CheckResult{Code: int(r.Worst())}))
+	printDoctorAdvice(a, report)
+	return cmp.Or(err, error(&term.CheckResult{Code: int(report.Worst())}))
 }
 
 // downNodes returns the nodes on which, according to the failed checks, neither the NATS server nor the API responds.
@@ -54,7 +59,7 @@ func downNodes(failed []doctor.Check) (down []string) {
 	for _, c := range failed {
 		if c.IsSilent {
 			silent[c.Node]++
-			if silent[c.Node] == 2 {
+			if silent[c.Node] == 2 { // one check each for the NATS server and the API
 				down = append(down, c.Node)
 			}
 		}
@@ -62,28 +67,33 @@ func downNodes(failed []doctor.Check) (down []string) {
 	return down
 }
 
-// showFailedChecks prints the failed checks, with one line per node and kind of check.
+// showFailedChecks prints the failed checks, with one line per node, status and kind of check. If withRemedies is set,
+// it also prints their suggested fixes.
 func showFailedChecks(a *cmdutil.App, failed []doctor.Check, withRemedies bool) (err error) {
 	for len(failed) > 0 {
+		// Take the first check, and remove all similar ones along with it.
 		first := failed[0]
-		before := len(failed)
+		countBefore := len(failed)
 		failed = slices.DeleteFunc(failed, func(c doctor.Check) bool {
 			return c.Node == first.Node && c.Status == first.Status && checkKind(c) == checkKind(first)
 		})
 		name := first.Name
-		if more := before - len(failed) - 1; more > 0 {
+		if more := countBefore - len(failed) - 1; more > 0 {
 			name += fmt.Sprintf(" and %d more", more)
 		}
-		word := map[term.Severity]string{term.Warning: "WARN", term.Critical: "FAIL", term.Unknown: "UNKNOWN"}[first.Status]
-		err = errors.Join(err, a.PrintWrapped("%s %s %s: %s", word, first.Node, name, a.ForStdoutQuotingNodes(first.DetailText())))
-		isRepeatedNext := len(failed) > 0 && failed[0].Hint == first.Hint
-		if withRemedies && first.Hint != "" && !isRepeatedNext {
+
+		statusWord := map[term.Severity]string{term.Warning: "WARN", term.Critical: "FAIL", term.Unknown: "UNKNOWN"}[first.Status]
+		err = errors.Join(err, a.PrintWrapped("%s %s %s: %s", statusWord, first.Node, name, a.ForStdoutQuotingNodes(first.DetailText())))
+
+		nextHasSameHint := len(failed) > 0 && failed[0].Hint == first.Hint
+		if withRemedies && first.Hint != "" && !nextHasSameHint {
 			err = errors.Join(err, a.PrintWrapped("Next: %s", first.Hint))
 		}
 	}
 	return err
 }
 
+// rankOfNode is a sort key that puts the checks of the whole cluster after those of single nodes.
 func rankOfNode(name string) int {
 	if name == "cluster" {
 		return 1
@@ -97,19 +107,22 @@ func checkKind(c doctor.Check) string {
 	return kind
 }
 
+// printDoctorAdvice prints doctor's recommendations and the checks that it skipped. Checks that only need another flag
+// are summarized in one line.
 func printDoctorAdvice(a *cmdutil.App, r doctor.Report) {
 	for _, what := range r.Recommended {
 		a.Infof("Recommended: %s", what)
 	}
-	var needs []string
+
+	var missingFlags []string
 	for _, what := range r.Skipped {
 		if flag := r.MissingFlags[what]; flag == "" {
 			a.Infof("Skipped: %s", what)
-		} else if !slices.Contains(needs, flag) {
-			needs = append(needs, flag)
+		} else if !slices.Contains(missingFlags, flag) {
+			missingFlags = append(missingFlags, flag)
 		}
 	}
-	if len(needs) > 0 {
-		a.Infof("More checks run with %s.", strings.Join(needs, " and "))
+	if len(missingFlags) > 0 {
+		a.Infof("More checks run with %s.", strings.Join(missingFlags, " and "))
 	}
 }

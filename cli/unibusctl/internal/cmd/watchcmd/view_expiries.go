@@ -5,7 +5,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 )
 
-// expiriesOf returns nil if no node has sent the list. attention may be nil.
+// expiriesOf returns the upcoming expiries in attention, or nil if no node has sent them. attention may be nil.
 func expiriesOf(attention *bus.Attention) []bus.UpcomingExpiry {
 	if attention == nil {
 		return nil
@@ -13,7 +13,7 @@ func expiriesOf(attention *bus.Attention) []bus.UpcomingExpiry {
 	return attention.Expiries
 }
 
-// noteAllExpiries prints the whole list on stderr. attention may be nil.
+// noteAllExpiries prints all upcoming expiries on stderr. attention may be nil.
 func noteAllExpiries(a *cmdutil.App, attention *bus.Attention) {
 	expiries := expiriesOf(attention)
 	if len(expiries) == 0 {
@@ -28,16 +28,19 @@ func noteAllExpiries(a *cmdutil.App, attention *bus.Attention) {
 	}
 }
 
-// noteDoctorExpiries prints what must be renewed, and the whole list wherever the passed checks are printed too. An expiry is no
-// failed check, because scripts take doctor's exit code for the health of the cluster. attention may be nil.
+// noteDoctorExpiries prints what must be renewed soon and, except in the short terminal format, all upcoming expiries.
+// An expiry doesn't count as a failed check, because scripts take doctor's exit code for the health of the cluster.
+// attention may be nil.
 func noteDoctorExpiries(a *cmdutil.App, attention *bus.Attention) {
 	if expiriesOf(attention) == nil {
 		a.Infof("Not checked: what will expire soon. This check needs your profile, and a ready node that runs this release.")
 		return
 	}
+
 	if !a.IsBrief() {
 		noteAllExpiries(a, attention)
 	}
+
 	var due bus.Attention
 	for _, item := range attention.Items {
 		if item.Kind == bus.AttentionExpiring {

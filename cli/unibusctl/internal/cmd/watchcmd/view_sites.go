@@ -26,11 +26,13 @@ func showSites(a *cmdutil.App, attention *bus.Attention) error {
 	}))
 }
 
-// noteSites is like showSites for a pipe. It prints on stderr, because stdout must stay as earlier releases print it.
+// noteSites prints one line for each remote site when the output is piped. It prints on stderr, because stdout must
+// stay as in earlier releases. attention may be nil.
 func noteSites(a *cmdutil.App, attention *bus.Attention) {
 	if attention == nil {
 		return
 	}
+
 	for _, s := range attention.Sites {
 		parts := []string{describeLink(a, s)}
 		if s.Version != "" {
@@ -44,7 +46,8 @@ func noteSites(a *cmdutil.App, attention *bus.Attention) {
 	}
 }
 
-// noteSiteProblems names the sites that need a repair, so that nobody takes a healthy cluster for a sign that its sites are fine.
+// noteSiteProblems warns about the remote sites that have problems, so that nobody takes a healthy cluster as a sign
+// that its sites are fine. attention may be nil.
 func noteSiteProblems(a *cmdutil.App, attention *bus.Attention) {
 	if attention == nil {
 		return

@@ -18,65 +18,78 @@ func streamFaults(s bus.AppStreamInfo) []bus.AppCondition {
 	return s.Faults
 }
 
-// streamExtraFields returns the fields that only some streams have.
+// streamExtraFields returns the labels and values that `stream show` prints only for some streams.
 func streamExtraFields(a *cmdutil.App, s bus.AppStreamInfo) (fields [][2]string) {
-	for _, o := range s.Origins {
-		name := "Source"
-		if o.Mirror {
-			name = "Mirror of"
+	for _, origin := range s.Origins {
+		label := "Source"
+		if origin.Mirror {
+			label = "Mirror of"
 		}
-		fields = append(fields, [2]string{name, describeOrigin(a, o)})
+		fields = append(fields, [2]string{label, describeOrigin(a, origin)})
 	}
+
+	// Messages that no consumer's filter matches.
 	if s.Unmatched > 0 || s.Lost > 0 {
 		fields = append(fields, [2]string{"Unmatched", fmt.Sprintf("at least %d waiting, and %d removed by retention", s.Unmatched, s.Lost)})
 	}
-	if o := s.Overload; o.Queued > 0 {
-		text := fmt.Sprintf("up to %d messages, last seen filling %s ago", o.Queued, cmdutil.AgeOf(a, o.SeenAt))
-		if !o.FullAt.IsZero() {
-			text += ", and full " + cmdutil.AgeOf(a, o.FullAt) + " ago"
+
+	// The server's queue of incoming messages, if the stream has been overloaded.
+	if overload := s.Overload; overload.Queued > 0 {
+		text := fmt.Sprintf("up to %d messages, last seen filling %s ago", overload.Queued, cmdutil.AgeOf(a, overload.SeenAt))
+		if !overload.FullAt.IsZero() {
+			text += ", and full " + cmdutil.AgeOf(a, overload.FullAt) + " ago"
 		}
 		fields = append(fields, [2]string{"Queue", text})
 	}
-	for _, v := range s.Vanished {
-		text := fmt.Sprintf("%s, last seen %s ago with a backlog of %d", term.OneLine(v.Name), cmdutil.AgeOf(a, v.LastSeenAt), v.Backlog)
-		if v.Skipped {
+
+	// Consumers that have disappeared with a backlog.
+	for _, consumer := range s.Vanished {
+		text := fmt.Sprintf("%s, last seen %s ago with a backlog of %d", term.OneLine(consumer.Name), cmdutil.AgeOf(a, consumer.LastSeenAt), consumer.Backlog)
+		if consumer.Skipped {
 			text += ", which its successor skips"
 		}
 		fields = append(fields, [2]string{"Vanished", text})
 	}
+
 	if intent := describeIntent(s.AppIntent); intent != "" {
 		fields = append(fields, [2]string{"Metadata", intent})
 	}
 	return fields
 }
 
-func describeOrigin(a *cmdutil.App, o bus.AppOrigin) string {
-	const streamNotFound = 10059
-	text := term.OneLine(o.Name)
-	if o.Site != "" {
-		text += " at site " + string(o.Site)
-	} else if o.External {
+// describeOrigin describes a stream that another stream mirrors or sources: where it is, and how copying from it is
+// going.
+func describeOrigin(a *cmdutil.App, origin bus.AppOrigin) string {
+	const streamNotFound = 10059 // JetStream's error code
+	text := term.OneLine(origin.Name)
+	if origin.Site != "" {
+		text += " at site " + string(origin.Site)
+	} else if origin.External {
 		text += " of another account"
 	}
+
 	switch {
-	case o.SiteAway:
+	case origin.SiteAway:
 		text += ", waiting for the site"
-	case o.Condition == bus.AppSilent:
-		text += ", silent for " + cmdutil.AgeOf(a, o.SilentSince)
-	case o.Condition == bus.AppDiverged:
+	case origin.Condition == bus.AppSilent:
+		text += ", silent for " + cmdutil.AgeOf(a, origin.SilentSince)
+	case origin.Condition == bus.AppDiverged:
 		text += ", which was deleted and recreated"
 	default:
-		text += fmt.Sprintf(", %d to copy", o.Lag)
+		text += fmt.Sprintf(", %d to copy", origin.Lag)
 	}
-	switch o.ErrorCode {
+
+	switch origin.ErrorCode {
 	case 0:
 		return text
 	case streamNotFound:
 		return text + ": there is no such stream"
 	}
-	return fmt.Sprintf("%s: JetStream's error %d", text, o.ErrorCode)
+	return fmt.Sprintf("%s: JetStream's error %d", text, origin.ErrorCode)
 }
 
+// describeIntent describes the metadata with which a stream or consumer declares that idle periods or losses are
+// expected. It also points out invalid metadata.
 func describeIntent(intent bus.AppIntent) string {
 	var parts []string
 	if intent.MaxRestSeconds > 0 {
@@ -85,6 +98,7 @@ func describeIntent(intent bus.AppIntent) string {
 	if intent.LossesIntended {
 		parts = append(parts, "losses are intended")
 	}
+
 	switch intent.InvalidMetadata {
 	case bus.AppMaxRestKey:
 		parts = append(parts, bus.AppMaxRestKey+" is ignored: it must be a duration, such as 15m")
@@ -94,11 +108,12 @@ func describeIntent(intent bus.AppIntent) string {
 	return strings.Join(parts, "; ")
 }
 
-// streamFaultAdvice returns "" for a fault of a later release.
+// streamFaultAdvice says what to do about one fault of stream s. It returns "" for a fault that this release doesn't
+// know.
 func streamFaultAdvice(fault bus.AppCondition, s bus.AppStreamInfo) string {
 	switch fault {
 	case bus.AppFull, bus.AppNearlyFull:
-		if s.Retention == "limits" { // an acknowledgement frees nothing
+		if s.Retention == "limits" { // with limits retention, an acknowledgement frees no space
 			return "Remove messages, or raise the stream's limit."
 		}
 		return "Remove messages, let the consumers catch up, or raise the stream's limit."
@@ -134,10 +149,12 @@ func streamFaultAdvice(fault bus.AppCondition, s bus.AppStreamInfo) string {
 	return ""
 }
 
-// lossAdvice continues a sentence about a consumer, by the way in which it has lost most of its messages.
-func lossAdvice(c bus.AppConsumerInfo, connections string) string {
+// lossAdvice returns advice for a consumer that is losing messages, chosen by how it has lost most of them. The text
+// continues a sentence that begins with the consumer's name. connListCommand is the command that lists the account's
+// connections.
+func lossAdvice(c bus.AppConsumerInfo, connListCmd string) string {
 	messages := func(count uint64) string { return term.Pluralize(int(count), "message") }
-	removed := c.Lost - min(c.Lost, c.GivenUp)
+	removed := c.Lost - min(c.Lost, c.GivenUp) // lost to retention, rather than at the max_deliver limit
 	switch {
 	case c.GivenUp >= removed:
 		return fmt.Sprintf("has stopped retrying at least %s at its max_deliver limit. Check the application's log. The messages stay "+
@@ -145,15 +162,16 @@ func lossAdvice(c bus.AppConsumerInfo, connections string) string {
 			messages(c.GivenUp))
 	case c.Paused:
 		return fmt.Sprintf("is paused, and has lost at least %s to retention. Resume it, or raise the stream's limits.", messages(removed))
-	case 2*c.Expired > removed:
+	case 2*c.Expired > removed: // more than half of them had been delivered
 		return fmt.Sprintf("has lost at least %s to retention, mostly after delivering them. Find out why the application doesn't "+
 			"acknowledge them in time: %s",
-			messages(removed), connections)
+			messages(removed), connListCmd)
 	}
-	return fmt.Sprintf("has lost at least %s to retention. Raise the stream's limits, and check that the application is running: %s", messages(removed), connections)
+	return fmt.Sprintf("has lost at least %s to retention. Raise the stream's limits, and check that the application is running: %s", messages(removed), connListCmd)
 }
 
-// describeConsumerIntents says what the first few consumers declare beyond their stream.
+// describeConsumerIntents returns a line for each of the first few consumers whose metadata declares something
+// different from their stream's.
 func describeConsumerIntents(d streamDetail) (lines []string) {
 	const maxLines = 5
 	for _, c := range d.Consumers {

@@ -16,19 +16,21 @@ import (
 	"unibus.internal/internal/appstream"
 )
 
-// oldFigures is the age from which a command says how old its figures are.
-const oldFigures = 30 * time.Second
+// staleStatsAge is the age from which a command says how old its statistics are.
+const staleStatsAge = 30 * time.Second
 
 func streamFullName(s bus.AppStreamInfo) string { return string(s.Account) + "/" + s.Name }
 
 func conditionWords(c bus.AppCondition) string { return strings.ReplaceAll(string(c), "_", " ") }
 
-// streamStatus names the faults of a stream and of its consumers.
+// streamStatus summarizes the faults of a stream and of its consumers, such as "full, 2 stalled". It returns "ok" if
+// there are none.
 func streamStatus(s bus.AppStreamInfo) string {
 	var faults []string
 	for _, fault := range streamFaults(s) {
 		faults = append(faults, conditionWords(fault))
 	}
+
 	for _, consumers := range []struct {
 		count     int
 		condition bus.AppCondition
@@ -47,6 +49,8 @@ func streamStatus(s bus.AppStreamInfo) string {
 
 func streamSize(s bus.AppStreamInfo) string { return term.FormatSize(int64(s.Bytes)) }
 
+// printAppStreams prints a table of the streams in application accounts. The list has the worst problems first, so it
+// suggests inspecting the first stream if that has one.
 func printAppStreams(a *cmdutil.App, list bus.AppStreamList) error {
 	defer noteCoverage(a, list.AppCoverage)
 	if len(list.Streams) == 0 && !a.JSON {
@@ -55,6 +59,7 @@ func printAppStreams(a *cmdutil.App, list bus.AppStreamList) error {
 		a.Infof("Durable rooms store messages too, but aren't listed here. To see them: unibusctl room list")
 		return nil
 	}
+
 	header := table.Row{"stream", "status", term.MinorColumn("messages"), term.MinorColumn("size"), "full", term.MinorColumn("reserved"), "replicas"}
 	if !a.IsBrief() {
 		header = append(header, "consumers", "leader")
@@ -67,10 +72,12 @@ func printAppStreams(a *cmdutil.App, list bus.AppStreamList) error {
 		if s.Reserved > 0 {
 			reserved = term.FormatSize(s.Reserved)
 		}
+
 		replicas := fmt.Sprintf("%d/%d", s.CurrentReplicas, s.Replicas)
 		row := table.Row{term.OneLine(streamFullName(s)), streamStatus(s), s.Messages, streamSize(s), full, reserved, replicas, s.Consumers, cmp.Or(s.Leader, "-")}
-		return row[:len(header)]
+		return row[:len(header)] // the short table omits the last two columns
 	})
+
 	noteOmitted(a, len(list.Streams), list.Total)
 	if !a.JSON && streamStatus(list.Streams[0]) != string(bus.AppOK) {
 		a.Infof("Next: %s", bus.Command("unibusctl stream show %s", streamFullName(list.Streams[0])))
@@ -78,6 +85,8 @@ func printAppStreams(a *cmdutil.App, list bus.AppStreamList) error {
 	return err
 }
 
+// printAppConsumers prints a table of the consumers in application accounts. The list has the worst problems first, so
+// it suggests inspecting the first consumer's stream if that consumer has one.
 func printAppConsumers(a *cmdutil.App, list bus.AppConsumerList) error {
 	defer noteCoverage(a, list.AppCoverage)
 	if len(list.Consumers) == 0 && !a.JSON {
@@ -85,9 +94,11 @@ func printAppConsumers(a *cmdutil.App, list bus.AppConsumerList) error {
 			"may not appear yet. To list a room's consumers: unibusctl consumer list ROOM")
 		return nil
 	}
+
 	err := term.PrintRows(&a.Console, list, list.Consumers, append(table.Row{"stream"}, consumerHeader()...), func(c bus.AppConsumerInfo) table.Row {
 		return append(table.Row{term.OneLine(string(c.Account) + "/" + c.Stream)}, consumerRow(a, c)...)
 	})
+
 	noteOmitted(a, len(list.Consumers), list.Total)
 	if !a.JSON && list.Consumers[0].Condition.NeedsAttention() {
 		worst := list.Consumers[0]
@@ -114,30 +125,36 @@ func consumerRow(a *cmdutil.App, c bus.AppConsumerInfo) table.Row {
 	return table.Row{term.OneLine(c.Name), c.Condition, c.Pending, c.Unacked, c.Redelivered, delivered}
 }
 
-func printAppStream(a *cmdutil.App, d streamDetail) error {
-	defer noteCoverage(a, d.AppCoverage)
+// printAppStream prints the output of `stream show`: a stream's details, its consumers, and advice.
+func printAppStream(a *cmdutil.App, detail streamDetail) error {
+	defer noteCoverage(a, detail.AppCoverage)
 	if a.JSON {
-		return a.Print(d, nil)
+		return a.Print(detail, nil)
 	}
-	fields, extra := streamFields(a, d.Stream), streamExtraFields(a, d.Stream)
-	if a.IsPretty() { // what a pipe gets on stdout is frozen
+
+	// Piped output on stdout must stay as in earlier releases, so there the extra fields go to stderr.
+	fields, extra := streamFields(a, detail.Stream), streamExtraFields(a, detail.Stream)
+	if a.IsPretty() {
 		fields, extra = append(fields, extra...), nil
 	}
 	err := a.PrintFields(fields)
 	for _, field := range extra {
 		a.Infof("%s: %s", field[0], field[1])
 	}
-	if len(d.Consumers) > 0 {
+
+	if len(detail.Consumers) > 0 {
 		row := func(c bus.AppConsumerInfo) table.Row { return consumerRow(a, c) }
-		err = errors.Join(err, a.PrintText("\n"), cmdutil.ShowList(a, d.Consumers, consumerHeader(), row))
+		err = errors.Join(err, a.PrintText("\n"), cmdutil.ShowList(a, detail.Consumers, consumerHeader(), row))
 	}
-	noteOmitted(a, len(d.Consumers), d.Total)
-	for _, advice := range streamAdvice(d) {
+	noteOmitted(a, len(detail.Consumers), detail.Total)
+
+	for _, advice := range streamAdvice(detail) {
 		a.Infof("%s", advice)
 	}
 	return err
 }
 
+// streamFields returns the labels and values that `stream show` prints for every stream.
 func streamFields(a *cmdutil.App, s bus.AppStreamInfo) [][2]string {
 	messages, size := fmt.Sprint(s.Messages), streamSize(s)
 	if s.MaxMessages > 0 {
@@ -149,17 +166,19 @@ func streamFields(a *cmdutil.App, s bus.AppStreamInfo) [][2]string {
 	if s.MaxBytes > 0 {
 		size += fmt.Sprintf(" of %s; reserves %s of the account", term.FormatSize(s.MaxBytes), term.FormatSize(s.Reserved))
 	}
+
 	retention := s.Retention
 	if s.MaxAgeSeconds > 0 {
 		retention += ", for " + term.FormatDuration(time.Duration(s.MaxAgeSeconds)*time.Second)
 	}
 	switch {
-	case s.MaxBytes == 0 && s.MaxMessages == 0:
+	case s.MaxBytes == 0 && s.MaxMessages == 0: // it can't become full
 	case s.Discard == "new":
 		retention += "; when full it refuses new messages"
 	default:
 		retention += "; when full it discards old messages"
 	}
+
 	storage := "on disk"
 	if s.Memory {
 		storage = "in memory"
@@ -176,24 +195,27 @@ func streamFields(a *cmdutil.App, s bus.AppStreamInfo) [][2]string {
 	}
 }
 
-func scaleUpAdvice(natsContext, name, retention string) []string {
+// scaleUpAdvice explains how to give an overloaded single-replica stream three replicas, using the nats CLI with the
+// context natsContext.
+func scaleUpAdvice(natsContext, streamName, retention string) []string {
 	const reason = "One replica syncs each message alone, and three sync many at once. "
-	edit := func(flags string) string {
-		return bus.Command("nats --context %s stream edit %s -- %s", natsContext, bus.ShellLiteral(flags), name)
+	editCommand := func(flags string) string {
+		return bus.Command("nats --context %s stream edit %s -- %s", natsContext, bus.ShellLiteral(flags), streamName)
 	}
+
 	if retention != "interest" {
-		return []string{reason + "To scale up, " + appstream.BeforeScaleUp + ".", "Then: " + edit("--replicas=3")}
+		return []string{reason + "To scale up, " + appstream.BeforeScaleUp + ".", "Then: " + editCommand("--replicas=3")}
 	}
 	return []string{
-		reason + "To scale up without losing messages, switch to limits retention first: " + edit("--retention=limits --replicas=3"),
-		"Then: " + edit("--retention=interest"),
+		reason + "To scale up without losing messages, switch to limits retention first: " + editCommand("--retention=limits --replicas=3"),
+		"Then: " + editCommand("--retention=interest"),
 		appstream.AfterScaleUp + ".",
 	}
 }
 
-// streamAdvice says what to do about the stream's fault and about its worst consumer, and how to read it.
-func streamAdvice(d streamDetail) (lines []string) {
-	s := d.Stream
+// streamAdvice says what to do about the stream's faults and its worst consumer, and how to read its messages.
+func streamAdvice(detail streamDetail) (lines []string) {
+	s := detail.Stream
 	natsContext := "unibus-" + string(s.Account)
 	faults := streamFaults(s)
 	isAtLimit := slices.Contains(faults, bus.AppFull) || slices.Contains(faults, bus.AppNearlyFull)
@@ -202,28 +224,34 @@ func streamAdvice(d streamDetail) (lines []string) {
 			lines = append(lines, advice)
 		}
 	}
-	if len(d.Consumers) > 0 && d.Consumers[0].Condition.NeedsAttention() {
-		lines = append(lines, "Consumer "+bus.ShellQuote(d.Consumers[0].Name)+" "+consumerAdvice(d.Consumers[0]))
-		if worst := d.Consumers[0]; worst.Unacked > 0 && worst.Condition != bus.AppUnavailable {
+
+	// The consumers are sorted with the worst first.
+	if len(detail.Consumers) > 0 && detail.Consumers[0].Condition.NeedsAttention() {
+		lines = append(lines, "Consumer "+bus.ShellQuote(detail.Consumers[0].Name)+" "+consumerAdvice(detail.Consumers[0]))
+		if worst := detail.Consumers[0]; worst.Unacked > 0 && worst.Condition != bus.AppUnavailable {
 			lines = append(lines, "To see the message that it is waiting on: "+consumerCommandLine("show", streamFullName(s), worst.Name))
 		}
 	}
 	if s.StalledConsumers > 0 || s.LosingConsumers > 0 || s.RepeatingConsumers > 0 {
 		lines = append(lines, "If that is intended, you can silence this warning in the consumer's metadata. See: unibusctl help watching")
 	}
-	lines = append(lines, describeConsumerIntents(d)...)
-	read := bus.Command("stream view -- %s", s.Name)
+	lines = append(lines, describeConsumerIntents(detail)...)
+
+	// Choose the nats CLI command that reads this kind of stream.
+	readCommand := bus.Command("stream view -- %s", s.Name)
 	if s.Retention != "limits" { // stream view fails on a work queue without allow_direct, and may create a consumer
-		read = bus.Command("stream get -- %s %s", s.Name, fmt.Sprint(max(s.FirstSeq, 1)))
+		readCommand = bus.Command("stream get -- %s %s", s.Name, fmt.Sprint(max(s.FirstSeq, 1)))
 	}
 	if bucket, isBucket := strings.CutPrefix(s.Name, "KV_"); isBucket {
-		read = bus.Command("kv ls -- %s", bucket)
+		readCommand = bus.Command("kv ls -- %s", bucket)
 	}
 	lines = append(lines,
 		"If you have access to the account, the web UI shows its messages. To use the nats CLI instead, first run: "+
 			bus.Command("unibusctl account context %s", s.Account),
-		"Then: "+bus.Command("nats --context %s %s", natsContext, bus.ShellLiteral(read)))
-	if isAtLimit { // last, because it needs the context too
+		"Then: "+bus.Command("nats --context %s %s", natsContext, bus.ShellLiteral(readCommand)))
+
+	// These come last, because they also need the nats context.
+	if isAtLimit {
 		lines = append(lines, "To raise its limit: "+bus.Command("nats --context %s stream edit %s -- %s", natsContext, nearestLimitFlag(s), s.Name))
 	}
 	if slices.Contains(faults, bus.AppOverloaded) && s.Replicas == 1 && !s.Memory {
@@ -232,44 +260,46 @@ func streamAdvice(d streamDetail) (lines []string) {
 	return lines
 }
 
-// nearestLimitFlag returns the flag of nats stream edit for the limit of which the stream uses the larger part.
+// nearestLimitFlag returns the `nats stream edit` flag for the limit that the stream is closest to: messages or bytes.
 func nearestLimitFlag(s bus.AppStreamInfo) bus.ShellLiteral {
-	partOf := func(used uint64, limit int64) float64 {
+	fractionUsed := func(used uint64, limit int64) float64 {
 		if limit <= 0 {
 			return 0
 		}
 		return float64(used) / float64(limit)
 	}
-	if partOf(s.Messages, s.MaxMessages) > partOf(s.Bytes, s.MaxBytes) {
+	if fractionUsed(s.Messages, s.MaxMessages) > fractionUsed(s.Bytes, s.MaxBytes) {
 		return "--max-msgs=N"
 	}
 	return "--max-bytes=SIZE"
 }
 
+// consumerAdvice explains a consumer's problem and what to do about it. The text continues a sentence that begins with
+// the consumer's name.
 func consumerAdvice(c bus.AppConsumerInfo) string {
-	connections := bus.Command("unibusctl conn list --account %s", c.Account)
+	connListCmd := bus.Command("unibusctl conn list --account %s", c.Account)
 	isAtUnackedLimit := c.MaxUnacked > 0 && c.Unacked >= c.MaxUnacked
 	switch {
 	case c.Condition == bus.AppUnavailable:
 		return "has no leader. To see which node is missing: unibusctl status"
 	case c.Condition == bus.AppLosing:
-		return lossAdvice(c, connections)
+		return lossAdvice(c, connListCmd)
 	case c.Condition == "ahead":
 		return "is positioned beyond the end of the stream, so it misses new messages. For details: " +
 			consumerCommandLine("show", string(c.Account)+"/"+c.Stream, c.Name)
 	case c.Condition == bus.AppBehind:
-		return "gets messages faster than the application can process them. Run more instances. To see those connected now: " + connections
+		return "gets messages faster than the application can process them. Run more instances. To see those connected now: " + connListCmd
 	case c.Condition == bus.AppRepeating:
 		return "delivers messages many times before they are acknowledged. Fetch fewer at once from this consumer, or " +
 			"raise its ack_wait. If the application rejects messages, check the application's log."
 	case c.Redelivered > 0 && c.Connected:
 		return "keeps redelivering the same messages, and none are acknowledged. Check the application's log."
 	case isAtUnackedLimit:
-		return "has reached its max_ack_pending, and gets no acknowledgements. Check whether the application is stuck: " + connections
+		return "has reached its max_ack_pending, and gets no acknowledgements. Check whether the application is stuck: " + connListCmd
 	case !c.Connected:
-		return "has no program reading its messages. Start the application, or pause or delete the consumer. To see who is connected: " + connections
+		return "has no program reading its messages. Start the application, or pause or delete the consumer. To see who is connected: " + connListCmd
 	}
-	return "has a connected application that isn't acknowledging messages. Check whether it is stuck: " + connections
+	return "has a connected application that isn't acknowledging messages. Check whether it is stuck: " + connListCmd
 }
 
 func noteOmitted(a *cmdutil.App, listed, total int) {
@@ -278,13 +308,13 @@ func noteOmitted(a *cmdutil.App, listed, total int) {
 	}
 }
 
-// noteCoverage says what the figures lack.
+// noteCoverage says which stream and consumer statistics are missing or out of date.
 func noteCoverage(a *cmdutil.App, c bus.AppCoverage) {
 	if len(c.Missing) > 0 {
 		a.Infof("No current statistics from %s. Streams and consumers whose leader is there may be missing or out of date.", strings.Join(c.Missing, ", "))
 	}
 	noteIncomplete(a, c)
-	if !c.MeasuredAt.IsZero() && cmdutil.ClusterNow(a).Sub(c.MeasuredAt) > oldFigures {
+	if !c.MeasuredAt.IsZero() && cmdutil.ClusterNow(a).Sub(c.MeasuredAt) > staleStatsAge {
 		a.Infof("These statistics are up to %s old.", cmdutil.AgeOf(a, c.MeasuredAt))
 	}
 }
@@ -299,22 +329,26 @@ func noteIncomplete(a *cmdutil.App, c bus.AppCoverage) {
 // maxAttentionLines keeps the status on one screen.
 const maxAttentionLines = 8
 
-// attentionLines returns the items, each followed by its next command unless the next item has the same. attention may be nil.
+// attentionLines returns the lines that list what needs attention. Each item is followed by its suggested command,
+// indented, unless the next item suggests the same one. attention may be nil.
 func attentionLines(a *cmdutil.App, attention *bus.Attention) (lines []string) {
 	if attention == nil {
 		return nil
 	}
+
 	items := attention.Items
 	if !a.Verbose {
 		items = items[:min(len(items), maxAttentionLines)]
 	}
+
 	for i, item := range items {
 		lines = append(lines, "- "+item.What)
-		isRepeated := slices.ContainsFunc(items[i+1:min(i+2, len(items))], func(next bus.AttentionItem) bool { return next.Next == item.Next })
-		if item.Next != "" && !isRepeated {
+		nextHasSameCommand := slices.ContainsFunc(items[i+1:min(i+2, len(items))], func(next bus.AttentionItem) bool { return next.Next == item.Next })
+		if item.Next != "" && !nextHasSameCommand {
 			lines = append(lines, "  "+item.Next)
 		}
 	}
+
 	if more := attention.Total - len(items); more > 0 {
 		lines = append(lines, fmt.Sprintf("And %d more: unibusctl status --verbose; unibusctl stream list", more))
 	}
@@ -328,6 +362,7 @@ func attentionSummary(attention *bus.Attention) string {
 	return fmt.Sprintf("%d things need attention", attention.Total)
 }
 
+// showAttention prints what needs attention for a terminal, under a heading. It prints nothing if there are no items.
 func showAttention(a *cmdutil.App, attention *bus.Attention) (err error) {
 	for i, line := range attentionLines(a, attention) {
 		if i == 0 {
@@ -352,9 +387,9 @@ func noteAttention(a *cmdutil.App, attention *bus.Attention) {
 	}
 }
 
-// pointToProgramFaults tells admins and auditors of a cluster with accounts where to find what status cannot list: only the servers'
-// logs have permission violations.
-func pointToProgramFaults(a *cmdutil.App, clusterReport *bus.Cluster, attention *bus.Attention) {
+// noteViolationLogs tells admins and auditors of a cluster with application accounts where to find permission
+// violations. status can't list those, because only the servers' logs have them.
+func noteViolationLogs(a *cmdutil.App, clusterReport *bus.Cluster, attention *bus.Attention) {
 	if hasAccounts := attention != nil && !attention.MeasuredAt.IsZero(); hasAccounts && clusterReport != nil {
 		a.Infof("To see applications' permission violations: unibusctl logs")
 	}

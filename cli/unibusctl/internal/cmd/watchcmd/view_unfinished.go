@@ -9,21 +9,23 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// noteUnfinished tells the operator which commands to run again. It reads only the cluster directory, so it also works while
-// the cluster is down, and before an installation has saved a profile.
+// noteUnfinished warns about interrupted operations, and tells the operator which commands to run again. It reads only
+// the cluster directory, so it also works while the cluster is down, and before an installation has saved a profile.
 func noteUnfinished(a *cmdutil.App) {
-	path := inventory.FileName
-	if inv := target.InventoryInUse(&a.Console, a.TargetSettings()); inv != nil && !term.Exists(path) {
-		path = inv.Path
+	inventoryPath := inventory.FileName
+	if inv := target.InventoryInUse(&a.Console, a.TargetSettings()); inv != nil && !term.Exists(inventoryPath) {
+		inventoryPath = inv.Path
 	}
+
 	const repeat = "WARNING: `%s` has not finished in this cluster directory. Unless it is still running, run it again with the same arguments."
-	if term.Exists(install.UnfinishedInitFile(path)) {
+	if term.Exists(install.UnfinishedInitFile(inventoryPath)) {
 		a.Infof(repeat, "unibusctl cluster init")
 	}
-	if term.Exists(install.UnfinishedRestoreFile(path)) {
+	if term.Exists(install.UnfinishedRestoreFile(inventoryPath)) {
 		a.Infof(repeat, "unibusctl recovery restore")
 	}
-	for _, note := range operation.Unfinished(path) {
+
+	for _, note := range operation.Unfinished(inventoryPath) {
 		a.Infof("WARNING: a change that began %s ago has not finished, which may explain any problems above. If the change was "+
 			"finished another way, delete the file %s to clear this warning.", term.FormatDuration(a.Now().Sub(note.Began)), note.Path)
 		a.Infof("Unless the command is still running, run it again: %s", note.Command())

@@ -23,32 +23,35 @@ func noteClosedPorts(a *cmdutil.App, closed []nodes.ClosedPort) {
 	}
 }
 
-// noteUnseen says what status does not know about the accounts. The verdict names the nodes that do not serve. attention may be nil.
-func noteUnseen(a *cmdutil.App, v nodes.Verdict, attention *bus.Attention) {
+// noteUnchecked says what `status` couldn't check about the application accounts. attention may be nil.
+func noteUnchecked(a *cmdutil.App, v nodes.Verdict, attention *bus.Attention) {
 	if !a.HasIdentity() && v.Serving() > 0 {
 		a.Infof("Not checked: application accounts, backups and expiries. To include them, log in with a profile.")
 	}
 	if attention == nil {
 		return
 	}
-	var unread []string
+
+	// Mention only serving nodes, because the verdict already reports the others.
+	var nodesWithoutStats []string
 	for _, n := range v.NodesIn(nodes.Serving) {
 		if slices.Contains(attention.Missing, n.Name) {
-			unread = append(unread, n.Name)
+			nodesWithoutStats = append(nodesWithoutStats, n.Name)
 		}
 	}
-	if hasAccounts := !attention.MeasuredAt.IsZero(); hasAccounts && len(unread) > 0 {
-		a.Infof("Not checked: some streams and consumers, because there are no current statistics from %s.", strings.Join(unread, ", "))
+	if hasAccounts := !attention.MeasuredAt.IsZero(); hasAccounts && len(nodesWithoutStats) > 0 {
+		a.Infof("Not checked: some streams and consumers, because there are no current statistics from %s.", strings.Join(nodesWithoutStats, ", "))
 	}
 	noteIncomplete(a, attention.AppCoverage)
 }
 
-// noteLateReports explains why the two tables of status differ about a node. The second is that of the node called witness.
-func noteLateReports(a *cmdutil.App, v nodes.Verdict, witness string) {
+// noteLateReports explains why the two tables of `status` differ about a node. The first shows each node's own
+// response, and the second shows the report of the node called reporter.
+func noteLateReports(a *cmdutil.App, v nodes.Verdict, reporter string) {
 	for _, n := range v.Nodes {
 		if isReportOutdated(n) {
 			age := (time.Duration(n.Report.HeardMS) * time.Millisecond).Round(100 * time.Millisecond)
-			a.Infof("Note: %s is %s now. The second table shows its state as %s saw it %s ago.", n.Name, n.State, witness, age)
+			a.Infof("Note: %s is %s now. The second table shows its state as %s saw it %s ago.", n.Name, n.State, reporter, age)
 		}
 	}
 }
