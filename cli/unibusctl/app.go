@@ -79,6 +79,7 @@ func runCommandLine(ctx context.Context, a *cmdutil.App, argv []string) int {
 	return runTree(ctx, a, rootCommand(a), argv)
 }
 
+// runTree runs the command line argv against the command tree root, reports any error, and returns the exit code.
 func runTree(ctx context.Context, a *cmdutil.App, root *cli.Command, argv []string) int {
 	a.QuickStart = quickStartText
 	a.Guide = showGuide
@@ -87,6 +88,7 @@ func runTree(ctx context.Context, a *cmdutil.App, root *cli.Command, argv []stri
 	a.CompleteArg = func(ctx context.Context, command, noun string, before []string) []string {
 		return completeNames(ctx, a, command, noun, before)
 	}
+
 	ctx = remote.WithOwnLogins(ctx, client.ProfilesDir(a.Getenv))
 	err := a.Run(ctx, root, argv, func(c *cli.Context) error {
 		if err := a.Configure(c); err != nil {
@@ -94,8 +96,10 @@ func runTree(ctx context.Context, a *cmdutil.App, root *cli.Command, argv []stri
 		}
 		return configureOutput(a, c)
 	})
+
+	// After a signal, report only "interrupted", unless the error says what the command had done by then.
 	if err != nil && ctx.Err() != nil {
-		if what := new(term.OutcomeError); errors.As(err, &what) {
+		if outcome := new(term.OutcomeError); errors.As(err, &outcome) {
 			a.ReportError(completeHint(a, err))
 		} else {
 			a.ReportError(errors.New("interrupted"))
@@ -125,15 +129,18 @@ func newRootCommand(a *cmdutil.App, commands []*cli.Command) *cli.Command {
 	}
 }
 
-// completeHint adds this command line's settings, such as --identity and --direct, to the command that err's hint suggests.
+// completeHint adapts the hint in err to this command line, for example by adding --direct or the profile to the
+// command that it suggests. It also adds a hint to authentication errors and timeouts.
 func completeHint(a *cmdutil.App, err error) error {
 	var usage *term.UsageError
-	var e *bus.Error
-	if errors.As(err, &usage) || !errors.As(err, &e) {
+	var busErr *bus.Error
+	if errors.As(err, &usage) || !errors.As(err, &busErr) {
 		return err
 	}
-	hint := e.Hint
-	if e.Code == bus.Unauthenticated && hint == "" && !a.Settings.Direct { // the API never gives the reason
+
+	// The API never says why it rejects a key, so suggest the likely cause.
+	hint := busErr.Hint
+	if busErr.Code == bus.Unauthenticated && hint == "" && !a.Settings.Direct {
 		hint = bus.Command("unibusctl identity show %s: is this the key of an active user?", a.Settings.Identity)
 		if a.UsesCredentialKey() {
 			hint = bus.Command("an admin runs unibusctl user show %s: has the credential expired, or been replaced?", a.Settings.CredentialKey.Key().NKey())
@@ -142,16 +149,18 @@ func completeHint(a *cmdutil.App, err error) error {
 			hint = "unibusctl join: your single sign-on session has expired"
 		}
 	}
+
 	if rest, ok := strings.CutPrefix(hint, term.Program+" "); ok && a.Settings.Direct && !strings.HasPrefix(rest, "--direct") {
 		hint = term.Program + " --direct " + rest
 	}
 	if hint != "" && !isAboutFiles(a.Command) {
 		hint = a.WithProfile(cmdutil.NewHintRewriter(a)("", hint))
 	}
-	if e.Code == bus.Unavailable && nodes.IsTimeout(err) && !strings.Contains(hint, "--timeout") {
+
+	if busErr.Code == bus.Unavailable && nodes.IsTimeout(err) && !strings.Contains(hint, "--timeout") {
 		hint = strings.TrimPrefix(hint+"; "+nodes.SlowLinkHint, "; ")
 	}
-	return bus.E(e.Code, "%w", err).WithHint("%s", bus.ShellLiteral(hint))
+	return bus.E(busErr.Code, "%w", err).WithHint("%s", bus.ShellLiteral(hint))
 }
 
 // isAboutFiles reports whether the hints of a command are about the files that it names, and not about the cluster in use.

@@ -22,36 +22,40 @@ import (
 // does not answer. Only --timeout on the line changes that.
 const completionTimeout = time.Second
 
-// completeNames returns shell completions for the names of what the caller may see. On error it returns none, because a shell
+// completeNames returns shell completions for one argument of command. placeholder is the argument's name in the usage
+// line, such as ROOM or USER, and before holds the preceding arguments. On error it returns no names, because a shell
 // cannot display the error.
-func completeNames(ctx context.Context, a *cmdutil.App, command, noun string, before []string) []string {
+func completeNames(ctx context.Context, a *cmdutil.App, command, placeholder string, before []string) []string {
 	timeout := completionTimeout
 	if a.SettingSource("timeout") == "flag --timeout" {
 		timeout = a.Timeout
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	room, _ := bus.ParseRoomID(strings.Join(before, " "))
+
+	room, _ := bus.ParseRoomID(strings.Join(before, " ")) // empty unless the only preceding argument is a room ID
 	var query func(ctx context.Context, b cmdutil.Backend) ([]string, error)
 	group, verb, _ := strings.Cut(strings.TrimPrefix(command, term.Program+" "), " ")
+
+	// Some cases find the names themselves. The others set a query, which runs below.
 	switch {
-	case noun == "NODE":
+	case placeholder == "NODE":
 		return nodeNames(ctx, a)
-	case noun == "PROFILE", noun == "NAME" && group == "profile":
+	case placeholder == "PROFILE", placeholder == "NAME" && group == "profile":
 		profiles, _ := client.Profiles(a.Getenv)
 		return collectNames(profiles, func(p client.Profile) (string, bool) { return p.Name, true })
-	case noun == "ALERT" && len(before) > 0:
+	case placeholder == "ALERT" && len(before) > 0:
 		return alertNames(ctx, a, before[0])
-	case noun == "NAME" && room != "" && group == "queue" && verb != "create":
+	case placeholder == "NAME" && room != "" && group == "queue" && verb != "create":
 		return queueNames(ctx, a, room)
-	case noun == "NAME" && room != "" && group == "consumer":
+	case placeholder == "NAME" && room != "" && group == "consumer":
 		return consumerNames(ctx, a, room)
-	case noun == "ACCOUNT":
+	case placeholder == "ACCOUNT":
 		query = func(ctx context.Context, b cmdutil.Backend) ([]string, error) {
 			list, err := b.AppAccounts(ctx, bus.AppAccountQuery{})
 			return collectNames(list.Accounts, func(x bus.AppAccountInfo) (bus.AppAccount, bool) { return x.Name, true }), err
 		}
-	case noun == "ISSUER" && verb != "add":
+	case placeholder == "ISSUER" && verb != "add":
 		query = func(ctx context.Context, b cmdutil.Backend) ([]string, error) {
 			if me, _ := b.Me(ctx); !a.Settings.Direct && !me.Role.MayInspect() { // the audit log would record a denial
 				return nil, nil
@@ -59,26 +63,26 @@ func completeNames(ctx context.Context, a *cmdutil.App, command, noun string, be
 			issuers, err := b.Issuers(ctx)
 			return collectNames(issuers, func(i bus.IssuerInfo) (bus.IssuerName, bool) { return i.Name, true }), err
 		}
-	case noun == "NAME" && group == "workload" && verb != "create":
+	case placeholder == "NAME" && group == "workload" && verb != "create":
 		query = func(ctx context.Context, b cmdutil.Backend) ([]string, error) {
 			logins, err := b.WorkloadLogins(ctx, "")
 			return collectNames(logins, func(w bus.WorkloadInfo) (string, bool) { return w.Name, slices.Contains(before, string(w.Handle)) }), err
 		}
-	case noun == "ID" && group == "invite":
+	case placeholder == "ID" && group == "invite":
 		query = func(ctx context.Context, b cmdutil.Backend) ([]string, error) { return inviteIDs(ctx, a, b, verb) }
-	case noun == "ID" && group == "token":
+	case placeholder == "ID" && group == "token":
 		query = func(ctx context.Context, b cmdutil.Backend) ([]string, error) {
 			tokens, err := b.LoginTokens(ctx, "")
 			return collectNames(tokens, func(t bus.LoginTokenInfo) (string, bool) { return t.ID, t.Ended == "" }), err
 		}
-	case noun == "ROOM":
+	case placeholder == "ROOM":
 		query = func(ctx context.Context, b cmdutil.Backend) ([]string, error) {
 			rooms, _, err := roomcmd.VisibleRooms(ctx, a, b)
 			return collectNames(rooms, func(r bus.RoomInfo) (bus.RoomID, bool) { return r.Room, r.Status == bus.RoomActive }), err
 		}
-	case noun == "USER":
+	case placeholder == "USER":
 		query = func(ctx context.Context, b cmdutil.Backend) ([]string, error) { return userNames(ctx, a, b, room) }
-	case noun == "NAME" && room != "" && group == "hook" && verb != "create":
+	case placeholder == "NAME" && room != "" && group == "hook" && verb != "create":
 		query = func(ctx context.Context, b cmdutil.Backend) ([]string, error) {
 			hooks, err := b.Hooks(ctx, bus.HookQuery{Room: room})
 			return collectNames(hooks, func(h bus.HookInfo) (bus.HookName, bool) { return h.Name, true }), err
@@ -86,29 +90,32 @@ func completeNames(ctx context.Context, a *cmdutil.App, command, noun string, be
 	default:
 		return nil
 	}
+
 	names, _ := cmdutil.QueryBackend(ctx, a, query)
 	return names
 }
 
-// userNames returns user handles for shell completion: all unrevoked users for an admin, and the members of room for anyone
-// else. If a non-admin listed all users, the audit log would record a denial.
+// userNames returns usernames for shell completion: all unrevoked users for an admin, and the members of room for
+// anyone else. If a non-admin listed all users, the audit log would record a denial.
 func userNames(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, room bus.RoomID) ([]string, error) {
 	if me, _ := b.Me(ctx); a.Settings.Direct || me.Role.MayInspect() {
 		users, err := b.AllUsers(ctx, bus.UserQuery{})
 		return collectNames(users, func(u bus.UserInfo) (bus.Handle, bool) { return u.Handle, u.Status != bus.Revoked }), err
 	}
+
 	if room == "" {
 		return nil, nil
 	}
-	members, err := b.Members(ctx, room, false)
+	members, err := b.Members(ctx, room, false /* include former members */)
 	return collectNames(members, func(m bus.MemberInfo) (bus.Handle, bool) { return m.Handle, true }), err
 }
 
-// inviteIDs returns the invites that the command verb can take.
+// inviteIDs returns the IDs of the invites that the `invite` subcommand verb can act on, for shell completion.
 func inviteIDs(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, verb string) ([]string, error) {
 	if me, _ := b.Me(ctx); !a.Settings.Direct && !me.Role.MayInspect() { // the audit log would record a denial
 		return nil, nil
 	}
+
 	invites, err := b.Invites(ctx)
 	return collectNames(invites, func(i bus.InviteInfo) (string, bool) {
 		mayWithdraw := verb == "withdraw" && i.Status == bus.InviteOpen
@@ -116,7 +123,8 @@ func inviteIDs(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, verb stri
 	}), err
 }
 
-// withOwnRoom calls do if the caller is a member of the room, so that a mistyped name leaves no denial in the audit log.
+// withOwnRoom calls do if room is durable and the user is a member, so that a mistyped name leaves no denial in the
+// audit log. It ignores errors, because shell completion can't display them.
 func withOwnRoom(ctx context.Context, a *cmdutil.App, room bus.RoomID, do func(*messaging.Session, bus.RoomGrant) error) {
 	_ = roomcmd.WithMessagingSession(a, func(session *messaging.Session) error {
 		me, err := session.API.Me(ctx)
@@ -137,6 +145,8 @@ func queueNames(ctx context.Context, a *cmdutil.App, room bus.RoomID) (names []s
 	return names
 }
 
+// consumerNames returns the names of the consumers that members have created in a room, for shell completion. Only the
+// room's owners may list them.
 func consumerNames(ctx context.Context, a *cmdutil.App, room bus.RoomID) (names []string) {
 	withOwnRoom(ctx, a, room, func(session *messaging.Session, g bus.RoomGrant) error {
 		if g.Role != bus.Owner {
@@ -157,11 +167,11 @@ var plainNamePattern = regexp.MustCompile(`^\w[\w.-]*$`)
 func alertNames(ctx context.Context, a *cmdutil.App, room string) (names []string) {
 	withOwnRoom(ctx, a, bus.RoomID(room), func(session *messaging.Session, g bus.RoomGrant) error {
 		open, err := session.ListAlerts(ctx, []bus.RoomID{g.Room}, func() time.Time { return cmdutil.ClusterNow(a) })
-		names = collectNames(open[g.Room], func(one alerts.Alert) (string, bool) {
-			if plainNamePattern.MatchString(one.Name) {
-				return one.Name, true
+		names = collectNames(open[g.Room], func(alert alerts.Alert) (string, bool) {
+			if plainNamePattern.MatchString(alert.Name) {
+				return alert.Name, true
 			}
-			return one.ID(), true
+			return alert.ID(), true
 		})
 		return err
 	})
@@ -169,13 +179,15 @@ func alertNames(ctx context.Context, a *cmdutil.App, room string) (names []strin
 	return slices.Compact(names)
 }
 
-// nodeNames returns node names for completion. It prefers the inventory, because nodes are mostly named when they are
-// down or not yet installed. Without an inventory it queries the cluster, which requires an admin.
+// nodeNames returns node names for completion. It prefers the inventory (nodes.env), because nodes are mostly named
+// when they are down or not yet installed. Without an inventory it queries the cluster, which requires an admin or
+// auditor.
 func nodeNames(ctx context.Context, a *cmdutil.App) []string {
-	named := target.Files{Inventory: a.Getenv("UNIBUS_INVENTORY")}
-	if c, err := target.Resolve(&a.Console, a.TargetSettings(), target.Request{Files: named}); err == nil && c.Parsed != nil {
+	files := target.Files{Inventory: a.Getenv("UNIBUS_INVENTORY")}
+	if c, err := target.Resolve(&a.Console, a.TargetSettings(), target.Request{Files: files}); err == nil && c.Parsed != nil {
 		return collectNames(c.Parsed.Nodes, func(n inventory.Node) (string, bool) { return n.Name, true })
 	}
+
 	api, err := a.OpenAPI()
 	if err != nil {
 		return nil
@@ -191,7 +203,7 @@ func nodeNames(ctx context.Context, a *cmdutil.App) []string {
 // collectNames returns the names of the list items for which name returns true.
 func collectNames[T any, Name ~string](list []T, name func(T) (Name, bool)) (names []string) {
 	for _, x := range list {
-		if n, proposed := name(x); proposed {
+		if n, include := name(x); include {
 			names = append(names, string(n))
 		}
 	}

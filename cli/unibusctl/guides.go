@@ -75,23 +75,29 @@ func showGuide(name string, width int) (text string, ok bool) {
 	if err != nil {
 		return "", false
 	}
+
+	// Resolve an alias to the guide's file name.
 	for file, topics := range guideTopics {
 		if slices.Contains(topics, name) {
 			name = file
 		}
 	}
+
 	page, ok := guide.Find(pages, name)
-	if !ok || (page.Name != name && commandSyntax().Aliases[name] != "") { // "help ack" does not mean backups
+
+	// Find also matches part of a name. Reject such a match for a command alias: "help ack" does not mean backups.
+	if !ok || (page.Name != name && commandSyntax().Aliases[name] != "") {
 		return "", false
 	}
 	return page.Text(width), true
 }
 
+// listGuides returns the sorted, comma-separated names of the embedded guides, for the help text.
 func listGuides() string {
 	pages, _ := guide.Pages(docs.Guides) // a test checks that the embedded guides load
 	names := make([]string, len(pages))
 	for i, p := range pages {
-		names[i] = cmp.Or(append(slices.Clone(guideTopics[p.Name]), p.Name)...)
+		names[i] = cmp.Or(append(slices.Clone(guideTopics[p.Name]), p.Name)...) // the first alias, or else the file name
 	}
 	slices.Sort(names)
 	return strings.Join(names, ", ")

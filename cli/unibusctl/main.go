@@ -31,19 +31,21 @@ var version string // set by the linker
 func main() {
 	ctx := context.Background()
 	if !signal.Ignored(syscall.SIGHUP) { // with nohup the command continues
-		// The terminal was closed. The shell and the kernel may both send this signal, so
-		// its default action never returns: it would end the command before it has removed
-		// its temporary files and processes.
+		// SIGHUP means that the terminal was closed. The shell and the kernel may both send it, so never restore its
+		// default action, which would kill the command before it has removed its temporary files and processes.
 		ctx, _ = signal.NotifyContext(ctx, syscall.SIGHUP)
 	}
+
 	ctx, stop := signal.NotifyContext(ctx, os.Interrupt, syscall.SIGTERM)
-	// The first signal cancels ctx and restores the default action of these two. A
-	// second one therefore ends a command that ignores ctx.
+	// The first SIGINT or SIGTERM cancels ctx and restores their default action, so a second one ends a command that
+	// ignores ctx.
 	context.AfterFunc(ctx, stop)
+
 	a := &cmdutil.App{Console: term.Console{
 		In: os.Stdin, Out: term.NewScreen(os.Stdout), Err: term.NewScreen(os.Stderr),
 		Getenv: os.Getenv, Now: time.Now, Version: version,
 	}, Rand: rand.Reader, Environ: os.Environ()}
+
 	ctx, endLogins := remote.ShareLogins(ctx)
 	code := runCommandLine(ctx, a, os.Args[1:])
 	endLogins()

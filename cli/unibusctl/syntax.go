@@ -66,6 +66,8 @@ func commandSyntax() term.Syntax {
 	}
 }
 
+// commandGroups returns the sections in which the help lists subcommands, by parent command. The key "" is the top
+// level.
 func commandGroups() map[string][]term.Group {
 	group := func(title string, commands ...string) term.Group { return term.Group{Title: title, Commands: commands} }
 	return map[string][]term.Group{
@@ -302,6 +304,7 @@ func outputFlags() []cli.Flag {
 	}
 }
 
+// configureOutput applies the --output and --verbose flags to a.
 func configureOutput(a *cmdutil.App, c *cli.Context) error {
 	format := c.String("output")
 	if c.IsSet("output") {
@@ -309,6 +312,7 @@ func configureOutput(a *cmdutil.App, c *cli.Context) error {
 			return err
 		}
 	}
+
 	a.JSON = a.JSON || format == "json"
 	a.Verbose = c.Bool("verbose") || format == "wide"
 	return nil
