@@ -13,17 +13,17 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 )
 
-// Effect says what a change does to those who use the cluster.
+// Effect classifies how a change affects the cluster's users.
 type Effect string
 
 const (
 	Adds   Effect = "adds"   // something new, which takes nothing away
 	Raises Effect = "raises" // a higher limit
-	Ends   Effect = "ends"   // access ends
+	Ends   Effect = "ends"   // removes access
 	Alters Effect = "alters" // anything else
 )
 
-// Change is a difference between two configurations, in an operator's words.
+// Change is one difference between two configurations, with a description for the operator.
 type Change struct {
 	Item   Item   `json:"item"`
 	Effect Effect `json:"effect"`
@@ -43,22 +43,24 @@ func Texts(changes []Change) (texts []string) {
 
 // Diff returns the changes that lead from one configuration to another.
 func Diff(before, after Items) (changes []Change) {
-	for _, item := range differing(before, after) {
-		effect, text := describe(item, before[item], after[item])
+	for _, item := range differingItems(before, after) {
+		effect, text := describeChange(item, before[item], after[item])
 		changes = append(changes, Change{item, effect, text})
 	}
 	return changes
 }
 
-// describe writes "account NAME" wherever it means one, by which the audit log finds the entries about an account.
-func describe(item Item, before, after string) (Effect, string) {
+// describeChange classifies the change of one item's value from before to after, and describes it for the operator. An
+// empty value means that the item doesn't exist. Accounts are always written as "account NAME", because the audit log
+// searches for that text to find an account's entries.
+func describeChange(item Item, before, after string) (Effect, string) {
 	switch item.Kind() {
 	case Account, Node:
-		return describeRow(item, before, after)
+		return describeAccountOrNode(item, before, after)
 	case Share:
-		s, _ := bus.ParseShare(item.Name()) // at worst the accounts are named only in the row
-		what := strings.TrimPrefix(item.Name(), fmt.Sprintf("from=%s to=%s ", s.From, s.To))
-		text := fmt.Sprintf("the share from account %s to account %s: %s", s.From, s.To, what)
+		share, _ := bus.ParseShare(item.Name()) // on error, details still shows the whole share
+		details := strings.TrimPrefix(item.Name(), fmt.Sprintf("from=%s to=%s ", share.From, share.To))
+		text := fmt.Sprintf("the share from account %s to account %s: %s", share.From, share.To, details)
 		if after == "" {
 			return Ends, "end " + text
 		}
@@ -80,16 +82,19 @@ func describe(item Item, before, after string) (Effect, string) {
 	case Rollback:
 		return Alters, "undo the rollback " + before
 	}
-	return Alters, "change " + string(item) // of a later release
+	return Alters, "change " + string(item) // a kind of item from a later release
 }
 
-func describeRow(item Item, before, after string) (Effect, string) {
+// describeAccountOrNode classifies and describes a change to an account or node. before and after hold its
+// space-separated key=value settings, or "" if it doesn't exist.
+func describeAccountOrNode(item Item, before, after string) (Effect, string) {
 	switch {
 	case before == "":
 		return Adds, fmt.Sprintf("add %s: %s", item, after)
 	case after == "":
 		return Ends, fmt.Sprintf("remove %s", item)
 	}
+
 	isRaised, text := compareValues(parsePairs(strings.Fields(before)), parsePairs(strings.Fields(after)))
 	if isRaised && item.Kind() == Account {
 		return Raises, fmt.Sprintf("raise %s: %s", item, text)
@@ -97,23 +102,28 @@ func describeRow(item Item, before, after string) (Effect, string) {
 	return Alters, fmt.Sprintf("change %s: %s", item, text)
 }
 
-// plainValuePattern matches the values that a plan and the audit log may repeat. A command or a URL may hold a password.
+// plainValuePattern matches the values that are safe to show in a plan and the audit log. A command or URL may hold a
+// password.
 var plainValuePattern = regexp.MustCompile(`^[\w.,:*-]{0,60}$`)
 
+// describeSetting classifies and describes a change to the inventory setting key. It leaves out values that might
+// contain a password.
 func describeSetting(key, before, after string) (Effect, string) {
 	if key == inventory.MetricsHashesKey {
-		isGone := func(hash string) bool { return !strings.Contains(after, hash) }
-		if slices.ContainsFunc(strings.FieldsFunc(before, func(r rune) bool { return r == ',' || r == ' ' }), isGone) {
+		isRemoved := func(hash string) bool { return !strings.Contains(after, hash) }
+		if slices.ContainsFunc(strings.FieldsFunc(before, func(r rune) bool { return r == ',' || r == ' ' }), isRemoved) {
 			return Ends, "remove a secret with which Prometheus scrapes the nodes"
 		}
 		return Adds, "let Prometheus scrape the nodes with a new secret"
 	}
+
 	if !plainValuePattern.MatchString(before) || !plainValuePattern.MatchString(after) {
 		return Alters, "change " + key
 	}
+
 	isRaised, text := compareValues(Items{Item(key): before}, Items{Item(key): after})
 	isSize := slices.Contains([]string{"STORAGE_GB", inventory.AccountsDiskKey, inventory.AccountsMemoryKey}, key)
-	if isSize && (isRaised || before == "") { // the defaults are the least that the inventory accepts
+	if isSize && (isRaised || before == "") { // setting a size counts as a raise, because the defaults are the minimum values
 		return Raises, "raise " + text
 	}
 	return Alters, "change " + text
@@ -122,18 +132,23 @@ func describeSetting(key, before, after string) (Effect, string) {
 // generatedMaxPayload is the value in the generated nats-server.conf.
 const generatedMaxPayload = "1MB"
 
+// describeNATSConf classifies and describes a change to nats.conf, the operator's nats-server settings. The change
+// counts as a raise if it only increases max_ limits.
 func describeNATSConf(before, after string) (Effect, string) {
-	was := parsePairs(strings.Split(before, "\n"))
-	is := parsePairs(strings.Split(after, "\n"))
-	for _, settings := range []Items{was, is} {
+	oldSettings := parsePairs(strings.Split(before, "\n"))
+	newSettings := parsePairs(strings.Split(after, "\n"))
+
+	// Fill in the generated max_payload, so that setting a higher one counts as a raise.
+	for _, settings := range []Items{oldSettings, newSettings} {
 		settings["max_payload"] = cmp.Or(settings["max_payload"], generatedMaxPayload)
 	}
-	isRaised, text := compareValues(was, is)
-	isNoLimit := func(key Item) bool { return !strings.HasPrefix(string(key), "max_") }
+
+	isRaised, text := compareValues(oldSettings, newSettings)
+	isNotLimit := func(key Item) bool { return !strings.HasPrefix(string(key), "max_") }
 	switch {
 	case text == "":
 		return Alters, "change nats.conf"
-	case isRaised && !slices.ContainsFunc(differing(was, is), isNoLimit):
+	case isRaised && !slices.ContainsFunc(differingItems(oldSettings, newSettings), isNotLimit):
 		return Raises, "raise in nats.conf: " + text
 	}
 	return Alters, "change nats.conf: " + bus.RedactSecrets(text)
@@ -141,7 +156,7 @@ func describeNATSConf(before, after string) (Effect, string) {
 
 var pairPattern = regexp.MustCompile(`^([^\s:=]+)[\s:=]*(.*?)(\s+#.*)?$`)
 
-// parsePairs reads words or lines such as disk=3GB and max_payload: 4MB.
+// parsePairs parses settings such as "disk=3GB" or "max_payload: 4MB" into a map from key to value.
 func parsePairs(pairs []string) Items {
 	values := Items{}
 	for _, pair := range pairs {
@@ -152,13 +167,15 @@ func parsePairs(pairs []string) Items {
 	return values
 }
 
-// compareValues lists the values that differ, and reports whether each is a number that has grown.
+// compareValues describes the values that differ between before and after. isRaised is true if every one of them is a
+// number or size that has increased.
 func compareValues(before, after Items) (isRaised bool, text string) {
 	var parts []string
 	isRaised = true
-	for _, key := range differing(before, after) {
-		was := parseAmount(before[key])
-		isRaised = isRaised && was > 0 && parseAmount(after[key]) > was
+	for _, key := range differingItems(before, after) {
+		oldAmount := parseAmount(before[key])
+		isRaised = isRaised && oldAmount > 0 && parseAmount(after[key]) > oldAmount
+
 		switch {
 		case before[key] == "":
 			parts = append(parts, fmt.Sprintf("%s to %s", key, after[key]))
@@ -171,7 +188,7 @@ func compareValues(before, after Items) (isRaised bool, text string) {
 	return isRaised, strings.Join(parts, ", ")
 }
 
-// amountPattern matches the values whose growth a plan calls a raise.
+// amountPattern matches the counts and sizes whose increase is reported as a raise.
 var amountPattern = regexp.MustCompile(`^[0-9]{1,9}(KB|MB|GB)?$`)
 
 // parseAmount returns a count or a size, or 0 if text is neither.

@@ -17,7 +17,8 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// Seen has the digest of each item as a directory has last seen it on the nodes. It is nil if the directory has no such file.
+// Seen holds the digest of each configuration item, as of the last time that an operator's directory was in sync with
+// the nodes. It is stored in a "seen file" beside the inventory, and is nil if there is no such file.
 type Seen map[Item]string
 
 const seenHeader = `# What this directory has last seen on the nodes. unibusctl writes this file.
@@ -26,7 +27,8 @@ const seenHeader = `# What this directory has last seen on the nodes. unibusctl 
 
 var seenLinePattern = regexp.MustCompile(`^([0-9a-f]{16}) (.+)$`)
 
-// SeenPath returns the path of the file that belongs to an inventory. It follows a link, which may lead into a Git checkout.
+// SeenPath returns the path of an inventory's seen file. It follows a symbolic link, which may lead into a Git
+// checkout.
 func SeenPath(inventoryPath string) string { return followLink(inventoryPath) + ".seen" }
 
 func followLink(path string) string {
@@ -36,7 +38,7 @@ func followLink(path string) string {
 	return path
 }
 
-// SeenOf returns what a directory has seen that knows all of these items.
+// SeenOf returns the Seen value for a directory that is in sync with the given items.
 func SeenOf(items Items) Seen {
 	seen := Seen{}
 	for item, value := range items {
@@ -45,7 +47,7 @@ func SeenOf(items Items) Seen {
 	return seen
 }
 
-// ReadSeen reads the file that belongs to an inventory.
+// ReadSeen reads an inventory's seen file. It returns nil if there is none.
 func ReadSeen(inventoryPath string) (Seen, error) {
 	text, err := bus.ReadText(SeenPath(inventoryPath))
 	if errors.Is(err, fs.ErrNotExist) {
@@ -57,6 +59,7 @@ func ReadSeen(inventoryPath string) (Seen, error) {
 	return parseSeen(SeenPath(inventoryPath), string(text))
 }
 
+// parseSeen parses the text of a seen file, in which each line is "DIGEST ITEM". path is used in error messages.
 func parseSeen(path, text string) (Seen, error) {
 	seen := Seen{}
 	for i, line := range strings.Split(text, "\n") {
@@ -64,6 +67,7 @@ func parseSeen(path, text string) (Seen, error) {
 		if line == "" || line[0] == '#' {
 			continue
 		}
+
 		m := seenLinePattern.FindStringSubmatch(line)
 		if m == nil || seen[Item(m[2])] != "" {
 			return nil, bus.E(bus.Invalid, "%s:%d: this line is damaged or duplicated, possibly by a merge", path, i+1).
@@ -74,67 +78,73 @@ func parseSeen(path, text string) (Seen, error) {
 	return seen, nil
 }
 
-// Write replaces the file that belongs to an inventory.
+// Write saves s as the seen file of the given inventory.
 func (s Seen) Write(inventoryPath string) error {
 	text := []byte(seenHeader)
 	for _, item := range slices.Sorted(maps.Keys(s)) {
 		text = fmt.Appendf(text, "%s %s\n", s[item], term.OneLine(string(item)))
 	}
-	return term.WriteFile(SeenPath(inventoryPath), text, 0o644, true)
+	return term.WriteFile(SeenPath(inventoryPath), text, 0o644, true /* force */)
 }
 
 func natsConfPath(inventoryPath string) string {
 	return filepath.Join(filepath.Dir(inventoryPath), nodeconf.CommonFile)
 }
 
-// ReadFiles reads an inventory and the nats.conf beside it. A missing file is empty.
+// ReadFiles reads an inventory and the nats.conf beside it. A missing file is treated as empty.
 func ReadFiles(inventoryPath string) (f Files, err error) {
-	for path, to := range map[string]*string{inventoryPath: &f.Inventory, natsConfPath(inventoryPath): &f.NATSConf} {
+	for path, dest := range map[string]*string{inventoryPath: &f.Inventory, natsConfPath(inventoryPath): &f.NATSConf} {
 		data, err := inventory.ReadBytes(path)
 		if err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return f, bus.E(bus.Invalid, "cannot read %s: %w", path, err)
 		}
-		*to = string(bus.NormalizeText(data))
+		*dest = string(bus.NormalizeText(data))
 	}
 	return f, nil
 }
 
-// WriteFiles gives a directory the recorded inventory and nats.conf, and notes that it has seen them. It returns the names of the
-// copies that it has made of the replaced files.
-func (r *Record) WriteFiles(inventoryPath string) (copies []string, err error) {
+// WriteFiles overwrites the operator's inventory and nats.conf with the versions in r, and updates the seen file to
+// show that the directory is in sync with r. It backs up each file that it replaces, and returns the paths of those
+// backups.
+func (r *Record) WriteFiles(inventoryPath string) (backupPaths []string, err error) {
 	if _, err := inventory.Parse("the recorded inventory", []byte(r.Inventory)); err != nil {
 		return nil, err
 	}
-	present, err := ReadFiles(inventoryPath)
+	existing, err := ReadFiles(inventoryPath)
 	if err != nil {
 		return nil, err
 	}
 	if err := os.MkdirAll(filepath.Dir(inventoryPath), 0o755); err != nil {
 		return nil, fmt.Errorf("cannot create the directory for the inventory: %w", err)
 	}
+
 	for _, f := range []struct{ path, before, after string }{
-		{inventoryPath, present.Inventory, r.Inventory},
-		{natsConfPath(inventoryPath), present.NATSConf, r.NATSConf},
+		{inventoryPath, existing.Inventory, r.Inventory},
+		{natsConfPath(inventoryPath), existing.NATSConf, r.NATSConf},
 	} {
 		if f.before == f.after {
 			continue
 		}
+
 		mode := fs.FileMode(0o644)
 		if info, err := os.Stat(f.path); err == nil {
 			mode = info.Mode().Perm()
-			kept := unusedName(f.path + ".before-fetch")
-			if err := term.WriteFile(kept, []byte(f.before), mode, false); err != nil {
-				return copies, err
+			backupPath := unusedName(f.path + ".before-fetch")
+			if err := term.WriteFile(backupPath, []byte(f.before), mode, false /* force */); err != nil {
+				return backupPaths, err
 			}
-			copies = append(copies, kept)
+			backupPaths = append(backupPaths, backupPath)
 		}
-		if err := term.WriteFile(followLink(f.path), []byte(f.after), mode, true); err != nil {
-			return copies, err
+		if err := term.WriteFile(followLink(f.path), []byte(f.after), mode, true /* force */); err != nil {
+			return backupPaths, err
 		}
 	}
-	return copies, SeenOf(r.Items).Write(inventoryPath) // last, or an interruption would vouch for the old files
+
+	// Write the seen file last, so that an interruption can't mark the old files as up to date.
+	return backupPaths, SeenOf(r.Items).Write(inventoryPath)
 }
 
+// unusedName returns path, with a numeric suffix if that is needed to avoid an existing file.
 func unusedName(path string) string {
 	name := path
 	for i := 2; term.Exists(name); i++ {

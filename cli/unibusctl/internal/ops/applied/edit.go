@@ -2,22 +2,24 @@ package applied
 
 import "slices"
 
-// Edit is one command's change of the inventory.
+// Edit is the change that one command makes to the inventory.
 type Edit struct {
-	Changes []Change // from the file as it was to the command's draft
-	Named   []Item   // what the command has asked for, also if the file had it already
+	Changes []Change // the differences between the file and the command's edited draft
+	Named   []Item   // the items that the command asked for, even if the file already had them
 }
 
-// Others returns the changes of a plan that are not this edit: somebody has written or pulled them, and nobody has confirmed them.
+// Others returns the planned changes that this edit doesn't account for. Someone has written or pulled them into the
+// files, and nobody has confirmed them yet.
 func (e Edit) Others(planned []Change) []Change {
-	return slices.DeleteFunc(slices.Clone(planned), e.explains)
+	return slices.DeleteFunc(slices.Clone(planned), e.accountsFor)
 }
 
-func (e Edit) explains(planned Change) bool {
-	for _, own := range e.Changes {
-		if own.Item == planned.Item {
-			return own == planned
+// accountsFor reports whether a planned change is the result of this edit.
+func (e Edit) accountsFor(planned Change) bool {
+	for _, edited := range e.Changes {
+		if edited.Item == planned.Item {
+			return edited == planned
 		}
 	}
-	return slices.Contains(e.Named, planned.Item) // the command repeats an interrupted run
+	return slices.Contains(e.Named, planned.Item) // the command is repeating an interrupted run
 }

@@ -26,7 +26,7 @@ const (
 // The values of these kinds are digests of files that are not in Git.
 const (
 	Key       Kind = "key"
-	Offsite   Kind = "offsite" // a secret of the site that keeps the backups
+	Offsite   Kind = "offsite" // a credential for the off-site backup destination
 	CA        Kind = "ca"
 	Program   Kind = "program"
 	Templates Kind = "templates"
@@ -38,7 +38,7 @@ const Rollback Kind = "rollback"
 // Item names one part of a configuration, such as "account shop".
 type Item string
 
-// Item returns the item of this kind with a name, which is empty if the kind has only one.
+// Item returns the item of this kind with the given name. name is empty for a kind that has only one item.
 func (k Kind) Item(name string) Item { return Item(strings.TrimSpace(string(k) + " " + name)) }
 
 // IsDeclared reports whether items of this kind come from nodes.env or nats.conf.
@@ -56,7 +56,8 @@ func (i Item) Name() string {
 	return name
 }
 
-// Items is a configuration. No value is empty. Comments, the order of rows and their numbers are not part of it.
+// Items is a configuration, as a map from each item to its non-empty value. It leaves out the inventory's comments, and
+// the order and numbering of its lines.
 type Items map[Item]string
 
 // Files are the two files that operators edit.
@@ -65,16 +66,18 @@ type Files struct {
 	NATSConf  string `json:"nats_conf"`
 }
 
-// Items returns the items that the files declare. inv is the parsed f.Inventory.
+// Items returns the settings, nodes, accounts and shares that the files declare. inv is f.Inventory, parsed.
 func (f Files) Items(inv *inventory.Inventory) Items {
 	items := Items{}
 	for key, value := range inventory.Settings([]byte(f.Inventory)) {
 		items[Setting.Item(key)] = value
 	}
+
 	for _, n := range inv.Nodes {
-		n.SSH = "" // each operator may have a login of their own
+		n.SSH = "" // excluded, because each operator may have their own ssh login
 		items[Node.Item(n.Name)] = strings.TrimPrefix(n.Row(), n.Name+" ") + n.Ports.Unusual()
 	}
+
 	for _, a := range inv.Accounts {
 		items.addAccount(a)
 	}
@@ -92,7 +95,7 @@ func (items Items) addShares(shares []bus.AppShare) {
 	}
 }
 
-// Without returns a copy that lacks the items of some kinds.
+// Without returns a copy of items that omits the given kinds.
 func (items Items) Without(kinds ...Kind) Items {
 	rest := Items{}
 	for item, value := range items {
@@ -103,7 +106,7 @@ func (items Items) Without(kinds ...Kind) Items {
 	return rest
 }
 
-// WithMetadata returns a copy with the accounts and shares in the metadata of a server.
+// WithMetadata returns a copy of items whose accounts and shares are replaced by those in a server's metadata.
 func (items Items) WithMetadata(metadata map[string]string) Items {
 	loaded := items.Without(Account, Share)
 	var rows inventory.AccountRows
@@ -115,7 +118,8 @@ func (items Items) WithMetadata(metadata map[string]string) Items {
 	return loaded
 }
 
-// WithNATSConf returns a copy with the settings in a text of nats.conf.
+// WithNATSConf returns a copy of items whose nats.conf item holds the given text, without blank lines, comment lines
+// and indentation. If no settings remain, the copy has no such item.
 func (items Items) WithNATSConf(text string) Items {
 	var lines []string
 	for line := range strings.Lines(text) {
@@ -124,11 +128,12 @@ func (items Items) WithNATSConf(text string) Items {
 			lines = append(lines, line)
 		}
 	}
-	with := items.Without(NATSConf)
+
+	updated := items.Without(NATSConf)
 	if len(lines) > 0 {
-		with[NATSConf.Item("")] = strings.Join(lines, "\n")
+		updated[NATSConf.Item("")] = strings.Join(lines, "\n")
 	}
-	return with
+	return updated
 }
 
 // AreSameSettings reports whether two versions of nats.conf differ only in comment lines and indentation.
@@ -136,14 +141,15 @@ func AreSameSettings(a, b string) bool {
 	return maps.Equal(Items{}.WithNATSConf(a), Items{}.WithNATSConf(b))
 }
 
-// differing returns the items that two configurations do not have alike, sorted.
-func differing(a, b Items) []Item {
+// differingItems returns the sorted items whose values differ between a and b, including those that only one of them
+// has.
+func differingItems(a, b Items) []Item {
 	all := slices.AppendSeq(slices.Collect(maps.Keys(a)), maps.Keys(b))
 	slices.Sort(all)
 	return slices.DeleteFunc(slices.Compact(all), func(item Item) bool { return a[item] == b[item] })
 }
 
-// Digest returns a short digest of data, or "" if there are none.
+// Digest returns a short digest of data, or "" if data is empty.
 func Digest(data []byte) string {
 	if len(data) == 0 {
 		return ""

@@ -17,17 +17,19 @@ const Path = remote.EtcDir + "/applied.json"
 const (
 	recordVersion = 1
 	maxHistory    = 100 // revisions; the audit log has the older ones
-	maxFormer     = 50  // values of one item
+	maxFormer     = 50  // former values per item
 )
 
-// Record is what was last applied to a cluster. It holds no key. A nil *Record stands for a cluster that has none yet.
+// Record describes the configuration that was last applied to a cluster, and its history. It contains no secret keys. A
+// nil *Record stands for a cluster that has no record yet.
 //
-// It is written before the files that it describes, so that an interrupted change is guarded too.
+// It is written before the files that it describes, so that it also protects an interrupted change.
 type Record struct {
 	Version int `json:"version"`
 	Files
 	Items Items `json:"items"`
-	// Former has the replaced values of keys, CAs and programs. Git brings a directory the newest seen file, but not these.
+	// Former holds the earlier values of keys, CAs and binaries. Git updates an operator's seen file but not those
+	// files, so an outdated copy of one has to be recognized by its value.
 	Former  map[Item][]string `json:"former"`
 	History []Revision        `json:"history"` // the oldest first; never empty
 }
@@ -39,7 +41,8 @@ type Revision struct {
 	By      string    `json:"by"`
 	Command string    `json:"command"`
 	Changes []Change  `json:"changes"`
-	// Activates is set if the command also reloads and restarts. If it is interrupted, the next such command takes up its changes.
+	// Activates is set if the command also reloads and restarts services. If it is interrupted, the next such command
+	// continues its changes.
 	Activates bool `json:"activates"`
 }
 
@@ -47,7 +50,8 @@ func (r Revision) String() string {
 	return fmt.Sprintf("revision %d, by %s on %s", r.Number, r.By, r.At.UTC().Format("2006-01-02 15:04 UTC"))
 }
 
-// Parse reads a record. The error is bus.Conflict if a later release has written it, and bus.Invalid if it is damaged.
+// Parse decodes a record. It returns a bus.Conflict error if a later release wrote it, and bus.Invalid if it is
+// corrupt.
 func Parse(data []byte) (*Record, error) {
 	var r Record
 	err := json.Unmarshal(data, &r)
@@ -63,7 +67,7 @@ func Parse(data []byte) (*Record, error) {
 
 // Encode returns the content of the file at Path.
 func (r *Record) Encode() []byte {
-	data, _ := json.MarshalIndent(r, "", "  ") // it has only strings, numbers and times
+	data, _ := json.MarshalIndent(r, "", "  ") // can't fail for strings, numbers and times
 	return append(data, '\n')
 }
 
@@ -78,18 +82,20 @@ func (r *Record) Last() Revision {
 // Revision returns the number of the newest revision, or 0.
 func (r *Record) Revision() int { return r.Last().Number }
 
-// Newest returns the record that counts. The time decides only between runs that have reached no node in common.
+// Newest returns the record with the highest revision number. A tie is broken by time, and arises only between runs
+// that reached no node in common. Records may be nil.
 func Newest(records ...*Record) (newest *Record) {
 	for _, r := range records {
-		isLaterTwin := r.Revision() == newest.Revision() && r.Last().At.After(newest.Last().At)
-		if r.Revision() > newest.Revision() || isLaterTwin {
+		winsTie := r.Revision() == newest.Revision() && r.Last().At.After(newest.Last().At)
+		if r.Revision() > newest.Revision() || winsTie {
 			newest = r
 		}
 	}
 	return newest
 }
 
-// Complete returns shipped together with the recorded items that a run leaves as they are, such as the programs.
+// Complete returns the full configuration that results from installing the items in shipped. It adds the recorded items
+// that don't come from nodes.env or nats.conf, such as binaries, unless shipped replaces them.
 func (r *Record) Complete(shipped Items) Items {
 	all := Items{}
 	if r != nil {
@@ -100,16 +106,20 @@ func (r *Record) Complete(shipped Items) Items {
 	return all
 }
 
-// Next returns the record that follows r. It gives the revision its number.
+// Next returns a new record that follows r, with the given files and items. It numbers revision and appends it to the
+// history. r may be nil.
 func (r *Record) Next(files Files, items Items, revision Revision) *Record {
 	revision.Number = r.Revision() + 1
 	revision.At = revision.At.UTC().Truncate(time.Second)
-	revision.Changes = append([]Change{}, revision.Changes...)
+	revision.Changes = append([]Change{}, revision.Changes...) // not nil, so that it is encoded as []
 	next := &Record{Version: recordVersion, Files: files, Items: items, Former: map[Item][]string{}, History: []Revision{revision}}
 	if r == nil {
 		return next
 	}
+
 	next.History = lastOf(slices.Concat(r.History, next.History), maxHistory)
+
+	// Remember the earlier values of keys, CAs and binaries, so that outdated copies of them can be recognized.
 	for item, value := range items {
 		if item.Kind().IsDeclared() || item.Kind() == Rollback {
 			continue
@@ -125,16 +135,22 @@ func (r *Record) Next(files Files, items Items, revision Revision) *Record {
 
 func lastOf[T any](list []T, n int) []T { return list[max(0, len(list)-n):] }
 
-// Undone returns the changes with which a directory that wants these items would undo what it has not seen. If seen is nil, it has
-// seen nothing, and every difference counts. It may return to former values of the kinds in chosen, which the operator has named.
+// Undone returns the changes by which installing wanted would accidentally undo recorded changes. That is the case if
+// the operator's directory hasn't seen an item's recorded value, or wants one of the item's former values. A nil seen
+// means that the directory has seen nothing. For the kinds in chosen, the operator has explicitly selected the value,
+// so a former one is allowed.
 func (r *Record) Undone(wanted Items, seen Seen, chosen ...Kind) (undone []Change) {
 	if r == nil {
 		return nil
 	}
-	for _, c := range Diff(r.Items, wanted.Without(Rollback)) { // whatever is installed may undo a rollback
+
+	// Leave out the rollback item, so that it shows up as a difference: installing anything may undo a rollback.
+	for _, c := range Diff(r.Items, wanted.Without(Rollback)) {
 		kind := c.Item.Kind()
 		isUnseen := seen == nil || seen[c.Item] != Digest([]byte(r.Items[c.Item]))
 		isOutdated := slices.Contains(r.Former[c.Item], wanted[c.Item]) && !slices.Contains(chosen, kind)
+
+		// A key, CA or binary that was never recorded can't be undone.
 		isUnrecorded := !kind.IsDeclared() && r.Items[c.Item] == ""
 		if (isUnseen || isOutdated) && !isUnrecorded {
 			undone = append(undone, c)
@@ -143,20 +159,22 @@ func (r *Record) Undone(wanted Items, seen Seen, chosen ...Kind) (undone []Chang
 	return undone
 }
 
-// UndoneNames returns those changes of Undone that decide which names the nodes' certificates have.
+// UndoneNames is [Record.Undone] restricted to the changes that affect the names in the nodes' certificates. declared
+// holds the items from the operator's nodes.env and nats.conf.
 func (r *Record) UndoneNames(declared Items, seen Seen) []Change {
 	return slices.DeleteFunc(r.Undone(r.Complete(declared), seen), func(c Change) bool {
 		return c.Item.Kind() != Node && c.Item != Setting.Item("API_AUTHORITIES")
 	})
 }
 
-// LastChangeOf returns the newest revision that has changed one of the items, or else the newest of all.
+// LastChangeOf returns the newest revision that changed any of the items in changes, or else the newest revision of
+// all.
 func (r *Record) LastChangeOf(changes []Change) Revision {
-	isAmong := func(c Change) bool {
+	touchesSameItem := func(c Change) bool {
 		return slices.ContainsFunc(changes, func(other Change) bool { return other.Item == c.Item })
 	}
 	for _, revision := range slices.Backward(r.History) {
-		if slices.ContainsFunc(revision.Changes, isAmong) {
+		if slices.ContainsFunc(revision.Changes, touchesSameItem) {
 			return revision
 		}
 	}

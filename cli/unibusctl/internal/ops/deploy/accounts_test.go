@@ -39,7 +39,7 @@ func TestStageKeepsAccountsWithStreams(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	h := d.hosts[0]
+	h := d.selected[0]
 	if h.probe, err = h.Probe(t.Context(), nil); err != nil {
 		t.Fatal(err)
 	}

@@ -12,8 +12,9 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// PlanCertificates completes the plan of makePlan, which copies the certificates of dir to the nodes. It first refuses a directory
-// whose CAs or nodes have been replaced. The returned plan also records what has changed, even if it fails halfway.
+// PlanCertificates wraps makePlan, whose plan copies the certificates in dir to the nodes. It first rejects a directory
+// with outdated CAs or node addresses, and a wrong local clock. The returned plan also adds the certificate changes to
+// the nodes' record of applied changes, even if it fails halfway.
 func PlanCertificates(
 	ctx context.Context, c *term.Console, o Options, dir pki.Dir, makePlan func(context.Context) (operation.Plan, error),
 ) (operation.Plan, error) {
@@ -27,10 +28,11 @@ func PlanCertificates(
 	if err != nil {
 		return operation.Plan{}, err
 	}
+
 	plan, err := makePlan(ctx)
-	change := plan.Act
+	copyCertificates := plan.Act
 	plan.Act = func(ctx context.Context, lock remote.Lock) error {
-		err := change(ctx, lock)
+		err := copyCertificates(ctx, lock)
 		if err := d.recordCertificates(ctx, lock, dir, err == nil); err != nil {
 			c.WarnAlways("the certificate change could not be recorded on all nodes: %v", err)
 		}
@@ -39,31 +41,39 @@ func PlanCertificates(
 	return plan, err
 }
 
+// prepareCertificates reads the nodes' state, and checks that the operator's inventory and PKI directory dir aren't
+// outdated. It then copies any newer node certificates into dir.
 func (d *deployment) prepareCertificates(ctx context.Context, dir pki.Dir) error {
 	if err := d.readNodes(ctx); err != nil {
 		return err
 	}
+
 	if err := d.checkNamesSeen(); err != nil {
 		if d.seen != nil {
 			return err
 		}
-		d.WarnAlways("%v", err) // scripts from before the records have no such file
+
+		// Only warn if the directory has no seen file, as with scripts that predate those files.
+		d.WarnAlways("%v", err)
 	}
+
 	if err := d.checkCAsAreCurrent(dir); err != nil {
 		return err
 	}
 	return d.adoptCertificates(dir)
 }
 
+// checkCAsAreCurrent returns an error if dir holds a CA that the cluster has since replaced.
 func (d *deployment) checkCAsAreCurrent(dir pki.Dir) error {
 	if d.record == nil {
 		return nil
 	}
 	wanted, err := withCAs(d.record.Items, dir)
 	if err != nil {
-		return nil // the change says better what the directory lacks
+		return nil // the certificate command itself explains better what is missing
 	}
-	// The stages of a rotation check their own order, so only a return to former CAs is left to refuse.
+	// The stages of a CA rotation check their own order. So treat every recorded item as seen, which leaves only a
+	// return to a former CA to reject.
 	d.seen = applied.SeenOf(d.record.Items)
 	if undone := d.record.Undone(wanted, d.seen); len(undone) > 0 {
 		return d.undoError(undone)
@@ -71,27 +81,32 @@ func (d *deployment) checkCAsAreCurrent(dir pki.Dir) error {
 	return nil
 }
 
-func (d *deployment) recordCertificates(ctx context.Context, lock remote.Lock, dir pki.Dir, isComplete bool) error {
+// recordCertificates adds a revision to the nodes' record of applied changes, listing the nodes whose certificates were
+// replaced. If succeeded is set, it also records the CAs in dir. It does nothing if the cluster has no record or
+// nothing changed.
+func (d *deployment) recordCertificates(ctx context.Context, lock remote.Lock, dir pki.Dir, succeeded bool) error {
 	var changes []applied.Change
 	for _, h := range d.reached() {
 		files, err := h.Read(ctx, pki.LeafFiles()...)
-		isNew := func(name string) bool { return !slices.Equal(files[name], h.present[name]) }
-		if err == nil && slices.ContainsFunc(pki.LeafFiles(), isNew) {
+		hasChanged := func(name string) bool { return !slices.Equal(files[name], h.present[name]) }
+		if err == nil && slices.ContainsFunc(pki.LeafFiles(), hasChanged) {
 			changes = append(changes, certificatesChange(h.Host))
 		}
 	}
+
 	if d.record == nil {
 		return nil
 	}
 	items := maps.Clone(d.record.Items)
-	if current, err := withCAs(items, dir); err == nil && isComplete { // the CAs of a refused run may be foreign ones
+	if current, err := withCAs(items, dir); err == nil && succeeded { // the CAs of a rejected run may belong to another cluster
 		items = current
 	}
 	changes = append(changes, applied.Diff(d.record.Items, items)...)
 	if len(changes) == 0 {
 		return nil
 	}
-	d.seen, _ = applied.ReadSeen(d.inventory.Path) // a damaged file stays as it is
+
+	d.seen, _ = applied.ReadSeen(d.inventory.Path) // a corrupt seen file is left as it is
 	return d.amendRecord(ctx, lock, items, changes)
 }
 

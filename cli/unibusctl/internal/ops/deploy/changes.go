@@ -14,91 +14,108 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
 )
 
-// Changes returns how the wanted configuration differs from the record and from each node. loaded has the metadata of the running
-// servers by node, and may be nil.
+// Changes lists how the wanted configuration differs from the record of applied changes, followed by any further
+// differences found on the nodes. loaded holds each running server's metadata by node name, and may be nil.
 func (d *deployment) Changes(loaded map[string]map[string]string) []applied.Change {
-	var recorded, found []applied.Change
+	var fromRecord, fromNodes []applied.Change
 	if d.record != nil {
-		recorded = append(d.diffFrom(d.record.Items), d.backupChanges(d.record)...)
+		fromRecord = append(d.diffToWanted(d.record.Items), d.backupChanges(d.record)...)
 	}
-	on := map[applied.Change][]string{}
+
+	nodesWithChange := map[applied.Change][]string{}
 	for _, h := range d.reached() {
 		for _, c := range d.changesOn(h, loaded[h.Name]) {
-			if on[c] == nil && !slices.Contains(recorded, c) {
-				found = append(found, c)
+			if nodesWithChange[c] == nil && !slices.Contains(fromRecord, c) {
+				fromNodes = append(fromNodes, c)
 			}
-			on[c] = slices.Compact(append(on[c], h.Name))
+			nodesWithChange[c] = slices.Compact(append(nodesWithChange[c], h.Name))
 		}
 	}
-	for i, c := range found {
-		namesNode := strings.HasSuffix(c.Text, " "+on[c][0])
-		if len(on[c]) < len(d.reached()) && !namesNode {
-			found[i].Text += fmt.Sprintf(" (on %s)", strings.Join(on[c], ", "))
+
+	// If a change affects only some nodes, name them, unless its text already does.
+	for i, c := range fromNodes {
+		namesNode := strings.HasSuffix(c.Text, " "+nodesWithChange[c][0])
+		if len(nodesWithChange[c]) < len(d.reached()) && !namesNode {
+			fromNodes[i].Text += fmt.Sprintf(" (on %s)", strings.Join(nodesWithChange[c], ", "))
 		}
 	}
-	return append(recorded, found...)
+	return append(fromRecord, fromNodes...)
 }
 
-// diffFrom leaves out programs and templates: the files on the nodes tell better whether those change.
-func (d *deployment) diffFrom(items applied.Items) []applied.Change {
+// diffToWanted returns the changes from items to the wanted configuration. It leaves out binaries and templates, for
+// which the files on the nodes are better evidence, and the backup settings, which backupChanges describes.
+func (d *deployment) diffToWanted(items applied.Items) []applied.Change {
 	omitted := []applied.Kind{applied.Program, applied.Templates, applied.Rollback}
-	changes := applied.Diff(items.Without(omitted...), d.wanted.Without(omitted...))
-	return slices.DeleteFunc(changes, func(c applied.Change) bool { return strings.HasPrefix(string(c.Item), string(backupSettings)) })
+	changes := applied.Diff(items.Without(omitted...), d.wantedItems.Without(omitted...))
+	return slices.DeleteFunc(changes, func(c applied.Change) bool { return strings.HasPrefix(string(c.Item), string(backupItemPrefix)) })
 }
 
-// backupSettings is how the items begin that backupChanges describes together.
-var backupSettings = applied.Setting.Item("BACKUP_")
+// backupItemPrefix is the prefix of the items that backupChanges describes together.
+var backupItemPrefix = applied.Setting.Item("BACKUP_")
 
+// backupChanges describes how the wanted backup settings differ from those in the record since, which may be nil.
 func (d *deployment) backupChanges(since *applied.Record) (changes []applied.Change) {
 	var before inventory.BackupSettings
 	if since != nil {
-		if inv, err := inventory.Parse(applied.Path, []byte(since.Inventory)); err == nil { // or else all settings are listed
+		if inv, err := inventory.Parse(applied.Path, []byte(since.Inventory)); err == nil { // on error, all settings are listed as new
 			before = inv.Backup
 		}
 	}
+
 	for _, c := range inventory.BackupChanges(before, d.inventory.Backup) {
 		if c.IsAccess {
 			c.Text = "CHANGE OF ACCESS to " + c.Text
 		}
-		changes = append(changes, applied.Change{Item: backupSettings, Effect: applied.Alters, Text: c.Text})
+		changes = append(changes, applied.Change{Item: backupItemPrefix, Effect: applied.Alters, Text: c.Text})
 	}
 	return changes
 }
 
+// changesOn lists how node h differs from the wanted configuration, in its files and in its running server. loaded is
+// that server's metadata, or nil.
 func (d *deployment) changesOn(h *host, loaded map[string]string) []applied.Change {
-	if !h.isDeployed() || h.joins {
+	if !h.isDeployed() || h.isJoining {
 		return []applied.Change{{Item: applied.Node.Item(h.Name), Effect: applied.Adds, Text: "install unibus on " + h.Name}}
 	}
-	has := d.wanted
+
+	// Reconstruct the node's current configuration from its record, or else assume the wanted one. Take nats.conf, the
+	// accounts and the shares from its actual files.
+	current := d.wantedItems
 	record := cmp.Or(h.record, d.record)
 	if record != nil {
-		has = record.Items
+		current = record.Items
 	}
-	has = has.WithNATSConf(string(h.present[nodeconf.CommonConf]))
-	changes := d.diffFrom(has.WithMetadata(nodeconf.DeclaredMetadata(h.present[nodeconf.NodeConf])))
+	current = current.WithNATSConf(string(h.present[nodeconf.CommonConf]))
+	changes := d.diffToWanted(current.WithMetadata(nodeconf.DeclaredMetadata(h.present[nodeconf.NodeConf])))
 	changes = append(changes, d.backupChanges(record)...)
+
+	// If the templates are unchanged, the changes above are taken to explain any differences in generated files.
 	templates := applied.Templates.Item("")
-	isExplained := len(changes) > 0 && record != nil && has[templates] == d.wanted[templates]
+	changesExplainFiles := len(changes) > 0 && record != nil && current[templates] == d.wantedItems[templates]
+
 	if loaded != nil {
-		changes = append(changes, d.diffFrom(has.WithMetadata(loaded))...)
+		changes = append(changes, d.diffToWanted(current.WithMetadata(loaded))...)
 	}
-	var generated []string
+
+	// Classify the files that differ.
+	var changedFiles []string
 	for _, c := range h.probe.Changes {
 		switch {
-		case path.IsAbs(c.Name):
+		case path.IsAbs(c.Name): // a binary or systemd unit
 			changes = append(changes, applied.Diff(nil, applied.Items{programItem(c.Name): c.Action})...)
 		case slices.Contains(pki.LeafFiles(), c.Name):
 			changes = append(changes, certificatesChange(h.Host))
 		default:
-			generated = append(generated, path.Base(c.Name))
+			changedFiles = append(changedFiles, path.Base(c.Name))
 		}
 	}
-	if record == nil && len(changes) > 0 { // accounts, shares and nats.conf explain these
-		explained := []string{"accounts.conf", "node.conf", "jetstream.conf", "common.conf"}
-		generated = slices.DeleteFunc(generated, func(name string) bool { return slices.Contains(explained, name) })
+
+	if record == nil && len(changes) > 0 { // without a record, assume that the changes above explain these files
+		explainedFiles := []string{"accounts.conf", "node.conf", "jetstream.conf", "common.conf"}
+		changedFiles = slices.DeleteFunc(changedFiles, func(name string) bool { return slices.Contains(explainedFiles, name) })
 	}
-	if len(generated) > 0 && !isExplained {
-		text := "update the generated files " + nodes.NameFirst(generated, len(generated))
+	if len(changedFiles) > 0 && !changesExplainFiles {
+		text := "update the generated files " + nodes.NameFirst(changedFiles, len(changedFiles))
 		changes = append(changes, applied.Change{Item: templates, Effect: applied.Alters, Text: text})
 	}
 	return changes

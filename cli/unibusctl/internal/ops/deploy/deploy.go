@@ -22,14 +22,14 @@ import (
 
 // Options selects the nodes to deploy to, and how to connect to them.
 type Options struct {
-	Inventory string // path of the inventory file
-	SSHConfig string // file for ssh -F; may be empty
-	Only      []string
+	Inventory string   // path of the inventory file
+	SSHConfig string   // file for ssh -F; may be empty
+	Only      []string // names of the selected nodes; empty means all
 
-	Draft     *inventory.File // if set, it takes the place of the file, and is saved before the first node changes
-	Overwrite bool            // also undo changes that the directory has not seen
-	Operator  string          // for the record; empty: remote.Operator
-	Successor string          // the node whose machine takes the place of a lost one, for Prepare
+	Draft     *inventory.File // if set, used instead of the inventory file, and saved before the first node changes
+	Overwrite bool            // allow undoing changes that the operator's directory has not seen
+	Operator  string          // the name to record; defaults to remote.Operator
+	Successor string          // the node whose new host replaces a lost one, for Prepare
 	Log       *operation.Log  // may be nil
 }
 
@@ -37,26 +37,26 @@ type Options struct {
 type deployment struct {
 	*term.Console
 	inventory *inventory.Inventory
-	hosts     []*host
+	selected  []*host
 	allHosts  []*remote.Host // includes nodes that are not selected
-	workDir   string         // private temporary directory on this machine
-	arch      string         // architecture of the programs
+	workDir   string         // private temporary directory on this host
+	arch      string         // CPU architecture of the binaries
 
-	options  Options
-	all      []*host       // allHosts, with their state
-	isApply  bool          // the caller activates the files, and can do without a node that does not answer
-	programs []remote.File // with the units; nil if the nodes keep theirs
-	withheld []bus.AppShare
-	draftPKI pki.Dir // the certificates, while a node joins or changes its addresses
-	runID    string  // names the backups, so that one rollback undoes all installs of a run
+	options        Options
+	allNodes       []*host        // allHosts, with their state
+	isApply        bool           // the caller activates the files, and tolerates nodes that don't respond
+	programs       []remote.File  // the binaries and systemd units; nil if the nodes keep theirs
+	withheldShares []bus.AppShare // shares that the next install leaves out
+	draftPKI       pki.Dir        // temporary PKI directory, used while a node joins or changes its addresses
+	runID          string         // names the backups, so that one rollback undoes all installs of a run
 
 	serverVersion string // of the nats-server in programs
 
-	texts  applied.Files
-	wanted applied.Items
-	seen   applied.Seen
-	record *applied.Record // the newest on any node
-	level  stream.Level    // of the cluster's data; 0 if no node has any
+	configTexts applied.Files   // the operator's nodes.env and nats.conf
+	wantedItems applied.Items   // the configuration to install
+	seen        applied.Seen    // what the operator's directory last saw on the nodes; nil if it has no seen file
+	record      *applied.Record // the newest record of applied changes on any node; may be nil
+	level       stream.Level    // the cluster's storage format level; 0 if no node has data
 }
 
 // host is one node, the files that it should have, and its state before the run.
@@ -67,18 +67,19 @@ type host struct {
 	backupID string // id of the backup with the replaced files
 
 	installation
-	joins        bool // it is to become a node of a running cluster
-	hasNewNames  bool // its row has other addresses than its certificates in the operator's directory
+	isJoining    bool // the host is about to become a node of a running cluster
+	hasNewNames  bool // its addresses in the inventory differ from those in its certificates
 	trial        Trial
-	keptPrograms programLevels // those that the run does not replace
+	keptPrograms programLevels // the binaries that the run doesn't replace
 	versions     programVersions
 
-	heldSettings *string           // what files has in place of nats.conf; nil unless an edit is held back
+	heldSettings *string           // the text that files uses instead of nats.conf; nil unless an edit is held back
 	editedFiles  []remote.File     // the files with that edit
 	writtenFiles map[string]string // see newWrittenFiles
 }
 
-// ReadFiles returns the inventory that is to be applied, and the texts for the record.
+// ReadFiles returns the inventory to apply, which is o.Draft if that is set. texts holds the text of that inventory and
+// of nats.conf, for the record of applied changes.
 func (o Options) ReadFiles() (inv *inventory.Inventory, texts applied.Files, err error) {
 	file := o.Draft
 	if file == nil {
@@ -86,6 +87,7 @@ func (o Options) ReadFiles() (inv *inventory.Inventory, texts applied.Files, err
 			return nil, texts, err
 		}
 	}
+
 	if inv, err = file.Parse(); err != nil {
 		return nil, texts, err
 	}
@@ -94,27 +96,30 @@ func (o Options) ReadFiles() (inv *inventory.Inventory, texts applied.Files, err
 	return inv, texts, err
 }
 
-// newDeployment reads the inventory and selects the nodes.
+// newDeployment reads the inventory and selects the nodes named in o.Only, or all of them. It doesn't contact any node.
 func newDeployment(c *term.Console, o Options) (*deployment, error) {
 	inv, texts, err := o.ReadFiles()
 	if err != nil {
 		return nil, err
 	}
+
 	for _, name := range o.Only {
 		if _, err := inv.Node(name); err != nil {
 			return nil, err
 		}
 	}
+
 	hosts, err := remote.Hosts(inv, remote.Access{SSHConfig: o.SSHConfig})
 	if err != nil {
 		return nil, err
 	}
-	d := &deployment{Console: c, inventory: inv, allHosts: hosts, options: o, texts: texts}
+
+	d := &deployment{Console: c, inventory: inv, allHosts: hosts, options: o, configTexts: texts}
 	for _, h := range hosts {
 		node := &host{Host: h}
-		d.all = append(d.all, node)
+		d.allNodes = append(d.allNodes, node)
 		if len(o.Only) == 0 || slices.Contains(o.Only, h.Name) {
-			d.hosts = append(d.hosts, node)
+			d.selected = append(d.selected, node)
 		}
 	}
 	return d, nil
@@ -122,7 +127,7 @@ func newDeployment(c *term.Console, o Options) (*deployment, error) {
 
 // Plan shows the files that differ on each node, as a diff. It changes nothing.
 func Plan(ctx context.Context, c *term.Console, o Options, sources Sources) error {
-	return stage(ctx, c, o, sources, false)
+	return stage(ctx, c, o, sources, false /* apply */)
 }
 
 // Stage installs the files that differ on each node, and keeps a backup of the files that it replaces. It probes all
@@ -131,47 +136,59 @@ func Stage(ctx context.Context, c *term.Console, o Options, sources Sources) err
 	return stage(ctx, c, o, sources, c.Yes)
 }
 
+// stage compares the nodes with the operator's files and prints the result. If apply is set, it also installs the files
+// that differ.
 func stage(ctx context.Context, c *term.Console, o Options, sources Sources, apply bool) error {
 	d, err := newDeployment(c, o)
 	if err != nil {
 		return err
 	}
 	defer d.Close()
-	var next string
+
+	var nextCommand string
 	err = d.operate(ctx, "cluster.stage", apply, func(ctx context.Context) (operation.Plan, error) {
 		plan, err := d.planStage(ctx, sources, apply)
 		if err == nil {
-			next = d.nextCommand()
+			nextCommand = d.nextCommand()
 		}
 		return plan, err
 	})
 	if err != nil {
 		return err
 	}
-	return d.printPlan(ctx, apply, next)
+
+	return d.printPlan(ctx, apply, nextCommand)
 }
 
+// planStage compares the nodes with the operator's files, prints the changes, and returns a plan that installs them. It
+// fails if the nodes couldn't run with the files. With apply, it also fails if installing would undo another operator's
+// change.
 func (d *deployment) planStage(ctx context.Context, sources Sources, apply bool) (operation.Plan, error) {
-	inventory.WarnOfIndirectShares(d.Console, nil, d.inventory.Shares)
+	inventory.WarnOfIndirectShares(d.Console, nil /* present */, d.inventory.Shares)
 	if err := d.prepare(ctx, sources); err != nil {
 		return operation.Plan{}, err
 	}
 	d.warnOfUntestedServer()
+
 	changes := d.Changes(nil)
 	for _, change := range changes {
 		d.Infof("- %s", change.Text)
 	}
+
 	if err := d.checkSeen(sources); err != nil {
 		if apply && d.seen != nil {
 			return operation.Plan{}, err
 		}
-		d.WarnAlways("%v", err) // scripts from before the records have no such file
+
+		// Only warn in a dry run, or if the directory has no seen file, as with scripts that predate those files.
+		d.WarnAlways("%v", err)
 	}
+
 	install := func(ctx context.Context, lock remote.Lock) error {
 		if err := d.Install(ctx, lock, changes); err != nil {
 			return err
 		}
-		if len(d.hosts) < len(d.all) { // the nodes that an operator leaves out on purpose are not behind
+		if len(d.selected) < len(d.allNodes) { // nodes that the operator left out on purpose must not be reported as behind
 			return nil
 		}
 		return d.MarkCurrent(ctx, lock)
@@ -179,11 +196,12 @@ func (d *deployment) planStage(ctx context.Context, sources Sources, apply bool)
 	return operation.Plan{Changes: d.auditedTexts(changes...), Act: install}, d.checkFit(ctx, sources)
 }
 
-// buildFiles generates the files to install on node h. It returns an error if `config check` finds an error in the
-// configuration, because the server would not start with it.
-func (d *deployment) buildFiles(ctx context.Context, h *host, common []remote.File, sources Sources) error {
+// buildFiles sets h.files to the files to install on node h: sharedFiles, which are the same on all nodes, and the
+// node's generated configuration. It checks that configuration as `config check` does, and returns an error if it
+// wouldn't work.
+func (d *deployment) buildFiles(ctx context.Context, h *host, sharedFiles []remote.File, sources Sources) error {
 	inv := nodeconf.KeepSpace(d.inventory, h.present[nodeconf.JetStreamConf])
-	inv.Shares = inventory.SharesNotIn(d.withheld, inv.Shares)
+	inv.Shares = inventory.SharesNotIn(d.withheldShares, inv.Shares)
 	files, err := nodeconf.Node{
 		Inventory: inv, Name: h.Name, Secrets: sources.Secrets, PKI: cmp.Or(d.draftPKI, pki.Dir(sources.PKI)),
 		Etc: h.EtcDir, State: h.State, Common: h.heldSettings,
@@ -191,27 +209,34 @@ func (d *deployment) buildFiles(ctx context.Context, h *host, common []remote.Fi
 	if err != nil {
 		return err
 	}
-	h.files = slices.Concat(common, files)
+	h.files = slices.Concat(sharedFiles, files)
 	slices.SortFunc(h.files, func(x, y remote.File) int { return strings.Compare(x.Target().Path, y.Target().Path) })
-	if h.heldSettings != nil { // the wanted files have been checked, and a finding in the old nats.conf must not block its removal
+
+	// While an edit of nats.conf is held back, skip the checks. The wanted files have already passed them, and a
+	// finding in the old nats.conf must not block its removal.
+	if h.heldSettings != nil {
 		return nil
 	}
-	out := filepath.Join(d.workDir, h.Name, "etc")
-	if _, err := remote.Install(files, out, false); err != nil {
+
+	// Write the files to a temporary directory, and check them there.
+	checkDir := filepath.Join(d.workDir, h.Name, "etc")
+	if _, err := remote.Install(files, checkDir, false /* dryRun */); err != nil {
 		return err
 	}
 	server, err := filepath.Abs(filepath.Join(sources.Bin, "nats-server"))
 	if err != nil || sources.Bin == "" || exec.CommandContext(ctx, server, "--version").Run() != nil {
-		server = "" // perhaps it is for another system: Check then looks for one that runs here
+		server = "" // it may be built for another system; lint.Check then looks for one that runs here
 	}
-	encryption := lint.CheckEncryption(d.mayUseEncryption(), out)
-	if len(encryption) > 0 && encryption[0].Severity == term.Critical {
-		return bus.E(bus.Invalid, "nats.conf: %s", encryption[0].Problem).WithHint("remove that key, and encrypt the disks instead")
+
+	encryptionFindings := lint.CheckEncryption(d.mayUseEncryption(), checkDir)
+	if len(encryptionFindings) > 0 && encryptionFindings[0].Severity == term.Critical {
+		return bus.E(bus.Invalid, "nats.conf: %s", encryptionFindings[0].Problem).WithHint("remove that key, and encrypt the disks instead")
 	}
-	for _, f := range lint.Check(ctx, lint.Options{Dir: out, Inventory: inv, Server: server, Now: d.Now(), IsKeyInUse: d.mayUseEncryption()}) {
+
+	for _, f := range lint.Check(ctx, lint.Options{Dir: checkDir, Inventory: inv, Server: server, Now: d.Now(), IsKeyInUse: d.mayUseEncryption()}) {
 		switch f.Severity {
-		case term.Unknown: // the node checks its configuration before a restart
-			if !sources.KeepsPrograms { // or else its own server tries it
+		case term.Unknown: // not fatal: the node checks its configuration before a restart
+			if !sources.KeepsPrograms { // otherwise the node's own nats-server tests the configuration
 				d.Infof("WARNING: the configuration of node %s could not be fully checked: %s", h.Name, f.Problem)
 			}
 		case term.Critical:
@@ -219,21 +244,23 @@ func (d *deployment) buildFiles(ctx context.Context, h *host, common []remote.Fi
 				WithHint("correct it, then: unibusctl config render ... --node %s and config check", h.Name)
 		}
 	}
-	if h == d.hosts[0] { // nats.conf is the same for all nodes
-		for _, f := range lint.CheckFeatures(out) {
+
+	if h == d.selected[0] { // warn only once, because nats.conf is the same for all nodes
+		for _, f := range lint.CheckFeatures(checkDir) {
 			d.WarnAlways("nats.conf: %s. To fix this, %s", f.Problem, f.Fix)
 		}
-		for _, f := range encryption {
+		for _, f := range encryptionFindings {
 			d.WarnAlways("nats.conf: %s; %s", f.Problem, f.Fix)
 		}
 	}
 	return nil
 }
 
-// preflight returns an error if a node differs from the inventory, or cannot take the
-// new files.
+// preflight checks that each reachable node can take the new files. A node must have the binaries' CPU architecture,
+// match its inventory entry, have enough disk space, and run on its own host. It must not lose an account that has
+// streams.
 func (d *deployment) preflight() error {
-	machines := map[string]string{}
+	nodeByMachineID := map[string]string{}
 	for _, h := range d.reached() {
 		if d.arch != "" {
 			if err := checkArch(h.Name, h.probe.Arch, d.arch, d.Version); err != nil {
@@ -246,17 +273,18 @@ func (d *deployment) preflight() error {
 		if err := remote.CheckAccountsKept(d.inventory.AccountNames(), h.probe.AppStreams); err != nil {
 			return err
 		}
-		if other := machines[h.probe.MachineID]; other != "" && h.probe.MachineID != "unknown" {
+
+		if other := nodeByMachineID[h.probe.MachineID]; other != "" && h.probe.MachineID != "unknown" {
 			return bus.E(bus.Conflict, "%s and %s are the same machine (machine-id %s), but each node needs its own host",
 				other, h.Name, h.probe.MachineID).
 				WithHint("correct the inventory. If one host is a clone of the other, give it a new /etc/machine-id")
 		}
-		machines[h.probe.MachineID] = h.Name
+		nodeByMachineID[h.probe.MachineID] = h.Name
 	}
 	return nil
 }
 
-// sendAll sends the files to all nodes, where nothing reads them yet.
+// sendAll uploads the changed files to each reachable node, without installing them yet.
 func (d *deployment) sendAll(ctx context.Context, lock remote.Lock) error {
 	for _, h := range d.reached() {
 		if len(h.probe.Changes) == 0 {
@@ -270,10 +298,11 @@ func (d *deployment) sendAll(ctx context.Context, lock remote.Lock) error {
 	return nil
 }
 
-// installAll installs the files that were sent, on one node after the other.
+// installAll installs the files that sendAll uploaded, one node at a time.
 func (d *deployment) installAll(ctx context.Context, lock remote.Lock) error {
 	for _, h := range d.reached() {
 		if len(h.probe.Changes) == 0 {
+			// An interrupted run may already have replaced every file. Mark that run as finished.
 			if h.probe.StageInterrupted {
 				if _, err := lock.On(h.Host).Change(ctx, "settle"); err != nil {
 					return err
@@ -281,6 +310,7 @@ func (d *deployment) installAll(ctx context.Context, lock remote.Lock) error {
 			}
 			continue
 		}
+
 		if err := d.installOn(ctx, lock, h, h.restartMarks()); err != nil {
 			return err
 		}
@@ -290,13 +320,16 @@ func (d *deployment) installAll(ctx context.Context, lock remote.Lock) error {
 	return nil
 }
 
-// installOn notes the restarts in marks, and installs the files that were sent to a node.
+// installOn installs the files that were uploaded to node h, backing up the ones that they replace. It first records on
+// the node that the units named in marks need a restart.
 func (d *deployment) installOn(ctx context.Context, lock remote.Lock, h *host, marks []string) (err error) {
 	if len(marks) > 0 {
 		if _, err := lock.On(h.Host).Change(ctx, append([]string{"mark_due"}, marks...)...); err != nil {
 			return err
 		}
 	}
+
+	// All installs of a run share one backup, so that one rollback undoes them together.
 	d.runID = cmp.Or(d.runID, remote.BackupID(d.Now()))
 	h.backupID, err = lock.On(h.Host).InstallChanges(ctx, "place", h.probe.Changes, cmp.Or(h.backupID, d.runID))
 	return err

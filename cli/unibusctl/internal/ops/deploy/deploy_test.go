@@ -74,13 +74,13 @@ func TestDeployFit(t *testing.T) {
 			t.Fatal(err)
 		}
 		for _, h := range hosts {
-			d.hosts = append(d.hosts, &host{Host: h, probe: &remote.Probe{
+			d.selected = append(d.selected, &host{Host: h, probe: &remote.Probe{
 				Name: h.Name, Arch: "x86_64", MachineID: "machine-" + h.Name,
 				Changes:   []remote.Change{{File: remote.File{Name: "node.env", Data: []byte("x")}}},
 				FreeBytes: map[string]int64{"/usr": 200 * mib, "/etc": 200 * mib, "/var/lib": 200 * mib},
 			}})
 		}
-		tt.plant(d.hosts[2])
+		tt.plant(d.selected[2])
 		if err := d.preflight(); (err == nil) != (tt.want == "") || (err != nil && !strings.Contains(err.Error(), tt.want)) {
 			t.Errorf("%v, want %q", err, tt.want)
 		}
@@ -175,7 +175,7 @@ func TestRepeatedStageFinishesInterruptedOne(t *testing.T) {
 	if err := os.WriteFile(unfinished, []byte(stagedBackupID+"\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	d.hosts[0].probe = &remote.Probe{StageInterrupted: true}
+	d.selected[0].probe = &remote.Probe{StageInterrupted: true}
 	plan := func(context.Context) (operation.Plan, error) { return operation.Plan{Act: d.installAll}, nil }
 	if err := d.operate(t.Context(), "", true, plan); err != nil || term.Exists(unfinished) {
 		t.Errorf("the stage is not finished: %v", err)

@@ -13,5 +13,5 @@ func (d *deployment) mayUseEncryption() bool {
 	hasKey := func(h *host) bool {
 		return lint.NamesEncryptionKey(h.present[nodeconf.CommonConf]) || lint.NamesEncryptionKey(h.present[nodeconf.LocalConf])
 	}
-	return slices.ContainsFunc(d.all, hasKey) || !slices.ContainsFunc(d.all, (*host).isDeployed)
+	return slices.ContainsFunc(d.allNodes, hasKey) || !slices.ContainsFunc(d.allNodes, (*host).isDeployed)
 }

@@ -19,7 +19,7 @@ func TestEncryptionKeyIsNewOnlyToNodesWithoutIt(t *testing.T) {
 		"a replacement":           {[]*host{{}, deployed("jetstream {key: x}")}, true},
 		"a recovery":              {[]*host{{}, {}}, true},
 	} {
-		if got := (&deployment{all: c.all}).mayUseEncryption(); got != c.want {
+		if got := (&deployment{allNodes: c.all}).mayUseEncryption(); got != c.want {
 			t.Errorf("%s: %t", name, got)
 		}
 	}

@@ -23,7 +23,7 @@ func (d *deployment) readDirectory(sources Sources, programs []remote.File) (err
 	if d.seen, err = applied.ReadSeen(d.inventory.Path); err != nil && !d.options.Overwrite {
 		return err
 	}
-	items := d.texts.Items(d.inventory)
+	items := d.configTexts.Items(d.inventory)
 	items[applied.Templates.Item("")] = nodeconf.TemplatesDigest()
 	secrets, err := nodeconf.SecretDigests(sources.Secrets)
 	if err != nil {
@@ -44,7 +44,7 @@ func (d *deployment) readDirectory(sources Sources, programs []remote.File) (err
 		item := programItem(f.Name)
 		items[item] = applied.Digest([]byte(items[item] + applied.Digest(f.Data)))
 	}
-	d.wanted, err = withCAs(d.record.Complete(items), pki.Dir(sources.PKI))
+	d.wantedItems, err = withCAs(d.record.Complete(items), pki.Dir(sources.PKI))
 	return err
 }
 
@@ -92,10 +92,10 @@ func (d *deployment) checkSeen(sources Sources) error {
 	if sources.Bin != "" {
 		chosen = append(chosen, applied.Program)
 	}
-	if undone := d.record.Undone(d.wanted, d.seen, chosen...); len(undone) > 0 {
+	if undone := d.record.Undone(d.wantedItems, d.seen, chosen...); len(undone) > 0 {
 		return d.undoError(undone)
 	}
-	for _, h := range d.hosts {
+	for _, h := range d.selected {
 		if files := h.foreignChanges(sources.Bin != ""); len(files) > 0 {
 			return bus.E(bus.Conflict, "this command would undo a change on %s that has no record in the change history. "+
 				"The change may have been made with an older release. The affected files are: %s",
@@ -113,7 +113,7 @@ func (d *deployment) checkNamesSeen() error {
 		return nil
 	}
 	d.seen, _ = applied.ReadSeen(d.inventory.Path) // a damaged file vouches for nothing
-	if undone := d.record.UndoneNames(d.texts.Items(d.inventory), d.seen); len(undone) > 0 {
+	if undone := d.record.UndoneNames(d.configTexts.Items(d.inventory), d.seen); len(undone) > 0 {
 		return d.undoError(undone)
 	}
 	return nil

@@ -19,14 +19,14 @@ import (
 // findJoining marks the machines that are to become nodes, and issues certificates for them and for nodes with new addresses.
 // These stay out of the operator's directory until SaveFiles, because those for a change that is refused would not fit the inventory.
 func (d *deployment) findJoining(dir pki.Dir) error {
-	if !d.isApply || !slices.ContainsFunc(d.hosts, func(h *host) bool { return h.isDeployed() }) {
+	if !d.isApply || !slices.ContainsFunc(d.selected, func(h *host) bool { return h.isDeployed() }) {
 		return nil
 	}
 	changesNodes := d.lacksRecordedNode()
 	for _, h := range d.reached() {
-		h.joins = !h.isDeployed() || h.join.Replaces != "" || h.Name == d.options.Successor
+		h.isJoining = !h.isDeployed() || h.join.Replaces != "" || h.Name == d.options.Successor
 		h.hasNewNames = dir.HasOtherNames(h.Node, pki.APILeaf) // unlike the server certificate, it lists no other node
-		changesNodes = changesNodes || h.joins || h.hasNewNames || dir.HasOtherNames(h.Node, pki.ServerLeaf)
+		changesNodes = changesNodes || h.isJoining || h.hasNewNames || dir.HasOtherNames(h.Node, pki.ServerLeaf)
 	}
 	if !changesNodes {
 		return nil
@@ -44,7 +44,7 @@ func (d *deployment) lacksRecordedNode() bool {
 }
 
 // isEmpty reports whether no node runs on the machine yet, whatever files it has.
-func (h *host) isEmpty() bool { return !h.isDeployed() || (h.joins && !h.join.HasStore) }
+func (h *host) isEmpty() bool { return !h.isDeployed() || (h.isJoining && !h.join.HasStore) }
 
 // SaveFiles writes the inventory and the certificates into the operator's directory, if the nodes change.
 func (s *Staging) SaveFiles() error {
@@ -70,7 +70,7 @@ func (s *Staging) FindPrograms(ctx context.Context, joining *remote.Machine) (Cl
 	var found ClusterPrograms
 	lists := map[string][]remote.ListedFile{}
 	for _, h := range s.reached() {
-		if h.joins {
+		if h.isJoining {
 			continue
 		}
 		if h.probe.Arch != joining.Arch {

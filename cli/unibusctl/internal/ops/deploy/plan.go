@@ -93,7 +93,7 @@ func (h *host) fileChanges() []fileChange {
 func (d *deployment) nextCommand() string {
 	var restarted []nodeReport
 	needsStart, needsOrder := false, false
-	for _, h := range d.hosts {
+	for _, h := range d.selected {
 		needsStart = needsStart || h.level == 0
 		if len(h.restartMarks()) > 0 {
 			restarted = append(restarted, h.newReport(h.fileChanges(), true))
@@ -104,7 +104,7 @@ func (d *deployment) nextCommand() string {
 	}
 	activate := "unibusctl cluster rollout reload"
 	switch {
-	case slices.ContainsFunc(d.hosts, d.hasOtherSettings):
+	case slices.ContainsFunc(d.selected, d.hasOtherSettings):
 		activate = "unibusctl cluster apply, which tries the edited nats.conf on one node at a time"
 	case len(restarted) > 0:
 		activate = "unibusctl cluster rollout " + rolloutCommand(restarted)
@@ -120,7 +120,7 @@ func (d *deployment) nextCommand() string {
 func (d *deployment) printPlan(ctx context.Context, done bool, next string) error {
 	all := []nodeReport{}
 	total := 0
-	for _, h := range d.hosts {
+	for _, h := range d.selected {
 		changes := h.fileChanges()
 		total += len(changes)
 		all = append(all, h.newReport(changes, h.probe.Name != "")) // a node that was never staged runs nothing
@@ -128,7 +128,7 @@ func (d *deployment) printPlan(ctx context.Context, done bool, next string) erro
 	if d.JSON {
 		return d.Print(map[string]any{"done": done, "nodes": all}, nil)
 	}
-	for i, h := range d.hosts {
+	for i, h := range d.selected {
 		if len(h.probe.Changes) == 0 {
 			d.Printf("%s: nothing differs", h.Name)
 			continue

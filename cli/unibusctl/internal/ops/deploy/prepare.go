@@ -91,10 +91,12 @@ func (s *Staging) Record() *applied.Record { return s.record }
 func (s *Staging) Level() stream.Level { return s.level }
 
 // IsRecorded reports whether the record has the wanted configuration already.
-func (s *Staging) IsRecorded() bool { return s.record != nil && maps.Equal(s.record.Items, s.wanted) }
+func (s *Staging) IsRecorded() bool {
+	return s.record != nil && maps.Equal(s.record.Items, s.wantedItems)
+}
 
 // Digest identifies the wanted configuration.
-func (s *Staging) Digest() string { return applied.Digest(fmt.Append(nil, s.wanted)) }
+func (s *Staging) Digest() string { return applied.Digest(fmt.Append(nil, s.wantedItems)) }
 
 // Check returns an error if the files may not be installed.
 func (s *Staging) Check(ctx context.Context) error {
@@ -106,14 +108,14 @@ func (s *Staging) Check(ctx context.Context) error {
 
 // Nodes returns the nodes in the order of the inventory.
 func (s *Staging) Nodes() (all []NodeState) {
-	for _, h := range s.hosts {
+	for _, h := range s.selected {
 		if h.err != nil {
 			all = append(all, NodeState{Host: h.Host, Err: h.err})
 			continue
 		}
 		all = append(all, NodeState{
 			Host: h.Host, IsDeployed: h.isDeployed(), Revision: h.revision, Version: h.versions.unibus, Files: remote.Names(h.probe.Changes),
-			Marks: h.restartMarks(), Drifted: h.drifted, Streams: h.probe.AppStreams, Trial: h.trial, Joins: h.joins, Join: h.join,
+			Marks: h.restartMarks(), Drifted: h.drifted, Streams: h.probe.AppStreams, Trial: h.trial, Joins: h.isJoining, Join: h.join,
 			HasOtherSettings: s.hasOtherSettings(h), ServerVersion: h.versions.server, NextServerVersion: s.nextServerVersion(h),
 			HasOlderPrograms: checkLevel(stream.NewestLevel, h.keptPrograms, "", "") != nil, HasNewNames: h.hasNewNames,
 		})
@@ -123,7 +125,7 @@ func (s *Staging) Nodes() (all []NodeState) {
 
 // Withhold makes the next Install leave out some shares of the inventory. The record has them nevertheless.
 func (s *Staging) Withhold(ctx context.Context, shares []bus.AppShare) error {
-	s.withheld = shares
+	s.withheldShares = shares
 	return s.compare(ctx, s.sources)
 }
 
@@ -134,7 +136,7 @@ func (d *deployment) Close() {
 
 // reached returns the selected nodes that have answered.
 func (d *deployment) reached() []*host {
-	return slices.DeleteFunc(slices.Clone(d.hosts), func(h *host) bool { return h.err != nil })
+	return slices.DeleteFunc(slices.Clone(d.selected), func(h *host) bool { return h.err != nil })
 }
 
 // operate runs an operation that asks nothing, and only plans unless acts is set.
@@ -173,15 +175,15 @@ func (d *deployment) prepare(ctx context.Context, sources Sources) (err error) {
 
 // compare generates the files of each node, and finds those that differ.
 func (d *deployment) compare(ctx context.Context, sources Sources) error {
-	for _, h := range d.hosts {
+	for _, h := range d.selected {
 		if err := d.buildFiles(ctx, h, d.programs, sources); err != nil {
 			return err
 		}
 	}
-	if now, err := applied.ReadFiles(d.inventory.Path); err != nil || now.NATSConf != d.texts.NATSConf {
+	if now, err := applied.ReadFiles(d.inventory.Path); err != nil || now.NATSConf != d.configTexts.NATSConf {
 		return bus.E(bus.Conflict, "file %s was changed while this command was running", nodeconf.CommonFile).WithHint("repeat the command")
 	}
-	failures, _ := nodes.MapConcurrently(d.hosts, func(h *host) (error, error) { return d.examine(ctx, h), nil })
+	failures, _ := nodes.MapConcurrently(d.selected, func(h *host) (error, error) { return d.examine(ctx, h), nil })
 	for _, err := range failures {
 		if err != nil {
 			return err
@@ -324,14 +326,14 @@ func (d *deployment) Install(ctx context.Context, lock remote.Lock, changes []ap
 			return err
 		}
 	}
-	isRecorded := d.record != nil && maps.Equal(d.record.Items, d.wanted) && d.record.Files == d.texts
+	isRecorded := d.record != nil && maps.Equal(d.record.Items, d.wantedItems) && d.record.Files == d.configTexts
 	if !isRecorded || (len(changes) > 0 && !slices.Equal(changes, d.record.Last().Changes)) {
-		d.record = d.record.Next(d.texts, d.wanted, d.newRevision(changes))
+		d.record = d.record.Next(d.configTexts, d.wantedItems, d.newRevision(changes))
 	}
 	if err := d.saveRecord(ctx, lock); err != nil {
 		return err
 	}
-	d.saveSeen(applied.SeenOf(d.wanted))
+	d.saveSeen(applied.SeenOf(d.wantedItems))
 	if err := d.installAll(ctx, lock); err != nil {
 		return err
 	}

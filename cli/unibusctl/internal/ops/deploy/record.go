@@ -66,12 +66,12 @@ func parseRecord(output remote.ScriptOutput) (*applied.Record, error) {
 
 // readNodes reads all nodes that answer, also those that are not selected: the newest record on any of them counts.
 func (d *deployment) readNodes(ctx context.Context) error {
-	found, err := nodes.MapConcurrently(d.all, func(h *host) (installation, error) { return readInstallation(ctx, h.Host) })
+	found, err := nodes.MapConcurrently(d.allNodes, func(h *host) (installation, error) { return readInstallation(ctx, h.Host) })
 	if err != nil {
 		return err
 	}
 	damaged := ""
-	for i, h := range d.all {
+	for i, h := range d.allNodes {
 		h.installation = found[i]
 		d.record = applied.Newest(d.record, h.record)
 		d.level = max(d.level, h.level)
@@ -91,7 +91,7 @@ func (d *deployment) readNodes(ctx context.Context) error {
 // adoptCertificates takes the certificates that another operator has renewed into the PKI directory, so that this one does not
 // bring the old ones back.
 func (d *deployment) adoptCertificates(dir pki.Dir) error {
-	for _, h := range d.all {
+	for _, h := range d.allNodes {
 		if !h.isDeployed() || !term.Exists(dir.CACert(pki.ClientCA)) {
 			continue
 		}
@@ -116,14 +116,14 @@ func (d *deployment) newRevision(changes []applied.Change) applied.Revision {
 // saveRecord gives d.record to each deployed node that answers and lacks it.
 func (d *deployment) saveRecord(ctx context.Context, lock remote.Lock) error {
 	data := d.record.Encode()
-	_, err := nodes.MapConcurrently(d.all, func(h *host) (remote.ScriptOutput, error) {
+	_, err := nodes.MapConcurrently(d.allNodes, func(h *host) (remote.ScriptOutput, error) {
 		hasIt := h.record != nil && slices.Equal(h.record.Encode(), data)
 		if h.err != nil || hasIt || !h.isDeployed() {
 			return nil, nil
 		}
 		h.record = d.record
 		output, err := lock.On(h.Host).Change(ctx, "applied_save", base64.StdEncoding.EncodeToString(data))
-		if !slices.Contains(d.hosts, h) { // a sick node must not hold up the repair of another
+		if !slices.Contains(d.selected, h) { // a sick node must not hold up the repair of another
 			return nil, nil
 		}
 		return output, err

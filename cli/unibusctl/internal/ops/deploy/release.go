@@ -61,7 +61,7 @@ func (s Sources) CheckPrograms(machines []*remote.Machine, version string) error
 
 // askArch returns the architecture of the first node that answers, or "".
 func (d *deployment) askArch(ctx context.Context) string {
-	for _, h := range d.hosts {
+	for _, h := range d.selected {
 		if probe, err := h.Probe(ctx, nil); err == nil {
 			return probe.Arch
 		}

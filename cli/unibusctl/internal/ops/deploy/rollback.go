@@ -56,14 +56,14 @@ func (r *rollback) plan(ctx context.Context) (operation.Plan, error) {
 	r.reports = []nodeReport{}
 	last := []string{}
 	differ := false
-	for _, h := range r.hosts { // query all nodes before changing any
+	for _, h := range r.selected { // query all nodes before changing any
 		response, err := h.Run(ctx, "entries", r.to)
 		if err != nil {
 			return operation.Plan{}, err
 		}
 		h.backupID = response.Get("backup")
 		last = append(last, h.Name+" "+h.backupID)
-		differ = differ || h.backupID != r.hosts[0].backupID
+		differ = differ || h.backupID != r.selected[0].backupID
 		changes := []fileChange{}
 		for _, l := range response {
 			if kind, path, _ := strings.Cut(l, " "); actions[kind] != "" {
@@ -97,9 +97,9 @@ func (r *rollback) plan(ctx context.Context) (operation.Plan, error) {
 func (r *rollback) restore(ctx context.Context, lock remote.Lock, change applied.Change) error {
 	id := remote.BackupID(r.Now())
 	r.recordRollback(ctx, lock, id, change)
-	for i, h := range r.hosts {
+	for i, h := range r.selected {
 		if _, err := lock.On(h.Host).Change(ctx, "back", h.backupID, id); err != nil {
-			return withResumeHint(err, r.hosts[i:], r.options, r.uninstall)
+			return withResumeHint(err, r.selected[i:], r.options, r.uninstall)
 		}
 		r.Infof("%s: restored %s from backup %s", h.Name, term.Pluralize(len(r.reports[i].Changes), "file"), h.backupID)
 	}

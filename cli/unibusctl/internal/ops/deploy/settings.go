@@ -21,12 +21,12 @@ import (
 var settingsFiles = []string{nodeconf.CommonConf, nodeconf.NodeConf}
 
 func (s *Staging) hostNamed(node string) *host {
-	return s.hosts[slices.IndexFunc(s.hosts, func(h *host) bool { return h.Name == node })]
+	return s.selected[slices.IndexFunc(s.selected, func(h *host) bool { return h.Name == node })]
 }
 
 // hasOtherSettings reports whether a deployed node's disk has another nats.conf than the operator's directory.
 func (d *deployment) hasOtherSettings(h *host) bool {
-	return h.isDeployed() && !applied.AreSameSettings(string(h.present[nodeconf.CommonConf]), d.texts.NATSConf)
+	return h.isDeployed() && !applied.AreSameSettings(string(h.present[nodeconf.CommonConf]), d.configTexts.NATSConf)
 }
 
 // OutdatedSettings returns the nats.conf that a node's server is running with, or nil if that is the wanted one. loaded is the
@@ -43,7 +43,7 @@ func (s *Staging) OutdatedSettings(ctx context.Context, node string, loaded map[
 			file = kept
 		}
 	}
-	if text := nodeconf.CommonText(file); !applied.AreSameSettings(text, s.texts.NATSConf) {
+	if text := nodeconf.CommonText(file); !applied.AreSameSettings(text, s.configTexts.NATSConf) {
 		return &text, nil
 	}
 	return nil, nil
@@ -56,13 +56,13 @@ func (s *Staging) UndoesLastEdit(ctx context.Context, node string) bool {
 		return false
 	}
 	kept, err := base64.StdEncoding.DecodeString(output.Get("settings"))
-	return err == nil && len(kept) > 0 && applied.AreSameSettings(nodeconf.CommonText(kept), s.texts.NATSConf)
+	return err == nil && len(kept) > 0 && applied.AreSameSettings(nodeconf.CommonText(kept), s.configTexts.NATSConf)
 }
 
 // HoldSettings makes Install give the named nodes these texts in place of nats.conf. The record gets the wanted text nevertheless.
 func (s *Staging) HoldSettings(ctx context.Context, byNode map[string]*string) error {
 	s.formerRecord = s.record
-	for _, h := range s.hosts {
+	for _, h := range s.selected {
 		h.heldSettings = byNode[h.Name]
 		h.editedFiles = onlySettingsFiles(h.files)
 	}
@@ -122,15 +122,15 @@ func (s *Staging) RestoreSettings(ctx context.Context, lock remote.Lock, node st
 // out the failed edit. If the run had other changes, they stay open, and the next run audits them as done. The nodes in
 // edited still run the edit, so they are not marked as current.
 func (s *Staging) RecordRestoredSettings(ctx context.Context, lock remote.Lock, node string, others []applied.Change, edited []string) error {
-	texts := s.texts
+	texts := s.configTexts
 	texts.NATSConf = *s.hostNamed(node).heldSettings + "\n"
 	if former := s.formerRecord; former != nil && applied.AreSameSettings(former.NATSConf, texts.NATSConf) {
 		texts.NATSConf = former.NATSConf
 	}
-	items := s.wanted.WithNATSConf(texts.NATSConf)
+	items := s.wantedItems.WithNATSConf(texts.NATSConf)
 	revision := s.newRevision(others)
 	if len(others) == 0 {
-		revision.Changes = applied.Diff(s.wanted, items)
+		revision.Changes = applied.Diff(s.wantedItems, items)
 	}
 	s.record = s.record.Next(texts, items, revision)
 	if err := s.saveRecord(ctx, lock); err != nil {

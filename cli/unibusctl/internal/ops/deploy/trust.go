@@ -26,12 +26,12 @@ type trustReport struct {
 // staged, or has rotated out one of the CAs. A node that restarts with such secrets is cut off from
 // the cluster, and whoever has the key of such a CA would be trusted again.
 func (d *deployment) checkSecretsAndCAs(ctx context.Context, sources Sources) error {
-	reports, err := nodes.MapConcurrently(d.all, func(h *host) (*trustReport, error) {
+	reports, err := nodes.MapConcurrently(d.allNodes, func(h *host) (*trustReport, error) {
 		if h.err != nil {
 			return nil, nil // it has not answered before, and does not change
 		}
 		report, err := readTrustReport(ctx, h.Host, sources)
-		if err != nil && !slices.ContainsFunc(d.hosts, func(s *host) bool { return s.Name == h.Name }) {
+		if err != nil && !slices.ContainsFunc(d.selected, func(s *host) bool { return s.Name == h.Name }) {
 			return nil, nil // this node does not change, and the others are enough
 		}
 		return report, err

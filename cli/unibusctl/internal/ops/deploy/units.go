@@ -30,18 +30,18 @@ func Start(ctx context.Context, c *term.Console, o Options) error {
 		return err
 	}
 	if !c.Yes {
-		for _, h := range d.hosts {
+		for _, h := range d.selected {
 			c.Infof("%s: would start unibus.target, and enable it for every boot", h.Name)
 		}
 		c.Infof("Nothing was changed. Next: run the same command with --yes")
 		return nil
 	}
-	isReady := len(d.hosts) == len(d.all) && d.waitUntilServing(ctx) // some nodes alone may have no quorum
+	isReady := len(d.selected) == len(d.allNodes) && d.waitUntilServing(ctx) // some nodes alone may have no quorum
 	if err := d.reportUnits(ctx); err != nil {
 		return err
 	}
 	if isReady {
-		c.Infof("All %d nodes are ready.", len(d.hosts))
+		c.Infof("All %d nodes are ready.", len(d.selected))
 	} else {
 		c.Infof("The nodes become ready once they have connected to each other. Next: unibusctl cluster wait")
 	}
@@ -49,7 +49,7 @@ func Start(ctx context.Context, c *term.Console, o Options) error {
 }
 
 func (d *deployment) startUnits(ctx context.Context, lock remote.Lock) error {
-	for _, h := range d.hosts {
+	for _, h := range d.selected {
 		if _, err := lock.On(h.Host).Change(ctx, "start"); err != nil {
 			return err
 		}
@@ -68,7 +68,7 @@ func (d *deployment) waitUntilServing(ctx context.Context) bool {
 	ctx, cancel := d.WithTimeout(ctx, startTimeout)
 	defer cancel()
 	isWaiting := func(status string) bool { return status != "answering" && !strings.HasPrefix(status, "serving") }
-	for _, h := range d.hosts {
+	for _, h := range d.selected {
 		for {
 			output, err := h.Run(ctx, "statuses")
 			if err == nil && !slices.ContainsFunc(output.All("status"), isWaiting) {
@@ -103,7 +103,7 @@ func (d *deployment) reportUnits(ctx context.Context) error {
 	all := []unitReport{}
 	var stopped, unasked []string
 	var firstFailure error
-	for _, h := range d.hosts {
+	for _, h := range d.selected {
 		response, err := h.Run(ctx, "report")
 		if err != nil {
 			all = append(all, unitReport{h.Name, remote.Unit{Name: "-", State: "unreachable", Status: term.OneLine(err.Error())}})

@@ -49,7 +49,7 @@ func (l *linter) checkLeafNodes() {
 		limit, isSet := account.value.lookup("limits.max_leafnodes|max_leafs").number()
 		isAllowed := isApp && slices.Contains(leafAccounts, name)
 		if !isAllowed && (!isSet || limit != 0) {
-			l.addCritical(account.value.pos, fmt.Sprintf("account %s lacks max_leafnodes: 0, so leaf nodes could log in there", plainName(account.key)),
+			l.addCritical(account.value.pos, fmt.Sprintf("account %s lacks max_leafnodes: 0, so leaf nodes could log in there", displayAccountName(account.key)),
 				hintRenderAgain)
 		}
 	}

@@ -23,7 +23,9 @@ import (
 // serverTimeout limits one run of nats-server, which normally takes milliseconds.
 const serverTimeout = 20 * time.Second
 
-// validateWithServer checks the configuration with nats-server -t.
+// validateWithServer checks the configuration with nats-server -t, and records its errors as findings. If there is a
+// running configuration to compare with, it also checks whether a reload would work. An empty binary means the default
+// nats-server.
 func (l *linter) validateWithServer(ctx context.Context, binary string) {
 	binary, err := FindServer(binary)
 	at := confPos{file: l.path(mainConf)}
@@ -31,23 +33,26 @@ func (l *linter) validateWithServer(ctx context.Context, binary string) {
 		l.addFinding(term.Unknown, at, "not tried with nats-server: "+err.Error(), "--nats-server BINARY")
 		return
 	}
+
 	l.checkServerVersion(ctx, binary)
 	if l.conf == nil {
 		return // loadConfig has reported the syntax error
 	}
+
 	file, remove, err := l.runnableConfig()
 	if err != nil {
 		l.addFinding(term.Unknown, at, "not tried with nats-server: "+err.Error(), "check the temporary directory")
 		return
 	}
 	defer remove()
+
 	out, err := runServer(ctx, binary, "-t", "-c", file)
-	var failed *exec.ExitError
+	var exitErr *exec.ExitError
 	switch {
 	case err == nil && l.running != nil:
 		l.validateReload(ctx, binary, file)
-	case err == nil:
-	case errors.As(err, &failed):
+	case err == nil: // valid, and there is no reload to check
+	case errors.As(err, &exitErr):
 		l.addServerFindings(l.restorePaths(out, file))
 	default:
 		l.addFinding(term.Unknown, at, "not tried with nats-server: "+err.Error(), "--nats-server BINARY")
@@ -58,27 +63,28 @@ func (l *linter) validateWithServer(ctx context.Context, binary string) {
 // needs a restart instead of a reload.
 const exitNeedsRestart = 3
 
-// validateReload asks nats-server whether a reload can apply the configuration in
-// file.
+// validateReload asks nats-server whether a server running the configuration l.running could reload the one in file. It
+// records a warning if a restart is needed instead.
 func (l *linter) validateReload(ctx context.Context, binary, file string) {
 	at := confPos{file: l.path(mainConf)}
-	running, remove, err := l.running.runnableConfig()
+	runningFile, remove, err := l.running.runnableConfig()
 	if err != nil {
 		l.addFinding(term.Unknown, at, "a reload was not tried: "+err.Error(), "check the temporary directory")
 		return
 	}
 	defer remove()
-	out, err := runServer(ctx, binary, "-t", "-c", running, "--test_reload", file)
-	output, _, _ := strings.Cut(strings.TrimPrefix(l.running.restorePaths(out, running), "nats-server: "), "\n")
-	var failed *exec.ExitError
+
+	out, err := runServer(ctx, binary, "-t", "-c", runningFile, "--test_reload", file)
+	firstLine, _, _ := strings.Cut(strings.TrimPrefix(l.running.restorePaths(out, runningFile), "nats-server: "), "\n")
+	var exitErr *exec.ExitError
 	switch {
 	case err == nil:
-	case errors.As(err, &failed) && failed.ExitCode() == exitNeedsRestart:
-		reason, _, _ := strings.Cut(output, ": old=") // the old and new values may be secrets
+	case errors.As(err, &exitErr) && exitErr.ExitCode() == exitNeedsRestart:
+		reason, _, _ := strings.Cut(firstLine, ": old=") // the old and new values may be secrets
 		l.addFindingText(term.Warning, at, term.Reworded("the server would refuse a reload: %s", "a reload is refused as a whole: %s", reason),
 			"restart the nodes one at a time: unibusctl cluster rollout restart")
 	default:
-		l.addFinding(term.Unknown, at, "a reload was not tried: "+cmp.Or(output, err.Error()), "check the directory of --against by itself")
+		l.addFinding(term.Unknown, at, "a reload was not tried: "+cmp.Or(firstLine, err.Error()), "check the directory of --against by itself")
 	}
 }
 
@@ -88,9 +94,10 @@ func FindServer(name string) (string, error) {
 	if name != "" {
 		return exec.LookPath(name)
 	}
+
 	if self, err := os.Executable(); err == nil {
-		if beside, err := exec.LookPath(filepath.Join(filepath.Dir(self), "nats-server")); err == nil {
-			return beside, nil
+		if sibling, err := exec.LookPath(filepath.Join(filepath.Dir(self), "nats-server")); err == nil {
+			return sibling, nil
 		}
 	}
 	if packaged, err := exec.LookPath("/usr/lib/unibus/nats-server"); err == nil {
@@ -112,13 +119,16 @@ func Digest(ctx context.Context, server, dir string) (string, error) {
 	return sha256Pattern.FindString(out), nil
 }
 
+// runServer runs nats-server with a timeout, and returns its combined stdout and stderr.
 func runServer(ctx context.Context, binary string, args ...string) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, serverTimeout)
 	defer cancel()
+
 	var out bytes.Buffer
 	cmd := exec.CommandContext(ctx, binary, args...)
 	cmd.Stdout = &out
 	cmd.Stderr = &out
+
 	err := cmd.Run()
 	if ctx.Err() != nil {
 		err = ctx.Err()
@@ -126,6 +136,7 @@ func runServer(ctx context.Context, binary string, args ...string) (string, erro
 	return out.String(), err
 }
 
+// checkServerVersion records a finding if the nats-server binary is too old, or doesn't report its version.
 func (l *linter) checkServerVersion(ctx context.Context, binary string) {
 	at := confPos{file: binary}
 	out, err := runServer(ctx, binary, "--version")
@@ -134,6 +145,7 @@ func (l *linter) checkServerVersion(ctx context.Context, binary string) {
 		l.addFinding(term.Unknown, at, "does not tell its version", "--nats-server BINARY")
 		return
 	}
+
 	if !sys.VersionAllowed(m[1]) {
 		l.addCritical(at, fmt.Sprintf("is v%s; the oldest allowed is v%s", m[1], sys.OldestVersion),
 			"install nats-server v"+sys.OldestVersion+" or newer")
@@ -154,6 +166,7 @@ func (l *linter) addServerFindings(out string) {
 			at = confPos{m[1], n}
 			problem = m[3]
 		}
+
 		mayBeDuplicate := at.line == 0 && l.findings.Worst() == term.Critical
 		if problem == "" || l.hasCriticalAt(at) || mayBeDuplicate {
 			continue
@@ -162,14 +175,15 @@ func (l *linter) addServerFindings(out string) {
 	}
 }
 
-// runnableConfig returns the path of a main configuration file that nats-server can load on this machine. If the configuration
-// refers to certificates in another directory, the result is a temporary copy that refers to those in l.dir. The copy contains
-// the route password, so the caller must call remove.
+// runnableConfig returns the path of a main configuration file that nats-server can load on this host. If the
+// configuration refers to certificates in another directory, the result is a temporary copy that refers to those in
+// l.dir. The copy contains the route password, so the caller must call remove.
 func (l *linter) runnableConfig() (file string, remove func(), err error) {
 	etc := l.configuredEtcDir()
 	if etc == "" || sameFile(etc, l.dir) {
 		return l.path(mainConf), func() {}, nil
 	}
+
 	dir, err := os.MkdirTemp("", "unibus-check-")
 	if err != nil {
 		return "", nil, err
@@ -187,25 +201,30 @@ func (l *linter) restorePaths(output, file string) string {
 	return strings.ReplaceAll(output, strings.TrimSuffix(file, filepath.FromSlash(mainConf)), l.dir+string(filepath.Separator))
 }
 
-func (l *linter) copyConfig(etc, to string) error {
-	here, err := filepath.Abs(l.dir)
+// copyConfig copies the configuration files to destDir. In the copies, paths into the tls directory under configuredEtc
+// are rewritten to point into l.dir.
+func (l *linter) copyConfig(configuredEtc, destDir string) error {
+	absDir, err := filepath.Abs(l.dir)
 	if err != nil {
 		return err
 	}
+
 	var files []remote.File
 	for _, file := range l.conf.files {
 		name, err := filepath.Rel(l.dir, file)
 		if err != nil || !filepath.IsLocal(name) {
 			return fmt.Errorf("the configuration includes the file %s, which is outside of its directory %s", file, l.dir)
 		}
+
 		data, err := bus.ReadFile(file, bus.MaxFileSize)
 		if err != nil {
 			return err
 		}
-		data = bytes.ReplaceAll(data, []byte(filepath.Join(etc, "tls")+"/"), []byte(filepath.Join(here, "tls")+"/"))
+		data = bytes.ReplaceAll(data, []byte(filepath.Join(configuredEtc, "tls")+"/"), []byte(filepath.Join(absDir, "tls")+"/"))
 		files = append(files, remote.File{Name: name, Mode: 0o600, Data: data})
 	}
-	_, err = remote.Install(files, to, false)
+
+	_, err = remote.Install(files, destDir, false /* dryRun */)
 	return err
 }
 

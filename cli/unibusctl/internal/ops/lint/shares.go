@@ -18,8 +18,9 @@ func (l *linter) listedShares() []bus.AppShare {
 	return sys.AppSharesIn(map[string]string{sys.AppSharesKey: l.setting(sharesListPath).string()})
 }
 
-// checkSharesList checks the list of shares in the server's metadata, and returns the shares that the configuration may have. It
-// returns none unless unibus has rendered that list, because admins and the audit log see only the list.
+// checkSharesList validates the list of shares (exports between accounts) in the server's metadata, and returns the
+// shares that the configuration may contain. It returns none unless unibus generated that list, because admins and the
+// audit log see only the list.
 func (l *linter) checkSharesList() []bus.AppShare {
 	shares := l.listedShares()
 	at := l.settingPos(sharesListPath)
@@ -29,12 +30,14 @@ func (l *linter) checkSharesList() []bus.AppShare {
 	if l.setting(sharesListPath) == nil {
 		return nil
 	}
-	text, _ := bus.ReadFile(l.path(nodeconf.NodeConf), bus.MaxFileSize) // an unreadable file is not a rendered one
+
+	text, _ := bus.ReadFile(l.path(nodeconf.NodeConf), bus.MaxFileSize) // an unreadable file counts as not generated
 	if edited, rendered := nodeconf.Edited(text); edited || !rendered || !slices.Equal(shares, nodeconf.DeclaredShares(text)) {
 		l.addCritical(at, sharesListPath+" is not as unibus has rendered it: a share by hand would bypass the grants",
 			"give each share a row in nodes.env; "+hintRenderAgain)
 		return nil
 	}
+
 	if err := bus.ValidateShares(shares, slices.Collect(maps.Keys(l.appAccounts()))); err != nil {
 		l.addCritical(at, err.Error(), hintRenderAgain)
 		return nil
@@ -42,8 +45,9 @@ func (l *linter) checkSharesList() []bus.AppShare {
 	return shares
 }
 
-// checkSharesComplete checks that the application accounts have each export and import that their shares need.
-func (l *linter) checkSharesComplete(rendered, present []share) {
+// checkSharesComplete checks that the application accounts have every export and import that their shares need.
+// rendered holds those that unibus would generate, and present those in the configuration.
+func (l *linter) checkSharesComplete(rendered, present []accountRule) {
 	for _, s := range rendered {
 		if _, isApp := bus.AppAccountOf(s.account); isApp && !slices.ContainsFunc(present, s.sameAs) {
 			l.addCritical(l.settingPos("accounts."+s.account),
@@ -52,7 +56,7 @@ func (l *linter) checkSharesComplete(rendered, present []share) {
 	}
 }
 
-// checkShareOrder checks that a reload from the running configuration brings no share together with its account.
+// checkShareOrder reports a share that a reload would add together with one of its accounts, which would lose messages.
 func (l *linter) checkShareOrder() {
 	running := l.running.appAccounts()
 	err := inventory.CheckShareOrder(l.listedShares(), func(name bus.AppAccount) bool { return running[name] != nil })
@@ -61,8 +65,8 @@ func (l *linter) checkShareOrder() {
 	}
 }
 
-// isShareText reports whether a value under this key can be the subject of a share. Programs choose these subjects, so a valid
-// subject may look like a placeholder. checkSharing checks them instead.
+// isShareText reports whether a value under this key can be the subject of a share. Applications choose these subjects,
+// so a valid subject may look like a placeholder. checkSharing checks them instead.
 func isShareText(key string) bool {
 	return slices.Contains([]string{sys.AppSharesKey, sys.LeafAccountsKey, "stream", "service", "subject", "to"}, key)
 }

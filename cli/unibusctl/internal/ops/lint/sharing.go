@@ -13,18 +13,19 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// globalAccount is the server's name for the account whose mappings stand outside of any block.
+// globalAccount is nats-server's name for the account that owns the mappings outside of any account block.
 const globalAccount = "$G"
 
-type shareKind string
+type accountRuleKind string
 
 const (
-	exportsKind  shareKind = "exports"
-	importsKind  shareKind = "imports"
-	mappingsKind shareKind = "mappings"
+	exportsKind  accountRuleKind = "exports"
+	importsKind  accountRuleKind = "imports"
+	mappingsKind accountRuleKind = "mappings"
 )
 
-func (k shareKind) danger() string {
+// riskDescription explains the risk of an unexpected rule of this kind in an account.
+func (k accountRuleKind) riskDescription() string {
 	switch k {
 	case exportsKind:
 		return "its messages could reach users of another account"
@@ -35,60 +36,65 @@ func (k shareKind) danger() string {
 	}
 }
 
-// share is one export, import or subject mapping of an account.
-type share struct {
+// accountRule is one export, import or subject mapping of an account.
+type accountRule struct {
 	account string
-	kind    shareKind
-	text    string // all its settings: see confValue.canonical
+	kind    accountRuleKind
+	text    string // all its settings, normalized by confValue.canonical
 	pos     confPos
 }
 
-func (s share) sameAs(other share) bool {
-	return s.account == other.account && s.kind == other.kind && s.text == other.text
+func (r accountRule) sameAs(other accountRule) bool {
+	return r.account == other.account && r.kind == other.kind && r.text == other.text
 }
 
-// checkSharing reports each export, import and mapping that `config render` would not write for this
-// node, its accounts and their shares. A missing export or import is reported only if a share needs it,
-// because earlier releases have rendered fewer of unibus's own.
+// checkSharing reports each export, import and subject mapping in the configuration that `config render` wouldn't
+// generate for this node, because it could leak messages between accounts. A missing export or import is reported only
+// if a declared share needs it, because earlier releases generated fewer of unibus's own.
 func (l *linter) checkSharing() {
-	node, isNameRight := l.nodeName()
+	// Generate the expected accounts configuration, for comparison.
+	node, isNameValid := l.nodeName()
 	accounts := slices.Sorted(maps.Keys(l.appAccounts()))
 	parsed, err := conf.Parse(nodeconf.RenderAccounts(node, accounts, l.leafAccounts(), l.checkSharesList()))
-	if err != nil { // a quote in the name breaks the text
+	if err != nil { // a quote in the server's name makes the generated text invalid
 		l.addCritical(l.settingPos("server_name"), "exports, imports and mappings cannot be checked with this server_name", hintRenderAgain)
 		return
 	}
-	rendered := sharesIn(new(confFile).convertValue("", parsed))
-	present := sharesIn(l.conf.root)
-	for _, s := range present {
-		dependsOnName := s.account == "BUS" && s.kind == mappingsKind
-		if slices.ContainsFunc(rendered, s.sameAs) || l.hasCriticalAt(s.pos) || (dependsOnName && !isNameRight) {
+
+	rendered := accountRulesIn(new(confFile).convertValue("", parsed))
+	present := accountRulesIn(l.conf.root)
+	for _, rule := range present {
+		// The mappings of BUS contain the node's name, so they can't be compared if that name is wrong.
+		dependsOnName := rule.account == "BUS" && rule.kind == mappingsKind
+		if slices.ContainsFunc(rendered, rule.sameAs) || l.hasCriticalAt(rule.pos) || (dependsOnName && !isNameValid) {
 			continue
 		}
-		l.addCritical(s.pos, fmt.Sprintf("account %s has %s that unibus has not rendered: %s", plainName(s.account), s.kind, s.kind.danger()),
+		l.addCritical(rule.pos, fmt.Sprintf("account %s has %s that unibus has not rendered: %s", displayAccountName(rule.account), rule.kind, rule.kind.riskDescription()),
 			"remove them")
 	}
+
 	l.checkSharesComplete(rendered, present)
 }
 
-// plainName quotes the name of an account unless it is one plain word.
-func plainName(name string) string {
+// displayAccountName returns an account's name for messages. It is quoted if it contains spaces or anything but
+// printable ASCII.
+func displayAccountName(name string) string {
 	if strings.ContainsFunc(name, func(r rune) bool { return r <= ' ' || r > '~' }) {
 		return term.Quote(name)
 	}
 	return name
 }
 
-// sharesIn returns the shares of all accounts of a configuration.
-func sharesIn(root *confValue) []share {
+// accountRulesIn returns the exports, imports and subject mappings of all accounts in a configuration.
+func accountRulesIn(root *confValue) []accountRule {
 	all := mappingsIn(globalAccount, root)
 	for _, account := range accountsIn(root) {
 		all = append(all, mappingsIn(account.key, account.value)...)
-		for _, kind := range []shareKind{exportsKind, importsKind} {
+		for _, kind := range []accountRuleKind{exportsKind, importsKind} {
 			for _, list := range account.value.lookupAll(string(kind)) {
 				for _, item := range list.list() {
-					// What comes from an environment variable has no position of its own.
-					all = append(all, share{account.key, kind, item.canonical(), cmp.Or(item.pos, list.pos, account.value.pos)})
+					// A value from an environment variable has no position of its own.
+					all = append(all, accountRule{account.key, kind, item.canonical(), cmp.Or(item.pos, list.pos, account.value.pos)})
 				}
 			}
 		}
@@ -96,10 +102,10 @@ func sharesIn(root *confValue) []share {
 	return all
 }
 
-func mappingsIn(account string, block *confValue) (all []share) {
+func mappingsIn(account string, block *confValue) (all []accountRule) {
 	for _, mappings := range block.lookupAll(mappingsNames) {
 		for _, f := range mappings.fields {
-			all = append(all, share{account, mappingsKind, f.key + " " + f.value.canonical(), cmp.Or(f.value.pos, mappings.pos, block.pos)})
+			all = append(all, accountRule{account, mappingsKind, f.key + " " + f.value.canonical(), cmp.Or(f.value.pos, mappings.pos, block.pos)})
 		}
 	}
 	return all

@@ -129,7 +129,7 @@ func TestSharingOfReleases(t *testing.T) {
 		}
 		writeFile(t, path, string(must(os.ReadFile(filepath.Join("testdata", name+".conf")))(t)), 0o600)
 		l := &linter{dir: dir}
-		if !l.loadConfig() || len(sharesIn(l.conf.root)) < 8 {
+		if !l.loadConfig() || len(accountRulesIn(l.conf.root)) < 8 {
 			t.Fatalf("%s lacks its shares:\n%s", name, formatFindings(l))
 		}
 		if l.checkSharing(); len(l.findings) > 0 {

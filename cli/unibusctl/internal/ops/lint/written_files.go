@@ -2,14 +2,17 @@ package lint
 
 import "path"
 
-// WrittenFiles returns the files that the configuration in a node's directory tells nats-server to write, each with the name of its
-// setting. nats-server -t does not try to open them.
+// WrittenFiles returns the files that the configuration in a node's directory tells nats-server to write, mapped to the
+// names of their settings. nats-server -t doesn't try to open them. The result is empty if the configuration can't be
+// read.
 func WrittenFiles(dir string) map[string]string {
 	files := map[string]string{}
 	l := &linter{dir: dir}
 	if !l.loadConfig() {
 		return files
 	}
+
+	// For a setting that names a directory, fileInside is a file name to use within it.
 	for setting, fileInside := range map[string]string{
 		"log_file|logfile":                   "",
 		"pid_file|pidfile":                   "",
