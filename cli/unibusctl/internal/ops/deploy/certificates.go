@@ -23,7 +23,7 @@ func PlanCertificates(
 		err = d.prepareCertificates(ctx, dir)
 	}
 	if err == nil {
-		err = d.checkOwnClock(ctx)
+		err = d.checkLocalClock(ctx)
 	}
 	if err != nil {
 		return operation.Plan{}, err
@@ -48,7 +48,7 @@ func (d *deployment) prepareCertificates(ctx context.Context, dir pki.Dir) error
 		return err
 	}
 
-	if err := d.checkNamesSeen(); err != nil {
+	if err := d.checkNoUnseenAddressChanges(); err != nil {
 		if d.seen != nil {
 			return err
 		}
@@ -86,9 +86,9 @@ func (d *deployment) checkCAsAreCurrent(dir pki.Dir) error {
 // nothing changed.
 func (d *deployment) recordCertificates(ctx context.Context, lock remote.Lock, dir pki.Dir, succeeded bool) error {
 	var changes []applied.Change
-	for _, h := range d.reached() {
+	for _, h := range d.reachableNodes() {
 		files, err := h.Read(ctx, pki.LeafFiles()...)
-		hasChanged := func(name string) bool { return !slices.Equal(files[name], h.present[name]) }
+		hasChanged := func(name string) bool { return !slices.Equal(files[name], h.installedFiles[name]) }
 		if err == nil && slices.ContainsFunc(pki.LeafFiles(), hasChanged) {
 			changes = append(changes, certificatesChange(h.Host))
 		}

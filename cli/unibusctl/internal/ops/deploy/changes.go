@@ -23,7 +23,7 @@ func (d *deployment) Changes(loaded map[string]map[string]string) []applied.Chan
 	}
 
 	nodesWithChange := map[applied.Change][]string{}
-	for _, h := range d.reached() {
+	for _, h := range d.reachableNodes() {
 		for _, c := range d.changesOn(h, loaded[h.Name]) {
 			if nodesWithChange[c] == nil && !slices.Contains(fromRecord, c) {
 				fromNodes = append(fromNodes, c)
@@ -35,7 +35,7 @@ func (d *deployment) Changes(loaded map[string]map[string]string) []applied.Chan
 	// If a change affects only some nodes, name them, unless its text already does.
 	for i, c := range fromNodes {
 		namesNode := strings.HasSuffix(c.Text, " "+nodesWithChange[c][0])
-		if len(nodesWithChange[c]) < len(d.reached()) && !namesNode {
+		if len(nodesWithChange[c]) < len(d.reachableNodes()) && !namesNode {
 			fromNodes[i].Text += fmt.Sprintf(" (on %s)", strings.Join(nodesWithChange[c], ", "))
 		}
 	}
@@ -85,8 +85,8 @@ func (d *deployment) changesOn(h *host, loaded map[string]string) []applied.Chan
 	if record != nil {
 		current = record.Items
 	}
-	current = current.WithNATSConf(string(h.present[nodeconf.CommonConf]))
-	changes := d.diffToWanted(current.WithMetadata(nodeconf.DeclaredMetadata(h.present[nodeconf.NodeConf])))
+	current = current.WithNATSConf(string(h.installedFiles[nodeconf.CommonConf]))
+	changes := d.diffToWanted(current.WithMetadata(nodeconf.DeclaredMetadata(h.installedFiles[nodeconf.NodeConf])))
 	changes = append(changes, d.backupChanges(record)...)
 
 	// If the templates are unchanged, the changes above are taken to explain any differences in generated files.

@@ -26,10 +26,10 @@ import (
 type Sources struct {
 	Secrets string // the output of config init
 	PKI     string // the output of pki init and pki issue
-	Bin     string // the programs; empty: the directory of the running unibusctl, or the installed package
-	Units   string // empty: deploy/systemd, here or beside the directory of the programs, or else those of this release
+	Bin     string // the binaries; if empty, the directory of the running unibusctl, or the installed package
+	Units   string // the systemd units; if empty, deploy/systemd here or beside the binaries, or else the built-in units
 
-	KeepsPrograms bool // programs and units stay as they are on the nodes
+	KeepsPrograms bool // leave the nodes' binaries and units unchanged
 
 	root string // filesystem root of the installed package; empty means /
 }
@@ -49,7 +49,8 @@ var programPaths = map[string]string{
 // stateBackupDropinDir is the drop-in directory of the state backup unit, which the first releases do not have.
 const stateBackupDropinDir = "/usr/lib/systemd/system/unibus-backup-state.service.d"
 
-// declaredBackupDropinDir is that of the declared backups, which releases up to level 10 do not have.
+// declaredBackupDropinDir is the drop-in directory of the scheduled backup unit, which releases up to level 10 do not
+// have.
 const declaredBackupDropinDir = "/usr/lib/systemd/system/unibus-backup@.service.d"
 
 // unitFiles maps glob patterns under Sources.Units to the directories on a node in which the matching systemd files are
@@ -69,8 +70,8 @@ var unitFiles = []struct{ pattern, dir string }{
 	{"dropins/*.conf", "/usr/share/unibus/dropins"},
 }
 
-// commonFiles returns the files that are the same on every node: programs and units.
-// arch is the architecture of the programs, as uname -m prints it.
+// commonFiles returns the files that are the same on every node: the binaries and systemd units. arch is the binaries'
+// CPU architecture, as uname -m prints it.
 func (s Sources) commonFiles() (files []remote.File, arch string, err error) {
 	bin := s.Bin
 	if bin == "" {
@@ -80,19 +81,24 @@ func (s Sources) commonFiles() (files []remote.File, arch string, err error) {
 		}
 		bin = filepath.Dir(self)
 	}
+
 	programs, arch, err := s.readPrograms(bin)
 	if err != nil {
-		return nil, "", unfitProgramsError{err}
+		return nil, "", unusableProgramsError{err}
 	}
 	units, err := s.readUnits(bin)
 	return append(programs, units...), arch, err
 }
 
+// readPrograms reads the binaries to deploy from the directory bin. It returns them with their CPU architecture, which
+// must be the same for all.
 func (s Sources) readPrograms(bin string) (files []remote.File, arch string, err error) {
 	for _, name := range slices.Sorted(maps.Keys(programPaths)) {
 		target := programPaths[name]
 		f, err := readFile(filepath.Join(bin, name), target, 0o755)
-		if errors.Is(err, fs.ErrNotExist) && s.Bin == "" { // the package puts each program where a node has it
+
+		// If no directory was given, fall back to the locally installed package, which uses the same paths as a node.
+		if errors.Is(err, fs.ErrNotExist) && s.Bin == "" {
 			f, err = readFile(s.installedPath(target), target, 0o755)
 		}
 		if errors.Is(err, fs.ErrNotExist) {
@@ -101,20 +107,23 @@ func (s Sources) readPrograms(bin string) (files []remote.File, arch string, err
 		if err != nil {
 			return nil, "", err
 		}
-		machine, err := binaryArch(f.Data)
+
+		fileArch, err := binaryArch(f.Data)
 		switch {
 		case err != nil:
 			return nil, "", bus.E(bus.Invalid, "%s: %w", filepath.Join(bin, name), err)
-		case arch != "" && machine != arch:
-			return nil, "", bus.E(bus.Invalid, "the binaries in directory %s were built for different architectures (%s, %s)", bin, arch, machine)
+		case arch != "" && fileArch != arch:
+			return nil, "", bus.E(bus.Invalid, "the binaries in directory %s were built for different architectures (%s, %s)", bin, arch, fileArch)
 		}
-		arch = machine
+		arch = fileArch
 		files = append(files, f)
 	}
 	return files, arch, nil
 }
 
-// findUnits prefers the units that come with the programs in bin, which may be of another release.
+// findUnits locates the systemd unit files to deploy, and returns them with a directory name for messages. Unless
+// s.Units is set, it prefers a deploy/systemd directory over the built-in units, because the binaries in bin may be
+// from another release.
 func (s Sources) findUnits(bin string) (units fs.FS, dir string) {
 	if s.Units != "" {
 		return os.DirFS(s.Units), s.Units
@@ -127,38 +136,44 @@ func (s Sources) findUnits(bin string) (units fs.FS, dir string) {
 	return systemd.Units, DefaultUnitsDir
 }
 
+// readUnits reads the systemd files to deploy, named by their paths on a node. It returns an error if a required kind
+// of file is missing.
 func (s Sources) readUnits(bin string) (files []remote.File, err error) {
 	units, dir := s.findUnits(bin)
-	for _, u := range unitFiles {
-		names, err := fs.Glob(units, u.pattern)
+	for _, group := range unitFiles {
+		names, err := fs.Glob(units, group.pattern)
 		if err != nil {
 			return nil, fmt.Errorf("cannot find the systemd unit files: %w", err)
 		}
-		hasUnit := func(f remote.File) bool { return f.Name+".d" == u.dir }
-		isOptional := (u.dir == stateBackupDropinDir || u.dir == declaredBackupDropinDir) && !slices.ContainsFunc(files, hasUnit)
+
+		// Older releases lack two of the backup units. Their drop-ins are required only if the unit itself was found.
+		isParentUnit := func(f remote.File) bool { return f.Name+".d" == group.dir }
+		isOptional := (group.dir == stateBackupDropinDir || group.dir == declaredBackupDropinDir) && !slices.ContainsFunc(files, isParentUnit)
 		if len(names) == 0 && !isOptional {
 			return nil, bus.E(bus.NotFound, "cannot find the systemd unit files: there is no %s",
-				filepath.Join(dir, u.pattern)).WithHint("set --units DIR to the " +
+				filepath.Join(dir, group.pattern)).WithHint("set --units DIR to the " +
 				"deploy/systemd directory of a release")
 		}
+
 		for _, name := range names {
 			data, err := fs.ReadFile(units, name)
 			if err != nil {
 				return nil, fmt.Errorf("cannot read a systemd unit file in %s: %w", dir, err)
 			}
-			files = append(files, remote.File{Name: path.Join(u.dir, path.Base(name)), Mode: 0o644, Data: data})
+			files = append(files, remote.File{Name: path.Join(group.dir, path.Base(name)), Mode: 0o644, Data: data})
 		}
 	}
 	return files, nil
 }
 
-// Version names the release of the programs. own is that of the running unibusctl.
-func (s Sources) Version(ctx context.Context, own string) string {
+// Version returns the release version of the binaries to deploy, or a description of them if it is unknown. ownVersion
+// is the version of the running unibusctl.
+func (s Sources) Version(ctx context.Context, ownVersion string) string {
 	if s.Bin == "" {
-		return cmp.Or(own, "this release")
+		return cmp.Or(ownVersion, "this release")
 	}
 	program, _ := filepath.Abs(filepath.Join(s.Bin, "unibusctl"))
-	output, _ := exec.CommandContext(ctx, program, "--version").Output() // it may be for another architecture
+	output, _ := exec.CommandContext(ctx, program, "--version").Output() // fails if the binary is for another architecture
 	if words := strings.Fields(string(output)); len(words) > 1 {
 		return words[1]
 	}
@@ -170,7 +185,7 @@ func (s Sources) installedPath(target string) string {
 	return filepath.Join(cmp.Or(s.root, "/"), target)
 }
 
-// maxProgramSize limits a binary to deploy, in bytes. Those of a release have less than 100 MiB.
+// maxProgramSize limits a binary to deploy, in bytes. Released binaries are under 100 MiB.
 const maxProgramSize = 1 << 30
 
 func readFile(name, target string, mode fs.FileMode) (remote.File, error) {
@@ -181,8 +196,8 @@ func readFile(name, target string, mode fs.FileMode) (remote.File, error) {
 	return remote.File{Name: target, Mode: mode, Data: data}, nil
 }
 
-// binaryArch returns the architecture of a program, as uname -m prints it. Without
-// this check a program for another architecture would fail only at the restart.
+// binaryArch returns the CPU architecture of a Linux binary, as uname -m prints it. Without this check, a binary for
+// another architecture would fail only at the next restart.
 func binaryArch(program []byte) (string, error) {
 	f, err := elf.NewFile(bytes.NewReader(program))
 	if err != nil {

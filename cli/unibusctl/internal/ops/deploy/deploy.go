@@ -146,7 +146,7 @@ func stage(ctx context.Context, c *term.Console, o Options, sources Sources, app
 	defer d.Close()
 
 	var nextCommand string
-	err = d.operate(ctx, "cluster.stage", apply, func(ctx context.Context) (operation.Plan, error) {
+	err = d.runOperation(ctx, "cluster.stage", apply, func(ctx context.Context) (operation.Plan, error) {
 		plan, err := d.planStage(ctx, sources, apply)
 		if err == nil {
 			nextCommand = d.nextCommand()
@@ -175,7 +175,7 @@ func (d *deployment) planStage(ctx context.Context, sources Sources, apply bool)
 		d.Infof("- %s", change.Text)
 	}
 
-	if err := d.checkSeen(sources); err != nil {
+	if err := d.checkNoUnseenChanges(sources); err != nil {
 		if apply && d.seen != nil {
 			return operation.Plan{}, err
 		}
@@ -193,14 +193,14 @@ func (d *deployment) planStage(ctx context.Context, sources Sources, apply bool)
 		}
 		return d.MarkCurrent(ctx, lock)
 	}
-	return operation.Plan{Changes: d.auditedTexts(changes...), Act: install}, d.checkFit(ctx, sources)
+	return operation.Plan{Changes: d.auditedTexts(changes...), Act: install}, d.checkNodesCanRun(ctx, sources)
 }
 
 // buildFiles sets h.files to the files to install on node h: sharedFiles, which are the same on all nodes, and the
 // node's generated configuration. It checks that configuration as `config check` does, and returns an error if it
 // wouldn't work.
 func (d *deployment) buildFiles(ctx context.Context, h *host, sharedFiles []remote.File, sources Sources) error {
-	inv := nodeconf.KeepSpace(d.inventory, h.present[nodeconf.JetStreamConf])
+	inv := nodeconf.KeepSpace(d.inventory, h.installedFiles[nodeconf.JetStreamConf])
 	inv.Shares = inventory.SharesNotIn(d.withheldShares, inv.Shares)
 	files, err := nodeconf.Node{
 		Inventory: inv, Name: h.Name, Secrets: sources.Secrets, PKI: cmp.Or(d.draftPKI, pki.Dir(sources.PKI)),
@@ -261,7 +261,7 @@ func (d *deployment) buildFiles(ctx context.Context, h *host, sharedFiles []remo
 // streams.
 func (d *deployment) preflight() error {
 	nodeByMachineID := map[string]string{}
-	for _, h := range d.reached() {
+	for _, h := range d.reachableNodes() {
 		if d.arch != "" {
 			if err := checkArch(h.Name, h.probe.Arch, d.arch, d.Version); err != nil {
 				return err
@@ -286,7 +286,7 @@ func (d *deployment) preflight() error {
 
 // sendAll uploads the changed files to each reachable node, without installing them yet.
 func (d *deployment) sendAll(ctx context.Context, lock remote.Lock) error {
-	for _, h := range d.reached() {
+	for _, h := range d.reachableNodes() {
 		if len(h.probe.Changes) == 0 {
 			continue
 		}
@@ -300,7 +300,7 @@ func (d *deployment) sendAll(ctx context.Context, lock remote.Lock) error {
 
 // installAll installs the files that sendAll uploaded, one node at a time.
 func (d *deployment) installAll(ctx context.Context, lock remote.Lock) error {
-	for _, h := range d.reached() {
+	for _, h := range d.reachableNodes() {
 		if len(h.probe.Changes) == 0 {
 			// An interrupted run may already have replaced every file. Mark that run as finished.
 			if h.probe.StageInterrupted {
@@ -311,7 +311,7 @@ func (d *deployment) installAll(ctx context.Context, lock remote.Lock) error {
 			continue
 		}
 
-		if err := d.installOn(ctx, lock, h, h.restartMarks()); err != nil {
+		if err := d.installOn(ctx, lock, h, h.requiredRestarts()); err != nil {
 			return err
 		}
 		d.Infof("%s: installed %s; the replaced ones are kept for a rollback, as backup %s",

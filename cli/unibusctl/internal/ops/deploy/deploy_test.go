@@ -177,7 +177,7 @@ func TestRepeatedStageFinishesInterruptedOne(t *testing.T) {
 	}
 	d.selected[0].probe = &remote.Probe{StageInterrupted: true}
 	plan := func(context.Context) (operation.Plan, error) { return operation.Plan{Act: d.installAll}, nil }
-	if err := d.operate(t.Context(), "", true, plan); err != nil || term.Exists(unfinished) {
+	if err := d.runOperation(t.Context(), "", true, plan); err != nil || term.Exists(unfinished) {
 		t.Errorf("the stage is not finished: %v", err)
 	}
 }

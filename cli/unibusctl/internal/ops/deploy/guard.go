@@ -18,37 +18,45 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// readDirectory finds out what the operator's directory wants, and what it has seen. programs are those for all nodes, or nil.
-func (d *deployment) readDirectory(sources Sources, programs []remote.File) (err error) {
+// readOperatorFiles sets d.wantedItems to the configuration in the operator's directory, with digests for its secrets,
+// CAs and binaries. It sets d.seen to what that directory last saw on the nodes. programs holds the binaries and units
+// to install, or is nil.
+func (d *deployment) readOperatorFiles(sources Sources, programs []remote.File) (err error) {
 	if d.seen, err = applied.ReadSeen(d.inventory.Path); err != nil && !d.options.Overwrite {
 		return err
 	}
+
 	items := d.configTexts.Items(d.inventory)
 	items[applied.Templates.Item("")] = nodeconf.TemplatesDigest()
-	secrets, err := nodeconf.SecretDigests(sources.Secrets)
+
+	secretDigests, err := nodeconf.SecretDigests(sources.Secrets)
 	if err != nil {
 		return err
 	}
-	for name, digest := range secrets {
+	for name, digest := range secretDigests {
 		items[applied.Key.Item(name)] = digest
 	}
+
 	for _, name := range d.inventory.Backup.Secrets {
 		secret, err := bus.ReadFile(filepath.Join(sources.Secrets, nodeconf.OffsiteDir, name), bus.MaxFileSize)
 		if err != nil {
 			return fmt.Errorf("cannot read a file listed in BACKUP_SECRETS: %w", err)
 		}
-		// It may be a password, which nobody must be able to guess from the seen file.
-		items[applied.Offsite.Item(name)] = applied.Digest(append(secret, secrets["xkey"]...))
+		// The file may hold a password. Salt the digest, so that nobody can guess the password from the seen file.
+		items[applied.Offsite.Item(name)] = applied.Digest(append(secret, secretDigests["xkey"]...))
 	}
-	for _, f := range programs { // units come in a fixed order
+
+	// All systemd units share one item, so their digests are chained. They come in a fixed order.
+	for _, f := range programs {
 		item := programItem(f.Name)
 		items[item] = applied.Digest([]byte(items[item] + applied.Digest(f.Data)))
 	}
+
 	d.wantedItems, err = withCAs(d.record.Complete(items), pki.Dir(sources.PKI))
 	return err
 }
 
-// programItem returns the item to which a program or unit on a node belongs.
+// programItem returns the configuration item that covers the binary or systemd file at the given path on a node.
 func programItem(file string) applied.Item {
 	if name := path.Base(file); programPaths[name] == file {
 		return applied.Program.Item(name)
@@ -56,19 +64,21 @@ func programItem(file string) applied.Item {
 	return applied.Program.Item("the systemd units")
 }
 
+// withCAs returns a copy of items that has the digests of the CA certificates in dir.
 func withCAs(items applied.Items, dir pki.Dir) (applied.Items, error) {
-	with := maps.Clone(items)
+	updated := maps.Clone(items)
 	for _, ca := range pki.CAs() {
 		bundle, err := bus.ReadText(dir.CACert(ca))
 		if err != nil {
 			return nil, fmt.Errorf("cannot read a certificate: %w", err)
 		}
-		with[applied.CA.Item(ca.Name())] = applied.Digest(bundle)
+		updated[applied.CA.Item(ca.Name())] = applied.Digest(bundle)
 	}
-	return with, nil
+	return updated, nil
 }
 
-// CheckSeen returns the error with which Stage would refuse to undo a recorded change. It does without the nodes that do not answer.
+// CheckSeen returns an error if deploying the operator's files would undo a change that their directory hasn't seen. It
+// is the check that Stage makes, and ignores nodes that don't respond.
 func CheckSeen(ctx context.Context, c *term.Console, o Options, sources Sources) error {
 	d, err := newDeployment(c, o)
 	if err != nil {
@@ -77,26 +87,30 @@ func CheckSeen(ctx context.Context, c *term.Console, o Options, sources Sources)
 	if err := d.readNodes(ctx); err != nil {
 		return err
 	}
-	if err := d.readDirectory(sources, nil); err != nil {
+	if err := d.readOperatorFiles(sources, nil /* programs */); err != nil {
 		return err
 	}
-	return d.checkSeen(sources)
+	return d.checkNoUnseenChanges(sources)
 }
 
-// checkSeen returns an error if the run would undo a change that the directory has not seen, whether that is recorded or not.
-func (d *deployment) checkSeen(sources Sources) error {
+// checkNoUnseenChanges returns an error if the run would undo a change that the operator's directory hasn't seen. That
+// is either another operator's recorded change, or an unrecorded change to a node's files. --overwrite skips the check.
+func (d *deployment) checkNoUnseenChanges(sources Sources) error {
 	if d.options.Overwrite {
 		return nil
 	}
-	var chosen []applied.Kind
+
+	// Binaries that the operator chose explicitly may be older than the installed ones.
+	var explicitKinds []applied.Kind
 	if sources.Bin != "" {
-		chosen = append(chosen, applied.Program)
+		explicitKinds = append(explicitKinds, applied.Program)
 	}
-	if undone := d.record.Undone(d.wantedItems, d.seen, chosen...); len(undone) > 0 {
+	if undone := d.record.Undone(d.wantedItems, d.seen, explicitKinds...); len(undone) > 0 {
 		return d.undoError(undone)
 	}
+
 	for _, h := range d.selected {
-		if files := h.foreignChanges(sources.Bin != ""); len(files) > 0 {
+		if files := h.externallyChangedFiles(sources.Bin != ""); len(files) > 0 {
 			return bus.E(bus.Conflict, "this command would undo a change on %s that has no record in the change history. "+
 				"The change may have been made with an older release. The affected files are: %s",
 				h.Name, nodes.NameFirst(files, len(files))).
@@ -107,53 +121,60 @@ func (d *deployment) checkSeen(sources Sources) error {
 	return nil
 }
 
-// checkNamesSeen is the part of checkSeen about the names in certificates. It needs only the inventory.
-func (d *deployment) checkNamesSeen() error {
+// checkNoUnseenAddressChanges returns an error if the operator's inventory would undo a recorded change to the nodes'
+// names or addresses, which go into certificates. It doesn't need the secrets or the PKI directory.
+func (d *deployment) checkNoUnseenAddressChanges() error {
 	if d.options.Overwrite {
 		return nil
 	}
-	d.seen, _ = applied.ReadSeen(d.inventory.Path) // a damaged file vouches for nothing
+	d.seen, _ = applied.ReadSeen(d.inventory.Path) // a corrupt seen file counts as having seen nothing
 	if undone := d.record.UndoneNames(d.configTexts.Items(d.inventory), d.seen); len(undone) > 0 {
 		return d.undoError(undone)
 	}
 	return nil
 }
 
+// undoError returns the error for a run that would undo changes that the operator's directory hasn't seen. Its hint
+// explains how to update the directory, depending on the kinds of change.
 func (d *deployment) undoError(undone []applied.Change) error {
-	has := func(kinds ...applied.Kind) bool {
+	undoesAny := func(kinds ...applied.Kind) bool {
 		return slices.ContainsFunc(undone, func(c applied.Change) bool { return slices.Contains(kinds, c.Item.Kind()) })
 	}
-	var ways []string
-	if has(applied.Account, applied.Share, applied.Node, applied.Setting, applied.NATSConf, applied.Rollback) {
-		ways = append(ways, "get the newer files with git pull or unibusctl cluster fetch")
+
+	var remedies []string
+	if undoesAny(applied.Account, applied.Share, applied.Node, applied.Setting, applied.NATSConf, applied.Rollback) {
+		remedies = append(remedies, "get the newer files with git pull or unibusctl cluster fetch")
 	}
-	if has(applied.Key, applied.CA, applied.Offsite) {
-		ways = append(ways, "get the newer keys with unibusctl recovery use FILE")
+	if undoesAny(applied.Key, applied.CA, applied.Offsite) {
+		remedies = append(remedies, "get the newer keys with unibusctl recovery use FILE")
 	}
-	if has(applied.Program, applied.Templates) {
-		ways = append(ways, "use the release that the nodes run")
+	if undoesAny(applied.Program, applied.Templates) {
+		remedies = append(remedies, "use the release that the nodes run")
 	}
+
 	problem := "your cluster directory is out of date: it has not seen %s, and would undo it"
 	if d.seen == nil {
 		problem = "this directory does not say what it has seen of the cluster's change history, so your files may be outdated. It differs from %s"
 	}
 	return bus.E(bus.Conflict, problem+": %s", d.record.LastChangeOf(undone), strings.Join(applied.Texts(undone), "; ")).
-		WithHint("%s. If you mean to undo it: unibusctl cluster apply --overwrite", bus.ShellLiteral(strings.Join(ways, ", and ")))
+		WithHint("%s. If you mean to undo it: unibusctl cluster apply --overwrite", bus.ShellLiteral(strings.Join(remedies, ", and ")))
 }
 
-// foreignChanges returns the files that the run would replace although another program has installed them.
-func (h *host) foreignChanges(areProgramsChosen bool) (paths []string) {
+// externallyChangedFiles returns the paths of the files that the run would overwrite, although something else has
+// changed them since they were last installed. areProgramsChosen means that the operator selected the binaries
+// explicitly.
+func (h *host) externallyChangedFiles(areProgramsChosen bool) (paths []string) {
 	if h.probe == nil {
 		return nil
 	}
 	for _, c := range h.probe.Changes {
 		_, isGenerated := nodeconf.Edited(c.Data)
-		isEdited, hasHeader := nodeconf.Edited(h.present[c.Name])
+		isEdited, hasHeader := nodeconf.Edited(h.installedFiles[c.Name])
 		switch {
-		case c.Action != "replace" || !slices.Contains(h.drifted, c.Target.Path):
-		case isGenerated && (isEdited || !hasHeader): // its first line says that edits are overwritten
-		case slices.Contains(pki.LeafFiles(), c.Name): // a newer one has been adopted
-		case path.IsAbs(c.Name) && areProgramsChosen:
+		case c.Action != "replace" || !slices.Contains(h.drifted, c.Target.Path): // not being replaced, or not changed by anything else
+		case isGenerated && (isEdited || !hasHeader): // edited by hand, although its header warns that edits are overwritten
+		case slices.Contains(pki.LeafFiles(), c.Name): // a newer certificate has already been copied into the PKI directory
+		case path.IsAbs(c.Name) && areProgramsChosen: // the operator asked for these binaries and units
 		default:
 			paths = append(paths, c.Target.Path)
 		}

@@ -14,28 +14,33 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 )
 
-// This file gives a machine that joins a running cluster its certificates and programs.
+// This file provides a host that joins a running cluster with its certificates and binaries.
 
-// findJoining marks the machines that are to become nodes, and issues certificates for them and for nodes with new addresses.
-// These stay out of the operator's directory until SaveFiles, because those for a change that is refused would not fit the inventory.
+// findJoining marks the hosts that are joining a running cluster, and the nodes whose addresses have changed. If the
+// set of nodes or their addresses changes, it issues new certificates into a temporary directory, d.draftPKI. They stay
+// out of the operator's PKI directory until SaveFiles, because they wouldn't match the inventory if the change were
+// rejected.
 func (d *deployment) findJoining(dir pki.Dir) error {
-	if !d.isApply || !slices.ContainsFunc(d.selected, func(h *host) bool { return h.isDeployed() }) {
+	if !d.isApply || !slices.ContainsFunc(d.selected, func(h *host) bool { return h.isDeployed() }) { // only cluster apply adds nodes, and only to an existing cluster
 		return nil
 	}
+
 	changesNodes := d.lacksRecordedNode()
-	for _, h := range d.reached() {
+	for _, h := range d.reachableNodes() {
 		h.isJoining = !h.isDeployed() || h.join.Replaces != "" || h.Name == d.options.Successor
-		h.hasNewNames = dir.HasOtherNames(h.Node, pki.APILeaf) // unlike the server certificate, it lists no other node
+		h.hasNewNames = dir.HasOtherNames(h.Node, pki.APILeaf) // unlike the server certificate, the API certificate lists no other node
 		changesNodes = changesNodes || h.isJoining || h.hasNewNames || dir.HasOtherNames(h.Node, pki.ServerLeaf)
 	}
 	if !changesNodes {
 		return nil
 	}
-	d.draftPKI = pki.Dir(filepath.Join(d.workDir, "_pki")) // no node has this name
+
+	d.draftPKI = pki.Dir(filepath.Join(d.workDir, "_pki")) // can't collide with a node's directory
 	return dir.Draft(pki.Issuer{Now: d.Now(), Rand: rand.Reader}, d.inventory, d.draftPKI)
 }
 
-// lacksRecordedNode reports whether a row was removed. The certificates of the others may still name that node.
+// lacksRecordedNode reports whether a node was removed from the inventory since the last recorded change. The other
+// nodes' certificates may still list its name.
 func (d *deployment) lacksRecordedNode() bool {
 	return d.record != nil && slices.ContainsFunc(recordedHosts(d.record, remote.Access{}), func(h *remote.Host) bool {
 		_, err := d.inventory.Node(h.Name)
@@ -43,10 +48,11 @@ func (d *deployment) lacksRecordedNode() bool {
 	})
 }
 
-// isEmpty reports whether no node runs on the machine yet, whatever files it has.
+// isEmpty reports whether no node runs on the host yet, whatever files it has.
 func (h *host) isEmpty() bool { return !h.isDeployed() || (h.isJoining && !h.join.HasStore) }
 
-// SaveFiles writes the inventory and the certificates into the operator's directory, if the nodes change.
+// SaveFiles writes the edited inventory and the newly issued certificates to the operator's directory. It does nothing
+// unless the run changes the set of nodes or their addresses.
 func (s *Staging) SaveFiles() error {
 	if s.draftPKI == "" {
 		return nil
@@ -59,17 +65,18 @@ func (s *Staging) SaveFiles() error {
 	return pki.Dir(s.sources.PKI).Accept(s.inventory, s.draftPKI)
 }
 
-// ClusterPrograms are the programs and units that the nodes have.
+// ClusterPrograms lists the binaries and systemd units that the cluster's nodes have, and a node to copy them from.
 type ClusterPrograms struct {
 	from  *remote.Host
 	files []remote.ListedFile
 }
 
-// FindPrograms returns the programs and units of the other nodes, for one that joins.
+// FindPrograms lists the binaries and systemd units that the existing nodes have in common, so that they can be copied
+// to the joining host. It fails if that host has a different CPU architecture, or if the nodes disagree.
 func (s *Staging) FindPrograms(ctx context.Context, joining *remote.Machine) (ClusterPrograms, error) {
 	var found ClusterPrograms
-	lists := map[string][]remote.ListedFile{}
-	for _, h := range s.reached() {
+	filesByNode := map[string][]remote.ListedFile{}
+	for _, h := range s.reachableNodes() {
 		if h.isJoining {
 			continue
 		}
@@ -78,19 +85,21 @@ func (s *Staging) FindPrograms(ctx context.Context, joining *remote.Machine) (Cl
 				joining.Host.SSH, joining.Arch, h.Name, h.probe.Arch).
 				WithHint("choose a host with the same CPU architecture as the other nodes")
 		}
+
 		list, err := h.ListFiles(ctx, programPatterns())
 		if err != nil {
 			return found, err
 		}
-		lists[h.Name] = list
+		filesByNode[h.Name] = list
 		found.from = h.Host
 	}
+
 	var err error
-	found.files, err = agreedPrograms(lists)
+	found.files, err = agreedPrograms(filesByNode)
 	return found, err
 }
 
-// programPatterns returns patterns for the paths of all programs and units on a node.
+// programPatterns returns glob patterns for the paths of all unibus binaries and systemd files on a node.
 func programPatterns() []string {
 	patterns := slices.Sorted(maps.Values(programPaths))
 	for _, u := range unitFiles {
@@ -103,28 +112,30 @@ func programPatterns() []string {
 	return patterns
 }
 
-// agreedPrograms returns the files that every node lists. They must be the same on at least two, so that a node which somebody
-// has broken into cannot hand its programs to a new one.
-func agreedPrograms(lists map[string][]remote.ListedFile) ([]remote.ListedFile, error) {
+// agreedPrograms returns the binaries and systemd files that every node in filesByNode has. At least two nodes must
+// report them, and their versions must match, so that a compromised node can't pass its binaries to a new one.
+func agreedPrograms(filesByNode map[string][]remote.ListedFile) ([]remote.ListedFile, error) {
 	const hint = "to install this release's binaries on all nodes, repeat the command with --programs"
-	names := slices.Sorted(maps.Keys(lists))
-	if len(names) < 2 {
+	nodeNames := slices.Sorted(maps.Keys(filesByNode))
+	if len(nodeNames) < 2 {
 		return nil, bus.E(bus.Unavailable, "cannot tell which binaries the cluster runs, because fewer than two nodes reported them").WithHint("check that you can log in to " +
 			"the other nodes over ssh")
 	}
-	agreed := slices.Clone(lists[names[0]])
-	for _, name := range names[1:] {
-		for _, f := range lists[name] {
+
+	agreed := slices.Clone(filesByNode[nodeNames[0]])
+	for _, name := range nodeNames[1:] {
+		for _, f := range filesByNode[name] {
 			differs := func(other remote.ListedFile) bool { return other.Path == f.Path && other != f }
 			if slices.ContainsFunc(agreed, differs) {
 				return nil, bus.E(bus.Conflict, "nodes %s and %s have different versions of %s, "+
 					"so it isn't clear which version to install on the new node",
-					names[0], name, f.Path).WithHint(hint)
+					nodeNames[0], name, f.Path).WithHint(hint)
 			}
 		}
-		// A package has more units than a stage installs.
-		agreed = slices.DeleteFunc(agreed, func(f remote.ListedFile) bool { return !slices.Contains(lists[name], f) })
+		// Drop the files that this node lacks. A package has more units than a deployment installs.
+		agreed = slices.DeleteFunc(agreed, func(f remote.ListedFile) bool { return !slices.Contains(filesByNode[name], f) })
 	}
+
 	for _, program := range slices.Sorted(maps.Values(programPaths)) {
 		if !slices.ContainsFunc(agreed, func(f remote.ListedFile) bool { return f.Path == program }) {
 			return nil, bus.E(bus.Conflict, "cannot copy the cluster's binaries to the new node: not every node has %s", program).WithHint(hint)
@@ -133,10 +144,10 @@ func agreedPrograms(lists map[string][]remote.ListedFile) ([]remote.ListedFile, 
 	return agreed, nil
 }
 
-// CopyPrograms installs those of the programs that a machine lacks. They pass through this machine, because no node can log in to
-// another.
-func (s *Staging) CopyPrograms(ctx context.Context, lock remote.Lock, programs ClusterPrograms, to *remote.Host) error {
-	present, err := to.ListFiles(ctx, programPatterns())
+// CopyPrograms installs the cluster's binaries and systemd units on the host target, if it lacks them. The files pass
+// through the operator's computer, because nodes can't log in to each other.
+func (s *Staging) CopyPrograms(ctx context.Context, lock remote.Lock, programs ClusterPrograms, target *remote.Host) error {
+	present, err := target.ListFiles(ctx, programPatterns())
 	if err != nil {
 		return err
 	}
@@ -144,27 +155,30 @@ func (s *Staging) CopyPrograms(ctx context.Context, lock remote.Lock, programs C
 	if len(missing) == 0 {
 		return nil
 	}
-	s.Infof("%s: copying the binaries from %s", to.Name, programs.from.Name)
+
+	s.Infof("%s: copying the binaries from %s", target.Name, programs.from.Name)
 	files, err := programs.from.Download(ctx, missing)
 	if err != nil {
 		return err
 	}
 	for i, f := range files {
 		files[i].Mode = 0o644
-		if programPaths[path.Base(f.Name)] == f.Name {
+		if programPaths[path.Base(f.Name)] == f.Name { // a binary
 			files[i].Mode = 0o755
 		}
 	}
-	probe, err := to.Probe(ctx, files)
+
+	probe, err := target.Probe(ctx, files)
 	if err != nil {
 		return err
 	}
-	if err := to.CheckDeployable(probe); err != nil {
+	if err := target.CheckDeployable(probe); err != nil {
 		return err
 	}
-	if err := lock.On(to).Send(ctx, probe.Changes); err != nil {
+
+	if err := lock.On(target).Send(ctx, probe.Changes); err != nil {
 		return err
 	}
-	_, err = lock.On(to).InstallChanges(ctx, "place", probe.Changes, remote.BackupID(s.Now()))
+	_, err = lock.On(target).InstallChanges(ctx, "place", probe.Changes, remote.BackupID(s.Now()))
 	return err
 }

@@ -20,7 +20,7 @@ func TestEachLevelHasAMark(t *testing.T) {
 		}
 	}
 	for level := stream.FirstLevel + 1; level <= stream.NewestLevel; level++ {
-		if levelMarks[level] == "" || !strings.Contains(source.String(), levelMarks[level]) {
+		if levelMarkers[level] == "" || !strings.Contains(source.String(), levelMarkers[level]) {
 			t.Errorf("no record has a field with the mark of level %d", level)
 		}
 	}
@@ -28,7 +28,7 @@ func TestEachLevelHasAMark(t *testing.T) {
 
 func TestCheckLevel(t *testing.T) {
 	programs := levelsOf([]remote.File{
-		{Name: programPaths["unibus-authcallout"], Data: []byte(levelMarks[stream.Level8] + levelMarks[stream.Level9])},
+		{Name: programPaths["unibus-authcallout"], Data: []byte(levelMarkers[stream.Level8] + levelMarkers[stream.Level9])},
 		{Name: programPaths["nats-server"]},
 	})
 	for cluster, want := range map[stream.Level]bool{0: true, stream.Level8: true, stream.Level9: true, stream.Level10: false} {

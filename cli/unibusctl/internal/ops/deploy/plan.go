@@ -32,8 +32,8 @@ type fileChange struct {
 	Action string `json:"what"` // create, replace, owner; restore, remove
 }
 
-// newReport returns the report on a node: the changed files and, if the node is
-// running, the units that need a restart.
+// newReport returns the report for node h: the changed files and, if the node is running, the units that need a
+// restart.
 func (h *host) newReport(changes []fileChange, running bool) nodeReport {
 	n := nodeReport{Node: h.Name, SSH: h.SSH, Changes: changes, Restart: []string{}, Backup: h.backupID}
 	if running {
@@ -42,11 +42,11 @@ func (h *host) newReport(changes []fileChange, running bool) nodeReport {
 	return n
 }
 
-// unitsToRestart lists the units that read one of the changed files only at their start,
-// in the order in which they must stop.
+// unitsToRestart returns the systemd units that need a restart, because they read one of the changed files only at
+// startup. They are listed in the order in which they must stop.
 func unitsToRestart(changes []fileChange) []string {
-	out := []string{}
-	for _, r := range []struct {
+	units := []string{}
+	for _, service := range []struct {
 		unit  string
 		reads []string
 	}{
@@ -54,14 +54,14 @@ func unitsToRestart(changes []fileChange) []string {
 		{"unibus-authcallout", []string{"/usr/sbin/unibus-authcallout", "/etc/unibus/authcallout.env", "/etc/unibus/tls/client-ca.crt", "/etc/unibus/creds/authcallout-", "/etc/unibus/creds/issuer", "/etc/unibus/creds/xkey"}},
 		{"unibus-nats", []string{"/usr/lib/unibus/nats-server", "/etc/unibus/nats/", "/etc/unibus/tls/server.", "/etc/unibus/tls/route.", "/etc/unibus/tls/cluster-ca.crt"}},
 	} {
-		reads := append(r.reads, unitFile(r.unit))
+		pathPrefixes := append(service.reads, unitFile(service.unit))
 		if slices.ContainsFunc(changes, func(c fileChange) bool {
-			return slices.ContainsFunc(reads, func(p string) bool { return strings.HasPrefix(c.Path, p) })
+			return slices.ContainsFunc(pathPrefixes, func(p string) bool { return strings.HasPrefix(c.Path, p) })
 		}) {
-			out = append(out, r.unit)
+			units = append(units, service.unit)
 		}
 	}
-	return out
+	return units
 }
 
 // unitFile returns the path of a unit. It is also the prefix of the unit's drop-ins.
@@ -70,8 +70,8 @@ func unitFile(unit string) string { return "/usr/lib/systemd/system/" + unit + "
 // rolloutCommand returns the `cluster rollout` subcommand that activates the staged files: "restart" if the systemd unit of a
 // running service has changed, and "upgrade" otherwise. An upgrade cannot detect changed units, because a process does not
 // reveal the unit file that started it.
-func rolloutCommand(all []nodeReport) string {
-	for _, n := range all {
+func rolloutCommand(reports []nodeReport) string {
+	for _, n := range reports {
 		for _, unit := range n.Restart {
 			if slices.ContainsFunc(n.Changes, func(c fileChange) bool { return strings.HasPrefix(c.Path, unitFile(unit)) }) {
 				return "restart"
@@ -89,45 +89,54 @@ func (h *host) fileChanges() []fileChange {
 	return changes
 }
 
-// nextCommand returns the mildest command that activates the files of a stage. Call it before they are installed.
+// nextCommand returns the least disruptive command that activates the staged files, as a suggestion for the operator.
+// Call it before the files are installed.
 func (d *deployment) nextCommand() string {
-	var restarted []nodeReport
-	needsStart, needsOrder := false, false
+	var needRestart []nodeReport
+	needsStart, needsAccountsFirst := false, false
 	for _, h := range d.selected {
-		needsStart = needsStart || h.level == 0
-		if len(h.restartMarks()) > 0 {
-			restarted = append(restarted, h.newReport(h.fileChanges(), true))
+		needsStart = needsStart || h.level == 0 // the node has no data yet
+		if len(h.requiredRestarts()) > 0 {
+			needRestart = append(needRestart, h.newReport(h.fileChanges(), true /* running */))
 		}
-		accounts := nodeconf.DeclaredAccounts(h.present[nodeconf.AccountsConf])
+
+		// A share that is reloaded together with its account would lose messages.
+		accounts := nodeconf.DeclaredAccounts(h.installedFiles[nodeconf.AccountsConf])
 		hasAccount := func(name bus.AppAccount) bool { return !h.isDeployed() || slices.Contains(accounts, name) }
-		needsOrder = needsOrder || inventory.CheckShareOrder(d.inventory.Shares, hasAccount) != nil
+		needsAccountsFirst = needsAccountsFirst || inventory.CheckShareOrder(d.inventory.Shares, hasAccount) != nil
 	}
+
 	activate := "unibusctl cluster rollout reload"
 	switch {
 	case slices.ContainsFunc(d.selected, d.hasOtherSettings):
 		activate = "unibusctl cluster apply, which tries the edited nats.conf on one node at a time"
-	case len(restarted) > 0:
-		activate = "unibusctl cluster rollout " + rolloutCommand(restarted)
-	case needsOrder:
+	case len(needRestart) > 0:
+		activate = "unibusctl cluster rollout " + rolloutCommand(needRestart)
+	case needsAccountsFirst:
 		activate = "unibusctl cluster apply, which loads a new account before its share"
 	}
+
 	if needsStart {
 		return bus.Command("unibusctl deploy start --inventory %s --yes", d.inventory.Path) + "; on nodes that are running: " + activate
 	}
 	return activate
 }
 
-func (d *deployment) printPlan(ctx context.Context, done bool, next string) error {
-	all := []nodeReport{}
-	total := 0
+// printPlan prints the result of `deploy plan` or `deploy stage`: the files that differ on each node, and the units
+// that need a restart. done means that the files were installed, in which case nextCommand is suggested instead of
+// showing diffs.
+func (d *deployment) printPlan(ctx context.Context, done bool, nextCommand string) error {
+	reports := []nodeReport{}
+	changeCount := 0
 	for _, h := range d.selected {
 		changes := h.fileChanges()
-		total += len(changes)
-		all = append(all, h.newReport(changes, h.probe.Name != "")) // a node that was never staged runs nothing
+		changeCount += len(changes)
+		reports = append(reports, h.newReport(changes, h.probe.Name != "")) // a node that was never staged runs nothing
 	}
 	if d.JSON {
-		return d.Print(map[string]any{"done": done, "nodes": all}, nil)
+		return d.Print(map[string]any{"done": done, "nodes": reports}, nil)
 	}
+
 	for i, h := range d.selected {
 		if len(h.probe.Changes) == 0 {
 			d.Printf("%s: nothing differs", h.Name)
@@ -138,16 +147,17 @@ func (d *deployment) printPlan(ctx context.Context, done bool, next string) erro
 				return err
 			}
 		}
-		for _, unit := range all[i].Restart {
-			if slices.ContainsFunc(h.restartMarks(), func(mark string) bool { return strings.HasPrefix(mark, unit) }) {
+		for _, unit := range reports[i].Restart {
+			if slices.ContainsFunc(h.requiredRestarts(), func(mark string) bool { return strings.HasPrefix(mark, unit) }) {
 				d.Infof("%s: %s runs with the new files after its next restart", h.Name, unit)
 			}
 		}
 	}
+
 	switch {
-	case total == 0:
+	case changeCount == 0: // no advice is needed
 	case done:
-		d.Infof("Next: %s", next)
+		d.Infof("Next: %s", nextCommand)
 	default:
 		d.Infof("Nothing was changed. Next: unibusctl deploy stage ... --yes")
 	}
@@ -157,25 +167,27 @@ func (d *deployment) printPlan(ctx context.Context, done bool, next string) erro
 // isText reports whether a diff of the file is readable and shows no secret.
 func isText(c remote.Change) bool { return !c.Target.Secret && !bytes.ContainsRune(c.Data, 0) }
 
-// printDiff lists each file that differs. For text it also prints the output of
-// `diff -u`.
+// printDiff lists each file that differs on node h. For replaced text files without secrets, it also prints the output
+// of `diff -u`.
 func (d *deployment) printDiff(ctx context.Context, h *host) error {
-	var wanted []string
+	var textFiles []string
 	for _, c := range h.probe.Changes {
 		if c.Action == "replace" && isText(c) {
-			wanted = append(wanted, c.Name)
+			textFiles = append(textFiles, c.Name)
 		}
 	}
-	deployed, err := h.Read(ctx, wanted...)
+	deployed, err := h.Read(ctx, textFiles...)
 	if err != nil {
 		return err
 	}
+
 	for _, c := range h.probe.Changes {
 		note := ""
 		if c.Target.Secret {
 			note = ", secret"
 		}
 		d.Printf("%s: %s %s (%04o %s%s)", h.Name, c.Action, c.Target.Path, c.Target.Mode, c.Target.Owner, note)
+
 		old, ok := deployed[c.Name]
 		if !ok || bytes.ContainsRune(old, 0) {
 			continue
@@ -189,21 +201,23 @@ func (d *deployment) printDiff(ctx context.Context, h *host) error {
 	return nil
 }
 
-// runDiff runs the diff program of this machine. If there is none, the plan lists
-// only the names of the files.
+// runDiff returns a unified diff of before and after, made by the local diff program. It returns "" if there is no such
+// program.
 func (d *deployment) runDiff(ctx context.Context, label string, before, after []byte) (string, error) {
 	program, err := exec.LookPath("diff")
 	if err != nil {
 		return "", nil // a plan is useful without diffs too
 	}
-	a := filepath.Join(d.workDir, "old")
-	b := filepath.Join(d.workDir, "new")
-	if err := errors.Join(os.WriteFile(a, before, 0o600), os.WriteFile(b, after, 0o600)); err != nil {
+
+	oldPath := filepath.Join(d.workDir, "old")
+	newPath := filepath.Join(d.workDir, "new")
+	if err := errors.Join(os.WriteFile(oldPath, before, 0o600), os.WriteFile(newPath, after, 0o600)); err != nil {
 		return "", fmt.Errorf("compare: %w", err)
 	}
-	out, err := exec.CommandContext(ctx, program, "-u", "--label", label, "--label", "new", a, b).Output()
+
+	out, err := exec.CommandContext(ctx, program, "-u", "--label", label, "--label", "new", oldPath, newPath).Output()
 	var exit *exec.ExitError
-	if err != nil && (!errors.As(err, &exit) || exit.ExitCode() != 1) {
+	if err != nil && (!errors.As(err, &exit) || exit.ExitCode() != 1) { // exit code 1 only means that the files differ
 		return "", fmt.Errorf("cannot compare the files with diff: %w", err)
 	}
 	return string(out), nil

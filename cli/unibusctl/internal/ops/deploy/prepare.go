@@ -25,25 +25,26 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// ConfigMark is the mark of a server whose configuration on disk needs a restart. The other marks are the names of units.
+// ConfigMark is the restart mark of a nats-server whose configuration on disk needs a restart. A restart mark records
+// on a node that a restart is due. The other marks are the names of systemd units.
 const ConfigMark = "unibus-nats.config"
 
-// Staging is a stage whose steps the caller takes, so that it can activate the files in between.
+// Staging is a deployment whose steps the caller runs one by one, so that it can activate the files in between.
 type Staging struct {
 	*deployment
 	sources      Sources
-	formerRecord *applied.Record // from before Install; set by HoldSettings
+	formerRecord *applied.Record // the record from before Install; set by HoldSettings
 }
 
-// Trial is what a node's own nats-server says about the new configuration, together with that node's local.conf.
+// Trial is the result of testing the new configuration with a node's own nats-server and local.conf.
 type Trial struct {
-	Digest     string // as the server will report it; empty if it was not tried
-	Invalid    string // why the server would refuse it
-	WhyRestart string // why a reload cannot get there from the configuration on disk
+	Digest     string // the digest that the server will report; empty if the configuration wasn't tested
+	Invalid    string // why the server would reject the configuration
+	WhyRestart string // why a reload can't switch to it from the configuration on disk
 	lint.Effects
 }
 
-// NodeState is one node before a stage. Only Host and Err are set if it does not answer.
+// NodeState describes one node before its files are installed. Only Host and Err are set if the node doesn't respond.
 type NodeState struct {
 	Host *remote.Host
 	Err  error
@@ -51,9 +52,9 @@ type NodeState struct {
 	Joins      bool
 	Join       remote.JoinState
 	IsDeployed bool
-	Revision   int      // the last one that it has got in full; 0 is unknown
-	Version    string   // of the programs on its disk
-	Files      []string // those that the stage installs, named as in remote.File
+	Revision   int      // the last revision that the node has fully applied; 0 if unknown
+	Version    string   // of the unibus binaries on its disk
+	Files      []string // the files to install, named as in remote.File
 	Marks      []string // the restarts that these files need
 	Drifted    []string // paths of files that something else has changed
 	Streams    []bus.AppStream
@@ -61,13 +62,13 @@ type NodeState struct {
 
 	ServerVersion, NextServerVersion string // of the nats-server on its disk, before and after the stage
 
-	HasOlderPrograms bool // those that it keeps know fewer levels than this build
-	HasOtherSettings bool // the nats.conf on its disk is not the wanted one
-	HasNewNames      bool // the run issues certificates for new addresses in its row
+	HasOlderPrograms bool // the binaries that it keeps support fewer storage format levels than this build
+	HasOtherSettings bool // the nats.conf on its disk differs from the operator's
+	HasNewNames      bool // the run issues certificates for its new addresses
 }
 
-// Prepare compares the nodes with the operator's files, and changes no node. Unlike Stage, it does without nodes that do not answer.
-// Call Close afterwards.
+// Prepare compares the nodes with the operator's files, without changing any node. Unlike Stage, it tolerates nodes
+// that don't respond. The caller must call Close on the result.
 func Prepare(ctx context.Context, c *term.Console, o Options, sources Sources) (*Staging, error) {
 	d, err := newDeployment(c, o)
 	if err != nil {
@@ -87,10 +88,10 @@ func (s *Staging) Inventory() *inventory.Inventory { return s.inventory }
 // Record returns the newest record, which after Install is that of this run. It may be nil.
 func (s *Staging) Record() *applied.Record { return s.record }
 
-// Level returns the storage level that the nodes' disks show, or 0.
+// Level returns the storage format level of the data on the nodes' disks, or 0 if they have none.
 func (s *Staging) Level() stream.Level { return s.level }
 
-// IsRecorded reports whether the record has the wanted configuration already.
+// IsRecorded reports whether the nodes' record of applied changes already matches the wanted configuration.
 func (s *Staging) IsRecorded() bool {
 	return s.record != nil && maps.Equal(s.record.Items, s.wantedItems)
 }
@@ -98,24 +99,26 @@ func (s *Staging) IsRecorded() bool {
 // Digest identifies the wanted configuration.
 func (s *Staging) Digest() string { return applied.Digest(fmt.Append(nil, s.wantedItems)) }
 
-// Check returns an error if the files may not be installed.
+// Check returns an error if installing the files would undo another operator's change, or if the nodes couldn't run
+// with them.
 func (s *Staging) Check(ctx context.Context) error {
-	if err := s.checkSeen(s.sources); err != nil {
+	if err := s.checkNoUnseenChanges(s.sources); err != nil {
 		return err
 	}
-	return s.checkFit(ctx, s.sources)
+	return s.checkNodesCanRun(ctx, s.sources)
 }
 
-// Nodes returns the nodes in the order of the inventory.
+// Nodes returns the state of each selected node, in inventory order.
 func (s *Staging) Nodes() (all []NodeState) {
 	for _, h := range s.selected {
 		if h.err != nil {
 			all = append(all, NodeState{Host: h.Host, Err: h.err})
 			continue
 		}
+
 		all = append(all, NodeState{
 			Host: h.Host, IsDeployed: h.isDeployed(), Revision: h.revision, Version: h.versions.unibus, Files: remote.Names(h.probe.Changes),
-			Marks: h.restartMarks(), Drifted: h.drifted, Streams: h.probe.AppStreams, Trial: h.trial, Joins: h.isJoining, Join: h.join,
+			Marks: h.requiredRestarts(), Drifted: h.drifted, Streams: h.probe.AppStreams, Trial: h.trial, Joins: h.isJoining, Join: h.join,
 			HasOtherSettings: s.hasOtherSettings(h), ServerVersion: h.versions.server, NextServerVersion: s.nextServerVersion(h),
 			HasOlderPrograms: checkLevel(stream.NewestLevel, h.keptPrograms, "", "") != nil, HasNewNames: h.hasNewNames,
 		})
@@ -123,67 +126,81 @@ func (s *Staging) Nodes() (all []NodeState) {
 	return all
 }
 
-// Withhold makes the next Install leave out some shares of the inventory. The record has them nevertheless.
+// Withhold makes the next Install leave the given shares out of the nodes' files. The record of applied changes still
+// includes them.
 func (s *Staging) Withhold(ctx context.Context, shares []bus.AppShare) error {
 	s.withheldShares = shares
-	return s.compare(ctx, s.sources)
+	return s.compareWithNodes(ctx, s.sources)
 }
 
 // Close removes the temporary files.
 func (d *deployment) Close() {
-	_ = os.RemoveAll(d.workDir) // mode 0700, and the system cleans its temporary directory
+	_ = os.RemoveAll(d.workDir) // harmless if it fails: the mode is 0700, and the system cleans its temporary directory
 }
 
-// reached returns the selected nodes that have answered.
-func (d *deployment) reached() []*host {
+// reachableNodes returns the selected nodes that responded.
+func (d *deployment) reachableNodes() []*host {
 	return slices.DeleteFunc(slices.Clone(d.selected), func(h *host) bool { return h.err != nil })
 }
 
-// operate runs an operation that asks nothing, and only plans unless acts is set.
-func (d *deployment) operate(ctx context.Context, action string, acts bool, plan func(context.Context) (operation.Plan, error)) error {
-	return operation.Run(ctx, d.Console, operation.Operation{Action: action, Hosts: d.allHosts, Log: d.options.Log, OnlyPlans: !acts, Plan: plan})
+// runOperation runs an operation on the cluster without asking for confirmation. Unless apply is set, it only makes the
+// plan.
+func (d *deployment) runOperation(ctx context.Context, action string, apply bool, plan func(context.Context) (operation.Plan, error)) error {
+	return operation.Run(ctx, d.Console, operation.Operation{Action: action, Hosts: d.allHosts, Log: d.options.Log, OnlyPlans: !apply, Plan: plan})
 }
 
+// prepare gathers everything needed to plan a deployment: the binaries, the nodes' current state, the files that differ
+// on each node, and the operator's wanted configuration. It changes no node, but may copy newer node certificates into
+// the operator's PKI directory.
 func (d *deployment) prepare(ctx context.Context, sources Sources) (err error) {
 	if d.workDir, err = os.MkdirTemp("", "unibus-deploy-"); err != nil {
 		return fmt.Errorf("cannot create a working directory: %w", err)
 	}
+
 	if !sources.KeepsPrograms {
 		if d.programs, d.arch, err = sources.commonFiles(); err != nil {
 			return withArchiveHint(err, d.Version, d.askArch(ctx))
 		}
 		d.serverVersion = d.readServerVersion(ctx)
 	}
+
 	if err := d.readNodes(ctx); err != nil {
 		return err
 	}
 	if err := d.adoptCertificates(pki.Dir(sources.PKI)); err != nil {
 		return err
 	}
+
 	if err = d.findJoining(pki.Dir(sources.PKI)); err == nil {
-		err = d.compare(ctx, sources)
+		err = d.compareWithNodes(ctx, sources)
 	}
 	if err != nil {
-		// The nodes' certificates do not fit an outdated inventory, and the advice to issue others would do harm.
-		if outdated := d.checkNamesSeen(); outdated != nil && (d.isApply || d.seen != nil) {
+		// The error may come from an outdated inventory, which the nodes' certificates don't match. Report that
+		// instead, because the original advice to issue new certificates would do harm.
+		if outdated := d.checkNoUnseenAddressChanges(); outdated != nil && (d.isApply || d.seen != nil) {
 			return outdated
 		}
 		return err
 	}
-	return d.readDirectory(sources, d.programs)
+
+	return d.readOperatorFiles(sources, d.programs)
 }
 
-// compare generates the files of each node, and finds those that differ.
-func (d *deployment) compare(ctx context.Context, sources Sources) error {
+// compareWithNodes generates the files for each selected node, and inspects the nodes to find out which files differ.
+func (d *deployment) compareWithNodes(ctx context.Context, sources Sources) error {
 	for _, h := range d.selected {
 		if err := d.buildFiles(ctx, h, d.programs, sources); err != nil {
 			return err
 		}
 	}
-	if now, err := applied.ReadFiles(d.inventory.Path); err != nil || now.NATSConf != d.configTexts.NATSConf {
+
+	// The files must have been generated from the nats.conf that was read at the start.
+	if current, err := applied.ReadFiles(d.inventory.Path); err != nil || current.NATSConf != d.configTexts.NATSConf {
 		return bus.E(bus.Conflict, "file %s was changed while this command was running", nodeconf.CommonFile).WithHint("repeat the command")
 	}
-	failures, _ := nodes.MapConcurrently(d.selected, func(h *host) (error, error) { return d.examine(ctx, h), nil })
+
+	// Pass each error as the result, so that the first can be returned on its own.
+	failures, _ := nodes.MapConcurrently(d.selected, func(h *host) (error, error) { return d.inspectNode(ctx, h), nil })
 	for _, err := range failures {
 		if err != nil {
 			return err
@@ -192,85 +209,108 @@ func (d *deployment) compare(ctx context.Context, sources Sources) error {
 	return nil
 }
 
-func (d *deployment) examine(ctx context.Context, h *host) (err error) {
+// inspectNode finds out which of h.files differ on node h. If the host already runs a node, it also reads the versions
+// of its binaries, and tests the new configuration there. cluster apply skips unreachable nodes; other commands fail on
+// them.
+func (d *deployment) inspectNode(ctx context.Context, h *host) (err error) {
 	if bus.CodeOf(h.err) == bus.Unavailable {
 		if d.isApply {
 			return nil
 		}
 		return h.err
 	}
+
 	if h.probe, err = h.Probe(ctx, h.files); err != nil {
 		return err
 	}
+
+	// Reading the node's state failed earlier. The host may belong to another node, which CheckDeployable explains
+	// better.
 	if h.err != nil {
-		if err := h.CheckDeployable(h.probe); err != nil { // it says best that this is another node
+		if err := h.CheckDeployable(h.probe); err != nil {
 			return err
 		}
 		return h.err
 	}
+
 	if h.isEmpty() {
 		return nil
 	}
-	if h.keptPrograms, h.versions, err = readPrograms(ctx, h.Host, ""); err != nil {
+	if h.keptPrograms, h.versions, err = inspectNodePrograms(ctx, h.Host, "" /* backup */); err != nil {
 		return err
 	}
+
+	// Leave only the binaries that this run doesn't replace.
 	for _, f := range h.files {
 		delete(h.keptPrograms, f.Name)
 	}
-	return d.try(ctx, h)
+
+	return d.testConfigOnNode(ctx, h)
 }
 
-// try sets h.trial.
-func (d *deployment) try(ctx context.Context, h *host) error {
-	words := []string{"trial"}
-	var before, changed []remote.File
-	for name, data := range h.present {
+// testConfigOnNode works out the effects of node h's new nats-server configuration, and stores them in h.trial and
+// h.writtenFiles. If possible, it also has the node's own nats-server validate that configuration. It doesn't change
+// the node.
+func (d *deployment) testConfigOnNode(ctx context.Context, h *host) error {
+	scriptArgs := []string{"trial"}
+	var currentFiles, changedFiles []remote.File
+	for name, data := range h.installedFiles {
 		if strings.HasPrefix(name, "nats/") {
-			before = append(before, remote.File{Name: name, Mode: 0o600, Data: data})
+			currentFiles = append(currentFiles, remote.File{Name: name, Mode: 0o600, Data: data})
 		}
 	}
-	canTry := true // not if the server itself is replaced, or a certificate that it loads is missing
+
+	// The node can't test the configuration if nats-server itself is being replaced, or a certificate that it loads is
+	// still missing.
+	canTestOnNode := true
 	for _, c := range h.probe.Changes {
 		isMissingCertificate := c.Action == "create" && pki.IsReadByServer(c.Name)
-		canTry = canTry && c.Name != programPaths["nats-server"] && !isMissingCertificate
+		canTestOnNode = canTestOnNode && c.Name != programPaths["nats-server"] && !isMissingCertificate
 		if strings.HasPrefix(c.Name, "nats/") {
-			changed = append(changed, c.File)
-			words = append(words, c.Name, base64.StdEncoding.EncodeToString(c.Data))
+			changedFiles = append(changedFiles, c.File)
+			scriptArgs = append(scriptArgs, c.Name, base64.StdEncoding.EncodeToString(c.Data))
 		}
 	}
-	dir := func(name string) string { return filepath.Join(d.workDir, h.Name, name) }
+
+	// Build local copies of the configuration before and after the change, and compare them.
+	treeDir := func(name string) string { return filepath.Join(d.workDir, h.Name, name) }
 	for _, tree := range []struct {
 		name  string
 		files []remote.File
-	}{{"before", before}, {"after", before}, {"after", changed}} {
-		if _, err := remote.Install(tree.files, dir(tree.name), false); err != nil {
+	}{{"before", currentFiles}, {"after", currentFiles}, {"after", changedFiles}} {
+		if _, err := remote.Install(tree.files, treeDir(tree.name), false /* dryRun */); err != nil {
 			return err
 		}
 	}
-	h.trial = Trial{Effects: lint.EffectsOf(dir("before"), dir("after"))}
-	h.writtenFiles = newWrittenFiles(dir("before"), dir("after"))
-	if !canTry {
+	h.trial = Trial{Effects: lint.EffectsOf(treeDir("before"), treeDir("after"))}
+	h.writtenFiles = newWrittenFiles(treeDir("before"), treeDir("after"))
+
+	if !canTestOnNode {
 		return nil
 	}
-	output, err := h.Run(ctx, words...)
+	output, err := h.Run(ctx, scriptArgs...)
 	h.trial.Digest = output.Get("config")
 	h.trial.Invalid = output.Get("invalid")
 	h.trial.WhyRestart = output.Get("restart")
 	return err
 }
 
-// restartMarks returns the restarts without which the changed files have no effect.
-func (h *host) restartMarks() []string {
+// requiredRestarts returns the systemd units that must restart for the node's changed files to take effect. The result
+// also includes ConfigMark if nats-server can't reload its new configuration.
+func (h *host) requiredRestarts() []string {
 	if h.isEmpty() {
 		return nil
 	}
+
 	var changes []fileChange
 	for _, c := range h.probe.Changes {
+		// The nats-server configuration and the certificates can be reloaded. A change of owner needs no restart.
 		isReloaded := strings.HasPrefix(c.Name, "nats/") || path.Dir(c.Name) == "tls"
 		if !isReloaded && c.Action != "owner" {
 			changes = append(changes, fileChange{c.Target.Path, c.Action})
 		}
 	}
+
 	marks := unitsToRestart(changes)
 	if h.trial.WhyRestart != "" {
 		marks = append(marks, ConfigMark)
@@ -278,18 +318,23 @@ func (h *host) restartMarks() []string {
 	return marks
 }
 
-// checkFit returns an error if the nodes could not run with the files.
-func (d *deployment) checkFit(ctx context.Context, sources Sources) error {
+// checkNodesCanRun returns an error if the nodes couldn't run with the new files. It checks the hosts, the storage
+// format levels of the binaries, the paths that nats-server writes, the backup units, the local clock, and the secrets
+// and CAs.
+func (d *deployment) checkNodesCanRun(ctx context.Context, sources Sources) error {
 	if err := d.preflight(); err != nil {
 		return err
 	}
-	for _, h := range d.reached() {
+
+	for _, h := range d.reachableNodes() {
+		// Both the new binaries and those that stay must be able to read the cluster's data.
 		if err := checkLevel(d.level, levelsOf(h.files), "for "+h.Name, "use the release that the nodes run, or a later one"); err != nil {
 			return err
 		}
 		if err := checkLevel(d.level, h.keptPrograms, "on "+h.Name, "unibusctl cluster apply --programs"); err != nil {
 			return err
 		}
+
 		if err := h.checkWritable(ctx); err != nil {
 			return err
 		}
@@ -299,22 +344,26 @@ func (d *deployment) checkFit(ctx context.Context, sources Sources) error {
 			}
 		}
 	}
-	if slices.ContainsFunc(d.reached(), (*host).hasNewCertificates) {
-		if err := d.checkOwnClock(ctx); err != nil {
+
+	if slices.ContainsFunc(d.reachableNodes(), (*host).hasNewCertificates) {
+		if err := d.checkLocalClock(ctx); err != nil {
 			return err
 		}
 	}
 	return d.checkSecretsAndCAs(ctx, sources)
 }
 
-// Install records the changes, and installs the files. It makes no new revision for what the record has already.
+// Install uploads and installs the changed files on the reachable nodes. Before replacing any file, it saves the edited
+// inventory and adds the changes to the nodes' record of applied changes. It adds no revision if the record already has
+// them.
 func (d *deployment) Install(ctx context.Context, lock remote.Lock, changes []applied.Change) error {
-	for _, h := range d.reached() {
-		if !h.IsLocked(ctx) { // it has only begun to answer since
+	for _, h := range d.reachableNodes() {
+		if !h.IsLocked(ctx) { // the node came up after the locks were taken
 			return bus.E(bus.Unavailable, "node %s could not be locked against other deployments, so no file was installed", h.Name).
 				WithHint("repeat the command; if that does not help, see whether /run on %s is full", h.Name)
 		}
 	}
+
 	if err := remote.SaveLogins(ctx); err != nil {
 		d.WarnAlways("%v", err)
 	}
@@ -326,6 +375,8 @@ func (d *deployment) Install(ctx context.Context, lock remote.Lock, changes []ap
 			return err
 		}
 	}
+
+	// Record the change before installing it, so that an interrupted run is protected too.
 	isRecorded := d.record != nil && maps.Equal(d.record.Items, d.wantedItems) && d.record.Files == d.configTexts
 	if !isRecorded || (len(changes) > 0 && !slices.Equal(changes, d.record.Last().Changes)) {
 		d.record = d.record.Next(d.configTexts, d.wantedItems, d.newRevision(changes))
@@ -334,30 +385,35 @@ func (d *deployment) Install(ctx context.Context, lock remote.Lock, changes []ap
 		return err
 	}
 	d.saveSeen(applied.SeenOf(d.wantedItems))
+
 	if err := d.installAll(ctx, lock); err != nil {
 		return err
 	}
-	if _, err := nodes.MapConcurrently(d.reached(), func(h *host) (remote.ScriptOutput, error) { return h.noteInstalled(ctx, lock) }); err != nil {
+	if _, err := nodes.MapConcurrently(d.reachableNodes(), func(h *host) (remote.ScriptOutput, error) { return h.noteInstalled(ctx, lock) }); err != nil {
 		return err
 	}
-	return d.saveRecord(ctx, lock) // for the nodes that were empty
+
+	// Save the record again, for the nodes that had no installation until now.
+	return d.saveRecord(ctx, lock)
 }
 
-// noteInstalled tells the node that its files are the wanted ones, also those that this run has not had to replace.
+// noteInstalled makes the node record the checksums of all its wanted files, including those that this run didn't
+// replace, so that later changes by anything else can be detected. It also updates h.installedFiles.
 func (h *host) noteInstalled(ctx context.Context, lock remote.Lock) (remote.ScriptOutput, error) {
-	words := []string{"note_installed"}
+	scriptArgs := []string{"note_installed"}
 	for _, f := range h.files {
 		if !f.CreateOnly {
-			words = append(words, f.Target().Path)
-			h.present[f.Name] = f.Data
+			scriptArgs = append(scriptArgs, f.Target().Path)
+			h.installedFiles[f.Name] = f.Data
 		}
 	}
-	return lock.On(h.Host).Change(ctx, words...)
+	return lock.On(h.Host).Change(ctx, scriptArgs...)
 }
 
-// MarkCurrent tells the nodes, except some, that they have the recorded revision. They warn of a node that has an earlier one.
+// MarkCurrent records on each reachable node, except those named, that it has fully applied the latest revision. The
+// nodes warn about any node that has an earlier revision.
 func (d *deployment) MarkCurrent(ctx context.Context, lock remote.Lock, except ...string) error {
-	_, err := nodes.MapConcurrently(d.reached(), func(h *host) (remote.ScriptOutput, error) {
+	_, err := nodes.MapConcurrently(d.reachableNodes(), func(h *host) (remote.ScriptOutput, error) {
 		if h.revision == d.record.Revision() || slices.Contains(except, h.Name) {
 			return nil, nil
 		}
@@ -366,7 +422,8 @@ func (d *deployment) MarkCurrent(ctx context.Context, lock remote.Lock, except .
 	return err
 }
 
-// auditedTexts returns the changes for the audit log, which a cluster that has never run does not have.
+// auditedTexts returns the descriptions of the changes for the audit log. It returns nil for a cluster that has never
+// run, and so has no audit log.
 func (d *deployment) auditedTexts(changes ...applied.Change) []string {
 	if d.level == 0 {
 		return nil

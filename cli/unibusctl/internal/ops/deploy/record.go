@@ -21,33 +21,38 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// installation is what a node has before a run.
+// installation is the state of a node before a run.
 type installation struct {
-	err      error // why the node could not be read
-	record   *applied.Record
-	revision int               // the last one that it has got in full
-	level    stream.Level      // of its store
-	drifted  []string          // the paths of the files that something else has changed
-	present  map[string][]byte // its generated files and its own certificates, by name
+	err            error // why the node could not be read
+	record         *applied.Record
+	revision       int               // the last revision that the node has fully applied
+	level          stream.Level      // the storage format level of its store
+	drifted        []string          // the paths of the files that something else has changed
+	installedFiles map[string][]byte // its generated files and its own certificates, by name
 
 	join            remote.JoinState
 	isRecordDamaged bool
 }
 
-func (i *installation) isDeployed() bool { return len(i.present[nodeconf.NodeConf]) > 0 }
+func (i *installation) isDeployed() bool { return len(i.installedFiles[nodeconf.NodeConf]) > 0 }
 
+// readInstallation reads what is installed on node h: its generated files, certificates and record of applied changes.
+// If the node can't be read, the error is stored in the result rather than returned. A corrupt record only sets
+// isRecordDamaged.
 func readInstallation(ctx context.Context, h *remote.Host) (i installation, err error) {
 	output, err := h.Run(ctx, "applied_state")
 	if err == nil {
-		i.present, err = h.Read(ctx, slices.Concat(nodeconf.TemplateNames(), pki.LeafFiles())...)
+		i.installedFiles, err = h.Read(ctx, slices.Concat(nodeconf.TemplateNames(), pki.LeafFiles())...)
 	}
 	if err != nil {
 		return installation{err: err}, nil // the caller decides whether it can do without the node
 	}
-	i.revision, _ = strconv.Atoi(output.Get("revision")) // 0 is unknown
+
+	i.revision, _ = strconv.Atoi(output.Get("revision")) // 0 means unknown
 	i.level = parseStoreLevel(output)
 	i.join = output.JoinState()
 	i.drifted = output.All("drifted")
+
 	i.record, err = parseRecord(output)
 	if bus.CodeOf(err) == bus.Invalid {
 		i.isRecordDamaged = true
@@ -60,27 +65,31 @@ func parseRecord(output remote.ScriptOutput) (*applied.Record, error) {
 	if len(output.All("record")) == 0 {
 		return nil, nil
 	}
-	data, _ := base64.StdEncoding.DecodeString(output.Get("record")) // Parse refuses the remains
+	data, _ := base64.StdEncoding.DecodeString(output.Get("record")) // if this fails, Parse rejects the partial data
 	return applied.Parse(data)
 }
 
-// readNodes reads all nodes that answer, also those that are not selected: the newest record on any of them counts.
+// readNodes reads the state of every node, and sets d.record and d.level to the newest found. It includes nodes that
+// aren't selected, because any of them may have the newest record of applied changes. It fails if a record is corrupt
+// and no node has a readable one.
 func (d *deployment) readNodes(ctx context.Context) error {
-	found, err := nodes.MapConcurrently(d.allNodes, func(h *host) (installation, error) { return readInstallation(ctx, h.Host) })
+	installations, err := nodes.MapConcurrently(d.allNodes, func(h *host) (installation, error) { return readInstallation(ctx, h.Host) })
 	if err != nil {
 		return err
 	}
-	damaged := ""
+
+	nodeWithCorruptRecord := ""
 	for i, h := range d.allNodes {
-		h.installation = found[i]
+		h.installation = installations[i]
 		d.record = applied.Newest(d.record, h.record)
 		d.level = max(d.level, h.level)
 		if h.isRecordDamaged {
-			damaged = h.Name
+			nodeWithCorruptRecord = h.Name
 			d.Infof("WARNING: the record of applied changes in %s on %s is damaged", applied.Path, h.Name)
 		}
 	}
-	if damaged != "" && d.record == nil && !d.options.Overwrite {
+
+	if nodeWithCorruptRecord != "" && d.record == nil && !d.options.Overwrite {
 		return bus.E(bus.Conflict, "no node has a readable record of the applied changes, "+
 			"so this command can't check whether it would undo another operator's change").
 			WithHint("if you are sure that your files are up to date: unibusctl cluster apply --overwrite")
@@ -88,14 +97,14 @@ func (d *deployment) readNodes(ctx context.Context) error {
 	return ctx.Err()
 }
 
-// adoptCertificates takes the certificates that another operator has renewed into the PKI directory, so that this one does not
-// bring the old ones back.
+// adoptCertificates copies node certificates that another operator has renewed into the PKI directory dir, so that this
+// run doesn't reinstall the old ones.
 func (d *deployment) adoptCertificates(dir pki.Dir) error {
 	for _, h := range d.allNodes {
 		if !h.isDeployed() || !term.Exists(dir.CACert(pki.ClientCA)) {
 			continue
 		}
-		hasChanged, err := dir.AdoptLeaves(h.Name, h.present)
+		hasChanged, err := dir.AdoptLeaves(h.Name, h.installedFiles)
 		if err != nil {
 			return err
 		}
@@ -113,17 +122,18 @@ func (d *deployment) newRevision(changes []applied.Change) applied.Revision {
 	}
 }
 
-// saveRecord gives d.record to each deployed node that answers and lacks it.
+// saveRecord writes d.record, the record of applied changes, to each deployed, reachable node that doesn't have it yet.
 func (d *deployment) saveRecord(ctx context.Context, lock remote.Lock) error {
 	data := d.record.Encode()
 	_, err := nodes.MapConcurrently(d.allNodes, func(h *host) (remote.ScriptOutput, error) {
-		hasIt := h.record != nil && slices.Equal(h.record.Encode(), data)
-		if h.err != nil || hasIt || !h.isDeployed() {
+		isUpToDate := h.record != nil && slices.Equal(h.record.Encode(), data)
+		if h.err != nil || isUpToDate || !h.isDeployed() {
 			return nil, nil
 		}
+
 		h.record = d.record
 		output, err := lock.On(h.Host).Change(ctx, "applied_save", base64.StdEncoding.EncodeToString(data))
-		if !slices.Contains(d.selected, h) { // a sick node must not hold up the repair of another
+		if !slices.Contains(d.selected, h) { // ignore errors from unselected nodes, so that a broken node can't block the repair of another
 			return nil, nil
 		}
 		return output, err
@@ -131,7 +141,8 @@ func (d *deployment) saveRecord(ctx context.Context, lock remote.Lock) error {
 	return err
 }
 
-// saveSeen writes what the directory has now seen. A script may run from a directory in which it cannot write.
+// saveSeen updates the seen file, which records what the operator's directory last saw on the nodes. A failure is only
+// a warning, because a script may run from a read-only directory.
 func (d *deployment) saveSeen(seen applied.Seen) {
 	if d.seen != nil && maps.Equal(seen, d.seen) {
 		return
@@ -143,12 +154,17 @@ func (d *deployment) saveSeen(seen applied.Seen) {
 	d.seen = seen
 }
 
-// amendRecord records a change that does not come from nodes.env or nats.conf. The directory has then seen that change, but no
-// other. A cluster without a record gets none, because nothing says that these files are what it runs.
+// amendRecord adds a revision to the nodes' record of applied changes, for a change that doesn't come from nodes.env or
+// nats.conf. items is the whole new configuration. Only the amended items are marked as seen in the operator's
+// directory.
+//
+// d.record must not be nil. Callers don't create a record for a cluster without one, because nothing shows that it runs
+// the operator's files.
 func (d *deployment) amendRecord(ctx context.Context, lock remote.Lock, items applied.Items, changes []applied.Change) error {
 	amended := applied.Diff(d.record.Items, items)
 	d.record = d.record.Next(d.record.Files, items, d.newRevision(changes))
 	err := d.saveRecord(ctx, lock)
+
 	if d.seen != nil {
 		seen := maps.Clone(d.seen)
 		for _, c := range amended {
@@ -160,7 +176,8 @@ func (d *deployment) amendRecord(ctx context.Context, lock remote.Lock, items ap
 	return err
 }
 
-// FetchRecord returns the newest record on the nodes of an inventory, or nil if they have none. It needs one node that answers.
+// FetchRecord returns the newest record of applied changes on the nodes of an inventory, or nil if they have none. At
+// least one node must respond.
 func FetchRecord(ctx context.Context, c *term.Console, o Options) (*applied.Record, error) {
 	d, err := newDeployment(c, o)
 	if err != nil {
@@ -169,35 +186,42 @@ func FetchRecord(ctx context.Context, c *term.Console, o Options) (*applied.Reco
 	return FetchRecordFrom(ctx, c, d.allHosts, remote.Access{SSHConfig: o.SSHConfig})
 }
 
-// FetchRecordFrom is like FetchRecord. It also asks the nodes that only the record names, because hosts may be out of date.
-func FetchRecordFrom(ctx context.Context, c *term.Console, hosts []*remote.Host, by remote.Access) (*applied.Record, error) {
+// FetchRecordFrom returns the newest record of applied changes on the given hosts, or nil if they have none. Because
+// hosts may be out of date, it also asks any other nodes that the record lists. It warns about nodes that can't be
+// asked, and fails if that is true of all hosts.
+func FetchRecordFrom(ctx context.Context, c *term.Console, hosts []*remote.Host, access remote.Access) (*applied.Record, error) {
 	newest, failures := askForRecords(ctx, hosts)
 	if len(failures) == len(hosts) {
 		return nil, failures[0]
 	}
+
 	if newest != nil {
-		others := slices.DeleteFunc(recordedHosts(newest, by), func(h *remote.Host) bool {
+		unasked := slices.DeleteFunc(recordedHosts(newest, access), func(h *remote.Host) bool {
 			return slices.ContainsFunc(hosts, func(asked *remote.Host) bool { return asked.Login(ctx) == h.Login(ctx) })
 		})
-		theirs, more := askForRecords(ctx, others)
-		newest = applied.Newest(newest, theirs)
-		failures = append(failures, more...)
+		otherRecord, moreFailures := askForRecords(ctx, unasked)
+		newest = applied.Newest(newest, otherRecord)
+		failures = append(failures, moreFailures...)
 	}
+
 	for _, err := range failures {
 		c.Infof("WARNING: a node may have a newer record of the applied changes: %v", err)
 	}
 	return newest, ctx.Err()
 }
 
-func recordedHosts(r *applied.Record, by remote.Access) []*remote.Host {
+// recordedHosts returns the nodes of the inventory that is stored in r, or nil if that inventory is invalid.
+func recordedHosts(r *applied.Record, access remote.Access) []*remote.Host {
 	inv, err := inventory.Parse(applied.Path, []byte(r.Inventory))
 	if err != nil {
-		return nil // whoever uses that inventory reports it
+		return nil // the code that uses that inventory reports the error
 	}
-	hosts, _ := remote.Hosts(inv, by)
+	hosts, _ := remote.Hosts(inv, access)
 	return hosts
 }
 
+// askForRecords fetches the record of applied changes from each host, and returns the newest. failures has an error for
+// each host that failed.
 func askForRecords(ctx context.Context, hosts []*remote.Host) (newest *applied.Record, failures []error) {
 	records, err := nodes.MapConcurrently(hosts, func(h *remote.Host) (*applied.Record, error) {
 		output, err := h.Run(ctx, "applied_record")
@@ -210,6 +234,8 @@ func askForRecords(ctx context.Context, hosts []*remote.Host) (newest *applied.R
 		}
 		return record, err
 	})
+
+	// Split the joined error into one per host.
 	var joined interface{ Unwrap() []error }
 	if errors.As(err, &joined) {
 		failures = joined.Unwrap()
@@ -217,7 +243,8 @@ func askForRecords(ctx context.Context, hosts []*remote.Host) (newest *applied.R
 	return applied.Newest(records...), failures
 }
 
-// keepLogin makes the login by which a node has sent its record the operator's own, so that the one in the record cannot replace it.
+// keepLogin makes this command go on using the ssh login that just reached node, so that the login stored in the record
+// can't replace it.
 func keepLogin(ctx context.Context, record *applied.Record, node, login string) {
 	for _, h := range recordedHosts(record, remote.Access{}) {
 		if h.Name == node {

@@ -11,25 +11,28 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 )
 
-// This file says which file of a release has the programs that a node needs.
+// This file tells the operator which release archive has the binaries that a node needs.
 
-// releaseArchs has the names in a release for the architectures as uname -m prints them.
+// releaseArchs maps CPU architectures, as uname -m prints them, to their names in release archives.
 var releaseArchs = map[string]string{"x86_64": "amd64", "aarch64": "arm64"}
 
-// unfitProgramsError marks programs that are missing, or not for the nodes.
-type unfitProgramsError struct{ error }
+// unusableProgramsError marks an error about binaries that are missing, or can't run on the nodes.
+type unusableProgramsError struct{ error }
 
-func (e unfitProgramsError) Unwrap() error { return e.error }
+func (e unusableProgramsError) Unwrap() error { return e.error }
 
-// withArchiveHint adds to an unfitProgramsError where the right programs are. version and arch may be unknown.
+// withArchiveHint adds a hint to an unusableProgramsError that names the release archive with the right binaries. It
+// returns other errors unchanged. version and arch may be empty if they are unknown.
 func withArchiveHint(err error, version, arch string) error {
-	if !errors.As(err, new(unfitProgramsError)) {
+	if !errors.As(err, new(unusableProgramsError)) {
 		return err
 	}
 	name := fmt.Sprintf("unibus-%s-linux-%s", cmp.Or(strings.TrimPrefix(version, "v"), "VERSION"), cmp.Or(releaseArchs[arch], "ARCH"))
 	return bus.E(bus.CodeOf(err), "%w", err).WithHint("unpack %s of the release, and add --bin %s", name+".tar.gz", name+"/bin")
 }
 
+// checkArch returns an error unless a node's CPU architecture matches that of the binaries. version is used in the
+// hint.
 func checkArch(node, nodeArch, programsArch, version string) error {
 	switch {
 	case nodeArch == programsArch:
@@ -39,10 +42,11 @@ func checkArch(node, nodeArch, programsArch, version string) error {
 	}
 	err := bus.E(bus.Invalid, "cannot install these binaries: node %s has the architecture %s, but the programs are for %s",
 		node, nodeArch, programsArch)
-	return withArchiveHint(unfitProgramsError{err}, version, nodeArch)
+	return withArchiveHint(unusableProgramsError{err}, version, nodeArch)
 }
 
-// CheckPrograms returns an error unless the programs and units are complete, and fit all machines. version is that of unibusctl.
+// CheckPrograms returns an error unless all binaries and systemd units are present, and match the CPU architecture of
+// every host. version is the version of unibusctl, for use in hints.
 func (s Sources) CheckPrograms(machines []*remote.Machine, version string) error {
 	first := machines[0]
 	for _, m := range machines {
@@ -52,6 +56,7 @@ func (s Sources) CheckPrograms(machines []*remote.Machine, version string) error
 				WithHint("choose hosts that all have the same CPU architecture")
 		}
 	}
+
 	_, arch, err := s.commonFiles()
 	if err != nil {
 		return withArchiveHint(err, version, first.Arch)
@@ -59,7 +64,7 @@ func (s Sources) CheckPrograms(machines []*remote.Machine, version string) error
 	return checkArch(first.Host.Name, first.Arch, arch, version)
 }
 
-// askArch returns the architecture of the first node that answers, or "".
+// askArch returns the CPU architecture of the first node that responds, or "".
 func (d *deployment) askArch(ctx context.Context) string {
 	for _, h := range d.selected {
 		if probe, err := h.Probe(ctx, nil); err == nil {

@@ -31,7 +31,7 @@ func Rollback(ctx context.Context, c *term.Console, o Options, to string, uninst
 		return err
 	}
 	r := &rollback{deployment: d, to: to, uninstall: uninstall}
-	if err := d.operate(ctx, "cluster.rollback", c.Yes, r.plan); err != nil {
+	if err := d.runOperation(ctx, "cluster.rollback", c.Yes, r.plan); err != nil {
 		return err
 	}
 	return r.print()
@@ -127,7 +127,7 @@ func (r *rollback) print() error {
 }
 
 func (d *deployment) checkRestoredPrograms(ctx context.Context, h *host) error {
-	restored, _, err := readPrograms(ctx, h.Host, h.backupID)
+	restored, _, err := inspectNodePrograms(ctx, h.Host, h.backupID)
 	if err != nil {
 		return err
 	}

@@ -26,15 +26,15 @@ func (s *Staging) hostNamed(node string) *host {
 
 // hasOtherSettings reports whether a deployed node's disk has another nats.conf than the operator's directory.
 func (d *deployment) hasOtherSettings(h *host) bool {
-	return h.isDeployed() && !applied.AreSameSettings(string(h.present[nodeconf.CommonConf]), d.configTexts.NATSConf)
+	return h.isDeployed() && !applied.AreSameSettings(string(h.installedFiles[nodeconf.CommonConf]), d.configTexts.NATSConf)
 }
 
 // OutdatedSettings returns the nats.conf that a node's server is running with, or nil if that is the wanted one. loaded is the
 // server's metadata. The file on disk may be a later one, after deploy stage or an interrupted run.
 func (s *Staging) OutdatedSettings(ctx context.Context, node string, loaded map[string]string) (*string, error) {
 	h := s.hostNamed(node)
-	file := h.present[nodeconf.CommonConf]
-	if digest := loaded["unibus_config"]; !strings.Contains(string(h.present[nodeconf.NodeConf]), digest) {
+	file := h.installedFiles[nodeconf.CommonConf]
+	if digest := loaded["unibus_config"]; !strings.Contains(string(h.installedFiles[nodeconf.NodeConf]), digest) {
 		output, err := h.Run(ctx, "settings_loaded", digest)
 		if err != nil {
 			return nil, err
@@ -66,10 +66,10 @@ func (s *Staging) HoldSettings(ctx context.Context, byNode map[string]*string) e
 		h.heldSettings = byNode[h.Name]
 		h.editedFiles = onlySettingsFiles(h.files)
 	}
-	if err := s.compare(ctx, s.sources); err != nil {
+	if err := s.compareWithNodes(ctx, s.sources); err != nil {
 		return err
 	}
-	for _, h := range s.reached() {
+	for _, h := range s.reachableNodes() {
 		if h.trial.Invalid != "" {
 			return bus.E(bus.Invalid, "nothing was changed: your nats.conf edit is applied last, "+
 				"and your other changes don't work with the current nats.conf on node %s: %s",
@@ -88,7 +88,7 @@ func onlySettingsFiles(files []remote.File) []remote.File {
 func (s *Staging) TrySettings(ctx context.Context, node string) (_ Trial, err error) {
 	h := s.hostNamed(node)
 	if h.probe, err = h.Probe(ctx, h.editedFiles); err == nil {
-		err = s.try(ctx, h)
+		err = s.testConfigOnNode(ctx, h)
 	}
 	return h.trial, err
 }
@@ -99,7 +99,7 @@ func (s *Staging) InstallSettings(ctx context.Context, lock remote.Lock, node st
 	if err := lock.On(h.Host).Send(ctx, h.probe.Changes); err != nil {
 		return err
 	}
-	return s.installOn(ctx, lock, h, h.restartMarks())
+	return s.installOn(ctx, lock, h, h.requiredRestarts())
 }
 
 // RestoreSettings undoes InstallSettings. The node keeps everything that Install gave it.

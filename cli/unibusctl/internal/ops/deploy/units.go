@@ -26,7 +26,7 @@ func Start(ctx context.Context, c *term.Console, o Options) error {
 	}
 	// A cluster that is not started has no audit log.
 	plan := func(context.Context) (operation.Plan, error) { return operation.Plan{Act: d.startUnits}, nil }
-	if err := d.operate(ctx, "", c.Yes, plan); err != nil {
+	if err := d.runOperation(ctx, "", c.Yes, plan); err != nil {
 		return err
 	}
 	if !c.Yes {
