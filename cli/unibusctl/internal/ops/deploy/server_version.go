@@ -13,18 +13,22 @@ import (
 	"unibus.internal/internal/natsversion"
 )
 
-// readServerVersion returns the version of the nats-server that the run installs, or "" if there is none or it cannot tell.
+// readServerVersion returns the version of the nats-server binary that the run installs, or "" if there is none or its
+// version is unknown.
 func (d *deployment) readServerVersion(ctx context.Context) string {
 	i := slices.IndexFunc(d.programs, func(f remote.File) bool { return f.Name == programPaths["nats-server"] })
 	if i < 0 {
 		return ""
 	}
-	// The build information comes first, because a binary for another architecture does not run here.
+	// Try the embedded build information first, because a binary for another architecture can't run here. Only a plain
+	// release version counts.
 	if info, err := buildinfo.Read(bytes.NewReader(d.programs[i].Data)); err == nil {
 		if version, isTagged := strings.CutPrefix(info.Main.Version, "v"); isTagged && !strings.ContainsAny(version, "-+") {
 			return version
 		}
 	}
+
+	// Otherwise run a copy of the binary.
 	binary := filepath.Join(d.workDir, "nats-server")
 	if os.WriteFile(binary, d.programs[i].Data, 0o700) != nil {
 		return ""
@@ -32,7 +36,8 @@ func (d *deployment) readServerVersion(ctx context.Context) string {
 	return natsversion.OfBinary(ctx, binary)
 }
 
-// nextServerVersion returns the version of the nats-server that a node has on its disk after the run, or "" if that is unknown.
+// nextServerVersion returns the version of the nats-server that a node will have on its disk after the run, or "" if
+// that is unknown.
 func (d *deployment) nextServerVersion(h *host) string {
 	if d.programs == nil {
 		return h.versions.server

@@ -14,8 +14,8 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 )
 
-// This file installs an edit of nats.conf separately from all other files, so that it can be tried on one node and taken back
-// without undoing anything else.
+// This file installs an edit of nats.conf separately from all other files, so that it can be tried on one node and
+// rolled back without undoing anything else.
 
 // settingsFiles are the files that an edit of nats.conf changes. node.conf contains a digest of the others.
 var settingsFiles = []string{nodeconf.CommonConf, nodeconf.NodeConf}
@@ -24,51 +24,60 @@ func (s *Staging) hostNamed(node string) *host {
 	return s.selected[slices.IndexFunc(s.selected, func(h *host) bool { return h.Name == node })]
 }
 
-// hasOtherSettings reports whether a deployed node's disk has another nats.conf than the operator's directory.
+// hasOtherSettings reports whether the nats.conf installed on a deployed node differs from the operator's.
 func (d *deployment) hasOtherSettings(h *host) bool {
 	return h.isDeployed() && !applied.AreSameSettings(string(h.installedFiles[nodeconf.CommonConf]), d.configTexts.NATSConf)
 }
 
-// OutdatedSettings returns the nats.conf that a node's server is running with, or nil if that is the wanted one. loaded is the
-// server's metadata. The file on disk may be a later one, after deploy stage or an interrupted run.
+// OutdatedSettings returns the text of the nats.conf that a node's server is running with, or nil if it matches the
+// operator's. loaded is the running server's metadata.
 func (s *Staging) OutdatedSettings(ctx context.Context, node string, loaded map[string]string) (*string, error) {
 	h := s.hostNamed(node)
-	file := h.installedFiles[nodeconf.CommonConf]
+	commonConf := h.installedFiles[nodeconf.CommonConf]
+
+	// After deploy stage or an interrupted run, the files on disk may be newer than those that the server loaded. Look
+	// for the loaded version in the node's backups.
 	if digest := loaded["unibus_config"]; !strings.Contains(string(h.installedFiles[nodeconf.NodeConf]), digest) {
 		output, err := h.Run(ctx, "settings_loaded", digest)
 		if err != nil {
 			return nil, err
 		}
-		if kept, err := base64.StdEncoding.DecodeString(output.Get("settings")); err == nil && len(kept) > 0 {
-			file = kept
+		if backedUp, err := base64.StdEncoding.DecodeString(output.Get("settings")); err == nil && len(backedUp) > 0 {
+			commonConf = backedUp
 		}
 	}
-	if text := nodeconf.CommonText(file); !applied.AreSameSettings(text, s.configTexts.NATSConf) {
+
+	if text := nodeconf.CommonText(commonConf); !applied.AreSameSettings(text, s.configTexts.NATSConf) {
 		return &text, nil
 	}
 	return nil, nil
 }
 
-// UndoesLastEdit reports whether the wanted nats.conf is the one that a node had before its present one.
+// UndoesLastEdit reports whether the operator's nats.conf matches the one that the node had before its current one. It
+// returns false if that can't be determined.
 func (s *Staging) UndoesLastEdit(ctx context.Context, node string) bool {
 	output, err := s.hostNamed(node).Run(ctx, "settings_previous")
 	if err != nil {
 		return false
 	}
-	kept, err := base64.StdEncoding.DecodeString(output.Get("settings"))
-	return err == nil && len(kept) > 0 && applied.AreSameSettings(nodeconf.CommonText(kept), s.configTexts.NATSConf)
+	previous, err := base64.StdEncoding.DecodeString(output.Get("settings"))
+	return err == nil && len(previous) > 0 && applied.AreSameSettings(nodeconf.CommonText(previous), s.configTexts.NATSConf)
 }
 
-// HoldSettings makes Install give the named nodes these texts in place of nats.conf. The record gets the wanted text nevertheless.
+// HoldSettings holds back an edit of nats.conf, so that it can be applied separately. It makes Install give each node
+// in byNode the text listed there instead of the operator's nats.conf. The record of applied changes still gets the
+// operator's text. HoldSettings fails if the other changes don't work with the held text.
 func (s *Staging) HoldSettings(ctx context.Context, byNode map[string]*string) error {
 	s.formerRecord = s.record
 	for _, h := range s.selected {
 		h.heldSettings = byNode[h.Name]
 		h.editedFiles = onlySettingsFiles(h.files)
 	}
+
 	if err := s.compareWithNodes(ctx, s.sources); err != nil {
 		return err
 	}
+
 	for _, h := range s.reachableNodes() {
 		if h.trial.Invalid != "" {
 			return bus.E(bus.Invalid, "nothing was changed: your nats.conf edit is applied last, "+
@@ -84,7 +93,8 @@ func onlySettingsFiles(files []remote.File) []remote.File {
 	return slices.DeleteFunc(slices.Clone(files), func(f remote.File) bool { return !slices.Contains(settingsFiles, f.Name) })
 }
 
-// TrySettings asks a held node's nats-server about the edited nats.conf. Call it after Install. It changes nothing.
+// TrySettings tests the held-back edit of nats.conf with the node's own nats-server, without changing the node. Call it
+// after Install.
 func (s *Staging) TrySettings(ctx context.Context, node string) (_ Trial, err error) {
 	h := s.hostNamed(node)
 	if h.probe, err = h.Probe(ctx, h.editedFiles); err == nil {
@@ -93,7 +103,7 @@ func (s *Staging) TrySettings(ctx context.Context, node string) (_ Trial, err er
 	return h.trial, err
 }
 
-// InstallSettings installs the files that TrySettings has tried.
+// InstallSettings installs the edited nats.conf on a node. Call TrySettings for that node first.
 func (s *Staging) InstallSettings(ctx context.Context, lock remote.Lock, node string) error {
 	h := s.hostNamed(node)
 	if err := lock.On(h.Host).Send(ctx, h.probe.Changes); err != nil {
@@ -102,34 +112,44 @@ func (s *Staging) InstallSettings(ctx context.Context, lock remote.Lock, node st
 	return s.installOn(ctx, lock, h, h.requiredRestarts())
 }
 
-// RestoreSettings undoes InstallSettings. The node keeps everything that Install gave it.
+// RestoreSettings undoes InstallSettings, by reinstalling the node's previous nats.conf. The node keeps everything else
+// that Install gave it.
 func (s *Staging) RestoreSettings(ctx context.Context, lock remote.Lock, node string) (err error) {
 	h := s.hostNamed(node)
 	if h.probe, err = h.Probe(ctx, onlySettingsFiles(h.files)); err != nil || len(h.probe.Changes) == 0 {
 		return err
 	}
+
 	if err := lock.On(h.Host).Send(ctx, h.probe.Changes); err != nil {
 		return err
 	}
-	if err := s.installOn(ctx, lock, h, nil); err != nil {
+	if err := s.installOn(ctx, lock, h, nil /* marks */); err != nil {
 		return err
 	}
+
+	// Delete the backup if it now equals the installed files, so that deploy rollback undoes the same change on every
+	// node.
 	_, err = lock.On(h.Host).Change(ctx, "drop_unchanged_backup", h.backupID)
 	return err
 }
 
-// RecordRestoredSettings puts a node's previous nats.conf back into the record, so that neither cluster fetch nor a recovery hands
-// out the failed edit. If the run had other changes, they stay open, and the next run audits them as done. The nodes in
-// edited still run the edit, so they are not marked as current.
-func (s *Staging) RecordRestoredSettings(ctx context.Context, lock remote.Lock, node string, others []applied.Change, edited []string) error {
+// RecordRestoredSettings puts a node's previous nats.conf back into the record of applied changes after a failed edit,
+// so that neither cluster fetch nor a recovery hands out that edit.
+//
+// otherChanges are the run's remaining changes. They stay open, and the next run audits them as done. editedNodes still
+// run with the edit, so they aren't marked as up to date.
+func (s *Staging) RecordRestoredSettings(ctx context.Context, lock remote.Lock, node string, otherChanges []applied.Change, editedNodes []string) error {
 	texts := s.configTexts
 	texts.NATSConf = *s.hostNamed(node).heldSettings + "\n"
+
+	// If the former record has the same settings, reuse its exact text.
 	if former := s.formerRecord; former != nil && applied.AreSameSettings(former.NATSConf, texts.NATSConf) {
 		texts.NATSConf = former.NATSConf
 	}
+
 	items := s.wantedItems.WithNATSConf(texts.NATSConf)
-	revision := s.newRevision(others)
-	if len(others) == 0 {
+	revision := s.newRevision(otherChanges)
+	if len(otherChanges) == 0 {
 		revision.Changes = applied.Diff(s.wantedItems, items)
 	}
 	s.record = s.record.Next(texts, items, revision)
@@ -137,14 +157,15 @@ func (s *Staging) RecordRestoredSettings(ctx context.Context, lock remote.Lock, 
 		return err
 	}
 	s.saveSeen(applied.SeenOf(items))
-	if len(others) > 0 {
+
+	if len(otherChanges) > 0 {
 		return nil
 	}
-	return s.MarkCurrent(ctx, lock, edited...)
+	return s.MarkCurrent(ctx, lock, editedNodes...)
 }
 
-// newWrittenFiles returns the files that a server writes with the configuration in the directory after, but not with that in before.
-// An old mistake must not hold up a change of access.
+// newWrittenFiles returns the files that nats-server writes with the configuration in the directory after, but not with
+// the one in before. Only new files are checked, so that an old mistake can't block an access change.
 func newWrittenFiles(before, after string) map[string]string {
 	files := lint.WrittenFiles(after)
 	for file := range lint.WrittenFiles(before) {
@@ -153,8 +174,8 @@ func newWrittenFiles(before, after string) map[string]string {
 	return files
 }
 
-// checkWritable returns an error if a new setting names a file that the server's unit cannot write. Some of these settings
-// survive a reload, and would stop the server at its next start.
+// checkWritable returns an error if a new setting names a file that nats-server can't write from within its systemd
+// unit. A reload accepts some of these settings, but they would stop the server at its next start.
 func (h *host) checkWritable(ctx context.Context) error {
 	if len(h.writtenFiles) == 0 {
 		return nil

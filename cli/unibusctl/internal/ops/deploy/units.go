@@ -18,17 +18,19 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// Start starts the units on the nodes, and enables them at boot. Without --yes it is a dry run.
+// Start starts the unibus systemd units on the selected nodes, enables them at boot, and prints their state. Without
+// --yes it is a dry run.
 func Start(ctx context.Context, c *term.Console, o Options) error {
 	d, err := newDeployment(c, o)
 	if err != nil {
 		return err
 	}
-	// A cluster that is not started has no audit log.
+	// The action name is empty, because a cluster that hasn't started has no audit log.
 	plan := func(context.Context) (operation.Plan, error) { return operation.Plan{Act: d.startUnits}, nil }
 	if err := d.runOperation(ctx, "", c.Yes, plan); err != nil {
 		return err
 	}
+
 	if !c.Yes {
 		for _, h := range d.selected {
 			c.Infof("%s: would start unibus.target, and enable it for every boot", h.Name)
@@ -36,7 +38,8 @@ func Start(ctx context.Context, c *term.Console, o Options) error {
 		c.Infof("Nothing was changed. Next: run the same command with --yes")
 		return nil
 	}
-	isReady := len(d.selected) == len(d.allNodes) && d.waitUntilServing(ctx) // some nodes alone may have no quorum
+
+	isReady := len(d.selected) == len(d.allNodes) && d.waitUntilServing(ctx) // a subset of the nodes may have no quorum
 	if err := d.reportUnits(ctx); err != nil {
 		return err
 	}
@@ -62,11 +65,12 @@ const (
 	startPollInterval = time.Second
 )
 
-// waitUntilServing reports whether all services serve in time. Until the servers have met and made the streams, the services
-// complain of faults that need no repair.
+// waitUntilServing waits up to startTimeout for the services on the selected nodes to become ready, and reports whether
+// they did. Until the servers have connected and created the streams, the services report faults that need no repair.
 func (d *deployment) waitUntilServing(ctx context.Context) bool {
 	ctx, cancel := d.WithTimeout(ctx, startTimeout)
 	defer cancel()
+
 	isWaiting := func(status string) bool { return status != "answering" && !strings.HasPrefix(status, "serving") }
 	for _, h := range d.selected {
 		for {
@@ -98,19 +102,21 @@ type unitReport struct {
 	remote.Unit
 }
 
-// reportUnits prints the state of each node's systemd units. An unreachable node gets a row too.
+// reportUnits prints the state of each selected node's systemd units. An unreachable node gets a row too. It returns an
+// error if any unit isn't running, or any node is unreachable.
 func (d *deployment) reportUnits(ctx context.Context) error {
-	all := []unitReport{}
-	var stopped, unasked []string
+	units := []unitReport{}
+	var stopped, unreachable []string
 	var firstFailure error
 	for _, h := range d.selected {
 		response, err := h.Run(ctx, "report")
 		if err != nil {
-			all = append(all, unitReport{h.Name, remote.Unit{Name: "-", State: "unreachable", Status: term.OneLine(err.Error())}})
-			unasked = append(unasked, h.Name)
+			units = append(units, unitReport{h.Name, remote.Unit{Name: "-", State: "unreachable", Status: term.OneLine(err.Error())}})
+			unreachable = append(unreachable, h.Name)
 			firstFailure = cmp.Or(firstFailure, err)
 			continue
 		}
+
 		if id := response.Get("unfinished"); id != "" {
 			d.Infof("WARNING: %s: deployment %s was interrupted, so its files may be only partly installed. Run the interrupted command "+
 				"again, or roll back", h.Name, id)
@@ -119,31 +125,34 @@ func (d *deployment) reportUnits(ctx context.Context) error {
 			if u.State != "active" {
 				stopped = append(stopped, h.Name)
 			}
-			all = append(all, unitReport{h.Name, u})
+			units = append(units, unitReport{h.Name, u})
 		}
 	}
-	err := d.Print(map[string]any{"units": all}, func(t table.Writer) {
+
+	err := d.Print(map[string]any{"units": units}, func(t table.Writer) {
 		t.AppendHeader(table.Row{"node", "unit", "state", "restarts", "replaced since", "status"})
-		for _, u := range all {
+		for _, u := range units {
 			t.AppendRow(table.Row{u.Node, u.Name, u.State, u.Restarts, u.StaleReason, u.Status})
 		}
 	})
-	return cmp.Or(err, unitsError(slices.Compact(stopped), unasked, firstFailure))
+	return cmp.Or(err, unitsError(slices.Compact(stopped), unreachable, firstFailure))
 }
 
-// unitsError names the nodes with a unit that does not run, and those that could not be asked. It returns nil if there are none.
-func unitsError(stopped, unasked []string, firstFailure error) error {
+// unitsError returns an error that names the nodes with stopped units and the unreachable nodes, or nil if there are
+// none. firstFailure is the error from the first unreachable node.
+func unitsError(stopped, unreachable []string, firstFailure error) error {
 	var problems, hints []string
 	if len(stopped) > 0 {
 		problems = append(problems, fmt.Sprintf("some units of %s are not running", strings.Join(stopped, ", ")))
 		hints = append(hints, "on the node: journalctl -u 'unibus-*'")
 	}
-	if len(unasked) > 0 {
-		problems = append(problems, fmt.Sprintf("the state of %s is unknown: %v", strings.Join(unasked, ", "), firstFailure))
+	if len(unreachable) > 0 {
+		problems = append(problems, fmt.Sprintf("the state of %s is unknown: %v", strings.Join(unreachable, ", "), firstFailure))
 	}
-	if known, ok := errors.AsType[*bus.Error](firstFailure); ok && known.Hint != "" {
-		hints = append(hints, known.Hint)
+	if busErr, ok := errors.AsType[*bus.Error](firstFailure); ok && busErr.Hint != "" {
+		hints = append(hints, busErr.Hint)
 	}
+
 	if len(problems) == 0 {
 		return nil
 	}

@@ -21,10 +21,11 @@ import (
 	"unibus.internal/internal/appstream"
 )
 
-// reloadTimeout limits the wait until the servers have loaded a change of the accounts.
+// reloadTimeout limits the wait for the servers to load changed accounts.
 const reloadTimeout = 20 * time.Second
 
-// checkAccountRules refuses accounts that would endanger the rest of the cluster.
+// checkAccountRules lints the application accounts in each local node's generated configuration, and returns an error
+// if they would endanger the rest of the cluster.
 func (c *Cluster) checkAccountRules() error {
 	for _, n := range c.localNodes() {
 		for _, f := range lint.CheckAppAccounts(c.path(n.Name, "etc")) {
@@ -36,10 +37,11 @@ func (c *Cluster) checkAccountRules() error {
 	return nil
 }
 
-// checkServerAccepts returns an error if nats-server cannot load the configuration. The next start would stop all three nodes.
+// checkServerAccepts returns an error if nats-server can't load a node's generated configuration, which would stop all
+// three nodes at the next start.
 func (c *Cluster) checkServerAccepts(ctx context.Context) error {
 	if c.findPrograms() != nil {
-		return nil // without the server nothing can start, and local up says so
+		return nil // without the binaries nothing can start, and local up reports that
 	}
 	for _, n := range c.localNodes() {
 		if err := c.checkServerConfig(ctx, n.Name); err != nil {
@@ -49,19 +51,21 @@ func (c *Cluster) checkServerAccepts(ctx context.Context) error {
 	return nil
 }
 
-// checkServerConfig returns the error with which nats-server refuses the configuration of a node, or nil.
+// checkServerConfig returns nats-server's error if it rejects the configuration of a node, or nil.
 func (c *Cluster) checkServerConfig(ctx context.Context, node string) error {
 	_, err := lint.Digest(ctx, c.programs[natsServer], c.path(node, "etc"))
 	return err
 }
 
-// checkAccountsKept returns an error if a node has streams, in its store or in its running server, of an account that is not kept.
+// checkAccountsKept returns an error if an account that isn't in kept still has streams on a local node.
 func (c *Cluster) checkAccountsKept(ctx context.Context, kept []bus.AppAccount) error {
 	for _, n := range c.localNodes() {
 		streams, err := remote.StoredAppStreams(c.storeDir(n.Name))
 		if err != nil {
 			return err
 		}
+
+		// The store on disk doesn't show memory streams, so also ask a running server.
 		if c.isRunning(n.Name, natsServer) && c.losesAccount(n, kept) {
 			running, err := c.runningAppStreams(ctx, n)
 			if err != nil {
@@ -69,6 +73,7 @@ func (c *Cluster) checkAccountsKept(ctx context.Context, kept []bus.AppAccount) 
 			}
 			streams = append(streams, running...)
 		}
+
 		if err := remote.CheckAccountsKept(kept, streams); err != nil {
 			return err
 		}
@@ -76,7 +81,7 @@ func (c *Cluster) checkAccountsKept(ctx context.Context, kept []bus.AppAccount) 
 	return nil
 }
 
-// losesAccount reports whether the rendered configuration of a node has an account that is not kept.
+// losesAccount reports whether a node's generated configuration has an account that isn't in kept.
 func (c *Cluster) losesAccount(n inventory.Node, kept []bus.AppAccount) bool {
 	text, _ := os.ReadFile(c.path(n.Name, "etc", nodeconf.AccountsConf)) // missing before the first start
 	return slices.ContainsFunc(nodeconf.DeclaredAccounts(text), func(a bus.AppAccount) bool { return !slices.Contains(kept, a) })
@@ -86,11 +91,13 @@ func monitorOf(n inventory.Node) (*sys.Monitor, error) {
 	return sys.NewMonitor(loopbackURL("http", n.Ports.Monitor))
 }
 
+// runningAppStreams asks node n's running nats-server for the streams in its application accounts.
 func (c *Cluster) runningAppStreams(ctx context.Context, n inventory.Node) ([]bus.AppStream, error) {
 	monitor, err := monitorOf(n)
 	if err != nil {
 		return nil, err
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, reloadTimeout)
 	defer cancel()
 	streams, err := monitor.AppStreams(ctx)
@@ -101,19 +108,23 @@ func (c *Cluster) runningAppStreams(ctx context.Context, n inventory.Node) ([]bu
 	return streams, nil
 }
 
-// loadAccounts makes the running servers load the inventory's accounts and shares, all at once: a server discards the subscriptions
-// that the others announce for an account that it does not have yet.
-func (c *Cluster) loadAccounts(ctx context.Context) error {
+// reloadAccounts makes the running servers reload their configuration, and waits until each has the inventory's
+// accounts and shares.
+func (c *Cluster) reloadAccounts(ctx context.Context) error {
 	want := sys.AppAccounts{}
 	for _, a := range c.inventory.Accounts {
 		want[a.Name] = a.Limits
 	}
+
+	// Reload all servers at once, because a server discards the subscriptions that its peers announce for an account
+	// that it doesn't have yet.
 	running := c.runningServers()
 	for _, n := range running {
 		if err := c.reloadServer(n.Name); err != nil {
 			return err
 		}
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, cmp.Or(c.Timeout, reloadTimeout))
 	defer cancel()
 	for _, n := range running {
@@ -121,6 +132,7 @@ func (c *Cluster) loadAccounts(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
+
 		err = poll(ctx, func() error {
 			varz, err := monitor.Varz(ctx)
 			isLoaded := maps.Equal(sys.AppAccountsIn(varz.Metadata), want) && slices.Equal(sys.AppSharesIn(varz.Metadata), c.inventory.Shares) &&
@@ -142,8 +154,8 @@ func (c *Cluster) loadAccounts(ctx context.Context) error {
 // reloadLogLines is how far back a server's log is searched for the outcome of a reload.
 const reloadLogLines = 50
 
-// reloadFailure returns the line of a server's log that says why its latest reload has failed, or else the last line. The last line
-// alone would not do, because refused logins soon follow the line that matters.
+// reloadFailure returns the line of a server's log that explains why its latest reload failed, or else the last line.
+// The last line alone isn't enough, because rejected logins soon follow the line that matters.
 func reloadFailure(log string) string {
 	lines := strings.Split(log, "\n")
 	for _, line := range slices.Backward(lines) {
@@ -157,8 +169,9 @@ func reloadFailure(log string) string {
 	return lines[len(lines)-1]
 }
 
-// checkAccountsMove returns an error unless the machines have every account and share of the local cluster.
-func checkAccountsMove(current, target *inventory.Inventory) error {
+// checkTargetHasAccounts checks that a local cluster can move to the separate hosts in the inventory target. That
+// inventory must have all the accounts of current, the same leaf node settings and the same shares.
+func checkTargetHasAccounts(current, target *inventory.Inventory) error {
 	for _, a := range current.Accounts {
 		if _, ok := target.Account(a.Name); !ok {
 			return bus.E(bus.Invalid, "the inventory %s lacks the account %s, which exists in the local cluster", target.Path, a.Name).
@@ -172,12 +185,13 @@ func checkAccountsMove(current, target *inventory.Inventory) error {
 	return checkSharesMove(current, target)
 }
 
-// checkNoSingleReplicas returns an error if a node that is still on this machine has the only replica of a stream. The node that
-// replaces it starts empty, and can copy only what the other nodes have.
+// checkNoSingleReplicas returns an error if a node that is still on this host has the only replica of a stream. The
+// node that replaces it starts empty, and can copy only what the other nodes have.
 func (g *growth) checkNoSingleReplicas(ctx context.Context) error {
 	if len(g.inventory.Accounts) == 0 {
 		return nil
 	}
+
 	var single []bus.AppStream
 	for _, n := range g.localNodes() {
 		streams, err := g.runningAppStreams(ctx, n)
@@ -186,6 +200,7 @@ func (g *growth) checkNoSingleReplicas(ctx context.Context) error {
 		}
 		single = append(single, slices.DeleteFunc(streams, func(s bus.AppStream) bool { return !s.SingleReplica })...)
 	}
+
 	if len(single) == 0 {
 		return nil
 	}

@@ -25,7 +25,7 @@ func TestLowerLimitKeepsTheSpace(t *testing.T) {
 	c := configuredCluster(t)
 	putAccount(t, c, "shop", map[string]string{"disk": "7GB", "memory": "200MB"})
 	putAccount(t, c, "shop", map[string]string{"disk": "1GB", "memory": "1MB"})
-	if got := string(c.installedSpace()); !strings.Contains(got, " 26GB\n") || !strings.Contains(got, " 328MB\n") {
+	if got := string(c.installedJetStreamConf()); !strings.Contains(got, " 26GB\n") || !strings.Contains(got, " 328MB\n") {
 		t.Error(got)
 	}
 }

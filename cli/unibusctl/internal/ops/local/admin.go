@@ -21,24 +21,28 @@ import (
 
 const bootstrapTimeout = time.Minute
 
-// bootstrap registers the first admin if the cluster has never had a user, unless noAdmin is set. It reports the cluster's level.
+// bootstrap registers the first admin if the cluster has never had a user, unless noAdmin is set. It returns whether
+// the cluster had no users, and its storage format level.
 func (c *Cluster) bootstrap(ctx context.Context, noAdmin bool) (wasEmpty bool, level stream.Level, err error) {
 	ctx, cancel := context.WithTimeout(ctx, bootstrapTimeout)
 	defer cancel()
+
 	attempt := func() error {
-		live, err := c.Live(ctx, c.opsReach())
+		live, err := c.Live(ctx, c.operatorEndpoints())
 		if err != nil {
 			return err
 		}
 		defer live.Close()
+
 		level = live.View.Level()
 		if live.View.State().LastUserSequence() != 0 {
-			return nil
+			return nil // the cluster has had users before
 		}
 		wasEmpty = true
 		if noAdmin {
 			return nil
 		}
+
 		key, err := c.loadOrCreateAdminKey()
 		if err != nil {
 			return err
@@ -46,7 +50,10 @@ func (c *Cluster) bootstrap(ctx context.Context, noAdmin bool) (wasEmpty bool, l
 		_, err = live.Bootstrap(ctx, key, "admin")
 		return err
 	}
-	_ = poll(ctx, func() error { // a busy machine may miss the short timeout of one attempt
+
+	// Retry while the cluster is unavailable, because a busy host may miss the short timeout of one attempt. The
+	// outcome is in err.
+	_ = poll(ctx, func() error {
 		if err = attempt(); term.ExitCode(err) == term.ExitUnavailable {
 			return err
 		}
@@ -58,7 +65,8 @@ func (c *Cluster) bootstrap(ctx context.Context, noAdmin bool) (wasEmpty bool, l
 	return wasEmpty, level, nil
 }
 
-// loadOrCreateAdminKey saves a new key before it is registered, because an admin whose seed is lost is useless.
+// loadOrCreateAdminKey returns the admin's public key, first generating and saving a seed if there is none. The seed is
+// saved before the key is registered, because an admin whose seed is lost is useless.
 func (c *Cluster) loadOrCreateAdminKey() (bus.UserKey, error) {
 	if !term.Exists(c.adminSeedFile()) {
 		pair, err := nkeys.CreatePairWithRand(nkeys.PrefixByteUser, c.Rand)
@@ -66,11 +74,12 @@ func (c *Cluster) loadOrCreateAdminKey() (bus.UserKey, error) {
 			return bus.UserKey{}, fmt.Errorf("cannot generate a key: %w", err)
 		}
 		defer pair.Wipe()
-		seed, _ := pair.Seed() // a new pair has one
-		if err := term.WriteFile(c.adminSeedFile(), seed, 0o600, false); err != nil {
+		seed, _ := pair.Seed() // can't fail for a new key pair
+		if err := term.WriteFile(c.adminSeedFile(), seed, 0o600, false /* force */); err != nil {
 			return bus.UserKey{}, err
 		}
 	}
+
 	pair, err := bus.ReadSeed(c.adminSeedFile())
 	if err != nil {
 		return bus.UserKey{}, err
@@ -83,27 +92,30 @@ func (c *Cluster) loadOrCreateAdminKey() (bus.UserKey, error) {
 	return bus.ParseUserKey(public)
 }
 
-// saveProfile makes the cluster's directory the profile of its admin. Of an existing profile it changes only the addresses,
-// because the admin may have replaced their key.
+// saveProfile creates the admin's unibusctl profile in the cluster's directory. If the profile exists, only its
+// addresses are updated, because the admin may have replaced their key.
 func (c *Cluster) saveProfile() error {
 	p, err := client.OpenProfile(c.Getenv, c.Dir)
 	if bus.CodeOf(err) == bus.NotFound {
 		p = client.Profile{Name: profileName, Dir: c.Dir, CA: c.caFile(), Identity: c.adminSeedFile(), OpsSeed: c.seedFile("ops")}
 		err = nil
 	}
-	reach := nodes.Reach{}.ForInventory(c.inventory)
-	isCurrent := slices.Equal(p.APIURLs, reach.API) && slices.Equal(p.NATSURLs, reach.NATS)
+
+	endpoints := nodes.Reach{}.ForInventory(c.inventory)
+	isCurrent := slices.Equal(p.APIURLs, endpoints.API) && slices.Equal(p.NATSURLs, endpoints.NATS)
 	if err != nil || p.FixedAddresses || isCurrent {
 		return err
 	}
-	p.APIURLs = reach.API
-	p.NATSURLs = reach.NATS
+
+	p.APIURLs = endpoints.API
+	p.NATSURLs = endpoints.NATS
 	p.Nodes = nil
 	return p.Save()
 }
 
-// linkProfile gives the profile a name, "local" or else "local-2" and so on, and selects it unless another one is selected. The
-// name is a link, so the profile disappears with the directory.
+// linkProfile registers the cluster's directory as a unibusctl profile, and returns its name: "local" or, if that is
+// taken, "local-2" and so on. It selects the profile unless another one is selected. The name is a symbolic link, so
+// the profile disappears with the directory.
 func (c *Cluster) linkProfile() (name string, err error) {
 	for n := 1; ; n++ {
 		name = numberedName(profileName, n)
@@ -114,8 +126,9 @@ func (c *Cluster) linkProfile() (name string, err error) {
 		if err != nil {
 			return "", err
 		}
+
 		if _, err := os.Stat(link); errors.Is(err, fs.ErrNotExist) { // the name is free, or its cluster was removed
-			_ = os.Remove(link)
+			_ = os.Remove(link) // remove a dangling link
 			if err := os.Symlink(c.Dir, link); err != nil && !errors.Is(err, fs.ErrExist) {
 				return "", err
 			}
@@ -126,6 +139,7 @@ func (c *Cluster) linkProfile() (name string, err error) {
 			break
 		}
 	}
+
 	if client.SelectedProfile(c.Getenv) == "" {
 		return name, client.SelectProfile(c.Getenv, name)
 	}
@@ -139,8 +153,8 @@ func numberedName(base string, n int) string {
 	return fmt.Sprintf("%s-%d", base, n)
 }
 
-// opsReach returns how the operator connects to the nodes on this machine.
-func (c *Cluster) opsReach() nodes.Reach {
+// operatorEndpoints returns the addresses and credentials with which the operator connects to the local nodes.
+func (c *Cluster) operatorEndpoints() nodes.Reach {
 	reach := nodes.Reach{CA: c.caFile(), OpsSeed: c.seedFile("ops")}
 	for _, n := range c.localNodes() {
 		reach.NATS = append(reach.NATS, loopbackURL("tls", n.Ports.NATS))

@@ -13,29 +13,35 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// applyAction is the action under which three machines audit the same changes.
+// applyAction is the audit log action for configuration changes, the same as on a three-host cluster.
 const applyAction = "cluster.apply"
 
-// unrenderedChanges returns how the accounts and shares of inv, and nats.conf, differ from the configuration of the nodes.
+// unrenderedChanges returns the changes in inv's accounts and shares, and in nats.conf, that aren't yet in the nodes'
+// generated configuration. It returns none for a cluster that has never run.
 func (c *Cluster) unrenderedChanges(inv *inventory.Inventory) ([]applied.Change, error) {
 	hasNeverRun := !term.Exists(c.path(stateFile))
 	if hasNeverRun || len(c.localNodes()) == 0 {
 		return nil, nil
 	}
+
 	files, err := applied.ReadFiles(inv.Path)
 	if err != nil {
 		return nil, err
 	}
-	read := func(name string) []byte {
+
+	// The nodes share these settings, so the first node stands for all.
+	readNodeFile := func(name string) []byte {
 		text, _ := os.ReadFile(c.path(c.localNodes()[0].Name, "etc", name)) // a missing file declares nothing
 		return text
 	}
+
 	wanted := files.Items(inv)
-	rendered := wanted.WithMetadata(nodeconf.DeclaredMetadata(read(nodeconf.NodeConf))).WithNATSConf(string(read(nodeconf.CommonConf)))
+	rendered := wanted.WithMetadata(nodeconf.DeclaredMetadata(readNodeFile(nodeconf.NodeConf))).WithNATSConf(string(readNodeFile(nodeconf.CommonConf)))
 	return applied.Diff(rendered, wanted), nil
 }
 
-// planDraft returns all that a draft changes on the nodes. It asks if that is more than the command's own edit.
+// planDraft returns every change that applying the edited inventory d would make on the nodes. It asks for confirmation
+// if the files contain changes besides the command's own edit, or if leaf node changes would be disruptive.
 func (c *Cluster) planDraft(ctx context.Context, d *inventoryedit.Draft) ([]applied.Change, error) {
 	inv, err := d.File.Parse()
 	if err != nil {
@@ -45,39 +51,48 @@ func (c *Cluster) planDraft(ctx context.Context, d *inventoryedit.Draft) ([]appl
 	if err != nil {
 		return nil, err
 	}
+
+	// An edit of nats.conf is applied only by local up, so leave it out.
 	if err := c.adoptRunningConfs(); err != nil {
 		return nil, err
 	}
 	if len(c.outdatedConfs()) > 0 {
 		c.WarnAlways("this command does not apply your edit of nats.conf. To apply it: %s", c.withDir("unibusctl local up"))
 	}
-	changes = c.withoutHeldConf(changes)
+	changes = c.withoutNATSConfEdit(changes)
+
 	if len(d.Edit.Others(changes)) > 0 {
 		if err := c.confirmChanges(ctx, inv, changes); err != nil {
 			return nil, err
 		}
 	}
-	for _, own := range d.Edit.Changes {
-		if own.Item.Kind() == applied.Setting {
-			changes = append(changes, own)
+
+	// unrenderedChanges doesn't cover the inventory's settings, so add those that the command edits.
+	for _, edited := range d.Edit.Changes {
+		if edited.Item.Kind() == applied.Setting {
+			changes = append(changes, edited)
 		}
 	}
 	return changes, c.confirmLeaves(ctx, inv)
 }
 
-// withoutHeldConf leaves out an edit of nats.conf. A draft reloads all servers at once, so only Up applies such an edit.
-func (c *Cluster) withoutHeldConf(changes []applied.Change) []applied.Change {
+// withoutNATSConfEdit removes a pending edit of nats.conf from changes. Commands that edit the inventory reload all
+// servers at once, so only Up applies such an edit.
+func (c *Cluster) withoutNATSConfEdit(changes []applied.Change) []applied.Change {
 	if len(c.outdatedConfs()) == 0 {
 		return changes
 	}
 	return slices.DeleteFunc(changes, isConfChange)
 }
 
+// confirmChanges shows the operator all pending changes and asks for confirmation. It returns an error if the changes
+// are invalid or declined, or if the files changed while it was waiting for the answer.
 func (c *Cluster) confirmChanges(ctx context.Context, inv *inventory.Inventory, changes []applied.Change) error {
-	// Nobody should confirm what is then refused.
+	// Validate first, so that nobody confirms a change that is then rejected.
 	if err := c.checkDeclarations(ctx, inv); err != nil {
 		return err
 	}
+
 	plan := []string{"The cluster's files contain other changes that were never applied. All of these will be applied together:"}
 	for _, change := range changes {
 		plan = append(plan, "- "+change.Text)
@@ -85,17 +100,19 @@ func (c *Cluster) confirmChanges(ctx context.Context, inv *inventory.Inventory, 
 	if err := c.ConfirmPlan(plan, "apply this?"); err != nil {
 		return err
 	}
-	now, err := c.unrenderedChanges(inv)
-	if err == nil && !slices.Equal(c.withoutHeldConf(now), changes) {
+
+	latest, err := c.unrenderedChanges(inv)
+	if err == nil && !slices.Equal(c.withoutNATSConfEdit(latest), changes) {
 		return operation.OutdatedPlanError()
 	}
 	return err
 }
 
-// audit makes changes by calling apply, and writes them to the audit log. Without a quorum, the next Up writes them.
-func (c *Cluster) audit(ctx context.Context, changes []applied.Change, apply func() error) error {
+// applyAndAudit calls apply, and writes changes to the audit log. If the cluster has no quorum, it saves them for the
+// next Up to write.
+func (c *Cluster) applyAndAudit(ctx context.Context, changes []applied.Change, apply func() error) error {
 	if hasQuorum := len(c.runningServers()) > len(c.inventory.Nodes)/2; hasQuorum {
-		return c.Log.At(c.opsReach()).Record(ctx, applyAction, operation.Plan{Changes: applied.Texts(changes)}, apply)
+		return c.Log.At(c.operatorEndpoints()).Record(ctx, applyAction, operation.Plan{Changes: applied.Texts(changes)}, apply)
 	}
 	if err := apply(); err != nil {
 		return err
@@ -103,7 +120,8 @@ func (c *Cluster) audit(ctx context.Context, changes []applied.Change, apply fun
 	return c.auditLater(changes)
 }
 
-// auditLater keeps changes until the cluster has started with them.
+// auditLater saves changes in the state file, so that they can be written to the audit log once the cluster has started
+// with them.
 func (c *Cluster) auditLater(changes []applied.Change) error {
 	if len(changes) == 0 || !term.Exists(c.path(stateFile)) {
 		return nil
@@ -112,16 +130,19 @@ func (c *Cluster) auditLater(changes []applied.Change) error {
 	return c.saveState()
 }
 
-// auditStart writes the changes of auditLater. The cluster must be running.
-func (c *Cluster) auditStart(ctx context.Context) error {
+// flushPendingAudit writes the changes saved by auditLater to the audit log. If that isn't possible, it only warns, and
+// leaves them for the next start. The cluster must be running.
+func (c *Cluster) flushPendingAudit(ctx context.Context) error {
 	if len(c.state.Unaudited) == 0 {
 		return nil
 	}
+
 	plan := operation.Plan{Changes: c.state.Unaudited, NeedsAudit: true}
-	err := c.Log.At(c.opsReach()).Record(ctx, applyAction, plan, func() error {
+	err := c.Log.At(c.operatorEndpoints()).Record(ctx, applyAction, plan, func() error {
 		c.state.Unaudited = nil
 		return c.saveState()
 	})
+
 	if len(c.state.Unaudited) > 0 {
 		c.WarnAlways("the audit log doesn't yet include the changes made while the cluster was stopped. " +
 			"The next unibusctl local up will record them.")

@@ -7,11 +7,12 @@ import (
 	"unibus.internal/bus"
 )
 
-// checkClock returns an error if the clock guard has stopped or refused the server of a node, and has not admitted it since.
+// checkClock returns an error if the node's clock check has stopped its nats-server or prevented it from starting, and
+// hasn't passed since.
 func (c *Cluster) checkClock(node string) error {
 	var reason []byte
 	if cmd, err := c.storeCommand(node, "show-clock"); err == nil {
-		reason, _ = exec.Command(cmd.path, cmd.args...).Output() // an earlier release has no such guard
+		reason, _ = exec.Command(cmd.path, cmd.args...).Output() // errors are ignored, because earlier releases have no clock check
 	}
 	if len(reason) == 0 {
 		return nil
@@ -21,7 +22,7 @@ func (c *Cluster) checkClock(node string) error {
 		WithHint("correct the clock, and the server starts automatically")
 }
 
-// isAwaitingResume reports whether unibus itself has stopped the server of a node.
+// isAwaitingResume reports whether unibus itself has stopped a node's nats-server, because of a disk or clock problem.
 func (c *Cluster) isAwaitingResume(node string) bool {
 	return c.isHalted(node) || c.checkClock(node) != nil
 }

@@ -32,7 +32,7 @@ type Options struct {
 	Live doctor.OpenLiveFunc
 	Log  *operation.Log // the cluster sets its Reach; may be nil
 
-	IsInUse bool // commands find this cluster without flags, as through the profile
+	IsInUse bool // commands find this cluster without flags, for example through the profile
 }
 
 // Cluster is the local cluster in one directory, which need not exist yet. It is not safe for concurrent use.
@@ -40,21 +40,23 @@ type Cluster struct {
 	*term.Console
 	Options
 
-	inventory *inventory.Inventory // nil until the first Up
-	state     state
-	lockFile  *os.File
-	programs  map[service]string
-	refusals  map[string]error // by node: why this command has not started its server
-	edit      confEdit
+	inventory     *inventory.Inventory // nil until the first Up
+	state         state
+	lockFile      *os.File
+	programs      map[service]string // the path of each service's binary; set by findPrograms
+	startRefusals map[string]error   // by node: why the disk or clock check kept this command from starting its server
+	natsConfEdit  confEdit
 }
 
-// Open returns the cluster in a directory. It changes nothing.
+// Open returns the local cluster in o.Dir, or in the default directory. The cluster need not exist yet, and nothing is
+// changed on disk.
 func Open(console *term.Console, o Options) (c *Cluster, err error) {
 	if runtime.GOOS != "linux" {
 		return nil, bus.E(bus.Invalid, "nodes run only on Linux, but this computer runs %s. "+
 			"Run the cluster in a container or on another machine, and join it from here",
 			runtime.GOOS).WithHint("unibusctl help one-machine")
 	}
+
 	if o.Dir == "" {
 		o.Dir = defaultDir(console.Getenv)
 	}
@@ -64,8 +66,9 @@ func Open(console *term.Console, o Options) (c *Cluster, err error) {
 	if o.Dir, err = filepath.Abs(o.Dir); err != nil {
 		return nil, err
 	}
+
 	c = &Cluster{Console: console, Options: o}
-	if os.Geteuid() != 0 && term.Exists(c.Dir) { // root may look at the cluster of the service, and grow it
+	if os.Geteuid() != 0 && term.Exists(c.Dir) { // root may inspect a service user's cluster, and move it to separate hosts
 		if err := c.checkOwner(); err != nil {
 			return nil, err
 		}
@@ -73,18 +76,22 @@ func Open(console *term.Console, o Options) (c *Cluster, err error) {
 	return c, nil
 }
 
-// defaultDir returns $UNIBUS_RUN_DIR, or else a directory among the user's data. If that does not exist but the profile "local"
-// belongs to a cluster elsewhere, it returns that cluster, so that a command without --dir does not start a second one.
+// defaultDir returns the default cluster directory: $UNIBUS_RUN_DIR, or else unibus/local in the user's data directory.
+// It returns "" if the environment names neither.
 func defaultDir(getenv func(string) string) string {
 	if dir := getenv("UNIBUS_RUN_DIR"); dir != "" {
 		return dir
 	}
+
 	dir := ""
 	if data := getenv("XDG_DATA_HOME"); filepath.IsAbs(data) {
 		dir = filepath.Join(data, "unibus", "local")
 	} else if home := getenv("HOME"); home != "" {
 		dir = filepath.Join(home, ".local", "share", "unibus", "local")
 	}
+
+	// If that directory doesn't exist but the profile "local" links to a cluster elsewhere, use that cluster, so that a
+	// command without --dir doesn't start a second one.
 	if profile, err := client.ProfileDir(getenv, profileName); err == nil && !term.Exists(dir) {
 		if linked, err := os.Readlink(profile); err == nil && term.Exists(filepath.Join(linked, stateFile)) {
 			return linked
@@ -119,7 +126,7 @@ func (c *Cluster) ShortDir() string {
 	return c.Dir
 }
 
-// withDir completes a command line so that it acts on this cluster.
+// withDir appends --dir to a suggested command line, unless this cluster is in the default directory.
 func (c *Cluster) withDir(command string) bus.ShellLiteral {
 	if dir, _ := filepath.Abs(defaultDir(c.Getenv)); dir != c.Dir {
 		command += bus.Command(" --dir %s", c.Dir)
@@ -127,26 +134,27 @@ func (c *Cluster) withDir(command string) bus.ShellLiteral {
 	return bus.ShellLiteral(command)
 }
 
-// detailf prints a line for logs and for --verbose, which a terminal does not show.
+// detailf prints a line that appears in logs and with --verbose, but not normally on a terminal.
 func (c *Cluster) detailf(format string, args ...any) {
 	if !c.IsStderrBrief() {
 		c.Infof(format, args...)
 	}
 }
 
-// poll calls condition until it returns nil. When ctx ends first, it returns the condition's last error.
+// poll calls condition every pollInterval until it returns nil. If ctx is canceled first, it returns the cause together
+// with the condition's last error.
 func poll(ctx context.Context, condition func() error) error {
-	var last error
+	var lastErr error
 	for {
 		err := condition()
 		if err == nil {
 			return nil
 		}
-		if ctx.Err() == nil || last == nil { // the last call may only have been cut short
-			last = err
+		if ctx.Err() == nil || lastErr == nil { // prefer an earlier error, because this call may just have been canceled
+			lastErr = err
 		}
 		if stream.Pause(ctx, pollInterval) != nil {
-			return fmt.Errorf("%w: %w", context.Cause(ctx), last)
+			return fmt.Errorf("%w: %w", context.Cause(ctx), lastErr)
 		}
 	}
 }

@@ -25,12 +25,13 @@ func (c *Cluster) loadOptions() (o savedOptions, err error) {
 	return o, err
 }
 
-// configure makes the keys and certificates that are missing, and renders the configuration of the nodes on this machine.
-// The same input changes no file.
-func (c *Cluster) configure() error { return c.configureWith(c.installedSpace()) }
+// configure creates any missing keys and certificates, and generates the configuration of the local nodes. It changes
+// no file if its input is unchanged.
+func (c *Cluster) configure() error { return c.configureWith(c.installedJetStreamConf()) }
 
-// installedSpace returns the file with the servers' limits, which is the same for all nodes. It is empty before the first start.
-func (c *Cluster) installedSpace() []byte {
+// installedJetStreamConf returns the text of the file with the servers' storage limits, which is the same for all
+// nodes. It is empty before the first start.
+func (c *Cluster) installedJetStreamConf() []byte {
 	if len(c.localNodes()) == 0 {
 		return nil
 	}
@@ -38,34 +39,39 @@ func (c *Cluster) installedSpace() []byte {
 	return text
 }
 
-// configureWith is like configure, with an earlier result of installedSpace.
-func (c *Cluster) configureWith(installed []byte) error {
+// configureWith creates any missing keys and certificates, and generates the configuration of the local nodes.
+// jetStreamConf is the text of the installed storage limits, which computed limits must not fall below.
+func (c *Cluster) configureWith(jetStreamConf []byte) error {
 	saved, err := c.loadOptions()
 	if err != nil {
 		return err
 	}
+
 	err = errors.Join(
-		createDirOnce(c.path("secrets"), func(dir string) error { _, err := nodeconf.Init(dir, c.Rand, false); return err }),
-		createDirOnce(string(c.pki()), func(dir string) error { return pki.Dir(dir).Init(c.issuer(), nil, false) }))
+		createDirOnce(c.path("secrets"), func(dir string) error { _, err := nodeconf.Init(dir, c.Rand, false /* force */); return err }),
+		createDirOnce(string(c.pki()), func(dir string) error { return pki.Dir(dir).Init(c.issuer(), nil, false /* force */) }))
 	if err != nil {
 		return err
 	}
+
 	for _, n := range c.localNodes() {
 		if _, err := c.pki().Ensure(c.issuer(), c.inventory, n); err != nil {
 			return err
 		}
+
 		etc := c.path(n.Name, "etc")
 		files, err := nodeconf.Node{
-			Inventory: nodeconf.KeepSpace(c.inventory, installed), Name: n.Name, Secrets: c.path("secrets"), PKI: c.pki(),
-			Etc: etc, State: c.path(n.Name, "state"), ListenHost: saved.Listen, Common: c.edit.held[n.Name],
+			Inventory: nodeconf.KeepSpace(c.inventory, jetStreamConf), Name: n.Name, Secrets: c.path("secrets"), PKI: c.pki(),
+			Etc: etc, State: c.path(n.Name, "state"), ListenHost: saved.Listen, Common: c.natsConfEdit.held[n.Name],
 		}.Files()
 		if err != nil {
 			return err
 		}
+
 		if err := os.MkdirAll(c.path(n.Name, "log"), 0o700); err != nil {
 			return err
 		}
-		if _, err := remote.Install(files, etc, false); err != nil {
+		if _, err := remote.Install(files, etc, false /* dryRun */); err != nil {
 			return err
 		}
 	}
@@ -74,37 +80,39 @@ func (c *Cluster) configureWith(installed []byte) error {
 
 func (c *Cluster) issuer() pki.Issuer { return pki.Issuer{Now: c.Now(), Rand: c.Rand} }
 
-// createDirOnce creates dir unless it exists. It lets fill write to another directory and renames that, so that a crash or a
-// full disk cannot leave half of the keys.
+// createDirOnce creates dir and lets fill populate it, unless dir exists. fill writes to a temporary directory that is
+// then renamed, so that a crash or a full disk can't leave only some of the files.
 func createDirOnce(dir string, fill func(dir string) error) error {
 	if term.Exists(dir) {
 		return nil
 	}
-	draft := dir + ".incomplete"
-	if err := os.RemoveAll(draft); err != nil {
+	tempDir := dir + ".incomplete"
+	if err := os.RemoveAll(tempDir); err != nil {
 		return err
 	}
-	if err := fill(draft); err != nil {
+	if err := fill(tempDir); err != nil {
 		return err
 	}
-	return os.Rename(draft, dir)
+	return os.Rename(tempDir, dir)
 }
 
-// renewCertificates replaces certificates that expire soon while the nodes run. The membership service notices new files by
-// itself.
+// renewCertificates replaces the local nodes' certificates if they expire soon, and makes nats-server reload them. The
+// membership service notices the new files automatically.
 func (c *Cluster) renewCertificates() error {
 	for _, n := range c.localNodes() {
 		if _, err := c.pki().Ensure(c.issuer(), c.inventory, n); err != nil {
 			return err
 		}
+
 		files, err := c.pki().NodeFiles(c.inventory.Path, n.Name)
 		if err != nil {
 			return err
 		}
-		changes, err := remote.Install(files, c.path(n.Name, "etc"), false)
+		changes, err := remote.Install(files, c.path(n.Name, "etc"), false /* dryRun */)
 		if err != nil {
 			return err
 		}
+
 		if len(changes) > 0 {
 			c.Infof("renewed the certificates of %s", n.Name)
 			if err := c.reloadServer(n.Name); err != nil {

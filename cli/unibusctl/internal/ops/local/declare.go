@@ -46,7 +46,7 @@ func (c *Cluster) Change(ctx context.Context, edit func(*inventoryedit.Draft) er
 			}
 			return c.closeOutdatedLinks(ctx, changes)
 		}
-		if err := c.audit(ctx, changes, apply); err != nil {
+		if err := c.applyAndAudit(ctx, changes, apply); err != nil {
 			return err
 		}
 		c.warnOfDeletions(ctx, d.AddedShares())
@@ -91,7 +91,7 @@ func (c *Cluster) confirmRemovals(ctx context.Context, d *inventoryedit.Draft) e
 			return err
 		}
 		if !c.Yes { // show the leftovers before the question is asked
-			rollout.WarnOfLeftovers(ctx, c.Console, c.Live, c.opsReach(), rollout.AccountChanges{Removed: []bus.AppAccount{name}})
+			rollout.WarnOfLeftovers(ctx, c.Console, c.Live, c.operatorEndpoints(), rollout.AccountChanges{Removed: []bus.AppAccount{name}})
 		}
 		if err := c.Confirm(fmt.Sprintf("remove account %s, and close its connections?", name)); err != nil {
 			return err
@@ -138,7 +138,7 @@ func (c *Cluster) applyFile(ctx context.Context, file *inventory.File) error {
 	if err := c.restartForLeaves(ctx); err != nil {
 		return err
 	}
-	if err := c.loadAccounts(ctx); err != nil {
+	if err := c.reloadAccounts(ctx); err != nil {
 		return err
 	}
 	if err := c.keepCurrent(before); err != nil {
@@ -155,7 +155,7 @@ func (c *Cluster) checkDeclarations(ctx context.Context, inv *inventory.Inventor
 // saveAndRender writes the inventory and the configuration. If they are refused, both stay as they were.
 func (c *Cluster) saveAndRender(ctx context.Context, file *inventory.File) (err error) {
 	earlier := c.inventory
-	installed := c.installedSpace()
+	installed := c.installedJetStreamConf()
 	if c.inventory, err = file.Parse(); err == nil {
 		err = c.checkDeclarations(ctx, c.inventory)
 	}

@@ -24,7 +24,7 @@ const (
 // admitStore reports whether the server of a node may start. If not, it leaves the server to the node's membership service, which
 // starts it when its disk is back and its clock is right.
 func (c *Cluster) admitStore(node string) (isAdmitted bool, err error) {
-	delete(c.refusals, node)
+	delete(c.startRefusals, node)
 	err = c.runStoreCommand(node, "admit")
 	exit, hasFailed := errors.AsType[*exec.ExitError](err)
 	switch {
@@ -33,10 +33,10 @@ func (c *Cluster) admitStore(node string) (isAdmitted bool, err error) {
 	case !hasFailed || exit.ExitCode() != exitRefused:
 		return err == nil, err
 	}
-	if c.refusals == nil {
-		c.refusals = map[string]error{}
+	if c.startRefusals == nil {
+		c.startRefusals = map[string]error{}
 	}
-	c.refusals[node] = cmp.Or(c.checkDisk(node), c.checkClock(node))
+	c.startRefusals[node] = cmp.Or(c.checkDisk(node), c.checkClock(node))
 	key := processKey(node, natsServer)
 	delete(c.state.Processes, key)
 	if !c.isHalted(node) {
@@ -46,12 +46,14 @@ func (c *Cluster) admitStore(node string) (isAdmitted bool, err error) {
 }
 
 // isRefused reports whether this command could not start the server of a node because of its disk, and nobody else has since.
-func (c *Cluster) isRefused(node string) bool { return c.refusals[node] != nil && c.isHalted(node) }
+func (c *Cluster) isRefused(node string) bool {
+	return c.startRefusals[node] != nil && c.isHalted(node)
+}
 
 func (c *Cluster) listRefusals() (all []error) {
 	for _, n := range c.localNodes() {
 		if c.isRefused(n.Name) {
-			all = append(all, c.refusals[n.Name])
+			all = append(all, c.startRefusals[n.Name])
 		}
 	}
 	return all

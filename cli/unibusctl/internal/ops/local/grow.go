@@ -74,7 +74,7 @@ func (c *Cluster) Grow(ctx context.Context, o GrowOptions) (result GrowResult, e
 		return result, err
 	}
 	// The audit log is on this machine at first, and on the three in the end.
-	reach := c.opsReach()
+	reach := c.operatorEndpoints()
 	reach.NATS = append(reach.NATS, nodes.Reach{}.ForInventory(g.target).NATS...)
 	op := operation.Operation{Action: "cluster.grow", Hosts: g.hosts, Log: c.Log.At(reach), OnlyPlans: !c.Yes, Plan: g.plan}
 	if err := operation.Run(ctx, c.Console, op); err != nil {
@@ -157,7 +157,7 @@ func checkTarget(current, target *inventory.Inventory) error {
 			return bus.E(bus.Invalid, "%s:%d: %s has a loopback address, which other machines cannot reach", target.Path, n.Line, n.Name)
 		}
 	}
-	return checkAccountsMove(current, target)
+	return checkTargetHasAccounts(current, target)
 }
 
 // hasMoved reports whether the local node has already made way for the one on h.

@@ -48,7 +48,7 @@ func (c *Cluster) checkNewLeafListener(ctx context.Context, inv *inventory.Inven
 	case c.isWithoutData(), c.storedLevel() >= stream.Level11:
 		return nil
 	case len(c.runningServers()) > len(inv.Nodes)/2:
-		return rollout.CheckLiveLeafLevel(ctx, c.Live, c.opsReach())
+		return rollout.CheckLiveLeafLevel(ctx, c.Live, c.operatorEndpoints())
 	}
 	return rollout.CheckLeafLevel(c.storedLevel())
 }
@@ -182,7 +182,7 @@ func (c *Cluster) closeOutdatedLinks(ctx context.Context, changes []applied.Chan
 	links := leaflink.Selection{Accounts: rollout.OutdatedLinks(c.inventory, changes), Allowed: c.inventory.LeafAccounts()}
 	for _, n := range c.runningServers() {
 		links.Node = n.Name
-		if err := rollout.CloseLinks(ctx, c.Console, c.opsReach(), links); err != nil {
+		if err := rollout.CloseLinks(ctx, c.Console, c.operatorEndpoints(), links); err != nil {
 			return &term.OutcomeError{Err: err}
 		}
 	}

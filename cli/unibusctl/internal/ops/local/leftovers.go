@@ -56,7 +56,7 @@ func (c *Cluster) warnOfLeftovers(ctx context.Context) error {
 		}
 		changes.Stored = append(changes.Stored, stored...)
 	}
-	rollout.WarnOfLeftovers(ctx, c.Console, c.Live, c.opsReach(), changes)
+	rollout.WarnOfLeftovers(ctx, c.Console, c.Live, c.operatorEndpoints(), changes)
 	c.state.ChangedAccounts = nil
 	return c.saveState()
 }

@@ -67,7 +67,7 @@ func (c *Cluster) adoptRunningConfs() (err error) {
 
 // holdConf renders the working nats.conf again for the nodes that have not yet been healthy with the edit.
 func (c *Cluster) holdConf() error {
-	if c.edit.held = c.outdatedConfs(); len(c.edit.held) == 0 {
+	if c.natsConfEdit.held = c.outdatedConfs(); len(c.natsConfEdit.held) == 0 {
 		return nil
 	}
 	return c.configure()
@@ -75,11 +75,11 @@ func (c *Cluster) holdConf() error {
 
 // holdConfOfRunning is holdConf for running servers. A stopped one starts with the edit, which may be what repairs it.
 func (c *Cluster) holdConfOfRunning(ctx context.Context) error {
-	c.edit.held = map[string]*string{}
+	c.natsConfEdit.held = map[string]*string{}
 	var keys []string
 	for node, working := range c.outdatedConfs() {
 		if c.isRunning(node, natsServer) {
-			c.edit.held[node] = working
+			c.natsConfEdit.held[node] = working
 			keys = append(keys, processKey(node, natsServer))
 		}
 	}
@@ -94,11 +94,11 @@ func (c *Cluster) holdConfOfRunning(ctx context.Context) error {
 
 // withdrawConf takes a rejected edit out of the nodes' files and out of the pending audit entries.
 func (c *Cluster) withdrawConf() error {
-	if err := c.holdConf(); err != nil || len(c.edit.held) == 0 {
+	if err := c.holdConf(); err != nil || len(c.natsConfEdit.held) == 0 {
 		return err
 	}
-	if len(c.edit.held) == len(c.localNodes()) {
-		c.state.Unaudited = slices.DeleteFunc(c.state.Unaudited, func(text string) bool { return slices.Contains(c.edit.audited, text) })
+	if len(c.natsConfEdit.held) == len(c.localNodes()) {
+		c.state.Unaudited = slices.DeleteFunc(c.state.Unaudited, func(text string) bool { return slices.Contains(c.natsConfEdit.audited, text) })
 	}
 	return c.saveState()
 }
@@ -108,7 +108,7 @@ func (c *Cluster) withdrawConf() error {
 func (c *Cluster) rollOutConf(ctx context.Context) error {
 	var started, held []string
 	for _, n := range c.localNodes() {
-		if c.edit.held[n.Name] == nil {
+		if c.natsConfEdit.held[n.Name] == nil {
 			started = append(started, n.Name)
 		} else {
 			held = append(held, n.Name)
@@ -116,12 +116,12 @@ func (c *Cluster) rollOutConf(ctx context.Context) error {
 	}
 	err := c.confirmConf(ctx, started...)
 	for _, node := range held {
-		if err != nil || c.edit.failure != nil {
+		if err != nil || c.natsConfEdit.failure != nil {
 			break
 		}
 		c.Infof("Restarting the server of %s with the edited nats.conf.", node)
-		c.edit.isTried = true
-		delete(c.edit.held, node)
+		c.natsConfEdit.isTried = true
+		delete(c.natsConfEdit.held, node)
 		if err = c.restartServersAfter(ctx, c.configure, node); err == nil {
 			err = c.confirmConf(ctx, node)
 		}
@@ -161,7 +161,7 @@ func (c *Cluster) confirmConf(ctx context.Context, names ...string) (err error) 
 	if err != nil {
 		return fmt.Errorf("the edited nats.conf failed: %w. The rollback did not finish: %w", cause, err)
 	}
-	c.edit.failure = bus.E(bus.Invalid, "the edited nats.conf failed: %w. The previous one was restored, and the cluster is healthy", cause).
+	c.natsConfEdit.failure = bus.E(bus.Invalid, "the edited nats.conf failed: %w. The previous one was restored, and the cluster is healthy", cause).
 		WithHint("correct %s, and run the command again", c.path(nodeconf.CommonFile))
 	return nil
 }

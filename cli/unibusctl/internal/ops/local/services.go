@@ -198,7 +198,7 @@ func (c *Cluster) restartNode(ctx context.Context, node string) error {
 	if err := c.startNode(node); err != nil {
 		return err
 	}
-	return c.refusals[node]
+	return c.startRefusals[node]
 }
 
 // Kill ends all processes of a node as a power cut would.

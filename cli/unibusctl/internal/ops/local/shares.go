@@ -19,7 +19,7 @@ import (
 
 // warnOfDeletions names the shares of consumers whose importer can delete messages.
 func (c *Cluster) warnOfDeletions(ctx context.Context, added []bus.AppShare) {
-	reach := c.opsReach()
+	reach := c.operatorEndpoints()
 	reach.SysSeed = c.seedFile("sys")
 	var running []string
 	for _, n := range c.runningServers() {
@@ -94,7 +94,7 @@ func (c *Cluster) checkShareLevel(ctx context.Context, added []bus.AppShare) err
 		return nil
 	}
 	if len(c.runningServers()) > len(c.inventory.Nodes)/2 {
-		return rollout.CheckLiveShareLevel(ctx, c.Live, c.opsReach())
+		return rollout.CheckLiveShareLevel(ctx, c.Live, c.operatorEndpoints())
 	}
 	return bus.E(bus.Conflict, "shares between accounts need storage format version %d, "+
 		"and the version can't be checked while the cluster is stopped",

@@ -48,7 +48,7 @@ func TestSharesMoveToThreeMachines(t *testing.T) {
 		{with, without, "lacks the share"},
 		{without, with, "which doesn't exist in the local cluster"},
 	} {
-		if err := checkAccountsMove(c.current, c.target); !strings.Contains(fmt.Sprint(err), c.want) {
+		if err := checkTargetHasAccounts(c.current, c.target); !strings.Contains(fmt.Sprint(err), c.want) {
 			t.Errorf("%v, want %q", err, c.want)
 		}
 	}

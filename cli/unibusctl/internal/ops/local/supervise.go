@@ -62,8 +62,8 @@ func (c *Cluster) Supervise(ctx context.Context, o UpOptions, ready func(Started
 	if err == nil {
 		found = nil
 		notifyReady()
-		if c.edit.failure != nil {
-			c.Warn(c.edit.failure)
+		if c.natsConfEdit.failure != nil {
+			c.Warn(c.natsConfEdit.failure)
 		}
 		for _, refusal := range c.listRefusals() { // the other nodes serve meanwhile
 			c.Warn(refusal)
@@ -160,7 +160,7 @@ func (c *Cluster) restartEnded(restarts map[string]*restart) (err error) {
 				continue
 			}
 			c.Infof("%s has exited, and is being restarted. The last line of %s: %s", key, log, lastLines(log, 1))
-			err = errors.Join(err, c.start(n.Name, s), c.writeDescription(), c.refusals[n.Name])
+			err = errors.Join(err, c.start(n.Name, s), c.writeDescription(), c.startRefusals[n.Name])
 		}
 		err = errors.Join(err, rotateLog(c.logFile(n.Name, storeCheck)))
 		if c.isRunning(n.Name, natsServer) && !c.state.Watchers[watcherKey(n.Name)].isAlive() && isDue(processKey(n.Name, storeCheck)) {

@@ -57,7 +57,7 @@ func (c *Cluster) Up(ctx context.Context, o UpOptions) (started Started, err err
 		return err
 	})
 	started, err = c.completeUp(ctx, o, keys, err)
-	return started, cmp.Or(err, c.edit.failure, cmp.Or(c.listRefusals()...))
+	return started, cmp.Or(err, c.natsConfEdit.failure, cmp.Or(c.listRefusals()...))
 }
 
 // prepareDir creates the cluster's directory, unless the cluster could not run there.
@@ -133,7 +133,7 @@ func (c *Cluster) completeUp(ctx context.Context, o UpOptions, keys []string, st
 			if started, err = c.finishStart(ctx, o); err != nil {
 				return err
 			}
-			return c.auditStart(ctx)
+			return c.flushPendingAudit(ctx)
 		})
 	}
 	if ctx.Err() != nil && len(keys) > 0 {
@@ -142,7 +142,7 @@ func (c *Cluster) completeUp(ctx context.Context, o UpOptions, keys []string, st
 		})
 		return started, errors.Join(ctx.Err(), stopErr)
 	}
-	started.IsUnchanged = len(keys) == 0 && !started.IsNew && !c.edit.isTried
+	started.IsUnchanged = len(keys) == 0 && !started.IsNew && !c.natsConfEdit.isTried
 	return started, err
 }
 
@@ -176,10 +176,10 @@ func (c *Cluster) applyOptions(ctx context.Context, o UpOptions) error {
 		}
 	}
 	changes, _ := c.unrenderedChanges(c.inventory) // configure reports a file that cannot be read
-	c.edit = confEdit{}
+	c.natsConfEdit = confEdit{}
 	for _, change := range changes {
 		if isConfChange(change) {
-			c.edit.audited = append(c.edit.audited, change.Text)
+			c.natsConfEdit.audited = append(c.natsConfEdit.audited, change.Text)
 		}
 	}
 	rendered := c.renderedAccounts()
