@@ -109,8 +109,8 @@ func runRoomMove(ctx context.Context, a *cmdutil.App, from, to bus.RoomID) error
 	return move.announce(ctx, a)
 }
 
-// checkPermission rejects the move unless the caller may change the old room's description. That is the last step, and
-// would otherwise fail after the members have been told to leave.
+// check rejects the move unless the caller may change the old room's description. That is the last step, and would
+// otherwise fail after the members have been told to leave.
 func (r roomMove) check(direct bool) error {
 	callerMembership := cmdutil.FindMember(r.from.Members, r.caller.NKey)
 	isOwner := callerMembership.Status == bus.Present && callerMembership.Role == bus.Owner
