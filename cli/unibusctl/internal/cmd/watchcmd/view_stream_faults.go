@@ -150,7 +150,7 @@ func streamFaultAdvice(fault bus.AppCondition, s bus.AppStreamInfo) string {
 }
 
 // lossAdvice returns advice for a consumer that is losing messages, chosen by how it has lost most of them. The text
-// continues a sentence that begins with the consumer's name. connListCommand is the command that lists the account's
+// continues a sentence that begins with the consumer's name. connListCmd is the command that lists the account's
 // connections.
 func lossAdvice(c bus.AppConsumerInfo, connListCmd string) string {
 	messages := func(count uint64) string { return term.Pluralize(int(count), "message") }
