@@ -75,8 +75,10 @@ func (p SubjectPatterns) includes(other SubjectPatterns) bool {
 	}
 
 	// p must allow everything that other's allow list does.
-	allowIndex2, otherQueuePatterns := indexAllowed(p.Allow), selectWhere(other.Allow, hasQueue)
-	return !slices.ContainsFunc(other.effectiveAllows(), func(pattern string) bool { return !allowIndex2.allowsAllOf(pattern, otherQueuePatterns) })
+	allows, otherQueuePatterns := indexAllowed(p.Allow), selectWhere(other.Allow, hasQueue)
+	return !slices.ContainsFunc(other.effectiveAllows(), func(pattern string) bool {
+		return !allows.allowsAllOf(pattern, otherQueuePatterns)
+	})
 }
 
 // AccountRights holds a user's permissions in an application account. Patterns protect against mistakes, but do not
@@ -186,7 +188,8 @@ func (r AccountRights) validateInbox() error {
 
 	for _, pattern := range r.Subscribe.ignoringQueueGroups().Allow {
 		// Check the widest subscription, because nats-server 2.15.3 accepts a.> under the pattern a.*.
-		if readableInboxes, readsInboxes := wildcard.Intersect(widestSubscription(pattern), anyInbox); readsInboxes && !wildcard.Covers(r.Inboxes(), readableInboxes) {
+		if readableInboxes, readsInboxes := wildcard.Intersect(widestSubscription(pattern), anyInbox); readsInboxes &&
+			!wildcard.Covers(r.Inboxes(), readableInboxes) {
 			return E(Invalid, "a private inbox can't be combined with the subscribe pattern %s, which reads the inboxes of others",
 				quoteInput(pattern))
 		}
