@@ -191,16 +191,16 @@ const MaxBlobCount = 1000
 // ParseBlobLimits parses a room's file limits, such as "2GiB:1000": a total size in whole MiB or GiB, and a number of
 // files.
 func ParseBlobLimits(s string) (BlobLimits, error) {
-	var size2 int64
+	var size int64
 	var unit string
 	var count int
 
 	// Sscanf ignores trailing text, so also check that the values reproduce the input.
-	if _, err := fmt.Sscanf(s, "%d%3s:%d", &size2, &unit, &count); err == nil &&
-		fmt.Sprintf("%d%s:%d", size2, unit, count) == s {
+	if _, err := fmt.Sscanf(s, "%d%3s:%d", &size, &unit, &count); err == nil &&
+		fmt.Sprintf("%d%s:%d", size, unit, count) == s {
 		for unitName, unitBytes := range map[string]int64{"MiB": 1 << 20, "GiB": 1 << 30} {
-			if unit == unitName && 1 <= size2 && size2 <= 1<<20 && 1 <= count && count <= MaxBlobCount {
-				return BlobLimits{Bytes: size2 * unitBytes, Count: count}, nil
+			if unit == unitName && 1 <= size && size <= 1<<20 && 1 <= count && count <= MaxBlobCount {
+				return BlobLimits{Bytes: size * unitBytes, Count: count}, nil
 			}
 		}
 	}

@@ -307,24 +307,24 @@ func (c accessChange) expiresSooner() bool {
 
 // expiringCredentials returns the credentials that still work after the change, but will stop working sooner because
 // the change gives the user or one of their grants an earlier expiry.
-func (s accessChange) expiringCredentials() Credentials {
+func (c accessChange) expiringCredentials() Credentials {
 	expiring := Credentials{
-		Tokens:    selectWhere(s.before.Tokens, s.shortensToken),
-		Workloads: selectWhere(s.before.Workloads, s.shortensWorkload),
+		Tokens:    selectWhere(c.before.Tokens, c.shortensToken),
+		Workloads: selectWhere(c.before.Workloads, c.shortensWorkload),
 	}
-	if !s.expiresSooner() {
+	if !c.expiresSooner() {
 		return expiring
 	}
 
 	// The read tokens and invites that the user created stop working when the user expires. Simulate that expiry to
 	// find them, and list those that would otherwise last longer.
-	userExpiry := s.after.User.FixedExpiry()
-	atExpiry := accessChange{before: s.after, after: s.after, now: s.now}
-	atExpiry.after.User.ExpiresAt = &s.now
-	expiring.Hooks = selectWhere(s.before.Seen.Hooks, func(h HookInfo) bool {
+	userExpiry := c.after.User.FixedExpiry()
+	atExpiry := accessChange{before: c.after, after: c.after, now: c.now}
+	atExpiry.after.User.ExpiresAt = &c.now
+	expiring.Hooks = selectWhere(c.before.Seen.Hooks, func(h HookInfo) bool {
 		return atExpiry.endsReadToken(h) && expiresLater(h.ExpiresAt, userExpiry)
 	})
-	expiring.Invites = selectWhere(s.before.Seen.Invites, func(i InviteInfo) bool {
+	expiring.Invites = selectWhere(c.before.Seen.Invites, func(i InviteInfo) bool {
 		return atExpiry.endsInvite(i) && i.ExpiresAt.After(*userExpiry)
 	})
 	return expiring
@@ -477,17 +477,17 @@ func grantExceeds(g, other *GrantInfo) bool {
 
 // next returns the grant that replaces g when it expires, or nil if there is none.
 func (g GrantInfo) next() *GrantInfo {
-	next := g.Afterwards
-	if next == nil {
+	successor := g.Afterwards
+	if successor == nil {
 		return nil
 	}
 
-	g.AccountRights = next.AccountRights
-	g.MaxConnections = next.MaxConnections
-	g.ExpiresAt = next.ExpiresAt
-	g.Limited = next.Limited
-	g.Afterwards = next.Afterwards
-	if next.ByGroup {
+	g.AccountRights = successor.AccountRights
+	g.MaxConnections = successor.MaxConnections
+	g.ExpiresAt = successor.ExpiresAt
+	g.Limited = successor.Limited
+	g.Afterwards = successor.Afterwards
+	if successor.ByGroup {
 		g.GrantedBy = SSOActor
 	}
 	return &g
