@@ -117,7 +117,7 @@ type MessageHeader struct {
 	Value string `json:"value"`
 }
 
-// ReceivedMessage is a room message in the format that programs receive when they read a room as JSON lines.
+// ReceivedMessage is a room message in the format that applications receive when they read a room as JSON lines.
 type ReceivedMessage struct {
 	Room   RoomID   `json:"room"`
 	Handle Handle   `json:"handle"`         // the sender's handle; empty if the sender is not a member
@@ -128,22 +128,27 @@ type ReceivedMessage struct {
 	Next     uint64          `json:"next,omitempty"`     // in a durable room, the cursor for resuming after this message
 }
 
-// ToReceived converts a stored message to a ReceivedMessage, adding the sender's handle and the payload as text.
+// ToReceived converts a stored message to the format in which applications receive it. by and hook identify the sender,
+// and next is the cursor for resuming after this message.
 func (m StoredMessage) ToReceived(room RoomID, by Handle, hook HookName, next uint64) ReceivedMessage {
-	out := ReceivedMessage{Room: room, Handle: by, Hook: hook, StoredMessage: m, Next: next}
-	header := ""
+	received := ReceivedMessage{Room: room, Handle: by, Hook: hook, StoredMessage: m, Next: next}
+
+	// A webhook's payload can hold both rendered text and the original JSON document. OriginalHeader says where to
+	// split it.
+	originalOffset := ""
 	if i := slices.IndexFunc(m.Headers, func(h MessageHeader) bool { return h.Name == OriginalHeader }); i >= 0 {
-		header = m.Headers[i].Value
+		originalOffset = m.Headers[i].Value
 	}
-	text, original := SplitOriginal(header, m.Data)
+	text, original := SplitOriginal(originalOffset, m.Data)
+
 	if utf8.Valid(m.Data) {
 		payloadText := string(text)
-		out.Text = &payloadText
+		received.Text = &payloadText
 	}
 	if json.Valid(original) {
-		out.Original = original
+		received.Original = original
 	}
-	return out
+	return received
 }
 
 // Retention limits what a durable room stores. When a limit is reached, the room deletes its oldest messages. A zero
@@ -184,8 +189,8 @@ const (
 	maxRoomMessages  = 1 << 40
 )
 
-// Validate returns an Invalid error if a limit is out of range. The error describes the limit in words, because the API,
-// the flags and access files each spell its name differently.
+// Validate returns an Invalid error if a limit is out of range, or isn't allowed in a job room or state room. The error
+// describes the limit in words, because the API, the flags and access files each spell its name differently.
 func (r Retention) Validate() error {
 	switch {
 	case r.MaxAgeSeconds != 0 && (r.MaxAgeSeconds < minRoomAge || r.MaxAgeSeconds > maxRoomAge):

@@ -20,7 +20,7 @@ const (
 	NotFound        Code = "not_found"       // definitely absent; a timeout never has this code
 	Conflict        Code = "conflict"        // the current state does not allow the request
 	Unavailable     Code = "unavailable"     // no quorum, lease or response, so the result is unknown; retry
-	Internal        Code = "internal"        // a fault in unibus
+	Internal        Code = "internal"        // a bug or failure in unibus
 )
 
 // Error is the error type of the API, the SDK and the services. Msg is for the caller
@@ -43,8 +43,8 @@ func E(code Code, format string, args ...any) *Error {
 	return &Error{Code: code, Msg: RedactSecrets(message), Err: errors.Unwrap(err)}
 }
 
-// natsReconnectingText is the error of nats.go for any write during a reconnect, because the connections of unibus buffer nothing.
-// It would send its reader looking for a limit.
+// natsReconnectingText is the error that nats.go returns for any write during a reconnect, because unibus disables the
+// reconnect buffer. E replaces this text, which would make the reader look for a limit that doesn't exist.
 const natsReconnectingText = "nats: outbound buffer limit exceeded"
 
 // WithHint returns a copy of e with a hint: the next command to run. The arguments are
@@ -86,6 +86,8 @@ func Command(format string, args ...any) string {
 	return fmt.Sprintf(format, args...)
 }
 
+// quoteArg quotes one argument of [Command] for a shell. Integers and ShellLiterals stay unchanged, and a []string
+// becomes one word for each element.
 func quoteArg(arg any) any {
 	switch v := arg.(type) {
 	case ShellLiteral, int, int64, uint64:
@@ -100,9 +102,9 @@ func quoteArg(arg any) any {
 	return ShellLiteral(ShellQuote(fmt.Sprint(arg)))
 }
 
-// ShellQuote quotes s if necessary, so that a shell reads it as one word and expands nothing
-// in it. The result is printable. A word with a leading dash is still an option for
-// most programs, so no name of unibus may begin with one.
+// ShellQuote quotes s if necessary, so that a shell reads it as one word and expands nothing in it. The result is
+// printable. Quoting doesn't stop most programs from reading a word with a leading dash as an option, so no name in
+// unibus may begin with a dash.
 func ShellQuote(s string) string {
 	switch {
 	case s != "" && !strings.ContainsFunc(s, needsQuoting):
@@ -110,8 +112,8 @@ func ShellQuote(s string) string {
 	case isPrintableLine(s):
 		return "'" + strings.ReplaceAll(s, "'", `'\''`) + "'"
 	}
-	// This is the ANSI-C quoting of bash, zsh and ksh. Other shells read it as
-	// harmless text.
+	// s has unprintable characters, so escape them with the ANSI-C quoting of bash, zsh and ksh. Other shells read that
+	// as harmless text.
 	var b strings.Builder
 	b.WriteString("$'")
 	for _, c := range []byte(s) {

@@ -6,8 +6,8 @@ import (
 	"strings"
 )
 
-// ErrorReason tells errors of one Code apart, so that no program has to read their messages. Reasons never change. Most errors
-// have none, and later releases may add more.
+// ErrorReason distinguishes errors that have the same Code, so that callers don't have to parse messages. Reasons never
+// change. Most errors have none, and later releases may add more.
 type ErrorReason string
 
 // The reasons of errors.
@@ -35,8 +35,9 @@ func (e *Error) WithRoomReason(reason ErrorReason, room RoomID) *Error {
 	return &c
 }
 
-// ReasonOf returns the reason of the first *Error in err's chain, and the room that it is about. Both may be empty. Unlike the
-// field Reason, it also works for the errors of nodes up to level 10, which send only a message.
+// ReasonOf returns the reason of the first *Error in err's chain, and the room that it is about. Both may be empty.
+// Unlike the field Reason, it also works for errors from older nodes (up to storage level 10), which send only a
+// message.
 func ReasonOf(err error) (ErrorReason, RoomID) {
 	var e *Error
 	switch {
@@ -45,13 +46,16 @@ func ReasonOf(err error) (ErrorReason, RoomID) {
 	case e.Reason != "":
 		return e.Reason, e.Room
 	}
-	isAppendedTo := e.Err != nil && strings.HasPrefix(e.Msg, e.Err.Error()) // so e still says what its cause says
-	if isAppendedTo && CodeOf(e.Err) == e.Code {
+
+	// If e only appends text to the message of its cause, and has the same code, then the cause's reason applies to e
+	// too.
+	extendsCause := e.Err != nil && strings.HasPrefix(e.Msg, e.Err.Error())
+	if extendsCause && CodeOf(e.Err) == e.Code {
 		if reason, room := ReasonOf(e.Err); reason != "" {
 			return reason, room
 		}
 	}
-	return reasonOfLevel10(e)
+	return inferReasonFromMessage(e)
 }
 
 var (
@@ -59,26 +63,29 @@ var (
 	level10DurableHintPattern = regexp.MustCompile(`^unibusctl room set (?:ROOM|(\S+)) --durable$`)
 )
 
-// reasonOfLevel10 knows the words of released nodes, and so must not follow a change of today's.
-func reasonOfLevel10(e *Error) (ErrorReason, RoomID) {
-	if m := level10NoRoomPattern.FindStringSubmatch(e.Msg); m != nil {
-		return ReasonNoRoom, RoomID(m[1])
+// inferReasonFromMessage derives the reason of an error from its message or hint, for older nodes (up to storage level
+// 10) that send no reason. It also returns the room, if the text names one. The texts below are those of released
+// versions, so they must not be updated when the current messages change.
+func inferReasonFromMessage(e *Error) (ErrorReason, RoomID) {
+	if match := level10NoRoomPattern.FindStringSubmatch(e.Msg); match != nil {
+		return ReasonNoRoom, RoomID(match[1])
 	}
-	if m := level10DurableHintPattern.FindStringSubmatch(e.Hint); m != nil {
-		return ReasonNotDurable, RoomID(m[1])
+	if match := level10DurableHintPattern.FindStringSubmatch(e.Hint); match != nil {
+		return ReasonNotDurable, RoomID(match[1])
 	}
-	has := func(code Code, words string) bool { return e.Code == code && strings.Contains(e.Msg, words) }
-	begins := func(code Code, words string) bool { return e.Code == code && strings.HasPrefix(e.Msg, words) }
+
+	contains := func(code Code, text string) bool { return e.Code == code && strings.Contains(e.Msg, text) }
+	startsWith := func(code Code, text string) bool { return e.Code == code && strings.HasPrefix(e.Msg, text) }
 	switch {
-	case has(Unauthenticated, "a signed request of an active user is needed"):
+	case contains(Unauthenticated, "a signed request of an active user is needed"):
 		return ReasonKeyRefused, ""
-	case begins(Unavailable, "this node cannot decide now"), begins(Unavailable, "no quorum: the nonce was not recorded"):
+	case startsWith(Unavailable, "this node cannot decide now"), startsWith(Unavailable, "no quorum: the nonce was not recorded"):
 		return ReasonNoQuorum, ""
-	case has(NotFound, "no such route"):
+	case contains(NotFound, "no such route"):
 		return ReasonNoRoute, ""
-	case has(Invalid, "has an unknown field"):
+	case contains(Invalid, "has an unknown field"):
 		return ReasonUnknownField, ""
-	case has(Conflict, "was archived; an id is never used again"):
+	case contains(Conflict, "was archived; an id is never used again"):
 		return ReasonRoomArchived, ""
 	}
 	return "", ""

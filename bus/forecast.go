@@ -58,10 +58,8 @@ const (
 	maxForecastHorizon = 10 * 366 * 24 * time.Hour
 )
 
-// ForecastFull predicts when usage will reach limit. The last of the samples must be from today. It returns nil if usage
-// will never reach the limit, the date is too far away, or there is too little history. The growth rate is a median, so
-// that a single import or cleanup does not distort it. ForecastFull takes the higher of two medians: that of consecutive
-// days, and that of all pairs of samples, which also captures weekly growth.
+// ForecastFull predicts when usage will reach limit. The samples are in chronological order, and the last must be from
+// today. It returns nil if usage isn't growing, the date is too far away, or there is too little history.
 func ForecastFull(samples []UsageSample, limit int64) *time.Time {
 	if len(samples) == 0 {
 		return nil
@@ -70,30 +68,37 @@ func ForecastFull(samples []UsageSample, limit int64) *time.Time {
 	if latest.Used >= limit {
 		return &latest.At
 	}
-	var daily, all []float64 // growth per second
+
+	// Compute the growth rate between every pair of samples that are far enough apart. The rate from each sample to the
+	// next such sample also counts as a daily rate.
+	var dailyRates, allRates []float64 // growth per second
 	for i, from := range samples {
-		next := true
+		isNextSample := true
 		for _, to := range samples[i+1:] {
-			passed := to.At.Sub(from.At)
-			if passed < minSampleInterval {
+			elapsed := to.At.Sub(from.At)
+			if elapsed < minSampleInterval {
 				continue
 			}
-			rate := float64(to.Used-from.Used) / passed.Seconds()
-			all = append(all, rate)
-			if next {
-				daily = append(daily, rate)
-				next = false
+			rate := float64(to.Used-from.Used) / elapsed.Seconds()
+			allRates = append(allRates, rate)
+			if isNextSample {
+				dailyRates = append(dailyRates, rate)
+				isNextSample = false
 			}
 		}
 	}
-	if len(all) == 0 || latest.At.Sub(samples[0].At) < minForecastHistory {
+
+	if len(allRates) == 0 || latest.At.Sub(samples[0].At) < minForecastHistory {
 		return nil
 	}
-	slices.Sort(daily)
-	slices.Sort(all)
-	rate := max(daily[len(daily)/2], all[len(all)/2])
-	if left := float64(limit-latest.Used) / rate; rate > 0 && left < maxForecastHorizon.Seconds() {
-		return new(latest.At.Add(time.Duration(left) * time.Second))
+
+	// Use medians, so that a single import or cleanup doesn't distort the forecast. The median of all pairs also
+	// captures growth that happens only weekly, so take the higher of the two.
+	slices.Sort(dailyRates)
+	slices.Sort(allRates)
+	rate := max(dailyRates[len(dailyRates)/2], allRates[len(allRates)/2])
+	if secondsLeft := float64(limit-latest.Used) / rate; rate > 0 && secondsLeft < maxForecastHorizon.Seconds() {
+		return new(latest.At.Add(time.Duration(secondsLeft) * time.Second))
 	}
 	return nil
 }

@@ -32,7 +32,7 @@ type Forward struct {
 	Ended  bool       `json:"ended,omitempty"` // the forwarder was removed
 }
 
-// Validate checks that the forwarder's fields are well formed. No access decision depends on them.
+// Validate checks that the stored state of a forwarder is well formed. No access decision depends on it.
 func (f Forward) Validate() error {
 	if _, err := ParseRoomID(string(f.Room)); err != nil {
 		return err
@@ -40,8 +40,12 @@ func (f Forward) Validate() error {
 	if _, err := ParseHookName(string(f.Name)); err != nil {
 		return err
 	}
+
 	const maxHolderLength, maxWhyLength = 100, 300
-	if f.V != 1 || f.Next == 0 || len(f.Holder) > maxHolderLength || len(f.Why) > maxWhyLength || !utf8.ValidString(f.Holder+f.Why) {
+
+	// The record version must be 1, and Next is a stream sequence number, which starts at 1.
+	if f.V != 1 || f.Next == 0 || len(f.Holder) > maxHolderLength || len(f.Why) > maxWhyLength ||
+		!utf8.ValidString(f.Holder+f.Why) {
 		return E(Invalid, "invalid state of forwarder %s", f.Name)
 	}
 	return nil

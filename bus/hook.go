@@ -40,7 +40,7 @@ const (
 	maxHookSecrets = 8
 )
 
-// Hook is the part of a user record that makes the user a webhook. A program that posts to the API with the hook's
+// Hook is the part of a user record that makes the user a webhook. An application that posts to the API with the hook's
 // secret stores a message in the room, with the hook as its sender. The hook's key has no private half, so a hook can
 // neither connect nor sign.
 //
@@ -52,7 +52,7 @@ type Hook struct {
 	Template string       `json:"template,omitempty"` // text/template: see package hook
 	Secrets  []HookSecret `json:"secrets"`            // newest first
 
-	// Signed lets programs also authenticate a message by signing it, as GitHub and Gitea do. The URL then needs no
+	// Signed lets applications also authenticate a message by signing it, as GitHub and Gitea do. The URL then needs no
 	// secret, but the record contains the verification key. It requires storage level 7.
 	Signed bool `json:"signed,omitempty"`
 
@@ -79,18 +79,20 @@ var errReadTokenOptions error = E(Invalid, "a read token cannot have a topic, a 
 
 // Validate checks the hook's room, name, topic, template size and secret hashes.
 func (h Hook) Validate() error {
-	_, room := ParseRoomID(string(h.Room))
-	_, name := ParseHookName(string(h.Name))
-	_, topic := ParseTopic(h.Topic)
+	_, roomErr := ParseRoomID(string(h.Room))
+	_, nameErr := ParseHookName(string(h.Name))
+	_, topicErr := ParseTopic(h.Topic)
 	if h.Reads {
-		topic = nil
+		// A read token can't post, so it must have no topic, and none of the other options for posting.
+		topicErr = nil
 		if h.Topic != "" || h.Template != "" || h.Signed {
-			topic = errReadTokenOptions
+			topicErr = errReadTokenOptions
 		}
 	}
-	if err := cmp.Or(room, name, topic); err != nil {
+	if err := cmp.Or(roomErr, nameErr, topicErr); err != nil {
 		return err
 	}
+
 	if len(h.Template) > MaxHookTemplate {
 		return E(Invalid, "the template of a hook may have at most %d bytes", MaxHookTemplate)
 	}
@@ -120,24 +122,27 @@ func (h Hook) ValidSecrets(now time.Time) []HookSecret {
 // WithSecret returns a copy of the hook with s as its newest secret. The previous secret stays valid for HookOverlap. If
 // expired is true, meaning that the hook has expired, all previous secrets are dropped.
 func (h Hook) WithSecret(s HookSecret, expired bool) Hook {
-	old := h.ValidSecrets(s.MadeAt)
+	previous := h.ValidSecrets(s.MadeAt)
 	if expired {
-		old = nil
+		previous = nil
 	}
-	until := s.MadeAt.Add(HookOverlap)
-	for i := range old {
-		if old[i].Until == nil {
-			old[i].Until = &until
+
+	overlapEnd := s.MadeAt.Add(HookOverlap)
+	for i := range previous {
+		if previous[i].Until == nil {
+			previous[i].Until = &overlapEnd
 		}
 	}
-	h.Secrets = append([]HookSecret{s}, old[:min(len(old), maxHookSecrets-1)]...)
+
+	h.Secrets = append([]HookSecret{s}, previous[:min(len(previous), maxHookSecrets-1)]...)
 	return h
 }
 
 // HookHandle returns the generated user name (handle) of the webhook whose key is k.
 func HookHandle(k UserKey) Handle { return Handle("hook-" + k.Hex()[:10]) }
 
-// RandomPublicKey returns a public key without a known private key. It is a random point of the curve.
+// RandomPublicKey returns a public key whose private key nobody knows. It draws random bytes until they form a valid
+// ed25519 public key.
 func RandomPublicKey() UserKey {
 	for {
 		var k UserKey
@@ -156,8 +161,8 @@ func NewHookSecret() string {
 	return HookPrefix + secrets.New()
 }
 
-// HookSigningKey derives from a webhook's secret the key with which a program signs its messages to that hook. The secret
-// cannot be recovered from the key.
+// HookSigningKey derives from a webhook's secret the key with which an application signs its messages to that hook. The
+// secret cannot be recovered from the key.
 func HookSigningKey(secret string) string {
 	sum := sha256.Sum256([]byte("unibus/v1/hook-signature\x00" + secret))
 	return "ubs_" + secrets.Encoding.EncodeToString(sum[:20])

@@ -19,7 +19,7 @@ func ParseIssuerName(s string) (IssuerName, error) {
 	return IssuerName(s), nil
 }
 
-// The limits of issuers. With them a record stays below the largest size of a message.
+// The limits of issuers. They keep an issuer's record below the maximum size of a message.
 const (
 	MaxIssuers      = 100
 	MaxIssuerCASize = 16 << 10
@@ -28,8 +28,8 @@ const (
 // IssuerVersion is the only version of an Issuer record that this build reads and writes.
 const IssuerVersion = 1
 
-// Issuer is the record of a platform that signs tokens for its pods or jobs. It gives no access by itself: see WorkloadLogin. It
-// requires storage level 10.
+// Issuer is the record of a platform, such as Kubernetes or a CI service, that signs tokens for its pods or jobs. It
+// gives no access by itself: see WorkloadLogin. It requires storage level 10.
 type Issuer struct {
 	V    int        `json:"v"`
 	Name IssuerName `json:"name"`
@@ -57,7 +57,7 @@ func (i Issuer) Validate() error {
 	return cmp.Or(err, checkIssuerURL(i.URL))
 }
 
-// Settings returns what an admin has set.
+// Settings returns the settings that an admin has configured. It includes the keys only if the admin supplied them.
 func (i Issuer) Settings() IssuerSettings {
 	s := IssuerSettings{URL: i.URL, CA: i.CA}
 	if i.Pasted {
@@ -66,7 +66,8 @@ func (i Issuer) Settings() IssuerSettings {
 	return s
 }
 
-// HasSettings reports whether s would change nothing. The order and the spelling of pasted keys do not count.
+// HasSettings reports whether the issuer already has the settings s. The order and formatting of manually supplied keys
+// do not matter.
 func (i Issuer) HasSettings(s IssuerSettings) bool {
 	if i.URL != s.URL || i.CA != s.CA || i.Pasted != (s.Keys != "") {
 		return false
@@ -80,18 +81,20 @@ func (i Issuer) HasKeys(keys []IssuerKey) bool {
 	return slices.EqualFunc(i.Keys, keys, IssuerKey.equal)
 }
 
-// IssuerSettings is what an admin says about an issuer.
+// IssuerSettings are the settings of an issuer that an admin configures.
 type IssuerSettings struct {
 	URL  string
 	CA   string // the text of a PEM file; only for keys that are fetched
 	Keys string // the text of a JSON Web Key Set; empty: the nodes fetch the keys
 }
 
-// Validate checks every field.
+// Validate checks the settings of a token issuer. The URL must be secure. There may be either a valid key set, or a CA
+// certificate for fetching the keys, but not both.
 func (s IssuerSettings) Validate() error {
 	if err := checkIssuerURL(s.URL); err != nil {
 		return err
 	}
+
 	switch {
 	case s.CA != "" && s.Keys != "":
 		return E(Invalid, "specify either the issuer's keys or a CA, not both: no CA is needed unless the nodes fetch the keys")
@@ -104,6 +107,7 @@ func (s IssuerSettings) Validate() error {
 	case s.Keys == "":
 		return nil
 	}
+
 	_, err := ParseIssuerKeys([]byte(s.Keys))
 	return err
 }

@@ -13,7 +13,8 @@ import (
 	"github.com/go-jose/go-jose/v4"
 )
 
-// The limits of an issuer's keys. Anybody can make a node verify a signature, so keys that are slow to verify with are refused.
+// The limits of an issuer's keys. Anybody can make a node verify a signature, so keys that are slow to verify are
+// rejected.
 const (
 	MaxIssuerKeys  = 32
 	maxKeyIDLength = 200
@@ -32,8 +33,9 @@ func (k IssuerKey) equal(other IssuerKey) bool {
 	return k.ID == other.ID && k.Algorithm == other.Algorithm && bytes.Equal(k.Public, other.Public)
 }
 
-// ParseIssuerKeys returns the signing keys of a JSON Web Key Set, sorted by ID. It leaves out those that it cannot use, as RFC 7517,
-// section 5 asks, and fails if none remains. Its errors never quote the text.
+// ParseIssuerKeys returns the signing keys of a JSON Web Key Set, sorted by ID. It skips keys that it can't parse or
+// use, as section 5 of RFC 7517 recommends, and fails if none remain. It also rejects private keys and duplicate IDs.
+// Its errors never quote the input.
 func ParseIssuerKeys(keySet []byte) ([]IssuerKey, error) {
 	var doc struct {
 		Keys []json.RawMessage `json:"keys"`
@@ -41,6 +43,7 @@ func ParseIssuerKeys(keySet []byte) ([]IssuerKey, error) {
 	if err := json.Unmarshal(keySet, &doc); err != nil || doc.Keys == nil {
 		return nil, E(Invalid, `the keys are no JSON Web Key Set, which begins with {"keys":[`)
 	}
+
 	var keys []IssuerKey
 	for _, raw := range doc.Keys {
 		var jwk jose.JSONWebKey
@@ -50,7 +53,8 @@ func ParseIssuerKeys(keySet []byte) ([]IssuerKey, error) {
 		if !jwk.IsPublic() {
 			return nil, E(Invalid, "the key set contains a private or shared key: give only public keys")
 		}
-		if key, isUsable := signingKeyOf(jwk); isUsable && !slices.ContainsFunc(keys, key.equal) {
+
+		if key, isUsable := toSigningKey(jwk); isUsable && !slices.ContainsFunc(keys, key.equal) {
 			keys = append(keys, key)
 		}
 		if len(keys) > MaxIssuerKeys {
@@ -61,6 +65,7 @@ func ParseIssuerKeys(keySet []byte) ([]IssuerKey, error) {
 		return nil, E(Invalid, "the key set has no signing key: RSA of %d to %d bits, ECDSA or Ed25519, whose use is sig, jwt-svid or absent",
 			minRSABits, maxRSABits)
 	}
+
 	slices.SortFunc(keys, func(a, b IssuerKey) int { return cmp.Compare(a.ID, b.ID) })
 	for i := 1; i < len(keys); i++ {
 		if keys[i].ID == keys[i-1].ID {
@@ -70,20 +75,26 @@ func ParseIssuerKeys(keySet []byte) ([]IssuerKey, error) {
 	return keys, nil
 }
 
-func signingKeyOf(jwk jose.JSONWebKey) (_ IssuerKey, isUsable bool) {
+// toSigningKey converts a JSON Web Key to an IssuerKey. isUsable is false unless it is an RSA key of an accepted size,
+// or an ECDSA or Ed25519 key, that is meant for signing and has a short, printable ID and algorithm.
+func toSigningKey(jwk jose.JSONWebKey) (_ IssuerKey, isUsable bool) {
 	switch public := jwk.Key.(type) {
 	case *rsa.PublicKey:
 		isUsable = minRSABits <= public.N.BitLen() && public.N.BitLen() <= maxRSABits
 	case *ecdsa.PublicKey, ed25519.PublicKey:
 		isUsable = true
 	}
-	signs := jwk.Use == "" || jwk.Use == "sig" || jwk.Use == "jwt-svid" // the last is of a SPIFFE bundle
-	hasPlainNames := len(jwk.KeyID) <= maxKeyIDLength && len(jwk.Algorithm) <= maxNameLength && isPrintableLine(jwk.KeyID+jwk.Algorithm)
+
+	isForSigning := jwk.Use == "" || jwk.Use == "sig" || jwk.Use == "jwt-svid" // SPIFFE bundles use jwt-svid
+	hasValidLabels := len(jwk.KeyID) <= maxKeyIDLength && len(jwk.Algorithm) <= maxNameLength &&
+		isPrintableLine(jwk.KeyID+jwk.Algorithm)
+
 	der, err := x509.MarshalPKIXPublicKey(jwk.Key)
-	return IssuerKey{ID: jwk.KeyID, Algorithm: jwk.Algorithm, Public: der}, isUsable && signs && hasPlainNames && err == nil
+	return IssuerKey{ID: jwk.KeyID, Algorithm: jwk.Algorithm, Public: der}, isUsable && isForSigning && hasValidLabels && err == nil
 }
 
-// FormatIssuerKeys returns keys as a JSON Web Key Set on one line, from which ParseIssuerKeys reads the same.
+// FormatIssuerKeys encodes keys as a JSON Web Key Set on one line, skipping any that are malformed. It is the inverse
+// of ParseIssuerKeys.
 func FormatIssuerKeys(keys []IssuerKey) string {
 	set := jose.JSONWebKeySet{Keys: []jose.JSONWebKey{}}
 	for _, k := range keys {

@@ -1,6 +1,7 @@
 package bus
 
-// checkJobs returns an Invalid error if r has a setting that would let a job room drop an unfinished job.
+// checkJobs returns an Invalid error if r is for a job room, which must keep every unfinished job, and has a setting
+// that could delete one.
 func (r Retention) checkJobs() error {
 	switch {
 	case !r.Jobs:
@@ -18,8 +19,9 @@ func (r Retention) hasAgeOrCountLimit() bool {
 	return r.MaxAgeSeconds != 0 || r.MaxMessages != 0 || r.WithDefaults().MinAgeSeconds != DefaultMinAge
 }
 
-// IsSparse reports whether the room removes messages between others that it keeps, as state rooms and job rooms do. A missing
-// sequence number is then no loss. Such a room never drops its oldest message for a new one.
+// IsSparse reports whether the room removes messages from the middle of its stream, as state rooms and job rooms do. A
+// missing sequence number then doesn't indicate data loss. Such a room never drops its oldest message to make space for
+// a new one.
 func (r Retention) IsSparse() bool { return r.State || r.Jobs }
 
 var errEncryptedJobRoom = E(Invalid, "a job room cannot be encrypted, because the nodes couldn't store failed jobs (dead letters) in it")

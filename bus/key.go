@@ -18,25 +18,29 @@ import (
 // can be the key of a map.
 type UserKey [32]byte
 
-// ParseUserKey accepts hex and nkey encodings. It rejects a key for which anybody could sign: see CheckUserKey.
+// ParseUserKey parses a user's public key, given as 64 lower-case hex digits or as an nkey. It rejects weak keys for
+// which anybody could sign: see CheckUserKey.
 func ParseUserKey(s string) (UserKey, error) {
-	var b []byte
+	var raw []byte
 	var err error
 	switch {
 	case len(s) == 64 && s == strings.ToLower(s):
-		b, err = hex.DecodeString(s)
+		raw, err = hex.DecodeString(s)
 	case len(s) == 56 && s[0] == 'U':
-		b, err = nkeys.Decode(nkeys.PrefixByteUser, []byte(s))
+		raw, err = nkeys.Decode(nkeys.PrefixByteUser, []byte(s))
 	}
-	if err != nil || len(b) != len(UserKey{}) {
+
+	// Input in neither format leaves raw empty.
+	if err != nil || len(raw) != len(UserKey{}) {
 		return UserKey{}, E(Invalid, "a user key is 64 lower-case hex digits or an nkey U... of 56 characters").
 			WithHint("unibusctl identity show FILE prints both")
 	}
-	k := UserKey(b)
-	if err := CheckUserKey(k); err != nil {
+
+	key := UserKey(raw)
+	if err := CheckUserKey(key); err != nil {
 		return UserKey{}, err
 	}
-	return k, nil
+	return key, nil
 }
 
 // SystemKey returns the sender key of the notices that the nodes themselves publish in rooms. It is the first valid curve
@@ -57,17 +61,22 @@ const SystemHandle Handle = "unibus"
 // for every message (RFC 8032 section 5.1.7 without the cofactor check). With a non-canonical encoding, one key could
 // belong to two users.
 func CheckUserKey(k UserKey) error {
+	// The checks are expensive, so skip them for a key that has passed before.
 	slot := &validKeyCache[binary.LittleEndian.Uint16(k[:])%uint16(len(validKeyCache))]
-	if known := slot.Load(); known != nil && *known == k {
+	if cached := slot.Load(); cached != nil && *cached == k {
 		return nil
 	}
-	p, err := new(edwards25519.Point).SetBytes(k[:])
+
+	point, err := new(edwards25519.Point).SetBytes(k[:])
 	if err != nil || !k.isCanonical() {
 		return E(Invalid, "this user key is not a canonical ed25519 public key")
 	}
-	if new(edwards25519.Point).MultByCofactor(p).Equal(edwards25519.NewIdentityPoint()) == 1 {
+
+	// A point has low order if multiplying it by the cofactor gives the identity.
+	if new(edwards25519.Point).MultByCofactor(point).Equal(edwards25519.NewIdentityPoint()) == 1 {
 		return E(Invalid, "this user key has low order: anyone could sign for it")
 	}
+
 	validKey := k // &k would make every call allocate
 	slot.Store(&validKey)
 	return nil
@@ -81,6 +90,7 @@ var validKeyCache [4096]atomic.Pointer[UserKey]
 // re-encoding the point would double the time that a service needs to load all records. The only other non-canonical
 // encodings, x = 0 with the sign bit set, belong to points of low order.
 func (k UserKey) isCanonical() bool {
+	// The key is little-endian, and its top bit is the sign of x. The prime's bytes are 0xed, 30 times 0xff, and 0x7f.
 	for _, b := range k[1:31] {
 		if b != 0xff {
 			return true
@@ -110,9 +120,9 @@ func (k UserKey) MarshalText() ([]byte, error) { return []byte(k.Hex()), nil }
 // UnmarshalText decodes a key with ParseUserKey, so that no stored record can contain a key that registration would
 // reject.
 func (k *UserKey) UnmarshalText(b []byte) error {
-	p, err := ParseUserKey(string(b))
+	parsed, err := ParseUserKey(string(b))
 	if err == nil {
-		*k = p
+		*k = parsed
 	}
 	return err
 }

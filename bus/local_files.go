@@ -27,6 +27,7 @@ func LoadRootCAs(caFile string) (*x509.CertPool, error) {
 		}
 		return pool, nil
 	}
+
 	pem, err := ReadCA(caFile)
 	if err != nil {
 		return nil, err
@@ -53,36 +54,41 @@ func ReadCA(caFile string) ([]byte, error) {
 	return text, nil
 }
 
-// CertificateError turns a TLS certificate verification failure for the server at address into an error that explains the
-// problem and suggests a fix. It returns nil if err has another cause.
+// CertificateError turns a TLS certificate verification failure for the server at address into an error that explains
+// the problem and suggests a fix. It returns nil if err has another cause.
 func CertificateError(address string, err error) *Error {
-	var invalid x509.CertificateInvalidError
-	var signer x509.UnknownAuthorityError
-	var name x509.HostnameError
+	var invalidErr x509.CertificateInvalidError
+	var authorityErr x509.UnknownAuthorityError
+	var hostnameErr x509.HostnameError
 	var explained *Error
+
 	switch {
-	case errors.As(err, &invalid) && invalid.Reason == x509.Expired && strings.Contains(invalid.Detail, " is before "):
+	case errors.As(err, &invalidErr) && invalidErr.Reason == x509.Expired && strings.Contains(invalidErr.Detail, " is before "):
+		// x509 also reports a certificate that isn't valid yet as Expired. Only the detail tells the two apart.
 		explained = E(Unauthenticated, "the certificate of %s is not valid before %s: the clock of this machine is behind, or that of the CA was ahead",
-			address, invalid.Cert.NotBefore.UTC().Format(time.RFC3339)).WithHint("date; run NTP")
-	case errors.As(err, &invalid) && invalid.Reason == x509.Expired:
-		clockText, _, _ := strings.Cut(strings.TrimPrefix(invalid.Detail, "current time "), " ")
-		now, _ := time.Parse(time.RFC3339, clockText)
+			address, invalidErr.Cert.NotBefore.UTC().Format(time.RFC3339)).WithHint("date; run NTP")
+	case errors.As(err, &invalidErr) && invalidErr.Reason == x509.Expired:
+		// Take the time of the check from the detail, which reads "current time X is after Y". Show the time of day
+		// only if the certificate expired less than a day ago.
+		nowText, _, _ := strings.Cut(strings.TrimPrefix(invalidErr.Detail, "current time "), " ")
+		now, _ := time.Parse(time.RFC3339, nowText)
 		layout := time.DateOnly
-		if end := invalid.Cert.NotAfter; now.Sub(end) < 24*time.Hour {
+		if expiry := invalidErr.Cert.NotAfter; now.Sub(expiry) < 24*time.Hour {
 			layout = time.RFC3339
 		}
 		explained = E(Unauthenticated, "the certificate of %s has expired on %s, and here it is %s", address,
-			invalid.Cert.NotAfter.UTC().Format(layout), now.UTC().Format(layout)).
+			invalidErr.Cert.NotAfter.UTC().Format(layout), now.UTC().Format(layout)).
 			WithHint("unibusctl pki renew --dir pki --inventory nodes.env --yes, as an operator")
-	case errors.As(err, &signer):
+	case errors.As(err, &authorityErr):
 		explained = E(Unauthenticated, "%s shows a certificate that the CA in use has not signed", address).
 			WithHint("unibusctl env shows the CA in use")
-	case errors.As(err, &name):
-		explained = E(Unauthenticated, "%s shows the certificate of another name: %s", address, name.Error()).
+	case errors.As(err, &hostnameErr):
+		explained = E(Unauthenticated, "%s shows the certificate of another name: %s", address, hostnameErr.Error()).
 			WithHint("connect to one of these names; unibusctl env shows the address in use")
 	default:
 		return nil
 	}
+
 	explained.Err = err
 	return explained
 }
@@ -94,9 +100,9 @@ func ReadText(path string) ([]byte, error) {
 	return NormalizeText(data), err
 }
 
-// NormalizeText normalizes the contents of a text file to UTF-8, without a byte order mark and with LF line endings. Notepad and
-// PowerShell save byte order marks, UTF-16 and carriage returns. Every file of settings, keys, users or rooms passes
-// through NormalizeText. Message payloads do not.
+// NormalizeText converts the contents of a text file to UTF-8, without a byte order mark and with LF line endings. This
+// is needed because Notepad and PowerShell save byte order marks, UTF-16 and carriage returns. Every file of settings,
+// keys, users or rooms passes through NormalizeText, but message payloads do not.
 //
 // The result may share the memory of data.
 func NormalizeText(data []byte) []byte {
@@ -110,6 +116,7 @@ func NormalizeText(data []byte) []byte {
 			data = utf8.AppendRune(data, r)
 		}
 	}
+
 	data = bytes.TrimPrefix(data, []byte("\uFEFF"))
 	switch {
 	case bytes.Contains(data, []byte("\r\n")):
@@ -126,10 +133,11 @@ func utf16Order(data []byte) binary.ByteOrder {
 	if len(data) < 2 || len(data)%2 != 0 {
 		return nil
 	}
-	switch a, b := data[0], data[1]; {
-	case a == 0xff && b == 0xfe, a != 0 && a < 0x80 && b == 0:
+
+	switch first, second := data[0], data[1]; {
+	case first == 0xff && second == 0xfe, first != 0 && first < 0x80 && second == 0:
 		return binary.LittleEndian
-	case a == 0xfe && b == 0xff, a == 0 && b != 0 && b < 0x80:
+	case first == 0xfe && second == 0xff, first == 0 && second != 0 && second < 0x80:
 		return binary.BigEndian
 	}
 	return nil
@@ -142,11 +150,13 @@ func OverwriteMount(path string, data []byte) (mounted bool, err error) {
 	if !isMount(path) {
 		return false, nil
 	}
+
 	f, err := os.OpenFile(path, os.O_WRONLY, 0)
 	if err != nil {
 		return true, fmt.Errorf("write a mounted file: %w", err)
 	}
 	defer f.Close() //nolint:errcheck // Sync has reported what Close could
+
 	if _, err = f.WriteAt(data, 0); err == nil {
 		err = cmp.Or(f.Truncate(int64(len(data))), f.Sync())
 	}
@@ -163,15 +173,18 @@ func isMount(path string) bool {
 	if err != nil {
 		return false
 	}
+
 	if path, err = filepath.Abs(path); err != nil {
 		return false
 	}
-	if real, err := filepath.EvalSymlinks(path); err == nil {
-		path = real
+	if resolved, err := filepath.EvalSymlinks(path); err == nil {
+		path = resolved
 	}
+
+	// mountinfo has the mount point in its fifth field, with white space and backslashes escaped in octal: see proc(5).
 	mountPoint := strings.NewReplacer(" ", `\040`, "\t", `\011`, "\n", `\012`, `\`, `\134`).Replace(path)
 	for line := range strings.Lines(string(mounts)) {
-		if fields := strings.Fields(line); len(fields) > 4 && fields[4] == mountPoint { // proc(5)
+		if fields := strings.Fields(line); len(fields) > 4 && fields[4] == mountPoint {
 			return true
 		}
 	}

@@ -2,7 +2,8 @@ package bus
 
 import "time"
 
-// TokenBound says whose expiry ends a login token before the token's own. A reader must accept values that it does not know.
+// TokenBound says which expiry makes a login token stop working before its own expiry. Readers must accept unknown
+// values.
 type TokenBound string
 
 // The expiries on which a login token depends.
@@ -28,30 +29,33 @@ func (u UserInfo) FixedExpiry() *time.Time {
 	return u.ExpiresAt
 }
 
-// GrantEnd returns when the user loses an account if nothing changes, or nil if they keep it. That is later than the expiry of
-// their present grant if another one follows it, and now if they have none.
+// GrantEnd returns when the user will lose access to an account if nothing changes, or nil if they never will. If
+// another grant follows the current one without a gap, access continues. If the user has no access, the result is now.
 func (u User) GrantEnd(account AppAccount, now time.Time) *time.Time {
 	end := &now
-	for _, p := range u.GrantPeriods(account, now) {
-		if p.From.Equal(*end) {
-			end = p.ExpiresAt
+	for _, period := range u.GrantPeriods(account, now) {
+		if period.From.Equal(*end) {
+			end = period.ExpiresAt
 		}
 	}
 	return end
 }
 
-// EarlyTokenEnd returns when and why t, a token of u that works at now, ends before its own expiry. It returns nil if it does not.
+// EarlyTokenEnd returns when u's login token t will stop working, if the user or their grant for the token's account
+// expires before the token itself. bound says which of the two expires first. at is nil if neither expires before the
+// token. t must be valid at now.
 func (u User) EarlyTokenEnd(t LoginToken, now time.Time) (at *time.Time, bound TokenBound) {
 	earliest := t.ExpiresAt
-	consider := func(end *time.Time, b TokenBound) {
-		if end != nil && (earliest == nil || end.Before(*earliest)) {
-			earliest = end
-			at, bound = end, b
+	keepIfEarlier := func(expiry *time.Time, cause TokenBound) {
+		if expiry != nil && (earliest == nil || expiry.Before(*earliest)) {
+			earliest = expiry
+			at, bound = expiry, cause
 		}
 	}
-	consider(u.FixedExpiry(), TokenBoundByUser)
+
+	keepIfEarlier(u.FixedExpiry(), TokenBoundByUser)
 	if t.Account != "" {
-		consider(u.GrantEnd(t.Account, now), TokenBoundByGrant)
+		keepIfEarlier(u.GrantEnd(t.Account, now), TokenBoundByGrant)
 	}
 	return at, bound
 }
