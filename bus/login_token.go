@@ -27,7 +27,7 @@ var (
 	loginTokenIDPattern = regexp.MustCompile(`^[0-9a-f]{16}$`)
 )
 
-// TokenEnd says why a login token no longer works. A reader must accept values that it does not know.
+// TokenEnd says why a login token no longer works. Readers must accept unknown values.
 type TokenEnd string
 
 // The ways in which a login token ends.
@@ -41,8 +41,8 @@ const (
 	TokenRestored    TokenEnd = "restored"           // it comes from a backup, and the operator has not revived it
 )
 
-// LoginToken is the part of a user's record that describes one login token: a secret with which a program connects to one
-// application account, or to the user's rooms. The secret itself is not stored.
+// LoginToken is the part of a user's record that describes one login token: a secret with which an application connects
+// to one application account, or to the user's rooms. The secret itself is not stored.
 type LoginToken struct {
 	ID        string     `json:"id"`
 	Name      string     `json:"name,omitempty"`
@@ -83,7 +83,8 @@ func hashLoginToken(secret string) string {
 	return hex.EncodeToString(sum[:])
 }
 
-// LoginTokenID returns the ID in a text that has the form of a login token. It does not verify the token.
+// LoginTokenID extracts the ID from a login token of the form ubt_<id>_<secret>. ok is false if the text has another
+// form. It does not verify the token.
 func LoginTokenID(secret string) (id string, ok bool) {
 	if !strings.HasPrefix(secret, loginTokenPrefix) { // spares most logins the regular expression
 		return "", false
@@ -103,8 +104,8 @@ func ParseLoginTokenID(s string) (string, error) {
 	return s, nil
 }
 
-// LoginTokens returns the tokens in the user's record, oldest first, also those that have ended. The caller must not modify the
-// list.
+// LoginTokens returns the tokens in the user's record, including those that have ended, oldest first. The caller must
+// not modify the list.
 func (u User) LoginTokens() []LoginToken {
 	if u.Tokens == nil {
 		return nil
@@ -131,10 +132,12 @@ func (u User) LoginToken(id string) (LoginToken, bool) {
 	return LoginToken{}, false
 }
 
-// TokenEnd returns why t, a token of u, does not work at now, or "" if it does.
+// TokenEnd returns the reason why u's login token t does not work at now, or "" if it works.
 func (u User) TokenEnd(t LoginToken, now time.Time) TokenEnd {
+	// A suspension or another gap in access permanently invalidates older tokens.
 	wasInterrupted := u.InterruptedAt != nil && u.InterruptedAt.After(t.CreatedAt)
 	_, hasGrant := u.GrantFor(t.Account, now)
+
 	switch {
 	case t.Ended != "":
 		return t.Ended
@@ -145,8 +148,10 @@ func (u User) TokenEnd(t LoginToken, now time.Time) TokenEnd {
 	case t.Account != "" && !hasGrant:
 		return TokenGrantEnded
 	case !u.Kind().IsMachine() && t.CreatedBy != u.Key.NKey():
+		// A token that an admin created for the user works only while the user is a machine.
 		return TokenNoMachine
 	case u.KeyDisabled && t.CreatedBy == u.Key.NKey():
+		// Disabling a machine's key also invalidates the tokens that were created with it.
 		return TokenKeyDisabled
 	}
 	return ""
@@ -161,7 +166,7 @@ type NewLoginToken struct {
 	Leaf      bool          // for a leaf node: see [User.MayBeLeaf]
 }
 
-// Validate checks every field.
+// Validate checks the name, lifetime and account of the requested token. An empty account requests a token for rooms.
 func (n NewLoginToken) Validate() error {
 	switch {
 	case n.Name != "" && (!isHandle(n.Name) || resemblesSecret(n.Name)):

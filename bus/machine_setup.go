@@ -2,8 +2,8 @@ package bus
 
 import "time"
 
-// MachineSetup describes the changes with which a machine gets a key and its access. They are separate requests, and the first
-// cannot be undone, so a client has them checked together beforehand.
+// MachineSetup describes the changes that give a machine user a key and its access. They are separate requests, and the
+// first cannot be undone, so a client has them all checked beforehand.
 type MachineSetup struct {
 	Handle  Handle `json:"handle"`
 	Replace bool   `json:"replace,omitempty" doc:"the machine exists, and gets a new key"`

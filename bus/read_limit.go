@@ -23,12 +23,15 @@ func ReadFile(path string, limit int64) ([]byte, error) {
 		return nil, err
 	}
 	defer f.Close() //nolint:errcheck // nothing was written
+
+	// Reject a regular file by its size, without reading it.
 	var data []byte
 	if info, statErr := f.Stat(); statErr == nil && info.Mode().IsRegular() && info.Size() > limit {
 		err = fileTooLargeError(limit)
 	} else {
 		data, err = ReadAll(f, limit)
 	}
+
 	if errors.Is(err, ErrFileTooLarge) {
 		return nil, &fs.PathError{Op: "read", Path: path, Err: err}
 	}
@@ -48,6 +51,7 @@ func ReadAll(r io.Reader, limit int64) ([]byte, error) {
 	return data, nil
 }
 
+// fileTooLargeError wraps ErrFileTooLarge with the limit, expressed in the largest unit that divides it evenly.
 func fileTooLargeError(limit int64) error {
 	unit := "bytes"
 	for _, larger := range []string{"KiB", "MiB", "GiB"} {

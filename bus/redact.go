@@ -6,12 +6,12 @@ import (
 	"strings"
 )
 
-// secretMark stands in for a secret in a text.
-const secretMark = "[a secret]"
+// secretPlaceholder replaces a secret in redacted text.
+const secretPlaceholder = "[a secret]"
 
-// secretForm is one kind of secret. Its pattern also matches a secret that is mistyped or cut short, but no other text that
+// secretFormat is one kind of secret. Its pattern also matches a secret that is mistyped or cut short, but no other text that
 // unibus generates. The first group, if there is one, is not part of the secret.
-type secretForm struct {
+type secretFormat struct {
 	markers []string // a match contains one of them, so that most texts need no regular expression
 	pattern *regexp.Regexp
 }
@@ -19,13 +19,13 @@ type secretForm struct {
 // CredentialPrefix begins a credential: a user's key, with the addresses and the CA of their cluster, as one line.
 const CredentialPrefix = "ubc_"
 
-var credentialForm = secretForm{[]string{CredentialPrefix}, regexp.MustCompile(CredentialPrefix + `[a-z2-7]{16,}`)}
+var credentialFormat = secretFormat{[]string{CredentialPrefix}, regexp.MustCompile(CredentialPrefix + `[a-z2-7]{16,}`)}
 
 // ContainsCredential reports whether text contains a credential, or the beginning of one.
-func ContainsCredential(text string) bool { return credentialForm.isIn(text) }
+func ContainsCredential(text string) bool { return credentialFormat.occursIn(text) }
 
-var secretForms = []secretForm{
-	credentialForm,
+var secretFormats = []secretFormat{
+	credentialFormat,
 	{ // PEM, whose line breaks may be escaped
 		[]string{"PRIVATE KEY-----"},
 		regexp.MustCompile(`-----BEGIN [A-Z ]*PRIVATE KEY-----(?:[A-Za-z0-9+/=\s]|\\+(?:[nr]|x0[ad]))*(?:-----END [A-Z ]*PRIVATE KEY-----)?`),
@@ -56,36 +56,39 @@ var secretForms = []secretForm{
 	},
 }
 
-func (f secretForm) isIn(text string) bool {
+func (f secretFormat) occursIn(text string) bool {
 	hasMarker := slices.ContainsFunc(f.markers, func(marker string) bool { return strings.Contains(text, marker) })
 	return hasMarker && f.pattern.MatchString(text)
 }
 
-// userinfoPattern matches the login in a URL, which is a user and a password, or a token. A comma begins the next URL of a list.
-// A URL that was taken for a path has lost one slash.
+// userinfoPattern matches the login in a URL, which is a username and password, or a token. It stops at a comma, which
+// begins the next URL of a list. It also matches a URL that has lost one slash because it was treated as a file path.
 var userinfoPattern = regexp.MustCompile(`:/(?:/|[^/,\s":]*:)[^/,\s"]*@`)
 
 // ContainsSecret reports whether text contains an nkey seed, a credential, an invite, a login token, a secret of a hook, a
 // private key in the format of PEM or age, or a JSON Web Token. People paste such secrets where the name of a file belongs.
 func ContainsSecret(text string) bool {
-	return slices.ContainsFunc(secretForms, func(f secretForm) bool { return f.isIn(text) })
+	return slices.ContainsFunc(secretFormats, func(f secretFormat) bool { return f.occursIn(text) })
 }
 
-// RedactSecrets returns text without the secrets that [ContainsSecret] finds, and without the logins in URLs. Use it for
-// text that a person has typed, before it goes into an error or a log.
+// RedactSecrets returns text with placeholders instead of the secrets that [ContainsSecret] finds, and of the logins in
+// URLs. Use it on text that a person has typed, before putting that text in an error or a log.
 func RedactSecrets(text string) string {
-	for _, f := range secretForms {
-		if f.isIn(text) {
-			text = f.pattern.ReplaceAllString(text, "${1}"+secretMark)
+	for _, format := range secretFormats {
+		if format.occursIn(text) {
+			// If the pattern has a first group, that group matches the text before the secret, which must be kept.
+			text = format.pattern.ReplaceAllString(text, "${1}"+secretPlaceholder)
 		}
 	}
+
 	if strings.Contains(text, "@") {
 		text = userinfoPattern.ReplaceAllString(text, "://xxxxx@")
 	}
 	return text
 }
 
-// resemblesSecret is ContainsSecret for a name that is refused anyway, where a false alarm does no harm.
+// resemblesSecret is a more sensitive version of ContainsSecret. It is for names that are rejected anyway, where a
+// false positive does no harm.
 func resemblesSecret(name string) bool {
 	return secretPattern.MatchString(name) || RedactSecrets(name) != name
 }

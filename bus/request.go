@@ -42,7 +42,7 @@ func (p UserPatch) Validate(now time.Time) error {
 	case p.Expires && !p.ExpiresAt.After(now):
 		return E(Invalid, "check that an expiry is in the future: %s has already passed", p.ExpiresAt.UTC().Format(time.RFC3339)).
 			WithHint("unibusctl user suspend takes access away now")
-	case p.ExpiresAt.UTC().Year() > 9999: // has no JSON form
+	case p.ExpiresAt.UTC().Year() > 9999: // JSON can't represent such a time
 		return E(Invalid, "the expiry must be before the year 10000").WithHint("for access that never expires, leave out the expiry")
 	}
 	return nil
@@ -77,7 +77,8 @@ type RoomOptions struct {
 	Begun bool
 }
 
-// Validate checks the description and the retention.
+// Validate checks the description and the retention, and that the options can be combined. Only a durable room can have
+// retention settings, and state rooms and job rooms can't be encrypted.
 func (o RoomOptions) Validate() error {
 	if _, err := ParseDescription(o.Description); err != nil {
 		return err
@@ -85,6 +86,7 @@ func (o RoomOptions) Validate() error {
 	if err := o.Retention.Validate(); err != nil {
 		return err
 	}
+
 	if !o.Durable && o.Retention != (Retention{}) {
 		return errNotDurable
 	}
@@ -116,20 +118,25 @@ type RoomPatch struct {
 // changes.
 func (p RoomPatch) Apply(r Room) (Room, error) {
 	if p.Description != nil {
-		d, err := ParseDescription(*p.Description)
+		description, err := ParseDescription(*p.Description)
 		if err != nil {
 			return r, err
 		}
-		r.Description = d
+		r.Description = description
 	}
+
 	if p.Durable && r.Encrypted && !r.Durable {
 		return r, E(Conflict, "room %s is encrypted, and cannot be made durable", r.ID).
 			WithHint("move its members to a new room: unibusctl room move %s NEW", r.ID)
 	}
-	if !r.Durable && p.Retention != nil { // the room has stored nothing yet, so a smaller size deletes nothing
+
+	// A room that isn't durable yet has stored nothing, so it may start with any size. Set the size first, so that
+	// withRetention doesn't reject it as shrinking.
+	if !r.Durable && p.Retention != nil {
 		r.Retention.MaxBytes = p.Retention.MaxBytes
 	}
 	r.Durable = r.Durable || p.Durable
+
 	if p.Retention != nil {
 		if err := p.Retention.Validate(); err != nil {
 			return r, err
@@ -142,12 +149,14 @@ func (p RoomPatch) Apply(r Room) (Room, error) {
 			return r, err
 		}
 	}
+
 	if p.GrantTo != nil {
 		if r.Encrypted && *p.GrantTo != "" {
 			return r, E(Invalid, "room %s is encrypted, so access can't be approved automatically: an owner must share the room key", r.ID)
 		}
 		r.GrantTo = *p.GrantTo
 	}
+
 	if p.RestrictQueues != nil {
 		r.RestrictQueues = *p.RestrictQueues
 	}
@@ -161,8 +170,8 @@ type MemberGrant struct {
 	// room. Nil means that the role is permanent.
 	ExpiresAt *time.Time
 	Admission []byte // for an encrypted room: an owner's signed consent that the user gets the room's key (package seal)
-	// Asked makes the grant the approval of the user's access request. The user need not accept an invitation, and gets no
-	// more than they requested. If no request is pending, the grant fails with a NotFound error.
+	// Asked makes the grant the approval of the user's access request. The user need not accept an invitation, and gets
+	// no more than they requested. If no request is pending, the grant fails with a NotFound error.
 	Asked bool
 
 	// Topics limits the member to some topics. If it is nil, a present or former member keeps the limits that they last
@@ -177,15 +186,19 @@ func (g MemberGrant) Validate(now time.Time) error {
 	if _, err := ParseRoomRole(string(g.Role)); err != nil {
 		return err
 	}
+
 	if g.Topics != nil && g.AllTopics {
 		return E(Invalid, "a membership cannot have both topic patterns and all topics")
 	}
 	if err := g.Topics.Validate(g.Role); err != nil {
 		return err
 	}
+
 	if g.Asked && g.ExpiresAt == nil {
 		return E(Invalid, "the approval of an access request needs an expiry")
 	}
+
+	// A membership's expiry has the same bounds as a user's.
 	return UserPatch{Expires: true, ExpiresAt: g.ExpiresAt}.Validate(now)
 }
 
@@ -218,8 +231,8 @@ const (
 	maxInviteAccess = 36500 * 24 * time.Hour
 )
 
-// Validate rejects durations that are out of bounds, both Access and Until being set, too many rooms, invalid topic
-// permissions, and what a reusable invite must not grant.
+// Validate checks the invite's lifetime, and the accounts, duration of access, rooms and topic permissions that it
+// grants. Reusable invites have stricter rules.
 func (i NewInvite) Validate() error {
 	if i.Reusable != nil {
 		if err := i.validateReusable(); err != nil {
@@ -231,25 +244,28 @@ func (i NewInvite) Validate() error {
 	if err := i.validateAccounts(); err != nil {
 		return err
 	}
+
 	if i.Access != 0 && (i.Access < MinInviteTTL || i.Access > maxInviteAccess) {
 		return E(Invalid, "a new user's access must last 1m to 36500d, or have no expiry")
 	}
 	if i.Access != 0 && i.Until != nil {
 		return E(Invalid, "a new user's access cannot have both a duration and an end date")
 	}
+
 	if len(i.Rooms) > MaxInvitedRooms {
 		return E(Invalid, "an invite may have at most %d rooms", MaxInvitedRooms)
 	}
-	patterns := 0
+
+	patternCount := 0
 	for _, r := range i.Rooms {
 		if err := r.Topics.Validate(r.Role); err != nil {
 			return err
 		}
 		if r.Topics != nil {
-			patterns += len(r.Topics.Subscribe) + len(r.Topics.Publish)
+			patternCount += len(r.Topics.Subscribe) + len(r.Topics.Publish)
 		}
 	}
-	if patterns > MaxTopicPatternsPerUser {
+	if patternCount > MaxTopicPatternsPerUser {
 		return E(Invalid, "an invite may have at most %d topic patterns in all its rooms", MaxTopicPatternsPerUser)
 	}
 	return nil
@@ -272,7 +288,8 @@ const maxHookTTL = 3660 * 24 * time.Hour
 // The bounds of NewHook.Expect. The nodes look for silent hooks every ten seconds.
 const minHookExpect, maxHookExpect = 10 * time.Second, 366 * 24 * time.Hour
 
-// Validate checks every field.
+// Validate checks the name, template, topic, expected message interval and lifetime of a new webhook. A read token
+// (Reads) can't post, so it must not have any of the settings for posting.
 func (h NewHook) Validate() error {
 	if _, err := ParseHookName(string(h.Name)); err != nil {
 		return err
@@ -280,12 +297,14 @@ func (h NewHook) Validate() error {
 	if len(h.Template) > MaxHookTemplate {
 		return E(Invalid, "a template may have at most %d bytes, and this one has %d", MaxHookTemplate, len(h.Template))
 	}
+
 	if h.Reads && (h.Topic != "" || h.Template != "" || h.Signed) {
 		return errReadTokenOptions
 	}
 	if h.Reads && h.Expect != 0 {
 		return E(Invalid, "a read token can't publish, so you can't set an interval at which to expect messages from it")
 	}
+
 	if h.Expect != 0 && (h.Expect < minHookExpect || h.Expect > maxHookExpect || h.Expect%time.Second != 0) {
 		return E(Invalid, "the interval at which a webhook expects messages must be 10s to 366d, in whole seconds, not %s", h.Expect)
 	}

@@ -32,21 +32,24 @@ type InviteReuse struct {
 	ExpireAbsent int64 `json:"expire_absent_seconds,omitempty"`
 }
 
-// Validate checks every field.
+// Validate checks the settings of a reusable invite: the number of uses, the username pattern, and the periods after
+// which an offline host expires or can be replaced.
 func (r InviteReuse) Validate() error {
-	isAbsence := func(seconds int64) bool {
+	isValidPeriod := func(seconds int64) bool {
 		return seconds == 0 || (int64(MinAbsence/time.Second) <= seconds && seconds <= int64(MaxAbsence/time.Second))
 	}
 	prefix, hasStar := strings.CutSuffix(r.Handles, "*")
+
 	switch {
 	case r.MaxUses < 1 || r.MaxUses > MaxInviteUses:
 		return E(Invalid, "a reusable invite must have 1 to %d uses, not %d", MaxInviteUses, r.MaxUses)
 	case !hasStar || !isHandle(prefix) || len(prefix) > maxHandlePrefix:
 		return E(Invalid, "invalid username pattern %s: it must be a prefix of 1 to %d characters followed by *, such as web-*",
 			quoteInput(r.Handles), maxHandlePrefix)
-	case CheckReservedHandle(Handle(prefix+"0"), false) != nil:
+	// Test the prefix by checking a sample username that matches the pattern.
+	case CheckReservedHandle(Handle(prefix+"0"), false /* byOps */) != nil:
 		return E(Invalid, "invalid username pattern %s: it matches names that are reserved for unibus itself", r.Handles)
-	case !isAbsence(r.ReclaimAfter) || !isAbsence(r.ExpireAbsent):
+	case !isValidPeriod(r.ReclaimAfter) || !isValidPeriod(r.ExpireAbsent):
 		return E(Invalid, "the period after which an offline host expires or gives up its username must be 10s to 365d")
 	case r.ExpireAbsent != 0 && r.ReclaimAfter > r.ExpireAbsent:
 		return E(Invalid,
@@ -61,7 +64,8 @@ func (r InviteReuse) Matches(h Handle) bool {
 	return isHandle(string(h)) && len(h) > len(prefix) && strings.HasPrefix(string(h), prefix)
 }
 
-// validateReusable checks the rules for reusable invites. Every host holds the token, so it must grant no power over other users.
+// validateReusable checks the additional rules for an invite that many hosts can use. Every such host holds the
+// invite's token, so the invite must grant no power over other users.
 func (i NewInvite) validateReusable() error {
 	switch {
 	case i.Role != Member:
@@ -71,6 +75,7 @@ func (i NewInvite) validateReusable() error {
 	case i.TTL != 0 && (i.TTL < MinInviteTTL || i.TTL > MaxReusableInviteTTL):
 		return E(Invalid, "a reusable invite must be valid for 1m to 365d, not %s", BriefDuration(i.TTL))
 	}
+
 	for _, r := range i.Rooms {
 		if r.Role == Owner {
 			return E(Invalid, "a reusable invite cannot make owners of room %s: each host could remove the others", r.Room)
@@ -79,6 +84,8 @@ func (i NewInvite) validateReusable() error {
 	return i.Reusable.Validate()
 }
 
+// validateAccounts checks the application accounts that the invite grants. A default account must be one of them, and
+// can't be combined with rooms.
 func (i NewInvite) validateAccounts() error {
 	isDefault := func(a AccountAccess) bool { return a.Account == i.DefaultAccount }
 	switch {

@@ -34,8 +34,7 @@ func isRoomID(s string) bool {
 	return 1 <= len(s) && len(s) <= maxNameLength
 }
 
-// RoomRole is the role of a member in one room. Each role includes the rights of the
-// weaker ones.
+// RoomRole is the role of a member in one room. Each role includes the permissions of the weaker ones.
 type RoomRole string
 
 // The room roles, weakest first.
@@ -57,8 +56,8 @@ func ParseRoomRole(s string) (RoomRole, error) {
 // MayPublish reports whether a member with this role may send messages to the room.
 func (r RoomRole) MayPublish() bool { return r == Writer || r == Owner }
 
-// Rank returns 1 for a reader, 2 for a writer, 3 for an owner, and 0 for no role or an
-// unknown one. A change to a lower rank takes rights away.
+// Rank returns 1 for a reader, 2 for a writer, 3 for an owner, and 0 for no role or an unknown one. A change to a lower
+// rank takes permissions away.
 func (r RoomRole) Rank() int {
 	return 1 + slices.Index([]RoomRole{Reader, Writer, Owner}, r)
 }
@@ -143,7 +142,7 @@ type UnerasedMessages = Unerased
 // name because the released API of other packages refers to it.
 type Unerased map[string]Sequences
 
-// Validate checks the record's version, room ID, status and set of deleted messages.
+// Validate checks the record's version, room ID, status and set of deleted messages (Hidden).
 func (r Room) Validate() error {
 	if r.V != RoomVersion {
 		return E(Invalid, "room record version %d is not %d", r.V, RoomVersion)
@@ -248,40 +247,47 @@ func (m Membership) Validate() error {
 	if m.V != MembershipVersion {
 		return E(Invalid, "membership record version %d is not %d", m.V, MembershipVersion)
 	}
-	_, room := ParseRoomID(string(m.Room))
-	_, role := ParseRoomRole(string(m.Role))
-	if role == nil && m.Afterwards != "" {
-		_, role = ParseRoomRole(string(m.Afterwards))
+
+	_, roomErr := ParseRoomID(string(m.Room))
+	_, roleErr := ParseRoomRole(string(m.Role))
+
+	// Afterwards is the role that replaces a temporary one when it expires.
+	if roleErr == nil && m.Afterwards != "" {
+		_, roleErr = ParseRoomRole(string(m.Afterwards))
 	}
-	if err := cmp.Or(room, CheckUserKey(m.User), role, m.Topics.Validate(m.Role)); err != nil {
+	if err := cmp.Or(roomErr, CheckUserKey(m.User), roleErr, m.Topics.Validate(m.Role)); err != nil {
 		return err
 	}
+
 	if !slices.Contains([]MembershipStatus{Present, Removed, Invited, Declined}, m.Status) {
 		return E(Invalid, "unknown membership status %s", quoteInput(string(m.Status)))
 	}
 	return nil
 }
 
-// At returns the membership in effect at now, with the expiry of a temporary role applied. The role thus ends on time,
-// even if the stored record has not been updated.
+// At returns the membership in effect at now. If its temporary role has expired, the member returns to their permanent
+// role, or leaves the room if they have none. The role thus ends on time, even if the stored record has not been
+// updated.
 func (m Membership) At(now time.Time) Membership {
 	if m.ExpiresAt == nil || now.Before(*m.ExpiresAt) {
 		return m
 	}
-	end := m.ExpiresAt
-	afterwards := m.Afterwards
+
+	expiry := m.ExpiresAt
+	nextRole := m.Afterwards
 	m.ExpiresAt = nil
 	m.Afterwards = ""
 	m.Through = ""
+
 	switch {
 	case m.Status == Invited:
-		m.Status = Declined
-	case m.Status != Present:
-	case afterwards == "":
+		m.Status = Declined // the invitation expired before it was accepted
+	case m.Status != Present: // the user has already left
+	case nextRole == "":
 		m.Status = Removed
-		m.RemovedAt = end
+		m.RemovedAt = expiry
 	default:
-		m.Role = afterwards
+		m.Role = nextRole
 	}
 	return m
 }
@@ -317,6 +323,7 @@ func (c Consent) Validate() error {
 	if len(c.Users)+len(c.Rooms) > maxConsentEntries {
 		return E(Invalid, "you can automatically accept invitations from at most %d users and rooms", maxConsentEntries)
 	}
+
 	for _, k := range c.Users {
 		if err := CheckUserKey(k); err != nil {
 			return err
@@ -351,12 +358,12 @@ func (c *Consent) Covers(by UserKey, room RoomID) bool {
 // secretPattern matches seeds and tokens, which people sometimes paste into the wrong place.
 var secretPattern = regexp.MustCompile(`S[A-Z2-7]{20,}|ub[a-z]_[0-9a-z_]{20,}`)
 
-// quoteInput returns untrusted input as one short line. Control characters could forge log
-// lines or move a terminal's cursor, so it escapes them. It removes secrets, because
-// error messages end up in logs and tickets.
+// quoteInput formats untrusted input as one short, quoted line for an error message. It escapes control characters,
+// which could forge log lines or move a terminal's cursor. It removes secrets, because error messages end up in logs
+// and tickets.
 func quoteInput(s string) string {
 	const limit = 64
-	s = secretPattern.ReplaceAllString(RedactSecrets(s), secretMark)
+	s = secretPattern.ReplaceAllString(RedactSecrets(s), secretPlaceholder)
 	if len(s) > limit {
 		return fmt.Sprintf("%q...", strings.ToValidUTF8(s[:limit], "?"))
 	}

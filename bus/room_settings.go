@@ -56,18 +56,20 @@ func (o RoomOptions) Settings() RoomSettings {
 	}.Settings()
 }
 
-// Compare returns the settings in which s differs from other. A caller must not ignore a setting that it does not know.
+// Compare returns the settings in which s differs from other, and for each whether the value in s gives wider access. A
+// caller must not ignore a setting that it does not know.
 func (s RoomSettings) Compare(other RoomSettings) (differences []RoomDifference) {
 	add := func(setting RoomSetting, differs, isWider bool) {
 		if differs {
 			differences = append(differences, RoomDifference{setting, isWider})
 		}
 	}
-	add(SettingDurable, s.Durable != other.Durable, false)
+
+	add(SettingDurable, s.Durable != other.Durable, false /* isWider */)
 	add(SettingEncrypted, s.Encrypted != other.Encrypted, !s.Encrypted)
-	add(SettingRetention, s.Retention != other.Retention, false)
+	add(SettingRetention, s.Retention != other.Retention, false /* isWider */)
 	add(SettingRestrictQueues, s.RestrictQueues != other.RestrictQueues, !s.RestrictQueues)
 	add(SettingGrantTo, s.GrantTo != other.GrantTo, s.GrantTo != "")
-	add(SettingDescription, s.Description != other.Description, false)
+	add(SettingDescription, s.Description != other.Description, false /* isWider */)
 	return differences
 }
