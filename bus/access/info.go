@@ -44,7 +44,7 @@ func UserDetail(s State, k bus.UserKey) (bus.UserDetail, error) {
 	return bus.UserDetail{
 		UserInfo: s.UserInfo(UserRevision{a.User, a.Revision}), Rooms: a.roomGrants(),
 		EncryptionKey: a.User.EncryptionKey, RotatedTo: a.User.RotatedTo, GroupLimits: limits,
-		Invitations: s.Invitations(k), Consent: a.User.Consent.WithNonNilLists(), Grants: GrantInfos(a.User, s.Now, false /* all */),
+		Invitations: s.Invitations(k), Consent: a.User.Consent.WithNonNilLists(), Grants: GrantInfos(a.User, s.Now, false /* includeEnded */),
 	}, nil
 }
 
@@ -165,7 +165,7 @@ func Explain(s State, k bus.UserKey) (bus.AccessInfo, error) {
 
 	out := bus.AccessInfo{
 		User: s.UserInfo(UserRevision{userAccess.User, userAccess.Revision}), Admitted: admitted, Reason: reason, Rooms: userAccess.roomGrants(),
-		Publish: []bus.SubjectRule{}, Subscribe: []bus.SubjectRule{}, Grants: GrantInfos(userAccess.User, s.Now, false /* all */),
+		Publish: []bus.SubjectRule{}, Subscribe: []bus.SubjectRule{}, Grants: GrantInfos(userAccess.User, s.Now, false /* includeEnded */),
 	}
 	if admitted && keyLogin.login.Account == "" {
 		out.Publish, out.Subscribe = userAccess.Permissions()
