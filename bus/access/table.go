@@ -277,7 +277,7 @@ func (t *Table) removeFromIndexes(old *entry) {
 	}
 }
 
-// expiryIndexKey returns the key of a temporary membership in Table.expiring. The keys sort by expiry time.
+// expiryIndexKey returns the key of a temporary membership in Table.temporaryByExpiry. The keys sort by expiry time.
 func expiryIndexKey(e *entry) string {
 	return e.member.fields.ExpiresAt.UTC().Format("2006-01-02T15:04:05.000000000 ") + e.key
 }
