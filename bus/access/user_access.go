@@ -12,7 +12,7 @@ import (
 // in s, and the rest comes from u itself. It leaves Seen empty: see SeenBy.
 func UserAccess(s State, u bus.User) bus.UserAccess {
 	_, revision, _ := s.User(u.Key)
-	out := bus.UserAccess{User: s.UserInfo(UserRevision{u, revision}), Grants: GrantInfos(u, s.Now, false /* all */)}
+	out := bus.UserAccess{User: s.UserInfo(UserRevision{u, revision}), Grants: GrantInfos(u, s.Now, false /* includeEnded */)}
 	if a, _ := s.Access(u.Key); a != nil { // an unreadable record gives no room
 		out.Rooms = a.roomGrants()
 	}
@@ -24,9 +24,9 @@ func UserAccess(s State, u bus.User) bus.UserAccess {
 	return out
 }
 
-// SeenBy returns the credentials whose secret user k may know, because they created or saw it with this key or an
-// earlier one: machine users' keys, login tokens, workload logins, issuers and webhooks. It lists no invites, because
-// most of them aren't part of the State.
+// SeenBy returns the machine users' keys, login tokens and webhooks whose secret user k may know, because they created
+// or saw it with this key or an earlier one. It also returns the workload logins that the user created, and the issuers
+// that they were the last to change. It lists no invites, because most of them aren't part of the State.
 func SeenBy(s State, k bus.UserKey) (seen bus.Credentials) {
 	// Collect k and the keys that it replaced.
 	ownKeys := map[string]bool{}

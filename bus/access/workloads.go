@@ -54,7 +54,7 @@ func (s State) Issuers() (all []bus.Issuer) {
 	return all
 }
 
-// WorkloadLogins returns the workload logins of all users, including expired and revoked ones, sorted by user key and
+// WorkloadLogins returns the workload logins of all users, including those that no longer work, sorted by user key and
 // name.
 func (s State) WorkloadLogins() (all []bus.WorkloadInfo) {
 	for e := range withPrefix(s.table.withLogins, "") {

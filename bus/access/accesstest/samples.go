@@ -68,7 +68,7 @@ func NewSamples(t *testing.T, prefix string, now time.Time, ca string) Samples {
 		SignedInAt: past, SeenAt: past, LacksAt: &now, Until: &future,
 	}
 
-	// One user with a finished key rotation, and another in progress.
+	// Three keys of one user, whose first key rotation is finished and whose second is in progress.
 	oldKey := user("rotated")
 	newKey := user("rotated")
 	nextKey := user("rotated")
