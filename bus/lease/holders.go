@@ -45,7 +45,7 @@ func (h *holderState) leaseLeftAt(at time.Time) time.Duration {
 	return min(max(0, h.Lease+stream.ClockTolerance-at.Sub(h.lastBarrierAt)), h.Lease)
 }
 
-// filter returns the lease holders for which wanted returns true, sorted by instance name.
+// filter returns the lease holders for which keep returns true, sorted by instance name.
 func (hs holderSet) filter(keep func(*holderState) bool) (holders []Holder) {
 	for _, h := range hs {
 		if keep(h) {
