@@ -165,7 +165,8 @@ func (c refusedCollector) collectLockedOut(ch chan<- prometheus.Metric, newestFi
 
 		// A series with invalid labels is skipped.
 		seconds := max(0, c.tracker.cfg.Now().Sub(t.Last).Seconds())
-		if m, err := prometheus.NewConstMetric(c.lockedOut, prometheus.GaugeValue, seconds, userAndAccount[0], userAndAccount[1], t.Reason); err == nil {
+		if m, err := prometheus.NewConstMetric(c.lockedOut, prometheus.GaugeValue, seconds,
+			userAndAccount[0], userAndAccount[1], t.Reason); err == nil {
 			ch <- m
 		}
 	}

@@ -181,7 +181,7 @@ func (t *Tracker) HandleServerEvent(m *nats.Msg, e sys.Event) {
 	if !strings.HasSuffix(m.Subject, ".DISCONNECT") || reason == "" {
 		return
 	}
-	login := access.ReadSession(e.Tags, e.Start, false).Login
+	login := access.ReadSession(e.Tags, e.Start, false /* isSuspended */).Login
 	if reason == reasonExpired {
 		reason = t.expiryReason(key, login, now)
 	}
