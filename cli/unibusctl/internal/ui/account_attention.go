@@ -11,7 +11,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// attentionLabels has the short label of each kind of item that the nodes report.
+// attentionLabels holds a short label for each kind of problem that the nodes report.
 var attentionLabels = map[bus.AttentionKind]string{
 	bus.AttentionConsumerLosing:    "losing",
 	bus.AttentionConsumerStalled:   "stalled",
@@ -42,12 +42,13 @@ var attentionLabels = map[bus.AttentionKind]string{
 	bus.AttentionExpiring:          "expiring",
 }
 
-// newAttentionItem returns an item whose sentence is the one that unibusctl status prints.
+// newAttentionItem converts a problem that the nodes report into its web UI form, with a link to the most relevant
+// page. The text is the same as in unibusctl status.
 func newAttentionItem(item bus.AttentionItem) attentionItem {
 	page := "accounts/" + string(item.Account)
 	switch {
 	case item.Kind == bus.AttentionStreamRemoved:
-		page = "happened/24///" + string(item.Account) + "/delete"
+		page = "happened/24///" + string(item.Account) + "/delete" // the audit log, filtered to the account's deletions in 24 hours
 	case strings.HasPrefix(string(item.Kind), "site_"): // the account's page lists the sites
 	case item.User != "":
 		page = "people/" + string(item.User)
@@ -58,74 +59,83 @@ func newAttentionItem(item bus.AttentionItem) attentionItem {
 	case item.Stream != "":
 		page += "/" + url.PathEscape(item.Stream)
 	case item.Account == "":
-		page = "happened"
+		page = "happened" // the audit log
 	}
-	what := strings.TrimSuffix(term.Printable(item.What), ".")
+
+	text := strings.TrimSuffix(term.Printable(item.What), ".")
 	label := cmp.Or(attentionLabels[item.Kind], "problem")
-	return attentionItem{finding: finding{Label: label, Text: what, IsBad: item.Urgent}, Page: page, User: item.User}
+	return attentionItem{finding: finding{Label: label, Text: text, IsBad: item.Urgent}, Page: page, User: item.User}
 }
 
-// loadAttention returns what the nodes have found in the accounts, or nil if the node is of an earlier release.
+// loadAttention returns the problems that the nodes have found in application accounts. It returns nil if the node runs
+// an earlier release that doesn't report them.
 func (s *server) loadAttention(ctx context.Context) (*bus.Attention, error) {
-	found, err := s.API.Attention(ctx)
+	problems, err := s.API.Attention(ctx)
 	switch {
 	case err != nil && bus.CodeOf(err) == bus.NotFound:
 		return nil, nil
 	case err != nil:
 		return nil, err
 	}
-	return &found, nil
+	return &problems, nil
 }
 
-// accountsOverview is what the overview says about accounts and their programs.
+// accountsOverview is the overview page's section about application accounts.
 type accountsOverview struct {
 	attention
 	Worst *bus.AppStreamList `json:"worst"`
 }
 
+// loadAccountAttention returns the overview page's section about application accounts: their problems, and the streams
+// in the worst condition.
 func (s *server) loadAccountAttention(ctx context.Context) (any, error) {
 	if !s.manager.hasAccounts() { // the user's own access can still expire
-		found, err := s.loadAttention(ctx)
-		return accountsOverview{attention: accountAttention(nil, found)}, err
+		problems, err := s.loadAttention(ctx)
+		return accountsOverview{attention: accountAttention(nil, problems)}, err
 	}
-	page, found, err := s.loadAccounts(ctx)
+
+	page, problems, err := s.loadAccounts(ctx)
 	var worst *bus.AppStreamList
-	if found != nil {
-		worst, found, err = s.loadStreamsAndAttention(ctx, bus.AppFiguresQuery{Limit: overviewStreams}, found)
+	if problems != nil {
+		worst, problems, err = s.loadStreamsAndAttention(ctx, bus.AppFiguresQuery{Limit: overviewStreams}, problems)
 	}
-	return accountsOverview{accountAttention(page.Accounts, found), worst}, err
+	return accountsOverview{accountAttention(page.Accounts, problems), worst}, err
 }
 
-// accountAttention lists what the nodes have found, and the problems of accounts that the nodes do not
-// report. found may be nil.
-func accountAttention(accounts []accountRow, found *bus.Attention) attention {
+// accountAttention combines the problems that the nodes have reported (which may be nil) with those of the accounts
+// themselves, and lists what couldn't be checked.
+func accountAttention(accounts []accountRow, reported *bus.Attention) attention {
 	out := attention{Items: []attentionItem{}, IsComplete: true, Unknown: []string{}}
-	isReported := map[bus.AppAccount]bool{}
-	if found != nil {
-		for _, item := range found.Items {
+	hasReportedProblem := map[bus.AppAccount]bool{}
+	if reported != nil {
+		for _, item := range reported.Items {
 			out.Items = append(out.Items, newAttentionItem(item))
 			if item.Kind != bus.AttentionExpiring {
-				isReported[item.Account] = true
+				hasReportedProblem[item.Account] = true
 			}
 		}
-		out.Omitted = found.Total - len(found.Items)
+		out.Omitted = reported.Total - len(reported.Items)
 	}
+
+	// Add an account's own problem unless the nodes may have covered it. They don't report configuration problems.
 	for _, a := range accounts {
-		isAboutServers := !a.Declared || len(a.MissingOn) > 0
-		if isAboutServers || !isReported[a.Name] {
+		isConfigProblem := !a.Declared || len(a.MissingOn) > 0
+		if isConfigProblem || !hasReportedProblem[a.Name] {
 			out.add(a.Finding, "Account "+string(a.Name), "accounts/"+string(a.Name))
 		}
 	}
+
 	switch {
-	case len(accounts) == 0:
-	case found == nil:
+	case len(accounts) == 0: // nothing to check
+	case reported == nil:
 		out.Unknown = append(out.Unknown, "Not checked: the streams and consumers of accounts, because a node runs an earlier release.")
 	default:
-		out.Unknown = append(out.Unknown, describeGaps(found.AppCoverage)...)
+		out.Unknown = append(out.Unknown, describeGaps(reported.AppCoverage)...)
 	}
 	return out
 }
 
+// describeGaps returns a sentence for each reason why the account statistics are incomplete.
 func describeGaps(coverage bus.AppCoverage) (sentences []string) {
 	if len(coverage.Missing) > 0 {
 		sentences = append(sentences, fmt.Sprintf("Current account statistics are unavailable from %s.", strings.Join(coverage.Missing, " and ")))

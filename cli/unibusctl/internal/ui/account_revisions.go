@@ -6,48 +6,53 @@ import (
 	"unibus.internal/bus"
 )
 
-// A page is made of several responses, and the nodes can have new figures between two of them. It would then give two numbers for one
-// backlog.
+// A page is built from several API responses, and the nodes' statistics can change between two of them. The page would
+// then show two different numbers for the same backlog.
 
-// maxAgreeAttempts is enough for the reports of all nodes, which arrive together every ten seconds.
-const maxAgreeAttempts = 3
+// maxLoadAttempts is enough to outlast the reports of all nodes, which arrive together every ten seconds.
+const maxLoadAttempts = 3
 
-// loadUntilAgreed repeats load until the responses that it has requested have the same revision. Nodes of an earlier release send
-// none, so theirs always agree.
-func loadUntilAgreed(load func() (isAgreed bool, err error)) error {
-	for range maxAgreeAttempts {
-		if isAgreed, err := load(); isAgreed || err != nil {
+// loadUntilConsistent calls load until it reports that its responses come from the same revision of the statistics.
+// After maxLoadAttempts, it accepts the last result. Nodes of earlier releases send no revision, so their responses
+// always match.
+func loadUntilConsistent(load func() (isConsistent bool, err error)) error {
+	for range maxLoadAttempts {
+		if isConsistent, err := load(); isConsistent || err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// loadStreamsAndAttention returns both at one revision. known, which may be nil, saves a request if it is of that revision.
+// loadStreamsAndAttention returns the streams that match q and the problems that the nodes report, retrying so that
+// both come from the same revision of the statistics. cached, which may be nil, saves a request if it has that
+// revision.
 func (s *server) loadStreamsAndAttention(
-	ctx context.Context, q bus.AppFiguresQuery, known *bus.Attention,
-) (list *bus.AppStreamList, found *bus.Attention, err error) {
-	found = known
-	err = loadUntilAgreed(func() (isAgreed bool, err error) {
+	ctx context.Context, q bus.AppFiguresQuery, cached *bus.Attention,
+) (list *bus.AppStreamList, problems *bus.Attention, err error) {
+	problems = cached
+	err = loadUntilConsistent(func() (isConsistent bool, err error) {
 		if list, err = s.loadStreams(ctx, q); list == nil {
 			return true, err
 		}
-		if found == nil || found.Revision != list.Revision {
-			found, err = s.loadAttention(ctx)
+		if problems == nil || problems.Revision != list.Revision {
+			problems, err = s.loadAttention(ctx)
 		}
-		return found == nil || found.Revision == list.Revision, err
+		return problems == nil || problems.Revision == list.Revision, err
 	})
-	return list, found, err
+	return list, problems, err
 }
 
-// loadBeside sets page.Beside.
-func (s *server) loadBeside(ctx context.Context, in actionRequest, page *consumerPage) (isAgreed bool, err error) {
+// reloadParentPage reloads the stream or account that is shown beside a list of consumers, and stores it in
+// page.Beside. It reports whether both come from the same revision of the statistics.
+func (s *server) reloadParentPage(ctx context.Context, in actionRequest, page *consumerPage) (isConsistent bool, err error) {
 	if in.Stream != "" {
 		stream, err := s.loadStreamPage(ctx, in.Account, in.Stream)
 		page.Beside = stream
 		return stream.Coverage == nil || stream.Coverage.Revision == page.revision, err
 	}
-	figures, err := s.loadAccountFigures(ctx, in.Account)
-	page.Beside = figures
-	return figures.List == nil || figures.List.Revision == page.revision, err
+
+	stats, err := s.loadAccountStats(ctx, in.Account)
+	page.Beside = stats
+	return stats.List == nil || stats.List.Revision == page.revision, err
 }

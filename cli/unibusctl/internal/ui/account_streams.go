@@ -14,13 +14,14 @@ const (
 	overviewStreams  = 8
 )
 
-// maySeeFigures reports whether the API gives the user the figures of an account. Checking first avoids a refused
-// request, which the audit log would record.
-func (rm *roomManager) maySeeFigures(account bus.AppAccount) bool {
+// maySeeStats reports whether the API lets the user see an account's stream statistics. Checking first avoids a
+// rejected request, which the audit log would record.
+func (rm *roomManager) maySeeStats(account bus.AppAccount) bool {
 	grant, hasGrant := rm.grantFor(account)
 	return rm.mayInspect() || (hasGrant && grant.MayInspectStreams())
 }
 
+// grantFor returns the user's own grant for an application account, if they have one.
 func (rm *roomManager) grantFor(account bus.AppAccount) (bus.GrantInfo, bool) {
 	rm.mu.Lock()
 	defer rm.mu.Unlock()
@@ -34,8 +35,8 @@ func (rm *roomManager) grantFor(account bus.AppAccount) (bus.GrantInfo, bool) {
 	return bus.GrantInfo{}, false
 }
 
-// loadStreams returns the figures of streams. The list is nil if the node is of an earlier release, or does not know
-// the account yet.
+// loadStreams returns the statistics of the streams that match q. The list is nil if the node runs an earlier release,
+// or doesn't know the account yet.
 func (s *server) loadStreams(ctx context.Context, q bus.AppFiguresQuery) (*bus.AppStreamList, error) {
 	list, err := s.API.AppStreams(ctx, q)
 	switch {
@@ -44,70 +45,79 @@ func (s *server) loadStreams(ctx context.Context, q bus.AppFiguresQuery) (*bus.A
 	case err != nil:
 		return nil, err
 	}
-	list.Streams = append([]bus.AppStreamInfo{}, list.Streams...)
+	list.Streams = append([]bus.AppStreamInfo{}, list.Streams...) // encode as [] instead of null
 	return &list, nil
 }
 
-// accountFigures is the part of an account's page that the nodes measure in the background.
-type accountFigures struct {
-	List      *bus.AppStreamList `json:"list"` // nil: the user may not see it, or the node is of an earlier release
+// accountStats is the part of an account's page that the nodes measure in the background.
+type accountStats struct {
+	List      *bus.AppStreamList `json:"list"` // nil if the user may not see it, or the node runs an earlier release
 	Attention []attentionItem    `json:"attention"`
-	Readable  []string           `json:"readable"` // the streams that a limited grant names
+	Readable  []string           `json:"readable"` // the streams that a limited grant allows by name
 	HasGrant  bool               `json:"has_grant"`
 	Sites     []bus.SiteStatus   `json:"sites,omitempty"`
 }
 
-func (s *server) loadAccountFigures(ctx context.Context, account bus.AppAccount) (figures accountFigures, err error) {
+// loadAccountStats returns an application account's streams, problems and remote sites. A user who may not see its
+// statistics gets only what their own grant says.
+func (s *server) loadAccountStats(ctx context.Context, account bus.AppAccount) (stats accountStats, err error) {
 	grant, hasGrant := s.manager.grantFor(account)
-	figures = accountFigures{Attention: []attentionItem{}, Readable: namedStreams(grant.AccountRights), HasGrant: hasGrant}
-	if !s.manager.maySeeFigures(account) {
-		return figures, nil
+	stats = accountStats{Attention: []attentionItem{}, Readable: readableStreams(grant.AccountRights), HasGrant: hasGrant}
+	if !s.manager.maySeeStats(account) {
+		return stats, nil
 	}
-	list, found, err := s.loadStreamsAndAttention(ctx, bus.AppFiguresQuery{Account: account, Limit: bus.MaxAppFigures}, nil)
-	figures.List = list
-	if found != nil {
-		figures.Sites = slices.DeleteFunc(slices.Clone(found.Sites), func(s bus.SiteStatus) bool { return s.Account != account })
-		for _, item := range found.Items {
+
+	list, problems, err := s.loadStreamsAndAttention(ctx, bus.AppFiguresQuery{Account: account, Limit: bus.MaxAppFigures}, nil)
+	stats.List = list
+	if problems != nil {
+		stats.Sites = slices.DeleteFunc(slices.Clone(problems.Sites), func(s bus.SiteStatus) bool { return s.Account != account })
+		for _, item := range problems.Items {
 			if item.Account == account {
-				figures.Attention = append(figures.Attention, newAttentionItem(item))
+				stats.Attention = append(stats.Attention, newAttentionItem(item))
 			}
 		}
 	}
-	return figures, err
+	return stats, err
 }
 
-// namedStreams returns the streams from which rights allow getting messages by name.
-func namedStreams(rights bus.AccountRights) []string {
+// readableStreams returns the sorted names of the streams from which permissions explicitly allow getting messages.
+// Streams that only a wildcard covers aren't included.
+func readableStreams(permissions bus.AccountRights) []string {
 	names := []string{}
-	for _, pattern := range rights.CredentialPermissions().Publish.Allow {
-		for _, call := range []string{streamclient.LeaderGetPrefix, streamclient.DirectGetPrefix} {
-			rest, isGet := strings.CutPrefix(pattern, call)
+	for _, pattern := range permissions.CredentialPermissions().Publish.Allow {
+		for _, apiPrefix := range []string{streamclient.LeaderGetPrefix, streamclient.DirectGetPrefix} {
+			rest, isGet := strings.CutPrefix(pattern, apiPrefix)
 			if name, _, _ := strings.Cut(rest, "."); isGet && streamclient.IsName(name) {
 				names = append(names, name)
 			}
 		}
 	}
+
 	slices.Sort(names)
 	return slices.Compact(names)
 }
 
 // streamPage is one stream of an account. Its consumers and messages are requested in pages.
 type streamPage struct {
-	Stream   *bus.AppStreamInfo `json:"stream"` // nil: the figures are not known
+	Stream   *bus.AppStreamInfo `json:"stream"` // nil if the statistics are unknown
 	Coverage *bus.AppCoverage   `json:"coverage"`
 	HasGrant bool               `json:"has_grant"`
 }
 
+// loadStreamPage returns the statistics of one stream in an application account. They are left unset if the user may
+// not see them, or the nodes don't have them.
 func (s *server) loadStreamPage(ctx context.Context, account bus.AppAccount, name string) (streamPage, error) {
 	var page streamPage
 	_, page.HasGrant = s.manager.grantFor(account)
-	if !s.manager.maySeeFigures(account) {
+	if !s.manager.maySeeStats(account) {
 		return page, nil
 	}
+
 	list, err := s.loadStreams(ctx, bus.AppFiguresQuery{Account: account, Stream: name})
 	if list == nil {
 		return page, err
 	}
+
 	page.Coverage = &list.AppCoverage
 	if len(list.Streams) > 0 {
 		page.Stream = &list.Streams[0]
@@ -121,36 +131,42 @@ type consumerPage struct {
 	Offset    int                   `json:"offset"`
 	Total     int                   `json:"total"` // of those that match
 
-	// Beside is a new streamPage or accountFigures, if the browser's is of another revision than the consumers.
+	// Beside is a reloaded streamPage or accountStats. It is set if the browser's copy has a different revision than
+	// Consumers.
 	Beside any `json:"beside,omitempty"`
 
 	revision string
 }
 
-// listConsumers returns a page of the consumers whose name contains the request's text.
+// listConsumers returns one page of the consumers whose names contain in.Text. If the statistics have changed since the
+// browser loaded the surrounding stream or account, the response includes that too.
 func listConsumers(ctx context.Context, s *server, in actionRequest) (any, error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
+
 	var page consumerPage
-	err := loadUntilAgreed(func() (isAgreed bool, err error) {
+	err := loadUntilConsistent(func() (isConsistent bool, err error) {
 		if page, err = s.loadConsumerPage(ctx, in); err != nil || page.revision == in.Revision {
 			return true, err
 		}
-		return s.loadBeside(ctx, in, &page)
+		return s.reloadParentPage(ctx, in, &page)
 	})
 	return page, err
 }
 
+// loadConsumerPage returns one page of the consumers that match the request, sorted by in.Order, or else worst first.
 func (s *server) loadConsumerPage(ctx context.Context, in actionRequest) (consumerPage, error) {
 	q := bus.AppFiguresQuery{Account: in.Account, Stream: in.Stream, Name: in.Text, Offset: max(0, in.Offset), Limit: consumersPerPage}
 	if in.Order != nil {
 		return s.loadSortedConsumers(ctx, q, *in.Order)
 	}
+
 	list, err := s.API.AppConsumers(ctx, q)
-	if err == nil && q.Offset > 0 && q.Offset >= list.Total { // consumers have gone
+	if err == nil && q.Offset > 0 && q.Offset >= list.Total { // the list has shrunk, so show its last page
 		q.Offset = clampOffset(q.Offset, list.Total, consumersPerPage)
 		list, err = s.API.AppConsumers(ctx, q)
 	}
+
 	consumers := append([]bus.AppConsumerInfo{}, list.Consumers...)
 	return consumerPage{Consumers: consumers, Offset: q.Offset, Total: list.Total, revision: list.Revision}, err
 }

@@ -183,7 +183,7 @@ func (st *eventStream) startAccountView(at string) {
 	}
 	st.poll("account", st.accessChanged, accountPollInterval, func(ctx context.Context) (any, error) { return st.loadAccountPage(ctx, account) })
 	st.poll("account-figures", st.accessChanged, accountPollInterval,
-		func(ctx context.Context) (any, error) { return st.loadAccountFigures(ctx, account) })
+		func(ctx context.Context) (any, error) { return st.loadAccountStats(ctx, account) })
 }
 
 func encodeEvent(e event) []byte {

@@ -15,7 +15,7 @@ func loadAllFigures[T any](
 	q bus.AppFiguresQuery, load func(bus.AppFiguresQuery) (page []T, total int, revision string, err error),
 ) (all []T, revision string, err error) {
 	q.Limit = bus.MaxAppFigures
-	err = loadUntilAgreed(func() (isAgreed bool, err error) {
+	err = loadUntilConsistent(func() (isAgreed bool, err error) {
 		all = []T{}
 		isAgreed = true
 		for {

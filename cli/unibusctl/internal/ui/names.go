@@ -56,7 +56,7 @@ func visibleStreams(account bus.AppAccountInfo, grants []bus.GrantInfo) (names [
 		names = append(names, stream.Name)
 	}
 	if i := slices.IndexFunc(grants, func(g bus.GrantInfo) bool { return g.Account == account.Name }); i >= 0 && len(names) == 0 {
-		return namedStreams(grants[i].AccountRights)
+		return readableStreams(grants[i].AccountRights)
 	}
 	return names
 }

@@ -19,8 +19,8 @@ import (
 
 const (
 	checkInterval = time.Second
-	// leaseGrace is how long the node must be without a lease. If all nodes have lost each other, the others still call themselves
-	// healthy until their own leases end.
+	// leaseGrace is how long the node must be without a lease. If all nodes have lost contact with each other, the
+	// others still report themselves healthy until their own leases expire.
 	leaseGrace = lease.MaxLease
 	// routeGrace is how long the server must have no routes although the other nodes are reachable and serving. It gives the
 	// server time to reconnect after it has dropped a congested route, or after a network partition has ended.
@@ -35,13 +35,14 @@ type Config struct {
 	Conn    *nats.Conn // connection to account CTRL
 	Monitor *sys.Monitor
 	Lease   func() (until time.Time, held bool)
-	// PeersAreServing reports whether two other nodes say over HTTPS that they serve.
+	// PeersAreServing reports whether two other nodes say over HTTPS that they are serving.
 	PeersAreServing func(context.Context) bool
 	Log             *slog.Logger
 	Now             func() time.Time
 }
 
-// Watch checks the node until ctx ends. While the node has a lease, it makes no request.
+// Watch disconnects this node's users while it is cut off from the other nodes and those are still serving. It runs
+// until ctx is canceled. It makes no requests while the node has a lease, which is a recent confirmation from a quorum.
 func Watch(ctx context.Context, cfg Config) {
 	var current outage
 	for ctx.Err() == nil {
@@ -51,6 +52,7 @@ func Watch(ctx context.Context, cfg Config) {
 		if current.isCutOff(cfg.Now()) {
 			closeUsers(ctx, cfg)
 		}
+
 		select {
 		case <-ctx.Done():
 		case <-bus.NextTick(time.Now(), checkInterval):
@@ -58,7 +60,8 @@ func Watch(ctx context.Context, cfg Config) {
 	}
 }
 
-// hasNoRoute reports whether the server itself says so.
+// hasNoRoute reports whether the local server says that it has no routes. It returns false if the server doesn't
+// respond.
 func hasNoRoute(ctx context.Context, server *sys.Monitor) bool {
 	ctx, cancel := context.WithTimeout(ctx, serverTimeout)
 	defer cancel()
@@ -66,7 +69,7 @@ func hasNoRoute(ctx context.Context, server *sys.Monitor) bool {
 	return err == nil && len(list.Routes) == 0
 }
 
-// outage is what a node has lacked, and for how long.
+// outage tracks how long the node has been without a lease, and without routes.
 type outage struct{ noLease, noRoute streak }
 
 func (o *outage) observe(lacksLease, lacksRoutes bool, now time.Time) {

@@ -14,10 +14,10 @@ import (
 	"unibus.internal/bus"
 )
 
-// refreshInterval is the age at which the record is written again, long before its bucket would drop it.
+// refreshInterval is the age at which the record is rewritten, long before its bucket would expire it.
 const refreshInterval = 24 * time.Hour
 
-// Record has the shares that the audit log knows the cluster to have.
+// Record lists the shares that exist according to the audit log.
 type Record struct {
 	Shares   []bus.AppShare
 	Revision uint64 // 0: there is no record
@@ -36,47 +36,57 @@ type Auditor struct {
 	Store Store
 	Audit func(context.Context, bus.AuditEntry) error
 
-	// unsaved has the shares that are in the audit log, if saving the record has failed. Without it, a full bucket would cause
-	// their entries to be repeated at each check.
+	// unsaved holds the shares that are already in the audit log, in case saving the record fails. Without it, a full
+	// bucket would cause their entries to be repeated at each check.
 	unsaved *Record
-	// settled is the record at the last time, settledAt, when this node saw it agree with the servers.
-	settled   *Record
-	settledAt time.Time
+	// lastInSync is the record as of lastInSyncAt, when this node last saw it agree with the servers.
+	lastInSync   *Record
+	lastInSyncAt time.Time
 }
 
 // Forget makes the next Check read the record, which another node may have changed.
-func (a *Auditor) Forget() { a.settled = nil }
+func (a *Auditor) Forget() { a.lastInSync = nil }
 
-// Check audits the differences between the record and running, the shares that any server has. isComplete says
-// that all servers have responded. The audit entry is written before the record is saved, so a crash between the
-// two repeats the entry, and never loses it.
+// Check writes an audit entry for each share (an export between accounts) that was added or removed since the stored
+// record. running lists the shares that any server has, and isComplete says whether all servers responded.
 func (a *Auditor) Check(ctx context.Context, running []bus.AppShare, isComplete bool, now time.Time) error {
-	if a.settled != nil && now.Sub(a.settledAt).Abs() < time.Hour && len(entriesFor(a.settled.Shares, running, isComplete)) == 0 {
+	// Avoid reading the store while nothing changes.
+	if a.lastInSync != nil && now.Sub(a.lastInSyncAt).Abs() < time.Hour &&
+		len(entriesFor(a.lastInSync.Shares, running, isComplete)) == 0 {
 		return nil
 	}
-	a.settled = nil
+
+	a.lastInSync = nil
 	stored, err := a.Store.Load(ctx)
 	if err != nil {
 		return err
 	}
+
+	// If the last save failed, don't audit the same changes again.
 	audited := stored
 	if a.unsaved != nil && a.unsaved.Revision == stored.Revision {
 		audited = *a.unsaved
 	}
 	a.unsaved = &audited
+
+	// Write the entries before saving the record, so that a crash in between repeats an entry instead of losing it.
 	for _, e := range entriesFor(audited.Shares, running, isComplete) {
-		if err := a.Audit(ctx, bus.AuditEntry{Kind: bus.AuditOutcome, Action: e.action, Result: "ok", Detail: e.share.String()}); err != nil {
+		if err := a.Audit(ctx,
+			bus.AuditEntry{Kind: bus.AuditOutcome, Action: e.action, Result: "ok", Detail: e.share.String()}); err != nil {
 			return err
 		}
 		audited.Shares = e.applyTo(audited.Shares)
 	}
+
+	// Save the record if it has changed, or to keep it from expiring.
 	isOld := len(stored.Shares) > 0 && now.Sub(stored.StoredAt) >= refreshInterval
 	if isOld || !slices.Equal(audited.Shares, stored.Shares) {
 		if err := a.Store.Save(ctx, audited.Shares, stored.Revision); err != nil {
 			return err
 		}
 	}
-	a.settled, a.settledAt = &audited, now
+
+	a.lastInSync, a.lastInSyncAt = &audited, now
 	return nil
 }
 
@@ -86,6 +96,8 @@ type entry struct {
 	share  bus.AppShare
 }
 
+// entriesFor returns the shares that were removed or added between audited and running. Removals count only if
+// isComplete, because a server that didn't respond may still have the share.
 func entriesFor(audited, running []bus.AppShare, isComplete bool) (entries []entry) {
 	for _, s := range audited {
 		if isComplete && !slices.Contains(running, s) {

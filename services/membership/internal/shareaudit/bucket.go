@@ -12,8 +12,8 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// recordSubject is in the invites bucket, which no backup contains: a restored cluster begins a new audit log, and notes its shares
-// again. The key has two tokens, so nothing mistakes it for an invite.
+// recordSubject is in the invites bucket, which isn't backed up, so a restored cluster audits its shares again in its
+// new audit log. The key has two tokens, so that it can't be mistaken for an invite.
 var recordSubject = stream.Subject(stream.Invites, "shares.audited")
 
 type storedRecord struct {
@@ -24,13 +24,15 @@ type storedRecord struct {
 // Bucket is the Store of a cluster. Conn must be in account CTRL.
 type Bucket struct{ Conn *nats.Conn }
 
-// Load implements Store. It leaves out what it cannot read, which is then audited again.
+// Load implements Store. Shares that can't be decoded are left out, and so are audited again.
 func (b Bucket) Load(ctx context.Context) (Record, error) {
 	name := stream.Name(stream.Invites)
-	// The server counts a request for a missing message as an error, and most clusters have no share.
+	// Check that the record exists first. The server counts a request for a missing message as an error, and most
+	// clusters have no shares.
 	if subjects, err := stream.Subjects(ctx, b.Conn, name, recordSubject); err != nil || len(subjects) == 0 {
 		return Record{}, err
 	}
+
 	s, err := stream.JetStream(b.Conn).Stream(ctx, name)
 	if err != nil {
 		return Record{}, fmt.Errorf("find the bucket of the audited shares: %w", err)
@@ -39,6 +41,7 @@ func (b Bucket) Load(ctx context.Context) (Record, error) {
 	if err != nil {
 		return Record{}, fmt.Errorf("read the audited shares: %w", err)
 	}
+
 	var stored storedRecord
 	_ = json.Unmarshal(m.Data, &stored)
 	record := Record{Revision: m.Sequence, StoredAt: m.Time}
@@ -56,6 +59,7 @@ func (b Bucket) Save(ctx context.Context, shares []bus.AppShare, revision uint64
 	for _, s := range shares {
 		stored.Rows = append(stored.Rows, s.String())
 	}
+
 	data, err := json.Marshal(stored)
 	if err == nil {
 		_, err = stream.JetStream(b.Conn).Publish(ctx, recordSubject, data,

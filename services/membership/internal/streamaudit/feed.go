@@ -19,11 +19,11 @@ import (
 	"unibus.internal/bus/sys"
 )
 
-// This file receives the copies of the requests, on a connection of its own, so that a flood of them delays nothing else.
+// This file receives the copies of the requests on a separate connection, so that a flood of them delays nothing else.
 //
-// It cannot use nats.go, which hands out only parsed headers. The server appends its header to whatever bytes the
-// client has sent, and a parser that ends at a blank line, or takes a bare line feed for the end of a line, would see
-// the client's header instead of the server's.
+// It can't use nats.go, which exposes only parsed headers. The server appends its header to whatever bytes the client
+// sent. A parser that stops at a blank line, or treats a bare line feed as a line ending, would see the client's header
+// instead of the server's.
 
 // The subjects under which CTRL imports the requests. The stream's name follows.
 const (
@@ -35,41 +35,46 @@ const (
 	loginTimeout = 5 * time.Second
 	// maxLineSize is far above the server's max_control_line, which bounds a subject, a reply subject and a client's name.
 	maxLineSize = 64 << 10
-	// maxBodySize is the longest body that is read. No options of a purge are that long.
+	// maxBodySize is the longest body that is read. Purge options are never that long.
 	maxBodySize = 4 << 10
 )
 
-// message is the part of a request that is looked at. Its slices are valid until the next one is read.
+// message holds the relevant parts of a request. Its slices are valid until the next message is read.
 type message struct {
 	subject    []byte
 	headerTail []byte // the last maxLineSize bytes of the header
 	body       []byte // the first maxBodySize bytes
 }
 
-// follow connects to the node's server, and calls handle with each request until the connection fails or ctx ends.
-func follow(ctx context.Context, o sys.ConnectOptions, handle func(message)) error {
-	server, err := url.Parse(o.URL)
+// watchRequests connects to the local server and calls handle for each stream delete or purge request, until the
+// connection fails or ctx is canceled.
+func watchRequests(ctx context.Context, options sys.ConnectOptions, handle func(message)) error {
+	server, err := url.Parse(options.URL)
 	if err != nil {
 		return err
 	}
-	plain, err := (&net.Dialer{Timeout: loginTimeout}).DialContext(ctx, "tcp", server.Host)
+
+	tcpConn, err := (&net.Dialer{Timeout: loginTimeout}).DialContext(ctx, "tcp", server.Host)
 	if err != nil {
 		return err
 	}
-	defer func() { _ = plain.Close() }()
-	defer context.AfterFunc(ctx, func() { _ = plain.Close() })()
-	_ = plain.SetDeadline(time.Now().Add(loginTimeout)) // on a closed connection the next read fails
-	conn, err := logIn(ctx, plain, server.Hostname(), o)
+	defer func() { _ = tcpConn.Close() }()
+	defer context.AfterFunc(ctx, func() { _ = tcpConn.Close() })()
+
+	_ = tcpConn.SetDeadline(time.Now().Add(loginTimeout)) // if the connection is closed, the next read fails
+	conn, err := logIn(ctx, tcpConn, server.Hostname(), options)
 	if err != nil {
 		return err
 	}
-	_ = plain.SetDeadline(time.Time{})
+	_ = tcpConn.SetDeadline(time.Time{})
+
 	return readMessages(conn, handle)
 }
 
-// logIn starts TLS, proves the key in o.SeedFile, and subscribes.
-func logIn(ctx context.Context, plain net.Conn, host string, o sys.ConnectOptions) (*tls.Conn, error) {
-	line, err := bufio.NewReaderSize(plain, maxLineSize).ReadSlice('\n') // the server sends no more before the handshake
+// logIn performs the NATS handshake on tcpConn: it reads INFO, starts TLS, and authenticates with the nkey in
+// options.SeedFile. It then subscribes to the stream delete and purge requests.
+func logIn(ctx context.Context, tcpConn net.Conn, host string, options sys.ConnectOptions) (*tls.Conn, error) {
+	line, err := bufio.NewReaderSize(tcpConn, maxLineSize).ReadSlice('\n') // the server sends nothing more before the TLS handshake
 	if err != nil {
 		return nil, err
 	}
@@ -77,16 +82,18 @@ func logIn(ctx context.Context, plain net.Conn, host string, o sys.ConnectOption
 	if json.Unmarshal(bytes.TrimPrefix(line, []byte("INFO ")), &info) != nil || !bus.IsServerNonce([]byte(info.Nonce)) {
 		return nil, errors.New("the server's INFO has no nonce")
 	}
-	trust, err := sys.TLSConfig(o.CAFile)
+
+	tlsConfig, err := sys.TLSConfig(options.CAFile)
 	if err != nil {
 		return nil, err
 	}
-	trust.ServerName = host
-	conn := tls.Client(plain, trust)
+	tlsConfig.ServerName = host
+	conn := tls.Client(tcpConn, tlsConfig)
 	if err := conn.HandshakeContext(ctx); err != nil {
 		return nil, err
 	}
-	key, err := bus.ReadSeed(o.SeedFile)
+
+	key, err := bus.ReadSeed(options.SeedFile)
 	if err != nil {
 		return nil, err
 	}
@@ -94,17 +101,19 @@ func logIn(ctx context.Context, plain net.Conn, host string, o sys.ConnectOption
 	public, keyErr := key.PublicKey()
 	signature, signErr := key.Sign([]byte(info.Nonce))
 	connect, jsonErr := json.Marshal(map[string]any{
-		"nkey": public, "sig": base64.RawURLEncoding.EncodeToString(signature), "name": o.Name, "lang": "go",
+		"nkey": public, "sig": base64.RawURLEncoding.EncodeToString(signature), "name": options.Name, "lang": "go",
 		"verbose": false, "headers": true, "tls_required": true,
 	})
 	if err := errors.Join(keyErr, signErr, jsonErr); err != nil {
 		return nil, err
 	}
+
 	_, err = fmt.Fprintf(conn, "CONNECT %s\r\nSUB %s* 1\r\nSUB %s* 2\r\n", connect, deletePrefix, purgePrefix)
 	return conn, err
 }
 
-// readMessages speaks the NATS protocol on a connection that has subscribed, until it fails.
+// readMessages reads the NATS protocol from conn, answers pings, and calls handle for each message. It returns when the
+// connection fails or the server reports an error.
 func readMessages(conn io.ReadWriter, handle func(message)) error {
 	in := bufio.NewReaderSize(conn, maxLineSize)
 	var m message
@@ -113,6 +122,7 @@ func readMessages(conn io.ReadWriter, handle func(message)) error {
 		if err != nil {
 			return err
 		}
+
 		verb, arguments, _ := bytes.Cut(bytes.TrimSuffix(line, []byte("\r\n")), []byte(" "))
 		switch string(verb) {
 		case "PING":
@@ -120,7 +130,7 @@ func readMessages(conn io.ReadWriter, handle func(message)) error {
 		case "-ERR":
 			err = fmt.Errorf("the server says %.200s", arguments)
 		case "MSG", "HMSG":
-			if err = m.read(in, arguments, len(verb) == len("HMSG")); err == nil {
+			if err = m.read(in, arguments, len(verb) == len("HMSG") /* hasHeader */); err == nil {
 				handle(m)
 			}
 		}
@@ -130,13 +140,15 @@ func readMessages(conn io.ReadWriter, handle func(message)) error {
 	}
 }
 
-// read reads the message that follows a line with these arguments: SUBJECT SID [REPLY] [HEADER_SIZE] TOTAL_SIZE.
+// read fills m from the message that follows a MSG or HMSG line with these arguments: SUBJECT SID [REPLY] [HEADER_SIZE]
+// TOTAL_SIZE. It reuses m's buffers.
 func (m *message) read(in *bufio.Reader, arguments []byte, hasHeader bool) error {
 	fields := bytes.Split(arguments, []byte(" "))
 	if len(fields) < 3 {
 		return errors.New("a message lacks its size")
 	}
 	m.subject = append(m.subject[:0], fields[0]...)
+
 	total, err := strconv.Atoi(string(fields[len(fields)-1]))
 	headerSize := 0
 	if hasHeader && err == nil {
@@ -145,6 +157,8 @@ func (m *message) read(in *bufio.Reader, arguments []byte, hasHeader bool) error
 	if err != nil || headerSize < 0 || headerSize > total {
 		return errors.New("a message has an invalid size")
 	}
+
+	// Keep only the end of the header, where the server adds the caller's identity, and the start of the body.
 	tailSize := min(headerSize, maxLineSize)
 	bodySize := min(total-headerSize, maxBodySize)
 	if _, err := in.Discard(headerSize - tailSize); err != nil {
@@ -156,10 +170,12 @@ func (m *message) read(in *bufio.Reader, arguments []byte, hasHeader bool) error
 	if m.body, err = readInto(m.body, in, bodySize); err != nil {
 		return err
 	}
+
 	_, err = in.Discard(total - headerSize - bodySize + len("\r\n"))
 	return err
 }
 
+// readInto reads exactly size bytes from in into buffer, reusing its storage.
 func readInto(buffer []byte, in *bufio.Reader, size int) ([]byte, error) {
 	data, err := in.Peek(size)
 	if err != nil {

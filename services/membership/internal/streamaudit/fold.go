@@ -15,13 +15,14 @@ import (
 )
 
 const (
-	// foldWindow is the time in which the repetitions of a request are only counted. One more entry then gives their number.
+	// foldWindow is the period in which repeats of a request are only counted. One more audit entry then gives their
+	// number.
 	foldWindow = time.Minute
-	// The audit log names up to namedBurst streams for each user at once, and then one more stream in each namedInterval.
-	// Further requests are folded as if they were all about one stream.
+	// For each user, the audit log names up to namedBurst streams at once, and then one more every namedInterval.
+	// Further requests are combined as if they were all about one stream.
 	namedBurst    = 200
 	namedInterval = time.Minute
-	// maxGroups bounds the memory for groups. Beyond it, new requests are folded without the name of their stream.
+	// maxGroups limits the memory used for groups. Beyond it, new requests are combined without their stream name.
 	maxGroups = 10_000
 )
 
@@ -44,126 +45,142 @@ func (k groupKey) id() string {
 	return hex.EncodeToString(sum[:12])
 }
 
-// group is a request and its repetitions within a foldWindow.
+// group is a request and its repeats within one foldWindow.
 type group struct {
-	id              string
-	first, last     request
-	firstAt, lastAt time.Time
-	repetitions     int
-	waitsFrom       time.Time // when the wait for another node's entry begins
-	isDecided       bool      // this node has begun to write the entry, or has heard that another node has
-	isOwn           bool      // this node writes its entries
+	id               string
+	first, last      request
+	firstAt, lastAt  time.Time
+	repetitions      int
+	waitingSince     time.Time // start of the wait for another node to write the entry
+	hasWriter        bool      // this node has begun to write the entry, or has heard that another node has
+	isWrittenLocally bool      // this node writes the group's entries
 }
 
-// folder decides which entries this node writes. It does no I/O, and is safe for concurrent use.
-type folder struct {
-	mu       sync.Mutex
-	groups   map[groupKey]*group
-	budgets  map[groupKey]*rate.Limiter // by the key without stream, token and node
-	covered  map[string]time.Time       // by ID: until when another node writes the entries of a group
-	finished []*group                   // groups whose window has ended, and that takeDue has not seen yet
+// requestGrouper combines repeated requests, and decides which audit entries this node writes. It does no I/O, and is
+// safe for concurrent use.
+type requestGrouper struct {
+	mu              sync.Mutex
+	groups          map[groupKey]*group
+	nameLimiters    map[groupKey]*rate.Limiter // keyed without stream, token and node
+	peerWritesUntil map[string]time.Time       // by group ID, for groups that another node writes
+	finished        []*group                   // closed groups that takeDue hasn't processed yet
 }
 
-func newFolder() *folder {
-	return &folder{groups: map[groupKey]*group{}, budgets: map[groupKey]*rate.Limiter{}, covered: map[string]time.Time{}}
+func newRequestGrouper() *requestGrouper {
+	return &requestGrouper{groups: map[groupKey]*group{}, nameLimiters: map[groupKey]*rate.Limiter{}, peerWritesUntil: map[string]time.Time{}}
 }
 
-// add counts a request.
-func (f *folder) add(r request, now time.Time) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	g := f.openGroupLocked(keyOf(r), now)
-	if g == nil && !f.mayNameLocked(r, now) {
+// add records a stream delete or purge request, either as the start of a new group or as a repeat within an open one.
+func (rg *requestGrouper) add(r request, now time.Time) {
+	rg.mu.Lock()
+	defer rg.mu.Unlock()
+
+	g := rg.openGroupLocked(keyOf(r), now)
+	if g == nil && !rg.allowStreamNameLocked(r, now) {
+		// The user has named too many streams, so combine this request with others without a name.
 		r.stream = ""
-		g = f.openGroupLocked(keyOf(r), now)
+		g = rg.openGroupLocked(keyOf(r), now)
 	}
+
 	if g == nil {
-		f.groups[keyOf(r)] = &group{id: keyOf(r).id(), first: r, firstAt: now, waitsFrom: now}
+		rg.groups[keyOf(r)] = &group{id: keyOf(r).id(), first: r, firstAt: now, waitingSince: now}
 		return
 	}
+
 	g.last = r
 	g.lastAt = now
 	g.repetitions++
 }
 
-// openGroupLocked returns the group that takes the repetitions of a request now, or nil.
-func (f *folder) openGroupLocked(key groupKey, now time.Time) *group {
-	g := f.groups[key]
+// openGroupLocked returns the group for key if it still accepts repeats, or nil. A group that has ended is moved to
+// rg.finished.
+func (rg *requestGrouper) openGroupLocked(key groupKey, now time.Time) *group {
+	g := rg.groups[key]
 	if g == nil || !g.hasEnded(now) {
 		return g
 	}
-	f.finished = append(f.finished, g)
-	delete(f.groups, key)
+	rg.finished = append(rg.finished, g)
+	delete(rg.groups, key)
 	return nil
 }
 
-// hasEnded reports whether g takes no more repetitions. In an outage a group stays open until its first entry is decided, so
-// that groups do not pile up.
-func (g *group) hasEnded(now time.Time) bool { return g.isDecided && now.Sub(g.firstAt) >= foldWindow }
+// hasEnded reports whether g accepts no more repeats. During an outage, a group stays open until a node takes on its
+// first entry, so that groups don't pile up.
+func (g *group) hasEnded(now time.Time) bool { return g.hasWriter && now.Sub(g.firstAt) >= foldWindow }
 
-// mayNameLocked charges a stream's name to its user. Deletes and each kind of purge have their own budget, because an object store
-// purges with a filter all the time, and that must not hide what is deleted.
-func (f *folder) mayNameLocked(r request, now time.Time) bool {
+// allowStreamNameLocked reports whether the audit log may name one more stream for r's user, and counts it against the
+// user's rate limit. Deletes and each kind of purge have separate limits, because an object store constantly purges
+// with a filter, and that must not hide deletions.
+func (rg *requestGrouper) allowStreamNameLocked(r request, now time.Time) bool {
 	key := groupKey{account: r.account, nkey: r.nkey, action: r.action, isPartial: r.isPartial}
-	if f.budgets[key] == nil {
-		f.budgets[key] = rate.NewLimiter(rate.Every(namedInterval), namedBurst)
+	if rg.nameLimiters[key] == nil {
+		rg.nameLimiters[key] = rate.NewLimiter(rate.Every(namedInterval), namedBurst)
 	}
-	return len(f.groups) < maxGroups && f.budgets[key].AllowN(now, 1)
+	return len(rg.groups) < maxGroups && rg.nameLimiters[key].AllowN(now, 1)
 }
 
-// noteWritten records that another node has written the first entry of a group, and so counts its repetitions.
-func (f *folder) noteWritten(id string, now time.Time) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	f.covered[id] = now.Add(foldWindow)
+// markWrittenByPeer records that another node has written a group's first entry, and so also counts its repeats.
+func (rg *requestGrouper) markWrittenByPeer(id string, now time.Time) {
+	rg.mu.Lock()
+	defer rg.mu.Unlock()
+	rg.peerWritesUntil[id] = now.Add(foldWindow)
 }
 
-// postpone lets no group become due before until.
-func (f *folder) postpone(until time.Time) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	for _, g := range f.groups {
-		g.waitsFrom = until
+// postpone keeps all current groups from becoming due before until.
+func (rg *requestGrouper) postpone(until time.Time) {
+	rg.mu.Lock()
+	defer rg.mu.Unlock()
+	for _, g := range rg.groups {
+		g.waitingSince = until
 	}
 }
 
-// firstEntry is the entry of the first request of a group. The other nodes must hear of it once it is stored.
+// firstEntry is the audit entry for a group's first request. The other nodes must be told once it is stored.
 type firstEntry struct {
 	id        string
 	entry     bus.AuditEntry
 	isPartial bool
 }
 
-// takeDue returns what this node must write now. With isStopping, every window ends. delay returns how long to wait for another
-// node to write a request that the server of a node has received.
-func (f *folder) takeDue(
+// takeDue returns the audit entries that this node must write now: firsts for the first request of each group, oldest
+// first, and summaries with the number of repeats in groups that have ended. If isStopping is set, all groups end.
+// delay returns how long to wait for a peer to write the entry, given the node that received the request.
+func (rg *requestGrouper) takeDue(
 	now time.Time, isStopping bool, delay func(node string) time.Duration,
 ) (firsts []firstEntry, summaries []bus.AuditEntry) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	for key, g := range f.groups {
+	rg.mu.Lock()
+	defer rg.mu.Unlock()
+
+	for key, g := range rg.groups {
 		switch {
-		case g.isDecided:
-		case f.covered[g.id].After(g.firstAt): // decide now: a node without a lease may wait for so long that it forgets that the group is covered
-			g.isDecided = true
-		case now.Sub(g.waitsFrom) >= delay(g.first.node):
-			g.isDecided = true
-			g.isOwn = true
-			firsts = append(firsts, firstEntry{g.id, g.first.entry(g.firstAt, 0), g.first.isPartial})
+		case g.hasWriter: // a node has already taken on the first entry
+		case rg.peerWritesUntil[g.id].After(g.firstAt):
+			// A peer has written it. Record that now, because a node without a lease may wait until that information
+			// has expired.
+			g.hasWriter = true
+		case now.Sub(g.waitingSince) >= delay(g.first.node):
+			// No peer has written it in time, so this node does.
+			g.hasWriter = true
+			g.isWrittenLocally = true
+			firsts = append(firsts, firstEntry{g.id, g.first.entry(g.firstAt, 0 /* repetitions */), g.first.isPartial})
 		}
 		if isStopping || g.hasEnded(now) {
-			f.finished = append(f.finished, g)
-			delete(f.groups, key)
+			rg.finished = append(rg.finished, g)
+			delete(rg.groups, key)
 		}
 	}
-	for _, g := range f.finished {
-		if g.isOwn && g.repetitions > 0 {
+
+	for _, g := range rg.finished {
+		if g.isWrittenLocally && g.repetitions > 0 {
 			summaries = append(summaries, g.last.entry(g.lastAt, g.repetitions))
 		}
 	}
-	f.finished = nil
-	maps.DeleteFunc(f.covered, func(_ string, until time.Time) bool { return now.Sub(until) > foldWindow })
-	maps.DeleteFunc(f.budgets, func(_ groupKey, b *rate.Limiter) bool { return b.TokensAt(now) >= namedBurst })
+	rg.finished = nil
+
+	// Drop expired state, including rate limiters that have fully recovered.
+	maps.DeleteFunc(rg.peerWritesUntil, func(_ string, until time.Time) bool { return now.Sub(until) > foldWindow })
+	maps.DeleteFunc(rg.nameLimiters, func(_ groupKey, b *rate.Limiter) bool { return b.TokensAt(now) >= namedBurst })
+
 	slices.SortFunc(firsts, func(a, b firstEntry) int { return a.entry.At.Compare(b.entry.At) })
 	return firsts, summaries
 }

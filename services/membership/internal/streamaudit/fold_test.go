@@ -13,13 +13,13 @@ import (
 // threeNodes runs the folders of three nodes. All requests arrive at the server of a fourth.
 type threeNodes struct {
 	now     time.Time
-	folders [3]*folder
+	folders [3]*requestGrouper
 	isDown  [3]bool
 	log     []string // NODE: DETAIL
 }
 
 func newThreeNodes() *threeNodes {
-	return &threeNodes{now: time.Unix(1_800_000_000, 0), folders: [3]*folder{newFolder(), newFolder(), newFolder()}}
+	return &threeNodes{now: time.Unix(1_800_000_000, 0), folders: [3]*requestGrouper{newRequestGrouper(), newRequestGrouper(), newRequestGrouper()}}
 }
 
 func (n *threeNodes) request(nkey, action, stream string) {
@@ -51,7 +51,7 @@ func (n *threeNodes) tick(node int) {
 		entries = append(entries, first.entry)
 		for i, f := range n.folders {
 			if i != node {
-				f.noteWritten(first.id, n.now)
+				f.markWrittenByPeer(first.id, n.now)
 			}
 		}
 	}
@@ -77,8 +77,8 @@ func TestRequestIsWrittenOnce(t *testing.T) {
 	n.pass(5 * time.Minute)
 	n.wantLog(t, "n1: account shop, stream A", "n1: account shop, 999 more within 1m0s, stream A", "n1: account shop, stream A")
 	for _, f := range n.folders {
-		if len(f.groups)+len(f.covered)+len(f.budgets) > 0 {
-			t.Errorf("%d groups, %d IDs and %d budgets are left", len(f.groups), len(f.covered), len(f.budgets))
+		if len(f.groups)+len(f.peerWritesUntil)+len(f.nameLimiters) > 0 {
+			t.Errorf("%d groups, %d IDs and %d budgets are left", len(f.groups), len(f.peerWritesUntil), len(f.nameLimiters))
 		}
 	}
 }

@@ -16,15 +16,15 @@ import (
 	"unibus.internal/bus/sys"
 )
 
-// writtenPrefix begins the subject on which a node tells the others that it has written the entry of a group. Its name follows,
-// and the body is an announcement. Every release's accounts.conf allows unibus.ask.*.*.
+// writtenPrefix, followed by a node's name, is the subject on which that node announces that it has written a group's
+// entry. Every release's accounts.conf allows unibus.ask.*.*.
 const writtenPrefix = "unibus.ask.stream-audited."
 
 const (
 	tickInterval  = 100 * time.Millisecond
 	retryInterval = 250 * time.Millisecond
-	// takeoverDelay is how long each node waits for the node before it, in the order of their names. It is longer than the
-	// election of a new leader of the audit log's stream takes.
+	// takeoverDelay is how long each node waits for the node before it, in name order. It is longer than a leader
+	// election for the audit log's stream.
 	takeoverDelay = 12 * time.Second
 	// recordTimeout outlasts most outages. Meanwhile the other nodes wait, because they have no lease.
 	recordTimeout = time.Hour
@@ -32,7 +32,7 @@ const (
 
 // Config configures a Recorder.
 type Config struct {
-	Login sys.ConnectOptions // of membership-ctrl, for a connection of the Recorder's own
+	Login sys.ConnectOptions // of membership-ctrl, for the Recorder's own connection
 	Conn  *nats.Conn         // in account CTRL
 	View  *lease.View
 	Audit *audit.Writer
@@ -44,48 +44,59 @@ type Config struct {
 // announcement says that the first entry of a group is stored.
 type announcement struct {
 	ID      string   `json:"id"`
-	Removal *Removal `json:"removal,omitempty"` // for the node that has not seen the request
+	Removal *Removal `json:"removal,omitempty"` // for the node that didn't see the request
 }
 
 // Recorder writes the requests to the audit log. It is safe for concurrent use.
 type Recorder struct {
 	cfg      Config
-	folder   *folder
+	grouper  *requestGrouper
 	removals removals
 }
 
 // New returns a Recorder. It records while Run is running.
 func New(cfg Config) *Recorder {
-	return &Recorder{cfg: cfg, folder: newFolder()}
+	return &Recorder{cfg: cfg, grouper: newRequestGrouper()}
 }
 
-// RemovedSince sums up, for each account, the removals after a time that this process has heard of. The newest come first.
-func (r *Recorder) RemovedSince(since time.Time) []Summary { return r.removals.sumUp(since) }
+// RemovedSince summarizes, for each account, the stream deletes and purges after since that this process has heard of,
+// newest first.
+func (r *Recorder) RemovedSince(since time.Time) []Summary { return r.removals.summarize(since) }
 
-// Run records requests until ctx ends, from storage level 10 on. The audit writer must run for longer.
+// Run writes stream delete and purge requests to the audit log until ctx is canceled. It waits until the cluster has
+// storage format level 10. The audit writer must outlive it.
 func (r *Recorder) Run(ctx context.Context) {
 	if r.cfg.View.WaitLevel(ctx, stream.Level10) != nil {
 		return
 	}
+
 	sub, err := r.cfg.Conn.Subscribe(writtenPrefix+"*", r.handleAnnouncement)
 	if err != nil {
 		r.cfg.Log.Error("this node does not record who deletes streams", "err", err)
 		return
 	}
 	defer func() { _ = sub.Unsubscribe() }()
+
 	var work sync.WaitGroup
 	defer work.Wait()
 	work.Go(func() { r.receive(ctx) })
+
+	// Make one last pass after ctx is canceled, to flush the open groups.
 	for isStopping := false; !isStopping; {
 		isStopping = stream.Pause(ctx, tickInterval) != nil
 		now := r.cfg.Now()
-		if _, held := r.cfg.View.Lease(); !held { // after an outage, the nodes must first see each other's leases again
-			r.folder.postpone(now.Add(takeoverDelay))
+
+		// No lease means an outage. Afterwards, the nodes must see each other's leases again before they decide who
+		// writes.
+		if _, hasLease := r.cfg.View.Lease(); !hasLease {
+			r.grouper.postpone(now.Add(takeoverDelay))
 		}
-		holders := sync.OnceValue(r.cfg.View.Holders)
-		firsts, summaries := r.folder.takeDue(now, isStopping, func(receiver string) time.Duration {
-			return writeDelay(holders(), r.cfg.Node, receiver)
+
+		leaseHolders := sync.OnceValue(r.cfg.View.Holders)
+		firsts, summaries := r.grouper.takeDue(now, isStopping, func(receiver string) time.Duration {
+			return writeDelay(leaseHolders(), r.cfg.Node, receiver)
 		})
+
 		for _, first := range firsts {
 			work.Go(func() { r.write(ctx, first) })
 		}
@@ -95,22 +106,25 @@ func (r *Recorder) Run(ctx context.Context) {
 	}
 }
 
-// writeDelay returns how long node self waits before it writes a request, so that the nodes before it by name can write it
-// first. receiver is the node whose server has received the request, and which therefore does not see it.
+// writeDelay returns how long node self waits before it writes a request's audit entry, so that nodes whose names sort
+// earlier can write it first. receiver, the node that the client sent the request to, is skipped because it doesn't see
+// the request.
 func writeDelay(holders []lease.Holder, self, receiver string) time.Duration {
-	before := map[string]bool{}
+	earlierNodes := map[string]bool{}
 	for _, h := range holders {
 		if h.Service == "membership" && h.Node < self && h.Node != receiver {
-			before[h.Node] = true
+			earlierNodes[h.Node] = true
 		}
 	}
-	return time.Duration(len(before)) * takeoverDelay
+	return time.Duration(len(earlierNodes)) * takeoverDelay
 }
 
-// write stores an entry, and then tells the other nodes. If it fails, one of them takes over.
+// write stores the audit entry for a group's first request, and then tells the other nodes. If it fails, one of them
+// takes over.
 func (r *Recorder) write(ctx context.Context, first firstEntry) {
 	ctx, cancel := context.WithTimeout(ctx, recordTimeout)
 	defer cancel()
+
 	err := r.cfg.Audit.Record(ctx, first.entry)
 	if err == nil {
 		err = r.announce(first)
@@ -121,31 +135,36 @@ func (r *Recorder) write(ctx context.Context, first firstEntry) {
 	}
 }
 
+// announce tells all nodes that an audit entry is stored. For a delete or full purge of a named stream, it includes the
+// details, because one node didn't see the request.
 func (r *Recorder) announce(first firstEntry) error {
-	a := announcement{ID: first.id}
-	if e := first.entry; !first.isPartial && e.Stream != "" {
-		a.Removal = &Removal{e.At, e.Account, e.Stream, e.Actor, e.Action == bus.AuditStreamPurge}
+	message := announcement{ID: first.id}
+	if entry := first.entry; !first.isPartial && entry.Stream != "" {
+		message.Removal = &Removal{entry.At, entry.Account, entry.Stream, entry.Actor, entry.Action == bus.AuditStreamPurge}
 	}
-	body, err := json.Marshal(a)
+
+	body, err := json.Marshal(message)
 	if err != nil {
 		return err
 	}
 	return r.cfg.Conn.Publish(writtenPrefix+r.cfg.Node, body)
 }
 
-// receive passes the requests to the folder, and reconnects until ctx ends.
+// receive passes stream delete and purge requests to the grouper, reconnecting as needed until ctx is canceled.
 func (r *Recorder) receive(ctx context.Context) {
 	var parser requestParser
 	var warnedAt time.Time
 	for {
-		err := follow(ctx, r.cfg.Login, func(m message) {
+		err := watchRequests(ctx, r.cfg.Login, func(m message) {
 			if req, ok := parser.parse(m); ok {
-				r.folder.add(req, r.cfg.Now())
+				r.grouper.add(req, r.cfg.Now())
 			}
 		})
 		if stream.Pause(ctx, retryInterval) != nil {
 			return
 		}
+
+		// Log at most once a minute.
 		if now := r.cfg.Now(); now.Sub(warnedAt) > time.Minute {
 			warnedAt = now
 			r.cfg.Log.Info("reconnecting to see who deletes streams", "why", err)
@@ -153,13 +172,16 @@ func (r *Recorder) receive(ctx context.Context) {
 	}
 }
 
+// handleAnnouncement processes a node's notice that it has written an audit entry. It receives this node's own notices
+// too.
 func (r *Recorder) handleAnnouncement(m *nats.Msg) {
 	var a announcement
 	if json.Unmarshal(m.Data, &a) != nil {
 		return
 	}
+
 	if m.Subject != writtenPrefix+r.cfg.Node {
-		r.folder.noteWritten(a.ID, r.cfg.Now())
+		r.grouper.markWrittenByPeer(a.ID, r.cfg.Now())
 	}
 	if a.Removal != nil {
 		r.removals.add(*a.Removal)

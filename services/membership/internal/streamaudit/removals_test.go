@@ -17,7 +17,7 @@ func TestRemovalsAreCounted(t *testing.T) {
 	}
 	for since, want := range map[int64]string{0: "S11+11 T999+199 ", 20: "S11+2 ", 22: "S11+0 ", 23: ""} {
 		got := ""
-		for _, s := range r.sumUp(time.Unix(since, 0)) {
+		for _, s := range r.summarize(time.Unix(since, 0)) {
 			got += fmt.Sprintf("%s+%d ", s.Stream, s.Others)
 		}
 		if got != want {

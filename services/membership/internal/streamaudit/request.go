@@ -20,14 +20,14 @@ const (
 	maxClientName = 40
 )
 
-// caller is who has made a request, as the server says.
+// caller identifies who made a request, according to the server.
 type caller struct {
-	account bus.AppAccount // empty: no application account
-	nkey    string         // empty if the server itself has passed the message on, as a stream that republishes does
+	account bus.AppAccount // empty if it isn't an application account
+	nkey    string         // empty if the server itself forwarded the message, as for a stream's republish
 	token   string         // ID of the session's login token
-	node    string         // whose server has received the request
+	node    string         // the node whose server received the request
 	address string
-	client  string // the client has chosen this name
+	client  string // the name that the client gives itself
 }
 
 // request is one request to delete or purge a stream.
@@ -38,15 +38,18 @@ type request struct {
 	stream    string
 }
 
-// requestParser reads requests. It remembers the last caller, because a flood repeats it. It is not safe for concurrent use.
+// requestParser parses requests. It caches the last caller, because a flood repeats it. It isn't safe for concurrent
+// use.
 type requestParser struct {
 	lastLine   []byte
 	lastCaller caller
 }
 
-// parse returns the request in m, and false if it is not one in an application account.
+// parse returns the stream delete or purge request in m. It returns false if the request wasn't made in an application
+// account.
 func (p *requestParser) parse(m message) (request, bool) {
-	// Only the last line is the server's. Its JSON has no line feed, and the server ignores a call whose header ends otherwise.
+	// Only the last header line comes from the server and can be trusted. Its JSON has no line feed, and the server
+	// ignores a call whose header ends differently.
 	header := bytes.TrimSuffix(m.headerTail, []byte("\r\n\r\n"))
 	line := header[bytes.LastIndexByte(header, '\n')+1:]
 	if !bytes.Equal(line, p.lastLine) {
@@ -56,6 +59,7 @@ func (p *requestParser) parse(m message) (request, bool) {
 	if p.lastCaller.account == "" {
 		return request{}, false
 	}
+
 	r := request{caller: p.lastCaller, action: bus.AuditStreamDelete}
 	name, isDelete := bytes.CutPrefix(m.subject, []byte(deletePrefix))
 	if !isDelete {
@@ -67,6 +71,8 @@ func (p *requestParser) parse(m message) (request, bool) {
 	return r, true
 }
 
+// parseCaller decodes the Nats-Request-Info header line, in which the server identifies the client behind a JetStream
+// call. It returns the zero value if the line is anything else.
 func parseCaller(line []byte) caller {
 	var info struct { // nats-server events.go, ClientInfo
 		Account string          `json:"acc"`
@@ -80,7 +86,8 @@ func parseCaller(line []byte) caller {
 	if !isCaller || json.Unmarshal(text, &info) != nil {
 		return caller{}
 	}
-	c := caller{node: info.Server, address: info.Host, token: access.ReadSession(info.Tags, time.Time{}, false).Login.Token}
+
+	c := caller{node: info.Server, address: info.Host, token: access.ReadSession(info.Tags, time.Time{}, false /* isSuspended */).Login.Token}
 	if account, isApp := bus.AppAccountOf(info.Account); isApp {
 		c.account = account
 	}
@@ -91,7 +98,8 @@ func parseCaller(line []byte) caller {
 	return c
 }
 
-// hasPurgeOptions reports whether a purge asks to keep some messages. A body that cannot be read counts as a purge of everything.
+// hasPurgeOptions reports whether a purge request asks to keep some messages. An unreadable body counts as a full
+// purge.
 func hasPurgeOptions(body []byte) bool {
 	var options struct {
 		Filter    string `json:"filter"`
@@ -103,28 +111,30 @@ func hasPurgeOptions(body []byte) bool {
 	return (options.Filter != "" && options.Filter != ">") || options.Seq > 0 || options.Keep > 0
 }
 
-// entry returns the audit entry of r. repetitions is the number of further requests that it stands for, or 0 for r itself.
+// entry returns the audit entry for r. repetitions is the number of repeats that the entry summarizes, or 0 for the
+// first request.
 func (r request) entry(at time.Time, repetitions int) bus.AuditEntry {
-	words := []string{"account " + string(r.account)}
+	details := []string{"account " + string(r.account)}
 	if repetitions > 0 {
-		words = append(words, fmt.Sprintf("%d more within %s", repetitions, foldWindow))
+		details = append(details, fmt.Sprintf("%d more within %s", repetitions, foldWindow))
 	}
 	if r.isPartial {
-		words = append(words, "with a filter or limit")
+		details = append(details, "with a filter or limit")
 	}
 	if r.stream == "" {
-		words = append(words, "too many streams to name")
+		details = append(details, "too many streams to name")
 	} else {
-		words = append(words, "stream "+r.stream)
+		details = append(details, "stream "+r.stream)
 	}
 	if r.token != "" {
-		words = append(words, "token "+r.token)
+		details = append(details, "token "+r.token)
 	}
 	if r.client != "" {
-		words = append(words, fmt.Sprintf("client %q", r.client))
+		details = append(details, fmt.Sprintf("client %q", r.client))
 	}
+
 	return bus.AuditEntry{
 		At: at, Kind: bus.AuditAttempt, Action: r.action, Actor: r.nkey, From: r.address, Account: r.account, Stream: r.stream,
-		Detail: strings.Join(words, ", "),
+		Detail: strings.Join(details, ", "),
 	}
 }
