@@ -18,21 +18,24 @@ const (
 	nearLimitPercent    = 80 // as in the alert UnibusAppAccountNearLimit
 )
 
-// accountRow is an application account. Its streams are only on its own page.
+// accountRow is an application account in the list. Its streams are shown only on its own page.
 type accountRow struct {
 	bus.AppAccountInfo
 	Finding  finding `json:"finding"`
-	Problems int     `json:"problems"` // how many things the nodes have found in it
+	Problems int     `json:"problems"` // number of problems that the nodes have found in it
 }
 
-// judgeAccount returns the worst problem of an account.
-func judgeAccount(a bus.AppAccountInfo) finding {
+// worstAccountProblem returns an account's most serious problem, or the zero value. A finding consists of a label, a
+// text, whether it is an error rather than a warning, and a weight for sorting.
+func worstAccountProblem(a bus.AppAccountInfo) finding {
 	if !a.Declared {
 		return finding{"not declared", "is not on the servers, although users have access to it", false, 1}
 	}
+
 	if i := slices.IndexFunc(a.Streams, func(s bus.AppStream) bool { return s.Leader == "" && !s.SingleReplica }); i >= 0 {
 		return finding{"no leader", "has no leader for its stream " + term.Printable(a.Streams[i].Name), true, 5}
 	}
+
 	switch resource, percent := fullestLimit(a); {
 	case percent >= 100:
 		return finding{"at its limit", "has reached its limit of " + resource, true, 4}
@@ -44,6 +47,7 @@ func judgeAccount(a bus.AppAccountInfo) finding {
 	return finding{}
 }
 
+// fullestLimit returns the resource for which an account is closest to its limit, and the percentage used.
 func fullestLimit(a bus.AppAccountInfo) (resource string, percent int64) {
 	for _, limit := range applimit.Of(a.Limits) {
 		allowed := limit.Get(a.Limits)
@@ -61,44 +65,49 @@ func fullestLimit(a bus.AppAccountInfo) (resource string, percent int64) {
 // accountsPage lists the accounts that the user may see, the worst first.
 type accountsPage struct {
 	Accounts []accountRow `json:"accounts"`
-	Missing  []string     `json:"missing"` // nodes that have not answered
+	Missing  []string     `json:"missing"` // nodes that didn't respond
 }
 
+// loadAccountsPage returns the application accounts that the user may see, each with its worst problem, worst first.
 func (s *server) loadAccountsPage(ctx context.Context) (accountsPage, error) {
-	page, found, err := s.loadAccounts(ctx)
-	if found != nil {
+	page, problems, err := s.loadAccounts(ctx)
+	if problems != nil {
 		for i := range page.Accounts {
-			page.Accounts[i].addFindings(found.Items)
+			page.Accounts[i].addFindings(problems.Items)
 		}
 	}
 	slices.SortStableFunc(page.Accounts, func(a, b accountRow) int { return cmp.Compare(b.Finding.weight, a.Finding.weight) })
 	return page, err
 }
 
-// addFindings counts the account's items, and takes over the worst one unless the account itself has a worse problem.
+// addFindings counts the reported problems that belong to r's account, and makes the worst one r.Finding unless that is
+// already as bad.
 func (r *accountRow) addFindings(items []bus.AttentionItem) {
 	for _, item := range items {
 		if item.Account != r.Name {
 			continue
 		}
 		r.Problems++
-		f := newAttentionItem(item).finding
-		f.weight = 2
-		if f.IsBad {
-			f.weight = 4
+		// Use the weights of a nearly full account for a warning, and of a full one for an error.
+		candidate := newAttentionItem(item).finding
+		candidate.weight = 2
+		if candidate.IsBad {
+			candidate.weight = 4
 		}
-		if f.weight > r.Finding.weight {
-			r.Finding = f
+		if candidate.weight > r.Finding.weight {
+			r.Finding = candidate
 		}
 	}
 }
 
-// loadAccounts returns the accounts by name, and what the nodes have found in them, which may be nil.
+// loadAccounts returns the application accounts that the user may see, sorted by name, and the problems that the nodes
+// have found in them. The latter may be nil.
 func (s *server) loadAccounts(ctx context.Context) (accountsPage, *bus.Attention, error) {
 	page := accountsPage{Accounts: []accountRow{}, Missing: []string{}}
 	if !s.manager.hasAccounts() {
 		return page, nil, nil
 	}
+
 	list, err := s.API.AppAccounts(ctx, bus.AppAccountQuery{})
 	switch {
 	case err != nil && bus.CodeOf(err) == bus.NotFound: // a node of an earlier release has no accounts
@@ -106,14 +115,16 @@ func (s *server) loadAccounts(ctx context.Context) (accountsPage, *bus.Attention
 	case err != nil:
 		return page, nil, err
 	}
+
 	page.Missing = append(page.Missing, list.Missing...)
 	for _, a := range list.Accounts {
-		row := accountRow{AppAccountInfo: a, Finding: judgeAccount(a)}
+		row := accountRow{AppAccountInfo: a, Finding: worstAccountProblem(a)}
 		row.Streams = nil
 		page.Accounts = append(page.Accounts, row)
 	}
-	found, err := s.loadAttention(ctx)
-	return page, found, err
+
+	problems, err := s.loadAttention(ctx)
+	return page, problems, err
 }
 
 // accountPage is one account. Members see only their own grant and tokens, and no connections.
@@ -126,6 +137,8 @@ type accountPage struct {
 	Connections *bus.ConnectionList  `json:"connections"`
 }
 
+// loadAccountPage returns an application account with its grants and login tokens. Admins and auditors also get its
+// workload logins and open connections.
 func (s *server) loadAccountPage(ctx context.Context, name bus.AppAccount) (any, error) {
 	list, err := s.API.AppAccounts(ctx, bus.AppAccountQuery{Account: name})
 	if err != nil {
@@ -134,18 +147,21 @@ func (s *server) loadAccountPage(ctx context.Context, name bus.AppAccount) (any,
 	if len(list.Accounts) == 0 {
 		return nil, bus.E(bus.NotFound, "account %s doesn't exist, or you don't have permission to see it", name)
 	}
+
 	account := list.Accounts[0]
-	page := accountPage{accountRow: accountRow{AppAccountInfo: account, Finding: judgeAccount(account)}, Missing: append([]string{}, list.Missing...)}
+	page := accountPage{accountRow: accountRow{AppAccountInfo: account, Finding: worstAccountProblem(account)}, Missing: append([]string{}, list.Missing...)}
 	if page.Grants, err = s.loadGrants(ctx, name); err != nil {
 		return nil, err
 	}
 	if page.Tokens, err = s.loadTokens(ctx, name); err != nil || !s.manager.mayInspect() {
 		return page, err
 	}
-	if page.Workloads, err = s.loadWorkloads(ctx, ""); err != nil {
+
+	if page.Workloads, err = s.loadWorkloads(ctx, "" /* all users */); err != nil {
 		return nil, err
 	}
 	page.Workloads = slices.DeleteFunc(page.Workloads, func(w bus.WorkloadInfo) bool { return w.Account != name })
+
 	connections, err := s.loadConnections(ctx)
 	connections.Connections = slices.DeleteFunc(connections.Connections, func(c bus.ConnectionInfo) bool { return c.Account != name })
 	page.Connections = &connections
@@ -160,11 +176,11 @@ func (s *server) loadGrants(ctx context.Context, name bus.AppAccount) ([]grantRo
 }
 
 func (s *server) loadTokens(ctx context.Context, name bus.AppAccount) ([]bus.LoginTokenInfo, error) {
-	all, err := s.API.LoginTokens(ctx, "")
+	all, err := s.API.LoginTokens(ctx, "" /* all users */)
 	return sortTokens(slices.DeleteFunc(all, func(t bus.LoginTokenInfo) bool { return t.Account != name })), err
 }
 
-// sortTokens returns the valid tokens first.
+// sortTokens returns a copy of all with the valid tokens first.
 func sortTokens(all []bus.LoginTokenInfo) []bus.LoginTokenInfo {
 	tokens := append([]bus.LoginTokenInfo{}, all...)
 	slices.SortStableFunc(tokens, func(a, b bus.LoginTokenInfo) int {
@@ -173,20 +189,23 @@ func sortTokens(all []bus.LoginTokenInfo) []bus.LoginTokenInfo {
 	return tokens
 }
 
-// grantAccount changes only what the form names, as unibusctl account grant does.
+// grantAccount grants a user access to an application account, or changes their grant. Like unibusctl account grant, it
+// changes only what the form specifies.
 func grantAccount(ctx context.Context, s *server, in actionRequest) (bus.Change, error) {
 	change := bus.GrantChange{Expires: in.Hours != 0 || in.Permanent}
 	if in.Permissions != nil {
-		rights, err := in.Permissions.rights()
+		permissions, err := in.Permissions.rights()
 		if err != nil {
 			return bus.Change{}, err
 		}
-		change.Rights = &rights
+		change.Rights = &permissions
 	}
+
 	if in.Hours != 0 {
 		change.ExpiresAt = new(s.now().Add(time.Duration(in.Hours) * time.Hour))
-		change.Temporary = change.Rights != nil
+		change.Temporary = change.Rights != nil // the previous permissions apply again afterwards
 	}
+
 	return s.API.GrantAccount(ctx, in.Account, in.User, change)
 }
 
@@ -196,7 +215,7 @@ func revokeAccount(ctx context.Context, s *server, in actionRequest) (bus.Change
 
 // createToken returns a new login token. The browser receives its secret only in this response.
 func createToken(ctx context.Context, s *server, in actionRequest) (bus.LoginTokenCreated, error) {
-	if _, err := bus.ParseAppAccount(string(in.Account)); err != nil { // without one it would be a token for the rooms
+	if _, err := bus.ParseAppAccount(string(in.Account)); err != nil { // without an account, it would be a token for rooms
 		return bus.LoginTokenCreated{}, err
 	}
 	return s.API.CreateLoginToken(ctx, in.User, bus.NewLoginToken{

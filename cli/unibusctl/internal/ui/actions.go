@@ -17,7 +17,7 @@ const changeTimeout = 40 * time.Second
 
 // actionRequest is the body of a POST to /do/. Each action uses some of its fields.
 type actionRequest struct {
-	Revision string `json:"revision"` // of the figures of accounts that the page shows
+	Revision string `json:"revision"` // of the account statistics that the page shows
 
 	Room      bus.RoomID        `json:"room"`
 	User      string            `json:"user"`
@@ -91,11 +91,11 @@ var actionHandlers = map[string]actionFunc{
 		if err != nil {
 			return nil, err
 		}
-		page, later, err := s.manager.loadAround(ctx, r, in.Position, 0)
+		page, later, err := s.manager.loadAround(ctx, r, in.Position, 0 /* before */)
 		return messageBatch{Messages: page, HasNewer: later}, err
 	},
 	"alert": func(ctx context.Context, s *server, in actionRequest) (any, error) {
-		return nil, s.respond(ctx, in.Room, in.Verb, in.Selection)
+		return nil, s.respondToAlerts(ctx, in.Room, in.Verb, in.Selection)
 	},
 	"draft": func(_ context.Context, s *server, in actionRequest) (any, error) {
 		s.prefs.setDraft(in.Room, in.Text, s.isUnencrypted(in.Room))
@@ -209,7 +209,7 @@ var actionHandlers = map[string]actionFunc{
 		return s.API.ResumeUser(ctx, in.User)
 	}),
 	"revoke": explained(func(ctx context.Context, s *server, in actionRequest) (bus.Change, error) {
-		return s.API.RevokeUser(ctx, in.User, false)
+		return s.API.RevokeUser(ctx, in.User, false /* onlyThisKey */)
 	}),
 	"left": func(ctx context.Context, s *server, in actionRequest) (any, error) { // progress of a pending revocation on one node
 		user, err := s.API.User(ctx, in.User)
@@ -228,12 +228,12 @@ var actionHandlers = map[string]actionFunc{
 	},
 	"invite": func(ctx context.Context, s *server, in actionRequest) (any, error) {
 		defer s.accessChanged.notify()
-		made, err := s.API.CreateInvite(ctx, bus.NewInvite{Role: bus.Role(in.Role), Handle: in.Handle, Rooms: in.Rooms})
+		invite, err := s.API.CreateInvite(ctx, bus.NewInvite{Role: bus.Role(in.Role), Handle: in.Handle, Rooms: in.Rooms})
 		if err != nil {
 			return nil, err
 		}
-		line, err := s.JoinCommand(ctx, made.Token)
-		return map[string]any{"line": line, "until": made.ExpiresAt}, err
+		joinCommand, err := s.JoinCommand(ctx, invite.Token)
+		return map[string]any{"line": joinCommand, "until": invite.ExpiresAt}, err
 	},
 	"withdraw": func(ctx context.Context, s *server, in actionRequest) (any, error) {
 		defer s.accessChanged.notify()
@@ -268,41 +268,44 @@ var actionHandlers = map[string]actionFunc{
 
 // accessChange wraps an action that changes access. The action runs until the change is confirmed, even if the
 // browser closes the request.
-func accessChange[T any](do func(context.Context, *server, actionRequest) (T, error)) actionFunc {
+func accessChange[T any](action func(context.Context, *server, actionRequest) (T, error)) actionFunc {
 	return func(ctx context.Context, s *server, in actionRequest) (any, error) {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), changeTimeout)
 		defer cancel()
 		defer s.accessChanged.notify()
 		defer s.manager.syncNeeded.notify()
-		return do(ctx, s, in)
+		return action(ctx, s, in)
 	}
 }
 
 // withHookSecret wraps an action that creates a hook's secret. The browser receives the secret only in this
 // response.
-func withHookSecret(do func(context.Context, *server, actionRequest) (bus.HookCreated, error)) actionFunc {
+func withHookSecret(action func(context.Context, *server, actionRequest) (bus.HookCreated, error)) actionFunc {
 	return accessChange(func(ctx context.Context, s *server, in actionRequest) (map[string]string, error) {
-		made, err := do(ctx, s, in)
+		hook, err := action(ctx, s, in)
 		if err != nil {
 			return nil, err
 		}
-		url, curl := s.HookExample(made)
+		url, curl := s.HookExample(hook)
 		return map[string]string{"url": url, "curl": curl}, nil
 	})
 }
 
+// handleAction serves POST /do/{what}. It decodes the request, runs the named action, and writes the result as JSON.
 func (s *server) handleAction(w http.ResponseWriter, r *http.Request) {
-	do, known := actionHandlers[r.PathValue("what")]
+	action, known := actionHandlers[r.PathValue("what")]
 	if !known {
 		writeJSON(w, nil, bus.E(bus.NotFound, "unknown action"))
 		return
 	}
+
 	var in actionRequest
 	if err := readJSON(r, maxBodyBytes, &in); err != nil {
 		writeJSON(w, nil, err)
 		return
 	}
-	out, err := do(r.Context(), s, in)
+
+	out, err := action(r.Context(), s, in)
 	writeJSON(w, out, err)
 }
 
@@ -332,8 +335,8 @@ func (s *server) isUnencrypted(id bus.RoomID) bool {
 		func(g bus.RoomGrant) bool { return g.Room == id && !g.Encrypted })
 }
 
-// publish publishes a message. It returns once the message is stored, or, in a room that
-// is not durable, once a server has received it. It tries again until ctx ends.
+// publish publishes a message in a room. It returns once the message is stored or, if the room isn't durable, once a
+// server has received it. It retries until ctx is canceled.
 func (s *server) publish(ctx context.Context, id bus.RoomID, topic, text string) (any, error) {
 	r, err := s.manager.awaitRoom(ctx, id)
 	if err != nil {
@@ -343,16 +346,18 @@ func (s *server) publish(ctx context.Context, id bus.RoomID, topic, text string)
 	return map[string]uint64{"seq": seq}, err
 }
 
-// fileHandler parses the room and file name in the path, calls do, and writes an error response if either fails.
-func fileHandler(do func(http.ResponseWriter, *http.Request, bus.RoomID, bus.BlobName) error) http.HandlerFunc {
+// fileHandler wraps a handler for a room's files. It parses the room and file name in the path, calls handle, and
+// writes an error response if either step fails.
+func fileHandler(handle func(http.ResponseWriter, *http.Request, bus.RoomID, bus.BlobName) error) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		id, err := bus.ParseRoomID(r.PathValue("room"))
 		name, nameErr := bus.ParseBlobName(r.PathValue("name"))
 		if nameErr != nil {
 			err = cmp.Or[error](err, fileNameError{nameErr, r.PathValue("name")})
 		}
+
 		if err == nil {
-			err = do(w, r, id, name)
+			err = handle(w, r, id, name)
 		}
 		if err != nil {
 			writeJSON(w, nil, err)
@@ -362,18 +367,21 @@ func fileHandler(do func(http.ResponseWriter, *http.Request, bus.RoomID, bus.Blo
 
 // handleUpload stores a file in a room, and publishes a message about it.
 func (s *server) handleUpload(w http.ResponseWriter, r *http.Request, id bus.RoomID, name bus.BlobName) error {
-	f, err := newSpoolFile(r.Body, s.randomBytes(secretSize))
+	// Buffer the body in an encrypted temporary file, because its digest must be signed before the upload starts.
+	spool, err := newSpoolFile(r.Body, s.randomBytes(secretSize))
 	if err != nil {
 		return err
 	}
-	defer f.close()
-	done, err := s.API.PutBlob(r.Context(), id, name, f,
+	defer spool.close()
+
+	result, err := s.API.PutBlob(r.Context(), id, name, spool,
 		client.BlobOptions{Keys: s.keysOf(id), Replace: r.URL.Query().Has("replace")})
 	if err != nil {
 		return err
 	}
+
 	s.accessChanged.notify()
-	if !done.Already {
+	if !result.Already { // don't announce a file that the room already had
 		if _, err = s.publish(r.Context(), id, topicFile, string(name)); err != nil {
 			return err
 		}

@@ -17,9 +17,10 @@ import (
 )
 
 const (
-	maxGroupAlerts      = 100 // alerts of a group that the page lists
+	maxGroupAlerts = 100 // alerts of a group that the page lists
+
 	maxGroupLinks       = 4
-	maxGroupHosts       = 2 // hosts or pods that the row of a group names
+	maxGroupHosts       = 2 // hosts or pods that a group's row lists
 	replayRetryInterval = 10 * time.Second
 )
 
@@ -45,7 +46,7 @@ type alertGroup struct {
 	Where        string      `json:"where,omitempty"`       // the hosts or pods
 	Description  string      `json:"description,omitempty"` // description of the first alert
 	Unacked      int         `json:"waiting"`               // number of alerts that need a response
-	AckedBy      []string    `json:"by,omitempty"`          // users who have acknowledged others
+	AckedBy      []string    `json:"by,omitempty"`          // users who have acknowledged some of the alerts
 	SnoozedBy    []string    `json:"snoozed,omitempty"`
 	QuietUntil   *time.Time  `json:"quiet,omitempty"` // the earliest end of an acknowledgement or snooze
 	Selection    string      `json:"which,omitempty"` // names the alerts of the group in an action; empty: not permitted
@@ -64,32 +65,36 @@ type alertItem struct {
 	Selection string `json:"which"` // names this alert in an action
 }
 
-// loadFiringAlerts returns the firing alerts in all of the user's rooms.
+// loadFiringAlerts returns the firing alerts in all of the user's rooms, from cached state.
 func (s *server) loadFiringAlerts(context.Context) (any, error) {
 	manager := s.manager
 	manager.mu.Lock()
 	defer manager.mu.Unlock()
+
 	out := firingAlerts{Groups: []alertGroup{}}
 	if manager.me == nil {
 		return out, nil
 	}
+
 	out.Complete = true
 	for _, grant := range manager.me.Rooms {
 		r := manager.rooms[grant.Room]
 		if r == nil {
-			out.Complete = false
+			out.Complete = false // not subscribed yet
 			continue
 		}
-		out.Complete = out.Complete && r.replay == nil
+		out.Complete = out.Complete && r.replay == nil // older history may still need replaying
 		r.alertState.Expire(s.now())
 		for _, group := range groupByName(r.alertState.Open()) {
 			group.Room = grant.Room
 			if !grant.Role.MayPublish() {
-				group.Selection = ""
+				group.Selection = "" // responding to an alert requires publishing
 			}
 			out.Groups = append(out.Groups, group)
 		}
 	}
+
+	// Sort by severity, then groups that need a response first, then by age.
 	slices.SortStableFunc(out.Groups, func(a, b alertGroup) int {
 		return cmp.Or(cmp.Compare(a.Rank, b.Rank), cmp.Compare(min(b.Unacked, 1), min(a.Unacked, 1)),
 			a.Since.Compare(*b.Since), cmp.Compare(a.Room, b.Room))
@@ -97,85 +102,94 @@ func (s *server) loadFiringAlerts(context.Context) (any, error) {
 	return out, nil
 }
 
-// groupByName groups the alerts of one room by name and severity.
-func groupByName(all []alerts.Alert) (out []alertGroup) {
+// groupByName groups one room's alerts by name and severity, in order of first appearance.
+func groupByName(roomAlerts []alerts.Alert) (groups []alertGroup) {
 	byName := map[string][]alerts.Alert{}
 	var names []string
-	for _, a := range all {
+	for _, a := range roomAlerts {
 		name := a.Level().String() + " " + a.Name
 		if byName[name] == nil {
 			names = append(names, name)
 		}
 		byName[name] = append(byName[name], a)
 	}
+
 	for _, name := range names {
-		out = append(out, newAlertGroup(byName[name]))
+		groups = append(groups, newAlertGroup(byName[name]))
 	}
-	return out
+	return groups
 }
 
-func newAlertGroup(all []alerts.Alert) alertGroup {
-	first := all[0]
-	g := alertGroup{
+// newAlertGroup summarizes alerts that have the same name and severity for display. group must not be empty.
+func newAlertGroup(group []alerts.Alert) alertGroup {
+	first := group[0]
+	summary := alertGroup{
 		ID: first.GroupID(), Name: term.Printable(first.Name), Text: term.Printable(cmp.Or(first.Summary, first.Text)),
-		Description: term.Printable(first.Description), Where: term.Printable(describeHosts(all)),
-		Rank: int(alerts.SeverityCritical - first.Level()), Count: len(all), Seq: first.Seq,
-		Selection: alerts.Selection{IDs: []string{first.GroupID()}, AsOf: all[len(all)-1].Seq}.String(),
+		Description: term.Printable(first.Description), Where: term.Printable(describeHosts(group)),
+		Rank: int(alerts.SeverityCritical - first.Level()), Count: len(group), Seq: first.Seq,
+		Selection: alerts.Selection{IDs: []string{first.GroupID()}, AsOf: group[len(group)-1].Seq}.String(),
 	}
-	if first.Summary == "" && g.Where != "" { // the text would repeat the labels
-		g.Text = g.Name
+	if first.Summary == "" && summary.Where != "" { // the text would repeat the labels
+		summary.Text = summary.Name
 	}
-	shared := maps.Clone(first.Labels)
-	for _, a := range all {
-		maps.DeleteFunc(shared, func(k, v string) bool { return a.Labels[k] != v })
-		since := a.At
-		if !a.Since.IsZero() {
-			since = a.Since
+
+	// Combine the alerts' labels, times, responders and links.
+	commonLabels := maps.Clone(first.Labels)
+	for _, alert := range group {
+		maps.DeleteFunc(commonLabels, func(k, v string) bool { return alert.Labels[k] != v })
+		since := alert.At
+		if !alert.Since.IsZero() {
+			since = alert.Since
 		}
-		g.Since = earliest(g.Since, since)
-		g.LastSeen = latest(g.LastSeen, a.LastSeen)
-		g.Until = latest(g.Until, a.Until)
-		g.QuietUntil = earliest(g.QuietUntil, cmp.Or(a.AckedUntil, a.SnoozedUntil))
-		switch by := term.Printable(cmp.Or(a.AckedBy, a.SnoozedBy)); {
-		case by == "":
-			g.Unacked++
-		case a.AckedBy != "" && !slices.Contains(g.AckedBy, by):
-			g.AckedBy = append(g.AckedBy, by)
-		case a.SnoozedBy != "" && !slices.Contains(g.SnoozedBy, by):
-			g.SnoozedBy = append(g.SnoozedBy, by)
+		summary.Since = earliest(summary.Since, since)
+		summary.LastSeen = latest(summary.LastSeen, alert.LastSeen)
+		summary.Until = latest(summary.Until, alert.Until)
+		summary.QuietUntil = earliest(summary.QuietUntil, cmp.Or(alert.AckedUntil, alert.SnoozedUntil))
+
+		switch responder := term.Printable(cmp.Or(alert.AckedBy, alert.SnoozedBy)); {
+		case responder == "":
+			summary.Unacked++
+		case alert.AckedBy != "" && !slices.Contains(summary.AckedBy, responder):
+			summary.AckedBy = append(summary.AckedBy, responder)
+		case alert.SnoozedBy != "" && !slices.Contains(summary.SnoozedBy, responder):
+			summary.SnoozedBy = append(summary.SnoozedBy, responder)
 		}
-		for _, link := range a.Links {
+
+		for _, link := range alert.Links {
 			link = term.Printable(link)
-			if alerts.IsWebLink(link) && !slices.Contains(g.Links, link) && len(g.Links) < maxGroupLinks {
-				g.Links = append(g.Links, link)
+			if alerts.IsWebLink(link) && !slices.Contains(summary.Links, link) && len(summary.Links) < maxGroupLinks {
+				summary.Links = append(summary.Links, link)
 			}
 		}
 	}
-	g.CommonLabels = formatLabels(shared, nil)
-	for _, a := range all[:min(len(all), maxGroupAlerts)] {
-		g.Alerts = append(g.Alerts, alertItem{
-			ID: a.ID(), Text: term.Printable(cmp.Or(a.Summary, a.Text)),
-			Labels: formatLabels(a.Labels, shared), AckedBy: term.Printable(a.AckedBy), SnoozedBy: a.SnoozedBy,
-			Selection: alerts.Selection{IDs: []string{a.ID()}, AsOf: a.Seq}.String(),
+
+	summary.CommonLabels = formatLabels(commonLabels, nil)
+	for _, alert := range group[:min(len(group), maxGroupAlerts)] {
+		summary.Alerts = append(summary.Alerts, alertItem{
+			ID: alert.ID(), Text: term.Printable(cmp.Or(alert.Summary, alert.Text)),
+			Labels: formatLabels(alert.Labels, commonLabels), AckedBy: term.Printable(alert.AckedBy), SnoozedBy: alert.SnoozedBy,
+			Selection: alerts.Selection{IDs: []string{alert.ID()}, AsOf: alert.Seq}.String(),
 		})
 	}
-	return g
+	return summary
 }
 
-// describeHosts lists the hosts or pods that the alerts are about. If there are many, it names the first and counts the rest.
+// describeHosts lists the hosts or pods that the alerts are about. If there are many, it gives the first and counts the
+// rest.
 func describeHosts(all []alerts.Alert) string {
-	var places []string
-	seen := map[string]bool{"": true}
+	var hosts []string
+	seen := map[string]bool{"": true} // skip alerts without a host
 	for _, a := range all {
 		if where := a.Where(); !seen[where] {
 			seen[where] = true
-			places = append(places, where)
+			hosts = append(hosts, where)
 		}
 	}
-	if len(places) > maxGroupHosts {
-		return fmt.Sprintf("%s and %d more", places[0], len(places)-1)
+
+	if len(hosts) > maxGroupHosts {
+		return fmt.Sprintf("%s and %d more", hosts[0], len(hosts)-1)
 	}
-	return strings.Join(places, ", ")
+	return strings.Join(hosts, ", ")
 }
 
 // earliest returns the earlier of two times, which are unknown if they are nil or zero.
@@ -200,7 +214,7 @@ func latest(a *time.Time, b time.Time) *time.Time {
 func formatLabels(all, without map[string]string) string {
 	var out []string
 	for _, k := range slices.Sorted(maps.Keys(all)) {
-		if _, there := without[k]; !there {
+		if _, isOmitted := without[k]; !isOmitted {
 			out = append(out, k+"="+all[k])
 		}
 	}
@@ -210,10 +224,13 @@ func formatLabels(all, without map[string]string) string {
 // alertsInMessage returns the alerts that m reports, grouped by name and severity. The web UI shows them only if m is from a
 // webhook.
 func alertsInMessage(m client.Message) (out []alertGroup) {
-	report := alerts.ReadReport(m, true)
-	if len(report.Alerts) == 1 && (report.Alerts[0].ID == "" || report.IsGuess) { // its own text says more than a box
+	report := alerts.ReadReport(m, true /* fromHook */)
+
+	// A single alert that has no ID, or was only guessed, is better shown as the message's own text.
+	if len(report.Alerts) == 1 && (report.Alerts[0].ID == "" || report.IsGuess) {
 		return nil
 	}
+
 	firing, resolved := alerts.Reported(m, report)
 	out = groupByName(firing)
 	for _, g := range groupByName(resolved) {
@@ -223,14 +240,15 @@ func alertsInMessage(m client.Message) (out []alertGroup) {
 	return out
 }
 
-// processPending resolves the senders of queued messages, and applies the messages to their room's alert state,
-// until ctx ends.
+// processPending applies queued messages to their rooms' alert state and notifications, until ctx is canceled. The
+// messages are queued because looking up an unknown sender takes an API request.
 func (rm *roomManager) processPending(ctx context.Context) {
 	for {
 		wake := rm.pendingAdded.changed()
 		rm.mu.Lock()
 		rooms := slices.Collect(maps.Values(rm.rooms))
 		rm.mu.Unlock()
+
 		for _, r := range rooms {
 			rm.mu.Lock()
 			pending := r.pending
@@ -239,9 +257,11 @@ func (rm *roomManager) processPending(ctx context.Context) {
 			if len(pending) == 0 {
 				continue
 			}
+
 			for _, m := range pending {
 				rm.resolveSender(ctx, r, m.Sender)
 			}
+
 			rm.mu.Lock()
 			for _, m := range pending {
 				r.applyPending(m)
@@ -249,6 +269,7 @@ func (rm *roomManager) processPending(ctx context.Context) {
 			rm.mu.Unlock()
 			rm.server.dataChanged.notify()
 		}
+
 		select {
 		case <-wake:
 		case <-ctx.Done():
@@ -260,24 +281,26 @@ func (rm *roomManager) processPending(ctx context.Context) {
 // alertReplay marks a room whose older history must still be replayed, because its alert state covers only the recent messages
 // read at startup.
 type alertReplay struct {
-	isLikely bool             // the room may have alerts even if it has no hook
-	applied  []client.Message // messages after room.appliedSeq, which the new state needs too
+	mayHaveAlerts bool             // even if the room has no webhook
+	applied       []client.Message // messages after room.appliedSeq, which the new state needs too
 }
 
 // replayOlderAlerts replays each room's older history, one room at a time, to find open alerts that predate its recent
-// messages. It runs until ctx is done.
+// messages. It runs until ctx is canceled.
 func (rm *roomManager) replayOlderAlerts(ctx context.Context) {
 	for {
 		wake := rm.roomAdded.changed()
 		rm.mu.Lock()
 		rooms := slices.DeleteFunc(slices.Collect(maps.Values(rm.rooms)), func(r *room) bool { return r.replay == nil })
 		rm.mu.Unlock()
+
 		var retry <-chan time.Time
 		for _, r := range rooms {
 			if rm.replayRoom(ctx, r) != nil {
 				retry = time.After(replayRetryInterval)
 			}
 		}
+
 		select {
 		case <-wake:
 		case <-retry:
@@ -287,29 +310,34 @@ func (rm *roomManager) replayOlderAlerts(ctx context.Context) {
 	}
 }
 
+// replayRoom rebuilds a room's alert state from its stored history, to include open alerts that predate the messages
+// read at startup. On success it clears r.replay.
 func (rm *roomManager) replayRoom(ctx context.Context, r *room) (err error) {
-	isLikely := r.replay.isLikely // only this goroutine changes r.replay
-	if !isLikely {
+	shouldReplay := r.replay.mayHaveAlerts // only this goroutine changes r.replay
+	if !shouldReplay {
 		reqCtx, cancel := context.WithTimeout(ctx, requestTimeout)
 		defer cancel()
 		detail, err := rm.server.API.Room(reqCtx, r.ID())
 		if err != nil {
 			return err
 		}
-		// Only a room that is both large and without any sign of alerts is left unread.
-		isLikely = detail.Retention == nil || detail.Retention.WithDefaults().MaxBytes <= bus.DefaultRoomBytes ||
+		// Skip only a room that is both large and shows no sign of alerts.
+		shouldReplay = detail.Retention == nil || detail.Retention.WithDefaults().MaxBytes <= bus.DefaultRoomBytes ||
 			slices.ContainsFunc(detail.Members, func(m bus.MemberInfo) bool { return m.Kind().IsHook() })
 	}
+
 	var state *alerts.State
-	if isLikely {
+	if shouldReplay {
 		if state, _, err = messaging.ReplayAlerts(ctx, rm.server.API, r.Room, r.appliedSeq, requestTimeout); err != nil {
 			return err
 		}
 	}
+
 	defer rm.server.dataChanged.notify()
 	rm.mu.Lock()
 	defer rm.mu.Unlock()
 	if state != nil {
+		// Catch up with the messages and deletions that arrived during the replay.
 		for _, m := range r.replay.applied {
 			state.Apply(m, r.members[m.Sender])
 		}
@@ -322,25 +350,27 @@ func (rm *roomManager) replayRoom(ctx context.Context, r *room) (err error) {
 	return nil
 }
 
-// respond publishes an action, such as an acknowledgement, on alerts in room id. which is an encoded alerts.Selection.
-// Selected alerts to which verb does not apply are skipped.
-func (s *server) respond(ctx context.Context, id bus.RoomID, verb alerts.Verb, which string) error {
-	selection, ok := alerts.ParseSelection(which)
-	if !ok || verb.Past() == "" {
+// respondToAlerts publishes an action, such as an acknowledgement, for the selected alerts in room id. Alerts to which
+// verb doesn't apply are skipped.
+func (s *server) respondToAlerts(ctx context.Context, id bus.RoomID, verb alerts.Verb, encodedSelection string) error {
+	selection, ok := alerts.ParseSelection(encodedSelection)
+	if !ok || verb.Past() == "" { // only known verbs have a past tense
 		return bus.E(bus.Invalid, "invalid alert action or selection")
 	}
 	r, err := s.manager.findRoom(id)
 	if err != nil {
 		return err
 	}
+
 	s.manager.mu.Lock()
 	r.alertState.Expire(s.now())
-	chosen := slices.DeleteFunc(r.alertState.Select(selection), func(a alerts.Alert) bool { return !verb.AppliesTo(a) })
-	messages := r.alertState.Messages(alerts.Action{Verb: verb}, chosen)
+	selected := slices.DeleteFunc(r.alertState.Select(selection), func(a alerts.Alert) bool { return !verb.AppliesTo(a) })
+	messages := r.alertState.Messages(alerts.Action{Verb: verb}, selected)
 	s.manager.mu.Unlock()
-	if len(chosen) == 0 {
+	if len(selected) == 0 {
 		return bus.E(bus.Conflict, "these alerts have changed since the page loaded them, so nothing was %s", verb.Past())
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	_, err = messaging.PublishAll(ctx, r.Room, messages)

@@ -9,15 +9,15 @@ import (
 	"unibus.internal/bus"
 )
 
-// attentionItem is a problem outside the nodes, with the page that shows more.
+// attentionItem is a problem that isn't about a node, with the page that shows more.
 type attentionItem struct {
 	finding
-	Subject string     `json:"subject"`        // empty: the finding's text is a whole sentence
+	Subject string     `json:"subject"`        // empty if the finding's text is a whole sentence
 	Page    string     `json:"page"`           // the part of its address after #/
-	User    bus.Handle `json:"user,omitempty"` // with whose handle the sentence begins
+	User    bus.Handle `json:"user,omitempty"` // the user whose name starts the sentence
 }
 
-// attention is what the overview says about queues, consumers and accounts.
+// attention is the overview page's list of problems with queues, consumers and accounts.
 type attention struct {
 	Items      []attentionItem `json:"items"`   // the worst first
 	Omitted    int             `json:"omitted"` // how many more there are
@@ -31,6 +31,7 @@ func (s *server) loadQueueAttention(ctx context.Context) (any, error) {
 	return queueAttention(page), err
 }
 
+// queueAttention lists the problems of the queues and consumers in page, for the overview.
 func queueAttention(page queuesPage) attention {
 	out := attention{Items: []attentionItem{}, IsComplete: page.Unread == 0, Unknown: []string{}}
 	for _, q := range page.Queues {
@@ -45,24 +46,26 @@ func queueAttention(page queuesPage) attention {
 	return out
 }
 
+// add appends f as a problem of subject, with a link to page. It does nothing if f is the zero value.
 func (a *attention) add(f finding, subject, page string) {
 	if f != (finding{}) {
 		a.Items = append(a.Items, attentionItem{finding: f, Subject: subject, Page: page})
 	}
 }
 
-// countForeignRooms returns the number of rooms that may have queues, and that the user is not in. Only members see queues, so
-// the overview of an admin must say what it leaves out.
+// countForeignRooms returns the number of rooms that may have queues, but that the user isn't a member of. Only members
+// can see queues, so an admin's overview must say what it leaves out.
 func (s *server) countForeignRooms(ctx context.Context) (any, error) {
 	all, err := s.API.AllRooms(ctx, bus.RoomQuery{All: true})
 	if err != nil {
 		return nil, err
 	}
-	own, err := s.manager.queueRooms()
+
+	joinedRooms, err := s.manager.queueRooms()
 	count := 0
 	for _, r := range all {
 		mayHaveQueues := r.Status == bus.RoomActive && r.Retention != nil && !r.Retention.State && !r.Encrypted
-		if mayHaveQueues && !slices.ContainsFunc(own, func(g bus.RoomGrant) bool { return g.Room == r.Room }) {
+		if mayHaveQueues && !slices.ContainsFunc(joinedRooms, func(g bus.RoomGrant) bool { return g.Room == r.Room }) {
 			count++
 		}
 	}

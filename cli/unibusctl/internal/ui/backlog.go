@@ -54,7 +54,7 @@ func (rm *roomManager) loadBacklog(ctx context.Context, r *room) error {
 	defer rm.mu.Unlock()
 	r.lastPage = lastPage
 	if b.first > 1 && !r.IsState() {
-		r.replay = &alertReplay{isLikely: b.hasAlertTopics || b.last <= maxQuietRoomMessages}
+		r.replay = &alertReplay{mayHaveAlerts: b.hasAlertTopics || b.last <= maxQuietRoomMessages}
 	}
 	live := slices.DeleteFunc(r.unreadPositions, func(seq uint64) bool { return seq <= b.last })
 	r.unreadPositions = slices.Concat(b.unread, live)

@@ -109,7 +109,7 @@ func TestAccountFindings(t *testing.T) {
 	} {
 		a.Declared = true
 		a.Limits = limits
-		if got := judgeAccount(a).Text; got != want {
+		if got := worstAccountProblem(a).Text; got != want {
 			t.Errorf("got %q, want %q", got, want)
 		}
 	}
@@ -182,7 +182,7 @@ func TestFullStreamsAreNoFinding(t *testing.T) {
 	}
 	for limit, want := range map[int64]string{100 << 20: "", 91 << 20: "uses 98 % of its limit of disk"} {
 		a.Limits.Disk = limit
-		if got := judgeAccount(a).Text; got != want {
+		if got := worstAccountProblem(a).Text; got != want {
 			t.Errorf("got %q, want %q", got, want)
 		}
 	}
