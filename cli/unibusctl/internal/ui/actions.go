@@ -202,13 +202,13 @@ var actionHandlers = map[string]actionFunc{
 	"unhook": accessChange(func(ctx context.Context, s *server, in actionRequest) (bus.Change, error) {
 		return s.API.RevokeHook(ctx, in.Room, in.Name)
 	}),
-	"suspend": explained(func(ctx context.Context, s *server, in actionRequest) (bus.Change, error) {
+	"suspend": accessChangeWithNotes(func(ctx context.Context, s *server, in actionRequest) (bus.Change, error) {
 		return s.API.SuspendUser(ctx, in.User)
 	}),
 	"resume": accessChange(func(ctx context.Context, s *server, in actionRequest) (bus.Change, error) {
 		return s.API.ResumeUser(ctx, in.User)
 	}),
-	"revoke": explained(func(ctx context.Context, s *server, in actionRequest) (bus.Change, error) {
+	"revoke": accessChangeWithNotes(func(ctx context.Context, s *server, in actionRequest) (bus.Change, error) {
 		return s.API.RevokeUser(ctx, in.User, false /* onlyThisKey */)
 	}),
 	"left": func(ctx context.Context, s *server, in actionRequest) (any, error) { // progress of a pending revocation on one node
@@ -248,8 +248,8 @@ var actionHandlers = map[string]actionFunc{
 	"repair":     repairQueue,
 	"fleet":      createFleetInvite,
 	"close":      accessChange(closeConnection),
-	"grant":      explained(grantAccount),
-	"ungrant":    explained(revokeAccount),
+	"grant":      accessChangeWithNotes(grantAccount),
+	"ungrant":    accessChangeWithNotes(revokeAccount),
 	"preview":    previewRevoke,
 	"token":      accessChange(createToken),
 	"untoken":    accessChange(revokeToken),

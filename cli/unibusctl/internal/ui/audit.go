@@ -22,7 +22,7 @@ const (
 	auditPageSize  = 500 // records
 	maxAuditHours  = 365 * 24
 	firstAuditSpan = 15 * time.Minute // see readNewestAudit
-	auditKeyLength = 12               // characters of an nkey that stand for an unknown handle
+	auditKeyLength = 12               // characters of an nkey shown for an unknown user
 	mergeWindow    = time.Hour        // equal events with less time between them are merged
 )
 
@@ -32,15 +32,15 @@ type auditEvent struct {
 	At     time.Time `json:"at"`    // time of the newest repetition
 	First  time.Time `json:"first"` // time of the oldest repetition
 	Count  int       `json:"times"`
-	Kind   string    `json:"is"` // change, connect, no (a refusal), typo, down (a node failed) or node (it is back)
+	Kind   string    `json:"is"` // change, connect, no (a denial), typo, down (a node failed) or node (other node events)
 	Words  []string  `json:"words"`
 	Detail string    `json:"why"`
 	From   []string  `json:"from"` // addresses
-	Hint   string    `json:"next"` // the command that helps
+	Hint   string    `json:"next"` // a command that may help
 
-	mergeKey    string     // equal for events that can be merged; empty: never merge
-	user        string     // who was denied; empty for an unknown key
-	unfoundRoom bus.RoomID // the room for which the API has answered "not found"
+	mergeKey     string     // equal for events that can be merged; empty: never merge
+	user         string     // who was denied; empty for an unknown key
+	notFoundRoom bus.RoomID // the room for which the API returned "not found"
 }
 
 // auditPhrases has two phrases for each change in the audit log: one for a change that was
@@ -128,55 +128,62 @@ type auditPage struct {
 // timeRange is the period that the audit log page shows. A zero end means now.
 type timeRange struct{ begin, end time.Time }
 
-// parseAuditFilter parses the filter of the audit log page, WHEN/USER/ROOM/ACCOUNT. Each part may be empty. WHEN is
-// a number of hours until now, or BEGIN~END in seconds since 1970. Further parts are for the browser.
-func (s *server) parseAuditFilter(at string) (when func() timeRange, about bus.AuditQuery, err error) {
-	parts := append(strings.Split(at, "/"), "", "", "")
-	about.User = parts[1]
+// parseAuditFilter parses the audit log page's filter, WHEN/USER/ROOM/ACCOUNT. Each part may be empty, and further
+// parts are for the browser. WHEN is a number of hours until now, or BEGIN~END in Unix seconds. The period is returned
+// as a function, because a relative one moves with the clock.
+func (s *server) parseAuditFilter(filter string) (period func() timeRange, query bus.AuditQuery, err error) {
+	parts := append(strings.Split(filter, "/"), "", "", "") // pad the missing parts
+	query.User = parts[1]
 	if parts[2] != "" {
-		about.Room, err = bus.ParseRoomID(parts[2])
+		query.Room, err = bus.ParseRoomID(parts[2])
 	}
 	if parts[3] != "" && err == nil {
-		about.Account, err = bus.ParseAppAccount(parts[3])
+		query.Account, err = bus.ParseAppAccount(parts[3])
 	}
-	if from, to, both := strings.Cut(parts[0], "~"); both {
+
+	if from, to, isAbsolute := strings.Cut(parts[0], "~"); isAbsolute {
 		begin, parseErr := strconv.ParseInt(from, 10, 64)
 		end, endErr := strconv.ParseInt(to, 10, 64)
 		if parseErr != nil || endErr != nil || end <= begin {
-			return nil, about, bus.E(bus.Invalid, "the audit log's time range must end after it begins")
+			return nil, query, bus.E(bus.Invalid, "the audit log's time range must end after it begins")
 		}
-		return func() timeRange { return timeRange{time.Unix(begin, 0), time.Unix(end, 0)} }, about, err
+		return func() timeRange { return timeRange{time.Unix(begin, 0), time.Unix(end, 0)} }, query, err
 	}
+
 	hours, parseErr := strconv.Atoi(cmp.Or(parts[0], "24"))
 	if parseErr != nil || hours < 1 || hours > maxAuditHours {
-		return nil, about, bus.E(bus.Invalid, "the audit log's time range must be 1 to %d hours", maxAuditHours)
+		return nil, query, bus.E(bus.Invalid, "the audit log's time range must be 1 to %d hours", maxAuditHours)
 	}
-	return func() timeRange { return timeRange{begin: s.now().Add(-time.Duration(hours) * time.Hour)} }, about, err
+	return func() timeRange { return timeRange{begin: s.now().Add(-time.Duration(hours) * time.Hour)} }, query, err
 }
 
-// loadAuditPage returns the audit events of a period, filtered by the user, room and account of q. Non-admins see
-// only the changes in rooms that they own.
-func (s *server) loadAuditPage(ctx context.Context, when timeRange, q bus.AuditQuery) (any, error) {
-	begin := when.begin.UTC().Truncate(time.Millisecond)
-	end := when.end
-	now := s.now().UTC().Truncate(time.Millisecond)
-	if !end.IsZero() && end.Before(now) {
-		now = end.UTC()
+// loadAuditPage returns the audit events in period, filtered by q's user, room and account. Users other than admins and
+// auditors see only the changes in rooms that they own.
+func (s *server) loadAuditPage(ctx context.Context, period timeRange, q bus.AuditQuery) (any, error) {
+	// A period that reaches the present is queried without an upper limit.
+	begin := period.begin.UTC().Truncate(time.Millisecond)
+	end := period.end
+	shownUntil := s.now().UTC().Truncate(time.Millisecond)
+	if !end.IsZero() && end.Before(shownUntil) {
+		shownUntil = end.UTC()
 	} else {
 		end = time.Time{}
 	}
 	q.Since = begin
 	q.Until = end
 	q.Limit = auditPageSize
+
 	if !s.manager.mayInspect() {
 		records, names, truncated, err := s.auditOfOwnedRooms(ctx, q)
 		if err != nil {
 			return nil, err
 		}
-		out := auditPage{Headline: "Changes in your rooms", Since: begin, Until: now, Events: toAuditEvents(records, names), Truncated: truncated}
+		out := auditPage{Headline: "Changes in your rooms", Since: begin, Until: shownUntil, Events: toAuditEvents(records, names), Truncated: truncated}
 		out.Deletions, err = s.loadDeletions(ctx, q, records, names)
 		return out, err
 	}
+
+	// Map keys to names, preferring users that aren't revoked.
 	users, err := s.API.AllUsers(ctx, bus.UserQuery{})
 	if err != nil {
 		return nil, err
@@ -190,35 +197,38 @@ func (s *server) loadAuditPage(ctx context.Context, when timeRange, q bus.AuditQ
 			}
 		}
 	}
-	all, oldest, err := readNewestAudit(ctx, s.API.Audit, q, now)
+
+	records, oldest, err := readNewestAudit(ctx, s.API.Audit, q, shownUntil)
 	if err != nil {
 		return nil, err
 	}
-	if q.User == "" && q.Room == "" {
-		all = slices.DeleteFunc(all, func(r bus.AuditRecord) bool { return selftest.IsRoutine(r.AuditEntry, names[r.User]) })
+	if q.User == "" && q.Room == "" { // hide the routine steps of unibusctl doctor
+		records = slices.DeleteFunc(records, func(r bus.AuditRecord) bool { return selftest.IsRoutine(r.AuditEntry, names[r.User]) })
 	}
-	out := auditPage{Since: oldest, Until: now, Events: toAuditEvents(all, names), Truncated: oldest.After(begin)}
+
+	out := auditPage{Since: oldest, Until: shownUntil, Events: toAuditEvents(records, names), Truncated: oldest.After(begin)}
 	if len(out.Events) > maxAuditEvents {
 		out.Events = out.Events[:maxAuditEvents]
 		out.Truncated = true
 		out.Since = out.Events[maxAuditEvents-1].At
 	}
+
 	if err := s.markMistypedRooms(ctx, out.Events); err != nil {
 		return nil, err
 	}
 	out.Headline = auditHeadline(out.Events)
-	out.Deletions, err = s.loadDeletions(ctx, q, all, names)
+	out.Deletions, err = s.loadDeletions(ctx, q, records, names)
 	return out, err
 }
 
-// auditOfOwnedRooms returns the newest audit records of the rooms that the user owns, and the names of their
-// members. truncated is true if there may be more.
+// auditOfOwnedRooms returns the newest audit records of the rooms that the user owns, and their members' names by nkey.
+// truncated is true if there may be more records.
 func (s *server) auditOfOwnedRooms(
-	ctx context.Context, q bus.AuditQuery) (all []bus.AuditRecord, names map[string]string, truncated bool, err error,
+	ctx context.Context, q bus.AuditQuery) (records []bus.AuditRecord, names map[string]string, truncated bool, err error,
 ) {
 	var rooms []*room
 	s.manager.mu.Lock()
-	if s.manager.me != nil && q.Account == "" { // no entry of a room is about an account
+	if s.manager.me != nil && q.Account == "" { // room entries are never about an account
 		for _, g := range s.manager.me.Rooms {
 			isWanted := q.Room == "" || q.Room == g.Room
 			if r := s.manager.rooms[g.Room]; r != nil && isWanted && g.Role == bus.Owner {
@@ -227,6 +237,7 @@ func (s *server) auditOfOwnedRooms(
 		}
 	}
 	s.manager.mu.Unlock()
+
 	names = map[string]string{}
 	q.Newest = true
 	truncated = len(rooms) > maxRoomsQueried
@@ -235,8 +246,9 @@ func (s *server) auditOfOwnedRooms(
 		if err != nil {
 			return nil, nil, false, err
 		}
-		all = append(all, page...)
+		records = append(records, page...)
 		truncated = truncated || len(page) == q.Limit
+
 		s.manager.loadMembers(ctx, r)
 		s.manager.mu.Lock()
 		for _, m := range r.members {
@@ -244,18 +256,19 @@ func (s *server) auditOfOwnedRooms(
 		}
 		s.manager.mu.Unlock()
 	}
-	return slices.DeleteFunc(all, func(r bus.AuditRecord) bool {
+
+	// Filter by user, who can be either the subject or the actor.
+	return slices.DeleteFunc(records, func(r bus.AuditRecord) bool {
 		return q.User != "" && !strings.EqualFold(names[r.User], q.User) && !strings.EqualFold(names[r.Actor], q.User)
 	}), names, truncated, nil
 }
 
-// readNewestAudit reads the audit log backwards from q.Until, or from now, until it reaches q.Since or has read maxAuditPages
-// pages. The result is complete from the time oldest on. The API returns a query's oldest records first, so this function
-// queries successively earlier time spans, each twice as long as the last. If q.User is set, records with that user as actor
-// are included.
+// readNewestAudit reads the audit log backwards from q.Until, or from now, until it reaches q.Since or has read about
+// maxAuditPages pages. The result is complete from the time oldest on. If q.User is set, records with that user as the
+// actor are included too.
 func readNewestAudit(
 	ctx context.Context, read func(context.Context, bus.AuditQuery) ([]bus.AuditRecord, string, error), q bus.AuditQuery,
-	now time.Time) (all []bus.AuditRecord, oldest time.Time, err error,
+	now time.Time) (records []bus.AuditRecord, oldest time.Time, err error,
 ) {
 	queries := []bus.AuditQuery{q}
 	if q.User != "" {
@@ -264,24 +277,30 @@ func readNewestAudit(
 		byActor.User = ""
 		queries = append(queries, byActor)
 	}
+
+	// The queries can overlap, so records are deduplicated by their position in the log.
 	type position struct {
 		instance string
 		seq      uint64
 		index    int
 	}
-	known := map[position]bool{}
+	seen := map[position]bool{}
+
+	// The API returns the oldest records first, so query successively earlier time spans, each twice as long as the
+	// last.
 	oldest = now
 	end := q.Until
 	pages := 0
 	for span := firstAuditSpan; oldest.After(q.Since) && pages < maxAuditPages; span *= 2 {
 		until := oldest
 		if until.Equal(now) {
-			until = end // without one there is no upper limit, because the clocks of nodes may be ahead
+			until = end // zero means no upper limit, because the nodes' clocks may be ahead
 		}
 		oldest = oldest.Add(-span)
 		if oldest.Before(q.Since) {
 			oldest = q.Since
 		}
+
 		for _, q := range queries {
 			q.Since = oldest
 			q.Until = until
@@ -291,9 +310,9 @@ func readNewestAudit(
 					return nil, oldest, err
 				}
 				for _, r := range page {
-					if at := (position{r.Instance, r.Seq, r.Index}); !known[at] {
-						known[at] = true
-						all = append(all, r)
+					if key := (position{r.Instance, r.Seq, r.Index}); !seen[key] {
+						seen[key] = true
+						records = append(records, r)
 					}
 				}
 				if next == "" {
@@ -303,21 +322,23 @@ func readNewestAudit(
 			}
 		}
 	}
-	return all, oldest, nil
+	return records, oldest, nil
 }
 
-// toAuditEvents turns audit records into events, the newest first, and merges repetitions.
-// names maps nkeys to handles.
+// toAuditEvents converts audit records to events, newest first, and merges repeats that are less than mergeWindow
+// apart. names maps nkeys to usernames. It sorts records in place.
 func toAuditEvents(records []bus.AuditRecord, names map[string]string) []auditEvent {
 	slices.SortStableFunc(records, func(a, b bus.AuditRecord) int { return a.At.Compare(b.At) })
+
 	events := []auditEvent{}
-	newest := map[string]int{} // index of the newest event, by mergeKey
+	latestByMergeKey := map[string]int{} // index into events
 	for _, r := range records {
 		e, ok := newAuditEvent(r, names)
 		if !ok {
 			continue
 		}
-		if i, before := newest[e.mergeKey]; before && e.mergeKey != "" && e.At.Sub(events[i].At) < mergeWindow {
+
+		if i, hasEarlier := latestByMergeKey[e.mergeKey]; hasEarlier && e.mergeKey != "" && e.At.Sub(events[i].At) < mergeWindow {
 			e.First = events[i].First
 			e.Count += events[i].Count
 			e.Detail = cmp.Or(events[i].Detail, e.Detail)
@@ -328,11 +349,12 @@ func toAuditEvents(records []bus.AuditRecord, names map[string]string) []auditEv
 					e.From = append(e.From, from)
 				}
 			}
-			events[i].Count = 0 // it is merged into e
+			events[i].Count = 0 // merged into e, and removed below
 		}
-		newest[e.mergeKey] = len(events)
+		latestByMergeKey[e.mergeKey] = len(events)
 		events = append(events, e)
 	}
+
 	events = slices.DeleteFunc(events, func(e auditEvent) bool { return e.Count == 0 })
 	slices.Reverse(events)
 	return events
@@ -352,9 +374,9 @@ func sourceAddresses(r bus.AuditRecord) []string {
 // plain text and names.
 func fillPhrase(phrase string, names map[byte]string) (words []string) {
 	for phrase != "" {
-		text, rest, named := strings.Cut(phrase, "%")
+		text, rest, hasPlaceholder := strings.Cut(phrase, "%")
 		words = append(words, text)
-		if !named {
+		if !hasPlaceholder {
 			break
 		}
 		words = append(words, term.Printable(names[rest[0]]))
@@ -363,38 +385,45 @@ func fillPhrase(phrase string, names map[byte]string) (words []string) {
 	return words
 }
 
+// newAuditEvent describes an audit record as a sentence for the audit log page. names maps nkeys to usernames. It
+// returns false if the record shouldn't be shown.
 func newAuditEvent(r bus.AuditRecord, names map[string]string) (auditEvent, bool) {
 	nameOf := func(nkey string) string { return cmp.Or(names[nkey], nkey[:min(len(nkey), auditKeyLength)]) }
-	who := nameOf(cmp.Or(r.User, r.Actor))
+	userName := nameOf(cmp.Or(r.User, r.Actor))
 	e := auditEvent{
 		At: r.At, First: r.At, Count: 1, Kind: "change", Detail: term.Printable(r.Detail), From: sourceAddresses(r),
 		user: names[cmp.Or(r.User, r.Actor)],
 	}
 	setPhrase := func(phrase string) {
-		e.Words = fillPhrase(phrase, map[byte]string{'a': nameOf(r.Actor), 'u': who, 'r': string(r.Room)})
+		e.Words = fillPhrase(phrase, map[byte]string{'a': nameOf(r.Actor), 'u': userName, 'r': string(r.Room)})
 	}
-	more := 0 // number of repetitions that the audit log has merged
-	if _, err := fmt.Sscanf(r.Detail, "%d more like this", &more); err == nil {
-		e.Count = more
+
+	// The audit log itself merges some repeats into one record.
+	repeats := 0
+	if _, err := fmt.Sscanf(r.Detail, "%d more like this", &repeats); err == nil {
+		e.Count = repeats
 		e.Detail = ""
 	}
-	words, known := auditPhrases[r.Action]
+
+	// Each action has a phrase for success (index 0) and one for failure (index 1). Make them up for unknown actions.
+	phrases, known := auditPhrases[r.Action]
 	if !known {
 		action := strings.ReplaceAll(r.Action, "%", "")
-		words = [2]string{"%a: " + action, "do " + action}
+		phrases = [2]string{"%a: " + action, "do " + action}
 		if r.Room != "" {
-			words[1] = "see %r"
+			phrases[1] = "see %r"
 		}
 	}
+
 	switch {
 	case streamRequests[r.Action] != "":
-		e.describeStreamRequest(r, who)
+		e.describeStreamRequest(r, userName)
 	case r.Kind == bus.AuditAttempt, r.Action == "user.encryption_key" && r.Result == "ok":
-		return e, false // the outcome is reported instead; and every new user publishes a key
+		return e, false // an attempt's outcome is shown instead, and every new user publishes a key
 	case r.Kind == bus.AuditNode:
-		node, why, _ := strings.Cut(term.Printable(r.Detail), ": ")
+		node, reason, _ := strings.Cut(term.Printable(r.Detail), ": ")
 		e.Kind = "node"
-		e.Detail = why
+		e.Detail = reason
 		e.Words = []string{"", node, " failed"}
 		switch r.Action {
 		case "node.back":
@@ -419,7 +448,7 @@ func newAuditEvent(r bus.AuditRecord, names map[string]string) (auditEvent, bool
 		e.Words = []string{"A health check tried an unknown key, which was refused"}
 		e.Detail = "the client calls itself unibus doctor"
 	case r.Kind == bus.AuditConnect && names[r.User] == "": // merged, because a client can use any number of keys
-		e.Kind = "no"
+		e.Kind = "no" // a denial
 		e.mergeKey = "strangers"
 		e.Words = []string{"Somebody with an unknown key was denied access"}
 		e.Detail = ""
@@ -427,7 +456,7 @@ func newAuditEvent(r bus.AuditRecord, names map[string]string) (auditEvent, bool
 		e.Kind = "no"
 		e.mergeKey = "deny " + r.User
 		setPhrase("%u was denied access")
-		e.explainRefusal(who)
+		e.explainRefusal(userName)
 	case r.Kind == bus.AuditDenial && r.Action == "api":
 		e.Kind = "no"
 		e.mergeKey = "api " + r.User
@@ -439,13 +468,13 @@ func newAuditEvent(r bus.AuditRecord, names map[string]string) (auditEvent, bool
 		if r.Actor == admin.Direct {
 			e.user = "an operator"
 		}
-		setPhrase("%a could not " + words[1])
+		setPhrase("%a could not " + phrases[1])
 		if r.Code == bus.NotFound && e.user != "" {
-			e.unfoundRoom = r.Room
+			e.notFoundRoom = r.Room
 		}
 		e.Detail = cmp.Or(strings.ReplaceAll(string(r.Code), "_", " "), e.Detail)
 	default:
-		setPhrase(words[0])
+		setPhrase(phrases[0])
 		switch r.Action {
 		case "room.rekey", admin.HookCreate, admin.HookRenew, admin.HookRevoke:
 			e.Detail = "" // Detail is a hash, or repeats the sentence
@@ -462,14 +491,15 @@ func newAuditEvent(r bus.AuditRecord, names map[string]string) (auditEvent, bool
 	return e, true
 }
 
-// auditHeadline returns the sentence at the top of the audit log page. It covers every event that the page lists as denied.
+// auditHeadline returns the sentence at the top of the audit log page, which says who was denied access in events.
 func auditHeadline(events []auditEvent) string {
 	denied := map[string]bool{}
 	for _, e := range events {
-		if e.Kind == "no" {
+		if e.Kind == "no" { // a denial
 			denied[e.user] = true
 		}
 	}
+
 	hasUnknownKeys := denied[""]
 	delete(denied, "")
 	switch users := slices.Collect(maps.Keys(denied)); {

@@ -11,30 +11,31 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// streamRequests has the verb of each audited request about a stream of an application account.
+// streamRequests maps each audited request about an application account's stream to its verb.
 var streamRequests = map[string]string{bus.AuditStreamDelete: "delete", bus.AuditStreamPurge: "purge"}
 
 // roomDeletions are the actions that delete data of a room.
 var roomDeletions = []string{admin.RoomPurge, admin.RoomHide, "room.blob.delete", "queue.delete", "queue.purge", "queue.discard"}
 
-// loadDeletions returns the deletes and purges for the audit page. For streams it searches q's whole period, because in a busy
-// audit log the page's newest events would not reach back to them. For rooms it takes them from the records in read.
-func (s *server) loadDeletions(ctx context.Context, q bus.AuditQuery, read []bus.AuditRecord, names map[string]string) ([]auditEvent, error) {
-	records := slices.DeleteFunc(slices.Clone(read), func(r bus.AuditRecord) bool { return !slices.Contains(roomDeletions, r.Action) })
+// loadDeletions returns the deletes and purges for the audit log page. Those in rooms are taken from loaded, the
+// records already read. Those of streams are searched for across q's whole period, because in a busy audit log the
+// newest records wouldn't reach back to them.
+func (s *server) loadDeletions(ctx context.Context, q bus.AuditQuery, loaded []bus.AuditRecord, names map[string]string) ([]auditEvent, error) {
+	records := slices.DeleteFunc(slices.Clone(loaded), func(r bus.AuditRecord) bool { return !slices.Contains(roomDeletions, r.Action) })
 	if q.Room == "" && s.manager.mayInspect() {
-		ofStreams, _, err := s.API.Audit(ctx, bus.AuditQuery{
+		streamRecords, _, err := s.API.Audit(ctx, bus.AuditQuery{
 			Action: "stream.*", Actor: q.User, Account: q.Account, Since: q.Since, Until: q.Until, Newest: true, Limit: auditPageSize,
 		})
 		if err != nil {
 			return nil, err
 		}
-		records = append(records, ofStreams...)
+		records = append(records, streamRecords...)
 	}
 	return toAuditEvents(records, names), nil
 }
 
-// describeStreamRequest describes a request to delete or purge a stream. It says "asked to", because the
-// nodes see the request but not the response.
+// describeStreamRequest makes e describe who asked to delete or purge a stream. It says "asked to", because the nodes
+// see the request but not the response.
 func (e *auditEvent) describeStreamRequest(r bus.AuditRecord, who string) {
 	stream := string(r.Account) + "/" + term.Printable(r.Stream)
 	e.Kind = "change"
@@ -46,13 +47,15 @@ func (e *auditEvent) describeStreamRequest(r bus.AuditRecord, who string) {
 	}
 }
 
-// explainRefusal puts the reason of a refused login into words. Its detail has the form "REASON, account NAME, token ID".
-func (e *auditEvent) explainRefusal(handle string) {
+// explainRefusal replaces the reason code of a rejected login with an explanation, and suggests a command. On entry,
+// e.Detail has the form "REASON, account NAME, token ID".
+func (e *auditEvent) explainRefusal(username string) {
 	reason, login, _ := strings.Cut(e.Detail, ", ")
 	if reason == "" { // the entry only counts repetitions
 		return
 	}
-	refusal := bus.ConnectionEvent{Kind: bus.Refusal, Reason: reason, Handle: bus.Handle(handle)}
+
+	refusal := bus.ConnectionEvent{Kind: bus.Refusal, Reason: reason, Handle: bus.Handle(username)}
 	for part := range strings.SplitSeq(login, ", ") {
 		switch name, value, _ := strings.Cut(part, " "); name {
 		case "account":
@@ -61,34 +64,38 @@ func (e *auditEvent) explainRefusal(handle string) {
 			refusal.Token = value
 		}
 	}
+
 	explanation := refusal.Explain()
 	e.Detail = explanation.Summary
 	e.Hint = explanation.Next
 	hasWrongSecret := reason == "token" && refusal.Token != ""
 	if hasWrongSecret || reason == "token_ended" || reason == "malformed_token" {
 		// The usual hint creates a client's token, but the entry does not say whether this one was a leaf node's.
-		e.Hint = bus.Command("unibusctl user show %s", handle)
+		e.Hint = bus.Command("unibusctl user show %s", username)
 	}
+
 	if login != "" {
 		e.Detail += " (" + login + ")"
 	}
 }
 
-// markMistypedRooms marks the requests for rooms that do not exist as typos, so that they do not count as denials. The API
-// also answers "not found" for a room that somebody may not see; such a request stays a denial.
+// markMistypedRooms marks requests for nonexistent rooms as typos, so that they don't count as denials. The API also
+// returns "not found" for a room that the caller may not see, and such a request remains a denial.
 func (s *server) markMistypedRooms(ctx context.Context, events []auditEvent) error {
-	if !slices.ContainsFunc(events, func(e auditEvent) bool { return e.unfoundRoom != "" }) {
+	if !slices.ContainsFunc(events, func(e auditEvent) bool { return e.notFoundRoom != "" }) {
 		return nil
 	}
+
 	rooms, err := s.API.AllRooms(ctx, bus.RoomQuery{All: true})
 	if err != nil {
 		return err
 	}
+
 	for i := range events {
 		e := &events[i]
-		if e.unfoundRoom != "" && !slices.ContainsFunc(rooms, func(r bus.RoomInfo) bool { return r.Room == e.unfoundRoom }) {
+		if e.notFoundRoom != "" && !slices.ContainsFunc(rooms, func(r bus.RoomInfo) bool { return r.Room == e.notFoundRoom }) {
 			e.Kind = "typo"
-			e.Words = []string{"", e.user, " asked for the room ", string(e.unfoundRoom), ", which does not exist"}
+			e.Words = []string{"", e.user, " asked for the room ", string(e.notFoundRoom), ", which does not exist"}
 			e.Detail = ""
 		}
 	}

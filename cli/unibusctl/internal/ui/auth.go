@@ -35,14 +35,14 @@ const (
 type authenticator struct {
 	address     string // host:port, exactly as the browser must name it
 	ipAddress   string // ip:port, for browsers that cannot resolve the host name
-	serverProof string // sent only to pages with a session, so that they recognise this process
+	serverProof string // sent only to pages with a session, so that they can recognize this process
 	requestKey  []byte // likewise; they encrypt their requests with it
 	now         func() time.Time
 	rand        io.Reader
 
 	mu       sync.Mutex
-	links    map[[sha256.Size]byte]time.Time // when each link was made
-	sessions map[[sha256.Size]byte]time.Time // when each session was used
+	links    map[[sha256.Size]byte]time.Time // when each link was created
+	sessions map[[sha256.Size]byte]time.Time // when each session was last used
 }
 
 // newAuthenticator returns the authenticator for a server that listens on a loopback address.
@@ -57,29 +57,34 @@ func newAuthenticator(addr netip.AddrPort, now func() time.Time, rand io.Reader)
 	return a
 }
 
-// listenLoopback listens on the same port of both loopback addresses. Browsers try [::1] first for names under
-// localhost, where another user could otherwise impersonate this server.
-func listenLoopback(ctx context.Context, at netip.AddrPort) (all []net.Listener, err error) {
-	var c net.ListenConfig
-	for range maxListenAttempts { // another program may use the port at just one of the addresses
-		first, err := c.Listen(ctx, "tcp", at.String())
+// listenLoopback listens at addr and, if that is 127.0.0.1 or ::1, on the same port of the other loopback address.
+// Browsers try [::1] first for names under localhost, so another user could otherwise impersonate this server there.
+func listenLoopback(ctx context.Context, addr netip.AddrPort) (listeners []net.Listener, err error) {
+	var config net.ListenConfig
+	for range maxListenAttempts { // another process may be using the port on just one of the addresses
+		first, err := config.Listen(ctx, "tcp", addr.String())
 		if err != nil {
 			return nil, err
 		}
-		other := map[string]string{"127.0.0.1": "::1", "::1": "127.0.0.1"}[at.Addr().String()]
-		if other == "" {
+
+		otherIP := map[string]string{"127.0.0.1": "::1", "::1": "127.0.0.1"}[addr.Addr().String()]
+		if otherIP == "" {
 			return []net.Listener{first}, nil
 		}
-		second, err := c.Listen(ctx, "tcp", netip.AddrPortFrom(netip.MustParseAddr(other), addressOf(first).Port()).String())
+		second, err := config.Listen(ctx, "tcp", netip.AddrPortFrom(netip.MustParseAddr(otherIP), addressOf(first).Port()).String())
 		if err == nil {
 			return []net.Listener{first, second}, nil
 		}
-		probe, probeErr := c.Listen(ctx, "tcp", net.JoinHostPort(other, "0"))
-		if probeErr != nil { // the machine has no such address, so nobody can answer there
+
+		// Find out whether the port is taken, or the host doesn't have the other address at all.
+		probe, probeErr := config.Listen(ctx, "tcp", net.JoinHostPort(otherIP, "0"))
+		if probeErr != nil { // no such address, so nobody else can listen there
 			return []net.Listener{first}, nil
 		}
+
+		// The port is taken. Try another, unless the user asked for this one.
 		err = errors.Join(err, closeListeners([]net.Listener{first, probe}))
-		if at.Port() != 0 {
+		if addr.Port() != 0 {
 			return nil, err
 		}
 	}
@@ -122,13 +127,15 @@ func (a *authenticator) newLoginLink(address string) string {
 func (a *authenticator) redeemLink(secret string) (string, error) {
 	session := a.newSecret()
 	key := sha256.Sum256([]byte(secret))
+
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	made, known := a.links[key]
+	createdAt, known := a.links[key]
 	delete(a.links, key)
-	if !known || a.now().Sub(made) >= loginLinkTTL {
+	if !known || a.now().Sub(createdAt) >= loginLinkTTL {
 		return "", bus.E(bus.Unauthenticated, "this login link has already been used, or is older than a minute")
 	}
+
 	a.sessions[sha256.Sum256([]byte(session))] = a.now()
 	return session, nil
 }
@@ -137,12 +144,12 @@ func (a *authenticator) redeemLink(secret string) (string, error) {
 // omit Origin.
 func (a *authenticator) hasValidOrigin(r *http.Request) bool {
 	origins := r.Header.Values("Origin")
-	reads := r.Method == http.MethodGet || r.Method == http.MethodHead
+	isRead := r.Method == http.MethodGet || r.Method == http.MethodHead
 	switch {
 	case r.Host != a.address && r.Host != a.ipAddress:
 		return false
 	case len(origins) == 0:
-		return reads
+		return isRead
 	}
 	return len(origins) == 1 && origins[0] == "http://"+r.Host
 }
@@ -154,11 +161,12 @@ func (a *authenticator) hasValidSession(r *http.Request) bool {
 	if !ok {
 		return false
 	}
+
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	key := sha256.Sum256([]byte(secret))
-	used, known := a.sessions[key]
-	if !known || a.now().Sub(used) >= sessionIdleTimeout {
+	lastUsed, known := a.sessions[key]
+	if !known || a.now().Sub(lastUsed) >= sessionIdleTimeout {
 		delete(a.sessions, key)
 		return false
 	}

@@ -17,24 +17,26 @@ const (
 	maxQuietRoomMessages = 5000
 )
 
-// backlog is the part of a durable room that is read when it is subscribed, and what was found in it.
+// backlog is the range of a durable room's stored messages that is read on subscribing, and what was found in it.
 type backlog struct {
 	first, last uint64 // sequence numbers; first is beyond last if there is nothing to read
-	read        uint64 // the user's read cursor
+	readCursor  uint64 // sequence of the newest message that the user has read
 
 	unread         []uint64
 	newest         []client.Message // at most pageSize
 	hasAlertTopics bool
 }
 
-// loadBacklog reads a durable room's unread messages and those newer than alerts.MaxAge, up to the newest maxBacklog messages.
-// replayOlderAlerts finds older alerts later. Each page has its own timeout: with one timeout for all pages, a large room on a
-// slow link would start over for ever.
+// loadBacklog reads a durable room's unread messages and those newer than alerts.MaxAge, up to the newest maxBacklog
+// messages. It uses them to set up the room's unread count, alert state and cached page.
 func (rm *roomManager) loadBacklog(ctx context.Context, r *room) error {
 	b, err := rm.locateBacklog(ctx, r)
 	if err != nil {
 		return err
 	}
+
+	// Each page has its own timeout. With one timeout for all of them, a large room on a slow link would start over
+	// forever.
 	for from := b.first; from <= b.last; {
 		page, err := rm.readBacklogPage(ctx, r, b, from)
 		if err != nil {
@@ -46,27 +48,34 @@ func (rm *roomManager) loadBacklog(ctx context.Context, r *room) error {
 		rm.applyBacklogPage(r, b, page)
 		from = page[len(page)-1].Seq + 1
 	}
+
 	lastPage := make([]message, 0, len(b.newest))
 	for _, m := range client.Ordered(b.newest) {
 		lastPage = append(lastPage, rm.convertMessage(m))
 	}
+
 	rm.mu.Lock()
 	defer rm.mu.Unlock()
 	r.lastPage = lastPage
 	if b.first > 1 && !r.IsState() {
+		// Older messages may have open alerts, which replayOlderAlerts looks for later.
 		r.replay = &alertReplay{mayHaveAlerts: b.hasAlertTopics || b.last <= maxQuietRoomMessages}
 	}
+
+	// Add the unread messages that the subscription has delivered in the meantime.
 	live := slices.DeleteFunc(r.unreadPositions, func(seq uint64) bool { return seq <= b.last })
 	r.unreadPositions = slices.Concat(b.unread, live)
 	return nil
 }
 
-// locateBacklog finds where the backlog begins and ends, and sets the room's cursors.
+// locateBacklog finds the range of a room's stored messages to read on subscribing: those that are unread, or recent
+// enough to matter for alerts, up to maxBacklog. It also sets the room's cursors.
 func (rm *roomManager) locateBacklog(ctx context.Context, r *room) (*backlog, error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	api := rm.server.API
 	id := r.ID()
+
 	newest, last, err := api.Messages(ctx, id, client.MessageQuery{Newest: true, Limit: 1})
 	if err != nil {
 		return nil, err
@@ -75,28 +84,33 @@ func (rm *roomManager) locateBacklog(ctx context.Context, r *room) (*backlog, er
 	if len(newest) > 0 {
 		lastAt = newest[0].Time
 	}
-	read, err := rm.readCursor(ctx, id, last, lastAt)
+
+	lastRead, err := rm.readCursor(ctx, id, last, lastAt)
 	if err != nil {
 		return nil, err
 	}
-	r.readCursor = read
+	r.readCursor = lastRead
 	r.appliedSeq = last
+
 	recent, _, err := api.Messages(ctx, id, client.MessageQuery{Since: rm.server.now().Add(-alerts.MaxAge), Limit: 1})
 	if err != nil {
 		return nil, err
 	}
-	first := min(last, read) + 1
+	first := min(last, lastRead) + 1
 	if len(recent) > 0 {
-		first = min(recent[0].Seq, read+1)
+		first = min(recent[0].Seq, lastRead+1)
 	}
+
+	// If there are too many, only count the oldest unread messages.
 	if last >= first+maxBacklog {
 		first = last - maxBacklog + 1
-		r.untrackedUnread = int(first - min(first, read+1))
+		r.untrackedUnread = int(first - min(first, lastRead+1))
 	}
-	return &backlog{first: first, last: last, read: read}, nil
+	return &backlog{first: first, last: last, readCursor: lastRead}, nil
 }
 
-// readBacklogPage reads from the sequence number from on, and records the messages that the user has missed.
+// readBacklogPage reads one page of a room's stored messages, starting at sequence from. It records gaps in which the
+// user has missed messages.
 func (rm *roomManager) readBacklogPage(ctx context.Context, r *room, b *backlog, from uint64) ([]client.Message, error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
@@ -104,14 +118,17 @@ func (rm *roomManager) readBacklogPage(ctx context.Context, r *room, b *backlog,
 	if err != nil {
 		return nil, err
 	}
+
 	for _, gap := range gaps {
-		wasUnread := b.read > 0 && gap.Last > b.read // retention is no loss for a new member
+		wasUnread := b.readCursor > 0 && gap.Last > b.readCursor // messages removed by retention are no loss for a new member
 		if gap.Reason == client.GapLost || wasUnread {
 			rm.recordMissed(r.ID(), gap.Err())
 		}
 	}
-	if from == b.first && len(page) > 0 { // acknowledgements count only if their sender is known
-		members, err := rm.server.API.Members(ctx, r.ID(), true)
+
+	// Load the members with the first page, because alert acknowledgements count only if their sender is known.
+	if from == b.first && len(page) > 0 {
+		members, err := rm.server.API.Members(ctx, r.ID(), true /* include former members */)
 		if err != nil {
 			return nil, err
 		}
@@ -120,20 +137,23 @@ func (rm *roomManager) readBacklogPage(ctx context.Context, r *room, b *backlog,
 	return page, nil
 }
 
+// applyBacklogPage adds a page of stored messages to b's unread and newest messages, and applies them to the room's
+// alert state.
 func (rm *roomManager) applyBacklogPage(r *room, b *backlog, page []client.Message) {
 	rm.mu.Lock()
 	defer rm.mu.Unlock()
+
 	for _, m := range page {
 		if m.Seq > b.last {
-			return
+			return // the subscription delivers the rest
 		}
-		if m.Seq > b.read && m.Sender != rm.server.API.Key() {
+		if m.Seq > b.readCursor && m.Sender != rm.server.API.Key() {
 			b.unread = append(b.unread, m.Seq)
 		}
 		if !r.IsState() && alerts.IsRelevant(m.Topic, r.members[m.Sender]) {
 			r.alertState.Apply(m, r.members[m.Sender])
 			b.hasAlertTopics = true
 		}
-		b.newest = append(b.newest[max(0, len(b.newest)-pageSize+1):], m)
+		b.newest = append(b.newest[max(0, len(b.newest)-pageSize+1):], m) // keep the last pageSize
 	}
 }

@@ -9,9 +9,9 @@ import (
 
 // backupInfo describes the newest complete backup. At is zero if none is recorded.
 type backupInfo struct {
-	At        time.Time `json:"at"`
-	NeedsCare bool      `json:"old"` // there is a problem, or no recent backup
-	Detail    string    `json:"say"` // its size, and the machine that has it
+	At             time.Time `json:"at"`
+	NeedsAttention bool      `json:"old"` // there is a problem, or no recent backup
+	Detail         string    `json:"say"` // its size, and the host that has it
 
 	OffsiteAt   time.Time `json:"offsite_at,omitzero"`
 	IsReadBack  bool      `json:"read_back,omitempty"`
@@ -20,28 +20,31 @@ type backupInfo struct {
 	Next        string    `json:"next,omitempty"`
 }
 
-// maxUnscheduledBackupAge is the age at which a backup counts as old if no schedule says so.
+// maxUnscheduledBackupAge is the age at which a backup counts as old if backups aren't scheduled.
 const maxUnscheduledBackupAge = 26 * time.Hour
 
-func showBackups(s *bus.BackupStatus, now time.Time) *backupInfo {
-	if s == nil {
+// newBackupInfo converts the cluster's backup status for display. It returns nil if the status is unknown.
+func newBackupInfo(status *bus.BackupStatus, now time.Time) *backupInfo {
+	if status == nil {
 		return nil
 	}
-	info := &backupInfo{IsScheduled: s.MaxAgeSeconds > 0, Problems: []string{}}
-	if s.Newest != nil {
-		info.At = s.Newest.CreatedAt
-		info.Detail = term.FormatSize(s.Newest.Bytes) + " on " + term.Printable(s.Newest.Host)
+
+	info := &backupInfo{IsScheduled: status.MaxAgeSeconds > 0, Problems: []string{}}
+	if status.Newest != nil {
+		info.At = status.Newest.CreatedAt
+		info.Detail = term.FormatSize(status.Newest.Bytes) + " on " + term.Printable(status.Newest.Host)
 	}
-	if s.Offsite != nil {
-		info.OffsiteAt = s.Offsite.CreatedAt
-		info.IsReadBack = s.Offsite.ReadBack
+	if status.Offsite != nil {
+		info.OffsiteAt = status.Offsite.CreatedAt
+		info.IsReadBack = status.Offsite.ReadBack
 	}
+
 	if !info.IsScheduled {
-		info.NeedsCare = now.Sub(info.At) > maxUnscheduledBackupAge
+		info.NeedsAttention = now.Sub(info.At) > maxUnscheduledBackupAge
 		info.Next = "unibusctl help backups"
 	}
-	for _, p := range s.Problems {
-		info.NeedsCare = true
+	for _, p := range status.Problems {
+		info.NeedsAttention = true
 		info.Problems = append(info.Problems, term.Printable(p.What))
 		info.Next = term.Printable(p.Next)
 	}

@@ -16,18 +16,20 @@ import (
 var redirectPage = template.Must(template.New("").Parse(`<!doctype html><meta charset="utf-8"><meta name="referrer" content="no-referrer">` +
 	`<meta http-equiv="refresh" content="0;url={{.}}"><title>unibus</title><a href="{{.}}">unibus</a>`))
 
-// openBrowser opens the login link in the user's browser. It passes the link in a file that only the user can read, because a
-// program's arguments are visible to everyone. The file is in the home directory and not hidden, because a browser installed
-// as a snap can see neither /tmp nor hidden files. openBrowser deletes the file and returns when the link expires or ctx is
-// done.
+// openBrowser opens the login link in the user's browser. It passes the link in a file that only the user can read,
+// because process arguments are visible to everyone. It deletes the file and returns when the link expires or ctx is
+// canceled.
 func (s *server) openBrowser(ctx context.Context, link string) {
-	program := map[string][]string{"darwin": {"open"}, "windows": {"rundll32", "url.dll,FileProtocolHandler"}}[runtime.GOOS]
-	if program == nil {
+	opener := map[string][]string{"darwin": {"open"}, "windows": {"rundll32", "url.dll,FileProtocolHandler"}}[runtime.GOOS]
+	if opener == nil {
 		if s.console.Getenv("DISPLAY") == "" && s.console.Getenv("WAYLAND_DISPLAY") == "" {
 			return // there is no display
 		}
-		program = []string{"xdg-open"}
+		opener = []string{"xdg-open"}
 	}
+
+	// Use a visible file in the home directory, because a browser installed as a snap can see neither /tmp nor hidden
+	// files.
 	home, err := os.UserHomeDir()
 	var f *os.File
 	if err == nil {
@@ -41,18 +43,21 @@ func (s *server) openBrowser(ctx context.Context, link string) {
 	if err = redirectPage.Execute(f, link); err == nil {
 		err = f.Close()
 	}
-	ended := make(chan error, 1)
+
+	exited := make(chan error, 1)
 	if err == nil {
-		browser := exec.CommandContext(context.WithoutCancel(ctx), program[0], append(program[1:], f.Name())...)
-		// Ctrl-C must not reach the browser, which may show other pages too
+		browser := exec.CommandContext(context.WithoutCancel(ctx), opener[0], append(opener[1:], f.Name())...)
+		// Ctrl-C must not reach the browser, which may be showing other pages too.
 		term.SetProcessGroup(browser)
 		if err = browser.Start(); err == nil {
-			go func() { ended <- browser.Wait() }()
+			go func() { exited <- browser.Wait() }()
 		}
 	}
+
+	// Keep the file until the link expires, unless there is an error.
 	for expired := time.After(loginLinkTTL); err == nil; {
 		select {
-		case err = <-ended: // the program returns at once, or when the user closes the browser
+		case err = <-exited: // the opener exits immediately, or when the user closes the browser
 		case <-expired:
 			return
 		case <-ctx.Done():

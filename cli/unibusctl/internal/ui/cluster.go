@@ -39,7 +39,7 @@ type clusterView struct {
 	Disks          []diskUsage         `json:"disks"`
 	Streams        []streamUsage       `json:"streams"` // the fullest first
 	Backup         *backupInfo         `json:"saved,omitempty"`
-	IsLocal        bool                `json:"local"` // the nodes run on this machine, without systemd
+	IsLocal        bool                `json:"local"` // the nodes run on this host, without systemd
 }
 
 type nodeStatus struct {
@@ -57,7 +57,7 @@ type problem struct {
 	Warn     bool     `json:"warn"`
 	Title    string   `json:"what"`
 	Impact   string   `json:"then"` // the consequence
-	RunOn    string   `json:"on"`   // the node on which to run the commands; empty: any machine
+	RunOn    string   `json:"on"`   // the node on which to run the commands; empty for any host
 	Commands []string `json:"next"`
 
 	Code bus.FaultCode `json:"code,omitempty"` // of its condition
@@ -95,8 +95,8 @@ func pendingUpgrade(cluster *bus.Cluster) (reminder, command string) {
 		"won't roll back, run:", "unibusctl cluster rollout finish"
 }
 
-// buildClusterView shows the verdict on what the nodes report about themselves (health) and about each other (cluster, which may be
-// nil). local means that all nodes run on this machine.
+// buildClusterView builds the cluster page from what the nodes report about themselves (health) and about each other
+// (cluster, which may be nil). local means that all nodes run on this host.
 func buildClusterView(health []nodes.Health, cluster *bus.Cluster, now time.Time, local bool) clusterView {
 	view := clusterView{
 		Summary: "Loading…", Nodes: []nodeStatus{}, Problems: []problem{}, Certificates: []certificateExpiry{},
@@ -105,51 +105,59 @@ func buildClusterView(health []nodes.Health, cluster *bus.Cluster, now time.Time
 	if len(health) == 0 {
 		return view
 	}
+
 	verdict := nodes.Assess(nodes.Evidence{Health: health, Report: cluster}, now)
-	all := verdict.Nodes
-	for i, n := range all {
+	nodeVerdicts := verdict.Nodes
+	for i, n := range nodeVerdicts {
 		if n.Health != nil && n.Health.Node == "" {
-			all[i].Name = nameFromURL(n.Health.URL)
+			nodeVerdicts[i].Name = nameFromURL(n.Health.URL)
 		}
 	}
+
 	view.State = verdict.State
 	view.Down = verdict.Serving() == 0
 	view.HasNoQuorum = view.Down || verdict.TooFewRun()
 	view.Summary, view.ShortSummary = summarize(verdict)
+
+	// A node's first problem is shown as its failure, unless it is only a warning. Everything else is listed after the
+	// failures.
 	var warnings []problem
-	for _, n := range all {
-		view.Nodes = append(view.Nodes, showNode(n))
+	for _, n := range nodeVerdicts {
+		view.Nodes = append(view.Nodes, newNodeStatus(n))
 		for i, p := range n.Problems {
 			switch {
 			case p.Kind == nodes.ProblemCopying:
-				warnings = append(warnings, showCopy(p))
+				warnings = append(warnings, describeCopying(p))
 			case i == 0 && p.Kind != nodes.ProblemWarning:
-				view.Problems = append(view.Problems, showFailure(n, p))
+				view.Problems = append(view.Problems, describeFailure(n, p))
 			default:
-				shown := showWarning(n.Name, p)
+				shown := describeWarning(n.Name, p)
 				shown.Warn = p.Severity != condition.Critical
 				warnings = append(warnings, shown)
 			}
 		}
 	}
-	down := len(verdict.NodesIn(nodes.Down))
+
+	// Explain cluster-wide failures as such.
+	downCount := len(verdict.NodesIn(nodes.Down))
 	if view.HasNoQuorum {
-		view.mergeQuorumLoss(down)
+		view.mergeQuorumLoss(downCount)
 	} else if verdict.State == nodes.NoLogins {
-		view.addLoginFailure(all)
+		view.addLoginFailure(nodeVerdicts)
 	}
 	switch {
-	case local: // on this machine one command starts whatever is down
+	case local: // in a local cluster, one command starts whatever is down
 		for i := range view.Problems {
 			view.Problems[i].RunOn = ""
 			view.Problems[i].Commands = []string{"unibusctl local up"}
 		}
 	case verdict.State == nodes.NoAnswer:
-		view.setUnreachable(all)
+		view.setUnreachable(nodeVerdicts)
 	}
+
 	view.addClusterProblems(verdict)
 	view.Problems = append(view.Problems, warnings...)
-	view.setMetrics(all, now)
+	view.setMetrics(nodeVerdicts, now)
 	return view
 }
 
@@ -162,13 +170,15 @@ func (v *clusterView) addLoginFailure(all []nodes.NodeVerdict) {
 	})
 }
 
-// setUnreachable says that no node answers without blaming the nodes, because the fault may be in the local network.
+// setUnreachable makes the page say that no node responds, without blaming the nodes, because the problem may be in the
+// local network.
 func (v *clusterView) setUnreachable(all []nodes.NodeVerdict) {
 	v.Summary = "This machine reaches no node."
 	v.ShortSummary = "no connection"
 	for i := range v.Nodes {
 		v.Nodes[i].Label = "not reached"
 	}
+
 	v.Problems = []problem{{
 		Nodes: nodeNames(all), Title: "No node answers this machine",
 		Impact:   "The problem may be this machine's network, VPN or DNS. Check from another machine before you escalate.",
@@ -176,7 +186,8 @@ func (v *clusterView) setUnreachable(all []nodes.NodeVerdict) {
 	}}
 }
 
-// addClusterProblems adds the problems that are not those of one node, and the advisories.
+// addClusterProblems adds the problems that don't belong to a single node, such as broken links and limits, and the
+// advisories.
 func (v *clusterView) addClusterProblems(verdict nodes.Verdict) {
 	for _, p := range append(verdict.ProblemsOf(nodes.ProblemCut, nodes.ProblemCongested, nodes.ProblemLimit), verdict.Advisories...) {
 		shown := problem{
@@ -186,7 +197,7 @@ func (v *clusterView) addClusterProblems(verdict nodes.Verdict) {
 		if len(p.Nodes) == 0 {
 			shown.Nodes = nodeNames(verdict.Nodes)
 		}
-		if p.Kind == nodes.ProblemCut { // no command repairs it
+		if p.Kind == nodes.ProblemCut { // no command can fix a broken link
 			shown.Impact = "Messages between their clients can be lost. " + beginSentence(p.Next, verdict) + "."
 			shown.Commands = []string{}
 		}
@@ -194,7 +205,7 @@ func (v *clusterView) addClusterProblems(verdict nodes.Verdict) {
 	}
 }
 
-// beginSentence makes a text printable, and gives it a capital unless it begins with the name of a node.
+// beginSentence makes text printable, and capitalizes it unless it begins with a node's name.
 func beginSentence(text string, verdict nodes.Verdict) string {
 	text = term.Printable(text)
 	if first, _, _ := strings.Cut(text, " "); first == "" || slices.Contains(nodeNames(verdict.Nodes), strings.TrimSuffix(first, ":")) {
@@ -232,18 +243,20 @@ func (v *clusterView) mergeQuorumLoss(downCount int) {
 	if downCount > 0 {
 		merged.Title = fmt.Sprintf("%d of %d nodes are down", downCount, len(v.Nodes))
 	}
+
 	for _, p := range v.Problems {
 		if p.Warn && downCount > 0 {
-			continue // this node only waits for a quorum
+			continue // this node is only waiting for a quorum
 		}
 		merged.Nodes = append(merged.Nodes, p.Nodes...)
 		merged.RunOn = p.RunOn
-		for _, next := range p.Commands {
-			if !slices.Contains(merged.Commands, next) {
-				merged.Commands = append(merged.Commands, next)
+		for _, command := range p.Commands {
+			if !slices.Contains(merged.Commands, command) {
+				merged.Commands = append(merged.Commands, command)
 			}
 		}
 	}
+
 	if len(merged.Nodes) > 1 {
 		merged.RunOn = strings.Join(merged.Nodes, " and ")
 	}
@@ -255,7 +268,8 @@ const oneNodeDownImpact = "Clients fail over to the other nodes. One more failur
 
 func (s nodeStatus) isHealthy() bool { return s.State == stateHealthy || s.State == stateLeader }
 
-func showNode(n nodes.NodeVerdict) nodeStatus {
+// newNodeStatus converts the assessment of a node into the state and label that the cluster page shows.
+func newNodeStatus(n nodes.NodeVerdict) nodeStatus {
 	status := nodeStatus{Name: n.Name, State: stateDegraded, Label: n.State.String(), Facts: listNodeFacts(n)}
 	switch {
 	case n.State == nodes.Down:
@@ -263,7 +277,7 @@ func showNode(n nodes.NodeVerdict) nodeStatus {
 	case len(n.Problems) > 0 && n.Problems[0].Kind == nodes.ProblemFault:
 		status.Label = "degraded"
 		status.Detail = n.Problems[0].What
-	case n.State != nodes.Serving:
+	case n.State != nodes.Serving: // keep the degraded state set above
 	case n.Copying != nil:
 		status.Label = "copying"
 		status.Detail = n.Copying.String()
@@ -277,6 +291,7 @@ func showNode(n nodes.NodeVerdict) nodeStatus {
 	return status
 }
 
+// listNodeFacts returns a running node's version and free disk space, as far as they are known.
 func listNodeFacts(n nodes.NodeVerdict) (facts []string) {
 	if n.State == nodes.Down {
 		return nil
@@ -290,27 +305,29 @@ func listNodeFacts(n nodes.NodeVerdict) (facts []string) {
 	return facts
 }
 
-// showFailure shows the problem for which a node does not serve, or should not.
-func showFailure(n nodes.NodeVerdict, p nodes.Problem) problem {
-	onNode := func(title, impact, command string) problem {
+// describeFailure describes p, the problem that keeps node n from serving or should do so, with its impact and a
+// command that may help.
+func describeFailure(n nodes.NodeVerdict, p nodes.Problem) problem {
+	withCommand := func(title, impact, command string) problem {
 		return problem{
 			Nodes: []string{n.Name}, Code: p.Code, Warn: n.State != nodes.Down,
 			Title: title, Impact: impact, RunOn: n.Name, Commands: []string{command},
 		}
 	}
-	shown := showWarning(n.Name, p)
+
+	shown := describeWarning(n.Name, p)
 	switch {
 	case p.IsRefusedDisk():
 		shown.Warn = false
 		shown.Impact = oneNodeDownImpact
 	case p.Kind == nodes.ProblemNoServer:
-		return onNode("The server on "+n.Name+" does not answer", oneNodeDownImpact, "sudo systemctl start unibus-nats")
+		return withCommand("The server on "+n.Name+" does not answer", oneNodeDownImpact, "sudo systemctl start unibus-nats")
 	case n.State == nodes.Down:
-		return onNode(n.Name+" does not answer", oneNodeDownImpact, "sudo systemctl start unibus.target")
+		return withCommand(n.Name+" does not answer", oneNodeDownImpact, "sudo systemctl start unibus.target")
 	case p.Kind == nodes.ProblemSilent:
 		shown.Impact = "The other nodes can still reach it."
 	case p.Kind == nodes.ProblemNotReady && p.Next == "":
-		return onNode(n.Name+" is not ready", term.Printable(p.What), "journalctl -u unibus-membership -n 50")
+		return withCommand(n.Name+" is not ready", term.Printable(p.What), "journalctl -u unibus-membership -n 50")
 	case p.Kind == nodes.ProblemFault && n.State == nodes.Serving:
 		shown.Impact = "The node stays in service, because the cluster can't run without it."
 	case p.Kind == nodes.ProblemFault:
@@ -319,15 +336,17 @@ func showFailure(n nodes.NodeVerdict, p nodes.Problem) problem {
 	return shown
 }
 
-// showWarning shows a problem in the node's words. The command in p.Next ends with ", on NODE" unless it can run anywhere.
-func showWarning(node string, p nodes.Problem) problem {
+// describeWarning describes a problem in the node's own words. The command in p.Next ends with ", on NODE" unless it
+// can run anywhere.
+func describeWarning(node string, p nodes.Problem) problem {
 	command, runOn, _ := strings.Cut(term.Printable(cmp.Or(p.Next, nodes.StatusCommand)), ", on ")
 	return problem{
 		Nodes: []string{node}, Code: p.Code, Warn: true, Title: node + ": " + term.Printable(p.What), RunOn: runOn, Commands: []string{command},
 	}
 }
 
-func showCopy(p nodes.Problem) problem {
+// describeCopying describes a node that is copying replicas from its peers.
+func describeCopying(p nodes.Problem) problem {
 	return problem{
 		Nodes: p.Nodes, Code: p.Code, Warn: true, Title: term.Printable(p.What), Commands: []string{p.Next},
 		Impact: "The node should recover automatically. Don't restart another node until it has.",
@@ -342,7 +361,7 @@ func plural(n int, noun string) string {
 	return fmt.Sprintf("%d %s", n, noun)
 }
 
-// summarize returns the verdict in a sentence, and in two words unless all is well.
+// summarize returns the cluster's state as a sentence, and as a short label that is empty if all is well.
 func summarize(v nodes.Verdict) (summary, short string) {
 	headline := beginSentence(v.Headline(), v) + "."
 	missing := v.Missing()
@@ -383,8 +402,8 @@ var streamDescriptions = map[string][2]string{
 
 var certificatePurposes = map[string]string{"server": "users", "api": "API clients", "route": "other nodes"}
 
-// setMetrics sets the certificates, disks and streams. It skips nodes that
-// are down, because nothing is known about them.
+// setMetrics fills in the cluster page's certificate expiries, disk usage and fullest streams. It skips nodes that are
+// down, because nothing is known about them. all must be in the same order as v.Nodes.
 func (v *clusterView) setMetrics(all []nodes.NodeVerdict, now time.Time) {
 	daysLeft := map[string]map[string]int{} // by the role of the certificate, and by node
 	addExpiry := func(role, node string, at time.Time) {
@@ -393,6 +412,7 @@ func (v *clusterView) setMetrics(all []nodes.NodeVerdict, now time.Time) {
 		}
 		daysLeft[role][node] = int(at.Sub(now).Hours() / 24)
 	}
+
 	for i, n := range all {
 		if v.Nodes[i].State == stateDown {
 			continue
@@ -411,22 +431,26 @@ func (v *clusterView) setMetrics(all []nodes.NodeVerdict, now time.Time) {
 			v.Streams = append(v.Streams, describeStream(s, n.Name))
 		}
 	}
+
 	slices.SortFunc(v.Streams, func(a, b streamUsage) int {
 		return cmp.Or(cmp.Compare(float64(b.Bytes)/float64(b.MaxBytes), float64(a.Bytes)/float64(a.MaxBytes)),
 			cmp.Compare(a.Contents, b.Contents))
 	})
 	v.Streams = v.Streams[:min(len(v.Streams), maxStreamsShown)]
+
 	for _, role := range []string{"server", "api", "route"} {
 		if days := daysLeft[role]; days != nil {
 			v.Certificates = append(v.Certificates, certificateExpiry{Purpose: certificatePurposes[role], Days: days})
 		}
 	}
+
 	v.HealthyNote = "Nothing to do."
 	if node, days := firstExpiry(v.Certificates); node != "" {
 		v.HealthyNote += fmt.Sprintf(" Next: a certificate of %s expires in %d days.", node, days)
 	}
 }
 
+// describeStream adds to a stream's usage a description of what it stores, and of what happens when it is full.
 func describeStream(s bus.NodeStream, leader string) streamUsage {
 	usage := streamUsage{Contents: s.Stream, Leader: leader, WhenFull: "changes are refused", NodeStream: s}
 	if room, isRoom := strings.CutPrefix(s.Stream, bus.RoomStream("")); isRoom {
@@ -439,7 +463,8 @@ func describeStream(s bus.NodeStream, leader string) streamUsage {
 	return usage
 }
 
-// firstExpiry returns the node whose certificate expires first, or an empty name. Of several it takes the first by name.
+// firstExpiry returns the node whose certificate expires first and the days left, or an empty name if there are no
+// certificates. Ties go to the first node by name.
 func firstExpiry(certificates []certificateExpiry) (firstNode string, firstDays int) {
 	for _, c := range certificates {
 		for node, days := range c.Days {

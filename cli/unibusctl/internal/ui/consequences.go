@@ -8,40 +8,47 @@ import (
 	"unibus.internal/cli/unibusctl/internal/consequence"
 )
 
-// explainedChange is a change with its consequences in words.
+// explainedChange is an access change with a description of its consequences.
 type explainedChange struct {
 	bus.Change
 	Notes []consequence.Note `json:"notes"`
 }
 
-// explained is like accessChange, for an action that changes what one user has.
-func explained(do func(context.Context, *server, actionRequest) (bus.Change, error)) actionFunc {
+// accessChangeWithNotes is like accessChange, for an action that changes one user's access. It adds notes that explain
+// the consequences, such as which credentials still work.
+func accessChangeWithNotes(action func(context.Context, *server, actionRequest) (bus.Change, error)) actionFunc {
 	return accessChange(func(ctx context.Context, s *server, in actionRequest) (explainedChange, error) {
-		change, err := do(ctx, s, in)
-		var c bus.Consequences
+		change, err := action(ctx, s, in)
+
+		var consequences bus.Consequences
 		if change.Consequences != nil {
-			c = *change.Consequences
+			consequences = *change.Consequences
 		}
-		c.Left.Tokens = change.Tokens // older nodes send the tokens, but no Consequences
-		if len(change.Hooks) > 0 {    // the page shows the hooks separately
-			// That list omits the hooks that the user only knows through a machine's key.
-			c.Left.Hooks = slices.DeleteFunc(c.Left.Hooks, func(h bus.HookInfo) bool { return h.SeenThrough == "" })
-			c.Ended.Hooks = nil
+		consequences.Left.Tokens = change.Tokens // older nodes send the tokens, but no Consequences
+		if len(change.Hooks) > 0 {               // the page shows the hooks separately
+			// Keep only the hooks that the user knows through a machine user's key, because change.Hooks omits those.
+			consequences.Left.Hooks = slices.DeleteFunc(consequences.Left.Hooks, func(h bus.HookInfo) bool { return h.SeenThrough == "" })
+			consequences.Ended.Hooks = nil
 		}
-		return explainedChange{change, consequence.Describe(c)}, err
+
+		return explainedChange{change, consequence.Describe(consequences)}, err
 	})
 }
 
-// previewRevoke returns what it would do to revoke a user, or only their grant if the request names an account.
+// previewRevoke describes what would happen if a user were revoked, or only their grant if the request names an
+// account. It changes nothing.
 func previewRevoke(ctx context.Context, s *server, in actionRequest) (any, error) {
-	before, err := s.API.UserAccess(ctx, in.User)
+	current, err := s.API.UserAccess(ctx, in.User)
 	if err != nil {
 		return nil, err
 	}
+
 	edit := consequence.Revoke
 	if in.Account != "" {
-		before.Seen = bus.Credentials{} // the result of the revoke lists the seen credentials that lead to the account
+		// Leave out the credentials that the user has seen. The result of the real revocation lists those that lead to
+		// the account.
+		current.Seen = bus.Credentials{}
 		edit = consequence.RevokeAccount(in.Account)
 	}
-	return consequence.Describe(consequence.Predict(before, edit, s.now())), nil
+	return consequence.Describe(consequence.Predict(current, edit, s.now())), nil
 }

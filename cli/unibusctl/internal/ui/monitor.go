@@ -125,7 +125,7 @@ func (m *clusterMonitor) pollHealth(ctx context.Context) {
 	view.Rates = m.view.Rates
 	if cluster != nil {
 		view.Upgrade, view.UpgradeCommand = pendingUpgrade(cluster)
-		view.Backup = showBackups(cluster.Backups, now)
+		view.Backup = newBackupInfo(cluster.Backups, now)
 		if now.Sub(m.clusterAt) < rateInterval {
 			view.Rates = view.Rates.withReport(cluster, now)
 		}
