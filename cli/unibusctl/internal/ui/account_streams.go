@@ -18,7 +18,7 @@ const (
 // rejected request, which the audit log would record.
 func (rm *roomManager) maySeeStats(account bus.AppAccount) bool {
 	grant, hasGrant := rm.grantFor(account)
-	return rm.mayInspect() || (hasGrant && grant.MayInspectStreams())
+	return rm.isAdminOrAuditor() || (hasGrant && grant.MayInspectStreams())
 }
 
 // grantFor returns the user's own grant for an application account, if they have one.

@@ -153,7 +153,7 @@ func (s *server) loadAccountPage(ctx context.Context, name bus.AppAccount) (any,
 	if page.Grants, err = s.loadGrants(ctx, name); err != nil {
 		return nil, err
 	}
-	if page.Tokens, err = s.loadTokens(ctx, name); err != nil || !s.manager.mayInspect() {
+	if page.Tokens, err = s.loadTokens(ctx, name); err != nil || !s.manager.isAdminOrAuditor() {
 		return page, err
 	}
 

@@ -173,7 +173,7 @@ func (s *server) loadAuditPage(ctx context.Context, period timeRange, q bus.Audi
 	q.Until = end
 	q.Limit = auditPageSize
 
-	if !s.manager.mayInspect() {
+	if !s.manager.isAdminOrAuditor() {
 		records, names, truncated, err := s.auditOfOwnedRooms(ctx, q)
 		if err != nil {
 			return nil, err

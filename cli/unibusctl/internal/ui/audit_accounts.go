@@ -22,7 +22,7 @@ var roomDeletions = []string{admin.RoomPurge, admin.RoomHide, "room.blob.delete"
 // newest records wouldn't reach back to them.
 func (s *server) loadDeletions(ctx context.Context, q bus.AuditQuery, loaded []bus.AuditRecord, names map[string]string) ([]auditEvent, error) {
 	records := slices.DeleteFunc(slices.Clone(loaded), func(r bus.AuditRecord) bool { return !slices.Contains(roomDeletions, r.Action) })
-	if q.Room == "" && s.manager.mayInspect() {
+	if q.Room == "" && s.manager.isAdminOrAuditor() {
 		streamRecords, _, err := s.API.Audit(ctx, bus.AuditQuery{
 			Action: "stream.*", Actor: q.User, Account: q.Account, Since: q.Since, Until: q.Until, Newest: true, Limit: auditPageSize,
 		})

@@ -8,59 +8,64 @@ import (
 	"unibus.internal/bus"
 )
 
-// recentTrouble is how long a refusal or a disconnect stays in the headline of its user.
+// recentTrouble is how long a rejected login or a disconnect stays in a user's headline.
 const recentTrouble = time.Hour
 
-// diagnosisPage is the part of a user's page that says why their programs work or fail.
+// diagnosisPage is the part of a user's page that explains why their applications can or can't connect.
 type diagnosisPage struct {
 	State       string                `json:"state"` // continues a sentence that begins with the user's name
 	Refusals    []bus.ConnectionEvent `json:"refusals"`
 	Disconnects []bus.ConnectionEvent `json:"disconnects"`
 	KnownSince  time.Time             `json:"known_since"`
-	LogsCommand string                `json:"logs"` // reads the permission violations; only for those who see all users
+	LogsCommand string                `json:"logs"` // shows permission violations; only for admins and auditors
 	Grants      []grantRow            `json:"grants"`
 	Tokens      []bus.LoginTokenInfo  `json:"tokens"`
 	Workloads   []bus.WorkloadInfo    `json:"workloads"`
 	Connections bus.ConnectionList    `json:"connections"`
-	Unlisted    int                   `json:"unlisted"` // further connections
+	Unlisted    int                   `json:"unlisted"` // number of further connections
 }
 
-// loadDiagnosis returns nothing if the node is of an earlier release, or if there is no such user, which
-// the rest of the page reports.
+// loadDiagnosis returns a user's connections, recent connection problems, grants and tokens. It returns nil if the node
+// runs an earlier release, or if the user doesn't exist, which the rest of the page reports.
 func (s *server) loadDiagnosis(ctx context.Context, user string) (any, error) {
-	d, err := s.API.DiagnoseUser(ctx, user)
+	diagnosis, err := s.API.DiagnoseUser(ctx, user)
 	switch {
 	case err != nil && bus.CodeOf(err) == bus.NotFound:
 		return nil, nil
 	case err != nil:
 		return nil, err
 	}
+
 	page := diagnosisPage{
-		State: describeUserState(d, s.now()), Refusals: d.Refusals, Disconnects: d.Disconnects, KnownSince: d.KnownSince,
-		Grants: describeGrants(d.Grants), Tokens: sortTokens(d.Tokens), Unlisted: d.ConnectionCount - len(d.Connections),
-		Connections: bus.ConnectionList{Connections: append([]bus.ConnectionInfo{}, d.Connections...), Missing: append([]string{}, d.Missing...)},
+		State: describeUserState(diagnosis, s.now()), Refusals: diagnosis.Refusals, Disconnects: diagnosis.Disconnects, KnownSince: diagnosis.KnownSince,
+		Grants: describeGrants(diagnosis.Grants), Tokens: sortTokens(diagnosis.Tokens), Unlisted: diagnosis.ConnectionCount - len(diagnosis.Connections),
+		Connections: bus.ConnectionList{Connections: append([]bus.ConnectionInfo{}, diagnosis.Connections...), Missing: append([]string{}, diagnosis.Missing...)},
 	}
-	if !s.manager.mayInspect() {
+	if !s.manager.isAdminOrAuditor() {
 		return page, nil
 	}
-	page.LogsCommand = bus.Command("unibusctl logs --user %s", string(d.User.Handle))
-	if d.User.Machine {
-		page.Workloads, err = s.loadWorkloads(ctx, d.User.NKey)
+
+	page.LogsCommand = bus.Command("unibusctl logs --user %s", string(diagnosis.User.Handle))
+	if diagnosis.User.Machine {
+		page.Workloads, err = s.loadWorkloads(ctx, diagnosis.User.NKey)
 	}
 	return page, err
 }
 
-// describeUserState names the newest trouble that still holds, and otherwise counts the connections.
+// describeUserState describes a user's newest unresolved connection problem, or else how many connections they have.
+// The text continues a sentence that begins with the username.
 func describeUserState(d bus.UserDiagnosis, now time.Time) string {
-	isOpen := func(e bus.ConnectionEvent) bool { return !e.Routine && !e.Recovered && now.Sub(e.Last) < recentTrouble }
-	// Anybody can name a user's key in a login, so an unverified refusal says nothing about a user who is connected.
-	isOwn := func(e bus.ConnectionEvent) bool { return isOpen(e) && (!e.Unverified || d.ConnectionCount == 0) }
-	if i := slices.IndexFunc(d.Refusals, isOwn); i >= 0 {
+	isUnresolved := func(e bus.ConnectionEvent) bool { return !e.Routine && !e.Recovered && now.Sub(e.Last) < recentTrouble }
+	// Anybody can claim a user's key in a login, so an unverified rejection says nothing about a user who is connected.
+	isRelevantRejection := func(e bus.ConnectionEvent) bool { return isUnresolved(e) && (!e.Unverified || d.ConnectionCount == 0) }
+
+	if i := slices.IndexFunc(d.Refusals, isRelevantRejection); i >= 0 {
 		return "was refused: " + d.Refusals[i].Summary
 	}
-	if i := slices.IndexFunc(d.Disconnects, isOpen); i >= 0 {
+	if i := slices.IndexFunc(d.Disconnects, isUnresolved); i >= 0 {
 		return "was disconnected: " + d.Disconnects[i].Summary
 	}
+
 	switch {
 	case d.ConnectionCount > 0:
 		return "has " + plural(d.ConnectionCount, "connection")

@@ -13,35 +13,42 @@ import (
 	"unibus.internal/bus"
 )
 
-// encryptedTargetHeader has the real path and query of a request, encrypted and in base64. Its body is then encrypted too.
+// encryptedTargetHeader carries a request's real path and query, encrypted and in base64. The body is then encrypted
+// too.
 const encryptedTargetHeader = "Encrypted-Target"
 
-// decryptRequest returns the request that web/encrypt.js has encrypted, or r if it is not encrypted.
+// decryptRequest decrypts the URL and body of a request that web/encrypt.js has encrypted. It returns r if that isn't
+// encrypted.
 //
-// The encryption hides a request from whoever gets the port after this process. It needs no tag: the session authenticates a request,
-// and nobody is between the page and a process that still listens.
+// The encryption hides requests from whoever takes over the port after this process exits. It needs no authentication
+// tag: the session authenticates the request, and nobody can get between the page and a process that is still
+// listening.
 func decryptRequest(r *http.Request, key []byte) (*http.Request, error) {
 	header := r.Header.Get(encryptedTargetHeader)
 	if header == "" {
 		return r, nil
 	}
+
 	target, err := decryptTarget(header, key)
 	if err != nil || !strings.HasPrefix(target.Path, r.URL.Path) {
 		return nil, bus.E(bus.Invalid, "the browser's request wasn't encrypted with the key of this unibusctl ui process")
 	}
+
 	plain := r.Clone(r.Context())
 	plain.URL = target
 	if r.ContentLength == 0 {
 		return plain, nil
 	}
+
 	body, err := decrypt(r.Body, key)
 	if err != nil {
 		return nil, bus.E(bus.Invalid, "invalid request: %w", err)
 	}
-	plain.Body = io.NopCloser(body) // the server closes that of r
+	plain.Body = io.NopCloser(body) // the HTTP server closes r.Body
 	return plain, nil
 }
 
+// decryptTarget decodes the request's real path and query from the value of encryptedTargetHeader.
 func decryptTarget(header string, key []byte) (*url.URL, error) {
 	plain, err := decrypt(base64.NewDecoder(base64.StdEncoding, strings.NewReader(header)), key)
 	if err != nil {
@@ -54,7 +61,7 @@ func decryptTarget(header string, key []byte) (*url.URL, error) {
 	return url.ParseRequestURI(string(target))
 }
 
-// decrypt reads the first counter block of AES-CTR from r, and returns a reader that decrypts the rest.
+// decrypt reads the initial AES-CTR counter block from r, and returns a reader that decrypts the rest.
 func decrypt(r io.Reader, key []byte) (io.Reader, error) {
 	block, err := aes.NewCipher(key)
 	if err != nil {

@@ -19,7 +19,7 @@ const (
 	// connections to one address, and the tabs need some of them for requests.
 	maxStreams        = 4
 	heartbeatInterval = time.Second            // an idle stream sends an event this often
-	minEventInterval  = 100 * time.Millisecond // shortest time between two events of one part
+	minEventInterval  = 100 * time.Millisecond // shortest time between two events for one page section
 	writeTimeout      = 10 * time.Second
 )
 
@@ -41,47 +41,49 @@ type eventStream struct {
 	workers sync.WaitGroup
 }
 
-// handleEvents answers GET /events with one JSON object per line, until the page closes the
-// connection. The query parameter "at" says which view the page shows, such as
-// rooms/ops.
+// handleEvents serves GET /events, which streams page updates as one JSON object per line until the browser
+// disconnects. The query parameter "at" says which view the page shows, such as rooms/ops.
 func (s *server) handleEvents(w http.ResponseWriter, r *http.Request) {
-	ctx, end := context.WithCancel(r.Context())
-	st := &eventStream{server: s, ctx: ctx, cancel: end, lines: make(chan []byte)}
-	defer st.workers.Wait()
-	defer end()
-	s.addStream(st)
-	defer s.removeStream(st)
+	ctx, cancel := context.WithCancel(r.Context())
+	stream := &eventStream{server: s, ctx: ctx, cancel: cancel, lines: make(chan []byte)}
+	defer stream.workers.Wait()
+	defer cancel()
+	s.addStream(stream)
+	defer s.removeStream(stream)
 	s.manager.syncNeeded.notify()
 
-	st.startView(r.URL.Query().Get("at"))
-	out := http.NewResponseController(w)
+	stream.startView(r.URL.Query().Get("at"))
+	controller := http.NewResponseController(w)
 	w.Header().Set("Content-Type", "application/x-ndjson")
 	write := func(line []byte) bool {
-		_ = out.SetWriteDeadline(time.Now().Add(writeTimeout)) // a suspended tab reads nothing
+		_ = controller.SetWriteDeadline(time.Now().Add(writeTimeout)) // a suspended tab reads nothing
 		_, err := w.Write(line)
-		return err == nil && out.Flush() == nil
+		return err == nil && controller.Flush() == nil
 	}
+
 	heartbeat := time.NewTicker(heartbeatInterval)
 	defer heartbeat.Stop()
 	for {
 		var line []byte
 		select {
-		case line = <-st.lines:
+		case line = <-stream.lines:
 		case <-heartbeat.C:
 			line = []byte("{\"is\":\"beat\"}\n")
 			s.hasValidSession(r) // renews the session's idle timeout
 		case <-ctx.Done():
-			last := event{Kind: "rest"}
+			// Tell the page why the stream ends: "rest" if a newer tab has replaced it, or "end" if the web UI is
+			// shutting down.
+			final := event{Kind: "rest"}
 			switch {
 			case s.runCtx.Err() != nil:
-				last.Kind = "end"
-				if why := context.Cause(s.runCtx); bus.CodeOf(why) == bus.Unauthenticated {
-					last.Error = newErrorResponse(why)
+				final.Kind = "end"
+				if cause := context.Cause(s.runCtx); bus.CodeOf(cause) == bus.Unauthenticated {
+					final.Error = newErrorResponse(cause)
 				}
-			case !st.evicted: // the connection has broken: the page makes another one
+			case !stream.evicted: // the connection broke, and the page will reconnect
 				return
 			}
-			write(encodeEvent(last))
+			write(encodeEvent(final))
 			return
 		}
 		if !write(line) {
@@ -90,18 +92,21 @@ func (s *server) handleEvents(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// startView starts the goroutines that send the data for the view named by at, such as "rooms/ops".
-func (st *eventStream) startView(at string) {
+// startView starts the goroutines that send the data for the view named by route, such as "rooms/ops". Each call to
+// poll keeps one section of the page up to date.
+func (st *eventStream) startView(route string) {
+	// Every page shows the header and the firing alerts.
 	st.poll("top", st.dataChanged, heartbeatInterval, st.loadHeader)
 	st.poll("fires", st.dataChanged, 10*time.Second, st.loadFiringAlerts)
-	page, rest, _ := strings.Cut(at, "/")
+
+	page, rest, _ := strings.Cut(route, "/")
 	switch page {
 	case "rooms":
-		rest, from, _ := strings.Cut(rest, "/")
-		position, _ := strconv.ParseUint(from, 10, 64)
-		if id, err := bus.ParseRoomID(rest); err == nil {
+		roomName, subview, _ := strings.Cut(rest, "/")
+		position, _ := strconv.ParseUint(subview, 10, 64) // 0 unless the route names a message
+		if id, err := bus.ParseRoomID(roomName); err == nil {
 			st.workers.Go(func() { st.streamMessages(id, position) })
-			st.startInspector(id, from)
+			st.startInspector(id, subview)
 			st.poll("room", st.accessChanged, 10*time.Second,
 				func(ctx context.Context) (any, error) { return st.loadRoomPage(ctx, id) })
 			st.poll("presence", st.accessChanged, 10*time.Second,
@@ -112,12 +117,12 @@ func (st *eventStream) startView(at string) {
 			func(context.Context) (any, error) { return st.monitor.currentView(), nil })
 		st.poll("queue-attention", &st.queues.changed, queuePollInterval, st.loadQueueAttention)
 		st.poll("account-attention", st.accessChanged, 2*accountPollInterval, st.loadAccountAttention)
-		if st.manager.mayInspect() {
+		if st.manager.isAdminOrAuditor() {
 			st.poll("on", st.accessChanged, 3*time.Second, st.loadConnectedUsers)
 			st.poll("foreign-rooms", st.accessChanged, 30*time.Second, st.countForeignRooms)
 		}
 	case "people":
-		if !st.manager.mayInspect() {
+		if !st.manager.isAdminOrAuditor() {
 			st.poll("mine", st.accessChanged, 15*time.Second, st.loadOwnAccess)
 			st.startDiagnosis(st.API.Key().NKey())
 			break
@@ -128,14 +133,14 @@ func (st *eventStream) startView(at string) {
 				func(ctx context.Context) (any, error) { return st.API.User(ctx, rest) })
 			st.startDiagnosis(rest)
 		}
-	case "happened":
-		if when, about, err := st.parseAuditFilter(rest); err == nil {
-			every := 5 * time.Second
-			if !st.manager.mayInspect() { // needs one request per room
-				every = 30 * time.Second
+	case "happened": // the audit log
+		if period, query, err := st.parseAuditFilter(rest); err == nil {
+			interval := 5 * time.Second
+			if !st.manager.isAdminOrAuditor() { // needs one request per room
+				interval = 30 * time.Second
 			}
-			st.poll("happened", st.accessChanged, every,
-				func(ctx context.Context) (any, error) { return st.loadAuditPage(ctx, when(), about) })
+			st.poll("happened", st.accessChanged, interval,
+				func(ctx context.Context) (any, error) { return st.loadAuditPage(ctx, period(), query) })
 		} else {
 			st.workers.Go(func() { st.send(event{Kind: "happened", Error: newErrorResponse(err)}) })
 		}
@@ -144,44 +149,54 @@ func (st *eventStream) startView(at string) {
 	}
 }
 
-// startConsoleView starts the pages about queues, accounts, fleets, connections and all rooms.
+// startConsoleView starts sending the data for the pages about queues, accounts, fleets, connections and the room
+// directory. rest is the part of the route after the page name.
 func (st *eventStream) startConsoleView(page, rest string) {
 	switch {
 	case page == "queues" && rest != "":
-		st.poll("queue", &st.queues.changed, queuePollInterval, func(ctx context.Context) (any, error) { return st.loadQueuePage(ctx, rest) })
+		st.poll("queue", &st.queues.changed, queuePollInterval,
+			func(ctx context.Context) (any, error) { return st.loadQueuePage(ctx, rest) })
 	case page == "queues":
-		st.poll(page, &st.queues.changed, queuePollInterval, func(ctx context.Context) (any, error) { return st.loadQueuesPage(ctx) })
+		st.poll(page, &st.queues.changed, queuePollInterval,
+			func(ctx context.Context) (any, error) { return st.loadQueuesPage(ctx) })
 	case page == "accounts" && rest != "":
 		st.startAccountView(rest)
 	case page == "accounts":
-		st.poll(page, st.accessChanged, accountPollInterval, func(ctx context.Context) (any, error) { return st.loadAccountsPage(ctx) })
-		if st.manager.mayInspect() {
+		st.poll(page, st.accessChanged, accountPollInterval,
+			func(ctx context.Context) (any, error) { return st.loadAccountsPage(ctx) })
+		if st.manager.isAdminOrAuditor() {
 			st.poll("issuers", st.accessChanged, 2*accountPollInterval, st.loadIssuers)
 		}
-	case !st.manager.mayInspect(): // the audit log would record each refused request
+	case !st.manager.isAdminOrAuditor(): // the pages below would be rejected, and the audit log would record each request
 	case page == "fleets":
 		st.poll(page, st.accessChanged, 5*time.Second, st.loadFleetsPage)
 	case page == "connections":
-		st.poll(page, st.accessChanged, 3*time.Second, func(ctx context.Context) (any, error) { return st.loadConnections(ctx) })
+		st.poll(page, st.accessChanged, 3*time.Second,
+			func(ctx context.Context) (any, error) { return st.loadConnections(ctx) })
 	case page == "directory":
-		st.poll(page, st.accessChanged, 10*time.Second, func(ctx context.Context) (any, error) { return st.loadDirectory(ctx, rest) })
+		st.poll(page, st.accessChanged, 10*time.Second,
+			func(ctx context.Context) (any, error) { return st.loadDirectory(ctx, rest) })
 	}
 }
 
 func (st *eventStream) startDiagnosis(user string) {
-	st.poll("diagnosis", st.accessChanged, 5*time.Second, func(ctx context.Context) (any, error) { return st.loadDiagnosis(ctx, user) })
+	st.poll("diagnosis", st.accessChanged, 5*time.Second,
+		func(ctx context.Context) (any, error) { return st.loadDiagnosis(ctx, user) })
 }
 
-// startAccountView starts the page of an account, or of a stream if at has the form ACCOUNT/STREAM.
-func (st *eventStream) startAccountView(at string) {
-	name, rest, _ := strings.Cut(at, "/")
+// startAccountView starts sending the data for an application account's page, or for a stream's if route is
+// ACCOUNT/STREAM.
+func (st *eventStream) startAccountView(route string) {
+	name, rest, _ := strings.Cut(route, "/")
 	account := bus.AppAccount(name)
 	if stream, _, _ := strings.Cut(rest, "/"); stream != "" {
 		st.poll("stream", st.accessChanged, accountPollInterval,
 			func(ctx context.Context) (any, error) { return st.loadStreamPage(ctx, account, stream) })
 		return
 	}
-	st.poll("account", st.accessChanged, accountPollInterval, func(ctx context.Context) (any, error) { return st.loadAccountPage(ctx, account) })
+
+	st.poll("account", st.accessChanged, accountPollInterval,
+		func(ctx context.Context) (any, error) { return st.loadAccountPage(ctx, account) })
 	st.poll("account-figures", st.accessChanged, accountPollInterval,
 		func(ctx context.Context) (any, error) { return st.loadAccountStats(ctx, account) })
 }
@@ -194,7 +209,7 @@ func encodeEvent(e event) []byte {
 	return append(line, '\n')
 }
 
-// addStream registers a stream, and evicts the oldest one if there are more than maxStreams.
+// addStream registers a browser tab's event stream, and evicts the oldest one if there are more than maxStreams.
 func (s *server) addStream(st *eventStream) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -226,13 +241,14 @@ func (st *eventStream) sendLine(line []byte) bool {
 	}
 }
 
-// poll calls fetch at every interval, and whenever changed is notified. It sends the result as an event for that
-// section if it differs from the previous one.
-func (st *eventStream) poll(section string, changed *notifier, every time.Duration, fetch func(context.Context) (any, error)) {
+// poll starts a goroutine that keeps one section of the page up to date. It calls fetch at every interval and whenever
+// changed is notified, and sends the result to the browser if it differs from the previous one.
+func (st *eventStream) poll(section string, changed *notifier, interval time.Duration, fetch func(context.Context) (any, error)) {
 	st.workers.Go(func() {
-		var last []byte
-		tick := time.NewTicker(every)
+		var lastSent []byte
+		tick := time.NewTicker(interval)
 		defer tick.Stop()
+
 		for {
 			wake := changed.changed()
 			ctx, cancel := context.WithTimeout(st.ctx, requestTimeout)
@@ -241,16 +257,18 @@ func (st *eventStream) poll(section string, changed *notifier, every time.Durati
 			if st.ctx.Err() != nil {
 				return
 			}
+
 			e := event{Kind: section, Data: data}
 			if err != nil {
 				e = event{Kind: section, Error: newErrorResponse(err)}
 			}
-			if line := encodeEvent(e); !bytes.Equal(line, last) {
-				last = line
+			if line := encodeEvent(e); !bytes.Equal(line, lastSent) {
+				lastSent = line
 				if !st.sendLine(line) {
 					return
 				}
 			}
+
 			select {
 			case <-wake:
 			case <-tick.C:

@@ -9,23 +9,24 @@ import (
 	"unibus.internal/bus"
 )
 
-// loadAllFigures calls load for every page of a list of streams or consumers. New figures change the order of the list, so it
-// starts again if they arrive between two pages.
-func loadAllFigures[T any](
+// loadAllPages calls load for every page of a list of streams or consumers, and returns all entries with the revision
+// of their statistics. New statistics change the order of the list, so it starts again if they arrive between two
+// pages.
+func loadAllPages[T any](
 	q bus.AppFiguresQuery, load func(bus.AppFiguresQuery) (page []T, total int, revision string, err error),
 ) (all []T, revision string, err error) {
 	q.Limit = bus.MaxAppFigures
-	err = loadUntilConsistent(func() (isAgreed bool, err error) {
+	err = loadUntilConsistent(func() (isConsistent bool, err error) {
 		all = []T{}
-		isAgreed = true
+		isConsistent = true
 		for {
 			q.Offset = len(all)
-			page, total, current, err := load(q)
-			isAgreed = isAgreed && (q.Offset == 0 || current == revision)
-			revision = current
+			page, total, pageRevision, err := load(q)
+			isConsistent = isConsistent && (q.Offset == 0 || pageRevision == revision)
+			revision = pageRevision
 			all = append(all, page...)
 			if err != nil || len(page) == 0 || len(all) >= total {
-				return isAgreed, err
+				return isConsistent, err
 			}
 		}
 	})
@@ -38,19 +39,22 @@ type sortOrder struct {
 	Descending bool   `json:"descending"`
 }
 
-// loadSortedConsumers is loadConsumerPage for another order than the API's. It has to read all matching consumers.
+// loadSortedConsumers returns one page of the consumers that match q, in the given order. The API can't sort that way,
+// so all matching consumers have to be read.
 func (s *server) loadSortedConsumers(ctx context.Context, q bus.AppFiguresQuery, order sortOrder) (consumerPage, error) {
-	all, revision, err := loadAllFigures(q, func(q bus.AppFiguresQuery) ([]bus.AppConsumerInfo, int, string, error) {
+	all, revision, err := loadAllPages(q, func(q bus.AppFiguresQuery) ([]bus.AppConsumerInfo, int, string, error) {
 		list, err := s.API.AppConsumers(ctx, q)
 		return list.Consumers, list.Total, list.Revision, err
 	})
 	if err = cmp.Or(err, sortConsumers(all, order)); err != nil {
 		return consumerPage{}, err
 	}
+
 	first := clampOffset(q.Offset, len(all), q.Limit)
 	return consumerPage{Consumers: all[first:min(len(all), first+q.Limit)], Offset: first, Total: len(all), revision: revision}, nil
 }
 
+// sortConsumers sorts all in place by a column of the consumer table. It returns an error for an unknown column.
 func sortConsumers(all []bus.AppConsumerInfo, order sortOrder) error {
 	type consumer = bus.AppConsumerInfo
 	compare, isKnown := map[string]func(a, b consumer) int{
@@ -66,6 +70,7 @@ func sortConsumers(all []bus.AppConsumerInfo, order sortOrder) error {
 	if !isKnown {
 		return bus.E(bus.Invalid, "consumers can't be sorted by %q", order.Column)
 	}
+
 	slices.SortStableFunc(all, func(a, b consumer) int {
 		if order.Descending {
 			return compare(b, a)

@@ -26,25 +26,27 @@ func isInviteOpen(i bus.InviteInfo, now time.Time) bool {
 	return i.Status == bus.InviteOpen && now.Before(i.ExpiresAt)
 }
 
-// describeInvite returns the state of an invite in the words of unibusctl invite list.
-func describeInvite(i bus.InviteInfo, now time.Time) inviteRow {
-	row := inviteRow{InviteInfo: i, State: string(i.Status)}
-	for _, a := range i.Accounts {
-		row.Grants = append(row.Grants, invitedGrant{a.Account, describeRights(a.AccountRights)})
+// describeInvite converts an invite for display, describing its state as unibusctl invite list does.
+func describeInvite(invite bus.InviteInfo, now time.Time) inviteRow {
+	row := inviteRow{InviteInfo: invite, State: string(invite.Status)}
+	for _, grant := range invite.Accounts {
+		row.Grants = append(row.Grants, invitedGrant{grant.Account, describeRights(grant.AccountRights)})
 	}
+
 	switch {
-	case i.Status != bus.InviteOpen:
-	case !now.Before(i.ExpiresAt):
+	case invite.Status != bus.InviteOpen: // show the stored status
+	case !now.Before(invite.ExpiresAt):
 		row.State = "expired"
-	case i.Dead != "":
-		row.State = "invalidated: " + term.Printable(i.Dead)
-	case i.Reusable != nil && i.Uses >= i.Reusable.MaxUses:
+	case invite.Dead != "":
+		row.State = "invalidated: " + term.Printable(invite.Dead)
+	case invite.Reusable != nil && invite.Uses >= invite.Reusable.MaxUses:
 		row.State = "used up"
 	}
 	return row
 }
 
-// hostRow is a user whom a reusable invite has enrolled. Other machines, such as those of CI, need not be connected.
+// hostRow is a user that a reusable invite has enrolled. Other machine users, such as those for CI, aren't expected to
+// be connected.
 type hostRow struct {
 	Handle   bus.Handle `json:"handle"`
 	Invite   string     `json:"invite"`
@@ -57,23 +59,27 @@ type hostRow struct {
 type fleetsPage struct {
 	Invites []inviteRow `json:"invites"`
 	Hosts   []hostRow   `json:"hosts"`
-	Missing []string    `json:"missing"` // nodes that have not answered
+	Missing []string    `json:"missing"` // nodes that didn't respond
 }
 
+// loadFleetsPage returns the hosts that enrolled through reusable invites, and the reusable invites that are open or
+// have hosts.
 func (s *server) loadFleetsPage(ctx context.Context) (any, error) {
 	lists, err := s.loadUserLists(ctx)
 	if err != nil {
 		return nil, err
 	}
+
 	page := fleetsPage{Invites: []inviteRow{}, Missing: append([]string{}, lists.connections.Missing...)}
 	page.Hosts = listHosts(lists.users, lists.connections, s.loadLastSeen(ctx, lists.invites))
-	for _, i := range lists.invites {
-		if i.Reusable == nil {
+
+	for _, invite := range lists.invites {
+		if invite.Reusable == nil {
 			continue
 		}
-		hasHosts := slices.ContainsFunc(page.Hosts, func(h hostRow) bool { return h.Invite == i.ID })
-		if hasHosts || isInviteOpen(i, s.now()) {
-			page.Invites = append(page.Invites, describeInvite(i, s.now()))
+		hasHosts := slices.ContainsFunc(page.Hosts, func(h hostRow) bool { return h.Invite == invite.ID })
+		if hasHosts || isInviteOpen(invite, s.now()) {
+			page.Invites = append(page.Invites, describeInvite(invite, s.now()))
 		}
 	}
 	return page, nil
@@ -82,19 +88,21 @@ func (s *server) loadFleetsPage(ctx context.Context) (any, error) {
 // maxPresenceRooms limits the rooms whose presence is read to find out when hosts were last seen.
 const maxPresenceRooms = 5
 
-// loadLastSeen returns when users were last seen, by nkey, as far as the user owns the rooms of the reusable invites.
+// loadLastSeen returns when users were last seen, by nkey. Only owners can read a room's presence, so it covers the
+// members of those rooms in reusable invites that the user owns, up to maxPresenceRooms.
 func (s *server) loadLastSeen(ctx context.Context, invites []bus.InviteInfo) map[string]*time.Time {
 	var rooms []bus.RoomID
-	for _, i := range invites {
-		for _, r := range i.Rooms {
-			if i.Reusable != nil && s.manager.isOwner(r.Room) && !slices.Contains(rooms, r.Room) {
+	for _, invite := range invites {
+		for _, r := range invite.Rooms {
+			if invite.Reusable != nil && s.manager.isOwner(r.Room) && !slices.Contains(rooms, r.Room) {
 				rooms = append(rooms, r.Room)
 			}
 		}
 	}
+
 	seen := map[string]*time.Time{}
 	for _, id := range rooms[:min(len(rooms), maxPresenceRooms)] {
-		report, _ := s.API.Presence(ctx, id) // without it the time is not shown
+		report, _ := s.API.Presence(ctx, id) // on error, the times just aren't shown
 		for _, m := range report.Members {
 			seen[m.NKey] = m.LastSeen
 		}
@@ -102,30 +110,34 @@ func (s *server) loadLastSeen(ctx context.Context, invites []bus.InviteInfo) map
 	return seen
 }
 
-func listHosts(users []bus.UserInfo, list bus.ConnectionList, lastSeen map[string]*time.Time) []hostRow {
+// listHosts returns a row for each host that enrolled through a reusable invite and isn't revoked, with its connection
+// state. Absent hosts come first, and connected ones last. lastSeen is keyed by nkey.
+func listHosts(users []bus.UserInfo, open bus.ConnectionList, lastSeen map[string]*time.Time) []hostRow {
 	nodeOf := map[bus.UserKey]string{}
-	for _, c := range list.Connections {
+	for _, c := range open.Connections {
 		nodeOf[c.SignPub] = c.Server
 	}
+
 	hosts := []hostRow{}
 	for _, u := range users {
 		if !u.Kind().IsHost() || u.Status == bus.Revoked {
 			continue
 		}
-		h := hostRow{Handle: u.Handle, Invite: u.Invite, State: "absent", Node: nodeOf[u.SignPub], LastSeen: lastSeen[u.NKey]}
+		host := hostRow{Handle: u.Handle, Invite: u.Invite, State: "absent", Node: nodeOf[u.SignPub], LastSeen: lastSeen[u.NKey]}
 		switch {
 		case u.Status != bus.Active:
-			h.State = string(u.Status)
+			host.State = string(u.Status)
 		case u.Expired:
-			h.State = "expired"
-		case h.Node != "":
-			h.State = "connected"
-			h.LastSeen = nil
-		case len(list.Missing) > 0:
-			h.State = "unknown"
+			host.State = "expired"
+		case host.Node != "":
+			host.State = "connected"
+			host.LastSeen = nil
+		case len(open.Missing) > 0: // it may be connected to a node that didn't respond
+			host.State = "unknown"
 		}
-		hosts = append(hosts, h)
+		hosts = append(hosts, host)
 	}
+
 	rank := map[string]int{"absent": -2, "unknown": -1, "connected": 1}
 	slices.SortFunc(hosts, func(a, b hostRow) int {
 		return cmp.Or(cmp.Compare(rank[a.State], rank[b.State]), cmp.Compare(a.Handle, b.Handle))
@@ -136,33 +148,39 @@ func listHosts(users []bus.UserInfo, list bus.ConnectionList, lastSeen map[strin
 // createFleetInvite creates a reusable invite, and returns the command that each host runs.
 func createFleetInvite(ctx context.Context, s *server, in actionRequest) (any, error) {
 	defer s.accessChanged.notify()
-	made, err := s.API.CreateInvite(ctx, bus.NewInvite{
+	invite, err := s.API.CreateInvite(ctx, bus.NewInvite{
 		Role: bus.Member, Rooms: in.Rooms, TTL: time.Duration(in.Hours) * time.Hour, Reusable: &in.Reusable,
 	})
 	if err != nil {
 		return nil, err
 	}
-	line, err := s.JoinCommand(ctx, made.Token)
-	line += " --retry 10m" // as unibusctl invite create prints it: hosts boot while nodes are down
-	return map[string]any{"line": line, "until": made.ExpiresAt}, err
+
+	joinCommand, err := s.JoinCommand(ctx, invite.Token)
+	joinCommand += " --retry 10m" // as in unibusctl invite create, because hosts may boot while nodes are down
+	return map[string]any{"line": joinCommand, "until": invite.ExpiresAt}, err
 }
 
-// loadConnections returns all connections, with the names that their clients have chosen made printable.
+// loadConnections returns all connections, sorted by username. Text that the clients supply is made printable.
 func (s *server) loadConnections(ctx context.Context) (bus.ConnectionList, error) {
 	list, err := s.API.Connections(ctx, bus.ConnectionQuery{})
+
+	// Replace nil slices, so that they are encoded as [] instead of null.
 	list.Missing = append([]string{}, list.Missing...)
 	list.Connections = append([]bus.ConnectionInfo{}, list.Connections...)
+
 	for i := range list.Connections {
 		c := &list.Connections[i]
 		c.Name = term.Printable(c.Name)
 		c.Lang = term.Printable(c.Lang)
 		c.Version = term.Printable(c.Version)
 	}
+
 	slices.SortStableFunc(list.Connections, func(a, b bus.ConnectionInfo) int { return cmp.Compare(a.Handle, b.Handle) })
 	return list, err
 }
 
-// closeConnection closes exactly one connection: without its node and number, the API would close all of the user's.
+// closeConnection closes exactly one connection. Without a node and connection ID, the API would close all of the
+// user's.
 func closeConnection(ctx context.Context, s *server, in actionRequest) (bus.Change, error) {
 	if in.Node == "" || in.CID == 0 {
 		return bus.Change{}, bus.E(bus.Invalid, "the node and the ID of the connection are required")
@@ -170,7 +188,7 @@ func closeConnection(ctx context.Context, s *server, in actionRequest) (bus.Chan
 	return s.API.Kick(ctx, in.User, in.Node, in.CID)
 }
 
-// loadDirectory returns all rooms, or the members of one. It reads no message.
+// loadDirectory returns the details and members of room, or a list of all rooms if room is empty. It reads no messages.
 func (s *server) loadDirectory(ctx context.Context, room string) (any, error) {
 	if room != "" {
 		detail, err := s.API.Room(ctx, bus.RoomID(room))
@@ -181,6 +199,7 @@ func (s *server) loadDirectory(ctx context.Context, room string) (any, error) {
 		})
 		return map[string]any{"room": detail}, err
 	}
+
 	rooms, err := s.API.AllRooms(ctx, bus.RoomQuery{All: true})
 	for i := range rooms {
 		rooms[i].Description = term.Printable(rooms[i].Description)

@@ -24,7 +24,7 @@ type headerData struct {
 	Rooms      []roomSummary        `json:"rooms"`
 	Invited    []bus.RoomInvitation `json:"invited"`
 
-	ClusterProblem string   `json:"short"` // the problem of the cluster in two words
+	ClusterProblem string   `json:"short"` // the cluster's problem in two words
 	IsStale        bool     `json:"stale"` // new messages cannot arrive
 	ClusterDown    bool     `json:"off"`
 	NodeStates     []string `json:"dots"` // state of each node
@@ -45,8 +45,8 @@ func (rm *roomManager) isAdmin() bool {
 	return rm.me != nil && rm.me.Role == bus.Admin
 }
 
-// mayInspect reports whether the user may read what an admin reads.
-func (rm *roomManager) mayInspect() bool {
+// isAdminOrAuditor reports whether the user may read everything that an admin can.
+func (rm *roomManager) isAdminOrAuditor() bool {
 	rm.mu.Lock()
 	defer rm.mu.Unlock()
 	return rm.me != nil && rm.me.Role.MayInspect()
@@ -59,12 +59,14 @@ func (rm *roomManager) hasAccounts() bool {
 	return rm.me != nil && (rm.me.Role.MayInspect() || len(rm.me.Grants) > 0)
 }
 
-// loadHeader returns the header data from cached state, without any request.
+// loadHeader returns the data shown on every page: the user, their rooms, and the state of the connection and cluster.
+// It uses cached state and makes no requests.
 func (s *server) loadHeader(context.Context) (any, error) {
 	header := headerData{
 		NKey: s.API.Key().NKey(), Shortcuts: s.prefs.shortcuts(), Rooms: []roomSummary{}, Invited: []bus.RoomInvitation{},
 		NodeStates: []string{}, NodeNames: []string{},
 	}
+
 	view := s.monitor.currentView()
 	header.ClusterProblem = view.ShortSummary
 	header.ClusterDown = view.Down
@@ -72,6 +74,7 @@ func (s *server) loadHeader(context.Context) (any, error) {
 		header.NodeStates = append(header.NodeStates, n.State)
 		header.NodeNames = append(header.NodeNames, n.Name)
 	}
+
 	manager := s.manager
 	manager.mu.Lock()
 	defer manager.mu.Unlock()
@@ -81,13 +84,15 @@ func (s *server) loadHeader(context.Context) (any, error) {
 		header.APIError = term.Printable(manager.meErr.Error())
 	}
 	if manager.me == nil {
-		return header, nil
+		return header, nil // the user's details haven't loaded yet
 	}
+
 	header.Me = string(manager.me.Handle)
 	header.Admin = manager.me.Role == bus.Admin
 	header.Invited = append(header.Invited, manager.me.Invitations...)
 	header.Inspects = manager.me.Role.MayInspect()
 	header.Accounts = header.Inspects || len(manager.me.Grants) > 0
+
 	for _, g := range manager.me.Rooms {
 		r := roomSummary{RoomGrant: g, Notify: s.prefs.notifyEnabled(g.Room)}
 		if subscribed := manager.rooms[g.Room]; subscribed != nil {
@@ -121,7 +126,8 @@ type ownerAppointment struct {
 	Admin string    `json:"admin"`
 }
 
-// loadRoomPage returns the members, files and hooks of a room.
+// loadRoomPage returns a room's members, files and webhooks. For an encrypted room, it adds the status of the room's
+// key.
 func (s *server) loadRoomPage(ctx context.Context, id bus.RoomID) (any, error) {
 	detail, err := s.API.Room(ctx, id)
 	if err != nil {
@@ -130,27 +136,32 @@ func (s *server) loadRoomPage(ctx context.Context, id bus.RoomID) (any, error) {
 	if r, err := s.manager.findRoom(id); err == nil {
 		s.manager.cacheMembers(r, detail.Members)
 	}
+
 	detail.Members = slices.DeleteFunc(detail.Members, func(m bus.MemberInfo) bool {
 		return m.UserStatus == bus.Revoked || m.Kind().IsHook() // revoked users are still in the list; hooks are shown separately
 	})
 	slices.SortFunc(detail.Members, func(a, b bus.MemberInfo) int { return cmp.Compare(a.Handle, b.Handle) })
-	out := roomPage{RoomDetail: detail, Files: []bus.BlobInfo{}, HasKey: true}
+	page := roomPage{RoomDetail: detail, Files: []bus.BlobInfo{}, HasKey: true}
+
+	// A member who is limited to some topics doesn't get files and webhooks, which belong to the whole room.
 	if slices.ContainsFunc(detail.Members, func(m bus.MemberInfo) bool { return m.SignPub == s.API.Key() && m.Topics != nil }) {
-		out.Hooks = []bus.HookInfo{} // files and hooks belong to the whole room
-		return out, nil
+		page.Hooks = []bus.HookInfo{}
+		return page, nil
 	}
+
 	files, err := s.API.Blobs(ctx, id)
 	if err != nil {
 		return nil, err
 	}
-	out.Files = append(out.Files, files.Blobs...)
-	if out.Hooks, err = s.API.Hooks(ctx, bus.HookQuery{Room: id}); err != nil {
+	page.Files = append(page.Files, files.Blobs...)
+	if page.Hooks, err = s.API.Hooks(ctx, bus.HookQuery{Room: id}); err != nil {
 		return nil, err
 	}
+
 	if detail.Encrypted && s.Bus.Keys != nil {
 		keyStatus, err := s.Bus.Keys.RoomStatus(ctx, id)
-		out.Fingerprint = keyStatus.Number
-		out.HasKey = keyStatus.HasKey
+		page.Fingerprint = keyStatus.Number
+		page.HasKey = keyStatus.HasKey
 		nameOf := func(k bus.UserKey) string {
 			i := slices.IndexFunc(detail.Members, func(m bus.MemberInfo) bool { return m.SignPub == k })
 			if i < 0 { // an admin need not be a member
@@ -159,12 +170,13 @@ func (s *server) loadRoomPage(ctx context.Context, id bus.RoomID) (any, error) {
 			return detail.Members[i].DisplayName()
 		}
 		for _, a := range keyStatus.Appointed {
-			out.Appointed = append(out.Appointed, ownerAppointment{a.At, nameOf(a.Owner), nameOf(a.Admin)})
+			page.Appointed = append(page.Appointed, ownerAppointment{a.At, nameOf(a.Owner), nameOf(a.Admin)})
 		}
-		out.VerifyCommand = bus.Command("unibusctl room verify %s --yes", string(id))
+
+		page.VerifyCommand = bus.Command("unibusctl room verify %s --yes", string(id))
 		if err != nil {
-			out.KeyError = term.Printable(err.Error())
+			page.KeyError = term.Printable(err.Error())
 		}
 	}
-	return out, nil
+	return page, nil
 }

@@ -33,7 +33,8 @@ func inspect(m message) inspectedMessage {
 	return inspectedMessage{m, append([][2]string{}, m.headers...)}
 }
 
-// listHeaders returns the headers sorted by name, and ends them with an ellipsis if they are too long to keep.
+// listHeaders returns the headers as name and value pairs, sorted by name. Beyond maxHeaderBytes, the rest is replaced
+// by an ellipsis.
 func listHeaders(h nats.Header) (list [][2]string) {
 	size := 0
 	for _, name := range slices.Sorted(maps.Keys(h)) {
@@ -48,36 +49,39 @@ func listHeaders(h nats.Header) (list [][2]string) {
 	return list
 }
 
-// inspection is a room as a table: its newest messages, or the current values of a state room.
+// inspection is a room shown as a table: its newest messages, or the current value of each topic in a state room.
 type inspection struct {
 	Messages []inspectedMessage `json:"messages"` // the newest first; values by topic
-	Total    int                `json:"total"`    // values that match
-	Position uint64             `json:"place"`    // of the newest one
+	Total    int                `json:"total"`    // number of matching entries
+	Position uint64             `json:"place"`    // of the newest message
 }
 
-// inspector makes the inspection of one room for one tab. It reads the history only after the room has changed.
+// inspector builds the table view of one room for one tab. It reads the history only after the room has changed.
 type inspector struct {
 	manager *roomManager
 	id      bus.RoomID
 	filter  string
 
 	room              *room
-	received, deleted uint64 // when result was made
+	received, deleted uint64 // the room's message and deletion counts when result was built
 	result            *inspection
 	values            map[string]message // by topic
-	valuesThrough     uint64
+	lastValueSeq      uint64             // sequence of the last message applied to values
 }
 
-// startInspector sends the table of a room, if the page has asked for one or the room is a state room.
+// startInspector starts sending a room's messages as a table, if view is "topics" or "topics/FILTER", or if the room is
+// a state room (one that keeps the latest value per topic).
 func (st *eventStream) startInspector(id bus.RoomID, view string) {
 	name, filter, _ := strings.Cut(view, "/")
-	in := &inspector{manager: st.manager, id: id}
-	start := func() { st.poll("inspection", new(notifier), inspectInterval, in.load) }
+	table := &inspector{manager: st.manager, id: id}
+	start := func() { st.poll("inspection", new(notifier), inspectInterval, table.load) }
+
 	if name == "topics" {
-		in.filter = filter
+		table.filter = filter
 		start()
 		return
 	}
+
 	st.workers.Go(func() {
 		if r, err := st.manager.awaitRoom(st.ctx, id); err == nil && r.IsState() {
 			start()
@@ -85,6 +89,8 @@ func (st *eventStream) startInspector(id bus.RoomID, view string) {
 	})
 }
 
+// load returns the room's table: its newest messages, or for a state room the current value of each topic. The result
+// is cached until the room changes.
 func (in *inspector) load(ctx context.Context) (any, error) {
 	if err := checkTopicFilter(in.filter); err != nil {
 		return nil, err
@@ -93,16 +99,20 @@ func (in *inspector) load(ctx context.Context) (any, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	in.manager.mu.Lock()
 	received := r.received
 	deleted := uint64(len(r.deleted))
 	in.manager.mu.Unlock()
+
+	// Start afresh if the room was resubscribed or a message was deleted.
 	if r != in.room || deleted != in.deleted {
 		*in = inspector{manager: in.manager, id: in.id, filter: in.filter, room: r, deleted: deleted, values: map[string]message{}}
 	}
 	if in.result != nil && received == in.received {
 		return in.result, nil
 	}
+
 	read := in.readNewest
 	if r.IsState() {
 		read = in.readValues
@@ -112,6 +122,7 @@ func (in *inspector) load(ctx context.Context) (any, error) {
 		return nil, err
 	}
 	in.manager.setSenderNames(ctx, r, messages)
+
 	in.received = received
 	in.result = &inspection{Messages: []inspectedMessage{}, Total: total}
 	for _, m := range messages {
@@ -121,7 +132,7 @@ func (in *inspector) load(ctx context.Context) (any, error) {
 	return in.result, nil
 }
 
-// checkTopicFilter accepts a topic in which a token may be * and the last one >.
+// checkTopicFilter returns an error unless filter is empty or a valid topic pattern, with * and > as wildcards.
 func checkTopicFilter(filter string) error {
 	if filter != "" && !wildcard.IsTopicPattern(filter) {
 		return bus.E(bus.Invalid, "invalid topic filter: use a topic such as orders.created, with * for one token and a final > for the rest")
@@ -133,43 +144,47 @@ func (in *inspector) matches(topic string) bool {
 	return in.filter == "" || client.TopicMatches(in.filter, topic)
 }
 
-func (in *inspector) readNewest(ctx context.Context) (found []message, total int, err error) {
+// readNewest returns up to maxInspected of the room's newest messages that match the filter, newest first, and how many
+// it found. A room that isn't durable has only the messages in the cache.
+func (in *inspector) readNewest(ctx context.Context) (messages []message, total int, err error) {
 	if in.room.Durable() {
 		stored, err := in.room.History(ctx, client.MessageQuery{Newest: true, Limit: maxInspected, Topic: in.filter})
 		if err != nil {
 			return nil, 0, err
 		}
 		for _, m := range stored {
-			found = append(found, in.manager.convertMessage(m))
+			messages = append(messages, in.manager.convertMessage(m))
 		}
 	} else {
-		found, _, _ = in.manager.messagesSince(in.room, 0)
+		messages, _, _ = in.manager.messagesSince(in.room, 0)
 	}
-	found = slices.DeleteFunc(found, func(m message) bool { return !in.matches(m.Topic) })
-	slices.Reverse(found)
-	return found[:min(len(found), maxInspected)], len(found), nil
+
+	messages = slices.DeleteFunc(messages, func(m message) bool { return !in.matches(m.Topic) })
+	slices.Reverse(messages)
+	return messages[:min(len(messages), maxInspected)], len(messages), nil
 }
 
-// readValues returns the current values of a state room. It reads only the messages since its last call, because a
-// newer message simply replaces the value of its topic.
-func (in *inspector) readValues(ctx context.Context) (found []message, total int, err error) {
+// readValues returns the current values of a state room, sorted by topic and limited to maxValues, and their total
+// number. It reads only the messages since its last call, because a newer message simply replaces its topic's value.
+func (in *inspector) readValues(ctx context.Context) (values []message, total int, err error) {
 	for more := true; more; {
-		page, err := in.room.History(ctx, client.MessageQuery{After: in.valuesThrough, Limit: valuesPerRead, Topic: in.filter})
+		page, err := in.room.History(ctx, client.MessageQuery{After: in.lastValueSeq, Limit: valuesPerRead, Topic: in.filter})
 		if err != nil {
 			return nil, 0, err
 		}
 		for _, m := range page {
-			in.valuesThrough = m.Seq
+			in.lastValueSeq = m.Seq
 			if in.matches(m.Topic) {
 				in.values[m.Topic] = in.manager.convertMessage(m)
 			}
 		}
 		more = len(page) > 0 && ctx.Err() == nil && !in.isCurrent()
 	}
+
 	for _, topic := range slices.Sorted(maps.Keys(in.values))[:min(len(in.values), maxValues)] {
-		found = append(found, in.values[topic])
+		values = append(values, in.values[topic])
 	}
-	return found, len(in.values), nil
+	return values, len(in.values), nil
 }
 
 // isCurrent reports whether the values include the newest message that the subscription has received.
@@ -177,10 +192,11 @@ func (in *inspector) isCurrent() bool {
 	in.manager.mu.Lock()
 	defer in.manager.mu.Unlock()
 	recent := in.room.recent
-	return len(recent) > 0 && recent[len(recent)-1].Seq <= in.valuesThrough
+	return len(recent) > 0 && recent[len(recent)-1].Seq <= in.lastValueSeq
 }
 
-// publishOnTopic gives up after requestTimeout, because a person waits at a form.
+// publishOnTopic publishes the request's text on a topic in a room. It gives up after requestTimeout, because a person
+// is waiting.
 func publishOnTopic(ctx context.Context, s *server, in actionRequest) (any, error) {
 	topic, err := bus.ParseTopic(in.Topic)
 	if err != nil {

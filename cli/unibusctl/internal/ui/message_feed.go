@@ -31,38 +31,39 @@ type messageBatch struct {
 	Deleted      []uint64  `json:"hidden,omitempty"` // sequence numbers of earlier messages that were deleted since
 }
 
-// messageFeed is what one tab has got of a room's messages.
+// messageFeed tracks which of a room's messages one browser tab has received.
 type messageFeed struct {
 	*eventStream
 	id       bus.RoomID
 	position uint64 // of the message at which the room opens; 0: the first unread one
 
-	room         *room  // nil: the next batch replaces all that the page has
-	newestIndex  uint64 // message.Index of the newest message that the page has
-	deletedCount int    // number of deletions already sent
-	lastMissed   string
-	hasMessages  bool // the page has got messages, if only cached ones
+	room             *room  // nil: the next batch replaces all that the page has
+	newestIndex      uint64 // message.Index of the newest message that the page has
+	deletedCount     int    // number of deletions already sent
+	lastMissedReason string
+	hasMessages      bool // the page has received messages, even if only cached ones
 }
 
-// streamMessages sends a room's messages: first the existing ones around position, or around the first unread
-// one, and then each new one. After an error it starts over.
+// streamMessages sends a room's messages to the browser: first the existing ones around position (or the first unread
+// one if it is 0), and then each new one. After an error it starts over.
 func (st *eventStream) streamMessages(id bus.RoomID, position uint64) {
 	feed := &messageFeed{eventStream: st, id: id, position: position}
 	for {
 		wake := st.dataChanged.changed()
 		var retry <-chan time.Time
-		isOpen := true
+		isStreamOpen := true
 		switch batch, err := feed.nextBatch(); {
 		case err != nil:
-			feed.room = nil
-			isOpen = st.send(event{Kind: "said", Error: newErrorResponse(err)})
+			feed.room = nil // makes the next batch a full reload
+			isStreamOpen = st.send(event{Kind: "said", Error: newErrorResponse(err)})
 			retry = time.After(messageRetryInterval)
 		case batch.hasNews():
-			isOpen = st.sendBatch(batch)
+			isStreamOpen = st.sendBatch(batch)
 		}
-		if !isOpen {
+		if !isStreamOpen {
 			return
 		}
+
 		select {
 		case <-wake:
 		case <-retry:
@@ -79,18 +80,21 @@ func (b messageBatch) hasNews() bool {
 	return b.Reset || len(b.Messages) > 0 || len(b.Deleted) > 0 || b.MissedReason != ""
 }
 
-// nextBatch returns what has changed since the last call.
+// nextBatch returns the messages and deletions that the browser hasn't received yet. If it can't continue from what the
+// browser has, it returns a batch with Reset set, which replaces everything.
 func (f *messageFeed) nextBatch() (messageBatch, error) {
 	r, err := f.manager.findRoom(f.id)
 	if err != nil {
 		return messageBatch{}, err
 	}
+
 	var batch messageBatch
 	if r == f.room {
 		batch = f.newMessages()
 	} else {
-		_, _, f.lastMissed = f.manager.messagesSince(r, 0)
-		batch = messageBatch{Reset: true, MissedReason: f.lastMissed}
+		// This is the first batch, or the last one failed, or the room was resubscribed.
+		_, _, f.lastMissedReason = f.manager.messagesSince(r, 0)
+		batch = messageBatch{Reset: true, MissedReason: f.lastMissedReason}
 	}
 	if batch.Reset {
 		if batch, err = f.reload(r, batch.MissedReason); err != nil {
@@ -99,35 +103,40 @@ func (f *messageFeed) nextBatch() (messageBatch, error) {
 		f.deletedCount = 0
 	}
 	f.room = r
+
 	if len(batch.Messages) > 0 {
 		f.manager.setSenderNames(f.ctx, r, batch.Messages)
 		f.newestIndex = max(f.newestIndex, batch.Messages[len(batch.Messages)-1].Index)
 	}
+
 	batch.Deleted = f.manager.deletedSince(r, f.deletedCount)
 	f.deletedCount += len(batch.Deleted)
 	return batch, nil
 }
 
-// newMessages returns the cached messages that the page lacks, with Reset if some have left the cache.
+// newMessages returns the cached messages that the browser hasn't received. It sets Reset if some have already left the
+// cache.
 func (f *messageFeed) newMessages() messageBatch {
-	messages, hasGap, missed := f.manager.messagesSince(f.room, f.newestIndex)
+	messages, hasGap, missedReason := f.manager.messagesSince(f.room, f.newestIndex)
 	batch := messageBatch{Messages: messages, Reset: hasGap}
 	if hasGap && !f.room.Durable() {
 		batch.MissedReason = "messages came faster than this page could show them"
 	}
-	if missed != f.lastMissed {
-		f.lastMissed = missed
-		batch.MissedReason = missed
+	if missedReason != f.lastMissedReason {
+		f.lastMissedReason = missedReason
+		batch.MissedReason = missedReason
 	}
 	return batch
 }
 
-// reload returns the messages that replace those of the page. While the cluster does not answer, an empty page gets cached ones.
-func (f *messageFeed) reload(r *room, missed string) (batch messageBatch, err error) {
-	if !f.hasMessages && f.monitor.currentView().HasNoQuorum { // without waiting for the request to fail
+// reload returns a batch that replaces all of the page's messages. If the cluster is unavailable and the page is still
+// empty, it sends the cached messages in the meantime.
+func (f *messageFeed) reload(r *room, missedReason string) (batch messageBatch, err error) {
+	if !f.hasMessages && f.monitor.currentView().HasNoQuorum { // don't wait for the request to fail
 		f.hasMessages = f.sendCachedHistory(r)
 	}
-	batch, f.newestIndex, err = f.initialBatch(r, missed, f.position, r == f.room)
+
+	batch, f.newestIndex, err = f.initialBatch(r, missedReason, f.position, r == f.room /* reloaded */)
 	switch {
 	case err == nil:
 		f.hasMessages = true
@@ -147,46 +156,55 @@ func (st *eventStream) sendCachedHistory(r *room) bool {
 	})
 }
 
-// sendBatch sends new messages in small chunks, because the browser cannot paint while it processes one.
-func (st *eventStream) sendBatch(out messageBatch) bool {
-	for ; !out.Reset && len(out.Messages) > maxMessagesPerEvent; out.Messages = out.Messages[maxMessagesPerEvent:] {
-		if !st.send(event{Kind: "said", Data: messageBatch{Messages: out.Messages[:maxMessagesPerEvent]}}) {
+// sendBatch sends a batch to the browser, and returns false if the stream has ended. New messages are sent in small
+// chunks, because the browser can't paint while it processes one.
+func (st *eventStream) sendBatch(batch messageBatch) bool {
+	for ; !batch.Reset && len(batch.Messages) > maxMessagesPerEvent; batch.Messages = batch.Messages[maxMessagesPerEvent:] {
+		if !st.send(event{Kind: "said", Data: messageBatch{Messages: batch.Messages[:maxMessagesPerEvent]}}) {
 			return false
 		}
 	}
-	return st.send(event{Kind: "said", Data: out})
+	return st.send(event{Kind: "said", Data: batch})
 }
 
-// initialBatch returns the messages to show when a room is opened, or its newest messages if reloaded is set. n is the number
-// of messages that this process had received in the room before the call.
+// initialBatch returns the messages to show when a room is opened: those around position, or else around the first
+// unread message, or else the newest. If reloaded is set, it always returns the newest. received is the number of
+// messages that this process had received in the room before the call.
 func (st *eventStream) initialBatch(
-	r *room, missed string, position uint64, reloaded bool) (out messageBatch, n uint64, err error,
+	r *room, missedReason string, position uint64, reloaded bool) (batch messageBatch, received uint64, err error,
 ) {
 	ctx, cancel := context.WithTimeout(st.ctx, requestTimeout)
 	defer cancel()
-	n, read, firstUnread := st.manager.readState(r)
-	out = messageBatch{Reset: true, Reloaded: reloaded, Read: read, MissedReason: missed, Draft: st.prefs.draft(r.ID())}
+
+	received, read, firstUnread := st.manager.readState(r)
+	batch = messageBatch{Reset: true, Reloaded: reloaded, Read: read, MissedReason: missedReason, Draft: st.prefs.draft(r.ID())}
 	if !reloaded {
-		out.ScrollTo = cmp.Or(position, firstUnread)
-		out.FirstUnread = firstUnread
+		batch.ScrollTo = cmp.Or(position, firstUnread)
+		batch.FirstUnread = firstUnread
 	}
+
 	if !r.Durable() {
-		out.Messages, _, _ = st.manager.messagesSince(r, 0)
-		return out, n, nil
+		batch.Messages, _, _ = st.manager.messagesSince(r, 0)
+		return batch, received, nil
 	}
-	if out.ScrollTo != 0 {
-		out.Messages, out.HasNewer, err = st.manager.loadAround(ctx, r, out.ScrollTo, messagesBeforeTarget)
-		out.HasOlder = out.ScrollTo > messagesBeforeTarget
+
+	if batch.ScrollTo != 0 {
+		batch.Messages, batch.HasNewer, err = st.manager.loadAround(ctx, r, batch.ScrollTo, messagesBeforeTarget)
+		batch.HasOlder = batch.ScrollTo > messagesBeforeTarget
 	}
-	if len(out.Messages) == 0 && err == nil {
-		out.ScrollTo = 0
-		out.HasNewer = false
-		out.Messages, out.HasOlder, err = st.manager.loadHistory(ctx, r, 0)
+
+	// Fall back on the newest page if there is no target, or nothing around it.
+	if len(batch.Messages) == 0 && err == nil {
+		batch.ScrollTo = 0
+		batch.HasNewer = false
+		batch.Messages, batch.HasOlder, err = st.manager.loadHistory(ctx, r, 0)
 	}
+
+	// Cache the page, to show while the cluster is unavailable.
 	if err == nil {
 		st.manager.mu.Lock()
-		r.lastPage = slices.Clone(out.Messages)
+		r.lastPage = slices.Clone(batch.Messages)
 		st.manager.mu.Unlock()
 	}
-	return out, n, err
+	return batch, received, err
 }

@@ -17,14 +17,14 @@ import (
 // Each node's own health is never more than about a second old.
 const clusterReportTTL = 20 * time.Second
 
-// monitorTimeout limits a request of the monitor, so that a dead node does not hold up the news of its death.
+// monitorTimeout limits the monitor's requests, so that a dead node doesn't delay the news of its failure.
 const monitorTimeout = 2 * time.Second
 
 // clusterMonitor asks the nodes for their health once a second while a page is open. It is safe
 // for concurrent use.
 type clusterMonitor struct {
 	server *server
-	local  bool // all nodes are on this machine, started by unibusctl local up
+	local  bool // all nodes are on this host, started by unibusctl local up
 
 	mu             sync.Mutex
 	openTabs       int // number of open pages
@@ -43,9 +43,11 @@ type healthChange struct {
 	at      time.Time // zero: the state has not changed since the first poll
 }
 
+// newClusterMonitor returns a monitor for s. The cluster counts as local if all of its API addresses are loopback
+// addresses.
 func newClusterMonitor(s *server) *clusterMonitor {
 	m := &clusterMonitor{
-		server: s, local: true, lastChange: map[string]healthChange{}, lastNodeByUser: map[bus.UserKey]string{}, view: buildClusterView(nil, nil, s.now(), false),
+		server: s, local: true, lastChange: map[string]healthChange{}, lastNodeByUser: map[bus.UserKey]string{}, view: buildClusterView(nil, nil, s.now(), false /* local */),
 	}
 	for _, u := range s.Reach.API {
 		host, _, _ := strings.Cut(nodes.HostPort(u), ":")
@@ -64,9 +66,11 @@ func (m *clusterMonitor) setOpenTabs(pages int) {
 	m.openTabs = pages
 }
 
+// run polls the nodes' health every second while a browser tab is open, until ctx is canceled.
 func (m *clusterMonitor) run(ctx context.Context) {
 	tick := time.NewTicker(time.Second)
 	defer tick.Stop()
+
 	for {
 		wake := m.opened.changed()
 		m.mu.Lock()
@@ -75,6 +79,7 @@ func (m *clusterMonitor) run(ctx context.Context) {
 		if hasViewers {
 			m.pollHealth(ctx)
 		}
+
 		select {
 		case <-wake:
 		case <-tick.C:
@@ -84,13 +89,13 @@ func (m *clusterMonitor) run(ctx context.Context) {
 	}
 }
 
-// pollHealth asks all nodes for their health, and, if the user is an admin, one node for
-// its view of the cluster.
+// pollHealth asks all nodes for their health and, for an admin or auditor, one node for its report on the whole
+// cluster. It then rebuilds the cluster page's data and notifies the open tabs.
 func (m *clusterMonitor) pollHealth(ctx context.Context) {
 	var cluster *bus.Cluster
-	var both sync.WaitGroup
-	if m.server.manager.mayInspect() {
-		both.Go(func() {
+	var wg sync.WaitGroup
+	if m.server.manager.isAdminOrAuditor() {
+		wg.Go(func() {
 			ctx, cancel := context.WithTimeout(ctx, monitorTimeout)
 			defer cancel()
 			if c, err := m.server.API.Cluster(ctx); err == nil {
@@ -102,23 +107,27 @@ func (m *clusterMonitor) pollHealth(ctx context.Context) {
 		})
 	}
 	health, err := m.server.Reach.Health(ctx)
-	both.Wait()
+	wg.Wait()
 	if err != nil || ctx.Err() != nil {
-		return // cannot happen: the command has read the same settings
+		return // an error can't happen, because the command has already read the same settings
 	}
+
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	switch now := m.server.now(); {
 	case cluster != nil:
 		m.clusterAt = now
-	case now.Sub(m.clusterAt) < clusterReportTTL: // after a node dies, the others need a moment to answer
+	case now.Sub(m.clusterAt) < clusterReportTTL: // keep the last report; after a node dies, the others are briefly slow
 		cluster = m.cluster
 	}
 	m.health = health
 	m.cluster = cluster
+
+	// A node that is down can't report its name, so use the remembered one.
 	for i, h := range health {
 		health[i].Node = m.server.prefs.nodeName(h.URL, h.Node)
 	}
+
 	now := m.server.now()
 	view := buildClusterView(health, cluster, now, m.local)
 	m.trackChanges(view.Nodes, now)
@@ -130,12 +139,12 @@ func (m *clusterMonitor) pollHealth(ctx context.Context) {
 			view.Rates = view.Rates.withReport(cluster, now)
 		}
 	}
+
 	m.view = view
 	m.server.dataChanged.notify()
 }
 
-// trackChanges records since when each unhealthy node has been unhealthy, if the monitor has seen it
-// fail. The caller must hold mu.
+// trackChanges sets Since for each unhealthy node in statuses, if the monitor saw it fail. The caller must hold m.mu.
 func (m *clusterMonitor) trackChanges(statuses []nodeStatus, now time.Time) {
 	for i, status := range statuses {
 		last, isKnown := m.lastChange[status.Name]
@@ -164,28 +173,32 @@ type connectedUser struct {
 	Moved     bool   `json:"moved,omitempty"` // they were connected to a node that is down now
 }
 
-// usersByNode returns who is connected to each node, each user once per node.
-func (m *clusterMonitor) usersByNode(all []bus.ConnectionInfo) map[string][]connectedUser {
+// usersByNode groups connections into a list of distinct users for each node, people first. A user is marked as moved
+// if the node that they were last connected to is down.
+func (m *clusterMonitor) usersByNode(connections []bus.ConnectionInfo) map[string][]connectedUser {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	isDown := map[string]bool{}
 	for _, s := range m.view.Nodes {
 		isDown[s.Name] = s.State == stateDown
 	}
-	out := map[string][]connectedUser{}
-	for _, c := range all {
+
+	byNode := map[string][]connectedUser{}
+	for _, c := range connections {
 		user := connectedUser{Name: cmp.Or(string(c.Handle), c.NKey[:shortKeyLength]), Moved: isDown[m.lastNodeByUser[c.SignPub]], isMachine: c.Machine}
 		if !user.Moved {
 			m.lastNodeByUser[c.SignPub] = c.Server
 		}
-		if !slices.ContainsFunc(out[c.Server], func(o connectedUser) bool { return o.Name == user.Name }) {
-			out[c.Server] = append(out[c.Server], user)
+		if !slices.ContainsFunc(byNode[c.Server], func(o connectedUser) bool { return o.Name == user.Name }) {
+			byNode[c.Server] = append(byNode[c.Server], user)
 		}
 	}
-	for _, here := range out {
-		slices.SortFunc(here, func(a, b connectedUser) int {
+
+	for _, users := range byNode {
+		slices.SortFunc(users, func(a, b connectedUser) int {
 			return cmp.Or(compareMachines(a.isMachine, b.isMachine), cmp.Compare(a.Name, b.Name))
 		})
 	}
-	return out
+	return byNode
 }

@@ -15,8 +15,8 @@ type namedItem struct {
 	Machine bool           `json:"machine,omitempty"`
 }
 
-// listNames returns every account, stream and user whose page the user may open. The browser does the matching, because the
-// same words are used to search encrypted rooms, and so must not reach the servers.
+// listNames returns every account, stream and user whose page the user may open, for the search box. The browser does
+// the matching, because the same words are used to search encrypted rooms, and so must not reach the servers.
 func listNames(ctx context.Context, s *server, _ actionRequest) (any, error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
@@ -24,10 +24,12 @@ func listNames(ctx context.Context, s *server, _ actionRequest) (any, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	items := []namedItem{}
 	if !me.Role.MayInspect() && len(me.Grants) == 0 {
 		return items, nil
 	}
+
 	accounts, err := s.API.AppAccounts(ctx, bus.AppAccountQuery{})
 	if err != nil && bus.CodeOf(err) != bus.NotFound { // a node of an earlier release has no accounts
 		return nil, err
@@ -38,6 +40,7 @@ func listNames(ctx context.Context, s *server, _ actionRequest) (any, error) {
 			items = append(items, namedItem{Kind: "stream", Name: name, Account: a.Name})
 		}
 	}
+
 	if !me.Role.MayInspect() {
 		return items, nil
 	}
@@ -50,7 +53,8 @@ func listNames(ctx context.Context, s *server, _ actionRequest) (any, error) {
 	return items, err
 }
 
-// visibleStreams returns the streams that the API has listed for an account, or else those that the user's grant mentions.
+// visibleStreams returns the names of the streams that the API has listed for an account. If there are none, it returns
+// those that the user's grant allows by name.
 func visibleStreams(account bus.AppAccountInfo, grants []bus.GrantInfo) (names []string) {
 	for _, stream := range account.Streams {
 		names = append(names, stream.Name)

@@ -23,28 +23,33 @@ type notification struct {
 	IsAlert  bool   `json:"alarm,omitempty"`
 }
 
+// newNotification returns the desktop notification for message m. For an encrypted room it has no sender or text,
+// because operating systems store and sync notifications.
 func newNotification(r *room, m client.Message, position uint64, isAlert bool) *notification {
 	n := &notification{Position: position, IsAlert: isAlert}
 	if r.Encrypted() {
 		return n
 	}
+
+	// Use only the text of a webhook message, without the original document.
 	text, _ := bus.SplitOriginal(m.Header.Get(bus.OriginalHeader), m.Data)
 	line := []rune(term.OneLine(string(text[:min(len(text), 10*maxNotificationLength)])))
 	if len(line) > maxNotificationLength {
 		line = append(line[:maxNotificationLength-1], '…')
 	}
+
 	n.Sender = r.members[m.Sender].DisplayName()
 	n.Text = string(line)
 	return n
 }
 
-// mentions reports whether text contains handle as a word, ignoring case.
-func mentions(text, handle string) bool {
+// mentions reports whether text contains username as a word, ignoring case.
+func mentions(text, username string) bool {
 	words := strings.FieldsFunc(strings.ToLower(text), func(r rune) bool {
 		return !unicode.IsLetter(r) && !unicode.IsDigit(r) && !strings.ContainsRune("_-.", r)
 	})
-	return handle != "" && slices.ContainsFunc(words,
-		func(w string) bool { return strings.Trim(w, ".-") == strings.ToLower(handle) })
+	return username != "" && slices.ContainsFunc(words,
+		func(w string) bool { return strings.Trim(w, ".-") == strings.ToLower(username) })
 }
 
 // pendingMessage is a message that may cause a notification or change an alert. It is queued until its sender is
@@ -55,17 +60,19 @@ type pendingMessage struct {
 	mentionsUser bool // the text mentions the user
 }
 
-// applyPending applies a message to the room's alert state, and records a notification if it needs one.
+// applyPending applies a message to the room's alert state. It records a notification if the message fires an urgent
+// alert or mentions the user.
 func (r *room) applyPending(m pendingMessage) {
 	isAlert := false
 	if m.Seq > r.appliedSeq && !r.IsState() {
 		isAlert = slices.ContainsFunc(r.alertState.Apply(m.Message, r.members[m.Sender]), func(e alerts.Event) bool {
 			return e.Kind == alerts.Fired && e.Alert.Rings(alerts.DefaultThreshold)
 		})
-		if r.replay != nil {
+		if r.replay != nil { // the replay that is under way needs this message too
 			r.replay.applied = append(r.replay.applied, m.Message)
 		}
 	}
+
 	if isAlert || m.mentionsUser {
 		r.notification = newNotification(r, m.Message, m.position, isAlert)
 	}

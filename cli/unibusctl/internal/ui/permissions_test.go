@@ -57,7 +57,7 @@ func TestPermissionsFormHasNoDefault(t *testing.T) {
 func TestAllFiguresAreOfOneRevision(t *testing.T) {
 	const total = 2500
 	calls := 0
-	all, revision, err := loadAllFigures(bus.AppFiguresQuery{Offset: 50, Limit: 25}, func(q bus.AppFiguresQuery) (page []string, _ int, revision string, _ error) {
+	all, revision, err := loadAllPages(bus.AppFiguresQuery{Offset: 50, Limit: 25}, func(q bus.AppFiguresQuery) (page []string, _ int, revision string, _ error) {
 		revision = "new"
 		if calls++; calls == 1 {
 			revision = "old"

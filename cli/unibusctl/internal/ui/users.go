@@ -113,7 +113,7 @@ func usersHeadline(users []userRow, now time.Time) string {
 // room with the user. People come first.
 func (s *server) knownHandles(ctx context.Context) []string {
 	isMachine := map[string]bool{}
-	if s.manager.mayInspect() {
+	if s.manager.isAdminOrAuditor() {
 		all, _ := s.API.AllUsers(ctx, bus.UserQuery{}) // on error there are just fewer suggestions
 		for _, u := range all {
 			if u.Kind().MayConnect() && u.Status == bus.Active && !u.Expired {
