@@ -194,7 +194,7 @@ func sortTokens(all []bus.LoginTokenInfo) []bus.LoginTokenInfo {
 func grantAccount(ctx context.Context, s *server, in actionRequest) (bus.Change, error) {
 	change := bus.GrantChange{Expires: in.Hours != 0 || in.Permanent}
 	if in.Permissions != nil {
-		permissions, err := in.Permissions.rights()
+		permissions, err := in.Permissions.parse()
 		if err != nil {
 			return bus.Change{}, err
 		}

@@ -30,7 +30,7 @@ func isInviteOpen(i bus.InviteInfo, now time.Time) bool {
 func describeInvite(invite bus.InviteInfo, now time.Time) inviteRow {
 	row := inviteRow{InviteInfo: invite, State: string(invite.Status)}
 	for _, grant := range invite.Accounts {
-		row.Grants = append(row.Grants, invitedGrant{grant.Account, describeRights(grant.AccountRights)})
+		row.Grants = append(row.Grants, invitedGrant{grant.Account, describePermissions(grant.AccountRights)})
 	}
 
 	switch {
@@ -195,7 +195,7 @@ func (s *server) loadDirectory(ctx context.Context, room string) (any, error) {
 		detail.Description = term.Printable(detail.Description)
 		detail.Members = slices.DeleteFunc(detail.Members, func(m bus.MemberInfo) bool { return m.UserStatus == bus.Revoked })
 		slices.SortFunc(detail.Members, func(a, b bus.MemberInfo) int {
-			return cmp.Or(compareMachines(a.Machine, b.Machine), cmp.Compare(a.Handle, b.Handle))
+			return cmp.Or(comparePeopleFirst(a.Machine, b.Machine), cmp.Compare(a.Handle, b.Handle))
 		})
 		return map[string]any{"room": detail}, err
 	}

@@ -197,7 +197,7 @@ func (m *clusterMonitor) usersByNode(connections []bus.ConnectionInfo) map[strin
 
 	for _, users := range byNode {
 		slices.SortFunc(users, func(a, b connectedUser) int {
-			return cmp.Or(compareMachines(a.isMachine, b.isMachine), cmp.Compare(a.Name, b.Name))
+			return cmp.Or(comparePeopleFirst(a.isMachine, b.isMachine), cmp.Compare(a.Name, b.Name))
 		})
 	}
 	return byNode

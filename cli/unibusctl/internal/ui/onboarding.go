@@ -22,14 +22,15 @@ type onboardedService struct {
 	IsConfirmed bool       `json:"confirmed"`
 }
 
-// onboardService adds a machine user with access to one account and creates its token, like "unibusctl token create MACHINE".
-// These are separate changes, so everything that can be checked is checked before the first one takes the username.
+// onboardService adds a machine user with access to one account and creates its token, like "unibusctl token create
+// MACHINE". It returns what the service needs to connect.
 func onboardService(ctx context.Context, s *server, in actionRequest) (service onboardedService, err error) {
-	rights, err := in.Permissions.rights()
+	// The steps are separate changes, so check everything possible before the first one takes the username.
+	permissions, err := in.Permissions.parse()
 	if err != nil {
 		return service, err
 	}
-	handle, err := bus.ParseHandle(in.User)
+	username, err := bus.ParseHandle(in.User)
 	if err != nil {
 		return service, err
 	}
@@ -37,23 +38,25 @@ func onboardService(ctx context.Context, s *server, in actionRequest) (service o
 	if err := token.Validate(); err != nil {
 		return service, err
 	}
-	if err := s.checkNewService(ctx, handle, in.Account, rights); err != nil {
+	if err := s.checkNewService(ctx, username, in.Account, permissions); err != nil {
 		return service, err
 	}
+
 	key, err := s.newDiscardedKey()
 	if err != nil {
 		return service, err
 	}
-	if service.IsConfirmed, err = s.addMachine(ctx, key, handle, in.Account, rights); err != nil {
+	if service.IsConfirmed, err = s.addMachine(ctx, key, username, in.Account, permissions); err != nil {
 		return service, err
 	}
 	if service.LoginTokenCreated, err = s.API.CreateLoginToken(ctx, key.NKey(), token); err != nil {
-		return service, bus.E(bus.CodeOf(err), "machine user %s was added and has access, but creating its token failed: %w", handle, err).
-			WithHint("unibusctl token create %s --account %s", handle, in.Account)
+		return service, bus.E(bus.CodeOf(err), "machine user %s was added and has access, but creating its token failed: %w", username, err).
+			WithHint("unibusctl token create %s --account %s", username, in.Account)
 	}
-	rights = rights.For(handle)
-	service.Rights = describeRights(rights)
-	service.Inbox = rights.Inbox
+
+	permissions = permissions.For(username)
+	service.Rights = describePermissions(permissions)
+	service.Inbox = permissions.Inbox
 	service.URL = nodes.WithoutUserinfo(strings.Join(s.Bus.URLs, ","))
 	if ca := s.Bus.CAFile; ca != bus.SystemCA && !bus.IsInlineCA(ca) {
 		service.CA = ca
@@ -61,21 +64,26 @@ func onboardService(ctx context.Context, s *server, in actionRequest) (service o
 	return service, nil
 }
 
-func (s *server) checkNewService(ctx context.Context, handle bus.Handle, account bus.AppAccount, rights bus.AccountRights) error {
+// checkNewService returns an error if a machine user can't be set up as requested: the username must be free, the
+// account must be configured on every server, and the cluster must accept the permissions.
+func (s *server) checkNewService(ctx context.Context, username bus.Handle, account bus.AppAccount, permissions bus.AccountRights) error {
 	if _, err := bus.ParseAppAccount(string(account)); err != nil {
 		return err
 	}
-	err := s.API.CheckMachineSetup(ctx, bus.MachineSetup{Handle: handle, Accounts: []bus.AppAccount{account}, Rights: &rights})
+
+	err := s.API.CheckMachineSetup(ctx, bus.MachineSetup{Handle: username, Accounts: []bus.AppAccount{account}, Rights: &permissions})
 	if err != nil && bus.CodeOf(err) != bus.NotFound { // a node of an earlier release doesn't have this check
 		return err
 	}
-	switch _, err := s.API.User(ctx, string(handle)); {
+
+	switch _, err := s.API.User(ctx, string(username)); {
 	case err == nil:
-		return bus.E(bus.Conflict, "user %s already exists", handle).
+		return bus.E(bus.Conflict, "user %s already exists", username).
 			WithHint("choose another name. For an existing machine user, use \"Grant access\" and \"Create a token\" on the account's page")
 	case bus.CodeOf(err) != bus.NotFound:
 		return err
 	}
+
 	switch list, err := s.API.AppAccounts(ctx, bus.AppAccountQuery{Account: account}); {
 	case err != nil:
 		return err
@@ -105,27 +113,30 @@ func (s *server) newDiscardedKey() (bus.UserKey, error) {
 // addMachine registers a machine user, disables its key if the cluster supports that, and grants it access. isConfirmed reports
 // whether every node has confirmed the grant.
 func (s *server) addMachine(
-	ctx context.Context, key bus.UserKey, handle bus.Handle, account bus.AppAccount, rights bus.AccountRights,
+	ctx context.Context, key bus.UserKey, username bus.Handle, account bus.AppAccount, permissions bus.AccountRights,
 ) (isConfirmed bool, err error) {
 	canDisableKey, err := s.API.CanDisableKeys(ctx)
 	if err != nil {
 		return false, err
 	}
-	if _, err := s.API.AddUser(ctx, key, handle, bus.Member); err != nil {
+
+	if _, err := s.API.AddUser(ctx, key, username, bus.Member); err != nil {
 		return false, err
 	}
+
 	if _, err := s.API.PatchUser(ctx, key.NKey(), bus.UserPatch{Machine: new(true), DisableKey: canDisableKey}); err != nil {
-		mark := bus.Command("unibusctl user set %s --machine", handle)
+		fixCommand := bus.Command("unibusctl user set %s --machine", username)
 		if canDisableKey {
-			mark += " --no-key"
+			fixCommand += " --no-key"
 		}
-		return false, bus.E(bus.CodeOf(err), "user %s was added without access, and couldn't be marked as a machine user: %w", handle, err).
-			WithHint("run `%s`, then use \"Grant access\" and \"Create a token\" on the account's page", bus.ShellLiteral(mark))
+		return false, bus.E(bus.CodeOf(err), "user %s was added without access, and couldn't be marked as a machine user: %w", username, err).
+			WithHint("run `%s`, then use \"Grant access\" and \"Create a token\" on the account's page", bus.ShellLiteral(fixCommand))
 	}
-	done, err := s.API.GrantAccount(ctx, account, key.NKey(), bus.GrantChange{Rights: &rights})
+
+	result, err := s.API.GrantAccount(ctx, account, key.NKey(), bus.GrantChange{Rights: &permissions})
 	if err != nil {
-		return false, bus.E(bus.CodeOf(err), "machine user %s was added, but has no access yet because the grant failed: %w", handle, err).
+		return false, bus.E(bus.CodeOf(err), "machine user %s was added, but has no access yet because the grant failed: %w", username, err).
 			WithHint("use \"Grant access\" and then \"Create a token\" on the account's page")
 	}
-	return done.Verified, nil
+	return result.Verified, nil
 }

@@ -24,7 +24,7 @@ type permissionsForm struct {
 	Inbox          string `json:"inbox"`     // see bus.AccountRights.Inbox
 }
 
-// fillPermissionsForm returns the form that gives the permissions r, if it is saved unchanged.
+// fillPermissionsForm returns a form that produces the permissions r if it is saved unchanged.
 func fillPermissionsForm(r bus.AccountRights) permissionsForm {
 	mode := string(r.Mode)
 	if extra, isReadOnly := r.CutReadOnly(); isReadOnly && isEmpty(extra) {
@@ -56,47 +56,52 @@ func splitLines[T ~string](text string) (entries []T) {
 	return entries
 }
 
-// rights returns the chosen permissions. There is no default, so a missing or empty form is an error.
-func (f *permissionsForm) rights() (r bus.AccountRights, err error) {
+// parse returns the permissions chosen in the form. There is no default, so a missing or empty form is an error.
+func (f *permissionsForm) parse() (permissions bus.AccountRights, err error) {
 	if f == nil || f.Mode == "" {
-		return r, bus.E(bus.Invalid, "choose the user's permissions")
+		return permissions, bus.E(bus.Invalid, "choose the user's permissions")
 	}
+
 	if f.Mode == readOnlyMode {
-		r = bus.ReadOnlyRights()
-		r.Inbox = cmp.Or(f.Inbox, r.Inbox)
-		return r, r.Validate()
+		permissions = bus.ReadOnlyRights()
+		permissions.Inbox = cmp.Or(f.Inbox, permissions.Inbox)
+		return permissions, permissions.Validate()
 	}
-	if r.Mode = bus.AccountMode(f.Mode); r.Mode != bus.AccountPatterns {
-		return r, r.Validate()
+	if permissions.Mode = bus.AccountMode(f.Mode); permissions.Mode != bus.AccountPatterns {
+		return permissions, permissions.Validate() // only the "patterns" mode uses the remaining fields
 	}
-	r.Presets = splitLines[bus.Preset](f.Presets)
-	r.Publish = bus.SubjectPatterns{Allow: splitLines[string](f.AllowPublish), Deny: splitLines[string](f.DenyPublish)}
-	r.Subscribe = bus.SubjectPatterns{Allow: splitLines[string](f.AllowSubscribe), Deny: splitLines[string](f.DenySubscribe)}
-	r.Inbox = f.Inbox
+
+	permissions.Presets = splitLines[bus.Preset](f.Presets)
+	permissions.Publish = bus.SubjectPatterns{Allow: splitLines[string](f.AllowPublish), Deny: splitLines[string](f.DenyPublish)}
+	permissions.Subscribe = bus.SubjectPatterns{Allow: splitLines[string](f.AllowSubscribe), Deny: splitLines[string](f.DenySubscribe)}
+	permissions.Inbox = f.Inbox
 	if limit := strings.TrimSpace(f.Responses); limit != "" {
-		if r.Responses, err = bus.ParseResponses(limit); err != nil {
-			return r, err
+		if permissions.Responses, err = bus.ParseResponses(limit); err != nil {
+			return permissions, err
 		}
 	}
-	if isEmpty(r) {
-		return r, bus.E(bus.Invalid, "enter at least one preset or subject pattern")
+
+	if isEmpty(permissions) {
+		return permissions, bus.E(bus.Invalid, "enter at least one preset or subject pattern")
 	}
-	return r, r.Validate()
+	return permissions, permissions.Validate()
 }
 
-// previewPermissions describes what the form would allow. It doesn't contact the cluster.
+// previewPermissions describes what the permissions form would allow. It doesn't contact the cluster.
 func previewPermissions(_ context.Context, _ *server, in actionRequest) (any, error) {
-	rights, err := in.Permissions.rights()
+	permissions, err := in.Permissions.parse()
 	if err != nil {
 		return nil, err
 	}
-	if handle, err := bus.ParseHandle(in.User); err == nil { // otherwise the username hasn't been entered yet
-		inbox := rights.Inbox
-		if rights = rights.For(handle); inbox != bus.PrivateInbox {
-			rights.Inbox = inbox // a renamed user keeps their earlier inbox
+
+	// Fill in the username placeholders, if a username has been entered yet.
+	if username, err := bus.ParseHandle(in.User); err == nil {
+		inbox := permissions.Inbox
+		if permissions = permissions.For(username); inbox != bus.PrivateInbox {
+			permissions.Inbox = inbox // a renamed user keeps their earlier inbox
 		}
 	}
-	return describeRights(rights), nil
+	return describePermissions(permissions), nil
 }
 
 // editedGrant is the result of editPermissions.
@@ -108,10 +113,11 @@ type editedGrant struct {
 // editPermissions replaces the permissions of an existing grant, and keeps its expiry and connection limit. It first checks that
 // the grant is still the one that the form showed, so that a form that was left open doesn't undo another admin's change.
 func editPermissions(ctx context.Context, s *server, in actionRequest) (edited editedGrant, err error) {
-	rights, err := in.Permissions.rights()
+	permissions, err := in.Permissions.parse()
 	if err != nil {
 		return edited, err
 	}
+
 	query := bus.GrantQuery{Account: in.Account, User: in.User}
 	switch grants, err := s.API.Grants(ctx, query); {
 	case err != nil:
@@ -120,10 +126,11 @@ func editPermissions(ctx context.Context, s *server, in actionRequest) (edited e
 		return edited, bus.E(bus.Conflict, "nothing was saved, because this user's access has changed or ended since you opened the form").
 			WithHint("close the form, and check the user's current permissions")
 	}
-	if edited.Change, err = s.API.GrantAccount(ctx, in.Account, in.User, bus.GrantChange{Rights: &rights}); err != nil {
+
+	if edited.Change, err = s.API.GrantAccount(ctx, in.Account, in.User, bus.GrantChange{Rights: &permissions}); err != nil {
 		return edited, err
 	}
-	if grants, _ := s.API.Grants(ctx, query); len(grants) == 1 { // the change is made, so a failed read is not an error
+	if grants, _ := s.API.Grants(ctx, query); len(grants) == 1 { // the change succeeded, so a failed read isn't an error
 		edited.Grant = &describeGrants(grants)[0]
 	}
 	return edited, nil

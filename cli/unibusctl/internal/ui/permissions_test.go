@@ -27,7 +27,7 @@ func TestPermissionsFormKeepsEverything(t *testing.T) {
 		},
 	} {
 		form := fillPermissionsForm(rights)
-		if got, err := form.rights(); err != nil || !got.Equal(rights) {
+		if got, err := form.parse(); err != nil || !got.Equal(rights) {
 			t.Errorf("%s became %s: %v", rights, got, err)
 		}
 	}
@@ -47,7 +47,7 @@ func TestPermissionsFormHasNoDefault(t *testing.T) {
 		{&permissionsForm{Mode: "patterns", Presets: "read:all"}, "invalid permission preset"},
 		{&permissionsForm{Mode: "patterns", Responses: "many"}, "invalid response limit"},
 	} {
-		if _, err := tt.form.rights(); err == nil || !strings.Contains(err.Error(), tt.want) {
+		if _, err := tt.form.parse(); err == nil || !strings.Contains(err.Error(), tt.want) {
 			t.Errorf("%+v: got %v, want %q", tt.form, err, tt.want)
 		}
 	}

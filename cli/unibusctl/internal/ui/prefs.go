@@ -50,6 +50,7 @@ type prefsFile struct {
 // maxDraftBytes limits a draft on disk, in bytes.
 const maxDraftBytes = 64 << 10
 
+// openPrefs loads the web UI's preferences from path. A missing file isn't an error.
 func openPrefs(path string) (*prefsStore, error) {
 	p := &prefsStore{
 		path: path, prefsFile: prefsFile{
@@ -62,6 +63,7 @@ func openPrefs(path string) (*prefsStore, error) {
 	p.memoryDrafts = map[bus.RoomID]string{}
 	p.ReadAt = map[bus.RoomID]time.Time{}
 	p.rewound = map[bus.RoomID]bool{}
+
 	err := p.load()
 	if errors.Is(err, fs.ErrNotExist) {
 		return p, nil
@@ -73,7 +75,8 @@ func openPrefs(path string) (*prefsStore, error) {
 	return p, nil
 }
 
-// load merges the preferences file into p. If both have a read cursor for a room, the later one wins.
+// load merges the preferences file into p, keeping p's unsaved changes. If both have a read cursor for a room, the
+// later one wins, unless p's was deliberately rewound.
 func (p *prefsStore) load() error {
 	data, err := os.ReadFile(p.path)
 	if err != nil {
@@ -83,19 +86,22 @@ func (p *prefsStore) load() error {
 	if err := json.Unmarshal(data, &onDisk); err != nil {
 		return err
 	}
+
 	for id, seq := range onDisk.Read {
-		here, known := p.Read[id]
-		isLater := !known || seq > here
+		current, known := p.Read[id]
+		isLater := !known || seq > current
 		if isLater && !p.rewound[id] {
 			p.Read[id] = seq
 			p.ReadAt[id] = onDisk.ReadAt[id]
 		}
 	}
+
 	for url, node := range onDisk.Nodes {
 		if p.Nodes[url] == "" {
 			p.Nodes[url] = node
 		}
 	}
+
 	if !p.shortcutsDirty {
 		p.Shortcuts = onDisk.Shortcuts
 	}
@@ -126,15 +132,18 @@ func (p *prefsStore) draft(id bus.RoomID) string {
 	return cmp.Or(p.memoryDrafts[id], p.Drafts[id])
 }
 
-// setDraft stores a room's draft, and writes it to disk only if persist is true.
+// setDraft stores a room's unsent message. It is kept only in memory unless persist is true and it fits in
+// maxDraftBytes.
 func (p *prefsStore) setDraft(id bus.RoomID, text string, persist bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	delete(p.memoryDrafts, id)
 	if !persist || len(text) > maxDraftBytes {
 		p.memoryDrafts[id] = text
-		text = ""
+		text = "" // remove any draft that is on disk
 	}
+
 	if p.Drafts[id] == text {
 		return
 	}
@@ -166,8 +175,8 @@ func (p *prefsStore) setNotify(id bus.RoomID, on bool) {
 func (p *prefsStore) readSeq(id bus.RoomID) (seq uint64, known bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	seq, there := p.Read[id]
-	return seq, there || p.fileExisted
+	seq, hasCursor := p.Read[id]
+	return seq, hasCursor || p.fileExisted
 }
 
 func (p *prefsStore) readTime(id bus.RoomID) time.Time {
@@ -189,7 +198,7 @@ func (p *prefsStore) rewind(id bus.RoomID, seq uint64) {
 func (p *prefsStore) advance(id bus.RoomID, seq uint64, at time.Time) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if old, there := p.Read[id]; !there || seq > old {
+	if old, hasCursor := p.Read[id]; !hasCursor || seq > old {
 		p.Read[id] = seq
 		p.ReadAt[id] = at
 		p.saved = false
@@ -229,18 +238,22 @@ func (p *prefsStore) save() error {
 	if p.saved {
 		return nil
 	}
-	if folder, err := os.Open(filepath.Dir(p.path)); err == nil { // the file itself is replaced, so its lock would protect nothing
-		defer folder.Close()      //nolint:errcheck // it is only read, and closing it releases the lock
-		_ = term.LockFile(folder) // without locking, another process's last update may be lost
+
+	// Lock the directory, because the file itself is replaced, so a lock on it would protect nothing.
+	if dir, err := os.Open(filepath.Dir(p.path)); err == nil {
+		defer dir.Close()      //nolint:errcheck // it is only read, and closing it releases the lock
+		_ = term.LockFile(dir) // without locking, another process's last update may be lost
 	}
-	_ = p.load() // a file that is gone or damaged is written anew
+
+	_ = p.load() // a missing or corrupt file is simply rewritten
 	data, err := json.Marshal(p.prefsFile)
 	if err == nil {
-		err = term.WriteFile(p.path, data, 0o600, true)
+		err = term.WriteFile(p.path, data, 0o600, true /* overwrite */)
 	}
 	if err != nil {
 		return fmt.Errorf("cannot save the record of which messages you have read: %w", err)
 	}
+
 	clear(p.rewound)
 	p.saved = true
 	p.shortcutsDirty = false

@@ -7,10 +7,10 @@ import (
 	"unibus.internal/bus"
 )
 
-// presenceSection is what an owner sees of the presence of a room's members.
+// presenceSection shows a room's owner which members are connected.
 type presenceSection struct {
 	Members map[string]bus.MemberPresence `json:"members"` // by nkey
-	Silent  []string                      `json:"silent"`
+	Silent  []string                      `json:"silent"`  // nodes that didn't respond
 }
 
 func (rm *roomManager) isOwner(id bus.RoomID) bool {
@@ -19,12 +19,14 @@ func (rm *roomManager) isOwner(id bus.RoomID) bool {
 	return rm.me != nil && slices.ContainsFunc(rm.me.Rooms, func(g bus.RoomGrant) bool { return g.Room == id && g.Role == bus.Owner })
 }
 
-// loadPresence returns the presence of a room's members. It is empty if the user is no owner, or the cluster is too old.
+// loadPresence returns which of a room's members are connected. The result is empty if the user doesn't own the room,
+// or the cluster is too old to track presence.
 func (s *server) loadPresence(ctx context.Context, id bus.RoomID) (any, error) {
 	out := presenceSection{Members: map[string]bus.MemberPresence{}, Silent: []string{}}
 	if !s.manager.isOwner(id) {
 		return out, nil
 	}
+
 	report, err := s.API.Presence(ctx, id)
 	if code := bus.CodeOf(err); code == bus.NotFound || code == bus.Conflict || code == bus.Forbidden {
 		return out, nil
@@ -32,22 +34,23 @@ func (s *server) loadPresence(ctx context.Context, id bus.RoomID) (any, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	out.Silent = append(out.Silent, report.Silent...)
 	for _, m := range report.Members {
 		if m.State == bus.PresenceConnected {
-			m.LastSeen = nil // it changes with each poll, and the section is only sent when it has changed
+			m.LastSeen = nil // it would change with each poll, and the section is resent when it changes
 		}
 		out.Members[m.NKey] = m
 	}
 	return out, nil
 }
 
-// compareMachines orders people before machines.
-func compareMachines(a, b bool) int {
+// comparePeopleFirst orders people before machine users.
+func comparePeopleFirst(aIsMachine, bIsMachine bool) int {
 	switch {
-	case a == b:
+	case aIsMachine == bIsMachine:
 		return 0
-	case b:
+	case bIsMachine:
 		return -1
 	}
 	return 1

@@ -13,7 +13,7 @@ import (
 
 const (
 	queuePollInterval    = 2 * time.Second
-	emptyRoomInterval    = 20 * time.Second // between two looks at a room without queues
+	emptyRoomInterval    = 20 * time.Second // between two polls of a room without queues
 	consumerPollInterval = 6 * time.Second
 	sampleInterval       = 5 * time.Second // between two points of a graph
 	historyLength        = 15 * time.Minute
@@ -23,8 +23,9 @@ const (
 	maxPolledByMember, maxPolledByAdmin = 3, 16
 )
 
-// queueMonitor reads the queues and consumers of the user's rooms while a page shows them, and remembers their recent past. The
-// API lists them by room, so each poll takes the rooms that have waited longest. It is safe for concurrent use.
+// queueMonitor polls the queues and consumers of the user's rooms while a page shows them, and keeps their recent
+// history. The API lists them by room, so each poll takes the rooms that have waited longest. It is safe for concurrent
+// use.
 type queueMonitor struct {
 	server  *server
 	changed notifier // notified when this user has changed a queue
@@ -36,7 +37,7 @@ type queueMonitor struct {
 	rooms map[bus.RoomID]roomQueues
 }
 
-// roomQueues is what was last read of one room.
+// roomQueues is the result of the last poll of one room.
 type roomQueues struct {
 	dueAt       time.Time
 	err         error
@@ -55,26 +56,30 @@ type queueSample struct {
 	deliveries uint64
 }
 
-// addSample appends a point if one is due, and drops those that are too old.
+// addSample returns a queue's graph history with a new point for q, if one is due, and without points older than
+// historyLength. It doesn't modify history.
 func addSample(history []queueSample, q bus.QueueStatus, now time.Time) []queueSample {
 	next := queueSample{At: now.UnixMilli(), Waiting: q.Waiting, deliveries: q.Deliveries}
 	if len(history) == 0 {
 		return []queueSample{next}
 	}
+
 	last := history[len(history)-1]
 	elapsed := now.Sub(time.UnixMilli(last.At))
 	switch {
-	case q.Deliveries < last.deliveries, elapsed > historyLength: // another queue has got the name, or nobody has looked
+	case q.Deliveries < last.deliveries, elapsed > historyLength: // the queue was recreated, or hasn't been polled for a long time
 		return []queueSample{next}
 	case elapsed < sampleInterval:
 		return history
 	}
+
 	next.Rate = float64(q.Deliveries-last.deliveries) / elapsed.Seconds()
 	first := slices.IndexFunc(history, func(s queueSample) bool { return s.At >= next.At-historyLength.Milliseconds() })
 	return append(slices.Clone(history[max(first, 0):]), next)
 }
 
-// queueRooms returns the rooms whose queues the user may see.
+// queueRooms returns the rooms whose queues the user may see: the durable ones in which they aren't limited to some
+// topics.
 func (rm *roomManager) queueRooms() ([]bus.RoomGrant, error) {
 	rm.mu.Lock()
 	defer rm.mu.Unlock()
@@ -84,34 +89,40 @@ func (rm *roomManager) queueRooms() ([]bus.RoomGrant, error) {
 	return slices.DeleteFunc(slices.Clone(rm.me.Rooms), func(g bus.RoomGrant) bool { return !g.Durable || g.Topics != nil }), nil
 }
 
-// poll reads the rooms that are due, and returns what is known of all. A room that was never read is missing.
+// poll refreshes the queues of the rooms in grants that are due, and returns the cached results for all of them. A room
+// that has never been read is missing from the result.
 func (m *queueMonitor) poll(ctx context.Context, grants []bus.RoomGrant) map[bus.RoomID]roomQueues {
 	m.polling.Lock()
 	defer m.polling.Unlock()
+
 	now := m.server.now()
 	known := m.keepOnly(grants)
 	if now.Sub(m.polledAt).Abs() < queuePollInterval*3/4 {
-		return known
+		return known // another tab has just polled
 	}
 	m.polledAt = now
+
+	// Read only the rooms that have waited longest, to stay within the user's rate limit.
 	due := slices.DeleteFunc(slices.Clone(grants), func(g bus.RoomGrant) bool { return known[g.Room].dueAt.After(now) })
 	slices.SortStableFunc(due, func(a, b bus.RoomGrant) int { return known[a.Room].dueAt.Compare(known[b.Room].dueAt) })
 	limit := maxPolledByMember
 	if m.server.manager.isAdmin() {
 		limit = maxPolledByAdmin
 	}
-	var reading sync.WaitGroup
+
+	var wg sync.WaitGroup
 	for _, g := range due[:min(len(due), limit)] {
-		reading.Go(func() { m.readRoom(ctx, g, known[g.Room]) })
+		wg.Go(func() { m.readRoom(ctx, g, known[g.Room]) })
 	}
-	reading.Wait()
+	wg.Wait()
 	return m.keepOnly(grants)
 }
 
-// keepOnly forgets the rooms that the user has left, and returns the others.
+// keepOnly drops the cached results of rooms that aren't in grants, and returns a copy of the rest.
 func (m *queueMonitor) keepOnly(grants []bus.RoomGrant) map[bus.RoomID]roomQueues {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	kept := map[bus.RoomID]roomQueues{}
 	for _, g := range grants {
 		if r, isKnown := m.rooms[g.Room]; isKnown {
@@ -122,62 +133,71 @@ func (m *queueMonitor) keepOnly(grants []bus.RoomGrant) map[bus.RoomID]roomQueue
 	return maps.Clone(kept)
 }
 
-func (m *queueMonitor) readRoom(ctx context.Context, g bus.RoomGrant, before roomQueues) {
-	var r roomQueues
-	if !g.Encrypted {
-		r.queues, r.err = m.server.API.QueueStatuses(ctx, g.Room)
+// readRoom polls one room's queues and, for an owner, its consumers, and caches the result. previous is the room's last
+// result.
+func (m *queueMonitor) readRoom(ctx context.Context, grant bus.RoomGrant, previous roomQueues) {
+	var result roomQueues
+	if !grant.Encrypted {
+		result.queues, result.err = m.server.API.QueueStatuses(ctx, grant.Room)
 	}
+
 	now := m.server.now()
 	switch {
-	case r.err != nil, g.Role != bus.Owner:
-	case now.Sub(before.consumersAt) < consumerPollInterval:
-		r.consumers = before.consumers
-		r.consumersAt = before.consumersAt
+	case result.err != nil, grant.Role != bus.Owner: // only owners can list consumers
+	case now.Sub(previous.consumersAt) < consumerPollInterval:
+		result.consumers = previous.consumers
+		result.consumersAt = previous.consumersAt
 	default:
-		r.consumers, r.err = m.server.API.Consumers(ctx, g.Room)
-		r.consumers = slices.DeleteFunc(r.consumers, func(c bus.ConsumerInfo) bool { return c.NKey == "" })
-		r.consumersAt = now
+		result.consumers, result.err = m.server.API.Consumers(ctx, grant.Room)
+		result.consumers = slices.DeleteFunc(result.consumers, func(c bus.ConsumerInfo) bool { return c.NKey == "" }) // those without a user are queues
+		result.consumersAt = now
 	}
-	if errors.Is(ctx.Err(), context.Canceled) { // the tab has gone to another page, which says nothing about the room
+
+	if errors.Is(ctx.Err(), context.Canceled) { // the tab has navigated away, which says nothing about the room
 		return
 	}
-	if code := bus.CodeOf(r.err); code == bus.NotFound || code == bus.Conflict { // archived, or the cluster has no queues yet
-		r.err = nil
+	if code := bus.CodeOf(result.err); code == bus.NotFound || code == bus.Conflict { // archived, or the cluster has no queues yet
+		result.err = nil
 	}
-	r.dueAt = now
-	if r.err == nil && len(r.queues)+len(r.consumers) == 0 {
-		r.dueAt = now.Add(emptyRoomInterval)
+
+	// Poll a room that has nothing to show less often.
+	result.dueAt = now
+	if result.err == nil && len(result.queues)+len(result.consumers) == 0 {
+		result.dueAt = now.Add(emptyRoomInterval)
 	}
-	m.record(g.Room, r)
+	m.record(grant.Room, result)
 }
 
-// record stores what was read of a room, and continues the history of its queues.
+// record caches the result of polling a room, and extends the graph history of its queues. After an error, the history
+// is kept as it is.
 func (m *queueMonitor) record(id bus.RoomID, r roomQueues) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	before := m.rooms[id].history
+
+	previous := m.rooms[id].history
 	r.history = map[string][]queueSample{}
 	if r.err != nil {
-		r.history = before
+		r.history = previous
 	}
 	for _, q := range r.queues {
 		if r.err == nil {
-			r.history[q.Name] = addSample(before[q.Name], q, m.server.now())
+			r.history[q.Name] = addSample(previous[q.Name], q, m.server.now())
 		}
 	}
 	m.rooms[id] = r
 }
 
-// observe continues the history of one queue, whose own page has read it, and returns that history.
+// observe adds a status that a queue's own page has read to the queue's graph history, and returns that history.
 func (m *queueMonitor) observe(q bus.QueueStatus) []queueSample {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	r := m.rooms[q.Room]
 	history := map[string][]queueSample{}
 	maps.Copy(history, r.history) // other goroutines may still read the old map
 	history[q.Name] = addSample(history[q.Name], q, m.server.now())
 	r.history = history
-	r.dueAt = time.Time{} // poll again at once, so that the list shows the user's repair
+	r.dueAt = time.Time{} // poll again immediately, so that the list reflects the user's changes
 	m.rooms[q.Room] = r
 	return history[q.Name]
 }

@@ -17,30 +17,32 @@ import (
 )
 
 const (
-	unservedAfter  = 10 * time.Second // a lone worker has no pending request between two jobs
+	noWorkerAfter  = 10 * time.Second // a lone worker has no pending request between two jobs
 	behindAfter    = 15 * time.Minute
 	stalledAfter   = 5 * time.Minute
-	lostJobsPeriod = 7 * 24 * time.Hour // as long as the commands warn of lost jobs
+	lostJobsPeriod = 7 * 24 * time.Hour // as long as unibusctl's commands warn about lost jobs
 
 	deadLettersPerPage = 25
 	maxListedPoints    = 30 // of the small graph in the list
 )
 
-// finding says what is wrong with a queue, a consumer or an account. The zero value says that nothing is.
+// finding describes a problem with a queue, consumer or account. The zero value means that there is none.
 type finding struct {
 	Label  string `json:"label"` // one or two words
 	Text   string `json:"text"`  // continues a sentence that begins with the name
 	IsBad  bool   `json:"bad"`   // work has failed or cannot be done; otherwise it is a warning
-	weight int
+	weight int    // for sorting; higher is worse
 }
 
-// judgeQueue returns the worst problem of a queue.
-func judgeQueue(q bus.QueueStatus, now time.Time) finding {
-	var age time.Duration
+// worstQueueProblem returns a queue's most serious problem, or the zero value. A finding consists of a label, a text,
+// whether it is an error rather than a warning, and a weight for sorting.
+func worstQueueProblem(q bus.QueueStatus, now time.Time) finding {
+	var oldestJobAge time.Duration
 	if q.OldestAt != nil {
-		age = now.Sub(*q.OldestAt)
+		oldestJobAge = now.Sub(*q.OldestAt)
 	}
 	waiting := plural(int(q.Waiting), "waiting job")
+
 	switch {
 	case q.LostAt != nil && now.Sub(*q.LostAt) < lostJobsPeriod:
 		return finding{"lost jobs", fmt.Sprintf("has lost %d of its jobs to the retention of its room", q.LostJobs), true, 5}
@@ -50,19 +52,19 @@ func judgeQueue(q bus.QueueStatus, now time.Time) finding {
 		return finding{"paused", "is paused, with " + waiting, false, 1}
 	case needsWorker(q, now):
 		return finding{"no worker", "has " + waiting + ", and no worker", false, 3}
-	case age >= behindAfter:
+	case oldestJobAge >= behindAfter:
 		return finding{"behind", "is behind, with " + waiting, false, 2}
 	}
 	return finding{}
 }
 
-// needsWorker reports whether jobs are waiting and nobody takes them.
+// needsWorker reports whether jobs are waiting and no worker is taking them.
 func needsWorker(q bus.QueueStatus, now time.Time) bool {
-	return !q.Paused && q.IdleWorkers+q.Running == 0 && q.OldestAt != nil && now.Sub(*q.OldestAt) >= unservedAfter
+	return !q.Paused && q.IdleWorkers+q.Running == 0 && q.OldestAt != nil && now.Sub(*q.OldestAt) >= noWorkerAfter
 }
 
-// judgeConsumer finds a durable consumer whose program no longer reads.
-func judgeConsumer(c bus.ConsumerInfo, now time.Time) finding {
+// consumerProblem returns a warning if a durable consumer has a backlog that its application no longer reads.
+func consumerProblem(c bus.ConsumerInfo, now time.Time) finding {
 	isRead := c.LastAt != nil && now.Sub(*c.LastAt) < stalledAfter
 	if c.Kind != bus.ConsumerDurable || c.Lag == 0 || isRead {
 		return finding{}
@@ -87,10 +89,11 @@ type consumerRow struct {
 type queuesPage struct {
 	Queues    []queueRow    `json:"queues"`
 	Consumers []consumerRow `json:"consumers"`
-	Unread    int           `json:"unread"` // rooms whose turn has not come yet
+	Unread    int           `json:"unread"` // number of rooms that haven't been polled yet
 	Failed    []string      `json:"failed"` // why rooms cannot be read
 }
 
+// loadQueuesPage polls the user's rooms that are due, and returns all known queues and consumers.
 func (s *server) loadQueuesPage(ctx context.Context) (queuesPage, error) {
 	grants, err := s.manager.queueRooms()
 	if err != nil {
@@ -102,6 +105,7 @@ func (s *server) loadQueuesPage(ctx context.Context) (queuesPage, error) {
 	return page, nil
 }
 
+// buildQueuesPage lists the queues and consumers of all rooms, worst first, along with the rooms that couldn't be read.
 func buildQueuesPage(rooms map[bus.RoomID]roomQueues, now time.Time) queuesPage {
 	page := queuesPage{Queues: []queueRow{}, Consumers: []consumerRow{}, Failed: []string{}}
 	for id, r := range rooms {
@@ -111,12 +115,13 @@ func buildQueuesPage(rooms map[bus.RoomID]roomQueues, now time.Time) queuesPage 
 		}
 		for _, q := range r.queues {
 			history := r.history[q.Name]
-			page.Queues = append(page.Queues, queueRow{q, judgeQueue(q, now), needsWorker(q, now), history[max(0, len(history)-maxListedPoints):]})
+			page.Queues = append(page.Queues, queueRow{q, worstQueueProblem(q, now), needsWorker(q, now), history[max(0, len(history)-maxListedPoints):]})
 		}
 		for _, c := range r.consumers {
-			page.Consumers = append(page.Consumers, consumerRow{c, id, judgeConsumer(c, now)})
+			page.Consumers = append(page.Consumers, consumerRow{c, id, consumerProblem(c, now)})
 		}
 	}
+
 	slices.Sort(page.Failed)
 	slices.SortFunc(page.Queues, func(a, b queueRow) int {
 		return cmp.Or(cmp.Compare(b.Finding.weight, a.Finding.weight), cmp.Compare(b.DeadLetters, a.DeadLetters),
@@ -137,56 +142,65 @@ type queuePage struct {
 	Next    uint64           `json:"next"` // the cursor of the next page; 0 on the last one
 }
 
-// loadQueuePage reads the queue at ROOM/NAME, and its dead letters after an optional /CURSOR.
-func (s *server) loadQueuePage(ctx context.Context, at string) (any, error) {
-	room, rest, _ := strings.Cut(at, "/")
+// loadQueuePage returns one queue with a page of its dead letters. route is ROOM/NAME, optionally followed by /CURSOR
+// to select the page.
+func (s *server) loadQueuePage(ctx context.Context, route string) (any, error) {
+	room, rest, _ := strings.Cut(route, "/")
 	name, cursor, _ := strings.Cut(rest, "/")
-	after, _ := strconv.ParseUint(cursor, 10, 64) // anything else is the first page
+	after, _ := strconv.ParseUint(cursor, 10, 64) // an invalid or missing cursor means the first page
 	id := bus.RoomID(room)
+
 	status, err := s.API.QueueStatus(ctx, id, name)
 	if err != nil {
 		return nil, err
 	}
+
 	page := queuePage{
-		queueRow: queueRow{status, judgeQueue(status, s.now()), needsWorker(status, s.now()), s.queues.observe(status)},
+		queueRow: queueRow{status, worstQueueProblem(status, s.now()), needsWorker(status, s.now()), s.queues.observe(status)},
 		IsOwner:  s.manager.isOwner(id), Letters: []bus.DeadLetter{},
 	}
 	if status.DeadLetters == 0 {
 		return page, nil
 	}
+
 	list, err := s.API.DeadLetters(ctx, id, name, after, deadLettersPerPage)
 	page.Next = list.Next
-	for _, l := range list.DeadLetters {
-		l.Reason = term.Printable(strings.TrimPrefix(l.Reason, "terminated: "))
-		l.Topic = term.Printable(l.Topic)
-		page.Letters = append(page.Letters, l)
+	for _, letter := range list.DeadLetters {
+		letter.Reason = term.Printable(strings.TrimPrefix(letter.Reason, "terminated: "))
+		letter.Topic = term.Printable(letter.Topic)
+		page.Letters = append(page.Letters, letter)
 	}
 	return page, err
 }
 
-// readPayloads returns the payloads of a queue's dead letters that the room still has. in.Jobs are their sequence numbers, in
-// order. It does not wait for the subscription to the room, which first counts thousands of unread jobs.
+// readPayloads returns the payloads of a queue's dead letters, as far as the room still has them. in.Jobs lists their
+// sequence numbers in ascending order. It uses the API instead of the room's subscription, which may still be counting
+// thousands of unread jobs.
 func readPayloads(ctx context.Context, s *server, in actionRequest) (any, error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	found := []inspectedMessage{}
+
+	payloads := []inspectedMessage{}
 	for wanted := in.Jobs[:min(len(in.Jobs), deadLettersPerPage)]; len(wanted) > 0; {
 		query := client.MessageQuery{After: max(wanted[0], 1) - 1, Limit: len(wanted), Topic: bus.DeadLetterTopics(in.Queue)}
 		page, _, err := s.API.Messages(ctx, in.Room, query)
 		if err != nil || len(page) == 0 {
-			return found, err
+			return payloads, err
 		}
+
 		for _, m := range page {
 			if slices.Contains(wanted, m.Seq) {
-				found = append(found, inspect(s.manager.convertMessage(messageOf(m))))
+				payloads = append(payloads, inspect(s.manager.convertMessage(messageOf(m))))
 			}
 		}
+
+		// Continue after this page. Always drop the first sequence, so that the loop ends.
 		wanted = slices.DeleteFunc(wanted[1:], func(seq uint64) bool { return seq <= page[len(page)-1].Seq })
 	}
-	return found, nil
+	return payloads, nil
 }
 
-// messageOf converts a message that is not encrypted.
+// messageOf converts an unencrypted stored message to a client.Message.
 func messageOf(stored bus.StoredMessage) client.Message {
 	m := client.Message{Seq: stored.Seq, Time: stored.Time, Sender: stored.Sender, Topic: stored.Topic, Data: stored.Data, Header: nats.Header{}}
 	for _, h := range stored.Headers {
@@ -195,21 +209,22 @@ func messageOf(stored bus.StoredMessage) client.Message {
 	return m
 }
 
-// repairTimeout limits a change of a queue. Retrying all dead letters takes many requests.
+// repairTimeout limits a queue action. Retrying all dead letters takes many requests.
 const repairTimeout = 10 * time.Minute
 
-// repairQueue does what in.Change names. It goes on if the browser closes the request.
+// repairQueue performs the queue action named by in.Change. It continues even if the browser closes the request.
 func repairQueue(ctx context.Context, s *server, in actionRequest) (any, error) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), repairTimeout)
 	defer cancel()
-	defer context.AfterFunc(s.runCtx, cancel)() // it also ends with the command
+	defer context.AfterFunc(s.runCtx, cancel)() // but stop when the web UI shuts down
 	defer s.queues.changed.notify()
-	which := bus.DeadLetterSelection{Jobs: in.Jobs, All: in.All, Confirm: in.Confirm}
+
+	selection := bus.DeadLetterSelection{Jobs: in.Jobs, All: in.All, Confirm: in.Confirm}
 	switch in.Change {
 	case "retry":
-		return s.API.RetryDeadLetters(ctx, in.Room, in.Queue, which)
+		return s.API.RetryDeadLetters(ctx, in.Room, in.Queue, selection)
 	case "discard":
-		return s.API.DiscardDeadLetters(ctx, in.Room, in.Queue, which)
+		return s.API.DiscardDeadLetters(ctx, in.Room, in.Queue, selection)
 	case "pause":
 		return s.API.PauseQueue(ctx, in.Room, in.Queue)
 	case "resume":

@@ -9,12 +9,12 @@ import (
 )
 
 const (
-	rateInterval     = 10 * time.Second // at which the nodes measure
+	rateInterval     = 10 * time.Second // how often the nodes measure
 	rateHistory      = time.Hour
 	maxListedSources = 8
 )
 
-// ratesView has the messages per second that users publish in the whole cluster.
+// ratesView holds the messages per second that users publish in the whole cluster.
 type ratesView struct {
 	Points  []ratePoint  `json:"points"`  // oldest first
 	Sources []rateSource `json:"sources"` // of the newest point
@@ -25,18 +25,19 @@ type ratePoint struct {
 	Rate float64 `json:"rate"`
 }
 
-// rateSource is all plain rooms, a durable room, the other durable rooms, or an account.
+// rateSource is the message rate of all non-durable rooms, one durable room, the other durable rooms, or an account.
 type rateSource struct {
 	Name string  `json:"name"`
 	Rate float64 `json:"rate"`
 }
 
-// withReport returns the rates with the nodes' newest measurements, if a point is due. The earlier points are kept in this
-// process, because they must not change when a node dies.
+// withReport returns v extended by a point with the nodes' newest message rates, if one is due. The earlier points are
+// kept in this process, because they must not change when a node dies.
 func (v ratesView) withReport(cluster *bus.Cluster, now time.Time) ratesView {
 	if n := len(v.Points); n > 0 && now.Sub(time.UnixMilli(v.Points[n-1].At)) < rateInterval {
 		return v
 	}
+
 	var reports []*bus.NodeRates
 	for _, n := range cluster.Nodes {
 		if n.Rates != nil && n.Status != bus.NodeUnresponsive {
@@ -46,17 +47,20 @@ func (v ratesView) withReport(cluster *bus.Cluster, now time.Time) ratesView {
 	if len(reports) == 0 {
 		return v
 	}
+
 	next := ratesView{Sources: sumRates(reports)}
 	point := ratePoint{At: now.UnixMilli()}
 	for _, s := range next.Sources {
 		point.Rate += s.Rate
 	}
+
 	isOld := func(p ratePoint) bool { return p.At < point.At-rateHistory.Milliseconds() }
 	next.Points = append(slices.DeleteFunc(slices.Clone(v.Points), isOld), point)
 	return next
 }
 
-// sumRates adds up the nodes: the busiest accounts and durable rooms first, then the rest.
+// sumRates adds up the nodes' message rates by source: all plain (non-durable) rooms, then the busiest durable rooms,
+// and then the busiest accounts.
 func sumRates(reports []*bus.NodeRates) []rateSource {
 	var plain, durable float64
 	rooms := map[string]float64{}
@@ -71,15 +75,18 @@ func sumRates(reports []*bus.NodeRates) []rateSource {
 			accounts["account "+account.Name] += account.PerSecond
 		}
 	}
-	var inAccounts float64
+
+	var accountsTotal float64
 	for _, rate := range accounts {
-		inAccounts += rate
+		accountsTotal += rate
 	}
+
 	return slices.Concat([]rateSource{{"all plain rooms", plain}},
-		busiest(rooms, durable, "durable rooms"), busiest(accounts, inAccounts, "accounts"))
+		busiest(rooms, durable, "durable rooms"), busiest(accounts, accountsTotal, "accounts"))
 }
 
-// busiest returns the highest rates, and the rest of total as one more source, named "other" and kind.
+// busiest returns the sources with the highest rates, followed by an "other" entry for whatever remains of total. kind
+// is the plural noun for that entry, such as "accounts".
 func busiest(rates map[string]float64, total float64, kind string) []rateSource {
 	var sources []rateSource
 	for name, rate := range rates {
@@ -90,8 +97,10 @@ func busiest(rates map[string]float64, total float64, kind string) []rateSource 
 	if len(sources) == 0 {
 		return []rateSource{{"all " + kind, total}}
 	}
+
 	slices.SortFunc(sources, func(a, b rateSource) int { return cmp.Or(cmp.Compare(b.Rate, a.Rate), cmp.Compare(a.Name, b.Name)) })
 	sources = sources[:min(len(sources), maxListedSources/2)]
+
 	for _, s := range sources {
 		total -= s.Rate
 	}

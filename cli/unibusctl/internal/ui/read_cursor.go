@@ -7,14 +7,14 @@ import (
 	"unibus.internal/bus"
 )
 
-// This file keeps a user's read cursor from passing messages that they have not seen, and
-// tells them of those that they cannot see.
+// This file keeps a user's read cursor from skipping messages that they haven't seen, and tells them about messages
+// that they can no longer see.
 
 // recordMissed stores the latest reason why messages of a room were missed, for display in the web UI. The room need not be
 // subscribed yet.
-func (rm *roomManager) recordMissed(id bus.RoomID, why error) {
+func (rm *roomManager) recordMissed(id bus.RoomID, reason error) {
 	rm.mu.Lock()
-	rm.missed[id] = why.Error()
+	rm.missed[id] = reason.Error()
 	rm.mu.Unlock()
 	rm.server.dataChanged.notify()
 }
@@ -27,6 +27,7 @@ func (rm *roomManager) resubscribe(id bus.RoomID) {
 	r := rm.rooms[id]
 	delete(rm.rooms, id)
 	rm.mu.Unlock()
+
 	if r != nil {
 		r.sub.Unsubscribe()
 	}
@@ -46,19 +47,21 @@ func (r *room) observeTimeLocked(at time.Time) {
 // that have arrived since.
 func (rm *roomManager) readCursor(ctx context.Context, id bus.RoomID, last uint64, lastAt time.Time) (uint64, error) {
 	prefs := rm.server.prefs
-	read, known := prefs.readSeq(id)
-	if !known {
+	lastRead, known := prefs.readSeq(id)
+	if !known { // on the first run, everything counts as read
 		prefs.advance(id, last, lastAt)
 		return last, nil
 	}
-	next, err := rm.server.API.RewindCursor(ctx, id, min(read, last)+1, prefs.readTime(id))
+
+	next, err := rm.server.API.RewindCursor(ctx, id, min(lastRead, last)+1, prefs.readTime(id))
 	if err != nil {
 		return 0, err
 	}
-	back := next - 1
-	if back < read {
-		prefs.rewind(id, back)
+
+	cursor := next - 1
+	if cursor < lastRead {
+		prefs.rewind(id, cursor)
 		rm.recordMissed(id, bus.E(bus.Conflict, "an older state of room %s was restored: newer messages are lost", id))
 	}
-	return back, nil
+	return cursor, nil
 }

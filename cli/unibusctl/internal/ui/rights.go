@@ -8,10 +8,10 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// rightsView is what a grant allows, with one preset or pattern to a line.
+// rightsView describes what a grant allows, with one preset or pattern per line.
 type rightsView struct {
 	Summary  string        `json:"summary"` // all of it in one line, as the command line prints it
-	Groups   []rightsGroup `json:"groups"`  // none if the mode says it all
+	Groups   []rightsGroup `json:"groups"`  // empty if the mode alone describes the permissions
 	Warnings []string      `json:"warnings"`
 
 	Effective grantcheck.Description `json:"effective"`
@@ -22,21 +22,26 @@ type rightsGroup struct {
 	Values []string `json:"values"`
 }
 
-func describeRights(r bus.AccountRights) rightsView {
+// describePermissions lists an account grant's permissions by kind for display, with warnings about risky ones.
+func describePermissions(r bus.AccountRights) rightsView {
 	view := rightsView{Summary: r.String(), Warnings: r.Warnings(), Effective: grantcheck.Describe(r)}
 	if _, warning := grantcheck.OpenDirection(r); warning != "" {
 		view.Warnings = append(view.Warnings, warning)
 	}
+
 	add := func(label string, values ...string) {
 		if len(values) > 0 {
 			view.Groups = append(view.Groups, rightsGroup{label, values})
 		}
 	}
+
+	// Show the standard read-only permissions as one entry, and list only what goes beyond them.
 	if extra, isReadOnly := r.CutReadOnly(); isReadOnly {
 		add("access", readOnlyMode)
 		extra.Inbox = r.Inbox
 		r = extra
 	}
+
 	var presets []string
 	for _, p := range r.Presets {
 		presets = append(presets, string(p))
@@ -46,6 +51,7 @@ func describeRights(r bus.AccountRights) rightsView {
 	add("deny publish", r.Publish.Deny...)
 	add("allow subscribe", nameQueueGroups(r.Subscribe.Allow)...)
 	add("deny subscribe", nameQueueGroups(r.Subscribe.Deny)...)
+
 	if !r.Responses.IsZero() {
 		add("may send", describeResponseLimit(r.Responses))
 		view.Warnings = append(view.Warnings, "a response may go to any subject that the caller names, even a denied one")
@@ -79,7 +85,7 @@ func nameQueueGroups(patterns []string) (lines []string) {
 	return lines
 }
 
-// grantRow is a grant with its rights in words.
+// grantRow is a grant with a description of its permissions.
 type grantRow struct {
 	bus.GrantInfo
 	Rights     rightsView      `json:"rights"`
@@ -87,11 +93,12 @@ type grantRow struct {
 	NextRights string          `json:"afterwards_rights,omitempty"`
 }
 
+// describeGrants converts account grants for display, each with a prefilled form for editing it.
 func describeGrants(grants []bus.GrantInfo) []grantRow {
 	rows := []grantRow{}
 	for _, g := range grants {
-		row := grantRow{GrantInfo: g, Rights: describeRights(g.AccountRights), Form: fillPermissionsForm(g.AccountRights)}
-		if g.Afterwards != nil {
+		row := grantRow{GrantInfo: g, Rights: describePermissions(g.AccountRights), Form: fillPermissionsForm(g.AccountRights)}
+		if g.Afterwards != nil { // the grant that applies after this one expires
 			row.NextRights = g.Afterwards.String()
 		}
 		rows = append(rows, row)

@@ -73,7 +73,7 @@ func (s *server) loadUsersPage(ctx context.Context) (any, error) {
 		}
 	}
 	slices.SortFunc(page.Users, func(a, b userRow) int {
-		return cmp.Or(compareMachines(a.Machine, b.Machine), cmp.Compare(a.Hook, b.Hook),
+		return cmp.Or(comparePeopleFirst(a.Machine, b.Machine), cmp.Compare(a.Hook, b.Hook),
 			cmp.Compare(a.Handle, b.Handle))
 	})
 	for _, i := range lists.invites {
@@ -131,7 +131,7 @@ func (s *server) knownHandles(ctx context.Context) []string {
 		}
 	}
 	return slices.SortedFunc(maps.Keys(isMachine), func(a, b string) int {
-		return cmp.Or(compareMachines(isMachine[a], isMachine[b]), cmp.Compare(a, b))
+		return cmp.Or(comparePeopleFirst(isMachine[a], isMachine[b]), cmp.Compare(a, b))
 	})
 }
 
@@ -176,7 +176,7 @@ func (s *server) loadOwnAccess(ctx context.Context) (any, error) {
 		}
 		out.OtherMembers[g.Room] = []string{}
 		slices.SortFunc(members, func(a, b bus.MemberInfo) int {
-			return cmp.Or(compareMachines(a.Machine, b.Machine), cmp.Compare(a.DisplayName(), b.DisplayName()))
+			return cmp.Or(comparePeopleFirst(a.Machine, b.Machine), cmp.Compare(a.DisplayName(), b.DisplayName()))
 		})
 		for _, m := range members {
 			switch {
