@@ -30,7 +30,7 @@ const (
 	joinTimeout          = 5 * time.Second // for the subscription to a room that the user has just joined
 	joinPollInterval     = 500 * time.Millisecond
 	memberLookupInterval = 5 * time.Second  // for each unknown sender
-	shortKeyLength       = 8                // characters of an nkey that stand for an unknown handle
+	shortKeyLength       = 8                // characters of an nkey shown for an unknown user
 	requestTimeout       = 12 * time.Second // enough for two nodes that time out and a third that answers
 )
 
@@ -46,7 +46,7 @@ type message struct {
 	Seq        uint64    `json:"seq"` // 0: the room is not durable
 	At         time.Time `json:"at"`
 	SenderKey  string    `json:"by"`   // nkey of the sender
-	SenderName string    `json:"name"` // handle of the sender, or the start of their nkey
+	SenderName string    `json:"name"` // the sender's username, or the start of their nkey
 	FromHook   bool      `json:"hook,omitempty"`
 	FromNodes  bool      `json:"system,omitempty"`
 	Mine       bool      `json:"mine"`
@@ -78,8 +78,8 @@ type roomManager struct {
 	mu              sync.Mutex
 	conn            *client.Conn // nil until the first connection
 	status          client.Status
-	statusChangedAt time.Time       // when the status has changed
-	me              *bus.UserDetail // nil until the API has answered
+	statusChangedAt time.Time       // when the status last changed
+	me              *bus.UserDetail // the current user; nil until the API has responded
 	meErr           error           // error of the last request for me
 	rooms           map[bus.RoomID]*room
 	missed          map[bus.RoomID]string // why messages were missed most recently
@@ -93,7 +93,7 @@ type room struct {
 
 	received        uint64        // number of messages received
 	recent          []message     // the newest messages
-	lastPage        []message     // the stored messages that were read last, for the time without a quorum
+	lastPage        []message     // the last page of stored messages read, shown if there is no quorum
 	recentBytes     int           // bytes of text in recent
 	unreadPositions []uint64      // positions of the unread messages
 	untrackedUnread int           // number of older unread messages, whose positions are not tracked
@@ -137,10 +137,10 @@ func newRoomManager(s *server) *roomManager {
 	}
 }
 
-// run connects to the bus and stays subscribed to the user's rooms until ctx ends.
-// It returns an error if the identity is permanently rejected.
+// run connects to NATS and stays subscribed to the user's rooms until ctx is canceled. It returns an error if the
+// user's identity is permanently rejected.
 func (rm *roomManager) run(ctx context.Context, cfg client.DialConfig) error {
-	ctx, end := context.WithCancelCause(ctx)
+	ctx, cancel := context.WithCancelCause(ctx)
 	cfg.OnStatus = func(s client.Status) {
 		rm.mu.Lock()
 		rm.status = s
@@ -149,26 +149,27 @@ func (rm *roomManager) run(ctx context.Context, cfg client.DialConfig) error {
 		rm.server.dataChanged.notify()
 		rm.syncNeeded.notify()
 		if s == client.Revoked {
-			end(messaging.RevokedError())
+			cancel(messaging.RevokedError())
 		}
 	}
 	cfg.OnRooms = func([]bus.RoomGrant) { rm.server.accessChanged.notify(); rm.syncNeeded.notify() }
 	cfg.OnInvited = func(bus.RoomInvitation) { rm.syncNeeded.notify() }
-	cfg.OnMissed = func(id bus.RoomID, why error) {
-		rm.recordMissed(id, why)
-		if bus.CodeOf(why) == bus.Conflict {
+	cfg.OnMissed = func(id bus.RoomID, reason error) {
+		rm.recordMissed(id, reason)
+		if bus.CodeOf(reason) == bus.Conflict { // the room was restored from a backup
 			rm.resubscribe(id)
 		}
 	}
+
 	var workers sync.WaitGroup
 	defer workers.Wait()
-	defer end(nil)
+	defer cancel(nil)
 	workers.Go(func() { rm.processPending(ctx) })
 	workers.Go(func() { rm.replayOlderAlerts(ctx) })
 	workers.Go(func() {
 		conn, err := client.Dial(ctx, cfg)
 		if err != nil {
-			end(err)
+			cancel(err)
 			return
 		}
 		rm.mu.Lock()
@@ -178,14 +179,16 @@ func (rm *roomManager) run(ctx context.Context, cfg client.DialConfig) error {
 		<-ctx.Done()
 		conn.Close()
 	})
+
 	tick := time.NewTicker(roomSyncInterval)
 	defer tick.Stop()
 	for {
 		wake := rm.syncNeeded.changed()
 		if rm.syncRooms(ctx) {
-			end(bus.E(bus.Unauthenticated, "the NATS servers rejected your login").
+			cancel(bus.E(bus.Unauthenticated, "the NATS servers rejected your login").
 				WithHint("ask an admin: unibusctl user show %s", rm.server.API.Key()))
 		}
+
 		var retry <-chan time.Time
 		if rm.hasRoomsToRetry() {
 			retry = time.After(roomRetryInterval)
@@ -195,15 +198,15 @@ func (rm *roomManager) run(ctx context.Context, cfg client.DialConfig) error {
 		case <-retry:
 		case <-tick.C:
 		case <-ctx.Done():
-			if why := new(bus.Error); errors.As(context.Cause(ctx), &why) {
-				return why
+			if busErr := new(bus.Error); errors.As(context.Cause(ctx), &busErr) {
+				return busErr
 			}
 			return nil
 		}
 	}
 }
 
-// hasRoomsToRetry reports whether a subscription has failed for a reason that may soon be gone.
+// hasRoomsToRetry reports whether subscribing to a room has failed with an error that may be temporary.
 func (rm *roomManager) hasRoomsToRetry() bool {
 	rm.mu.Lock()
 	defer rm.mu.Unlock()
@@ -222,6 +225,7 @@ func (rm *roomManager) syncRooms(ctx context.Context) (rejected bool) {
 	reqCtx, cancel := context.WithTimeout(ctx, requestTimeout)
 	me, err := rm.server.API.Me(reqCtx)
 	cancel()
+
 	rm.mu.Lock()
 	rm.meErr = err
 	if err == nil {
@@ -231,18 +235,20 @@ func (rm *roomManager) syncRooms(ctx context.Context) (rejected bool) {
 	refused := rm.status == client.Refused
 	rm.mu.Unlock()
 	rm.server.dataChanged.notify()
+
 	if err != nil || conn == nil {
 		return refused && bus.CodeOf(err) == bus.Unauthenticated
 	}
+
 	rm.unsubscribeLeftRooms(me.Rooms)
-	defer rm.roomAdded.notify() // at the end, so that old alerts do not delay the rooms themselves
-	var all sync.WaitGroup
-	defer all.Wait()
+	defer rm.roomAdded.notify() // at the end, so that replaying old alerts doesn't delay subscribing
+	var wg sync.WaitGroup
+	defer wg.Wait()
 	semaphore := make(chan struct{}, maxParallelRooms)
 	for _, g := range me.Rooms {
 		select {
 		case semaphore <- struct{}{}:
-			all.Go(func() {
+			wg.Go(func() {
 				rm.subscribe(ctx, conn, g.Room)
 				<-semaphore
 			})
@@ -258,24 +264,26 @@ func (rm *roomManager) unsubscribeLeftRooms(grants []bus.RoomGrant) {
 	hasLeft := func(id bus.RoomID) bool {
 		return !slices.ContainsFunc(grants, func(g bus.RoomGrant) bool { return g.Room == id })
 	}
-	var gone []*client.RoomSubscription
+
+	var leftSubs []*client.RoomSubscription
 	rm.mu.Lock()
 	for id, r := range rm.rooms {
 		if hasLeft(id) {
-			gone = append(gone, r.sub)
+			leftSubs = append(leftSubs, r.sub)
 			delete(rm.rooms, id)
 		}
 	}
 	maps.DeleteFunc(rm.missed, func(id bus.RoomID, _ string) bool { return hasLeft(id) })
 	maps.DeleteFunc(rm.openErrs, func(id bus.RoomID, _ error) bool { return hasLeft(id) })
 	rm.mu.Unlock()
-	for _, sub := range gone {
+
+	for _, sub := range leftSubs {
 		sub.Unsubscribe()
 	}
 }
 
-// subscribe subscribes to a room, unless it is subscribed already, and counts the unread
-// messages. If it fails, the next syncRooms tries again.
+// subscribe subscribes to a room and counts its unread messages, unless it is already subscribed. If it fails, the next
+// syncRooms tries again.
 func (rm *roomManager) subscribe(ctx context.Context, conn *client.Conn, id bus.RoomID) {
 	rm.mu.Lock()
 	_, subscribed := rm.rooms[id]
@@ -283,6 +291,7 @@ func (rm *roomManager) subscribe(ctx context.Context, conn *client.Conn, id bus.
 	if subscribed {
 		return
 	}
+
 	r, err := rm.openRoom(ctx, conn, id)
 	rm.mu.Lock()
 	defer rm.mu.Unlock()
@@ -291,11 +300,12 @@ func (rm *roomManager) subscribe(ctx context.Context, conn *client.Conn, id bus.
 		return
 	}
 	delete(rm.openErrs, id)
-	rm.rooms[id] = r // not earlier: a page could read the history before the subscription begins
+	rm.rooms[id] = r // only now, or a page could read the history before the subscription begins
 	rm.pendingAdded.notify()
 	rm.server.dataChanged.notify()
 }
 
+// openRoom subscribes to a room and, if it is durable, loads its recent and unread messages.
 func (rm *roomManager) openRoom(ctx context.Context, conn *client.Conn, id bus.RoomID) (*room, error) {
 	reqCtx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
@@ -303,6 +313,7 @@ func (rm *roomManager) openRoom(ctx context.Context, conn *client.Conn, id bus.R
 	if err != nil {
 		return nil, err
 	}
+
 	r := &room{
 		Room: opened, members: map[bus.UserKey]bus.MemberInfo{bus.SystemKey(): {Handle: bus.SystemHandle}},
 		lookedUpAt: map[bus.UserKey]time.Time{},
@@ -312,7 +323,8 @@ func (rm *roomManager) openRoom(ctx context.Context, conn *client.Conn, id bus.R
 	if err != nil {
 		return nil, err
 	}
-	if opened.Durable() { // after subscribing, so that no message falls between backlog and subscription
+
+	if opened.Durable() { // after subscribing, so that no message falls between the two
 		if err := rm.loadBacklog(ctx, r); err != nil {
 			r.sub.Unsubscribe()
 			return nil, err
@@ -321,23 +333,26 @@ func (rm *roomManager) openRoom(ctx context.Context, conn *client.Conn, id bus.R
 	return r, nil
 }
 
-// handleMessage adds a received message to the room's cache, and notifies the open tabs.
+// handleMessage adds a received message to the room's cache and unread count, and notifies the open tabs.
 func (rm *roomManager) handleMessage(r *room, m client.Message) {
 	rm.mu.Lock()
 	defer rm.server.dataChanged.notify()
 	defer rm.mu.Unlock()
+
 	r.received++
 	r.observeTimeLocked(m.Time)
 	shown := rm.convertMessage(m)
 	shown.Index = r.received
-	shown.Late = m.Seq > 0 && (rm.status == client.Disconnected || m.Time.Before(rm.statusChangedAt))
+	shown.Late = m.Seq > 0 && (rm.status == client.Disconnected || m.Time.Before(rm.statusChangedAt)) // stored during a disconnect
+
 	r.recent = append(r.recent, shown)
 	r.recentBytes += len(shown.Text)
 	for r.isCacheOverfull() {
 		r.recentBytes -= len(r.recent[0].Text)
-		r.recent[0] = message{} // frees the text: the array outlives the slice
+		r.recent[0] = message{} // frees the text, because the array outlives the slice
 		r.recent = r.recent[1:]
 	}
+
 	if !shown.Mine {
 		r.unreadPositions = append(r.unreadPositions, shown.position())
 		if len(r.unreadPositions) > maxTrackedUnread {
@@ -345,6 +360,8 @@ func (rm *roomManager) handleMessage(r *room, m client.Message) {
 			r.unreadPositions = r.unreadPositions[1:]
 		}
 	}
+
+	// Alerts and notifications need the sender, whose lookup can block, so they are handled in the background.
 	mentioned := !shown.Mine && rm.me != nil && mentions(shown.Text, string(rm.me.Handle))
 	mayChangeAlerts := r.Durable() && alerts.IsRelevant(m.Topic, r.members[m.Sender])
 	if mentioned || mayChangeAlerts {
@@ -353,11 +370,12 @@ func (rm *roomManager) handleMessage(r *room, m client.Message) {
 	}
 }
 
-// handleDeleted drops the text of a deleted message, and notifies the open tabs.
+// handleDeleted removes a deleted message from the room's cached state, and notifies the open tabs.
 func (rm *roomManager) handleDeleted(r *room, seq uint64) {
 	rm.mu.Lock()
 	defer rm.server.dataChanged.notify()
 	defer rm.mu.Unlock()
+
 	r.deleted = append(r.deleted, seq)
 	r.alertState.Remove(seq)
 	r.lastPage = slices.DeleteFunc(r.lastPage, func(m message) bool { return m.Seq == seq })
@@ -365,6 +383,8 @@ func (rm *roomManager) handleDeleted(r *room, seq uint64) {
 		r.notification = nil
 	}
 	r.unreadPositions = slices.DeleteFunc(r.unreadPositions, func(n uint64) bool { return n == seq })
+
+	// Keep the entry in r.recent, because messages there are found by counting.
 	for i, m := range r.recent {
 		if m.Seq == seq {
 			r.recentBytes -= len(m.Text)
@@ -383,9 +403,10 @@ func (rm *roomManager) deletedSince(r *room, n int) []uint64 {
 	return slices.Clone(r.deleted[min(n, len(r.deleted)):])
 }
 
-// convertMessage converts m to the form that is sent to the browser. It leaves the sender's name unset.
+// convertMessage converts m to the form that is sent to the browser, with at most maxTextBytes of text. It leaves the
+// sender's name unset.
 func (rm *roomManager) convertMessage(m client.Message) message {
-	body, _ := bus.SplitOriginal(m.Header.Get(bus.OriginalHeader), m.Data)
+	body, _ := bus.SplitOriginal(m.Header.Get(bus.OriginalHeader), m.Data) // drop a webhook's original document
 	converted := message{
 		Seq: m.Seq, At: m.Time, sender: m.Sender, SenderKey: m.Sender.NKey(), Mine: m.Sender == rm.server.API.Key(),
 		Topic: m.Topic, Size: len(body), Complete: len(body) <= maxTextBytes, Alerts: alertsInMessage(m),
@@ -394,14 +415,15 @@ func (rm *roomManager) convertMessage(m client.Message) message {
 	if converted.At.IsZero() {
 		converted.At = rm.server.now()
 	}
+
 	text := body[:min(len(body), maxTextBytes)]
-	if !converted.Complete { // the cut may be within a character
+	if !converted.Complete { // the cut may have split a character
 		text = []byte(strings.ToValidUTF8(string(text), ""))
 	}
 	if utf8.Valid(text) {
 		converted.Text = term.Printable(string(text))
 	} else {
-		converted.Complete = false
+		converted.Complete = false // binary data isn't shown
 	}
 	return converted
 }
@@ -411,21 +433,23 @@ func (rm *roomManager) convertMessage(m client.Message) message {
 func (rm *roomManager) findRoom(id bus.RoomID) (*room, error) {
 	rm.mu.Lock()
 	defer rm.mu.Unlock()
+
 	if r := rm.rooms[id]; r != nil {
 		return r, nil
 	}
 	if rm.me != nil && !slices.ContainsFunc(rm.me.Rooms, func(g bus.RoomGrant) bool { return g.Room == id }) {
 		return nil, bus.E(bus.NotFound, "you are not a member of room %s", id)
 	}
-	if why := new(bus.Error); errors.As(rm.openErrs[id], &why) {
-		e := bus.E(bus.Unavailable, "room %s is not available yet: %w", id, why)
-		e.Hint = why.Hint
+
+	if cause := new(bus.Error); errors.As(rm.openErrs[id], &cause) {
+		e := bus.E(bus.Unavailable, "room %s is not available yet: %w", id, cause)
+		e.Hint = cause.Hint
 		return nil, e
 	}
 	return nil, bus.E(bus.Unavailable, "room %s is not available yet", id)
 }
 
-// awaitRoom is like findRoom, but waits until a new room is subscribed, or ctx ends.
+// awaitRoom is like findRoom, but waits until a new room is subscribed or ctx is canceled.
 func (rm *roomManager) awaitRoom(ctx context.Context, id bus.RoomID) (*room, error) {
 	for {
 		wake := rm.server.dataChanged.changed()
@@ -441,13 +465,14 @@ func (rm *roomManager) awaitRoom(ctx context.Context, id bus.RoomID) (*room, err
 	}
 }
 
-// awaitJoinedRoom waits up to joinTimeout until a room that the user has just joined is
-// subscribed, so that the page can show it at once.
+// awaitJoinedRoom waits up to joinTimeout until a room that the user has just joined is subscribed, so that the page
+// can show it immediately.
 func (rm *roomManager) awaitJoinedRoom(ctx context.Context, id bus.RoomID) {
 	ctx, cancel := context.WithTimeout(ctx, joinTimeout)
 	defer cancel()
-	again := time.NewTicker(joinPollInterval)
-	defer again.Stop()
+	resync := time.NewTicker(joinPollInterval)
+	defer resync.Stop()
+
 	rm.syncNeeded.notify()
 	for {
 		wake := rm.server.dataChanged.changed()
@@ -456,7 +481,7 @@ func (rm *roomManager) awaitJoinedRoom(ctx context.Context, id bus.RoomID) {
 		}
 		select {
 		case <-wake:
-		case <-again.C:
+		case <-resync.C:
 			rm.syncNeeded.notify()
 		case <-ctx.Done():
 			return
@@ -469,18 +494,21 @@ func (rm *roomManager) awaitJoinedRoom(ctx context.Context, id bus.RoomID) {
 func (rm *roomManager) messagesSince(r *room, n uint64) (messages []message, gap bool, missed string) {
 	rm.mu.Lock()
 	defer rm.mu.Unlock()
-	first := r.received - uint64(len(r.recent)) + 1
-	gap = n+1 < first
-	return append([]message{}, r.recent[min(max(n+1, first)-first, uint64(len(r.recent))):]...), gap, rm.missed[r.ID()]
+	oldestCached := r.received - uint64(len(r.recent)) + 1
+	gap = n+1 < oldestCached
+	return append([]message{}, r.recent[min(max(n+1, oldestCached)-oldestCached, uint64(len(r.recent))):]...), gap, rm.missed[r.ID()]
 }
 
-// cachedHistory returns the newest messages of a durable room that this process has, without a request.
+// cachedHistory returns the messages of a durable room that this process has cached, in order and without deleted ones.
+// It makes no requests.
 func (rm *roomManager) cachedHistory(r *room) []message {
 	rm.mu.Lock()
 	defer rm.mu.Unlock()
+
 	all := slices.DeleteFunc(slices.Concat(r.lastPage, r.recent), func(m message) bool { return slices.Contains(r.deleted, m.Seq) })
 	slices.SortStableFunc(all, func(a, b message) int { return cmp.Compare(a.Seq, b.Seq) })
 	all = slices.CompactFunc(all, func(a, b message) bool { return a.Seq == b.Seq })
+
 	for i, m := range all {
 		all[i] = r.withSenderLocked(m)
 	}
@@ -490,78 +518,90 @@ func (rm *roomManager) cachedHistory(r *room) []message {
 // loadHistory reads one page of a durable room's messages that precede sequence number before, or the newest page if before is
 // 0. more is true if there may be older messages. Each sender's messages are in the order in which they were sent.
 func (rm *roomManager) loadHistory(ctx context.Context, r *room, before uint64) (page []message, more bool, err error) {
-	var found []client.Message
+	var stored []client.Message
 	if before == 0 {
-		found, err = r.History(ctx, client.MessageQuery{Newest: true, Limit: pageSize})
-		more = len(found) > 0 && found[0].Seq > 1
-		if err == nil && len(found) == 0 { // perhaps the newest ones are all deleted
-			var at time.Time
-			// not deleted but undecryptable, like all older ones
-			if before, at, err = r.Cursor(ctx, client.FromNow()); !at.IsZero() {
+		stored, err = r.History(ctx, client.MessageQuery{Newest: true, Limit: pageSize})
+		more = len(stored) > 0 && stored[0].Seq > 1
+
+		// If the newest messages were all deleted, search backwards from the end of the room. But if the newest message
+		// has a time, it exists and just can't be decrypted, and neither can older ones.
+		if err == nil && len(stored) == 0 {
+			var newestAt time.Time
+			if before, newestAt, err = r.Cursor(ctx, client.FromNow()); !newestAt.IsZero() {
 				before = 0
 			}
 		}
 	}
+
 	if err == nil && before != 0 {
-		found, more, err = readBefore(ctx, r.Room, before)
+		stored, more, err = readBefore(ctx, r.Room, before)
 	}
 	if err != nil {
 		return nil, false, err
 	}
+
 	page = []message{}
-	for _, m := range client.Ordered(found) {
+	for _, m := range client.Ordered(stored) {
 		page = append(page, rm.convertMessage(m))
 	}
 	rm.setSenderNames(ctx, r, page)
 	return page, more, nil
 }
 
-// loadAround reads one page of a durable room's messages, starting after sequence number position minus before. hasNewer is
-// true if there may be newer messages.
+// loadAround reads one page of a durable room's messages, starting a number of messages (before) ahead of sequence
+// number position. hasNewer is true if there may be newer messages.
 func (rm *roomManager) loadAround(ctx context.Context, r *room, position, before uint64) (page []message, hasNewer bool, err error) {
 	after := position - min(position, before)
-	found, err := r.History(ctx, client.MessageQuery{After: after, Limit: pageSize})
+	stored, err := r.History(ctx, client.MessageQuery{After: after, Limit: pageSize})
 	if err != nil {
 		return nil, false, err
 	}
+
 	page = []message{}
-	for _, m := range client.Ordered(found) {
+	for _, m := range client.Ordered(stored) {
 		page = append(page, rm.convertMessage(m))
 	}
 	rm.setSenderNames(ctx, r, page)
-	if n := len(found); n > 0 && n < pageSize { // a page also ends at a size, and lacks what cannot be decrypted
-		found, err = r.History(ctx, client.MessageQuery{After: found[n-1].Seq, Limit: 1})
+
+	// A short page doesn't mean that there are no more messages. Pages also have a size limit, and omit what can't be
+	// decrypted.
+	if n := len(stored); n > 0 && n < pageSize {
+		stored, err = r.History(ctx, client.MessageQuery{After: stored[n-1].Seq, Limit: 1})
 	}
-	return page, len(found) > 0, err
+	return page, len(stored) > 0, err
 }
 
-// readBefore reads the stored messages that immediately precede sequence number before. Deleted and expired messages leave
-// gaps, so it searches further back until it finds some.
-func readBefore(ctx context.Context, r *client.Room, before uint64) (found []client.Message, more bool, err error) {
-	for back := uint64(pageSize); ; back *= 4 {
-		after := max(before, back+1) - back - 1
+// readBefore reads up to pageSize stored messages that immediately precede sequence number before. more is true if
+// there may be older ones. Deleted and expired messages leave gaps, so it searches further back until it finds some.
+func readBefore(ctx context.Context, r *client.Room, before uint64) (messages []client.Message, more bool, err error) {
+	for distance := uint64(pageSize); ; distance *= 4 {
+		after := max(before, distance+1) - distance - 1
 		more = after > 0
-		for at := after; ; {
-			page, err := r.History(ctx, client.MessageQuery{After: at, Limit: pageSize})
+
+		// Read forwards up to before, keeping the last pageSize messages.
+		for cursor := after; ; {
+			page, err := r.History(ctx, client.MessageQuery{After: cursor, Limit: pageSize})
 			if err != nil {
 				return nil, false, err
 			}
-			older := slices.IndexFunc(page, func(m client.Message) bool { return m.Seq >= before })
-			if older >= 0 {
-				page = page[:older]
+			cutoff := slices.IndexFunc(page, func(m client.Message) bool { return m.Seq >= before })
+			if cutoff >= 0 {
+				page = page[:cutoff]
 			}
-			found = append(found, page...)
-			if len(found) > pageSize {
-				found = found[len(found)-pageSize:]
+
+			messages = append(messages, page...)
+			if len(messages) > pageSize {
+				messages = messages[len(messages)-pageSize:]
 				more = true
 			}
-			if older >= 0 || len(page) == 0 {
+			if cutoff >= 0 || len(page) == 0 {
 				break
 			}
-			at = page[len(page)-1].Seq
+			cursor = page[len(page)-1].Seq
 		}
-		if len(found) > 0 || after == 0 {
-			return found, more, nil
+
+		if len(messages) > 0 || after == 0 {
+			return messages, more, nil
 		}
 	}
 }
@@ -571,6 +611,7 @@ func (rm *roomManager) setSenderNames(ctx context.Context, r *room, messages []m
 	for _, m := range messages {
 		rm.resolveSender(ctx, r, m.sender)
 	}
+
 	rm.mu.Lock()
 	defer rm.mu.Unlock()
 	for i, m := range messages {
@@ -596,11 +637,11 @@ func (rm *roomManager) resolveSender(ctx context.Context, r *room, sender bus.Us
 	}
 }
 
-// loadMembers fetches and caches the room's members.
+// loadMembers fetches and caches the room's members. On error, the cache stays as it is.
 func (rm *roomManager) loadMembers(ctx context.Context, r *room) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	if members, err := rm.server.API.Members(ctx, r.ID(), true); err == nil {
+	if members, err := rm.server.API.Members(ctx, r.ID(), true /* include former members */); err == nil {
 		rm.cacheMembers(r, members)
 	}
 }
@@ -614,10 +655,11 @@ func (rm *roomManager) cacheMembers(r *room, members []bus.MemberInfo) {
 	}
 }
 
-// markRead records that the user has read a room up to a position.
+// markRead records that the user has read a room up to position, and updates its unread count.
 func (rm *roomManager) markRead(r *room, position uint64) {
 	rm.mu.Lock()
 	if position > r.readCursor {
+		// The oldest unread messages are only counted, so estimate how many of them remain.
 		r.untrackedUnread -= int(position - r.readCursor)
 		reachesTracked := len(r.unreadPositions) > 0 && position >= slices.Min(r.unreadPositions)
 		if r.untrackedUnread < 0 || reachesTracked {
@@ -628,6 +670,7 @@ func (rm *roomManager) markRead(r *room, position uint64) {
 	}
 	at := r.newestAt
 	rm.mu.Unlock()
+
 	if r.Durable() {
 		rm.server.prefs.advance(r.ID(), position, at)
 	}
@@ -643,7 +686,7 @@ func (rm *roomManager) readState(r *room) (received, read, firstUnread uint64) {
 	case r.untrackedUnread > 0:
 		firstUnread = r.readCursor + 1
 	case len(r.unreadPositions) > 0:
-		firstUnread = slices.Min(r.unreadPositions) // positions are in sender order, not sorted
+		firstUnread = slices.Min(r.unreadPositions) // positions are in the senders' order, not sorted
 	}
 	return r.received, r.readCursor, firstUnread
 }

@@ -29,59 +29,67 @@ type searchHit struct {
 	message
 }
 
-// search scans the stored messages of the user's rooms locally, because the servers have no index and cannot
-// read encrypted rooms. Nothing is cached.
+// search returns the newest messages that match the request, from one room or all of the user's rooms. It scans the
+// stored messages locally, because the servers have no index and can't read encrypted rooms. Nothing is cached.
 func (s *server) search(ctx context.Context, in actionRequest) (searchResult, error) {
 	ctx, cancel := context.WithTimeout(ctx, searchTimeout)
 	defer cancel()
-	want := messaging.Filter{Words: in.Text, Sender: in.User}
+
+	filter := messaging.Filter{Words: in.Text, Sender: in.User}
 	if in.Until != nil {
-		want.Until = *in.Until
+		filter.Until = *in.Until
 	}
 	if in.Since != nil {
-		want.Since = *in.Since
+		filter.Since = *in.Since
 	}
+
 	s.manager.mu.Lock()
 	me := s.manager.me
 	s.manager.mu.Unlock()
 	if me == nil {
 		return searchResult{}, bus.E(bus.Unavailable, "your room list hasn't loaded yet")
 	}
-	out := searchResult{Hits: []searchHit{}, IncompleteRooms: []bus.RoomID{}}
+
+	result := searchResult{Hits: []searchHit{}, IncompleteRooms: []bus.RoomID{}}
 	var mu sync.Mutex
-	var all sync.WaitGroup
+	var wg sync.WaitGroup
 	semaphore := make(chan struct{}, maxParallelRooms)
 	for _, g := range me.Rooms {
 		if in.Room != "" && in.Room != g.Room {
 			continue
 		}
 		semaphore <- struct{}{}
-		all.Go(func() {
+		wg.Go(func() {
 			defer func() { <-semaphore }()
-			hits, err := s.searchRoom(ctx, g.Room, want)
+			hits, err := s.searchRoom(ctx, g.Room, filter)
 			mu.Lock()
 			defer mu.Unlock()
-			out.Hits = append(out.Hits, hits...)
+			result.Hits = append(result.Hits, hits...)
 			if err != nil {
-				out.IncompleteRooms = append(out.IncompleteRooms, g.Room)
+				result.IncompleteRooms = append(result.IncompleteRooms, g.Room)
 			}
 		})
 	}
-	all.Wait()
-	slices.Sort(out.IncompleteRooms)
-	slices.SortFunc(out.Hits, func(a, b searchHit) int { return cmp.Or(b.At.Compare(a.At), cmp.Compare(b.Seq, a.Seq)) })
-	out.More = len(out.Hits) > maxSearchHits
-	if out.More {
-		out.Hits = out.Hits[:maxSearchHits]
+	wg.Wait()
+
+	slices.Sort(result.IncompleteRooms)
+	slices.SortFunc(result.Hits, func(a, b searchHit) int { return cmp.Or(b.At.Compare(a.At), cmp.Compare(b.Seq, a.Seq)) })
+	result.More = len(result.Hits) > maxSearchHits
+	if result.More {
+		result.Hits = result.Hits[:maxSearchHits]
 	}
-	return out, nil
+	return result, nil
 }
 
-func (s *server) searchRoom(ctx context.Context, id bus.RoomID, want messaging.Filter) ([]searchHit, error) {
+// searchRoom returns the newest stored messages in one room that match filter. It returns up to one more than
+// maxSearchHits, so that the caller can tell whether there are more. On error, it also returns what it has found so
+// far.
+func (s *server) searchRoom(ctx context.Context, id bus.RoomID, filter messaging.Filter) ([]searchHit, error) {
 	r, err := s.manager.awaitRoom(ctx, id) // wait, or a search right after startup would find nothing
 	if err != nil || !r.Durable() {
 		return nil, err
 	}
+
 	memberOf := func(k bus.UserKey) bus.MemberInfo {
 		s.manager.resolveSender(ctx, r, k)
 		s.manager.mu.Lock()
@@ -89,15 +97,17 @@ func (s *server) searchRoom(ctx context.Context, id bus.RoomID, want messaging.F
 		return r.members[k]
 	}
 	session := &messaging.Session{Console: s.console}
-	all, err := session.FindNewest(ctx, r.Room, want, func(m client.Message) bool { return want.Matches(m, memberOf(m.Sender)) },
+	matches, err := session.FindNewest(ctx, r.Room, filter, func(m client.Message) bool { return filter.Matches(m, memberOf(m.Sender)) },
 		maxSearchHits+1)
-	page := make([]message, 0, len(all))
-	for _, m := range all {
-		page = append(page, s.manager.convertMessage(m))
+
+	messages := make([]message, 0, len(matches))
+	for _, m := range matches {
+		messages = append(messages, s.manager.convertMessage(m))
 	}
-	s.manager.setSenderNames(ctx, r, page)
-	hits := make([]searchHit, 0, len(page))
-	for _, m := range page {
+	s.manager.setSenderNames(ctx, r, messages)
+
+	hits := make([]searchHit, 0, len(messages))
+	for _, m := range messages {
 		hits = append(hits, searchHit{r.ID(), m})
 	}
 	return hits, err

@@ -45,14 +45,14 @@ func buildIndexPage() (page []byte, policy string) {
 	return page, fmt.Sprintf(contentSecurityPolicy, base64.StdEncoding.EncodeToString(digest[:]))
 }
 
-// unauthenticatedReadTimeout limits the time to send a request without a session. Any process of this
-// machine could otherwise hold connections for ever.
+// unauthenticatedReadTimeout limits the time to send a request without a session. Any local process could otherwise
+// hold connections open forever.
 const unauthenticatedReadTimeout = 3 * time.Second
 
 // maxBodyBytes limits the body of every request except a file upload. It allows for the JSON encoding of a 1 MB message.
 const maxBodyBytes = 4 << 20
 
-// Limits of requests that anybody on this machine can send.
+// Limits for requests that anybody on this host can send.
 const (
 	maxLoginBodyBytes     = 1 << 10
 	maxRequestHeaderBytes = 16 << 10
@@ -95,20 +95,22 @@ type server struct {
 // Run serves the web UI until ctx is done or the user's identity is permanently rejected. The first line that it prints on
 // stdout is the UI's URL.
 func Run(ctx context.Context, c *term.Console, o Options) error {
-	at, err := netip.ParseAddrPort(o.Listen)
-	if err != nil || !at.Addr().IsLoopback() {
+	addr, err := netip.ParseAddrPort(o.Listen)
+	if err != nil || !addr.Addr().IsLoopback() {
 		return term.Usagef("--listen %s is not a loopback address with a port, such as 127.0.0.1:8499", term.Quote(o.Listen))
 	}
+
 	prefs, err := openPrefs(o.PrefsFile)
 	if err != nil {
 		return err
 	}
-	listeners, err := listenLoopback(ctx, at)
+	listeners, err := listenLoopback(ctx, addr)
 	if err != nil {
-		return bus.E(bus.Conflict, "cannot listen on %s: %w", at, err).WithHint("unibusctl ui")
+		return bus.E(bus.Conflict, "cannot listen on %s: %w", addr, err).WithHint("unibusctl ui")
 	}
-	ctx, end := context.WithCancelCause(ctx)
-	defer end(nil)
+
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
 	s := &server{
 		Options: o, authenticator: newAuthenticator(addressOf(listeners[0]), c.Now, o.Rand), console: c,
 		dataChanged: new(notifier), accessChanged: new(notifier), prefs: prefs, runCtx: ctx,
@@ -116,18 +118,20 @@ func Run(ctx context.Context, c *term.Console, o Options) error {
 	s.manager = newRoomManager(s)
 	s.monitor = newClusterMonitor(s)
 	s.queues = &queueMonitor{server: s, rooms: map[bus.RoomID]roomQueues{}}
+
 	link := s.newLoginLink(s.address)
 	if err := c.Printf("%s", link); err != nil {
 		return errors.Join(err, closeListeners(listeners))
 	}
+
 	defer s.accountConns.close()
 	var workers sync.WaitGroup
 	defer workers.Wait()
-	defer end(nil)
+	defer cancel(nil)
 	if o.Open {
 		workers.Go(func() { s.openBrowser(ctx, link) })
 	}
-	workers.Go(func() { end(s.manager.run(ctx, o.Bus)) })
+	workers.Go(func() { cancel(s.manager.run(ctx, o.Bus)) })
 	workers.Go(func() { s.monitor.run(ctx) })
 	workers.Go(func() { s.savePrefsLoop(ctx) })
 	go s.printLinksOnEnter(ctx)
@@ -141,30 +145,32 @@ func Run(ctx context.Context, c *term.Console, o Options) error {
 		if bus.CodeOf(context.Cause(ctx)) == bus.Unauthenticated {
 			<-time.After(time.Second) // lets a reconnecting tab receive the reason too
 		}
-		shutdownCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Second) // time to send the pages their last event
-		defer cancel()
+		shutdownCtx, cancelShutdown := context.WithTimeout(context.WithoutCancel(ctx), time.Second) // time to send the pages their last event
+		defer cancelShutdown()
 		_ = httpServer.Shutdown(shutdownCtx)
 		_ = httpServer.Close()
 	})
+
 	for _, other := range listeners[1:] {
 		workers.Go(func() { _ = httpServer.Serve(other) })
 	}
 	if err := httpServer.Serve(listeners[0]); !errors.Is(err, http.ErrServerClosed) {
 		return fmt.Errorf("cannot serve the web UI: %w", err)
 	}
-	if why := context.Cause(ctx); !errors.Is(why, context.Canceled) {
-		return why
+	if cause := context.Cause(ctx); !errors.Is(cause, context.Canceled) {
+		return cause
 	}
 	return ctx.Err()
 }
 
-// printLinksOnEnter prints a new link each time the user presses Enter: for another tab, or
-// because the first link has expired.
+// printLinksOnEnter prints a new login link each time the user presses Enter, for another tab or because the first link
+// has expired.
 func (s *server) printLinksOnEnter(ctx context.Context) {
 	lines := s.console.WatchEnterKey(ctx)
 	if lines == nil {
-		return
+		return // the console can't be watched for key presses
 	}
+
 	s.console.Infof("the login link works once, and expires in a minute. Press Enter for a new link, or Ctrl-C to stop the web UI")
 	for range lines {
 		if s.console.Printf("%s", s.newLoginLink(s.address)) != nil {
@@ -174,8 +180,7 @@ func (s *server) printLinksOnEnter(ctx context.Context) {
 	}
 }
 
-// savePrefsLoop saves the read positions every two seconds, and when ctx ends. It reports
-// only the first error.
+// savePrefsLoop saves the preferences every two seconds, and when ctx is canceled. It reports only the first error.
 func (s *server) savePrefsLoop(ctx context.Context) {
 	tick := time.NewTicker(2 * time.Second)
 	defer tick.Stop()
@@ -193,39 +198,42 @@ func (s *server) savePrefsLoop(ctx context.Context) {
 	}
 }
 
-// handler returns the web UI's HTTP handler. It serves static files to anyone on this machine, and everything else only to
+// handler returns the web UI's HTTP handler. It serves static files to anyone on this host, and everything else only to
 // requests with a valid session.
 func (s *server) handler() http.Handler {
 	files, _ := fs.Sub(webFiles, "web") // the folder is embedded in the program
-	inside := http.NewServeMux()
-	inside.HandleFunc("GET /events", s.handleEvents)
-	inside.HandleFunc("POST /do/{what}", s.handleAction)
-	inside.HandleFunc("GET /rooms/{room}/files/{name}", fileHandler(s.handleDownload))
-	inside.HandleFunc("PUT /rooms/{room}/files/{name}", fileHandler(s.handleUpload))
+	protected := http.NewServeMux()
+	protected.HandleFunc("GET /events", s.handleEvents)
+	protected.HandleFunc("POST /do/{what}", s.handleAction)
+	protected.HandleFunc("GET /rooms/{room}/files/{name}", fileHandler(s.handleDownload))
+	protected.HandleFunc("PUT /rooms/{room}/files/{name}", fileHandler(s.handleUpload))
 
 	page, policy := buildIndexPage()
-	all := http.NewServeMux()
-	all.HandleFunc("GET /{$}", func(w http.ResponseWriter, _ *http.Request) {
+	mux := http.NewServeMux()
+	mux.HandleFunc("GET /{$}", func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Content-Type", "text/html; charset=utf-8")
 		_, _ = w.Write(page)
 	})
-	all.Handle("/", scriptHandler(files))
-	all.HandleFunc("POST /enter", s.handleLogin)
+	mux.Handle("/", scriptHandler(files))
+	mux.HandleFunc("POST /enter", s.handleLogin)
+
 	for _, path := range []string{"/events", "/do/", "/rooms/"} {
-		all.HandleFunc(path, func(w http.ResponseWriter, r *http.Request) {
+		mux.HandleFunc(path, func(w http.ResponseWriter, r *http.Request) {
 			if !s.hasValidSession(r) {
 				writeJSON(w, nil, bus.E(bus.Unauthenticated, "your web UI session has ended").WithHint("unibusctl ui"))
 				return
 			}
-			w.Header().Set("Proof", s.serverProof)
+			w.Header().Set("Proof", s.serverProof) // lets the page verify that it still talks to this process
 			plain, err := decryptRequest(r, s.requestKey)
 			if err != nil {
 				writeJSON(w, nil, err)
 				return
 			}
-			inside.ServeHTTP(w, plain)
+			protected.ServeHTTP(w, plain)
 		})
 	}
+
+	// Apply the security headers and the origin check to every request.
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if !s.hasValidSession(r) { // a read deadline would break the event stream of a session
 			_ = http.NewResponseController(w).SetReadDeadline(time.Now().Add(unauthenticatedReadTimeout))
@@ -242,11 +250,12 @@ func (s *server) handler() http.Handler {
 			_, _ = fmt.Fprintf(w, "This page is only at http://%s/\n", s.address) // for a person who typed localhost
 			return
 		}
-		all.ServeHTTP(w, r)
+		mux.ServeHTTP(w, r)
 	})
 }
 
-// handleLogin answers POST /enter: it exchanges the secret of a link for a session.
+// handleLogin serves POST /enter, which exchanges a login link's secret for a session. It reports each attempt in the
+// terminal.
 func (s *server) handleLogin(w http.ResponseWriter, r *http.Request) {
 	var in struct {
 		Secret string `json:"secret"`
@@ -255,6 +264,7 @@ func (s *server) handleLogin(w http.ResponseWriter, r *http.Request) {
 		writeJSON(w, nil, err)
 		return
 	}
+
 	session, err := s.redeemLink(in.Secret)
 	if err != nil {
 		s.console.Infof("WARNING: rejected a web UI login: somebody has tried to open the page: %v", err)
@@ -264,8 +274,7 @@ func (s *server) handleLogin(w http.ResponseWriter, r *http.Request) {
 	writeJSON(w, map[string]any{"session": session, "proof": s.serverProof, "requestKey": s.requestKey}, err)
 }
 
-// readJSON decodes the JSON body of a request. It refuses unknown fields, and bodies of
-// more than limit bytes.
+// readJSON decodes a request's JSON body. It rejects unknown fields, and bodies of more than limit bytes.
 func readJSON(r *http.Request, limit int64, into any) error {
 	d := json.NewDecoder(http.MaxBytesReader(nil, r.Body, limit))
 	d.DisallowUnknownFields()
@@ -281,10 +290,10 @@ type errorResponse struct {
 	Message string   `json:"say"`
 	Hint    string   `json:"next,omitempty"` // the command that helps
 
-	OtherName string `json:"other_name,omitempty"` // a file name that is accepted in place of a refused one
+	OtherName string `json:"other_name,omitempty"` // a valid file name to suggest instead of a rejected one
 }
 
-// fileNameError is the refusal of a file's name.
+// fileNameError is the error for an invalid file name.
 type fileNameError struct {
 	error
 	name string
@@ -292,13 +301,14 @@ type fileNameError struct {
 
 func (e fileNameError) Unwrap() error { return e.error }
 
+// newErrorResponse converts err for the browser, with its hint and, for an invalid file name, a valid alternative.
 func newErrorResponse(err error) *errorResponse {
 	response := &errorResponse{Code: bus.CodeOf(err), Message: term.Printable(err.Error())}
 	if e := new(bus.Error); errors.As(err, &e) {
 		response.Hint = term.Printable(e.Hint)
 	}
-	if refusal, isOfName := errors.AsType[fileNameError](err); isOfName {
-		response.OtherName = bus.SuggestBlobName(refusal.name)
+	if nameErr, isNameErr := errors.AsType[fileNameError](err); isNameErr {
+		response.OtherName = bus.SuggestBlobName(nameErr.name)
 	}
 	return response
 }

@@ -17,16 +17,19 @@ type spoolFile struct {
 	key  cipher.Block
 }
 
+// newSpoolFile copies body to a temporary file, encrypted with key, and returns it ready for reading from the start.
 func newSpoolFile(body io.Reader, key []byte) (*spoolFile, error) {
 	block, err := aes.NewCipher(key)
 	if err != nil {
 		return nil, fmt.Errorf("cannot buffer the upload: %w", err)
 	}
+
 	f, err := os.CreateTemp("", "unibus-*")
 	if err != nil {
 		return nil, fmt.Errorf("cannot buffer the upload: %w", err)
 	}
-	_ = os.Remove(f.Name()) // Windows refuses it while the file is open
+	_ = os.Remove(f.Name()) // fails on Windows while the file is open, so close tries again
+
 	s := &spoolFile{file: f, key: block}
 	if _, err = io.Copy(cipher.StreamWriter{S: s.stream(), W: f}, body); err == nil {
 		_, err = s.Seek(0, io.SeekStart)

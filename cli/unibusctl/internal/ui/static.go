@@ -9,8 +9,8 @@ import (
 	"sync"
 )
 
-// scriptHandler serves the files of the page, and compresses its scripts. Browsers are not allowed to cache them, and so load
-// all of them at each start, often through an ssh tunnel.
+// scriptHandler serves the web UI's static files, and compresses its scripts. Browsers aren't allowed to cache them,
+// and so load them all at each start, often through an ssh tunnel.
 func scriptHandler(files fs.FS) http.Handler {
 	compressed := map[string]func() []byte{}
 	names, _ := fs.Glob(files, "*.js") // the pattern is valid
@@ -24,6 +24,7 @@ func scriptHandler(files fs.FS) http.Handler {
 			return out.Bytes()
 		})
 	}
+
 	plain := http.FileServerFS(files)
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		body, isScript := compressed[r.URL.Path]

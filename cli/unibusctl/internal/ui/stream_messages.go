@@ -20,7 +20,7 @@ import (
 const (
 	storedPageSize    = 20       // messages, subjects or keys
 	maxDumpBytes      = 512      // of a binary payload
-	maxBytesPerPage   = 32 << 20 // after so many, a page ends early
+	maxBytesPerPage   = 32 << 20 // a page ends early after reading this many
 	maxListedSubjects = 100_000  // the server's limit for one response
 	streamReadTimeout = 20 * time.Second
 )
@@ -37,7 +37,7 @@ func (r *streamReader) get(ctx context.Context, q streamclient.Query) (*storedMe
 	return newStoredMessage(m.Seq, m.Time, m.Subject, m.Header, m.Data), nil
 }
 
-// storedMessage is a message of an application account's stream, cut to what the page shows.
+// storedMessage is a message in an application account's stream, truncated to what the page shows.
 type storedMessage struct {
 	Seq      uint64      `json:"seq"`
 	At       time.Time   `json:"at"`
@@ -50,28 +50,33 @@ type storedMessage struct {
 	Removal  string      `json:"removal,omitempty"` // in a bucket: deleted, purged or expired
 }
 
+// newStoredMessage converts a stream message for display, as truncated text or a hex dump.
 func newStoredMessage(seq uint64, at time.Time, subject string, header nats.Header, data []byte) *storedMessage {
 	m := &storedMessage{Seq: seq, At: at, Subject: subject, Size: len(data), Headers: append([][2]string{}, listHeaders(header)...)}
-	if text, isText := cutText(data); isText {
+	if text, isText := truncateText(data); isText {
 		m.Text = term.Printable(text)
 		m.Complete = len(text) == len(data)
 	} else {
 		m.Dump = hex.Dump(data[:min(len(data), maxDumpBytes)])
 		m.Complete = len(data) <= maxDumpBytes
 	}
+
+	// Recognize the markers that a KV bucket stores for removed keys.
 	m.Removal = cmp.Or(
 		map[string]string{"DEL": "deleted", "PURGE": "purged"}[header.Get("KV-Operation")],
 		map[string]string{"MaxAge": "expired", "Purge": "purged", "Remove": "deleted"}[header.Get("Nats-Marker-Reason")])
 	return m
 }
 
-// cutText returns the whole characters within the first maxTextBytes of data, and whether they are text.
-func cutText(data []byte) (text string, isText bool) {
+// truncateText returns up to maxTextBytes of data without splitting a character. isText reports whether that is valid
+// UTF-8 without binary control characters.
+func truncateText(data []byte) (text string, isText bool) {
 	end := min(len(data), maxTextBytes)
 	for end < len(data) && end > maxTextBytes-utf8.UTFMax && !utf8.RuneStart(data[end]) {
 		end--
 	}
 	text = string(data[:end])
+
 	const escape = 0x1b // coloured logs are text
 	isBinary := func(r rune) bool { return r < '\t' || (r > '\r' && r < ' ' && r != escape) }
 	return text, utf8.ValidString(text) && !strings.ContainsFunc(text, isBinary)
@@ -84,9 +89,12 @@ type messagePage struct {
 	OnlyLast bool             `json:"only_last,omitempty"`
 }
 
-// readMessages returns the newest messages that match filter, and whose sequence numbers are below before unless that is 0.
+// readMessages returns a page of the newest messages that match filter. If before isn't 0, it returns only those with
+// lower sequence numbers.
 func (r *streamReader) readMessages(ctx context.Context, filter string, before uint64) (messagePage, error) {
 	page := messagePage{Messages: []*storedMessage{}}
+
+	// A user who may not get messages by sequence can see only the last one.
 	if !r.MayBrowse() {
 		page.OnlyLast = true
 		last, err := r.get(ctx, streamclient.Query{LastOn: filter})
@@ -95,6 +103,7 @@ func (r *streamReader) readMessages(ctx context.Context, filter string, before u
 		}
 		return page, err
 	}
+
 	oldest, err := r.get(ctx, streamclient.Query{From: 1, NextOn: filter})
 	if err != nil || oldest == nil {
 		return page, err
@@ -106,11 +115,13 @@ func (r *streamReader) readMessages(ctx context.Context, filter string, before u
 	if before != 0 {
 		end = min(end, before)
 	}
+
 	return r.readBackwards(ctx, filter, oldest.Seq, end)
 }
 
-// findEnd returns a sequence number after which no message matches filter. The message at known is known to match.
-func (r *streamReader) findEnd(ctx context.Context, filter string, known uint64) (uint64, error) {
+// findEnd returns a sequence number at and after which no message matches filter. knownMatch is the sequence of a
+// message that does.
+func (r *streamReader) findEnd(ctx context.Context, filter string, knownMatch uint64) (uint64, error) {
 	last, err := r.get(ctx, streamclient.Query{LastOn: filter})
 	if err != nil {
 		return 0, err
@@ -118,63 +129,70 @@ func (r *streamReader) findEnd(ctx context.Context, filter string, known uint64)
 	if last != nil {
 		return last.Seq + 1, nil
 	}
-	// For the filter >, the server looks only at the stream's last sequence number, whose message may be gone.
+	// For the filter >, the server looks only at the stream's last sequence, whose message may be gone. Search forwards
+	// in growing steps instead.
 	for step := uint64(storedPageSize); ; step *= 4 {
-		next, err := r.get(ctx, streamclient.Query{From: known + step, NextOn: filter})
+		next, err := r.get(ctx, streamclient.Query{From: knownMatch + step, NextOn: filter})
 		if err != nil || next == nil {
-			return known + step, err
+			return knownMatch + step, err
 		}
-		known = max(known, next.Seq)
+		knownMatch = max(knownMatch, next.Seq)
 	}
 }
 
-// readBackwards fills a page with the newest matches from first up to, but without, end. The server searches
-// only forwards. So this reads spans of sequences from the end backwards. It widens the spans where matches
-// are rare, and narrows them where a span has too many.
+// readBackwards fills a page with the newest messages that match filter in the sequence range [first, end). The server
+// can only search forwards, so this reads successive spans of sequences, working backwards from end. It widens the
+// spans where matches are rare, and narrows them where a span has too many.
 func (r *streamReader) readBackwards(ctx context.Context, filter string, first, end uint64) (messagePage, error) {
 	page := messagePage{Messages: []*storedMessage{}}
-	span := uint64(4) // small, because nothing is known yet about the size of the messages
-	crowded := end    // the newest match found in a span with too many; spans halve the distance to it
+	span := uint64(4)  // small, because nothing is known yet about the size of the messages
+	overflowSeq := end // the last match read from a span that had too many
+
 	for end > first && len(page.Messages) < storedPageSize {
-		if crowded < end {
-			span = min(span, (end-crowded+1)/2)
+		if overflowSeq < end {
+			span = min(span, (end-overflowSeq+1)/2) // halve the distance to it
 		}
+
 		begin := end - min(span, end-first)
-		found, isWhole, err := r.readSpan(ctx, filter, begin, end)
+		matches, isComplete, err := r.readSpan(ctx, filter, begin, end)
 		switch {
 		case err != nil:
 			return page, err
-		case !isWhole:
-			crowded = found[len(found)-1].Seq
-		case len(found) == 0:
+		case !isComplete:
+			overflowSeq = matches[len(matches)-1].Seq // too many matches, so retry with a narrower span
+		case len(matches) == 0:
 			end = begin
-			span = min(span, end/4+1) * 4
+			span = min(span, end/4+1) * 4 // no matches, so widen the span
 		default:
 			end = begin
-			slices.Reverse(found)
-			page.Messages = append(page.Messages, found...)
-			missing := uint64(max(1, storedPageSize-len(page.Messages)))
-			span = max(1, min(2*span, span/uint64(len(found))*missing))
+			slices.Reverse(matches)
+			page.Messages = append(page.Messages, matches...)
+
+			// Size the next span to fill the page at the same density, but at most double it.
+			needed := uint64(max(1, storedPageSize-len(page.Messages)))
+			span = max(1, min(2*span, span/uint64(len(matches))*needed))
 		}
 		if r.Received > maxBytesPerPage {
 			break
 		}
 	}
+
 	if len(page.Messages) > storedPageSize {
 		page.Messages = page.Messages[:storedPageSize]
 		end = page.Messages[storedPageSize-1].Seq
 	}
 	if end > first {
-		page.Before = end
+		page.Before = end // the cursor for the next page
 	}
 	return page, nil
 }
 
-// readSpan returns the matches from begin up to, but without, end, the oldest first. It stops after more than a page of them.
-func (r *streamReader) readSpan(ctx context.Context, filter string, begin, end uint64) (found []*storedMessage, isWhole bool, err error) {
+// readSpan returns the messages that match filter in the sequence range [begin, end), oldest first. It stops early,
+// with isComplete false, once it has more than a page of them.
+func (r *streamReader) readSpan(ctx context.Context, filter string, begin, end uint64) (matches []*storedMessage, isComplete bool, err error) {
 	for begin < end {
-		if len(found) > storedPageSize {
-			return found, false, nil
+		if len(matches) > storedPageSize {
+			return matches, false, nil
 		}
 		m, err := r.get(ctx, streamclient.Query{From: begin, NextOn: filter})
 		if err != nil {
@@ -183,10 +201,10 @@ func (r *streamReader) readSpan(ctx context.Context, filter string, begin, end u
 		if m == nil || m.Seq >= end {
 			break
 		}
-		found = append(found, m)
+		matches = append(matches, m)
 		begin = max(begin, m.Seq) + 1
 	}
-	return found, true, nil
+	return matches, true, nil
 }
 
 // subjectPage is a page of a stream's subjects, or of a bucket's keys.
@@ -207,7 +225,7 @@ type subjectRow struct {
 // readSubjects returns a page of the subjects that match filter, each with its last message.
 func (r *streamReader) readSubjects(ctx context.Context, filter string, offset int) (subjectPage, error) {
 	page := subjectPage{Subjects: []subjectRow{}}
-	state, err := r.ReadState(ctx, "")
+	state, err := r.ReadState(ctx, "" /* no subjects */)
 	if err != nil {
 		return page, err
 	}
@@ -215,15 +233,17 @@ func (r *streamReader) readSubjects(ctx context.Context, filter string, offset i
 		page.TooMany = state.NumSubjects
 		return page, nil
 	}
-	count := state.NumSubjects
+
+	totalSubjects := state.NumSubjects
 	if state, err = r.ReadState(ctx, filter); err != nil {
 		return page, err
 	}
 	subjects := slices.Sorted(maps.Keys(state.Subjects))
 	page.Total = len(subjects)
-	if page.Total == maxListedSubjects && count > maxListedSubjects {
-		page.TooMany = count
+	if page.Total == maxListedSubjects && totalSubjects > maxListedSubjects { // the server truncated the list
+		page.TooMany = totalSubjects
 	}
+
 	page.Offset = clampOffset(offset, page.Total, storedPageSize)
 	for _, subject := range subjects[page.Offset:min(page.Total, page.Offset+storedPageSize)] {
 		row := subjectRow{Subject: subject, Messages: state.Subjects[subject]}
@@ -235,11 +255,12 @@ func (r *streamReader) readSubjects(ctx context.Context, filter string, offset i
 	return page, nil
 }
 
-// readLast returns the last message on a subject that the server has listed, or why it is not shown.
-func (r *streamReader) readLast(ctx context.Context, subject string) (last *storedMessage, unread string, err error) {
+// readLast returns the last message on a subject. If the message can't be shown, it returns a short reason instead.
+func (r *streamReader) readLast(ctx context.Context, subject string) (last *storedMessage, reason string, err error) {
 	if r.Received > maxBytesPerPage || !streamclient.IsSubjectFilter(subject) {
 		return nil, "not loaded", nil
 	}
+
 	last, err = r.get(ctx, streamclient.Query{LastOn: subject})
 	switch {
 	case err != nil && bus.CodeOf(err) == bus.Forbidden:
@@ -252,13 +273,15 @@ func (r *streamReader) readLast(ctx context.Context, subject string) (last *stor
 	return last, "", nil
 }
 
-// readStream wraps an action that reads a stream. An empty filter matches every subject.
+// readStream wraps an action that reads an application account's stream: it validates the subject filter and opens the
+// stream. An empty filter matches every subject.
 func readStream[T any](read func(context.Context, *streamReader, actionRequest) (T, error)) actionFunc {
 	return func(ctx context.Context, s *server, in actionRequest) (any, error) {
 		in.Filter = cmp.Or(in.Filter, ">")
 		if !streamclient.IsSubjectFilter(in.Filter) {
 			return nil, bus.E(bus.Invalid, "invalid filter: spaces and empty tokens aren't allowed. Use * for one token, and a final > for the rest")
 		}
+
 		ctx, cancel := context.WithTimeout(ctx, streamReadTimeout)
 		defer cancel()
 		reader, err := s.openStream(ctx, in.Account, in.Stream)

@@ -15,11 +15,14 @@ type unackedMessage struct {
 	CannotSkip string         `json:"cannot_skip"` // the reason, or "" if the user can skip the message
 }
 
+// readUnackedMessage returns a consumer with its oldest unacknowledged message, and whether the user can skip that
+// message.
 func readUnackedMessage(ctx context.Context, r *streamReader, in actionRequest) (unackedMessage, error) {
-	consumer, err := r.Inspect(ctx, in.Consumer, 0)
+	consumer, err := r.Inspect(ctx, in.Consumer, 0 /* the oldest */)
 	if err != nil {
 		return unackedMessage{}, err
 	}
+
 	out := unackedMessage{Consumer: consumer, Warning: consumer.DeletionWarning()}
 	if m := consumer.Message; m != nil {
 		out.Preview = newStoredMessage(m.Seq, m.Time, m.Subject, m.Header, m.Data)
