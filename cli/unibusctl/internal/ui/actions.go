@@ -107,7 +107,7 @@ var actionHandlers = map[string]actionFunc{
 		return nil, nil
 	},
 	"people": func(ctx context.Context, s *server, _ actionRequest) (any, error) {
-		return s.knownHandles(ctx), nil
+		return s.suggestUsernames(ctx), nil
 	},
 	"search": func(ctx context.Context, s *server, in actionRequest) (any, error) {
 		return s.search(ctx, in)

@@ -33,13 +33,14 @@ type connection struct {
 	Client  string    `json:"client"` // the name that the client gives itself
 }
 
-// userLists is what the pages about users and fleets are made of.
+// userLists holds the API responses that the users and fleets pages are built from.
 type userLists struct {
 	users       []bus.UserInfo
 	invites     []bus.InviteInfo
 	connections bus.ConnectionList
 }
 
+// loadUserLists fetches all users, invites and connections.
 func (s *server) loadUserLists(ctx context.Context) (lists userLists, err error) {
 	if lists.users, err = s.API.AllUsers(ctx, bus.UserQuery{}); err != nil {
 		return lists, err
@@ -58,6 +59,7 @@ func (s *server) loadUsersPage(ctx context.Context) (any, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	now := s.now()
 	connectionsOf := map[bus.UserKey][]connection{}
 	for _, c := range lists.connections.Connections {
@@ -66,6 +68,7 @@ func (s *server) loadUsersPage(ctx context.Context) (any, error) {
 			Client: term.Printable(c.Name),
 		})
 	}
+
 	page := usersPage{Users: []userRow{}, Missing: append([]string{}, lists.connections.Missing...), Invites: []inviteRow{}}
 	for _, u := range lists.users {
 		if u.Status != bus.Revoked {
@@ -76,16 +79,19 @@ func (s *server) loadUsersPage(ctx context.Context) (any, error) {
 		return cmp.Or(comparePeopleFirst(a.Machine, b.Machine), cmp.Compare(a.Hook, b.Hook),
 			cmp.Compare(a.Handle, b.Handle))
 	})
-	for _, i := range lists.invites {
-		if isInviteOpen(i, now) {
-			page.Invites = append(page.Invites, describeInvite(i, now))
+
+	for _, invite := range lists.invites {
+		if isInviteOpen(invite, now) {
+			page.Invites = append(page.Invites, describeInvite(invite, now))
 		}
 	}
+
 	page.Headline = usersHeadline(page.Users, now)
 	return page, nil
 }
 
-// usersHeadline counts the people and the machines that may connect.
+// usersHeadline returns the headline of the users page, which counts the active people and machine users, and how many
+// of them are connected.
 func usersHeadline(users []userRow, now time.Time) string {
 	var people, machines struct{ active, connected int }
 	for _, u := range users {
@@ -102,6 +108,7 @@ func usersHeadline(users []userRow, now time.Time) string {
 			group.connected++
 		}
 	}
+
 	headline := fmt.Sprintf("%s, %d connected", plural(people.active, "active user"), people.connected)
 	if machines.active > 0 {
 		headline += fmt.Sprintf("; %s, %d connected", plural(machines.active, "machine"), machines.connected)
@@ -109,10 +116,10 @@ func usersHeadline(users []userRow, now time.Time) string {
 	return headline
 }
 
-// knownHandles returns the handles for autocompletion: all users for an admin, and otherwise those who share a
-// room with the user. People come first.
-func (s *server) knownHandles(ctx context.Context) []string {
-	isMachine := map[string]bool{}
+// suggestUsernames returns usernames for autocompletion, people first. Admins and auditors get all active users, and
+// others get those who share a room with them.
+func (s *server) suggestUsernames(ctx context.Context) []string {
+	isMachine := map[string]bool{} // by username
 	if s.manager.isAdminOrAuditor() {
 		all, _ := s.API.AllUsers(ctx, bus.UserQuery{}) // on error there are just fewer suggestions
 		for _, u := range all {
@@ -121,6 +128,7 @@ func (s *server) knownHandles(ctx context.Context) []string {
 			}
 		}
 	}
+
 	s.manager.mu.Lock()
 	defer s.manager.mu.Unlock()
 	for _, r := range s.manager.rooms {
@@ -130,6 +138,7 @@ func (s *server) knownHandles(ctx context.Context) []string {
 			}
 		}
 	}
+
 	return slices.SortedFunc(maps.Keys(isMachine), func(a, b string) int {
 		return cmp.Or(comparePeopleFirst(isMachine[a], isMachine[b]), cmp.Compare(a, b))
 	})
@@ -157,37 +166,43 @@ type ownAccessPage struct {
 // maxRoomsQueried is the maximum number of rooms that a view queries if it needs one API request per room.
 const maxRoomsQueried = 40
 
+// loadOwnAccess returns the user's own details and quota and, for up to maxRoomsQueried of their rooms, the other
+// members and when the user's membership expires.
 func (s *server) loadOwnAccess(ctx context.Context) (any, error) {
 	me, err := s.API.Me(ctx)
 	if err != nil {
 		return nil, err
 	}
-	out := ownAccessPage{
+
+	page := ownAccessPage{
 		UserDetail: me, OtherMembers: map[bus.RoomID][]string{}, Until: map[bus.RoomID]time.Time{},
 		RotateCommands: s.RotateCommands(me.Handle),
 	}
-	if out.Quota, err = s.API.Budget(ctx); err != nil {
+	if page.Quota, err = s.API.Budget(ctx); err != nil {
 		return nil, err
 	}
+
 	for _, g := range me.Rooms[:min(len(me.Rooms), maxRoomsQueried)] {
-		members, err := s.API.Members(ctx, g.Room, false)
+		members, err := s.API.Members(ctx, g.Room, false /* include former members */)
 		if err != nil {
 			return nil, err
 		}
-		out.OtherMembers[g.Room] = []string{}
+
+		page.OtherMembers[g.Room] = []string{}
 		slices.SortFunc(members, func(a, b bus.MemberInfo) int {
 			return cmp.Or(comparePeopleFirst(a.Machine, b.Machine), cmp.Compare(a.DisplayName(), b.DisplayName()))
 		})
 		for _, m := range members {
 			switch {
-			case m.Status != bus.Present || m.UserStatus == bus.Revoked:
+			case m.Status != bus.Present || m.UserStatus == bus.Revoked: // skip
 			case m.SignPub != me.SignPub:
-				out.OtherMembers[g.Room] = append(out.OtherMembers[g.Room], m.DisplayName())
+				page.OtherMembers[g.Room] = append(page.OtherMembers[g.Room], m.DisplayName())
 			case m.ExpiresAt != nil:
-				out.Until[g.Room] = *m.ExpiresAt
+				page.Until[g.Room] = *m.ExpiresAt
 			}
 		}
 	}
-	out.Headline = "You are in " + plural(len(me.Rooms), "room") + "."
-	return out, nil
+
+	page.Headline = "You are in " + plural(len(me.Rooms), "room") + "."
+	return page, nil
 }

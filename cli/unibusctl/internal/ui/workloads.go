@@ -8,7 +8,7 @@ import (
 	"unibus.internal/bus"
 )
 
-// loadWorkloads returns the workload logins of a machine, or of all if user is empty. Those that work come first.
+// loadWorkloads returns a machine user's workload logins, or everyone's if user is empty. The valid ones come first.
 func (s *server) loadWorkloads(ctx context.Context, user string) ([]bus.WorkloadInfo, error) {
 	logins, err := s.API.WorkloadLogins(ctx, user)
 	if err != nil && bus.CodeOf(err) == bus.NotFound { // a node of an earlier release has none
