@@ -203,7 +203,7 @@ func grantAccount(ctx context.Context, s *server, in actionRequest) (bus.Change,
 
 	if in.Hours != 0 {
 		change.ExpiresAt = new(s.now().Add(time.Duration(in.Hours) * time.Hour))
-		change.Temporary = change.Rights != nil // the previous permissions apply again afterwards
+		change.Temporary = change.Rights != nil // if these exceed the current grant, that one applies again afterwards
 	}
 
 	return s.API.GrantAccount(ctx, in.Account, in.User, change)

@@ -17,10 +17,14 @@ import (
 )
 
 const (
-	maxGroupAlerts = 100 // alerts of a group that the page lists
+	// maxGroupAlerts is the number of a group's alerts that the page lists.
+	maxGroupAlerts = 100
 
-	maxGroupLinks       = 4
-	maxGroupHosts       = 2 // hosts or pods that a group's row lists
+	// maxGroupLinks is the number of links that a group shows.
+	maxGroupLinks = 4
+
+	// maxGroupHosts is the number of hosts or pods that a group's row lists.
+	maxGroupHosts       = 2
 	replayRetryInterval = 10 * time.Second
 )
 
