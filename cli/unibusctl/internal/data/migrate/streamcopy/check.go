@@ -84,7 +84,7 @@ func (s Sides) compare(ctx context.Context, c *Comparison, isListed bool) (err e
 	var p streamPair
 	var hereErr error
 	if isListed { // first, so that what expires meanwhile is not missed here
-		p.here, hereErr = fetchTarget(ctx, s.New, c.Stream)
+		p.unibus, hereErr = fetchUnibusStream(ctx, s.New, c.Stream)
 	}
 	if p.old, err = fetchStream(ctx, s.Old, c.Stream); err != nil {
 		return s.wrapOldError(ctx, err)
@@ -93,11 +93,11 @@ func (s Sides) compare(ctx context.Context, c *Comparison, isListed bool) (err e
 	if hereErr != nil {
 		return fmt.Errorf("unibus: %w", hereErr)
 	}
-	if p.here == nil {
+	if p.unibus == nil {
 		c.addProblem("unibus lacks it")
 		return nil
 	}
-	if found, ok := s.Ledger.find(p.here); ok {
+	if found, ok := s.Ledger.find(p.unibus); ok {
 		p.record = &found
 		if p.old = s.withoutServerWrites(ctx, found.Old, p.old); p.old.State.LastSeq < c.Old.LastSeq {
 			c.addNote("since the copy, the old server has stored %s of its own in it", term.Pluralize(c.Old.LastSeq-p.old.State.LastSeq, "message"))
@@ -110,17 +110,17 @@ func (s Sides) compare(ctx context.Context, c *Comparison, isListed bool) (err e
 		}
 	}
 	c.compareConsumers(p)
-	c.noteOriginsAndReplicas(p.here)
+	c.noteOriginsAndReplicas(p.unibus)
 	return s.compareEnds(ctx, c, p)
 }
 
 func (c *Comparison) compareStates(p streamPair) {
-	old, here := p.old.State, p.here.State
+	old, here := p.old.State, p.unibus.State
 	c.New = &Extent{Messages: here.Messages, LastSeq: here.LastSeq}
-	if p.here.isInactiveCopy() {
+	if p.unibus.isInactiveCopy() {
 		c.addProblem("its copy is inert, until a final run has finished")
 	}
-	if p.here.Created.Equal(p.old.Created) {
+	if p.unibus.Created.Equal(p.old.Created) {
 		c.addProblem("both logins lead to the same stream")
 	}
 	if p.record != nil && len(p.record.Unplaced) > 0 {
@@ -154,7 +154,7 @@ func (c *Comparison) noteOriginsAndReplicas(here *streamInfo) {
 func (c *Comparison) compareConsumers(p streamPair) {
 	for _, old := range p.old.consumers {
 		compared := ConsumerComparison{Consumer: old.Name, Old: positionOf(old)}
-		here, exists := p.here.consumer(old.Name)
+		here, exists := p.unibus.consumer(old.Name)
 		if exists {
 			compared.New = new(positionOf(here))
 		}
@@ -167,7 +167,7 @@ func (c *Comparison) compareConsumers(p streamPair) {
 			c.addProblem("unibus lacks its consumer %s", old.Name)
 		case !exists:
 			c.addNote("unibus lacks its consumer %s, which may have expired", old.Name)
-		case streamio.IsHeld(here) && !p.here.isInactiveCopy():
+		case streamio.IsHeld(here) && !p.unibus.isInactiveCopy():
 			c.addProblem("its consumer %s lacks its inactive_threshold, until a final run has finished", old.Name)
 		case isBehind:
 			c.addProblem("its consumer %s has acknowledged up to message %d in the old cluster, and is at %d in unibus",
@@ -180,8 +180,8 @@ func (c *Comparison) compareConsumers(p streamPair) {
 // because each copy was read back in full when it was made. Without a record in the ledger, it also shows whether both
 // sides have stored different messages since the copy.
 func (s Sides) compareEnds(ctx context.Context, c *Comparison, p streamPair) error {
-	first := max(p.old.State.FirstSeq, p.here.State.FirstSeq, 1)
-	last := min(p.old.State.LastSeq, p.here.State.LastSeq)
+	first := max(p.old.State.FirstSeq, p.unibus.State.FirstSeq, 1)
+	last := min(p.old.State.LastSeq, p.unibus.State.LastSeq)
 	if p.record != nil {
 		last = min(last, p.record.Old.LastSeq)
 	}

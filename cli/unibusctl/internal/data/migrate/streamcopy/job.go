@@ -362,7 +362,7 @@ func (j *job) recordCopy(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	j.here = here
+	j.unibus = here
 	j.isListedWithoutReplica = false
 	if j.run.Final {
 		if err := j.checkOldUnused(ctx); err != nil {
@@ -399,7 +399,7 @@ func (j *job) compareRest(messages, sent uint64) error {
 // removeEarlier deletes what unibus has under the stream's name. It checks the stream once more, because much time may
 // have passed since the plan.
 func (j *job) removeEarlier(ctx context.Context) error {
-	if j.here == nil && !j.isListedWithoutReplica {
+	if j.unibus == nil && !j.isListedWithoutReplica {
 		return nil
 	}
 	names, err := j.run.New.StreamNames(ctx)
@@ -407,11 +407,11 @@ func (j *job) removeEarlier(ctx context.Context) error {
 		return err
 	}
 	if slices.Contains(names, j.name()) {
-		here, err := fetchTarget(ctx, j.run.New, j.name())
+		here, err := fetchUnibusStream(ctx, j.run.New, j.name())
 		if err != nil {
 			return err
 		}
-		j.here = here
+		j.unibus = here
 		j.isListedWithoutReplica = here == nil
 		if err := j.closeEarlier(ctx); err != nil {
 			return err
@@ -433,10 +433,10 @@ func (j *job) closeEarlier(ctx context.Context) error {
 	if err := j.checkNothingTaken(ctx); err != nil {
 		return err
 	}
-	if j.here == nil || len(j.here.Config.Subjects) == 0 || slices.Equal(j.here.Config.Subjects, []string{streamio.UnusedSubject(j.name())}) {
+	if j.unibus == nil || len(j.unibus.Config.Subjects) == 0 || slices.Equal(j.unibus.Config.Subjects, []string{streamio.UnusedSubject(j.name())}) {
 		return nil
 	}
-	before := j.here
+	before := j.unibus
 	changes := streamio.ClosedSettings(j.name())
 	maps.Copy(changes, inactiveCopyMark(before.State.LastSeq).AddTo(before.Config))
 	if err := j.run.New.UpdateStream(ctx, before.Config.With(changes)); err != nil {
@@ -454,10 +454,10 @@ func (j *job) closeEarlier(ctx context.Context) error {
 // checkNothingTaken returns an error if the stream in unibus may have taken messages from an origin that removes what it has delivered,
 // such as a work queue. Replacing the stream would lose these messages.
 func (j *job) checkNothingTaken(ctx context.Context) error {
-	if j.here == nil {
+	if j.unibus == nil {
 		return nil
 	}
-	for _, o := range j.here.Config.Origins() {
+	for _, o := range j.unibus.Config.Origins() {
 		share, _ := j.shareForOrigin(o)
 		account, isShared := j.run.exporters[share.From]
 		switch {

@@ -19,11 +19,11 @@ type shortfall struct {
 	newest *streamio.Message // the last old message before the copy's first, if there is one
 }
 
-func (s shortfall) storedSince() uint64 { return s.here.State.LastSeq - s.old.State.LastSeq }
+func (s shortfall) storedSince() uint64 { return s.unibus.State.LastSeq - s.old.State.LastSeq }
 
 // count returns a lower bound for the lacking messages.
 func (s shortfall) count() uint64 {
-	old, here := s.old.State, s.here.State
+	old, here := s.old.State, s.unibus.State
 	mayBeCopied := min(here.Messages, old.LastSeq+1-min(old.LastSeq+1, here.FirstSeq))
 	lacking := old.Messages - min(old.Messages, mayBeCopied)
 	if s.newest != nil {
@@ -34,12 +34,12 @@ func (s shortfall) count() uint64 {
 
 // isWhole reports whether the counts prove that the copy has all old messages.
 func (s shortfall) isWhole() bool {
-	return s.old.State.Messages == 0 || (s.count() == 0 && s.here.State.Messages >= s.old.State.Messages+s.storedSince())
+	return s.old.State.Messages == 0 || (s.count() == 0 && s.unibus.State.Messages >= s.old.State.Messages+s.storedSince())
 }
 
 // explain returns what can have removed the lacking messages, or "".
 func (s shortfall) explain() string {
-	config, state := s.here.Config, s.here.State
+	config, state := s.unibus.Config, s.unibus.State
 	switch {
 	case config.RemovesConsumed() && s.mayBeConsumed():
 		return "its consumers"
@@ -47,7 +47,7 @@ func (s shortfall) explain() string {
 		return "newer messages of the same subjects"
 	case s.newest == nil:
 		return ""
-	case s.newest.IsExpired(config, s.here.Now.Add(clockTolerance)):
+	case s.newest.IsExpired(config, s.unibus.Now.Add(clockTolerance)):
 		return "their age"
 	case config.MaxMsgs > 0 && int64(state.Messages) >= config.MaxMsgs:
 		return "max_msgs"
@@ -60,19 +60,19 @@ func (s shortfall) explain() string {
 // mayBeConsumed reports whether the consumers in unibus have had enough deliveries. A purge moves their positions, but is no delivery.
 func (s shortfall) mayBeConsumed() bool {
 	var deliveries uint64
-	for _, here := range s.here.consumers {
+	for _, here := range s.unibus.consumers {
 		if here.Delivered.Stream == 0 { // it has had nothing, although its copy may count one delivery
 			continue
 		}
 		old, _ := s.old.consumer(here.Name)
 		deliveries += here.Delivered.Consumer - min(here.Delivered.Consumer, old.AckFloor.Consumer)
 	}
-	return deliveries >= s.count() || s.here.hasTransientConsumers
+	return deliveries >= s.count() || s.unibus.hasTransientConsumers
 }
 
 func (s Sides) compareMessages(ctx context.Context, c *Comparison, p streamPair) (err error) {
 	short := shortfall{streamPair: p}
-	if short.newest, err = s.findOldBefore(ctx, p.old, p.here.State.FirstSeq); err != nil {
+	if short.newest, err = s.findOldBefore(ctx, p.old, p.unibus.State.FirstSeq); err != nil {
 		return s.wrapOldError(ctx, err)
 	}
 	lacking := term.Pluralize(short.count(), "message")

@@ -29,10 +29,10 @@ func TestWhatExplainsLackingMessages(t *testing.T) {
 		"consumed":              {`,"retention":"workqueue"`, 8, 3, 10, 2, "2 its consumers"},
 		"consumed, then purged": {`,"retention":"workqueue"`, 0, 11, 10, 2, "10 "},
 	} {
-		s := shortfall{streamPair: streamPair{old: testStream(t, oldCreated, c.config), here: testStream(t, copyCreated, c.config)}}
-		s.here.Now = copyCreated
-		s.here.State = jsapi.StreamState{Messages: c.messages, Bytes: 500, FirstSeq: c.first, LastSeq: c.last}
-		s.here.consumers[0].Delivered.Consumer += c.deliveries
+		s := shortfall{streamPair: streamPair{old: testStream(t, oldCreated, c.config), unibus: testStream(t, copyCreated, c.config)}}
+		s.unibus.Now = copyCreated
+		s.unibus.State = jsapi.StreamState{Messages: c.messages, Bytes: 500, FirstSeq: c.first, LastSeq: c.last}
+		s.unibus.consumers[0].Delivered.Consumer += c.deliveries
 		if c.first > 1 {
 			s.newest = &streamio.Message{Nanos: copyCreated.Add(-time.Hour).UnixNano()}
 		}

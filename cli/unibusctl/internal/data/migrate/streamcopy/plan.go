@@ -27,20 +27,20 @@ const (
 // streamPair is a stream in the old cluster, together with the stream of the same name in unibus.
 type streamPair struct {
 	old    *streamInfo
-	here   *streamInfo // in unibus; nil if there is none
-	record *record     // the ledger's record of target; nil if there is none
+	unibus *streamInfo // nil if unibus doesn't have the stream
+	record *record     // the ledger's record of the stream in unibus; nil if there is none
 }
 
 // whyNotReplaceable describes the data that would be lost by replacing the stream in unibus. It returns "" if the
 // stream doesn't exist, has never had a message, or is a copy that no application has used.
 func (p streamPair) whyNotReplaceable() string {
-	if p.here == nil {
+	if p.unibus == nil {
 		return ""
 	}
 
-	lastSeq := p.here.State.LastSeq
-	if copiedSeq, isInactive := p.here.inactiveCopyEnd(); isInactive {
-		if lastSeq > copiedSeq && p.here.Config.Mirror == nil { // a mirror's new messages also exist in its origin
+	lastSeq := p.unibus.State.LastSeq
+	if copiedSeq, isInactive := p.unibus.inactiveCopyEnd(); isInactive {
+		if lastSeq > copiedSeq && p.unibus.Config.Mirror == nil { // a mirror's new messages also exist in its origin
 			return "it has stored " + term.Pluralize(lastSeq-copiedSeq, "message")
 		}
 		return ""
@@ -52,34 +52,34 @@ func (p streamPair) whyNotReplaceable() string {
 	case p.record == nil || !p.record.IsActive:
 		return fmt.Sprintf("it has messages up to %d, and is not known here as an unused copy", lastSeq)
 	}
-	return describeUse(p.record.Copy, p.here)
+	return describeUse(p.record.Copy, p.unibus)
 }
 
 // decide compares the two sides and returns the next step for the stream. isFinal is false in a rehearsal. If the step
 // is stepNone, action and reason give the stream's result.
 func (p streamPair) decide(isFinal bool) (next step, action Action, reason string) {
-	if p.here == nil {
+	if p.unibus == nil {
 		return stepCopy, "", ""
 	}
-	if p.here.Created.Equal(p.old.Created) {
+	if p.unibus.Created.Equal(p.old.Created) {
 		return stepNone, Refused, "both logins lead to the same stream"
 	}
 
 	isOldUnchanged := p.record != nil && p.record.Old.equal(p.old.fingerprint())
-	if !p.here.isInactiveCopy() {
+	if !p.unibus.isInactiveCopy() {
 		return p.decideForActive(isFinal, isOldUnchanged)
 	}
 
-	// The target is an inactive copy from an earlier run. Reuse it if neither side has changed since then.
-	isIntact := isOldUnchanged && p.record.Copy.Messages == p.here.State.Messages &&
-		p.record.Copy.LastSeq == p.here.State.LastSeq &&
-		len(p.here.consumers) == len(p.old.consumers) && p.record.Copy.Settings == digestSettings(p.here.Config.Raw)
+	// The stream in unibus is an inactive copy from an earlier run. Reuse it if neither side has changed since then.
+	isIntact := isOldUnchanged && p.record.Copy.Messages == p.unibus.State.Messages &&
+		p.record.Copy.LastSeq == p.unibus.State.LastSeq &&
+		len(p.unibus.consumers) == len(p.old.consumers) && p.record.Copy.Settings == digestSettings(p.unibus.Config.Raw)
 	switch obstacle := p.whyNotReplaceable(); {
 	case obstacle != "":
 		return stepNone, Refused, "in unibus " + obstacle
 	case isIntact && !isFinal:
 		return stepNone, Unchanged, ""
-	case isIntact && p.record.CanBeFinal && describeUse(p.record.Copy, p.here) == "":
+	case isIntact && p.record.CanBeFinal && describeUse(p.record.Copy, p.unibus) == "":
 		return stepActivate, "", ""
 	}
 	return stepCopy, "", ""
@@ -110,7 +110,7 @@ func (p streamPair) decideForActive(isFinal, isOldUnchanged bool) (next step, ac
 		return stepNone, Unchanged, ""
 	case !isFinal:
 		return stepNone, Left, "a final run has copied it, and a rehearsal does not undo that"
-	case wasOldRecreated && p.here.State.LastSeq > 0: // the copy may be all that is left of the earlier stream
+	case wasOldRecreated && p.unibus.State.LastSeq > 0: // the copy may be all that is left of the earlier stream
 		return stepNone, Refused, "unibus has the copy of another stream of this name"
 	case obstacle == "":
 		return stepCopy, "", ""
@@ -123,15 +123,15 @@ func (p streamPair) decideForActive(isFinal, isOldUnchanged bool) (next step, ac
 // plan reads the streams on both sides, and creates a job with a next step for each selected stream. An error in one
 // stream fails only that stream's job.
 func (r *run) plan(ctx context.Context) error {
-	names, targetNames, err := r.listStreams(ctx)
+	names, unibusNames, err := r.listStreams(ctx)
 	if err != nil {
 		return err
 	}
 
-	targets := make([]*streamInfo, len(targetNames))
-	targetErrs := make([]error, len(targetNames))
-	streamio.ForEach(targetNames, maxConcurrentQueries, func(i int, name string) {
-		targets[i], targetErrs[i] = fetchTarget(ctx, r.New, name)
+	unibusStreams := make([]*streamInfo, len(unibusNames))
+	unibusErrs := make([]error, len(unibusNames))
+	streamio.ForEach(unibusNames, maxConcurrentQueries, func(i int, name string) {
+		unibusStreams[i], unibusErrs[i] = fetchUnibusStream(ctx, r.New, name)
 	})
 
 	r.jobs = make([]*job, len(names))
@@ -144,22 +144,22 @@ func (r *run) plan(ctx context.Context) error {
 			return
 		}
 
-		if k, exists := slices.BinarySearch(targetNames, name); exists {
-			j.here = targets[k]
-			j.isListedWithoutReplica = targets[k] == nil
-			if targetErrs[k] != nil {
-				j.fail(fmt.Errorf("it exists in unibus, and does not answer: %w", targetErrs[k]))
+		if k, exists := slices.BinarySearch(unibusNames, name); exists {
+			j.unibus = unibusStreams[k]
+			j.isListedWithoutReplica = unibusStreams[k] == nil
+			if unibusErrs[k] != nil {
+				j.fail(fmt.Errorf("it exists in unibus, and does not answer: %w", unibusErrs[k]))
 				return
 			}
 		}
 
-		if entry, ok := r.Ledger.find(j.here); ok {
+		if entry, ok := r.Ledger.find(j.unibus); ok {
 			j.record = &entry
 		}
 
 		// The old server may have stored messages of its own since the final copy. They don't make the copy out of
 		// date.
-		if j.record != nil && j.record.IsActive && !j.here.isInactiveCopy() {
+		if j.record != nil && j.record.IsActive && !j.unibus.isInactiveCopy() {
 			j.old = r.withoutServerWrites(ctx, j.record.Old, j.old)
 		}
 
@@ -167,14 +167,14 @@ func (r *run) plan(ctx context.Context) error {
 		j.reviewEarlierCopy()
 	})
 
-	r.targetStreams = slices.DeleteFunc(targets, func(s *streamInfo) bool { return s == nil })
+	r.unibusStreams = slices.DeleteFunc(unibusStreams, func(s *streamInfo) bool { return s == nil })
 	r.planDependentStreams()
 	return ctx.Err()
 }
 
-// fetchTarget returns a stream that unibus lists, with its consumers. It returns nil without an error if the listing is
+// fetchUnibusStream returns a stream that unibus lists, with its consumers. It returns nil without an error if the listing is
 // only a leftover from a failed upload.
-func fetchTarget(ctx context.Context, c *streamio.Client, name string) (*streamInfo, error) {
+func fetchUnibusStream(ctx context.Context, c *streamio.Client, name string) (*streamInfo, error) {
 	seemsAbsent := func() bool {
 		var info streamInfo
 		err := c.Query(ctx, "STREAM.INFO."+name, nil, &info)
@@ -202,10 +202,10 @@ func (r *run) planDependentStreams() {
 	for hasChanged := true; hasChanged; {
 		hasChanged = false
 		for _, j := range r.jobs {
-			if j.step != stepCopy || j.here == nil {
+			if j.step != stepCopy || j.unibus == nil {
 				continue
 			}
-			for _, s := range r.targetStreams {
+			for _, s := range r.unibusStreams {
 				if s.Config.Follows(j.name()) && r.replaceWithOrigin(j, s.name()) {
 					hasChanged = true
 				}
@@ -219,7 +219,7 @@ func (r *run) planDependentStreams() {
 // plan.
 func (r *run) replaceWithOrigin(origin *job, name string) bool {
 	dependent := r.job(name)
-	isReplaceable := dependent != nil && dependent.here != nil && (dependent.result.Action == Unchanged || dependent.step == stepActivate) &&
+	isReplaceable := dependent != nil && dependent.unibus != nil && (dependent.result.Action == Unchanged || dependent.step == stepActivate) &&
 		dependent.whyNotReplaceable() == ""
 
 	switch {
@@ -271,7 +271,7 @@ func (r *run) checkLimits(ctx context.Context) error {
 			disk.add(s, replicas)
 		}
 	}
-	for _, s := range r.targetStreams {
+	for _, s := range r.unibusStreams {
 		if j := r.job(s.name()); j == nil || j.step != stepCopy {
 			add(s, s.Config.Replicas)
 		}

@@ -50,11 +50,11 @@ func (j *job) reviewEarlierCopy() {
 
 	hasChoiceChanged := j.record.KeepsReplicas != j.keepsReplicas()
 	lacksTiming := !j.run.Final && j.record.Took == (copyTime{})
-	switch current := j.here.Config.Replicas; {
-	case j.here.isInactiveCopy() && (hasChoiceChanged || lacksTiming):
+	switch current := j.unibus.Config.Replicas; {
+	case j.unibus.isInactiveCopy() && (hasChoiceChanged || lacksTiming):
 		j.step = stepCopy
 		j.result.Action = ""
-	case j.keepsReplicas() && current < j.targetReplicas() && j.here.Config.Retention == "interest":
+	case j.keepsReplicas() && current < j.targetReplicas() && j.unibus.Config.Retention == "interest":
 		// Scaling up a stream with interest retention directly loses messages.
 		j.note("it is already active with %s. To scale it up safely: %s", term.Pluralize(current, "replica"),
 			bus.Command("nats stream edit %s --retention limits --replicas %d; nats stream edit %[1]s --retention interest", j.name(), j.targetReplicas()))

@@ -124,7 +124,7 @@ func (r Report) Err() error {
 type run struct {
 	Options
 	jobs           []*job        // sorted by stream name
-	targetStreams  []*streamInfo // all streams that the unibus account had at the start
+	unibusStreams  []*streamInfo // all streams that the unibus account had at the start
 	exporters      map[bus.AppAccount]Exporter
 	notes          []string
 	hasBegunCopies bool
@@ -181,7 +181,7 @@ func (r *run) execute(ctx context.Context) {
 	waves := streamio.InWaves(pending, (*job).readsFrom)
 	for _, wave := range slices.Backward(waves) {
 		for _, j := range wave {
-			if j.step == stepCopy && j.here != nil && len(j.here.Config.Origins()) > 0 {
+			if j.step == stepCopy && j.unibus != nil && len(j.unibus.Config.Origins()) > 0 {
 				j.fail(j.removeEarlier(ctx))
 			}
 		}
@@ -309,7 +309,7 @@ func (r *run) waitForMirrorsAndSources(ctx context.Context, jobs []*job) {
 // noteLeftovers adds a note, in a final run over all streams, for each rehearsal copy whose stream no longer exists in
 // the old cluster. Those copies aren't deleted, because they may be all that is left of the data.
 func (r *run) noteLeftovers() {
-	for _, s := range r.targetStreams {
+	for _, s := range r.unibusStreams {
 		if s.isInactiveCopy() && r.Final && len(r.Streams) == 0 && r.job(s.name()) == nil {
 			r.notes = append(r.notes, fmt.Sprintf("%s is left from a rehearsal, and not in this old account: delete it if nobody needs it", s.name()))
 		}
@@ -343,7 +343,7 @@ func (r *run) addProgress(bytes int64) {
 }
 
 // listStreams returns the names of the selected streams in the old account, and of all streams in the unibus account.
-func (s Sides) listStreams(ctx context.Context) (oldNames, targetNames []string, err error) {
+func (s Sides) listStreams(ctx context.Context) (oldNames, unibusNames []string, err error) {
 	if err := s.checkOldLogin(ctx); err != nil {
 		return nil, nil, err
 	}
@@ -361,8 +361,8 @@ func (s Sides) listStreams(ctx context.Context) (oldNames, targetNames []string,
 		oldNames = slices.Compact(slices.Sorted(slices.Values(s.Streams)))
 	}
 
-	targetNames, err = s.New.StreamNames(ctx)
-	return oldNames, targetNames, s.wrapUnibusError(err)
+	unibusNames, err = s.New.StreamNames(ctx)
+	return oldNames, unibusNames, s.wrapUnibusError(err)
 }
 
 // checkOldLogin returns an error if the login to the old cluster can't list streams for a reason that retrying won't

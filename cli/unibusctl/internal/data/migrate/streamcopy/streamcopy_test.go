@@ -61,7 +61,7 @@ func TestDecide(t *testing.T) {
 		change  func(p *streamPair)
 		want    string // of the rehearsal, and of the final run
 	}{
-		{"nothing there", inert, func(p *streamPair) { p.here = nil }, "copy copy"},
+		{"nothing there", inert, func(p *streamPair) { p.unibus = nil }, "copy copy"},
 		{"rehearsed", inert, func(*streamPair) {}, "unchanged activate"},
 		{"new message", inert, func(p *streamPair) { store(p.old) }, "copy copy"},
 		{"deleted message", inert, func(p *streamPair) { p.old.State.Messages-- }, "copy copy"},
@@ -74,27 +74,27 @@ func TestDecide(t *testing.T) {
 		{"made anew", inert, func(p *streamPair) { p.old.Created = oldCreated.Add(time.Second) }, "copy copy"},
 		{"not read back", inert, func(p *streamPair) { p.record = nil }, "copy copy"},
 		{"only for a rehearsal", inert, func(p *streamPair) { p.record.CanBeFinal = false }, "unchanged copy"},
-		{"copy has lost a message", inert, func(p *streamPair) { p.here.State.Messages-- }, "copy copy"},
-		{"copy was written to", inert, func(p *streamPair) { store(p.here) }, "refused refused"},
-		{"same cluster", inert, func(p *streamPair) { p.here = p.old }, "refused refused"},
+		{"copy has lost a message", inert, func(p *streamPair) { p.unibus.State.Messages-- }, "copy copy"},
+		{"copy was written to", inert, func(p *streamPair) { store(p.unibus) }, "refused refused"},
+		{"same cluster", inert, func(p *streamPair) { p.unibus = p.old }, "refused refused"},
 
 		{"moved", active, func(*streamPair) {}, "unchanged unchanged"},
-		{"moved and used", active, func(p *streamPair) { store(p.here) }, "unchanged unchanged"},
+		{"moved and used", active, func(p *streamPair) { store(p.unibus) }, "unchanged unchanged"},
 		{"old one used", active, func(p *streamPair) { store(p.old) }, "left copy"},
-		{"both written to", active, func(p *streamPair) { store(p.old); store(p.here) }, "left refused"},
-		{"consumed in unibus", active, func(p *streamPair) { store(p.old); consume(p.here) }, "left refused"},
-		{"deleted from in unibus", active, func(p *streamPair) { store(p.old); p.here.State.Messages-- }, "left refused"},
+		{"both written to", active, func(p *streamPair) { store(p.old); store(p.unibus) }, "left refused"},
+		{"consumed in unibus", active, func(p *streamPair) { store(p.old); consume(p.unibus) }, "left refused"},
+		{"deleted from in unibus", active, func(p *streamPair) { store(p.old); p.unibus.State.Messages-- }, "left refused"},
 		{"old one has lost its data", active, func(p *streamPair) { p.old.State = jsapi.StreamState{} }, "left refused"},
 		{"another old account", active, func(p *streamPair) { p.old.Created = oldCreated.Add(time.Hour) }, "left refused"},
 		{"a program's stream", active, func(p *streamPair) { p.record = nil }, "refused refused"},
-		{"a program's empty stream", active, func(p *streamPair) { p.record, p.here.State = nil, jsapi.StreamState{} }, "left copy"},
+		{"a program's empty stream", active, func(p *streamPair) { p.record, p.unibus.State = nil, jsapi.StreamState{} }, "left copy"},
 	} {
 		config := ""
 		if c.isInert {
 			config = `,"metadata":{"` + inactiveCopyKey + `":"10"}`
 		}
-		p := streamPair{old: testStream(t, oldCreated, ""), here: testStream(t, copyCreated, config)}
-		p.record = &record{Old: p.old.fingerprint(), Copy: p.here.fingerprint(), CanBeFinal: true, IsActive: !c.isInert}
+		p := streamPair{old: testStream(t, oldCreated, ""), unibus: testStream(t, copyCreated, config)}
+		p.record = &record{Old: p.old.fingerprint(), Copy: p.unibus.fingerprint(), CanBeFinal: true, IsActive: !c.isInert}
 		c.change(&p)
 		var got []string
 		for _, isFinal := range []bool{false, true} {
