@@ -22,7 +22,7 @@ func (p *planner) planOrigins(a *Account) {
 				continue
 			}
 
-			finding := Finding{Kind: Change, Who: []string{a.nameStream(s)}}
+			finding := Finding{Kind: Change, Who: []string{a.streamLabel(s)}}
 			if share, err := p.shareForOrigin(a, s, *origin); err != nil {
 				finding.Kind = CannotMove
 				finding.What = fmt.Sprintf("A mirror or source of a stream in another account or domain gets no new messages: %v.", err)

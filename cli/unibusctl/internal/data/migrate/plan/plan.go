@@ -137,7 +137,7 @@ func Make(old *oldconf.Installation, o Options) (*Plan, error) {
 	// Use empty slices, so that the JSON output has [] instead of null.
 	p.Plan = Plan{Programs: []*Program{}, Shares: []bus.AppShare{}, ServerSettings: []ServerSetting{}, Findings: []Finding{}, Replaced: []string{}}
 
-	for _, step := range []func() error{p.planAccounts, p.takeUsage, p.planPrograms, p.checkNamesUsed, p.planInstallation} {
+	for _, step := range []func() error{p.planAccounts, p.applyUsage, p.planPrograms, p.checkNamesUsed, p.planInstallation} {
 		if err := step(); err != nil {
 			return nil, err
 		}
@@ -149,7 +149,7 @@ func Make(old *oldconf.Installation, o Options) (*Plan, error) {
 		p.planOrigins(a)
 		p.planShares(a)
 		p.reportMappings(a)
-		p.explainStreams(a)
+		p.reportStreamChanges(a)
 	}
 
 	p.reportIndirectShares()

@@ -211,7 +211,7 @@ func mayUse(rights bus.AccountRights, isPublishing bool, pattern string) bool {
 func (a *Account) streamsStoring(pattern string) (names []string) {
 	for _, s := range a.streams {
 		if slices.ContainsFunc(s.Config.Subjects, func(subject string) bool { return wildcard.Overlaps(subject, pattern) }) {
-			names = append(names, a.nameStream(s))
+			names = append(names, a.streamLabel(s))
 		}
 	}
 	return names

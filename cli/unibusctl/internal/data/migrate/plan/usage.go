@@ -12,24 +12,29 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// takeUsage gives each account its streams and connections.
-func (p *planner) takeUsage() error {
-	for _, u := range p.opts.Usage {
-		p.OldVersion = u.Version
-		seen := p.Accounts
-		if !u.IsSystem {
-			own := p.accountOfLogin(u)
-			if own == nil {
+// applyUsage assigns the streams and connections that were read from the old cluster to the planned accounts. It adds
+// findings for the accounts whose streams weren't read.
+func (p *planner) applyUsage() error {
+	for _, usage := range p.opts.Usage {
+		p.OldVersion = usage.Version
+
+		// A system account login sees all accounts. Any other login sees only its own.
+		visibleAccounts := p.Accounts
+		if !usage.IsSystem {
+			loginAccount := p.accountOfLogin(usage)
+			if loginAccount == nil {
 				return bus.E(bus.Invalid, "a login given with --from doesn't belong to any account in these files").
 					WithHint("check that the files and --from refer to the same cluster")
 			}
-			seen = []*Account{own}
+			visibleAccounts = []*Account{loginAccount}
 		}
-		for _, a := range seen {
-			a.takeUsage(u)
+
+		for _, a := range visibleAccounts {
+			a.applyUsage(usage)
 		}
-		p.explainGaps(u, seen)
+		p.reportUsageGaps(usage, visibleAccounts)
 	}
+
 	var unread []string
 	for _, a := range p.Accounts {
 		if a.Usage == nil {
@@ -38,6 +43,7 @@ func (p *planner) takeUsage() error {
 			a.Usage.Connections = len(a.connections)
 		}
 	}
+
 	if len(unread) > 0 {
 		p.addFinding(Finding{
 			Kind: Note, What: "The streams of " + strings.Join(unread, ", ") + " were not read, so the limits may be too low for them.",
@@ -52,10 +58,13 @@ func (p *planner) takeUsage() error {
 	return nil
 }
 
+// accountOfLogin returns the planned account that the login behind u belongs to, or nil if that can't be determined.
 func (p *planner) accountOfLogin(u oldcluster.Usage) *Account {
 	if u.Account != "" {
 		return p.account(u.Account)
 	}
+
+	// The servers didn't report the account, so look for the login's user.
 	for _, a := range p.Accounts {
 		if slices.ContainsFunc(a.old.Users, func(old oldconf.User) bool { return isUser(old, u.User) }) {
 			return a
@@ -71,7 +80,8 @@ func isUser(u oldconf.User, nameOrKey string) bool {
 	return nameOrKey != "" && nameOrKey == cmp.Or(u.NKey, u.Name)
 }
 
-func (a *Account) takeUsage(u oldcluster.Usage) {
+// applyUsage stores the account's own streams and connections from u, skipping whichever of the two couldn't be read.
+func (a *Account) applyUsage(u oldcluster.Usage) {
 	if u.StreamsErr == nil {
 		a.streams = slices.DeleteFunc(slices.Clone(u.Streams), func(s oldcluster.Stream) bool { return u.IsSystem && s.Account != a.old.ID })
 		slices.SortFunc(a.streams, func(x, y oldcluster.Stream) int { return cmp.Compare(x.Config.Name, y.Config.Name) })
@@ -80,26 +90,30 @@ func (a *Account) takeUsage(u oldcluster.Usage) {
 			a.Usage.Bytes += s.State.Bytes
 		}
 	}
+
 	if u.ConnectionsErr == nil {
 		a.hasReadConnections = true
 		a.connections = slices.DeleteFunc(slices.Clone(u.Connections), func(c oldcluster.Connection) bool { return u.IsSystem && c.Account != a.old.ID })
 	}
 }
 
-// explainGaps names what a login could not read, and what it has seen that the files lack.
-func (p *planner) explainGaps(u oldcluster.Usage, seen []*Account) {
+// reportUsageGaps adds findings for what a login to the old cluster couldn't read, and for accounts that are in use
+// there but missing from the old files.
+func (p *planner) reportUsageGaps(u oldcluster.Usage, visibleAccounts []*Account) {
 	if err := cmp.Or(u.StreamsErr, u.ConnectionsErr); err != nil {
-		p.addFinding(Finding{Kind: Note, What: fmt.Sprintf("The login to %s sees only a part of the usage: %v.", seen[0].OldName, err)})
+		p.addFinding(Finding{Kind: Note, What: fmt.Sprintf("The login to %s sees only a part of the usage: %v.", visibleAccounts[0].OldName, err)})
 	}
-	var accounts []string
+
+	var accountIDs []string
 	for _, s := range u.Streams {
-		accounts = append(accounts, s.Account)
+		accountIDs = append(accountIDs, s.Account)
 	}
 	for _, c := range u.Connections {
-		accounts = append(accounts, c.Account)
+		accountIDs = append(accountIDs, c.Account)
 	}
-	slices.Sort(accounts)
-	for _, id := range slices.Compact(accounts) {
+	slices.Sort(accountIDs)
+
+	for _, id := range slices.Compact(accountIDs) {
 		if u.IsSystem && id != "$SYS" && p.old.Account(id) == nil {
 			p.addFinding(Finding{
 				Kind: CannotMove, What: fmt.Sprintf("The old cluster has streams or connections in account %s, which these files lack.", id),
@@ -109,14 +123,16 @@ func (p *planner) explainGaps(u oldcluster.Usage, seen []*Account) {
 	}
 }
 
-// connectionsOf returns the connections of a program. A user without a name or key is the only one of their account.
+// connectionsOf returns an old user's current connections. A user without a name or key is the only user of the
+// account, and so has all of them.
 func (a *Account) connectionsOf(u oldconf.User) []oldcluster.Connection {
 	return slices.DeleteFunc(slices.Clone(a.connections), func(c oldcluster.Connection) bool {
 		return u.Name+u.NKey != "" && !isUser(u, c.User)
 	})
 }
 
-// connectedAs returns who has a connection of a kind, such as mqtt or Leafnode.
+// connectedAs describes the old cluster's current connections of one kind, such as mqtt or Leafnode, for a finding's
+// "Who" list. For each account, it gives the usernames and then the number of connections.
 func (p *planner) connectedAs(kind string) (who []string) {
 	isOfKind := func(c oldcluster.Connection) bool { return c.Kind == kind || c.Type == kind }
 	for _, a := range p.Accounts {
@@ -131,29 +147,31 @@ func (p *planner) connectedAs(kind string) (who []string) {
 const replicasEffect = "A program that creates it with its old number of replicas fails with \"name already in use\", " +
 	"and one that updates it changes the number back."
 
-// explainStreams names the settings of streams that will not work in unibus.
-func (p *planner) explainStreams(a *Account) {
+// reportStreamChanges adds findings for the settings of the account's streams that will change or be dropped in unibus.
+func (p *planner) reportStreamChanges(a *Account) {
 	for _, s := range a.streams {
-		who := []string{a.nameStream(s)}
-		switch had := max(s.Config.Replicas, 1); {
-		case had < clusterReplicas:
+		who := []string{a.streamLabel(s)}
+		switch oldReplicas := max(s.Config.Replicas, 1); {
+		case oldReplicas < clusterReplicas:
 			p.addFinding(Finding{
-				Kind: Change, Who: who, What: fmt.Sprintf("A stream with %s gets three. %s", term.Pluralize(had, "replica"), replicasEffect),
+				Kind: Change, Who: who, What: fmt.Sprintf("A stream with %s gets three. %s", term.Pluralize(oldReplicas, "replica"), replicasEffect),
 				Instead: "Let the program ask for three. Or copy with --keep-replicas NAME: the loss of one node can then stop the stream.",
 			})
-		case had > clusterReplicas:
+		case oldReplicas > clusterReplicas:
 			p.addFinding(Finding{
-				Kind: CannotMove, Who: who, What: fmt.Sprintf("A stream with %d replicas gets three, because unibus has three nodes.", had),
+				Kind: CannotMove, Who: who, What: fmt.Sprintf("A stream with %d replicas gets three, because unibus has three nodes.", oldReplicas),
 				Instead: "If a program creates or updates the stream, let it ask for three.",
 			})
 		}
+
 		if s.Config.Persist == "async" {
 			p.addFinding(Finding{
 				Kind: Change, Who: who, What: "A stream with three replicas cannot have persist_mode async, and so stores more slowly.",
 				Instead: "The copy drops it, except with --keep-replicas. If a program creates or updates the stream, remove it there too.",
 			})
 		}
-		if place := s.Config.Placement; place != nil && (place.Cluster != "" || len(place.Tags) > 0) {
+
+		if placement := s.Config.Placement; placement != nil && (placement.Cluster != "" || len(placement.Tags) > 0) {
 			p.addFinding(Finding{
 				Kind: CannotMove, Who: who, What: "A stream's placement does not move: the nodes have no tags, and their cluster has another name.",
 				Instead: "The copy drops it. If a program creates or updates the stream, remove it there too.",
@@ -162,6 +180,6 @@ func (p *planner) explainStreams(a *Account) {
 	}
 }
 
-func (a *Account) nameStream(s oldcluster.Stream) string {
+func (a *Account) streamLabel(s oldcluster.Stream) string {
 	return "stream " + string(a.Name) + "/" + s.Config.Name
 }

@@ -20,17 +20,18 @@ import (
 	"unibus.internal/internal/jsapi"
 )
 
-// This file reads the snapshots of nats-server before 2.15, which are the files of a stream's directory.
+// This file reads the snapshots of nats-server before 2.15, which are tar archives of a stream's directory.
 //
-// A file msgs/N.blk has records: their length, sequence, time and the length of the subject; the subject; perhaps the length of the header
-// and the header; the data; a checksum. The file also has deleted messages, and only the server knows which they are.
+// Each file msgs/N.blk is a series of records. A record has a head (its length, sequence, timestamp and subject
+// length), the subject, optionally the header length and the header, the data, and a checksum. The file also contains
+// deleted messages, and only the server knows which those are.
 
 const (
 	recordHeadBytes = 22
 	checksumBytes   = 8
 	maxRecordBytes  = 65 << 20
 	hasHeaderBit    = 1 << 31
-	// noMessageBits are set in the sequence of a record that is not a message: an erased record, or a marker that
+	// noMessageBits are flags in the sequence of a record that is not a message: an erased record, or a marker that
 	// another message was deleted.
 	noMessageBits = 1<<63 | 1<<62
 
@@ -39,7 +40,8 @@ const (
 
 var errDamagedRecord = errors.New("a record is damaged")
 
-// forEachFile calls each for the files of a snapshot.
+// forEachFile calls each for every file in r, a stream snapshot in tar format. It fails if the archive is truncated, or
+// if the server put an error report in it.
 func forEachFile(r io.Reader, each func(name string, content io.Reader) error) error {
 	files := tar.NewReader(r)
 	for {
@@ -50,7 +52,7 @@ func forEachFile(r io.Reader, each func(name string, content io.Reader) error) e
 		case err != nil:
 			return fmt.Errorf("the snapshot is incomplete: %w", err)
 		case file.Name == "errors.txt":
-			text, _ := io.ReadAll(io.LimitReader(files, 200)) // a part of it says enough
+			text, _ := io.ReadAll(io.LimitReader(files, 200)) // the beginning is enough
 			return fmt.Errorf("the old cluster's server aborted the stream snapshot: %s", text)
 		}
 		// A server on Windows writes the paths of consumers with backslashes.
@@ -60,15 +62,18 @@ func forEachFile(r io.Reader, each func(name string, content io.Reader) error) e
 	}
 }
 
-// readBlocks calls each for the messages in a snapshot of the named stream, also for some that were deleted.
+// readBlocks calls each for every message in r, a tar snapshot of the named stream. That includes some deleted
+// messages, which the caller must filter out.
 func readBlocks(r io.Reader, stream string, each func(streamio.Message) error) error {
 	return forEachFile(r, func(name string, content io.Reader) error {
 		index, isBlock := strings.CutSuffix(path.Base(name), ".blk")
 		if !isBlock || path.Dir(name) != "msgs" {
 			return nil
 		}
+
+		// nats-server derives each block's checksum key from the stream name and the block's index.
 		key := sha256.Sum256([]byte(stream + "-" + index))
-		checksum, _ := highwayhash.New64(key[:]) // the key has the right length
+		checksum, _ := highwayhash.New64(key[:]) // can't fail: the key has the right length
 		for records := bufio.NewReader(content); ; {
 			m, err := readRecord(records, checksum)
 			switch {
@@ -76,7 +81,7 @@ func readBlocks(r io.Reader, stream string, each func(streamio.Message) error) e
 				return nil
 			case err != nil:
 				return fmt.Errorf("%s of the snapshot: %w", name, err)
-			case m.Seq == 0:
+			case m.Seq == 0: // not a message
 				continue
 			}
 			if err := each(m); err != nil {
@@ -86,49 +91,60 @@ func readBlocks(r io.Reader, stream string, each func(streamio.Message) error) e
 	})
 }
 
-// readRecord returns the next message, whose sequence is 0 if the record is not a message. It returns io.EOF only between records.
+// readRecord reads the next record from one of nats-server's message block files, and verifies its checksum. If the
+// record is not a message, the result has sequence 0. It returns io.EOF only between records.
 func readRecord(r io.Reader, checksum hash.Hash64) (m streamio.Message, err error) {
+	// The head has the record length (4 bytes), sequence (8), timestamp (8) and subject length (2).
 	var head [recordHeadBytes]byte
 	if _, err := io.ReadFull(r, head[:]); err != nil {
 		return m, err
 	}
-	order := binary.LittleEndian
-	length := int(order.Uint32(head[:]) &^ hasHeaderBit)
-	subjectBytes := int(order.Uint16(head[20:]))
+
+	le := binary.LittleEndian
+	length := int(le.Uint32(head[:]) &^ hasHeaderBit)
+	subjectBytes := int(le.Uint16(head[20:]))
 	if length > maxRecordBytes || length < recordHeadBytes+subjectBytes+checksumBytes {
 		return m, errDamagedRecord
 	}
+
 	body := make([]byte, length-recordHeadBytes)
 	if _, err := io.ReadFull(r, body); err != nil {
 		return m, io.ErrUnexpectedEOF
 	}
-	seq := order.Uint64(head[4:])
+
+	seq := le.Uint64(head[4:])
 	if seq&noMessageBits != 0 {
 		return m, nil
 	}
-	end := len(body) - checksumBytes
-	subject, content := body[:subjectBytes], body[subjectBytes:end]
+
+	// The body has the subject, optionally a 4-byte header length and the header, the data, and the checksum.
+	checksumStart := len(body) - checksumBytes
+	subject, content := body[:subjectBytes], body[subjectBytes:checksumStart]
 	headerBytes := 0
-	if order.Uint32(head[:])&hasHeaderBit != 0 {
-		if len(content) < 4 || uint64(order.Uint32(content)) > uint64(len(content)-4) {
+	if le.Uint32(head[:])&hasHeaderBit != 0 {
+		if len(content) < 4 || uint64(le.Uint32(content)) > uint64(len(content)-4) {
 			return m, errDamagedRecord
 		}
-		headerBytes = int(order.Uint32(content))
+		headerBytes = int(le.Uint32(content))
 		content = content[4:]
 	}
+
+	// The checksum covers the sequence, timestamp, subject, header and data.
 	checksum.Reset()
 	for _, part := range [][]byte{head[4:20], subject, content} {
 		checksum.Write(part)
 	}
-	if !bytes.Equal(checksum.Sum(nil), body[end:]) {
+	if !bytes.Equal(checksum.Sum(nil), body[checksumStart:]) {
 		return m, errDamagedRecord
 	}
+
 	return streamio.Message{
-		Subject: string(subject), Seq: seq, Nanos: int64(order.Uint64(head[12:])), Header: content[:headerBytes], Data: content[headerBytes:],
+		Subject: string(subject), Seq: seq, Nanos: int64(le.Uint64(head[12:])), Header: content[:headerBytes], Data: content[headerBytes:],
 	}, nil
 }
 
-// readConsumerFiles adds the states of the consumers in a snapshot to states.
+// readConsumerFiles adds the state of each consumer in r, a tar snapshot, to states. It skips states that it can't
+// decode.
 func readConsumerFiles(r io.Reader, states map[string]jsapi.ConsumerState) error {
 	return forEachFile(r, func(name string, content io.Reader) error {
 		if isState, _ := path.Match("obs/*/o.dat", name); !isState { // the pattern is valid
@@ -142,36 +158,43 @@ func readConsumerFiles(r io.Reader, states map[string]jsapi.ConsumerState) error
 	})
 }
 
-// decodeConsumerState reads the file o.dat: varints of the ack floor and the last delivery, and then the pending and the redelivered
-// messages, counted from the ack floor.
-func decodeConsumerState(data []byte) (s jsapi.ConsumerState, ok bool) {
+// decodeConsumerState decodes o.dat, the file in which nats-server stores a consumer's state. The file is a series of
+// varints: the ack floor, the last delivery, the pending messages, and the redelivered messages. ok is false if it is
+// malformed.
+func decodeConsumerState(data []byte) (state jsapi.ConsumerState, ok bool) {
 	const magicAndVersion = "\x16\x02"
 	rest, ok := bytes.CutPrefix(data, []byte(magicAndVersion))
 	r := bytes.NewReader(rest)
-	unsigned := func() uint64 {
+
+	// These helpers clear ok if the data is truncated or invalid.
+	readUint := func() uint64 {
 		n, err := binary.ReadUvarint(r)
 		ok = ok && err == nil
 		return n
 	}
-	signed := func() int64 {
+	readInt := func() int64 {
 		n, err := binary.ReadVarint(r)
 		ok = ok && err == nil
 		return n
 	}
-	s.AckFloor = jsapi.SequencePair{Consumer: unsigned(), Stream: unsigned()}
-	s.Delivered = jsapi.SequencePair{Consumer: unsigned(), Stream: unsigned()}
-	s.Pending = map[uint64]jsapi.PendingMessage{}
-	if pending := unsigned(); pending > 0 {
-		base := signed()
+
+	state.AckFloor = jsapi.SequencePair{Consumer: readUint(), Stream: readUint()}
+	state.Delivered = jsapi.SequencePair{Consumer: readUint(), Stream: readUint()}
+
+	// From here on, sequences are relative to the ack floor. Timestamps are in seconds, relative to baseTime.
+	state.Pending = map[uint64]jsapi.PendingMessage{}
+	if pending := readUint(); pending > 0 {
+		baseTime := readInt()
 		for ; ok && pending > 0; pending-- {
-			seq := s.AckFloor.Stream + unsigned()
-			s.Pending[seq] = jsapi.PendingMessage{Sequence: s.AckFloor.Consumer + unsigned(), Timestamp: (base - signed()) * int64(time.Second)}
+			seq := state.AckFloor.Stream + readUint()
+			state.Pending[seq] = jsapi.PendingMessage{Sequence: state.AckFloor.Consumer + readUint(), Timestamp: (baseTime - readInt()) * int64(time.Second)}
 		}
 	}
-	s.Redelivered = map[uint64]uint64{}
-	for redelivered := unsigned(); ok && redelivered > 0; redelivered-- {
-		seq := s.AckFloor.Stream + unsigned()
-		s.Redelivered[seq] = unsigned()
+
+	state.Redelivered = map[uint64]uint64{}
+	for redelivered := readUint(); ok && redelivered > 0; redelivered-- {
+		seq := state.AckFloor.Stream + readUint()
+		state.Redelivered[seq] = readUint()
 	}
-	return s, ok
+	return state, ok
 }

@@ -13,22 +13,22 @@ import (
 	"unibus.internal/internal/jsapi"
 )
 
-// This file compares the streams of both sides. It changes nothing.
+// This file compares the streams in the old cluster with their copies in unibus. It changes nothing.
 
-// Comparison is one stream on both sides.
+// Comparison is the result of comparing one stream in the old cluster and in unibus.
 type Comparison struct {
 	Stream    string               `json:"stream"`
-	Old       *Extent              `json:"old"` // nil if it does not answer
-	New       *Extent              `json:"new"` // nil if unibus lacks it, or it does not answer
+	Old       *Extent              `json:"old"` // nil if it doesn't respond
+	New       *Extent              `json:"new"` // nil if unibus doesn't have it, or it doesn't respond
 	Consumers []ConsumerComparison `json:"consumers"`
 	Problems  []string             `json:"problems"`
-	// Notes are differences that need not be faults, and what could not be compared.
+	// Notes describes differences that may be harmless, and anything that couldn't be compared.
 	Notes []string `json:"notes,omitempty"`
-	// IsUnknown is set if a side has not answered.
+	// IsUnknown is set if one side didn't respond.
 	IsUnknown bool `json:"unknown,omitempty"`
 }
 
-// Extent is a stream on one side.
+// Extent is the size of a stream on one side.
 type Extent struct {
 	Messages uint64 `json:"messages"`
 	LastSeq  uint64 `json:"last_seq"`
@@ -43,7 +43,7 @@ type ConsumerComparison struct {
 	New      *Position `json:"new"` // nil if unibus lacks it
 }
 
-// Position is a consumer on one side, in sequences of its stream.
+// Position is a consumer's progress on one side, in stream sequences.
 type Position struct {
 	Delivered      uint64 `json:"delivered"`
 	AckFloor       uint64 `json:"ack_floor"`
@@ -54,22 +54,24 @@ func positionOf(c jsapi.ConsumerInfo) Position {
 	return Position{Delivered: c.Delivered.Stream, AckFloor: c.AckFloor.Stream, Unacknowledged: c.Unacknowledged}
 }
 
-// Check compares each selected stream of the old account with unibus. Programs may be using unibus meanwhile.
+// Check compares each selected stream of the old account with its copy in unibus. Applications may be using unibus
+// meanwhile.
 func Check(ctx context.Context, s Sides) ([]Comparison, error) {
-	names, hereNames, err := s.listStreams(ctx)
+	names, unibusNames, err := s.listStreams(ctx)
 	if err != nil {
 		return nil, err
 	}
-	all := make([]Comparison, len(names))
+
+	comparisons := make([]Comparison, len(names))
 	streamio.ForEach(names, maxConcurrentQueries, func(i int, name string) {
-		c := &all[i]
+		c := &comparisons[i]
 		*c = Comparison{Stream: name, Consumers: []ConsumerComparison{}, Problems: []string{}}
-		if err := s.compare(ctx, c, slices.Contains(hereNames, name)); err != nil {
+		if err := s.compare(ctx, c, slices.Contains(unibusNames, name)); err != nil {
 			c.IsUnknown = true
 			c.addProblem("%v", err)
 		}
 	})
-	return all, ctx.Err()
+	return comparisons, ctx.Err()
 }
 
 func (c *Comparison) addProblem(format string, args ...any) {
@@ -80,29 +82,37 @@ func (c *Comparison) addNote(format string, args ...any) {
 	c.Notes = append(c.Notes, fmt.Sprintf(format, args...))
 }
 
-func (s Sides) compare(ctx context.Context, c *Comparison, isListed bool) (err error) {
+// compare fills in c by comparing the stream c.Stream in the old cluster with its copy in unibus. Differences are
+// recorded in c. An error means that one side couldn't be read.
+func (s Sides) compare(ctx context.Context, c *Comparison, isListedInUnibus bool) (err error) {
+	// Read the unibus side first, so that a message that expires between the two reads doesn't appear to be missing
+	// from it.
 	var p streamPair
-	var hereErr error
-	if isListed { // first, so that what expires meanwhile is not missed here
-		p.unibus, hereErr = fetchUnibusStream(ctx, s.New, c.Stream)
+	var unibusErr error
+	if isListedInUnibus {
+		p.unibus, unibusErr = fetchUnibusStream(ctx, s.New, c.Stream)
 	}
 	if p.old, err = fetchStream(ctx, s.Old, c.Stream); err != nil {
 		return s.wrapOldError(ctx, err)
 	}
 	c.Old = &Extent{Messages: p.old.State.Messages, LastSeq: p.old.State.LastSeq}
-	if hereErr != nil {
-		return fmt.Errorf("unibus: %w", hereErr)
+
+	if unibusErr != nil {
+		return fmt.Errorf("unibus: %w", unibusErr)
 	}
 	if p.unibus == nil {
 		c.addProblem("unibus lacks it")
 		return nil
 	}
-	if found, ok := s.Ledger.find(p.unibus); ok {
-		p.record = &found
-		if p.old = s.withoutServerWrites(ctx, found.Old, p.old); p.old.State.LastSeq < c.Old.LastSeq {
+
+	// Messages that the old server has stored by itself since the copy don't count as a difference.
+	if entry, ok := s.Ledger.find(p.unibus); ok {
+		p.record = &entry
+		if p.old = s.withoutServerWrites(ctx, entry.Old, p.old); p.old.State.LastSeq < c.Old.LastSeq {
 			c.addNote("since the copy, the old server has stored %s of its own in it", term.Pluralize(c.Old.LastSeq-p.old.State.LastSeq, "message"))
 		}
 	}
+
 	c.compareStates(p)
 	if len(c.Problems) == 0 {
 		if err := s.compareMessages(ctx, c, p); err != nil {
@@ -111,75 +121,87 @@ func (s Sides) compare(ctx context.Context, c *Comparison, isListed bool) (err e
 	}
 	c.compareConsumers(p)
 	c.noteOriginsAndReplicas(p.unibus)
-	return s.compareEnds(ctx, c, p)
+	return s.compareFirstAndLast(ctx, c, p)
 }
 
+// compareStates compares the overall state of both sides, and records a problem if the copy isn't active, is behind, or
+// the old stream has been used since the copy. It also fills in c.New.
 func (c *Comparison) compareStates(p streamPair) {
-	old, here := p.old.State, p.unibus.State
-	c.New = &Extent{Messages: here.Messages, LastSeq: here.LastSeq}
+	oldState, unibusState := p.old.State, p.unibus.State
+	c.New = &Extent{Messages: unibusState.Messages, LastSeq: unibusState.LastSeq}
+
 	if p.unibus.isInactiveCopy() {
 		c.addProblem("its copy is inert, until a final run has finished")
 	}
 	if p.unibus.Created.Equal(p.old.Created) {
 		c.addProblem("both logins lead to the same stream")
 	}
+
+	// Unplaced lists the shared consumers in other accounts that the copy reads from, and that haven't been positioned
+	// yet.
 	if p.record != nil && len(p.record.Unplaced) > 0 {
 		c.addProblem("it gets nothing from another account, until a final run has followed that account's")
 	}
+
 	if p.record != nil {
-		end := p.record.Old.LastSeq
-		c.Old.StoredSince = new(old.LastSeq - min(old.LastSeq, end))
-		c.New.StoredSince = new(here.LastSeq - min(here.LastSeq, end))
-		if use := describeUse(p.record.Old, p.old); use != "" {
-			c.addProblem("since the copy, %s in the old cluster", use)
+		copiedSeq := p.record.Old.LastSeq
+		c.Old.StoredSince = new(oldState.LastSeq - min(oldState.LastSeq, copiedSeq))
+		c.New.StoredSince = new(unibusState.LastSeq - min(unibusState.LastSeq, copiedSeq))
+		if activity := describeUse(p.record.Old, p.old); activity != "" {
+			c.addProblem("since the copy, %s in the old cluster", activity)
 			return
 		}
 	}
-	if here.LastSeq < old.LastSeq {
-		c.addProblem("it ends with message %d in the old cluster, and with %d in unibus", old.LastSeq, here.LastSeq)
+
+	if unibusState.LastSeq < oldState.LastSeq {
+		c.addProblem("it ends with message %d in the old cluster, and with %d in unibus", oldState.LastSeq, unibusState.LastSeq)
 	}
 }
 
-func (c *Comparison) noteOriginsAndReplicas(here *streamInfo) {
-	for _, o := range here.originInfos() {
+// noteOriginsAndReplicas adds notes if the stream in unibus has a disconnected mirror or source, or fewer than three
+// replicas.
+func (c *Comparison) noteOriginsAndReplicas(unibusStream *streamInfo) {
+	for _, o := range unibusStream.originInfos() {
 		if !isConnected(o) {
 			c.addNote("in unibus it gets nothing from its origin %s", o.Name)
 		}
 	}
-	if here.Config.Replicas < clusterReplicas {
-		c.addNote("in unibus it has only %s", term.Pluralize(here.Config.Replicas, "replica"))
+	if unibusStream.Config.Replicas < clusterReplicas {
+		c.addNote("in unibus it has only %s", term.Pluralize(unibusStream.Config.Replicas, "replica"))
 	}
 }
 
+// compareConsumers adds the position of each of the old stream's consumers on both sides to c. It records a problem if
+// a consumer is missing from unibus, hasn't been fully activated, or is behind.
 func (c *Comparison) compareConsumers(p streamPair) {
 	for _, old := range p.old.consumers {
 		compared := ConsumerComparison{Consumer: old.Name, Old: positionOf(old)}
-		here, exists := p.unibus.consumer(old.Name)
+		copied, exists := p.unibus.consumer(old.Name)
 		if exists {
-			compared.New = new(positionOf(here))
+			compared.New = new(positionOf(copied))
 		}
 		c.Consumers = append(c.Consumers, compared)
-		// A consumer that was rewound to its ack floor has fewer deliveries than the old one, but not fewer than the old
-		// one has acknowledged.
-		isBehind := here.Delivered.Stream < old.AckFloor.Stream && here.Delivered.Consumer < old.AckFloor.Consumer
+		// A copied consumer may have been rewound to its ack floor. It is behind only if it hasn't even delivered what
+		// the old consumer has acknowledged.
+		isBehind := copied.Delivered.Stream < old.AckFloor.Stream && copied.Delivered.Consumer < old.AckFloor.Consumer
 		switch {
 		case !exists && jsapi.ConsumerConfigOf(old.Config).InactiveThreshold == 0:
 			c.addProblem("unibus lacks its consumer %s", old.Name)
 		case !exists:
 			c.addNote("unibus lacks its consumer %s, which may have expired", old.Name)
-		case streamio.IsHeld(here) && !p.unibus.isInactiveCopy():
+		case streamio.IsHeld(copied) && !p.unibus.isInactiveCopy():
 			c.addProblem("its consumer %s lacks its inactive_threshold, until a final run has finished", old.Name)
 		case isBehind:
 			c.addProblem("its consumer %s has acknowledged up to message %d in the old cluster, and is at %d in unibus",
-				old.Name, old.AckFloor.Stream, here.Delivered.Stream)
+				old.Name, old.AckFloor.Stream, copied.Delivered.Stream)
 		}
 	}
 }
 
-// compareEnds compares the first and the last message that both sides may have. That is enough to recognize a copy,
-// because each copy was read back in full when it was made. Without a record in the ledger, it also shows whether both
-// sides have stored different messages since the copy.
-func (s Sides) compareEnds(ctx context.Context, c *Comparison, p streamPair) error {
+// compareFirstAndLast compares the first and the last message in the range that both sides share, and records a problem
+// in c if they differ. Two messages are enough to recognize a copy, because each copy was read back in full when it was
+// made. Without a ledger record, this also shows whether both sides have stored different messages since the copy.
+func (s Sides) compareFirstAndLast(ctx context.Context, c *Comparison, p streamPair) error {
 	first := max(p.old.State.FirstSeq, p.unibus.State.FirstSeq, 1)
 	last := min(p.old.State.LastSeq, p.unibus.State.LastSeq)
 	if p.record != nil {
@@ -188,18 +210,20 @@ func (s Sides) compareEnds(ctx context.Context, c *Comparison, p streamPair) err
 	if first > last {
 		return nil
 	}
+
 	for _, seq := range slices.Compact([]uint64{first, last}) {
 		old, isInOld, err := s.Old.NextMessage(ctx, c.Stream, seq)
 		if err != nil {
 			return s.wrapOldError(ctx, err)
 		}
-		here, isHere, err := s.New.NextMessage(ctx, c.Stream, seq)
+		copied, isInUnibus, err := s.New.NextMessage(ctx, c.Stream, seq)
 		if err != nil {
 			return fmt.Errorf("unibus: %w", err)
 		}
-		isOnBothSides := isInOld && isHere && old.Seq == here.Seq && old.Seq <= last
+
+		isOnBothSides := isInOld && isInUnibus && old.Seq == copied.Seq && old.Seq <= last
 		// Headers are not compared, because the copy may have changed those that the server sets.
-		if isOnBothSides && (old.Nanos != here.Nanos || old.Subject != here.Subject || !bytes.Equal(old.Data, here.Data)) {
+		if isOnBothSides && (old.Nanos != copied.Nanos || old.Subject != copied.Subject || !bytes.Equal(old.Data, copied.Data)) {
 			c.addProblem("its message %d is another in unibus", old.Seq)
 			return nil
 		}
@@ -207,7 +231,8 @@ func (s Sides) compareEnds(ctx context.Context, c *Comparison, p streamPair) err
 	return nil
 }
 
-// Differences returns a bus.Conflict error if a stream has a problem, and otherwise a bus.Unavailable one if a side has not answered.
+// Differences turns the result of Check into an error: bus.Conflict if any stream has a problem, otherwise
+// bus.Unavailable if any couldn't be compared, and otherwise nil.
 func Differences(all []Comparison) error {
 	var differing, unknown []string
 	for _, c := range all {
@@ -218,6 +243,7 @@ func Differences(all []Comparison) error {
 			differing = append(differing, c.Stream)
 		}
 	}
+
 	if len(differing) > 0 {
 		return bus.E(bus.Conflict, "these streams have not moved completely: %s",
 			strings.Join(differing, ", ")).

@@ -14,36 +14,42 @@ import (
 
 // This file decides where the consumers of a copy resume.
 
-var errEnoughRead = errors.New("the rest of the snapshot is not needed")
+var errStopReading = errors.New("the rest of the snapshot is not needed")
 
-// placeConsumers decides where the consumers go on.
+// planConsumerPositions tells the writer where each copied consumer resumes.
 //
-// The list of consumers does not say which messages are unacknowledged, nor how long they are delayed. Some snapshots do, and then the
-// consumer's exact state is copied.
-func (j *job) placeConsumers(ctx context.Context, r *reader) error {
-	var exact map[string]jsapi.ConsumerState
+// Consumer info doesn't say which messages are unacknowledged, or how long their redelivery is delayed. If a snapshot
+// provides that, the consumer's exact state is copied.
+func (j *job) planConsumerPositions(ctx context.Context, r *reader) error {
+	var exactStates map[string]jsapi.ConsumerState
 	if slices.ContainsFunc(j.old.consumers, func(c jsapi.ConsumerInfo) bool { return c.Unacknowledged > 0 }) {
-		exact = j.readExactStates(ctx, r)
-		j.canBeFinal = j.canBeFinal && j.run.Final // a program may yet delay such a message, which no fingerprint shows
+		exactStates = j.readExactStates(ctx, r)
+
+		// An application may still delay one of these messages, which wouldn't show as a change. So a rehearsal's copy
+		// can't be reused by the final run.
+		j.isReusableByFinalRun = j.isReusableByFinalRun && j.run.Final
 	}
-	return j.writer.PlaceConsumers(exact, r.readFunc(ctx))
+	return j.writer.PlaceConsumers(exactStates, r.readFunc(ctx))
 }
 
-// readExactStates returns the consumers' states from a snapshot, as far as the snapshot has them.
+// readExactStates returns the full state of the old stream's consumers, by name, from a snapshot. The result is
+// incomplete or nil if a snapshot fails or isn't possible.
 func (j *job) readExactStates(ctx context.Context, r *reader) map[string]jsapi.ConsumerState {
-	// On an older server, a snapshot delays the removal of messages. That does no harm in the final run, for which the
-	// programs are stopped.
+	// On an older server, a snapshot delays the removal of messages. That does no harm in the final run, because the
+	// applications are stopped.
 	isAllowed := r.version.isSnapshotHarmless(j.old.Config) || j.run.Final
 	if !isAllowed || !r.version.canSnapshot(j.old.Config) {
 		return nil
 	}
 	states := map[string]jsapi.ConsumerState{}
-	_ = r.client.ForeignSnapshot(ctx, j.name(), streamio.SnapshotReader{ // a consumer without a state goes back to its ack floor
+
+	// Errors are ignored, because a consumer without an exact state resumes from its ack floor.
+	_ = r.client.ForeignSnapshot(ctx, j.name(), streamio.SnapshotReader{
 		IsOld: r.version < versionSnapshotsMessages, WithConsumers: true,
 		Tar: func(files io.Reader) error { return readConsumerFiles(files, states) },
 		Entry: func(m streamio.Message) error {
-			if m.Seq > 0 {
-				return errEnoughRead
+			if m.Seq > 0 { // the consumers come before the messages
+				return errStopReading
 			}
 			var file struct{ State jsapi.ConsumerState }
 			if name, isConsumer := strings.CutPrefix(m.Subject, "consumers/"); isConsumer && json.Unmarshal(m.Data, &file) == nil {
@@ -55,15 +61,18 @@ func (j *job) readExactStates(ctx context.Context, r *reader) map[string]jsapi.C
 	return states
 }
 
-// releaseConsumers lets the consumers of an active copy expire again, also if an interrupted run has made it. It returns a note for each.
+// releaseConsumers restores the inactive thresholds of an active copy's consumers, which were extended so that they
+// wouldn't expire during the migration. The copy may be from an earlier, interrupted run. It returns notes about those
+// thresholds.
 func (j *job) releaseConsumers(ctx context.Context) (notes []string, err error) {
-	original := j.streamToWrite()
-	if !j.run.Final || !j.isDone() || !original.CanExpire() {
+	oldStream := j.streamToWrite()
+	if !j.run.Final || !j.hasSucceeded() || !oldStream.CanExpire() {
 		return nil, nil
 	}
+
 	hasChanged, err := j.run.New.ReleaseConsumers(ctx, j.name())
 	if err != nil || !hasChanged {
 		return nil, err
 	}
-	return original.DescribeThresholds(), j.recordSettings(ctx)
+	return oldStream.DescribeThresholds(), j.recordSettings(ctx)
 }

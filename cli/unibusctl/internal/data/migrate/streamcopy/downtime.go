@@ -6,23 +6,26 @@ import (
 	"unibus.internal/cli/unibusctl/internal/data/streamio"
 )
 
-// copyTime is how long the copy of one stream has taken, without its wait for others.
+// copyTime is how long the copy of one stream took, not counting the wait for other streams.
 type copyTime struct {
 	Transfer    time.Duration `json:"transfer"`
 	Replication time.Duration `json:"replication"`
 }
 
-// estimateDowntime returns how long a final run takes if every stream has changed, or 0 unless all are rehearsed. elapsed, the time of
-// this run, is not enough, because a repeated rehearsal copies only what is left.
+// estimateDowntime estimates how long a final run will take if every stream has to be copied again. It returns 0 unless
+// this run is a rehearsal, and all its streams have inactive copies. elapsed, the duration of this run, is only a lower
+// bound, because a repeated rehearsal copies only what has changed.
 func (r *run) estimateDowntime(elapsed time.Duration) time.Duration {
 	for _, j := range r.jobs {
-		if r.Final || !j.isDone() || j.record == nil || j.record.IsActive {
+		if r.Final || !j.hasSucceeded() || j.record == nil || j.record.IsActive {
 			return 0
 		}
 	}
-	var sum time.Duration
+
+	// The waves run one after another: first the streams that others mirror or source, and then those others.
+	var total time.Duration
 	for _, wave := range streamio.InWaves(r.jobs, (*job).readsFrom) {
-		var longest, large, transfers, all time.Duration
+		var longest, largeTransfers, allTransfers, allWork time.Duration
 		for _, j := range wave {
 			took := j.record.Took
 			if len(j.old.Config.Sources) > 0 { // the final run reads it twice, to find its positions
@@ -30,12 +33,14 @@ func (r *run) estimateDowntime(elapsed time.Duration) time.Duration {
 			}
 			longest = max(longest, took.Transfer+took.Replication)
 			if j.isLarge() {
-				large += took.Transfer
+				largeTransfers += took.Transfer
 			}
-			transfers += took.Transfer
-			all += took.Transfer + took.Replication
+			allTransfers += took.Transfer
+			allWork += took.Transfer + took.Replication
 		}
-		sum += max(longest, large, transfers/maxConcurrentTransfers, all/streamio.MaxConcurrentStreams)
+
+		// A wave takes as long as its tightest bottleneck. Large streams are transferred one at a time.
+		total += max(longest, largeTransfers, allTransfers/maxConcurrentTransfers, allWork/streamio.MaxConcurrentStreams)
 	}
-	return max(sum, elapsed)
+	return max(total, elapsed)
 }

@@ -18,43 +18,44 @@ import (
 // This file copies one stream.
 
 const (
-	// maxAttempts allows for a node that dies on either side.
+	// maxAttempts allows for a node failure on either side.
 	maxAttempts = 3
-	// retryInterval is longer than the servers go on counting the space of a deleted stream.
+	// retryInterval is longer than the time for which the servers keep counting a deleted stream's space.
 	retryInterval = 2 * time.Second
 	// settleTimeout limits the wait for restored consumers to show their state.
 	settleTimeout = 20 * time.Second
-	// progressBytes is how much is copied between two reports of the progress.
+	// progressBytes is how much is copied between two progress reports.
 	progressBytes = 256 << 10
 )
 
-// verdict is an error that another attempt would not change.
-type verdict struct {
+// permanentError is an error that another attempt would not fix. action becomes the stream's result.
+type permanentError struct {
 	action Action
-	why    string
+	reason string
 }
 
-func (v *verdict) Error() string { return v.why }
+func (e *permanentError) Error() string { return e.reason }
 
+// job is the work of one run on one stream.
 type job struct {
 	streamPair
 	run                    *run
 	step                   step
 	result                 Result
 	isListedWithoutReplica bool              // unibus lists the stream, but no server has it
-	hasEarlyReader         bool              // a mirror or source of it is copied at the same time
-	whyAlone               string            // see streamio.Writer
-	originEnds             map[string]uint64 // the last sequences of its origins in the old account
+	hasEarlyReader         bool              // a stream that mirrors or sources it is copied at the same time
+	singleReplicaReason    string            // why it can't be uploaded to two replicas at once, or ""
+	originLastSeqs         map[string]uint64 // the last sequences of the old streams that it mirrors or sources
 
-	// These fields are set anew by each attempt.
-	writer           *streamio.Writer
-	canBeFinal       bool
-	sent             uint64 // messages
-	lastSent         streamio.Message
-	progress         int64
-	mustReadOneByOne bool
-	took             copyTime
-	unplaced         map[string]sharedPosition // see record
+	// These fields are reset by each attempt.
+	writer               *streamio.Writer
+	isReusableByFinalRun bool // becomes record.CanBeFinal
+	sentCount            uint64
+	lastSent             streamio.Message
+	reportedBytes        int64
+	mustReadOneByOne     bool
+	took                 copyTime
+	pendingPositions     map[string]sharedPosition // becomes record.Unplaced
 }
 
 func (j *job) name() string { return j.result.Stream }
@@ -69,81 +70,93 @@ func (j *job) log(text string) {
 	j.run.Log("%s: %s", j.name(), text)
 }
 
-func (j *job) isDone() bool {
+func (j *job) hasSucceeded() bool {
 	return slices.Contains([]Action{Copied, Activated, Unchanged}, j.result.Action)
 }
 
-// fail ends the job, unless err is nil or it has ended.
+// fail sets the job's result from err. It does nothing if err is nil or the job already has a result.
 func (j *job) fail(err error) {
 	if err == nil || j.result.Action != "" {
 		return
 	}
+
 	j.result.Action = Failed
 	j.result.Reason = err.Error()
-	if v, ok := errors.AsType[*verdict](err); ok {
-		j.result.Action = v.action
+	if permanent, ok := errors.AsType[*permanentError](err); ok {
+		j.result.Action = permanent.action
 	}
 }
 
+// report completes the job's result and passes it to the Done callback. After ctx is canceled, only successes are
+// reported.
 func (j *job) report(ctx context.Context) {
 	if j.old != nil {
 		j.result.Messages = j.old.State.Messages
 		j.result.Bytes = j.old.State.Bytes
 		j.result.Consumers = len(j.old.consumers)
 	}
-	if ctx.Err() != nil && !j.isDone() {
+
+	if ctx.Err() != nil && !j.hasSucceeded() {
 		return
 	}
+
 	j.run.mu.Lock()
 	defer j.run.mu.Unlock()
 	j.run.Done(j.result)
 }
 
-// findOriginEnds notes where the copies of the stream's origins end. It returns an error if unibus lacks messages that an origin has in the
-// old cluster: the stream could then be ahead of its origin, and would skip the messages that next get those sequences.
-func (j *job) findOriginEnds(ctx context.Context, group []*job) error {
+// checkOriginsCopied checks, in a final run, that each stream in the same account that this stream mirrors or sources
+// (its origins) has an active, up-to-date copy in unibus. Otherwise, this stream could be ahead of the origin's copy,
+// and would skip the new messages that get those sequences. It also fills in j.originLastSeqs. wave holds the jobs that
+// run together with this one.
+func (j *job) checkOriginsCopied(ctx context.Context, wave []*job) error {
 	if !j.run.Final {
 		return nil
 	}
-	j.originEnds = map[string]uint64{}
-	for _, o := range j.old.Config.Origins() {
-		if o.External != nil {
+
+	j.originLastSeqs = map[string]uint64{}
+	for _, origin := range j.old.Config.Origins() {
+		if origin.External != nil {
 			continue
 		}
-		old, err := fetchState(ctx, j.run.Old, o.Name, nil)
+
+		old, err := fetchState(ctx, j.run.Old, origin.Name, nil)
 		if jsapi.HasErrCode(err, jsapi.CodeStreamNotFound) {
 			continue
 		}
 		if err != nil {
 			return j.run.wrapOldError(ctx, err)
 		}
-		j.originEnds[o.Name] = old.State.LastSeq
-		if slices.Contains(group, j.run.job(o.Name)) { // they source each other
+		j.originLastSeqs[origin.Name] = old.State.LastSeq
+		if slices.Contains(wave, j.run.job(origin.Name)) { // they source each other, so neither can be copied first
 			continue
 		}
-		here, err := fetchState(ctx, j.run.New, o.Name, nil)
+
+		originCopy, err := fetchState(ctx, j.run.New, origin.Name, nil)
 		if err != nil && !jsapi.HasErrCode(err, jsapi.CodeStreamNotFound) {
 			return err
 		}
-		record, _ := j.run.Ledger.find(here)
-		isActive := record.IsActive && !here.isInactiveCopy()
+		record, _ := j.run.Ledger.find(originCopy)
+		hasActiveCopy := record.IsActive && !originCopy.isInactiveCopy()
 		switch {
-		case !isActive && j.run.job(o.Name) == nil:
-			return &verdict{Refused, fmt.Sprintf("its origin %s must be copied with it", o.Name)}
-		case !isActive:
-			return fmt.Errorf("its origin %s has not been copied", o.Name)
+		case !hasActiveCopy && j.run.job(origin.Name) == nil:
+			return &permanentError{Refused, fmt.Sprintf("its origin %s must be copied with it", origin.Name)}
+		case !hasActiveCopy:
+			return fmt.Errorf("its origin %s has not been copied", origin.Name)
 		case record.Old.LastSeq != old.State.LastSeq:
-			return &verdict{InUse, fmt.Sprintf("its origin %s has stored messages since it was copied", o.Name)}
+			return &permanentError{InUse, fmt.Sprintf("its origin %s has stored messages since it was copied", origin.Name)}
 		}
 	}
 	return nil
 }
 
-// do takes the steps that the plan has left.
-func (j *job) do(ctx context.Context) error {
+// execute carries out the job's planned step. It activates an earlier copy if that is still up to date, and otherwise
+// copies the stream, with up to maxAttempts attempts.
+func (j *job) execute(ctx context.Context) error {
 	if err := j.waitForSourcingConsumers(ctx); err != nil {
 		return err
 	}
+
 	if j.step == stepActivate {
 		// Fetch the stream again, because it may have changed since the plan.
 		old, err := fetchStream(ctx, j.run.Old, j.name())
@@ -156,84 +169,98 @@ func (j *job) do(ctx context.Context) error {
 			return j.finish(ctx, Activated)
 		}
 	}
+
 	for attempt := 1; ; attempt++ {
 		err := j.copyOnce(ctx)
 		if err == nil {
 			return j.finish(ctx, Copied)
 		}
+
 		if j.writer != nil && streamio.IsUnreachable(err) {
 			j.writer.RemoveStranded(ctx)
 		}
+
 		tooLarge, isTooLarge := errors.AsType[*streamio.TooLargeError](err)
 		switch {
 		case jsapi.HasErrCode(err, jsapi.CodeStreamExists):
-			return &verdict{Refused, "somebody has made it in unibus meanwhile"}
+			return &permanentError{Refused, "somebody has made it in unibus meanwhile"}
 		case isTooLarge:
-			return &verdict{Refused, tooLarge.Error()}
-		case errors.As(err, new(*verdict)), ctx.Err() != nil:
+			return &permanentError{Refused, tooLarge.Error()}
+		case errors.As(err, new(*permanentError)), ctx.Err() != nil:
 			return err
 		case attempt == maxAttempts && streamio.IsRefusal(err):
-			return &verdict{Refused, err.Error()}
+			return &permanentError{Refused, err.Error()}
 		case attempt == maxAttempts:
 			return err
 		}
+
 		j.log(fmt.Sprintf("%v; trying again", err))
-		j.run.addProgress(-j.progress)
+		j.run.addProgress(-j.reportedBytes)
 		if err := stream.Pause(ctx, retryInterval); err != nil {
 			return err
 		}
 	}
 }
 
-// copyOnce makes an inert copy, reads it back, and puts it into the ledger.
+// copyOnce makes one attempt to copy the stream: it uploads and verifies an inactive copy, scales it to its final
+// number of replicas, and records it in the ledger.
 func (j *job) copyOnce(ctx context.Context) error {
 	if err := j.transfer(ctx); err != nil {
 		return err
 	}
+
 	began := time.Now()
 	if err := j.writer.Replicate(ctx); err != nil {
 		return err
 	}
 	j.took.Replication = time.Since(began)
-	j.takeNotes()
+
+	j.collectWriterNotes()
 	return j.recordCopy(ctx)
 }
 
-func (j *job) takeNotes() {
+func (j *job) collectWriterNotes() {
 	j.result.Notes = append(j.result.Notes, j.writer.Notes...)
 	j.writer.Notes = nil
 }
 
 func (j *job) isLarge() bool { return j.old.State.Bytes > largeStreamBytes }
 
-// transfer returns when one replica has all messages.
+// transfer replaces any earlier stream in unibus with a fresh copy of the old stream, and reads it back to verify it.
+// It returns once one replica has all messages.
 func (j *job) transfer(ctx context.Context) error {
+	// Wait for a transfer slot.
 	if j.isLarge() {
 		j.run.largeTransfer.Lock()
 		defer j.run.largeTransfer.Unlock()
 	}
 	j.run.transfers <- struct{}{}
 	defer func() { <-j.run.transfers }()
+
 	began := time.Now()
 	defer func() { j.took.Transfer = time.Since(began) }()
-	j.progress = 0
+	j.reportedBytes = 0
 	j.result.Notes = nil
+
+	// Let a mirror or source catch up, and then fetch the old stream's current state.
 	if j.run.Final && len(j.old.Config.Origins()) > 0 {
-		j.waitForOrigins(ctx, j.run.Old, func(name string) bool { _, exists := j.originEnds[name]; return exists })
+		j.waitForOrigins(ctx, j.run.Old, func(name string) bool { _, exists := j.originLastSeqs[name]; return exists })
 	}
 	old, err := fetchStream(ctx, j.run.Old, j.name())
 	if err != nil {
 		return j.run.wrapOldError(ctx, err)
 	}
 	j.old = old
-	j.canBeFinal = j.run.Final || !old.Config.IsSelfDriven()
+	j.isReusableByFinalRun = j.run.Final || !old.Config.IsSelfDriven()
 	j.writer = j.newWriter(j.chooseChanges())
-	r, err := newReader(ctx, j.run.Old, old)
+
+	// Prepare the consumers' positions and the sources' positions.
+	oldReader, err := newReader(ctx, j.run.Old, old)
 	if err != nil {
 		return j.run.wrapOldError(ctx, err)
 	}
-	r.isOneByOne = r.isOneByOne || j.mustReadOneByOne
-	if err := j.placeConsumers(ctx, r); err != nil {
+	oldReader.isOneByOne = oldReader.isOneByOne || j.mustReadOneByOne
+	if err := j.planConsumerPositions(ctx, oldReader); err != nil {
 		return j.run.wrapOldError(ctx, err)
 	}
 	nc, err := j.run.New.Conn(ctx)
@@ -241,201 +268,223 @@ func (j *job) transfer(ctx context.Context) error {
 		return err
 	}
 	j.writer.MaxPayload = int(nc.MaxPayload())
-	if j.writer.Sources, err = j.findSources(ctx, r); err != nil {
+	if j.writer.Sources, err = j.findSources(ctx, oldReader); err != nil {
 		return j.run.wrapOldError(ctx, err)
 	}
+
 	if err := j.checkOriginsUnused(ctx); err != nil {
 		return err
 	}
-	if err := j.removeEarlier(ctx); err != nil {
+	if err := j.removeExisting(ctx); err != nil {
 		return err
 	}
 	j.collectSharedPositions()
-	if err := j.positionSharedConsumers(ctx); err != nil && !errors.Is(err, errOriginMissing) { // positionRemainingConsumers reports that
+	if err := j.positionSharedConsumers(ctx); err != nil && !errors.Is(err, errOriginMissing) { // positionRemainingConsumers retries later
 		return err
 	}
+
 	j.isListedWithoutReplica = true // from now on unibus may list the stream, even if the upload fails
-	if err := j.writer.Upload(ctx, func(add func(streamio.Message) error) error { return j.send(ctx, r, add) }); err != nil {
+	if err := j.writer.Upload(ctx, func(add func(streamio.Message) error) error { return j.send(ctx, oldReader, add) }); err != nil {
 		return err
 	}
-	messages, isSame, err := j.writer.ReadBack(ctx)
+	storedCount, isSame, err := j.writer.ReadBack(ctx)
 	switch {
 	case err != nil:
 		return fmt.Errorf("the copy cannot be read back: %w", err)
 	case !isSame:
-		return j.compareRest(messages, j.sent)
+		return j.checkMissingMessages(storedCount, j.sentCount)
 	}
 	return nil
 }
 
-// send calls add for the messages of the old stream, and returns nil only if they were all.
+// send passes each message of the old stream to add, and reports the progress. It returns nil only if all messages were
+// sent.
 func (j *job) send(ctx context.Context, r *reader, add func(streamio.Message) error) error {
-	j.sent = 0
-	var unreported int64
+	j.sentCount = 0
+	var unreportedBytes int64
 	var uploadErr error
 	err := r.read(ctx, func(m streamio.Message) error {
-		j.sent++
+		j.sentCount++
 		j.lastSent = m
-		if unreported += m.StoredBytes(); unreported >= progressBytes {
-			j.addProgress(unreported)
-			unreported = 0
+		if unreportedBytes += m.StoredBytes(); unreportedBytes >= progressBytes {
+			j.addProgress(unreportedBytes)
+			unreportedBytes = 0
 		}
 		uploadErr = add(m)
 		return uploadErr
 	})
-	j.mustReadOneByOne = r.isOneByOne
+	j.mustReadOneByOne = r.isOneByOne // a retry shouldn't try a failed snapshot again
+
 	switch {
 	case uploadErr != nil:
 		return uploadErr
 	case err != nil:
 		return j.run.wrapOldError(ctx, err)
 	}
-	j.addProgress(j.old.State.Bytes - j.progress)
-	return j.checkOld(ctx, j.sent)
+
+	j.addProgress(j.old.State.Bytes - j.reportedBytes)
+	return j.checkAllRead(ctx, j.sentCount)
 }
 
 func (j *job) addProgress(bytes int64) {
-	j.progress += bytes
+	j.reportedBytes += bytes
 	j.run.addProgress(bytes)
 }
 
-// checkOld returns an error if the old stream has not given all of its messages, or if somebody uses it during the final run.
-func (j *job) checkOld(ctx context.Context, messages uint64) error {
-	now, err := fetchState(ctx, j.run.Old, j.name(), nil)
+// checkAllRead returns an error if readCount, the number of messages read from the old stream, contradicts the stream's
+// own count. The next attempt then reads the messages one by one.
+func (j *job) checkAllRead(ctx context.Context, readCount uint64) error {
+	current, err := fetchState(ctx, j.run.Old, j.name(), nil)
 	if err != nil {
 		return j.run.wrapOldError(ctx, err)
 	}
+
 	before := j.old.State
-	isSame := now.State.LastSeq == before.LastSeq && now.Created.Equal(j.old.Created)
-	if messages > before.Messages || (isSame && messages < now.State.Messages) {
+	isUnchanged := current.State.LastSeq == before.LastSeq && current.Created.Equal(j.old.Created)
+	if readCount > before.Messages || (isUnchanged && readCount < current.State.Messages) {
 		j.mustReadOneByOne = true
-		return fmt.Errorf("the old cluster counts %s, but gives %d; its replica may be damaged", term.Pluralize(before.Messages, "message"), messages)
+		return fmt.Errorf("the old cluster counts %s, but gives %d; its replica may be damaged", term.Pluralize(before.Messages, "message"), readCount)
 	}
-	j.canBeFinal = j.canBeFinal && (messages == before.Messages || j.run.Final)
+
+	// If messages were removed during a rehearsal, the final run must copy the stream again.
+	j.isReusableByFinalRun = j.isReusableByFinalRun && (readCount == before.Messages || j.run.Final)
 	return nil
 }
 
-// checkOldUnused returns an InUse verdict if somebody has used the old stream since its messages were read.
+// checkOldUnused returns a permanentError with the action InUse if an application has used the old stream since it was
+// fetched for the copy. Messages that the server stores by itself, including scheduled ones, only cause a note.
 func (j *job) checkOldUnused(ctx context.Context) error {
-	now, err := fetchStream(ctx, j.run.Old, j.name())
+	current, err := fetchStream(ctx, j.run.Old, j.name())
 	if err != nil {
 		return j.run.wrapOldError(ctx, err)
 	}
+
 	before := j.old.fingerprint()
-	use := describeUse(before, j.run.withoutServerWrites(ctx, before, now))
+	activity := describeUse(before, j.run.withoutServerWrites(ctx, before, current))
 	switch {
-	case use == "" && now.State.LastSeq > before.LastSeq:
+	case activity == "" && current.State.LastSeq > before.LastSeq:
 		j.note("the old server goes on storing messages of its own in it, such as advisories: those after %d are not copied", before.LastSeq)
 		return nil
-	case use == "":
+	case activity == "":
 		return nil
-	case j.old.Config.AllowSchedules && now.State.LastSeq > j.old.State.LastSeq:
+	case j.old.Config.AllowSchedules && current.State.LastSeq > j.old.State.LastSeq:
 		j.note("its schedules, or programs, go on storing messages in the old cluster")
 		return nil
 	}
-	return &verdict{InUse, "during the copy, " + use + " in the old cluster"}
+	return &permanentError{InUse, "during the copy, " + activity + " in the old cluster"}
 }
 
-// checkOriginsUnused makes sure that the stream, as it was just fetched, has nothing that the copies of its origins lack.
+// checkOriginsUnused checks that the old streams that this stream mirrors or sources have stored nothing since they
+// were copied. Otherwise, this stream might have messages that their copies lack.
 func (j *job) checkOriginsUnused(ctx context.Context) error {
-	for _, name := range slices.Sorted(maps.Keys(j.originEnds)) {
-		now, err := fetchState(ctx, j.run.Old, name, nil)
+	for _, name := range slices.Sorted(maps.Keys(j.originLastSeqs)) {
+		current, err := fetchState(ctx, j.run.Old, name, nil)
 		if err != nil {
 			return j.run.wrapOldError(ctx, err)
 		}
-		if now.State.LastSeq != j.originEnds[name] {
-			return &verdict{InUse, fmt.Sprintf("its origin %s has stored messages since it was copied", name)}
+		if current.State.LastSeq != j.originLastSeqs[name] {
+			return &permanentError{InUse, fmt.Sprintf("its origin %s has stored messages since it was copied", name)}
 		}
 	}
 	return nil
 }
 
-// recordCopy checks the consumers of the copy, and puts it into the ledger.
+// recordCopy waits until the copied consumers show the right positions, and then records the copy in the ledger. In a
+// final run, it first checks that the old stream is still unused.
 func (j *job) recordCopy(ctx context.Context) error {
-	var here *streamInfo
+	var copied *streamInfo
 	err := streamio.Retry(ctx, settleTimeout, func() (err error) {
-		if here, err = fetchStream(ctx, j.run.New, j.name()); err != nil {
+		if copied, err = fetchStream(ctx, j.run.New, j.name()); err != nil {
 			return err
 		}
-		return j.writer.CheckPositions(here.consumers)
+		return j.writer.CheckPositions(copied.consumers)
 	})
 	if err != nil {
 		return err
 	}
-	j.unibus = here
+	j.unibus = copied
 	j.isListedWithoutReplica = false
+
 	if j.run.Final {
 		if err := j.checkOldUnused(ctx); err != nil {
 			return err
 		}
 	}
+
 	j.record = &record{
-		Old: j.old.fingerprint(), Copy: here.fingerprint(), CanBeFinal: j.canBeFinal, Notes: j.result.Notes,
-		Changes: maps.Clone(j.writer.Changes), KeepsReplicas: j.keepsReplicas(), Took: j.took, Unplaced: j.unplaced,
+		Old: j.old.fingerprint(), Copy: copied.fingerprint(), CanBeFinal: j.isReusableByFinalRun, Notes: j.result.Notes,
+		Changes: maps.Clone(j.writer.Changes), KeepsReplicas: j.keepsReplicas(), Took: j.took, Unplaced: j.pendingPositions,
 	}
-	if j.sent > 0 && j.lastSent.Seq == here.State.LastSeq {
+	if j.sentCount > 0 && j.lastSent.Seq == copied.State.LastSeq {
 		j.record.LastStored = time.Unix(0, j.lastSent.Nanos)
 	}
 	return j.run.Ledger.put(j.name(), *j.record)
 }
 
-// compareRest checks a copy that differs from what was sent. The only difference allowed is that the copy lacks messages
-// which its own settings have removed.
-func (j *job) compareRest(messages, sent uint64) error {
-	s := j.old.Config
-	isFilling := s.IsSelfDriven() && s.HasLimits()
-	// A live stream, which a rehearsal reads, may exceed its limits over the time of the copy.
-	mayRemove := s.Expires() || s.RemovesConsumed() || isFilling || (!j.run.Final && s.RemovesMessages())
-	if messages >= sent || !mayRemove {
-		return fmt.Errorf("the copy differs from what was sent: it has %d of %s", messages, term.Pluralize(sent, "message"))
+// checkMissingMessages is called when the copy that was read back differs from what was sent. It accepts the copy, with
+// a note, only if it has fewer messages and its own limits or retention policy can explain that.
+func (j *job) checkMissingMessages(storedCount, sentCount uint64) error {
+	config := j.old.Config
+	mayExceedLimits := config.IsSelfDriven() && config.HasLimits() // a mirror, source or schedule keeps adding messages
+	// A rehearsal reads a live stream, so over the time of the copy it may read more than the stream's limits allow.
+	mayRemove := config.Expires() || config.RemovesConsumed() || mayExceedLimits || (!j.run.Final && config.RemovesMessages())
+	if storedCount >= sentCount || !mayRemove {
+		return fmt.Errorf("the copy differs from what was sent: it has %d of %s", storedCount, term.Pluralize(sentCount, "message"))
 	}
-	if !s.Expires() {
-		j.canBeFinal = j.canBeFinal && j.run.Final
+
+	// Unless the messages may simply have expired, the final run can't reuse a rehearsal's copy.
+	if !config.Expires() {
+		j.isReusableByFinalRun = j.isReusableByFinalRun && j.run.Final
 	}
-	j.note("its own limits or retention have removed %d of its messages in unibus", sent-messages)
+	j.note("its own limits or retention have removed %d of its messages in unibus", sentCount-storedCount)
 	return nil
 }
 
-// removeEarlier deletes what unibus has under the stream's name. It checks the stream once more, because much time may
-// have passed since the plan.
-func (j *job) removeEarlier(ctx context.Context) error {
+// removeExisting deletes the stream of the same name in unibus, if there is one, and its ledger record. It first checks
+// again that no data would be lost, because much time may have passed since the run was planned.
+func (j *job) removeExisting(ctx context.Context) error {
 	if j.unibus == nil && !j.isListedWithoutReplica {
 		return nil
 	}
+
 	names, err := j.run.New.StreamNames(ctx)
 	if err != nil {
 		return err
 	}
 	if slices.Contains(names, j.name()) {
-		here, err := fetchUnibusStream(ctx, j.run.New, j.name())
+		existing, err := fetchUnibusStream(ctx, j.run.New, j.name())
 		if err != nil {
 			return err
 		}
-		j.unibus = here
-		j.isListedWithoutReplica = here == nil
-		if err := j.closeEarlier(ctx); err != nil {
+		j.unibus = existing
+		j.isListedWithoutReplica = existing == nil
+		if err := j.closeExisting(ctx); err != nil {
 			return err
 		}
 		if err := j.run.New.DeleteStream(ctx, j.name()); err != nil {
 			return err
 		}
 	}
+
 	j.streamPair = streamPair{old: j.old}
 	j.isListedWithoutReplica = false
 	return j.run.Ledger.remove(j.name())
 }
 
-// closeEarlier returns nil if the stream in unibus holds nothing of its own, and cannot get a program's message any more.
-func (j *job) closeEarlier(ctx context.Context) error {
-	if own := j.whyNotReplaceable(); own != "" {
-		return &verdict{Refused, "in unibus " + own}
+// closeExisting prepares the existing stream in unibus for deletion. It checks that the stream has no data that would
+// be lost, and stops it from accepting new messages from applications.
+func (j *job) closeExisting(ctx context.Context) error {
+	if obstacle := j.whyNotReplaceable(); obstacle != "" {
+		return &permanentError{Refused, "in unibus " + obstacle}
 	}
-	if err := j.checkNothingTaken(ctx); err != nil {
+	if err := j.checkNoMessagesConsumed(ctx); err != nil {
 		return err
 	}
-	if j.unibus == nil || len(j.unibus.Config.Subjects) == 0 || slices.Equal(j.unibus.Config.Subjects, []string{streamio.UnusedSubject(j.name())}) {
+
+	if j.unibus == nil || len(j.unibus.Config.Subjects) == 0 || slices.Equal(j.unibus.Config.Subjects, []string{streamio.UnusedSubject(j.name())}) { // it already accepts no messages
 		return nil
 	}
+
 	before := j.unibus
 	changes := streamio.ClosedSettings(j.name())
 	maps.Copy(changes, inactiveCopyMark(before.State.LastSeq).AddTo(before.Config))
@@ -446,60 +495,73 @@ func (j *job) closeEarlier(ctx context.Context) error {
 	if err == nil && after.State.LastSeq == before.State.LastSeq {
 		return nil
 	}
+
+	// A message arrived before the stream was closed, or that can't be ruled out. Reopen the stream, even if ctx is
+	// canceled.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), settleTimeout)
 	defer cancel()
-	return cmp.Or[error](j.run.New.UpdateStream(ctx, before.Config), err, &verdict{Refused, "a program has just written to it in unibus"})
+	return cmp.Or[error](j.run.New.UpdateStream(ctx, before.Config), err, &permanentError{Refused, "a program has just written to it in unibus"})
 }
 
-// checkNothingTaken returns an error if the stream in unibus may have taken messages from an origin that removes what it has delivered,
-// such as a work queue. Replacing the stream would lose these messages.
-func (j *job) checkNothingTaken(ctx context.Context) error {
+// checkNoMessagesConsumed returns an error if the existing stream in unibus may have consumed messages from a stream
+// that it mirrors or sources, and that removes what it has delivered, such as a work queue. Replacing it would lose
+// those messages.
+func (j *job) checkNoMessagesConsumed(ctx context.Context) error {
 	if j.unibus == nil {
 		return nil
 	}
-	for _, o := range j.unibus.Config.Origins() {
-		share, _ := j.shareForOrigin(o)
+
+	for _, origin := range j.unibus.Config.Origins() {
+		// Find the account that has the origin.
+		share, _ := j.shareForOrigin(origin)
 		account, isShared := j.run.exporters[share.From]
 		switch {
-		case isShared:
-		case o.External != nil, j.run.isAboutToCopy(o.Name):
+		case isShared: // account is the exporter
+		case origin.External != nil, j.run.isAboutToCopy(origin.Name): // the origin is unreachable, or will itself be copied again
 			continue
 		default:
 			account = Exporter{j.run.New, j.run.Ledger}
 		}
-		here, err := fetchState(ctx, account.Client, o.Name, nil)
+
+		originCopy, err := fetchState(ctx, account.Client, origin.Name, nil)
 		if err != nil && !jsapi.HasErrCode(err, jsapi.CodeStreamNotFound) {
 			return err
 		}
-		if record, ok := account.Ledger.find(here); ok && here.Config.RemovesConsumed() && here.State.Messages < record.Copy.Messages {
-			return &verdict{Refused, fmt.Sprintf("in unibus it may have taken messages from %s: delete both there, to copy them anew", o.Name)}
+		if record, ok := account.Ledger.find(originCopy); ok && originCopy.Config.RemovesConsumed() && originCopy.State.Messages < record.Copy.Messages {
+			return &permanentError{Refused, fmt.Sprintf("in unibus it may have taken messages from %s: delete both there, to copy them anew", origin.Name)}
 		}
 	}
 	return nil
 }
 
-// finish makes the copy active in a final run. The ledger is written first, because otherwise a repeated run would not recognize the
-// active stream as a copy.
+// finish sets the job's result to action. In a final run, it first activates the copy by giving it its real settings.
 func (j *job) finish(ctx context.Context, action Action) error {
 	if !j.run.Final {
 		j.result.Action = action
 		return nil
 	}
-	if j.old.Config.Retention == "interest" && j.targetReplicas() > 1 { // once it is open, each replica decides alone what to keep
+
+	// With interest retention, each replica of an active stream decides by itself what to keep, so all must catch up
+	// first.
+	if j.old.Config.Retention == "interest" && j.targetReplicas() > 1 {
 		if _, err := j.run.New.WaitForFollowers(ctx, []string{j.name()}); err != nil {
 			return err
 		}
 	}
+
+	// Write the ledger first. Otherwise, a run after an interruption wouldn't recognize the active stream as a copy.
 	j.record.IsActive = true
 	if err := j.run.Ledger.put(j.name(), *j.record); err != nil {
 		return err
 	}
+
 	if err := j.writer.Open(ctx); streamio.IsRefusal(err) {
-		return &verdict{Refused, "it has its messages, but unibus refuses its settings: " + err.Error()}
+		return &permanentError{Refused, "it has its messages, but unibus refuses its settings: " + err.Error()}
 	} else if err != nil {
 		return fmt.Errorf("it has its messages, but not yet its settings: %w", err)
 	}
-	j.takeNotes()
+	j.collectWriterNotes()
+
 	if err := j.recordSettings(ctx); err != nil {
 		return err
 	}
@@ -507,7 +569,8 @@ func (j *job) finish(ctx context.Context, action Action) error {
 	return nil
 }
 
-// recordSettings keeps this run's own changes from passing for those of a program.
+// recordSettings saves the copy's current settings in the ledger, so that this run's own changes to them aren't later
+// mistaken for an application's.
 func (j *job) recordSettings(ctx context.Context) error {
 	here, err := fetchStream(ctx, j.run.New, j.name())
 	if err != nil {

@@ -8,89 +8,101 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// This file judges the messages of an old stream that its copy no longer has. A setting excuses only what it can have removed.
+// This file decides whether it is a problem that a copy no longer has some of the old stream's messages. A stream
+// setting explains only those messages that it can have removed.
 
-// clockTolerance is by how much the old cluster may be later than unibus in expiring a message.
+// clockTolerance is how much later than unibus the old cluster may expire a message.
 const clockTolerance = time.Minute
 
-// shortfall is what the counts and the first sequences show of those messages.
-type shortfall struct {
+// missingMessages estimates, from message counts and first sequences, which of an old stream's messages its copy no
+// longer has.
+type missingMessages struct {
 	streamPair
-	newest *streamio.Message // the last old message before the copy's first, if there is one
+	newestMissing *streamio.Message // the last old message before the copy's first, if there is one
 }
 
-func (s shortfall) storedSince() uint64 { return s.unibus.State.LastSeq - s.old.State.LastSeq }
+func (m missingMessages) storedSinceCopy() uint64 {
+	return m.unibus.State.LastSeq - m.old.State.LastSeq
+}
 
-// count returns a lower bound for the lacking messages.
-func (s shortfall) count() uint64 {
-	old, here := s.old.State, s.unibus.State
-	mayBeCopied := min(here.Messages, old.LastSeq+1-min(old.LastSeq+1, here.FirstSeq))
-	lacking := old.Messages - min(old.Messages, mayBeCopied)
-	if s.newest != nil {
-		return max(lacking, 1)
+// minCount returns a lower bound for the number of old messages that the copy no longer has.
+func (m missingMessages) minCount() uint64 {
+	oldState, unibusState := m.old.State, m.unibus.State
+	maxStillPresent := min(unibusState.Messages, oldState.LastSeq+1-min(oldState.LastSeq+1, unibusState.FirstSeq))
+	missing := oldState.Messages - min(oldState.Messages, maxStillPresent)
+	if m.newestMissing != nil {
+		return max(missing, 1)
 	}
-	return lacking
+	return missing
 }
 
-// isWhole reports whether the counts prove that the copy has all old messages.
-func (s shortfall) isWhole() bool {
-	return s.old.State.Messages == 0 || (s.count() == 0 && s.unibus.State.Messages >= s.old.State.Messages+s.storedSince())
+// isCopyComplete reports whether the counts prove that the copy has all old messages.
+func (m missingMessages) isCopyComplete() bool {
+	return m.old.State.Messages == 0 || (m.minCount() == 0 && m.unibus.State.Messages >= m.old.State.Messages+m.storedSinceCopy())
 }
 
-// explain returns what can have removed the lacking messages, or "".
-func (s shortfall) explain() string {
-	config, state := s.unibus.Config, s.unibus.State
+// likelyCause names the setting or activity that can explain why the copy no longer has some of the old stream's
+// messages. It returns "" if nothing explains it.
+func (m missingMessages) likelyCause() string {
+	config, state := m.unibus.Config, m.unibus.State
 	switch {
-	case config.RemovesConsumed() && s.mayBeConsumed():
+	case config.RemovesConsumed() && m.mayBeConsumed():
 		return "its consumers"
-	case config.MaxPerSubject > 0 && s.storedSince() >= s.count(), config.AllowRollup && s.storedSince() > 0:
+	case config.MaxPerSubject > 0 && m.storedSinceCopy() >= m.minCount(), config.AllowRollup && m.storedSinceCopy() > 0:
 		return "newer messages of the same subjects"
-	case s.newest == nil:
+	case m.newestMissing == nil: // the remaining causes remove only the oldest messages
 		return ""
-	case s.newest.IsExpired(config, s.unibus.Now.Add(clockTolerance)):
+	case m.newestMissing.IsExpired(config, m.unibus.Now.Add(clockTolerance)):
 		return "their age"
 	case config.MaxMsgs > 0 && int64(state.Messages) >= config.MaxMsgs:
 		return "max_msgs"
-	case config.MaxBytes > 0 && state.Bytes+s.newest.StoredBytes() > config.MaxBytes:
+	case config.MaxBytes > 0 && state.Bytes+m.newestMissing.StoredBytes() > config.MaxBytes:
 		return "max_bytes"
 	}
 	return ""
 }
 
-// mayBeConsumed reports whether the consumers in unibus have had enough deliveries. A purge moves their positions, but is no delivery.
-func (s shortfall) mayBeConsumed() bool {
+// mayBeConsumed reports whether the consumers in unibus have had enough deliveries since the copy to account for the
+// missing messages. It counts deliveries instead of positions, because a purge moves the positions too.
+func (m missingMessages) mayBeConsumed() bool {
 	var deliveries uint64
-	for _, here := range s.unibus.consumers {
-		if here.Delivered.Stream == 0 { // it has had nothing, although its copy may count one delivery
+	for _, copied := range m.unibus.consumers {
+		if copied.Delivered.Stream == 0 { // it has received nothing, although a copied consumer may count one delivery
 			continue
 		}
-		old, _ := s.old.consumer(here.Name)
-		deliveries += here.Delivered.Consumer - min(here.Delivered.Consumer, old.AckFloor.Consumer)
+		old, _ := m.old.consumer(copied.Name)
+		deliveries += copied.Delivered.Consumer - min(copied.Delivered.Consumer, old.AckFloor.Consumer)
 	}
-	return deliveries >= s.count() || s.unibus.hasTransientConsumers
+
+	// The deliveries to transient consumers are unknown, so they may explain any number.
+	return deliveries >= m.minCount() || m.unibus.hasTransientConsumers
 }
 
+// compareMessages checks whether the copy still has all of the old stream's messages. It adds a note to c if the copy's
+// limits or consumers can explain the missing ones, and a problem if not.
 func (s Sides) compareMessages(ctx context.Context, c *Comparison, p streamPair) (err error) {
-	short := shortfall{streamPair: p}
-	if short.newest, err = s.findOldBefore(ctx, p.old, p.unibus.State.FirstSeq); err != nil {
+	missing := missingMessages{streamPair: p}
+	if missing.newestMissing, err = s.findLastOldMessageBefore(ctx, p.old, p.unibus.State.FirstSeq); err != nil {
 		return s.wrapOldError(ctx, err)
 	}
-	lacking := term.Pluralize(short.count(), "message")
-	switch cause := short.explain(); {
-	case short.isWhole():
-	case short.count() == 0:
+
+	countText := term.Pluralize(missing.minCount(), "message")
+	switch cause := missing.likelyCause(); {
+	case missing.isCopyComplete(): // nothing to report
+	case missing.minCount() == 0:
 		c.addNote("it has both stored and removed messages in unibus, so the counts do not show which are gone")
 	case cause != "":
-		c.addNote("unibus no longer has at least %s of the old cluster, which %s can explain", lacking, cause)
+		c.addNote("unibus no longer has at least %s of the old cluster, which %s can explain", countText, cause)
 	default:
 		c.addProblem("it has %s in the old cluster, and unibus lacks at least %d of them, which no limit or consumer explains",
-			term.Pluralize(p.old.State.Messages, "message"), short.count())
+			term.Pluralize(p.old.State.Messages, "message"), missing.minCount())
 	}
 	return nil
 }
 
-// findOldBefore returns the last message of an old stream before a sequence, or nil. The servers can only search forwards.
-func (s Sides) findOldBefore(ctx context.Context, old *streamInfo, end uint64) (last *streamio.Message, err error) {
+// findLastOldMessageBefore returns the old stream's last message with a sequence below end, or nil if there is none. It
+// uses a binary search, because the servers can only find the next message at or after a sequence.
+func (s Sides) findLastOldMessageBefore(ctx context.Context, old *streamInfo, end uint64) (last *streamio.Message, err error) {
 	for from, to := max(old.State.FirstSeq, 1), min(end, old.State.LastSeq+1); from < to; {
 		middle := from + (to-from)/2
 		m, isFound, err := s.Old.NextMessage(ctx, old.name(), middle)

@@ -29,14 +29,14 @@ func TestWhatExplainsLackingMessages(t *testing.T) {
 		"consumed":              {`,"retention":"workqueue"`, 8, 3, 10, 2, "2 its consumers"},
 		"consumed, then purged": {`,"retention":"workqueue"`, 0, 11, 10, 2, "10 "},
 	} {
-		s := shortfall{streamPair: streamPair{old: testStream(t, oldCreated, c.config), unibus: testStream(t, copyCreated, c.config)}}
+		s := missingMessages{streamPair: streamPair{old: testStream(t, oldCreated, c.config), unibus: testStream(t, copyCreated, c.config)}}
 		s.unibus.Now = copyCreated
 		s.unibus.State = jsapi.StreamState{Messages: c.messages, Bytes: 500, FirstSeq: c.first, LastSeq: c.last}
 		s.unibus.consumers[0].Delivered.Consumer += c.deliveries
 		if c.first > 1 {
-			s.newest = &streamio.Message{Nanos: copyCreated.Add(-time.Hour).UnixNano()}
+			s.newestMissing = &streamio.Message{Nanos: copyCreated.Add(-time.Hour).UnixNano()}
 		}
-		if got := fmt.Sprint(s.count(), " ", s.explain()); got != c.want || s.isWhole() != (name == "unchanged") {
+		if got := fmt.Sprint(s.minCount(), " ", s.likelyCause()); got != c.want || s.isCopyComplete() != (name == "unchanged") {
 			t.Errorf("%s: %q, want %q", name, got, c.want)
 		}
 	}

@@ -13,11 +13,12 @@ import (
 	"unibus.internal/internal/jsapi"
 )
 
-// Ledger is a file that says which streams of one account have been copied, and the state of both sides at that time.
-// It has names and numbers, and nothing of any message. Without it, a stream that a rehearsal has copied is copied
-// again, and a final copy is never replaced.
+// Ledger is a local file that records which streams of one account have been copied, and the state of both sides at
+// that time. It contains names and numbers, but nothing of any message. Without it, a stream that a rehearsal has
+// copied is copied again, and a final copy is never replaced.
 //
-// The streams cannot carry this in their metadata: nats-server would then refuse a program that creates its stream at each start.
+// This can't be kept in the streams' metadata, because nats-server would then reject an application that creates its
+// stream each time it starts.
 type Ledger struct {
 	path string
 
@@ -25,14 +26,14 @@ type Ledger struct {
 	records map[string]record
 }
 
-// record describes a copy that has been read back.
+// record is the ledger's entry for a copy that has been verified.
 type record struct {
 	Old  fingerprint `json:"old"`  // before its messages were read
 	Copy fingerprint `json:"copy"` // when it was read back, and again when it got its own settings
 	// LastStored is the time of the message with the last sequence, if the copy had that message.
 	LastStored time.Time `json:"last_stored,omitzero"`
-	// CanBeFinal is false if the copy lacks something that the final run would give it. Earlier releases wrote can_be_final, which is
-	// not read: their copies have replicas with different identities.
+	// CanBeFinal is true if the final run may activate this copy instead of making a new one. Earlier releases wrote
+	// can_be_final, which is ignored because their copies have replicas with different identities.
 	CanBeFinal bool     `json:"can_be_opened"`
 	IsActive   bool     `json:"active"`
 	Notes      []string `json:"notes,omitempty"`
@@ -40,7 +41,8 @@ type record struct {
 	Changes       jsapi.Fields `json:"changes"`
 	KeepsReplicas bool         `json:"keeps_replicas,omitempty"`
 	Took          copyTime     `json:"took,omitzero"`
-	// Unplaced has the positions of the shared consumers whose streams have not been copied yet, by the name of the share.
+	// Unplaced holds, by share name, the positions for shared consumers in other accounts that couldn't be set yet,
+	// because their streams haven't been copied.
 	Unplaced map[string]sharedPosition `json:"unplaced,omitempty"`
 }
 
@@ -51,7 +53,7 @@ func (r record) describes(s *streamInfo) bool {
 	return age > -creationTolerance && age < stream.ClockTolerance && !hasOtherLast
 }
 
-// OpenLedger reads a ledger. A missing file is an empty one.
+// OpenLedger reads the ledger at path. A missing file gives an empty ledger.
 func OpenLedger(path string) (*Ledger, error) {
 	l := &Ledger{path: path}
 	data, err := bus.ReadFile(path, bus.MaxFileSize)
@@ -63,13 +65,15 @@ func OpenLedger(path string) (*Ledger, error) {
 			WithHint("remove that file. migrate copy will then reject the streams that a --final run has copied. Those are finished, " +
 				"so select only the others with --stream")
 	}
+
 	if l.records == nil {
 		l.records = map[string]record{}
 	}
 	return l, nil
 }
 
-// find returns the record of the stream s in unibus. s may be nil.
+// find returns the record of the unibus stream s. It returns false if s is nil, has no record, or isn't the stream that
+// was recorded under its name.
 func (l *Ledger) find(s *streamInfo) (record, bool) {
 	if s == nil {
 		return record{}, false
@@ -84,20 +88,22 @@ func (l *Ledger) find(s *streamInfo) (record, bool) {
 }
 
 func (l *Ledger) put(name string, r record) error {
-	return l.change(func() { l.records[name] = r })
+	return l.update(func() { l.records[name] = r })
 }
 
 func (l *Ledger) remove(name string) error {
-	return l.change(func() { delete(l.records, name) })
+	return l.update(func() { delete(l.records, name) })
 }
 
-func (l *Ledger) change(edit func()) error {
+// update calls edit to change the records under the lock, and then saves the ledger.
+func (l *Ledger) update(edit func()) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	edit()
+
 	data, err := json.Marshal(l.records)
 	if err == nil {
-		err = term.WriteFile(l.path, data, 0o600, true)
+		err = term.WriteFile(l.path, data, 0o600, true /* overwrite */)
 	}
 	if err != nil {
 		return bus.E(bus.Invalid, "cannot save the record of copied streams: %w", err)

@@ -10,20 +10,22 @@ import (
 	"unibus.internal/bus"
 )
 
-// This file has the guards for an old server that is a leaf node of the account.
+// This file guards against an old server that is connected to the unibus account as a leaf node.
 
 const (
-	// The probes go on for 3 s, because a subscription takes a while to cross a link.
+	// The probes continue for 3 s, because a subscription takes a while to cross a leaf node link.
 	maxLinkProbes     = 12
 	linkProbeInterval = 250 * time.Millisecond
 )
 
-// checkLink asks before a copy becomes active beside an old stream that gets the same messages.
-func (r *run) checkLink(ctx context.Context) (err error) {
+// checkLeafLink asks for confirmation before a final run if the old cluster is connected to the unibus account as a
+// leaf node. The old streams and their active copies would then both get each new message.
+func (r *run) checkLeafLink(ctx context.Context) (err error) {
 	if !r.Final || len(r.jobs) == 0 || r.ConfirmLink == nil {
 		return nil
 	}
-	r.isLinked, err = r.probeLink(ctx)
+
+	r.isLinked, err = r.probeLeafLink(ctx)
 	switch {
 	case err != nil:
 		return bus.E(bus.Unavailable, "cannot find out whether the old cluster is linked to account %s: %w", r.Account, err).
@@ -34,25 +36,29 @@ func (r *run) checkLink(ctx context.Context) (err error) {
 	return nil
 }
 
-// probeLink reports whether a message in the account reaches the old one. The names of the linked servers would not tell: a link
-// may join another account of the old server, or lead through a third. The inbox is one subject that the old login can surely read.
-func (s Sides) probeLink(ctx context.Context) (isLinked bool, err error) {
-	old, err := s.Old.Conn(ctx)
+// probeLeafLink reports whether a message published in the unibus account reaches the old account. The names of the
+// linked servers wouldn't show that, because a link may join another account of the old server, or lead through a third
+// server.
+func (s Sides) probeLeafLink(ctx context.Context) (isLinked bool, err error) {
+	oldConn, err := s.Old.Conn(ctx)
 	if err != nil {
 		return false, err
 	}
-	here, err := s.New.Conn(ctx)
+	unibusConn, err := s.New.Conn(ctx)
 	if err != nil {
 		return false, err
 	}
-	inbox, err := old.SubscribeSync(old.NewRespInbox())
+
+	// Use an inbox, because the old login is sure to have permission to subscribe to that.
+	inbox, err := oldConn.SubscribeSync(oldConn.NewRespInbox())
 	if err != nil {
 		return false, err
 	}
 	defer func() { _ = inbox.Unsubscribe() }()
+
 	for range maxLinkProbes {
-		// Silence counts only while both servers respond.
-		if err := errors.Join(ctx.Err(), here.Publish(inbox.Subject, nil), here.Flush(), old.Flush()); err != nil {
+		// The flushes make sure that both servers are responding. Otherwise, silence would prove nothing.
+		if err := errors.Join(ctx.Err(), unibusConn.Publish(inbox.Subject, nil), unibusConn.Flush(), oldConn.Flush()); err != nil {
 			return false, err
 		}
 		if _, err := inbox.NextMsg(linkProbeInterval); !errors.Is(err, nats.ErrTimeout) {

@@ -13,20 +13,21 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// This file keeps two runs from copying into one account at once, also from two machines. Each would take the other's uploads for
-// failed ones. The lock is a subscription in the account, so it ends with its process.
+// This file keeps two runs from copying into one account at once, even from different hosts. Each would mistake the
+// other's uploads for failed ones. The lock is a subscription in the account, so it is released when its process exits.
 
 const (
 	lockSubject = "$UNIBUS.migrate.lock"
 	lockTaken   = "migrate copy is running"
 	// lockDelay is how long a subscription may take to reach the other nodes.
 	lockDelay = 500 * time.Millisecond
-	// lockTimeout limits the wait for a subscriber that is no run, such as a program with a wildcard.
+	// lockTimeout limits the wait for a subscriber that isn't another run, such as an application with a wildcard
+	// subscription.
 	lockTimeout = 3 * time.Second
 )
 
-// Lock returns a bus.Conflict error while another run has the account's lock. Otherwise nc has it until it is closed. nc should have
-// the option NoEcho, which saves waiting for its own subscription.
+// Lock takes the account's migration lock, which is then held until nc is closed. It returns a bus.Conflict error if
+// another run holds it. nc should have the NoEcho option, which avoids waiting for its own subscription to respond.
 func Lock(ctx context.Context, nc *nats.Conn, account bus.AppAccount) error {
 	isTaken, err := tryLock(ctx, nc)
 	switch {
@@ -40,6 +41,8 @@ func Lock(ctx context.Context, nc *nats.Conn, account bus.AppAccount) error {
 	return nil
 }
 
+// tryLock takes the migration lock by subscribing to lockSubject, and then sends a request there to see whether another
+// run answers. isTaken is true if one does.
 func tryLock(ctx context.Context, nc *nats.Conn) (isTaken bool, err error) {
 	inbox := nc.NewInbox()
 	var isHeld atomic.Bool
@@ -51,23 +54,29 @@ func tryLock(ctx context.Context, nc *nats.Conn) (isTaken bool, err error) {
 	if err != nil {
 		return false, err
 	}
+
 	responses, err := nc.SubscribeSync(inbox)
 	if err != nil {
 		return false, err
 	}
+
+	// Give the subscriptions time to reach the other nodes.
 	if err := cmp.Or(nc.Flush(), stream.Pause(ctx, lockDelay)); err != nil {
 		return false, err
 	}
-	isHeld.Store(true) // before the request: two runs in the same instant are both refused
+
+	// Claim the lock before asking, so that two runs that start at the same instant are both rejected.
+	isHeld.Store(true)
 	if err := nc.PublishRequest(lockSubject, inbox, nil); err != nil {
 		return false, err
 	}
-	waiting, cancel := context.WithTimeout(ctx, lockTimeout)
+
+	waitCtx, cancel := context.WithTimeout(ctx, lockTimeout)
 	defer cancel()
 	for {
-		m, err := responses.NextMsgWithContext(waiting)
+		m, err := responses.NextMsgWithContext(waitCtx)
 		switch {
-		case errors.Is(err, nats.ErrNoResponders), errors.Is(err, context.DeadlineExceeded):
+		case errors.Is(err, nats.ErrNoResponders), errors.Is(err, context.DeadlineExceeded): // nobody else holds the lock
 			return false, ctx.Err()
 		case err != nil:
 			return false, err

@@ -304,9 +304,9 @@ func (r *run) checkLimits(ctx context.Context) error {
 	for _, j := range copies {
 		switch {
 		case j.mayHaveImporter():
-			j.whyAlone = "another account may already read its shared consumer"
+			j.singleReplicaReason = "another account may already read its shared consumer"
 		case !spare.TakePair(j.streamToWrite(), j.targetReplicas()):
-			j.whyAlone = streamio.AloneForRoom
+			j.singleReplicaReason = streamio.AloneForRoom
 		}
 	}
 

@@ -143,7 +143,7 @@ func Copy(ctx context.Context, o Options) (Report, error) {
 	r := &run{Options: o, transfers: make(chan struct{}, maxConcurrentTransfers)}
 	defer r.closeExporters()
 
-	for _, prepare := range []func(context.Context) error{r.plan, r.checkKeepReplicas, r.checkLimits, r.checkLink, r.openExporters} {
+	for _, prepare := range []func(context.Context) error{r.plan, r.checkKeepReplicas, r.checkLimits, r.checkLeafLink, r.openExporters} {
 		if err := prepare(ctx); err != nil {
 			return Report{}, err
 		}
@@ -182,7 +182,7 @@ func (r *run) execute(ctx context.Context) {
 	for _, wave := range slices.Backward(waves) {
 		for _, j := range wave {
 			if j.step == stepCopy && j.unibus != nil && len(j.unibus.Config.Origins()) > 0 {
-				j.fail(j.removeEarlier(ctx))
+				j.fail(j.removeExisting(ctx))
 			}
 		}
 	}
@@ -191,11 +191,11 @@ func (r *run) execute(ctx context.Context) {
 	for _, wave := range waves {
 		for _, j := range wave {
 			j.hasEarlyReader = slices.ContainsFunc(wave, func(other *job) bool { return other.readsFrom(j) })
-			j.fail(j.findOriginEnds(ctx, wave))
+			j.fail(j.checkOriginsCopied(ctx, wave))
 		}
 		streamio.ForEach(wave, streamio.MaxConcurrentStreams, func(_ int, j *job) {
 			if j.result.Action == "" {
-				j.fail(j.do(ctx))
+				j.fail(j.execute(ctx))
 			}
 			j.report(ctx)
 		})
@@ -227,7 +227,7 @@ func (j *job) failLate(ctx context.Context, err error) {
 func (r *run) waitForReplicas(ctx context.Context) {
 	var names []string
 	for _, j := range r.jobs {
-		if j.isDone() {
+		if j.hasSucceeded() {
 			names = append(names, j.name())
 		}
 	}
@@ -248,7 +248,7 @@ func (r *run) waitForReplicas(ctx context.Context) {
 func (r *run) releaseConsumers(ctx context.Context) {
 	// Applications stay stopped until a run has finished every stream, and their consumers must not expire in the
 	// meantime.
-	if slices.ContainsFunc(r.jobs, func(j *job) bool { return !j.isDone() }) {
+	if slices.ContainsFunc(r.jobs, func(j *job) bool { return !j.hasSucceeded() }) {
 		return
 	}
 
@@ -271,7 +271,7 @@ func (r *run) releaseConsumers(ctx context.Context) {
 // copied.
 func (r *run) checkLateActivity(ctx context.Context, jobs []*job) {
 	streamio.ForEach(jobs, maxConcurrentQueries, func(_ int, j *job) {
-		if !r.Final || !j.isDone() || j.old.Config.AllowSchedules { // a stream with schedules stores messages by itself
+		if !r.Final || !j.hasSucceeded() || j.old.Config.AllowSchedules { // a stream with schedules stores messages by itself
 			return
 		}
 
@@ -294,7 +294,7 @@ func (r *run) checkLateActivity(ctx context.Context, jobs []*job) {
 func (r *run) waitForMirrorsAndSources(ctx context.Context, jobs []*job) {
 	isBehind := make([]bool, len(jobs))
 	streamio.ForEach(jobs, maxConcurrentQueries, func(i int, j *job) {
-		if r.Final && j.isDone() && len(j.old.Config.Origins()) > 0 {
+		if r.Final && j.hasSucceeded() && len(j.old.Config.Origins()) > 0 {
 			isBehind[i] = !j.waitForOrigins(ctx, r.New, func(name string) bool { return r.job(name) != nil })
 		}
 	})

@@ -147,7 +147,7 @@ func (j *job) addOriginChanges(changes jsapi.Fields) {
 // sources through a share, so that the shared consumers can be moved there. It also points the writer's sources at
 // those consumers. In a rehearsal, there are no positions to record.
 func (j *job) collectSharedPositions() {
-	j.unplaced = map[string]sharedPosition{}
+	j.pendingPositions = map[string]sharedPosition{}
 	for i, o := range j.old.Config.Origins() {
 		share, hasShare := j.shareForOrigin(o)
 		if !hasShare || !j.run.Final {
@@ -164,7 +164,7 @@ func (j *job) collectSharedPositions() {
 				j.note("it may get messages of %s again that it has removed, because it was not known to have all of them", o.Name)
 			}
 		}
-		j.unplaced[share.Name()] = position
+		j.pendingPositions[share.Name()] = position
 	}
 }
 
@@ -173,22 +173,22 @@ func (j *job) collectSharedPositions() {
 func (j *job) positionSharedConsumers(ctx context.Context) (missingErr error) {
 	for _, o := range j.old.Config.Origins() {
 		share, hasShare := j.shareForOrigin(o)
-		position, isPending := j.unplaced[share.Name()]
+		position, isPending := j.pendingPositions[share.Name()]
 		if !hasShare || !isPending {
 			continue
 		}
 
 		consumer := sharedConsumer{j.run.exporters[share.From], share, o}
-		switch err := consumer.moveTo(ctx, position, j.isDone()); {
+		switch err := consumer.moveTo(ctx, position, j.hasSucceeded()); {
 		case errors.Is(err, errOriginMissing):
 			missingErr = fmt.Errorf("its origin %s %w: copy account %s on this machine, and then this one again", o.Name, err, share.From)
 		case streamio.IsRefusal(err):
 			const format = "account %s refuses the consumer %s: %v. To copy it without its origin, remove that share"
-			return &verdict{Refused, fmt.Sprintf(format, share.From, share.Name(), err)}
+			return &permanentError{Refused, fmt.Sprintf(format, share.From, share.Name(), err)}
 		case err != nil:
 			return err
 		default:
-			delete(j.unplaced, share.Name())
+			delete(j.pendingPositions, share.Name())
 		}
 	}
 	return missingErr
@@ -199,13 +199,13 @@ func (j *job) positionSharedConsumers(ctx context.Context) (missingErr error) {
 // fails the jobs whose consumers still can't be positioned.
 func (r *run) positionRemainingConsumers(ctx context.Context) {
 	for _, j := range r.jobs {
-		if !r.Final || !j.isDone() || j.record == nil || len(j.record.Unplaced) == 0 {
+		if !r.Final || !j.hasSucceeded() || j.record == nil || len(j.record.Unplaced) == 0 {
 			continue
 		}
 
-		j.unplaced = maps.Clone(j.record.Unplaced)
+		j.pendingPositions = maps.Clone(j.record.Unplaced)
 		err := j.positionSharedConsumers(ctx)
-		j.record.Unplaced = j.unplaced
+		j.record.Unplaced = j.pendingPositions
 		j.failLate(ctx, errors.Join(err, r.Ledger.put(j.name(), *j.record)))
 	}
 }
@@ -269,7 +269,7 @@ func (c sharedConsumer) findNextSeq(ctx context.Context, position sharedPosition
 	case position.Reached > record.Old.LastSeq:
 		// The reading stream is ahead of the origin's copy, and would skip the new messages that get those sequences.
 		const format = "its origin %s has stored messages since it was copied: copy account %s again"
-		return 0, &verdict{InUse, fmt.Sprintf(format, c.share.Stream, c.share.From)}
+		return 0, &permanentError{InUse, fmt.Sprintf(format, c.share.Stream, c.share.From)}
 	case position.IsAtEnd:
 		position.Reached = record.Old.LastSeq
 	}

@@ -63,7 +63,7 @@ func (j *job) findSources(ctx context.Context, r *reader) ([]streamio.SourcePosi
 	// The server may not report an exact position. But the applications are stopped, so a source that has caught up is
 	// at the end of its origin.
 	for i, p := range positions {
-		if lastSeq, isKnown := j.originEnds[p.Name]; isKnown && p.External == nil && p.Consumer == nil && j.old.isCaughtUpWith(p.Name) {
+		if lastSeq, isKnown := j.originLastSeqs[p.Name]; isKnown && p.External == nil && p.Consumer == nil && j.old.isCaughtUpWith(p.Name) {
 			positions[i].CatchUp(lastSeq)
 		}
 	}
@@ -109,7 +109,7 @@ func (j *job) waitForSourcingConsumers(ctx context.Context) error {
 		for _, c := range consumers {
 			if jsapi.ConsumerConfigOf(c.Config).Sourcing && (c.Pending > 0 || c.Unacknowledged > 0) {
 				const format = "it keeps messages for a mirror or source that is behind: let that catch up, or delete its consumer %s to give them up"
-				return &verdict{Refused, fmt.Sprintf(format, c.Name)}
+				return &permanentError{Refused, fmt.Sprintf(format, c.Name)}
 			}
 		}
 		return nil
