@@ -12,6 +12,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
+// ImportCommand returns the "import" command, which loads users, rooms and memberships from a file.
 func ImportCommand(a *cmdutil.App) *cli.Command {
 	var o importer.Options
 	var dryRun bool
@@ -53,6 +54,7 @@ func ImportCommand(a *cmdutil.App) *cli.Command {
 		Action: func(c *cli.Context) error {
 			o.Write = a.Yes && !dryRun
 			o.Timeout = cmp.Or(a.Timeout, term.ChangeTimeout)
+
 			docs, err := importer.Read(&a.Console, o)
 			if err != nil && filepath.Ext(o.File) == ".conf" {
 				return cmdutil.SuggestInstead(err, "the import command only loads users and rooms. To convert a nats-server "+
@@ -62,6 +64,7 @@ func ImportCommand(a *cmdutil.App) *cli.Command {
 			if err != nil {
 				return err
 			}
+
 			d, err := a.OpenDirect(c.Context)
 			if err != nil {
 				return err

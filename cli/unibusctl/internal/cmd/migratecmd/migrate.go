@@ -9,6 +9,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
+// MigrateCommand returns the "migrate" command and its subcommands.
 func MigrateCommand(a *cmdutil.App) *cli.Command {
 	return &cli.Command{
 		Name: "migrate", Usage: "move a plain NATS installation to unibus",
@@ -25,7 +26,7 @@ func MigrateCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
-// oldClusterFlags name the logins to the old cluster. Each login is for one of its accounts.
+// oldClusterFlags holds the flags that specify logins to the old cluster. Each login is for one of its accounts.
 type oldClusterFlags struct {
 	from  cmdutil.WholeValues
 	creds string
@@ -47,7 +48,8 @@ func (o *oldClusterFlags) logins(a *cmdutil.App) (logins []oldcluster.Login, err
 	if len(o.from) == 0 && o.creds+o.ca != "" {
 		return nil, term.Usagef("--from-creds and --from-ca need --from, which specifies the old cluster to connect to")
 	}
-	contexts, _ := join.ContextDir(a.Getenv) // without a home there are no contexts, and a URL needs none
+
+	contexts, _ := join.ContextDir(a.Getenv) // without a home directory there are no contexts, but a URL still works
 	for _, from := range o.from {
 		login, err := oldcluster.Source{From: from, Creds: o.creds, CA: o.ca}.Resolve(contexts)
 		if err != nil {
@@ -58,7 +60,7 @@ func (o *oldClusterFlags) logins(a *cmdutil.App) (logins []oldcluster.Login, err
 	return logins, nil
 }
 
-// login is like logins, for a command that needs exactly one.
+// login returns the login for a command that needs exactly one --from.
 func (o *oldClusterFlags) login(a *cmdutil.App) (oldcluster.Login, error) {
 	if len(o.from) != 1 {
 		return oldcluster.Login{}, term.Usagef("this command needs one --from flag, set to a URL or nats CLI context that logs in " +
@@ -71,7 +73,8 @@ func (o *oldClusterFlags) login(a *cmdutil.App) (oldcluster.Login, error) {
 	return logins[0], nil
 }
 
-// wholeValuesFlag can be repeated. A cli.StringSliceFlag would split a list of servers, or a password, at its commas.
+// wholeValuesFlag is a flag that can be repeated. A cli.StringSliceFlag would split a list of servers, or a password,
+// at its commas.
 type wholeValuesFlag struct{ cli.GenericFlag }
 
 func (*wholeValuesFlag) IsSliceFlag() bool { return true }

@@ -35,44 +35,53 @@ func migrateCheckCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
-type moveCheck struct {
+// migrationCheck is the JSON output of "migrate check".
+type migrationCheck struct {
 	Account bus.AppAccount          `json:"app_account"`
 	OK      bool                    `json:"ok"`
 	Streams []streamcopy.Comparison `json:"streams"`
 	streamcopy.Users
 }
 
-func runMigrateCheck(ctx context.Context, a *cmdutil.App, sides streamcopy.Sides, self string) (err error) {
-	check := moveCheck{Account: sides.Account}
+// runMigrateCheck compares the streams on both sides, and prints the result along with which users have connected to
+// unibus. It returns an error if the streams differ or couldn't be compared. selfKey is the caller's nkey, which is
+// left out of the users.
+func runMigrateCheck(ctx context.Context, a *cmdutil.App, sides streamcopy.Sides, selfKey string) (err error) {
+	check := migrationCheck{Account: sides.Account}
 	if check.Streams, err = streamcopy.Check(ctx, sides); err != nil {
 		return err
 	}
+
 	check.Users, err = cmdutil.QueryBackend(ctx, a, func(ctx context.Context, b cmdutil.Backend) (streamcopy.Users, error) {
-		return streamcopy.FindUsers(ctx, b, sides.Account, self)
+		return streamcopy.FindUsers(ctx, b, sides.Account, selfKey)
 	})
-	if err != nil { // the streams are worth showing all the same, also to somebody who is no admin
+	if err != nil { // the streams are still worth showing, for example to someone who isn't an admin
 		a.WarnAlways("cannot tell which users have connected: %v", err)
 		check.Users = streamcopy.Users{Users: []streamcopy.User{}, Partial: true}
 	}
-	failure := streamcopy.Differences(check.Streams)
-	check.OK = failure == nil
+
+	diffErr := streamcopy.Differences(check.Streams)
+	check.OK = diffErr == nil
 	if a.JSON {
-		return cmp.Or(a.Print(check, nil), failure)
+		return cmp.Or(a.Print(check, nil), diffErr)
 	}
+
 	if err := printComparisons(a, check.Streams); err != nil {
 		return err
 	}
-	if failure == nil {
+	if diffErr == nil {
 		a.Printf("%s", summarizeComparisons(check.Streams, len(sides.Streams) > 0))
 		a.Infof("This check compared the message counts, the first and last message of each stream, and the consumers' positions.")
 	}
+
 	if err == nil {
-		printMovedUsers(a, check.Users)
+		printUserConnections(a, check.Users)
 	}
-	return failure
+	return diffErr
 }
 
-// summarizeComparisons returns the verdict for streams without a problem. People switch their old cluster off on it.
+// summarizeComparisons returns the closing line for streams that have no problems. People switch off their old cluster
+// on the strength of it, so it claims no more than was checked. isSelection says that only some streams were compared.
 func summarizeComparisons(streams []streamcopy.Comparison, isSelection bool) string {
 	switch {
 	case slices.ContainsFunc(streams, func(c streamcopy.Comparison) bool { return len(c.Notes) > 0 }):
@@ -83,10 +92,12 @@ func summarizeComparisons(streams []streamcopy.Comparison, isSelection bool) str
 	return "unibus has all that the old cluster has"
 }
 
+// printComparisons prints a table of the streams and consumers on both sides, followed by their problems and notes.
 func printComparisons(a *cmdutil.App, streams []streamcopy.Comparison) error {
 	if len(streams) == 0 {
 		return a.Printf("this account of the old cluster has no streams")
 	}
+
 	err := a.Print(nil, func(t table.Writer) {
 		t.AppendHeader(table.Row{"stream, consumer", "old cluster", "unibus"})
 		for _, s := range streams {
@@ -96,6 +107,7 @@ func printComparisons(a *cmdutil.App, streams []streamcopy.Comparison) error {
 			}
 		}
 	})
+
 	for _, s := range streams {
 		for _, problem := range slices.Concat(s.Problems, s.Notes) {
 			a.Printf("%s: %s", s.Stream, problem)
@@ -104,6 +116,7 @@ func printComparisons(a *cmdutil.App, streams []streamcopy.Comparison) error {
 	return err
 }
 
+// describeExtent formats a stream's message count, last sequence and messages since the copy as a table cell.
 func describeExtent(e *streamcopy.Extent) string {
 	if e == nil {
 		return "-"
@@ -125,28 +138,31 @@ func describePosition(p *streamcopy.Position) string {
 	return fmt.Sprintf("at %d", p.Delivered)
 }
 
-func printMovedUsers(a *cmdutil.App, found streamcopy.Users) {
-	var absent []string
+// printUserConnections prints how many of the account's users are connected to unibus, and lists those that aren't.
+func printUserConnections(a *cmdutil.App, users streamcopy.Users) {
+	var neverConnected []string
 	connected := 0
-	for _, user := range found.Users {
+	for _, user := range users.Users {
 		switch {
 		case user.Connected:
 			connected++
 		case user.LastLogin == nil:
-			absent = append(absent, string(user.Handle))
+			neverConnected = append(neverConnected, string(user.Handle))
 		}
 	}
-	a.Printf("%d of %d users are connected to unibus", connected, len(found.Users))
-	for _, user := range found.Users {
+
+	a.Printf("%d of %d users are connected to unibus", connected, len(users.Users))
+	for _, user := range users.Users {
 		if user.LastLogin != nil {
 			a.Printf("not connected now: %s, last login %s", user.Handle, term.FormatTime(user.LastLogin))
 		}
 	}
-	if len(absent) == 0 {
+
+	if len(neverConnected) == 0 {
 		return
 	}
-	a.Printf("not yet connected: %s", strings.Join(absent, ", "))
-	if found.Partial {
+	a.Printf("not yet connected: %s", strings.Join(neverConnected, ", "))
+	if users.Partial {
 		a.WarnAlways("the list of users who haven't connected may include some who have, because a node isn't responding or only " +
 			"part of the audit log could be read")
 	}

@@ -23,19 +23,20 @@ import (
 )
 
 const (
-	// ledgerSuffix forms the path of an account's ledger of copies: the identity's path, then ledgerSuffix,
-	// then the account's name.
+	// ledgerSuffix is part of the path of an account's ledger, the file that records its copied streams. That path is
+	// the identity file's path, then ledgerSuffix, then the account's name.
 	ledgerSuffix = ".copied-"
-	// moveGrantTerm is how long the grant lasts that an admin gets for a move.
-	moveGrantTerm = backuplogin.MaxSession
+	// migrationGrantDuration is how long the grant lasts that an admin gets for a migration.
+	migrationGrantDuration = backuplogin.MaxSession
 )
 
-// sidesFlags name an account in the old cluster, and one in unibus.
+// sidesFlags holds the arguments that specify the two sides of a migration: an account in the old cluster, and one in
+// unibus.
 type sidesFlags struct {
-	old     oldClusterFlags
-	account bus.AppAccount
-	streams []string
-	writes  bool // the command needs the account's lock
+	old       oldClusterFlags
+	account   bus.AppAccount
+	streams   []string
+	needsLock bool // the command writes to the account, so it must hold the migration lock
 }
 
 func (s *sidesFlags) flags() []cli.Flag {
@@ -48,7 +49,7 @@ func (s *sidesFlags) flags() []cli.Flag {
 }
 
 func migrateCopyCommand(a *cmdutil.App) *cli.Command {
-	sides := sidesFlags{writes: true}
+	sides := sidesFlags{needsLock: true}
 	var o streamcopy.Options
 	return &cli.Command{
 		Name: "copy", ArgsUsage: "ACCOUNT", Usage: "copy an account's streams from the old cluster to unibus",
@@ -78,7 +79,8 @@ func migrateCopyCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
-// open calls do with the clients of both sides.
+// open prepares clients for the old account and the unibus account, and calls do with them. It first makes sure that
+// the caller has a full grant for the unibus account, and takes the account's migration lock if the command needs it.
 func (s *sidesFlags) open(ctx context.Context, a *cmdutil.App, do func(streamcopy.Sides, cmdutil.MemberClient) error) error {
 	login, err := s.old.login(a)
 	if err != nil {
@@ -88,60 +90,67 @@ func (s *sidesFlags) open(ctx context.Context, a *cmdutil.App, do func(streamcop
 		return &term.UsageError{Problem: "cannot migrate streams with a credential. This command saves its progress next to your key " +
 			"file, so log in with a profile that has one: add --profile NAME", Next: "unibusctl profile list"}
 	}
+
 	return cmdutil.WithMemberClient(a, "this command logs in to the account as your user", func(m cmdutil.MemberClient) error {
-		old := streamio.NewClient(func(ctx context.Context) (*nats.Conn, error) { return login.Connect(ctx) })
-		defer old.Close()
-		if _, err := old.Conn(ctx); err != nil { // before anything is granted
+		oldClient := streamio.NewClient(func(ctx context.Context) (*nats.Conn, error) { return login.Connect(ctx) })
+		defer oldClient.Close()
+		if _, err := oldClient.Conn(ctx); err != nil { // check the old login before granting anything
 			return err
 		}
 		if name := login.AccountName(ctx); name != "" && plan.AccountNameFor(name) != s.account {
 			a.WarnAlways("the account names differ: --from is a login to the old account %s, but you are copying into the unibus account "+
 				"%s. Check that this is what you intended.", term.Quote(name), s.account)
 		}
+
 		if err := ensureGrant(ctx, a, s.account); err != nil {
 			return err
 		}
-		if s.writes {
-			lock, err := dialForMove(a, m, s.account, nats.NoEcho())
+
+		if s.needsLock {
+			lockConn, err := dialAccount(a, m, s.account, nats.NoEcho())
 			if err != nil {
 				return err
 			}
-			defer lock.Close()
-			if err := streamcopy.Lock(ctx, lock, s.account); err != nil {
+			defer lockConn.Close()
+			if err := streamcopy.Lock(ctx, lockConn, s.account); err != nil {
 				return err
 			}
 		}
-		here, ledger, err := openCopies(a, m, s.account)
+
+		unibusClient, ledger, err := openAccount(a, m, s.account)
 		if err != nil {
 			return err
 		}
-		defer here.Close()
-		return do(streamcopy.Sides{Old: old, New: here, Account: s.account, Ledger: ledger, Streams: s.streams}, m)
+		defer unibusClient.Close()
+		return do(streamcopy.Sides{Old: oldClient, New: unibusClient, Account: s.account, Ledger: ledger, Streams: s.streams}, m)
 	})
 }
 
-// movePingInterval is longer than the SDK's, because on a slow link a ping waits behind the data being copied.
-const movePingInterval = 10 * time.Second
+// migrationPingInterval is longer than the SDK's, because on a slow link a ping waits behind the data being copied.
+const migrationPingInterval = 10 * time.Second
 
-func dialForMove(a *cmdutil.App, m cmdutil.MemberClient, account bus.AppAccount, option nats.Option) (*nats.Conn, error) {
+// dialAccount connects to a unibus account as the caller, with settings that suit a migration.
+func dialAccount(a *cmdutil.App, m cmdutil.MemberClient, account bus.AppAccount, option nats.Option) (*nats.Conn, error) {
 	cfg := client.DialConfig{URLs: strings.Split(a.Settings.NATSURL, ","), CAFile: a.Settings.CA, Identity: m.Id, Name: backuplogin.MoveClientName}
 	// The default error handler writes to stderr.
 	quiet := nats.ErrorHandler(func(*nats.Conn, *nats.Subscription, error) {})
-	return client.ConnectAccount(cfg, account, quiet, nats.PingInterval(movePingInterval), option)
+	return client.ConnectAccount(cfg, account, quiet, nats.PingInterval(migrationPingInterval), option)
 }
 
-// openCopies returns a client of an account, which connects at its first use, and the list of the account's copies.
-func openCopies(a *cmdutil.App, m cmdutil.MemberClient, account bus.AppAccount) (*streamio.Client, *streamcopy.Ledger, error) {
+// openAccount returns a client for a unibus account, which connects on first use, and the ledger of its copied streams.
+func openAccount(a *cmdutil.App, m cmdutil.MemberClient, account bus.AppAccount) (*streamio.Client, *streamcopy.Ledger, error) {
 	ledger, err := streamcopy.OpenLedger(a.Settings.Identity + ledgerSuffix + string(account))
-	dial := func(context.Context) (*nats.Conn, error) { return dialForMove(a, m, account, nats.NoReconnect()) }
+	dial := func(context.Context) (*nats.Conn, error) { return dialAccount(a, m, account, nats.NoReconnect()) }
 	return streamio.NewClient(dial), ledger, err
 }
 
-// readAccountInto sets the options that follow from the account's declaration.
+// readAccountInto fetches the unibus account's settings, and sets o.Shares from them. If the account allows leaf nodes,
+// it also sets o.ConfirmLink.
 func readAccountInto(ctx context.Context, a *cmdutil.App, o *streamcopy.Options) error {
 	list, err := cmdutil.QueryBackend(ctx, a, func(ctx context.Context, b cmdutil.Backend) (bus.AppAccountList, error) {
 		return b.AppAccounts(ctx, bus.AppAccountQuery{Account: o.Account})
 	})
+
 	for _, info := range list.Accounts {
 		for _, share := range info.Shares {
 			o.Shares = append(o.Shares, share.AppShare)
@@ -160,12 +169,14 @@ func confirmLinkedCopy(a *cmdutil.App, account bus.AppAccount) error {
 	return a.Confirm("activate the copied streams even though the clusters are linked?")
 }
 
-// ensureGrant returns nil if the caller may do everything in the account. It offers an admin who has no grant one that expires.
+// ensureGrant returns nil if the caller has full access to the account. An admin who has no grant for it is offered a
+// temporary one.
 func ensureGrant(ctx context.Context, a *cmdutil.App, account bus.AppAccount) error {
 	me, err := cmdutil.QueryBackend(ctx, a, func(ctx context.Context, b cmdutil.Backend) (bus.UserDetail, error) { return b.Me(ctx) })
 	if err != nil {
 		return err
 	}
+
 	grant, isGranted := cmdutil.FindGrant(me.Grants, account)
 	if isGranted && grant.Mode == bus.AccountFull {
 		return nil
@@ -175,11 +186,12 @@ func ensureGrant(ctx context.Context, a *cmdutil.App, account bus.AppAccount) er
 			"streams) to migrate streams", me.Handle, account).
 			WithHint("ask an admin to run: unibusctl account grant %s %s --full --expires 7d", account, me.Handle)
 	}
+
 	if err := a.Confirm(fmt.Sprintf("this needs access to the streams: grant account %s to yourself for 7 days?", account)); err != nil {
 		return err
 	}
 	return a.WithBackend(ctx, term.ChangeTimeout, func(ctx context.Context, b cmdutil.Backend) error {
-		until := a.Now().Add(moveGrantTerm).UTC().Truncate(time.Second)
+		until := a.Now().Add(migrationGrantDuration).UTC().Truncate(time.Second)
 		if _, err := b.GrantAccount(ctx, account, me.NKey, bus.GrantChange{Expires: true, ExpiresAt: &until}); err != nil {
 			return err
 		}
@@ -188,16 +200,20 @@ func ensureGrant(ctx context.Context, a *cmdutil.App, account bus.AppAccount) er
 	})
 }
 
+// runMigrateCopy copies the account's streams with a progress bar, prints each stream's result, and says what to do
+// next.
 func runMigrateCopy(ctx context.Context, a *cmdutil.App, m cmdutil.MemberClient, o streamcopy.Options) error {
 	if err := readAccountInto(ctx, a, &o); err != nil {
 		return err
 	}
+
 	o.OpenExporter = func(ctx context.Context, account bus.AppAccount) (e streamcopy.Exporter, err error) {
 		if err = ensureGrant(ctx, a, account); err == nil {
-			e.Client, e.Ledger, err = openCopies(a, m, account)
+			e.Client, e.Ledger, err = openAccount(a, m, account)
 		}
 		return e, err
 	}
+
 	bar := a.Progress("account " + string(o.Account))
 	o.Progress = bar.Update
 	o.Log = func(format string, args ...any) {
@@ -208,6 +224,7 @@ func runMigrateCopy(ctx context.Context, a *cmdutil.App, m cmdutil.MemberClient,
 		bar.Clear()
 		printCopyResult(a, r, o.Final)
 	}
+
 	report, err := streamcopy.Copy(longwork.WithLog(ctx, o.Log), o)
 	bar.Clear()
 	if ctx.Err() != nil {
@@ -217,12 +234,14 @@ func runMigrateCopy(ctx context.Context, a *cmdutil.App, m cmdutil.MemberClient,
 	if err != nil {
 		return err
 	}
+
 	for _, note := range report.Notes {
 		a.WarnAlways("%s", note)
 	}
 	if a.JSON {
 		return cmp.Or(a.Print(report, nil), report.Err())
 	}
+
 	took := (time.Duration(report.ElapsedMS) * time.Millisecond).Round(time.Second)
 	switch err := report.Err(); {
 	case err != nil:
@@ -237,7 +256,7 @@ func runMigrateCopy(ctx context.Context, a *cmdutil.App, m cmdutil.MemberClient,
 		a.Infof("the rehearsal took %s, and the copies are inert (they don't accept or deliver messages). To switch over, stop your "+
 			"applications and run this command with --final", took)
 		if report.DowntimeMS > 0 {
-			downtime := (time.Duration(report.DowntimeMS) * time.Millisecond).Truncate(time.Second) + time.Second
+			downtime := (time.Duration(report.DowntimeMS) * time.Millisecond).Truncate(time.Second) + time.Second // rounded up
 			a.Infof("expect a downtime of about %s for the --final run at the current data size. Any stream that changes "+
 				"before then is copied again in full.", downtime)
 		}
@@ -245,10 +264,13 @@ func runMigrateCopy(ctx context.Context, a *cmdutil.App, m cmdutil.MemberClient,
 	return nil
 }
 
+// printCopyResult prints one line with a stream's outcome, and a warning for each of its notes. With --json, it prints
+// nothing.
 func printCopyResult(a *cmdutil.App, r streamcopy.Result, isFinal bool) {
 	if a.JSON {
 		return
 	}
+
 	outcome := string(r.Action)
 	switch {
 	case r.Action == streamcopy.Copied:
@@ -262,6 +284,7 @@ func printCopyResult(a *cmdutil.App, r streamcopy.Result, isFinal bool) {
 	case r.Reason != "":
 		outcome += ": " + r.Reason
 	}
+
 	a.Printf("%s: %s, %s: %s", r.Stream, term.Pluralize(r.Messages, "message"), term.Pluralize(r.Consumers, "consumer"), outcome)
 	for _, note := range r.Notes {
 		a.WarnAlways("stream %s: %s", r.Stream, note)

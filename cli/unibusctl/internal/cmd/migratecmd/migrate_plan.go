@@ -50,17 +50,20 @@ func migratePlanCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
+// runMigratePlan makes a migration plan, writes its files if --out is set, and prints the plan and the next steps.
 func runMigratePlan(ctx context.Context, a *cmdutil.App, o migratePlanOptions) error {
 	p, err := makePlanUntilInterrupt(ctx, a, o)
 	if err != nil {
 		return err
 	}
+
 	written := []string{}
 	if o.out != "" {
 		if written, err = p.Write(o.out, o.force); err != nil {
 			return err
 		}
 	}
+
 	if a.JSON {
 		return a.Print(map[string]any{"plan": p, "files": written}, nil)
 	}
@@ -71,7 +74,8 @@ func runMigratePlan(ctx context.Context, a *cmdutil.App, o migratePlanOptions) e
 	return nil
 }
 
-// makePlanUntilInterrupt leaves the work behind at an interrupt, because nothing can stop the parser of nats-server. It writes no file.
+// makePlanUntilInterrupt makes the plan in a goroutine, and abandons it if ctx is canceled, because the nats-server
+// configuration parser can't be stopped. That is safe, because making a plan writes no files.
 func makePlanUntilInterrupt(ctx context.Context, a *cmdutil.App, o migratePlanOptions) (*plan.Plan, error) {
 	var p *plan.Plan
 	var err error
@@ -80,6 +84,7 @@ func makePlanUntilInterrupt(ctx context.Context, a *cmdutil.App, o migratePlanOp
 		defer close(done)
 		p, err = makeMigrationPlan(ctx, a, o)
 	}()
+
 	select {
 	case <-done:
 		return p, err
@@ -88,15 +93,18 @@ func makePlanUntilInterrupt(ctx context.Context, a *cmdutil.App, o migratePlanOp
 	}
 }
 
+// makeMigrationPlan reads the old configuration files, and the streams and connections that each --from login can see,
+// and plans their migration.
 func makeMigrationPlan(ctx context.Context, a *cmdutil.App, o migratePlanOptions) (*plan.Plan, error) {
 	options := plan.Options{Names: map[string]string{}, Dir: o.out}
 	for _, rename := range o.renames {
-		at := strings.LastIndex(rename, "=") // the name of a certificate's user contains = too
-		if at < 1 || at == len(rename)-1 {
+		separator := strings.LastIndex(rename, "=") // the last one, because a certificate user's name also contains "="
+		if separator < 1 || separator == len(rename)-1 {
 			return nil, term.Usagef("--rename must have the form OLD=NEW, but got %s", term.Quote(rename))
 		}
-		options.Names[rename[:at]] = rename[at+1:]
+		options.Names[rename[:separator]] = rename[separator+1:]
 	}
+
 	logins, err := o.old.logins(a)
 	if err != nil {
 		return nil, err
@@ -105,6 +113,7 @@ func makeMigrationPlan(ctx context.Context, a *cmdutil.App, o migratePlanOptions
 	if err != nil {
 		return nil, err
 	}
+
 	for _, login := range logins {
 		usage, err := login.ReadUsage(ctx)
 		if err != nil {
@@ -115,17 +124,21 @@ func makeMigrationPlan(ctx context.Context, a *cmdutil.App, o migratePlanOptions
 	return plan.Make(old, options)
 }
 
+// printMigrationSteps lists the files that were written to dir, and the commands that apply them. dir is "" if --out
+// wasn't given.
 func printMigrationSteps(a *cmdutil.App, p *plan.Plan, dir string, written []string) {
 	if dir == "" {
 		a.Infof("Nothing was changed. To write the files, add --out DIR.")
 		return
 	}
+
 	a.Infof("Wrote %s.", strings.Join(written, ", "))
 	if len(p.ServerSettings) > 0 {
 		a.Infof("First add the settings in %s to your cluster's nats.conf. See: unibusctl help maintenance", filepath.Join(dir, plan.ServerFile))
 	}
-	users := filepath.Join(dir, plan.AccessFile)
+
+	accessPath := filepath.Join(dir, plan.AccessFile)
 	a.Infof("Next: %s", bus.Command("unibusctl account import %s", filepath.Join(dir, plan.AccountsFile)))
-	a.Infof("Next: %s", bus.Command("unibusctl apply %s --yes", users))
-	a.Infof("Next: %s", bus.Command("unibusctl migrate tokens %s --out tokens", users))
+	a.Infof("Next: %s", bus.Command("unibusctl apply %s --yes", accessPath))
+	a.Infof("Next: %s", bus.Command("unibusctl migrate tokens %s --out tokens", accessPath))
 }

@@ -52,16 +52,20 @@ func migrateTokensCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
+// runMigrateTokens creates the missing login tokens for the machine users in the access files, and prints how each
+// application logs in.
 func runMigrateTokens(ctx context.Context, a *cmdutil.App, o migrateTokensOptions) error {
 	f, err := cmdutil.ReadAccessFiles(a, o.files)
 	if err != nil {
 		return err
 	}
+
 	b, err := a.OpenBackend(ctx)
 	if err != nil {
 		return err
 	}
 	defer b.Close()
+
 	options := tokens.Options{Dir: o.out, Timeout: cmp.Or(a.Timeout, term.ChangeTimeout)}
 	if options.TTL, err = o.expires.Remaining(ctx, a, b); err != nil {
 		return err
@@ -70,31 +74,36 @@ func runMigrateTokens(ctx context.Context, a *cmdutil.App, o migrateTokensOption
 	if err != nil {
 		return err
 	}
+
 	err = printProgramLogins(a, logins)
 	printTokenExpiry(a, logins, o.hasExpires)
 	return err
 }
 
-// printTokenExpiry says when the first program will be locked out, and names the tokens that --expires has not changed.
+// printTokenExpiry says when the first token expires. If --expires was given (hasExpires), it also warns about the
+// existing tokens, which that flag doesn't change.
 func printTokenExpiry(a *cmdutil.App, logins []tokens.Login, hasExpires bool) {
-	var first *time.Time
-	var kept []string
+	var earliest *time.Time
+	var withOldTokens []string
 	for _, l := range logins {
-		if l.ExpiresAt != nil && (first == nil || l.ExpiresAt.Before(*first)) {
-			first = l.ExpiresAt
+		if l.ExpiresAt != nil && (earliest == nil || l.ExpiresAt.Before(*earliest)) {
+			earliest = l.ExpiresAt
 		}
 		if l.NKey == "" && !l.IsNew {
-			kept = append(kept, string(l.Handle))
+			withOldTokens = append(withOldTokens, string(l.Handle))
 		}
 	}
-	if first != nil {
-		a.Infof("The first token expires at %s. To see all expiry dates: unibusctl token list", term.FormatTime(first))
+
+	if earliest != nil {
+		a.Infof("The first token expires at %s. To see all expiry dates: unibusctl token list", term.FormatTime(earliest))
 	}
-	if hasExpires && len(kept) > 0 {
-		a.WarnAlways("--expires applies only to new tokens. The existing tokens of these users keep the expiry that they had: %s", strings.Join(kept, ", "))
+	if hasExpires && len(withOldTokens) > 0 {
+		a.WarnAlways("--expires applies only to new tokens. The existing tokens of these users keep the expiry that they had: %s", strings.Join(withOldTokens, ", "))
 	}
 }
 
+// printProgramLogins prints the cluster's addresses and CA, a table of each application's key or token, and advice on
+// using them.
 func printProgramLogins(a *cmdutil.App, logins []tokens.Login) error {
 	url := cmp.Or(a.Settings.NATSURL, "tls://HOST:4250 of each node")
 	ca := a.Settings.CA
@@ -106,6 +115,7 @@ func printProgramLogins(a *cmdutil.App, logins []tokens.Login) error {
 			return err
 		}
 	}
+
 	result := map[string]any{"nats_url": a.Settings.NATSURL, "ca": a.Settings.CA, "logins": logins}
 	err := term.PrintRows(&a.Console, result, logins, table.Row{"program", "account", "logs in with"}, func(l tokens.Login) table.Row {
 		switch {
@@ -116,6 +126,7 @@ func printProgramLogins(a *cmdutil.App, logins []tokens.Login) error {
 		}
 		return table.Row{l.Handle, l.Account, "the token in " + l.File}
 	})
+
 	if slices.ContainsFunc(logins, func(l tokens.Login) bool { return l.NKey != "" }) {
 		a.Infof("An application that uses a creds file must include its public key in each server address, as KEY@HOST:PORT")
 	}

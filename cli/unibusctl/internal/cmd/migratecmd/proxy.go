@@ -15,6 +15,8 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
+// ProxyCommand returns the "proxy" command, which runs a local proxy that adds TLS and a login to plain NATS
+// connections.
 func ProxyCommand(a *cmdutil.App) *cli.Command {
 	var listener proxy.Listener
 	var login proxy.Login
@@ -84,6 +86,7 @@ func ProxyCommand(a *cmdutil.App) *cli.Command {
 			if check {
 				return runProxyCheck(c.Context, a, listener.Addresses[0])
 			}
+
 			if options.PingMax < 1 {
 				return term.Usagef("--ping-max must be at least 1")
 			}
@@ -91,6 +94,7 @@ func ProxyCommand(a *cmdutil.App) *cli.Command {
 			if err := listener.Validate(); err != nil {
 				return term.Usagef("%v", err)
 			}
+
 			if isSetForUnibus(a, "nats-url") {
 				login.URLs = nodes.SplitURLs(a.Settings.NATSURL)
 			}
@@ -100,6 +104,7 @@ func ProxyCommand(a *cmdutil.App) *cli.Command {
 			if err := checkProxyLogin(c, login); err != nil {
 				return err
 			}
+
 			return runProxy(c.Context, a, listener, login, options)
 		},
 	}
@@ -126,18 +131,21 @@ func parseProxyAddresses(texts []string) (addresses []netip.AddrPort, err error)
 	return addresses, nil
 }
 
-// isSetForUnibus reports whether a setting is from a flag or a UNIBUS_ variable. Beside a program, NATS_URL names the proxy itself.
+// isSetForUnibus reports whether a setting comes from a flag or a UNIBUS_ environment variable. Other sources don't
+// count: next to an application, NATS_URL points to the proxy itself.
 func isSetForUnibus(a *cmdutil.App, name string) bool {
 	from := a.SettingSource(name)
 	return strings.HasPrefix(from, "flag ") || strings.HasPrefix(from, "env UNIBUS_")
 }
 
+// checkProxyLogin returns a usage error unless the flags give the proxy an account and exactly one login of its own.
 func checkProxyLogin(c *cli.Context, login proxy.Login) error {
 	for _, name := range []string{"profile", "identity", "direct", "ops-seed"} {
 		if c.IsSet(name) {
 			return term.Usagef("the proxy doesn't accept --%s, because every client would get that identity's access: use --credential or --token-file", name)
 		}
 	}
+
 	lacksCluster := len(login.URLs) == 0 || login.CA == ""
 	switch {
 	case login.CredentialFile == "" && login.TokenFile == "":
@@ -163,13 +171,14 @@ func runProxy(ctx context.Context, a *cmdutil.App, listener proxy.Listener, logi
 	if err != nil {
 		return err
 	}
-	// The programs are served even if nobody reads stdout.
+	// Serve the applications even if nobody reads stdout.
 	_ = a.PrintResult(map[string]any{"url": p.URL(), "app_account": login.Account}, "%s", p.URL())
 	p.Serve(ctx)
 	return nil
 }
 
-// runProxyCheck fails with exit code 1 in every case, because Docker knows no other for a health check.
+// runProxyCheck tests the proxy that is running at address, and prints the result. Every failure has exit code 1,
+// because that is the only failure code that Docker accepts from a health check.
 func runProxyCheck(ctx context.Context, a *cmdutil.App, address netip.AddrPort) error {
 	ctx, cancel := a.WithTimeout(ctx, term.ReadTimeout)
 	defer cancel()

@@ -147,7 +147,7 @@ func (c *Comparison) compareStates(p streamPair) {
 		copiedSeq := p.record.Old.LastSeq
 		c.Old.StoredSince = new(oldState.LastSeq - min(oldState.LastSeq, copiedSeq))
 		c.New.StoredSince = new(unibusState.LastSeq - min(unibusState.LastSeq, copiedSeq))
-		if activity := describeUse(p.record.Old, p.old); activity != "" {
+		if activity := describeActivity(p.record.Old, p.old); activity != "" {
 			c.addProblem("since the copy, %s in the old cluster", activity)
 			return
 		}

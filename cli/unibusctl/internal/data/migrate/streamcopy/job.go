@@ -360,7 +360,7 @@ func (j *job) checkOldUnused(ctx context.Context) error {
 	}
 
 	before := j.old.fingerprint()
-	activity := describeUse(before, j.run.withoutServerWrites(ctx, before, current))
+	activity := describeActivity(before, j.run.withoutServerWrites(ctx, before, current))
 	switch {
 	case activity == "" && current.State.LastSeq > before.LastSeq:
 		j.note("the old server goes on storing messages of its own in it, such as advisories: those after %d are not copied", before.LastSeq)

@@ -52,7 +52,7 @@ func (p streamPair) whyNotReplaceable() string {
 	case p.record == nil || !p.record.IsActive:
 		return fmt.Sprintf("it has messages up to %d, and is not known here as an unused copy", lastSeq)
 	}
-	return describeUse(p.record.Copy, p.unibus)
+	return describeActivity(p.record.Copy, p.unibus)
 }
 
 // decide compares the two sides and returns the next step for the stream. isFinal is false in a rehearsal. If the step
@@ -79,7 +79,7 @@ func (p streamPair) decide(isFinal bool) (next step, action Action, reason strin
 		return stepNone, Refused, "in unibus " + obstacle
 	case isIntact && !isFinal:
 		return stepNone, Unchanged, ""
-	case isIntact && p.record.CanBeFinal && describeUse(p.record.Copy, p.unibus) == "":
+	case isIntact && p.record.CanBeFinal && describeActivity(p.record.Copy, p.unibus) == "":
 		return stepActivate, "", ""
 	}
 	return stepCopy, "", ""
@@ -103,7 +103,7 @@ func (p streamPair) decideForActive(isFinal, isOldUnchanged bool) (next step, ac
 
 	// A final run has copied the stream before. Copy it again only if the old stream has changed and nothing would be
 	// lost.
-	oldActivity := describeUse(p.record.Old, p.old)
+	oldActivity := describeActivity(p.record.Old, p.old)
 	wasOldRecreated := p.old.Created.Sub(p.record.Old.Created).Abs() > creationTolerance || p.old.State.LastSeq < p.record.Old.LastSeq
 	switch {
 	case isOldUnchanged:

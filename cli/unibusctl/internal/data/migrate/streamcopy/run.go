@@ -280,7 +280,7 @@ func (r *run) checkLateActivity(ctx context.Context, jobs []*job) {
 			return
 		}
 
-		if activity := describeUse(j.record.Old, r.withoutServerWrites(ctx, j.record.Old, current)); activity != "" {
+		if activity := describeActivity(j.record.Old, r.withoutServerWrites(ctx, j.record.Old, current)); activity != "" {
 			j.result.Action = InUse
 			j.result.Reason = "after its copy became active, " + activity + " in the old cluster"
 			j.report(ctx)

@@ -9,37 +9,40 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// This file tells whether programs have used a stream between two moments.
+// This file detects whether applications have used a stream between two points in time.
 
-// creationTolerance is by how much the replicas of one stream may differ about its time of creation.
+// creationTolerance is how much the replicas of one stream may disagree about its creation time.
 const creationTolerance = time.Minute
 
-// describeUse returns what programs have done to a stream that was once as before, or "" if it has at most lost what expires.
-func describeUse(before fingerprint, now *streamInfo) string {
-	after := now.fingerprint()
+// describeActivity describes the first sign that applications have used a stream since the fingerprint before was
+// taken. It returns "" if nothing has changed, apart from messages and consumers that may have expired.
+func describeActivity(before fingerprint, current *streamInfo) string {
+	after := current.fingerprint()
 	switch {
 	case after.Created.Sub(before.Created).Abs() > creationTolerance, after.LastSeq < before.LastSeq:
 		return "it was made anew"
 	case after.LastSeq > before.LastSeq:
 		return "it has stored " + term.Pluralize(after.LastSeq-before.LastSeq, "message")
-	case after.Messages < before.Messages && !now.Config.Expires():
+	case after.Messages < before.Messages && !current.Config.Expires():
 		return "it has lost " + term.Pluralize(before.Messages-after.Messages, "message")
 	case after.Settings != before.Settings:
 		return "its settings were changed"
 	}
+
 	for _, name := range slices.Sorted(maps.Keys(after.Consumers)) {
-		was, isKnown := before.Consumers[name]
-		switch is := after.Consumers[name]; {
-		case !isKnown:
+		previous, existed := before.Consumers[name]
+		switch consumer := after.Consumers[name]; {
+		case !existed:
 			return fmt.Sprintf("its consumer %s is new", name)
-		case is.hasMovedFrom(was, after.Messages < before.Messages):
+		case consumer.hasMovedFrom(previous, after.Messages < before.Messages):
 			return fmt.Sprintf("its consumer %s has moved on", name)
-		case is.Settings != was.Settings:
+		case consumer.Settings != previous.Settings:
 			return fmt.Sprintf("its consumer %s was changed", name)
 		}
 	}
+
 	for _, name := range slices.Sorted(maps.Keys(before.Consumers)) {
-		if _, isLeft := after.Consumers[name]; !isLeft && !before.Consumers[name].Expires {
+		if _, stillExists := after.Consumers[name]; !stillExists && !before.Consumers[name].Expires {
 			return fmt.Sprintf("its consumer %s was deleted", name)
 		}
 	}

@@ -9,12 +9,12 @@ import (
 	"unibus.internal/bus"
 )
 
-// This file finds the users of an account who have not come to unibus.
+// This file finds the users of an account who haven't connected to unibus yet.
 
-// maxAuditPages bounds the search for the logins of users who are not connected now.
+// maxAuditPages limits the search for the logins of users who aren't connected at the moment.
 const maxAuditPages = 20
 
-// Directory is what unibus knows about users.
+// Directory is the part of the unibus API that FindUsers needs.
 type Directory interface {
 	Grants(ctx context.Context, q bus.GrantQuery) ([]bus.GrantInfo, error)
 	Connections(ctx context.Context, q bus.ConnectionQuery) (bus.ConnectionList, error)
@@ -36,53 +36,61 @@ type Users struct {
 	Partial bool `json:"users_partial,omitempty"`
 }
 
-// FindUsers returns the users of an account, except the user with the nkey self.
-func FindUsers(ctx context.Context, d Directory, account bus.AppAccount, self string) (Users, error) {
+// FindUsers returns the users who have a grant for the account, and whether each is connected or when they last logged
+// in. It leaves out the user whose nkey is selfKey.
+func FindUsers(ctx context.Context, d Directory, account bus.AppAccount, selfKey string) (Users, error) {
 	grants, err := d.Grants(ctx, bus.GrantQuery{Account: account})
 	if err != nil {
 		return Users{}, err
 	}
-	open, err := d.Connections(ctx, bus.ConnectionQuery{Account: account})
+	conns, err := d.Connections(ctx, bus.ConnectionQuery{Account: account})
 	if err != nil {
 		return Users{}, err
 	}
-	grants = slices.DeleteFunc(grants, func(g bus.GrantInfo) bool { return g.NKey == self })
-	found := Users{Users: make([]User, len(grants)), Partial: len(open.Missing) > 0}
-	absent := map[string]*User{}
+
+	grants = slices.DeleteFunc(grants, func(g bus.GrantInfo) bool { return g.NKey == selfKey })
+	result := Users{Users: make([]User, len(grants)), Partial: len(conns.Missing) > 0}
+	disconnected := map[string]*User{} // by nkey
 	for i, g := range grants {
-		isConnected := slices.ContainsFunc(open.Connections, func(c bus.ConnectionInfo) bool { return c.NKey == g.NKey })
-		found.Users[i] = User{Handle: g.Handle, NKey: g.NKey, Connected: isConnected}
+		isConnected := slices.ContainsFunc(conns.Connections, func(c bus.ConnectionInfo) bool { return c.NKey == g.NKey })
+		result.Users[i] = User{Handle: g.Handle, NKey: g.NKey, Connected: isConnected}
 		if !isConnected {
-			absent[g.NKey] = &found.Users[i]
+			disconnected[g.NKey] = &result.Users[i]
 		}
 	}
-	if !findLastLogins(ctx, d, account, absent) {
-		found.Partial = true
+
+	if !findLastLogins(ctx, d, account, disconnected) {
+		result.Partial = true
 	}
-	return found, nil
+	return result, nil
 }
 
-// findLastLogins searches the audit log for the users in absent, sets their LastLogin, and removes them from absent. It reports whether
-// the search was complete: it has found them all, or has read the whole log.
-func findLastLogins(ctx context.Context, d Directory, account bus.AppAccount, absent map[string]*User) bool {
+// findLastLogins searches the audit log for each user's latest login to the account. It sets LastLogin on the users in
+// remaining, which is keyed by nkey, and removes those that it finds. It reports whether the search was complete: it
+// found them all, or read the whole log.
+func findLastLogins(ctx context.Context, d Directory, account bus.AppAccount, remaining map[string]*User) bool {
 	q := bus.AuditQuery{Kind: bus.AuditConnect, Result: "allow", Newest: true, Limit: 500}
 	for range maxAuditPages {
-		if len(absent) == 0 {
+		if len(remaining) == 0 {
 			return true
 		}
+
 		page, next, err := d.Audit(ctx, q)
 		if err != nil {
 			return false
 		}
+
+		// The pages go back in time, but the entries in each page are oldest first.
 		for _, entry := range slices.Backward(page) {
-			if user := absent[entry.User]; user != nil && slices.Contains(strings.Split(entry.Detail, ", "), "account "+string(account)) {
+			if user := remaining[entry.User]; user != nil && slices.Contains(strings.Split(entry.Detail, ", "), "account "+string(account)) {
 				user.LastLogin = new(entry.At.UTC())
-				delete(absent, entry.User)
+				delete(remaining, entry.User)
 			}
 		}
+
 		if q.After = next; next == "" {
 			return true
 		}
 	}
-	return len(absent) == 0
+	return len(remaining) == 0
 }

@@ -19,7 +19,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// tokenName marks the tokens of this package, so that a second run knows them.
+// tokenName is the name of the tokens that this package creates, by which a later run recognizes them.
 const tokenName = "migrate"
 
 // Cluster is what Issue needs of a cluster.
@@ -38,7 +38,7 @@ type Options struct {
 	Timeout time.Duration // for each request
 }
 
-// Login is how a program logs in to one account.
+// Login describes how a migrated application logs in to one account.
 type Login struct {
 	Handle  bus.Handle     `json:"handle"`
 	Account bus.AppAccount `json:"app_account"`
@@ -59,17 +59,20 @@ type issuer struct {
 	tokens  []bus.LoginTokenInfo
 }
 
-// Issue returns the logins of the file's machines, and creates the tokens that are missing. It replaces no file and revokes no token
-// of an earlier run, because a program may use it. It first checks all entries, and so creates nothing for a file that is not applied.
+// Issue returns the logins of the machine users in f, and creates the tokens that are missing. It never replaces a file
+// or revokes a token from an earlier run, because an application may be using it.
 func Issue(ctx context.Context, cluster Cluster, f access.File, o Options) ([]Login, error) {
 	i := &issuer{Options: o, cluster: cluster}
 	if err := i.readState(ctx); err != nil {
 		return nil, err
 	}
+
+	// Check all entries first, so that nothing is created if the access file hasn't been applied.
 	logins, err := i.findLogins(f)
 	if err != nil {
 		return nil, err
 	}
+
 	for n := range logins {
 		if l := &logins[n]; l.IsNew {
 			if err := errors.Join(ctx.Err(), i.prepareDir()); err != nil {
@@ -83,9 +86,11 @@ func Issue(ctx context.Context, cluster Cluster, f access.File, o Options) ([]Lo
 	return logins, nil
 }
 
+// readState fetches all of the cluster's users, grants and login tokens.
 func (i *issuer) readState(ctx context.Context) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, i.Timeout)
 	defer cancel()
+
 	if i.users, err = i.cluster.AllUsers(ctx, bus.UserQuery{}); err != nil {
 		return err
 	}
@@ -96,31 +101,38 @@ func (i *issuer) readState(ctx context.Context) (err error) {
 	return err
 }
 
+// findLogins returns a Login for each account of each active machine user in f. Those that need a new token have IsNew
+// set. It fails if f hasn't been applied to the cluster, or if an existing token file is unusable.
 func (i *issuer) findLogins(f access.File) ([]Login, error) {
 	logins := []Login{}
 	for _, account := range slices.Sorted(maps.Keys(f.Accounts)) {
-		for _, h := range slices.Sorted(maps.Keys(f.Accounts[account].Users)) {
-			entry := f.Users[h]
+		for _, username := range slices.Sorted(maps.Keys(f.Accounts[account].Users)) {
+			entry := f.Users[username]
 			isMachine := entry.Machine != nil && *entry.Machine
 			hasLogin := entry.GenerateKey || entry.Key != ""
 			if !isMachine || !hasLogin || entry.Status == bus.Revoked || entry.Status == bus.Suspended {
 				continue
 			}
-			l := Login{Handle: h, Account: account}
-			if key, err := bus.ParseUserKey(entry.Key); err == nil && !access.IsGeneratedKey(key) { // an export has generated keys too
-				l.NKey = key.NKey()
+
+			// A user with a key of its own needs no token. A key that unibus generated, which an exported file lists
+			// too, doesn't count.
+			login := Login{Handle: username, Account: account}
+			if key, err := bus.ParseUserKey(entry.Key); err == nil && !access.IsGeneratedKey(key) {
+				login.NKey = key.NKey()
 			}
-			if err := i.checkApplied(f, l); err != nil {
+
+			if err := i.checkApplied(f, login); err != nil {
 				return nil, err
 			}
-			if l.NKey == "" {
-				if err := i.findToken(&l, filepath.Join(i.Dir, fileName(f, l))); err != nil {
+			if login.NKey == "" {
+				if err := i.findToken(&login, filepath.Join(i.Dir, fileName(f, login))); err != nil {
 					return nil, err
 				}
 			}
-			logins = append(logins, l)
+			logins = append(logins, login)
 		}
 	}
+
 	if len(logins) == 0 {
 		return nil, bus.E(bus.Invalid, "the access file doesn't give any machine user access to an account").WithHint("pass the access.yaml that unibusctl migrate " +
 			"plan wrote to its --out directory")
@@ -128,7 +140,7 @@ func (i *issuer) findLogins(f access.File) ([]Login, error) {
 	return logins, nil
 }
 
-// fileName returns the name of a token's file. It includes the account only if the machine has several accounts.
+// fileName returns the name of a token's file. It includes the account only if the machine user has several accounts.
 func fileName(f access.File, l Login) string {
 	for name, account := range f.Accounts {
 		if _, isGranted := account.Users[l.Handle]; isGranted && name != l.Account {
@@ -138,8 +150,8 @@ func fileName(f access.File, l Login) string {
 	return string(l.Handle) + ".token"
 }
 
-// checkApplied returns an error unless the cluster has the machine of l and its grant. It also keeps another user with the same handle
-// from getting a token that was meant for that machine.
+// checkApplied returns an error unless the cluster has the machine user of l and its grant. That also keeps an
+// unrelated user with the same username from getting a token that was meant for the machine user.
 func (i *issuer) checkApplied(f access.File, l Login) error {
 	exists := slices.ContainsFunc(i.users, func(u bus.UserInfo) bool {
 		isCandidate := u.Handle == l.Handle && u.Status != bus.Revoked && u.Machine
@@ -153,30 +165,35 @@ func (i *issuer) checkApplied(f access.File, l Login) error {
 	return nil
 }
 
-// findToken fills in the token of an earlier run, or marks l as new.
+// findToken fills in l with the token from an earlier run, or marks l as new if it needs one. path is the token's file.
+// It returns an error if that file exists but doesn't hold a valid token for l.
 func (i *issuer) findToken(l *Login, path string) error {
-	valid := slices.DeleteFunc(slices.Clone(i.tokens), func(t bus.LoginTokenInfo) bool {
+	validTokens := slices.DeleteFunc(slices.Clone(i.tokens), func(t bus.LoginTokenInfo) bool {
 		return t.Handle != l.Handle || t.Account != l.Account || t.Ended != ""
 	})
+
 	text, err := bus.ReadText(path)
-	id, _ := bus.LoginTokenID(strings.TrimSpace(string(text)))
-	inFile := slices.IndexFunc(i.tokens, func(t bus.LoginTokenInfo) bool { return t.ID == id && t.Handle == l.Handle && t.Account == l.Account })
-	switch earlier := slices.IndexFunc(valid, func(t bus.LoginTokenInfo) bool { return t.Name == tokenName }); {
-	case errors.Is(err, fs.ErrNotExist) && earlier >= 0:
-		l.TokenID = valid[earlier].ID
-		l.ExpiresAt = valid[earlier].ExpiresAt
+	fileTokenID, _ := bus.LoginTokenID(strings.TrimSpace(string(text))) // empty if the file is missing or has no token
+	fileTokenIndex := slices.IndexFunc(i.tokens, func(t bus.LoginTokenInfo) bool {
+		return t.ID == fileTokenID && t.Handle == l.Handle && t.Account == l.Account
+	})
+
+	switch earlierIndex := slices.IndexFunc(validTokens, func(t bus.LoginTokenInfo) bool { return t.Name == tokenName }); {
+	case errors.Is(err, fs.ErrNotExist) && earlierIndex >= 0: // an earlier run created a token, but its file isn't here
+		l.TokenID = validTokens[earlierIndex].ID
+		l.ExpiresAt = validTokens[earlierIndex].ExpiresAt
 	case errors.Is(err, fs.ErrNotExist):
 		l.File = path
 		l.IsNew = true
 	case err != nil:
 		return bus.E(bus.Invalid, "no token was created: %w", err)
-	case inFile >= 0 && i.tokens[inFile].Ended == "":
+	case fileTokenIndex >= 0 && i.tokens[fileTokenIndex].Ended == "": // the file's token is still valid
 		l.File = path
-		l.TokenID = id
-		l.ExpiresAt = i.tokens[inFile].ExpiresAt
-	case inFile >= 0:
+		l.TokenID = fileTokenID
+		l.ExpiresAt = i.tokens[fileTokenIndex].ExpiresAt
+	case fileTokenIndex >= 0:
 		return bus.E(bus.Conflict, "no token was created: file %s already exists, and contains a token that is no longer valid (%s)",
-			path, i.tokens[inFile].Ended).
+			path, i.tokens[fileTokenIndex].Ended).
 			WithHint("for a new token, remove the file, or choose another --out")
 	default:
 		return bus.E(bus.Conflict, "no token was created: file %s exists, but has no valid token for user %s in this cluster", path, l.Handle).
@@ -195,29 +212,32 @@ func (i *issuer) prepareDir() error {
 	if term.Exists(ignore) {
 		return nil
 	}
-	return term.WriteFile(ignore, []byte("*.token\n"), 0o644, false)
+	return term.WriteFile(ignore, []byte("*.token\n"), 0o644, false /* overwrite */)
 }
 
-// create creates the token of l, and writes its file. It finishes even after an interruption, so that no token is
-// left whose secret nobody has.
+// create creates the token for l, and writes it to l.File. It finishes even if ctx is canceled, so that no token is
+// left whose secret nobody has. If the file can't be written, it revokes the token.
 func (i *issuer) create(ctx context.Context, l *Login) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), i.Timeout)
 	defer cancel()
-	wanted := bus.NewLoginToken{Account: l.Account, Name: tokenName, TTL: i.TTL, Permanent: i.TTL == 0}
-	created, err := i.cluster.CreateLoginToken(ctx, string(l.Handle), wanted)
+
+	request := bus.NewLoginToken{Account: l.Account, Name: tokenName, TTL: i.TTL, Permanent: i.TTL == 0}
+	created, err := i.cluster.CreateLoginToken(ctx, string(l.Handle), request)
 	if err != nil {
 		return bus.E(bus.CodeOf(err), "cannot create a login token for user %s: %w", l.Handle, err).
 			WithHint("run the same command again; it keeps the tokens that were already created")
 	}
-	cause := term.WriteFile(l.File, []byte(created.Token+"\n"), 0o600, false)
-	if cause == nil {
+
+	writeErr := term.WriteFile(l.File, []byte(created.Token+"\n"), 0o600, false /* overwrite */)
+	if writeErr == nil {
 		l.TokenID = created.ID
 		l.ExpiresAt = created.ExpiresAt
 		return nil
 	}
+
 	if _, err := i.cluster.RevokeLoginToken(ctx, created.ID); err != nil {
-		return bus.E(bus.Invalid, "the token for user %s was created, but its secret is lost: %w", l.Handle, cause).
+		return bus.E(bus.Invalid, "the token for user %s was created, but its secret is lost: %w", l.Handle, writeErr).
 			WithHint("unibusctl token revoke %s", created.ID)
 	}
-	return bus.E(bus.Invalid, "the token for user %s cannot be written to its file, so it was revoked: %w", l.Handle, cause)
+	return bus.E(bus.Invalid, "the token for user %s cannot be written to its file, so it was revoked: %w", l.Handle, writeErr)
 }
