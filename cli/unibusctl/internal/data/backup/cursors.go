@@ -169,7 +169,8 @@ func readConsumers(ctx context.Context, nc *nats.Conn, room bus.RoomID) (saved [
 	var roomStream jetstream.Stream
 	var names []string
 	err = retryDuringElection(ctx, func(ctx context.Context) (err error) {
-		if roomStream, err = stream.JetStream(nc).Stream(ctx, bus.RoomStream(room)); err != nil || roomStream.CachedInfo().State.Consumers == 0 {
+		if roomStream, err = stream.JetStream(nc).Stream(ctx, bus.RoomStream(room)); err != nil ||
+			roomStream.CachedInfo().State.Consumers == 0 {
 			return err
 		}
 		names = nil
