@@ -40,10 +40,10 @@ func StateName(at time.Time) string {
 	return "unibus-" + at.UTC().Format(timeInName) + ".state"
 }
 
-// StateResult says what a run of StateCopier has done.
+// StateResult describes what a run of StateCopier did.
 type StateResult struct {
-	Copied    bool      `json:"copied"` // false: nothing has changed since the file Name
-	Name      string    `json:"name"`   // empty: the cluster has no users yet
+	Copied    bool      `json:"copied"` // false if nothing has changed since the file Name was made
+	Name      string    `json:"name"`   // empty if the cluster has no users yet
 	CreatedAt time.Time `json:"created_at,omitzero"`
 	Bytes     int64     `json:"bytes,omitempty"`
 	SHA256    string    `json:"sha256,omitempty"`
@@ -64,7 +64,7 @@ type StateCopier struct {
 	Recipients []age.Recipient
 	Signer     Signer
 	Applied    map[string][]byte // see Target.Applied
-	Node       string            // goes into the names of the files, unless it is empty
+	Node       string            // added to the file names, unless it is empty
 	Always     bool              // copy even if nothing has changed
 	Now        func() time.Time
 	Warn       func(format string, args ...any)
@@ -92,78 +92,94 @@ func (v ViewSource) Snapshot(ctx context.Context) (*rescue.Snapshot, error) {
 	return snap, err
 }
 
-// Run copies the state if it has changed. After an error the next run, on any node, copies it again.
+// Run uploads a state backup if users, rooms or memberships have changed since the last one, which the stored cursor
+// describes. After an error, the next run on any node tries again.
 func (s StateCopier) Run(ctx context.Context) (StateResult, error) {
 	cursor, err := s.Cursors.Load(ctx)
 	if err != nil {
 		return StateResult{}, err
 	}
+
+	// Check cheaply whether anything was written. A backup is needed regardless if it is the first, or if an earlier
+	// upload didn't finish.
 	unchanged := StateResult{Name: cursor.Name}
-	due := s.Always || !cursor.Enabled() || !cursor.PendingSince.IsZero()
+	mustUpload := s.Always || !cursor.Enabled() || !cursor.PendingSince.IsZero()
 	var writes rescue.Writes
 	if cursor.Enabled() && cursor.PendingSince.IsZero() {
 		if writes, err = s.Writes(ctx, cursor); err != nil {
 			return StateResult{}, err
 		}
 	}
+
+	// If the cursor is old, act as if there had been a write. The records are then compared, and the cursor is stored
+	// again before it expires.
 	if s.Now().Sub(cursor.StoredAt) > refreshCursorAfter && writes.Records.IsZero() {
-		writes.Records = s.Now() // compare the records themselves, and store the cursor again
+		writes.Records = s.Now()
 	}
-	if !due && writes == (rescue.Writes{}) {
+	if !mustUpload && writes == (rescue.Writes{}) {
 		return unchanged, nil
 	}
+
+	// Load the records, to see whether the writes changed anything.
 	source, err := s.Source(ctx)
 	if err != nil {
 		return StateResult{}, err
 	}
-	cut, err := source.Cut(ctx)
+	records, err := source.Cut(ctx)
 	if err != nil {
 		return StateResult{}, err
 	}
-	if cut.UserRecordCount() == 0 { // a new cluster awaiting its restore must not supersede the newest backup
+	if records.UserRecordCount() == 0 { // a new cluster awaiting its restore must not supersede the newest backup
 		return StateResult{}, nil
 	}
-	oldest := cursor.OldestChange(writes, cut.State)
-	if !due && oldest.IsZero() {
-		cursor.Records = rescue.Position{Created: cut.Created, Sequence: cut.LastSeq} // skip the routine writes
+
+	oldestChange := cursor.OldestChange(writes, records.State)
+	if !mustUpload && oldestChange.IsZero() {
+		// Only routine writes happened, so move the cursor past them. A conflict means that another node has updated
+		// it.
+		cursor.Records = rescue.Position{Created: records.Created, Sequence: records.LastSeq}
 		if _, err := s.Cursors.Store(ctx, cursor); bus.CodeOf(err) != bus.Conflict {
 			return unchanged, err
 		}
 		return unchanged, nil
 	}
-	if oldest.IsZero() {
-		oldest = s.Now()
+
+	if oldestChange.IsZero() {
+		oldestChange = s.Now()
 	}
-	return s.copyUntilNewest(ctx, source, cursor, oldest.UTC())
+	return s.copyUntilNewest(ctx, source, cursor, oldestChange.UTC())
 }
 
-// copyUntilNewest uploads a state backup, and makes sure that the newest file at the destination has the newest state. It
-// uploads again if another node's file with different content may have arrived later or may have a later name.
+// copyUntilNewest uploads a state backup, and makes sure that the newest file at the destination has the newest state.
+// It uploads again if another node's file with different content may have arrived later or may have a later name.
+// oldestChange is the time of the oldest change that isn't backed up yet.
 func (s StateCopier) copyUntilNewest(
-	ctx context.Context, source StateSource, cursor rescue.StateCursor, oldest time.Time,
+	ctx context.Context, source StateSource, cursor rescue.StateCursor, oldestChange time.Time,
 ) (StateResult, error) {
-	var named time.Time // timestamp in the name of our last file
+	var nameTime time.Time // timestamp in the name of our last file
 	for range maxCopies {
-		cursor = s.markPending(ctx, cursor, oldest)
+		cursor = s.markPending(ctx, cursor, oldestChange)
 		snap, err := source.Snapshot(ctx)
 		if err != nil {
 			return StateResult{}, err
 		}
-		copied := snap.Cursor()
-		// The clocks of the nodes differ, and names must sort like their contents.
-		named = latest(snap.At.UTC().Truncate(time.Second), named.Add(time.Second), cursor.TakenAt.Add(time.Second))
-		copied.Name = nameOnNode(StateName(named), s.Node)
-		copied.TakenAt = named
-		result, err := s.upload(ctx, copied.Name, snap)
+
+		newCursor := snap.Cursor()
+		// The nodes' clocks differ, so choose a name that sorts after all earlier ones.
+		nameTime = latest(snap.At.UTC().Truncate(time.Second), nameTime.Add(time.Second), cursor.TakenAt.Add(time.Second))
+		newCursor.Name = nameOnNode(StateName(nameTime), s.Node)
+		newCursor.TakenAt = nameTime
+		result, err := s.upload(ctx, newCursor.Name, snap)
 		if err != nil {
 			return StateResult{}, err
 		}
-		var newest bool
-		if cursor, newest, err = s.commitCursor(ctx, cursor, copied); err != nil {
+
+		var isNewest bool
+		if cursor, isNewest, err = s.commitCursor(ctx, cursor, newCursor); err != nil {
 			return result, bus.E(bus.Unavailable,
-				"state backup %s was copied, but the progress could not be stored, so the next run copies it again: %w", copied.Name, err)
+				"state backup %s was copied, but the progress could not be stored, so the next run copies it again: %w", newCursor.Name, err)
 		}
-		if newest {
+		if isNewest {
 			return result, nil
 		}
 	}
@@ -171,17 +187,19 @@ func (s StateCopier) copyUntilNewest(
 		"because other nodes were recording their own backups at the same time. The next run will try again")
 }
 
-// markPending records in the cursor that an upload has begun. The upload command may deliver the file and still fail, so from
-// now on the state is treated as changed even if somebody reverts the change. Failing to store the cursor is only a warning,
-// because the backup matters more.
-func (s StateCopier) markPending(ctx context.Context, cursor rescue.StateCursor, oldest time.Time) rescue.StateCursor {
+// markPending records in the stored cursor that an upload has begun, and returns the updated cursor. The upload command
+// may deliver the file and still fail, so from then on the state counts as changed even if somebody reverts the change.
+// Failing to store the cursor is only a warning, because the backup matters more.
+func (s StateCopier) markPending(ctx context.Context, cursor rescue.StateCursor, oldestChange time.Time) rescue.StateCursor {
 	if !cursor.PendingSince.IsZero() {
 		return cursor
 	}
+
 	pending := cursor
 	pending.V = 1
 	pending.Disabled = false
-	pending.PendingSince = oldest
+	pending.PendingSince = oldestChange
+
 	revision, err := s.Cursors.Store(ctx, pending)
 	if err != nil {
 		if bus.CodeOf(err) != bus.Conflict {
@@ -189,20 +207,23 @@ func (s StateCopier) markPending(ctx context.Context, cursor rescue.StateCursor,
 		}
 		return cursor
 	}
+
 	pending.Revision = revision
 	return pending
 }
 
-// commitCursor stores copied, the cursor of the file just uploaded. If another node has recorded a file with different content
-// since before was loaded, it returns that node's cursor and false.
+// commitCursor stores copied, the cursor of the file that was just uploaded, retrying if the stored cursor has changed
+// since before was loaded. If another node has recorded a file in the meantime, it returns that node's cursor instead,
+// and isNewest reports whether that file has the same content.
 func (s StateCopier) commitCursor(
 	ctx context.Context, before, copied rescue.StateCursor,
-) (current rescue.StateCursor, newest bool, err error) {
+) (current rescue.StateCursor, isNewest bool, err error) {
 	for current = before; ; {
 		copied.Revision = current.Revision
 		if _, err = s.Cursors.Store(ctx, copied); bus.CodeOf(err) != bus.Conflict {
 			return copied, true, err
 		}
+
 		if err = stream.Pause(ctx, 50*time.Millisecond); err == nil {
 			current, err = s.Cursors.Load(ctx)
 		}
@@ -223,6 +244,7 @@ func (s StateCopier) upload(ctx context.Context, name string, snap *rescue.Snaps
 	for _, d := range snap.Differences {
 		s.Warn("stream %s: %s. The backup used another node's replica instead. To investigate: unibusctl cluster check --deep", d.Stream, d.Found)
 	}
+
 	var file bytes.Buffer
 	_, written, err := Target{Stdout: &file}.writeToStdout(snapshotInfo{
 		snap.At.UTC().Truncate(time.Millisecond),
@@ -234,12 +256,14 @@ func (s StateCopier) upload(ctx context.Context, name string, snap *rescue.Snaps
 	if err != nil {
 		return StateResult{}, err
 	}
+
 	return StateResult{
 		Copied: true, Name: name, CreatedAt: written.CreatedAt, Bytes: written.Size,
 		SHA256: written.Digest, Signer: written.Signer,
 	}, nil
 }
 
+// latest returns the latest of the given times.
 func latest(first time.Time, others ...time.Time) time.Time {
 	for _, t := range others {
 		if t.After(first) {
@@ -272,10 +296,13 @@ func (c ClusterCursor) Store(ctx context.Context, cursor rescue.StateCursor) (ui
 // which cannot store the cursor. With an empty path nothing is kept, and every run makes a backup.
 type FileCursor string
 
+// Load returns the cursor stored in the file, or the zero cursor if there is no file. It fails if the file contains
+// something else, so that Store doesn't overwrite it.
 func (f FileCursor) Load(context.Context) (c rescue.StateCursor, err error) {
 	if f == "" {
 		return c, nil
 	}
+
 	info, err := os.Stat(string(f))
 	if errors.Is(err, fs.ErrNotExist) {
 		return c, nil
@@ -284,21 +311,24 @@ func (f FileCursor) Load(context.Context) (c rescue.StateCursor, err error) {
 	if err := cmp.Or(err, readErr); err != nil {
 		return c, bus.E(bus.Invalid, "cannot read the progress file for state backups: %w", err)
 	}
+
 	isValid := len(data) == 0 || (json.Unmarshal(data, &c) == nil && isStateCursor(c))
 	if !isValid {
 		return c, bus.E(bus.Invalid, "refusing to overwrite %s: it isn't a progress file written by an earlier backup run",
 			f).WithHint("choose another file with --state")
 	}
+
 	c.StoredAt = info.ModTime()
 	return c, nil
 }
 
-// isStateCursor tells a stored cursor from other JSON that happens to decode into one.
+// isStateCursor distinguishes a stored cursor from other JSON that happens to decode into one.
 func isStateCursor(c rescue.StateCursor) bool {
 	hasContent := c.Digest != "" || !c.PendingSince.IsZero() || c.Disabled
 	return c.V == 1 && hasContent
 }
 
+// Store writes c to the file. A file has no revisions, so the returned revision is always 0.
 func (f FileCursor) Store(_ context.Context, c rescue.StateCursor) (uint64, error) {
 	if f == "" {
 		return 0, nil
@@ -307,5 +337,5 @@ func (f FileCursor) Store(_ context.Context, c rescue.StateCursor) (uint64, erro
 	if err != nil {
 		return 0, err
 	}
-	return 0, term.WriteFile(string(f), append(data, '\n'), 0o600, true)
+	return 0, term.WriteFile(string(f), append(data, '\n'), 0o600, true /* overwrite */)
 }

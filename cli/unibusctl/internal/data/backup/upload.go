@@ -18,13 +18,13 @@ import (
 // maxCommandOutput is the number of trailing bytes of a command's output that are kept for the error message.
 const maxCommandOutput = 2 << 10
 
-// Command is a shell command of the operator's that reads a file from stdin and stores it elsewhere.
+// Command is a shell command, supplied by the operator, that reads a file from stdin and stores it elsewhere.
 type Command struct {
 	Line    string
 	Environ []string
 	Timeout time.Duration
-	Hint    string // what to do if it fails; the default names --exec
-	// ScratchDirs are deleted after the command, so a backup that it leaves there is nowhere.
+	Hint    string // what to do if the command fails; the default mentions --exec
+	// ScratchDirs are deleted after the command, so a backup that it leaves there hasn't been stored.
 	ScratchDirs []string
 	// Supervisor runs the command. If it is nil, each upload makes its own. Process 1 of a container must set it, because
 	// it must start all children through one Supervisor.
@@ -37,34 +37,42 @@ func (c Command) Upload(ctx context.Context, name string, file []byte) error {
 	return c.UploadFrom(ctx, name, bytes.NewReader(file), int64(len(file)))
 }
 
-// UploadFrom is Upload for a file that does not fit in memory.
+// UploadFrom is like Upload, but streams the file, which has the given size, from a reader.
 func (c Command) UploadFrom(ctx context.Context, name string, file io.Reader, size int64) error {
 	ctx, stop := context.WithCancelCause(ctx)
 	defer stop(nil)
-	// We keep both ends of the pipe: what is left in it shows that the command has not read everything,
-	// and the command sees no end of the file before the real one, also when it is stopped.
-	stdin, feed, err := os.Pipe()
+	// Keep both ends of the pipe open here. Anything left in it shows that the command didn't read all of its input.
+	// The command also can't see EOF before the real end of the file, even while it is being stopped.
+	stdin, pipeWriter, err := os.Pipe()
 	if err != nil {
 		return fmt.Errorf("cannot run the upload command: %w", err)
 	}
 	defer stdin.Close() //nolint:errcheck // only read
+
 	steps := newStepLog()
 	defer steps.remove()
-	hasEnded := make(chan struct{})
+
+	// Feed the file to the command. If it can't be read, stop the command before closing the pipe.
+	commandDone := make(chan struct{})
 	go func() {
-		if err := (feeder{feed, steps, hasEnded}).feed(file, size); err != nil {
+		if err := (feeder{pipeWriter, steps, commandDone}).feed(file, size); err != nil {
 			stop(fmt.Errorf("cannot read the backup: %w", err))
-			<-hasEnded
+			<-commandDone
 		}
-		_ = feed.Close()
+		_ = pipeWriter.Close()
 	}()
+
+	// Run the command. Leftover processes are killed, because one that keeps running or has time to clean up could
+	// store a partial file.
 	output := &supervisor.Output{MaxTail: maxCommandOutput}
-	// A process that is left running, or that has time to clean up, could store a partial file.
 	hasLeftovers, err := cmp.Or(c.Supervisor, new(supervisor.Supervisor)).Run(ctx, supervisor.Command{
-		Line: steps.watch(c.Line), Environ: append(slices.Clone(c.Environ), "UNIBUS_BACKUP_NAME="+name, fmt.Sprint("UNIBUS_BACKUP_BYTES=", size)),
+		Line: steps.wrapCommand(c.Line), Environ: append(slices.Clone(c.Environ), "UNIBUS_BACKUP_NAME="+name,
+			fmt.Sprint("UNIBUS_BACKUP_BYTES=", size)),
 		Stdin: stdin, Stdout: output, Stderr: output, Timeout: c.Timeout, EndsLeftovers: true,
 	})
-	close(hasEnded)
+	close(commandDone)
+
+	// An exit code of 0 isn't enough: look for signs that the upload was incomplete.
 	switch {
 	case hasLeftovers:
 		err = errors.New("the upload command left a process running in the background. The command must not exit until the upload is " +
@@ -78,6 +86,7 @@ func (c Command) UploadFrom(ctx context.Context, name string, file io.Reader, si
 	if err == nil {
 		return checkNotLeftIn(c.ScratchDirs, name, size)
 	}
+
 	if last := output.LastLine(); last != "" {
 		err = fmt.Errorf("%w: %s", err, last)
 	}

@@ -13,22 +13,26 @@ import (
 	"unibus.internal/bus"
 )
 
-// This file finds the commands that end with 0, although they have stored nothing. It only watches, and stops none at a failed step:
-// that would end the copies of a command which relies on going on.
+// This file detects upload commands that exit with 0 although they stored nothing. It only observes them, and doesn't
+// stop a command at a failed step, because that would break commands that rely on continuing.
 
 const (
 	readPollInterval = 2 * time.Millisecond
-	// fileTimeStep is more than the precision with which Linux notes when a file was written or read.
+	// fileTimeStep is longer than the precision with which Linux records when a file was written or read.
 	fileTimeStep = 25 * time.Millisecond
 )
 
-// stepLog is a file with the exit codes of the steps whose failure a command has not handled. It is "" if they cannot be watched.
+// stepLog is the path of a file that collects the exit codes of a shell command's unhandled failures. It is "" if they
+// can't be collected.
 type stepLog string
 
+// newStepLog creates an empty temporary file for logging a command's failed steps. It returns "" if that isn't possible
+// on this host.
 func newStepLog() stepLog {
 	if _, err := exec.LookPath("bash"); err != nil || !canWatchCommands {
 		return ""
 	}
+
 	f, err := os.CreateTemp("", "unibus-steps-")
 	if err != nil { // a container may have no writable directory
 		return ""
@@ -39,22 +43,27 @@ func newStepLog() stepLog {
 
 func quoteForShell(text string) string { return "'" + strings.ReplaceAll(text, "'", `'\''`) + "'" }
 
-// watch returns a command that runs line, and fails a pipe with any of its steps. The sh of Debian 12 can do neither. Its echo expands
-// backslashes, as bash does with xpg_echo.
-func (l stepLog) watch(line string) string {
+// wrapCommand returns a shell command that runs line with pipefail, and appends the exit code of each failed step to
+// the log. That needs bash, because the sh of Debian 12 can do neither.
+func (l stepLog) wrapCommand(line string) string {
 	if l == "" {
+		// Without a log, just enable pipefail if the shell has it.
 		return "(set -o pipefail) 2>/dev/null && set -o pipefail; " + line
 	}
+
 	line = "trap " + quoteForShell("echo $? >>"+quoteForShell(string(l))) + " ERR; " + line
+
+	// If the echo of sh expands backslashes, as on Debian, make that of bash do the same with xpg_echo.
 	return `[ "$(echo '\c')" ] || set -- -O xpg_echo; exec bash "$@" -E -o pipefail -c ` + quoteForShell(line) + " sh"
 }
 
-func (l stepLog) forget() { _ = os.Truncate(string(l), 0) } // otherwise more steps count
+func (l stepLog) reset() { _ = os.Truncate(string(l), 0) } // if this fails, the earlier steps count too
 
 func (l stepLog) remove() { _ = os.Remove(string(l)) }
 
+// check returns an error if the log has a failed step.
 func (l stepLog) check() error {
-	codes, _ := os.ReadFile(string(l)) // a command may clean its /tmp
+	codes, _ := os.ReadFile(string(l)) // the command may have cleaned its /tmp
 	if first, _, hasFailed := strings.Cut(string(codes), "\n"); hasFailed {
 		return fmt.Errorf("one step of the upload command failed with exit status %s (add || true to a step that is allowed to fail)", first)
 	}
@@ -63,28 +72,33 @@ func (l stepLog) check() error {
 
 // feeder writes a backup to the stdin of a command.
 type feeder struct {
-	pipe     *os.File
-	steps    stepLog
-	hasEnded <-chan struct{}
+	pipe        *os.File
+	steps       stepLog
+	commandDone <-chan struct{}
 }
 
-// feed forgets the steps that have failed before the command begins to read, such as making a directory that exists. They cannot have
-// lost any of the backup. It delays the end of the file, so that the times of a staged copy show whether a later step has read it.
+// feed writes size bytes of file to the command's stdin.
 func (f feeder) feed(file io.Reader, size int64) error {
-	first := min(size, 1)
-	if _, err := io.CopyN(f.pipe, file, first); err != nil {
+	// Send one byte, to see when the command begins to read. Forget the steps that failed before then, such as creating
+	// a directory that exists, because they can't have lost any of the backup.
+	firstByte := min(size, 1)
+	if _, err := io.CopyN(f.pipe, file, firstByte); err != nil {
 		return err
 	}
 	f.waitUntilRead()
-	f.steps.forget()
-	if _, err := io.CopyN(f.pipe, file, size-first); err != nil {
+	f.steps.reset()
+
+	if _, err := io.CopyN(f.pipe, file, size-firstByte); err != nil {
 		return err
 	}
+
+	// Delay EOF, so that the timestamps of a temporary copy show whether a later step has read it.
 	f.waitUntilRead()
 	f.pause(fileTimeStep)
 	return nil
 }
 
+// waitUntilRead waits until the command has read everything in the pipe, or has exited.
 func (f feeder) waitUntilRead() {
 	for hasUnreadBytes(f.pipe) {
 		if !f.pause(readPollInterval) {
@@ -93,20 +107,23 @@ func (f feeder) waitUntilRead() {
 	}
 }
 
+// pause waits for d, or until the command exits. It reports whether the command is still running.
 func (f feeder) pause(d time.Duration) (isRunning bool) {
 	select {
 	case <-time.After(d):
 		return true
-	case <-f.hasEnded:
+	case <-f.commandDone:
 		return false
 	}
 }
 
-// checkNotLeftIn returns an error if the backup's way has ended in one of the directories. A copy that was read again is only staged.
+// checkNotLeftIn returns an error if the upload command left the backup, which has this name and size, in one of the
+// temporary directories dirs. A copy that was read after it was written doesn't count, because it was only staged
+// there.
 func checkNotLeftIn(dirs []string, name string, size int64) error {
 	for _, dir := range dirs {
 		err := filepath.Walk(dir, func(path string, info fs.FileInfo, _ error) error {
-			if info == nil || !info.Mode().IsRegular() || wasReadAfterWriting(info) || !isCopy(path, info.Size(), name, size) {
+			if info == nil || !info.Mode().IsRegular() || wasReadAfterWriting(info) || !looksLikeBackup(path, info.Size(), name, size) {
 				return nil
 			}
 			return bus.E(bus.Unavailable, "the backup may not have been uploaded: your upload command has left the backup in %s, a "+
@@ -121,12 +138,13 @@ func checkNotLeftIn(dirs []string, name string, size int64) error {
 	return nil
 }
 
-// isCopy recognizes a backup under another name, and a packed one under its own. A log or a checksum beside it is none.
-func isCopy(path string, bytes int64, name string, size int64) bool {
-	if strings.Contains(filepath.Base(path), name) {
-		return bytes > size/2 && filepath.Ext(path) != ".log"
+// looksLikeBackup reports whether the file at path seems to be a copy of the backup. That is either a file named after
+// the backup, possibly compressed, or a backup file of the same size under another name.
+func looksLikeBackup(path string, fileSize int64, backupName string, backupSize int64) bool {
+	if strings.Contains(filepath.Base(path), backupName) {
+		return fileSize > backupSize/2 && filepath.Ext(path) != ".log" // not a checksum or a log
 	}
-	if bytes != size {
+	if fileSize != backupSize {
 		return false
 	}
 	_, err := ReadHead(path)

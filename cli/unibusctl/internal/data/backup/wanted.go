@@ -11,14 +11,15 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// Wanted is what somebody needs from a backup: a room, an account or one of its streams. The zero value is everything.
+// Wanted is what the user needs from a backup: a room, an account or one of its streams. The zero value means
+// everything.
 type Wanted struct {
 	Room    bus.RoomID
 	Account bus.AppAccount
 	Stream  string
 }
 
-// Lacks says why the backup cannot give all that is wanted, or returns "".
+// Lacks explains why the backup can't provide everything in w. It returns "" if it can.
 func (r *Restorable) Lacks(w Wanted) string {
 	if w.Room != "" {
 		if _, err := r.roomContents(w.Room); err != nil {
@@ -26,17 +27,22 @@ func (r *Restorable) Lacks(w Wanted) string {
 		}
 		return ""
 	}
-	if failed := r.failedParts(w); len(failed) > 0 {
+
+	if failed := r.describeFailures(w); len(failed) > 0 {
 		return "it is incomplete, and lacks " + term.JoinFirst(failed, 3, len(failed))
 	}
 	if w.Account == "" {
 		return ""
 	}
+
 	selected, err := r.selectStreams(w.Account, w.Stream)
 	if err != nil {
 		return fmt.Sprintf("it has no %s of account %s", strings.TrimSpace("stream "+w.Stream), w.Account)
 	}
-	for _, s := range selected.saved { // a repeated restore must find the backup with which it has begun
+
+	// Reject a backup that was made during a restore, so that repeating that restore finds the backup that it began
+	// with.
+	for _, s := range selected.saved {
 		if s.settings.Metadata[unfinishedKey] != "" {
 			return fmt.Sprintf("stream %s was being restored at that time", s.Stream)
 		}
@@ -44,7 +50,8 @@ func (r *Restorable) Lacks(w Wanted) string {
 	return ""
 }
 
-// FindSimilar returns the room, account or stream of the backup that may be meant by a name that it lacks, or "".
+// FindSimilar returns the name of a room, account or stream in the backup of which the name in w may be a misspelling.
+// It returns "" if there is none.
 func (r *Restorable) FindSimilar(w Wanted) string {
 	var names []string
 	i := slices.IndexFunc(r.accounts, func(a *AccountContents) bool { return a.Account == w.Account })
@@ -54,14 +61,15 @@ func (r *Restorable) FindSimilar(w Wanted) string {
 			names = append(names, string(room.ID))
 		}
 		return findMistyped(string(w.Room), names)
-	case i < 0:
+	case i < 0: // the account isn't in the backup
 		for _, a := range r.accounts {
 			names = append(names, string(a.Account))
 		}
 		return findMistyped(string(w.Account), names)
-	case len(r.failedParts(w)) > 0: // the name may be right
+	case len(r.describeFailures(w)) > 0: // the stream's name may be right, because the backup is incomplete
 		return ""
 	}
+
 	for _, s := range r.accounts[i].saved {
 		names = append(names, s.Stream)
 	}
@@ -70,47 +78,57 @@ func (r *Restorable) FindSimilar(w Wanted) string {
 
 var notDigitPattern = regexp.MustCompile(`\D`)
 
-// findMistyped also knows the streams of buckets. A name with another number is a sibling, and no typing error.
+// findMistyped returns the one of names that word may be a misspelling of, or "" if there is none or word is in names.
 func findMistyped(word string, names []string) string {
 	if word == "" || slices.Contains(names, word) {
 		return ""
 	}
+
+	// Allow for the wrong case, and for a bucket's name in place of its stream's.
 	for _, prefix := range []string{"", "KV_", "OBJ_"} {
 		if i := slices.IndexFunc(names, func(name string) bool { return strings.EqualFold(name, prefix+word) }); i >= 0 {
 			return names[i]
 		}
 	}
+
+	// A name with a different number is a sibling rather than a misspelling.
 	hasOtherNumber := func(name string) bool {
 		return notDigitPattern.ReplaceAllString(name, "") != notDigitPattern.ReplaceAllString(word, "")
 	}
 	return term.FindSimilar(word, slices.DeleteFunc(names, hasOtherNumber))
 }
 
-func (r *Restorable) failedParts(w Wanted) (parts []string) {
+// describeFailures describes each of the things in w that couldn't be read when the backup was made.
+func (r *Restorable) describeFailures(w Wanted) (failures []string) {
 	for _, a := range r.accounts {
 		for _, o := range a.Omitted {
 			isOtherAccount := w.Account != "" && w.Account != a.Account
 			isOtherStream := w.Stream != "" && o.Stream != "" && w.Stream != o.Stream
 			if o.Failed && !isOtherAccount && !isOtherStream {
-				parts = append(parts, o.Describe(a.Account))
+				failures = append(failures, o.Describe(a.Account))
 			}
 		}
 	}
-	return parts
+	return failures
 }
 
-// Count says how much the backup has of what is wanted.
+// Count describes how many messages, files or consumers the backup has of what w asks for. If it has none of that,
+// Count describes the whole backup.
 func (r *Restorable) Count(w Wanted) string {
 	if room, err := r.roomContents(w.Room); err == nil {
-		return fmt.Sprintf("room %s with %s and %s", w.Room, term.Pluralize(int(room.Messages), "message"), term.Pluralize(room.Files, "file"))
+		return fmt.Sprintf("room %s with %s and %s", w.Room,
+			term.Pluralize(int(room.Messages), "message"), term.Pluralize(room.Files, "file"))
 	}
+
 	selected, err := r.selectStreams(w.Account, w.Stream)
 	if err != nil {
 		return cmp.Or(r.SummarizeContents(), "no messages or files")
 	}
+
 	var counts []string
 	for _, s := range selected.Streams {
-		counts = append(counts, fmt.Sprintf("%s with %s and %s", s.Stream, term.Pluralize(int(s.Messages), "message"), term.Pluralize(s.Consumers, "consumer")))
+		counts = append(counts, fmt.Sprintf("%s with %s and %s", s.Stream,
+			term.Pluralize(int(s.Messages), "message"), term.Pluralize(s.Consumers, "consumer")))
 	}
 	return term.JoinFirst(counts, 5, len(counts))
 }

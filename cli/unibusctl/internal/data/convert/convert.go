@@ -42,18 +42,20 @@ type Report struct {
 	Rooms    int    `json:"rooms"`
 	Members  int    `json:"members"`
 	Messages uint64 `json:"messages"`
-	Already  bool   `json:"already"` // an earlier run has converted everything
+	Already  bool   `json:"already"` // an earlier run had converted everything
 }
 
-// Data converts a cluster's data from the pre-release format (commit 3fdae2c). The cluster's services must be stopped. ctrl is
-// a connection with operator (ops) rights, and rooms is a connection to the NATS account BUS. Data returns a bus.Conflict
-// error if an old service is still running or storage is full, and a bus.Unavailable error for other failures.
+// Data converts a cluster's data from the pre-release format (commit 3fdae2c). The cluster's services must be stopped.
+// ctrl is a connection with operator (ops) permissions, and rooms is a connection to the NATS account BUS. Data returns
+// a bus.Conflict error if an old service is still running or storage is full, and a bus.Unavailable error for other
+// failures.
 func Data(ctx context.Context, ctrl, rooms *nats.Conn, logf func(format string, args ...any)) (out Report, err error) {
 	js := stream.JetStream(ctrl)
 	users, err := js.Stream(ctx, stream.Name(stream.Users))
 	if err != nil {
 		return out, conversionError("the users", err)
 	}
+
 	out.Already = !stream.IsPreRelease(users.CachedInfo().Config)
 	if !out.Already {
 		if err := convertRecords(ctx, js, rooms, &out, logf); err != nil {
@@ -66,15 +68,18 @@ func Data(ctx context.Context, ctrl, rooms *nats.Conn, logf func(format string, 
 			return out, err
 		}
 	}
+
 	return out, updateStreamConfig(ctx, js, stream.Nonces,
 		func(current, want *jetstream.StreamConfig) { current.MaxBytes = max(current.MaxBytes, want.MaxBytes) })
 }
 
+// convertRecords copies the rooms and members from the old buckets into the new format, recreates the streams of
+// durable rooms, and adds the counts to out. nc is a connection to the NATS account BUS.
 func convertRecords(ctx context.Context, js jetstream.JetStream, nc *nats.Conn, out *Report, logf func(string, ...any)) error {
 	if err := checkServicesStopped(ctx, js); err != nil {
 		return err
 	}
-	// Both copies of the records must fit into the account.
+	// Make space first, because both copies of the records must fit into the account.
 	if err := js.DeleteStream(ctx, stream.Name(oldMemberIndexBucket)); err != nil && !errors.Is(err, jetstream.ErrStreamNotFound) {
 		return conversionError("an old index", err)
 	}
@@ -82,15 +87,16 @@ func convertRecords(ctx context.Context, js jetstream.JetStream, nc *nats.Conn, 
 		func(current, want *jetstream.StreamConfig) { current.MaxBytes = max(current.MaxBytes, want.MaxBytes) }); err != nil {
 		return err
 	}
+
 	err := forEachKey(ctx, js, oldRoomsBucket, func(key string, value []byte) error {
 		var room bus.Room
 		if err := json.Unmarshal(value, &room); err == nil && room.Durable {
-			n, err := convertRoomStream(ctx, nc, room)
+			messages, err := convertRoomStream(ctx, nc, room)
 			if err != nil {
 				return err
 			}
-			logf("room %s: %s", room.ID, term.Pluralize(n, "message"))
-			out.Messages += n
+			logf("room %s: %s", room.ID, term.Pluralize(messages, "message"))
+			out.Messages += messages
 		}
 		out.Rooms++
 		return createRecord(ctx, js, stream.Rooms, key, value)
@@ -98,6 +104,7 @@ func convertRecords(ctx context.Context, js jetstream.JetStream, nc *nats.Conn, 
 	if err != nil {
 		return err
 	}
+
 	err = forEachKey(ctx, js, oldMembersBucket, func(key string, value []byte) error {
 		out.Members++
 		return createRecord(ctx, js, stream.Members, key, value)
@@ -105,10 +112,13 @@ func convertRecords(ctx context.Context, js jetstream.JetStream, nc *nats.Conn, 
 	if err != nil {
 		return err
 	}
+
 	if err := updateStreamConfig(ctx, js, stream.Nonces,
 		func(current, want *jetstream.StreamConfig) { current.MaxMsgs = want.MaxMsgs }); err != nil {
 		return err
 	}
+
+	// This comes last, because the new metadata marks the conversion as complete.
 	return updateStreamConfig(ctx, js, stream.Users, func(current, want *jetstream.StreamConfig) { current.Metadata = want.Metadata })
 }
 
@@ -125,31 +135,33 @@ func checkServicesStopped(ctx context.Context, js jetstream.JetStream) error {
 	return nil
 }
 
-// forEachKey calls do with the newest value of every key of a bucket.
+// forEachKey calls do with the newest value of every key in a bucket. It skips deleted keys, and the barrier markers
+// that services write.
 func forEachKey(ctx context.Context, js jetstream.JetStream, bucket string, do func(key string, value []byte) error) error {
 	kv, err := js.KeyValue(ctx, bucket)
 	if err != nil {
 		return conversionError(bucket, err)
 	}
-	all, err := kv.WatchAll(ctx, jetstream.IgnoreDeletes())
+	watcher, err := kv.WatchAll(ctx, jetstream.IgnoreDeletes())
 	if err != nil {
 		return conversionError(bucket, err)
 	}
-	defer all.Stop() //nolint:errcheck // everything has been read
+	defer watcher.Stop() //nolint:errcheck // everything has been read
+
 	for {
 		select {
 		case <-ctx.Done():
 			return conversionError(bucket, ctx.Err())
-		case r, ok := <-all.Updates():
+		case entry, ok := <-watcher.Updates():
 			switch {
 			case !ok:
 				return conversionError(bucket, nats.ErrConnectionClosed)
-			case r == nil: // end of the initial values
+			case entry == nil: // end of the initial values
 				return nil
-			case strings.HasPrefix(r.Key(), stream.BarrierPrefix):
+			case strings.HasPrefix(entry.Key(), stream.BarrierPrefix):
 				continue
 			}
-			if err := do(r.Key(), r.Value()); err != nil {
+			if err := do(entry.Key(), entry.Value()); err != nil {
 				return err
 			}
 		}
@@ -165,7 +177,8 @@ func createRecord(ctx context.Context, js jetstream.JetStream, bucket, key strin
 	return nil
 }
 
-// updateStreamConfig changes the settings of a stream to those of the first release.
+// updateStreamConfig updates the configuration of a bucket's stream. change edits the current configuration, and may
+// take values from want, the first release's configuration.
 func updateStreamConfig(
 	ctx context.Context, js jetstream.JetStream, bucket string, change func(current, want *jetstream.StreamConfig),
 ) error {
@@ -173,6 +186,7 @@ func updateStreamConfig(
 	if err != nil {
 		return conversionError(bucket, err)
 	}
+
 	current := s.CachedInfo().Config
 	want := stream.FirstLevel.Definition(stream.Name(bucket))
 	change(&current, &want)
@@ -187,14 +201,18 @@ func updateStreamConfig(
 func convertRoomStream(ctx context.Context, nc *nats.Conn, room bus.Room) (uint64, error) {
 	js := stream.JetStream(nc)
 	temp := tempRoomID(room.ID)
-	old := false
+	isOldFormat := false
+
+	// Only streams in the old format deny deletions.
 	switch s, err := js.Stream(ctx, bus.RoomStream(room.ID)); {
 	case err == nil:
-		old = s.CachedInfo().Config.DenyDelete
+		isOldFormat = s.CachedInfo().Config.DenyDelete
 	case !errors.Is(err, jetstream.ErrStreamNotFound):
 		return 0, conversionError("room "+string(room.ID), err)
 	}
-	if old {
+
+	// Copy the messages to the temporary stream, replacing anything that an interrupted run left there.
+	if isOldFormat {
 		if err := history.Drop(ctx, nc, temp); err != nil {
 			return 0, err
 		}
@@ -202,17 +220,19 @@ func convertRoomStream(ctx context.Context, nc *nats.Conn, room bus.Room) (uint6
 			return 0, err
 		}
 	}
+
+	// Recreate the room's stream from the temporary one. An interrupted run may resume here.
 	if _, err := js.Stream(ctx, bus.RoomStream(temp)); errors.Is(err, jetstream.ErrStreamNotFound) {
 		return 0, nil // converted before, or an archived room without messages
 	}
 	if err := history.Drop(ctx, nc, room.ID); err != nil {
 		return 0, err
 	}
-	n, err := copyRoom(ctx, nc, temp, room.ID, room.Retention)
+	messages, err := copyRoom(ctx, nc, temp, room.ID, room.Retention)
 	if err != nil {
 		return 0, err
 	}
-	return n, history.Drop(ctx, nc, temp)
+	return messages, history.Drop(ctx, nc, temp)
 }
 
 // tempRoomID returns the ID under which a room's messages are kept during conversion. It is a hash, so it does not
@@ -227,24 +247,29 @@ func rewriteSubject(subject string, from, to bus.RoomID) string {
 	return "store." + string(to) + strings.TrimPrefix(subject, "store."+string(from))
 }
 
+// copyRoom creates the stream of room to, and copies the messages of room from into it with their sequences and
+// timestamps. It returns the number of messages.
 func copyRoom(ctx context.Context, nc *nats.Conn, from, to bus.RoomID, retention bus.Retention) (uint64, error) {
-	all, err := history.Read(ctx, nc, from, func(stream.Record) error { return nil })
+	// Read the messages once just to get their sequence range.
+	source, err := history.Read(ctx, nc, from, func(stream.Record) error { return nil })
 	if err != nil {
 		return 0, err
 	}
-	r, err := history.BeginRestore(ctx, nc, to, retention, all.Extent, stream.FirstLevel)
+
+	restore, err := history.BeginRestore(ctx, nc, to, retention, source.Extent, stream.FirstLevel)
 	if err != nil {
 		return 0, err
 	}
-	defer r.Abandon()
+	defer restore.Abandon()
+
 	_, err = history.Read(ctx, nc, from, func(m stream.Record) error {
 		m.Key = rewriteSubject(m.Key, from, to)
-		return r.Write(ctx, m)
+		return restore.Write(ctx, m)
 	})
 	if err != nil {
 		return 0, err
 	}
-	return all.Messages, r.Finish(ctx)
+	return source.Messages, restore.Finish(ctx)
 }
 
 func conversionError(what string, err error) error {

@@ -25,7 +25,7 @@ import (
 const (
 	maxDocuments  = 1_000_000
 	maxLineBytes  = 16 << 10 // bytes; the longest valid document has 3 KiB
-	maxLineErrors = 20       // reading stops after so many refused lines
+	maxLineErrors = 20       // reading stops after this many invalid lines
 )
 
 // Documents is a parsed import file, in which each JSON line describes one user, room or membership.
@@ -86,13 +86,14 @@ func openDocuments(path string, stdin func() io.Reader) (*Documents, []lineError
 // and which are ignored.
 func readDocuments(name string, from io.Reader) (*Documents, []lineError, error) {
 	d := &Documents{name: name}
-	var refused []lineError
-	lineOf := map[string]int{} // key, handle, room or membership -> the line that has it
+	var lineErrors []lineError
+	lineByID := map[string]int{} // the line that defines each key, username, room and membership
+
 	lines := bufio.NewScanner(decodeText(from))
 	lines.Buffer(nil, maxLineBytes)
-	n := 0
-	for lines.Scan() && len(refused) < maxLineErrors {
-		n++
+	lineNum := 0
+	for lines.Scan() && len(lineErrors) < maxLineErrors {
+		lineNum++
 		line := bytes.TrimSpace(lines.Bytes())
 		if len(line) == 0 {
 			continue
@@ -100,24 +101,26 @@ func readDocuments(name string, from io.Reader) (*Documents, []lineError, error)
 		if len(d.users)+len(d.rooms)+len(d.members) == maxDocuments {
 			return nil, nil, bus.E(bus.Invalid, "import file %s has more than %d documents", name, maxDocuments)
 		}
-		uniqueIDs, problems := d.parseLine(line, n)
-		for _, what := range uniqueIDs {
-			if other := lineOf[what]; other > 0 {
-				problems = append(problems, fmt.Sprintf("%s is already on line %d", what, other))
+
+		uniqueIDs, problems := d.parseLine(line, lineNum)
+		for _, id := range uniqueIDs {
+			if earlierLine := lineByID[id]; earlierLine > 0 {
+				problems = append(problems, fmt.Sprintf("%s is already on line %d", id, earlierLine))
 			}
-			lineOf[what] = n
+			lineByID[id] = lineNum
 		}
 		if len(problems) > 0 {
-			refused = append(refused, lineError{n, strings.Join(problems, "; ")})
+			lineErrors = append(lineErrors, lineError{lineNum, strings.Join(problems, "; ")})
 		}
 	}
+
 	switch err := lines.Err(); {
 	case errors.Is(err, bufio.ErrTooLong):
-		refused = append(refused, lineError{n + 1, fmt.Sprintf("the line has more than %d bytes", maxLineBytes)})
+		lineErrors = append(lineErrors, lineError{lineNum + 1, fmt.Sprintf("the line has more than %d bytes", maxLineBytes)})
 	case err != nil:
 		return nil, nil, fmt.Errorf("cannot read import file %s: %w", name, err)
 	}
-	return d, refused, nil
+	return d, lineErrors, nil
 }
 
 // decodeText converts UTF-16 to UTF-8 and drops a byte order mark. It recognizes the same encodings as bus.NormalizeText, but
@@ -128,7 +131,8 @@ func decodeText(from io.Reader) io.Reader {
 	switch start := string(first); {
 	case start == "\uFEFF":
 		_, _ = in.Discard(len(start)) // cannot fail: the bytes are buffered
-	case len(start) < 2:
+	case len(start) < 2: // too short to tell
+	// Without a byte order mark, recognize UTF-16 by the zero byte in the first character.
 	case start[:2] == "\xfe\xff", start[0] == 0:
 		return unicode.UTF16(unicode.BigEndian, unicode.UseBOM).NewDecoder().Reader(in)
 	case start[:2] == "\xff\xfe", start[1] == 0:
@@ -141,49 +145,52 @@ func decodeText(from io.Reader) io.Reader {
 // lists the identifiers that the line defines, which no other line may repeat: if two lines disagree about a key, neither can
 // be trusted.
 func (d *Documents) parseLine(line []byte, n int) (uniqueIDs, problems []string) {
-	f, err := parseFields(line)
+	fields, err := parseFields(line)
 	if err != nil {
 		return nil, []string{err.Error()}
 	}
-	switch takeString(f, "kind", oneOf("user", "room", "member")) {
+
+	switch takeString(fields, "kind", oneOf("user", "room", "member")) {
 	case "user":
 		u := userDocument{line: n}
-		u.Key = takeString(f, "sign_pub", bus.ParseUserKey)
-		u.Handle = takeString(f, "handle", bus.ParseHandle)
-		u.Role = takeString(f, "role", bus.ParseRole)
-		u.Status = takeString(f, "status", oneOf(bus.Active, bus.Suspended, bus.Revoked))
-		u.ExpiresAt = f.takeTime("expires_at")
+		u.Key = takeString(fields, "sign_pub", bus.ParseUserKey)
+		u.Handle = takeString(fields, "handle", bus.ParseHandle)
+		u.Role = takeString(fields, "role", bus.ParseRole)
+		u.Status = takeString(fields, "status", oneOf(bus.Active, bus.Suspended, bus.Revoked))
+		u.ExpiresAt = fields.takeTime("expires_at")
 		d.users = append(d.users, u)
 		uniqueIDs = []string{"the key " + u.Key.NKey(), "the handle " + string(u.Handle)}
 	case "room":
 		r := roomDocument{line: n}
-		r.ID = takeString(f, "room", bus.ParseRoomID)
-		r.Creator = takeString(f, "creator", bus.ParseUserKey)
-		r.Archived = takeString(f, "status", oneOf(bus.RoomActive, bus.RoomArchived)) == bus.RoomArchived
-		r.Durable = f.takeBool("durable")
-		r.Encrypted = f.takeBool("encrypted")
-		r.Description = takeString(f, "description", bus.ParseDescription)
-		if _, given := f.remaining["restrict_queues"]; given { // optional, because older documents lack it
-			r.RestrictQueues = f.takeBool("restrict_queues")
+		r.ID = takeString(fields, "room", bus.ParseRoomID)
+		r.Creator = takeString(fields, "creator", bus.ParseUserKey)
+		r.Archived = takeString(fields, "status", oneOf(bus.RoomActive, bus.RoomArchived)) == bus.RoomArchived
+		r.Durable = fields.takeBool("durable")
+		r.Encrypted = fields.takeBool("encrypted")
+		r.Description = takeString(fields, "description", bus.ParseDescription)
+		if _, given := fields.remaining["restrict_queues"]; given { // optional, because older documents lack it
+			r.RestrictQueues = fields.takeBool("restrict_queues")
 		}
 		d.rooms = append(d.rooms, r)
 		uniqueIDs = []string{"the room " + string(r.ID)}
 	case "member":
 		m := memberDocument{line: n}
-		m.room = takeString(f, "room", bus.ParseRoomID)
-		m.user = takeString(f, "sign_pub", bus.ParseUserKey)
-		m.role = takeString(f, "role", bus.ParseRoomRole)
-		m.removed = takeString(f, "status", oneOf(bus.Present, bus.Removed)) == bus.Removed
+		m.room = takeString(fields, "room", bus.ParseRoomID)
+		m.user = takeString(fields, "sign_pub", bus.ParseUserKey)
+		m.role = takeString(fields, "role", bus.ParseRoomRole)
+		m.removed = takeString(fields, "status", oneOf(bus.Present, bus.Removed)) == bus.Removed
 		d.members = append(d.members, m)
 		uniqueIDs = []string{fmt.Sprintf("the member %s of room %s", m.user, m.room)}
 	default:
-		clear(f.remaining) // without a valid kind the valid fields are unknown
+		clear(fields.remaining) // without a valid kind the valid fields are unknown
 	}
-	for _, name := range slices.Sorted(maps.Keys(f.remaining)) {
-		f.addProblem(name, errors.New("unknown field"))
+
+	// Any field that wasn't taken is unknown.
+	for _, name := range slices.Sorted(maps.Keys(fields.remaining)) {
+		fields.addProblem(name, errors.New("unknown field"))
 	}
-	if len(f.problems) > 0 {
-		return nil, f.problems
+	if len(fields.problems) > 0 {
+		return nil, fields.problems
 	}
 	return uniqueIDs, nil
 }
@@ -203,14 +210,16 @@ func parseFields(line []byte) (*fieldParser, error) {
 	if line[0] != '{' || !json.Valid(line) {
 		return nil, errors.New("the line is not one complete JSON object; jq -c writes one per line")
 	}
+
 	f := &fieldParser{remaining: map[string]any{}}
-	d := json.NewDecoder(bytes.NewReader(line))
-	d.UseNumber()    // otherwise a number that is too large for a float would fail here and look like null
-	_, _ = d.Token() // the opening brace; json.Valid has checked the line, so Token cannot fail
-	for d.More() {
-		token, _ := d.Token()
+	decoder := json.NewDecoder(bytes.NewReader(line))
+	decoder.UseNumber()    // otherwise a number that is too large for a float would fail here and look like null
+	_, _ = decoder.Token() // the opening brace; json.Valid has checked the line, so Token cannot fail
+
+	for decoder.More() {
+		token, _ := decoder.Token()
 		name := token.(string)
-		value, _ := d.Token()
+		value, _ := decoder.Token()
 		if _, nested := value.(json.Delim); nested {
 			return nil, fmt.Errorf("field %s is a list or an object, but must be a single value", term.Quote(name))
 		}
@@ -226,13 +235,14 @@ func (f *fieldParser) addProblem(name string, why error) {
 	f.problems = append(f.problems, term.Quote(name)+": "+why.Error())
 }
 
-// takeField removes a field of type T and returns it. A missing field is an error.
+// takeField removes the named field from f and returns its value. If the field is missing or isn't a T, it records a
+// problem in f and returns false.
 func takeField[T any](f *fieldParser, name string) (v T, ok bool) {
-	value, there := f.remaining[name]
+	value, exists := f.remaining[name]
 	delete(f.remaining, name)
 	v, ok = value.(T)
 	switch {
-	case !there:
+	case !exists:
 		f.addProblem(name, errors.New("missing"))
 	case !ok:
 		f.addProblem(name, fmt.Errorf("not a %T", v))
@@ -270,10 +280,11 @@ func oneOf[T ~string](words ...T) func(string) (T, error) {
 
 // takeTime removes the named field from f and parses it as a time. It returns nil for JSON null.
 func (f *fieldParser) takeTime(name string) *time.Time {
-	if v, there := f.remaining[name]; there && v == nil {
+	if v, exists := f.remaining[name]; exists && v == nil {
 		delete(f.remaining, name)
 		return nil
 	}
+
 	at := takeString(f, name, func(s string) (time.Time, error) {
 		at, err := bus.ParseTime(s)
 		if err != nil || at.UTC().Year() > 9999 { // JSON cannot represent later years

@@ -30,11 +30,11 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// Options says what to import, and whether to write it.
+// Options control what is imported, and whether it is written.
 type Options struct {
 	File    string        // "-" is stdin
-	Expect  Counts        // the counts that the file must have; nil: any, in a dry run only
-	Admins  []string      // handles or keys of admins of the other system who become admins here
+	Expect  Counts        // the counts that the file must have; may be nil only in a dry run
+	Admins  []string      // usernames or keys of the other system's admins who become admins here
 	Write   bool          // false: a dry run
 	Partial bool          // write the other documents if some are in conflict
 	Timeout time.Duration // time limit of each change
@@ -56,23 +56,26 @@ func Read(con *term.Console, o Options) (*Documents, error) {
 	if o.Write && o.Expect == nil {
 		return nil, term.Usagef("--yes needs --expect users=N,rooms=N,members=N with the counts from the system you are importing from")
 	}
-	docs, refused, err := openDocuments(o.File, con.Stdin)
+
+	docs, lineErrors, err := openDocuments(o.File, con.Stdin)
 	if err != nil {
 		return nil, err
 	}
-	if len(refused) > 0 {
-		return nil, reportLineErrors(con, docs.name, refused)
+	if len(lineErrors) > 0 {
+		return nil, reportLineErrors(con, docs.name, lineErrors)
 	}
+
 	if got := docs.counts(); o.Expect != nil && got.String() != o.Expect.String() {
 		return nil, bus.E(bus.Invalid, "nothing was changed: the counts differ. The import file %s has %s, and --expect says %s",
 			docs.name, got, o.Expect).
 			WithHint("check the counts in the system you are importing from, and export the file again")
 	}
-	if o.Expect == nil && len(docs.users)+len(docs.rooms)+len(docs.members) == 0 { // the report would show no conflict
+	if o.Expect == nil && len(docs.users)+len(docs.rooms)+len(docs.members) == 0 { // an empty file would look like a clean dry run
 		return nil, bus.E(bus.Invalid, "nothing was changed: import file %s has no documents (users, rooms or members)",
 			docs.name).WithHint("check the command " +
 			"that produced the file")
 	}
+
 	docs.admins, err = docs.resolveAdmins(o.Admins)
 	return docs, err
 }
@@ -80,46 +83,51 @@ func Read(con *term.Console, o Options) (*Documents, error) {
 // Run plans the import, performs it if o.Write is set, and prints a Report. An interrupted import can be resumed by running it
 // again, because the same file yields the same plan minus the finished changes.
 func Run(ctx context.Context, con *term.Console, live *admin.Live, docs *Documents, o Options) error {
-	p := &planner{state: live.View.State(), docs: docs}
-	wanted := map[bus.Handle]bus.UserKey{}
+	// Plan the import. The usernames of new users may be reserved, or have been used before.
+	planner := &planner{state: live.View.State(), docs: docs}
+	newUsernames := map[bus.Handle]bus.UserKey{}
 	for _, u := range docs.users {
-		if _, _, known := p.state.User(u.Key); !known {
-			wanted[u.Handle] = u.Key
+		if _, _, known := planner.state.User(u.Key); !known {
+			newUsernames[u.Handle] = u.Key
 		}
 	}
 	var err error
-	if p.refusedHandles, err = live.Store.RefusedHandles(ctx, wanted); err != nil {
+	if planner.refusedHandles, err = live.Store.RefusedHandles(ctx, newUsernames); err != nil {
 		return err
 	}
-	p.plan()
-	r := &Report{Source: docs.name, Items: p.items, NotInSource: p.notInSource}
-	noAdmin := len(p.state.Users()) == 0 && len(p.state.UnreadableRecords()) == 0
-	isBlocked := r.countConflicts() > 0 && !o.Partial
-	r.DryRun = !o.Write || noAdmin || isBlocked
-	var failed error
-	if !r.DryRun {
-		failed = r.write(ctx, con, live, o.Timeout)
+	planner.plan()
+
+	// Write the changes, unless something prevents it.
+	report := &Report{Source: docs.name, Items: planner.items, NotInSource: planner.notInSource}
+	noAdmin := len(planner.state.Users()) == 0 && len(planner.state.UnreadableRecords()) == 0
+	isBlocked := report.countConflicts() > 0 && !o.Partial
+	report.DryRun = !o.Write || noAdmin || isBlocked
+	var writeErr error
+	if !report.DryRun {
+		writeErr = report.write(ctx, con, live, o.Timeout)
 	}
-	conflicts := r.countConflicts() // a write can add conflicts
-	r.Counts = countOutcomes(r.Items)
-	r.Complete = conflicts == 0 && failed == nil
-	if err := r.print(con); err != nil {
+
+	conflicts := report.countConflicts() // a write can add conflicts
+	report.Counts = countOutcomes(report.Items)
+	report.Complete = conflicts == 0 && writeErr == nil
+	if err := report.print(con); err != nil {
 		return err
 	}
+
 	switch {
-	case failed != nil:
-		return failed
+	case writeErr != nil:
+		return writeErr
 	case noAdmin:
 		return bus.E(bus.Conflict, "nothing was changed: the cluster has no first admin yet, so bootstrap it before you import").
 			WithHint("unibusctl --direct bootstrap --handle NAME --sign-pub KEY")
-	case conflicts > 0 && r.DryRun:
+	case conflicts > 0 && report.DryRun:
 		return bus.E(bus.Conflict, "nothing was changed: %s in conflict and cannot be imported",
 			term.CountAre(conflicts, "document")).WithHint("the report explains each conflict. " +
 			"To import only the documents without conflicts, add --partial")
 	case conflicts > 0 && !o.Partial:
 		return bus.E(bus.Conflict, "the import is incomplete: %s in conflict; the other documents were imported",
 			term.CountAre(conflicts, "document")).WithHint("read the report, which explains each conflict")
-	case r.DryRun:
+	case report.DryRun:
 		con.Infof("nothing was changed. Next: run the same command with --yes")
 	}
 	return nil
@@ -127,15 +135,15 @@ func Run(ctx context.Context, con *term.Console, live *admin.Live, docs *Documen
 
 // reportLineErrors returns the first invalid line as an error, which is printed even with --quiet, and prints the other
 // invalid lines.
-func reportLineErrors(con *term.Console, name string, refused []lineError) error {
-	for _, r := range refused[1:] {
+func reportLineErrors(con *term.Console, name string, lineErrors []lineError) error {
+	for _, r := range lineErrors[1:] {
 		con.Infof("%s:%d: %s", name, r.line, r.reason)
 	}
-	if len(refused) == maxLineErrors {
+	if len(lineErrors) == maxLineErrors {
 		con.Infof("%s: too many errors, so the remaining lines were not read", name)
 	}
-	return bus.E(bus.Invalid, "nothing was changed: %s:%d: %s", name, refused[0].line,
-		refused[0].reason).WithHint("unibusctl import --help")
+	return bus.E(bus.Invalid, "nothing was changed: %s:%d: %s", name, lineErrors[0].line,
+		lineErrors[0].reason).WithHint("unibusctl import --help")
 }
 
 func (r *Report) countConflicts() (n int) {
@@ -156,30 +164,31 @@ type writeResult struct {
 	err error
 }
 
-// write applies the planned changes and waits until the services confirm each. It revokes users first, then creates users,
-// rooms and members; the changes within each stage run concurrently. An item whose record has changed since planning is marked
-// as a conflict. An error that leaves the outcome unknown ends the run. An unconfirmed revocation does not stop later
-// revocations, because they only remove access.
+// write applies the planned changes and waits until the services confirm each one. It revokes users first, then creates
+// users, rooms and members. An item whose record has changed since planning is marked as a conflict. An error that
+// leaves the outcome unknown ends the run.
 func (r *Report) write(ctx context.Context, con *term.Console, live *admin.Live, timeout time.Duration) error {
+	// Sort the items into stages. The changes within a stage run concurrently.
 	const (
 		stageRevokes = iota
-		stageUsers   // the other kinds follow, in their order
+		stageUsers   // the other kinds follow, in order
 	)
 	stages := make([][]*Item, stageUsers+len(kinds))
 	var total, done int
 	for n := range r.Items {
-		i := &r.Items[n]
-		stage := stageUsers + slices.Index(kinds, i.Kind)
-		switch i.Outcome {
+		item := &r.Items[n]
+		stage := stageUsers + slices.Index(kinds, item.Kind)
+		switch item.Outcome {
 		case Revoke:
 			stage = stageRevokes
 		case Create:
 		default:
-			continue
+			continue // nothing to write
 		}
-		stages[stage] = append(stages[stage], i)
+		stages[stage] = append(stages[stage], item)
 		total++
 	}
+
 	var unconfirmed []string
 	lastProgress := con.Now()
 	for stage, items := range stages {
@@ -187,40 +196,44 @@ func (r *Report) write(ctx context.Context, con *term.Console, live *admin.Live,
 		if stage <= stageUsers {
 			concurrency = admin.MaxConcurrentUserChanges
 		}
+
 		err := admin.RunConcurrently(len(items), concurrency, func(n int) string { return items[n].conflictKey(n) },
 			func(n int) (writeResult, error) {
 				if err := ctx.Err(); err != nil {
 					err = bus.E(bus.Unavailable, "interrupted: %w", err)
 					return writeResult{err: err}, err
 				}
-				// An interrupt does not end a change that has begun.
+				// An interrupt doesn't cancel a change that has begun.
 				change, err := items[n].write(context.WithoutCancel(ctx), live, timeout)
 				if code := bus.CodeOf(err); code == bus.Unavailable || code == bus.Internal {
 					return writeResult{change, err}, err
 				}
 				return writeResult{change, err}, nil
-			}, func(n int, w writeResult) error {
-				i := items[n]
-				switch code := bus.CodeOf(w.err); {
+			}, func(n int, result writeResult) error {
+				item := items[n]
+				switch code := bus.CodeOf(result.err); {
 				case code == bus.Unavailable || code == bus.Internal:
-					return nil
-				case w.err != nil:
-					i.Outcome = Conflict
-					i.Detail = w.err.Error()
+					return nil // RunConcurrently returns this error
+				case result.err != nil:
+					item.Outcome = Conflict
+					item.Detail = result.err.Error()
 					return nil
 				}
-				i.Done = true
+
+				item.Done = true
 				done++
 				if now := con.Now(); now.Sub(lastProgress) > progressInterval {
 					lastProgress = now
 					con.Infof("importing: %d of %d done", done, total)
 				}
+
 				switch {
-				case w.Verified:
-				case i.Outcome == Revoke && len(w.Waiting) == 0:
-					unconfirmed = append(unconfirmed, i.Name)
+				case result.Verified:
+				case item.Outcome == Revoke && len(result.Waiting) == 0:
+					// Continue after an unconfirmed revocation, because later revocations only remove access.
+					unconfirmed = append(unconfirmed, item.Name)
 				default:
-					return bus.E(bus.Unavailable, "%s: %w: still waiting for %s", w.What, term.ErrNotConfirmed, strings.Join(w.Waiting, ", "))
+					return bus.E(bus.Unavailable, "%s: %w: still waiting for %s", result.What, term.ErrNotConfirmed, strings.Join(result.Waiting, ", "))
 				}
 				return nil
 			})
@@ -228,6 +241,7 @@ func (r *Report) write(ctx context.Context, con *term.Console, live *admin.Live,
 			return bus.E(bus.CodeOf(err), "the import stopped with %d of %d done: %w", done, total, err).WithHint("repeat the command to continue")
 		}
 	}
+
 	if len(unconfirmed) > 0 {
 		return bus.E(bus.Unavailable, "the import finished, but these revocations are not confirmed on every node: %s",
 			strings.Join(unconfirmed, ", ")).
@@ -236,8 +250,8 @@ func (r *Report) write(ctx context.Context, con *term.Console, live *admin.Live,
 	return nil
 }
 
-// conflictKey returns a key for item n; changes with the same key do not run concurrently. This limits how many durable
-// rooms are created at a time, because each needs a stream.
+// conflictKey returns the group of the item at index n. Items in the same group aren't written concurrently. This
+// limits how many durable rooms are created at a time, because each needs a stream.
 func (i *Item) conflictKey(n int) string {
 	if i.room != nil && i.room.Durable && !i.room.Archived {
 		return fmt.Sprint("stream ", n%admin.MaxConcurrentStreamChanges)
@@ -245,53 +259,62 @@ func (i *Item) conflictKey(n int) string {
 	return fmt.Sprint(n)
 }
 
+// write makes the item's change and records it in the audit log: it creates a user, room or membership, or else revokes
+// a user.
 func (i *Item) write(ctx context.Context, live *admin.Live, timeout time.Duration) (bus.Change, error) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
+
 	switch {
 	case i.user != nil:
-		about := bus.AuditEntry{User: i.user.Key.NKey(), Detail: fmt.Sprintf("handle %s role %s status %s", i.user.Handle,
+		entry := bus.AuditEntry{User: i.user.Key.NKey(), Detail: fmt.Sprintf("handle %s role %s status %s", i.user.Handle,
 			i.user.Role, i.user.Status)}
-		return live.Change(ctx, "user.import", about, func() (change.Result, error) { return live.Store.ImportUser(ctx, *i.user) })
+		return live.Change(ctx, "user.import", entry, func() (change.Result, error) { return live.Store.ImportUser(ctx, *i.user) })
 	case i.room != nil:
 		return live.ImportRoom(ctx, *i.room)
 	case i.member != nil:
-		about := bus.AuditEntry{User: i.member.user.NKey(), Room: i.member.room, Detail: "role " + string(i.member.role)}
-		return live.Change(ctx, "room.member.import", about, func() (change.Result, error) {
+		entry := bus.AuditEntry{User: i.member.user.NKey(), Room: i.member.room, Detail: "role " + string(i.member.role)}
+		return live.Change(ctx, "room.member.import", entry, func() (change.Result, error) {
 			return live.Store.ImportMember(ctx, i.member.room, i.member.user, i.member.role)
 		})
 	}
-	about := bus.AuditEntry{User: i.revoke.NKey(), Detail: "revoked in the system that is imported"}
-	return live.Change(ctx, admin.UserRevoke, about, func() (change.Result, error) { return live.Store.RevokePerson(ctx, i.revoke.Hex()) })
+
+	entry := bus.AuditEntry{User: i.revoke.NKey(), Detail: "revoked in the system that is imported"}
+	return live.Change(ctx, admin.UserRevoke, entry,
+		func() (change.Result, error) { return live.Store.RevokePerson(ctx, i.revoke.Hex()) })
 }
 
+// print writes the report as JSON, or as a table of items followed by a table of totals.
 func (r *Report) print(con *term.Console) error {
 	if con.JSON {
 		return con.Print(r, nil)
 	}
+
 	items := term.NewTable()
-	sums := term.NewTable()
+	totals := term.NewTable()
 	items.AppendHeader(table.Row{"kind", "name", "outcome", "", "source"})
-	for _, i := range r.Items {
-		word := string(i.Outcome)
-		if i.Done {
-			word = map[Outcome]string{Create: "created", Revoke: "revoked"}[i.Outcome]
+	for _, item := range r.Items {
+		outcome := string(item.Outcome)
+		if item.Done {
+			outcome = map[Outcome]string{Create: "created", Revoke: "revoked"}[item.Outcome]
 		}
-		items.AppendRow(table.Row{i.Kind, i.Name, word, i.Detail, i.Source})
+		items.AppendRow(table.Row{item.Kind, item.Name, outcome, item.Detail, item.Source})
 	}
+
 	header := table.Row{"kind"}
 	for _, o := range outcomes {
 		header = append(header, string(o))
 	}
-	sums.AppendHeader(append(header, "only here"))
+	totals.AppendHeader(append(header, "only here"))
 	for _, kind := range kinds {
 		row := table.Row{kind}
 		for _, o := range outcomes {
 			row = append(row, r.Counts[kind][o])
 		}
-		sums.AppendRow(append(row, len(r.NotInSource[kind])))
+		totals.AppendRow(append(row, len(r.NotInSource[kind])))
 	}
-	con.PrintText(con.RenderTable(items) + "\n\n" + con.RenderTable(sums) + "\n")
+
+	con.PrintText(con.RenderTable(items) + "\n\n" + con.RenderTable(totals) + "\n")
 	for _, kind := range kinds {
 		if names := r.NotInSource[kind]; len(names) > 0 {
 			con.Printf("%s here that are not in %s: %s", kind, r.Source, strings.Join(names, " "))
@@ -307,8 +330,7 @@ func (c Counts) String() string {
 	return fmt.Sprintf("users=%d,rooms=%d,members=%d", c[Users], c[Rooms], c[Members])
 }
 
-// ParseCounts parses a list such as users=41,rooms=12. The count of a missing
-// kind is 0.
+// ParseCounts parses a list such as users=41,rooms=12. The count of a missing kind is 0.
 func ParseCounts(s string) (Counts, error) {
 	c := Counts{}
 	for part := range strings.SplitSeq(s, ",") {
