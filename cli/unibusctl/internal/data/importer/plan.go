@@ -58,17 +58,17 @@ type Item struct {
 // planner decides what an import does with each line of the import file. It makes no requests, so the same state and file
 // always yield the same plan.
 type planner struct {
-	state          access.State         // this cluster's state, read after a barrier
-	refusedHandles map[bus.Handle]error // handles that were used in this cluster before, or that an invite reserves
+	state          access.State         // this cluster's up-to-date state
+	refusedHandles map[bus.Handle]error // usernames that were used in this cluster before, or that an invite reserves
 	docs           *Documents
 
-	names           map[bus.UserKey]bus.Handle // handles by key; this cluster's handle wins over the file's
-	skippedUsers    map[bus.UserKey]string     // users of the file whom the import leaves out, and the reason
-	inConflict      map[any]bool               // users and rooms in conflict; so is every document that depends on them
-	statusAfter     map[bus.UserKey]bus.Status // each user's status after the import
-	roomActiveAfter map[bus.RoomID]bool        // whether each room is active after the import, and so accepts members
-	owners          map[bus.RoomID][]bus.UserKey
-	roomCounts      map[bus.UserKey]int
+	names           map[bus.UserKey]bus.Handle   // usernames by key; this cluster's name wins over the file's
+	skippedUsers    map[bus.UserKey]string       // users in the file whom the import leaves out, and the reason
+	inConflict      map[any]bool                 // users and rooms in conflict; so is every document that depends on them
+	statusAfter     map[bus.UserKey]bus.Status   // each user's status after the import
+	roomActiveAfter map[bus.RoomID]bool          // whether each room is active after the import, and so accepts members
+	owners          map[bus.RoomID][]bus.UserKey // each room's owners according to the file
+	roomCounts      map[bus.UserKey]int          // how many active rooms each user is in, including planned memberships
 	items           []Item
 	notInSource     map[Kind][]string
 }
@@ -82,6 +82,8 @@ func (p *planner) plan() {
 	p.roomActiveAfter = map[bus.RoomID]bool{}
 	p.owners = map[bus.RoomID][]bus.UserKey{}
 	p.roomCounts = map[bus.UserKey]int{}
+
+	// Index the cluster's state and the file.
 	for _, u := range p.docs.users {
 		p.names[u.Key] = u.Handle
 	}
@@ -102,30 +104,35 @@ func (p *planner) plan() {
 			p.owners[m.room] = append(p.owners[m.room], m.user)
 		}
 	}
+
+	// Sort the documents by name, so that the plan doesn't depend on their order in the file.
 	slices.SortFunc(p.docs.users, func(x, y userDocument) int { return cmp.Compare(x.Handle, y.Handle) })
 	slices.SortFunc(p.docs.rooms, func(x, y roomDocument) int { return cmp.Compare(x.ID, y.ID) })
 	slices.SortFunc(p.docs.members, func(x, y memberDocument) int {
 		return cmp.Or(cmp.Compare(x.room, y.room), cmp.Compare(p.nameOf(x.user), p.nameOf(y.user)))
 	})
+
+	// Plan users, then rooms, then members, because each kind depends on the previous ones.
 	for _, u := range p.docs.users {
-		i := p.planUser(u)
-		if i.Outcome == Conflict {
+		item := p.planUser(u)
+		if item.Outcome == Conflict {
 			delete(p.statusAfter, u.Key)
 			p.inConflict[u.Key] = true
 		}
-		p.add(i, Users, string(u.Handle), u.line)
+		p.add(item, Users, string(u.Handle), u.line)
 	}
 	for _, r := range p.docs.rooms {
-		i := p.planRoom(r)
-		if i.Outcome == Conflict {
+		item := p.planRoom(r)
+		if item.Outcome == Conflict {
 			delete(p.roomActiveAfter, r.ID)
 			p.inConflict[r.ID] = true
 		}
-		p.add(i, Rooms, string(r.ID), r.line)
+		p.add(item, Rooms, string(r.ID), r.line)
 	}
 	for _, m := range p.docs.members {
 		p.add(p.planMembership(m), Members, string(m.room)+"/"+p.nameOf(m.user), m.line)
 	}
+
 	p.listNotInSource()
 }
 
@@ -140,17 +147,19 @@ func (p *planner) missingDependency(what string, id any) Item {
 
 func (p *planner) nameOf(k bus.UserKey) string { return cmp.Or(string(p.names[k]), k.NKey()) }
 
-func (p *planner) add(i Item, kind Kind, name string, line int) {
-	i.Kind = kind
-	i.Name = name
-	i.Source = fmt.Sprintf("%s:%d", p.docs.name, line)
-	p.items = append(p.items, i)
+func (p *planner) add(item Item, kind Kind, name string, line int) {
+	item.Kind = kind
+	item.Name = name
+	item.Source = fmt.Sprintf("%s:%d", p.docs.name, line)
+	p.items = append(p.items, item)
 }
 
 func newItem(o Outcome, format string, args ...any) Item {
 	return Item{Outcome: o, Detail: fmt.Sprintf(format, args...)}
 }
 
+// planUser decides what to do with a user in the import file. A new user is created with the role member, unless the
+// user is an admin whom --admins names. In messages, "here" is this cluster and "there" is the source system.
 func (p *planner) planUser(u userDocument) Item {
 	if p.state.Unreadable(u.Key.Hex()) != nil {
 		return newItem(Conflict, "the record here cannot be read: unibusctl user show %s", u.Key)
@@ -158,6 +167,8 @@ func (p *planner) planUser(u userDocument) Item {
 	if current, _, ok := p.state.User(u.Key); ok {
 		return p.planExistingUser(u, current)
 	}
+
+	// The user is new, so the username must be available.
 	if err := bus.CheckReservedHandle(u.Handle, true); err != nil {
 		return newItem(Conflict, "%v: write another one into this line", err)
 	}
@@ -167,41 +178,48 @@ func (p *planner) planUser(u userDocument) Item {
 	if err := p.refusedHandles[u.Handle]; err != nil {
 		return newItem(Conflict, "%v: write another one into this line", err)
 	}
+
 	if u.ExpiresAt != nil && !u.ExpiresAt.After(p.state.Now) && u.Status != bus.Revoked {
 		p.skippedUsers[u.Key] = "expired there at " + term.FormatTime(u.ExpiresAt)
 		return newItem(Skipped, "%s", p.skippedUsers[u.Key])
 	}
-	made := u.ImportedUser
+
+	newUser := u.ImportedUser
 	if u.Status == bus.Revoked {
-		made.ExpiresAt = nil
+		newUser.ExpiresAt = nil
 	}
-	i := newItem(Create, "%s, %s, %s", u.Key, u.Role, u.Status)
-	if made.ExpiresAt != nil {
-		i.Detail += ", until " + term.FormatTime(u.ExpiresAt)
+	item := newItem(Create, "%s, %s, %s", u.Key, u.Role, u.Status)
+	if newUser.ExpiresAt != nil {
+		item.Detail += ", until " + term.FormatTime(u.ExpiresAt)
 	}
 	if u.Role == bus.Admin && !p.docs.admins[u.Key] {
-		made.Role = bus.Member
-		i.Detail = fmt.Sprintf("%s, %s; an admin there, and a member here without --admins %s", u.Key, u.Status, u.Handle)
+		newUser.Role = bus.Member
+		item.Detail = fmt.Sprintf("%s, %s; an admin there, and a member here without --admins %s",
+			u.Key, u.Status, u.Handle)
 	}
 	if u.Role == bus.Auditor {
-		made.Role = bus.Member
-		i.Detail = fmt.Sprintf("%s, %s; an auditor there, and a member here", u.Key, u.Status)
+		newUser.Role = bus.Member
+		item.Detail = fmt.Sprintf("%s, %s; an auditor there, and a member here", u.Key, u.Status)
 	}
-	i.user = &made
+
+	item.user = &newUser
 	p.statusAfter[u.Key] = u.Status
-	return i
+	return item
 }
 
-// planExistingUser plans the import of a user whose key this cluster already has on record. An import never grants such a user
-// access. It only revokes the user if the source system has done so.
+// planExistingUser plans the import of a user whose key this cluster already has on record. An import never grants such
+// a user access. It only revokes the user if the source system has done so. In messages, "here" is this cluster and
+// "there" is the source system.
 func (p *planner) planExistingUser(u userDocument, current bus.User) Item {
-	next := p.state.Replacement(u.Key) // the valid key to which the user has rotated, if any
-	admitted := func(o userDocument) bool { return o.Key == next && o.Status != bus.Revoked }
+	newKey := p.state.Replacement(u.Key) // the valid key to which the user has rotated, if any
+	allowsNewKey := func(o userDocument) bool { return o.Key == newKey && o.Status != bus.Revoked }
+
 	switch {
-	case next != (bus.UserKey{}) && u.Status == bus.Revoked && !slices.ContainsFunc(p.docs.users, admitted):
-		i := newItem(Revoke, "replaced here by the key %s, revoked there", next)
-		i.revoke = u.Key
-		return i
+	case newKey != (bus.UserKey{}) && u.Status == bus.Revoked && !slices.ContainsFunc(p.docs.users, allowsNewKey):
+		// Revoking the old key also revokes the key that replaced it, unless the file lists that key as valid.
+		item := newItem(Revoke, "replaced here by the key %s, revoked there", newKey)
+		item.revoke = u.Key
+		return item
 	case current.Status == bus.Revoked && u.Status == bus.Revoked:
 		return newItem(Unchanged, "revoked")
 	case current.Status == bus.Revoked && current.RotatedTo != nil:
@@ -210,9 +228,9 @@ func (p *planner) planExistingUser(u userDocument, current bus.User) Item {
 		return newItem(KeptExisting, "revoked here, which is final; %s there", u.Status)
 	case u.Status == bus.Revoked:
 		p.statusAfter[u.Key] = bus.Revoked
-		i := newItem(Revoke, "%s here, revoked there", current.Status)
-		i.revoke = u.Key
-		return i
+		item := newItem(Revoke, "%s here, revoked there", current.Status)
+		item.revoke = u.Key
+		return item
 	case u.Status == bus.Suspended && current.Status == bus.Active:
 		return newItem(Conflict, "suspended there, active here: unibusctl user suspend %s", current.Handle)
 	case p.docs.admins[u.Key] && current.Role != bus.Admin:
@@ -229,6 +247,8 @@ func (p *planner) planExistingUser(u userDocument, current bus.User) Item {
 	return newItem(Unchanged, "%s, %s", current.Role, current.Status)
 }
 
+// planRoom decides what to do with a room in the import file. In messages, "here" is this cluster and "there" is the
+// source system.
 func (p *planner) planRoom(r roomDocument) Item {
 	if p.state.Unreadable(access.RoomKey(r.ID)) != nil {
 		return newItem(Conflict, "the record here cannot be read: unibusctl room show %s", r.ID)
@@ -236,6 +256,8 @@ func (p *planner) planRoom(r roomDocument) Item {
 	if current, _, ok := p.state.Room(r.ID); ok {
 		return planExistingRoom(r, current)
 	}
+
+	// The room is new, so it needs a creator who exists after the import.
 	owners := p.owners[r.ID]
 	if whySkipped := p.skippedUsers[r.Creator]; whySkipped != "" {
 		return newItem(Conflict, "its creator %s %s: write another one into this line", p.nameOf(r.Creator), whySkipped)
@@ -247,23 +269,26 @@ func (p *planner) planRoom(r roomDocument) Item {
 		return newItem(Conflict,
 			"its creator %s has to make its first key, and is not an owner there: write an owner into this line", p.nameOf(r.Creator))
 	}
+
 	p.roomActiveAfter[r.ID] = !r.Archived
-	i := newItem(Create, "made by %s", p.nameOf(r.Creator))
-	i.room = &r.ImportedRoom
+	item := newItem(Create, "made by %s", p.nameOf(r.Creator))
+	item.room = &r.ImportedRoom
 	if r.Durable {
-		i.Detail += ", durable"
+		item.Detail += ", durable"
 	}
 	if r.Encrypted {
-		i.Detail += ", encrypted"
+		item.Detail += ", encrypted"
 	}
 	if r.Archived {
-		i.Detail += ", archived"
+		item.Detail += ", archived"
 	} else if len(owners) == 0 {
-		i.Detail += ", without an owner: an admin has to name one"
+		item.Detail += ", without an owner: an admin has to name one"
 	}
-	return i
+	return item
 }
 
+// planExistingRoom compares a room in the import file ("there") with the same room in this cluster ("here"). An import
+// never changes an existing room, so a difference that matters is a conflict for the operator to resolve.
 func planExistingRoom(r roomDocument, current bus.Room) Item {
 	wasCreatedDurable := current.Durable && current.DurableSince == nil
 	switch {
@@ -279,6 +304,8 @@ func planExistingRoom(r roomDocument, current bus.Room) Item {
 	case r.Durable && !current.Durable:
 		return newItem(Conflict, "durable there, and not here: unibusctl room set %s --durable", r.ID)
 	}
+
+	// A setting that allows more access here than in the source system is a conflict.
 	for _, d := range current.Settings().Compare(r.Settings()) {
 		switch {
 		case d.Setting == bus.SettingGrantTo: // exported documents do not have this setting
@@ -293,43 +320,47 @@ func planExistingRoom(r roomDocument, current bus.Room) Item {
 	return newItem(Unchanged, "active")
 }
 
+// planMembership decides what to do with a room membership in the import file. In messages, "here" is this cluster and
+// "there" is the source system.
 func (p *planner) planMembership(m memberDocument) Item {
 	if p.state.Unreadable(access.MemberKey(m.room, m.user)) != nil {
 		return newItem(Conflict, "the record here cannot be read: unibusctl room members %s --all", m.room)
 	}
-	current, _, known := p.state.Membership(m.room, m.user)
-	status, registered := p.statusAfter[m.user]
-	open, exists := p.roomActiveAfter[m.room]
+
+	current, _, hasRecord := p.state.Membership(m.room, m.user)
+	userStatus, userExists := p.statusAfter[m.user]
+	isRoomActive, roomExists := p.roomActiveAfter[m.room]
 	whySkipped := p.skippedUsers[m.user]
 	switch {
-	case known && current.Status == bus.Present && current.Role == m.role && !m.removed:
+	case hasRecord && current.Status == bus.Present && current.Role == m.role && !m.removed:
 		return newItem(Unchanged, "%s", m.role)
-	case known && current.Status == bus.Present && m.removed:
+	case hasRecord && current.Status == bus.Present && m.removed:
 		return newItem(Conflict, "removed there, %s here: unibusctl room remove %s %s", current.Role, m.room, p.nameOf(m.user))
 	case m.removed:
 		return newItem(Skipped, "removed there")
 	case whySkipped != "":
 		return newItem(Skipped, "the user %s", whySkipped)
-	case !registered:
+	case !userExists:
 		return p.missingDependency("the user", m.user)
-	case !exists:
+	case !roomExists:
 		return p.missingDependency("the room", m.room)
-	case known && current.Status == bus.Removed:
+	case hasRecord && current.Status == bus.Removed:
 		return newItem(KeptExisting, "removed here")
-	case status == bus.Revoked:
+	case userStatus == bus.Revoked:
 		return newItem(Skipped, "the user is revoked")
-	case !open:
+	case !isRoomActive:
 		return newItem(Skipped, "the room is archived")
-	case known && current.Status == bus.Present:
+	case hasRecord && current.Status == bus.Present:
 		return newItem(Conflict, "%s there, %s here: unibusctl room add %s %s --role %s", m.role, current.Role, m.room,
 			p.nameOf(m.user), m.role)
 	case p.roomCounts[m.user] >= bus.MaxRoomsPerUser:
 		return newItem(Conflict, "the user would be in more than %d rooms", bus.MaxRoomsPerUser)
 	}
+
 	p.roomCounts[m.user]++
-	i := newItem(Create, "%s", m.role)
-	i.member = &m
-	return i
+	item := newItem(Create, "%s", m.role)
+	item.member = &m
+	return item
 }
 
 // isSameExpiry reports whether two expiries are both nil or less than a second apart.
@@ -361,32 +392,34 @@ func (p *planner) listNotInSource() {
 	for _, m := range p.docs.members {
 		inSource[m.memberID] = true
 	}
-	only := func(kind Kind, id any, name string) {
+
+	addIfMissing := func(kind Kind, id any, name string) {
 		if p.docs.counts()[kind] > 0 && !inSource[id] {
 			p.notInSource[kind] = append(p.notInSource[kind], name)
 		}
 	}
 	for _, u := range p.state.Users() {
 		if u.Status != bus.Revoked {
-			only(Users, u.Key, string(u.Handle))
+			addIfMissing(Users, u.Key, string(u.Handle))
 		}
 	}
 	for _, r := range p.state.Rooms() {
 		if r.Status == bus.RoomActive {
-			only(Rooms, r.ID, string(r.ID))
+			addIfMissing(Rooms, r.ID, string(r.ID))
 		}
 	}
 	for _, m := range p.state.Memberships() {
 		if u, _, _ := p.state.User(m.User); m.Status == bus.Present && inSource[m.Room] && u.Status != bus.Revoked {
-			only(Members, memberID{m.Room, m.User}, string(m.Room)+"/"+p.nameOf(m.User))
+			addIfMissing(Members, memberID{m.Room, m.User}, string(m.Room)+"/"+p.nameOf(m.User))
 		}
 	}
+
 	for _, names := range p.notInSource {
 		slices.Sort(names)
 	}
 }
 
-// countOutcomes counts the outcomes of each kind.
+// countOutcomes counts the items by kind and outcome. The result has an entry for every combination, even if it is 0.
 func countOutcomes(items []Item) map[Kind]map[Outcome]int {
 	out := map[Kind]map[Outcome]int{}
 	for _, k := range kinds {
@@ -395,6 +428,7 @@ func countOutcomes(items []Item) map[Kind]map[Outcome]int {
 			out[k][o] = 0
 		}
 	}
+
 	for _, i := range items {
 		out[i.Kind][i.Outcome]++
 	}
@@ -403,25 +437,27 @@ func countOutcomes(items []Item) map[Kind]map[Outcome]int {
 
 // resolveAdmins returns the keys of the users named by --admins. Each must be an active admin in the import file.
 func (d *Documents) resolveAdmins(names []string) (map[bus.UserKey]bool, error) {
-	admins := map[string]bus.UserKey{}
-	var handles []string
+	// An admin can be named by username or by either form of the key.
+	keyByName := map[string]bus.UserKey{}
+	var usernames []string
 	for _, u := range d.users {
 		if u.Role == bus.Admin && u.Status == bus.Active {
-			admins[string(u.Handle)] = u.Key
-			admins[u.Key.Hex()] = u.Key
-			admins[u.Key.NKey()] = u.Key
-			handles = append(handles, string(u.Handle))
+			keyByName[string(u.Handle)] = u.Key
+			keyByName[u.Key.Hex()] = u.Key
+			keyByName[u.Key.NKey()] = u.Key
+			usernames = append(usernames, string(u.Handle))
 		}
 	}
-	out := map[bus.UserKey]bool{}
+
+	chosen := map[bus.UserKey]bool{}
 	for _, name := range names {
-		k, ok := admins[name]
+		k, ok := keyByName[name]
 		if !ok {
-			slices.Sort(handles)
+			slices.Sort(usernames)
 			return nil, bus.E(bus.Invalid, "--admins %s: there is no such active admin in %s", term.Quote(name), d.name).
-				WithHint("choose one of: %s", bus.ShellLiteral(cmp.Or(strings.Join(handles, ", "), "none")))
+				WithHint("choose one of: %s", bus.ShellLiteral(cmp.Or(strings.Join(usernames, ", "), "none")))
 		}
-		out[k] = true
+		chosen[k] = true
 	}
-	return out, nil
+	return chosen, nil
 }

@@ -8,7 +8,7 @@ import (
 	"unibus.internal/bus"
 )
 
-// AdminAction is what makes an operator's key that of an admin.
+// AdminAction is what must be done to make an operator's key an admin's key.
 type AdminAction string
 
 const (
@@ -17,8 +17,9 @@ const (
 	AdminReplaced AdminAction = "replaced"
 )
 
-// DecideAdmin decides how key becomes that of an admin. holder is the user who has the wanted handle, or nil. A mistyped handle
-// must not take over a user, promote one, or undo a revoke.
+// DecideAdmin decides how to make key an admin's key. holder is the user who has the wanted username, or nil. It
+// returns an error rather than let a mistyped username take over a user, promote one, or undo a revocation. mayReplace
+// allows an existing admin's key to be replaced.
 func DecideAdmin(holder *bus.UserInfo, key bus.UserKey, mayReplace bool) (AdminAction, error) {
 	switch {
 	case holder == nil:
@@ -38,8 +39,8 @@ func DecideAdmin(holder *bus.UserInfo, key bus.UserKey, mayReplace bool) (AdminA
 	return AdminReplaced, nil
 }
 
-// DescribeTakeover says what a restore under this handle does to the admins of the backup. With a mistaken handle, the key on the
-// operator's lost machine would stay valid unnoticed.
+// DescribeTakeover tells the operator what restoring under the username handle does to the backup's admins. With the
+// wrong username, the key on the operator's lost computer would stay valid unnoticed.
 func DescribeTakeover(admins []bus.Handle, handle bus.Handle) string {
 	if slices.Contains(admins, handle) {
 		return fmt.Sprintf("you get a new key as the admin %s, whose former key is revoked", handle)
@@ -47,7 +48,8 @@ func DescribeTakeover(admins []bus.Handle, handle bus.Handle) string {
 	return fmt.Sprintf("you become a NEW admin, %s: the backup has no admin of that name", handle)
 }
 
-// DescribeOtherAdmins names the admins whose keys a restore under this handle leaves valid, or returns "".
+// DescribeOtherAdmins returns a warning that lists the admins other than handle, whose keys stay valid after a restore.
+// It returns "" if there are none.
 func DescribeOtherAdmins(admins []bus.Handle, handle bus.Handle) string {
 	var others []string
 	for _, admin := range admins {
@@ -55,6 +57,7 @@ func DescribeOtherAdmins(admins []bus.Handle, handle bus.Handle) string {
 			others = append(others, string(admin))
 		}
 	}
+
 	if len(others) == 0 {
 		return ""
 	}

@@ -17,36 +17,39 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// This file chooses among the backups of a Catalog.
+// This file chooses among the backups in a Catalog.
 
-// Trust says which backups are those of the cluster.
+// Trust has the keys that identify and decrypt a cluster's backups.
 type Trust struct {
-	Signers []string
+	Signers []string // the public keys that may have signed a backup
 	Keys    []age.Identity
 	Origin  string // where the keys are from, for messages
 }
 
-// Trust returns the keys that sign and read the cluster's backups.
+// Trust returns the keys in the recovery file that verify and decrypt the cluster's backups.
 func (f *File) Trust() Trust {
 	signers := signersOf(func(name string) []byte { return f.Secrets[name] })
 	return Trust{Signers: signers, Keys: f.Secrets.BackupKeys(), Origin: "the recovery file"}
 }
 
-// SignersIn returns the keys in a directory of secrets that sign backups: the operator's, and that of the nodes.
+// SignersIn returns the public keys that sign backups, according to the directory secrets: the operator's and the
+// nodes'.
 func SignersIn(secrets string) []string {
 	return signersOf(func(name string) []byte {
-		seed, _ := bus.ReadFile(filepath.Join(secrets, name), bus.MaxFileSize) // a key that cannot be read vouches for nothing
+		seed, _ := bus.ReadFile(filepath.Join(secrets, name), bus.MaxFileSize) // an unreadable key just isn't trusted
 		return seed
 	})
 }
 
+// signersOf returns the public keys of the operator's and the nodes' backup signing keys, including the next and old
+// ones during a rotation. read returns the contents of a key file. Missing or invalid keys are skipped.
 func signersOf(read func(name string) []byte) (signers []string) {
-	for _, k := range nodeconf.Keys() {
-		if k.Name != "ops" && k.Name != "membership-ctrl" {
+	for _, key := range nodeconf.Keys() {
+		if key.Name != "ops" && key.Name != "membership-ctrl" {
 			continue
 		}
-		for _, name := range generations(k.File()) {
-			if public, err := k.Public(bus.NormalizeText(read(name))); err == nil {
+		for _, name := range generations(key.File()) {
+			if public, err := key.Public(bus.NormalizeText(read(name))); err == nil {
 				signers = append(signers, public)
 			}
 		}
@@ -54,6 +57,7 @@ func signersOf(read func(name string) []byte) (signers []string) {
 	return signers
 }
 
+// open verifies that the fetched file c is signed by a trusted key, and decrypts it. The caller must close the result.
 func (t Trust) open(ctx context.Context, c *Candidate) (*backup.Restorable, error) {
 	if c.fetchErr != nil {
 		return nil, c.fetchErr
@@ -65,19 +69,20 @@ func (t Trust) open(ctx context.Context, c *Candidate) (*backup.Restorable, erro
 		return nil, bus.E(bus.Invalid, "%s is not signed by a key of %s; it claims to be signed by %s",
 			c, t.Origin, term.Quote(c.Signer)).WithHint(signerHint)
 	}
+
 	f, err := backup.Open(ctx, c.path, c.Signer)
 	if err != nil {
-		return nil, c.refusal(err)
+		return nil, c.invalidError(err)
 	}
 	r, err := backup.Read(ctx, c.Name, f, t.Keys)
 	if err != nil {
 		f.Close()
-		return nil, c.refusal(err)
+		return nil, c.invalidError(err)
 	}
 	return r, nil
 }
 
-// check opens a backup, and shows the progress of that.
+// openVerified verifies and decrypts a fetched backup, and shows the progress on the console.
 func (c *Catalog) check(ctx context.Context, b *Candidate) (*backup.Restorable, error) {
 	r, err := c.Trust.open(longwork.WithLog(ctx, c.Console.Infof), b)
 	if err != nil {
@@ -88,26 +93,26 @@ func (c *Catalog) check(ctx context.Context, b *Candidate) (*backup.Restorable, 
 
 const signerHint = "only if you know that the signing key used to belong to this cluster, accept it with --signer KEY"
 
-// refusal names the backup in place of its temporary file.
-func (c *Candidate) refusal(err error) error {
+// invalidError returns err as a bus.Invalid error that names the backup instead of its temporary file.
+func (c *Candidate) invalidError(err error) error {
 	return bus.E(bus.Invalid, "%s", strings.ReplaceAll(err.Error(), c.path, c.String()))
 }
 
-// Choice is an open backup, with the reasons against all newer ones.
+// Choice is the chosen backup, opened, along with the reasons for rejecting any newer ones.
 type Choice struct {
 	*backup.Restorable
-	Full       *Candidate // gives the messages
-	Access     *Candidate // gives the users and their rights
+	Full       *Candidate // provides the messages
+	Access     *Candidate // provides the users and their permissions
 	PassedOver []Rejection
 }
 
 // Rejection is a backup that was not chosen.
 type Rejection struct {
 	*Candidate
-	Err     error  // why it cannot be used at all
-	Lacks   string // or else
-	Holds   string
-	Similar string // a name in it for which the wanted one may be a typing error
+	Err     error  // why the backup can't be used at all
+	Lacks   string // if Err is nil, what the backup is missing
+	Holds   string // what it has instead
+	Similar string // a name in the backup, of which the wanted one may be a misspelling
 }
 
 func (r Rejection) String() string {
@@ -124,53 +129,60 @@ func (r Rejection) suggest() string {
 	return "; did you mean " + r.Similar + "?"
 }
 
-// maxSearched keeps a mistyped name from fetching the backups of months.
+// maxSearched limits the backups that Choose examines, so that a mistyped name doesn't download months of them.
 const maxSearched = 12
 
-// maxWithSimilar ends the search sooner if a typing error is likely. It is the backups of one day, because a deleted stream may have
-// had a sibling with a similar name.
+// maxWithSimilar ends the search sooner if a typing error is likely. It allows for one day's backups, because a deleted
+// stream may have had a sibling with a similar name.
 const maxWithSimilar = 3
 
-// Choose opens the newest correctly signed backup that has all that is wanted. It warns of each newer one. A backup that is dated in
-// the future could be of any age, so it is only used if there is no other.
+// Choose opens the newest correctly signed full backup that has everything in wanted. It warns about each newer one
+// that it passes over. A backup that is dated in the future could be of any age, so it is only used if there is no
+// other.
 func (c *Catalog) Choose(ctx context.Context, wanted backup.Wanted) (choice Choice, err error) {
 	c.warnOfFutureDates()
+
+	// A backup is worth trying unless it, or an equivalent one, has been rejected.
 	wantsAll := wanted == backup.Wanted{}
-	isLeft := func(b *Candidate) bool {
+	isWorthTrying := func(b *Candidate) bool {
 		return b.Kind != State && !slices.ContainsFunc(choice.PassedOver, func(r Rejection) bool {
-			// A node that is down for long leaves many incomplete backups. The newest stands for all.
-			isAlike := r.Name == b.Name || (wantsAll && r.Kind == Incomplete && b.Kind == Incomplete)
-			return r.Candidate == b || (r.Err == nil && isAlike)
+			// A node that is down for a long time leaves many incomplete backups. The newest stands for all of them.
+			isEquivalent := r.Name == b.Name || (wantsAll && r.Kind == Incomplete && b.Kind == Incomplete)
+			return r.Candidate == b || (r.Err == nil && isEquivalent)
 		})
 	}
-	withSimilar := 0
+
+	similarCount := 0
 	for range maxSearched {
-		b := c.fetchNewest(ctx, func(b *Candidate) bool { return isLeft(b) && !c.IsInFuture(b) })
+		b := c.fetchNewest(ctx, func(b *Candidate) bool { return isWorthTrying(b) && !c.IsInFuture(b) })
 		if b == nil {
-			b = c.fetchNewest(ctx, isLeft)
+			b = c.fetchNewest(ctx, isWorthTrying)
 		}
 		if b == nil || ctx.Err() != nil {
 			break
 		}
-		r, rejection := c.examine(ctx, b, wanted)
-		if r != nil {
-			return Choice{Restorable: r, Full: b, Access: b, PassedOver: choice.PassedOver}, nil
+
+		opened, rejection := c.openIfSuitable(ctx, b, wanted)
+		if opened != nil {
+			return Choice{Restorable: opened, Full: b, Access: b, PassedOver: choice.PassedOver}, nil
 		}
 		if ctx.Err() != nil {
 			break
 		}
 		choice.PassedOver = append(choice.PassedOver, rejection)
-		// A broken link says nothing about a backup, and must not cost its messages.
-		hasOtherCopy := slices.ContainsFunc(c.List, func(other *Candidate) bool { return other.Name == b.Name && isLeft(other) })
+		// A failed download says nothing about the backup. Stop rather than fall back to an older one and lose its
+		// messages.
+		hasOtherCopy := slices.ContainsFunc(c.List, func(other *Candidate) bool { return other.Name == b.Name && isWorthTrying(other) })
 		if b.fetchErr != nil && !hasOtherCopy {
 			return choice, b.fetchErr
 		}
+
 		c.Console.WarnAlways("an unusable backup was passed over: %s", rejection)
 		b.release()
 		if rejection.Similar != "" {
-			withSimilar++
+			similarCount++
 		}
-		if withSimilar == maxWithSimilar {
+		if similarCount == maxWithSimilar {
 			break
 		}
 	}
@@ -194,24 +206,30 @@ func (c *Catalog) warnOfFutureDates() {
 	}
 }
 
-func (c *Catalog) examine(ctx context.Context, b *Candidate, wanted backup.Wanted) (*backup.Restorable, Rejection) {
-	r, err := c.check(ctx, b)
+// openIfSuitable opens the fetched backup b and returns it if it has everything in wanted. Otherwise it returns nil and
+// the reason.
+func (c *Catalog) openIfSuitable(ctx context.Context, b *Candidate, wanted backup.Wanted) (*backup.Restorable, Rejection) {
+	opened, err := c.check(ctx, b)
 	if err != nil {
 		return nil, Rejection{Candidate: b, Err: err}
 	}
-	lacks := r.Lacks(wanted)
+
+	lacks := opened.Lacks(wanted)
 	if b.Kind == Incomplete && wanted == (backup.Wanted{}) {
 		lacks = cmp.Or(lacks, "it is named as incomplete")
 	}
 	if lacks == "" {
-		return r, Rejection{}
+		return opened, Rejection{}
 	}
-	defer r.Close()
-	return nil, Rejection{Candidate: b, Lacks: lacks, Holds: r.Count(wanted), Similar: r.FindSimilar(wanted)}
+
+	defer opened.Close()
+	return nil, Rejection{Candidate: b, Lacks: lacks, Holds: opened.Count(wanted), Similar: opened.FindSimilar(wanted)}
 }
 
+// isUsable reports whether a rejected backup is valid, and was only missing something.
 func isUsable(r Rejection) bool { return r.Err == nil }
 
+// describeEmpty explains that no full backup was found, and where the catalog has looked.
 func (c *Catalog) describeEmpty() string {
 	switch len(c.searched) {
 	case 0:
@@ -222,6 +240,8 @@ func (c *Catalog) describeEmpty() string {
 	return strings.Join(c.searched, ", ") + " have no full backup"
 }
 
+// noChoiceError returns the error for a search in which no backup was suitable. passedOver has the rejected backups,
+// newest first.
 func (c *Catalog) noChoiceError(passedOver []Rejection) error {
 	switch {
 	case len(passedOver) == 0:
@@ -229,6 +249,7 @@ func (c *Catalog) noChoiceError(passedOver []Rejection) error {
 	case !slices.ContainsFunc(passedOver, isUsable):
 		return passedOver[0].Err
 	}
+
 	oldest := passedOver[len(passedOver)-1]
 	suggestion := ""
 	for _, r := range passedOver {
@@ -239,7 +260,8 @@ func (c *Catalog) noChoiceError(passedOver []Rejection) error {
 		WithHint("check the spelling, or specify an older or incomplete backup by name. To list the backups: %s", c.ListCommand())
 }
 
-// Open opens a file of this machine, or else the first good copy of the backup with this name.
+// Open opens the backup with this name. If name is a local file, it is used directly. Otherwise Open tries each copy in
+// the catalog until one can be verified.
 func (c *Catalog) Open(ctx context.Context, name string) (Choice, error) {
 	if term.Exists(name) {
 		b, err := readCandidate(name)
@@ -249,6 +271,7 @@ func (c *Catalog) Open(ctx context.Context, name string) (Choice, error) {
 		r, err := c.check(ctx, b)
 		return Choice{Restorable: r, Full: b, Access: b}, err
 	}
+
 	var failure error = bus.E(bus.NotFound, "there is no backup %s", name).WithHint("%s", c.ListCommand())
 	var tried []*Candidate
 	for {
@@ -259,6 +282,7 @@ func (c *Catalog) Open(ctx context.Context, name string) (Choice, error) {
 		if len(tried) > 0 {
 			c.Console.WarnAlways("passed over: %v", failure)
 		}
+
 		r, err := c.check(ctx, b)
 		if err == nil || ctx.Err() != nil {
 			return Choice{Restorable: r, Full: b, Access: b}, err
@@ -276,27 +300,34 @@ func (c *Catalog) ChooseForCluster(ctx context.Context, name string) (Choice, er
 	if err != nil {
 		return choice, err
 	}
-	if err = c.takeNewestAccess(ctx, &choice); err != nil {
+	if err = c.applyNewestAccess(ctx, &choice); err != nil {
 		choice.Close()
 	}
 	return choice, err
 }
 
+// chooseMessages opens the backup that provides the messages for rebuilding a cluster: the named one, or else the
+// newest complete one, or else the newest incomplete one.
 func (c *Catalog) chooseMessages(ctx context.Context, name string) (Choice, error) {
 	if name != "" {
 		c.warnOfFutureDates()
 		return c.Open(ctx, name)
 	}
+
 	choice, err := c.Choose(ctx, backup.Wanted{})
 	rejected := choice.PassedOver
 	if err == nil || ctx.Err() != nil || len(rejected) == 0 {
 		return choice, err
 	}
+
+	// No backup is complete, so settle for the newest valid one.
 	if i := slices.IndexFunc(rejected, isUsable); i >= 0 && bus.CodeOf(err) == bus.NotFound {
 		choice, err = c.Open(ctx, rejected[i].Name)
 		choice.PassedOver = rejected[:i]
 		return choice, err
 	}
+
+	// If a download failed, explain how to retry it or to skip that backup.
 	if last := rejected[len(rejected)-1]; last.fetchErr != nil {
 		err = bus.E(bus.Unavailable, "%w", last.fetchErr).WithHint("%s. %s", bus.ShellLiteral(fetchHint), ignoreHint(last.Candidate))
 	}

@@ -21,16 +21,16 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// This file lists backups wherever they are, and fetches one when it is needed.
+// This file lists backups wherever they are stored, and downloads them when they are needed.
 
-// Source has backups on another machine.
+// Source is a remote location that has backups.
 type Source interface {
 	fmt.Stringer
 	List(context.Context) (sizes map[string]int64, err error)
 	Fetch(ctx context.Context, name string, w io.Writer) error
 }
 
-// Kind is what the name of a backup says about it.
+// Kind is the type of a backup, according to its name.
 type Kind string
 
 const (
@@ -51,15 +51,15 @@ func kindOf(name string) Kind {
 
 // Candidate is a file that may be a backup. Nothing about it is verified.
 type Candidate struct {
-	Name      string // the path of a file of this machine, or else the name at its source
+	Name      string // the path of a local file, or else the name at its source
 	Where     string
 	Kind      Kind
 	Bytes     int64
-	CreatedAt time.Time // by its header, and by its name until it is fetched
+	CreatedAt time.Time // from its header, or from its name until it is fetched
 	Signer    string
 
 	namedAt  time.Time // zero if its name contains no time
-	source   Source    // nil on this machine
+	source   Source    // nil for a local file
 	path     string    // empty until it is fetched
 	fetchErr error
 }
@@ -86,14 +86,15 @@ var (
 	namePattern       = regexp.MustCompile(`^unibus-[0-9]{8}T[0-9]{6}Z[\w.-]*\.(backup|state)$`)
 )
 
-// IsBackupName reports whether the nodes give their backups such a name.
+// IsBackupName reports whether name has the form that the nodes give their backups.
 func IsBackupName(name string) bool { return namePattern.MatchString(name) }
 
 func timeOfName(name string) (time.Time, error) {
 	return time.Parse(timeInName, timeInNamePattern.FindString(filepath.Base(name)))
 }
 
-// readHead leaves the candidate as it is if an upload has left the file without a header.
+// readHead sets c's date and signer from the file's header. If there is no header, as after a failed upload, c is
+// unchanged.
 func (c *Candidate) readHead() error {
 	head, err := backup.ReadHead(c.path)
 	if err == nil {
@@ -106,22 +107,23 @@ func (c *Candidate) readHead() error {
 // readCandidate describes a local file. If neither its header nor its name provides a date, the modification time is used.
 func readCandidate(path string) (*Candidate, error) {
 	info, err := os.Stat(path)
-	if err != nil { // a link to a file that has been archived must not go unnoticed
+	if err != nil { // list a dangling link to an archived file, so that it doesn't go unnoticed
 		info, err = os.Lstat(path)
 	}
 	if err != nil {
 		return nil, err
 	}
+
 	c := &Candidate{Name: path, Where: "this machine", Kind: kindOf(path), Bytes: info.Size(), CreatedAt: info.ModTime(), path: path}
 	if named, err := timeOfName(path); err == nil {
 		c.namedAt = named
 		c.CreatedAt = named
 	}
-	_ = c.readHead() // without a signer it is rejected
+	_ = c.readHead() // on error, it has no signer and is rejected later
 	return c, nil
 }
 
-// isUnrelated reports whether a local file is certainly not a unibus backup, rather than a damaged one.
+// isUnrelated reports whether a local file is certainly not a unibus backup, rather than a corrupt one.
 func isUnrelated(path string) bool {
 	if info, err := os.Stat(path); err == nil && !info.Mode().IsRegular() {
 		return true
@@ -132,12 +134,12 @@ func isUnrelated(path string) bool {
 // maxClockError is how far apart two dates must be before we rely on their order, because they come from different clocks.
 const maxClockError = 5 * time.Minute
 
-// Catalog is the backups that a command can choose from. Call Close afterwards.
+// Catalog lists the backups that a command can choose from. Call Close afterwards.
 type Catalog struct {
 	Console *term.Console
 	Trust   Trust
 	Named   string       // the value of --backups, if any
-	List    []*Candidate // the newest first; of two copies, the one that was added first
+	List    []*Candidate // newest first; of two copies, the one that was added first
 
 	searched     []string // the directories and sources that could be listed
 	unlistedDirs []string // subdirectories that could not be listed
@@ -149,9 +151,9 @@ func (c *Catalog) IsInFuture(b *Candidate) bool {
 	return b.CreatedAt.After(c.Console.Now().Add(maxClockError))
 }
 
-// Close removes what was fetched.
+// Close removes the downloaded files.
 func (c *Catalog) Close() {
-	_ = os.RemoveAll(c.tempDir) // the files are encrypted
+	_ = os.RemoveAll(c.tempDir) // a failure is harmless, because the files are encrypted
 }
 
 // ListCommand returns the command that lists the same backups.
@@ -175,11 +177,11 @@ func (c *Catalog) AddDirectory(dir string) error {
 		switch ext := filepath.Ext(name); {
 		case name == ".":
 			return err
-		case err != nil && entry.Name() == "lost+found": // only root can read it
+		case err != nil && entry.Name() == "lost+found": // skip it silently; only root can read it
 		case err != nil:
 			c.Console.WarnAlways("cannot look for backups in %s: %v", path, err)
 			c.unlistedDirs = append(c.unlistedDirs, path)
-		case entry.IsDir(), strings.HasPrefix(entry.Name(), "."), ext != ".backup" && ext != ".state":
+		case entry.IsDir(), strings.HasPrefix(entry.Name(), "."), ext != ".backup" && ext != ".state": // not a backup
 		case isUnrelated(path):
 			c.Console.WarnAlways("ignoring %s, which is not a unibus backup", path)
 		default:
@@ -198,9 +200,11 @@ func (c *Catalog) AddDirectory(dir string) error {
 	return nil
 }
 
-// Add adds the backups of sources, and returns an error for each that cannot be listed.
+// Add lists the remote sources concurrently and adds their backups. It returns an error for each source that can't be
+// listed.
 func (c *Catalog) Add(ctx context.Context, sources ...Source) (failures []error) {
 	defer c.sort()
+
 	type listing struct {
 		sizes map[string]int64
 		err   error
@@ -209,17 +213,19 @@ func (c *Catalog) Add(ctx context.Context, sources ...Source) (failures []error)
 		l.sizes, l.err = s.List(ctx)
 		return l, nil
 	})
-	for i, l := range listings {
+
+	for i, result := range listings {
 		source := sources[i]
-		if l.err != nil {
-			failures = append(failures, bus.E(bus.Unavailable, "cannot list the backups at %s: %w", source, l.err))
+		if result.err != nil {
+			failures = append(failures, bus.E(bus.Unavailable, "cannot list the backups at %s: %w", source, result.err))
 		} else {
 			c.searched = append(c.searched, source.String())
 		}
-		for _, name := range slices.Sorted(maps.Keys(l.sizes)) {
+
+		for _, name := range slices.Sorted(maps.Keys(result.sizes)) {
 			if at, err := timeOfName(name); err == nil && IsBackupName(name) {
 				c.List = append(c.List, &Candidate{
-					Name: name, Where: source.String(), Kind: kindOf(name), Bytes: l.sizes[name], CreatedAt: at, namedAt: at, source: source,
+					Name: name, Where: source.String(), Kind: kindOf(name), Bytes: result.sizes[name], CreatedAt: at, namedAt: at, source: source,
 				})
 			}
 		}
@@ -227,17 +233,17 @@ func (c *Catalog) Add(ctx context.Context, sources ...Source) (failures []error)
 	return failures
 }
 
-// Ignore leaves a backup, or a subdirectory that could not be listed, out of the choice.
+// Ignore removes a backup, or a subdirectory that couldn't be listed, from consideration.
 func (c *Catalog) Ignore(name string) {
 	c.List = slices.DeleteFunc(c.List, func(b *Candidate) bool { return b.hasName(name) })
 	c.unlistedDirs = slices.DeleteFunc(c.unlistedDirs, func(dir string) bool { return dir == filepath.Clean(name) })
 }
 
-// fetchNewest returns the newest backup that fits, or nil. Anybody who can write to a source can give an old backup a new name, so
-// the order is decided again once its header is known.
-func (c *Catalog) fetchNewest(ctx context.Context, fits func(*Candidate) bool) *Candidate {
+// fetchNewest downloads and returns the newest backup that matches, or returns nil if there is none. If the download
+// fails, the result's fetchErr is set.
+func (c *Catalog) fetchNewest(ctx context.Context, matches func(*Candidate) bool) *Candidate {
 	for {
-		i := slices.IndexFunc(c.List, fits)
+		i := slices.IndexFunc(c.List, matches)
 		if i < 0 {
 			return nil
 		}
@@ -245,6 +251,9 @@ func (c *Catalog) fetchNewest(ctx context.Context, fits func(*Candidate) bool) *
 		if b.path != "" || b.fetchErr != nil {
 			return b
 		}
+
+		// Anybody who can write to a source can give an old backup a new name. So look again once the list has been
+		// sorted by the date in this file's header.
 		c.fetchOnce(ctx, b)
 	}
 }
@@ -262,6 +271,7 @@ func (c *Catalog) fetchOnce(ctx context.Context, b *Candidate) {
 	c.sort()
 }
 
+// fetch downloads b into a temporary file, sets b.path, and reads its header.
 func (c *Catalog) fetch(ctx context.Context, b *Candidate) (err error) {
 	if c.tempDir == "" {
 		if c.tempDir, err = os.MkdirTemp("", "unibus-fetched-"); err != nil {
@@ -272,40 +282,44 @@ func (c *Catalog) fetch(ctx context.Context, b *Candidate) (err error) {
 	if err != nil {
 		return err
 	}
+
 	c.Console.Infof("Fetching %s (%s).", b, term.FormatSize(b.Bytes))
 	w := &download{file: f, size: b.Bytes, progress: c.Console.Progress(b.Name)}
 	defer w.progress.Clear()
 	if err := cmp.Or(b.source.Fetch(ctx, b.Name, w), f.Close()); err != nil {
 		return errors.Join(err, os.Remove(f.Name()))
 	}
+
 	b.path = f.Name()
-	_ = b.readHead() // without a signer it is refused
+	_ = b.readHead() // on error, it has no signer and is rejected later
 	return nil
 }
 
-// release frees the space of a fetched backup.
+// release deletes the temporary file of a downloaded backup.
 func (c *Candidate) release() {
 	if c.source != nil && os.Remove(c.path) == nil {
 		c.path = ""
 	}
 }
 
-// download takes no more than its source has listed.
+// download is a writer for a backup that is being fetched. It stores no more bytes than the source listed.
 type download struct {
 	file           *os.File
 	received, size int64
 	progress       *term.Progress
 }
 
-// maxSurplusBytes allows for a login shell that prints as it exits.
+// maxSurplusBytes is how much extra output is ignored. It allows for a login shell that prints something as it exits.
 const maxSurplusBytes = 64 << 10
 
+// Write stores the part of p that lies within the listed size. It fails if far more than that size arrives.
 func (d *download) Write(p []byte) (int, error) {
 	wanted := min(int64(len(p)), max(0, d.size-d.received))
 	d.received += int64(len(p))
 	if d.received > d.size+maxSurplusBytes {
 		return 0, errors.New("stopped downloading the backup, because the file has grown since it was listed")
 	}
+
 	d.progress.Update(min(d.received, d.size), d.size)
 	_, err := d.file.Write(p[:wanted])
 	return len(p), err

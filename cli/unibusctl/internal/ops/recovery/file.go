@@ -22,7 +22,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// The names in the archive. They are those of a cluster directory.
+// These are the names in the archive, which match those in a cluster directory.
 const (
 	SettingsName = "nats.conf"
 	secretsDir   = "secrets/"
@@ -38,12 +38,12 @@ type File struct {
 	Secrets   Keys
 	CAs       Keys
 
-	// The nodes and the backups have newer versions of these two.
+	// The nodes and the backups may have newer versions of these two files.
 	Inventory []byte
 	Settings  []byte // nil if there is no nats.conf
 }
 
-// Encrypt returns the recovery file as text, which fits into a password manager.
+// Encrypt returns the recovery file encrypted to recipients, as text that can be stored in a password manager.
 func (f *File) Encrypt(recipients []age.Recipient) ([]byte, error) {
 	var text bytes.Buffer
 	armored := armor.NewWriter(&text)
@@ -54,6 +54,7 @@ func (f *File) Encrypt(recipients []age.Recipient) ([]byte, error) {
 	if err := errors.Join(f.writeArchive(encrypted), encrypted.Close(), armored.Close()); err != nil {
 		return nil, fmt.Errorf("cannot encrypt the recovery file: %w", err)
 	}
+
 	if text.Len() > maxFileBytes {
 		return nil, bus.E(bus.Invalid, "the key directories are too large for a recovery file: they contain more than %s",
 			term.FormatSize(maxFileBytes)).
@@ -62,12 +63,14 @@ func (f *File) Encrypt(recipients []age.Recipient) ([]byte, error) {
 	return text.Bytes(), nil
 }
 
+// writeArchive writes f to w as a tar archive that is laid out like a cluster directory.
 func (f *File) writeArchive(w io.Writer) error {
 	entries := f.keysByPath()
 	entries[inventory.FileName] = f.Inventory
 	if f.Settings != nil {
 		entries[SettingsName] = f.Settings
 	}
+
 	archive := tar.NewWriter(w)
 	for _, name := range slices.Sorted(maps.Keys(entries)) {
 		header := &tar.Header{Name: name, Mode: 0o600, Size: int64(len(entries[name])), ModTime: f.CreatedAt}
@@ -81,6 +84,7 @@ func (f *File) writeArchive(w io.Writer) error {
 	return archive.Close()
 }
 
+// keysByPath returns all secrets and CA files, by their path in a cluster directory.
 func (f *File) keysByPath() map[string][]byte {
 	all := map[string][]byte{}
 	for name, data := range f.Secrets {
@@ -95,7 +99,8 @@ func (f *File) keysByPath() map[string][]byte {
 // KeyNames returns the paths of the keys in a cluster directory, sorted.
 func (f *File) KeyNames() []string { return slices.Sorted(maps.Keys(f.keysByPath())) }
 
-// Differences returns the paths of the keys that are not the same in both files, sorted, and BACKUP_PLACE if that differs.
+// Differences returns the sorted paths of the keys that differ between the two files. It includes "BACKUP_PLACE" if the
+// backup destination differs.
 func (f *File) Differences(other *File) []string { return f.digests().differences(other.digests()) }
 
 // Read decrypts the recovery file at path.
@@ -104,15 +109,17 @@ func Read(path string, identities []age.Identity) (*File, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	decrypted, err := age.Decrypt(encrypted, identities...)
-	if own, ok := errors.AsType[identityError](err); ok {
-		return nil, own.error
+	if identityErr, ok := errors.AsType[identityError](err); ok { // the passphrase couldn't be obtained
+		return nil, identityErr.error
 	}
 	if _, ok := errors.AsType[*age.NoIdentityMatchError](err); ok {
 		return nil, bus.E(bus.Invalid, "this passphrase or key does not open the recovery file %s", path).
 			WithHint("enter the passphrase that the file was created with, " +
 				"or pass a key that it was encrypted to with --age-identity FILE")
 	}
+
 	var f *File
 	if err == nil {
 		f, err = parseArchive(decrypted)
@@ -123,19 +130,21 @@ func Read(path string, identities []age.Identity) (*File, error) {
 	return f, nil
 }
 
+// readEncrypted returns the binary age data of the recovery file at path, which may be stored as text or in binary.
 func readEncrypted(path string) (io.Reader, error) {
 	data, err := bus.ReadFile(path, maxFileBytes)
 	if err != nil {
 		return nil, fmt.Errorf("cannot read the recovery file: %w", err)
 	}
-	if bytes.HasPrefix(data, []byte("age-encryption.org/")) { // the program age has encrypted it again
+	if bytes.HasPrefix(data, []byte("age-encryption.org/")) { // the user has re-encrypted it with the age tool
 		return bytes.NewReader(data), nil
 	}
 	return decodeArmor(path, string(bus.NormalizeText(data)))
 }
 
-// decodeArmor ignores all white space, which a password manager may have changed, and notes around the markers. age
-// authenticates what is left. No error quotes the text, which may be another secret.
+// decodeArmor returns the binary data in the armored (PEM-like) text of an age file. It ignores all white space, which
+// a password manager may have changed, and any notes outside the markers. age authenticates what is left. No error
+// quotes the text, which may be some other secret.
 func decodeArmor(path, text string) (io.Reader, error) {
 	_, body, hasHeader := strings.Cut(withoutSpace(text), withoutSpace(armor.Header))
 	if !hasHeader {
@@ -150,15 +159,19 @@ func decodeArmor(path, text string) (io.Reader, error) {
 	return base64.NewDecoder(base64.StdEncoding, strings.NewReader(body)), nil
 }
 
+// withoutSpace removes all white space and invisible formatting characters from text.
 func withoutSpace(text string) string {
 	isInvisible := func(r rune) bool { return unicode.IsSpace(r) || unicode.Is(unicode.Cf, r) }
 	return strings.Join(strings.FieldsFunc(text, isInvisible), "")
 }
 
+// parseArchive reads a decrypted recovery file, which is a tar archive. It fails if the archive is too large, has
+// unexpected entries, or lacks the keys or the inventory.
 func parseArchive(r io.Reader) (*File, error) {
 	f := &File{Secrets: Keys{}, CAs: Keys{}}
 	archive := tar.NewReader(r)
-	room := int64(maxFileBytes)
+	bytesLeft := int64(maxFileBytes)
+
 	for {
 		header, err := archive.Next()
 		if errors.Is(err, io.EOF) {
@@ -167,8 +180,9 @@ func parseArchive(r io.Reader) (*File, error) {
 		if err != nil {
 			return nil, err
 		}
-		room -= header.Size
-		if header.Typeflag != tar.TypeReg || room < 0 {
+
+		bytesLeft -= header.Size
+		if header.Typeflag != tar.TypeReg || bytesLeft < 0 {
 			return nil, fmt.Errorf("%s is too large, or not a regular file", term.Quote(header.Name))
 		}
 		data, err := io.ReadAll(archive)
@@ -180,13 +194,15 @@ func parseArchive(r io.Reader) (*File, error) {
 		}
 		f.CreatedAt = header.ModTime.UTC()
 	}
+
 	if f.Inventory == nil || len(f.Secrets) == 0 || len(f.CAs) == 0 {
 		return nil, errors.New("the recovery file is incomplete: the keys or the inventory are missing from it")
 	}
 	return f, nil
 }
 
-// add refuses every path that would lead out of the two directories of the keys.
+// add stores an archive entry in f. It rejects unknown paths, including any that would lead out of the two key
+// directories.
 func (f *File) add(path string, data []byte) error {
 	dir, name, _ := strings.Cut(path, "/")
 	switch {
@@ -204,24 +220,27 @@ func (f *File) add(path string, data []byte) error {
 	return nil
 }
 
-// Passphrase is an identity that is called only for a file that is encrypted to a passphrase.
+// Passphrase is an age identity that asks for a passphrase. It is called only for a file that is encrypted with one.
 type Passphrase func() (string, error)
 
 // identityError is a failure to get the passphrase, which says nothing about the file.
 type identityError struct{ error }
 
-// Unwrap implements age.Identity.
+// Unwrap implements age.Identity. It asks for the passphrase, and tries each likely spelling of it to decrypt the file
+// key.
 func (p Passphrase) Unwrap(stanzas []*age.Stanza) ([]byte, error) {
 	if len(stanzas) != 1 || stanzas[0].Type != "scrypt" {
 		return nil, identityError{term.Usagef("the recovery file is encrypted to a key, and has no passphrase: set --age-identity FILE")}
 	}
+
 	passphrase, err := p()
 	if err != nil {
 		return nil, identityError{err}
 	}
+
 	for _, spelling := range spellingsOf(passphrase) {
 		identity, err := age.NewScryptIdentity(spelling)
-		if err != nil { // it is empty
+		if err != nil { // the passphrase is empty
 			continue
 		}
 		if key, err := identity.Unwrap(stanzas); !errors.Is(err, age.ErrIncorrectIdentity) {
@@ -231,7 +250,8 @@ func (p Passphrase) Unwrap(stanzas []*age.Stanza) ([]byte, error) {
 	return nil, age.ErrIncorrectIdentity
 }
 
-// spellingsOf returns a passphrase as it is, and as it may have been before it was pasted, or typed on another system.
+// spellingsOf returns the variants of a passphrase to try: as given, and with the white space or Unicode normalization
+// that it may have had before it was pasted, or typed on another system.
 func spellingsOf(passphrase string) (spellings []string) {
 	tidy := strings.Join(strings.Fields(passphrase), " ")
 	for _, s := range []string{passphrase, strings.TrimSpace(passphrase), norm.NFC.String(tidy), norm.NFD.String(tidy)} {

@@ -10,8 +10,8 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 )
 
-// MoveNode returns the row of a lost node on the machine found. Behind the same host it keeps its public address. Otherwise a
-// DNS name stays in its certificates, so that clients follow when the name is moved.
+// MoveNode returns the inventory entry for the lost node after it is moved to the host that found describes. If the SSH
+// host is the same, the node keeps its public address.
 func MoveNode(lost, found inventory.Node) inventory.Node {
 	moved := lost
 	moved.SSH = found.SSH
@@ -19,22 +19,26 @@ func MoveNode(lost, found inventory.Node) inventory.Node {
 	if lost.SSHHost() == found.SSHHost() {
 		return moved
 	}
+
 	moved.Public = found.Public
+
+	// If the old address was a DNS name, keep it in the certificates, so that clients follow when the name is moved.
 	if _, err := netip.ParseAddr(lost.Public); err != nil && !slices.Contains(moved.Addresses(), lost.Public) {
 		moved.AltNames = strings.TrimPrefix(lost.AltNames+","+lost.Public, ",")
 	}
 	return moved
 }
 
-// addressLinePattern matches a line of an inventory that only says where nodes are.
+// addressLinePattern matches an inventory line that only says where nodes are.
 var addressLinePattern = regexp.MustCompile(`^(NODE_[0-9]+="[^"]*"|ROUTE_NETWORK=\w+)\s*(#.*)?$`)
 
-// ChangedLines compares two inventories, or two versions of nats.conf, apart from comments, order and addresses. It returns the
-// lines that only before has behind "- ", and then those that only after has behind "+ ".
+// ChangedLines compares two inventories, or two versions of nats.conf, ignoring comments, order and addresses. It
+// returns the removed lines prefixed with "- ", followed by the added lines prefixed with "+ ".
 func ChangedLines(before, after []byte) []string {
 	return append(linesOnlyIn(before, after, "- "), linesOnlyIn(after, before, "+ ")...)
 }
 
+// linesOnlyIn returns the settings that are in text but not in other, each prefixed with mark.
 func linesOnlyIn(text, other []byte, mark string) (lines []string) {
 	others := settingLines(other)
 	for _, line := range settingLines(text) {
@@ -45,6 +49,7 @@ func linesOnlyIn(text, other []byte, mark string) (lines []string) {
 	return lines
 }
 
+// settingLines returns the trimmed lines of text, except blank lines, comments and node addresses.
 func settingLines(text []byte) (lines []string) {
 	for line := range strings.Lines(string(bus.NormalizeText(text))) {
 		line = strings.TrimSpace(line)
@@ -55,9 +60,9 @@ func settingLines(text []byte) (lines []string) {
 	return lines
 }
 
-// WithoutOtherSite returns an inventory whose backups stay on the nodes.
+// WithoutOtherSite returns the inventory text without its off-site backup settings, so that backups stay on the nodes.
 func WithoutOtherSite(text []byte) []byte {
 	file := inventory.Edit(inventory.FileName, text)
-	_ = file.SetOtherSite(inventory.BackupSettings{}) // only a value can be refused
+	_ = file.SetOtherSite(inventory.BackupSettings{}) // this can only fail for a non-empty value
 	return file.Bytes()
 }
