@@ -169,7 +169,7 @@ func (p *planner) planUser(u userDocument) Item {
 	}
 
 	// The user is new, so the username must be available.
-	if err := bus.CheckReservedHandle(u.Handle, true); err != nil {
+	if err := bus.CheckReservedHandle(u.Handle, true /* byOps */); err != nil {
 		return newItem(Conflict, "%v: write another one into this line", err)
 	}
 	if owner, _, ok := p.state.UserByHandle(u.Handle); ok && owner.Key != u.Key {

@@ -82,7 +82,8 @@ func (t Trust) open(ctx context.Context, c *Candidate) (*backup.Restorable, erro
 	return r, nil
 }
 
-// openVerified verifies and decrypts a fetched backup, and shows the progress on the console.
+// check verifies and decrypts a fetched backup, and shows the progress on the console. The caller must close the
+// result.
 func (c *Catalog) check(ctx context.Context, b *Candidate) (*backup.Restorable, error) {
 	r, err := c.Trust.open(longwork.WithLog(ctx, c.Console.Infof), b)
 	if err != nil {
