@@ -18,7 +18,7 @@ import (
 	"unibus.internal/bus/audit"
 )
 
-// This file keeps the cursor of an export, and finds it again after any interruption.
+// This file stores an export's cursor (its position in the audit log), and recovers it after any interruption.
 
 // File name suffixes of the two files that store an export's cursor. The first file holds only the sequence number, because
 // earlier releases and scripts read it. The second holds that message's hash, to distinguish it from a message with the same
@@ -38,86 +38,97 @@ func fingerprint(lines []byte) string {
 
 var fingerprintLinePattern = regexp.MustCompile(`^([0-9]{20}) ([0-9a-f]{64})\n$`)
 
-// loadCursor reads the cursor files. The fingerprint file is used only if it has our format and matches the sequence
-// number, because earlier releases advance the cursor without updating the fingerprint.
-func (j *Journal) loadCursor() error {
-	text, err := io.ReadAll(io.LimitReader(j.cursorFile, 32))
+// loadCursor reads the export's position from its cursor files: the last exported sequence and, if available, that
+// message's fingerprint.
+func (e *Journal) loadCursor() error {
+	text, err := io.ReadAll(io.LimitReader(e.cursorFile, 32))
 	if err != nil {
 		return err
 	}
 	if number := strings.TrimSpace(string(text)); number != "" {
-		if j.lastSeq, err = strconv.ParseUint(number, 10, 64); err != nil {
-			return fmt.Errorf("the export's progress file %s contains no sequence number: %w", j.cursorFile.Name(), err)
+		if e.lastSeq, err = strconv.ParseUint(number, 10, 64); err != nil {
+			return fmt.Errorf("the export's progress file %s contains no sequence number: %w", e.cursorFile.Name(), err)
 		}
 	}
-	info, err := j.cursorFile.Stat()
+
+	info, err := e.cursorFile.Stat()
 	if err != nil {
 		return err
 	}
-	j.lastWrittenAt = info.ModTime()
-	sums, err := os.OpenFile(j.cursorFile.Name()+fingerprintSuffix, os.O_RDWR|os.O_CREATE, 0o600)
+	e.lastWrittenAt = info.ModTime()
+
+	// Open the fingerprint file. Leave it alone if it has some other format.
+	sumFile, err := os.OpenFile(e.cursorFile.Name()+fingerprintSuffix, os.O_RDWR|os.O_CREATE, 0o600)
 	if err != nil {
-		return nil // in a directory that we may not write to, the export itself has the fingerprint
+		return nil // the directory may be read-only; the export file has the fingerprint too
 	}
-	text, err = io.ReadAll(io.LimitReader(sums, 128))
+	text, err = io.ReadAll(io.LimitReader(sumFile, 128))
 	match := fingerprintLinePattern.FindSubmatch(text)
 	if err != nil || (len(text) > 0 && match == nil) {
-		return errors.Join(err, sums.Close())
+		return errors.Join(err, sumFile.Close())
 	}
-	j.fingerprintFile = sums
-	if match != nil && string(match[1]) == fmt.Sprintf("%020d", j.lastSeq) {
-		j.lastFingerprint = string(match[2])
+	e.fingerprintFile = sumFile
+
+	// Earlier releases advance the cursor without updating the fingerprint, so use it only if the sequences match.
+	if match != nil && string(match[1]) == fmt.Sprintf("%020d", e.lastSeq) {
+		e.lastFingerprint = string(match[2])
 	}
 	return nil
 }
 
-func (j *Journal) saveCursor() error {
-	if j.cursorFile == nil {
+// saveCursor writes the last exported sequence and its fingerprint to the cursor files, if there are any.
+func (e *Journal) saveCursor() error {
+	if e.cursorFile == nil {
 		return nil
 	}
-	if j.fingerprintFile != nil {
-		if _, err := j.fingerprintFile.WriteAt(fmt.Appendf(nil, "%020d %s\n", j.lastSeq, j.lastFingerprint), 0); err != nil {
+
+	if e.fingerprintFile != nil {
+		if _, err := e.fingerprintFile.WriteAt(fmt.Appendf(nil, "%020d %s\n", e.lastSeq, e.lastFingerprint), 0); err != nil {
 			return err
 		}
 	}
-	_, err := j.cursorFile.WriteAt(fmt.Appendf(nil, "%020d\n", j.lastSeq), 0)
+	_, err := e.cursorFile.WriteAt(fmt.Appendf(nil, "%020d\n", e.lastSeq), 0)
 	return err
 }
 
-// resume determines the last message that the previous run exported. It prefers the end of the export file to the cursor,
-// which may lag behind. If the export file is empty, it uses the most recently rotated file.
-func (j *Journal) resume(warn func(format string, args ...any)) error {
-	end, err := readTail(j.path)
+// resume determines the last message that the previous run exported, removes any partly written one, and opens the
+// export file. It prefers the end of the export file to the cursor, which may lag behind.
+func (e *Journal) resume(warn func(format string, args ...any)) error {
+	tail, err := readTail(e.path)
 	if err != nil {
 		return err
 	}
-	if end.hasTornWrite(j.lastSeq) {
-		if err := os.Truncate(j.path, end.completeSize); err != nil {
+	if tail.hasTornWrite(e.lastSeq) {
+		if err := os.Truncate(e.path, tail.completeSize); err != nil {
 			return err
 		}
 	}
-	if end.seq == 0 {
-		end = newestRotatedTail(j.path)
-		isOtherLog := end.seq == j.lastSeq && j.lastFingerprint != "" && end.fingerprint != j.lastFingerprint
-		if end.seq < j.lastSeq || isOtherLog {
-			return j.reopen()
+
+	// If the export file has no message, look at the most recently rotated file.
+	if tail.seq == 0 {
+		tail = newestRotatedTail(e.path)
+		isOtherLog := tail.seq == e.lastSeq && e.lastFingerprint != "" && tail.fingerprint != e.lastFingerprint
+		if tail.seq < e.lastSeq || isOtherLog {
+			return e.reopen() // the rotated file is outdated, so trust the cursor
 		}
-		// The rotated file is not behind the cursor, so the last run was writing to it when it was killed.
-		if j.lastSeq > 0 && end.hasTornWrite(j.lastSeq) {
-			if err := os.Truncate(end.name, end.completeSize); err != nil {
-				warn("%s ends partway through a block of entries, which `unibusctl audit verify` will report: %v", end.name, err)
+		// The rotated file isn't behind the cursor, so the last run may have been writing to it when it was killed.
+		if e.lastSeq > 0 && tail.hasTornWrite(e.lastSeq) {
+			if err := os.Truncate(tail.name, tail.completeSize); err != nil {
+				warn("%s ends partway through a block of entries, which `unibusctl audit verify` will report: %v", tail.name, err)
 			}
 		}
 	}
-	if end.seq > 0 && (end.seq != j.lastSeq || end.fingerprint != j.lastFingerprint) {
-		j.lastSeq = end.seq
-		j.lastFingerprint = end.fingerprint
-		j.lastWrittenAt = end.modified
-		if err := j.saveCursor(); err != nil {
+
+	// Bring the cursor in line with the file.
+	if tail.seq > 0 && (tail.seq != e.lastSeq || tail.fingerprint != e.lastFingerprint) {
+		e.lastSeq = tail.seq
+		e.lastFingerprint = tail.fingerprint
+		e.lastWrittenAt = tail.modified
+		if err := e.saveCursor(); err != nil {
 			return err
 		}
 	}
-	return j.reopen()
+	return e.reopen()
 }
 
 // rotatedSuffix matches what logrotate appends to a name: .1, or -20261224.
@@ -127,18 +138,19 @@ var rotatedSuffix = regexp.MustCompile(`^[.-][0-9][0-9._-]*$`)
 // nothing. It skips files that are unreadable or hold no complete message, such as a hand-made extract.
 func newestRotatedTail(path string) (newest fileTail) {
 	entries, _ := os.ReadDir(filepath.Dir(path)) // on error, fall back to the cursor
-	for _, e := range entries {
-		suffix, ours := strings.CutPrefix(e.Name(), filepath.Base(path))
-		if !ours || !rotatedSuffix.MatchString(suffix) || !e.Type().IsRegular() {
+	for _, entry := range entries {
+		suffix, hasPrefix := strings.CutPrefix(entry.Name(), filepath.Base(path))
+		if !hasPrefix || !rotatedSuffix.MatchString(suffix) || !entry.Type().IsRegular() {
 			continue
 		}
-		if info, err := e.Info(); err != nil || info.ModTime().Before(newest.modified) {
+		if info, err := entry.Info(); err != nil || info.ModTime().Before(newest.modified) {
 			continue
 		}
-		end, err := readTail(path + suffix)
-		isNewer := end.modified.After(newest.modified) || end.seq > newest.seq
-		if err == nil && end.seq > 0 && isNewer {
-			newest = end
+
+		tail, err := readTail(path + suffix)
+		isNewer := tail.modified.After(newest.modified) || tail.seq > newest.seq
+		if err == nil && tail.seq > 0 && isNewer {
+			newest = tail
 		}
 	}
 	return newest
@@ -166,18 +178,21 @@ func readTail(name string) (fileTail, error) {
 	case err != nil:
 		return fileTail{}, err
 	}
+
 	f, err := os.Open(name)
 	if err != nil {
 		return fileTail{}, err
 	}
 	defer f.Close() //nolint:errcheck // only read
+
 	tail := make([]byte, min(info.Size(), 2*maxMessageBytes))
 	if _, err := f.ReadAt(tail, info.Size()-int64(len(tail))); err != nil && !errors.Is(err, io.EOF) {
 		return fileTail{}, err
 	}
-	seq, more := audit.LastCompleteMessage(tail)
-	cut := len(tail) - more
-	return fileTail{name, info.ModTime(), seq, fingerprint(tail[:cut]), info.Size() - int64(more), tail[cut:]}, nil
+
+	seq, trailingBytes := audit.LastCompleteMessage(tail)
+	cut := len(tail) - trailingBytes
+	return fileTail{name, info.ModTime(), seq, fingerprint(tail[:cut]), info.Size() - int64(trailingBytes), tail[cut:]}, nil
 }
 
 // hasTornWrite reports whether the file ends with a partial message left by a killed run, which the next run will
@@ -185,27 +200,32 @@ func readTail(name string) (fileTail, error) {
 // be written.
 func (f fileTail) hasTornWrite(cursor uint64) bool {
 	if len(f.trailing) == 0 || (f.seq == 0 && f.completeSize > 0) {
-		return false
+		return false // nothing is left over, or a long file has no message near its end
 	}
+
 	rest := bytes.TrimRight(f.trailing, "\x00") // a power failure can leave zeros
 	rest, restarted := bytes.CutPrefix(rest, []byte(audit.RestartLine))
+
+	// The lines of a partial message all begin with the same sequence, followed by an index that counts from 0.
 	const opening = `{"seq":`
-	var first uint64
+	var seq uint64
 	index := 0
 	for line := range bytes.Lines(rest) {
 		if !bytes.HasSuffix(line, []byte("\n")) {
-			return bytes.HasPrefix(line, []byte(opening)) || strings.HasPrefix(opening, string(line))
+			return bytes.HasPrefix(line, []byte(opening)) || strings.HasPrefix(opening, string(line)) // the last line was cut off
 		}
+
 		if index == 0 {
-			_, _ = fmt.Sscanf(string(line), opening+"%d,", &first) // on error, the prefix check below fails
+			_, _ = fmt.Sscanf(string(line), opening+"%d,", &seq) // on error, the prefix check below fails
 		}
 		// A hand-made extract of entries looks the same, but has sequences that were already exported.
-		isNew := first > f.seq
+		isNew := seq > f.seq
 		if f.seq == 0 {
-			isNew = first > cursor && (cursor > 0 || !bytes.HasSuffix(rest, []byte("\n")))
+			isNew = seq > cursor && (cursor > 0 || !bytes.HasSuffix(rest, []byte("\n")))
 		}
+
 		mayFollow := isNew || restarted
-		if !mayFollow || !bytes.HasPrefix(line, fmt.Appendf(nil, `%s%d,"index":%d,`, opening, first, index)) {
+		if !mayFollow || !bytes.HasPrefix(line, fmt.Appendf(nil, `%s%d,"index":%d,`, opening, seq, index)) {
 			return false
 		}
 		index++

@@ -26,14 +26,18 @@ func Decode(file io.Reader) (io.Reader, error) {
 		}
 		in = bufio.NewReader(unzipped)
 	}
-	for magic, program := range map[string]string{
+
+	// Recognize other compression formats by their magic bytes.
+	for magic, tool := range map[string]string{
 		"\xfd7zXZ": "xzcat", "\x28\xb5\x2f\xfd": "zstdcat", "BZh": "bzcat",
 		"PK\x03\x04": "unzip -p",
 	} {
 		if startsWith(in, magic) {
-			return nil, fmt.Errorf("only gzip compression is supported: unpack the file with %s", program)
+			return nil, fmt.Errorf("only gzip compression is supported: unpack the file with %s", tool)
 		}
 	}
+
+	// Recognize the text encoding by its byte order mark, or by the zero byte in the first "{".
 	switch {
 	case startsWith(in, "\xff\xfe"), startsWith(in, "{\x00"):
 		in = bufio.NewReader(transform.NewReader(in, unicode.UTF16(unicode.LittleEndian, unicode.UseBOM).NewDecoder()))
@@ -42,10 +46,12 @@ func Decode(file io.Reader) (io.Reader, error) {
 	case startsWith(in, "\xef\xbb\xbf"):
 		_, _ = in.Discard(len("\uFEFF")) // cannot fail: the bytes are buffered
 	}
+
 	const cursorDigits = 20 // a cursor file has a padded sequence number and a line break
 	if head, _ := in.Peek(cursorDigits + 1); len(head) > cursorDigits && len(bytes.Trim(head[:cursorDigits], "0123456789")) == 0 {
 		return nil, errors.New("this is an export's progress file, not an audit log: specify only the exported log files")
 	}
+
 	lines := bufio.NewScanner(in)
 	lines.Buffer(nil, 2*maxMessageBytes)
 	return &lineReader{lines: lines}, nil
@@ -66,11 +72,14 @@ type lineReader struct {
 	done       bool
 }
 
+// Read implements io.Reader. Each line is held back until the next non-blank line arrives, so that the last line and
+// any blank lines after it can be treated specially.
 func (r *lineReader) Read(p []byte) (int, error) {
 	for r.pending.Len() == 0 && !r.done {
 		r.done = !r.lines.Scan()
 		switch {
 		case r.done:
+			// End of input. Add a newline to the last line only if it is complete.
 			r.pending.Write(r.lastLine)
 			if json.Valid(r.lastLine) {
 				r.pending.WriteByte('\n')
@@ -78,6 +87,7 @@ func (r *lineReader) Read(p []byte) (int, error) {
 		case len(bytes.TrimSpace(r.lines.Bytes())) == 0:
 			r.blankLines++
 		default:
+			// The buffered line and the blank lines after it weren't the end, so pass them on.
 			if r.lastLine != nil {
 				r.pending.Write(append(r.lastLine, '\n'))
 			}
@@ -86,6 +96,7 @@ func (r *lineReader) Read(p []byte) (int, error) {
 			r.blankLines = 0
 		}
 	}
+
 	if err := r.lines.Err(); errors.Is(err, bufio.ErrTooLong) {
 		return 0, fmt.Errorf("a line is longer than %d MiB, so this isn't an exported audit log", 2*maxMessageBytes>>20)
 	} else if err != nil {

@@ -28,7 +28,7 @@ import (
 // HTTP API.
 type Source func(ctx context.Context, after uint64) (bus.AuditBlocks, error)
 
-// Journal is an open audit log export. A file lock ensures that only one process writes it at a time.
+// Exporter is an open audit log export. A file lock ensures that only one process writes it at a time.
 type Journal struct {
 	path string
 	file *os.File
@@ -36,7 +36,7 @@ type Journal struct {
 
 	cursorFile, fingerprintFile *os.File // the persisted cursor; either file may be nil
 
-	lastSeq         uint64    // sequence of the newest message that is written
+	lastSeq         uint64    // sequence of the newest message that has been written
 	lastFingerprint string    // fingerprint of that message; empty if an earlier release exported it
 	lastWrittenAt   time.Time // upper bound on when that message was written
 
@@ -48,9 +48,10 @@ type Journal struct {
 
 // Open opens or creates an export file. It blocks while another process is writing the file.
 func Open(ctx context.Context, c *term.Console, path string) (*Journal, error) {
-	if info, err := os.Stat(path); err == nil && !info.Mode().IsRegular() { // its cursor would be a new file in /dev
+	if info, err := os.Stat(path); err == nil && !info.Mode().IsRegular() { // otherwise its cursor could be a new file in /dev
 		return nil, bus.E(bus.Invalid, "%s is not a regular file", path).WithHint("for stdout: unibusctl audit export -")
 	}
+
 	j := &Journal{path: path}
 	err := j.lockCursor(ctx, c, path+cursorSuffix)
 	if err != nil {
@@ -60,12 +61,13 @@ func Open(ctx context.Context, c *term.Console, path string) (*Journal, error) {
 		j.Close()
 		return nil, writeError(path, err)
 	}
+
 	j.resumedAtSeq = j.lastSeq
 	return j, nil
 }
 
-// OpenStream returns a Journal that writes to out and keeps its position in the file named cursor. If cursor is empty, it
-// starts at the oldest message and creates no file. After a crash, the last messages may be repeated.
+// OpenStream returns an Exporter that writes to out and keeps its position in the file named cursor. If cursor is
+// empty, it starts at the oldest message and creates no file. After a crash, the last messages may be repeated.
 func OpenStream(ctx context.Context, c *term.Console, out io.Writer, cursor string) (*Journal, error) {
 	j := &Journal{path: "stdout", out: out}
 	if cursor != "" {
@@ -77,29 +79,32 @@ func OpenStream(ctx context.Context, c *term.Console, out io.Writer, cursor stri
 	return j, nil
 }
 
-// lockCursor waits for an exclusive lock on the cursor file, and loads the cursor.
-func (j *Journal) lockCursor(ctx context.Context, c *term.Console, name string) (err error) {
-	if j.cursorFile, err = os.OpenFile(name, os.O_RDWR|os.O_CREATE, 0o600); err != nil {
-		return writeError(j.path, err)
+// lockCursor opens the named cursor file, waits for an exclusive lock on it, and loads the cursor. It tells the user if
+// it has to wait.
+func (e *Journal) lockCursor(ctx context.Context, c *term.Console, name string) (err error) {
+	if e.cursorFile, err = os.OpenFile(name, os.O_RDWR|os.O_CREATE, 0o600); err != nil {
+		return writeError(e.path, err)
 	}
+
+	// LockFile can't be canceled, so call it in a goroutine.
 	locked := make(chan error, 1)
-	go func() { locked <- term.LockFile(j.cursorFile) }()
+	go func() { locked <- term.LockFile(e.cursorFile) }()
 	for notified := false; ; {
 		select {
 		case err = <-locked:
 			if err == nil {
-				err = j.loadCursor()
+				err = e.loadCursor()
 			}
 			if err != nil {
-				j.Close()
-				return writeError(j.path, err)
+				e.Close()
+				return writeError(e.path, err)
 			}
 			return nil
 		case <-ctx.Done():
-			return ctx.Err() // the process ends, and with it the lock
+			return ctx.Err() // the process is about to exit, which releases the lock
 		case <-time.After(time.Second):
 			if !notified {
-				c.Infof("another process is writing to %s: this export will continue when that process exits", j.path)
+				c.Infof("another process is writing to %s: this export will continue when that process exits", e.path)
 				notified = true
 			}
 		}
@@ -111,8 +116,8 @@ func writeError(path string, err error) error {
 }
 
 // Close closes the export and cursor files. No partial message is left behind.
-func (j *Journal) Close() {
-	for _, f := range []*os.File{j.file, j.fingerprintFile, j.cursorFile} {
+func (e *Journal) Close() {
+	for _, f := range []*os.File{e.file, e.fingerprintFile, e.cursorFile} {
 		if f != nil {
 			_ = f.Close()
 		}
@@ -120,65 +125,74 @@ func (j *Journal) Close() {
 }
 
 // reopen opens the file at j.path, unless that file is already open. This follows log rotation.
-func (j *Journal) reopen() error {
-	if j.file != nil {
-		onDisk, err := os.Stat(j.path)
-		open, err2 := j.file.Stat()
-		if err == nil && err2 == nil && os.SameFile(onDisk, open) {
+func (e *Journal) reopen() error {
+	if e.file != nil {
+		onDisk, err := os.Stat(e.path)
+		opened, openErr := e.file.Stat()
+		if err == nil && openErr == nil && os.SameFile(onDisk, opened) {
 			return nil
 		}
-		_ = j.file.Close() // it was synced
+		_ = e.file.Close() // its data was already synced
 	}
+
 	var err error
-	j.file, err = os.OpenFile(j.path, os.O_RDWR|os.O_APPEND|os.O_CREATE, 0o640)
+	e.file, err = os.OpenFile(e.path, os.O_RDWR|os.O_APPEND|os.O_CREATE, 0o640)
 	return err
 }
 
-// write appends audit messages to the export file. It writes either all of them or none.
-func (j *Journal) write(blocks []bus.AuditBlock) error {
+// write appends audit messages to the export, and advances the cursor. In an export file, it writes either all of them
+// or none.
+func (e *Journal) write(blocks []bus.AuditBlock) error {
 	var lines []byte
-	if j.needsRestartLine {
+	if e.needsRestartLine {
 		lines = []byte(audit.RestartLine)
 	}
 	for _, b := range blocks {
 		lines = append(lines, audit.ExportLines(b)...)
 	}
-	if j.out != nil {
-		if _, err := j.out.Write(lines); err != nil { // a second attempt would follow half a line
-			return writeError(j.path, err)
+
+	if e.out != nil {
+		if _, err := e.out.Write(lines); err != nil { // not retryable, because half a line may have been written
+			return writeError(e.path, err)
 		}
-	} else if err := j.appendToFile(lines); err != nil {
-		return bus.E(bus.Unavailable, "export file %s cannot be written: %w", j.path, err).WithHint("df -h %s", filepath.Dir(j.path))
+	} else if err := e.appendToFile(lines); err != nil {
+		return bus.E(bus.Unavailable, "export file %s cannot be written: %w", e.path, err).WithHint("df -h %s", filepath.Dir(e.path))
 	}
-	j.lastSeq = blocks[len(blocks)-1].Seq
-	j.lastFingerprint = fingerprint(lines)
-	j.lastWrittenAt = time.Now()
-	j.needsRestartLine = false
-	if err := j.saveCursor(); err != nil {
-		return bus.E(bus.Unavailable, "the export's progress file %s cannot be written: %w", j.cursorFile.Name(), err).WithHint("df -h %s",
-			filepath.Dir(j.cursorFile.Name()))
+
+	e.lastSeq = blocks[len(blocks)-1].Seq
+	e.lastFingerprint = fingerprint(lines)
+	e.lastWrittenAt = time.Now()
+	e.needsRestartLine = false
+	if err := e.saveCursor(); err != nil {
+		return bus.E(bus.Unavailable, "the export's progress file %s cannot be written: %w", e.cursorFile.Name(), err).WithHint("df -h %s",
+			filepath.Dir(e.cursorFile.Name()))
 	}
 	return nil
 }
 
-func (j *Journal) appendToFile(lines []byte) error {
-	if err := j.reopen(); err != nil {
+// appendToFile appends lines to the export file and syncs it. If that fails, for example on a full disk, it removes
+// whatever part was written.
+func (e *Journal) appendToFile(lines []byte) error {
+	if err := e.reopen(); err != nil {
 		return err
 	}
-	info, err := j.file.Stat()
+	info, err := e.file.Stat()
 	if err != nil {
 		return err
 	}
-	if last := make([]byte, 1); info.Size() > 0 { // somebody else's text may lack its line feed
-		if _, err := j.file.ReadAt(last, info.Size()-1); err == nil && last[0] != '\n' {
+
+	// Start on a new line, in case someone else has appended text without a final newline.
+	if last := make([]byte, 1); info.Size() > 0 {
+		if _, err := e.file.ReadAt(last, info.Size()-1); err == nil && last[0] != '\n' {
 			lines = append([]byte("\n"), lines...)
 		}
 	}
-	if _, err = j.file.Write(lines); err == nil {
-		err = j.file.Sync()
+
+	if _, err = e.file.Write(lines); err == nil {
+		err = e.file.Sync()
 	}
-	if err != nil { // the disk is full
-		return errors.Join(err, j.file.Truncate(info.Size()))
+	if err != nil {
+		return errors.Join(err, e.file.Truncate(info.Size()))
 	}
 	return nil
 }
@@ -189,12 +203,12 @@ const (
 	requestTimeout              = term.ReadTimeout
 )
 
-// Follow exports the existing audit log and then polls for new messages. If once is set, it returns after the last existing
-// message, with a bus.Conflict error if the audit log was replaced. Otherwise it retries after errors, and logs each error
-// once.
-func (j *Journal) Follow(ctx context.Context, c *term.Console, fetch Source, once bool) error {
+// Follow exports the existing audit log and then polls for new messages, until ctx is canceled. It retries after
+// temporary errors, and logs each one once. If once is set, it instead returns at the first error or after the last
+// existing message, with a bus.Conflict error if the audit log was replaced.
+func (e *Journal) Follow(ctx context.Context, c *term.Console, fetch Source, once bool) error {
 	for lastWarning := ""; ; {
-		more, err := j.exportBatch(ctx, c, fetch)
+		more, err := e.exportBatch(ctx, c, fetch)
 		mayRetry := !once && (bus.CodeOf(err) == bus.Unavailable || bus.CodeOf(err) == bus.Conflict)
 		switch {
 		case ctx.Err() != nil:
@@ -211,13 +225,16 @@ func (j *Journal) Follow(ctx context.Context, c *term.Console, fetch Source, onc
 			}
 			continue
 		}
+
 		lastWarning = ""
 		if more {
 			continue
 		}
-		if once && j.restarted {
+
+		// The export has caught up.
+		if once && e.restarted {
 			return bus.E(bus.Conflict, "the cluster's audit log was replaced since the last export; entries from the new log were appended to %s",
-				j.path).
+				e.path).
 				WithHint("unibusctl audit list --action cluster.restore; the next run continues normally")
 		}
 		if once {
@@ -229,97 +246,109 @@ func (j *Journal) Follow(ctx context.Context, c *term.Console, fetch Source, onc
 	}
 }
 
-// exportBatch writes the next messages, and reports whether more may follow.
-func (j *Journal) exportBatch(ctx context.Context, c *term.Console, fetch Source) (more bool, err error) {
+// exportBatch fetches and writes the next audit messages, and reports whether more may follow. It warns about gaps, and
+// starts again from the beginning if the cluster's audit log was replaced.
+func (e *Journal) exportBatch(ctx context.Context, c *term.Console, fetch Source) (more bool, err error) {
 	ctx, cancel := context.WithTimeout(ctx, 2*requestTimeout)
 	defer cancel()
-	batch, err := fetch(ctx, j.lastSeq)
-	if err != nil || (batch.Last >= j.lastSeq && len(batch.Blocks) == 0) {
-		return false, err
+
+	batch, err := fetch(ctx, e.lastSeq)
+	if err != nil || (batch.Last >= e.lastSeq && len(batch.Blocks) == 0) {
+		return false, err // an error, or nothing new
 	}
-	if j.lastSeq > 0 {
-		// Check after fetching: if the audit log has not been replaced by now, the fetched messages are from the same
-		// log.
-		check, err := fetch(ctx, j.verifyStartSeq(batch))
+
+	// Make sure that the batch continues the export.
+	if e.lastSeq > 0 {
+		// Re-read the last exported message. Do this after fetching the batch: if the audit log hasn't been replaced by
+		// now, the batch is from the same log.
+		overlap, err := fetch(ctx, e.overlapStartSeq(batch))
 		switch {
 		case err != nil:
 			return false, err
-		case j.wasLogReplaced(check):
+		case e.wasLogReplaced(overlap):
 			c.WarnAlways("the cluster's audit log was replaced (such as after a restore). %s contains the old log up to sequence %d, and "+
-				"any later entries in that log are lost. The export starts again with the oldest entry of the new log", j.path, j.lastSeq)
-			j.lastSeq = 0
-			j.lastFingerprint = ""
-			j.resumedAtSeq = 0
-			j.lastSeqByWriter = nil
-			j.restarted = true
-			j.needsRestartLine = true
+				"any later entries in that log are lost. The export starts again with the oldest entry of the new log", e.path, e.lastSeq)
+			e.lastSeq = 0
+			e.lastFingerprint = ""
+			e.resumedAtSeq = 0
+			e.lastSeqByWriter = nil
+			e.restarted = true
+			e.needsRestartLine = true
 			return true, nil
-		case min(batch.Last, check.Last) < j.lastSeq:
+		case min(batch.Last, overlap.Last) < e.lastSeq:
 			return false, bus.E(bus.Conflict,
 				"the audit log ends with sequence %d, but export file %s already goes up to %d. Either the cluster has lost a part of its audit log, or "+
-					"a node is lagging. The export will continue once newer entries are available", batch.Last, j.path, j.lastSeq).
+					"a node is lagging. The export will continue once newer entries are available", batch.Last, e.path, e.lastSeq).
 				WithHint("unibusctl audit verify")
-		case check.First > j.lastSeq+1 && batch.Blocks[0].Seq > j.lastSeq+1:
-			c.WarnAlways("audit entries after sequence %d were dropped before they could be exported, so file %s has a gap before %d", j.lastSeq,
-				j.path, batch.Blocks[0].Seq)
-			j.resumedAtSeq = batch.Blocks[0].Seq
+		case overlap.First > e.lastSeq+1 && batch.Blocks[0].Seq > e.lastSeq+1:
+			c.WarnAlways("audit entries after sequence %d were dropped before they could be exported, so file %s has a gap before %d", e.lastSeq,
+				e.path, batch.Blocks[0].Seq)
+			e.resumedAtSeq = batch.Blocks[0].Seq
 		}
 	} else {
-		j.resumedAtSeq = batch.Blocks[0].Seq
+		e.resumedAtSeq = batch.Blocks[0].Seq // this is the start of the export
 	}
-	if err := j.write(batch.Blocks); err != nil {
+
+	if err := e.write(batch.Blocks); err != nil {
 		return false, err
 	}
-	j.warnOfChainGaps(c, batch.Blocks)
+	e.warnOfChainGaps(c, batch.Blocks)
 	return true, nil
 }
 
-// verifyStartSeq returns the sequence number after which to fetch in order to re-read the last exported message. If the log is
-// now shorter than the export, it selects the log's newest messages instead. It then goes back several sequence numbers,
+// overlapStartSeq returns the sequence after which to fetch in order to re-read the last exported message. If the log
+// is now shorter than the export, it selects the log's newest messages instead. It then goes back several sequences,
 // because health checks that test writing also use some up.
-func (j *Journal) verifyStartSeq(batch bus.AuditBlocks) uint64 {
-	const newest = 16
-	if batch.Last < j.lastSeq {
-		return batch.Last - min(batch.Last, newest)
+func (e *Journal) overlapStartSeq(batch bus.AuditBlocks) uint64 {
+	const lookBack = 16
+	if batch.Last < e.lastSeq {
+		return batch.Last - min(batch.Last, lookBack)
 	}
-	return j.lastSeq - 1
+	return e.lastSeq - 1
 }
 
 // clockTolerance is an upper bound on the clock skew between a node and its clients.
 const clockTolerance = 10 * time.Second
 
-// wasLogReplaced reports whether the audit log differs from what was exported. A shorter log alone does not prove that,
-// because a lagging replica looks the same.
-func (j *Journal) wasLogReplaced(check bus.AuditBlocks) bool {
-	found := false
-	for _, b := range check.Blocks {
+// wasLogReplaced reports whether the cluster's audit log is a different one from the log that was exported, as after a
+// restore. overlap has the log's messages from around the last exported sequence. A shorter log alone doesn't prove
+// that, because a lagging replica looks the same.
+func (e *Journal) wasLogReplaced(overlap bus.AuditBlocks) bool {
+	hasLastExported := false
+	for _, b := range overlap.Blocks {
 		switch {
-		case b.Seq > j.lastSeq:
-		case b.Seq == j.lastSeq && j.lastFingerprint != "":
-			return fingerprint(audit.ExportLines(b)) != j.lastFingerprint
-		case parseBlockHeader(b).At.After(j.lastWrittenAt.Add(clockTolerance)): // created after we had exported its sequence number
+		case b.Seq > e.lastSeq: // not exported yet, so there is nothing to compare
+		case b.Seq == e.lastSeq && e.lastFingerprint != "":
+			return fingerprint(audit.ExportLines(b)) != e.lastFingerprint
+		case parseBlockHeader(b).At.After(e.lastWrittenAt.Add(clockTolerance)): // newer than the export of its sequence
 			return true
-		case b.Seq == j.lastSeq:
-			found = true
+		case b.Seq == e.lastSeq:
+			hasLastExported = true
 		}
 	}
-	return !found && check.First <= j.lastSeq && j.lastSeq <= check.Last
+
+	// The log was also replaced if it covers the last exported sequence, but has no message there.
+	return !hasLastExported && overlap.First <= e.lastSeq && e.lastSeq <= overlap.Last
 }
 
-// warnOfChainGaps warns if the responding server omitted audit blocks, for example because its disk is damaged. Gaps in
+// warnOfChainGaps warns if the responding server omitted audit blocks, for example because its disk is corrupt. Gaps in
 // sequence numbers are normal, so it checks each block's link to its predecessor instead.
-func (j *Journal) warnOfChainGaps(c *term.Console, blocks []bus.AuditBlock) {
-	if j.lastSeqByWriter == nil {
-		j.lastSeqByWriter = map[string]uint64{}
+func (e *Journal) warnOfChainGaps(c *term.Console, blocks []bus.AuditBlock) {
+	if e.lastSeqByWriter == nil {
+		e.lastSeqByWriter = map[string]uint64{}
 	}
+
 	for _, b := range blocks {
-		head := parseBlockHeader(b)
-		if head.PrevSeq > max(j.lastSeqByWriter[b.Subject], j.resumedAtSeq) {
+		header := parseBlockHeader(b)
+
+		// Each audit writer has its own chain. The predecessor should be that writer's last block, or be older than
+		// this run.
+		if header.PrevSeq > max(e.lastSeqByWriter[b.Subject], e.resumedAtSeq) {
 			c.WarnAlways("the cluster did not deliver sequence %d of the audit log, so export file %s has a gap before %d. Check the replicas with: "+
 				"unibusctl cluster check --deep",
-				head.PrevSeq, j.path, b.Seq)
+				header.PrevSeq, e.path, b.Seq)
 		}
-		j.lastSeqByWriter[b.Subject] = b.Seq
+		e.lastSeqByWriter[b.Subject] = b.Seq
 	}
 }
 
@@ -331,6 +360,6 @@ type blockHeader struct {
 
 func parseBlockHeader(b bus.AuditBlock) (head blockHeader) {
 	line, _, _ := bytes.Cut(b.Data, []byte("\n"))
-	_ = json.Unmarshal(line, &head) // audit verify reports such a message
+	_ = json.Unmarshal(line, &head) // `audit verify` reports a malformed header
 	return head
 }

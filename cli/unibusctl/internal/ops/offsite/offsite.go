@@ -17,13 +17,14 @@ import (
 	"unibus.internal/bus"
 )
 
-// Place is a remote of rclone, such as offsite:bucket/unibus, or a directory that each node has mounted.
+// Destination is where backups are stored off-site: an rclone remote, such as offsite:bucket/unibus, or a directory
+// that each node has mounted.
 type Place string
 
-// RcloneConfig is the secret that defines a remote.
+// RcloneConfig is the name of the secret that defines rclone remotes.
 const RcloneConfig = "rclone.conf"
 
-// scriptName begins with a dot, as no secret can.
+// scriptName begins with a dot, so that it can't collide with the name of a secret.
 const scriptName = ".place.sh"
 
 //go:embed place.sh
@@ -31,11 +32,12 @@ var script []byte
 
 var (
 	remotePattern = regexp.MustCompile(`^\w[\w.+-]*:[\pL\w ./+=-]*$`)
-	// unibus-backup@.service can be opened only for these directories: see backup_sandbox.
+	// The sandbox of unibus-backup@.service can only be opened for these directories: see backup_sandbox.
 	directoryPattern = regexp.MustCompile(`^/(mnt|media|srv)(/[\pL\w .+=-]+)*$`)
 )
 
-// Parse checks the form of a place. Its errors repeat nothing that could hold a password.
+// Parse checks that text is an rclone remote or a permitted directory. Its errors quote nothing that could contain a
+// password.
 func Parse(text string) (Place, error) {
 	switch {
 	case strings.Contains(text, "://"):
@@ -52,27 +54,28 @@ func Parse(text string) (Place, error) {
 		"or a mounted directory, such as /mnt/backups")
 }
 
-// IsDirectory reports whether the place is mounted on the nodes.
+// IsDirectory reports whether the destination is a directory that is mounted on the nodes.
 func (p Place) IsDirectory() bool { return path.IsAbs(string(p)) }
 
-// IsRemote reports whether the place needs rclone and RcloneConfig.
+// IsRemote reports whether the destination is an rclone remote, which needs rclone and RcloneConfig.
 func (p Place) IsRemote() bool { return p != "" && !p.IsDirectory() }
 
-// Command returns a call of the script, for a directory with [Files].
-func (p Place) Command(words ...string) string {
+// Command returns a shell command that runs the script for this destination with the given arguments. It must run in a
+// directory that has [Files].
+func (p Place) Command(args ...string) string {
 	command := "bash " + scriptName
-	for _, word := range append([]string{string(p)}, words...) {
-		command += bus.Command(" %s", word)
+	for _, arg := range append([]string{string(p)}, args...) {
+		command += bus.Command(" %s", arg)
 	}
 	return command
 }
 
-// BackupCommand returns the command of the nodes' declaration.
+// BackupCommand returns the upload command for the nodes' scheduled backups.
 func (p Place) BackupCommand() string {
 	return p.Command("store") + ` "$UNIBUS_BACKUP_NAME" "$UNIBUS_BACKUP_BYTES"`
 }
 
-// Files returns what a Command needs in its working directory.
+// Files returns the files that a Command needs in its working directory: the script, and the given secrets.
 func Files(secrets map[string][]byte) map[string][]byte {
 	files := map[string][]byte{scriptName: script}
 	maps.Copy(files, secrets)

@@ -21,26 +21,29 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// Keys are the files at the top of secrets/ or of pki/, and those in offsiteDir, by their relative paths.
+// Keys holds the files at the top of secrets/ or pki/, and those in offsiteDir, by their relative paths.
 type Keys map[string][]byte
 
-// maxKeyBytes tells keys from the backups and programs that may lie beside them.
+// maxKeyBytes distinguishes keys from the backups and binaries that may be stored beside them.
 const maxKeyBytes = 256 << 10
 
-// offsiteDir has the secrets with which the nodes reach the other site.
+// offsiteDir has the credentials with which the nodes reach the off-site backup destination.
 const offsiteDir = "offsite/"
 
+// isKeyName reports whether name is a plain, non-hidden file name, optionally within offsiteDir.
 func isKeyName(name string) bool {
 	name = strings.TrimPrefix(name, offsiteDir)
 	return filepath.IsLocal(name) && !strings.HasPrefix(name, ".") && !strings.ContainsAny(name, `/\`)
 }
 
-// ReadKeys reads the keys in dir. A directory that does not exist has none.
+// ReadKeys reads the keys in dir and in its subdirectory for off-site credentials. A directory that doesn't exist has
+// none.
 func ReadKeys(dir string) (Keys, error) {
 	keys, err := readFiles(dir)
 	if err != nil {
 		return nil, err
 	}
+
 	offsite, err := readFiles(filepath.Join(dir, offsiteDir))
 	for name, data := range offsite {
 		keys[offsiteDir+name] = data
@@ -48,11 +51,14 @@ func ReadKeys(dir string) (Keys, error) {
 	return keys, err
 }
 
+// readFiles reads the key files directly in dir. It skips hidden files, large files, recovery files and dangling links.
+// A directory that doesn't exist has no keys.
 func readFiles(dir string) (Keys, error) {
 	entries, err := os.ReadDir(dir)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, fmt.Errorf("cannot read the keys: %w", err)
 	}
+
 	keys := Keys{}
 	for _, entry := range entries {
 		path := filepath.Join(dir, entry.Name())
@@ -63,6 +69,7 @@ func readFiles(dir string) (Keys, error) {
 		if err != nil {
 			return nil, fmt.Errorf("cannot read the keys: %w", err)
 		}
+
 		isRecoveryFile := filepath.Ext(path) == ".age"
 		if !info.Mode().IsRegular() || info.Size() > maxKeyBytes || !isKeyName(entry.Name()) || isRecoveryFile {
 			continue
@@ -74,20 +81,22 @@ func readFiles(dir string) (Keys, error) {
 	return keys, nil
 }
 
+// differences returns the sorted names of the keys that differ between k and other, or that only one of them has.
 func (k Keys) differences(other Keys) []string {
 	names := slices.AppendSeq(slices.Collect(maps.Keys(k)), maps.Keys(other))
 	slices.Sort(names)
 	return slices.DeleteFunc(slices.Compact(names), func(name string) bool { return isSameText(k[name], other[name]) })
 }
 
-// Conflicts returns the names under which both have different keys. The secrets of the other site do not count.
+// Conflicts returns the names under which k and other both have a key, but not the same one. Off-site credentials don't
+// count.
 func (k Keys) Conflicts(other Keys) []string {
 	return slices.DeleteFunc(k.differences(other), func(name string) bool {
 		return k[name] == nil || other[name] == nil || strings.HasPrefix(name, offsiteDir)
 	})
 }
 
-// TakeOffsiteFrom replaces the secrets of the other site with those that other has.
+// TakeOffsiteFrom copies other's off-site backup credentials into k, replacing any with the same name.
 func (k Keys) TakeOffsiteFrom(other Keys) {
 	for name, data := range other {
 		if strings.HasPrefix(name, offsiteDir) {
@@ -96,7 +105,7 @@ func (k Keys) TakeOffsiteFrom(other Keys) {
 	}
 }
 
-// Offsite returns the secrets of the other site that have these names.
+// Offsite returns the off-site backup credentials with the given names. It skips those that k doesn't have.
 func (k Keys) Offsite(names []string) map[string][]byte {
 	files := map[string][]byte{}
 	for _, name := range names {
@@ -107,37 +116,41 @@ func (k Keys) Offsite(names []string) map[string][]byte {
 	return files
 }
 
-// SetOffsite adds or replaces secrets of the other site.
+// SetOffsite adds or replaces off-site backup credentials.
 func (k Keys) SetOffsite(files map[string][]byte) {
 	for name, data := range files {
 		k[offsiteDir+name] = data
 	}
 }
 
-// MissingOffsite returns the names of BACKUP_SECRETS that are not among the keys.
+// MissingOffsite returns the names in the inventory's BACKUP_SECRETS that aren't among the keys.
 func (k Keys) MissingOffsite(declared inventory.BackupSettings) []string {
 	return slices.DeleteFunc(slices.Clone(declared.Secrets), func(name string) bool { return k[offsiteDir+name] != nil })
 }
 
+// isSameText reports whether a and b are equal, ignoring text encoding and surrounding white space.
 func isSameText(a, b []byte) bool {
 	return bytes.Equal(bytes.TrimSpace(bus.NormalizeText(a)), bytes.TrimSpace(bus.NormalizeText(b)))
 }
 
-// Install writes the keys into dir, and removes what is left there of a rotation that has ended since. Call it within [Preserve].
+// Install writes the keys into dir. It also removes the "next" and "old" versions of those keys that k doesn't have,
+// which are left from a rotation that has since finished. Call it within [Preserve], because it overwrites and deletes
+// keys.
 func (k Keys) Install(dir string) error {
-	present, err := ReadKeys(dir)
+	existing, err := ReadKeys(dir)
 	if err != nil {
 		return err
 	}
 	if err := k.write(dir); err != nil {
 		return err
 	}
+
 	for name := range k {
-		for _, other := range generations(name) {
-			if present[other] == nil || k[other] != nil {
+		for _, version := range generations(name) {
+			if existing[version] == nil || k[version] != nil {
 				continue
 			}
-			if err := os.Remove(filepath.Join(dir, other)); err != nil {
+			if err := os.Remove(filepath.Join(dir, version)); err != nil {
 				return fmt.Errorf("cannot remove a replaced key: %w", err)
 			}
 		}
@@ -145,25 +158,29 @@ func (k Keys) Install(dir string) error {
 	return nil
 }
 
+// write stores each key as a file in dir, overwriting existing files. Only certificates are readable by other users.
 func (k Keys) write(dir string) error {
 	for name, data := range k {
 		path := filepath.Join(dir, name)
 		if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
 			return fmt.Errorf("cannot create a directory for the keys: %w", err)
 		}
+
 		mode := fs.FileMode(0o600)
 		if filepath.Ext(name) == ".crt" {
 			mode = 0o644
 		}
-		if err := term.WriteFile(path, data, mode, true); err != nil {
+		if err := term.WriteFile(path, data, mode, true /* overwrite */); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// Collect reads a cluster directory. It fails if a key is missing or damaged, which must not come to light only after a loss.
+// Collect reads a cluster directory's keys, inventory and nats.conf into a recovery file. It fails if a key is missing
+// or corrupt, because that must not come to light only after the cluster is lost.
 func Collect(inventoryPath, secrets string, cas pki.Dir, now time.Time) (*File, error) {
+	// Validate everything first.
 	if _, err := inventory.Read(inventoryPath); err != nil {
 		return nil, err
 	}
@@ -175,6 +192,7 @@ func Collect(inventoryPath, secrets string, cas pki.Dir, now time.Time) (*File, 
 			return nil, err
 		}
 	}
+
 	f := &File{CreatedAt: now.UTC().Truncate(time.Second)}
 	var err error
 	if f.Secrets, err = ReadKeys(secrets); err != nil {
@@ -192,7 +210,7 @@ func Collect(inventoryPath, secrets string, cas pki.Dir, now time.Time) (*File, 
 	return f, err
 }
 
-// BackupKeys returns the keys that read backups: that of backup.key, and earlier ones under any name.
+// BackupKeys returns the age identities that decrypt backups: the one in backup.key, and earlier ones under any name.
 func (k Keys) BackupKeys() []age.Identity {
 	var all []age.Identity
 	for _, data := range k {
@@ -203,19 +221,20 @@ func (k Keys) BackupKeys() []age.Identity {
 	return all
 }
 
-// BackupKeyOf returns the name of a key that reads the backups that inv declares, or "" if the file has none.
+// BackupKeyOf returns the name of a secret in f that can decrypt the scheduled backups of inv, or "" if there is none.
 func (f *File) BackupKeyOf(inv *inventory.Inventory) string {
 	//nolint:staticcheck // operators may have X25519 keys of age
-	recipients, _ := age.ParseRecipients(strings.NewReader(strings.Join(inv.Backup.Recipients, "\n"))) // it fails if there are none
+	recipients, _ := age.ParseRecipients(strings.NewReader(strings.Join(inv.Backup.Recipients, "\n"))) // fails if there are none
 	for _, name := range slices.Sorted(maps.Keys(f.Secrets)) {
-		if one := (Keys{name: f.Secrets[name]}); slices.ContainsFunc(recipients, one.HasKeyFor) {
+		if single := (Keys{name: f.Secrets[name]}); slices.ContainsFunc(recipients, single.HasKeyFor) {
 			return name
 		}
 	}
 	return ""
 }
 
-// HasKeyFor reports whether one of the keys reads what is encrypted to recipient.
+// HasKeyFor reports whether one of the keys can decrypt what is encrypted to recipient. It tests that with an empty
+// message.
 func (k Keys) HasKeyFor(recipient age.Recipient) bool {
 	var probe bytes.Buffer
 	w, err := age.Encrypt(&probe, recipient)

@@ -15,22 +15,23 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// This file tells whether the recovery file is outdated, although it is encrypted and far away.
+// This file detects whether the recovery file is outdated, although the file itself is encrypted and stored elsewhere.
 
-// noteName is the file in secrets/ with the digests of the recovery file that was last written or used here. With its dot, it
-// counts as no key.
+// noteName is the file in secrets/ with the digests of the recovery file that was last written or used here. Its
+// leading dot keeps it from being treated as a key.
 const noteName = ".recovery-file"
 
-// Backups returns what the file's inventory says about backups.
+// Backups returns the backup settings in the recovery file's inventory.
 func (f *File) Backups() inventory.BackupSettings {
 	inv, err := inventory.Parse(inventory.FileName, f.Inventory)
-	if err != nil { // it is of a later release
+	if err != nil { // the inventory is from a later release
 		return inventory.BackupSettings{}
 	}
 	return inv.Backup
 }
 
-// digests covers what a recovery cannot take from the backups: the keys, and where the backups are.
+// digests returns a fingerprint of everything that a recovery can't take from the backups: a hash of each key, and the
+// backup destination.
 func (f *File) digests() Keys {
 	digests := Keys{"BACKUP_PLACE": []byte(f.Backups().Place)}
 	for path, data := range f.keysByPath() {
@@ -39,17 +40,17 @@ func (f *File) digests() Keys {
 	return digests
 }
 
-// Note records in a directory of secrets that its operator has this file.
+// Note records in the directory secrets that the operator has this recovery file, for [File.Outdated] to compare with.
 func (f *File) Note(secrets string) error {
 	data, err := json.Marshal(f.digests())
 	if err != nil {
 		return err
 	}
-	return term.WriteFile(filepath.Join(secrets, noteName), data, 0o600, true)
+	return term.WriteFile(filepath.Join(secrets, noteName), data, 0o600, true /* overwrite */)
 }
 
-// Outdated returns what has changed since the last Note in secrets. f is the directory as [Collect] has read it. The error is
-// fs.ErrNotExist if there is no note.
+// Outdated returns the items that have changed since the last recovery file was recorded in the directory secrets by
+// Note. f is the current cluster directory, as read by [Collect]. The error is fs.ErrNotExist if nothing was recorded.
 func (f *File) Outdated(secrets string) ([]string, error) {
 	data, err := os.ReadFile(filepath.Join(secrets, noteName))
 	if err != nil {
@@ -59,13 +60,16 @@ func (f *File) Outdated(secrets string) ([]string, error) {
 	if err := json.Unmarshal(data, &noted); err != nil {
 		return nil, err
 	}
+
+	// Another operator may have added an off-site credential that only the inventory mentions here. That counts as a
+	// change too.
 	current := f.digests()
-	for _, name := range f.Secrets.MissingOffsite(f.Backups()) { // another operator has added it
+	for _, name := range f.Secrets.MissingOffsite(f.Backups()) {
 		if path := secretsDir + offsiteDir + name; noted[path] == nil {
 			current[path] = []byte("declared")
 		}
 	}
-	// A file that has more than the directory still serves.
+	// Extra off-site credentials in the recovery file do no harm.
 	isSurplus := func(path string) bool { return current[path] == nil && strings.HasPrefix(path, secretsDir+offsiteDir) }
 	return slices.DeleteFunc(current.differences(noted), isSurplus), nil
 }
