@@ -175,8 +175,8 @@ func (r *accountRestorer) lastReadAtSites(origin *StreamReport) (last uint64) {
 		}
 
 		switch {
-		// Nothing to do: the site isn't ahead, or this is a plain source, which reads the restored stream from its
-		// start.
+		// Nothing to do: the site isn't ahead, or this is a plain source, which forgets its position in a restored
+		// stream.
 		case position <= origin.LastSeq, reader.Config.Mirror == nil && o.Consumer == nil:
 		case position-origin.LastSeq > maxSiteLead: // implausibly far ahead
 			origin.addNote("stream %s at site %s is at message %d, too far ahead of the backup to continue from there, so it will "+
