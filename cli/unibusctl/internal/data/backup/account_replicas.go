@@ -351,7 +351,8 @@ func (c *copyCheck) groupFollowers(obs observation) map[followerResult][]string 
 
 	// Once a follower agrees, ignore extra messages on replicas that are known to be corrupt.
 	if len(groups[followerAgrees]) > 0 {
-		groups[followerHasMore] = slices.DeleteFunc(groups[followerHasMore], func(node string) bool { return slices.Contains(c.outvoted, node) })
+		groups[followerHasMore] = slices.DeleteFunc(groups[followerHasMore],
+			func(node string) bool { return slices.Contains(c.outvoted, node) })
 	}
 	return groups
 }
@@ -391,7 +392,8 @@ func (c *copyCheck) verdict(obs observation, abandoned []string) (found gap) {
 	case len(groups[followerHasMore]) > 0 && len(groups[followerAgrees]) > 0:
 		// Corruption can also bring deleted messages back. So a replica that two others contradict isn't made the
 		// leader.
-		found.description = fmt.Sprintf("%s holds messages that %s and %s lack", groups[followerHasMore][0], leader, groups[followerAgrees][0])
+		found.description = fmt.Sprintf("%s holds messages that %s and %s lack",
+			groups[followerHasMore][0], leader, groups[followerAgrees][0])
 	case found.isLeaderOutvoted && len(groups[followerHasMore]) == 0 &&
 		hasFewerThanLeader(disagreeing[0]) && hasFewerThanLeader(disagreeing[1]):
 		// The leader may have the only complete replica, so it stays the leader and its copy is kept.
