@@ -39,7 +39,8 @@ func (w *Writer) newRequiredMessages(began time.Time) *requiredMessages {
 	required := &requiredMessages{config: w.finalConfig().With(w.interimSettings()), began: began, byTimeLeft: map[time.Duration]*SequenceSet{}}
 	if required.config.RemovesConsumed() {
 		for _, c := range w.Consumers {
-			required.removingConsumers = append(required.removingConsumers, consumerProgress{c.settings(), w.plannedStates[c.Name].Delivered.Stream})
+			required.removingConsumers = append(required.removingConsumers,
+				consumerProgress{c.settings(), w.plannedStates[c.Name].Delivered.Stream})
 		}
 	}
 	return required
