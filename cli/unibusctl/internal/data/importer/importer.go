@@ -233,7 +233,8 @@ func (r *Report) write(ctx context.Context, con *term.Console, live *admin.Live,
 					// Continue after an unconfirmed revocation, because later revocations only remove access.
 					unconfirmed = append(unconfirmed, item.Name)
 				default:
-					return bus.E(bus.Unavailable, "%s: %w: still waiting for %s", result.What, term.ErrNotConfirmed, strings.Join(result.Waiting, ", "))
+					return bus.E(bus.Unavailable, "%s: %w: still waiting for %s",
+						result.What, term.ErrNotConfirmed, strings.Join(result.Waiting, ", "))
 				}
 				return nil
 			})
