@@ -10,11 +10,12 @@ const (
 	maxClaims           = 8
 	maxClaimNameLength  = 100
 	maxClaimValueLength = 300
-	// maxClaimsSize keeps a machine's record, with MaxWorkloadLogins and its grants, below the largest size of a message.
+	// maxClaimsSize keeps a machine user's record, with MaxWorkloadLogins and its grants, below the maximum size of a
+	// message.
 	maxClaimsSize = 600
 )
 
-// Claim is one statement of a token. A slash in Name descends into an object, as in kubernetes.io/namespace.
+// Claim is one claim of a JSON Web Token. A slash in Name descends into an object, as in kubernetes.io/namespace.
 type Claim struct {
 	Name  string `json:"name"`
 	Value string `json:"value"`
@@ -32,10 +33,12 @@ func ParseClaim(s string) (Claim, error) {
 	return c, c.Validate()
 }
 
-// fixedClaims are the claims that a rule cannot name: they are checked for every token anyway, or differ in each token.
+// fixedClaims are the claims that a rule cannot match on: they are checked for every token anyway, or differ in each
+// token.
 var fixedClaims = []string{"iss", "aud", "exp", "iat", "nbf", "jti"}
 
-// Validate checks that a rule can name the claim.
+// Validate checks that a workload login can require this claim of a token. The name and value must be printable and not
+// too long, and the value can't contain wildcards.
 func (c Claim) Validate() error {
 	switch {
 	case c.Name == "" || len(c.Name) > maxClaimNameLength || !isPrintableLine(c.Name) || strings.ContainsAny(c.Name, "= "):
@@ -56,6 +59,8 @@ func SortedClaims(claims []Claim) []Claim {
 	return slices.SortedFunc(slices.Values(claims), func(a, b Claim) int { return cmp.Compare(a.Name, b.Name) })
 }
 
+// validateClaims checks the claims that a workload login requires of a token. They must be valid, have distinct names
+// and fit the size limits. One of them must identify the token's owner, such as a repository.
 func validateClaims(claims []Claim) error {
 	size := 0
 	for i, c := range claims {
@@ -67,28 +72,32 @@ func validateClaims(claims []Claim) error {
 		}
 		size += len(c.Name) + len(c.Value)
 	}
+
 	if len(claims) > maxClaims || size > maxClaimsSize {
 		return E(Invalid, "a workload login may have at most %d claims, of %d bytes in all", maxClaims, maxClaimsSize)
 	}
+
 	if _, ok := (WorkloadRule{Claims: claims}).OwnerClaim(); !ok {
 		return E(Invalid,
-			"anybody with a token from this issuer could log in: require the claim sub, repository_id (GitHub) or project_id (GitLab)").WithHint("for other platforms: unibusctl help workload-logins")
+			"anybody with a token from this issuer could log in: require the claim sub, repository_id (GitHub) or project_id (GitLab)").
+			WithHint("for other platforms: unibusctl help workload-logins")
 	}
 	return nil
 }
 
-// OwnerClaim returns the claim of the rule that a stranger on the same platform cannot have. A valid rule has one.
+// OwnerClaim returns the claim of the rule that identifies the token's owner, so that a stranger on the same platform
+// cannot match it. Every valid rule has one.
 func (r WorkloadRule) OwnerClaim() (Claim, bool) {
 	for _, name := range ownerClaims {
-		if value := r.claim(name); value != "" {
+		if value := r.requiredValue(name); value != "" {
 			return Claim{name, value}, true
 		}
 	}
 	return Claim{}, false
 }
 
-// claim returns the value that a token's claim must have, or "".
-func (r WorkloadRule) claim(name string) string {
+// requiredValue returns the value that the rule requires for the named claim, or "" if it requires none.
+func (r WorkloadRule) requiredValue(name string) string {
 	for _, c := range r.Claims {
 		if c.Name == name && c != anySubject {
 			return c.Value
@@ -97,8 +106,9 @@ func (r WorkloadRule) claim(name string) string {
 	return ""
 }
 
-// anySubject stands in a stored rule that has none of the claims sub, repository_id and project_id. The first release of level 10
-// could not read the machine's record without it. That release takes it literally, and so admits no token by this rule.
+// anySubject is a placeholder claim for stored rules that have none of the claims sub, repository_id and project_id.
+// Without it, the first release with storage level 10 could not read the user's record. That release takes the
+// placeholder literally, and so accepts no token under such a rule.
 var anySubject = Claim{Name: subjectClaim, Value: "unibus:any"}
 
 func needsAnySubject(owner Claim) bool {
@@ -110,8 +120,8 @@ func (r WorkloadRule) RequiredClaims() []Claim {
 	return slices.DeleteFunc(SortedClaims(r.Claims), func(c Claim) bool { return c == anySubject })
 }
 
-// StoredClaims returns the claims as a record has them, sorted by name. A rule whose owner is a project of CircleCI or a pipeline
-// of Buildkite gains the placeholder sub=unibus:any, which demands nothing.
+// StoredClaims returns the claims as they are stored in a user's record, sorted by name. If the rule identifies a
+// CircleCI project or a Buildkite pipeline, the result includes the placeholder sub=unibus:any, which requires nothing.
 func (r WorkloadRule) StoredClaims() []Claim {
 	if owner, _ := r.OwnerClaim(); needsAnySubject(owner) {
 		return SortedClaims(append(r.RequiredClaims(), anySubject))

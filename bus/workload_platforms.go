@@ -8,10 +8,10 @@ import (
 	"strings"
 )
 
-// This file has what unibus knows about the tokens of CI platforms. On these anybody gets a token with any audience, so only a
-// claim keeps strangers out. The table is built in, because an admin who named the wrong claim would never notice.
+// This file describes the tokens of CI platforms. On these platforms anybody can get a token with any audience, so only
+// a claim keeps strangers out. The table is built in, because an admin who chose the wrong claim would never notice.
 
-// The claims that say whose token it is.
+// The claims that identify the owner of a token.
 const (
 	repositoryClaim = "repository_id"
 	projectClaim    = "project_id"
@@ -20,41 +20,41 @@ const (
 	buildkiteClaim  = "pipeline_id"
 )
 
-// ownerClaims are in the order in which they count, if a rule has several.
+// ownerClaims lists the claims that identify a token's owner, in order of precedence.
 var ownerClaims = []string{repositoryClaim, projectClaim, subjectClaim, circleCIClaim, buildkiteClaim}
 
-// platform describes the tokens of one product.
+// platform describes the tokens of one CI platform.
 type platform struct {
 	name          string
 	url           *regexp.Regexp // matches the host and path of its issuers
 	subjectPrefix string         // recognizes an installation at another URL
 
-	owner     string // the claim with an ID that is never given out again
-	ownerForm idForm
-	ownerHint string
-	subject   subjectUse
+	ownerClaim    string // the claim with an ID that is never reused
+	ownerFormat   idFormat
+	ownerHint     string
+	subjectPolicy subjectClaimPolicy
 
 	// A rule that lacks one of these claims may admit jobs that run the code of a pull request.
 	triggerClaims []string
 }
 
-// subjectUse says whether the claim sub may stand in for a platform's owner claim.
-type subjectUse int
+// subjectClaimPolicy says whether a rule may use the claim sub instead of a platform's owner claim.
+type subjectClaimPolicy int
 
 const (
-	subjectRefused  subjectUse = iota // it has names, which a stranger can take over
-	subjectWarned                     // the same, but some tokens have nothing better
-	subjectAccepted                   // it has IDs
+	subjectRejected subjectClaimPolicy = iota // sub contains names, which a stranger can take over
+	subjectWarned                             // sub contains names, but some tokens have nothing better
+	subjectAccepted                           // sub contains IDs
 )
 
-type idForm struct {
+type idFormat struct {
 	name    string
 	pattern *regexp.Regexp
 }
 
 var (
-	numberForm = idForm{"a number", regexp.MustCompile(`^[0-9]+$`)}
-	uuidForm   = idForm{"a UUID", regexp.MustCompile(`^[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}$`)}
+	numberFormat = idFormat{"a number", regexp.MustCompile(`^[0-9]+$`)}
+	uuidFormat   = idFormat{"a UUID", regexp.MustCompile(`^[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}$`)}
 )
 
 const claimsHint = "unibusctl workload test FILE --verbose lists the claims of a token"
@@ -62,51 +62,55 @@ const claimsHint = "unibusctl workload test FILE --verbose lists the claims of a
 var platforms = []platform{
 	{
 		name: "GitHub", url: regexp.MustCompile(`^token\.actions\.|^[^/]+/_services/token$`), subjectPrefix: "repo:",
-		owner: repositoryClaim, ownerForm: numberForm, ownerHint: "gh api repos/OWNER/REPOSITORY --jq .id",
+		ownerClaim: repositoryClaim, ownerFormat: numberFormat, ownerHint: "gh api repos/OWNER/REPOSITORY --jq .id",
 		triggerClaims: []string{"event_name"},
 	},
 	{
 		name: "GitLab", url: regexp.MustCompile(`^gitlab\.`), subjectPrefix: "project_path:",
-		owner: projectClaim, ownerForm: numberForm, ownerHint: "you can find the ID in a CI job's CI_PROJECT_ID variable",
+		ownerClaim: projectClaim, ownerFormat: numberFormat, ownerHint: "you can find the ID in a CI job's CI_PROJECT_ID variable",
 		triggerClaims: []string{"pipeline_source"},
 	},
 	{
 		name: "Codeberg", url: regexp.MustCompile(`^codeberg\.org/`), // a Forgejo at which anybody can register
-		owner: repositoryClaim, ownerForm: numberForm, ownerHint: claimsHint,
+		ownerClaim: repositoryClaim, ownerFormat: numberFormat, ownerHint: claimsHint,
 		triggerClaims: []string{"event_name"},
 	},
 	{
 		name: "Forgejo", url: regexp.MustCompile(`/api/actions$`),
-		owner: repositoryClaim, ownerForm: numberForm, ownerHint: claimsHint, subject: subjectWarned,
+		ownerClaim: repositoryClaim, ownerFormat: numberFormat, ownerHint: claimsHint, subjectPolicy: subjectWarned,
 		triggerClaims: []string{"event_name"},
 	},
 	{
 		name: "CircleCI", url: regexp.MustCompile(`^oidc\.circleci\.com(/|$)`),
-		owner: circleCIClaim, ownerForm: uuidForm, ownerHint: "you can find the ID in a CI job's CIRCLE_PROJECT_ID variable",
-		subject:       subjectAccepted,
+		ownerClaim: circleCIClaim, ownerFormat: uuidFormat, ownerHint: "you can find the ID in a CI job's CIRCLE_PROJECT_ID variable",
+		subjectPolicy: subjectAccepted,
 		triggerClaims: []string{"oidc.circleci.com/vcs-origin", "oidc.circleci.com/vcs-ref"},
 	},
 	{
 		name: "Buildkite", url: regexp.MustCompile(`^agent\.buildkite\.com(/|$)`),
-		owner: buildkiteClaim, ownerForm: uuidForm, ownerHint: "you can find the ID in a CI job's BUILDKITE_PIPELINE_ID variable",
-		subject:       subjectWarned,
+		ownerClaim: buildkiteClaim, ownerFormat: uuidFormat, ownerHint: "you can find the ID in a CI job's BUILDKITE_PIPELINE_ID variable",
+		subjectPolicy: subjectWarned,
 		triggerClaims: []string{"build_branch"},
 	},
 }
 
-// platformAt returns the platform that the rule is for. The issuer's URL counts first, because Forgejo's sub looks like GitHub's.
-func (r WorkloadRule) platformAt(issuerURL string) (platform, bool) {
-	var address string
+// detectPlatform returns the known CI platform that the rule is for, or false if there is none.
+func (r WorkloadRule) detectPlatform(issuerURL string) (platform, bool) {
+	var hostAndPath string
 	if u, err := url.Parse(issuerURL); err == nil {
-		address = strings.ToLower(u.Hostname()) + u.Path
+		hostAndPath = strings.ToLower(u.Hostname()) + u.Path
 	}
+
 	owner, _ := r.OwnerClaim()
+
+	// Match by the issuer's URL first, because Forgejo's sub claim looks like GitHub's. Then try the prefix of the sub
+	// claim, and last an owner claim that only one platform uses.
 	for _, matches := range []func(platform) bool{
-		func(p platform) bool { return p.url.MatchString(address) },
+		func(p platform) bool { return p.url.MatchString(hostAndPath) },
 		func(p platform) bool {
-			return p.subjectPrefix != "" && strings.HasPrefix(r.claim(subjectClaim), p.subjectPrefix)
+			return p.subjectPrefix != "" && strings.HasPrefix(r.requiredValue(subjectClaim), p.subjectPrefix)
 		},
-		func(p platform) bool { return p.owner == owner.Name && needsAnySubject(owner) },
+		func(p platform) bool { return p.ownerClaim == owner.Name && needsAnySubject(owner) },
 	} {
 		if i := slices.IndexFunc(platforms, matches); i >= 0 {
 			return platforms[i], true
@@ -115,12 +119,14 @@ func (r WorkloadRule) platformAt(issuerURL string) (platform, bool) {
 	return platform{}, false
 }
 
-func (p platform) isOwnerNamedBy(r WorkloadRule) bool {
-	return p.ownerForm.pattern.MatchString(r.claim(p.owner))
+// isOwnerIDRequiredBy reports whether r requires the platform's owner claim, with a value that looks like an ID.
+func (p platform) isOwnerIDRequiredBy(r WorkloadRule) bool {
+	return p.ownerFormat.pattern.MatchString(r.requiredValue(p.ownerClaim))
 }
 
-// CheckFor is like Validate, and also refuses a rule that a stranger could satisfy at the issuer with this URL, such as by taking
-// the name of a repository that was renamed or deleted. A self-hosted platform is recognized by the form of its URL or claims.
+// CheckFor is like Validate, but also rejects a rule that a stranger could satisfy at the issuer with this URL, for
+// example by taking over the name of a renamed or deleted repository. A self-hosted CI platform is recognized by the
+// form of its URL or claims.
 func (r WorkloadRule) CheckFor(issuerURL string) error {
 	if err := r.Validate(); err != nil {
 		return err
@@ -128,27 +134,36 @@ func (r WorkloadRule) CheckFor(issuerURL string) error {
 	if _, err := url.Parse(issuerURL); err != nil {
 		return checkIssuerURL(issuerURL)
 	}
-	p, isKnown := r.platformAt(issuerURL)
-	subjectServes := p.subject != subjectRefused && r.claim(subjectClaim) != ""
-	if !isKnown || p.isOwnerNamedBy(r) || subjectServes {
+
+	// On a known platform, the rule must require the owner's ID, or the sub claim if that is good enough there.
+	p, isKnown := r.detectPlatform(issuerURL)
+	subjectSuffices := p.subjectPolicy != subjectRejected && r.requiredValue(subjectClaim) != ""
+	if !isKnown || p.isOwnerIDRequiredBy(r) || subjectSuffices {
 		return nil
 	}
 	return E(Invalid, "a stranger could get a matching token from %s: also require the claim %s, which is %s",
-		p.name, p.owner, p.ownerForm.name).
+		p.name, p.ownerClaim, p.ownerFormat.name).
 		WithHint("%s", ShellLiteral(p.ownerHint))
 }
 
-// WarningsFor says whom else a rule that passes CheckFor may admit at the issuer with this URL, one sentence to an entry.
+// WarningsFor returns warnings about who else could log in under a rule that has passed CheckFor, given the issuer's
+// URL. It can only warn about known CI platforms.
 func (r WorkloadRule) WarningsFor(issuerURL string) (warnings []string) {
-	p, isKnown := r.platformAt(issuerURL)
+	p, isKnown := r.detectPlatform(issuerURL)
 	if !isKnown {
 		return nil
 	}
-	subjectIsID := p.ownerForm.pattern.MatchString(r.claim(subjectClaim)) // Buildkite's --subject-claim
-	if p.subject == subjectWarned && !p.isOwnerNamedBy(r) && !subjectIsID {
-		warnings = append(warnings, fmt.Sprintf("whoever takes over a name in its sub at %s can log in: name %s, if the tokens have it", p.name, p.owner))
+
+	// A sub claim that contains names can be taken over by a stranger. With Buildkite's --subject-claim, it contains an
+	// ID instead.
+	subjectIsID := p.ownerFormat.pattern.MatchString(r.requiredValue(subjectClaim))
+	if p.subjectPolicy == subjectWarned && !p.isOwnerIDRequiredBy(r) && !subjectIsID {
+		warnings = append(warnings, fmt.Sprintf("whoever takes over a name in its sub at %s can log in: name %s, if the tokens have it",
+			p.name, p.ownerClaim))
 	}
-	missing := selectWhere(p.triggerClaims, func(name string) bool { return r.claim(name) == "" })
+
+	// Unless the rule restricts what triggered the job, it also matches jobs that run the code of a pull request.
+	missing := selectWhere(p.triggerClaims, func(name string) bool { return r.requiredValue(name) == "" })
 	if len(missing) > 0 {
 		warnings = append(warnings, "jobs for pull requests may log in too: name "+strings.Join(missing, " and "))
 	}

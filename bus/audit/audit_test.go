@@ -611,7 +611,7 @@ func TestRepeatedEntriesAreFolded(t *testing.T) {
 	for i := range 1000 {
 		deny(bus.Unauthenticated, fmt.Sprintf("U%d", i), "10.0.0.1")
 	}
-	if a.queuedNotes != maxUnfolded {
+	if a.queuedNotes != maxFullRepeats {
 		t.Errorf("%d entries for a stranger of many names", a.queuedNotes)
 	}
 	for i := range 1000 {
@@ -621,24 +621,24 @@ func TestRepeatedEntriesAreFolded(t *testing.T) {
 		}
 	}
 	deny(bus.Forbidden, "UB", "10.0.0.1")
-	if a.queuedNotes != 2*maxUnfolded+2 {
-		t.Errorf("%d entries, want %d", a.queuedNotes, 2*maxUnfolded+2)
+	if a.queuedNotes != 2*maxFullRepeats+2 {
+		t.Errorf("%d entries, want %d", a.queuedNotes, 2*maxFullRepeats+2)
 	}
-	now = now.Add(foldWindow)
+	now = now.Add(repeatWindow)
 	a.mu.Lock()
-	a.sweepLocked(now, false)
+	a.sweepCountersLocked(now, false)
 	a.mu.Unlock()
 	summaries := map[string]int{}
-	for _, i := range a.queue[2*maxUnfolded+2:] {
+	for _, i := range a.queue[2*maxFullRepeats+2:] {
 		summaries[i.entry.Detail]++
 	}
 	if len(summaries) != 1 || summaries["984 more like this within 1m0s"] != 2 || len(a.folds) != 0 {
 		t.Errorf("told %v", summaries)
 	}
-	for i := range maxFolds + 10 {
+	for i := range maxCounters + 10 {
 		deny(bus.Forbidden, fmt.Sprintf("U%d", i), "10.0.0.1")
 	}
-	if len(a.folds) > maxFolds || a.Dropped() == 0 {
+	if len(a.folds) > maxCounters || a.Dropped() == 0 {
 		t.Errorf("%d folds, %d dropped", len(a.folds), a.Dropped())
 	}
 }
@@ -708,7 +708,7 @@ func TestRecordWithoutAStream(t *testing.T) {
 	a.configErr = nil
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	for n := range maxUnfolded + 2 { // repeated attempts are not folded now
+	for n := range maxFullRepeats + 2 { // repeated attempts are not folded now
 		if err := a.Record(ctx, bus.AuditEntry{
 			Kind:   bus.AuditAttempt,
 			Action: "user.add",

@@ -33,8 +33,8 @@ const (
 	maxBlockNumber  = 1<<53 - 1 // the largest integer that every JSON reader represents exactly
 	maxTextSize     = 200       // longest text in an entry, in bytes
 	maxStreamName   = 255       // longest name that nats-server allows a stream, in bytes
-	maxLongDetail   = 24 << 10  // longest detail of one of longDetailActions, in bytes of JSON; two fit into a block
-	maxHeadSize     = 140       // longest head in JSON, in bytes, without its name
+	maxLongDetail   = 24 << 10  // longest detail for longDetailActions, in bytes of JSON; two fit into a block
+	maxHeadSize     = 140       // longest JSON of a chain's head in a checkpoint, in bytes, without the chain's name
 )
 
 var (
@@ -78,13 +78,14 @@ type blockRef struct {
 	Hash string `json:"hash"`
 }
 
-// encodeBlock returns the bytes of a block to store. signer must belong to the key
-// b.Signer, or be nil.
+// encodeBlock returns the stored form of a block: one line of JSON. If signer isn't nil, the block is a checkpoint, and
+// its signature is added on a second line. signer must then hold the key b.Signer.
 func encodeBlock(b block[json.RawMessage], signer Signer) ([]byte, error) {
 	line, err := json.Marshal(b)
 	if err != nil || signer == nil {
 		return line, err
 	}
+
 	sig, err := signer.Sign(append([]byte(signingDomain), line...))
 	if err != nil {
 		return nil, fmt.Errorf("sign a checkpoint: %w", err)
@@ -95,10 +96,11 @@ func encodeBlock(b block[json.RawMessage], signer Signer) ([]byte, error) {
 // decodeBlock parses a stored audit block and checks that it is well formed. It verifies neither the link to the previous
 // block nor the signature. sig is nil unless the block is a signed checkpoint.
 func decodeBlock(data []byte) (b block[bus.AuditEntry], sig []byte, err error) {
-	line, second, signed := bytes.Cut(data, []byte("\n"))
-	if err := json.Unmarshal(line, &b); err != nil {
+	jsonLine, sigLine, isSigned := bytes.Cut(data, []byte("\n"))
+	if err := json.Unmarshal(jsonLine, &b); err != nil {
 		return b, nil, err
 	}
+
 	switch {
 	case b.V != formatVersion:
 		return b, nil, fmt.Errorf("version %d", b.V)
@@ -107,27 +109,31 @@ func decodeBlock(data []byte) (b block[bus.AuditEntry], sig []byte, err error) {
 	case b.N < 1 || b.N > maxBlockNumber:
 		return b, nil, fmt.Errorf("number %d", b.N)
 	case b.N == 1 && (b.Prev != "" || b.PrevSeq > 0), b.N > 1 && (!hashPattern.MatchString(b.Prev) || b.PrevSeq == 0):
+		// Block 1 has no predecessor, and every other block needs its predecessor's hash and sequence.
 		return b, nil, fmt.Errorf("block %d cannot follow %.40q", b.N, b.Prev)
 	case len(b.Entries) > maxBlockEntries:
 		return b, nil, fmt.Errorf("%d entries", len(b.Entries))
-	case signed != (b.Signer != ""), !signed && len(b.Heads) > 0:
+	case isSigned != (b.Signer != ""), !isSigned && len(b.Heads) > 0:
+		// A checkpoint needs both a signer and a signature, and only a checkpoint can list the heads of chains.
 		return b, nil, errors.New("the message is neither a block nor a signed checkpoint")
 	}
+
 	for name, ref := range b.Heads {
-		if !instancePattern.MatchString(name) || ref.N < 1 || ref.N > maxBlockNumber || ref.Seq < 1 || !hashPattern.MatchString(ref.Hash) {
+		if !instancePattern.MatchString(name) || ref.N < 1 || ref.N > maxBlockNumber || ref.Seq < 1 ||
+			!hashPattern.MatchString(ref.Hash) {
 			return b, nil, fmt.Errorf("the head of %.40q is malformed", name)
 		}
 	}
-	if signed {
-		if sig, err = base64.RawURLEncoding.Strict().DecodeString(string(second)); err != nil || len(sig) != 64 {
+
+	if isSigned {
+		if sig, err = base64.RawURLEncoding.Strict().DecodeString(string(sigLine)); err != nil || len(sig) != 64 /* ed25519 */ {
 			return b, nil, errors.New("the signature is malformed")
 		}
 	}
 	return b, sig, nil
 }
 
-// hasValidSignature reports whether a checkpoint has a valid signature of the signer that it
-// names.
+// hasValidSignature reports whether sig is a valid signature of the stored checkpoint data by the user nkey signer.
 func hasValidSignature(data []byte, signer string, sig []byte) bool {
 	line, _, _ := bytes.Cut(data, []byte("\n"))
 	key, err := nkeys.FromPublicKey(signer)
@@ -139,14 +145,14 @@ func hashOf(data []byte) string {
 	return hex.EncodeToString(sum[:])
 }
 
-// sanitizeEntry truncates an entry and makes it printable, because some fields are untrusted input that terminals will
-// show.
+// sanitizeEntry returns e with its texts truncated and made printable, because some are untrusted input that terminals
+// will show. It replaces a missing or out-of-range time with now.
 func sanitizeEntry(e bus.AuditEntry, now time.Time) bus.AuditEntry {
-	for _, s := range []*string{
+	for _, field := range []*string{
 		(*string)(&e.Kind), &e.Action, &e.Actor, &e.User, (*string)(&e.Room), &e.From, &e.Request, &e.Result, (*string)(&e.Code),
 		(*string)(&e.Account),
 	} {
-		*s = sanitizeText(*s)
+		*field = sanitizeText(*field)
 	}
 	e.Stream = sanitizeUpTo(e.Stream, maxStreamName)
 	if hasLongDetail(e) {
@@ -154,6 +160,7 @@ func sanitizeEntry(e bus.AuditEntry, now time.Time) bus.AuditEntry {
 	} else {
 		e.Detail = sanitizeText(e.Detail)
 	}
+
 	if y := e.At.Year(); y < 1970 || y > 9999 { // JSON cannot represent a year after 9999
 		e.At = now
 	}
@@ -161,26 +168,28 @@ func sanitizeEntry(e bus.AuditEntry, now time.Time) bus.AuditEntry {
 	return e
 }
 
-// longDetailActions lists the actions whose outcome records whole grants, or lists of tokens. No reader of any
-// release limits the length of a text. Of these actions a member may perform only user.rotate, three times a day,
-// so no member can fill a stream with long entries.
+// longDetailActions lists the actions whose outcome records whole grants, or lists of tokens, and so may have a long
+// detail. This is compatible with all releases, because no reader limits the length of a text. Members can't fill a
+// stream with long entries: of these actions they may perform only user.rotate, three times a day.
 var longDetailActions = []string{
 	"account.grant", "account.revoke", "invite.create", "sso.set", "user.set", "user.suspend", "user.revoke", "user.rotate",
 	"issuer.set", "issuer.keys", "workload.set",
 	bus.AuditShareAdd, bus.AuditShareRemove,
 }
 
+// hasLongDetail reports whether e may have a detail of up to maxLongDetail bytes.
 func hasLongDetail(e bus.AuditEntry) bool {
 	tookEffect := e.Kind == bus.AuditOutcome && (e.Result == "ok" || e.Result == "unproven")
 	return tookEffect && slices.Contains(longDetailActions, e.Action)
 }
 
-// sanitizeLongDetail limits the size that s has in JSON, where one byte can take six: a block that is too large is never stored,
-// and would stop its chain. It marks a text that it has cut.
+// sanitizeLongDetail makes s printable, and shortens it until its JSON encoding fits into maxLongDetail bytes. A
+// shortened text ends in "[cut]". The encoded size matters because one byte can take six in JSON. A block that is too
+// large can never be stored, and would stop its writer's chain.
 func sanitizeLongDetail(s string) string {
 	text := sanitizeUpTo(s, len(s))
 	for limit := min(len(s), maxLongDetail); ; limit = limit * 7 / 8 {
-		if encoded, _ := json.Marshal(text); len(encoded) <= maxLongDetail { // a string never fails
+		if encoded, _ := json.Marshal(text); len(encoded) <= maxLongDetail { // marshaling a string never fails
 			return text
 		}
 		text = sanitizeUpTo(s, limit) + " [cut]"
@@ -189,17 +198,20 @@ func sanitizeLongDetail(s string) string {
 
 func sanitizeText(s string) string { return sanitizeUpTo(s, maxTextSize) }
 
+// sanitizeUpTo truncates s to at most limit bytes, and replaces line feeds, tabs and characters that are unsafe to
+// display with "?".
 func sanitizeUpTo(s string, limit int) string {
 	if len(s) > limit {
 		cut := limit
 		for cut > limit-utf8.UTFMax && !utf8.RuneStart(s[cut]) {
-			cut-- // not half a character
+			cut-- // don't split a UTF-8 sequence
 		}
 		s = s[:cut]
 	}
+
 	var b strings.Builder
-	for c, ok := range bus.Characters(s) {
-		if !ok || c == "\n" || c == "\t" {
+	for c, isSafe := range bus.Characters(s) {
+		if !isSafe || c == "\n" || c == "\t" {
 			c = "?"
 		}
 		b.WriteString(c)

@@ -29,8 +29,9 @@ func (w *Writer) runCheckpoints(ctx context.Context) {
 	if w.cfg.Signer == nil {
 		return
 	}
+
 	for {
-		// The interval varies by a tenth either way, so that the instances take turns.
+		// Vary the interval by up to 10 % either way, so that the instances take turns.
 		jitter := rand.N(w.cfg.Every/5+1) - w.cfg.Every/10
 		if stream.Pause(ctx, w.cfg.Every+jitter) != nil {
 			return
@@ -42,51 +43,58 @@ func (w *Writer) runCheckpoints(ctx context.Context) {
 // prepareCheckpoint schedules a signed checkpoint as the Writer's next block. It does nothing if checkpoints signed with
 // the Writer's key already cover the newest block of every chain.
 func (w *Writer) prepareCheckpoint(ctx context.Context) {
-	heads, due, err := w.readHeads(ctx)
+	heads, isDue, err := w.readHeads(ctx)
 	if err != nil {
 		if ctx.Err() == nil {
 			w.log.Warn("the audit gets no checkpoint now", "err", err)
 		}
 		return
 	}
-	if !due {
+	if !isDue {
 		return
 	}
+
 	w.mu.Lock()
 	w.pendingHeads = heads
 	w.mu.Unlock()
 	w.wakeWriter()
 }
 
-// readHeads asks the stream's leader for the head, or newest block, of every writer's chain. due is true if some head is
-// not yet covered by a checkpoint signed with our key. If a known head disappears other than through the stream's size
-// limit, readHeads keeps returning it, so that our signature never confirms a rewritten stream.
-func (w *Writer) readHeads(ctx context.Context) (heads map[string]blockRef, due bool, err error) {
-	rctx, cancel := context.WithTimeout(ctx, stream.APITimeout)
+// readHeads asks the stream's leader for the head (newest block) of every writer's chain, keyed by instance name. isDue
+// reports whether a checkpoint is needed, because some head isn't covered by one signed with this Writer's key.
+//
+// If a known head disappears other than through the stream's size limit, readHeads keeps returning it, so that the
+// Writer's signature never confirms a rewritten stream.
+func (w *Writer) readHeads(ctx context.Context) (heads map[string]blockRef, isDue bool, err error) {
+	requestCtx, cancel := context.WithTimeout(ctx, stream.APITimeout)
 	defer cancel()
-	s, err := w.js.Stream(rctx, w.stream.stream)
+	s, err := w.js.Stream(requestCtx, w.stream.stream)
 	if err != nil {
 		return nil, false, fmt.Errorf("stream %s: %w", w.stream.stream, err)
 	}
 	// Reading each head makes the server load megabytes of old blocks, so skip this if the stream has not changed.
-	is := s.CachedInfo()
-	extent := stream.Extent{Messages: is.State.Msgs, FirstSeq: is.State.FirstSeq, LastSeq: is.State.LastSeq}
-	if extent == w.coveredExtent && is.State.LastTime.Equal(w.coveredAt) {
+	cachedInfo := s.CachedInfo()
+	extent := stream.Extent{Messages: cachedInfo.State.Msgs, FirstSeq: cachedInfo.State.FirstSeq, LastSeq: cachedInfo.State.LastSeq}
+	if extent == w.coveredExtent && cachedInfo.State.LastTime.Equal(w.coveredAt) {
 		return nil, false, nil
 	}
-	info, err := s.Info(rctx, jetstream.WithSubjectFilter(w.stream.chainFilter()))
+	info, err := s.Info(requestCtx, jetstream.WithSubjectFilter(w.stream.chainFilter()))
 	if err != nil {
 		return nil, false, fmt.Errorf("stream %s: %w", w.stream.stream, err)
 	}
+
+	// Read the last message of each chain. covered collects, for each chain, the newest block that a checkpoint with
+	// this Writer's key covers.
 	covered := map[string]uint64{}
 	heads = map[string]blockRef{}
-	size := 1 << 10
+	checkpointSize := 1 << 10 // reserve space for the checkpoint's other fields
 	for _, subject := range slices.Sorted(maps.Keys(info.State.Subjects)) {
 		name := strings.TrimPrefix(subject, w.stream.prefix)
 		if !instancePattern.MatchString(name) {
 			continue
 		}
-		m, err := w.lastBlock(rctx, subject)
+
+		m, err := w.lastBlock(requestCtx, subject)
 		if err != nil {
 			return nil, false, err
 		}
@@ -97,12 +105,14 @@ func (w *Writer) readHeads(ctx context.Context) (heads map[string]blockRef, due 
 		if err != nil || b.Instance != name {
 			continue // the message is not a block, and Verify reports it
 		}
-		size += len(name) + maxHeadSize
-		if size > maxBlockSize {
+
+		checkpointSize += len(name) + maxHeadSize
+		if checkpointSize > maxBlockSize {
 			w.log.Error("the audit has more chains than a checkpoint can name", "chain", name)
 			continue
 		}
 		heads[name] = blockRef{b.N, m.Sequence, hashOf(m.Data)}
+
 		if sig != nil && b.Signer == w.signer && hasValidSignature(m.Data, b.Signer, sig) {
 			covered[name] = max(covered[name], b.N)
 			for other, ref := range b.Heads {
@@ -110,6 +120,8 @@ func (w *Writer) readHeads(ctx context.Context) (heads map[string]blockRef, due 
 			}
 		}
 	}
+
+	// Compare the heads with those read earlier, to detect a rewritten stream.
 	for name, known := range w.knownHeads {
 		head, exists := heads[name]
 		removed := !exists || head.N < known.N
@@ -117,25 +129,27 @@ func (w *Writer) readHeads(ctx context.Context) (heads map[string]blockRef, due 
 		if known.Seq >= info.State.FirstSeq && (removed || replaced) {
 			w.log.Error("somebody rewrote the audit: a block is missing", "instance", name, "n", known.N, "seq", known.Seq)
 			heads[name] = known
-			due = true
+			isDue = true
 		}
 	}
 	w.knownHeads = maps.Clone(heads)
+
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for name, ref := range heads {
 		w.covered[name] = max(w.covered[name], covered[name])
-		due = due || ref.N > w.covered[name]
+		isDue = isDue || ref.N > w.covered[name]
 	}
-	if !due {
+
+	if !isDue {
 		w.coveredExtent = extent
-		w.coveredAt = is.State.LastTime
+		w.coveredAt = cachedInfo.State.LastTime
 	}
-	return heads, due, nil
+	return heads, isDue, nil
 }
 
 // SeedSigner returns a Signer that uses the nkey seed in file. It reads the file for each signature and then wipes the
-// seed from memory, as the NATS connections of unibus programs do.
+// seed from memory, as the NATS connections of unibus do.
 func SeedSigner(file string) Signer { return seedSigner(file) }
 
 type seedSigner string

@@ -38,35 +38,42 @@ func entryLinePrefix(seq uint64, index int, instance string) []byte {
 	return fmt.Appendf(nil, `{"seq":%d,"index":%d,"instance":"%s",`, seq, index, instance)
 }
 
-// ExportLines converts a stored audit message to the JSON lines of an export file: one per entry, and one for the block.
+// ExportLines converts a stored audit message to the JSON lines of an export file: one for each entry, and a last one
+// for the rest of the block. A message that can't be restored exactly from such lines is exported as a single line of
+// raw bytes.
 func ExportLines(m bus.AuditBlock) []byte {
 	var b block[json.RawMessage]
-	line, signature, _ := bytes.Cut(m.Data, []byte("\n"))
-	if json.Unmarshal(line, &b) == nil {
+	jsonLine, signature, _ := bytes.Cut(m.Data, []byte("\n"))
+	if json.Unmarshal(jsonLine, &b) == nil {
+		// Each entry's line is its JSON object, with the entry's position inserted as the first fields.
 		var out []byte
-		for i, e := range b.Entries {
-			out = append(append(out, entryLinePrefix(m.Seq, i, b.Instance)...), bytes.TrimPrefix(e, []byte("{"))...)
+		for i, entry := range b.Entries {
+			out = append(append(out, entryLinePrefix(m.Seq, i, b.Instance)...), bytes.TrimPrefix(entry, []byte("{"))...)
 			out = append(out, '\n')
 		}
+
 		b.Entries = nil
-		rest, err := json.Marshal(b)
+		blockJSON, err := json.Marshal(b)
 		if err == nil {
-			out = appendLine(out, blockLine{Seq: m.Seq, Block: rest, Signature: string(signature)})
+			out = appendLine(out, blockLine{Seq: m.Seq, Block: blockJSON, Signature: string(signature)})
 		}
-		if back, err := parseLines(out); err == nil && back.Subject == m.Subject && bytes.Equal(back.Data, m.Data) {
+
+		// Use the lines only if they convert back to the same message.
+		if restored, err := parseLines(out); err == nil && restored.Subject == m.Subject && bytes.Equal(restored.Data, m.Data) {
 			return out
 		}
 	}
 	return appendLine(nil, blockLine{Seq: m.Seq, Subject: m.Subject, Raw: m.Data})
 }
 
-func appendLine(to []byte, l blockLine) []byte {
+func appendLine(dst []byte, l blockLine) []byte {
 	line, _ := json.Marshal(l) // its JSON is valid
-	return append(append(to, line...), '\n')
+	return append(append(dst, line...), '\n')
 }
 
-// parseBlockLine parses a line of an export file. ends reports whether it is a blockLine, which ends a message.
-func parseBlockLine(line []byte) (l blockLine, ends bool) {
+// parseBlockLine parses a line of an export file. isBlockLine reports whether it is the last line of a message, as
+// opposed to an entry.
+func parseBlockLine(line []byte) (l blockLine, isBlockLine bool) {
 	return l, json.Unmarshal(line, &l) == nil && (l.Block != nil || l.Subject != "")
 }
 
@@ -78,50 +85,58 @@ func isEntryLine(line []byte, index int) bool {
 
 var errLinesModified = errors.New("they are not as they were written")
 
-// parseLines converts the lines of one message back to the stored message. It is the inverse of ExportLines.
+// parseLines converts the export file lines of one message back to the stored message. It is the inverse of
+// ExportLines.
 func parseLines(text []byte) (m bus.AuditBlock, err error) {
 	lines := bytes.Split(bytes.TrimSuffix(text, []byte("\n")), []byte("\n"))
-	end, ends := parseBlockLine(lines[len(lines)-1])
-	if !ends {
+	lastLine, isBlockLine := parseBlockLine(lines[len(lines)-1])
+	if !isBlockLine {
 		return m, errLinesModified
 	}
-	if end.Block == nil {
-		return bus.AuditBlock{Seq: end.Seq, Subject: end.Subject, Data: end.Raw}, nil
+
+	if lastLine.Block == nil {
+		return bus.AuditBlock{Seq: lastLine.Seq, Subject: lastLine.Subject, Data: lastLine.Raw}, nil // the message was exported as raw bytes
 	}
+
+	// Put the entries back into the block, without the position fields that the export added.
 	var b block[json.RawMessage]
-	if err := json.Unmarshal(end.Block, &b); err != nil {
+	if err := json.Unmarshal(lastLine.Block, &b); err != nil {
 		return m, err
 	}
 	for i, line := range lines[:len(lines)-1] {
-		entry, ours := bytes.CutPrefix(line, entryLinePrefix(end.Seq, i, b.Instance))
-		if !ours {
+		entry, hasPrefix := bytes.CutPrefix(line, entryLinePrefix(lastLine.Seq, i, b.Instance))
+		if !hasPrefix {
 			return m, errLinesModified
 		}
 		b.Entries = append(b.Entries, append([]byte("{"), entry...))
 	}
+
 	data, err := json.Marshal(b)
-	if end.Signature != "" {
-		data = append(append(data, '\n'), end.Signature...)
+	if lastLine.Signature != "" {
+		data = append(append(data, '\n'), lastLine.Signature...)
 	}
-	return bus.AuditBlock{Seq: end.Seq, Subject: mainStream.prefix + b.Instance, Data: data}, err
+	return bus.AuditBlock{Seq: lastLine.Seq, Subject: mainStream.prefix + b.Instance, Data: data}, err
 }
 
-// LastCompleteMessage returns the sequence number of the last complete message in the tail of an export file, and the number of bytes
-// after it. seq is 0 if there is none.
-func LastCompleteMessage(end []byte) (seq uint64, more int) {
-	for more = 0; more < len(end); {
-		at := bytes.LastIndexByte(end[:len(end)-more], '\n')
-		if at < 0 {
+// LastCompleteMessage finds the last complete message in tail, the final bytes of an audit export file. It returns the
+// message's sequence number and the number of bytes that follow it. If there is no complete message, it returns 0 and
+// len(tail).
+func LastCompleteMessage(tail []byte) (seq uint64, trailingBytes int) {
+	// Scan backwards, line by line, for the block line that ends a message.
+	for trailingBytes = 0; trailingBytes < len(tail); {
+		lineEnd := bytes.LastIndexByte(tail[:len(tail)-trailingBytes], '\n')
+		if lineEnd < 0 {
 			break
 		}
-		more = len(end) - at - 1
-		begin := bytes.LastIndexByte(end[:at], '\n') + 1
-		if l, ends := parseBlockLine(end[begin:at]); ends {
-			return l.Seq, more
+
+		trailingBytes = len(tail) - lineEnd - 1
+		lineStart := bytes.LastIndexByte(tail[:lineEnd], '\n') + 1
+		if line, isBlockLine := parseBlockLine(tail[lineStart:lineEnd]); isBlockLine {
+			return line.Seq, trailingBytes
 		}
-		more = len(end) - begin
+		trailingBytes = len(tail) - lineStart
 	}
-	return 0, len(end)
+	return 0, len(tail)
 }
 
 // FileReport is the result of verifying audit export files.
@@ -129,15 +144,15 @@ type FileReport struct {
 	bus.AuditReport
 	ProvenUntil  *time.Time `json:"proven_until"`            // time of the last checkpoint; null if there is none
 	UnprovenFrom uint64     `json:"unproven_from,omitempty"` // sequence of the first lines that no checkpoint covers yet
-	Unfinished   int        `json:"unfinished,omitempty"`    // last lines of a message that is not whole
+	Unfinished   int        `json:"unfinished,omitempty"`    // number of trailing lines that belong to an incomplete message
 }
 
 // FileVerifier verifies audit export files. Call Read for each file, the oldest first.
 type FileVerifier struct {
 	verifier       *verifier
-	pending        []byte // lines since the last whole message
+	pending        []byte // lines since the last complete message
 	pendingLineNum int    // line number of the first pending line
-	name           string
+	fileName       string
 	signers        []string
 	earlierReport  *FileReport // report on the audit logs before the last RestartLine
 }
@@ -149,17 +164,20 @@ func NewFileVerifier(signers []string) *FileVerifier {
 	return f
 }
 
-// restart handles a RestartLine by verifying the lines after it as a separate audit log. It reports a finding if any
-// messages came before, because the line is unsigned and could hide a truncation of the old log.
+// restart handles a RestartLine at the given line number, after which the file contains a new audit log that is
+// verified separately. If any messages came before, it reports a finding, because the line is unsigned and could hide a
+// truncation of the old log.
 func (f *FileVerifier) restart(line int) {
 	f.reportIncomplete()
 	f.pendingLineNum = line + 1
 	if f.verifier.report.LastSeq == 0 {
-		return
+		return // there is no earlier log
 	}
+
 	f.verifier.addFinding(0, "", 0,
 		"line %d of %s: a new audit log begins, as after a restore, and nothing proves that the old one ended at sequence %d. "+
-			"Verify the lines before and after it as two files", line, f.name, f.verifier.report.LastSeq)
+			"Verify the lines before and after it as two files", line, f.fileName, f.verifier.report.LastSeq)
+
 	report := f.Report()
 	f.earlierReport = &report
 	f.verifier = NewFileVerifier(f.signers).verifier
@@ -168,41 +186,49 @@ func (f *FileVerifier) restart(line int) {
 // maxLineSize is an upper bound for the length of a line, in bytes.
 const maxLineSize = 1 << 20
 
-// Read reads a file to its end. It returns only I/O errors; verification failures are in the report.
+// Read verifies one audit export file, reading it to its end. name identifies the file in findings. Read returns only
+// I/O errors; verification failures appear in the report.
 func (f *FileVerifier) Read(name string, file io.Reader) error {
 	f.reportIncomplete()
-	f.name = name
+	f.fileName = name
 	f.pendingLineNum = 1
+
 	lines := bufio.NewScanner(file)
 	lines.Buffer(nil, maxLineSize)
 	lines.Split(scanLinesKeepNewline)
-	for n := 1; lines.Scan(); n++ {
+
+	for lineNum := 1; lines.Scan(); lineNum++ {
 		line := lines.Bytes()
 		if string(line) == RestartLine {
-			f.restart(n)
+			f.restart(lineNum)
 			continue
 		}
-		before := bytes.Count(f.pending, []byte("\n"))
+
+		// Collect a message's entry lines until its block line, or an unexpected line, arrives.
+		entryIndex := bytes.Count(f.pending, []byte("\n"))
 		f.pending = append(f.pending, line...)
 		if !bytes.HasSuffix(line, []byte("\n")) {
 			break // somebody may be writing the last line
 		}
-		_, ends := parseBlockLine(line)
-		if !ends && isEntryLine(line, before) {
+		_, isBlockLine := parseBlockLine(line)
+		if !isBlockLine && isEntryLine(line, entryIndex) {
 			continue
 		}
+
+		// Rebuild the stored message. Exporting it again must reproduce the lines exactly.
 		m, err := parseLines(f.pending)
 		if err == nil && !bytes.Equal(ExportLines(m), f.pending) {
 			err = errLinesModified
 		}
 		if err != nil {
 			f.verifier.addFinding(m.Seq, "", 0, "lines %d to %d of %s: somebody changed, added, removed or moved one: %s",
-				f.pendingLineNum, n, name, sanitizeText(err.Error()))
+				f.pendingLineNum, lineNum, name, sanitizeText(err.Error()))
 		} else {
 			f.verifier.checkFileMessage(m)
 		}
+
 		f.pending = f.pending[:0]
-		f.pendingLineNum = n + 1
+		f.pendingLineNum = lineNum + 1
 	}
 	return lines.Err()
 }
@@ -218,42 +244,50 @@ func scanLinesKeepNewline(data []byte, atEOF bool) (advance int, token []byte, e
 	return 0, nil, nil
 }
 
-// reportIncomplete reports a finding for leftover lines of an incomplete message when another file follows.
+// reportIncomplete adds a finding for any lines left over from an incomplete message, and discards them. It is called
+// when another file or audit log begins.
 func (f *FileVerifier) reportIncomplete() {
 	if len(f.pending) > 0 {
 		f.verifier.addFinding(0, "", 0,
-			"the lines of %s from %d on belong to no whole block: somebody added or removed some", f.name, f.pendingLineNum)
+			"the lines of %s from %d on belong to no whole block: somebody added or removed some", f.fileName, f.pendingLineNum)
 		f.pending = nil
 	}
 }
 
-// Report returns the result of verifying the files read so far.
+// Report returns the result of verifying the files read so far, including how far signed checkpoints confirm them.
 func (f *FileVerifier) Report() FileReport {
 	v := f.verifier
-	out := FileReport{Unfinished: bytes.Count(f.pending, []byte("\n"))}
+
+	// Count the lines of an incomplete last message. The last of them may lack its newline.
+	report := FileReport{Unfinished: bytes.Count(f.pending, []byte("\n"))}
 	if n := len(f.pending); n > 0 && f.pending[n-1] != '\n' {
-		out.Unfinished++
+		report.Unfinished++
 	}
+
+	// Work out how far the checkpoints reach.
 	for _, name := range slices.Sorted(maps.Keys(v.chains)) {
 		v.checkUncovered(name, v.chains[name])
 	}
-	out.UnprovenFrom = v.firstUncovered
+	report.UnprovenFrom = v.firstUncovered
 	if !v.lastCheckpointAt.IsZero() {
-		out.ProvenUntil = &v.lastCheckpointAt
+		report.ProvenUntil = &v.lastCheckpointAt
 	} else {
 		v.addFinding(0, "", 0, "no checkpoint is signed by a trusted key, so nothing is proven")
 	}
-	out.AuditReport = v.finish()
+
+	report.AuditReport = v.finish()
+
+	// Merge in the results for audit logs before a RestartLine. Such a restart is always a finding.
 	if earlier := f.earlierReport; earlier != nil {
-		out.OK = false
-		out.Findings = slices.Concat(earlier.Findings, out.Findings)
-		out.Notes = slices.Concat(earlier.Notes, out.Notes)
-		out.Blocks += earlier.Blocks
-		out.Entries += earlier.Entries
-		out.Dropped += earlier.Dropped
-		out.Checkpoints += earlier.Checkpoints
+		report.OK = false
+		report.Findings = slices.Concat(earlier.Findings, report.Findings)
+		report.Notes = slices.Concat(earlier.Notes, report.Notes)
+		report.Blocks += earlier.Blocks
+		report.Entries += earlier.Entries
+		report.Dropped += earlier.Dropped
+		report.Checkpoints += earlier.Checkpoints
 	}
-	return out
+	return report
 }
 
 // checkFileMessage verifies the next audit message of an export file, and reports a finding if it is out of order.
@@ -265,28 +299,31 @@ func (v *verifier) checkFileMessage(m bus.AuditBlock) {
 	if last := v.report.LastSeq; m.Seq <= last {
 		v.addFinding(m.Seq, "", 0, "out of order: sequence %d comes after %d", m.Seq, last)
 		v.checkMessage(m.Seq, m.Subject, m.Data)
-		v.report.LastSeq = last
+		v.report.LastSeq = last // checkMessage has moved it backwards
 		return
 	}
 	v.checkMessage(m.Seq, m.Subject, m.Data)
 }
 
-// checkUncovered checks the blocks of chain c that no signed checkpoint covers. A recent block is only noted as
-// unverified. A block that later checkpoints should have covered is reported as forged.
+// checkUncovered checks the first block of the named chain that no signed checkpoint covers. If later checkpoints
+// should have covered the block, it is reported as forged. Otherwise it may just be recent, and only v.firstUncovered
+// is updated.
 func (v *verifier) checkUncovered(name string, c *chain) {
-	i, known := c.findBlock(c.covered)
-	if known {
+	// Find the block after the newest covered one.
+	i, found := c.findBlock(c.covered)
+	if found {
 		i++
 	}
 	if i == len(c.blocks) {
+		return // all blocks are covered
+	}
+
+	uncovered := c.blocks[i]
+	if uncovered.Seq < v.coveredBelow && !c.broken {
+		v.addFinding(uncovered.Seq, name, uncovered.N, "no checkpoint covers block %d, and later ones should: somebody added it", uncovered.N)
 		return
 	}
-	b := c.blocks[i]
-	if b.Seq < v.coveredBelow && !c.broken {
-		v.addFinding(b.Seq, name, b.N, "no checkpoint covers block %d, and later ones should: somebody added it", b.N)
-		return
-	}
-	if v.firstUncovered == 0 || b.Seq < v.firstUncovered {
-		v.firstUncovered = b.Seq
+	if v.firstUncovered == 0 || uncovered.Seq < v.firstUncovered {
+		v.firstUncovered = uncovered.Seq
 	}
 }

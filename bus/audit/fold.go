@@ -9,14 +9,14 @@ import (
 )
 
 const (
-	// The writer folds repeated entries into a summary. Of the equal entries within a foldWindow, it writes the first few
-	// in full, plus the first from each of a few addresses. One summary entry reports the number of the rest. Otherwise a
-	// client that repeats a request in a loop would push older entries out of the stream.
-	foldWindow    = time.Minute
-	maxUnfolded   = 16       // equal entries that are written in full
-	maxFoldAddrs  = 8        // addresses whose first entry is written even beyond maxUnfolded
-	maxFolds      = 16 << 10 // enough for all users of a large cluster to log in at one node
-	sweepInterval = 5 * time.Second
+	// The writer folds repeated entries into a summary. Of the equal entries within a repeatWindow, it writes the first
+	// few in full, plus the first from each of a few addresses. One summary entry reports the number of the rest.
+	// Otherwise a client that repeats a request in a loop would push older entries out of the stream.
+	repeatWindow   = time.Minute
+	maxFullRepeats = 16       // equal entries that are written in full
+	maxRepeatAddrs = 8        // addresses whose first entry is written even beyond maxFullRepeats
+	maxCounters    = 16 << 10 // enough for all users of a large cluster to log in at one node
+	sweepInterval  = 5 * time.Second
 )
 
 // entryQuota is a token bucket limit on the audit entries that one instance writes for one actor. burst is the bucket
@@ -51,33 +51,34 @@ func changesAccess(e bus.AuditEntry) bool {
 		!slices.Contains(nonAccessActions, e.Action)
 }
 
-// foldKey identifies a group of repeated audit entries that are summarized (folded) together. It omits the name of an
-// unauthenticated caller, because anybody can invent names.
-type foldKey struct {
+// repeatKey identifies a group of repeated audit entries that are counted and summarized together. It omits the name of
+// an unauthenticated caller, because anybody can invent names.
+type repeatKey struct {
 	kind                bus.AuditKind
 	action, actor, user string
 	room                bus.RoomID
 	result              string
 	code                bus.Code
-	detail              string // set for attempts only
+	detail              string // set for attempts, accepted logins and changes of shares
 	stream              string
 }
 
 // window returns the period over which entries with this key are collected into one summary. A key that has only an actor
 // collects that actor's over-quota entries, and has a longer period.
-func (k foldKey) window() time.Duration {
+func (k repeatKey) window() time.Duration {
 	if k.action == "" {
 		return overQuotaWindow
 	}
-	return foldWindow
+	return repeatWindow
 }
 
-type foldedEntries struct {
+// repeatCounter counts the entries with one repeatKey until its window expires.
+type repeatCounter struct {
 	expires    time.Time
-	written    int
-	addrs      []string
-	suppressed uint64
-	lastEntry  bus.AuditEntry
+	written    int            // entries that were let through in full
+	addrs      []string       // client addresses that have had an entry written
+	suppressed uint64         // entries that were only counted
+	lastEntry  bus.AuditEntry // the template for the summary entry
 }
 
 // tokenBucket is the token bucket with an actor's remaining quota.
@@ -86,91 +87,106 @@ type tokenBucket struct {
 	updatedAt time.Time
 }
 
-func (t *tokenBucket) refill(b entryQuota, now time.Time) {
-	t.tokens = min(b.burst, t.tokens+b.rate*now.Sub(t.updatedAt).Seconds())
+func (t *tokenBucket) refill(quota entryQuota, now time.Time) {
+	t.tokens = min(quota.burst, t.tokens+quota.rate*now.Sub(t.updatedAt).Seconds())
 	t.updatedAt = now
 }
 
-// suppressLocked reports whether e should be counted instead of written, because it is a repetition or exceeds its actor's
-// quota. A summary entry follows after a minute for repetitions, or after an hour for over-quota entries. The caller must
-// hold a.mu.
+// suppressLocked reports whether the audit entry e should only be counted instead of written, because it repeats
+// earlier entries or exceeds its actor's quota. The count is written later in a summary entry: after a minute for
+// repeats, or after an hour for the quota. The caller must hold w.mu.
 func (w *Writer) suppressLocked(e bus.AuditEntry, now time.Time) bool {
-	k := foldKey{kind: e.Kind, action: e.Action, actor: e.Actor, user: e.User, room: e.Room, result: e.Result, code: e.Code}
-	repeats := false
+	// Decide whether repeats of e are limited, and which fields make another entry a repeat.
+	key := repeatKey{kind: e.Kind, action: e.Action, actor: e.Actor, user: e.User, room: e.Room, result: e.Result, code: e.Code}
+	limitRepeats := false
 	switch {
 	case e.Code == bus.Unauthenticated:
-		k.actor = ""
-		k.user = ""
-		repeats = true
+		// Anybody can invent a name, so all unauthenticated callers count as one.
+		key.actor = ""
+		key.user = ""
+		limitRepeats = true
 	case e.Kind == bus.AuditAttempt:
-		k.detail = e.Detail
-		k.stream = e.Stream // Detail may have only the beginning of a long name
-		repeats = true
-	case e.Kind == bus.AuditOutcome: // effective changes are written in full, except in the stream of access changes, which nobody may fill
+		key.detail = e.Detail
+		key.stream = e.Stream // Detail may have only the beginning of a long name
+		limitRepeats = true
+	case e.Kind == bus.AuditOutcome:
 		if e.Action == bus.AuditShareAdd || e.Action == bus.AuditShareRemove { // only the detail tells one share from another
-			k.detail = e.Detail
+			key.detail = e.Detail
 		}
-		repeats = e.Result == "already" || e.Result == "refused" || w.accessWriter == nil
+
+		// Changes that took effect are written in full, except by the writer of the access stream (which has no
+		// accessWriter), because nobody may fill that stream.
+		limitRepeats = e.Result == "already" || e.Result == "refused" || w.accessWriter == nil
 	case e.Kind == bus.AuditConnect && e.Result == "allow": // logins to one account must not hide those to another
-		k.detail = e.Detail
-		repeats = true
+		key.detail = e.Detail
+		limitRepeats = true
 	case e.Kind == bus.AuditConnect, e.Kind == bus.AuditDenial:
-		repeats = true
+		limitRepeats = true
 	}
-	if repeats {
-		f := w.foldLocked(k, now)
-		if f == nil {
+
+	// Write the first few repeats, and the first from each new address. Count the rest.
+	if limitRepeats {
+		counter := w.counterLocked(key, now)
+		if counter == nil {
+			// There are too many counters. Changes are still written, but other entries are dropped.
 			if e.Kind == bus.AuditAttempt || e.Kind == bus.AuditOutcome {
 				return false
 			}
 			w.dropLocked(1, now)
 			return true
 		}
-		f.lastEntry = e
-		newAddr := len(f.addrs) < maxFoldAddrs && !slices.Contains(f.addrs, e.From)
-		if newAddr {
-			f.addrs = append(f.addrs, e.From)
+
+		counter.lastEntry = e
+		isNewAddr := len(counter.addrs) < maxRepeatAddrs && !slices.Contains(counter.addrs, e.From)
+		if isNewAddr {
+			counter.addrs = append(counter.addrs, e.From)
 		}
-		if f.written >= maxUnfolded && !newAddr {
-			f.suppressed++
+		if counter.written >= maxFullRepeats && !isNewAddr {
+			counter.suppressed++
 			return true
 		}
-		f.written++
+		counter.written++
 	}
-	if w.isQuotaExempt(k.actor) || w.takeQuotaLocked(k.actor, now) {
+
+	// Charge the actor's quota. The entries over the quota share one counter for each actor.
+	if w.isQuotaExempt(key.actor) || w.takeQuotaLocked(key.actor, now) {
 		return false
 	}
-	f := w.foldLocked(foldKey{actor: k.actor}, now)
-	if f == nil {
-		return false
+	overQuota := w.counterLocked(repeatKey{actor: key.actor}, now)
+	if overQuota == nil {
+		return false // there are too many counters, so write the entry
 	}
-	f.lastEntry = e
-	f.suppressed++
+	overQuota.lastEntry = e
+	overQuota.suppressed++
 	return true
 }
 
-// foldLocked returns the counter of repeated entries for k, creating it if needed. It returns nil if there are already
-// maxFolds counters. The caller must hold a.mu.
-func (w *Writer) foldLocked(k foldKey, now time.Time) *foldedEntries {
-	f := w.folds[k]
-	if f != nil && !now.Before(f.expires) {
-		w.flushFoldLocked(k, f, now)
-		f = nil
+// counterLocked returns the current counter of repeated audit entries for key. It flushes an expired counter, and
+// creates a new one if needed. It returns nil if there are already maxCounters counters. The caller must hold w.mu.
+func (w *Writer) counterLocked(key repeatKey, now time.Time) *repeatCounter {
+	counter := w.folds[key]
+	if counter != nil && !now.Before(counter.expires) {
+		w.flushCounterLocked(key, counter, now)
+		counter = nil
 	}
-	if f != nil {
-		return f
+	if counter != nil {
+		return counter
 	}
-	if len(w.folds) >= maxFolds && now.Sub(w.lastSweep) >= time.Second { // a sweep for each entry would take all processor time
-		w.sweepLocked(now, false)
+
+	// Try to make space, but at most once a second, because a sweep for each entry would use all CPU time.
+	if len(w.folds) >= maxCounters && now.Sub(w.lastSweep) >= time.Second {
+		w.sweepCountersLocked(now, false /* flushAll */)
 	}
-	if len(w.folds) >= maxFolds {
+	if len(w.folds) >= maxCounters {
 		return nil
 	}
-	f = &foldedEntries{expires: now.Add(k.window())}
-	w.folds[k] = f
-	return f
+
+	counter = &repeatCounter{expires: now.Add(key.window())}
+	w.folds[key] = counter
+	return counter
 }
 
+// quota returns the per-actor limit for the Writer's stream. Only the main stream's Writer has an accessWriter.
 func (w *Writer) quota() entryQuota {
 	if w.accessWriter == nil {
 		return accessStreamQuota
@@ -178,17 +194,18 @@ func (w *Writer) quota() entryQuota {
 	return mainStreamQuota
 }
 
-// takeQuotaLocked charges one entry to an actor's quota, and reports whether the
-// quota allows it. The caller holds mu.
+// takeQuotaLocked charges one audit entry to an actor's token bucket, and reports whether the quota allows it. The
+// caller must hold w.mu.
 func (w *Writer) takeQuotaLocked(actor string, now time.Time) bool {
 	bucket := w.quotas[actor]
 	if bucket == nil {
-		if len(w.quotas) >= maxFolds {
-			return true // with so many actors at once no single one can fill the stream
+		if len(w.quotas) >= maxCounters {
+			return true // don't track the actor: with so many at once, no single one can fill the stream
 		}
 		bucket = &tokenBucket{w.quota().burst, now}
 		w.quotas[actor] = bucket
 	}
+
 	if bucket.refill(w.quota(), now); bucket.tokens < 1 {
 		return false
 	}
@@ -196,42 +213,46 @@ func (w *Writer) takeQuotaLocked(actor string, now time.Time) bool {
 	return true
 }
 
-// flushFoldLocked removes the counter f of repeated entries, and queues a summary entry if any were suppressed. The caller
-// must hold a.mu.
-func (w *Writer) flushFoldLocked(k foldKey, f *foldedEntries, now time.Time) {
-	delete(w.folds, k)
-	if f.suppressed == 0 {
+// flushCounterLocked removes a counter of repeated audit entries. If it has suppressed any entries, a summary entry
+// with their number is queued. The caller must hold w.mu.
+func (w *Writer) flushCounterLocked(key repeatKey, counter *repeatCounter, now time.Time) {
+	delete(w.folds, key)
+	if counter.suppressed == 0 {
 		return
 	}
-	e := f.lastEntry
-	e.Detail = fmt.Sprintf("%d more like this within %s", f.suppressed, k.window())
-	if k.action == "" {
-		e.Detail = fmt.Sprintf("%d more of this actor, of any kind, within %s", f.suppressed, k.window())
+
+	summary := counter.lastEntry
+	summary.Detail = fmt.Sprintf("%d more like this within %s", counter.suppressed, key.window())
+	if key.action == "" { // the key has only an actor, so it counts entries over the quota
+		summary.Detail = fmt.Sprintf("%d more of this actor, of any kind, within %s", counter.suppressed, key.window())
 	}
+
 	if w.queuedNotes == maxQueued {
-		w.dropLocked(f.suppressed, now)
+		w.dropLocked(counter.suppressed, now)
 		return
 	}
-	w.noteLocked(e, now)
+	w.noteLocked(summary, now)
 }
 
-// sweepLocked flushes the counters of repeated entries whose window has ended, or every counter if all is true. It also
-// forgets actors whose quota has refilled completely. The caller must hold a.mu.
-func (w *Writer) sweepLocked(now time.Time, all bool) {
+// sweepCountersLocked flushes the counters of repeated audit entries whose window has ended, or every counter if
+// flushAll is true. It also forgets actors whose quota has refilled completely. The caller must hold w.mu.
+func (w *Writer) sweepCountersLocked(now time.Time, flushAll bool) {
 	w.lastSweep = now
 	for actor, bucket := range w.quotas {
 		if bucket.refill(w.quota(), now); bucket.tokens == w.quota().burst {
 			delete(w.quotas, actor)
 		}
 	}
-	for k, f := range w.folds {
-		if all || !now.Before(f.expires) {
-			w.flushFoldLocked(k, f, now)
+
+	for key, counter := range w.folds {
+		if flushAll || !now.Before(counter.expires) {
+			w.flushCounterLocked(key, counter, now)
 		}
 	}
 }
 
-// isQuotaExempt reports whether the entries of actor are written however many there are.
+// isQuotaExempt reports whether actor has no quota of audit entries. That applies to admins, to operators with direct
+// access, and to entries without an actor.
 func (w *Writer) isQuotaExempt(actor string) bool {
 	if actor == "" || actor == "direct" {
 		return true

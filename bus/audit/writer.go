@@ -63,7 +63,7 @@ type Writer struct {
 	queuedRecords int
 	oldestNoteAt  time.Time // since when a note, or the count of lost entries, waits
 	dropped       uint64    // lost entries that no block has counted yet
-	folds         map[foldKey]*foldedEntries
+	folds         map[repeatKey]*repeatCounter
 	quotas        map[string]*tokenBucket // rate limit of each actor
 	lastSweep     time.Time
 	failing       bool                // the newest block or attempt was not stored, so attempts are not folded
@@ -116,7 +116,7 @@ func NewWriter(cfg Config) *Writer {
 func newWriter(cfg Config, s auditStream) *Writer {
 	w := &Writer{
 		cfg: cfg, log: cfg.Log, stream: s, subject: s.prefix + cfg.Instance, wake: make(chan struct{}, 1),
-		folds: map[foldKey]*foldedEntries{}, quotas: map[string]*tokenBucket{}, covered: map[string]uint64{},
+		folds: map[repeatKey]*repeatCounter{}, quotas: map[string]*tokenBucket{}, covered: map[string]uint64{},
 		knownHeads: map[string]blockRef{},
 	}
 	if w.cfg.Now == nil {
@@ -295,7 +295,7 @@ func (w *Writer) Run(ctx context.Context) {
 	last, cancel := context.WithTimeout(context.WithoutCancel(ctx), stopTimeout)
 	defer cancel()
 	w.mu.Lock()
-	w.sweepLocked(w.cfg.Now(), true)
+	w.sweepCountersLocked(w.cfg.Now(), true)
 	w.mu.Unlock()
 	for last.Err() == nil && w.writeBlock(last) {
 	}
@@ -324,7 +324,7 @@ func (w *Writer) idleTime() time.Duration {
 		return 0
 	}
 	if now.Sub(w.lastSweep) >= sweepInterval {
-		w.sweepLocked(now, false)
+		w.sweepCountersLocked(now, false)
 	}
 	if w.oldestNoteAt.IsZero() {
 		return sweepInterval
