@@ -36,7 +36,8 @@ func localAccountCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
-// limitFlags returns a flag for each limit of an account, and --leaves. Each has the name of its key in the inventory.
+// limitFlags returns a flag for each limit of an account, and --leaves. Each flag has the name of its key in the
+// inventory. With showsDefaults, the help includes the defaults for a new account.
 func limitFlags(showsDefaults bool) (flags []cli.Flag) {
 	for _, limit := range applimit.All() {
 		usage := limit.Help
@@ -59,6 +60,8 @@ func missingLimitError() error {
 	return term.Usagef("there is nothing to change in the account. You must name a limit to set, using one of these flags: %s", term.JoinWithOr(flags))
 }
 
+// givenLimits returns the values of the limit flags and of --leaves that were set on the command line, by inventory
+// key.
 func givenLimits(c *cli.Context) map[string]string {
 	limits := map[string]string{}
 	for _, key := range applimit.Keys() {
@@ -75,9 +78,10 @@ func givenLimits(c *cli.Context) map[string]string {
 	return limits
 }
 
-func accountAddCommand(a *cmdutil.App, with inventoryFinder) *cli.Command {
+// accountAddCommand returns `account add`. withCluster adds the flags that select the cluster, and opens it.
+func accountAddCommand(a *cmdutil.App, withCluster inventoryFinder) *cli.Command {
 	var name bus.AppAccount
-	return with(a, cli.Command{
+	return withCluster(a, cli.Command{
 		Name: "add", ArgsUsage: "ACCOUNT", Usage: "create an application account",
 		Description: "Creates a NATS account with its own subjects, streams and limits. The command adds the account to the " +
 			"cluster's inventory (nodes.env) and applies the change. Clients stay connected. The exception is the first time you " +
@@ -85,10 +89,10 @@ func accountAddCommand(a *cmdutil.App, with inventoryFinder) *cli.Command {
 			"If the account already exists, only the limits that you specify are changed.\n\n" +
 			"   unibusctl account add shop\n" +
 			"   unibusctl account add shop --disk 5GB --streams 100",
-		Flags:  limitFlags(true),
+		Flags:  limitFlags(true /* showsDefaults */),
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&name, bus.ParseAppAccount)),
 	}, func(c *cli.Context, cluster inventoryedit.Cluster) error {
-		return runAccountPut(c, a, cluster, name, true)
+		return runAccountPut(c, a, cluster, name, true /* mayAdd */)
 	})
 }
 
@@ -100,16 +104,18 @@ func accountSetCommand(a *cmdutil.App) *cli.Command {
 			"nodes. Lowering a limit never deletes data.\n\n" +
 			"   unibusctl account set shop --disk 30GB\n" +
 			"   unibusctl account set shop --leaves",
-		Flags:  limitFlags(false),
+		Flags:  limitFlags(false /* showsDefaults */),
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&name, bus.ParseAppAccount)),
 	}, func(c *cli.Context, cluster inventoryedit.Cluster) error {
 		if len(givenLimits(c)) == 0 {
 			return missingLimitError()
 		}
-		return runAccountPut(c, a, cluster, name, false)
+		return runAccountPut(c, a, cluster, name, false /* mayAdd */)
 	})
 }
 
+// runAccountPut sets an account's limits from the command line, applies the change to the cluster and prints the
+// result. If the account doesn't exist, it is created if mayAdd is set, and is otherwise an error.
 func runAccountPut(c *cli.Context, a *cmdutil.App, cluster inventoryedit.Cluster, name bus.AppAccount, mayAdd bool) error {
 	var account inventory.Account
 	var isNew bool
@@ -123,6 +129,8 @@ func runAccountPut(c *cli.Context, a *cmdutil.App, cluster inventoryedit.Cluster
 	if err != nil {
 		return err
 	}
+
+	// The hints below are deferred so that they appear after the result.
 	result := map[string]any{"name": name, "limits": account.Limits, "added": isNew}
 	if account.AllowsLeaves {
 		result["leaves"] = true
@@ -140,9 +148,10 @@ func runAccountPut(c *cli.Context, a *cmdutil.App, cluster inventoryedit.Cluster
 	return a.PrintResult(result, "added %s", account.Row())
 }
 
-func accountRemoveCommand(a *cmdutil.App, with inventoryFinder) *cli.Command {
+// accountRemoveCommand returns `account remove`. withCluster adds the flags that select the cluster, and opens it.
+func accountRemoveCommand(a *cmdutil.App, withCluster inventoryFinder) *cli.Command {
 	var name bus.AppAccount
-	return with(a, cli.Command{
+	return withCluster(a, cli.Command{
 		Name: "remove", ArgsUsage: "ACCOUNT", Usage: "remove an application account",
 		Description: "Removes the account and disconnects its clients. You must first delete its streams and stop any sharing\n" +
 			"with other accounts.\n\n" +
@@ -159,9 +168,10 @@ func accountRemoveCommand(a *cmdutil.App, with inventoryFinder) *cli.Command {
 	})
 }
 
-func accountImportCommand(a *cmdutil.App, with inventoryFinder) *cli.Command {
+// accountImportCommand returns `account import`. withCluster adds the flags that select the cluster, and opens it.
+func accountImportCommand(a *cmdutil.App, withCluster inventoryFinder) *cli.Command {
 	var file string
-	return with(a, cli.Command{
+	return withCluster(a, cli.Command{
 		Name: "import", ArgsUsage: "FILE", Usage: "add accounts and shares from a file",
 		Description: "Adds the application accounts in FILE to the cluster, along with anything they share with each other. " +
 			"FILE contains ACCOUNT and SHARE lines in the format of nodes.env, and is usually written by `unibusctl migrate plan`. " +
@@ -183,6 +193,7 @@ func accountImportCommand(a *cmdutil.App, with inventoryFinder) *cli.Command {
 	})
 }
 
+// printImportedRows prints the accounts and shares that `account import` has added.
 func printImportedRows(a *cmdutil.App, rows inventory.AccountRows) error {
 	accounts := []map[string]any{}
 	var lines []string
@@ -193,6 +204,7 @@ func printImportedRows(a *cmdutil.App, rows inventory.AccountRows) error {
 	for _, share := range rows.Shares {
 		lines = append(lines, "share "+share.String())
 	}
+
 	if a.JSON {
 		return a.Print(map[string]any{"accounts": accounts, "shares": rows.Shares}, nil)
 	}

@@ -44,15 +44,15 @@ func BackupCommand(a *cmdutil.App) *cli.Command {
 }
 
 type backupCreateOptions struct {
-	out, dir       string
-	keepCount      int // number of backups to keep; 0 keeps all
-	membershipSeed string
-	busSeed        string
-	contents       backup.Contents
-	accounts       backup.AccountOptions
-	recipientsFile string
-	every          time.Duration // within which the next backup is expected
-	setsTimer      bool
+	out, dir        string
+	keepCount       int // number of backups to keep; 0 keeps all
+	membershipSeed  string
+	busSeed         string
+	contents        backup.Contents
+	accounts        backup.AccountOptions
+	recipientsFile  string
+	every           time.Duration // the time within which the next backup is expected
+	recordsSchedule bool          // tell the cluster to expect regular backups, so that it alerts if one is missed
 }
 
 func backupCreateCommand(a *cmdutil.App) *cli.Command {
@@ -101,8 +101,11 @@ func backupCreateCommand(a *cmdutil.App) *cli.Command {
 			case o.every != 0 && o.every < time.Second:
 				return term.Usagef("--every must be a duration such as 24h, or 0 to turn off the alert about missed backups")
 			}
-			isTimerOfNode := o.membershipSeed != "" && o.dir != ""
-			o.setsTimer = c.IsSet("every") || isTimerOfNode
+
+			// These two flags suggest that a timer on a node runs this command regularly.
+			isNodeTimer := o.membershipSeed != "" && o.dir != ""
+			o.recordsSchedule = c.IsSet("every") || isNodeTimer
+
 			recipients, err := readRecipients(c.StringSlice("recipient"), o.recipientsFile)
 			if err != nil {
 				return err
@@ -112,6 +115,8 @@ func backupCreateCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
+// readRecipients parses the age public keys that are given directly in keys and, unless file is "", in that file. At
+// least one key is required.
 func readRecipients(keys []string, file string) ([]age.Recipient, error) {
 	text := strings.Join(keys, "\n") + "\n"
 	if file != "" {
@@ -121,21 +126,26 @@ func readRecipients(keys []string, file string) ([]age.Recipient, error) {
 		}
 		text += string(data)
 	}
+
 	if strings.TrimSpace(text) == "" {
 		return nil, &term.UsageError{
 			Problem: "a backup needs a recipient (an age public key to encrypt to): set --recipient or --recipients-file",
 			Next:    "unibusctl backup key --out backup.key",
 		}
 	}
-	out, err := age.ParseRecipients(strings.NewReader(text))
+
+	recipients, err := age.ParseRecipients(strings.NewReader(text))
 	if err != nil {
 		return nil, bus.E(bus.Invalid, "the recipients cannot be used as age public "+
 			"keys for encryption: %w", err).WithHint("unibusctl backup key --out backup.key")
 	}
-	return out, nil
+	return recipients, nil
 }
 
+// runBackupCreate implements `backup create`. It writes an encrypted backup, prunes old ones, and records the backup in
+// the cluster. It starts again if a node fails midway, unless output may already have been written.
 func runBackupCreate(ctx context.Context, a *cmdutil.App, o backupCreateOptions, recipients []age.Recipient) (err error) {
+	// Log in, and sign the backup, with the membership service's key if it was given, or else with the operator's.
 	seed := o.membershipSeed
 	dial := cmdutil.DialMembership(a, o.membershipSeed)
 	if seed == "" {
@@ -145,71 +155,87 @@ func runBackupCreate(ctx context.Context, a *cmdutil.App, o backupCreateOptions,
 		seed = a.Settings.OpsSeed
 		dial = a.Endpoints().DialOps
 	}
+
+	// Messages and files of rooms are in another NATS account, which needs its own key.
 	busSeedPath := ""
 	if o.contents.Any() {
 		if busSeedPath, err = cmdutil.FindBusSeed(o.busSeed, seed, skipRoomDataHint); err != nil {
 			return err
 		}
 	}
+
 	if o.dir != "" {
 		o.out = filepath.Join(o.dir, backup.FileName(a.Now()))
 	}
-	to := backup.Target{Path: o.out, NameIfIncomplete: o.dir != ""}
+	destination := backup.Target{Path: o.out, NameIfIncomplete: o.dir != ""}
 	if o.out == "-" {
-		if to.Stdout, err = a.Stdout(); err != nil {
+		if destination.Stdout, err = a.Stdout(); err != nil {
 			return err
 		}
 	}
+
 	hasWritten := false
-	mayRepeat := func() bool { return !hasWritten }
-	return repeatWithRawState(ctx, a, dial, busSeedPath, mayRepeat, func(ctx context.Context, live *admin.Live, rooms *backup.Rooms) error {
+	mayRetry := func() bool { return !hasWritten }
+	return repeatWithRawState(ctx, a, dial, busSeedPath, mayRetry, func(ctx context.Context, live *admin.Live, rooms *backup.Rooms) error {
 		o.accounts.Login = accountLogin(ctx, a, live, seed)
-		if o.setsTimer { // first, so that a timer whose backups all fail is noticed too
+
+		// Record the schedule first, so that the cluster also notices a timer whose backups all fail.
+		if o.recordsSchedule {
 			noteInBackupRecord(ctx, a, live, func(r *backups.Record) { r.SetTimer(o.every, a.Now()) })
 		}
-		v, err := backup.Create(ctx, to, live.View, rooms, o.contents, o.accounts, recipients, audit.SeedSigner(seed))
-		hasWritten = err == nil || to.Stdout != nil
+
+		summary, err := backup.Create(ctx, destination, live.View, rooms, o.contents, o.accounts, recipients, audit.SeedSigner(seed))
+		hasWritten = err == nil || destination.Stdout != nil // stdout may have received partial output
 		if err == nil && o.keepCount > 0 {
-			v.Removed, err = backup.Prune(o.dir, o.keepCount, v.File, a.Now())
+			summary.Removed, err = backup.Prune(o.dir, o.keepCount, summary.File, a.Now())
 		}
 		if err != nil {
 			return err
 		}
-		omitted := omittedFromBackup(v, o.contents, o.accounts)
-		auditBackup(ctx, a, live, v, omitted, o.membershipSeed != "")
+
+		omitted := omittedFromBackup(summary, o.contents, o.accounts)
+		auditBackup(ctx, a, live, summary, omitted, o.membershipSeed != "")
+
+		// Only a complete backup counts for status and alerts.
 		if omitted == "" {
 			host, _ := os.Hostname()
-			created := &bus.BackupInfo{CreatedAt: v.CreatedAt, Host: host, Bytes: v.Bytes}
+			created := &bus.BackupInfo{CreatedAt: summary.CreatedAt, Host: host, Bytes: summary.Bytes}
 			noteInBackupRecord(ctx, a, live, func(r *backups.Record) { r.Created = created })
 		}
-		return cmp.Or(printBackup(a, v, "wrote"), v.IncompleteError())
+		return cmp.Or(printBackup(a, summary, "wrote"), summary.IncompleteError())
 	})
 }
 
+// printBackup prints a backup's summary and any warnings about its contents. verb says what was done, such as "wrote".
 func printBackup(a *cmdutil.App, summary backup.Summary, verb string) error {
 	defer warnOfOmissions(a, summary.Accounts)
 	if a.JSON {
 		return a.Print(summary, nil)
 	}
-	words := []string{}
+
+	// List each part with its number of records, except that rooms and accounts are summarized.
+	contents := []string{}
 	for _, p := range summary.Parts {
 		if !backup.IsRoomPart(p.Part) && !backup.IsAccountPart(p.Part) {
-			words = append(words, fmt.Sprintf("%s %d", p.Part, p.Records))
+			contents = append(contents, fmt.Sprintf("%s %d", p.Part, p.Records))
 		}
 	}
-	if verb := backup.SummarizeRooms(summary.Contents); verb != "" {
-		words = append(words, verb)
+	if rooms := backup.SummarizeRooms(summary.Contents); rooms != "" {
+		contents = append(contents, rooms)
 	}
 	if streams := backup.SummarizeAccounts(summary.Accounts); streams != "" {
-		words = append(words, streams)
+		contents = append(contents, streams)
 	}
-	a.Printf("%s %s: %d bytes, taken %s, signed by %s", verb, summary.File, summary.Bytes, summary.CreatedAt.UTC().Format(time.RFC3339), summary.Signer)
-	if len(words) > 0 {
-		a.Printf("holds %s", strings.Join(words, ", "))
+
+	a.Printf("%s %s: %d bytes, taken %s, signed by %s", verb, summary.File, summary.Bytes,
+		summary.CreatedAt.UTC().Format(time.RFC3339), summary.Signer)
+	if len(contents) > 0 {
+		a.Printf("holds %s", strings.Join(contents, ", "))
 	}
 	for _, r := range summary.Removed {
 		a.Printf("removed %s", r)
 	}
+
 	for _, d := range summary.Differences {
 		a.Infof("WARNING: the replicas differ in stream %s: %s. The affected data was backed up from another node instead. To "+
 			"compare all replicas, run: unibusctl cluster check --deep", d.Stream, d.Found)
@@ -221,47 +247,51 @@ func printBackup(a *cmdutil.App, summary backup.Summary, verb string) error {
 	return nil
 }
 
+// readIdentities reads the age private keys in file.
 func readIdentities(file string) ([]age.Identity, error) {
 	data, err := bus.ReadSecret(file)
 	if err != nil {
 		return nil, err
 	}
 	defer clear(data)
-	out, err := age.ParseIdentities(bytes.NewReader(data))
+
+	identities, err := age.ParseIdentities(bytes.NewReader(data))
 	if err != nil {
 		return nil, bus.E(bus.Invalid, "file %s does not contain an age key (AGE-SECRET-KEY-...)", file)
 	}
-	return out, nil
+	return identities, nil
 }
 
 func backupVerifyCommand(a *cmdutil.App) *cli.Command {
-	var o backupSource
+	var source backupSource
 	return &cli.Command{
 		Name: "verify", ArgsUsage: "FILE", Usage: "check a backup and its signature",
 		Description: "Checks that a backup file is intact and was signed by your cluster. The signature covers the whole file,\n" +
 			"so you don't need the decryption key for this.\n\n" +
 			"To also decrypt the backup and check its contents, pass the backup key with --age-identity.\n\n" +
 			"   unibusctl backup verify unibus.backup",
-		Flags:  backupReadFlags(&o),
-		Before: cmdutil.ParseArgs(cmdutil.StringArg(&o.path)),
+		Flags:  backupReadFlags(&source),
+		Before: cmdutil.ParseArgs(cmdutil.StringArg(&source.path)),
 		Action: func(c *cli.Context) error {
 			ctx := longwork.WithLog(c.Context, a.Infof)
-			f, err := openVerifiedBackup(ctx, a, o)
+			f, err := openVerifiedBackup(ctx, a, source)
 			if err != nil {
 				return err
 			}
 			defer f.Close()
-			v, err := backup.Verify(ctx, o.path, f, o.keys)
+
+			summary, err := backup.Verify(ctx, source.path, f, source.keys)
 			if err != nil {
 				return err
 			}
-			if o.keys == nil {
+
+			if source.keys == nil {
 				a.Infof("checked only the signature; to decrypt and check the contents too, add --age-identity FILE")
 			}
-			if err := printBackup(a, v, "verified"); err != nil {
+			if err := printBackup(a, summary, "verified"); err != nil {
 				return err
 			}
-			listSavedStreams(a, v.Accounts)
+			listSavedStreams(a, summary.Accounts)
 			return nil
 		},
 	}
@@ -283,34 +313,42 @@ func backupKeyCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
+// runBackupKey implements `backup key`. It generates an age key pair, and writes the private key to path and the public
+// key to path.pub.
 func runBackupKey(a *cmdutil.App, path string) error {
 	key, err := age.GenerateHybridIdentity()
 	if err != nil {
 		return fmt.Errorf("cannot generate a key: %w", err)
 	}
+
 	if path == "-" { // the key goes to stdout, and its recipient to stderr
-		if err := a.WriteFile(path, []byte(key.String()+"\n"), 0, false); err != nil {
+		if err := a.WriteFile(path, []byte(key.String()+"\n"), 0, false /* force */); err != nil {
 			return err
 		}
 		return a.Print(map[string]string{"recipient": key.Recipient().String()},
 			func(t table.Writer) { t.AppendRow(table.Row{"recipient", key.Recipient()}) })
 	}
-	pub := path + ".pub"
-	for _, file := range []string{pub, path} { // there is no --force: the old key is needed for the old backups
+
+	publicPath := path + ".pub"
+	for _, file := range []string{publicPath, path} { // there is no --force: the old key is needed for the old backups
 		if term.Exists(file) {
 			return bus.E(bus.Conflict, "cannot write the backup key: file %s exists already", file).WithHint("choose another file name with --out")
 		}
 	}
-	if err := term.WriteFile(path, []byte(key.String()+"\n"), 0o600, false); err != nil {
+
+	if err := term.WriteFile(path, []byte(key.String()+"\n"), 0o600, false /* overwrite */); err != nil {
 		return err
 	}
-	if err := term.WriteFile(pub, []byte(key.Recipient().String()+"\n"), 0o644, false); err != nil {
+	if err := term.WriteFile(publicPath, []byte(key.Recipient().String()+"\n"), 0o644, false /* overwrite */); err != nil {
 		return err
 	}
-	if isAmongSecrets := term.Exists(filepath.Join(filepath.Dir(path), "ops.nk")); isAmongSecrets {
+
+	// A new key in the cluster's secrets directory is missing from existing recovery files.
+	if isInSecretsDir := term.Exists(filepath.Join(filepath.Dir(path), "ops.nk")); isInSecretsDir {
 		defer warnRecoveryOutdated(a)
 	}
-	return a.Print(map[string]string{"file": path, "recipients_file": pub}, func(t table.Writer) {
-		t.AppendRows([]table.Row{{"file", path}, {"recipients file", pub}})
+
+	return a.Print(map[string]string{"file": path, "recipients_file": publicPath}, func(t table.Writer) {
+		t.AppendRows([]table.Row{{"file", path}, {"recipients file", publicPath}})
 	})
 }

@@ -18,28 +18,30 @@ import (
 
 // Cluster is a cluster whose inventory a command can change.
 type Cluster interface {
-	// Change lets edit change a draft of the inventory, and applies that. It asks before an account or a share ends, and if the
-	// inventory has other changes that were never applied. A change that is refused leaves the file as it was.
+	// Change calls edit on a draft of the inventory, and applies the result to the nodes. It asks for confirmation
+	// before an account or share is removed, and if the inventory has other changes that were never applied. If the
+	// change is rejected, the file stays as it was.
 	Change(ctx context.Context, edit func(*Draft) error) error
 	// Loaded returns the accounts and shares that any running server has.
 	Loaded(ctx context.Context) (inventory.AccountRows, error)
-	// Command completes words such as "account add shop" to a command for this cluster.
+	// Command turns words such as "account add shop" into a full command line for this cluster.
 	Command(words string) bus.ShellLiteral
 }
 
-// Draft is a change of an inventory that is not saved yet.
+// Draft is an edited inventory that hasn't been saved yet.
 type Draft struct {
-	inventory.AccountRows                 // as they will be
-	File                  *inventory.File // for changes of other keys
-	Before                *inventory.Inventory
+	inventory.AccountRows                      // the accounts and shares after the edit
+	File                  *inventory.File      // for changing other settings
+	Before                *inventory.Inventory // the inventory before the edit
 
-	Edit applied.Edit // complete when the function Edit returns
+	Edit applied.Edit // complete only once the function Edit has returned
 
 	console *term.Console
 	cluster Cluster
 }
 
-// Edit returns the draft that edit makes of the inventory in path. Its File has all changes, and is valid.
+// Edit reads the inventory at path, lets edit change a draft of it, and validates the result. The returned draft's File
+// has all the changes, but is not saved.
 func Edit(c *term.Console, cluster Cluster, path string, edit func(*Draft) error) (*Draft, error) {
 	file, err := inventory.Open(path)
 	if err != nil {
@@ -49,13 +51,15 @@ func Edit(c *term.Console, cluster Cluster, path string, edit func(*Draft) error
 	if err != nil {
 		return nil, err
 	}
-	declared := itemsOf(file, before)
+
+	itemsBefore := declaredItems(file, before)
 	d := &Draft{File: file, Before: before, console: c, cluster: cluster}
 	d.Accounts = slices.Clone(before.Accounts)
 	d.Shares = slices.Clone(before.Shares)
 	if err := edit(d); err != nil {
 		return nil, err
 	}
+
 	if err := inventory.CheckLeafShares(d.LeafAccounts(), d.Shares); err != nil {
 		return nil, err
 	}
@@ -66,28 +70,32 @@ func Edit(c *term.Console, cluster Cluster, path string, edit func(*Draft) error
 	if err != nil {
 		return nil, err
 	}
-	d.Edit.Changes = applied.Diff(declared, itemsOf(file, after))
-	const raised = "This raises %s to %d. Delete it from the inventory to have it computed."
+
+	d.Edit.Changes = applied.Diff(itemsBefore, declaredItems(file, after))
+
+	// If the inventory sets explicit totals for all accounts, the edit may have raised them.
+	const raisedNote = "This raises %s to %d. Delete it from the inventory to have it computed."
 	if after.SetsAccountsDisk && after.AccountsDiskGB > before.AccountsDiskGB {
-		c.Infof(raised, inventory.AccountsDiskKey, after.AccountsDiskGB)
+		c.Infof(raisedNote, inventory.AccountsDiskKey, after.AccountsDiskGB)
 	}
 	if after.SetsAccountsMemory && after.AccountsMemoryMB > before.AccountsMemoryMB {
-		c.Infof(raised, inventory.AccountsMemoryKey, after.AccountsMemoryMB)
+		c.Infof(raisedNote, inventory.AccountsMemoryKey, after.AccountsMemoryMB)
 	}
 	return d, nil
 }
 
-// itemsOf returns what an inventory declares. inv is the parsed file.
-func itemsOf(file *inventory.File, inv *inventory.Inventory) applied.Items {
+// declaredItems returns the accounts, shares and settings in an inventory, in a form that can be compared. inv is the
+// parsed file.
+func declaredItems(file *inventory.File, inv *inventory.Inventory) applied.Items {
 	return applied.Files{Inventory: string(bus.NormalizeText(file.Bytes()))}.Items(inv)
 }
 
-// AskFor notes that the command asks for an item, whether or not the inventory has it already.
+// AskFor records that the command has explicitly requested an item, whether or not the inventory already has it.
 func (d *Draft) AskFor(kind applied.Kind, name string) {
 	d.Edit.Named = append(d.Edit.Named, kind.Item(name))
 }
 
-// RequireAccount returns an error unless the inventory has an account.
+// RequireAccount returns an error unless the draft has the named account.
 func (d *Draft) RequireAccount(name bus.AppAccount) error {
 	if d.Has(name) {
 		return nil
@@ -99,19 +107,21 @@ func (d *Draft) noAccountError(name bus.AppAccount) *bus.Error {
 	return bus.E(bus.NotFound, "there is no account %s in the inventory %s", name, d.Before.Path)
 }
 
-// PutAccount declares an account. limits maps keys of its row, such as disk, to their values. Of an account that exists, only
-// these change.
+// PutAccount adds or updates an account, and returns it. limits maps setting names, such as "disk", to their new
+// values. Other limits keep their current values, or get the defaults in a new account.
 func (d *Draft) PutAccount(name bus.AppAccount, limits map[string]string) (inventory.Account, error) {
 	d.AskFor(applied.Account, string(name))
 	account, exists := d.Before.Account(name)
 	if !exists {
 		account = inventory.Account{Name: name, Limits: applimit.ForNewAccount()}
 	}
+
 	for _, key := range slices.Sorted(maps.Keys(limits)) {
 		if err := account.Set(key, limits[key]); err != nil {
-			return account, term.Usagef("--%v", err)
+			return account, term.Usagef("--%v", err) // the error starts with the key, which is also the flag's name
 		}
 	}
+
 	d.Accounts = append(d.accountsWithout(name), account)
 	return account, nil
 }
@@ -120,10 +130,13 @@ func (d *Draft) accountsWithout(name bus.AppAccount) []inventory.Account {
 	return slices.DeleteFunc(d.Accounts, func(a inventory.Account) bool { return a.Name == name })
 }
 
-// RemoveAccount removes an account that has no shares.
+// RemoveAccount removes an account from the draft. It fails if the account has shares, or if neither the inventory nor
+// any server has it.
 func (d *Draft) RemoveAccount(ctx context.Context, name bus.AppAccount) error {
 	d.AskFor(applied.Account, string(name))
-	if !d.Has(name) { // an interrupted run may have changed the inventory, and not yet the servers
+
+	// An interrupted run may have removed the account from the inventory, but not yet from the servers.
+	if !d.Has(name) {
 		loaded, err := d.cluster.Loaded(ctx)
 		if err != nil {
 			return err
@@ -132,22 +145,26 @@ func (d *Draft) RemoveAccount(ctx context.Context, name bus.AppAccount) error {
 			return d.noAccountError(name).WithHint("unibusctl account list")
 		}
 	}
+
 	for _, s := range d.Shares {
 		if s.Involves(name) {
 			return bus.E(bus.Conflict, "account %s cannot be removed while it has the share %q (an export to or from another account)", name, s).
 				WithHint("%s", d.cluster.Command(bus.Command("share remove %s %s %s %s", s.From, s.To, "--"+string(s.Kind), s.Name())))
 		}
 	}
+
 	d.Accounts = d.accountsWithout(name)
 	return nil
 }
 
-// AddShare declares a share, and reports whether it is new.
+// AddShare adds a share (an export from one account to another) to the draft, and reports whether it is new. It may ask
+// the user for confirmation.
 func (d *Draft) AddShare(s bus.AppShare) (isNew bool, err error) {
 	d.AskFor(applied.Share, s.String())
 	if slices.Contains(d.Shares, s) {
 		return false, nil
 	}
+
 	for _, side := range []bus.AppAccount{s.From, s.To} {
 		if err := d.RequireAccount(side); err != nil {
 			return false, err
@@ -156,6 +173,7 @@ func (d *Draft) AddShare(s bus.AppShare) (isNew bool, err error) {
 	if err := s.ValidateAmong(d.Shares, d.Names()); err != nil {
 		return false, err
 	}
+
 	d.Shares = append(d.Shares, s)
 	return true, d.confirmIndirectShares()
 }
@@ -163,7 +181,8 @@ func (d *Draft) AddShare(s bus.AppShare) (isNew bool, err error) {
 // AddedShares returns the shares that the draft adds to the inventory.
 func (d *Draft) AddedShares() []bus.AppShare { return inventory.SharesNotIn(d.Before.Shares, d.Shares) }
 
-// confirmIndirectShares asks before shares are added that connect two accounts which none of them names together.
+// confirmIndirectShares asks for confirmation if the added shares, combined with others, would let one account's
+// messages reach a third account.
 func (d *Draft) confirmIndirectShares() error {
 	if !inventory.WarnOfIndirectShares(d.console, d.Before.Shares, d.AddedShares()) {
 		return nil
@@ -171,33 +190,38 @@ func (d *Draft) confirmIndirectShares() error {
 	return d.console.Confirm("let a third account read these requests?")
 }
 
-// RemoveShare removes a share. If s.As is empty, s matches the share under any name in the importer.
+// RemoveShare removes a share from the draft. If s.As is empty, s matches the share whatever its name in the importing
+// account.
 func (d *Draft) RemoveShare(ctx context.Context, s bus.AppShare) error {
 	d.AskFor(applied.Share, s.String())
-	isMeant := func(other bus.AppShare) bool {
+	matches := func(other bus.AppShare) bool {
 		if s.As == "" {
 			other.As = ""
 		}
 		return other == s
 	}
-	if !slices.ContainsFunc(d.Shares, isMeant) { // as in RemoveAccount
+
+	// An interrupted run may have removed the share from the inventory, but not yet from the servers.
+	if !slices.ContainsFunc(d.Shares, matches) {
 		loaded, err := d.cluster.Loaded(ctx)
 		if err != nil {
 			return err
 		}
-		if !slices.ContainsFunc(loaded.Shares, isMeant) {
+		if !slices.ContainsFunc(loaded.Shares, matches) {
 			return bus.E(bus.NotFound, "there is no share %q", s).WithHint("unibusctl share list")
 		}
 	}
-	d.Shares = slices.DeleteFunc(d.Shares, isMeant)
+
+	d.Shares = slices.DeleteFunc(d.Shares, matches)
 	return nil
 }
 
-// Import declares the accounts and shares of rows. It removes nothing, and a second run changes nothing.
+// Import adds the accounts and shares in rows to the draft, and asks for confirmation before changing an existing
+// account. It removes nothing, and importing the same rows again changes nothing.
 func (d *Draft) Import(rows inventory.AccountRows) error {
 	for _, a := range rows.Accounts {
 		d.AskFor(applied.Account, string(a.Name))
-		d.Accounts = append(d.accountsWithout(a.Name), d.keepingLeaves(a))
+		d.Accounts = append(d.accountsWithout(a.Name), d.preserveLeafAccess(a))
 	}
 	for _, s := range rows.Shares {
 		d.AskFor(applied.Share, s.String())
@@ -205,43 +229,47 @@ func (d *Draft) Import(rows inventory.AccountRows) error {
 			d.Shares = append(d.Shares, s)
 		}
 	}
+
 	if err := bus.ValidateShares(d.Shares, d.Names()); err != nil {
 		return err
 	}
 	for _, a := range rows.Accounts {
-		if err := d.confirmExistingAccount(d.keepingLeaves(a)); err != nil {
+		if err := d.confirmExistingAccount(d.preserveLeafAccess(a)); err != nil {
 			return err
 		}
 	}
 	return d.confirmIndirectShares()
 }
 
-// keepingLeaves returns an imported account that still allows leaf nodes if the present one does.
-func (d *Draft) keepingLeaves(a inventory.Account) inventory.Account {
+// preserveLeafAccess returns the imported account a, adjusted to allow leaf nodes if the existing account of that name
+// does.
+func (d *Draft) preserveLeafAccess(a inventory.Account) inventory.Account {
 	a.AllowsLeaves = a.AllowsLeaves || slices.Contains(d.Before.LeafAccounts(), a.Name)
 	return a
 }
 
-// confirmExistingAccount asks before an import changes the limits or the shares of an account that the cluster has. It may be
-// a namesake from another installation.
-func (d *Draft) confirmExistingAccount(a inventory.Account) error {
-	present, exists := d.Before.Account(a.Name)
+// confirmExistingAccount asks for confirmation before an import changes the limits or shares of an existing account.
+// The imported account may be an unrelated one from another installation that happens to have the same name.
+func (d *Draft) confirmExistingAccount(imported inventory.Account) error {
+	existing, exists := d.Before.Account(imported.Name)
 	if !exists {
 		return nil
 	}
 	d.console.Infof("The cluster already has an account %s. If the file refers to a different account, "+
-		"run migrate plan again with --rename.", a.Name)
+		"run migrate plan again with --rename.", imported.Name)
+
 	var changes []string
-	if present.Row() != a.Row() {
-		changes = append(changes, fmt.Sprintf("change it from %q to %q", present.Row(), a.Row()))
+	if existing.Row() != imported.Row() {
+		changes = append(changes, fmt.Sprintf("change it from %q to %q", existing.Row(), imported.Row()))
 	}
 	for _, s := range d.AddedShares() {
-		if s.Involves(a.Name) {
+		if s.Involves(imported.Name) {
 			changes = append(changes, fmt.Sprintf("add the share %q", s))
 		}
 	}
+
 	if len(changes) == 0 {
 		return nil
 	}
-	return d.console.Confirm(fmt.Sprintf("account %s exists already: %s?", a.Name, strings.Join(changes, ", and ")))
+	return d.console.Confirm(fmt.Sprintf("account %s exists already: %s?", imported.Name, strings.Join(changes, ", and ")))
 }

@@ -19,78 +19,86 @@ import (
 	"unibus.internal/internal/scrape"
 )
 
-// SecretChange says what becomes of the secrets that a cluster has.
+// SecretChange says what to do with the cluster's existing scrape secrets.
 type SecretChange int
 
 const (
-	KeepSecrets    SecretChange = iota // make one only if there is none
-	ReplaceSecrets                     // make one, and end all others
-	AddSecret                          // make one beside the others
+	KeepSecrets    SecretChange = iota // generate a secret only if there is none
+	ReplaceSecrets                     // generate a secret, and revoke all others
+	AddSecret                          // generate a secret, and keep the others
 )
 
-// Secret is the secret of a Dir, with the hashes that the inventory must have.
+// Secret is the scrape secret for a Dir, with the hashes that the inventory must list.
 type Secret struct {
-	Value  string // empty if the cluster has secrets, and the Dir none of them
+	Value  string // empty if the cluster has secrets, but the Dir contains none of them
 	Hashes []string
 	IsNew  bool // SecretFile does not have it yet
 }
 
-// ApplySecret makes the nodes accept the secret of d. A change that is refused leaves the former secret in d. One that has
-// reached the inventory leaves the new one even if it then fails, as with a node down, because the other nodes may demand it.
+// ApplySecret chooses or generates the scrape secret, makes the nodes accept it by adding its hash to the inventory,
+// and stores it in d. If the change is rejected, d keeps its previous secret.
 func (d Dir) ApplySecret(ctx context.Context, cluster inventoryedit.Cluster, change SecretChange, rand io.Reader) (Secret, error) {
-	var s Secret
+	var secret Secret
 	var inventoryPath string
 	applyErr := cluster.Change(ctx, func(draft *inventoryedit.Draft) (err error) {
 		inventoryPath = draft.File.Path
 		draft.AskFor(applied.Setting, inventory.MetricsHashesKey)
-		s, err = d.planSecret(draft.Before.MetricsHashes, change, rand)
-		if err != nil || !s.IsNew {
+		secret, err = d.planSecret(draft.Before.MetricsHashes, change, rand)
+		if err != nil || !secret.IsNew {
 			return err
 		}
-		if err := d.stageSecret(s); err != nil {
+		if err := d.stageSecret(secret); err != nil {
 			return err
 		}
-		return draft.File.Set(inventory.MetricsHashesKey, strings.Join(s.Hashes, ","))
+		return draft.File.Set(inventory.MetricsHashesKey, strings.Join(secret.Hashes, ","))
 	})
-	if !s.IsNew {
-		return s, applyErr
+
+	if !secret.IsNew {
+		return secret, applyErr
 	}
+
+	// If the new hash has reached the inventory, use the new secret even if applying it failed, for example because a
+	// node is down. The other nodes may already require it.
 	inv, err := inventory.Read(inventoryPath)
 	switch {
-	case err != nil:
-	case slices.Contains(inv.MetricsHashes, scrape.Hash(s.Value)):
-		err = d.commitSecret(s)
+	case err != nil: // unknown, so leave the staged secret for the next run
+	case slices.Contains(inv.MetricsHashes, scrape.Hash(secret.Value)):
+		err = d.commitSecret(secret)
 	default:
 		err = os.Remove(d.Path(pendingSecretFile))
 	}
-	return s, cmp.Or(applyErr, err)
+	return secret, cmp.Or(applyErr, err)
 }
 
-// planSecret chooses the secret for a cluster whose inventory has these hashes. It writes nothing. A secret without its hash
-// there is never used again, because another operator may have ended it after a leak.
+// planSecret chooses the secret to use, given the hashes that are in the inventory. It writes nothing. A stored secret
+// whose hash isn't listed is never reused, because another operator may have revoked it after a leak.
 func (d Dir) planSecret(hashes []string, change SecretChange, rand io.Reader) (Secret, error) {
+	// An interrupted run may have left a staged secret.
 	pending, err := d.readValidSecret(pendingSecretFile, hashes)
 	if err != nil {
 		return Secret{}, err
 	}
+
 	if pending == "" && change == KeepSecrets && len(hashes) > 0 {
 		current, err := d.readValidSecret(SecretFile, hashes)
 		return Secret{Value: current, Hashes: hashes}, err
 	}
-	s := Secret{Value: pending, Hashes: hashes, IsNew: true}
+
+	secret := Secret{Value: pending, Hashes: hashes, IsNew: true}
 	if pending == "" {
-		if s.Value, err = scrape.NewSecret(rand); err != nil {
+		if secret.Value, err = scrape.NewSecret(rand); err != nil {
 			return Secret{}, err
 		}
-		s.Hashes = append(slices.Clone(hashes), scrape.Hash(s.Value))
+		secret.Hashes = append(slices.Clone(hashes), scrape.Hash(secret.Value))
 	}
 	if change == ReplaceSecrets {
-		s.Hashes = []string{scrape.Hash(s.Value)}
+		secret.Hashes = []string{scrape.Hash(secret.Value)}
 	}
-	return s, nil
+	return secret, nil
 }
 
-// readValidSecret returns the secret in a file, or "" if there is none with one of the hashes.
+// readValidSecret returns the secret in the named file. It returns "" if the file is missing or the secret matches none
+// of the hashes.
 func (d Dir) readValidSecret(name string, hashes []string) (string, error) {
 	data, err := bus.ReadText(d.Path(name))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -103,16 +111,16 @@ func (d Dir) readValidSecret(name string, hashes []string) (string, error) {
 	return secret, nil
 }
 
-// stageSecret saves a new secret before its hash goes anywhere, so that an interrupted command can go on with it. Prometheus
-// keeps the former one until commitSecret.
+// stageSecret saves a new secret to a temporary name before its hash is used anywhere, so that an interrupted command
+// can continue with it. Prometheus keeps using the previous secret until commitSecret.
 func (d Dir) stageSecret(s Secret) error {
 	if err := d.create(); err != nil {
 		return err
 	}
-	return term.WriteFile(d.Path(pendingSecretFile), []byte(s.Value+"\n"), 0o600, true)
+	return term.WriteFile(d.Path(pendingSecretFile), []byte(s.Value+"\n"), 0o600, true /* overwrite */)
 }
 
-// commitSecret gives a staged secret to Prometheus. The file keeps its owner and mode.
+// commitSecret moves a staged secret into the file that Prometheus reads. That file keeps its owner and mode.
 func (d Dir) commitSecret(s Secret) error {
 	if err := term.ReplaceSecret(d.Path(SecretFile), []byte(s.Value+"\n")); err != nil {
 		return err

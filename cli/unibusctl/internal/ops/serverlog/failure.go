@@ -9,8 +9,8 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// failurePatterns match the lines that can explain a failure, the most telling first. A server that cannot open its log reports that
-// without a level.
+// failurePatterns match the log lines that can explain a failure, most informative first. The second one is for a
+// server that can't open its log, which it reports without a log level.
 var failurePatterns = []*regexp.Regexp{
 	regexp.MustCompile(`(?:\[FTL\] |^panic: )(.*)`),
 	regexp.MustCompile(`^[\d/]+ [\d:]+ (error .*)`),
@@ -30,12 +30,12 @@ func FindFailure(lines []string) string {
 	return ""
 }
 
-// fatalPattern matches the last words of a server that gives up: a fatal error, a log that it cannot open, or an invalid file. It
-// allows no quote before the level, because a client could have that in its name.
+// fatalPattern matches the last message of a server that exits: a fatal error, a log that it can't open, or an invalid
+// file. It allows no quote before the log level, because a client could put that text in its name.
 var fatalPattern = regexp.MustCompile(`^(?:[^"]*\[FTL\] |[\d/]+ [\d:]+ error |nats-server: )`)
 
-// BlamesSettings reports whether a server's log lines show an exit that a setting can cause. A failure of JetStream points to the
-// disk instead, because nats.conf cannot configure it.
+// BlamesSettings reports whether a server's log lines show an exit that a setting could have caused. A JetStream
+// failure points to the disk instead, because the operator's nats.conf can't configure JetStream.
 func BlamesSettings(lines []string) bool {
 	return slices.ContainsFunc(lines, func(line string) bool {
 		return fatalPattern.MatchString(line) && !strings.Contains(line, "Can't start JetStream")

@@ -49,7 +49,7 @@ type Entry struct {
 	Address string `json:"address"`
 	Client  string `json:"client,omitempty"`
 
-	cid string // the server's number of the connection
+	cid string // the server's ID for the connection
 }
 
 var (
@@ -67,15 +67,18 @@ var (
 	overloadPattern = regexp.MustCompile(`^[^"]*\[WRN\] Dropping messages due to excessive stream ingest rate on '([\w$-]+)' > '([^ ]+)': `)
 )
 
-// marks has the words by which the function violations of node.sh selects lines too.
-var marks = []string{" Violation - ", "Slow Consumer Detected", "maximum subscriptions exceeded", "TLS handshake error", "stream ingest rate"}
+// lineMarkers has a substring for each kind of line that parseLine recognizes. The function violations in node.sh
+// selects lines by the same substrings.
+var lineMarkers = []string{" Violation - ", "Slow Consumer Detected", "maximum subscriptions exceeded", "TLS handshake error", "stream ingest rate"}
 
-// parseLine returns the entry of one line, without its node and times.
+// parseLine parses one line of a server's log. It returns false if the line isn't about a client problem. The entry's
+// node and times are left unset.
 func parseLine(line string) (Entry, bool) {
-	isMarked := func(mark string) bool { return strings.Contains(line, mark) }
-	if !slices.ContainsFunc(marks, isMarked) { // a quick way out for most lines
+	hasMarker := func(marker string) bool { return strings.Contains(line, marker) }
+	if !slices.ContainsFunc(lineMarkers, hasMarker) { // skip most lines without running a regexp
 		return Entry{}, false
 	}
+
 	if match := tlsPattern.FindStringSubmatch(line); match != nil {
 		return Entry{Kind: TLSFailure, Address: match[1], Count: 1}, true
 	}
@@ -86,6 +89,8 @@ func parseLine(line string) (Entry, bool) {
 		}
 		return e, true
 	}
+
+	// The groups are: 1 client details, 2 NATS account, 3 user nkey, 4 kind of problem, 5 the rest of the line.
 	match := linePattern.FindStringSubmatch(line)
 	if match == nil {
 		return Entry{}, false
@@ -99,6 +104,7 @@ func parseLine(line string) (Entry, bool) {
 		e.cid = client[2]
 		e.Client = bus.RedactSecrets(unquote(client[3]))
 	}
+
 	switch {
 	case strings.HasPrefix(match[4], "Slow"):
 		return e, true
@@ -112,6 +118,8 @@ func parseLine(line string) (Entry, bool) {
 	default:
 		e.Kind = Publish
 	}
+
+	// A permission violation names a subject. If its format is unexpected, keep the whole text.
 	e.Subject = match[5]
 	if subject := subjectPattern.FindStringSubmatch(match[5]); subject != nil {
 		e.Subject = unquote(subject[2])
@@ -120,7 +128,8 @@ func parseLine(line string) (Entry, bool) {
 	return e, true
 }
 
-// unquote undoes Go's %q. A text that a percent sign has garbled stays as it is.
+// unquote reverses Go's %q. If s isn't validly quoted, as when a percent sign in a client's name has garbled it, s is
+// returned unchanged.
 func unquote(s string) string {
 	if text, err := strconv.Unquote(s); err == nil {
 		return text
@@ -130,7 +139,7 @@ func unquote(s string) string {
 
 var fileTimePattern = regexp.MustCompile(`^(?:\[\d+\] )?(\d{4}/\d\d/\d\d \d\d:\d\d:\d\d\.\d{6}) `)
 
-// fileTime returns the time with which the server begins a line, in its own time zone.
+// fileTime parses the timestamp at the start of a line in a server's log file. zone is the server's time zone.
 func fileTime(line string, zone *time.Location) (time.Time, bool) {
 	match := fileTimePattern.FindStringSubmatch(line)
 	if match == nil {
@@ -140,7 +149,7 @@ func fileTime(line string, zone *time.Location) (time.Time, bool) {
 	return at, err == nil
 }
 
-// journalTime returns the time with which `journalctl -o short-unix` begins a line.
+// journalTime parses the timestamp at the start of a line from `journalctl -o short-unix`.
 func journalTime(line string) (time.Time, bool) {
 	word, _, _ := strings.Cut(line, " ")
 	micros, err := strconv.ParseInt(strings.Replace(word, ".", "", 1), 10, 64)

@@ -19,27 +19,27 @@ import (
 )
 
 const (
-	// maxJournalBytes is how much of the newest matching lines a node sends.
+	// maxJournalBytes limits how much of its journal a node sends. It sends the newest matching lines.
 	maxJournalBytes = 8 << 20
 	// maxLineSize is far above what a client can put into one line of the protocol.
 	maxLineSize = 1 << 20
 )
 
-// Report is what the logs of the nodes have.
+// Report summarizes the client problems in the nodes' logs.
 type Report struct {
 	Entries []Entry  `json:"entries"` // the newest first
 	Missing []string `json:"missing"` // nodes whose log could not be read
 	Cut     []string `json:"cut"`     // nodes with so many lines that only the newest were read
 }
 
-// Read reads the logs of all hosts at once, from since on. A log that it cannot read is named in the error, and the report has the
-// others.
+// Read searches the server logs of all hosts concurrently for client problems since the given time. If a log can't be
+// read, it returns the first such error together with a report on the remaining logs.
 func Read(ctx context.Context, hosts []*remote.Host, since time.Time) (Report, error) {
 	logs := make([]nodeLog, len(hosts))
-	var reading sync.WaitGroup
+	var readers sync.WaitGroup
 	for i, h := range hosts {
 		logs[i] = nodeLog{node: h.Name, since: since, entries: tally{}}
-		reading.Go(func() {
+		readers.Go(func() {
 			if h.IsLocal() {
 				logs[i].err = logs[i].readFiles(filepath.Join(filepath.Dir(h.EtcDir), "log", "nats.log"))
 			} else {
@@ -50,23 +50,26 @@ func Read(ctx context.Context, hosts []*remote.Host, since time.Time) (Report, e
 			}
 		})
 	}
-	reading.Wait()
+	readers.Wait()
+
+	// Merge the nodes' entries.
 	report := Report{Entries: []Entry{}, Missing: []string{}, Cut: []string{}}
-	all := tally{}
+	merged := tally{}
 	var firstErr error
-	for _, l := range logs {
-		if l.err != nil {
-			report.Missing = append(report.Missing, l.node)
-			firstErr = cmp.Or(firstErr, l.err)
+	for _, log := range logs {
+		if log.err != nil {
+			report.Missing = append(report.Missing, log.node)
+			firstErr = cmp.Or(firstErr, log.err)
 		}
-		if l.isCut {
-			report.Cut = append(report.Cut, l.node)
+		if log.isTruncated {
+			report.Cut = append(report.Cut, log.node)
 		}
-		for _, e := range l.entries {
-			all.add(e)
+		for _, e := range log.entries {
+			merged.add(e)
 		}
 	}
-	for _, e := range all {
+
+	for _, e := range merged {
 		report.Entries = append(report.Entries, e)
 	}
 	slices.SortFunc(report.Entries, func(a, b Entry) int { return cmp.Or(b.Last.Compare(a.Last), cmp.Compare(a.Subject, b.Subject)) })
@@ -81,6 +84,7 @@ type tallyKey struct {
 // tally adds up the entries that have the same tallyKey.
 type tally map[tallyKey]Entry
 
+// add merges e into the entry with the same key. The counts are summed, and the details come from the later of the two.
 func (t tally) add(e Entry) {
 	key := tallyKey{e.Kind, cmp.Or(e.NKey, e.Address), e.NATSAccount, e.Subject, e.Queue, e.Stream}
 	other, isKnown := t[key]
@@ -88,6 +92,8 @@ func (t tally) add(e Entry) {
 		t[key] = e
 		return
 	}
+
+	// Make e the later entry.
 	if other.Last.After(e.Last) {
 		e, other = other, e
 	}
@@ -100,20 +106,21 @@ func (t tally) add(e Entry) {
 
 // nodeLog is what has been read of one node's log.
 type nodeLog struct {
-	node    string
-	since   time.Time
-	entries tally
-	isCut   bool
-	err     error
+	node        string
+	since       time.Time
+	entries     tally
+	isTruncated bool // only the newest lines were read
+	err         error
 
-	dropped map[connection]bool
+	dropped map[connection]bool // slow consumers that have already been counted
 }
 
 // connection identifies a connection. It includes the address, because a server reuses its connection IDs after a restart.
 type connection struct{ address, cid string }
 
-// isRepeatedDrop reports whether e is a further line about a slow consumer that has been counted. A server can log one drop twice:
-// when too much is pending, and again when the write that was under way times out.
+// isRepeatedDrop reports whether e is about a slow consumer that has already been counted, and remembers the
+// connection. A server can log one drop twice: when too much is pending, and again when the write that was under way
+// times out.
 func (l *nodeLog) isRepeatedDrop(e Entry) bool {
 	if e.Kind != SlowConsumer || e.cid == "" {
 		return false
@@ -121,12 +128,14 @@ func (l *nodeLog) isRepeatedDrop(e Entry) bool {
 	if l.dropped == nil {
 		l.dropped = map[connection]bool{}
 	}
+
 	c := connection{e.Address, e.cid}
 	isRepeated := l.dropped[c]
 	l.dropped[c] = true
 	return isRepeated
 }
 
+// addLine counts a line that was logged at the given time, if it is recent enough and reports a client problem.
 func (l *nodeLog) addLine(line string, at time.Time) {
 	if at.Before(l.since) {
 		return
@@ -139,12 +148,14 @@ func (l *nodeLog) addLine(line string, at time.Time) {
 	}
 }
 
+// readJournal fetches the relevant lines from a node's systemd journal over ssh, and counts them.
 func (l *nodeLog) readJournal(ctx context.Context, h *remote.Host) error {
 	output, err := h.Run(ctx, "violations", strconv.FormatInt(max(0, l.since.Unix()), 10), strconv.Itoa(maxJournalBytes))
 	l.addJournal(output)
 	return err
 }
 
+// addJournal counts the journal lines in the node script's output, and notes whether the script had to truncate them.
 func (l *nodeLog) addJournal(output remote.ScriptOutput) {
 	size := 0
 	for _, text := range output {
@@ -157,10 +168,11 @@ func (l *nodeLog) addJournal(output remote.ScriptOutput) {
 			l.addLine(line, at)
 		}
 	}
-	l.isCut = size >= maxJournalBytes
+	l.isTruncated = size >= maxJournalBytes
 }
 
-// readFiles reads the log of a server on this machine, after the older part that a rotation has left.
+// readFiles reads the log of a server on this host. It starts with the older file that log rotation has left, if there
+// is one.
 func (l *nodeLog) readFiles(path string) error {
 	zone := systemZone()
 	err := l.readFile(path+".1", zone)
@@ -173,12 +185,15 @@ func (l *nodeLog) readFiles(path string) error {
 	return nil
 }
 
+// readFile counts the client problems in one log file, whose timestamps are in zone. Lines without a timestamp are
+// skipped.
 func (l *nodeLog) readFile(path string, zone *time.Location) error {
 	f, err := os.Open(path)
 	if err != nil {
 		return err
 	}
 	defer func() { _ = f.Close() }()
+
 	lines := bufio.NewScanner(f)
 	lines.Buffer(nil, maxLineSize)
 	for lines.Scan() {
@@ -189,7 +204,8 @@ func (l *nodeLog) readFile(path string, zone *time.Location) error {
 	return lines.Err()
 }
 
-// systemZone returns the time zone of a local cluster's servers. They do not inherit TZ, which time.Local obeys.
+// systemZone returns the host's time zone, or UTC if it is unknown. A local cluster's servers log in that zone.
+// time.Local may differ, because it follows the TZ variable, which the servers don't inherit.
 func systemZone() *time.Location {
 	data, err := os.ReadFile("/etc/localtime")
 	if err != nil {

@@ -82,7 +82,7 @@ func TestJournalIsCounted(t *testing.T) {
 			t.Errorf("%+v", e)
 		}
 	}
-	if len(l.entries) != 1 || l.isCut {
+	if len(l.entries) != 1 || l.isTruncated {
 		t.Errorf("%+v", l)
 	}
 }

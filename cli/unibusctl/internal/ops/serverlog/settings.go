@@ -14,17 +14,17 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// maxIncludeDepth ends a cycle of includes.
+// maxIncludeDepth guards against a cycle of includes.
 const maxIncludeDepth = 5
 
 var (
 	commentPattern = regexp.MustCompile(`(?m)(^|\s)(#|//).*`)
-	// settingPattern stands in for the server's parser, which needs the node's other files and its environment.
+	// settingPattern approximates the server's parser, which would need the node's other files and its environment.
 	settingPattern = regexp.MustCompile(`(?im)(?:^|[;,{])\s*["']?(\w+)["']?[ \t:=]+("[^"]*"|'[^']*'|[^\s;,{}]+)`)
 )
 
-// checkLogSettings returns an error if a setting of the operator keeps lines from the log that was read. An empty log would
-// otherwise pass for one without faults.
+// checkLogSettings returns an error if the operator's nats-server settings on h, or the files they include, send log
+// lines somewhere that Read doesn't look. Otherwise an empty log would be mistaken for one without problems.
 func checkLogSettings(ctx context.Context, h *remote.Host) error {
 	names := []string{nodeconf.CommonConf, nodeconf.LocalConf}
 	for range maxIncludeDepth {
@@ -32,6 +32,8 @@ func checkLogSettings(ctx context.Context, h *remote.Host) error {
 		if err != nil {
 			return err
 		}
+
+		// Collect the included files for the next round.
 		names = nil
 		for _, name := range slices.Sorted(maps.Keys(files)) {
 			for _, match := range settingPattern.FindAllStringSubmatch(commentPattern.ReplaceAllString(string(files[name]), ""), -1) {
@@ -50,12 +52,14 @@ func checkLogSettings(ctx context.Context, h *remote.Host) error {
 	return nil
 }
 
+// hidesLines reports whether a nats-server setting makes the log unusable for Read, by redirecting it or by removing
+// timestamps. isLocal says whether the server belongs to a local cluster, which logs to a file.
 func hidesLines(key, value string, isLocal bool) bool {
 	isOff := slices.Contains([]string{"", "false", "off", "no"}, strings.ToLower(value))
 	switch key {
 	case "log_file", "logfile", "syslog", "remote_syslog":
 		return !isOff
-	case "logtime": // the journal has its own times
+	case "logtime": // the journal adds its own timestamps
 		return isOff && isLocal
 	}
 	return false
