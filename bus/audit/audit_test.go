@@ -593,7 +593,7 @@ func TestBlocksAreBounded(t *testing.T) {
 		}
 		a.markStored(f, f.n)
 	}
-	if next != maxQueued || dropped != 5 || a.idleTime() <= 0 {
+	if next != maxQueued || dropped != 5 || a.timeUntilWork() <= 0 {
 		t.Errorf("%d entries, %d dropped", next, dropped)
 	}
 }
@@ -611,8 +611,8 @@ func TestRepeatedEntriesAreFolded(t *testing.T) {
 	for i := range 1000 {
 		deny(bus.Unauthenticated, fmt.Sprintf("U%d", i), "10.0.0.1")
 	}
-	if a.queuedNotes != maxFullRepeats {
-		t.Errorf("%d entries for a stranger of many names", a.queuedNotes)
+	if a.queuedAsync != maxFullRepeats {
+		t.Errorf("%d entries for a stranger of many names", a.queuedAsync)
 	}
 	for i := range 1000 {
 		deny(bus.Forbidden, "UA", "10.0.0.1")
@@ -621,8 +621,8 @@ func TestRepeatedEntriesAreFolded(t *testing.T) {
 		}
 	}
 	deny(bus.Forbidden, "UB", "10.0.0.1")
-	if a.queuedNotes != 2*maxFullRepeats+2 {
-		t.Errorf("%d entries, want %d", a.queuedNotes, 2*maxFullRepeats+2)
+	if a.queuedAsync != 2*maxFullRepeats+2 {
+		t.Errorf("%d entries, want %d", a.queuedAsync, 2*maxFullRepeats+2)
 	}
 	now = now.Add(repeatWindow)
 	a.mu.Lock()
@@ -632,14 +632,14 @@ func TestRepeatedEntriesAreFolded(t *testing.T) {
 	for _, i := range a.queue[2*maxFullRepeats+2:] {
 		summaries[i.entry.Detail]++
 	}
-	if len(summaries) != 1 || summaries["984 more like this within 1m0s"] != 2 || len(a.folds) != 0 {
+	if len(summaries) != 1 || summaries["984 more like this within 1m0s"] != 2 || len(a.repeatCounters) != 0 {
 		t.Errorf("told %v", summaries)
 	}
 	for i := range maxCounters + 10 {
 		deny(bus.Forbidden, fmt.Sprintf("U%d", i), "10.0.0.1")
 	}
-	if len(a.folds) > maxCounters || a.Dropped() == 0 {
-		t.Errorf("%d folds, %d dropped", len(a.folds), a.Dropped())
+	if len(a.repeatCounters) > maxCounters || a.Dropped() == 0 {
+		t.Errorf("%d folds, %d dropped", len(a.repeatCounters), a.Dropped())
 	}
 }
 
@@ -660,8 +660,8 @@ func TestEntryQuotaPerActor(t *testing.T) {
 		for i := range 3 * int(mainStreamQuota.burst) {
 			a.RecordAsync(bus.AuditEntry{Kind: bus.AuditOutcome, Action: "room.member.set", Actor: actor, User: fmt.Sprint(i), Result: "ok"})
 			written += len(a.queue)
-			a.queue, a.queuedNotes = nil, 0
-			a.accessWriter.queue, a.accessWriter.queuedNotes = nil, 0
+			a.queue, a.queuedAsync = nil, 0
+			a.accessWriter.queue, a.accessWriter.queuedAsync = nil, 0
 		}
 		if written != want {
 			t.Errorf("%s has %d entries, want %d", actor, written, want)
@@ -674,7 +674,7 @@ func TestEntryQuotaPerActor(t *testing.T) {
 		now = now.Add(6 * time.Second)
 		a.RecordAsync(bus.AuditEntry{Kind: bus.AuditOutcome, Action: "room.member.set", Actor: "UMEMBER", User: fmt.Sprint(i), Result: "ok"})
 		written += len(a.accessWriter.queue)
-		a.queue, a.queuedNotes, a.accessWriter.queue, a.accessWriter.queuedNotes = nil, 0, nil, 0
+		a.queue, a.queuedAsync, a.accessWriter.queue, a.accessWriter.queuedAsync = nil, 0, nil, 0
 	}
 	if day := int(accessStreamQuota.burst + 24*3600*accessStreamQuota.rate + 24); written > day || written < day-30 {
 		t.Errorf("%d entries in a day, want about %d", written, day)
@@ -717,7 +717,7 @@ func TestRecordWithoutAStream(t *testing.T) {
 			t.Errorf("nobody writes, attempt %d: %v", n+1, err)
 		}
 	}
-	if len(a.queue) != 0 || a.queuedRecords != 0 {
+	if len(a.queue) != 0 || a.queuedSync != 0 {
 		t.Errorf("the entry still waits: %d", len(a.queue))
 	}
 }

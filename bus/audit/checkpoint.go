@@ -94,7 +94,7 @@ func (w *Writer) readHeads(ctx context.Context) (heads map[string]blockRef, isDu
 			continue
 		}
 
-		m, err := w.lastBlock(requestCtx, subject)
+		m, err := w.lastMessage(requestCtx, subject)
 		if err != nil {
 			return nil, false, err
 		}
@@ -113,7 +113,7 @@ func (w *Writer) readHeads(ctx context.Context) (heads map[string]blockRef, isDu
 		}
 		heads[name] = blockRef{b.N, m.Sequence, hashOf(m.Data)}
 
-		if sig != nil && b.Signer == w.signer && hasValidSignature(m.Data, b.Signer, sig) {
+		if sig != nil && b.Signer == w.signerKey && hasValidSignature(m.Data, b.Signer, sig) {
 			covered[name] = max(covered[name], b.N)
 			for other, ref := range b.Heads {
 				covered[other] = max(covered[other], ref.N)

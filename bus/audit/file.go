@@ -319,7 +319,7 @@ func (v *verifier) checkUncovered(name string, c *chain) {
 	}
 
 	uncovered := c.blocks[i]
-	if uncovered.Seq < v.coveredBelow && !c.broken {
+	if uncovered.Seq < v.coveredBelow && !c.contradicted {
 		v.addFinding(uncovered.Seq, name, uncovered.N, "no checkpoint covers block %d, and later ones should: somebody added it", uncovered.N)
 		return
 	}

@@ -164,7 +164,7 @@ func (w *Writer) suppressLocked(e bus.AuditEntry, now time.Time) bool {
 // counterLocked returns the current counter of repeated audit entries for key. It flushes an expired counter, and
 // creates a new one if needed. It returns nil if there are already maxCounters counters. The caller must hold w.mu.
 func (w *Writer) counterLocked(key repeatKey, now time.Time) *repeatCounter {
-	counter := w.folds[key]
+	counter := w.repeatCounters[key]
 	if counter != nil && !now.Before(counter.expires) {
 		w.flushCounterLocked(key, counter, now)
 		counter = nil
@@ -174,15 +174,15 @@ func (w *Writer) counterLocked(key repeatKey, now time.Time) *repeatCounter {
 	}
 
 	// Try to make space, but at most once a second, because a sweep for each entry would use all CPU time.
-	if len(w.folds) >= maxCounters && now.Sub(w.lastSweep) >= time.Second {
+	if len(w.repeatCounters) >= maxCounters && now.Sub(w.lastSweep) >= time.Second {
 		w.sweepCountersLocked(now, false /* flushAll */)
 	}
-	if len(w.folds) >= maxCounters {
+	if len(w.repeatCounters) >= maxCounters {
 		return nil
 	}
 
 	counter = &repeatCounter{expires: now.Add(key.window())}
-	w.folds[key] = counter
+	w.repeatCounters[key] = counter
 	return counter
 }
 
@@ -216,7 +216,7 @@ func (w *Writer) takeQuotaLocked(actor string, now time.Time) bool {
 // flushCounterLocked removes a counter of repeated audit entries. If it has suppressed any entries, a summary entry
 // with their number is queued. The caller must hold w.mu.
 func (w *Writer) flushCounterLocked(key repeatKey, counter *repeatCounter, now time.Time) {
-	delete(w.folds, key)
+	delete(w.repeatCounters, key)
 	if counter.suppressed == 0 {
 		return
 	}
@@ -227,11 +227,11 @@ func (w *Writer) flushCounterLocked(key repeatKey, counter *repeatCounter, now t
 		summary.Detail = fmt.Sprintf("%d more of this actor, of any kind, within %s", counter.suppressed, key.window())
 	}
 
-	if w.queuedNotes == maxQueued {
+	if w.queuedAsync == maxQueued {
 		w.dropLocked(counter.suppressed, now)
 		return
 	}
-	w.noteLocked(summary, now)
+	w.queueAsyncLocked(summary, now)
 }
 
 // sweepCountersLocked flushes the counters of repeated audit entries whose window has ended, or every counter if
@@ -244,7 +244,7 @@ func (w *Writer) sweepCountersLocked(now time.Time, flushAll bool) {
 		}
 	}
 
-	for key, counter := range w.folds {
+	for key, counter := range w.repeatCounters {
 		if flushAll || !now.Before(counter.expires) {
 			w.flushCounterLocked(key, counter, now)
 		}

@@ -25,7 +25,7 @@ const (
 	maxPageTime     = time.Second
 	maxPageSize     = 1000
 	defaultPageSize = 100
-	retryInterval   = 200 * time.Millisecond // after a fault of the cluster
+	retryInterval   = 200 * time.Millisecond // pause after a cluster failure
 )
 
 // cursor is a position in the audit log: the stream sequence of a block and the index of
@@ -37,18 +37,20 @@ type cursor struct {
 
 func (c cursor) String() string { return fmt.Sprintf("%d.%d", c.Seq, c.Index) }
 
-// parseCursor reads "<seq>.<index>". An empty string is the zero cursor.
+// parseCursor parses a page cursor of the form "<seq>.<index>". An empty string is the zero cursor.
 func parseCursor(s string) (cursor, error) {
 	if s == "" {
 		return cursor{}, nil
 	}
-	seq, index, _ := strings.Cut(s, ".")
-	n, err1 := strconv.ParseUint(seq, 10, 63)
-	i, err2 := strconv.ParseUint(index, 10, 15)
-	c := cursor{n, int(i)}
-	if err1 != nil || err2 != nil || n == 0 || c.String() != s {
+
+	seqText, indexText, _ := strings.Cut(s, ".")
+	seq2, seqErr := strconv.ParseUint(seqText, 10, 63)
+	index2, indexErr := strconv.ParseUint(indexText, 10, 15)
+	c := cursor{seq2, int(index2)}
+	if seqErr != nil || indexErr != nil || seq2 == 0 || c.String() != s {
 		return cursor{}, bus.E(bus.Invalid,
-			"the \"after\" parameter isn't a valid page cursor").WithHint("use the value of next from the previous page")
+			"the \"after\" parameter isn't a valid page cursor").
+			WithHint("use the value of next from the previous page")
 	}
 	return c, nil
 }
@@ -64,28 +66,35 @@ type query struct {
 	stream        auditStream
 }
 
-func newQuery(wanted bus.AuditQuery, keys KeyResolver) (q query, err error) {
-	q = query{AuditQuery: wanted, stream: mainStream}
+// newQuery parses an audit query. It selects the stream, parses the cursor, and resolves the user and the actor to
+// their nkeys. If resolveKeys is nil, they must already be nkeys.
+func newQuery(request bus.AuditQuery, resolveKeys KeyResolver) (q query, err error) {
+	q = query{AuditQuery: request, stream: mainStream}
 	if q.Access {
 		q.stream = accessStream
 	}
-	if keys == nil {
-		keys = func(user string) ([]string, error) { return []string{user}, nil }
+
+	if resolveKeys == nil {
+		resolveKeys = func(user string) ([]string, error) { return []string{user}, nil }
 	}
+
 	if q.after, err = parseCursor(q.After); err != nil {
 		return q, err
 	}
+
 	if q.User != "" {
-		if q.users, err = keys(q.User); err != nil {
+		if q.users, err = resolveKeys(q.User); err != nil {
 			return q, err
 		}
 	}
 	if q.Actor != "" {
-		q.actors, err = keys(q.Actor)
+		q.actors, err = resolveKeys(q.Actor)
 	}
 	return q, err
 }
 
+// matches reports whether e passes all of the query's filters. Empty filters match everything, and an action that ends
+// in * matches by prefix.
 func (q *query) matches(e *bus.AuditEntry) bool {
 	switch {
 	case q.users != nil && !slices.Contains(q.users, e.User),
@@ -98,21 +107,22 @@ func (q *query) matches(e *bus.AuditEntry) bool {
 		!q.Until.IsZero() && !e.At.Before(q.Until):
 		return false
 	}
+
 	if prefix, isPattern := strings.CutSuffix(q.Action, "*"); isPattern {
 		return strings.HasPrefix(e.Action, prefix)
 	}
 	return q.Action == "" || e.Action == q.Action
 }
 
-// isOfKind reports whether a query for kind gets e. Whoever asks for denials expects the refused logins among them.
+// isOfKind reports whether e matches a query for kind. A query for denials also gets rejected logins, because users
+// expect them there.
 func isOfKind(e *bus.AuditEntry, kind bus.AuditKind) bool {
 	isRefusedLogin := e.Kind == bus.AuditConnect && e.Result == "deny"
 	return e.Kind == kind || (kind == bus.AuditDenial && isRefusedLogin)
 }
 
-// consumerConfig returns a consumer configuration that starts at the query's cursor or Since time. A block is stored after
-// its entries were made, but the writer's and the server's clocks may differ. A start by time is therefore moved back by
-// twice stream.ClockTolerance.
+// consumerConfig returns a consumer configuration that starts at the query's cursor, or else at its Since time, or else
+// at the beginning of the log.
 func (q *query) consumerConfig() nats.ConsumerConfig {
 	switch {
 	case q.after.Seq > 0:
@@ -121,25 +131,28 @@ func (q *query) consumerConfig() nats.ConsumerConfig {
 			FilterSubject: q.stream.chainFilter(),
 		}
 	case !q.Since.IsZero():
+		// A block is stored after its entries were created, but the writer's and the server's clocks may differ, so
+		// start a little earlier.
 		at := q.Since.Add(-2 * stream.ClockTolerance).UTC()
 		return nats.ConsumerConfig{DeliverPolicy: nats.DeliverByStartTimePolicy, OptStartTime: &at, FilterSubject: q.stream.chainFilter()}
 	}
 	return nats.ConsumerConfig{DeliverPolicy: nats.DeliverAllPolicy, FilterSubject: q.stream.chainFilter()}
 }
 
-// forEachRecord calls each for every entry in the block m that matches the query. If each returns false, forEachRecord
-// stops and returns false. A message that is not a valid block is skipped; Verify reports it.
-func (q *query) forEachRecord(m stream.Message, each func(bus.AuditRecord) bool) bool {
+// forEachRecord calls visit for every entry of the audit block m that is after the query's cursor and matches its
+// filters. If visit returns false, forEachRecord stops and returns false.
+func (q *query) forEachRecord(m stream.Message, visit func(bus.AuditRecord) bool) bool {
 	b, _, err := decodeBlock(m.Data)
 	if err != nil {
-		return true
+		return true // skip a message that isn't a valid block; Verify reports it
 	}
+
 	for i := range b.Entries {
 		isAfterCursor := m.Sequence > q.after.Seq || (m.Sequence == q.after.Seq && i > q.after.Index)
 		if !isAfterCursor || !q.matches(&b.Entries[i]) {
 			continue
 		}
-		if !each(bus.AuditRecord{
+		if !visit(bus.AuditRecord{
 			AuditEntry: b.Entries[i], Seq: m.Sequence, Index: i,
 			Instance: strings.TrimPrefix(m.Subject, q.stream.prefix),
 		}) {
@@ -149,15 +162,15 @@ func (q *query) forEachRecord(m stream.Message, each func(bus.AuditRecord) bool)
 	return true
 }
 
-// Read returns a page of entries, oldest first, and the cursor for the next page. The cursor is empty if Read has reached
-// the end of the stream. A page may have fewer entries than the limit, or none, although more follow: a call reads at most
-// 20,000 blocks or for 1 s. After 2 s it fails with a bus.Unavailable error.
+// Read returns a page of the audit entries that match wanted, oldest first, and the cursor for the next page. The
+// cursor is empty if Read has reached the end of the stream. A page may have fewer entries than the limit, or none,
+// although more follow: a call reads at most 20,000 blocks or for 1 s. After 2 s it fails with a bus.Unavailable error.
 //
 // Read returns the entries as they are stored; only Verify detects changed ones. With wanted.Newest, the page has the
-// newest entries, still the oldest of them first, and the next page has those before it.
+// newest entries, still oldest first, and the next page has those before it.
 //
-// Entries identify users by nkey. If keys is nil, wanted.User and wanted.Actor must therefore be nkeys. All functions of
-// this package are safe for concurrent use.
+// Entries identify users by nkey. If keys is nil, wanted.User and wanted.Actor must therefore be nkeys. All functions
+// of this package are safe for concurrent use.
 func Read(ctx context.Context, nc *nats.Conn, wanted bus.AuditQuery, keys KeyResolver) (records []bus.AuditRecord, next string, err error) {
 	q, err := newQuery(wanted, keys)
 	switch {
@@ -168,38 +181,43 @@ func Read(ctx context.Context, nc *nats.Conn, wanted bus.AuditQuery, keys KeyRes
 	case q.Limit == 0:
 		q.Limit = defaultPageSize
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, 2*maxPageTime)
 	defer cancel()
 	if q.Newest {
 		return readNewest(ctx, nc, q)
 	}
+
 	records = []bus.AuditRecord{}
 	started := time.Now()
-	blocks := 0
-	at := q.after
-	more := false
-	err = readMessages(ctx, nc, q.stream, q.consumerConfig(), false, func(m stream.Message) bool {
-		more = !q.forEachRecord(m, func(r bus.AuditRecord) bool {
+	blocksRead := 0
+	position := q.after
+	hasMore := false
+	err = readMessages(ctx, nc, q.stream, q.consumerConfig(), false /* tail */, func(m stream.Message) bool {
+		hasMore = !q.forEachRecord(m, func(r bus.AuditRecord) bool {
 			if len(records) == q.Limit {
-				return false
+				return false // the page is full, and another entry matches
 			}
 			records = append(records, r)
-			at = cursor{r.Seq, r.Index}
+			position = cursor{r.Seq, r.Index}
 			return true
 		})
-		if more {
+		if hasMore {
 			return false
 		}
-		at = cursor{m.Sequence, maxBlockEntries}
-		blocks++
-		more = m.Pending > 0 && (blocks == maxPageBlocks || time.Since(started) > maxPageTime)
-		return !more
+
+		// The block is finished, so move the position past all its entries.
+		position = cursor{m.Sequence, maxBlockEntries}
+		blocksRead++
+		hasMore = m.Pending > 0 && (blocksRead == maxPageBlocks || time.Since(started) > maxPageTime)
+		return !hasMore
 	})
 	if err != nil {
 		return nil, "", err
 	}
-	if more {
-		next = at.String()
+
+	if hasMore {
+		next = position.String()
 	}
 	return records, next, nil
 }
@@ -217,22 +235,24 @@ func Blocks(ctx context.Context, nc *nats.Conn, after uint64) (bus.AuditBlocks, 
 	if err != nil {
 		return bus.AuditBlocks{}, err
 	}
-	out := bus.AuditBlocks{Blocks: []bus.AuditBlock{}, First: info.State.FirstSeq, Last: info.State.LastSeq}
-	if after >= out.Last {
-		return out, nil
+
+	page := bus.AuditBlocks{Blocks: []bus.AuditBlock{}, First: info.State.FirstSeq, Last: info.State.LastSeq}
+	if after >= page.Last {
+		return page, nil
 	}
+
 	started := time.Now()
 	size := 0
-	start := nats.ConsumerConfig{
+	config := nats.ConsumerConfig{
 		DeliverPolicy: nats.DeliverByStartSequencePolicy, OptStartSeq: after + 1,
 		FilterSubject: mainStream.chainFilter(),
 	}
-	err = readMessages(ctx, nc, mainStream, start, false, func(m stream.Message) bool {
-		out.Blocks = append(out.Blocks, bus.AuditBlock{Seq: m.Sequence, Subject: m.Subject, Data: m.Data})
+	err = readMessages(ctx, nc, mainStream, config, false /* tail */, func(m stream.Message) bool {
+		page.Blocks = append(page.Blocks, bus.AuditBlock{Seq: m.Sequence, Subject: m.Subject, Data: m.Data})
 		size += len(m.Data)
 		return size < maxPageBytes && time.Since(started) < maxPageTime
 	})
-	return out, err
+	return page, err
 }
 
 // Tail follows the audit log and calls each for every entry that matches wanted. It starts at the query's cursor or Since
@@ -243,35 +263,41 @@ func Tail(ctx context.Context, nc *nats.Conn, wanted bus.AuditQuery, each func(b
 	if err != nil {
 		return err
 	}
-	start := q.consumerConfig()
+
+	config := q.consumerConfig()
 	if q.after.Seq == 0 && q.Since.IsZero() {
 		info, err := streamInfo(ctx, nc, q.stream)
 		if err != nil {
 			return err
 		}
-		start.DeliverPolicy = nats.DeliverByStartSequencePolicy
-		start.OptStartSeq = info.State.LastSeq + 1
+		config.DeliverPolicy = nats.DeliverByStartSequencePolicy
+		config.OptStartSeq = info.State.LastSeq + 1
 	}
-	var failed error // readMessages itself fails only when ctx has ended
-	_ = readMessages(ctx, nc, q.stream, start, true, func(m stream.Message) bool {
+
+	// readMessages fails only when ctx is canceled, which is the normal way to stop, so its error is ignored.
+	var callbackErr error
+	_ = readMessages(ctx, nc, q.stream, config, true /* tail */, func(m stream.Message) bool {
 		return q.forEachRecord(m, func(r bus.AuditRecord) bool {
-			failed = each(r)
-			return failed == nil
+			callbackErr = each(r)
+			return callbackErr == nil
 		})
 	})
-	return failed
+	return callbackErr
 }
 
-// Heads returns a reference to the newest audit block of every writing instance, sorted by instance, and the stream's
-// creation time. Backups store these, so that their owner can later prove how far the audit log reached.
+// Heads returns the creation time of the audit stream, and a reference to the newest block of every writing instance,
+// sorted by instance. Backups store these, so that their owner can later prove how far the audit log reached.
 func Heads(ctx context.Context, nc *nats.Conn) (created time.Time, heads []stream.Record, err error) {
 	info, err := streamInfo(ctx, nc, mainStream)
 	if err != nil {
 		return created, nil, err
 	}
+
 	newest := map[string]stream.Record{}
 	err = replica.ReadLastPerSubject(ctx, nc, stream.Audit, mainStream.chainFilter(), func(m stream.Message) error {
 		name := strings.TrimPrefix(m.Subject, subjectPrefix)
+
+		// Skip messages that aren't valid blocks of the instance in their subject.
 		if b, _, err := decodeBlock(m.Data); err == nil && b.Instance == name {
 			if head, err := json.Marshal(blockRef{b.N, m.Sequence, hashOf(m.Data)}); err == nil {
 				newest[name] = stream.Record{Key: name, Revision: m.Sequence, At: b.At, Value: head}
@@ -279,45 +305,50 @@ func Heads(ctx context.Context, nc *nats.Conn) (created time.Time, heads []strea
 		}
 		return nil
 	})
+
 	for _, name := range slices.Sorted(maps.Keys(newest)) {
 		heads = append(heads, newest[name])
 	}
 	return info.Created, heads, err
 }
 
-// readMessages calls handle with messages in order and without gaps, until handle returns false or
-// ctx ends, which is an error. With tail it waits for new messages; otherwise it ends after
-// the last stored one. After a fault of the cluster it continues where it was.
+// readMessages calls handle with the messages of an audit stream, in order and without gaps, until handle returns
+// false. If tail is true it waits for new messages; otherwise it stops after the last stored one. After a cluster
+// failure it resumes where it was. It returns an error only if ctx is canceled first.
 func readMessages(
-	ctx context.Context, nc *nats.Conn, s auditStream, start nats.ConsumerConfig, tail bool, handle func(stream.Message) bool,
+	ctx context.Context, nc *nats.Conn, source auditStream, config nats.ConsumerConfig, tail bool, handle func(stream.Message) bool,
 ) error {
-	read := func() error {
-		octx, cancel := context.WithTimeout(ctx, stream.APITimeout)
-		r, err := stream.Open(octx, nc, s.stream, "", start)
+	readOnce := func() error {
+		openCtx, cancel := context.WithTimeout(ctx, stream.APITimeout)
+		reader, err := stream.Open(openCtx, nc, source.stream, "", config)
 		cancel()
 		if err != nil {
 			return err
 		}
-		defer r.Close()
-		messages := r.Stored(ctx)
+		defer reader.Close()
+
+		messages := reader.Stored(ctx)
 		if tail {
-			messages = r.Messages(ctx)
+			messages = reader.Messages(ctx)
 		}
 		for m, err := range messages {
 			if err != nil {
 				return err
 			}
-			start.DeliverPolicy = nats.DeliverByStartSequencePolicy
-			start.OptStartSeq = m.Sequence + 1
-			start.OptStartTime = nil
+
+			// Remember where to resume if this attempt fails.
+			config.DeliverPolicy = nats.DeliverByStartSequencePolicy
+			config.OptStartSeq = m.Sequence + 1
+			config.OptStartTime = nil
 			if !handle(m) {
 				break
 			}
 		}
 		return nil
 	}
+
 	for {
-		err := read()
+		err := readOnce()
 		if err == nil {
 			return nil
 		}
@@ -327,11 +358,13 @@ func readMessages(
 	}
 }
 
+// streamInfo fetches the current configuration and state of an audit stream.
 func streamInfo(ctx context.Context, nc *nats.Conn, source auditStream) (*jetstream.StreamInfo, error) {
 	js := stream.JetStream(nc)
-	ictx, cancel := context.WithTimeout(ctx, stream.APITimeout)
+	requestCtx, cancel := context.WithTimeout(ctx, stream.APITimeout)
 	defer cancel()
-	s, err := js.Stream(ictx, source.stream)
+
+	s, err := js.Stream(requestCtx, source.stream)
 	if err != nil {
 		return nil, bus.E(bus.Unavailable, "the audit does not answer: %w", err)
 	}

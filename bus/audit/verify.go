@@ -18,8 +18,9 @@ import (
 )
 
 const (
-	// maxClockRegression is the largest step back of a writer's clock between two blocks that gets no note. A larger one is no
-	// finding, because the hash chain proves the order, and correcting a fast clock would otherwise fail every later verification.
+	// maxClockRegression is how far a writer's clock may go back between two blocks before the report gets a note. Even
+	// then it isn't a finding, because the hash chain proves the order. Otherwise, correcting a fast clock would fail
+	// every later verification.
 	maxClockRegression = 5 * time.Minute
 	maxFindings        = 100
 	// checkpointsToCover is the number of checkpoints that one writer may need to cover a block. After that many, every
@@ -37,30 +38,35 @@ const (
 //
 // Access changes have their own stream. The report includes its findings and the time of its oldest entry.
 func Verify(ctx context.Context, nc *nats.Conn, signers []string) (bus.AuditReport, error) {
-	all, err := verify(ctx, nc, mainStream, signers)
+	report, err := verifyStream(ctx, nc, mainStream, signers)
 	if err != nil {
-		return all, err
+		return report, err
 	}
-	changes, err := verify(ctx, nc, accessStream, signers)
-	for _, f := range changes.Findings {
-		f.Problem = "changes of access: " + f.Problem
-		all.Findings = append(all.Findings, f)
+
+	// Verify the stream of access changes too, and merge its results into the report.
+	accessReport, err := verifyStream(ctx, nc, accessStream, signers)
+	for _, finding := range accessReport.Findings {
+		finding.Problem = "changes of access: " + finding.Problem
+		report.Findings = append(report.Findings, finding)
 	}
-	for _, note := range changes.Notes {
+	for _, note := range accessReport.Notes {
 		note.Problem = "changes of access: " + note.Problem
-		all.Notes = append(all.Notes, note)
+		report.Notes = append(report.Notes, note)
 	}
-	all.OK = all.OK && changes.OK
-	all.Kept = append(all.Kept, changes.Kept...)
-	return all, err
+	report.OK = report.OK && accessReport.OK
+	report.Kept = append(report.Kept, accessReport.Kept...)
+	return report, err
 }
 
-func verify(ctx context.Context, nc *nats.Conn, s auditStream, signers []string) (bus.AuditReport, error) {
-	info, err := streamInfo(ctx, nc, s)
+// verifyStream checks one audit stream for tampering: its retention and configuration, its hash chains and checkpoints,
+// and that its replicas agree. Problems are findings in the report; an error means that the stream could not be read.
+func verifyStream(ctx context.Context, nc *nats.Conn, source auditStream, signers []string) (bus.AuditReport, error) {
+	info, err := streamInfo(ctx, nc, source)
 	if err != nil {
 		return bus.AuditReport{}, err
 	}
-	v := newVerifier(s, info.State.FirstSeq, signers)
+
+	v := newVerifier(source, info.State.FirstSeq, signers)
 	v.checkRetention(info)
 	if err := stream.Check(info.Config); err != nil {
 		v.addFinding(0, "", 0, "%s", err)
@@ -68,8 +74,8 @@ func verify(ctx context.Context, nc *nats.Conn, s auditStream, signers []string)
 	if info.Config.FirstSeq > 1 {
 		v.addFinding(0, "", 0, "the stream was created with %d as its first sequence", info.Config.FirstSeq)
 	}
-	// A stream that drops its oldest messages stays full, except for the space of one
-	// message.
+	// A stream that drops its oldest messages stays almost full. If it is less than half full, somebody has removed
+	// them.
 	if info.State.FirstSeq > 1 && info.State.Bytes < uint64(info.Config.MaxBytes)/2 {
 		v.addFinding(0, "", 0,
 			"the stream begins at sequence %d and holds %d of %d bytes: somebody removed the oldest messages; the stream was not full",
@@ -78,12 +84,13 @@ func verify(ctx context.Context, nc *nats.Conn, s auditStream, signers []string)
 	if info.State.Msgs == 0 {
 		return v.finish(), nil
 	}
-	seen := false
-	read, err := replica.Read(ctx, nc, s.stream, func(m stream.Message) error {
-		if !seen { // the stream may have dropped more messages since the question
+
+	sawFirst := false
+	result, err := replica.Read(ctx, nc, source.stream, func(m stream.Message) error {
+		if !sawFirst { // the stream may have dropped more messages since info was fetched
 			v.firstSeq = m.Sequence
 			v.report.FirstSeq = m.Sequence
-			seen = true
+			sawFirst = true
 		}
 		v.checkMessage(m.Sequence, m.Subject, m.Data)
 		return nil
@@ -91,8 +98,9 @@ func verify(ctx context.Context, nc *nats.Conn, s auditStream, signers []string)
 	if err != nil {
 		return bus.AuditReport{}, err
 	}
-	for _, d := range read.Differences {
-		v.addFinding(0, "", 0, "%s", d.Found)
+
+	for _, difference := range result.Differences {
+		v.addFinding(0, "", 0, "%s", difference.Found)
 	}
 	return v.finish(), nil
 }
@@ -110,32 +118,36 @@ type verifier struct {
 	// The following fields are only used for an export file, which keeps blocks that the stream has long dropped.
 	isFile           bool
 	lastCheckpointAt time.Time // time of the newest checkpoint
-	coveredBelow     uint64    // what was stored before this sequence is covered by a checkpoint
+	coveredBelow     uint64    // checkpoints should cover every block stored before this sequence
 	firstUncovered   uint64    // sequence of the first block that is not covered yet; 0: none
 }
 
 // chain is the verifier's state for one writer's hash-linked sequence of audit blocks.
 type chain struct {
-	head           blockRef
-	lastBlockAt    time.Time
-	blocks         []blockRef // every block, by number
-	missing        []missingBlocks
-	covered        uint64              // newest block that a checkpoint confirms
-	heads          map[string]blockRef // the heads that the newest checkpoint of this chain names
-	broken         bool                // a checkpoint contradicts it, which is reported once
-	resequenced    bool                // its blocks have other sequences than when they were written, which is reported once
-	restartSeq     uint64              // sequence number of block 1, if the chain has restarted
-	checkpointSeqs []uint64            // sequences of its last checkpoints
+	head            blockRef
+	lastBlockAt     time.Time
+	blocks          []blockRef // every block, by number
+	missing         []missingBlocks
+	covered         uint64              // newest block that a checkpoint confirms
+	checkpointHeads map[string]blockRef // the heads listed in this chain's newest checkpoint
+	contradicted    bool                // a checkpoint contradicts it, which is reported once
+	resequenced     bool                // its blocks have other sequences than when they were written, which is reported once
+	restartSeq      uint64              // sequence number of block 1, if the chain has restarted
+	checkpointSeqs  []uint64            // sequences of its last checkpoints
 }
 
-type missingBlocks struct{ from, to, before uint64 } // missingBlocks is a range of missing block numbers. before is the stream sequence of the next stored block.
+// missingBlocks is a range of missing block numbers. beforeSeq is the stream sequence of the next stored block.
+type missingBlocks struct{ from, to, beforeSeq uint64 }
 
-func newVerifier(source auditStream, first uint64, signers []string) *verifier {
-	v := &verifier{stream: source, firstSeq: first, chains: map[string]*chain{}}
+// newVerifier returns a verifier for an audit stream that begins at firstSeq. It trusts only checkpoints signed by one
+// of signers, or by any key if signers is empty.
+func newVerifier(source auditStream, firstSeq uint64, signers []string) *verifier {
+	v := &verifier{stream: source, firstSeq: firstSeq, chains: map[string]*chain{}}
 	v.report = bus.AuditReport{
-		FirstSeq: first, Chains: []bus.AuditChain{}, Signers: []string{},
+		FirstSeq: firstSeq, Chains: []bus.AuditChain{}, Signers: []string{},
 		Findings: []bus.AuditFinding{}, Kept: []bus.AuditRetention{},
 	}
+
 	if len(signers) > 0 {
 		v.trusted = map[string]bool{}
 		for _, s := range signers {
@@ -148,26 +160,29 @@ func newVerifier(source auditStream, first uint64, signers []string) *verifier {
 // checkRetention records the time of the stream's oldest entry in the report. It adds a finding if the stream has dropped
 // entries before its minimum retention period ended.
 func (v *verifier) checkRetention(info *jetstream.StreamInfo) {
-	promised, missing := stream.RetentionShortfall(v.stream.stream, info.State, info.TimeStamp)
-	k := bus.AuditRetention{Stream: v.stream.stream, PromisedSeconds: int64(promised / time.Second)}
+	promised, shortfall := stream.RetentionShortfall(v.stream.stream, info.State, info.TimeStamp)
+	retention := bus.AuditRetention{Stream: v.stream.stream, PromisedSeconds: int64(promised / time.Second)}
 	if info.State.Msgs > 0 {
-		at := info.State.FirstTime.UTC().Truncate(time.Millisecond)
-		k.Oldest = &at
+		oldest := info.State.FirstTime.UTC().Truncate(time.Millisecond)
+		retention.Oldest = &oldest
 	}
-	v.report.Kept = append(v.report.Kept, k)
-	if missing > 0 {
+	v.report.Kept = append(v.report.Kept, retention)
+
+	if shortfall > 0 {
 		v.addFinding(0, "", 0, "the oldest entry is %s old: the stream should keep all entries for %s, and has dropped some earlier",
-			(promised - missing).Round(time.Second), promised)
+			(promised - shortfall).Round(time.Second), promised)
 	}
 }
 
-func (v *verifier) addFinding(seq uint64, instance string, n uint64, format string, args ...any) {
+// addFinding adds a problem to the report. seq, instance and blockNum locate it, and are zero where they don't apply.
+// Beyond maxFindings, problems are only counted.
+func (v *verifier) addFinding(seq uint64, instance string, blockNum uint64, format string, args ...any) {
 	if len(v.report.Findings) == maxFindings {
 		v.omittedFindings++
 		return
 	}
 	v.report.Findings = append(v.report.Findings,
-		bus.AuditFinding{Seq: seq, Instance: instance, N: n, Problem: fmt.Sprintf(format, args...)})
+		bus.AuditFinding{Seq: seq, Instance: instance, N: blockNum, Problem: fmt.Sprintf(format, args...)})
 }
 
 // checkMessage verifies the next message of the audit stream, and adds any problems to the report.
@@ -175,12 +190,13 @@ func (v *verifier) checkMessage(seq uint64, subject string, data []byte) {
 	v.report.LastSeq = seq
 	instance := strings.TrimPrefix(subject, v.stream.prefix)
 	if strings.HasPrefix(instance, stream.BarrierPrefix) {
-		return // a write probe
+		return // not a block, but a message with which a writer tests the stream
 	}
 	if !instancePattern.MatchString(instance) {
 		v.addFinding(seq, "", 0, "a message has the subject %.80q, which belongs to no instance", sanitizeText(subject))
 		return
 	}
+
 	b, sig, err := decodeBlock(data)
 	if err != nil {
 		v.addFinding(seq, instance, 0, "the message is not a readable block: %s", sanitizeText(err.Error()))
@@ -190,24 +206,31 @@ func (v *verifier) checkMessage(seq uint64, subject string, data []byte) {
 		v.addFinding(seq, instance, b.N, "this chain contains a block of %s", b.Instance)
 		return
 	}
+
 	v.report.Blocks++
 	v.report.Entries += len(b.Entries)
 	v.report.Dropped += b.Dropped
+
+	// Add the block to its writer's hash chain.
 	c := v.chain(instance)
-	here := blockRef{N: b.N, Seq: seq, Hash: hashOf(data)}
-	if !v.linkBlock(c, b, here) {
+	ref := blockRef{N: b.N, Seq: seq, Hash: hashOf(data)}
+	if !v.linkBlock(c, b, ref) {
 		return
 	}
+
+	// A clock that went back is only worth a note, because the hash chain proves the order.
 	if b.At.Before(c.lastBlockAt.Add(-maxClockRegression)) && len(v.report.Notes) < maxFindings {
 		note := fmt.Sprintf("the writer's clock went back from %s to %s", c.lastBlockAt.Format(time.RFC3339), b.At.Format(time.RFC3339))
 		v.report.Notes = append(v.report.Notes, bus.AuditFinding{Seq: seq, Instance: instance, N: b.N, Problem: note})
 	}
 	c.lastBlockAt = b.At
+
 	if sig != nil {
-		v.checkCheckpoint(c, b, here, data, sig)
+		v.checkCheckpoint(c, b, ref, data, sig)
 	}
 }
 
+// chain returns the state of the named writer's chain, creating it if needed.
 func (v *verifier) chain(name string) *chain {
 	if v.chains[name] == nil {
 		v.chains[name] = &chain{}
@@ -215,142 +238,166 @@ func (v *verifier) chain(name string) *chain {
 	return v.chains[name]
 }
 
-// linkBlock adds block b to the chain c, and reports findings if it does not follow the previous block. It returns false
-// for a duplicate or out-of-order block, whose content the caller must then ignore.
-func (v *verifier) linkBlock(c *chain, b block[bus.AuditEntry], here blockRef) bool {
-	if v.isFile && b.N == 1 && c.head.N > 0 && here.Seq > c.head.Seq { // the chain begins anew, after the stream had dropped all its blocks
+// linkBlock adds block b, which is stored at ref, to its writer's hash chain c. It reports findings if b does not
+// follow the previous block. It returns false for a duplicate or out-of-order block, whose content the caller must then
+// ignore.
+func (v *verifier) linkBlock(c *chain, b block[bus.AuditEntry], ref blockRef) bool {
+	// In an export file, a chain can begin again at block 1, after the stream has dropped all its blocks.
+	if v.isFile && b.N == 1 && c.head.N > 0 && ref.Seq > c.head.Seq {
 		v.checkUncovered(b.Instance, c)
-		*c = chain{restartSeq: here.Seq}
+		*c = chain{restartSeq: ref.Seq}
 	}
-	i, known := c.findBlock(b.N)
-	restart := false
+
+	i, isDuplicate := c.findBlock(b.N)
+	isRestart := false
 	switch {
 	case v.isFile && c.head.N == 0 && b.N > 1 && b.PrevSeq >= v.firstSeq:
-		c.missing = append(c.missing, missingBlocks{b.N - 1, b.N - 1, here.Seq})
-	case known && c.blocks[i].Hash == here.Hash:
-		v.addFinding(here.Seq, b.Instance, b.N, "block %d is stored again, as a copy of sequence %d", b.N, c.blocks[i].Seq)
+		// This is the chain's first block in the file, but its predecessor should be in the file too.
+		c.missing = append(c.missing, missingBlocks{b.N - 1, b.N - 1, ref.Seq})
+	case isDuplicate && c.blocks[i].Hash == ref.Hash:
+		v.addFinding(ref.Seq, b.Instance, b.N, "block %d is stored again, as a copy of sequence %d", b.N, c.blocks[i].Seq)
 		return false
-	case known:
-		v.addFinding(here.Seq, b.Instance, b.N, "there is a second block %d: the first one has sequence %d", b.N, c.blocks[i].Seq)
-		restart = b.N == 1
-		if !restart {
+	case isDuplicate:
+		v.addFinding(ref.Seq, b.Instance, b.N, "there is a second block %d: the first one has sequence %d", b.N, c.blocks[i].Seq)
+
+		// A second block 1 is treated as the start of a new chain.
+		isRestart = b.N == 1
+		if !isRestart {
 			return false
 		}
 	case b.N < c.head.N:
-		v.addFinding(here.Seq, b.Instance, b.N, "out of order: block %d comes after block %d", b.N, c.head.N)
+		v.addFinding(ref.Seq, b.Instance, b.N, "out of order: block %d comes after block %d", b.N, c.head.N)
 		c.removeMissing(b.N)
-		c.blocks = slices.Insert(c.blocks, i, here)
+		c.blocks = slices.Insert(c.blocks, i, ref)
 		return false
 	case c.head.N == 0 && b.N > 1 && v.firstSeq > 1:
-		// The stream may have dropped the blocks before it.
+		// This is the chain's first block in the stream, which may have dropped the earlier ones.
 	case b.N > c.head.N+1:
-		c.missing = append(c.missing, missingBlocks{c.head.N + 1, b.N - 1, here.Seq})
+		c.missing = append(c.missing, missingBlocks{c.head.N + 1, b.N - 1, ref.Seq})
 	case b.Prev != c.head.Hash:
 		v.addFinding(c.head.Seq, b.Instance, c.head.N,
 			"block %d does not match the hash in block %d (sequence %d): somebody altered one of the two", c.head.N, b.N,
-			here.Seq)
+			ref.Seq)
 	case b.PrevSeq != c.head.Seq && !c.resequenced:
 		c.resequenced = true // the rest of the chain may have moved too
 		v.addFinding(c.head.Seq, b.Instance, c.head.N,
 			"block %d had sequence %d when block %d was written: somebody rewrote the stream", c.head.N, b.PrevSeq, b.N)
 	}
-	if !restart {
-		c.blocks = slices.Insert(c.blocks, i, here)
+
+	if !isRestart {
+		c.blocks = slices.Insert(c.blocks, i, ref)
 	}
-	c.head = here
+	c.head = ref
 	return true
 }
 
+// findBlock returns the index of block number n in c.blocks, and whether it is there. If it isn't, the index is where
+// it would be inserted.
 func (c *chain) findBlock(n uint64) (int, bool) {
 	if n > c.head.N && (len(c.blocks) == 0 || c.blocks[len(c.blocks)-1].N < n) {
-		return len(c.blocks), false
+		return len(c.blocks), false // the common case: a new block
 	}
 	return slices.BinarySearchFunc(c.blocks, n, func(ref blockRef, n uint64) int { return cmp.Compare(ref.N, n) })
 }
 
 // removeMissing removes block number n, which was found out of order, from the chain's missing ranges.
 func (c *chain) removeMissing(n uint64) {
-	for i, m := range c.missing {
-		if n < m.from || n > m.to {
+	for i, gap := range c.missing {
+		if n < gap.from || n > gap.to {
 			continue
 		}
-		var rest []missingBlocks
-		if m.from < n {
-			rest = append(rest, missingBlocks{m.from, n - 1, m.before})
+
+		// Split the range around n.
+		var remaining []missingBlocks
+		if gap.from < n {
+			remaining = append(remaining, missingBlocks{gap.from, n - 1, gap.beforeSeq})
 		}
-		if n < m.to {
-			rest = append(rest, missingBlocks{n + 1, m.to, m.before})
+		if n < gap.to {
+			remaining = append(remaining, missingBlocks{n + 1, gap.to, gap.beforeSeq})
 		}
-		c.missing = slices.Replace(c.missing, i, i+1, rest...)
+		c.missing = slices.Replace(c.missing, i, i+1, remaining...)
 		return
 	}
 }
 
-// checkCheckpoint verifies a checkpoint's signature. It then checks that each chain contains the block that the checkpoint
-// lists as that chain's newest.
-func (v *verifier) checkCheckpoint(own *chain, b block[bus.AuditEntry], here blockRef, data, sig []byte) {
+// checkCheckpoint verifies the checkpoint b, a signed block that lists the newest block (head) of every chain. b
+// belongs to ownChain and is stored at checkpointRef. The signature must be valid and trusted, each listed head must be
+// in its chain unchanged, and no head may go back or disappear since the writer's previous checkpoint.
+func (v *verifier) checkCheckpoint(ownChain *chain, b block[bus.AuditEntry], checkpointRef blockRef, data, sig []byte) {
 	if !hasValidSignature(data, b.Signer, sig) {
-		v.addFinding(here.Seq, b.Instance, b.N,
+		v.addFinding(checkpointRef.Seq, b.Instance, b.N,
 			"the checkpoint has no valid signature of %.60s: somebody forged or altered it", sanitizeText(b.Signer))
 		return
 	}
 	if v.trusted != nil && !v.trusted[b.Signer] {
-		v.addFinding(here.Seq, b.Instance, b.N, "the checkpoint is signed by %s, which is not trusted", b.Signer)
+		v.addFinding(checkpointRef.Seq, b.Instance, b.N, "the checkpoint is signed by %s, which is not trusted", b.Signer)
 		return
 	}
+
 	v.report.Checkpoints++
 	if !slices.Contains(v.report.Signers, b.Signer) {
 		v.report.Signers = append(v.report.Signers, b.Signer)
 	}
-	own.covered = max(own.covered, b.N)
+	ownChain.covered = max(ownChain.covered, b.N)
 	v.lastCheckpointAt = b.At
-	own.checkpointSeqs = append(own.checkpointSeqs, here.Seq)
-	if n := len(own.checkpointSeqs); n > checkpointsToCover {
-		own.checkpointSeqs = own.checkpointSeqs[n-checkpointsToCover:]
-		v.coveredBelow = max(v.coveredBelow, own.checkpointSeqs[0])
+
+	// A writer needs at most checkpointsToCover checkpoints to cover a block, so everything stored before that many
+	// must be covered by now.
+	ownChain.checkpointSeqs = append(ownChain.checkpointSeqs, checkpointRef.Seq)
+	if n := len(ownChain.checkpointSeqs); n > checkpointsToCover {
+		ownChain.checkpointSeqs = ownChain.checkpointSeqs[n-checkpointsToCover:]
+		v.coveredBelow = max(v.coveredBelow, ownChain.checkpointSeqs[0])
 	}
+
+	// Check each listed head against the previous checkpoint and against its chain.
 	for _, name := range slices.Sorted(maps.Keys(b.Heads)) {
-		ref := b.Heads[name]
-		before := own.heads[name]
-		if ref.N < before.N && before.Seq >= v.firstSeq && !v.isFile {
-			v.addFinding(here.Seq, b.Instance, b.N,
-				"the checkpoint names block %d of %s, but the previous checkpoint names block %d", ref.N, name, before.N)
+		head := b.Heads[name]
+		previousHead := ownChain.checkpointHeads[name]
+		if head.N < previousHead.N && previousHead.Seq >= v.firstSeq && !v.isFile {
+			v.addFinding(checkpointRef.Seq, b.Instance, b.N,
+				"the checkpoint names block %d of %s, but the previous checkpoint names block %d", head.N, name, previousHead.N)
 		}
-		if ref.Seq < v.firstSeq {
-			continue // trimmed
+		if head.Seq < v.firstSeq {
+			continue // the stream has dropped that block
 		}
-		v.checkHead(name, ref, here.Seq)
+		v.checkHead(name, head, checkpointRef.Seq)
 	}
-	for _, name := range slices.Sorted(maps.Keys(own.heads)) {
-		if _, named := b.Heads[name]; !named && own.heads[name].Seq >= v.firstSeq && !v.isFile {
-			v.addFinding(here.Seq, b.Instance, b.N, "the checkpoint omits %s, which the previous checkpoint names", name)
+
+	// A chain may disappear from the checkpoints only after the stream has dropped its head.
+	for _, name := range slices.Sorted(maps.Keys(ownChain.checkpointHeads)) {
+		if _, isListed := b.Heads[name]; !isListed && ownChain.checkpointHeads[name].Seq >= v.firstSeq && !v.isFile {
+			v.addFinding(checkpointRef.Seq, b.Instance, b.N, "the checkpoint omits %s, which the previous checkpoint names", name)
 		}
 	}
-	own.heads = b.Heads
+	ownChain.checkpointHeads = b.Heads
 }
 
-// checkHead checks that the named chain contains block ref unchanged. by is the stream sequence of the checkpoint that lists
-// ref.
-func (v *verifier) checkHead(name string, ref blockRef, by uint64) {
+// checkHead checks that the named chain contains, unchanged, the block ref that a checkpoint lists as its newest. If
+// so, the chain counts as covered up to that block. Otherwise it adds a finding. checkpointSeq is the checkpoint's
+// stream sequence.
+func (v *verifier) checkHead(name string, ref blockRef, checkpointSeq uint64) {
 	c := v.chain(name)
-	if c.broken || ref.Seq < c.restartSeq {
-		return // reported already: every later checkpoint contradicts it too
+	if c.contradicted || ref.Seq < c.restartSeq {
+		// A contradiction is reported only once, because every later checkpoint would repeat it. Blocks from before a
+		// restart of the chain are no longer tracked.
+		return
 	}
-	i, known := c.findBlock(ref.N)
-	c.broken = true
+
+	i, found := c.findBlock(ref.N)
+	c.contradicted = true // reset below if the block matches
 	switch {
-	case !known:
-		v.addFinding(0, name, ref.N, "block %d, which the checkpoint at sequence %d names, is missing", ref.N, by)
+	case !found:
+		v.addFinding(0, name, ref.N, "block %d, which the checkpoint at sequence %d names, is missing", ref.N, checkpointSeq)
 	case c.blocks[i].Hash != ref.Hash:
 		v.addFinding(c.blocks[i].Seq, name, ref.N,
-			"block %d does not match the checkpoint at sequence %d: somebody altered a block from %d to %d", ref.N, by,
+			"block %d does not match the checkpoint at sequence %d: somebody altered a block from %d to %d", ref.N, checkpointSeq,
 			c.covered+1, ref.N)
 	case c.blocks[i].Seq != ref.Seq:
 		v.addFinding(c.blocks[i].Seq, name, ref.N,
 			"block %d had sequence %d when the checkpoint at sequence %d was made: somebody rewrote the stream", ref.N,
-			ref.Seq, by)
+			ref.Seq, checkpointSeq)
 	default:
-		c.broken = false
+		c.contradicted = false
 		c.covered = max(c.covered, ref.N)
 	}
 }
@@ -359,23 +406,27 @@ func (v *verifier) checkHead(name string, ref blockRef, by uint64) {
 func (v *verifier) finish() bus.AuditReport {
 	for _, name := range slices.Sorted(maps.Keys(v.chains)) {
 		c := v.chains[name]
-		for _, m := range c.missing {
-			if m.from == m.to {
-				v.addFinding(0, name, m.from, "block %d is missing before sequence %d", m.from, m.before)
+		for _, gap := range c.missing {
+			if gap.from == gap.to {
+				v.addFinding(0, name, gap.from, "block %d is missing before sequence %d", gap.from, gap.beforeSeq)
 			} else {
-				v.addFinding(0, name, m.from, "blocks %d to %d are missing before sequence %d", m.from, m.to, m.before)
+				v.addFinding(0, name, gap.from, "blocks %d to %d are missing before sequence %d", gap.from, gap.to, gap.beforeSeq)
 			}
 		}
+
 		if len(c.blocks) == 0 {
 			continue
 		}
-		i, known := c.findBlock(c.covered)
-		if known {
+
+		// The blocks after the newest covered one aren't signed yet.
+		i, found := c.findBlock(c.covered)
+		if found {
 			i++
 		}
 		v.report.Unsigned += len(c.blocks) - i
 		v.report.Chains = append(v.report.Chains, bus.AuditChain{Instance: name, First: c.blocks[0].N, Last: c.head.N, Head: c.head.Hash})
 	}
+
 	if v.omittedFindings > 0 {
 		v.report.Findings = append(v.report.Findings, bus.AuditFinding{Problem: fmt.Sprintf("and %d more findings", v.omittedFindings)})
 	}

@@ -19,11 +19,11 @@ import (
 )
 
 const (
-	maxQueued      = 4096                   // largest number of waiting notes, and of waiting records
-	noteDelay      = 100 * time.Millisecond // time for which a note waits, so that several share a block
-	attemptTimeout = time.Second            // timeout of one lookup or one attempt to store a block
-	stopTimeout    = 2 * time.Second        // time for the last blocks after ctx has ended
-	msgIDDigits    = 32
+	maxQueued       = 4096                   // maximum number of queued entries, for each of Record and RecordAsync
+	asyncBatchDelay = 100 * time.Millisecond // how long an asynchronous entry waits, so that several share a block
+	attemptTimeout  = time.Second            // timeout of one lookup or one attempt to store a block
+	stopTimeout     = 2 * time.Second        // time for writing the last blocks after ctx is canceled
+	msgIDDigits     = 32                     // hex digits of a block's hash in its message ID
 )
 
 // Config configures a Writer.
@@ -34,8 +34,7 @@ type Config struct {
 	Now      func() time.Time
 	Signer   Signer        // nil: the Writer makes no checkpoints
 	Every    time.Duration // interval between checkpoints; 0: a minute
-	// Admin reports whether an actor is an admin. Their entries are not limited. Admin
-	// must not block, and may be nil.
+	// Admin reports whether an actor is an admin, whose entries have no quota. It must not block, and may be nil.
 	Admin func(nkey string) bool
 }
 
@@ -49,31 +48,31 @@ type Writer struct {
 	cfg          Config
 	log          *slog.Logger
 	stream       auditStream
-	accessWriter *Writer // writes the second copy of access changes; nil in that Writer itself
+	accessWriter *Writer // writes the copy of access changes to the access stream; nil in that Writer itself
 	subject      string
 	js           jetstream.JetStream
-	signer       string // public key for checkpoints, or ""
-	configErr    error  // error of the configuration; the Writer accepts no entry then
+	signerKey    string // public key for checkpoints, or ""
+	configErr    error  // set if the configuration is invalid; the Writer then accepts no entries
 	wake         chan struct{}
 	totalDropped atomic.Uint64
 
-	mu            sync.Mutex
-	queue         []queuedEntry
-	queuedNotes   int
-	queuedRecords int
-	oldestNoteAt  time.Time // since when a note, or the count of lost entries, waits
-	dropped       uint64    // lost entries that no block has counted yet
-	folds         map[repeatKey]*repeatCounter
-	quotas        map[string]*tokenBucket // rate limit of each actor
-	lastSweep     time.Time
-	failing       bool                // the newest block or attempt was not stored, so attempts are not folded
-	pendingHeads  map[string]blockRef // heads for the next checkpoint; nil: none is due
-	covered       map[string]uint64   // newest block of each chain that a checkpoint of our key covers
+	mu                sync.Mutex
+	queue             []queuedEntry
+	queuedAsync       int       // entries in queue that no caller waits for
+	queuedSync        int       // entries in queue that a call to Record waits for
+	asyncPendingSince time.Time // since when an asynchronous entry, or the count of lost entries, has been waiting
+	dropped           uint64    // lost entries that no block has counted yet
+	repeatCounters    map[repeatKey]*repeatCounter
+	quotas            map[string]*tokenBucket // rate limit of each actor
+	lastSweep         time.Time
+	failing           bool                // the latest write has failed, so Record doesn't suppress repeats
+	pendingHeads      map[string]blockRef // heads for the next checkpoint; nil: none is due
+	covered           map[string]uint64   // newest block of each chain that a checkpoint with signerKey covers
 
 	// Only Run uses the following fields.
 	head       blockRef // the newest known block of the chain
-	lastSeq    uint64   // sequence of the newest message on our subject
-	headLoaded bool     // head and last are read from the stream
+	lastSeq    uint64   // sequence of the newest message on the Writer's subject
+	headLoaded bool     // head and lastSeq have been read from the stream
 	inflight   *inflightBlock
 	knownHeads map[string]blockRef // newest head ever read of each chain; runCheckpoints uses it until it ends
 	// coveredExtent and coveredAt describe the stream when checkpoints last covered all of it. Only runCheckpoints uses
@@ -85,11 +84,12 @@ type Writer struct {
 // queuedEntry is an audit entry that is waiting to be written in a block.
 type queuedEntry struct {
 	entry  bus.AuditEntry
-	waiter *waiter // nil: the entry is a note
+	waiter *waiter // nil for an asynchronous entry
 }
 
+// waiter lets Record wait until its entry is stored.
 type waiter struct {
-	dequeued bool // guarded by Writer.mu
+	dequeued bool // the entry has moved from the queue into a block; guarded by Writer.mu
 	stored   chan struct{}
 }
 
@@ -113,12 +113,15 @@ func NewWriter(cfg Config) *Writer {
 	return w
 }
 
-func newWriter(cfg Config, s auditStream) *Writer {
+// newWriter returns a Writer for one of the two audit streams, with defaults applied to cfg. If cfg is invalid, the
+// error is kept in the Writer's configErr.
+func newWriter(cfg Config, target auditStream) *Writer {
 	w := &Writer{
-		cfg: cfg, log: cfg.Log, stream: s, subject: s.prefix + cfg.Instance, wake: make(chan struct{}, 1),
-		folds: map[repeatKey]*repeatCounter{}, quotas: map[string]*tokenBucket{}, covered: map[string]uint64{},
+		cfg: cfg, log: cfg.Log, stream: target, subject: target.prefix + cfg.Instance, wake: make(chan struct{}, 1),
+		repeatCounters: map[repeatKey]*repeatCounter{}, quotas: map[string]*tokenBucket{}, covered: map[string]uint64{},
 		knownHeads: map[string]blockRef{},
 	}
+
 	if w.cfg.Now == nil {
 		w.cfg.Now = time.Now
 	}
@@ -128,6 +131,7 @@ func newWriter(cfg Config, s auditStream) *Writer {
 	if w.log == nil {
 		w.log = slog.New(slog.DiscardHandler)
 	}
+
 	if cfg.Conn == nil {
 		w.configErr = bus.E(bus.Internal, "the audit has no connection")
 	} else {
@@ -137,7 +141,7 @@ func newWriter(cfg Config, s auditStream) *Writer {
 		w.configErr = bus.E(bus.Internal, "%.40q is not a valid name for a chain of the audit", cfg.Instance)
 	}
 	if w.configErr == nil && cfg.Signer != nil {
-		w.signer, w.configErr = cfg.Signer.PublicKey()
+		w.signerKey, w.configErr = cfg.Signer.PublicKey()
 	}
 	return w
 }
@@ -152,18 +156,18 @@ func (w *Writer) Dropped() uint64 {
 
 // Signers returns the public key with which this Writer signs checkpoints, or nil.
 func (w *Writer) Signers() []string {
-	if w.signer == "" {
+	if w.signerKey == "" {
 		return nil
 	}
-	return []string{w.signer}
+	return []string{w.signerKey}
 }
 
-// Record writes an audit entry and waits until a quorum has stored it. If the entry is a repetition that is only counted,
-// Record returns nil immediately.
+// Record writes an audit entry and waits until a quorum has stored it. If the entry is only counted, because it is a
+// repeat or its actor is over quota, Record returns nil immediately.
 //
-// Record returns a bus.Unavailable error if ctx ends first, or after 2 s if ctx has no deadline. The entry may still be
-// stored later, unless the error says that nothing was recorded. While writes are failing, repetitions return the error
-// too.
+// Record returns a bus.Unavailable error if ctx is canceled first, or after 2 s if ctx has no deadline. The entry may
+// still be stored later, unless the error says that nothing was recorded. While writes are failing, repeats return the
+// error too.
 func (w *Writer) Record(ctx context.Context, e bus.AuditEntry) error {
 	if w.configErr != nil {
 		return w.configErr
@@ -173,27 +177,33 @@ func (w *Writer) Record(ctx context.Context, e bus.AuditEntry) error {
 		ctx, cancel = context.WithTimeout(ctx, stream.WriteTimeout)
 		defer cancel()
 	}
+
 	pending := &waiter{stored: make(chan struct{})}
 	now := w.cfg.Now()
 	e = sanitizeEntry(e, now)
+
+	// Queue the entry, unless it only needs to be counted.
 	w.mu.Lock()
 	if !w.failing && w.suppressLocked(e, now) {
 		w.mu.Unlock()
 		return nil
 	}
-	if w.queuedRecords == maxQueued {
+	if w.queuedSync == maxQueued {
 		w.mu.Unlock()
 		return bus.E(bus.Unavailable, "too many entries wait for the audit; nothing was recorded")
 	}
-	w.queuedRecords++
+	w.queuedSync++
 	w.queue = append(w.queue, queuedEntry{e, pending})
 	w.mu.Unlock()
 	w.wakeWriter()
+
 	select {
 	case <-pending.stored:
 		return nil
 	case <-ctx.Done():
 	}
+
+	// ctx is done. Check once more under the lock, in case the entry was stored at the same moment.
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	select {
@@ -201,10 +211,12 @@ func (w *Writer) Record(ctx context.Context, e bus.AuditEntry) error {
 		return nil
 	default:
 	}
+
 	w.failing = true
 	if !pending.dequeued {
-		w.queuedRecords--
-		w.queue = slices.DeleteFunc(w.queue, func(i queuedEntry) bool { return i.waiter == pending })
+		// The entry isn't in a block yet, so it can still be withdrawn.
+		w.queuedSync--
+		w.queue = slices.DeleteFunc(w.queue, func(queued queuedEntry) bool { return queued.waiter == pending })
 		return bus.E(bus.Unavailable, "the audit accepts no entries now; nothing was recorded: %w", ctx.Err())
 	}
 	return bus.E(bus.Unavailable, "the audit did not confirm the entry; it may or may not have been recorded: %w", ctx.Err())
@@ -214,45 +226,47 @@ func (w *Writer) Record(ctx context.Context, e bus.AuditEntry) error {
 // block records how many entries were lost to a full queue. Repeated logins, denials and changes without effect are
 // summarized in one entry per minute.
 func (w *Writer) RecordAsync(e bus.AuditEntry) {
+	// Access changes are also copied to a second stream with longer retention.
 	if w.accessWriter != nil && changesAccess(e) {
 		w.accessWriter.RecordAsync(e)
 	}
+
 	now := w.cfg.Now()
 	e = sanitizeEntry(e, now)
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if !w.suppressLocked(e, now) {
-		w.noteLocked(e, now)
+		w.queueAsyncLocked(e, now)
 	}
 }
 
-// noteLocked queues an entry that no caller waits for. If the queue is full or the Writer is misconfigured, it counts the
-// entry as dropped. The caller must hold a.mu.
-func (w *Writer) noteLocked(e bus.AuditEntry, now time.Time) {
-	if w.configErr != nil || w.queuedNotes == maxQueued {
+// queueAsyncLocked queues an entry that no caller waits for. If the queue is full or the Writer is misconfigured, it counts
+// the entry as dropped. The caller must hold w.mu.
+func (w *Writer) queueAsyncLocked(e bus.AuditEntry, now time.Time) {
+	if w.configErr != nil || w.queuedAsync == maxQueued {
 		w.dropLocked(1, now)
 		return
 	}
-	w.queuedNotes++
+	w.queuedAsync++
 	w.queue = append(w.queue, queuedEntry{entry: e})
-	w.scheduleFlushLocked(now, w.queuedNotes == maxBlockEntries)
+	w.scheduleFlushLocked(now, w.queuedAsync == maxBlockEntries)
 }
 
-// dropLocked adds n to the count of dropped entries, which the next block reports. The caller must hold a.mu.
+// dropLocked adds n to the count of dropped entries, which the next block reports. The caller must hold w.mu.
 func (w *Writer) dropLocked(n uint64, now time.Time) {
 	w.totalDropped.Add(n)
 	w.dropped += n
-	w.scheduleFlushLocked(now, false)
+	w.scheduleFlushLocked(now, false /* wakeNow */)
 }
 
-// scheduleFlushLocked starts the delay after which queued asynchronous entries are written. If full is true, a whole block
-// is queued, and the writer is woken at once. The caller must hold a.mu.
-func (w *Writer) scheduleFlushLocked(now time.Time, full bool) {
-	if w.oldestNoteAt.IsZero() {
-		w.oldestNoteAt = now
-		full = true
+// scheduleFlushLocked starts the delay after which queued asynchronous entries are written, unless it is already
+// running. Pass wakeNow if a full block is queued, so that the write loop doesn't wait. The caller must hold w.mu.
+func (w *Writer) scheduleFlushLocked(now time.Time, wakeNow bool) {
+	if w.asyncPendingSince.IsZero() {
+		w.asyncPendingSince = now
+		wakeNow = true // the write loop must shorten its sleep
 	}
-	if full {
+	if wakeNow {
 		w.wakeWriter()
 	}
 }
@@ -264,45 +278,50 @@ func (w *Writer) wakeWriter() {
 	}
 }
 
-// Run writes queued entries until ctx is done. It then spends at most 4 s flushing both audit streams and, if the Writer
-// has a signer, writing a final checkpoint.
+// Run writes queued entries until ctx is canceled. It then spends at most 4 s flushing both audit streams and, if the
+// Writer has a signer, writing a final checkpoint.
 func (w *Writer) Run(ctx context.Context) {
 	if w.configErr != nil {
 		w.log.Error("this process has no audit writer", "err", w.configErr)
 		<-ctx.Done()
 		return
 	}
-	var checkpoints sync.WaitGroup
+
+	var background sync.WaitGroup
 	if w.accessWriter != nil {
-		checkpoints.Go(func() { w.accessWriter.Run(ctx) })
+		background.Go(func() { w.accessWriter.Run(ctx) })
 	}
-	checkpoints.Go(func() { w.runCheckpoints(ctx) })
+	background.Go(func() { w.runCheckpoints(ctx) })
+
 	for ctx.Err() == nil {
-		idleTime := w.idleTime()
+		idleTime := w.timeUntilWork()
 		if idleTime <= 0 {
 			w.writeBlock(ctx)
 			continue
 		}
-		t := time.NewTimer(idleTime)
+		timer := time.NewTimer(idleTime)
 		select {
 		case <-ctx.Done():
 		case <-w.wake:
-		case <-t.C:
+		case <-timer.C:
 		}
-		t.Stop()
+		timer.Stop()
 	}
-	checkpoints.Wait()
-	last, cancel := context.WithTimeout(context.WithoutCancel(ctx), stopTimeout)
+	background.Wait()
+
+	// Flush the remaining entries, including the summaries of repeats, and sign them with a final checkpoint.
+	stopCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), stopTimeout)
 	defer cancel()
 	w.mu.Lock()
-	w.sweepCountersLocked(w.cfg.Now(), true)
+	w.sweepCountersLocked(w.cfg.Now(), true /* flushAll */)
 	w.mu.Unlock()
-	for last.Err() == nil && w.writeBlock(last) {
+	for stopCtx.Err() == nil && w.writeBlock(stopCtx) {
 	}
 	if w.cfg.Signer != nil {
-		w.prepareCheckpoint(last)
-		w.writeBlock(last)
+		w.prepareCheckpoint(stopCtx)
+		w.writeBlock(stopCtx)
 	}
+
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	unwritten := len(w.queue)
@@ -315,25 +334,32 @@ func (w *Writer) Run(ctx context.Context) {
 	}
 }
 
-// idleTime returns how long the write loop may sleep before it has work to do.
-func (w *Writer) idleTime() time.Duration {
+// timeUntilWork returns how long the write loop may sleep before it must write a block or sweep again. If it has no
+// urgent work, it also sweeps the counters of repeated entries when that is due.
+func (w *Writer) timeUntilWork() time.Duration {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	now := w.cfg.Now()
-	if w.inflight != nil || w.queuedRecords > 0 || w.queuedNotes >= maxBlockEntries || w.pendingHeads != nil {
+
+	// Retries, synchronous entries, full blocks and checkpoints don't wait.
+	if w.inflight != nil || w.queuedSync > 0 || w.queuedAsync >= maxBlockEntries || w.pendingHeads != nil {
 		return 0
 	}
+
 	if now.Sub(w.lastSweep) >= sweepInterval {
-		w.sweepCountersLocked(now, false)
+		w.sweepCountersLocked(now, false /* flushAll */)
 	}
-	if w.oldestNoteAt.IsZero() {
+
+	// Asynchronous entries wait briefly, so that several share a block.
+	if w.asyncPendingSince.IsZero() {
 		return sweepInterval
 	}
-	return min(noteDelay, noteDelay-now.Sub(w.oldestNoteAt))
+	return min(asyncBatchDelay, asyncBatchDelay-now.Sub(w.asyncPendingSince))
 }
 
-// writeBlock stores one block, retrying on failure. It continues with the block in flight, or builds a new one from the
-// queue. It returns false if there is nothing to write, or if ctx ends first.
+// writeBlock stores one block of the audit log, retrying with backoff on failure. It continues with the block in
+// flight, or builds a new one from the queue. It returns false if there is nothing to write, or if ctx is canceled
+// first.
 func (w *Writer) writeBlock(ctx context.Context) bool {
 	if w.inflight == nil {
 		w.inflight = w.dequeueBlock()
@@ -342,67 +368,77 @@ func (w *Writer) writeBlock(ctx context.Context) bool {
 	if block == nil {
 		return false
 	}
-	failed := false
+
+	hasFailed := false
 	for pause := 50 * time.Millisecond; ; pause = min(2*pause, time.Second) {
 		stored, err := w.tryPublish(ctx, block)
 		switch {
 		case errors.Is(err, errCannotSign):
+			// Skip this checkpoint instead of retrying it.
 			w.log.Error("the audit gets no checkpoint", "err", err)
 			w.inflight = nil
 			return true
 		case stored:
 			w.inflight = nil
-			if failed {
+			if hasFailed {
 				w.log.Info("the audit stores blocks again", "n", block.n)
 			}
 			return true
 		case ctx.Err() != nil:
 			return false
-		case err != nil && !failed:
-			failed = true
+		case err != nil && !hasFailed:
+			hasFailed = true // log only the first failure
 			w.mu.Lock()
 			w.failing = true
 			w.mu.Unlock()
 			w.log.Warn("the audit does not store a block; trying again", "n", block.n, "entries", len(block.entries), "err", err)
 		}
-		_ = stream.Pause(ctx, pause)
+		_ = stream.Pause(ctx, pause) // the next attempt notices if ctx is canceled
 	}
 }
 
-// dequeueBlock makes a block of the oldest waiting entries, or returns nil if none waits.
+// dequeueBlock returns the next block to write: a pending checkpoint, or else as many of the oldest queued entries as
+// fit, which it removes from the queue. It returns nil if there is nothing to write, not even a count of dropped
+// entries.
 func (w *Writer) dequeueBlock() *inflightBlock {
 	w.mu.Lock()
 	defer w.mu.Unlock()
+
 	block := &inflightBlock{}
 	if w.pendingHeads != nil {
 		block.heads = w.pendingHeads
 		w.pendingHeads = nil
 		return block
 	}
-	size := 1 << 10
-	used := 0
-	for ; used < len(w.queue) && len(block.entries) < maxBlockEntries; used++ {
-		item := &w.queue[used]
+
+	size := 1 << 10 // reserve space for the block's other fields
+	taken := 0
+	for ; taken < len(w.queue) && len(block.entries) < maxBlockEntries; taken++ {
+		item := &w.queue[taken]
 		raw, _ := json.Marshal(item.entry) // never fails: sanitizeEntry has made texts and time representable
 		size += len(raw) + 1
 		if size > maxBlockSize && len(block.entries) > 0 {
 			break
 		}
+
 		block.entries = append(block.entries, raw)
 		if item.waiter == nil {
-			w.queuedNotes--
+			w.queuedAsync--
 			continue
 		}
-		w.queuedRecords--
+		w.queuedSync--
 		item.waiter.dequeued = true
 		block.waiters = append(block.waiters, item.waiter)
 	}
-	rest := copy(w.queue, w.queue[used:])
-	clear(w.queue[rest:])
-	w.queue = w.queue[:rest]
-	if w.queuedNotes == 0 {
-		w.oldestNoteAt = time.Time{}
+
+	// Remove the taken entries from the queue.
+	remaining := copy(w.queue, w.queue[taken:])
+	clear(w.queue[remaining:])
+	w.queue = w.queue[:remaining]
+	if w.queuedAsync == 0 {
+		w.asyncPendingSince = time.Time{}
 	}
+
 	block.dropped = w.dropped
 	w.dropped = 0
 	if len(block.entries) == 0 && block.dropped == 0 {
@@ -411,24 +447,29 @@ func (w *Writer) dequeueBlock() *inflightBlock {
 	return block
 }
 
-// tryPublish makes one attempt to publish a block, and reports whether the stream has stored it.
+// tryPublish makes one attempt to publish a block of the audit log, and reports whether the stream has stored it. If
+// another message got onto the Writer's subject first, it reloads the chain's head and returns false without an error,
+// so that the caller tries again.
 func (w *Writer) tryPublish(ctx context.Context, block *inflightBlock) (bool, error) {
 	if !w.headLoaded {
-		m, err := w.lastBlock(ctx, w.subject)
+		m, err := w.lastMessage(ctx, w.subject)
 		if err != nil {
 			return false, err
 		}
 		w.updateHead(m)
 		w.headLoaded = true
 	}
+
 	if block.data == nil {
 		if err := w.buildBlock(block); err != nil {
 			return false, err
 		}
 	}
+
+	// The expected sequence makes this a compare-and-set, so the chain can't fork. The message ID prevents duplicates.
 	m := &nats.Msg{Subject: w.subject, Data: block.data, Header: nats.Header{}}
-	pctx, cancel := context.WithTimeout(ctx, attemptTimeout)
-	ack, err := w.js.PublishMsg(pctx, m, jetstream.WithExpectStream(w.stream.stream), jetstream.WithRetryAttempts(0),
+	publishCtx, cancel := context.WithTimeout(ctx, attemptTimeout)
+	ack, err := w.js.PublishMsg(publishCtx, m, jetstream.WithExpectStream(w.stream.stream), jetstream.WithRetryAttempts(0),
 		jetstream.WithExpectLastSequencePerSubject(w.lastSeq),
 		jetstream.WithMsgID(fmt.Sprintf("%s:%d:%s", w.cfg.Instance, block.n, block.hash[:msgIDDigits])))
 	cancel()
@@ -438,31 +479,35 @@ func (w *Writer) tryPublish(ctx context.Context, block *inflightBlock) (bool, er
 	}
 	// An earlier attempt may have succeeded in spite of its error. So read the first
 	// message after the one on which this block was built.
-	stored, gerr := w.getMessage(ctx, messageRequest{Seq: w.lastSeq + 1, NextFor: w.subject})
+	nextMsg, readErr := w.getMessage(ctx, messageRequest{Seq: w.lastSeq + 1, NextFor: w.subject})
 	switch {
-	case gerr != nil:
-		return false, errors.Join(err, gerr)
-	case stored != nil && hashOf(stored.Data) == block.hash:
-		w.markStored(block, stored.Sequence)
+	case readErr != nil:
+		return false, errors.Join(err, readErr)
+	case nextMsg != nil && hashOf(nextMsg.Data) == block.hash:
+		w.markStored(block, nextMsg.Sequence)
 		return true, nil
 	}
-	if stored == nil && !stream.IsConflict(err) {
+	if nextMsg == nil && !stream.IsConflict(err) {
 		return false, err // not stored so far; the next attempt sends the same bytes
 	}
-	newest, gerr := w.lastBlock(ctx, w.subject)
-	if gerr != nil {
-		return false, errors.Join(err, gerr)
+
+	// The subject has changed since the block was built, so catch up with it.
+	newest, readErr := w.lastMessage(ctx, w.subject)
+	if readErr != nil {
+		return false, errors.Join(err, readErr)
 	}
-	before := w.head
+	previousHead := w.head
 	w.updateHead(newest)
-	if w.head.N != before.N {
-		block.data = nil // another process has written this block number, so ours can never be stored
+	if w.head.N != previousHead.N {
+		block.data = nil // another process has written this block number, so the block must be rebuilt
 	}
 	return false, nil
 }
 
 // updateHead sets the chain's head, the block that the next one links to, from m, the newest message on the Writer's
-// subject. The head never moves back to an older block than the Writer has written or read. If the stream has gone back,
+// subject. m is nil if there is none.
+//
+// The head never moves back to an older block than the Writer has written or read. If the stream has gone back,
 // somebody has rewritten it. Verify detects that, because the Writer continues from the true head.
 func (w *Writer) updateHead(m *stream.Message) {
 	if m == nil {
@@ -472,6 +517,7 @@ func (w *Writer) updateHead(m *stream.Message) {
 		w.lastSeq = 0
 		return
 	}
+
 	hash := hashOf(m.Data)
 	b, _, err := decodeBlock(m.Data)
 	switch {
@@ -486,40 +532,52 @@ func (w *Writer) updateHead(m *stream.Message) {
 // errCannotSign indicates that signing a checkpoint failed. The Writer then skips that checkpoint.
 var errCannotSign = errors.New("cannot be signed")
 
+// buildBlock encodes inflight as the next block of the Writer's hash chain, and sets its number, bytes and hash. If
+// inflight has heads, it is a checkpoint and is signed. Any error wraps errCannotSign.
 func (w *Writer) buildBlock(inflight *inflightBlock) (err error) {
 	b := block[json.RawMessage]{
 		V: formatVersion, Instance: w.cfg.Instance, N: w.head.N + 1, Prev: w.head.Hash, PrevSeq: w.head.Seq,
 		At:      w.cfg.Now().UTC().Truncate(time.Millisecond),
 		Dropped: inflight.dropped, Entries: inflight.entries,
 	}
+
 	var signer Signer
 	if inflight.heads != nil {
 		signer = w.cfg.Signer
-		b.Signer = w.signer
+		b.Signer = w.signerKey
 		b.Heads = inflight.heads
+
+		// The checkpoint must list the current head of the Writer's own chain, which may be newer than the one that was
+		// read.
 		if w.head.N > 0 {
 			inflight.heads[w.cfg.Instance] = w.head
 		}
 	}
+
 	data, err := encodeBlock(b, signer)
 	if err != nil {
 		return fmt.Errorf("%w: %w", errCannotSign, err)
 	}
+
 	inflight.n = b.N
 	inflight.data = data
 	inflight.hash = hashOf(data)
 	return nil
 }
 
+// markStored records that the stream has stored block at sequence seq. It advances the chain's head and releases the
+// callers that wait for the block's entries. For a checkpoint, it also records which blocks are now covered.
 func (w *Writer) markStored(block *inflightBlock, seq uint64) {
 	w.head = blockRef{N: block.n, Seq: seq, Hash: block.hash}
 	w.lastSeq = seq
+
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.failing = false
 	for _, pending := range block.waiters {
 		close(pending.stored)
 	}
+
 	if block.heads == nil {
 		return
 	}
@@ -536,20 +594,23 @@ type messageRequest struct {
 	LastFor string `json:"last_by_subj,omitempty"`
 }
 
-func (w *Writer) lastBlock(ctx context.Context, subject string) (*stream.Message, error) {
+// lastMessage returns the newest message on subject, or nil if there is none.
+func (w *Writer) lastMessage(ctx context.Context, subject string) (*stream.Message, error) {
 	return w.getMessage(ctx, messageRequest{LastFor: subject})
 }
 
-// getMessage returns the requested message, or nil if the stream has none.
-func (w *Writer) getMessage(ctx context.Context, r messageRequest) (*stream.Message, error) {
-	req, _ := json.Marshal(r) // never fails
-	rctx, cancel := context.WithTimeout(ctx, attemptTimeout)
+// getMessage reads one message from the leader of the Writer's audit stream. It returns nil if no message matches the
+// request.
+func (w *Writer) getMessage(ctx context.Context, request messageRequest) (*stream.Message, error) {
+	payload, _ := json.Marshal(request) // never fails
+	requestCtx, cancel := context.WithTimeout(ctx, attemptTimeout)
 	defer cancel()
-	reply, err := w.cfg.Conn.RequestWithContext(rctx, "$JS.API.STREAM.MSG.GET."+w.stream.stream, req)
+	reply, err := w.cfg.Conn.RequestWithContext(requestCtx, "$JS.API.STREAM.MSG.GET."+w.stream.stream, payload)
 	if err != nil {
 		return nil, fmt.Errorf("read the audit: %w", err)
 	}
-	var answer struct {
+
+	var response struct {
 		Error   *jetstream.APIError `json:"error"`
 		Message struct {
 			Subject string `json:"subject"`
@@ -557,16 +618,17 @@ func (w *Writer) getMessage(ctx context.Context, r messageRequest) (*stream.Mess
 			Data    []byte `json:"data"`
 		} `json:"message"`
 	}
-	if err := json.Unmarshal(reply.Data, &answer); err != nil {
+	if err := json.Unmarshal(reply.Data, &response); err != nil {
 		return nil, fmt.Errorf("read the audit: %w", err)
 	}
+
 	switch {
-	case answer.Error != nil && answer.Error.ErrorCode == jetstream.JSErrCodeMessageNotFound:
+	case response.Error != nil && response.Error.ErrorCode == jetstream.JSErrCodeMessageNotFound:
 		return nil, nil
-	case answer.Error != nil:
-		return nil, fmt.Errorf("read the audit: %w", answer.Error)
-	case answer.Message.Seq == 0:
+	case response.Error != nil:
+		return nil, fmt.Errorf("read the audit: %w", response.Error)
+	case response.Message.Seq == 0:
 		return nil, errors.New("read the audit: the answer contains no message")
 	}
-	return &stream.Message{Sequence: answer.Message.Seq, Subject: answer.Message.Subject, Data: answer.Message.Data}, nil
+	return &stream.Message{Sequence: response.Message.Seq, Subject: response.Message.Subject, Data: response.Message.Data}, nil
 }
