@@ -181,7 +181,7 @@ func runBackupCreate(ctx context.Context, a *cmdutil.App, o backupCreateOptions,
 
 		// Record the schedule first, so that the cluster also notices a timer whose backups all fail.
 		if o.recordsSchedule {
-			noteInBackupRecord(ctx, a, live, func(r *backups.Record) { r.SetTimer(o.every, a.Now()) })
+			updateBackupRecord(ctx, a, live, func(r *backups.Record) { r.SetTimer(o.every, a.Now()) })
 		}
 
 		summary, err := backup.Create(ctx, destination, live.View, rooms, o.contents, o.accounts, recipients, audit.SeedSigner(seed))
@@ -200,7 +200,7 @@ func runBackupCreate(ctx context.Context, a *cmdutil.App, o backupCreateOptions,
 		if omitted == "" {
 			host, _ := os.Hostname()
 			created := &bus.BackupInfo{CreatedAt: summary.CreatedAt, Host: host, Bytes: summary.Bytes}
-			noteInBackupRecord(ctx, a, live, func(r *backups.Record) { r.Created = created })
+			updateBackupRecord(ctx, a, live, func(r *backups.Record) { r.Created = created })
 		}
 		return cmp.Or(printBackup(a, summary, "wrote"), summary.IncompleteError())
 	})

@@ -20,7 +20,9 @@ import (
 	"unibus.internal/internal/appstream"
 )
 
-// accountLogin returns the way into the application accounts for the holder of seed, which is that of ops or membership-ctrl.
+// accountLogin returns the functions through which a backup or restore queries and connects to the application
+// accounts. seed is the key file to log in with: the operator's (ops.nk) or the membership service's
+// (membership-ctrl.nk).
 func accountLogin(ctx context.Context, a *cmdutil.App, live *admin.Live, seed string) backup.AccountLogin {
 	return backup.AccountLogin{
 		Declared: func(ctx context.Context) (map[string]sys.AppAccounts, error) {
@@ -28,7 +30,7 @@ func accountLogin(ctx context.Context, a *cmdutil.App, live *admin.Live, seed st
 		},
 		Shares: func(ctx context.Context) ([]bus.AppShare, error) { return backup.DeclaredShares(ctx, live.View) },
 		Dial: func(ctx context.Context, account bus.AppAccount) (*nats.Conn, error) {
-			// The default error handler writes to stderr.
+			// Discard asynchronous errors, which the default handler would write to stderr.
 			return a.Endpoints().DialForBackup(ctx, seed, account, nats.ErrorHandler(func(*nats.Conn, *nats.Subscription, error) {}))
 		},
 		Replicas: func(ctx context.Context, account bus.AppAccount) (map[string][]appstream.Replica, error) {
@@ -38,68 +40,75 @@ func accountLogin(ctx context.Context, a *cmdutil.App, live *admin.Live, seed st
 			return backup.AccountHoldings(ctx, live.View, account)
 		},
 		Losses: sync.OnceValue(func() map[string]string {
-			names, _ := live.View.Nodes(ctx) // if that fails, so does the comparison of the replicas
+			names, _ := live.View.Nodes(ctx) // if this fails, the later comparison of the replicas fails too
 			return compare.KnownLosses(ctx, live.Conn, names)
 		}),
 	}
 }
 
-func runRestoreAccount(ctx context.Context, a *cmdutil.App, from backupSource, account bus.AppAccount, onlyStream string, o backup.Options) error {
-	if err := from.findTarget(a); err != nil {
+// runRestoreAccount implements `restore --account`. It restores an application account's streams from a backup, or only
+// onlyStream if that is set.
+func runRestoreAccount(ctx context.Context, a *cmdutil.App, source backupSource, account bus.AppAccount, onlyStream string, o backup.Options) error {
+	if err := source.findRestoreTarget(a); err != nil {
 		return err
 	}
-	r, err := openBackupToRestore(ctx, a, from, o)
+	opened, err := openBackupToRestore(ctx, a, source, o)
 	if err != nil {
 		return err
 	}
-	defer r.Close()
+	defer opened.Close()
+
 	if !o.DryRun {
 		question := fmt.Sprintf("restore streams of account %s from the backup taken at %s? The account's users will be able to read them again",
-			account, r.CreatedAt.UTC().Format(time.RFC3339))
+			account, opened.CreatedAt.UTC().Format(time.RFC3339))
 		if err := a.Confirm(question); err != nil {
 			return err
 		}
 	}
-	return withRawState(ctx, a, a.Endpoints().DialOps, "", func(ctx context.Context, live *admin.Live, _ *backup.Rooms) error {
+
+	return withRawState(ctx, a, a.Endpoints().DialOps, "" /* no room data */, func(ctx context.Context, live *admin.Live, _ *backup.Rooms) error {
 		o.Accounts.Login = accountLogin(ctx, a, live, a.Settings.OpsSeed)
-		v, err := r.RestoreAccount(ctx, live, account, onlyStream, o, a.Infof)
+		report, err := opened.RestoreAccount(ctx, live, account, onlyStream, o, a.Infof)
 		if err != nil {
 			return explainInterrupt(ctx, o, err)
 		}
-		failure := v.StreamsError()
+
+		failure := report.StreamsError()
 		if onlyStream != "" {
-			failure = cmp.Or(failure, v.SkippedError())
+			failure = cmp.Or(failure, report.SkippedError()) // skipping the one requested stream is a failure
 		}
-		defer adviseRestart(a, v)
+		defer adviseRestart(a, report)
 		if a.JSON {
-			return cmp.Or(a.Print(v, nil), failure)
+			return cmp.Or(a.Print(report, nil), failure)
 		}
-		printStreams(a, v)
-		if v.DryRun {
+		printRestoredStreams(a, report)
+		if report.DryRun {
 			return cmp.Or(a.Printf("dry run: nothing was written"), failure)
 		}
 		return failure
 	})
 }
 
-// adviseRestart advises restarting the programs after a restore into a running cluster. A watcher whose stream was deleted
-// reports no error, and waits for sequence numbers that the restored stream may not have reached.
+// adviseRestart advises restarting the applications if streams were restored under their own names into a running
+// cluster. A watcher whose stream was deleted reports no error, and waits for sequence numbers that the restored stream
+// may not have reached.
 func adviseRestart(a *cmdutil.App, report backup.Report) {
-	isBack := func(s *backup.StreamReport) bool { return s.Action == backup.ActionWrite && s.As == "" }
-	if !report.DryRun && slices.ContainsFunc(report.Streams, isBack) {
+	isRestoredInPlace := func(s *backup.StreamReport) bool { return s.Action == backup.ActionWrite && s.As == "" }
+	if !report.DryRun && slices.ContainsFunc(report.Streams, isRestoredInPlace) {
 		a.Infof("restart the programs that read these streams: a key-value watcher started before the restore may miss updates " +
 			"without reporting an error")
 	}
 }
 
-// warnOfOmissions names what a backup lacks. A failure is printed even with --quiet.
+// warnOfOmissions prints the parts of application accounts that a backup doesn't contain. Those that were left out
+// because of a failure are printed even with --quiet.
 func warnOfOmissions(a *cmdutil.App, accounts []*backup.AccountContents) {
 	for _, account := range accounts {
-		for _, o := range account.Omitted {
-			if o.Failed {
-				a.WarnAlways("not in the backup: %s", o.Describe(account.Account))
+		for _, omission := range account.Omitted {
+			if omission.Failed {
+				a.WarnAlways("not in the backup: %s", omission.Describe(account.Account))
 			} else {
-				a.Infof("not in the backup: %s", o.Describe(account.Account))
+				a.Infof("not in the backup: %s", omission.Describe(account.Account))
 			}
 		}
 	}
@@ -109,6 +118,7 @@ func describeStream(account bus.AppAccount, s backup.StreamContents) string {
 	return fmt.Sprintf("account %s: stream %s: %d messages, %d consumers", account, s.Stream, s.Messages, s.Consumers)
 }
 
+// listSavedStreams prints a line for each application stream in a backup, except with --json.
 func listSavedStreams(a *cmdutil.App, accounts []*backup.AccountContents) {
 	if a.JSON {
 		return
@@ -120,7 +130,9 @@ func listSavedStreams(a *cmdutil.App, accounts []*backup.AccountContents) {
 	}
 }
 
-func printStreams(a *cmdutil.App, report backup.Report) {
+// printStreams prints what a restore did with each application stream, and warns about anything that the operator still
+// has to restore or check.
+func printRestoredStreams(a *cmdutil.App, report backup.Report) {
 	for _, s := range report.Streams {
 		a.Printf("%s", a.ForStdout(describeRestoredStream(s, report.DryRun)))
 		for _, c := range s.MissingConsumers {
@@ -133,15 +145,18 @@ func printStreams(a *cmdutil.App, report backup.Report) {
 			a.Infof("WARNING: account %s: stream %s: %s", s.Account, s.Stream, note)
 		}
 	}
+
 	for _, o := range report.Omitted {
 		a.Printf("not in the backup: %s", o.Describe(o.Account))
 	}
+
 	if len(report.UncheckedSites) > 0 {
 		names := cmdutil.JoinEach(report.UncheckedSites, func(s backup.UncheckedSite) string { return string(s.Account) + "/" + string(s.Site) })
 		a.WarnAlways("these remote sites couldn't be asked about their streams: %s. At each one, delete and recreate any mirror of a "+
 			"restored stream, or it may miss new messages. A stream there that sources a restored stream may get its messages again. "+
 			"See: unibusctl help site-problems", names)
 	}
+
 	for _, s := range report.MissingShares {
 		a.Infof("WARNING: the cluster lacks a share that it had at the backup: %q. Shares (exports from one account to another) "+
 			"aren't restored automatically. If you removed this one on purpose, you can ignore this warning. Otherwise, to add it "+
@@ -149,34 +164,40 @@ func printStreams(a *cmdutil.App, report backup.Report) {
 	}
 }
 
+// describeRestoredStream returns the line that reports a restore's result for one stream.
 func describeRestoredStream(s *backup.StreamReport, isDryRun bool) term.Text {
 	result := describeStreamResult(s, isDryRun)
 	if s.Action != backup.ActionSame {
 		return term.Textf("%s %s", describeStream(s.Account, s.StreamContents), result)
 	}
+
+	// The stream already existed with the same contents. Terminals also get told what was compared.
 	return term.Reworded(
 		"account %s: stream %s: its %d messages are %[5]s. Compared: each message, and the names of %[4]d consumers",
 		"account %s: stream %s: %d messages, %d consumers %s", s.Account, s.Stream, s.Messages, s.Consumers, result)
 }
 
+// describeStreamResult says what a restore did with a stream, such as "written as COPY, read back" or "skipped:
+// REASON".
 func describeStreamResult(s *backup.StreamReport, isDryRun bool) string {
-	as := ""
+	asSuffix := ""
 	if s.As != "" {
-		as = " as " + s.As
+		asSuffix = " as " + s.As
 	}
+
 	switch {
 	case s.Action == backup.ActionSame && s.Verified:
-		return "there already" + as
+		return "there already" + asSuffix
 	case s.Action == backup.ActionSame:
-		return "there already" + as + "; " + s.Reason
+		return "there already" + asSuffix + "; " + s.Reason
 	case s.Action == backup.ActionSkip:
 		return "skipped: " + s.Reason
 	case s.Action == backup.ActionFail:
 		return "failed: " + s.Reason
 	case isDryRun:
-		return "would be written" + as
+		return "would be written" + asSuffix
 	case s.Verified:
-		return "written" + as + ", read back"
+		return "written" + asSuffix + ", read back"
 	}
-	return "written" + as + "; " + s.Reason
+	return "written" + asSuffix + "; " + s.Reason
 }

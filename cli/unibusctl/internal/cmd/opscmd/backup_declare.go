@@ -25,18 +25,18 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// backupSetup turns declared backups on, in a new inventory or an existing one.
+// backupSetup holds the flags that turn on scheduled backups, in a new or existing inventory.
 type backupSetup struct {
-	place   offsite.Place
-	command string
-	secrets cli.StringSlice
+	destination offsite.Place
+	command     string          // shell command that uploads a backup; an alternative to destination
+	secrets     cli.StringSlice // credential files that the upload needs
 }
 
 func (b *backupSetup) flags() []cli.Flag {
 	return []cli.Flag{
 		&cli.StringFlag{
 			Name: "backup-place", Usage: "upload backups to `PLACE`: an rclone REMOTE:BUCKET, or an off-site directory mounted on every node",
-			Action: cmdutil.ParseInto(&b.place, parsePlace),
+			Action: cmdutil.ParseInto(&b.destination, parseDestination),
 		},
 		&cli.StringFlag{
 			Name:  "backup-command",
@@ -49,7 +49,7 @@ func (b *backupSetup) flags() []cli.Flag {
 	}
 }
 
-func parsePlace(text string) (offsite.Place, error) {
+func parseDestination(text string) (offsite.Place, error) {
 	p, err := offsite.Parse(text)
 	if err != nil {
 		return "", &term.UsageError{Problem: err.Error(), Next: "unibusctl help backups"}
@@ -57,14 +57,14 @@ func parsePlace(text string) (offsite.Place, error) {
 	return p, nil
 }
 
-func (b *backupSetup) leavesSite() bool { return b.place != "" || b.command != "" }
+func (b *backupSetup) uploadsOffsite() bool { return b.destination != "" || b.command != "" }
 
-// check validates the flags, and writes nothing.
+// check validates the backup flags, and checks that the credential files can be read. It writes nothing.
 func (b *backupSetup) check() error {
 	switch {
-	case !b.leavesSite() && len(b.secrets.Value()) > 0:
+	case !b.uploadsOffsite() && len(b.secrets.Value()) > 0:
 		return term.Usagef("--backup-secret needs --backup-command or --backup-place, because the secret is only used to upload backups")
-	case b.place != "" && b.command != "":
+	case b.destination != "" && b.command != "":
 		return term.Usagef("set either --backup-place or --backup-command, but not both")
 	case inventory.HasURLPassword(b.command):
 		return term.Usagef("the backup command has a password in a URL. The command is saved in nodes.env, so the password could end " +
@@ -74,70 +74,78 @@ func (b *backupSetup) check() error {
 			return term.Usagef("%v", err)
 		}
 	}
+
 	_, err := nodeconf.ReadOffsiteSecrets(b.secrets.Value())
 	return err
 }
 
-// applyTo returns the settings with the other site of the flags. Secrets stay unless flags name others, or nothing needs them.
-func (b *backupSetup) applyTo(s inventory.BackupSettings) inventory.BackupSettings {
-	if b.leavesSite() {
-		s.Place = b.place
-		s.Command = b.command
+// applyTo returns settings updated with the destination, upload command and credential files from the flags. The
+// existing credentials are kept, unless the flags name others or the destination is a directory, which needs none.
+func (b *backupSetup) applyTo(settings inventory.BackupSettings) inventory.BackupSettings {
+	if b.uploadsOffsite() {
+		settings.Place = b.destination
+		settings.Command = b.command
 	}
-	if len(b.secrets.Value()) > 0 || b.place.IsDirectory() {
-		s.Secrets = nil
+
+	if len(b.secrets.Value()) > 0 || b.destination.IsDirectory() {
+		settings.Secrets = nil
 	}
 	for _, file := range b.secrets.Value() {
-		s.Secrets = append(s.Secrets, filepath.Base(file))
+		settings.Secrets = append(settings.Secrets, filepath.Base(file))
 	}
-	slices.Sort(s.Secrets)
-	return s
+	slices.Sort(settings.Secrets)
+	return settings
 }
 
-// site returns the place that inv will have, or nil. It takes the secrets from where the flags name them, so that one is stored
-// only when it has worked.
-func (b *backupSetup) site(inv *inventory.Inventory, files clusterFiles) (*remote.Site, error) {
-	wanted := b.applyTo(inv.Backup)
-	if wanted.Place == "" {
+// openDestination returns the backup destination that inv will have once the flags are applied, or nil if there is
+// none. Credentials from --backup-secret are read from their original paths, so that they can be tested before they are
+// stored.
+func (b *backupSetup) openDestination(inv *inventory.Inventory, files clusterFiles) (*remote.Site, error) {
+	settings := b.applyTo(inv.Backup)
+	if settings.Place == "" {
 		return nil, nil
 	}
+
 	hosts, err := remote.Hosts(inv, remote.Access{SSHConfig: files.SSHConfig})
 	if err != nil {
 		return nil, err
 	}
+
 	paths := b.secrets.Value()
 	if len(paths) == 0 {
-		paths = nodeconf.OffsitePaths(files.Secrets, wanted.Secrets)
+		paths = nodeconf.OffsitePaths(files.Secrets, settings.Secrets)
 	}
 	secrets, err := nodeconf.ReadOffsiteSecrets(paths)
 	if err != nil {
 		return nil, err
 	}
-	return newSite(wanted.Place, secrets, hosts)
+	return newDestination(settings.Place, secrets, hosts)
 }
 
-func newSite(at offsite.Place, secrets map[string][]byte, hosts []*remote.Host) (*remote.Site, error) {
-	if at.IsRemote() && secrets[offsite.RcloneConfig] == nil {
+// newDestination returns a backup destination that is accessed from hosts. It checks that an rclone remote has a
+// configuration.
+func newDestination(destination offsite.Place, secrets map[string][]byte, hosts []*remote.Host) (*remote.Site, error) {
+	if destination.IsRemote() && secrets[offsite.RcloneConfig] == nil {
 		return nil, term.Usagef("backup destination %s is an rclone remote: define the remote in a file named %s, and add "+
-			"--backup-secret %[2]s", at, offsite.RcloneConfig)
+			"--backup-secret %[2]s", destination, offsite.RcloneConfig)
 	}
-	return &remote.Site{Place: at, Secrets: secrets, Hosts: hosts}, nil
+	return &remote.Site{Place: destination, Secrets: secrets, Hosts: hosts}, nil
 }
 
 // describe returns a line for the plan of a new cluster.
 func (b *backupSetup) describe() string {
 	daily := fmt.Sprintf("once a day on each node, spread over the day; each keeps %d", inventory.DefaultBackupKeep)
 	switch {
-	case b.place != "":
-		return daily + "; copied off the site to " + string(b.place)
+	case b.destination != "":
+		return daily + "; copied off the site to " + string(b.destination)
 	case b.command != "":
 		return daily + "; copied off the site by: " + b.command
 	}
 	return daily + "; none leaves the site without --backup-place"
 }
 
-// inventoryLines puts the backup key and the command's secrets into secretsDir, and returns the lines that declare backups.
-// A second call returns the same.
+// inventoryLines stores the backup key and the upload credentials in secretsDir, and returns the inventory lines that
+// schedule backups. It is safe to repeat, and returns the same lines again.
 func (b *backupSetup) inventoryLines(secretsDir string) (string, error) {
 	secrets, err := b.storeSecrets(secretsDir)
 	if err != nil {
@@ -147,6 +155,7 @@ func (b *backupSetup) inventoryLines(secretsDir string) (string, error) {
 	if err != nil {
 		return "", err
 	}
+
 	lines := []string{
 		"",
 		"# Backups: unibusctl help backups. The time is in UTC.",
@@ -155,8 +164,8 @@ func (b *backupSetup) inventoryLines(secretsDir string) (string, error) {
 		"BACKUP_SPREAD=yes",
 		fmt.Sprintf("BACKUP_KEEP=%d", inventory.DefaultBackupKeep),
 	}
-	if b.place != "" {
-		lines = append(lines, `BACKUP_PLACE="`+string(b.place)+`"`)
+	if b.destination != "" {
+		lines = append(lines, `BACKUP_PLACE="`+string(b.destination)+`"`)
 	}
 	if b.command != "" {
 		lines = append(lines, "BACKUP_COMMAND='"+b.command+"'")
@@ -164,11 +173,13 @@ func (b *backupSetup) inventoryLines(secretsDir string) (string, error) {
 	if secrets != "" {
 		lines = append(lines, "BACKUP_SECRETS="+secrets)
 	}
+
 	lines = append(lines, "# The public half of secrets/backup.key.", "BACKUP_RECIPIENTS="+recipient, "")
 	return strings.Join(lines, "\n"), nil
 }
 
-// storeSecrets copies the command's secrets, and returns the value of BACKUP_SECRETS. It replaces none, which may be an only copy.
+// storeSecrets copies the --backup-secret files into secretsDir, and returns their names as the value for
+// BACKUP_SECRETS. It fails rather than overwrite a different file, which may be the only copy of a credential.
 func (b *backupSetup) storeSecrets(secretsDir string) (string, error) {
 	if err := b.check(); err != nil {
 		return "", err
@@ -177,17 +188,19 @@ func (b *backupSetup) storeSecrets(secretsDir string) (string, error) {
 	if err != nil || len(files) == 0 {
 		return "", err
 	}
+
 	dir := filepath.Join(secretsDir, nodeconf.OffsiteDir)
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return "", err
 	}
+
 	names := slices.Sorted(maps.Keys(files))
 	for _, name := range names {
 		path := filepath.Join(dir, name)
 		stored, err := bus.ReadFile(path, bus.MaxFileSize)
 		switch {
-		case err != nil:
-			err = term.WriteFile(path, files[name], 0o600, false)
+		case err != nil: // not stored yet
+			err = term.WriteFile(path, files[name], 0o600, false /* overwrite */)
 		case !bytes.Equal(stored, files[name]):
 			err = bus.E(bus.Conflict, "cannot save the backup credentials: file %s already exists "+
 				"with different contents", path).WithHint("edit the existing file, or move it elsewhere and run the command again")
@@ -199,7 +212,8 @@ func (b *backupSetup) storeSecrets(secretsDir string) (string, error) {
 	return strings.Join(names, ","), nil
 }
 
-// ensureBackupKey makes the backup key unless it exists, and returns its recipient.
+// ensureBackupKey generates the backup key in secretsDir unless it exists, and returns its age public key (the
+// recipient).
 func ensureBackupKey(secretsDir string) (string, error) {
 	path := filepath.Join(secretsDir, nodeconf.BackupKeyFile)
 	if !term.Exists(path) {
@@ -208,12 +222,13 @@ func ensureBackupKey(secretsDir string) (string, error) {
 			err = os.MkdirAll(secretsDir, 0o700)
 		}
 		if err == nil {
-			err = term.WriteFile(path, []byte(key.String()+"\n"), 0o600, false)
+			err = term.WriteFile(path, []byte(key.String()+"\n"), 0o600, false /* overwrite */)
 		}
 		if err != nil {
 			return "", fmt.Errorf("cannot create the backup key: %w", err)
 		}
 	}
+
 	keys, err := readIdentities(path)
 	if err != nil {
 		return "", err
@@ -249,8 +264,10 @@ func errNoBackupTimers() error {
 	return bus.E(bus.Invalid, "a cluster on one machine doesn't support scheduled backups").WithHint(local.BackupAdvice)
 }
 
-func runBackupDeclare(ctx context.Context, a *cmdutil.App, files *clusterFiles, b *backupSetup) error {
-	if err := b.check(); err != nil {
+// runBackupDeclare implements `backup declare`. It tests the backup destination, adds the backup settings to the
+// inventory, and applies them to the nodes.
+func runBackupDeclare(ctx context.Context, a *cmdutil.App, files *clusterFiles, setup *backupSetup) error {
+	if err := setup.check(); err != nil {
 		return err
 	}
 	cluster, err := openCluster(a, files)
@@ -260,63 +277,72 @@ func runBackupDeclare(ctx context.Context, a *cmdutil.App, files *clusterFiles, 
 	if _, isDeployed := cluster.(deployedCluster); !isDeployed {
 		return errNoBackupTimers()
 	}
-	outdatesRecovery := len(b.secrets.Value()) > 0
+
+	// The recovery file holds the backup key, the destination and its credentials, so changing any of them makes it
+	// outdated.
+	isRecoveryOutdated := len(setup.secrets.Value()) > 0
 	err = cluster.Change(ctx, func(d *inventoryedit.Draft) error {
 		before := d.Before.Backup
-		if before.IsOff { // the other lines may still be there, with a key that is not ours
+		if before.IsOff { // the remaining BACKUP_ lines may name someone else's key
 			return bus.E(bus.Conflict, "backups are turned off, because %s has BACKUP_EVERY=never", d.File.Path).
 				WithHint("remove the BACKUP_EVERY=never line, and run the command again")
 		}
-		outdatesRecovery = outdatesRecovery || !before.IsDeclared() || b.applyTo(before).Place != before.Place
-		if err := b.adoptPlace(ctx, a, d.Before, files); err != nil {
+		isRecoveryOutdated = isRecoveryOutdated || !before.IsDeclared() || setup.applyTo(before).Place != before.Place
+		if err := setup.testDestinationAndSaveSecrets(ctx, a, d.Before, files); err != nil {
 			return err
 		}
-		return b.editInventory(d.File, before, files.Secrets)
+		return setup.editInventory(d.File, before, files.Secrets)
 	})
 	if err != nil {
 		return err
 	}
-	if outdatesRecovery {
+
+	if isRecoveryOutdated {
 		warnRecoveryOutdated(a)
 	}
-	if b.command != "" {
-		a.Infof(nothingIsReadBack)
+	if setup.command != "" {
+		a.Infof(unverifiedUploadNote)
 	}
 	defer a.Infof("Next, take a backup to test the setup: unibusctl backup now")
 	return a.PrintResult(map[string]bool{"declared": true}, "%s declares backups", files.Inventory)
 }
 
-const nothingIsReadBack = "Nothing is read back from the backup destination to verify uploads. unibus only checks that your upload command succeeds."
+const unverifiedUploadNote = "Nothing is read back from the backup destination to verify uploads. unibus only checks that your upload command succeeds."
 
-// adoptPlace tries the place of the flags. Secrets that have worked then replace the stored ones.
-func (b *backupSetup) adoptPlace(ctx context.Context, a *cmdutil.App, inv *inventory.Inventory, files *clusterFiles) error {
-	if b.place == "" {
+// testDestinationAndSaveSecrets tests the --backup-place destination from each node, if that flag was given. If the
+// test passes, the credentials that were used replace the stored ones.
+func (b *backupSetup) testDestinationAndSaveSecrets(ctx context.Context, a *cmdutil.App, inv *inventory.Inventory, files *clusterFiles) error {
+	if b.destination == "" {
 		return nil
 	}
-	site, err := b.site(inv, *files)
+	destination, err := b.openDestination(inv, *files)
 	if err != nil {
 		return err
 	}
+
 	a.PrintHeading()
-	if err := site.Try(ctx, &a.Console); err != nil {
+	if err := destination.Try(ctx, &a.Console); err != nil {
 		return err
 	}
 	files.isPlaceTried = true
+
 	secrets := recovery.Keys{}
-	secrets.SetOffsite(site.Secrets)
+	secrets.SetOffsite(destination.Secrets)
 	_, err = preserveKeys(a, files.Secrets, func() error { return secrets.Install(files.Secrets) })
 	return err
 }
 
-// editInventory changes only what the flags name, or what a declaration lacks.
+// editInventory stores the upload credentials and updates the backup settings in file. It changes only the settings
+// that the flags specify. If backups weren't scheduled before, it also creates the backup key and turns them on.
 func (b *backupSetup) editInventory(file *inventory.File, before inventory.BackupSettings, secretsDir string) error {
 	_, err := b.storeSecrets(secretsDir)
-	if err == nil && b.leavesSite() {
+	if err == nil && b.uploadsOffsite() {
 		err = file.SetOtherSite(b.applyTo(before))
 	}
 	if err != nil || before.IsDeclared() {
 		return err
 	}
+
 	recipient, err := ensureBackupKey(secretsDir)
 	if err != nil {
 		return err

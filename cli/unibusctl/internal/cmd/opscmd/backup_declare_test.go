@@ -16,7 +16,7 @@ func TestFirstDeclarationSpreadsBackups(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if err := (&backupSetup{place: "/mnt/backups"}).editInventory(file, before.Backup, secrets); err != nil {
+		if err := (&backupSetup{destination: "/mnt/backups"}).editInventory(file, before.Backup, secrets); err != nil {
 			t.Fatal(err)
 		}
 		after, err := file.Parse()

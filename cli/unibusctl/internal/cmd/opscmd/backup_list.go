@@ -24,77 +24,83 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// otherSite has the flags that name where backups are, in place of what an inventory declares.
-type otherSite struct {
-	named   string
+// backupLocation holds the flags that say where to look for backups, overriding the inventory.
+type backupLocation struct {
+	path    string // --backups: a local directory or a backup destination
 	secrets cli.StringSlice
 }
 
-func (o *otherSite) flags() []cli.Flag {
+func (l *backupLocation) flags() []cli.Flag {
 	return []cli.Flag{
 		&cli.StringFlag{
-			Name: "backups", Usage: "search only `DIR`: a local directory, or a backup destination that the nodes can reach", Destination: &o.named,
+			Name: "backups", Usage: "search only `DIR`: a local directory, or a backup destination that the nodes can reach", Destination: &l.path,
 		},
 		&cli.StringSliceFlag{
-			Name: "backup-secret", TakesFile: true, Destination: &o.secrets,
+			Name: "backup-secret", TakesFile: true, Destination: &l.secrets,
 			Usage: "access the backup destination with this credentials `FILE`, such as rclone.conf, instead of the configured one (repeat)",
 		},
 	}
 }
 
-// isHere reports whether --backups means a directory of this machine.
-func (o *otherSite) isHere() bool {
-	_, err := offsite.Parse(o.named)
-	return o.named != "" && (term.Exists(o.named) || err != nil)
+// isLocalDir reports whether --backups names a directory on this host, rather than a destination that the nodes access.
+func (l *backupLocation) isLocalDir() bool {
+	_, err := offsite.Parse(l.path)
+	return l.path != "" && (term.Exists(l.path) || err != nil)
 }
 
-// open returns the named place, or else the declared one, or nil. keys are those of a directory of secrets.
-func (o *otherSite) open(declared inventory.BackupSettings, keys recovery.Keys, hosts []*remote.Host) (_ *remote.Site, err error) {
-	at := declared.Place
-	if o.named != "" {
-		at, err = parsePlace(o.named)
+// open returns the backup destination from --backups, or else the one in configured, or nil if there is neither. Its
+// credentials come from keys (the contents of a secrets directory), overridden by any --backup-secret files.
+func (l *backupLocation) open(configured inventory.BackupSettings, keys recovery.Keys, hosts []*remote.Host) (_ *remote.Site, err error) {
+	destination := configured.Place
+	if l.path != "" {
+		destination, err = parseDestination(l.path)
 	}
-	if at == "" {
+	if destination == "" {
 		return nil, err
 	}
-	given, err := nodeconf.ReadOffsiteSecrets(o.secrets.Value())
+
+	flagSecrets, err := nodeconf.ReadOffsiteSecrets(l.secrets.Value())
 	if err != nil {
 		return nil, err
 	}
-	secrets := keys.Offsite(declared.Secrets)
-	maps.Copy(secrets, given)
-	return newSite(at, secrets, hosts)
+	secrets := keys.Offsite(configured.Secrets)
+	maps.Copy(secrets, flagSecrets)
+	return newDestination(destination, secrets, hosts)
 }
 
 // backupSearch finds the backups of a cluster.
 type backupSearch struct {
-	files   clusterFiles
-	site    otherSite
-	isDrill bool // it tests what would be left after the loss of the nodes
+	files       clusterFiles
+	destination backupLocation
+	isDrill     bool // for `backup drill`, which tests what would be left if the nodes were lost
 }
 
+// searchFlags returns the flags for finding backups. That needs no certificates, so --pki is left out.
 func (s *backupSearch) searchFlags() []cli.Flag {
 	isPKI := func(f cli.Flag) bool { return f.Names()[0] == "pki" }
-	return append(s.site.flags(), slices.DeleteFunc(s.files.flags(), isPKI)...)
+	return append(s.destination.flags(), slices.DeleteFunc(s.files.flags(), isPKI)...)
 }
 
-// search fills the catalog, after files.resolve. It returns why some sources are missing there, and fails if all are.
-func (s *backupSearch) search(ctx context.Context, a *cmdutil.App, catalog *recovery.Catalog) (unlisted []error, err error) {
-	if s.site.isHere() {
-		return nil, catalog.AddDirectory(s.site.named)
+// search adds the backups that it finds to catalog. listErrs has an error for each source that could not be listed, and
+// err is set if none could. Call s.files.resolve first.
+func (s *backupSearch) search(ctx context.Context, a *cmdutil.App, catalog *recovery.Catalog) (listErrs []error, err error) {
+	if s.destination.isLocalDir() {
+		return nil, catalog.AddDirectory(s.destination.path)
 	}
+
 	sources, err := s.sources(a)
 	if err != nil {
 		return nil, err
 	}
-	unlisted = catalog.Add(ctx, sources...)
-	if len(unlisted) == len(sources) {
-		return nil, bus.E(bus.Unavailable, "%w", unlisted[0]).WithHint("fix the error above, or use backups stored on this host with --backups DIR")
+	listErrs = catalog.Add(ctx, sources...)
+	if len(listErrs) == len(sources) {
+		return nil, bus.E(bus.Unavailable, "%w", listErrs[0]).WithHint("fix the error above, or use backups stored on this host with --backups DIR")
 	}
-	return unlisted, ctx.Err()
+	return listErrs, ctx.Err()
 }
 
-// sources has the nodes first, because their copies are nearer.
+// sources returns where to look for backups: the nodes first, because their copies are nearer, and then the off-site
+// destination. For a drill, or with --backups, only the destination is used if there is one.
 func (s *backupSearch) sources(a *cmdutil.App) (sources []recovery.Source, _ error) {
 	if !term.Exists(s.files.Inventory) {
 		return nil, &term.UsageError{
@@ -106,6 +112,7 @@ func (s *backupSearch) sources(a *cmdutil.App) (sources []recovery.Source, _ err
 		return nil, &term.UsageError{Problem: "cannot locate the backups: a cluster on one machine doesn't record where " +
 			"its backups are stored", Next: "add --backups DIR"}
 	}
+
 	inv, err := inventory.Read(s.files.Inventory)
 	if err != nil {
 		return nil, err
@@ -121,13 +128,14 @@ func (s *backupSearch) sources(a *cmdutil.App) (sources []recovery.Source, _ err
 	for _, h := range hosts {
 		sources = append(sources, remote.NodeBackups{Host: h})
 	}
-	isOnlySite := s.isDrill || s.site.named != ""
-	switch site, err := s.site.open(inv.Backup, keys, hosts); {
-	case err != nil && isOnlySite:
+
+	isOffsiteOnly := s.isDrill || s.destination.path != ""
+	switch site, err := s.destination.open(inv.Backup, keys, hosts); {
+	case err != nil && isOffsiteOnly:
 		return nil, err
 	case err != nil:
 		a.WarnAlways("cannot use the off-site backup destination, so only the nodes are searched: %v", err)
-	case site != nil && isOnlySite:
+	case site != nil && isOffsiteOnly:
 		return []recovery.Source{site}, nil
 	case site != nil:
 		sources = append(sources, site)
@@ -166,44 +174,53 @@ func backupListCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
-func runBackupList(ctx context.Context, a *cmdutil.App, s backupSearch, all bool) error {
-	if err := s.files.resolve(a, target.AnyCluster); err != nil {
+// runBackupList implements `backup list`. It prints the backups that it can find, and then returns an error if some
+// source could not be listed.
+func runBackupList(ctx context.Context, a *cmdutil.App, search backupSearch, allStates bool) error {
+	if err := search.files.resolve(a, target.AnyCluster); err != nil {
 		return err
 	}
 	catalog := recovery.Catalog{Console: &a.Console}
-	unlisted, err := s.search(ctx, a, &catalog)
+	listErrs, err := search.search(ctx, a, &catalog)
 	if err != nil {
 		return err
 	}
-	rows := mergeCopies(&catalog, all)
-	err = term.PrintRows(&a.Console, map[string]any{"backups": rows}, rows, table.Row{"name", "kind", "age", "size", "where"}, func(b listedBackup) table.Row {
-		age := term.FormatDuration(max(time.Second, a.Now().Sub(b.CreatedAt)))
-		return table.Row{b.Name, string(b.Kind), age, term.FormatSize(b.Bytes), strings.Join(b.Where, ", ")}
-	})
-	return cmp.Or(err, errors.Join(unlisted...))
+
+	rows := mergeCopies(&catalog, allStates)
+	err = term.PrintRows(&a.Console, map[string]any{"backups": rows}, rows,
+		table.Row{"name", "kind", "age", "size", "where"}, func(b listedBackup) table.Row {
+			age := term.FormatDuration(max(time.Second, a.Now().Sub(b.CreatedAt)))
+			return table.Row{b.Name, string(b.Kind), age, term.FormatSize(b.Bytes), strings.Join(b.Where, ", ")}
+		})
+	return cmp.Or(err, errors.Join(listErrs...))
 }
 
-// mergeCopies gives the copies of a backup one row, unless their sizes differ. The newest is last.
+// mergeCopies turns the catalog into rows, oldest first, with one row for all copies of a backup that have the same
+// size. Unless allStates is set, it omits older state backups (those with only users and permissions).
 func mergeCopies(catalog *recovery.Catalog, allStates bool) []listedBackup {
 	type file struct {
 		name  string
 		bytes int64
 	}
 	rows := []listedBackup{}
-	rowOf := map[file]int{}
-	hasState := false
-	for _, c := range catalog.List {
-		if c.Kind == recovery.State && hasState && !allStates {
+	rowIndex := map[file]int{}
+	hasNewestState := false
+
+	// The catalog is sorted newest first. A backup that is dated in the future doesn't count as the newest.
+	for _, candidate := range catalog.List {
+		if candidate.Kind == recovery.State && hasNewestState && !allStates {
 			continue
 		}
-		hasState = hasState || (c.Kind == recovery.State && !catalog.IsInFuture(c))
-		if i, exists := rowOf[file{c.Name, c.Bytes}]; exists {
-			rows[i].Where = append(rows[i].Where, c.Where)
+		hasNewestState = hasNewestState || (candidate.Kind == recovery.State && !catalog.IsInFuture(candidate))
+
+		if i, exists := rowIndex[file{candidate.Name, candidate.Bytes}]; exists {
+			rows[i].Where = append(rows[i].Where, candidate.Where)
 			continue
 		}
-		rowOf[file{c.Name, c.Bytes}] = len(rows)
-		rows = append(rows, listedBackup{c.Name, c.Kind, c.CreatedAt, c.Bytes, []string{c.Where}})
+		rowIndex[file{candidate.Name, candidate.Bytes}] = len(rows)
+		rows = append(rows, listedBackup{candidate.Name, candidate.Kind, candidate.CreatedAt, candidate.Bytes, []string{candidate.Where}})
 	}
+
 	slices.Reverse(rows)
 	return rows
 }

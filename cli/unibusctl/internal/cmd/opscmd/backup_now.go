@@ -66,31 +66,35 @@ type verifiedBackup struct {
 	Node      string `json:"node"`
 	File      string `json:"file"`
 	Bytes     int64  `json:"bytes"`
-	Decrypted bool   `json:"decrypted"` // false if this machine has no backup key
+	Decrypted bool   `json:"decrypted"` // false if this host has no backup key
 }
 
+// describe returns a one-line summary of the backups that were made, and of how far they were verified.
 func (v verifiedBackups) describe() term.Text {
 	if len(v.Backups) == 0 {
 		return term.Textf("made no full backup, because BACKUP_NODES names other nodes")
 	}
+
 	verb := "made"
 	if v.Backups[0].Decrypted {
 		verb = "made and verified"
 	}
 	names := cmdutil.JoinEach(v.Backups, func(b verifiedBackup) string { return b.Node })
-	made := fmt.Sprintf("%s a backup of %s on %s", verb, term.FormatSize(v.Backups[0].Bytes), names)
+	summary := fmt.Sprintf("%s a backup of %s on %s", verb, term.FormatSize(v.Backups[0].Bytes), names)
+
 	switch {
 	case v.ReadBack:
-		return term.Textf("%s; copied off the site, read back and compared", made)
+		return term.Textf("%s; copied off the site, read back and compared", summary)
 	case v.Offsite:
 		return term.Reworded("%s; your upload command succeeded, but nothing was read back from the "+
-			"destination to verify the copy", "%s; copied off the site", made)
+			"destination to verify the copy", "%s; copied off the site", summary)
 	}
-	return term.Textf("%s; it stays on the site", made)
+	return term.Textf("%s; it stays on the site", summary)
 }
 
-// makeVerifiedBackup has each node make and copy its declared backups. It goes on after a node has failed, because a backup matters
-// most then, and returns the first error.
+// makeVerifiedBackup makes each node, or those in files.Only, run its scheduled backups and uploads immediately, and
+// verifies the results. It continues after a node fails, because that is when a backup matters most, and returns the
+// first error.
 func makeVerifiedBackup(ctx context.Context, a *cmdutil.App, files clusterFiles) (verifiedBackups, error) {
 	result := verifiedBackups{Backups: []verifiedBackup{}}
 	inv, err := inventory.Read(files.Inventory)
@@ -109,20 +113,22 @@ func makeVerifiedBackup(ctx context.Context, a *cmdutil.App, files clusterFiles)
 			return result, err
 		}
 	}
+
 	hosts, err := remote.Hosts(inv, remote.Access{SSHConfig: files.SSHConfig})
 	if err != nil {
 		return result, err
 	}
-	keys, err := readKeysOfBackups(files.Secrets)
+	keys, err := readBackupKeys(files.Secrets)
 	if err != nil {
 		return result, err
 	}
 	if keys == nil {
 		a.WarnAlways("directory %s has no backup.key, so this command can't check that you can decrypt the backups", files.Secrets)
 	}
+
 	result.Offsite = inv.Backup.LeavesSite()
 	result.ReadBack = inv.Backup.Place != ""
-	var failure error
+	var firstErr error
 	for _, h := range hosts {
 		if len(files.Only) > 0 && !slices.Contains(files.Only, h.Name) {
 			continue
@@ -130,41 +136,47 @@ func makeVerifiedBackup(ctx context.Context, a *cmdutil.App, files clusterFiles)
 		switch err := result.backUpNode(ctx, a, h, inv, files.Secrets, keys); {
 		case ctx.Err() != nil:
 			return result, ctx.Err()
-		case failure == nil:
-			failure = err
+		case firstErr == nil:
+			firstErr = err
 		case err != nil:
 			a.WarnAlways("%v", err)
 		}
 	}
-	return result, failure
+	return result, firstErr
 }
 
-func (v *verifiedBackups) backUpNode(ctx context.Context, a *cmdutil.App, h *remote.Host, inv *inventory.Inventory, secrets string, keys []age.Identity) error {
-	if err := nodeconf.CheckBackupsApplied(ctx, h, inv, secrets); err != nil {
+// backUpNode runs one node's backups now. If the node keeps full backups, it makes one, verifies it with keys (if there
+// are any) and appends it to v. If backups are uploaded off-site, the node then uploads a state backup too.
+func (v *verifiedBackups) backUpNode(ctx context.Context, a *cmdutil.App, h *remote.Host, inv *inventory.Inventory, secretsDir string, keys []age.Identity) error {
+	if err := nodeconf.CheckBackupsApplied(ctx, h, inv, secretsDir); err != nil {
 		return err
 	}
+
 	if inv.Backup.KeptOn(h.Name) > 0 {
 		a.Infof("%s: making a backup", h.Name)
 		if err := h.RunBackupJob(longwork.WithLog(ctx, a.Infof), remote.BackupJobFullNow); err != nil {
 			return err
 		}
+
 		stored, err := h.NewestBackup(ctx)
 		if err == nil && keys != nil {
-			err = verifyStoredBackup(ctx, stored, secrets, keys)
+			err = verifyStoredBackup(ctx, stored, secretsDir, keys)
 		}
 		if err != nil {
 			return fmt.Errorf("cannot verify the backup on node %s: %w", h.Name, err)
 		}
 		v.Backups = append(v.Backups, verifiedBackup{h.Name, stored.Path, stored.Size, keys != nil})
 	}
+
 	if !v.Offsite {
 		return nil
 	}
 	return h.RunBackupJob(ctx, remote.BackupJobStateNow)
 }
 
-// readKeysOfBackups returns the keys of all backup*.key in the directory. A replaced key stays there for the older backups.
-func readKeysOfBackups(secretsDir string) (all []age.Identity, err error) {
+// readBackupKeys returns the age private keys in all backup*.key files in secretsDir. There can be several, because a
+// replaced key is kept for the older backups.
+func readBackupKeys(secretsDir string) (all []age.Identity, err error) {
 	names, _ := fs.Glob(os.DirFS(secretsDir), "backup*.key") // the pattern is valid
 	for _, name := range names {
 		keys, err := readIdentities(filepath.Join(secretsDir, name))
@@ -176,15 +188,20 @@ func readKeysOfBackups(secretsDir string) (all []age.Identity, err error) {
 	return all, nil
 }
 
-// verifyStoredBackup checks all of a small backup. Of a large one it checks that the key fits; the node has checked its signature.
+// verifyStoredBackup checks a backup that is stored on a node, using the first bytes that were fetched from it. If
+// those are the whole file, it is fully verified. Otherwise it only checks that keys can decrypt it; the node has
+// checked its signature.
 func verifyStoredBackup(ctx context.Context, stored remote.StoredBackup, secretsDir string, keys []age.Identity) error {
 	if stored.Size > int64(len(stored.Head)) {
 		return backup.CheckDecryptable(stored.Path, stored.Head, keys)
 	}
+
 	signer, err := audit.SeedSigner(filepath.Join(secretsDir, "membership-ctrl.nk")).PublicKey()
 	if err != nil {
 		return err
 	}
+
+	// Backups can only be opened as files.
 	fetched, err := os.CreateTemp("", "unibus-*.backup")
 	if err != nil {
 		return err
@@ -194,6 +211,7 @@ func verifyStoredBackup(ctx context.Context, stored remote.StoredBackup, secrets
 	if err := errors.Join(err, fetched.Close()); err != nil {
 		return err
 	}
+
 	f, err := backup.Open(ctx, fetched.Name(), signer)
 	if err != nil {
 		return err

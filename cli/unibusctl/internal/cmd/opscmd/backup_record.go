@@ -15,7 +15,8 @@ import (
 	"unibus.internal/internal/backups"
 )
 
-// omittedFromBackup says what keeps a backup from being complete, or returns "".
+// omittedFromBackup describes what a backup is missing, such as "messages and files". It returns "" for a complete
+// backup.
 func omittedFromBackup(summary backup.Summary, contents backup.Contents, accounts backup.AccountOptions) string {
 	var omitted []string
 	if !contents.Messages {
@@ -36,6 +37,7 @@ func auditBackup(ctx context.Context, a *cmdutil.App, live *admin.Live, summary 
 	if live.View.Level() < stream.Level7 {
 		return
 	}
+
 	host, _ := os.Hostname()
 	entry := bus.AuditEntry{
 		At: a.Now().UTC(), Kind: bus.AuditOutcome, Action: admin.BackupCreate, Actor: admin.Direct, Result: "ok",
@@ -44,6 +46,7 @@ func auditBackup(ctx context.Context, a *cmdutil.App, live *admin.Live, summary 
 	if omitted != "" {
 		entry.Detail += ", without " + omitted
 	}
+
 	if !isMembershipKey {
 		live.Config.Audit.RecordAsync(entry)
 	} else if err := backup.RecordInChain(ctx, live.Conn, "unibusctl-backup", entry, 5*time.Second); err != nil {
@@ -52,8 +55,9 @@ func auditBackup(ctx context.Context, a *cmdutil.App, live *admin.Live, summary 
 	}
 }
 
-// noteInBackupRecord tells `status` and the alerts of a backup by hand. A failure is only a warning, because the backup matters more.
-func noteInBackupRecord(ctx context.Context, a *cmdutil.App, live *admin.Live, change func(*backups.Record)) {
+// updateBackupRecord applies change to the cluster's record of backups, from which `status` and the alerts learn about
+// manual backups. A failure is only a warning, because the backup itself matters more.
+func updateBackupRecord(ctx context.Context, a *cmdutil.App, live *admin.Live, change func(*backups.Record)) {
 	if live.View.Level() < backups.MinLevel {
 		return
 	}

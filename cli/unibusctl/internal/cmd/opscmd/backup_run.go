@@ -33,15 +33,15 @@ import (
 
 // backupJob is one run of unibus-backup@.service.
 type backupJob struct {
-	name, node                string
-	dir, workDir, credentials string
-	appliedPath               string
+	name, node                   string
+	dir, workDir, credentialsDir string
+	appliedPath                  string // the node's record of the applied inventory
 
-	scratchDirs []string
-	declaration *backups.Declaration
-	recipients  []age.Recipient
-	secrets     map[string][]byte
-	applied     map[string][]byte
+	scratchDirs  []string             // the fields from here on are set by load
+	schedule     *backups.Declaration // nil if no backups are scheduled
+	recipients   []age.Recipient
+	secrets      map[string][]byte // upload credentials, by file name
+	appliedFiles map[string][]byte // nodes.env and nats.conf, to include in backups
 }
 
 func backupRunCommand(a *cmdutil.App) *cli.Command {
@@ -54,7 +54,7 @@ func backupRunCommand(a *cmdutil.App) *cli.Command {
 			"   unibusctl backup run --node n1 --credentials DIR --work-dir DIR --dir DIR full",
 		Flags: []cli.Flag{
 			&cli.StringFlag{Name: "node", Required: true, Usage: "`NAME` of this node", Destination: &j.node},
-			&cli.StringFlag{Name: "credentials", Required: true, Usage: "`DIR` containing the backup settings and keys", Destination: &j.credentials},
+			&cli.StringFlag{Name: "credentials", Required: true, Usage: "`DIR` containing the backup settings and keys", Destination: &j.credentialsDir},
 			&cli.StringFlag{
 				Name: "work-dir", Required: true, Usage: "private working `DIR` for the upload command and its credentials", Destination: &j.workDir,
 			},
@@ -63,7 +63,7 @@ func backupRunCommand(a *cmdutil.App) *cli.Command {
 		},
 		Before: cmdutil.ParseArgs(cmdutil.StringArg(&j.name)),
 		Action: func(c *cli.Context) error {
-			if err := j.load(a); err != nil || j.declaration == nil {
+			if err := j.load(a); err != nil || j.schedule == nil {
 				return err
 			}
 			switch j.name {
@@ -77,37 +77,44 @@ func backupRunCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
-// load reads the job's settings, and puts the secrets where the command finds them.
+// load reads the job's settings, and writes the upload credentials to the work directory, where the upload command
+// finds them. If no backups are scheduled, it leaves j.schedule nil and does nothing else.
 func (j *backupJob) load(a *cmdutil.App) (err error) {
-	j.declaration, err = backups.ReadDeclaration(filepath.Join(j.credentials, backups.DeclarationFile))
-	if err != nil || j.declaration == nil {
+	j.schedule, err = backups.ReadDeclaration(filepath.Join(j.credentialsDir, backups.DeclarationFile))
+	if err != nil || j.schedule == nil {
 		return err
 	}
-	if j.recipients, err = readRecipients(j.declaration.Recipients, ""); err != nil {
+	if j.recipients, err = readRecipients(j.schedule.Recipients, "" /* no file */); err != nil {
 		return err
 	}
-	data, err := os.ReadFile(filepath.Join(j.credentials, path.Base(remote.OffsiteSecretsFile)))
+
+	data, err := os.ReadFile(filepath.Join(j.credentialsDir, path.Base(remote.OffsiteSecretsFile)))
 	if err == nil {
 		err = json.Unmarshal(data, &j.secrets)
 	}
 	if err != nil {
 		return fmt.Errorf("cannot read the credentials for uploading backups: %w", err)
 	}
+
 	j.scratchDirs = []string{j.workDir}
-	if isUnit := a.Getenv("RUNTIME_DIRECTORY") == j.workDir; isUnit { // it has PrivateTmp
+	if isSystemdUnit := a.Getenv("RUNTIME_DIRECTORY") == j.workDir; isSystemdUnit { // the unit has PrivateTmp, so these are its own too
 		j.scratchDirs = append(j.scratchDirs, "/tmp", "/var/tmp")
 	}
+
 	for name, secret := range j.secrets {
 		if err := os.WriteFile(filepath.Join(j.workDir, filepath.Base(name)), secret, 0o600); err != nil {
 			return err
 		}
 	}
-	if j.applied, err = readAppliedFiles(j.appliedPath); err != nil && !errors.Is(err, fs.ErrNotExist) {
+
+	if j.appliedFiles, err = readAppliedFiles(j.appliedPath); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		a.WarnAlways("backups won't include nodes.env until you next run unibusctl cluster apply: %v", err)
 	}
 	return nil
 }
 
+// readAppliedFiles returns the contents of nodes.env and nats.conf, by name, from a node's record of what was last
+// applied.
 func readAppliedFiles(file string) (map[string][]byte, error) {
 	data, err := os.ReadFile(file)
 	if err != nil {
@@ -120,11 +127,12 @@ func readAppliedFiles(file string) (map[string][]byte, error) {
 	return map[string][]byte{inventory.FileName: []byte(record.Inventory), nodeconf.CommonFile: []byte(record.NATSConf)}, nil
 }
 
-func (j *backupJob) seed() string { return filepath.Join(j.credentials, "membership-ctrl.nk") }
+func (j *backupJob) seed() string { return filepath.Join(j.credentialsDir, "membership-ctrl.nk") }
 
-func (j *backupJob) command(timeout time.Duration) backup.Command {
+// uploadCommand returns the configured upload command, set up to run in the work directory.
+func (j *backupJob) uploadCommand(timeout time.Duration) backup.Command {
 	return backup.Command{
-		Line:       bus.Command("cd %s || exit; ", j.workDir) + j.declaration.Command,
+		Line:       bus.Command("cd %s || exit; ", j.workDir) + j.schedule.Command,
 		Environ:    cmdutil.CommandEnviron(),
 		Timeout:    timeout,
 		Supervisor: new(supervisor.Supervisor),
@@ -134,36 +142,40 @@ func (j *backupJob) command(timeout time.Duration) backup.Command {
 	}
 }
 
-// digestOfSettings returns a text that changes when one of the values does.
+// digestOfSettings returns a hash of values, for detecting that settings have changed.
 func digestOfSettings(values ...any) string {
-	data, _ := json.Marshal(values) // they were read from JSON
+	data, _ := json.Marshal(values) // can't fail, because the values were read from JSON
 	return fmt.Sprintf("%x", sha256.Sum256(data))
 }
 
+// runFull makes and uploads this node's full backup if one is due, or in any case for the job full-now. It does nothing
+// on a node that isn't configured to make full backups, unless the job is full-now, which fails there.
 func (j *backupJob) runFull(ctx context.Context, a *cmdutil.App) error {
 	isForced := j.name == remote.BackupJobFullNow
-	switch isListed := slices.Contains(j.declaration.Nodes, j.node); {
+	switch isListed := slices.Contains(j.schedule.Nodes, j.node); {
 	case !isListed && isForced:
 		return bus.E(bus.Conflict, "the cluster's current settings don't schedule full backups on node %s", j.node).WithHint("unibusctl cluster apply")
 	case !isListed:
 		return nil
 	}
+
 	lock, err := backup.LockDir(j.dir)
 	if err != nil {
 		return err
 	}
 	defer lock.Close() //nolint:errcheck // nothing was written to it
+
 	return backup.Scheduler{
-		Declaration: j.declaration,
+		Declaration: j.schedule,
 		Node:        j.node,
 		Dir:         j.dir,
-		Settings:    digestOfSettings(j.declaration, j.secrets),
-		Destination: digestOfSettings(j.declaration.Command, j.secrets),
+		Settings:    digestOfSettings(j.schedule, j.secrets),
+		Destination: digestOfSettings(j.schedule.Command, j.secrets),
 		IsForced:    isForced,
 		Now:         a.Now,
 		Create:      func(ctx context.Context, to backup.Target) (backup.Summary, error) { return j.create(ctx, a, to) },
 		Upload: func(ctx context.Context, name string, file io.Reader, size int64) error {
-			if err := copyWhileAdvancing(ctx, a, j.command(farDeadline).UploadFrom, name, file, size); err != nil {
+			if err := copyWhileAdvancing(ctx, a, j.uploadCommand(farDeadline).UploadFrom, name, file, size); err != nil {
 				return err
 			}
 			return a.Printf("copied %s: %d bytes", name, size)
@@ -174,32 +186,40 @@ func (j *backupJob) runFull(ctx context.Context, a *cmdutil.App) error {
 	}.Run(ctx)
 }
 
-func (j *backupJob) create(ctx context.Context, a *cmdutil.App, to backup.Target) (summary backup.Summary, err error) {
-	to.Applied = j.applied
-	busSeed := filepath.Join(j.credentials, "membership-bus.nk")
+// create writes a full backup to destination, records it in the audit log and prints its summary. It retries if a node
+// fails midway. If the backup never started, the error is a *backup.NotBegunError.
+func (j *backupJob) create(ctx context.Context, a *cmdutil.App, destination backup.Target) (summary backup.Summary, err error) {
+	destination.Applied = j.appliedFiles
+	busSeed := filepath.Join(j.credentialsDir, "membership-bus.nk")
+
 	hasBegun := false
-	mayRepeat := func() bool { return summary.File == "" }
+	mayRetry := func() bool { return summary.File == "" }
 	dial := cmdutil.DialMembership(a, j.seed())
-	err = repeatWithRawState(ctx, a, dial, busSeed, mayRepeat, func(ctx context.Context, live *admin.Live, rooms *backup.Rooms) error {
+	err = repeatWithRawState(ctx, a, dial, busSeed, mayRetry, func(ctx context.Context, live *admin.Live, rooms *backup.Rooms) error {
 		if live.View.State().UserRecordCount() == 0 {
 			return backup.ErrNoUsers
 		}
 		hasBegun = true
+
 		everything := backup.Contents{Messages: true, Files: true}
 		accounts := backup.AccountOptions{Login: accountLogin(ctx, a, live, j.seed())}
-		summary, err = backup.Create(ctx, to, live.View, rooms, everything, accounts, j.recipients, audit.SeedSigner(j.seed()))
+		summary, err = backup.Create(ctx, destination, live.View, rooms, everything, accounts, j.recipients, audit.SeedSigner(j.seed()))
 		if err != nil {
 			return err
 		}
-		auditBackup(ctx, a, live, summary, omittedFromBackup(summary, everything, accounts), true)
+
+		auditBackup(ctx, a, live, summary, omittedFromBackup(summary, everything, accounts), true /* isMembershipKey */)
 		return printBackup(a, summary, "wrote")
 	})
+
 	if err != nil && !hasBegun {
 		err = &backup.NotBegunError{Err: err}
 	}
 	return summary, err
 }
 
+// report saves this node's backup status, and the newest off-site backup, in the cluster's record of backups. It does
+// nothing if the cluster's storage format level is too old to have that record.
 func (j *backupJob) report(ctx context.Context, a *cmdutil.App, report backups.NodeReport, offsite *bus.BackupInfo) error {
 	nc, level, err := dialForLevel(ctx, cmdutil.DialMembership(a, j.seed()))
 	if err != nil {
@@ -209,45 +229,51 @@ func (j *backupJob) report(ctx context.Context, a *cmdutil.App, report backups.N
 	if level < backups.MinLevel {
 		return nil
 	}
+
 	_, err = backups.Update(ctx, nc, a.Now(), func(r *backups.Record) {
 		if r.Nodes == nil {
 			r.Nodes = map[string]backups.NodeReport{}
 		}
 		r.Nodes[j.node] = report
 		r.Offsite = backups.Newer(r.Offsite, offsite, a.Now())
-		r.Timer = nil // the declaration has taken its place
+		r.Timer = nil // scheduled backups replace any manual timer
 	})
 	return err
 }
 
-// runState also makes a backup after a change of the inventory, the key or the destination, which the cursor does not show.
+// runState uploads a state backup (users and permissions) if anything has changed since the last one, or in any case
+// for the job state-now. It does nothing unless backups are uploaded off-site.
 func (j *backupJob) runState(ctx context.Context, a *cmdutil.App) error {
-	if j.declaration.Command == "" {
+	if j.schedule.Command == "" {
 		return nil
 	}
+
 	dir := filepath.Join(j.dir, ".state")
 	lock, err := backup.LockDir(dir)
 	if err != nil {
 		return err
 	}
 	defer lock.Close() //nolint:errcheck // nothing was written to it
+
+	// The cursor tracks only changes to records. Use a digest to also detect a new inventory, key or destination.
 	settingsFile := filepath.Join(dir, "settings")
-	settings := digestOfSettings(j.declaration, j.secrets, j.applied)
-	copied, _ := os.ReadFile(settingsFile) // without it, one more copy is made
-	hasChanged := string(copied) != settings
+	settings := digestOfSettings(j.schedule, j.secrets, j.appliedFiles)
+	uploadedSettings, _ := os.ReadFile(settingsFile) // an error only causes one extra upload
+	hasChanged := string(uploadedSettings) != settings
+
 	return runBackupState(ctx, a, backupStateOptions{
-		command:        j.command(stateExecTimeout),
+		command:        j.uploadCommand(stateExecTimeout),
 		membershipSeed: j.seed(),
 		cursorFile:     filepath.Join(dir, "cursor"),
 		always:         hasChanged || j.name == remote.BackupJobStateNow,
-		declaration:    j.declaration,
+		declaration:    j.schedule,
 		node:           j.node,
-		applied:        j.applied,
+		applied:        j.appliedFiles,
 		afterCopy: func() error {
 			if !hasChanged {
 				return nil
 			}
-			return term.WriteFile(settingsFile, []byte(settings), 0o600, true)
+			return term.WriteFile(settingsFile, []byte(settings), 0o600, true /* overwrite */)
 		},
-	}, j.declaration.Recipients)
+	}, j.schedule.Recipients)
 }

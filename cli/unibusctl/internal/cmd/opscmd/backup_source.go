@@ -22,13 +22,14 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// This file opens the backup that a command means: a file, one that backup list names, or the newest that has what is wanted.
+// This file opens the backup that a command refers to: a local file, a name from `backup list`, or the newest backup
+// that contains the wanted data.
 
 // backupSource says which backup to read, and how.
 type backupSource struct {
 	path   string // as given on the command line; empty for the newest
 	signer string
-	keys   []age.Identity // those of --age-identity
+	keys   []age.Identity // from --age-identity
 
 	statePath, stateSigner string // optional state backup, whose records replace those of the main backup
 
@@ -51,7 +52,8 @@ func backupReadFlags(source *backupSource) []cli.Flag {
 	}
 }
 
-// fileArg refuses an empty argument: an unset variable in a script must not choose a backup.
+// fileArg returns the parser for the FILE argument. It rejects an empty value, so that an unset variable in a script
+// doesn't select the newest backup.
 func (s *backupSource) fileArg() cmdutil.ValueParser {
 	return cmdutil.ParseInto(&s.path, func(path string) (string, error) {
 		if path == "" {
@@ -61,14 +63,15 @@ func (s *backupSource) fileArg() cmdutil.ValueParser {
 	})
 }
 
-// isListedName reports whether a word means a backup of backup list, and not a file of this machine.
+// isListedName reports whether word is a backup name as shown by `backup list`, rather than a local file.
 func isListedName(word string) bool { return recovery.IsBackupName(word) && !term.Exists(word) }
 
 func (s *backupSource) needsSearch() bool {
 	return s.path == "" || isListedName(s.path) || isListedName(s.statePath)
 }
 
-// findCluster resolves the cluster directory for a search. A command with files follows the profile, unless --inventory says otherwise.
+// findCluster finds the cluster directory, if it is needed to search for backups or --inventory was given. Otherwise
+// the command reads only local files, and uses the profile's settings.
 func (s *backupSource) findCluster(a *cmdutil.App) error {
 	isNamedByFlag := s.files.Inventory != a.Getenv("UNIBUS_INVENTORY") && s.files.Inventory != ""
 	if a.Cluster != nil || (!s.needsSearch() && !isNamedByFlag) {
@@ -77,38 +80,45 @@ func (s *backupSource) findCluster(a *cmdutil.App) error {
 	return s.files.resolve(a, target.AnyCluster)
 }
 
-// findTarget is findCluster for a restore. A search needs the operator's keys anyway, and so implies --direct.
-func (s *backupSource) findTarget(a *cmdutil.App) error {
+// findRestoreTarget finds the cluster to restore into, and requires --direct. Searching for a backup needs the
+// operator's keys anyway, so it implies --direct.
+func (s *backupSource) findRestoreTarget(a *cmdutil.App) error {
 	if err := s.findCluster(a); err != nil {
 		return err
 	}
+
 	a.Settings.Direct = a.Settings.Direct || s.needsSearch()
 	if err := cmdutil.RequireDirect(a); err != nil {
 		return err
 	}
+
 	s.files.Secrets = cmp.Or(s.files.Secrets, filepath.Dir(a.Settings.OpsSeed))
 	return nil
 }
 
-// keyDirs returns the directories whose keys count. For a restore, that is only the one of its cluster.
+// keyDirs returns the directories in which to look for backup keys and trusted signers. If the cluster's secrets
+// directory is known, as it is for a restore, no other is used.
 func (s *backupSource) keyDirs(a *cmdutil.App) (dirs []string) {
 	if s.files.Secrets != "" {
 		return []string{s.files.Secrets}
 	}
+
 	if a.Settings.OpsSeed != "" {
 		dirs = append(dirs, filepath.Dir(a.Settings.OpsSeed))
 	}
-	if term.Exists(inventory.FileName) {
+	if term.Exists(inventory.FileName) { // this is a cluster directory
 		dirs = append(dirs, "secrets")
 	}
 	return dirs
 }
 
-// signers returns the keys of which one must have signed the backup.
+// signers returns the public keys that may have signed the backup: --signer if it is set, and otherwise the cluster's
+// own keys.
 func (s *backupSource) signers(a *cmdutil.App) (signers []string, _ error) {
 	if s.signer != "" {
 		return []string{s.signer}, nil
 	}
+
 	if a.Settings.OpsSeed != "" {
 		ops, err := audit.SeedSigner(a.Settings.OpsSeed).PublicKey()
 		if err != nil {
@@ -119,6 +129,7 @@ func (s *backupSource) signers(a *cmdutil.App) (signers []string, _ error) {
 	for _, dir := range s.keyDirs(a) {
 		signers = append(signers, recovery.SignersIn(dir)...)
 	}
+
 	if len(signers) == 0 {
 		return nil, &term.UsageError{
 			Problem: "cannot verify the backup, because the public key of the signer is missing: set --signer U...",
@@ -128,25 +139,27 @@ func (s *backupSource) signers(a *cmdutil.App) (signers []string, _ error) {
 	return signers, nil
 }
 
-// findKeys takes the backup keys of the cluster directory, unless a flag names one.
+// findKeys loads the cluster's backup keys into s.keys, unless --age-identity has set them. It fails if there are none.
 func (s *backupSource) findKeys(a *cmdutil.App) error {
 	if s.keys != nil {
 		return nil
 	}
+
 	for _, dir := range s.keyDirs(a) {
-		keys, err := readKeysOfBackups(dir)
+		keys, err := readBackupKeys(dir)
 		if err != nil {
 			return err
 		}
 		s.keys = append(s.keys, keys...)
 	}
+
 	if s.keys == nil {
 		return term.Usagef("--age-identity FILE is missing: to decrypt the backup, pass the backup key (secrets/backup.key in the cluster directory)")
 	}
 	return nil
 }
 
-// openVerifiedBackup opens a file, and checks its signature.
+// openVerifiedBackup opens the backup file at source.path, and checks that it was signed by a trusted key.
 func openVerifiedBackup(ctx context.Context, a *cmdutil.App, source backupSource) (*backup.File, error) {
 	file, err := a.InputPath(source.path)
 	if err != nil {
@@ -156,9 +169,10 @@ func openVerifiedBackup(ctx context.Context, a *cmdutil.App, source backupSource
 	if err != nil {
 		return nil, err
 	}
+
 	head, err := backup.ReadHead(file)
 	switch {
-	case err != nil: // Open says what is wrong
+	case err != nil: // let Open report what is wrong with the file
 		return backup.Open(ctx, file, signers[0])
 	case slices.Contains(signers, head.Signer):
 		return backup.Open(ctx, file, head.Signer)
@@ -169,76 +183,83 @@ func openVerifiedBackup(ctx context.Context, a *cmdutil.App, source backupSource
 			"is an old key of your cluster, add --signer KEY")
 }
 
-// openBackup is a backup that is ready to restore.
-type openBackup struct {
+// openedBackup is a backup that is ready to restore.
+type openedBackup struct {
 	*backup.Restorable
 	catalog *recovery.Catalog
 }
 
-func (b openBackup) Close() {
+func (b openedBackup) Close() {
 	if b.Restorable != nil {
 		b.Restorable.Close()
 	}
 	b.catalog.Close()
 }
 
-// openBackupToRestore is openRestorableBackup for a command that asks before it writes. If it cannot ask, it fails at once, and not
-// after reading a file of many gigabytes.
-func openBackupToRestore(ctx context.Context, a *cmdutil.App, source backupSource, o backup.Options) (openBackup, error) {
+// openBackupToRestore is like openRestorableBackup, for a command that will ask for confirmation before it writes. If
+// asking is impossible, it fails immediately, rather than after reading a file of many gigabytes.
+func openBackupToRestore(ctx context.Context, a *cmdutil.App, source backupSource, o backup.Options) (openedBackup, error) {
 	if err := source.findKeys(a); err != nil {
-		return openBackup{}, err
+		return openedBackup{}, err
 	}
 	if !o.DryRun && !a.CanConfirm() {
-		return openBackup{}, a.Confirm("restore " + cmp.Or(source.path, "from the newest backup") + "?")
+		return openedBackup{}, a.Confirm("restore " + cmp.Or(source.path, "from the newest backup") + "?") // returns the error that asks for --yes
 	}
 	return openRestorableBackup(ctx, a, source)
 }
 
-// openRestorableBackup opens a backup, verifies its signature, and decrypts and checks its records.
-func openRestorableBackup(ctx context.Context, a *cmdutil.App, source backupSource) (b openBackup, err error) {
+// openRestorableBackup opens a backup, verifies its signature, and decrypts and checks its records. It searches for the
+// backup unless source names a local file, and merges in the state backup if there is one.
+func openRestorableBackup(ctx context.Context, a *cmdutil.App, source backupSource) (opened openedBackup, err error) {
 	if err := source.findCluster(a); err != nil {
-		return b, err
+		return opened, err
 	}
 	if err := source.findKeys(a); err != nil {
-		return b, err
+		return opened, err
 	}
-	b.catalog = &recovery.Catalog{Console: &a.Console, Named: source.site.named}
+
+	opened.catalog = &recovery.Catalog{Console: &a.Console, Named: source.destination.path}
 	if source.needsSearch() {
-		unlisted, err := source.search(ctx, a, b.catalog)
+		listErrs, err := source.search(ctx, a, opened.catalog)
 		if err != nil {
-			return b, err
+			return opened, err
 		}
-		for _, err := range unlisted {
+		for _, err := range listErrs {
 			a.WarnAlways("couldn't search every location, so a newer backup may be missed: %v", err)
 		}
 	}
-	b.Restorable, err = source.open(ctx, a, b.catalog)
+
+	opened.Restorable, err = source.open(ctx, a, opened.catalog)
 	if err == nil && source.statePath != "" {
-		err = b.overlayState(ctx, a, source)
+		err = opened.overlayState(ctx, a, source)
 	}
 	if err != nil {
-		b.Close()
+		opened.Close()
 	}
-	return b, err
+	return opened, err
 }
 
+// open opens and verifies the backup that s specifies: a local file, or else one from catalog.
 func (s *backupSource) open(ctx context.Context, a *cmdutil.App, catalog *recovery.Catalog) (*backup.Restorable, error) {
 	if s.path == "" || isListedName(s.path) {
-		return s.choose(ctx, a, catalog)
+		return s.openFromCatalog(ctx, a, catalog)
 	}
+
 	ctx = longwork.WithLog(ctx, a.Infof)
 	f, err := openVerifiedBackup(ctx, a, *s)
 	if err != nil {
 		return nil, err
 	}
-	r, err := backup.Read(ctx, s.path, f, s.keys)
+	restorable, err := backup.Read(ctx, s.path, f, s.keys)
 	if err != nil {
 		f.Close()
 	}
-	return r, err
+	return restorable, err
 }
 
-func (s *backupSource) choose(ctx context.Context, a *cmdutil.App, catalog *recovery.Catalog) (*backup.Restorable, error) {
+// openFromCatalog opens the backup named by s.path, or by default the newest suitable one in catalog, and tells the
+// user which backup it is using.
+func (s *backupSource) openFromCatalog(ctx context.Context, a *cmdutil.App, catalog *recovery.Catalog) (*backup.Restorable, error) {
 	signers, err := s.signers(a)
 	if err != nil {
 		return nil, err
@@ -247,12 +268,13 @@ func (s *backupSource) choose(ctx context.Context, a *cmdutil.App, catalog *reco
 	for _, name := range s.ignored {
 		catalog.Ignore(name)
 	}
+
 	var choice recovery.Choice
 	switch {
 	case s.path != "":
 		choice, err = catalog.Open(ctx, s.path)
-	case s.isDrill && s.statePath == "":
-		choice, err = catalog.ChooseForCluster(ctx, "")
+	case s.isDrill && s.statePath == "": // choose as `recovery restore` would
+		choice, err = catalog.ChooseForCluster(ctx, "" /* newest */)
 	default:
 		choice, err = catalog.Choose(ctx, s.wanted)
 	}
@@ -265,6 +287,7 @@ func (s *backupSource) choose(ctx context.Context, a *cmdutil.App, catalog *reco
 			return nil, err
 		}
 	}
+
 	a.PrintHeading()
 	a.Infof("Using the backup taken at %s: %s.", describeTime(choice.CreatedAt, a.Now()), choice.Full)
 	if choice.Full.Kind != recovery.State {
@@ -299,8 +322,9 @@ func describeTime(at, now time.Time) string {
 	return fmt.Sprintf("%s (%s ago)", term.FormatTime(&at), term.FormatDuration(max(time.Second, now.Sub(at))))
 }
 
-// overlayState verifies the state backup, and replaces the records of b with its records.
-func (b openBackup) overlayState(ctx context.Context, a *cmdutil.App, source backupSource) error {
+// overlayState opens and verifies the state backup that source names, and replaces b's user, room and permission
+// records with its records.
+func (b openedBackup) overlayState(ctx context.Context, a *cmdutil.App, source backupSource) error {
 	source.path = source.statePath
 	source.signer = cmp.Or(source.stateSigner, source.signer)
 	state, err := source.open(ctx, a, b.catalog)

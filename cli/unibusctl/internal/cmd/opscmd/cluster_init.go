@@ -75,7 +75,7 @@ func clusterInitCommand(a *cmdutil.App) *cli.Command {
 			switch {
 			case c.dir != "" && c.files.Inventory != "":
 				return term.Usagef("--dir can't be combined with --inventory or UNIBUS_INVENTORY")
-			case c.inventoryOnly && c.backups.leavesSite():
+			case c.inventoryOnly && c.backups.uploadsOffsite():
 				return term.Usagef("--inventory-only doesn't set up backups: pass --backup-place or --backup-command later, when you install the cluster")
 			case len(c.logins) > 0 && len(c.logins) < stream.Replicas:
 				return &term.UsageError{Problem: "too few hosts: a cluster needs three machines", Next: "to run on one machine: unibusctl local up"}

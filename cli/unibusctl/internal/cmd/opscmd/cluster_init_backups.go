@@ -19,9 +19,9 @@ func (c *clusterInit) addsBackups() bool {
 func (c *clusterInit) checkBackupFlags() error {
 	written := c.cluster.Inventory.Backup
 	isUndeclared := func(file string) bool { return !slices.Contains(written.Secrets, filepath.Base(file)) }
-	isSameSite := c.backups.command == written.Command && c.backups.place == written.Place
+	isSameSite := c.backups.command == written.Command && c.backups.destination == written.Place
 	agrees := isSameSite && !slices.ContainsFunc(c.backups.secrets.Value(), isUndeclared)
-	if !c.backups.leavesSite() || c.addsBackups() || agrees {
+	if !c.backups.uploadsOffsite() || c.addsBackups() || agrees {
 		return nil
 	}
 	return bus.E(bus.Conflict, "the backup flags conflict with the backup settings in %s", c.files.Inventory).
@@ -31,7 +31,7 @@ func (c *clusterInit) checkBackupFlags() error {
 
 // tryPlace runs before anything is written here, or installed. Afterwards the first backup tries the place.
 func (c *clusterInit) tryPlace(ctx context.Context) error {
-	site, err := c.backups.site(c.cluster.Inventory, c.files)
+	site, err := c.backups.openDestination(c.cluster.Inventory, c.files)
 	if site == nil || c.dryRun || c.skipsChecks || c.cluster.HasStarted() {
 		return err
 	}

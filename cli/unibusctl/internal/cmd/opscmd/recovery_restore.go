@@ -22,7 +22,7 @@ import (
 type clusterRestore struct {
 	newOperator
 	logins       []string
-	site         otherSite
+	site         backupLocation
 	ignored      []string
 	fullBackup   string
 	signers      []string

@@ -33,7 +33,7 @@ func (r *clusterRestore) openBackups(ctx context.Context) error {
 	// The other site may have new credentials by now, which the operator has put here.
 	r.secrets = maps.Clone(r.file.Secrets)
 	r.secrets.TakeOffsiteFrom(present)
-	r.catalog = recovery.Catalog{Console: &r.app.Console, Trust: trust, Named: r.site.named}
+	r.catalog = recovery.Catalog{Console: &r.app.Console, Trust: trust, Named: r.site.path}
 	if err := r.listBackups(ctx); err != nil {
 		return err
 	}
@@ -47,8 +47,8 @@ func (r *clusterRestore) openBackups(ctx context.Context) error {
 }
 
 func (r *clusterRestore) listBackups(ctx context.Context) error {
-	if r.site.isHere() {
-		return r.catalog.AddDirectory(r.site.named)
+	if r.site.isLocalDir() {
+		return r.catalog.AddDirectory(r.site.path)
 	}
 	hosts, err := r.namedMachines()
 	if err != nil {

@@ -103,7 +103,7 @@ func RestoreCommand(a *cmdutil.App) *cli.Command {
 }
 
 func runRestore(ctx context.Context, a *cmdutil.App, from backupSource, o backup.Options, seed string) error {
-	if err := from.findTarget(a); err != nil {
+	if err := from.findRestoreTarget(a); err != nil {
 		return err
 	}
 	r, err := openBackupToRestore(ctx, a, from, o)
@@ -159,7 +159,7 @@ func restoreInto(ctx context.Context, a *cmdutil.App, live *admin.Live, rooms *b
 }
 
 func runRestoreRoom(ctx context.Context, a *cmdutil.App, from backupSource, room bus.RoomID, o backup.Options, seed string) error {
-	if err := from.findTarget(a); err != nil {
+	if err := from.findRestoreTarget(a); err != nil {
 		return err
 	}
 	seed, err := cmdutil.FindBusSeed(seed, a.Settings.OpsSeed, "unibusctl backup extract")
@@ -369,7 +369,7 @@ func printRestoreReport(a *cmdutil.App, report backup.Report) error {
 			return table.Row{p.Part, p.Snapshot, p.Same, p.Written, p.Skipped, p.Unreadable}
 		})
 	printContents(a, report)
-	printStreams(a, report)
+	printRestoredStreams(a, report)
 	for _, s := range report.Skipped {
 		a.Printf("skipped %s %s: %s", s.Part, s.Key, s.Why)
 	}
