@@ -44,10 +44,10 @@ func parseCursor(s string) (cursor, error) {
 	}
 
 	seqText, indexText, _ := strings.Cut(s, ".")
-	seq2, seqErr := strconv.ParseUint(seqText, 10, 63)
-	index2, indexErr := strconv.ParseUint(indexText, 10, 15)
-	c := cursor{seq2, int(index2)}
-	if seqErr != nil || indexErr != nil || seq2 == 0 || c.String() != s {
+	seq, seqErr := strconv.ParseUint(seqText, 10, 63)
+	index, indexErr := strconv.ParseUint(indexText, 10, 15)
+	c := cursor{seq, int(index)}
+	if seqErr != nil || indexErr != nil || seq == 0 || c.String() != s {
 		return cursor{}, bus.E(bus.Invalid,
 			"the \"after\" parameter isn't a valid page cursor").
 			WithHint("use the value of next from the previous page")
