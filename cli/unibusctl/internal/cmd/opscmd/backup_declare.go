@@ -324,7 +324,7 @@ func (b *backupSetup) testDestinationAndSaveSecrets(ctx context.Context, a *cmdu
 	if err := destination.Try(ctx, &a.Console); err != nil {
 		return err
 	}
-	files.isPlaceTried = true
+	files.isDestinationTested = true
 
 	secrets := recovery.Keys{}
 	secrets.SetOffsite(destination.Secrets)

@@ -269,7 +269,7 @@ func (j *backupJob) runState(ctx context.Context, a *cmdutil.App) error {
 		declaration:    j.schedule,
 		node:           j.node,
 		applied:        j.appliedFiles,
-		afterCopy: func() error {
+		afterUpload: func() error {
 			if !hasChanged {
 				return nil
 			}

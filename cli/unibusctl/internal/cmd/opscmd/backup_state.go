@@ -33,11 +33,11 @@ type backupStateOptions struct {
 	cursorFile      string
 	always, disable bool
 
-	// These are set for the backups that the inventory declares.
+	// These are set only for scheduled backups, which the inventory configures.
 	declaration *backups.Declaration
 	node        string
 	applied     map[string][]byte
-	afterCopy   func() error
+	afterUpload func() error
 }
 
 func backupStateCommand(a *cmdutil.App) *cli.Command {
@@ -95,6 +95,8 @@ func backupStateCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
+// runBackupState implements `backup state`. It uploads a state backup (users, rooms and permissions) if the records
+// have changed since the last upload. With --disable, it turns off the alert about overdue state backups instead.
 func runBackupState(ctx context.Context, a *cmdutil.App, o backupStateOptions, recipients []string) (err error) {
 	o.command.Environ = cmdutil.CommandEnviron()
 	o.command.Supervisor = new(supervisor.Supervisor)
@@ -104,6 +106,8 @@ func runBackupState(ctx context.Context, a *cmdutil.App, o backupStateOptions, r
 			return err
 		}
 	}
+
+	// Log in, and sign the backup, with the membership service's key if it was given, or else with the operator's.
 	seed := o.membershipSeed
 	dial := cmdutil.DialMembership(a, o.membershipSeed)
 	if seed == "" {
@@ -113,6 +117,7 @@ func runBackupState(ctx context.Context, a *cmdutil.App, o backupStateOptions, r
 		seed = a.Settings.OpsSeed
 		dial = a.Endpoints().DialOps
 	}
+
 	ctx, cancel := a.WithTimeout(ctx, stateReadTimeout+o.command.Timeout)
 	defer cancel()
 	nc, level, err := dialForLevel(ctx, dial)
@@ -120,6 +125,8 @@ func runBackupState(ctx context.Context, a *cmdutil.App, o backupStateOptions, r
 		return err
 	}
 	defer nc.Close()
+
+	// The cursor marks what has been uploaded. From storage format level 8 on, the nodes share it through the cluster.
 	switch {
 	case level < stream.Level8:
 		copier.Cursors = backup.FileCursor(o.cursorFile)
@@ -128,11 +135,15 @@ func runBackupState(ctx context.Context, a *cmdutil.App, o backupStateOptions, r
 	default:
 		copier.Cursors = backup.ClusterCursor{Conn: nc}
 	}
+
 	if o.disable {
 		return disableStateBackups(ctx, a, copier.Cursors)
 	}
+
 	copier.Signer = audit.SeedSigner(seed)
 	copier.Writes = func(ctx context.Context, c rescue.StateCursor) (rescue.Writes, error) { return c.WritesAfter(ctx, nc) }
+
+	// Load the records only if the copier asks for them.
 	var live *cmdutil.DirectBackend
 	copier.Source = func(ctx context.Context) (_ backup.StateSource, err error) {
 		if live, err = a.OpenLive(ctx, cmdutil.LiveOptions{Dial: dial, Raw: true, SyncTimeout: initialSyncTimeout}); err != nil {
@@ -140,21 +151,23 @@ func runBackupState(ctx context.Context, a *cmdutil.App, o backupStateOptions, r
 		}
 		return backup.ViewSource{View: live.View}, nil
 	}
-	v, err := copier.Run(ctx)
+
+	result, err := copier.Run(ctx)
 	if live != nil {
 		live.Close()
 	}
-	if err == nil && v.Copied && o.afterCopy != nil {
-		err = o.afterCopy()
+	if err == nil && result.Copied && o.afterUpload != nil {
+		err = o.afterUpload()
 	}
 	if err != nil {
 		return err
 	}
-	if v.Copied && level < stream.Level8 {
+
+	if result.Copied && level < stream.Level8 {
 		a.WarnAlways("this cluster still uses storage format version %d, so the nodes upload duplicate backups, and you won't be "+
 			"alerted if an upload is missed. To complete the upgrade, run: unibusctl cluster rollout finish", level)
 	}
-	return printStateBackup(a, v)
+	return printStateBackup(a, result)
 }
 
 // dialForLevel connects to the cluster and returns its storage format level. It keeps retrying during a leader election.
@@ -165,9 +178,10 @@ func dialForLevel(ctx context.Context, dial func(context.Context) (*nats.Conn, e
 	if err != nil {
 		return nil, 0, err
 	}
+
 	for {
-		attempt, cancel := context.WithTimeout(ctx, stream.APITimeout)
-		level, err := stream.ClusterLevel(attempt, stream.JetStream(nc))
+		attemptCtx, cancel := context.WithTimeout(ctx, stream.APITimeout)
+		level, err := stream.ClusterLevel(attemptCtx, stream.JetStream(nc))
 		cancel()
 		if err == nil {
 			return nc, level, nil
@@ -179,6 +193,8 @@ func dialForLevel(ctx context.Context, dial func(context.Context) (*nats.Conn, e
 	}
 }
 
+// disableStateBackups marks state backups as disabled in their cursor, which turns off the alert about overdue ones
+// until the next run.
 func disableStateBackups(ctx context.Context, a *cmdutil.App, cursors backup.CursorStore) error {
 	cursor, err := cursors.Load(ctx)
 	if err == nil && cursor.Enabled() {
@@ -215,7 +231,7 @@ func stateBackupFlags(source *backupSource) []cli.Flag {
 			Name: "state-backup", TakesFile: true, Usage: "restore users, rooms, members and room keys from this newer state backup `FILE`",
 			Action: func(_ *cli.Context, path string) error {
 				source.statePath = path
-				if path == "" { // an unset variable must not restore last night's access
+				if path == "" { // an unset variable in a script must not restore older permissions
 					return term.Usagef("--state-backup is empty: specify a backup file, or omit the flag")
 				}
 				return nil

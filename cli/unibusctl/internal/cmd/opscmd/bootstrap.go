@@ -47,6 +47,7 @@ func BootstrapCommand(a *cmdutil.App) *cli.Command {
 					Next:    a.Command + " --direct ..., with --ops-seed FILE",
 				}
 			}
+
 			key, err := loadOrCreateAdminKey(a, o.publicKey, o.seedFile)
 			if err != nil {
 				return err
@@ -58,15 +59,15 @@ func BootstrapCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
-// loadOrCreateAdminKey returns the first admin's public key: public if out is empty, and otherwise the key in the seed file
-// out. If that file does not exist, it creates a new key and saves it before anything is registered, because an admin whose
-// seed is lost is useless. An existing file is left from a failed attempt, and is reused.
-func loadOrCreateAdminKey(a *cmdutil.App, public, out string) (bus.UserKey, error) {
-	if out == "" {
-		return bus.ParseUserKey(public)
+// loadOrCreateAdminKey returns the first admin's public key. If seedFile is empty, it parses publicKey. Otherwise it
+// uses the key in seedFile, which a failed attempt may have left, or generates one there. The seed is saved before
+// anything is registered, because an admin whose seed is lost is useless.
+func loadOrCreateAdminKey(a *cmdutil.App, publicKey, seedFile string) (bus.UserKey, error) {
+	if seedFile == "" {
+		return bus.ParseUserKey(publicKey)
 	}
-	if !term.Exists(out) {
-		return cmdutil.MakeIdentity(a, out, false)
+	if !term.Exists(seedFile) {
+		return cmdutil.MakeIdentity(a, seedFile, false /* force */)
 	}
-	return cmdutil.ReadKey(out)
+	return cmdutil.ReadKey(seedFile)
 }

@@ -13,7 +13,8 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// ClusterCommand returns the command cluster. The subcommands that only watch come from another group.
+// ClusterCommand returns `unibusctl cluster`. The read-only subcommands status, check and wait are defined in another
+// package.
 func ClusterCommand(a *cmdutil.App, status, check, wait *cli.Command) *cli.Command {
 	return &cli.Command{
 		Name: "cluster", Usage: "install, change, check and repair the nodes",
@@ -71,7 +72,8 @@ func clusterReloadCommand(a *cmdutil.App) *cli.Command {
 			}
 			ctx, cancel := a.WithTimeout(c.Context, 5*time.Minute)
 			defer cancel()
-			return rollout.Reload(ctx, &a.Console, rollout.Options{Endpoints: reach, Live: a.OpenLiveAt, Log: newAuditLog(a, reach)}, only, dryRun)
+			return rollout.Reload(ctx, &a.Console, rollout.Options{Endpoints: reach, Live: a.OpenLiveAt, Log: newAuditLog(a, reach)},
+				only, dryRun)
 		},
 	}
 }
@@ -98,20 +100,21 @@ func ignoreIncompleteFlag(to *bool) cli.Flag {
 	}
 }
 
-// resolve finds the cluster, and fills in how its nodes and its audit log are reached.
+// resolve finds the cluster, and fills in the inventory path, the local cluster's directory and the audit log.
 func (o *rolloutOptions) resolve(a *cmdutil.App, scope target.Scope) error {
-	c, err := a.FindCluster(target.Request{Files: target.Files{Inventory: o.Inventory, LocalDir: o.Access.Local}, Scope: scope})
+	cluster, err := a.FindCluster(target.Request{Files: target.Files{Inventory: o.Inventory, LocalDir: o.Access.Local}, Scope: scope})
 	if err != nil {
 		return err
 	}
-	o.Inventory = c.Inventory
-	o.Access.Local = c.LocalDir
+
+	o.Inventory = cluster.Inventory
+	o.Access.Local = cluster.LocalDir
 	switch {
-	case c.Parsed == nil:
-	case a.Settings.OpsSeed == "":
-		o.Log = newAuditLog(a, c.Reach(c.Parsed))
+	case cluster.Parsed == nil: // no valid inventory, which the command reports later
+	case a.Settings.OpsSeed == "": // use the keys next to the inventory
+		o.Log = newAuditLog(a, cluster.Reach(cluster.Parsed))
 	default:
-		o.Log = newAuditLog(a, a.Endpoints().ForInventory(c.Parsed))
+		o.Log = newAuditLog(a, a.Endpoints().ForInventory(cluster.Parsed))
 	}
 	return nil
 }
@@ -125,6 +128,7 @@ func (o *rolloutOptions) applySettings(a *cmdutil.App) (err error) {
 			Next: "unibusctl env",
 		}
 	}
+
 	o.GateTimeout = a.Timeout
 	o.Live = a.OpenLiveAt
 	if o.Endpoints, err = cmdutil.EndpointsWithSysSeed(a, o.sysSeed); err == nil && !term.Exists(o.Endpoints.SysSeed) {
@@ -137,7 +141,7 @@ func (o *rolloutOptions) applySettings(a *cmdutil.App) (err error) {
 }
 
 func clusterRolloutCommand(a *cmdutil.App) *cli.Command {
-	verb := func(name, usage, description string) *cli.Command {
+	subcommand := func(name, usage, description string) *cli.Command {
 		var o rolloutOptions
 		return &cli.Command{
 			Name: name, Usage: usage,
@@ -155,6 +159,7 @@ func clusterRolloutCommand(a *cmdutil.App) *cli.Command {
 			},
 		}
 	}
+
 	return &cli.Command{
 		Name: "rollout", Usage: "do a rolling restart or reload, or finish an upgrade",
 		Description: "Restarts or reloads the nodes one at a time over ssh, in the order listed in nodes.env. A node is only\n" +
@@ -165,16 +170,16 @@ func clusterRolloutCommand(a *cmdutil.App) *cli.Command {
 			"   unibusctl cluster rollout restart --yes\n" +
 			"   unibusctl cluster rollout finish --yes",
 		Subcommands: []*cli.Command{
-			verb("restart", "restart all unibus services, one node at a time",
+			subcommand("restart", "restart all unibus services, one node at a time",
 				"Restarts each node over ssh, and waits for the cluster to be healthy before moving on. Without --yes, it\n"+
 					"only shows the plan.\n\n"+
 					"If the restart fails partway, the error tells you which node to resume from. Fix the problem, then run\n"+
 					"the command again with --from NODE."),
-			verb("upgrade", "restart the services whose files have changed",
+			subcommand("upgrade", "restart the services whose files have changed",
 				"Restarts each service whose binary, environment or server configuration has changed since it started, one\n"+
 					"node at a time. Without --yes, it only shows the plan.\n\n"+
 					"If the command is interrupted, run it again to continue."),
-			verb("reload", "reload configuration and certificates on every node",
+			subcommand("reload", "reload configuration and certificates on every node",
 				"Reloads the nodes one at a time, skipping any configuration that is already loaded. Without --yes, it "+
 					"only shows the plan.\n\n"+
 					"Clients normally stay connected. They have to reconnect if you changed the server_tags setting, or an nkey in "+

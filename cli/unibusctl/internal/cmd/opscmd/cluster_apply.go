@@ -27,12 +27,15 @@ type applyOptions struct {
 	DryRun   bool
 	Check    bool
 
-	Edit     *applied.Edit // of a command that has edited the inventory; a plan that is only this, and harmless, needs no confirmation
-	NoResult bool          // stdout is the caller's
-	// Confirmed selects the changes that the operator has already agreed to. If it is set, a plan with any other change is refused.
+	// Edit is set if the command has edited the inventory. A harmless plan that contains only this edit needs no
+	// confirmation.
+	Edit     *applied.Edit
+	NoResult bool // print to stderr, because the caller prints its own result
+	// Confirmed selects the changes that the operator has already agreed to. If it is set, a plan with any other change
+	// is rejected.
 	Confirmed func(applied.Change) bool
 
-	Question           string         // in place of the usual one
+	Question           string         // replaces the default confirmation question
 	Lost               inventory.Node // the node that Successor replaces
 	DiscardsLastCopies bool
 	IgnoresIncomplete  bool
@@ -82,12 +85,13 @@ func overwriteFlag(to *bool) cli.Flag {
 	}
 }
 
-// rolloutOptions reads the inventory, and returns the options for rollout.PlanApply and the nodes to lock.
+// rolloutOptions reads the inventory, and returns the options for rollout.PlanApply and the hosts to lock.
 func (o applyOptions) rolloutOptions(a *cmdutil.App) (options rollout.ApplyOptions, hosts []*remote.Host, err error) {
 	inv, _, err := o.ReadFiles()
 	if err != nil {
 		return options, nil, err
 	}
+
 	access := remote.Access{SSHConfig: o.SSHConfig}
 	options = rollout.ApplyOptions{
 		Options: rollout.Options{Inventory: o.Inventory, Access: access, Endpoints: o.reach(a, inv), GateTimeout: a.Timeout, Live: a.OpenPatiently},
@@ -97,128 +101,150 @@ func (o applyOptions) rolloutOptions(a *cmdutil.App) (options rollout.ApplyOptio
 	options.DiscardsLastCopies = o.DiscardsLastCopies
 	options.IgnoresIncomplete = o.IgnoresIncomplete
 	options.RestartsForSettings = o.Restart
+
 	hosts, err = remote.Hosts(inv, access)
 	return options, hosts, err
 }
 
-// applyCluster plans, asks and applies.
+// applyCluster makes the nodes match the cluster directory: it plans the changes, asks for confirmation, applies them
+// and prints the result. With --dry-run or --check it only shows the plan.
 func applyCluster(ctx context.Context, a *cmdutil.App, o applyOptions) error {
 	options, hosts, err := o.rolloutOptions(a)
 	if err != nil {
 		return err
 	}
 	o.Sources = options.Sources
-	log := newAuditLog(a, options.Endpoints)
+	auditLog := newAuditLog(a, options.Endpoints)
+
 	a.PrintHeading()
 	if o.DryRun || o.Check {
 		return previewApply(ctx, a, o, options)
 	}
-	options.Files.Operator = log.Operator(ctx)
+	options.Files.Operator = auditLog.Operator(ctx)
 
-	var run *rollout.Application
-	closeRun := func() {
-		if run != nil {
-			run.Close()
+	// operation.Run plans again after the confirmation, and each plan replaces the previous one.
+	var application *rollout.Application
+	closeApplication := func() {
+		if application != nil {
+			application.Close()
 		}
 	}
-	defer closeRun()
+	defer closeApplication()
 	plan := func(ctx context.Context) (_ operation.Plan, err error) {
-		closeRun()
-		if run, err = rollout.PlanApply(ctx, &a.Console, options); err != nil {
+		closeApplication()
+		if application, err = rollout.PlanApply(ctx, &a.Console, options); err != nil {
 			return operation.Plan{}, err
 		}
-		return o.planOf(ctx, a, run), nil
+		return o.operationPlan(ctx, a, application), nil
 	}
-	op := operation.Operation{Action: "cluster.apply", Hosts: hosts, Log: log, Plan: plan}
+
+	// On success, clear the reminders about interrupted commands that this run supersedes.
+	op := operation.Operation{Action: "cluster.apply", Hosts: hosts, Log: auditLog, Plan: plan}
 	op.Finishes = []string{"cluster.apply", "cluster.stage", "cluster.rollback"} // repeating a rollback now would undo this run
 	if !options.Sources.KeepsPrograms {
 		op.NotedAs = "cluster.apply-programs"
 		op.Finishes = append(op.Finishes, op.NotedAs)
 	}
+
 	if err := operation.Run(ctx, &a.Console, op); err != nil {
 		return err
 	}
-	return reportApplied(a, o, run)
+	return reportApplied(a, o, application)
 }
 
-func (o applyOptions) planOf(ctx context.Context, a *cmdutil.App, run *rollout.Application) operation.Plan {
+// operationPlan converts a planned rollout into the form that operation.Run needs: what to show, ask, audit and do.
+func (o applyOptions) operationPlan(ctx context.Context, a *cmdutil.App, application *rollout.Application) operation.Plan {
 	plan := operation.Plan{
-		Show:       func() { printApplyPlan(ctx, a, o, run) },
-		Refusal:    run.Refusal,
-		Terms:      run.Terms(),
-		Wait:       run.WaitForGate,
-		Changes:    applied.Texts(run.Plan.Changes),
-		NeedsAudit: !endsAccessOnly(run.Plan.Changes) && !run.IsClusterStopped(),
-		IsUnproven: run.Plan.CheckDone() != nil,
-		Act:        run.Run,
+		Show:       func() { printApplyPlan(ctx, a, o, application) },
+		Refusal:    application.Refusal,
+		Terms:      application.Terms(),
+		Wait:       application.WaitForGate,
+		Changes:    applied.Texts(application.Plan.Changes),
+		NeedsAudit: !onlyRemovesAccess(application.Plan.Changes) && !application.IsClusterStopped(),
+		IsUnproven: application.Plan.CheckDone() != nil,
+		Act:        application.Run,
 	}
+
+	// If the caller has limited which changes are allowed, reject any others.
 	if o.Confirmed != nil && plan.Refusal == nil {
-		if others := slices.DeleteFunc(slices.Clone(run.Plan.Changes), o.Confirmed); len(others) > 0 {
+		if unconfirmed := slices.DeleteFunc(slices.Clone(application.Plan.Changes), o.Confirmed); len(unconfirmed) > 0 {
 			plan.Refusal = bus.E(bus.Conflict, "your files have other changes that the nodes don't have yet: %s",
-				strings.Join(applied.Texts(others), "; ")).WithHint("undo them, or first run: unibusctl cluster apply")
+				strings.Join(applied.Texts(unconfirmed), "; ")).WithHint("undo them, or first run: unibusctl cluster apply")
 		}
 	}
-	if !run.Plan.HasWork() {
+	if !application.Plan.HasWork() {
 		return plan
 	}
-	if !o.isPlaceTried { // after the question, because it sends the secrets to the nodes
+
+	// Test the backup destination only after the confirmation, because that sends its credentials to the nodes.
+	if !o.isDestinationTested {
 		plan.Act = func(ctx context.Context, lock remote.Lock) error {
-			if err := run.TryPlace(ctx); err != nil {
+			if err := application.TryPlace(ctx); err != nil {
 				return err
 			}
-			return run.Run(ctx, lock)
+			return application.Run(ctx, lock)
 		}
 	}
+
 	if len(plan.Changes) == 0 {
 		plan.Changes = []string{"activate the files that the nodes have"}
 	}
-	if isHarmlessEdit := o.Edit != nil && run.IsOnlyEdit(*o.Edit) && run.Plan.IsHarmless(); !isHarmlessEdit {
+	if isHarmlessEdit := o.Edit != nil && application.IsOnlyEdit(*o.Edit) && application.Plan.IsHarmless(); !isHarmlessEdit {
 		plan.Question = cmp.Or(o.Question, "apply this?")
 	}
 	return plan
 }
 
-func reportApplied(a *cmdutil.App, o applyOptions, run *rollout.Application) error {
-	if err := run.Plan.CheckDone(); err != nil {
+// reportApplied prints the result of `cluster apply`. It returns an error if a node that was down has missed a change
+// that it must have.
+func reportApplied(a *cmdutil.App, o applyOptions, application *rollout.Application) error {
+	if err := application.Plan.CheckDone(); err != nil {
 		return &term.OutcomeError{Err: err}
 	}
-	if behind := run.Plan.Behind(); len(behind) > 0 {
+
+	if behind := application.Plan.Behind(); len(behind) > 0 {
 		a.WarnAlways("node %s is behind: this change couldn't be applied to that node. When the node is back online, run: "+
 			"unibusctl cluster apply", strings.Join(behind, " and "))
 	}
-	if run.AwaitsFinish() {
+	if application.AwaitsFinish() {
 		a.Infof("The upgrade is not finished, so you can still roll back. To finish it: unibusctl cluster rollout finish")
 	}
-	return printApplyResult(a, o, newApplyResult(run, true), describeApplied(o, run))
+	return printApplyResult(a, o, newApplyResult(application, true /* done */), describeApplied(o, application))
 }
 
+// previewApply shows what `cluster apply` would do, without changing anything. With --check, it also exits with code 1
+// if the nodes differ from the files.
 func previewApply(ctx context.Context, a *cmdutil.App, o applyOptions, options rollout.ApplyOptions) error {
-	run, err := rollout.PlanApply(ctx, &a.Console, options)
+	application, err := rollout.PlanApply(ctx, &a.Console, options)
 	if err != nil {
 		return err
 	}
-	defer run.Close()
-	printApplyPlan(ctx, a, o, run)
-	differs := run.Plan.HasWork() || len(run.Plan.Drift) > 0
+	defer application.Close()
+
+	printApplyPlan(ctx, a, o, application)
+	differs := application.Plan.HasWork() || len(application.Plan.Drift) > 0
 	switch {
 	case o.Check && differs:
-		if run.Refusal != nil {
-			a.Warn(run.Refusal)
+		if application.Refusal != nil {
+			a.Warn(application.Refusal)
 		}
-		return a.ReportCheck(newApplyResult(run, false), term.ExitFailed, "The nodes differ from the files.")
-	case run.Refusal != nil:
-		return run.Refusal
+		return a.ReportCheck(newApplyResult(application, false /* done */), term.ExitFailed, "The nodes differ from the files.")
+	case application.Refusal != nil:
+		return application.Refusal
 	case differs:
-		return printApplyResult(a, o, newApplyResult(run, false), "Nothing was changed.")
+		return printApplyResult(a, o, newApplyResult(application, false), "Nothing was changed.")
 	}
-	if err := run.Plan.CheckDone(); err != nil {
+
+	// No differences were found, but a node that is down may have missed an earlier change.
+	if err := application.Plan.CheckDone(); err != nil {
 		return err
 	}
-	return printApplyResult(a, o, newApplyResult(run, false), describeMatch(run))
+	return printApplyResult(a, o, newApplyResult(application, false), describeMatch(application))
 }
 
-// endsAccessOnly reports whether the changes must not wait for the audit log, as a revoke does not.
-func endsAccessOnly(changes []applied.Change) bool {
+// onlyRemovesAccess reports whether there are changes, and all of them remove access. Like a revocation, such changes
+// go ahead even if the audit log can't be written.
+func onlyRemovesAccess(changes []applied.Change) bool {
 	for _, c := range changes {
 		if c.Effect != applied.Ends {
 			return false

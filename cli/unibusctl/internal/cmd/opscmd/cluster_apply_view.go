@@ -19,10 +19,12 @@ type clusterApplyResult struct {
 	Done     bool `json:"done"` // false: only a plan
 }
 
-func newApplyResult(run *rollout.Application, done bool) clusterApplyResult {
-	return clusterApplyResult{Plan: run.Plan, Revision: run.Record().Revision(), Done: done}
+func newApplyResult(application *rollout.Application, done bool) clusterApplyResult {
+	return clusterApplyResult{Plan: application.Plan, Revision: application.Record().Revision(), Done: done}
 }
 
+// printApplyResult prints result with --json, and otherwise line. If another command owns stdout, it prints line on
+// stderr.
 func printApplyResult(a *cmdutil.App, o applyOptions, result clusterApplyResult, line string) error {
 	switch {
 	case o.NoResult:
@@ -34,24 +36,27 @@ func printApplyResult(a *cmdutil.App, o applyOptions, result clusterApplyResult,
 	return a.PrintWrapped("%s", line)
 }
 
-func describeMatch(run *rollout.Application) string {
-	if run.Record() == nil {
+func describeMatch(application *rollout.Application) string {
+	if application.Record() == nil {
 		return "The nodes match the files."
 	}
-	return fmt.Sprintf("The nodes match the files: %s.", run.Record().Last())
+	return fmt.Sprintf("The nodes match the files: %s.", application.Record().Last())
 }
 
-func describeApplied(o applyOptions, run *rollout.Application) string {
-	if !run.Plan.HasWork() {
-		return describeMatch(run)
+// describeApplied returns the summary line for a finished `cluster apply`.
+func describeApplied(o applyOptions, application *rollout.Application) string {
+	if !application.Plan.HasWork() {
+		return describeMatch(application)
 	}
-	all := len(run.Plan.Steps)
+	nodeCount := len(application.Plan.Steps)
 	return fmt.Sprintf("Revision %d is on %d of %d nodes. Commit %s with your files.",
-		run.Record().Revision(), all-len(run.Plan.Behind()), all, filepath.Base(applied.SeenPath(o.Inventory)))
+		application.Record().Revision(), nodeCount-len(application.Plan.Behind()), nodeCount, filepath.Base(applied.SeenPath(o.Inventory)))
 }
 
-func printApplyPlan(ctx context.Context, a *cmdutil.App, o applyOptions, run *rollout.Application) {
-	section := func(heading string, items []string) {
+// printApplyPlan prints the plan of `cluster apply`: drift, changes, versions, each node's steps and warnings. It uses
+// stderr if stdout is reserved for JSON or another command's result.
+func printApplyPlan(ctx context.Context, a *cmdutil.App, o applyOptions, application *rollout.Application) {
+	printSection := func(heading string, items []string) {
 		if len(items) == 0 {
 			return
 		}
@@ -62,31 +67,37 @@ func printApplyPlan(ctx context.Context, a *cmdutil.App, o applyOptions, run *ro
 			if a.JSON || o.NoResult {
 				a.Infof("%s", line)
 			} else {
-				_ = a.PrintWrapped("%s", line) // the result fails too
+				_ = a.PrintWrapped("%s", line) // if stdout is broken, printing the result reports that
 			}
 		}
 	}
-	section("Drift:", run.Plan.Drift)
-	if !run.Plan.HasWork() {
+
+	printSection("Drift:", application.Plan.Drift)
+	if !application.Plan.HasWork() {
 		return
 	}
-	section("Changes:", applied.Texts(run.Plan.Changes))
-	versions := describeVersions(ctx, a, o, strings.Join(run.Versions(), " and "))
-	if run.Plan.Server != nil {
-		versions = append(versions, run.Plan.Server.String())
+
+	printSection("Changes:", applied.Texts(application.Plan.Changes))
+	versions := describeVersions(ctx, a, o, strings.Join(application.Versions(), " and "))
+	if application.Plan.Server != nil {
+		versions = append(versions, application.Plan.Server.String())
 	}
-	section("Versions:", versions)
+	printSection("Versions:", versions)
+
 	var steps []string
-	for _, s := range run.Plan.Steps {
+	for _, s := range application.Plan.Steps {
 		steps = append(steps, s.Node+": "+describeStep(s))
 	}
-	section("Nodes:", steps)
-	section("Warnings:", run.Plan.Warnings)
-	if run.Refusal == nil {
-		run.WarnOfAccess(ctx)
+	printSection("Nodes:", steps)
+
+	printSection("Warnings:", application.Plan.Warnings)
+	if application.Refusal == nil {
+		application.WarnOfAccess(ctx)
 	}
 }
 
+// describeVersions returns the plan's line about releases, or nil if there is nothing to say. installed names the
+// releases that the nodes have.
 func describeVersions(ctx context.Context, a *cmdutil.App, o applyOptions, installed string) []string {
 	switch {
 	case installed == "":
@@ -99,28 +110,30 @@ func describeVersions(ctx context.Context, a *cmdutil.App, o applyOptions, insta
 	return nil
 }
 
-func describeStep(s rollout.Step) string {
+// describeStep says what the plan does on one node, such as "install 2 files, reload", and why.
+func describeStep(step rollout.Step) string {
 	var actions []string
-	if len(s.Files) > 0 {
-		actions = append(actions, "install "+term.Pluralize(len(s.Files), "file"))
+	if len(step.Files) > 0 {
+		actions = append(actions, "install "+term.Pluralize(len(step.Files), "file"))
 	}
-	if s.Reload {
+	if step.Reload {
 		actions = append(actions, "reload")
 	}
-	if s.Joins {
+	if step.Joins {
 		actions = append(actions, "start, and copy the data of the others")
 	}
-	if len(s.Restart) > 0 {
-		actions = append(actions, "restart "+strings.Join(s.Restart, ", "))
+	if len(step.Restart) > 0 {
+		actions = append(actions, "restart "+strings.Join(step.Restart, ", "))
 	}
-	if s.Behind {
+	if step.Behind {
 		actions = append(actions, "stays behind")
 	}
+
 	switch {
 	case len(actions) == 0:
 		return "nothing to do"
-	case s.Why != "":
-		return fmt.Sprintf("%s (%s)", strings.Join(actions, ", "), s.Why)
+	case step.Why != "":
+		return fmt.Sprintf("%s (%s)", strings.Join(actions, ", "), step.Why)
 	}
 	return strings.Join(actions, ", ")
 }

@@ -31,6 +31,8 @@ func clusterBalanceCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
+// runClusterBalance implements `cluster balance`. It moves stream leaders, and prints how many streams each node leads
+// before and after, even if some moves failed.
 func runClusterBalance(ctx context.Context, a *cmdutil.App, busSeed string, dryRun bool) error {
 	reach := a.Endpoints()
 	if reach.OpsSeed == "" {
@@ -39,22 +41,24 @@ func runClusterBalance(ctx context.Context, a *cmdutil.App, busSeed string, dryR
 			Next:    "unibusctl env",
 		}
 	}
-	busSeed, err := cmdutil.FindBusSeed(busSeed, reach.OpsSeed, "")
+	busSeed, err := cmdutil.FindBusSeed(busSeed, reach.OpsSeed, "" /* no hint */)
 	if err != nil {
 		return err
 	}
+
 	ctx, cancel := a.WithTimeout(ctx, balanceTimeout)
 	defer cancel()
-	result, failure := rollout.Balance(ctx, &a.Console, reach, busSeed, dryRun)
+	result, balanceErr := rollout.Balance(ctx, &a.Console, reach, busSeed, dryRun)
 	if len(result.Nodes) == 0 {
-		return failure
+		return balanceErr
 	}
+
 	err = term.PrintRows(&a.Console, result, result.Nodes, table.Row{"node", "led before", "leads after"}, func(n rollout.NodeLeads) table.Row {
 		return table.Row{n.Node, n.Before, n.After}
 	})
 	switch {
-	case failure != nil:
-		return failure
+	case balanceErr != nil:
+		return balanceErr
 	case result.Moves == 0:
 		a.Infof("No stream leaders need to move: they are already spread as evenly as their replicas allow.")
 	case dryRun:

@@ -14,7 +14,7 @@ import (
 )
 
 func clusterConvertCommand(a *cmdutil.App) *cli.Command {
-	var from backupSource
+	var source backupSource
 	var busSeed string
 	return &cli.Command{
 		Name: "convert", ArgsUsage: "[FILE]", Usage: "convert the data of a pre-release build (3fdae2c)",
@@ -27,13 +27,14 @@ func clusterConvertCommand(a *cmdutil.App) *cli.Command {
 			"If the command is interrupted, run it again to continue.\n\n" +
 			"   unibusctl --direct cluster convert\n" +
 			"   unibusctl --direct cluster convert unibus.backup --signer U... --age-identity backup.key",
-		Flags:  append(backupReadFlags(&from), cmdutil.BusSeedFlag(&busSeed)),
-		Before: cmdutil.ParseArgs(cmdutil.StringArg(&from.path)),
+		Flags:  append(backupReadFlags(&source), cmdutil.BusSeedFlag(&busSeed)),
+		Before: cmdutil.ParseArgs(cmdutil.StringArg(&source.path)),
 		Action: func(c *cli.Context) error {
-			if from.path == "" {
+			if source.path == "" {
 				return runClusterConvert(c.Context, a, busSeed)
 			}
-			err := runRestore(c.Context, a, from,
+
+			err := runRestore(c.Context, a, source,
 				backup.Options{Contents: backup.Contents{Messages: true, Files: true}, Merge: true}, busSeed)
 			if err == nil {
 				a.Infof("The backup doesn't include invites, or the audit log up to that time. Create the invites again, and keep " +
@@ -46,37 +47,41 @@ func clusterConvertCommand(a *cmdutil.App) *cli.Command {
 
 const convertTimeout = 4 * time.Hour
 
+// runClusterConvert converts the data of a pre-release build in place, after asking for confirmation.
 func runClusterConvert(ctx context.Context, a *cmdutil.App, busSeed string) error {
 	// Use a context without a deadline, so that each request gets its own timeout. A request that is sent while there
 	// is no leader never gets a response.
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer time.AfterFunc(cmp.Or(a.Timeout, convertTimeout), cancel).Stop()
-	ctrl, err := dialOps(ctx, a)
+
+	controlConn, err := dialOps(ctx, a)
 	if err != nil {
 		return err
 	}
-	defer ctrl.Close()
+	defer controlConn.Close()
 	if busSeed, err = cmdutil.FindBusSeed(busSeed, a.Settings.OpsSeed, "unibusctl cluster convert --help"); err != nil {
 		return err
 	}
+
 	if err := a.Confirm("convert the cluster's data to the current storage format? You can only undo this if you have made a copy"); err != nil {
 		return err
 	}
-	rooms, err := cmdutil.DialMembership(a, busSeed)(ctx)
+	roomsConn, err := cmdutil.DialMembership(a, busSeed)(ctx)
 	if err != nil {
 		return err
 	}
-	defer rooms.Close()
-	v, err := convert.Data(ctx, ctrl, rooms, a.Infof)
+	defer roomsConn.Close()
+
+	result, err := convert.Data(ctx, controlConn, roomsConn, a.Infof)
 	switch {
 	case err != nil:
 		return err
 	case a.JSON:
-		return a.Print(v, nil)
-	case v.Already:
+		return a.Print(result, nil)
+	case result.Already:
 		return a.Printf("nothing is left to convert")
 	}
 	return a.Reportf("converted %s, %s and %s. Next: unibusctl cluster wait",
-		term.ReleasedCount(v.Rooms, "room"), term.ReleasedCount(v.Members, "member"), term.ReleasedCount(v.Messages, "message"))
+		term.ReleasedCount(result.Rooms, "room"), term.ReleasedCount(result.Members, "member"), term.ReleasedCount(result.Messages, "message"))
 }

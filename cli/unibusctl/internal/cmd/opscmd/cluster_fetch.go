@@ -30,8 +30,8 @@ type clusterFetchOptions struct {
 type clusterFetchResult struct {
 	Revision int                `json:"revision"`
 	History  []applied.Revision `json:"history"`
-	Changes  []applied.Change   `json:"changes"` // of the files in this directory
-	Copies   []string           `json:"copies"`  // of the replaced files
+	Changes  []applied.Change   `json:"changes"` // how the local files change
+	Copies   []string           `json:"copies"`  // backups of the replaced files
 	Done     bool               `json:"done"`
 }
 
@@ -57,6 +57,7 @@ func clusterFetchCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
+// fromFlag returns the --from flag, which collects ssh logins. Empty values are ignored.
 func fromFlag(logins *[]string) cli.Flag {
 	parse := func(login string) (string, error) {
 		if !inventory.IsLogin(login) {
@@ -72,6 +73,8 @@ func fromFlag(logins *[]string) cli.Flag {
 	}
 }
 
+// runClusterFetch implements `cluster fetch`. It downloads the nodes' record of the last applied nodes.env and
+// nats.conf, shows how they differ from the local files, and replaces those unless this is a dry run.
 func runClusterFetch(ctx context.Context, a *cmdutil.App, o clusterFetchOptions) error {
 	scope := target.Deployed
 	if len(o.from) > 0 {
@@ -80,6 +83,7 @@ func runClusterFetch(ctx context.Context, a *cmdutil.App, o clusterFetchOptions)
 	if err := o.resolve(a, scope); err != nil {
 		return err
 	}
+
 	record, err := o.fetchRecord(ctx, a)
 	if err != nil {
 		return err
@@ -93,19 +97,22 @@ func runClusterFetch(ctx context.Context, a *cmdutil.App, o clusterFetchOptions)
 	if err != nil {
 		return err
 	}
+
 	result := clusterFetchResult{Revision: record.Revision(), History: record.History, Changes: []applied.Change{}, Copies: []string{}}
-	if inv, texts, err := o.ReadFiles(); err == nil {
-		result.Changes = append(result.Changes, applied.Diff(texts.Items(inv), record.Files.Items(recorded))...)
+	if inv, localFiles, err := o.ReadFiles(); err == nil { // the local files may not exist yet
+		result.Changes = append(result.Changes, applied.Diff(localFiles.Items(inv), record.Files.Items(recorded))...)
 	}
+
 	if !o.dryRun {
-		copies, err := o.writeFiles(ctx, a, record)
+		backupPaths, err := o.writeFiles(ctx, a, record)
 		if err != nil {
 			return err
 		}
-		result.Copies = append(result.Copies, copies...)
+		result.Copies = append(result.Copies, backupPaths...)
 		result.Done = true
 	}
-	if last := record.Last().Changes; len(last) > 0 && last[0].Item.Kind() == applied.Rollback {
+
+	if lastChanges := record.Last().Changes; len(lastChanges) > 0 && lastChanges[0].Item.Kind() == applied.Rollback {
 		a.WarnAlways("someone has rolled back the last change, but the downloaded files still contain that change. Applying these files " +
 			"would undo the rollback, so review them first.")
 	}
@@ -115,6 +122,8 @@ func runClusterFetch(ctx context.Context, a *cmdutil.App, o clusterFetchOptions)
 	return printFetched(a, result)
 }
 
+// fetchRecord downloads the record of the applied settings from the --from hosts, or else from the nodes in the
+// inventory. It returns nil if the nodes have no record.
 func (o clusterFetchOptions) fetchRecord(ctx context.Context, a *cmdutil.App) (*applied.Record, error) {
 	if len(o.from) == 0 {
 		if _, _, err := o.ReadFiles(); err != nil {
@@ -122,19 +131,22 @@ func (o clusterFetchOptions) fetchRecord(ctx context.Context, a *cmdutil.App) (*
 		}
 		return deploy.FetchRecord(ctx, &a.Console, o.Options)
 	}
-	by := remote.Access{SSHConfig: o.SSHConfig}
+
+	access := remote.Access{SSHConfig: o.SSHConfig}
 	var hosts []*remote.Host
 	for _, login := range o.from {
-		h, err := remote.HostAt(login, by)
+		h, err := remote.HostAt(login, access)
 		if err != nil {
 			return nil, err
 		}
 		hosts = append(hosts, h)
 	}
-	return deploy.FetchRecordFrom(ctx, &a.Console, hosts, by)
+	return deploy.FetchRecordFrom(ctx, &a.Console, hosts, access)
 }
 
-func (o clusterFetchOptions) writeFiles(ctx context.Context, a *cmdutil.App, record *applied.Record) (copies []string, err error) {
+// writeFiles writes the fetched nodes.env and nats.conf, and returns the paths at which the replaced files were saved.
+// It also saves the ssh logins that were used, and makes Git ignore the keys in a new cluster directory.
+func (o clusterFetchOptions) writeFiles(ctx context.Context, a *cmdutil.App, record *applied.Record) (backupPaths []string, err error) {
 	if err := remote.SaveLogins(ctx); err != nil {
 		a.WarnAlways("%v", err)
 	}
@@ -146,23 +158,26 @@ func (o clusterFetchOptions) writeFiles(ctx context.Context, a *cmdutil.App, rec
 	return record.WriteFiles(o.Inventory)
 }
 
+// printFetched prints the recent revisions of the cluster's settings, and how the fetch changes the local files.
 func printFetched(a *cmdutil.App, result clusterFetchResult) error {
-	list := func(heading string, changes []applied.Change) {
-		_ = a.PrintWrapped("%s", heading) // the last line fails too
+	printChanges := func(heading string, changes []applied.Change) {
+		_ = a.PrintWrapped("%s", heading) // if stdout is broken, the final Printf reports that
 		for _, c := range changes {
 			_ = a.PrintWrapped("- %s", c.Text)
 		}
 	}
+
 	history := result.History
 	if !a.Verbose {
 		history = history[max(0, len(history)-shownRevisions):]
 	}
 	for _, revision := range history {
-		list(revision.String()+": "+revision.Command, revision.Changes)
+		printChanges(revision.String()+": "+revision.Command, revision.Changes)
 	}
 	if len(result.Changes) > 0 {
-		list("In your files:", result.Changes)
+		printChanges("In your files:", result.Changes)
 	}
+
 	if !result.Done {
 		return a.Printf("Nothing was changed.")
 	}

@@ -23,7 +23,7 @@ type clusterFiles struct {
 	deploy.Options
 	deploy.Sources
 
-	isPlaceTried bool // this command has tried the place of backups from each node
+	isDestinationTested bool // this command has already tested the backup destination from each node
 }
 
 // flags returns the flags for the inventory, the keys and ssh. Call resolve after they are parsed.
@@ -48,11 +48,11 @@ func (f *clusterFiles) sshFlag() cli.Flag {
 	return &cli.StringFlag{Name: "ssh-config", TakesFile: true, Usage: "ssh configuration `FILE`, passed to ssh -F", Destination: &f.SSHConfig}
 }
 
-// programFlags returns the flags of a command that installs programs.
+// programFlags returns the flags of a command that installs binaries and systemd units.
 func (f *clusterFiles) programFlags() []cli.Flag {
 	return []cli.Flag{
 		&cli.StringFlag{Name: "bin", Usage: "`DIR` containing the binaries to install; default: this release's binaries", Destination: &f.Bin},
-		&cli.StringFlag{ // it has no Value, because a directory that the operator names must exist
+		&cli.StringFlag{ // no default Value, because only an explicitly named directory must exist
 			Name: "units", Destination: &f.Units,
 			Usage: "`DIR` containing the systemd units (default " + deploy.DefaultUnitsDir + "); if the default is missing, this release's units are used",
 		},
@@ -61,15 +61,16 @@ func (f *clusterFiles) programFlags() []cli.Flag {
 
 // resolve finds the cluster, and fills in the paths that no flag has set.
 func (f *clusterFiles) resolve(a *cmdutil.App, scope target.Scope) error {
-	c, err := a.FindCluster(target.Request{Files: f.paths(), Scope: scope})
+	cluster, err := a.FindCluster(target.Request{Files: f.paths(), Scope: scope})
 	if err != nil {
 		return err
 	}
-	f.Inventory = c.Inventory
-	f.Secrets = c.Secrets
-	f.PKI = c.PKI
-	if c.Parsed != nil {
-		f.Log = newAuditLog(a, f.reach(a, c.Parsed))
+
+	f.Inventory = cluster.Inventory
+	f.Secrets = cluster.Secrets
+	f.PKI = cluster.PKI
+	if cluster.Parsed != nil {
+		f.Log = newAuditLog(a, f.reach(a, cluster.Parsed))
 	}
 	return nil
 }
@@ -78,14 +79,14 @@ func (f *clusterFiles) paths() target.Files {
 	return target.Files{Inventory: f.Inventory, Secrets: f.Secrets, PKI: f.PKI}
 }
 
-// reach returns the addresses of an inventory, with the keys of the cluster directory.
+// reach returns what is needed to connect to the nodes of inv: their addresses, and the keys in the cluster directory.
 func (f *clusterFiles) reach(a *cmdutil.App, inv *inventory.Inventory) nodes.Reach {
 	reach := f.paths().Reach(inv)
 	reach.Timeout = a.Timeout
 	return reach
 }
 
-// newAuditLog returns the log for the changes of the nodes at reach.
+// newAuditLog returns the audit log in which changes to the nodes at reach are recorded.
 func newAuditLog(a *cmdutil.App, reach nodes.Reach) *operation.Log {
 	return &operation.Log{
 		Console: &a.Console, Reach: reach, Open: a.OpenPatiently,
@@ -96,31 +97,33 @@ func newAuditLog(a *cmdutil.App, reach nodes.Reach) *operation.Log {
 // dir returns the cluster directory.
 func (f *clusterFiles) dir() string { return filepath.Dir(f.Inventory) }
 
-// findClusterFiles finds the cluster directory, and fills in the paths that named leaves empty. It reads UNIBUS_INVENTORY itself,
-// because the pki commands ignore that variable when they have --dir.
-func findClusterFiles(a *cmdutil.App, named target.Files) (target.Files, error) {
-	named.Inventory = cmp.Or(named.Inventory, a.Getenv("UNIBUS_INVENTORY"))
-	c, err := a.FindCluster(target.Request{Files: named})
+// findClusterFiles finds the cluster directory, and returns given with its empty paths filled in.
+func findClusterFiles(a *cmdutil.App, given target.Files) (target.Files, error) {
+	// Read the variable here, because the pki commands' flags don't: they must ignore it when --dir is given.
+	given.Inventory = cmp.Or(given.Inventory, a.Getenv("UNIBUS_INVENTORY"))
+	cluster, err := a.FindCluster(target.Request{Files: given})
 	if err != nil {
-		return named, err
+		return given, err
 	}
-	if c.Parsed == nil && !c.IsNamed && !term.Exists(c.Inventory) {
-		return named, &term.UsageError{
+
+	if cluster.Parsed == nil && !cluster.IsNamed && !term.Exists(cluster.Inventory) {
+		return given, &term.UsageError{
 			Problem: "cannot find the cluster directory: there is no " + inventory.FileName + " here, and your profile doesn't lead to one",
 			Next:    "run the command in the cluster directory, or add --inventory FILE",
 		}
 	}
-	return c.Files, nil
+	return cluster.Files, nil
 }
 
-// resolveNamed is for a command that reaches the nodes of an inventory only if a flag names one. It completes by.
-func resolveNamed(a *cmdutil.App, inventoryPath string, by *remote.Access) error {
+// resolveGivenInventory finds the cluster for inventoryPath, unless that is empty. If it is a local cluster, access is
+// set up to use its directory instead of ssh.
+func resolveGivenInventory(a *cmdutil.App, inventoryPath string, access *remote.Access) error {
 	if inventoryPath == "" {
 		return nil
 	}
-	c, err := a.FindCluster(target.Request{Files: target.Files{Inventory: inventoryPath, LocalDir: by.Local}})
+	cluster, err := a.FindCluster(target.Request{Files: target.Files{Inventory: inventoryPath, LocalDir: access.Local}})
 	if err == nil {
-		by.Local = c.LocalDir
+		access.Local = cluster.LocalDir
 	}
 	return err
 }

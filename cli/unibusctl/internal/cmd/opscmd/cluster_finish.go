@@ -47,6 +47,8 @@ func clusterFinishCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
+// runClusterFinish implements `cluster rollout finish`. It checks that every node, except those in without, is ready
+// for the newest storage format level. With --yes it then raises the level, and otherwise only shows what would change.
 func runClusterFinish(ctx context.Context, a *cmdutil.App, without []string) error {
 	if a.Settings.OpsSeed == "" {
 		return &term.UsageError{
@@ -54,74 +56,87 @@ func runClusterFinish(ctx context.Context, a *cmdutil.App, without []string) err
 			Next:    "unibusctl env",
 		}
 	}
-	d, err := a.OpenLive(ctx, cmdutil.LiveOptions{Dial: a.Endpoints().DialOps})
+
+	backend, err := a.OpenLive(ctx, cmdutil.LiveOptions{Dial: a.Endpoints().DialOps})
 	if err != nil {
 		return err
 	}
-	defer d.Close()
-	all, err := d.View.Nodes(ctx)
+	defer backend.Close()
+
+	nodeNames, err := backend.View.Nodes(ctx)
 	if err != nil {
 		return err
 	}
-	upgrade := d.View.Upgrade(all)
+	upgrade := backend.View.Upgrade(nodeNames)
 	result := finishUpgradeResult{
 		Verb: "finish", PreviousLevel: upgrade.Level, Level: upgrade.Level,
 		OutdatedServices: append([]string{}, upgrade.Older...), DownNodes: append([]string{}, upgrade.Away...), RaisedStreams: []string{},
 	}
+
 	if err := checkCanFinishUpgrade(upgrade, without); err != nil {
 		return err
 	}
-	serving := slices.DeleteFunc(slices.Clone(all), func(n string) bool { return slices.Contains(without, n) })
+
+	// Levels 8 and 9 each depend on a feature that must already work on every running node.
+	serving := slices.DeleteFunc(slices.Clone(nodeNames), func(n string) bool { return slices.Contains(without, n) })
 	if upgrade.Level < stream.Level8 {
-		if err := rollout.CheckGateways(ctx, d.Conn, serving); err != nil {
+		if err := rollout.CheckGateways(ctx, backend.Conn, serving); err != nil {
 			return err
 		}
 	}
 	if upgrade.Level < stream.Level9 {
-		if err := rollout.CheckAccountEvents(ctx, d.Conn, serving); err != nil {
+		if err := rollout.CheckAccountEvents(ctx, backend.Conn, serving); err != nil {
 			return err
 		}
 	}
+
 	a.PrintHeading()
 	if !a.Yes {
 		return printFinishResult(a, result)
 	}
-	_, err = d.Record(ctx, "cluster.finish",
+
+	_, err = backend.Record(ctx, "cluster.finish",
 		bus.AuditEntry{Detail: fmt.Sprintf("level %d becomes %d", upgrade.Level, stream.NewestLevel)},
 		func() (bus.Change, error) {
-			return bus.Change{}, d.View.RaiseLevel(ctx, func(name string) { result.RaisedStreams = append(result.RaisedStreams, name) })
+			return bus.Change{}, backend.View.RaiseLevel(ctx, func(name string) { result.RaisedStreams = append(result.RaisedStreams, name) })
 		})
 	if err != nil {
 		return err
 	}
-	result.Level = d.View.Level()
+
+	result.Level = backend.View.Level()
 	result.Done = true
 	return printFinishResult(a, result)
 }
 
-// checkCanFinishUpgrade returns an error if the cluster's storage level cannot be raised yet. That is the case if a service
-// still runs an older release, which would then have to stop, or if a node is down and not named by --without.
+// checkCanFinishUpgrade returns an error if the cluster's storage format level cannot be raised yet. That is the case
+// if a service still runs an older release, which would then have to stop, or if a node is down and not named by
+// --without.
 func checkCanFinishUpgrade(upgrade lease.Upgrade, without []string) error {
 	if len(upgrade.Older) > 0 {
 		return bus.E(bus.Conflict, "cannot finish the upgrade: services %s run an older release, and would stop working with the "+
 			"new storage format", strings.Join(upgrade.Older, ", ")).
 			WithHint("unibusctl cluster apply --programs")
 	}
+
 	for _, n := range without {
 		if !slices.Contains(upgrade.Away, n) {
 			return term.Usagef("cannot use --without %s: that node is not down, and this flag only skips nodes that are offline", n)
 		}
 	}
-	left := slices.DeleteFunc(slices.Clone(upgrade.Away), func(n string) bool { return slices.Contains(without, n) })
-	if len(left) > 0 {
+
+	unexpectedlyDown := slices.DeleteFunc(slices.Clone(upgrade.Away), func(n string) bool { return slices.Contains(without, n) })
+	if len(unexpectedlyDown) > 0 {
 		return bus.E(bus.Unavailable,
 			"cannot finish the upgrade: node %s is not serving, so this command can't check which release it runs. Start the node first. "+
 				"Alternatively, skip the node with --without %s, and upgrade it before it rejoins",
-			strings.Join(left, ", "), strings.Join(left, " --without ")).WithHint("unibusctl cluster status")
+			strings.Join(unexpectedlyDown, ", "), strings.Join(unexpectedlyDown, " --without ")).WithHint("unibusctl cluster status")
 	}
 	return nil
 }
 
+// printFinishResult prints the result of `cluster rollout finish`. If the level has yet to be raised, it lists what
+// will stop working afterwards.
 func printFinishResult(a *cmdutil.App, result finishUpgradeResult) error {
 	switch {
 	case a.JSON:
@@ -134,6 +149,7 @@ func printFinishResult(a *cmdutil.App, result finishUpgradeResult) error {
 	case result.PreviousLevel == stream.NewestLevel:
 		return a.Printf("the cluster has level %d, the newest of this release", result.PreviousLevel)
 	}
+
 	if err := a.Printf("every service can go from level %d to %d. Then these end:", result.PreviousLevel, stream.NewestLevel); err != nil {
 		return err
 	}

@@ -256,7 +256,7 @@ func planUnapplied(ctx context.Context, a *cmdutil.App, o applyOptions) (names, 
 		return nil, nil, err
 	}
 	defer run.Close()
-	if err := o.planOf(ctx, a, run).Refusal; err != nil {
+	if err := o.operationPlan(ctx, a, run).Refusal; err != nil {
 		return nil, nil, err
 	}
 	if len(run.Plan.Behind()) > 0 {

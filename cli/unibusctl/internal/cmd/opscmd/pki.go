@@ -331,7 +331,7 @@ func pkiStatusCommand(a *cmdutil.App) *cli.Command {
 			if o.onNodes && o.inventory == "" {
 				return term.Usagef("--nodes needs --inventory FILE, which lists the nodes to check")
 			}
-			if err := resolveNamed(a, o.inventory, &o.access); err != nil {
+			if err := resolveGivenInventory(a, o.inventory, &o.access); err != nil {
 				return err
 			}
 			return runPKIStatus(c.Context, a, o)
