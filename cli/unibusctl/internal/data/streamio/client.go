@@ -102,6 +102,7 @@ func (c *Client) send(ctx context.Context, subject string, body []byte, result a
 	defer cancel()
 	var response *nats.Msg
 	began := time.Now()
+
 	// Retry if there are no responders. At the start of an upload, the server's reply with the subject for the chunks
 	// can arrive before its subscription to that subject does.
 	err = stream.RetryWithoutResponders(requestCtx, func() (err error) {

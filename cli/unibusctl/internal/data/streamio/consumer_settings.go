@@ -42,6 +42,7 @@ func (w *Writer) interimConsumerConfig(c Consumer, isPaused bool) json.RawMessag
 	if isPaused {
 		changes["pause_until"] = time.Now().Add(holdTime).UTC() // in effect, until resumeConsumers runs
 	}
+
 	// If another stream sources this one through c, it may still be listening on the old deliver subject. It would
 	// mistake the new stream for the original, and acknowledge new messages below its old position without copying
 	// them. A different subject forces it to request the consumer again, which reveals that the stream was recreated.

@@ -102,6 +102,7 @@ func (w *Writer) settingsForConsumers(final jsapi.StreamConfig) jsapi.Fields {
 	changes := jsapi.Fields{}
 	for _, c := range w.Consumers {
 		consumer := c.settings()
+
 		// The stream's consumer limits are also defaults, so a durable consumer would start to expire. A consumer with
 		// a temporarily extended inactive threshold would exceed them.
 		wouldBeLimited := final.ConsumerLimits.MaxAckPending > 0 && consumer.MaxAckPending == 0
