@@ -186,6 +186,7 @@ func (s *startSearch) findStart() (position uint64, warning string) {
 	policy := s.settings.DeliverPolicy
 	// If the start time was still in the future at creation, nats-server began with the next message instead.
 	startsInPast := policy == "by_start_time" && (s.Created.IsZero() || s.settings.StartTime.Before(s.Created))
+
 	// Counting back from the last delivery gives bounds for the start. The consumer's first message is at most its
 	// number of deliveries away, and at least its number of unacknowledged messages.
 	earliest := subOrZero(s.delivered.nthLast(subOrZero(s.Reached.Consumer, uint64(s.Redelivered))), 1)
