@@ -43,6 +43,7 @@ func (r *StreamReport) findMissingConsumers(ctx context.Context, c *streamio.Cli
 
 		next := saved.State.Delivered.Stream + 1
 		start := jsapi.Fields{"deliver_policy": "by_start_sequence", "opt_start_seq": next, "opt_start_time": nil}
+
 		// A work queue allows no start sequence, and only has unfinished messages anyway. In a recreated stream, the
 		// old sequence would skip messages.
 		mayBeAnotherStream := r.Action != ActionSame && existing.Created.Sub(r.saved.Created).Abs() > stream.ClockTolerance

@@ -165,6 +165,7 @@ func (r *replicaSearch) observe(ctx context.Context, check *copyCheck) (obs obse
 		return obs, err
 	}
 	state := obs.leader.State
+
 	// If the leader seems to have withheld messages, new ones may simply have replaced them. The counts can't show
 	// that, so ask for the list of deleted messages.
 	if check.isLeaderSuspect && state.LastSeq > check.endSeq && state.NumDeleted > 0 && state.NumDeleted <= maxDeletedListed {
@@ -287,6 +288,7 @@ func (c *copyCheck) compareFollower(node string, obs observation) followerResult
 
 	leader, isLeaderKnown := obs.replicas[obs.leader.Cluster.Leader]
 	settings := obs.leader.Config
+
 	// Without acknowledgements and per-message TTLs, replicas remove messages in the same order. Two with the same
 	// first and last message then have the same messages in between.
 	removesInStep := isLeaderKnown && !settings.RemovesConsumed() && !settings.AllowTTL
@@ -415,6 +417,7 @@ func (c *copyCheck) verdict(obs observation, abandoned []string) (found gap) {
 			found.betterNode = node
 		}
 	}
+
 	// If the leader has more messages than its replacement, it may be the only complete replica. Don't treat it as
 	// corrupt, so that it still counts as evidence against the next copy, like any other follower.
 	if hasFewerThanLeader(found.betterNode) {
