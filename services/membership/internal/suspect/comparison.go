@@ -32,12 +32,13 @@ type Peer struct {
 	IsTrusted       bool     // the peer's replica is neither corrupt nor a suspect
 }
 
-// Compare compares localNode's replica of a stream with each peer's, to find out which are missing messages.
-// historyByNode holds the recent message counts of every replica. Compare does no I/O.
-func Compare(localNode string, historyByNode map[string]History, expiry Expiry, isTrusted func(localNode string) bool) Comparison {
-	comparison := Comparison{Local: historyByNode[localNode], localNode: localNode}
+// Compare compares the replica of a stream on node (the local node) with each peer's, to find out which are missing
+// messages. historyByNode holds the recent message counts of every replica. isTrusted is called with the name of each
+// peer. Compare does no I/O.
+func Compare(node string, historyByNode map[string]History, expiry Expiry, isTrusted func(node string) bool) Comparison {
+	comparison := Comparison{Local: historyByNode[node], localNode: node}
 	for _, name := range slices.Sorted(maps.Keys(historyByNode)) {
-		if history := historyByNode[name]; name != localNode {
+		if history := historyByNode[name]; name != node {
 			comparison.Peers = append(comparison.Peers, Peer{
 				Node: name, History: history,
 				HasMore: LossEvidence(comparison.Local, history, expiry), HasFewer: LossEvidence(history, comparison.Local, expiry),

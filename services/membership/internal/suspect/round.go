@@ -28,7 +28,8 @@ type Round struct {
 	LastReceived map[string]Echo `json:"heard,omitempty"`
 }
 
-// Echo identifies a round that a node has received. Age is how long before the node began to count it arrived.
+// Echo identifies a round that a node has received. Age is the time between that round's arrival and the start of the
+// node's own count.
 type Echo struct {
 	Number uint64        `json:"number"`
 	Age    time.Duration `json:"age"`
