@@ -128,6 +128,7 @@ func (s *accountSaver) save(ctx context.Context) error {
 	if err != nil {
 		s.omit(Omission{Why: withHint(err), Failed: true})
 	}
+
 	// Read the consumers first, so that none is ahead of the copy of its stream. Meanwhile, fetch the replica reports
 	// with which the copies are compared.
 	savers := make([]*streamSaver, len(streams))
@@ -420,6 +421,7 @@ func (c *streamCopy) addReplacements(ctx context.Context, snapshotEnd uint64) er
 			return err
 		}
 	}
+
 	// A key that was replaced yet again is still missing, and reading on in order might never catch up with it. So
 	// fetch the last message of each missing subject.
 	var latest []streamio.Message

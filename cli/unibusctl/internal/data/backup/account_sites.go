@@ -118,6 +118,7 @@ func (s *askedSite) planSource(report *StreamReport, p *streamio.SourcePosition,
 	isBeforeBackup := func(t time.Time) bool { return info.Now.Sub(t) > s.askedAt.Sub(backedUpAt) }
 	predatesBackup := isFound && isBeforeBackup(info.Created)
 	hasOldMessages := info.State.Messages > 0 && isBeforeBackup(info.State.FirstTime)
+
 	// A stream that was created before the site had set its clock only seems old. Its first message gives that away.
 	reusesNumbers := info.State.Messages > 0 && info.State.FirstSeq <= p.Reached && !hasOldMessages
 
