@@ -216,10 +216,11 @@ func (c *replicaCheck) acceptIntact(result *inspection) error {
 	return errors.Join(c.storeNotice(notice.withoutObsoleteQuarantine(result)), c.commitInspection(result))
 }
 
-// repair deals with a corrupt replica while the server is stopped. It fixes small metadata files in place, and moves
-// corrupt messages or a corrupt Raft log aside. Unless the nodes have ordered a replacement, it does so reversibly,
-// apart from a metadata snapshot that would keep the server from starting. isInspected is false if the inspection
-// failed.
+// repair deals with a corrupt replica while the server is stopped. It fixes index, term and peers files in place, and
+// moves corrupt messages or a corrupt Raft log aside. isInspected is false if the inspection failed.
+//
+// The move is reversible, unless the nodes have ordered a replacement, or the meta group (the Raft group that lists all
+// streams) has a corrupt snapshot that would keep the server from starting.
 func (c *replicaCheck) repair(result *inspection, isInspected bool) error {
 	r := c.replica
 	notice := c.notice
