@@ -165,7 +165,7 @@ func (in *inspection) addDamage(part Part, file, format string, args ...any) {
 }
 
 // run checks the replica's files for damage. It stores what it finds in findings and the files' new state in
-// nextLedger, leaving the current ledger unchanged.
+// nextLedger. The current ledger keeps the previous state, unless the server has recreated the Raft group.
 //
 // The order of reads matters while the server is running. Each file is read before the one that would explain a change
 // in it: the consumers and the index before the blocks, the blocks before the log, and the log before the snapshot.
