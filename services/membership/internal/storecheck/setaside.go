@@ -73,7 +73,8 @@ func wouldOverwrite(paths []movedPath, dir string) bool {
 }
 
 // prepareQuarantineDir creates a directory into which the stream's paths can be moved, and returns its name. That is
-// firstDir if it has room for them. Otherwise it is latestDir, whose previous contents are deleted.
+// firstDir, unless the move would overwrite files there. In that case it is latestDir, whose previous contents are
+// deleted.
 func (s *Store) prepareQuarantineDir(stream string, paths []movedPath) (string, error) {
 	name := firstDir
 	if wouldOverwrite(paths, s.quarantineDir(stream, name)) {
