@@ -17,10 +17,10 @@
 // and space has since been freed.
 //
 // If one of a node's stream replicas is corrupt, the node immediately gives up leadership of that stream, and normally
-// goes on to replace the replica automatically. It shows a warning, and keeps the old files, until an operator clears
-// them. The repair itself needs an operator if the automatic restart didn't help. For an application stream, it also
-// does if the application may have caused the damage, if a restart would lose a memory stream, or if there are fewer
-// than three replicas.
+// goes on to replace the replica automatically. The node stays in service, except while its server restarts for the
+// repair. It shows a warning, and keeps the old files, until an operator clears them. The repair itself needs an
+// operator if the automatic restart didn't help. For an application stream, it also does if the application may have
+// caused the damage, if a restart would lose a memory stream, or if there are fewer than three replicas.
 //
 // Two automatic repairs restart the node's nats-server, so they also need the other nodes' agreement. One moves the
 // files of a corrupt replica aside, and the server then copies the stream from a peer. The other, a resync, does the
