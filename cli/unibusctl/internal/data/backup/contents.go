@@ -278,6 +278,7 @@ func contentSources(
 			},
 		})
 	}
+
 	// Prefetch the two kinds separately. Requests for files have short timeouts, and would wait behind large messages.
 	messageParts, cancelMessages := prefetch(messageParts)
 	fileParts, cancelFiles := prefetch(fileParts)
@@ -296,6 +297,7 @@ func (r *Rooms) saveMessages(
 			return err
 		}
 		lastSeq = m.Revision
+
 		// Skip a message that a user has deleted, but that is still in the stream.
 		if latest, _, _ := view.State().Room(room.ID); latest.Hidden.Has(m.Revision) {
 			return nil

@@ -141,6 +141,7 @@ func (r *contentRestorer) writeMessages(ctx context.Context, report *RoomReport,
 			return err
 		}
 	}
+
 	// An archived room's record may have the size limit of an empty stream. Update it, or later backups would
 	// copy that limit and could not be restored.
 	retention := r.retentionFor(report.room)

@@ -107,6 +107,7 @@ func Create(
 	if err != nil {
 		return Summary{}, err
 	}
+
 	// Read the cursors, and list the rooms and accounts. Their messages are read later, while the backup is written.
 	var cursorParts, roomParts, accountParts []partSource
 	roomContents := func() []*RoomContents { return []*RoomContents{} }
