@@ -205,8 +205,9 @@ func differenceWarning(d replica.Difference) bus.NodeFault {
 	}
 }
 
-// damagedStreamsLocked returns the streams whose replica on node is corrupt or missing messages, so that no other
-// replica may catch up from it. The result may contain duplicates.
+// damagedStreamsLocked returns the streams whose replica on node is corrupt or differs from the others in a way that
+// indicates damage, so that no other replica may catch up from it. For a peer, it also includes the replicas that the
+// peer reports as possibly missing messages. The result may contain duplicates.
 func (n *Node) damagedStreamsLocked(node string) (streams []string) {
 	for _, notice := range n.noticesLocked(node) {
 		if notice.UsesDamagedFiles() {
@@ -219,7 +220,6 @@ func (n *Node) damagedStreamsLocked(node string) (streams []string) {
 		}
 	}
 
-	// Add the suspects that a peer has reported itself.
 	streams = append(streams, n.recovery.peers[node].Doubted...)
 	return streams
 }

@@ -81,7 +81,8 @@ func planRecovery(name string, replicas replicaSet) recoveryPlan {
 			plan.assign(storecheck.ActionReplace, damaged[0])
 		}
 	case replicas.hasLeader():
-		// A bad replica is leading. If no replica is good, accept the running one that has lost the least.
+		// A bad replica is leading. If all three are damaged or held (stopped), accept the running one that has lost
+		// the least.
 		if haveAllReported && replicas.areAll(replicaDamaged, replicaHeld) {
 			byLostBytes := func(a, b string) int { return cmp.Compare(replicas[a].LostBytes, replicas[b].LostBytes) }
 			plan.assign(storecheck.ActionRestore, slices.MinFunc(damaged, byLostBytes))

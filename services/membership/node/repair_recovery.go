@@ -245,9 +245,10 @@ func (n *Node) describeLocalReplicas(streams []string, live map[string]*liveRepl
 
 		status, isKnown := describeReplica(n.noticeLocked(name), replica, n.cfg.Now())
 
-		// A replica with intact files is no good source either if its message counts show a loss.
-		hasFewerMessages := slices.Contains(n.damagedStreamsLocked(n.cfg.Node), name) || slices.Contains(n.resync.suspectIDs, name)
-		if status.State == replicaGood && hasFewerMessages {
+		// A replica with intact files is no good source either if its message counts show a loss, or if it is a
+		// suspect, which includes a new copy that hasn't been verified yet.
+		mayBeMissingMessages := slices.Contains(n.damagedStreamsLocked(n.cfg.Node), name) || slices.Contains(n.resync.suspectIDs, name)
+		if status.State == replicaGood && mayBeMissingMessages {
 			status.State = replicaUntrusted
 		}
 
@@ -453,7 +454,7 @@ func restartFor(
 ) (restartNeed, bool) {
 	need := restartNeed{
 		restartReason: restartReason{name, action, notice.Since.UnixNano()},
-		needsPermit:   plan.isRoutine && !notice.Held, // otherwise there may be no serving peers to give one
+		needsPermit:   plan.isRoutine && !notice.Held, // a stream's recovery needs none, because it may be that no node is serving
 		overridden:    len(replicas) < stream.Replicas && replicas.isOverridden(),
 	}
 	isLeftToOperator := notice.Forced && plan.isRoutine && now.Sub(notice.FoundAt) < markGrace
