@@ -47,9 +47,9 @@ func (n *Node) compareWithPeersLocked(key, streamID string, expiry suspect.Expir
 	return suspect.Compare(n.cfg.Node, n.counts.Of(key, now), expiry, isTrusted)
 }
 
-// isReplicaTrustedLocked reports whether another node's replica of a stream has no known problem. A replica
-// isn't trusted if it is corrupt, or if its node started with an empty disk and may still be missing messages.
-// Room streams aren't affected by an empty disk.
+// isReplicaTrustedLocked reports whether another node's replica of a stream has no known problem. A replica isn't
+// trusted if it is corrupt or reported as a suspect, or if its node started with an empty disk and may still be missing
+// messages. Room streams aren't affected by an empty disk.
 func (n *Node) isReplicaTrustedLocked(node, streamID string) bool {
 	start := n.recovery.peers[node].EmptyStart
 	mayBeIncomplete := start != nil && start.HasDoubts && !suspect.IsRoomStream(streamID)

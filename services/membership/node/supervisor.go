@@ -92,7 +92,7 @@ func (s *supervisor) decide(d decision, health *serverHealth) string {
 		} else if now.Sub(health.unreachableSince) >= startDelay {
 			request("start", startRetryInterval)
 		}
-	case d.outOfService && d.stopFault().mustStop: // the peers have agreed that this node leaves service
+	case d.outOfService && d.stopFault().mustStop: // the node is leaving service, for a fault that requires a stop
 		f := d.stopFault()
 		s.recordStop(f.Code, "its nats-server was stopped: "+f.What, condition.IsRepairRestart(f.Code))
 		request("stop", stopRetryInterval)

@@ -102,8 +102,8 @@ func (n *Node) warnOfUnavailableLocked(c *bus.ClusterNode, unavailable []string)
 			c.Warnings = append(c.Warnings, replicaFailure(name, "it has no leader", ""))
 		}
 
-		// A resync needs a working stream, so suggest a restart instead. If the node has found damage, that warning
-		// already says what to do.
+		// `cluster refill` needs a working stream, so suggest a restart instead. If the node has found damage, that
+		// warning already says what to do.
 		c.Warnings[i].Next = "systemctl restart unibus-nats, on " + c.Node
 		if slices.ContainsFunc(stats.Damage, func(d storecheck.DamageNotice) bool { return d.Stream == name }) {
 			c.Warnings[i].Next = "unibusctl cluster status"
