@@ -226,6 +226,7 @@ func (r *cursorRestorer) restoreConsumer(ctx context.Context, c savedConsumer) (
 	if action, why, err = r.planConsumer(ctx, c, config.Durable); err != nil || action != ActionWrite || r.dryRun {
 		return action, why, err
 	}
+
 	// A push consumer delivers without being asked, and its owner may be removed at this very moment. So start it
 	// paused.
 	isPush := config.DeliverSubject != ""

@@ -53,6 +53,7 @@ func (r *Restorable) RestoreRoom(
 		return out, bus.E(bus.NotFound, "the cluster has no room %s to restore into, and --room cannot recreate a room and its members",
 			id).WithHint("restore the whole backup, without --room; --merge adds only what is missing")
 	}
+
 	// A purged encrypted room needs its keys restored. They are records, whose format depends on the storage format
 	// level.
 	if err := r.snap.ReadableAt(live.View.Level()); err != nil && room.Purged && room.Encrypted {
