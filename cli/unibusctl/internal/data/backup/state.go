@@ -165,6 +165,7 @@ func (s StateCopier) copyUntilNewest(
 		}
 
 		newCursor := snap.Cursor()
+
 		// The nodes' clocks differ, so choose a name that sorts after all earlier ones.
 		nameTime = latest(snap.At.UTC().Truncate(time.Second), nameTime.Add(time.Second), cursor.TakenAt.Add(time.Second))
 		newCursor.Name = nameOnNode(StateName(nameTime), s.Node)

@@ -41,6 +41,7 @@ func (c Command) Upload(ctx context.Context, name string, file []byte) error {
 func (c Command) UploadFrom(ctx context.Context, name string, file io.Reader, size int64) error {
 	ctx, stop := context.WithCancelCause(ctx)
 	defer stop(nil)
+
 	// Keep both ends of the pipe open here. Anything left in it shows that the command didn't read all of its input.
 	// The command also can't see EOF before the real end of the file, even while it is being stopped.
 	stdin, pipeWriter, err := os.Pipe()

@@ -62,6 +62,7 @@ func Data(ctx context.Context, ctrl, rooms *nats.Conn, logf func(format string, 
 			return out, err
 		}
 	}
+
 	// Services may start from here on; they do not depend on the cleanup below.
 	for _, bucket := range []string{oldMemberIndexBucket, oldMembersBucket, oldRoomsBucket} {
 		if err := stream.Delete(ctx, ctrl, stream.Name(bucket)); err != nil {
@@ -79,6 +80,7 @@ func convertRecords(ctx context.Context, js jetstream.JetStream, nc *nats.Conn, 
 	if err := checkServicesStopped(ctx, js); err != nil {
 		return err
 	}
+
 	// Make space first, because both copies of the records must fit into the account.
 	if err := js.DeleteStream(ctx, stream.Name(oldMemberIndexBucket)); err != nil && !errors.Is(err, jetstream.ErrStreamNotFound) {
 		return conversionError("an old index", err)

@@ -203,6 +203,7 @@ func (r *Report) write(ctx context.Context, con *term.Console, live *admin.Live,
 					err = bus.E(bus.Unavailable, "interrupted: %w", err)
 					return writeResult{err: err}, err
 				}
+
 				// An interrupt doesn't cancel a change that has begun.
 				change, err := items[n].write(context.WithoutCancel(ctx), live, timeout)
 				if code := bus.CodeOf(err); code == bus.Unavailable || code == bus.Internal {
