@@ -174,6 +174,7 @@ func (s *accessSearch) isNewer(b *Candidate, records *backup.Restorable) (bool, 
 	if isDatedLater {
 		earlier, later = later, earlier
 	}
+
 	// The nodes give each state backup a later name than the previous one, even after a clock has been set back.
 	isMisdated := s.IsInFuture(later) || (!later.namedAt.IsZero() && earlier.namedAt.After(later.namedAt))
 
@@ -197,6 +198,7 @@ func (s *accessSearch) isNewer(b *Candidate, records *backup.Restorable) (bool, 
 	case includesBest == isDatedLater, isMisdated, later.CreatedAt.Sub(earlier.CreatedAt) <= maxClockError:
 		return includesBest, nil
 	}
+
 	// The dates contradict the records. Revisions go back when nodes are rolled back to disk snapshots, so either file
 	// may have the latest revocations.
 	return false, bus.E(bus.Invalid, "cannot tell which backup is newer: %s is dated %s, but is missing changes that are in %s, dated %s",

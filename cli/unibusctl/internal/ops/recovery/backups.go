@@ -171,6 +171,7 @@ func (c *Catalog) Choose(ctx context.Context, wanted backup.Wanted) (choice Choi
 			break
 		}
 		choice.PassedOver = append(choice.PassedOver, rejection)
+
 		// A failed download says nothing about the backup. Stop rather than fall back to an older one and lose its
 		// messages.
 		hasOtherCopy := slices.ContainsFunc(c.List, func(other *Candidate) bool { return other.Name == b.Name && isWorthTrying(other) })
