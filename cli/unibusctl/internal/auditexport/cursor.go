@@ -111,6 +111,7 @@ func (e *Journal) resume(warn func(format string, args ...any)) error {
 		if tail.seq < e.lastSeq || isOtherLog {
 			return e.reopen() // the rotated file is outdated, so trust the cursor
 		}
+
 		// The rotated file isn't behind the cursor, so the last run may have been writing to it when it was killed.
 		if e.lastSeq > 0 && tail.hasTornWrite(e.lastSeq) {
 			if err := os.Truncate(tail.name, tail.completeSize); err != nil {
@@ -218,6 +219,7 @@ func (f fileTail) hasTornWrite(cursor uint64) bool {
 		if index == 0 {
 			_, _ = fmt.Sscanf(string(line), opening+"%d,", &seq) // on error, the prefix check below fails
 		}
+
 		// A hand-made extract of entries looks the same, but has sequences that were already exported.
 		isNew := seq > f.seq
 		if f.seq == 0 {

@@ -106,6 +106,7 @@ func (f *File) differencesFrom(files map[string][]byte) (names []string) {
 			}
 		}
 	}
+
 	// The servers require no route password while it is being replaced. So if the recovery file is from such a
 	// rotation, check that the node is still in it.
 	isReplacing := f.Secrets["route-next.pass"] != nil || f.Secrets["route-old.pass"] != nil

@@ -69,6 +69,7 @@ func (f *File) Outdated(secrets string) ([]string, error) {
 			current[path] = []byte("declared")
 		}
 	}
+
 	// Extra off-site credentials in the recovery file do no harm.
 	isSurplus := func(path string) bool { return current[path] == nil && strings.HasPrefix(path, secretsDir+offsiteDir) }
 	return slices.DeleteFunc(current.differences(noted), isSurplus), nil

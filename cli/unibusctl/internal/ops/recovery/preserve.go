@@ -60,6 +60,7 @@ func Preserve(dir string, now time.Time, change func() error) (KeyChange, error)
 			result.Kept = append(result.Kept, name)
 		}
 	}
+
 	// Clean up the directories. These calls fail unless the directories are empty.
 	_ = os.Remove(filepath.Join(copyDir, offsiteDir))
 	_ = os.Remove(copyDir)
