@@ -55,24 +55,24 @@ func Parse(text string) (Place, error) {
 }
 
 // IsDirectory reports whether the destination is a directory that is mounted on the nodes.
-func (p Place) IsDirectory() bool { return path.IsAbs(string(p)) }
+func (d Place) IsDirectory() bool { return path.IsAbs(string(d)) }
 
 // IsRemote reports whether the destination is an rclone remote, which needs rclone and RcloneConfig.
-func (p Place) IsRemote() bool { return p != "" && !p.IsDirectory() }
+func (d Place) IsRemote() bool { return d != "" && !d.IsDirectory() }
 
 // Command returns a shell command that runs the script for this destination with the given arguments. It must run in a
 // directory that has [Files].
-func (p Place) Command(args ...string) string {
+func (d Place) Command(args ...string) string {
 	command := "bash " + scriptName
-	for _, arg := range append([]string{string(p)}, args...) {
+	for _, arg := range append([]string{string(d)}, args...) {
 		command += bus.Command(" %s", arg)
 	}
 	return command
 }
 
 // BackupCommand returns the upload command for the nodes' scheduled backups.
-func (p Place) BackupCommand() string {
-	return p.Command("store") + ` "$UNIBUS_BACKUP_NAME" "$UNIBUS_BACKUP_BYTES"`
+func (d Place) BackupCommand() string {
+	return d.Command("store") + ` "$UNIBUS_BACKUP_NAME" "$UNIBUS_BACKUP_BYTES"`
 }
 
 // Files returns the files that a Command needs in its working directory: the script, and the given secrets.
