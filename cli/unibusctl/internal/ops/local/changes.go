@@ -89,7 +89,7 @@ func (c *Cluster) withoutNATSConfEdit(changes []applied.Change) []applied.Change
 // are invalid or declined, or if the files changed while it was waiting for the answer.
 func (c *Cluster) confirmChanges(ctx context.Context, inv *inventory.Inventory, changes []applied.Change) error {
 	// Validate first, so that nobody confirms a change that is then rejected.
-	if err := c.checkDeclarations(ctx, inv); err != nil {
+	if err := c.checkAccountChanges(ctx, inv); err != nil {
 		return err
 	}
 

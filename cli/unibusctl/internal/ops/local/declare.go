@@ -14,7 +14,8 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// Change implements inventoryedit.Cluster. It returns when every running server has the change.
+// Change lets edit modify a draft of the inventory, asks for any confirmations that are needed, and applies the result.
+// It returns once every running server has the change. It implements inventoryedit.Cluster.
 func (c *Cluster) Change(ctx context.Context, edit func(*inventoryedit.Draft) error) error {
 	return c.withLock(ctx, func() error {
 		if c.inventory == nil {
@@ -25,23 +26,29 @@ func (c *Cluster) Change(ctx context.Context, edit func(*inventoryedit.Draft) er
 				"which this command cannot configure", c.Dir).
 				WithHint("make the change in the inventory of the three-host cluster instead. See unibusctl help declare-accounts")
 		}
+
 		c.Heading = c.inventory.Heading()
+
+		// Release the cluster's lock while waiting for the operator to answer a question.
 		c.AroundQuestion = func(ask func() error) error { return c.askUnlocked(ctx, ask) }
 		defer func() { c.AroundQuestion = nil }()
+
 		c.warnOfEditedShares()
-		d, err := inventoryedit.Edit(c.Console, c, c.inventory.Path, edit)
+		draft, err := inventoryedit.Edit(c.Console, c, c.inventory.Path, edit)
 		if err != nil {
 			return err
 		}
-		if err := c.confirmRemovals(ctx, d); err != nil {
+		if err := c.confirmRemovals(ctx, draft); err != nil {
 			return err
 		}
-		changes, err := c.planDraft(ctx, d)
+
+		changes, err := c.planDraft(ctx, draft)
 		if err != nil {
 			return err
 		}
+
 		apply := func() error {
-			if err := c.applyDraft(ctx, d); err != nil {
+			if err := c.applyDraft(ctx, draft); err != nil {
 				return err
 			}
 			return c.closeOutdatedLinks(ctx, changes)
@@ -49,13 +56,14 @@ func (c *Cluster) Change(ctx context.Context, edit func(*inventoryedit.Draft) er
 		if err := c.applyAndAudit(ctx, changes, apply); err != nil {
 			return err
 		}
-		c.warnOfDeletions(ctx, d.AddedShares())
-		c.warnOfSpace(d.Before)
+
+		c.warnOfDeletions(ctx, draft.AddedShares())
+		c.warnOfSpace(draft.Before)
 		return nil
 	})
 }
 
-// Loaded implements inventoryedit.Cluster.
+// Loaded returns the accounts and shares that the running servers have loaded. It implements inventoryedit.Cluster.
 func (c *Cluster) Loaded(ctx context.Context) (loaded inventory.AccountRows, err error) {
 	servers, err := c.readServerMetadata(ctx)
 	for _, metadata := range servers {
@@ -64,7 +72,8 @@ func (c *Cluster) Loaded(ctx context.Context) (loaded inventory.AccountRows, err
 	return loaded, err
 }
 
-// Command implements inventoryedit.Cluster.
+// Command returns the unibusctl command line that runs the given subcommand on this cluster. It implements
+// inventoryedit.Cluster.
 func (c *Cluster) Command(words string) bus.ShellLiteral {
 	if c.IsInUse {
 		return bus.ShellLiteral(term.Program + " " + words)
@@ -72,13 +81,16 @@ func (c *Cluster) Command(words string) bus.ShellLiteral {
 	return c.withDir("unibusctl local " + words)
 }
 
-// confirmRemovals asks before a share or an account ends. It refuses an account that may have streams.
+// confirmRemovals asks for confirmation of each share and account that the edited inventory d removes. It returns an
+// error if the operator declines, or if a removed account may still have streams.
 func (c *Cluster) confirmRemovals(ctx context.Context, d *inventoryedit.Draft) error {
 	for _, s := range inventory.SharesNotIn(d.Shares, d.Before.Shares) {
 		if err := c.Confirm(fmt.Sprintf("end the share %q?", s)); err != nil {
 			return err
 		}
 	}
+
+	// Go through the accounts that d no longer has.
 	for _, name := range slices.DeleteFunc(d.Before.AccountNames(), d.Has) {
 		for _, n := range c.localNodes() {
 			if !c.isRunning(n.Name, natsServer) { // only a running server knows its memory streams
@@ -90,7 +102,8 @@ func (c *Cluster) confirmRemovals(ctx context.Context, d *inventoryedit.Draft) e
 		if err := c.checkAccountsKept(ctx, d.Names()); err != nil {
 			return err
 		}
-		if !c.Yes { // show the leftovers before the question is asked
+
+		if !c.Yes { // show the grants and invites that would be left behind, before asking
 			rollout.WarnOfLeftovers(ctx, c.Console, c.Live, c.operatorEndpoints(), rollout.AccountChanges{Removed: []bus.AppAccount{name}})
 		}
 		if err := c.Confirm(fmt.Sprintf("remove account %s, and close its connections?", name)); err != nil {
@@ -100,14 +113,19 @@ func (c *Cluster) confirmRemovals(ctx context.Context, d *inventoryedit.Draft) e
 	return nil
 }
 
-// applyDraft applies new accounts before new shares: a share that arrives together with its account would lose messages.
+// applyDraft saves the edited inventory d, and makes the running servers load it. If d adds shares and changes the
+// number of accounts, it applies the accounts first, because a share that arrives together with its account would lose
+// messages.
 func (c *Cluster) applyDraft(ctx context.Context, d *inventoryedit.Draft) error {
 	if len(d.AddedShares()) == 0 || len(d.Accounts) == len(d.Before.Accounts) {
 		return c.applyFile(ctx, d.File)
 	}
+
 	if err := c.checkShareLevel(ctx, d.AddedShares()); err != nil {
 		return err
 	}
+
+	// Apply the new accounts with the old shares, and then with the new shares.
 	for _, shares := range [][]bus.AppShare{d.Before.Shares, d.Shares} {
 		step, err := inventory.Open(d.File.Path)
 		if err != nil {
@@ -123,61 +141,71 @@ func (c *Cluster) applyDraft(ctx context.Context, d *inventoryedit.Draft) error 
 	return nil
 }
 
-// applyFile saves the inventory, and makes the running servers load it.
+// applyFile saves the inventory in file, regenerates the nodes' configuration, and makes the running servers load it.
+// It restarts the servers only if their leaf node listener has to be opened or closed.
 func (c *Cluster) applyFile(ctx context.Context, file *inventory.File) error {
 	if len(c.state.Processes) == 0 { // no server runs, and the next start loads the changes
 		return c.saveAndRender(ctx, file)
 	}
-	before, err := c.digests()
+
+	digestsBefore, err := c.digests()
 	if err != nil {
 		return err
 	}
 	if err := c.saveAndRender(ctx, file); err != nil {
 		return err
 	}
+
 	if err := c.restartForLeaves(ctx); err != nil {
 		return err
 	}
 	if err := c.reloadAccounts(ctx); err != nil {
 		return err
 	}
-	if err := c.keepCurrent(before); err != nil {
+
+	if err := c.markStillUpToDate(digestsBefore); err != nil {
 		return err
 	}
 	return c.warnOfLeftovers(ctx)
 }
 
-// checkDeclarations refuses accounts and shares that the cluster cannot take, as after somebody has deleted a row.
-func (c *Cluster) checkDeclarations(ctx context.Context, inv *inventory.Inventory) error {
+// checkAccountChanges returns an error if the cluster can't safely switch to the accounts and shares in inv, for
+// example because someone deleted the line of an account that still has streams.
+func (c *Cluster) checkAccountChanges(ctx context.Context, inv *inventory.Inventory) error {
 	return cmp.Or(c.checkAccountsKept(ctx, inv.AccountNames()), c.checkShareLevel(ctx, c.addedShares()), c.checkShareOrder(ctx))
 }
 
-// saveAndRender writes the inventory and the configuration. If they are refused, both stay as they were.
+// saveAndRender validates and saves the inventory in file, and regenerates the nodes' configuration. If either is
+// rejected, it restores both to their previous state.
 func (c *Cluster) saveAndRender(ctx context.Context, file *inventory.File) (err error) {
-	earlier := c.inventory
-	installed := c.installedJetStreamConf()
+	previous := c.inventory
+	jetStreamConf := c.installedJetStreamConf()
+
 	if c.inventory, err = file.Parse(); err == nil {
-		err = c.checkDeclarations(ctx, c.inventory)
+		err = c.checkAccountChanges(ctx, c.inventory)
 	}
 	if err == nil {
 		err = file.Save()
 	}
 	if err != nil {
-		c.inventory = earlier
+		c.inventory = previous
 		return err
 	}
-	rendered := c.renderedAccounts()
+
+	accountsBefore := c.renderedAccounts()
 	if err = c.configure(); err == nil {
 		err = cmp.Or(c.checkAccountRules(), c.checkServerAccepts(ctx), c.holdConf())
 	}
 	if err != nil {
-		c.inventory = earlier
-		return errors.Join(err, file.Restore(), c.configureWith(installed))
+		c.inventory = previous
+		return errors.Join(err, file.Restore(), c.configureWith(jetStreamConf))
 	}
-	return c.noteChangedAccounts(rendered)
+
+	return c.noteChangedAccounts(accountsBefore)
 }
 
-// warnOfSpace compares limits that were raised with the disk of this machine, which holds all replicas.
+// warnOfSpace warns if the accounts' disk limits have been raised since before, and exceed the free space on this host,
+// which stores all replicas.
 func (c *Cluster) warnOfSpace(before *inventory.Inventory) {
 	earlierGB, _ := inventory.AccountsSpace(before.Accounts)
 	diskGB, _ := inventory.AccountsSpace(c.inventory.Accounts)

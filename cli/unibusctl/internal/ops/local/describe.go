@@ -9,7 +9,8 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 )
 
-// Description is the content of cluster.json: everything that a program needs to use the cluster. All paths are absolute.
+// Description is the content of cluster.json: everything that an application needs to use the cluster. All paths are
+// absolute.
 type Description struct {
 	Name          string            `json:"name"`
 	NATSURLs      []string          `json:"nats_urls"`
@@ -18,7 +19,7 @@ type Description struct {
 	AdminIdentity string            `json:"admin_identity"`
 	OpsSeed       string            `json:"ops_seed"`
 	SysSeed       string            `json:"sys_seed"`
-	Nodes         []nodeDescription `json:"nodes"` // those on this machine
+	Nodes         []nodeDescription `json:"nodes"` // the nodes on this host
 }
 
 type nodeDescription struct {
@@ -36,12 +37,14 @@ func loopbackURL(scheme string, port int) string {
 	return scheme + "://" + net.JoinHostPort(loopback, strconv.Itoa(port))
 }
 
+// describe returns the cluster's addresses and key files, and the details of each local node.
 func (c *Cluster) describe() Description {
-	reach := nodes.Reach{}.ForInventory(c.inventory)
+	endpoints := nodes.Reach{}.ForInventory(c.inventory)
 	d := Description{
-		Name: c.inventory.Cluster, NATSURLs: reach.NATS, APIURLs: reach.API,
+		Name: c.inventory.Cluster, NATSURLs: endpoints.NATS, APIURLs: endpoints.API,
 		CA: c.caFile(), AdminIdentity: c.adminSeedFile(), OpsSeed: c.seedFile("ops"), SysSeed: c.seedFile("sys"),
 	}
+
 	for _, n := range c.localNodes() {
 		pids := map[service]int{}
 		for _, s := range services() {
@@ -50,6 +53,7 @@ func (c *Cluster) describe() Description {
 				pids[s] = c.state.Processes[processKey(n.Name, s)].PID
 			}
 		}
+
 		d.Nodes = append(d.Nodes, nodeDescription{
 			Name: n.Name, Dir: c.path(n.Name), NATSURL: n.NATSURL(), APIURL: n.APIURL(), PIDs: pids,
 			MonitorURL:          loopbackURL("http", n.Ports.Monitor),
@@ -60,17 +64,20 @@ func (c *Cluster) describe() Description {
 	return d
 }
 
-// writeDescription writes cluster.json, and the file env that a shell can source.
+// writeDescription writes the cluster's addresses and paths to cluster.json, and to the file env, which a shell can
+// source.
 func (c *Cluster) writeDescription() error {
 	if c.inventory == nil {
 		return nil
 	}
+
 	d := c.describe()
 	if err := c.writeJSON("cluster.json", d); err != nil {
 		return err
 	}
+
 	var env []byte
-	for _, v := range [][2]string{
+	for _, variable := range [][2]string{
 		{"UNIBUS_API_URL", strings.Join(d.APIURLs, ",")},
 		{"UNIBUS_CA", d.CA},
 		{"UNIBUS_IDENTITY", d.AdminIdentity},
@@ -79,7 +86,8 @@ func (c *Cluster) writeDescription() error {
 		{"UNIBUS_NATS_URL", strings.Join(d.NATSURLs, ",")},
 		{"UNIBUS_OPS_SEED", d.OpsSeed},
 	} {
-		env = fmt.Appendf(env, "export %s='%s'\n", v[0], strings.ReplaceAll(v[1], "'", `'\''`))
+		// Put each value in single quotes for the shell.
+		env = fmt.Appendf(env, "export %s='%s'\n", variable[0], strings.ReplaceAll(variable[1], "'", `'\''`))
 	}
 	return c.writeFile("env", env)
 }

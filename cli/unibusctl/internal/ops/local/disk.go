@@ -13,30 +13,34 @@ import (
 	"unibus.internal/bus"
 )
 
-// This file does for the disk of a store what unibus-nats.service does: see package storedisk of the membership service.
+// This file checks that a node's store is on the expected disk, as unibus-nats.service does on a deployed node. See
+// package storedisk of the membership service.
 
 // The exit codes of "unibus-membership store admit".
 const (
-	exitUnknownVerb = 64 // the program is of an earlier release
+	exitUnknownVerb = 64 // the binary is from an earlier release, without this check
 	exitRefused     = 69
 )
 
-// admitStore reports whether the server of a node may start. If not, it leaves the server to the node's membership service, which
-// starts it when its disk is back and its clock is right.
-func (c *Cluster) admitStore(node string) (isAdmitted bool, err error) {
+// checkServerMayStart runs the disk and clock checks that precede the start of a node's nats-server, and reports
+// whether they passed. If they reject the start, it records the reason and marks the server as halted. The node's
+// membership service then starts it once the disk is back and the clock is right.
+func (c *Cluster) checkServerMayStart(node string) (mayStart bool, err error) {
 	delete(c.startRefusals, node)
 	err = c.runStoreCommand(node, "admit")
-	exit, hasFailed := errors.AsType[*exec.ExitError](err)
+	exitErr, isExitErr := errors.AsType[*exec.ExitError](err)
 	switch {
-	case hasFailed && exit.ExitCode() == exitUnknownVerb:
+	case isExitErr && exitErr.ExitCode() == exitUnknownVerb:
 		return true, nil
-	case !hasFailed || exit.ExitCode() != exitRefused:
+	case !isExitErr || exitErr.ExitCode() != exitRefused: // success, or an error that isn't a rejection
 		return err == nil, err
 	}
+
 	if c.startRefusals == nil {
 		c.startRefusals = map[string]error{}
 	}
 	c.startRefusals[node] = cmp.Or(c.checkDisk(node), c.checkClock(node))
+
 	key := processKey(node, natsServer)
 	delete(c.state.Processes, key)
 	if !c.isHalted(node) {
@@ -45,21 +49,22 @@ func (c *Cluster) admitStore(node string) (isAdmitted bool, err error) {
 	return false, c.saveState()
 }
 
-// isRefused reports whether this command could not start the server of a node because of its disk, and nobody else has since.
-func (c *Cluster) isRefused(node string) bool {
+// wasStartRefused reports whether the disk or clock check kept this command from starting a node's server, and nothing
+// else has started it since.
+func (c *Cluster) wasStartRefused(node string) bool {
 	return c.startRefusals[node] != nil && c.isHalted(node)
 }
 
-func (c *Cluster) listRefusals() (all []error) {
+func (c *Cluster) listStartRefusals() (all []error) {
 	for _, n := range c.localNodes() {
-		if c.isRefused(n.Name) {
+		if c.wasStartRefused(n.Name) {
 			all = append(all, c.startRefusals[n.Name])
 		}
 	}
 	return all
 }
 
-// checkDisk returns an error if the server of a node must not start on the files that it finds.
+// checkDisk returns an error if a node's nats-server must not start, because its store isn't the expected one.
 func (c *Cluster) checkDisk(node string) error {
 	details, err := c.describeDisk(node)
 	if err != nil || details == "" {
@@ -70,11 +75,14 @@ func (c *Cluster) checkDisk(node string) error {
 		WithHint("to see the details, and to accept the change if it was intended: unibusctl cluster accept-disk %s --local %s", node, c.Dir)
 }
 
+// describeDisk runs the disk check for a node's store. It returns an explanation of why the server must not start, or
+// "" if the disk is fine.
 func (c *Cluster) describeDisk(node string) (string, error) {
 	cmd, err := c.storeCommand(node, "show-disk")
 	if err != nil {
 		return "", err
 	}
+
 	details, err := exec.Command(cmd.path, cmd.args...).Output()
 	if err != nil {
 		return "", fmt.Errorf("cannot check the disk of node %s: %w", node, err)
@@ -82,30 +90,35 @@ func (c *Cluster) describeDisk(node string) (string, error) {
 	return string(details), nil
 }
 
-// guardStore starts the process that kills a running server whose store is exchanged, unless there is one.
-func (c *Cluster) guardStore(node string) {
-	if !c.lacksGuard(node) {
+// startStoreGuard starts the node's store guard, a process that kills the running nats-server if the disk under its
+// store is swapped. It does nothing if the server is stopped or already has a guard. A failure is only a warning.
+func (c *Cluster) startStoreGuard(node string) {
+	if !c.needsStoreGuard(node) {
 		return
 	}
+
 	cmd, err := c.storeCommand(node, "guard", "--pid", strconv.Itoa(c.state.Processes[processKey(node, natsServer)].PID))
 	if err == nil {
 		cmd.log = c.logFile(node, storeGuard)
-		_, err = c.launchRecorded(node, storeGuard, cmd, "")
+		_, err = c.launchRecorded(node, storeGuard, cmd, "" /* digest */)
 	}
 	if err != nil {
 		c.Infof("WARNING: cannot start the process that monitors the JetStream store of node %s: %v", node, err)
 	}
 }
 
-func (c *Cluster) lacksGuard(node string) bool {
+func (c *Cluster) needsStoreGuard(node string) bool {
 	return c.isRunning(node, natsServer) && !c.state.Guards[node].isAlive()
 }
 
-// waitForGuard waits until the guard of a stopped server has ended too, because it keeps the disk busy.
-func (c *Cluster) waitForGuard(ctx context.Context, node string) {
+// waitForStoreGuardExit waits briefly for the store guard of a stopped server to exit too, because that process keeps
+// the disk busy. It waits even if ctx is canceled.
+func (c *Cluster) waitForStoreGuardExit(ctx context.Context, node string) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), serverStopTimeout)
 	defer cancel()
-	_ = poll(ctx, func() error { // one that waits for a frozen disk ends when the disk responds
+
+	// A timeout is ignored: a guard that is blocked on a frozen disk exits once the disk responds.
+	_ = poll(ctx, func() error {
 		if c.state.Guards[node].isAlive() {
 			return errors.New("it still runs")
 		}
@@ -113,7 +126,7 @@ func (c *Cluster) waitForGuard(ctx context.Context, node string) {
 	})
 }
 
-// ShowDisk prints why the server of a node must not start on the files that it finds, or nothing.
+// ShowDisk prints why the disk check forbids starting a node's server. It prints nothing if the disk is fine.
 func (c *Cluster) ShowDisk(ctx context.Context, node string) error {
 	return c.withNode(ctx, node, func() error {
 		details, err := c.describeDisk(node)
@@ -124,21 +137,24 @@ func (c *Cluster) ShowDisk(ctx context.Context, node string) error {
 	})
 }
 
-// AcceptDisk lets the server of a node start on the files that it finds, and starts it if the rest of the node runs.
+// AcceptDisk makes a node accept its current store as the expected one. It then starts the node's nats-server, if that
+// is stopped and the membership service is running.
 func (c *Cluster) AcceptDisk(ctx context.Context, node string) error {
 	return c.withNode(ctx, node, func() error {
 		if err := c.runStoreCommand(node, "accept-disk"); err != nil {
 			return err
 		}
+
 		if c.isRunning(node, natsServer) || !c.isRunning(node, membership) {
 			return nil
 		}
-		return c.releaseServer(node)
+		return c.startHaltedServer(node)
 	})
 }
 
-// releaseServer starts a stopped server, or has the supervisor do so.
-func (c *Cluster) releaseServer(node string) error {
+// startHaltedServer starts a node's stopped nats-server. If a supervisor is running, it only clears the halted mark, so
+// that the supervisor starts the server.
+func (c *Cluster) startHaltedServer(node string) error {
 	if c.state.Supervisor.isAlive() {
 		c.state.Halted = slices.DeleteFunc(c.state.Halted, func(k string) bool { return k == processKey(node, natsServer) })
 		return c.saveState()

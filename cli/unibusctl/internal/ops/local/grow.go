@@ -26,17 +26,17 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// GrowOptions describes the cluster of three machines that a local cluster becomes.
+// GrowOptions describes the three-host cluster that a local cluster moves to.
 type GrowOptions struct {
 	Inventory  string // path of its inventory; secrets/, pki/ and the admin's key are copied beside it
 	SSHConfig  string // file for ssh -F; may be empty
 	Bin, Units string // as in deploy.Sources
-	Dead       string // a moved node whose earlier machine is permanently switched off; may be empty
+	Dead       string // a moved node whose previous host is permanently switched off; may be empty
 
 	IgnoresIncomplete bool // as in rollout.Options
 }
 
-// Move is the move of one node to a machine of its own.
+// Move describes the move of one node to its own host.
 type Move struct {
 	Node string `json:"node"`
 	SSH  string `json:"ssh"`
@@ -49,23 +49,23 @@ type GrowResult struct {
 	Profile string // name of the admin's new profile; empty without --yes
 }
 
-// growth is one run of Grow.
+// growth is one run of Grow, which moves a local cluster's nodes to separate hosts.
 type growth struct {
 	*Cluster
 	GrowOptions
-	target *inventory.Inventory
-	hosts  []*remote.Host // in the order in which they move
-	home   string         // the directory of the target inventory
+	target    *inventory.Inventory // the inventory of the new hosts
+	hosts     []*remote.Host       // in the order in which they move
+	targetDir string               // the directory of the target inventory
 }
 
-// Grow moves the nodes to the machines of an inventory, one at a time, while the other two serve. Without --yes it only checks
-// that this can work. After a failure it can be repeated.
+// Grow moves the local cluster's nodes to the separate hosts listed in o.Inventory, one at a time, while the other two
+// serve clients. Without --yes it only checks that this can work. After a failure it can be run again.
 //
-// A moved node starts with an empty store under its old name, and copies the data from the others. It gets its final
-// configuration at once, and so never needs a restart. The nodes that are still here keep their route ports on loopback, and
-// connect to it.
+// A moved node starts with an empty store under its old name, and copies the data from its peers. It gets its final
+// configuration immediately, so it needs no restart. The nodes that are still local keep their route ports on loopback,
+// and connect to it.
 func (c *Cluster) Grow(ctx context.Context, o GrowOptions) (result GrowResult, err error) {
-	g, err := c.planGrowth(o)
+	g, err := c.newGrowth(o)
 	if err != nil {
 		return result, err
 	}
@@ -73,24 +73,27 @@ func (c *Cluster) Grow(ctx context.Context, o GrowOptions) (result GrowResult, e
 	if err := g.checkNoSingleReplicas(ctx); err != nil {
 		return result, err
 	}
-	// The audit log is on this machine at first, and on the three in the end.
-	reach := c.operatorEndpoints()
-	reach.NATS = append(reach.NATS, nodes.Reach{}.ForInventory(g.target).NATS...)
-	op := operation.Operation{Action: "cluster.grow", Hosts: g.hosts, Log: c.Log.At(reach), OnlyPlans: !c.Yes, Plan: g.plan}
+	// The audit log moves with the nodes, so try both the local and the new addresses.
+	endpoints := c.operatorEndpoints()
+	endpoints.NATS = append(endpoints.NATS, nodes.Reach{}.ForInventory(g.target).NATS...)
+	op := operation.Operation{Action: "cluster.grow", Hosts: g.hosts, Log: c.Log.At(endpoints), OnlyPlans: !c.Yes, Plan: g.plan}
 	if err := operation.Run(ctx, c.Console, op); err != nil {
 		return result, err
 	}
+
 	if c.Yes {
 		if result.Profile, err = g.saveOperatorProfile(); err != nil {
 			return result, err
 		}
 	}
+
 	for _, h := range g.hosts {
 		result.Moves = append(result.Moves, Move{Node: h.Name, SSH: h.SSH, Done: g.hasMoved(h)})
 	}
 	return result, nil
 }
 
+// plan lists the moves that remain, and checks that the new hosts can take their nodes.
 func (g *growth) plan(ctx context.Context) (operation.Plan, error) {
 	plan := operation.Plan{Show: g.warnAboutLeftovers, Act: g.moveAll}
 	for _, h := range g.hosts {
@@ -98,24 +101,28 @@ func (g *growth) plan(ctx context.Context) (operation.Plan, error) {
 			plan.Changes = append(plan.Changes, fmt.Sprintf("move %s to %s", h.Name, h.SSH))
 		}
 	}
-	return plan, g.checkMachines(ctx)
+	return plan, g.checkHosts(ctx)
 }
 
-func (c *Cluster) planGrowth(o GrowOptions) (g *growth, err error) {
+// newGrowth reads the local and the target inventory, and checks that the local cluster can move to the target's hosts.
+// It doesn't contact those hosts.
+func (c *Cluster) newGrowth(o GrowOptions) (g *growth, err error) {
 	if err := c.loadInventory(); err != nil {
 		return nil, err
 	}
 	if c.inventory == nil {
 		return nil, bus.E(bus.NotFound, "there is no cluster in %s", c.Dir).WithHint("specify the cluster's directory with --dir")
 	}
+
 	g = &growth{Cluster: c, GrowOptions: o}
-	if g.home, err = filepath.Abs(filepath.Dir(o.Inventory)); err != nil {
+	if g.targetDir, err = filepath.Abs(filepath.Dir(o.Inventory)); err != nil {
 		return nil, err
 	}
-	if term.IsSameFile(g.home, c.Dir) {
+	if term.IsSameFile(g.targetDir, c.Dir) {
 		return nil, term.Usagef("the inventory for the three hosts must be outside of %s, because that directory is no longer used after the move",
 			c.Dir)
 	}
+
 	if g.target, err = inventory.Read(o.Inventory); err != nil {
 		return nil, err
 	}
@@ -125,33 +132,37 @@ func (c *Cluster) planGrowth(o GrowOptions) (g *growth, err error) {
 	if o.Dead != "" && !slices.ContainsFunc(g.target.Nodes, func(n inventory.Node) bool { return n.Name == o.Dead }) {
 		return nil, term.Usagef("--dead needs the name of a node, but the inventory %s has no node %s", o.Inventory, term.Quote(o.Dead))
 	}
+
 	if g.hosts, err = remote.Hosts(g.target, remote.Access{SSHConfig: o.SSHConfig}); err != nil {
 		return nil, err
 	}
-	// n1 is last, because it may stay on this machine, where it needs the ports that the local n1 has.
+	// Move n1 last, because it may stay on this host, where it needs the ports of the local n1.
 	slices.SortFunc(g.hosts, func(a, b *remote.Host) int { return strings.Compare(b.Name, a.Name) })
-	return g, g.checkHome()
+	return g, g.checkTargetDir()
 }
 
-// checkTarget returns an error unless the nodes of target can take the places of those of current.
+// checkTarget returns an error unless the nodes in the inventory target can replace those of the local cluster,
+// current.
 func checkTarget(current, target *inventory.Inventory) error {
-	names := func(inv *inventory.Inventory) (all []string) {
+	sortedNames := func(inv *inventory.Inventory) (all []string) {
 		for _, n := range inv.Nodes {
 			all = append(all, n.Name)
 		}
 		slices.Sort(all)
 		return all
 	}
+
 	switch {
-	case !slices.Equal(names(target), names(current)):
+	case !slices.Equal(sortedNames(target), sortedNames(current)):
 		return bus.E(bus.Invalid, "the inventory %s has the nodes %s, but nodes cannot be renamed: they must be %s", target.Path,
-			strings.Join(names(target), ", "), strings.Join(names(current), ", "))
+			strings.Join(sortedNames(target), ", "), strings.Join(sortedNames(current), ", "))
 	case target.Cluster != current.Cluster:
 		return bus.E(bus.Invalid, "the inventory %s needs UNIBUS_CLUSTER=%s: a node with a different cluster name cannot join",
 			target.Path, current.Cluster)
 	case target.StorageGB < current.StorageGB:
 		return bus.E(bus.Invalid, "the inventory %s needs STORAGE_GB=%d or more, or the data may not fit", target.Path, current.StorageGB)
 	}
+
 	for _, n := range target.Nodes {
 		if inventory.IsLoopback(n.Public) || inventory.IsLoopback(target.RouteHost(n)) {
 			return bus.E(bus.Invalid, "%s:%d: %s has a loopback address, which other machines cannot reach", target.Path, n.Line, n.Name)
@@ -160,16 +171,18 @@ func checkTarget(current, target *inventory.Inventory) error {
 	return checkTargetHasAccounts(current, target)
 }
 
-// hasMoved reports whether the local node has already made way for the one on h.
+// hasMoved reports whether the local inventory already shows the node as moved to host h.
 func (g *growth) hasMoved(h *remote.Host) bool {
 	n, _ := g.inventory.Node(h.Name) // checkTarget has compared the names
 	return n.SSH == h.SSH
 }
 
-// checkMachines returns an error if a machine cannot take its node. It changes nothing.
-func (g *growth) checkMachines(ctx context.Context) error {
-	ownID, _ := os.ReadFile("/etc/machine-id") // without one, a conflict of ports shows at the gate
-	var empty []string                         // nodes that have left this machine, and would start without data
+// checkHosts returns an error if one of the new hosts can't take its node, or if resuming an interrupted move would be
+// unsafe. It changes nothing.
+func (g *growth) checkHosts(ctx context.Context) error {
+	localMachineID, _ := os.ReadFile("/etc/machine-id") // if this fails, a port conflict shows up in the readiness check
+	var emptyNodes []string                             // nodes that have left this host, and would start without data
+
 	for i, h := range g.hosts {
 		probe, err := h.Probe(ctx, nil)
 		if err != nil {
@@ -178,12 +191,15 @@ func (g *growth) checkMachines(ctx context.Context) error {
 		if err := h.CheckDeployable(probe); err != nil {
 			return err
 		}
-		if id := strings.TrimSpace(string(ownID)); id != "" && probe.MachineID == id && i < len(g.hosts)-1 {
+
+		// Only the node that moves last, n1, may stay on this host.
+		if id := strings.TrimSpace(string(localMachineID)); id != "" && probe.MachineID == id && i < len(g.hosts)-1 {
 			return bus.E(bus.Invalid, "%s:%d: host %s is the machine you are on. When the cluster moves, "+
 				"only n1 can stay on this machine. The other nodes must move to other hosts",
 				g.target.Path, h.Line, h.SSH).
 				WithHint("swap the hosts of n1 and %s in the inventory", h.Name)
 		}
+
 		output, err := h.Run(ctx, "stored")
 		if err != nil {
 			return err
@@ -193,35 +209,39 @@ func (g *growth) checkMachines(ctx context.Context) error {
 			return bus.E(bus.Conflict, "host %s already has data of a node in %s, which would get mixed up with this cluster's data", h.SSH, store).
 				WithHint("choose another machine, or remove unibus from it: unibusctl help uninstall")
 		}
-		earlier, _ := g.inventory.Node(h.Name)
-		if isLocal(earlier) {
+
+		// The remaining checks apply to a node that an earlier run has already moved.
+		current, _ := g.inventory.Node(h.Name)
+		if isLocal(current) {
 			continue
 		}
 		if store == "" {
-			empty = append(empty, h.Name)
+			emptyNodes = append(emptyNodes, h.Name)
 		}
-		if !g.hasMoved(h) {
-			if err := checkStopped(earlier, tryConnect(ctx, earlier.NATSAddress()), g.Dead == h.Name); err != nil {
+		if !g.hasMoved(h) { // it was moved to a different host than h
+			if err := checkStopped(current, tryConnect(ctx, current.NATSAddress()), g.Dead == h.Name); err != nil {
 				return err
 			}
 		}
 	}
-	return checkOneEmpty(empty)
+
+	return checkAtMostOneEmpty(emptyNodes)
 }
 
-// checkOneEmpty returns an error if several nodes would start without data. A repeated run starts all moved nodes before the
-// first gate, and two empty replicas are a majority that can overrule the one with the data.
-func checkOneEmpty(empty []string) error {
-	if len(empty) < 2 {
+// checkAtMostOneEmpty returns an error if several nodes would start without data. A resumed run starts all moved nodes
+// before its first readiness check, and two empty replicas are a majority that can overrule the one with the data.
+func checkAtMostOneEmpty(emptyNodes []string) error {
+	if len(emptyNodes) < 2 {
 		return nil
 	}
 	return bus.E(bus.Conflict, "nodes %s would start without data at the same time, which can lose all data in the cluster",
-		strings.Join(empty, " and ")).
+		strings.Join(emptyNodes, " and ")).
 		WithHint("restore the previous rows in the inventory, start those hosts, and then change one row per run")
 }
 
-// checkStopped returns an error unless a moved node is known to be stopped on its earlier machine. connectErr is the result of
-// connecting to it. A timeout proves nothing: the node may still be reachable for the others.
+// checkStopped returns an error unless a node that was moved before is known to be stopped on that previous host.
+// connectErr is the result of connecting to it. A refused connection counts as stopped, but a timeout doesn't, because
+// its peers may still reach it.
 func checkStopped(earlier inventory.Node, connectErr error, isDeclaredDead bool) error {
 	switch {
 	case connectErr == nil:
@@ -242,7 +262,8 @@ func tryConnect(ctx context.Context, address string) error {
 	return err
 }
 
-// warnAboutLeftovers names what the local cluster has and the grown one will lack.
+// warnAboutLeftovers warns about what won't carry over from the local cluster to the new hosts: service settings, load
+// balancer names and n1's address.
 func (g *growth) warnAboutLeftovers() {
 	for _, s := range []service{authcallout, membership} {
 		if term.Exists(g.settingsFile(s)) {
@@ -251,48 +272,58 @@ func (g *growth) warnAboutLeftovers() {
 				g.settingsFile(s), s)
 		}
 	}
+
 	for _, name := range g.inventory.APIAuthorities {
 		if !slices.Contains(g.target.APIAuthorities, name) {
 			g.Infof("WARNING: API_AUTHORITIES in %s doesn't include %s, so requests through that load balancer will be rejected", g.target.Path, name)
 		}
 	}
-	first, _ := g.inventory.Node("n1")
-	next, _ := g.target.Node("n1")
-	keepsAddress := slices.Contains(next.Addresses(), first.Public) && next.Ports.API == first.Ports.API
-	if isLocal(first) && !keepsAddress {
+
+	currentN1, _ := g.inventory.Node("n1")
+	targetN1, _ := g.target.Node("n1")
+	keepsAddress := slices.Contains(targetN1.Addresses(), currentN1.Public) && targetN1.Ports.API == currentN1.Ports.API
+	if isLocal(currentN1) && !keepsAddress {
 		g.Infof("WARNING: no node will remain at %s. Update this address in your webhook senders. Users who are offline during the "+
 			"move will also need to update their profiles.",
-			first.APIURL())
+			currentN1.APIURL())
 	}
 }
 
+// moveAll installs unibus on the new hosts, and then moves the nodes there one at a time. After each move, it waits
+// until the node has copied all data.
 func (g *growth) moveAll(ctx context.Context, lock remote.Lock) error {
 	if err := g.stage(ctx); err != nil {
 		return err
 	}
-	for _, h := range g.hosts { // an earlier run may have ended in the middle of a move
+
+	// An earlier run may have been interrupted in the middle of a move, so repeat the switch for nodes that are no
+	// longer local.
+	for _, h := range g.hosts {
 		if n, _ := g.inventory.Node(h.Name); !isLocal(n) {
 			if err := g.switchOver(ctx, lock, h); err != nil {
 				return g.withResumeHint(err, h)
 			}
 		}
 	}
-	if err := g.waitForGate(ctx, 0, g.hosts); err != nil {
+
+	if err := g.waitUntilReady(ctx, 0 /* stallTimeout */, g.hosts); err != nil {
 		return bus.E(bus.CodeOf(err), "cannot move a node while the cluster is not healthy: %w", err).
 			WithHint("%s", g.withDir("unibusctl local status"))
 	}
+
 	for i, h := range g.hosts {
 		if g.hasMoved(h) {
 			continue
 		}
-		if err := g.checkNoSingleReplicas(ctx); err != nil { // programs go on creating streams
+		if err := g.checkNoSingleReplicas(ctx); err != nil { // applications may have created streams since the last check
 			return err
 		}
+
 		began := g.Now()
 		g.Infof("%s: moving to %s", h.Name, h.SSH)
 		err := g.switchOver(ctx, lock, h)
 		if err == nil {
-			err = g.waitForGate(ctx, rollout.NewNodeTimeout, g.hosts[i+1:])
+			err = g.waitUntilReady(ctx, rollout.NewNodeTimeout, g.hosts[i+1:])
 		}
 		if err != nil {
 			return g.withResumeHint(err, h)
@@ -309,57 +340,68 @@ func (g *growth) withResumeHint(err error, h *remote.Host) error {
 		WithHint("check that the machines reach each other's ports, read journalctl -u 'unibus-*' on %s, and repeat the command", h.SSH)}
 }
 
-// stage installs programs and configuration on all machines. It starts nothing.
+// stage copies the cluster's keys beside the target inventory, issues certificates for the new hosts, and installs
+// binaries and configuration on them. It starts nothing.
 func (g *growth) stage(ctx context.Context) error {
-	if err := gitguard.Protect(g.Inventory, gitguard.Secrets{Made: []string{g.inHome("secrets"), g.inHome("pki")}}); err != nil {
+	// Keep the keys out of Git.
+	if err := gitguard.Protect(g.Inventory, gitguard.Secrets{Made: []string{g.targetPath("secrets"), g.targetPath("pki")}}); err != nil {
 		return err
 	}
 	if err := g.copyKeys(); err != nil {
 		return err
 	}
+
 	for _, n := range g.target.Nodes {
-		if _, err := g.homePKI().Ensure(g.issuer(), g.target, n); err != nil {
+		if _, err := g.targetPKI().Ensure(g.issuer(), g.target, n); err != nil {
 			return err
 		}
 	}
+
 	g.Infof("Installing binaries and configuration on the three hosts ...")
-	silent := *g.Console // its diff and its next steps are those of a new cluster
+
+	// Suppress Stage's output, because its diff and next steps are meant for a new cluster.
+	silent := *g.Console
 	silent.Out = term.NewScreen(io.Discard)
 	silent.Quiet = true
 	silent.JSON = true
 	return deploy.Stage(ctx, &silent, deploy.Options{Inventory: g.Inventory, SSHConfig: g.SSHConfig},
-		deploy.Sources{Secrets: g.inHome("secrets"), PKI: string(g.homePKI()), Bin: g.Bin, Units: g.Units})
+		deploy.Sources{Secrets: g.targetPath("secrets"), PKI: string(g.targetPKI()), Bin: g.Bin, Units: g.Units})
 }
 
-// switchOver stops the local node, and only then starts its successor: two servers must never have the same name.
+// switchOver stops the local node, and then starts its replacement on host h. The order matters, because two servers
+// must never run with the same name.
 func (g *growth) switchOver(ctx context.Context, lock remote.Lock, h *remote.Host) error {
 	row := h.Node
-	row.Private = g.target.RouteHost(h.Node) // the local inventory routes over private addresses
+	row.Private = g.target.RouteHost(h.Node) // the local inventory uses private addresses for routes
 	if err := g.retireAsOwner(row); err != nil {
 		return err
 	}
 	if err := g.loadInventory(); err != nil {
 		return err
 	}
+
 	_, err := lock.On(h).Change(ctx, "start")
 	return err
 }
 
-// retireAsOwner runs Retire in a process of the directory's owner, because root grows the cluster of the service. An interrupt
-// does not reach that process.
+// retireAsOwner stops the local node that successor replaces, by running Retire in a child process. That process runs
+// as the owner of the cluster's directory, because root may be moving a service user's cluster. It is detached, so an
+// interrupt doesn't reach it.
 func (g *growth) retireAsOwner(successor inventory.Node) error {
 	self, err := os.Executable()
 	if err != nil {
 		return err
 	}
-	dir, err := os.Stat(g.Dir)
+	dirInfo, err := os.Stat(g.Dir)
 	if err != nil {
 		return err
 	}
+
 	cmd := exec.Command(self, "local", "node", "--quiet", "--dir", g.Dir, "retire", successor.Name, formatRow(successor))
 	cmd.Env = []string{"PATH=" + g.Getenv("PATH")}
 	cmd.Dir = g.Dir
-	detachAsOwner(cmd, dir)
+	detachAsOwner(cmd, dirInfo)
+
 	if output, err := cmd.CombinedOutput(); err != nil {
 		problem, _, _ := strings.Cut(string(output), "\n")
 		return bus.E(bus.Internal, "cannot stop the local node %s: %w: %s",
@@ -368,42 +410,51 @@ func (g *growth) retireAsOwner(successor inventory.Node) error {
 	return nil
 }
 
-// waitForGate waits until all three nodes, wherever they are now, have all data. See rollout.Options for stallTimeout.
-// A stream with only one complete copy is an error as long as one of the next nodes has yet to be stopped for its move.
-func (g *growth) waitForGate(ctx context.Context, stallTimeout time.Duration, next []*remote.Host) error {
+// waitUntilReady runs the readiness check until all three nodes, local or moved, have all data. A stream with only one
+// complete replica is an error as long as a node in remaining has yet to be stopped for its move. See rollout.Options
+// for stallTimeout.
+func (g *growth) waitUntilReady(ctx context.Context, stallTimeout time.Duration, remaining []*remote.Host) error {
 	_, err := rollout.WaitHealthy(ctx, g.Console, rollout.Options{
 		Inventory: g.inventory.Path, GateTimeout: g.Timeout, StallTimeout: stallTimeout, Live: g.Live, WaitsForAccounts: true,
-		IgnoresIncomplete: g.IgnoresIncomplete || !slices.ContainsFunc(next, func(h *remote.Host) bool { return !g.hasMoved(h) }),
-		Endpoints:         nodes.Reach{CA: g.homeCAFile(), OpsSeed: g.inHome("secrets", "ops.nk"), SysSeed: g.inHome("secrets", "sys.nk")},
+		IgnoresIncomplete: g.IgnoresIncomplete || !slices.ContainsFunc(remaining, func(h *remote.Host) bool { return !g.hasMoved(h) }),
+		Endpoints:         nodes.Reach{CA: g.targetCAFile(), OpsSeed: g.targetPath("secrets", "ops.nk"), SysSeed: g.targetPath("secrets", "sys.nk")},
 	})
 	return err
 }
 
-// Retire stops a node permanently, and makes the remaining ones connect to its successor, whose row of the inventory is given.
-// The node's store stays on the disk.
+// Retire stops a local node permanently, and makes the remaining nodes connect to its replacement on another host. row
+// is the replacement's line for the inventory. The node's store stays on disk.
 func (c *Cluster) Retire(ctx context.Context, node, row string) error {
 	return c.withLock(ctx, func() error {
 		if c.inventory == nil {
 			return c.noClusterError()
 		}
+
 		i := slices.IndexFunc(c.inventory.Nodes, func(n inventory.Node) bool { return n.Name == node })
 		if i < 0 || !strings.HasPrefix(row, node+" ssh=") {
 			return term.Usagef("%s is not a valid inventory row for the node that replaces %s", term.Quote(row), term.Quote(node))
 		}
+
+		// Update the inventory first, so that nothing starts the node again.
 		old := c.inventory.Nodes[i]
-		before := formatRows(c.inventory.Nodes)
-		rows := slices.Clone(before)
+		oldRows := formatRows(c.inventory.Nodes)
+		rows := slices.Clone(oldRows)
 		rows[i] = row
-		if err := c.writeRows(rows); err != nil { // first, so that nothing starts the node again
+		if err := c.writeRows(rows); err != nil {
 			return err
 		}
+
 		if err := c.stop(ctx, nodeKeys(node)); err != nil {
 			return err
 		}
+
+		// If something still answers on the node's monitoring port, the node may still be running, so undo the
+		// inventory change.
 		if isLocal(old) && tryConnect(ctx, net.JoinHostPort(loopback, strconv.Itoa(old.Ports.Monitor))) == nil {
 			return errors.Join(bus.E(bus.Conflict, "port %d of node %s is still in use by an unknown process (one not recorded in %s)",
-				old.Ports.Monitor, node, c.path(stateFile)), c.writeRows(before))
+				old.Ports.Monitor, node, c.path(stateFile)), c.writeRows(oldRows))
 		}
+
 		if err := c.reloadRoutes(); err != nil {
 			return err
 		}
@@ -411,13 +462,14 @@ func (c *Cluster) Retire(ctx context.Context, node, row string) error {
 	})
 }
 
-// reloadRoutes renders the configuration again, and makes the servers load it. Services that were current stay so, because they
-// load all that a move changes.
+// reloadRoutes regenerates the configuration after a node has moved, and makes the local servers reload it. Services
+// that were up to date still count as such, because they pick up everything that a move changes without a restart.
 func (c *Cluster) reloadRoutes() error {
-	before, err := c.digests()
+	digestsBefore, err := c.digests()
 	if err != nil {
 		return err
 	}
+
 	if err := c.configure(); err != nil {
 		return err
 	}
@@ -426,19 +478,21 @@ func (c *Cluster) reloadRoutes() error {
 			return err
 		}
 	}
-	return c.keepCurrent(before)
+
+	return c.markStillUpToDate(digestsBefore)
 }
 
-// keepCurrent updates the recorded digest of each process that was up to date, because it has loaded all changes since then.
-// before holds the digests from before these changes.
-func (c *Cluster) keepCurrent(before map[string]string) error {
-	after, err := c.digests()
+// markStillUpToDate updates the recorded configuration digests after a change that the processes picked up without a
+// restart, so that the next Up doesn't restart them. Only processes that matched digestsBefore are updated.
+func (c *Cluster) markStillUpToDate(digestsBefore map[string]string) error {
+	digestsNow, err := c.digests()
 	if err != nil {
 		return err
 	}
+
 	for key, p := range c.state.Processes {
-		if p.Digest == before[key] {
-			p.Digest = after[key]
+		if p.Digest == digestsBefore[key] {
+			p.Digest = digestsNow[key]
 			c.state.Processes[key] = p
 		}
 	}

@@ -34,8 +34,8 @@ func TestOnlyARefusalProvesAStop(t *testing.T) {
 }
 
 func TestOnlyOneNodeStartsEmpty(t *testing.T) {
-	must(t, checkOneEmpty([]string{"n3"}))
-	if checkOneEmpty([]string{"n3", "n2"}) == nil {
+	must(t, checkAtMostOneEmpty([]string{"n3"}))
+	if checkAtMostOneEmpty([]string{"n3", "n2"}) == nil {
 		t.Error("two nodes may start without data")
 	}
 }

@@ -15,99 +15,109 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-func (g *growth) inHome(names ...string) string {
-	return filepath.Join(append([]string{g.home}, names...)...)
+func (g *growth) targetPath(names ...string) string {
+	return filepath.Join(append([]string{g.targetDir}, names...)...)
 }
 
-func (g *growth) homePKI() pki.Dir { return pki.Dir(g.inHome("pki")) }
+func (g *growth) targetPKI() pki.Dir { return pki.Dir(g.targetPath("pki")) }
 
-func (g *growth) homeCAFile() string { return g.homePKI().CACert(pki.ClientCA) }
+func (g *growth) targetCAFile() string { return g.targetPKI().CACert(pki.ClientCA) }
 
-// adminFiles maps the names beside the new inventory to the admin's files in the cluster's directory. Files that the profile has
-// elsewhere stay there.
+// adminFiles determines which of the admin's key files must be copied beside the target inventory. files maps each new
+// name to the file's path within the cluster's directory, and p is the admin's profile with the new paths. Files
+// outside the cluster's directory stay where they are.
 func (g *growth) adminFiles() (p client.Profile, files map[string]string, err error) {
 	if p, err = client.OpenProfile(g.Getenv, g.Dir); err != nil {
 		return p, nil, err
 	}
-	trust := p.Trust
-	if trust == "" {
-		trust = p.Identity + ".trust"
+
+	trustFile := p.Trust
+	if trustFile == "" {
+		trustFile = p.Identity + ".trust"
 	}
+
 	files = map[string]string{}
 	if rel, err := filepath.Rel(g.Dir, p.Identity); err == nil && filepath.IsLocal(rel) {
 		files["admin.nk"] = rel
-		p.Identity = g.inHome("admin.nk")
+		p.Identity = g.targetPath("admin.nk")
 	}
-	if rel, err := filepath.Rel(g.Dir, trust); err == nil && filepath.IsLocal(rel) {
+	if rel, err := filepath.Rel(g.Dir, trustFile); err == nil && filepath.IsLocal(rel) {
 		files["admin.nk.trust"] = rel
-		p.Trust = g.inHome("admin.nk.trust")
+		p.Trust = g.targetPath("admin.nk.trust")
 	}
 	return p, files, nil
 }
 
-// checkHome returns an error if the directory of the new inventory has keys of another cluster.
-func (g *growth) checkHome() error {
-	// Root may read the directory of the service. Through an os.Root, a link there cannot lead to root's own files.
+// checkTargetDir returns an error if the target inventory's directory already holds the keys of another cluster.
+func (g *growth) checkTargetDir() error {
+	// Root may be reading a service user's directory. With an os.Root, a link there can't lead to root's own files.
 	dir, err := os.OpenRoot(g.Dir)
 	if err != nil {
 		return err
 	}
 	defer dir.Close() //nolint:errcheck // nothing was written
-	_, admin, err := g.adminFiles()
+
+	_, adminFiles, err := g.adminFiles()
 	if err != nil {
 		return err
 	}
+
+	// For each entry that exists in the target directory, compare one file with the local cluster's original.
 	for _, check := range []struct{ entry, copied, original string }{
 		{"secrets", "secrets/issuer.nk", "secrets/issuer.nk"},
 		{"pki", "pki/client-ca.crt", "pki/client-ca.crt"},
-		{"admin.nk", "admin.nk", admin["admin.nk"]},
+		{"admin.nk", "admin.nk", adminFiles["admin.nk"]},
 	} {
-		if check.original == "" || !term.Exists(g.inHome(check.entry)) {
+		if check.original == "" || !term.Exists(g.targetPath(check.entry)) {
 			continue
 		}
 		original, err := dir.ReadFile(check.original)
 		if err != nil {
 			return err
 		}
-		if copied, _ := os.ReadFile(g.inHome(check.copied)); !bytes.Equal(copied, original) {
+		if copied, _ := os.ReadFile(g.targetPath(check.copied)); !bytes.Equal(copied, original) {
 			return bus.E(bus.Conflict, "cannot copy the cluster's keys: %s already exists and does not belong to the cluster in %s, "+
 				"so it is left alone",
-				g.inHome(check.entry), g.Dir).
+				g.targetPath(check.entry), g.Dir).
 				WithHint("put the inventory into an empty directory: the keys of the cluster are copied there")
 		}
 	}
 	return nil
 }
 
-// copyKeys puts beside the new inventory what an operator of a deployed cluster keeps there. It replaces no file.
+// copyKeys copies the cluster's secrets, CAs, admin key and nats.conf beside the target inventory, where the operator
+// of a deployed cluster keeps them. It doesn't replace existing files.
 func (g *growth) copyKeys() error {
 	dir, err := os.OpenRoot(g.Dir)
 	if err != nil {
 		return err
 	}
 	defer dir.Close() //nolint:errcheck // nothing was written
+
 	for _, name := range []string{"secrets", "pki"} {
-		if err := createDirOnce(g.inHome(name), func(to string) error { return copyFiles(dir, name, to) }); err != nil {
+		if err := createDirOnce(g.targetPath(name), func(to string) error { return copyFiles(dir, name, to) }); err != nil {
 			return err
 		}
 	}
+
 	_, files, err := g.adminFiles()
 	if err != nil {
 		return err
 	}
 	files[nodeconf.CommonFile] = nodeconf.CommonFile
 	for name, from := range files {
-		if term.Exists(g.inHome(name)) {
+		if term.Exists(g.targetPath(name)) {
 			continue
 		}
-		if err := copyFile(dir, from, g.inHome(name)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		if err := copyFile(dir, from, g.targetPath(name)); err != nil && !errors.Is(err, fs.ErrNotExist) { // the trust file and nats.conf are optional
 			return err
 		}
 	}
 	return nil
 }
 
-// copyFiles copies the files of a directory, but not its subdirectories: the nodes need certificates for their new addresses.
+// copyFiles creates the directory to, and copies the files of the directory from into it. It skips subdirectories,
+// which hold node certificates, because the nodes need new ones for their new addresses.
 func copyFiles(root *os.Root, from, to string) error {
 	entries, err := fs.ReadDir(root.FS(), from)
 	if err != nil {
@@ -116,6 +126,7 @@ func copyFiles(root *os.Root, from, to string) error {
 	if err := os.Mkdir(to, 0o700); err != nil {
 		return err
 	}
+
 	for _, e := range entries {
 		if e.IsDir() {
 			continue
@@ -127,6 +138,7 @@ func copyFiles(root *os.Root, from, to string) error {
 	return nil
 }
 
+// copyFile copies a file within root to the new file to. The copy keeps the original's permissions, limited to 0644.
 func copyFile(root *os.Root, from, to string) error {
 	info, err := root.Stat(from)
 	if err != nil {
@@ -136,36 +148,40 @@ func copyFile(root *os.Root, from, to string) error {
 	if err != nil {
 		return err
 	}
-	return term.WriteFile(to, data, info.Mode().Perm()&0o644, false)
+	return term.WriteFile(to, data, info.Mode().Perm()&0o644, false /* force */)
 }
 
-// saveOperatorProfile saves a profile for the grown cluster that needs nothing of the local directory, as "admin" or else
-// "admin-2" and so on. It selects that profile, unless one of another cluster or user is selected.
+// saveOperatorProfile saves a unibusctl profile for the moved cluster that doesn't depend on the local directory, and
+// returns its name: "admin" or, if that is taken, "admin-2" and so on. It selects that profile, unless one for another
+// cluster or user is selected.
 func (g *growth) saveOperatorProfile() (name string, err error) {
-	earlier, _, err := g.adminFiles()
+	adminProfile, _, err := g.adminFiles()
 	if err != nil {
 		return "", err
 	}
-	reach := nodes.Reach{}.ForInventory(g.target)
+
+	endpoints := nodes.Reach{}.ForInventory(g.target)
 	p := client.Profile{
-		APIURLs: reach.API, NATSURLs: reach.NATS, CA: g.homeCAFile(), OpsSeed: g.inHome("secrets", "ops.nk"),
-		Identity: earlier.Identity, Trust: earlier.Trust,
+		APIURLs: endpoints.API, NATSURLs: endpoints.NATS, CA: g.targetCAFile(), OpsSeed: g.targetPath("secrets", "ops.nk"),
+		Identity: adminProfile.Identity, Trust: adminProfile.Trust,
 	}
+
 	for n := 1; ; n++ {
 		p.Name = numberedName("admin", n)
 		if p.Dir, err = client.ProfileDir(g.Getenv, p.Name); err != nil {
 			return "", err
 		}
-		if there, err := client.OpenProfile(g.Getenv, p.Dir); err == nil && there.Identity == p.Identity && there.CA == p.CA {
-			break // of an earlier run
+		if existing, err := client.OpenProfile(g.Getenv, p.Dir); err == nil && existing.Identity == p.Identity && existing.CA == p.CA {
+			break // an earlier run saved it
 		}
-		if _, err := os.Lstat(p.Dir); err != nil {
+		if _, err := os.Lstat(p.Dir); err != nil { // the name is free
 			if err := p.Save(); err != nil {
 				return "", err
 			}
 			break
 		}
 	}
+
 	selected := client.SelectedProfile(g.Getenv)
 	if selected == "" || term.IsSameFile(filepath.Join(filepath.Dir(p.Dir), selected), g.Dir) {
 		return p.Name, client.SelectProfile(g.Getenv, p.Name)

@@ -24,15 +24,15 @@ import (
 const (
 	healthyTimeout = 3 * time.Minute // the services themselves wait up to 120 s for their streams
 	probeTimeout   = 2 * time.Second // a paused process never responds
-	// quietWait is how long the reasons why a starting cluster is not healthy yet are left to --verbose. They read like faults, but
-	// are normal during a first start.
+	// quietWait is how long the reasons why a starting cluster isn't healthy yet are shown only with --verbose. They
+	// look like failures, but are normal during a first start.
 	quietWait = 60 * time.Second
 
 	stateHealthy    = "healthy"
 	stateNotRunning = "not running"
 )
 
-// Status is the state of all processes on this machine.
+// Status is the state of all processes on this host.
 type Status struct {
 	Dir       string          `json:"dir"`
 	Healthy   bool            `json:"healthy"`
@@ -48,7 +48,8 @@ type ProcessStatus struct {
 	State   string `json:"state"` // "healthy", "not running", or the problem
 }
 
-// Status asks every process for its health. Unless all are healthy, it returns a bus.Unavailable error too.
+// Status checks the health of every local process. Unless all are healthy, it returns a bus.Unavailable error along
+// with the status.
 func (c *Cluster) Status(ctx context.Context) (Status, error) {
 	status := Status{Dir: c.Dir}
 	if err := cmp.Or(c.loadState(), c.loadInventory()); err != nil {
@@ -60,6 +61,7 @@ func (c *Cluster) Status(ctx context.Context) (Status, error) {
 	if len(c.localNodes()) == 0 {
 		return status, c.allMovedError()
 	}
+
 	status.Healthy = true
 	for _, n := range c.localNodes() {
 		rows, _ := nodes.MapConcurrently(services(), func(s service) (ProcessStatus, error) {
@@ -78,6 +80,7 @@ func (c *Cluster) Status(ctx context.Context) (Status, error) {
 		}
 		status.Processes = append(status.Processes, rows...)
 	}
+
 	switch {
 	case !status.Healthy && c.state.Supervisor.isAlive():
 		return status, bus.E(bus.Unavailable, "the cluster is not healthy").WithHint("read the logs in %s", c.path("*", "log"))
@@ -85,52 +88,55 @@ func (c *Cluster) Status(ctx context.Context) (Status, error) {
 		return status, bus.E(bus.Unavailable, "the cluster is stopped").WithHint("%s", c.withDir("unibusctl local up"))
 	case !status.Healthy:
 		return status, bus.E(bus.Unavailable, "the cluster is not healthy").WithHint("%s", c.withDir("unibusctl local up"))
-	case !term.Exists(c.path("profile.json")): // scripts wait for this command, and then act as the admin
+	case !term.Exists(c.path("profile.json")): // scripts wait for this command to succeed, and then need the admin's profile
 		status.Healthy = false
 		return status, bus.E(bus.Unavailable, "the cluster has not finished its first start").WithHint("%s", c.withDir("unibusctl local up"))
 	}
 	return status, nil
 }
 
-// waitHealthy waits until every service is healthy. It gives up at once if a process ends, unless the process is a server that its
-// own node has stopped. It holds the lock only while it looks at the processes.
+// waitHealthy waits until every local service is healthy. It fails immediately if a process exits, unless that is a
+// server that its own node has stopped. It holds the cluster's lock only while it inspects the processes.
 func (c *Cluster) waitHealthy(ctx context.Context) error {
 	timeout := cmp.Or(c.Timeout, healthyTimeout)
 	ctx, cancel := context.WithTimeoutCause(ctx, timeout, fmt.Errorf("the cluster is still not healthy after %s", timeout))
 	defer cancel()
+
 	began := c.Now()
-	reported := ""
-	var exited error
+	lastReported := ""
+	var exitErr error
 	err := poll(ctx, func() error {
 		err := c.withStateLock(ctx, func() error {
-			exited = cmp.Or(c.startReleased(), c.checkNoneExited())
+			exitErr = cmp.Or(c.startServicesLeftToSupervisor(), c.checkNoneExited())
 			return nil
 		})
-		if exited != nil {
-			return nil
+		if exitErr != nil {
+			return nil // stop polling; exitErr is returned below
 		}
 		if err == nil {
 			err = c.probeAll(ctx)
 		}
+
 		showsReasons := c.Verbose || c.Now().Sub(began) > quietWait
-		if showsReasons && err != nil && err.Error() != reported && ctx.Err() == nil {
-			reported = err.Error()
-			c.Infof("waiting for %s", reported)
+		if showsReasons && err != nil && err.Error() != lastReported && ctx.Err() == nil {
+			lastReported = err.Error()
+			c.Infof("waiting for %s", lastReported)
 		}
 		return err
 	})
 	if err != nil {
 		return bus.E(bus.Unavailable, "%w", err).WithHint("%s", c.withDir("unibusctl local status"))
 	}
-	return exited
+	return exitErr
 }
 
-// startReleased starts the services that another command has stopped and left for the supervisor to start. It does nothing unless
-// this process is the supervisor.
-func (c *Cluster) startReleased() error {
+// startServicesLeftToSupervisor starts the services that another command has stopped and left for the supervisor to
+// start. It does nothing unless this process is the supervisor.
+func (c *Cluster) startServicesLeftToSupervisor() error {
 	if c.state.Supervisor.PID != os.Getpid() || !c.state.Supervisor.isAlive() {
 		return nil
 	}
+
 	for _, s := range services() {
 		for _, n := range c.localNodes() {
 			if _, listed := c.state.Processes[processKey(n.Name, s)]; listed || c.isHaltedServer(n.Name, s) {
@@ -144,10 +150,13 @@ func (c *Cluster) startReleased() error {
 	return nil
 }
 
+// checkNoneExited returns an error if a local service has exited, other than a server that its own node has halted. It
+// also fails if the disk or clock check has kept more than one server from starting.
 func (c *Cluster) checkNoneExited() error {
-	if refusals := c.listRefusals(); len(refusals) > 1 { // the third node has no quorum
+	if refusals := c.listStartRefusals(); len(refusals) > 1 { // the remaining node has no quorum
 		return refusals[0]
 	}
+
 	for _, s := range services() {
 		for _, n := range c.localNodes() {
 			if log := c.logFile(n.Name, s); !c.isRunning(n.Name, s) && !c.isHaltedServer(n.Name, s) {
@@ -159,9 +168,11 @@ func (c *Cluster) checkNoneExited() error {
 	return nil
 }
 
+// probeAll returns an error for the first local service that isn't healthy. It skips nodes whose server was kept from
+// starting by the disk or clock check.
 func (c *Cluster) probeAll(ctx context.Context) error {
 	for _, n := range c.localNodes() {
-		if c.isRefused(n.Name) {
+		if c.wasStartRefused(n.Name) {
 			continue
 		}
 		for _, s := range services() {
@@ -173,7 +184,8 @@ func (c *Cluster) probeAll(ctx context.Context) error {
 	return nil
 }
 
-// probe returns nil if a service is healthy. It connects over loopback, because the public name may not lead back here.
+// probe returns nil if service s of node n is healthy. It connects over loopback, because the node's public name may
+// not resolve to this host.
 func (c *Cluster) probe(ctx context.Context, n inventory.Node, s service) error {
 	switch s {
 	case natsServer:
@@ -181,29 +193,34 @@ func (c *Cluster) probe(ctx context.Context, n inventory.Node, s service) error 
 	case authcallout:
 		return c.getHealth(ctx, loopbackURL("http", n.Ports.AuthcalloutAdmin)+"/readyz")
 	}
+
+	// The membership service's error may suggest commands that are meant for a deployed node.
 	if err := c.getHealth(ctx, loopbackURL("https", n.Ports.API)+"/healthz"); err != nil {
 		return errors.New(c.RewriteHint(n.Name, err.Error()))
 	}
 	return nil
 }
 
-// probeServer returns nil if a nats-server is healthy, whatever the streams of application accounts do.
+// probeServer returns nil if a node's nats-server is healthy, ignoring the streams of application accounts.
 func probeServer(ctx context.Context, n inventory.Node) error {
 	monitor, err := monitorOf(n)
 	if err != nil {
 		return err
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	err = monitor.Healthz(ctx)
-	if dial, ok := errors.AsType[*net.OpError](err); ok {
-		return dial
+	if netErr, ok := errors.AsType[*net.OpError](err); ok { // report only the network error
+		return netErr
 	}
 	return err
 }
 
+// getHealth requests a service's health endpoint, and returns nil if the status is 200. Otherwise, the error gives the
+// reason from the response.
 func (c *Cluster) getHealth(ctx context.Context, url string) error {
-	trust, err := sys.TLSConfig(c.caFile())
+	tlsConfig, err := sys.TLSConfig(c.caFile())
 	if err != nil {
 		return err
 	}
@@ -211,19 +228,22 @@ func (c *Cluster) getHealth(ctx context.Context, url string) error {
 	if err != nil {
 		return err
 	}
-	probe := &http.Client{Timeout: probeTimeout, Transport: &http.Transport{TLSClientConfig: trust, DisableKeepAlives: true}}
-	resp, err := probe.Do(req)
+
+	httpClient := &http.Client{Timeout: probeTimeout, Transport: &http.Transport{TLSClientConfig: tlsConfig, DisableKeepAlives: true}}
+	resp, err := httpClient.Do(req)
 	if err != nil {
-		if dial, ok := errors.AsType[*net.OpError](err); ok {
-			return dial
+		if netErr, ok := errors.AsType[*net.OpError](err); ok { // report only the network error
+			return netErr
 		}
 		return err
 	}
 	defer resp.Body.Close() //nolint:errcheck // nothing was written
+
 	if resp.StatusCode == http.StatusOK {
 		return nil
 	}
-	body, _ := io.ReadAll(io.LimitReader(resp.Body, 64<<10)) // the status says enough
+
+	body, _ := io.ReadAll(io.LimitReader(resp.Body, 64<<10)) // if the body can't be read, the status code is enough
 	var health struct{ Error string }
 	if json.Unmarshal(body, &health) == nil && health.Error != "" {
 		return errors.New(health.Error)

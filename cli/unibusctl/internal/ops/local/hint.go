@@ -11,7 +11,8 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// Find returns the cluster in dir, or nil unless dir holds one whose nodes are all on this machine.
+// Find returns the local cluster in dir. It returns nil if dir holds no readable cluster, or if any of its nodes has
+// moved to another host.
 func Find(console *term.Console, dir string) *Cluster {
 	if dir == "" || !term.Exists(filepath.Join(dir, stateFile)) {
 		return nil
@@ -19,6 +20,7 @@ func Find(console *term.Console, dir string) *Cluster {
 	if target, err := filepath.EvalSymlinks(dir); err == nil { // the profile "local" is a link
 		dir = target
 	}
+
 	c, err := Open(console, Options{Dir: dir})
 	if err != nil || c.loadState() != nil || c.loadInventory() != nil || c.inventory == nil || len(c.localNodes()) < len(c.inventory.Nodes) {
 		return nil
@@ -31,7 +33,7 @@ func (c *Cluster) InventoryFile() string { return c.path(inventory.FileName) }
 
 // StartCommand returns the command to suggest when a node is down.
 func (c *Cluster) StartCommand() string {
-	if c.state.Supervisor.isAlive() { // it restarts processes by itself, and up would be refused
+	if c.state.Supervisor.isAlive() { // the supervisor restarts processes itself, and local up would be rejected
 		return string(c.withDir("unibusctl local status"))
 	}
 	return string(c.withDir("unibusctl local up"))
@@ -39,10 +41,10 @@ func (c *Cluster) StartCommand() string {
 
 var (
 	namedNodePattern = regexp.MustCompile(`\bon (n\d)\b`)
-	// placePattern matches the words that say on which machine to run a command.
-	placePattern   = regexp.MustCompile(`^on n\d: |, on (?:n\d|the node|that node|each node)($|[;:])`)
-	unitPattern    = regexp.MustCompile(`unibus-(nats|membership|authcallout|store)\b`)
-	commandPattern = regexp.MustCompile(strings.Join([]string{
+	// hostPhrasePattern matches the phrase that says on which host to run a command.
+	hostPhrasePattern = regexp.MustCompile(`^on n\d: |, on (?:n\d|the node|that node|each node)($|[;:])`)
+	unitPattern       = regexp.MustCompile(`unibus-(nats|membership|authcallout|store)\b`)
+	commandPattern    = regexp.MustCompile(strings.Join([]string{
 		`systemctl (?:status|start|stop|restart)(?: unibus-(?:nats|membership|authcallout|store)\b| unibus\.target)+`,
 		`journalctl(?: -u unibus-(?:nats|membership|authcallout|store)\b)+(?: -n \d+| \|)?`,
 		`(?:runuser -u unibus-nats -- )?\S*unibus-membership store [a-z-]+(?: --dir)?`,
@@ -58,9 +60,9 @@ var (
 	}, "|"))
 )
 
-// RewriteHint replaces the commands in a text that are meant for a deployed node, which has systemd units and its own
-// machine, with commands that do the same in a local cluster. The services write such texts, and do not know how they were
-// started. node is the node that the text is about; any other value means that it is not known.
+// RewriteHint adapts a message from a service to a local cluster. The services don't know how they were started, so
+// they suggest commands for a deployed node, such as systemctl. RewriteHint replaces those with local equivalents. node
+// is the node that the message is about; any value that isn't a local node's name means unknown.
 func (c *Cluster) RewriteHint(node, text string) string {
 	if m := namedNodePattern.FindStringSubmatch(text); m != nil {
 		node = m[1]
@@ -68,60 +70,67 @@ func (c *Cluster) RewriteHint(node, text string) string {
 	if _, err := c.localNode(node); err != nil {
 		node = ""
 	}
-	isSequence := strings.Contains(text, "systemctl stop ")
-	return commandPattern.ReplaceAllStringFunc(placePattern.ReplaceAllString(text, "$1"), func(command string) string {
-		if isSequence && strings.HasPrefix(command, "systemctl start ") { // the stop becomes local down, which also ends the supervisor
+
+	stopsFirst := strings.Contains(text, "systemctl stop ")
+	return commandPattern.ReplaceAllStringFunc(hostPhrasePattern.ReplaceAllString(text, "$1"), func(command string) string {
+		// A preceding "systemctl stop" becomes "local down", which also stops the supervisor, so only "local up" can
+		// follow it.
+		if stopsFirst && strings.HasPrefix(command, "systemctl start ") {
 			return string(c.withDir("unibusctl local up"))
 		}
 		return c.rewriteCommand(node, command)
 	})
 }
 
-// rewriteCommand rewrites one match of commandPattern. node may be empty.
+// rewriteCommand converts a command or path meant for a deployed node (one match of commandPattern) to its equivalent
+// in the local cluster. If node is empty, commands that need a node use the first one.
 func (c *Cluster) rewriteCommand(node, command string) string {
-	is := func(prefix string) bool { return strings.HasPrefix(command, prefix) }
-	someNode := node
+	startsWith := func(prefix string) bool { return strings.HasPrefix(command, prefix) }
+	targetNode := node
 	if node == "" {
-		someNode = c.localNodes()[0].Name
+		targetNode = c.localNodes()[0].Name
 	}
+
 	switch {
-	case is("systemctl status"):
+	case startsWith("systemctl status"):
 		return string(c.withDir("unibusctl local status"))
-	case is("systemctl stop"):
+	case startsWith("systemctl stop"):
 		return string(c.withDir("unibusctl local down"))
-	case is("systemctl restart"):
-		return string(c.withDir(bus.Command("unibusctl local restart %s", someNode)))
-	case is("systemctl start"), is("unibusctl"): // up renews certificates, and applies programs and configuration
+	case startsWith("systemctl restart"):
+		return string(c.withDir(bus.Command("unibusctl local restart %s", targetNode)))
+	case startsWith("systemctl start"), startsWith("unibusctl"): // local up renews certificates, and applies new binaries and configuration
 		return c.StartCommand()
-	case is("journalctl"):
+	case startsWith("journalctl"):
 		return c.logCommand(node, command)
-	case is("; unibusctl deploy plan"): // up keeps the configuration current
+	case startsWith("; unibusctl deploy plan"): // not needed: local up keeps the configuration up to date
 		return ""
-	case is("nats"):
+	case startsWith("nats"):
 		key := strings.TrimPrefix(command, "nats --context unibus-")
 		return bus.Command("nats --server %s --tlsca %s --nkey %s", strings.Join(nodes.Reach{}.ForInventory(c.inventory).NATS, ","),
 			c.caFile(), c.seedFile(key))
-	case is("--dir pki"):
+	case startsWith("--dir pki"):
 		return bus.Command("--dir %s --inventory %s", string(c.pki()), c.InventoryFile())
-	case is(" " + c.Dir), strings.HasSuffix(command, " --dir"): // the text has been rewritten before
+	case startsWith(" " + c.Dir), strings.HasSuffix(command, " --dir"): // the text has already been rewritten
 		return command
-	case is("df"): // the directory of the store's report
+	case startsWith("df"): // locally, the store's report is in the cluster's directory rather than /run
 		return bus.Command("df -h %s", c.Dir) + strings.TrimPrefix(command, "df -h /run")
-	case is(" /"):
+	case startsWith(" /"): // a path on the node, possibly followed by punctuation
 		path := strings.TrimRight(command, " ,;:")
-		inNode := strings.NewReplacer(" /var/lib/unibus", "state", " /etc/unibus", "etc").Replace(path)
-		return " " + bus.ShellQuote(c.path(someNode, inNode)) + command[len(path):]
+		localPath := strings.NewReplacer(" /var/lib/unibus", "state", " /etc/unibus", "etc").Replace(path)
+		return " " + bus.ShellQuote(c.path(targetNode, localPath)) + command[len(path):]
 	}
+
+	// The only other match is "unibus-membership store VERB".
 	program := "unibus-membership"
 	if c.findPrograms() == nil {
 		program = c.programs[membership]
 	}
 	verb := command[strings.LastIndex(command, " ")+1:]
-	return bus.Command("%s store %s %s", program, verb, []string{"--dir", c.storeDir(someNode)})
+	return bus.Command("%s store %s %s", program, verb, []string{"--dir", c.storeDir(targetNode)})
 }
 
-// logCommand returns the command that shows the logs which a call of journalctl asks for: the logs of
-// node, or of all nodes.
+// logCommand converts a journalctl command line into a command that shows the equivalent local log files: those of
+// node, or of all nodes if node is empty.
 func (c *Cluster) logCommand(node, journalctl string) string {
 	var files []string
 	for _, unit := range unitPattern.FindAllStringSubmatch(journalctl, -1) {
@@ -131,6 +140,7 @@ func (c *Cluster) logCommand(node, journalctl string) string {
 			}
 		}
 	}
+
 	if strings.HasSuffix(journalctl, "|") {
 		return bus.Command("cat %s |", files)
 	}

@@ -143,7 +143,7 @@ func TestGrowRefusesAnUnfitInventory(t *testing.T) {
 		if tt.file != "" {
 			must(t, os.Mkdir(filepath.Join(dir, tt.file), 0o700))
 		}
-		_, err := c.planGrowth(GrowOptions{Inventory: inventory})
+		_, err := c.newGrowth(GrowOptions{Inventory: inventory})
 		if (err == nil) != (tt.want == "") || (err != nil && !strings.Contains(err.Error(), tt.want)) {
 			t.Errorf("%+v: %v", tt, err)
 		}
@@ -157,8 +157,8 @@ func TestGrowFollowsNoLinkOutOfTheDirectory(t *testing.T) {
 	outside := filepath.Join(t.TempDir(), "private")
 	must(t, os.WriteFile(outside, []byte("private"), 0o600))
 	must(t, os.Symlink(outside, c.path("nats.conf")))
-	g := &growth{Cluster: c, home: t.TempDir()}
-	if err := g.copyKeys(); err == nil || term.Exists(g.inHome("nats.conf")) {
+	g := &growth{Cluster: c, targetDir: t.TempDir()}
+	if err := g.copyKeys(); err == nil || term.Exists(g.targetPath("nats.conf")) {
 		t.Errorf("the link was followed: %v", err)
 	}
 }

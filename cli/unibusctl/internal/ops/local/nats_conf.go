@@ -133,7 +133,7 @@ func (c *Cluster) rollOutConf(ctx context.Context) error {
 func (c *Cluster) confirmConf(ctx context.Context, names ...string) (err error) {
 	cause := c.waitHealthy(ctx)
 	if cause == nil {
-		for _, node := range slices.DeleteFunc(names, c.isRefused) {
+		for _, node := range slices.DeleteFunc(names, c.wasStartRefused) {
 			err = errors.Join(err, c.saveWorkingConf(node))
 		}
 		return err

@@ -28,11 +28,11 @@ func (c *Cluster) start(node string, s service) error {
 	}
 	if s == natsServer {
 		c.checkStore(node)
-		if isAdmitted, err := c.admitStore(node); !isAdmitted {
+		if isAdmitted, err := c.checkServerMayStart(node); !isAdmitted {
 			return err
 		}
 		delete(c.state.Guards, node) // that of the former server may still be ending
-	} else if c.lacksGuard(node) { // an earlier release has started the server
+	} else if c.needsStoreGuard(node) { // an earlier release has started the server
 		_ = c.runStoreCommand(node, "admit") // only to note the store's mount
 	}
 	p, err := c.launchRecorded(node, s, cmd, digest)
@@ -40,7 +40,7 @@ func (c *Cluster) start(node string, s service) error {
 		return err
 	}
 	c.detailf("start %-14s pid %d", processKey(node, s), p.PID) // not earlier: a closed pipe ends the command here
-	c.guardStore(node)
+	c.startStoreGuard(node)
 	if s != authcallout {
 		c.watchStore(node)
 	}
@@ -127,7 +127,7 @@ func (c *Cluster) stop(ctx context.Context, keys []string) error {
 	err := errors.Join(c.terminate(ctx, others, stopTimeout), c.terminate(ctx, servers, stopTimeout))
 	for _, key := range servers {
 		if node, _, _ := strings.Cut(key, "/"); !c.isRunning(node, natsServer) {
-			c.waitForGuard(ctx, node)
+			c.waitForStoreGuardExit(ctx, node)
 			c.checkStore(node, "--thorough=0") // notes what the store holds, for the check before the next start
 		}
 	}
@@ -213,7 +213,7 @@ func (c *Cluster) Kill(ctx context.Context, node string) error {
 		}
 		c.stopWatch(node)
 		err := c.signalAndWait(ctx, keys, stopTimeout, syscall.SIGKILL)
-		c.waitForGuard(ctx, node)
+		c.waitForStoreGuardExit(ctx, node)
 		return errors.Join(err, c.writeDescription())
 	})
 }

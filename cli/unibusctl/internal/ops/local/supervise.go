@@ -65,7 +65,7 @@ func (c *Cluster) Supervise(ctx context.Context, o UpOptions, ready func(Started
 		if c.natsConfEdit.failure != nil {
 			c.Warn(c.natsConfEdit.failure)
 		}
-		for _, refusal := range c.listRefusals() { // the other nodes serve meanwhile
+		for _, refusal := range c.listStartRefusals() { // the other nodes serve meanwhile
 			c.Warn(refusal)
 		}
 		c.keepRunning(ctx)
@@ -166,8 +166,8 @@ func (c *Cluster) restartEnded(restarts map[string]*restart) (err error) {
 		if c.isRunning(n.Name, natsServer) && !c.state.Watchers[watcherKey(n.Name)].isAlive() && isDue(processKey(n.Name, storeCheck)) {
 			c.watchStore(n.Name)
 		}
-		if c.lacksGuard(n.Name) && isDue(processKey(n.Name, storeGuard)) {
-			c.guardStore(n.Name)
+		if c.needsStoreGuard(n.Name) && isDue(processKey(n.Name, storeGuard)) {
+			c.startStoreGuard(n.Name)
 		}
 	}
 	return err

@@ -57,7 +57,7 @@ func (c *Cluster) Up(ctx context.Context, o UpOptions) (started Started, err err
 		return err
 	})
 	started, err = c.completeUp(ctx, o, keys, err)
-	return started, cmp.Or(err, c.natsConfEdit.failure, cmp.Or(c.listRefusals()...))
+	return started, cmp.Or(err, c.natsConfEdit.failure, cmp.Or(c.listStartRefusals()...))
 }
 
 // prepareDir creates the cluster's directory, unless the cluster could not run there.
