@@ -182,7 +182,7 @@ func checkTargetHasAccounts(current, target *inventory.Inventory) error {
 		return bus.E(bus.Invalid, "the inventory %s and the local cluster differ in which accounts allow leaf nodes", target.Path).
 			WithHint("copy the lines that begin with ACCOUNT from %s", current.Path)
 	}
-	return checkSharesMove(current, target)
+	return checkTargetHasSameShares(current, target)
 }
 
 // checkNoSingleReplicas returns an error if a node that is still on this host has the only replica of a stream. The

@@ -53,10 +53,10 @@ func (c *Cluster) planDraft(ctx context.Context, d *inventoryedit.Draft) ([]appl
 	}
 
 	// An edit of nats.conf is applied only by local up, so leave it out.
-	if err := c.adoptRunningConfs(); err != nil {
+	if err := c.saveMissingWorkingConfs(); err != nil {
 		return nil, err
 	}
-	if len(c.outdatedConfs()) > 0 {
+	if len(c.outdatedWorkingConfs()) > 0 {
 		c.WarnAlways("this command does not apply your edit of nats.conf. To apply it: %s", c.withDir("unibusctl local up"))
 	}
 	changes = c.withoutNATSConfEdit(changes)
@@ -73,13 +73,13 @@ func (c *Cluster) planDraft(ctx context.Context, d *inventoryedit.Draft) ([]appl
 			changes = append(changes, edited)
 		}
 	}
-	return changes, c.confirmLeaves(ctx, inv)
+	return changes, c.confirmLeafChanges(ctx, inv)
 }
 
 // withoutNATSConfEdit removes a pending edit of nats.conf from changes. Commands that edit the inventory reload all
 // servers at once, so only Up applies such an edit.
 func (c *Cluster) withoutNATSConfEdit(changes []applied.Change) []applied.Change {
-	if len(c.outdatedConfs()) == 0 {
+	if len(c.outdatedWorkingConfs()) == 0 {
 		return changes
 	}
 	return slices.DeleteFunc(changes, isConfChange)

@@ -62,7 +62,7 @@ func (c *Cluster) configureWith(jetStreamConf []byte) error {
 		etc := c.path(n.Name, "etc")
 		files, err := nodeconf.Node{
 			Inventory: nodeconf.KeepSpace(c.inventory, jetStreamConf), Name: n.Name, Secrets: c.path("secrets"), PKI: c.pki(),
-			Etc: etc, State: c.path(n.Name, "state"), ListenHost: saved.Listen, Common: c.natsConfEdit.held[n.Name],
+			Etc: etc, State: c.path(n.Name, "state"), ListenHost: saved.Listen, Common: c.natsConfEdit.heldByNode[n.Name],
 		}.Files()
 		if err != nil {
 			return err

@@ -51,7 +51,7 @@ func (c *Cluster) Change(ctx context.Context, edit func(*inventoryedit.Draft) er
 			if err := c.applyDraft(ctx, draft); err != nil {
 				return err
 			}
-			return c.closeOutdatedLinks(ctx, changes)
+			return c.closeOutdatedLeafLinks(ctx, changes)
 		}
 		if err := c.applyAndAudit(ctx, changes, apply); err != nil {
 			return err
@@ -194,7 +194,7 @@ func (c *Cluster) saveAndRender(ctx context.Context, file *inventory.File) (err 
 
 	accountsBefore := c.renderedAccounts()
 	if err = c.configure(); err == nil {
-		err = cmp.Or(c.checkAccountRules(), c.checkServerAccepts(ctx), c.holdConf())
+		err = cmp.Or(c.checkAccountRules(), c.checkServerAccepts(ctx), c.holdBackConfEdit())
 	}
 	if err != nil {
 		c.inventory = previous

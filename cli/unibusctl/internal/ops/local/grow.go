@@ -440,11 +440,11 @@ func (c *Cluster) Retire(ctx context.Context, node, row string) error {
 		oldRows := formatRows(c.inventory.Nodes)
 		rows := slices.Clone(oldRows)
 		rows[i] = row
-		if err := c.writeRows(rows); err != nil {
+		if err := c.writeNodeRows(rows); err != nil {
 			return err
 		}
 
-		if err := c.stop(ctx, nodeKeys(node)); err != nil {
+		if err := c.stop(ctx, nodeProcessKeys(node)); err != nil {
 			return err
 		}
 
@@ -452,7 +452,7 @@ func (c *Cluster) Retire(ctx context.Context, node, row string) error {
 		// inventory change.
 		if isLocal(old) && tryConnect(ctx, net.JoinHostPort(loopback, strconv.Itoa(old.Ports.Monitor))) == nil {
 			return errors.Join(bus.E(bus.Conflict, "port %d of node %s is still in use by an unknown process (one not recorded in %s)",
-				old.Ports.Monitor, node, c.path(stateFile)), c.writeRows(oldRows))
+				old.Ports.Monitor, node, c.path(stateFile)), c.writeNodeRows(oldRows))
 		}
 
 		if err := c.reloadRoutes(); err != nil {

@@ -19,14 +19,16 @@ import (
 
 const (
 	loopback = "127.0.0.1"
-	// inventoryMark tells the inventory of a local cluster from that of a deployed one, which must never be rewritten.
+	// inventoryMark starts the inventory of a local cluster. It distinguishes that file from a deployed cluster's
+	// inventory, which must never be rewritten.
 	inventoryMark  = "# Local cluster"
 	emptyInventory = inventoryMark + ": all nodes on this machine, each with ports of its own.\n" +
 		"# unibusctl local writes the rows of the nodes. Other settings, such as STORAGE_GB, are yours.\n" +
 		"UNIBUS_CLUSTER=unibus\nROUTE_NETWORK=private\n"
 )
 
-// StandardPorts returns the ports of the three nodes. The first has those of a deployed node, plus offset.
+// StandardPorts returns the ports of the three local nodes. The first node uses the default ports plus offset, and each
+// further node adds one.
 func StandardPorts(offset int) []inventory.Ports {
 	var ports []inventory.Ports
 	base := inventory.DefaultPorts()
@@ -39,7 +41,8 @@ func StandardPorts(offset int) []inventory.Ports {
 	return ports
 }
 
-// ConsecutivePorts returns ports for the three nodes from one block, as tests reserve it.
+// ConsecutivePorts returns ports for the three nodes from one block that starts at base, for tests that reserve such a
+// block.
 func ConsecutivePorts(base int) []inventory.Ports {
 	var ports []inventory.Ports
 	for n := base; len(ports) < stream.Replicas; n += 6 {
@@ -59,7 +62,7 @@ func ParsePortOffset(s string) (offset int, ok bool) {
 	return offset, err == nil && offset >= 0 && offset <= maxPortOffset && offset%portOffsetStep == 0
 }
 
-// isLocal reports whether a node still runs on this machine.
+// isLocal reports whether a node still runs on this host.
 func isLocal(n inventory.Node) bool { return n.SSH == "" }
 
 func (c *Cluster) localNodes() []inventory.Node {
@@ -69,7 +72,7 @@ func (c *Cluster) localNodes() []inventory.Node {
 	return slices.DeleteFunc(slices.Clone(c.inventory.Nodes), func(n inventory.Node) bool { return !isLocal(n) })
 }
 
-// localNode finds a node of this machine by name.
+// localNode finds a node on this host by name.
 func (c *Cluster) localNode(name string) (inventory.Node, error) {
 	for _, n := range c.localNodes() {
 		if n.Name == name {
@@ -86,11 +89,12 @@ func IsInventory(path string) bool {
 	if !hasRun || filepath.Base(path) != inventory.FileName {
 		return false
 	}
-	text, _ := bus.ReadText(path) // whoever reads it next reports the error
+	text, _ := bus.ReadText(path) // the next reader of the file reports any error
 	return bytes.HasPrefix(text, []byte(inventoryMark))
 }
 
-// loadInventory reads the inventory, if there is one. It refuses a directory that holds something else than a local cluster.
+// loadInventory reads the inventory into c.inventory, which is set to nil if there is none. It returns an error if the
+// file doesn't describe a three-node local cluster.
 func (c *Cluster) loadInventory() error {
 	text, err := bus.ReadText(c.path(inventory.FileName))
 	if errors.Is(err, fs.ErrNotExist) {
@@ -100,9 +104,11 @@ func (c *Cluster) loadInventory() error {
 	if err != nil {
 		return err
 	}
+
 	if !bytes.HasPrefix(text, []byte(inventoryMark)) {
 		return c.foreignFileError(inventory.FileName)
 	}
+
 	inv, err := inventory.Read(c.path(inventory.FileName))
 	if err != nil {
 		return err
@@ -110,12 +116,13 @@ func (c *Cluster) loadInventory() error {
 	if len(inv.Nodes) != stream.Replicas {
 		return bus.E(bus.Invalid, "the inventory %s lists %d nodes, but a local cluster must have %d", inv.Path, len(inv.Nodes), stream.Replicas)
 	}
+
 	c.inventory = inv
 	return nil
 }
 
-// checkDirUnused returns an error if a new cluster would overwrite or adopt files of somebody else. A disk may already
-// be mounted at a node's state/.
+// checkDirUnused returns an error if a new cluster would overwrite or adopt someone else's files. A node's state/
+// directory may exist, because a disk may already be mounted there.
 func (c *Cluster) checkDirUnused() error {
 	for _, name := range []string{"profile.json", "admin.nk", "secrets", "pki", "env", "cluster.json", "n1/etc", "n2/etc", "n3/etc"} {
 		if term.Exists(c.path(name)) && !term.Exists(c.path(stateFile)) {
@@ -131,38 +138,46 @@ func (c *Cluster) foreignFileError(name string) error {
 		WithHint("choose an empty directory with --dir")
 }
 
-// plannedNodes returns the rows of the inventory with a new host and new ports. Empty arguments keep the current values.
+// plannedNodes returns the nodes of current, with the given public host name and ports applied to those that are still
+// local. An empty host or nil ports keeps the existing values. If current is nil, it starts from three new nodes on
+// loopback.
 func plannedNodes(current *inventory.Inventory, host string, ports []inventory.Ports) []inventory.Node {
-	var rows []inventory.Node
+	var planned []inventory.Node
 	if current != nil {
-		rows = slices.Clone(current.Nodes)
+		planned = slices.Clone(current.Nodes)
 	} else {
 		for i, p := range StandardPorts(0) {
-			rows = append(rows, inventory.Node{Name: fmt.Sprintf("n%d", i+1), Public: loopback, Private: loopback, Ports: p})
+			planned = append(planned, inventory.Node{Name: fmt.Sprintf("n%d", i+1), Public: loopback, Private: loopback, Ports: p})
 		}
 	}
-	for i := range rows {
-		n := &rows[i]
+
+	for i := range planned {
+		n := &planned[i]
 		if !isLocal(*n) {
 			continue
 		}
 		if ports != nil {
-			leaf := n.Ports.Leaf // only the operator sets it
+			leaf := n.Ports.Leaf // keep the leaf port, which only the operator sets
 			n.Ports = ports[i]
 			n.Ports.Leaf = leaf
 		}
+
 		if host == "" || host == n.Public {
 			continue
 		}
-		// Users who have joined under an earlier name need it in the certificates until their profiles have learned the new one.
-		earlier := slices.DeleteFunc(n.Addresses(), func(a string) bool { return a == host || inventory.IsLoopback(a) || inventory.IsLoopback(host) })
+		// Users who joined under a former name need it in the certificates until their profiles have picked up the new
+		// one. Loopback names aren't kept, and a move to loopback keeps none.
+		formerNames := slices.DeleteFunc(n.Addresses(), func(a string) bool {
+			return a == host ||
+				inventory.IsLoopback(a) || inventory.IsLoopback(host)
+		})
 		n.Public = host
-		n.AltNames = strings.Join(earlier, ",")
+		n.AltNames = strings.Join(formerNames, ",")
 	}
-	return rows
+	return planned
 }
 
-// formatRow returns a node as the value of NODE_<number>.
+// formatRow formats a node, with all its ports, as the value of a NODE_<number> line.
 func formatRow(n inventory.Node) string {
 	p := n.Ports
 	row := fmt.Sprintf("%s nats=%d route=%d monitor=%d api=%d membership_admin=%d authcallout_admin=%d",
@@ -180,8 +195,9 @@ func formatRows(all []inventory.Node) (rows []string) {
 	return rows
 }
 
-// writeRows replaces the rows of the inventory, and keeps its other lines. An invalid row changes nothing.
-func (c *Cluster) writeRows(rows []string) error {
+// writeNodeRows replaces the NODE_ lines of the inventory file with rows, and keeps its other lines. It creates the
+// file if there is none. If a row is invalid, nothing changes.
+func (c *Cluster) writeNodeRows(rows []string) error {
 	text := []byte(emptyInventory)
 	if c.inventory != nil {
 		if slices.Equal(rows, formatRows(c.inventory.Nodes)) {
@@ -192,35 +208,38 @@ func (c *Cluster) writeRows(rows []string) error {
 			return err
 		}
 	}
-	var next bytes.Buffer
+
+	// Copy all lines except the old NODE_ lines, and append the new ones.
+	var newText bytes.Buffer
 	for i, line := range strings.Split(strings.TrimRight(string(text), "\n"), "\n") {
 		if c.inventory == nil || !slices.ContainsFunc(c.inventory.Nodes, func(n inventory.Node) bool { return n.Line == i+1 }) {
-			next.WriteString(line + "\n")
+			newText.WriteString(line + "\n")
 		}
 	}
 	for i, row := range rows {
-		fmt.Fprintf(&next, "NODE_%d=\"%s\"\n", i+1, row)
+		fmt.Fprintf(&newText, "NODE_%d=\"%s\"\n", i+1, row)
 	}
-	return c.replaceInventory(next.Bytes())
+	return c.replaceInventory(newText.Bytes())
 }
 
-// replaceInventory writes and loads the inventory. An invalid text changes nothing.
+// replaceInventory atomically replaces the inventory file with text, and loads it. If text is invalid, nothing changes.
 func (c *Cluster) replaceInventory(text []byte) error {
-	draft := c.path(inventory.FileName + ".new")
-	defer os.Remove(draft) //nolint:errcheck // it is gone after the rename
-	if err := term.WriteFile(draft, text, 0o600, true); err != nil {
+	tempPath := c.path(inventory.FileName + ".new")
+	defer os.Remove(tempPath) //nolint:errcheck // it is gone after the rename
+	if err := term.WriteFile(tempPath, text, 0o600, true /* force */); err != nil {
 		return err
 	}
-	if _, err := inventory.Read(draft); err != nil {
+	if _, err := inventory.Read(tempPath); err != nil {
 		return err
 	}
-	if err := os.Rename(draft, c.path(inventory.FileName)); err != nil {
+
+	if err := os.Rename(tempPath, c.path(inventory.FileName)); err != nil {
 		return err
 	}
 	return c.loadInventory()
 }
 
-// nextPortOffset suggests another offset than that of these ports.
+// nextPortOffset suggests a port offset that differs from the one that p uses.
 func nextPortOffset(p inventory.Ports) int {
 	offset := max(0, p.NATS-StandardPorts(0)[0].NATS) / portOffsetStep * portOffsetStep
 	return offset%maxPortOffset + portOffsetStep

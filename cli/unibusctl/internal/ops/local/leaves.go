@@ -22,8 +22,8 @@ import (
 	"unibus.internal/internal/leaflink"
 )
 
-// renderedRows returns the accounts and shares in the configuration of the nodes.
-func (c *Cluster) renderedRows() (rows inventory.AccountRows) {
+// renderedAccountRows returns the accounts and shares in the nodes' generated configuration.
+func (c *Cluster) renderedAccountRows() (rows inventory.AccountRows) {
 	for _, n := range c.localNodes() {
 		text, _ := os.ReadFile(c.path(n.Name, "etc", nodeconf.NodeConf)) // missing before the first start
 		rows.AddLoaded(nodeconf.DeclaredMetadata(text))
@@ -31,32 +31,36 @@ func (c *Cluster) renderedRows() (rows inventory.AccountRows) {
 	return rows
 }
 
-// checkNewLeafListener returns an error if inv gives the nodes a leaf listener that they cannot have.
+// checkNewLeafListener returns an error if inv enables leaf nodes where they were off, and that isn't possible. The
+// leaf ports must be free, and the cluster must have reached the storage format level that supports leaf nodes.
 func (c *Cluster) checkNewLeafListener(ctx context.Context, inv *inventory.Inventory) error {
-	if !inv.HasLeafListener() || len(c.renderedRows().LeafAccounts()) > 0 {
+	if !inv.HasLeafListener() || len(c.renderedAccountRows().LeafAccounts()) > 0 {
 		return nil
 	}
+
 	for _, n := range c.localNodes() {
-		l, err := net.Listen("tcp", ":"+strconv.Itoa(n.Ports.LeafPort()))
+		listener, err := net.Listen("tcp", ":"+strconv.Itoa(n.Ports.LeafPort()))
 		if err != nil {
 			return bus.E(bus.Conflict, "node %s cannot listen for leaf nodes: %w", n.Name, err).
 				WithHint("stop the other program, or add leaf=PORT to the row of %s in %s", n.Name, inv.Path)
 		}
-		_ = l.Close() // nothing was accepted
+		_ = listener.Close() // the listener only tested the port
 	}
+
 	switch {
-	case c.isWithoutData(), c.storedLevel() >= stream.Level11:
+	case c.hasNoData(), c.storedLevel() >= stream.Level11: // a new cluster starts at the newest level
 		return nil
-	case len(c.runningServers()) > len(inv.Nodes)/2:
+	case len(c.runningServers()) > len(inv.Nodes)/2: // with a quorum, ask the running cluster for its level
 		return rollout.CheckLiveLeafLevel(ctx, c.Live, c.operatorEndpoints())
 	}
 	return rollout.CheckLeafLevel(c.storedLevel())
 }
 
-// needingLeafRestart returns the nodes whose running server must open or close its leaf listener to match inv.
-func (c *Cluster) needingLeafRestart(ctx context.Context, inv *inventory.Inventory) (due []inventory.Node) {
+// nodesNeedingLeafRestart returns the nodes whose running server must restart to open or close its leaf node listener,
+// in order to match inv.
+func (c *Cluster) nodesNeedingLeafRestart(ctx context.Context, inv *inventory.Inventory) (due []inventory.Node) {
 	for _, n := range c.runningServers() {
-		varz, err := readVarz(ctx, n) // the reload that follows reports a server that does not answer
+		varz, err := readVarz(ctx, n) // a server that doesn't respond is reported by the reload that follows
 		if err == nil && rollout.HasLeafListener(varz.Metadata) != inv.HasLeafListener() {
 			due = append(due, n)
 		}
@@ -74,12 +78,14 @@ func readVarz(ctx context.Context, n inventory.Node) (sys.Varz, error) {
 	return monitor.Varz(ctx)
 }
 
-// confirmLeaves asks before the servers restart for their leaf listener, or an account loses its links.
-func (c *Cluster) confirmLeaves(ctx context.Context, inv *inventory.Inventory) error {
-	rendered := c.renderedRows()
+// confirmLeafChanges validates the leaf node settings in inv. It asks for confirmation if applying them would restart
+// the servers, or disconnect an account's leaf nodes.
+func (c *Cluster) confirmLeafChanges(ctx context.Context, inv *inventory.Inventory) error {
+	rendered := c.renderedAccountRows()
 	if err := cmp.Or(inv.CheckLeafOrder(rendered), c.checkNewLeafListener(ctx, inv)); err != nil {
 		return err
 	}
+
 	plan, err := c.planLeafRestarts(ctx, inv)
 	if err != nil {
 		return err
@@ -89,31 +95,37 @@ func (c *Cluster) confirmLeaves(ctx context.Context, inv *inventory.Inventory) e
 			plan = append(plan, fmt.Sprintf("The leaf nodes of account %s will be disconnected.", a.Name))
 		}
 	}
+
 	if len(plan) == 0 {
 		return nil
 	}
 	return c.ConfirmPlan(plan, "apply this?")
 }
 
+// planLeafRestarts describes the rolling restart that is needed to open or close the leaf node listeners for inv, as
+// lines for the operator to confirm. It returns nil if no restart is needed, and an error if the nodes can't be
+// restarted.
 func (c *Cluster) planLeafRestarts(ctx context.Context, inv *inventory.Inventory) (plan []string, err error) {
-	due := c.needingLeafRestart(ctx, inv)
-	if len(due) == 0 {
+	toRestart := c.nodesNeedingLeafRestart(ctx, inv)
+	if len(toRestart) == 0 {
 		return nil, nil
 	}
 	if len(c.runningServers()) < len(inv.Nodes) {
 		return nil, bus.E(bus.Unavailable, "changing the leaf node listener restarts the servers, which needs all nodes to be running").
 			WithHint("%s", c.withDir("unibusctl local up"))
 	}
+
 	var ports []string
-	var lost []bus.AppStream
-	for _, n := range due {
+	var lostStreams []bus.AppStream
+	for _, n := range toRestart {
 		ports = append(ports, strconv.Itoa(n.Ports.LeafPort()))
 		streams, err := c.runningAppStreams(ctx, n)
 		if err != nil {
 			return nil, err
 		}
-		lost = append(lost, slices.DeleteFunc(streams, func(s bus.AppStream) bool { return !s.Memory || !s.SingleReplica })...)
+		lostStreams = append(lostStreams, slices.DeleteFunc(streams, func(s bus.AppStream) bool { return !s.Memory || !s.SingleReplica })...)
 	}
+
 	verb := "close"
 	if inv.HasLeafListener() {
 		verb = "open"
@@ -122,16 +134,17 @@ func (c *Cluster) planLeafRestarts(ctx context.Context, inv *inventory.Inventory
 		fmt.Sprintf("The nodes %s their ports for leaf nodes: %s.", verb, strings.Join(ports, ", ")),
 		"The nodes will restart one at a time, and their clients will reconnect.",
 	}
-	if len(lost) > 0 {
-		plan = append(plan, "WARNING: the restart empties these memory streams with one replica: "+nodes.NameStreams(lost))
+	if len(lostStreams) > 0 {
+		plan = append(plan, "WARNING: the restart empties these memory streams with one replica: "+nodes.NameStreams(lostStreams))
 	}
 	return plan, c.findPrograms()
 }
 
-// restartForLeaves restarts the nodes of needingLeafRestart, each when the others can do without it.
+// restartForLeaves restarts the nodes whose leaf node listener must be opened or closed. It restarts one at a time,
+// each once the whole cluster is healthy.
 func (c *Cluster) restartForLeaves(ctx context.Context) error {
-	for _, n := range c.needingLeafRestart(ctx, c.inventory) {
-		if err := c.restartWhenCurrent(ctx, n.Name); err != nil {
+	for _, n := range c.nodesNeedingLeafRestart(ctx, c.inventory) {
+		if err := c.restartWhenCaughtUp(ctx, n.Name); err != nil {
 			return &term.OutcomeError{Err: bus.E(bus.Unavailable, "the inventory was changed, but the rolling restart stopped at node %s: %w",
 				n.Name, err).
 				WithHint("%s; then repeat the command", c.withDir("unibusctl local status"))}
@@ -140,31 +153,37 @@ func (c *Cluster) restartForLeaves(ctx context.Context) error {
 	return nil
 }
 
-func (c *Cluster) restartWhenCurrent(ctx context.Context, node string) error {
-	if err := c.waitUntilCurrent(ctx); err != nil {
+// restartWhenCaughtUp waits until all replicas have caught up, restarts the node, and then waits again.
+func (c *Cluster) restartWhenCaughtUp(ctx context.Context, node string) error {
+	if err := c.waitUntilCaughtUp(ctx); err != nil {
 		return err
 	}
 	c.Infof("%s: restart", node)
 	if err := c.restartNode(ctx, node); err != nil {
 		return err
 	}
-	return c.waitUntilCurrent(ctx)
+	return c.waitUntilCaughtUp(ctx)
 }
 
-// waitUntilCurrent waits until all nodes serve, and their replicas have caught up. A supervisor needs the lock to start them.
-func (c *Cluster) waitUntilCurrent(ctx context.Context) error {
+// waitUntilCaughtUp waits until all nodes are healthy and their replicas have caught up. The caller must hold the
+// cluster's lock. It is released during the wait, because a supervisor needs it to start the nodes. On success, it is
+// held again and the state is reloaded.
+func (c *Cluster) waitUntilCaughtUp(ctx context.Context) error {
 	waitCtx, cancel := context.WithTimeout(ctx, cmp.Or(c.Timeout, healthyTimeout))
 	defer cancel()
+
 	c.unlock()
 	if err := poll(waitCtx, func() error { return c.probeReplicas(waitCtx) }); err != nil {
 		return err
 	}
+
 	if err := c.lock(ctx); err != nil {
 		return err
 	}
 	return cmp.Or(c.loadState(), c.loadInventory())
 }
 
+// probeReplicas returns nil if every local nats-server passes its health check, and all services are healthy.
 func (c *Cluster) probeReplicas(ctx context.Context) error {
 	for _, n := range c.localNodes() {
 		monitor, err := monitorOf(n)
@@ -178,7 +197,9 @@ func (c *Cluster) probeReplicas(ctx context.Context) error {
 	return c.probeAll(ctx)
 }
 
-func (c *Cluster) closeOutdatedLinks(ctx context.Context, changes []applied.Change) error {
+// closeOutdatedLeafLinks closes the leaf node connections that changes affect, because a reload doesn't update existing
+// connections.
+func (c *Cluster) closeOutdatedLeafLinks(ctx context.Context, changes []applied.Change) error {
 	links := leaflink.Selection{Accounts: rollout.OutdatedLinks(c.inventory, changes), Allowed: c.inventory.LeafAccounts()}
 	for _, n := range c.runningServers() {
 		links.Node = n.Name

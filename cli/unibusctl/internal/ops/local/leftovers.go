@@ -12,7 +12,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// renderedAccounts returns the application accounts in the configuration of the first node that is here.
+// renderedAccounts returns the application accounts in the generated configuration of the first local node.
 func (c *Cluster) renderedAccounts() []bus.AppAccount {
 	if c.inventory == nil || len(c.localNodes()) == 0 {
 		return nil
@@ -21,10 +21,13 @@ func (c *Cluster) renderedAccounts() []bus.AppAccount {
 	return nodeconf.DeclaredAccounts(text)
 }
 
-// noteChangedAccounts remembers the accounts that the configuration has gained or lost compared with before. Their leftovers can
-// be read only while the cluster runs, so a later command may have to report them.
+// noteChangedAccounts records in the state file which accounts the generated configuration has gained or lost since
+// before. Their leftovers, such as grants and invites, can be read only while the cluster runs, so a later command may
+// have to report them.
 func (c *Cluster) noteChangedAccounts(before []bus.AppAccount) error {
 	after := c.renderedAccounts()
+
+	// Keep the names that are in only one of the two lists, and aren't recorded yet.
 	changed := slices.DeleteFunc(slices.Concat(before, after), func(name bus.AppAccount) bool {
 		return slices.Contains(before, name) == slices.Contains(after, name) || slices.Contains(c.state.ChangedAccounts, name)
 	})
@@ -32,15 +35,18 @@ func (c *Cluster) noteChangedAccounts(before []bus.AppAccount) error {
 	if len(changed) == 0 || hasNeverRun {
 		return nil
 	}
+
 	c.state.ChangedAccounts = append(c.state.ChangedAccounts, changed...)
 	return c.saveState()
 }
 
-// warnOfLeftovers says what the accounts of noteChangedAccounts inherit or leave, and forgets them. The cluster must be running.
+// warnOfLeftovers warns about the grants, invites and other data that recently added accounts inherit, or that removed
+// accounts leave behind. It then clears the list that noteChangedAccounts recorded. The cluster must be running.
 func (c *Cluster) warnOfLeftovers(ctx context.Context) error {
 	if len(c.state.ChangedAccounts) == 0 {
 		return nil
 	}
+
 	var changes rollout.AccountChanges
 	for _, name := range c.state.ChangedAccounts {
 		if _, isDeclared := c.inventory.Account(name); isDeclared {
@@ -49,6 +55,7 @@ func (c *Cluster) warnOfLeftovers(ctx context.Context) error {
 			changes.Removed = append(changes.Removed, name)
 		}
 	}
+
 	for _, n := range c.localNodes() {
 		stored, err := remote.StoredAppStreams(c.storeDir(n.Name))
 		if err != nil {
@@ -56,6 +63,7 @@ func (c *Cluster) warnOfLeftovers(ctx context.Context) error {
 		}
 		changes.Stored = append(changes.Stored, stored...)
 	}
+
 	rollout.WarnOfLeftovers(ctx, c.Console, c.Live, c.operatorEndpoints(), changes)
 	c.state.ChangedAccounts = nil
 	return c.saveState()

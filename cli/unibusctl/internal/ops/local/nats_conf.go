@@ -15,25 +15,26 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// This file tries an edit of nats.conf on one running server at a time, and rolls it back if a server fails with it. A rollback
-// renders the current accounts, shares and keys with the previous nats.conf, so it never restores access.
+// This file tries an edit of nats.conf on one running server at a time, and rolls it back if a server fails with it. A
+// rollback combines the previous nats.conf with the current accounts, shares and keys, so it never restores access.
 
 // workingConfFile is the last nats.conf with which a node was healthy. It is in the node's directory.
 const workingConfFile = "working-nats.conf"
 
 // confEdit is the progress of an edit of nats.conf within one command.
 type confEdit struct {
-	held    map[string]*string // by node: what configure renders in place of nats.conf
-	audited []string           // the edit's entries in state.Unaudited
-	isTried bool               // a running server was restarted for it
-	failure error              // why it was rolled back
+	heldByNode   map[string]*string // the text that configure uses instead of nats.conf, for nodes that don't get the edit yet
+	auditEntries []string           // the edit's entries in state.Unaudited
+	hasRestarted bool               // a running server was restarted to try the edit
+	failure      error              // why the edit was rolled back, or nil
 }
 
 func isConfChange(c applied.Change) bool { return c.Item.Kind() == applied.NATSConf }
 
-// outdatedConfs returns the working nats.conf of each node for which the operator's file is an edit.
-func (c *Cluster) outdatedConfs() map[string]*string {
-	wanted, _ := bus.ReadText(c.path(nodeconf.CommonFile)) // it is optional, and configure reports other errors
+// outdatedWorkingConfs returns, by node name, the last nats.conf with which a node was healthy, for each node where
+// that differs from the operator's current nats.conf.
+func (c *Cluster) outdatedWorkingConfs() map[string]*string {
+	wanted, _ := bus.ReadText(c.path(nodeconf.CommonFile)) // the file is optional, and configure reports other errors
 	outdated := map[string]*string{}
 	for _, n := range c.localNodes() {
 		if working, err := os.ReadFile(c.path(n.Name, workingConfFile)); err == nil && !applied.AreSameSettings(string(working), string(wanted)) {
@@ -43,20 +44,25 @@ func (c *Cluster) outdatedConfs() map[string]*string {
 	return outdated
 }
 
+// saveWorkingConf records the nats.conf in a node's generated configuration as the last one with which the node was
+// healthy.
 func (c *Cluster) saveWorkingConf(node string) error {
 	rendered, err := os.ReadFile(c.path(node, "etc", nodeconf.CommonConf))
 	if err != nil {
 		return err
 	}
+
 	text := nodeconf.CommonText(rendered)
 	if saved, err := os.ReadFile(c.path(node, workingConfFile)); err == nil && string(saved) == text {
 		return nil
 	}
-	return term.WriteFile(c.path(node, workingConfFile), []byte(text), 0o600, true)
+	return term.WriteFile(c.path(node, workingConfFile), []byte(text), 0o600, true /* force */)
 }
 
-// adoptRunningConfs saves the working nats.conf of servers that an earlier release has started.
-func (c *Cluster) adoptRunningConfs() (err error) {
+// saveMissingWorkingConfs records the current nats.conf as working for each running server that has no such record,
+// because an earlier release started it. It skips a cluster that hasn't finished its first start, which has no
+// profile.json yet.
+func (c *Cluster) saveMissingWorkingConfs() (err error) {
 	for _, n := range c.runningServers() {
 		if !term.Exists(c.path(n.Name, workingConfFile)) && term.Exists(c.path("profile.json")) {
 			err = errors.Join(err, c.saveWorkingConf(n.Name))
@@ -65,113 +71,132 @@ func (c *Cluster) adoptRunningConfs() (err error) {
 	return err
 }
 
-// holdConf renders the working nats.conf again for the nodes that have not yet been healthy with the edit.
-func (c *Cluster) holdConf() error {
-	if c.natsConfEdit.held = c.outdatedConfs(); len(c.natsConfEdit.held) == 0 {
+// holdBackConfEdit regenerates the configuration with the last working nats.conf, for each node that hasn't yet been
+// healthy with the operator's edited one.
+func (c *Cluster) holdBackConfEdit() error {
+	if c.natsConfEdit.heldByNode = c.outdatedWorkingConfs(); len(c.natsConfEdit.heldByNode) == 0 {
 		return nil
 	}
 	return c.configure()
 }
 
-// holdConfOfRunning is holdConf for running servers. A stopped one starts with the edit, which may be what repairs it.
-func (c *Cluster) holdConfOfRunning(ctx context.Context) error {
-	c.natsConfEdit.held = map[string]*string{}
-	var keys []string
-	for node, working := range c.outdatedConfs() {
+// holdBackConfEditOnRunning makes the running servers keep their last working nats.conf, so that an edit can be tried
+// on them one at a time later. A stopped server starts with the edit, which may be what repairs it.
+func (c *Cluster) holdBackConfEditOnRunning(ctx context.Context) error {
+	c.natsConfEdit.heldByNode = map[string]*string{}
+	var serverKeys []string
+	for node, working := range c.outdatedWorkingConfs() {
 		if c.isRunning(node, natsServer) {
-			c.natsConfEdit.held[node] = working
-			keys = append(keys, processKey(node, natsServer))
+			c.natsConfEdit.heldByNode[node] = working
+			serverKeys = append(serverKeys, processKey(node, natsServer))
 		}
 	}
-	if len(keys) == 0 {
+
+	if len(serverKeys) == 0 {
 		return nil
 	}
-	if err := c.checkServersCanRestart(ctx, keys); err != nil {
+
+	// Validate the edit while it is still in the generated files, and then regenerate them without it.
+	if err := c.checkServersCanRestart(ctx, serverKeys); err != nil {
 		return err
 	}
 	return c.configure()
 }
 
-// withdrawConf takes a rejected edit out of the nodes' files and out of the pending audit entries.
-func (c *Cluster) withdrawConf() error {
-	if err := c.holdConf(); err != nil || len(c.natsConfEdit.held) == 0 {
+// withdrawConfEdit removes a rejected edit of nats.conf from the nodes' generated files. If no node keeps the edit, it
+// also removes it from the pending audit entries.
+func (c *Cluster) withdrawConfEdit() error {
+	if err := c.holdBackConfEdit(); err != nil || len(c.natsConfEdit.heldByNode) == 0 {
 		return err
 	}
-	if len(c.natsConfEdit.held) == len(c.localNodes()) {
-		c.state.Unaudited = slices.DeleteFunc(c.state.Unaudited, func(text string) bool { return slices.Contains(c.natsConfEdit.audited, text) })
+	if len(c.natsConfEdit.heldByNode) == len(c.localNodes()) {
+		c.state.Unaudited = slices.DeleteFunc(c.state.Unaudited, func(text string) bool { return slices.Contains(c.natsConfEdit.auditEntries, text) })
 	}
 	return c.saveState()
 }
 
-// rollOutConf waits until the cluster is healthy, and then gives the held nodes the edit. After a successful rollback it returns nil,
-// and sets c.edit.failure. The caller must not hold the lock.
+// rollOutConf waits until the cluster is healthy, and then restarts the servers that were held back from an edit of
+// nats.conf, one at a time, with that edit. If a server fails and is rolled back successfully, it stops, sets
+// c.natsConfEdit.failure and returns nil. The caller must not hold the cluster's lock.
 func (c *Cluster) rollOutConf(ctx context.Context) error {
-	var started, held []string
+	var upToDate, heldBack []string
 	for _, n := range c.localNodes() {
-		if c.natsConfEdit.held[n.Name] == nil {
-			started = append(started, n.Name)
+		if c.natsConfEdit.heldByNode[n.Name] == nil {
+			upToDate = append(upToDate, n.Name)
 		} else {
-			held = append(held, n.Name)
+			heldBack = append(heldBack, n.Name)
 		}
 	}
-	err := c.confirmConf(ctx, started...)
-	for _, node := range held {
+
+	err := c.verifyConfOrRollBack(ctx, upToDate...)
+	for _, node := range heldBack {
 		if err != nil || c.natsConfEdit.failure != nil {
 			break
 		}
+
 		c.Infof("Restarting the server of %s with the edited nats.conf.", node)
-		c.natsConfEdit.isTried = true
-		delete(c.natsConfEdit.held, node)
+		c.natsConfEdit.hasRestarted = true
+		delete(c.natsConfEdit.heldByNode, node)
 		if err = c.restartServersAfter(ctx, c.configure, node); err == nil {
-			err = c.confirmConf(ctx, node)
+			err = c.verifyConfOrRollBack(ctx, node)
 		}
 	}
 	return err
 }
 
-// confirmConf waits until the cluster is healthy with the files that these nodes were started with, or else rolls their edit back.
-func (c *Cluster) confirmConf(ctx context.Context, names ...string) (err error) {
-	cause := c.waitHealthy(ctx)
-	if cause == nil {
-		for _, node := range slices.DeleteFunc(names, c.wasStartRefused) {
+// verifyConfOrRollBack waits until the cluster is healthy, and then records the named nodes' nats.conf as working. If
+// it doesn't become healthy, the nodes that were trying an edit of nats.conf are restarted with their previous one.
+// After a successful rollback, it sets c.natsConfEdit.failure and returns nil.
+func (c *Cluster) verifyConfOrRollBack(ctx context.Context, nodeNames ...string) (err error) {
+	healthErr := c.waitHealthy(ctx)
+	if healthErr == nil {
+		for _, node := range slices.DeleteFunc(nodeNames, c.wasStartRefused) {
 			err = errors.Join(err, c.saveWorkingConf(node))
 		}
 		return err
 	}
-	outdated := c.outdatedConfs()
-	if names = slices.DeleteFunc(names, func(node string) bool { return outdated[node] == nil }); len(names) == 0 {
-		return cause
+
+	// If none of these nodes was trying an edit, there is nothing to roll back.
+	outdated := c.outdatedWorkingConfs()
+	if nodeNames = slices.DeleteFunc(nodeNames, func(node string) bool { return outdated[node] == nil }); len(nodeNames) == 0 {
+		return healthErr
 	}
-	for _, node := range names {
+
+	// Look in the servers' logs for a better explanation.
+	for _, node := range nodeNames {
 		findFailure := func(lines int) string {
 			return serverlog.FindFailure(strings.Split(lastLines(c.logFile(node, natsServer), lines), "\n"))
 		}
 		if c.isRunning(node, natsServer) {
 			if message := findFailure(50); message != "" { // a running server keeps logging after the error
-				cause = fmt.Errorf("%w (server log of %s: %s)", cause, node, message)
+				healthErr = fmt.Errorf("%w (server log of %s: %s)", healthErr, node, message)
 			}
 		} else if message := findFailure(2); message != "" {
-			cause = fmt.Errorf("nats-server of %s exited (server log: %s)", node, message)
+			healthErr = fmt.Errorf("nats-server of %s exited (server log: %s)", node, message)
 		}
 	}
-	c.Infof("Restoring the previous nats.conf on %s.", strings.Join(names, ", "))
-	if err = c.restartServersAfter(context.WithoutCancel(ctx), c.withdrawConf, names...); err == nil {
+
+	c.Infof("Restoring the previous nats.conf on %s.", strings.Join(nodeNames, ", "))
+	if err = c.restartServersAfter(context.WithoutCancel(ctx), c.withdrawConfEdit, nodeNames...); err == nil {
 		err = c.waitHealthy(ctx)
 	}
 	if err != nil {
-		return fmt.Errorf("the edited nats.conf failed: %w. The rollback did not finish: %w", cause, err)
+		return fmt.Errorf("the edited nats.conf failed: %w. The rollback did not finish: %w", healthErr, err)
 	}
-	c.natsConfEdit.failure = bus.E(bus.Invalid, "the edited nats.conf failed: %w. The previous one was restored, and the cluster is healthy", cause).
+
+	c.natsConfEdit.failure = bus.E(bus.Invalid, "the edited nats.conf failed: %w. The previous one was restored, and the cluster is healthy", healthErr).
 		WithHint("correct %s, and run the command again", c.path(nodeconf.CommonFile))
 	return nil
 }
 
-// restartServersAfter calls render, and restarts the servers of these nodes.
+// restartServersAfter takes the cluster's lock, calls render to regenerate the configuration, and then restarts the
+// nats-server of each named node. It also starts any other service that isn't running.
 func (c *Cluster) restartServersAfter(ctx context.Context, render func() error, names ...string) error {
 	return c.withLock(ctx, func() error {
 		if err := render(); err != nil {
 			return err
 		}
+
 		for _, node := range names {
 			if err := c.stop(ctx, []string{processKey(node, natsServer)}); err != nil {
 				return err
@@ -180,7 +205,8 @@ func (c *Cluster) restartServersAfter(ctx context.Context, render func() error, 
 				return err
 			}
 		}
-		_, err := c.startMissing(ctx) // a service may have given up on its server
+
+		_, err := c.startMissing(ctx) // a service may have exited while its server was down
 		return errors.Join(err, c.writeDescription())
 	})
 }

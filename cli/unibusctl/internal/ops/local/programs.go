@@ -25,13 +25,14 @@ const (
 	natsServer  service = "nats"
 	authcallout service = "authcallout"
 	membership  service = "membership"
-	storeCheck  service = "store" // starts and ends with nats-server
-	storeGuard  service = "guard" // likewise
+	storeCheck  service = "store" // checks the store; starts and stops with nats-server
+	storeGuard  service = "guard" // watches for a swapped disk; starts and stops with nats-server
 )
 
 // services returns the services in the order in which a node starts them.
 func services() []service { return []service{natsServer, authcallout, membership} }
 
+// ports returns the ports in p on which the service listens, with its main port first.
 func (s service) ports(p inventory.Ports) []int {
 	switch s {
 	case natsServer:
@@ -42,7 +43,7 @@ func (s service) ports(p inventory.Ports) []int {
 	return []int{p.AuthcalloutAdmin}
 }
 
-// packagePath returns where the package installs the program of a service.
+// packagePath returns the path at which the unibus package installs the service's binary.
 func (s service) packagePath() string {
 	if s == natsServer {
 		return "/usr/lib/unibus/nats-server"
@@ -50,15 +51,17 @@ func (s service) packagePath() string {
 	return "/usr/sbin/unibus-" + string(s)
 }
 
-// findPrograms looks for the program of each service, once.
+// findPrograms locates the binary of each service, and caches the paths in c.programs.
 func (c *Cluster) findPrograms() error {
 	if c.programs != nil {
 		return nil
 	}
+
 	self, err := os.Executable()
 	if err != nil {
 		return fmt.Errorf("cannot find the unibus binaries: %w", err)
 	}
+
 	found := map[service]string{}
 	for _, s := range services() {
 		if found[s], err = findProgram(programCandidates(filepath.Dir(self), s)); err != nil {
@@ -71,7 +74,8 @@ func (c *Cluster) findPrograms() error {
 	return nil
 }
 
-// programCandidates lists the places of a service's program, best first. The last one is looked up in PATH.
+// programCandidates lists the paths at which to look for a service's binary, best first. ownDir is the directory of the
+// running unibusctl. The last candidate is a bare name, to be looked up in PATH.
 func programCandidates(ownDir string, s service) []string {
 	name := filepath.Base(s.packagePath())
 	if ownDir == "/usr/bin" { // the distribution's nats-server may be there, and is too old
@@ -105,22 +109,25 @@ func (c command) environ() (lines []string) {
 	return lines
 }
 
-// serviceCommand returns the command of a service, with the operator's settings.
+// serviceCommand returns the command that starts a node's service, with the operator's settings added to its
+// environment.
 func (c *Cluster) serviceCommand(node string, s service) (command, error) {
 	cmd, err := c.defaultCommand(node, s)
 	if err != nil || s == natsServer {
 		return cmd, err
 	}
 	settings, err := c.readSettings(s)
-	assign(cmd.env, settings)
+	applyAssignments(cmd.env, settings)
 	return cmd, err
 }
 
-// defaultCommand returns a command with the arguments and settings of the service's unit.
+// defaultCommand returns the command that starts a node's service, with arguments and an environment like those of its
+// systemd unit, but without the operator's settings.
 func (c *Cluster) defaultCommand(node string, s service) (command, error) {
 	if err := c.findPrograms(); err != nil {
 		return command{}, err
 	}
+
 	etc := c.path(node, "etc")
 	cmd := command{path: c.programs[s], env: map[string]string{}, home: c.path(node), log: c.logFile(node, s)}
 	if s == natsServer {
@@ -128,15 +135,17 @@ func (c *Cluster) defaultCommand(node string, s service) (command, error) {
 		cmd.env["GOMEMLIMIT"] = "512MiB"
 		return cmd, nil
 	}
+
 	rendered, err := readEnvFile(filepath.Join(etc, string(s)+".env"))
 	if err != nil {
 		return command{}, err
 	}
-	assign(cmd.env, rendered)
+	applyAssignments(cmd.env, rendered)
 	cmd.env["UNIBUS_CREDS_DIR"] = filepath.Join(etc, "creds")
 	cmd.env["UNIBUS_STATE_DIR"] = c.path(node)
-	cmd.env["UNIBUS_DRAIN_DELAY"] = "0s" // all nodes stop together, so a load balancer has no other to turn to
+	cmd.env["UNIBUS_DRAIN_DELAY"] = "0s" // all nodes stop together, so a load balancer has no other node to switch to
 	cmd.env["GOMEMLIMIT"] = "128MiB"
+
 	if s == membership {
 		self, err := c.ownPathWithoutSpaces()
 		if err != nil {
@@ -149,45 +158,51 @@ func (c *Cluster) defaultCommand(node string, s service) (command, error) {
 		}
 		cmd.env["GOMEMLIMIT"] = "256MiB"
 		cmd.env["UNIBUS_STORE_REPORT"] = c.storeReportFile(node)
+
+		// The membership service runs this command to stop and resume its nats-server.
 		cmd.env["UNIBUS_STOP_SERVER"] = strings.Join([]string{self, "local", "node", "--dir", c.Dir, "server", node}, " ")
 	}
 	return cmd, nil
 }
 
-// networkVariables returns the variables with which the membership service reaches an identity provider. A container or a unit
-// sets them for the command that starts the cluster.
+// networkVariables returns the names of the environment variables that the membership service needs to reach an
+// identity provider. A container or systemd unit sets them for the command that starts the cluster.
 func networkVariables() []string {
 	return []string{"HTTPS_PROXY", "https_proxy", "HTTP_PROXY", "http_proxy", "NO_PROXY", "no_proxy", "SSL_CERT_FILE", "SSL_CERT_DIR"}
 }
 
-// ownPathWithoutSpaces returns a path of this program for UNIBUS_STOP_SERVER, which has no quoting. If necessary it makes a link
-// in the cluster's directory, whose path has no spaces.
+// ownPathWithoutSpaces returns a path to the running unibusctl that contains no spaces, because UNIBUS_STOP_SERVER
+// supports no quoting. If necessary, it creates a symbolic link in the cluster's directory, whose path has no spaces.
 func (c *Cluster) ownPathWithoutSpaces() (string, error) {
 	self, err := os.Executable()
 	if err != nil || !strings.ContainsFunc(self, unicode.IsSpace) {
 		return self, err
 	}
+
 	link := c.path(".unibusctl")
 	if target, _ := os.Readlink(link); target == self {
 		return link, nil
 	}
-	_ = os.Remove(link) // Symlink fails if it is still there
+	_ = os.Remove(link) // if the old link can't be removed, Symlink fails
 	return link, os.Symlink(self, link)
 }
 
-// digest returns a hash of everything that determines how a service runs: its command, program and configuration files.
+// digest returns a hash of everything that determines how a node's service runs: its command line, environment, binary
+// and configuration files. A changed digest means that the service is out of date.
 func (c *Cluster) digest(node string, s service) (string, error) {
 	cmd, err := c.serviceCommand(node, s)
 	if err != nil {
 		return "", err
 	}
+
 	h := sha256.New()
 	fmt.Fprintf(h, "%q %q\n", cmd.args, cmd.environ())
-	ownDir := "creds"
+
+	configDir := "creds"
 	if s == natsServer {
-		ownDir = "nats"
+		configDir = "nats"
 	}
-	for _, root := range []string{cmd.path, c.path(node, "etc", ownDir), c.path(node, "etc", "tls")} {
+	for _, root := range []string{cmd.path, c.path(node, "etc", configDir), c.path(node, "etc", "tls")} {
 		err := filepath.WalkDir(root, func(path string, d fs.DirEntry, err error) error {
 			if err != nil || !d.Type().IsRegular() {
 				return err
@@ -201,7 +216,7 @@ func (c *Cluster) digest(node string, s service) (string, error) {
 	return hex.EncodeToString(h.Sum(nil)), nil
 }
 
-// digests returns the digest of each service on this machine, by its key.
+// digests returns the digest of each local service, keyed by processKey.
 func (c *Cluster) digests() (all map[string]string, err error) {
 	all = map[string]string{}
 	for _, n := range c.localNodes() {
@@ -214,6 +229,7 @@ func (c *Cluster) digests() (all map[string]string, err error) {
 	return all, nil
 }
 
+// hashFile writes a file's path and contents to the hash h.
 func hashFile(h io.Writer, path string) error {
 	f, err := os.Open(path)
 	if err != nil {

@@ -14,9 +14,12 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// stopTimeout is how long a process may take to end after SIGTERM, and again after SIGKILL.
+// stopTimeout is how long a process may take to exit after SIGTERM, and again after SIGKILL.
 const stopTimeout = 15 * time.Second
 
+// start launches service s of a node, and records it in the state file. It also starts the helper processes that watch
+// the node's store. For nats-server, it first checks the store, disk and clock. If the disk or clock check rejects the
+// start, it records why in c.startRefusals and returns nil.
 func (c *Cluster) start(node string, s service) error {
 	cmd, err := c.serviceCommand(node, s)
 	if err != nil {
@@ -26,20 +29,25 @@ func (c *Cluster) start(node string, s service) error {
 	if err != nil {
 		return err
 	}
+
 	if s == natsServer {
 		c.checkStore(node)
-		if isAdmitted, err := c.checkServerMayStart(node); !isAdmitted {
+		if mayStart, err := c.checkServerMayStart(node); !mayStart {
 			return err
 		}
-		delete(c.state.Guards, node) // that of the former server may still be ending
-	} else if c.needsStoreGuard(node) { // an earlier release has started the server
-		_ = c.runStoreCommand(node, "admit") // only to note the store's mount
+		delete(c.state.Guards, node) // the previous server's guard may still be exiting
+	} else if c.needsStoreGuard(node) { // an earlier release started the server, without a guard
+		_ = c.runStoreCommand(node, "admit") // run only to record which disk the store is on
 	}
+
 	p, err := c.launchRecorded(node, s, cmd, digest)
 	if err != nil {
 		return err
 	}
-	c.detailf("start %-14s pid %d", processKey(node, s), p.PID) // not earlier: a closed pipe ends the command here
+
+	// Print only after the process is recorded, because writing to a closed pipe kills this command.
+	c.detailf("start %-14s pid %d", processKey(node, s), p.PID)
+
 	c.startStoreGuard(node)
 	if s != authcallout {
 		c.watchStore(node)
@@ -47,9 +55,10 @@ func (c *Cluster) start(node string, s service) error {
 	return nil
 }
 
-// launchRecorded starts a process that later commands know, whenever this one dies. Its pid cannot be saved before it runs, so
-// the intent is saved first.
+// launchRecorded starts cmd as service s of a node, and records the process in the state file. Later commands can find
+// the process even if this one dies at any point.
 func (c *Cluster) launchRecorded(node string, s service, cmd command, digest string) (process, error) {
+	// The pid isn't known before the process runs, so first save the intent to start it.
 	pending := pendingStart{Node: node, Service: s, Exe: cmd.path, Digest: digest}
 	c.state.Pending = pending
 	err := c.saveState()
@@ -57,24 +66,27 @@ func (c *Cluster) launchRecorded(node string, s service, cmd command, digest str
 	if err != nil {
 		return process{}, err
 	}
+
 	p, err := cmd.launch()
 	if err != nil {
 		return process{}, errors.Join(err, c.saveState())
 	}
+
 	c.state.recordStart(pending, p)
-	if err := c.saveState(); err != nil {
+	if err := c.saveState(); err != nil { // don't leave a process that isn't recorded
 		return process{}, errors.Join(err, p.signal(syscall.SIGKILL))
 	}
 	return p, nil
 }
 
-// startNode starts the services of a stopped node. A supervisor does that itself, so that they are its children and inherit its
-// limits.
+// startNode starts the services of a stopped node. If a supervisor is running, it leaves the start to the supervisor,
+// so that the services are its children and inherit its limits.
 func (c *Cluster) startNode(node string) error {
 	if c.state.Supervisor.isAlive() {
 		c.state.Halted = slices.DeleteFunc(c.state.Halted, func(k string) bool { return k == processKey(node, natsServer) })
 		return c.saveState()
 	}
+
 	for _, s := range services() {
 		if err := c.start(node, s); err != nil {
 			return err
@@ -83,14 +95,14 @@ func (c *Cluster) startNode(node string) error {
 	return c.writeDescription()
 }
 
-func nodeKeys(node string) (keys []string) {
+func nodeProcessKeys(node string) (keys []string) {
 	for _, s := range services() {
 		keys = append(keys, processKey(node, s))
 	}
 	return keys
 }
 
-// Down stops every process, and a supervisor too. It reports whether anything was running.
+// Down stops every process of the cluster, including a supervisor. It reports whether anything was running.
 func (c *Cluster) Down(ctx context.Context) (wasRunning bool, err error) {
 	if !term.Exists(c.path(stateFile)) {
 		return false, nil
@@ -98,57 +110,67 @@ func (c *Cluster) Down(ctx context.Context) (wasRunning bool, err error) {
 	if wasRunning, err = c.stopSupervisor(ctx); err != nil {
 		return false, err
 	}
+
 	err = c.withStateLock(ctx, func() error {
-		_ = c.loadInventory() // only cluster.json needs it
+		_ = c.loadInventory() // an invalid inventory must not prevent the stop; only cluster.json needs it
 		wasRunning = wasRunning || slices.ContainsFunc(slices.Collect(maps.Values(c.state.Processes)), process.isAlive)
 		return c.stopAll(ctx)
 	})
 	return wasRunning, err
 }
 
+// stopAll stops all recorded processes, including the background checks of the stores.
 func (c *Cluster) stopAll(ctx context.Context) error {
-	for _, watcher := range c.state.Watchers { // stop ends only those whose server is listed
-		_ = watcher.signal(syscall.SIGKILL) // as in stopWatch
+	// Kill the store checks here, because stop ends only those whose server is in the state file.
+	for _, watcher := range c.state.Watchers {
+		_ = watcher.signal(syscall.SIGKILL) // they may be killed at any time
 	}
 	return errors.Join(c.stop(ctx, slices.Sorted(maps.Keys(c.state.Processes))), c.writeDescription())
 }
 
-// stop ends the processes with these keys, even if ctx is done. The servers are last, because the other services need them to
-// release their leases.
+// stop terminates the processes with the given keys (see processKey), even if ctx is canceled, and saves the state. It
+// then runs a quick check of each stopped server's store.
 func (c *Cluster) stop(ctx context.Context, keys []string) error {
-	var others, servers []string
+	var serviceKeys, serverKeys []string
 	for _, key := range keys {
 		if _, known := c.state.Processes[key]; known && strings.HasSuffix(key, "/"+string(natsServer)) {
-			servers = append(servers, key)
+			serverKeys = append(serverKeys, key)
 		} else if known {
-			others = append(others, key)
+			serviceKeys = append(serviceKeys, key)
 		}
 	}
-	err := errors.Join(c.terminate(ctx, others, stopTimeout), c.terminate(ctx, servers, stopTimeout))
-	for _, key := range servers {
+
+	// Stop the servers last, because the other services need them to release their leases.
+	err := errors.Join(c.terminate(ctx, serviceKeys, stopTimeout), c.terminate(ctx, serverKeys, stopTimeout))
+
+	for _, key := range serverKeys {
 		if node, _, _ := strings.Cut(key, "/"); !c.isRunning(node, natsServer) {
 			c.waitForStoreGuardExit(ctx, node)
-			c.checkStore(node, "--thorough=0") // notes what the store holds, for the check before the next start
+			c.checkStore(node, "--thorough=0") // records what the store holds, for the check before the next start
 		}
 	}
 	return errors.Join(err, c.saveState())
 }
 
-// terminate sends SIGTERM to processes, and SIGKILL after the grace period. It removes them from the state when all have ended.
+// terminate sends SIGTERM to the processes with the given keys, and SIGKILL if they outlast the grace period. Once all
+// have exited, it removes them from the state.
 func (c *Cluster) terminate(ctx context.Context, keys []string, grace time.Duration) error {
-	err := c.signalAndWait(ctx, keys, grace, syscall.SIGTERM, sigContinue) // a paused process must continue to receive it
+	err := c.signalAndWait(ctx, keys, grace, syscall.SIGTERM, sigContinue) // a paused process must be continued to handle SIGTERM
 	if err != nil {
 		err = c.signalAndWait(ctx, keys, grace, syscall.SIGKILL)
 	}
 	if err != nil {
 		return err
 	}
+
 	for _, key := range keys {
 		delete(c.state.Processes, key)
 	}
 	return nil
 }
 
+// signalAndWait sends the signals to the processes with the given keys, and waits up to timeout for them to exit, even
+// if ctx is canceled.
 func (c *Cluster) signalAndWait(ctx context.Context, keys []string, timeout time.Duration, signals ...syscall.Signal) error {
 	for _, key := range keys {
 		for _, sig := range signals {
@@ -157,6 +179,7 @@ func (c *Cluster) signalAndWait(ctx context.Context, keys []string, timeout time
 			}
 		}
 	}
+
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), timeout)
 	defer cancel()
 	return poll(ctx, func() error {
@@ -173,7 +196,7 @@ func (c *Cluster) reloadServer(node string) error {
 	return c.state.Processes[processKey(node, natsServer)].signal(syscall.SIGHUP)
 }
 
-// withNode is like withLock, for work on one node of this machine.
+// withNode runs work under the cluster's lock, after checking that node is a node on this host.
 func (c *Cluster) withNode(ctx context.Context, node string, work func() error) error {
 	return c.withLock(ctx, func() error {
 		if _, err := c.localNode(node); err != nil {
@@ -188,11 +211,13 @@ func (c *Cluster) Restart(ctx context.Context, node string) error {
 	return c.withNode(ctx, node, func() error { return c.restartNode(ctx, node) })
 }
 
+// restartNode stops a node's services and starts them again. It returns an error if the disk or clock check keeps the
+// server from starting.
 func (c *Cluster) restartNode(ctx context.Context, node string) error {
-	if err := c.findPrograms(); err != nil { // before anything stops
+	if err := c.findPrograms(); err != nil { // fail before anything is stopped
 		return err
 	}
-	if err := c.stop(ctx, nodeKeys(node)); err != nil {
+	if err := c.stop(ctx, nodeProcessKeys(node)); err != nil {
 		return err
 	}
 	if err := c.startNode(node); err != nil {
@@ -201,13 +226,14 @@ func (c *Cluster) restartNode(ctx context.Context, node string) error {
 	return c.startRefusals[node]
 }
 
-// Kill ends all processes of a node as a power cut would.
+// Kill sends SIGKILL to all processes of a node, to simulate a power cut.
 func (c *Cluster) Kill(ctx context.Context, node string) error {
 	return c.withNode(ctx, node, func() error {
-		keys := slices.DeleteFunc(nodeKeys(node), func(key string) bool { return !c.state.Processes[key].isAlive() })
+		keys := slices.DeleteFunc(nodeProcessKeys(node), func(key string) bool { return !c.state.Processes[key].isAlive() })
 		if len(keys) == 0 {
 			return bus.E(bus.Conflict, "node %s has no running processes", node).WithHint("%s", c.withDir("unibusctl local status"))
 		}
+
 		for _, key := range keys {
 			c.Infof("kill -9 %-14s pid %d", key, c.state.Processes[key].PID)
 		}

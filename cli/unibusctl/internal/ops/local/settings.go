@@ -17,14 +17,15 @@ import (
 
 // This file reads and checks the operator's settings of the two services.
 
-// settingsFile returns the optional file with the operator's settings of a service, for all nodes.
+// settingsFile returns the path of the optional file with the operator's settings for a service. It applies to all
+// nodes.
 func (c *Cluster) settingsFile(s service) string { return c.path(string(s) + ".env") }
 
 // assignment is one KEY=VALUE line.
 type assignment struct {
 	key, value string
 	line       int
-	doubt      string // why the line may not mean what its author thinks, or ""
+	warning    string // why the line may not mean what its author thinks, or ""
 }
 
 var (
@@ -33,45 +34,52 @@ var (
 	commentPattern          = regexp.MustCompile(`\s+#.*$`)
 	secondAssignmentPattern = regexp.MustCompile(`\sUNIBUS_\w+=`)
 
-	// textSettingPattern matches the names of paths, commands and other texts, of which " #" may be a part.
+	// textSettingPattern matches the names of settings that hold paths, commands and other free text, which may contain
+	// " #".
 	textSettingPattern = regexp.MustCompile(`_(DIR|FILE|CA|CERT|API_KEY|STORE_REPORT|STOP_SERVER|NODE)$`)
 )
 
-// readEnvFile returns the KEY=VALUE lines of a file. It skips comments and export, and removes quotes around a value. No error
-// repeats a line, which may hold a secret.
+// readEnvFile parses a file of KEY=VALUE lines. It skips comments, ignores an "export" prefix, and removes quotes
+// around values. Its errors don't quote lines, which may hold secrets.
 func readEnvFile(path string) (all []assignment, err error) {
 	text, err := bus.ReadText(path)
 	if err != nil {
 		return nil, err
 	}
+
 	for i, line := range strings.Split(string(text), "\n") {
-		line = strings.TrimSpace(strings.TrimPrefix(line, "\ufeff")) // files that were joined have more than one byte order mark
+		line = strings.TrimSpace(strings.TrimPrefix(line, "\ufeff")) // concatenated files can have several byte order marks
 		if line == "" || line[0] == '#' || line[0] == ';' {
 			continue
 		}
+
 		m := assignmentPattern.FindStringSubmatch(line)
 		if m == nil {
 			return nil, bus.E(bus.Invalid, "%s:%d: expected KEY=VALUE", path, i+1)
 		}
 		a := assignment{key: m[1], line: i + 1}
-		a.value, a.doubt = parseValue(m[1], m[2])
+		a.value, a.warning = parseValue(m[1], m[2])
 		all = append(all, a)
 	}
 	return all, nil
 }
 
-// parseValue returns the value of key in text, which is all that follows the equals sign.
-func parseValue(key, text string) (value, doubt string) {
+// parseValue extracts a setting's value from text, which is everything after the equals sign. It removes quotes and a
+// trailing comment. warning is set if the line may not mean what its author intended.
+func parseValue(key, text string) (value, warning string) {
 	value = strings.TrimSpace(text)
-	if m := quotedValuePattern.FindStringSubmatch(value); m != nil {
+	if m := quotedValuePattern.FindStringSubmatch(value); m != nil { // a quoted value followed by a comment
 		return m[1] + m[2], ""
 	}
-	if n := len(value); n >= 2 && strings.ContainsAny(value[:1], `"'`) && value[n-1] == value[0] {
+	if n := len(value); n >= 2 && strings.ContainsAny(value[:1], `"'`) && value[n-1] == value[0] { // a quoted value
 		return value[1 : n-1], ""
 	}
+
+	// In a setting that holds free text, " #" doesn't start a comment.
 	if commentPattern.MatchString(text) && textSettingPattern.MatchString(key) {
 		return value, "# and what follows it are part of the value of " + key + ": put the value in quotes"
 	}
+
 	value = strings.TrimSpace(commentPattern.ReplaceAllString(text, ""))
 	if secondAssignmentPattern.MatchString(value) {
 		return value, "a second setting is part of the value of " + key + ": give it a line of its own"
@@ -79,13 +87,13 @@ func parseValue(key, text string) (value, doubt string) {
 	return value, ""
 }
 
-func assign(env map[string]string, all []assignment) {
+func applyAssignments(env map[string]string, all []assignment) {
 	for _, a := range all {
 		env[a.key] = a.value
 	}
 }
 
-// readSettings returns the lines of the settingsFile of a service, if it has one.
+// readSettings returns the assignments in a service's settings file, or nil if there is no such file.
 func (c *Cluster) readSettings(s service) ([]assignment, error) {
 	all, err := readEnvFile(c.settingsFile(s))
 	if errors.Is(err, fs.ErrNotExist) {
@@ -94,33 +102,35 @@ func (c *Cluster) readSettings(s service) ([]assignment, error) {
 	return all, err
 }
 
-// warnAboutSettings names each line of the settings that has no effect, or probably another one than intended.
+// warnAboutSettings warns about each line in the services' settings files that has no effect, or probably not the
+// intended one.
 func (c *Cluster) warnAboutSettings() error {
 	for _, s := range []service{authcallout, membership} {
-		all, err := c.readSettings(s)
+		settings, err := c.readSettings(s)
 		if err != nil {
 			return err
 		}
-		lines := map[string]int{}
-		for _, a := range all {
-			at := fmt.Sprintf("%s:%d", c.settingsFile(s), a.line)
-			if m := setting.Check("unibus-"+string(s), a.key); m != nil {
-				c.WarnAlways("%s: %s", at, m.Problem)
+
+		lineOfKey := map[string]int{}
+		for _, a := range settings {
+			position := fmt.Sprintf("%s:%d", c.settingsFile(s), a.line)
+			if mistake := setting.Check("unibus-"+string(s), a.key); mistake != nil {
+				c.WarnAlways("%s: %s", position, mistake.Problem)
 			}
-			if a.doubt != "" {
-				c.WarnAlways("%s: %s", at, a.doubt)
+			if a.warning != "" {
+				c.WarnAlways("%s: %s", position, a.warning)
 			}
-			if before := lines[a.key]; before > 0 {
-				c.WarnAlways("%s: %s is set again, so line %d has no effect", at, a.key, before)
+			if earlierLine := lineOfKey[a.key]; earlierLine > 0 {
+				c.WarnAlways("%s: %s is set again, so line %d has no effect", position, a.key, earlierLine)
 			}
-			lines[a.key] = a.line
+			lineOfKey[a.key] = a.line
 		}
 	}
 	return nil
 }
 
-// checkSettings lets the programs of these processes check their new settings, so that a typo is found
-// before any running service is stopped.
+// checkSettings has the auth and membership services among the given process keys validate their new settings, so that
+// a typo is found before any running service is stopped.
 func (c *Cluster) checkSettings(keys []string) error {
 	for _, n := range c.localNodes() {
 		for _, s := range []service{authcallout, membership} {
@@ -135,14 +145,15 @@ func (c *Cluster) checkSettings(keys []string) error {
 	return nil
 }
 
-// checkSettingsOfStopped returns an error if a line of the settings would make a stopped service exit as soon as it starts. It
-// ignores all other faults, because a fault of one node must not keep the other nodes from starting.
+// checkSettingsOfStopped returns an error if a line in a settings file would make a stopped service exit as soon as it
+// starts. It ignores all other failures, because a problem on one node must not keep the other nodes from starting.
 func (c *Cluster) checkSettingsOfStopped() error {
 	for _, s := range []service{authcallout, membership} {
 		i := slices.IndexFunc(c.localNodes(), func(n inventory.Node) bool { return !c.isRunning(n.Name, s) })
 		if i < 0 || !term.Exists(c.settingsFile(s)) {
 			continue
 		}
+
 		node := c.localNodes()[i].Name
 		if line, err := c.checkService(node, s); line > 0 {
 			return c.badSettingsError("started", node, s, line, err)
@@ -151,31 +162,36 @@ func (c *Cluster) checkSettingsOfStopped() error {
 	return nil
 }
 
-// checkService returns the error with which a service refuses its settings, and the line that causes it, or 0 if none does.
+// checkService runs a service with -check to validate its settings. If the service rejects them, it returns the error
+// and the number of the line in the settings file that causes it, or 0 if no line does.
 func (c *Cluster) checkService(node string, s service) (line int, err error) {
 	cmd, err := c.defaultCommand(node, s)
 	if err != nil {
 		return 0, err
 	}
-	all, err := c.readSettings(s)
+	settings, err := c.readSettings(s)
 	if err != nil {
 		return 0, err
 	}
+
 	cmd.args = append(cmd.args, "-check")
 	cmd.log = c.path(node, "log", "check.log") // the running service still writes to its own log
 	check := func(lines []assignment) error {
 		trial := cmd
 		trial.env = maps.Clone(cmd.env)
-		assign(trial.env, lines)
+		applyAssignments(trial.env, lines)
 		return trial.run()
 	}
-	err = check(all)
-	for n := len(all) - 1; n >= 0 && err != nil; n-- { // the program reports no line number, so drop lines from the end until it accepts the rest
-		without := check(all[:n])
-		if without == nil {
-			return all[n].line, err
+
+	err = check(settings)
+
+	// The service reports no line number, so drop lines from the end until it accepts the rest.
+	for n := len(settings) - 1; n >= 0 && err != nil; n-- {
+		errWithoutLine := check(settings[:n])
+		if errWithoutLine == nil {
+			return settings[n].line, err
 		}
-		err = without
+		err = errWithoutLine
 	}
 	return 0, err
 }

@@ -17,18 +17,20 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// warnOfDeletions names the shares of consumers whose importer can delete messages.
+// warnOfDeletions warns about each added share of a consumer whose acks would let the importing account delete
+// messages.
 func (c *Cluster) warnOfDeletions(ctx context.Context, added []bus.AppShare) {
-	reach := c.operatorEndpoints()
-	reach.SysSeed = c.seedFile("sys")
+	endpoints := c.operatorEndpoints()
+	endpoints.SysSeed = c.seedFile("sys")
 	var running []string
 	for _, n := range c.runningServers() {
 		running = append(running, n.Name)
 	}
-	rollout.WarnOfDeletions(ctx, c.Console, reach, running, added)
+	rollout.WarnOfDeletions(ctx, c.Console, endpoints, running, added)
 }
 
-// warnOfEditedShares names the indirect shares that arise from rows which were written into the inventory by hand.
+// warnOfEditedShares warns if shares that were added to the inventory by hand would let one account's messages reach a
+// third account.
 func (c *Cluster) warnOfEditedShares() {
 	added := c.addedShares()
 	inventory.WarnOfIndirectShares(c.Console, inventory.SharesNotIn(added, c.inventory.Shares), added)
@@ -42,6 +44,7 @@ func (c *Cluster) runningServers() []inventory.Node {
 func (c *Cluster) readServerMetadata(ctx context.Context) (all []map[string]string, err error) {
 	ctx, cancel := context.WithTimeout(ctx, reloadTimeout)
 	defer cancel()
+
 	for _, n := range c.runningServers() {
 		monitor, err := monitorOf(n)
 		if err != nil {
@@ -57,7 +60,7 @@ func (c *Cluster) readServerMetadata(ctx context.Context) (all []map[string]stri
 	return all, nil
 }
 
-// addedShares returns the shares of the inventory that the rendered configuration lacks.
+// addedShares returns the shares in the inventory that the generated configuration doesn't have yet.
 func (c *Cluster) addedShares() []bus.AppShare {
 	if c.inventory == nil || len(c.localNodes()) == 0 {
 		return nil
@@ -66,16 +69,20 @@ func (c *Cluster) addedShares() []bus.AppShare {
 	return inventory.SharesNotIn(nodeconf.DeclaredShares(text), c.inventory.Shares)
 }
 
-// checkShareOrder returns an error if a reload would bring a share together with its account.
+// checkShareOrder returns an error if the inventory adds a share (an export between accounts) that involves an account
+// which a running server doesn't have yet. Reloading both together would lose messages.
 func (c *Cluster) checkShareOrder(ctx context.Context) error {
 	added := c.addedShares()
 	if len(added) == 0 {
 		return nil
 	}
+
 	servers, err := c.readServerMetadata(ctx)
 	if err != nil {
 		return err
 	}
+
+	// The callback reports whether every running server has the account.
 	err = inventory.CheckShareOrder(added, func(name bus.AppAccount) bool {
 		return !slices.ContainsFunc(servers, func(metadata map[string]string) bool {
 			_, has := sys.AppAccountsIn(metadata)[name]
@@ -88,14 +95,17 @@ func (c *Cluster) checkShareOrder(ctx context.Context) error {
 	return nil
 }
 
-// checkShareLevel returns an error if shares are added to a cluster whose level does not support shares.
+// checkShareLevel returns an error if shares (exports between accounts) are added to a cluster whose storage format
+// level doesn't support them, or can't be determined.
 func (c *Cluster) checkShareLevel(ctx context.Context, added []bus.AppShare) error {
-	if c.isWithoutData() || len(added) == 0 || c.storedLevel() >= stream.Level10 {
+	if c.hasNoData() || len(added) == 0 || c.storedLevel() >= stream.Level10 {
 		return nil
 	}
-	if len(c.runningServers()) > len(c.inventory.Nodes)/2 {
+
+	if len(c.runningServers()) > len(c.inventory.Nodes)/2 { // with a quorum, ask the running cluster for its level
 		return rollout.CheckLiveShareLevel(ctx, c.Live, c.operatorEndpoints())
 	}
+
 	return bus.E(bus.Conflict, "shares between accounts need storage format version %d, "+
 		"and the version can't be checked while the cluster is stopped",
 		stream.Level10).
@@ -104,15 +114,15 @@ func (c *Cluster) checkShareLevel(ctx context.Context, added []bus.AppShare) err
 			c.withDir("unibusctl local up"))
 }
 
-// isWithoutData reports whether the next start makes a new cluster, which has the newest level.
-func (c *Cluster) isWithoutData() bool {
+// hasNoData reports whether the next start creates a new cluster, which gets the newest storage format level.
+func (c *Cluster) hasNoData() bool {
 	local := c.localNodes()
 	hasStore := func(n inventory.Node) bool { return term.Exists(filepath.Join(c.storeDir(n.Name), "jetstream")) }
 	hasMovedNodes := c.inventory != nil && len(local) < len(c.inventory.Nodes)
 	return !hasMovedNodes && !slices.ContainsFunc(local, hasStore)
 }
 
-// storedLevel returns the highest level of the cluster that the store check of a node has noted, or 0.
+// storedLevel returns the highest storage format level that is recorded in any local node's store, or 0.
 func (c *Cluster) storedLevel() (highest stream.Level) {
 	for _, n := range c.localNodes() {
 		text, _ := os.ReadFile(filepath.Join(c.storeDir(n.Name), "jetstream", "_unibus", "level")) // releases before level 10 write none
@@ -122,14 +132,15 @@ func (c *Cluster) storedLevel() (highest stream.Level) {
 	return highest
 }
 
-// checkSharesMove returns an error unless the machines have the same shares as the local cluster. Nodes of both run side by side
-// during the move.
-func checkSharesMove(current, target *inventory.Inventory) error {
+// checkTargetHasSameShares returns an error unless the inventory target, to which a local cluster is moving, has the
+// same shares as current. Nodes from both inventories run side by side during the move.
+func checkTargetHasSameShares(current, target *inventory.Inventory) error {
 	if lacking := inventory.SharesNotIn(target.Shares, current.Shares); len(lacking) > 0 {
 		return bus.E(bus.Invalid, "the inventory %s lacks the share %q (an export between accounts), which exists in the local cluster",
 			target.Path, lacking[0]).
 			WithHint("copy the lines that begin with SHARE from %s", current.Path)
 	}
+
 	if added := inventory.SharesNotIn(current.Shares, target.Shares); len(added) > 0 {
 		return bus.E(bus.Invalid, "the inventory %s has the share %q (an export between accounts), "+
 			"which doesn't exist in the local cluster", target.Path, added[0]).

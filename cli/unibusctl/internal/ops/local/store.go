@@ -66,7 +66,7 @@ func (c *Cluster) stopWatch(node string) {
 // never starts with a part of it.
 func (c *Cluster) EmptyStore(ctx context.Context, node string) error {
 	return c.withNode(ctx, node, func() error {
-		if err := c.stop(ctx, nodeKeys(node)); err != nil {
+		if err := c.stop(ctx, nodeProcessKeys(node)); err != nil {
 			return err
 		}
 		damaged := filepath.Join(c.storeDir(node), "damaged")
@@ -89,7 +89,7 @@ func (c *Cluster) ReplaceReplica(ctx context.Context, node, stream string) error
 		if err := c.runStoreCommand(node, "mark", stream); err != nil {
 			return err
 		}
-		if err := c.stop(ctx, nodeKeys(node)); err != nil {
+		if err := c.stop(ctx, nodeProcessKeys(node)); err != nil {
 			return err
 		}
 		return c.startNode(node)

@@ -96,7 +96,7 @@ func (c *Cluster) startAll(ctx context.Context, o UpOptions) (keys []string, err
 	}
 	defer func() {
 		if err != nil {
-			err = cmp.Or(c.withdrawConf(), err)
+			err = cmp.Or(c.withdrawConfEdit(), err)
 		}
 	}()
 	if err := cmp.Or(c.checkOwnSettings(), c.checkAccountRules()); err != nil {
@@ -111,7 +111,7 @@ func (c *Cluster) startAll(ctx context.Context, o UpOptions) (keys []string, err
 	if err := c.checkSettingsOfStopped(); err != nil {
 		return nil, err
 	}
-	if err := c.holdConfOfRunning(ctx); err != nil {
+	if err := c.holdBackConfEditOnRunning(ctx); err != nil {
 		return nil, err
 	}
 	if err := c.stopOutdated(ctx); err != nil {
@@ -142,7 +142,7 @@ func (c *Cluster) completeUp(ctx context.Context, o UpOptions, keys []string, st
 		})
 		return started, errors.Join(ctx.Err(), stopErr)
 	}
-	started.IsUnchanged = len(keys) == 0 && !started.IsNew && !c.natsConfEdit.isTried
+	started.IsUnchanged = len(keys) == 0 && !started.IsNew && !c.natsConfEdit.hasRestarted
 	return started, err
 }
 
@@ -163,11 +163,11 @@ func (c *Cluster) applyOptions(ctx context.Context, o UpOptions) error {
 			return err
 		}
 		c.warnOfEditedShares()
-		if err := c.adoptRunningConfs(); err != nil {
+		if err := c.saveMissingWorkingConfs(); err != nil {
 			return err
 		}
 	}
-	if err := c.writeRows(formatRows(plannedNodes(c.inventory, o.Host, o.Ports))); err != nil {
+	if err := c.writeNodeRows(formatRows(plannedNodes(c.inventory, o.Host, o.Ports))); err != nil {
 		return err
 	}
 	if o.Listen != "" {
@@ -179,7 +179,7 @@ func (c *Cluster) applyOptions(ctx context.Context, o UpOptions) error {
 	c.natsConfEdit = confEdit{}
 	for _, change := range changes {
 		if isConfChange(change) {
-			c.natsConfEdit.audited = append(c.natsConfEdit.audited, change.Text)
+			c.natsConfEdit.auditEntries = append(c.natsConfEdit.auditEntries, change.Text)
 		}
 	}
 	rendered := c.renderedAccounts()
