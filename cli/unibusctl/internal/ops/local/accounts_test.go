@@ -47,9 +47,9 @@ func TestNewAccountGetsMoreMemory(t *testing.T) {
 func TestUpKeepsAccountsWithStreams(t *testing.T) {
 	c := configuredCluster(t)
 	must(t, os.MkdirAll(filepath.Join(c.storeDir("n2"), "jetstream", "APP_shop", "streams", "ORDERS"), 0o700))
-	if err := c.applyOptions(t.Context(), UpOptions{}); err == nil || !strings.Contains(err.Error(), "shop/ORDERS") {
+	if err := c.saveOptionsAndConfigure(t.Context(), UpOptions{}); err == nil || !strings.Contains(err.Error(), "shop/ORDERS") {
 		t.Errorf("without the account: %v", err)
 	}
 	putAccount(t, c, "shop", nil)
-	must(t, c.applyOptions(t.Context(), UpOptions{}))
+	must(t, c.saveOptionsAndConfigure(t.Context(), UpOptions{}))
 }

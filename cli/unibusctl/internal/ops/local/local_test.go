@@ -32,7 +32,7 @@ func configuredCluster(t *testing.T) *Cluster {
 	console := &term.Console{Err: term.NewScreen(io.Discard), Now: time.Now, Getenv: func(string) string { return "" }}
 	c, err := Open(console, Options{Dir: t.TempDir(), Rand: rand.Reader})
 	must(t, err)
-	must(t, c.applyOptions(t.Context(), UpOptions{}))
+	must(t, c.saveOptionsAndConfigure(t.Context(), UpOptions{}))
 	return c
 }
 
@@ -169,7 +169,7 @@ func TestProfileKeepsAReplacedIdentity(t *testing.T) {
 	text, err := os.ReadFile(c.path("profile.json"))
 	must(t, err)
 	must(t, c.writeFile("profile.json", bytes.Replace(text, []byte("admin.nk"), []byte("rotated.nk"), 1)))
-	must(t, c.applyOptions(t.Context(), UpOptions{Host: "bus.lan"}))
+	must(t, c.saveOptionsAndConfigure(t.Context(), UpOptions{Host: "bus.lan"}))
 	must(t, c.saveProfile())
 	if text, _ = os.ReadFile(c.path("profile.json")); !bytes.Contains(text, []byte("rotated.nk")) || !bytes.Contains(text, []byte("bus.lan")) {
 		t.Errorf("the profile: %s", text)
@@ -177,17 +177,17 @@ func TestProfileKeepsAReplacedIdentity(t *testing.T) {
 }
 
 func TestRestartsBackOff(t *testing.T) {
-	var r restart
+	var r restartBackoff
 	var got []int
 	for second := range 100 {
-		if r.isDue(time.Unix(int64(second), 0)) {
+		if r.allowRestart(time.Unix(int64(second), 0)) {
 			got = append(got, second)
 		}
 	}
 	if want := []int{0, 1, 3, 7, 15, 31, 61, 91}; !slices.Equal(got, want) {
 		t.Errorf("restarts at %v, want %v", got, want)
 	}
-	if !r.isDue(time.Unix(1000, 0)) || !r.isDue(time.Unix(1001, 0)) {
+	if !r.allowRestart(time.Unix(1000, 0)) || !r.allowRestart(time.Unix(1001, 0)) {
 		t.Error("a service that has run for long still waits")
 	}
 }

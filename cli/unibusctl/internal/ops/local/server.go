@@ -27,7 +27,7 @@ func (c *Cluster) HaltServer(ctx context.Context, node string) error {
 
 		// A timeout is ignored: a server that is blocked on a frozen disk exits once the disk responds.
 		_ = c.terminate(ctx, []string{key}, serverStopTimeout)
-		c.stopWatch(node)
+		c.stopStoreWatch(node)
 		c.Infof("stop %s", key)
 		return errors.Join(c.saveState(), c.writeDescription())
 	})

@@ -237,7 +237,7 @@ func (c *Cluster) Kill(ctx context.Context, node string) error {
 		for _, key := range keys {
 			c.Infof("kill -9 %-14s pid %d", key, c.state.Processes[key].PID)
 		}
-		c.stopWatch(node)
+		c.stopStoreWatch(node)
 		err := c.signalAndWait(ctx, keys, stopTimeout, syscall.SIGKILL)
 		c.waitForStoreGuardExit(ctx, node)
 		return errors.Join(err, c.writeDescription())

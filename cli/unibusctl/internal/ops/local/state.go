@@ -27,14 +27,14 @@ const (
 	lockTimeout = 30 * time.Second
 )
 
-// state has everything that is needed to stop the cluster. It is written at every start and stop, so that down also finds the
-// processes of an up that was killed.
+// state is the content of stateFile, and has everything needed to stop the cluster. It is written at every start and
+// stop, so that `local down` also finds the processes of a `local up` that was killed.
 type state struct {
-	Ports      []inventory.Ports  `json:"ports"`              // on which the processes were started
-	Processes  map[string]process `json:"processes"`          // by "n1/nats"
+	Ports      []inventory.Ports  `json:"ports"`              // the ports with which the processes were started
+	Processes  map[string]process `json:"processes"`          // by processKey, such as "n1/nats"
 	Halted     []string           `json:"halted,omitempty"`   // servers that were stopped by their own node
-	Watchers   map[string]process `json:"watchers,omitempty"` // the background checks of the stores; "1" is that of n1
-	Guards     map[string]process `json:"guards,omitempty"`   // of the stores, by node; each ends with its server
+	Watchers   map[string]process `json:"watchers,omitempty"` // the background checks of the stores, by watcherKey ("1" for n1)
+	Guards     map[string]process `json:"guards,omitempty"`   // the store guards, by node; each exits with its server
 	Supervisor process            `json:"supervisor,omitzero"`
 	Pending    pendingStart       `json:"pending,omitzero"`
 
@@ -50,9 +50,12 @@ type pendingStart struct {
 	Digest  string  `json:"digest,omitempty"`
 }
 
+// recordStart adds the newly started process p to the state, in the list for its kind of service. A started server is
+// no longer halted.
 func (s *state) recordStart(start pendingStart, p process) {
 	p.Exe = start.Exe
 	p.Digest = start.Digest
+
 	if start.Service == storeCheck {
 		s.Watchers[watcherKey(start.Node)] = p
 		return
@@ -61,6 +64,7 @@ func (s *state) recordStart(start pendingStart, p process) {
 		s.Guards[start.Node] = p
 		return
 	}
+
 	key := processKey(start.Node, start.Service)
 	s.Processes[key] = p
 	s.Halted = slices.DeleteFunc(s.Halted, func(k string) bool { return k == key })
@@ -80,7 +84,8 @@ func (c *Cluster) isHaltedServer(node string, s service) bool {
 	return s == natsServer && c.isHalted(node)
 }
 
-// withLock reads the state and the inventory, and runs work while no other command changes the cluster.
+// withLock takes the cluster's lock, reloads the state and the inventory, and runs work. No other command can change
+// the cluster meanwhile.
 func (c *Cluster) withLock(ctx context.Context, work func() error) error {
 	return c.withStateLock(ctx, func() error {
 		if err := c.loadInventory(); err != nil {
@@ -90,12 +95,14 @@ func (c *Cluster) withLock(ctx context.Context, work func() error) error {
 	})
 }
 
-// withStateLock is like withLock, for work that must go on while the inventory has a mistake.
+// withStateLock takes the cluster's lock, reloads the state and runs work. Unlike withLock, it doesn't read the
+// inventory, so it works even if that file is invalid.
 func (c *Cluster) withStateLock(ctx context.Context, work func() error) error {
 	if err := c.checkOwner(); err != nil {
 		return err
 	}
-	defer c.unlock()
+
+	defer c.unlock() // needed even if lock fails
 	if err := c.lock(ctx); err != nil {
 		return err
 	}
@@ -105,23 +112,26 @@ func (c *Cluster) withStateLock(ctx context.Context, work func() error) error {
 	return work()
 }
 
-// lock waits for the lock of the cluster. Call unlock also if it fails.
+// lock waits up to lockTimeout for the cluster's lock file. The caller must call unlock even if lock fails.
 func (c *Cluster) lock(ctx context.Context) error {
 	f, err := os.OpenFile(c.path("lock"), os.O_CREATE|os.O_RDWR, 0o600)
 	if err != nil {
 		return err
 	}
 	c.lockFile = f
-	waiting, cancel := context.WithTimeout(ctx, lockTimeout)
+
+	waitCtx, cancel := context.WithTimeout(ctx, lockTimeout)
 	defer cancel()
-	busy := poll(waiting, func() error {
+
+	// Keep polling only while another command holds the lock. Any other error is left in err.
+	waitErr := poll(waitCtx, func() error {
 		var locked bool
 		if locked, err = tryLock(f); !locked && err == nil {
 			return errors.New("locked")
 		}
 		return nil
 	})
-	if busy != nil {
+	if waitErr != nil {
 		return bus.E(bus.Unavailable, "another command is working on the cluster in %s: wait until it is done", c.Dir)
 	}
 	if err != nil {
@@ -132,15 +142,17 @@ func (c *Cluster) lock(ctx context.Context) error {
 
 func (c *Cluster) unlock() { _ = c.lockFile.Close() } // nothing was written
 
-// askUnlocked frees the lock during a question, because the supervisor needs it to restart a process. The answer does not count if
-// a process was started or stopped meanwhile, or the inventory was edited.
+// askUnlocked releases the cluster's lock while ask waits for the operator, because the supervisor needs the lock to
+// restart a process. It returns an error if a process was started or stopped meanwhile, or the inventory was edited,
+// because the answer may then be outdated.
 func (c *Cluster) askUnlocked(ctx context.Context, ask func() error) error {
-	read := func() string {
-		state, _ := os.ReadFile(c.path(stateFile)) // a file that has vanished is a change too
-		declared, _ := bus.ReadFile(c.path(inventory.FileName), bus.MaxFileSize)
-		return fmt.Sprint(string(state), string(declared), len(c.runningServers()))
+	snapshot := func() string {
+		state, _ := os.ReadFile(c.path(stateFile)) // a missing file shows up as a change too
+		inventoryText, _ := bus.ReadFile(c.path(inventory.FileName), bus.MaxFileSize)
+		return fmt.Sprint(string(state), string(inventoryText), len(c.runningServers()))
 	}
-	before := read()
+
+	before := snapshot()
 	c.unlock()
 	if err := ask(); err != nil {
 		return err
@@ -148,17 +160,20 @@ func (c *Cluster) askUnlocked(ctx context.Context, ask func() error) error {
 	if err := c.lock(ctx); err != nil {
 		return err
 	}
-	if read() != before {
+
+	if snapshot() != before {
 		return operation.OutdatedPlanError()
 	}
 	return nil
 }
 
-// isTrustedOwner reports whether the caller may change a cluster in a directory of owner. Another user could have prepared it so
-// that the caller runs their settings or overwrites something else. Root owns the volumes of containers.
+// isTrustedOwner reports whether the user caller may change a cluster whose directory belongs to the user owner.
+// Another user could have prepared the directory so that the caller runs their settings or overwrites other files. Root
+// is trusted because it owns the volumes of containers.
 func isTrustedOwner(owner, caller int) bool { return owner == caller || owner == 0 }
 
-// checkOwner keeps the caller from changing another user's cluster.
+// checkOwner returns an error if the cluster's directory doesn't exist, or belongs to a user other than the caller or
+// root.
 func (c *Cluster) checkOwner() error {
 	info, err := os.Stat(c.Dir)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -167,6 +182,8 @@ func (c *Cluster) checkOwner() error {
 	if err != nil || isTrustedOwner(ownerOf(info), os.Geteuid()) {
 		return err
 	}
+
+	// sudo -u accepts "#UID" for a user without a name.
 	owner := "#" + strconv.Itoa(ownerOf(info))
 	if u, err := user.LookupId(owner[1:]); err == nil {
 		owner = u.Username
@@ -178,6 +195,8 @@ func (c *Cluster) noClusterError() error {
 	return bus.E(bus.Unavailable, "there is no cluster in %s", c.Dir).WithHint("%s", c.withDir("unibusctl local up"))
 }
 
+// loadState reads the state file into c.state, which is empty if there is no such file. It then corrects the list of
+// processes for reused pids and for an interrupted start.
 func (c *Cluster) loadState() error {
 	c.state = state{Processes: map[string]process{}, Watchers: map[string]process{}, Guards: map[string]process{}}
 	if err := c.readJSON(stateFile, &c.state); err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -189,7 +208,8 @@ func (c *Cluster) loadState() error {
 	return nil
 }
 
-// reconcilePendingStart lists the process of a command that has died between starting it and saving its pid.
+// reconcilePendingStart finds and records a process whose pid wasn't saved, because the command that started it died
+// first.
 func (c *Cluster) reconcilePendingStart() {
 	pending := c.state.Pending
 	if pending == (pendingStart{}) {
@@ -201,13 +221,15 @@ func (c *Cluster) reconcilePendingStart() {
 	}
 }
 
-// forgetForeignProcesses removes the entries whose pid belongs to another program now. After a reboot, even the start time can be
-// the same. The kernel's boot ID would not do: in some containers a sandboxed service sees another one than a shell.
+// forgetForeignProcesses removes the entries whose pid now belongs to a different binary. After a reboot, even a
+// process's start time can be the same as before. The kernel's boot ID can't be used to detect that, because in some
+// containers a sandboxed service sees a different ID than a shell.
 func (s *state) forgetForeignProcesses() {
 	isForeign := func(_ string, p process) bool {
-		now, _, err := inspectProcess(p.PID)
-		return err == nil && !strings.HasPrefix(filepath.Base(p.Exe), now.Exe)
+		current, _, err := inspectProcess(p.PID)
+		return err == nil && !strings.HasPrefix(filepath.Base(p.Exe), current.Exe) // current.Exe may be truncated
 	}
+
 	maps.DeleteFunc(s.Processes, isForeign)
 	maps.DeleteFunc(s.Watchers, isForeign)
 	maps.DeleteFunc(s.Guards, isForeign)
@@ -218,7 +240,8 @@ func (s *state) forgetForeignProcesses() {
 
 func (c *Cluster) saveState() error { return c.writeJSON(stateFile, c.state) }
 
-// readJSON leaves v unchanged if the file has no content, as after a power cut.
+// readJSON decodes a JSON file in the cluster's directory into v. It leaves v unchanged if the file is empty or holds
+// only zero bytes, as can happen after a power cut.
 func (c *Cluster) readJSON(name string, v any) error {
 	data, err := os.ReadFile(c.path(name))
 	if err != nil || len(bytes.Trim(data, "\x00\n")) == 0 {
@@ -238,10 +261,10 @@ func (c *Cluster) writeJSON(name string, v any) error {
 	return c.writeFile(name, append(data, '\n'))
 }
 
-// writeFile replaces a file of the cluster's directory if its content differs.
+// writeFile writes a file in the cluster's directory, unless it already has that content.
 func (c *Cluster) writeFile(name string, data []byte) error {
 	if old, err := os.ReadFile(c.path(name)); err == nil && bytes.Equal(old, data) {
 		return nil
 	}
-	return term.WriteFile(c.path(name), data, 0o600, true)
+	return term.WriteFile(c.path(name), data, 0o600, true /* force */)
 }

@@ -16,7 +16,7 @@ func (c *Cluster) storeReportFile(node string) string { return c.path(node, "sto
 
 func watcherKey(node string) string { return strings.TrimPrefix(node, "n") }
 
-// storeCommand returns "unibus-membership store VERB" for a node, as the units run it.
+// storeCommand returns the command "unibus-membership store VERB" for a node, as the systemd units would run it.
 func (c *Cluster) storeCommand(node, verb string, args ...string) (command, error) {
 	err := c.findPrograms()
 	if verb == "check" {
@@ -36,54 +36,57 @@ func (c *Cluster) runStoreCommand(node, verb string, args ...string) error {
 	return cmd.run()
 }
 
-// checkStore checks the store of a stopped server, which quarantines damaged replicas. As in the server's unit, a failure stops
-// nothing.
+// checkStore runs the store check for a stopped server, which quarantines corrupt replicas. As in the server's systemd
+// unit, a failure is only a warning.
 func (c *Cluster) checkStore(node string, args ...string) {
-	c.stopWatch(node)
+	c.stopStoreWatch(node)
 	if err := c.runStoreCommand(node, "check", args...); err != nil {
 		c.Infof("WARNING: cannot check the JetStream store of node %s: %v", node, err)
 	}
 }
 
-// watchStore starts the background check of a node's store.
+// watchStore starts or restarts the background check of a node's store. A failure is only a warning.
 func (c *Cluster) watchStore(node string) {
-	c.stopWatch(node) // its program may be an older one
+	c.stopStoreWatch(node) // the running check may be from an older binary
 	cmd, err := c.storeCommand(node, "watch")
 	if err == nil {
-		_, err = c.launchRecorded(node, storeCheck, cmd, "")
+		_, err = c.launchRecorded(node, storeCheck, cmd, "" /* digest */)
 	}
 	if err != nil {
 		c.Infof("WARNING: cannot start the background check of the JetStream store on node %s: %v", node, err)
 	}
 }
 
-// stopWatch ends the background check of a node's store, which may be killed at any time.
-func (c *Cluster) stopWatch(node string) {
+// stopStoreWatch kills the background check of a node's store, which is safe at any time.
+func (c *Cluster) stopStoreWatch(node string) {
 	_ = c.state.Watchers[watcherKey(node)].signal(syscall.SIGKILL)
 }
 
-// EmptyStore restarts a node with an empty store. It moves the old store away in one step before deleting it, so that the server
-// never starts with a part of it.
+// EmptyStore restarts a node with an empty JetStream store, and deletes the old one.
 func (c *Cluster) EmptyStore(ctx context.Context, node string) error {
 	return c.withNode(ctx, node, func() error {
 		if err := c.stop(ctx, nodeProcessKeys(node)); err != nil {
 			return err
 		}
-		damaged := filepath.Join(c.storeDir(node), "damaged")
-		if err := os.RemoveAll(damaged); err != nil {
+
+		// Move the old store away in one step before deleting it, so that the server can't start with a part of it.
+		oldStore := filepath.Join(c.storeDir(node), "damaged")
+		if err := os.RemoveAll(oldStore); err != nil {
 			return err
 		}
-		if err := os.Rename(filepath.Join(c.storeDir(node), "jetstream"), damaged); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		if err := os.Rename(filepath.Join(c.storeDir(node), "jetstream"), oldStore); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}
+
 		if err := c.startNode(node); err != nil {
 			return err
 		}
-		return os.RemoveAll(damaged)
+		return os.RemoveAll(oldStore)
 	})
 }
 
-// ReplaceReplica restarts a node, and makes it quarantine one replica, which the other nodes then rebuild.
+// ReplaceReplica restarts a node, and makes it quarantine its replica of the given stream, which is then rebuilt from
+// the other nodes.
 func (c *Cluster) ReplaceReplica(ctx context.Context, node, stream string) error {
 	return c.withNode(ctx, node, func() error {
 		if err := c.runStoreCommand(node, "mark", stream); err != nil {
@@ -96,7 +99,7 @@ func (c *Cluster) ReplaceReplica(ctx context.Context, node, stream string) error
 	})
 }
 
-// ClearDamage deletes what a node keeps about a repaired replica.
+// ClearDamage deletes the files that a node keeps about a repaired replica.
 func (c *Cluster) ClearDamage(ctx context.Context, node, stream string) error {
 	return c.withNode(ctx, node, func() error { return c.runStoreCommand(node, "clear", stream) })
 }

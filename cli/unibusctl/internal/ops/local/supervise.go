@@ -16,7 +16,7 @@ import (
 const (
 	superviseInterval = time.Second
 	renewInterval     = 12 * time.Hour
-	// A service that ends again soon after its restart waits twice as long each time, between these bounds.
+	// A service that exits again soon after a restart waits twice as long each time, within these bounds.
 	minRestartDelay = time.Second
 	maxRestartDelay = 30 * time.Second
 	// supervisorStopTimeout covers SIGTERM and SIGKILL, for the services and then for the servers.
@@ -25,23 +25,27 @@ const (
 	supervisorLockFile = "supervisor.lock"
 )
 
-// Supervise is like Up, but stays: it calls ready when the cluster is healthy, and then restarts services that end, rotates
-// their logs and renews the certificates. It stops the cluster and returns nil when ctx is done or the last node has moved away.
-// If the start fails, it stops only what it has started, because a cluster may already run in the background.
+// Supervise starts the cluster as Up does, and then stays in the foreground. It calls ready once the cluster is
+// healthy, and from then on restarts services that exit, rotates their logs and renews the certificates. When ctx is
+// canceled or the last node has moved away, it stops the cluster and returns nil.
+//
+// If the start fails, it stops only what it has started, because a cluster may already be running in the background.
 func (c *Cluster) Supervise(ctx context.Context, o UpOptions, ready func(Started) error) (err error) {
 	if err := c.prepareDir(); err != nil {
 		return err
 	}
-	var lock *os.File
+
+	// Become the supervisor, and start the services.
+	var supervisorLock *os.File
 	var keys []string
-	var found map[string]process // what ran before, until this call has taken it over
+	var preexisting map[string]process // the processes that ran before; nil once this call has taken them over
 	err = c.withLock(ctx, func() error {
-		found = maps.Clone(c.state.Processes)
-		if lock, err = c.lockSupervisor(); err != nil {
+		preexisting = maps.Clone(c.state.Processes)
+		if supervisorLock, err = c.lockSupervisor(); err != nil {
 			return err
 		}
 		if c.inventory != nil && len(c.localNodes()) == 0 {
-			return nil
+			return nil // all nodes have moved away
 		}
 		if c.state.Supervisor, _, err = inspectProcess(os.Getpid()); err != nil {
 			return err
@@ -49,43 +53,47 @@ func (c *Cluster) Supervise(ctx context.Context, o UpOptions, ready func(Started
 		keys, err = c.startAll(ctx, o)
 		return err
 	})
-	if lock == nil {
+	if supervisorLock == nil {
 		return err
 	}
-	defer lock.Close() //nolint:errcheck // nothing was written
+	defer supervisorLock.Close() //nolint:errcheck // nothing was written
+
+	// Wait until the cluster is healthy. completeUp also handles an error from startAll.
 	if len(c.localNodes()) > 0 {
 		var started Started
 		if started, err = c.completeUp(ctx, o, keys, err); err == nil {
 			err = ready(started)
 		}
 	}
+
 	if err == nil {
-		found = nil
+		preexisting = nil
 		notifyReady()
 		if c.natsConfEdit.failure != nil {
 			c.Warn(c.natsConfEdit.failure)
 		}
-		for _, refusal := range c.listStartRefusals() { // the other nodes serve meanwhile
+		for _, refusal := range c.listStartRefusals() { // the other nodes serve clients meanwhile
 			c.Warn(refusal)
 		}
-		c.keepRunning(ctx)
+		c.keepRunning(ctx) // blocks until it is time to stop
 	}
-	if ctx.Err() != nil { // a requested stop is no failure, not even during the start
+
+	if ctx.Err() != nil { // a requested stop isn't a failure, even during the start
 		err = nil
 	}
 	ctx = context.WithoutCancel(ctx)
 	stopErr := c.withStateLock(ctx, func() error {
-		keys := c.state.startedSince(found)
-		if len(keys) == 0 {
+		keysToStop := c.state.startedSince(preexisting)
+		if len(keysToStop) == 0 {
 			return nil
 		}
 		c.Infof("Stopping the cluster; its data is kept in %s.", c.ShortDir())
-		return errors.Join(c.stop(ctx, keys), c.writeDescription())
+		return errors.Join(c.stop(ctx, keysToStop), c.writeDescription())
 	})
 	return errors.Join(err, stopErr)
 }
 
-// startedSince returns the keys of the processes that are not among the earlier ones.
+// startedSince returns the keys of the recorded processes that aren't in earlier.
 func (s *state) startedSince(earlier map[string]process) (keys []string) {
 	for key, p := range s.Processes {
 		if old, known := earlier[key]; !known || old.PID != p.PID {
@@ -95,95 +103,110 @@ func (s *state) startedSince(earlier map[string]process) (keys []string) {
 	return keys
 }
 
-// restart is the history of one service, for its next delay.
-type restart struct {
-	at    time.Time
-	delay time.Duration
+// restartBackoff tracks the restarts of one service, to compute the delay before its next one.
+type restartBackoff struct {
+	lastStart time.Time
+	delay     time.Duration
 }
 
-// isDue reports whether a service that has ended may be started now, and if so records that start.
-func (r *restart) isDue(now time.Time) bool {
-	since := now.Sub(r.at)
-	if since < r.delay {
+// allowRestart reports whether a service that has exited may be restarted now. If so, it records the restart and
+// doubles the delay before the next one.
+func (r *restartBackoff) allowRestart(now time.Time) bool {
+	sinceLastStart := now.Sub(r.lastStart)
+	if sinceLastStart < r.delay {
 		return false
 	}
-	if since > 2*maxRestartDelay {
+
+	if sinceLastStart > 2*maxRestartDelay { // the service ran for a while, so reset the backoff
 		r.delay = 0
 	}
-	r.at = now
+	r.lastStart = now
 	r.delay = min(max(2*r.delay, minRestartDelay), maxRestartDelay)
 	return true
 }
 
-// keepRunning returns when ctx is done or no node is left. It reads the state anew in each round, because other commands stop
-// nodes too.
+// keepRunning is the supervisor's loop. It restarts services that have exited and periodically renews the certificates,
+// until ctx is canceled or no node is left on this host. It reloads the state in each round, because other commands
+// also stop nodes.
 func (c *Cluster) keepRunning(ctx context.Context) {
-	restarts := map[string]*restart{}
+	backoffs := map[string]*restartBackoff{}
 	renewedAt := c.Now()
-	reported := ""
+	lastReported := ""
+
 	for len(c.localNodes()) > 0 || c.inventory == nil {
 		if stream.Pause(ctx, superviseInterval) != nil {
 			return
 		}
 		reapChildren()
+
 		err := c.withStateLock(ctx, func() error {
-			err := errors.Join(c.loadInventory(), c.restartEnded(restarts)) // after a mistake the earlier inventory stays
+			err := errors.Join(c.loadInventory(), c.restartExited(backoffs)) // if the inventory is invalid, the previous one stays in use
 			if c.Now().Sub(renewedAt) > renewInterval {
 				renewedAt = c.Now()
 				err = errors.Join(err, c.renewCertificates())
 			}
 			return err
 		})
+
 		if err == nil {
-			reported = ""
-		} else if err.Error() != reported && ctx.Err() == nil { // the other services go on
-			reported = err.Error()
+			lastReported = ""
+		} else if err.Error() != lastReported && ctx.Err() == nil { // warn once and continue, because the other services still need supervising
+			lastReported = err.Error()
 			c.Warn(err)
 		}
 	}
 	c.Infof("%v", c.allMovedError())
 }
 
-func (c *Cluster) restartEnded(restarts map[string]*restart) (err error) {
-	isDue := func(key string) bool {
-		if restarts[key] == nil {
-			restarts[key] = &restart{}
+// restartExited restarts the local services and store helper processes that have exited, subject to each one's backoff.
+// It leaves halted servers stopped, and also rotates the logs. It continues after errors, and returns them all.
+func (c *Cluster) restartExited(backoffs map[string]*restartBackoff) (err error) {
+	mayRestart := func(key string) bool {
+		if backoffs[key] == nil {
+			backoffs[key] = &restartBackoff{}
 		}
-		return restarts[key].isDue(c.Now())
+		return backoffs[key].allowRestart(c.Now())
 	}
+
 	for _, n := range c.localNodes() {
 		for _, s := range services() {
 			key := processKey(n.Name, s)
 			log := c.logFile(n.Name, s)
 			err = errors.Join(err, rotateLog(log))
-			if c.isRunning(n.Name, s) || c.isHaltedServer(n.Name, s) || !isDue(key) {
+			if c.isRunning(n.Name, s) || c.isHaltedServer(n.Name, s) || !mayRestart(key) {
 				continue
 			}
 			c.Infof("%s has exited, and is being restarted. The last line of %s: %s", key, log, lastLines(log, 1))
 			err = errors.Join(err, c.start(n.Name, s), c.writeDescription(), c.startRefusals[n.Name])
 		}
+
+		// While its server runs, a node also needs the background check and the guard of its store.
 		err = errors.Join(err, rotateLog(c.logFile(n.Name, storeCheck)))
-		if c.isRunning(n.Name, natsServer) && !c.state.Watchers[watcherKey(n.Name)].isAlive() && isDue(processKey(n.Name, storeCheck)) {
+		if c.isRunning(n.Name, natsServer) && !c.state.Watchers[watcherKey(n.Name)].isAlive() &&
+			mayRestart(processKey(n.Name, storeCheck)) {
 			c.watchStore(n.Name)
 		}
-		if c.needsStoreGuard(n.Name) && isDue(processKey(n.Name, storeGuard)) {
+		if c.needsStoreGuard(n.Name) && mayRestart(processKey(n.Name, storeGuard)) {
 			c.startStoreGuard(n.Name)
 		}
 	}
 	return err
 }
 
-// lockSupervisor takes the lock that a supervisor holds while it runs. Unlike a pid, the lock also shows a supervisor in another
+// lockSupervisor takes the file lock that a supervisor holds while it runs, or returns a bus.Conflict error if another
+// supervisor has it. Closing the result releases the lock. Unlike a pid, the lock also reveals a supervisor in another
 // container, whose stores must not be opened twice.
 func (c *Cluster) lockSupervisor() (*os.File, error) {
 	f, err := os.OpenFile(c.path(supervisorLockFile), os.O_CREATE|os.O_RDWR, 0o600)
 	if err != nil {
 		return nil, err
 	}
+
 	locked, err := tryLock(f)
 	if locked {
 		return f, nil
 	}
+
 	_ = f.Close() // nothing was written
 	if err != nil {
 		return nil, err
@@ -201,18 +224,22 @@ func (c *Cluster) checkNotSupervised() error {
 	return f.Close()
 }
 
-// stopSupervisor ends the supervisor, if there is one. Otherwise it would restart what Down stops.
+// stopSupervisor terminates the supervisor process, if there is one, and waits for it to exit. Otherwise it would
+// restart the services that Down stops.
 func (c *Cluster) stopSupervisor(ctx context.Context) (wasRunning bool, err error) {
 	if err := cmp.Or(c.checkOwner(), c.loadState()); err != nil {
 		return false, err
 	}
+
 	supervisor := c.state.Supervisor
 	if !supervisor.isAlive() {
-		return false, c.checkNotSupervised()
+		return false, c.checkNotSupervised() // a supervisor in another container shows only by its lock
 	}
+
 	if err := supervisor.signal(syscall.SIGTERM); err != nil {
 		return false, err
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, supervisorStopTimeout)
 	defer cancel()
 	return true, poll(ctx, func() error {

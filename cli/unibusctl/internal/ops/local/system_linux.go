@@ -12,7 +12,7 @@ import (
 
 const sigContinue = syscall.SIGCONT
 
-// detach gives cmd a session of its own, so that signals of the terminal do not reach it.
+// detach gives cmd its own session, so that signals from the terminal don't reach it.
 func detach(cmd *exec.Cmd) { cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true} }
 
 // isDetached reports whether a process leads its group, as after detach. Its children do not.
@@ -21,7 +21,7 @@ func isDetached(pid int) bool {
 	return err == nil && group == pid
 }
 
-// detachAsOwner is like detach. If the caller is root, cmd runs as the owner of a file.
+// detachAsOwner gives cmd its own session, like detach. If the caller is root, cmd also runs as the owner of file.
 func detachAsOwner(cmd *exec.Cmd, file fs.FileInfo) {
 	detach(cmd)
 	if s, ok := file.Sys().(*syscall.Stat_t); ok && os.Geteuid() == 0 && s.Uid != 0 {
@@ -40,8 +40,8 @@ func tryLock(f *os.File) (locked bool, err error) {
 	return err == nil, err
 }
 
-// reapChildren collects the children that have ended. As PID 1, these include the orphans of the whole container. No
-// exec.Cmd may be waiting meanwhile.
+// reapChildren reaps the child processes that have exited. If this process is PID 1, they include the orphans of the
+// whole container. No exec.Cmd may be waiting meanwhile.
 func reapChildren() {
 	for {
 		if pid, _ := syscall.Wait4(-1, nil, syscall.WNOHANG, nil); pid <= 0 {

@@ -10,7 +10,7 @@ import (
 	"syscall"
 )
 
-// Open refuses other systems than Linux, so nothing calls these.
+// Open rejects systems other than Linux, so nothing calls these stubs.
 
 const sigContinue = syscall.Signal(0)
 

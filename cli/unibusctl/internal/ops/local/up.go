@@ -22,8 +22,8 @@ import (
 
 // UpOptions are remembered in the cluster's directory, except NoAdmin. An empty value keeps the earlier one.
 type UpOptions struct {
-	Host   string // name or IP address by which clients reach this machine
-	Listen string // address of the client ports; by default loopback for a Host on loopback, and else all addresses
+	Host   string // name or IP address by which clients reach this host
+	Listen string // address of the client ports; defaults to loopback if Host is loopback, or else to all addresses
 	Ports  []inventory.Ports
 
 	NoAdmin bool // leave a new cluster without users, so that a backup can be restored into it
@@ -33,34 +33,39 @@ type UpOptions struct {
 type Started struct {
 	Description
 	Dir             string
-	IsNew           bool   // it got its first admin
+	IsNew           bool   // this start registered its first admin
 	IsUnchanged     bool   // nothing had to be started
 	Profile         string // name of the admin's profile, or its directory if it could not be given a name
 	IsEmpty         bool   // it has no users, because of UpOptions.NoAdmin
-	IsOldLevel      bool   // its data have the format of an earlier release
-	DeclaresBackups bool   // its inventory does, although no timers run here
-	HostErr         error  // why this machine cannot reach the cluster under its public name
+	IsOldLevel      bool   // its data has an earlier release's storage format level
+	DeclaresBackups bool   // its inventory schedules backups, although a local cluster makes none
+	HostErr         error  // why this host can't reach the cluster under its public name
 }
 
-// Up creates the cluster if necessary, starts the services that do not run, restarts those whose program or configuration has
-// changed, and waits until all are healthy. If it is interrupted, it stops what it has started.
+// Up creates the cluster if necessary, starts the services that aren't running, restarts those whose binary or
+// configuration has changed, and waits until all are healthy. If it is interrupted, it stops what it has started.
 func (c *Cluster) Up(ctx context.Context, o UpOptions) (started Started, err error) {
 	if err := c.prepareDir(); err != nil {
 		return started, err
 	}
-	var keys []string
+
+	var startedKeys []string
 	err = c.withLock(ctx, func() error {
 		if err := c.checkNotSupervised(); err != nil {
 			return err
 		}
-		keys, err = c.startAll(ctx, o)
+		startedKeys, err = c.startAll(ctx, o)
 		return err
 	})
-	started, err = c.completeUp(ctx, o, keys, err)
+
+	started, err = c.completeUp(ctx, o, startedKeys, err)
+
+	// Even a healthy cluster is an error if an edit of nats.conf was rolled back, or a server wasn't allowed to start.
 	return started, cmp.Or(err, c.natsConfEdit.failure, cmp.Or(c.listStartRefusals()...))
 }
 
-// prepareDir creates the cluster's directory, unless the cluster could not run there.
+// prepareDir creates the cluster's directory, after checking that its path is usable, that the binaries are installed,
+// and that it holds nobody else's files.
 func (c *Cluster) prepareDir() error {
 	if _, err := nodeconf.ConfigPath(c.Dir); err != nil {
 		return bus.E(bus.Invalid, "%w", err).WithHint("use --dir to choose a directory without spaces or special shell " +
@@ -69,6 +74,7 @@ func (c *Cluster) prepareDir() error {
 	if err := c.findPrograms(); err != nil {
 		return err
 	}
+
 	if err := c.loadInventory(); err != nil {
 		return err
 	}
@@ -77,13 +83,16 @@ func (c *Cluster) prepareDir() error {
 			return err
 		}
 	}
+
 	if err := os.MkdirAll(c.Dir, 0o700); err != nil {
 		return bus.E(bus.Invalid, "cannot create the cluster's directory: %w", err).WithHint("choose a different directory with --dir")
 	}
 	return nil
 }
 
-// startAll configures and starts the services, and returns the keys of those that it has started. The caller holds the lock.
+// startAll generates and validates the configuration, stops the services whose binary or configuration has changed, and
+// starts all that aren't running. It returns the keys of the processes that it started. The caller must hold the
+// cluster's lock.
 func (c *Cluster) startAll(ctx context.Context, o UpOptions) (keys []string, err error) {
 	if c.inventory != nil && len(c.localNodes()) == 0 {
 		return nil, c.allMovedError()
@@ -91,15 +100,19 @@ func (c *Cluster) startAll(ctx context.Context, o UpOptions) (keys []string, err
 	if err := c.checkPortsFree(plannedNodes(c.inventory, o.Host, o.Ports)); err != nil {
 		return nil, err
 	}
-	if err := c.applyOptions(ctx, o); err != nil {
+	if err := c.saveOptionsAndConfigure(ctx, o); err != nil {
 		return nil, err
 	}
+
+	// On any later failure, remove an untried edit of nats.conf from the generated files.
 	defer func() {
 		if err != nil {
 			err = cmp.Or(c.withdrawConfEdit(), err)
 		}
 	}()
-	if err := cmp.Or(c.checkOwnSettings(), c.checkAccountRules()); err != nil {
+
+	// Validate everything before stopping any service.
+	if err := cmp.Or(c.checkServerSettings(), c.checkAccountRules()); err != nil {
 		return nil, err
 	}
 	if err := c.warnAboutSettings(); err != nil {
@@ -111,6 +124,7 @@ func (c *Cluster) startAll(ctx context.Context, o UpOptions) (keys []string, err
 	if err := c.checkSettingsOfStopped(); err != nil {
 		return nil, err
 	}
+
 	if err := c.holdBackConfEditOnRunning(ctx); err != nil {
 		return nil, err
 	}
@@ -121,9 +135,13 @@ func (c *Cluster) startAll(ctx context.Context, o UpOptions) (keys []string, err
 	return keys, errors.Join(err, c.writeDescription())
 }
 
-// completeUp continues from the results of startAll. The caller must not hold the lock: a node that finds damage needs it to
-// restart its server, and cannot become healthy until it has done so.
-func (c *Cluster) completeUp(ctx context.Context, o UpOptions, keys []string, startErr error) (started Started, err error) {
+// completeUp finishes a start after startAll, whose results are startedKeys and startErr. It waits until the cluster is
+// healthy, rolls out any edit of nats.conf, and sets up the admin. If ctx is canceled, it stops the processes in
+// startedKeys.
+//
+// The caller must not hold the cluster's lock: a node that finds corruption needs it to restart its server, and can't
+// become healthy until then.
+func (c *Cluster) completeUp(ctx context.Context, o UpOptions, startedKeys []string, startErr error) (started Started, err error) {
 	err = startErr
 	if err == nil {
 		err = c.rollOutConf(ctx)
@@ -136,25 +154,30 @@ func (c *Cluster) completeUp(ctx context.Context, o UpOptions, keys []string, st
 			return c.flushPendingAudit(ctx)
 		})
 	}
-	if ctx.Err() != nil && len(keys) > 0 {
+
+	if ctx.Err() != nil && len(startedKeys) > 0 {
 		stopErr := c.withStateLock(context.WithoutCancel(ctx), func() error {
-			return errors.Join(c.stop(ctx, keys), c.writeDescription())
+			return errors.Join(c.stop(ctx, startedKeys), c.writeDescription())
 		})
 		return started, errors.Join(ctx.Err(), stopErr)
 	}
-	started.IsUnchanged = len(keys) == 0 && !started.IsNew && !c.natsConfEdit.hasRestarted
+
+	started.IsUnchanged = len(startedKeys) == 0 && !started.IsNew && !c.natsConfEdit.hasRestarted
 	return started, err
 }
 
-// Render writes keys, certificates and configuration, and starts nothing.
+// Render writes the cluster's keys, certificates and configuration, without starting anything.
 func (c *Cluster) Render(ctx context.Context, o UpOptions) error {
 	if err := c.prepareDir(); err != nil {
 		return err
 	}
-	return c.withLock(ctx, func() error { return c.applyOptions(ctx, o) })
+	return c.withLock(ctx, func() error { return c.saveOptionsAndConfigure(ctx, o) })
 }
 
-func (c *Cluster) applyOptions(ctx context.Context, o UpOptions) error {
+// saveOptionsAndConfigure stores o in the inventory and the options file, and regenerates the nodes' configuration. For
+// an existing cluster, it first validates manual edits of the inventory. It queues the resulting changes for the audit
+// log.
+func (c *Cluster) saveOptionsAndConfigure(ctx context.Context, o UpOptions) error {
 	if c.inventory != nil {
 		if err := c.checkAccountsKept(ctx, c.inventory.AccountNames()); err != nil {
 			return err
@@ -167,6 +190,7 @@ func (c *Cluster) applyOptions(ctx context.Context, o UpOptions) error {
 			return err
 		}
 	}
+
 	if err := c.writeNodeRows(formatRows(plannedNodes(c.inventory, o.Host, o.Ports))); err != nil {
 		return err
 	}
@@ -175,37 +199,44 @@ func (c *Cluster) applyOptions(ctx context.Context, o UpOptions) error {
 			return err
 		}
 	}
-	changes, _ := c.unrenderedChanges(c.inventory) // configure reports a file that cannot be read
+
+	// Find the changes before the configuration is regenerated. Remember which come from nats.conf, in case that edit
+	// is withdrawn.
+	changes, _ := c.unrenderedChanges(c.inventory) // configure reports a file that can't be read
 	c.natsConfEdit = confEdit{}
 	for _, change := range changes {
 		if isConfChange(change) {
 			c.natsConfEdit.auditEntries = append(c.natsConfEdit.auditEntries, change.Text)
 		}
 	}
-	rendered := c.renderedAccounts()
+
+	accountsBefore := c.renderedAccounts()
 	if err := c.configure(); err != nil {
 		return err
 	}
-	return cmp.Or(c.auditLater(changes), c.noteChangedAccounts(rendered))
+	return cmp.Or(c.auditLater(changes), c.noteChangedAccounts(accountsBefore))
 }
 
-// checkPortsFree checks all ports before anything is changed, so that a conflict cannot leave half a cluster.
+// checkPortsFree returns an error if another process holds a port that the planned local nodes need. It runs before
+// anything is changed, so that a conflict can't leave half a cluster.
 func (c *Cluster) checkPortsFree(planned []inventory.Node) error {
-	var ours []int
+	// The ports of this cluster's running services aren't conflicts.
+	var ownPorts []int
 	for i, ports := range c.state.Ports[:min(len(c.state.Ports), len(planned))] {
 		for _, s := range services() {
 			if c.isRunning(planned[i].Name, s) {
-				ours = append(ours, s.ports(ports)...)
+				ownPorts = append(ownPorts, s.ports(ports)...)
 			}
 		}
 	}
+
 	for _, n := range planned {
 		for _, s := range services() {
 			for _, port := range s.ports(n.Ports) {
-				if !isLocal(n) || slices.Contains(ours, port) {
+				if !isLocal(n) || slices.Contains(ownPorts, port) {
 					continue
 				}
-				l, err := net.Listen("tcp", ":"+strconv.Itoa(port))
+				listener, err := net.Listen("tcp", ":"+strconv.Itoa(port))
 				if errors.Is(err, syscall.EADDRINUSE) {
 					return bus.E(bus.Conflict, "port %d (%s of %s) is taken by another program", port, s, n.Name).
 						WithHint("stop that program, or give this cluster different ports with --port-offset %d or UNIBUS_PORT_OFFSET",
@@ -214,15 +245,17 @@ func (c *Cluster) checkPortsFree(planned []inventory.Node) error {
 				if err != nil {
 					return err
 				}
-				_ = l.Close() // nothing was accepted
+				_ = listener.Close() // the listener only tested the port
 			}
 		}
 	}
 	return nil
 }
 
-// checkOwnSettings refuses a setting of nats-server with which no node would become healthy, or that would let strangers in.
-func (c *Cluster) checkOwnSettings() error {
+// checkServerSettings lints the operator's nats-server settings in each node's generated configuration. It returns an
+// error for a setting that would keep the nodes from becoming healthy or let strangers in, and for a new JetStream
+// encryption key.
+func (c *Cluster) checkServerSettings() error {
 	var dirs []string
 	for _, n := range c.localNodes() {
 		etc := c.path(n.Name, "etc")
@@ -236,11 +269,12 @@ func (c *Cluster) checkOwnSettings() error {
 			return refuseSetting(forbidden[0]).WithHint("remove it from %s, and repeat the command", c.sourceOf(forbidden[0]))
 		}
 	}
-	switch keys := lint.CheckEncryption(false, dirs...); {
-	case keys.Worst() == term.Critical:
-		return refuseSetting(keys[0]).WithHint("remove it from %s, and encrypt the disk instead", c.sourceOf(keys[0]))
-	case len(keys) > 0:
-		c.WarnAlways("%s; %s", keys[0].Problem, keys[0].Fix)
+
+	switch findings := lint.CheckEncryption(false /* isInUse */, dirs...); {
+	case findings.Worst() == term.Critical:
+		return refuseSetting(findings[0]).WithHint("remove it from %s, and encrypt the disk instead", c.sourceOf(findings[0]))
+	case len(findings) > 0:
+		c.WarnAlways("%s; %s", findings[0].Problem, findings[0].Fix)
 	}
 	return nil
 }
@@ -249,7 +283,8 @@ func refuseSetting(f term.Finding) *bus.Error {
 	return bus.E(bus.Invalid, "nothing was started or stopped, because %s", f.Problem)
 }
 
-// sourceOf returns the file that the operator must edit. Each node has only a copy of the common settings.
+// sourceOf returns the file that the operator must edit to fix a finding. A node's common.conf is only a copy of
+// nats.conf.
 func (c *Cluster) sourceOf(f term.Finding) string {
 	if filepath.Base(f.File) == "common.conf" {
 		return c.path(nodeconf.CommonFile)
@@ -257,12 +292,14 @@ func (c *Cluster) sourceOf(f term.Finding) string {
 	return f.File
 }
 
-// stopOutdated stops the services whose program or configuration has changed since their start.
+// stopOutdated stops the services whose binary or configuration has changed since they started. It first checks that
+// they would be able to start again.
 func (c *Cluster) stopOutdated(ctx context.Context) error {
 	digests, err := c.digests()
 	if err != nil {
 		return err
 	}
+
 	var outdated []string
 	for key, p := range c.state.Processes {
 		if p.isAlive() && p.Digest != digests[key] {
@@ -272,6 +309,7 @@ func (c *Cluster) stopOutdated(ctx context.Context) error {
 	if len(outdated) == 0 {
 		return nil
 	}
+
 	if err := cmp.Or(c.checkSettings(outdated), c.checkServersCanRestart(ctx, outdated)); err != nil {
 		return err
 	}
@@ -279,8 +317,8 @@ func (c *Cluster) stopOutdated(ctx context.Context) error {
 	return c.stop(ctx, outdated)
 }
 
-// checkServersCanRestart returns an error if one of the processes with these keys is a nats-server that would refuse its
-// configuration. The running server still has the last good one.
+// checkServersCanRestart returns an error if any nats-server among the given process keys would reject its new
+// configuration. Until it is stopped, the running server still has the last good one.
 func (c *Cluster) checkServersCanRestart(ctx context.Context, keys []string) error {
 	for _, n := range c.localNodes() {
 		if !slices.Contains(keys, processKey(n.Name, natsServer)) {
@@ -294,12 +332,13 @@ func (c *Cluster) checkServersCanRestart(ctx context.Context, keys []string) err
 	return nil
 }
 
-// startMissing starts every service that does not run, and returns the keys of those that it has started.
+// startMissing starts every local service that isn't running, and returns the keys of those that it tried to start.
 func (c *Cluster) startMissing(ctx context.Context) (keys []string, err error) {
 	c.state.Ports = nil
 	for _, n := range c.inventory.Nodes {
 		c.state.Ports = append(c.state.Ports, n.Ports)
 	}
+
 	for _, s := range services() {
 		for _, n := range c.localNodes() {
 			if ctx.Err() != nil {
@@ -308,6 +347,7 @@ func (c *Cluster) startMissing(ctx context.Context) (keys []string, err error) {
 			if c.isRunning(n.Name, s) {
 				continue
 			}
+
 			if len(keys) == 0 {
 				c.Infof("Starting the cluster in %s ...", c.ShortDir())
 			}
@@ -320,11 +360,13 @@ func (c *Cluster) startMissing(ctx context.Context) (keys []string, err error) {
 	return keys, c.saveState()
 }
 
-// finishStart makes the caller the admin of a healthy cluster.
+// finishStart completes the start of a healthy cluster. It registers the first admin if necessary, saves and links the
+// admin's unibusctl profile, and returns a summary of the cluster.
 func (c *Cluster) finishStart(ctx context.Context, o UpOptions) (started Started, err error) {
-	if len(c.localNodes()) == 0 { // they have moved since the start
+	if len(c.localNodes()) == 0 { // the nodes have moved away since the start
 		return started, c.allMovedError()
 	}
+
 	wasEmpty, level, err := c.bootstrap(ctx, o.NoAdmin)
 	if err != nil {
 		return started, err
@@ -332,14 +374,18 @@ func (c *Cluster) finishStart(ctx context.Context, o UpOptions) (started Started
 	if err := c.saveProfile(); err != nil {
 		return started, err
 	}
+
 	started = Started{Description: c.describe(), Dir: c.Dir, IsOldLevel: level < stream.NewestLevel}
 	started.DeclaresBackups = c.inventory.Backup.IsDeclared()
 	started.IsNew = wasEmpty && !o.NoAdmin
 	started.IsEmpty = wasEmpty && o.NoAdmin
+
 	if started.Profile, err = c.linkProfile(); err != nil {
 		c.detailf("the profile has no name: %v", err)
 		started.Profile = c.Dir
 	}
+
+	// Check that clients can reach the cluster under its public name.
 	if n := c.localNodes()[0]; n.Public != loopback {
 		started.HostErr = c.getHealth(ctx, n.APIURL()+"/healthz")
 	}
