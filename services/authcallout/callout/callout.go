@@ -469,7 +469,7 @@ func (s *Service) evaluate(identity Request) decision {
 
 // reply sends the authorization response for verdict, unless its outcome is to send none. It calls releaseHold, which
 // lets changes to the user be acknowledged again, once no server can act on the response.
-func (s *Service) response(job authJob, authReq *authRequest, identity Request, releaseHold func(), verdict decision) {
+func (s *Service) reply(job authJob, authReq *authRequest, identity Request, releaseHold func(), verdict decision) {
 	isHoldHandedOver := false
 	defer func() {
 		if !isHoldHandedOver {
@@ -503,7 +503,7 @@ func (s *Service) response(job authJob, authReq *authRequest, identity Request, 
 	case out.suspended:
 		mint = s.minter.admitSuspended
 	}
-	reply, err := mint(authReq, identity, userAccess, expires)
+	response, err := mint(authReq, identity, userAccess, expires)
 	if err != nil {
 		s.recordOutcome(job, authReq, noResponseOutcome("mint", err), userAccess)
 		return
@@ -523,7 +523,7 @@ func (s *Service) response(job authJob, authReq *authRequest, identity Request, 
 		}
 	})
 
-	err = job.respond(reply)
+	err = job.respond(response)
 	if err == nil {
 		s.recordOutcome(job, authReq, out, userAccess)
 		return

@@ -18,7 +18,7 @@ const replyMargin = 200 * time.Millisecond
 func (s *Service) replyWithinLimits(ctx context.Context, job authJob, authReq *authRequest, identity Request, releaseHold func(), verdict decision) {
 	login, needsSlot := s.slotRequest(authReq, verdict)
 	if !needsSlot || s.cfg.Places.TryAdmit(login) {
-		s.response(job, authReq, identity, releaseHold, verdict)
+		s.reply(job, authReq, identity, releaseHold, verdict)
 		return
 	}
 
@@ -32,7 +32,7 @@ func (s *Service) replyWithinLimits(ctx context.Context, job authJob, authReq *a
 			identity.account = login.Account // the client may have specified no account, and the log must show its default account
 			authReq.loginDescription = identity.describeLogin()
 		}
-		s.response(job, authReq, identity, releaseHold, verdict)
+		s.reply(job, authReq, identity, releaseHold, verdict)
 	})
 }
 
