@@ -150,7 +150,8 @@ func (p *process) readInfo(ctx context.Context) (sys.Info, error) {
 // connect opens the service's NATS connections, creates its components, and subscribes to authorization requests. serve
 // then starts the components.
 func (p *process) connect() (err error) {
-	// Connect to account AUTH for the authorization requests, and to account CTRL for everything else.
+	// Connect to account AUTH for the authorization requests, and to account CTRL for the access records and the
+	// requests to servers.
 	for n := range authConnections {
 		nc, err := sys.Connect(p.connSettings(authSeedFile, fmt.Sprintf("auth %d", n+1), slowPingInterval))
 		if err != nil {
