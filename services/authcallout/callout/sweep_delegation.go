@@ -45,8 +45,8 @@ func (e *Enforcer) delegateSweep(ctx context.Context, node string) bool {
 }
 
 // mayDelegate reports whether this instance can leave the check of node's connections to that node's own auth service.
-// That needs another node with a recent list, no sign of trouble, and an auth service with a lease. The caller must
-// hold mu.
+// It can if node isn't the local one, its connections were listed recently, there is no sign of trouble, and its auth
+// service has a lease. The caller must hold mu.
 func (e *Enforcer) mayDelegate(node string) bool {
 	switch sweep := e.sweepState(node); {
 	case node == e.cfg.Node, e.cfg.Now().Sub(sweep.listedAt).Abs() >= maxListAge:

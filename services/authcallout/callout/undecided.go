@@ -83,7 +83,7 @@ func decideClose(login undecidedLogin) closeStep {
 		return rejectLogin
 	case cannotClose:
 		return giveUp
-	case login.state == loginNotQueried: // ask first: other instances' claims and events can be late or lost, and old releases send none
+	case login.state == loginNotQueried: // ask first: claims and connect events can be late or lost, and the first releases send no claims
 		return queryServer
 	}
 	return closeLogin
