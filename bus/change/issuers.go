@@ -13,9 +13,9 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// SetIssuer registers an issuer, a platform that signs login tokens for its pods or jobs. If the issuer exists with
-// other settings, they are changed only if replace is true. Connections stay open, even if the key that signed their
-// token is removed.
+// SetIssuer registers an issuer, a platform that signs tokens for its pods or jobs. If the issuer exists with other
+// settings, they are changed only if replace is true. Connections stay open, even if the key that signed their token is
+// removed.
 func (s *Store) SetIssuer(ctx context.Context, name bus.IssuerName, settings bus.IssuerSettings, replace bool) (Result, error) {
 	_, err := bus.ParseIssuerName(string(name))
 	if err = cmp.Or(err, settings.Validate()); err != nil {
@@ -52,8 +52,8 @@ func withIssuerSettings(state access.State, changedBy string, name bus.IssuerNam
 		ChangedAt: *timestampOf(state), ChangedBy: changedBy,
 	}
 
-	// All issuers share one random cluster ID, so the new one is used only by the first issuer. Prefer this issuer's
-	// own.
+	// All issuers share one random cluster ID, so only the first issuer keeps the ID generated above. Otherwise copy
+	// the ID from this issuer's existing record or, if it has none, from another issuer.
 	for _, other := range state.Issuers() {
 		if updated.Cluster = other.Cluster; other.Name == name {
 			break
