@@ -38,8 +38,8 @@ func (l *Live) Issuers(context.Context) ([]bus.IssuerInfo, error) {
 	return issuers, nil
 }
 
-// SetIssuer registers an issuer, a platform that signs login tokens for its pods or jobs. If the issuer exists with
-// other settings, they are changed only if replace is true.
+// SetIssuer registers an issuer, a platform that signs tokens for its pods or jobs. If the issuer exists with other
+// settings, they are changed only if replace is true.
 func (l *Live) SetIssuer(ctx context.Context, name bus.IssuerName, settings bus.IssuerSettings, replace bool) (bus.Change, error) {
 	if err := settings.Validate(); err != nil {
 		return bus.Change{}, err
