@@ -179,8 +179,10 @@ func (a *Attempt) copyMemberships(
 	if u, _, _ := a.State().User(newKey); u.IsReclaimed() { // a rebuilt host gets only the rooms of its invite
 		return 0, nil
 	}
-	// Once the old key is revoked, keep the new key's record if that key is active or its record is newer. A concurrent
-	// call may be further along, and the last step of a rotation removes the old key's memberships.
+	// mustKeepTarget reports whether the new key's membership (the target) must be left as it is. That is so once the
+	// old key is revoked, if the new key's rotation has finished or the target is newer than the old key's membership
+	// (the source). A concurrent call may be further along, and the last step of a rotation removes the old key's
+	// memberships.
 	mustKeepTarget := func(state access.State, sourceRev, targetRev uint64) bool {
 		oldUser, _, _ := state.User(oldKey)
 		newUser, _, _ := state.User(newKey)
