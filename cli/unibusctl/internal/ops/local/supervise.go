@@ -37,7 +37,7 @@ func (c *Cluster) Supervise(ctx context.Context, o UpOptions, ready func(Started
 
 	// Become the supervisor, and start the services.
 	var supervisorLock *os.File
-	var keys []string
+	var startedKeys []string
 	var preexisting map[string]process // the processes that ran before; nil once this call has taken them over
 	err = c.withLock(ctx, func() error {
 		preexisting = maps.Clone(c.state.Processes)
@@ -50,7 +50,7 @@ func (c *Cluster) Supervise(ctx context.Context, o UpOptions, ready func(Started
 		if c.state.Supervisor, _, err = inspectProcess(os.Getpid()); err != nil {
 			return err
 		}
-		keys, err = c.startAll(ctx, o)
+		startedKeys, err = c.startAll(ctx, o)
 		return err
 	})
 	if supervisorLock == nil {
@@ -61,7 +61,7 @@ func (c *Cluster) Supervise(ctx context.Context, o UpOptions, ready func(Started
 	// Wait until the cluster is healthy. completeUp also handles an error from startAll.
 	if len(c.localNodes()) > 0 {
 		var started Started
-		if started, err = c.completeUp(ctx, o, keys, err); err == nil {
+		if started, err = c.completeUp(ctx, o, startedKeys, err); err == nil {
 			err = ready(started)
 		}
 	}
