@@ -2,11 +2,10 @@ package appwatch
 
 import "time"
 
-// minBacklogGrowth is the number of messages by which a backlog must grow before it is reported.
 const (
-	// growthPause is how long a backlog can go without a new peak before its growth counts as over.
+	// minBacklogGrowth is the number of messages by which a backlog must grow before it is reported.
 	minBacklogGrowth = 100
-	// minRises keeps two overlapping bursts from counting as a trend.
+	// growthPause is how long a backlog can go without a new peak before its growth counts as over.
 	growthPause = 35 * time.Second
 	// minRises keeps two bursts that overlap from counting as a trend.
 	minRises = 2

@@ -25,7 +25,7 @@ func (r *consumerRecord) countLostPending(s *serverStream, c *serverConsumer, la
 			lost = missing
 		}
 
-		// Keep the snapshot until its messages have been delivered or removed.
+		// Keep the snapshot until some of its messages turn out to be missing, or all have been delivered or removed.
 		isResolved := missing > 0 || c.Delivered.StreamSeq >= snapshot.LastSeq || s.State.FirstSeq > snapshot.LastSeq
 		// If the deliveries don't explain the drop in pending messages, some were deleted individually or the filter
 		// has changed.
