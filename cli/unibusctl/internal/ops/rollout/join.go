@@ -196,9 +196,9 @@ func (g *healthGate) findLostCopies(ctx context.Context, exceptNode string) (los
 	return lost
 }
 
-// prepareJoin does the work that must precede installing the nodes' new files. It always saves the inventory and
-// certificates in the operator's directory. If a host joins, it also copies the binaries there, and stops or removes
-// the node that is being replaced.
+// prepareJoin does the work that must precede installing the nodes' new files. If the set of nodes or their addresses
+// change, it saves the inventory and certificates in the operator's directory. If a host joins, it also copies the
+// binaries to that host, and stops or removes the node that is being replaced, where necessary.
 func (a *Application) prepareJoin(ctx context.Context, lock remote.Lock) error {
 	j := a.facts.join
 	if j == nil {
