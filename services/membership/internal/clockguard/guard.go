@@ -53,7 +53,7 @@ func (g Guard) CorrectedNow() time.Time {
 // PeerClock is like CorrectedNow, but queries the other nodes once and returns a clock that later clock jumps don't
 // affect. The store check needs it, because with a slow clock, expired messages would look lost.
 func (g Guard) PeerClock(ctx context.Context) func() time.Time {
-	if held, _ := g.Admit(ctx); held == nil { // an error only concerns the hold file
+	if held, _ := g.Admit(ctx); held == nil { // an error only concerns the hold file, and the clock check at server start logs it
 		return g.Now
 	}
 	began, corrected := g.Now(), g.CorrectedNow()

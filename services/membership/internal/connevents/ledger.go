@@ -144,8 +144,8 @@ func (l *eventLog) recordLogin(nkey string, account bus.AppAccount, now time.Tim
 	h.lastLogin = now
 }
 
-// add records e.Count occurrences of an event at time e.Last. If the user already has the same kind of event, they are
-// merged into it.
+// add records e.Count occurrences of an event at time e.Last. If the user already has a matching event (see isSameAs),
+// they are merged into it.
 func (l *eventLog) add(e event) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -27,7 +27,8 @@ const (
 const (
 	// eventsPerPage keeps a page well below the largest message.
 	eventsPerPage = 250
-	// maxSharedEvents limits how many events a node sends to a peer.
+	// maxSharedEvents limits how many events a node sends to a peer. It prefers those that aren't routine, and then the
+	// newest.
 	maxSharedEvents = 5000
 	// maxClientName bounds the name that a client has chosen, in bytes.
 	maxClientName = 64
