@@ -295,19 +295,19 @@ func Heads(ctx context.Context, nc *nats.Conn) (created time.Time, heads []strea
 
 	newest := map[string]stream.Record{}
 	err = replica.ReadLastPerSubject(ctx, nc, stream.Audit, mainStream.chainFilter(), func(m stream.Message) error {
-		name := strings.TrimPrefix(m.Subject, subjectPrefix)
+		instance := strings.TrimPrefix(m.Subject, subjectPrefix)
 
 		// Skip messages that aren't valid blocks of the instance in their subject.
-		if b, _, err := decodeBlock(m.Data); err == nil && b.Instance == name {
+		if b, _, err := decodeBlock(m.Data); err == nil && b.Instance == instance {
 			if head, err := json.Marshal(blockRef{b.N, m.Sequence, hashOf(m.Data)}); err == nil {
-				newest[name] = stream.Record{Key: name, Revision: m.Sequence, At: b.At, Value: head}
+				newest[instance] = stream.Record{Key: instance, Revision: m.Sequence, At: b.At, Value: head}
 			}
 		}
 		return nil
 	})
 
-	for _, name := range slices.Sorted(maps.Keys(newest)) {
-		heads = append(heads, newest[name])
+	for _, instance := range slices.Sorted(maps.Keys(newest)) {
+		heads = append(heads, newest[instance])
 	}
 	return info.Created, heads, err
 }
