@@ -24,30 +24,32 @@ type Admission struct {
 	Owner  bus.UserKey // the signer: an owner, or a member whom the user replaces (see AllowsSuccessor)
 }
 
-// Sign returns the admission as it is stored:
+// Sign signs the admission with s, and returns it in its stored form. The fields, separated by |, are:
 //
-//	"unibus/v1/admission" 00 | room, length and bytes | user | role: 1 reader, 2
-//	writer, 3 owner | epoch, 8 bytes | hash of the roster | at, Unix milliseconds, 8
-//	bytes | owner | 64 bytes of signature over all before
+//	"unibus/v1/admission" 00 | room (length byte and ID) | user | role (1 reader, 2 writer, 3 owner) |
+//	epoch (8 bytes) | roster hash | time (Unix milliseconds, 8 bytes) | signer's key |
+//	signature over all preceding bytes (64 bytes)
 func (a Admission) Sign(s sig.Signer) ([]byte, error) {
-	b := append(appendRoom([]byte(domainAdmission), a.Room), a.User[:]...)
-	b = append(appendU64(append(b, byte(a.Role.Rank())), a.Epoch), a.Roster[:]...)
+	body := append(appendRoom([]byte(domainAdmission), a.Room), a.User[:]...)
+	body = append(appendU64(append(body, byte(a.Role.Rank())), a.Epoch), a.Roster[:]...)
 	owner := s.Key()
-	b = append(appendU64(b, uint64(a.At.UnixMilli())), owner[:]...)
-	signature, err := s.Sign(b)
+	body = append(appendU64(body, uint64(a.At.UnixMilli())), owner[:]...)
+
+	signature, err := s.Sign(body)
 	if err != nil {
 		return nil, bus.E(bus.Internal, "sign an admission: %w", err)
 	}
-	return append(b, signature...), nil
+	return append(body, signature...), nil
 }
 
-// ParseAdmission reads an admission and verifies its signature. IsValid decides whether
-// the admission is still valid.
+// ParseAdmission decodes an admission, an owner's signed permission to give a user a room's keys, and verifies its
+// signature. Use [Admission.IsValid] to check whether it still applies.
 func ParseAdmission(raw []byte) (Admission, error) {
-	malformed := bus.E(bus.Invalid, "these %d bytes are not an admission", len(raw))
+	errMalformed := bus.E(bus.Invalid, "these %d bytes are not an admission", len(raw))
 	body, signature := cutSignature(raw)
 	in := &wireReader{rest: body}
 	in.literal(domainAdmission)
+
 	a := Admission{Room: bus.RoomID(in.bytes(int(in.u8())))}
 	a.User = in.user()
 	a.Role = in.role()
@@ -56,8 +58,9 @@ func ParseAdmission(raw []byte) (Admission, error) {
 	a.At = in.time()
 	a.Owner = in.user()
 	if !in.atEnd() {
-		return Admission{}, malformed
+		return Admission{}, errMalformed
 	}
+
 	if err := bus.CheckUserKey(a.Owner); err != nil {
 		return Admission{}, err
 	}
@@ -77,21 +80,27 @@ func (a Admission) IsValid(room bus.RoomID, user bus.UserKey, chain []*Roster, n
 }
 
 // AllowsSuccessor reports whether the admission lets user replace the member who signed it. Before a key rotation, a
-// member of any role signs such an admission for their next key. departed reports whether the servers say that a member
-// has left. The signer must have left, so that one membership never admits a second user.
+// member of any role signs such an admission for their next key. chain is the room's verified rosters, as for IsValid.
+//
+// departed reports whether the servers say that a member has left. The signer must have left, so that one membership
+// never admits a second user.
 func (a Admission) AllowsSuccessor(room bus.RoomID, user bus.UserKey, chain []*Roster, now time.Time, departed func(bus.UserKey) bool) bool {
 	if !a.isValidFor(room, user, chain, now) {
 		return false
 	}
-	m, in := chain[len(chain)-1].Member(a.Owner)
-	return in && m.Role.Rank() >= a.Role.Rank() && departed(a.Owner)
+	signer, isMember := chain[len(chain)-1].Member(a.Owner)
+	return isMember && signer.Role.Rank() >= a.Role.Rank() && departed(a.Owner)
 }
 
-// isValidFor makes the validity checks that IsValid and AllowsSuccessor share.
+// isValidFor reports whether the admission is for this room and user, refers to a roster in chain, and is neither
+// expired nor used. chain holds the room's verified rosters (signed member lists) in order, without gaps. It doesn't
+// check who signed the admission.
 func (a Admission) isValidFor(room bus.RoomID, user bus.UserKey, chain []*Roster, now time.Time) bool {
 	if a.Room != room || a.User != user || len(chain) == 0 || a.Epoch < chain[0].Epoch || a.Epoch > chain[len(chain)-1].Epoch {
 		return false
 	}
+
+	// Keep only the roster that the admission refers to, and the later ones.
 	chain = chain[a.Epoch-chain[0].Epoch:]
 	if chain[0].Hash() != a.Roster {
 		return false
@@ -99,8 +108,10 @@ func (a Admission) isValidFor(room bus.RoomID, user bus.UserKey, chain []*Roster
 	if now.Sub(a.At).Abs() > AdmissionTTL {
 		return false
 	}
-	for _, r := range chain[1:] {
-		if _, in := r.Member(user); in {
+
+	// An admission works only once, so no later roster may list the user.
+	for _, roster := range chain[1:] {
+		if _, isMember := roster.Member(user); isMember {
 			return false
 		}
 	}

@@ -13,7 +13,7 @@ import (
 
 const (
 	envelopeVersion = 1
-	sealedSize      = 1120 + 32 + 16 // encapsulated key, room key, tag
+	sealedSize      = 1120 + 32 + 16 // HPKE's encapsulated key, the room key and the authentication tag
 
 	// EnvelopeSize is the length in bytes of an envelope, which is a room key encrypted for one member.
 	EnvelopeSize = 1 + 32 + 8 + sealedSize + ed25519.SignatureSize
@@ -31,6 +31,7 @@ type envelope struct {
 	signature []byte
 }
 
+// parseEnvelope decodes an envelope, which is a room key encrypted for one member. It doesn't verify the signature.
 func parseEnvelope(raw []byte) (e envelope, err error) {
 	if err := checkVersion("the envelope of a room key", raw, envelopeVersion); err != nil {
 		return e, err
@@ -38,6 +39,7 @@ func parseEnvelope(raw []byte) (e envelope, err error) {
 	if len(raw) != EnvelopeSize || raw[0] != envelopeVersion {
 		return e, bus.E(bus.Invalid, "these %d bytes are not an envelope", len(raw))
 	}
+
 	in := &wireReader{rest: raw[1:]}
 	e.sender = in.user()
 	e.keyNumber = in.u64()
@@ -54,46 +56,49 @@ func parseEnvelope(raw []byte) (e envelope, err error) {
 //
 // The info of HPKE is "unibus/v1/room-key" 00 and these bytes. The sender signs
 // "unibus/v1/envelope" 00, these bytes, and the SHA-256 of the 1168 bytes.
-func envelopeContext(r *Roster, to Member, sender bus.UserKey) []byte {
+func envelopeContext(r *Roster, recipient Member, sender bus.UserKey) []byte {
 	b := appendU64(appendRoom(nil, r.Room), r.Epoch)
 	b = append(append(b, r.hash[:]...), r.Commitment[:]...)
-	b = appendU64(append(b, to.User[:]...), to.N)
-	return append(append(b, to.Key[:]...), sender[:]...)
+	b = appendU64(append(b, recipient.User[:]...), recipient.N)
+	return append(append(b, recipient.Key[:]...), sender[:]...)
 }
 
-func envelopeSignedBytes(context, sealed []byte) []byte {
+func envelopeSignedBytes(binding, sealed []byte) []byte {
 	sum := sha256.Sum256(sealed)
-	return append(append([]byte(domainEnvelope), context...), sum[:]...)
+	return append(append([]byte(domainEnvelope), binding...), sum[:]...)
 }
 
-// SealEnvelope returns an envelope: the room key k, encrypted for user and signed by s. r is the roster (signed member
-// list) of the key's epoch. public is the user's encryption key, which the caller must have verified. The user need not be
-// in the roster; the envelope then lets them read the history of that epoch.
-func SealEnvelope(s sig.Signer, r *Roster, k Key, user bus.UserKey, public bus.EncryptionKey) ([]byte, error) {
-	to := Member{User: user, N: public.N, Key: HashOf(public.Public)}
-	if m, ok := r.Member(user); ok && (m.N != to.N || m.Key != to.Key) {
+// SealEnvelope returns an envelope: roomKey, encrypted for user and signed by s. r is the roster (signed member list)
+// of the key's epoch. public is the user's encryption key, which the caller must have verified. The user need not be in
+// the roster; the envelope then lets them read the history of that epoch.
+func SealEnvelope(s sig.Signer, r *Roster, roomKey Key, user bus.UserKey, public bus.EncryptionKey) ([]byte, error) {
+	recipient := Member{User: user, N: public.N, Key: HashOf(public.Public)}
+	if m, ok := r.Member(user); ok && (m.N != recipient.N || m.Key != recipient.Key) {
 		return nil, bus.E(bus.Conflict, "the room's signed member list contains a different encryption key for %s", user)
 	}
-	if k.Commitment(r.Room, r.Epoch) != r.Commitment {
+	if roomKey.Commitment(r.Room, r.Epoch) != r.Commitment {
 		return nil, bus.E(bus.Internal, "the room key does not match the commitment in the room's signed member list")
 	}
+
+	// Encrypt and sign the room key. Both steps are bound to this room, epoch, roster, recipient and sender.
 	kem, kdf, aead := hpkeSuite()
-	pk, err := kem.NewPublicKey(public.Public)
+	publicKey, err := kem.NewPublicKey(public.Public)
 	if err != nil {
 		return nil, bus.E(bus.Invalid, "the encryption key of %s is invalid: %w", user, err)
 	}
-	context := envelopeContext(r, to, s.Key())
-	sealed, err := hpke.Seal(pk, kdf, aead, append([]byte(domainRoomKey), context...), k[:])
+	binding := envelopeContext(r, recipient, s.Key())
+	sealed, err := hpke.Seal(publicKey, kdf, aead, append([]byte(domainRoomKey), binding...), roomKey[:])
 	if err != nil {
 		return nil, bus.E(bus.Internal, "seal a room key: %w", err)
 	}
-	signature, err := s.Sign(envelopeSignedBytes(context, sealed))
+	signature, err := s.Sign(envelopeSignedBytes(binding, sealed))
 	if err != nil {
 		return nil, bus.E(bus.Internal, "sign an envelope: %w", err)
 	}
+
 	sender := s.Key()
 	out := append([]byte{envelopeVersion}, sender[:]...)
-	return append(append(appendU64(out, to.N), sealed...), signature...), nil
+	return append(append(appendU64(out, recipient.N), sealed...), signature...), nil
 }
 
 // CheckEnvelope verifies that the envelope raw, an encrypted room key, was signed by sender for user and for the member
@@ -106,11 +111,12 @@ func CheckEnvelope(raw []byte, r *Roster, sender, user bus.UserKey, public bus.E
 	return e.check(r, sender, Member{User: user, N: public.N, Key: HashOf(public.Public)})
 }
 
-func (e *envelope) check(r *Roster, sender bus.UserKey, to Member) error {
-	if e.sender != sender || e.keyNumber != to.N ||
-		!ed25519.Verify(sender[:], envelopeSignedBytes(envelopeContext(r, to, sender), e.sealed), e.signature) {
+// check verifies that sender signed the envelope for the recipient's encryption key and the roster r.
+func (e *envelope) check(r *Roster, sender bus.UserKey, recipient Member) error {
+	if e.sender != sender || e.keyNumber != recipient.N ||
+		!ed25519.Verify(sender[:], envelopeSignedBytes(envelopeContext(r, recipient, sender), e.sealed), e.signature) {
 		return bus.E(bus.Unauthenticated, "the room key sent to %s (epoch %d of room %s) has no valid signature from %s",
-			to.User, r.Epoch, r.Room, sender)
+			recipient.User, r.Epoch, r.Room, sender)
 	}
 	return nil
 }
@@ -122,40 +128,46 @@ func EnvelopeKeyNumber(raw []byte) (uint64, error) {
 	return e.keyNumber, err
 }
 
-// OpenEnvelope verifies an envelope and decrypts the room key in it. r is the verified roster (signed member list) of the
-// key's epoch, and newest is the room's newest verified roster. The sender must be an owner in either roster, because
-// current owners may share earlier keys. The sender may also be the recipient, who obtained the key under a previous
-// identity.
+// OpenEnvelope verifies an envelope (a room key encrypted for one member), and decrypts the room key with p. r is the
+// verified roster (signed member list) of the key's epoch, and newest is the room's newest verified roster.
+//
+// The sender must be an owner in either roster, because current owners may share earlier keys. The sender may also be
+// the recipient, who obtained the key under a previous identity.
 func OpenEnvelope(raw []byte, p *PrivateKey, r, newest *Roster) (Key, error) {
-	e, err := parseEnvelope(raw)
+	env, err := parseEnvelope(raw)
 	if err != nil {
 		return Key{}, err
 	}
-	if !r.IsOwner(e.sender) && !newest.IsOwner(e.sender) && e.sender != p.user {
+	if !r.IsOwner(env.sender) && !newest.IsOwner(env.sender) && env.sender != p.user {
 		return Key{}, bus.E(bus.Forbidden, "the key for epoch %d of room %s was sent by %s, who is not an owner",
-			r.Epoch, r.Room, e.sender)
+			r.Epoch, r.Room, env.sender)
 	}
-	_, hash := p.Public()
-	to := Member{User: p.user, N: p.keyNumber, Key: hash}
-	if m, ok := r.Member(p.user); ok && (m.N != to.N || m.Key != to.Key) {
+
+	// The envelope must be signed for this user's encryption key.
+	_, publicKeyHash := p.Public()
+	recipient := Member{User: p.user, N: p.keyNumber, Key: publicKeyHash}
+	if m, ok := r.Member(p.user); ok && (m.N != recipient.N || m.Key != recipient.Key) {
 		return Key{}, bus.E(bus.Unauthenticated,
 			"the signed member list of room %s (epoch %d) contains an encryption key for this user that is not theirs", r.Room, r.Epoch)
 	}
-	if err := e.check(r, e.sender, to); err != nil {
+	if err := env.check(r, env.sender, recipient); err != nil {
 		return Key{}, err
 	}
+
 	_, kdf, aead := hpkeSuite()
-	plain, err := hpke.Open(p.key, kdf, aead, append([]byte(domainRoomKey), envelopeContext(r, to, e.sender)...), e.sealed)
+	plain, err := hpke.Open(p.key, kdf, aead, append([]byte(domainRoomKey), envelopeContext(r, recipient, env.sender)...), env.sealed)
 	if err != nil || len(plain) != len(Key{}) {
 		return Key{}, bus.E(bus.Unauthenticated, "your copy of the key for epoch %d of room %s cannot be decrypted: %w",
 			r.Epoch, r.Room, err)
 	}
-	k := Key(bytes.Clone(plain))
-	have := k.Commitment(r.Room, r.Epoch)
-	if subtle.ConstantTimeCompare(have[:], r.Commitment[:]) != 1 {
+
+	// The roster commits to one key, so that the sender can't give different keys to different members.
+	roomKey := Key(bytes.Clone(plain))
+	commitment := roomKey.Commitment(r.Room, r.Epoch)
+	if subtle.ConstantTimeCompare(commitment[:], r.Commitment[:]) != 1 {
 		return Key{}, bus.E(bus.Unauthenticated,
 			"the key for epoch %d of room %s does not match the signed member list: the sender may be giving members different keys",
 			r.Epoch, r.Room)
 	}
-	return k, nil
+	return roomKey, nil
 }

@@ -35,8 +35,9 @@ func RoomFingerprint(r *Roster) string {
 	return formatFingerprint(append(appendU64(appendRoom([]byte(domainRoomNumber), r.Room), r.Epoch), h[:]...))
 }
 
-func formatFingerprint(of []byte) string {
-	sum := sha256.Sum256(of)
+// formatFingerprint hashes data, and formats the hash as eight groups of five digits.
+func formatFingerprint(data []byte) string {
+	sum := sha256.Sum256(data)
 	groups := make([]string, 8)
 	for i := range groups {
 		groups[i] = fmt.Sprintf("%05d", binary.BigEndian.Uint32(sum[4*i:])%100000)

@@ -31,18 +31,20 @@ type PrivateKey struct {
 	key       hpke.PrivateKey
 }
 
-// NewPrivateKey derives the n-th encryption key of an identity; n counts from 1. The
-// seed of the X-Wing key is the identity's secret for
+// NewPrivateKey derives an identity's encryption key with the number n, which counts from 1. The seed of this X-Wing
+// (MLKEM768-X25519) key is the secret that the identity derives for the purpose
 //
 //	"unibus/v1/encryption-seed" 00 | n, 8 bytes
 func NewPrivateKey(id Identity, n uint64) (*PrivateKey, error) {
 	if n == 0 {
 		return nil, bus.E(bus.Invalid, "the number of an encryption key must be at least 1")
 	}
+
 	seed, err := id.Derive(appendU64([]byte(domainIdentity), n))
 	if err != nil {
 		return nil, bus.E(bus.Internal, "derive an encryption key: %w", err)
 	}
+
 	kem, _, _ := hpkeSuite()
 	key, err := kem.NewPrivateKey(seed[:])
 	if err != nil {

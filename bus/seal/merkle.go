@@ -27,11 +27,13 @@ const maxPathEntries = 4
 // The lowest level contains the leaves, padded with zero hashes to a power of two.
 type merkleTree []Hash
 
+// newMerkleTree builds the tree over leaves, padding them with zero hashes to a power of two.
 func newMerkleTree(leaves []Hash) merkleTree {
 	width := 1
 	for width < len(leaves) {
 		width *= 2
 	}
+
 	t := make(merkleTree, 2*width)
 	copy(t[width:], leaves)
 	for n := width - 1; n > 0; n-- {
@@ -60,19 +62,22 @@ func hashChildren(left, right Hash) Hash {
 
 // appendPath appends the Merkle proof of a leaf: its node index as one byte, and the sibling of each node up to the root.
 func (t merkleTree) appendPath(out []byte, leaf int) []byte {
-	n := len(t)/2 + leaf
-	out = append(out, byte(n))
-	for ; n > 1; n /= 2 {
-		out = append(out, t[n^1][:]...)
+	node := len(t)/2 + leaf
+	out = append(out, byte(node))
+	for ; node > 1; node /= 2 {
+		out = append(out, t[node^1][:]...)
 	}
 	return out
 }
 
-// cutPath splits a Merkle proof from the payload that follows it.
+// cutPath splits b into a Merkle proof and the payload that follows it. ok is false if the proof is malformed. A proof
+// is the leaf's node index as one byte, followed by one sibling hash for each level below the root.
 func cutPath(b []byte) (path, payload []byte, ok bool) {
 	if len(b) == 0 || b[0] == 0 || b[0] >= 2*MaxBatchSize {
 		return nil, nil, false
 	}
+
+	// The root has index 1, so the leaf's depth is the bit length of its index minus one.
 	size := 1 + (bits.Len8(b[0])-1)*pathEntrySize
 	if len(b) < size {
 		return nil, nil, false
@@ -80,20 +85,21 @@ func cutPath(b []byte) (path, payload []byte, ok bool) {
 	return b[:size], b[size:], true
 }
 
-// rootFromPath computes the Merkle root from a leaf and its proof.
-func rootFromPath(leaf Hash, path []byte) Hash {
-	n := path[0]
-	rest := path[1:]
-	for ; n > 1; n /= 2 {
-		sibling := Hash(rest[:pathEntrySize])
-		rest = rest[pathEntrySize:]
-		if n%2 == 1 {
-			leaf = hashChildren(sibling, leaf)
+// rootFromPath computes the Merkle root from nodeHash, the hash of a leaf, and its proof. path is the leaf's node index
+// as one byte, followed by the hash of each sibling on the way to the root. It must have passed cutPath.
+func rootFromPath(nodeHash Hash, path []byte) Hash {
+	node := path[0]
+	siblings := path[1:]
+	for ; node > 1; node /= 2 {
+		sibling := Hash(siblings[:pathEntrySize])
+		siblings = siblings[pathEntrySize:]
+		if node%2 == 1 { // odd nodes are right children
+			nodeHash = hashChildren(sibling, nodeHash)
 		} else {
-			leaf = hashChildren(leaf, sibling)
+			nodeHash = hashChildren(nodeHash, sibling)
 		}
 	}
-	return leaf
+	return nodeHash
 }
 
 func signedRoot(root Hash) []byte { return append([]byte(domainMessages), root[:]...) }
@@ -102,7 +108,7 @@ func signedRoot(root Hash) []byte { return append([]byte(domainMessages), root[:
 // subscription. The zero value is ready to use, and is safe for concurrent use. A nil *SignatureCache caches nothing.
 type SignatureCache struct {
 	cache  [64]atomic.Pointer[signature]
-	cipher atomic.Pointer[epochCipher] // of the last message, because deriving its key costs as much as decrypting
+	cipher atomic.Pointer[epochCipher] // the last message's cipher, because deriving its key costs as much as decrypting
 }
 
 type epochCipher struct {
@@ -110,33 +116,37 @@ type epochCipher struct {
 	aead  cipher.AEAD
 }
 
-// aeadOf returns e.aead().
+// aeadOf returns the cipher for the messages of epoch e. It reuses the previous cipher if the epoch is the same. c may
+// be nil.
 func (c *SignatureCache) aeadOf(e Epoch) cipher.AEAD {
 	if c == nil {
 		return e.aead()
 	}
-	known := c.cipher.Load()
-	if known == nil || known.epoch != e {
-		known = &epochCipher{e, e.aead()}
-		c.cipher.Store(known)
+
+	cached := c.cipher.Load()
+	if cached == nil || cached.epoch != e {
+		cached = &epochCipher{e, e.aead()}
+		c.cipher.Store(cached)
 	}
-	return known.aead
+	return cached.aead
 }
 
+// signature is a sender's signature over the Merkle root of a batch of messages.
 type signature struct {
 	signer bus.UserKey
 	root   Hash
 	bytes  [ed25519.SignatureSize]byte
 }
 
-// verify reports whether s is a valid signature. It uses the cache only if shared is true, meaning that other messages may
-// have the same signature.
-func (c *SignatureCache) verify(s signature, shared bool) bool {
-	if c == nil || !shared {
+// verify reports whether s is a valid signature of a message batch's Merkle root. It uses the cache only if isShared is
+// true, meaning that other messages may have the same signature.
+func (c *SignatureCache) verify(s signature, isShared bool) bool {
+	if c == nil || !isShared {
 		return ed25519.Verify(s.signer[:], signedRoot(s.root), s.bytes[:])
 	}
+
 	slot := &c.cache[int(s.root[0])%len(c.cache)]
-	if known := slot.Load(); known != nil && *known == s {
+	if cached := slot.Load(); cached != nil && *cached == s {
 		return true
 	}
 	if !ed25519.Verify(s.signer[:], signedRoot(s.root), s.bytes[:]) {

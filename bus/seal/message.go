@@ -67,21 +67,21 @@ type Plaintext struct {
 	Payload []byte
 }
 
-// Seal encrypts up to MaxBatchSize messages, which share one signature. The format of
-// each:
+// Seal encrypts and signs up to MaxBatchSize messages with the room key of epoch e, and returns one ciphertext for
+// each. All members have the room key, so only the signature stops them from writing in each other's name. The messages
+// share one signature, over the root of a Merkle tree of their associated data and payloads.
+//
+// Each ciphertext has these fields:
 //
 //	01 | epoch, 8 bytes | session, 16 bytes | counter, 8 bytes, from 1 |
 //	sent_at, Unix milliseconds, 8 bytes | nonce, 24 bytes |
-//	XChaCha20-Poly1305 of (signature, 64 bytes | path | payload)
+//	XChaCha20-Poly1305 of (signature, 64 bytes | Merkle path | payload)
 //
-// The key is Key.Derive("message-key"). The associated data are
+// The key is Key.Derive("message-key"). The associated data are:
 //
 //	"unibus/v1/message" 00 | room, length and bytes | hash of the roster |
-//	sender | topic, with its length before it as two bytes | the 65 bytes of the
-//	header: everything before the ciphertext
-//
-// The signature covers the associated data and payloads of all messages: see merkleTree. All
-// members have the key, so without it each could write in the name of every other.
+//	sender | topic, with its length before it as two bytes |
+//	header (the 65 bytes before the ciphertext)
 func (s *Sender) Seal(e Epoch, messages ...Plaintext) ([][]byte, error) {
 	if err := e.Roster.checkWriter(s.signer.Key()); err != nil {
 		return nil, err
@@ -89,40 +89,50 @@ func (s *Sender) Seal(e Epoch, messages ...Plaintext) ([][]byte, error) {
 	if len(messages) == 0 || len(messages) > MaxBatchSize {
 		return nil, bus.E(bus.Internal, "%d messages cannot share a signature", len(messages))
 	}
+
+	// Reserve one counter value for each message.
 	s.mu.Lock()
 	counter := s.counter
 	s.counter += uint64(len(messages))
 	s.mu.Unlock()
+
+	// Build each message's header and Merkle leaf.
 	headers := make([][]byte, len(messages))
-	data := make([][]byte, len(messages))
+	associatedData := make([][]byte, len(messages))
 	leaves := make([]Hash, len(messages))
 	for i, m := range messages {
 		if len(m.Topic) > math.MaxUint16 {
 			return nil, bus.E(bus.Invalid, "a topic of %d bytes is too long", len(m.Topic))
 		}
+
 		counter++
-		h := appendU64(append(make([]byte, 0, headerSize), messageVersion), e.Roster.Epoch)
-		h = appendU64(append(h, s.session[:]...), counter)
-		h = appendU64(h, uint64(s.now().UnixMilli()))
-		h = h[:headerSize]
-		if _, err := io.ReadFull(s.random, h[headerSize-chacha20poly1305.NonceSizeX:]); err != nil {
+		header := appendU64(append(make([]byte, 0, headerSize), messageVersion), e.Roster.Epoch)
+		header = appendU64(append(header, s.session[:]...), counter)
+		header = appendU64(header, uint64(s.now().UnixMilli()))
+		header = header[:headerSize] // extend the header by the space for the nonce
+		if _, err := io.ReadFull(s.random, header[headerSize-chacha20poly1305.NonceSizeX:]); err != nil {
 			return nil, bus.E(bus.Internal, "generate random bytes for a message: %w", err)
 		}
-		headers[i] = h
-		data[i] = messageAssociatedData(e.Roster, s.signer.Key(), m.Topic, h)
-		leaves[i] = hashLeaf(data[i], m.Payload)
+
+		headers[i] = header
+		associatedData[i] = messageAssociatedData(e.Roster, s.signer.Key(), m.Topic, header)
+		leaves[i] = hashLeaf(associatedData[i], m.Payload)
 	}
-	t := newMerkleTree(leaves)
-	signature, err := s.signer.Sign(signedRoot(t[1]))
+
+	tree := newMerkleTree(leaves)
+	signature, err := s.signer.Sign(signedRoot(tree[1])) // the root is at index 1
 	if err != nil || len(signature) != ed25519.SignatureSize {
 		return nil, bus.E(bus.Internal, "sign a message: %w", err)
 	}
+
+	// Encrypt each message in place, behind its header.
 	aead := e.aead()
 	out := make([][]byte, len(messages))
 	for i, m := range messages {
-		b := append(make([]byte, 0, MessageOverhead+maxPathEntries*pathEntrySize+len(m.Payload)), headers[i]...)
-		b = append(t.appendPath(append(b, signature...), i), m.Payload...)
-		out[i] = aead.Seal(b[:headerSize], headers[i][headerSize-chacha20poly1305.NonceSizeX:], b[headerSize:], data[i]) // in place
+		buf := append(make([]byte, 0, MessageOverhead+maxPathEntries*pathEntrySize+len(m.Payload)), headers[i]...)
+		buf = append(tree.appendPath(append(buf, signature...), i), m.Payload...)
+		out[i] = aead.Seal(buf[:headerSize], headers[i][headerSize-chacha20poly1305.NonceSizeX:],
+			buf[headerSize:], associatedData[i])
 	}
 	return out, nil
 }
@@ -134,6 +144,7 @@ func (e Epoch) aead() cipher.AEAD {
 	return aead
 }
 
+// messageAssociatedData returns the bytes that bind an encrypted message to its room, roster, sender, topic and header.
 func messageAssociatedData(r *Roster, sender bus.UserKey, topic string, header []byte) []byte {
 	b := make([]byte, 0, len(domainMessage)+1+len(r.Room)+len(r.hash)+len(sender)+2+len(topic)+len(header))
 	b = appendRoom(append(b, domainMessage...), r.Room)
@@ -158,56 +169,65 @@ func MessageEpoch(raw []byte) (uint64, error) {
 	if err := checkVersion("a message", raw, messageVersion); err != nil {
 		return 0, err
 	}
-	if len(raw) < MessageOverhead-1 || raw[0] != messageVersion { // before the first release there was no path
+
+	// Messages from builds before the first release have no Merkle path, and so are one byte shorter.
+	if len(raw) < MessageOverhead-1 || raw[0] != messageVersion {
 		return 0, bus.E(bus.Invalid, "this is not an encrypted message")
 	}
 	return binary.BigEndian.Uint64(raw[1:]), nil
 }
 
 // Open decrypts a message. It verifies that sender was allowed to write, and sent the message for this room, topic and
-// member list. It does not detect replays; use a Tracker for that. The signature cache known may be nil.
-func (e Epoch) Open(sender bus.UserKey, topic string, raw []byte, known *SignatureCache) (Message, error) {
+// member list. It does not detect replays; use a Tracker for that. cache may be nil.
+func (e Epoch) Open(sender bus.UserKey, topic string, raw []byte, cache *SignatureCache) (Message, error) {
 	epoch, err := MessageEpoch(raw)
 	if err != nil {
 		return Message{}, err
 	}
-	r := e.Roster
-	if epoch != r.Epoch {
-		return Message{}, bus.E(bus.Invalid, "the message belongs to epoch %d, not %d", epoch, r.Epoch)
+
+	roster := e.Roster
+	if epoch != roster.Epoch {
+		return Message{}, bus.E(bus.Invalid, "the message belongs to epoch %d, not %d", epoch, roster.Epoch)
 	}
-	if err := r.checkWriter(sender); err != nil {
+	if err := roster.checkWriter(sender); err != nil {
 		return Message{}, err
 	}
 	if len(topic) > math.MaxUint16 {
 		return Message{}, bus.E(bus.Invalid, "a topic of %d bytes is too long", len(topic))
 	}
+
 	header := raw[:headerSize]
-	ad := messageAssociatedData(r, sender, topic, header)
-	plain, err := known.aeadOf(e).Open(nil, header[headerSize-chacha20poly1305.NonceSizeX:], raw[headerSize:], ad)
+	associatedData := messageAssociatedData(roster, sender, topic, header)
+	plain, err := cache.aeadOf(e).Open(nil, header[headerSize-chacha20poly1305.NonceSizeX:], raw[headerSize:], associatedData)
 	if err != nil {
 		return Message{}, bus.E(bus.Unauthenticated,
-			"a message from %s in room %s cannot be decrypted: it was modified, or was originally sent somewhere else", sender, r.Room)
+			"a message from %s in room %s cannot be decrypted: it was modified, or was originally sent somewhere else", sender, roster.Room)
 	}
-	rest := plain[ed25519.SignatureSize:]
-	path, payload, ok := cutPath(rest)
-	signed := signature{signer: sender, bytes: [ed25519.SignatureSize]byte(plain)}
-	if ok {
-		signed.root = rootFromPath(hashLeaf(ad, payload), path)
+
+	// The plaintext is a signature, a Merkle path and the payload. The signature covers the Merkle root of the batch in
+	// which the message was sent.
+	afterSignature := plain[ed25519.SignatureSize:]
+	path, payload, hasPath := cutPath(afterSignature)
+	batchSignature := signature{signer: sender, bytes: [ed25519.SignatureSize]byte(plain)}
+	if hasPath {
+		batchSignature.root = rootFromPath(hashLeaf(associatedData, payload), path)
 	}
 	switch {
-	case ok && known.verify(signed, len(path) > 1):
-	case ed25519.Verify(sender[:], slices.Concat(ad, rest), signed.bytes[:]):
-		payload = rest // of a build before the first release: the signature covers this message alone
-	case !ok:
-		return Message{}, bus.E(bus.Invalid, "a message of %s in room %s has an invalid signature path", sender, r.Room)
+	case hasPath && cache.verify(batchSignature, len(path) > 1): // a longer path means that other messages share the signature
+	case ed25519.Verify(sender[:], slices.Concat(associatedData, afterSignature), batchSignature.bytes[:]):
+		// Builds before the first release wrote no path, and signed each message on its own.
+		payload = afterSignature
+	case !hasPath:
+		return Message{}, bus.E(bus.Invalid, "a message of %s in room %s has an invalid signature path", sender, roster.Room)
 	default:
 		return Message{}, bus.E(bus.Unauthenticated,
-			"a message in room %s was not sent by %s but by another member in their name", r.Room, sender)
+			"a message in room %s was not sent by %s but by another member in their name", roster.Room, sender)
 	}
+
 	in := &wireReader{rest: header[prefixSize:]}
 	m := Message{Epoch: epoch, Session: Session(in.bytes(sessionSize)), Counter: in.u64(), SentAt: in.time(), Payload: payload}
 	if m.Counter == 0 || in.failed {
-		return Message{}, bus.E(bus.Invalid, "a message of %s in room %s has an invalid counter or time", sender, r.Room)
+		return Message{}, bus.E(bus.Invalid, "a message of %s in room %s has an invalid counter or time", sender, roster.Room)
 	}
 	return m, nil
 }

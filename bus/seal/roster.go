@@ -70,6 +70,8 @@ func appointmentBytes(room bus.RoomID, epoch uint64, previous Hash, owner bus.Us
 	return append(append(b, previous[:]...), owner[:]...)
 }
 
+// verify checks the admin's signature on the appointment of owner, for the roster of the given room and epoch. previous
+// is the hash of the preceding roster.
 func (a *Appointment) verify(room bus.RoomID, epoch uint64, previous Hash, owner bus.UserKey) error {
 	if len(a.Signature) != ed25519.SignatureSize ||
 		!ed25519.Verify(a.Admin[:], appointmentBytes(room, epoch, previous, owner), a.Signature) {
@@ -80,24 +82,30 @@ func (a *Appointment) verify(room bus.RoomID, epoch uint64, previous Hash, owner
 
 const kindOrdinary, kindAppointed = 0, 1
 
-// signedBytes returns the bytes that the signer signs and Hash covers:
+// signedBytes encodes the roster (signed member list) without its signature. These are the bytes that are signed and
+// hashed. The fields, separated by |, are:
 //
-//	"unibus/v1/roster" 00 | room, length and bytes | epoch, 8 bytes |
-//	hash of the roster before | created_at, Unix milliseconds, 8 bytes |
-//	commitment | signer | 00, or 01 and the admin and 64 bytes of signature |
-//	number of members, 4 bytes | for each: user | role: 1 reader, 2 writer,
-//	3 owner | n, 8 bytes | hash of the encryption key
+//	"unibus/v1/roster" 00 | room (length byte and ID) | epoch (8 bytes) | previous roster's hash |
+//	creation time (Unix milliseconds, 8 bytes) | key commitment | signer |
+//	00, or 01 followed by the appointing admin and their signature (64 bytes) |
+//	number of members (4 bytes) | members
+//
+// Each member is:
+//
+//	user | role (1 reader, 2 writer, 3 owner) | encryption key's number (8 bytes) | encryption key's hash
 func (r *Roster) signedBytes() []byte {
 	b := appendU64(appendRoom([]byte(domainRoster), r.Room), r.Epoch)
 	b = append(b, r.Previous[:]...)
 	b = appendU64(b, uint64(r.CreatedAt.UnixMilli()))
 	b = append(b, r.Commitment[:]...)
 	b = append(b, r.Signer[:]...)
+
 	if r.Appointed == nil {
 		b = append(b, kindOrdinary)
 	} else {
 		b = append(append(append(b, kindAppointed), r.Appointed.Admin[:]...), r.Appointed.Signature...)
 	}
+
 	b = binary.BigEndian.AppendUint32(b, uint32(len(r.Members)))
 	for _, m := range r.Members {
 		b = append(append(b, m.User[:]...), byte(m.Role.Rank()))
@@ -115,6 +123,7 @@ func (r Roster) Sign(s sig.Signer) (*Roster, error) {
 	if err := r.check(); err != nil {
 		return nil, err
 	}
+
 	body := r.signedBytes()
 	signature, err := s.Sign(body)
 	if err != nil {
@@ -123,7 +132,8 @@ func (r Roster) Sign(s sig.Signer) (*Roster, error) {
 	return ParseRoster(append(body, signature...))
 }
 
-// check returns an error if a field of the roster is invalid.
+// check returns an error if a field of the roster (an encrypted room's signed member list) is invalid. It doesn't
+// verify any signature.
 func (r *Roster) check() error {
 	if _, err := bus.ParseRoomID(string(r.Room)); err != nil {
 		return err
@@ -138,17 +148,19 @@ func (r *Roster) check() error {
 	case r.CreatedAt.UnixMilli() < 0 || r.CreatedAt.UTC().Year() > 9999:
 		return bus.E(bus.Invalid, "the time of a roster must be between 1970 and 9999")
 	}
+
 	for i, m := range r.Members {
 		if err := bus.CheckUserKey(m.User); err != nil {
 			return err
 		}
-		if m.Role.Rank() == 0 || m.N == 0 {
+		if m.Role.Rank() == 0 || m.N == 0 { // N is the number of the member's encryption key, which starts at 1
 			return bus.E(bus.Invalid, "the entry for %s in the room's member list is missing a role or a key", m.User)
 		}
 		if i > 0 && bytes.Compare(r.Members[i-1].User[:], m.User[:]) >= 0 {
 			return bus.E(bus.Invalid, "the members of the roster are not sorted, or somebody is in it twice")
 		}
 	}
+
 	if m, ok := r.Member(r.Signer); !ok || m.Role != bus.Owner {
 		return bus.E(bus.Invalid, "the signer of a roster must be one of its owners")
 	}
@@ -157,13 +169,16 @@ func (r *Roster) check() error {
 
 var newerRosterPattern = regexp.MustCompile(`^unibus/v([2-9]|[1-9][0-9])/roster\x00`)
 
-// ParseRoster reads a roster and verifies the signatures in it. VerifySuccessor checks
-// whether the signer was allowed to sign.
+// ParseRoster decodes a roster, the signed member list of an encrypted room, and verifies its signatures. It doesn't
+// check that the signer was allowed to sign: use [Roster.VerifySuccessor] for that.
 func ParseRoster(raw []byte) (*Roster, error) {
-	malformed := bus.E(bus.Invalid, "these %d bytes are not a roster", len(raw))
+	errMalformed := bus.E(bus.Invalid, "these %d bytes are not a roster", len(raw))
 	if newerRosterPattern.Match(raw) {
+		// A roster has no version byte, so pass a made-up newer version to get the standard error that asks for an
+		// upgrade.
 		return nil, checkVersion("the member list of a room", []byte{2}, 1)
 	}
+
 	body, signature := cutSignature(raw)
 	in := &wireReader{rest: body}
 	in.literal(domainRoster)
@@ -179,19 +194,21 @@ func ParseRoster(raw []byte) (*Roster, error) {
 	case kindAppointed:
 		r.Appointed = &Appointment{Admin: in.user(), Signature: bytes.Clone(in.bytes(ed25519.SignatureSize))}
 	default:
-		return nil, malformed
+		return nil, errMalformed
 	}
-	n := in.u32()
-	if in.failed || n > MaxMembers {
-		return nil, malformed
+
+	memberCount := in.u32()
+	if in.failed || memberCount > MaxMembers {
+		return nil, errMalformed
 	}
-	r.Members = make([]Member, n)
+	r.Members = make([]Member, memberCount)
 	for i := range r.Members {
 		r.Members[i] = Member{User: in.user(), Role: in.role(), N: in.u64(), Key: in.hash()}
 	}
 	if !in.atEnd() {
-		return nil, malformed
+		return nil, errMalformed
 	}
+
 	if err := r.check(); err != nil {
 		return nil, err
 	}
@@ -201,11 +218,13 @@ func ParseRoster(raw []byte) (*Roster, error) {
 	if !ed25519.Verify(r.Signer[:], body, signature) {
 		return nil, bus.E(bus.Unauthenticated, "the roster of room %s, epoch %d, is not signed by %s", r.Room, r.Epoch, r.Signer)
 	}
-	if a := r.Appointed; a != nil {
-		if err := bus.CheckUserKey(a.Admin); err != nil {
+
+	// If an admin appointed the signer as an owner, verify the admin's signature too.
+	if appointment := r.Appointed; appointment != nil {
+		if err := bus.CheckUserKey(appointment.Admin); err != nil {
 			return nil, err
 		}
-		if err := a.verify(r.Room, r.Epoch, r.Previous, r.Signer); err != nil {
+		if err := appointment.verify(r.Room, r.Epoch, r.Previous, r.Signer); err != nil {
 			return nil, err
 		}
 	}
@@ -242,31 +261,32 @@ func (r *Roster) checkWriter(u bus.UserKey) error {
 	return nil
 }
 
-// VerifySuccessor checks that r is a valid successor of the roster before. If before is nil, r must be a valid first
-// roster. A first roster must be signed by the room's creator, and a later one by an owner in before or by a user whom an
-// admin appointed. admin reports whether the reader trusts an admin's appointments. It is called only for an appointment,
-// and a nil admin trusts nobody.
+// VerifySuccessor checks that the roster (signed member list) r is a valid successor of previous. If previous is nil, r
+// must be a valid first roster. A first roster must be signed by the room's creator, and a later one by an owner in
+// previous or by a user whom an admin appointed. It is not enough that r itself lists its signer as an owner, because
+// its author could write anything.
 //
-// It is not enough that r itself lists its signer as an owner, because its author could write anything. A bus.Forbidden
-// error means that somebody tried to forge a roster.
-func (r *Roster) VerifySuccessor(before *Roster, room bus.RoomID, creator bus.UserKey, admin func(bus.UserKey) bool) error {
+// isTrustedAdmin reports whether the reader trusts an admin's appointments. It is called only for an appointment, and
+// nil trusts nobody. A bus.Forbidden error means that somebody tried to forge a roster.
+func (r *Roster) VerifySuccessor(previous *Roster, room bus.RoomID, creator bus.UserKey, isTrustedAdmin func(bus.UserKey) bool) error {
 	wantEpoch := uint64(1)
 	wantHash := Hash{}
 	maySign := func(u bus.UserKey) bool { return u == creator }
-	if before != nil {
-		wantEpoch = before.Epoch + 1
-		wantHash = before.hash
-		maySign = before.IsOwner
+	if previous != nil {
+		wantEpoch = previous.Epoch + 1
+		wantHash = previous.hash
+		maySign = previous.IsOwner
 	}
+
 	switch {
-	case r.Room != room || (before != nil && before.Room != room):
+	case r.Room != room || (previous != nil && previous.Room != room):
 		return bus.E(bus.Forbidden, "the roster belongs to room %s, not to %s", r.Room, room)
 	case r.Epoch != wantEpoch:
 		return bus.E(bus.Forbidden, "the roster of room %s has epoch %d, but %d comes next", room, r.Epoch, wantEpoch)
 	case r.Previous != wantHash:
 		return bus.E(bus.Forbidden,
 			"the roster of room %s, epoch %d, does not follow the previous roster: somebody changed the room's history", room, r.Epoch)
-	case r.Appointed != nil && (admin == nil || !admin(r.Appointed.Admin)):
+	case r.Appointed != nil && (isTrustedAdmin == nil || !isTrustedAdmin(r.Appointed.Admin)):
 		return bus.E(bus.Forbidden,
 			"the member list of room %s (epoch %d) relies on an appointment by %s, whom this client does not trust as an admin",
 			room, r.Epoch, r.Appointed.Admin).
@@ -278,20 +298,21 @@ func (r *Roster) VerifySuccessor(before *Roster, room bus.RoomID, creator bus.Us
 	return nil
 }
 
-// BypassedOwners returns the owners in the previous roster who are still members in r, if r was signed under an admin's
-// Appointment. Those owners could have signed r themselves, whereas appointments are meant for rooms that have lost all
-// owners.
-func (r *Roster) BypassedOwners(before *Roster) []bus.UserKey {
-	out := []bus.UserKey{}
-	if r.Appointed == nil || before == nil {
-		return out
+// BypassedOwners returns the owners in the previous roster (signed member list) who are still members in r, if r was
+// signed under an admin's [Appointment]. Those owners could have signed r themselves, whereas appointments are meant
+// for rooms that have lost all owners.
+func (r *Roster) BypassedOwners(previous *Roster) []bus.UserKey {
+	owners := []bus.UserKey{}
+	if r.Appointed == nil || previous == nil {
+		return owners
 	}
-	for _, m := range before.Members {
-		if _, in := r.Member(m.User); in && m.Role == bus.Owner && m.User != r.Signer {
-			out = append(out, m.User)
+
+	for _, m := range previous.Members {
+		if _, isMember := r.Member(m.User); isMember && m.Role == bus.Owner && m.User != r.Signer {
+			owners = append(owners, m.User)
 		}
 	}
-	return out
+	return owners
 }
 
 // Difference describes, for display, how one user's role differs between two signed member lists.
@@ -301,22 +322,24 @@ type Difference struct {
 	Now  bus.RoomRole `json:"now"`
 }
 
-// Differences lists the members who were added, removed or changed between before and
-// r. before may be nil.
-func (r *Roster) Differences(before *Roster) (out []Difference) {
-	if before == nil {
-		before = &Roster{}
+// Differences lists the members who were added, removed or given another role between the rosters previous and r,
+// sorted by key. previous may be nil.
+func (r *Roster) Differences(previous *Roster) (diffs []Difference) {
+	if previous == nil {
+		previous = &Roster{}
 	}
+
 	for _, m := range r.Members {
-		if old, _ := before.Member(m.User); old.Role != m.Role {
-			out = append(out, Difference{m.User, old.Role, m.Role})
+		if old, _ := previous.Member(m.User); old.Role != m.Role {
+			diffs = append(diffs, Difference{m.User, old.Role, m.Role})
 		}
 	}
-	for _, m := range before.Members {
+	for _, m := range previous.Members {
 		if _, ok := r.Member(m.User); !ok {
-			out = append(out, Difference{m.User, m.Role, ""})
+			diffs = append(diffs, Difference{m.User, m.Role, ""})
 		}
 	}
-	slices.SortFunc(out, func(a, b Difference) int { return cmp.Compare(a.User.Hex(), b.User.Hex()) })
-	return out
+
+	slices.SortFunc(diffs, func(a, b Difference) int { return cmp.Compare(a.User.Hex(), b.User.Hex()) })
+	return diffs
 }
