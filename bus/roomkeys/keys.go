@@ -40,137 +40,155 @@ const (
 	maxPageBytes = 1 << 20
 )
 
-// Read returns a page of an encrypted room's key data for user. For each epoch following after, it contains the signed
-// member list and the room key encrypted for to. It also gives the reasons why the room needs a new key.
+// Read returns a page of an encrypted room's key data for user. For up to limit epochs (key generations) following
+// after, it contains the signed member list and the room key encrypted for recipient. It also gives the reasons why the
+// room needs a new key.
 //
-// to is the user's current key or an earlier one. A client that still has the old key after a rotation can thus decrypt
-// the room keys and store them again for the new key.
-func Read(ctx context.Context, from recordReader, room bus.RoomID, user, to bus.UserKey, after uint64, limit int) (bus.RoomKeys, error) {
-	state := from.State()
-	if to != user && !state.Replaced(to, user) {
-		return bus.RoomKeys{}, bus.E(bus.Forbidden, "%s is not one of your previous keys", to)
+// recipient is the user's current key or an earlier one. A client that still has the old key after a rotation can thus
+// decrypt the room keys and store them again for the new key.
+func Read(ctx context.Context, reader recordReader, room bus.RoomID, user, recipient bus.UserKey, after uint64, limit int) (bus.RoomKeys, error) {
+	state := reader.State()
+	if recipient != user && !state.Replaced(recipient, user) {
+		return bus.RoomKeys{}, bus.E(bus.Forbidden, "%s is not one of your previous keys", recipient)
 	}
-	r, _, ok := state.Room(room)
+
+	roomRecord, _, ok := state.Room(room)
 	if !ok {
 		return bus.RoomKeys{}, change.RoomNotFoundError(room)
 	}
-	out := bus.RoomKeys{Room: room, Creator: r.Creator, Why: []bus.RekeyReason{}, Waiting: []bus.WaitingMember{}, Epochs: []bus.RoomEpoch{}}
-	if !r.Encrypted {
-		return out, notEncryptedError(room)
+	page := bus.RoomKeys{Room: room, Creator: roomRecord.Creator, Why: []bus.RekeyReason{}, Waiting: []bus.WaitingMember{}, Epochs: []bus.RoomEpoch{}}
+	if !roomRecord.Encrypted {
+		return page, notEncryptedError(room)
 	}
-	stored := newEpochStore(from, room)
-	newest, err := stored.newestEpoch(ctx)
-	if err == nil && newest == nil && r.Purged { // clients would mistake a room without epochs for stale state
+
+	epochs := newEpochStore(reader, room)
+	newest, err := epochs.newestEpoch(ctx)
+	if err == nil && newest == nil && roomRecord.Purged { // clients would mistake a room without epochs for stale state
 		err = bus.E(bus.Conflict, "room %s was archived, and its messages and files were purged", room)
 	}
 	if err != nil {
-		return out, err
+		return page, err
 	}
-	out.Why, out.Waiting = compareRoster(state, room, newest)
-	out.RekeyRequired = len(out.Why) > 0
-	// An interrupted epoch may never get its keys. Until an owner makes the next one, the
-	// other members do not see it, and write with the key of the one before it. Admins do
-	// see it while somebody waits to be an owner, because an appointment names the newest
-	// epoch.
-	m, _, _ := state.Membership(room, user)
-	u, _, _ := state.User(user)
-	appoints := u.Role == bus.Admin && slices.ContainsFunc(out.Waiting, func(w bus.WaitingMember) bool { return w.Role == bus.Owner })
-	//
+
+	page.Why, page.Waiting = compareRoster(state, room, newest)
+	page.RekeyRequired = len(page.Why) > 0
+	// An interrupted epoch may never get its keys. Until an owner creates the next one, it is hidden from the other
+	// members, who keep writing with the previous key. Admins do see it while somebody is waiting to become an owner,
+	// because an appointment refers to the newest epoch.
+	membership, _, _ := state.Membership(room, user)
+	userRecord, _, _ := state.User(user)
+	mayAppointOwner := userRecord.Role == bus.Admin && slices.ContainsFunc(page.Waiting, func(w bus.WaitingMember) bool {
+		return w.Role == bus.Owner
+	})
 	// A client that requests everything after the preceding epoch has already seen the incomplete one, perhaps as an
 	// owner. Without that epoch it would mistake the response for stale state.
-	if m.Role != bus.Owner && !appoints {
+	if membership.Role != bus.Owner && !mayAppointOwner {
 		for newest != nil && !newest.Complete && (after == 0 || newest.Epoch != after+1) {
-			if newest, err = stored.getEpoch(ctx, newest.Epoch-1); err != nil {
-				return out, err
+			if newest, err = epochs.getEpoch(ctx, newest.Epoch-1); err != nil {
+				return page, err
 			}
 		}
 	}
+
 	if newest == nil {
-		return out, nil
+		return page, nil
 	}
-	out.Epoch = newest.Epoch
-	out.Begin = newest.Ordinary
-	size := 0
+	page.Epoch = newest.Epoch
+	page.Begin = newest.Ordinary // no roster up to this epoch has an admin's appointment, so a new client may start verifying here
+
+	pageBytes := 0
 	for epoch := after + 1; epoch <= newest.Epoch; epoch++ {
-		if len(out.Epochs) == limit || size > maxPageBytes {
-			out.Next = epoch - 1
+		if len(page.Epochs) == limit || pageBytes > maxPageBytes {
+			page.Next = epoch - 1
 			break
 		}
-		e, err := stored.requireEpoch(ctx, epoch)
+		record, err := epochs.requireEpoch(ctx, epoch)
 		if err != nil {
-			return out, err
+			return page, err
 		}
+
+		// Withhold the key of an incomplete epoch, because others might never be able to read what this user sends with
+		// it.
 		var envelope []byte
-		if epoch < newest.Epoch || newest.Complete { // otherwise others might never be able to read what this user sends
-			if envelope, err = stored.getEnvelope(ctx, e, to); err != nil {
-				return out, err
+		if epoch < newest.Epoch || newest.Complete {
+			if envelope, err = epochs.getEnvelope(ctx, record, recipient); err != nil {
+				return page, err
 			}
 		}
-		roster := e.roster.Bytes()
-		out.Epochs = append(out.Epochs, bus.RoomEpoch{Epoch: epoch, Roster: roster, Envelope: envelope, CreatedAt: e.CreatedAt})
-		size += len(roster)
+
+		roster := record.roster.Bytes()
+		page.Epochs = append(page.Epochs, bus.RoomEpoch{Epoch: epoch, Roster: roster, Envelope: envelope, CreatedAt: record.CreatedAt})
+		pageBytes += len(roster)
 	}
-	return out, nil
+	return page, nil
 }
 
 func notEncryptedError(room bus.RoomID) *bus.Error {
 	return bus.E(bus.Conflict, "room %s is not encrypted, and encryption can only be enabled when a room is created",
-		room).WithHint("unibusctl room move --help")
+		room).
+		WithHint("unibusctl room move --help")
 }
 
-// compareRoster compares a room's newest signed member list with its current members and users. It returns the reasons why
-// the room needs a new key, and the members who are waiting for one. The result is computed on each call instead of being
-// stored when a member leaves, so a crash between two writes cannot lose a reason.
-func compareRoster(state access.State, room bus.RoomID, newest *epochRecord) (why []bus.RekeyReason, waiting []bus.WaitingMember) {
-	why = []bus.RekeyReason{}
+// compareRoster compares the signed member list (roster) of a room's newest epoch with its current members and users.
+// newest is nil if the room has no key yet. It returns the reasons why the room needs a new key, and the members who
+// are waiting for one. The result is computed on each call instead of being stored when a member leaves, so a crash
+// between two writes cannot lose a reason.
+func compareRoster(state access.State, room bus.RoomID, newest *epochRecord) (reasons []bus.RekeyReason, waiting []bus.WaitingMember) {
+	reasons = []bus.RekeyReason{}
 	waiting = []bus.WaitingMember{}
+
 	roster := &seal.Roster{}
 	if newest == nil {
-		why = append(why, bus.RekeyReason{Why: bus.RekeyFirst})
+		reasons = append(reasons, bus.RekeyReason{Why: bus.RekeyFirst})
 	} else {
 		roster = newest.roster
 		if !newest.Complete && state.Now.Sub(newest.CreatedAt) > epochUploadTimeout {
-			why = append(why, bus.RekeyReason{Why: bus.RekeyIncomplete})
+			reasons = append(reasons, bus.RekeyReason{Why: bus.RekeyIncomplete})
 		}
 		if state.Now.Sub(newest.CreatedAt) > maxEpochAge {
-			why = append(why, bus.RekeyReason{Why: bus.RekeyOld})
+			reasons = append(reasons, bus.RekeyReason{Why: bus.RekeyOld})
 		}
 		for _, m := range roster.Members {
 			if reason := rekeyReasonFor(state, room, newest, m); reason != "" {
-				why = append(why, bus.RekeyReason{Why: reason, User: &m.User})
+				reasons = append(reasons, bus.RekeyReason{Why: reason, User: &m.User})
 			}
 		}
 	}
+
+	// An active member is waiting if the roster omits them, or gives them a lower role than they have.
 	for _, m := range state.Members(room) {
 		u, _, ok := state.User(m.User)
 		if m.Status != bus.Present || !ok || !u.ActiveAt(state.Now) {
 			continue
 		}
-		if rosterEntry, in := roster.Member(m.User); !in || rosterEntry.Role.Rank() < m.Role.Rank() {
+		if rosterEntry, isListed := roster.Member(m.User); !isListed || rosterEntry.Role.Rank() < m.Role.Rank() {
 			waiting = append(waiting, bus.WaitingMember{
 				User: m.User, Handle: u.Handle, Role: m.Role,
 				Has: rosterEntry.Role, Key: u.EncryptionKey != nil, Admission: m.Admission,
 			})
 		}
 	}
-	return why, waiting
+	return reasons, waiting
 }
 
-// rekeyReasonFor reports why the room needs a new key because of index, an entry in the member list of epoch e. It returns
-// "" if there is no such reason.
-func rekeyReasonFor(state access.State, room bus.RoomID, e *epochRecord, index seal.Member) bus.RekeyCause {
-	m, rev, ok := state.Membership(room, index.User)
-	u, _, known := state.User(index.User)
-	since := e.CreatedAt.Add(-maxClockSkew)
+// rekeyReasonFor returns why the room needs a new key because of one member, or "" if it doesn't. It compares entry,
+// that member's entry in the signed member list of epoch, with their current membership and user record.
+func rekeyReasonFor(state access.State, room bus.RoomID, epoch *epochRecord, entry seal.Member) bus.RekeyCause {
+	membership, revision, hasMembership := state.Membership(room, entry.User)
+	user, _, hasUser := state.User(entry.User)
+	epochStart := epoch.CreatedAt.Add(-maxClockSkew)
+
 	switch {
-	case !ok || m.Status != bus.Present || !known || !u.ActiveAt(state.Now):
+	case !hasMembership || membership.Status != bus.Present || !hasUser || !user.ActiveAt(state.Now):
 		return bus.RekeyDeparted
-	// A member who was away must not read the messages of that time.
-	case rev > e.Members && m.AddedAt.After(since), u.InterruptedAt != nil && u.InterruptedAt.After(since):
+	// A member who has regained access since the epoch began must not read the messages sent in their absence.
+	case revision > epoch.Members && membership.AddedAt.After(epochStart),
+		user.InterruptedAt != nil && user.InterruptedAt.After(epochStart):
 		return bus.RekeyReturned
-	case m.Role.Rank() < index.Role.Rank():
+	case membership.Role.Rank() < entry.Role.Rank():
 		return bus.RekeyDemoted
-	case u.EncryptionKey == nil || u.EncryptionKey.N != index.N || seal.HashOf(u.EncryptionKey.Public) != index.Key:
+	case user.EncryptionKey == nil || user.EncryptionKey.N != entry.N ||
+		seal.HashOf(user.EncryptionKey.Public) != entry.Key:
 		return bus.RekeyNewKey
 	}
 	return ""
@@ -185,68 +203,82 @@ func rekeyReasonFor(state access.State, room bus.RoomID, e *epochRecord, index s
 // member's record has changed since the roster was made.
 func NewEpoch(ctx context.Context, store *change.Store, roster *seal.Roster, envelopes [][]byte) (change.Result, error) {
 	room := roster.Room
-	a, err := store.Begin(ctx, "epoch "+string(room))
+	attempt, err := store.Begin(ctx, "epoch "+string(room))
 	if err != nil {
 		return change.Result{}, err
 	}
-	defer a.End()
-	state := a.State()
-	stored := newEpochStore(a, room)
-	newest, err := stored.newestEpoch(ctx)
+	defer attempt.End()
+
+	state := attempt.State()
+	epochs := newEpochStore(attempt, room)
+	newest, err := epochs.newestEpoch(ctx)
 	if err != nil {
 		return change.Result{}, err
 	}
-	rec := newest
-	again := newest != nil && bytes.Equal(newest.roster.Bytes(), roster.Bytes())
-	if !again {
+
+	// A retry reuses the stored record. Otherwise the roster must be a valid successor of the newest one.
+	record := newest
+	isRetry := newest != nil && bytes.Equal(newest.roster.Bytes(), roster.Bytes())
+	if !isRetry {
 		if err = checkSuccessor(state, roster, newest); err == nil {
-			rec, err = stored.newEpochRecord(ctx, roster, newest)
+			record, err = epochs.newEpochRecord(ctx, roster, newest)
 		}
 		if err != nil {
 			return change.Result{}, err
 		}
 	}
-	res := change.Result{What: fmt.Sprintf("room %s has epoch %d, of %d members", room, roster.Epoch,
-		len(roster.Members)), Revision: rec.rev, Already: again && rec.Complete}
-	if rec.Members, err = checkEpoch(state, a.Caller().Key, roster, envelopes, res.Already); err != nil {
+
+	result := change.Result{What: fmt.Sprintf("room %s has epoch %d, of %d members", room, roster.Epoch,
+		len(roster.Members)), Revision: record.rev, Already: isRetry && record.Complete}
+
+	// Check the roster against the room's current members, and remember the revision of their memberships.
+	if record.Members, err = checkEpoch(state, attempt.Caller().Key, roster, envelopes, result.Already); err != nil {
 		return change.Result{}, err
 	}
-	if res.Already {
-		res.What = "already_so: " + res.What
-		return res, nil
+
+	if result.Already {
+		result.What = "already_so: " + result.What
+		return result, nil
 	}
-	entries := rec.envelopeEntries(envelopes)
-	size := 2 * base64.StdEncoding.EncodedLen(len(rec.Roster)+len(rec.Delta))
+
+	// Charge the quota for the whole epoch in advance: the envelopes, and the epoch record, which is written twice.
+	entries := record.envelopeEntries(envelopes)
+	totalBytes := 2 * base64.StdEncoding.EncodedLen(len(record.Roster)+len(record.Delta))
 	for _, e := range entries {
-		size += len(e.value)
+		totalBytes += len(e.value)
 	}
-	if err := a.ChargeQuota(stream.RoomKeys, 2+len(entries), size); err != nil {
+	if err := attempt.ChargeQuota(stream.RoomKeys, 2+len(entries), totalBytes); err != nil {
 		return change.Result{}, err
 	}
-	if !again {
-		if rec.rev, err = a.Write(ctx, stream.RoomKeys, epochKey(room, roster.Epoch), rec, 0); err != nil {
+
+	// Create the epoch record. Expecting revision 0 makes this fail if somebody else was first.
+	if !isRetry {
+		if record.rev, err = attempt.Write(ctx, stream.RoomKeys, epochKey(room, roster.Epoch), record, 0); err != nil {
 			if bus.CodeOf(err) == bus.Conflict {
 				return change.Result{}, epochConflictError(roster)
 			}
 			return change.Result{}, err
 		}
 	}
-	if err := writeEnvelopes(ctx, a, roster, entries); err != nil {
+
+	if err := writeEnvelopes(ctx, attempt, roster, entries); err != nil {
 		return change.Result{}, err
 	}
-	rec.Complete = true
-	res.Revision, err = a.Write(ctx, stream.RoomKeys, epochKey(room, roster.Epoch), rec, rec.rev)
-	res.Elapsed = a.State().Now.Sub(state.Now)
-	return res, err
+
+	record.Complete = true
+	result.Revision, err = attempt.Write(ctx, stream.RoomKeys, epochKey(room, roster.Epoch), record, record.rev)
+	result.Elapsed = attempt.State().Now.Sub(state.Now)
+	return result, err
 }
 
 func epochConflictError(r *seal.Roster) *bus.Error {
 	return bus.E(bus.Conflict, "someone else has already created key epoch %d of room %s", r.Epoch,
-		r.Room).WithHint("unibusctl room rekey %s makes the next one if it is needed", r.Room)
+		r.Room).
+		WithHint("unibusctl room rekey %s makes the next one if it is needed", r.Room)
 }
 
-// checkSuccessor returns an error unless the signed member list r is a valid successor of the room's newest epoch. It
-// rejects lists that no member's client would accept.
+// checkSuccessor returns an error unless the signed member list r is a valid successor of the room's newest epoch (key
+// generation), which is nil if there is none. It rejects lists that no member's client would accept.
 func checkSuccessor(state access.State, r *seal.Roster, newest *epochRecord) error {
 	room, _, ok := state.Room(r.Room)
 	switch {
@@ -257,43 +289,49 @@ func checkSuccessor(state access.State, r *seal.Roster, newest *epochRecord) err
 	case !room.Encrypted:
 		return notEncryptedError(r.Room)
 	}
-	var before *seal.Roster
-	next := uint64(1)
-	previous := seal.Hash{}
+
+	var previousRoster *seal.Roster
+	wantEpoch := uint64(1)
+	wantHash := seal.Hash{}
 	if newest != nil {
-		before = newest.roster
-		next = newest.Epoch + 1
-		previous = newest.roster.Hash()
+		previousRoster = newest.roster
+		wantEpoch = newest.Epoch + 1
+		wantHash = newest.roster.Hash()
 	}
-	if r.Epoch != next || r.Previous != previous {
+	if r.Epoch != wantEpoch || r.Previous != wantHash {
 		return epochConflictError(r)
 	}
-	if a := r.Appointed; a != nil {
-		if gone := change.InvalidInviterReason(state, a.Admin.NKey()); gone != "" {
+
+	// If an admin appointed the signer as an owner, that admin must have kept their role without interruption.
+	if appointment := r.Appointed; appointment != nil {
+		if reason := change.InvalidInviterReason(state, appointment.Admin.NKey()); reason != "" {
 			return bus.E(bus.Forbidden, "this appointment of a room owner is void: %s",
-				gone).WithHint("another admin runs: unibusctl room appoint %s USER", r.Room)
+				reason).
+				WithHint("another admin runs: unibusctl room appoint %s USER", r.Room)
 		}
-		if gone := change.AdminLostReason(state, a.Admin.NKey(), appointedAfter(state, r, newest)); gone != "" {
-			return bus.E(bus.Forbidden, "this appointment of a room owner may be void: %s", gone).
+		if reason := change.AdminLostReason(state, appointment.Admin.NKey(), earliestAppointmentTime(state, r, newest)); reason != "" {
+			return bus.E(bus.Forbidden, "this appointment of a room owner may be void: %s", reason).
 				WithHint("if it is wanted, an admin runs unibusctl room remove %s %s, and adds them as owner again",
 					r.Room, state.NameOf(r.Signer))
 		}
 	}
-	return r.VerifySuccessor(before, r.Room, room.Creator, func(k bus.UserKey) bool {
+
+	return r.VerifySuccessor(previousRoster, r.Room, room.Creator, func(k bus.UserKey) bool {
 		u, _, ok := state.User(k)
 		return ok && u.Role == bus.Admin && u.ActiveAt(state.Now)
 	})
 }
 
-// appointedAfter returns the time since which the admin who appointed r's signer as owner must have been an admin. The
-// appointment itself has no date. It must be newer than the admin's key and the epoch that it names, and it was confirmed
-// when the appointee became an owner. The result is the latest of these times.
-func appointedAfter(state access.State, r *seal.Roster, newest *epochRecord) time.Time {
+// earliestAppointmentTime returns the time since which the admin who appointed the roster's signer as an owner must
+// have been an admin. The appointment itself has no date. But it must be newer than the admin's key and the epoch that
+// it refers to, and it was confirmed when the appointee became an owner. The result is the latest of these times.
+func earliestAppointmentTime(state access.State, r *seal.Roster, newest *epochRecord) time.Time {
 	admin, _, _ := state.User(r.Appointed.Admin)
-	m, _, _ := state.Membership(r.Room, r.Signer)
-	times := []time.Time{admin.CreatedAt, m.AddedAt}
-	if m.OwnerSince != nil {
-		times = append(times, *m.OwnerSince)
+	membership, _, _ := state.Membership(r.Room, r.Signer)
+
+	times := []time.Time{admin.CreatedAt, membership.AddedAt}
+	if membership.OwnerSince != nil {
+		times = append(times, *membership.OwnerSince)
 	}
 	if newest != nil {
 		times = append(times, newest.CreatedAt)
@@ -301,76 +339,89 @@ func appointedAfter(state access.State, r *seal.Roster, newest *epochRecord) tim
 	return slices.MaxFunc(times, time.Time.Compare)
 }
 
-// checkEpoch checks a new signed member list and its encrypted keys against the current members and users. It returns the
-// highest revision among the room's memberships. If stored is true, the epoch is already complete, and the per-member
-// checks are skipped.
-func checkEpoch(state access.State, by bus.UserKey, r *seal.Roster, envelopes [][]byte, stored bool) (newest uint64, err error) {
+// checkEpoch checks a new signed member list r, and the room key encrypted for each of its members (envelopes), against
+// the room's current members and users. It returns the highest revision among the room's memberships. If alreadyStored
+// is true, the epoch is already complete, and the per-member checks are skipped.
+func checkEpoch(state access.State, uploader bus.UserKey, r *seal.Roster, envelopes [][]byte, alreadyStored bool) (maxRevision uint64, err error) {
 	if len(envelopes) != len(r.Members) {
 		return 0, bus.E(bus.Invalid, "the request has %d encrypted copies of the room key for %d members, but needs one per member",
 			len(envelopes), len(r.Members))
 	}
-	if !maySend(state, by, r) {
+	if !maySubmit(state, uploader, r) {
 		return 0, bus.E(bus.Forbidden, "the room's member list is signed by %s rather than by the user who uploaded it", r.Signer)
 	}
+
 	for _, m := range state.Members(r.Room) {
-		newest = max(newest, m.Revision)
+		maxRevision = max(maxRevision, m.Revision)
 	}
-	if stored {
-		return newest, nil
+	if alreadyStored {
+		return maxRevision, nil
 	}
-	for i, index := range r.Members {
-		m, _, ok := state.Membership(r.Room, index.User)
-		u, _, known := state.User(index.User)
-		signs := index.User == r.Signer && index.User != by // see maySend: the next roster is without it
-		isActiveMember := ok && m.Status == bus.Present && known && u.ActiveAt(state.Now)
+
+	for i, entry := range r.Members {
+		membership, _, hasMembership := state.Membership(r.Room, entry.User)
+		user, _, hasUser := state.User(entry.User)
+
+		// After a key rotation, the uploader's old key may sign one last roster, although it is no longer a member: see
+		// maySubmit.
+		isOldSigningKey := entry.User == r.Signer && entry.User != uploader
+		isActiveMember := hasMembership && membership.Status == bus.Present && hasUser && user.ActiveAt(state.Now)
 		switch {
-		case !signs && !isActiveMember:
-			return 0, bus.E(bus.Conflict, "%s is not an active member of room %s", index.User,
-				r.Room).WithHint("unibusctl room check %s", r.Room)
-		case !signs && m.Role.Rank() < index.Role.Rank():
-			return 0, bus.E(bus.Conflict, "%s is %s of room %s, and not %s", u.Handle, m.Role, r.Room, index.Role)
-		case u.EncryptionKey == nil || u.EncryptionKey.N != index.N || seal.HashOf(u.EncryptionKey.Public) != index.Key:
-			return 0, bus.E(bus.Conflict, "the encryption key of %s has changed", u.Handle)
+		case !isOldSigningKey && !isActiveMember:
+			return 0, bus.E(bus.Conflict, "%s is not an active member of room %s", entry.User,
+				r.Room).
+				WithHint("unibusctl room check %s", r.Room)
+		case !isOldSigningKey && membership.Role.Rank() < entry.Role.Rank():
+			return 0, bus.E(bus.Conflict, "%s is %s of room %s, and not %s", user.Handle, membership.Role, r.Room, entry.Role)
+		case user.EncryptionKey == nil || user.EncryptionKey.N != entry.N ||
+			seal.HashOf(user.EncryptionKey.Public) != entry.Key:
+			return 0, bus.E(bus.Conflict, "the encryption key of %s has changed", user.Handle)
 		}
-		if err := seal.CheckEnvelope(envelopes[i], r, r.Signer, index.User, *u.EncryptionKey); err != nil {
+
+		if err := seal.CheckEnvelope(envelopes[i], r, r.Signer, entry.User, *user.EncryptionKey); err != nil {
 			return 0, bus.E(bus.Invalid, "encrypted copy %d of the room key was rejected: %w", i, err)
 		}
 	}
-	return newest, nil
+	return maxRevision, nil
 }
 
-// maySend reports whether user may submit the signed member list r. Normally user must be its signer. The signer may also
+// maySubmit reports whether user may submit the signed member list r. Normally user must be its signer. The signer may also
 // be an earlier key of user, provided that r makes the new key an owner. This last use of the old key, proven by the
 // signature, covers rooms where no other owner is left to admit the new key.
-func maySend(state access.State, user bus.UserKey, r *seal.Roster) bool {
+func maySubmit(state access.State, user bus.UserKey, r *seal.Roster) bool {
 	return r.Signer == user || (state.Replaced(r.Signer, user) && r.IsOwner(user))
 }
 
-// writeEnvelopes stores the members' encrypted copies of a room key. It writes concurrently, because a thousand sequential
-// writes would take seconds.
-func writeEnvelopes(ctx context.Context, a *change.Attempt, r *seal.Roster, entries []kvEntry) error {
+// writeEnvelopes stores the members' encrypted copies of a room key, and stops at the first failure. It writes
+// concurrently, because a thousand sequential writes would take seconds.
+func writeEnvelopes(ctx context.Context, attempt *change.Attempt, r *seal.Roster, entries []kvEntry) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
+
 	var writers sync.WaitGroup
-	next := make(chan kvEntry)
+	queue := make(chan kvEntry)
 	for range min(envelopeWriters, len(entries)) {
 		writers.Go(func() {
-			for e := range next {
-				if err := putEnvelopes(ctx, a, r.Room, e); err != nil {
+			for e := range queue {
+				if err := putEnvelopes(ctx, attempt, r.Room, e); err != nil {
 					cancel(err)
 				}
 			}
 		})
 	}
+
 	for _, e := range entries {
 		select {
-		case next <- e:
+		case queue <- e:
 		case <-ctx.Done():
 		}
 	}
-	close(next)
+	close(queue)
 	writers.Wait()
+
 	if err := context.Cause(ctx); err != nil {
+		// Errors without a code, such as that of a canceled context, count as Internal. Report them as Unavailable
+		// instead.
 		if bus.CodeOf(err) == bus.Internal {
 			return bus.E(bus.Unavailable, "the new key (epoch %d) of room %s wasn't stored for all members: %w", r.Epoch, r.Room, err)
 		}
@@ -381,74 +432,85 @@ func writeEnvelopes(ctx context.Context, a *change.Attempt, r *seal.Roster, entr
 
 // putEnvelopes writes one record of encrypted room keys, overwriting any existing value. That is safe because a retry of
 // an interrupted epoch has the same recipients and the same key; only the ciphertext differs.
-func putEnvelopes(ctx context.Context, a *change.Attempt, room bus.RoomID, e kvEntry) error {
-	err := a.Put(ctx, stream.RoomKeys, e.key, e.value)
-	if known := new(bus.Error); err != nil && !errors.As(err, &known) {
+func putEnvelopes(ctx context.Context, attempt *change.Attempt, room bus.RoomID, e kvEntry) error {
+	err := attempt.Put(ctx, stream.RoomKeys, e.key, e.value)
+	if codedErr := new(bus.Error); err != nil && !errors.As(err, &codedErr) {
 		return bus.E(bus.Unavailable, "%s: a member's copy of the key for room %s was not stored: %w", quorum.Fault(err), room, err)
 	}
 	return err
 }
 
-// Grant stores room keys from before a member joined, so that the member can read older messages. The keys must have been
-// encrypted for this member by an owner or by the member; otherwise they cannot be opened.
+// Grant stores room keys from before user joined an encrypted room, so that they can read older messages. Each of
+// envelopes is the key of one epoch (key generation), encrypted for user. The caller must have created them, and must
+// be an owner or that user, because the user's client accepts no other sender.
 func Grant(ctx context.Context, store *change.Store, room bus.RoomID, user bus.UserKey, envelopes []bus.GrantedKey) (change.Result, error) {
 	a, err := store.Begin(ctx, "grant "+string(room)+user.Hex())
 	if err != nil {
 		return change.Result{}, err
 	}
 	defer a.End()
+
 	state := a.State()
-	by := a.Caller().Key
+	caller := a.Caller().Key
 	switch r, _, ok := state.Room(room); {
 	case !ok:
 		return change.Result{}, change.RoomNotFoundError(room)
 	case !r.Encrypted:
 		return change.Result{}, notEncryptedError(room)
-	case r.Status != bus.RoomActive && user != by: // its last members can still read it, also with another key
+	case r.Status != bus.RoomActive && user != caller: // the last members of an archived room can still read it, even with a new key
 		return change.Result{}, bus.E(bus.Conflict, "room %s is archived", room)
 	}
-	m, _, ok := state.Membership(room, user)
-	u, _, known := state.User(user)
-	if !ok || m.Status != bus.Present || !known || !u.ActiveAt(state.Now) || u.EncryptionKey == nil {
+
+	membership, _, hasMembership := state.Membership(room, user)
+	member, _, hasUser := state.User(user)
+	if !hasMembership || membership.Status != bus.Present || !hasUser || !member.ActiveAt(state.Now) || member.EncryptionKey == nil {
 		return change.Result{}, bus.E(bus.Conflict, "%s is not an active member of room %s with an encryption key", user,
-			room).WithHint("unibusctl room members %s", room)
+			room).
+			WithHint("unibusctl room members %s", room)
 	}
-	stored := newEpochStore(a, room)
-	newest, err := stored.newestEpoch(ctx)
+
+	epochs := newEpochStore(a, room)
+	newest, err := epochs.newestEpoch(ctx)
 	if err != nil {
 		return change.Result{}, err
 	}
-	if newest == nil || (!newest.roster.IsOwner(by) && user != by) {
+	if newest == nil || (!newest.roster.IsOwner(caller) && user != caller) {
 		return change.Result{}, bus.E(bus.Forbidden,
 			"only an owner in the newest roster (signed member list) of room %s can share its keys",
 			room)
 	}
+
+	// Verify and store the envelopes, oldest first.
 	slices.SortFunc(envelopes, func(a, b bus.GrantedKey) int { return cmp.Compare(a.Epoch, b.Epoch) })
-	for _, g := range envelopes {
-		if err := a.ChargeQuota(stream.RoomKeys, 1, base64.StdEncoding.EncodedLen(len(g.Envelope))); err != nil {
+	for _, granted := range envelopes {
+		if err := a.ChargeQuota(stream.RoomKeys, 1, base64.StdEncoding.EncodedLen(len(granted.Envelope))); err != nil {
 			return change.Result{}, err
 		}
-		e, err := stored.getEpoch(ctx, g.Epoch)
+
+		epoch, err := epochs.getEpoch(ctx, granted.Epoch)
 		if err != nil {
 			return change.Result{}, err
 		}
-		if e == nil {
-			return change.Result{}, bus.E(bus.NotFound, "room %s has no epoch %d (key generation)", room, g.Epoch)
+		if epoch == nil {
+			return change.Result{}, bus.E(bus.NotFound, "room %s has no epoch %d (key generation)", room, granted.Epoch)
 		}
-		if _, in := e.roster.Member(user); in && e.Complete {
-			return change.Result{}, bus.E(bus.Conflict, "%s has the key of epoch %d", u.Handle, g.Epoch)
+
+		if _, isListed := epoch.roster.Member(user); isListed && epoch.Complete {
+			return change.Result{}, bus.E(bus.Conflict, "%s has the key of epoch %d", member.Handle, granted.Epoch)
 		}
-		if err := seal.CheckEnvelope(g.Envelope, e.roster, by, user, *u.EncryptionKey); err != nil {
-			if !newest.roster.IsOwner(by) {
+		if err := seal.CheckEnvelope(granted.Envelope, epoch.roster, caller, user, *member.EncryptionKey); err != nil {
+			if !newest.roster.IsOwner(caller) {
 				return change.Result{}, bus.E(bus.Forbidden,
 					"a member can store only keys that they already have; other keys must come from an owner of room %s", room)
 			}
-			return change.Result{}, bus.E(bus.Invalid, "the encrypted room key for epoch %d was rejected: %w", g.Epoch, err)
+			return change.Result{}, bus.E(bus.Invalid, "the encrypted room key for epoch %d was rejected: %w", granted.Epoch, err)
 		}
-		if err := putEnvelopes(ctx, a, room, e.singleEnvelopeEntry(user, g.Envelope)); err != nil {
+
+		if err := putEnvelopes(ctx, a, room, epoch.singleEnvelopeEntry(user, granted.Envelope)); err != nil {
 			return change.Result{}, err
 		}
 	}
-	return change.Result{What: fmt.Sprintf("%s has the keys of %d more epochs of room %s", u.Handle, len(envelopes),
+
+	return change.Result{What: fmt.Sprintf("%s has the keys of %d more epochs of room %s", member.Handle, len(envelopes),
 		room), Revision: newest.rev, Elapsed: a.State().Now.Sub(state.Now)}, nil
 }

@@ -53,8 +53,8 @@ type epochRecord struct {
 	rev    uint64
 }
 
-// Finishes is a marker method that exempts the record from the space check on write. NewEpoch has already checked the
-// space for the whole epoch.
+// Finishes is a marker method that exempts the record from the check for free space when it is written. NewEpoch has
+// already checked the space for the whole epoch.
 func (*epochRecord) Finishes() {}
 
 // envelopeRecord stores a room key encrypted for one user, under <room>.<epoch>.<user hex>. It is used for keys added by
@@ -85,22 +85,23 @@ type kvEntry struct {
 }
 
 func (e *epochRecord) singleEnvelopeEntry(user bus.UserKey, envelope []byte) kvEntry {
-	value, _ := json.Marshal(envelopeRecord{V: 1, Envelope: envelope}) // numbers and bytes
+	value, _ := json.Marshal(envelopeRecord{V: 1, Envelope: envelope}) // can't fail for numbers and bytes
 	return kvEntry{e.envelopeKey(user), value}
 }
 
-// envelopeEntries returns the KV entries that store the members' encrypted room keys. envelopes must be in the order of
-// the roster's members.
-func (e *epochRecord) envelopeEntries(envelopes [][]byte) (out []kvEntry) {
+// envelopeEntries returns the KV entries that store the members' encrypted room keys (envelopes), which must be in the
+// order of the roster's members. The plain format has one entry for each member. The compact format packs
+// envelopesPerRecord envelopes into each entry.
+func (e *epochRecord) envelopeEntries(envelopes [][]byte) (entries []kvEntry) {
 	for index, envelope := range envelopes {
 		switch {
 		case e.V == versionPlain:
-			out = append(out, e.singleEnvelopeEntry(e.roster.Members[index].User, envelope))
-		case index%envelopesPerRecord == 0:
-			out = append(out, kvEntry{e.packKey(index), slices.Concat(envelopes[index:min(index+envelopesPerRecord, len(envelopes))]...)})
+			entries = append(entries, e.singleEnvelopeEntry(e.roster.Members[index].User, envelope))
+		case index%envelopesPerRecord == 0: // the first envelope of a pack; the others are stored with it
+			entries = append(entries, kvEntry{e.packKey(index), slices.Concat(envelopes[index:min(index+envelopesPerRecord, len(envelopes))]...)})
 		}
 	}
-	return out
+	return entries
 }
 
 // deltaBaseEpoch returns the epoch against whose member list the given epoch's list is delta-encoded, or 0 if the list is
@@ -117,7 +118,7 @@ func deltaBaseEpoch(epoch uint64) uint64 {
 // encodeDelta compresses a roster with another one as the dictionary.
 func encodeDelta(roster, base []byte) ([]byte, error) {
 	w, err := zstd.NewWriter(nil, zstd.WithEncoderDictRaw(0, base), zstd.WithEncoderConcurrency(1),
-		zstd.WithWindowSize(2*maxRosterSize), zstd.WithEncoderCRC(false)) // a roster is signed
+		zstd.WithWindowSize(2*maxRosterSize), zstd.WithEncoderCRC(false)) // no checksum is needed, because a roster is signed
 	if err != nil {
 		return nil, err
 	}
@@ -153,7 +154,8 @@ func newEpochStore(from recordReader, room bus.RoomID) *epochStore {
 	return &epochStore{from, room, map[uint64]*epochRecord{}}
 }
 
-// lastRecord returns the newest record under a key, which may contain a wildcard, or nil.
+// lastRecord returns the newest record whose key matches key, which may contain a wildcard. It returns nil if there is
+// none, or if that record was deleted.
 func (s *epochStore) lastRecord(ctx context.Context, key string) (*stream.Message, error) {
 	m, err := s.reader.Last(ctx, stream.RoomKeys, key)
 	if err != nil {
@@ -165,9 +167,9 @@ func (s *epochStore) lastRecord(ctx context.Context, key string) (*stream.Messag
 	return m, nil
 }
 
-// getEpoch returns an epoch, or nil if there is none.
+// getEpoch returns the record of an epoch (key generation), or nil if there is none.
 func (s *epochStore) getEpoch(ctx context.Context, epoch uint64) (*epochRecord, error) {
-	if e, known := s.cache[epoch]; known {
+	if e, isCached := s.cache[epoch]; isCached {
 		return e, nil
 	}
 	m, err := s.lastRecord(ctx, epochKey(s.room, epoch))
@@ -187,112 +189,130 @@ func (s *epochStore) requireEpoch(ctx context.Context, epoch uint64) (*epochReco
 	return e, err
 }
 
+// decode parses and caches the stored record of an epoch (key generation), including its signed member list (roster).
+// If the roster is stored as a delta, decode also reads the earlier epoch on which it is based.
 func (s *epochStore) decode(ctx context.Context, m *stream.Message) (_ *epochRecord, err error) {
-	e := &epochRecord{rev: m.Sequence}
-	if err := json.Unmarshal(m.Data, e); err != nil {
+	record := &epochRecord{rev: m.Sequence}
+	if err := json.Unmarshal(m.Data, record); err != nil {
 		return nil, bus.E(bus.Internal, "the record of an epoch of room %s cannot be read: %w", s.room, err)
 	}
-	isKnownVersion := e.V == versionPlain || e.V == versionCompact
-	isInPlace := e.Room == s.room && m.Subject == stream.Subject(stream.RoomKeys, epochKey(s.room, e.Epoch))
-	if !isKnownVersion || !isInPlace {
+
+	isKnownVersion := record.V == versionPlain || record.V == versionCompact
+	matchesKey := record.Room == s.room && m.Subject == stream.Subject(stream.RoomKeys, epochKey(s.room, record.Epoch))
+	if !isKnownVersion || !matchesKey {
 		return nil, bus.E(bus.Internal, "the record of an epoch of room %s cannot be read: it has an unknown version or the wrong key", s.room)
 	}
-	raw := e.Roster
-	if e.Delta != nil && deltaBaseEpoch(e.Epoch) > 0 {
+
+	rosterBytes := record.Roster
+	if record.Delta != nil && deltaBaseEpoch(record.Epoch) > 0 {
 		var base *epochRecord
-		if base, err = s.requireEpoch(ctx, deltaBaseEpoch(e.Epoch)); err != nil {
+		if base, err = s.requireEpoch(ctx, deltaBaseEpoch(record.Epoch)); err != nil {
 			return nil, err
 		}
-		raw, err = decodeDelta(e.Delta, base.roster.Bytes())
+		rosterBytes, err = decodeDelta(record.Delta, base.roster.Bytes())
 	}
 	if err == nil {
-		e.roster, err = seal.ParseRoster(raw)
+		record.roster, err = seal.ParseRoster(rosterBytes)
 	}
 	if err != nil {
-		return nil, bus.E(bus.Internal, "the roster of epoch %d of room %s cannot be read: %w", e.Epoch, s.room, err)
+		return nil, bus.E(bus.Internal, "the roster of epoch %d of room %s cannot be read: %w", record.Epoch, s.room, err)
 	}
-	s.cache[e.Epoch] = e
-	return e, nil
+
+	s.cache[record.Epoch] = record
+	return record, nil
 }
 
-// newestEpoch returns the newest epoch, or nil if the room has no key yet. The last record written may belong to an
-// earlier epoch: a complete epoch is written twice, and a restore writes them in any order. newestEpoch therefore searches
-// forward from that record, in exponentially growing steps.
+// newestEpoch returns the record of the room's newest epoch (key generation), or nil if the room has no key yet.
 func (s *epochStore) newestEpoch(ctx context.Context) (*epochRecord, error) {
-	m, err := s.lastRecord(ctx, string(s.room)+".*")
-	if m == nil {
+	newest, err := s.lastRecord(ctx, string(s.room)+".*")
+	if newest == nil {
 		return nil, err
 	}
-	at, err := strconv.ParseUint(strings.TrimPrefix(m.Subject, stream.Subject(stream.RoomKeys, string(s.room)+".")), 10, 63)
-	for step, leaps := uint64(1), true; err == nil && step > 0; {
-		next, err := s.lastRecord(ctx, epochKey(s.room, at+step))
+
+	// The last record written may belong to an earlier epoch, because each record is written twice, and a restore
+	// writes them in any order. So search forward from it: double the step until an epoch is missing, and then halve
+	// it.
+	epoch, err := strconv.ParseUint(strings.TrimPrefix(newest.Subject, stream.Subject(stream.RoomKeys, string(s.room)+".")), 10, 63)
+	for step, isGrowing := uint64(1), true; err == nil && step > 0; {
+		next, err := s.lastRecord(ctx, epochKey(s.room, epoch+step))
 		if err != nil {
 			return nil, err
 		}
 		if next != nil {
-			m = next
-			at += step
+			newest = next
+			epoch += step
 		}
-		leaps = leaps && next != nil
-		if leaps {
+
+		isGrowing = isGrowing && next != nil
+		if isGrowing {
 			step *= 2
 		} else {
 			step /= 2
 		}
 	}
-	return s.decode(ctx, m) // it refuses a key without a number
+	return s.decode(ctx, newest) // if the key has no valid epoch number, decode rejects the record
 }
 
-// getEnvelope returns the room key of epoch e as encrypted for user, or nil if none is stored.
+// getEnvelope returns the room key of epoch e as encrypted for user (an envelope), or nil if none is stored.
 func (s *epochStore) getEnvelope(ctx context.Context, e *epochRecord, user bus.UserKey) ([]byte, error) {
+	// In the compact format, the envelopes of the roster's members are packed several to a record.
 	index := slices.IndexFunc(e.roster.Members, func(m seal.Member) bool { return m.User == user })
 	if e.V == versionCompact && index >= 0 {
 		m, err := s.lastRecord(ctx, e.packKey(index))
-		switch at := index % envelopesPerRecord * seal.EnvelopeSize; {
+		switch offset := index % envelopesPerRecord * seal.EnvelopeSize; {
 		case err != nil:
 			return nil, err
-		case m == nil: // an owner can grant what an interrupted epoch lacks
-		case len(m.Data) < at+seal.EnvelopeSize:
+		case m == nil: // the epoch was interrupted, but an owner may have granted the key separately
+		case len(m.Data) < offset+seal.EnvelopeSize:
 			return nil, bus.E(bus.Internal, "the stored keys for epoch %d of room %s are truncated", e.Epoch, s.room)
 		default:
-			return bytes.Clone(m.Data[at : at+seal.EnvelopeSize]), nil
+			return bytes.Clone(m.Data[offset : offset+seal.EnvelopeSize]), nil
 		}
 	}
+
+	// Otherwise the envelope has a record of its own.
 	m, err := s.lastRecord(ctx, e.envelopeKey(user))
 	if m == nil {
 		return nil, err
 	}
-	var one envelopeRecord
-	if err := json.Unmarshal(m.Data, &one); err != nil || one.V != 1 {
+
+	var record envelopeRecord
+	if err := json.Unmarshal(m.Data, &record); err != nil || record.V != 1 {
 		return nil, bus.E(bus.Internal, "an envelope of epoch %d of room %s cannot be read: %w", e.Epoch, s.room, err)
 	}
-	return one.Envelope, nil
+	return record.Envelope, nil
 }
 
 // maxAppointmentScan is the maximum number of older epochs that newEpochRecord scans for owners appointed by an admin.
 // Epochs from earlier storage levels need this scan, and scanning all of them could exceed the request timeout.
 const maxAppointmentScan = 64
 
-// newEpochRecord builds the record for a new epoch with the given signed member list. newest is the preceding epoch, or
-// nil for the first.
+// newEpochRecord builds the record for a new epoch (key generation) with the given signed member list. newest is the
+// preceding epoch, or nil for the first. From storage level 7 on, the list is usually stored as a delta against an
+// earlier one.
 func (s *epochStore) newEpochRecord(ctx context.Context, roster *seal.Roster, newest *epochRecord) (*epochRecord, error) {
 	state := s.reader.State()
-	e := &epochRecord{
+	record := &epochRecord{
 		V: versionPlain, Room: s.room, Epoch: roster.Epoch, Roster: roster.Bytes(),
 		CreatedAt: state.Now.UTC().Truncate(time.Millisecond), roster: roster,
 	}
+
 	if state.Level < stream.Level7 {
-		return e, nil
+		return record, nil // older releases can't read the compact format
 	}
-	e.V = versionCompact
+
+	record.V = versionCompact
+
+	// Ordinary is the epoch up to which no roster has an owner appointed by an admin. Continue from the previous
+	// record's value, and advance it until such a roster or this epoch is reached.
 	if newest != nil {
-		e.Ordinary = newest.Ordinary
+		record.Ordinary = newest.Ordinary
 	}
-	for end := min(e.Ordinary+maxAppointmentScan, e.Epoch); e.Ordinary < end; e.Ordinary++ {
-		next := e
-		if e.Ordinary+1 < e.Epoch {
+	for scanEnd := min(record.Ordinary+maxAppointmentScan, record.Epoch); record.Ordinary < scanEnd; record.Ordinary++ {
+		next := record
+		if record.Ordinary+1 < record.Epoch {
 			var err error
-			if next, err = s.requireEpoch(ctx, e.Ordinary+1); err != nil {
+			if next, err = s.requireEpoch(ctx, record.Ordinary+1); err != nil {
 				return nil, err
 			}
 		}
@@ -300,21 +320,25 @@ func (s *epochStore) newEpochRecord(ctx context.Context, roster *seal.Roster, ne
 			break
 		}
 	}
-	if deltaBaseEpoch(e.Epoch) == 0 {
-		return e, nil
+
+	// Some rosters have no base, and are stored in full.
+	if deltaBaseEpoch(record.Epoch) == 0 {
+		return record, nil
 	}
-	base, err := s.requireEpoch(ctx, deltaBaseEpoch(e.Epoch))
+
+	base, err := s.requireEpoch(ctx, deltaBaseEpoch(record.Epoch))
 	if err != nil {
 		return nil, err
 	}
-	delta, err := encodeDelta(e.Roster, base.roster.Bytes())
+	delta, err := encodeDelta(record.Roster, base.roster.Bytes())
 	if err != nil {
 		return nil, bus.E(bus.Internal, "compress a roster: %w", err)
 	}
-	// Later deltas are based on this roster, so it is stored in full unless the delta round-trips.
-	if back, err := decodeDelta(delta, base.roster.Bytes()); err == nil && bytes.Equal(back, e.Roster) && len(delta) < len(back) {
-		e.Roster = nil
-		e.Delta = delta
+	// Later deltas are based on this roster, so use the delta only if it decodes correctly. It must also be smaller.
+	if decoded, err := decodeDelta(delta, base.roster.Bytes()); err == nil && bytes.Equal(decoded, record.Roster) &&
+		len(delta) < len(decoded) {
+		record.Roster = nil
+		record.Delta = delta
 	}
-	return e, nil
+	return record, nil
 }

@@ -32,15 +32,17 @@ type Tracker struct {
 	senders map[bus.UserKey]*senderSessions
 }
 
+// senderSessions holds the replay windows of one sender's most recent sessions.
 type senderSessions struct {
 	windows      map[Session]*replayWindow
 	evictedUntil time.Time // time of the newest message of all removed sessions
 }
 
+// replayWindow records which of the last windowSize message counters of a session have been received.
 type replayWindow struct {
-	highest    uint64
-	bits       [windowSize / 64]uint64
-	lastSentAt time.Time // the newest SentAt
+	highestCounter uint64
+	bits           [windowSize / 64]uint64 // a ring of bits, indexed by counter modulo windowSize
+	lastSentAt     time.Time               // the newest SentAt
 	// evictedUntil is senderSessions.evictedUntil at the time when the window was created. The
 	// session may have had an earlier window, so its messages up to this time may already have been
 	// accepted.
@@ -50,42 +52,49 @@ type replayWindow struct {
 // NewTracker returns an empty Tracker.
 func NewTracker() *Tracker { return &Tracker{senders: map[bus.UserKey]*senderSessions{}} }
 
-// Observe records a decrypted message and reports whether it arrived in order. It returns a bus.Conflict error if the
-// message is a replay, or is too old to rule that out.
+// Observe records a decrypted message and reports whether it arrived in order. Messages are numbered within each
+// session (one run of a sender). Observe returns a bus.Conflict error if the message is a replay, or is too old to rule
+// that out.
 func (t *Tracker) Observe(sender bus.UserKey, m Message) (Order, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	s := t.senders[sender]
-	if s == nil {
-		s = &senderSessions{windows: map[Session]*replayWindow{}}
-		t.senders[sender] = s
+
+	sessions := t.senders[sender]
+	if sessions == nil {
+		sessions = &senderSessions{windows: map[Session]*replayWindow{}}
+		t.senders[sender] = sessions
 	}
-	w := s.windows[m.Session]
-	if w == nil {
-		if !m.SentAt.After(s.evictedUntil) {
+
+	// An unknown session may be one that was evicted, so accept only messages that are newer than all evicted sessions.
+	window := sessions.windows[m.Session]
+	if window == nil {
+		if !m.SentAt.After(sessions.evictedUntil) {
 			return Order{}, replayError(sender, m)
 		}
-		w = &replayWindow{highest: m.Counter, lastSentAt: m.SentAt, evictedUntil: s.evictedUntil}
-		s.evictOldest()
-		w.mark(m.Counter)
-		s.windows[m.Session] = w
+		window = &replayWindow{highestCounter: m.Counter, lastSentAt: m.SentAt, evictedUntil: sessions.evictedUntil}
+		sessions.evictOldest()
+		window.mark(m.Counter)
+		sessions.windows[m.Session] = window
 		return Order{}, nil
 	}
-	if !m.SentAt.After(w.evictedUntil) {
+
+	if !m.SentAt.After(window.evictedUntil) {
 		return Order{}, replayError(sender, m)
 	}
-	if m.SentAt.After(w.lastSentAt) {
-		w.lastSentAt = m.SentAt
+	if m.SentAt.After(window.lastSentAt) {
+		window.lastSentAt = m.SentAt
 	}
+
 	switch {
-	case m.Counter > w.highest:
-		missing := m.Counter - w.highest - 1
-		w.advance(m.Counter)
+	case m.Counter > window.highestCounter:
+		missing := m.Counter - window.highestCounter - 1
+		window.advance(m.Counter)
 		return Order{Missing: missing}, nil
-	case w.highest-m.Counter >= windowSize, w.isMarked(m.Counter):
+	case window.highestCounter-m.Counter >= windowSize, window.isMarked(m.Counter): // too old for the window, or already received
 		return Order{}, replayError(sender, m)
 	}
-	w.mark(m.Counter)
+
+	window.mark(m.Counter)
 	return Order{Late: true}, nil
 }
 
@@ -93,21 +102,23 @@ func replayError(sender bus.UserKey, m Message) error {
 	return bus.E(bus.Conflict, "message %d from %s is a duplicate", m.Counter, sender)
 }
 
-// evictOldest makes room for a new session by removing the least recently used one, judged by send time. It does nothing
-// below maxSessions.
+// evictOldest makes room for a new session if there are already maxSessions. It removes the session whose last message
+// was sent earliest, and advances evictedUntil so that its messages can't be replayed.
 func (s *senderSessions) evictOldest() {
 	if len(s.windows) < maxSessions {
 		return
 	}
+
 	oldest := slices.MinFunc(slices.Collect(maps.Keys(s.windows)), func(a, b Session) int {
 		return s.windows[a].lastSentAt.Compare(s.windows[b].lastSentAt)
 	})
-	if last := s.windows[oldest].lastSentAt; last.After(s.evictedUntil) {
-		s.evictedUntil = last
+	if lastSentAt := s.windows[oldest].lastSentAt; lastSentAt.After(s.evictedUntil) {
+		s.evictedUntil = lastSentAt
 	}
 	delete(s.windows, oldest)
 }
 
+// bitFor returns the word and the mask of the bit for the message counter n.
 func (w *replayWindow) bitFor(n uint64) (*uint64, uint64) {
 	i := n % windowSize
 	return &w.bits[i/64], 1 << (i % 64)
@@ -123,15 +134,18 @@ func (w *replayWindow) isMarked(n uint64) bool {
 	return *word&bit != 0
 }
 
-func (w *replayWindow) advance(to uint64) {
-	if to-w.highest >= windowSize {
+// advance moves the replay window forward to a new highest message counter, and marks that counter as received. The
+// skipped counters are marked as not received, because their bits may be left over from older messages.
+func (w *replayWindow) advance(counter uint64) {
+	if counter-w.highestCounter >= windowSize {
 		clear(w.bits[:])
 	} else {
-		for n := w.highest + 1; n < to; n++ {
-			word, bit := w.bitFor(n)
+		for skipped := w.highestCounter + 1; skipped < counter; skipped++ {
+			word, bit := w.bitFor(skipped)
 			*word &^= bit
 		}
 	}
-	w.highest = to
-	w.mark(to)
+
+	w.highestCounter = counter
+	w.mark(counter)
 }

@@ -34,10 +34,10 @@ const (
 // may have sent unencrypted.
 const versionByteLimit = 32
 
-// checkVersion returns an error if data starts with a version that this build does not know yet. Such data is neither forged
-// nor damaged.
-func checkVersion(what string, data []byte, known byte) error {
-	if len(data) == 0 || data[0] <= known || data[0] >= versionByteLimit {
+// checkVersion returns an error that asks for an upgrade if data starts with a version byte above newestKnown. Such
+// data is neither forged nor corrupt. what describes the data in the error.
+func checkVersion(what string, data []byte, newestKnown byte) error {
+	if len(data) == 0 || data[0] <= newestKnown || data[0] >= versionByteLimit {
 		return nil
 	}
 	return bus.E(bus.Conflict, "%s was written by a newer release of unibus: upgrade this program", what)
@@ -108,11 +108,14 @@ type wireReader struct {
 	failed bool
 }
 
+// bytes consumes and returns the next n bytes. On failure it returns zeros, enough for any fixed-size field, so that
+// callers need to check r.failed only once, at the end.
 func (r *wireReader) bytes(n int) []byte {
 	if r.failed || n > len(r.rest) {
 		r.failed = true
-		return make([]byte, min(n, 64)) // so that callers check failed only once
+		return make([]byte, min(n, 64))
 	}
+
 	out := r.rest[:n]
 	r.rest = r.rest[n:]
 	return out
@@ -155,6 +158,7 @@ func cutSignature(raw []byte) (body, signature []byte) {
 	return raw[:end], raw[end:]
 }
 
+// literal consumes the fixed text s, and fails if the input differs.
 func (r *wireReader) literal(s string) {
 	if string(r.bytes(len(s))) != s {
 		r.failed = true
