@@ -182,6 +182,7 @@ func rekeyReasonFor(state access.State, room bus.RoomID, epoch *epochRecord, ent
 	case !hasMembership || membership.Status != bus.Present || !hasUser || !user.ActiveAt(state.Now):
 		return bus.RekeyDeparted
 	// A member who has regained access since the epoch began must not read the messages sent in their absence.
+	// epoch.Members is the revision of the room's memberships at that time.
 	case revision > epoch.Members && membership.AddedAt.After(epochStart),
 		user.InterruptedAt != nil && user.InterruptedAt.After(epochStart):
 		return bus.RekeyReturned
@@ -444,14 +445,14 @@ func putEnvelopes(ctx context.Context, attempt *change.Attempt, room bus.RoomID,
 // envelopes is the key of one epoch (key generation), encrypted for user. The caller must have created them, and must
 // be an owner or that user, because the user's client accepts no other sender.
 func Grant(ctx context.Context, store *change.Store, room bus.RoomID, user bus.UserKey, envelopes []bus.GrantedKey) (change.Result, error) {
-	a, err := store.Begin(ctx, "grant "+string(room)+user.Hex())
+	attempt, err := store.Begin(ctx, "grant "+string(room)+user.Hex())
 	if err != nil {
 		return change.Result{}, err
 	}
-	defer a.End()
+	defer attempt.End()
 
-	state := a.State()
-	caller := a.Caller().Key
+	state := attempt.State()
+	caller := attempt.Caller().Key
 	switch r, _, ok := state.Room(room); {
 	case !ok:
 		return change.Result{}, change.RoomNotFoundError(room)
@@ -469,7 +470,7 @@ func Grant(ctx context.Context, store *change.Store, room bus.RoomID, user bus.U
 			WithHint("unibusctl room members %s", room)
 	}
 
-	epochs := newEpochStore(a, room)
+	epochs := newEpochStore(attempt, room)
 	newest, err := epochs.newestEpoch(ctx)
 	if err != nil {
 		return change.Result{}, err
@@ -483,7 +484,7 @@ func Grant(ctx context.Context, store *change.Store, room bus.RoomID, user bus.U
 	// Verify and store the envelopes, oldest first.
 	slices.SortFunc(envelopes, func(a, b bus.GrantedKey) int { return cmp.Compare(a.Epoch, b.Epoch) })
 	for _, granted := range envelopes {
-		if err := a.ChargeQuota(stream.RoomKeys, 1, base64.StdEncoding.EncodedLen(len(granted.Envelope))); err != nil {
+		if err := attempt.ChargeQuota(stream.RoomKeys, 1, base64.StdEncoding.EncodedLen(len(granted.Envelope))); err != nil {
 			return change.Result{}, err
 		}
 
@@ -506,11 +507,11 @@ func Grant(ctx context.Context, store *change.Store, room bus.RoomID, user bus.U
 			return change.Result{}, bus.E(bus.Invalid, "the encrypted room key for epoch %d was rejected: %w", granted.Epoch, err)
 		}
 
-		if err := putEnvelopes(ctx, a, room, epoch.singleEnvelopeEntry(user, granted.Envelope)); err != nil {
+		if err := putEnvelopes(ctx, attempt, room, epoch.singleEnvelopeEntry(user, granted.Envelope)); err != nil {
 			return change.Result{}, err
 		}
 	}
 
 	return change.Result{What: fmt.Sprintf("%s has the keys of %d more epochs of room %s", member.Handle, len(envelopes),
-		room), Revision: newest.rev, Elapsed: a.State().Now.Sub(state.Now)}, nil
+		room), Revision: newest.rev, Elapsed: attempt.State().Now.Sub(state.Now)}, nil
 }
