@@ -72,6 +72,7 @@ func Read(ctx context.Context, reader recordReader, room bus.RoomID, user, recip
 
 	page.Why, page.Waiting = compareRoster(state, room, newest)
 	page.RekeyRequired = len(page.Why) > 0
+
 	// An interrupted epoch may never get its keys. Until an owner creates the next one, it is hidden from the other
 	// members, who keep writing with the previous key. Admins do see it while somebody is waiting to become an owner,
 	// because an appointment refers to the newest epoch.
@@ -80,8 +81,9 @@ func Read(ctx context.Context, reader recordReader, room bus.RoomID, user, recip
 	mayAppointOwner := userRecord.Role == bus.Admin && slices.ContainsFunc(page.Waiting, func(w bus.WaitingMember) bool {
 		return w.Role == bus.Owner
 	})
-	// A client that requests everything after the preceding epoch has already seen the incomplete one, perhaps as an
-	// owner. Without that epoch it would mistake the response for stale state.
+
+	// Skip incomplete epochs, unless the client's cursor (after) is just before one. Such a client has already seen
+	// that epoch, perhaps as an owner, and without it would mistake the response for stale state.
 	if membership.Role != bus.Owner && !mayAppointOwner {
 		for newest != nil && !newest.Complete && (after == 0 || newest.Epoch != after+1) {
 			if newest, err = epochs.getEpoch(ctx, newest.Epoch-1); err != nil {
