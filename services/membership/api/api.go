@@ -143,7 +143,7 @@ func NewServer(cfg Config) *Server {
 		enrollments: newSemaphore("joining hosts", max(1, cfg.MaxRequests/4), max(1, cfg.MaxRequests/4)),
 		conns:       newConnLimiter(cfg.MaxConnections, cfg.Proxies),
 	}
-	auth.processID, _ = sig.NewNonce(rand.Reader) // runID stays empty, and so unusable, if the random source fails
+	auth.processID, _ = sig.NewNonce(rand.Reader) // processID stays empty, and so unusable, if the random source fails
 
 	forecaster := &capacityForecaster{cfg: cfg, metrics: apiMetrics}
 	a := &api{
