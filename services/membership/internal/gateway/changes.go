@@ -104,7 +104,7 @@ func roomsToFence(before *access.State, state access.State, c access.Change) []b
 
 	var rooms []bus.RoomID
 	// Also include the rooms whose access depends on the changed record. Skip that for a change to an active room's own
-	// record, which affects nobody's access, because the search reads every member's records.
+	// record, because most such changes affect nobody's access, and the search reads every member's records.
 	if room, _, _ := state.Room(c.Room); c.User != (bus.UserKey{}) || room.Status != bus.RoomActive {
 		rooms = state.DependentRooms(c)
 	}
