@@ -200,8 +200,8 @@ func (g *Gateway) fenceUntilDone(ctx context.Context, room bus.RoomID, slots cha
 // finish reports err, the result of one attempt to fence a room, to the requests that the attempt covered, and removes
 // them from the queue. It returns true if the room has no requests left.
 //
-// If a consumer's leader didn't respond (errLeaderSilent), it also queues a retry. After any other error it leaves the
-// requests queued and reports nothing.
+// If a consumer's leader didn't respond (errLeaderSilent), it also queues a retry, so that the room is fenced once that
+// leader responds again. After any other error it leaves the requests queued and reports nothing.
 func (q *fenceQueue) finish(room bus.RoomID, requests []fenceRequest, err error) (isIdle bool) {
 	if err != nil && !errors.Is(err, errLeaderSilent) {
 		return false
