@@ -34,8 +34,8 @@ func (c *consumerConfig) creatorFilters(fullName string) queues.Filters {
 }
 
 // completeQueueConfig adds unibus's own settings to c, the requested configuration of a queue (a shared consumer), and
-// returns the result to send to the server. It adds the filter for retried jobs, and fixes the start position. existing
-// is nil for a new queue.
+// returns the result to send to the server. It adds the filter for retried jobs, and replaces a new queue's deliver
+// policy "new" with a start sequence. existing is nil for a new queue.
 func (g *Gateway) completeQueueConfig(
 	ctx context.Context, room bus.RoomID, name consumerName, c consumerConfig, existing *consumerInfo,
 ) (consumerConfig, error) {
