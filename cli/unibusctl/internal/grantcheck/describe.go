@@ -193,9 +193,9 @@ func joinWithAnd(words []string) string {
 	return strings.Join(words[:last], ", ") + " and " + words[last]
 }
 
-// OpenDirection detects a grant that restricts only one of publishing and subscribing, which is probably a mistake. It
-// returns the unrestricted direction ("publish" or "subscribe") and a warning, or empty strings. Explicitly allowing >
-// shows that it is intended.
+// OpenDirection detects a grant that restricts only one of publishing and subscribing. It returns the unrestricted
+// direction ("publish" or "subscribe") and a warning, or empty strings. A direction that explicitly allows > gets no
+// warning, because that shows that it is meant to be open.
 func OpenDirection(permissions bus.AccountRights) (direction, warning string) {
 	publish, subscribe := permissions.Permissions()
 	isMostlyRestricted := func(p bus.SubjectPatterns) bool {
