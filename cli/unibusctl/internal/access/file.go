@@ -87,7 +87,8 @@ type User struct {
 	WorkloadLogins map[string]WorkloadLogin `yaml:"workload_logins,omitempty" json:"workload_logins,omitempty"` // from fileVersion3 on
 }
 
-// Room is one room's entry in an access file. Durable and Encrypted cannot change after the room is created.
+// Room is one room's entry in an access file. Encrypted cannot change after the room is created. An unencrypted room
+// can be made durable later, but not the reverse.
 type Room struct {
 	Description *Text      `yaml:"description,omitempty" json:"description,omitempty"` // nil: unchanged
 	Durable     bool       `yaml:"durable,omitempty" json:"durable,omitempty"`

@@ -307,8 +307,8 @@ func effectOf(before, after userSnapshot, now time.Time) Effect {
 	return effect
 }
 
-// attributes lists the parts of the membership in words, such as its role and each topic pattern, so that two
-// memberships can be compared. It returns nil for a non-member.
+// terms lists the parts of the membership in words, such as its role and each topic pattern, so that two memberships
+// can be compared. It returns nil for a non-member.
 func (m activeMembership) terms() (attributes []string) {
 	if m.role == "" {
 		return nil
