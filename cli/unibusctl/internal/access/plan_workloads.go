@@ -224,7 +224,8 @@ func admitsMore(rule, other bus.WorkloadRule) bool {
 	return rule.Issuer != other.Issuer || rule.Account != other.Account || dropsClaim || lastsLonger
 }
 
-// removeWorkload removes a workload login from h without reporting it as ended, so that no later step is said to end it.
+// removeWorkload removes a workload login from the snapshot without reporting it as ended, so that no later step is
+// said to end it.
 func (u *userSnapshot) removeWorkload(name string) {
 	u.Workloads = slices.DeleteFunc(slices.Clone(u.Workloads), func(w bus.WorkloadInfo) bool { return w.Name == name })
 }
