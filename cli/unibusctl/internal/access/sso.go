@@ -256,8 +256,8 @@ func (p *planner) planSSO() {
 		return
 	}
 
-	// The API leaves a nil or empty field unchanged. So want, the request, gets explicit values for what it clears,
-	// while planned stays as the settings will be stored.
+	// If the request omits Userinfo, Previous, or a group's Role or Accounts, the API keeps the stored value. So want,
+	// the request, gets explicit values for what it clears, while planned stays as the settings will be stored.
 	planned := want
 	planned.Groups = slices.Clone(want.Groups)
 	if want.Userinfo == nil && current.Userinfo != nil {
