@@ -10,14 +10,15 @@ import (
 	"unibus.internal/bus"
 )
 
-// Health is what a check has found behind a proxy.
+// Health is the result of checking a running proxy.
 type Health struct {
 	Node    string         `json:"node"`
-	Account bus.AppAccount `json:"app_account,omitempty"` // empty if the proxy demands TLS, so that no login was tried
+	Account bus.AppAccount `json:"app_account,omitempty"` // empty if the proxy requires TLS, in which case no login was tried
 }
 
-// Check connects to the proxy at address as a program does. It has no certificate, so at a proxy with TLS it ends with the
-// greeting. That proves that the proxy can read its files, reaches a node, and has not failed at its last login.
+// Check tests the proxy at address by connecting and logging in as a client would. It has no certificate, so if the
+// proxy requires TLS, it stops after the initial INFO. That still proves that the proxy can read its files and reach a
+// node, and that its last login didn't fail.
 func Check(ctx context.Context, address netip.AddrPort) (Health, error) {
 	socket, err := new(net.Dialer).DialContext(ctx, "tcp", address.String())
 	if err != nil {
@@ -26,6 +27,7 @@ func Check(ctx context.Context, address netip.AddrPort) (Health, error) {
 	closeSocket := func() { _ = socket.Close() }
 	defer closeSocket()
 	defer context.AfterFunc(ctx, closeSocket)()
+
 	in := bufio.NewReaderSize(socket, maxLineSize)
 	greeting, err := readGreeting(in)
 	switch {
@@ -37,12 +39,13 @@ func Check(ctx context.Context, address netip.AddrPort) (Health, error) {
 	case greeting.TLSRequired:
 		return Health{Node: greeting.Name}, nil
 	}
+
 	facts, err := sendConnect(socket, in, formatConnect(programOptions{Name: checkName}, loginFields{}))
 	if err != nil {
 		return Health{}, errors.New("the proxy cannot log in to the cluster: check the proxy's log for the cause")
 	}
 	account, isApp := bus.AppAccountOf(facts.Account)
-	if !isApp {
+	if !isApp { // a suspended user is put in a special account
 		return Health{}, errSuspended
 	}
 	return Health{Node: facts.Name, Account: account}, nil

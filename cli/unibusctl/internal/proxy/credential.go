@@ -17,16 +17,16 @@ import (
 	"unibus.internal/bus/sig"
 )
 
-// Login says where the proxy connects, and as whom. Its files are read again for each connection.
+// Login says which nodes the proxy connects to, and as which user. Its files are read again for each connection.
 type Login struct {
 	Account        bus.AppAccount
-	CredentialFile string   // a machine's credential, or
-	TokenFile      string   // a login token or a platform's token
+	CredentialFile string   // a machine user's credential, or
+	TokenFile      string   // a login token or a workload identity token
 	URLs           []string // if empty, those of the credential
 	CA             string   // if empty, that of the credential
 }
 
-// credential is what the files of a Login hold at one moment.
+// credential is the content of a Login's files at one moment.
 type credential struct {
 	account   bus.AppAccount
 	key       *sig.Identity // nil with a token
@@ -35,31 +35,35 @@ type credential struct {
 	roots     *x509.CertPool
 }
 
-func (l Login) load() (c credential, err error) {
+// load reads the credential or token file and the CA. The addresses and CA in l override those in a credential.
+func (l Login) load() (cred credential, err error) {
 	path := cmp.Or(l.CredentialFile, l.TokenFile)
 	text, err := bus.ReadSecret(path)
 	if err != nil {
-		return c, err
+		return cred, err
 	}
 	defer clear(text)
+
 	var profile client.Profile
 	if l.CredentialFile != "" {
-		c.key, profile, err = parseCredential(text)
+		cred.key, profile, err = parseCredential(text)
 	} else {
-		c.token, err = parseToken(text)
+		cred.token, err = parseToken(text)
 	}
 	if err != nil {
-		return c, bus.E(bus.Invalid, "%s: %w", path, err).WithHint("unibusctl help sidecar")
+		return cred, bus.E(bus.Invalid, "%s: %w", path, err).WithHint("unibusctl help sidecar")
 	}
+
 	if len(l.URLs) > 0 {
 		profile.NATSURLs = l.URLs
 	}
-	if c.addresses, err = parseNodeURLs(profile.NATSURLs); err != nil {
-		return c, err
+	if cred.addresses, err = parseNodeURLs(profile.NATSURLs); err != nil {
+		return cred, err
 	}
-	c.account = l.Account
-	c.roots, err = bus.LoadRootCAs(cmp.Or(l.CA, profile.CA))
-	return c, err
+
+	cred.account = l.Account
+	cred.roots, err = bus.LoadRootCAs(cmp.Or(l.CA, profile.CA))
+	return cred, err
 }
 
 func parseCredential(text []byte) (*sig.Identity, client.Profile, error) {
@@ -73,10 +77,12 @@ func parseCredential(text []byte) (*sig.Identity, client.Profile, error) {
 	return parsed.Identity, parsed.Profile, nil
 }
 
-// parseToken accepts only the form of a token, so that no other secret is sent by mistake.
+// parseToken returns the login token or workload identity token in text. It rejects anything else, so that no other
+// secret is sent by mistake.
 func parseToken(text []byte) (string, error) {
 	token := strings.TrimSpace(string(text))
 	_, isLoginToken := bus.LoginTokenID(token)
+
 	switch {
 	case token == "":
 		return "", errors.New("the file is empty, but should contain a token")
@@ -90,6 +96,7 @@ func parseToken(text []byte) (string, error) {
 	return token, nil
 }
 
+// parseNodeURLs converts NATS URLs to host:port addresses. The scheme is optional, but there must be at least one URL.
 func parseNodeURLs(urls []string) (addresses []string, err error) {
 	for _, text := range urls {
 		if !strings.Contains(text, "://") {
@@ -102,6 +109,7 @@ func parseNodeURLs(urls []string) (addresses []string, err error) {
 		}
 		addresses = append(addresses, net.JoinHostPort(u.Hostname(), u.Port()))
 	}
+
 	if len(addresses) == 0 {
 		return nil, bus.E(bus.Invalid, "no node address was specified").WithHint("--nats-url tls://HOST:4250,...")
 	}
@@ -111,13 +119,16 @@ func parseNodeURLs(urls []string) (addresses []string, err error) {
 var errNoNonce = errors.New("the proxy refused to sign the server's login challenge, because the challenge is not a nonce in the " +
 	"standard NATS format")
 
-// prove returns the login for a node that has sent nonce.
-func (c credential) prove(nonce string) (loginFields, error) {
+// loginFieldsFor returns the CONNECT fields that log in to a node: the token, or the key and its signature of the
+// node's nonce.
+func (c credential) loginFieldsFor(nonce string) (loginFields, error) {
 	fields := loginFields{Account: c.account.NATSAccount(), Token: c.token}
 	if c.key == nil {
 		return fields, nil
 	}
-	if !bus.IsServerNonce([]byte(nonce)) { // other text could be a request to the API
+
+	// Sign only a real nonce. A signature of other text could authorize a request to the API.
+	if !bus.IsServerNonce([]byte(nonce)) {
 		return fields, errNoNonce
 	}
 	signature, err := c.key.Sign([]byte(nonce))
@@ -126,15 +137,18 @@ func (c credential) prove(nonce string) (loginFields, error) {
 	return fields, err
 }
 
-// explainRefusal says what can be known here of a refusal. A node tells the reason only to admins.
-func (c credential) explainRefusal(now time.Time) string {
-	const next = "An admin can find the cause with: unibusctl conn problems"
+// explainRejection lists the likely reasons why the cluster rejected this credential. The nodes tell the real reason
+// only to admins.
+func (c credential) explainRejection(now time.Time) string {
+	const advice = "An admin can find the cause with: unibusctl conn problems"
 	if c.key != nil {
-		return fmt.Sprintf("the key %s is revoked, expired or replaced, or has no grant for account %s. %s", c.key.Key().NKey(), c.account, next)
+		return fmt.Sprintf("the key %s is revoked, expired or replaced, or has no grant for account %s. %s", c.key.Key().NKey(), c.account, advice)
 	}
 	if id, ok := bus.LoginTokenID(c.token); ok {
-		return fmt.Sprintf("the login token %s has ended, or is not for account %s. %s", id, c.account, next)
+		return fmt.Sprintf("the login token %s has ended, or is not for account %s. %s", id, c.account, advice)
 	}
+
+	// What remains is a workload identity token, which is a JWT. Show the claims that the cluster checks.
 	var claims struct {
 		Audience json.RawMessage `json:"aud"`
 		Subject  string          `json:"sub"`
@@ -145,6 +159,7 @@ func (c credential) explainRefusal(now time.Time) string {
 	if json.Unmarshal(payload, &claims) != nil {
 		return "the platform's token cannot be read"
 	}
+
 	if expiry := time.Unix(int64(claims.Expiry), 0); claims.Expiry > 0 && expiry.Before(now) {
 		return fmt.Sprintf("the platform's token has expired at %s, and nothing has renewed its file", expiry.UTC().Format(time.RFC3339))
 	}

@@ -6,53 +6,64 @@ import (
 	"unibus.internal/internal/natswire"
 )
 
-// linkReader takes from a node's lines what is meant for the proxy, and leaves the rest to the session's nodeFilter. It never waits
-// for a write to the node, which may itself wait for this reader.
+// linkReader handles the protocol lines from a node that are meant for the proxy, and passes the rest to the session's
+// nodeFilter. It never waits for a write to the node, because that write may itself be waiting for this reader.
 type linkReader struct {
 	session *session
 	link    *link
 
-	pong     task
-	extraOKs int  // that a verbose connection will get for the proxy's operations
-	hasError bool // the node's last line was -ERR
+	pongSender     task
+	extraOKs       int // +OK lines that a verbose connection will get for the proxy's own operations
+	lastLineWasErr bool
 }
 
-func (r *linkReader) filterLine(line []byte) (passed []byte, payload int, err error) {
+// filterLine is the lineFilter for a node's protocol lines. It returns what to forward to the client, and the size of
+// the payload that follows. It answers the node's PINGs, and drops the responses to the proxy's own operations.
+func (r *linkReader) filterLine(line []byte) (forward []byte, payloadSize int, err error) {
 	s := r.session
-	r.hasError = natswire.HasVerb(line, "-ERR")
+	r.lastLineWasErr = natswire.HasVerb(line, "-ERR")
+
 	switch {
 	case natswire.HasVerb(line, "PING"):
-		r.pong.start(func() { s.insertOn(r.link, fixed(pongLine)) })
+		r.pongSender.start(func() { s.insertOn(r.link, fixed(pongLine)) })
 		return nil, 0, nil
-	case natswire.HasVerb(line, "PONG") && r.link.countPong():
+	case natswire.HasVerb(line, "PONG") && r.link.countPong(): // the PONG answers the proxy's PING
 		return nil, 0, nil
 	case r.extraOKs > 0 && natswire.HasVerb(line, "+OK"):
 		r.extraOKs--
 		return nil, 0, nil
 	}
-	passed, payload, err = s.filter.filterLine(line)
-	if payload > 0 && s.raiser != nil && s.raiser.awaits(line) {
-		return r.filterResponse(slices.Clone(line), payload)
+
+	forward, payloadSize, err = s.filter.filterLine(line)
+	if payloadSize > 0 && s.raiser != nil && s.raiser.awaits(line) {
+		return r.filterResponse(slices.Clone(line), payloadSize)
 	}
-	return passed, payload, err
+	return forward, payloadSize, err
 }
 
-func (r *linkReader) filterResponse(line []byte, size int) (passed []byte, payload int, err error) {
-	var refused *refusal
-	if size <= maxLineSize { // no refusal is longer
+// filterResponse handles the response to a JetStream request whose replica count the proxy may adjust. line is its MSG
+// line, and size its payload size. It either forwards the response, or discards it and sends the node another form of
+// the request.
+func (r *linkReader) filterResponse(line []byte, size int) (forward []byte, payloadSize int, err error) {
+	var apiErr *refusal
+	if size <= maxLineSize { // an error response is never larger
 		data, err := r.link.in.Peek(size)
 		if err != nil {
 			return nil, 0, err
 		}
-		refused = parseRefusal(data)
+		apiErr = parseRefusal(data)
 	}
-	isHidden, operations := r.session.raiser.judge(line, refused)
+
+	isHidden, operations := r.session.raiser.judge(line, apiErr)
 	if !isHidden {
 		return line, size, nil
 	}
+
 	if r.session.options.Verbose {
 		r.extraOKs += len(operations)
 	}
+
+	// Send in the background, because this reader must not wait for a write to the node.
 	go r.session.insertOn(r.link, fixed(slices.Concat(operations...)))
 	_, err = r.link.in.Discard(size)
 	return nil, 0, err

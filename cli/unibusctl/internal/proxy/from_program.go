@@ -8,72 +8,82 @@ import (
 	"unibus.internal/internal/natswire"
 )
 
-// consumerDelay is how long after its crash the cluster may still place a new consumer on a node. nats.go creates its ordered
-// consumers anew at a reconnect, and one that lands there stays silent until the node returns.
+// consumerDelay is how long after a node has crashed the cluster may still place a new consumer on it. nats.go
+// recreates its ordered consumers when it reconnects, and one that lands on the crashed node stays silent until the
+// node returns.
 const consumerDelay = 3 * time.Second
 
-// filterProgram is the lineFilter for what a program sends.
-func (s *session) filterProgram(line []byte) (passed []byte, payload int, err error) {
-	passed, payload, err = filterProgramLine(line)
-	if err != nil || natswire.HasVerb(line, "PONG") { // only the proxy pings a program
+// filterFromClient is the lineFilter for a client's protocol lines. It returns what to forward to the node, and the
+// size of the payload that follows. It also tracks subscriptions, and intercepts requests that declare streams or
+// consumers.
+func (s *session) filterFromClient(line []byte) (forward []byte, payloadSize int, err error) {
+	forward, payloadSize, err = filterProgramLine(line)
+	if err != nil || natswire.HasVerb(line, "PONG") { // a PONG is for the proxy, which is the only one to ping the client
 		return nil, 0, err
 	}
 	s.link.countOperation(natswire.HasVerb(line, "PING"))
+
 	switch {
-	case payload > 0:
-		call, ok := parseRequest(line, payload)
+	case payloadSize > 0:
+		req, ok := parseRequest(line, payloadSize)
 		if !s.hasSubscribed.Load() {
-			call.reply = ""
+			req.reply = "" // the client couldn't receive a response
 		}
-		if ok && s.inspects(call, payload) {
-			passed, err = s.takeRequest(call, payload)
-			return passed, 0, err
+		if ok && s.shouldIntercept(req, payloadSize) {
+			forward, err = s.interceptRequest(req, payloadSize)
+			return forward, 0, err // the payload has been read
 		}
 	case natswire.HasVerb(line, "SUB"):
 		s.hasSubscribed.Store(true)
 	case natswire.HasVerb(line, "UNSUB") && s.raiser != nil:
 		s.raiser.noteUnsubscribe(line)
 	}
-	return passed, payload, nil
+	return forward, payloadSize, nil
 }
 
-// inspects reports whether the proxy reads a request before passing it on. Any update could change the replica count of an interest
-// stream, so a proxy that raises replicas reads them all.
-func (s *session) inspects(call request, payloadSize int) bool {
-	return (call.isUpdate && s.raiser != nil) || (call.reply != "" && payloadSize <= maxRequestSize)
+// shouldIntercept reports whether the proxy reads a request in full before forwarding it. Any update could change the
+// replica count of an interest stream, so a proxy that raises replicas reads all updates.
+func (s *session) shouldIntercept(req request, payloadSize int) bool {
+	return (req.isUpdate && s.raiser != nil) || (req.reply != "" && payloadSize <= maxRequestSize)
 }
 
-// takeRequest reads the payload of a request, and returns what the node gets at once.
-func (s *session) takeRequest(call request, payloadSize int) (operation []byte, err error) {
+// interceptRequest reads the payload of a client's stream or consumer request, and returns the complete operation to
+// forward, with its replica count adjusted if that is enabled. It returns nil if the operation will be sent later.
+func (s *session) interceptRequest(req request, payloadSize int) (operation []byte, err error) {
 	if payloadSize > maxUpdateSize {
 		return nil, errLargeUpdate
 	}
-	call.payload = make([]byte, payloadSize)
-	if _, err := io.ReadFull(s.in, call.payload); err != nil {
+
+	req.payload = make([]byte, payloadSize)
+	if _, err := io.ReadFull(s.in, req.payload); err != nil {
 		return nil, err
 	}
-	if !bytes.HasSuffix(call.payload, []byte("\r\n")) {
+	if !bytes.HasSuffix(req.payload, []byte("\r\n")) {
 		return nil, errNotNATS
 	}
+
 	if s.raiser != nil {
-		operation = s.raiser.rewrite(call)
+		operation = s.raiser.rewrite(req)
 	} else {
-		operation = call.formatWith(call.body())
+		operation = req.formatWith(req.body())
 	}
-	if call.isForConsumer && s.delayAfterBreak(operation) {
+
+	if req.isForConsumer && s.delayAfterLinkBreak(operation) {
 		return nil, nil
 	}
 	return operation, nil
 }
 
-// delayAfterBreak reports whether it will send an operation later. The program's other operations overtake it.
-func (s *session) delayAfterBreak(operation []byte) bool {
-	brokeAt := s.proxy.brokeAt.Load()
-	if brokeAt == nil || time.Since(*brokeAt) >= consumerDelay || s.delayedBytes.Load() >= maxHeldBytes {
+// delayAfterLinkBreak postpones a consumer request if a node may have crashed within the last consumerDelay, so that
+// the consumer isn't placed on that node. It reports whether it did. The client's later operations are not held back.
+func (s *session) delayAfterLinkBreak(operation []byte) bool {
+	lastBreak := s.proxy.lastLinkBreak.Load()
+	if lastBreak == nil || time.Since(*lastBreak) >= consumerDelay || s.delayedBytes.Load() >= maxHeldBytes {
 		return false
 	}
+
 	s.delayedBytes.Add(int64(len(operation)))
-	time.AfterFunc(consumerDelay-time.Since(*brokeAt), func() {
+	time.AfterFunc(consumerDelay-time.Since(*lastBreak), func() {
 		s.toNode.insert(fixed(operation))
 		s.delayedBytes.Add(-int64(len(operation)))
 	})

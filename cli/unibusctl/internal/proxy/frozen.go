@@ -8,11 +8,13 @@ import (
 )
 
 const (
-	// greetingTimeout is how long a silent node has to greet a new connection, which takes two round trips.
+	// greetingTimeout is how long a silent node has to send its INFO on a new connection, which takes two round trips.
 	greetingTimeout = 2500 * time.Millisecond
-	// greetingInterval is the pause between those connections. One may be lost, or a load balancer may take it to another node.
+	// greetingInterval is the pause between those new connections. One may be lost, or a load balancer may send it to
+	// another node.
 	greetingInterval = 400 * time.Millisecond
-	// otherNodeTimeout is how long another node then has for three round trips. A network that slows all nodes down fails this too.
+	// otherNodeTimeout is how long another node then has for three round trips. If the network is slow for all nodes,
+	// this times out too, and the silent node isn't blamed.
 	otherNodeTimeout = 2 * time.Second
 )
 
@@ -22,30 +24,39 @@ func (p *nodePicker) markHeard(name string) {
 	p.heardAt[name] = time.Now()
 }
 
-func (p *nodePicker) wasHeard(name string) bool {
+// wasHeardRecently reports whether the named node has sent anything, on any connection, in about the last
+// suspectSilence.
+func (p *nodePicker) wasHeardRecently(name string) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return time.Since(p.heardAt[name]) < suspectSilence-watchInterval/2
 }
 
-// isFrozen reports whether a node gives no sign of life while another one does. The silence of one connection does not show that:
-// its PING may wait behind megabytes on a slow network, or the node may hold a fast publisher back.
+// isFrozen reports whether a node has stopped responding while another node still responds. Silence on one connection
+// doesn't prove that: its PING may be queued behind megabytes on a slow network, or the node may be throttling a fast
+// publisher.
 func (p *nodePicker) isFrozen(ctx context.Context, node *nodeConn, login Login) bool {
-	ctx = context.WithoutCancel(ctx) // all links to the node share the check
+	ctx = context.WithoutCancel(ctx) // all connections to the node share this check, so one caller must not cancel it
 	name := node.facts.Name
-	verdict, _, _ := p.checks.Do(name, func() (any, error) {
-		if p.wasHeard(name) || p.greets(ctx, node) {
+
+	frozen, _, _ := p.frozenChecks.Do(name, func() (any, error) {
+		if p.wasHeardRecently(name) || p.acceptsNewConnection(ctx, node) {
 			return false, nil
 		}
+
+		// Avoid the node first, so that reachesOtherNode prefers the others.
 		p.avoid(node.address)
-		return p.reachesOtherNode(ctx, name, login) && !p.wasHeard(name), nil
+		return p.reachesOtherNode(ctx, name, login) && !p.wasHeardRecently(name), nil
 	})
-	return verdict == true
+	return frozen == true // frozen has the type any
 }
 
-func (p *nodePicker) greets(ctx context.Context, node *nodeConn) bool {
+// acceptsNewConnection reports whether node is alive, by opening new connections to its address until one gets an INFO
+// with its name, or greetingTimeout passes.
+func (p *nodePicker) acceptsNewConnection(ctx context.Context, node *nodeConn) bool {
 	ctx, cancel := context.WithTimeout(ctx, greetingTimeout)
 	defer cancel()
+
 	name := node.facts.Name
 	for ctx.Err() == nil {
 		go func() {
@@ -54,19 +65,22 @@ func (p *nodePicker) greets(ctx context.Context, node *nodeConn) bool {
 				cancel()
 			}
 		}()
-		pause(ctx, greetingInterval)
+		sleep(ctx, greetingInterval)
 	}
-	return p.wasHeard(name)
+	return p.wasHeardRecently(name)
 }
 
+// reachesOtherNode reports whether a new connection succeeds within otherNodeTimeout, and leads to a node other than
+// the named one.
 func (p *nodePicker) reachesOtherNode(ctx context.Context, name string, login Login) bool {
 	ctx, cancel := context.WithTimeout(ctx, otherNodeTimeout)
 	defer cancel()
-	c, err := login.load()
+
+	cred, err := login.load()
 	if err != nil {
 		return false
 	}
-	other, err := p.connect(ctx, c)
+	other, err := p.connect(ctx, cred)
 	if err != nil {
 		return false
 	}
@@ -74,7 +88,7 @@ func (p *nodePicker) reachesOtherNode(ctx context.Context, name string, login Lo
 	return other.greeting.Name != name
 }
 
-// readServerName returns the name with which the server at address greets, or "".
+// readServerName connects to address, and returns the server name in its initial INFO, or "" on failure.
 func readServerName(ctx context.Context, address string) string {
 	socket, err := new(net.Dialer).DialContext(ctx, "tcp", address)
 	if err != nil {
@@ -83,6 +97,7 @@ func readServerName(ctx context.Context, address string) string {
 	closeSocket := func() { _ = socket.Close() }
 	defer closeSocket()
 	defer context.AfterFunc(ctx, closeSocket)()
-	greeting, _ := readGreeting(bufio.NewReaderSize(socket, maxLineSize))
+
+	greeting, _ := readGreeting(bufio.NewReaderSize(socket, maxLineSize)) // on error, the name is empty
 	return greeting.Name
 }

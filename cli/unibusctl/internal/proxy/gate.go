@@ -9,40 +9,44 @@ import (
 )
 
 const (
-	// maxUnawaitedLogins bounds what is at stake when logins begin to fail, which a node tells only after 1.6 s.
+	// maxUnawaitedLogins limits how many clients can lose messages when logins begin to fail, which a node reports only
+	// after 1.6 s.
 	maxUnawaitedLogins = 16
 	gateInterval       = 20 * time.Millisecond
 )
 
-// gate holds greetings back while logins fail. The login needs the program's CONNECT, and so follows the greeting. But some programs
-// take the greeting for success, publish, and leave: only a missing greeting is an error to them.
-type gate struct {
-	hasFailed atomic.Bool  // the last login
-	unawaited atomic.Int32 // logins under way whose programs do not wait for them
-	retrying  atomic.Int32 // those of them that have failed once, with which no new one should compete
-	trial     singleflight.Group
+// loginGate holds back the initial INFO from new clients while logins are failing. The proxy can log in only after it
+// has sent that INFO and received the client's CONNECT. But some clients take the INFO for success, publish, and exit,
+// so a missing INFO is the only error that they notice.
+type loginGate struct {
+	lastLoginFailed atomic.Bool
+	unawaitedLogins atomic.Int32 // logins in progress whose clients aren't waiting for the result
+	retryingLogins  atomic.Int32 // unawaited logins that have failed once; new logins shouldn't compete with them
+	trialLogin      singleflight.Group
 }
 
-// pass reports whether a program may be greeted. After a failure, all that wait share one call of tryLogin.
-func (g *gate) pass(ctx context.Context, tryLogin func() error) bool {
-	for g.retrying.Load() > 0 || g.unawaited.Load() >= maxUnawaitedLogins {
-		if !pause(ctx, gateInterval) {
+// waitUntilOpen waits until the proxy can take another login, and reports whether a new client may be sent its INFO. If
+// the last login failed, tryLogin must succeed first, and all waiting clients share one call of it.
+func (g *loginGate) waitUntilOpen(ctx context.Context, tryLogin func() error) bool {
+	for g.retryingLogins.Load() > 0 || g.unawaitedLogins.Load() >= maxUnawaitedLogins {
+		if !sleep(ctx, gateInterval) {
 			return false
 		}
 	}
-	if !g.hasFailed.Load() {
+
+	if !g.lastLoginFailed.Load() {
 		return true
 	}
 	select {
-	case result := <-g.trial.DoChan("", func() (any, error) { return nil, tryLogin() }):
+	case result := <-g.trialLogin.DoChan("", func() (any, error) { return nil, tryLogin() }):
 		return result.Err == nil
 	case <-ctx.Done():
 		return false
 	}
 }
 
-// pause returns false if ctx ends first.
-func pause(ctx context.Context, d time.Duration) bool {
+// sleep waits for d. It returns false if ctx is canceled first.
+func sleep(ctx context.Context, d time.Duration) bool {
 	select {
 	case <-time.After(d):
 		return true

@@ -20,7 +20,7 @@ const impossiblePlacement = `{"cluster":"unibus proxy probe"}`
 // The error codes with which JetStream rejects a probe.
 const (
 	codeMoveAndScale  = 10123 // the replica count or the retention differs
-	codeNoPeers       = 10005 // this code and the next two mean that both match
+	codeNoPeers       = 10005 // this code and the next two mean that both match the stream
 	codeMoving        = 10124
 	codeReconfiguring = 10226
 )
@@ -36,21 +36,23 @@ type streamGuess struct {
 	retention string
 }
 
-// interestUpdate is the exchange for an update that asks for interest retention.
+// interestUpdate is the exchange for a stream update that asks for interest retention.
 type interestUpdate struct {
-	call    request
+	req     request
 	log     *limitedLog
 	guesses []streamGuess // the first one is being tried
 	isSent  bool          // the probes are over, and the real update has been sent
 }
 
-func isInterestUpdate(call request) bool {
+func isInterestUpdate(req request) bool {
 	var config struct{ Retention json.RawMessage } // like the server, this accepts the key in any case
-	return call.isUpdate && json.Unmarshal(call.body(), &config) == nil && string(config.Retention) == interestRetention
+	return req.isUpdate && json.Unmarshal(req.body(), &config) == nil && string(config.Retention) == interestRetention
 }
 
-func newInterestUpdate(call request, log *limitedLog) *interestUpdate {
-	u := &interestUpdate{call: call, log: log}
+// newInterestUpdate prepares to probe for the stream's replica count, by trying each count with each possible
+// retention.
+func newInterestUpdate(req request, log *limitedLog) *interestUpdate {
+	u := &interestUpdate{req: req, log: log}
 	// One replica comes first, because the account's limits can reject a probe for more before the server compares anything.
 	for _, replicas := range []int{1, RaisedReplicas, 2} {
 		u.guesses = append(u.guesses, streamGuess{replicas, interestRetention}, streamGuess{replicas, limitsRetention})
@@ -64,25 +66,27 @@ func (u *interestUpdate) probe() []byte {
 
 // formatWith returns the update with the guessed replica count and the given fields.
 func (u *interestUpdate) formatWith(fields object) []byte {
-	config := parseObject(u.call.body())
+	config := parseObject(u.req.body())
 	config["num_replicas"] = []byte(strconv.Itoa(u.guesses[0].replicas))
 	maps.Copy(config, fields)
-	return u.call.formatWith(config.format())
+	return u.req.formatWith(config.format())
 }
 
-// next passes any unexpected error on to the application, so the stream is never updated with an unconfirmed count.
-func (u *interestUpdate) next(refused *refusal) []byte {
+// next handles the response to a probe or to the real update, and returns the operation to send next: another probe if
+// the guess was wrong, or the real update if it was right. It returns nil to pass the response on to the client. That
+// includes any unexpected error, so the stream is never updated with an unconfirmed replica count.
+func (u *interestUpdate) next(apiErr *refusal) []byte {
 	switch {
-	case refused == nil:
+	case apiErr == nil: // the update succeeded
 		if kept := u.guesses[0].replicas; kept < RaisedReplicas {
 			u.log.warn(replicaErrors, "interest stream %.100q keeps its replica count of %d, because adding replicas in a stream update "+
-				"can lose messages; to add replicas safely, see unibusctl help stream-failures", u.call.stream, kept)
+				"can lose messages; to add replicas safely, see unibusctl help stream-failures", u.req.stream, kept)
 		}
-	case u.isSent:
-	case refused.Code == codeMoveAndScale && len(u.guesses) > 1:
+	case u.isSent: // the real update failed
+	case apiErr.Code == codeMoveAndScale && len(u.guesses) > 1:
 		u.guesses = u.guesses[1:]
 		return u.probe()
-	case refused.Code == codeNoPeers, refused.Code == codeMoving, refused.Code == codeReconfiguring:
+	case apiErr.Code == codeNoPeers, apiErr.Code == codeMoving, apiErr.Code == codeReconfiguring:
 		u.isSent = true
 		return u.formatWith(nil)
 	}

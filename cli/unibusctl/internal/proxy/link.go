@@ -2,19 +2,20 @@ package proxy
 
 import "sync"
 
-// link is a logged-in connection to a node. It counts what the node has confirmed: a node responds to PINGs in their order, and only
-// after all that came before them. Count an operation while the sink is locked, so that the order is that of the wire.
+// link is a logged-in connection to a node. It tracks which of the client's operations the node has confirmed: a node
+// answers PINGs in order, and only after it has processed everything before them. Callers must count an operation while
+// the sink is locked, so that the order matches the wire.
 type link struct {
 	*nodeConn
 
-	mu         sync.Mutex
-	operations uint64 // of the program
-	pings      uint64 // of the program and the proxy
-	pongs      uint64
-	ownPing    uint64 // the number of the proxy's last PING among pings
-	covered    uint64 // the operations before that PING
-	confirmed  uint64
-	hasPonged  bool // to the proxy
+	mu              sync.Mutex
+	operations      uint64 // sent by the client
+	pings           uint64 // sent by the client or the proxy
+	pongs           uint64
+	proxyPingNumber uint64 // the position of the proxy's last PING among all pings
+	opsBeforePing   uint64 // the operations sent before that PING
+	confirmed       uint64 // the operations that the node has confirmed
+	hasPonged       bool   // the node has answered one of the proxy's PINGs
 }
 
 func (l *link) countOperation(isPing bool) {
@@ -30,33 +31,36 @@ func (l *link) countOperation(isPing bool) {
 func (l *link) awaitsPong() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.pongs < l.ownPing
+	return l.pongs < l.proxyPingNumber
 }
 
-// beginPing returns the proxy's next PING. The previous one must have been answered.
+// beginPing counts a PING from the proxy, and returns the line to send. The previous one must have been answered.
 func (l *link) beginPing() []byte {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.pings++
-	l.ownPing = l.pings
-	l.covered = l.operations
+	l.proxyPingNumber = l.pings
+	l.opsBeforePing = l.operations
 	return []byte(pingLine)
 }
 
+// countPong counts a PONG from the node, and reports whether it answers the proxy's PING instead of one from the
+// client. If so, the operations sent before that PING are confirmed.
 func (l *link) countPong() (isForProxy bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	l.pongs++
-	if l.pongs != l.ownPing {
+	if l.pongs != l.proxyPingNumber {
 		return false
 	}
-	l.confirmed = l.covered
+	l.confirmed = l.opsBeforePing
 	l.hasPonged = true
 	return true
 }
 
-// isConfirmed reports whether the node has all that the program has sent. A link that ends before its first PONG never is, so a node
-// that admits logins and closes them at once causes no loop.
+// isConfirmed reports whether the node has received everything that the client has sent. It is false before the first
+// PONG, so that a node that accepts logins and immediately closes them doesn't cause a reconnect loop.
 func (l *link) isConfirmed() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -23,22 +23,24 @@ const localhostIPv4 = "127.0.0.1"
 // Listener says who may use the proxy. Its files are read again for each connection.
 type Listener struct {
 	Addresses   []netip.AddrPort
-	AllowRemote bool // admit other machines without a client certificate
+	AllowRemote bool // accept other hosts without a client certificate
 
-	CertFile, KeyFile string   // if set, programs must use TLS
-	ClientCA          string   // if set, they need a certificate of this CA
+	CertFile, KeyFile string   // if set, clients must use TLS
+	ClientCA          string   // if set, clients need a certificate from this CA
 	ClientNames       []string // with one of these names
 }
 
-// ParseAddress reads an address to listen on. It resolves no name, which could lead off the loopback interface.
+// ParseAddress parses an address to listen on. An empty host means all interfaces. It doesn't resolve host names other
+// than localhost, because they could lead off the loopback interface.
 func ParseAddress(text string) (netip.AddrPort, error) {
-	host, port, _ := net.SplitHostPort(text)
+	host, port, _ := net.SplitHostPort(text) // on error, the empty port is rejected below
 	switch host {
 	case "":
 		host = "::"
 	case "localhost":
 		host = localhostIPv4
 	}
+
 	address, err := netip.ParseAddrPort(net.JoinHostPort(host, port))
 	if err != nil {
 		return address, fmt.Errorf("%q is not an IP address with a port, such as %s", text, DefaultAddress)
@@ -46,7 +48,7 @@ func ParseAddress(text string) (netip.AddrPort, error) {
 	return netip.AddrPortFrom(address.Addr().Unmap(), address.Port()), nil
 }
 
-// Validate refuses settings that would admit more clients than the operator has asked for.
+// Validate rejects inconsistent settings, and those that would let in more clients than the operator has asked for.
 func (l Listener) Validate() error {
 	switch {
 	case (l.CertFile == "") != (l.KeyFile == ""):
@@ -70,7 +72,7 @@ func (l Listener) hasTLS() bool { return l.CertFile != "" }
 
 func (l Listener) checksClients() bool { return l.ClientCA != "" }
 
-// describeClients names those who can act as the proxy's user.
+// describeClients says, for a warning, who can connect and so act as the proxy's user.
 func (l Listener) describeClients() string {
 	switch {
 	case l.checksClients():
@@ -81,7 +83,7 @@ func (l Listener) describeClients() string {
 	return "anyone who can reach this port over the network"
 }
 
-// remoteAddress returns the first address that other machines can reach, or an invalid one.
+// remoteAddress returns the first listen address that other hosts can reach, or an invalid address if there is none.
 func (l Listener) remoteAddress() netip.AddrPort {
 	for _, address := range l.Addresses {
 		if !address.Addr().IsLoopback() {
@@ -91,11 +93,13 @@ func (l Listener) remoteAddress() netip.AddrPort {
 	return netip.AddrPort{}
 }
 
-// loadTLS returns nil if the listener has no TLS.
+// loadTLS reads the listener's certificate files, and returns its TLS configuration. It returns nil if the listener has
+// no TLS.
 func (l Listener) loadTLS() (*tls.Config, error) {
 	if !l.hasTLS() {
 		return nil, nil
 	}
+
 	certificate, err := bus.ReadText(l.CertFile)
 	if err != nil {
 		return nil, err
@@ -109,10 +113,12 @@ func (l Listener) loadTLS() (*tls.Config, error) {
 	if err != nil {
 		return nil, fmt.Errorf("cannot load TLS certificate %s and key %s: %w", l.CertFile, l.KeyFile, err)
 	}
+
 	config := &tls.Config{Certificates: []tls.Certificate{pair}, MinVersion: tls.VersionTLS12, SessionTicketsDisabled: true}
 	if !l.checksClients() {
 		return config, nil
 	}
+
 	config.ClientAuth = tls.RequireAndVerifyClientCert
 	config.VerifyConnection = func(state tls.ConnectionState) error {
 		return checkClientName(state.PeerCertificates[0], l.ClientNames)
@@ -121,7 +127,7 @@ func (l Listener) loadTLS() (*tls.Config, error) {
 	return config, err
 }
 
-// ParseClientNames splits lists of names at their commas, but not a distinguished name such as CN=api,O=shop.
+// ParseClientNames splits each value into names at its commas, unless it is a distinguished name such as CN=api,O=shop.
 func ParseClientNames(values []string) (names []string) {
 	for _, value := range values {
 		if isDistinguishedName(value) {
@@ -137,31 +143,36 @@ func ParseClientNames(values []string) (names []string) {
 
 func isDistinguishedName(name string) bool {
 	attribute, _, hasValue := strings.Cut(name, "=")
-	isNamed := slices.Contains([]string{"CN", "OU", "O", "L", "ST", "C", "STREET", "POSTALCODE", "SERIALNUMBER"}, attribute)
-	isNumbered := attribute != "" && strings.Trim(attribute, "0123456789.") == ""
-	return hasValue && (isNamed || isNumbered)
+	isKnownAttribute := slices.Contains([]string{"CN", "OU", "O", "L", "ST", "C", "STREET", "POSTALCODE", "SERIALNUMBER"}, attribute)
+	isOID := attribute != "" && strings.Trim(attribute, "0123456789.") == ""
+	return hasValue && (isKnownAttribute || isOID)
 }
 
-// formatSubjects returns the subject of a certificate in the usual order of its attributes, and in the certificate's own.
+// formatSubjects returns a certificate's subject with its attributes in the usual order, and also in the certificate's
+// own order if that differs.
 func formatSubjects(certificate *x509.Certificate) []string {
 	subjects := []string{certificate.Subject.String()}
-	var own pkix.RDNSequence
-	if _, err := asn1.Unmarshal(certificate.RawSubject, &own); err == nil {
-		subjects = append(subjects, own.String())
+	var rawOrder pkix.RDNSequence
+	if _, err := asn1.Unmarshal(certificate.RawSubject, &rawOrder); err == nil {
+		subjects = append(subjects, rawOrder.String())
 	}
 	return slices.Compact(subjects)
 }
 
-// checkClientName decides whether a verified certificate has one of the listed names. A wildcard matches only itself.
-func checkClientName(certificate *x509.Certificate, listed []string) error {
+// checkClientName returns an error unless a verified client certificate has one of the allowed names. A wildcard name
+// matches only itself.
+func checkClientName(certificate *x509.Certificate, allowedNames []string) error {
 	names := slices.Concat([]string{certificate.Subject.CommonName}, certificate.DNSNames, certificate.EmailAddresses)
 	for _, uri := range certificate.URIs {
 		names = append(names, uri.String())
 	}
-	names = slices.DeleteFunc(names, isDistinguishedName) // a common name must not pass for a whole subject
+
+	// Don't let a common name that looks like a distinguished name pass for the whole subject.
+	names = slices.DeleteFunc(names, isDistinguishedName)
 	names = append(names, formatSubjects(certificate)...)
+
 	for _, name := range names {
-		if slices.Contains(listed, name) {
+		if slices.Contains(allowedNames, name) {
 			return nil
 		}
 	}

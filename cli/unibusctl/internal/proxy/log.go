@@ -9,14 +9,14 @@ import (
 	"unibus.internal/bus/sys"
 )
 
-// Log gets the proxy's lines for its operator. It must be safe for concurrent use.
+// Log receives the proxy's messages for its operator. It must be safe for concurrent use.
 type Log interface {
 	Infof(format string, args ...any)
 	WarnAlways(format string, args ...any)
 }
 
-// Libraries try again without end, and strangers can cause warnings. So within one warningInterval no warning is repeated, and each
-// kind has at most maxWarnings.
+// Clients retry forever, and anyone who can connect can cause warnings. So within one warningInterval no warning is
+// repeated, and each kind is limited to maxWarnings.
 const (
 	warningInterval = time.Minute
 	maxWarnings     = 10
@@ -31,60 +31,65 @@ const (
 	listenerErrors
 	replicaErrors
 	consumerErrors
-	warningKinds
+	warningKinds // the number of kinds
 )
 
-// limitedLog bounds the lines of a Log.
+// limitedLog is a Log that rate-limits warnings.
 type limitedLog struct {
 	Log
 
-	mu          sync.Mutex
-	since       time.Time
-	printed     [warningKinds][]string
-	saysItWorks bool // the last line about logins
+	mu                  sync.Mutex
+	intervalStart       time.Time
+	printed             [warningKinds][]string
+	lastReportedSuccess bool // the last line about logins said that they work
 }
 
 func (l *limitedLog) warn(kind warningKind, format string, args ...any) {
-	if text := fmt.Sprintf(format, args...); l.admitWarning(kind, text) {
+	if text := fmt.Sprintf(format, args...); l.shouldPrintWarning(kind, text) {
 		l.WarnAlways("%s", text)
 	}
 }
 
-func (l *limitedLog) admitWarning(kind warningKind, text string) bool {
+// shouldPrintWarning reports whether a warning is within the rate limits, and if so, counts it as printed.
+func (l *limitedLog) shouldPrintWarning(kind warningKind, text string) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if time.Since(l.since) >= warningInterval {
-		l.since = time.Now()
+
+	if time.Since(l.intervalStart) >= warningInterval {
+		l.intervalStart = time.Now()
 		clear(l.printed[:])
 	}
-	endsSuccess := kind == loginErrors && l.saysItWorks
-	isRepeated := slices.Contains(l.printed[kind], text) && !endsSuccess
+
+	// Repeat a login failure if a success has been logged since. Otherwise, the log would still say that logins work.
+	isFailureAfterSuccess := kind == loginErrors && l.lastReportedSuccess
+	isRepeated := slices.Contains(l.printed[kind], text) && !isFailureAfterSuccess
 	if isRepeated || len(l.printed[kind]) == maxWarnings {
 		return false
 	}
+
 	l.printed[kind] = append(l.printed[kind], text)
-	if endsSuccess {
-		l.saysItWorks = false
+	if isFailureAfterSuccess {
+		l.lastReportedSuccess = false
 	}
 	return true
 }
 
-// reportLogin logs a failure, and the first success after one.
+// reportLogin logs a failed login, and the first success at startup or after a failure. node is nil if err is set.
 func (l *limitedLog) reportLogin(node *nodeConn, err error) {
 	switch {
 	case err != nil:
 		l.warn(loginErrors, "the proxy cannot log in: %v", err)
 	case node.facts.Account == sys.SuspendedAccount:
 		l.warn(loginErrors, "%v", errSuspended)
-	case l.admitSuccess():
+	case l.shouldPrintSuccess():
 		l.Infof("The login works.")
 	}
 }
 
-func (l *limitedLog) admitSuccess() bool {
+func (l *limitedLog) shouldPrintSuccess() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	isNew := !l.saysItWorks
-	l.saysItWorks = true
+	isNew := !l.lastReportedSuccess
+	l.lastReportedSuccess = true
 	return isNew
 }

@@ -15,11 +15,12 @@ import (
 )
 
 const (
-	// loginTimeout limits a connection until it is logged in. A node waits 25 s for a login.
+	// loginTimeout limits the time until a connection is logged in. A node waits 25 s for a login.
 	loginTimeout = 20 * time.Second
-	// nodeLoginTimeout leaves time for another node.
+	// nodeLoginTimeout limits the login at one node, to leave time for trying another.
 	nodeLoginTimeout = 8 * time.Second
-	// slowLoginDelay is when a node is avoided although it may still admit the login. Most libraries try again soon after.
+	// slowLoginDelay is how long a login can take before new connections avoid that node, although it may still
+	// succeed. Most client libraries try again soon after.
 	slowLoginDelay = 1500 * time.Millisecond
 )
 
@@ -31,40 +32,47 @@ var (
 	errSuspended    = errors.New("the proxy's user is suspended, so applications can't publish or receive messages")
 )
 
-// logIn logs in at node, or at another one if that cannot decide. The program's operations wait meanwhile, so none is sent twice.
-// It closes each connection that it does not return.
-func (p *nodePicker) logIn(ctx context.Context, node *nodeConn, c credential, options programOptions) (*nodeConn, error) {
+// logIn logs in on the connection node, and returns the connection that succeeded. If the node fails to give an answer,
+// it tries others, for up to clusterSize attempts. The client's operations wait meanwhile, so none is sent twice. It
+// closes each connection that it doesn't return.
+func (p *nodePicker) logIn(ctx context.Context, node *nodeConn, cred credential, options programOptions) (*nodeConn, error) {
 	for attempt := 1; ; attempt++ {
 		address := node.address
-		slow := time.AfterFunc(slowLoginDelay, func() { p.avoid(address) })
-		err := node.logIn(ctx, c, options)
-		slow.Stop()
+		slowTimer := time.AfterFunc(slowLoginDelay, func() { p.avoid(address) })
+		err := node.logIn(ctx, cred, options)
+		slowTimer.Stop()
 		if err == nil {
 			return node, nil
 		}
+
 		node.close()
-		if errors.Is(err, errRefused) {
-			return nil, errors.New("the cluster refuses the login: " + c.explainRefusal(time.Now()))
+		if errors.Is(err, errRefused) { // the other nodes would give the same answer
+			return nil, errors.New("the cluster refuses the login: " + cred.explainRejection(time.Now()))
 		}
+
 		p.avoid(address)
 		failure := fmt.Errorf("%s: %w", address, err)
 		if attempt == clusterSize {
 			return nil, failure
 		}
-		if node, err = p.connect(ctx, c); err != nil {
+		if node, err = p.connect(ctx, cred); err != nil {
 			return nil, failure
 		}
 	}
 }
 
-func (n *nodeConn) logIn(ctx context.Context, c credential, options programOptions) error {
+// logIn sends the CONNECT for the credential, stores the node's reply in n.facts, and checks that the node has put the
+// connection in the right account.
+func (n *nodeConn) logIn(ctx context.Context, cred credential, options programOptions) error {
 	ctx, cancel := context.WithTimeout(ctx, nodeLoginTimeout)
 	defer cancel()
 	defer context.AfterFunc(ctx, n.close)()
-	login, err := c.prove(n.greeting.Nonce)
+
+	login, err := cred.loginFieldsFor(n.greeting.Nonce)
 	if err != nil {
 		return err
 	}
+
 	n.facts, err = sendConnect(n, n.in.Reader, formatConnect(options, login))
 	switch {
 	case ctx.Err() != nil:
@@ -74,11 +82,12 @@ func (n *nodeConn) logIn(ctx context.Context, c credential, options programOptio
 	case err != nil:
 		return err
 	}
-	return checkAccount(n.facts.Account, c.account)
+	return checkAccount(n.facts.Account, cred.account)
 }
 
-// checkAccount decides whether a program may use a connection that a node has put into natsAccount. An auth service from before
-// application accounts ignores their names, and admits a key to the rooms. Suspended users wait in an account without messages.
+// checkAccount returns an error unless a client may use a connection that the node has assigned to natsAccount. That
+// can be the wrong one, because an auth service that predates application accounts ignores the requested name, and logs
+// the key in to the rooms account. Suspended users are allowed, because they wait in an account without messages.
 func checkAccount(natsAccount string, wanted bus.AppAccount) error {
 	if natsAccount == wanted.NATSAccount() || natsAccount == sys.SuspendedAccount {
 		return nil
@@ -86,11 +95,13 @@ func checkAccount(natsAccount string, wanted bus.AppAccount) error {
 	return fmt.Errorf("the proxy expected to log in to account %s, but the node assigned it to %q", wanted, natsAccount)
 }
 
-// sendConnect logs in, and returns the INFO with which a server follows its first PONG.
+// sendConnect sends a CONNECT line and a PING, and waits for the INFO that the server sends after a successful login.
+// It returns a serverError if the server responds with -ERR.
 func sendConnect(out io.Writer, in *bufio.Reader, connect []byte) (serverFacts, error) {
 	if _, err := out.Write(append(connect, pingLine...)); err != nil {
 		return serverFacts{}, err
 	}
+
 	for {
 		line, err := readLine(in)
 		switch {
@@ -99,7 +110,7 @@ func sendConnect(out io.Writer, in *bufio.Reader, connect []byte) (serverFacts, 
 		case natswire.HasVerb(line, "-ERR"):
 			return serverFacts{}, parseServerError(line)
 		case natswire.HasVerb(line, "PING"):
-			_, _ = io.WriteString(out, pongLine) // the next read fails too
+			_, _ = io.WriteString(out, pongLine) // if this fails, so does the next read
 		case natswire.HasVerb(line, "INFO"):
 			if info, err := parseInfo(line); err != nil || info.IsConnectInfo {
 				return info.serverFacts, err
@@ -110,8 +121,8 @@ func sendConnect(out io.Writer, in *bufio.Reader, connect []byte) (serverFacts, 
 
 // isClosed reports whether err says only that a connection has ended.
 func isClosed(err error) bool {
-	if failed, ok := errors.AsType[*net.OpError](err); ok {
-		return failed.Op == "read" || failed.Op == "write" // an alert of TLS has this type too
+	if opErr, ok := errors.AsType[*net.OpError](err); ok {
+		return opErr.Op == "read" || opErr.Op == "write" // other values of Op include TLS alerts
 	}
 	return errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF)
 }

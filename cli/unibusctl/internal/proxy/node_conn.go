@@ -8,21 +8,23 @@ import (
 	"time"
 )
 
-// nodeWriteTimeout frees a connection whose node reads nothing. The proxy cannot see meanwhile that the program has left.
+// nodeWriteTimeout frees a connection whose node has stopped reading. Until then, the proxy can't notice that the
+// client has left.
 const nodeWriteTimeout = 2 * time.Minute
 
-// nodeConn is a connection to a node whose certificate is verified.
+// nodeConn is a TLS connection to a node whose certificate has been verified.
 type nodeConn struct {
 	address  string
 	socket   net.Conn
-	secure   *tls.Conn
+	tlsConn  *tls.Conn
 	in       *source
-	greeting serverInfo  // came before TLS, so anybody on the way may have written it
-	facts    serverFacts // came after the login
+	greeting serverInfo  // the INFO sent before TLS, which anyone on the network path may have forged
+	facts    serverFacts // from the INFO sent after the login
 }
 
-// dialNode reads a node's greeting and begins TLS, whatever the greeting says.
-func dialNode(ctx context.Context, address string, c credential) (*nodeConn, error) {
+// dialNode connects to a node, reads its initial INFO (the greeting), and does the TLS handshake. It uses TLS whatever
+// that INFO says.
+func dialNode(ctx context.Context, address string, cred credential) (*nodeConn, error) {
 	host, port, err := net.SplitHostPort(address)
 	if err != nil {
 		return nil, err
@@ -31,13 +33,15 @@ func dialNode(ctx context.Context, address string, c credential) (*nodeConn, err
 	if err != nil {
 		return nil, err
 	}
+
 	n := &nodeConn{address: address, socket: socket}
-	n.secure = tls.Client(socket, &tls.Config{RootCAs: c.roots, ServerName: host, MinVersion: tls.VersionTLS12})
-	n.in = newSource(n.secure)
+	n.tlsConn = tls.Client(socket, &tls.Config{RootCAs: cred.roots, ServerName: host, MinVersion: tls.VersionTLS12})
+	n.in = newSource(n.tlsConn)
 	defer context.AfterFunc(ctx, n.close)()
-	// The greeting has a buffer of its own, so that nothing that follows it counts as sent within TLS.
+	// Read the greeting with a separate buffer, so that any plaintext after it can't be mistaken for data sent over
+	// TLS.
 	if n.greeting, err = readGreeting(bufio.NewReaderSize(socket, maxLineSize)); err == nil {
-		err = n.secure.Handshake()
+		err = n.tlsConn.Handshake()
 	}
 	if err != nil {
 		n.close()
@@ -46,7 +50,8 @@ func dialNode(ctx context.Context, address string, c credential) (*nodeConn, err
 	return n, nil
 }
 
-// dialAnyIP tries the addresses of a host in random order, because one name can stand for all nodes.
+// dialAnyIP connects to one of the IP addresses of host. It tries them in random order, because one name can stand for
+// all nodes.
 func dialAnyIP(ctx context.Context, host, port string) (socket net.Conn, err error) {
 	ips, err := net.DefaultResolver.LookupHost(ctx, host)
 	for _, ip := range shuffle(ips) {
@@ -60,8 +65,8 @@ func dialAnyIP(ctx context.Context, host, port string) (socket net.Conn, err err
 
 func (n *nodeConn) Write(data []byte) (int, error) {
 	_ = n.socket.SetWriteDeadline(time.Now().Add(nodeWriteTimeout)) // if that fails, so does the write
-	return n.secure.Write(data)
+	return n.tlsConn.Write(data)
 }
 
-// close never blocks, unlike that of TLS.
+// close closes the socket directly, because closing the TLS connection could block.
 func (n *nodeConn) close() { _ = n.socket.Close() }

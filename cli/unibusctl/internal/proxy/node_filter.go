@@ -6,19 +6,21 @@ import (
 	"unibus.internal/internal/natswire"
 )
 
-// nodeFilter decides what a program gets of a node's lines.
+// nodeFilter decides which of a node's protocol lines a client gets.
 //
-// Libraries expect the PONG for their first PING before any INFO. The node has had the proxy's own PING, and so no longer
-// holds that back.
+// Client libraries expect the PONG for their first PING before any further INFO. The node has already answered the
+// proxy's own PING, so it no longer holds such an INFO back, and the filter has to.
 type nodeFilter struct {
-	info      serverInfo // the proxy's, with the newest facts of the node
-	wantsInfo bool       // the program understands an INFO after the first
+	info      serverInfo // the proxy's INFO, updated from the node's latest one
+	wantsInfo bool       // the client understands INFO lines after the first
 	onError   func(serverError)
 
-	hasPonged bool
+	hasPonged bool // the client has received its first PONG
 }
 
-func (f *nodeFilter) filterLine(line []byte) (passed []byte, payload int, err error) {
+// filterLine returns what the client gets for a protocol line from the node, and the size of the payload that follows.
+// It replaces the node's INFO with the proxy's own.
+func (f *nodeFilter) filterLine(line []byte) (forward []byte, payloadSize int, err error) {
 	switch {
 	case natswire.HasVerb(line, "MSG"), natswire.HasVerb(line, "HMSG"):
 		return passMessage(line)
@@ -28,18 +30,20 @@ func (f *nodeFilter) filterLine(line []byte) (passed []byte, payload int, err er
 		return f.formatInfo(), 0, err
 	case natswire.HasVerb(line, "PONG") && !f.hasPonged:
 		f.hasPonged = true
+
+		// Send the INFO that was held back until the first PONG.
 		return slices.Concat(line, f.formatInfo()), 0, nil
 	case natswire.HasVerb(line, "-ERR"):
 		failure := parseServerError(line)
 		f.onError(failure)
-		if failure.endsLogin() { // some libraries would not reconnect
+		if failure.endsLogin() { // close without forwarding the error, or some libraries wouldn't reconnect
 			return nil, 0, failure
 		}
 	}
 	return line, 0, nil
 }
 
-// formatInfo returns nil while the program expects no INFO.
+// formatInfo returns the proxy's INFO line, or nil if the client doesn't expect one at this point.
 func (f *nodeFilter) formatInfo() []byte {
 	if !f.wantsInfo || !f.hasPonged {
 		return nil

@@ -20,7 +20,8 @@ type nodePinger struct {
 	sending  task
 }
 
-// pingIfDue must be called once in each watchInterval.
+// pingIfDue pings the node if this link needs a ping of its own, or if no other link has just pinged that node. It must
+// be called once in each watchInterval.
 func (p *nodePinger) pingIfDue() {
 	if p.sending.isRunning.Load() || p.link.awaitsPong() { // a blocked link must leave the probe to the others
 		return
@@ -31,23 +32,30 @@ func (p *nodePinger) pingIfDue() {
 	}
 }
 
-// needsOwnPing reports whether a ping on another link to the same node would not be enough.
+// needsOwnPing reports whether this link (one client's connection to a node) must be pinged itself, because a ping on
+// another link to the same node wouldn't be enough.
 func (p *nodePinger) needsOwnPing() bool {
 	s := p.session
-	switch brokeAt := s.proxy.brokeAt.Load(); {
-	case !s.hasSubscribed.Load() && !p.link.isConfirmed(): // see mayKeepSocket
+	switch lastBreak := s.proxy.lastLinkBreak.Load(); {
+	case !s.hasSubscribed.Load() && !p.link.isConfirmed():
+		// A publisher can move to a new link only once the node has confirmed its messages. See mayKeepSocket.
 		return true
-	case !s.proxy.nodes.wasHeard(p.link.facts.Name): // try every link before the node is declared frozen
+	case !s.proxy.nodes.wasHeardRecently(p.link.facts.Name):
+		// Try every link before the node is declared frozen.
 		return true
-	case brokeAt != nil && !brokeAt.Before(p.pingedAt): // a load balancer that dropped another link may have dropped this one too
+	case lastBreak != nil && !lastBreak.Before(p.pingedAt):
+		// A load balancer that dropped another link may have dropped this one too.
 		return true
-	case p.link.in.steps.Load()%2 == 0: // the reader is waiting for a slow client, and can't answer the node's pings
+	case p.link.in.steps.Load()%2 == 0:
+		// An even count means that the proxy isn't reading from the node. It is waiting for a slow client, and can't
+		// answer the node's pings.
 		return true
 	}
 	return time.Since(p.pingedAt) >= idlePingInterval
 }
 
-// claimProbe reports whether the caller should ping a node on behalf of all links to it.
+// claimProbe reports whether the caller should ping the named node on behalf of all links to it. It returns true at
+// most once in each minProbeInterval.
 func (p *nodePicker) claimProbe(name string) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -14,22 +14,23 @@ import (
 )
 
 const (
-	// The next node is dialled if the last one has not greeted after a delay within these bounds. Most libraries allow 2 s for the
-	// whole login, and a frozen node accepts connections.
+	// The next node is dialed if the previous one hasn't responded after a delay within these bounds. Most libraries
+	// allow 2 s for the whole login, and a frozen node still accepts TCP connections.
 	minDialDelay = 200 * time.Millisecond
 	maxDialDelay = 800 * time.Millisecond
 	dialTimeout  = 10 * time.Second
-	// avoidInterval is how long a node comes last after it has failed.
+	// avoidInterval is how long a node is tried last after it has failed.
 	avoidInterval = 30 * time.Second
-	// clusterSize is how often a single address is tried, behind which may be all nodes.
+	// clusterSize is the number of nodes. A single address is tried this many times, because it may lead to all of
+	// them.
 	clusterSize = 3
 )
 
 // nodePicker chooses a node that works. It is safe for concurrent use.
 type nodePicker struct {
-	dial     func(ctx context.Context, address string, c credential) (*nodeConn, error)
-	readName func(ctx context.Context, address string) string
-	checks   singleflight.Group // of isFrozen, by name
+	dial         func(ctx context.Context, address string, c credential) (*nodeConn, error)
+	readName     func(ctx context.Context, address string) string
+	frozenChecks singleflight.Group // calls of isFrozen, by node name
 
 	mu       sync.Mutex
 	failedAt map[string]time.Time // by address
@@ -51,18 +52,21 @@ func (p *nodePicker) avoid(address string) {
 	p.failedAt[address] = time.Now()
 }
 
-// plan returns the addresses in random order, with the latest failure last, and the delay between their dials.
-func (p *nodePicker) plan(addresses []string) (order []string, delay time.Duration) {
+// dialOrder returns the addresses in the order to dial them, and the delay between dials. The order is random, except
+// that addresses that failed recently come last.
+func (p *nodePicker) dialOrder(addresses []string) (order []string, delay time.Duration) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	for address, at := range p.failedAt {
 		if time.Since(at) > avoidInterval {
 			delete(p.failedAt, address)
 		}
 	}
+
 	order = shuffle(addresses)
 	slices.SortStableFunc(order, func(a, b string) int { return p.failedAt[a].Compare(p.failedAt[b]) })
-	if len(order) == 1 {
+	if len(order) == 1 { // the address may be a load balancer
 		order = slices.Repeat(order, clusterSize)
 	}
 	return order, min(max(2*p.dialTime, minDialDelay), maxDialDelay)
@@ -79,24 +83,28 @@ type dialResult struct {
 	err  error
 }
 
-// connect returns the first node that greets and proves its certificate.
-func (p *nodePicker) connect(ctx context.Context, c credential) (*nodeConn, error) {
+// connect returns a TLS connection to the first node that responds, without logging in. It dials one node at a time,
+// and starts on the next as soon as the previous one fails or is slow.
+func (p *nodePicker) connect(ctx context.Context, cred credential) (*nodeConn, error) {
 	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()
-	order, delay := p.plan(c.addresses)
+
+	order, delay := p.dialOrder(cred.addresses)
 	results := make(chan dialResult)
 	done := make(chan struct{})
 	defer close(done)
+
 	var failures []string
 	for started := 0; len(failures) < len(order); {
-		var next <-chan time.Time
+		var dialNext <-chan time.Time
 		if started < len(order) {
-			go p.try(ctx, order[started], c, results, done)
+			go p.dialAndReport(ctx, order[started], cred, results, done)
 			started++
-			next = time.After(delay)
+			dialNext = time.After(delay)
 		}
+
 		select {
-		case <-next:
+		case <-dialNext: // the latest dial is slow
 			p.avoid(order[started-1])
 		case result := <-results:
 			if result.err == nil {
@@ -105,14 +113,16 @@ func (p *nodePicker) connect(ctx context.Context, c credential) (*nodeConn, erro
 			failures = append(failures, result.err.Error())
 		}
 	}
+
 	slices.Sort(failures)
 	return nil, errors.New("no node can be reached: " + strings.Join(slices.Compact(failures), "; "))
 }
 
-// try dials one node, and closes the connection if another node has won.
-func (p *nodePicker) try(ctx context.Context, address string, c credential, results chan<- dialResult, done <-chan struct{}) {
+// dialAndReport dials one node for connect, and sends the outcome to results. If done is closed first, because another
+// node was faster, it closes the connection.
+func (p *nodePicker) dialAndReport(ctx context.Context, address string, cred credential, results chan<- dialResult, done <-chan struct{}) {
 	began := time.Now()
-	node, err := p.dial(ctx, address, c)
+	node, err := p.dial(ctx, address, cred)
 	switch {
 	case err == nil:
 		p.mu.Lock()
@@ -124,6 +134,7 @@ func (p *nodePicker) try(ctx context.Context, address string, c credential, resu
 		p.avoid(address)
 		err = fmt.Errorf("%s: %w", address, err)
 	}
+
 	select {
 	case results <- dialResult{node, err}:
 	case <-done:

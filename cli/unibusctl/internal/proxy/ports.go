@@ -10,7 +10,8 @@ import (
 	"unibus.internal/bus"
 )
 
-// openPorts opens the listener's addresses, and ::1 beside 127.0.0.1, because localhost stands for both.
+// openPorts listens on the configured addresses. For each port on 127.0.0.1, it also listens on ::1, because localhost
+// stands for both.
 func (p *Proxy) openPorts(ctx context.Context) error {
 	for _, address := range p.listener.Addresses {
 		port, err := openPort(ctx, address)
@@ -20,26 +21,29 @@ func (p *Proxy) openPorts(ctx context.Context) error {
 		}
 		p.ports = append(p.ports, port)
 	}
+
 	for _, port := range slices.Clone(p.ports) {
 		address := addressOf(port.Addr())
-		if address.Addr().String() == localhostIPv4 && p.completeLocalhost(ctx, address.Port()) {
+		if address.Addr().String() == localhostIPv4 && p.listenOnIPv6Loopback(ctx, address.Port()) {
 			p.localhostPorts = append(p.localhostPorts, address.Port())
 		}
 	}
 	return nil
 }
 
-// completeLocalhost opens a port on ::1, and reports whether the name localhost then leads only to this proxy.
-func (p *Proxy) completeLocalhost(ctx context.Context, number uint16) bool {
-	address := netip.AddrPortFrom(netip.IPv6Loopback(), number)
+// listenOnIPv6Loopback adds a listener on ::1 for a port that is already open on 127.0.0.1. It reports whether
+// connections to localhost on that port can then reach only this proxy.
+func (p *Proxy) listenOnIPv6Loopback(ctx context.Context, portNumber uint16) bool {
+	address := netip.AddrPortFrom(netip.IPv6Loopback(), portNumber)
 	if slices.Contains(p.listener.Addresses, address) {
 		return true
 	}
+
 	port, err := openPort(ctx, address)
 	switch {
 	case err == nil:
 		p.ports = append(p.ports, port)
-	case hasIPv6Loopback(ctx):
+	case hasIPv6Loopback(ctx): // otherwise, the host has no ::1 that could lead elsewhere
 		p.log.WarnAlways("applications that connect to localhost may reach another server instead of this proxy: %v", err)
 		return false
 	}
@@ -57,7 +61,7 @@ func hasIPv6Loopback(ctx context.Context) bool {
 func openPort(ctx context.Context, address netip.AddrPort) (net.Listener, error) {
 	network := "tcp"
 	if address.Addr().Is4() {
-		network = "tcp4" // or 0.0.0.0 would also open the port for IPv6
+		network = "tcp4" // with "tcp", 0.0.0.0 would also open the port for IPv6
 	}
 	return new(net.ListenConfig).Listen(ctx, network, address.String())
 }
@@ -68,9 +72,10 @@ func (p *Proxy) closePorts() {
 	}
 }
 
-// advertisedAt returns the addresses for a program that has connected to local. With only one, nats.go waits 2 s before it reconnects.
-// A certificate need not be valid for these names.
-func (p *Proxy) advertisedAt(local netip.AddrPort) []string {
+// advertisedURLs returns the connect_urls for a client that has connected to the local address. It gives two names for
+// the same port, because nats.go waits 2 s before reconnecting if it knows only one. With TLS it returns none, because
+// the certificate may not be valid for these names.
+func (p *Proxy) advertisedURLs(local netip.AddrPort) []string {
 	isLocalhost := local.Addr().IsLoopback() && slices.Contains(p.localhostPorts, local.Port())
 	if !isLocalhost || p.listener.hasTLS() || p.options.NoAdvertise {
 		return nil

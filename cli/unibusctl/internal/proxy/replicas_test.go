@@ -162,7 +162,7 @@ func FuzzRequests(f *testing.F) {
 		p := newProxy(Listener{}, Login{}, Options{}, new(recorder))
 		s := &session{proxy: p, link: new(link), raiser: newRaiser(p.log), in: newSource(iotest.OneByteReader(strings.NewReader(sent)))}
 		var got strings.Builder
-		_ = relay(&sink{conn: &got, buffers: p.buffers}, s.in, []byte("SUB inbox 1\r\n"), s.filterProgram)
+		_ = relay(&sink{conn: &got, buffers: p.buffers}, s.in, []byte("SUB inbox 1\r\n"), s.filterFromClient)
 		if hasLogin(got.String()) {
 			t.Fatalf("the node gets %q", got.String())
 		}

@@ -92,8 +92,8 @@ func (s *scene) dial(ctx context.Context, address string, c credential) (*nodeCo
 	config := &tls.Config{Certificates: []tls.Certificate{s.certificate}, SessionTicketsDisabled: true}
 	go s.serveLink(name, newPeer(s.t, far, tls.Server(far, config)))
 	n := &nodeConn{address: address, socket: near, greeting: serverInfo{serverFacts: serverFacts{Name: name}, Nonce: "0123456789abcde"}}
-	n.secure = tls.Client(near, &tls.Config{RootCAs: c.roots, ServerName: localhostIPv4})
-	n.in = newSource(n.secure)
+	n.tlsConn = tls.Client(near, &tls.Config{RootCAs: c.roots, ServerName: localhostIPv4})
+	n.in = newSource(n.tlsConn)
 	return n, nil
 }
 

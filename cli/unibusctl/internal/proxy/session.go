@@ -90,7 +90,7 @@ func (s *session) run(ctx context.Context, node *nodeConn) {
 			s.relayLink(ctx, s.link)
 		}
 	}()
-	err := relay(s.toNode, s.in, s.firstLine, s.filterProgram)
+	err := relay(s.toNode, s.in, s.firstLine, s.filterFromClient)
 	if errors.As(err, new(protocolError)) {
 		s.reportProgram(err)
 	}
@@ -98,7 +98,7 @@ func (s *session) run(ctx context.Context, node *nodeConn) {
 	defer time.AfterFunc(closeTimeout, abort).Stop()
 	s.toNode.mu.Lock()
 	s.hasLeft.Store(!errors.Is(err, errWrite))
-	_ = s.link.secure.CloseWrite()
+	_ = s.link.tlsConn.CloseWrite()
 	s.toNode.mu.Unlock()
 	<-ctx.Done()
 }
@@ -112,13 +112,13 @@ func (s *session) relayLink(ctx context.Context, l *link) {
 	go s.watch(ctx, l)
 	reader := linkReader{session: s, link: l}
 	err := relay(s.toProgram, l.in, nil, reader.filterLine)
-	wasAnnounced := s.filter.info.IsLameDuck || reader.hasError
+	wasAnnounced := s.filter.info.IsLameDuck || reader.lastLineWasErr
 	wasEndedHere := s.hasLeft.Load() || errors.Is(err, net.ErrClosed)
 	switch {
 	case errors.As(err, new(protocolError)):
 		s.proxy.log.warn(nodeErrors, "closed a connection to node %s: %v", l.address, err)
 	case !wasAnnounced && !wasEndedHere:
-		s.proxy.brokeAt.Store(new(time.Now()))
+		s.proxy.lastLinkBreak.Store(new(time.Now()))
 	}
 }
 

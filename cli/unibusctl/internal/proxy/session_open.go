@@ -24,7 +24,7 @@ func (s *session) open(ctx context.Context) *nodeConn {
 	ctx, cancel := context.WithTimeout(ctx, loginTimeout)
 	defer cancel()
 	defer context.AfterFunc(ctx, s.closeProgram)()
-	c, node, err := s.proxy.reachNode(ctx)
+	c, node, err := s.proxy.connectToNode(ctx)
 	if err != nil {
 		s.proxy.log.reportLogin(nil, err)
 		return nil
@@ -40,8 +40,8 @@ func (s *session) open(ctx context.Context) *nodeConn {
 		return nil
 	}
 	if !s.hasPinged() {
-		s.proxy.gate.unawaited.Add(1)
-		defer s.proxy.gate.unawaited.Add(-1)
+		s.proxy.gate.unawaitedLogins.Add(1)
+		defer s.proxy.gate.unawaitedLogins.Add(-1)
 	}
 	node, err = s.proxy.logInAt(ctx, node, c, s.options)
 	if errors.Is(err, errLoginClosed) && !s.awaitsLogin() {
@@ -53,7 +53,7 @@ func (s *session) open(ctx context.Context) *nodeConn {
 func (s *session) passGate(ctx context.Context) bool {
 	ctx, cancel := context.WithTimeout(ctx, loginTimeout)
 	defer cancel()
-	return s.proxy.gate.pass(ctx, func() error { return s.proxy.tryLogin(s.stopping) })
+	return s.proxy.gate.waitUntilOpen(ctx, func() error { return s.proxy.tryLogin(s.stopping) })
 }
 
 // hasPinged reports whether the program begins with a PING, as far as it has been read. Most libraries then wait for the PONG.
@@ -75,9 +75,9 @@ func (s *session) awaitsLogin() bool {
 
 // retryLogin is for a program that may have published already, and would not try again itself.
 func (s *session) retryLogin(ctx context.Context) *nodeConn {
-	s.proxy.gate.retrying.Add(1)
-	defer s.proxy.gate.retrying.Add(-1)
-	for pause(ctx, retryInterval) {
+	s.proxy.gate.retryingLogins.Add(1)
+	defer s.proxy.gate.retryingLogins.Add(-1)
+	for sleep(ctx, retryInterval) {
 		if node, err := s.proxy.logIn(ctx, s.options); !errors.Is(err, errLoginClosed) {
 			return node
 		}
@@ -114,7 +114,7 @@ func (s *session) infoWith(facts serverFacts) serverInfo {
 		Host:        local.Addr().String(),
 		Port:        local.Port(),
 		ClientIP:    addressOf(s.socket.RemoteAddr()).Addr().String(),
-		ConnectURLs: s.proxy.advertisedAt(local),
+		ConnectURLs: s.proxy.advertisedURLs(local),
 		Nonce:       proxyNonce,
 		TLSRequired: s.proxy.listener.hasTLS(),
 		TLSVerify:   s.proxy.listener.checksClients(),

@@ -73,7 +73,7 @@ func (s *session) watch(ctx context.Context, l *link) {
 			s.proxy.nodes.markHeard(l.facts.Name)
 		case node.silence >= maxNodeSilence:
 			s.leave(l, "the connection has been silent for two minutes")
-		case node.silence >= suspectSilence && !s.proxy.nodes.wasHeard(l.facts.Name):
+		case node.silence >= suspectSilence && !s.proxy.nodes.wasHeardRecently(l.facts.Name):
 			checkNode.start(func() { s.leaveIfFrozen(ctx, l) })
 		}
 		pings.pingIfDue()
