@@ -40,7 +40,7 @@ func Check(ctx context.Context, address netip.AddrPort) (Health, error) {
 		return Health{Node: greeting.Name}, nil
 	}
 
-	facts, err := sendConnect(socket, in, formatConnect(programOptions{Name: checkName}, loginFields{}))
+	facts, err := sendConnect(socket, in, formatConnect(clientOptions{Name: checkName}, loginFields{}))
 	if err != nil {
 		return Health{}, errors.New("the proxy cannot log in to the cluster: check the proxy's log for the cause")
 	}

@@ -12,7 +12,7 @@ type linkReader struct {
 	session *session
 	link    *link
 
-	pongSender     task
+	pongSender     singleTask
 	extraOKs       int // +OK lines that a verbose connection will get for the proxy's own operations
 	lastLineWasErr bool
 }
@@ -25,7 +25,7 @@ func (r *linkReader) filterLine(line []byte) (forward []byte, payloadSize int, e
 
 	switch {
 	case natswire.HasVerb(line, "PING"):
-		r.pongSender.start(func() { s.insertOn(r.link, fixed(pongLine)) })
+		r.pongSender.start(func() { s.sendOnLink(r.link, staticOps(pongLine)) })
 		return nil, 0, nil
 	case natswire.HasVerb(line, "PONG") && r.link.countPong(): // the PONG answers the proxy's PING
 		return nil, 0, nil
@@ -35,7 +35,7 @@ func (r *linkReader) filterLine(line []byte) (forward []byte, payloadSize int, e
 	}
 
 	forward, payloadSize, err = s.filter.filterLine(line)
-	if payloadSize > 0 && s.raiser != nil && s.raiser.awaits(line) {
+	if payloadSize > 0 && s.raiser != nil && s.raiser.isAwaitedResponse(line) {
 		return r.filterResponse(slices.Clone(line), payloadSize)
 	}
 	return forward, payloadSize, err
@@ -45,16 +45,16 @@ func (r *linkReader) filterLine(line []byte) (forward []byte, payloadSize int, e
 // line, and size its payload size. It either forwards the response, or discards it and sends the node another form of
 // the request.
 func (r *linkReader) filterResponse(line []byte, size int) (forward []byte, payloadSize int, err error) {
-	var apiErr *refusal
+	var apiErr *apiError
 	if size <= maxLineSize { // an error response is never larger
 		data, err := r.link.in.Peek(size)
 		if err != nil {
 			return nil, 0, err
 		}
-		apiErr = parseRefusal(data)
+		apiErr = parseAPIError(data)
 	}
 
-	isHidden, operations := r.session.raiser.judge(line, apiErr)
+	isHidden, operations := r.session.raiser.handleResponse(line, apiErr)
 	if !isHidden {
 		return line, size, nil
 	}
@@ -64,7 +64,7 @@ func (r *linkReader) filterResponse(line []byte, size int) (forward []byte, payl
 	}
 
 	// Send in the background, because this reader must not wait for a write to the node.
-	go r.session.insertOn(r.link, fixed(slices.Concat(operations...)))
+	go r.session.sendOnLink(r.link, staticOps(slices.Concat(operations...)))
 	_, err = r.link.in.Discard(size)
 	return nil, 0, err
 }

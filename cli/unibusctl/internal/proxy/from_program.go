@@ -17,7 +17,7 @@ const consumerDelay = 3 * time.Second
 // size of the payload that follows. It also tracks subscriptions, and intercepts requests that declare streams or
 // consumers.
 func (s *session) filterFromClient(line []byte) (forward []byte, payloadSize int, err error) {
-	forward, payloadSize, err = filterProgramLine(line)
+	forward, payloadSize, err = filterClientLine(line)
 	if err != nil || natswire.HasVerb(line, "PONG") { // a PONG is for the proxy, which is the only one to ping the client
 		return nil, 0, err
 	}
@@ -84,7 +84,7 @@ func (s *session) delayAfterLinkBreak(operation []byte) bool {
 
 	s.delayedBytes.Add(int64(len(operation)))
 	time.AfterFunc(consumerDelay-time.Since(*lastBreak), func() {
-		s.toNode.insert(fixed(operation))
+		s.toNode.inject(staticOps(operation))
 		s.delayedBytes.Add(-int64(len(operation)))
 	})
 	return true

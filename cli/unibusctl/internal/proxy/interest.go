@@ -61,11 +61,11 @@ func newInterestUpdate(req request, log *limitedLog) *interestUpdate {
 }
 
 func (u *interestUpdate) probe() []byte {
-	return u.formatWith(object{"placement": []byte(impossiblePlacement), "retention": []byte(u.guesses[0].retention)})
+	return u.formatWith(jsonObject{"placement": []byte(impossiblePlacement), "retention": []byte(u.guesses[0].retention)})
 }
 
 // formatWith returns the update with the guessed replica count and the given fields.
-func (u *interestUpdate) formatWith(fields object) []byte {
+func (u *interestUpdate) formatWith(fields jsonObject) []byte {
 	config := parseObject(u.req.body())
 	config["num_replicas"] = []byte(strconv.Itoa(u.guesses[0].replicas))
 	maps.Copy(config, fields)
@@ -75,7 +75,7 @@ func (u *interestUpdate) formatWith(fields object) []byte {
 // next handles the response to a probe or to the real update, and returns the operation to send next: another probe if
 // the guess was wrong, or the real update if it was right. It returns nil to pass the response on to the client. That
 // includes any unexpected error, so the stream is never updated with an unconfirmed replica count.
-func (u *interestUpdate) next(apiErr *refusal) []byte {
+func (u *interestUpdate) next(apiErr *apiError) []byte {
 	switch {
 	case apiErr == nil: // the update succeeded
 		if kept := u.guesses[0].replicas; kept < RaisedReplicas {

@@ -35,7 +35,7 @@ var (
 // logIn logs in on the connection node, and returns the connection that succeeded. If the node fails to give an answer,
 // it tries others, for up to clusterSize attempts. The client's operations wait meanwhile, so none is sent twice. It
 // closes each connection that it doesn't return.
-func (p *nodePicker) logIn(ctx context.Context, node *nodeConn, cred credential, options programOptions) (*nodeConn, error) {
+func (p *nodePicker) logIn(ctx context.Context, node *nodeConn, cred credential, options clientOptions) (*nodeConn, error) {
 	for attempt := 1; ; attempt++ {
 		address := node.address
 		slowTimer := time.AfterFunc(slowLoginDelay, func() { p.avoid(address) })
@@ -63,7 +63,7 @@ func (p *nodePicker) logIn(ctx context.Context, node *nodeConn, cred credential,
 
 // logIn sends the CONNECT for the credential, stores the node's reply in n.facts, and checks that the node has put the
 // connection in the right account.
-func (n *nodeConn) logIn(ctx context.Context, cred credential, options programOptions) error {
+func (n *nodeConn) logIn(ctx context.Context, cred credential, options clientOptions) error {
 	ctx, cancel := context.WithTimeout(ctx, nodeLoginTimeout)
 	defer cancel()
 	defer context.AfterFunc(ctx, n.close)()

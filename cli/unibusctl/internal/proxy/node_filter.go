@@ -36,7 +36,7 @@ func (f *nodeFilter) filterLine(line []byte) (forward []byte, payloadSize int, e
 	case natswire.HasVerb(line, "-ERR"):
 		failure := parseServerError(line)
 		f.onError(failure)
-		if failure.endsLogin() { // close without forwarding the error, or some libraries wouldn't reconnect
+		if failure.isLoginError() { // close without forwarding the error, or some libraries wouldn't reconnect
 			return nil, 0, failure
 		}
 	}

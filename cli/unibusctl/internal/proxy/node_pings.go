@@ -17,7 +17,7 @@ type nodePinger struct {
 	session  *session
 	link     *link
 	pingedAt time.Time
-	sending  task
+	sending  singleTask
 }
 
 // pingIfDue pings the node if this link needs a ping of its own, or if no other link has just pinged that node. It must
@@ -28,7 +28,7 @@ func (p *nodePinger) pingIfDue() {
 	}
 	if p.needsOwnPing() || p.session.proxy.nodes.claimProbe(p.link.facts.Name) {
 		p.pingedAt = time.Now()
-		p.sending.start(func() { p.session.insertOn(p.link, p.link.beginPing) })
+		p.sending.start(func() { p.session.sendOnLink(p.link, p.link.beginPing) })
 	}
 }
 
@@ -46,7 +46,7 @@ func (p *nodePinger) needsOwnPing() bool {
 	case lastBreak != nil && !lastBreak.Before(p.pingedAt):
 		// A load balancer that dropped another link may have dropped this one too.
 		return true
-	case p.link.in.steps.Load()%2 == 0:
+	case p.link.in.readSteps.Load()%2 == 0:
 		// An even count means that the proxy isn't reading from the node. It is waiting for a slow client, and can't
 		// answer the node's pings.
 		return true

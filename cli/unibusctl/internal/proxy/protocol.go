@@ -13,7 +13,7 @@ import (
 )
 
 const (
-	// maxLineSize is the size of each read buffer, and so all that the proxy reads from a program before the login.
+	// maxLineSize is the size of each read buffer, and so the most that the proxy reads from a client before the login.
 	maxLineSize = 8 << 10
 	// maxConnectSize is the nodes' max_control_line.
 	maxConnectSize = 4 << 10
@@ -21,7 +21,7 @@ const (
 	maxLabelSize = 32
 )
 
-// protocolError says what a peer has sent wrongly. It never quotes the peer, whose line may hold a password.
+// protocolError describes a protocol violation by a peer. It never quotes the peer, whose line may contain a password.
 type protocolError string
 
 func (e protocolError) Error() string { return string(e) }
@@ -35,7 +35,7 @@ const (
 	errBadGreeting protocolError = "it did not send a valid NATS server greeting"
 )
 
-// readLine returns the next line with its end. The slice is valid until the next read.
+// readLine returns the next line, including its line ending. The slice is valid until the next read.
 func readLine(in *bufio.Reader) ([]byte, error) {
 	line, err := in.ReadSlice('\n')
 	if errors.Is(err, bufio.ErrBufferFull) {
@@ -46,7 +46,7 @@ func readLine(in *bufio.Reader) ([]byte, error) {
 
 // formatLine returns an operation whose argument is JSON.
 func formatLine(verb string, argument any) []byte {
-	data, _ := json.Marshal(argument) // it has only texts, numbers and truth values
+	data, _ := json.Marshal(argument) // can't fail: the argument has only strings, numbers and booleans
 	return fmt.Appendf(nil, "%s %s\r\n", verb, data)
 }
 
@@ -61,38 +61,39 @@ const (
 	pongLine = "PONG\r\n"
 )
 
-// noOperation changes nothing, and like a CONNECT gets +OK on a verbose connection.
-const noOperation = "UNSUB unibus-proxy\r\n"
+// noOpLine is an operation that changes nothing. Like a CONNECT, it gets +OK on a verbose connection.
+const noOpLine = "UNSUB unibus-proxy\r\n"
 
-// filterProgramLine returns what the node gets for a program's line, and the size of the payload that follows.
-//
-// A node would take a further CONNECT as a new login, which could lead out of the account. Some programs send one before each
-// message, so it is left out and not refused.
-func filterProgramLine(line []byte) (passed []byte, payload int, err error) {
+// filterClientLine checks a protocol line from a client. It returns the line to forward to the node, and the size of
+// the payload that follows.
+func filterClientLine(line []byte) (forward []byte, payloadSize int, err error) {
 	if cr := bytes.IndexByte(line, '\r'); cr >= 0 && cr != len(line)-len("\r\n") {
-		return nil, 0, errNotNATS // the node could read another size from this line
+		return nil, 0, errNotNATS // with a stray CR, the node could read a different payload size from this line
 	}
+
 	switch {
 	case natswire.HasVerb(line, "PUB"), natswire.HasVerb(line, "HPUB"):
 		return passMessage(line)
 	case natswire.HasVerb(line, "SUB"), natswire.HasVerb(line, "UNSUB"), natswire.HasVerb(line, "PING"), natswire.HasVerb(line, "PONG"):
 		return line, 0, nil
 	case isConnect(line):
-		return []byte(noOperation), 0, nil
+		// The node would treat another CONNECT as a new login, which could lead out of the account. Some clients send
+		// one before each message, so replace it instead of rejecting it.
+		return []byte(noOpLine), 0, nil
 	}
 	return nil, 0, errNotNATS
 }
 
-func passMessage(line []byte) (passed []byte, payload int, err error) {
-	payload, ok := natswire.PayloadSize(line)
+func passMessage(line []byte) (forward []byte, payloadSize int, err error) {
+	payloadSize, ok := natswire.PayloadSize(line)
 	if !ok {
 		return nil, 0, errNotNATS
 	}
-	return line, payload, nil
+	return line, payloadSize, nil
 }
 
-// programOptions are the fields of a program's CONNECT that reach the node. None of them takes part in a login.
-type programOptions struct {
+// clientOptions are the fields of a client's CONNECT that are forwarded to the node. None of them affects the login.
+type clientOptions struct {
 	Name         string `json:"name,omitempty"`
 	Lang         string `json:"lang,omitempty"`
 	Version      string `json:"version,omitempty"`
@@ -104,23 +105,25 @@ type programOptions struct {
 	NoResponders bool   `json:"no_responders"`
 }
 
-// parseFirstLine decides whether a connection is that of a NATS program, and returns its options. A server without logins needs no
-// CONNECT, so any operation may come first.
-func parseFirstLine(line []byte) (programOptions, error) {
-	options := programOptions{Verbose: true, Pedantic: true, Echo: true} // the defaults of the server
+// parseFirstLine checks that the first line on a connection is from a NATS client, and returns the client's options.
+// Any operation may come first, because a server without authentication doesn't require a CONNECT.
+func parseFirstLine(line []byte) (clientOptions, error) {
+	options := clientOptions{Verbose: true, Pedantic: true, Echo: true} // nats-server's defaults
 	if isHTTPRequest(line) {
 		return options, errHTTP
 	}
-	if _, _, err := filterProgramLine(line); err != nil {
+	if _, _, err := filterClientLine(line); err != nil {
 		return options, err
 	}
+
 	if isConnect(line) && json.Unmarshal(line[len("CONNECT"):], &options) != nil {
 		return options, errBadConnect
 	}
 	return options, nil
 }
 
-// isHTTPRequest looks at the end of a line, because a web page can choose a method such as SUB.
+// isHTTPRequest reports whether line is an HTTP request line. It checks the end of the line, because a web page can
+// choose a method such as SUB.
 func isHTTPRequest(line []byte) bool {
 	words := bytes.Fields(line)
 	return len(words) == 3 && bytes.HasPrefix(words[2], []byte("HTTP/")) && !bytes.HasSuffix(words[2], []byte("}"))
@@ -128,20 +131,22 @@ func isHTTPRequest(line []byte) bool {
 
 // loginFields are the fields of a CONNECT that the proxy adds.
 type loginFields struct {
-	Account   string `json:"user"` // the auth service refuses a credential that leads elsewhere
+	Account   string `json:"user"` // the auth service rejects a credential that isn't for this account
 	Token     string `json:"auth_token,omitempty"`
 	NKey      string `json:"nkey,omitempty"`
 	Signature string `json:"sig,omitempty"`
 }
 
-// formatConnect returns the CONNECT for the node. A platform's token nearly fills that line, so a long name is cut.
-func formatConnect(options programOptions, login loginFields) []byte {
-	options.Protocol = 1 // the node then names the account after the login
+// formatConnect returns the CONNECT line for the node, made of the client's options and the proxy's login.
+func formatConnect(options clientOptions, login loginFields) []byte {
+	options.Protocol = 1 // makes the node send an INFO with the account after the login
 	options.Lang = bus.Truncate(options.Lang, maxLabelSize)
 	options.Version = bus.Truncate(options.Version, maxLabelSize)
+
+	// A workload identity token nearly fills the line, so shorten the client's name until the line fits.
 	for {
 		line := formatLine("CONNECT", struct {
-			programOptions
+			clientOptions
 			loginFields
 		}{options, login})
 		if len(line) <= maxConnectSize || options.Name == "" {
@@ -151,8 +156,8 @@ func formatConnect(options programOptions, login loginFields) []byte {
 	}
 }
 
-// serverFacts are the fields of a node's INFO that reach the program. They are listed, because the first INFO comes before TLS, and a
-// library would follow any address in it.
+// serverFacts are the fields of a node's INFO that are passed on to the client. This is an allowlist, because the first
+// INFO comes before TLS, and a client library would follow any address in it.
 type serverFacts struct {
 	ID            string `json:"server_id"`
 	Name          string `json:"server_name"`
@@ -182,7 +187,8 @@ type serverInfo struct {
 	TLSVerify   bool     `json:"tls_verify,omitempty"`
 }
 
-// proxyNonce is there because a library with an nkey refuses a server without a nonce. Its signature is ignored.
+// proxyNonce is the nonce in the proxy's INFO, because a library with an nkey rejects a server that sends none. The
+// client's signature is ignored.
 const proxyNonce = "unibusctl-proxy"
 
 func parseInfo(line []byte) (info serverInfo, err error) {
@@ -212,8 +218,8 @@ func parseServerError(line []byte) serverError {
 
 func (e serverError) Error() string { return string(e) }
 
-// endsLogin reports whether the error is about the proxy's login, and not about something that the program has done.
-func (e serverError) endsLogin() bool {
+// isLoginError reports whether the error is about the proxy's login, and not about something that the client has done.
+func (e serverError) isLoginError() bool {
 	text := string(e)
 	return e == errRefused || strings.HasPrefix(text, "User Authentication") || strings.HasPrefix(text, "maximum account active connections")
 }

@@ -43,20 +43,20 @@ func TestFirstLineMustBeNATS(t *testing.T) {
 
 func TestProgramCannotLogInAgain(t *testing.T) {
 	for sent, want := range map[string]string{
-		"PING\r\ncOnNeCt{\"user\":\"sys\"}\r\nPING\r\n": "PING\r\n" + noOperation + "PING\r\n",
+		"PING\r\ncOnNeCt{\"user\":\"sys\"}\r\nPING\r\n": "PING\r\n" + noOpLine + "PING\r\n",
 		"PUB a 10\r\nCONNECT {}\r\n":                    "PUB a 10\r\nCONNECT {}\r\n",
 		"PING\r\nPUB a\r 20\nhi\r\nCONNECT {}\r\n":      "PING\r\n",
 		"INFO {}\r\nPING\r\n":                           "",
 		"SUB " + strings.Repeat("a", 9000) + " 1\r\n":   "",
 	} {
-		if got, _ := relayAll(strings.NewReader(sent), filterProgramLine); got != want {
+		if got, _ := relayAll(strings.NewReader(sent), filterClientLine); got != want {
 			t.Errorf("for %.60q the node gets %.60q, want %q", sent, got, want)
 		}
 	}
 }
 
 func TestLongestTokenFitsBesideAnyName(t *testing.T) {
-	options := programOptions{Name: strings.Repeat("<é", 2000), Lang: strings.Repeat("l", 99), Version: strings.Repeat("1", 99)}
+	options := clientOptions{Name: strings.Repeat("<é", 2000), Lang: strings.Repeat("l", 99), Version: strings.Repeat("1", 99)}
 	line := formatConnect(options, loginFields{Account: "APP_" + strings.Repeat("a", 32), Token: strings.Repeat("t", bus.MaxWorkloadTokenSize)})
 	if len(line) > 4096 {
 		t.Errorf("the CONNECT has %d bytes", len(line))
@@ -112,8 +112,8 @@ func FuzzProgram(f *testing.F) {
 	f.Add("HPUB a b 12 14\r\nNATS/1.0\r\n\r\nhi\r\nSUB a 1\nPUB a\r 20\nhi\r\nCONNECT {}\r\n")
 	f.Add("POST / HTTP/1.1\r\n\r\nPUB a 0\r\n\r\n")
 	f.Fuzz(func(t *testing.T, sent string) {
-		whole, _ := relayAll(strings.NewReader(sent), filterProgramLine)
-		split, _ := relayAll(iotest.OneByteReader(strings.NewReader(sent)), filterProgramLine)
+		whole, _ := relayAll(strings.NewReader(sent), filterClientLine)
+		split, _ := relayAll(iotest.OneByteReader(strings.NewReader(sent)), filterClientLine)
 		if whole != split || hasLogin(whole) {
 			t.Fatalf("the node gets %q, or byte by byte %q", whole, split)
 		}

@@ -134,7 +134,7 @@ func (p *Proxy) accept(port net.Listener) net.Conn {
 
 // serveSession logs in on behalf of one client, and then relays its traffic until the session ends.
 func (p *Proxy) serveSession(ctx context.Context, s *session) {
-	defer s.closeProgram()
+	defer s.closeClient()
 	defer context.AfterFunc(s.stopping, s.announceStop)()
 
 	// Count the connection as pending during the login, so that it can be evicted if too many are waiting.
@@ -164,7 +164,7 @@ func (p *Proxy) connectToNode(ctx context.Context) (credential, *nodeConn, error
 
 // logIn opens a connection to any node, and logs in with the given client options. It logs the outcome, unless ctx was
 // canceled.
-func (p *Proxy) logIn(ctx context.Context, options programOptions) (*nodeConn, error) {
+func (p *Proxy) logIn(ctx context.Context, options clientOptions) (*nodeConn, error) {
 	ctx, cancel := context.WithTimeout(ctx, loginTimeout)
 	defer cancel()
 
@@ -181,7 +181,7 @@ func (p *Proxy) logIn(ctx context.Context, options programOptions) (*nodeConn, e
 
 // logInAt logs in on the connection node, or on another node if that one can't complete the login. It logs the outcome
 // and records it in the login gate.
-func (p *Proxy) logInAt(ctx context.Context, node *nodeConn, cred credential, options programOptions) (*nodeConn, error) {
+func (p *Proxy) logInAt(ctx context.Context, node *nodeConn, cred credential, options clientOptions) (*nodeConn, error) {
 	node, err := p.nodes.logIn(ctx, node, cred, options)
 	if !errors.Is(ctx.Err(), context.Canceled) {
 		p.gate.lastLoginFailed.Store(err != nil)
@@ -192,7 +192,7 @@ func (p *Proxy) logInAt(ctx context.Context, node *nodeConn, cred credential, op
 
 // tryLogin tests whether the login works, before a client relies on it.
 func (p *Proxy) tryLogin(ctx context.Context) error {
-	node, err := p.logIn(ctx, programOptions{Name: checkName})
+	node, err := p.logIn(ctx, clientOptions{Name: checkName})
 	if err == nil {
 		node.close()
 	}

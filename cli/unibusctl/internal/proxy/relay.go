@@ -15,13 +15,15 @@ import (
 type source struct {
 	*bufio.Reader
 	beforeRead func() error  // may be nil
-	steps      atomic.Uint64 // rises before and after each read
+	readSteps  atomic.Uint64 // incremented before and after each read, so it is odd while a read is waiting
 }
 
 type readerFunc func([]byte) (int, error)
 
 func (f readerFunc) Read(data []byte) (int, error) { return f(data) }
 
+// newSource returns a buffered reader for conn that calls beforeRead before each read from conn, and counts those reads
+// in readSteps.
 func newSource(conn io.Reader) *source {
 	s := new(source)
 	s.Reader = bufio.NewReaderSize(readerFunc(func(data []byte) (int, error) {
@@ -30,27 +32,29 @@ func newSource(conn io.Reader) *source {
 				return 0, err
 			}
 		}
-		s.steps.Add(1)
-		defer s.steps.Add(1)
+		s.readSteps.Add(1)
+		defer s.readSteps.Add(1)
 		return conn.Read(data)
 	}), maxLineSize)
 	return s
 }
 
-// sink gathers the operations of one read into one write. It borrows its buffer, so that an idle connection has none.
+// sink is the writing side of a connection. It collects the operations from one read into one write. It borrows its
+// buffer from a pool, so that an idle connection has none.
 type sink struct {
 	buffers *sync.Pool // of *[]byte
 
 	mu       sync.Mutex // held for a whole operation
 	conn     io.Writer
 	pending  *[]byte
-	hasEnded bool // within a message, which anything further would become part of
+	isBroken bool // the input ended in the middle of a message, so further data would become part of it
 }
 
 var errWrite = errors.New("cannot write to the connection")
 
 func newBufferPool() *sync.Pool { return &sync.Pool{New: func() any { return new([]byte) }} }
 
+// Write appends data to the buffer, which flush sends. It never fails.
 func (s *sink) Write(data []byte) (int, error) {
 	if len(data) == 0 {
 		return 0, nil
@@ -62,10 +66,12 @@ func (s *sink) Write(data []byte) (int, error) {
 	return len(data), nil
 }
 
+// flush writes the buffered data to the connection, and returns the buffer to the pool. The caller must hold s.mu.
 func (s *sink) flush() error {
 	if s.pending == nil {
 		return nil
 	}
+
 	_, err := s.conn.Write(*s.pending)
 	*s.pending = (*s.pending)[:0]
 	s.buffers.Put(s.pending)
@@ -76,60 +82,69 @@ func (s *sink) flush() error {
 	return nil
 }
 
-// insert sends operations of the proxy between two that are relayed. It calls operations under the lock.
-func (s *sink) insert(operations func() []byte) {
+// inject sends the proxy's own operations between two relayed ones. It calls operations with the lock held.
+func (s *sink) inject(operations func() []byte) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.hasEnded {
+	if s.isBroken {
 		return
 	}
 	_, _ = s.Write(operations())
-	_ = s.flush() // the connection's reader sees its end
+	_ = s.flush() // the connection's reader will notice a failure
 }
 
-func fixed[T string | []byte](operations T) func() []byte {
+// staticOps wraps operations that are known in advance, for inject.
+func staticOps[T string | []byte](operations T) func() []byte {
 	return func() []byte { return []byte(operations) }
 }
 
-// lineFilter returns what is passed on for a control line, and the size of the payload that follows it. It runs under the
-// lock of the sink.
-type lineFilter func(line []byte) (passed []byte, payload int, err error)
+// lineFilter returns what to forward for a protocol line, and the size of the payload that follows it. It is called
+// with the sink's lock held.
+type lineFilter func(line []byte) (forward []byte, payloadSize int, err error)
 
-// relay passes operations on until one side fails, and returns that error. It begins with line, which may be nil. Before each read
-// it writes all that it has, so it holds no more than one read has brought, and a slow reader slows the writer down.
+// relay forwards operations from in to out, through filter, until either side fails, and returns that error. line is a
+// first protocol line that has already been read, or nil.
 func relay(out *sink, in *source, line []byte, filter lineFilter) (err error) {
-	isInOperation := false
+	// Flush before each read. That way the proxy buffers no more than one read, and a slow receiver slows the sender
+	// down.
+	holdsLock := false // passOperation holds out.mu while it reads a payload
 	in.beforeRead = func() error {
-		if !isInOperation {
+		if !holdsLock {
 			out.mu.Lock()
 			defer out.mu.Unlock()
 		}
 		return out.flush()
 	}
+
 	if line == nil {
 		line, err = readLine(in.Reader)
 	}
 	for err == nil {
-		isInOperation = true
+		holdsLock = true
 		err = passOperation(out, in, line, filter)
-		isInOperation = false
+		holdsLock = false
 		if err == nil {
 			line, err = readLine(in.Reader)
 		}
 	}
-	_ = in.beforeRead() // what came before a wrong line
+
+	// Flush the operations that came before the error.
+	_ = in.beforeRead()
 	return err
 }
 
+// passOperation forwards one operation to out: the protocol line as filter returns it, and then its payload from in.
 func passOperation(out *sink, in *source, line []byte, filter lineFilter) error {
 	out.mu.Lock()
 	defer out.mu.Unlock()
-	passed, payload, err := filter(line)
+
+	forward, payloadSize, err := filter(line)
 	if err != nil {
 		return err
 	}
-	_, _ = out.Write(passed) // only flush can fail
-	err = natswire.CopyPayload(out, in.Reader, payload)
-	out.hasEnded = err != nil
+
+	_, _ = out.Write(forward) // only flush can fail
+	err = natswire.CopyPayload(out, in.Reader, payloadSize)
+	out.isBroken = err != nil
 	return err
 }

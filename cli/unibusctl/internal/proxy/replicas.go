@@ -10,39 +10,40 @@ import (
 	"time"
 )
 
-// RaisedReplicas is what Options.RaisesReplicas asks for.
+// RaisedReplicas is the replica count that Options.RaisesReplicas asks for.
 const RaisedReplicas = clusterSize
 
 const (
-	// responseTimeout is how long the proxy keeps the fallback of a request.
+	// responseTimeout is how long the proxy remembers a request that hasn't had a response.
 	responseTimeout = time.Minute
-	// maxFallbacks and maxHeldBytes bound the requests that the proxy keeps for one program. Further ones pass unchanged.
+	// maxFallbacks and maxHeldBytes limit the requests that the proxy remembers for one client. Further requests are
+	// forwarded unchanged.
 	maxFallbacks = 1024
 	maxHeldBytes = 4 << 20
-	// maxOneShots is how many other requests of a program may come between the UNSUB and the PUB of one.
+	// maxOneShots is how many other requests a client may make between the UNSUB and the PUB of one request.
 	maxOneShots = 64
 )
 
-// The error codes of JetStream.
+// JetStream API error codes.
 const (
 	codeUnavailable      = 10008
 	codeStreamNotFound   = 10059
-	codeConsumerReplicas = 10134 // an interest stream or a work queue demands its own number
-	codeConsumerExists   = 10148 // migrate copy gives a consumer the replicas of its stream
+	codeConsumerReplicas = 10134 // a consumer of an interest stream or work queue must have the stream's replica count
+	codeConsumerExists   = 10148 // for example because "migrate copy" gave it the stream's replica count
 )
 
-// refusal is the error in a response of JetStream.
-type refusal struct {
+// apiError is the error in a JetStream API response.
+type apiError struct {
 	Code        int    `json:"err_code"`
 	Description string `json:"description"`
 }
 
-// parseRefusal returns nil if a payload is no refusal.
-func parseRefusal(payload []byte) *refusal {
-	if bytes.HasPrefix(payload, []byte("NATS/")) {
+// parseAPIError returns the error in the payload of a JetStream API response, or nil if it has none.
+func parseAPIError(payload []byte) *apiError {
+	if bytes.HasPrefix(payload, []byte("NATS/")) { // skip the headers
 		_, payload, _ = bytes.Cut(payload, []byte("\r\n\r\n"))
 	}
-	var response struct{ Error *refusal }
+	var response struct{ Error *apiError }
 	if json.Unmarshal(payload, &response) != nil {
 		return nil
 	}
@@ -51,67 +52,73 @@ func parseRefusal(payload []byte) *refusal {
 
 // exchange is a request that the proxy may send more than once, in different forms.
 type exchange interface {
-	// next returns the operation to send after a response, or nil if the application gets that response. refused is nil for a success.
-	next(refused *refusal) []byte
+	// next returns the operation to send after a response, or nil to pass the response on to the client. apiErr is nil
+	// for a success.
+	next(apiErr *apiError) []byte
 }
 
 // pendingRequest is an exchange that awaits a response.
 type pendingRequest struct {
 	exchange
 	size       int64
-	oneShots   []string // those of the raiser at the time of the request
+	oneShots   []string // the raiser's oneShots at the time of the request
 	expiry     *time.Timer
 	hiddenFrom []string // the subscriptions from which the latest response was hidden
 }
 
-// fallback is the exchange that sends a second form of a request if the first is refused.
+// fallback is an exchange that sends a second form of a request if the server rejects the first.
 type fallback struct {
 	operation     []byte
 	stream        string
 	isForConsumer bool
 	log           *limitedLog
-	cause         *refusal // set once operation is sent
+	cause         *apiError // the first form's error; set once operation has been sent
 }
 
-func (f *fallback) next(refused *refusal) []byte {
+// next returns the fallback operation if the first form of the request failed in a way that the fallback may fix.
+// Otherwise it returns nil, and logs a warning if the fallback has succeeded.
+func (f *fallback) next(apiErr *apiError) []byte {
 	switch {
-	case f.cause == nil && f.mends(refused):
-		f.cause = refused
+	case f.cause == nil && f.mayFix(apiErr):
+		f.cause = apiErr
 		return f.operation
-	case f.cause != nil && refused == nil:
+	case f.cause != nil && apiErr == nil:
 		f.report()
 	}
 	return nil
 }
 
-// mends reports whether the replicas can be the reason for a refusal. The two exceptions may have passed a moment later, and the
-// fallback would then leave a stream with one replica for no reason.
-func (f *fallback) mends(r *refusal) bool {
+// mayFix reports whether the replica count can be the reason for an error, so that the fallback is worth trying.
+func (f *fallback) mayFix(apiErr *apiError) bool {
 	switch {
-	case r == nil:
+	case apiErr == nil:
 		return false
 	case f.isForConsumer:
-		return r.Code == codeConsumerReplicas || r.Code == codeConsumerExists
+		return apiErr.Code == codeConsumerReplicas || apiErr.Code == codeConsumerExists
 	}
-	return r.Code != codeUnavailable && r.Code != codeStreamNotFound
+
+	// These two errors may be gone a moment later. The fallback would then give the stream one replica for no reason.
+	return apiErr.Code != codeUnavailable && apiErr.Code != codeStreamNotFound
 }
 
-// raiser gives the streams of one program three replicas, without breaking a request that would have worked. The subject and the
-// connection stay the same, and with them the rights and the audit log. It is safe for concurrent use.
-type raiser struct {
+// replicaRaiser gives one client's streams three replicas, without breaking a request that would have worked. Requests
+// keep their subject and connection, so permissions and the audit log are unaffected. It is safe for concurrent use.
+type replicaRaiser struct {
 	log       *limitedLog
 	heldBytes atomic.Int64
 
 	mu       sync.Mutex
 	pending  map[string]*pendingRequest // by reply subject
-	oneShots []string                   // the latest subscriptions that end with their first message; never changed in place
+	oneShots []string                   // IDs of the latest subscriptions that end after one message; never changed in place
 }
 
-func newRaiser(log *limitedLog) *raiser {
-	return &raiser{log: log, pending: map[string]*pendingRequest{}}
+func newReplicaRaiser(log *limitedLog) *replicaRaiser {
+	return &replicaRaiser{log: log, pending: map[string]*pendingRequest{}}
 }
 
-func (r *raiser) noteUnsubscribe(line []byte) {
+// noteUnsubscribe remembers the subscription in an "UNSUB sid 1" line, with which some libraries prepare for a
+// response.
+func (r *replicaRaiser) noteUnsubscribe(line []byte) {
 	if fields := splitFields(line); len(fields) == 3 && fields[2] == "1" {
 		r.mu.Lock()
 		defer r.mu.Unlock()
@@ -119,70 +126,79 @@ func (r *raiser) noteUnsubscribe(line []byte) {
 	}
 }
 
-// rewrite returns the operation to send first.
-func (r *raiser) rewrite(call request) []byte {
-	if isInterestUpdate(call) {
-		update := newInterestUpdate(call, r.log)
+// rewrite returns the operation to send for a client's stream or consumer request, and remembers what to try next if it
+// fails. A stream with one replica is requested with three first, and then as the client wrote it. A consumer with one
+// replica is requested as written first, and then with its stream's replica count.
+func (r *replicaRaiser) rewrite(req request) []byte {
+	// An update of an interest stream must keep the stream's replica count, so start by probing for that.
+	if isInterestUpdate(req) {
+		update := newInterestUpdate(req, r.log)
 		probe := update.probe()
 		switch {
-		case call.reply == "":
+		case req.reply == "":
 			r.log.warn(replicaErrors, "an update of interest stream %.100q was not applied, because the application expects no reply; "+
-				"send the update as a request, with a reply subject", call.stream)
-		case !r.remember(call, update): // the application gets the probe's error
+				"send the update as a request, with a reply subject", req.stream)
+		case !r.remember(req, update): // the client gets the probe's error
 			r.log.warn(replicaErrors, "an update of interest stream %.100q will fail, because too many requests through the proxy are "+
-				"waiting for a response", call.stream)
+				"waiting for a response", req.stream)
 		}
 		return probe
 	}
-	first, second := call.body(), call.body()
-	if call.isForConsumer {
+
+	first, second := req.body(), req.body()
+	if req.isForConsumer {
 		second = inheritReplicas(second)
 	} else {
 		first = raiseReplicas(first)
 	}
-	if first == nil || second == nil || call.reply == "" { // a fallback needs the response
-		return call.formatWith(call.body())
+	if first == nil || second == nil || req.reply == "" { // nothing to change, or no response that could trigger the fallback
+		return req.formatWith(req.body())
 	}
-	if !r.remember(call, &fallback{operation: call.formatWith(second), stream: call.stream, isForConsumer: call.isForConsumer, log: r.log}) {
+
+	if !r.remember(req, &fallback{operation: req.formatWith(second), stream: req.stream, isForConsumer: req.isForConsumer, log: r.log}) {
 		r.log.warn(replicaErrors, "the proxy did not adjust the replica count in a request for stream %.100q, "+
-			"because too many requests are waiting for a response", call.stream)
-		return call.formatWith(call.body())
+			"because too many requests are waiting for a response", req.stream)
+		return req.formatWith(req.body())
 	}
-	return call.formatWith(first)
+	return req.formatWith(first)
 }
 
-func (r *raiser) remember(call request, e exchange) bool {
+// remember stores e as the handler for the response to req, for up to responseTimeout. It returns false if too many
+// requests are already waiting.
+func (r *replicaRaiser) remember(req request, e exchange) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.forget(call.reply)
+
+	r.forgetLocked(req.reply)
 	if len(r.pending) == maxFallbacks || r.heldBytes.Load() >= maxHeldBytes {
 		return false
 	}
-	reply := call.reply
-	f := &pendingRequest{exchange: e, size: int64(len(call.payload) + len(call.lineStart)), oneShots: r.oneShots}
-	f.expiry = time.AfterFunc(responseTimeout, func() {
+
+	reply := req.reply
+	pending := &pendingRequest{exchange: e, size: int64(len(req.payload) + len(req.lineStart)), oneShots: r.oneShots}
+	pending.expiry = time.AfterFunc(responseTimeout, func() {
 		r.mu.Lock()
 		defer r.mu.Unlock()
-		if r.pending[reply] == f {
-			r.forget(reply)
+		if r.pending[reply] == pending {
+			r.forgetLocked(reply)
 		}
 	})
-	r.pending[reply] = f
-	r.heldBytes.Add(f.size)
+	r.pending[reply] = pending
+	r.heldBytes.Add(pending.size)
 	return true
 }
 
-// forget needs the lock.
-func (r *raiser) forget(reply string) {
-	if f := r.pending[reply]; f != nil {
-		f.expiry.Stop()
-		r.heldBytes.Add(-f.size)
+// forgetLocked drops the pending request with this reply subject, if there is one.
+func (r *replicaRaiser) forgetLocked(reply string) {
+	if pending := r.pending[reply]; pending != nil {
+		pending.expiry.Stop()
+		r.heldBytes.Add(-pending.size)
 		delete(r.pending, reply)
 	}
 }
 
-// awaits reports whether the control line of a message is that of a response for judge.
-func (r *raiser) awaits(line []byte) bool {
+// isAwaitedResponse reports whether a MSG or HMSG line is the response to a pending request.
+func (r *replicaRaiser) isAwaitedResponse(line []byte) bool {
 	if r.heldBytes.Load() == 0 {
 		return false
 	}
@@ -192,39 +208,48 @@ func (r *raiser) awaits(line []byte) bool {
 	return len(fields) > 3 && r.pending[fields[1]] != nil
 }
 
-// judge decides whether the program gets a response, and returns the operations that the node gets instead.
-func (r *raiser) judge(line []byte, refused *refusal) (isHidden bool, operations [][]byte) {
+// handleResponse decides what to do with the response to a pending request. line is its MSG line, and apiErr its error,
+// if any. If isHidden is true, the client must not get the response, and operations must be sent to the node to try
+// another form of the request.
+func (r *replicaRaiser) handleResponse(line []byte, apiErr *apiError) (isHidden bool, operations [][]byte) {
 	fields := splitFields(line)
 	reply, sid := fields[1], fields[2]
+
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	f := r.pending[reply]
-	if f == nil {
+	pending := r.pending[reply]
+	if pending == nil {
 		return false, nil
 	}
-	// Each matching subscription gets a copy of a response, so only a second message for the same one is a new response.
-	var next []byte
-	if len(f.hiddenFrom) == 0 || slices.Contains(f.hiddenFrom, sid) || refused == nil {
-		if next = f.next(refused); next == nil {
-			r.forget(reply)
+	// Each matching subscription gets a copy of a response. Hide the further copies of an error without advancing the
+	// exchange: only a second message for the same subscription is a new response.
+	var nextOp []byte
+	if len(pending.hiddenFrom) == 0 || slices.Contains(pending.hiddenFrom, sid) || apiErr == nil {
+		if nextOp = pending.next(apiErr); nextOp == nil {
+			r.forgetLocked(reply)
 			return false, nil
 		}
-		f.hiddenFrom = nil
+		pending.hiddenFrom = nil
 	}
-	f.hiddenFrom = append(f.hiddenFrom, sid)
-	if slices.Contains(f.oneShots, sid) { // the hidden message has used it up
+
+	pending.hiddenFrom = append(pending.hiddenFrom, sid)
+
+	// If the hidden message has used up an auto-unsubscribing subscription, recreate that for the next response.
+	if slices.Contains(pending.oneShots, sid) {
 		operations = [][]byte{
 			fmt.Appendf(nil, "UNSUB %s\r\n", sid),
 			fmt.Appendf(nil, "SUB %s %s\r\n", reply, sid),
 			fmt.Appendf(nil, "UNSUB %s 1\r\n", sid),
 		}
 	}
-	if next != nil {
-		operations = append(operations, next)
+
+	if nextOp != nil {
+		operations = append(operations, nextOp)
 	}
 	return true, operations
 }
 
+// report warns that the fallback was needed, so the replica count differs from what the proxy or the client asked for.
 func (f *fallback) report() {
 	if f.isForConsumer {
 		f.log.warn(consumerErrors, "a consumer of stream %.100q has the replicas of its stream (the same replica count) instead of one "+

@@ -11,13 +11,15 @@ import (
 )
 
 const (
-	// maxRequestSize limits what the proxy reads as a whole. A larger request passes like any other message.
+	// maxRequestSize is the largest request that the proxy intercepts. A larger one is forwarded like any other
+	// message.
 	maxRequestSize = 256 << 10
-	// maxUpdateSize replaces it for stream updates if the proxy raises replicas. A larger update closes the connection.
+	// maxUpdateSize is that limit for stream updates if the proxy raises replicas. A larger update closes the
+	// connection.
 	maxUpdateSize = 4 << 20
 )
 
-// request is a call of JetStream's API that declares a stream or a consumer.
+// request is a JetStream API request that declares a stream or a consumer.
 type request struct {
 	subject, reply string // reply is empty if no response can arrive
 	stream         string
@@ -28,12 +30,15 @@ type request struct {
 	payload        []byte // with headers, and the CRLF at its end
 }
 
-// parseRequest reads the control line of a message, after which payloadSize bytes follow. It leaves the payload to the caller.
-func parseRequest(line []byte, payloadSize int) (r request, ok bool) {
+// parseRequest parses a client's PUB or HPUB line, which payloadSize bytes follow. ok is true if it is a JetStream API
+// request to create or update a stream, or to create a consumer. The caller must read the payload.
+func parseRequest(line []byte, payloadSize int) (req request, ok bool) {
 	const prefix = "$JS.API."
 	if !bytes.Contains(line, []byte(prefix)) {
-		return r, false
+		return req, false
 	}
+
+	// The forms are "PUB subject [reply] size" and "HPUB subject [reply] header-size size".
 	fields := splitFields(line)
 	var subjects []string
 	switch count := len(fields); {
@@ -43,63 +48,66 @@ func parseRequest(line []byte, payloadSize int) (r request, ok bool) {
 		subjects = fields[1 : count-2]
 		size, err := strconv.Atoi(fields[count-2])
 		if err != nil || size < 0 || size > payloadSize-len("\r\n") {
-			return r, false
+			return req, false
 		}
-		r.headerSize = size
+		req.headerSize = size
 	default:
-		return r, false
+		return req, false
 	}
-	r.subject = subjects[0]
+
+	req.subject = subjects[0]
 	if len(subjects) > 1 {
-		r.reply = subjects[1]
+		req.reply = subjects[1]
 	}
-	r.lineStart = strings.Join(fields[:len(fields)-1], " ")
-	for _, call := range []string{"STREAM.CREATE.", "STREAM.UPDATE.", "CONSUMER.CREATE.", "CONSUMER.DURABLE.CREATE."} {
-		if names, found := strings.CutPrefix(r.subject, prefix+call); found {
-			r.stream, _, _ = strings.Cut(names, ".")
-			r.isForConsumer = strings.HasPrefix(call, "CONSUMER.")
-			r.isUpdate = call == "STREAM.UPDATE."
-			return r, true
+	req.lineStart = strings.Join(fields[:len(fields)-1], " ")
+
+	for _, endpoint := range []string{"STREAM.CREATE.", "STREAM.UPDATE.", "CONSUMER.CREATE.", "CONSUMER.DURABLE.CREATE."} {
+		if names, found := strings.CutPrefix(req.subject, prefix+endpoint); found {
+			req.stream, _, _ = strings.Cut(names, ".")
+			req.isForConsumer = strings.HasPrefix(endpoint, "CONSUMER.")
+			req.isUpdate = endpoint == "STREAM.UPDATE."
+			return req, true
 		}
 	}
-	return r, false
+	return req, false
 }
 
-// splitFields splits a control line as a node does, for which other white space is part of a subject.
+// splitFields splits a protocol line as nats-server does, which treats other kinds of white space as part of a subject.
 func splitFields(line []byte) []string {
 	return strings.FieldsFunc(string(line), func(c rune) bool { return c == ' ' || c == '\t' || c == '\r' || c == '\n' })
 }
 
 func (r request) body() []byte { return r.payload[r.headerSize : len(r.payload)-len("\r\n")] }
 
-// formatWith returns the whole operation, with this body.
+// formatWith returns the complete operation, with body in place of the request's own.
 func (r request) formatWith(body []byte) []byte {
 	return fmt.Appendf(nil, "%s %d\r\n%s%s\r\n", r.lineStart, r.headerSize+len(body), r.payload[:r.headerSize], body)
 }
 
-// object keeps the fields that it does not know, and numbers that do not fit a float.
-type object map[string]json.RawMessage
+// jsonObject is a JSON object that can be edited without losing unknown fields, or numbers that don't fit a float.
+type jsonObject map[string]json.RawMessage
 
 // parseObject returns nil for anything but a JSON object.
-func parseObject(data []byte) (o object) {
+func parseObject(data []byte) (o jsonObject) {
 	if json.Unmarshal(data, &o) != nil {
 		return nil
 	}
 	return o
 }
 
-func (o object) format() []byte {
+func (o jsonObject) format() []byte {
 	var data bytes.Buffer
 	encoder := json.NewEncoder(&data)
 	encoder.SetEscapeHTML(false) // each > of a subject would take six bytes
-	_ = encoder.Encode(o)        // it was parsed from JSON
+	_ = encoder.Encode(o)        // can't fail: it was parsed from JSON
 	return bytes.TrimSpace(data.Bytes())
 }
 
-// raiseReplicas asks for three replicas in the configuration of a stream that has one. It returns nil for any other.
+// raiseReplicas returns the stream configuration in body with RaisedReplicas replicas instead of one. It returns nil if
+// body isn't the configuration of a single-replica stream that can be raised.
 func raiseReplicas(body []byte) []byte {
 	config := parseObject(body)
-	if config == nil || string(config["persist_mode"]) == `"async"` { // that mode excludes replicas
+	if config == nil || string(config["persist_mode"]) == `"async"` { // that mode requires a single replica
 		return nil
 	}
 	switch string(config["num_replicas"]) {
@@ -110,14 +118,15 @@ func raiseReplicas(body []byte) []byte {
 	return nil
 }
 
-// inheritReplicas lets a consumer with one replica have those of its stream. It returns nil for any other.
+// inheritReplicas returns the consumer request in body without its num_replicas of 1, so that the consumer gets its
+// stream's replica count. It returns nil if body doesn't ask for one replica.
 func inheritReplicas(body []byte) []byte {
-	call := parseObject(body)
-	config := parseObject(call["config"])
+	createRequest := parseObject(body)
+	config := parseObject(createRequest["config"])
 	if string(config["num_replicas"]) != "1" {
 		return nil
 	}
 	delete(config, "num_replicas")
-	call["config"] = config.format()
-	return call.format()
+	createRequest["config"] = config.format()
+	return createRequest.format()
 }

@@ -102,7 +102,7 @@ func (s *scene) serveLink(name string, p *peer) {
 	p.read(func(line string) (isHandled bool) {
 		switch f := s.currentFaults(); {
 		case line != "PING":
-			return strings.HasPrefix(line, "CONNECT") || line+"\r\n" == noOperation
+			return strings.HasPrefix(line, "CONNECT") || line+"\r\n" == noOpLine
 		case strings.Contains(f.withoutPong, name):
 		case p.isBlackholed.Load():
 		case isAdmitted:

@@ -13,126 +13,144 @@ import (
 )
 
 const (
-	// closeTimeout is how long a node has to read the rest after its program has left.
+	// closeTimeout is how long a node has to read the remaining data after the client has left.
 	closeTimeout = 10 * time.Second
-	// quietInterval is the silence after which a stopping proxy has all that a program has sent.
+	// quietInterval is the silence after which a stopping proxy assumes that it has everything that a client has sent.
 	quietInterval = 250 * time.Millisecond
-	// maxStopWait is how long in all a stopping proxy waits for more. Its successor should listen when libraries try again, after 2 s.
+	// maxStopWait is the total time for which a stopping proxy waits for more data. Its successor should be listening
+	// when client libraries try again, after 2 s.
 	maxStopWait = time.Second
 )
 
-// session is the connection of one program, and its link to a node.
+// session is one client's connection to the proxy, and the corresponding link to a node.
 type session struct {
 	proxy    *Proxy
 	socket   net.Conn
-	stopping context.Context // ends when the proxy begins to stop
+	stopping context.Context // canceled when the proxy begins to stop
 
-	program   net.Conn // socket, or TLS on it
-	in        *source
-	options   programOptions
-	firstLine []byte
-	stopWait  time.Duration
+	clientConn      net.Conn // socket, or TLS on top of it
+	in              *source
+	options         clientOptions
+	firstLine       []byte
+	waitedSinceStop time.Duration
 
-	toNode, toProgram *sink
-	link              *link // changes under the lock of toNode
-	filter            nodeFilter
-	raiser            *raiser // nil unless the proxy raises replicas
-	delayedBytes      atomic.Int64
-	hasSubscribed     atomic.Bool // at any time
-	hasLeft           atomic.Bool // the program's side has ended
+	toNode, toClient *sink
+	link             *link // changes under the lock of toNode
+	filter           nodeFilter
+	raiser           *replicaRaiser // nil unless the proxy raises replicas
+	delayedBytes     atomic.Int64
+	hasSubscribed    atomic.Bool // the client has ever subscribed
+	hasClientLeft    atomic.Bool
 }
 
-func (s *session) readProgram(data []byte) (int, error) {
+// readClient reads from the client. Once the proxy is stopping, it fails when the client falls silent, or after a total
+// wait of maxStopWait.
+func (s *session) readClient(data []byte) (int, error) {
 	if s.stopping.Err() == nil {
-		return s.program.Read(data)
+		return s.clientConn.Read(data)
 	}
-	if s.stopWait >= maxStopWait {
+
+	if s.waitedSinceStop >= maxStopWait {
 		return 0, os.ErrDeadlineExceeded
 	}
 	began := time.Now()
-	s.endWhenQuiet()
-	n, err := s.program.Read(data)
-	s.stopWait += time.Since(began)
+	s.setQuietDeadline()
+	n, err := s.clientConn.Read(data)
+	s.waitedSinceStop += time.Since(began)
 	return n, err
 }
 
-func (s *session) endWhenQuiet() { _ = s.socket.SetReadDeadline(time.Now().Add(quietInterval)) }
+func (s *session) setQuietDeadline() { _ = s.socket.SetReadDeadline(time.Now().Add(quietInterval)) }
 
-// announceStop ends the direction to the program. Its library then keeps further messages for the next connection.
+// announceStop closes the direction to the client, so that its library buffers further messages for the next
+// connection.
 func (s *session) announceStop() {
 	if socket, ok := s.socket.(*net.TCPConn); ok {
 		_ = socket.CloseWrite()
 	}
-	s.endWhenQuiet()
+	s.setQuietDeadline()
 }
 
-// run relays both directions until the last link has ended, or ctx.
+// run relays traffic between the client and node in both directions, until the session ends or ctx is canceled.
 func (s *session) run(ctx context.Context, node *nodeConn) {
 	ctx, abort := context.WithCancel(ctx)
 	defer abort()
-	context.AfterFunc(ctx, s.closeProgram)
+	context.AfterFunc(ctx, s.closeClient)
+
 	s.link = &link{nodeConn: node}
 	s.toNode = &sink{conn: node, buffers: s.proxy.buffers}
-	s.toProgram = &sink{conn: ignoringErrors{s.program}, buffers: s.proxy.buffers}
+	s.toClient = &sink{conn: ignoringErrors{s.clientConn}, buffers: s.proxy.buffers}
 	s.filter = nodeFilter{
-		info:      s.infoWith(node.facts),
+		info:      s.buildInfo(node.facts),
 		wantsInfo: s.options.Protocol > 0,
 		onError:   func(e serverError) { s.proxy.log.warn(nodeErrors, "node %s reports: %.300s", s.link.address, e) },
 	}
 	if s.proxy.options.RaisesReplicas {
-		s.raiser = newRaiser(s.proxy.log)
+		s.raiser = newReplicaRaiser(s.proxy.log)
 	}
+
+	// Relay from the node to the client. If the link to the node breaks, replace it where that is safe.
 	go func() {
 		defer abort()
 		s.relayLink(ctx, s.link)
 		for s.replaceLink(ctx) {
-			s.toProgram.insert(s.filter.formatInfo)
+			s.toClient.inject(s.filter.formatInfo)
 			s.relayLink(ctx, s.link)
 		}
 	}()
+
+	// Relay from the client to the node.
 	err := relay(s.toNode, s.in, s.firstLine, s.filterFromClient)
 	if errors.As(err, new(protocolError)) {
-		s.reportProgram(err)
+		s.reportClientError(err)
 	}
-	// The node reads the rest, and then closes its side. To close ours first could reset the connection, and lose that rest.
+	// Close only the sending direction, and wait for the node to read the remaining data and close its side. Closing
+	// the whole connection first could reset it, and lose that data.
 	defer time.AfterFunc(closeTimeout, abort).Stop()
 	s.toNode.mu.Lock()
-	s.hasLeft.Store(!errors.Is(err, errWrite))
+	s.hasClientLeft.Store(!errors.Is(err, errWrite))
 	_ = s.link.tlsConn.CloseWrite()
 	s.toNode.mu.Unlock()
 	<-ctx.Done()
 }
 
-// relayLink passes on what a node sends, and closes the link at its end.
+// relayLink forwards what the node sends on l to the client, until the connection ends, and then closes l.
 func (s *session) relayLink(ctx context.Context, l *link) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer l.close()
 	context.AfterFunc(ctx, l.close)
 	go s.watch(ctx, l)
+
 	reader := linkReader{session: s, link: l}
-	err := relay(s.toProgram, l.in, nil, reader.filterLine)
+	err := relay(s.toClient, l.in, nil, reader.filterLine)
+
+	// If the node dropped the connection without warning, it may have crashed. Record that for all sessions.
 	wasAnnounced := s.filter.info.IsLameDuck || reader.lastLineWasErr
-	wasEndedHere := s.hasLeft.Load() || errors.Is(err, net.ErrClosed)
+	wasClosedLocally := s.hasClientLeft.Load() || errors.Is(err, net.ErrClosed)
 	switch {
 	case errors.As(err, new(protocolError)):
 		s.proxy.log.warn(nodeErrors, "closed a connection to node %s: %v", l.address, err)
-	case !wasAnnounced && !wasEndedHere:
+	case !wasAnnounced && !wasClosedLocally:
 		s.proxy.lastLinkBreak.Store(new(time.Now()))
 	}
 }
 
-// mayKeepSocket decides whether a program's connection outlasts its link. One that rests without reading would notice the end only by
-// losing its next message. A client certificate is checked only at the beginning, so a kick must end such a connection.
+// mayKeepSocket reports whether the client can stay connected while its link to a node is replaced. That helps an idle
+// publisher, which doesn't read, and so would notice a disconnect only by losing its next message.
 func (s *session) mayKeepSocket() bool {
-	hasLostNothing := !s.hasSubscribed.Load() && s.link.isConfirmed()
-	isEnding := s.hasLeft.Load() || s.stopping.Err() != nil
-	return hasLostNothing && !isEnding && !s.proxy.listener.checksClients()
+	cannotHaveLostMessages := !s.hasSubscribed.Load() && s.link.isConfirmed()
+	isEnding := s.hasClientLeft.Load() || s.stopping.Err() != nil
+
+	// A client certificate is checked only when the client connects, so a kick must end such a connection.
+	return cannotHaveLostMessages && !isEnding && !s.proxy.listener.checksClients()
 }
 
-// replaceLink logs in again after the end of a link, and reports whether the session goes on. The program's operations wait meanwhile.
+// replaceLink logs in again after the link to a node has ended, and reports whether the session can continue. The
+// client's operations wait meanwhile.
 func (s *session) replaceLink(ctx context.Context) bool {
-	if !s.mayKeepSocket() { // a program in the middle of a message has the lock
+	// Check before locking too, because the lock is held for as long as the client is in the middle of a message.
+	if !s.mayKeepSocket() {
 		return false
 	}
 	s.toNode.mu.Lock()
@@ -140,6 +158,7 @@ func (s *session) replaceLink(ctx context.Context) bool {
 	if !s.mayKeepSocket() {
 		return false
 	}
+
 	node, err := s.proxy.logIn(ctx, s.options)
 	if err != nil {
 		return false
@@ -148,15 +167,16 @@ func (s *session) replaceLink(ctx context.Context) bool {
 		node.close()
 		return false
 	}
+
 	s.link = &link{nodeConn: node}
 	s.toNode.conn = node
 	s.filter.info.serverFacts = node.facts
 	return true
 }
 
-// insertOn sends operations of the proxy on a link, unless that has been replaced.
-func (s *session) insertOn(l *link, operations func() []byte) {
-	s.toNode.insert(func() []byte {
+// sendOnLink sends the proxy's own operations to the node on l, unless that link has been replaced.
+func (s *session) sendOnLink(l *link, operations func() []byte) {
+	s.toNode.inject(func() []byte {
 		if s.link != l {
 			return nil
 		}
@@ -164,7 +184,8 @@ func (s *session) insertOn(l *link, operations func() []byte) {
 	})
 }
 
-// ignoringErrors writes to a program that may have left. The session goes on until all that the program has sent is read.
+// ignoringErrors writes to a client that may have left. The session continues until everything that the client sent has
+// been read.
 type ignoringErrors struct{ io.Writer }
 
 func (i ignoringErrors) Write(data []byte) (int, error) {
@@ -172,8 +193,8 @@ func (i ignoringErrors) Write(data []byte) (int, error) {
 	return len(data), nil
 }
 
-func (s *session) reportProgram(err error) {
+func (s *session) reportClientError(err error) {
 	s.proxy.log.warn(programErrors, "closed a connection from %s: %v", addressOf(s.socket.RemoteAddr()).Addr(), err)
 }
 
-func (s *session) closeProgram() { _ = s.socket.Close() }
+func (s *session) closeClient() { _ = s.socket.Close() }

@@ -16,47 +16,57 @@ import (
 // retryInterval is the pause before a login is repeated.
 const retryInterval = 100 * time.Millisecond
 
-// open greets the program and logs in for it. If that fails, it logs why and returns nil.
+// open sends the client its initial INFO, reads its first line, and logs in to a node on its behalf. It returns the
+// logged-in connection. If anything fails, it logs why and returns nil.
 func (s *session) open(ctx context.Context) *nodeConn {
-	if !s.passGate(ctx) {
+	if !s.waitForGate(ctx) {
 		return nil
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, loginTimeout)
 	defer cancel()
-	defer context.AfterFunc(ctx, s.closeProgram)()
-	c, node, err := s.proxy.connectToNode(ctx)
+	defer context.AfterFunc(ctx, s.closeClient)()
+
+	// Connect to a node first, because the client's INFO is based on the node's.
+	cred, node, err := s.proxy.connectToNode(ctx)
 	if err != nil {
 		s.proxy.log.reportLogin(nil, err)
 		return nil
 	}
+
 	if err := s.greet(node.greeting.serverFacts); err != nil {
 		node.close()
 		switch {
 		case errors.Is(ctx.Err(), context.DeadlineExceeded):
-			s.reportProgram(fmt.Errorf("the client sent no NATS operation within %s", loginTimeout))
-		case !isClosed(err): // a check of the port is no fault
-			s.reportProgram(err)
+			s.reportClientError(fmt.Errorf("the client sent no NATS operation within %s", loginTimeout))
+		case !isClosed(err): // a port check that just connects and closes isn't worth a warning
+			s.reportClientError(err)
 		}
 		return nil
 	}
+
+	// A client that hasn't sent a PING isn't waiting for the login, and may already be publishing. The gate limits
+	// those.
 	if !s.hasPinged() {
 		s.proxy.gate.unawaitedLogins.Add(1)
 		defer s.proxy.gate.unawaitedLogins.Add(-1)
 	}
-	node, err = s.proxy.logInAt(ctx, node, c, s.options)
+	node, err = s.proxy.logInAt(ctx, node, cred, s.options)
 	if errors.Is(err, errLoginClosed) && !s.awaitsLogin() {
 		return s.retryLogin(ctx)
 	}
 	return node
 }
 
-func (s *session) passGate(ctx context.Context) bool {
+// waitForGate waits until the login gate lets a new client proceed, and reports whether it did.
+func (s *session) waitForGate(ctx context.Context) bool {
 	ctx, cancel := context.WithTimeout(ctx, loginTimeout)
 	defer cancel()
 	return s.proxy.gate.waitUntilOpen(ctx, func() error { return s.proxy.tryLogin(s.stopping) })
 }
 
-// hasPinged reports whether the program begins with a PING, as far as it has been read. Most libraries then wait for the PONG.
+// hasPinged reports whether the client's first operation, apart from CONNECT, is a PING, judging by the data read so
+// far. Most libraries then wait for the PONG.
 func (s *session) hasPinged() bool {
 	line := s.firstLine
 	if isConnect(line) {
@@ -65,18 +75,21 @@ func (s *session) hasPinged() bool {
 	return natswire.HasVerb(line, "PING")
 }
 
-// awaitsLogin is like hasPinged, but also sees a PING that has come after the CONNECT.
+// awaitsLogin reports whether the client is waiting for the result of the login, which it shows with a PING. Unlike
+// hasPinged, it waits briefly for a PING that was sent separately from the CONNECT.
 func (s *session) awaitsLogin() bool {
-	s.endWhenQuiet()
+	s.setQuietDeadline()
 	_, _ = s.in.Peek(len("PING\n"))
 	_ = s.socket.SetReadDeadline(time.Time{})
 	return s.hasPinged()
 }
 
-// retryLogin is for a program that may have published already, and would not try again itself.
+// retryLogin repeats the login for as long as the nodes close the connection, until ctx is canceled. It is for a client
+// that may have published already, and wouldn't try again by itself. It returns nil on failure.
 func (s *session) retryLogin(ctx context.Context) *nodeConn {
 	s.proxy.gate.retryingLogins.Add(1)
 	defer s.proxy.gate.retryingLogins.Add(-1)
+
 	for sleep(ctx, retryInterval) {
 		if node, err := s.proxy.logIn(ctx, s.options); !errors.Is(err, errLoginClosed) {
 			return node
@@ -85,19 +98,22 @@ func (s *session) retryLogin(ctx context.Context) *nodeConn {
 	return nil
 }
 
-// greet sends the first INFO, checks the program's certificate, and reads its first line.
+// greet sends the client its initial INFO, starts TLS if the listener has it, and reads the client's first line and
+// options.
 func (s *session) greet(facts serverFacts) error {
 	config, err := s.proxy.listener.loadTLS()
 	if err != nil {
 		return err
 	}
-	s.program = s.socket
-	// A program may have written its messages and left, so a failed write must not keep them from being read.
-	_, _ = s.socket.Write(formatLine("INFO", s.infoWith(facts)))
+
+	s.clientConn = s.socket
+	// A client may have written its messages and left, so a failed write must not keep them from being read.
+	_, _ = s.socket.Write(formatLine("INFO", s.buildInfo(facts)))
 	if config != nil {
-		s.program = tls.Server(s.socket, config) // the first read makes the handshake
+		s.clientConn = tls.Server(s.socket, config) // the first read does the handshake, and checks the client's certificate
 	}
-	s.in = newSource(readerFunc(s.readProgram))
+
+	s.in = newSource(readerFunc(s.readClient))
 	line, err := readLine(s.in.Reader)
 	if err != nil {
 		return err
@@ -107,7 +123,8 @@ func (s *session) greet(facts serverFacts) error {
 	return err
 }
 
-func (s *session) infoWith(facts serverFacts) serverInfo {
+// buildInfo returns the INFO for this client: the node's facts, with the proxy's own address and TLS settings.
+func (s *session) buildInfo(facts serverFacts) serverInfo {
 	local := addressOf(s.socket.LocalAddr())
 	return serverInfo{
 		serverFacts: facts,
@@ -122,6 +139,6 @@ func (s *session) infoWith(facts serverFacts) serverInfo {
 }
 
 func addressOf(address net.Addr) netip.AddrPort {
-	parsed, _ := netip.ParseAddrPort(address.String()) // all sockets are of TCP
+	parsed, _ := netip.ParseAddrPort(address.String()) // can't fail: all sockets are TCP
 	return parsed
 }

@@ -80,8 +80,8 @@ func TestNoPingCompletesACutMessage(t *testing.T) {
 	var sent strings.Builder
 	out := &sink{conn: &sent, buffers: newBufferPool()}
 	const cut = "PUB a 6\r\nhi"
-	_ = relay(out, newSource(strings.NewReader(cut)), nil, filterProgramLine)
-	if out.insert(fixed(pingLine)); sent.String() != cut {
+	_ = relay(out, newSource(strings.NewReader(cut)), nil, filterClientLine)
+	if out.inject(staticOps(pingLine)); sent.String() != cut {
 		t.Errorf("the node gets %q", sent.String())
 	}
 }

@@ -10,30 +10,32 @@ import (
 const (
 	// watchInterval is how often the proxy measures the silence of both sides, and decides whether to ping the node.
 	watchInterval = time.Second
-	// suspectSilence is when the proxy begins to check whether a node is frozen.
+	// suspectSilence is how long a node can be silent before the proxy checks whether it is frozen.
 	suspectSilence = 3 * time.Second
-	// maxNodeSilence ends a link whose node is not found frozen, as when a firewall has forgotten the connection.
+	// maxNodeSilence ends a silent link even if its node isn't frozen, as when a firewall has forgotten the connection.
 	maxNodeSilence = 2 * time.Minute
 
-	// programPingInterval and DefaultPingMax are the nodes' ping_interval and ping_max. A node takes the proxy's pings for the
-	// program's, so the proxy has to apply these itself.
-	programPingInterval = 20 * time.Second
-	DefaultPingMax      = 2
+	// clientPingInterval and DefaultPingMax are the nodes' ping_interval and ping_max. A node takes the proxy's pings
+	// for the client's, so the proxy has to apply these itself.
+	clientPingInterval = 20 * time.Second
+	DefaultPingMax     = 2
 )
 
-// silenceMeter measures how long one read of a source has waited. So the time in which the proxy waits for the other side does not
-// count. It adds up intervals, so neither does a pause of the proxy's machine.
+// silenceMeter measures how long a single read from a source has been waiting. Time that the proxy spends waiting for
+// the other side therefore doesn't count. The meter adds up ticks, so a pause of the proxy's host doesn't count either.
 type silenceMeter struct {
-	source  *source
-	steps   uint64
-	silence time.Duration
+	source    *source
+	lastSteps uint64
+	silence   time.Duration
 }
 
-// measure must be called once in each watchInterval.
+// measure updates m.silence, and reports whether there has been any read activity since the last call. It must be
+// called once in each watchInterval.
 func (m *silenceMeter) measure() (hasRead bool) {
-	steps := m.source.steps.Load()
-	hasRead = steps != m.steps
-	m.steps = steps
+	steps := m.source.readSteps.Load()
+	hasRead = steps != m.lastSteps
+	m.lastSteps = steps
+
 	if isWaiting := steps%2 == 1; isWaiting && !hasRead {
 		m.silence += watchInterval
 	} else {
@@ -42,10 +44,11 @@ func (m *silenceMeter) measure() (hasRead bool) {
 	return hasRead
 }
 
-// task is work that may block, of which at most one runs.
-type task struct{ isRunning atomic.Bool }
+// singleTask runs work that may block in the background, one call at a time.
+type singleTask struct{ isRunning atomic.Bool }
 
-func (t *task) start(work func()) {
+// start runs work in a goroutine, unless the previous work is still running.
+func (t *singleTask) start(work func()) {
 	if t.isRunning.CompareAndSwap(false, true) {
 		go func() {
 			defer t.isRunning.Store(false)
@@ -54,12 +57,14 @@ func (t *task) start(work func()) {
 	}
 }
 
-// watch pings both sides until ctx ends, and closes one that is gone.
+// watch monitors the node on l and the client until ctx is canceled. It pings each when needed, and closes a connection
+// whose peer has stopped responding.
 func (s *session) watch(ctx context.Context, l *link) {
-	node := silenceMeter{source: l.in}
-	program := silenceMeter{source: s.in}
-	pings := nodePinger{session: s, link: l, pingedAt: time.Now()}
-	var checkNode, pingProgram task
+	nodeMeter := silenceMeter{source: l.in}
+	clientMeter := silenceMeter{source: s.in}
+	pinger := nodePinger{session: s, link: l, pingedAt: time.Now()}
+	var frozenCheck, clientPing singleTask
+
 	ticker := time.NewTicker(watchInterval)
 	defer ticker.Stop()
 	for {
@@ -68,40 +73,42 @@ func (s *session) watch(ctx context.Context, l *link) {
 			return
 		case <-ticker.C:
 		}
-		switch hasRead := node.measure(); {
+
+		switch hasRead := nodeMeter.measure(); {
 		case hasRead:
 			s.proxy.nodes.markHeard(l.facts.Name)
-		case node.silence >= maxNodeSilence:
-			s.leave(l, "the connection has been silent for two minutes")
-		case node.silence >= suspectSilence && !s.proxy.nodes.wasHeardRecently(l.facts.Name):
-			checkNode.start(func() { s.leaveIfFrozen(ctx, l) })
+		case nodeMeter.silence >= maxNodeSilence:
+			s.closeLink(l, "the connection has been silent for two minutes")
+		case nodeMeter.silence >= suspectSilence && !s.proxy.nodes.wasHeardRecently(l.facts.Name):
+			frozenCheck.start(func() { s.closeLinkIfFrozen(ctx, l) })
 		}
-		pings.pingIfDue()
+		pinger.pingIfDue()
 
-		// A publisher takes no share of a queue group, and may read nothing while it rests.
+		// Only subscribers need watching. A publisher takes no messages from a queue group, and may read nothing while
+		// it is idle.
 		if !s.hasSubscribed.Load() {
 			continue
 		}
-		program.measure()
-		switch intervals := int(program.silence / programPingInterval); {
-		case intervals > s.proxy.options.PingMax:
-			s.reportProgram(fmt.Errorf("the subscriber hasn't answered a ping for %s, so the proxy is disconnecting it. To wait longer, "+
-				"raise --ping-max", program.silence))
-			s.closeProgram()
-		case intervals > 0 && program.silence%programPingInterval == 0:
-			pingProgram.start(func() { s.toProgram.insert(fixed(pingLine)) })
+		clientMeter.measure()
+		switch silentIntervals := int(clientMeter.silence / clientPingInterval); {
+		case silentIntervals > s.proxy.options.PingMax:
+			s.reportClientError(fmt.Errorf("the subscriber hasn't answered a ping for %s, so the proxy is disconnecting it. To wait longer, "+
+				"raise --ping-max", clientMeter.silence))
+			s.closeClient()
+		case silentIntervals > 0 && clientMeter.silence%clientPingInterval == 0:
+			clientPing.start(func() { s.toClient.inject(staticOps(pingLine)) })
 		}
 	}
 }
 
-func (s *session) leaveIfFrozen(ctx context.Context, l *link) {
-	steps := l.in.steps.Load()
-	if s.proxy.nodes.isFrozen(ctx, l.nodeConn, s.proxy.login) && l.in.steps.Load() == steps {
-		s.leave(l, "this node does not respond, but another node does")
+func (s *session) closeLinkIfFrozen(ctx context.Context, l *link) {
+	steps := l.in.readSteps.Load()
+	if s.proxy.nodes.isFrozen(ctx, l.nodeConn, s.proxy.login) && l.in.readSteps.Load() == steps {
+		s.closeLink(l, "this node does not respond, but another node does")
 	}
 }
 
-func (s *session) leave(l *link, why string) {
-	s.proxy.log.warn(nodeErrors, "disconnected from node %s: %s", l.address, why)
+func (s *session) closeLink(l *link, reason string) {
+	s.proxy.log.warn(nodeErrors, "disconnected from node %s: %s", l.address, reason)
 	l.close()
 }

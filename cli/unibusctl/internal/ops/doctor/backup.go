@@ -13,7 +13,8 @@ import (
 	"unibus.internal/internal/backups"
 )
 
-// checkBackups checks full and state backups. Only the nodes know what is declared, and they tell only an admin or auditor.
+// checkBackups checks the full backups and the state backups (continuous backups of access changes). It uses the nodes'
+// report of the scheduled backups if there is one, which only an admin or auditor can get.
 func (c *checker) checkBackups(ctx context.Context, live *admin.Live) {
 	var status *bus.BackupStatus
 	if c.Backups != nil {
@@ -22,8 +23,9 @@ func (c *checker) checkBackups(ctx context.Context, live *admin.Live) {
 	if status != nil {
 		c.checkFullBackups(*status)
 	}
+
 	switch {
-	case status == nil || !status.HasCommand:
+	case status == nil || !status.HasCommand: // the nodes don't report running the state backups, so check the backup cursor
 		c.checkStateBackups(ctx, live)
 	case backups.HasProblem(*status, backups.StateLate):
 		c.addCheck(term.Warning, "cluster", "backup.state", "unibusctl backup now", "a change is not copied after five minutes")
@@ -32,32 +34,36 @@ func (c *checker) checkBackups(ctx context.Context, live *admin.Live) {
 	}
 }
 
-func (c *checker) checkFullBackups(s bus.BackupStatus) {
-	i := slices.IndexFunc(s.Problems, func(p bus.BackupProblem) bool { return p.Kind != backups.StateLate })
+// checkFullBackups records the first problem with the full backups, or else the age of the newest one if they are
+// scheduled.
+func (c *checker) checkFullBackups(status bus.BackupStatus) {
+	i := slices.IndexFunc(status.Problems, func(p bus.BackupProblem) bool { return p.Kind != backups.StateLate })
 	switch {
 	case i >= 0:
-		c.addCheck(term.Warning, "cluster", "backup.full", s.Problems[i].Next, "%s", s.Problems[i].What)
-	case s.MaxAgeSeconds > 0 && s.Newest != nil:
-		c.addCheck(term.OK, "cluster", "backup.full", "", "the newest is %s old", term.FormatDuration(c.Now().Sub(s.Newest.CreatedAt)))
+		c.addCheck(term.Warning, "cluster", "backup.full", status.Problems[i].Next, "%s", status.Problems[i].What)
+	case status.MaxAgeSeconds > 0 && status.Newest != nil:
+		c.addCheck(term.OK, "cluster", "backup.full", "", "the newest is %s old", term.FormatDuration(c.Now().Sub(status.Newest.CreatedAt)))
 	}
 }
 
-// checkStateBackups checks that changes reach the off-site backup. A cluster without state backups
+// checkStateBackups checks that access changes reach the off-site state backup in time. A cluster without state backups
 // is not broken, so it only gets a recommendation, which does not affect the exit code.
 func (c *checker) checkStateBackups(ctx context.Context, live *admin.Live) {
-	if live.View.Level() < stream.Level8 { // below level 8, each node keeps its backup cursor locally
+	if live.View.Level() < stream.Level8 { // below storage format level 8, each node keeps its backup cursor locally
 		return
 	}
-	const next = "journalctl -u unibus-backup-state.service, on each node"
+
+	const hint = "journalctl -u unibus-backup-state.service, on each node"
 	cursor, err := rescue.LoadStateCursor(ctx, live.Conn)
 	var writes rescue.Writes
 	if err == nil && cursor.Enabled() {
 		writes, err = cursor.WritesAfter(ctx, live.Conn)
 	}
+
 	switch oldest := cursor.OldestChange(writes, live.View.State()); {
 	case err != nil:
 		c.addError(term.Unknown, "cluster", "backup.state", "unibusctl cluster status", err)
-	case !cursor.Enabled() && c.Inventory != nil && c.Inventory.Backup.LeavesSite(): // only the nodes can judge those
+	case !cursor.Enabled() && c.Inventory != nil && c.Inventory.Backup.LeavesSite(): // only the nodes can check scheduled off-site backups
 	case !cursor.Enabled():
 		c.addRecommendation("set up state backups, or a lost site undoes every access change since the last backup that was copied away: unibusctl help backups")
 	case oldest.IsZero():
@@ -68,7 +74,7 @@ func (c *checker) checkStateBackups(ctx context.Context, live *admin.Live) {
 		if age > backups.MaxStateLag {
 			severity = term.Warning
 		}
-		c.addText(severity, "cluster", "backup.state", next, term.Reworded(
+		c.addText(severity, "cluster", "backup.state", hint, term.Reworded(
 			"the oldest change that is not backed up is %s old",
 			"the oldest change that is not copied is %s old", age.Round(time.Second)))
 	}

@@ -26,9 +26,10 @@ import (
 )
 
 const (
-	// Timeout is the time limit for all checks. It allows for a first run from far away, which creates the probe users.
+	// Timeout is the time limit for all checks. It allows for a first run over a slow link, which creates the test
+	// users.
 	Timeout        = 40 * time.Second
-	requestTimeout = 3 * time.Second // limit for one request from nearby
+	requestTimeout = 3 * time.Second // limit for one request on a fast network
 )
 
 // Check is the result of one health check. Guarantee describes what an OK status proves; any other status means that the
@@ -41,11 +42,11 @@ type Check struct {
 	Guarantee string        `json:"proves"`
 	Hint      string        `json:"next"` // a command that helps; empty if the check is OK
 	TimedOut  bool          `json:"timed_out,omitempty"`
-	IsSilent  bool          `json:"-"` // the node's NATS server or API has not answered
+	IsSilent  bool          `json:"-"` // the node's NATS server or API didn't respond
 	Reworded  string        `json:"-"` // if set, a terminal shows it in place of Detail
 }
 
-// DetailText returns the detail in both wordings.
+// DetailText returns the detail in both wordings: the released one that scripts may match, and the one for terminals.
 func (c Check) DetailText() term.Text { return term.Text{Released: c.Detail, Reworded: c.Reworded} }
 
 // guaranteesByCheck maps each kind of check to the guarantee that it verifies. Every check needs an entry here.
@@ -98,8 +99,9 @@ type Options struct {
 	Live      OpenLiveFunc
 	Now       func() time.Time
 
-	Access remote.Access // for route ports that this machine does not reach
-	// MaySkipRoutes skips a route port that is out of reach without ssh. It is for a caller who has not asked for these checks.
+	Access remote.Access // ssh access, for route ports that this host can't reach directly
+	// MaySkipRoutes skips a route port that can't be reached without ssh, instead of failing its checks. It is for
+	// callers whose user didn't ask for these checks.
 	MaySkipRoutes bool
 	ChecksPorts   bool // also try the ports between the nodes and check connection pacing, which needs ssh
 
@@ -114,7 +116,7 @@ type Report struct {
 	Checks  []Check  // sorted by node and name
 	Nodes   int      // number of examined nodes
 	Skipped []string // checks that were skipped, each with the option that it needs
-	// MissingFlags has, for an entry of Skipped, the flag with which the check would run, if there is one.
+	// MissingFlags maps each entry of Skipped to the flag that would let the check run, or to "".
 	MissingFlags map[string]string
 
 	Recommended []string // what a healthy cluster should also have; it does not affect Worst
@@ -141,11 +143,12 @@ func (r Report) Failed() (bad []string) {
 	return bad
 }
 
-// Run checks every node and the cluster. Checks that are still pending when ctx ends are unknown.
+// Run checks every node and the cluster. Checks that are still pending when ctx is canceled are reported as unknown.
 func Run(ctx context.Context, o Options) Report {
 	c := &checker{Options: o, skipped: map[string]string{}, isOutOfTime: func() bool { return nodes.HasEnded(ctx) }}
 	c.listNodes()
 	c.runChecks(ctx)
+
 	slices.SortStableFunc(c.checks, func(x, y Check) int {
 		return cmp.Or(cmp.Compare(x.Node, y.Node), cmp.Compare(x.Name, y.Name))
 	})
@@ -177,24 +180,25 @@ type checker struct {
 type targetNode struct {
 	name, natsURL, apiURL string
 	inventoryEntry        *inventory.Node // its entry in the inventory; nil without an inventory
-	info                  sys.Info        // zero until the server has answered
+	info                  sys.Info        // zero until the server has responded
 	offersWebSocket       chan bool       // gets one value, from checkAPI
 }
 
-func (c *checker) addCheck(s term.Severity, node, check, next, format string, args ...any) {
-	c.addText(s, node, check, next, term.Textf(format, args...))
+func (c *checker) addCheck(severity term.Severity, node, check, hint, format string, args ...any) {
+	c.addText(severity, node, check, hint, term.Textf(format, args...))
 }
 
-// addText is addCheck for a detail that may have two wordings.
-func (c *checker) addText(s term.Severity, node, check, next string, detail term.Text) {
-	if s == term.OK {
-		next = ""
+// addText records the result of a check whose detail may have two wordings. hint is dropped if the check is OK.
+func (c *checker) addText(severity term.Severity, node, check, hint string, detail term.Text) {
+	if severity == term.OK {
+		hint = ""
 	}
-	c.add(Check{Status: s, Node: node, Name: check, Detail: detail.Released, Reworded: detail.Reworded, Hint: next})
+	c.add(Check{Status: severity, Node: node, Name: check, Detail: detail.Released, Reworded: detail.Reworded, Hint: hint})
 }
 
+// add records a check, after filling in its guarantee and reducing its detail to one line.
 func (c *checker) add(check Check) {
-	kind, _, _ := strings.Cut(check.Name, " ") // "bucket KV_UNIBUS_users"
+	kind, _, _ := strings.Cut(check.Name, " ") // a name can have an argument, as in "bucket KV_UNIBUS_users"
 	check.Guarantee = guaranteesByCheck()[kind]
 	check.Detail = term.OneLine(check.Detail)
 	check.Reworded = term.OneLine(check.Reworded)
@@ -203,17 +207,17 @@ func (c *checker) add(check Check) {
 	c.checks = append(c.checks, check)
 }
 
-// addPassOrFail records a check as OK, with the detail ok, if why is empty. Otherwise it records it as Critical, with the
-// detail why and the hint next.
-func (c *checker) addPassOrFail(node, check, next, ok, why string) {
-	if why != "" {
-		c.addCheck(term.Critical, node, check, next, "%s", why)
+// addPassOrFail records a check as OK, with okDetail, if problem is empty. Otherwise, it records it as Critical, with
+// problem and hint.
+func (c *checker) addPassOrFail(node, check, hint, okDetail, problem string) {
+	if problem != "" {
+		c.addCheck(term.Critical, node, check, hint, "%s", problem)
 		return
 	}
-	c.addCheck(term.OK, node, check, "", "%s", ok)
+	c.addCheck(term.OK, node, check, "", "%s", okDetail)
 }
 
-// addMissingFlag records a check that would run with one more flag.
+// addMissingFlag records a check that was skipped, but would run with one more flag.
 func (c *checker) addMissingFlag(what, flag string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -235,6 +239,7 @@ func (c *checker) listNodes() {
 		}
 		return
 	}
+
 	c.addMissingFlag("route ports, admin listeners and monitors", "--inventory")
 	for i, u := range c.Reach.NATS {
 		n := &targetNode{name: strings.TrimPrefix(u, "tls://"), natsURL: u}
@@ -245,23 +250,27 @@ func (c *checker) listNodes() {
 	}
 }
 
-// runChecks runs all checks, each as soon as it has what it needs: the names of the servers, the control-plane state, or the
-// probe users (test users owned by doctor).
+// runChecks runs all checks concurrently, each as soon as it has what it needs: the names of the servers, the
+// control-plane state (the records of users and rooms), or the probe users (test users owned by doctor).
 func (c *checker) runChecks(ctx context.Context) {
 	var work sync.WaitGroup
 	defer work.Wait()
-	identified := make(chan struct{})
+
+	// Start the checks that need only the network.
+	serversIdentified := make(chan struct{})
 	work.Go(func() {
 		c.forEachNode(func(n *targetNode) {
 			c.checkServer(ctx, n)
 			n.offersWebSocket = make(chan bool, 1)
 		})
-		close(identified)
+		close(serversIdentified)
 		c.forEachNode(func(n *targetNode) { c.checkNode(ctx, n) })
 		c.checkPacing(ctx)
 	})
 	work.Go(func() { c.checkStreams(ctx) })
 	work.Go(func() { c.checkPorts(ctx) })
+
+	// Load the control-plane state, which needs a quorum.
 	probes, err := deriveProbes(c.Reach.OpsSeed)
 	if err != nil {
 		c.addCheck(term.Unknown, "cluster", "probe", "unibusctl env", "no probe: %v", err)
@@ -269,11 +278,11 @@ func (c *checker) runChecks(ctx context.Context) {
 	}
 	live, err := c.Live(ctx, c.Reach)
 	if err != nil {
-		next := nodes.StatusCommand
-		if bus.CodeOf(err) == bus.Unavailable && !nodes.IsTimeout(err) { // a quorum that is late looks like a missing one
-			next += "; " + nodes.SlowLinkHint
+		hint := nodes.StatusCommand
+		if bus.CodeOf(err) == bus.Unavailable && !nodes.IsTimeout(err) { // a slow quorum looks like a missing one
+			hint += "; " + nodes.SlowLinkHint
 		}
-		c.addError(term.Critical, "cluster", "store", next, term.Reworded(
+		c.addError(term.Critical, "cluster", "store", hint, term.Reworded(
 			"cannot confirm that the control-plane state is current",
 			"the state cannot be proven current").Wrap(err))
 		return
@@ -283,14 +292,17 @@ func (c *checker) runChecks(ctx context.Context) {
 		"a test write was stored by a quorum",
 		"a barrier was stored by a quorum"))
 	c.checkRecords(live)
-	<-identified
-	var reading sync.WaitGroup
-	defer reading.Wait()
-	reading.Go(func() { c.checkConnectionLimits(ctx, live) })
-	reading.Go(func() { c.checkForwarders(ctx, live) })
-	reading.Go(func() { c.checkGrants(ctx, live) })
-	reading.Go(func() { c.checkBackups(ctx, live) })
-	reading.Go(func() { c.checkGateways(ctx, live) })
+
+	<-serversIdentified
+	var stateChecks sync.WaitGroup
+	defer stateChecks.Wait()
+	stateChecks.Go(func() { c.checkConnectionLimits(ctx, live) })
+	stateChecks.Go(func() { c.checkForwarders(ctx, live) })
+	stateChecks.Go(func() { c.checkGrants(ctx, live) })
+	stateChecks.Go(func() { c.checkBackups(ctx, live) })
+	stateChecks.Go(func() { c.checkGateways(ctx, live) })
+
+	// Finally, log in as the probe users.
 	if err := c.registerProbeUsers(ctx, live, probes); err != nil {
 		c.addError(term.Unknown, "cluster", "probe", "unibusctl --direct user list", term.Reworded(
 			"doctor cannot create its test users",
@@ -309,12 +321,12 @@ func (c *checker) forEachNode(do func(n *targetNode)) {
 	work.Wait()
 }
 
-// checkStreams checks the health of every stream, and writes to each, because a stream
-// can look healthy and still refuse writes.
+// checkStreams checks the health of each of unibus's own streams. It also writes to each, because a stream can look
+// healthy and still reject writes.
 func (c *checker) checkStreams(ctx context.Context) {
-	dialing, cancel := context.WithTimeout(ctx, c.stepTimeout(requestTimeout))
+	dialCtx, cancel := context.WithTimeout(ctx, c.stepTimeout(requestTimeout))
 	defer cancel()
-	nc, err := c.Reach.DialOps(dialing)
+	nc, err := c.Reach.DialOps(dialCtx)
 	if err != nil {
 		if !nodes.IsTimeout(err) {
 			err = fmt.Errorf("no server accepts the ops seed: %w", err)
@@ -323,76 +335,83 @@ func (c *checker) checkStreams(ctx context.Context) {
 		return
 	}
 	defer nc.Close()
+
+	// Run the test writes while the health is being read. Both results are in the same order.
 	ctx, cancel = context.WithTimeout(ctx, c.stepTimeout(requestTimeout))
 	defer cancel()
-	type write struct {
+	type writeResult struct {
 		took time.Duration
 		err  error
 	}
-	var writes []write
+	var writes []writeResult
 	var work sync.WaitGroup
 	work.Go(func() {
-		writes, _ = nodes.MapConcurrently(stream.Names(), func(name string) (write, error) {
+		writes, _ = nodes.MapConcurrently(stream.Names(), func(name string) (writeResult, error) {
 			began := c.Now()
 			err := stream.Probe(ctx, nc, name)
-			return write{c.Now().Sub(began), err}, nil
+			return writeResult{c.Now().Sub(began), err}, nil
 		})
 	})
-	reports := stream.SettledHealthOfAll(ctx, nc)
+	healths := stream.SettledHealthOfAll(ctx, nc)
 	work.Wait()
-	for i, h := range reports {
-		c.checkStreamHealth(h)
-		next := bus.Command("unibusctl --direct cluster repair %s --dry-run", h.Stream)
+
+	for i, health := range healths {
+		c.checkStreamHealth(health)
+		hint := bus.Command("unibusctl --direct cluster repair %s --dry-run", health.Stream)
 		err := writes[i].err
 		if err != nil {
 			err = term.Reworded("accepts no writes", "takes no write").Wrap(err)
 		}
 		// The duration reveals a leader that is slow but reports no fault.
-		ok := fmt.Sprintf("a record was stored by a quorum in %d ms, led by %s", writes[i].took.Milliseconds(), h.Leader)
-		c.addResult("cluster", "write "+h.Stream, next, ok, err)
+		okDetail := fmt.Sprintf("a record was stored by a quorum in %d ms, led by %s", writes[i].took.Milliseconds(), health.Leader)
+		c.addResult("cluster", "write "+health.Stream, hint, okDetail, err)
 	}
 }
 
+// checkStreamHealth records the "bucket" check for one of unibus's own streams: its settings, leader, replicas and free
+// space.
 func (c *checker) checkStreamHealth(h stream.Health) {
 	check := "bucket " + h.Stream
-	next := bus.Command("nats --context unibus-ops stream info %s", h.Stream)
+	hint := bus.Command("nats --context unibus-ops stream info %s", h.Stream)
 	summary := fmt.Sprintf("R%d, leader %s, followers current %d/%d", h.CurrentReplicas(), h.Leader, h.FollowersCurrent, stream.Replicas-1)
+
 	switch {
 	case h.Err != nil:
 		if e := new(bus.Error); h.Absent && errors.As(h.Err, &e) {
-			next = e.Hint
+			hint = e.Hint
 		} else if bus.CodeOf(h.Err) == bus.Conflict && h.Replicas != stream.Replicas {
-			next = bus.Command("nats --context unibus-ops stream edit %s --replicas %d", h.Stream, stream.Replicas)
+			hint = bus.Command("nats --context unibus-ops stream edit %s --replicas %d", h.Stream, stream.Replicas)
 		}
-		c.addError(term.Critical, "cluster", check, next, h.Err)
+		c.addError(term.Critical, "cluster", check, hint, h.Err)
 	case h.Leader == "":
-		c.addCheck(term.Critical, "cluster", check, next, "no leader: %s", summary)
+		c.addCheck(term.Critical, "cluster", check, hint, "no leader: %s", summary)
 	case h.FollowersCurrent < stream.Replicas-1:
-		c.addCheck(term.Warning, "cluster", check, next, "%s", summary)
+		c.addCheck(term.Warning, "cluster", check, hint, "%s", summary)
 	case h.UsedFraction() >= stream.UsageWarningThreshold:
-		// Suggest a quarter more, but so little that even the smallest account keeps space for a revoke.
+		// Suggest a quarter more, but cap that so that even the smallest account keeps enough space to store a
+		// revocation.
 		const maxGrowthMiB = 96
 		limitMiB := h.LimitBytes >> 20
-		next = fmt.Sprintf("nats --context unibus-ops stream edit %s --max-bytes %dMiB", h.Stream, limitMiB+min(limitMiB/4, maxGrowthMiB))
-		c.addCheck(term.Warning, "cluster", check, next, "filled to %.0f %%; at 80 %% members can change nothing in it", 100*h.UsedFraction())
+		hint = fmt.Sprintf("nats --context unibus-ops stream edit %s --max-bytes %dMiB", h.Stream, limitMiB+min(limitMiB/4, maxGrowthMiB))
+		c.addCheck(term.Warning, "cluster", check, hint, "filled to %.0f %%; at 80 %% members can change nothing in it", 100*h.UsedFraction())
 	default:
 		c.addText(term.OK, "cluster", check, "", term.Reworded("%s, settings correct", "%s, defined as it must be", summary))
 	}
 }
 
-// probeOptions is like natsOptions, for a login that must be refused. The auth service then records no refusal.
-func (c *checker) probeOptions(more ...nats.Option) []nats.Option {
-	return append(c.natsOptions(more...), nats.Name(probe.NameWithSeed(clientName, c.Reach.OpsSeed, c.Now())))
+// probeOptions returns the connection options for a login that is meant to be rejected. The client name tells the auth
+// service not to record the rejection.
+func (c *checker) probeOptions(extra ...nats.Option) []nats.Option {
+	return append(c.natsOptions(extra...), nats.Name(probe.NameWithSeed(clientName, c.Reach.OpsSeed, c.Now())))
 }
 
 const clientName = "unibus doctor"
 
-// natsOptions returns the options of every connection: one attempt, to one
-// server.
-func (c *checker) natsOptions(more ...nats.Option) []nats.Option {
-	trust, _ := sys.TLSConfig(c.Reach.CA) // the caller has read this file before
+// natsOptions returns the options for all of doctor's connections: one attempt, to one server.
+func (c *checker) natsOptions(extra ...nats.Option) []nats.Option {
+	tlsConfig, _ := sys.TLSConfig(c.Reach.CA) // the caller has already read this file
 	return append([]nats.Option{
-		nats.Secure(trust), nats.NoReconnect(), nats.Timeout(c.stepTimeout(requestTimeout)), nats.Name(clientName),
+		nats.Secure(tlsConfig), nats.NoReconnect(), nats.Timeout(c.stepTimeout(requestTimeout)), nats.Name(clientName),
 		nats.IgnoreDiscoveredServers(), nats.ErrorHandler(func(*nats.Conn, *nats.Subscription, error) {}),
-	}, more...)
+	}, extra...)
 }
