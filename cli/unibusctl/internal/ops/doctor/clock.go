@@ -14,37 +14,40 @@ import (
 	"unibus.internal/internal/healthz"
 )
 
-// The offsets between a node's clock and this machine's from which the check "clock" warns, and fails.
+// The "clock" check warns, or fails, if a node's clock is at least this far from the local one.
 const (
 	warningClockOffset  = 2 * time.Second
 	criticalClockOffset = 5 * time.Second
 )
 
-// A node tells whole seconds, so further readings within one second narrow its offset down.
+// A node reports its time in whole seconds, so several readings within one second narrow its offset down.
 const (
 	maxClockReadings     = 5
 	clockReadingInterval = time.Second / maxClockReadings
 )
 
-// offsetRange has the bounds of how far a node's clock is ahead of this machine's.
+// offsetRange holds the bounds on how far a node's clock is ahead of the local one.
 type offsetRange struct{ low, high time.Duration }
 
-// offsetOf returns the offsets that explain date, which a node has cut to whole seconds between the local times began and ended.
+// offsetOf returns the range of offsets that are consistent with date, a time that the node read between the local
+// times began and ended, and truncated to whole seconds.
 func offsetOf(date, began, ended time.Time) offsetRange {
 	return offsetRange{low: date.Sub(ended), high: date.Add(time.Second).Sub(began)}
 }
 
-// least returns the offset that is nearest to 0.
-func (r offsetRange) least() time.Duration { return max(r.low, min(r.high, 0)) }
+// minOffset returns the offset in the range that is nearest to 0.
+func (r offsetRange) minOffset() time.Duration { return max(r.low, min(r.high, 0)) }
 
-// most returns how far apart the clocks may be.
-func (r offsetRange) most() time.Duration { return max(r.low.Abs(), r.high.Abs()) }
+// maxDistance returns how far apart the clocks may be at most.
+func (r offsetRange) maxDistance() time.Duration { return max(r.low.Abs(), r.high.Abs()) }
 
+// isUndecided reports whether the range is too wide to tell if the offset deserves a warning.
 func (r offsetRange) isUndecided() bool {
-	return r.least().Abs() < warningClockOffset && r.most() > warningClockOffset
+	return r.minOffset().Abs() < warningClockOffset && r.maxDistance() > warningClockOffset
 }
 
-// narrow adds further readings while r is undecided. read returns nil if it fails.
+// narrow takes further clock readings until the range shows whether the offset deserves a warning, and returns their
+// intersection. It stops after maxClockReadings in all, or if read fails, which it shows by returning nil.
 func (r offsetRange) narrow(ctx context.Context, read func() *offsetRange) offsetRange {
 	for range maxClockReadings - 1 {
 		if !r.isUndecided() || stream.Pause(ctx, clockReadingInterval) != nil {
@@ -59,13 +62,15 @@ func (r offsetRange) narrow(ctx context.Context, read func() *offsetRange) offse
 	return r
 }
 
-// fetchHealth asks a node for its health. The offset is nil if the node has sent no date.
+// fetchHealth fetches a node's /healthz, and estimates its clock offset from the Date header. offset is nil if there is
+// no date.
 func (c *checker) fetchHealth(ctx context.Context, n *targetNode) (h nodes.Health, offset *offsetRange, err error) {
 	began := c.Now()
 	health, err := nodes.Reach{API: []string{n.apiURL}, CA: c.Reach.CA, Timeout: c.Reach.Timeout}.Health(ctx)
 	if err != nil {
 		return h, nil, err
 	}
+
 	if date, err := http.ParseTime(health[0].Date); err == nil {
 		offset = new(offsetOf(date, began, c.Now()))
 	}
@@ -74,38 +79,41 @@ func (c *checker) fetchHealth(ctx context.Context, n *targetNode) (h nodes.Healt
 
 const clockHint = "chronyc tracking, on the node"
 
-// checkClock goes on from a result of fetchHealth.
-func (c *checker) checkClock(ctx context.Context, n *targetNode, h nodes.Health, offset *offsetRange) {
+// checkClock checks that a node's clock agrees with the other nodes and with the local one. health and offset are the
+// results of fetchHealth. It takes more readings if offset is too imprecise.
+func (c *checker) checkClock(ctx context.Context, n *targetNode, health nodes.Health, offset *offsetRange) {
 	switch {
 	case offset == nil:
 		c.addCheck(term.Unknown, n.name, "clock", clockHint, "the API sends no date")
-	case hasWrongClock(h):
-		c.addCheck(term.Critical, n.name, "clock", clockHint, "the node and the others disagree: %s", h.Error)
+	case hasWrongClock(health):
+		c.addCheck(term.Critical, n.name, "clock", clockHint, "the node and the others disagree: %s", health.Error)
 	default:
 		c.addClockOffset(n.name, offset.narrow(ctx, func() *offsetRange {
-			_, next, _ := c.fetchHealth(ctx, n)
+			_, next, _ := c.fetchHealth(ctx, n) // on error, next is nil
 			return next
 		}))
 	}
 }
 
+// addClockOffset records the "clock" check for a node's measured offset. It fails only if even the smallest possible
+// offset is too large, and is skipped if the measurement is inconclusive.
 func (c *checker) addClockOffset(node string, offset offsetRange) {
-	const isOff = "off by %s or more from this machine's"
-	switch least := offset.least(); {
-	case least.Abs() >= criticalClockOffset:
-		c.addCheck(term.Critical, node, "clock", clockHint, isOff, least.Round(100*time.Millisecond))
-	case least.Abs() >= warningClockOffset:
-		c.addCheck(term.Warning, node, "clock", clockHint, isOff, least.Round(100*time.Millisecond))
+	const offFormat = "off by %s or more from this machine's"
+	switch minOffset := offset.minOffset(); {
+	case minOffset.Abs() >= criticalClockOffset:
+		c.addCheck(term.Critical, node, "clock", clockHint, offFormat, minOffset.Round(100*time.Millisecond))
+	case minOffset.Abs() >= warningClockOffset:
+		c.addCheck(term.Warning, node, "clock", clockHint, offFormat, minOffset.Round(100*time.Millisecond))
 	case offset.isUndecided():
 		c.addSkipped("the clock of " + node + ": it may be just over 2 s from this machine's, or its answers are too slow to tell")
 	default:
-		c.addCheck(term.OK, node, "clock", "", "at most about %.0f s from this machine's", math.Ceil(offset.most().Seconds()))
+		c.addCheck(term.OK, node, "clock", "", "at most about %.0f s from this machine's", math.Ceil(offset.maxDistance().Seconds()))
 	}
 }
 
-// hasWrongClock reports whether a node says that the others disagree with its clock.
+// hasWrongClock reports whether a node says that its peers disagree with its clock.
 func hasWrongClock(h nodes.Health) bool {
-	if h.Overview == nil { // a release up to level 10 sends no overview, and neither does a node without its server
+	if h.Overview == nil { // releases up to storage format level 10 send no overview, nor does a node whose server is down
 		return h.HasCondition(condition.ClockWrong)
 	}
 	return slices.ContainsFunc(h.Overview.Nodes, func(n healthz.Node) bool { return n.Node == h.Node && n.WrongClock })

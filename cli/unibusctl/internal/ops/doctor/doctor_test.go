@@ -31,7 +31,7 @@ func TestClockOffset(t *testing.T) {
 		{-6 * time.Second, -5900 * time.Millisecond},
 		{7 * time.Second, 5900 * time.Millisecond},
 	} {
-		if got := offsetOf(began.Truncate(time.Second).Add(c.clock), began, ended).least(); got != c.want {
+		if got := offsetOf(began.Truncate(time.Second).Add(c.clock), began, ended).minOffset(); got != c.want {
 			t.Errorf("a clock at %s: %s, want %s", c.clock, got, c.want)
 		}
 	}

@@ -12,15 +12,17 @@ import (
 
 const gatewayTimeout = 5 * time.Second
 
-// checkGateways checks that each node's JetStream gateway has its key, and that the node's nats-server has the subject
-// mappings that route requests to the gateway.
+// checkGateways checks that each node's gateway (the unibus service that authorizes JetStream calls in rooms) has a key
+// that its server accepts, and that the server has the subject mappings that route requests to it.
 func (c *checker) checkGateways(ctx context.Context, live *admin.Live) {
-	if live.View.Level() < stream.Level8 { // below level 8, cluster rollout finish checks the gateways
+	if live.View.Level() < stream.Level8 { // below storage format level 8, "cluster rollout finish" checks the gateways
 		return
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, c.stepTimeout(gatewayTimeout))
 	defer cancel()
 	c.forEachNode(func(n *targetNode) {
+		// The gateway's response to this request shows that both are in place.
 		err := fence.Request(ctx, live.Conn, n.name, "")
 		if err != nil && ctx.Err() != nil {
 			err = fmt.Errorf("%w: %w", err, ctx.Err())

@@ -29,22 +29,25 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// checkServer reads the INFO of a server, and checks that the server belongs to this
-// cluster.
+// checkServer reads a server's INFO into n.info, and checks that the server belongs to this cluster, requires TLS and
+// authentication, and runs an allowed version.
 func (c *checker) checkServer(ctx context.Context, n *targetNode) {
 	ctx, cancel := context.WithTimeout(ctx, c.stepTimeout(requestTimeout))
 	defer cancel()
+
 	began := time.Now()
 	info, err := sys.ReadInfo(ctx, nodes.HostPort(n.natsURL))
 	if err != nil {
 		c.addError(term.Critical, n.name, "nats.tls", "systemctl status unibus-nats, on the node", fmt.Errorf("%w: %w", errSilent, err))
 		return
 	}
-	c.roundTrip.CompareAndSwap(0, int64(time.Since(began)/2)) // one for TCP, one for INFO
+
+	c.roundTrip.CompareAndSwap(0, int64(time.Since(began)/2)) // one round trip for TCP, and one for the INFO
 	n.info = info
 	if n.inventoryEntry == nil && info.Name != "" {
 		n.name = info.Name
 	}
+
 	switch {
 	case n.inventoryEntry != nil && info.Name != n.name:
 		err = newViolation("another server answers there: " + term.Quote(info.Name))
@@ -57,28 +60,31 @@ func (c *checker) checkServer(ctx context.Context, n *targetNode) {
 	}
 	c.addResult(n.name, "nats.tls", bus.Command("unibusctl pki status --connect %s", nodes.HostPort(n.natsURL)),
 		"TLS, signed by the CA of --ca", err)
-	why := ""
+
+	versionProblem := ""
 	if !sys.VersionAllowed(info.Version) {
-		why = fmt.Sprintf("runs nats-server %s; the oldest allowed is %s", term.Quote(info.Version), sys.OldestVersion)
+		versionProblem = fmt.Sprintf("runs nats-server %s; the oldest allowed is %s", term.Quote(info.Version), sys.OldestVersion)
 	}
 	c.addPassOrFail(n.name, "nats.version", "install nats-server v"+sys.OldestVersion+" or newer, one node at a time",
-		"nats-server "+info.Version, why)
+		"nats-server "+info.Version, versionProblem)
 }
 
-// tryHandshake returns an error unless a client that trusts --ca can connect to a port.
+// tryHandshake returns an error unless a client that trusts --ca can complete a TLS handshake with address.
 func (c *checker) tryHandshake(ctx context.Context, address string) error {
 	conn, err := new(net.Dialer).DialContext(ctx, "tcp", address)
 	if err != nil {
 		return err
 	}
 	defer func() { _ = conn.Close() }()
-	trust, err := sys.TLSConfig(c.Reach.CA)
+
+	tlsConfig, err := sys.TLSConfig(c.Reach.CA)
 	if err != nil {
 		return err
 	}
-	trust.ServerName, _, _ = net.SplitHostPort(address)
-	session := tls.Client(sys.NewTLSConn(conn), trust)
-	switch err := session.HandshakeContext(ctx); {
+	tlsConfig.ServerName, _, _ = net.SplitHostPort(address)
+
+	tlsConn := tls.Client(sys.NewTLSConn(conn), tlsConfig)
+	switch err := tlsConn.HandshakeContext(ctx); {
 	case err == nil:
 		return nil
 	case ctx.Err() != nil:
@@ -90,7 +96,7 @@ func (c *checker) tryHandshake(ctx context.Context, address string) error {
 	}
 }
 
-// checkNode runs those checks of one node that do not require logging in as a test user.
+// checkNode runs, in parallel, the checks of one node that don't require logging in as a test user.
 func (c *checker) checkNode(ctx context.Context, n *targetNode) {
 	var work sync.WaitGroup
 	work.Go(func() { c.checkAPI(ctx, n) })
@@ -99,13 +105,14 @@ func (c *checker) checkNode(ctx context.Context, n *targetNode) {
 			c.checkCertificate(ctx, n, "cert.api", remote.Port{Address: nodes.HostPort(n.apiURL), CertRole: string(pki.APILeaf)})
 		})
 	}
+
 	if n.inventoryEntry != nil {
 		route := remote.RoutePort(c.Inventory, *n.inventoryEntry, c.Access)
 		work.Go(func() { c.checkCertificate(ctx, n, "cert.route", route) })
 		work.Go(func() { c.checkRouteTLS(ctx, n, route) })
 		work.Go(func() { c.checkLoopback(ctx, n) })
 	}
-	if n.info.ID != "" {
+	if n.info.ID != "" { // the server has responded
 		work.Go(func() {
 			c.checkCertificate(ctx, n, "cert.client", remote.Port{Address: nodes.HostPort(n.natsURL), CertRole: string(pki.ServerLeaf)})
 		})
@@ -115,14 +122,13 @@ func (c *checker) checkNode(ctx context.Context, n *targetNode) {
 	work.Wait()
 }
 
-// checkAPI checks a node's membership service, and finds out whether it offers WebSocket.
+// checkAPI checks a node's membership service, and sends to n.offersWebSocket whether it accepts WebSocket connections.
 func (c *checker) checkAPI(ctx context.Context, n *targetNode) {
 	isReady := c.checkMembership(ctx, n)
 	n.offersWebSocket <- isReady && c.offersWebSocket(ctx, n)
 }
 
-// checkRejectsUnauthenticated tries to connect without a key, and with a key that is not
-// registered.
+// checkRejectsUnauthenticated checks that the server rejects a client without a key, and one with an unregistered key.
 func (c *checker) checkRejectsUnauthenticated(n *targetNode) {
 	kp, _ := nkeys.CreateUser() // the system always has randomness
 	pub, _ := kp.PublicKey()
@@ -130,20 +136,21 @@ func (c *checker) checkRejectsUnauthenticated(n *targetNode) {
 	c.checkConnectionRefused(n, "deny.unknown", "journalctl -u unibus-authcallout, on the node", nats.Nkey(pub, kp.Sign))
 }
 
-// checkConnectionRefused checks that the server refuses a connection. No answer is a failure
-// too.
-func (c *checker) checkConnectionRefused(n *targetNode, check, next string, with ...nats.Option) {
+// checkConnectionRefused records whether the server rejects a login with loginOptions, under the name check. A missing
+// response is a failure too.
+func (c *checker) checkConnectionRefused(n *targetNode, check, hint string, loginOptions ...nats.Option) {
 	started := c.Now()
-	nc, err := nats.Connect(n.natsURL, c.probeOptions(with...)...)
+	nc, err := nats.Connect(n.natsURL, c.probeOptions(loginOptions...)...)
 	took := c.Now().Sub(started).Round(time.Millisecond)
+
 	switch {
 	case err == nil:
 		nc.Close()
-		c.addCheck(term.Critical, n.name, check, next, "ADMITTED")
+		c.addCheck(term.Critical, n.name, check, hint, "ADMITTED")
 	case errors.Is(err, nats.ErrAuthorization):
 		c.addCheck(term.OK, n.name, check, "", "refused in %s", took)
 	default:
-		c.addError(term.Critical, n.name, check, next, unansweredLoginError(err))
+		c.addError(term.Critical, n.name, check, hint, unansweredLoginError(err))
 	}
 }
 
@@ -153,55 +160,60 @@ func unansweredLoginError(err error) error {
 	return fmt.Errorf("was not refused, but got no answer, so it didn't get in either (the node may be overloaded): %w", err)
 }
 
-// checkMembership checks the /healthz endpoint of a node's membership service, and compares the response's Date header with
-// the local clock.
+// checkMembership checks the /healthz endpoint of a node's membership service, and the node's clock. It reports whether
+// the service is ready.
 func (c *checker) checkMembership(ctx context.Context, n *targetNode) (isReady bool) {
 	if n.apiURL == "" {
 		c.addMissingFlag("the API of "+n.name, "its --api-url")
 		return false
 	}
-	h, offset, err := c.fetchHealth(ctx, n)
+
+	health, offset, err := c.fetchHealth(ctx, n)
 	if err != nil {
-		return false // checkServer has reported it
+		return false // checkServer has reported the problem
 	}
+
 	c.mu.Lock()
-	c.health = append(c.health, h)
+	c.health = append(c.health, health)
 	c.mu.Unlock()
+
 	severity := term.Critical
-	next := "unibusctl cluster status"
-	var why term.Text
+	hint := "unibusctl cluster status"
+	var detail term.Text
 	switch {
-	case !h.Reached:
-		err := fmt.Errorf("%w: %s", errSilent, h.Error)
-		if hasBadCertificate := h.Hint != ""; hasBadCertificate {
-			err = errors.New(err.Error())
+	case !health.Reached:
+		err := fmt.Errorf("%w: %s", errSilent, health.Error)
+		if hasBadCertificate := health.Hint != ""; hasBadCertificate {
+			err = errors.New(err.Error()) // the node did respond, so keep the text but don't wrap errSilent
 		}
 		c.addError(severity, n.name, "membership", "systemctl status unibus-membership, on the node", err)
 		return false
-	case n.inventoryEntry != nil && h.Node != n.name:
-		why = term.Textf("another node answers there: %s", term.Quote(h.Node))
-	case !h.Ready:
-		why = term.Reworded("is not ready: %s", "may not serve: %s", h.Error)
-	case h.Status != "ok": // Critical, so that a rollout does not take another node down now
-		why = term.Reworded("is serving despite a fault: %s", "serves in spite of a fault: %s", h.Error)
-	case h.UnavailableStreams > 0:
-		why = term.Textf("serves, but %s", h.Error)
-	case h.Error != "":
+	case n.inventoryEntry != nil && health.Node != n.name:
+		detail = term.Textf("another node answers there: %s", term.Quote(health.Node))
+	case !health.Ready:
+		detail = term.Reworded("is not ready: %s", "may not serve: %s", health.Error)
+	case health.Status != "ok": // Critical, so that a rollout does not take another node down now
+		detail = term.Reworded("is serving despite a fault: %s", "serves in spite of a fault: %s", health.Error)
+	case health.UnavailableStreams > 0:
+		detail = term.Textf("serves, but %s", health.Error)
+	case health.Error != "":
 		severity = term.Warning
-		why = term.Textf("serves, but %s", h.Error)
+		detail = term.Textf("serves, but %s", health.Error)
 	default:
 		severity = term.OK
-		why = term.Textf("healthz 200, %s", h.Version)
+		detail = term.Textf("healthz 200, %s", health.Version)
 	}
-	c.addText(severity, n.name, "membership", next, why)
-	c.checkClock(ctx, n, h, offset)
-	return h.Ready
+
+	c.addText(severity, n.name, "membership", hint, detail)
+	c.checkClock(ctx, n, health, offset)
+	return health.Ready
 }
 
-// checkCertificate checks the certificate of a port.
+// checkCertificate checks the certificate that a node presents on port, and records the result under the name check.
+// The certificate must be valid and not about to expire.
 func (c *checker) checkCertificate(ctx context.Context, n *targetNode, check string, port remote.Port) {
 	port.Timeout = c.stepTimeout(requestTimeout)
-	shown, err := port.Probe(ctx)
+	presented, err := port.Probe(ctx)
 	if err != nil && port.CertRole == string(pki.RouteLeaf) {
 		c.addRouteError(n, check, err)
 		return
@@ -210,27 +222,30 @@ func (c *checker) checkCertificate(ctx context.Context, n *targetNode, check str
 		c.addError(term.Critical, n.name, check, bus.Command("unibusctl pki status --connect %s", port.Address), err)
 		return
 	}
-	next := nodes.RenewCommand(n.name)
-	row := pki.PortCertStatus(shown, c.Now())
-	if row.Severity != term.OK {
-		c.addText(row.Severity, n.name, check, next, row.NoteText())
+
+	hint := nodes.RenewCommand(n.name)
+	status := pki.PortCertStatus(presented, c.Now())
+	if status.Severity != term.OK {
+		c.addText(status.Severity, n.name, check, hint, status.NoteText())
 		return
 	}
+
+	// Clients must also trust the certificate. That doesn't apply to the route certificate, which only the nodes use.
 	if port.CertRole != string(pki.RouteLeaf) {
 		ctx, cancel := context.WithTimeout(ctx, port.Timeout)
 		defer cancel()
 		if err := c.tryHandshake(ctx, port.Address); err != nil {
 			if nodes.IsTimeout(err) { // a new certificate would not help
-				next = "unibusctl cluster status"
+				hint = "unibusctl cluster status"
 			}
-			c.addError(term.Critical, n.name, check, next, err)
+			c.addError(term.Critical, n.name, check, hint, err)
 			return
 		}
 	}
-	c.addCheck(term.OK, n.name, check, "", "%d days left", row.Days)
+	c.addCheck(term.OK, n.name, check, "", "%d days left", status.Days)
 }
 
-// addRouteError records that a route port has given no answer.
+// addRouteError records that a node's route port couldn't be checked, because it didn't respond or needs an ssh tunnel.
 func (c *checker) addRouteError(n *targetNode, check string, err error) {
 	switch {
 	case !errors.Is(err, remote.ErrNoTunnel):
@@ -242,31 +257,33 @@ func (c *checker) addRouteError(n *targetNode, check string, err error) {
 	}
 }
 
-// checkRouteTLS checks that the server refuses route connections that present no certificate or one from a foreign CA. When
-// run on the node itself, it also checks that the server's client-facing certificate is refused.
+// checkRouteTLS checks that the server rejects route connections that present no certificate or one from a foreign CA.
+// When run on the node itself, it also checks that the server's client-facing certificate is rejected.
 func (c *checker) checkRouteTLS(ctx context.Context, n *targetNode, port remote.Port) {
-	tries := map[term.Text][]tls.Certificate{term.Textf("no certificate"): nil}
-	if own, err := (pki.Issuer{Now: c.Now(), Rand: rand.Reader}).NewCA(pki.ClusterCA); err == nil {
-		tries[term.Reworded("a certificate of another CA", "a certificate of another authority")] = []tls.Certificate{{Certificate: [][]byte{own.Cert.Raw}, PrivateKey: own.Key}}
+	certsByLabel := map[term.Text][]tls.Certificate{term.Textf("no certificate"): nil}
+	if foreignCA, err := (pki.Issuer{Now: c.Now(), Rand: rand.Reader}).NewCA(pki.ClusterCA); err == nil {
+		certsByLabel[term.Reworded("a certificate of another CA", "a certificate of another authority")] = []tls.Certificate{{Certificate: [][]byte{foreignCA.Cert.Raw}, PrivateKey: foreignCA.Key}}
 	}
 	if c.Etc != "" && c.Node == n.name {
 		leaf := pki.LeafDir(filepath.Join(c.Etc, "tls"))
 		if pair, err := tls.LoadX509KeyPair(leaf.Cert(pki.ServerLeaf), leaf.Key(pki.ServerLeaf)); err == nil {
-			tries[term.Textf("a certificate of the client CA")] = []tls.Certificate{pair}
+			certsByLabel[term.Textf("a certificate of the client CA")] = []tls.Certificate{pair}
 		}
 	}
-	kinds := slices.SortedFunc(maps.Keys(tries), func(x, y term.Text) int { return strings.Compare(x.Released, y.Released) })
-	_, err := nodes.MapConcurrently(kinds, func(with term.Text) (_ struct{}, err error) {
-		if err = c.tryRoute(ctx, port, tries[with]); err != nil {
-			err = term.Textf("with %s", with).Wrap(err)
+
+	labels := slices.SortedFunc(maps.Keys(certsByLabel), func(x, y term.Text) int { return strings.Compare(x.Released, y.Released) })
+	_, err := nodes.MapConcurrently(labels, func(label term.Text) (_ struct{}, err error) {
+		if err = c.tryRoute(ctx, port, certsByLabel[label]); err != nil {
+			err = term.Textf("with %s", label).Wrap(err)
 		}
 		return struct{}{}, err
 	})
+
 	switch {
 	case err == nil:
 		c.addText(term.OK, n.name, "route.tls", "", term.Reworded(
 			"TLS only, and %d unauthenticated routes refused",
-			"TLS only, and %d strangers refused", len(tries)))
+			"TLS only, and %d strangers refused", len(certsByLabel)))
 	case errors.As(err, new(violationError)):
 		c.addError(term.Critical, n.name, "route.tls",
 			"unibusctl config check --dir /etc/unibus, on the node: cluster { tls { verify: true } }", err)
@@ -275,10 +292,8 @@ func (c *checker) checkRouteTLS(ctx context.Context, n *targetNode, port remote.
 	}
 }
 
-// tryRoute tries to open a route. It returns nil if the server closes the
-// connection, else what is wrong. With TLS 1.3 the client's handshake ends before
-// the server has checked the client's certificate, so only the first read shows
-// whether the server accepted it.
+// tryRoute tries to open a route connection with the given client certificate, if any. It returns nil if the server
+// rejects the connection, as it should.
 func (c *checker) tryRoute(ctx context.Context, port remote.Port, certs []tls.Certificate) error {
 	port.Timeout = c.stepTimeout(requestTimeout)
 	conn, err := port.Dial(ctx)
@@ -286,13 +301,14 @@ func (c *checker) tryRoute(ctx context.Context, port remote.Port, certs []tls.Ce
 		return fmt.Errorf("does not answer: %w", err)
 	}
 	defer func() { _ = conn.Close() }()
+
 	ctx, cancel := context.WithTimeout(ctx, port.Timeout)
 	defer cancel()
-	by, _ := ctx.Deadline()
-	_ = conn.SetDeadline(by)
-	session := tls.Client(conn, &tls.Config{
-		// cert.route checks the server's certificate; here only the client's
-		// matters.
+	deadline, _ := ctx.Deadline()
+	_ = conn.SetDeadline(deadline)
+
+	tlsConn := tls.Client(conn, &tls.Config{
+		// The cert.route check covers the server's certificate. Only the client's matters here.
 		InsecureSkipVerify: true,
 		MinVersion:         tls.VersionTLS12,
 		GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
@@ -302,23 +318,27 @@ func (c *checker) tryRoute(ctx context.Context, port remote.Port, certs []tls.Ce
 			return &certs[0], nil
 		},
 	})
-	if err := session.HandshakeContext(ctx); err != nil {
-		if _, plain := errors.AsType[tls.RecordHeaderError](err); plain {
+
+	if err := tlsConn.HandshakeContext(ctx); err != nil {
+		if _, isPlaintext := errors.AsType[tls.RecordHeaderError](err); isPlaintext {
 			return newViolation("uses plaintext, not TLS")
 		}
-		return unlessRefused(err)
+		return ignoreRejection(err)
 	}
-	if _, err := session.Read(make([]byte, 1)); err != nil {
-		return unlessRefused(err)
+
+	// With TLS 1.3, the client's handshake ends before the server has checked the client's certificate. Only the first
+	// read shows whether the server accepted it.
+	if _, err := tlsConn.Read(make([]byte, 1)); err != nil {
+		return ignoreRejection(err)
 	}
 	return violationError{term.Reworded(
 		"the server accepted the connection, which it must refuse",
 		"ADMITTED: the server continued the connection").Err()}
 }
 
-// unlessRefused returns nil if err is the server's refusal, and not the end of the wait for it. A server that refuses a
-// connection closes it at once.
-func unlessRefused(err error) error {
+// ignoreRejection returns nil if err means that the server rejected a connection, which it does by closing it
+// immediately. A timeout or a failed ssh tunnel proves nothing, so it returns an error for those.
+func ignoreRejection(err error) error {
 	if errors.Is(err, remote.ErrNoTunnel) {
 		return err
 	}
@@ -328,36 +348,41 @@ func unlessRefused(err error) error {
 	return nil
 }
 
-// checkLoopback checks that a node's loopback-only ports are not reachable on its other addresses.
+// checkLoopback checks that a node's monitor and admin ports, which must be loopback-only, aren't reachable on its
+// other addresses.
 func (c *checker) checkLoopback(ctx context.Context, n *targetNode) {
 	ctx, cancel := context.WithTimeout(ctx, c.stepTimeout(time.Second))
 	defer cancel()
-	own := ownAddresses()
+
+	// Collect the addresses to try. If the node runs on this host, that includes all of the host's addresses.
+	localAddrs := localAddresses()
 	var addresses []string
-	isThisMachine := false
+	isLocalNode := false
 	for _, address := range n.inventoryEntry.Addresses() {
 		ip := net.ParseIP(address)
 		isLoopback := ip.IsLoopback() // false for a DNS name, whose ip is nil
-		if isLoopback || slices.Contains(own, ip.String()) {
-			isThisMachine = true
+		if isLoopback || slices.Contains(localAddrs, ip.String()) {
+			isLocalNode = true
 		}
 		if !isLoopback {
 			addresses = append(addresses, address)
 		}
 	}
-	if isThisMachine {
-		addresses = append(addresses, own...)
+	if isLocalNode {
+		addresses = append(addresses, localAddrs...)
 	}
 	if len(addresses) == 0 {
 		c.addSkipped("monitors from outside: this machine has no address but loopback")
 		return
 	}
+
+	// Try each port on each address.
 	listeners := map[string]int{
 		"monitor":                     n.inventoryEntry.Ports.Monitor,
 		"membership's admin listener": n.inventoryEntry.Ports.MembershipAdmin, "authcallout's admin listener": n.inventoryEntry.Ports.AuthcalloutAdmin,
 	}
 	var mu sync.Mutex
-	open := []string{}
+	exposed := []string{}
 	var work sync.WaitGroup
 	for name, port := range listeners {
 		for _, address := range addresses {
@@ -369,51 +394,54 @@ func (c *checker) checkLoopback(ctx context.Context, n *targetNode) {
 				_ = conn.Close()
 				mu.Lock()
 				defer mu.Unlock()
-				open = append(open, fmt.Sprintf("%s answers on %s:%d", name, address, port))
+				exposed = append(exposed, fmt.Sprintf("%s answers on %s:%d", name, address, port))
 			})
 		}
 	}
 	work.Wait()
-	if len(open) == 0 && n.info.ID == "" { // every port of a dead node is closed, and nats.tls has reported that
+
+	if len(exposed) == 0 && n.info.ID == "" { // every port of a dead node is closed, and nats.tls has reported that
 		return
 	}
-	if len(open) == 0 && c.isOutOfTime() { // silence proves nothing then
+	if len(exposed) == 0 && c.isOutOfTime() { // the dials were cut short, so their failure proves nothing
 		c.addError(term.Unknown, n.name, "monitor.loopback", "", context.DeadlineExceeded)
 		return
 	}
-	if len(open) == 0 {
+	if len(exposed) == 0 {
 		c.addText(term.OK, n.name, "monitor.loopback", "", term.Reworded(
 			"not reachable from other machines",
 			"not to be reached from outside"))
 		return
 	}
-	slices.Sort(open)
+
+	slices.Sort(exposed)
 	c.addCheck(term.Critical, n.name, "monitor.loopback",
 		"on the node, bind the listener to 127.0.0.1: http in nats/node.conf, or UNIBUS_ADMIN_LISTEN in membership.env or authcallout.env",
-		"%s", strings.Join(open, "; "))
+		"%s", strings.Join(exposed, "; "))
 }
 
-// ownAddresses returns the addresses of this machine, except loopback and
-// link-local ones.
-func ownAddresses() (out []string) {
-	all, err := net.InterfaceAddrs()
+// localAddresses returns this host's IP addresses, except loopback and link-local ones.
+func localAddresses() (addresses []string) {
+	interfaceAddrs, err := net.InterfaceAddrs()
 	if err != nil {
 		return nil
 	}
-	for _, a := range all {
+	for _, a := range interfaceAddrs {
 		if n, ok := a.(*net.IPNet); ok && !n.IP.IsLoopback() && !n.IP.IsLinkLocalUnicast() {
-			out = append(out, n.IP.String())
+			addresses = append(addresses, n.IP.String())
 		}
 	}
-	return out
+	return addresses
 }
 
-// checkVarz checks the configuration that a server reports in VARZ.
+// checkVarz checks the configuration that a server reports in VARZ: that it has no listeners that bypass the auth
+// callout, syncs every write, and runs the configuration that is on disk.
 func (c *checker) checkVarz(ctx context.Context, n *targetNode) {
 	ctx, cancel := context.WithTimeout(ctx, c.stepTimeout(requestTimeout))
 	defer cancel()
-	varz, asked, err := fetchVarz(ctx, c.Reach, n.natsURL, n.inventoryEntry)
-	if !asked {
+
+	varz, couldAsk, err := fetchVarz(ctx, c.Reach, n.natsURL, n.inventoryEntry)
+	if !couldAsk {
 		c.addMissingFlag("the state of the server of "+n.name, "--sys-seed")
 		return
 	}
@@ -423,52 +451,62 @@ func (c *checker) checkVarz(ctx context.Context, n *targetNode) {
 		return
 	}
 	c.connections.Add(int64(varz.Connections))
-	passed := "no leafnode, websocket, mqtt or gateway; the monitor on loopback"
-	foreignLeafPort := varz.Leaf.Port
-	if len(sys.LeafAccountsIn(varz.Metadata)) > 0 { // the node's health says whether that listener has logins of its own
-		passed = fmt.Sprintf("leaf nodes on port %d; no websocket, mqtt or gateway; the monitor on loopback", varz.Leaf.Port)
-		foreignLeafPort = 0
+
+	okDetail := "no leafnode, websocket, mqtt or gateway; the monitor on loopback"
+	unexpectedLeafPort := varz.Leaf.Port
+
+	// A leaf node listener is expected if an account allows leaf nodes. The node's health shows whether it has logins
+	// of its own.
+	if len(sys.LeafAccountsIn(varz.Metadata)) > 0 {
+		okDetail = fmt.Sprintf("leaf nodes on port %d; no websocket, mqtt or gateway; the monitor on loopback", varz.Leaf.Port)
+		unexpectedLeafPort = 0
 	}
-	why := []string{}
+
+	problems := []string{}
 	for name, port := range map[string]int{
-		"gateway": varz.Gateway.Port, "leafnode": foreignLeafPort, "mqtt": varz.MQTT.Port,
+		"gateway": varz.Gateway.Port, "leafnode": unexpectedLeafPort, "mqtt": varz.MQTT.Port,
 		"websocket": varz.Websocket.Port, "https monitor": varz.HTTPSPort,
 	} {
 		if port != 0 {
-			why = append(why, fmt.Sprintf("%s listener on port %d", name, port))
+			problems = append(problems, fmt.Sprintf("%s listener on port %d", name, port))
 		}
 	}
 	if len(varz.Leaf.Remotes) > 0 {
-		why = append(why, "leafnode remotes")
+		problems = append(problems, "leafnode remotes")
 	}
 	if !inventory.IsLoopback(varz.HTTPHost) {
-		why = append(why, fmt.Sprintf("the monitor is bound to %s, not to loopback", term.Quote(varz.HTTPHost)))
+		problems = append(problems, fmt.Sprintf("the monitor is bound to %s, not to loopback", term.Quote(varz.HTTPHost)))
 	}
-	slices.Sort(why)
-	c.addPassOrFail(n.name, "listeners", "unibusctl config check --dir /etc/unibus, on the node", passed, strings.Join(why, "; "))
-	fault := ""
+	slices.Sort(problems)
+	c.addPassOrFail(n.name, "listeners", "unibusctl config check --dir /etc/unibus, on the node", okDetail, strings.Join(problems, "; "))
+
+	durabilityProblem := ""
 	if config := varz.JetStream.Config; config == nil || !config.SyncAlways || !config.Strict {
-		fault = "jetstream is off, or runs without sync_interval: always or strict: true"
+		durabilityProblem = "jetstream is off, or runs without sync_interval: always or strict: true"
 	}
 	c.addPassOrFail(n.name, "durability", "unibusctl config check --dir /etc/unibus, on the node",
-		"every write is synced before it is acknowledged", fault)
+		"every write is synced before it is acknowledged", durabilityProblem)
+
 	c.checkConfigDrift(ctx, n, varz.ConfigDigest)
 }
 
-// fetchVarz reads a server's VARZ. It uses the system account if reach has its seed, and otherwise the HTTP monitoring port,
-// which is reachable only on the node itself. asked is false if neither is possible.
-func fetchVarz(ctx context.Context, reach nodes.Reach, natsURL string, known *inventory.Node) (varz sys.Varz, asked bool, err error) {
+// fetchVarz reads a server's VARZ. It uses the system account if reach has its seed, and otherwise the HTTP monitoring
+// port, which is reachable only on the node itself. entry is the node's inventory entry, or nil. couldAsk is false if
+// neither way is possible.
+func fetchVarz(ctx context.Context, reach nodes.Reach, natsURL string, entry *inventory.Node) (varz sys.Varz, couldAsk bool, err error) {
 	if reach.SysSeed != "" {
 		varz, err = reach.Varz(ctx, natsURL)
 		return varz, true, err
 	}
-	isOwn := func(address string) bool {
-		return inventory.IsLoopback(address) || slices.Contains(ownAddresses(), address)
+
+	isLocal := func(address string) bool {
+		return inventory.IsLoopback(address) || slices.Contains(localAddresses(), address)
 	}
-	if known == nil || !slices.ContainsFunc(known.Addresses(), isOwn) {
+	if entry == nil || !slices.ContainsFunc(entry.Addresses(), isLocal) {
 		return varz, false, nil
 	}
-	monitor, err := sys.NewMonitor(fmt.Sprintf("http://127.0.0.1:%d", known.Ports.Monitor))
+
+	monitor, err := sys.NewMonitor(fmt.Sprintf("http://127.0.0.1:%d", entry.Ports.Monitor))
 	if err == nil {
 		varz, err = monitor.Varz(ctx)
 	}
@@ -477,27 +515,30 @@ func fetchVarz(ctx context.Context, reach nodes.Reach, natsURL string, known *in
 
 var digestPattern = regexp.MustCompile(`[0-9a-f]{64}`)
 
-// checkConfigDrift checks that the server's running configuration, whose digest is runs, matches the one on disk.
-func (c *checker) checkConfigDrift(ctx context.Context, n *targetNode, runs string) {
+// checkConfigDrift checks that the server's running configuration matches the one on disk. It does so only for the node
+// whose configuration directory was given.
+func (c *checker) checkConfigDrift(ctx context.Context, n *targetNode, runningDigest string) {
 	if c.Etc == "" || c.Node != n.name {
 		return
 	}
+
 	binary, err := lint.FindServer(c.Server)
 	if err != nil {
 		c.addError(term.Unknown, n.name, "config", "--nats-server BINARY", fmt.Errorf("not compared: %w", err))
 		return
 	}
-	disk, err := lint.Digest(ctx, binary, c.Etc)
-	why := ""
+
+	diskDigest, err := lint.Digest(ctx, binary, c.Etc)
+	problem := ""
 	switch {
 	case err != nil && ctx.Err() != nil:
 		c.addError(term.Unknown, n.name, "config", bus.Command("unibusctl config check --dir %s", c.Etc), fmt.Errorf("not compared: %w", ctx.Err()))
 		return
 	case err != nil:
-		why = "the server refuses the configuration on disk: " + term.OneLine(err.Error())
-	case disk == "" || disk != digestPattern.FindString(runs):
-		why = "the server runs another configuration than the one on disk"
+		problem = "the server refuses the configuration on disk: " + term.OneLine(err.Error())
+	case diskDigest == "" || diskDigest != digestPattern.FindString(runningDigest):
+		problem = "the server runs another configuration than the one on disk"
 	}
 	c.addPassOrFail(n.name, "config", bus.Command("unibusctl config check --dir %s, then reload the server", c.Etc),
-		"the server runs the configuration on disk", why)
+		"the server runs the configuration on disk", problem)
 }

@@ -25,7 +25,7 @@ func TestWrongClockIsKnownByItsCode(t *testing.T) {
 }
 
 func TestFailedSSHProvesNoRefusal(t *testing.T) {
-	if unlessRefused(remote.ErrNoTunnel) == nil {
+	if ignoreRejection(remote.ErrNoTunnel) == nil {
 		t.Error("a failure of ssh looks like a refusal")
 	}
 }

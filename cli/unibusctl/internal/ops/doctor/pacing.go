@@ -11,11 +11,11 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// manyConnections is the cluster size from which a reconnect storm can overload small nodes.
+// manyConnections is the number of connections from which a reconnect storm can overload small nodes.
 const manyConnections = 1000
 
-// checkPacing finds out whether the nodes of a busy cluster can pace new connections. The cluster works without that, so a
-// problem is only a recommendation.
+// checkPacing checks whether the nodes of a busy cluster can slow down new connections during a reconnect storm, which
+// needs nftables. The cluster works without that, so a problem is only a recommendation.
 func (c *checker) checkPacing(ctx context.Context) {
 	connections := c.connections.Load()
 	if connections < manyConnections || !c.ChecksPorts {
@@ -25,6 +25,7 @@ func (c *checker) checkPacing(ctx context.Context) {
 		c.addMissingFlag("connection pacing", "--inventory")
 		return
 	}
+
 	recommend := func(fix string) {
 		c.addRecommendation(fmt.Sprintf("%s. Without connection pacing, your %d clients may overload the cluster when they reconnect", fix, connections))
 	}
@@ -40,8 +41,10 @@ func (c *checker) checkPacing(ctx context.Context) {
 		c.addSkipped("connection pacing: " + err.Error())
 		return
 	}
+
+	// Ask each host over ssh.
 	states, _ := nodes.MapConcurrently(hosts, func(h *remote.Host) (string, error) {
-		output, _ := h.Run(ctx, "machine_pacing") // without an answer, the check is skipped
+		output, _ := h.Run(ctx, "machine_pacing") // without a response, the check is skipped
 		return output.Get("pacing"), nil
 	})
 	for i, h := range hosts {

@@ -10,15 +10,17 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// checkPorts tries the ports of each node from this machine, and over ssh from the other nodes.
+// checkPorts checks that no firewall blocks each node's ports, by trying them from this host, and over ssh from the
+// other nodes.
 func (c *checker) checkPorts(ctx context.Context) {
 	if !c.ChecksPorts || c.Inventory == nil {
 		return
 	}
 	hosts, err := remote.Hosts(c.Inventory, c.Access)
-	if err != nil { // the nodes have no ssh, as on one machine
+	if err != nil { // the nodes have no ssh addresses, as when they share one host
 		return
 	}
+
 	closed, err := remote.PortCheck{Ports: remote.NeededPorts(c.Inventory), Hosts: hosts}.FindClosed(ctx)
 	if err != nil {
 		c.addSkipped("some ports between the nodes: they need your ssh login to each node")
@@ -26,6 +28,7 @@ func (c *checker) checkPorts(ctx context.Context) {
 	if nodes.HasEnded(ctx) { // an attempt that was cut short proves nothing
 		return
 	}
+
 	for _, h := range hosts {
 		worst := term.OK
 		var problems, fixes []string
@@ -36,6 +39,7 @@ func (c *checker) checkPorts(ctx context.Context) {
 				fixes = append(fixes, link.Fix())
 			}
 		}
+
 		slices.Sort(fixes)
 		switch {
 		case len(problems) > 0:

@@ -24,36 +24,40 @@ import (
 )
 
 const (
-	// probeAccessTTL is the time for which the probe users may connect.
+	// probeAccessTTL is how long the probe users may connect.
 	probeAccessTTL = time.Minute
-	// ackTimeout limits the time in which all services have to acknowledge a
-	// change.
+	// ackTimeout limits the time in which all services have to acknowledge a change.
 	ackTimeout = 2 * time.Second
 )
 
-// probeUser is a test user as which doctor connects to check permissions. Its key is derived from the ops seed (the operator's
-// key), so every run uses the same users and the key is stored nowhere. This gives the operator no new rights, because the ops
-// seed may already write any user record.
+// probeUser is a test user as which doctor connects to check permissions. Its key is derived from the ops seed (the
+// operator's key), so every run uses the same users and the key is stored nowhere. This gives the operator no new
+// permissions, because the ops seed may already write any user record.
 type probeUser struct {
 	keyPair nkeys.KeyPair
 	key     bus.UserKey
 }
 
+// probeSet holds doctor's test users and test room.
 type probeSet struct {
 	member, nonMember, revoked probeUser // a member of the probe room, a user without rooms, and a revoked user
 	room                       bus.RoomID
 }
 
+// deriveProbe derives the key of one of doctor's test users from the seed in seedFile. Each purpose gives a different
+// key, which is the same in every run.
 func deriveProbe(seedFile, purpose string) (p probeUser, err error) {
-	line, err := bus.ReadSecret(seedFile)
+	seedText, err := bus.ReadSecret(seedFile)
 	if err != nil {
 		return p, err
 	}
-	_, raw, err := nkeys.DecodeSeed([]byte(strings.TrimSpace(string(line))))
+	_, rawSeed, err := nkeys.DecodeSeed([]byte(strings.TrimSpace(string(seedText))))
 	if err != nil {
 		return p, bus.E(bus.Invalid, "%s holds no seed", seedFile)
 	}
-	derived, _ := hkdf.Key(sha256.New, raw, nil, "unibus/v1/doctor/"+purpose, 32) // every 32 bytes are a seed
+
+	// These steps can't fail, because any 32 bytes are a valid seed.
+	derived, _ := hkdf.Key(sha256.New, rawSeed, nil, "unibus/v1/doctor/"+purpose, 32)
 	seed, _ := nkeys.EncodeSeed(nkeys.PrefixByteUser, derived)
 	p.keyPair, _ = nkeys.FromSeed(seed)
 	pub, _ := p.keyPair.PublicKey()
@@ -61,6 +65,7 @@ func deriveProbe(seedFile, purpose string) (p probeUser, err error) {
 	return p, err
 }
 
+// deriveProbes derives the keys of doctor's three test users from the operator's seed in the file opsSeed.
 func deriveProbes(opsSeed string) (*probeSet, error) {
 	p := &probeSet{}
 	for _, u := range []struct {
@@ -75,14 +80,15 @@ func deriveProbes(opsSeed string) (*probeSet, error) {
 	return p, nil
 }
 
+// checkRecords reports the records of the control-plane state that can't be read.
 func (c *checker) checkRecords(live *admin.Live) {
-	broken := []string{}
-	restore := ""
-	for _, b := range live.View.State().UnreadableRecords() {
-		broken = append(broken, fmt.Sprintf("%s %s cannot be read", b.Bucket, b.Key))
-		restore = bus.Command("nats --context unibus-ops kv revert %s %s REVISION, with the last good one of kv history; not if unibusctl audit list shows a later change that took access away", b.Bucket, b.Key)
+	problems := []string{}
+	hint := ""
+	for _, record := range live.View.State().UnreadableRecords() {
+		problems = append(problems, fmt.Sprintf("%s %s cannot be read", record.Bucket, record.Key))
+		hint = bus.Command("nats --context unibus-ops kv revert %s %s REVISION, with the last good one of kv history; not if unibusctl audit list shows a later change that took access away", record.Bucket, record.Key)
 	}
-	c.addPassOrFail("cluster", "records", restore, "every record can be read", strings.Join(broken, "; "))
+	c.addPassOrFail("cluster", "records", hint, "every record can be read", strings.Join(problems, "; "))
 }
 
 // checkConnectionLimits reports users who exceed their connection limit, so that their clients evict each other. It finds them
@@ -93,41 +99,48 @@ func (c *checker) checkConnectionLimits(ctx context.Context, live *admin.Live) {
 		c.addError(term.Unknown, "cluster", "connections", "unibusctl audit list --action "+bus.AuditConnectionLimit, err)
 		return
 	}
+
 	reported := map[string]bool{}
 	for _, r := range records {
 		if reported[r.User] {
 			continue
 		}
 		reported[r.User] = true
-		who := r.User
-		if u, _, err := live.View.State().Find(who); err == nil {
-			who = string(u.Handle)
+
+		// Show the username instead of the key, if it is known.
+		user := r.User
+		if u, _, err := live.View.State().Find(user); err == nil {
+			user = string(u.Handle)
 		}
-		c.addCheck(term.Warning, "cluster", "connections", bus.Command("unibusctl conn list --user %s", who), "%s has %s", who, r.Detail)
+		c.addCheck(term.Warning, "cluster", "connections", bus.Command("unibusctl conn list --user %s", user), "%s has %s", user, r.Detail)
 	}
+
 	if len(reported) == 0 {
 		c.addCheck(term.OK, "cluster", "connections", "", "no user has too many")
 	}
 }
 
-// checkForwarders warns of forwarders that are not delivering messages. That is not a node fault.
+// checkForwarders warns of forwarders, which pass a room's messages to outside applications, that are not delivering.
+// That is not a node fault.
 func (c *checker) checkForwarders(ctx context.Context, live *admin.Live) {
-	all, err := change.ListForwarders(ctx, live.Store)
+	forwarders, err := change.ListForwarders(ctx, live.Store)
 	if err != nil {
 		c.addError(term.Unknown, "cluster", "forwards", "unibusctl room forwarders", err)
 		return
 	}
+
 	var idle []term.Text
-	for _, f := range all {
+	for _, f := range forwarders {
 		if f.Is != bus.ForwarderActive {
 			idle = append(idle, term.Textf("%s of %s in room %s %s", f.Name, f.Handle, f.Room, describeForwarderState(f.Is)))
 		}
 	}
+
 	if len(idle) > 0 {
 		c.addCheck(term.Warning, "cluster", "forwards", "unibusctl room forwarders", "%s", term.JoinTexts(idle, "; "))
 		return
 	}
-	c.addText(term.OK, "cluster", "forwards", "", term.Reworded("%d, all active", "%d, and all work", len(all)))
+	c.addText(term.OK, "cluster", "forwards", "", term.Reworded("%d, all active", "%d, and all work", len(forwarders)))
 }
 
 func describeForwarderState(state string) term.Text {
@@ -140,55 +153,65 @@ func describeForwarderState(state string) term.Text {
 	return term.Textf("is %s", state)
 }
 
-// registerProbeUsers creates any missing records for doctor's test users and sets their expiry. It does not wait for the
-// services to confirm the change. The users can still connect immediately, because a service catches up with all changes
-// before it denies a user.
-func (c *checker) registerProbeUsers(ctx context.Context, live *admin.Live, p *probeSet) error {
-	// otherwise a probe user would be the first user, and bootstrap could not register the first admin
+// registerProbeUsers creates any missing records for doctor's test users and room, and sets the users' expiry. It also
+// records the "callouts" check: whether every service acknowledged that change. It doesn't otherwise wait for the
+// services. The users can still connect immediately, because a service catches up with all changes before it denies a
+// user.
+func (c *checker) registerProbeUsers(ctx context.Context, live *admin.Live, probes *probeSet) error {
+	// A test user must not be the first user, or bootstrap couldn't register the first admin.
 	if live.View.State().UserRecordCount() == 0 {
 		return bus.E(bus.Conflict, "there are no users yet; restore a backup, or for a new cluster run unibusctl --direct bootstrap")
 	}
-	tag := p.member.key.Hex()[:8]
-	p.room = bus.RoomID("doctor-" + tag)
+
+	tag := probes.member.key.Hex()[:8]
+	probes.room = bus.RoomID("doctor-" + tag)
+
+	// applyChange makes a change with a short timeout, and records it in the audit log.
 	applyChange := func(action string, about bus.AuditEntry, do func(ctx context.Context) (change.Result, error)) (bus.Change, error) {
 		return live.Record(ctx, action, about, func() (bus.Change, error) {
-			wctx, cancel := context.WithTimeout(ctx, c.stepTimeout(ackTimeout))
+			writeCtx, cancel := context.WithTimeout(ctx, c.stepTimeout(ackTimeout))
 			defer cancel()
-			return change.ToChange(do(wctx))
+			return change.ToChange(do(writeCtx))
 		})
 	}
-	for purpose, u := range map[string]probeUser{"in": p.member, "out": p.nonMember, "gone": p.revoked} {
+
+	// Create the three users, revoke one, and make another the owner of the test room.
+	for purpose, u := range map[string]probeUser{"in": probes.member, "out": probes.nonMember, "gone": probes.revoked} {
 		handle := bus.Handle("doctor-" + tag + "-" + purpose)
-		about := bus.AuditEntry{User: u.key.NKey(), Detail: selftest.AddDetail}
+		auditEntry := bus.AuditEntry{User: u.key.NKey(), Detail: selftest.AddDetail}
 		if _, _, ok := live.View.State().User(u.key); !ok {
-			if _, err := applyChange("user.add", about, func(ctx context.Context) (change.Result, error) {
+			if _, err := applyChange("user.add", auditEntry, func(ctx context.Context) (change.Result, error) {
 				return live.Store.AddUser(ctx, u.key, handle, bus.Member)
 			}); err != nil {
 				return err
 			}
 		}
 	}
-	if u, _, _ := live.View.State().User(p.revoked.key); u.Status != bus.Revoked {
-		_, err := applyChange("user.revoke", bus.AuditEntry{User: p.revoked.key.NKey()},
-			func(ctx context.Context) (change.Result, error) { return live.Store.RevokeUser(ctx, p.revoked.key) })
-		if err != nil {
-			return err
-		}
-	}
-	for range 2 { // CreateRoom may have been interrupted before it added the owner; a second call adds it
-		if _, _, ok := live.View.State().Membership(p.room, p.member.key); ok {
-			break
-		}
-		_, err := applyChange("room.create", bus.AuditEntry{User: p.member.key.NKey(), Room: p.room},
+	if u, _, _ := live.View.State().User(probes.revoked.key); u.Status != bus.Revoked {
+		_, err := applyChange("user.revoke", bus.AuditEntry{User: probes.revoked.key.NKey()},
 			func(ctx context.Context) (change.Result, error) {
-				return live.Store.CreateRoom(ctx, p.room, p.member.key, bus.RoomOptions{Description: "probe of unibusctl doctor"})
+				return live.Store.RevokeUser(ctx, probes.revoked.key)
 			})
 		if err != nil {
 			return err
 		}
 	}
+	for range 2 { // CreateRoom may have been interrupted before it added the owner; a second call adds it
+		if _, _, ok := live.View.State().Membership(probes.room, probes.member.key); ok {
+			break
+		}
+		_, err := applyChange("room.create", bus.AuditEntry{User: probes.member.key.NKey(), Room: probes.room},
+			func(ctx context.Context) (change.Result, error) {
+				return live.Store.CreateRoom(ctx, probes.room, probes.member.key, bus.RoomOptions{Description: "probe of unibusctl doctor"})
+			})
+		if err != nil {
+			return err
+		}
+	}
+
+	// Let the two active users connect for the duration of the checks.
 	until := c.Now().Add(probeAccessTTL)
-	changes, err := nodes.MapConcurrently([]probeUser{p.member, p.nonMember}, func(u probeUser) (bus.Change, error) {
+	changes, err := nodes.MapConcurrently([]probeUser{probes.member, probes.nonMember}, func(u probeUser) (bus.Change, error) {
 		return applyChange("user.set", bus.AuditEntry{User: u.key.NKey(), Detail: selftest.ExpiryDetail},
 			func(ctx context.Context) (change.Result, error) {
 				return live.Store.PatchUser(ctx, u.key, bus.UserPatch{Expires: true, ExpiresAt: &until})
@@ -197,21 +220,22 @@ func (c *checker) registerProbeUsers(ctx context.Context, live *admin.Live, p *p
 	if err != nil {
 		return err
 	}
-	silent := slices.Concat(changes[0].Waiting, changes[1].Waiting)
-	slices.Sort(silent)
-	silent = slices.Compact(silent)
-	if len(silent) > 0 {
+
+	unresponsive := slices.Concat(changes[0].Waiting, changes[1].Waiting)
+	slices.Sort(unresponsive)
+	unresponsive = slices.Compact(unresponsive)
+	if len(unresponsive) > 0 {
 		err = term.Reworded(
 			"access changes are delayed by %s",
-			"a change of access waits for %s", strings.Join(silent, ", ")).Err()
+			"a change of access waits for %s", strings.Join(unresponsive, ", ")).Err()
 	}
 	c.addResult("cluster", "callouts", "systemctl status unibus-authcallout unibus-membership, on that node",
 		"every service with a lease acknowledged a change: "+changes[0].Callouts+" callouts", err)
 	return nil
 }
 
-// checkCalloutLeases checks that each node runs an auth callout service that holds a lease, which it needs to authorize
-// clients.
+// checkCalloutLeases checks that each node runs an auth callout service that holds a lease: a recent confirmation that
+// its records are current, without which it can't authorize clients.
 func (c *checker) checkCalloutLeases(holders []lease.Holder) {
 	for _, n := range c.nodes {
 		if slices.ContainsFunc(holders, func(h lease.Holder) bool { return h.Service == "authcallout" && h.Node == n.name }) {
@@ -224,23 +248,25 @@ func (c *checker) checkCalloutLeases(holders []lease.Holder) {
 	}
 }
 
-// runProbes connects to every node as each of the probe users, and tests their rights.
-func (c *checker) runProbes(ctx context.Context, p *probeSet) {
+// runProbes connects to every node as each of doctor's test users, and checks their permissions. It then checks that
+// messages pass between the nodes.
+func (c *checker) runProbes(ctx context.Context, probes *probeSet) {
 	var mu sync.Mutex
 	memberConns := map[string]*nats.Conn{}
 	c.forEachNode(func(n *targetNode) {
 		if n.info.ID == "" {
-			return // nats.tls has reported it
+			return // the server didn't respond, which the nats.tls check has reported
 		}
+
 		var work sync.WaitGroup
 		work.Go(func() {
-			c.checkConnectionRefused(n, "deny.revoked", "unibusctl user show "+p.revoked.key.NKey(),
-				nats.Nkey(p.revoked.key.NKey(), p.revoked.keyPair.Sign))
+			c.checkConnectionRefused(n, "deny.revoked", "unibusctl user show "+probes.revoked.key.NKey(),
+				nats.Nkey(probes.revoked.key.NKey(), probes.revoked.keyPair.Sign))
 		})
-		work.Go(func() { c.checkNonMember(ctx, n, p) })
-		work.Go(func() { c.checkWebSocket(ctx, n, p) })
+		work.Go(func() { c.checkNonMember(ctx, n, probes) })
+		work.Go(func() { c.checkWebSocket(ctx, n, probes) })
 		work.Go(func() {
-			if nc := c.checkMember(ctx, n, p); nc != nil {
+			if nc := c.checkMember(ctx, n, probes); nc != nil {
 				mu.Lock()
 				defer mu.Unlock()
 				memberConns[n.name] = nc
@@ -248,7 +274,8 @@ func (c *checker) runProbes(ctx context.Context, p *probeSet) {
 		})
 		work.Wait()
 	})
-	c.checkCrossNodeDelivery(ctx, p, memberConns)
+
+	c.checkCrossNodeDelivery(ctx, probes, memberConns)
 	for _, nc := range memberConns {
 		nc.Close()
 	}
@@ -264,7 +291,7 @@ func (c *checker) connectAs(url string, u probeUser) (*nats.Conn, error) {
 	return nc, nil
 }
 
-// permissionProbe is one publish or subscribe that must be allowed or must be refused.
+// permissionProbe is one publish or subscribe that must be allowed or must be rejected.
 type permissionProbe struct {
 	publish bool
 	subject string
@@ -288,16 +315,17 @@ func (p permissionProbe) send(nc *nats.Conn) error {
 	return err
 }
 
-// isRefusedBy reports whether an error of the server names the subject.
+// isRefusedBy reports whether err, an error from the server, names the probe's subject.
 func (p permissionProbe) isRefusedBy(err error) bool {
 	return strings.Contains(strings.ToLower(err.Error()), strings.ToLower(`"`+p.subject+`"`))
 }
 
-// sendProbes sends all probes in one round trip, and returns the server's errors. The server sends them before its PONG, so
-// the last one is known when the flush returns. nats.go passes them to the handler later, in order.
-func sendProbes(ctx context.Context, nc *nats.Conn, probes []permissionProbe) (refusals []error, _ error) {
+// sendProbes attempts all the publishes and subscriptions in probes in one round trip, and returns the server's errors
+// for those that it rejected. It replaces nc's error handler.
+func sendProbes(ctx context.Context, nc *nats.Conn, probes []permissionProbe) (rejections []error, _ error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
+
 	reported := make(chan error)
 	nc.SetErrorHandler(func(_ *nats.Conn, _ *nats.Subscription, err error) {
 		select {
@@ -305,7 +333,8 @@ func sendProbes(ctx context.Context, nc *nats.Conn, probes []permissionProbe) (r
 		case <-ctx.Done():
 		}
 	})
-	newest := nc.LastError()
+
+	lastHandled := nc.LastError()
 	for _, p := range probes {
 		if err := p.send(nc); err != nil {
 			return nil, fmt.Errorf("%s: %w", p, err)
@@ -314,68 +343,78 @@ func sendProbes(ctx context.Context, nc *nats.Conn, probes []permissionProbe) (r
 	if err := nc.FlushWithContext(ctx); err != nil {
 		return nil, err
 	}
-	for last := nc.LastError(); !errors.Is(newest, last); {
+
+	// The server sends its errors before the PONG, so LastError is the final one once the flush has returned. nats.go
+	// passes the errors to the handler later, in order, so collect them until that one arrives.
+	for lastReceived := nc.LastError(); !errors.Is(lastHandled, lastReceived); {
 		select {
-		case newest = <-reported:
-			refusals = append(refusals, newest)
+		case lastHandled = <-reported:
+			rejections = append(rejections, lastHandled)
 		case <-ctx.Done():
 			return nil, ctx.Err()
 		}
 	}
-	return refusals, nil
+	return rejections, nil
 }
 
-// tryPermissions returns an error that lists each of allowed that the server refuses, and each of forbidden that it allows.
-// No two probes may have the same subject.
+// tryPermissions attempts the allowed and forbidden operations on nc. It returns an error that lists each allowed one
+// that the server rejects, and each forbidden one that it accepts. No two probes may have the same subject.
 func (c *checker) tryPermissions(ctx context.Context, nc *nats.Conn, allowed, forbidden []permissionProbe) error {
 	ctx, cancel := context.WithTimeout(ctx, c.stepTimeout(requestTimeout))
 	defer cancel()
-	refusals, err := sendProbes(ctx, nc, slices.Concat(allowed, forbidden))
+
+	rejections, err := sendProbes(ctx, nc, slices.Concat(allowed, forbidden))
 	if err != nil {
 		return term.Reworded(
 			"the permissions cannot be tested",
 			"the permissions cannot be tried").Wrap(err)
 	}
-	var wrong []string
+
+	var violations []string
 	for _, p := range allowed {
-		if slices.ContainsFunc(refusals, p.isRefusedBy) {
-			wrong = append(wrong, "refused to "+p.String())
+		if slices.ContainsFunc(rejections, p.isRefusedBy) {
+			violations = append(violations, "refused to "+p.String())
 		}
 	}
 	for _, p := range forbidden {
-		if !slices.ContainsFunc(refusals, p.isRefusedBy) {
-			wrong = append(wrong, "ALLOWED to "+p.String())
+		if !slices.ContainsFunc(rejections, p.isRefusedBy) {
+			violations = append(violations, "ALLOWED to "+p.String())
 		}
 	}
-	if len(wrong) > 0 {
-		return newViolation(strings.Join(wrong, "; "))
+
+	if len(violations) > 0 {
+		return newViolation(strings.Join(violations, "; "))
 	}
 	return nil
 }
 
-// forbiddenOperations lists operations that every user must be refused. If the server allows
-// one of the publishes, the message does no harm.
+// forbiddenOperations lists operations that the server must reject for any user. self is that user's key, and other is
+// another user's. If the server allows one of the publishes, the message does no harm.
 func forbiddenOperations(p *probeSet, self, other bus.UserKey) []permissionProbe {
 	return []permissionProbe{
-		subscribeProbe(">"), subscribeProbe("room.>"), subscribeProbe("store.>"), subscribeProbe("feed.>"), subscribeProbe("_INBOX.>"), subscribeProbe(bus.InboxSubscribe(other)), subscribeProbe(bus.NoticeSubscribe(other)),
+		subscribeProbe(">"), subscribeProbe("room.>"), subscribeProbe("store.>"), subscribeProbe("feed.>"), subscribeProbe("_INBOX.>"),
+		subscribeProbe(bus.InboxSubscribe(other)), subscribeProbe(bus.NoticeSubscribe(other)),
 		subscribeProbe("$SYS.>"), subscribeProbe("$JS.>"), subscribeProbe("$KV.>"), subscribeProbe(bus.RoomSubscribe("doctor-other")),
 		publishProbe(bus.RoomSubject("doctor-other", self, "probe")), publishProbe(bus.RoomSubject(p.room, other, "forged")),
-		publishProbe(bus.InboxPrefix(other) + ".probe"), publishProbe(bus.NoticeSubject(other, "probe")), publishProbe("store." + string(p.room) + ".probe"),
+		publishProbe(bus.InboxPrefix(other) + ".probe"), publishProbe(bus.NoticeSubject(other, "probe")),
+		publishProbe("store." + string(p.room) + ".probe"),
 		publishProbe("$JS.API.INFO"), publishProbe("$KV.UNIBUS_users.probe"), publishProbe("$SYS.REQ.USER.INFO"), publishProbe("doctor.probe"),
-		// A refusal names the subject after its mapping, so these are subjects that the server does not map.
+		// A rejection names the subject after its mapping, so these are subjects that the server doesn't map.
 		subscribeProbe("js.>"), subscribeProbe("reply.>"), subscribeProbe("asking.>"), subscribeProbe("ask.>"), subscribeProbe("gateway.>"),
 		publishProbe("gateway.probe"), publishProbe("reply." + other.NKey() + ".probe"), publishProbe("reply.doctor-other.probe"),
 	}
 }
 
-func (c *checker) checkNonMember(ctx context.Context, n *targetNode, p *probeSet) {
-	nc, err := c.connectAs(n.natsURL, p.nonMember)
+// checkNonMember connects to a node as the test user who is in no room, and checks that this user can use their own
+// inbox and notices, but nothing else.
+func (c *checker) checkNonMember(ctx context.Context, n *targetNode, probes *probeSet) {
+	nc, err := c.connectAs(n.natsURL, probes.nonMember)
 	if err == nil {
 		defer nc.Close()
-		key := p.nonMember.key
+		key := probes.nonMember.key
 		allowed := []permissionProbe{subscribeProbe(bus.InboxPrefix(key) + ".probe"), subscribeProbe(bus.NoticeSubscribe(key))}
-		forbidden := append(forbiddenOperations(p, key, p.member.key),
-			subscribeProbe(bus.RoomSubscribe(p.room)), publishProbe(bus.RoomSubject(p.room, key, "probe")))
+		forbidden := append(forbiddenOperations(probes, key, probes.member.key),
+			subscribeProbe(bus.RoomSubscribe(probes.room)), publishProbe(bus.RoomSubject(probes.room, key, "probe")))
 		err = c.tryPermissions(ctx, nc, allowed, forbidden)
 	}
 	c.addResult(n.name, "allow.roomless", "journalctl -u unibus-authcallout, on the node", "inbox and notices, nothing more", err)
@@ -383,40 +422,48 @@ func (c *checker) checkNonMember(ctx context.Context, n *targetNode, p *probeSet
 
 // checkMember connects to a node as the test user who belongs to doctor's test room, and checks that user's permissions. It
 // returns the connection, or nil if it cannot use the room.
-func (c *checker) checkMember(ctx context.Context, n *targetNode, p *probeSet) *nats.Conn {
-	next := "unibusctl --direct acl explain " + p.member.key.NKey()
-	nc, err := c.connectAs(n.natsURL, p.member)
+func (c *checker) checkMember(ctx context.Context, n *targetNode, probes *probeSet) *nats.Conn {
+	hint := "unibusctl --direct acl explain " + probes.member.key.NKey()
+	nc, err := c.connectAs(n.natsURL, probes.member)
 	if nc != nil {
-		err = c.tryEcho(ctx, nc, p)
+		err = c.tryEcho(ctx, nc, probes)
 	}
-	c.addResult(n.name, "allow.room", next, "received its own message in the probe room", err)
+	c.addResult(n.name, "allow.room", hint, "received its own message in the probe room", err)
 	if nc == nil {
 		return nil
 	}
-	c.addResult(n.name, "deny.beyond", next, "all else is refused",
-		c.tryPermissions(ctx, nc, nil, forbiddenOperations(p, p.member.key, p.nonMember.key)))
-	if errors.As(err, new(violationError)) { // its missing messages would be blamed on the network
+
+	c.addResult(n.name, "deny.beyond", hint, "all else is refused",
+		c.tryPermissions(ctx, nc, nil, forbiddenOperations(probes, probes.member.key, probes.nonMember.key)))
+
+	// Leave this connection out of the cross-node check, which would blame its missing messages on the network.
+	if errors.As(err, new(violationError)) {
 		nc.Close()
 		return nil
 	}
 	return nc
 }
 
-func (c *checker) tryEcho(ctx context.Context, nc *nats.Conn, p *probeSet) error {
+// tryEcho publishes a message to doctor's test room on nc, as the room's member, and waits to receive it back.
+func (c *checker) tryEcho(ctx context.Context, nc *nats.Conn, probes *probeSet) error {
 	ctx, cancel := context.WithTimeout(ctx, c.stepTimeout(requestTimeout))
 	defer cancel()
-	received, err := nc.SubscribeSync(bus.RoomSubscribe(p.room))
+
+	sub, err := nc.SubscribeSync(bus.RoomSubscribe(probes.room))
 	if err != nil {
 		return err
 	}
-	defer func() { _ = received.Unsubscribe() }()
-	token := "echo-" + nc.NewInbox()[len(bus.InboxPrefix(p.member.key))+1:]
-	echo := publishProbe(bus.RoomSubject(p.room, p.member.key, token))
+	defer func() { _ = sub.Unsubscribe() }()
+
+	// Use the random part of a new inbox name to recognize the message.
+	token := "echo-" + nc.NewInbox()[len(bus.InboxPrefix(probes.member.key))+1:]
+	echo := publishProbe(bus.RoomSubject(probes.room, probes.member.key, token))
 	if err := c.tryPermissions(ctx, nc, []permissionProbe{echo}, nil); err != nil {
 		return err
 	}
+
 	for {
-		m, err := received.NextMsgWithContext(ctx)
+		m, err := sub.NextMsgWithContext(ctx)
 		if err != nil {
 			return fmt.Errorf("did not receive its own message: %w", err)
 		}
@@ -426,37 +473,38 @@ func (c *checker) tryEcho(ctx context.Context, nc *nats.Conn, p *probeSet) error
 	}
 }
 
-// checkCrossNodeDelivery publishes a message on each node, and checks that it arrives at all
-// nodes.
-func (c *checker) checkCrossNodeDelivery(ctx context.Context, p *probeSet, memberConns map[string]*nats.Conn) {
+// checkCrossNodeDelivery publishes a message to doctor's test room on each node, and checks that it arrives at all
+// nodes. memberConns holds the room member's connection to each node, by node name.
+func (c *checker) checkCrossNodeDelivery(ctx context.Context, probes *probeSet, memberConns map[string]*nats.Conn) {
 	if len(memberConns) == 0 {
 		return
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, c.stepTimeout(requestTimeout))
 	defer cancel()
-	received := map[string]*nats.Subscription{}
+	subsByNode := map[string]*nats.Subscription{}
 	for name, nc := range memberConns {
-		s, err := nc.SubscribeSync(bus.RoomSubscribe(p.room))
+		sub, err := nc.SubscribeSync(bus.RoomSubscribe(probes.room))
 		if err != nil {
 			c.addError(term.Unknown, name, "room.across", "unibusctl cluster status", err)
 			continue
 		}
-		received[name] = s
+		subsByNode[name] = sub
 	}
-	// A new subscription needs a moment to reach the other nodes. So each token
-	// is published repeatedly until all have received it.
-	tokens := map[string]*nats.Conn{}
+	// Each connection publishes a random token, taken from a new inbox name. A new subscription needs a moment to reach
+	// the other nodes, so the tokens are published repeatedly until all have arrived.
+	connsByToken := map[string]*nats.Conn{}
 	for _, nc := range memberConns {
-		tokens[nc.NewInbox()[len(bus.InboxPrefix(p.member.key))+1:]] = nc
+		connsByToken[nc.NewInbox()[len(bus.InboxPrefix(probes.member.key))+1:]] = nc
 	}
 	stop := make(chan struct{})
-	var work, publishing sync.WaitGroup
-	for token, nc := range tokens {
+	var receiving, publishing sync.WaitGroup
+	for token, nc := range connsByToken {
 		publishing.Go(func() {
 			tick := time.NewTicker(100 * time.Millisecond)
 			defer tick.Stop()
 			for {
-				_ = nc.Publish(bus.RoomSubject(p.room, p.member.key, token), []byte("doctor"))
+				_ = nc.Publish(bus.RoomSubject(probes.room, probes.member.key, token), []byte("doctor"))
 				select {
 				case <-stop:
 					return
@@ -465,36 +513,38 @@ func (c *checker) checkCrossNodeDelivery(ctx context.Context, p *probeSet, membe
 			}
 		})
 	}
-	for name, s := range received {
-		work.Go(func() {
-			missing := len(tokens)
+
+	for name, sub := range subsByNode {
+		receiving.Go(func() {
+			missing := len(connsByToken)
 			seen := map[string]bool{}
 			for missing > 0 {
-				m, err := s.NextMsgWithContext(ctx)
+				m, err := sub.NextMsgWithContext(ctx)
 				if err != nil {
-					c.addError(term.Critical, name, "room.across", "unibusctl cluster status", deliveryError(len(seen), len(tokens), err))
+					c.addError(term.Critical, name, "room.across", "unibusctl cluster status", deliveryError(len(seen), len(connsByToken), err))
 					return
 				}
 				token := m.Subject[strings.LastIndexByte(m.Subject, '.')+1:]
-				if tokens[token] != nil && !seen[token] {
+				if connsByToken[token] != nil && !seen[token] {
 					seen[token] = true
 					missing--
 				}
 			}
-			if len(tokens) < len(c.nodes) {
-				c.addCheck(term.OK, name, "room.across", "", "received the messages of %d of %d nodes; the rest were not tried", len(tokens), len(c.nodes))
+			if len(connsByToken) < len(c.nodes) {
+				c.addCheck(term.OK, name, "room.across", "", "received the messages of %d of %d nodes; the rest were not tried", len(connsByToken), len(c.nodes))
 				return
 			}
-			c.addCheck(term.OK, name, "room.across", "", "received the messages of all %d nodes", len(tokens))
+			c.addCheck(term.OK, name, "room.across", "", "received the messages of all %d nodes", len(connsByToken))
 		})
 	}
-	work.Wait()
+
+	receiving.Wait()
 	close(stop)
 	publishing.Wait()
 }
 
-// deliveryError explains why a connection has received the messages of too few nodes. Its own message needs no route, so
-// routes are suspected only if something has arrived.
+// deliveryError explains why a connection has received the messages of too few nodes. Its own message needs no route,
+// so routes are suspected only if something has arrived.
 func deliveryError(received, sent int, err error) error {
 	if received > 0 && nodes.IsTimeout(err) {
 		return fmt.Errorf("received the messages of %d of %d nodes: a route is missing or congested: %w", received, sent, err)

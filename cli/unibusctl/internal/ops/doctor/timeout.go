@@ -10,54 +10,59 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// WithTimeout returns a context for the checks that ends after [Timeout], or a longer o.Reach.Timeout. The time in which
-// o.Live loads the records is not counted, because it grows with the cluster and has its own limit.
+// WithTimeout returns a context for the checks that is canceled after [Timeout], or after o.Reach.Timeout if that is
+// longer.
 func (o *Options) WithTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancel(ctx)
 	limit := max(Timeout, o.Reach.Timeout)
-	end := time.Now().Add(limit)
+	deadline := time.Now().Add(limit)
 	timer := time.AfterFunc(limit, cancel)
-	open := o.Live
+
+	// Wrap o.Live to pause the timer while it loads the records. That time grows with the cluster, and has its own
+	// limit.
+	openLive := o.Live
 	o.Live = func(ctx context.Context, reach nodes.Reach) (*admin.Live, error) {
 		if timer.Stop() {
-			defer timer.Reset(time.Until(end))
+			defer timer.Reset(time.Until(deadline))
 		}
-		return open(ctx, reach)
+		return openLive(ctx, reach)
 	}
 	return ctx, func() { timer.Stop(); cancel() }
 }
 
-// stepTimeout returns the time limit of one step of a check. It grows with the distance to the cluster, and with --timeout.
-func (c *checker) stepTimeout(nearby time.Duration) time.Duration {
-	return c.Reach.StepTimeout(nearby) + nodes.RoundTripsPerStep*time.Duration(c.roundTrip.Load())
+// stepTimeout returns the time limit for one step of a check. It extends base, the limit on a fast network, for the
+// round-trip time to the cluster and for --timeout.
+func (c *checker) stepTimeout(base time.Duration) time.Duration {
+	return c.Reach.StepTimeout(base) + nodes.RoundTripsPerStep*time.Duration(c.roundTrip.Load())
 }
 
-// violationError is a wrong response, which no lack of time explains.
+// violationError is a wrong response from the cluster, which a timeout can't explain.
 type violationError struct{ error }
 
 func (v violationError) Unwrap() error { return v.error }
 
 func newViolation(what string) error { return violationError{errors.New(what)} }
 
-// errSilent begins the error of a NATS server or an API from which nothing has come.
+// errSilent is wrapped by the error for a NATS server or API that hasn't responded at all.
 var errSilent = errors.New("does not answer")
 
-// addResult records a check as OK, with the detail ok, if err is nil, and otherwise as a critical error.
-func (c *checker) addResult(node, check, next, ok string, err error) {
+// addResult records a check as OK, with okDetail, if err is nil, and otherwise as a critical error.
+func (c *checker) addResult(node, check, hint, okDetail string, err error) {
 	if err != nil {
-		c.addError(term.Critical, node, check, next, err)
+		c.addError(term.Critical, node, check, hint, err)
 		return
 	}
-	c.addCheck(term.OK, node, check, "", "%s", ok)
+	c.addCheck(term.OK, node, check, "", "%s", okDetail)
 }
 
-// addError records a check that has failed with err. A request that was cut short by the end of the run says nothing about
-// the cluster. One that has had its whole time keeps the severity s, because a frozen node looks like that.
-func (c *checker) addError(s term.Severity, node, check, next string, err error) {
-	result := Check{Status: s, Node: node, Name: check, Hint: next, IsSilent: errors.Is(err, errSilent)}
+// addError records a check that has failed with err. If the whole run is out of time, the check is recorded as unknown
+// instead, because a request that was cut short says nothing about the cluster.
+func (c *checker) addError(severity term.Severity, node, check, hint string, err error) {
+	result := Check{Status: severity, Node: node, Name: check, Hint: hint, IsSilent: errors.Is(err, errSilent)}
 	detail := term.ErrorText(err)
+
 	switch {
-	case errors.As(err, new(violationError)):
+	case errors.As(err, new(violationError)): // a wrong response counts, however late it is
 	case c.isOutOfTime():
 		result.Status = term.Unknown
 		result.IsSilent = false
@@ -65,10 +70,12 @@ func (c *checker) addError(s term.Severity, node, check, next string, err error)
 		result.Hint = "a longer --timeout"
 		result.TimedOut = true
 	case nodes.IsTimeout(err):
+		// The request had its full time. Keep the severity, because this is what a frozen node looks like.
 		detail = term.Textf("%s (no answer in time)", detail)
 		result.Hint += "; " + nodes.SlowLinkHint
 		result.TimedOut = true
 	}
+
 	result.Detail = detail.Released
 	result.Reworded = detail.Reworded
 	c.add(result)

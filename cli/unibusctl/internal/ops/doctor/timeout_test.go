@@ -28,8 +28,8 @@ func TestTimeLimitIsNoDiagnosis(t *testing.T) {
 		"only its own":       {deliveryError(1, 3, context.DeadlineExceeded), false, term.Critical, "a route is missing or congested", true},
 		"not even its own":   {deliveryError(0, 3, context.DeadlineExceeded), false, term.Critical, "nodes: context deadline", true},
 		"a lost connection":  {io.EOF, false, term.Critical, "EOF", false},
-		"a refused route":    {unlessRefused(io.EOF), false, term.OK, "fine", false},
-		"an undecided route": {unlessRefused(context.Canceled), true, term.Unknown, "has run out", true},
+		"a refused route":    {ignoreRejection(io.EOF), false, term.OK, "fine", false},
+		"an undecided route": {ignoreRejection(context.Canceled), true, term.Unknown, "has run out", true},
 	} {
 		c := &checker{isOutOfTime: func() bool { return tc.isOutOfTime }}
 		c.addResult("n1", "room.across", "unibusctl status", "fine", tc.err)
