@@ -70,22 +70,22 @@ func (l *backupLocation) open(configured inventory.BackupSettings, keys recovery
 
 // backupSearch finds the backups of a cluster.
 type backupSearch struct {
-	files       clusterFiles
-	destination backupLocation
-	isDrill     bool // for `backup drill`, which tests what would be left if the nodes were lost
+	files    clusterFiles
+	location backupLocation
+	isDrill  bool // for `backup drill`, which tests what would be left if the nodes were lost
 }
 
 // searchFlags returns the flags for finding backups. That needs no certificates, so --pki is left out.
 func (s *backupSearch) searchFlags() []cli.Flag {
 	isPKI := func(f cli.Flag) bool { return f.Names()[0] == "pki" }
-	return append(s.destination.flags(), slices.DeleteFunc(s.files.flags(), isPKI)...)
+	return append(s.location.flags(), slices.DeleteFunc(s.files.flags(), isPKI)...)
 }
 
 // search adds the backups that it finds to catalog. listErrs has an error for each source that could not be listed, and
 // err is set if none could. Call s.files.resolve first.
 func (s *backupSearch) search(ctx context.Context, a *cmdutil.App, catalog *recovery.Catalog) (listErrs []error, err error) {
-	if s.destination.isLocalDir() {
-		return nil, catalog.AddDirectory(s.destination.path)
+	if s.location.isLocalDir() {
+		return nil, catalog.AddDirectory(s.location.path)
 	}
 
 	sources, err := s.sources(a)
@@ -129,16 +129,16 @@ func (s *backupSearch) sources(a *cmdutil.App) (sources []recovery.Source, _ err
 		sources = append(sources, remote.NodeBackups{Host: h})
 	}
 
-	isOffsiteOnly := s.isDrill || s.destination.path != ""
-	switch site, err := s.destination.open(inv.Backup, keys, hosts); {
+	isOffsiteOnly := s.isDrill || s.location.path != ""
+	switch destination, err := s.location.open(inv.Backup, keys, hosts); {
 	case err != nil && isOffsiteOnly:
 		return nil, err
 	case err != nil:
 		a.WarnAlways("cannot use the off-site backup destination, so only the nodes are searched: %v", err)
-	case site != nil && isOffsiteOnly:
-		return []recovery.Source{site}, nil
-	case site != nil:
-		sources = append(sources, site)
+	case destination != nil && isOffsiteOnly:
+		return []recovery.Source{destination}, nil
+	case destination != nil:
+		sources = append(sources, destination)
 	case inv.Backup.Command != "":
 		a.Infof("Only the nodes are searched for backups. To search the copies that BACKUP_COMMAND uploaded, give their location with " +
 			"--backups. See: unibusctl help restoring")

@@ -218,7 +218,7 @@ func openRestorableBackup(ctx context.Context, a *cmdutil.App, source backupSour
 		return opened, err
 	}
 
-	opened.catalog = &recovery.Catalog{Console: &a.Console, Named: source.destination.path}
+	opened.catalog = &recovery.Catalog{Console: &a.Console, Named: source.location.path}
 	if source.needsSearch() {
 		listErrs, err := source.search(ctx, a, opened.catalog)
 		if err != nil {
