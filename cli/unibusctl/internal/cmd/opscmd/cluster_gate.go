@@ -32,38 +32,41 @@ func clusterGateCommand(a *cmdutil.App) *cli.Command {
 			if err := o.applySettings(a); err != nil {
 				return err
 			}
+
 			started := a.Now()
 			gate, err := rollout.WaitHealthy(c.Context, &a.Console, o.Options)
 			if err != nil {
-				cmdutil.WarnOfProblems(a, gate.Conditions) // also with --json, because a closed gate prints no document
+				cmdutil.WarnOfProblems(a, gate.Conditions) // also with --json, because a failed check prints no JSON
 				return err
 			}
-			return printOpenGate(a, gate, a.Now().Sub(started))
+			return printReadinessPassed(a, gate, a.Now().Sub(started))
 		},
 	}
 }
 
-// printOpenGate calls the replicas current only if the gate has seen nothing against that.
-func printOpenGate(a *cmdutil.App, gate rollout.OpenGate, elapsed time.Duration) error {
-	isCurrent := len(gate.Warnings) == 0
-	doc := map[string]any{
+// printReadinessPassed prints the result of a successful readiness check (`cluster gate`). It claims that all replicas
+// are current only if the check had no warnings.
+func printReadinessPassed(a *cmdutil.App, gate rollout.OpenGate, elapsed time.Duration) error {
+	allReplicasCurrent := len(gate.Warnings) == 0
+	result := map[string]any{
 		"open": true, "nodes": gate.Nodes, "elapsed_ms": elapsed.Milliseconds(),
-		"current": isCurrent, "warnings": append([]string{}, gate.Warnings...),
+		"current": allReplicasCurrent, "warnings": append([]string{}, gate.Warnings...),
 		"conditions": append([]nodes.Problem{}, gate.Conditions...),
 	}
 	if !a.JSON {
 		cmdutil.WarnOfProblems(a, gate.Conditions)
 	}
+
 	switch {
-	case a.IsPretty() && isCurrent && len(gate.Conditions) > 0:
+	case a.IsPretty() && allReplicasCurrent && len(gate.Conditions) > 0:
 		return a.PrintWrapped("All %d nodes are serving, and every replica is current: one node can be taken down.", gate.Nodes)
-	case a.IsPretty() && isCurrent:
+	case a.IsPretty() && allReplicasCurrent:
 		return a.PrintWrapped("All %d nodes are healthy, and every replica is current: one node can be taken down.", gate.Nodes)
 	case a.IsPretty():
 		return a.PrintWrapped("All %d nodes serve, but not every replica is known to be current. Read the warning before you take a node down.",
 			gate.Nodes)
-	case isCurrent:
-		return a.PrintResult(doc, "open: all of %d nodes serve, every stream is current and takes writes, doctor finds nothing broken", gate.Nodes)
+	case allReplicasCurrent:
+		return a.PrintResult(result, "open: all of %d nodes serve, every stream is current and takes writes, doctor finds nothing broken", gate.Nodes)
 	}
-	return a.PrintResult(doc, "open: all of %d nodes serve, doctor finds nothing broken, but %s", gate.Nodes, strings.Join(gate.Warnings, "; "))
+	return a.PrintResult(result, "open: all of %d nodes serve, doctor finds nothing broken, but %s", gate.Nodes, strings.Join(gate.Warnings, "; "))
 }

@@ -15,7 +15,7 @@ func TestOpenGateSaysOnlyWhatItHasSeen(t *testing.T) {
 		inTerminal, screen := cmdtest.NewTerminalApp()
 		piped, out, _ := cmdtest.NewApp()
 		for _, a := range []*cmdutil.App{inTerminal, piped} {
-			if err := printOpenGate(a, rollout.OpenGate{Nodes: 3, Warnings: warnings}, 0); err != nil {
+			if err := printReadinessPassed(a, rollout.OpenGate{Nodes: 3, Warnings: warnings}, 0); err != nil {
 				t.Fatal(err)
 			}
 		}

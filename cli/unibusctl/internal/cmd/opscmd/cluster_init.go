@@ -22,7 +22,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// clusterInit is one run of cluster init. This file decides what it does, and cluster_init_steps.go does it.
+// clusterInit is one run of `cluster init`. This file decides what it does, and cluster_init_steps.go does it.
 type clusterInit struct {
 	app      *cmdutil.App
 	files    clusterFiles
@@ -39,7 +39,7 @@ type clusterInit struct {
 	skipsChecks   bool
 
 	cluster      *install.Cluster
-	newInventory []byte // nil if the inventory exists
+	newInventory []byte // the text of the inventory to write; nil if one exists
 }
 
 func clusterInitCommand(a *cmdutil.App) *cli.Command {
@@ -71,7 +71,7 @@ func clusterInitCommand(a *cmdutil.App) *cli.Command {
 			skipChecksFlag(&c.skipsChecks),
 		}, c.backups.flags(), c.recovery.flags("recovery-"), c.files.flags(), c.files.programFlags()),
 		Before: cmdutil.ParseArgs(cmdutil.AppendArg(&c.logins, cmdutil.ParseString)),
-		Action: func(line *cli.Context) error {
+		Action: func(cliCtx *cli.Context) error {
 			switch {
 			case c.dir != "" && c.files.Inventory != "":
 				return term.Usagef("--dir can't be combined with --inventory or UNIBUS_INVENTORY")
@@ -80,12 +80,13 @@ func clusterInitCommand(a *cmdutil.App) *cli.Command {
 			case len(c.logins) > 0 && len(c.logins) < stream.Replicas:
 				return &term.UsageError{Problem: "too few hosts: a cluster needs three machines", Next: "to run on one machine: unibusctl local up"}
 			}
+
 			c.files.Inventory = cmp.Or(c.files.Inventory, filepath.Join(c.dir, inventory.FileName))
 			if err := c.files.resolve(a, target.NewDirectory); err != nil {
 				return err
 			}
 			c.cluster = &install.Cluster{Console: &a.Console, Options: c.files.Options, Sources: c.files.Sources, Rand: a.Rand}
-			return c.run(line.Context)
+			return c.run(cliCtx.Context)
 		},
 	}
 }
@@ -101,21 +102,26 @@ func parseClusterName(s string) (string, error) {
 	return s, nil
 }
 
+// run carries out `cluster init`: it checks the hosts, shows the plan, and after confirmation runs the installation
+// steps. It resumes an interrupted installation, and leaves a finished one alone.
 func (c *clusterInit) run(ctx context.Context) error {
 	a := c.app
 	if err := c.backups.check(); err != nil {
 		return err
 	}
-	if err := c.findInventory(ctx); err != nil {
+
+	if err := c.loadOrBuildInventory(ctx); err != nil {
 		return err
 	}
 	if len(c.logins) > 0 {
 		remote.UseWrittenLogins(ctx, c.cluster.Inventory)
 	}
 	a.Heading = c.cluster.Inventory.Heading()
+
 	if err := c.cluster.Inspect(ctx); err != nil {
 		return err
 	}
+
 	isUnfinished := term.Exists(c.unfinishedFile())
 	switch {
 	case c.cluster.HasStarted() && c.newInventory != nil:
@@ -131,21 +137,26 @@ func (c *clusterInit) run(ctx context.Context) error {
 			WithHint("to restore that cluster: unibusctl recovery restore; to continue after deploy stage: " +
 				"unibusctl deploy start; to create a new cluster, choose another --dir")
 	}
-	// Only a file of an interrupted run is known to have these keys.
-	if isOwn := isUnfinished && install.HasFiles(c.files.Secrets); !isOwn {
+	// An existing recovery file is acceptable only if an interrupted run wrote it. Any other may hold different keys.
+	if isResuming := isUnfinished && install.HasFiles(c.files.Secrets); !isResuming {
 		if err := c.recovery.refuseExisting(c.files); err != nil {
 			return err
 		}
 	}
-	if c.needsRecoveryFile() && (c.recovery.passphraseFile != "" || c.recovery.hasPublicKeys()) { // a prompt waits until after the plan
+
+	// Check the recovery file's flags early. If a passphrase prompt is needed instead, it waits until after the plan.
+	if c.needsRecoveryFile() && (c.recovery.passphraseFile != "" || c.recovery.hasPublicKeys()) {
 		if err := c.recovery.prepare(a); err != nil {
 			return err
 		}
 	}
-	if c.addsBackups() { // the checks of the machines count them
+
+	// The host checks must allow for the backups that will be turned on.
+	if c.addsBackups() {
 		c.cluster.Inventory.Backup.Keep = inventory.DefaultBackupKeep
 		c.cluster.Inventory.Backup.Command = c.backups.command
 	}
+
 	if err := c.cluster.CheckPrograms(); err != nil {
 		return err
 	}
@@ -154,55 +165,61 @@ func (c *clusterInit) run(ctx context.Context) error {
 			return err
 		}
 	}
-	if err := c.tryPlace(ctx); err != nil {
+	if err := c.testBackupDestination(ctx); err != nil {
 		return err
 	}
+
 	steps, err := c.steps()
 	if err != nil {
 		return err
 	}
-	what, details := c.describePlan(steps, isUnfinished)
+	summary, details := c.describePlan(steps, isUnfinished)
 	if c.dryRun {
-		return a.PrintPlan(what, details...)
+		return a.PrintPlan(summary, details...)
 	}
+
 	show := func() {
-		a.Infof("This will %s:", what)
+		a.Infof("This will %s:", summary)
 		for _, line := range details {
 			a.Infof("%s", line)
 		}
 	}
-	if err := c.cluster.Run(ctx, show, what+"?", func(ctx context.Context) error { return c.runSteps(ctx, steps) }); err != nil {
+	if err := c.cluster.Run(ctx, show, summary+"?", func(ctx context.Context) error { return c.runSteps(ctx, steps) }); err != nil {
 		return err
 	}
 	return c.reportReady()
 }
 
-// unfinishedFile exists from the first change to the last. Without it, a cluster that has started is left alone.
+// unfinishedFile returns the path of the marker file that exists while the installation is in progress. Without that
+// file, a cluster that has started is left alone.
 func (c *clusterInit) unfinishedFile() string {
 	return install.UnfinishedInitFile(c.files.Inventory)
 }
 
-// findInventory reads the inventory, or asks the machines for what a new one needs.
-func (c *clusterInit) findInventory(ctx context.Context) (err error) {
+// loadOrBuildInventory sets c.cluster.Inventory. It reads the inventory file if there is one. Otherwise it builds a new
+// inventory from the hosts on the command line, and keeps its text in c.newInventory to be written later.
+func (c *clusterInit) loadOrBuildInventory(ctx context.Context) (err error) {
 	const progress = "Checking the machines."
 	if term.Exists(c.files.Inventory) {
 		if c.cluster.Inventory, err = inventory.Read(c.files.Inventory); err != nil {
 			return err
 		}
-		if err = c.checkWrittenInventory(); err == nil {
+		if err = c.checkExistingInventory(); err == nil {
 			c.app.Infof(progress)
 		}
 		return err
 	}
+
 	if len(c.logins) == 0 {
 		return &term.UsageError{
 			Problem: fmt.Sprintf("there is no inventory file %s, so you must list the three hosts to install on", c.files.Inventory),
 			Next:    "unibusctl cluster init USER@HOST USER@HOST USER@HOST",
 		}
 	}
+
 	c.app.Infof(progress)
-	by := remote.Access{SSHConfig: c.files.SSHConfig}
-	network, err := install.FindNodes(ctx, &c.app.Console, by, c.logins, install.Layout{RouteNetwork: c.routeNetwork})
+	access := remote.Access{SSHConfig: c.files.SSHConfig}
+	network, err := install.FindNodes(ctx, &c.app.Console, access, c.logins, install.Layout{RouteNetwork: c.routeNetwork})
 	if err != nil {
 		return err
 	}
@@ -211,63 +228,72 @@ func (c *clusterInit) findInventory(ctx context.Context) (err error) {
 	return err
 }
 
-// checkWrittenInventory refuses a command line that the inventory contradicts.
-func (c *clusterInit) checkWrittenInventory() error {
+// checkExistingInventory returns an error if an existing inventory has too few nodes, or contradicts the command line.
+func (c *clusterInit) checkExistingInventory() error {
 	inv := c.cluster.Inventory
 	if len(inv.Nodes) < stream.Replicas {
 		return bus.E(bus.Invalid, "inventory file %s lists only %s, but a cluster needs three", inv.Path, term.Pluralize(len(inv.Nodes), "node"))
 	}
+
 	var logins []string
 	for _, n := range inv.Nodes {
 		logins = append(logins, n.SSH)
 	}
 	inAnyOrder := func(list []string) string { return strings.Join(slices.Sorted(slices.Values(list)), " ") }
-	for _, s := range []struct{ what, given, written string }{
+	for _, setting := range []struct{ what, given, written string }{
 		{"the machines", inAnyOrder(c.logins), inAnyOrder(logins)},
 		{"the name", c.name, inv.Cluster},
 		{"the route network", c.routeNetwork, inv.RouteNetwork},
 	} {
-		if s.given != "" && s.given != s.written {
+		if setting.given != "" && setting.given != setting.written {
 			return bus.E(bus.Conflict, "your arguments conflict with the inventory: file %s exists already, and has %s %s, which differs "+
-				"from what you specified", inv.Path, s.what, s.written).
+				"from what you specified", inv.Path, setting.what, setting.written).
 				WithHint("edit that file to match your command, or use --dir DIR to create a separate cluster")
 		}
 	}
+
 	return c.checkBackupFlags()
 }
 
+// writeInventoryOnly handles --inventory-only: it writes the new inventory, unless one exists, and installs nothing.
 func (c *clusterInit) writeInventoryOnly() error {
 	path := c.files.Inventory
 	switch {
 	case c.newInventory == nil:
-		return c.printResult(false, "%s exists already.", path)
+		return c.printResult(false /* hasChanged */, "%s exists already.", path)
 	case c.dryRun:
 		return c.app.PrintPlan("write "+path, c.describeNodes()...)
 	}
+
 	if err := c.protectDirectory(); err != nil {
 		return err
 	}
-	if err := term.WriteFile(path, c.newInventory, 0o644, false); err != nil {
+	if err := term.WriteFile(path, c.newInventory, 0o644, false /* overwrite */); err != nil {
 		return err
 	}
-	err := c.printResult(true, "Wrote %s.", path)
+
+	err := c.printResult(true /* hasChanged */, "Wrote %s.", path)
 	c.app.Infof("Next: edit the inventory file, and run %s", bus.Command("unibusctl cluster init --inventory %s", path))
 	return err
 }
 
-func (c *clusterInit) describePlan(steps []initStep, isUnfinished bool) (what string, details []string) {
+// describePlan returns the plan that the operator confirms: a one-line summary, and lines about the nodes, backups and
+// steps.
+func (c *clusterInit) describePlan(steps []initStep, isUnfinished bool) (summary string, details []string) {
 	inv := c.cluster.Inventory
-	what = fmt.Sprintf("install the cluster %s on %d machines", inv.Cluster, len(inv.Nodes))
+	summary = fmt.Sprintf("install the cluster %s on %d machines", inv.Cluster, len(inv.Nodes))
 	if isUnfinished {
-		what = fmt.Sprintf("finish installing the cluster %s", inv.Cluster)
+		summary = fmt.Sprintf("finish installing the cluster %s", inv.Cluster)
 	}
+
 	details = append(c.describeNodes(), c.describeBackups()...)
 	for i, step := range steps {
 		details = append(details, fmt.Sprintf("%d. %s", i+1, step.plan))
 	}
-	return what, details
+	return summary, details
 }
 
+// describeNodes returns the plan's lines about each node's addresses and hardware, followed by any general notes.
 func (c *clusterInit) describeNodes() (lines []string) {
 	inv := c.cluster.Inventory
 	for _, m := range c.cluster.Machines {
@@ -277,6 +303,7 @@ func (c *clusterInit) describeNodes() (lines []string) {
 			fmt.Sprintf("%s: %s, %s of memory, %s of disk", h.Name, cmp.Or(m.System, "Linux"),
 				term.FormatSize(m.MemoryBytes), term.FormatSize(m.Store.UsableBytes())))
 	}
+
 	if inv.AllowsPacing() {
 		lines = append(lines, inventory.PacingNote)
 	}
@@ -286,19 +313,20 @@ func (c *clusterInit) describeNodes() (lines []string) {
 	return lines
 }
 
+// reportInstalled reports that the cluster was already installed. It returns an error if the nodes aren't all ready.
 func (c *clusterInit) reportInstalled(ctx context.Context) error {
 	name := c.cluster.Inventory.Cluster
 	if err := c.cluster.Reach().AllReady(ctx); err != nil {
 		return bus.E(bus.CodeOf(err), "the cluster %s is already installed, but not healthy: %w", name, err).WithHint("unibusctl status")
 	}
-	err := c.printResult(false, "The cluster %s is installed already. Nothing was changed.", name)
+	err := c.printResult(false /* hasChanged */, "The cluster %s is installed already. Nothing was changed.", name)
 	c.app.Infof("To apply changes to %s, run: unibusctl cluster apply", c.files.Inventory)
 	return err
 }
 
 func (c *clusterInit) reportReady() error {
 	a := c.app
-	err := c.printResult(true, "The cluster %s is ready, and you are its admin.", c.cluster.Inventory.Cluster)
+	err := c.printResult(true /* hasChanged */, "The cluster %s is ready, and you are its admin.", c.cluster.Inventory.Cluster)
 	cmdutil.PrintProfileStatus(a, a.Settings.Profile.Name)
 	a.Infof("Next: unibusctl account add NAME")
 	return err

@@ -9,19 +9,22 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 )
 
-// addsBackups reports whether the inventory says nothing about backups, so that cluster init turns them on.
+// addsBackups reports whether `cluster init` will turn on scheduled backups. It does if the inventory says nothing
+// about backups and no node has started yet.
 func (c *clusterInit) addsBackups() bool {
-	written := c.cluster.Inventory.Backup
-	return !written.IsDeclared() && !written.IsOff && !c.cluster.HasStarted()
+	settings := c.cluster.Inventory.Backup
+	return !settings.IsDeclared() && !settings.IsOff && !c.cluster.HasStarted()
 }
 
-// checkBackupFlags refuses flags that the inventory would override.
+// checkBackupFlags returns an error if the off-site backup flags differ from the settings in an existing inventory,
+// which would override them.
 func (c *clusterInit) checkBackupFlags() error {
-	written := c.cluster.Inventory.Backup
-	isUndeclared := func(file string) bool { return !slices.Contains(written.Secrets, filepath.Base(file)) }
-	isSameSite := c.backups.command == written.Command && c.backups.destination == written.Place
-	agrees := isSameSite && !slices.ContainsFunc(c.backups.secrets.Value(), isUndeclared)
-	if !c.backups.uploadsOffsite() || c.addsBackups() || agrees {
+	settings := c.cluster.Inventory.Backup
+	isUndeclared := func(file string) bool { return !slices.Contains(settings.Secrets, filepath.Base(file)) }
+	isSameDestination := c.backups.command == settings.Command && c.backups.destination == settings.Place
+	matchesInventory := isSameDestination && !slices.ContainsFunc(c.backups.secrets.Value(), isUndeclared)
+
+	if !c.backups.uploadsOffsite() || c.addsBackups() || matchesInventory {
 		return nil
 	}
 	return bus.E(bus.Conflict, "the backup flags conflict with the backup settings in %s", c.files.Inventory).
@@ -29,15 +32,17 @@ func (c *clusterInit) checkBackupFlags() error {
 			"Then run this command again")
 }
 
-// tryPlace runs before anything is written here, or installed. Afterwards the first backup tries the place.
-func (c *clusterInit) tryPlace(ctx context.Context) error {
-	site, err := c.backups.openDestination(c.cluster.Inventory, c.files)
-	if site == nil || c.dryRun || c.skipsChecks || c.cluster.HasStarted() {
+// testBackupDestination tests the off-site backup destination, if there is one, before anything is written or
+// installed. Once a node has started, the first backup tests it instead.
+func (c *clusterInit) testBackupDestination(ctx context.Context) error {
+	destination, err := c.backups.openDestination(c.cluster.Inventory, c.files)
+	if destination == nil || c.dryRun || c.skipsChecks || c.cluster.HasStarted() {
 		return err
 	}
-	return site.Try(ctx, &c.app.Console)
+	return destination.Try(ctx, &c.app.Console)
 }
 
+// describeBackups returns the plan's lines about the backups that the cluster will make.
 func (c *clusterInit) describeBackups() (lines []string) {
 	if c.addsBackups() {
 		return []string{"backups: " + c.backups.describe()}
@@ -48,16 +53,19 @@ func (c *clusterInit) describeBackups() (lines []string) {
 	return lines
 }
 
-// declareBackups makes the backup key, and adds the backups to the inventory on the disk.
-func (c *clusterInit) declareBackups() error {
+// setUpBackups stores the upload credentials. If the inventory has no backup settings yet, it also creates the backup
+// key and appends those settings to the inventory file.
+func (c *clusterInit) setUpBackups() error {
 	if !c.addsBackups() {
 		_, err := c.backups.storeSecrets(c.files.Secrets)
 		return err
 	}
+
 	lines, err := c.backups.inventoryLines(c.files.Secrets)
 	if err != nil {
 		return err
 	}
+
 	file, err := inventory.Open(c.files.Inventory)
 	if err != nil {
 		return err
@@ -69,6 +77,7 @@ func (c *clusterInit) declareBackups() error {
 	return file.Save()
 }
 
+// makeFirstBackup makes and verifies the new cluster's first backup, and prints the result.
 func (c *clusterInit) makeFirstBackup(ctx context.Context) error {
 	result, err := makeVerifiedBackup(ctx, c.app, c.files)
 	if err != nil {

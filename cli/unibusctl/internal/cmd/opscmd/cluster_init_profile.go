@@ -15,39 +15,43 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// clusterProfile returns the operator's profile for a cluster directory, and writes nothing. That is the one with its ops seed,
-// or else a new one that is named after the cluster.
+// clusterProfile returns the operator's profile for a cluster directory, with the addresses from inv. It reuses the
+// profile that has this directory's ops seed, or else starts a new one that is named after the cluster. It saves
+// nothing.
 func clusterProfile(a *cmdutil.App, files clusterFiles, inv *inventory.Inventory) (client.Profile, error) {
 	opsSeed, err := filepath.Abs(filepath.Join(files.Secrets, "ops.nk"))
 	if err != nil {
 		return client.Profile{}, err
 	}
-	all, err := client.Profiles(a.Getenv)
+	profiles, err := client.Profiles(a.Getenv)
 	if err != nil {
 		return client.Profile{}, err
 	}
-	var p client.Profile
-	if i := slices.IndexFunc(all, func(p client.Profile) bool { return p.OpsSeed == opsSeed && p.Identity != "" }); i >= 0 {
-		p = all[i]
-	} else if p, err = unusedProfile(a, inv.Cluster); err != nil {
-		return p, err
+
+	var profile client.Profile
+	if i := slices.IndexFunc(profiles, func(p client.Profile) bool { return p.OpsSeed == opsSeed && p.Identity != "" }); i >= 0 {
+		profile = profiles[i]
+	} else if profile, err = unusedProfile(a, inv.Cluster); err != nil {
+		return profile, err
 	}
-	if reach := (nodes.Reach{}).ForInventory(inv); !slices.Equal(p.APIURLs, reach.API) || !slices.Equal(p.NATSURLs, reach.NATS) {
-		p.APIURLs = reach.API
-		p.NATSURLs = reach.NATS
-		p.Nodes = nil
+
+	if reach := (nodes.Reach{}).ForInventory(inv); !slices.Equal(profile.APIURLs, reach.API) || !slices.Equal(profile.NATSURLs, reach.NATS) {
+		profile.APIURLs = reach.API
+		profile.NATSURLs = reach.NATS
+		profile.Nodes = nil // forget the nodes that were learned from the old addresses
 	}
-	p.OpsSeed = opsSeed
-	p.CA, err = filepath.Abs(pki.Dir(files.PKI).CACert(pki.ClientCA))
-	return p, err
+	profile.OpsSeed = opsSeed
+	profile.CA, err = filepath.Abs(pki.Dir(files.PKI).CACert(pki.ClientCA))
+	return profile, err
 }
 
-// unusedProfile returns an empty profile with this name, or with a number after it if the name is taken.
+// unusedProfile returns a new, unsaved profile with the given name. If that name is taken, a number is appended.
 func unusedProfile(a *cmdutil.App, name string) (client.Profile, error) {
 	first, err := client.ProfileDir(a.Getenv, name)
 	if err != nil {
 		return client.Profile{}, err
 	}
+
 	dir := first
 	for number := 2; isProfileTaken(dir); number++ {
 		dir = fmt.Sprintf("%s-%d", first, number)
@@ -55,7 +59,8 @@ func unusedProfile(a *cmdutil.App, name string) (client.Profile, error) {
 	return client.Profile{Name: filepath.Base(dir), Dir: dir, Identity: filepath.Join(dir, "identity.nk")}, nil
 }
 
-// isProfileTaken reports whether dir holds more than the hidden temporary file of a run that was killed while it saved a profile.
+// isProfileTaken reports whether a profile directory is in use. Hidden files don't count, because a run that was killed
+// while saving a profile leaves a hidden temporary file.
 func isProfileTaken(dir string) bool {
 	entries, err := os.ReadDir(dir)
 	if err != nil {
@@ -64,22 +69,25 @@ func isProfileTaken(dir string) bool {
 	return slices.ContainsFunc(entries, func(e os.DirEntry) bool { return !strings.HasPrefix(e.Name(), ".") })
 }
 
-// useClusterProfile saves and selects the profile of a cluster directory, gives it a key if it has none, and makes the rest of
-// this command use it, whatever the variables say. The key is not in the cluster directory, because each operator has their own.
+// useClusterProfile saves and selects the operator's profile for a cluster directory, and generates a personal key if
+// the profile has none. The rest of the command then uses that profile, whatever flags and environment variables say.
 func useClusterProfile(a *cmdutil.App, files clusterFiles, inv *inventory.Inventory) error {
-	p, err := clusterProfile(a, files, inv)
+	profile, err := clusterProfile(a, files, inv)
 	if err != nil {
 		return err
 	}
-	if err := p.Save(); err != nil {
+	if err := profile.Save(); err != nil {
 		return err
 	}
-	if _, err := loadOrCreateAdminKey(a, "", p.Identity); err != nil {
+
+	// The personal key belongs in the profile rather than the cluster directory, because each operator has their own.
+	if _, err := loadOrCreateAdminKey(a, "" /* publicKey */, profile.Identity); err != nil {
 		return err
 	}
+
 	a.Settings = cmdutil.Settings{
-		NATSURL: strings.Join(p.NATSURLs, ","), APIURL: strings.Join(p.APIURLs, ","),
-		CA: p.CA, Identity: p.Identity, Trust: p.Trust, OpsSeed: p.OpsSeed, Profile: p,
+		NATSURL: strings.Join(profile.NATSURLs, ","), APIURL: strings.Join(profile.APIURLs, ","),
+		CA: profile.CA, Identity: profile.Identity, Trust: profile.Trust, OpsSeed: profile.OpsSeed, Profile: profile,
 	}
-	return client.SelectProfile(a.Getenv, p.Name)
+	return client.SelectProfile(a.Getenv, profile.Name)
 }

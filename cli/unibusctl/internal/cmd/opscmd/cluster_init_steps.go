@@ -16,22 +16,24 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// initStep is one step of cluster init. run may be repeated, wherever it was interrupted.
+// initStep is one step of `cluster init` or `recovery restore`.
 type initStep struct {
-	plan     string
-	progress string
-	run      func(context.Context) error
+	plan     string                      // how the plan describes the step
+	progress string                      // printed when the step starts
+	run      func(context.Context) error // safe to repeat, wherever it was interrupted
 }
 
-// steps returns the steps that may be left.
+// steps returns the installation steps to run, leaving out those that an earlier run is known to have finished.
 func (c *clusterInit) steps() (steps []initStep, err error) {
 	profile, err := clusterProfile(c.app, c.files, c.cluster.Inventory)
 	if err != nil {
 		return nil, err
 	}
+
 	add := func(run func(context.Context) error, progress, plan string, args ...any) {
 		steps = append(steps, initStep{fmt.Sprintf(plan, args...), progress, run})
 	}
+
 	if !c.cluster.HasStarted() {
 		plan := "write %s, and the keys in %s and %s"
 		if c.newInventory == nil || install.HasFiles(c.files.Secrets) || install.HasFiles(c.files.PKI) {
@@ -45,6 +47,7 @@ func (c *clusterInit) steps() (steps []initStep, err error) {
 	if !c.cluster.HasStarted() {
 		add(c.cluster.Install, "Installing", "install programs and configuration")
 	}
+
 	add(c.cluster.Start, "Starting the nodes", "start the nodes, now and at every boot")
 	add(c.becomeAdmin, "Making you the first admin", "register you as %s, and select your profile %s", c.handle, profile.Name)
 	add(c.verify, "Testing the cluster", "test the cluster")
@@ -54,19 +57,24 @@ func (c *clusterInit) steps() (steps []initStep, err error) {
 	return steps, nil
 }
 
+// runSteps runs the installation steps in order, and prints their progress. A marker file exists until the last one has
+// finished, so that an interrupted installation can be resumed.
 func (c *clusterInit) runSteps(ctx context.Context, steps []initStep) error {
+	// Ask for the passphrase before anything is changed.
 	if c.needsRecoveryFile() {
 		if err := c.recovery.prepare(c.app); err != nil {
 			return err
 		}
 	}
+
 	if err := c.protectDirectory(); err != nil {
 		return err
 	}
 	const note = "unibusctl cluster init has not finished here. Repeat it.\n"
-	if err := term.WriteFile(c.unfinishedFile(), []byte(note), 0o644, true); err != nil {
+	if err := term.WriteFile(c.unfinishedFile(), []byte(note), 0o644, true /* overwrite */); err != nil {
 		return err
 	}
+
 	for i, step := range steps {
 		err := ctx.Err()
 		if err == nil {
@@ -78,22 +86,24 @@ func (c *clusterInit) runSteps(ctx context.Context, steps []initStep) error {
 			return err
 		}
 	}
+
 	return os.Remove(c.unfinishedFile())
 }
 
+// writeFiles writes whatever the cluster directory lacks: the inventory, keys, certificates and backup settings.
 func (c *clusterInit) writeFiles(context.Context) error {
 	if c.newInventory != nil {
-		if err := term.WriteFile(c.files.Inventory, c.newInventory, 0o644, false); err != nil {
+		if err := term.WriteFile(c.files.Inventory, c.newInventory, 0o644, false /* overwrite */); err != nil {
 			return err
 		}
 	}
 	if err := c.cluster.MakeKeys(); err != nil {
 		return err
 	}
-	return c.declareBackups()
+	return c.setUpBackups()
 }
 
-// protectDirectory makes the cluster directory, with its .gitignore.
+// protectDirectory creates the cluster directory, with a .gitignore that covers its secrets.
 func (c *clusterInit) protectDirectory() error {
 	return gitguard.Protect(c.files.Inventory, gitguard.Secrets{
 		Made:  []string{c.files.Secrets, c.files.PKI, c.recovery.path(c.files)},
@@ -101,7 +111,8 @@ func (c *clusterInit) protectDirectory() error {
 	})
 }
 
-// needsRecoveryFile is false once a node has started: the file was written before, and the operator may have taken it away.
+// needsRecoveryFile reports whether the recovery file has yet to be written. Once a node has started, it was written,
+// even if the operator has since moved it away.
 func (c *clusterInit) needsRecoveryFile() bool {
 	return !c.cluster.HasStarted() && !term.Exists(c.recovery.path(c.files))
 }
@@ -113,6 +124,8 @@ func (c *clusterInit) writeRecoveryFile(context.Context) error {
 // firstAdminTimeout allows for several attempts, because a new cluster still moves the leaders of its streams.
 const firstAdminTimeout = 2 * time.Minute
 
+// becomeAdmin sets up the operator's profile and key, and registers that key as the cluster's first admin. It retries
+// while the new cluster is unavailable.
 func (c *clusterInit) becomeAdmin(ctx context.Context) error {
 	a := c.app
 	if err := useClusterProfile(a, c.files, c.cluster.Inventory); err != nil {
@@ -122,6 +135,7 @@ func (c *clusterInit) becomeAdmin(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	ctx, cancel := a.WithTimeout(ctx, firstAdminTimeout)
 	defer cancel()
 	for {
@@ -132,6 +146,8 @@ func (c *clusterInit) becomeAdmin(ctx context.Context) error {
 	}
 }
 
+// registerAdmin makes key the cluster's first admin, using the ops seed. It does nothing if an earlier run has
+// registered the key.
 func (c *clusterInit) registerAdmin(ctx context.Context, key bus.UserKey) error {
 	a := c.app
 	direct, err := a.OpenLive(ctx, cmdutil.LiveOptions{Dial: a.Endpoints().DialOps, SyncTimeout: term.ReadTimeout})
@@ -139,6 +155,7 @@ func (c *clusterInit) registerAdmin(ctx context.Context, key bus.UserKey) error 
 		return err
 	}
 	defer direct.Close()
+
 	if _, _, isRegistered := direct.View.State().User(key); isRegistered {
 		return nil
 	}
@@ -150,21 +167,22 @@ func (c *clusterInit) registerAdmin(ctx context.Context, key bus.UserKey) error 
 
 func (c *clusterInit) verify(ctx context.Context) error { return verifyCluster(ctx, c.app, c.files) }
 
-// verifyCluster waits until the cluster of the settings passes the gate of a rollout, and checks that its API takes the caller
-// for an admin.
+// verifyCluster tests a newly installed or restored cluster. It waits until the cluster passes the readiness check of a
+// rollout, and then checks that the API accepts the current user as an admin.
 func verifyCluster(ctx context.Context, a *cmdutil.App, files clusterFiles) error {
-	reach, err := cmdutil.EndpointsWithSysSeed(a, "")
+	reach, err := cmdutil.EndpointsWithSysSeed(a, "" /* default sys seed */)
 	if err != nil {
 		return err
 	}
 	_, err = rollout.WaitHealthy(ctx, install.Silent(&a.Console), rollout.Options{
-		IgnoresIncomplete: true, // no node is stopped afterwards
+		IgnoresIncomplete: true, // safe, because no node is stopped afterwards
 		Inventory:         files.Inventory, Access: remote.Access{SSHConfig: files.SSHConfig},
 		Endpoints: reach, GateTimeout: a.Timeout, Live: a.OpenLiveAt,
 	})
 	if err != nil {
 		return err
 	}
+
 	me, err := cmdutil.QueryBackend(ctx, a, func(ctx context.Context, b cmdutil.Backend) (bus.UserDetail, error) { return b.Me(ctx) })
 	if err == nil && me.Role != bus.Admin {
 		return bus.E(bus.Forbidden, "user %s is not an admin", me.Handle).WithHint("unibusctl --direct user set %s --role admin", me.Handle)

@@ -45,6 +45,8 @@ func clusterLoginCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
+// runClusterLogin implements `cluster login`. It prints the ssh login for one node or for all, after first testing and
+// saving a new login if one was given.
 func runClusterLogin(ctx context.Context, a *cmdutil.App, o clusterLoginOptions) error {
 	if err := o.resolve(a, target.Deployed); err != nil {
 		return err
@@ -57,18 +59,21 @@ func runClusterLogin(ctx context.Context, a *cmdutil.App, o clusterLoginOptions)
 	if err != nil {
 		return err
 	}
+
 	if o.node != "" {
 		if _, err := inv.Node(o.node); err != nil {
 			return err
 		}
 		hosts = slices.DeleteFunc(hosts, func(h *remote.Host) bool { return h.Name != o.node })
 	}
+
 	a.PrintHeading()
 	if o.login != "" {
 		if err := hosts[0].SetLogin(ctx, o.login); err != nil {
 			return err
 		}
 	}
+
 	logins, _ := nodes.MapConcurrently(hosts, func(h *remote.Host) (nodeLogin, error) { return nodeLogin{h.Name, h.Login(ctx)}, nil })
 	return term.PrintRows(&a.Console, map[string]any{"logins": logins}, logins,
 		table.Row{"node", "login"}, func(l nodeLogin) table.Row { return table.Row{l.Node, l.Login} })

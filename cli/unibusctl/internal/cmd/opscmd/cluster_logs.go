@@ -72,6 +72,8 @@ func clusterLogsCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
+// runClusterLogs implements `cluster logs`. It reads the servers' logs and prints the client problems that match the
+// filters. If a node's log can't be read, it prints the rest and then returns an error.
 func runClusterLogs(ctx context.Context, a *cmdutil.App, o clusterLogsOptions) error {
 	if !term.Exists(o.Inventory) {
 		return &term.UsageError{
@@ -79,30 +81,33 @@ func runClusterLogs(ctx context.Context, a *cmdutil.App, o clusterLogsOptions) e
 			Next:    "unibusctl conn problems, for refused logins and slow consumers; unibusctl history ROOM, for messages",
 		}
 	}
+
 	inventory, err := inventory.Read(o.Inventory)
 	if err != nil {
 		return err
 	}
-	if o.account != "" && !slices.Contains(inventory.AccountNames(), o.account) { // a removed one may still be in the logs
+	if o.account != "" && !slices.Contains(inventory.AccountNames(), o.account) { // only a warning, because a removed account may still be in the logs
 		a.WarnAlways("inventory file %s declares no account %s", o.Inventory, o.account)
 	}
 	hosts, err := remote.Hosts(inventory, o.Access)
 	if err != nil {
 		return err
 	}
-	handles, err := readHandles(ctx, a, o.user)
+
+	usernames, err := fetchUsernames(ctx, a, o.user)
 	if err != nil {
 		return err
 	}
 	report, readErr := serverlog.Read(ctx, hosts, o.since)
 	for i, e := range report.Entries {
-		report.Entries[i].Handle = handles[e.NKey]
+		report.Entries[i].Handle = usernames[e.NKey]
 	}
 	report.Entries = slices.DeleteFunc(report.Entries, func(e serverlog.Entry) bool {
-		isOfUser := o.user == "" || o.user == e.NKey || o.user == string(e.Handle)
-		return !isOfUser || (o.account != "" && e.Account != o.account)
+		matchesUser := o.user == "" || o.user == e.NKey || o.user == string(e.Handle)
+		return !matchesUser || (o.account != "" && e.Account != o.account)
 	})
-	if err := printServerLogs(a, report, handles, o); err != nil {
+
+	if err := printServerLogs(a, report, usernames, o); err != nil {
 		return err
 	}
 	if readErr != nil {
@@ -112,54 +117,64 @@ func runClusterLogs(ctx context.Context, a *cmdutil.App, o clusterLogsOptions) e
 	return nil
 }
 
-// readHandles returns the handle of each key. The logs are needed most when the cluster does not answer, so a failed request is
-// only a warning, unless the caller has asked for a handle.
-func readHandles(ctx context.Context, a *cmdutil.App, wanted string) (map[string]bus.Handle, error) {
+// fetchUsernames returns the username for each user's nkey. userFilter is the value of --user: a username, a key or "".
+func fetchUsernames(ctx context.Context, a *cmdutil.App, userFilter string) (map[string]bus.Handle, error) {
 	users, err := cmdutil.QueryBackend(ctx, a, func(ctx context.Context, b cmdutil.Backend) ([]bus.UserInfo, error) {
 		return b.AllUsers(ctx, bus.UserQuery{})
 	})
-	handles := map[string]bus.Handle{}
+	usernames := map[string]bus.Handle{}
 	for _, u := range users {
-		handles[u.NKey] = u.Handle
+		usernames[u.NKey] = u.Handle
 	}
-	_, notHandle := bus.ParseHandle(wanted)
-	isKnown := slices.ContainsFunc(users, func(u bus.UserInfo) bool { return string(u.Handle) == wanted })
+
+	// The logs are needed most when the cluster is down, so a failed lookup is only a warning, unless the filter is a
+	// username (parseErr == nil) and so depends on the result.
+	_, parseErr := bus.ParseHandle(userFilter)
+	isKnown := slices.ContainsFunc(users, func(u bus.UserInfo) bool { return string(u.Handle) == userFilter })
 	switch {
-	case err != nil && notHandle == nil:
+	case err != nil && parseErr == nil:
 		return nil, err
 	case err != nil:
 		a.Infof("WARNING: cannot look up usernames, so users are shown by their keys: %v", err)
-	case notHandle == nil && !isKnown:
-		return nil, bus.E(bus.NotFound, "there is no user %s", wanted).WithHint("unibusctl user list")
+	case parseErr == nil && !isKnown:
+		return nil, bus.E(bus.NotFound, "there is no user %s", userFilter).WithHint("unibusctl user list")
 	}
-	return handles, nil
+	return usernames, nil
 }
 
-func printServerLogs(a *cmdutil.App, report serverlog.Report, handles map[string]bus.Handle, o clusterLogsOptions) error {
+// printServerLogs prints the log entries as a table, followed by hints on how to investigate them. Without --user, it
+// limits the number of entries for each user.
+func printServerLogs(a *cmdutil.App, report serverlog.Report, usernames map[string]bus.Handle, o clusterLogsOptions) error {
 	for _, node := range report.Cut {
 		a.Infof("WARNING: node %s has too many matching log lines, so only the newest are counted", node)
 	}
 	if a.JSON {
 		return a.Print(report, nil)
 	}
-	nameOf := func(nkey string) string { return cmp.Or(string(handles[nkey]), nkey, "-") }
-	shown, leftOut := report.Entries, []string(nil)
+
+	nameOf := func(nkey string) string { return cmp.Or(string(usernames[nkey]), nkey, "-") }
+	shown, hiddenUsers := report.Entries, []string(nil)
 	if o.user == "" {
-		shown, leftOut = thinLogEntries(report.Entries, nameOf)
+		shown, hiddenUsers = limitEntriesPerUser(report.Entries, nameOf)
 	}
+
 	err := cmdutil.ShowList(a, shown, table.Row{"last (utc)", "count", "user", "account", "what"}, func(e serverlog.Entry) table.Row {
+		// Subjects often contain users' keys, so show those as usernames too.
 		what := cmdutil.NKeyPattern.ReplaceAllStringFunc(describeLogEntry(e), func(nkey string) string { return "<" + nameOf(nkey) + ">" })
 		return table.Row{e.Last.Format("01-02 15:04:05"), e.Count, nameOf(e.NKey), describeLogAccount(e), what}
 	})
+
 	if len(shown) == 0 && len(report.Missing) == 0 {
 		a.Infof("no permission violations or slow consumers since %s, as far back as the nodes keep their logs", term.FormatTime(&o.since))
 	}
-	if len(leftOut) > 0 {
-		a.Infof("Some log entries are hidden for these users: %s. To see them, add --user USER.", term.JoinFirst(leftOut, 5, len(leftOut)))
+	if len(hiddenUsers) > 0 {
+		a.Infof("Some log entries are hidden for these users: %s. To see them, add --user USER.", term.JoinFirst(hiddenUsers, 5, len(hiddenUsers)))
 	}
-	if slices.ContainsFunc(leftOut, selftest.IsUser) {
+	if slices.ContainsFunc(hiddenUsers, selftest.IsUser) {
 		a.Infof("The doctor command creates test users named doctor-..., which cause permission violations on purpose.")
 	}
+
+	// Suggest how to investigate the newest permission violation.
 	if i := slices.IndexFunc(shown, func(e serverlog.Entry) bool { return e.Subject != "" }); i >= 0 {
 		user := nameOf(shown[i].NKey)
 		a.Infof("Next: %s", bus.Command("unibusctl acl explain %s", user))
@@ -178,29 +193,31 @@ func checkViolationCommand(e serverlog.Entry, user string) string {
 	return term.OneLine(bus.Command("unibusctl acl can-i %s publish %s --account %s", user, e.Subject, e.Account))
 }
 
-// thinLogEntries leaves out the older entries of users who have many, and all entries of the doctor's
-// temporary users. It returns the names of both kinds of users, because anybody who may choose a handle could
-// otherwise hide behind a name like the doctor's.
-func thinLogEntries(entries []serverlog.Entry, nameOf func(nkey string) string) (shown []serverlog.Entry, leftOut []string) {
-	rows := map[string]int{}
+// limitEntriesPerUser returns the log entries to show. It hides all but the first (newest) maxLogRowsPerUser of each
+// user, and all entries of the temporary users that `unibusctl doctor` creates. hiddenUsers names both kinds of users,
+// because someone could otherwise hide behind a username that looks like one of doctor's.
+func limitEntriesPerUser(entries []serverlog.Entry, nameOf func(nkey string) string) (shown []serverlog.Entry, hiddenUsers []string) {
+	rowsByUser := map[string]int{}
 	for _, e := range entries {
 		name := nameOf(e.NKey)
-		isOfDoctor := e.Account == "" && selftest.IsUser(name)
+		isDoctorUser := e.Account == "" && selftest.IsUser(name)
 		if e.Kind == serverlog.StreamOverload { // it has no user, so no --user could show it
 			shown = append(shown, e)
 			continue
 		}
-		rows[name]++
+
+		rowsByUser[name]++
 		switch {
-		case !isOfDoctor && rows[name] <= maxLogRowsPerUser:
+		case !isDoctorUser && rowsByUser[name] <= maxLogRowsPerUser:
 			shown = append(shown, e)
-		case e.NKey != "" && !slices.Contains(leftOut, name):
-			leftOut = append(leftOut, name)
+		case e.NKey != "" && !slices.Contains(hiddenUsers, name):
+			hiddenUsers = append(hiddenUsers, name)
 		}
 	}
-	return shown, leftOut
+	return shown, hiddenUsers
 }
 
+// describeLogAccount returns the account column for a log entry. unibus's own NATS accounts are shown by their purpose.
 func describeLogAccount(e serverlog.Entry) string {
 	switch e.NATSAccount {
 	case "BUS":
@@ -211,6 +228,7 @@ func describeLogAccount(e serverlog.Entry) string {
 	return cmp.Or(string(e.Account), e.NATSAccount, "-")
 }
 
+// describeLogEntry describes the problem that a log entry reports. Text that a client chose is reduced to one line.
 func describeLogEntry(e serverlog.Entry) string {
 	switch {
 	case e.Kind == serverlog.SlowConsumer:

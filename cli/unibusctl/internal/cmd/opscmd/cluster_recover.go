@@ -42,7 +42,7 @@ func clusterRecoverCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
-// nodeAccessFlags returns the flags that say how the machines of the nodes are reached.
+// nodeAccessFlags returns the flags that say how to reach the nodes' hosts.
 func nodeAccessFlags(o *rolloutOptions) []cli.Flag {
 	return []cli.Flag{
 		cmdutil.InventoryFlag(&o.Inventory),
@@ -54,8 +54,8 @@ func nodeAccessFlags(o *rolloutOptions) []cli.Flag {
 	}
 }
 
-// isStreamName reports whether a name is valid for a stream, and cannot be taken for a flag or a path. The name of an
-// application account's stream begins with the account.
+// isStreamName reports whether name is a valid stream name that can't be mistaken for a flag or a path. An
+// application's stream is named ACCOUNT/STREAM.
 func isStreamName(name string) bool {
 	if _, isApp := compare.ParseAppStream(name); isApp {
 		return true

@@ -13,7 +13,7 @@ import (
 
 func clusterRefillCommand(a *cmdutil.App) *cli.Command {
 	var o rolloutOptions
-	var node, busSeed, only string
+	var node, busSeed, onlyStream string
 	var anyway bool
 	return &cli.Command{
 		Name: "refill", ArgsUsage: "NODE", Usage: "resync a corrupted node or replica from the other nodes",
@@ -30,7 +30,7 @@ func clusterRefillCommand(a *cmdutil.App) *cli.Command {
 		Flags: append(nodeAccessFlags(&o),
 			cmdutil.SysSeedFlag(&o.sysSeed),
 			cmdutil.BusSeedFlag(&busSeed),
-			&cli.StringFlag{Name: "stream", Usage: "resync only this `STREAM`, as shown by cluster status", Destination: &only},
+			&cli.StringFlag{Name: "stream", Usage: "resync only this `STREAM`, as shown by cluster status", Destination: &onlyStream},
 			&cli.StringFlag{
 				Name:  "from",
 				Usage: "with --stream ACCOUNT/STREAM: copy from this `NODE`, which has the only complete replica", Destination: &o.Source,
@@ -46,36 +46,40 @@ func clusterRefillCommand(a *cmdutil.App) *cli.Command {
 		),
 		Before: cmdutil.ParseArgs(cmdutil.StringArg(&node)),
 		Action: func(c *cli.Context) error {
-			if c.IsSet("stream") && (anyway || !isStreamName(only)) {
+			if c.IsSet("stream") && (anyway || !isStreamName(onlyStream)) {
 				return term.Usagef("--stream needs the name of a stream, such as ROOM_ops or shop/ORDERS, and can't be combined with --anyway")
 			}
-			if c.IsSet("from") && (o.Source == node || !strings.Contains(only, "/")) {
+			if c.IsSet("from") && (o.Source == node || !strings.Contains(onlyStream, "/")) {
 				return term.Usagef("--from needs the name of another node to copy from (not the node being resynced), and can only be " +
 					"used with --stream ACCOUNT/STREAM")
 			}
+
 			if err := o.resolve(a, target.AnyCluster); err != nil {
 				return err
 			}
 			if err := o.applySettings(a); err != nil {
 				return err
 			}
-			seed, err := cmdutil.FindBusSeed(busSeed, o.Endpoints.OpsSeed, "")
+			seed, err := cmdutil.FindBusSeed(busSeed, o.Endpoints.OpsSeed, "" /* no hint */)
 			if err != nil {
 				return err
 			}
-			if only != "" {
-				return rollout.RefillStream(c.Context, &a.Console, node, only, seed, o.Options)
+
+			if onlyStream != "" {
+				return rollout.RefillStream(c.Context, &a.Console, node, onlyStream, seed, o.Options)
 			}
-			filled, err := rollout.Refill(c.Context, &a.Console, node, seed, anyway, o.Options)
-			if err != nil || !filled {
+			wasResynced, err := rollout.Refill(c.Context, &a.Console, node, seed, anyway, o.Options)
+			if err != nil || !wasResynced {
 				return err
 			}
-			b, err := a.OpenLive(c.Context, cmdutil.LiveOptions{Dial: o.Endpoints.DialOps})
+
+			// Record that the node no longer has any deleted messages on its disk.
+			backend, err := a.OpenLive(c.Context, cmdutil.LiveOptions{Dial: o.Endpoints.DialOps})
 			if err != nil {
 				return err
 			}
-			defer b.Close()
-			return b.Store.MarkRefilled(c.Context, node)
+			defer backend.Close()
+			return backend.Store.MarkRefilled(c.Context, node)
 		},
 	}
 }
