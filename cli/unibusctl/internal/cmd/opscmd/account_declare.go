@@ -79,7 +79,7 @@ func givenLimits(c *cli.Context) map[string]string {
 }
 
 // accountAddCommand returns `account add`. withCluster adds the flags that select the cluster, and opens it.
-func accountAddCommand(a *cmdutil.App, withCluster inventoryFinder) *cli.Command {
+func accountAddCommand(a *cmdutil.App, withCluster clusterBinder) *cli.Command {
 	var name bus.AppAccount
 	return withCluster(a, cli.Command{
 		Name: "add", ArgsUsage: "ACCOUNT", Usage: "create an application account",
@@ -149,7 +149,7 @@ func runAccountPut(c *cli.Context, a *cmdutil.App, cluster inventoryedit.Cluster
 }
 
 // accountRemoveCommand returns `account remove`. withCluster adds the flags that select the cluster, and opens it.
-func accountRemoveCommand(a *cmdutil.App, withCluster inventoryFinder) *cli.Command {
+func accountRemoveCommand(a *cmdutil.App, withCluster clusterBinder) *cli.Command {
 	var name bus.AppAccount
 	return withCluster(a, cli.Command{
 		Name: "remove", ArgsUsage: "ACCOUNT", Usage: "remove an application account",
@@ -169,7 +169,7 @@ func accountRemoveCommand(a *cmdutil.App, withCluster inventoryFinder) *cli.Comm
 }
 
 // accountImportCommand returns `account import`. withCluster adds the flags that select the cluster, and opens it.
-func accountImportCommand(a *cmdutil.App, withCluster inventoryFinder) *cli.Command {
+func accountImportCommand(a *cmdutil.App, withCluster clusterBinder) *cli.Command {
 	var file string
 	return withCluster(a, cli.Command{
 		Name: "import", ArgsUsage: "FILE", Usage: "add accounts and shares from a file",

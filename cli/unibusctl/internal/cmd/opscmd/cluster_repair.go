@@ -53,11 +53,13 @@ func dialOps(ctx context.Context, a *cmdutil.App) (*nats.Conn, error) {
 	if err := cmdutil.RequireDirect(a); err != nil {
 		return nil, err
 	}
-	dctx, cancel := a.WithTimeout(ctx, cmdutil.DirectSyncTimeout)
+	dialCtx, cancel := a.WithTimeout(ctx, cmdutil.DirectSyncTimeout)
 	defer cancel()
-	return a.Endpoints().DialOps(dctx)
+	return a.Endpoints().DialOps(dialCtx)
 }
 
+// runClusterReplicas implements `cluster replicas`. It raises the internal streams to three replicas and prints their
+// state, even if some of them fail the check.
 func runClusterReplicas(ctx context.Context, a *cmdutil.App) error {
 	ctx, cancel := a.WithTimeout(ctx, replicasTimeout)
 	defer cancel()
@@ -66,15 +68,16 @@ func runClusterReplicas(ctx context.Context, a *cmdutil.App) error {
 		return err
 	}
 	defer nc.Close()
+
 	streams, err := rescue.RaiseReplicas(ctx, nc, func(what string) { a.Infof("%s", what) })
 	if streams != nil {
-		doc := map[string]any{"streams": streams, "proven": err == nil}
-		shown := term.PrintRows(&a.Console, doc, streams,
+		result := map[string]any{"streams": streams, "proven": err == nil}
+		printErr := term.PrintRows(&a.Console, result, streams,
 			table.Row{"stream", "was", "replicas", "leader", "followers current", "takes writes"},
 			func(s rescue.ReplicaResult) table.Row {
 				return table.Row{s.Stream, s.Was, s.Replicas, s.Leader, fmt.Sprintf("%d/%d", s.FollowersCurrent, stream.Replicas-1), s.Written}
 			})
-		err = errors.Join(err, shown)
+		err = errors.Join(err, printErr)
 	}
 	return err
 }
@@ -97,13 +100,15 @@ func clusterAcceptCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
+// runClusterAccept implements `cluster accept`, which lets the services resume after they have detected lost records.
 func runClusterAccept(ctx context.Context, a *cmdutil.App) error {
-	d, err := a.OpenDirect(ctx)
+	backend, err := a.OpenDirect(ctx)
 	if err != nil {
 		return err
 	}
-	defer d.Close()
-	plan := func(ctx context.Context) (operation.Plan, error) { return planAccept(ctx, a, d) }
+	defer backend.Close()
+
+	plan := func(ctx context.Context) (operation.Plan, error) { return planAccept(ctx, a, backend) }
 	if err := operation.Run(ctx, &a.Console, operation.Operation{Plan: plan}); err != nil {
 		return err
 	}
@@ -111,48 +116,55 @@ func runClusterAccept(ctx context.Context, a *cmdutil.App) error {
 		cmdutil.LabelForOutput(a, "decide again", "resume"))
 }
 
-func planAccept(ctx context.Context, a *cmdutil.App, d *cmdutil.DirectBackend) (operation.Plan, error) {
-	lost, _ := d.View.DetectedRollback()
+// planAccept returns the plan for accepting the current access records although newer ones were lost. If a loss was
+// detected, the plan asks for confirmation, and planAccept fails while a node's replica is out of sync.
+func planAccept(ctx context.Context, a *cmdutil.App, backend *cmdutil.DirectBackend) (operation.Plan, error) {
+	lossDescription, _ := backend.View.DetectedRollback()
 	plan := operation.Plan{Act: func(ctx context.Context, _ remote.Lock) error {
 		ctx, cancel := a.WithTimeout(ctx, cmdutil.DirectSyncTimeout)
 		defer cancel()
-		_, err := d.Record(ctx, "cluster.accept", bus.AuditEntry{Detail: lost}, func() (bus.Change, error) {
-			err := d.View.AcceptRollback(ctx)
+		_, err := backend.Record(ctx, "cluster.accept", bus.AuditEntry{Detail: lossDescription}, func() (bus.Change, error) {
+			err := backend.View.AcceptRollback(ctx)
 			return bus.Change{Verified: err == nil}, err
 		})
 		return err
 	}}
-	if lost == "" {
+
+	if lossDescription == "" {
 		return plan, nil
 	}
-	if node, in := findLaggingNode(ctx, d.Conn); node != "" {
+	if node, streamName := findLaggingNode(ctx, backend.Conn); node != "" {
 		return plan, bus.E(bus.Conflict,
 			"cannot resume service: node %s does not follow the leader of stream %s, so its replica is out of sync. If the node has just "+
 				"started, try again in a minute. Otherwise, move its JetStream store to another directory so that it can resync. Keep "+
 				"the old store, because some data exists only there: the node's newer messages, and its single-replica "+
-				"streams and consumers", node, in).
+				"streams and consumers", node, streamName).
 			WithHint("systemctl stop unibus-nats; mv /var/lib/unibus/jetstream /var/lib/unibus/jetstream.lost; systemctl start unibus-nats, on %s", node)
 	}
+
 	plan.Question = "resume service? Any user whose revocation is lost will regain access, unless you have revoked them again"
-	plan.Terms = []string{lost}
+	plan.Terms = []string{lossDescription}
 	return plan, nil
 }
 
-// findLaggingNode waits up to 15 s for all replicas to catch up. It returns a running node that still lags and the
-// stream, or empty strings.
-func findLaggingNode(ctx context.Context, nc *nats.Conn) (node, in string) {
+// findLaggingNode waits up to 15 s for all replicas of the internal streams to catch up. It returns a running node that
+// still lags and the stream in which it does, or empty strings if none does.
+func findLaggingNode(ctx context.Context, nc *nats.Conn) (node, streamName string) {
 	ctx, cancel := context.WithTimeout(ctx, 15*time.Second)
 	defer cancel()
-	for node, in = "a server", "UNIBUS_users"; ; {
-		all := stream.HealthOfAll(ctx, nc)
-		if i := slices.IndexFunc(all, stream.Health.IsCatchingUp); i >= 0 {
-			node = all[i].Behind[0]
-			in = all[i].Stream
+
+	// The initial values are placeholders, for a timeout that occurs before any lagging node is identified.
+	for node, streamName = "a server", "UNIBUS_users"; ; {
+		health := stream.HealthOfAll(ctx, nc)
+		if i := slices.IndexFunc(health, stream.Health.IsCatchingUp); i >= 0 {
+			node = health[i].Behind[0]
+			streamName = health[i].Stream
 		} else if ctx.Err() == nil {
 			return "", ""
 		}
+
 		if stream.Pause(ctx, 250*time.Millisecond) != nil {
-			return node, in
+			return node, streamName
 		}
 	}
 }
@@ -196,18 +208,19 @@ func clusterRepairCommand(a *cmdutil.App) *cli.Command {
 		},
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&o.stream, parseRepairStream)),
 		Action: func(c *cli.Context) error {
-			room, ofRoom := strings.CutPrefix(o.stream, bus.RoomStream(""))
+			room, isRoomStream := strings.CutPrefix(o.stream, bus.RoomStream(""))
 			if c.IsSet("revive-tokens") {
 				o.reviveTokens = &tokens
 			}
+
 			switch {
 			case o.reviveTokens != nil && o.sourceFile == "":
 				return term.Usagef("--revive-tokens needs --from FILE, because it only applies to tokens restored from a saved copy")
 			case o.empty && (o.saveFile != "" || o.sourceFile != ""):
 				return term.Usagef("--empty cannot be combined with --save or --from")
-			case ofRoom && !o.dryRun && !o.empty:
+			case isRoomStream && !o.dryRun && !o.empty:
 				return term.Usagef("a room's stream can only be restored from a backup, or recreated with --empty")
-			case ofRoom:
+			case isRoomStream:
 				return runRoomRepair(c.Context, a, bus.RoomID(room), o)
 			case !o.dryRun && !o.empty && (o.saveFile == "") == (o.sourceFile == ""):
 				return term.Usagef("set exactly one of --save FILE and --from FILE: --save recreates a stream that rejects writes, and " +
@@ -221,8 +234,8 @@ func clusterRepairCommand(a *cmdutil.App) *cli.Command {
 // parseRepairStream validates the stream name given to `cluster repair`. It accepts the control-plane streams (account CTRL)
 // and the streams of rooms.
 func parseRepairStream(word string) (string, error) {
-	room, ofRoom := strings.CutPrefix(word, bus.RoomStream(""))
-	if !ofRoom {
+	room, isRoomStream := strings.CutPrefix(word, bus.RoomStream(""))
+	if !isRoomStream {
 		return rescue.StreamNameOf(word)
 	}
 	_, err := bus.ParseRoomID(room)
@@ -231,16 +244,18 @@ func parseRepairStream(word string) (string, error) {
 
 // runRoomRepair recreates a room's lost stream as an empty stream. It never modifies an existing stream.
 func runRoomRepair(ctx context.Context, a *cmdutil.App, id bus.RoomID, o clusterRepairOptions) error {
-	d, err := a.OpenDirect(ctx)
+	backend, err := a.OpenDirect(ctx)
 	if err != nil {
 		return err
 	}
-	defer d.Close()
-	room, _, ok := d.View.State().Room(id)
+	defer backend.Close()
+
+	room, _, ok := backend.View.State().Room(id)
 	if !ok || !room.Durable || room.Purged {
 		return bus.E(bus.NotFound, "there is no room %s that stores messages", id).WithHint("unibusctl room list")
 	}
-	seed, err := cmdutil.FindBusSeed(o.busSeed, a.Settings.OpsSeed, "")
+
+	seed, err := cmdutil.FindBusSeed(o.busSeed, a.Settings.OpsSeed, "" /* no hint */)
 	if err != nil {
 		return err
 	}
@@ -249,6 +264,8 @@ func runRoomRepair(ctx context.Context, a *cmdutil.App, id bus.RoomID, o cluster
 		return err
 	}
 	defer nc.Close()
+
+	// Find out whether the stream is lost.
 	repair := backup.Repair{Stream: bus.RoomStream(id), State: rescue.StreamWritable}
 	_, err = history.InitialSequence(ctx, nc, id)
 	if errors.Is(err, history.ErrLost) {
@@ -258,21 +275,25 @@ func runRoomRepair(ctx context.Context, a *cmdutil.App, id bus.RoomID, o cluster
 	if err != nil || o.dryRun {
 		return errors.Join(err, printRepair(a, repair))
 	}
+
 	question := fmt.Sprintf("give room %s an empty stream? After the room receives a new message, you can no longer restore its old messages into it", id)
 	if err := a.Confirm(question); err != nil {
 		return err
 	}
-	_, err = d.Record(ctx, "cluster.repair",
+	_, err = backend.Record(ctx, "cluster.repair",
 		bus.AuditEntry{Room: id, Detail: repair.Stream + " was lost; made again, empty"}, func() (bus.Change, error) {
-			return bus.Change{}, history.RecreateEmpty(ctx, nc, room, d.View.Level(), a.Now())
+			return bus.Change{}, history.RecreateEmpty(ctx, nc, room, backend.View.Level(), a.Now())
 		})
 	if err != nil {
 		return err
 	}
+
 	repair.Restored = &stream.Extent{}
 	return a.PrintResult(repair, "room %s has an empty stream, and takes messages again within 20 s", id)
 }
 
+// runClusterRepair repairs one of the internal streams in the way that the flags select: --dry-run only diagnoses it,
+// --empty recreates it without data, --from recreates it from a file, and --save first saves it to a file.
 func runClusterRepair(ctx context.Context, a *cmdutil.App, o clusterRepairOptions) error {
 	ctx, cancel := a.WithTimeout(ctx, repairTimeout)
 	defer cancel()
@@ -281,70 +302,78 @@ func runClusterRepair(ctx context.Context, a *cmdutil.App, o clusterRepairOption
 		return err
 	}
 	defer nc.Close()
-	r, err := backup.InspectStream(ctx, nc, o.stream)
+
+	repair, err := backup.InspectStream(ctx, nc, o.stream)
 	switch {
-	case err != nil:
+	case err != nil: // returned below
 	case o.dryRun:
-		err = diagnoseFrozenStream(ctx, a, nc, r, o.sysSeed)
+		err = diagnoseFrozenStream(ctx, a, nc, repair, o.sysSeed)
 	case o.empty:
-		err = r.RecreateEmpty(ctx, &a.Console, nc)
-	case o.saveFile == "":
-		err = r.Recreate(ctx, &a.Console, nc, o.sourceFile, o.reviveTokens)
+		err = repair.RecreateEmpty(ctx, &a.Console, nc)
+	case o.saveFile == "": // --from
+		err = repair.Recreate(ctx, &a.Console, nc, o.sourceFile, o.reviveTokens)
 		if err != nil {
-			for _, t := range r.Tokens {
+			for _, t := range repair.Tokens {
 				a.Infof("restoring the stream from its saved copy failed; the copy has %s", describeRestoredToken(t))
 			}
 		}
-	default:
+	default: // --save
 		var reach nodes.Reach
 		if reach, err = cmdutil.EndpointsWithSysSeed(a, o.sysSeed); err == nil {
-			err = r.SaveAndRecreate(ctx, &a.Console, nc, reach.DialSys, o.saveFile)
+			err = repair.SaveAndRecreate(ctx, &a.Console, nc, reach.DialSys, o.saveFile)
 		}
 	}
 	if err != nil {
 		return err
 	}
-	return printRepair(a, *r)
+
+	return printRepair(a, *repair)
 }
 
 // diagnoseFrozenStream asks the servers whether a restart may fix a frozen stream, and records the answer in r. Without the
 // system account's seed it skips this check, which the repair itself makes later.
-func diagnoseFrozenStream(ctx context.Context, a *cmdutil.App, nc *nats.Conn, r *backup.Repair, sysSeed string) error {
+func diagnoseFrozenStream(ctx context.Context, a *cmdutil.App, nc *nats.Conn, repair *backup.Repair, sysSeed string) error {
 	reach, err := cmdutil.EndpointsWithSysSeed(a, sysSeed)
-	if r.State != rescue.StreamFrozen || err != nil || !term.Exists(reach.SysSeed) {
+	if repair.State != rescue.StreamFrozen || err != nil || !term.Exists(reach.SysSeed) {
 		return nil // the check is optional
 	}
+
 	system, err := reach.DialSys(ctx)
 	if err != nil {
 		return err
 	}
 	defer system.Close()
-	return r.CheckRestart(ctx, nc, system)
+	return repair.CheckRestart(ctx, nc, system)
 }
 
+// printRepair prints the result of `cluster repair`. If the stream wasn't recreated, it prints the stream's state and
+// how to repair it instead.
 func printRepair(a *cmdutil.App, repair backup.Repair) error {
 	if a.JSON {
 		return a.Print(repair, nil)
 	}
 	printRestoredTokens(a, repair.Tokens)
+
 	if repair.Restored == nil {
-		if repair.Restart != "" {
+		if repair.Restart != "" { // the node whose server should be restarted
 			restart := cmdutil.NewHintRewriter(a)(repair.Restart, "systemctl restart unibus-nats")
 			return a.Printf("%s: frozen: first restart the server that leads it, on %s: %s", repair.Stream, repair.Restart, restart)
 		}
-		missing := "missing: --from FILE makes it from a copy; without one, --empty, and then: unibusctl --direct restore FILE --merge"
+
+		missingAdvice := "missing: --from FILE makes it from a copy; without one, --empty, and then: unibusctl --direct restore FILE --merge"
 		if strings.HasPrefix(repair.Stream, bus.RoomStream("")) {
-			missing = "missing: unibusctl --direct restore FILE --merge; without a backup, --empty"
+			missingAdvice = "missing: unibusctl --direct restore FILE --merge; without a backup, --empty"
 		}
 		err := a.Printf("%s: %s", repair.Stream, map[rescue.StreamState]string{
 			rescue.StreamWritable: "takes writes; there is nothing to repair", rescue.StreamFrozen: "frozen: --save FILE repairs it",
-			rescue.StreamMissing: missing,
+			rescue.StreamMissing: missingAdvice,
 		}[repair.State])
 		return err
 	}
+
 	err := a.Reportf("made %s again: %s, sequences %d to %d, three replicas current, takes writes, in %d ms",
 		repair.Stream, term.ReleasedCount(repair.Restored.Messages, "message"), repair.Restored.FirstSeq, repair.Restored.LastSeq, repair.ElapsedMS)
-	if repair.Copy == "" {
+	if repair.Copy == "" { // recreated with --empty
 		a.Infof("Next: unibusctl --direct restore FILE --merge")
 		return err
 	}

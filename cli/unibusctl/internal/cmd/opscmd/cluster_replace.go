@@ -67,6 +67,8 @@ func parseNodeAddress(s string) (string, error) {
 	return s, nil
 }
 
+// runClusterReplace implements `cluster replace`. It replaces the node named lost with a new host in a draft of the
+// inventory, and applies that. given has the new host's ssh login, and any name or addresses from the flags.
 func runClusterReplace(ctx context.Context, a *cmdutil.App, o applyOptions, lost string, given inventory.Node) (err error) {
 	if err := o.resolve(a, target.Deployed); err != nil {
 		return err
@@ -76,6 +78,7 @@ func runClusterReplace(ctx context.Context, a *cmdutil.App, o applyOptions, lost
 			"of such a cluster", o.dir()).
 			WithHint("to move the cluster to three hosts, see: unibusctl local grow --help")
 	}
+
 	if o.Draft, err = inventory.Open(o.Inventory); err != nil {
 		return err
 	}
@@ -83,29 +86,35 @@ func runClusterReplace(ctx context.Context, a *cmdutil.App, o applyOptions, lost
 	if err != nil {
 		return err
 	}
-	old, next, err := install.FindSuccessor(ctx, &a.Console, remote.Access{SSHConfig: o.SSHConfig}, inv, lost, given)
+
+	old, successor, err := install.FindSuccessor(ctx, &a.Console, remote.Access{SSHConfig: o.SSHConfig}, inv, lost, given)
 	if err != nil {
 		return err
 	}
+
+	// Replace the lost node's entry, or the new host's if it is already listed.
 	for _, row := range inv.Nodes {
-		if row.Name != lost && row.SSHHost() != next.SSHHost() {
+		if row.Name != lost && row.SSHHost() != successor.SSHHost() {
 			continue
 		}
-		if err := o.Draft.ReplaceNode(row, next); err != nil {
+		if err := o.Draft.ReplaceNode(row, successor); err != nil {
 			return err
 		}
 	}
+
 	o.Lost = old
-	o.Successor = next.Name
+	o.Successor = successor.Name
 	if o.Moves {
-		o.Question = fmt.Sprintf("move node %s to host %s? The node must never be started on the old host again", lost, next.SSHHost())
+		o.Question = fmt.Sprintf("move node %s to host %s? The node must never be started on the old host again", lost, successor.SSHHost())
 	} else {
-		o.DiscardsLastCopies = o.DiscardsLastCopies || !a.Yes // a person sees them before the question
+		// Without --yes, the operator sees the streams that will be lost before confirming, so no extra flag is needed.
+		o.DiscardsLastCopies = o.DiscardsLastCopies || !a.Yes
 		o.Question = fmt.Sprintf("replace node %s? Confirm that the old machine stays off, or that its disk is erased", lost)
 	}
+
 	if err := applyCluster(ctx, a, o); err != nil || o.DryRun {
 		return err
 	}
-	a.Infof("The replacement is finished: node %s runs on host %s. To check the cluster: unibusctl status", next.Name, next.SSHHost())
+	a.Infof("The replacement is finished: node %s runs on host %s. To check the cluster: unibusctl status", successor.Name, successor.SSHHost())
 	return nil
 }

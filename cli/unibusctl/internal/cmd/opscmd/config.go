@@ -56,19 +56,20 @@ func configInitCommand(a *cmdutil.App) *cli.Command {
 			cmdutil.ForceFlag(&force),
 		},
 		Action: func(*cli.Context) error {
-			var public map[string]string
+			var publicKeys map[string]string
 			err := changeKeysIf(a, force, dir, func() (err error) {
-				public, err = nodeconf.Init(dir, a.Rand, force)
+				publicKeys, err = nodeconf.Init(dir, a.Rand, force)
 				return err
 			})
 			if err != nil {
 				return err
 			}
+
 			a.Infof("The cluster's private keys are in directory %s and nowhere else: back them up, and keep them off the nodes.", dir)
 			a.Infof("Next: unibusctl pki init --dir pki --inventory nodes.env")
-			return term.PrintRows(&a.Console, map[string]any{"dir": dir, "public_keys": public}, nodeconf.Keys(),
+			return term.PrintRows(&a.Console, map[string]any{"dir": dir, "public_keys": publicKeys}, nodeconf.Keys(),
 				table.Row{"key", "public"}, func(k nodeconf.Key) table.Row {
-					return table.Row{k.File(), public[k.Name]}
+					return table.Row{k.File(), publicKeys[k.Name]}
 				})
 		},
 	}
@@ -76,7 +77,7 @@ func configInitCommand(a *cmdutil.App) *cli.Command {
 
 func configRecoverCommand(a *cmdutil.App) *cli.Command {
 	var secrets, inventoryPath, node string
-	var by remote.Access
+	var access remote.Access
 	var force bool
 	return &cli.Command{
 		Name: "recover", Usage: "recover lost keys and the route password from a node",
@@ -90,48 +91,53 @@ func configRecoverCommand(a *cmdutil.App) *cli.Command {
 			cmdutil.InventoryFlag(&inventoryPath),
 			&cli.StringFlag{Name: "node", Required: true, Usage: "running `NODE` to copy the keys from", Destination: &node},
 			&cli.BoolFlag{Name: "force", Usage: "also replace local keys that don't match the node's", Destination: &force},
-			cmdutil.SSHConfigFlag(&by),
-			localFlag(&by),
+			cmdutil.SSHConfigFlag(&access),
+			localFlag(&access),
 		},
 		Action: func(c *cli.Context) error {
-			found, err := findClusterFiles(a, target.Files{Inventory: inventoryPath, Secrets: secrets, LocalDir: by.Local})
+			paths, err := findClusterFiles(a, target.Files{Inventory: inventoryPath, Secrets: secrets, LocalDir: access.Local})
 			if err != nil {
 				return err
 			}
-			secrets = found.Secrets
-			by.Local = found.LocalDir
-			inv, err := inventory.Read(found.Inventory)
+			secrets = paths.Secrets
+			access.Local = paths.LocalDir
+
+			inv, err := inventory.Read(paths.Inventory)
 			if err != nil {
 				return err
 			}
 			if _, err := inv.Node(node); err != nil {
 				return err
 			}
-			hosts, err := remote.Hosts(inv, by)
+			hosts, err := remote.Hosts(inv, access)
 			if err != nil {
 				return err
 			}
+
+			// Download the node's secrets, and its accounts.conf to check the operator keys against.
 			i := slices.IndexFunc(hosts, func(h *remote.Host) bool { return h.Name == node })
 			files, err := hosts[i].Read(c.Context, append(nodeconf.NodeSecretFiles(), nodeconf.AccountsConf)...)
 			if err != nil {
 				return err
 			}
-			var got []nodeconf.Recovered
-			var open []string
+
+			var recovered []nodeconf.Recovered
+			var unfinishedRotations []string
 			_, err = preserveKeys(a, secrets, func() (err error) {
-				got, open, err = nodeconf.ParseNodeSecrets(files).Recover(secrets, a.Rand, force)
+				recovered, unfinishedRotations, err = nodeconf.ParseNodeSecrets(files).Recover(secrets, a.Rand, force)
 				return err
 			})
 			if err != nil {
 				return err
 			}
-			if len(open) > 0 {
+
+			if len(unfinishedRotations) > 0 {
 				a.Infof("the rotation of %s was interrupted at an unknown stage. To finish it, run: %s. If the old secret was "+
 					"stolen, rotate it again afterwards.",
-					strings.Join(open, ", "),
-					bus.Command("unibusctl config rotate %s --stage retire ...", open))
+					strings.Join(unfinishedRotations, ", "),
+					bus.Command("unibusctl config rotate %s --stage retire ...", unfinishedRotations))
 			}
-			if slices.ContainsFunc(got, func(r nodeconf.Recovered) bool { return r.State == "new" }) {
+			if slices.ContainsFunc(recovered, func(r nodeconf.Recovered) bool { return r.State == "new" }) {
 				warnRecoveryOutdated(a)
 				a.Infof("The servers do not know the new keys yet. Install them with `unibusctl deploy stage ... --yes`. Then, one " +
 					"node at a time, run `systemctl restart unibus-nats unibus-authcallout` followed by " +
@@ -139,7 +145,8 @@ func configRecoverCommand(a *cmdutil.App) *cli.Command {
 			} else {
 				warnOfUnknownOperatorKeys(a, secrets, files[nodeconf.AccountsConf])
 			}
-			return term.PrintRows(&a.Console, map[string]any{"dir": secrets, "node": node, "secrets": got}, got,
+
+			return term.PrintRows(&a.Console, map[string]any{"dir": secrets, "node": node, "secrets": recovered}, recovered,
 				table.Row{"secret", "state"}, func(r nodeconf.Recovered) table.Row {
 					return table.Row{r.Secret, r.State}
 				})
@@ -147,21 +154,21 @@ func configRecoverCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
-// warnOfUnknownOperatorKeys warns of an ops or sys key that a node's accounts.conf does not list. No node can give these back, and
-// deploying the wrong ones would lock out all other operators.
-func warnOfUnknownOperatorKeys(a *cmdutil.App, secrets string, accountsConf []byte) {
+// warnOfUnknownOperatorKeys warns if the ops or sys key in secretsDir isn't listed in a node's accounts.conf. These
+// keys can't be recovered from a node, and deploying the wrong ones would lock out all other operators.
+func warnOfUnknownOperatorKeys(a *cmdutil.App, secretsDir string, accountsConf []byte) {
 	for _, name := range []string{"ops.nk", "sys.nk"} {
-		path := filepath.Join(secrets, name)
+		path := filepath.Join(secretsDir, name)
 		if key, err := cmdutil.ReadKey(path); err == nil && !strings.Contains(string(accountsConf), key.NKey()) {
 			a.WarnAlways("the node's configuration does not know %s: the key in that file on your computer isn't the one that the cluster "+
 				"uses. Deploying it would lock out the other operators. Unless you intend to replace the key, first overwrite the file with "+
-				"the cluster's current key from your directory %s, or get that key with unibusctl recovery use FILE", path, filepath.Join(secrets, "replaced"))
+				"the cluster's current key from your directory %s, or get that key with unibusctl recovery use FILE", path, filepath.Join(secretsDir, "replaced"))
 		}
 	}
 }
 
 func configRenderCommand(a *cmdutil.App) *cli.Command {
-	var n nodeconf.Node
+	var node nodeconf.Node
 	var files target.Files
 	var out string
 	var dryRun bool
@@ -174,13 +181,13 @@ func configRenderCommand(a *cmdutil.App) *cli.Command {
 			"   unibusctl config render --node n1 --out n1 --etc /etc/unibus",
 		Flags: []cli.Flag{
 			cmdutil.InventoryFlag(&files.Inventory), secretsFlag(&files.Secrets), pkiSourceFlag(&files.PKI),
-			&cli.StringFlag{Name: "node", Required: true, Usage: "name of the `NODE`", Destination: &n.Name},
+			&cli.StringFlag{Name: "node", Required: true, Usage: "name of the `NODE`", Destination: &node.Name},
 			&cli.StringFlag{Name: "out", Required: true, Usage: "directory in which to write the files", Destination: &out},
 			&cli.StringFlag{
 				Name:  "etc",
-				Usage: "path at which the files will be installed on the node (default: --out)", Destination: &n.Etc,
+				Usage: "path at which the files will be installed on the node (default: --out)", Destination: &node.Etc,
 			},
-			&cli.StringFlag{Name: "state", Value: "/var/lib/unibus", Usage: "where the node keeps its data", Destination: &n.State},
+			&cli.StringFlag{Name: "state", Value: "/var/lib/unibus", Usage: "where the node keeps its data", Destination: &node.State},
 			&cli.BoolFlag{Name: "dry-run", Usage: "list the files that would change, without writing them", Destination: &dryRun},
 		},
 		Action: func(*cli.Context) (err error) {
@@ -189,50 +196,57 @@ func configRenderCommand(a *cmdutil.App) *cli.Command {
 					return err
 				}
 			}
-			if n.Inventory, err = inventory.Read(files.Inventory); err != nil {
+
+			if node.Inventory, err = inventory.Read(files.Inventory); err != nil {
 				return err
 			}
-			n.Secrets = files.Secrets
-			n.PKI = pki.Dir(files.PKI)
-			n.Etc = cmp.Or(n.Etc, out)
-			return runConfigRender(a, n, out, dryRun)
+			node.Secrets = files.Secrets
+			node.PKI = pki.Dir(files.PKI)
+			node.Etc = cmp.Or(node.Etc, out)
+			return runConfigRender(a, node, out, dryRun)
 		},
 	}
 }
 
-func runConfigRender(a *cmdutil.App, r nodeconf.Node, out string, dryRun bool) error {
-	if former, err := bus.ReadFile(filepath.Join(out, nodeconf.JetStreamConf), bus.MaxFileSize); err == nil {
-		r.Inventory = nodeconf.KeepSpace(r.Inventory, former)
+// runConfigRender generates a node's configuration files, writes those that have changed to outDir, and lists them.
+func runConfigRender(a *cmdutil.App, node nodeconf.Node, outDir string, dryRun bool) error {
+	// Keep the JetStream limits of an earlier rendering, because a reload can't lower them.
+	if previousConf, err := bus.ReadFile(filepath.Join(outDir, nodeconf.JetStreamConf), bus.MaxFileSize); err == nil {
+		node.Inventory = nodeconf.KeepSpace(node.Inventory, previousConf)
 	}
-	files, err := r.Files()
+
+	files, err := node.Files()
 	if err != nil {
 		return err
 	}
-	changes, err := remote.Install(files, out, dryRun)
+	changes, err := remote.Install(files, outDir, dryRun)
 	if err != nil {
 		return err
 	}
+
 	changed := remote.Names(changes)
 	verb := "wrote"
 	if dryRun {
 		verb = "would write"
 	}
 	for _, name := range changed {
-		a.Infof("%s %s", verb, filepath.Join(out, name))
+		a.Infof("%s %s", verb, filepath.Join(outDir, name))
 	}
 	if len(changed) == 0 {
-		a.Infof("nothing changed in %s", out)
+		a.Infof("nothing changed in %s", outDir)
 	} else if !dryRun {
-		a.Infof("Next: %s", bus.Command("unibusctl config check --dir %s", out))
+		a.Infof("Next: %s", bus.Command("unibusctl config check --dir %s", outDir))
 	}
-	inventory.WarnOfIndirectShares(&a.Console, nil, r.Inventory.Shares)
-	if note := nodes.ExtraNodesNote(len(r.Inventory.Nodes)); note != "" {
+
+	inventory.WarnOfIndirectShares(&a.Console, nil, node.Inventory.Shares)
+	if note := nodes.ExtraNodesNote(len(node.Inventory.Nodes)); note != "" {
 		a.Infof("%s", note)
 	}
+
 	if !a.JSON {
 		return nil
 	}
-	return a.Print(map[string]any{"node": r.Name, "dir": out, "dry_run": dryRun, "files": len(files), "changed": changed}, nil)
+	return a.Print(map[string]any{"node": node.Name, "dir": outDir, "dry_run": dryRun, "files": len(files), "changed": changed}, nil)
 }
 
 func configCheckCommand(a *cmdutil.App) *cli.Command {
@@ -265,17 +279,19 @@ func configCheckCommand(a *cmdutil.App) *cli.Command {
 			o.Now = a.Now()
 			findings := lint.Check(c.Context, o)
 			dir := filepath.Clean(o.Dir)
-			s := findings.Worst()
+			severity := findings.Worst()
+
 			if !a.JSON {
 				for _, f := range findings {
 					a.Reportf("%s", f.Text())
 				}
 			}
-			if s == term.OK && o.Inventory == nil && !a.JSON {
+			if severity == term.OK && o.Inventory == nil && !a.JSON {
 				a.Infof("Not checked: whether the names, ports and addresses match your nodes.env. That needs --inventory.")
 			}
-			return a.ReportCheck(map[string]any{"dir": dir, "status": s, "findings": append(term.Findings{}, findings...)},
-				int(s), fmt.Sprintf("CONFIG %s - %s: %s", strings.ToUpper(s.String()), dir, findings.Summary()))
+
+			return a.ReportCheck(map[string]any{"dir": dir, "status": severity, "findings": append(term.Findings{}, findings...)},
+				int(severity), fmt.Sprintf("CONFIG %s - %s: %s", strings.ToUpper(severity.String()), dir, findings.Summary()))
 		},
 	}
 }

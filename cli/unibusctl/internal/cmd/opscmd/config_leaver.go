@@ -13,13 +13,15 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// listMadeDirectly prints what outlasts the former ops key, for the team of an operator who leaves.
-func listMadeDirectly(ctx context.Context, a *cmdutil.App, o configRotateOptions) {
+// printDirectAccessGrants lists the access that operators have granted with --direct, if this rotation stage retires
+// the ops key. That access outlives the key, so it needs a review when an operator leaves.
+func printDirectAccessGrants(ctx context.Context, a *cmdutil.App, o configRotateOptions) {
 	isOps := func(s nodeconf.Secret) bool { return s.Name == "ops" }
 	if o.stage != pki.StageRetire || !slices.ContainsFunc(o.secrets, isOps) {
 		return
 	}
-	notes, err := findMadeDirectly(ctx, a, o)
+
+	notes, err := findDirectAccessGrants(ctx, a, o)
 	if err != nil {
 		a.WarnAlways("cannot list the access that operators granted with --direct. That access stays valid after the rotation, so run this "+
 			"command again to review it: %v", err)
@@ -33,7 +35,9 @@ func listMadeDirectly(ctx context.Context, a *cmdutil.App, o configRotateOptions
 	}
 }
 
-func findMadeDirectly(ctx context.Context, a *cmdutil.App, o configRotateOptions) ([]consequence.Note, error) {
+// findDirectAccessGrants connects to the cluster and describes the access that operators have granted with --direct. If
+// the invites can't be read, it returns the other notes together with the error.
+func findDirectAccessGrants(ctx context.Context, a *cmdutil.App, o configRotateOptions) ([]consequence.Note, error) {
 	inv, err := inventory.Read(o.inventory)
 	if err != nil {
 		return nil, err
@@ -45,6 +49,7 @@ func findMadeDirectly(ctx context.Context, a *cmdutil.App, o configRotateOptions
 		return nil, err
 	}
 	defer live.Close()
+
 	ctx, cancel := a.WithTimeout(ctx, term.ReadTimeout)
 	defer cancel()
 	invites, err := live.Invites(ctx)

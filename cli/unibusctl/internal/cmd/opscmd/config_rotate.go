@@ -22,11 +22,11 @@ import (
 )
 
 func secretNames() []string {
-	var out []string
+	var names []string
 	for _, s := range nodeconf.Secrets() {
-		out = append(out, s.Name)
+		names = append(names, s.Name)
 	}
-	return out
+	return names
 }
 
 type configRotateOptions struct {
@@ -40,7 +40,7 @@ type configRotateOptions struct {
 
 func configRotateCommand(a *cmdutil.App) *cli.Command {
 	var o configRotateOptions
-	var named [][]nodeconf.Secret
+	var secretsByArg [][]nodeconf.Secret
 	return &cli.Command{
 		Name: "rotate", Usage: "replace keys or the route password without downtime", ArgsUsage: "SECRET...",
 		Description: "Replaces secrets while the cluster is running. The command asks for confirmation, and then applies three\n" +
@@ -64,7 +64,7 @@ func configRotateCommand(a *cmdutil.App) *cli.Command {
 			cmdutil.SSHConfigFlag(&o.access),
 			localFlag(&o.access),
 		},
-		Before: cmdutil.ParseArgs(cmdutil.AppendArg(&named, parseSecrets)),
+		Before: cmdutil.ParseArgs(cmdutil.AppendArg(&secretsByArg, parseSecrets)),
 		Action: func(c *cli.Context) error {
 			given := target.Files{Inventory: o.inventory, Secrets: o.node.Secrets, PKI: string(o.node.PKI), LocalDir: o.access.Local}
 			files, err := findClusterFiles(a, given)
@@ -75,15 +75,17 @@ func configRotateCommand(a *cmdutil.App) *cli.Command {
 			o.node.Secrets = files.Secrets
 			o.node.PKI = pki.Dir(files.PKI)
 			o.access.Local = files.LocalDir
-			o.secrets = slices.Concat(named...)
+			o.secrets = slices.Concat(secretsByArg...)
+
 			if o.stage == "" {
 				return rotateSecrets(c.Context, a, o)
 			}
-			return runConfigRotate(c.Context, a, o)
+			return rotateSecretsOneStage(c.Context, a, o)
 		},
 	}
 }
 
+// parseSecrets returns the secret with the given name, or every secret for "all".
 func parseSecrets(name string) ([]nodeconf.Secret, error) {
 	if name == "all" {
 		return nodeconf.Secrets(), nil
@@ -102,6 +104,8 @@ type rotatedSecret struct {
 	AlreadyAtStage bool   `json:"already"` // the secret had reached this stage before the command ran
 }
 
+// applySecretsStage carries out one rotation stage for each of o.secrets. It changes only the secrets directory, not
+// the nodes.
 func applySecretsStage(a *cmdutil.App, o configRotateOptions) error {
 	for _, s := range o.secrets {
 		if err := s.ApplyStage(o.node.Secrets, o.stage, a.Rand); err != nil {
@@ -115,23 +119,28 @@ func applySecretsStage(a *cmdutil.App, o configRotateOptions) error {
 	return nil
 }
 
-func runConfigRotate(ctx context.Context, a *cmdutil.App, o configRotateOptions) error {
+// rotateSecretsOneStage implements `config rotate --stage`. It runs one stage of a key rotation in the secrets
+// directory, which the operator must then apply to the nodes. Without --yes it only shows the plan.
+func rotateSecretsOneStage(ctx context.Context, a *cmdutil.App, o configRotateOptions) error {
 	stage := o.stage
 	dir := o.node.Secrets
 	if err := nodeconf.Check(dir); err != nil {
 		return err
 	}
-	var out []rotatedSecret
-	begins := false
+
+	var results []rotatedSecret
+	isAnyPending := false
 	for _, s := range o.secrets {
-		due, err := s.IsStagePending(dir, stage)
+		isPending, err := s.IsStagePending(dir, stage)
 		if err != nil {
 			return err
 		}
-		out = append(out, rotatedSecret{s.Name, !due})
-		begins = begins || due
+		results = append(results, rotatedSecret{s.Name, !isPending})
+		isAnyPending = isAnyPending || isPending
 	}
-	if begins && stage != pki.StageTrust { // trust is the first stage: the nodes need none before it
+
+	// Before a later stage begins, the nodes must be running with the previous one. Trust is the first stage.
+	if isAnyPending && stage != pki.StageTrust {
 		reach, err := cmdutil.EndpointsWithSysSeed(a, o.sysSeed)
 		if err != nil {
 			return err
@@ -143,34 +152,40 @@ func runConfigRotate(ctx context.Context, a *cmdutil.App, o configRotateOptions)
 			return err
 		}
 	}
+
 	a.PrintHeading()
-	act := ""
+	applyCommand := ""
 	for _, s := range o.secrets {
-		act = max(act, s.ApplyCommand) // a restart also applies everything that a reload would
+		// max picks "rollout upgrade" over "rollout reload", and its restart also applies everything that a reload
+		// would.
+		applyCommand = max(applyCommand, s.ApplyCommand)
 	}
+
 	if a.Yes {
 		if err := changeKeys(a, dir, func() error { return applySecretsStage(a, o) }); err != nil {
 			return err
 		}
 	}
-	listMadeDirectly(ctx, a, o)
-	next := fmt.Sprintf("unibusctl deploy stage ... --yes, and %s ... --yes", act)
+	printDirectAccessGrants(ctx, a, o)
+
+	nextSteps := fmt.Sprintf("unibusctl deploy stage ... --yes, and %s ... --yes", applyCommand)
 	if a.Yes {
 		a.Infof("Next: unibusctl cluster apply. Then run the next stage, unless this was the last one (retire).")
 	} else {
 		a.Infof("Nothing was changed. To go ahead, run the same command with --yes")
 	}
+
 	if a.IsPretty() {
-		return cmdutil.ShowList(a, out, table.Row{"secret", "stage", "state"}, func(s rotatedSecret) table.Row {
+		return cmdutil.ShowList(a, results, table.Row{"secret", "stage", "state"}, func(s rotatedSecret) table.Row {
 			if a.Yes || s.AlreadyAtStage {
 				return table.Row{s.Secret, stage, "done in this directory"}
 			}
 			return table.Row{s.Secret, stage, "planned"}
 		})
 	}
-	return term.PrintRows(&a.Console, map[string]any{"stage": stage, "done": a.Yes, "secrets": out}, out,
+	return term.PrintRows(&a.Console, map[string]any{"stage": stage, "done": a.Yes, "secrets": results}, results,
 		table.Row{"secret", "stage", "done", "then"}, func(s rotatedSecret) table.Row {
-			return table.Row{s.Secret, stage, a.Yes || s.AlreadyAtStage, next}
+			return table.Row{s.Secret, stage, a.Yes || s.AlreadyAtStage, nextSteps}
 		})
 }
 
@@ -183,6 +198,7 @@ func rotateSecrets(ctx context.Context, a *cmdutil.App, o configRotateOptions) e
 			Next:    "run this command with --yes and --stage trust, issue and retire in turn, and run unibusctl local up after each",
 		}
 	}
+
 	if err := nodeconf.Check(dir); err != nil {
 		return err
 	}
@@ -190,6 +206,9 @@ func rotateSecrets(ctx context.Context, a *cmdutil.App, o configRotateOptions) e
 	for _, s := range o.secrets {
 		names = append(names, s.Name)
 	}
+
+	// The operator confirms the rotation once, so each stage may apply only the changes that rotating these secrets
+	// causes.
 	apply := applyOptions{NoResult: true, Confirmed: func(c applied.Change) bool {
 		// The digests of off-site secrets are salted with the xkey, so they change with it.
 		isResalted := c.Item.Kind() == applied.Offsite && slices.Contains(names, "xkey")
@@ -203,68 +222,77 @@ func rotateSecrets(ctx context.Context, a *cmdutil.App, o configRotateOptions) e
 	if err := apply.resolve(a, target.Deployed); err != nil {
 		return err
 	}
+
 	unapplied, drift, err := planUnapplied(ctx, a, apply)
 	if err != nil {
 		return err
 	}
-	r := rotation{subject: strings.Join(names, ", "), details: append(drift, "In each stage, the nodes reload or restart one at a time.")}
+
+	plan := rotation{subject: strings.Join(names, ", "), details: append(drift, "In each stage, the nodes reload or restart one at a time.")}
 	if len(slices.Compact(slices.Sorted(slices.Values(names)))) == len(nodeconf.Secrets()) {
-		r.subject = "all keys and the route password"
+		plan.subject = "all keys and the route password"
 	}
 	// Each secret repeats the stage that its files have reached, because the nodes may not have all of it.
-	first := map[string]string{}
+	firstStage := map[string]string{}
 	for _, s := range o.secrets {
-		first[s.Name] = s.ResumeStage(dir, slices.Contains(unapplied, s.Name))
-		if s.IsBeingRotated(dir) || first[s.Name] != pki.StageTrust {
-			r.resumed = append(r.resumed, s.Name)
+		firstStage[s.Name] = s.ResumeStage(dir, slices.Contains(unapplied, s.Name))
+		if s.IsBeingRotated(dir) || firstStage[s.Name] != pki.StageTrust {
+			plan.resumed = append(plan.resumed, s.Name)
 		}
 	}
-	takesPart := func(s nodeconf.Secret, stage string) bool {
-		return slices.Contains(pki.StagesFrom(first[s.Name]), stage)
+	needsStage := func(s nodeconf.Secret, stage string) bool {
+		return slices.Contains(pki.StagesFrom(firstStage[s.Name]), stage)
 	}
+
 	for _, stage := range pki.Stages() {
-		if slices.ContainsFunc(o.secrets, func(s nodeconf.Secret) bool { return takesPart(s, stage) }) {
-			r.stages = append(r.stages, stage)
+		if slices.ContainsFunc(o.secrets, func(s nodeconf.Secret) bool { return needsStage(s, stage) }) {
+			plan.stages = append(plan.stages, stage)
 		}
 	}
-	r.runStage = func(ctx context.Context, stage string) error {
-		step := o
-		step.stage = stage
-		step.secrets = slices.DeleteFunc(slices.Clone(o.secrets), func(s nodeconf.Secret) bool { return !takesPart(s, stage) })
-		if _, err := preserveKeys(a, dir, func() error { return applySecretsStage(a, step) }); err != nil {
+
+	plan.runStage = func(ctx context.Context, stage string) error {
+		stageOptions := o
+		stageOptions.stage = stage
+		stageOptions.secrets = slices.DeleteFunc(slices.Clone(o.secrets), func(s nodeconf.Secret) bool { return !needsStage(s, stage) })
+		if _, err := preserveKeys(a, dir, func() error { return applySecretsStage(a, stageOptions) }); err != nil {
 			return err
 		}
 		return applyCluster(ctx, a, apply)
 	}
-	if err := r.run(ctx, a); err != nil {
+
+	if err := plan.run(ctx, a); err != nil {
 		return err
 	}
+
 	o.stage = pki.StageRetire
-	listMadeDirectly(ctx, a, o)
-	return r.reportDone(a)
+	printDirectAccessGrants(ctx, a, o)
+	return plan.reportDone(a)
 }
 
-// planUnapplied returns the names of the secrets that the nodes don't have in their current form, and the drift that the first
-// stage will report. It returns an error if the files can't be applied, or have other changes.
+// planUnapplied compares the cluster directory with the nodes before a key rotation. It returns the names of the
+// secrets whose current files the nodes don't have yet, and the drift that the first stage will report. It fails if a
+// node is unreachable, or the files can't be applied or have unrelated changes.
 func planUnapplied(ctx context.Context, a *cmdutil.App, o applyOptions) (names, drift []string, err error) {
 	options, _, err := o.rolloutOptions(a)
 	if err != nil {
 		return nil, nil, err
 	}
-	run, err := rollout.PlanApply(ctx, &a.Console, options)
+	application, err := rollout.PlanApply(ctx, &a.Console, options)
 	if err != nil {
 		return nil, nil, err
 	}
-	defer run.Close()
-	if err := o.operationPlan(ctx, a, run).Refusal; err != nil {
+	defer application.Close()
+
+	if err := o.operationPlan(ctx, a, application).Refusal; err != nil {
 		return nil, nil, err
 	}
-	if len(run.Plan.Behind()) > 0 {
-		return nil, nil, bus.E(bus.Unavailable, "a key rotation needs all nodes, but %s can't be reached", strings.Join(run.Plan.Behind(), " and ")).
+	if len(application.Plan.Behind()) > 0 {
+		return nil, nil, bus.E(bus.Unavailable, "a key rotation needs all nodes, but %s can't be reached", strings.Join(application.Plan.Behind(), " and ")).
 			WithHint("unibusctl status")
 	}
-	for _, c := range run.Plan.Changes {
+
+	for _, c := range application.Plan.Changes {
 		names = append(names, c.Item.Name())
 	}
-	return names, run.Plan.Drift, nil
+	return names, application.Plan.Drift, nil
 }

@@ -16,16 +16,17 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// inventoryFinder completes a command that changes an inventory with the flags that say whose, and with its action.
-type inventoryFinder func(a *cmdutil.App, command cli.Command, run func(*cli.Context, inventoryedit.Cluster) error) *cli.Command
+// clusterBinder completes a command that edits an inventory. It adds the flags that select the cluster, and an action
+// that opens the cluster and calls run.
+type clusterBinder func(a *cmdutil.App, command cli.Command, run func(*cli.Context, inventoryedit.Cluster) error) *cli.Command
 
-// withLocalInventory is the inventoryFinder for the subcommands of local.
+// withLocalInventory is the clusterBinder for the subcommands of `unibusctl local`.
 func withLocalInventory(a *cmdutil.App, command cli.Command, run func(*cli.Context, inventoryedit.Cluster) error) *cli.Command {
 	command.Description = strings.ReplaceAll(command.Description, "   unibusctl ", "   unibusctl local ")
 	return withLocalCluster(a, command, func(c *cli.Context, cluster *local.Cluster) error { return run(c, cluster) })
 }
 
-// withInventory is the inventoryFinder for the cluster in use, on one machine or on three.
+// withInventory is the clusterBinder for the cluster in use, whether it runs on one host or three.
 func withInventory(a *cmdutil.App, command cli.Command, run func(*cli.Context, inventoryedit.Cluster) error) *cli.Command {
 	var files clusterFiles
 	command.Flags = append(command.Flags, files.flags()...)
@@ -39,29 +40,31 @@ func withInventory(a *cmdutil.App, command cli.Command, run func(*cli.Context, i
 	return &command
 }
 
-// openCluster completes files, and returns the cluster to which they belong.
+// openCluster fills in the paths in files, and returns the local or deployed cluster whose inventory they name.
 func openCluster(a *cmdutil.App, files *clusterFiles) (inventoryedit.Cluster, error) {
 	if err := files.resolve(a, target.AnyCluster); err != nil {
 		return nil, err
 	}
-	isNamed := a.Cluster.IsNamed
+
+	isInventoryGiven := a.Cluster.IsNamed
 	switch {
-	case !isNamed && !term.Exists(files.Inventory):
+	case !isInventoryGiven && !term.Exists(files.Inventory):
 		return nil, bus.E(bus.NotFound, "this command edits the cluster's inventory file, but there is no %s in the "+
 			"current directory", inventory.FileName).
 			WithHint("run the command in the cluster directory (which contains nodes.env), or add --inventory FILE")
 	case local.IsInventory(files.Inventory):
-		return openLocalCluster(a, filepath.Dir(files.Inventory), !isNamed)
+		return openLocalCluster(a, filepath.Dir(files.Inventory), !isInventoryGiven /* isInUse */)
 	}
 	return deployedCluster{a, files}, nil
 }
 
-// deployedCluster is a inventoryedit.Cluster whose nodes have machines of their own.
+// deployedCluster is an inventoryedit.Cluster whose nodes each run on their own host.
 type deployedCluster struct {
 	app   *cmdutil.App
 	files *clusterFiles
 }
 
+// Change implements inventoryedit.Cluster. It applies the edited inventory as `cluster apply` would.
 func (c deployedCluster) Change(ctx context.Context, edit func(*inventoryedit.Draft) error) error {
 	d, err := inventoryedit.Edit(&c.app.Console, c, c.files.Inventory, edit)
 	if err != nil {
@@ -72,11 +75,13 @@ func (c deployedCluster) Change(ctx context.Context, edit func(*inventoryedit.Dr
 	return applyCluster(ctx, c.app, o)
 }
 
+// Loaded returns the accounts and shares that any node's running server has. It fails if a node can't be asked.
 func (c deployedCluster) Loaded(ctx context.Context) (loaded inventory.AccountRows, err error) {
 	inv, err := inventory.Read(c.files.Inventory)
 	if err != nil {
 		return loaded, err
 	}
+
 	for _, n := range inv.Nodes {
 		varz, err := c.files.reach(c.app, inv).VarzOf(ctx, n)
 		if err != nil {

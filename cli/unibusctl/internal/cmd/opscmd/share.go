@@ -110,7 +110,7 @@ func (o *shareOptions) share() (bus.AppShare, error) {
 	return s, nil
 }
 
-func shareAddCommand(a *cmdutil.App, with inventoryFinder) *cli.Command {
+func shareAddCommand(a *cmdutil.App, with clusterBinder) *cli.Command {
 	var o shareOptions
 	return with(a, cli.Command{
 		Name: "add", ArgsUsage: "FROM TO", Usage: "share subjects, a service or a consumer with another account",
@@ -146,7 +146,7 @@ func shareAddCommand(a *cmdutil.App, with inventoryFinder) *cli.Command {
 	})
 }
 
-func shareRemoveCommand(a *cmdutil.App, with inventoryFinder) *cli.Command {
+func shareRemoveCommand(a *cmdutil.App, with clusterBinder) *cli.Command {
 	var o shareOptions
 	return with(a, cli.Command{
 		Name: "remove", ArgsUsage: "FROM TO", Usage: "stop sharing subjects, a service or a consumer",
