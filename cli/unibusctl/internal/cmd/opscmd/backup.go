@@ -176,7 +176,7 @@ func runBackupCreate(ctx context.Context, a *cmdutil.App, o backupCreateOptions,
 
 	hasWritten := false
 	mayRetry := func() bool { return !hasWritten }
-	return repeatWithRawState(ctx, a, dial, busSeedPath, mayRetry, func(ctx context.Context, live *admin.Live, rooms *backup.Rooms) error {
+	return retryWithRawState(ctx, a, dial, busSeedPath, mayRetry, func(ctx context.Context, live *admin.Live, rooms *backup.Rooms) error {
 		o.accounts.Login = accountLogin(ctx, a, live, seed)
 
 		// Record the schedule first, so that the cluster also notices a timer whose backups all fail.

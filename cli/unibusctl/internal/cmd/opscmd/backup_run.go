@@ -175,7 +175,7 @@ func (j *backupJob) runFull(ctx context.Context, a *cmdutil.App) error {
 		Now:         a.Now,
 		Create:      func(ctx context.Context, to backup.Target) (backup.Summary, error) { return j.create(ctx, a, to) },
 		Upload: func(ctx context.Context, name string, file io.Reader, size int64) error {
-			if err := copyWhileAdvancing(ctx, a, j.uploadCommand(farDeadline).UploadFrom, name, file, size); err != nil {
+			if err := uploadWithStallTimeout(ctx, a, j.uploadCommand(farDeadline).UploadFrom, name, file, size); err != nil {
 				return err
 			}
 			return a.Printf("copied %s: %d bytes", name, size)
@@ -195,7 +195,7 @@ func (j *backupJob) create(ctx context.Context, a *cmdutil.App, destination back
 	hasBegun := false
 	mayRetry := func() bool { return summary.File == "" }
 	dial := cmdutil.DialMembership(a, j.seed())
-	err = repeatWithRawState(ctx, a, dial, busSeed, mayRetry, func(ctx context.Context, live *admin.Live, rooms *backup.Rooms) error {
+	err = retryWithRawState(ctx, a, dial, busSeed, mayRetry, func(ctx context.Context, live *admin.Live, rooms *backup.Rooms) error {
 		if live.View.State().UserRecordCount() == 0 {
 			return backup.ErrNoUsers
 		}

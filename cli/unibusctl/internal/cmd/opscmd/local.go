@@ -49,7 +49,7 @@ func withLocalCluster(a *cmdutil.App, command cli.Command, run func(*cli.Context
 		if c.IsSet("dir") && dir == "" { // an empty variable in a script must not mean the default cluster
 			return term.Usagef("--dir needs the name of a directory")
 		}
-		cluster, err := openLocalCluster(a, dir, false)
+		cluster, err := openLocalCluster(a, dir, false /* isInUse */)
 		if err != nil {
 			return err
 		}
@@ -58,6 +58,8 @@ func withLocalCluster(a *cmdutil.App, command cli.Command, run func(*cli.Context
 	return &command
 }
 
+// openLocalCluster opens the single-host cluster in dir, or in the default directory if dir is "". isInUse means that
+// commands find this cluster without flags, for example through the profile.
 func openLocalCluster(a *cmdutil.App, dir string, isInUse bool) (*local.Cluster, error) {
 	return local.Open(&a.Console, local.Options{Dir: dir, Rand: a.Rand, Live: a.OpenLiveAt, Log: newAuditLog(a, nodes.Reach{}), IsInUse: isInUse})
 }
@@ -101,84 +103,95 @@ func localUpCommand(a *cmdutil.App) *cli.Command {
 	})
 }
 
+// parseLocalUpOptions reads and validates the options of `local up`. Each comes from its flag, or else from its
+// environment variable.
 func parseLocalUpOptions(a *cmdutil.App, c *cli.Context) (o local.UpOptions, err error) {
-	setting := func(flag, variable string) (value, asGiven string) {
+	// source is the flag or variable as the user wrote it, for error messages.
+	setting := func(flag, variable string) (value, source string) {
 		if c.IsSet(flag) {
 			return c.String(flag), "--" + flag + " " + c.String(flag)
 		}
 		value = strings.TrimSpace(a.Getenv(variable))
 		return value, variable + "=" + value
 	}
-	if host, given := setting("host", "UNIBUS_LOCAL_HOST"); host != "" {
+
+	if host, source := setting("host", "UNIBUS_LOCAL_HOST"); host != "" {
 		o.Host = strings.ToLower(host)
 		if err := inventory.CheckHost(o.Host); err != nil {
-			return o, term.Usagef("%s %v", given, err)
+			return o, term.Usagef("%s %v", source, err)
 		}
 		if ip, err := netip.ParseAddr(o.Host); err == nil && ip.IsLoopback() && o.Host != "127.0.0.1" {
-			return o, term.Usagef("cannot use %s: the only loopback address that works is 127.0.0.1", given)
+			return o, term.Usagef("cannot use %s: the only loopback address that works is 127.0.0.1", source)
 		}
 	}
-	if listen, given := setting("listen", "UNIBUS_LOCAL_LISTEN"); listen != "" {
+
+	if listen, source := setting("listen", "UNIBUS_LOCAL_LISTEN"); listen != "" {
 		o.Listen = listen
 		if listen != "127.0.0.1" && listen != "0.0.0.0" {
 			return o, term.Usagef("invalid listen address: %s is neither 127.0.0.1 nor 0.0.0.0. Use one of these, because a node's "+
-				"services connect to each other over loopback", given)
+				"services connect to each other over loopback", source)
 		}
 	}
-	if text, given := setting("port-offset", "UNIBUS_PORT_OFFSET"); text != "" {
+
+	if text, source := setting("port-offset", "UNIBUS_PORT_OFFSET"); text != "" {
 		offset, ok := local.ParsePortOffset(text)
 		if !ok {
-			return o, term.Usagef("invalid port offset: %s is not one of 0, 100, 200, ... 900", given)
+			return o, term.Usagef("invalid port offset: %s is not one of 0, 100, 200, ... 900", source)
 		}
 		o.Ports = local.StandardPorts(offset)
 	}
 	if base, err := strconv.Atoi(a.Getenv("UNIBUS_PORT_BASE")); err == nil {
 		o.Ports = local.ConsecutivePorts(base)
 	}
+
 	o.NoAdmin = c.Bool("no-admin")
 	return o, nil
 }
 
-func printLocalStart(a *cmdutil.App, s local.Started) error {
-	if s.IsUnchanged {
+// printLocalStart prints the result of `local up`: the cluster's state, any warnings, and how to act as its admin.
+func printLocalStart(a *cmdutil.App, started local.Started) error {
+	if started.IsUnchanged {
 		a.Infof("There was nothing to do: all processes are healthy and current.")
 	}
-	if len(s.Nodes) == len(s.APIURLs) {
-		a.Infof("The cluster is up: three nodes on this machine, at %s.", s.APIURLs[0])
+	if len(started.Nodes) == len(started.APIURLs) {
+		a.Infof("The cluster is up: three nodes on this machine, at %s.", started.APIURLs[0])
 		a.Infof("One machine is not highly available. To move to three hosts, see: unibusctl help one-machine")
 	} else {
-		a.Infof("The cluster is up: %s on this machine, and the others have moved to their own hosts.", term.Pluralize(len(s.Nodes), "node"))
+		a.Infof("The cluster is up: %s on this machine, and the others have moved to their own hosts.", term.Pluralize(len(started.Nodes), "node"))
 	}
-	if s.HostErr != nil {
-		a.Infof("WARNING: this machine can't reach the cluster at its --host address, so your admin commands will fail here: %v", s.HostErr)
+
+	if started.HostErr != nil {
+		a.Infof("WARNING: this machine can't reach the cluster at its --host address, so your admin commands will fail here: %v", started.HostErr)
 	}
-	if s.DeclaresBackups {
+	if started.DeclaresBackups {
 		a.WarnAlways("%s. Remove them, and %s", local.MakesNoBackups, local.BackupAdvice)
 	}
-	if s.IsOldLevel {
+	if started.IsOldLevel {
 		a.Infof("The cluster still uses the storage format of an earlier release. To enable all new features: unibusctl cluster rollout finish")
 	}
-	inUse := cmp.Or(a.Getenv("UNIBUS_PROFILE"), client.SelectedProfile(a.Getenv))
+
+	currentProfile := cmp.Or(a.Getenv("UNIBUS_PROFILE"), client.SelectedProfile(a.Getenv))
 	switch {
-	case s.IsEmpty:
+	case started.IsEmpty:
 		a.Infof("The cluster has no users. To restore a backup into it: %s",
-			bus.Command("unibusctl --profile %s --direct restore FILE --age-identity backup.key", s.Profile))
+			bus.Command("unibusctl --profile %s --direct restore FILE --age-identity backup.key", started.Profile))
 	case a.Getenv(client.CredentialVariable) != "":
-		a.Infof("You are still using the credential in %s. To act as the admin, add: %s", client.CredentialVariable, bus.Command("--profile %s", s.Profile))
-	case inUse == s.Profile || inUse == s.Dir:
-		a.Infof("You are the cluster's admin, with the profile %s.", s.Profile)
-	case strings.Contains(s.Profile, "/") || a.Getenv("UNIBUS_PROFILE") != "":
-		a.Infof("To act as the cluster's admin: %s", bus.Command("export UNIBUS_PROFILE=%s", s.Profile))
+		a.Infof("You are still using the credential in %s. To act as the admin, add: %s", client.CredentialVariable, bus.Command("--profile %s", started.Profile))
+	case currentProfile == started.Profile || currentProfile == started.Dir:
+		a.Infof("You are the cluster's admin, with the profile %s.", started.Profile)
+	case strings.Contains(started.Profile, "/") || a.Getenv("UNIBUS_PROFILE") != "":
+		a.Infof("To act as the cluster's admin: %s", bus.Command("export UNIBUS_PROFILE=%s", started.Profile))
 	default:
-		a.Infof("You are still using the profile %s. To act as the admin: %s", inUse, bus.Command("unibusctl profile use %s", s.Profile))
+		a.Infof("You are still using the profile %s. To act as the admin: %s", currentProfile, bus.Command("unibusctl profile use %s", started.Profile))
 	}
-	if s.IsNew {
+
+	if started.IsNew {
 		a.Infof("Next, for your NATS applications: unibusctl account add shop")
 		a.Infof("Or create a room: unibusctl room create ops --durable")
 		a.Infof("The tutorial shows both: unibusctl help tutorial")
 	}
 	if a.JSON {
-		return a.Print(s.Description, nil)
+		return a.Print(started.Description, nil)
 	}
 	return nil
 }
@@ -213,10 +226,11 @@ func localStatusCommand(a *cmdutil.App) *cli.Command {
 			"and 3 otherwise.\n\n" +
 			"   unibusctl local status",
 	}, func(c *cli.Context, cluster *local.Cluster) error {
-		status, unhealthy := cluster.Status(c.Context)
+		status, healthErr := cluster.Status(c.Context)
 		if len(status.Processes) == 0 {
-			return unhealthy
+			return healthErr
 		}
+
 		err := term.PrintRows(&a.Console, status, status.Processes, table.Row{"node", "service", "pid", "port", "state"},
 			func(p local.ProcessStatus) table.Row {
 				if p.PID == 0 {
@@ -224,7 +238,7 @@ func localStatusCommand(a *cmdutil.App) *cli.Command {
 				}
 				return table.Row{p.Node, p.Service, p.PID, p.Port, p.State}
 			})
-		return cmp.Or(err, unhealthy)
+		return cmp.Or(err, healthErr)
 	})
 }
 
@@ -276,6 +290,7 @@ func localGrowCommand(a *cmdutil.App) *cli.Command {
 		}
 		err = term.PrintRows(&a.Console, map[string]any{"done": a.Yes, "nodes": grown.Moves}, grown.Moves,
 			table.Row{"node", "machine", "moved"}, func(m local.Move) table.Row { return table.Row{m.Node, m.SSH, m.Done} })
+
 		if !a.Yes {
 			a.Infof("Nothing was changed. To go ahead, run the same command with --yes")
 			return err
@@ -287,8 +302,8 @@ func localGrowCommand(a *cmdutil.App) *cli.Command {
 	})
 }
 
-// localNodeCommand does for a local node what systemd and ssh do for a deployed one. Its callers are the membership service,
-// other commands and the Makefile.
+// localNodeCommand returns the hidden command `local node`, which does for a local node what systemd and ssh do for a
+// deployed one. The membership service, other commands and the Makefile call it.
 func localNodeCommand(a *cmdutil.App) *cli.Command {
 	var words []string
 	return withLocalCluster(a, cli.Command{
@@ -311,29 +326,30 @@ func localNodeCommand(a *cmdutil.App) *cli.Command {
 	})
 }
 
-func runLocalNode(ctx context.Context, cluster *local.Cluster, words []string) error {
-	is := func(action string, operands int) bool { return len(words) == 1+operands && words[0] == action }
+// runLocalNode performs one action of `local node`. args holds the action, the node's name and any further argument.
+func runLocalNode(ctx context.Context, cluster *local.Cluster, args []string) error {
+	matches := func(action string, argCount int) bool { return len(args) == 1+argCount && args[0] == action }
 	switch {
-	case is("kill", 1):
-		return cluster.Kill(ctx, words[1])
-	case is("empty", 1):
-		return cluster.EmptyStore(ctx, words[1])
-	case is("replace", 2):
-		return cluster.ReplaceReplica(ctx, words[1], words[2])
-	case is("clear", 2):
-		return cluster.ClearDamage(ctx, words[1], words[2])
-	case is("recover", 2):
-		return cluster.OverrideWait(ctx, words[1], words[2])
-	case is("show-disk", 1):
-		return cluster.ShowDisk(ctx, words[1])
-	case is("accept-disk", 1):
-		return cluster.AcceptDisk(ctx, words[1])
-	case is("retire", 2):
-		return cluster.Retire(ctx, words[1], words[2])
-	case is("server", 2) && words[2] == "stop":
-		return cluster.HaltServer(ctx, words[1])
-	case is("server", 2) && words[2] == "start":
-		return cluster.ResumeServer(ctx, words[1])
+	case matches("kill", 1):
+		return cluster.Kill(ctx, args[1])
+	case matches("empty", 1):
+		return cluster.EmptyStore(ctx, args[1])
+	case matches("replace", 2):
+		return cluster.ReplaceReplica(ctx, args[1], args[2])
+	case matches("clear", 2):
+		return cluster.ClearDamage(ctx, args[1], args[2])
+	case matches("recover", 2):
+		return cluster.OverrideWait(ctx, args[1], args[2])
+	case matches("show-disk", 1):
+		return cluster.ShowDisk(ctx, args[1])
+	case matches("accept-disk", 1):
+		return cluster.AcceptDisk(ctx, args[1])
+	case matches("retire", 2):
+		return cluster.Retire(ctx, args[1], args[2])
+	case matches("server", 2) && args[2] == "stop":
+		return cluster.HaltServer(ctx, args[1])
+	case matches("server", 2) && args[2] == "start":
+		return cluster.ResumeServer(ctx, args[1])
 	}
-	return term.Usagef("unknown action %s for a node", term.Quote(strings.Join(words, " ")))
+	return term.Usagef("unknown action %s for a node", term.Quote(strings.Join(args, " ")))
 }

@@ -12,38 +12,45 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// This file limits the command that copies a full backup off the site. All that shows of its progress is how much it has read.
+// This file limits the time of the command that uploads a full backup. The only sign of its progress is how much it has
+// read.
 
-// copyStallTimeout is long, because a command may read many parts ahead, and then send them over a slow link.
-const copyStallTimeout = time.Hour
+// uploadStallTimeout is long, because a command may read many parts ahead, and then send them over a slow link.
+const uploadStallTimeout = time.Hour
 
 type uploadFunc = func(ctx context.Context, name string, file io.Reader, size int64) error
 
-func copyWhileAdvancing(ctx context.Context, a *cmdutil.App, upload uploadFunc, name string, file io.Reader, size int64) error {
-	ctx, cancel := longwork.WithLimit(longwork.WithLog(ctx, a.Infof), copyStallTimeout)
+// uploadWithStallTimeout calls upload on a backup file and logs the progress. It cancels the upload if that stops
+// reading the file for uploadStallTimeout.
+func uploadWithStallTimeout(ctx context.Context, a *cmdutil.App, upload uploadFunc, name string, file io.Reader, size int64) error {
+	ctx, cancel := longwork.WithLimit(longwork.WithLog(ctx, a.Infof), uploadStallTimeout)
 	defer cancel()
-	err := upload(ctx, name, &copiedFile{ctx: ctx, file: file, left: size, sent: longwork.Counter{What: name + ": sent", Total: size}}, size)
+
+	err := upload(ctx, name, &progressReader{ctx: ctx, file: file, remaining: size, sent: longwork.Counter{What: name + ": sent", Total: size}}, size)
 	if err != nil && longwork.HasStalled(ctx) {
 		return bus.E(bus.Unavailable, "the off-site upload stalled, so backup "+
-			"%s was not copied: the upload command made no progress for at least %s", name, term.FormatDuration(copyStallTimeout)).
+			"%s was not copied: the upload command made no progress for at least %s", name, term.FormatDuration(uploadStallTimeout)).
 			WithHint("check the backup destination. The node retries the upload automatically")
 	}
 	return err
 }
 
-// copiedFile counts what is read from it as progress.
-type copiedFile struct {
-	ctx  context.Context
-	file io.Reader
-	left int64
-	sent longwork.Counter
+// progressReader reports the bytes that are read from file as progress of the work in ctx.
+type progressReader struct {
+	ctx       context.Context
+	file      io.Reader
+	remaining int64
+	sent      longwork.Counter
 }
 
-func (f *copiedFile) Read(p []byte) (int, error) {
-	n, err := f.file.Read(p)
-	f.sent.Add(f.ctx, int64(n))
-	if f.left -= int64(n); n > 0 && f.left == 0 { // the command may only now send the file, or fetch it back
-		longwork.Allow(f.ctx, streamio.TransferTimeout(f.sent.Total))
+func (r *progressReader) Read(p []byte) (int, error) {
+	n, err := r.file.Read(p)
+	r.sent.Add(r.ctx, int64(n))
+
+	// After reading the last byte, the command may still have to send the whole file or fetch it back, so allow time
+	// for that.
+	if r.remaining -= int64(n); n > 0 && r.remaining == 0 {
+		longwork.Allow(r.ctx, streamio.TransferTimeout(r.sent.Total))
 	}
 	return n, err
 }

@@ -29,7 +29,7 @@ func TestLongWorkEndsWhenItStalls(t *testing.T) {
 			a := &cmdutil.App{}
 			a.Timeout = timeout
 			began := time.Now()
-			err := whileAdvancing(t.Context(), a, func(ctx context.Context) error {
+			err := runWithStallTimeout(t.Context(), a, func(ctx context.Context) error {
 				for minute := range 100 * 60 {
 					defer time.AfterFunc(time.Duration(minute+1)*time.Minute, func() { longwork.Advance(ctx) }).Stop()
 				}
@@ -60,7 +60,7 @@ func TestCopyEndsWhenItStalls(t *testing.T) {
 			a := &cmdutil.App{}
 			a.Quiet = true
 			began := time.Now()
-			err := copyWhileAdvancing(t.Context(), a, upload, "a.backup", strings.NewReader(strings.Repeat("x", size)), size)
+			err := uploadWithStallTimeout(t.Context(), a, upload, "a.backup", strings.NewReader(strings.Repeat("x", size)), size)
 			if took := time.Since(began); took != want || !strings.Contains(err.Error(), "upload command made no progress") {
 				t.Errorf("%d MiB: after %s: %v", megabytes, took, err)
 			}

@@ -35,6 +35,7 @@ type monitoringOptions struct {
 	newSecret, addSecret bool
 }
 
+// secretChange returns what --new-secret or --add-secret asks to do with the existing scrape secrets.
 func (o *monitoringOptions) secretChange() (monitoring.SecretChange, error) {
 	switch {
 	case o.newSecret && o.addSecret:
@@ -70,6 +71,8 @@ func monitoringConfigCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
+// runMonitoringConfig implements `monitoring config`. It makes the nodes accept a scrape secret, writes the Prometheus
+// and Grafana files, and tests scraping if the secret is known.
 func runMonitoringConfig(ctx context.Context, a *cmdutil.App, o *monitoringOptions) error {
 	change, err := o.secretChange()
 	if err != nil {
@@ -87,15 +90,17 @@ func runMonitoringConfig(ctx context.Context, a *cmdutil.App, o *monitoringOptio
 	if err != nil {
 		return bus.E(bus.NotFound, "cannot read the client CA: %w", err).WithHint("specify the certificate directory with --pki DIR")
 	}
+
 	dir := monitoring.Dir(cmp.Or(o.out, filepath.Join(o.dir(), "monitoring")))
 	secret, err := dir.ApplySecret(ctx, cluster, change, a.Rand)
 	if err != nil {
 		return err
 	}
-	written, err := remote.Install(monitoring.Files(inv, ca, cmp.Or(o.manual, dir.ManualURL())), string(dir), false)
+	written, err := remote.Install(monitoring.Files(inv, ca, cmp.Or(o.manual, dir.ManualURL())), string(dir), false /* dryRun */)
 	if err != nil {
 		return err
 	}
+
 	result := monitoringResult{Dir: dir, Changed: remote.Names(written), Targets: []monitoring.Target{}}
 	if secret.IsNew {
 		result.Changed = append(result.Changed, monitoring.SecretFile)
@@ -115,47 +120,56 @@ type monitoringResult struct {
 	Targets   []monitoring.Target `json:"targets"`
 }
 
-func printMonitoringResult(a *cmdutil.App, r monitoringResult) error {
+// printMonitoringResult prints the result of `monitoring config`, a warning for each node that can't be scraped, and
+// the next steps. It returns an error if a node rejected the secret.
+func printMonitoringResult(a *cmdutil.App, result monitoringResult) error {
 	headline := "Wrote the files for Prometheus to %s."
-	if len(r.Changed) == 0 {
+	if len(result.Changed) == 0 {
 		headline = "The files in %s are up to date."
 	}
-	if err := a.PrintResult(r, headline, r.Dir); err != nil {
+	if err := a.PrintResult(result, headline, result.Dir); err != nil {
 		return err
 	}
-	if !r.HasSecret {
+
+	if !result.HasSecret {
 		a.Warn(bus.E(bus.NotFound, "the cluster already has a secret for its metrics, but file %s doesn't contain that secret, so "+
-			"scraping can't be tested", r.Dir.Path(monitoring.SecretFile)).
+			"scraping can't be tested", result.Dir.Path(monitoring.SecretFile)).
 			WithHint("copy the secret file from your Prometheus server, or run this command again with --add-secret or --new-secret"))
 		return nil
 	}
-	failed := slices.DeleteFunc(slices.Clone(r.Targets), func(t monitoring.Target) bool { return t.Error == "" })
-	a.Infof("%d of %d targets answer from this machine.", len(r.Targets)-len(failed), len(r.Targets))
-	isRefused := false
+
+	failed := slices.DeleteFunc(slices.Clone(result.Targets), func(t monitoring.Target) bool { return t.Error == "" })
+	a.Infof("%d of %d targets answer from this machine.", len(result.Targets)-len(failed), len(result.Targets))
+	isAnyRejected := false
+
+	// Warn only once for each node.
 	for _, t := range slices.CompactFunc(failed, func(x, y monitoring.Target) bool { return x.Node == y.Node }) {
 		a.Warn(bus.E(bus.Unavailable, "cannot scrape node %s: %s", t.Node, t.Error))
-		isRefused = isRefused || t.IsRefused
+		isAnyRejected = isAnyRejected || t.IsRefused
 	}
-	if isRefused {
+	if isAnyRejected {
 		return bus.E(bus.Unavailable, "Prometheus cannot scrape every node yet: at least one node "+
 			"rejected a test scrape").WithHint("unibusctl help monitoring")
 	}
-	printMonitoringSteps(a, r)
+
+	printMonitoringSteps(a, result)
 	return nil
 }
 
-func printMonitoringSteps(a *cmdutil.App, r monitoringResult) {
-	config := r.Dir.Path(monitoring.ConfigFile)
+// printMonitoringSteps tells the operator what to do next in Prometheus and Grafana, depending on which files have
+// changed.
+func printMonitoringSteps(a *cmdutil.App, result monitoringResult) {
+	config := result.Dir.Path(monitoring.ConfigFile)
 	switch {
-	case !r.Dir.HasJobs():
+	case !result.Dir.HasJobs():
 		a.Infof("Next: add the scrape jobs from %s and the rule file %s to your %s.", monitoring.JobsFile, monitoring.RulesFile, config)
-	case slices.Contains(r.Changed, monitoring.ConfigFile):
+	case slices.Contains(result.Changed, monitoring.ConfigFile):
 		a.Infof("Next: add your Alertmanager to %s, import %s/ into Grafana, and run:", monitoring.ConfigFile, monitoring.DashboardsDir)
 		a.Infof("%s", bus.Command("prometheus --config.file %s", config))
-	case slices.Contains(r.Changed, monitoring.RulesFile):
+	case slices.Contains(result.Changed, monitoring.RulesFile):
 		a.Infof("Next: copy these files to Prometheus and reload it, then import %s/ into Grafana again.", monitoring.DashboardsDir)
-	case len(r.Changed) > 0:
-		a.Infof("Next: if Prometheus uses a copy of these files, update %s there.", term.JoinFirst(r.Changed, 3, len(r.Changed)))
+	case len(result.Changed) > 0:
+		a.Infof("Next: if Prometheus uses a copy of these files, update %s there.", term.JoinFirst(result.Changed, 3, len(result.Changed)))
 	}
 }
 
@@ -166,15 +180,15 @@ func monitoringOffCommand(a *cmdutil.App) *cli.Command {
 			"agents that run on the nodes don't need a secret, so they keep working.\n\n" +
 			"   unibusctl monitoring off",
 	}, func(c *cli.Context, cluster inventoryedit.Cluster) error {
-		ended := 0
+		revokedCount := 0
 		err := cluster.Change(c.Context, func(d *inventoryedit.Draft) error {
-			ended = len(d.Before.MetricsHashes)
+			revokedCount = len(d.Before.MetricsHashes)
 			d.File.Delete(inventory.MetricsHashesKey)
 			return nil
 		})
 		if err != nil {
 			return err
 		}
-		return a.PrintResult(map[string]int{"ended_secrets": ended}, "The nodes serve their metrics only on loopback.")
+		return a.PrintResult(map[string]int{"ended_secrets": revokedCount}, "The nodes serve their metrics only on loopback.")
 	})
 }

@@ -61,7 +61,7 @@ func findPKIFiles(a *cmdutil.App, dir *pki.Dir, inventoryPath *string) error {
 	return err
 }
 
-func newMinter(a *cmdutil.App) pki.Issuer { return pki.Issuer{Now: a.Now(), Rand: a.Rand} }
+func newIssuer(a *cmdutil.App) pki.Issuer { return pki.Issuer{Now: a.Now(), Rand: a.Rand} }
 
 type pkiInitOptions struct {
 	dir       pki.Dir
@@ -70,7 +70,7 @@ type pkiInitOptions struct {
 	clientCA  externalCA
 }
 
-// externalCA names the files of a CA that unibus has not made.
+// externalCA holds the flags that name the files of an existing CA, which unibus didn't create.
 type externalCA struct{ cert, key string }
 
 func (e *externalCA) flags(usage string) []cli.Flag {
@@ -80,7 +80,7 @@ func (e *externalCA) flags(usage string) []cli.Flag {
 	}
 }
 
-// read returns the CA, or nil if none is named.
+// read loads the CA from --client-ca and --client-ca-key. It returns nil if neither flag is set.
 func (e *externalCA) read(a *cmdutil.App) (*pki.KeyPair, error) {
 	if (e.cert == "") != (e.key == "") {
 		return nil, term.Usagef("--client-ca and --client-ca-key must be set together: to use an existing CA, provide both its certificate and its private key")
@@ -88,6 +88,7 @@ func (e *externalCA) read(a *cmdutil.App) (*pki.KeyPair, error) {
 	if e.cert == "" {
 		return nil, nil
 	}
+
 	ca, err := pki.ReadExternalCA(e.cert, e.key)
 	if err == nil && ca.Cert.KeyUsage == 0 {
 		a.Infof("WARNING: CA certificate %s has no keyUsage extension. Some clients, such as Python 3.13, reject a CA without keyCertSign.", e.cert)
@@ -107,14 +108,16 @@ func pkiInitCommand(a *cmdutil.App) *cli.Command {
 			"Example:\n" +
 			"  unibusctl pki init --dir pki --inventory nodes.env\n" +
 			"  unibusctl pki init --dir pki --inventory nodes.env --client-ca ca.crt --client-ca-key ca.key",
-		Flags: append([]cli.Flag{pkiDirFlag(&o.dir, true), pkiInventoryFlag(&o.inventory), cmdutil.ForceFlag(&o.force)},
+		Flags: append([]cli.Flag{pkiDirFlag(&o.dir, true /* required */), pkiInventoryFlag(&o.inventory), cmdutil.ForceFlag(&o.force)},
 			o.clientCA.flags("use the existing CA certificate in `FILE` as the client CA")...),
 		Action: func(*cli.Context) error { return runPKIInit(a, o) },
 	}
 }
 
+// runPKIInit implements `pki init`. It creates the client CA, or imports it, and the cluster CA. With --inventory it
+// also issues the nodes' certificates.
 func runPKIInit(a *cmdutil.App, o pkiInitOptions) error {
-	client, err := o.clientCA.read(a)
+	importedCA, err := o.clientCA.read(a)
 	if err != nil {
 		return err
 	}
@@ -122,16 +125,19 @@ func runPKIInit(a *cmdutil.App, o pkiInitOptions) error {
 	if err != nil {
 		return err
 	}
+
+	// Before writing any file, check that an imported CA can issue each node's certificate.
 	for _, n := range inv.Nodes {
-		if client == nil {
+		if importedCA == nil {
 			break
 		}
-		if err := newMinter(a).CheckCanIssue(client, n, pki.ServerLeaf); err != nil { // check before any file is written
+		if err := newIssuer(a).CheckCanIssue(importedCA, n, pki.ServerLeaf); err != nil {
 			return err
 		}
 	}
+
 	hadCAs := term.Exists(o.dir.CAKey(pki.ClientCA))
-	err = changeKeysIf(a, o.force, string(o.dir), func() error { return o.dir.Init(newMinter(a), client, o.force) })
+	err = changeKeysIf(a, o.force, string(o.dir), func() error { return o.dir.Init(newIssuer(a), importedCA, o.force) })
 	if err != nil {
 		return err
 	}
@@ -139,13 +145,15 @@ func runPKIInit(a *cmdutil.App, o pkiInitOptions) error {
 		a.Infof("A running cluster does not trust the new CAs. If yours is already running, copy the old files back and " +
 			"use `unibusctl pki rotate-ca` instead.")
 	}
+
 	if o.inventory != "" {
-		return runPKIIssue(a, o.dir, o.inventory, "", o.force)
+		return runPKIIssue(a, o.dir, o.inventory, "" /* all nodes */, o.force)
 	}
 	if names := o.dir.Nodes(); len(names) > 0 {
 		a.Infof("the certificates of nodes %s are no longer valid. To reissue them: %s", strings.Join(names, ", "),
 			bus.Command("unibusctl pki issue --dir %s --inventory nodes.env --force", o.dir))
 	}
+
 	var rows []pki.CertStatus
 	for _, role := range pki.CAs() {
 		rows = append(rows, pki.FileCertStatuses(o.dir.CACert(role), a.Now())...)
@@ -178,7 +186,7 @@ func pkiIssueCommand(a *cmdutil.App) *cli.Command {
 			"  unibusctl pki issue\n" +
 			"  unibusctl pki issue --node n1 --force",
 		Flags: []cli.Flag{
-			pkiDirFlag(&dir, false), pkiInventoryFlag(&inventory),
+			pkiDirFlag(&dir, false /* required */), pkiInventoryFlag(&inventory),
 			&cli.StringFlag{
 				Name:        "node",
 				Usage:       "issue certificates only for `NODE`",
@@ -196,10 +204,11 @@ func pkiIssueCommand(a *cmdutil.App) *cli.Command {
 			if dir != "" && inventory == "" {
 				return term.Usagef("--inventory is missing: set it together with --dir, or omit both to use the cluster directory")
 			}
+
 			if err := findPKIFiles(a, &dir, &inventory); err != nil {
 				return err
 			}
-			if a.Cluster != nil { // the profile may have chosen it
+			if a.Cluster != nil { // name the cluster, because the profile may have selected it
 				a.PrintHeading()
 			}
 			return runPKIIssue(a, dir, inventory, only, force)
@@ -207,29 +216,34 @@ func pkiIssueCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
-func runPKIIssue(a *cmdutil.App, dir pki.Dir, inventoryPath, only string, force bool) error {
+// runPKIIssue issues certificates in dir for the nodes of an inventory, or just for onlyNode if that is set, and lists
+// them. Existing certificates are replaced only with force.
+func runPKIIssue(a *cmdutil.App, dir pki.Dir, inventoryPath, onlyNode string, force bool) error {
 	inv, err := inventory.Read(inventoryPath)
 	if err != nil {
 		return err
 	}
+
 	chosen := inv.Nodes
-	if only != "" {
-		n, err := inv.Node(only)
+	if onlyNode != "" {
+		n, err := inv.Node(onlyNode)
 		if err != nil {
 			return err
 		}
 		chosen = []inventory.Node{n}
 	}
-	issued, warnings, err := dir.Issue(newMinter(a), inv.Path, chosen, force)
+
+	issued, warnings, err := dir.Issue(newIssuer(a), inv.Path, chosen, force)
 	for _, f := range warnings {
 		a.Infof("%s", formatPKIFinding(f))
 	}
 	if err != nil {
 		return err
 	}
+
 	return term.PrintRows(&a.Console, map[string]any{"certificates": issued}, issued,
-		table.Row{"node", "role", "file", "expires", "state"}, func(l pki.IssueResult) table.Row {
-			return table.Row{l.Node, l.Role, l.File, l.Expires.Format(time.DateOnly), l.State}
+		table.Row{"node", "role", "file", "expires", "state"}, func(cert pki.IssueResult) table.Row {
+			return table.Row{cert.Node, cert.Role, cert.File, cert.Expires.Format(time.DateOnly), cert.State}
 		})
 }
 
@@ -247,7 +261,7 @@ func pkiVerifyCommand(a *cmdutil.App) *cli.Command {
 			"Example:\n" +
 			"  unibusctl pki verify\n" +
 			"  unibusctl pki verify --dir /etc/unibus/tls",
-		Flags: []cli.Flag{pkiDirFlag(&dir, false), pkiInventoryFlag(&inventoryPath)},
+		Flags: []cli.Flag{pkiDirFlag(&dir, false /* required */), pkiInventoryFlag(&inventoryPath)},
 		Action: func(*cli.Context) (err error) {
 			if err := findPKIFiles(a, &dir, &inventoryPath); err != nil {
 				return err
@@ -258,25 +272,28 @@ func pkiVerifyCommand(a *cmdutil.App) *cli.Command {
 					return err
 				}
 			}
+
 			report := pki.Verify(dir, inv, a.Now())
-			s := report.Findings.Worst()
+			severity := report.Findings.Worst()
 			summary := "all right"
 			if n := len(report.Findings); n > 0 {
 				summary = fmt.Sprintf("findings: %d", n)
 			}
+
 			if !a.JSON {
 				for _, f := range report.Findings {
 					a.Reportf("%s", formatPKIFinding(f))
 				}
 			}
-			if s == term.OK && inv == nil && !a.JSON {
+			if severity == term.OK && inv == nil && !a.JSON {
 				a.Infof("Not checked: whether each node has certificates for its addresses. That needs --inventory.")
 			}
+
 			return a.ReportCheck(map[string]any{
-				"status": s, "files": report.Files,
+				"status": severity, "files": report.Files,
 				"findings": append(term.Findings{}, report.Findings...),
 			},
-				int(s), fmt.Sprintf("PKI %s - %d files checked, %s", strings.ToUpper(s.String()), report.Files, summary))
+				int(severity), fmt.Sprintf("PKI %s - %d files checked, %s", strings.ToUpper(severity.String()), report.Files, summary))
 		},
 	}
 }
@@ -309,7 +326,7 @@ func pkiStatusCommand(a *cmdutil.App) *cli.Command {
 			"  unibusctl pki status --connect host:4250 --connect host:8470\n" +
 			"  unibusctl pki status --dir pki --inventory nodes.env --live --nodes",
 		Flags: []cli.Flag{
-			pkiDirFlag(&o.dir, false), pkiInventoryFlag(&o.inventory),
+			pkiDirFlag(&o.dir, false /* required */), pkiInventoryFlag(&o.inventory),
 			&cli.StringSliceFlag{
 				Name: "connect", Usage: "check the certificate served at `HOST:PORT`, a NATS, route or API port (repeat)",
 				Action: cmdutil.ParseIntoList(&o.extraPorts, func(s string) (remote.Port, error) { return remote.Port{Address: s}, nil }),
@@ -339,13 +356,14 @@ func pkiStatusCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
-// runPKIStatus shows when certificates expire, and whether files, nodes and live ports
-// agree.
+// runPKIStatus shows when certificates expire, and whether the local files, the nodes' files and the live ports agree.
+// It always returns an error value, which on success is a check result that sets the exit code.
 func runPKIStatus(ctx context.Context, a *cmdutil.App, o pkiStatusOptions) error {
 	inv, err := readOptionalInventory(o.inventory)
 	if err != nil {
 		return err
 	}
+
 	var rows []pki.CertStatus
 	if o.dir != "" {
 		rows = pki.CertStatuses(o.dir, inv.Nodes, a.Now())
@@ -357,6 +375,7 @@ func runPKIStatus(ctx context.Context, a *cmdutil.App, o pkiStatusOptions) error
 		}
 		rows = append(rows, rollout.DiskCertificates(ctx, inv, hosts, o.dir, o.probePorts, a.Now())...)
 	}
+
 	ports := o.extraPorts
 	switch {
 	case o.probePorts && o.inventory != "":
@@ -367,32 +386,35 @@ func runPKIStatus(ctx context.Context, a *cmdutil.App, o pkiStatusOptions) error
 		ports = append(ports, remote.EndpointPorts(a.Endpoints())...)
 	}
 	rows = append(rows, rollout.PortCertificates(ctx, ports, o.dir, a.Timeout, a.Now())...)
-	s := term.OK
+
+	severity := term.OK
 	for _, r := range rows {
-		s = s.Worse(r.Severity)
+		severity = severity.Worse(r.Severity)
 	}
-	if err := printCertificates(&a.Console, s, rows); err != nil {
+	if err := printCertificates(&a.Console, severity, rows); err != nil {
 		return err
 	}
-	return new(term.NewCheckResult(s, term.Textf("PKI %s - %s", strings.ToUpper(s.String()), pki.Summary(rows, s))))
+	return new(term.NewCheckResult(severity, term.Textf("PKI %s - %s", strings.ToUpper(severity.String()), pki.Summary(rows, severity))))
 }
 
-func printCertificates(c *term.Console, s term.Severity, rows []pki.CertStatus) error {
+// printCertificates prints a table of certificates. severity is the overall status, for the JSON output.
+func printCertificates(c *term.Console, severity term.Severity, rows []pki.CertStatus) error {
 	header := table.Row{"certificate", "role", "subject", "signed by", "expires", "left", "status"}
-	return term.PrintRows(c, map[string]any{"status": s, "certificates": rows}, rows, header, func(r pki.CertStatus) table.Row {
-		state := r.Severity.String()
-		if r.Note != "" {
-			state += ": " + c.ForStdout(r.NoteText())
+	return term.PrintRows(c, map[string]any{"status": severity, "certificates": rows}, rows, header, func(cert pki.CertStatus) table.Row {
+		state := cert.Severity.String()
+		if cert.Note != "" {
+			state += ": " + c.ForStdout(cert.NoteText())
 		}
-		expires, left := "", ""
-		if len(r.TrustedCAs) > 0 {
-			state += "; trusts " + strings.Join(r.TrustedCAs, ", ")
+		expires, timeLeft := "", ""
+		if len(cert.TrustedCAs) > 0 {
+			state += "; trusts " + strings.Join(cert.TrustedCAs, ", ")
 		}
-		if !r.Expires.IsZero() {
-			expires = r.Expires.Format(time.DateOnly)
-			left = r.TimeLeft()
+		if !cert.Expires.IsZero() {
+			expires = cert.Expires.Format(time.DateOnly)
+			timeLeft = cert.TimeLeft()
 		}
-		return table.Row{r.Source, r.Role, r.Subject, r.Issuer, expires, left, state}
+
+		return table.Row{cert.Source, cert.Role, cert.Subject, cert.Issuer, expires, timeLeft, state}
 	})
 }
 
@@ -407,7 +429,7 @@ type certificateOptions struct {
 
 func certificateFlags(o *certificateOptions) []cli.Flag {
 	return []cli.Flag{
-		pkiDirFlag(&o.Dir, false),
+		pkiDirFlag(&o.Dir, false /* required */),
 		cmdutil.InventoryFlag(&o.Inventory),
 		cmdutil.SysSeedFlag(&o.sysSeed),
 		cmdutil.SSHConfigFlag(&o.Access),
@@ -415,22 +437,25 @@ func certificateFlags(o *certificateOptions) []cli.Flag {
 	}
 }
 
-// runWithTimeout fills in the endpoints and seeds from the settings, and runs do for at most certRolloutTimeout.
+// runWithTimeout finds the cluster, completes the options from it and from the global settings, and calls do with a
+// default timeout of certRolloutTimeout.
 func (o certificateOptions) runWithTimeout(
 	ctx context.Context, a *cmdutil.App, do func(context.Context, rollout.CertificateOptions) error,
 ) (err error) {
-	c, err := a.FindCluster(target.Request{Files: target.Files{Inventory: o.Inventory, PKI: string(o.Dir), LocalDir: o.Access.Local}})
+	cluster, err := a.FindCluster(target.Request{Files: target.Files{Inventory: o.Inventory, PKI: string(o.Dir), LocalDir: o.Access.Local}})
 	if err != nil {
 		return err
 	}
 	if o.Endpoints, err = cmdutil.EndpointsWithSysSeed(a, o.sysSeed); err != nil {
 		return err
 	}
-	o.Inventory = c.Inventory
-	o.Dir = pki.Dir(c.PKI)
-	o.Access.Local = c.LocalDir
+
+	o.Inventory = cluster.Inventory
+	o.Dir = pki.Dir(cluster.PKI)
+	o.Access.Local = cluster.LocalDir
 	o.Log = newAuditLog(a, o.Endpoints)
 	o.Rand = a.Rand
+
 	ctx, cancel := a.WithTimeout(ctx, certRolloutTimeout)
 	defer cancel()
 	return do(ctx, o.CertificateOptions)
@@ -460,7 +485,7 @@ func pkiRenewCommand(a *cmdutil.App) *cli.Command {
 				if err := rollout.Renew(ctx, &a.Console, o, only, all); err != nil {
 					return err
 				}
-				for _, f := range pki.VerifyCAs(o.Dir, o.Inventory, a.Now()) { // no certificate outlives its CA
+				for _, f := range pki.VerifyCAs(o.Dir, o.Inventory, a.Now()) { // renewing doesn't help if the CA itself expires soon
 					a.WarnAlways("%s", formatPKIFinding(f))
 				}
 				return nil

@@ -105,7 +105,7 @@ func (o *newOperator) writeInventory(inventory, settings []byte) error {
 // ensureCertificates issues those that the directory lacks.
 func (o *newOperator) ensureCertificates(inv *inventory.Inventory) error {
 	for _, n := range inv.Nodes {
-		if _, err := pki.Dir(o.files.PKI).Ensure(newMinter(o.app), inv, n); err != nil {
+		if _, err := pki.Dir(o.files.PKI).Ensure(newIssuer(o.app), inv, n); err != nil {
 			return err
 		}
 	}

@@ -269,7 +269,7 @@ func backupDrillCommand(a *cmdutil.App) *cli.Command {
 					"is no nats-server: %w", err).WithHint("give the path to the binary with --nats-server PROGRAM")
 			}
 			var v backup.Report
-			err = whileAdvancing(c.Context, a, func(ctx context.Context) (err error) {
+			err = runWithStallTimeout(c.Context, a, func(ctx context.Context) (err error) {
 				v, err = r.Drill(ctx, program, o, a.Verbose, a.Infof)
 				return err
 			})
