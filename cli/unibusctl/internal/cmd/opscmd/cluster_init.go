@@ -139,7 +139,7 @@ func (c *clusterInit) run(ctx context.Context) error {
 	}
 	// An existing recovery file is acceptable only if an interrupted run wrote it. Any other may hold different keys.
 	if isResuming := isUnfinished && install.HasFiles(c.files.Secrets); !isResuming {
-		if err := c.recovery.refuseExisting(c.files); err != nil {
+		if err := c.recovery.checkNotExists(c.files); err != nil {
 			return err
 		}
 	}

@@ -46,27 +46,30 @@ func recoveryCreateCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
-// offlineFlags returns the flags of a cluster directory for a command that reaches no node.
+// offlineFlags returns the flags that locate a cluster directory, without the ssh flag, for a command that doesn't
+// contact the nodes.
 func offlineFlags(files *clusterFiles) []cli.Flag {
 	return slices.DeleteFunc(files.flags(), func(f cli.Flag) bool { return f.Names()[0] == "ssh-config" })
 }
 
+// runRecoveryCreate implements `recovery create`. It encrypts the cluster's keys into a new recovery file.
 func runRecoveryCreate(a *cmdutil.App, files clusterFiles, output recoveryTarget) error {
-	// Nobody should type a passphrase twice for a file that cannot be written.
-	f, err := collectKeys(a, files)
+	// Check the keys and the path first, so that nobody types a passphrase twice for a file that can't be written.
+	file, err := collectKeys(a, files)
 	if err != nil {
 		return err
 	}
-	if err := output.refuseExisting(files); err != nil {
+	if err := output.checkNotExists(files); err != nil {
 		return err
 	}
+
 	if err := output.prepare(a); err != nil {
 		return err
 	}
 	if err := output.write(a, files); err != nil || !a.JSON {
 		return err
 	}
-	return a.Print(map[string]any{"file": output.path(files), "keys": f.KeyNames()}, nil)
+	return a.Print(map[string]any{"file": output.path(files), "keys": file.KeyNames()}, nil)
 }
 
 func recoveryVerifyCommand(a *cmdutil.App) *cli.Command {
@@ -80,36 +83,41 @@ func recoveryVerifyCommand(a *cmdutil.App) *cli.Command {
 		Flags:  slices.Concat(source.flags(), offlineFlags(&files)),
 		Before: cmdutil.ParseArgs(cmdutil.StringArg(&source.path)),
 		Action: func(*cli.Context) error {
-			isNamed := files.Inventory != "" || files.Secrets != ""
+			isDirGiven := files.Inventory != "" || files.Secrets != ""
 			if err := files.resolve(a, target.AnyCluster); err != nil {
 				return err
 			}
-			return runRecoveryVerify(a, files, source, isNamed || term.Exists(files.Secrets))
+			return runRecoveryVerify(a, files, source, isDirGiven || term.Exists(files.Secrets))
 		},
 	}
 }
 
+// runRecoveryVerify implements `recovery verify`. It decrypts a recovery file. With compare, it also returns an error
+// if the file's keys differ from those in the cluster directory.
 func runRecoveryVerify(a *cmdutil.App, files clusterFiles, source recoverySource, compare bool) error {
-	f, err := source.read(a)
+	file, err := source.read(a)
 	if err != nil {
 		return err
 	}
-	if len(f.Secrets.BackupKeys()) == 0 {
+	if len(file.Secrets.BackupKeys()) == 0 {
 		a.WarnAlways("recovery file %s has no backup key, so you can't use it to decrypt your backups", source.path)
 	}
-	result := map[string]any{"file": source.path, "created_at": f.CreatedAt, "keys": f.KeyNames(), "compared": compare}
+
+	result := map[string]any{"file": source.path, "created_at": file.CreatedAt, "keys": file.KeyNames(), "compared": compare}
 	if !compare {
-		return a.PrintResult(result, "%s of %s opens; there are no keys here to compare it with", source.path, term.FormatTime(&f.CreatedAt))
+		return a.PrintResult(result, "%s of %s opens; there are no keys here to compare it with", source.path, term.FormatTime(&file.CreatedAt))
 	}
+
 	current, err := collectKeys(a, files)
 	if err != nil {
 		return err
 	}
-	if differing := f.Differences(current); len(differing) > 0 {
+	if differing := file.Differences(current); len(differing) > 0 {
 		return bus.E(bus.Conflict, "recovery file %s (created %s) doesn't match the cluster directory. "+
-			"These keys differ: %s", source.path, term.FormatTime(&f.CreatedAt), strings.Join(differing, ", ")).
+			"These keys differ: %s", source.path, term.FormatTime(&file.CreatedAt), strings.Join(differing, ", ")).
 			WithHint("if the recovery file is out of date, create a new one: unibusctl recovery create --out FILE")
 	}
-	noteRecoveryFile(a, f, files)
-	return a.PrintResult(result, "%s of %s opens, and has the current keys", source.path, term.FormatTime(&f.CreatedAt))
+
+	recordRecoveryFile(a, file, files)
+	return a.PrintResult(result, "%s of %s opens, and has the current keys", source.path, term.FormatTime(&file.CreatedAt))
 }

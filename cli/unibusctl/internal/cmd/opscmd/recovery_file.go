@@ -17,11 +17,11 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// This file has the flags and questions with which commands write and read a recovery file.
+// This file has the flags and prompts with which commands write and read a recovery file.
 
 const recoveryFileName = "recovery.age"
 
-// minPassphraseLength is in characters. A thief of the file can guess without any limit.
+// minPassphraseLength is in characters. Someone who steals the file can make unlimited guesses.
 const minPassphraseLength = 12
 
 // recoveryTarget says where a recovery file goes, and who can open it.
@@ -35,7 +35,8 @@ type recoveryTarget struct {
 	recipients []age.Recipient // set by prepare
 }
 
-// flags returns the flags. A command that does more than write the file gives them a prefix.
+// flags returns the flags for writing a recovery file. A command that does more than write the file passes a prefix for
+// their names.
 func (t *recoveryTarget) flags(prefix string) []cli.Flag {
 	t.flagPrefix = prefix
 	return []cli.Flag{
@@ -75,11 +76,12 @@ func (t *recoveryTarget) path(files clusterFiles) string {
 
 func (t *recoveryTarget) hasPublicKeys() bool { return len(t.publicKeys) > 0 || t.recipientsFile != "" }
 
-// prepare reads the recipients, or asks for a passphrase. Call it before the command changes anything.
+// prepare sets t.recipients from the public key flags, or from a passphrase that it reads or prompts for. Call it
+// before the command changes anything. Further calls do nothing.
 func (t *recoveryTarget) prepare(a *cmdutil.App) (err error) {
 	var passphrase string
 	switch {
-	case t.recipients != nil: // a pipe can only be read once
+	case t.recipients != nil: // already prepared; a pipe couldn't be read again
 		return nil
 	case a.IsStdin(t.file):
 		return term.Usagef("--%s needs the name of a file", t.fileFlag())
@@ -101,6 +103,7 @@ func (t *recoveryTarget) prepare(a *cmdutil.App) (err error) {
 	if err != nil {
 		return err
 	}
+
 	if utf8.RuneCountInString(passphrase) < minPassphraseLength {
 		return bus.E(bus.Invalid, "the passphrase has fewer than %d characters", minPassphraseLength).
 			WithHint("use a longer passphrase, such as six random words")
@@ -110,6 +113,7 @@ func (t *recoveryTarget) prepare(a *cmdutil.App) (err error) {
 	return err
 }
 
+// askNewPassphrase prompts for a new passphrase until it is long enough and has been typed the same way twice.
 func askNewPassphrase(a *cmdutil.App) (string, error) {
 	for {
 		passphrase, err := a.ReadPassphrase("Choose a passphrase for the recovery file")
@@ -120,6 +124,7 @@ func askNewPassphrase(a *cmdutil.App) (string, error) {
 			a.Infof("The passphrase needs at least %d characters. Try six random words.", minPassphraseLength)
 			continue
 		}
+
 		repeated, err := a.ReadPassphrase("Repeat the passphrase")
 		if err != nil || repeated == passphrase {
 			return passphrase, err
@@ -128,35 +133,41 @@ func askNewPassphrase(a *cmdutil.App) (string, error) {
 	}
 }
 
+// readPassphraseFile returns the first line of a secret file.
 func readPassphraseFile(path string) (string, error) {
 	text, err := bus.ReadSecret(path)
 	line, _, _ := strings.Cut(string(text), "\n")
 	return line, err
 }
 
-// write writes the recovery file, after prepare. It replaces no file: an older one may have the only key of older backups.
+// write encrypts the cluster's keys and writes the recovery file. Call prepare first. It never replaces a file, because
+// an older one may have the only key for older backups.
 func (t *recoveryTarget) write(a *cmdutil.App, files clusterFiles) error {
-	f, err := collectKeys(a, files)
+	file, err := collectKeys(a, files)
 	if err != nil {
 		return err
 	}
-	isOutside := func(r age.Recipient) bool { return !f.Secrets.HasKeyFor(r) }
-	if t.hasPublicKeys() && !slices.ContainsFunc(t.recipients, isOutside) {
+
+	// At least one key that can decrypt the file must be stored outside the directory that the file protects.
+	isKeptElsewhere := func(r age.Recipient) bool { return !file.Secrets.HasKeyFor(r) }
+	if t.hasPublicKeys() && !slices.ContainsFunc(t.recipients, isKeptElsewhere) {
 		return bus.E(bus.Invalid, "the key that opens the recovery file is in %s, so losing that directory would make the recovery file useless", files.Secrets).
 			WithHint("use a passphrase, or a key that you keep elsewhere")
 	}
-	text, err := f.Encrypt(t.recipients)
+
+	encrypted, err := file.Encrypt(t.recipients)
 	if err != nil {
 		return err
 	}
-	if err := t.refuseExisting(files); err != nil {
+	if err := t.checkNotExists(files); err != nil {
 		return err
 	}
-	if err := a.WriteFile(t.path(files), text, 0o600, false); err != nil {
+	if err := a.WriteFile(t.path(files), encrypted, 0o600, false /* force */); err != nil {
 		return err
 	}
-	noteRecoveryFile(a, f, files)
-	if len(f.Secrets.BackupKeys()) == 0 {
+
+	recordRecoveryFile(a, file, files)
+	if len(file.Secrets.BackupKeys()) == 0 {
 		a.WarnAlways("directory %s has no backup key, so this recovery file can't decrypt your backups. If you have a backup key, move it "+
 			"into that directory and create a new file.", files.Secrets)
 	}
@@ -164,7 +175,7 @@ func (t *recoveryTarget) write(a *cmdutil.App, files clusterFiles) error {
 	return nil
 }
 
-func (t *recoveryTarget) refuseExisting(files clusterFiles) error {
+func (t *recoveryTarget) checkNotExists(files clusterFiles) error {
 	if path := t.path(files); path != "-" && term.Exists(path) {
 		return bus.E(bus.Conflict, "recovery file %s already exists, and "+
 			"won't be overwritten", path).WithHint("choose another file name with --%s FILE", t.fileFlag())
@@ -172,9 +183,10 @@ func (t *recoveryTarget) refuseExisting(files clusterFiles) error {
 	return nil
 }
 
-// noteRecoveryFile lets status tell when f is outdated. The keys may be on a medium that is only for reading.
-func noteRecoveryFile(a *cmdutil.App, f *recovery.File, files clusterFiles) {
-	if err := f.Note(files.Secrets); err != nil {
+// recordRecoveryFile records in the secrets directory which keys file contains, so that `status` can tell when it is
+// outdated. A failure is only a warning, because the directory may be on a read-only medium.
+func recordRecoveryFile(a *cmdutil.App, file *recovery.File, files clusterFiles) {
+	if err := file.Note(files.Secrets); err != nil {
 		a.Infof("WARNING: couldn't record this recovery file, so `unibusctl status` won't warn you when it is outdated: %v", err)
 	}
 }
@@ -183,7 +195,7 @@ func collectKeys(a *cmdutil.App, files clusterFiles) (*recovery.File, error) {
 	return recovery.Collect(files.Inventory, files.Secrets, pki.Dir(files.PKI), a.Now())
 }
 
-// recoverySource says which recovery file to read, and with what.
+// recoverySource says which recovery file to read, and how to decrypt it.
 type recoverySource struct {
 	path           string
 	identities     []age.Identity
@@ -200,6 +212,8 @@ func (s *recoverySource) flags() []cli.Flag {
 	}
 }
 
+// read decrypts the recovery file with --age-identity if that is set, and otherwise with a passphrase from a file or a
+// prompt.
 func (s *recoverySource) read(a *cmdutil.App) (*recovery.File, error) {
 	path, err := a.InputPath(s.path)
 	if err != nil {
@@ -208,6 +222,7 @@ func (s *recoverySource) read(a *cmdutil.App) (*recovery.File, error) {
 	if s.identities != nil {
 		return recovery.Read(path, s.identities)
 	}
+
 	return recovery.Read(path, []age.Identity{recovery.Passphrase(func() (string, error) {
 		switch {
 		case s.passphraseFile != "":

@@ -6,8 +6,9 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// changeKeys runs change, which may add, overwrite or delete keys in dir. Every command that does so goes through it, so that no key
-// is lost, and the operator learns that the recovery file is outdated.
+// changeKeys calls change, which may add, overwrite or delete keys in dir. It keeps copies of the replaced keys, and
+// warns that the recovery file is outdated. Commands change keys through it, or through preserveKeys, so that no key is
+// lost.
 func changeKeys(a *cmdutil.App, dir string, change func() error) error {
 	isChanged, err := preserveKeys(a, dir, change)
 	if isChanged {
@@ -16,7 +17,8 @@ func changeKeys(a *cmdutil.App, dir string, change func() error) error {
 	return err
 }
 
-// changeKeysIf is changeKeys for a command that replaces keys only with --force or --yes.
+// changeKeysIf calls change through changeKeys if mayReplace is set, and directly otherwise. It is for commands that
+// replace keys only with --force or --yes.
 func changeKeysIf(a *cmdutil.App, mayReplace bool, dir string, change func() error) error {
 	if !mayReplace {
 		return change()
@@ -24,7 +26,8 @@ func changeKeysIf(a *cmdutil.App, mayReplace bool, dir string, change func() err
 	return changeKeys(a, dir, change)
 }
 
-// preserveKeys runs change, and says where the keys are that it has replaced.
+// preserveKeys calls change, keeps a copy of each key in dir that it overwrites or deletes, and tells the operator
+// where the copies are. isChanged reports whether any key has changed.
 func preserveKeys(a *cmdutil.App, dir string, change func() error) (isChanged bool, err error) {
 	result, err := recovery.Preserve(dir, a.Now(), change)
 	if len(result.Kept) > 0 {

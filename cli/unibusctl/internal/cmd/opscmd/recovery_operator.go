@@ -20,7 +20,8 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// newOperator is what recovery use and recovery restore share: a recovery file becomes a cluster directory, and its reader an admin.
+// newOperator holds what `recovery use` and `recovery restore` have in common: both unpack a recovery file into a
+// cluster directory, and make the person who runs them an admin.
 type newOperator struct {
 	app    *cmdutil.App
 	source recoverySource
@@ -42,7 +43,7 @@ func (o *newOperator) flags() []cli.Flag {
 	}, o.source.flags(), o.files.flags())
 }
 
-// open decrypts the recovery file.
+// open decides where the cluster directory will be, and decrypts the recovery file into o.file.
 func (o *newOperator) open() (err error) {
 	if o.dir != "" && o.files.Inventory != "" {
 		return term.Usagef("--dir can't be combined with --inventory or UNIBUS_INVENTORY")
@@ -51,6 +52,7 @@ func (o *newOperator) open() (err error) {
 	if err := o.files.resolve(o.app, target.NewDirectory); err != nil {
 		return err
 	}
+
 	o.file, err = o.source.read(o.app)
 	return err
 }
@@ -61,25 +63,27 @@ func (o *newOperator) settingsPath() string {
 	return filepath.Join(o.files.dir(), recovery.SettingsName)
 }
 
-func (o *newOperator) confirm(what string, details []string) error {
-	o.printPlan(what, details)
-	return o.app.Confirm(what + "?")
+func (o *newOperator) confirm(summary string, details []string) error {
+	o.printPlan(summary, details)
+	return o.app.Confirm(summary + "?")
 }
 
-func (o *newOperator) printPlan(what string, details []string) {
+func (o *newOperator) printPlan(summary string, details []string) {
 	o.app.PrintHeading()
-	o.app.Infof("This will %s:", what)
+	o.app.Infof("This will %s:", summary)
 	for _, line := range details {
 		o.app.Infof("- %s", line)
 	}
 }
 
-// writeKeys writes the keys of the recovery file, where Git ignores them.
+// writeKeys writes the recovery file's keys and CAs to the cluster directory, after making Git ignore them. It keeps
+// copies of any keys that it replaces.
 func (o *newOperator) writeKeys() error {
 	secrets := gitguard.Secrets{Made: []string{o.files.Secrets, o.files.PKI}, Given: []string{o.source.path, o.source.passphraseFile}}
 	if err := gitguard.Protect(o.files.Inventory, secrets); err != nil {
 		return err
 	}
+
 	if _, err := preserveKeys(o.app, o.files.Secrets, func() error { return o.file.Secrets.Install(o.files.Secrets) }); err != nil {
 		return err
 	}
@@ -87,22 +91,24 @@ func (o *newOperator) writeKeys() error {
 	return err
 }
 
-// writeInventory writes nodes.env, and nats.conf unless that exists. The inventory comes last, because a repeated command takes
-// it for a sign that both are there.
+// writeInventory writes nodes.env, and nats.conf (settings) unless that exists. The inventory is written last, because
+// a repeated command takes it as a sign that both files are there.
 func (o *newOperator) writeInventory(inventory, settings []byte) error {
 	if len(settings) > 0 && !term.Exists(o.settingsPath()) {
-		if err := term.WriteFile(o.settingsPath(), settings, 0o644, false); err != nil {
+		if err := term.WriteFile(o.settingsPath(), settings, 0o644, false /* overwrite */); err != nil {
 			return err
 		}
 	}
-	path, err := filepath.EvalSymlinks(o.files.Inventory) // a link into a Git checkout stays one
+
+	// Write through a symlink, which may point into a Git checkout, rather than replacing it.
+	path, err := filepath.EvalSymlinks(o.files.Inventory)
 	if err != nil {
 		path = o.files.Inventory
 	}
-	return term.WriteFile(path, inventory, 0o644, true)
+	return term.WriteFile(path, inventory, 0o644, true /* overwrite */)
 }
 
-// ensureCertificates issues those that the directory lacks.
+// ensureCertificates issues any node certificates that the PKI directory lacks.
 func (o *newOperator) ensureCertificates(inv *inventory.Inventory) error {
 	for _, n := range inv.Nodes {
 		if _, err := pki.Dir(o.files.PKI).Ensure(newIssuer(o.app), inv, n); err != nil {
@@ -112,38 +118,44 @@ func (o *newOperator) ensureCertificates(inv *inventory.Inventory) error {
 	return nil
 }
 
-// useProfile selects the profile of the cluster directory. Its key is that of --identity, the one that it has, or a new one.
+// useProfile saves and selects the operator's profile for the cluster directory. The profile's key is the one from the
+// --identity flag, or else its existing key, or else a new one.
 func (o *newOperator) useProfile(inv *inventory.Inventory) error {
 	a := o.app
 	if !strings.HasPrefix(a.SettingSource("identity"), "flag ") {
 		return useClusterProfile(a, o.files, inv)
 	}
+
+	// Check the key file from the flag, and store its path in the profile first.
 	if a.IsStdin(a.Settings.Identity) {
 		return term.Usagef("--identity cannot be - (stdin), because the path of the key file must be saved in your profile")
 	}
 	if _, err := cmdutil.ReadKey(a.Settings.Identity); err != nil {
 		return err
 	}
-	p, err := clusterProfile(a, o.files, inv)
+	profile, err := clusterProfile(a, o.files, inv)
 	if err != nil {
 		return err
 	}
-	if p.Identity, err = filepath.Abs(a.Settings.Identity); err != nil {
+	if profile.Identity, err = filepath.Abs(a.Settings.Identity); err != nil {
 		return err
 	}
-	if err := p.Save(); err != nil {
+	if err := profile.Save(); err != nil {
 		return err
 	}
+
 	return useClusterProfile(a, o.files, inv)
 }
 
-// becomeAdmin registers the key of the profile, with the ops seed.
+// becomeAdmin uses the ops seed to make the profile's key that of the admin o.handle, and returns what it did. If that
+// admin exists with another key, the key is replaced only if mayReplace is set.
 func (o *newOperator) becomeAdmin(ctx context.Context, mayReplace bool) (recovery.AdminAction, error) {
 	a := o.app
 	key, err := cmdutil.ReadKey(a.Settings.Identity)
 	if err != nil {
 		return "", err
 	}
+
 	direct, err := a.OpenLive(ctx, cmdutil.LiveOptions{Dial: a.Endpoints().DialOps, SyncTimeout: initialSyncTimeout})
 	if err != nil {
 		return "", err
@@ -151,29 +163,34 @@ func (o *newOperator) becomeAdmin(ctx context.Context, mayReplace bool) (recover
 	defer direct.Close()
 	ctx, cancel := a.WithTimeout(ctx, term.ChangeTimeout)
 	defer cancel()
-	if own, err := direct.User(ctx, key.NKey()); err == nil && own.Status != bus.Revoked && own.Handle != o.handle {
-		return "", bus.E(bus.Conflict, "the personal key on this computer is already registered to user %s", own.Handle).
-			WithHint("use --handle %s; or make a key for %s with unibusctl identity new --out FILE, and add --identity FILE", own.Handle, o.handle)
+
+	if keyOwner, err := direct.User(ctx, key.NKey()); err == nil && keyOwner.Status != bus.Revoked && keyOwner.Handle != o.handle {
+		return "", bus.E(bus.Conflict, "the personal key on this computer is already registered to user %s", keyOwner.Handle).
+			WithHint("use --handle %s; or make a key for %s with unibusctl identity new --out FILE, and add --identity FILE", keyOwner.Handle, o.handle)
 	}
-	var holder *bus.UserInfo
+
+	// Look up who has the username, if anyone, and decide what to do.
+	var existingUser *bus.UserInfo
 	if user, err := direct.User(ctx, string(o.handle)); err == nil {
-		holder = &user.UserInfo
+		existingUser = &user.UserInfo
 	} else if bus.CodeOf(err) != bus.NotFound {
 		return "", err
 	}
-	action, err := recovery.DecideAdmin(holder, key, mayReplace)
+	action, err := recovery.DecideAdmin(existingUser, key, mayReplace)
 	if err != nil || action == recovery.AdminKept {
 		return action, err
 	}
+
 	var change bus.Change
 	if action == recovery.AdminAdded {
 		change, err = direct.AddUser(ctx, key, o.handle, bus.Admin)
 	} else {
-		change, err = cmdutil.RotateKey(ctx, a, direct, holder.NKey, key)
+		change, err = cmdutil.RotateKey(ctx, a, direct, existingUser.NKey, key)
 	}
 	if err != nil {
 		return "", err
 	}
+
 	if action == recovery.AdminReplaced {
 		a.Infof("The previous key of user %s was revoked. If someone else may have the computer with that key, act on any warnings "+
 			"below about exposed secrets.", o.handle)

@@ -22,7 +22,7 @@ import (
 type clusterRestore struct {
 	newOperator
 	logins       []string
-	site         backupLocation
+	location     backupLocation
 	ignored      []string
 	fullBackup   string
 	signers      []string
@@ -31,15 +31,15 @@ type clusterRestore struct {
 	ownInventory bool
 	skipsChecks  bool
 
-	progress      restoreProgress
-	catalog       recovery.Catalog
-	backup        recovery.Choice
-	secrets       recovery.Keys            // those of the recovery file, with what the operator has added for the other site
-	droppedSite   inventory.BackupSettings // set if a secret of the other site is missing
-	inventoryText []byte
-	settingsText  []byte
-	cluster       *install.Cluster
-	report        *backup.Report // nil if an earlier run has restored the data
+	progress              restoreProgress
+	catalog               recovery.Catalog
+	backup                recovery.Choice
+	secrets               recovery.Keys            // the recovery file's keys, plus any upload credentials that the operator has added
+	droppedBackupSettings inventory.BackupSettings // set if off-site uploads were turned off because a credential is missing
+	inventoryText         []byte
+	settingsText          []byte
+	cluster               *install.Cluster
+	report                *backup.Report // nil if an earlier run has restored the data
 }
 
 func recoveryRestoreCommand(a *cmdutil.App) *cli.Command {
@@ -56,7 +56,7 @@ func recoveryRestoreCommand(a *cmdutil.App) *cli.Command {
 			"After you confirm the plan, the command installs the nodes, restores the data, makes you an admin, tests\n" +
 			"the cluster and takes a new backup. If it is interrupted, run it again.\n\n" +
 			"   unibusctl recovery restore recovery.age root@bus1 root@bus2 root@bus3 --handle alice",
-		Flags: slices.Concat(r.site.flags(), []cli.Flag{
+		Flags: slices.Concat(r.location.flags(), []cli.Flag{
 			&cli.StringFlag{
 				Name: "backup", TakesFile: true,
 				Usage:       "restore messages from this backup `FILE` or backup name instead of the newest",
@@ -87,24 +87,30 @@ func recoveryRestoreCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
+// run carries out `recovery restore`: it opens the recovery file and the newest backups, checks the new hosts, shows
+// the plan, and after confirmation rebuilds the cluster. With --files-only it just writes the cluster directory.
 func (r *clusterRestore) run(ctx context.Context) error {
 	a := r.app
-	if !r.dryRun && !a.CanConfirm() { // before gigabytes are read
+
+	// If confirmation is impossible, fail now rather than after reading gigabytes.
+	if !r.dryRun && !a.CanConfirm() {
 		return a.Confirm("restore the cluster?")
 	}
 	if err := r.open(); err != nil {
 		return err
 	}
-	// Whoever was root on a node can sign a backup, so its hosts must not decide who gets the keys.
+	// Anyone who had root on a node could have signed a backup, so the hosts that a backup lists must not decide who
+	// gets the keys.
 	if len(r.logins) == 0 && !r.filesOnly && !term.Exists(r.files.Inventory) {
 		return term.Usagef("no hosts were given: name the empty machines to restore onto, with one USER@HOST argument for each node")
 	}
 	if err := r.loadProgress(); err != nil {
 		return err
 	}
-	if err := r.refuseOtherKeys(); err != nil {
+	if err := r.checkNoConflictingKeys(); err != nil {
 		return err
 	}
+
 	defer r.catalog.Close()
 	if err := r.openBackups(ctx); err != nil {
 		return err
@@ -113,34 +119,37 @@ func (r *clusterRestore) run(ctx context.Context) error {
 	if err := r.backup.CheckUsersExist(r.options.Revoked); err != nil {
 		return err
 	}
+
 	if err := r.chooseInventory(); err != nil {
 		return err
 	}
-	if err := r.findMachines(ctx); err != nil {
+	if err := r.prepareHosts(ctx); err != nil {
 		return err
 	}
+
 	a.Heading = r.cluster.Inventory.Heading()
-	what, details := r.describePlan()
+	summary, details := r.describePlan()
 	if r.dryRun {
-		return a.PrintPlan(what, details...)
+		return a.PrintPlan(summary, details...)
 	}
 	if !r.filesOnly {
-		return r.cluster.Run(ctx, func() { r.printPlan(what, details) }, what+"?", r.runSteps)
+		return r.cluster.Run(ctx, func() { r.printPlan(summary, details) }, summary+"?", r.runSteps)
 	}
-	if err := r.confirm(what, details); err != nil {
+	if err := r.confirm(summary, details); err != nil {
 		return err
 	}
 	return r.writeFilesOnly()
 }
 
-// refuseOtherKeys protects the directory of another cluster, and one with newer keys: no node is left to say which are current.
-func (r *clusterRestore) refuseOtherKeys() error {
+// checkNoConflictingKeys returns an error if the cluster directory has keys that differ from the recovery file's. They
+// may be another cluster's, or newer, and no node is left to say which keys are current.
+func (r *clusterRestore) checkNoConflictingKeys() error {
 	for dir, keys := range map[string]recovery.Keys{r.files.Secrets: r.file.Secrets, r.files.PKI: r.file.CAs} {
-		present, err := recovery.ReadKeys(dir)
+		existing, err := recovery.ReadKeys(dir)
 		if err != nil {
 			return err
 		}
-		if names := keys.Conflicts(present); len(names) > 0 {
+		if names := keys.Conflicts(existing); len(names) > 0 {
 			return bus.E(bus.Conflict, "cannot restore into directory %s, because these keys in it don't match the "+
 				"recovery file: %s", dir, strings.Join(names, ", ")).
 				WithHint("choose another --dir. If this directory's keys are newer, first save them in a new recovery file: " +
@@ -150,8 +159,10 @@ func (r *clusterRestore) refuseOtherKeys() error {
 	return nil
 }
 
-// chooseInventory takes the files that were last applied. Those of the directory may be older, and would then reopen what was
-// ended since.
+// chooseInventory sets r.inventoryText and r.settingsText, the nodes.env and nats.conf for the restored cluster. They
+// come from the cluster directory if it has them, and otherwise from the backup. Local files that differ from the
+// backup's are rejected without --own-inventory, because they may be older and would bring back access that was removed
+// since.
 func (r *clusterRestore) chooseInventory() (err error) {
 	saved := r.backup.Applied()
 	if saved == nil {
@@ -159,6 +170,7 @@ func (r *clusterRestore) chooseInventory() (err error) {
 			"your latest accounts and shares.")
 		saved = map[string][]byte{inventory.FileName: r.file.Inventory, recovery.SettingsName: r.file.Settings}
 	}
+
 	r.inventoryText = saved[inventory.FileName]
 	r.settingsText = saved[recovery.SettingsName]
 	if term.Exists(r.files.Inventory) {
@@ -172,31 +184,35 @@ func (r *clusterRestore) chooseInventory() (err error) {
 			return err
 		}
 	}
+
 	savedInventory := saved[inventory.FileName]
 	if err := r.adoptGivenSecrets(); err != nil {
 		return err
 	}
 	if !r.filesOnly {
-		savedInventory = r.withoutUnusableSite(savedInventory)
-		r.inventoryText = r.withoutUnusableSite(r.inventoryText)
+		savedInventory = r.withoutUnusableDestination(savedInventory)
+		r.inventoryText = r.withoutUnusableDestination(r.inventoryText)
 	}
-	changed := r.changesSince(savedInventory, saved[recovery.SettingsName])
-	if len(changed) == 0 || r.ownInventory {
+
+	changedLines := r.changesSince(savedInventory, saved[recovery.SettingsName])
+	if len(changedLines) == 0 || r.ownInventory {
 		return nil
 	}
-	for _, line := range changed {
+	for _, line := range changedLines {
 		r.app.Infof("%s", line)
 	}
 	return bus.E(bus.Conflict, "the settings in this directory (marked + above) differ from those that the cluster last had (marked -)").
 		WithHint("choose an empty --dir to use the backed-up files, or add --own-inventory to keep your changes")
 }
 
+// changesSince returns the lines in which the chosen nodes.env and nats.conf differ from the given earlier versions.
 func (r *clusterRestore) changesSince(inventory, settings []byte) []string {
 	return append(recovery.ChangedLines(inventory, r.inventoryText), recovery.ChangedLines(settings, r.settingsText)...)
 }
 
-// findMachines puts the machines of the command line into the inventory, and checks them.
-func (r *clusterRestore) findMachines(ctx context.Context) error {
+// prepareHosts puts the hosts from the command line into the inventory, and sets up r.cluster. Except with
+// --files-only, it then checks that the cluster can be installed on those hosts.
+func (r *clusterRestore) prepareHosts(ctx context.Context) error {
 	a := r.app
 	if err := r.moveNodes(ctx); err != nil {
 		return err
@@ -209,6 +225,7 @@ func (r *clusterRestore) findMachines(ctx context.Context) error {
 	if r.filesOnly {
 		return nil
 	}
+
 	if len(r.logins) > 0 {
 		remote.UseWrittenLogins(ctx, inv)
 	}
@@ -225,49 +242,59 @@ func (r *clusterRestore) findMachines(ctx context.Context) error {
 			"here, because it would miss any newer backups", r.progressFile()).
 			WithHint("choose an empty --dir")
 	}
+
 	if err := r.cluster.CheckPrograms(); err != nil || r.skipsChecks {
 		return err
 	}
 	return r.cluster.Check(ctx)
 }
 
+// moveNodes rewrites r.inventoryText so that the nodes have the logins and addresses of the hosts on the command line.
+// The nodes keep their names and ports.
 func (r *clusterRestore) moveNodes(ctx context.Context) error {
-	text := inventory.Edit(r.files.Inventory, r.inventoryText)
-	lost, err := text.Parse()
+	draft := inventory.Edit(r.files.Inventory, r.inventoryText)
+	oldInventory, err := draft.Parse()
 	if err != nil || len(r.logins) == 0 {
 		return err
 	}
-	hasSameLogins := slices.EqualFunc(lost.Nodes, r.logins, func(n inventory.Node, login string) bool { return n.SSH == login })
-	if hasSameLogins && term.Exists(r.files.Inventory) { // the operator or an earlier run has written the rows
+
+	hasSameLogins := slices.EqualFunc(oldInventory.Nodes, r.logins, func(n inventory.Node, login string) bool { return n.SSH == login })
+	if hasSameLogins && term.Exists(r.files.Inventory) { // the operator or an earlier run has already entered these hosts
 		return nil
 	}
-	const byHand = "to edit the node list in nodes.env yourself, run the command with --files-only and no HOST"
-	if len(r.logins) != len(lost.Nodes) {
-		return &term.UsageError{Problem: fmt.Sprintf("the cluster has %d nodes: specify one host for each", len(lost.Nodes)), Next: byHand}
+
+	const manualHint = "to edit the node list in nodes.env yourself, run the command with --files-only and no HOST"
+	if len(r.logins) != len(oldInventory.Nodes) {
+		return &term.UsageError{Problem: fmt.Sprintf("the cluster has %d nodes: specify one host for each", len(oldInventory.Nodes)), Next: manualHint}
 	}
-	layout := install.Layout{Ports: lost.Nodes[0].Ports, RouteNetwork: lost.RouteNetwork}
-	for _, n := range lost.Nodes {
+
+	layout := install.Layout{Ports: oldInventory.Nodes[0].Ports, RouteNetwork: oldInventory.RouteNetwork}
+	for _, n := range oldInventory.Nodes {
 		layout.Names = append(layout.Names, n.Name)
 	}
-	found, err := install.FindNodes(ctx, &r.app.Console, r.access(), r.logins, layout)
+	network, err := install.FindNodes(ctx, &r.app.Console, r.access(), r.logins, layout)
 	if bus.CodeOf(err) == bus.NotFound {
-		return bus.E(bus.NotFound, "%w", err).WithHint(byHand)
+		return bus.E(bus.NotFound, "%w", err).WithHint(manualHint)
 	}
 	if err != nil {
 		return err
 	}
-	for i, n := range lost.Nodes {
-		if err := text.ReplaceNode(n, recovery.MoveNode(n, found.Nodes[i])); err != nil {
+
+	for i, n := range oldInventory.Nodes {
+		if err := draft.ReplaceNode(n, recovery.MoveNode(n, network.Nodes[i])); err != nil {
 			return err
 		}
 	}
-	r.inventoryText = text.Bytes()
+	r.inventoryText = draft.Bytes()
 	return nil
 }
 
-func (r *clusterRestore) describePlan() (what string, details []string) {
+// describePlan returns the plan that the operator confirms: a one-line summary, and lines about the hosts, the backups,
+// and which credentials will work again.
+func (r *clusterRestore) describePlan() (summary string, details []string) {
 	inv := r.cluster.Inventory
 	add := func(format string, args ...any) { details = append(details, fmt.Sprintf(format, args...)) }
+
 	for _, n := range inv.Nodes {
 		add("%s: %s, with the addresses %s", n.Name, n.SSH, strings.Join(n.Addresses(), ", "))
 	}
@@ -275,6 +302,7 @@ func (r *clusterRestore) describePlan() (what string, details []string) {
 		add("the newest backup is %s", r.backup.Access)
 		return fmt.Sprintf("write %s, %s and %s", r.files.Inventory, r.files.Secrets, r.files.PKI), details
 	}
+
 	details = append(details, r.describeBackups()...)
 	add("keys that were revoked later work again, unless --revoked names them")
 	switch tokens := r.options.ReviveTokens; {
@@ -285,20 +313,22 @@ func (r *clusterRestore) describePlan() (what string, details []string) {
 	default:
 		add("no login token works, unless --revive-tokens names it")
 	}
-	if r.dryRun { // there may be thousands, which would bury the question before a real restore
+	if r.dryRun { // there may be thousands, which would bury the confirmation prompt
 		for _, t := range r.backup.LoginTokens(r.options.Revoked, r.app.Now()) {
 			add("the backup contains %s", describeRestoredToken(t))
 		}
 	}
+
 	admins := r.admins()
 	add("%s", recovery.DescribeTakeover(admins, r.handle))
-	if others := recovery.DescribeOtherAdmins(admins, r.handle); others != "" {
-		add("%s. If you are one of them, use that --handle", others)
+	if otherAdmins := recovery.DescribeOtherAdmins(admins, r.handle); otherAdmins != "" {
+		add("%s. If you are one of them, use that --handle", otherAdmins)
 	}
+
 	for _, change := range inventory.BackupChanges(inventory.BackupSettings{}, inv.Backup) {
 		add("%s", change.Text)
 	}
-	if warning := r.describeDroppedSite(); warning != "" {
+	if warning := r.describeDroppedDestination(); warning != "" {
 		add("%s", warning)
 	}
 	for _, line := range r.changesSince(r.file.Inventory, r.file.Settings) {

@@ -17,23 +17,27 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// This file finds the backups of a lost cluster, and decides whether the restored one can send its own to the other site.
+// This file finds the backups of a lost cluster, and decides whether the restored cluster can upload its own backups
+// off-site.
 
+// openBackups finds the lost cluster's backups, and opens and verifies those to restore from as r.backup. It trusts the
+// signers in the recovery file and those from --signer.
 func (r *clusterRestore) openBackups(ctx context.Context) error {
 	trust := r.file.Trust()
 	trust.Signers = append(trust.Signers, r.signers...)
-	present, err := recovery.ReadKeys(r.files.Secrets)
+	localKeys, err := recovery.ReadKeys(r.files.Secrets)
 	if err != nil {
 		return err
 	}
-	if trust.Keys = append(trust.Keys, present.BackupKeys()...); len(trust.Keys) == 0 {
+	if trust.Keys = append(trust.Keys, localKeys.BackupKeys()...); len(trust.Keys) == 0 {
 		return bus.E(bus.NotFound, "the recovery file has no backup key, so the backups can't be decrypted").
 			WithHint("put backup.key into %s", r.files.Secrets)
 	}
-	// The other site may have new credentials by now, which the operator has put here.
+	// The backup destination may have newer credentials, which the operator has put into the secrets directory.
 	r.secrets = maps.Clone(r.file.Secrets)
-	r.secrets.TakeOffsiteFrom(present)
-	r.catalog = recovery.Catalog{Console: &r.app.Console, Trust: trust, Named: r.site.path}
+	r.secrets.TakeOffsiteFrom(localKeys)
+
+	r.catalog = recovery.Catalog{Console: &r.app.Console, Trust: trust, Named: r.location.path}
 	if err := r.listBackups(ctx); err != nil {
 		return err
 	}
@@ -41,43 +45,49 @@ func (r *clusterRestore) openBackups(ctx context.Context) error {
 		r.catalog.Ignore(name)
 	}
 	r.catalog.List = r.progress.withoutOwnBackups(r.catalog.List, r.app.Now())
+
 	r.app.Infof("Verifying the backups.")
 	r.backup, err = r.catalog.ChooseForCluster(ctx, r.fullBackup)
 	return err
 }
 
+// listBackups adds the available backups to r.catalog: those in a local --backups directory, or else those at the
+// backup destination, which is accessed through the new hosts.
 func (r *clusterRestore) listBackups(ctx context.Context) error {
-	if r.site.isLocalDir() {
-		return r.catalog.AddDirectory(r.site.path)
+	if r.location.isLocalDir() {
+		return r.catalog.AddDirectory(r.location.path)
 	}
-	hosts, err := r.namedMachines()
+
+	hosts, err := r.newHosts()
 	if err != nil {
 		return err
 	}
-	site, err := r.site.open(r.file.Backups(), r.secrets, hosts)
+	destination, err := r.location.open(r.file.Backups(), r.secrets, hosts)
 	switch {
 	case err != nil:
 		return err
-	case site == nil:
+	case destination == nil:
 		return &term.UsageError{
 			Problem: "--backups is missing, and the recovery file lists no place to look for backups",
 			Next:    "add --backups with a directory or an rclone REMOTE:BUCKET. See: unibusctl help recover",
 		}
 	case len(hosts) == 0:
 		return term.Usagef("no hosts were given: name the empty machines to restore onto, so that they can download the backups from %s; or use local "+
-			"backups with --backups DIR", site)
+			"backups with --backups DIR", destination)
 	}
-	if unlisted := r.catalog.Add(ctx, site); len(unlisted) > 0 {
-		return bus.E(bus.Unavailable, "%w", unlisted[0]).
+
+	if listErrs := r.catalog.Add(ctx, destination); len(listErrs) > 0 {
+		return bus.E(bus.Unavailable, "%w", listErrs[0]).
 			WithHint("check that the hosts have rclone installed or the backup directory mounted. For new credentials, add " +
 				"--backup-secret rclone.conf. For another destination, use --backups")
 	}
 	return nil
 }
 
-// namedMachines returns the machines of the command line, or else of the directory's inventory. The lost ones, which the recovery
-// file names, may be somebody else's by now, and get no secret.
-func (r *clusterRestore) namedMachines() ([]*remote.Host, error) {
+// newHosts returns the hosts to restore onto: those on the command line, or else those in the cluster directory's
+// inventory, or else none. It never returns the lost hosts that only the recovery file lists, because they may now
+// belong to someone else and must not be sent any secret.
+func (r *clusterRestore) newHosts() ([]*remote.Host, error) {
 	inv, err := inventory.Parse(inventory.FileName, r.file.Inventory)
 	switch {
 	case term.Exists(r.files.Inventory):
@@ -91,6 +101,8 @@ func (r *clusterRestore) namedMachines() ([]*remote.Host, error) {
 	if len(r.logins) == 0 {
 		return remote.Hosts(inv, r.access())
 	}
+
+	// Take the nodes' names from the inventory, and their logins from the command line.
 	inv.Nodes = inv.Nodes[:min(len(inv.Nodes), len(r.logins))]
 	for i := range inv.Nodes {
 		if !inventory.IsLogin(r.logins[i]) {
@@ -101,33 +113,38 @@ func (r *clusterRestore) namedMachines() ([]*remote.Host, error) {
 	return remote.Hosts(inv, r.access().Typed())
 }
 
-// adoptGivenSecrets keeps the files of --backup-secret if they are for the declared place. Those with which the operator reads
-// what a command has written may allow more than the nodes are to have.
+// adoptGivenSecrets adds the --backup-secret files to the restored cluster's secrets, but only if the backup came from
+// the destination that the inventory configures. Credentials for reading backups from somewhere else, such as where a
+// custom upload command put them, may allow more than the nodes should have.
 func (r *clusterRestore) adoptGivenSecrets() error {
 	inv, err := inventory.Parse(r.files.Inventory, r.inventoryText)
 	if err != nil || string(inv.Backup.Place) != r.backup.Full.Where {
 		return err
 	}
-	given, err := nodeconf.ReadOffsiteSecrets(r.site.secrets.Value())
+	given, err := nodeconf.ReadOffsiteSecrets(r.location.secrets.Value())
 	r.secrets.SetOffsite(given)
 	return err
 }
 
-// withoutUnusableSite takes the other site out of an inventory if one of its secrets is missing. Only later backups need that.
-func (r *clusterRestore) withoutUnusableSite(text []byte) []byte {
+// withoutUnusableDestination returns the inventory text with off-site uploads turned off if one of their credentials is
+// missing, and remembers the removed settings. Only future backups need that credential, not the restore.
+func (r *clusterRestore) withoutUnusableDestination(text []byte) []byte {
 	inv, err := inventory.Parse(r.files.Inventory, text)
 	if err != nil || len(r.secrets.MissingOffsite(inv.Backup)) == 0 {
 		return text
 	}
-	r.droppedSite = inv.Backup
+	r.droppedBackupSettings = inv.Backup
 	return recovery.WithoutOtherSite(text)
 }
 
-func (r *clusterRestore) describeDroppedSite() string {
-	dropped := r.droppedSite
+// describeDroppedDestination returns a warning that the restored cluster won't upload its backups off-site, with the
+// command that fixes that. It returns "" unless uploads were turned off for lack of a credential.
+func (r *clusterRestore) describeDroppedDestination() string {
+	dropped := r.droppedBackupSettings
 	if !dropped.LeavesSite() || r.cluster.Inventory.Backup.LeavesSite() {
 		return ""
 	}
+
 	command := bus.Command("unibusctl backup declare --backup-place %s", string(dropped.Place))
 	if dropped.Place == "" {
 		command = bus.Command("unibusctl backup declare --backup-command %s", dropped.Command)
@@ -135,22 +152,28 @@ func (r *clusterRestore) describeDroppedSite() string {
 	for _, name := range dropped.Secrets {
 		command += bus.Command(" --backup-secret %s", name)
 	}
+
 	return fmt.Sprintf("new backups do NOT leave the site, because the recovery file lacks %s. When you have that: %s",
 		strings.Join(r.secrets.MissingOffsite(dropped), ", "), command)
 }
 
-// shownEarlier is the number of earlier backups that a plan names. No cluster is left for backup list.
+// shownEarlier is the number of earlier backups that a plan names. `backup list` can't show them, because no cluster is
+// left.
 const shownEarlier = 3
 
+// describeBackups returns the plan's lines about the backups: which ones supply the messages and the permissions, what
+// will be lost, and which others the operator could choose instead.
 func (r *clusterRestore) describeBackups() (details []string) {
 	add := func(format string, args ...any) { details = append(details, fmt.Sprintf(format, args...)) }
-	full, access := r.backup.Full, r.backup.Access
+
+	full, accessBackup := r.backup.Full, r.backup.Access
 	add("messages of %s: %s", term.FormatTime(&full.CreatedAt), full)
 	add("it holds %s", cmp.Or(r.backup.SummarizeContents(), "NO messages or files; --backup FILE chooses another one"))
 	add("it is %s old, and all later messages are lost", term.FormatDuration(max(time.Second, r.app.Now().Sub(full.CreatedAt))))
-	if lacks := r.backup.Lacks(backup.Wanted{}); lacks != "" {
-		add("%s. Afterwards, unibusctl restore --account NAME --stream NAME finds a stream in an earlier backup", lacks)
+	if missing := r.backup.Lacks(backup.Wanted{}); missing != "" {
+		add("%s. Afterwards, unibusctl restore --account NAME --stream NAME finds a stream in an earlier backup", missing)
 	}
+
 	for _, newer := range r.backup.PassedOver {
 		add("a NEWER backup is passed over: %s", newer)
 		if newer.Err == nil {
@@ -160,6 +183,7 @@ func (r *clusterRestore) describeBackups() (details []string) {
 	if names := r.catalog.FutureDated(); len(names) > 0 {
 		add("dated in the FUTURE: %s. To restore the messages in one of them, add --backup NAME", term.JoinFirst(names, shownEarlier, len(names)))
 	}
+
 	var earlier []string
 	for _, c := range r.catalog.List {
 		if c.Kind != recovery.State && c.Name != full.Name && c.CreatedAt.Before(full.CreatedAt) {
@@ -169,6 +193,7 @@ func (r *clusterRestore) describeBackups() (details []string) {
 	if len(earlier) > 0 {
 		add("earlier ones, for --backup: %s", term.JoinFirst(earlier, shownEarlier, len(earlier)))
 	}
-	add("users and rights of %s: %s", term.FormatTime(&access.CreatedAt), access)
+
+	add("users and rights of %s: %s", term.FormatTime(&accessBackup.CreatedAt), accessBackup)
 	return details
 }

@@ -20,16 +20,16 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// restoreProgress is what a repeated recovery restore must know of the earlier run.
+// restoreProgress is what a resumed `recovery restore` needs to know about the earlier run.
 type restoreProgress struct {
-	LostBy time.Time `json:"lost_by"` // the lost cluster has made no later backup
+	LostBy time.Time `json:"lost_by"` // the lost cluster made no backup after this time
 	// FutureDated lists the lost cluster's backups that a wrong clock has dated after LostBy.
 	FutureDated []string `json:"future_dated,omitempty"`
 	IsRestored  bool     `json:"restored"`
 }
 
-// withoutOwnBackups removes the backups that the half-restored cluster has uploaded. The first run of a restore removes nothing,
-// and records what later runs need to recognise those backups.
+// withoutOwnBackups returns list without the backups that the half-restored cluster has uploaded since the restore
+// first began. The first run removes nothing, and records in p what later runs need to recognize those backups.
 func (p *restoreProgress) withoutOwnBackups(list []*recovery.Candidate, now time.Time) []*recovery.Candidate {
 	if p.LostBy.IsZero() {
 		p.LostBy = now
@@ -39,16 +39,19 @@ func (p *restoreProgress) withoutOwnBackups(list []*recovery.Candidate, now time
 			}
 		}
 	}
+
 	return slices.DeleteFunc(list, func(c *recovery.Candidate) bool {
 		return c.CreatedAt.After(p.LostBy) && !slices.Contains(p.FutureDated, filepath.Base(c.Name))
 	})
 }
 
-// progressFile exists from the first change of a machine to the last. Without it, a cluster that has started is left alone.
+// progressFile returns the path of the file that holds r.progress. It exists from just before the hosts are first
+// changed until the restore finishes. Without it, a cluster that has started is left alone.
 func (r *clusterRestore) progressFile() string {
 	return install.UnfinishedRestoreFile(r.files.Inventory)
 }
 
+// loadProgress reads r.progress from an interrupted run, if there was one.
 func (r *clusterRestore) loadProgress() error {
 	data, err := os.ReadFile(r.progressFile())
 	if err == nil {
@@ -65,16 +68,18 @@ func (r *clusterRestore) saveProgress() error {
 	if err != nil {
 		return err
 	}
-	return term.WriteFile(r.progressFile(), data, 0o644, true)
+	return term.WriteFile(r.progressFile(), data, 0o644, true /* overwrite */)
 }
 
+// writeFiles writes the keys, nodes.env and nats.conf to the cluster directory.
 func (r *clusterRestore) writeFiles() error {
-	asRead := *r.file
+	// Write the keys with the operator's added credentials, but record the recovery file as it really is.
+	originalFile := *r.file
 	r.file.Secrets = r.secrets
 	if err := r.writeKeys(); err != nil {
 		return err
 	}
-	noteRecoveryFile(r.app, &asRead, r.files)
+	recordRecoveryFile(r.app, &originalFile, r.files)
 	return r.writeInventory(r.inventoryText, r.settingsText)
 }
 
@@ -86,7 +91,8 @@ func (r *clusterRestore) writeFilesOnly() error {
 	return r.printResult("Wrote %s, and the keys.", r.files.Inventory)
 }
 
-// runSteps runs the steps, each of which may be repeated.
+// runSteps rebuilds the cluster, and then prints the result and what the operator must still do. Each step is safe to
+// repeat.
 func (r *clusterRestore) runSteps(ctx context.Context) error {
 	a := r.app
 	steps := []initStep{
@@ -96,10 +102,11 @@ func (r *clusterRestore) runSteps(ctx context.Context) error {
 		{progress: "Restoring", run: r.restoreData},
 		{progress: "Making you an admin, and testing the cluster", run: r.verify},
 	}
-	// State backups from now on fit only a full backup of the restored cluster.
+	// Future state backups can be combined only with a full backup of the restored cluster, so make one now.
 	if r.cluster.Inventory.Backup.IsDeclared() {
 		steps = append(steps, initStep{progress: "Making a new backup", run: r.backUp})
 	}
+
 	for i, step := range steps {
 		err := ctx.Err()
 		if err == nil {
@@ -111,25 +118,29 @@ func (r *clusterRestore) runSteps(ctx context.Context) error {
 			return err
 		}
 	}
+
 	if err := os.Remove(r.progressFile()); err != nil {
 		return err
 	}
+
 	err := r.printResult("The cluster %s is restored, and you are an admin with the handle %s.", r.cluster.Inventory.Cluster, r.handle)
 	cmdutil.PrintProfileStatus(a, a.Settings.Profile.Name)
 	if r.report == nil || hasWithheldTokens(r.report.Tokens) {
 		a.Infof("Restored tokens are disabled by default, because a login token may have been revoked since the backup. To "+
 			"enable one that wasn't revoked: %s", r.reviveCommand())
 	}
-	if others := recovery.DescribeOtherAdmins(r.admins(), r.handle); others != "" {
-		a.WarnAlways("%s. If an admin's key was lost, replace it with `unibusctl recovery use`, or revoke it with `unibusctl user revoke`.", others)
+	if otherAdmins := recovery.DescribeOtherAdmins(r.admins(), r.handle); otherAdmins != "" {
+		a.WarnAlways("%s. If an admin's key was lost, replace it with `unibusctl recovery use`, or revoke it with `unibusctl user revoke`.", otherAdmins)
 	}
-	if warning := r.describeDroppedSite(); warning != "" {
+	if warning := r.describeDroppedDestination(); warning != "" {
 		a.WarnAlways("%s", warning)
 	}
 	a.Infof("For the remaining steps, see: unibusctl help recover")
 	return err
 }
 
+// prepareDirectory writes the cluster directory, issues missing certificates, sets up the operator's profile and
+// creates the progress file.
 func (r *clusterRestore) prepareDirectory(context.Context) error {
 	if err := r.writeFiles(); err != nil {
 		return err
@@ -143,10 +154,13 @@ func (r *clusterRestore) prepareDirectory(context.Context) error {
 	return r.saveProgress()
 }
 
+// restoreData restores the backup into the running cluster, unless an earlier run has done so, and records that in the
+// progress file.
 func (r *clusterRestore) restoreData(ctx context.Context) error {
 	if r.progress.IsRestored {
 		return nil
 	}
+
 	a := r.app
 	busSeed := filepath.Join(r.files.Secrets, cmdutil.MembershipBusSeedFile)
 	err := withRawState(ctx, a, a.Endpoints().DialOps, busSeed, func(ctx context.Context, live *admin.Live, rooms *backup.Rooms) error {
@@ -155,7 +169,7 @@ func (r *clusterRestore) restoreData(ctx context.Context) error {
 			return err
 		}
 		r.report = &report
-		if a.JSON { // the result has the report
+		if a.JSON { // the final result includes the report
 			return report.StreamsError()
 		}
 		return cmp.Or(printRestore(a, report), report.StreamsError())
@@ -163,12 +177,14 @@ func (r *clusterRestore) restoreData(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	r.progress.IsRestored = true
 	return r.saveProgress()
 }
 
+// verify makes the operator an admin, replacing that admin's old key if there is one, and tests the cluster.
 func (r *clusterRestore) verify(ctx context.Context) error {
-	if _, err := r.becomeAdmin(ctx, true); err != nil {
+	if _, err := r.becomeAdmin(ctx, true /* mayReplace */); err != nil {
 		return err
 	}
 	return verifyCluster(ctx, r.app, r.files)
@@ -182,23 +198,28 @@ func (r *clusterRestore) backUp(ctx context.Context) error {
 	return err
 }
 
+// reviveCommand returns the command with which the operator can re-enable a restored login token.
 func (r *clusterRestore) reviveCommand() string {
-	access := r.backup.Access
+	accessBackup := r.backup.Access
 	command := bus.Command("unibusctl --direct restore %s --signer %s --age-identity %s --merge --without-messages --without-files",
-		access.Name, access.Signer, r.backupKeyFile())
-	if isListedName(access.Name) && access.Where != string(r.cluster.Inventory.Backup.Place) {
-		command += bus.Command(" --backups %s", access.Where)
-		for _, file := range r.site.secrets.Value() {
+		accessBackup.Name, accessBackup.Signer, r.backupKeyFile())
+
+	// If the backup isn't at the restored cluster's own destination, say where to find it.
+	if isListedName(accessBackup.Name) && accessBackup.Where != string(r.cluster.Inventory.Backup.Place) {
+		command += bus.Command(" --backups %s", accessBackup.Where)
+		for _, file := range r.location.secrets.Value() {
 			command += bus.Command(" --backup-secret %s", file)
 		}
 	}
-	for _, user := range r.options.Revoked { // the tokens that they have seen stay dead
+
+	for _, user := range r.options.Revoked { // tokens that these users have seen stay disabled
 		command += bus.Command(" --revoked %s", user)
 	}
 	return command + " --revive-tokens ID"
 }
 
-// backupKeyFile returns the file that reads the newest backups. After a change of the key, that is not the first one.
+// backupKeyFile returns the path of the key that decrypts the newest backups. If the key was ever changed, that isn't
+// backup.key.
 func (r *clusterRestore) backupKeyFile() string {
 	return filepath.Join(r.files.Secrets, cmp.Or(r.file.BackupKeyOf(r.cluster.Inventory), "backup.key"))
 }

@@ -17,14 +17,14 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// takeover is one run of recovery use.
+// takeover is one run of `recovery use`, which sets up this host to manage a running cluster.
 type takeover struct {
 	newOperator
 	from        []string
 	replacesKey bool
 
 	hasInventory bool            // the directory has one, from Git or an earlier run
-	record       *applied.Record // nil if the nodes keep none
+	record       *applied.Record // the applied settings; nil if the nodes have no such record
 	inventory    *inventory.Inventory
 	hosts        []*remote.Host
 	nodeFiles    recovery.NodeFiles
@@ -52,25 +52,29 @@ func recoveryUseCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
+// run carries out `recovery use`. It checks the recovery file's keys against the nodes, asks for confirmation, writes
+// the cluster directory and profile, and makes the operator an admin.
 func (t *takeover) run(ctx context.Context) error {
 	a := t.app
 	if err := t.open(); err != nil {
 		return err
 	}
-	if err := t.askNodes(ctx); err != nil {
+	if err := t.readFromNodes(ctx); err != nil {
 		return err
 	}
 	if err := t.file.CheckCurrent(t.nodeFiles); err != nil {
 		return err
 	}
+
 	a.Heading = t.inventory.Heading()
-	what, details := t.describePlan(ctx)
+	summary, details := t.describePlan(ctx)
 	if t.dryRun {
-		return a.PrintPlan(what, details...)
+		return a.PrintPlan(summary, details...)
 	}
-	if err := t.confirm(what, details); err != nil {
+	if err := t.confirm(summary, details); err != nil {
 		return err
 	}
+
 	if err := t.writeFiles(); err != nil {
 		return err
 	}
@@ -80,12 +84,14 @@ func (t *takeover) run(ctx context.Context) error {
 	if err := remote.SaveLogins(ctx); err != nil {
 		return err
 	}
+
 	action, err := t.becomeAdmin(ctx, t.replacesKey)
 	if err != nil {
 		a.Infof("The keys and your profile were saved, so you can manage the nodes, but registering you as an admin didn't " +
 			"finish. Run this command again to retry.")
 		return err
 	}
+
 	if t.inventory.Backup.IsDeclared() && t.file.BackupKeyOf(t.inventory) == "" {
 		a.WarnAlways("this recovery file doesn't contain the cluster's backup key, so you can't use it to decrypt backups. Ask " +
 			"another operator for a newer file.")
@@ -98,26 +104,30 @@ func (t *takeover) run(ctx context.Context) error {
 	}, "You operate the cluster %s from this machine, as the admin %s.", t.inventory.Cluster, t.handle)
 }
 
-// askNodes learns from any known node where all are now, and reads their keys.
-func (t *takeover) askNodes(ctx context.Context) error {
+// readFromNodes fetches the current inventory from any reachable node, and then reads the key files of the nodes in it.
+func (t *takeover) readFromNodes(ctx context.Context) error {
 	remote.SearchLogins(ctx, t.from)
+
+	// Start from the local inventory, or else the one in the recovery file. Either may be outdated.
 	t.hasInventory = term.Exists(t.files.Inventory)
-	text := t.file.Inventory
+	inventoryText := t.file.Inventory
 	var err error
 	if t.hasInventory {
-		if text, err = bus.ReadText(t.files.Inventory); err != nil {
+		if inventoryText, err = bus.ReadText(t.files.Inventory); err != nil {
 			return err
 		}
 	}
-	if t.record, err = t.fetchRecord(ctx, text); err != nil {
+
+	if t.record, err = t.fetchRecord(ctx, inventoryText); err != nil {
 		return recovery.NoNodeError(err)
 	}
 	if t.record != nil {
-		text = []byte(t.record.Inventory)
+		inventoryText = []byte(t.record.Inventory)
 	}
-	if t.inventory, err = inventory.Parse(t.files.Inventory, text); err != nil {
+	if t.inventory, err = inventory.Parse(t.files.Inventory, inventoryText); err != nil {
 		return err
 	}
+
 	if t.hosts, err = remote.Hosts(t.inventory, t.access()); err != nil {
 		return err
 	}
@@ -125,58 +135,69 @@ func (t *takeover) askNodes(ctx context.Context) error {
 	return err
 }
 
-func (t *takeover) fetchRecord(ctx context.Context, text []byte) (*applied.Record, error) {
+// fetchRecord downloads the record of the applied settings from the --from hosts, or else from the nodes in
+// inventoryText.
+func (t *takeover) fetchRecord(ctx context.Context, inventoryText []byte) (*applied.Record, error) {
 	fetch := clusterFetchOptions{clusterFiles: t.files, from: t.from}
-	fetch.Draft = inventory.Edit(t.files.Inventory, text)
+	fetch.Draft = inventory.Edit(t.files.Inventory, inventoryText)
 	return fetch.fetchRecord(ctx, t.app)
 }
 
-func (t *takeover) describePlan(ctx context.Context) (what string, details []string) {
+// describePlan returns the plan that the operator confirms: a one-line summary, and lines about the nodes and each
+// step.
+func (t *takeover) describePlan(ctx context.Context) (summary string, details []string) {
 	for _, h := range t.hosts {
 		details = append(details, fmt.Sprintf("%s: %s, for clients %s", h.Name, h.Login(ctx), h.Public))
 	}
-	inventory := "write %s as it was last applied"
+
+	inventoryStep := "write %s as it was last applied"
 	switch {
 	case t.hasInventory:
-		inventory = "leave %s as it is"
+		inventoryStep = "leave %s as it is"
 	case t.record == nil:
-		inventory = "write %s from the recovery file; the nodes keep none, so it may be outdated"
+		inventoryStep = "write %s from the recovery file; the nodes keep none, so it may be outdated"
 	}
-	admin := "make you the admin %s"
+	adminStep := "make you the admin %s"
 	if t.replacesKey {
-		admin += ", and revoke that admin's present key"
+		adminStep += ", and revoke that admin's present key"
 	}
+
 	return fmt.Sprintf("operate the cluster %s from this machine", t.inventory.Cluster), slices.Concat(details, []string{
 		fmt.Sprintf("write the keys to %s and %s", t.files.Secrets, t.files.PKI),
-		fmt.Sprintf(inventory, t.files.Inventory),
-		fmt.Sprintf(admin, t.handle),
+		fmt.Sprintf(inventoryStep, t.files.Inventory),
+		fmt.Sprintf(adminStep, t.handle),
 	})
 }
 
+// writeFiles fills the cluster directory with the recovery file's keys and the nodes' certificates. Unless the
+// directory has an inventory, it also writes nodes.env and nats.conf, preferably from the nodes' record.
 func (t *takeover) writeFiles() error {
 	if err := t.writeKeys(); err != nil {
 		return err
 	}
-	noteRecoveryFile(t.app, t.file, t.files)
-	declared := t.inventory.Backup
-	if len(t.file.Secrets.MissingOffsite(declared)) > 0 || t.file.Backups().Place != declared.Place {
+	recordRecoveryFile(t.app, t.file, t.files)
+
+	backupSettings := t.inventory.Backup
+	if len(t.file.Secrets.MissingOffsite(backupSettings)) > 0 || t.file.Backups().Place != backupSettings.Place {
 		t.app.WarnAlways("the recovery file is outdated: it is missing the current backup destination or its credentials. Ask " +
 			"another operator for a newer file.")
 	}
-	// A node that is down gets no new certificate here, which the next change would install without need.
+	// Only copy the nodes' certificates. Don't issue one for a node that is down, because the next change would install
+	// it needlessly.
 	for node, files := range t.nodeFiles {
 		if _, err := pki.Dir(t.files.PKI).AdoptLeaves(node, files); err != nil {
 			return err
 		}
 	}
+
 	switch {
 	case t.hasInventory:
 		return nil
 	case t.record == nil:
 		return t.writeInventory(t.file.Inventory, t.file.Settings)
 	}
-	kept, err := t.record.WriteFiles(t.files.Inventory)
-	for _, path := range kept {
+	backupPaths, err := t.record.WriteFiles(t.files.Inventory)
+	for _, path := range backupPaths {
 		t.app.Infof("Your previous file was saved as %s.", path)
 	}
 	return err
