@@ -24,7 +24,7 @@ import (
 )
 
 func RestoreCommand(a *cmdutil.App) *cli.Command {
-	var from backupSource
+	var source backupSource
 	var o backup.Options
 	var room bus.RoomID
 	var account bus.AppAccount
@@ -49,7 +49,7 @@ func RestoreCommand(a *cmdutil.App) *cli.Command {
 			"   unibusctl restore --account shop --stream ORDERS\n" +
 			"   unibusctl restore unibus-20261226T020005Z-n1.backup --room ops\n" +
 			"   unibusctl --direct restore unibus.backup --dry-run",
-		Flags: slices.Concat(backupReadFlags(&from), from.searchFlags(), stateBackupFlags(&from), contentFlags(&o.Contents, &o.Accounts), []cli.Flag{
+		Flags: slices.Concat(backupReadFlags(&source), source.searchFlags(), stateBackupFlags(&source), contentFlags(&o.Contents, &o.Accounts), []cli.Flag{
 			cmdutil.BusSeedFlag(&busSeed),
 			mergeFlag(&o.Merge),
 			revokedFlag(&o.Revoked),
@@ -68,11 +68,11 @@ func RestoreCommand(a *cmdutil.App) *cli.Command {
 			replaceEmptyFlag(&o.Accounts),
 			&cli.BoolFlag{Name: "dry-run", Usage: "show what would be restored, without changing anything", Destination: &o.DryRun},
 		}),
-		Before: cmdutil.ParseArgs(from.fileArg()),
+		Before: cmdutil.ParseArgs(source.fileArg()),
 		Action: func(c *cli.Context) error {
-			from.wanted = backup.Wanted{Room: room, Account: account, Stream: onlyStream}
+			source.wanted = backup.Wanted{Room: room, Account: account, Stream: onlyStream}
 			switch {
-			case from.path == "" && from.wanted == backup.Wanted{}:
+			case source.path == "" && source.wanted == backup.Wanted{}:
 				return &term.UsageError{
 					Problem: "FILE is missing: specify a backup, or choose what to restore with --account NAME --stream NAME, or --room ROOM",
 					Next:    "unibusctl restore --help; for a lost cluster: unibusctl recovery restore --help",
@@ -87,36 +87,41 @@ func RestoreCommand(a *cmdutil.App) *cli.Command {
 						return term.Usagef("--account restores the streams of one account and nothing else, so it can't be combined with --%s", other)
 					}
 				}
-				return runRestoreAccount(c.Context, a, from, account, onlyStream, o)
+				return runRestoreAccount(c.Context, a, source, account, onlyStream, o)
 			case c.IsSet("room") && (o.Merge || len(o.Revoked) > 0):
 				return term.Usagef("--room doesn't restore users, so it can't be combined with --merge or --revoked")
 			case c.IsSet("room") && c.IsSet("revive-tokens"):
 				return term.Usagef("--room doesn't restore users, so it can't be combined with --revive-tokens")
-			case c.IsSet("room") && from.statePath != "":
+			case c.IsSet("room") && source.statePath != "":
 				return term.Usagef("--room doesn't restore users, so it can't be combined with --state-backup")
 			case c.IsSet("room"):
-				return runRestoreRoom(c.Context, a, from, room, o, busSeed)
+				return runRestoreRoom(c.Context, a, source, room, o, busSeed)
 			}
-			return runRestore(c.Context, a, from, o, busSeed)
+			return runRestore(c.Context, a, source, o, busSeed)
 		},
 	}
 }
 
-func runRestore(ctx context.Context, a *cmdutil.App, from backupSource, o backup.Options, seed string) error {
-	if err := from.findRestoreTarget(a); err != nil {
+// runRestore restores a whole backup into the cluster, after asking for confirmation, and prints the report. busSeed is
+// the value of --bus-seed.
+func runRestore(ctx context.Context, a *cmdutil.App, source backupSource, o backup.Options, busSeed string) error {
+	if err := source.findRestoreTarget(a); err != nil {
 		return err
 	}
-	r, err := openBackupToRestore(ctx, a, from, o)
+	opened, err := openBackupToRestore(ctx, a, source, o)
 	if err != nil {
 		return err
 	}
-	defer r.Close()
-	if err := r.CheckUsersExist(o.Revoked); err != nil {
+	defer opened.Close()
+	if err := opened.CheckUsersExist(o.Revoked); err != nil {
 		return err
 	}
-	if !r.HasRoomData() {
-		seed = ""
-	} else if seed, err = cmdutil.FindBusSeed(seed, a.Settings.OpsSeed, skipRoomDataHint); err != nil {
+
+	// Room data needs the seed for the NATS account BUS. Going without it is acceptable only if messages and files are
+	// skipped.
+	if !opened.HasRoomData() {
+		busSeed = ""
+	} else if busSeed, err = cmdutil.FindBusSeed(busSeed, a.Settings.OpsSeed, skipRoomDataHint); err != nil {
 		if o.Contents.Any() {
 			return err
 		}
@@ -124,29 +129,35 @@ func runRestore(ctx context.Context, a *cmdutil.App, from backupSource, o backup
 			"backups need those streams. To create them, pass the key with --bus-seed FILE.",
 			cmdutil.MembershipBusSeedFile)
 	}
+
 	if !o.DryRun {
 		if err := a.Confirm(fmt.Sprintf("restore the cluster's data as it was at %s? Keys that were revoked or replaced since then "+
 			"will work again, unless you list them with --revoked",
-			r.StateAt().UTC().Format(time.RFC3339))); err != nil {
+			opened.StateAt().UTC().Format(time.RFC3339))); err != nil {
 			return err
 		}
 	}
-	return withRawState(ctx, a, a.Endpoints().DialOps, seed,
+
+	return withRawState(ctx, a, a.Endpoints().DialOps, busSeed,
 		func(ctx context.Context, live *admin.Live, rooms *backup.Rooms) error {
-			v, err := restoreInto(ctx, a, live, rooms, r.Restorable, o)
+			report, err := restoreInto(ctx, a, live, rooms, opened.Restorable, o)
 			if err != nil {
 				return err
 			}
-			defer explainWithheldTokens(a, v.Tokens)
+
+			defer explainWithheldTokens(a, report.Tokens)
 			if o.Merge {
-				defer adviseRestart(a, v)
+				defer adviseRestart(a, report)
 			}
-			return cmp.Or(printRestore(a, v), v.StreamsError())
+			return cmp.Or(printRestore(a, report), report.StreamsError())
 		})
 }
 
-// restoreInto writes a whole backup into the cluster of live.
-func restoreInto(ctx context.Context, a *cmdutil.App, live *admin.Live, rooms *backup.Rooms, r *backup.Restorable, o backup.Options) (backup.Report, error) {
+// restoreInto waits for the cluster's replicas, and then restores a whole backup through the connections live and
+// rooms.
+func restoreInto(ctx context.Context, a *cmdutil.App, live *admin.Live, rooms *backup.Rooms,
+	r *backup.Restorable, o backup.Options,
+) (backup.Report, error) {
 	if err := backup.WaitReplicas(ctx, live.Conn); err != nil {
 		return backup.Report{}, err
 	}
@@ -158,45 +169,51 @@ func restoreInto(ctx context.Context, a *cmdutil.App, live *admin.Live, rooms *b
 	return report, nil
 }
 
-func runRestoreRoom(ctx context.Context, a *cmdutil.App, from backupSource, room bus.RoomID, o backup.Options, seed string) error {
-	if err := from.findRestoreTarget(a); err != nil {
+// runRestoreRoom implements `restore --room`. It restores one room's messages and files, after asking for confirmation.
+// busSeed is the value of --bus-seed.
+func runRestoreRoom(ctx context.Context, a *cmdutil.App, source backupSource, room bus.RoomID, o backup.Options, busSeed string) error {
+	if err := source.findRestoreTarget(a); err != nil {
 		return err
 	}
-	seed, err := cmdutil.FindBusSeed(seed, a.Settings.OpsSeed, "unibusctl backup extract")
+	busSeed, err := cmdutil.FindBusSeed(busSeed, a.Settings.OpsSeed, "unibusctl backup extract")
 	if err != nil {
 		return err
 	}
-	r, err := openBackupToRestore(ctx, a, from, o)
+
+	opened, err := openBackupToRestore(ctx, a, source, o)
 	if err != nil {
 		return err
 	}
-	defer r.Close()
+	defer opened.Close()
+
 	if !o.DryRun {
 		if err := a.Confirm(fmt.Sprintf("restore the contents of room %s from the backup taken at %s? The room's most recent "+
 			"members will be able to read them again", room,
-			r.CreatedAt.UTC().Format(time.RFC3339))); err != nil {
+			opened.CreatedAt.UTC().Format(time.RFC3339))); err != nil {
 			return err
 		}
 	}
-	return withRawState(ctx, a, a.Endpoints().DialOps, seed,
+
+	return withRawState(ctx, a, a.Endpoints().DialOps, busSeed,
 		func(ctx context.Context, live *admin.Live, rooms *backup.Rooms) error {
-			v, err := r.RestoreRoom(ctx, live, rooms, room, o, a.Infof)
+			report, err := opened.RestoreRoom(ctx, live, rooms, room, o, a.Infof)
 			if err != nil {
 				return err
 			}
+
 			if a.JSON {
-				return cmp.Or(a.Print(v, nil), v.SkippedRoomError())
+				return cmp.Or(a.Print(report, nil), report.SkippedRoomError())
 			}
-			printContents(a, v)
-			if v.DryRun {
-				return cmp.Or(a.Printf("dry run: nothing was written"), v.SkippedRoomError())
+			printRestoredRooms(a, report)
+			if report.DryRun {
+				return cmp.Or(a.Printf("dry run: nothing was written"), report.SkippedRoomError())
 			}
-			return v.SkippedRoomError()
+			return report.SkippedRoomError()
 		})
 }
 
 func backupExtractCommand(a *cmdutil.App) *cli.Command {
-	var from backupSource
+	var source backupSource
 	var room bus.RoomID
 	var out string
 	return &cli.Command{
@@ -207,36 +224,38 @@ func backupExtractCommand(a *cmdutil.App) *cli.Command {
 			"By default, the newest backup that contains the room is used. To choose another, set FILE to a local file\n" +
 			"or a name from `unibusctl backup list`.\n\n" +
 			"   unibusctl backup extract --room ops --out ops",
-		Flags: append(slices.Concat(backupReadFlags(&from), from.searchFlags()),
+		Flags: append(slices.Concat(backupReadFlags(&source), source.searchFlags()),
 			&cli.StringFlag{Name: "room", Required: true, Usage: "`ROOM` to extract", Action: cmdutil.ParseInto(&room, bus.ParseRoomID)},
 			&cli.StringFlag{Name: "out", Required: true, TakesFile: true, Usage: "new `DIR` to extract into", Destination: &out}),
-		Before: cmdutil.ParseArgs(from.fileArg()),
+		Before: cmdutil.ParseArgs(source.fileArg()),
 		Action: func(c *cli.Context) error {
-			from.wanted.Room = room
+			source.wanted.Room = room
 			if out == "-" {
 				return term.Usagef("--out needs the name of a new directory: several files cannot go to stdout")
 			}
-			r, err := openRestorableBackup(c.Context, a, from)
+
+			opened, err := openRestorableBackup(c.Context, a, source)
 			if err != nil {
 				return err
 			}
-			defer r.Close()
-			x, err := r.Extract(room, out)
+			defer opened.Close()
+
+			extracted, err := opened.Extract(room, out)
 			if err != nil {
 				return err
 			}
-			return a.Print(x, func(t table.Writer) {
-				t.AppendRows([]table.Row{{"directory", x.Dir}, {"messages", x.Messages}, {"files", x.Files}})
+			return a.Print(extracted, func(t table.Writer) {
+				t.AppendRows([]table.Row{{"directory", extracted.Dir}, {"messages", extracted.Messages}, {"files", extracted.Files}})
 			})
 		},
 	}
 }
 
 func backupDrillCommand(a *cmdutil.App) *cli.Command {
-	var from backupSource
+	var source backupSource
 	var o backup.Options
 	var server string
-	from.isDrill = true
+	source.isDrill = true
 	return &cli.Command{
 		Name: "drill", ArgsUsage: "[FILE]", Usage: "test a backup by restoring it into a temporary cluster",
 		Description: "Starts three temporary NATS servers on localhost, restores a backup into them, verifies the data and\n" +
@@ -247,52 +266,55 @@ func backupDrillCommand(a *cmdutil.App) *cli.Command {
 			"To test a single backup, set FILE to a local file or a name from `unibusctl backup list`.\n\n" +
 			"   unibusctl backup drill\n" +
 			"   unibusctl backup drill unibus.backup --signer U... --age-identity backup.key",
-		Flags: slices.Concat(backupReadFlags(&from), from.searchFlags(), stateBackupFlags(&from), contentFlags(&o.Contents, &o.Accounts), []cli.Flag{&cli.StringFlag{
+		Flags: slices.Concat(backupReadFlags(&source), source.searchFlags(), stateBackupFlags(&source), contentFlags(&o.Contents, &o.Accounts), []cli.Flag{&cli.StringFlag{
 			Name: "nats-server", TakesFile: true,
 			Usage: "nats-server `PROGRAM` to run; default: search next to unibusctl, /usr/lib/unibus and PATH", Destination: &server,
-		}, ignoreBackupFlag(&from.ignored)}),
-		Before: cmdutil.ParseArgs(from.fileArg()),
+		}, ignoreBackupFlag(&source.ignored)}),
+		Before: cmdutil.ParseArgs(source.fileArg()),
 		Action: func(c *cli.Context) error {
-			r, err := openRestorableBackup(c.Context, a, from)
+			opened, err := openRestorableBackup(c.Context, a, source)
 			if err != nil {
 				return err
 			}
-			defer r.Close()
-			if from.path == "" && a.CanAsk() { // a script needs no --yes for what changes nothing
+			defer opened.Close()
+
+			if source.path == "" && a.CanAsk() { // a drill changes nothing, so scripts don't need --yes
 				if err := a.Confirm("restore the backup into three temporary servers on this machine?"); err != nil {
 					return err
 				}
 			}
-			program, err := lint.FindServer(server)
+
+			serverPath, err := lint.FindServer(server)
 			if err != nil {
 				return bus.E(bus.NotFound, "cannot test the backup, because there "+
 					"is no nats-server: %w", err).WithHint("give the path to the binary with --nats-server PROGRAM")
 			}
-			var v backup.Report
+			var report backup.Report
 			err = runWithStallTimeout(c.Context, a, func(ctx context.Context) (err error) {
-				v, err = r.Drill(ctx, program, o, a.Verbose, a.Infof)
+				report, err = opened.Drill(ctx, serverPath, o, a.Verbose, a.Infof)
 				return err
 			})
 			if err != nil {
 				return err
 			}
-			if err := v.StreamsError(); err != nil {
-				return cmp.Or(printRestoreReport(a, v), error(bus.E(bus.Internal, "the test restore failed: %s", err.Error())))
+
+			if err := report.StreamsError(); err != nil {
+				return cmp.Or(printRestoreReport(a, report), error(bus.E(bus.Internal, "the test restore failed: %s", err.Error())))
 			}
 			a.Infof("the restore worked; the three temporary servers have been removed")
-			return printRestoreReport(a, v)
+			return printRestoreReport(a, report)
 		},
 	}
 }
 
 // contentFlags returns the flags that exclude messages, files or accounts, for backup create, restore and drill.
 func contentFlags(want *backup.Contents, accounts *backup.AccountOptions) []cli.Flag {
-	unless := func(to *bool) func(*cli.Context, bool) error {
+	storeInverse := func(to *bool) func(*cli.Context, bool) error {
 		return func(_ *cli.Context, without bool) error { *to = !without; return nil }
 	}
 	return []cli.Flag{
-		&cli.BoolFlag{Name: "without-messages", Usage: "skip application streams and the messages stored in rooms", Action: unless(&want.Messages)},
-		&cli.BoolFlag{Name: "without-files", Usage: "skip the files stored in rooms", Action: unless(&want.Files)},
+		&cli.BoolFlag{Name: "without-messages", Usage: "skip application streams and the messages stored in rooms", Action: storeInverse(&want.Messages)},
+		&cli.BoolFlag{Name: "without-files", Usage: "skip the files stored in rooms", Action: storeInverse(&want.Files)},
 		skipAccountFlag(accounts),
 	}
 }
@@ -334,10 +356,11 @@ func revokedFlag(to *[]string) cli.Flag {
 // skipRoomDataHint is the hint for an operator who lacks the seed of account BUS.
 const skipRoomDataHint = "to skip messages and files, add --without-messages --without-files"
 
-// printRestore prints the result of a restore into a real cluster, and what the operator must review.
+// printRestore prints the result of a restore into a real cluster, followed by what the operator must review.
 func printRestore(a *cmdutil.App, report backup.Report) error {
-	defer warnOfWiderAccess(a, report.Wider) // last, so that it does not scroll away
-	defer warnOfKnownMachines(a, report.Machines)
+	// Deferred calls run in reverse order, so this warning comes last, where it doesn't scroll away.
+	defer warnOfWiderAccess(a, report.Wider)
+	defer warnOfExposedMachineKeys(a, report.Machines)
 	defer warnOfEnabledKeys(a, report.EnabledKeys)
 	if report.CanDisableKeys {
 		defer a.Infof("A restore can re-enable any key that you disabled after the backup was made, even if its user wasn't a machine " +
@@ -346,9 +369,12 @@ func printRestore(a *cmdutil.App, report backup.Report) error {
 	if !a.JSON && !report.DryRun {
 		defer explainLostChanges(a, report)
 	}
+
 	return printRestoreReport(a, report)
 }
 
+// explainLostChanges tells the operator up to which time data was restored. With a state backup, users and permissions
+// are newer than messages and files.
 func explainLostChanges(a *cmdutil.App, report backup.Report) {
 	until := report.CreatedAt
 	if s := report.StateBackup; s != nil {
@@ -359,17 +385,21 @@ func explainLostChanges(a *cmdutil.App, report backup.Report) {
 		"unibusctl user list", until.UTC().Format(time.RFC3339))
 }
 
+// printRestoreReport prints what a restore or drill did: a table of record counts, the rooms and streams, any
+// credentials that were revoked or work again, and a summary.
 func printRestoreReport(a *cmdutil.App, report backup.Report) error {
 	if a.JSON {
 		return a.Print(report, nil)
 	}
+
 	err := term.PrintRows(&a.Console, nil, report.Parts,
 		table.Row{"part", "in the backup", "there already", "written", "skipped", "unreadable"},
 		func(p rescue.PartReport) table.Row {
 			return table.Row{p.Part, p.Snapshot, p.Same, p.Written, p.Skipped, p.Unreadable}
 		})
-	printContents(a, report)
+	printRestoredRooms(a, report)
 	printRestoredStreams(a, report)
+
 	for _, s := range report.Skipped {
 		a.Printf("skipped %s %s: %s", s.Part, s.Key, s.Why)
 	}
@@ -379,13 +409,13 @@ func printRestoreReport(a *cmdutil.App, report backup.Report) error {
 	for _, r := range report.Archived {
 		a.Printf("archived room %s: the backup says so", r)
 	}
-	for _, h := range report.Hooks {
-		if h.KnownTo != "" {
-			a.Printf("revoked hook %s of room %s, because %s knows its secret: %s makes another", h.Name, h.Room,
-				h.KnownTo, bus.Command("unibusctl hook create %s --name %s", h.Room, h.Name))
+	for _, hook := range report.Hooks {
+		if hook.KnownTo != "" {
+			a.Printf("revoked hook %s of room %s, because %s knows its secret: %s makes another", hook.Name, hook.Room,
+				hook.KnownTo, bus.Command("unibusctl hook create %s --name %s", hook.Room, hook.Name))
 		} else {
-			a.Printf("hook %s of room %s works again; if it was revoked since the backup: %s", h.Name, h.Room,
-				bus.Command("unibusctl hook revoke %s %s", h.Room, h.Name))
+			a.Printf("hook %s of room %s works again; if it was revoked since the backup: %s", hook.Name, hook.Room,
+				bus.Command("unibusctl hook revoke %s %s", hook.Room, hook.Name))
 		}
 	}
 	printRestoredTokens(a, report.Tokens)
@@ -393,6 +423,7 @@ func printRestoreReport(a *cmdutil.App, report backup.Report) error {
 	for _, p := range report.Unknown {
 		a.Printf("not restored: part %s, %d records, of another version of unibus", p.Part, p.Records)
 	}
+
 	switch {
 	case report.DryRun:
 		a.Printf("dry run: nothing was written")
@@ -406,7 +437,8 @@ func printRestoreReport(a *cmdutil.App, report backup.Report) error {
 	return err
 }
 
-func warnOfKnownMachines(a *cmdutil.App, machines []backup.KnownMachine) {
+// warnOfExposedMachineKeys warns about restored machine users whose keys were created by a user who is revoked.
+func warnOfExposedMachineKeys(a *cmdutil.App, machines []backup.KnownMachine) {
 	for _, m := range machines {
 		a.WarnAlways("revoked user %s has created the key of the machine %s (%s). If they kept a copy, they can still log in as that "+
 			"machine. For the steps to retire the key without an outage, run: %s. To replace it immediately, run: %s",
@@ -414,11 +446,14 @@ func warnOfKnownMachines(a *cmdutil.App, machines []backup.KnownMachine) {
 	}
 }
 
+// warnOfEnabledKeys warns that the restore enables the keys of these machine users, which may have been disabled after
+// the backup was made.
 func warnOfEnabledKeys(a *cmdutil.App, machines []bus.Handle) {
 	const maxListed = 10
 	if len(machines) == 0 {
 		return
 	}
+
 	names := cmdutil.JoinEach(machines[:min(len(machines), maxListed)], func(h bus.Handle) string { return string(h) })
 	if len(machines) > maxListed {
 		names += fmt.Sprintf(" and %d more (--json lists them all)", len(machines)-maxListed)
@@ -441,27 +476,29 @@ func warnOfWiderAccess(a *cmdutil.App, wider []rescue.WiderAccess) {
 	}
 }
 
-func printContents(a *cmdutil.App, report backup.Report) {
-	for _, r := range report.Contents {
-		word := map[string]string{
+// printContents prints what a restore did with the messages and files of each room.
+func printRestoredRooms(a *cmdutil.App, report backup.Report) {
+	for _, contents := range report.Contents {
+		outcome := map[string]string{
 			backup.ActionWrite: "written, read back", backup.ActionSame: "there already",
-			backup.ActionSkip: "skipped: " + r.Reason,
-		}[r.Action]
-		if report.DryRun && r.Action == backup.ActionWrite {
-			word = "would be written"
+			backup.ActionSkip: "skipped: " + contents.Reason,
+		}[contents.Action]
+		if report.DryRun && contents.Action == backup.ActionWrite {
+			outcome = "would be written"
 		}
-		a.Printf("room %s: %d %s %s", r.Room, r.Count, r.Kind, word)
+		a.Printf("room %s: %d %s %s", contents.Room, contents.Count, contents.Kind, outcome)
 	}
 }
 
-// explainInterrupt says what a restore has left that was interrupted, or has run out of time. Other errors stay as they are.
+// explainInterrupt replaces err with a description of what a restore has left behind, if the restore was interrupted or
+// timed out. Other errors, and those of a dry run, are returned unchanged.
 func explainInterrupt(ctx context.Context, o backup.Options, err error) error {
-	const left = "unfinished streams can't accept or deliver messages until you repeat the command"
+	const consequenceNote = "unfinished streams can't accept or deliver messages until you repeat the command"
 	switch {
 	case o.DryRun, ctx.Err() == nil:
 		return err
 	case errors.Is(context.Cause(ctx), context.DeadlineExceeded), longwork.HasStalled(ctx):
-		return errors.New("fully restored streams are kept, but " + left)
+		return errors.New("fully restored streams are kept, but " + consequenceNote)
 	}
-	return &term.OutcomeError{Err: errors.New("interrupted: " + left)}
+	return &term.OutcomeError{Err: errors.New("interrupted: " + consequenceNote)}
 }

@@ -12,6 +12,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
+// reviveTokensFlag returns the --revive-tokens flag, which selects the restored login tokens that work again.
 func reviveTokensFlag(choice *rescue.TokenChoice) cli.Flag {
 	return &cli.StringSliceFlag{
 		Name: "revive-tokens", Usage: "re-enable the restored login token with this `ID` (repeat); also accepts all or none",
@@ -20,6 +21,7 @@ func reviveTokensFlag(choice *rescue.TokenChoice) cli.Flag {
 				choice.All = words[0] == "all"
 				return nil
 			}
+
 			for _, word := range words {
 				id, err := bus.ParseLoginTokenID(word)
 				if err != nil {
@@ -32,6 +34,7 @@ func reviveTokensFlag(choice *rescue.TokenChoice) cli.Flag {
 	}
 }
 
+// describeRestoredToken identifies a login token from a backup by its ID, name, user and what it gives access to.
 func describeRestoredToken(t rescue.RestoredToken) string {
 	name, target := "", "the rooms"
 	if t.Name != "" {
@@ -43,6 +46,7 @@ func describeRestoredToken(t rescue.RestoredToken) string {
 	return fmt.Sprintf("login token %s%s of %s for %s", t.ID, name, t.Handle, target)
 }
 
+// printRestoredTokens prints whether each login token from a backup works again.
 func printRestoredTokens(a *cmdutil.App, tokens []rescue.RestoredToken) {
 	for _, t := range tokens {
 		switch {
@@ -56,11 +60,12 @@ func printRestoredTokens(a *cmdutil.App, tokens []rescue.RestoredToken) {
 	}
 }
 
+// hasWithheldTokens reports whether any restored token is disabled only because the operator didn't ask to revive it.
 func hasWithheldTokens(tokens []rescue.RestoredToken) bool {
 	return slices.ContainsFunc(tokens, func(t rescue.RestoredToken) bool { return !t.Revived && t.KnownTo == "" })
 }
 
-// explainWithheldTokens says how to get back the tokens that a restore has withheld.
+// explainWithheldTokens says how to re-enable the tokens that a restore has left disabled, if there are any.
 func explainWithheldTokens(a *cmdutil.App, tokens []rescue.RestoredToken) {
 	if hasWithheldTokens(tokens) {
 		a.Infof("Restored tokens are disabled by default, because a token may have been revoked since the backup. To " +

@@ -63,11 +63,11 @@ func printShareList(a *cmdutil.App, list bus.AppAccountList) error {
 		a.Infof("No shares (exports from one account to another) are visible to you. To add one: unibusctl share add --help")
 		return nil
 	}
-	defer cmdutil.WarnAboutShares(a, shares, nil)
+	defer cmdutil.WarnAboutShares(a, shares, nil /* grants */)
 	return term.PrintRows(&a.Console, map[string]any{"shares": shares, "missing": list.Missing}, shares, cmdutil.ShareHeader(), cmdutil.ShareRow)
 }
 
-// shareOptions name a share on the command line.
+// shareOptions holds the arguments and flags that identify a share.
 type shareOptions struct {
 	from, to                        bus.AppAccount
 	subjects, service, consumer, as string
@@ -86,8 +86,11 @@ func (o *shareOptions) parseAccounts() cli.BeforeFunc {
 	return cmdutil.ParseArgs(cmdutil.ParseInto(&o.from, bus.ParseAppAccount), cmdutil.ParseInto(&o.to, bus.ParseAppAccount))
 }
 
+// share builds and validates the share that the arguments and flags describe.
 func (o *shareOptions) share() (bus.AppShare, error) {
 	s := bus.AppShare{From: o.from, To: o.to}
+
+	// The concatenation equals one flag's value only if that is the only flag set.
 	switch given := o.subjects + o.service + o.consumer; given {
 	case "":
 		return s, term.Usagef("use --subjects, --service or --consumer to say what is shared between the two accounts")
@@ -101,6 +104,8 @@ func (o *shareOptions) share() (bus.AppShare, error) {
 	default:
 		return s, term.Usagef("use only one of --subjects, --service and --consumer at a time")
 	}
+
+	// Renaming a subject to itself is the same as no renaming.
 	if o.as != s.Subject {
 		s.As = o.as
 	}
@@ -127,6 +132,7 @@ func shareAddCommand(a *cmdutil.App, with clusterBinder) *cli.Command {
 		if err != nil {
 			return err
 		}
+
 		var isNew bool
 		err = cluster.Change(c.Context, func(d *inventoryedit.Draft) (err error) {
 			isNew, err = d.AddShare(s)
@@ -135,6 +141,7 @@ func shareAddCommand(a *cmdutil.App, with clusterBinder) *cli.Command {
 		if err != nil {
 			return err
 		}
+
 		if s.Kind == bus.ShareConsumer {
 			defer a.Infof("%s", describeConsumerUse(s))
 		}
@@ -168,7 +175,7 @@ func shareRemoveCommand(a *cmdutil.App, with clusterBinder) *cli.Command {
 	})
 }
 
-// describeConsumerUse says what the two sides need to know of a shared consumer.
+// describeConsumerUse tells the operator how the importing account can use a shared consumer.
 func describeConsumerUse(s bus.AppShare) string {
 	return fmt.Sprintf("Account %s can use the consumer with the API prefix %s. To feed a mirror, the consumer must deliver to %s",
 		s.To, s.APIPrefix(), s.DeliverSubject())
