@@ -137,6 +137,7 @@ func (c *clusterInit) run(ctx context.Context) error {
 			WithHint("to restore that cluster: unibusctl recovery restore; to continue after deploy stage: " +
 				"unibusctl deploy start; to create a new cluster, choose another --dir")
 	}
+
 	// An existing recovery file is acceptable only if an interrupted run wrote it. Any other may hold different keys.
 	if isResuming := isUnfinished && install.HasFiles(c.files.Secrets); !isResuming {
 		if err := c.recovery.checkNotExists(c.files); err != nil {
