@@ -232,6 +232,7 @@ func rotateSecrets(ctx context.Context, a *cmdutil.App, o configRotateOptions) e
 	if len(slices.Compact(slices.Sorted(slices.Values(names)))) == len(nodeconf.Secrets()) {
 		plan.subject = "all keys and the route password"
 	}
+
 	// Each secret repeats the stage that its files have reached, because the nodes may not have all of it.
 	firstStage := map[string]string{}
 	for _, s := range o.secrets {
