@@ -186,7 +186,7 @@ func (r *response) hadNoEffect() bool {
 
 // send sends r to one node after another, until it gets a final response or runs out of attempts. A request that isn't
 // idempotent is repeated only if it certainly had no effect. An error status is returned as a response: an error means
-// that there was no response at all. See "Retries" in the package comment.
+// that there is no response to return. See "Retries" in the package comment.
 func (c *cluster) send(ctx context.Context, r request) (*response, error) {
 	maxAttempts := max(len(c.urls()), minAttempts)
 	var lastResponse *response // the last response of a temporarily unavailable node
