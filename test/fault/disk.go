@@ -101,8 +101,8 @@ func (d *Disk) mount() error {
 	return err
 }
 
-// Repair undoes any injected fault as an operator would: it frees the space, runs a file system check and remounts the
-// disk. The node's server must be stopped.
+// Repair repairs the disk as an operator would: it frees the space, runs a file system check and remounts the disk. The
+// node's server must be stopped. Repair doesn't undo Freeze: call Thaw first.
 func (d *Disk) Repair() error {
 	_ = os.Remove(filepath.Join(d.dir, "ballast")) // the filler file from FillDisk, if any
 	if err := run("umount", d.Store); err != nil {
