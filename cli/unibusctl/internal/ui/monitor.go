@@ -30,7 +30,7 @@ type clusterMonitor struct {
 	openTabs       int // number of open pages
 	opened         notifier
 	health         []nodes.Health
-	cluster        *bus.Cluster            // the nodes' reports about each other; nil: none, or the user is no admin
+	cluster        *bus.Cluster            // the nodes' reports about each other; nil: none, or not an admin or auditor
 	clusterAt      time.Time               // when cluster was received
 	lastChange     map[string]healthChange // by name of the node
 	view           clusterView
