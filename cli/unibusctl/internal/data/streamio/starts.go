@@ -152,8 +152,8 @@ func (s *startSearch) canLocateCreation() bool {
 	return !s.Created.IsZero() && s.stream.Config.Mirror == nil && !wasRestored
 }
 
-// restoredState returns the delivery state with which to restore the consumer. warning is set if the consumer may get
-// messages from before its original start.
+// state returns the delivery state with which to restore the consumer. warning is set if the consumer may get messages
+// from before its original start.
 func (s *startSearch) state() (restoredState jsapi.ConsumerState, warning string) {
 	restoredState.Position = s.State
 	position := s.State.Delivered.Stream
