@@ -69,7 +69,7 @@ func (c *checker) rotateHint(role CA, ca *x509.Certificate) string {
 	command := bus.Command("unibusctl pki rotate-ca --authority %s --stage %s --dir %s --inventory %s",
 		role.Name(), nextStage, c.dir, c.inventoryName())
 	if nextStage == StageTrust && subjectRole(ca) == "" {
-		// The CA was imported, so the operator must supply its successor too.
+		// The CA was imported, so suggest importing its successor too. Otherwise unibus would generate one.
 		command += " --client-ca SUCCESSOR.crt --client-ca-key SUCCESSOR.key"
 	}
 	return command
