@@ -21,7 +21,8 @@ var backupIDPattern = regexp.MustCompile(`^[0-9TZ.]{1,32}$`)
 
 // Rollback undoes a Stage by restoring the nodes' files from the given backup, or from the latest one if backupID is
 // empty. Without --yes it only lists the files. It returns a bus.Conflict error if o.Only is empty and the nodes'
-// latest backups differ. Unless uninstall is set, it also refuses to remove the configuration of a running node.
+// latest backups differ. Unless uninstall is set, it also returns that error rather than remove the configuration of a
+// running node.
 func Rollback(ctx context.Context, c *term.Console, o Options, backupID string, uninstall bool) error {
 	if backupID != "" && !backupIDPattern.MatchString(backupID) {
 		return term.Usagef("invalid backup ID %s", term.Quote(backupID))
