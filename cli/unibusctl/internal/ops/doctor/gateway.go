@@ -22,7 +22,7 @@ func (c *checker) checkGateways(ctx context.Context, live *admin.Live) {
 	ctx, cancel := context.WithTimeout(ctx, c.stepTimeout(gatewayTimeout))
 	defer cancel()
 	c.forEachNode(func(n *targetNode) {
-		// The gateway's response to this request shows that both are in place.
+		// With an empty room, the request changes nothing, and the gateway only tests itself.
 		err := fence.Request(ctx, live.Conn, n.name, "")
 		if err != nil && ctx.Err() != nil {
 			err = fmt.Errorf("%w: %w", err, ctx.Err())

@@ -167,8 +167,8 @@ func (c *checker) registerProbeUsers(ctx context.Context, live *admin.Live, prob
 	probes.room = bus.RoomID("doctor-" + tag)
 
 	// applyChange makes a change with a short timeout, and records it in the audit log.
-	applyChange := func(action string, about bus.AuditEntry, do func(ctx context.Context) (change.Result, error)) (bus.Change, error) {
-		return live.Record(ctx, action, about, func() (bus.Change, error) {
+	applyChange := func(action string, auditEntry bus.AuditEntry, do func(ctx context.Context) (change.Result, error)) (bus.Change, error) {
+		return live.Record(ctx, action, auditEntry, func() (bus.Change, error) {
 			writeCtx, cancel := context.WithTimeout(ctx, c.stepTimeout(ackTimeout))
 			defer cancel()
 			return change.ToChange(do(writeCtx))
