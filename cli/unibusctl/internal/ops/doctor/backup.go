@@ -25,7 +25,7 @@ func (c *checker) checkBackups(ctx context.Context, live *admin.Live) {
 	}
 
 	switch {
-	case status == nil || !status.HasCommand: // the nodes don't report running the state backups, so check the backup cursor
+	case status == nil || !status.HasCommand: // no scheduled off-site copy is known, so check the state backup directly
 		c.checkStateBackups(ctx, live)
 	case backups.HasProblem(*status, backups.StateLate):
 		c.addCheck(term.Warning, "cluster", "backup.state", "unibusctl backup now", "a change is not copied after five minutes")
