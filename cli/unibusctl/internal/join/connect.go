@@ -11,17 +11,20 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 )
 
-// connectOnce makes a trial connection with the profile's settings, so that the profile learns all node addresses and a route
-// that works. It returns the server's name and the URLs for standard NATS clients.
+// connectOnce makes a trial connection with the profile's settings, so that the profile learns all node addresses and a
+// way to connect that works. It returns the server's name, and the URLs for standard NATS clients, which are set even
+// on error.
 func (s *Session) connectOnce(ctx context.Context, id sig.Signer) (server, urls string, err error) {
 	api, err := client.New(client.Config{URLs: s.Profile.APIURLs, CAFile: s.Profile.CA, Identity: id, Profile: s.Profile, Now: s.Now})
 	if err != nil {
 		return "", s.NATSURL, err
 	}
 	defer api.Close()
+
 	if err := s.learnAddresses(ctx, api); err != nil {
 		return "", s.NATSURL, err
 	}
+
 	urls = strings.Join(s.Profile.NATSURLs, ",")
 	conn, err := client.Dial(ctx, client.DialConfig{
 		URLs: s.Profile.NATSURLs, CAFile: s.Profile.CA, Identity: id, Name: "unibusctl join", API: api, Once: true,
@@ -30,6 +33,7 @@ func (s *Session) connectOnce(ctx context.Context, id sig.Signer) (server, urls 
 		return "", urls, err
 	}
 	defer conn.Close()
+
 	server, overWebSocket := conn.Server()
 	if overWebSocket && !strings.Contains(urls, "wss://") {
 		s.Infof("the NATS port cannot be reached from here, so messages go over WebSocket on the port of the API")
@@ -38,9 +42,11 @@ func (s *Session) connectOnce(ctx context.Context, id sig.Signer) (server, urls 
 	return server, urls, nil
 }
 
-// learnAddresses updates the profile with the addresses that the nodes announce. They replace any NATS addresses that join has
-// only guessed.
+// learnAddresses updates the profile with the addresses that the nodes announce. They replace any NATS addresses that
+// join has only guessed.
 func (s *Session) learnAddresses(ctx context.Context, api *client.Client) error {
+	// The API client saves the list of nodes in the profile when it makes a request, so make one and reload the
+	// profile.
 	if _, err := api.Me(ctx); err != nil {
 		return err
 	}
@@ -49,14 +55,18 @@ func (s *Session) learnAddresses(ctx context.Context, api *client.Client) error 
 		return err
 	}
 	s.Profile = p
+
+	// Keep the order of the API URLs, because commands pair the two lists by position.
 	var announced []string
-	for _, url := range p.APIURLs { // in the same order, by which commands pair the two lists
+	for _, url := range p.APIURLs {
 		for _, node := range p.Nodes {
 			if node.API == url {
 				announced = append(announced, node.NATS)
 			}
 		}
 	}
+
+	// Keep the current addresses if the user gave them, or if the announced list is incomplete.
 	if !s.GuessedNATSURL || len(announced) == 0 || len(announced) < len(p.Nodes) || slices.Contains(announced, "") {
 		return nil
 	}
@@ -70,12 +80,12 @@ func sharesURL(a, b []string) bool {
 	return slices.ContainsFunc(a, func(u string) bool { return slices.Contains(b, u) })
 }
 
-// errNoPinnedCA returns the error for a server that does not present the CA whose fingerprint came with the invite. join never
-// falls back to the system's CAs, because that is the inviter's decision.
-func errNoPinnedCA(host, pin string, isPublic bool) error {
+// errNoPinnedCA returns the error for a server that does not present the CA whose fingerprint came with the invite.
+// join never falls back to the system's CAs, because that is the inviter's decision.
+func errNoPinnedCA(host, pin string, isTrustedBySystem bool) error {
 	err := bus.E(bus.Unauthenticated, "server %s does not show a CA with the fingerprint %s in its TLS certificate chain, so the server "+
 		"can't be trusted", host, pin)
-	if isPublic {
+	if isTrustedBySystem {
 		return err.WithHint("the server has a certificate that this system trusts. If the person who invited you confirms that it is the " +
 			"cluster's load balancer, use --ca system in place of --ca-pin")
 	}

@@ -32,9 +32,9 @@ func (n *NATSContext) SetUser(key bus.UserKey) {
 	n.APIPrefix = bus.JetStreamPrefix(key)
 }
 
-// SetUserUnlessInAccount is like SetUser, but keeps the default prefixes of NATS if the user's key leads to an application
-// account. Such an account has no gateway, and replies arrive on _INBOX, or in the private inbox that the user's grant for the
-// account names. grants are searched for that grant.
+// SetUserUnlessInAccount sets the prefixes that a client needs to connect as user u. For a user of rooms, those are the
+// ones that SetUser sets. If the user logs in to an application account by default, the standard NATS prefixes apply,
+// except that the user's grant for that account, if it is among grants, may name a private inbox.
 func (n *NATSContext) SetUserUnlessInAccount(u bus.UserInfo, grants ...bus.GrantInfo) {
 	if u.DefaultAccount == "" {
 		n.SetUser(u.SignPub)
@@ -47,13 +47,14 @@ func (n *NATSContext) SetUserUnlessInAccount(u bus.UserInfo, grants ...bus.Grant
 }
 
 // RotateContexts updates the nats CLI contexts after a user's key has been replaced, and returns the names of those it
-// changed. In each context for the key from, it sets the inbox and JetStream prefixes of the key to, and keeps all other
-// fields. The old key is revoked, so the contexts work again as soon as their key file holds the new one.
-func RotateContexts(con *term.Console, from, to bus.UserKey) (names []string, err error) {
+// changed. In each context for oldKey, it sets the inbox and JetStream prefixes for newKey, and keeps all other fields.
+// The old key is revoked, so the contexts work again as soon as their key file holds the new one.
+func RotateContexts(con *term.Console, oldKey, newKey bus.UserKey) (names []string, err error) {
 	dir, err := natsConfigDir(con.Getenv)
 	if err != nil {
 		return nil, err
 	}
+
 	dir = filepath.Join(dir, "context")
 	entries, _ := os.ReadDir(dir) // without the directory there are no contexts
 	for _, entry := range entries {
@@ -61,13 +62,14 @@ func RotateContexts(con *term.Console, from, to bus.UserKey) (names []string, er
 		name, isContext := strings.CutSuffix(entry.Name(), ".json")
 		data, err := bus.ReadText(path)
 		var fields map[string]any
-		if !isContext || err != nil || json.Unmarshal(data, &fields) != nil || fields["inbox_prefix"] != bus.InboxPrefix(from) {
+		if !isContext || err != nil || json.Unmarshal(data, &fields) != nil || fields["inbox_prefix"] != bus.InboxPrefix(oldKey) {
 			continue
 		}
-		fields["inbox_prefix"] = bus.InboxPrefix(to)
-		fields["jetstream_api_prefix"] = bus.JetStreamPrefix(to)
+
+		fields["inbox_prefix"] = bus.InboxPrefix(newKey)
+		fields["jetstream_api_prefix"] = bus.JetStreamPrefix(newKey)
 		if data, err = json.MarshalIndent(fields, "", "  "); err == nil {
-			err = term.WriteFile(path, append(data, '\n'), 0o600, true)
+			err = term.WriteFile(path, append(data, '\n'), 0o600, true /* overwrite */)
 		}
 		if err != nil {
 			return names, err
@@ -77,12 +79,13 @@ func RotateContexts(con *term.Console, from, to bus.UserKey) (names []string, er
 	return names, nil
 }
 
-// Write saves n as a nats CLI context, with absolute file paths, and returns its name and path. If name is empty, it uses
-// unibus-<label>, with a server address appended if a context of another cluster already has that name.
-func (n NATSContext) Write(con *term.Console, label, name string, selected bool) (made, path string, err error) {
+// Write saves n as a nats CLI context, with absolute file paths, and returns its name and path. If name is empty, it
+// uses unibus-<label>, with a server address appended if a context of another cluster already has that name. The
+// context becomes the CLI's default if makeDefault is set, or if there is no default yet.
+func (n NATSContext) Write(con *term.Console, label, name string, makeDefault bool) (contextName, path string, err error) {
 	n.Description = "unibus: " + label
 	for _, p := range []*string{&n.NKey, &n.CA} {
-		if p == &n.CA && n.CA == bus.SystemCA { // the default of the nats CLI
+		if p == &n.CA && n.CA == bus.SystemCA { // the nats CLI uses the system's CAs by default
 			n.CA = ""
 			continue
 		}
@@ -93,6 +96,7 @@ func (n NATSContext) Write(con *term.Console, label, name string, selected bool)
 			return "", "", err
 		}
 	}
+
 	dir, err := natsConfigDir(con.Getenv)
 	if err != nil {
 		return "", "", err
@@ -106,7 +110,8 @@ func (n NATSContext) Write(con *term.Console, label, name string, selected bool)
 	if _, err := ParseContextName(name); err != nil {
 		return "", "", err
 	}
-	value, err := json.MarshalIndent(n, "", "  ")
+
+	data, err := json.MarshalIndent(n, "", "  ")
 	if err != nil {
 		return "", "", err
 	}
@@ -114,21 +119,25 @@ func (n NATSContext) Write(con *term.Console, label, name string, selected bool)
 	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
 		return "", "", fmt.Errorf("cannot create the directory for nats CLI contexts: %w", err)
 	}
-	if err := term.WriteFile(path, append(value, '\n'), 0o600, true); err != nil {
+	if err := term.WriteFile(path, append(data, '\n'), 0o600, true /* overwrite */); err != nil {
 		return "", "", err
 	}
-	if selected || !term.Exists(filepath.Join(dir, "context.txt")) { // an existing selection stays
-		if err := term.WriteFile(filepath.Join(dir, "context.txt"), []byte(name), 0o600, true); err != nil {
+
+	// context.txt names the default context.
+	if makeDefault || !term.Exists(filepath.Join(dir, "context.txt")) {
+		if err := term.WriteFile(filepath.Join(dir, "context.txt"), []byte(name), 0o600, true /* overwrite */); err != nil {
 			return "", "", err
 		}
 	}
 	return name, path, nil
 }
 
-// ForAccount returns a copy of n's connection settings that logs in to the account of grant, and the label for Write. The label
-// avoids the contexts of other users, and those that `unibusctl user context` writes.
+// ForAccount returns a copy of n's connection settings that logs in to the account of grant, and the label to pass to
+// Write. The label is chosen so that it doesn't replace another user's context, or one that `unibusctl user context`
+// writes.
 func (n NATSContext) ForAccount(con *term.Console, user bus.Handle, grant bus.GrantInfo) (_ NATSContext, label string) {
 	n = NATSContext{URL: n.URL, CA: n.CA, NKey: n.NKey, Token: grant.Account.NATSAccount(), InboxPrefix: grant.Inbox}
+
 	label = string(grant.Account)
 	if label == string(user) || label == "ops" || label == "sys" {
 		label += "-account"
@@ -145,12 +154,14 @@ func (n NATSContext) wouldChangeUser(con *term.Console, label string) bool {
 	if err != nil {
 		return false
 	}
+
 	existing, ok := readContext(dir, "unibus-"+label)
 	if !ok || !n.sharesServerWith(existing) {
 		return false
 	}
-	ours, err := filepath.Abs(n.NKey)
-	return err == nil && existing.NKey != ours
+
+	keyPath, err := filepath.Abs(n.NKey)
+	return err == nil && existing.NKey != keyPath
 }
 
 // readContext reads a context from the configuration directory of the nats CLI. ok is false if it is missing or unreadable.
@@ -187,12 +198,11 @@ func ParseContextName(s string) (string, error) {
 
 var contextNamePattern = regexp.MustCompile(`^[A-Za-z0-9_-]{1,64}$`)
 
-// natsConfigDir returns the directory in which the nats CLI looks:
-// $XDG_CONFIG_HOME/nats, or else .config/nats in the home directory that the password
-// database names.
+// natsConfigDir returns the nats CLI's configuration directory: $XDG_CONFIG_HOME/nats, or else .config/nats in the home
+// directory that the password database names.
 func natsConfigDir(getenv func(string) string) (string, error) {
-	if x := getenv("XDG_CONFIG_HOME"); x != "" {
-		return filepath.Join(x, "nats"), nil
+	if configHome := getenv("XDG_CONFIG_HOME"); configHome != "" {
+		return filepath.Join(configHome, "nats"), nil
 	}
 	me, err := user.Current()
 	if err != nil {

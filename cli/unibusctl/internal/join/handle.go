@@ -10,26 +10,28 @@ import (
 )
 
 const (
-	maxHandle = 32
-	// keptOfLongName is how many characters of a long host name are kept. It equals the longest prefix of a reusable invite,
+	maxUsernameLength = 32
+	// keptPrefixLength is how many characters of a long host name are kept. It equals the longest prefix of a reusable invite,
 	// so that a shortened name still matches the prefix.
-	keptOfLongName = 24
+	keptPrefixLength = 24
 )
 
 var hostNamePattern = regexp.MustCompile(`^[A-Za-z][A-Za-z0-9_.-]{0,253}$`)
 
-// HandleOfHost parses a handle, or makes one from the name of a host: in lower case, with dashes for dots, and with a hash in
-// place of the end if it is too long. The domain stays, because web-1.fra and web-1.ams are two hosts, and with the same
-// handle a reusable invite could let one host take the place of the other.
+// HandleOfHost converts a host name to a username: in lower case, with dashes for dots, and with a hash in place of the
+// end if it is too long. Any other input must already be a valid username.
 func HandleOfHost(name string) (bus.Handle, error) {
 	if !hostNamePattern.MatchString(name) || bus.ContainsSecret(name) {
 		return bus.ParseHandle(name)
 	}
+
+	// Keep the domain, because web-1.fra and web-1.ams are two hosts. If they had the same username, a reusable invite
+	// could let one take the place of the other.
 	name = strings.ToLower(strings.TrimSuffix(name, "."))
 	handle := strings.ReplaceAll(name, ".", "-")
-	if len(handle) > maxHandle {
+	if len(handle) > maxUsernameLength {
 		sum := sha256.Sum256([]byte(name))
-		handle = handle[:keptOfLongName] + hex.EncodeToString(sum[:])[:maxHandle-keptOfLongName]
+		handle = handle[:keptPrefixLength] + hex.EncodeToString(sum[:])[:maxUsernameLength-keptPrefixLength]
 	}
 	return bus.ParseHandle(handle)
 }

@@ -30,50 +30,54 @@ import (
 )
 
 // This file implements single sign-on (OIDC). The browser shows the provider's login page and is redirected to a
-// listener on this machine. Over ssh the browser runs on another machine, so the user pastes the redirect URL instead.
+// listener on this host. Over ssh the browser runs on another host, so the user pastes the redirect URL instead.
 
-// FindSSOProfile selects the profile for single sign-on: the one that has signed in at these API URLs before, or else a
-// new one. name and file are as for FindProfile.
-func (s *Session) FindSSOProfile(name, file string) error {
+// FindSSOProfile sets s.Profile for single sign-on: to the profile that has signed in at these API URLs before, or else
+// to a new one. name is the profile's name, and keyFile is the path of the user's key. Both may be empty.
+func (s *Session) FindSSOProfile(name, keyFile string) error {
 	urls := nodes.SplitURLs(s.URLs)
 	if name == "" {
+		// Derive the temporary name from the URLs, so that an interrupted join finds its profile again.
 		sum := sha256.Sum256([]byte(strings.Join(slices.Sorted(slices.Values(urls)), ",")))
 		name = tempProfilePrefix + hex.EncodeToString(sum[:8])
-		all, err := client.Profiles(s.Getenv)
+		profiles, err := client.Profiles(s.Getenv)
 		if err != nil {
 			return err
 		}
-		same := func(p client.Profile) bool { return sharesURL(p.APIURLs, urls) && term.Exists(p.SignIn()) }
-		if i := slices.IndexFunc(all, same); i >= 0 {
-			name = all[i].Name
+		hasSignedInHere := func(p client.Profile) bool { return sharesURL(p.APIURLs, urls) && term.Exists(p.SignIn()) }
+		if i := slices.IndexFunc(profiles, hasSignedInHere); i >= 0 {
+			name = profiles[i].Name
 		}
 	}
+
 	dir, err := client.ProfileDir(s.Getenv, name)
 	if err != nil {
 		return err
 	}
-	p := client.Profile{Name: filepath.Base(dir), Dir: dir, Identity: filepath.Join(dir, "identity.nk")}
-	if file == "-" || s.IsStdin(file) {
+	profile := client.Profile{Name: filepath.Base(dir), Dir: dir, Identity: filepath.Join(dir, "identity.nk")}
+	if keyFile == "-" || s.IsStdin(keyFile) {
 		return term.Usagef("a profile stores the path of your key file, so that path cannot be - (stdin or stdout)")
 	}
-	if file != "" {
-		if p.Identity, err = filepath.Abs(file); err != nil {
+	if keyFile != "" {
+		if profile.Identity, err = filepath.Abs(keyFile); err != nil {
 			return err
 		}
 	}
+
 	switch existing, err := client.OpenProfile(s.Getenv, dir); {
 	case err == nil && !sharesURL(existing.APIURLs, urls):
 		return bus.E(bus.Conflict, "cannot save the connection settings under this name: profile %s is there already, for another cluster",
-			p.Name).WithHint("%s ... --profile NAME, with another name", bus.ShellLiteral(s.Command))
+			profile.Name).WithHint("%s ... --profile NAME, with another name", bus.ShellLiteral(s.Command))
 	case err == nil:
-		p = existing
+		profile = existing
 	case bus.CodeOf(err) != bus.NotFound:
 		return err
 	}
-	p.CA = filepath.Join(dir, "ca.crt")
-	p.APIURLs = urls
-	p.NATSURLs = nodes.SplitURLs(s.NATSURL)
-	s.Profile = p
+
+	profile.CA = filepath.Join(dir, "ca.crt")
+	profile.APIURLs = urls
+	profile.NATSURLs = nodes.SplitURLs(s.NATSURL)
+	s.Profile = profile
 	return nil
 }
 
@@ -98,26 +102,31 @@ func (s *Session) Authorize(ctx context.Context, api *client.Client) (auth Autho
 	return auth, s.authorize(ctx, &auth, bus.SSONonce(api.Key(), auth.clientConfig.Challenge))
 }
 
-// authorize lets the user sign in at auth.provider, and stores the tokens in auth.
+// authorize lets the user sign in at auth.provider with their browser, and stores the resulting tokens in auth.
 func (s *Session) authorize(ctx context.Context, auth *Authorization, nonce string) error {
 	ctx, cancel := context.WithTimeout(ctx, signInTimeout)
 	defer cancel()
+
 	listener, err := listenForRedirect(ctx, auth.clientConfig.Redirect)
 	if err != nil {
 		return err
 	}
 	defer listener.Close() //nolint:errcheck // the command ends
+
+	// The redirect arrives either at the listener, or as a URL that the user pastes.
 	state := rand.Text()
 	verifier := oauth2.GenerateVerifier()
 	callbacks := make(chan url.Values)
 	go listener.serve(ctx, state, callbacks)
 	go s.readPastedRedirects(ctx, state, callbacks)
+
+	// Repeat only if the provider rejects the "groups" scope.
 	for {
-		page, err := auth.loginURL(listener.uri, state, nonce, verifier)
+		loginPage, err := auth.loginURL(listener.uri, state, nonce, verifier)
 		if err != nil {
 			return err
 		}
-		response, err := s.waitForRedirect(ctx, page, callbacks)
+		response, err := s.waitForRedirect(ctx, loginPage, callbacks)
 		if err != nil {
 			return err
 		}
@@ -128,22 +137,24 @@ func (s *Session) authorize(ctx context.Context, auth *Authorization, nonce stri
 		if err := s.checkRedirect(response, auth.provider); err != nil {
 			return err
 		}
+
 		auth.tokens, err = auth.provider.Exchange(ctx, url.Values{
 			"grant_type": {"authorization_code"}, "code": {response.Get("code")},
 			"redirect_uri": {listener.uri}, "code_verifier": {verifier},
 		})
-		auth.provider.BasicAuth = auth.tokens.BasicAuth
+		auth.provider.BasicAuth = auth.tokens.BasicAuth // remember which kind of client authentication worked
 		return err
 	}
 }
 
-// loginURL returns the address of the provider's login page.
+// loginURL returns the URL of the provider's login page, including any extra parameters from the cluster's settings.
 func (a *Authorization) loginURL(redirect, state, nonce, verifier string) (string, error) {
 	params, err := url.ParseQuery(a.clientConfig.Params)
 	if err != nil {
 		return "", bus.E(bus.Invalid, "invalid parameters for the provider's login page: %w",
 			err).WithHint("ask an admin to check sso.params in the access file")
 	}
+
 	config := oauth2.Config{
 		ClientID: a.provider.ClientID, Endpoint: oauth2.Endpoint{AuthURL: a.provider.PageURL},
 		RedirectURL: redirect, Scopes: strings.Fields(a.provider.Scopes),
@@ -152,13 +163,15 @@ func (a *Authorization) loginURL(redirect, state, nonce, verifier string) (strin
 	if err != nil {
 		return "", bus.E(bus.Invalid, "the provider's login page has no valid address: %w", err)
 	}
-	maps.Copy(params, page.Query()) // options of package oauth2 cannot repeat a parameter, such as resource
+
+	// Merge the parameters by hand, because the oauth2 package's options can't repeat one, such as "resource".
+	maps.Copy(params, page.Query())
 	page.RawQuery = params.Encode()
 	return page.String(), nil
 }
 
-// dropGuessedScope removes the scope groups, unless an admin has asked for it, and reports whether it did. Keycloak lists the
-// scopes of the whole realm, and refuses those that are not assigned to the client.
+// dropGuessedScope removes the "groups" scope, unless an admin configured the scopes, and reports whether it did.
+// Keycloak advertises the scopes of the whole realm, but rejects those that aren't assigned to the client.
 func (a *Authorization) dropGuessedScope() bool {
 	scopes := strings.Fields(a.provider.Scopes)
 	i := slices.Index(scopes, "groups")
@@ -169,13 +182,14 @@ func (a *Authorization) dropGuessedScope() bool {
 	return true
 }
 
-// waitForRedirect opens the login page, and returns the parameters of the address at which the browser ends.
+// waitForRedirect shows and opens the login page, and returns the query parameters of the provider's redirect.
 func (s *Session) waitForRedirect(ctx context.Context, page string, callbacks <-chan url.Values) (url.Values, error) {
 	s.Infof("to sign in with single sign-on, open this link on any machine:")
 	s.Infof("%s", page)
 	s.Infof("if you sign in on another machine, the browser is redirected to a page that fails to load. This is expected: " +
 		"paste the address of that page here")
 	s.openBrowser(ctx, page)
+
 	select {
 	case response := <-callbacks:
 		return response, nil
@@ -184,7 +198,8 @@ func (s *Session) waitForRedirect(ctx context.Context, page string, callbacks <-
 	}
 }
 
-// readPastedRedirects sends the parameters of each redirect URL that the user pastes to callbacks.
+// readPastedRedirects reads redirect URLs that the user pastes, and sends the parameters of those with the expected
+// state to callbacks. It stops after one that has an authorization code.
 func (s *Session) readPastedRedirects(ctx context.Context, state string, callbacks chan<- url.Values) {
 	for lines := bufio.NewScanner(s.In); lines.Scan() && ctx.Err() == nil; {
 		u, err := url.Parse(strings.TrimSpace(lines.Text()))
@@ -194,6 +209,7 @@ func (s *Session) readPastedRedirects(ctx context.Context, state string, callbac
 			}
 			continue
 		}
+
 		select {
 		case callbacks <- u.Query():
 		case <-ctx.Done():
@@ -204,27 +220,28 @@ func (s *Session) readPastedRedirects(ctx context.Context, state string, callbac
 	}
 }
 
-// checkRedirect returns an error unless the provider's redirect has an authorization code.
+// checkRedirect returns an error unless the redirect came from provider p and has an authorization code.
 func (s *Session) checkRedirect(response url.Values, p client.Provider) error {
-	if by := response.Get("iss"); by != "" && by != p.Issuer {
+	if issuer := response.Get("iss"); issuer != "" && issuer != p.Issuer {
 		return bus.E(bus.Unauthenticated, "the sign-in response came from an identity provider other than the configured one: %.100q",
-			by).WithHint("%s", bus.ShellLiteral(s.Command))
+			issuer).WithHint("%s", bus.ShellLiteral(s.Command))
 	}
 	if response.Get("code") != "" {
 		return nil
 	}
-	refusal := bus.E(bus.Unauthenticated, "the identity provider rejected the sign-in: %.200q",
+
+	rejection := bus.E(bus.Unauthenticated, "the identity provider rejected the sign-in: %.200q",
 		cmp.Or(response.Get("error_description"), response.Get("error"), "no reason"))
 	switch response.Get("error") {
 	case "invalid_scope":
-		return refusal.WithHint("ask an admin to allow the scopes %s for this client at the identity provider, or to change sso.scopes", p.Scopes)
+		return rejection.WithHint("ask an admin to allow the scopes %s for this client at the identity provider, or to change sso.scopes", p.Scopes)
 	case "unauthorized_client", "unsupported_response_type":
-		return refusal.WithHint("ask an admin to allow the authorization code flow for the client %s at the identity provider", p.ClientID)
+		return rejection.WithHint("ask an admin to allow the authorization code flow for the client %s at the identity provider", p.ClientID)
 	case "access_denied":
-		return refusal.WithHint("%s; if it fails again, ask an admin to assign your account to the client at the identity provider",
+		return rejection.WithHint("%s; if it fails again, ask an admin to assign your account to the client at the identity provider",
 			bus.ShellLiteral(s.Command))
 	}
-	return refusal.WithHint("%s; if it refuses again, ask an admin", bus.ShellLiteral(s.Command))
+	return rejection.WithHint("%s; if it refuses again, ask an admin", bus.ShellLiteral(s.Command))
 }
 
 // redirectListener receives the OIDC redirect from the browser.
@@ -241,6 +258,7 @@ func listenForRedirect(ctx context.Context, redirect string) (*redirectListener,
 		return nil, bus.E(bus.Invalid, "invalid redirect URI for the provider: %w",
 			err).WithHint("ask an admin to check sso.redirect in the access file")
 	}
+
 	host := u.Hostname()
 	if host == "localhost" {
 		host = "127.0.0.1"
@@ -250,6 +268,8 @@ func listenForRedirect(ctx context.Context, redirect string) (*redirectListener,
 		return nil, bus.E(bus.Unavailable, "cannot listen for the browser's redirect on %s: %w", redirect,
 			err).WithHint("stop the program that is using this port, then run the command again")
 	}
+
+	// The URI for the provider must have the port that is really in use.
 	_, port, _ := net.SplitHostPort(l.Addr().String())
 	u.Host = net.JoinHostPort(u.Hostname(), port)
 	u.Path = cmp.Or(u.Path, "/")
@@ -266,6 +286,7 @@ func (l *redirectListener) serve(ctx context.Context, state string, callbacks ch
 			w.WriteHeader(http.StatusNotFound)
 			return
 		}
+
 		_, _ = w.Write([]byte("You can close this page and return to your terminal.\n"))
 		_ = http.NewResponseController(w).Flush()
 		select {
@@ -273,22 +294,25 @@ func (l *redirectListener) serve(ctx context.Context, state string, callbacks ch
 		case <-ctx.Done():
 		}
 	})}
-	_ = s.Serve(l) // until the listener is closed
+	_ = s.Serve(l) // runs until the listener is closed
 }
 
-// openBrowser opens the page in the person's browser, if there is one on this machine.
+// openBrowser opens page in the user's browser, if this host has one. It doesn't wait for the browser to exit.
 func (s *Session) openBrowser(ctx context.Context, page string) {
-	program := strings.Fields(strings.Split(s.Getenv("BROWSER"), ":")[0])
-	if len(program) == 0 {
-		program = map[string][]string{"darwin": {"open"}, "windows": {"rundll32", "url.dll,FileProtocolHandler"}}[runtime.GOOS]
+	// $BROWSER is a colon-separated list of commands.
+	command := strings.Fields(strings.Split(s.Getenv("BROWSER"), ":")[0])
+	if len(command) == 0 {
+		command = map[string][]string{"darwin": {"open"}, "windows": {"rundll32", "url.dll,FileProtocolHandler"}}[runtime.GOOS]
 	}
-	if len(program) == 0 {
+	if len(command) == 0 {
 		if s.Getenv("DISPLAY") == "" && s.Getenv("WAYLAND_DISPLAY") == "" {
 			return
 		}
-		program = []string{"xdg-open"}
+		command = []string{"xdg-open"}
 	}
-	browser := exec.CommandContext(context.WithoutCancel(ctx), program[0], append(program[1:], page)...)
+
+	// The browser must keep running after unibusctl exits or is interrupted.
+	browser := exec.CommandContext(context.WithoutCancel(ctx), command[0], append(command[1:], page)...)
 	term.SetProcessGroup(browser)
 	if err := browser.Start(); err != nil {
 		s.Infof("could not open a browser: %v", err)
@@ -297,21 +321,25 @@ func (s *Session) openBrowser(ctx context.Context, page string) {
 	go func() { _ = browser.Wait() }()
 }
 
-// SignIn registers the profile's key for the SSO account, or refreshes the access of its existing user.
+// SignIn presents the provider's tokens to the cluster. That registers the profile's key for the single sign-on
+// identity, or extends the access of its existing user. It then names the profile, and saves what is needed to refresh
+// the sign-in.
 func (s *Session) SignIn(ctx context.Context, api *client.Client, auth Authorization) (r Result, err error) {
 	if err := s.Profile.Save(); err != nil {
 		return r, err
 	}
-	in := bus.SignIn{IDToken: auth.tokens.ID, Challenge: auth.clientConfig.Challenge, Handle: s.Handle, Replace: s.Replace}
+
+	request := bus.SignIn{IDToken: auth.tokens.ID, Challenge: auth.clientConfig.Challenge, Handle: s.Handle, Replace: s.Replace}
 	if auth.clientConfig.Userinfo {
-		in.AccessToken = auth.tokens.Access
+		request.AccessToken = auth.tokens.Access
 	}
-	r.Change, err = api.SignIn(ctx, in)
-	if e := new(bus.Error); errors.As(err, &e) && e.Code == bus.Unauthenticated && e.Hint == "" {
+	r.Change, err = api.SignIn(ctx, request)
+	if e := new(bus.Error); errors.As(err, &e) && e.Code == bus.Unauthenticated && e.Hint == "" { // an error with a hint already explains itself
 		return r, bus.E(bus.Unauthenticated, "the cluster rejected the token from your identity provider").
 			WithHint("%s; if it fails again, ask an admin to run unibusctl sso test, or journalctl -u unibus-membership",
 				bus.ShellLiteral(s.Command))
 	}
+
 	if err == nil {
 		r.User, err = api.Me(ctx)
 	}
@@ -324,6 +352,7 @@ func (s *Session) SignIn(ctx context.Context, api *client.Client, auth Authoriza
 	if err != nil {
 		return r, err
 	}
+
 	session := client.SSOSession{V: 1, User: api.Key(), Provider: auth.provider}
 	if auth.clientConfig.Renews {
 		session.Refresh = auth.tokens.Refresh
@@ -335,12 +364,12 @@ func (s *Session) SignIn(ctx context.Context, api *client.Client, auth Authoriza
 	return r, session.Save(s.Profile.SignIn())
 }
 
-// refreshAdvice returns the text that tells the user what to do before their access expires.
-func refreshAdvice(o bus.SSOClientConfig, session client.SSOSession) string {
+// refreshAdvice returns the end of the sentence "access lasts until ...", which tells the user what happens then.
+func refreshAdvice(config bus.SSOClientConfig, session client.SSOSession) string {
 	switch {
 	case session.Refresh != "":
 		return ", and unibus refreshes it while it is used on this machine"
-	case o.Renews:
+	case config.Renews:
 		return fmt.Sprintf("; then run unibusctl join again. The provider gives no refresh token: an admin can add the scope offline_access (%s)",
 			"scopes in the access file")
 	}

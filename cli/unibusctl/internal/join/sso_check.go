@@ -52,111 +52,124 @@ func (r *SSOReport) addFinding(severity term.Severity, fix, format string, args 
 	r.Findings = append(r.Findings, SSOFinding{severity, fmt.Sprintf(format, args...), fix})
 }
 
-// CheckSSO signs the user in under settings that need not be applied yet, and has each node verify the tokens. It changes nothing
-// in the cluster or in any profile. It returns an error if it gets no token, or if no node responds.
-func (s *Session) CheckSSO(ctx context.Context, settings bus.SSOSettings, nodes []Node) (r SSOReport, err error) {
+// CheckSSO signs the user in with settings that need not be applied yet, has each node verify the tokens, and reports
+// any mistakes in the settings. It changes nothing in the cluster or in any profile. It returns an error if it gets no
+// token, or if no node responds.
+func (s *Session) CheckSSO(ctx context.Context, settings bus.SSOSettings, nodes []Node) (report SSOReport, err error) {
 	auth := Authorization{clientConfig: settings.ClientConfig()}
 	if auth.provider, err = client.FindProvider(ctx, auth.clientConfig); err != nil {
-		return r, err
+		return report, err
 	}
 	if err := auth.probeLoginPage(ctx); err != nil {
-		return r, err
+		return report, err
 	}
+
 	s.Infof("if the browser shows an error, check that the provider has the client %s with the redirect URI %s",
 		settings.Client, auth.clientConfig.Redirect)
 	nonce := rand.Text()
 	if err := s.authorize(ctx, &auth, nonce); err != nil {
-		return r, err
+		return report, err
 	}
-	arrived := s.Now()
-	r = SSOReport{Issuer: settings.Issuer, Scopes: auth.provider.Scopes, Claims: map[string]any{}, Findings: []SSOFinding{}}
-	seen, node, err := s.inspectOnAllNodes(ctx, &r, nodes, settings, auth.tokens, nonce)
+	receivedAt := s.Now()
+
+	report = SSOReport{Issuer: settings.Issuer, Scopes: auth.provider.Scopes, Claims: map[string]any{}, Findings: []SSOFinding{}}
+	result, node, err := s.inspectOnAllNodes(ctx, &report, nodes, settings, auth.tokens, nonce)
 	if err != nil {
-		return r, err
+		return report, err
 	}
-	// The access token is sent without the setting only if it may explain why there are no groups, or no name.
+	// If the groups or the name are missing, see whether the userinfo endpoint has them. That is the only case in which
+	// the access token is sent although the userinfo setting is off.
 	var withUserinfo inspection
-	lacksClaims := !seen.HasGroups || seen.Handle == ""
-	if seen.Rejected == "" && lacksClaims && !settings.UsesUserinfo() {
-		other := settings
-		other.Userinfo = new(true)
-		withUserinfo, _ = s.inspect(ctx, node, other, auth.tokens, nonce) // it only improves the advice
+	lacksClaims := !result.HasGroups || result.Handle == ""
+	if result.Rejected == "" && lacksClaims && !settings.UsesUserinfo() {
+		userinfoSettings := settings
+		userinfoSettings.Userinfo = new(true)
+		withUserinfo, _ = s.inspect(ctx, node, userinfoSettings, auth.tokens, nonce) // on error, the advice is just less specific
 	}
-	r.diagnose(settings, seen, withUserinfo)
-	r.checkTokenAge(settings, arrived)
-	if seen.Rejected == "" && settings.NeedsRefresh() {
-		s.checkRefresh(ctx, &r, node, settings, auth, seen)
+
+	report.diagnose(settings, result, withUserinfo)
+	report.checkTokenAge(settings, receivedAt)
+	if result.Rejected == "" && settings.NeedsRefresh() {
+		s.checkRefresh(ctx, &report, node, settings, auth, result)
 	}
-	return r, ctx.Err()
+	return report, ctx.Err()
 }
 
-// inspectOnAllNodes returns the first node that accepts the tokens, or else the first that responds, and what it has read. It
-// adds a finding for each node that does not.
+// inspectOnAllNodes has every node verify the tokens, and adds findings to report for those that fail or reject them.
+// It returns the first node that accepts the tokens, or else the first that responds, and what that node read from
+// them. It returns an error only if no node responds.
 func (s *Session) inspectOnAllNodes(
-	ctx context.Context, r *SSOReport, nodes []Node, settings bus.SSOSettings, t client.Tokens, nonce string,
+	ctx context.Context, report *SSOReport, nodes []Node, settings bus.SSOSettings, tokens client.Tokens, nonce string,
 ) (best inspection, bestNode Node, err error) {
-	var reasons []inspection
-	rejectedBy := map[string][]string{}
+	var distinctRejections []inspection
+	rejectedBy := map[string][]string{} // node URLs by reason
 	for _, node := range nodes {
-		seen, nodeErr := s.inspect(ctx, node, settings, t, nonce)
+		result, nodeErr := s.inspect(ctx, node, settings, tokens, nonce)
 		if nodeErr != nil {
 			err = cmp.Or(err, nodeErr)
-			r.addFinding(term.Warning, "repeat the test when unibusctl status shows that all nodes are healthy and upgraded",
+			report.addFinding(term.Warning, "repeat the test when unibusctl status shows that all nodes are healthy and upgraded",
 				"%s was not tested: %v", node.URL, nodeErr)
 			continue
 		}
-		if bestNode.API == nil || (best.Rejected != "" && seen.Rejected == "") {
-			best, bestNode = seen, node
+
+		if bestNode.API == nil || (best.Rejected != "" && result.Rejected == "") {
+			best, bestNode = result, node
 		}
-		if seen.Rejected != "" {
-			if rejectedBy[seen.Rejected] == nil {
-				reasons = append(reasons, seen)
+		if result.Rejected != "" {
+			if rejectedBy[result.Rejected] == nil {
+				distinctRejections = append(distinctRejections, result)
 			}
-			rejectedBy[seen.Rejected] = append(rejectedBy[seen.Rejected], node.URL)
+			rejectedBy[result.Rejected] = append(rejectedBy[result.Rejected], node.URL)
 		}
 	}
+
 	if bestNode.API == nil {
 		return best, bestNode, err
 	}
-	for _, seen := range reasons {
-		r.addFinding(term.Critical, fixForRejection(seen), "%s: %s", strings.Join(rejectedBy[seen.Rejected], ", "), seen.Rejected)
+	for _, rejection := range distinctRejections {
+		report.addFinding(term.Critical, fixForRejection(rejection), "%s: %s", strings.Join(rejectedBy[rejection.Rejected], ", "), rejection.Rejected)
 	}
 	return best, bestNode, nil
 }
 
-// checkRefresh uses the refresh token once, as a client would after a third of the setting lasts.
-func (s *Session) checkRefresh(ctx context.Context, r *SSOReport, node Node, settings bus.SSOSettings, auth Authorization, first inspection) {
-	const withoutRefresh = "take lasts out of the section sso, so that access lasts until the next sign-in"
+// checkRefresh uses the refresh token once, as a client would after a third of the time in the "lasts" setting, and
+// adds a finding to report if the new tokens don't work. original is what the node read from the tokens before the
+// refresh.
+func (s *Session) checkRefresh(ctx context.Context, report *SSOReport, node Node, settings bus.SSOSettings, auth Authorization, original inspection) {
+	const disableRefreshAdvice = "take lasts out of the section sso, so that access lasts until the next sign-in"
 	if auth.tokens.Refresh == "" {
-		r.addFinding(term.Critical, "allow the scope offline_access and refresh tokens for the client; some providers also need "+
-			"params: prompt=consent. Or "+withoutRefresh, "the provider gives no refresh token, so access would end after lasts")
+		report.addFinding(term.Critical, "allow the scope offline_access and refresh tokens for the client; some providers also need "+
+			"params: prompt=consent. Or "+disableRefreshAdvice, "the provider gives no refresh token, so access would end after lasts")
 		return
 	}
-	t, err := auth.provider.Exchange(ctx, url.Values{"grant_type": {"refresh_token"}, "refresh_token": {auth.tokens.Refresh}})
-	var seen inspection
+
+	refreshed, err := auth.provider.Exchange(ctx, url.Values{"grant_type": {"refresh_token"}, "refresh_token": {auth.tokens.Refresh}})
+	var result inspection
 	if err == nil {
-		seen, err = s.inspect(ctx, node, settings, t, "")
+		result, err = s.inspect(ctx, node, settings, refreshed, "" /* no nonce */)
 	}
+
 	switch {
 	case bus.CodeOf(err) == bus.Unavailable:
-		r.addFinding(term.Critical, "repeat the test", "the refresh was not tested: %v", err)
+		report.addFinding(term.Critical, "repeat the test", "the refresh was not tested: %v", err)
 	case err != nil:
-		r.addFinding(term.Critical, "allow the refresh token grant for the client, or "+withoutRefresh, "a refresh fails: %v", err)
-	case seen.Rejected != "":
-		r.addFinding(term.Critical, withoutRefresh, "a refreshed token is rejected: %s", seen.Rejected)
-	case first.HasGroups && !seen.HasGroups:
-		r.addFinding(term.Critical, "set userinfo: true, or "+withoutRefresh,
+		report.addFinding(term.Critical, "allow the refresh token grant for the client, or "+disableRefreshAdvice, "a refresh fails: %v", err)
+	case result.Rejected != "":
+		report.addFinding(term.Critical, disableRefreshAdvice, "a refreshed token is rejected: %s", result.Rejected)
+	case original.HasGroups && !result.HasGroups:
+		report.addFinding(term.Critical, "set userinfo: true, or "+disableRefreshAdvice,
 			"a refreshed token has no groups, so users would lose their rooms")
 	default:
-		r.Refresh = true
+		report.Refresh = true
 	}
 }
 
-// probeLoginPage returns an error if the provider rejects the client or its redirect URI. A provider shows that only in the
-// browser, while the command would wait. Any other outcome is left to the real sign-in.
+// probeLoginPage returns an error if the provider rejects the client or its redirect URI. A provider shows that only in
+// the browser, while the command would keep waiting. Any other outcome is left for the real sign-in to report.
 func (a *Authorization) probeLoginPage(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
+
 	listener, err := listenForRedirect(ctx, a.clientConfig.Redirect)
 	if err != nil {
 		return err
@@ -170,6 +183,8 @@ func (a *Authorization) probeLoginPage(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
+	// Fetch the page as a browser would, with cookies, but follow only a few redirects on the provider's own host.
 	transport := &http.Transport{Proxy: http.ProxyFromEnvironment, DisableKeepAlives: true}
 	if roots := x509.NewCertPool(); roots.AppendCertsFromPEM([]byte(a.provider.CA)) {
 		transport.TLSClientConfig = &tls.Config{RootCAs: roots, MinVersion: tls.VersionTLS12}
@@ -181,6 +196,7 @@ func (a *Authorization) probeLoginPage(ctx context.Context) error {
 		}
 		return nil
 	}}
+
 	response, err := browser.Do(request)
 	if err != nil {
 		return nil
@@ -189,6 +205,7 @@ func (a *Authorization) probeLoginPage(ctx context.Context) error {
 	if response.StatusCode != http.StatusBadRequest && response.StatusCode != http.StatusNotFound {
 		return nil
 	}
+
 	rejected := bus.E(bus.Invalid, "the identity provider rejects the client %.200q or its redirect URI %s (HTTP status %d)",
 		a.provider.ClientID, listener.uri, response.StatusCode)
 	if listener.uri == a.clientConfig.Redirect {
