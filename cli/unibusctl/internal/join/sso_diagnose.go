@@ -15,29 +15,32 @@ import (
 
 // This file turns what a node has read from a token into the findings of unibusctl sso test. It does no I/O.
 
-// diagnose fills in the report. seen is what a node has read under the settings. withUserinfo is what it would read with the
-// setting userinfo, or zero if that was not tried.
-func (r *SSOReport) diagnose(settings bus.SSOSettings, seen, withUserinfo inspection) {
-	decodeClaims(seen.Claims, &r.Claims)
-	decodeClaims(cmp.Or(seen.Userinfo, withUserinfo.Userinfo), &r.Userinfo)
-	r.Handle = seen.Handle
-	r.Groups = append([]string{}, seen.Groups...)
-	r.Rooms = grantedRooms(settings, seen.Groups)
-	if seen.Rejected != "" { // it has a finding already
+// diagnose fills in the report from result, which is what a node read from the user's tokens under settings, and adds
+// findings for missing groups or a missing name. withUserinfo is what the node would read with "userinfo: true", or
+// zero if that wasn't tried.
+func (r *SSOReport) diagnose(settings bus.SSOSettings, result, withUserinfo inspection) {
+	decodeClaims(result.Claims, &r.Claims)
+	decodeClaims(cmp.Or(result.Userinfo, withUserinfo.Userinfo), &r.Userinfo)
+	r.Handle = result.Handle
+	r.Groups = append([]string{}, result.Groups...)
+	r.Rooms = grantedRooms(settings, result.Groups)
+	if result.Rejected != "" { // the rejection already has a finding
 		return
 	}
+
+	// Check that the user is in a configured group. If not, find the most likely reason.
 	claim := cmp.Or(settings.Claim, bus.SSOClaim)
-	configured := func(g bus.SSOGroup) bool { return slices.Contains(seen.Groups, g.Group) }
+	isUserInGroup := func(g bus.SSOGroup) bool { return slices.Contains(result.Groups, g.Group) }
 	switch {
-	case slices.ContainsFunc(settings.Groups, configured):
-	case seen.HasGroups:
+	case slices.ContainsFunc(settings.Groups, isUserInGroup): // the groups are fine
+	case result.HasGroups:
 		r.addFinding(term.Critical, r.fixForUnlistedGroups(settings), "none of your groups is listed under groups, so you could not sign in")
 	case withUserinfo.HasGroups:
 		r.addFinding(term.Critical, "set userinfo: true", "the claim %q is at the userinfo endpoint, and not in the ID token", claim)
-	case seen.GroupsUnreadable && (r.Claims["_claim_names"] != nil || r.Claims["hasgroups"] != nil):
+	case result.GroupsUnreadable && (r.Claims["_claim_names"] != nil || r.Claims["hasgroups"] != nil): // these claims signal that the provider left the groups out
 		r.addFinding(term.Critical, "let the provider send only the groups that are assigned to the client, or app roles with claim: roles",
 			"you are in too many groups for the provider to list them in a token")
-	case seen.GroupsUnreadable:
+	case result.GroupsUnreadable:
 		r.addFinding(term.Critical, cmp.Or(r.suggestClaim(settings), "set claim to a list of names, one name, or a map with names as keys"),
 			"the claim %q has an unknown form", claim)
 	default:
@@ -45,14 +48,18 @@ func (r *SSOReport) diagnose(settings bus.SSOSettings, seen, withUserinfo inspec
 			"test with an account that is in a group. If yours is, add the claim at the provider (a mapper or a scope), or set claim"),
 			"the provider sends no claim %q", claim)
 	}
-	if seen.Userinfo != "" && seen.HasGroups && r.Claims["at_hash"] == nil {
+
+	// at_hash ties the access token, with which the userinfo is fetched, to the ID token.
+	if result.Userinfo != "" && result.HasGroups && r.Claims["at_hash"] == nil {
 		r.addFinding(term.Warning, "put the groups into the ID token, or make sure that all clients of the provider get the same groups",
 			"the ID token has no at_hash, so a user may be able to present the groups of another client's access token")
 	}
+
+	// Check that a username can be derived from the claims.
 	switch {
-	case seen.Handle != "":
+	case result.Handle != "":
 	case withUserinfo.Handle != "":
-		if !withUserinfo.HasGroups || seen.HasGroups { // otherwise the same fix is named already
+		if !withUserinfo.HasGroups || result.HasGroups { // otherwise, the same fix was already suggested above
 			r.addFinding(term.Warning, "set userinfo: true", "your name is at the userinfo endpoint, and not in the ID token")
 		}
 	default:
@@ -61,33 +68,34 @@ func (r *SSOReport) diagnose(settings bus.SSOSettings, seen, withUserinfo inspec
 	}
 }
 
-// checkTokenAge adds a finding if the provider backdates its tokens so far that users lose much of the time in the setting
-// lasts, which counts from the token's date. now is when the token has arrived.
+// checkTokenAge adds a finding if the provider backdates its tokens so far that users lose much of their access time.
+// That time is the "lasts" setting, and counts from when the token was issued. now is when the token arrived.
 func (r *SSOReport) checkTokenAge(settings bus.SSOSettings, now time.Time) {
-	number, _ := r.Claims["iat"].(json.Number)
-	seconds, err := number.Float64()
+	issuedAt, _ := r.Claims["iat"].(json.Number)
+	seconds, err := issuedAt.Float64()
 	if err != nil {
 		return
 	}
+
 	age := now.Sub(time.Unix(int64(seconds), 0)).Truncate(time.Second)
-	lasts := time.Duration(settings.Lasts) * time.Second
+	accessDuration := time.Duration(settings.Lasts) * time.Second
 	const problem = "the provider dates its tokens %s back, and lasts counts from then: "
 	fix := fmt.Sprintf("add %s to lasts, or correct the clock of the provider or of this machine", bus.BriefDuration(age))
 	switch {
-	case age >= lasts:
+	case age >= accessDuration:
 		r.addFinding(term.Critical, fix, problem+"nobody could sign in", bus.BriefDuration(age))
-	case age > max(time.Minute, lasts/4):
-		r.addFinding(term.Warning, fix, problem+"access would last %s", bus.BriefDuration(age), bus.BriefDuration(lasts-age))
+	case age > max(time.Minute, accessDuration/4):
+		r.addFinding(term.Warning, fix, problem+"access would last %s", bus.BriefDuration(age), bus.BriefDuration(accessDuration-age))
 	}
 }
 
 func decodeClaims(text string, into *map[string]any) {
 	d := json.NewDecoder(strings.NewReader(text))
 	d.UseNumber()
-	_ = d.Decode(into) // text is empty if the node has read none
+	_ = d.Decode(into) // text is empty if the node read no claims
 }
 
-// grantedRooms returns the rooms that the groups grant, each with the strongest role.
+// grantedRooms returns the rooms that the settings grant to members of these groups, each with the strongest role.
 func grantedRooms(settings bus.SSOSettings, groups []string) []bus.InvitedRoom {
 	roles := map[bus.RoomID]bus.RoomRole{}
 	for _, g := range settings.Groups {
@@ -97,6 +105,7 @@ func grantedRooms(settings bus.SSOSettings, groups []string) []bus.InvitedRoom {
 			}
 		}
 	}
+
 	rooms := []bus.InvitedRoom{}
 	for _, id := range slices.Sorted(maps.Keys(roles)) {
 		rooms = append(rooms, bus.InvitedRoom{Room: id, Role: roles[id]})
@@ -104,7 +113,8 @@ func grantedRooms(settings bus.SSOSettings, groups []string) []bus.InvitedRoom {
 	return rooms
 }
 
-// fixForUnlistedGroups returns the fix for a token whose groups are all missing from the settings.
+// fixForUnlistedGroups returns advice for a user none of whose groups is listed in the settings. It first looks for a
+// group that the provider merely spells differently.
 func (r *SSOReport) fixForUnlistedGroups(settings bus.SSOSettings) string {
 	for _, g := range settings.Groups {
 		for _, sent := range r.Groups {
@@ -118,11 +128,13 @@ func (r *SSOReport) fixForUnlistedGroups(settings bus.SSOSettings) string {
 	return cmp.Or(r.suggestClaim(settings), "list one of your groups under groups, or test with an account that is in a listed one")
 }
 
-// suggestClaim returns the settings that would read a claim which names a configured group, or "" if no claim does.
+// suggestClaim looks for a claim that names one of the configured groups, and returns advice on the settings that would
+// read it. It returns "" if there is none.
 func (r *SSOReport) suggestClaim(settings bus.SSOSettings) string {
 	isGroup := func(value any) bool {
 		return slices.ContainsFunc(settings.Groups, func(g bus.SSOGroup) bool { return value == any(g.Group) })
 	}
+
 	if path := findGroupClaim(r.Claims, isGroup); path != "" {
 		return fmt.Sprintf("set claim: %q", path)
 	}
@@ -138,12 +150,14 @@ var profileClaims = []string{
 	"sub", "aud", "azp", "name", "given_name", "middle_name", "family_name", "nickname", "preferred_username", "email", "address",
 }
 
-// findGroupClaim returns the path of the first claim that names a group, or "".
+// findGroupClaim returns the dotted path of the first claim that names a group, or "". A claim can name a group as a
+// string, in a list, or as a key of an object.
 func findGroupClaim(claims map[string]any, isGroup func(any) bool) string {
 	for _, name := range slices.Sorted(maps.Keys(claims)) {
 		if slices.Contains(profileClaims, name) {
 			continue
 		}
+
 		switch value := claims[name].(type) {
 		case string:
 			if isGroup(value) {
@@ -168,24 +182,25 @@ func findGroupClaim(claims map[string]any, isGroup func(any) bool) string {
 }
 
 // fixForRejection returns the fix for a token that a node has rejected or could not verify.
-func fixForRejection(seen inspection) string {
-	has := func(words ...string) bool {
-		return slices.ContainsFunc(words, func(w string) bool { return strings.Contains(seen.Rejected, w) })
+func fixForRejection(result inspection) string {
+	mentions := func(words ...string) bool {
+		return slices.ContainsFunc(words, func(w string) bool { return strings.Contains(result.Rejected, w) })
 	}
+
 	switch {
-	case has("x509:"):
+	case mentions("x509:"):
 		return "put the CA that has signed the provider's certificate into ca, as PEM text"
-	case seen.Unreachable && has("userinfo endpoint"):
+	case result.Unreachable && mentions("userinfo endpoint"):
 		return "let the nodes reach the provider's userinfo endpoint, or add the groups to the ID token and set userinfo: false"
-	case seen.Unreachable:
+	case result.Unreachable:
 		return "let every node reach the provider: check DNS and the firewall, or set HTTPS_PROXY for the service unibus-membership"
-	case has("from the future", "expired", "nbf"):
+	case mentions("from the future", "expired", "nbf"):
 		return "run NTP on the nodes and on the provider"
-	case has("malformed jwt"):
+	case mentions("malformed jwt"):
 		return "let the provider sign ID tokens with a key pair, such as RS256, and not encrypt them"
-	case has("different provider"):
+	case mentions("different provider"):
 		return "make the provider use one public URL for its configuration and its tokens, and set issuer to it"
-	case has("audience", "another client"):
+	case mentions("audience", "another client"):
 		return "check client, and remove other audiences from the ID token at the provider"
 	}
 	return "check that the client at the provider is an OpenID Connect client with the authorization code flow"

@@ -10,7 +10,8 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// inspection is a node's response to POST /v1/sso/test.
+// inspection is what a node has read from a user's tokens, in its response to POST /v1/sso/test. Rejected is the reason
+// if it didn't accept them, and Claims and Userinfo are JSON.
 type inspection struct {
 	Rejected, Claims, Userinfo string
 	Handle                     bus.Handle
@@ -21,23 +22,25 @@ type inspection struct {
 }
 
 // inspect asks a node what it would read from the tokens under the settings. nonce is empty for refreshed tokens.
-func (s *Session) inspect(ctx context.Context, node Node, settings bus.SSOSettings, t client.Tokens, nonce string) (inspection, error) {
+func (s *Session) inspect(ctx context.Context, node Node, settings bus.SSOSettings, tokens client.Tokens, nonce string) (inspection, error) {
 	ctx, cancel := s.WithTimeout(ctx, term.ChangeTimeout)
 	defer cancel()
 	// The node does not need these fields, and the size of a request is limited.
 	settings.Groups = []bus.SSOGroup{}
 	settings.Previous = nil
-	request := map[string]any{"sso": settings, "id_token": t.ID}
+
+	request := map[string]any{"sso": settings, "id_token": tokens.ID}
 	if nonce != "" {
 		request["nonce"] = nonce
 	}
 	if settings.UsesUserinfo() {
-		request["access_token"] = t.Access
+		request["access_token"] = tokens.Access
 	}
 	body, err := json.Marshal(request)
 	if err != nil {
 		return inspection{}, err
 	}
+
 	status, header, response, err := node.API.Do(ctx, http.MethodPost, "/v1/sso/test", body)
 	if status == http.StatusNotFound {
 		return inspection{}, bus.E(bus.Conflict, "cannot test single sign-on: "+

@@ -19,10 +19,10 @@ import (
 
 const (
 	requestTimeout  = 5 * time.Second
-	maxSubjectBytes = 2048 // keeps a request within the server's limit of a line
+	maxSubjectBytes = 2048 // keeps a request within the server's max_control_line
 )
 
-// The calls that get one message: from the stream's leader, or from any replica.
+// The API subjects that get one message: from the stream's leader, or from any replica.
 const (
 	LeaderGetPrefix = "$JS.API.STREAM.MSG.GET."
 	DirectGetPrefix = "$JS.API.DIRECT.GET."
@@ -34,7 +34,7 @@ type Client struct {
 	Request  func(ctx context.Context, subject string, data []byte) (*nats.Msg, error)
 	Received int // bytes so far
 
-	permissions bus.SubjectPermissions // checked first, because the server does not respond to a request that it refuses
+	permissions bus.SubjectPermissions // checked before each request, because the server doesn't respond to one that it rejects
 }
 
 // Message is a complete stored message.
@@ -57,7 +57,7 @@ func IsSubjectFilter(filter string) bool {
 	return len(filter) <= maxSubjectBytes && wildcard.IsValid(filter, hasNoSpace)
 }
 
-func (c *Client) may(subject string) bool {
+func (c *Client) mayPublish(subject string) bool {
 	return c.permissions.Decide(bus.SubjectUse{Publish: true, Subject: subject}).Allowed
 }
 
@@ -65,51 +65,61 @@ func (c *Client) infoSubject() string   { return "$JS.API.STREAM.INFO." + c.Stre
 func (c *Client) leaderSubject() string { return LeaderGetPrefix + c.Stream }
 func (c *Client) directSubject() string { return DirectGetPrefix + c.Stream }
 
-// MayBrowse reports whether the grant can get a message by its sequence number.
-func (c *Client) MayBrowse() bool { return c.may(c.leaderSubject()) || c.may(c.directSubject()) }
+// MayBrowse reports whether the user's permissions allow getting a message by its sequence number.
+func (c *Client) MayBrowse() bool {
+	return c.mayPublish(c.leaderSubject()) || c.mayPublish(c.directSubject())
+}
 
 func (c *Client) checkPermission(subject string) error {
-	if !c.may(subject) {
+	if !c.mayPublish(subject) {
 		return bus.E(bus.Forbidden, "your grant does not allow this: you need permission to publish to %s", subject)
 	}
 	return nil
 }
 
+// send sends a JetStream API request with body as JSON, or without a body if that is nil, and returns the response. It
+// fails immediately if the user may not publish to subject.
 func (c *Client) send(ctx context.Context, subject string, body any) (*nats.Msg, error) {
 	if err := c.checkPermission(subject); err != nil {
 		return nil, err
 	}
+
 	var data []byte
 	if body != nil {
-		data, _ = json.Marshal(body) // text and numbers
+		data, _ = json.Marshal(body) // can't fail: the body has only strings, numbers and times
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	response, err := c.Request(ctx, subject, data)
-	isSilent := errors.Is(err, nats.ErrNoResponders) || errors.Is(err, context.DeadlineExceeded)
+	hasNoResponse := errors.Is(err, nats.ErrNoResponders) || errors.Is(err, context.DeadlineExceeded)
 	switch {
-	case isSilent && strings.HasPrefix(subject, c.directSubject()):
+	case hasNoResponse && strings.HasPrefix(subject, c.directSubject()):
 		return nil, bus.E(bus.Unavailable, "your grant allows only direct gets (JetStream's Direct Get API), but stream %s does not "+
 			"respond to them: check that the stream has allow_direct enabled", c.Stream)
 	case err != nil:
 		return nil, bus.E(bus.Unavailable, "stream %s does not respond: %w", c.Stream, err).WithHint("unibusctl cluster status")
 	}
+
 	c.Received += len(response.Data)
 	return response, nil
 }
 
-// call sends a request whose response is JSON. It leaves into as it is if no message matches.
+// call sends a JetStream API request, and decodes the JSON response into the value that into points to. It converts API
+// errors, except that "no message found" is not an error, and leaves that value unset.
 func (c *Client) call(ctx context.Context, subject string, body, into any) error {
 	response, err := c.send(ctx, subject, body)
 	if err != nil {
 		return err
 	}
+
 	var outcome struct {
 		Error *jsapi.Error `json:"error"`
 	}
 	if err := cmp.Or(json.Unmarshal(response.Data, &outcome), json.Unmarshal(response.Data, into)); err != nil {
 		return bus.E(bus.Unavailable, "cannot parse the server's response for stream %s", c.Stream)
 	}
+
 	switch {
 	case outcome.Error == nil, outcome.Error.ErrCode == jsapi.CodeMessageNotFound:
 		return nil
@@ -121,7 +131,8 @@ func (c *Client) call(ctx context.Context, subject string, body, into any) error
 	return bus.E(bus.Unavailable, "cannot read stream %s: %s", c.Stream, outcome.Error.Description)
 }
 
-// ReadState returns the stream's state, with the subjects that match filter unless that is empty. The server names at most 100,000.
+// ReadState returns the stream's state. Unless filter is empty, that includes the subjects that match it, of which the
+// server lists at most 100,000.
 func (c *Client) ReadState(ctx context.Context, filter string) (jsapi.StreamState, error) {
 	var info struct {
 		State jsapi.StreamState `json:"state"`
@@ -138,18 +149,23 @@ type Query struct {
 	LastOn string    `json:"last_by_subj,omitempty"`
 }
 
-// Get returns the message that q selects, or nil if there is none. It asks the leader if it may, because a replica can be behind.
+// Get returns the message that q selects, or nil if there is none. It asks the stream's leader if the user may do so,
+// because a direct get can be answered by a replica that is behind.
 func (c *Client) Get(ctx context.Context, q Query) (*Message, error) {
-	if c.may(c.leaderSubject()) {
+	if c.mayPublish(c.leaderSubject()) {
 		return c.getFromLeader(ctx, q)
 	}
+
 	subject := c.directSubject()
 	var body any = q
 	isOneSubject := q.LastOn != "" && !strings.ContainsAny(q.LastOn, "*>")
-	if isOneSubject && !c.may(subject) { // in this form a grant can name single keys
+
+	// A direct get can also have the message's subject in the request subject, which lets a grant allow single keys.
+	if isOneSubject && !c.mayPublish(subject) {
 		subject += "." + q.LastOn
 		body = nil
 	}
+
 	response, err := c.send(ctx, subject, body)
 	if err != nil {
 		return nil, err
@@ -157,6 +173,7 @@ func (c *Client) Get(ctx context.Context, q Query) (*Message, error) {
 	return parseDirectResponse(response)
 }
 
+// getFromLeader asks the stream's leader for the message that q selects. It returns nil if there is none.
 func (c *Client) getFromLeader(ctx context.Context, q Query) (*Message, error) {
 	var response struct {
 		Message *struct {
@@ -170,6 +187,7 @@ func (c *Client) getFromLeader(ctx context.Context, q Query) (*Message, error) {
 	if err := c.call(ctx, c.leaderSubject(), q, &response); err != nil || response.Message == nil {
 		return nil, err
 	}
+
 	m := response.Message
 	var header nats.Header
 	if len(m.Header) > 0 {
@@ -184,8 +202,9 @@ func (c *Client) getFromLeader(ctx context.Context, q Query) (*Message, error) {
 // parseDirectResponse returns the message in the response to a direct get, or nil if there is none.
 func parseDirectResponse(response *nats.Msg) (*Message, error) {
 	header := response.Header
-	// The server appends its headers to the stored ones, which may have the same names.
-	takeLast := func(name string) string {
+	// The server appends its headers to the stored ones, which may have the same names. So remove and return only the
+	// last value.
+	popHeader := func(name string) string {
 		values := header[name]
 		if len(values) == 0 {
 			return ""
@@ -196,16 +215,18 @@ func parseDirectResponse(response *nats.Msg) (*Message, error) {
 		}
 		return values[len(values)-1]
 	}
-	seq, err := strconv.ParseUint(takeLast(nats.JSSequence), 10, 64)
+
+	seq, err := strconv.ParseUint(popHeader(nats.JSSequence), 10, 64)
 	switch {
 	case err != nil && header.Get("Status") == "404":
 		return nil, nil
 	case err != nil:
 		return nil, bus.E(bus.Unavailable, "expected a message from the stream, but got the status %s", term.Quote(header.Get("Description")))
 	}
-	takeLast(nats.JSStream)
-	at, _ := time.Parse(time.RFC3339Nano, takeLast(nats.JSTimeStamp)) // the message counts more than its time
-	return &Message{seq, at, takeLast(nats.JSSubject), header, response.Data}, nil
+
+	popHeader(nats.JSStream)
+	timestamp, _ := time.Parse(time.RFC3339Nano, popHeader(nats.JSTimeStamp)) // the message is worth returning even without its time
+	return &Message{seq, timestamp, popHeader(nats.JSSubject), header, response.Data}, nil
 }
 
 // consumerConfig is the configuration in a server's response about a consumer.

@@ -14,7 +14,7 @@ import (
 	"unibus.internal/internal/wildcard"
 )
 
-const doubtNote = "The consumer may be waiting on a %s message, because %s. Check the sequence number in your application's log."
+const uncertainMessageNote = "The consumer may be waiting on a %s message, because %s. Check the sequence number in your application's log."
 
 // Consumer is the current state of a consumer, with one of the messages that it has delivered.
 type Consumer struct {
@@ -39,11 +39,12 @@ type Consumer struct {
 	Message *Message `json:"message"`        // nil if there is none, or the user can't read it
 	Note    string   `json:"note,omitempty"` // why Message is missing, or may not be the one that the consumer is waiting on
 
-	config   jsapi.ConsumerConfig
-	hasAcked bool // an ack has moved the ack floor
+	config           jsapi.ConsumerConfig
+	hasAckFloorMoved bool // an acknowledgement has moved the ack floor
 }
 
-// Inspect returns a consumer with message seq, or with its oldest unacknowledged message if seq is 0.
+// Inspect returns the state of the named consumer, along with message seq, or with its oldest unacknowledged message if
+// seq is 0. The consumer's Note says if that message is missing, or may not be the one that the consumer is waiting on.
 func (c *Client) Inspect(ctx context.Context, name string, seq uint64) (*Consumer, error) {
 	consumer, err := c.readConsumer(ctx, name)
 	switch {
@@ -51,8 +52,8 @@ func (c *Client) Inspect(ctx context.Context, name string, seq uint64) (*Consume
 		return nil, err
 	case seq != 0:
 		consumer.Message, err = c.getDelivered(ctx, consumer, seq)
-		if _, doubt := consumer.searchStart(); doubt != "" {
-			consumer.Note = fmt.Sprintf(doubtNote, "different", doubt)
+		if _, uncertainty := consumer.searchStart(); uncertainty != "" {
+			consumer.Note = fmt.Sprintf(uncertainMessageNote, "different", uncertainty)
 		}
 	case consumer.Unacked == 0:
 		consumer.Note = "No message is waiting for an acknowledgement."
@@ -64,10 +65,12 @@ func (c *Client) Inspect(ctx context.Context, name string, seq uint64) (*Consume
 	return consumer, err
 }
 
+// readConsumer fetches the state of the named consumer and its stream, without any message.
 func (c *Client) readConsumer(ctx context.Context, name string) (*Consumer, error) {
 	if !IsName(name) {
 		return nil, bus.E(bus.Invalid, "%s is not the name of a consumer", term.Quote(name))
 	}
+
 	var info jsapi.ConsumerInfo
 	if err := c.call(ctx, "$JS.API.CONSUMER.INFO."+c.Stream+"."+name, nil, &info); err != nil {
 		return nil, err
@@ -76,11 +79,12 @@ func (c *Client) readConsumer(ctx context.Context, name string) (*Consumer, erro
 	if err := json.Unmarshal(info.Config, &config); err != nil {
 		return nil, bus.E(bus.Unavailable, "cannot read the configuration of consumer %s: %w", name, err)
 	}
-	// Read the stream second, or a busy consumer would seem to be ahead of it.
+	// Read the stream after the consumer, or a busy consumer would seem to be ahead of it.
 	var stream jsapi.StreamInfo
 	if err := c.call(ctx, c.infoSubject(), nil, &stream); err != nil {
 		return nil, err
 	}
+
 	filters := config.Filters
 	if len(filters) == 0 {
 		filters = []string{cmp.Or(config.Filter, ">")}
@@ -91,17 +95,17 @@ func (c *Client) readConsumer(ctx context.Context, name string) (*Consumer, erro
 		Position: info.Delivered.Stream, AckFloor: info.AckFloor.Stream,
 		Pending: info.Pending, Unacked: info.Unacknowledged, Redelivered: info.Redelivered,
 		Retention: stream.Config.Retention, LastSeq: stream.State.LastSeq, IsAhead: info.Delivered.Stream > stream.State.LastSeq,
-		config: config.ConsumerConfig, hasAcked: info.AckFloor.Consumer > 0,
+		config: config.ConsumerConfig, hasAckFloorMoved: info.AckFloor.Consumer > 0,
 	}, nil
 }
 
 // findOldestUnacked sets the consumer's Message and Note. The server doesn't list unacknowledged messages, so this takes the
 // first message above the ack floor that matches a filter.
 func (c *Client) findOldestUnacked(ctx context.Context, consumer *Consumer) error {
-	q, doubt := consumer.searchStart()
+	query, uncertainty := consumer.searchStart()
 	for _, filter := range consumer.Filters {
-		q.NextOn = filter
-		m, err := c.Get(ctx, q)
+		query.NextOn = filter
+		m, err := c.Get(ctx, query)
 		if err != nil {
 			return err
 		}
@@ -110,43 +114,53 @@ func (c *Client) findOldestUnacked(ctx context.Context, consumer *Consumer) erro
 			consumer.Message = m
 		}
 	}
+
 	switch {
 	case consumer.Message == nil:
 		consumer.Note = "The unacknowledged message wasn't found. It may just have been acknowledged or deleted, or the consumer's filter has changed."
-	case doubt != "" && consumer.Message.Seq < consumer.Position:
-		consumer.Note = fmt.Sprintf(doubtNote, "later", doubt)
+	case uncertainty != "" && consumer.Message.Seq < consumer.Position:
+		consumer.Note = fmt.Sprintf(uncertainMessageNote, "later", uncertainty)
 	}
 	return nil
 }
 
-// searchStart returns where to look for the oldest unacknowledged message, and why the result could be too early, if it could.
-// The ack floor stays below messages that have reached max_deliver. Until the first ack, it can also be below the consumer's start.
-func (c *Consumer) searchStart() (q Query, doubt string) {
-	q.From = c.AckFloor + 1
+// searchStart returns the query from which to search for the consumer's oldest unacknowledged message. If the search
+// may find a message that is too early, uncertainty says why.
+func (c *Consumer) searchStart() (query Query, uncertainty string) {
+	query.From = c.AckFloor + 1
+
 	const unknownStart = "the server doesn't report which messages it started with"
+
+	// Until the first ack, the ack floor can be below the consumer's starting point, so take the deliver policy into
+	// account.
 	switch policy := c.config.DeliverPolicy; {
 	case policy == "last_per_subject":
-		doubt = unknownStart
-	case c.hasAcked, policy == "all":
+		uncertainty = unknownStart
+	case c.hasAckFloorMoved, policy == "all": // the ack floor is accurate
 	case policy == "by_start_sequence":
-		q.From = max(q.From, c.config.StartSeq)
+		query.From = max(query.From, c.config.StartSeq)
 	case policy == "by_start_time" && c.AckFloor == 0:
-		q = Query{Since: c.config.StartTime}
+		query = Query{Since: c.config.StartTime}
 	case policy == "new" && c.AckFloor == 0:
-		q, doubt = Query{Since: c.CreatedAt}, unknownStart
+		query, uncertainty = Query{Since: c.CreatedAt}, unknownStart
 	default:
-		doubt = unknownStart
+		uncertainty = unknownStart
 	}
+
+	// The ack floor stays below messages that have reached max_deliver.
 	if c.config.MaxDeliver > 0 {
-		doubt = "this one could have reached max_deliver already"
+		uncertainty = "this one could have reached max_deliver already"
 	}
-	if doubt != "" && c.MaxUnacked == 1 && c.Unacked == 1 { // it can't have moved past the message
+
+	// A consumer that allows only one unacknowledged message can't have moved past that message.
+	if uncertainty != "" && c.MaxUnacked == 1 && c.Unacked == 1 {
 		return Query{From: c.Position}, ""
 	}
-	return q, doubt
+	return query, uncertainty
 }
 
-// getDelivered returns message seq, unless the consumer can't be waiting for its acknowledgement.
+// getDelivered returns message seq. It returns an error if the consumer can't be waiting for that message's
+// acknowledgement.
 func (c *Client) getDelivered(ctx context.Context, consumer *Consumer, seq uint64) (*Message, error) {
 	switch {
 	case seq > consumer.Position:
@@ -154,6 +168,7 @@ func (c *Client) getDelivered(ctx context.Context, consumer *Consumer, seq uint6
 	case seq <= consumer.AckFloor, consumer.Unacked == 0:
 		return nil, bus.E(bus.Conflict, "consumer %s is no longer waiting on message %d to be acknowledged", consumer.Name, seq)
 	}
+
 	m, err := c.Get(ctx, Query{From: seq})
 	switch {
 	case err != nil:
@@ -161,7 +176,8 @@ func (c *Client) getDelivered(ctx context.Context, consumer *Consumer, seq uint6
 	case m == nil || m.Seq != seq:
 		return nil, bus.E(bus.NotFound, "message %d is no longer in stream %s", seq, c.Stream)
 	case !slices.ContainsFunc(consumer.Filters, func(filter string) bool { return wildcard.Matches(filter, m.Subject) }):
-		// The server doesn't check this when it gets an ack. In a work queue, the message is another consumer's job.
+		// The server doesn't check the filter when it gets an ack. In a work queue, the message is another consumer's
+		// job.
 		return nil, bus.E(bus.Conflict, "message %d doesn't match the filter of consumer %s", seq, consumer.Name)
 	}
 	return m, nil

@@ -12,7 +12,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// Connect opens a connection to an account, with replies arriving below inbox. It never reconnects.
+// Connect opens a connection to an account, with inbox as the prefix for replies. It never reconnects.
 func Connect(cfg client.DialConfig, account bus.AppAccount, inbox string) (*nats.Conn, error) {
 	quiet := nats.ErrorHandler(func(*nats.Conn, *nats.Subscription, error) {}) // the default one writes to the terminal
 	nc, err := client.ConnectAccount(cfg, account, nats.NoReconnect(), nats.CustomInboxPrefix(inbox), quiet)
@@ -22,14 +22,16 @@ func Connect(cfg client.DialConfig, account bus.AppAccount, inbox string) (*nats
 	return nc, nil
 }
 
-// Open looks up the user's current grant and returns a client with its permissions. The caller owns the connection that
-// connect returns.
+// Open looks up the user's current grant for the account, and returns a client for the stream with that grant's
+// permissions. It calls connect with an inbox prefix that the grant allows. The caller owns the connection that connect
+// returns.
 func Open(
 	ctx context.Context, api *client.Client, account bus.AppAccount, stream string, connect func(inbox string) (*nats.Conn, error),
 ) (*Client, error) {
 	if !IsName(stream) {
 		return nil, bus.E(bus.Invalid, "%s is not a valid stream name", term.Quote(stream))
 	}
+
 	me, err := api.Me(ctx)
 	if err != nil {
 		return nil, err
@@ -40,13 +42,15 @@ func Open(
 			"you don't have one", account).
 			WithHint("ask an admin to run: unibusctl account grant %s %s --expires 1h", account, me.Handle)
 	}
-	rights := me.Grants[i].AccountRights
-	c := &Client{Stream: stream, permissions: rights.CredentialPermissions()}
-	inbox, hasInbox := chooseInbox(rights.Mode, c.permissions, me.Handle)
+
+	grantRights := me.Grants[i].AccountRights
+	c := &Client{Stream: stream, permissions: grantRights.CredentialPermissions()}
+	inbox, hasInbox := chooseInbox(grantRights.Mode, c.permissions, me.Handle)
 	if !hasInbox {
 		return nil, bus.E(bus.Forbidden, "you can't read streams, because your grant for account %s doesn't let you subscribe to a reply inbox",
 			account)
 	}
+
 	nc, err := connect(inbox)
 	if err != nil {
 		return nil, err
@@ -55,20 +59,24 @@ func Open(
 	return c, nil
 }
 
-// chooseInbox returns the prefix for responses that the grant allows, and that the fewest other users may subscribe to.
-func chooseInbox(mode bus.AccountMode, p bus.SubjectPermissions, user bus.Handle) (prefix string, ok bool) {
+// chooseInbox returns an inbox prefix for responses that the user's permissions allow, preferring one that few other
+// users can subscribe to. ok is false if there is none.
+func chooseInbox(mode bus.AccountMode, permissions bus.SubjectPermissions, user bus.Handle) (prefix string, ok bool) {
 	if mode == bus.AccountFull {
 		return bus.CheckInboxPrefix + ".ui", true // only users with a full grant can read this prefix
 	}
+
 	candidates := []string{"_INBOX." + string(user), "_INBOX"}
-	for _, pattern := range p.Subscribe.Allow {
-		own, isOpen := strings.CutSuffix(pattern, ".>")
-		if isOpen && strings.HasPrefix(own, "_INBOX") && !strings.Contains(own, "*") {
-			candidates = append(candidates, own)
+	for _, pattern := range permissions.Subscribe.Allow {
+		grantedPrefix, endsInWildcard := strings.CutSuffix(pattern, ".>")
+		if endsInWildcard && strings.HasPrefix(grantedPrefix, "_INBOX") && !strings.Contains(grantedPrefix, "*") {
+			candidates = append(candidates, grantedPrefix)
 		}
 	}
+
+	// Test each with a subject like the one that nats.go subscribes to for responses.
 	for _, prefix := range candidates {
-		if p.Decide(bus.SubjectUse{Subject: prefix + ".random.*"}).Allowed {
+		if permissions.Decide(bus.SubjectUse{Subject: prefix + ".random.*"}).Allowed {
 			return prefix, true
 		}
 	}

@@ -37,12 +37,14 @@ func (c *Consumer) DeletionWarning() string {
 	return "This stream is a work queue, so it will permanently delete the message."
 }
 
-// Skip stops a consumer from delivering message seq again, and returns its state afterwards. It repeats all checks, because
-// the user may have taken a long time to confirm. createdAt identifies the consumer that they were shown.
+// Skip stops the named consumer from delivering message seq again, and returns the consumer's state afterwards. It
+// repeats all checks, because the user may have taken a long time to confirm. createdAt identifies the consumer that
+// they were shown.
 func (c *Client) Skip(ctx context.Context, name string, createdAt time.Time, seq uint64) (*Consumer, error) {
 	if seq == 0 {
 		return nil, bus.E(bus.Invalid, "the sequence number of the message is missing")
 	}
+
 	before, err := c.Inspect(ctx, name, seq)
 	if err != nil {
 		return nil, err
@@ -53,12 +55,13 @@ func (c *Client) Skip(ctx context.Context, name string, createdAt time.Time, seq
 	if err := c.CheckSkip(before); err != nil {
 		return nil, err
 	}
+
 	ackCtx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	if _, err := c.Request(ackCtx, c.ackSubject(name, seq), []byte("+TERM skipped with unibusctl")); err != nil {
 		return nil, bus.E(bus.Unavailable, "message %d may or may not have been skipped, and it is safe to try again: %w", seq, err)
 	}
-	// The server also confirms an ack that it wasn't waiting for.
+	// The server also confirms an ack that it wasn't waiting for, so check that the consumer's state has changed.
 	after, err := c.readConsumer(ctx, name)
 	switch {
 	case err != nil:
