@@ -180,7 +180,7 @@ func explainMissingRoom(ctx context.Context, a *cmdutil.App, room bus.RoomID) *b
 func explainUnreachable(ctx context.Context, a *cmdutil.App) *bus.Error {
 	health, err := a.Endpoints().Health(ctx)
 	verdict := nodes.Assess(nodes.Evidence{Health: health}, a.Now())
-	if err != nil || !verdict.TooFewRun() {
+	if err != nil || !verdict.LacksQuorum() {
 		return nil
 	}
 	return quorumError(verdict)

@@ -55,8 +55,8 @@ type Verdict struct {
 
 	// IsFromOwner is set if the issuer signed the token for the repository, project or subject that the login's rule
 	// specifies. A signature alone isn't enough: on a public platform, anyone can get a signed token with any audience.
-	IsOwn bool
-	Login access.Login // set only if IsFromOwner is set
+	IsFromOwner bool
+	Login       access.Login // set only if IsFromOwner is set
 }
 
 // Decide checks a JWT that a platform issued to a pod or CI job against the workload logins in state, at state.Now. It
@@ -163,7 +163,7 @@ func (v Verdict) checkClaims(t token) Verdict {
 	// The owner claim, such as the repository, is one that a stranger on the same platform can't get. If it matches,
 	// the login is filled in even if other claims differ.
 	owner, hasOwner := v.Workload.OwnerClaim()
-	if v.IsOwn = hasOwner && t.claim(owner.Name) == owner.Value; v.IsOwn {
+	if v.IsFromOwner = hasOwner && t.claim(owner.Name) == owner.Value; v.IsFromOwner {
 		v.Login = access.Login{Account: v.Workload.Account, Workload: access.WorkloadSession{
 			ID: v.Workload.ID, IssuedAt: t.issuedAt.Unix(), Seconds: v.Workload.MaxSessionSeconds, Instance: t.instance(),
 		}}
@@ -175,7 +175,7 @@ func (v Verdict) checkClaims(t token) Verdict {
 			differences = append(differences, describeDifference(want, got))
 		}
 	}
-	if len(differences) > 0 || !v.IsOwn {
+	if len(differences) > 0 || !v.IsFromOwner {
 		return v.fail(Claim, "%s", strings.Join(differences, "; "))
 	}
 	return v

@@ -104,7 +104,7 @@ func gitHubSite() site {
 	return newSite(bus.Claim{Name: "ref", Value: "refs/heads/main"}, bus.Claim{Name: "repository_id", Value: "74"})
 }
 
-// Each check refuses what it is for, and nothing else. IsOwn is set only for a token that the issuer has signed
+// Each check refuses what it is for, and nothing else. IsFromOwner is set only for a token that the issuer has signed
 // for the rule's owner.
 func TestDecide(t *testing.T) {
 	state := gitHubSite().state()
@@ -148,8 +148,8 @@ func TestDecide(t *testing.T) {
 		"from the future":         {sign(object{"iat": now.Unix() + 6}), Early, true},
 		"not valid yet":           {sign(object{"nbf": now.Unix() + 6}), Early, true},
 	} {
-		if v := Decide(state, c.token); v.Reason != c.want || v.IsOwn != c.isOwn {
-			t.Errorf("%s: %q (%s), own: %t; want %q, own: %t", name, v.Reason, v.Detail, v.IsOwn, c.want, c.isOwn)
+		if v := Decide(state, c.token); v.Reason != c.want || v.IsFromOwner != c.isOwn {
+			t.Errorf("%s: %q (%s), own: %t; want %q, own: %t", name, v.Reason, v.Detail, v.IsFromOwner, c.want, c.isOwn)
 		}
 	}
 }

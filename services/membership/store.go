@@ -124,7 +124,7 @@ func runStore(ctx context.Context, args []string, stdout, stderr io.Writer) int 
 		var notices []storecheck.DamageNotice
 		notices, err = store.Check(ctx, *thorough)
 		for _, n := range notices {
-			if n.Chosen {
+			if n.ChosenAsSource {
 				log.Warn("the stream is recovered from this replica", "stream", n.Stream, "what", n.What)
 			} else {
 				log.Error("a replica is damaged", "stream", n.Stream, "what", n.What, "state", n.State)

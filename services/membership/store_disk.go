@@ -45,7 +45,7 @@ func (d diskCommands) readMounts() (storedisk.Mounts, error) {
 	if d.mountsStdin {
 		return storedisk.ReadMounts(os.Stdin)
 	}
-	return storedisk.OwnMounts()
+	return storedisk.ProcessMounts()
 }
 
 // admit decides whether nats-server may start, and returns the exit code. It rejects the start if the store's disk is
@@ -75,7 +75,7 @@ func (d diskCommands) guard(ctx context.Context) int {
 
 	swap, err := d.records.Guard(d.storeDir, d.serverPID, time.Now)
 	if swap != nil {
-		details := strings.Join((&storedisk.Refusal{Exchange: swap}).Details(), " | ")
+		details := strings.Join((&storedisk.StartBlocker{Exchange: swap}).Details(), " | ")
 		d.log.Error("nats-server was killed", "why", details, "next", acceptDiskHint)
 	}
 	if err != nil {
@@ -92,7 +92,7 @@ func (d diskCommands) showDisk() int {
 		d.log.Error("the mounts cannot be read", "err", err)
 		return exitIO
 	}
-	if refusal := d.records.Refusal(mounts); refusal != nil {
+	if refusal := d.records.FindBlocker(mounts); refusal != nil {
 		fmt.Fprintln(d.stdout, strings.Join(refusal.Details(), "\n"))
 		fmt.Fprintln(d.stdout, "The files that the node finds now:", mounts.DescribeStore(d.storeDir))
 	}

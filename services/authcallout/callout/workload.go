@@ -30,7 +30,7 @@ func (s *Service) identifyWorkload(authReq *authRequest, claimed access.Credenti
 
 	// Only a token that was really issued for this workload's project reaches the audit log, which strangers must not
 	// be able to fill.
-	if verdict.IsOwn {
+	if verdict.IsFromOwner {
 		authReq.nkey = verdict.Machine.Key.NKey()
 		authReq.isVerified = true
 	}

@@ -86,7 +86,7 @@ func (m *authMiddleware) findUser(ctx context.Context, c access.Credential) (key
 		}
 		if c.WorkloadToken != "" {
 			verdict := workload.Decide(state, c.WorkloadToken)
-			return verdict.Machine.Key, verdict.IsOwn
+			return verdict.Machine.Key, verdict.IsFromOwner
 		}
 		key, _ := bus.ParseUserKey(c.NKey) // no user has the zero key
 		_, _, known := state.User(key)

@@ -96,7 +96,7 @@ func describeNotice(notice storecheck.DamageNotice) string {
 	switch {
 	case notice.State == storecheck.StateInUse:
 		state = "is damaged"
-	case notice.Chosen:
+	case notice.ChosenAsSource:
 		state = "was suspected of damage, but was the best one, and the nodes have recovered the stream from it"
 	case notice.State == storecheck.StateRestored:
 		state = "is damaged, and was put back"
@@ -111,7 +111,7 @@ func sharedNotices(report storecheck.Report) []storecheck.DamageNotice {
 	notices := slices.Clone(report.Notices[:min(len(report.Notices), maxNotices)])
 	for i := range notices {
 		notices[i].Exposure = nil // omitted, because its size grows with the number of consumers
-		if notices[i].Chosen {
+		if notices[i].ChosenAsSource {
 			notices[i].State = storecheck.StateQuarantined // so that a node of an earlier release trusts the chosen replica too
 		}
 	}

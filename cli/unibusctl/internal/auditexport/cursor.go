@@ -40,7 +40,7 @@ var fingerprintLinePattern = regexp.MustCompile(`^([0-9]{20}) ([0-9a-f]{64})\n$`
 
 // loadCursor reads the export's position from its cursor files: the last exported sequence and, if available, that
 // message's fingerprint.
-func (e *Journal) loadCursor() error {
+func (e *Exporter) loadCursor() error {
 	text, err := io.ReadAll(io.LimitReader(e.cursorFile, 32))
 	if err != nil {
 		return err
@@ -77,7 +77,7 @@ func (e *Journal) loadCursor() error {
 }
 
 // saveCursor writes the last exported sequence and its fingerprint to the cursor files, if there are any.
-func (e *Journal) saveCursor() error {
+func (e *Exporter) saveCursor() error {
 	if e.cursorFile == nil {
 		return nil
 	}
@@ -93,7 +93,7 @@ func (e *Journal) saveCursor() error {
 
 // resume determines the last message that the previous run exported, removes any partly written one, and opens the
 // export file. It prefers the end of the export file to the cursor, which may lag behind.
-func (e *Journal) resume(warn func(format string, args ...any)) error {
+func (e *Exporter) resume(warn func(format string, args ...any)) error {
 	tail, err := readTail(e.path)
 	if err != nil {
 		return err

@@ -29,7 +29,7 @@ import (
 type Source func(ctx context.Context, after uint64) (bus.AuditBlocks, error)
 
 // Exporter is an open audit log export. A file lock ensures that only one process writes it at a time.
-type Journal struct {
+type Exporter struct {
 	path string
 	file *os.File
 	out  io.Writer // if set, output goes here instead of to file
@@ -47,12 +47,12 @@ type Journal struct {
 }
 
 // Open opens or creates an export file. It blocks while another process is writing the file.
-func Open(ctx context.Context, c *term.Console, path string) (*Journal, error) {
+func Open(ctx context.Context, c *term.Console, path string) (*Exporter, error) {
 	if info, err := os.Stat(path); err == nil && !info.Mode().IsRegular() { // otherwise its cursor could be a new file in /dev
 		return nil, bus.E(bus.Invalid, "%s is not a regular file", path).WithHint("for stdout: unibusctl audit export -")
 	}
 
-	j := &Journal{path: path}
+	j := &Exporter{path: path}
 	err := j.lockCursor(ctx, c, path+cursorSuffix)
 	if err != nil {
 		return nil, err
@@ -68,8 +68,8 @@ func Open(ctx context.Context, c *term.Console, path string) (*Journal, error) {
 
 // OpenStream returns an Exporter that writes to out and keeps its position in the file named cursor. If cursor is
 // empty, it starts at the oldest message and creates no file. After a crash, the last messages may be repeated.
-func OpenStream(ctx context.Context, c *term.Console, out io.Writer, cursor string) (*Journal, error) {
-	j := &Journal{path: "stdout", out: out}
+func OpenStream(ctx context.Context, c *term.Console, out io.Writer, cursor string) (*Exporter, error) {
+	j := &Exporter{path: "stdout", out: out}
 	if cursor != "" {
 		if err := j.lockCursor(ctx, c, cursor); err != nil {
 			return nil, err
@@ -81,7 +81,7 @@ func OpenStream(ctx context.Context, c *term.Console, out io.Writer, cursor stri
 
 // lockCursor opens the named cursor file, waits for an exclusive lock on it, and loads the cursor. It tells the user if
 // it has to wait.
-func (e *Journal) lockCursor(ctx context.Context, c *term.Console, name string) (err error) {
+func (e *Exporter) lockCursor(ctx context.Context, c *term.Console, name string) (err error) {
 	if e.cursorFile, err = os.OpenFile(name, os.O_RDWR|os.O_CREATE, 0o600); err != nil {
 		return writeError(e.path, err)
 	}
@@ -116,7 +116,7 @@ func writeError(path string, err error) error {
 }
 
 // Close closes the export and cursor files. No partial message is left behind.
-func (e *Journal) Close() {
+func (e *Exporter) Close() {
 	for _, f := range []*os.File{e.file, e.fingerprintFile, e.cursorFile} {
 		if f != nil {
 			_ = f.Close()
@@ -125,7 +125,7 @@ func (e *Journal) Close() {
 }
 
 // reopen opens the file at j.path, unless that file is already open. This follows log rotation.
-func (e *Journal) reopen() error {
+func (e *Exporter) reopen() error {
 	if e.file != nil {
 		onDisk, err := os.Stat(e.path)
 		opened, openErr := e.file.Stat()
@@ -142,7 +142,7 @@ func (e *Journal) reopen() error {
 
 // write appends audit messages to the export, and advances the cursor. In an export file, it writes either all of them
 // or none.
-func (e *Journal) write(blocks []bus.AuditBlock) error {
+func (e *Exporter) write(blocks []bus.AuditBlock) error {
 	var lines []byte
 	if e.needsRestartLine {
 		lines = []byte(audit.RestartLine)
@@ -172,7 +172,7 @@ func (e *Journal) write(blocks []bus.AuditBlock) error {
 
 // appendToFile appends lines to the export file and syncs it. If that fails, for example on a full disk, it removes
 // whatever part was written.
-func (e *Journal) appendToFile(lines []byte) error {
+func (e *Exporter) appendToFile(lines []byte) error {
 	if err := e.reopen(); err != nil {
 		return err
 	}
@@ -206,7 +206,7 @@ const (
 // Follow exports the existing audit log and then polls for new messages, until ctx is canceled. It retries after
 // temporary errors, and logs each one once. If once is set, it instead returns at the first error or after the last
 // existing message, with a bus.Conflict error if the audit log was replaced.
-func (e *Journal) Follow(ctx context.Context, c *term.Console, fetch Source, once bool) error {
+func (e *Exporter) Follow(ctx context.Context, c *term.Console, fetch Source, once bool) error {
 	for lastWarning := ""; ; {
 		more, err := e.exportBatch(ctx, c, fetch)
 		mayRetry := !once && (bus.CodeOf(err) == bus.Unavailable || bus.CodeOf(err) == bus.Conflict)
@@ -248,7 +248,7 @@ func (e *Journal) Follow(ctx context.Context, c *term.Console, fetch Source, onc
 
 // exportBatch fetches and writes the next audit messages, and reports whether more may follow. It warns about gaps, and
 // starts again from the beginning if the cluster's audit log was replaced.
-func (e *Journal) exportBatch(ctx context.Context, c *term.Console, fetch Source) (more bool, err error) {
+func (e *Exporter) exportBatch(ctx context.Context, c *term.Console, fetch Source) (more bool, err error) {
 	ctx, cancel := context.WithTimeout(ctx, 2*requestTimeout)
 	defer cancel()
 
@@ -299,7 +299,7 @@ func (e *Journal) exportBatch(ctx context.Context, c *term.Console, fetch Source
 // overlapStartSeq returns the sequence after which to fetch in order to re-read the last exported message. If the log
 // is now shorter than the export, it selects the log's newest messages instead. It then goes back several sequences,
 // because health checks that test writing also use some up.
-func (e *Journal) overlapStartSeq(batch bus.AuditBlocks) uint64 {
+func (e *Exporter) overlapStartSeq(batch bus.AuditBlocks) uint64 {
 	const lookBack = 16
 	if batch.Last < e.lastSeq {
 		return batch.Last - min(batch.Last, lookBack)
@@ -313,7 +313,7 @@ const clockTolerance = 10 * time.Second
 // wasLogReplaced reports whether the cluster's audit log is a different one from the log that was exported, as after a
 // restore. overlap has the log's messages from around the last exported sequence. A shorter log alone doesn't prove
 // that, because a lagging replica looks the same.
-func (e *Journal) wasLogReplaced(overlap bus.AuditBlocks) bool {
+func (e *Exporter) wasLogReplaced(overlap bus.AuditBlocks) bool {
 	hasLastExported := false
 	for _, b := range overlap.Blocks {
 		switch {
@@ -333,7 +333,7 @@ func (e *Journal) wasLogReplaced(overlap bus.AuditBlocks) bool {
 
 // warnOfChainGaps warns if the responding server omitted audit blocks, for example because its disk is corrupt. Gaps in
 // sequence numbers are normal, so it checks each block's link to its predecessor instead.
-func (e *Journal) warnOfChainGaps(c *term.Console, blocks []bus.AuditBlock) {
+func (e *Exporter) warnOfChainGaps(c *term.Console, blocks []bus.AuditBlock) {
 	if e.lastSeqByWriter == nil {
 		e.lastSeqByWriter = map[string]uint64{}
 	}

@@ -109,7 +109,7 @@ func TestFullDisk(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	j := &Journal{path: file, file: full, cursorFile: cursorFile}
+	j := &Exporter{path: file, file: full, cursorFile: cursorFile}
 	defer j.Close()
 	_, err = j.exportBatch(t.Context(), new(term.Console), func(context.Context, uint64) (bus.AuditBlocks, error) {
 		return bus.AuditBlocks{Blocks: makeBlocks(1, 2), First: 1, Last: 2}, nil

@@ -116,7 +116,7 @@ func buildClusterView(health []nodes.Health, cluster *bus.Cluster, now time.Time
 
 	view.State = verdict.State
 	view.Down = verdict.Serving() == 0
-	view.HasNoQuorum = view.Down || verdict.TooFewRun()
+	view.HasNoQuorum = view.Down || verdict.LacksQuorum()
 	view.Summary, view.ShortSummary = summarize(verdict)
 
 	// A node's first problem is shown as its failure, unless it is only a warning. Everything else is listed after the

@@ -66,7 +66,7 @@ func (r *room) applyPending(m pendingMessage) {
 	isAlert := false
 	if m.Seq > r.appliedSeq && !r.IsState() {
 		isAlert = slices.ContainsFunc(r.alertState.Apply(m.Message, r.members[m.Sender]), func(e alerts.Event) bool {
-			return e.Kind == alerts.Fired && e.Alert.Rings(alerts.DefaultThreshold)
+			return e.Kind == alerts.Fired && e.Alert.ShouldPage(alerts.DefaultThreshold)
 		})
 		if r.replay != nil { // the replay that is under way needs this message too
 			r.replay.applied = append(r.replay.applied, m.Message)

@@ -158,7 +158,7 @@ func (c *replicaCheck) executeOrder() (isDone bool, err error) {
 	}
 
 	// Files that an operator has restored stay in use without being checked.
-	return notice.State == StateRestored && !notice.Chosen, nil
+	return notice.State == StateRestored && !notice.ChosenAsSource, nil
 }
 
 // checkStream checks the messages and Raft files of one of unibus's own replicas while the server is stopped. It

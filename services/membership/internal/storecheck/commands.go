@@ -50,7 +50,7 @@ func (s *Store) MarkForQuarantine(ctx context.Context, name string) error {
 			notice.State = StateInUse
 			notice.Forced = true
 			notice.FoundAt = now
-			notice.Chosen = false
+			notice.ChosenAsSource = false
 			notice.Preserved = false
 		}
 		marked = notice
@@ -127,7 +127,7 @@ func (s *Store) RestoreQuarantined(ctx context.Context, name string) error {
 
 		notice.State = StateRestored
 		notice.Forced = false
-		notice.Chosen = false
+		notice.ChosenAsSource = false
 		notice.Copy = QuarantinedCopy{}
 		notice.Held = false
 		if err := s.saveNotice(notice); err != nil {

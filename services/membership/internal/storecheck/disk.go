@@ -18,7 +18,9 @@ func DiskRecords(reportPath string) storedisk.Records {
 
 // diskProblem returns non-nil while the store's disk is missing or was swapped. The files at the store's path may then
 // belong to another store, so they must be neither checked nor changed.
-func (s *Store) diskProblem() *storedisk.Refusal { return DiskRecords(s.reportPath).FindLocalBlocker() }
+func (s *Store) diskProblem() *storedisk.StartBlocker {
+	return DiskRecords(s.reportPath).FindLocalBlocker()
+}
 
 // checkIfDiskUsable runs checkAll, unless the store's disk is missing or was swapped. In that case it resets the
 // watcher to forget the former files, and returns an empty report.

@@ -158,7 +158,7 @@ func (r *replica) isStillReplaceable(group string, notice DamageNotice) bool {
 // IsBeingRepaired reports whether the repair of corruption is in charge of the replica's files, so a resync must leave
 // them alone.
 func (n DamageNotice) IsBeingRepaired() bool {
-	return n.UsesDamagedFiles() || n.AwaitsReplacement() || n.Chosen
+	return n.UsesDamagedFiles() || n.AwaitsReplacement() || n.ChosenAsSource
 }
 
 // setSuspectReplicaAside moves a replica's messages to dir, along with its Raft log, whose snapshot may list the lost

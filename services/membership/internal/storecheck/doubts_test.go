@@ -110,7 +110,7 @@ func TestOutdatedOrderLeavesNewReplica(t *testing.T) {
 			f.write(f.stream("meta.inf"), []byte(`{"num_replicas":1,"retention":"interest"}`))
 		},
 		"the chosen copy": func(f *fixture, _ *ResyncOrder) {
-			f.must(f.open().saveNotice(DamageNotice{Stream: f.id(), State: StateRestored, Chosen: true}))
+			f.must(f.open().saveNotice(DamageNotice{Stream: f.id(), State: StateRestored, ChosenAsSource: true}))
 		},
 	} {
 		f, order := newInterestFixture(t)

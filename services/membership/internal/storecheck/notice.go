@@ -42,8 +42,8 @@ type DamageNotice struct {
 
 	OverriddenAt time.Time `json:"overridden,omitzero"` // when an operator asked for a decision without the third node
 
-	Chosen    bool `json:"chosen,omitempty"`    // the nodes have recovered the stream from these files
-	Preserved bool `json:"preserved,omitempty"` // this replica wasn't damaged, but its files were backed up because another was chosen
+	ChosenAsSource bool `json:"chosen,omitempty"`    // the nodes have recovered the stream from these files
+	Preserved      bool `json:"preserved,omitempty"` // this replica wasn't damaged, but its files were backed up because another was chosen
 
 	// The next three fields are set only for streams in application accounts.
 	Created          time.Time `json:"created,omitzero"`  // when the stream was created, to tell it from others with the same name
@@ -66,7 +66,7 @@ func (n DamageNotice) AwaitsReplacement() bool { return n.Copy.Dir != "" }
 
 // UsesDamagedFiles reports whether the server is running on files that no other replica may catch up from.
 func (n DamageNotice) UsesDamagedFiles() bool {
-	return n.State == StateInUse || (n.State == StateRestored && !n.Chosen)
+	return n.State == StateInUse || (n.State == StateRestored && !n.ChosenAsSource)
 }
 
 // isVerdictFinal reports whether no further inspection of the running server's files could change the notice.
@@ -162,7 +162,7 @@ func addFindings(old DamageNotice, stream string, findings []damage, now time.Ti
 	switch isAlreadyRepaired := severity(worst.part) <= severity(PartConsumer); {
 	// Leave the notice alone if an operator has restored the files, or equally serious damage is already awaiting
 	// repair.
-	case notice.State == StateRestored && !notice.Chosen,
+	case notice.State == StateRestored && !notice.ChosenAsSource,
 		notice.State == StateInUse && severity(notice.Part) >= severity(worst.part):
 	case isAlreadyRepaired && notice.State == "": // only a warning remains
 		notice.Part = worst.part
@@ -173,7 +173,7 @@ func addFindings(old DamageNotice, stream string, findings []damage, now time.Ti
 		notice.What = worst.description
 		notice.State = StateInUse
 		notice.FoundAt = now
-		notice.Chosen = false
+		notice.ChosenAsSource = false
 		notice.Preserved = false
 		if !notice.AwaitsReplacement() {
 			notice.LostBytes = 0
@@ -204,7 +204,7 @@ func (n DamageNotice) withFindings(result *inspection) DamageNotice {
 // isAcceptedDamage reports whether an inspection's first finding is the known damage of a replica that the nodes chose
 // as a source despite that damage.
 func (n DamageNotice) isAcceptedDamage(result *inspection) bool {
-	return n.Chosen && result.firstFinding() == n.What
+	return n.ChosenAsSource && result.firstFinding() == n.What
 }
 
 // withoutObsoleteQuarantine returns the notice without its quarantined Copy, if the running replica has since received

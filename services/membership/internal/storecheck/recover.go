@@ -49,7 +49,7 @@ func (c *replicaCheck) restoreAsSource() error {
 
 	notice := c.notice
 	notice.State = StateRestored
-	notice.Chosen = true
+	notice.ChosenAsSource = true
 	notice.Forced = false
 	notice.Copy = QuarantinedCopy{}
 	notice.Held = false
@@ -191,7 +191,7 @@ func (s *Store) preserve(r *replica, notice DamageNotice) (DamageNotice, error) 
 	notice.FoundAt = now
 	notice.What = "it lacked confirmed messages"
 	notice.Preserved = true
-	notice.Chosen = false
+	notice.ChosenAsSource = false
 
 	if err := s.mkdir(backupDir); err != nil {
 		return notice, err

@@ -81,7 +81,7 @@ func TestPutBackSalvagesAndKeepsTheOriginal(t *testing.T) {
 	f.startEmpty()
 	f.order(ActionRestore)
 	for range 2 {
-		if n := f.check(); !n.Chosen || n.UsesDamagedFiles() || n.AwaitsReplacement() {
+		if n := f.check(); !n.ChosenAsSource || n.UsesDamagedFiles() || n.AwaitsReplacement() {
 			t.Fatalf("%+v", n)
 		}
 	}
@@ -92,7 +92,7 @@ func TestPutBackSalvagesAndKeepsTheOriginal(t *testing.T) {
 		t.Errorf("the original is not kept: %v", kept)
 	}
 	f.edit(f.stream("msgs/2.blk"), flipBit)
-	if n := f.check(); n.Chosen || !n.AwaitsReplacement() {
+	if n := f.check(); n.ChosenAsSource || !n.AwaitsReplacement() {
 		t.Errorf("later damage: %+v", n)
 	}
 }
@@ -108,7 +108,7 @@ func TestChosenReplicaMayBeReplayed(t *testing.T) {
 		w := newWatcher(f.open())
 		w.checkAll(t.Context())
 		f.edit(f.stream("msgs/3.blk"), keepRecords(5, 10))
-		if n := w.checkAll(t.Context()).Notices[0]; !n.Chosen {
+		if n := w.checkAll(t.Context()).Notices[0]; !n.ChosenAsSource {
 			t.Errorf("%+v", n)
 		}
 	})
@@ -152,7 +152,7 @@ func TestPutBackOfAHeldReplicaSurvivesAnInterruption(t *testing.T) {
 	f.must(f.open().saveNotice(n))
 	f.must(os.Rename(f.kept("first/raft-msgs")[0], f.raft("msgs")))
 	n = f.check()
-	if messages, _ := f.blocks(); !n.Chosen || f.isHeld() || len(messages) != 30 || !exists(f.raft("snapshots/snap.7.25")) {
+	if messages, _ := f.blocks(); !n.ChosenAsSource || f.isHeld() || len(messages) != 30 || !exists(f.raft("snapshots/snap.7.25")) {
 		t.Errorf("%+v, with %v", n, messages)
 	}
 	if len(f.kept("originals/*/3.blk")) != 1 {
@@ -177,7 +177,7 @@ func TestReplacedFilesAreNeverPutBack(t *testing.T) {
 		change(f)
 		w.checkAll(t.Context())
 		f.order(ActionRestore)
-		if n := f.check(); n.AwaitsReplacement() || n.Chosen || exists(f.stream("msgs/3.blk")) {
+		if n := f.check(); n.AwaitsReplacement() || n.ChosenAsSource || exists(f.stream("msgs/3.blk")) {
 			t.Errorf("%s: %+v", name, n)
 		}
 	}
@@ -214,7 +214,7 @@ func TestNoticeOfAnEarlierReleaseCanBeRecovered(t *testing.T) {
 	}
 	f.order(ActionRestore)
 	n := f.check()
-	if _, highest := f.blocks(); !n.Chosen || highest != 25 {
+	if _, highest := f.blocks(); !n.ChosenAsSource || highest != 25 {
 		t.Errorf("%+v, ending at %d", n, highest)
 	}
 }
@@ -225,7 +225,7 @@ func TestStalledReplicaIsChosenOnlyAtTheOrderedPosition(t *testing.T) {
 		f.dropAllBlocks(nil)
 		f.orderWith(Order{Action: ActionRestore, Index: index})
 		n := f.check()
-		if _, highest := f.blocks(); highest != want || n.Chosen != (want > 0) {
+		if _, highest := f.blocks(); highest != want || n.ChosenAsSource != (want > 0) {
 			t.Errorf("ordered at entry %d: %+v, ending at %d", index, n, highest)
 		}
 	}

@@ -153,7 +153,7 @@ func openRoot(path string) (*openStore, error) {
 		return nil, errors.Join(err, root.Close())
 	}
 
-	mounts, _ := OwnMounts() // only needed to describe a swap
+	mounts, _ := ProcessMounts() // only needed to describe a swap
 	s.mount = mounts.containing(s.realPath)
 	return s, nil
 }
@@ -173,7 +173,7 @@ func (s *openStore) isExchanged() bool {
 // describeExchange returns the record of a disk swap: where the server's files are now, what has taken their place, and
 // which streams are affected.
 func (s *openStore) describeExchange(now time.Time) *Exchange {
-	mounts, _ := OwnMounts() // without them, the description just has plain paths
+	mounts, _ := ProcessMounts() // without them, the description just has plain paths
 	currentPath := resolveSymlinks(s.path)
 	currentMount := mounts.containing(currentPath)
 

@@ -27,7 +27,7 @@ type Mounts struct{ all []mount }
 
 // ProcessMounts returns the mounts that this process sees. In a systemd unit's sandbox they include bind mounts that
 // systemd has made, so a directory may look mounted when it isn't.
-func OwnMounts() (Mounts, error) {
+func ProcessMounts() (Mounts, error) {
 	f, err := os.Open(mountInfoFile)
 	if err != nil {
 		return Mounts{}, err

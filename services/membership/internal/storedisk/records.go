@@ -50,8 +50,8 @@ func (r Records) isMounted(recorded storeLocation, mounts Mounts) bool {
 
 // FindBlocker returns the reason why the server must not start, or nil if it may: a recorded disk swap, a missing
 // mount, or an unreadable record. It doesn't touch the store, so it returns even if the disk hangs.
-func (r Records) Refusal(mounts Mounts) *Refusal {
-	blocker := Refusal{Exchange: r.readExchange()}
+func (r Records) FindBlocker(mounts Mounts) *StartBlocker {
+	blocker := StartBlocker{Exchange: r.readExchange()}
 
 	var recorded storeLocation
 	if exists(r.locationFile()) {
@@ -61,7 +61,7 @@ func (r Records) Refusal(mounts Mounts) *Refusal {
 		blocker.MissingMount = recorded.Mount
 	}
 
-	if blocker == (Refusal{}) {
+	if blocker == (StartBlocker{}) {
 		return nil
 	}
 	return &blocker
@@ -69,9 +69,9 @@ func (r Records) Refusal(mounts Mounts) *Refusal {
 
 // FindLocalBlocker is like FindBlocker, using the mounts that this process sees. In a sandbox, it may miss a problem
 // that Admit would find.
-func (r Records) FindLocalBlocker() *Refusal {
-	mounts, _ := OwnMounts() // without them, a recorded mount counts as missing
-	return r.Refusal(mounts)
+func (r Records) FindLocalBlocker() *StartBlocker {
+	mounts, _ := ProcessMounts() // without them, a recorded mount counts as missing
+	return r.FindBlocker(mounts)
 }
 
 // Admit returns the reason why a server must not start with this store_dir, or nil if it may. In that case it records
@@ -79,8 +79,8 @@ func (r Records) FindLocalBlocker() *Refusal {
 // finds.
 //
 // An error means that nothing was recorded. The server may start anyway, because a full disk must not keep it down.
-func (r Records) Admit(storeDir string, mounts Mounts) (*Refusal, error) {
-	if blocker := r.Refusal(mounts); blocker != nil {
+func (r Records) Admit(storeDir string, mounts Mounts) (*StartBlocker, error) {
+	if blocker := r.FindBlocker(mounts); blocker != nil {
 		return blocker, nil
 	}
 

@@ -33,7 +33,7 @@ func table(t *testing.T, rows ...string) Mounts {
 
 func newRecords(t *testing.T) Records { return Records(filepath.Join(t.TempDir(), "disk")) }
 
-func admit(t *testing.T, r Records, mounts Mounts) *Refusal {
+func admit(t *testing.T, r Records, mounts Mounts) *StartBlocker {
 	t.Helper()
 	refusal, err := r.Admit(storeDir, mounts)
 	check(t, err)
@@ -115,7 +115,7 @@ func TestAdmitIgnoresTheMountOfTheRecords(t *testing.T) {
 	r := Records(filepath.Join(dir, "disk"))
 	_, err := r.Admit(filepath.Join(dir, "state"), table(t, "2 1 8:16 / "+dir+" ext4"))
 	check(t, err)
-	if refusal := r.Refusal(table(t)); refusal != nil {
+	if refusal := r.FindBlocker(table(t)); refusal != nil {
 		t.Errorf("refused: %+v", refusal)
 	}
 }
@@ -128,7 +128,7 @@ func TestAdmitFollowsLinks(t *testing.T) {
 	r := newRecords(t)
 	_, err := r.Admit(filepath.Join(dir, "link", "jetstream"), table(t, "2 1 8:16 / "+dir+`/my\040disk ext4`))
 	check(t, err)
-	if refusal := r.Refusal(table(t)); refusal == nil || refusal.MissingMount != disk {
+	if refusal := r.FindBlocker(table(t)); refusal == nil || refusal.MissingMount != disk {
 		t.Errorf("got %+v, want that %s is missing", refusal, disk)
 	}
 }

@@ -7,7 +7,7 @@ import (
 )
 
 // StartBlocker says why a server must not start. At least one field is set.
-type Refusal struct {
+type StartBlocker struct {
 	Exchange     *Exchange // the disk was swapped under the running server
 	MissingMount string    // the mount point where the store used to be
 	Unreadable   error     // the error from reading the record of that mount point
@@ -15,7 +15,7 @@ type Refusal struct {
 
 // Summary describes the problem in one line that is safe to show to anyone, because it has no paths or stream names. It
 // is worded so that the command that accepts the change can follow it.
-func (b *Refusal) Summary() string {
+func (b *StartBlocker) Summary() string {
 	switch {
 	case b.Exchange != nil:
 		return "its store was exchanged under the running server, which was killed and stays stopped. " +
@@ -28,7 +28,7 @@ func (b *Refusal) Summary() string {
 }
 
 // Details returns, as lines of text, everything that an operator needs to decide whether to accept the change of disk.
-func (b *Refusal) Details() (lines []string) {
+func (b *StartBlocker) Details() (lines []string) {
 	if b.Exchange != nil {
 		lines = b.Exchange.describe()
 	}

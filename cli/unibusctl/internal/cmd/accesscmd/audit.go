@@ -433,7 +433,7 @@ func runAuditExport(ctx context.Context, a *cmdutil.App, file, cursorFile string
 	return journal.Follow(ctx, &a.Console, source, once)
 }
 
-func openJournal(ctx context.Context, a *cmdutil.App, file, cursorFile string) (*auditexport.Journal, error) {
+func openJournal(ctx context.Context, a *cmdutil.App, file, cursorFile string) (*auditexport.Exporter, error) {
 	if file != "-" {
 		return auditexport.Open(ctx, &a.Console, file)
 	}

@@ -59,7 +59,7 @@ func Cluster(down int) (health []nodes.Health, clusterReport *bus.Cluster) {
 	if down >= 2 {
 		return health, nil
 	}
-	nodes.NameSilent(health, clusterReport.Nodes)
+	nodes.IdentifyUnreachable(health, clusterReport.Nodes)
 	return health, clusterReport
 }
 

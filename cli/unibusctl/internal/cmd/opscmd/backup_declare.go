@@ -27,7 +27,7 @@ import (
 
 // backupSetup holds the flags that turn on scheduled backups, in a new or existing inventory.
 type backupSetup struct {
-	destination offsite.Place
+	destination offsite.Destination
 	command     string          // shell command that uploads a backup; an alternative to destination
 	secrets     cli.StringSlice // credential files that the upload needs
 }
@@ -49,7 +49,7 @@ func (b *backupSetup) flags() []cli.Flag {
 	}
 }
 
-func parseDestination(text string) (offsite.Place, error) {
+func parseDestination(text string) (offsite.Destination, error) {
 	p, err := offsite.Parse(text)
 	if err != nil {
 		return "", &term.UsageError{Problem: err.Error(), Next: "unibusctl help backups"}
@@ -124,7 +124,7 @@ func (b *backupSetup) openDestination(inv *inventory.Inventory, files clusterFil
 
 // newDestination returns a backup destination that is accessed from hosts. It checks that an rclone remote has a
 // configuration.
-func newDestination(destination offsite.Place, secrets map[string][]byte, hosts []*remote.Host) (*remote.Site, error) {
+func newDestination(destination offsite.Destination, secrets map[string][]byte, hosts []*remote.Host) (*remote.Site, error) {
 	if destination.IsRemote() && secrets[offsite.RcloneConfig] == nil {
 		return nil, term.Usagef("backup destination %s is an rclone remote: define the remote in a file named %s, and add "+
 			"--backup-secret %[2]s", destination, offsite.RcloneConfig)

@@ -123,7 +123,7 @@ func applyCluster(ctx context.Context, a *cmdutil.App, o applyOptions) error {
 	options.Files.Operator = auditLog.Operator(ctx)
 
 	// operation.Run plans again after the confirmation, and each plan replaces the previous one.
-	var application *rollout.Application
+	var application *rollout.ApplyRun
 	closeApplication := func() {
 		if application != nil {
 			application.Close()
@@ -153,7 +153,7 @@ func applyCluster(ctx context.Context, a *cmdutil.App, o applyOptions) error {
 }
 
 // operationPlan converts a planned rollout into the form that operation.Run needs: what to show, ask, audit and do.
-func (o applyOptions) operationPlan(ctx context.Context, a *cmdutil.App, application *rollout.Application) operation.Plan {
+func (o applyOptions) operationPlan(ctx context.Context, a *cmdutil.App, application *rollout.ApplyRun) operation.Plan {
 	plan := operation.Plan{
 		Show:       func() { printApplyPlan(ctx, a, o, application) },
 		Refusal:    application.Refusal,
@@ -179,7 +179,7 @@ func (o applyOptions) operationPlan(ctx context.Context, a *cmdutil.App, applica
 	// Test the backup destination only after the confirmation, because that sends its credentials to the nodes.
 	if !o.isDestinationTested {
 		plan.Act = func(ctx context.Context, lock remote.Lock) error {
-			if err := application.TryPlace(ctx); err != nil {
+			if err := application.TryBackupDestination(ctx); err != nil {
 				return err
 			}
 			return application.Run(ctx, lock)
@@ -197,7 +197,7 @@ func (o applyOptions) operationPlan(ctx context.Context, a *cmdutil.App, applica
 
 // reportApplied prints the result of `cluster apply`. It returns an error if a node that was down has missed a change
 // that it must have.
-func reportApplied(a *cmdutil.App, o applyOptions, application *rollout.Application) error {
+func reportApplied(a *cmdutil.App, o applyOptions, application *rollout.ApplyRun) error {
 	if err := application.Plan.CheckDone(); err != nil {
 		return &term.OutcomeError{Err: err}
 	}

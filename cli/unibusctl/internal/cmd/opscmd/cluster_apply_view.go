@@ -19,7 +19,7 @@ type clusterApplyResult struct {
 	Done     bool `json:"done"` // false: only a plan
 }
 
-func newApplyResult(application *rollout.Application, done bool) clusterApplyResult {
+func newApplyResult(application *rollout.ApplyRun, done bool) clusterApplyResult {
 	return clusterApplyResult{Plan: application.Plan, Revision: application.Record().Revision(), Done: done}
 }
 
@@ -36,7 +36,7 @@ func printApplyResult(a *cmdutil.App, o applyOptions, result clusterApplyResult,
 	return a.PrintWrapped("%s", line)
 }
 
-func describeMatch(application *rollout.Application) string {
+func describeMatch(application *rollout.ApplyRun) string {
 	if application.Record() == nil {
 		return "The nodes match the files."
 	}
@@ -44,7 +44,7 @@ func describeMatch(application *rollout.Application) string {
 }
 
 // describeApplied returns the summary line for a finished `cluster apply`.
-func describeApplied(o applyOptions, application *rollout.Application) string {
+func describeApplied(o applyOptions, application *rollout.ApplyRun) string {
 	if !application.Plan.HasWork() {
 		return describeMatch(application)
 	}
@@ -55,7 +55,7 @@ func describeApplied(o applyOptions, application *rollout.Application) string {
 
 // printApplyPlan prints the plan of `cluster apply`: drift, changes, versions, each node's steps and warnings. It uses
 // stderr if stdout is reserved for JSON or another command's result.
-func printApplyPlan(ctx context.Context, a *cmdutil.App, o applyOptions, application *rollout.Application) {
+func printApplyPlan(ctx context.Context, a *cmdutil.App, o applyOptions, application *rollout.ApplyRun) {
 	printSection := func(heading string, items []string) {
 		if len(items) == 0 {
 			return

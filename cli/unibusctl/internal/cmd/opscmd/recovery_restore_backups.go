@@ -110,7 +110,7 @@ func (r *clusterRestore) newHosts() ([]*remote.Host, error) {
 		}
 		inv.Nodes[i].SSH = r.logins[i]
 	}
-	return remote.Hosts(inv, r.access().Typed())
+	return remote.Hosts(inv, r.access().WithExplicitLogin())
 }
 
 // adoptGivenSecrets adds the --backup-secret files to the restored cluster's secrets, but only if the backup came from

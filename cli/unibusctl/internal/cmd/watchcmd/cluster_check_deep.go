@@ -41,7 +41,7 @@ func checkDeep(ctx context.Context, a *cmdutil.App, reach nodes.Reach, busSeed s
 	printAppDifferences(a, appResults)
 	unread := append(compare.UnreadStreams(compared, err), compare.UnreadAppStreams(appResults)...)
 	unverified := []string{}
-	for _, s := range compare.Unjudged(appResults) {
+	for _, s := range compare.Unverified(appResults) {
 		unverified = append(unverified, s.Stream)
 	}
 	doc["replicas"] = append([]replica.Comparison{}, compared...)

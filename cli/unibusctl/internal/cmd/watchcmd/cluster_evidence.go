@@ -65,7 +65,7 @@ func fetchStatus(ctx context.Context, a *cmdutil.App) (nodes.Evidence, *bus.Atte
 	signed.WarnOfFailure(a, isAnyReady)
 
 	if evidence.Report = signed.Cluster; evidence.Report != nil {
-		nodes.NameSilent(evidence.Health, evidence.Report.Nodes)
+		nodes.IdentifyUnreachable(evidence.Health, evidence.Report.Nodes)
 		evidence.Report = awaitCurrentReport(ctx, a, evidence)
 	}
 	return evidence, signed.Attention, nil

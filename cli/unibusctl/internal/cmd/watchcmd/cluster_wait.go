@@ -69,7 +69,7 @@ func runClusterWait(parent context.Context, a *cmdutil.App, minReady int) error 
 		case ready-len(incomplete) >= minReady:
 			a.Printf("%s", nodes.EvaluateHealth(health, nil, nil).Line)
 			return nil
-		case nodes.HasEnded(ctx) && lastStatus != "": // the timeout cut this poll short, so keep the previous status
+		case nodes.IsDoneOrExpired(ctx) && lastStatus != "": // the timeout cut this poll short, so keep the previous status
 		case ready >= minReady:
 			lastStatus = incomplete[0]
 		case a.IsStderrBrief():

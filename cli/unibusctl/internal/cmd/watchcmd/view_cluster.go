@@ -265,7 +265,7 @@ func nodeNamesByAddress(ctx context.Context, a *cmdutil.App) map[string]string {
 	// Unreachable nodes can't give their names, so take those from the cluster report or the inventory.
 	if nodes.CountReady(health) > 0 {
 		if clusterReport := cmdutil.FetchReports(ctx, a, false /* withAttention */).Cluster; clusterReport != nil {
-			nodes.NameSilent(health, clusterReport.Nodes)
+			nodes.IdentifyUnreachable(health, clusterReport.Nodes)
 		}
 	}
 	nameFromInventory(a, health)

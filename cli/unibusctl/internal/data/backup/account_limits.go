@@ -69,8 +69,8 @@ func requiredLimits(streams []*StreamReport, usage jsapi.AccountInfo) jsapi.Acco
 // replicas.
 func reservePairSpace(streams []*StreamReport, spare streamio.SpareDisk) {
 	for _, report := range streams {
-		if report.Action == ActionWrite && !spare.TakePair(report.original(), report.Replicas) {
-			report.singleReplicaReason = streamio.AloneForRoom
+		if report.Action == ActionWrite && !spare.ReservePair(report.original(), report.Replicas) {
+			report.singleReplicaReason = streamio.NoSpaceForPair
 		}
 	}
 }

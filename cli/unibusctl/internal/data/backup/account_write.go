@@ -104,7 +104,7 @@ func (r *accountRestorer) newJob(report *StreamReport, started []*StreamReport) 
 func (j *streamJob) resetWriter() {
 	j.writer = &streamio.Writer{
 		Client: j.client, Stream: j.original(), Mark: streamio.Mark{Key: unfinishedKey, Value: j.saved.SHA256},
-		Changes: jsapi.Fields{}, Sources: j.sources, HasEarlyReader: j.hasEarlyReader, WhyAlone: j.singleReplicaReason, Log: j.log,
+		Changes: jsapi.Fields{}, Sources: j.sources, HasEarlyReader: j.hasEarlyReader, SingleReplicaReason: j.singleReplicaReason, Log: j.log,
 	}
 	if j.As != "" {
 		j.writer.Changes = readOnlyCopySettings(j.As)
@@ -184,7 +184,7 @@ func (j *streamJob) upload(ctx context.Context) error {
 
 	j.log(term.Pluralize(j.Messages, "message"))
 	read := j.restorer.backupReader(j.StreamReport)
-	if err := j.writer.PlaceConsumers(nil /* exactStates */, read); err != nil {
+	if err := j.writer.PlanConsumerStates(nil /* exactStates */, read); err != nil {
 		return err
 	}
 	return j.writer.Upload(ctx, read)
@@ -222,7 +222,7 @@ func describeRemoved(count uint64) string {
 
 // resume continues with a stream that an interrupted restore left with its temporary settings.
 func (j *streamJob) resume(ctx context.Context) error {
-	if err := j.writer.PlaceConsumers(nil /* exactStates */, j.restorer.backupReader(j.StreamReport)); err != nil {
+	if err := j.writer.PlanConsumerStates(nil /* exactStates */, j.restorer.backupReader(j.StreamReport)); err != nil {
 		return err
 	}
 	if err := j.writer.Adopt(ctx, j.restorer.backupReader(j.StreamReport)); err != nil {

@@ -45,7 +45,7 @@ func IsUnreachable(err error) bool {
 
 // IsRejection reports whether err is a JetStream client error (4xx), which means that a retry would fail in the same
 // way.
-func IsRefusal(err error) bool {
+func IsRejection(err error) bool {
 	apiErr, ok := errors.AsType[*jsapi.Error](err)
 	return ok && apiErr.Code >= 400 && apiErr.Code < 500
 }

@@ -73,7 +73,7 @@ func (c Consumer) settings() jsapi.ConsumerConfig { return jsapi.ConsumerConfigO
 // PlanConsumerStates decides where each consumer resumes, and adds a note if it may get messages again. Call it before
 // Upload. exactStates has the full states, by consumer name, that the original stream's server has reported, if any.
 // read is called only if the stream's messages are needed.
-func (w *Writer) PlaceConsumers(exactStates map[string]jsapi.ConsumerState, read ReadFunc) error {
+func (w *Writer) PlanConsumerStates(exactStates map[string]jsapi.ConsumerState, read ReadFunc) error {
 	searches, err := searchStarts(&w.Stream, read)
 	if err != nil {
 		return err

@@ -110,7 +110,7 @@ func WaitWhileGrowing(ctx context.Context, attempt func() (stored int64, err err
 			longwork.Advance(stallCtx)
 		}
 
-		if err == nil || IsRefusal(err) {
+		if err == nil || IsRejection(err) {
 			return err
 		}
 		if stream.Pause(stallCtx, retryInterval) != nil {

@@ -32,7 +32,7 @@ var errNotHandedOver = term.Reworded("a second node could not take over the uplo
 var ErrIncompleteFollower = fmt.Errorf("%w whole", errNotHandedOver)
 
 // NoSpaceForPair is a value for Writer.SingleReplicaReason.
-const AloneForRoom = "its account has no room for a second replica during the upload"
+const NoSpaceForPair = "its account has no room for a second replica during the upload"
 
 // SpareDisk tracks an account's free disk space. Limit is negative if there is no limit. Needed is the space that all
 // planned streams take with their final replicas, plus anything reserved by ReservePair.
@@ -40,7 +40,7 @@ type SpareDisk struct{ Limit, Needed int64 }
 
 // ReservePair reserves the disk space for uploading s to two replicas, and reports whether the account has enough.
 // replicas is the stream's final number of replicas.
-func (d *SpareDisk) TakePair(s Stream, replicas int) bool {
+func (d *SpareDisk) ReservePair(s Stream, replicas int) bool {
 	// Nothing is needed if the second replica is already counted, the disk is unlimited, or s is too small for a pair.
 	if replicas > 1 || d.Limit < 0 || s.Messages < minPairMessages {
 		return true
@@ -66,8 +66,8 @@ func (w *Writer) shouldUploadToPair() bool {
 	switch {
 	case w.HasEarlyReader: // the existing mirror or source would mistake the follower for a new stream
 		w.logSlowUpload("a mirror or source of it exists already")
-	case w.WhyAlone != "":
-		w.logSlowUpload(w.WhyAlone)
+	case w.SingleReplicaReason != "":
+		w.logSlowUpload(w.SingleReplicaReason)
 	default:
 		return true
 	}

@@ -26,7 +26,7 @@ func TestManyMessagesGoToAPair(t *testing.T) {
 		"never synced":    {config: `,"num_replicas":1,"persist_mode":"async"`, want: "1 limits [s] map[]"},
 		"without rights":  {edit: func(w *Writer) { w.permissions = permissions{} }, want: "3 limits [s] map[]"},
 		"an early reader": {edit: func(w *Writer) { w.HasEarlyReader = true }, want: "1 limits [$UNIBUS.unused.S] map[mark:1]", isTold: true},
-		"no room":         {`,"num_replicas":1`, func(w *Writer) { w.WhyAlone = AloneForRoom }, "1 limits [s] map[]", true},
+		"no room":         {`,"num_replicas":1`, func(w *Writer) { w.SingleReplicaReason = NoSpaceForPair }, "1 limits [s] map[]", true},
 	} {
 		w := testWriter(t, c.config)
 		w.Messages = 2000
@@ -47,7 +47,7 @@ func TestPairsShareTheSpareDisk(t *testing.T) {
 	s := Stream{Bytes: 30}
 	s.Messages = 2000
 	spare := SpareDisk{Limit: 100, Needed: 50}
-	if got := fmt.Sprint(spare.TakePair(s, 1), spare.TakePair(s, 1), spare.TakePair(s, 3)); got != "true false true" {
+	if got := fmt.Sprint(spare.ReservePair(s, 1), spare.ReservePair(s, 1), spare.ReservePair(s, 3)); got != "true false true" {
 		t.Error(got)
 	}
 }

@@ -50,7 +50,7 @@ type Writer struct {
 	// HasEarlyReader must be set if another stream mirrors or sources this one before it is opened.
 	HasEarlyReader bool
 	// SingleReplicaReason, if not empty, prevents the faster upload to two replicas and says why.
-	WhyAlone string
+	SingleReplicaReason string
 	// Log is called immediately with the reason if an upload will be slow. It may be nil.
 	Log func(text string)
 	// Notes tell the user how the new stream differs from the original.

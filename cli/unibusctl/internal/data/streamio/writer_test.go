@@ -67,7 +67,7 @@ func TestDelayIsKeptOrNamed(t *testing.T) {
 	for wantTimestamp, exact := range map[int64]map[string]jsapi.ConsumerState{99: {"c": told}, 0: nil} {
 		w := testWriter(t, `,"retention":"workqueue"`, `{"deliver_policy":"all"}`)
 		w.Consumers[0].Reached, w.Consumers[0].Unacknowledged = pair(1, 1), 1
-		err := w.PlaceConsumers(exact, nil)
+		err := w.PlanConsumerStates(exact, nil)
 		isNamed := strings.Contains(fmt.Sprint(w.Notes), "delayed messages come at once")
 		if err != nil || w.plannedStates["c"].Pending[1].Timestamp != wantTimestamp || isNamed != (exact == nil) {
 			t.Errorf("%+v, %q, %v", w.plannedStates, w.Notes, err)

@@ -38,7 +38,7 @@ func WithAppReplicas(verdict term.CheckResult, streams int, apps []AppComparison
 
 	// Nothing is known to be wrong. Count only the streams that were fully compared.
 	unverifiedText := DescribeUnverified(apps)
-	streams += len(apps) - len(Unjudged(apps))
+	streams += len(apps) - len(Unverified(apps))
 	if unverifiedText == "" {
 		return term.CheckResult{Code: int(term.OK), Line: fmt.Sprintf(allSameLine, streams)}
 	}
@@ -50,7 +50,7 @@ func WithAppReplicas(verdict term.CheckResult, streams int, apps []AppComparison
 
 // Unverified returns the streams that weren't fully compared with a clear result, and so may contain undetected
 // corruption.
-func Unjudged(apps []AppComparison) []AppComparison {
+func Unverified(apps []AppComparison) []AppComparison {
 	return slices.DeleteFunc(append([]AppComparison{}, apps...), func(c AppComparison) bool { return c.Why == "" })
 }
 
@@ -58,7 +58,7 @@ func Unjudged(apps []AppComparison) []AppComparison {
 // checked, and names only the first few of each group. It returns "" if there are none.
 func DescribeUnverified(apps []AppComparison) string {
 	var unread, countsOnly, inconclusive, parts []string
-	for _, c := range Unjudged(apps) {
+	for _, c := range Unverified(apps) {
 		switch {
 		case c.IsUnread():
 			unread = append(unread, c.Stream)

@@ -145,7 +145,7 @@ func (r Report) Failed() (bad []string) {
 
 // Run checks every node and the cluster. Checks that are still pending when ctx is canceled are reported as unknown.
 func Run(ctx context.Context, o Options) Report {
-	c := &checker{Options: o, skipped: map[string]string{}, isOutOfTime: func() bool { return nodes.HasEnded(ctx) }}
+	c := &checker{Options: o, skipped: map[string]string{}, isOutOfTime: func() bool { return nodes.IsDoneOrExpired(ctx) }}
 	c.listNodes()
 	c.runChecks(ctx)
 

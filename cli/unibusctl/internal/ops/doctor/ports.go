@@ -25,7 +25,7 @@ func (c *checker) checkPorts(ctx context.Context) {
 	if err != nil {
 		c.addSkipped("some ports between the nodes: they need your ssh login to each node")
 	}
-	if nodes.HasEnded(ctx) { // an attempt that was cut short proves nothing
+	if nodes.IsDoneOrExpired(ctx) { // an attempt that was cut short proves nothing
 		return
 	}
 

@@ -121,7 +121,7 @@ func inspectNew(ctx context.Context, c *term.Console, access remote.Access, newN
 		}
 	}
 
-	hosts, err := remote.Hosts(&inventory.Inventory{Nodes: newNodes}, access.Typed())
+	hosts, err := remote.Hosts(&inventory.Inventory{Nodes: newNodes}, access.WithExplicitLogin())
 	if err != nil {
 		return nil, err
 	}

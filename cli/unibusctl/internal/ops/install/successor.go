@@ -61,7 +61,7 @@ func FindSuccessor(
 
 	// Check that the new host doesn't already have a node's data.
 	remote.UseLogin(ctx, successor, successor.SSH)
-	hosts, err := remote.Hosts(&inventory.Inventory{Nodes: []inventory.Node{successor}}, access.Typed())
+	hosts, err := remote.Hosts(&inventory.Inventory{Nodes: []inventory.Node{successor}}, access.WithExplicitLogin())
 	if err != nil {
 		return old, successor, err
 	}

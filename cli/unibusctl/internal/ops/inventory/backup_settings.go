@@ -34,7 +34,7 @@ type BackupSettings struct {
 	Keep       int
 	Nodes      []string // empty: all
 	IsSpread   bool
-	Place      offsite.Place
+	Place      offsite.Destination
 	Command    string
 	Secrets    []string
 

@@ -38,7 +38,7 @@ func (r Reach) TryClientPorts(ctx context.Context) (closed []ClosedPort) {
 		if err == nil {
 			continue
 		}
-		port := ClosedPort{Address: HostPort(r.NATS[i]), apiURL: r.APIBeside(i)}
+		port := ClosedPort{Address: HostPort(r.NATS[i]), apiURL: r.APIURLForServer(i)}
 		port.Error = strings.TrimPrefix(err.Error(), "tls://"+port.Address+": ")
 		closed = append(closed, port)
 	}
@@ -47,7 +47,7 @@ func (r Reach) TryClientPorts(ctx context.Context) (closed []ClosedPort) {
 
 // APIURLForServer returns the URL of the API on the same node as the server r.NATS[i], or "" if the two lists of URLs
 // don't correspond.
-func (r Reach) APIBeside(i int) string {
+func (r Reach) APIURLForServer(i int) string {
 	if len(r.API) != len(r.NATS) || hostOf(r.API[i]) != hostOf(r.NATS[i]) {
 		return ""
 	}

@@ -214,7 +214,7 @@ func fetchHealth(ctx context.Context, client *http.Client, url string) Health {
 
 // IdentifyUnreachable fills in the Node field of an unreachable node in health, which has only a URL. It finds the name
 // by elimination, so it does nothing unless exactly one of the known nodes didn't respond.
-func NameSilent(health []Health, known []bus.ClusterNode) {
+func IdentifyUnreachable(health []Health, known []bus.ClusterNode) {
 	var unnamed []*Health
 	responded := map[string]bool{}
 	for i := range health {

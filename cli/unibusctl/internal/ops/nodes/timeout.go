@@ -45,7 +45,7 @@ func IsTimeout(err error) bool {
 
 // IsDoneOrExpired reports whether ctx is done or past its deadline. Checking ctx.Err isn't enough, because a connection
 // with the same deadline can fail just before ctx is done.
-func HasEnded(ctx context.Context) bool {
+func IsDoneOrExpired(ctx context.Context) bool {
 	deadline, hasDeadline := ctx.Deadline()
 	return ctx.Err() != nil || (hasDeadline && time.Until(deadline) <= 0)
 }

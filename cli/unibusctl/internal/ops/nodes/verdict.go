@@ -234,7 +234,7 @@ func (v Verdict) worstState() ClusterState {
 	switch {
 	case !slices.ContainsFunc(v.Nodes, hasResponded):
 		return NoAnswer
-	case serving == 0 && v.TooFewRun():
+	case serving == 0 && v.LacksQuorum():
 		return NoQuorum
 	case serving == 0:
 		return NoneReady
@@ -269,7 +269,7 @@ func (v Verdict) running() int { return len(v.Nodes) - len(v.NodesIn(Down)) }
 
 // LacksQuorum reports whether at least one node is running, but fewer than a quorum. Such a node may still report that
 // it is ready, until its lease expires.
-func (v Verdict) TooFewRun() bool {
+func (v Verdict) LacksQuorum() bool {
 	return v.running() > 0 && v.running() < quorum && len(v.Nodes) >= stream.Replicas
 }
 

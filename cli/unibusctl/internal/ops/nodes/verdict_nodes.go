@@ -111,7 +111,7 @@ func listNodes(health []Health, overview healthz.Overview) (list []NodeVerdict) 
 	for _, n := range overview.Nodes {
 		known = append(known, bus.ClusterNode{Node: n.Node})
 	}
-	NameSilent(health, known)
+	IdentifyUnreachable(health, known)
 
 	// Several addresses may lead to the same node. List it once, unless its responses disagree about its readiness.
 	for _, h := range health {

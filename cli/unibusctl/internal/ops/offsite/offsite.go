@@ -19,7 +19,7 @@ import (
 
 // Destination is where backups are stored off-site: an rclone remote, such as offsite:bucket/unibus, or a directory
 // that each node has mounted.
-type Place string
+type Destination string
 
 // RcloneConfig is the name of the secret that defines rclone remotes.
 const RcloneConfig = "rclone.conf"
@@ -38,14 +38,14 @@ var (
 
 // Parse checks that text is an rclone remote or a permitted directory. Its errors quote nothing that could contain a
 // password.
-func Parse(text string) (Place, error) {
+func Parse(text string) (Destination, error) {
 	switch {
 	case strings.Contains(text, "://"):
 		return "", errors.New("the backup destination cannot be a URL: define a remote in rclone.conf, and specify it as REMOTE:BUCKET")
 	case remotePattern.MatchString(text):
-		return Place(text), nil
+		return Destination(text), nil
 	case directoryPattern.MatchString(path.Clean(text)):
-		return Place(path.Clean(text)), nil
+		return Destination(path.Clean(text)), nil
 	case path.IsAbs(text):
 		return "", fmt.Errorf("the nodes cannot write backups to %q: mount the share below /mnt, /media or /srv, "+
 			"at a path without special characters", text)
@@ -55,14 +55,14 @@ func Parse(text string) (Place, error) {
 }
 
 // IsDirectory reports whether the destination is a directory that is mounted on the nodes.
-func (d Place) IsDirectory() bool { return path.IsAbs(string(d)) }
+func (d Destination) IsDirectory() bool { return path.IsAbs(string(d)) }
 
 // IsRemote reports whether the destination is an rclone remote, which needs rclone and RcloneConfig.
-func (d Place) IsRemote() bool { return d != "" && !d.IsDirectory() }
+func (d Destination) IsRemote() bool { return d != "" && !d.IsDirectory() }
 
 // Command returns a shell command that runs the script for this destination with the given arguments. It must run in a
 // directory that has [Files].
-func (d Place) Command(args ...string) string {
+func (d Destination) Command(args ...string) string {
 	command := "bash " + scriptName
 	for _, arg := range append([]string{string(d)}, args...) {
 		command += bus.Command(" %s", arg)
@@ -71,7 +71,7 @@ func (d Place) Command(args ...string) string {
 }
 
 // BackupCommand returns the upload command for the nodes' scheduled backups.
-func (d Place) BackupCommand() string {
+func (d Destination) BackupCommand() string {
 	return d.Command("store") + ` "$UNIBUS_BACKUP_NAME" "$UNIBUS_BACKUP_BYTES"`
 }
 

@@ -20,7 +20,7 @@ case "$*" in
 esac
 `
 
-func store(t *testing.T, at Place, job, fault string) (said string, err error) {
+func store(t *testing.T, at Destination, job, fault string) (said string, err error) {
 	dir := filepath.Join(t.TempDir(), "unibus-backup-"+job)
 	for name, data := range Files(map[string][]byte{"rclone": []byte(faultyRclone)}) {
 		if err := errors.Join(os.MkdirAll(dir, 0o700), os.WriteFile(filepath.Join(dir, name), data, 0o700)); err != nil {
@@ -38,7 +38,7 @@ func store(t *testing.T, at Place, job, fault string) (said string, err error) {
 // A timer's copy must be there with its size, and that of backup now with its contents. test/fleet/place.sh has real places.
 func TestCopyCountsOnceItIsFound(t *testing.T) {
 	for _, c := range []struct {
-		at               Place
+		at               Destination
 		job, fault, want string
 	}{
 		{"site:my bucket", "full", "cat", ""},
@@ -47,7 +47,7 @@ func TestCopyCountsOnceItIsFound(t *testing.T) {
 		{"site:b", "full", "tr -d p", "has 5 of its 6 bytes"},
 		{"site:b", "full-now", "tr -d p", "has 5 of its 6 bytes"},
 		{"site:b", "full-now", "tr a b", "other contents"},
-		{Place(t.TempDir()), "full", "", "own disk"},
+		{Destination(t.TempDir()), "full", "", "own disk"},
 	} {
 		if said, err := store(t, c.at, c.job, c.fault); (err == nil) != (c.want == "") || !strings.Contains(said, c.want) {
 			t.Errorf("%s with %q: %v: %q, want %q", c.job, c.fault, err, said, c.want)

@@ -53,7 +53,7 @@ func (n NodeBackups) infix() string { return "-" + n.Host.Name + "." }
 
 // Site gives access to the off-site backup destination through some hosts, which don't have to be nodes yet.
 type Site struct {
-	Place   offsite.Place
+	Place   offsite.Destination
 	Secrets map[string][]byte
 	Hosts   []*Host
 

@@ -27,7 +27,7 @@ type Access struct {
 
 // WithExplicitLogin returns a copy of a for hosts whose ssh logins were given on the command line. The operator's saved
 // logins don't override those.
-func (a Access) Typed() Access {
+func (a Access) WithExplicitLogin() Access {
 	a.hasExplicitLogin = true
 	return a
 }
@@ -79,7 +79,7 @@ func HostAt(address string, access Access) (*Host, error) {
 	if !inventory.IsLogin(address) {
 		return nil, term.Usagef("the ssh login %s is not in the form [USER@]HOST", term.Quote(address))
 	}
-	return &Host{Node: inventory.Node{Name: address, SSH: address}, EtcDir: EtcDir, State: State, transport: access.Typed()}, nil
+	return &Host{Node: inventory.Node{Name: address, SSH: address}, EtcDir: EtcDir, State: State, transport: access.WithExplicitLogin()}, nil
 }
 
 // IsLocal reports whether the node is a local directory rather than a remote host. Such a node has no systemd units.

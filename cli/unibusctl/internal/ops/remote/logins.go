@@ -278,6 +278,6 @@ var unreachableHostPattern = regexp.MustCompile(`ssh: (connect to host|Could not
 func (h *Host) At(login string) *Host {
 	clone := *h
 	clone.SSH = login
-	clone.transport = h.transport.Typed()
+	clone.transport = h.transport.WithExplicitLogin()
 	return &clone
 }

@@ -32,7 +32,7 @@ type ApplyOptions struct {
 
 // ApplyRun is one run of `cluster apply`. It stores no progress: after an interruption, a new run plans whatever is
 // left.
-type Application struct {
+type ApplyRun struct {
 	*healthGate
 	Plan    Plan
 	Refusal error // why the plan must not be carried out, or nil
@@ -46,7 +46,7 @@ type Application struct {
 
 // PlanApply compares the cluster with the operator's files, and plans what `cluster apply` has to do. It changes no
 // node. If the plan isn't allowed, the result's Refusal says why. Call Close afterwards.
-func PlanApply(ctx context.Context, c *term.Console, o ApplyOptions) (*Application, error) {
+func PlanApply(ctx context.Context, c *term.Console, o ApplyOptions) (*ApplyRun, error) {
 	staging, err := deploy.Prepare(ctx, c, o.Files, o.Sources)
 	if err != nil {
 		return nil, err
@@ -54,7 +54,7 @@ func PlanApply(ctx context.Context, c *term.Console, o ApplyOptions) (*Applicati
 
 	inv := staging.Inventory()
 	gate := &healthGate{Console: c, Options: o.Options, inventory: inv, endpoints: o.Endpoints.ForInventory(inv)}
-	a := &Application{healthGate: gate, options: o, staging: staging, Refusal: staging.Check(ctx)}
+	a := &ApplyRun{healthGate: gate, options: o, staging: staging, Refusal: staging.Check(ctx)}
 	if a.facts, err = a.gatherFacts(ctx); err != nil {
 		a.Close()
 		return nil, cmp.Or(a.Refusal, err) // prefer the refusal: outdated keys would explain a failed login
@@ -73,23 +73,23 @@ func PlanApply(ctx context.Context, c *term.Console, o ApplyOptions) (*Applicati
 }
 
 // Close removes the temporary files.
-func (a *Application) Close() { a.staging.Close() }
+func (a *ApplyRun) Close() { a.staging.Close() }
 
 // Record returns the newest record of the configuration that was applied to the nodes, or nil.
-func (a *Application) Record() *applied.Record { return a.staging.Record() }
+func (a *ApplyRun) Record() *applied.Record { return a.staging.Record() }
 
 // IsOnlyEdit reports whether the plan contains nothing but the given edit, or what is left of it after an interrupted
 // run.
-func (a *Application) IsOnlyEdit(edit applied.Edit) bool {
+func (a *ApplyRun) IsOnlyEdit(edit applied.Edit) bool {
 	return len(a.Plan.Drift) == 0 && len(edit.Others(a.Plan.Changes)) == 0
 }
 
 // Terms returns the facts that the operator agrees to besides the plan's list of changes, whose texts omit secrets and
 // commands.
-func (a *Application) Terms() []string { return append(a.Plan.Terms(), a.staging.Digest()) }
+func (a *ApplyRun) Terms() []string { return append(a.Plan.Terms(), a.staging.Digest()) }
 
 // Versions returns the releases that the nodes have on their disks.
-func (a *Application) Versions() (versions []string) {
+func (a *ApplyRun) Versions() (versions []string) {
 	for _, n := range a.facts.nodes {
 		if n.Version != "" && !slices.Contains(versions, n.Version) {
 			versions = append(versions, n.Version)
@@ -100,14 +100,14 @@ func (a *Application) Versions() (versions []string) {
 
 // IsClusterStopped reports whether the plan repairs a cluster that has no quorum, so that the audit log can't be
 // written beforehand.
-func (a *Application) IsClusterStopped() bool { return a.facts.isClusterDown }
+func (a *ApplyRun) IsClusterStopped() bool { return a.facts.isClusterDown }
 
 // AwaitsFinish reports whether the cluster still writes the format of an earlier release.
-func (a *Application) AwaitsFinish() bool { return a.facts.level < stream.NewestLevel }
+func (a *ApplyRun) AwaitsFinish() bool { return a.facts.level < stream.NewestLevel }
 
 // WarnOfAccess prints warnings about access that the operator may not expect: what added accounts inherit, what removed
 // accounts leave behind, and what new shares (exports between accounts) allow indirectly.
-func (a *Application) WarnOfAccess(ctx context.Context) {
+func (a *ApplyRun) WarnOfAccess(ctx context.Context) {
 	if a.facts.isClusterDown {
 		return // the running accounts are unknown
 	}
@@ -126,7 +126,7 @@ func (a *Application) WarnOfAccess(ctx context.Context) {
 
 // WaitForGate waits until the cluster can spare the first node that the plan restarts. It doesn't wait if nothing
 // restarts, or if a node joins or a failed server is revived, because those steps come before the restarts.
-func (a *Application) WaitForGate(ctx context.Context) error {
+func (a *ApplyRun) WaitForGate(ctx context.Context) error {
 	if i := slices.IndexFunc(a.Plan.Steps, Step.restarts); i >= 0 && a.facts.join == nil && !a.facts.hasBrokenServer() {
 		return a.waitUntilHealthy(ctx, a.Plan.Steps[i].Node)
 	}
@@ -135,7 +135,7 @@ func (a *Application) WaitForGate(ctx context.Context) error {
 
 // Run carries out the plan, and stops at the first node that fails. An edit of nats.conf is applied last, after all
 // other changes.
-func (a *Application) Run(ctx context.Context, lock remote.Lock) error {
+func (a *ApplyRun) Run(ctx context.Context, lock remote.Lock) error {
 	if err := a.prepareJoin(ctx, lock); err != nil {
 		return err
 	}
@@ -180,7 +180,7 @@ func (a *Application) Run(ctx context.Context, lock remote.Lock) error {
 
 // loadDeferredShares runs the second round of a change: it installs the configuration with the shares that were
 // withheld, and reloads every server.
-func (a *Application) loadDeferredShares(ctx context.Context, lock remote.Lock) error {
+func (a *ApplyRun) loadDeferredShares(ctx context.Context, lock remote.Lock) error {
 	if err := a.staging.Withhold(ctx, nil); err != nil { // withhold nothing
 		return err
 	}
@@ -194,7 +194,7 @@ func (a *Application) loadDeferredShares(ctx context.Context, lock remote.Lock) 
 
 // runRound installs the staged files on all nodes, and then activates them. It reloads servers, revives failed ones,
 // starts a joining node, restarts the other nodes one at a time, and waits for new certificates to be served.
-func (a *Application) runRound(ctx context.Context, lock remote.Lock, steps []Step) error {
+func (a *ApplyRun) runRound(ctx context.Context, lock remote.Lock, steps []Step) error {
 	if err := a.staging.Install(ctx, lock, a.Plan.Changes); err != nil {
 		return err
 	}
@@ -241,7 +241,7 @@ func (a *Application) runRound(ctx context.Context, lock remote.Lock, steps []St
 
 // waitForCertificates waits until the node serves the certificates on its disk. The membership service can't be told to
 // reload: it polls its certificate file.
-func (a *Application) waitForCertificates(ctx context.Context, h *remote.Host) error {
+func (a *ApplyRun) waitForCertificates(ctx context.Context, h *remote.Host) error {
 	onDisk, err := readDiskCerts(ctx, h)
 	if err != nil {
 		return err
@@ -249,7 +249,7 @@ func (a *Application) waitForCertificates(ctx context.Context, h *remote.Host) e
 	return waitForCertLoad(ctx, func(ctx context.Context) error { return checkServedCerts(ctx, a.inventory, h, onDisk) })
 }
 
-func (a *Application) factsOf(s Step) nodeFacts {
+func (a *ApplyRun) factsOf(s Step) nodeFacts {
 	return a.facts.nodes[slices.IndexFunc(a.facts.nodes, func(n nodeFacts) bool { return n.Host.Name == s.Node })]
 }
 
@@ -267,7 +267,7 @@ func stoppedAt(node string, err error) error {
 
 // reload makes a node's server load its new files, and waits until the node is ready again. A reload doesn't take the
 // node out of service, so it needs no readiness check beforehand.
-func (a *Application) reload(ctx context.Context, lock remote.Lock, s Step) error {
+func (a *ApplyRun) reload(ctx context.Context, lock remote.Lock, s Step) error {
 	h := a.factsOf(s).Host
 	if a.hasChange(applied.Account, applied.Ends) { // an account is removed, and may have gained streams since planning
 		if _, err := a.checkConfigOf(ctx, h, "reload"); err != nil {
@@ -306,13 +306,13 @@ func (g *healthGate) waitUntilReady(ctx context.Context, h *remote.Host) string 
 }
 
 // hasChange reports whether the plan has a change with the given effect on an item of the given kind.
-func (a *Application) hasChange(kind applied.Kind, effect applied.Effect) bool {
+func (a *ApplyRun) hasChange(kind applied.Kind, effect applied.Effect) bool {
 	return slices.ContainsFunc(a.Plan.Changes, func(c applied.Change) bool { return c.Item.Kind() == kind && c.Effect == effect })
 }
 
 // loadFiles reloads a node's server, and waits until the server reports the digest of the configuration on its disk. If
 // the server keeps reporting another digest, the node is marked for a restart and an error is returned.
-func (a *Application) loadFiles(ctx context.Context, lock remote.Lock, h *remote.Host) error {
+func (a *ApplyRun) loadFiles(ctx context.Context, lock remote.Lock, h *remote.Host) error {
 	// Connect to this server beforehand, because a reload rejects the logins that it interrupts.
 	reach := a.endpoints
 	reach.NATS = []string{h.NATSURL()}
@@ -369,7 +369,7 @@ func handleRejectedReload(ctx context.Context, lock remote.Lock, h *remote.Host)
 
 // reportAccounts tells the operator, after a change to shares or a new account, on which nodes the shares are in
 // effect. It also warns if a new account was used before every node had loaded it.
-func (a *Application) reportAccounts(ctx context.Context) {
+func (a *ApplyRun) reportAccounts(ctx context.Context) {
 	needsReport := func(c applied.Change) bool {
 		return c.Item.Kind() == applied.Share || (c.Item.Kind() == applied.Account && c.Effect == applied.Adds)
 	}

@@ -16,7 +16,7 @@ import (
 )
 
 // gatherFacts collects everything that a plan needs to know from the nodes and their servers. It changes nothing.
-func (a *Application) gatherFacts(ctx context.Context) (facts clusterFacts, err error) {
+func (a *ApplyRun) gatherFacts(ctx context.Context) (facts clusterFacts, err error) {
 	facts = clusterFacts{inventory: a.inventory, installsPrograms: !a.options.Sources.KeepsPrograms, restartsForSettings: a.options.RestartsForSettings}
 
 	states := a.staging.Nodes()
@@ -88,7 +88,7 @@ func withInterrupted(changes []applied.Change, last applied.Revision, states []d
 
 // examineNode adds to a node's on-disk state what the node is actually running: its systemd units, and its server's
 // configuration and certificates. A node that is down isn't an error, and gets a downReason instead.
-func (a *Application) examineNode(ctx context.Context, state deploy.NodeState) (nodeFacts, error) {
+func (a *ApplyRun) examineNode(ctx context.Context, state deploy.NodeState) (nodeFacts, error) {
 	n := nodeFacts{NodeState: state}
 	h := state.Host
 
@@ -143,7 +143,7 @@ func (a *Application) examineNode(ctx context.Context, state deploy.NodeState) (
 // isBrokenByFile reports whether an unresponsive server may have failed because of a configuration file that this run
 // replaces. The node itself must confirm the failure, because the server may just be unreachable from here, or stopped
 // on purpose.
-func (a *Application) isBrokenByFile(ctx context.Context, n nodeFacts) bool {
+func (a *ApplyRun) isBrokenByFile(ctx context.Context, n nodeFacts) bool {
 	wasEdited := func(name string) bool {
 		return strings.HasPrefix(name, "nats/") && slices.Contains(n.Drifted, remote.EtcDir+"/"+name)
 	}
@@ -199,7 +199,7 @@ func (g *healthGate) whyNotReady(ctx context.Context, h *remote.Host) string {
 
 // inspectHosts checks the accounts' limits against each host's disk and memory. It updates the elements of all with the
 // resulting warnings and with the ports that are in use. A host that can't be inspected doesn't fail the plan.
-func (a *Application) inspectHosts(ctx context.Context, all []nodeFacts) {
+func (a *ApplyRun) inspectHosts(ctx context.Context, all []nodeFacts) {
 	updated, _ := nodes.MapConcurrently(all, func(n nodeFacts) (nodeFacts, error) {
 		if n.Err != nil {
 			return n, n.Err
@@ -219,7 +219,7 @@ func (a *Application) inspectHosts(ctx context.Context, all []nodeFacts) {
 
 // askServers fills in the facts that come from the running cluster: its storage format level, members, application
 // accounts, and each server's number of clients.
-func (a *Application) askServers(ctx context.Context, f *clusterFacts) error {
+func (a *ApplyRun) askServers(ctx context.Context, f *clusterFacts) error {
 	live, err := a.Live(ctx, a.endpoints)
 	if err != nil {
 		return err

@@ -13,7 +13,7 @@ import (
 // TryBackupDestination tests the off-site backup destination from each node, if the plan changes the destination or its
 // secrets, or adds a node. The destination may be down, and that must not hold up a new node or a new key, so for those
 // plans a failure is only a warning.
-func (a *Application) TryPlace(ctx context.Context) error {
+func (a *ApplyRun) TryBackupDestination(ctx context.Context) error {
 	backup := a.inventory.Backup
 	if backup.Place == "" {
 		return nil

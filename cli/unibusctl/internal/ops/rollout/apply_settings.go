@@ -22,7 +22,7 @@ import (
 
 // holdSettings keeps the edited nats.conf out of the files that are installed first, so that it can be tried separately
 // afterwards. It returns the steps for all other changes.
-func (a *Application) holdSettings(ctx context.Context) ([]Step, error) {
+func (a *ApplyRun) holdSettings(ctx context.Context) ([]Step, error) {
 	oldSettingsByNode := map[string]*string{}
 	for _, s := range a.Plan.Steps {
 		if s.TriesSettings {
@@ -52,7 +52,7 @@ func (a *Application) holdSettings(ctx context.Context) ([]Step, error) {
 
 // rollOutSettings gives the edited nats.conf to the nodes that need it, one at a time. firstPass holds the steps that
 // have already been carried out, as returned by holdSettings.
-func (a *Application) rollOutSettings(ctx context.Context, lock remote.Lock, firstPass []Step) error {
+func (a *ApplyRun) rollOutSettings(ctx context.Context, lock remote.Lock, firstPass []Step) error {
 	for i, s := range a.Plan.Steps {
 		if !s.TriesSettings {
 			continue
@@ -79,7 +79,7 @@ func (a *Application) rollOutSettings(ctx context.Context, lock remote.Lock, fir
 
 // trySettings installs the edited nats.conf on one node, loads it, and checks that the node keeps working. If it
 // doesn't, trySettings restores the previous file and returns an error.
-func (a *Application) trySettings(ctx context.Context, load *serverLoad) error {
+func (a *ApplyRun) trySettings(ctx context.Context, load *serverLoad) error {
 	node := load.host.Name
 	if err := a.waitUntilSpareable(ctx, load); err != nil {
 		return stoppedAt(node, err)
@@ -113,7 +113,7 @@ func (a *Application) trySettings(ctx context.Context, load *serverLoad) error {
 // doctorTimeout is how long the checks of `unibusctl doctor` may take to pass, before or after a reload.
 const doctorTimeout = time.Minute
 
-func (a *Application) passesDoctor(ctx context.Context) bool {
+func (a *ApplyRun) passesDoctor(ctx context.Context) bool {
 	ctx, cancel := context.WithTimeout(ctx, doctorTimeout)
 	defer cancel()
 	return a.runDoctor(ctx, "") == nil
@@ -121,7 +121,7 @@ func (a *Application) passesDoctor(ctx context.Context) bool {
 
 // waitForDoctor waits until the checks of `unibusctl doctor` pass. Unlike /healthz, they test whether users can log in.
 // On timeout it returns the first error, because the last may only say that time ran out.
-func (a *Application) waitForDoctor(ctx context.Context) error {
+func (a *ApplyRun) waitForDoctor(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, doctorTimeout)
 	defer cancel()
 	firstErr := a.runDoctor(ctx, "")
@@ -135,7 +135,7 @@ func (a *Application) waitForDoctor(ctx context.Context) error {
 
 // waitUntilSpareable waits until the cluster would survive the loss of the node that is about to load the edited
 // nats.conf. Even a reload can stop the server, so the node must not have the only complete copy of a stream.
-func (a *Application) waitUntilSpareable(ctx context.Context, load *serverLoad) error {
+func (a *ApplyRun) waitUntilSpareable(ctx context.Context, load *serverLoad) error {
 	if !load.isReload() {
 		if err := a.waitUntilHealthy(ctx, load.host.Name); err != nil {
 			return err
@@ -171,7 +171,7 @@ func (p Plan) nodesWithEdit(failed string) (names []string) {
 
 // cancelRestarts removes the restart marks that a failed edit of nats.conf has left on the nodes, which would turn the
 // next reload into a restart. If the edit was staged, the nodes that never tried it are marked too.
-func (a *Application) cancelRestarts(ctx context.Context, lock remote.Lock) error {
+func (a *ApplyRun) cancelRestarts(ctx context.Context, lock remote.Lock) error {
 	var errs []error
 	for _, s := range a.Plan.Steps {
 		if s.TriesSettings {
@@ -184,7 +184,7 @@ func (a *Application) cancelRestarts(ctx context.Context, lock remote.Lock) erro
 
 // restoreSettings rolls a node back to its previous nats.conf after the edited file failed with cause. It always
 // returns an error, which tells the operator what failed and what is still in effect.
-func (a *Application) restoreSettings(ctx context.Context, load *serverLoad, cause error) error {
+func (a *ApplyRun) restoreSettings(ctx context.Context, load *serverLoad, cause error) error {
 	node := load.host.Name
 	wasRejected := load.isReload() && errors.Is(cause, errNotLoaded)
 	cause = load.explain(ctx, cause)
@@ -221,7 +221,7 @@ func (a *Application) restoreSettings(ctx context.Context, load *serverLoad, cau
 }
 
 // reviveServers restarts the servers that a bad configuration file has stopped.
-func (a *Application) reviveServers(ctx context.Context, lock remote.Lock, steps []Step) error {
+func (a *ApplyRun) reviveServers(ctx context.Context, lock remote.Lock, steps []Step) error {
 	var loads []*serverLoad
 	for _, s := range steps {
 		if s.revivesServer {

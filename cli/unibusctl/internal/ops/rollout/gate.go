@@ -206,7 +206,7 @@ func (g *healthGate) waitForGate(ctx context.Context, exceptNode string) (warnin
 		if err != nil {
 			return nil, err
 		}
-		if lastStatus.waitReason == "" && !nodes.HasEnded(ctx) {
+		if lastStatus.waitReason == "" && !nodes.IsDoneOrExpired(ctx) {
 			lastStatus = status
 		}
 
@@ -227,7 +227,7 @@ func (g *healthGate) waitForGate(ctx context.Context, exceptNode string) (warnin
 			status.waitReason = err.Error()
 		}
 
-		if !nodes.HasEnded(ctx) {
+		if !nodes.IsDoneOrExpired(ctx) {
 			lastStatus = status
 			if log.IsDue(status.waitReason, g.Now()) {
 				g.Infof("waiting until the cluster is healthy: %s", status.waitReason)

@@ -24,7 +24,7 @@ const deadNodeTimeout = 5 * time.Second
 // gatherJoinFacts examines the host n that joins the cluster, and the node that it replaces, if any. It stops early if
 // the join is going to be rejected or has already begun. It returns an error if the other nodes are incomplete or the
 // host is unsuitable.
-func (a *Application) gatherJoinFacts(ctx context.Context, n *nodeFacts) (*joinFacts, error) {
+func (a *ApplyRun) gatherJoinFacts(ctx context.Context, n *nodeFacts) (*joinFacts, error) {
 	j := &joinFacts{JoinState: n.Join, host: n.Host, lostNode: a.options.Lost.Name, mayLoseData: a.DiscardsLastCopies}
 	var err error
 	if j.signOfLife, err = a.findSignOfLife(ctx, j); err != nil {
@@ -73,7 +73,7 @@ func (g *healthGate) without(node string) *healthGate {
 
 // findSignOfLife checks whether the node that the joining host replaces is really dead. It returns the evidence that it
 // isn't, or "" if there is none. Silence proves nothing, so the operator must also confirm the replacement.
-func (a *Application) findSignOfLife(ctx context.Context, j *joinFacts) (string, error) {
+func (a *ApplyRun) findSignOfLife(ctx context.Context, j *joinFacts) (string, error) {
 	if j.hasStarted() && !j.renames() { // the new node is already running under that name
 		return "", nil
 	}
@@ -146,7 +146,7 @@ func (g *healthGate) checkPeersComplete(ctx context.Context, j *joinFacts) error
 
 // checkMachine checks a joining node's host and its network connections. It prints warnings, and returns an error if a
 // node wouldn't work there.
-func (a *Application) checkMachine(ctx context.Context, m *remote.Machine) error {
+func (a *ApplyRun) checkMachine(ctx context.Context, m *remote.Machine) error {
 	if a.options.SkipsChecks {
 		return nil
 	}
@@ -199,7 +199,7 @@ func (g *healthGate) findLostCopies(ctx context.Context, exceptNode string) (los
 // prepareJoin does the work that must precede installing the nodes' new files. If the set of nodes or their addresses
 // change, it saves the inventory and certificates in the operator's directory. If a host joins, it also copies the
 // binaries to that host, and stops or removes the node that is being replaced, where necessary.
-func (a *Application) prepareJoin(ctx context.Context, lock remote.Lock) error {
+func (a *ApplyRun) prepareJoin(ctx context.Context, lock remote.Lock) error {
 	j := a.facts.join
 	if j == nil {
 		return a.staging.SaveFiles() // the row of a removed node may have been dropped from the inventory
@@ -237,7 +237,7 @@ func (a *Application) prepareJoin(ctx context.Context, lock remote.Lock) error {
 }
 
 // join starts the new node, and waits until it has copied the other nodes' data and the cluster is healthy.
-func (a *Application) join(ctx context.Context, lock remote.Lock, h *remote.Host) error {
+func (a *ApplyRun) join(ctx context.Context, lock remote.Lock, h *remote.Host) error {
 	a.Infof("%s: starting and copying data from the other nodes. Don't restart any other node until this finishes", h.Name)
 	if _, err := lock.On(h).Change(ctx, "start"); err != nil {
 		return err
@@ -249,7 +249,7 @@ func (a *Application) join(ctx context.Context, lock remote.Lock, h *remote.Host
 
 // finishJoin removes the new host's record of being in the middle of a join, and reminds the operator to update their
 // monitoring. It does nothing if no node joined.
-func (a *Application) finishJoin(ctx context.Context, lock remote.Lock) error {
+func (a *ApplyRun) finishJoin(ctx context.Context, lock remote.Lock) error {
 	j := a.facts.join
 	if j == nil {
 		return nil

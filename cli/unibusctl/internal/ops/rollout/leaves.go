@@ -154,7 +154,7 @@ func closeLinksSince(ctx context.Context, c *term.Console, reach nodes.Reach, be
 
 // closeOutdatedLinks closes the leaf node connections whose access the plan changes. It also covers nodes whose step
 // has no work, because an interrupted run may have reloaded them.
-func (a *Application) closeOutdatedLinks(ctx context.Context, steps []Step) error {
+func (a *ApplyRun) closeOutdatedLinks(ctx context.Context, steps []Step) error {
 	links := leaflink.Selection{Accounts: OutdatedLinks(a.inventory, a.Plan.Changes), Allowed: a.inventory.LeafAccounts()}
 	for _, s := range steps {
 		if s.Behind || s.Joins || slices.Contains(s.Restart, natsUnit) {
@@ -170,7 +170,7 @@ func (a *Application) closeOutdatedLinks(ctx context.Context, steps []Step) erro
 
 // warnOfClosedLeafPorts tests the leaf node ports that this run has opened, and warns about those that can't be
 // reached.
-func (a *Application) warnOfClosedLeafPorts(ctx context.Context) {
+func (a *ApplyRun) warnOfClosedLeafPorts(ctx context.Context) {
 	check := remote.PortCheck{Ports: []remote.NeededPort{remote.LeafPort()}}
 	for _, n := range a.facts.nodes {
 		if a.facts.opensLeafPort(n) {

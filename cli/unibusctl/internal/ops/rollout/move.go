@@ -11,7 +11,7 @@ import (
 // This file stops a node that is moving to another host. From then on, it is replaced like a lost node.
 
 // formerCluster returns a healthGate for the nodes as they were before the replacement, with the replaced node last.
-func (a *Application) formerCluster() *healthGate {
+func (a *ApplyRun) formerCluster() *healthGate {
 	former := a.without(a.options.Files.Successor)
 	former.inventory.Nodes = append(former.inventory.Nodes, a.options.Lost)
 	former.endpoints = a.endpoints.ForInventory(former.inventory)
@@ -20,7 +20,7 @@ func (a *Application) formerCluster() *healthGate {
 
 // formerHost returns the replaced node's host. It returns nil if that is unknown, or has the same address as the new
 // host.
-func (a *Application) formerHost() *remote.Host {
+func (a *ApplyRun) formerHost() *remote.Host {
 	oldNode := a.options.Lost
 	newNode, _ := a.inventory.Node(a.options.Files.Successor)
 	hosts, err := remote.Hosts(a.formerCluster().inventory, a.Access)
@@ -33,7 +33,7 @@ func (a *Application) formerHost() *remote.Host {
 // gatherMoveFacts examines a node that is being replaced but is still alive, and records in j the streams that only
 // that node has. If the operator passed --move and its host is known, it sets j.oldHost so that this run stops the
 // node.
-func (a *Application) gatherMoveFacts(ctx context.Context, j *joinFacts) (err error) {
+func (a *ApplyRun) gatherMoveFacts(ctx context.Context, j *joinFacts) (err error) {
 	h := a.formerHost()
 	if h == nil || !a.options.Moves {
 		list, _ := a.formerCluster().surveyAccounts(ctx) // the join will be rejected; this only adds detail
@@ -89,7 +89,7 @@ func fullNames(streams []bus.AppStream) (names []string) {
 
 // stopOldNode stops and disables the replaced node on its old host. It first makes sure that the other nodes have all
 // data, except for the streams whose loss the operator has accepted.
-func (a *Application) stopOldNode(ctx context.Context, lock remote.Lock, j *joinFacts) error {
+func (a *ApplyRun) stopOldNode(ctx context.Context, lock remote.Lock, j *joinFacts) error {
 	former := a.formerCluster()
 	former.WaitsForAccounts = true // a stream may only just have been given more replicas
 	if err := former.waitUntilHealthy(ctx, j.lostNode); err != nil {

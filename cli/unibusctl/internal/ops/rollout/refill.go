@@ -243,7 +243,7 @@ func (g *healthGate) findDamage(ctx context.Context, node, busSeed string) (refi
 
 	// Leave out single-replica streams. Such a stream is either on another node, or is a last copy, which is reported
 	// separately.
-	result.Unverified = slices.DeleteFunc(compare.Unjudged(appComparisons), func(c compare.AppComparison) bool { return c.Replicas == 1 })
+	result.Unverified = slices.DeleteFunc(compare.Unverified(appComparisons), func(c compare.AppComparison) bool { return c.Replicas == 1 })
 	if err != nil || len(result.Missing) == 0 {
 		return result, err
 	}

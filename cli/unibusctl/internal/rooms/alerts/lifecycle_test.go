@@ -181,7 +181,7 @@ func TestTopicsBelowAlert(t *testing.T) {
 				send = r.say
 			}
 			r.want(send(who, topic, "disk full"), "disk full fired", "disk full firing")
-			if all := r.Open(); len(all) != 1 || all[0].Where() != "topic="+topic || !all[0].Rings(DefaultThreshold) {
+			if all := r.Open(); len(all) != 1 || all[0].Where() != "topic="+topic || !all[0].ShouldPage(DefaultThreshold) {
 				t.Errorf("%s: %+v", topic, all)
 			}
 			r.want(send(who, "alerts.db1", "no alert"), "", "disk full firing")
@@ -331,7 +331,7 @@ func TestOmittedAlertsPage(t *testing.T) {
 	// The status and the common labels are those of the listed alerts only.
 	r.want(post(`"status":"resolved","commonLabels":{"severity":"info"},"truncatedAlerts":1,`, "A!"),
 		"A resolved, AlertsOmitted fired", "B firing, AlertsOmitted firing")
-	if omitted := r.Open()[1]; !omitted.Rings(SeverityCritical) {
+	if omitted := r.Open()[1]; !omitted.ShouldPage(SeverityCritical) {
 		t.Errorf("the omitted alerts have the severity of the others: %+v", omitted)
 	}
 }
@@ -410,7 +410,7 @@ func TestSeverityThreshold(t *testing.T) {
 		"critical": {true, true, true}, "error": {true, true, true}, "": {true, true, true}, "dringend": {true, true, true},
 	} {
 		a := Alert{About: hook.About{Severity: label}}
-		if got := [3]bool{a.Rings(SeverityInfo), a.Rings(DefaultThreshold), a.Rings(SeverityCritical)}; got != want {
+		if got := [3]bool{a.ShouldPage(SeverityInfo), a.ShouldPage(DefaultThreshold), a.ShouldPage(SeverityCritical)}; got != want {
 			t.Errorf("%q rings %v, want %v", label, got, want)
 		}
 	}

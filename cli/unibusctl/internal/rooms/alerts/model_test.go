@@ -153,7 +153,7 @@ func (r *modelRun) check(withReplay bool) error {
 		got, unacked := map[string]Status{}, s.Unacked()
 		for _, a := range s.Open() {
 			got[a.Name] = a.Status(r.clock)
-			isDue := !a.DueAt().IsZero() && !a.DueAt().After(r.clock) && a.Rings(DefaultThreshold)
+			isDue := !a.DueAt().IsZero() && !a.DueAt().After(r.clock) && a.ShouldPage(DefaultThreshold)
 			isListed := slices.ContainsFunc(unacked, func(b Alert) bool { return b.ID() == a.ID() })
 			if isFiring := want[a.Name] == Firing; isDue != isFiring || isListed != isFiring {
 				return fmt.Errorf("%s: %s should be %q, and is due: %t, unacknowledged: %t", what, a.Name, want[a.Name], isDue, isListed)

@@ -57,5 +57,5 @@ func (s Severity) String() string {
 // Level returns the alert's severity.
 func (a Alert) Level() Severity { return SeverityOf(a.Severity) }
 
-// Rings reports whether the alert is urgent enough to page somebody.
-func (a Alert) Rings(threshold Severity) bool { return !a.AutoGranted && a.Level() >= threshold }
+// ShouldPage reports whether the alert is urgent enough to page somebody.
+func (a Alert) ShouldPage(threshold Severity) bool { return !a.AutoGranted && a.Level() >= threshold }

@@ -165,7 +165,7 @@ func (c *checker) run(ctx context.Context) (report checkReport, err error) {
 	}
 
 	for i, natsURL := range c.Reach.NATS {
-		c.subscribers = append(c.subscribers, c.subscribeOnNode(ctx, natsURL, c.Reach.APIBeside(i)))
+		c.subscribers = append(c.subscribers, c.subscribeOnNode(ctx, natsURL, c.Reach.APIURLForServer(i)))
 	}
 
 	start := c.Now()

@@ -156,7 +156,7 @@ func (s *scheduler) syncOpenAlerts() {
 // kindOf returns the kind of notification that reports t. Only access requests have a Room.
 func (s *scheduler) kindOf(t *trackedAlert) string {
 	switch {
-	case !t.Rings(s.opts.MinSeverity):
+	case !t.ShouldPage(s.opts.MinSeverity):
 		return kindInfo
 	case t.Room != "":
 		return kindRequest

@@ -29,7 +29,7 @@ func (j *job) planConsumerPositions(ctx context.Context, r *reader) error {
 		// can't be reused by the final run.
 		j.isReusableByFinalRun = j.isReusableByFinalRun && j.run.Final
 	}
-	return j.writer.PlaceConsumers(exactStates, r.readFunc(ctx))
+	return j.writer.PlanConsumerStates(exactStates, r.readFunc(ctx))
 }
 
 // readExactStates returns the full state of the old stream's consumers, by name, from a snapshot. The result is

@@ -188,7 +188,7 @@ func (j *job) execute(ctx context.Context) error {
 			return &permanentError{Refused, tooLarge.Error()}
 		case errors.As(err, new(*permanentError)), ctx.Err() != nil:
 			return err
-		case attempt == maxAttempts && streamio.IsRefusal(err):
+		case attempt == maxAttempts && streamio.IsRejection(err):
 			return &permanentError{Refused, err.Error()}
 		case attempt == maxAttempts:
 			return err
@@ -555,7 +555,7 @@ func (j *job) finish(ctx context.Context, action Action) error {
 		return err
 	}
 
-	if err := j.writer.Open(ctx); streamio.IsRefusal(err) {
+	if err := j.writer.Open(ctx); streamio.IsRejection(err) {
 		return &permanentError{Refused, "it has its messages, but unibus refuses its settings: " + err.Error()}
 	} else if err != nil {
 		return fmt.Errorf("it has its messages, but not yet its settings: %w", err)

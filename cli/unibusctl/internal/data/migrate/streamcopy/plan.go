@@ -305,8 +305,8 @@ func (r *run) checkLimits(ctx context.Context) error {
 		switch {
 		case j.mayHaveImporter():
 			j.singleReplicaReason = "another account may already read its shared consumer"
-		case !spare.TakePair(j.streamToWrite(), j.targetReplicas()):
-			j.singleReplicaReason = streamio.AloneForRoom
+		case !spare.ReservePair(j.streamToWrite(), j.targetReplicas()):
+			j.singleReplicaReason = streamio.NoSpaceForPair
 		}
 	}
 

@@ -413,7 +413,7 @@ func (s Sides) wrapUnibusError(err error) error {
 		return err
 	}
 	code := bus.Unavailable
-	if streamio.IsRefusal(err) {
+	if streamio.IsRejection(err) {
 		code = bus.Conflict
 	}
 	return bus.E(code, "cannot use unibus account %s: %w", s.Account, err).WithHint("unibusctl status")

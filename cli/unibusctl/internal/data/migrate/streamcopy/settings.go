@@ -61,7 +61,7 @@ func (j *job) streamToWrite() streamio.Stream {
 func (j *job) newWriter(changes jsapi.Fields) *streamio.Writer {
 	return &streamio.Writer{
 		Client: j.run.New, Stream: j.streamToWrite(), Mark: inactiveCopyMark(j.old.State.LastSeq),
-		Changes: changes, Interim: j.inactiveSettings(), HasEarlyReader: j.hasEarlyReader, WhyAlone: j.singleReplicaReason, Log: j.log,
+		Changes: changes, Interim: j.inactiveSettings(), HasEarlyReader: j.hasEarlyReader, SingleReplicaReason: j.singleReplicaReason, Log: j.log,
 	}
 }
 

@@ -182,7 +182,7 @@ func (j *job) positionSharedConsumers(ctx context.Context) (missingErr error) {
 		switch err := consumer.moveTo(ctx, position, j.hasSucceeded()); {
 		case errors.Is(err, errOriginMissing):
 			missingErr = fmt.Errorf("its origin %s %w: copy account %s on this machine, and then this one again", o.Name, err, share.From)
-		case streamio.IsRefusal(err):
+		case streamio.IsRejection(err):
 			const format = "account %s refuses the consumer %s: %v. To copy it without its origin, remove that share"
 			return &permanentError{Refused, fmt.Sprintf(format, share.From, share.Name(), err)}
 		case err != nil:
