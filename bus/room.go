@@ -277,7 +277,7 @@ func (m Membership) At(now time.Time) Membership {
 	nextRole := m.Afterwards
 	m.ExpiresAt = nil
 	m.Afterwards = ""
-	m.Through = ""
+	m.Through = "" // the other room through which the user had got the temporary role
 
 	switch {
 	case m.Status == Invited:

@@ -27,7 +27,8 @@ func (c *clusterClock) record(date, sent, received time.Time) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 
-	// Only a fast response is precise enough to replace the known offset. A slow one merely narrows it.
+	// The offset after a fast response is precise, so discard the old estimate and prefer no offset at all. A slow
+	// response only corrects the old estimate.
 	if received.Sub(sent) < clockResolution {
 		c.offset = 0
 	}

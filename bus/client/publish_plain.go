@@ -25,14 +25,16 @@ func (c *Conn) checkWriteDenied(id bus.RoomID, started time.Time, denied bool) e
 	c.mu.Unlock()
 
 	switch {
-	case denied && c.Status() != Connected: // the servers deny every message of a suspended user
+	case denied && c.Status() != Connected: // no verdict while not connected: a suspended user is denied everything
 		return nil
 	case areRoomsFresh && mayPublish:
+		// The user may write, yet was denied. So the connection has outdated permissions, and the hint to reconnect was
+		// lost.
 		if denied {
-			notify(c.handoverSignal) // the connection has outdated permissions, so the hint to reconnect was lost
+			notify(c.handoverSignal) // open a new connection
 		}
 		return nil
-	case !areRoomsFresh && !denied:
+	case !areRoomsFresh && !denied: // nobody responded, and the cached rooms may be outdated
 		return nil
 	case !areRoomsFresh && time.Since(started) < permissionGracePeriod: // allow time for a new permission to take effect
 		return nil
@@ -74,6 +76,9 @@ func (c *Conn) publishNonDurable(ctx context.Context, m *nats.Msg) (receipt, err
 			return err
 		}
 		r.server = c.liveConn()
+
+		// Note both counters, so that wait can tell whether the connection was re-established in the meantime, or the
+		// bounded set of denied subjects overflowed and forgot some.
 		r.reconnects = r.server.nc.Stats().Reconnects
 		r.overflows = r.server.denials.overflows.Load()
 		err := r.server.nc.PublishMsg(m)
@@ -83,6 +88,7 @@ func (c *Conn) publishNonDurable(ctx context.Context, m *nats.Msg) (receipt, err
 		return err
 	})
 
+	// A user who may publish in no room has a read-only connection, which rejects the message before it is sent.
 	if r.server.isReadOnlyError(err) {
 		return receipt{}, nil // the zero receipt reports the message as denied
 	}
@@ -103,6 +109,7 @@ func (r receipt) release(c *Conn) {
 
 // wait blocks until the server has received or denied the receipt's messages to room id, and then releases the receipt.
 func (r receipt) wait(ctx context.Context, c *Conn, id bus.RoomID) confirmation {
+	// The zero receipt stands for a message that was denied without being sent.
 	if r.server == nil {
 		return confirmation{err: errDenied}
 	}
@@ -113,6 +120,7 @@ func (r receipt) wait(ctx context.Context, c *Conn, id bus.RoomID) confirmation 
 		return confirmation{err: errNotReceived(id, cmp.Or(err, nats.ErrDisconnected))}
 	}
 
+	// The server has processed the messages. Collect the subjects for which it reported a permission error.
 	denied, err := r.server.denials.waitForReports(ctx, r.server.nc, r.overflows)
 	if err != nil {
 		err = errNotReceived(id, err)

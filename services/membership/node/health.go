@@ -72,7 +72,7 @@ func (h *serverHealth) observe(now time.Time, faults []sys.StoreFault, err error
 	trackSince(&h.hangingSince, hangs)
 	trackSince(&h.unreachableSince, err != nil && !hangs)
 	if err != nil {
-		trackSince(&h.missingSince, false)
+		trackSince(&h.missingSince, false) // it is unknown whether streams are still missing
 		return
 	}
 
@@ -110,10 +110,12 @@ func shortCause(detail string) string {
 // faults returns the server's current faults: failed writes, a hang, or missing streams. Each says whether the server
 // must be stopped for it.
 func (h *serverHealth) faults(now time.Time) (faults []fault) {
+	// next is the command that the operator should run.
 	add := func(code bus.FaultCode, mustStop bool, next, format string, args ...any) {
 		faults = append(faults, fault{bus.NodeFault{Code: code, What: fmt.Sprintf(format, args...), Next: next}, mustStop})
 	}
 
+	// A failed write counts as a fault until the store has gone for recoveryTime without another one.
 	if !h.writeFailedAt.IsZero() && now.Sub(h.writeFailedAt) < recoveryTime {
 		next := diskCommand
 		if h.jetStreamDisabled {
@@ -130,6 +132,8 @@ func (h *serverHealth) faults(now time.Time) (faults []fault) {
 			now.Sub(h.hangingSince).Round(time.Second))
 	}
 
+	// Streams can be missing in two ways. The server itself reports missingStreams. unknownStreams are those that both
+	// other nodes have and this server has never heard of. They are listed only if the server reports none itself.
 	resyncCommand := bus.Command("unibusctl cluster refill %s", h.node)
 	if !h.missingSince.IsZero() && now.Sub(h.missingSince) >= missingStreamTimeout {
 		add(condition.LacksStreams, false /* mustStop */, resyncCommand, condition.LacksStreamsPrefix+"%s", h.missingStreams)

@@ -143,11 +143,15 @@ func (c client) describeStreams() (string, map[string]StreamSet) {
 		if set := c.streamsFor(changeConsumer).String(); set != "" {
 			clauses = append(clauses, "can manage consumers of "+set)
 		}
+
+		// Streams store ordinary subjects, so leave replies and API calls out of the question.
 		if c.onDataSubjects().canPublish(">") == Yes {
 			clauses = append(clauses, "can write to streams by publishing")
 		}
 	}
 
+	// Replies contain the messages that other clients fetch. Seeing them adds nothing if the client can read every
+	// stream.
 	if readsAll := streamsByAction["read"].All && len(streamsByAction["read"].Except) == 0; !readsAll && c.canOverhearReplies() == Yes {
 		clauses = append(clauses, "can see what other clients read from any stream")
 	}
@@ -198,12 +202,14 @@ func joinWithAnd(words []string) string {
 // warning, because that shows that it is meant to be open.
 func OpenDirection(permissions bus.AccountRights) (direction, warning string) {
 	publish, subscribe := permissions.Permissions()
+
+	// isMostlyRestricted reports whether p allows only some subjects, or none, rather than everything but a few.
 	isMostlyRestricted := func(p bus.SubjectPatterns) bool {
 		return !slices.Contains(allowedSubjects(p), ">") || slices.Contains(p.Deny, ">")
 	}
 
-	// Denying just a few subjects for publishing doesn't suggest any limit on reading, so only the first case counts
-	// deny rules.
+	// A direction without any rules (IsZero) is unrestricted. Denying a few subjects for subscribing is enough for a
+	// warning. Denying a few for publishing is not, because that doesn't suggest any limit on reading.
 	switch {
 	case publish.IsZero() && (isMostlyRestricted(subscribe) || len(subscribe.Deny) > 0):
 		return "publish", "only subscribing is restricted, so the user can still publish to every subject and delete any stream"
@@ -213,16 +219,20 @@ func OpenDirection(permissions bus.AccountRights) (direction, warning string) {
 	return "", ""
 }
 
-// WiderVerb returns the verb that covers use more broadly: Read for a subscription, or Write for a publish. ok is true
-// if the grant may achieve the same through JetStream, even if the server rejects use itself.
+// WiderVerb is for a user who asks whether a grant allows a plain subscribe or publish (use). It returns the broader
+// question to ask: Read for a subscribe, or Write for a publish. ok is true if the grant may let the client read or
+// write those messages through JetStream, even if the server rejects use itself.
 func WiderVerb(permissions bus.AccountRights, use bus.SubjectUse) (verb Verb, ok bool) {
 	c := newClient(permissions, bus.HandlePlaceholder, true /* strictWildcards */)
 	switch {
-	case use.Queue != "", strings.HasPrefix(use.Subject, "$JS."), strings.HasPrefix(use.Subject, "_INBOX"):
+	case use.Queue != "", strings.HasPrefix(use.Subject, "$JS."), strings.HasPrefix(use.Subject, "_INBOX"): // queue subscriptions, API calls and replies have no broader question
 		return "", false
-	case use.Publish:
+	case use.Publish: // a stream could capture or republish messages on the client's behalf
 		return Write, c.canRedirect() != No
 	}
+
+	// The client may be able to read if it can read a stream, see the replies to other clients, or both set up a stream
+	// that captures the subject and receive replies. Verdicts are ordered from No to Yes, so min means "and".
 	return Read, c.readableStreams().String() != "" || c.canOverhearReplies() == Yes ||
 		min(c.canRedirect(), c.canGetReplies()) != No
 }

@@ -55,7 +55,7 @@ func (l *ledger) markSeenLocked(nkey string, at int64) {
 	if l.seen == nil {
 		l.seen = map[string]sighting{}
 	}
-	l.version++
+	l.version++ // lets changesAfter find the entries that are new
 	l.seen[nkey] = sighting{at, l.version}
 }
 
@@ -109,8 +109,9 @@ func (l *ledger) changesAfter(version uint64) (changes snapshot, current uint64)
 	return changes, l.version
 }
 
-// merge adds s to the ledger. The caller must not merge observed periods before the sightings that came with them, or
-// users would seem to have been absent in these periods.
+// merge adds the last-seen times and observed periods of s to the ledger. In an observed period, no user could have
+// connected unnoticed. So the caller must not merge such periods before the last-seen times that came with them, or
+// users would seem to have been absent.
 func (l *ledger) merge(s snapshot) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -145,8 +145,8 @@ func (h *Host) ConfirmHostKey(ctx context.Context) {
 	_ = exec.CommandContext(ctx, "ssh", slices.Concat(options, h.sshOptions(), []string{"--", h.Login(ctx), "true"})...).Run()
 }
 
-// ReadClockOffset returns how far the node's clock is at least ahead of the local clock, now. The result is negative if
-// it is behind.
+// ReadClockOffset returns how far the node's clock is ahead of the local clock, or a negative duration if it is behind.
+// The measurement is imprecise, so the result is the smallest offset that fits it. now reads the local clock.
 func (h *Host) ReadClockOffset(ctx context.Context, now func() time.Time) (time.Duration, error) {
 	began := now()
 	output, err := h.Run(ctx, "machine_time")

@@ -110,6 +110,7 @@ func (w *worker) run(ctx context.Context) error {
 
 	// When a signal stops the worker, tell the user what it is still waiting for.
 	defer context.AfterFunc(ctx, func() {
+		// The worker stops itself with a bus.Error as the cause, so any other cause is a signal.
 		isSignal := !errors.As(context.Cause(ctx), new(*bus.Error))
 		if n := w.running.Load(); n > 0 && isSignal {
 			w.Infof("taking no more jobs; waiting up to %s (--grace) for %d running job(s) to finish", w.Grace, n)
@@ -176,7 +177,9 @@ func (w *worker) handle(ctx context.Context, job *client.Job) {
 
 	// When the worker is told to stop, decide how long this job may continue.
 	defer context.AfterFunc(ctx, func() {
-		if hasLostAccess(ctx) { // the job goes to another worker, so don't wait for the full grace period
+		// A user who was revoked or removed from the room loses the job to another worker. So cancel the job after a
+		// short fixed delay, instead of the full grace period.
+		if hasLostAccess(ctx) {
 			time.AfterFunc(forward.DefaultGrace, cancel)
 		} else if isLast, _ := job.IsLastDelivery(jobCtx); isLast {
 			w.Infof("job %d is in its last delivery, and may finish even after --grace has passed. Another signal would stop it and "+
@@ -189,20 +192,21 @@ func (w *worker) handle(ctx context.Context, job *client.Job) {
 	if failure == nil {
 		err = job.Ack(jobCtx)
 	} else {
+		// A failure while the worker is stopping makes it exit with an error, even with ExitZero.
 		if ctx.Err() != nil {
 			w.stoppedUncleanly.Store(true)
 		}
 		err = w.reportFailure(ctx, jobCtx, job, failure)
 	}
 
-	// err says whether the result reached the queue.
+	// err says whether the result (ack or failure) reached the queue. If not, warn the user.
 	switch code := bus.CodeOf(err); {
 	case err == nil:
-	case code == bus.Conflict:
+	case code == bus.Conflict: // the result came too late, because the worker had lost contact
 		w.Infof("WARNING: %v", err)
-	case code != bus.Unavailable:
+	case code != bus.Unavailable: // a permanent error
 		w.warnUnreported(job, err)
-	case jobCtx.Err() == nil: // otherwise Consume sends the result for the first time
+	case jobCtx.Err() == nil: // Consume retries. With jobCtx canceled, nothing was sent yet, so don't warn
 		w.Infof("WARNING: the result of job %d is not confirmed yet, so this worker will send it again: %v", job.Seq, err)
 	}
 }
@@ -212,7 +216,7 @@ func (w *worker) handle(ctx context.Context, job *client.Job) {
 // the worker is told to stop, and jobCtx when the job must stop.
 func (w *worker) runJob(ctx, jobCtx context.Context, job *client.Job) error {
 	m := job.Message
-	text, _ := bus.SplitOriginal(m.Header.Get(bus.OriginalHeader), m.Data)
+	text, _ := bus.SplitOriginal(m.Header.Get(bus.OriginalHeader), m.Data) // for a webhook message, drop the original document after the text
 	sender := w.senderName(jobCtx, m.Sender, w.names.findName)
 
 	for {
@@ -232,6 +236,8 @@ func (w *worker) runJob(ctx, jobCtx context.Context, job *client.Job) error {
 		failedToStart := errors.As(failure, new(*supervisor.StartError))
 		mayBeInterrupted := code > 0 && code != exitBadJob && ctx.Err() != nil
 		isJobResult := !failedToStart && !mayBeInterrupted
+
+		// Don't repeat a run that began after the worker was told to stop, so that the loop ends.
 		if wasStopping || jobCtx.Err() != nil || isJobResult {
 			return failure
 		}
@@ -310,7 +316,7 @@ func (w *worker) reportFailure(ctx, jobCtx context.Context, job *client.Job, fai
 	isLast, err := job.IsLastDelivery(jobCtx)
 	switch {
 	case code == exitBadJob: // the command says that retrying won't help
-	case isLast && err == nil: // if the limit is unknown, the servers enforce it
+	case isLast && err == nil: // no attempts are left. If the limit is unknown, the servers enforce it
 		reason = fmt.Sprintf("%s in delivery %d, the last one", reason, job.Deliveries)
 	case ctx.Err() != nil && jobCtx.Err() != nil: // stopping the worker has interrupted the command
 		w.Infof("job %d is handed back to the queue", job.Seq)
