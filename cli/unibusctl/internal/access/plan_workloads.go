@@ -30,7 +30,10 @@ func (p *planner) planWorkloads() {
 		p.planIssuer(name, p.file.Issuers[name].settings())
 		issuerURLs[name] = p.file.Issuers[name].URL
 	}
-	if len(issuerURLs) > max(bus.MaxIssuers, len(p.Issuers)) { // count those that the plan removes, because it removes them last
+
+	// Check the limit on issuers. Those that the plan removes still count, because they are removed last. A cluster
+	// that is already over the limit may keep the number it has.
+	if len(issuerURLs) > max(bus.MaxIssuers, len(p.Issuers)) {
 		p.setErrorLocation("issuers")
 		p.addProblem("the cluster would have %d issuers, with the %d that it has now, but the limit is %d",
 			len(issuerURLs), len(p.Issuers), bus.MaxIssuers)
@@ -55,8 +58,9 @@ func (p *planner) planWorkloads() {
 func (p *planner) checkWorkloadCount(username bus.Handle) {
 	listed := p.file.Users[username].WorkloadLogins
 
-	// A login that has ended keeps its slot until no token from before its end can seem new. So the logins that ended
-	// recently count too, as do those that the plan revokes.
+	// Count the existing logins that the file omits but that still take a slot. Those are the active ones, even if the
+	// plan revokes them, and those that have just ended. An ended login keeps its slot until no token from before its
+	// end can seem new, given the allowed clock skew.
 	unlisted := 0
 	for _, w := range p.initialSnapshot(username).Workloads {
 		hasJustEnded := w.EndedAt != nil && p.Now.Sub(*w.EndedAt) < 2*bus.IssuerClockTolerance
@@ -97,7 +101,7 @@ func (p *planner) planIssuer(name bus.IssuerName, want bus.IssuerSettings) {
 			p.warnings = append(p.warnings, fmt.Sprintf("the nodes cannot fetch the keys of issuer %s: %s", name, current.FetchError))
 		}
 		return
-	case !p.requireStorageLevel(stream.Level10, "issuer "+string(name)):
+	case !p.requireStorageLevel(stream.Level10, "issuer "+string(name)): // this has recorded the problem
 		return
 	case current.URL != want.URL && current.Logins > 0:
 		p.addProblem("issuer %s has workload logins, so its URL must stay %s: add the new URL as an issuer with another name", name, current.URL)
@@ -109,10 +113,15 @@ func (p *planner) planIssuer(name bus.IssuerName, want bus.IssuerSettings) {
 		description = "change issuer " + string(name)
 	}
 	p.addStep(phaseUsers, "issuer "+name, description, "", func(ctx context.Context, _ admin.Admin) (bus.Change, error) {
-		return p.opts.Workloads.SetIssuer(ctx, name, want, exists)
+		return p.opts.Workloads.SetIssuer(ctx, name, want, exists /* replace */)
 	})
-	p.recordOpenDelegation(rules.Delegation{}) // an issuer has no expiry
-	p.markWidening(current.Logins > 0)         // a new key of the issuer lets its holder log in
+
+	// Record the access that this step grants, so that the caller's permission to grant it is checked later. The empty
+	// Delegation means permanent access to the bus, because an issuer has no expiry.
+	p.recordOpenDelegation(rules.Delegation{})
+
+	// If logins already use the issuer, the step widens access: whoever holds a new key of the issuer can log in.
+	p.markWidening(current.Logins > 0)
 
 	if !exists {
 		p.addDetails(describeIssuerSettings(want)...)
@@ -127,7 +136,7 @@ func (p *planner) planIssuer(name bus.IssuerName, want bus.IssuerSettings) {
 // describeIssuerSettings returns a line for an issuer's URL, and lines that say where its keys come from.
 func describeIssuerSettings(s bus.IssuerSettings) []string {
 	lines := []string{"url " + s.URL}
-	keys, _ := bus.ParseIssuerKeys([]byte(s.Keys)) // there are none if they are fetched
+	keys, _ := bus.ParseIssuerKeys([]byte(s.Keys)) // keys is empty if the nodes fetch them from the issuer
 	for _, id := range bus.IssuerKeyIDs(keys) {
 		lines = append(lines, "pasted key "+id)
 	}
@@ -164,7 +173,7 @@ func (p *planner) addDiffDetails(before, after []string) {
 func (p *planner) planWorkloadLogin(username bus.Handle, name string, entry WorkloadLogin, issuerURLs map[bus.IssuerName]string) {
 	label := fmt.Sprintf("workload login %.32s of %.32s", name, username)
 	want, err := entry.rule()
-	url, isRegistered := issuerURLs[want.Issuer]
+	url, isRegistered := issuerURLs[want.Issuer] // an unknown issuer is reported below
 	if err == nil {
 		_, err = bus.ParseWorkloadName(name)
 	}
@@ -185,6 +194,9 @@ func (p *planner) planWorkloadLogin(username bus.Handle, name string, entry Work
 
 	current := p.findWorkload(username, name)
 	isActive := current.ID != "" && current.Ended == ""
+
+	// Add no step if the login is unchanged, if the cluster's storage format is too old for workload logins, or if the
+	// username may belong to someone other than the file intends. The last two checks record a problem.
 	if (isActive && current.Equal(want)) || !p.requireStorageLevel(stream.Level10, label) || !p.verifyUserIdentity(username) {
 		return
 	}
@@ -196,12 +208,19 @@ func (p *planner) planWorkloadLogin(username bus.Handle, name string, entry Work
 	if isActive {
 		description = "change " + label
 	}
+
+	// Use phaseHooks, which runs after the users and their grants are in place.
 	nkey := p.users[username].SignPub.NKey()
 	p.addStep(phaseHooks, username, description, "", func(ctx context.Context, _ admin.Admin) (bus.Change, error) {
-		return p.opts.Workloads.SetWorkloadLogin(ctx, nkey, name, want, isActive)
+		return p.opts.Workloads.SetWorkloadLogin(ctx, nkey, name, want, isActive /* replace */)
 	})
-	p.recordEffectOn(username, label, func(u *userSnapshot) { u.removeWorkload(name) }) // no later step can end the new login
-	p.recordDelegation("", nil /* no expiry */)
+
+	// Drop the old login from the forecast of the user's access, so that no later step is reported as ending the new
+	// one.
+	p.recordEffectOn(username, label, func(u *userSnapshot) { u.removeWorkload(name) })
+
+	// Record that the step grants access, so that the caller's permission to grant it is checked later.
+	p.recordDelegation("" /* no room */, nil /* no expiry */)
 
 	if isActive {
 		p.markWidening(admitsMore(want, current.WorkloadRule))
@@ -244,7 +263,8 @@ func (p *planner) findWorkload(username bus.Handle, name string) bus.WorkloadInf
 func (p *planner) plannedSnapshot(username bus.Handle) userSnapshot {
 	snapshot := p.initialSnapshot(username)
 
-	// The steps aren't sorted yet, so apply them phase by phase.
+	// The steps aren't sorted yet, so apply those that affect the user phase by phase, from the first phase to the
+	// last.
 	for ph := phaseNewAdmins; ph <= phaseResign; ph++ {
 		for i := range p.steps {
 			if s := &p.steps[i]; s.phase == ph && slices.Contains(s.users, username) {
@@ -264,7 +284,9 @@ func (p *planner) canHaveWorkloadLogin(username bus.Handle, label string, accoun
 	hasGrant := slices.ContainsFunc(planned.Grants, func(g bus.GrantInfo) bool { return g.Account == account })
 
 	switch {
-	case p.file.Users[username].Status == bus.Revoked, !exists && p.noAccess[username]: // the user is being revoked, or expired before joining
+	// In the first case the login is skipped without a message: the user is being revoked, or their access expired
+	// before they joined.
+	case p.file.Users[username].Status == bus.Revoked, !exists && p.noAccess[username]:
 	case !exists:
 		p.addProblem("%s needs a user with a key: add `key` or `generate_key` to the user's entry", label)
 	case !planned.User.Machine:
@@ -284,6 +306,9 @@ func (p *planner) canHaveWorkloadLogin(username bus.Handle, label string, accoun
 func (p *planner) pruneWorkloadLogins() {
 	for _, login := range p.Workloads {
 		entry, isInFile := p.file.Users[login.Handle]
+
+		// Skip a login that has already ended, whose user isn't in the file, that the file lists, or whose user is
+		// being revoked entirely.
 		if _, isListed := entry.WorkloadLogins[login.Name]; login.Ended != "" || !isInFile || isListed || entry.Status == bus.Revoked {
 			continue
 		}
@@ -310,7 +335,8 @@ func (p *planner) pruneIssuers() {
 			continue
 		}
 
-		// Use a late phase, so that the steps that revoke the issuer's logins have run.
+		// Remove the issuer in phaseInvites, which is late enough for the steps that revoke the issuer's logins to have
+		// run. addStep doesn't treat that phase as taking access away, so mark the step here.
 		p.addStep(phaseInvites, "issuer "+issuer.Name, "remove issuer "+string(issuer.Name), "",
 			func(ctx context.Context, _ admin.Admin) (bus.Change, error) {
 				return p.opts.Workloads.RemoveIssuer(ctx, issuer.Name)
@@ -320,9 +346,10 @@ func (p *planner) pruneIssuers() {
 	}
 }
 
-// remainingUsersOfIssuer returns the sorted names of the users that will still have a workload login for issuer when
-// --prune would remove it.
+// remainingUsersOfIssuer returns the sorted names of the users that will still have a workload login for issuer at the
+// point in the plan where --prune would remove the issuer.
 func (p *planner) remainingUsersOfIssuer(issuer bus.IssuerName) (usernames []string) {
+	// Collect the users to whom the file gives such a login.
 	for username, u := range p.file.Users {
 		for _, w := range u.WorkloadLogins {
 			if w.Issuer == issuer && u.Status != bus.Revoked {
@@ -331,8 +358,8 @@ func (p *planner) remainingUsersOfIssuer(issuer bus.IssuerName) (usernames []str
 		}
 	}
 
-	// The file decides about the existing logins of the users that it lists. The exception is the caller, whose logins
-	// are revoked only at the end of the plan.
+	// Add the users with an active login that the plan won't have revoked by then: users that the file doesn't list,
+	// and the admin who applies the plan, whose own logins are revoked only at the end.
 	for _, w := range p.Workloads {
 		_, isInFile := p.file.Users[w.Handle]
 		if isHandledByFile := isInFile && w.Handle != p.Caller; w.Issuer == issuer && w.Ended == "" && !isHandledByFile {
@@ -344,8 +371,9 @@ func (p *planner) remainingUsersOfIssuer(issuer bus.IssuerName) (usernames []str
 	return slices.Compact(usernames)
 }
 
-// indexWorkloads adds each workload login to its user's snapshot. It also records each login and issuer as seen by the
-// admin who set it up. byNKey looks up a user's snapshot.
+// indexWorkloads adds each workload login to the snapshot of its user's access. It also adds each login and issuer to
+// the Seen list of the admin who set it up, which holds the credentials of others that a user has made or seen. byNKey
+// looks up a user's snapshot.
 func (p *planner) indexWorkloads(byNKey func(nkey string) *userSnapshot) {
 	for _, w := range p.Workloads {
 		holder, creator := byNKey(w.NKey), byNKey(w.CreatedBy)

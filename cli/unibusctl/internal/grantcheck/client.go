@@ -56,13 +56,15 @@ func sampleSubjects(p bus.SubjectPatterns, filter string) (samples []string) {
 	}
 
 	for _, pattern := range allowedSubjects(p) {
+		// Find the subjects that match both this allow pattern and filter. A final * counts as >, because it matches >
+		// wherever the server compares a client's wildcards as text.
 		overlap, ok := wildcard.Intersect(widenFinalWildcard(pattern), filter)
 		if !ok {
 			continue
 		}
 
-		// Replace the wildcards with a token that no permission mentions. A deny rule that matches this token matches
-		// every other token too.
+		// Replace the wildcards with a token that no permission mentions. This gives the subject that is least likely
+		// to be denied: a deny rule can match that token only with a wildcard, which would match every other token too.
 		tokens := strings.Split(overlap, ".")
 		matchesAnyLength := tokens[len(tokens)-1] == ">"
 		for i, token := range tokens {
@@ -72,7 +74,8 @@ func sampleSubjects(p bus.SubjectPatterns, filter string) (samples []string) {
 		}
 		samples = append(samples, strings.Join(tokens, "."))
 
-		// That leaves only the length to vary. Add longer samples, until one has more tokens than every deny rule.
+		// A deny rule may still match only subjects of a certain length. So for a final >, add longer samples, until
+		// one has more tokens than every deny rule.
 		for matchesAnyLength && len(tokens) <= longestDeny {
 			tokens = append(tokens, anyToken)
 			samples = append(samples, strings.Join(tokens, "."))
@@ -102,13 +105,15 @@ func (c client) canCallAPI(endpoints ...string) (v Verdict) {
 	return v
 }
 
-// canCallAPIWithFilter is like canCallAPI, for an endpoint that is followed by a subject filter.
+// canCallAPIWithFilter reports whether the client can call a JetStream API endpoint that ends in a subject filter, with
+// a filter that covers subject.
 func (c client) canCallAPIWithFilter(endpoint, subject string) Verdict {
 	if c.canCallAPI(endpoint+"."+subject) == Yes {
 		return Yes
 	}
 
-	// A client that may not ask for subject itself may still be able to ask for a wildcard that includes it.
+	// A client that may not ask for subject itself may still be able to ask for a wildcard that includes it. For
+	// verdicts, min means "and", so the result is Possibly if both conditions hold, and otherwise No.
 	overlapsAllowList := len(sampleSubjects(c.Publish, apiPrefix+endpoint+"."+subject)) > 0
 	return min(Possibly, yesIf(overlapsAllowList), c.canCallAPI(endpoint+".>"))
 }
@@ -172,12 +177,13 @@ func (c client) canGetReplies() Verdict {
 // canOverhearReplies reports whether the client can receive the replies to other clients, which contain the messages
 // they fetch.
 func (c client) canOverhearReplies() Verdict {
-	const replySuffix = "." + anyToken + "." + anyToken
+	const replySuffix = "." + anyToken + "." + anyToken // the two tokens that follow the inbox prefix in a reply subject
 	if c.canReceive("_INBOX"+replySuffix) == Yes {
 		return Yes
 	}
 
-	// Other clients may also use a different inbox prefix.
+	// Otherwise the answer is at most Possibly. That is the case if the client can receive any _INBOX subject outside
+	// its own inbox, or replies under another inbox prefix. For verdicts, max means "or", and min caps the result.
 	return min(Possibly, max(c.withDenied(c.ownInbox).canReceive("_INBOX.>"), c.canReceive(anyToken+replySuffix)))
 }
 

@@ -127,8 +127,8 @@ func salvageRecords(data []byte, key string) (s salvage) {
 	h := newHash(key)
 	var r record
 
-	// Try to parse a record at every offset. framedEnd follows the chain of length fields from the start, as the server
-	// would.
+	// Try to parse a record at every offset. Separately, framedEnd hops from record to record by their length fields
+	// alone, as the server would. If it doesn't arrive at the end of data, a length field is broken.
 	framedEnd := 0
 	for offset := 0; offset+recordHeaderLen+checksumLen <= len(data); {
 		size := recordLen(data[offset:])
@@ -159,8 +159,9 @@ func encodeTombstone(key string, seq uint64, timestamp int64) []byte {
 	return encodeEmptyRecord(key, seq|tombstoneBit, timestamp)
 }
 
-// encodeEmptyRecord returns a block file record that has no message. flaggedSeq is a sequence number with tombstoneBit
-// or erasedBit set, and timestamp is in Unix nanoseconds.
+// encodeEmptyRecord returns a block file record that has no message. key is the hash key for the checksum. flaggedSeq
+// is a sequence number with tombstoneBit or erasedBit set, either of which marks that message as removed. timestamp is
+// in Unix nanoseconds.
 func encodeEmptyRecord(key string, flaggedSeq uint64, timestamp int64) []byte {
 	out := littleEndian.AppendUint32(nil, recordHeaderLen+checksumLen)
 	out = littleEndian.AppendUint64(out, flaggedSeq)
@@ -288,17 +289,22 @@ func (s *snapshot) isRemoved(seq uint64) bool {
 // newestLiveSeq returns the highest sequence number that the snapshot doesn't list as removed, or 0 if there is none.
 func (s *snapshot) newestLiveSeq() uint64 {
 	seq := s.lastSeq
+
+	// If the final range of removed messages includes seq, step back to just before that range. max prevents an
+	// underflow.
 	if last := len(s.deleted) - 1; last >= 0 && s.deleted[last].First <= seq && seq <= s.deleted[last].Last {
 		seq = max(s.deleted[last].First, 1) - 1
 	}
+
 	if seq < s.firstSeq {
 		return 0
 	}
 	return seq
 }
 
-// parseSnapshot parses the contents of a Raft group's snapshot file. It returns errBadChecksum if the file is corrupt,
-// or errUnknownFormat if it cannot be decoded.
+// parseSnapshot parses the contents of a Raft group's snapshot file. isStream says that the group replicates a stream,
+// rather than a consumer or the JetStream metadata. It returns errBadChecksum if the file is corrupt, or
+// errUnknownFormat if it cannot be decoded.
 func parseSnapshot(group string, data []byte, isStream bool) (snapshot, error) {
 	body, ok := verifyChecksum(group, data)
 	if !ok {
@@ -311,7 +317,7 @@ func parseSnapshot(group string, data []byte, isStream bool) (snapshot, error) {
 	if isStream {
 		s.parseStreamState(&d)
 	} else if group != MetaGroup {
-		s.state = d.data
+		s.state = d.data // a consumer's state is kept undecoded
 	}
 	if d.failed {
 		return snapshot{}, errUnknownFormat
@@ -388,14 +394,14 @@ func (s *snapshot) parseDeleted(d *decoder) {
 	}
 }
 
-// sortDeleted sorts and merges the ranges of removed messages. That is needed because a set's nodes are stored in tree
-// order, and ranges may overlap them.
+// sortDeleted sorts and merges the ranges of removed messages after decoding. They are not decoded in order:
+// nats-server stores some as plain ranges and others as a tree of bitmaps, and the two may overlap.
 func (s *snapshot) sortDeleted() {
 	unsorted := s.deleted
 	slices.SortFunc(unsorted, func(a, b SeqRange) int { return cmp.Compare(a.First, b.First) })
 	s.deleted = nil
 	for _, r := range unsorted {
-		s.addDeleted(r.First, r.Last)
+		s.addDeleted(r.First, r.Last) // merges r into the previous range if they touch
 	}
 }
 
@@ -420,8 +426,9 @@ func parseIndex(name string, data []byte) (lastSeq uint64, err error) {
 
 	body, ok := verifyChecksum(name, data)
 	if !ok {
-		// The server writes this file in place and without a sync, so a crash may leave it empty, truncated at a
-		// sector, or with zeros in its last sector.
+		// The server writes this file in place and without a sync, so a crash may leave it empty, truncated at a sector
+		// boundary, or with zeros in its last sector. In all three cases, only zeros or nothing follow the last
+		// boundary.
 		if len(bytes.Trim(data[len(data)/sector*sector:], "\x00")) == 0 {
 			return 0, nil
 		}
@@ -453,8 +460,8 @@ func entryTerm(r *record) uint64 {
 	return d.u64()
 }
 
-// eachOperation calls visit with the op code and data of each operation in the Raft log entry r. isComplete is false if
-// the entry is malformed or contains a snapshot, so that it may change more than those operations show.
+// eachOperation calls visit with the op code and data of each operation in the Raft log entry r. It reports whether
+// those operations are all that the entry does, which is not the case if the entry is malformed or contains a snapshot.
 func eachOperation(r *record, visit func(op byte, data []byte)) (isComplete bool) {
 	const (
 		normalEntry      = 0

@@ -51,7 +51,8 @@ func (q auditQuery) hides(a *cmdutil.App, r bus.AuditRecord, usernameOf func(nke
 	return (q.omitsTests || isOverview) && selftest.IsRoutine(r.AuditEntry, usernameOf(r.User))
 }
 
-// auditFilters returns the flags that filter audit log entries. They store their values in q.
+// auditFilters returns the flags that filter audit log entries. They store their values in q. It also sets q's page
+// size.
 func auditFilters(q *auditQuery) []cli.Flag {
 	q.Limit = 500 // page size
 	return []cli.Flag{
@@ -310,7 +311,8 @@ func rewindIfReplaced(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, q 
 	ctx, cancel := a.WithTimeout(ctx, term.ReadTimeout)
 	defer cancel()
 
-	// Ask for the one entry just before the position that follows last.
+	// Fetch last again. A cursor has the form "SEQ.INDEX", and with Newest the query reads backwards, so start one
+	// position after last.
 	page, _, err := b.Audit(ctx,
 		bus.AuditQuery{Access: q.Access, Newest: true, Limit: 1, After: fmt.Sprintf("%d.%d", last.Seq, last.Index+1)})
 	if bus.CodeOf(err) == bus.Invalid { // a node of the first release cannot read backwards
@@ -425,15 +427,17 @@ func runAuditExport(ctx context.Context, a *cmdutil.App, file, cursorFile string
 		}
 	}
 
-	journal, err := openJournal(ctx, a, file, cursorFile)
+	exporter, err := openExporter(ctx, a, file, cursorFile)
 	if err != nil {
 		return err
 	}
-	defer journal.Close()
-	return journal.Follow(ctx, &a.Console, source, once)
+	defer exporter.Close()
+	return exporter.Follow(ctx, &a.Console, source, once)
 }
 
-func openJournal(ctx context.Context, a *cmdutil.App, file, cursorFile string) (*auditexport.Exporter, error) {
+// openJournal opens the destination of `audit export`: file, or stdout if file is "-". cursorFile stores the export's
+// position, and is used only with stdout.
+func openExporter(ctx context.Context, a *cmdutil.App, file, cursorFile string) (*auditexport.Exporter, error) {
 	if file != "-" {
 		return auditexport.Open(ctx, &a.Console, file)
 	}
@@ -498,7 +502,9 @@ func runAuditVerifyFiles(a *cmdutil.App, files, signers []string) error {
 		}
 	}
 
-	// Describe the part of the log that couldn't be verified.
+	// Describe the part of the log that couldn't be verified, for the "not proven" row. Lines count as verified once a
+	// signed checkpoint covers them. report.Unfinished counts the trailing lines of a block (a batch of entries) that
+	// was only partly exported.
 	report := verifier.Report()
 	unproven := "nothing"
 	switch {
@@ -534,12 +540,14 @@ func runAuditVerify(ctx context.Context, a *cmdutil.App, signers []string) error
 	if err != nil {
 		return err
 	}
-	// An attacker who rewrites the whole audit can leave out the checkpoints.
+	// Require at least one checkpoint from a trusted signer. An attacker who rewrites the whole log can leave out the
+	// checkpoints, and then no signature would be found wrong.
 	if len(signers) > 0 && !slices.ContainsFunc(report.Signers, func(s string) bool { return slices.Contains(signers, s) }) {
 		report.OK = false
 		report.Findings = append(report.Findings, bus.AuditFinding{Problem: "no checkpoint is signed by a trusted key"})
 	}
 
+	// The defer prints this hint after the report.
 	if report.OK && len(signers) == 0 && !a.JSON {
 		defer a.Infof("Not checked: who has signed the log. To detect a completely rewritten log, pass the expected public key with --signer.")
 	}
@@ -591,6 +599,9 @@ func describeAuditRetention(k bus.AuditRetention, now time.Time) string {
 	return fmt.Sprintf("%s, %s ago; %s", term.FormatTime(k.Oldest), now.Sub(*k.Oldest).Round(time.Second), promised)
 }
 
+// describeFinding formats a problem in the audit log with its position, such as "sequence 12: block 7 of membership-n1:
+// PROBLEM". The first number is the stream sequence, and the second counts the blocks (batches of entries) of one
+// writer.
 func describeFinding(f bus.AuditFinding) string {
 	where := ""
 	if f.Seq != 0 {
