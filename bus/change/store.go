@@ -83,8 +83,9 @@ type Caller struct {
 	Check func(state access.State) error // nil: always allowed
 }
 
-// Allowed runs c.Check, if set, against the current state of view, and returns its error. [lease.View.Hold] must be in effect
-// for c.Key.
+// Allowed returns an error if the caller may no longer make their change, according to c.Check and the current state of
+// view. [lease.View.Hold] must be in effect for c.Key, so that a revocation of the caller can't be confirmed before the
+// change is made.
 func (c Caller) Allowed(view interface {
 	Recheck(decide func(state access.State) error) error
 },
@@ -116,7 +117,7 @@ func New(cfg Config) (*Store, error) {
 	}
 
 	js := stream.JetStream(viewConfig.Conn)
-	proofs, err := cfg.View.Proofs()
+	proofs, err := cfg.View.Proofs() // confirms changes, by waiting for the services to acknowledge them
 	if err != nil {
 		return nil, err
 	}
@@ -202,7 +203,8 @@ func (r Result) merge(other Result) Result {
 		r.Expired = other.Expired
 	}
 
-	// Combine the servers' connection checks. A node that is missing from either check counts as missing.
+	// Swept lists the nodes that have, or have not, confirmed closing the affected connections. It is nil if a write
+	// has no such check. A node that is missing from either check counts as missing.
 	switch {
 	case other.Swept == nil:
 	case r.Swept == nil:
@@ -229,6 +231,9 @@ func ToChange(res Result, err error) (bus.Change, error) {
 		Callouts: res.Acknowledged("authcallout"), ElapsedMS: res.Elapsed.Milliseconds(), Verified: err == nil,
 		Closed: res.Closed, Invited: res.Invited,
 	}
+
+	// For a revocation, Ended is the revoked key if it isn't the one that the request named. Kept is a replacement key
+	// that remains valid.
 	if res.Ended != (bus.UserKey{}) {
 		out.Ended = &res.Ended
 	}
@@ -237,6 +242,7 @@ func ToChange(res Result, err error) (bus.Change, error) {
 	}
 
 	// A change that removes access is verified only if every server has confirmed that the connections are closed.
+	// Swept has their responses.
 	if swept := res.Swept; swept != nil {
 		out.Servers = fmt.Sprintf("%d/%d", len(swept.Answered), len(swept.Answered)+len(swept.Missing))
 		out.Unproven = swept.Missing
@@ -285,8 +291,9 @@ func (s *Store) withRetry(ctx context.Context, key string, try func(a *Attempt) 
 	a := s.newAttempt()
 	defer a.End()
 	for retries := 0; ; retries++ {
-		// The first attempt uses the in-memory View as it is, if that has a lease. A retry needs a barrier, because the
-		// View may lack the competing change, which need not be confirmed yet.
+		// The first attempt uses the in-memory View as it is, provided that its lease guarantees that it has every
+		// confirmed change. The competing change need not be confirmed yet, so a retry forces the View to catch up, by
+		// writing a barrier record and reading it back.
 		catchUp := a.ensureCurrent
 		if retries > 0 {
 			a.End() // releases the previous attempt's hold and write lock
@@ -296,7 +303,7 @@ func (s *Store) withRetry(ctx context.Context, key string, try func(a *Attempt) 
 			return Result{}, err
 		}
 
-		a.holdCaller()
+		a.holdCaller() // a revocation of the caller must wait for this attempt
 		res, err := try(a)
 		if !errors.Is(err, errRaced) || retries == maxRaceRetries {
 			return res, err

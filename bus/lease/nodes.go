@@ -58,9 +58,9 @@ func requiredNodes(peers []string, members sys.Members, leaseHolders []Holder) (
 	return nodes, nil
 }
 
-// withServiceNodes returns peers, the nodes with a replica, plus any other node whose services have unexpired barrier records.
-// If there are fewer peers than stream.Replicas, it adds none: a node has just been removed, and its barriers are still in the
-// stream.
+// withServiceNodes returns peers, the nodes with a replica of the users stream, plus any other node that runs a service
+// in hs. A service is in hs until its lease records (barriers) expire. If there are fewer peers than stream.Replicas,
+// it adds no node: one has just been removed, and the records of its services have not expired yet.
 func (hs holderSet) withServiceNodes(peers []string) []string {
 	if len(peers) < stream.Replicas {
 		return peers

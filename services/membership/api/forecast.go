@@ -58,6 +58,9 @@ func (s *Server) UpdateForecast(ctx context.Context) {
 	today := change.Usage{At: now.UTC().Truncate(time.Second), Used: map[string]int64{}}
 	for i := range limits {
 		limit := &limits[i]
+
+		// Memory usage is forecast from the server's lowest usage of the last day, which useLowestMemory puts in
+		// limit.Used.
 		if strings.HasPrefix(limit.Name, limitMemory+" ") && !f.useLowestMemory(limit, now) {
 			continue // too little history for a forecast
 		}
@@ -178,6 +181,7 @@ func (f *capacityForecaster) measureLimits(ctx context.Context) (out []bus.Limit
 		})
 	}
 
+	// Add the size limits of the key-value buckets in which unibus keeps its own records.
 	for _, health := range change.LastStreamHealth(f.cfg.Store) {
 		description := map[string]string{
 			stream.Users: "the records of users and rooms", stream.RoomKeys: "the keys of encrypted rooms",
@@ -216,13 +220,14 @@ func (f *capacityForecaster) roomAndUserLimits() (out []bus.Limit) {
 	}
 	state := f.cfg.View.State()
 
-	// Each room has a size-limited list of its deleted ("hidden") messages. Report the limit for ordinary members. An
-	// owner can delete twice as many.
+	// Each room has a size-limited list of its deleted ("hidden") messages, which is shorter below storage format level
+	// 7. Ordinary members may fill only half of it, so report that limit. The rest is for owners.
 	hiddenLimit := bus.MaxDeletedSetBytes / 2
 	if state.Level < stream.Level7 {
 		hiddenLimit = bus.MaxSequences / 2
 	}
-	// Sum up each user's rooms. Both maps are keyed by the user's newest key.
+	// Count the rooms that each user has created, and the space that is charged to each user's quota (the room's
+	// payer). Users can rotate their keys, so both maps are keyed by the newest one.
 	roomsCreated := map[bus.UserKey]int64{}
 	bytesReserved := map[bus.UserKey]int64{}
 	for _, r := range state.Rooms() {
@@ -254,7 +259,7 @@ func (f *capacityForecaster) roomAndUserLimits() (out []bus.Limit) {
 		if u.Role == bus.Admin { // admins have no quota
 			continue
 		}
-		limits := f.cfg.MemberLimits.Times(u.Budget)
+		limits := f.cfg.MemberLimits.Times(u.Budget) // Budget is the user's multiple of the default quota; 0 means 1
 		raiseCommand := bus.Command("unibusctl user set %s --budget %d", u.Handle, 2*max(u.Budget, 1))
 		addIfHigh(bus.Limit{
 			Name: limitBudget + " rooms " + u.Key.NKey(),

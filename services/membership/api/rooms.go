@@ -103,8 +103,8 @@ type getRoomQuery struct {
 
 // getRoom returns a room's settings, its members unless in.Brief is set, and any topics that the caller is limited to.
 func (a *api) getRoom(ctx context.Context, c *caller, in *getRoomQuery) (roomAnswer, error) {
-	// The SDK fetches the room before it publishes or subscribes, so this is where an older client learns that it can't
-	// be used.
+	// A caller who is limited to some topics needs a client that supports that. The SDK fetches the room before it
+	// publishes or subscribes, so this is where an older client learns that it can't be used.
 	if err := c.requireTopicsFeature(in.Room); err != nil {
 		return roomAnswer{}, err
 	}
@@ -162,7 +162,7 @@ func (a *api) createRoom(ctx context.Context, c *caller, in *createRoomRequest) 
 	// Skip the quota check if the room exists, because the creation is then rejected anyway.
 	if _, _, exists := a.view.State().Room(room.Room); !exists {
 		reservedBytes := bus.Room{Durable: room.Durable, Retention: room.Retention}.ReservedBytes()
-		release, err := a.quotas.checkRoomQuota(ctx, c, in.target(c).user, 1 /* new rooms */, reservedBytes, reservedBytes)
+		release, err := a.quotas.checkRoomQuota(ctx, c, in.target(c).user, 1 /* new rooms */, reservedBytes /* in the cluster */, reservedBytes /* charged to the owner */)
 		if err != nil {
 			return bus.Change{}, err
 		}
@@ -193,6 +193,7 @@ func (c roomContents) Purge(ctx context.Context, id bus.RoomID) (err error) {
 	}
 	err = errors.Join(err, c.blobs.PurgeRoom(ctx, id))
 
+	// Delete the keys only after the content, and only if the room's record already says that it is purged.
 	if err == nil && room.Encrypted && room.Purged {
 		pruneCtx, cancel := context.WithTimeout(ctx, keyPurgeTimeout)
 		defer cancel()
@@ -296,7 +297,10 @@ func (a *api) listMessages(ctx context.Context, c *caller, in *listMessagesQuery
 	filtered := topicLimits != nil || in.Topic != ""
 
 	var page recorder.Page
-	err := c.requireTopicsFeature(in.Room) // an older client would report the other topics' sequences as gaps
+
+	// A caller who is limited to some topics needs a client that supports that. An older client would report the other
+	// topics' sequences as gaps.
+	err := c.requireTopicsFeature(in.Room)
 	switch {
 	case err != nil: // returned below
 	case filtered && in.Newest:
@@ -386,7 +390,7 @@ func (a *api) findSender(ctx context.Context, room bus.Room, seq uint64) (sender
 	defer cancel()
 
 	sender, err = a.recorder.Sender(ctx, room.ID, seq)
-	isRemoved := bus.CodeOf(err) == bus.NotFound && !room.Hidden.Has(seq)
+	isRemoved := bus.CodeOf(err) == bus.NotFound && !room.Hidden.Has(seq) // e.g. a finished job, but not a message that a user has deleted
 	if !isRemoved && sender != bus.SystemKey() {
 		return sender, seq, err
 	}

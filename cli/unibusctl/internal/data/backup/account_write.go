@@ -46,9 +46,9 @@ func (r *accountRestorer) write(ctx context.Context) error {
 			jobs = append(jobs, r.newJob(report, started))
 		}
 
-		forEachJob(ctx, jobs, (*streamJob).load)
+		forEachJob(ctx, jobs, (*streamJob).load) // uploads, verifies and replicates
 		r.compareReplicas(ctx, jobs)
-		forEachJob(ctx, jobs, (*streamJob).open)
+		forEachJob(ctx, jobs, (*streamJob).open) // applies the final settings, and resumes the consumers
 		for _, j := range jobs {
 			j.recordOutcome()
 		}
@@ -60,6 +60,7 @@ func (r *accountRestorer) write(ctx context.Context) error {
 // were extended so that they couldn't expire in the meantime. It includes streams that an interrupted restore wrote.
 func (r *accountRestorer) releaseConsumers(ctx context.Context) {
 	streamio.ForEach(r.reports, streamio.MaxConcurrentStreams, func(_ int, report *StreamReport) {
+		// Only a stream that is in the cluster now, and has a consumer with an inactive threshold, needs this step.
 		original := report.original()
 		exists := report.Action == ActionWrite || (report.alreadyExists && report.Action != ActionFail)
 		if !exists || !original.CanExpire() {
@@ -67,6 +68,9 @@ func (r *accountRestorer) releaseConsumers(ctx context.Context) {
 		}
 
 		hasChanged, err := r.clients[report.Account].ReleaseConsumers(ctx, report.name())
+
+		// An error fails the stream, unless this restore skipped it. The report mentions the thresholds if this restore
+		// wrote the stream or changed its consumers.
 		switch {
 		case err != nil && report.Action != ActionSkip:
 			report.fail(fmt.Errorf("it has its messages, but its consumers lack their inactive_threshold: %w", err))
@@ -91,6 +95,9 @@ type streamJob struct {
 // with it.
 func (r *accountRestorer) newJob(report *StreamReport, started []*StreamReport) *streamJob {
 	j := &streamJob{StreamReport: report, restorer: r, client: r.clients[report.Account]}
+
+	// Tell the writer if a stream that mirrors or sources this one will exist before the restore of this one is
+	// finished.
 	j.hasEarlyReader = slices.ContainsFunc(started, func(other *StreamReport) bool { return r.copiesFrom(other, report) }) ||
 		slices.ContainsFunc(r.existing[report.Account], func(s jsapi.StreamInfo) bool { return s.Config.Follows(report.name()) })
 	if r.isCopiedByOtherAccount(report) {
@@ -100,12 +107,15 @@ func (r *accountRestorer) newJob(report *StreamReport, started []*StreamReport) 
 	return j
 }
 
-// resetWriter gives the job a new writer for its next attempt.
+// The mark is a metadata entry. It tells a later restore that the stream is unfinished, and which messages it should
+// have.
 func (j *streamJob) resetWriter() {
 	j.writer = &streamio.Writer{
 		Client: j.client, Stream: j.original(), Mark: streamio.Mark{Key: unfinishedKey, Value: j.saved.SHA256},
 		Changes: jsapi.Fields{}, Sources: j.sources, HasEarlyReader: j.hasEarlyReader, SingleReplicaReason: j.singleReplicaReason, Log: j.log,
 	}
+
+	// As is set if the stream is restored under a new name, as a read-only copy.
 	if j.As != "" {
 		j.writer.Changes = readOnlyCopySettings(j.As)
 	}
@@ -177,6 +187,8 @@ func (j *streamJob) log(text string) {
 
 // upload sends the stream's consumers and messages to the cluster, once the limit on concurrent uploads allows it.
 func (j *streamJob) upload(ctx context.Context) error {
+	// Wait for a share of the upload capacity. A small message counts as minUploadBytes, because a server may sync each
+	// message to disk.
 	defer j.restorer.uploads.acquire(ctx, max(j.Bytes, int64(j.Messages)*minUploadBytes))()
 	if ctx.Err() != nil {
 		return ctx.Err()
@@ -184,6 +196,8 @@ func (j *streamJob) upload(ctx context.Context) error {
 
 	j.log(term.Pluralize(j.Messages, "message"))
 	read := j.restorer.backupReader(j.StreamReport)
+
+	// Decide where each consumer will resume. That may need a pass over the backup's messages.
 	if err := j.writer.PlanConsumerStates(nil /* exactStates */, read); err != nil {
 		return err
 	}
@@ -201,7 +215,7 @@ func (j *streamJob) readBack(ctx context.Context) error {
 	}
 
 	missing, err := j.restorer.compareWithBackup(ctx, j.client, j.StreamReport)
-	removesMessages := j.As == "" && j.saved.settings.RemovesMessages()
+	removesMessages := j.As == "" && j.saved.settings.RemovesMessages() // a read-only copy under a new name (As) removes nothing
 	switch {
 	case err != nil:
 		return err
@@ -210,6 +224,7 @@ func (j *streamJob) readBack(ctx context.Context) error {
 	case removesMessages:
 		j.Reason = describeRemoved(missing)
 	default:
+		// Reworded takes the wording for terminals, and then the older wording that scripts rely on.
 		return term.Reworded("the restored stream is missing %d of the backup's %d messages",
 			"it lacks %d of the backup's %d messages", missing, j.Messages).Err()
 	}
@@ -220,7 +235,8 @@ func describeRemoved(count uint64) string {
 	return fmt.Sprintf("its limits or consumers have removed %d of them since", count)
 }
 
-// resume continues with a stream that an interrupted restore left with its temporary settings.
+// resume continues with a stream that an interrupted restore has uploaded but left with its temporary settings. It
+// takes over the existing stream instead of uploading it again, and adds its replicas.
 func (j *streamJob) resume(ctx context.Context) error {
 	if err := j.writer.PlanConsumerStates(nil /* exactStates */, j.restorer.backupReader(j.StreamReport)); err != nil {
 		return err
@@ -235,7 +251,7 @@ func (j *streamJob) resume(ctx context.Context) error {
 // it sets the job's err.
 func (r *accountRestorer) compareReplicas(ctx context.Context, jobs []*streamJob) {
 	if r.options.Login.Holdings == nil {
-		return // a drill
+		return // a restore drill has no way to ask the servers for their replicas
 	}
 
 	// One request covers all streams of an account.
@@ -248,6 +264,8 @@ func (r *accountRestorer) compareReplicas(ctx context.Context, jobs []*streamJob
 
 	for account, unconfirmed := range byAccount {
 		accountJobs := slices.Clone(unconfirmed)
+
+		// Poll for as long as the replicas keep growing. Holdings returns what each node stores.
 		_ = streamio.WaitWhileGrowing(ctx, func() (int64, error) { // errors are stored in the jobs
 			byNode, err := r.options.Login.Holdings(ctx, account)
 			for _, j := range unconfirmed {
@@ -262,8 +280,9 @@ func (r *accountRestorer) compareReplicas(ctx context.Context, jobs []*streamJob
 	}
 }
 
-// sumRestored returns how many bytes of the jobs' streams the servers store in total, not counting what sources have
-// added since.
+// sumRestored returns how many bytes of the jobs' streams all servers store together, as a measure of progress. byNode
+// has each node's replicas by stream name. A replica counts for at most its size in the backup, because a stream with
+// sources may have grown since.
 func sumRestored(jobs []*streamJob, byNode map[string]map[string]appstream.Holding) (bytes int64) {
 	for _, streams := range byNode {
 		for _, j := range jobs {

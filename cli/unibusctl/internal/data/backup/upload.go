@@ -50,6 +50,7 @@ func (c Command) UploadFrom(ctx context.Context, name string, file io.Reader, si
 	}
 	defer stdin.Close() //nolint:errcheck // only read
 
+	// steps is a temporary file in which the shell logs the failed steps of the command, which its exit code may hide.
 	steps := newStepLog()
 	defer steps.remove()
 
@@ -85,7 +86,7 @@ func (c Command) UploadFrom(ctx context.Context, name string, file io.Reader, si
 	}
 	err = cmp.Or(context.Cause(ctx), err, steps.check())
 	if err == nil {
-		return checkNotLeftIn(c.ScratchDirs, name, size)
+		return checkNotLeftIn(c.ScratchDirs, name, size) // fails if the "upload" only copied the file to a temporary directory
 	}
 
 	if last := output.LastLine(); last != "" {
