@@ -27,7 +27,8 @@ func (e AuditEntry) IsAboutAccount(account AppAccount) bool {
 		return err == nil && share.Involves(account)
 	}
 
-	// An expiry can list several accounts, as in "account shop stats; ended tokens ID".
+	// An expiry can list several accounts. In "account shop stats; ended tokens ID", they are shop and stats. The list
+	// ends at the first comma or semicolon.
 	if e.Action == "account.expire" {
 		names, _, _ := strings.Cut(strings.TrimPrefix(e.Detail, "account "), ",")
 		names, _, _ = strings.Cut(names, ";")

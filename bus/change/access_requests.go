@@ -30,10 +30,14 @@ func RequestAccess(ctx context.Context, s *Store, userKey bus.UserKey, request b
 		requests := slices.DeleteFunc(slices.Clone(user.Requests()), func(old bus.AccessRequest) bool {
 			return state.Now.Sub(old.At) >= bus.AccessRequestTTL
 		})
+
+		// The timestamp is normally the current time, but never earlier than the user's own permissions. "" means no
+		// particular room.
 		request.At = access.GrantTimestamp(state, userKey, "")
 
-		// A client repeats its request after a lost response. Such a retry isn't stored again, unless the first request
-		// is no longer valid, or the user has joined a room since that may get the new request approved automatically.
+		// A client repeats its request after a lost response. Such a retry equals the last request except for its time,
+		// and isn't stored again. It is stored after all if the first request is no longer valid, or if the user has
+		// since joined a room, which may get the new request approved automatically.
 		if len(requests) > 0 {
 			last := requests[len(requests)-1]
 			repeated := request
@@ -75,6 +79,7 @@ func joinedRoomSince(state access.State, k bus.UserKey, request bus.AccessReques
 // DenyAccess denies a user's request for access to a room. The user is not notified, because that would reveal that
 // the room exists.
 func DenyAccess(ctx context.Context, s *Store, id bus.RoomID, userKey bus.UserKey) (Result, error) {
+	// "refused" only labels the result. The request is marked, and stays in the user's list of requests (Asks).
 	res, err := s.updateUser(ctx, userKey, "refused", func(_ access.State, u *bus.User) (changed bool, err error) {
 		requests := slices.Clone(u.Requests())
 		for i := range requests {
@@ -97,7 +102,8 @@ func DenyAccess(ctx context.Context, s *Store, id bus.RoomID, userKey bus.UserKe
 // withGrantTo validates newRoom.GrantTo, the room whose members' access requests are approved automatically. It returns
 // newRoom with the caller recorded as the user responsible for that setting.
 func withGrantTo(state access.State, caller Caller, oldRoom, newRoom bus.Room) (bus.Room, error) {
-	// Keep the record as it is if the same caller repeats a setting that is still in effect.
+	// Keep the record as it is if the same caller repeats a setting that is still in effect. access.GrantTo returns the
+	// room only while the setting is in effect.
 	if trustedRoom, _, _ := access.GrantTo(state, oldRoom); trustedRoom == newRoom.GrantTo && oldRoom.GrantTo == newRoom.GrantTo &&
 		oldRoom.GrantToBy == caller.Name {
 		return newRoom, nil
@@ -107,6 +113,8 @@ func withGrantTo(state access.State, caller Caller, oldRoom, newRoom bus.Room) (
 		return newRoom, err
 	}
 
+	// Record who made the setting and when, because it stays valid only while that user remains an owner or admin.
+	// Storage formats before level 8 don't have these fields.
 	newRoom.GrantToBy = ""
 	newRoom.GrantToAt = nil
 	if newRoom.GrantTo != "" && state.Level >= stream.Level8 {
@@ -127,8 +135,9 @@ func checkGrantTo(state access.State, caller Caller, roomID, trustedRoom bus.Roo
 		return err
 	}
 
-	// The setting doesn't expire, so the caller's own permission must be permanent.
-	if err := access.MayDelegate(state, caller.Name, access.Delegation{Room: roomID, Control: true}); err != nil {
+	// Check that the caller may grant this much. The setting doesn't expire, so the caller's own permission must be
+	// permanent.
+	if err := access.MayDelegate(state, caller.Name, access.Delegation{Room: roomID, Control: true}); err != nil { // Control: the caller could use it to regain lost access
 		return err
 	}
 
@@ -151,6 +160,8 @@ func checkGrantTo(state access.State, caller Caller, roomID, trustedRoom bus.Roo
 // requested.
 func limitGrantToRequest(state access.State, grant grantCommand) (grantCommand, error) {
 	approver, _ := bus.ParseUserKey(grant.caller.Name) // the zero key for an operator
+
+	// trustedRoom is set if the request is approved automatically, because the requester is a member of that room.
 	requested, trustedRoom, requestedAt, err := access.GrantForRequest(state, grant.room, grant.user, approver)
 	if err != nil {
 		return grant, err

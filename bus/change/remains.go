@@ -22,7 +22,7 @@ func (s *Store) AccessLossImpact(ctx context.Context, oldUser bus.User, room bus
 	var impact bus.AccessLossImpact
 	now := state.Now
 
-	// A former admin's open invites have stopped working.
+	// If the user was an admin and may no longer invite, list the open, unexpired invites that they created.
 	if room == "" && oldUser.Role == bus.Admin && cannotInviteReason(user, now) != "" {
 		all, err := s.core.listInvites(ctx)
 		if err != nil {
@@ -46,6 +46,7 @@ func (s *Store) AccessLossImpact(ctx context.Context, oldUser bus.User, room bus
 			continue
 		}
 
+		// List the user's invitations to this room that are no longer valid.
 		for _, invitation := range access.InvitationsTo(state, m.Room) {
 			if _, invalidReason := state.Invitation(invitation.Membership); invalidReason != "" && invitation.AddedBy == user.Key.NKey() {
 				invitee, _, _ := state.User(invitation.User)
@@ -81,12 +82,14 @@ func invalidatedGrantTo(state access.State, k bus.UserKey, onlyRoom bus.RoomID) 
 		rooms = []access.RoomRevision{{Room: room}}
 	}
 
-	person := state.Person(k)
+	person := state.Person(k) // user k, including their keys before and after key rotations
 	for _, r := range rooms {
 		if r.GrantToBy == "" || r.Status != bus.RoomActive {
 			continue
 		}
 		setBy, _ := bus.ParseUserKey(r.GrantToBy) // an operator's setting is never invalidated
+
+		// A nonempty reason says why the setting has become invalid.
 		if _, _, reason := access.GrantTo(state, r.Room); reason != "" && person.HasKey(setBy) {
 			invalidated = append(invalidated, bus.EndedGrantTo{Room: r.ID, GrantTo: r.GrantTo})
 		}

@@ -16,11 +16,11 @@ import (
 // planReusableInvites plans the file's invites section, which lists the reusable invites with which hosts enroll. What
 // an invite grants cannot change, so a changed entry replaces its invite.
 func (p *planner) planReusableInvites() {
-	if p.file.Version < fileVersion3 {
+	if p.file.Version < fileVersion3 { // older formats of the access file have no invites section
 		return
 	}
 
-	unmatched := p.reusableInvites()
+	unmatched := p.reusableInvites() // the cluster's invites; each is removed from this list once it is matched to an entry
 	hostCounts := p.countHosts()
 	wanted := p.parseInvites()
 
@@ -45,8 +45,9 @@ func (p *planner) planReusableInvites() {
 		}
 	}
 
-	// Plan each entry.
-	isReplaced := map[string]bool{} // by username pattern
+	// An entry without an open invite gets a new or renewed one, which replaces any unmatched invite with the same
+	// username pattern (Handles, such as "web-*").
+	isReplaced := map[string]bool{}
 	for _, entryIndex := range slices.Sorted(maps.Keys(wanted)) {
 		p.setErrorLocation("invites", entryIndex)
 		if matched[entryIndex].Status != bus.InviteOpen {
@@ -94,6 +95,9 @@ func (p *planner) parseInvites() map[int]bus.NewInvite {
 // lost.
 func (p *planner) planReusableInvite(entryIndex int, want bus.NewInvite, existing bus.InviteInfo) {
 	label := "the reusable invite for " + want.Reusable.Handles
+
+	// secretName identifies this step's token. LostSecrets lists that name if an earlier attempt's response, and with
+	// it the token, was lost.
 	secretName := fmt.Sprintf("%s (entry %d)", label, entryIndex+1)
 	if existing.Status == bus.InviteOpen && !slices.Contains(p.opts.LostSecrets, secretName) {
 		p.noteIfInviteNeedsRenewal(label, want, existing)
@@ -125,8 +129,11 @@ func (p *planner) planReusableInvite(entryIndex int, want bus.NewInvite, existin
 	}
 
 	p.steps = append(p.steps, phasedStep{phase: phaseInvites, Step: step})
-	p.markWidening(true)
+	p.markWidening(true) // an invite always gives more access
 	p.addDetails(describeInvite(want)...)
+
+	// Access that has no end of its own ends with the caller's, so say so in the plan. For an explicit end, record it,
+	// so that the caller's permission to grant access for that long is checked later.
 	if want.Until == nil {
 		p.remarkCallerExpiry()
 	} else {
@@ -142,7 +149,7 @@ func (p *planner) noteIfInviteNeedsRenewal(label string, want bus.NewInvite, exi
 	case existing.Reusable.MaxUses != want.Reusable.MaxUses:
 		p.addManualFix("%s has %d uses, which change only with its token: %s --uses %d", label, existing.Reusable.MaxUses, renewCommand,
 			want.Reusable.MaxUses)
-	case existing.Dead != "":
+	case existing.Dead != "": // Dead says why the invite is no longer valid
 		p.addNote("%s admits no host, because %s; for a new token: %s", label, existing.Dead, renewCommand)
 	case !existing.ExpiresAt.After(p.Now):
 		p.addNote("the token of %s has expired; for a new one: %s", label, renewCommand)
@@ -158,6 +165,7 @@ func (p *planner) checkInviteTargets(entryIndex int, label string, want bus.NewI
 		p.setErrorLocation("invites", entryIndex, "rooms", granted.Room)
 		room, exists := p.rooms[granted.Room]
 		switch _, isPlanned := p.file.Rooms[granted.Room]; {
+		// The same file creates the room, but that has to wait until the room's owner has joined.
 		case !exists && isPlanned:
 			isReady = false
 			p.awaitsInvitee = true
@@ -179,7 +187,8 @@ func (p *planner) checkInviteTargets(entryIndex int, label string, want bus.NewI
 }
 
 // planWithdrawReusable adds the step that withdraws a reusable invite, which has enrolled hostCount hosts. If there are
-// any, it rejects the plan unless --prune-invites was given.
+// any such hosts, it rejects the plan unless --prune-invites was given. isReplaced says that the plan has another
+// invite for the same usernames, and only affects the step's description.
 func (p *planner) planWithdrawReusable(invite bus.InviteInfo, hostCount int, isReplaced bool) {
 	label := fmt.Sprintf("the reusable invite for %s (%s)", invite.Reusable.Handles, invite.ID)
 	p.planWithdrawal(invite.ID, label)
@@ -208,13 +217,13 @@ func describeInvite(invite bus.NewInvite) (lines []string) {
 		if invite.Until != nil {
 			line += ", until " + invite.Until.Format(time.RFC3339)
 		}
-		if invite.Access != 0 {
+		if invite.Access != 0 { // how long each host has access after it enrolls
 			line += ", each for " + formatSeconds(int64(invite.Access/time.Second))
 		}
-		if after := invite.Reusable.ReclaimAfter; after != 0 {
+		if after := invite.Reusable.ReclaimAfter; after != 0 { // seconds of absence after which a new key may take a host's username
 			line += ", reclaim_after " + formatSeconds(after)
 		}
-		if after := invite.Reusable.ExpireAbsent; after != 0 {
+		if after := invite.Reusable.ExpireAbsent; after != 0 { // seconds of absence after which a host's access expires
 			line += ", expire_absent " + formatSeconds(after)
 		}
 		lines = append(lines, line)

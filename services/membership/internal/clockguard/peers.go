@@ -83,9 +83,10 @@ func (g Guard) queryPeer(ctx context.Context, url string, roots *x509.CertPool) 
 		return nil
 	}
 
-	// The peer read its clock between sentAt and now, and rounded down to whole seconds. Count only the part of the
-	// difference that this can't explain.
-	ahead := max(sentAt.Sub(peerTime.Add(time.Second)), 0) + min(g.Now().Sub(peerTime), 0) // the header is rounded down to seconds
+	// ahead is positive if the local clock is ahead of the peer's, and negative if it is behind. The peer read its
+	// clock between sentAt and now, and rounded down to whole seconds, so count only the part of the difference that
+	// this can't explain. At most one of the two terms is nonzero.
+	ahead := max(sentAt.Sub(peerTime.Add(time.Second)), 0) + min(g.Now().Sub(peerTime), 0)
 	return &peerClock{peer: request.URL.Host, ahead: ahead, isServing: response.StatusCode == http.StatusOK}
 }
 

@@ -39,7 +39,7 @@ func SharesNotIn(others, shares []bus.AppShare) []bus.AppShare {
 // WarnOfIndirectShares prints a warning for each pair of shares that would let one account's messages reach a third
 // account (see [bus.IndirectShare]), if the pair involves a newly added share. It reports whether it printed any.
 func WarnOfIndirectShares(c *term.Console, present, added []bus.AppShare) (hasWarned bool) {
-	added = SharesNotIn(present, added)
+	added = SharesNotIn(present, added) // ignore shares that exist already
 	for _, pair := range bus.IndirectShares(slices.Concat(present, added)) {
 		if slices.ContainsFunc(added, pair.Includes) {
 			c.WarnAlways("%s", pair)

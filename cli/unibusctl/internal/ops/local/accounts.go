@@ -57,7 +57,8 @@ func (c *Cluster) checkServerConfig(ctx context.Context, node string) error {
 	return err
 }
 
-// checkAccountsKept returns an error if an account that isn't in kept still has streams on a local node.
+// checkAccountsKept guards against removing an application account that still has data. kept lists the accounts that
+// will remain. It returns an error if any other account still has streams on a local node.
 func (c *Cluster) checkAccountsKept(ctx context.Context, kept []bus.AppAccount) error {
 	for _, n := range c.localNodes() {
 		streams, err := remote.StoredAppStreams(c.storeDir(n.Name))
@@ -155,12 +156,12 @@ func (c *Cluster) reloadAccounts(ctx context.Context) error {
 const reloadLogLines = 50
 
 // reloadFailure returns the line of a server's log that explains why its latest reload failed, or else the last line.
-// The last line alone isn't enough, because rejected logins soon follow the line that matters.
+// It searches backward, because rejected logins are soon logged after the failure.
 func reloadFailure(log string) string {
 	lines := strings.Split(log, "\n")
 	for _, line := range slices.Backward(lines) {
 		if strings.Contains(line, "Reloaded server configuration") {
-			break
+			break // any failure before this success belongs to an earlier reload
 		}
 		if strings.Contains(line, "Failed to reload server configuration") {
 			return line

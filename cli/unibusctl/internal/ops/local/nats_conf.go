@@ -83,7 +83,7 @@ func (c *Cluster) holdBackConfEdit() error {
 // holdBackConfEditOnRunning makes the running servers keep their last working nats.conf, so that an edit can be tried
 // on them one at a time later. A stopped server starts with the edit, which may be what repairs it.
 func (c *Cluster) holdBackConfEditOnRunning(ctx context.Context) error {
-	c.natsConfEdit.heldByNode = map[string]*string{}
+	c.natsConfEdit.heldByNode = map[string]*string{} // configure uses these texts instead of the edited nats.conf
 	var serverKeys []string
 	for node, working := range c.outdatedWorkingConfs() {
 		if c.isRunning(node, natsServer) {
@@ -103,9 +103,11 @@ func (c *Cluster) holdBackConfEditOnRunning(ctx context.Context) error {
 	return c.configure()
 }
 
-// withdrawConfEdit removes a rejected edit of nats.conf from the nodes' generated files. If no node keeps the edit, it
-// also removes it from the pending audit entries.
+// withdrawConfEdit removes a rejected edit of nats.conf from the generated files of the nodes that haven't been healthy
+// with it. If that is all nodes, it also drops the edit's entries from those waiting to be written to the audit log.
 func (c *Cluster) withdrawConfEdit() error {
+	// holdBackConfEdit regenerates the files, and lists in heldByNode the nodes that go back to their last working
+	// nats.conf.
 	if err := c.holdBackConfEdit(); err != nil || len(c.natsConfEdit.heldByNode) == 0 {
 		return err
 	}
@@ -150,6 +152,7 @@ func (c *Cluster) rollOutConf(ctx context.Context) error {
 func (c *Cluster) verifyConfOrRollBack(ctx context.Context, nodeNames ...string) (err error) {
 	healthErr := c.waitHealthy(ctx)
 	if healthErr == nil {
+		// Skip nodes that the disk or clock check kept from starting, because they haven't tried their nats.conf.
 		for _, node := range slices.DeleteFunc(nodeNames, c.wasStartRefused) {
 			err = errors.Join(err, c.saveWorkingConf(node))
 		}
@@ -171,7 +174,7 @@ func (c *Cluster) verifyConfOrRollBack(ctx context.Context, nodeNames ...string)
 			if message := findFailure(50); message != "" { // a running server keeps logging after the error
 				healthErr = fmt.Errorf("%w (server log of %s: %s)", healthErr, node, message)
 			}
-		} else if message := findFailure(2); message != "" {
+		} else if message := findFailure(2); message != "" { // an exited server's error is at the end of its log
 			healthErr = fmt.Errorf("nats-server of %s exited (server log: %s)", node, message)
 		}
 	}
@@ -206,7 +209,7 @@ func (c *Cluster) restartServersAfter(ctx context.Context, render func() error, 
 			}
 		}
 
-		_, err := c.startMissing(ctx) // a service may have exited while its server was down
-		return errors.Join(err, c.writeDescription())
+		_, err := c.startMissing(ctx)                 // a service may have exited while its server was down
+		return errors.Join(err, c.writeDescription()) // refresh cluster.json and the env file
 	})
 }

@@ -24,6 +24,7 @@ func ReadNodes(ctx context.Context, c *term.Console, hosts []*remote.Host) (Node
 	slices.Sort(names)
 	names = slices.Compact(names)
 
+	// The callback only warns and returns no error, so that one unreachable node doesn't fail the whole read.
 	filesByHost, _ := nodes.MapConcurrently(hosts, func(h *remote.Host) (map[string][]byte, error) {
 		files, err := h.Read(ctx, names...)
 		if err != nil {
@@ -88,8 +89,9 @@ func (f *File) differencesFrom(files map[string][]byte) (names []string) {
 	// Compare the secrets that the node stores.
 	secrets := nodeconf.ParseNodeSecrets(files)
 	for name, value := range secrets {
-		// Skip derived keys, which the recovery file doesn't have. Also skip the node's second key, because it is
-		// called "old" in every stage of a rotation.
+		// Skip derived keys, which the recovery file doesn't have. Also skip the second key that a node has during a
+		// key rotation: the node calls that key "old" at every stage, so its name can't be matched with the recovery
+		// file.
 		if ours := f.Secrets[name]; ours != nil && !strings.Contains(name, "-old.") && !isSameText(ours, value) {
 			names = append(names, name)
 		}
@@ -107,8 +109,9 @@ func (f *File) differencesFrom(files map[string][]byte) (names []string) {
 		}
 	}
 
-	// The servers require no route password while it is being replaced. So if the recovery file is from such a
-	// rotation, check that the node is still in it.
+	// The node's server configuration has no route password while that password is being rotated. So if the recovery
+	// file was made during such a rotation, check that the node is still in the rotation, which its "old" password
+	// shows.
 	isReplacing := f.Secrets["route-next.pass"] != nil || f.Secrets["route-old.pass"] != nil
 	if isReplacing && secrets["route-old.pass"] == nil {
 		names = append(names, "route.pass")

@@ -18,6 +18,7 @@ import (
 // Heading returns a line that identifies the cluster that the settings point to, by its hosts. Commands that read no
 // inventory print it above their plans and prompts.
 func (s Settings) Heading() string {
+	// Name the profile only if it has a directory, and no flag or environment variable has overridden its API URLs.
 	if s.Profile.Dir != "" && slices.Equal(s.Reach.API, s.Profile.APIURLs) {
 		return fmt.Sprintf("Cluster of profile %s: %s", s.Profile.Name, hostNames(s.Reach.API))
 	}
@@ -51,9 +52,10 @@ func addressesOf(urls []string) string {
 }
 
 // LocalInUse returns the local (single-host) cluster that the settings point to, or nil. It first tries the profile's
-// directory, and then UNIBUS_LOCAL, which a local cluster's env file sets. Each counts only if the API URLs in use came
-// from the same source.
+// directory, and then UNIBUS_LOCAL, which a local cluster's env file sets. The profile's directory counts only if the
+// API URLs in use are the profile's, and UNIBUS_LOCAL only if they are those in UNIBUS_API_URL.
 func LocalInUse(console *term.Console, s Settings) *local.Cluster {
+	// s.Reach.API holds the API URLs in use: the profile's, unless a flag or environment variable overrides them.
 	if slices.Equal(s.Reach.API, s.Profile.APIURLs) {
 		if cluster := local.Find(console, s.Profile.Dir); cluster != nil {
 			return cluster
@@ -66,8 +68,9 @@ func LocalInUse(console *term.Console, s Settings) *local.Cluster {
 	return local.Find(console, console.Getenv("UNIBUS_LOCAL"))
 }
 
-// InventoryInUse returns an inventory that lists one of the settings' API addresses, or nil. It is for commands that
-// always follow the profile, and use an inventory only for extra information.
+// InventoryInUse returns the inventory (the file that describes a cluster's nodes) of the cluster that s connects to,
+// or nil if it finds none. A candidate file must list one of the API addresses in s. It is for commands that always
+// connect as the profile says, and use an inventory only for extra information.
 func InventoryInUse(console *term.Console, s Settings) *inventory.Inventory {
 	for _, path := range []string{console.Getenv("UNIBUS_INVENTORY"), inventory.FileName, s.inventoryPath(console)} {
 		if inv, err := inventory.Read(path); err == nil && listsAny(inv, s.Reach.API) {

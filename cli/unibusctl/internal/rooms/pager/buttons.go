@@ -48,15 +48,15 @@ func (s *scheduler) buttonPayload(shown []alertGroup, now time.Time) (payload st
 	}
 
 	// Prefer a range of sequence numbers, FIRST-LAST, which pagers of earlier releases understand. The range must
-	// contain no other alert, and no message that may still arrive: messages from different senders can be out of
-	// order.
+	// contain no other alert. It must also have no gap that a late message could fill, since messages from different
+	// senders can arrive out of order. There is no gap below s.next.
 	inRange := filter(s.open, func(t *trackedAlert) bool { return first <= t.Seq && t.Seq <= last })
 	if len(inRange) == len(shownAlerts) && (first == last || last < s.next) {
 		return fmt.Sprintf("%d-%d", first, last), sentAt
 	}
 
 	// Otherwise list the IDs, with one ID for each group of alerts.
-	selection := alerts.Selection{AsOf: last}
+	selection := alerts.Selection{AsOf: last} // AsOf excludes alerts that join a group later
 	for _, g := range shown {
 		if len(g) == 1 {
 			selection.IDs = append(selection.IDs, g[0].ID())
@@ -81,6 +81,8 @@ func (s *scheduler) selectPressed(press verifiedPress, now time.Time) []alerts.A
 		covered = s.state.Select(selection)
 	}
 
+	// Skip access requests that were granted automatically and need no action, alerts that aren't firing, and alerts
+	// that became due (again) after the notification was sent.
 	return filter(covered, func(a alerts.Alert) bool {
 		return !a.AutoGranted && a.Status(now) == alerts.Firing && a.DueAt().Unix() <= press.sentAt().Unix()
 	})
@@ -93,7 +95,7 @@ func (p *pager) listenForButtons(ctx context.Context) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-p.listenersChanged:
+		case <-p.listenersChanged: // the set of users who can be paged has changed
 		}
 		p.listenUntilChanged(ctx)
 	}
@@ -125,9 +127,11 @@ func (p *pager) listen(ctx context.Context, people []bus.Handle) {
 	for wait := time.Second; ; wait = min(2*wait, maxListenRetryInterval) {
 		start := time.Now()
 		hasOpened := false
+
+		// Listen blocks until the connection ends. It calls the first callback once the subscription is open.
 		err := p.opts.Ntfy.Listen(ctx, people, func() {
 			hasOpened = true
-			p.status.set(checkButtons, nil)
+			p.status.set(checkButtons, nil) // clear any earlier error from the pager's status
 			p.hasListened.Store(true)
 		}, p.handlePress)
 		if ctx.Err() != nil {
