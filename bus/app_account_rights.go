@@ -66,7 +66,7 @@ func (p SubjectPatterns) includes(other SubjectPatterns) bool {
 		return true // other allows nothing
 	}
 
-	// other must also deny everything that p denies.
+	// Everything that p denies must be denied by other too.
 	if slices.ContainsFunc(p.Deny, func(pattern string) bool { return !anyPatternMatches(other.Deny, pattern, coversWithQueue) }) {
 		return false
 	}
@@ -74,7 +74,8 @@ func (p SubjectPatterns) includes(other SubjectPatterns) bool {
 		return true // without an allow list, p allows all remaining subjects
 	}
 
-	// p must allow everything that other's allow list does.
+	// A subject may be allowed for certain queue groups only, so the check needs the patterns of other that name a
+	// queue group.
 	allows, otherQueuePatterns := indexAllowed(p.Allow), selectWhere(other.Allow, hasQueue)
 	return !slices.ContainsFunc(other.effectiveAllows(), func(pattern string) bool {
 		return !allows.allowsAllOf(pattern, otherQueuePatterns)
@@ -176,12 +177,15 @@ func (r AccountRights) validatePatterns() error {
 }
 
 // validateInbox checks that the private inbox, if any, is well formed, and that no subscribe pattern lets the user read
-// other users' inboxes. A deny rule couldn't fix such a pattern, because it can't cover all inboxes except the user's
-// own.
+// other users' inboxes. Such a pattern has to be rejected, because NATS has no way to deny all inboxes except the
+// user's own.
 func (r AccountRights) validateInbox() error {
 	if r.Inbox == "" {
 		return nil
 	}
+
+	// The inbox must be _INBOX. followed by a valid username. A {handle} placeholder is checked as the longest possible
+	// username.
 	if username, hasPrefix := strings.CutPrefix(r.Inbox, inboxRoot); !hasPrefix || !isHandle(withLongestHandle(username)) {
 		return E(Invalid, "private inbox %s is refused: it must be %s", quoteInput(r.Inbox), PrivateInbox)
 	}
@@ -226,6 +230,9 @@ func (r AccountRights) Permissions() (publish, subscribe SubjectPatterns) {
 	case AccountPatterns:
 		publish, subscribe = r.Publish, r.Subscribe
 		impliedPublish, impliedSubscribe := r.impliedSubjects()
+
+		// An empty allow list allows everything. Presets, a response limit or a private inbox restrict a direction to
+		// the explicit and implied patterns instead.
 		if r.limitsPublishing() {
 			publish = publish.withImpliedAllows(impliedPublish)
 		}
@@ -237,11 +244,11 @@ func (r AccountRights) Permissions() (publish, subscribe SubjectPatterns) {
 	return noSubjects(), noSubjects()
 }
 
-// impliedSubjects returns the subject patterns that r's presets and private inbox allow. The lists may contain
-// duplicates.
+// impliedSubjects returns the subject patterns that r's presets (named sets of permissions, such as read-bucket:carts)
+// and private inbox allow. The lists may contain duplicates.
 func (r AccountRights) impliedSubjects() (publish, subscribe []string) {
 	for _, preset := range r.Presets {
-		presetPublish, presetSubscribe := preset.Subjects(r.Inboxes())
+		presetPublish, presetSubscribe := preset.Subjects(r.Inboxes()) // Inboxes is the pattern of the user's reply subjects
 		publish = append(publish, presetPublish...)
 		subscribe = append(subscribe, presetSubscribe...)
 	}
@@ -251,9 +258,10 @@ func (r AccountRights) impliedSubjects() (publish, subscribe []string) {
 	return publish, subscribe
 }
 
-// possibleResponses returns how many responses r lets a user send, and for how long, to a reply subject of the caller's
-// choice. A user who may publish to every subject has no such limits.
+// possibleResponses returns how many responses r lets a user send to a request, and for how long, whichever reply
+// subject the requester chooses. A user who may publish to every subject has no such limits.
 func (r AccountRights) possibleResponses() Responses {
+	// An empty allow list allows every subject, unless r has presets or a response limit.
 	allowsEverySubject := slices.Contains(r.Publish.Allow, ">") || (len(r.Publish.Allow) == 0 && !r.limitsPublishing())
 	switch {
 	case r.Mode == AccountFull, r.Mode == AccountPatterns && allowsEverySubject && len(r.Publish.Deny) == 0:
@@ -282,7 +290,7 @@ func (r AccountRights) Includes(other AccountRights) bool {
 		return r.Mode == AccountFull
 	}
 
-	// r must allow at least as many responses as other, and for at least as long.
+	// r must allow at least as many responses (NATS allow_responses) as other, and for at least as long.
 	if r.possibleResponses().intersect(other.Responses) != other.Responses {
 		return false
 	}
@@ -294,7 +302,7 @@ func (r AccountRights) Includes(other AccountRights) bool {
 		return includesPatterns
 	}
 
-	// On nats-server 2.15.3, a pattern such as a.* also delivers ("leaks") longer subjects. r must not deny any that
-	// other receives in this way.
+	// other has a subscribe pattern that ends in *. On nats-server 2.15.3, a pattern such as a.* also delivers
+	// ("leaks") longer subjects, such as a.b.c. r must not deny any subject that other receives in this way.
 	return !r.CredentialPermissions().deniesLeakOf(other.CredentialPermissions())
 }

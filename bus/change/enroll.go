@@ -72,6 +72,8 @@ func (s *Store) PlanEnrollment(
 		return nil, err
 	}
 
+	// A nonzero requiredAbsence means that the username belongs to an earlier host, which must have been offline for
+	// that long.
 	if decision.requiredAbsence != 0 {
 		absent, err := isAbsent(ctx, decision.replaces.Key, decision.requiredAbsence)
 		if err != nil {
@@ -120,6 +122,8 @@ func (s *Store) Enroll(ctx context.Context, plan *EnrollmentPlan) (Result, error
 		return Result{}, err
 	}
 
+	// Confirming a write means waiting until no service uses the earlier records. If there was nothing to write, the
+	// host is repeating its enrollment, whose first attempt may still need that confirmation.
 	nothingWritten := len(writes.unconfirmed) == 0
 	if nothingWritten {
 		if err := writes.rewriteIfUnconfirmed(ctx, plan); err != nil {
@@ -141,14 +145,14 @@ func (s *Store) Enroll(ctx context.Context, plan *EnrollmentPlan) (Result, error
 	}
 
 	// The host has replaced another key, whose connections must be closed.
-	res.Ended = plan.replaces.Key
+	res.Ended = plan.replaces.Key                                                     // the key that was revoked
 	res.What = fmt.Sprintf("%s, in place of the key %s", res.What, plan.replaces.Key) // frozen text
 	return writes.closeStaleConnections(ctx, res, err, plan.replaces.Key)
 }
 
-// inviteAsCaller returns the Caller on whose behalf a reusable invite enrolls hosts. The Store checks before each write
-// that the invite is still valid, and delays access changes for the invite's admin meanwhile. So once a revocation of
-// that admin returns, no host can join.
+// inviteAsCaller returns the Caller on whose behalf a reusable invite enrolls hosts. The Store runs its Check before
+// each write, to verify that the invite is still valid. During the write, the Store also delays access changes for the
+// admin who created the invite. So once a revocation of that admin returns, no host can join.
 func inviteAsCaller(invite access.ReusableInvite) Caller {
 	admin, _ := bus.ParseUserKey(invite.CreatedBy) // the zero key for an operator
 	return Caller{Name: bus.InviteActor, Key: admin, Check: func(state access.State) error {
@@ -170,9 +174,9 @@ func changedMeanwhileError(what string) error {
 	return bus.E(bus.Unavailable, "%s was changed at the same moment", what).WithHint("repeat the command")
 }
 
-// recheck makes the plan's decision again, for the state on which a write is based. It returns an error unless the
-// result is the same, or the key has been enrolled meanwhile. In particular, a host's confirmed absence holds only for
-// one revision of its record.
+// recheck repeats the decision of whether and how the key may enroll, using the latest state just before a write.
+// Unless the key has been enrolled meanwhile, it returns an error if the record of the host to be replaced has changed,
+// because that host's absence was confirmed for only one revision of its record.
 func (p *EnrollmentPlan) recheck(state access.State) (enrollment, error) {
 	invite, _, _ := access.InviteByID(state, p.invite.ID)
 	decision, err := decideEnrollment(state, invite, p.key, p.handle)
@@ -196,6 +200,8 @@ func (b *batch) registerHost(ctx context.Context, plan *EnrollmentPlan) error {
 		return err
 	}
 
+	// Decide again on the latest state. If the key has been enrolled meanwhile, the nil record means that nothing is
+	// written.
 	err = b.commitUser(ctx, enrollmentQueue, func(state access.State) (*bus.User, error) {
 		decision, err := plan.recheck(state)
 		if err != nil || decision.isEnrolled {
@@ -209,11 +215,12 @@ func (b *batch) registerHost(ctx context.Context, plan *EnrollmentPlan) error {
 	return err
 }
 
-// replaceHost gives the username of an absent host to a new key. Like a key rotation (steps 1 and 3 of RotateUser), it
-// writes the new key as suspended, and then revokes the old key. Unlike a rotation, it copies no memberships.
-// finishEnrollment activates the new key.
+// replaceHost gives the username of an absent host to a new key. It registers the new key as suspended, and then
+// revokes the old key, as a key rotation does. Unlike a rotation, it copies no memberships. finishEnrollment later
+// activates the new key.
 func (b *batch) replaceHost(ctx context.Context, plan *EnrollmentPlan) error {
-	// Register the new key. Its record starts as suspended.
+	// Register the new key. Its record starts as suspended. In both steps, a nil record means that nothing is written,
+	// which is the case if the key has got the username meanwhile (isEnrolled).
 	err := b.commitUser(ctx, enrollmentQueue, func(state access.State) (*bus.User, error) {
 		decision, err := plan.recheck(state)
 		if err != nil || decision.isEnrolled {
@@ -239,8 +246,8 @@ func (b *batch) replaceHost(ctx context.Context, plan *EnrollmentPlan) error {
 }
 
 // finishEnrollment makes the remaining writes for a host that has its username, and skips those that are already done.
-// It activates the key of a rebuilt host, adds the host to the invite's rooms, and removes the memberships of the key
-// that it replaced.
+// It activates the key of a rebuilt host (one that reclaimed an absent host's username with a new key), adds the host
+// to the invite's rooms, and removes the memberships of the key that it replaced.
 func (b *batch) finishEnrollment(ctx context.Context, plan *EnrollmentPlan) error {
 	host, _, _ := b.State().User(plan.key)
 
@@ -269,7 +276,7 @@ func (b *batch) finishEnrollment(ctx context.Context, plan *EnrollmentPlan) erro
 				return plannedWrite{}, checkEnrolledHost(state, current)
 			}
 
-			role, topics := hostGrant(state, current, invited)
+			role, topics := hostGrant(state, current, invited) // for a rebuilt host, no more than its former key had
 			transitions := transitionsBy(b.caller, state)
 			membership := transitions.Add(transitions.SetTopics(transition.Current(state, invited.Room, plan.key), topics),
 				role, nil /* no expiry */)
@@ -301,11 +308,14 @@ func (b *batch) finishEnrollment(ctx context.Context, plan *EnrollmentPlan) erro
 	return nil
 }
 
-// rewriteIfUnconfirmed writes an enrolled host's record again, so that the batch confirms it, if the host joined so
-// recently that the first enrollment may not have been confirmed. Later repetitions, such as one at each boot, write
-// nothing. Nor is anything written if the invite is no longer valid.
+// rewriteIfUnconfirmed handles a host that repeats its enrollment soon after the first one, which may have been
+// interrupted before it was confirmed (known to be in use by all services). It writes the host's record again
+// unchanged, so that this batch confirms it. It writes nothing for later repetitions, such as one at each boot, or if
+// the invite is no longer valid.
 func (b *batch) rewriteIfUnconfirmed(ctx context.Context, plan *EnrollmentPlan) error {
 	state := b.State()
+
+	// The batch's caller is the invite, so Check fails if the invite is no longer valid.
 	if u, _, _ := state.User(plan.key); state.Now.Sub(u.CreatedAt) > certainlyConfirmedAfter || b.caller.Check(state) != nil {
 		return nil
 	}
@@ -322,7 +332,8 @@ type ExpiringHost struct {
 	Limit time.Duration
 }
 
-// ExpiringHosts returns the hosts of a reusable invite that expire if they are absent.
+// ExpiringHosts returns the active hosts that enrolled with the given reusable invite (an ID), each with how long it
+// may be offline before its access expires. The result is empty if the invite sets no such limit.
 func (s *Store) ExpiringHosts(invite string) (hosts []ExpiringHost) {
 	state := s.State()
 	for u := range access.EnrolledUsers(state, invite) {
@@ -338,6 +349,7 @@ func (s *Store) ExpiringHosts(invite string) (hosts []ExpiringHost) {
 // another one.
 func (s *Store) ExpireAbsentHost(ctx context.Context, host access.UserRevision) (Result, error) {
 	return s.updateUser(ctx, host.Key, "expired", func(state access.State, user *bus.User) (bool, error) {
+		// absenceLimit is 0 if the host is no longer subject to expiry for absence.
 		if _, revision, _ := state.User(user.Key); revision != host.Revision || absenceLimit(state, *user) == 0 {
 			return false, bus.E(bus.Conflict, "user %s was changed after being found inactive, so they were not expired", user.Handle)
 		}
@@ -359,7 +371,7 @@ func (s *Store) revokeAbandonedReclaims(ctx context.Context) error {
 		if !isAwaitingHandle(state, u) {
 			return false
 		}
-		oldHost, _, _ := state.User(*u.Rotates)
+		oldHost, _, _ := state.User(*u.Rotates) // Rotates is the key that u is meant to replace
 
 		// Either another key has replaced the old host, or the attempt is too old.
 		return oldHost.RotatedTo != nil || state.Now.Sub(u.CreatedAt) > abandonedReclaimAge
@@ -372,6 +384,7 @@ func (s *Store) revokeAbandonedReclaims(ctx context.Context) error {
 				continue
 			}
 
+			// Check again inside the update, because the record may have changed meanwhile.
 			_, err := s.updateUser(ctx, enrolled.Key, "revoked", func(state access.State, u *bus.User) (bool, error) {
 				return isAbandoned(state, *u) && markRevoked(state, u), nil
 			})

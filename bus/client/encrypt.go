@@ -27,7 +27,7 @@ func (r *roomKeys) currentEpoch(ctx context.Context) (seal.Epoch, error) {
 	}
 
 	roster := r.newestRoster()
-	if roster.Epoch == 0 {
+	if roster.Epoch == 0 { // epochs number the room's keys, starting at 1
 		return seal.Epoch{}, bus.E(bus.Conflict, "room %s has no key yet: its creator must make the first one", r.roomID).
 			WithHint("unibusctl room rekey %s", r.roomID)
 	}
@@ -89,7 +89,7 @@ func (k *Keys) newEncryptedFile(ctx context.Context, id bus.RoomID, name bus.Blo
 	}
 	defer r.unlock()
 
-	epoch, err := r.currentEpoch(ctx)
+	epoch, err := r.currentEpoch(ctx) // the room's current key and member list
 	if err != nil {
 		return nil, err
 	}
@@ -113,7 +113,7 @@ func (k *Keys) checkEncrypted(id bus.RoomID, serversSayEncrypted bool) (bool, er
 
 	// The trust store contains only encrypted rooms.
 	knownAsEncrypted := false
-	err := k.updateTrust(func(t *Trust) { _, knownAsEncrypted = t.Rooms[id] })
+	err := k.updateTrust(func(t *Trust) { _, knownAsEncrypted = t.Rooms[id] }) // only reads the trust store
 	if err == nil && knownAsEncrypted {
 		err = bus.E(bus.Forbidden, "the servers say that room %s is not encrypted, but this client has previously seen it as encrypted", id)
 		k.raiseAlert(id, bus.UserKey{} /* no particular user */, err)

@@ -18,11 +18,11 @@ const closingGrace = 30 * time.Second
 const silenceGrace = 2 * time.Minute
 
 // relayConditions periodically sends this service's current problems to the node's membership service, until ctx is
-// canceled. Their messages become public.
+// canceled. The problem descriptions are shown publicly, so they must contain nothing secret.
 func (p *process) relayConditions(ctx context.Context) {
 	const logCommand = "journalctl -u unibus-authcallout"
-	var auditDrops, lateDisconnects condition.Recent
-	var pendingDisconnects, silentServers condition.Lasting
+	var auditDrops, lateDisconnects condition.Recent        // Observe reports whether a counter has risen within the last hour
+	var pendingDisconnects, silentServers condition.Lasting // Observe returns how long a problem has lasted
 
 	for stream.Pause(ctx, condition.RelayInterval) == nil {
 		now := time.Now()

@@ -37,9 +37,12 @@ type valueChange struct {
 	isNewTopic, grows, bySmallSender bool
 }
 
-// fitsStateRoom reports whether a state room of limit bytes has space for a change. used is the room's size including
-// the new value. The room is divided into stateParts parts, and each kind of change may fill a different number of
-// them.
+// fitsStateRoom reports whether a state room (a room that keeps each sender's newest value per topic) of limit bytes
+// has space for a change. used is the room's size including the new value.
+//
+// The room is divided into stateParts equal parts. New topics may fill the fewest parts, which leaves space for
+// existing values to grow. Senders that use little space may fill the most, so that one large sender can't lock them
+// out.
 func fitsStateRoom(c valueChange, used, limit int64) bool {
 	part := limit / stateParts
 	switch {
@@ -60,7 +63,7 @@ func (r *Recorder) checkStateSpace(room *room, sender bus.UserKey, value *nats.M
 	r.mu.Lock()
 	limit := room.retention.WithDefaults().MaxBytes
 	used := room.usage.bytes + room.usage.bytesSince
-	r.mu.Unlock()
+	r.mu.Unlock() // the last measured size, plus what this node has recorded since
 
 	// Assume the worst case first, which needs no request.
 	change := valueChange{isNewTopic: true, grows: true}
@@ -78,7 +81,8 @@ func (r *Recorder) checkStateSpace(room *room, sender bus.UserKey, value *nats.M
 		change = valueChange{grows: growth > 0}
 	}
 
-	// Senders that use little space get a higher limit.
+	// Senders that use little space get a higher limit, so that one sender can't fill the room for everyone. Check
+	// whether this sender stays that small even after the growth.
 	if err == nil && !fitsStateRoom(change, used, limit) {
 		change.bySmallSender, err = r.senderUsesAtMost(ctx, room.id, sender, min(limit/smallSenderDivisor, maxSmallSenderBytes)-growth)
 	}
@@ -99,6 +103,8 @@ func (r *Recorder) senderUsesAtMost(ctx context.Context, room bus.RoomID, sender
 		return false, nil
 	}
 
+	// Fetch the sender's values, up to just over size bytes, and subtract each from the allowance. If more remain, the
+	// sender counts as too large.
 	request := map[string]any{"seq": 1, "batch": maxSmallSenderCount, "max_bytes": size + 1, "next_by_subj": bus.StoreSubject(room, sender, ">")}
 	values, hasMore, err := r.directGet(ctx, room, request)
 	for _, m := range values {

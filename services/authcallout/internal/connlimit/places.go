@@ -62,9 +62,13 @@ func (l *Limiter) reserve(login Login) {
 // expireReservations frees the slots of logins that have not become connections in time. The caller must hold mu.
 func (l *Limiter) expireReservations() {
 	now := time.Now()
+
+	// The reservations are sorted oldest first.
 	for len(l.reservations) > 0 && !now.Before(l.reservations[0].expires) {
 		client := l.reservations[0].client
 		l.reservations = l.reservations[1:]
+
+		// Keep the slot if the login has become an open connection.
 		if s := l.servers[client.Server]; s != nil && !s.slots[client.ID].isOpen {
 			s.freeSlot(client.ID)
 		}

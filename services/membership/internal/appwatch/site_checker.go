@@ -50,6 +50,8 @@ func (c *siteChecker) checkDueSites(ctx context.Context) {
 	c.mu.Lock()
 	hasSites := len(c.knownSites) > 0
 	c.mu.Unlock()
+
+	// MayAskSites is false while some auth service runs a release that doesn't permit requests to sites.
 	if !hasSites || !c.cfg.MayAskSites() {
 		c.disconnectExcept(nil)
 		return
@@ -65,7 +67,8 @@ func (c *siteChecker) checkDueSites(ctx context.Context) {
 		}
 		neededAccounts[s.Account] = true
 
-		// Back off exponentially from a site that doesn't respond.
+		// Back off exponentially from a site that doesn't respond. The slack of a quarter poll keeps a check from
+		// slipping to the next poll because of timer jitter.
 		interval := siteCheckInterval << min(max(s.check.Failures-1, 0), maxSiteBackoff)
 		if time.Since(c.askedAt[s.key()]) >= interval-pollInterval/4 {
 			dueSites[s.Account] = append(dueSites[s.Account], s)

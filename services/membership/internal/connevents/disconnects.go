@@ -97,8 +97,9 @@ func (m *kickMatcher) addKick(id connID, e event) {
 	}
 }
 
-// takeResolved removes and returns the kicks whose reason has arrived or is no longer expected, oldest first. It also
-// discards expired reasons.
+// takeResolved removes and returns the kicks whose reason has arrived or is no longer expected, oldest first. A kick is
+// a connection that the auth service had the server close. The server says only "Kicked", and the auth service reports
+// the reason separately. takeResolved also discards expired reasons.
 func (m *kickMatcher) takeResolved(now time.Time) (resolved []event) {
 	m.mu.Lock()
 	defer m.mu.Unlock()

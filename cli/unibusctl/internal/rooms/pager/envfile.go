@@ -56,6 +56,9 @@ func ParseEnvFile(data []byte) (file EnvFile, err error) {
 		}
 
 		assignment := Assignment{Name: match[1], Line: lineNumber}
+
+		// Also record how a shell would read the value if the line ends in a # comment, which systemd keeps as part of
+		// the value.
 		assignment.BeforeComment = valueBeforeComment(rest[strings.IndexByte(rest, '=')+1:])
 		var isClosed bool
 		if assignment.Value, rest, isClosed = cutValue(rest[len(match[0]):]); !isClosed {
