@@ -13,17 +13,20 @@ import (
 // replyMargin is the part of Deadline that is kept for the response after a wait for the servers.
 const replyMargin = 200 * time.Millisecond
 
-// replyWithinLimits sends the response for verdict, but closes the login instead if it would exceed a connection limit
-// of its application account or its user. releaseHold is passed on to reply.
+// replyWithinLimits sends the auth callout's response for verdict. If admitting the login would exceed a connection
+// limit of its application account or its user, it closes the connection instead. releaseHold lets changes to the user
+// be acknowledged again; reply calls it when that is safe.
 func (s *Service) replyWithinLimits(ctx context.Context, job authJob, authReq *authRequest, identity Request, releaseHold func(), verdict decision) {
+	// cfg.Places is the connection limiter. TryAdmit reserves a slot without waiting, if one is known to be free.
 	login, needsSlot := s.slotRequest(authReq, verdict)
 	if !needsSlot || s.cfg.Places.TryAdmit(login) {
 		s.reply(job, authReq, identity, releaseHold, verdict)
 		return
 	}
 
-	// The servers have to be asked. Wait for them outside the workers, so that the clients of a full account delay
-	// nobody else.
+	// The limit seems to be reached, but the count may include connections of a dead server, so Admit asks which
+	// servers are alive. Wait for that outside the worker pool, so that the clients of a full account delay nobody
+	// else.
 	s.connLimitChecks.Go(func() {
 		ctx, cancel := context.WithDeadline(context.WithoutCancel(ctx), job.received.Add(Deadline-replyMargin))
 		defer cancel()
@@ -36,8 +39,9 @@ func (s *Service) replyWithinLimits(ctx context.Context, job authJob, authReq *a
 	})
 }
 
-// slotRequest describes a login for the connection limiter. needsSlot is false if no limit applies, because there is no
-// limiter, or verdict doesn't admit the login to an application account.
+// slotRequest builds the request with which a login reserves a slot in the connection limiter (cfg.Places). needsSlot
+// is false if no limit applies, because there is no limiter, or verdict doesn't admit the login to an application
+// account.
 func (s *Service) slotRequest(authReq *authRequest, verdict decision) (_ connlimit.Login, needsSlot bool) {
 	if s.cfg.Places == nil || !verdict.outcome.allow {
 		return connlimit.Login{}, false

@@ -90,6 +90,7 @@ type target struct {
 // files and messages.
 func (t target) checkRoomStatus(act action) error {
 	switch act {
+	// Presence is decided here, and file (blob) actions in the second switch.
 	default:
 		return nil
 	case roomPresence:
@@ -247,6 +248,9 @@ func authorizeRoomContent(user principal, t target, roleSuffices bool) error {
 			WithHint("unibusctl room members %s", t.room)
 	case t.callerRole.Rank() == 0:
 		return roomNotFound(t.room)
+	// topicLimits is set for a member who may use only some topics. Such a member can make only the kinds of request
+	// that filter by topic, and the topics that the request reads (readFilters) must be within the limits. Nil limits
+	// include everything.
 	case t.topicLimits != nil && !t.honorsTopicLimits:
 		return wholeRoomError(t.room)
 	case !t.topicLimits.Includes(&bus.TopicPermissions{Subscribe: t.readFilters}):

@@ -64,7 +64,7 @@ func (c *caller) visibleMembers(id bus.RoomID, members []bus.MemberInfo) []bus.M
 		m.Role = c.visibleRole(m.Role, m.Topics)
 		m.Afterwards = c.visibleRole(m.Afterwards, m.Topics) // the role after a temporary membership expires
 		if isLimited && m.Topics != nil && m.SignPub != c.key {
-			m.Topics = &bus.TopicPermissions{}
+			m.Topics = &bus.TopicPermissions{} // shows that the member is limited, but not to which topics
 		}
 		if m.Kind().IsHook() && c.hidesHookName(m.SignPub) {
 			m.Hook = bus.HookName(m.Handle) // show the hook's generated username instead
@@ -92,7 +92,8 @@ func (c *caller) visibleGrants(rooms []bus.RoomGrant) []bus.RoomGrant {
 	return rooms
 }
 
-// visibleInvites adapts the roles in invites for older clients that don't know topic limits or auditors.
+// visibleInvites adapts invites, in place, for a caller whose client is too old to know topic limits or auditors. Such
+// a client sees a placeholder role for a room with topic limits, and an auditor as a member.
 func (c *caller) visibleInvites(invites []bus.InviteInfo) []bus.InviteInfo {
 	for i := range invites {
 		rooms := slices.Clone(invites[i].Rooms) // the original may be shared with the in-memory access records

@@ -38,6 +38,8 @@ func (invite Invite) request() (req bus.NewInvite, err error) {
 		return req, errors.New("the entry needs `handles` (a username pattern such as web-*) and `uses` (the number of hosts)")
 	}
 
+	// ReclaimAfter is how long a host must be absent before a new key may take its username, and ExpireAbsent is how
+	// long before an absent host expires.
 	req = bus.NewInvite{Role: bus.Member, Reusable: &bus.InviteReuse{MaxUses: invite.Uses, Handles: invite.Handles}, DefaultAccount: invite.DefaultAccount}
 	if req.Reusable.ReclaimAfter, err = parseAbsence(invite.ReclaimAfter); err != nil {
 		return req, fmt.Errorf("reclaim_after: %w", err)
@@ -46,6 +48,8 @@ func (invite Invite) request() (req bus.NewInvite, err error) {
 		return req, fmt.Errorf("expire_absent: %w", err)
 	}
 
+	// The hosts' access can end at a fixed time (Until), or some time after each host joins (Access). TTL limits how
+	// long the invite's token is valid.
 	if req.Until, err = parseExpiry(invite.Expires); err != nil {
 		return req, fmt.Errorf("invalid `expires`, which sets when the hosts lose access (use `token_lasts` for how long they have to join): %w", err)
 	}
@@ -74,11 +78,12 @@ func parseAbsence(s string) (seconds int64, err error) {
 	return parseSeconds(s)
 }
 
-// rooms parses the rooms that the invite grants, sorted by ID. Each entry may have only a permanent role and topics.
+// rooms parses the rooms that the invite grants, sorted by ID. It rejects an entry that sets more than a role and
+// topics, such as an expiry.
 func (invite Invite) rooms() (rooms []bus.InvitedRoom, err error) {
 	for _, id := range slices.Sorted(maps.Keys(invite.Rooms)) {
 		m, err := parseMembership(invite.Rooms[id])
-		if err == nil && (m.until != nil || m.permanentRole() == "") {
+		if err == nil && (m.until != nil || m.permanentRole() == "") { // the role is temporary, or isn't a direct membership
 			err = errors.New("an invite's room entry can set only a role and topics; to limit how long hosts have access, set expires or " +
 				"expires_after on the invite")
 		}
@@ -94,6 +99,8 @@ func (invite Invite) rooms() (rooms []bus.InvitedRoom, err error) {
 func (invite Invite) accounts() (accounts []bus.AccountAccess, err error) {
 	for _, name := range slices.Sorted(maps.Keys(invite.Accounts)) {
 		permissions, err := invite.Accounts[name].permissions()
+
+		// Then is the lesser grant that would follow an expiry.
 		if err == nil && (invite.Accounts[name].Expires != "" || invite.Accounts[name].Then != nil) {
 			err = errors.New("an invite's grant cannot have its own expiry")
 		}
@@ -108,16 +115,16 @@ func (invite Invite) accounts() (accounts []bus.AccountAccess, err error) {
 	return accounts, nil
 }
 
-// reusableInvites returns the reusable invites that could still admit a host, at least after a renewal, oldest first.
-// Their rooms and accounts are sorted. It removes archived rooms from each invite, because no file may list such a
-// room.
+// reusableInvites returns the reusable invites that can still grant access, oldest first, including those whose token
+// would have to be renewed. Their rooms and accounts are sorted. It removes archived rooms from each invite, because an
+// access file may not list such a room.
 func (s State) reusableInvites() (invites []bus.InviteInfo) {
 	isArchived := func(granted bus.InvitedRoom) bool {
 		return slices.ContainsFunc(s.Rooms, func(r bus.RoomDetail) bool { return r.Room == granted.Room && r.Status != bus.RoomActive })
 	}
 
 	for _, invite := range s.Invites {
-		if hasEnded := invite.Until != nil && !invite.Until.After(s.Now); invite.Reusable == nil || hasEnded {
+		if hasEnded := invite.Until != nil && !invite.Until.After(s.Now); invite.Reusable == nil || hasEnded { // Until is when the hosts' access ends
 			continue
 		}
 
@@ -136,11 +143,14 @@ func (s State) reusableInvites() (invites []bus.InviteInfo) {
 	return invites
 }
 
-// grantsSameAccess reports whether an existing reusable invite gives its hosts what want would. The number of uses may
-// differ. Both must have their rooms and accounts sorted.
+// grantsSameAccess reports whether an existing reusable invite gives the hosts that join with it the same access as the
+// requested invite (want) would. The number of uses may differ. Both must have their rooms and accounts sorted.
 func grantsSameAccess(existing bus.InviteInfo, want bus.NewInvite) bool {
+	// Copy MaxUses from the existing invite, so that comparing the structs ignores that field.
 	reuse := *want.Reusable
 	reuse.MaxUses = existing.Reusable.MaxUses
+
+	// Two sets of permissions are equal if each includes the other.
 	isSameRoom := func(a, b bus.InvitedRoom) bool {
 		return a.Room == b.Room && a.Role == b.Role && a.Topics.Includes(b.Topics) && b.Topics.Includes(a.Topics)
 	}
@@ -148,6 +158,7 @@ func grantsSameAccess(existing bus.InviteInfo, want bus.NewInvite) bool {
 		return a.Account == b.Account && a.Includes(b.AccountRights) && b.Includes(a.AccountRights)
 	}
 
+	// Access is the duration of a host's access after it joins, and Until is a fixed end time.
 	hasSameExpiry := existing.Access == int64(want.Access/time.Second) &&
 		!expiresBefore(existing.Until, want.Until) && !expiresBefore(want.Until, existing.Until)
 	return *existing.Reusable == reuse && hasSameExpiry && existing.DefaultAccount == want.DefaultAccount &&

@@ -13,19 +13,23 @@ import (
 
 // This file makes delayed jobs due before their time.
 
-// cancelDelays makes each selected job that is waiting out a nak delay run now, and adds it to r.result.Undelayed. It
-// leaves a running job alone, which would otherwise run twice at once.
+// cancelDelays makes each selected job that is waiting out a nak delay run now, and adds its number to
+// r.result.Undelayed. It leaves a running job alone, which would otherwise run twice at once.
 func (r *deadLetterRequest) cancelDelays(ctx context.Context, api serverAPI, info *jetstream.ConsumerInfo) error {
+	// Leave out the jobs that this request has already retried or released from their delay.
 	remaining := slices.DeleteFunc(slices.Clone(r.selection.Jobs), func(job uint64) bool {
 		return slices.Contains(r.result.Done, job) || slices.Contains(r.result.Undelayed, job)
 	})
 
+	// Go through the messages that workers have reported as delayed. A job's number is the sequence number of its
+	// original message. A retry is stored later, so a message below the lowest remaining number can't belong to a
+	// selected job.
 	states := r.classify(r.id, info).reported
 	for _, seq := range slices.Sorted(maps.Keys(states)) {
 		if len(remaining) == 0 {
 			break
 		}
-		if states[seq] != bus.JobDelayed || seq < slices.Min(remaining) { // a retry keeps its job's number, but is stored after the job
+		if states[seq] != bus.JobDelayed || seq < slices.Min(remaining) {
 			continue
 		}
 
@@ -34,13 +38,14 @@ func (r *deadLetterRequest) cancelDelays(ctx context.Context, api serverAPI, inf
 			return err
 		}
 		if m == nil {
-			continue
+			continue // the message is gone
 		}
-		job := originOf(r.id.room, m.decode()).seq
+		job := originOf(r.id.room, m.decode()).seq // the job's number, whether m is the original or a retry
 		if !slices.Contains(remaining, job) {
 			continue
 		}
 
+		// The guard checks the caller's permission again just before the nak.
 		if err := r.guard.run(func() error { return api.handBack(ctx, r.id, info, seq) }); err != nil {
 			return err
 		}
@@ -56,7 +61,9 @@ func (a serverAPI) handBack(ctx context.Context, id queueID, info *jetstream.Con
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 
-	// The ack subject must name a delivery. The server accepts any above the consumer's ack floor, so use the newest.
+	// The server maps "acked." to "$JS.ACK.". The remaining tokens are those of any ack subject: stream, consumer,
+	// delivery count, stream sequence, consumer sequence, timestamp and pending count. The server accepts any consumer
+	// sequence above the consumer's ack floor, so use the newest.
 	subject := fmt.Sprintf("acked.%s.%s.1.%d.%d.0.0", id.stream(), id.consumer(), seq, info.Delivered.Consumer)
 	_, err := a.nc.RequestWithContext(ctx, subject, []byte("-NAK"))
 	return err

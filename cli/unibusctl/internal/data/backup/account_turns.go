@@ -67,6 +67,9 @@ func (s *streamSaver) hasFailedToWrite() bool { return s.hasTurn && s.writeErr !
 func (s *streamSaver) beginAttempt(bytes int64) {
 	s.buffered = nil
 	s.bufferedBytes = 0
+
+	// The backup's records carry the attempt number, so that a reader can discard those of a failed attempt. If this
+	// stream hasn't had its turn to write yet, waitForTurn advances the number.
 	switch {
 	case s.hasTurn:
 		s.attempt++
@@ -84,7 +87,7 @@ func (s *streamSaver) waitForTurn() {
 
 	<-s.turn
 	s.hasTurn = true
-	s.attempt++
+	s.attempt++ // gives this stream's records their own attempt number in the backup
 
 	for _, block := range s.buffered {
 		_ = s.write(keyMessages, block) // the error is kept in writeErr

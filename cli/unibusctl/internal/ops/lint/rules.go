@@ -121,7 +121,8 @@ func (l *linter) checkSettings() {
 }
 
 // CheckForbidden runs only the checks for forbidden settings, exports, imports and mappings on a node's configuration
-// directory. It returns no findings if the configuration can't be read.
+// directory. `unibusctl up` uses it to reject unsafe custom settings. It returns no findings if the configuration can't
+// be read.
 func CheckForbidden(dir string) term.Findings {
 	l := &linter{dir: filepath.Clean(dir)}
 	if !l.loadConfig() {
@@ -186,6 +187,7 @@ func (l *linter) checkAuthCallout() bool {
 		return false
 	}
 
+	// Both keys must be valid. A line that already has a critical finding isn't reported again.
 	for _, key := range []struct {
 		name  string
 		valid func(string) bool
@@ -205,6 +207,8 @@ func (l *linter) checkAuthCallout() bool {
 			"auth_callout.account is not AUTH: others could read its requests", "account: AUTH")
 	}
 
+	// Only logins to these accounts may go through the callout. The emergency (break-glass) keys in the SYS and CTRL
+	// accounts must work while the callout is down.
 	allowed := callout.lookup("allowed_accounts").strings()
 	slices.Sort(allowed)
 	if !slices.Equal(allowed, []string{"AUTH", "BUS", "WAIT"}) {
@@ -262,10 +266,12 @@ func accountsIn(root *confValue) (accounts []confField) {
 // checkAuthUsers checks that auth_callout.auth_users lists exactly the static users, which are those defined in the
 // accounts. A service that is missing from auth_users is sent to the auth callout, which denies it.
 func (l *linter) checkAuthUsers(static []staticUser) {
-	const path = calloutPath + ".auth_users|users"
+	const path = calloutPath + ".auth_users|users" // "|" separates the aliases of a key
 	authUsers := l.setting(path).list()
 	at := l.settingPos(path)
 
+	// Each user key that unibus generates for a node, for a service or for emergency (break-glass) access, must be
+	// listed.
 	wantCount := 0
 	for _, k := range nodeconf.Keys() {
 		// Configurations from before the JetStream gateway existed don't have its key.
@@ -280,6 +286,9 @@ func (l *linter) checkAuthUsers(static []staticUser) {
 	}
 
 	isListed := map[string]bool{}
+
+	// Check both directions: each listed key must be a static user, and each static user must be listed. term.Reworded
+	// takes a message's wording for terminals, and then the older wording that scripts rely on.
 	for _, v := range authUsers {
 		isListed[v.text] = true
 		switch isStatic := func(u staticUser) bool { return u.nkey == v.text }; {
@@ -318,7 +327,7 @@ func (l *linter) checkStaticUser(u staticUser) {
 	case !nkeys.IsValidPublicUserKey(u.nkey):
 		l.addCritical(u.pos, fmt.Sprintf("a user in %s has no valid nkey (U...): passwords and tokens can be replayed",
 			u.account), `{ nkey: "U..." }`)
-	case u.account == "AUTH" && u.name != "" && u.name != "authcallout-auth":
+	case u.account == "AUTH" && u.name != "" && u.name != "authcallout-auth": // name is set if this node has the user's seed; only the callout service belongs in AUTH
 		l.addCritical(u.pos, u.String()+" shares the callout's account, and could read its requests", "move it out of AUTH")
 	case u.isBreakGlass(): // the operator's emergency users may do everything
 	case !isRestrictive(u.permissions.lookup("publish|pub|import")):
@@ -339,8 +348,9 @@ func (u staticUser) isBreakGlass() bool {
 	return u.account == "SYS"
 }
 
-// isRestrictive reports whether a publish or subscribe permission forbids any subject. A missing or empty rule allows
-// everything.
+// isRestrictive reports whether a publish or subscribe permission has an allow list without ">", or denies ">". The
+// rule is either a list of allowed subjects, or a map with allow and deny lists. A missing or empty rule allows
+// everything, and denying only some subjects doesn't count as restrictive.
 func isRestrictive(rule *confValue) bool {
 	allow := rule.strings()
 	if rule != nil && rule.kind == confMap {
@@ -356,9 +366,11 @@ func isRestrictive(rule *confValue) bool {
 // ensures that a revocation can always be stored.
 const maxStorageFraction = 0.7
 
-// checkStorageLimits checks that the accounts' combined storage limits fit within a node's JetStream storage. The server
-// counts all three replicas against an account's limit, so each node stores only a third of it. An application account can put
-// its whole limit on one node, in streams with one replica.
+// checkStorageLimits checks that the accounts' storage limits leave part of a node's JetStream storage free, so that a
+// revocation can always be written.
+//
+// The server counts all three replicas against an account's limit, so each node stores only a third of the limit of
+// unibus's own accounts. An application account can put its whole limit on one node, in streams with one replica.
 func (l *linter) checkStorageLimits() {
 	const path = "jetstream.max_file_store|max_file"
 	maxStore, ok := l.setting(path).number()
@@ -376,6 +388,7 @@ func (l *linter) checkStorageLimits() {
 			continue
 		}
 
+		// Read the account's disk limit, under any of its aliases.
 		disk, _ := applimit.ByKey("disk")
 		limit := jetStream.lookup(settingNames(disk))
 		limitBytes, ok := limit.number()
@@ -580,7 +593,7 @@ var (
 func (l *linter) checkValues() {
 	for _, block := range l.conf.replaced {
 		if block.isGeneratedFeatureFlags(l.path(mainConf)) {
-			continue
+			continue // replacing this block is the only way for an operator to add a feature flag
 		}
 		l.addFinding(term.Warning, block.newPos, fmt.Sprintf("this %s block replaces the whole one at %s:%d", block.name,
 			block.oldPos.file, block.oldPos.line), "make one block of both")
@@ -604,8 +617,8 @@ func (l *linter) checkValues() {
 		case isSeed(v.text):
 			l.addCritical(v.pos, key+" holds a secret seed, where a public key belongs: whoever read this file has it",
 				"make new keys (unibusctl config init), and render again")
-		case isShareText(key): // a valid shared subject may look like a placeholder
-		case inventory.IsPlaceholder(v.text) || strings.Contains(mappingFunctionPattern.ReplaceAllString(v.text, ""), "{{"):
+		case isShareText(key): // the subject of a share between accounts may look like a placeholder; checkSharing checks it
+		case inventory.IsPlaceholder(v.text) || strings.Contains(mappingFunctionPattern.ReplaceAllString(v.text, ""), "{{"): // a subject mapping function also uses "{{", and is not a placeholder
 			l.addCritical(v.pos, fmt.Sprintf("%s is still the placeholder %s", key, term.Quote(v.text)), "write the real value")
 		}
 
