@@ -21,17 +21,20 @@ func (s *Store) GrantAccount(ctx context.Context, account bus.AppAccount, userKe
 	}
 
 	return s.updateLogins(ctx, userKey, func(state access.State, user bus.User) (loginChange, error) {
+		// A user can have access through a direct grant, or through a single sign-on group. OwnGrant returns only the
+		// former, and GrantFor whichever is in effect.
 		_, hadDirectGrant := user.OwnGrant(account, state.Now)
 		oldGrant, _ := user.GrantFor(account, state.Now)
-		updated, err := grantAccount(state, s.caller.Name, user, account, request)
+		updated, err := grantAccount(state, s.caller.Name, user, account, request) // err is returned together with the change below, which is then ignored
 
 		newGrant, hasAccess := updated.GrantFor(account, state.Now)
 		if !hasAccess {
-			// The change has left the user with what their single sign-on groups give, which is nothing in this
-			// account.
+			// The request has removed the direct grant so that the user's groups decide, and they give no access to
+			// this account.
 			return loginChange{updated, fmt.Sprintf("left account %s of %s to their groups, which do not give it", account, user.Handle), true /* disconnect */}, err
 		}
 
+		// For example: "granted account shop to alice: <permissions>, until <time>, as their default".
 		summary := fmt.Sprintf("granted account %s to %s: %s", account, user.Handle, newGrant.AccountRights)
 		if newGrant.MaxConnections != 0 {
 			summary += ", " + newGrant.MaxConnections.String()
@@ -91,6 +94,7 @@ type loginChange struct {
 
 // updateLogins changes a user's application account grants, login tokens or workload logins. It writes the record that
 // decide returns, waits until the services have confirmed it, and closes the connections that are no longer allowed.
+// decide gets the user's current record, and is called again if the write conflicts with another.
 func (s *Store) updateLogins(
 	ctx context.Context, userKey bus.UserKey, decide func(state access.State, newUser bus.User) (loginChange, error),
 ) (Result, error) {
@@ -106,16 +110,21 @@ func (s *Store) updateLogins(
 			return Result{}, err
 		}
 
-		u := markEndedLogins(oldUser, decision.user, state.Now)
-		res, err := a.writeAndConfirm(ctx, userKey.Hex(), u, cond)
+		// Mark the tokens and workload logins that have stopped working, so that no later change revives them.
+		written := markEndedLogins(oldUser, decision.user, state.Now)
+		res, err := a.writeAndConfirm(ctx, userKey.Hex(), written, cond)
+
+		// The record is written even if nothing has changed, to confirm it again. The summary (What) then begins with
+		// "already_".
 		res.Already = reflect.DeepEqual(oldUser, decision.user)
-		res.OldUser, res.NewUser = oldUser, u
+		res.OldUser, res.NewUser = oldUser, written
 		res.What = decision.summary
 		if res.Already {
 			res.What = "already_" + res.What
 		}
 
-		if !decision.disconnect && !hasLostLogin(oldUser, u, state.Now) {
+		// Look for connections to close if the decision asks for that, or the user has lost a grant or a way to log in.
+		if !decision.disconnect && !hasLostLogin(oldUser, written, state.Now) {
 			return res, retryOnConflict(err)
 		}
 		return a.closeStaleConnections(ctx, res, retryOnConflict(err), userKey)

@@ -63,6 +63,7 @@ type RequestOptions struct {
 // response. If the response reports a failure, RequestOne also returns the response's Err. See RequestMany for details
 // and other errors.
 func (r *Room) RequestOne(ctx context.Context, topic string, data []byte) (response Message, err error) {
+	// With Max set to 1, the iterator yields exactly one response or error.
 	for response, err = range r.RequestMany(ctx, topic, data, RequestOptions{Max: 1}) {
 		if err == nil {
 			err = response.Err()
@@ -82,7 +83,8 @@ func (r *Room) RequestOne(ctx context.Context, topic string, data []byte) (respo
 //
 // The iterator yields a bus.Unavailable error if no response arrives in time, or immediately if there are no responders
 // (see ErrNoResponders). It yields bus.Forbidden if the user may not write to the room, bus.Invalid in an encrypted
-// room, and bus.Conflict if the cluster is below storage format version 8. Request works in the last two cases.
+// room, and bus.Conflict if the cluster is below storage format version 8. In the last two cases, use the Request
+// method instead.
 func (r *Room) RequestMany(ctx context.Context, topic string, data []byte, opts RequestOptions) iter.Seq2[Message, error] {
 	return func(yield func(Message, error) bool) {
 		ctx, cancel := context.WithTimeout(ctx, maxRequestTimeout)
@@ -221,9 +223,9 @@ func (r *liveRequest) nextResponse(ctx context.Context, idle time.Duration) (Mes
 	}
 
 	for {
-		m, err := r.responses.next(ctx, r.room.conn, nil)
+		m, err := r.responses.next(ctx, r.room.conn, nil /* no denial to watch for */)
 		switch {
-		case errors.Is(err, ctx.Err()) && err != nil:
+		case errors.Is(err, ctx.Err()) && err != nil: // ctx has expired or was canceled
 			return Message{}, bus.E(bus.Unavailable, "more responses may follow: %w", err)
 		case err != nil:
 			return Message{}, err
@@ -274,6 +276,7 @@ func (c *Conn) publishLive(ctx context.Context, m *nats.Msg) (denied <-chan stru
 // when the caller first tried. It returns an error if the cluster does not support live requests or the user may not
 // write in the room, and nil if a retry may succeed.
 func (c *Conn) explainDenial(ctx context.Context, room bus.RoomID, started time.Time) error {
+	// Only a cluster that supports live requests lets a connection subscribe to the probe subject.
 	isUnsupported, err := c.isSubscriptionDenied(ctx, serviceProbeSubject)
 	switch {
 	case err != nil:
@@ -281,5 +284,7 @@ func (c *Conn) explainDenial(ctx context.Context, room bus.RoomID, started time.
 	case isUnsupported:
 		return errNoLiveRequests()
 	}
+
+	// A denial is final only if the user really lacks permission to write.
 	return c.checkWriteDenied(room, started, true /* denied */)
 }

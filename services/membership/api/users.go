@@ -115,11 +115,11 @@ type consentRequest struct {
 	keys []bus.UserKey // keys of Users
 }
 
-// resolve looks up the keys of the users that the request names.
+// resolve sets r.keys to the keys of r.Users, the users who may add the caller to rooms without an invitation.
 func (r *consentRequest) resolve(c *caller) error {
 	r.keys = []bus.UserKey{}
 	for _, name := range r.Users {
-		u, err := c.findUser(name, "")
+		u, err := c.findUser(name, "" /* no room */)
 		if err != nil {
 			return err
 		}
@@ -158,7 +158,7 @@ func (a *api) getUser(ctx context.Context, c *caller, in *userPath) (userAnswer,
 
 	if !c.isAdminOrAuditor() && detail.SignPub != c.key {
 		detail.Rooms = []bus.RoomGrant{}
-		detail.Account = nil
+		detail.Account = nil // the user's single sign-on account, not an application account
 		detail.RoleGroup = ""
 		detail.Grants = nil
 		detail.GroupLimits = nil
@@ -298,7 +298,7 @@ func (a *api) rotateUser(ctx context.Context, c *caller, in *rotateRequest) (bus
 		func() (change.Result, error) {
 			return c.admin.Store.RotateUserWithAdmissions(ctx, oldKey, newKey, admissions)
 		})
-	if err == nil && !result.Already && oldKey == c.key { // users who replace their own key are counted
+	if err == nil && !result.Already && oldKey == c.key { // count users who have really just replaced their own key
 		a.metrics.selfRotations.Inc()
 	}
 	return result, err
@@ -316,10 +316,12 @@ type credentialsAnswer struct {
 	Access bus.UserAccess `json:"access"`
 }
 
-// listCredentials returns a user's access, and the other users' credentials that they have created or seen. Only admins
-// and auditors get the latter.
+// listCredentials returns what a user has access to. For admins and auditors, it also lists the credentials of other
+// users that this user has created or seen.
 func (a *api) listCredentials(ctx context.Context, c *caller, in *userPath) (credentialsAnswer, error) {
 	info, err := c.admin.UserAccess(ctx, string(in.User))
+
+	// Show roles in a form that the caller's client understands, if that client is old.
 	info.User = c.visibleUser(info.User)
 	info.Rooms = c.visibleGrants(info.Rooms)
 	if !c.isAdminOrAuditor() { // the list describes other users

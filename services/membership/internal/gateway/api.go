@@ -19,9 +19,10 @@ func (g *Gateway) handleAPI(ctx context.Context, m *nats.Msg) {
 	nkey, api := splitAPISubject(m.Subject)
 	user, err := g.senders.Key(nkey)
 
-	// Any other reply subject would make the gateway or the server publish where the caller may not.
+	// Drop a request with an invalid key, or whose reply subject is outside the sender's own inbox. Any other reply
+	// subject would make the gateway or the server publish where the caller may not.
 	if err != nil || inboxOwner(m.Reply) != nkey {
-		g.metrics.count(opUnknown, errNoStream)
+		g.metrics.count(opUnknown, errNoStream) // counted as rejected; no response is sent
 		return
 	}
 
@@ -30,6 +31,7 @@ func (g *Gateway) handleAPI(ctx context.Context, m *nats.Msg) {
 		return
 	}
 
+	// Limit each user's rate of calls, and their number of concurrent calls.
 	if !g.limits.calls.allow(user, g.cfg.Now()) || !g.callsInFlight.acquire(user) {
 		g.metrics.count(opUnknown, errRateLimit)
 		g.respondError(api, m.Reply, errRateLimit)
@@ -80,8 +82,8 @@ func (g *Gateway) serveCall(ctx context.Context, user bus.UserKey, call *apiCall
 	return g.sendIfStillAllowed(user, call, func() error { return g.respond(reply, response) })
 }
 
-// executeCall performs an authorized JetStream API call for user, and returns the response for the client. Message gets
-// and pulls are handled elsewhere.
+// executeCall performs an authorized JetStream API call for user, and returns the response for the client. Requests for
+// a single message, and pull requests, are handled elsewhere.
 func (g *Gateway) executeCall(ctx context.Context, user bus.UserKey, call *apiCall) (response any, err error) {
 	switch call.op {
 	case opAccountInfo:

@@ -22,6 +22,8 @@ func (s *Store) Check(ctx context.Context, rereadTime time.Duration) (changed []
 		return nil, nil
 	}
 
+	// If `cluster refill` has moved the store away, carry over the settings of interest streams, which would otherwise
+	// drop the messages that the server copies from its peers.
 	if err := s.keepInterestSettings(); err != nil {
 		s.log.Warn("the new store begins without the settings of interest streams", "err", err)
 	}
@@ -45,11 +47,13 @@ func (s *Store) Check(ctx context.Context, rereadTime time.Duration) (changed []
 	return changed, err
 }
 
-// checkAll does the work of Check once the store is locked. It resyncs suspect replicas if ordered to, and then checks
-// unibus's own streams followed by application streams. An error in one replica doesn't stop the others from being
-// checked.
+// checkAll does the work of Check once the store is locked. If the nodes have ordered it, it first replaces the
+// replicas that may be missing messages (suspects). It then checks unibus's own streams, followed by application
+// streams. An error in one replica doesn't stop the others from being checked.
 func (s *Store) checkAll(ctx context.Context, rereadTime time.Duration) (changed []DamageNotice, err error) {
 	rereadUntil := time.Now().Add(rereadTime)
+
+	// If the store is new and empty, record when it was created. That must happen before anything else is written.
 	if err := s.recordEmptyStart(); err != nil {
 		return nil, err
 	}
@@ -67,6 +71,7 @@ func (s *Store) checkAll(ctx context.Context, rereadTime time.Duration) (changed
 		return nil, err
 	}
 
+	// saveSkips records which consumers may have skipped messages, according to the order.
 	errs := []error{s.replaceSuspectReplicas(orders.Resync, notices), s.saveSkips(orders.Resync)}
 	for _, r := range s.replicasByPriority() {
 		if ctx.Err() != nil {
@@ -86,6 +91,7 @@ func (s *Store) checkAll(ctx context.Context, rereadTime time.Duration) (changed
 		}
 	}
 
+	// Application accounts get a time budget of their own for re-reading.
 	inAccounts, err := s.checkAccounts(ctx, orders, notices, time.Now().Add(rereadTime))
 	return append(changed, inAccounts...), errors.Join(append(errs, err)...)
 }
@@ -126,13 +132,15 @@ func (c *replicaCheck) checkReplicaConsumers() error {
 		return err
 	}
 	notice := addFindings(c.notice, c.replica.id(), findings, c.now())
-	notice.Created = c.replica.App.Created
+	notice.Created = c.replica.App.Created // the stream's creation time, to tell it from a later stream with the same name
 	return errors.Join(err, c.storeNotice(notice))
 }
 
 // executeOrder carries out the nodes' order for this replica if that needs no inspection of its files, or finishes an
 // order that an earlier check began. isDone is false if the caller should go on to inspect the replica.
 func (c *replicaCheck) executeOrder() (isDone bool, err error) {
+	// If the order says that the consumers affected by the damage have been dealt with, record that in the damage
+	// notice.
 	if err := c.storeNotice(c.notice.withConsumersChecked(c.order)); err != nil {
 		return true, err
 	}
@@ -143,6 +151,9 @@ func (c *replicaCheck) executeOrder() (isDone bool, err error) {
 	}
 
 	notice := c.notice
+
+	// The stream can be recovered from this replica's files if they are in quarantine or still in use, or if a restore
+	// has begun. A held replica is one that the server doesn't run, because its Raft log is in quarantine.
 	canBeSource := notice.AwaitsReplacement() || notice.UsesDamagedFiles() || notice.PendingAction != ""
 	switch action := c.order.Action; {
 	case action == ActionRestore && canBeSource:
@@ -157,20 +168,21 @@ func (c *replicaCheck) executeOrder() (isDone bool, err error) {
 		return true, c.setAside(true /* withLog */)
 	}
 
-	// Files that an operator has restored stay in use without being checked.
+	// Files that an operator has restored stay in use without being checked, so the check is done. Files that the nodes
+	// have chosen as the source of a recovery are inspected as usual.
 	return notice.State == StateRestored && !notice.ChosenAsSource, nil
 }
 
-// checkStream checks the messages and Raft files of one of unibus's own replicas while the server is stopped. It
-// carries out any order from the nodes. Otherwise it records and repairs damage, or prepares an intact replica for the
-// server's start.
+// checkStream checks the messages and Raft files of one of unibus's own replicas while the server is stopped. It first
+// carries out any repair order that the cluster's nodes have agreed on. Otherwise it records and repairs damage, or
+// prepares an intact replica for the server's start.
 func (c *replicaCheck) checkStream() error {
 	if isDone, err := c.executeOrder(); isDone {
 		return err
 	}
 
-	// If damage is already known (StateInUse), read every block again, and go on to the repair even if the inspection
-	// fails.
+	// c.notice records the replica's known damage. StateInUse means that the server was still running on damaged files.
+	// In that case, read every block again, and go on to the repair even if the inspection fails or finds nothing.
 	result, err := c.inspect(c.replica, true /* server stopped */, func(b *block) bool {
 		return c.notice.State == StateInUse || c.shouldReread(b)
 	})
@@ -192,7 +204,8 @@ func (c *replicaCheck) checkStream() error {
 // acceptIntact finishes the check of a replica in which no damage was found. It repairs what a crash may have left, and
 // saves the inspected state as the replica's ledger (its last verified state).
 func (c *replicaCheck) acceptIntact(result *inspection) error {
-	// If the crash repair changes any blocks, inspect them again so that the ledger matches.
+	// If the crash repair changes any blocks, inspect them again so that the ledger matches. The callback asks for no
+	// additional blocks to be re-read.
 	changed, err := result.repairAfterCrash()
 	if changed && err == nil {
 		result, err = c.inspect(c.replica, true /* server stopped */, func(*block) bool { return false })
@@ -201,11 +214,14 @@ func (c *replicaCheck) acceptIntact(result *inspection) error {
 		return err
 	}
 
-	// The nodes may have chosen this replica as the source for a recovery even though its last messages are missing.
+	// ActionRestore means that the nodes have chosen this replica as the source for a recovery. They may do so even
+	// though its last messages are missing.
 	if c.order.Action == ActionRestore && !result.isComplete {
 		return c.useIncompleteAsSource(result)
 	}
 
+	// Bring the replica's damage notice (its record of earlier damage) up to date: fill in fields that an older release
+	// didn't write, and forget quarantined files that have since been replaced.
 	notice, err := c.upgradeOldNotice(c.notice, result)
 	if err != nil {
 		return err
@@ -230,8 +246,10 @@ func (c *replicaCheck) repair(result *inspection, isInspected bool) error {
 		}
 	}
 
-	// A log that was damaged but is intact now is kept, because the server has replaced that part with a snapshot. But
-	// messages that look intact may still have gaps, which the server has recorded as deletions.
+	// Decide from this inspection and from the notice, which records damage found earlier. A log that was damaged but
+	// is intact now is kept, because the server has replaced that part with a snapshot. But messages that look intact
+	// may still have gaps, which the server has recorded as deletions. Forced demands a quarantine even without
+	// findings, and StateInUse means that the server was still running on the damaged files.
 	isLogDamaged := result.hasDamage(PartLog) || (!isInspected && notice.Part == PartLog)
 	areMessagesDamaged := notice.Forced || (notice.State == StateInUse && notice.Part == PartMessages)
 	switch {
@@ -246,6 +264,8 @@ func (c *replicaCheck) repair(result *inspection, isInspected bool) error {
 		return nil // wait for an order: three empty replicas of the meta group would agree to delete all streams
 	}
 
+	// Save where the files will go, unless an earlier check has already done so for the messages and the log isn't
+	// affected.
 	if !notice.AwaitsReplacement() || isLogDamaged {
 		if err := c.recordQuarantinePlan(result, isLogDamaged); err != nil {
 			return err
@@ -257,11 +277,13 @@ func (c *replicaCheck) repair(result *inspection, isInspected bool) error {
 // keepFiles finishes the repair of a replica whose messages and Raft log are intact. It saves the ledger (the last
 // verified state), marks the damage as dealt with, and repairs what a crash may have left.
 func (c *replicaCheck) keepFiles(result *inspection) error {
-	c.replica.ledger = result.nextLedger
+	c.replica.ledger = result.nextLedger // the state that the inspection has just verified
 	if err := c.saveLedger(c.replica); err != nil {
 		return err
 	}
 
+	// StateInUse means that the server is still using damaged files. StateQuarantined marks that as resolved, even
+	// though no files had to be moved here.
 	notice := c.notice
 	if notice.State == StateInUse {
 		notice.State = StateQuarantined
@@ -275,12 +297,18 @@ func (c *replicaCheck) keepFiles(result *inspection) error {
 }
 
 // recordQuarantinePlan saves in the damage notice where the replica's files will be moved and how up to date they are.
-// It must be called before any file is moved. withLog means that the Raft log is moved too, which stops (holds) the
-// replica.
+// It must be called before any file is moved. withLog means that the Raft log is moved too. The replica is then held:
+// the server doesn't run it until the nodes send an order.
 func (c *replicaCheck) recordQuarantinePlan(result *inspection, withLog bool) (err error) {
 	notice := c.notice
-	if !notice.AwaitsReplacement() { // otherwise keep using the directory from an earlier check
+
+	// notice.Copy describes the quarantined files. If an earlier check has already quarantined files that haven't been
+	// replaced yet, keep its description and directory.
+	if !notice.AwaitsReplacement() {
 		notice.Copy.Snapshot = result.snapshot.index
+
+		// Tell the operator which consumers have their only replica here. The server rewinds them when it finds the
+		// stream empty.
 		if result.isAppStream() {
 			notice.RewoundConsumers = describeSingleReplicaConsumers(result.streamDir)
 		}
@@ -300,15 +328,16 @@ func (c *replicaCheck) recordQuarantinePlan(result *inspection, withLog bool) (e
 // from the other nodes. The move must be reversible, because those nodes may have reached the same verdict about their
 // own files.
 func (c *replicaCheck) setAside(withLog bool) error {
-	// A hold file shows that an earlier check has already moved everything.
+	// With withLog, the hold file is written last, so its presence shows that an earlier check has already moved
+	// everything.
 	if !withLog || !exists(c.replica.holdFile()) {
 		if err := c.quarantine(c.replica, withLog, c.notice.Copy.Dir); err != nil {
 			return err
 		}
 	}
 
-	// A replica without messages still votes according to its log, and can't be elected. One without a log would vote
-	// for anybody, so it is held, meaning that the server doesn't run it.
+	// A replica that has lost only its messages still votes according to its Raft log, and can't be elected. A replica
+	// without a log would vote for anybody, so it is held, meaning that the server doesn't run it.
 	if withLog {
 		if err := c.replica.hold(); err != nil {
 			return err
@@ -317,12 +346,13 @@ func (c *replicaCheck) setAside(withLog bool) error {
 
 	notice := c.notice
 	notice.State = StateQuarantined
-	notice.Forced = false
+	notice.Forced = false // the request to quarantine the replica regardless of findings has been carried out
 	return c.storeNotice(notice)
 }
 
-// discard moves a replica's messages aside together with its Raft log, because the log's snapshot may list the lost
-// messages as deleted. The server then runs an empty replica, whose vote counts only if all three replicas vote.
+// discard gives up on a replica's files, so that the server starts it empty and copies the stream from the leader. The
+// Raft log is moved aside along with the messages, because the log's snapshot may list the lost messages as deleted.
+// The empty replica's vote counts only if all three replicas vote.
 func (c *replicaCheck) discard() error {
 	dir, err := c.prepareQuarantineDir(c.notice.Stream, c.replica.movedPaths(true /* withLog */))
 	if err != nil {
@@ -337,7 +367,10 @@ func (c *replicaCheck) discard() error {
 // releaseEmpty lets the server run a replica whose files were moved aside, so that it copies the stream from the
 // leader. The quarantined files stay on disk, but are no longer a candidate for recovery.
 func (c *replicaCheck) releaseEmpty() error {
+	// Record in the damage notice that the files are out of the store, that no forced quarantine is pending, that there
+	// is no quarantined copy to recover from, and that the server may run the replica again.
 	notice := c.notice
+
 	notice.State = StateQuarantined
 	notice.Forced = false
 	notice.Copy = QuarantinedCopy{}
