@@ -23,7 +23,8 @@ func IssuerRecordKey(name bus.IssuerName) string { return issuerKeyPrefix + stri
 // IsIssuerRecord reports whether key, a key of the users bucket, is that of an issuer.
 func IsIssuerRecord(key string) bool { return strings.HasPrefix(key, issuerKeyPrefix) }
 
-// DecodeIssuer decodes the record of an issuer.
+// DecodeIssuer decodes and validates the record of an issuer: a platform, such as Kubernetes, that signs tokens for its
+// workloads. The record must be stored under the key for the issuer's name.
 func DecodeIssuer(r stream.Record) (*bus.Issuer, error) {
 	var i bus.Issuer
 	if err := unmarshal(r, &i); err != nil {
@@ -58,6 +59,8 @@ func (s State) Issuers() (all []bus.Issuer) {
 // name.
 func (s State) WorkloadLogins() (all []bus.WorkloadInfo) {
 	for e := range withPrefix(s.table.withLogins, "") {
+		// hasHandle excludes keys that don't currently own their username, such as replaced keys. Their logins are only
+		// copies.
 		if e.user.Workloads != nil && s.hasHandle(*e.user) {
 			all = append(all, workloadInfos(*e.user, s.Now)...)
 		}
@@ -83,6 +86,9 @@ func (s State) WorkloadByAudience(audience string) (machine bus.User, login bus.
 	for e := range withPrefix(s.table.audiences, audience+" ") {
 		for _, candidate := range e.user.WorkloadLogins() {
 			isPreferred := !ok || e.user.WorkloadEnd(candidate, s.Now) == "" // WorkloadEnd is "" for a valid login
+
+			// Skip the record of a key that doesn't currently own its username, such as a replaced key. Its logins are
+			// only copies.
 			if candidate.Audience == audience && s.hasHandle(*e.user) && isPreferred {
 				machine, login = *e.user, candidate
 				ok = true
@@ -123,11 +129,12 @@ func readWorkloadTag(text string) (w WorkloadSession) {
 func workloadRejection(u bus.User, login Login, now time.Time) (reason string) {
 	workload, ok := u.WorkloadLogin(login.Workload.ID)
 	switch {
+	// The workload login was removed, moved to another account or is no longer valid (WorkloadEnd returns the reason).
 	case !ok || workload.Account != login.Account || u.WorkloadEnd(workload, now) != "":
 		return "workload_ended"
 	case u.Status == bus.Suspended: // the connection waits without permissions, and is checked again when the user is resumed
 		return ""
-	case time.Unix(login.Workload.IssuedAt, 0).Before(u.OldestWorkloadToken(workload)):
+	case time.Unix(login.Workload.IssuedAt, 0).Before(u.OldestWorkloadToken(workload)): // for example, issued before a suspension
 		return "workload_outdated"
 	}
 	return ""

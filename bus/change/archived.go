@@ -20,7 +20,7 @@ func SetReservedBytes(ctx context.Context, s *Store, id bus.RoomID, bytes int64)
 			return Result{}, nil
 		}
 
-		room.Holds = bytes
+		room.Holds = bytes // Holds is the stream's reserved size
 		res, err := a.writeAndConfirm(ctx, access.RoomKey(id), room, writeCondition{revision: rev})
 		return res, retryOnConflict(err)
 	})
@@ -36,14 +36,15 @@ func PurgeDue(ctx context.Context, s *Store, id bus.RoomID) (Result, error) {
 			return Result{}, bus.E(bus.Conflict, "room %s is not due to be purged", id)
 		}
 
-		room.Purged = true
+		room.Purged = true // the messages and files are deleted afterwards, because of this mark
 		res, err := a.writeAndConfirm(ctx, access.RoomKey(id), room, writeCondition{revision: rev})
 		res.What = fmt.Sprintf("purged room %s", id)
 		return res, retryOnConflict(err)
 	})
 }
 
-// checkRetentionLevel rejects a retention setting that the cluster's storage format level does not support yet.
+// checkRetentionLevel rejects a retention setting that the cluster's storage format level does not support yet. The
+// string passed to requireLevel is the beginning of the error message.
 func checkRetentionLevel(state access.State, retention bus.Retention) error {
 	if retention.Jobs {
 		return requireLevel(state, stream.Level9, "job rooms need")
@@ -79,14 +80,15 @@ func applyRoomPatch(state access.State, oldRoom bus.Room, patch bus.RoomPatch) (
 	if err = cmp.Or(err, CheckMakeDurable(state, oldRoom, patch), checkRestrictQueuesLevel(state, patched.RestrictQueues)); err == nil &&
 		patched.Durable && !oldRoom.Durable {
 		patched.DurableSince = timestampOf(state)
-		patched.ReservedQueue = state.Level >= stream.Level8
+		patched.ReservedQueue = state.Level >= stream.Level8 // from this level on, the services that store the room's messages use a reserved queue group
 	}
 
 	if err != nil || oldRoom.Status == bus.RoomActive {
 		return patched, err
 	}
 
-	// The room is archived, so reject any other change, and any change at all once it is purged.
+	// The room is archived. allowed is the old room with only the new retention period, so any difference from patched
+	// is a change to reject. A purged room can't be changed at all.
 	allowed := oldRoom
 	allowed.Retention.ArchivedSeconds = patched.Retention.ArchivedSeconds
 	if oldRoom.Purged || patched.Settings() != allowed.Settings() {

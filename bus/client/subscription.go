@@ -120,8 +120,8 @@ func (s *Subscription) Unsubscribe() {
 	defer s.conn.mu.Unlock()
 	delete(s.conn.subs, s)
 	s.end()
-	s.natsSubs.unsubscribe()
-	s.next.unsubscribe()
+	s.natsSubs.unsubscribe() // those on the current connection
+	s.next.unsubscribe()     // those on the new connection, if the Conn is moving to one
 }
 
 // end marks the subscription as ended. It discards the messages queued for the handler, and later messages are dropped
@@ -227,12 +227,13 @@ func (s *Subscription) completeHandover() {
 	s.held = nil
 	s.mu.Unlock()
 
-	s.flushingHeld = true
+	s.flushingHeld = true    // stops the duplicate detector from evicting entries meanwhile
 	for _, m := range held { // acceptMu is locked, so newer messages wait for these
 		s.enqueue(m, generation)
 	}
 	s.flushingHeld = false
 
+	// If the new connection subscribed to different topics, tell the reader of a durable room.
 	if s.hasNewFilters.Swap(false) {
 		notify(s.filtersChanged)
 	}
@@ -272,6 +273,8 @@ func (s *Subscription) scheduleReport() {
 // The caller holds mu.
 func (s *Subscription) reportCounts() {
 	s.reportScheduled = false
+
+	// reportedCounts has the totals at the last report: dropped messages first, then undecryptable ones.
 	if dropped := s.dropped.Load(); dropped > s.reportedCounts[0] {
 		s.reportedCounts[0] = dropped
 		s.reportMissed(bus.E(bus.Unavailable,
@@ -325,9 +328,9 @@ func (c *Conn) reportRemovals(requestedAt time.Time) {
 // checkAccess returns a bus.Forbidden error if a user with these memberships gets none of the subscription's messages.
 func (s *Subscription) checkAccess(rooms []bus.RoomGrant) error {
 	i := slices.IndexFunc(rooms, func(g bus.RoomGrant) bool { return g.Room == s.room })
-	topic := cmp.Or(s.topic, ">")
+	topic := cmp.Or(s.topic, ">") // no topic filter means all topics
 	switch {
-	case s.isResponder && (i < 0 || !rooms[i].Role.MayPublish()):
+	case s.isResponder && (i < 0 || !rooms[i].Role.MayPublish()): // answering requests needs permission to publish
 		return bus.E(bus.Forbidden, "you are no longer a writer of room %s", s.room).WithHint("unibusctl room list")
 	case i < 0:
 		return bus.E(bus.Forbidden, "you are no longer a member of room %s", s.room).WithHint("unibusctl room list")

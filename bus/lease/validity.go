@@ -12,7 +12,7 @@ import (
 // data read from the View since that call to Lease were current.
 func (v *View) IsLeaseValid(expiry time.Time) bool {
 	v.mu.RLock()
-	isReleased := !expiry.After(v.releasedUntil)
+	isReleased := !expiry.After(v.releasedUntil) // leases that expire by releasedUntil were given up early
 	v.mu.RUnlock()
 
 	// The lease must be valid by both the monotonic and the wall clock, which Round(0) selects. If more than a whole
@@ -26,6 +26,8 @@ func (v *View) leaseLocked() (time.Time, bool) { return v.leaseAt(v.cfg.Now()) }
 
 // leaseAt returns when the lease expires, and whether it is valid at time now. The caller holds mu.
 func (v *View) leaseAt(now time.Time) (time.Time, bool) {
+	// The lease starts with the newest barrier (renewal record) that this process wrote and has read back. There is no
+	// lease before the first one, while the process claims none, or if the stream has lost records (a rollback).
 	start := v.barriers.confirmedAt
 	if start.IsZero() || v.barriers.self.Lease == 0 || v.lossDetector.rollback != nil {
 		return time.Time{}, false
@@ -45,7 +47,7 @@ func (v *View) Fault() string {
 	switch _, held := v.leaseLocked(); {
 	case held:
 		return ""
-	case v.lossDetector.rollback != nil:
+	case v.lossDetector.rollback != nil: // the stream has lost records that a service had seen
 		return v.lossDetector.rollback.String()
 	case v.outOfService != "":
 		return "this node has left service: " + v.outOfService
@@ -68,10 +70,10 @@ func (v *View) dropLease(why string) {
 }
 
 // SetOutOfService releases the lease because this node is leaving service for the given reason. The View takes no new
-// lease until SetOutOfService is called with "". Writers then no longer wait for this service, even if its server is
-// stopped next.
+// lease until SetOutOfService is called with "". Writers of access changes, who wait for every lease holder, then no
+// longer wait for this service, even if its server is stopped next.
 //
-// Other services are notified once all decisions in progress have finished, and later decisions find no lease.
+// Other services are notified once all access decisions in progress have finished, and later decisions find no lease.
 // SetOutOfService doesn't wait for the notification. It may be called repeatedly.
 func (v *View) SetOutOfService(reason string) {
 	v.mu.Lock()
@@ -83,8 +85,9 @@ func (v *View) SetOutOfService(reason string) {
 
 	v.outOfService = reason
 	v.dropLease("no barrier yet")
-	// A boot that has released its lease never gets another, and the barriers of a boot that is out of service claim no
-	// lease. Writers wait for neither, so continue under a new boot ID.
+	// Continue under a new boot ID, which identifies one run of this process. The old ID can't be used for another
+	// lease: writers no longer wait for an ID that has released its lease, or whose barriers (the records that renew a
+	// lease) claimed none while it was out of service.
 	oldBoot := v.barriers.self.Boot
 	leaseLength := v.cfg.Lease
 	var announcement []*pendingAck
@@ -97,18 +100,20 @@ func (v *View) SetOutOfService(reason string) {
 	v.barriers.wakeLoop()
 	v.mu.Unlock()
 
+	// Announce the release now, unless decisions are in progress. Then it is announced when they finish.
 	v.acknowledge(v.holds.markEnforced(announcement...))
 }
 
-// stop releases the lease permanently. The last write of a canceled request may still be in flight. In that case other
-// writers are notified only when it has finished, or else wait for the lease to expire.
+// stop releases the lease permanently, and announces that to the writers of access changes. If a decision is still in
+// progress, such as the last write of a canceled request, the announcement waits for it to finish. Writers that get no
+// announcement wait for the lease to expire.
 func (v *View) stop() {
 	v.mu.Lock()
 	v.dropLease("stopping")
 	v.wake()
 	announcement := v.pendingRelease(v.barriers.self.Boot)
 	v.mu.Unlock()
-	v.acknowledge(v.holds.markEnforced(announcement...))
+	v.acknowledge(v.holds.markEnforced(announcement...)) // sends the announcement, unless a decision holds it back
 }
 
 // pendingRelease prepares the announcement that the process run with the ID boot has released its lease. The
@@ -122,11 +127,12 @@ func (v *View) pendingRelease(boot string) []*pendingAck {
 
 // announceRelease tells all writers that the process run with the ID boot has released its lease. Call it only when all
 // decisions under that lease have finished. It publishes a message, which reaches running writers even if the stream
-// accepts no writes, and stores a record for writers that start later.
+// accepts no writes, and stores a record for writers that start later. Writers are the processes that change access
+// records; they wait for every lease holder.
 func announceRelease(v *View, boot string) {
 	claim := leaseClaim{Instance: v.Instance(), Boot: boot} // a claim without a lease duration means a release
 	v.mu.RLock()
-	level := v.levels.inMetadata
+	level := v.levels.inMetadata // the storage format level at which barrier records are written
 	v.mu.RUnlock()
 
 	err := publishClaim(v.cfg.Conn, claim, allInstances)

@@ -36,6 +36,8 @@ func parseEnvelope(raw []byte) (e envelope, err error) {
 	if err := checkVersion("the envelope of a room key", raw, envelopeVersion); err != nil {
 		return e, err
 	}
+
+	// checkVersion has only rejected newer versions, so any other version byte is rejected here.
 	if len(raw) != EnvelopeSize || raw[0] != envelopeVersion {
 		return e, bus.E(bus.Invalid, "these %d bytes are not an envelope", len(raw))
 	}
@@ -48,14 +50,7 @@ func parseEnvelope(raw []byte) (e envelope, err error) {
 	return e, bus.CheckUserKey(e.sender)
 }
 
-// envelopeContext returns the bytes that bind an envelope, an encrypted room key, to one room, epoch, roster, recipient
-// and sender:
-//
-//	room, length and bytes | epoch, 8 bytes | hash of the roster | commitment |
-//	recipient | n, 8 bytes | hash of the recipient's encryption key | sender
-//
-// The info of HPKE is "unibus/v1/room-key" 00 and these bytes. The sender signs
-// "unibus/v1/envelope" 00, these bytes, and the SHA-256 of the 1168 bytes.
+// HPKE's info parameter is "unibus/v1/room-key", a zero byte and these bytes.
 func envelopeContext(r *Roster, recipient Member, sender bus.UserKey) []byte {
 	b := appendU64(appendRoom(nil, r.Room), r.Epoch)
 	b = append(append(b, r.hash[:]...), r.Commitment[:]...)
@@ -72,10 +67,14 @@ func envelopeSignedBytes(binding, sealed []byte) []byte {
 // of the key's epoch. public is the user's encryption key, which the caller must have verified. The user need not be in
 // the roster; the envelope then lets them read the history of that epoch.
 func SealEnvelope(s sig.Signer, r *Roster, roomKey Key, user bus.UserKey, public bus.EncryptionKey) ([]byte, error) {
+	// A roster identifies each member's encryption key by its number (N) and hash. If the user is in the roster, public
+	// must be that key.
 	recipient := Member{User: user, N: public.N, Key: HashOf(public.Public)}
 	if m, ok := r.Member(user); ok && (m.N != recipient.N || m.Key != recipient.Key) {
 		return nil, bus.E(bus.Conflict, "the room's signed member list contains a different encryption key for %s", user)
 	}
+
+	// The roster also has a hash (commitment) of the one room key that is valid in its epoch.
 	if roomKey.Commitment(r.Room, r.Epoch) != r.Commitment {
 		return nil, bus.E(bus.Internal, "the room key does not match the commitment in the room's signed member list")
 	}
@@ -146,6 +145,8 @@ func OpenEnvelope(raw []byte, p *PrivateKey, r, newest *Roster) (Key, error) {
 	// The envelope must be signed for this user's encryption key.
 	_, publicKeyHash := p.Public()
 	recipient := Member{User: p.user, N: p.keyNumber, Key: publicKeyHash}
+
+	// If the roster lists the user, it must have the number and hash of that same key.
 	if m, ok := r.Member(p.user); ok && (m.N != recipient.N || m.Key != recipient.Key) {
 		return Key{}, bus.E(bus.Unauthenticated,
 			"the signed member list of room %s (epoch %d) contains an encryption key for this user that is not theirs", r.Room, r.Epoch)

@@ -59,7 +59,7 @@ func runEvery(ctx context.Context, interval time.Duration, do func()) {
 // primary node does the work, but it is harmless if two nodes do so at once.
 func runReconciler(ctx context.Context, log *slog.Logger, svc components) {
 	for stream.Pause(ctx, reconcileInterval+rand.N(reconcileInterval)) == nil {
-		if !svc.mayPurge() {
+		if !svc.mayPurge() { // true only on the primary node, and only if another node agrees with its clock
 			continue
 		}
 		opCtx, cancel := context.WithTimeout(ctx, taskTimeout)
@@ -75,20 +75,22 @@ func runReconciler(ctx context.Context, log *slog.Logger, svc components) {
 const expiryStagger = 2 * time.Second
 
 // expireMemberships writes the expiry of each temporary room membership to the access records, and confirms that all
-// services have enforced it. This is bookkeeping: the user's access has already ended at the expiry time. It runs until
-// ctx is canceled.
+// services have enforced it. That is only bookkeeping, because the user's access has already ended at the expiry time.
+// It runs until ctx is canceled.
 func expireMemberships(ctx context.Context, log *slog.Logger, svc components) {
 	live := admin.New(admin.Config{Conn: svc.ctrlConn, View: svc.view, Store: svc.store, Audit: svc.audit, Now: time.Now})
 	expirer := membershipExpirer{log, live.ExpireMembership, map[access.ExpiredMembership]time.Time{}}
 
 	runEvery(ctx, time.Second, func() {
 		expired := svc.view.State().ExpiredMemberships()
+
+		// Expiry is permanent, so it needs current data (a lease) and another node that agrees with this node's clock.
 		if _, hasLease := svc.view.Lease(); !hasLease || len(expired)+len(expirer.unconfirmed) == 0 || !svc.node.IsClockConfirmed() {
 			return
 		}
 
-		// Each node waits according to its rank, so that the others step in only if the primary node hasn't done the
-		// work.
+		// Handle only memberships that expired at least delay ago. The delay is 0 on the primary node and grows with a
+		// node's rank, so the other nodes step in only if the primary hasn't done the work.
 		delay := time.Duration(nodeRank(svc.view)) * expiryStagger
 		now := time.Now()
 		expirer.expireAndConfirm(ctx, slices.DeleteFunc(expired, func(e access.ExpiredMembership) bool { return now.Sub(e.At) < delay }), now)
@@ -121,8 +123,8 @@ func (m *membershipExpirer) expireAndConfirm(ctx context.Context, expired []acce
 			continue
 		}
 
-		// Wait as long again as has passed since the expiry. This doubles the backoff, because a server may be down for
-		// days.
+		// Retry after as much time as has passed since the expiry. The pause thus doubles with each attempt, because a
+		// server may be down for days.
 		m.unconfirmed[e] = now.Add(now.Sub(e.At))
 		m.log.Warn("a temporary membership has expired, and that is not confirmed yet", "room", e.Room, "key", e.User, "unproven",
 			result.Unproven, "waiting", result.Waiting, "err", err)
@@ -156,9 +158,9 @@ func expireGrants(ctx context.Context, log *slog.Logger, svc components) {
 	})
 }
 
-// publishNotices periodically publishes unibus's own messages to rooms, until ctx is canceled: alerts about silent
-// webhooks, warnings about expiring ones, and announcements. Only the primary node does that. Every node also updates
-// its forwarder metrics.
+// publishNotices periodically publishes unibus's own messages to rooms, until ctx is canceled: alerts about webhooks
+// that have stopped sending, warnings about webhooks that expire soon, and announcements. Only the primary node does
+// that. Every node also updates its forwarder metrics.
 func publishNotices(ctx context.Context, svc components) {
 	announcer := recorder.Announcer{Recorder: svc.recorder}
 	silence := recorder.SilenceWatcher{Recorder: svc.recorder}
@@ -197,7 +199,7 @@ func maintainBlobStore(ctx context.Context, log *slog.Logger, svc components) {
 			}
 		case !now.Before(nextCleanup):
 			nextCleanup = now.Add(reconcileInterval + rand.N(reconcileInterval))
-			if !svc.mayPurge() {
+			if !svc.mayPurge() { // only the primary node cleans up, and only if another node agrees with its clock
 				break
 			}
 			var removed int

@@ -61,8 +61,8 @@ func decide(userAccess *access.Access, lookupErr error, now time.Time) outcome {
 	allow, reason := userAccess.Admitted(now)
 	return outcome{
 		allow: allow, reason: reason,
-		permanent:  userAccess.User.Status == bus.Revoked,
-		suspended:  userAccess.IsSuspended(now),
+		permanent:  userAccess.User.Status == bus.Revoked, // a revocation can't be undone
+		suspended:  userAccess.IsSuspended(now),           // a suspended user is admitted only to the WAIT account
 		logAsError: reason == "unknown_status" || reason == "too_many_rooms",
 	}
 }

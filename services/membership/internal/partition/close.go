@@ -16,10 +16,13 @@ import (
 // batchSize is the number of connections that are closed at once.
 const batchSize = 128
 
-// closeUsers disconnects all users from the local server, in batches, so that they move to other nodes. unibus's own
-// connections stay open. Connections that it misses are found by the next check.
+// closeUsers disconnects all users from the local server, in batches, so that they move to other nodes. It is called
+// when this node is cut off from the cluster. unibus's own connections stay open. Connections that it misses are found
+// by the next check.
 func closeUsers(ctx context.Context, cfg Config) {
 	var closed int64
+
+	// Whole contains only the connection listings that arrived completely.
 	for _, listing := range sys.ListNode(ctx, cfg.Conn, cfg.Node, serverTimeout).Whole {
 		for batch := range slices.Chunk(slices.DeleteFunc(listing.Rows, isServiceConn), batchSize) {
 			if _, hasLease := cfg.Lease(); hasLease { // the node has reached a quorum again

@@ -110,8 +110,8 @@ func (r *replica) setGroup(group, raftRoot string) {
 	}
 }
 
-// forgetLog clears everything in the ledger that depends on the Raft group. The rest stays, because an application
-// stream keeps its messages when its group changes.
+// forgetLog clears everything that the ledger (the saved record of what this replica contained) knows about the Raft
+// group and its log. The rest stays, because an application stream keeps its messages when its group changes.
 func (l *ledger) forgetLog() {
 	l.GroupCreated = time.Time{}
 	l.Term = 0
@@ -123,7 +123,7 @@ func (l *ledger) forgetLog() {
 }
 
 // accountReplicas returns the replicas in application accounts that have files. The smallest come first, so that one
-// large stream can't use up the read budget that they all share.
+// large stream can't use up the limit on bytes read, which the checks of all replicas share.
 func (s *Store) accountReplicas() (replicas []*replica) {
 	for _, r := range s.replicas {
 		if r.isAppStream() && !r.app.isMissing {
@@ -144,9 +144,10 @@ func (s *Store) replicaOf(id string) *replica {
 	return nil
 }
 
-// reportsAccountDamage reports whether corruption in application accounts gets damage notices. That needs storage
-// format level 10, because nodes at earlier levels identify a stream by its name alone. Crash repair happens at every
-// level. The function also saves the highest level that it has seen.
+// reportsAccountDamage reports whether this node may issue damage notices for corrupt streams in application accounts.
+// That needs storage format level 10, because nodes at earlier levels identify a stream by its name alone, without the
+// account. (Repair after a crash doesn't depend on the level.) It also saves the highest level seen in orders, the
+// service's instructions to the store check.
 func (s *Store) reportsAccountDamage(orders Orders) bool {
 	level, _ := strconv.Atoi(s.persistValue("level", "" /* read only */)) // 0 before the first orders
 	// Keep the highest level seen: a level never falls, but a service that has just started reports the first level

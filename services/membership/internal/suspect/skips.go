@@ -33,8 +33,8 @@ type SkipDetector struct {
 func (d *SkipDetector) Observe(node string, streams []Stream) {
 	byStream := map[string]map[string]consumerHistory{}
 	for _, s := range streams {
-		// Keep unlisted consumers that may have skipped something. If the stream lists no consumers, keep them all,
-		// because a restarting server lists none for a while.
+		// Carry over the history of consumers that may have skipped something, even if the server no longer lists them.
+		// If the stream lists no consumers, keep them all, because a restarting server lists none for a while.
 		histories := map[string]consumerHistory{}
 		for name, history := range d.byStream[s.ID()] {
 			if history.possiblySkipped.Last > 0 || len(s.Consumers) == 0 {
@@ -44,6 +44,8 @@ func (d *SkipDetector) Observe(node string, streams []Stream) {
 
 		for _, c := range s.Consumers {
 			sample := consumerSample{streamSeq: c.Delivered.Seq, deliveries: c.Delivered.Count, isLedHere: c.isLedBy(node)}
+
+			// Add a sample to the history of each durable consumer.
 			if previous, wasSeen := d.byStream[s.ID()][c.Name]; c.Config.Durable != "" {
 				histories[c.Name] = previous.withSample(sample, wasSeen)
 			}
@@ -53,8 +55,9 @@ func (d *SkipDetector) Observe(node string, streams []Stream) {
 	d.byStream = byStream
 }
 
-// withSample returns the history updated with a new sample. It extends possiblySkipped if the consumer advanced further
-// than its deliveries account for, and was led by this node in either sample. wasSeen is false for a consumer's first
+// withSample returns the consumer's history updated with a new sample of its state. If the consumer's position advanced
+// by more than the number of messages it delivered, it may have skipped some. That range is added to possiblySkipped,
+// provided that this node led the consumer in the new or the previous sample. wasSeen is false for a consumer's first
 // sample.
 func (c consumerHistory) withSample(sample consumerSample, wasSeen bool) consumerHistory {
 	previous := c.last
@@ -73,8 +76,9 @@ func (c consumerHistory) withSample(sample consumerSample, wasSeen bool) consume
 	return c
 }
 
-// NewSkips returns the consumers that moved past messages that the suspect replica may be missing, while this node led
-// them. It returns a consumer again only if its range has changed, and nothing unless the loss is confirmed.
+// NewSkips returns the consumers that may have skipped messages because the local replica (suspect) had lost them.
+// These are consumers that this node led while they moved through the lost range. A consumer is returned again only if
+// its skipped range has changed. Nothing is returned unless the loss is confirmed.
 func (d *SkipDetector) NewSkips(suspect Suspect, now time.Time) (skips []storecheck.Skip) {
 	for consumer, history := range d.byStream[suspect.ID()] {
 		skipped := SeqRange{

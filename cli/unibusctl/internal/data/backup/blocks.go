@@ -33,8 +33,9 @@ type checkedBlocks struct {
 	onRead      func() // may be nil
 }
 
-// readBlocks copies the first size bytes of f to w, and remembers a tag for each block. It returns a reader that yields
-// exactly those bytes again, or fails if the file has changed.
+// readBlocks copies the first size bytes of f to w, and remembers a tag for each block: a GCM authentication code under
+// a random key, which serves as a checksum. It returns a reader that yields exactly those bytes again, or fails if the
+// file has changed.
 func readBlocks(f *os.File, size int64, w io.Writer) (*checkedBlocks, error) {
 	key := make([]byte, 32)
 	_, _ = rand.Read(key) // never fails
