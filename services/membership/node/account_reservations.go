@@ -18,7 +18,7 @@ type accountReservations map[bus.AppAccount]*bus.AppReservations
 // measureReservations adds up the storage that each application account's local replicas reserve or use. It returns nil
 // if the replicas have never been listed. An account whose streams can't be read gets a nil entry.
 func (c *appCollector) measureReservations(ctx context.Context) accountReservations {
-	if c.replicas == nil && !c.isCurrent {
+	if c.replicas == nil && !c.isCurrent { // isCurrent: the last listing succeeded, so nil really means no replicas
 		return nil
 	}
 
@@ -94,6 +94,8 @@ func (n *Node) AppReservations(account bus.AppAccount) *bus.AppReservations {
 			return nil
 		}
 
+		// An account without an entry has no replicas on that node. A nil entry means that the node couldn't measure
+		// them.
 		part, hasReplicas := stats.Reservations[account]
 		if !hasReplicas {
 			continue

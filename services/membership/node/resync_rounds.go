@@ -69,8 +69,9 @@ func (n *Node) isRoundWanted() bool {
 
 func (n *Node) needsRoundsLocked() bool { return n.rounds.isNeeded || n.resync.isComparing() }
 
-// publishRounds sends this node's message counts to its peers about once a second, for as long as any node has a
-// replica to compare. Otherwise it sleeps until woken through n.roundDue. It runs until ctx is canceled.
+// publishRounds sends this node's message counts to its peers about once a second (each such message is a round), for
+// as long as any node has a replica to compare. Otherwise it sleeps until woken through n.roundDue. It runs until ctx
+// is canceled.
 func (n *Node) publishRounds(ctx context.Context) {
 	var counter suspect.Counter
 
@@ -93,8 +94,9 @@ func (n *Node) publishRounds(ctx context.Context) {
 	}
 }
 
-// publishRound counts the messages in all local replicas, stores the counts for comparison, and sends them to the peers
-// as the round with the given number. It returns how many replicas it counted, or 0 if the server is unavailable.
+// publishRound counts the messages in all local replicas, stores the counts for comparison, and sends them to the
+// peers. One such set of counts is a round, and number identifies it. publishRound returns how many replicas it
+// counted, or 0 if the server is unavailable.
 func (n *Node) publishRound(ctx context.Context, counter *suspect.Counter, number uint64) int {
 	round := suspect.Round{
 		Node: n.cfg.Node, ServerID: n.cfg.Conn.ConnectedServerId(), Number: number, LastReceived: map[string]suspect.Echo{},
@@ -127,7 +129,7 @@ func (n *Node) publishRound(ctx context.Context, counter *suspect.Counter, numbe
 	n.counts.AddRound(round, began, now)
 	maps.Copy(n.resync.replicas, replicas)
 	if isComplete {
-		n.rounds.completeAt = [2]time.Time{n.rounds.completeAt[1], began}
+		n.rounds.completeAt = [2]time.Time{n.rounds.completeAt[1], began} // keep the start times of the two newest complete rounds
 	}
 
 	// Remember when the round was sent, to make sense of the peers' echoes.
@@ -149,7 +151,7 @@ func (n *Node) recordRound(data []byte) bool {
 		return false
 	}
 	if round.Node == n.cfg.Node {
-		return true
+		return true // this node's own round, which publishRound has already stored
 	}
 
 	now := n.cfg.Now()
@@ -161,8 +163,9 @@ func (n *Node) recordRound(data []byte) bool {
 		wake(n.roundDue)
 	}
 
-	// The peer echoes our last round, and says how much later it began to count. That dates its counts by our clock.
-	// Without a known echo, the counts may be of any age, so wait for the next round.
+	// Work out when the peer took its counts, by this node's clock. The peer echoes the number of the last round that
+	// it received from this node, and how much later (Age) it began to count. If that number is unknown, the counts may
+	// be of any age, so wait for the next round.
 	echo := round.LastReceived[n.cfg.Node]
 	if sentAt, isKnown := n.rounds.sentAt[echo.Number]; isKnown {
 		n.counts.AddRound(round, sentAt.Add(echo.Age), now)

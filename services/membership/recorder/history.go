@@ -84,8 +84,9 @@ func (r *Recorder) Latest(ctx context.Context, room bus.RoomID, limit int) (Page
 	}
 }
 
-// StreamCreated returns the creation time of a room's stream, as defined by history.Created, and the stream's last
-// sequence. Errors have the code bus.Unavailable.
+// StreamCreated returns when a room's stream was created, and the stream's last sequence. Messages older than that time
+// were restored from a backup. The time is zero for a stream created before storage format level 8. Errors have the
+// code bus.Unavailable.
 func (r *Recorder) StreamCreated(ctx context.Context, room bus.RoomID) (created time.Time, last uint64, err error) {
 	ctx, cancel := context.WithTimeout(ctx, streamTimeout)
 	defer cancel()
@@ -101,17 +102,15 @@ func (r *Recorder) StreamCreated(ctx context.Context, room bus.RoomID) (created 
 func (r *Recorder) withoutHidden(room bus.RoomID, page Page, after uint64, since time.Time) Page {
 	record, _, _ := r.cfg.View.State().Room(room)
 	page.Messages, page.Hidden = filterHidden(record, page.Messages, page.hasMore, after, since)
-	if page.Lost == nil {
+	if page.Lost == nil { // a Page's lists are never nil
 		page.Lost = []history.Gap{}
 	}
 	return page
 }
 
-// filterHidden removes the messages that the room's record marks as deleted (hidden) from page. It returns the
-// remaining messages, and the deleted sequence numbers in the range that the page covers.
-//
-// That range begins after the sequence number after, or at the page's first message if since is set. It ends at the
-// page's last message if hasMore is true, and is open-ended otherwise.
+// The caller asked for the page either by sequence number or by time. If since is zero, the range begins at after+1,
+// and otherwise at the page's first message. It ends at the page's last message if hasMore is true, and is open-ended
+// otherwise.
 func filterHidden(
 	record bus.Room, page []bus.StoredMessage, hasMore bool, after uint64, since time.Time,
 ) (messages []bus.StoredMessage, hidden []uint64) {
@@ -198,15 +197,19 @@ func (r *Recorder) fillGaps(ctx context.Context, room bus.RoomID, first uint64, 
 		return original, nil
 	}
 
-	page := original.Messages
+	messages := original.Messages
 	hasMore := original.hasMore
 	hidden := record.Hidden
-	count := len(page)
+	count := len(messages)
 	if count > 0 && first == 0 {
-		first = page[0].Seq
+		first = messages[0].Seq
 	}
-	isContiguous := count == 0 || !hasGap(page, page[0].Seq, page[count-1].Seq, hidden)
-	startsLate := count > 0 && hasGap(page, first, page[0].Seq, hidden)
+
+	// Look for gaps within the page and before its first message. A full page without either needs no further check. A
+	// page that isn't full may also lack the newest messages. An empty page that was requested by time has no range to
+	// check.
+	isContiguous := count == 0 || !hasGap(messages, messages[0].Seq, messages[count-1].Seq, hidden)
+	startsLate := count > 0 && hasGap(messages, first, messages[0].Seq, hidden)
 	isComplete := isContiguous && hasMore && count > 0 && !startsLate
 	if first == 0 || isComplete {
 		return original, nil
@@ -216,8 +219,9 @@ func (r *Recorder) fillGaps(ctx context.Context, room bus.RoomID, first uint64, 
 	maySkipMessages := !isContiguous || (first > 1 && startsLate)
 	switch {
 	case err != nil && !maySkipMessages:
-		// The stream has no leader, so its newest messages may be missing for a moment. But a reader that
-		// resumes from a cursor must not skip messages that only this replica has lost.
+		// The stream has no leader to say where it ends. The page can lack only the newest messages, which the reader
+		// gets with its next request, so return it. A page that may skip messages fails instead, because the reader
+		// would never return to them.
 		return original, nil
 	case err != nil:
 		return Page{}, historyUnavailable(room, err)
@@ -230,10 +234,10 @@ func (r *Recorder) fillGaps(ctx context.Context, room bus.RoomID, first uint64, 
 	}
 	last := state.LastSeq
 	if hasMore && count > 0 {
-		last = page[count-1].Seq
+		last = messages[count-1].Seq
 	}
 	first = max(first, state.FirstSeq)
-	if state.Msgs == 0 || !hasGap(page, first, last, hidden) {
+	if state.Msgs == 0 || !hasGap(messages, first, last, hidden) {
 		return original, nil
 	}
 
@@ -276,8 +280,8 @@ func expiredTo(info *jetstream.StreamInfo, first uint64) uint64 {
 	return info.State.LastSeq
 }
 
-// lostBetween returns the gaps from first to last that neither retention nor deletion explains, and that are therefore
-// data loss. page must contain every message that any replica stores in that range.
+// lostBetween returns the gaps in the sequence range [first, last] that neither retention nor deletion explains, and
+// that are therefore data loss. page must contain every message that any replica stores in that range.
 func (r *Recorder) lostBetween(
 	ctx context.Context, room bus.RoomID, page []bus.StoredMessage, first, last uint64,
 ) (lost []history.Gap, err error) {
@@ -294,6 +298,8 @@ func (r *Recorder) lostBetween(
 	record, _, _ := r.cfg.View.State().Room(room)
 	oldest := s.CachedInfo().State.FirstSeq
 
+	// Examine the gap before each message, and finally the one after the last. Unexplained drops the sequences that
+	// have expired (below oldest) or were deleted (Hidden).
 	for _, m := range page {
 		if m.Seq > first {
 			lost = append(lost, history.Unexplained(history.Gap{First: first, Last: m.Seq - 1}, oldest, record.Hidden)...)

@@ -57,12 +57,17 @@ func (g *Gateway) SetQueue(ctx context.Context, change QueueChange) (unchanged b
 // configureQueue creates or updates the shared consumer for an admin's queue change. unchanged reports that the queue
 // already had these settings.
 func (g *Gateway) configureQueue(ctx context.Context, change QueueChange) (unchanged bool, err error) {
-	name := resolveConsumer("", change.Room, bus.SharedConsumerPrefix+change.Name)
+	name := resolveConsumer("", change.Room, bus.SharedConsumerPrefix+change.Name) // a shared consumer belongs to the room, so no user key is needed
+
+	// Serialize the room's queue creations, so that parallel requests can't all pass the quota check.
 	unlock, err := g.creations.lockOwner(ctx, change.Room, name.owner)
 	if err != nil {
 		return false, err
 	}
 	defer unlock()
+
+	// Register this creation, because the server may not list the new consumer at once. finish records what was sent,
+	// if anything, so that later quota checks count the consumer.
 	otherCreations, finish := g.creations.begin(change.Room, name)
 	var sent sentCreation
 	defer func() { finish(g.cfg.Now(), sent) }()

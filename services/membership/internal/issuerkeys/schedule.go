@@ -37,7 +37,7 @@ func hasFetchedKeys(issuer bus.Issuer) bool { return !issuer.Pasted && !issuer.R
 func isDue(issuer bus.Issuer, last fetchStatus, unknownKeyAt, now time.Time) bool {
 	age := now.Sub(last.StartedAt).Abs() // a clock that was set back must not stop the fetches
 	switch {
-	case !hasFetchedKeys(issuer):
+	case !hasFetchedKeys(issuer): // the keys were entered manually, or the issuer was removed
 		return false
 	case !last.matchesSettings(issuer): // new settings need no rate limit, because only an admin can change them
 		return true

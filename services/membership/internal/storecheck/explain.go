@@ -105,6 +105,8 @@ func (s missingSample) isExplained() bool {
 	log := s.log
 
 	switch {
+	// Assume a removal if the Raft log has an entry that can't be parsed or deletes this message, if the stream removes
+	// consumed messages, or if a new message may have been a rollup.
 	case log.hasUnknownEntry, log.deleted[s.Seq], config.Retention != "limits", config.AllowRollup && log.messages > 0:
 		return true
 	case slices.ContainsFunc(log.purgeFilters, func(filter string) bool { return matchesFilter(filter, s.Subject) }):
@@ -114,7 +116,7 @@ func (s missingSample) isExplained() bool {
 		return true
 	case !s.isOldest: // the remaining limits only remove the oldest messages
 		return false
-	case s.reconfigured:
+	case s.reconfigured: // the limits may have been lower before the settings changed
 		return true
 	}
 

@@ -54,12 +54,15 @@ func printQueues(a *cmdutil.App, queues []client.QueueInfo) error {
 
 // printQueue prints a queue's settings and backlog, followed by warnings about its state.
 func printQueue(a *cmdutil.App, q client.QueueInfo) error {
+	// The notes are deferred so that they follow the queue's details in both output formats. They print in reverse
+	// order.
 	defer warnOfLostJobs(a, q)
 	defer notePause(a, q.Paused, q.Room, q.Name)
 	if a.JSON {
 		return a.Print(q, nil)
 	}
 
+	// Add a note if jobs are waiting because the limit on unacknowledged jobs has been reached.
 	defer noteMaxPending(a, q.Waiting > 0 && q.MaxAckPending > 0 && q.InProgress >= q.MaxAckPending, q.Room, q.Name)
 	waiting := fmt.Sprint(q.Waiting)
 	deliveryLimit := "none"
@@ -76,7 +79,7 @@ func printQueue(a *cmdutil.App, q client.QueueInfo) error {
 	fields.Add("Waiting", waiting)
 	fields.Add("Active", fmt.Sprintf("%d of at most %d", q.InProgress, q.MaxAckPending))
 	if a.IsPretty() { // piped output must stay as in earlier releases
-		fields.Add("Running", q.Running)
+		fields.Add("Running", q.Running) // the active jobs that a worker currently has
 	}
 	fields.Add("Idle workers", q.IdleWorkers)
 	fields.Add("Dead letters", fmt.Sprintf("%d, under the topic %s", q.DeadLetters, bus.DeadLetterTopics(q.Name)))

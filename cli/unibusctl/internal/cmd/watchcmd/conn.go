@@ -86,6 +86,7 @@ func runConnList(ctx context.Context, a *cmdutil.App, q bus.ConnectionQuery) err
 
 	for _, c := range list.Connections {
 		if i := slices.IndexFunc(limitEvents, func(r bus.AuditRecord) bool { return r.User == c.NKey }); i >= 0 {
+			// For example: "WARNING: alice has more than 100 connections: the oldest are closed. Too many clients ...".
 			a.Infof("WARNING: %s has %s. Too many clients are connecting as this user: stop some, or create a separate user for each",
 				connectionUserLabel(c), limitEvents[i].Detail)
 			limitEvents = slices.DeleteFunc(limitEvents, func(r bus.AuditRecord) bool { return r.User == c.NKey }) // warn once per user
@@ -122,6 +123,8 @@ func printConnections(a *cmdutil.App, list bus.ConnectionList) error {
 		})
 }
 
+// connectionUserLabel returns the username, or else the key, of a connection's user, such as "alice", "alice
+// (suspended)" or "alice in shop" for a connection to an application account.
 func connectionUserLabel(c bus.ConnectionInfo) string {
 	name := cmp.Or(string(c.Handle), c.NKey)
 	switch {
@@ -190,6 +193,8 @@ func runConnKick(ctx context.Context, a *cmdutil.App, o connKickOptions) error {
 			}
 		}
 
+		// The plan has two wordings: "1 connection" for a terminal, and "1 connections", as in earlier releases, for
+		// scripts. ForStdout picks one.
 		plan := term.Textf("close %s of %s", term.ReleasedCount(len(details), "connection"), o.user)
 		if err := a.PrintPlan(a.ForStdout(plan), details...); err != nil {
 			return err

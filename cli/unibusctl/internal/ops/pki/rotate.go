@@ -70,8 +70,8 @@ func PromoteNext(file, operation string) error {
 }
 
 // CheckStageOrder returns an error if rotation stage want can't follow stage done, which is "" before the first stage.
-// The last three arguments are alternative beginnings for the error message: for when the new secret is already in use,
-// doesn't exist, or isn't in use yet.
+// The stages are trust, issue and retire, in that order. The last three arguments are alternative beginnings for the
+// error message: for when the new secret is already in use, doesn't exist, or isn't in use yet.
 func CheckStageOrder(done, want, ifInUse, ifMissing, ifNotInUse string) error {
 	switch {
 	case want == StageTrust && done == StageIssue:
@@ -141,8 +141,8 @@ func (d Dir) Rotation(role CA) (Rotation, error) {
 // ResumeStage returns the stage at which to start or continue a full rotation, given the certificates on each node. A
 // stage that has begun is repeated, because it may not have reached every node.
 func (r Rotation) ResumeStage(states []*State) string {
-	// After the retire stage, the PKI directory shows no rotation. A node that missed that stage still has the former
-	// CA, followed by the current one (r.old).
+	// The PKI directory shows no rotation once the retire stage has run, so r.old is then the new CA. A node that
+	// missed that stage still trusts two CAs: the retired one, followed by r.old.
 	missedRetireStage := func(s *State) bool { return len(s.trustedCAs[r.Role]) == 2 && s.trustedCAs[r.Role][1].Equal(r.old) }
 	switch {
 	case r.stage != "":
@@ -163,7 +163,7 @@ func (r Rotation) CheckOrder(want string) error {
 // empty stage means the current state.
 func (r Rotation) TrustAfter(stage string) (bundle []*x509.Certificate, signer *x509.Certificate) {
 	switch {
-	case r.next == nil:
+	case r.next == nil: // no rotation is in progress, so r.old is the only CA
 		return []*x509.Certificate{r.old}, r.old
 	case stage == StageRetire:
 		return []*x509.Certificate{r.next}, r.next
@@ -173,9 +173,9 @@ func (r Rotation) TrustAfter(stage string) (bundle []*x509.Certificate, signer *
 	return []*x509.Certificate{r.old, r.next}, r.old
 }
 
-// CheckTrustOverlap returns an error if a certificate change would break connections between nodes or with clients. All
-// nodes must already trust signer, the CA that will sign. Also, the CAs that will be trusted (bundle) must verify every
-// certificate that a node still serves or has on disk.
+// CheckTrustOverlap returns an error if a certificate change would break connections between nodes or with clients.
+// role says which of the cluster's CAs is changing. All nodes must already trust signer, the CA that will sign. Also,
+// the CAs that will be trusted (bundle) must verify every certificate that a node still serves or has on disk.
 func CheckTrustOverlap(role CA, bundle []*x509.Certificate, signer *x509.Certificate, nodes []*State) error {
 	for _, s := range nodes {
 		if why := s.distrustReason(role, signer); why != "" {
@@ -187,6 +187,7 @@ func CheckTrustOverlap(role CA, bundle []*x509.Certificate, signer *x509.Certifi
 			return e.WithHint("unibusctl pki rotate-ca --authority %s --stage trust ... --yes", role.Name())
 		}
 
+		// Check the node's certificates that this CA signs. The map key is the verb for the error message.
 		for _, leaf := range LeafRoles() {
 			if leaf.authority() != role {
 				continue
@@ -208,6 +209,8 @@ func CheckTrustOverlap(role CA, bundle []*x509.Certificate, signer *x509.Certifi
 // retire stage that is already done changes none.
 func (r Rotation) Files(stage string, s *State) []string {
 	switch {
+	// The trust and retire stages change the CA file, unless they are already done. r.stage is the last stage that was
+	// begun.
 	case stage == StageTrust && r.stage == "", stage == StageRetire && r.stage == StageIssue:
 		return []string{caFile(r.Role)}
 	case stage != StageIssue:
@@ -239,11 +242,12 @@ func IsReadByServer(name string) bool {
 func (d Dir) ApplyStage(issuer Issuer, nodes []inventory.Node, rotation Rotation, stage string, signers map[CA]*KeyPair) error {
 	switch stage {
 	case StageTrust:
-		if rotation.stage != "" {
+		if rotation.stage != "" { // the new CA has already been added
 			return nil
 		}
 		return d.addNextCA(issuer, rotation)
 	case StageIssue:
+		// Unless an earlier call has done so, switch to the new CA's key and reload the signers.
 		if rotation.stage == StageTrust {
 			if err := PromoteNext(d.CAKey(rotation.Role), "switch to the new CA"); err != nil {
 				return err
@@ -259,7 +263,7 @@ func (d Dir) ApplyStage(issuer Issuer, nodes []inventory.Node, rotation Rotation
 	}
 
 	// The retire stage.
-	if rotation.stage == StageIssue {
+	if rotation.stage == StageIssue { // the certificate file still has both CAs
 		if err := term.WriteFile(d.CACert(rotation.Role), encodeCerts(rotation.next), 0o644, true /* force */); err != nil {
 			return err
 		}
