@@ -144,7 +144,7 @@ type pendingMessage struct {
 	lastSeqAtSend uint64 // the highest sequence that was known to be stored at that time
 }
 
-// New returns a Recorder.
+// New returns a Recorder, which stores the messages of durable rooms in their streams once Run is called.
 func New(cfg Config) *Recorder {
 	r := &Recorder{
 		cfg: cfg, js: stream.JetStream(cfg.Conn), metrics: newMetrics(cfg.Metrics),
@@ -211,9 +211,9 @@ func (r *Recorder) waitForPending() {
 	for range tick.C {
 		waitForDrain := r.cfg.Conn.IsConnected() && r.cfg.Now().Sub(start) < drainTimeout
 		r.mu.Lock()
-		remaining := len(r.pending)
+		remaining := len(r.pending) // messages that await a JetStream ack
 		if waitForDrain {
-			remaining += len(r.draining)
+			remaining += len(r.draining) // rooms whose subscriptions still have unhandled messages
 		}
 		r.mu.Unlock()
 		if remaining == 0 {
@@ -244,8 +244,10 @@ func (r *Recorder) syncRooms(parent context.Context) {
 	for id, room := range r.rooms {
 		switch record, isActive := activeRooms[id]; {
 		case isActive && room.sub.Queue == bus.RecorderQueue(record):
-			room.durableDeadline = time.Time{}
-		case isActive: // a restore has replaced the record, or the level rose while the room became durable
+			room.durableDeadline = time.Time{} // the room's record is durable, so there is no conversion to wait for
+		// The queue group has changed, because a restore replaced the room's record or the storage format level rose
+		// while the room became durable. recordAll subscribes again below.
+		case isActive:
 			r.drainRoom(room)
 		case !r.cfg.Now().Before(room.durableDeadline): // inactive, and not in the middle of becoming durable
 			r.drainRoom(room)
@@ -254,6 +256,8 @@ func (r *Recorder) syncRooms(parent context.Context) {
 	r.mu.Unlock()
 
 	unrecorded := r.recordAll(ctx, activeRooms)
+
+	// refreshStorageLimit also reports whether there are fewer streams than expected.
 	if r.refreshStorageLimit(ctx) {
 		// A stream has disappeared, and all rooms are now marked to be checked again.
 		unrecorded = r.recordAll(ctx, activeRooms)
@@ -277,7 +281,8 @@ func (r *Recorder) recordAll(ctx context.Context, rooms map[bus.RoomID]bus.Room)
 			sem <- struct{}{}
 			defer func() { <-sem }()
 
-			// The room may have waited seconds for its turn. Applying outdated limits could delete messages.
+			// The room may have waited seconds for its turn, so use its current retention limits. Applying outdated
+			// limits could delete messages.
 			if current, _, _ := r.cfg.View.State().Room(record.ID); current.Durable {
 				record.Retention = current.Retention
 			}
@@ -297,7 +302,8 @@ func (r *Recorder) cleanUpRooms(ctx context.Context) {
 	defer cancel()
 
 	for _, record := range r.cfg.View.State().DurableRooms() {
-		if !record.MustPurge() { // a restore can undo a purge
+		// A restore can undo a purge. Forget that the room was purged, so that a later purge isn't skipped.
+		if !record.MustPurge() {
 			r.mu.Lock()
 			delete(r.purged, record.ID)
 			r.mu.Unlock()
@@ -308,7 +314,7 @@ func (r *Recorder) cleanUpRooms(ctx context.Context) {
 			return
 		case record.MustPurge():
 			r.purgeOnce(ctx, record.ID)
-		case record.Hidden != "":
+		case record.Hidden != "": // Hidden lists the messages that are marked as deleted
 			r.eraseOnce(ctx, record.ID, record.Hidden)
 		}
 	}
@@ -320,7 +326,9 @@ func (r *Recorder) purgeOnce(ctx context.Context, id bus.RoomID) {
 	r.mu.Lock()
 	alreadyPurged := r.purged[id]
 	r.mu.Unlock()
-	if record, _, _ := r.cfg.View.State().Room(id); alreadyPurged || !record.MustPurge() { // a restore may have begun since
+
+	// Check the mark again, because a restore of the room may have begun since the caller checked.
+	if record, _, _ := r.cfg.View.State().Room(id); alreadyPurged || !record.MustPurge() {
 		return
 	}
 	if err := r.Purge(ctx, id); err != nil {
@@ -363,7 +371,7 @@ func (r *Recorder) recordRoom(ctx context.Context, record bus.Room) bool {
 		existing.level = level
 		existing.isJobRoom.Store(retention.Jobs)
 		r.setStreamLostLocked(existing, isLost)
-		existing.needsStreamCheck = existing.needsStreamCheck || limitsUnconfirmed
+		existing.needsStreamCheck = existing.needsStreamCheck || limitsUnconfirmed // so that the next sync tries again
 		if recreatedEmpty {
 			r.recordSequenceReset(existing, 0)
 		}
@@ -378,13 +386,15 @@ func (r *Recorder) recordRoom(ctx context.Context, record bus.Room) bool {
 
 	newRoom := &room{
 		id: id, retention: retention, level: level, encrypted: record.Encrypted, isStateRoom: retention.State,
+		// Publish streams need to know whether the room was once a plain room, because they bypass the subjects that
+		// its old subscribers use.
 		wasConverted: !record.Durable || record.DurableSince != nil,
 		limiter:      rate.NewLimiter(clusterSize*r.cfg.Rate, clusterSize*r.cfg.Burst),
 	}
 	newRoom.isJobRoom.Store(retention.Jobs)
 	if !record.Durable { // Ensure is converting the room to a durable one
 		newRoom.durableDeadline = r.cfg.Now().Add(durableRecordTimeout)
-		record.ReservedQueue = level >= stream.Level8 // as its record will say
+		record.ReservedQueue = level >= stream.Level8 // the record will have this value once it is durable, and it selects the queue group
 	}
 
 	sub, err := r.cfg.Conn.QueueSubscribe(bus.RoomSubscribe(id), bus.RecorderQueue(record), func(m *nats.Msg) { r.handleMsg(newRoom, m) })

@@ -144,7 +144,7 @@ func runHookCreate(ctx context.Context, a *cmdutil.App, o hookOptions, newHook b
 	}
 
 	return issueHookSecret(ctx, a, o, func(ctx context.Context, b cmdutil.Backend) (bus.HookCreated, error) {
-		ttl, err := o.lifetime(ctx, a, b)
+		ttl, err := o.lifetime(ctx, a, b) // nil without --expires
 		if ttl != nil {
 			newHook.TTL = *ttl
 		}
@@ -154,8 +154,8 @@ func runHookCreate(ctx context.Context, a *cmdutil.App, o hookOptions, newHook b
 
 		created, err := b.CreateHook(ctx, o.room, newHook)
 
-		// A hook can't outlast its creator's access, so say if it expires sooner than requested, allowing a minute of
-		// slack.
+		// A hook can't outlast its creator's access, so say if it expires more than a minute sooner than requested. A
+		// TTL of 0 asks for no expiry.
 		expiresAt := created.Hook.ExpiresAt
 		isCutShort := expiresAt != nil && (newHook.TTL == 0 || cmdutil.ClusterNow(a).Add(newHook.TTL-time.Minute).After(*expiresAt))
 		if err == nil && isCutShort {
@@ -234,7 +234,7 @@ func hookListCommand(a *cmdutil.App) *cli.Command {
 					seenBy := []string{}
 					expires := term.FormatTime(h.ExpiresAt)
 					topic := h.Topic
-					if h.Reads {
+					if h.Reads { // a read token has no topic
 						topic = "(reads the room)"
 					}
 					for _, s := range h.Secrets {
@@ -242,9 +242,9 @@ func hookListCommand(a *cmdutil.App) *cli.Command {
 					}
 
 					renewCommand := bus.Command("unibusctl hook renew %s %s", h.Room, h.Name)
-					if len(h.Secrets) == 0 {
+					if len(h.Secrets) == 0 { // all of the hook's secrets have expired
 						expires = "expired: " + renewCommand
-					} else if h.Stopped {
+					} else if h.Stopped { // a read token stops working when the user who saw its secret loses access
 						expires = "stopped, because who has seen the secret has lost the room: " + renewCommand
 					}
 					return table.Row{h.Room, h.Name, topic, expires, strings.Join(seenBy, ", ")}
@@ -303,7 +303,8 @@ func issueHookSecret(
 			err = printSecret(a, created, header)
 		}
 
-		if line := cmdutil.ReplicaStatusLine(ctx, b); line != "" { // stdout contains only the URL
+		// Print the state of the replicas as a note, because stdout is reserved for the secret or URL.
+		if line := cmdutil.ReplicaStatusLine(ctx, b); line != "" {
 			a.Infof("%s", line)
 		}
 		if err == nil && !created.Change.Verified {

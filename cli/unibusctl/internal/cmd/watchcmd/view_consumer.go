@@ -126,7 +126,7 @@ func describeSkip(a *cmdutil.App, t consumerTarget, c *streamclient.Consumer) []
 		return append(lines, "The message stays in the stream.")
 	}
 	lines = append(lines, "WARNING: "+warning)
-	if !a.Yes {
+	if !a.Yes { // with --yes, there is no prompt at which to stop and save the message
 		show := consumerCommandLine("show --json", t.fullStreamName(), c.Name)
 		lines = append(lines, fmt.Sprintf("To save a copy first: %s %d > message-%d.json", show, t.seq, t.seq))
 	}

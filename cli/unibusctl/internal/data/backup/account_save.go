@@ -55,7 +55,9 @@ func accountSources(ctx context.Context, login AccountLogin, skip []bus.AppAccou
 		}
 	}
 
-	// Order the accounts so that a stream and its mirrors or sources in other accounts are copied consistently.
+	// Order the accounts so that a stream and its mirrors or sources in other accounts are copied consistently. early
+	// has the current positions of the consumers that feed such mirrors and sources, which are saved instead of their
+	// later positions.
 	names := slices.DeleteFunc(slices.Sorted(maps.Keys(declared)), func(a bus.AppAccount) bool { return slices.Contains(skip, a) })
 	var sources []partSource
 	var allContents []*AccountContents
@@ -117,8 +119,8 @@ func (s *accountSaver) omit(o Omission) {
 	_ = s.writeJSON(keyOmitted, o) // save returns writeErr
 }
 
-// save writes the account's shares and streams to the backup. Anything that can't be read is recorded as an omission,
-// so save fails only if the backup can't be written or ctx is canceled.
+// save writes the account's streams, and the shares that it imports from other accounts, to the backup. Anything that
+// can't be read is recorded as an omission, so save fails only if the backup can't be written or ctx is canceled.
 func (s *accountSaver) save(ctx context.Context) error {
 	if len(s.contents.Shares) > 0 {
 		_ = s.writeJSON(keyShares, s.contents.Shares) // returned below, as writeErr
@@ -141,6 +143,8 @@ func (s *accountSaver) save(ctx context.Context) error {
 	})
 	replicaFetch.Wait()
 
+	// Copy the streams in groups (waves), so that each is copied in the right order relative to its mirrors and
+	// sources.
 	for _, wave := range streamio.InWaves(savers, isCopiedAfter) {
 		s.saveConcurrently(ctx, wave)
 	}
@@ -217,7 +221,7 @@ func (s *accountSaver) listConsumers(ctx context.Context, info jsapi.StreamInfo)
 func (s *streamSaver) saveStream(ctx context.Context) {
 	name, consumers := s.listed.Config.Name, &s.consumers
 	saved, whyIncomplete, err := s.copyFromBestReplica(ctx, name, consumers)
-	s.waitForTurn()
+	s.waitForTurn() // streams are copied in parallel, but written to the backup in order
 
 	if errors.Is(err, streamio.ErrStreamDeleted) {
 		return
@@ -227,10 +231,12 @@ func (s *streamSaver) saveStream(ctx context.Context) {
 		return
 	}
 
-	// Write the stream's description, which makes its copy count.
-	var unknown []string
+	// Write the stream's description, with its consumers. Without it, the messages that were written don't count as a
+	// backup of the stream. Consumers that feed a mirror or source in another account get their positions from the
+	// start of the backup.
+	var unreadConsumers []string
 	appStream := bus.AppStream{Account: s.contents.Account, Name: name}
-	saved.ConsumerStates, unknown = streamio.SelectConsumers(withEarlyPositions(consumers.Listing, appStream, s.earlyConsumers),
+	saved.ConsumerStates, unreadConsumers = streamio.SelectConsumers(withEarlyPositions(consumers.Listing, appStream, s.earlyConsumers),
 		saved.LastSeq)
 	saved.Consumers = len(saved.ConsumerStates)
 	if err := s.writeJSON(keyStream, saved); err != nil {
@@ -251,14 +257,15 @@ func (s *streamSaver) saveStream(ctx context.Context) {
 	if consumers.err != nil {
 		s.omit(Omission{Stream: name, Consumer: "*", Why: withHint(consumers.err), Failed: true})
 	}
-	for _, consumer := range unknown {
+	for _, consumer := range unreadConsumers {
 		s.omit(Omission{Stream: name, Consumer: consumer, Why: streamio.ErrNoLeader.Error(), Failed: true})
 	}
 }
 
 // copyFromBestReplica copies a stream's messages from its leader. If another replica turns out to have more, it makes
 // that replica the leader and copies again. Only the last attempt counts. whyIncomplete is set if even that attempt may
-// be missing messages. If the stream was recreated, *consumers is listed again.
+// be missing messages. If the stream was recreated since its consumers were listed, *consumers is replaced with a new
+// listing.
 func (s *streamSaver) copyFromBestReplica(ctx context.Context, name string, consumers *listedConsumers) (saved *savedStream, whyIncomplete string, err error) {
 	search := replicaSearch{saver: s.accountSaver, name: name}
 	listedCreated := consumers.streamCreated
@@ -271,7 +278,10 @@ func (s *streamSaver) copyFromBestReplica(ctx context.Context, name string, cons
 		}
 
 		isLastAttempt := attempt == maxCopyAttempts
-		if isLastAttempt && !info.Created.Equal(listedCreated) && info.Created.After(s.at) { // an application keeps recreating the stream
+
+		// Give up on a stream that was recreated during the backup, and treat it as deleted: an application may keep
+		// recreating it.
+		if isLastAttempt && !info.Created.Equal(listedCreated) && info.Created.After(s.at) {
 			return nil, "", streamio.ErrStreamDeleted
 		}
 
@@ -292,22 +302,24 @@ func (s *streamSaver) copyFromBestReplica(ctx context.Context, name string, cons
 			continue
 		}
 
-		found := search.findGap(ctx, copied)
+		gap := search.findGap(ctx, copied)
 		switch {
-		case found.description == "": // the copy is complete
+		case gap.description == "": // the copy is complete
+			// Streams are written to the backup in order. Once it is this stream's turn, record the leaders that lacked
+			// messages.
 			s.waitForTurn()
 			s.contents.differences = append(s.contents.differences, search.differences...)
 			return copied.saved, "", nil
 		case isLastAttempt:
-			return copied.saved, found.description, nil
-		case found.needsNewCopy:
+			return copied.saved, gap.description, nil
+		case gap.needsNewCopy:
 			continue
-		case found.betterNode == "": // there is no better replica to try
-			return copied.saved, found.description, nil
+		case gap.betterNode == "": // there is no better replica to try
+			return copied.saved, gap.description, nil
 		}
 
-		if err := search.moveLeader(ctx, info.Cluster.Leader, found); err != nil {
-			return copied.saved, fmt.Sprintf("%s; %v", found.description, err), nil
+		if err := search.moveLeader(ctx, info.Cluster.Leader, gap); err != nil {
+			return copied.saved, fmt.Sprintf("%s; %v", gap.description, err), nil
 		}
 	}
 }
@@ -318,7 +330,7 @@ func (s *streamSaver) copyMessages(ctx context.Context, before jsapi.StreamInfo)
 	s.beginAttempt(before.State.Bytes)
 	name := before.Config.Name
 	c := &streamCopy{saver: s, name: name, before: before, tally: newTally(), seed: maphash.MakeSeed()}
-	if before.Config.ReplacesMessages() {
+	if before.Config.ReplacesMessages() { // for example, a key-value bucket
 		c.subjectHashes = map[uint64]bool{}
 	}
 
@@ -349,7 +361,7 @@ func (s *streamSaver) copyMessages(ctx context.Context, before jsapi.StreamInfo)
 	saved.Replicas = before.Config.Replicas
 	saved.Extent = stream.Extent{Messages: c.messages, FirstSeq: c.first, LastSeq: max(c.last, start.State.LastSeq)}
 	if saved.Messages == 0 && saved.LastSeq > 0 {
-		saved.FirstSeq = saved.LastSeq + 1
+		saved.FirstSeq = saved.LastSeq + 1 // as JetStream reports an emptied stream
 	}
 	c.saved = saved
 	return c, nil
@@ -378,7 +390,7 @@ func (c *streamCopy) add(m streamio.Message) error {
 		return err
 	}
 	c.sequences.Add(m.Seq)
-	if c.subjectHashes != nil {
+	if c.subjectHashes != nil { // only tracked for streams that replace messages; see addReplacements
 		c.subjectHashes[maphash.String(c.seed, m.Subject)] = true
 	}
 
@@ -399,8 +411,9 @@ func (c *streamCopy) flush() error {
 	return c.saver.writeMessages(block)
 }
 
-// addReplacements adds the messages that replaced others while the snapshot was running. snapshotEnd is the snapshot's
-// last sequence. Without them, a key that was overwritten before the snapshot reached it would have no value at all.
+// addReplacements completes the copy of a stream in which a new message replaces older ones on its subject, such as a
+// key-value bucket. It adds the messages that arrived while the snapshot was running. Without them, a key that was
+// overwritten before the snapshot reached it would have no value at all. snapshotEnd is the snapshot's last sequence.
 func (c *streamCopy) addReplacements(ctx context.Context, snapshotEnd uint64) error {
 	client := c.saver.client
 	subjects, lastSeq, err := client.Subjects(ctx, c.name)
@@ -409,7 +422,7 @@ func (c *streamCopy) addReplacements(ctx context.Context, snapshotEnd uint64) er
 	}
 
 	// Copy the messages that arrived after the snapshot began.
-	for next := snapshotEnd + 1; next <= lastSeq; next = c.last + 1 {
+	for next := snapshotEnd + 1; next <= lastSeq; next = c.last + 1 { // c.add advances c.last
 		m, found, err := client.NextMessage(ctx, c.name, next)
 		if err != nil {
 			return err
@@ -426,7 +439,7 @@ func (c *streamCopy) addReplacements(ctx context.Context, snapshotEnd uint64) er
 	// fetch the last message of each missing subject.
 	var latest []streamio.Message
 	for _, subject := range subjects {
-		if c.subjectHashes[maphash.String(c.seed, subject)] {
+		if c.subjectHashes[maphash.String(c.seed, subject)] { // the copy already has a message on this subject
 			continue
 		}
 		m, found, err := client.Message(ctx, c.name, jsapi.Fields{"last_by_subj": subject})

@@ -58,6 +58,8 @@ func (s *State) applyReport(m client.Message, sender bus.MemberInfo, report hook
 			r.events = s.resolve(r.events, a, "")
 		}
 	}
+
+	// Remove the alerts that were marked as ended above. There can be none unless the sender had open alerts.
 	if len(r.senderAlerts)+len(r.inheritedAlerts) > 0 {
 		s.dropEnded()
 	}
@@ -70,9 +72,10 @@ func (s *State) applyReport(m client.Message, sender bus.MemberInfo, report hook
 }
 
 // indexOpenAlerts finds the open alerts that the message's sender may update or resolve, and stores them in
-// r.senderAlerts and r.inheritedAlerts.
+// r.senderAlerts (those that it reported) and r.inheritedAlerts (those from earlier webhooks with the same name).
 func (r *incomingReport) indexOpenAlerts() {
-	// A one-off alert has no ID, so it can't refer to an open alert.
+	// A report that has only a one-off alert, which has no ID, and no list of resolved IDs (Ends) can't refer to an
+	// open alert.
 	if len(r.Alerts) == 1 && r.Alerts[0].ID == "" && len(r.Ends) == 0 {
 		return
 	}
@@ -82,6 +85,8 @@ func (r *incomingReport) indexOpenAlerts() {
 	sender := r.message.Sender.Hex()
 	for i := range r.state.open {
 		a := &r.state.open[i]
+
+		// fullID is "<key of the reporter> <alert ID>", or empty for a one-off alert.
 		switch reporterKey, id, hasID := strings.Cut(a.fullID, " "); {
 		case !hasID: // no report can refer to this alert
 		case reporterKey == sender:
@@ -100,11 +105,12 @@ func (r *incomingReport) findOpen(id string) (all []*Alert) {
 	return append(all, r.inheritedAlerts[id]...)
 }
 
-// applyFiring applies alert number n of the report: it is either a reminder, or a new alert that replaces
+// applyFiring applies entry n of the report, which says that an alert is firing. If the same sender already has that
+// alert open, the entry is a reminder, unless it describes a new outage. Otherwise it is a new alert, which replaces
 // the open alerts with its ID.
 //
-// A report never counts as a reminder of an alert from a replaced hook. Otherwise somebody with that hook's leaked secret
-// could plant an alert with a low severity, and the real alert would page nobody.
+// An entry is never a reminder of an alert from an earlier webhook with the same name. Otherwise somebody with that
+// webhook's leaked secret could plant an alert with a low severity, and the real alert would page nobody.
 func (r *incomingReport) applyFiring(n int) {
 	reported := r.Alerts[n]
 	if a := r.senderAlerts[reported.ID]; a != nil && !a.isRestartedBy(reported) {
@@ -120,7 +126,8 @@ func (r *incomingReport) applyFiring(n int) {
 	r.added = append(r.added, fired)
 }
 
-// applyResolved resolves the open alerts that reported refers to, except those that began after the reported outage.
+// applyResolved handles an entry of the report that says that an alert is over. It resolves the open alerts with that
+// ID, except those that began after the outage that the entry is about.
 func (r *incomingReport) applyResolved(reported hook.Alert) {
 	open := r.findOpen(reported.ID)
 
@@ -136,7 +143,8 @@ func (r *incomingReport) applyResolved(reported hook.Alert) {
 			continue
 		}
 		if r.IsGuess {
-			// A replay that saw only this message would not recognize it as a resolution.
+			// The state is rebuilt by replaying messages. A replay that began after the alert's first report would not
+			// recognize this message as a resolution, so record that it must not begin there.
 			r.state.addReplaySpan(a, r.message.Seq)
 		}
 		r.events = r.state.resolve(r.events, a, "")
