@@ -111,7 +111,8 @@ func (r *resender) step(ctx context.Context) {
 		}
 	}
 
-	// Over NATS, any copy may go to a frozen node, so send several.
+	// Over NATS, any copy may go to a frozen node, so send several. The number per step differs between rooms that were
+	// created durable and rooms that were made durable later.
 	copies := natsCopiesPerStepIfMadeDurable[step]
 	if room.alwaysDurable {
 		copies = natsCopiesPerStep[step]
@@ -149,13 +150,13 @@ func (r *resender) awaitCopyAck(ctx context.Context, copyAck *pendingAck) {
 	c := r.room.conn
 	result := r.attempt.result
 	waitCtx := r.waitCtx
-	sentAt := c.elapsed()
+	sentAt := c.elapsed() // when the copy was sent, on the Conn's clock
 	r.lastCopyAt = sentAt
 	lastAckedSend := &r.room.lastAckedSend
 
 	go func() {
 		if ack, err := copyAck.await(waitCtx, c, nil /* no resends */); err == nil && ack.Seq > 0 {
-			lastAckedSend.advance(sentAt)
+			lastAckedSend.advance(sentAt) // evidence for seemsLost that earlier messages were overtaken
 			select {
 			case result <- ackResult{ack: ack}:
 			default: // another ack was faster

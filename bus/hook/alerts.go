@@ -93,13 +93,16 @@ func severityLabel(labels map[string]string) string {
 	return cmp.Or(labels["severity"], labels["priority"], labels["level"])
 }
 
-// parseDetails builds an alert's details from the parts of a text line written by formatLine. labels has the form "
-// (a=1, b=2)". times has the form "T UTC" or "T UTC, no longer reported since T UTC". A missing or invalid time is left
-// zero.
+// parseDetails builds an alert's details from the parts of a text line written by formatLine. A missing or invalid time
+// is left zero.
+//
+//   - labels has the form " (a=1, b=2)".
+//   - times has the form "T UTC", or "T UTC, no longer reported since T UTC".
 func parseDetails(name, summary, labels, times string) About {
 	about := About{Name: name, Summary: summary, Labels: map[string]string{}}
 
-	// Each label runs from its own match to the next. match[2] is the start of the label, after the leading space.
+	// labelPattern matches the start of a label, such as " (a=" or " b=", so each label runs from its own match to the
+	// next. match[0] is the index of the leading space, and match[2] that of the text after it.
 	matches := labelPattern.FindAllStringSubmatchIndex(labels, -1)
 	for i, match := range matches {
 		end := len(labels)
@@ -141,8 +144,8 @@ func parseAlertLine(line string) (a Alert, ok bool) {
 		rest = rest[:since]
 	}
 
-	// Find where the labels begin. If the first match isn't at an opening parenthesis, look for an earlier label with a
-	// dotted name.
+	// Find where the labels begin. labelPattern matches " (a=" or " b=", but not a name with dots. So if its first
+	// match isn't at the opening parenthesis, look for an earlier label such as " (k8s.pod.name=".
 	name, labels := rest, ""
 	labelsAt := labelPattern.FindStringIndex(rest)
 	if labelsAt == nil || rest[labelsAt[0]+1] != '(' {
@@ -157,7 +160,7 @@ func parseAlertLine(line string) (a Alert, ok bool) {
 
 	name, summary, _ := strings.Cut(name, ": ")
 	a.ID = name + labels
-	a.Says = rest
+	a.Says = rest // the one-line description
 	a.About = parseDetails(name, summary, labels, times)
 	return a, true
 }

@@ -113,8 +113,8 @@ func (h *hold) release() {
 }
 
 // pendingFor creates a pending acknowledgement for each change. Each one waits for markEnforced, and for the access
-// decisions in progress (holds) that the change affects. created identifies the stream, and writer is the recipient, or
-// "" for all.
+// decisions in progress (holds) that the change affects. created is the creation time of the stream with the changes,
+// which identifies that stream. writer is the instance that gets the acknowledgements, or "" for all.
 //
 // The caller holds View.mu and has just applied the changes, so later decisions read the new state.
 func (s *holdSet) pendingFor(changes []access.Change, created time.Time, writer string) []*pendingAck {
@@ -191,12 +191,13 @@ func (v *View) acknowledge(acks []*pendingAck) {
 		return
 	}
 
+	// boot identifies this run of the process.
 	v.mu.RLock()
 	boot := v.barriers.self.Boot
 	v.mu.RUnlock()
 
 	for _, ack := range acks {
-		if ack.releasedBoot != "" { // not a change, but the release of a lease
+		if ack.releasedBoot != "" { // not a change: that run of the process has released its lease
 			announceRelease(v, ack.releasedBoot)
 			continue
 		}
@@ -209,7 +210,7 @@ func (v *View) acknowledge(acks []*pendingAck) {
 			Created: ack.created, Key: ack.change.Key, Revision: ack.change.Revision, EnforcementResult: ack.outcome,
 		})
 		if err == nil {
-			err = v.cfg.Conn.Publish(ackPrefix+cmp.Or(ack.writer, allInstances)+"."+boot, value)
+			err = v.cfg.Conn.Publish(ackPrefix+cmp.Or(ack.writer, allInstances)+"."+boot, value) // to the writer of the change, or to all if none is named
 		}
 		if err != nil {
 			v.log.Warn("acknowledgement not sent; the writer waits for our lease", "key", ack.change.Key, "err", err)

@@ -59,7 +59,8 @@ func (d *Disk) create() (err error) {
 		return err
 	}
 
-	// mkfs inherits the anonymous image as file descriptor 3.
+	// Format quietly (-qF) with no reserved blocks (-m0), 4 KiB blocks, 20,000 inodes and a 16 MiB journal. mkfs
+	// inherits the anonymous image as file descriptor 3.
 	mkfs := exec.Command("mkfs.ext4", "-qF", "-m0", "-b4096", "-N20000", "-Jsize=16", "-d", d.Dir, "/proc/self/fd/3")
 	mkfs.ExtraFiles = []*os.File{d.image}
 	if out, err := mkfs.CombinedOutput(); err != nil {

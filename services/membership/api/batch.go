@@ -29,7 +29,8 @@ type batchRequest struct {
 }
 
 // batchOperations returns the route with which an admin sends many API requests as one. The requests run concurrently,
-// and each gets its own response.
+// and each gets its own response. The route's permission (meShow) only lets a user view their own account, so the
+// handler checks for an admin itself.
 func batchOperations() []operation {
 	slots := make(chan struct{}, maxConcurrentBatches)
 	return []operation{newOperation[batchRequest, bus.BatchResponses](operationSpec{
@@ -39,7 +40,7 @@ func batchOperations() []operation {
 		response: bus.BatchResponses{Answers: []bus.BatchResponse{{Status: http.StatusOK, Body: []byte(`{"what":"alice is writer of room ops"}`)}}},
 		errors:   []int{http.StatusForbidden},
 	}, meShow, []int{http.StatusOK}, func(a *api, x *exchange, in *batchRequest) error {
-		if !x.caller.isAdmin() { // non-admins are rate limited per request
+		if !x.caller.isAdmin() { // a batch would bypass the per-request rate limit of non-admins
 			return bus.E(bus.Forbidden, "only an admin may send a batch of requests")
 		}
 

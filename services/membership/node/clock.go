@@ -19,7 +19,8 @@ func (p *peer) updateClockOffset(localNode string, now time.Time) (isSkewed, has
 	previous := p.rawClockOffset
 	p.rawClockOffset = p.Time.Sub(now)
 
-	// The peer's report includes its own measurement of our clock, if it has one.
+	// The peer's report includes its own measurement of our clock, if it has one. Network delay distorts both
+	// measurements, so keep only the part of the offset that no delay can explain.
 	theirMillis, hasMeasured := p.Ahead[localNode]
 	theirOffset := time.Duration(theirMillis) * time.Millisecond
 	if hasMeasured {
@@ -53,6 +54,7 @@ func (in healthInput) clockFault() (bool, fault) {
 		}
 	}
 
+	// Judge only if there are enough peers, and their clocks agree with each other.
 	if len(offsets) < minServingPeers || slices.Max(offsets)-slices.Min(offsets) > stream.ClockTolerance {
 		return false, fault{}
 	}
@@ -63,6 +65,7 @@ func (in healthInput) clockFault() (bool, fault) {
 		return false, fault{}
 	}
 
+	// An offset is the peer's clock minus ours. The text ends like "12s behind n2 and n3".
 	direction := "ahead of"
 	if nearest > 0 {
 		direction = "behind"
@@ -72,7 +75,7 @@ func (in healthInput) clockFault() (bool, fault) {
 		What: fmt.Sprintf(condition.ClockWrongPrefix+"%s %s %s",
 			nearest.Abs().Round(time.Second), direction, strings.Join(peers, " and ")),
 		Next: bus.Command(clockCommand, in.node),
-	}, true} // the server must stop
+	}, true /* mustStop */}
 }
 
 // IsClockConfirmed reports whether another node agrees with this node's clock right now. Call it after finding that

@@ -9,11 +9,11 @@ import (
 	"sync"
 )
 
-// scriptHandler serves the web UI's static files, and compresses its scripts. Browsers aren't allowed to cache them,
-// and so load them all at each start, often through an ssh tunnel.
+// scriptHandler serves the web UI's static files, with the scripts compressed. Compression matters because browsers
+// aren't allowed to cache the files, and so load them all at each start, often through an ssh tunnel.
 func scriptHandler(files fs.FS) http.Handler {
-	compressed := map[string]func() []byte{}
-	names, _ := fs.Glob(files, "*.js") // the pattern is valid
+	compressed := map[string]func() []byte{} // by URL path; each script is compressed on first use
+	names, _ := fs.Glob(files, "*.js")       // the pattern is valid
 	for _, name := range names {
 		compressed["/"+name] = sync.OnceValue(func() []byte {
 			script, _ := fs.ReadFile(files, name) // it is embedded in the program

@@ -54,7 +54,7 @@ func (l *Limiter) schedulePing() {
 	}
 
 	l.isPingScheduled = true
-	time.AfterFunc(minPingInterval-time.Since(l.pingedAt), func() {
+	time.AfterFunc(minPingInterval-time.Since(l.pingedAt), func() { // runs at once if the interval has already passed
 		l.mu.Lock()
 		l.isPingScheduled = false
 		l.pingedAt = time.Now()

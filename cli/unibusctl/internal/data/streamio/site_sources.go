@@ -24,16 +24,22 @@ const (
 // restore has to finish in that time.
 const carrierMargin = time.Hour
 
-// SetSite records that the source copies from a stream at a remote site, and sets IsOtherOrigin. config belongs to the
-// stream that has the source.
+// SetSite records that the source copies from a stream at a remote site. found says whether the site still has the
+// stream that the source has read. config belongs to the stream that has the source. SetSite sets IsOtherOrigin, and
+// notes whether messages may be copied twice.
 func (p *SourcePosition) SetSite(site bus.Handle, found FoundOrigin, config jsapi.StreamConfig) {
-	// A restore never replaces a site's stream. So if a message's header has that stream's identity, the header is
-	// kept, and the servers compare the identity themselves whenever the site connects.
+	// carrierMsg is the copied message whose header holds the source's position. A complete header also identifies the
+	// site's stream, and can be relied on unless the message expires during the restore. A restore never replaces a
+	// site's stream, so such a header is kept, and the servers compare the identity themselves whenever the site
+	// connects.
 	words, _ := sourceWords(p.carrierMsg.Header)
 	headerHasIdentity := len(words) == sourceHeaderWords && !p.carrierMsg.IsExpired(config, time.Now().Add(carrierMargin))
 
 	p.site = site
 	p.IsOtherOrigin = headerHasIdentity || found != SameOrigin
+
+	// Messages may repeat if some were already copied, and neither the header nor the site confirms that the stream is
+	// the same.
 	p.mayRepeat = !headerHasIdentity && found == UnknownOrigin && p.Reached > 0 && p.Consumer == nil
 }
 

@@ -53,17 +53,18 @@ func (d *deployment) diffToWanted(items applied.Items) []applied.Change {
 // backupItemPrefix is the prefix of the items that backupChanges describes together.
 var backupItemPrefix = applied.Setting.Item("BACKUP_")
 
-// backupChanges describes how the wanted backup settings differ from those in the record since, which may be nil.
-func (d *deployment) backupChanges(since *applied.Record) (changes []applied.Change) {
+// backupChanges describes how the wanted backup settings differ from those in record, the record of applied changes,
+// which may be nil.
+func (d *deployment) backupChanges(record *applied.Record) (changes []applied.Change) {
 	var before inventory.BackupSettings
-	if since != nil {
-		if inv, err := inventory.Parse(applied.Path, []byte(since.Inventory)); err == nil { // on error, all settings are listed as new
+	if record != nil {
+		if inv, err := inventory.Parse(applied.Path, []byte(record.Inventory)); err == nil { // on error, all settings are listed as new
 			before = inv.Backup
 		}
 	}
 
 	for _, c := range inventory.BackupChanges(before, d.inventory.Backup) {
-		if c.IsAccess {
+		if c.IsAccess { // the change affects who receives or can read the backups
 			c.Text = "CHANGE OF ACCESS to " + c.Text
 		}
 		changes = append(changes, applied.Change{Item: backupItemPrefix, Effect: applied.Alters, Text: c.Text})
@@ -72,14 +73,15 @@ func (d *deployment) backupChanges(since *applied.Record) (changes []applied.Cha
 }
 
 // changesOn lists how node h differs from the wanted configuration, in its files and in its running server. loaded is
-// that server's metadata, or nil.
+// that server's metadata, which lists the accounts and shares that it has loaded, or nil.
 func (d *deployment) changesOn(h *host, loaded map[string]string) []applied.Change {
 	if !h.isDeployed() || h.isJoining {
 		return []applied.Change{{Item: applied.Node.Item(h.Name), Effect: applied.Adds, Text: "install unibus on " + h.Name}}
 	}
 
-	// Reconstruct the node's current configuration from its record, or else assume the wanted one. Take nats.conf, the
-	// accounts and the shares from its actual files.
+	// Reconstruct the node's current configuration. Start from the record of applied changes, preferably the node's
+	// own. Without a record, start from the wanted configuration, so that only real evidence shows up as a change. Then
+	// take nats.conf, the accounts and the shares from the node's actual files.
 	current := d.wantedItems
 	record := cmp.Or(h.record, d.record)
 	if record != nil {
@@ -89,10 +91,12 @@ func (d *deployment) changesOn(h *host, loaded map[string]string) []applied.Chan
 	changes := d.diffToWanted(current.WithMetadata(nodeconf.DeclaredMetadata(h.installedFiles[nodeconf.NodeConf])))
 	changes = append(changes, d.backupChanges(record)...)
 
-	// If the templates are unchanged, the changes above are taken to explain any differences in generated files.
+	// Generated files differ if either the settings or the templates have changed. If the templates are the same, the
+	// changes above are taken to explain those files, which then aren't listed separately.
 	templates := applied.Templates.Item("")
 	changesExplainFiles := len(changes) > 0 && record != nil && current[templates] == d.wantedItems[templates]
 
+	// The running server may not have loaded the files that are on its disk.
 	if loaded != nil {
 		changes = append(changes, d.diffToWanted(current.WithMetadata(loaded))...)
 	}

@@ -66,8 +66,9 @@ func deriveGatewaySeed(dir string) ([]byte, error) {
 	return append(seed, '\n'), err
 }
 
-// saveDerivedGatewayKey writes the derived gateway seed to dir, unless dir already has one. Call it before any rotation,
-// because rotating one of the keys that it is derived from would otherwise change it abruptly.
+// saveDerivedGatewayKey stores the gateway's seed in the secrets directory dir, unless dir already has a file for it.
+// Without that file, the seed is derived from three other keys. Call this function before rotating any key, so that the
+// rotation doesn't change the gateway's key too.
 func saveDerivedGatewayKey(dir string) error {
 	if !lacksGatewayKey(dir) {
 		return nil

@@ -72,6 +72,8 @@ type scheduler struct {
 	quotaWarnedAt time.Time
 }
 
+// newScheduler returns a scheduler with no alerts, and with one lane (paging state) for each kind of notification.
+// pager is the key of the pager's own user.
 func newScheduler(c *term.Console, o Options, pager bus.UserKey, cl cluster, ch *channels) *scheduler {
 	s := &scheduler{
 		Console: c, opts: o, cluster: cl, channels: ch, now: ch.now, state: alerts.State{Pager: pager},
@@ -105,7 +107,7 @@ func (s *scheduler) applyEvents(events []alerts.Event) {
 		switch {
 		case event.Kind == alerts.Acked:
 			s.nextUpdateAt = time.Time{} // send the update immediately, so that the others who were paged can stop responding
-		case event.Kind == alerts.Closed && alert.AckedBy == "":
+		case event.Kind == alerts.Closed && alert.AckedBy == "": // an acknowledged alert gets no outcome when it closes
 			alert.outcome = "Closed"
 		case event.Kind == alerts.Resolved && event.By != "":
 			alert.outcome = "Resolved by " + event.By
@@ -115,8 +117,8 @@ func (s *scheduler) applyEvents(events []alerts.Event) {
 	}
 }
 
-// remove drops the alerts reported by the deleted message seq. The next call to runOnce removes their text from users'
-// notifications.
+// remove drops the alerts that were reported by the deleted message with sequence number seq. It also flags them in the
+// notifications on users' phones, so that the next call to runOnce removes their text there.
 func (s *scheduler) remove(seq uint64) {
 	s.state.Remove(seq)
 	for _, l := range s.lanes {
@@ -153,12 +155,13 @@ func (s *scheduler) syncOpenAlerts() {
 	maps.DeleteFunc(s.byKey, func(_ alertKey, t *trackedAlert) bool { return t.hasEnded })
 }
 
-// kindOf returns the kind of notification that reports t. Only access requests have a Room.
+// kindOf returns the kind of notification that reports t: a silent one if t is below the paging threshold, and
+// otherwise an access request or a page.
 func (s *scheduler) kindOf(t *trackedAlert) string {
 	switch {
 	case !t.ShouldPage(s.opts.MinSeverity):
 		return kindInfo
-	case t.Room != "":
+	case t.Room != "": // only access requests name a room
 		return kindRequest
 	}
 	return kindPage
@@ -186,8 +189,8 @@ func summarizeDue(due []*trackedAlert) (summary dueSummary) {
 
 	summary.isUrgent = summary.hasNew && worstNew > worstPaged
 
-	// If every alert that the last page showed has been dealt with, nobody has seen the remaining ones, so treat them
-	// as new.
+	// A page shows only some of its alerts. If none of those is still due, no notification shows the remaining ones, so
+	// treat them as new and urgent.
 	if !isAnyShown {
 		summary.hasNew = true
 		summary.isUrgent = true
@@ -215,16 +218,17 @@ func (s *scheduler) runOnce(ctx context.Context) time.Duration {
 		wait = min(wait, at.Sub(now))
 	}
 
-	// Alerts and access requests escalate separately, each in its own lane.
+	// Alerts and access requests escalate separately. A lane holds the paging state for one of the two kinds.
 	for _, l := range []*lane{s.lanes[kindPage], s.lanes[kindRequest]} {
 		due := s.dueAlerts(l, now)
-		if len(due) == 0 {
+		if len(due) == 0 { // nothing to page for, so cancel any retry
 			l.unreached = nil
 			l.retryInterval = 0
 			continue
 		}
 
-		// The next page is due at the next escalation step, or earlier to retry users whom the last page didn't reach.
+		// The next page is due at the next escalation step. If the last page didn't reach some users, their retry comes
+		// first, provided that it is scheduled earlier and the step isn't due yet.
 		pageAt, _ := l.next(summarizeDue(due), s.policyFor(l, s.cluster.cachedRoster().scheduleAt(now)), now)
 		isRetry := len(l.unreached) > 0 && l.retryAt.Before(pageAt) && now.Before(pageAt)
 		if isRetry {
@@ -233,7 +237,7 @@ func (s *scheduler) runOnce(ctx context.Context) time.Duration {
 
 		if !now.Before(pageAt) {
 			s.sendPage(ctx, l, isRetry)
-			return 0 // look at the state again right away
+			return 0 // the caller runs the next round right away
 		}
 		wait = min(wait, pageAt.Sub(now))
 	}
@@ -244,7 +248,7 @@ func (s *scheduler) runOnce(ctx context.Context) time.Duration {
 }
 
 // sendPage sends a page for l's due alerts to the users of the next escalation step. If isRetry is set, it pages only
-// the users whom the previous page failed to reach.
+// the users whom the previous page failed to reach. It does nothing if another pager process has taken over.
 func (s *scheduler) sendPage(ctx context.Context, l *lane, isRetry bool) {
 	if !s.cluster.isStillActive(ctx) {
 		return
@@ -272,6 +276,8 @@ func (s *scheduler) sendPage(ctx context.Context, l *lane, isRetry bool) {
 	pageable := members.pageable(now)
 	recipients = filter(sortHandles(recipients), func(h bus.Handle) bool { return slices.Contains(pageable, h) })
 
+	// Compose the page, and send it to each recipient. plan.skipped lists the users that the on-call schedule has
+	// passed over.
 	page := outgoingPage{
 		id: newNotificationID(s.opts.Room, l.kind, now), due: due, content: composePage(s.opts.Room, due, plan.skipped),
 		skipped: plan.skipped,
@@ -290,12 +296,17 @@ func (s *scheduler) sendPage(ctx context.Context, l *lane, isRetry bool) {
 	result := l.recordDeliveries(page, recipients, accepted)
 	reachedSomeone := len(result.reached) > 0
 
-	// A retry that reaches nobody doesn't speed up the escalation, because its step has already reached someone.
+	// If a page reaches nobody, scheduleRetry moves on to the next escalation step. Prevent that after a retry, because
+	// the step has already reached someone.
 	s.scheduleRetry(l, policy, reachedSomeone || isRetry)
+
+	// Record the page in the room, so that a standby pager can continue the escalation.
 	if reachedSomeone {
 		s.publishRecord(ctx, l, page, result)
 	}
-	s.channels.deleteAll(ctx, result.replaced) // last, so that a phone is never without a notification
+
+	// Delete the notifications that this page replaces. Do it last, so that a phone is never without a notification.
+	s.channels.deleteAll(ctx, result.replaced)
 }
 
 func compareSeq(a, b *trackedAlert) int { return cmp.Compare(a.Seq, b.Seq) }
@@ -303,7 +314,7 @@ func compareSeq(a, b *trackedAlert) int { return cmp.Compare(a.Seq, b.Seq) }
 // markPaged records that a page was sent for the due alerts, and that its text showed those in shown.
 func markPaged(due, shown []*trackedAlert) {
 	for _, t := range due {
-		t.pagedDueAt = t.DueAt()
+		t.pagedDueAt = t.DueAt() // remember which due time this page covers
 		t.shownInLastPage = false
 	}
 	for _, t := range shown {
@@ -319,6 +330,7 @@ func (s *scheduler) dropDeleted(ctx context.Context, l *lane) []*trackedAlert {
 		return due
 	}
 
+	// A page shows the alerts in groups. Check the message of each group's first alert.
 	var seqs []uint64
 	for _, group := range composePage(s.opts.Room, due, nil).shown {
 		seqs = append(seqs, group[0].Seq)
@@ -359,8 +371,8 @@ func (s *scheduler) pageableOwners(ctx context.Context, room bus.RoomID, members
 	return filter(s.cluster.owners(ctx, room), func(h bus.Handle) bool { return slices.Contains(pageable, h) })
 }
 
-// buildNotification returns the notification that shows c to one user, with a signed acknowledge button if it has
-// alerts to acknowledge.
+// buildNotification returns the notification that shows c to one user. If c shows alerts and the ntfy push service is
+// configured, it adds a signed button that acknowledges those alerts.
 func (s *scheduler) buildNotification(to bus.Handle, id string, c content, now time.Time) ntfy.Notification {
 	n := ntfy.Notification{To: to, ID: id, Title: c.title, Text: c.text, Link: c.link}
 	if s.channels.ntfy != nil && len(c.shown) > 0 {
