@@ -57,12 +57,13 @@ func (hs holderSet) filter(keep func(*holderState) bool) (holders []Holder) {
 	return holders
 }
 
-// activeAt returns the lease holders that may still be using the state from before a change. seq and at are the change's
-// sequence number and the time at which the View had applied it.
+// activeAt returns the lease holders that may still be using the state from before a change. seq is the change's
+// sequence number, and at is the time at which the View had applied it.
 func (hs holderSet) activeAt(seq uint64, at time.Time) []Holder {
 	holders := hs.filter(func(h *holderState) bool {
-		// A process whose first barrier came after the change has loaded the change. The time is checked too, because a
-		// process from before the stream was recreated may have a higher sequence.
+		// Leave out a process whose lease has expired, or that first renewed its lease after the change and so has
+		// loaded it. "After" must hold for both the sequence and the time, because a process from before the stream was
+		// recreated may have a higher sequence.
 		return (h.firstSeq <= seq || h.firstAt.Before(at)) && h.leaseLeftAt(at) > 0
 	})
 
@@ -82,10 +83,11 @@ func (hs holderSet) addBarrier(b barrierRecord, r stream.Record, loading bool) {
 	}
 }
 
-// addClaim updates the lease state of the process that c identifies, from the barrier record r. released says that the
-// process has given up its lease, and loading is true while the stream is being loaded.
+// addClaim updates the lease state of the service process that made the claim c. r is the barrier record, the record
+// that renews leases, which contains the claim. released says that the process has given up its lease, and loading is
+// true while the stream is being loaded.
 func (hs holderSet) addClaim(c leaseClaim, r stream.Record, released, loading bool) {
-	h := hs[c.Boot]
+	h := hs[c.Boot] // Boot identifies one run of a process
 	if h == nil {
 		h = &holderState{}
 		hs[c.Boot] = h
@@ -101,7 +103,8 @@ func (hs holderSet) addClaim(c leaseClaim, r stream.Record, released, loading bo
 		h.releasedAt = r.At
 	}
 
-	// Track the process's first and last barrier. A claim that was repeated from an earlier record has an age.
+	// Track the process's first and last barrier. If the claim was copied from an earlier record, Age says how much
+	// earlier.
 	barrierAt := r.At.Add(-c.Age)
 	seq := r.Revision
 	if loading {
@@ -126,9 +129,10 @@ func (v *View) Holders() []Holder {
 	return v.holders.filter(func(h *holderState) bool { return h.leaseLeftAt(now) > 0 })
 }
 
-// recordHolders decodes the barrier record r, updates the lease state of the processes that it lists, and returns it.
-// It returns an error if the record comes from a running service with a newer storage format. loading is true while the
-// stream is being loaded. The caller holds mu.
+// recordHolders decodes r, a record with which services renew their leases (a barrier). It updates the lease state of
+// the processes that r lists, and returns the decoded record. It returns an error if the record is malformed, or comes
+// from a running service with an unsupported storage format. loading is true while the stream is being loaded. The
+// caller holds mu.
 func (v *View) recordHolders(r stream.Record, loading bool) (barrier barrierRecord, err error) {
 	err = json.Unmarshal(r.Value, &barrier)
 	if barrier.V == 0 { // not a barrier, but another kind of marker, such as a write test
@@ -145,7 +149,9 @@ func (v *View) recordHolders(r stream.Record, loading bool) (barrier barrierReco
 			strings.TrimPrefix(r.Key, stream.BarrierPrefix), barrier.V, stream.FirstLevel, stream.NewestLevel)
 	}
 
-	if !loading { // a loaded barrier may be left over from an aborted upgrade
+	// Track the storage format level at which the services write. Ignore the barriers of the initial load, which may be
+	// left over from an aborted upgrade.
+	if !loading {
 		oldLevel := v.levels.confirmedLevel
 		if v.levels.observe(barrier.V); v.levels.confirmedLevel != oldLevel {
 			clear(v.accessCache) // a new level can add permissions
@@ -154,7 +160,8 @@ func (v *View) recordHolders(r stream.Record, loading bool) (barrier barrierReco
 	}
 	v.addClaims(barrier, r, loading)
 
-	// Remember who wrote the last shared record, because renewal requests go there. Its key ends in "<boot ID>-<n>".
+	// A shared record renews the leases of several services at once. Remember who wrote the last one, because renewal
+	// requests go to that service. The key ends in "<boot ID>-<n>".
 	writer, isShared := strings.CutPrefix(r.Key, sharedPrefix)
 	writer, _, _ = strings.Cut(writer, "-")
 	if h := v.holders[writer]; isShared && h != nil {

@@ -63,8 +63,8 @@ type outbox struct {
 	filled  chan struct{}
 }
 
-// add queues reports about a queue's jobs for sending to the other nodes. It drops them if the outbox is full. With no
-// reports, it still causes an empty bulletin.
+// add queues reports about a queue's jobs for sending to the other nodes. It drops them if the outbox is full. A call
+// without reports causes an empty broadcast (bulletin), which requests the room's cleanup.
 func (o *outbox) add(id queueID, reports ...jobReport) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -83,7 +83,7 @@ func (o *outbox) add(id queueID, reports ...jobReport) {
 
 	o.reports[id] = after
 	o.size += len(after) - len(before)
-	signal(o.filled)
+	signal(o.filled) // wakes sendBulletins
 }
 
 // appendReport appends r to reports, or merges it into the last report if both cover consecutive finished jobs. A busy
@@ -92,7 +92,7 @@ func appendReport(reports []jobReport, r jobReport) []jobReport {
 	if len(reports) > 0 {
 		last := &reports[len(reports)-1]
 		if last.Kind == reportFinished && r.Kind == reportFinished && r.Seq == last.lastSeq()+1 {
-			last.More += 1 + r.More
+			last.More += 1 + r.More // More counts the finished jobs that follow Seq
 			return reports
 		}
 	}
@@ -199,7 +199,7 @@ func (s *Service) handleBulletin(m *nats.Msg) {
 	switch {
 	case b.IsClean:
 		s.cleanups.markClean(b.Room, s.cfg.Now())
-	case hasFinished, b.Queue == "":
+	case hasFinished, b.Queue == "": // a bulletin without a queue only requests the room's cleanup
 		s.scheduleCleanup(b.Room)
 	}
 }

@@ -131,7 +131,7 @@ func (h *consumerHistory) addOperation(op byte, data []byte) {
 	)
 
 	d := decoder{data: data}
-	position := uint64(0) // the stream sequence that the operation starts from, if it has one
+	position := uint64(0) // the stream sequence that the operation delivers or moves to; 0 if it has none
 	switch op {
 	case deliveredOp:
 		delivery := seqPair{consumer: d.uvarint(), stream: d.uvarint()}
@@ -140,7 +140,7 @@ func (h *consumerHistory) addOperation(op byte, data []byte) {
 		}
 		position = delivery.stream
 		h.highestSeq = max(h.highestSeq, delivery.stream)
-	case skipOp, resetOp:
+	case skipOp, resetOp: // both name the next sequence to deliver
 		position = max(d.u64(), 1)
 		h.highestSeq = max(h.highestSeq, position-1)
 	case ackOp, addRequestOp, removeRequestOp: // these don't move the consumer

@@ -118,6 +118,8 @@ func foldAlerts(all []alertInfo) (out []alertInfo) {
 		case group[0].ID == info.ID: // the group's first alert stands for all of them
 			info.ID = info.GroupID
 			info.Name = fmt.Sprintf("%d × %s", len(group), info.Name)
+
+			// Where is the affected host or pod. If the group has several, show the first one and an ellipsis.
 			if slices.ContainsFunc(group, func(other alertInfo) bool { return other.Where != info.Where }) {
 				info.Where = strings.TrimPrefix(info.Where+", …", ", ")
 			}
@@ -141,12 +143,15 @@ func showAlerts(a *cmdutil.App, all []alertInfo) error {
 		if info.Status == alerts.Acknowledged {
 			status = "acked"
 		}
+
+		// By is the user who has acknowledged or snoozed the alert. The result looks like "DiskFull [alice, 5m left]".
 		if info.By != "" {
 			text += " [" + info.By + describeTimeLeft(a, info.Until) + "]"
 		}
 		return table.Row{room, info.ID, info.Severity, status, cmdutil.AgeOf(a, info.StartsAt), text}
 	})
 
+	// The list is sorted, with the most urgent unanswered alert first.
 	if len(all) > 0 && all[0].Status == alerts.Firing {
 		a.Infof("Next: %s", bus.Command("unibusctl alert ack %s %s", all[0].Room, foldAlerts(all)[0].ID))
 	}

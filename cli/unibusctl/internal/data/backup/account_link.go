@@ -22,8 +22,12 @@ func newTransferLimiter() transferLimiter {
 // acquire waits until a stream of this size may be transferred. Call release when the transfer ends. If ctx is
 // canceled, acquire returns immediately.
 func (l transferLimiter) acquire(ctx context.Context, bytes int64) (release func()) {
-	// Each transfer needs a subscription, and a backup login is allowed 16 for both directions and its requests.
+	// Each transfer needs a subscription. A backup login may have 16, which must suffice for uploads, downloads and
+	// requests, so each direction gets 7.
 	const maxStreams = 7
+
+	// A transfer takes a share of the budget of bytes in flight. The minimum share keeps the number of transfers within
+	// maxStreams, and a large stream takes no more than its transfer window.
 	share := min(max(bytes, maxBytesInFlight/maxStreams), streamio.WindowFor(bytes))
 
 	if l.free.Acquire(ctx, share) != nil {

@@ -12,14 +12,14 @@ import (
 // installed again after all nodes are lost.
 const appliedPart = "applied"
 
-// appliedSources returns the backup part that stores the given configuration files, one per record, or nil if there are
-// none.
+// appliedSources returns the backup part that stores the configuration files from which the cluster was installed, one
+// per record, or nil if there are none. at is the time given to the part and its records.
 func appliedSources(files map[string][]byte, at time.Time) []partSource {
 	if len(files) == 0 {
 		return nil
 	}
 
-	return []partSource{{appliedPart, "", at, func(emit func(stream.Record) error) (stream.Extent, error) {
+	return []partSource{{appliedPart, "" /* no stream */, at, func(emit func(stream.Record) error) (stream.Extent, error) {
 		for i, name := range slices.Sorted(maps.Keys(files)) {
 			// The value must not be nil, which would mean a deleted record.
 			record := stream.Record{Key: name, Revision: uint64(i + 1), At: at, Value: append([]byte{}, files[name]...)}
@@ -27,7 +27,7 @@ func appliedSources(files map[string][]byte, at time.Time) []partSource {
 				return stream.Extent{}, err
 			}
 		}
-		return stream.Extent{}, nil
+		return stream.Extent{}, nil // an extent is needed only for a room's messages
 	}}}
 }
 

@@ -31,7 +31,7 @@ func withChosenTokens(saved rescue.Copy, choice *rescue.TokenChoice, now time.Ti
 		return r, tokens
 	}
 
-	// List the tokens in each user's newest record.
+	// List the tokens in each user's newest record. Later records overwrite earlier ones in byUser.
 	byUser := map[string][]rescue.RestoredToken{}
 	err := saved(func(r stream.Record) error {
 		_, byUser[r.Key] = disableTokens(r)
