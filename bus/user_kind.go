@@ -27,14 +27,17 @@ type userAbilities struct {
 }
 
 // abilities returns what users of this kind can do, and what can be done to them, which depends on how they got their
-// access. Hooks and unknown origins have no abilities.
+// access. Hooks (webhook secrets) and unknown origins have no abilities.
+//
+// A changeable user can be renamed, suspended or given a new key. A prunable user may be suspended by an access file
+// that omits them. A reclaimable user may expire or lose their username while absent, if their invite says so.
 func (k UserKind) abilities() userAbilities {
 	switch k.origin {
-	case originKey:
+	case originKey: // an ordinary user with their own key
 		return userAbilities{connect: true, joinRooms: true, changeable: true, prunable: true}
 	case originSSO:
 		return userAbilities{connect: true, joinRooms: true, changeable: true}
-	case originHost:
+	case originHost: // enrolled with a reusable invite
 		return userAbilities{connect: true, joinRooms: true, changeable: true, reclaimable: true}
 	}
 	return userAbilities{}
@@ -47,7 +50,8 @@ type userTraits struct {
 	role Role
 }
 
-// kind derives a user's kind from their traits. No other code makes this decision.
+// kind derives a user's kind from their traits. No other code makes this decision. If no case applies, the origin keeps
+// its zero value, originKey: an ordinary user with their own key.
 func (t userTraits) kind() UserKind {
 	k := UserKind{isMachine: t.isMachine}
 	switch {
@@ -56,8 +60,9 @@ func (t userTraits) kind() UserKind {
 	case t.usesSSO:
 		k.origin = originSSO
 	case t.isEnrolled && t.role == Member:
-		// A user who enrolled with a reusable invite stops being a host once they become an admin or use single
-		// sign-on. Otherwise anyone with the invite's token could take over that access by reclaiming the username.
+		// A user who enrolled with a reusable invite counts as a host, whose username can be reclaimed by enrolling
+		// again. That ends once they become an admin or use single sign-on. Otherwise anyone with the invite's token
+		// could take over that access.
 		k.origin = originHost
 	}
 	return k

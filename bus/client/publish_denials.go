@@ -69,7 +69,9 @@ func (d *publishDenials) recordError(err error) {
 	defer d.mu.Unlock()
 	subject := parseDeniedSubject(err.Error())
 	switch kind, _, _ := strings.Cut(subject, "."); kind {
-	case "ask", "asking": // the subjects of live requests, before and after the server's subject mapping
+	case "ask", "asking": // request/reply subjects, before and after the server's subject mapping
+		// One permission covers the requests to all rooms, so closing d.requests marks them all as denied. Don't close
+		// it twice.
 		select { // close the channel unless it is already closed
 		case <-d.requests:
 		default:
@@ -87,7 +89,7 @@ func (d *publishDenials) recordError(err error) {
 		d.subjects[subject] = true
 	}
 
-	d.setLast(err)
+	d.setLast(err) // wakes waitForReports
 }
 
 // setLast records err as the most recent permission violation, and wakes the goroutines that wait for a change. The
@@ -108,12 +110,13 @@ func (d *publishDenials) reset() {
 	d.setLast(nil)
 }
 
-// waitForReports returns the subjects on which nc may not publish, or nil if there are none. The caller must hold mu to
-// read the map. nats.go passes permission errors on asynchronously, so waitForReports first waits until the errors that
-// nc has received have been recorded.
+// waitForReports returns the subjects on which nc may not publish, or nil if there are none. The caller must hold d.mu
+// to read the map. nats.go passes permission errors to its error handler asynchronously, so waitForReports first waits
+// until the handler has recorded those that nc has received.
 //
-// overflowsBefore is the value of d.overflows from before the caller's messages were sent. If denials have been
-// forgotten since, or on any other error, the subjects may be incomplete.
+// d forgets its subjects when it has too many, and counts that in d.overflows. overflowsBefore is that count from
+// before the caller's messages were sent. If it has changed, the error is errDenialsForgotten. With any error, the
+// subjects may be incomplete.
 func (d *publishDenials) waitForReports(ctx context.Context, nc *nats.Conn, overflowsBefore uint64) (map[string]bool, error) {
 	for {
 		latestReceived := nc.LastError()
@@ -123,6 +126,7 @@ func (d *publishDenials) waitForReports(ctx context.Context, nc *nats.Conn, over
 		changed := d.changed
 		d.mu.Unlock()
 
+		// Nothing is outstanding if nc's last error is not a permission error, or has already been recorded.
 		if !errors.Is(latestReceived, nats.ErrPermissionViolation) || errors.Is(latestRecorded, latestReceived) {
 			if d.overflows.Load() != overflowsBefore {
 				return subjects, errDenialsForgotten
@@ -146,14 +150,15 @@ type confirmation struct {
 	err     error           // the result for all subjects that weren't denied
 }
 
-// resultOf returns the result of the message with this subject: errDenied if the server denied it, nil if the server
-// accepted it, or an error if that is unknown.
+// resultOf returns the result of one of the messages that a flush has confirmed together, given its subject. The result
+// is errDenied if the server denied publishing on that subject. Otherwise it is the shared result c.err: nil if the
+// server accepted the messages, or an error if the outcome is unknown.
 func (c confirmation) resultOf(subject string) error {
 	if c.denied == nil {
 		return c.err
 	}
 
-	c.denials.mu.Lock()
+	c.denials.mu.Lock() // c.denied is the map that c.denials may still be adding to
 	defer c.denials.mu.Unlock()
 	if c.denied[subject] {
 		return errDenied

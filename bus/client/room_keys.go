@@ -135,6 +135,8 @@ func (r *roomKeys) newestRoster() *seal.Roster { return r.rosters.newest() }
 // status describes the room's current key and members, from the cached state and the trust store. The caller holds the
 // lock.
 func (r *roomKeys) status(ctx context.Context) (RoomKeyStatus, error) {
+	// The servers' last response supplies the fields that can't be verified. Until the room has a roster (signed member
+	// list), its creator counts as the owner.
 	status := RoomKeyStatus{
 		Room: r.roomID, RekeyRequired: r.lastResponse.RekeyRequired, Why: r.lastResponse.Why,
 		Waiting: r.lastResponse.Waiting, Owner: r.lastResponse.Creator == r.userKeys.cfg.Identity.Key(), Appointed: []Appointed{},
@@ -148,7 +150,7 @@ func (r *roomKeys) status(ctx context.Context) (RoomKeyStatus, error) {
 	_, status.HasKey = r.keysByEpoch[roster.Epoch]
 	status.Epoch = roster.Epoch
 	status.Roster = roster.Hash()
-	status.Number = seal.RoomFingerprint(roster)
+	status.Number = seal.RoomFingerprint(roster) // the fingerprint that members compare
 	status.Members = len(roster.Members)
 	status.Signer = &roster.Signer
 
@@ -157,8 +159,10 @@ func (r *roomKeys) status(ctx context.Context) (RoomKeyStatus, error) {
 		return status, err
 	}
 	status.Owner = roster.IsOwner(r.userKeys.cfg.Identity.Key())
-	status.Promised = len(preAdmitted)
+	status.Promised = len(preAdmitted) // waiting members who are already approved for the next key
 
+	// Read from the trust store when the user last compared the fingerprint, and list the owners that admins have
+	// appointed since.
 	err = r.userKeys.updateTrust(func(t *Trust) {
 		trusted := t.Rooms[r.roomID]
 		status.Verified = trusted.Verified
@@ -168,20 +172,24 @@ func (r *roomKeys) status(ctx context.Context) (RoomKeyStatus, error) {
 }
 
 // preAdmitted returns the members who are waiting for the room's key and have a valid admission (a signed approval). An
-// admission is signed by an owner, or by a departed member for their own replacement key.
+// admission is signed by an owner, or by a departed member for their own replacement key. Each member gets the lower of
+// the role in the admission and the role that the servers report.
 func (r *roomKeys) preAdmitted(ctx context.Context) (admitted []Admission, err error) {
 	hasSuccessor := map[bus.UserKey]bool{} // departed members who already have a successor
 	for _, waiting := range r.lastResponse.Waiting {
 		admission, err := seal.ParseAdmission(waiting.Admission)
-		if err != nil || !waiting.Key { // no admission, or no encryption key to use for this member
+		if err != nil || !waiting.Key { // no admission, or the member has no public encryption key
 			continue
 		}
 
+		// Fetch the signed member lists back to the admission's epoch (key generation), to check its signer against
+		// them.
 		if err := r.extendChainTo(ctx, admission.Epoch); err != nil {
 			return nil, err
 		}
 
-		// If no owner has signed the admission, it may be from a departed member, who can name only one successor.
+		// IsValid accepts only an owner's signature. Otherwise the signer, admission.Owner, may be a departed member,
+		// who can name only one successor.
 		if !admission.IsValid(r.roomID, waiting.User, r.rosters, r.userKeys.cfg.Now()) {
 			if hasSuccessor[admission.Owner] || !r.isSuccessor(admission, waiting.User) {
 				continue
@@ -221,11 +229,12 @@ func (r *roomKeys) refreshAfter(ctx context.Context, afterEpoch uint64) error {
 		// Check the response against the trust store as it was before the request: the response cannot
 		// contain an epoch that another process of this user creates meanwhile.
 		var trusted TrustedRoom
-		if err := r.userKeys.updateTrust(func(t *Trust) { trusted = t.Rooms[r.roomID] }); err != nil {
+		if err := r.userKeys.updateTrust(func(t *Trust) { trusted = t.Rooms[r.roomID] }); err != nil { // only reads the trust store
 			return err
 		}
 
-		// A new process starts at the epoch in the trust store, not at epoch 1.
+		// If nothing is cached yet, resume from the epoch in the trust store, or from epoch 1 if it has none. Subtract
+		// 1 so that the fetch includes that epoch.
 		if len(r.rosters) == 0 {
 			afterEpoch = max(trusted.startEpoch(), 1) - 1
 		}
@@ -237,21 +246,22 @@ func (r *roomKeys) refreshAfter(ctx context.Context, afterEpoch uint64) error {
 }
 
 // fetchEpochsAfter fetches the room's epochs (key generations) that follow afterEpoch, verifies them, and caches their
-// member lists and keys. trusted is the room's entry in the trust store from before the request. If verification fails,
-// it raises an alert and caches nothing.
+// rosters (signed member lists) and keys. trusted is the room's entry in the local trust store from before the request.
+// If verification fails, it raises an alert and caches nothing.
 func (r *roomKeys) fetchEpochsAfter(ctx context.Context, afterEpoch uint64, trusted TrustedRoom) (err error) {
 	now := r.userKeys.cfg.Now()
 	rosters := slices.Clone(r.rosters)
-	envelopes := map[uint64][]byte{}
-	var page bus.RoomKeys
+	envelopes := map[uint64][]byte{} // the room keys, encrypted for this user, by epoch
+	var page bus.RoomKeys            // after the loop, the last page
 
 	for page, err = range r.epochPages(ctx, bus.UserKey{} /* current identity */, afterEpoch) {
 		if err != nil {
 			return err
 		}
 
-		// If the room is new to this user, its first member list must be trusted on first use anyway. So skip a long
-		// history, as far as the servers suggest. verifySkippedHistory verifies the skipped part later.
+		// If the room is new to this user, its first roster must be trusted on first use anyway. So if the servers say
+		// that verifying may start at an epoch (Begin) beyond the end of this page (Next), start over from there.
+		// verifySkippedHistory verifies the skipped part later.
 		if len(rosters) == 0 && trusted.Epoch == 0 && afterEpoch == 0 && page.Next > 0 && page.Begin > page.Next {
 			return r.fetchEpochsAfter(ctx, page.Begin-1, trusted)
 		}
@@ -276,11 +286,12 @@ func (r *roomKeys) fetchEpochsAfter(ctx context.Context, afterEpoch uint64, trus
 	if rosters.newest().Epoch > r.newestRoster().Epoch {
 		r.newestSeenAt = now
 	}
-	page.Epochs = nil
+	page.Epochs = nil // lastResponse needs only the room's status
 	r.rosters = rosters
 	r.lastResponse = page
 	r.refreshedAt = now
 
+	// Warn the user about any owners that an admin has appointed, and then decrypt the new room keys.
 	if err := r.alertAppointments(ctx); err != nil {
 		return err
 	}
@@ -348,8 +359,9 @@ func (r *roomKeys) verifyAndAppend(chain rosterChain, creator bus.UserKey, e bus
 		return chain, nil
 	}
 
-	// If the fetch began in the middle of the history, the first roster has no predecessor to check. It is either
-	// verified later by pinChain against the trust store, or trusted on first use.
+	// If the fetch began in the middle of the history, the first roster has no predecessor to check. pinChain later
+	// compares the chain with the hash in the trust store, this client's local record of what it has accepted. If the
+	// room has no hash there, the roster is trusted on first use.
 	if len(chain) == 0 && afterEpoch > 0 && e.Epoch == afterEpoch+1 && roster.Room == r.roomID {
 		return append(chain, roster), nil
 	}
@@ -362,7 +374,7 @@ func (r *roomKeys) verifyAndAppend(chain rosterChain, creator bus.UserKey, e bus
 	// If an admin has appointed the roster's signer, the user must trust that admin.
 	var admins map[bus.UserKey]TrustedAdmin
 	if roster.Appointed != nil {
-		if err := r.userKeys.updateTrust(func(t *Trust) { admins = t.Admins }); err != nil {
+		if err := r.userKeys.updateTrust(func(t *Trust) { admins = t.Admins }); err != nil { // only reads the trust store
 			return nil, err
 		}
 	}
@@ -382,7 +394,9 @@ func (r *roomKeys) errRosterChanged(epoch uint64) error {
 // seen.
 const restoreHint = "if a backup was restored: unibusctl room verify %s --accept, then restart your programs"
 
-// pinChain checks a room's rosters (signed member lists) against the trust store, and saves the newest one there.
+// pinChain detects servers that roll back or rewrite a room's history. It checks chain, the room's rosters (signed
+// member lists), against the roster hash in the local trust store, and then saves the newest roster's hash there.
+//
 // reportedEpoch is the newest epoch (key generation) according to the servers, which must match chain. before is the
 // trust store's entry from before chain was fetched. If the entry has changed since, pinChain returns errTrustChanged.
 func (r *roomKeys) pinChain(chain rosterChain, reportedEpoch uint64, before TrustedRoom, now time.Time) error {
@@ -418,7 +432,8 @@ func (r *roomKeys) pinChain(chain rosterChain, reportedEpoch uint64, before Trus
 			updated.Seen = now.UTC().Truncate(time.Second)
 		}
 
-		// Mark epochs as seen only up to the first appointment of an owner that the user hasn't confirmed.
+		// Appointed is the epoch up to which the user knows about all owners that admins have appointed. Advance it,
+		// but stop before the first appointment that the user hasn't confirmed, so that it is still reported.
 		updated.Appointed = max(stored.Appointed, newest.Epoch)
 		if unreported := appointmentsAfter(chain, stored.Appointed); len(unreported) > 0 {
 			updated.Appointed = unreported[0].Epoch - 1
@@ -442,15 +457,16 @@ func (r *roomKeys) openEnvelopes(
 ) map[uint64]seal.Key {
 	keys := map[uint64]seal.Key{}
 	for _, epoch := range slices.Sorted(maps.Keys(envelopes)) {
+		// Also skip an epoch that has no envelope, or no known roster (signed member list) to check the key against.
 		if _, hasKey := r.keysByEpoch[epoch]; hasKey || envelopes[epoch] == nil || r.rosters.at(epoch) == nil {
 			continue
 		}
 
 		var key seal.Key
 		var private *seal.PrivateKey
-		n, err := seal.EnvelopeKeyNumber(envelopes[epoch])
+		keyNumber, err := seal.EnvelopeKeyNumber(envelopes[epoch])
 		if err == nil {
-			private, err = privateKey(n)
+			private, err = privateKey(keyNumber)
 		}
 		if err == nil {
 			key, err = seal.OpenEnvelope(envelopes[epoch], private, r.rosters.at(epoch), r.newestRoster())

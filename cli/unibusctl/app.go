@@ -89,6 +89,7 @@ func runTree(ctx context.Context, a *cmdutil.App, root *cli.Command, argv []stri
 		return completeNames(ctx, a, command, noun, before)
 	}
 
+	// Make commands that reach nodes over ssh use the operator's personal logins, which are saved with the profiles.
 	ctx = remote.WithOwnLogins(ctx, client.ProfilesDir(a.Getenv))
 	err := a.Run(ctx, root, argv, func(c *cli.Context) error {
 		if err := a.Configure(c); err != nil {
@@ -97,7 +98,8 @@ func runTree(ctx context.Context, a *cmdutil.App, root *cli.Command, argv []stri
 		return configureOutput(a, c)
 	})
 
-	// After a signal, report only "interrupted", unless the error says what the command had done by then.
+	// ctx is canceled by a signal. In that case report only "interrupted", unless the error is an OutcomeError, which
+	// says what the command had done by then.
 	if err != nil && ctx.Err() != nil {
 		if outcome := new(term.OutcomeError); errors.As(err, &outcome) {
 			a.ReportError(completeHint(a, err))
@@ -113,6 +115,8 @@ func runTree(ctx context.Context, a *cmdutil.App, root *cli.Command, argv []stri
 // completion.
 func rootCommand(a *cmdutil.App) *cli.Command { return newRootCommand(a, allCommands(a)) }
 
+// newRootCommand returns the root of the command tree. It first wraps every command's action, so that the command runs
+// its Before and flag actions, and ends by warning about secret files that Git doesn't ignore.
 func newRootCommand(a *cmdutil.App, commands []*cli.Command) *cli.Command {
 	cmdutil.InstallParsers(commands)
 	cmdutil.InstallGitWarnings(a, commands)
@@ -138,27 +142,33 @@ func completeHint(a *cmdutil.App, err error) error {
 		return err
 	}
 
-	// The API never says why it rejects a key, so suggest the likely cause.
+	// The API never says why it rejects a key, so suggest the likely cause for the kind of key in use.
 	hint := busErr.Hint
 	if busErr.Code == bus.Unauthenticated && hint == "" && !a.Settings.Direct {
 		hint = bus.Command("unibusctl identity show %s: is this the key of an active user?", a.Settings.Identity)
-		if a.UsesCredentialKey() {
+		if a.UsesCredentialKey() { // the key comes from a credential, not from an identity file
 			hint = bus.Command("an admin runs unibusctl user show %s: has the credential expired, or been replaced?", a.Settings.CredentialKey.Key().NKey())
 		}
+
+		// The key is the profile's own, and the profile has a single sign-on refresh token.
 		if term.Exists(a.Settings.Profile.SignIn()) && a.SettingSource("identity") == "profile "+a.Settings.Profile.Name {
 			hint = "unibusctl join: your single sign-on session has expired"
 		}
 	}
 
+	// If this command bypassed the API with --direct, the suggested command must do so too.
 	if rest, ok := strings.CutPrefix(hint, term.Program+" "); ok && a.Settings.Direct && !strings.HasPrefix(rest, "--direct") {
 		hint = term.Program + " --direct " + rest
 	}
+
+	// Adapt the suggested command to the cluster in use: a local cluster needs different commands, and --profile must
+	// be repeated. Hints about files don't depend on the cluster.
 	if hint != "" && !isAboutFiles(a.Command) {
 		hint = a.WithProfile(cmdutil.NewHintRewriter(a)("", hint))
 	}
 
 	if busErr.Code == bus.Unavailable && nodes.IsTimeout(err) && !strings.Contains(hint, "--timeout") {
-		hint = strings.TrimPrefix(hint+"; "+nodes.SlowLinkHint, "; ")
+		hint = strings.TrimPrefix(hint+"; "+nodes.SlowLinkHint, "; ") // TrimPrefix drops the separator if hint was empty
 	}
 	return bus.E(busErr.Code, "%w", err).WithHint("%s", bus.ShellLiteral(hint))
 }

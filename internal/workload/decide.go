@@ -68,8 +68,8 @@ func Decide(state access.State, jwt string) (v Verdict) {
 		return v.fail(Malformed, "%v", err)
 	}
 
-	// The audience selects the workload login. With several audiences, the service behind another one could replay the
-	// token here.
+	// The audience selects the workload login. A token with several audiences is also shown to other services, which
+	// could replay it here.
 	if len(t.audiences) != 1 {
 		return v.fail(NoLogin, "the token has %d audiences, and must have one", len(t.audiences))
 	}
@@ -89,7 +89,8 @@ func Decide(state access.State, jwt string) (v Verdict) {
 		return v.fail(Issuer, "the token is from %.200q, and issuer %s is %s", t.issuer, issuer.Name, issuer.URL)
 	}
 
-	// endReason says why the workload login was permanently disabled, and is empty if it wasn't.
+	// endReason says why the workload login was disabled, and is empty if it wasn't. That is permanent, except for
+	// TokenRestored: the login comes from a backup, and the operator may still revive it.
 	endReason := v.Machine.WorkloadEnd(v.Workload, state.Now)
 	if v = v.checkSignature(t, issuer); v.Reason == UnknownKey && endReason != "" && endReason != bus.TokenRestored {
 		// UnknownKey counts as temporary, but fetching the issuer's keys wouldn't help a disabled login.
@@ -161,7 +162,8 @@ func (v Verdict) checkSignedBy(t token, issuer bus.Issuer, key bus.IssuerKey) Ve
 // reason if they differ. The token's signature must already have been verified.
 func (v Verdict) checkClaims(t token) Verdict {
 	// The owner claim, such as the repository, is one that a stranger on the same platform can't get. If it matches,
-	// the login is filled in even if other claims differ.
+	// the token really comes from the workload's owner, so fill in v.Login even if the token is then rejected for its
+	// other claims.
 	owner, hasOwner := v.Workload.OwnerClaim()
 	if v.IsFromOwner = hasOwner && t.claim(owner.Name) == owner.Value; v.IsFromOwner {
 		v.Login = access.Login{Account: v.Workload.Account, Workload: access.WorkloadSession{
@@ -185,7 +187,7 @@ func (v Verdict) checkClaims(t token) Verdict {
 func describeDifference(want bus.Claim, got any) string {
 	_, isList := got.([]any)
 	switch {
-	case isList && want.Name == contextsClaim:
+	case isList && want.Name == contextsClaim: // the only list that a rule can match: a CircleCI job's contexts
 		return fmt.Sprintf("the list %s lacks %q", want.Name, want.Value)
 	case isList:
 		return fmt.Sprintf("the claim %s is a list, which no rule matches", want.Name)

@@ -94,7 +94,7 @@ func New(cfg Config) *Bridge {
 	for _, reason := range []string{
 		refusedFull, refusedServer, refusedEvicted, refusedTimeout, refusedSize, refusedProtocol, refusedLogin, refusedNoUser,
 	} {
-		b.refused.WithLabelValues(reason)
+		b.refused.WithLabelValues(reason) // exports the counter at zero
 	}
 
 	gauge := func(name, help string, count func() int) {
@@ -150,7 +150,7 @@ func (b *Bridge) Drain() {
 	b.draining.Store(true)
 	for s := range b.sessions {
 		if s.isLoggedIn {
-			s.interruptServerRead()
+			s.interruptServerRead() // wakes the session, which then sends its client the lame duck INFO
 		}
 	}
 }

@@ -28,12 +28,9 @@ const (
 	queueGroup    = "gateway"
 )
 
-// nodesToServe reports, for each node, whether this gateway should serve that node's clients. lastHeard holds the last
-// heartbeat of every node other than localNode.
-//
-// With a lease (confirmed access data), the gateway serves its own node and every silent one. Without a lease it can
-// only reject requests, so it serves its own node only if all other gateways are silent; an error is better than no
-// response.
+// With a lease (confirmed access data), the gateway serves its own node, and every node whose gateway has gone silent.
+// Without a lease it can only reject requests, so it leaves its own node to the other gateways. If they are all silent
+// too, it serves its own node after all, because an error is better than no response.
 func nodesToServe(localNode string, hasLease bool, lastHeard map[string]time.Time, now time.Time) map[string]bool {
 	serve := map[string]bool{localNode: true}
 	for node, heardAt := range lastHeard {
@@ -44,8 +41,9 @@ func nodesToServe(localNode string, hasLease bool, lastHeard map[string]time.Tim
 	return serve
 }
 
-// serveNodes exchanges heartbeats with the other gateways until ctx is canceled. It subscribes to the requests of each
-// node that this gateway should serve, as decided by nodesToServe, and unsubscribes from the rest.
+// serveNodes lets the gateways of different nodes stand in for each other, until ctx is canceled. It exchanges
+// heartbeats with the other gateways. It subscribes to the requests of each node that this gateway should serve, as
+// decided by nodesToServe, and unsubscribes from the rest.
 func (g *Gateway) serveNodes(ctx context.Context) {
 	heartbeats := make(chan *nats.Msg, 64)
 	if _, err := g.nc.ChanSubscribe(heartbeatPrefix+"*", heartbeats); err != nil {
@@ -55,7 +53,7 @@ func (g *Gateway) serveNodes(ctx context.Context) {
 
 	routes := g.routes(context.WithoutCancel(ctx)) // lets requests in flight finish during shutdown
 	lastHeard := map[string]time.Time{}
-	serving := map[string][]*nats.Subscription{}
+	serving := map[string][]*nats.Subscription{} // by node
 	evictions := evictionSchedule{}
 	evicting := sync.WaitGroup{}
 	defer evicting.Wait()
@@ -64,9 +62,9 @@ func (g *Gateway) serveNodes(ctx context.Context) {
 
 	for {
 		now := g.cfg.Now()
-		_, hasLease := g.cfg.View.Lease()
+		_, hasLease := g.cfg.View.Lease() // whether this process's access data is confirmed to be current
 
-		// Treat a newly discovered node as if it had just sent a heartbeat.
+		// The lease holders reveal which nodes exist. Treat a newly discovered node as if it had just sent a heartbeat.
 		for _, holder := range g.cfg.View.Holders() {
 			if _, known := lastHeard[holder.Node]; !known && holder.OnNode() && holder.Node != g.cfg.Node {
 				lastHeard[holder.Node] = now
@@ -83,6 +81,8 @@ func (g *Gateway) serveNodes(ctx context.Context) {
 			}
 		}
 
+		// Disconnect the gateways that stay silent. A hung gateway would otherwise swallow its share of the queue
+		// group's requests.
 		for _, node := range evictions.due(hasLease, lastHeard, now) {
 			evicting.Go(func() { g.evict(ctx, node) })
 		}
@@ -97,14 +97,14 @@ func (g *Gateway) serveNodes(ctx context.Context) {
 		case <-ctx.Done():
 			g.handOver(context.WithoutCancel(ctx), serving)
 			return
-		case <-g.leaseCh:
+		case <-g.leaseCh: // the lease was gained or lost
 		case <-heartbeatTick:
 			heartbeatTick = bus.NextTick(time.Now(), heartbeatInterval)
 		case m := <-heartbeats:
 			isHeartbeatDue = false // don't answer a heartbeat with another
 			switch node := strings.TrimPrefix(m.Subject, heartbeatPrefix); {
 			case node == g.cfg.Node: // this gateway's own heartbeat
-			case string(m.Data) == awayHeartbeat:
+			case string(m.Data) == awayHeartbeat: // that gateway asks the others to take over
 				lastHeard[node] = time.Time{} // counts as silent at once
 			default:
 				lastHeard[node] = g.cfg.Now()
@@ -140,7 +140,9 @@ func (g *Gateway) subscribeRoutes(routes []route, node string) (subs []*nats.Sub
 	return subs
 }
 
-// handOver makes the other gateways take over before this one stops, so that no request is lost.
+// handOver makes the other gateways take over before this one stops, so that no request is lost. It announces the stop,
+// keeps serving briefly while the others subscribe, and then drains the subscriptions in serving, which are grouped by
+// node.
 func (g *Gateway) handOver(ctx context.Context, serving map[string][]*nats.Subscription) {
 	g.sendHeartbeat(false /* canServe */)
 	if g.nc.FlushTimeout(drainTimeout) == nil {

@@ -237,7 +237,9 @@ func (a serverAPI) scan(ctx context.Context, room bus.RoomID, filter string, seq
 	}
 }
 
-// nextJob returns the first message from seq on that matches one of the filters, or nil.
+// nextJob returns the first message in a room's stream, from seq on, that matches one of a queue's subject filters. It
+// returns nil if there is none. A query takes only one filter, so nextJob asks once for each and keeps the earliest
+// result.
 func (a serverAPI) nextJob(ctx context.Context, room bus.RoomID, filters []string, seq uint64) (first *storedMessage, err error) {
 	for _, filter := range filters {
 		m, err := a.getMessage(ctx, room, messageQuery{Seq: seq, Next: filter})
@@ -251,11 +253,15 @@ func (a serverAPI) nextJob(ctx context.Context, room bus.RoomID, filters []strin
 	return first, nil
 }
 
-// countJobs returns how many stored messages from seq on match any of the filters.
+// countJobs returns how many messages in a room's stream, from seq on, match any of a queue's subject filters.
 func (a serverAPI) countJobs(ctx context.Context, room bus.RoomID, filters []string, seq uint64) (uint64, error) {
-	// Filters may overlap, so count by inclusion and exclusion: each term is a filter with a factor.
+	// The server counts one filter at a time, and filters may overlap. So use inclusion and exclusion, as in |A or B| =
+	// |A| + |B| - |A and B|. terms maps each filter to the factor by which its count is multiplied.
 	terms, ok := countTerms(filters)
-	if !ok { // too many terms, from an earlier release; counting all messages never reports a false loss
+
+	// Only filters from an earlier release can need too many terms. Count all messages then: the result may be too
+	// high, but never makes it look as if jobs were lost.
+	if !ok {
 		terms = map[string]int64{">": 1}
 	}
 
