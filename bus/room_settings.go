@@ -69,7 +69,7 @@ func (s RoomSettings) Compare(other RoomSettings) (differences []RoomDifference)
 	add(SettingEncrypted, s.Encrypted != other.Encrypted, !s.Encrypted)
 	add(SettingRetention, s.Retention != other.Retention, false /* isWider */)
 	add(SettingRestrictQueues, s.RestrictQueues != other.RestrictQueues, !s.RestrictQueues)
-	add(SettingGrantTo, s.GrantTo != other.GrantTo, s.GrantTo != "")
+	add(SettingGrantTo, s.GrantTo != other.GrantTo, s.GrantTo != "") // GrantTo names a room whose members' access requests are approved automatically
 	add(SettingDescription, s.Description != other.Description, false /* isWider */)
 	return differences
 }

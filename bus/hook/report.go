@@ -49,9 +49,13 @@ const (
 )
 
 // ReadReport extracts the alerts from a stored webhook message. header is the value of [AlertsHeader], and text and
-// document are the results of [bus.SplitOriginal]. Messages from before storage level 8 lack that header, so ReadReport
-// parses their document, or else their text. It does the same if the stored report is corrupt or has a newer format.
+// document are the results of [bus.SplitOriginal].
+//
+// Usually the alerts were parsed on arrival and stored as a packed (compressed) report. If there is none, as in
+// messages from before storage level 8, ReadReport parses the sender's JSON document, or else the text. It does the
+// same if the packed report is corrupt or has a newer format.
 func ReadReport(topic, header string, text, document []byte) Report {
+	// The packed report either follows a prefix in the header, or has replaced the document.
 	packed, _ := strings.CutPrefix(header, reportInline)
 	if header == reportPacked {
 		var d packedDocument
@@ -84,14 +88,18 @@ func isAlertTopic(topic string) bool {
 	return topic == topicAlert || strings.HasPrefix(topic, topicAlert+".")
 }
 
-// readSimpleReport extracts the alerts from a message whose sender is neither Alertmanager nor Grafana. It first looks
-// for a known document or for FIRING and RESOLVED lines. Otherwise, "NAME is up" is a possible resolution, and any
-// other text under the "alert" topic is a firing alert.
+// readSimpleReport extracts the alerts from a webhook message whose sender is neither Alertmanager nor Grafana. It
+// first looks for a JSON document in a known format, or for FIRING and RESOLVED lines. Otherwise, "NAME is up" is a
+// possible resolution, and any other text under the "alert" topic is a firing alert.
+//
+// A report with IsGuess set resolves an alert only if a matching one is firing. Otherwise the message counts as an
+// ordinary one.
 func readSimpleReport(topic string, text, document []byte) Report {
 	firstLine, rest, _ := strings.Cut(strings.TrimSpace(string(text)), "\n")
 	if alerts := parseSimpleAlerts(text, document); alerts != nil {
-		// If only a later line looks like a resolution, mark the report as a guess, so that the first line's alert
-		// isn't lost.
+		// Under the alert topic, the first line may announce a problem in free text, while a later line happens to look
+		// like a resolution. Mark that as a guess and keep the first line as the alert's summary (Says), so that the
+		// problem isn't lost.
 		_, isStatusLine := parseAlertLine(strings.TrimSpace(firstLine))
 		_, isKnownDocument := parseSingleAlert(document)
 		isAnyFiring := slices.ContainsFunc(alerts, func(a Alert) bool { return a.Firing })
@@ -149,10 +157,10 @@ func (m Message) Encode(maxSize int) (data []byte, original int, header string) 
 		return data, original, ""
 	}
 
-	// Prefer to put the packed report in the header. Otherwise readers can parse the payload, provided that it wasn't
-	// truncated.
+	// Prefer to put the packed (compressed) report in the header. If it is too large for that, readers can parse the
+	// alerts from the payload, provided that Payload has kept the sender's whole document or text.
 	isComplete := original > 0 || (m.Original == nil && len(m.Text) <= maxSize)
-	if isComplete && len(data) > 64*maxInlineBytes && len(m.report.Alerts) > 1 { // too large for packing to be worth trying
+	if isComplete && len(data) > 64*maxInlineBytes && len(m.report.Alerts) > 1 { // a report this large is unlikely to fit in the header, so skip packing
 		return data, original, reportInPayload
 	}
 	packed := packReport(m.report)
@@ -229,9 +237,9 @@ type storedAbout struct {
 // packReport encodes a report as gzip-compressed JSON in base64. It returns "" if the report is too large for readers to
 // accept.
 func packReport(r Report) string {
-	s := storedReport{Ends: r.Ends, Reminds: r.Reminds, IsGuess: r.IsGuess}
+	s := storedReport{Ends: r.Ends, Reminds: r.Reminds, IsGuess: r.IsGuess} // Ends lists further resolved alerts, and Reminds means that the sender repeats firing ones
 	for _, a := range r.Alerts {
-		s.Alerts = append(s.Alerts, storedAlert{a.ID, a.Says, !a.Firing, a.Restarts, storedAbout(a.About)})
+		s.Alerts = append(s.Alerts, storedAlert{a.ID, a.Says, !a.Firing, a.Restarts, storedAbout(a.About)}) // the stored form has Resolved in place of Firing
 	}
 
 	plain, err := json.Marshal(s)

@@ -69,12 +69,14 @@ func (s *Snapshot) Part(name string) *Part {
 	return &s.Parts[i]
 }
 
-// TakeSnapshot returns a consistent and complete copy of the control-plane records. v must keep raw records, and its
-// connection must be allowed to write to the buckets.
+// TakeSnapshot returns a consistent and complete copy of the control-plane records, in one part for each kind of
+// record. v, the local cache of those records, must be configured to keep them in raw form, and its connection must be
+// allowed to write to the KV buckets.
 //
 // Users, rooms and members share one stream, so they reflect a single moment after the call began. Usernames and room
-// keys are read afterwards, following a marker write. They therefore include at least everything that the other parts
-// refer to, and they grant nothing by themselves.
+// keys are read afterwards, once a marker write has ensured that the read is current. These two parts may be newer than
+// the rest, which is harmless: they include everything that the other parts refer to, and they grant nothing by
+// themselves.
 //
 // Every part is compared with all replicas. If the replica that feeds v has lost a record, it is taken from another
 // one.
@@ -101,9 +103,9 @@ func TakeSnapshot(ctx context.Context, v *lease.View) (*Snapshot, error) {
 	return snap, nil
 }
 
-// snapshotRecords builds a Snapshot, without the audit part, from a View's records. The View has only users, rooms and
-// members, so it reads the usernames and room keys from their streams. It completes every part with any records that
-// only some replicas have.
+// snapshotRecords builds a Snapshot, without the audit part, from the records that a lease.View has cached. The View
+// has only users, rooms and members, so snapshotRecords reads the usernames and room keys from their own streams. It
+// completes every part with any records that only some replicas have.
 func snapshotRecords(ctx context.Context, nc *nats.Conn, viewSnapshot lease.Snapshot) (*Snapshot, error) {
 	// Split the View's records, which share one stream, into their parts.
 	records := map[string][]stream.Record{} // by bucket
@@ -121,8 +123,9 @@ func snapshotRecords(ctx context.Context, nc *nats.Conn, viewSnapshot lease.Snap
 		})
 	}
 
-	// Read the three streams concurrently. The View's parts are completed only up to the View's position, so that they
-	// reflect a single moment.
+	// Read the three streams concurrently: the View's, the usernames' and the room keys'. The View's parts are
+	// completed only up to the View's last sequence, so that they reflect a single moment. The other two start empty
+	// and are read in full.
 	viewPartCount := len(parts)
 	parts = append(parts, Part{Name: PartHandles}, Part{Name: PartRoomKeys})
 	differences := make([][]replica.Difference, len(parts))
@@ -146,8 +149,8 @@ func snapshotRecords(ctx context.Context, nc *nats.Conn, viewSnapshot lease.Snap
 }
 
 // fillFromReplicas adds to parts the newest version of each record, up to sequence maxSeq, that any replica of their
-// stream has. All parts must belong to the same stream. It sorts their records, and returns the differences between the
-// replicas.
+// stream has. This recovers records that one replica has lost. All parts must belong to the same stream. It sorts their
+// records, and returns the differences between the replicas.
 func fillFromReplicas(ctx context.Context, nc *nats.Conn, maxSeq uint64, parts []Part) ([]replica.Difference, error) {
 	records := map[string]map[string]stream.Record{} // by bucket and key
 	for _, p := range parts {
@@ -161,13 +164,14 @@ func fillFromReplicas(ctx context.Context, nc *nats.Conn, maxSeq uint64, parts [
 	streamName := parts[0].Stream
 	streamBucket := strings.TrimPrefix(streamName, "KV_")
 	comparison, err := replica.Read(ctx, nc, streamName, func(m stream.Message) error {
-		r := m.Record(stream.Subject(streamBucket, ""))
+		r := m.Record(stream.Subject(streamBucket, "")) // strips the bucket's subject prefix from the key
 		bucket := ""
-		if m.Sequence > maxSeq || strings.HasPrefix(r.Key, stream.BarrierPrefix) {
+		if m.Sequence > maxSeq || strings.HasPrefix(r.Key, stream.BarrierPrefix) { // barrier entries aren't records
 			return nil
 		}
 
-		// Several buckets can share one stream, and only those of parts are wanted.
+		// Several logical buckets can share one KV stream, distinguished by a key prefix. Keep only the records of the
+		// buckets in parts.
 		bucket, r.Key = stream.Split(streamBucket, r.Key)
 		if byKey, wanted := records[bucket]; wanted && r.Revision > byKey[r.Key].Revision {
 			byKey[r.Key] = r
@@ -319,7 +323,8 @@ func checkReadable(part string, r stream.Record) (err error) {
 		_, err = change.DecodeReservation(r)
 	}
 
-	// Outside the users part, a deleted record is valid.
+	// A nil value marks a deleted record. It fails to decode, but is valid in every part except the users part, which
+	// has returned above.
 	if r.Value == nil {
 		return nil
 	}
@@ -363,15 +368,16 @@ func normalizeRoom(r bus.Room, now time.Time) bus.Room {
 	return r
 }
 
-// KeysToRevoke returns the keys in the snapshot that RevokePerson would revoke for user. user is a username, hex key or
-// nkey. It returns a bus.NotFound error if the snapshot has no such user.
+// KeysToRevoke returns the keys in the snapshot that revoking user would cover, as RevokePerson does. A person can have
+// several keys, because of key rotation. user is a username, hex key or nkey. It returns a bus.NotFound error if the
+// snapshot has no such user.
 func (s *Snapshot) KeysToRevoke(user string) ([]bus.UserKey, error) {
 	state := s.Users()
 	lineage, err := state.Lineage(user)
 	if err != nil {
 		return nil, bus.E(bus.NotFound, "the backup has no user %.70q", user)
 	}
-	return append(state.RelatedKeys(lineage), lineage.Last), nil
+	return append(state.RelatedKeys(lineage), lineage.Last), nil // Last is the newest key that the revocation covers
 }
 
 // Users returns an access.State that contains only the snapshot's users, as of the snapshot's time.

@@ -27,7 +27,9 @@ func (p *planner) planRoom(roomID bus.RoomID, want Room) {
 	// Reject the changes that a room doesn't allow, and create the room if it is new.
 	current, exists := p.rooms[roomID]
 	becomesDurable := want.Durable && !current.Durable
-	isImpossible := current.Encrypted != want.Encrypted || (current.Encrypted && becomesDurable)
+
+	// Encryption can't be switched on or off, and an encrypted room can't become durable later.
+	changesEncryption := current.Encrypted != want.Encrypted || (current.Encrypted && becomesDurable)
 	switch {
 	case exists && current.Status == bus.RoomArchived:
 		p.addProblem("room %s is archived, and its name cannot be reused: remove its entry", roomID)
@@ -35,7 +37,7 @@ func (p *planner) planRoom(roomID bus.RoomID, want Room) {
 	case exists && current.Durable && !want.Durable:
 		p.addProblem("room %s is durable, which cannot be undone: write durable: true", roomID)
 		return
-	case exists && isImpossible:
+	case exists && changesEncryption:
 		p.addProblem("room %s has durable: %t and encrypted: %t, and cannot be converted to the type in the file: correct the entry, "+
 			"or create a new room", roomID, current.Durable, current.Encrypted)
 		return
@@ -45,11 +47,11 @@ func (p *planner) planRoom(roomID bus.RoomID, want Room) {
 	case !exists && !hasOwner:
 		p.addProblem("room %s names no owner in the file: add `NAME: owner` to its members", roomID)
 		return
-	case !exists && owner == "":
+	case !exists && owner == "": // the file names owners, but none of them has joined yet
 		p.awaitsInvitee = true
 		p.addNote("room %s waits until one of its owners is a user", roomID)
 		return
-	case !exists && !p.verifyUserIdentity(owner):
+	case !exists && !p.verifyUserIdentity(owner): // has already recorded the problem
 		return
 	case !exists:
 		current = p.planNewRoom(roomID, owner, want)
@@ -62,6 +64,8 @@ func (p *planner) planRoom(roomID bus.RoomID, want Room) {
 
 	for _, username := range slices.Sorted(maps.Keys(members)) {
 		p.setErrorLocation("rooms", roomID, "members", username)
+
+		// Plan the membership of each existing user, unless the user is revoked or the file revokes them.
 		if u := p.users[username]; u.Handle != "" && u.Status != bus.Revoked && p.file.Users[username].Status != bus.Revoked {
 			p.planMember(current, username, members[username])
 		} else if u.Handle == "" { // the user hasn't joined yet
@@ -114,6 +118,7 @@ func (p *planner) parseMembers(roomID bus.RoomID, want Room) (members map[bus.Ha
 		if m.until != nil && !m.until.After(p.Now) {
 			m = membership{role: m.afterwards, invited: m.invited, topics: m.topics, allTopics: m.allTopics}
 			if m.role == "" {
+				// No role is left in the file. Tell the admin if the user keeps one in the cluster anyway.
 				current, _ := p.findMember(p.rooms[roomID], username)
 				p.noteRemainingRole(roomID, current)
 				continue
@@ -125,7 +130,8 @@ func (p *planner) parseMembers(roomID bus.RoomID, want Room) (members map[bus.Ha
 			continue
 		}
 
-		// Entries of the forms "invited as ROLE" and "ROLE through ROOM" grant nothing themselves.
+		// An entry of the form "invited as ROLE" or "ROLE through ROOM" grants nothing itself. Skip it, unless it is an
+		// invitation that the user has accepted.
 		if m.invited || m.through != "" {
 			if !p.isInvitationAccepted(roomID, username, m) {
 				continue
@@ -134,9 +140,11 @@ func (p *planner) parseMembers(roomID bus.RoomID, want Room) (members map[bus.Ha
 		}
 
 		members[username] = m
+
+		// A user who is revoked, or whom the file revokes, doesn't count as an owner.
 		if u := p.users[username]; m.permanentRole() == bus.Owner && u.Status != bus.Revoked && p.file.Users[username].Status != bus.Revoked {
 			hasOwner = true
-			if owner == "" && u.Handle != "" {
+			if owner == "" && u.Handle != "" { // an empty Handle means that the user hasn't joined yet
 				owner = username
 			}
 		}
@@ -144,9 +152,10 @@ func (p *planner) parseMembers(roomID bus.RoomID, want Room) (members map[bus.Ha
 	return members, owner, hasOwner
 }
 
-// isInvitationAccepted handles a member entry that grants nothing itself: "invited as ROLE" or "ROLE through ROOM". It
-// returns true if the user has accepted the invitation, so that the entry counts as an ordinary membership. Otherwise,
-// it notes how the cluster differs from the file, if it does.
+// isInvitationAccepted handles a member entry of the access file that only describes access and grants nothing itself:
+// "invited as ROLE", or "ROLE through ROOM" for a user who was admitted as a member of another room. It returns true if
+// the entry is an invitation that the user has accepted, so that it counts as an ordinary membership. Otherwise, it
+// adds a note to the plan if the cluster differs from the file.
 func (p *planner) isInvitationAccepted(roomID bus.RoomID, username bus.Handle, want membership) bool {
 	var current bus.MemberInfo
 	for _, m := range p.rooms[roomID].Members {
@@ -160,7 +169,7 @@ func (p *planner) isInvitationAccepted(roomID bus.RoomID, username bus.Handle, w
 		return true
 	case current.Status == "":
 		p.addNote("%s is not in room %s, and %q adds nobody: write only the role to add them", username, roomID, want)
-	case exportMembership(current) != want.String():
+	case exportMembership(current) != want.String(): // compares them in the file's syntax
 		p.addManualFix("%s is %s in room %s, and the file says %s: %s", username, exportMembership(current), roomID, want,
 			bus.Command("unibusctl room remove %s %s", roomID, username))
 	}
@@ -184,6 +193,8 @@ func (p *planner) planNewRoom(roomID bus.RoomID, owner bus.Handle, want Room) bu
 	}
 	p.reservedBytes += bus.Room{Durable: request.Durable, Retention: request.Retention}.ReservedBytes()
 
+	// Steps with the same conflict key run one at a time. Durable rooms share a few keys, which limits how many streams
+	// are created at once.
 	conflictKey := string(roomID)
 	if want.Durable {
 		conflictKey = p.nextStreamKey()
@@ -226,13 +237,14 @@ func (p *planner) planMakeDurable(room bus.RoomDetail, want Room) bus.RoomDetail
 	if want.Retention != nil {
 		patch.Retention = &retention
 	}
-	p.reservedBytes += retention.WithDefaults().MaxBytes
+	p.reservedBytes += retention.WithDefaults().MaxBytes // the disk space that the plan's new streams need on each node
 
+	// nextStreamKey limits how many streams are created at a time.
 	p.addStep(phaseRooms, p.nextStreamKey(), fmt.Sprintf("make room %s durable, for good", roomID), "",
 		func(ctx context.Context, a admin.Admin) (bus.Change, error) {
 			return a.PatchRoom(ctx, roomID, patch)
 		})
-	p.setHeadline("make room %s durable", roomID)
+	p.setHeadline("make room %s durable", roomID) // shown on a terminal instead of the description
 	p.markIrreversible()
 
 	room.Durable = true
@@ -246,8 +258,8 @@ func membershipKey(roomID bus.RoomID, username bus.Handle) string {
 }
 
 // planMember plans the steps that give a user the membership want in a room: first its permanent role, and then its
-// temporary one. It only notes the differences that no step may fix, such as a temporary role that is missing from the
-// file.
+// temporary one. For a difference that no step may fix, such as a temporary role that is missing from the access file,
+// it adds a note to the plan instead.
 func (p *planner) planMember(room bus.RoomDetail, username bus.Handle, want membership) {
 	// Find the current membership. A former member's topic limits apply again when they return.
 	var current membership
@@ -272,7 +284,10 @@ func (p *planner) planMember(room bus.RoomDetail, username bus.Handle, want memb
 	// planRole adds the step that gives the user a role until the given time, or permanently if until is nil.
 	planRole := func(role bus.RoomRole, until *time.Time) {
 		stepPhase := phaseMembers
-		mayLiftLimits := topicsDiffer || !isMember // the member list may show a former key under another username
+
+		// AllTopics lifts topic limits. A user who isn't listed may still have limits, because the member list may show
+		// their former key under another username.
+		mayLiftLimits := topicsDiffer || !isMember
 		grant := bus.MemberGrant{Role: role, ExpiresAt: until, Topics: want.topics, AllTopics: want.allTopics && mayLiftLimits}
 
 		// A step that only narrows a permanent role runs early, with the revocations.
@@ -290,6 +305,8 @@ func (p *planner) planMember(room bus.RoomDetail, username bus.Handle, want memb
 		if topicsDiffer {
 			topicsText = " (" + formatTopics(want.topics) + ")"
 		}
+
+		// confirmCommand is what the admin is told to run if some nodes don't confirm the step.
 		confirmCommand := bus.Command("unibusctl room add %s %s --role %s", room.Room, username, role)
 		if want.until != nil { // repeating the permanent role would undo the temporary one that follows
 			confirmCommand = bus.Command("unibusctl room add %s %s --role %s --expires %s",
@@ -354,10 +371,11 @@ func (p *planner) planMember(room bus.RoomDetail, username bus.Handle, want memb
 	}
 }
 
-// noteRemainingRole notes that member m keeps a permanent role after their entry in the file expires, which must be
-// fixed manually. It says nothing if a group or invite gives that role, or if the file revokes the user.
+// noteRemainingRole tells the admin that member m keeps a permanent role after their entry in the access file expires,
+// which must be fixed manually. It says nothing if a single sign-on group or a reusable invite gives that role, or if
+// the file revokes the user.
 func (p *planner) noteRemainingRole(roomID bus.RoomID, m bus.MemberInfo) {
-	m.Role = membershipOf(m).permanentRole()
+	m.Role = membershipOf(m).permanentRole() // ignore any temporary role
 	isManagedElsewhere := m.ByGroup || p.invitedRooms.gives(p.users[m.Handle], roomID, m)
 	isLeaving := p.file.Users[m.Handle].Status == bus.Revoked
 	if m.Role != "" && !isManagedElsewhere && !isLeaving {
@@ -366,8 +384,9 @@ func (p *planner) noteRemainingRole(roomID bus.RoomID, m bus.MemberInfo) {
 	}
 }
 
-// recordMemberEffect records how the last step, which applies grant, changes a user's membership in a room.
-// formerTopics are the topic permissions of the user's ended membership, which apply again unless grant sets others.
+// recordMemberEffect records how the most recently added step, which applies grant, changes a user's membership in a
+// room. The planner uses that to forecast the user's access. formerTopics are the topic limits from a membership that
+// has ended, which apply again unless grant sets others.
 func (p *planner) recordMemberEffect(roomID bus.RoomID, username bus.Handle, grant bus.MemberGrant, formerTopics *bus.TopicPermissions) {
 	p.recordEffectOn(username, "room "+string(roomID), func(snapshot *userSnapshot) {
 		old, isMember := snapshot.memberships[roomID]
@@ -381,8 +400,8 @@ func (p *planner) recordMemberEffect(roomID bus.RoomID, username bus.Handle, gra
 			next.topics = grant.Topics
 		}
 
-		// A temporary role leaves the permanent one in place. A permanent role detaches the membership from a single
-		// sign-on group, unless it only changes the topics.
+		// A temporary role reverts to the old permanent one afterwards. A permanent role detaches the membership from
+		// the single sign-on group that gave it, unless the grant keeps the role and only sets topics.
 		if grant.ExpiresAt != nil {
 			next.afterwards = old.permanentRole()
 		} else if !setsTopics || grant.Role != old.permanentRole() {
@@ -392,17 +411,22 @@ func (p *planner) recordMemberEffect(roomID bus.RoomID, username bus.Handle, gra
 	})
 }
 
-// recordMemberDelegation records until when the last step, which applies grant, gives additional access to a room. That
-// lets the planner check that this doesn't outlast the caller's own. m is the current membership, or zero. widensTopics
-// says that the step allows more topics.
+// recordMemberDelegation records until when the most recently added step, which applies grant, gives a user additional
+// access to a room. The planner later checks that this doesn't outlast the access of whoever applies the plan. m is the
+// user's current membership, or zero. widensTopics is true if the step allows more topics.
 func (p *planner) recordMemberDelegation(roomID bus.RoomID, m bus.MemberInfo, grant bus.MemberGrant, widensTopics bool) {
 	permanentRole := membershipOf(m).permanentRole()
-	isPresent := m.Status == bus.Present
+	isPresent := m.Status == bus.Present // a member, and not just invited
+
+	// A different permanent role replaces the one from a single sign-on group, so the access no longer ends with that
+	// group.
 	leavesGroup := m.ByGroup && grant.ExpiresAt == nil && grant.Role != permanentRole
 
 	switch {
-	case leavesGroup, widensTopics && isPresent && permanentRole != "":
+	case leavesGroup, widensTopics && isPresent && permanentRole != "": // more topics also widen the permanent role that the user already has
 		p.recordDelegation(roomID, nil) // the gain is permanent
+	// Otherwise the gain lasts as long as the grant. A temporary role counts as a gain if it replaces one that would
+	// have ended with the user's membership in another room (Through).
 	case p.lastStep().Widens, m.Through != "" && grant.ExpiresAt != nil:
 		p.recordDelegation(roomID, grant.ExpiresAt)
 	}

@@ -122,13 +122,18 @@ func (v *accountValidator) beginPart(part string) error {
 	}
 
 	v.accounts = append(v.accounts, newAccountContents(account))
+
+	// Reset the state that tracks the stream being read.
 	v.attempt = 0
 	v.tally = nil
 	return nil
 }
 
-// addRecord validates one record of the current account's part, and adds what it describes to that account. line is the
-// record's position in the backup. Unknown keys are ignored.
+// addRecord validates one record of the backup part of the current account, and adds what it describes to that account.
+// line is the record's position in the backup. Unknown keys are ignored.
+//
+// A stream is stored as batches of messages (keyMessages), followed by its description (keyStream). In these records,
+// Revision numbers the attempt to copy the stream.
 func (v *accountValidator) addRecord(r stream.Record, line span) (err error) {
 	account := v.accounts[len(v.accounts)-1]
 	switch r.Key {
@@ -155,7 +160,8 @@ func (v *accountValidator) addRecord(r stream.Record, line span) (err error) {
 }
 
 // enterAttempt checks the attempt number of a record, where an attempt is one try at copying a stream into the backup.
-// A higher number starts a new attempt. A lower one, or a record after the attempt's last, is an error.
+// A higher number starts a new attempt, with a fresh count of messages. It is an error if the number is lower, or if
+// the current attempt has already ended, which a nil v.tally indicates.
 func (v *accountValidator) enterAttempt(number uint64) error {
 	if number > v.attempt {
 		v.attempt = number
@@ -180,8 +186,9 @@ func (v *accountValidator) addStream(account *AccountContents, description []byt
 		return err
 	}
 
+	// Take over the totals and the location of the message records that preceded the description.
 	counted := v.tally
-	v.tally = nil
+	v.tally = nil // ends the attempt: no more records may follow in it
 	s.records = v.records
 	s.sizes = counted.sizes
 	s.Replicas = cmp.Or(s.settings.Replicas, s.Replicas) // the two differ if the stream was being scaled

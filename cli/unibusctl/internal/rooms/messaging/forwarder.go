@@ -20,19 +20,21 @@ type ForwarderOptions struct {
 	Forwarder *forward.Forwarder
 }
 
-// RunForwarder delivers the messages of a durable room to a command while this process is the active worker.
+// RunForwarder delivers the messages of a durable room to a command. Several processes can run the same forwarder, and
+// this one delivers only while it holds the lease, starting at the stored cursor.
 func (s *Session) RunForwarder(ctx context.Context, opts ForwarderOptions) error {
 	return s.WithLease(ctx, opts, func(ctx context.Context, r *client.Room, next uint64, at time.Time) error {
-		names := &memberCache{Session: s, room: r}
+		names := &memberCache{Session: s, room: r} // looks up the senders' usernames
 		return s.consume(ctx, r, client.SubscribeOptions{
 			From: client.FromCursor(next, at), Topic: opts.Topic,
 			OnStall: opts.Forwarder.Lease.SetStalled,
-		}, 0, forwardHandler(ctx, r, opts.Forwarder, names), func() {})
+		}, 0 /* no message limit */, forwardHandler(ctx, r, opts.Forwarder, names), func() {} /* onSubscribed */)
 	})
 }
 
-// WithLease waits until this process is the forwarder's active worker, and then calls work with the room and the stored
-// cursor. It calls work again whenever it regains the lease.
+// WithLease runs work in only one of the processes that share a forwarder, which delivers a room's messages to a
+// command. It waits until this process holds the forwarder's lease, and then calls work with the room and the stored
+// cursor: the next sequence number and its timestamp. It calls work again whenever it regains the lease.
 func (s *Session) WithLease(
 	ctx context.Context, opts ForwarderOptions, work func(ctx context.Context, r *client.Room, next uint64,
 		at time.Time) error,
@@ -44,10 +46,11 @@ func (s *Session) WithLease(
 					opts.Room).WithHint("unibusctl room sub %s --exec COMMAND", opts.Room)
 			}
 
-			started = true
+			started = true // from here on, retryUntilStarted doesn't retry errors
 			opts.Forwarder.Lease = &forward.Lease{Console: s.Console, API: s.API, Room: opts.Room, Name: opts.Name, WorkerID: opts.WorkerID}
 
-			// The first callback chooses where a new forwarder starts.
+			// Run calls the first callback only for a new forwarder, to choose where it starts, and the second while it
+			// holds the lease.
 			return opts.Forwarder.Lease.Run(ctx, func(ctx context.Context) (uint64, time.Time, error) {
 				// If there is a cursor file from `room sub --state`, continue from there.
 				if next, at, err := opts.Forwarder.LoadCursor(opts.Room); err != nil || next > 0 {
