@@ -29,7 +29,7 @@ func (p *planner) planRoom(roomID bus.RoomID, want Room) {
 	becomesDurable := want.Durable && !current.Durable
 
 	// Encryption can't be switched on or off, and an encrypted room can't become durable later.
-	changesEncryption := current.Encrypted != want.Encrypted || (current.Encrypted && becomesDurable)
+	isUnsupportedConversion := current.Encrypted != want.Encrypted || (current.Encrypted && becomesDurable)
 	switch {
 	case exists && current.Status == bus.RoomArchived:
 		p.addProblem("room %s is archived, and its name cannot be reused: remove its entry", roomID)
@@ -37,7 +37,7 @@ func (p *planner) planRoom(roomID bus.RoomID, want Room) {
 	case exists && current.Durable && !want.Durable:
 		p.addProblem("room %s is durable, which cannot be undone: write durable: true", roomID)
 		return
-	case exists && changesEncryption:
+	case exists && isUnsupportedConversion:
 		p.addProblem("room %s has durable: %t and encrypted: %t, and cannot be converted to the type in the file: correct the entry, "+
 			"or create a new room", roomID, current.Durable, current.Encrypted)
 		return

@@ -34,7 +34,8 @@ func (s *Session) RunForwarder(ctx context.Context, opts ForwarderOptions) error
 
 // WithLease runs work in only one of the processes that share a forwarder, which delivers a room's messages to a
 // command. It waits until this process holds the forwarder's lease, and then calls work with the room and the stored
-// cursor: the next sequence number and its timestamp. It calls work again whenever it regains the lease.
+// cursor: the next sequence number, and the time of the last processed message. It calls work again whenever it regains
+// the lease.
 func (s *Session) WithLease(
 	ctx context.Context, opts ForwarderOptions, work func(ctx context.Context, r *client.Room, next uint64,
 		at time.Time) error,
