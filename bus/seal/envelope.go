@@ -50,7 +50,17 @@ func parseEnvelope(raw []byte) (e envelope, err error) {
 	return e, bus.CheckUserKey(e.sender)
 }
 
-// HPKE's info parameter is "unibus/v1/room-key", a zero byte and these bytes.
+// envelopeContext returns the bytes that bind an envelope, an encrypted room key, to one room, epoch, roster (signed
+// member list), recipient and sender. In order, they are:
+//
+//   - the length and bytes of the room ID
+//   - the epoch, 8 bytes
+//   - the hash of the roster, and its commitment to the room key
+//   - the recipient, the number of their encryption key (8 bytes), and the hash of that key
+//   - the sender
+//
+// The info parameter of HPKE is "unibus/v1/room-key", a zero byte and these bytes. The sender signs
+// "unibus/v1/envelope", a zero byte, these bytes, and the SHA-256 of the encrypted room key (sealedSize bytes).
 func envelopeContext(r *Roster, recipient Member, sender bus.UserKey) []byte {
 	b := appendU64(appendRoom(nil, r.Room), r.Epoch)
 	b = append(append(b, r.hash[:]...), r.Commitment[:]...)
