@@ -108,8 +108,11 @@ func (r *Recorder) withoutHidden(room bus.RoomID, page Page, after uint64, since
 	return page
 }
 
-// The caller asked for the page either by sequence number or by time. If since is zero, the range begins at after+1,
-// and otherwise at the page's first message. It ends at the page's last message if hasMore is true, and is open-ended
+// filterHidden removes the messages that the room's record marks as deleted (hidden) from page. It returns the
+// remaining messages, and the deleted sequence numbers in the range that the page covers.
+//
+// The page was requested either by sequence number or by time. If since is zero, the range begins at after+1, and
+// otherwise at the page's first message. It ends at the page's last message if hasMore is true, and is open-ended
 // otherwise.
 func filterHidden(
 	record bus.Room, page []bus.StoredMessage, hasMore bool, after uint64, since time.Time,
