@@ -47,7 +47,7 @@ func describeAlerts(open map[bus.RoomID][]alerts.Alert, now time.Time) []alertIn
 	infos := []alertInfo{}
 	for room, roomAlerts := range open {
 		for _, a := range roomAlerts {
-			if a.AutoGranted { // only a notice of granted access
+			if a.AutoGranted { // not a real alert, only a notice that access was granted automatically
 				continue
 			}
 			infos = append(infos, alertInfo{

@@ -57,7 +57,7 @@ func ReadExternalCA(certFile, keyFile string) (*KeyPair, error) {
 		return nil, bus.E(bus.Invalid, "%s %w", certFile, err)
 	}
 	problem := externalCAProblem(cert)
-	if subjectRole(cert) == string(ClusterCA) { // not a real alert, only a notice that access was granted automatically
+	if subjectRole(cert) == string(ClusterCA) {
 		problem = term.Textf("is a %s: clients and routes must never share one", ClusterCA)
 	}
 	if !problem.IsEmpty() {
