@@ -148,7 +148,7 @@ func (b *batch) sendWhenReady(ctx context.Context) {
 
 	// Stop further requests from joining the batch.
 	b.batcher.mu.Lock()
-	if b.batcher.pending[b.idempotent] == b {
+	if b.batcher.pending[b.idempotent] == b { // pending has the open batch for idempotent requests, and one for the rest
 		b.batcher.pending[b.idempotent] = nil
 	}
 	b.batcher.mu.Unlock()
@@ -176,6 +176,8 @@ func (b *batch) send(ctx context.Context) ([]*response, error) {
 	if err != nil {
 		return nil, bus.E(bus.Invalid, "cannot encode the request: %w", err)
 	}
+
+	// anyProcess keeps the request's signature from being bound to one service process.
 	resp, err := apiCluster.send(ctx, request{
 		method: http.MethodPost, apiPath: pathOf("/v1/batch"), body: body,
 		idempotent: b.idempotent, anyProcess: true, wantsJSON: true,
@@ -205,7 +207,7 @@ func (b *batch) send(ctx context.Context) ([]*response, error) {
 
 	// Make each answer look like the HTTP response to a separate request.
 	responses := make([]*response, len(decoded.Answers))
-	b.hasSeparateResponses = true
+	b.hasSeparateResponses = true // lets each caller retry its own request: see batcher.send
 	for i, answer := range decoded.Answers {
 		header := http.Header{"Content-Type": {"application/json"}, bus.EffectHeader: {answer.Effect}}
 		if answer.Status >= http.StatusBadRequest {

@@ -40,7 +40,8 @@ func Explain(state access.State, jwt string) bus.WorkloadTest {
 		Admitted: verdict.Reason == "", Passed: []string{}, Reason: verdict.Reason, Detail: verdict.Detail, Hint: verdict.hint(state), Temporary: IsTemporary(verdict.Reason),
 	}
 
-	// List the steps before the one that failed. The last step has no reasons of its own, and catches all others.
+	// List the checks that passed, which are those before the one that failed. Each check lists the rejection reasons
+	// that it can produce. The last one lists none, and catches all other reasons.
 	for _, step := range checks {
 		if verdict.Reason != "" && (step.reasons == nil || slices.Contains(step.reasons, verdict.Reason)) {
 			result.Failed = step.name
@@ -59,8 +60,9 @@ func Explain(state access.State, jwt string) bus.WorkloadTest {
 	return result
 }
 
-// checkMachineUser runs the checks that the auth service makes after Decide has accepted a token: that the machine user
-// is active and may use the account. It returns v with a rejection reason if one fails.
+// checkMachineUser runs the checks that the auth service makes after Decide has accepted a workload's token: that the
+// user as whom the workload logs in (v.Machine) is active and may use the account. It returns v with a rejection reason
+// if one fails.
 func (v Verdict) checkMachineUser(state access.State) Verdict {
 	userAccess, _ := state.Access(v.Machine.Key)
 	if userAccess == nil {
@@ -97,7 +99,7 @@ func (v Verdict) hint(state access.State) string {
 		return bus.Command("unibusctl issuer show %s", v.Workload.Issuer)
 	case Issuer, Signature:
 		return "unibusctl issuer list"
-	case Claim, Ended, Restored:
+	case Claim, Ended, Restored: // a claim doesn't match, or the workload login is no longer valid
 		return bus.Command("unibusctl workload show %s %s", v.Machine.Handle, v.Workload.Name)
 	case Lifetime:
 		return "ask the platform for a shorter token"

@@ -20,8 +20,9 @@ const (
 	asAnySubject
 )
 
-// match compares pattern with other, token by token. mode says whether the wildcards in other are plain text, must be
-// covered completely, or need only overlap. match doesn't allocate, because some callers use it for every message.
+// match reports whether pattern matches other, comparing them token by token. mode says how to treat the wildcards in
+// other: as plain text (asText), as subjects that pattern must all match (asEverySubject), or as subjects of which it
+// must match at least one (asAnySubject). match doesn't allocate, because some callers use it for every message.
 func match(pattern, other string, mode wildcardMode) bool {
 	for {
 		patternToken, patternRest, patternHasMore := strings.Cut(pattern, ".")
@@ -33,7 +34,7 @@ func match(pattern, other string, mode wildcardMode) bool {
 			return false
 		case patternToken == ">":
 			return true
-		case otherToken == ">" && mode != asText:
+		case otherToken == ">" && mode != asText: // other matches more than the rest of pattern does
 			return mode == asAnySubject
 		case !tokensMatch:
 			return false

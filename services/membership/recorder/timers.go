@@ -41,6 +41,7 @@ func (r *Recorder) isIdle() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, room := range r.rooms {
+		// A room's latest sequence is announced once for each entry of headAnnounceDelays.
 		if room.lastSeq != 0 && room.headsSent < len(headAnnounceDelays) {
 			return false
 		}
@@ -62,14 +63,15 @@ func (r *Recorder) expirePending(now time.Time) {
 
 	for _, token := range expired {
 		if p := r.removePending(token); p != nil {
-			p.release()
+			p.release() // stop delaying changes to the sender's access
 			r.countRejection("unknown")
 		}
 	}
 }
 
 // publishStreamHeads announces the latest stored sequence to the subscribers of each room for which an announcement is
-// due; see headAnnounceDelays.
+// due, so that they notice if they have missed the last message. Each sequence is announced several times, at
+// headAnnounceDelays after the message.
 func (r *Recorder) publishStreamHeads(now time.Time) {
 	r.mu.Lock()
 	due := map[bus.RoomID]bus.StreamHead{}

@@ -77,7 +77,8 @@ func blocksRecorder(requests []fenceRequest, now time.Time) bool {
 	return slices.ContainsFunc(requests, func(r fenceRequest) bool { return !r.blockAt.IsZero() && !now.Before(r.blockAt) })
 }
 
-// countBlocked returns the number of rooms in which storing messages is paused until a fence has finished.
+// countBlocked returns the number of rooms in which storing messages is paused until deliveries to removed users have
+// been stopped.
 func (q *fenceQueue) countBlocked(now time.Time) (rooms int) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -89,13 +90,16 @@ func (q *fenceQueue) countBlocked(now time.Time) (rooms int) {
 	return rooms
 }
 
-// IsFenced reports whether the recorder may store a message in a room. That is the case if no consumer of the room can
-// deliver to a user whose removal may already have been confirmed. The result is valid only while the View holds its
-// lease.
+// IsFenced reports whether the recorder, the service that stores messages, may store one in a room. It may if no
+// consumer of the room can deliver to a user whose removal may already have been confirmed. The result is valid only
+// while the View holds its lease.
 func (g *Gateway) IsFenced(room bus.RoomID) bool {
 	q := &g.fences
 	q.mu.Lock()
 	defer q.mu.Unlock()
+
+	// After the View has acquired its lease, every room must be checked once. This call queues those checks if
+	// necessary, and sets allRoomsQueued. The room is then safe unless one of its pending checks blocks the recorder.
 	g.requestAllFencesLocked()
 	requests := q.pending[room]
 	return q.allRoomsQueued && (len(requests) == 0 || !blocksRecorder(requests, g.cfg.Now()))
@@ -118,6 +122,9 @@ func (g *Gateway) requestAllFencesLocked() {
 		return
 	}
 
+	// Block storing in each room at once (blockAt), and keep it blocked until its check succeeds (isLate), because a
+	// removal may already have been confirmed. The check also cancels the pull requests that are waiting at shared
+	// consumers.
 	for _, room := range state.DurableRooms() {
 		if room.Status == bus.RoomActive && !room.Encrypted {
 			g.fences.addLocked(room.ID, fenceRequest{cancelPulls: true, blockAt: state.Now, isLate: true})
@@ -197,8 +204,8 @@ func (g *Gateway) fenceUntilDone(ctx context.Context, room bus.RoomID, slots cha
 	}
 }
 
-// finish reports err, the result of one attempt to fence a room, to the requests that the attempt covered, and removes
-// them from the queue. It returns true if the room has no requests left.
+// finish reports err, the result of one attempt to fence a room (to stop its deliveries to removed users), to the
+// requests that the attempt covered, and removes them from the queue. It returns true if the room has no requests left.
 //
 // If a consumer's leader didn't respond (errLeaderSilent), it also queues a retry, so that the room is fenced once that
 // leader responds again. After any other error it leaves the requests queued and reports nothing.
@@ -213,13 +220,13 @@ func (q *fenceQueue) finish(room bus.RoomID, requests []fenceRequest, err error)
 	for _, r := range requests {
 		r.done <- err
 		retry.cancelPulls = retry.cancelPulls || r.cancelPulls
-		if r.isLate { // the recorder must stay blocked during the retry
+		if r.isLate { // the removal may be confirmed already, so store no messages during the retry
 			retry.blockAt = r.blockAt
 			retry.isLate = true
 		}
 	}
 
-	q.pending[room] = q.pending[room][len(requests):]
+	q.pending[room] = q.pending[room][len(requests):] // requests are the oldest entries of the queue
 	if err != nil {
 		q.addLocked(room, retry)
 	}

@@ -63,7 +63,8 @@ type Reader struct {
 	seenMismatches []string
 }
 
-// Read returns the server's configuration, or the last known one if the server does not respond.
+// Read returns the server's configuration, or the last known one if the server does not respond. The result also says
+// how the accounts that the server has loaded differ from those that its metadata declares.
 func (r *Reader) Read(ctx context.Context, server *sys.Monitor, now time.Time) Config {
 	var v varz
 	var loaded accountz
@@ -169,6 +170,8 @@ func Compare(node string, all map[string]Config) []bus.NodeFault {
 		}
 	}
 
+	// The result looks like "its configuration differs from the others: it lacks account shop", or like "it is behind:
+	// it has revision 3 of 4".
 	differences = limitDifferences(differences)
 	prefix := "its configuration differs from the others: it "
 	if local.Revision > 0 && local.Revision < newestRevision {

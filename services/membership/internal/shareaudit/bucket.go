@@ -24,7 +24,8 @@ type storedRecord struct {
 // Bucket is the Store of a cluster. Conn must be in account CTRL.
 type Bucket struct{ Conn *nats.Conn }
 
-// Load implements Store. Shares that can't be decoded are left out, and so are audited again.
+// Load returns the stored list of shares that have been written to the audit log, or an empty Record if there is none.
+// Shares that can't be decoded are left out, and so are audited again. Load implements Store.
 func (b Bucket) Load(ctx context.Context) (Record, error) {
 	name := stream.Name(stream.Invites)
 	// Check that the record exists first. The server counts a request for a missing message as an error, and most
@@ -53,7 +54,8 @@ func (b Bucket) Load(ctx context.Context) (Record, error) {
 	return record, nil
 }
 
-// Save implements Store.
+// Save stores the list of shares that have been written to the audit log, provided that the stored record still has the
+// given revision. The record is kept in the invites bucket. Save implements Store.
 func (b Bucket) Save(ctx context.Context, shares []bus.AppShare, revision uint64) error {
 	stored := storedRecord{V: 1, Rows: []string{}}
 	for _, s := range shares {

@@ -54,6 +54,7 @@ func (d Dir) NodeFiles(inventory, node string) ([]remote.File, error) {
 // Ensure issues node n's certificates if they are missing. It replaces all of them if any is invalid, doesn't match the
 // node's addresses in the inventory, or expires soon. It reports whether it replaced them.
 func (d Dir) Ensure(issuer Issuer, inv *inventory.Inventory, n inventory.Node) (replaced bool, err error) {
+	// The first call keeps existing certificates. It fails if one is invalid, and warns if one needs attention.
 	_, warnings, err := d.Issue(issuer, inv.Path, []inventory.Node{n}, false /* force */)
 	if err == nil && len(warnings) == 0 {
 		return false, nil

@@ -10,8 +10,8 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 )
 
-// MoveNode returns the inventory entry for the lost node after it is moved to the host that found describes. If the SSH
-// host is the same, the node keeps its public address.
+// MoveNode returns the inventory entry for the lost node after it is moved to the host that found describes. The node
+// takes that host's addresses, but keeps its public address if the SSH host is the same.
 func MoveNode(lost, found inventory.Node) inventory.Node {
 	moved := lost
 	moved.SSH = found.SSH

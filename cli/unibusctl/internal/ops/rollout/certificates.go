@@ -81,7 +81,10 @@ func Renew(ctx context.Context, c *term.Console, o CertificateOptions, onlyNodes
 // that would change.
 func (d *certDeployer) runOperation(ctx context.Context, makePlan func(context.Context) (operation.Plan, error)) error {
 	op := operation.Operation{Action: "cluster.pki", Hosts: d.hosts, Log: d.Log.At(d.endpoints), OnlyPlans: !d.Yes, Plan: makePlan}
-	if d.Access.Local == "" { // only remote nodes keep a record of what was applied
+
+	// For remote nodes, wrap the plan so that it first checks the PKI directory and the local clock, and afterwards
+	// adds the change to the nodes' record of applied changes. Local nodes keep no such record.
+	if d.Access.Local == "" {
 		op.Plan = func(ctx context.Context) (operation.Plan, error) {
 			files := deploy.Options{Inventory: d.Inventory, SSHConfig: d.Access.SSHConfig, Operator: op.Log.Operator(ctx)}
 			return deploy.PlanCertificates(ctx, d.Console, files, d.dir, makePlan)
@@ -113,7 +116,7 @@ func (d *certDeployer) planRenewal(ctx context.Context, onlyNodes []string, all 
 		if err != nil {
 			return operation.Plan{}, err
 		}
-		bundle, signer := rotation.TrustAfter("")
+		bundle, signer := rotation.TrustAfter("") // no stage: the CAs as they are now
 		if err := pki.CheckTrustOverlap(role, bundle, signer, states); err != nil {
 			return operation.Plan{}, err
 		}
@@ -125,6 +128,8 @@ func (d *certDeployer) planRenewal(ctx context.Context, onlyNodes []string, all 
 		}
 		return all || d.dir.NeedsRenewal(d.Now(), d.inventory.Path, n, role, cert, signers)
 	}
+
+	// The first callback lists the files that are due on a node. The second reissues them in the PKI directory.
 	return d.planChange(ctx, certRunResult{}, states,
 		func(i int, _ *pki.State) []string { return d.dir.DueFiles(d.inventory.Nodes[i], isDue) }, func() error {
 			return d.dir.IssueAll(d.issuer, d.inventory.Nodes, signers, isDue)
@@ -151,7 +156,7 @@ func (d *certDeployer) planChange(
 	// All nodes must be ready, unless this renews expired certificates, with which they can't be.
 	hasExpired := run.Stage == "" && slices.ContainsFunc(states, func(s *pki.State) bool { return s.Expired(d.Now()) })
 	if d.Yes && !hasExpired {
-		plan.Refusal = d.endpoints.AllReady(ctx)
+		plan.Refusal = d.endpoints.AllReady(ctx) // a failure rejects the plan
 	}
 
 	plan.Act = func(ctx context.Context, lock remote.Lock) error {
@@ -180,7 +185,7 @@ func (d *certDeployer) replaceExpired(ctx context.Context, lock remote.Lock, sta
 		}
 		if err == nil && len(changes) > 0 {
 			if err = lock.On(h).Send(ctx, changes); err == nil {
-				_, err = lock.On(h).InstallChanges(ctx, "renew", changes, backupID)
+				_, err = lock.On(h).InstallChanges(ctx, "renew", changes, backupID) // "renew": a rollback skips this backup unless asked for it
 			}
 		}
 		if err != nil {
@@ -255,12 +260,18 @@ func (d *certDeployer) planStage(ctx context.Context, role pki.CA, stage string,
 	if err != nil {
 		return operation.Plan{}, err
 	}
+
+	// After this stage, the nodes trust the CAs in bundle, and signer signs their certificates. Both must be compatible
+	// with what the nodes trust and serve now.
 	bundle, signer := rotation.TrustAfter(stage)
 	if err := pki.CheckTrustOverlap(role, bundle, signer, states); err != nil {
 		return operation.Plan{}, err
 	}
 
 	run := certRunResult{Authority: role.Name(), Stage: stage}
+
+	// The first callback lists the files that the stage changes on a node. The second applies the stage to the PKI
+	// directory.
 	return d.planChange(ctx, run, states, func(_ int, s *pki.State) []string { return rotation.Files(stage, s) }, func() error {
 		return d.dir.ApplyStage(d.issuer, d.inventory.Nodes, rotation, stage, signers)
 	})
@@ -455,7 +466,7 @@ func (d *certDeployer) updateNode(ctx context.Context, lock remote.Lock, h *remo
 		if err := lock.On(h).Send(ctx, changes); err != nil {
 			return result, err
 		}
-		if _, err := lock.On(h).InstallChanges(ctx, "renew", changes, backupID); err != nil {
+		if _, err := lock.On(h).InstallChanges(ctx, "renew", changes, backupID); err != nil { // "renew": a rollback skips this backup unless asked for it
 			return result, err
 		}
 	}
@@ -507,13 +518,16 @@ func waitForCertLoad(ctx context.Context, check func(context.Context) error) err
 	}
 }
 
-// checkServedCerts returns an error unless the node's ports serve the certificates on its disk, as described by s.
+// checkServedCerts returns an error unless the node's ports serve the certificates on its disk, as described by s. It
+// also records the served certificates in s.
 func checkServedCerts(ctx context.Context, inv *inventory.Inventory, h *remote.Host, s *pki.State) error {
 	ports, err := remote.ProbePorts(ctx, inv, h.Node, h.Access())
 	if err != nil {
 		return err
 	}
 	s.SetServedCerts(ports)
+
+	// why describes a mismatch, and is a phrase about the node.
 	if why := cmp.Or(s.StaleServerCerts(), s.StaleAPICert()); why != "" {
 		return bus.E(bus.Unavailable, "it %s", why).WithHint("on %s: journalctl -u unibus-membership -u unibus-nats", h.Name)
 	}
