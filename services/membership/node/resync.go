@@ -118,26 +118,30 @@ func (n *Node) monitorSuspects(ctx context.Context) {
 		}
 
 		if needsFastPoll {
+			// Pause for a multiple of the time that the poll took, within bounds, because applications control how much
+			// there is to read.
 			pause = min(max(suspectPollInterval, pollPauseFactor*n.cfg.Now().Sub(began)), checkInterval)
 		}
 
 		n.decideResync(&monitor)
 
-		// Step down only on fresh data, and back off after a failure, because each attempt adds a login to the audit
-		// log.
+		// Give up leadership of the suspects only on fresh data, and back off after a failure, because each attempt
+		// adds a login to the audit log.
 		if isPollDue && err == nil && began.After(monitor.nextStepDownAt) && n.stepDownSuspects(ctx, &monitor) != nil {
 			monitor.nextStepDownAt = n.cfg.Now().Add(checkInterval)
 		}
 	}
 }
 
-// preparePoll updates monitor with the current server ID, store report and message counts. needsFastPoll means that a
-// resync or comparison is in progress. isPollDue means that the server's streams should be polled now.
+// preparePoll updates monitor with the current server ID, the store check's report and the replicas' message counts.
+// needsFastPoll means that local replicas may be missing messages (suspects), or are being resynced or compared with
+// their peers. isPollDue means that the server's streams should be polled now.
 func (n *Node) preparePoll(monitor *suspectMonitor, serverID string, now time.Time) (needsFastPoll, isPollDue bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 
-	// A new server ID means a restart, which counts as a rejoin.
+	// A new server ID means that the server has restarted and rejoined the cluster. Start a new round of exchanging
+	// message counts with the peers.
 	if serverID != monitor.serverID {
 		n.counts.Forget(n.cfg.Node) // the counts may be those of replaced files
 		n.resync.rejoinedAt = now
@@ -145,12 +149,16 @@ func (n *Node) preparePoll(monitor *suspectMonitor, serverID string, now time.Ti
 	}
 
 	monitor.resetIfChanged(serverID, n.storeReport.Resync.OrDefault(), now)
+
+	// If new counts have arrived, work out again which streams' replicas differ.
 	if monitor.countsVersion != n.counts.Version {
 		monitor.countsVersion = n.counts.Version
 		monitor.differing = n.differingStreamsLocked(monitor.differing, now)
 	}
 
 	needsFastPoll = len(monitor.Suspects) > 0 || monitor.storeState.IsResyncing() || n.needsRoundsLocked()
+
+	// Without a need for fast polls, poll at the normal interval, or as soon as there is a new stream to watch.
 	isUnpolled := func(id string) bool { _, wasPolled := monitor.streams[id]; return !wasPolled }
 	return needsFastPoll, needsFastPoll || now.Sub(monitor.polledAt) >= statsInterval ||
 		slices.ContainsFunc(monitor.watchedStreams(), isUnpolled)
@@ -159,6 +167,7 @@ func (n *Node) preparePoll(monitor *suspectMonitor, serverID string, now time.Ti
 // resetIfChanged records the current server ID and the store's resync state. If the server has restarted, or the store
 // check has replaced files, it forgets the conclusions that no longer hold.
 func (m *suspectMonitor) resetIfChanged(serverID string, storeState storecheck.ResyncState, now time.Time) {
+	// At is when the store was last empty, and Replacements counts the times that replica files were replaced.
 	beginsResync := storeState.IsResyncing() && !m.storeState.IsResyncing()
 	filesChanged := beginsResync || !storeState.At.Equal(m.storeState.At) || storeState.Replacements != m.storeState.Replacements
 
@@ -173,6 +182,8 @@ func (m *suspectMonitor) resetIfChanged(serverID string, storeState storecheck.R
 		m.peersServingSince = now
 	}
 	if filesChanged {
+		// List the replicas that may be missing messages again, dropping what was known about those that were copied
+		// anew (SafeCopies).
 		m.Relist(storeState.SafeCopies)
 	}
 
@@ -180,15 +191,16 @@ func (m *suspectMonitor) resetIfChanged(serverID string, storeState storecheck.R
 	m.storeState = storeState
 }
 
-// pollStreams fetches the details of the watched streams from the local server, and updates the suspects. On error it
-// keeps the previous streams.
+// pollStreams fetches the details of the watched streams from the local server: those whose local replica may be
+// missing messages (suspects) or has differed from its peers. It also updates the list of suspects. On error it keeps
+// the previous details.
 func (m *suspectMonitor) pollStreams(ctx context.Context, n *Node, now time.Time) error {
 	ctx, cancel := context.WithTimeout(ctx, pollTimeout)
 	defer cancel()
 
 	streams, err := m.Refresh(ctx, n.cfg.Monitor, m.storeState, m.watchedStreams(), now)
 	m.polledAt = now
-	if err == nil { // runChecks reports an unresponsive server
+	if err == nil { // the error isn't logged here, because runChecks reports an unresponsive server
 		m.streams = streams
 	}
 	return err
@@ -209,21 +221,25 @@ func (m *suspectMonitor) isGone(id string) bool {
 }
 
 // decideResync compares the local replicas with their peers, and decides what to do about the suspects (replicas that
-// may be missing messages). It stores the result in n.resync: the order for the store check, whether to restart, who
-// should lead instead, and the warnings.
+// may be missing messages). A suspect is resynced by restarting the server: while it is stopped, the store check moves
+// the suspect's files aside, and the server then copies the stream from a peer.
+//
+// The result goes into n.resync: the order for the store check, whether to restart, which nodes should lead instead,
+// and the warnings.
 func (n *Node) decideResync(monitor *suspectMonitor) {
 	now := n.cfg.Now()
 	isKnownServer := storecheck.IsKnownServer(n.cfg.Conn.ConnectedServerVersion())
 	n.mu.Lock()
 	defer n.mu.Unlock()
 
+	// Collect the evidence. recordSkips notes consumers that may have skipped messages.
 	findings := n.checkDifferencesLocked(monitor, now)
 	n.recordSkips(monitor, now)
 	facts, peerEmptiedSince := n.gatherFactsLocked(monitor, now)
 	facts.CanRestart = facts.CanRestart && isKnownServer
 
-	// Keep the previous order while the server is stopping to carry it out. A stopping server closes its streams, which
-	// would change the order.
+	// Keep the previous order while the server is stopping to carry it out, whether an operator (IsRequested) or this
+	// node has decided on the restart. A stopping server closes its streams, which would change the order.
 	isStopping := facts.IsRequested || (n.outOfService != "" && n.causeCode == condition.RestartToCopy)
 	if n.resync.ShouldReplace && isStopping && facts.PeersServing &&
 		monitor.IsListComplete && n.resync.order.AppliesTo(&monitor.storeState) {
@@ -233,7 +249,8 @@ func (n *Node) decideResync(monitor *suspectMonitor) {
 	toReplace := n.judgeSuspectsLocked(monitor, findings.comparisons, &facts, now)
 	result := resyncResult{Decision: suspect.Decide(facts), order: monitor.newOrder()}
 
-	// A remembered verdict isn't enough to discard files. If any suspect can't be compared at this moment, wait.
+	// facts.Verdicts also counts verdicts remembered from earlier polls, but toReplace has only the current ones. A
+	// remembered verdict isn't enough to discard files, so wait if any suspect can't be compared at this moment.
 	if len(toReplace) < facts.Verdicts[suspect.Replace] {
 		result.ShouldReplace = false
 		result.ShouldRestart = false
@@ -267,20 +284,25 @@ func (n *Node) decideResync(monitor *suspectMonitor) {
 	}
 
 	n.updateRejoinCheckLocked(monitor, now)
+
+	// Keep exchanging message counts with the peers (in rounds) while a loss is unconfirmed, or a resync is running or
+	// requested.
 	n.rounds.isNeeded = findings.isUnsettled || result.isResyncing() || (facts.IsRequested && result.Status != nil)
 	if n.rounds.isNeeded {
 		wake(n.roundDue)
 	}
 }
 
-// gatherFactsLocked returns the inputs for suspect.Decide, except for the verdicts and the disk space. peerEmptiedSince
+// gatherFactsLocked collects the facts from which suspect.Decide decides whether to resync the local replicas that may
+// be missing messages (suspects). It fills in everything except for the verdicts and the disk space. peerEmptiedSince
 // means that a peer has started with an empty store since this node began its resync. The function also updates
 // monitor's timers, which limit how long the resync blocks the readiness check.
 func (n *Node) gatherFactsLocked(monitor *suspectMonitor, now time.Time) (facts suspect.Facts, peerEmptiedSince bool) {
 	store := &monitor.storeState
 	facts, peerEmptiedSince = n.describePeersLocked(store, now)
 
-	// A new suspect resets the timers, but only if it is the first one or they were last reset long ago.
+	// Restart the timers when the number of suspects grows. If there already were suspects, do so only if the last
+	// restart was long ago.
 	isFirstSuspect := monitor.previousSuspectCount == 0 && !store.IsResyncing()
 	if len(monitor.Suspects) > monitor.previousSuspectCount && monitor.IsListComplete &&
 		(isFirstSuspect || now.Sub(monitor.waitBeganAt) > newWaitAfter) {
@@ -290,6 +312,8 @@ func (n *Node) gatherFactsLocked(monitor *suspectMonitor, now time.Time) (facts 
 	}
 	monitor.previousSuspectCount = len(monitor.Suspects)
 
+	// listedAt is when all suspects had been identified. The other two timers are held at zero elapsed time, by setting
+	// them to now, for as long as their condition doesn't apply.
 	if monitor.IsListComplete && monitor.listedAt.IsZero() {
 		monitor.listedAt = now
 	}
@@ -297,7 +321,8 @@ func (n *Node) gatherFactsLocked(monitor *suspectMonitor, now time.Time) (facts 
 		monitor.peersDownSince = now
 	}
 
-	// Don't count the time in which a peer is down, or a new node has no replicas yet. No application can cause either.
+	// The waiting time doesn't run while a peer is down, or while a new node hasn't been assigned its replicas. No
+	// application can cause either.
 	if !facts.PeersServing || (store.IsEmptyStart() && !monitor.HasJoined) {
 		monitor.peersServingSince = now
 	}
@@ -308,12 +333,15 @@ func (n *Node) gatherFactsLocked(monitor *suspectMonitor, now time.Time) (facts 
 	facts.ComparedFor = min(facts.WaitedFor, now.Sub(monitor.listedAt))
 	facts.PeersDownFor = now.Sub(monitor.peersDownSince)
 
+	// An operator's request for a resync is valid for a limited time.
 	facts.RequestAge = now.Sub(store.RequestedAt)
 	facts.IsRequested = facts.RequestAge < storecheck.ResyncOrderTTL
 	facts.HasRestarted = store.IsEmptyStart() && store.Replacements > 0
 	facts.RestartsInLastDay = len(store.ReplacementsInLastDay(now))
 
-	// The server can be restarted automatically only if the store check is able to carry out the order.
+	// The server can be restarted automatically only if the store check, which replaces the files while the server is
+	// stopped, is able to do so. It must be configured, the disk must not have been swapped (Exchange), and the time of
+	// any empty start must be known.
 	isCheckWorking := n.cfg.StoreReport != "" && n.storeReport.Exchange == nil &&
 		(!store.IsEmptyStart() || !store.At.IsZero())
 	facts.CanRestart = len(n.cfg.ServerCommand) > 0 && isCheckWorking && !n.storeReport.HasFailedAtStart
@@ -321,16 +349,21 @@ func (n *Node) gatherFactsLocked(monitor *suspectMonitor, now time.Time) (facts 
 	return facts, peerEmptiedSince
 }
 
-// describePeersLocked returns the facts about the peers that suspect.Decide needs. peerEmptiedSince means that a peer
-// has started with an empty store since this node began its resync.
+// describePeersLocked returns the facts about the peers that suspect.Decide needs in order to decide whether local
+// replicas can safely be replaced with copies from the peers (a resync). peerEmptiedSince means that a peer has started
+// with an empty store since this node began its resync.
 func (n *Node) describePeersLocked(store *storecheck.ResyncState, now time.Time) (facts suspect.Facts, peerEmptiedSince bool) {
 	facts.Node = n.cfg.Node
+
+	// The resync began when files were first moved aside, or when the node started with an empty store.
 	resyncBegan := store.SetAsideAt
 	if store.IsEmptyStart() {
 		resyncBegan = store.At
 	}
 
 	serving := 0
+
+	// Look only at peers that have reported recently.
 	for _, p := range n.allNodes {
 		if p.Node == n.cfg.Node || now.Sub(p.lastSeen) >= reportTTL {
 			continue
@@ -345,7 +378,7 @@ func (n *Node) describePeersLocked(store *storecheck.ResyncState, now time.Time)
 			continue
 		}
 		peerEmptiedSince = peerEmptiedSince || (store.IsResyncing() && emptyStart.At.After(resyncBegan))
-		facts.PeerStartedEmpty = facts.PeerStartedEmpty || emptyStart.HasDoubts || peerEmptiedSince
+		facts.PeerStartedEmpty = facts.PeerStartedEmpty || emptyStart.HasDoubts || peerEmptiedSince // HasDoubts: the peer may still be missing messages
 	}
 
 	facts.PeersServing = serving >= minServingPeers
@@ -359,6 +392,8 @@ func (n *Node) judgeSuspectsLocked(
 	monitor *suspectMonitor, comparisons map[string]suspect.Comparison, facts *suspect.Facts, now time.Time,
 ) map[string]string {
 	facts.Verdicts = map[suspect.Verdict]int{}
+
+	// Until all suspects have been identified, none is judged.
 	if !monitor.IsListComplete {
 		facts.Verdicts[suspect.Undecided] = len(monitor.Suspects)
 		return nil
@@ -371,6 +406,9 @@ func (n *Node) judgeSuspectsLocked(
 			IsRequested: facts.IsRequested, ProtectConsumerPositions: !facts.IsEmptyStart,
 		}, now)
 		isLeftToDamageRepair := s.HasConfirmedLoss() && n.noticeLocked(id).IsBeingRepaired()
+
+		// After a start with an empty store, remember the interest streams that are complete, so that the order leaves
+		// them in place.
 		if verdict == suspect.Complete && facts.IsEmptyStart && s.HasInterestRetention() {
 			monitor.completeStreams = append(monitor.completeStreams, id)
 		}
@@ -379,6 +417,8 @@ func (n *Node) judgeSuspectsLocked(
 			continue
 		}
 
+		// RecordVerdict returns the verdict to display, which is the previous one for a while if the new one is
+		// Undecided.
 		facts.Verdicts[monitor.RecordVerdict(id, verdict, now)]++
 		if verdict == suspect.Replace {
 			toReplace[id] = s.Group.Name
@@ -391,28 +431,39 @@ func (n *Node) judgeSuspectsLocked(
 	return toReplace
 }
 
-// newOrder returns an order for the store check, without any replicas to replace. It declares the current resync
-// finished once that resync's own suspects are complete, even if others remain.
+// newOrder returns the next order for the store check, which replaces replica files while the server is stopped. The
+// caller adds the replicas to replace.
+//
+// A resync replaces local replicas that may be missing messages (suspects). The order ends the current resync once none
+// of the suspects that it covers is left, even if unrelated suspects remain.
 func (m *suspectMonitor) newOrder() *storecheck.ResyncOrder {
+	// After a start with an empty store, the resync covers every suspect. Otherwise it covers the streams in
+	// SafeCopies, which have been copied again but not yet compared with the peers.
 	belongsToResync := func(id string) bool {
 		return m.storeState.IsEmptyStart() || slices.Contains(m.storeState.SafeCopies, id)
 	}
 	isOver := m.IsListComplete && !slices.ContainsFunc(slices.Collect(maps.Keys(m.Suspects)), belongsToResync)
+
+	// At and Replacements tie the order to the store's current state. Skips lists consumers that may have skipped
+	// messages.
 	return &storecheck.ResyncOrder{
 		At: m.storeState.At, Replacements: m.storeState.Replacements, Finish: m.storeState.IsResyncing() && isOver, Skips: m.skips,
 	}
 }
 
-// listUnfitReplicasLocked adds to result the local replicas that should neither lead nor be copied from, because they
-// may be missing messages, and the peers that should lead instead.
+// listUnfitReplicasLocked adds to result the local replicas that may be missing messages (suspects), and so should
+// neither lead nor be copied from. For each stream that this node shouldn't lead, it also adds the peers that should
+// (successors).
 func (n *Node) listUnfitReplicasLocked(
 	result *resyncResult, monitor *suspectMonitor, comparisons map[string]suspect.Comparison,
 ) {
-	result.hasEmptyStartSuspects = monitor.storeState.IsEmptyStart() && !monitor.IsListComplete // assume so until all are known
+	// A node that has started with an empty store is assumed to have suspects until it has identified them all.
+	result.hasEmptyStartSuspects = monitor.storeState.IsEmptyStart() && !monitor.IsListComplete
 	result.successors = map[string][]string{}
 
 	for _, id := range monitor.watchedStreams() {
-		// Suspects from an empty start are reported with a single flag, and all others by ID.
+		// After an empty start, suspects with interest retention are reported with a single flag, which is set if any
+		// of them can be copied again from a peer. All other suspects are reported by ID.
 		s, isSuspect := monitor.Suspects[id]
 		isFromEmptyStart := isSuspect && monitor.storeState.IsEmptyStart() && s.HasInterestRetention()
 		result.hasEmptyStartSuspects = result.hasEmptyStartSuspects || (isFromEmptyStart && s.IsReplaceable())
@@ -436,16 +487,16 @@ func (n *Node) resyncResultLocked() resyncResult {
 	return n.resync.resyncResult
 }
 
-// Doubts returns the status of this node's replicas that may be missing messages, or nil if there are none. isComparing
-// is true from when any node rejoins the cluster until this node has compared all its replicas.
+// Doubts returns the status of this node's replicas that may be missing messages, or nil if there are none. After any
+// node has rejoined the cluster, isComparing is true until this node has compared all its replicas with their peers.
 func (n *Node) Doubts() (status *suspect.Status, isComparing bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 
 	status = n.resyncResultLocked().Status
 
-	// The readiness check counts the warnings in the published stats. Keep it waiting until those no longer include the
-	// warnings of a resync that has just finished.
+	// The readiness check looks at the warnings in the stats that this node last published. If those still show a
+	// repair that has since finished, report it as finishing, so that the check waits for newer stats.
 	localStats := n.stats[n.cfg.Node]
 	if status == nil && localStats != nil && localStats.IsRepairing && localStats.isFresh(n.cfg.Now()) {
 		status = suspect.FinishingStatus()
@@ -461,13 +512,13 @@ func (n *Node) addSuspectsLocked(report *recoveryReport) {
 	report.IsRepairing = result.isResyncing()
 }
 
-// planResyncLocked returns the store check's order for the suspect replicas, which may be nil. If the resync needs a
-// server restart, it also adds that to the pending restarts.
+// planResyncLocked returns the order, possibly nil, that tells the store check which replicas to replace because they
+// may be missing messages. If that needs a server restart, it also adds the restart to n.recovery.restartNeeds.
 func (n *Node) planResyncLocked() *storecheck.ResyncOrder {
 	result := n.resyncResultLocked()
 	if result.ShouldRestart {
-		// Include the number of earlier replacements in the reason, so that each new resync counts as an untried
-		// restart.
+		// A restart isn't repeated for the same reason. The reason's last field identifies this resync: the time of the
+		// store's last empty start plus the number of earlier replacements. So each new resync counts as a new reason.
 		reason := restartReason{
 			storecheck.SuspectStreams, storecheck.ActionReplace, result.order.At.UnixNano() + int64(result.order.Replacements),
 		}

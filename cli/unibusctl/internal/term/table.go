@@ -64,8 +64,9 @@ func (c *Console) RenderTable(t *Table) string {
 	return t.renderPlain(width)
 }
 
-// renderWithoutMinorColumns renders the table with minor columns hidden, starting from the right, until it fits in
-// width. It adds a note about --verbose. ok is false if no column needs hiding, or if hiding them all isn't enough.
+// renderWithoutMinorColumns renders the table with its less important columns (those with a MinorColumn header) hidden,
+// starting from the right, until it fits in width. It adds a note about --verbose. ok is false if no column needs
+// hiding, or if hiding them all isn't enough.
 func (t *Table) renderWithoutMinorColumns(width int) (s string, ok bool) {
 	narrow := t
 	fits := func() bool { return longestLine(narrow.renderPlain(0)) < width }

@@ -73,6 +73,7 @@ func addSample(history []queueSample, q bus.QueueStatus, now time.Time) []queueS
 		return history
 	}
 
+	// Rate is the deliveries per second since the previous point. first is the oldest point to keep.
 	next.Rate = float64(q.Deliveries-last.deliveries) / elapsed.Seconds()
 	first := slices.IndexFunc(history, func(s queueSample) bool { return s.At >= next.At-historyLength.Milliseconds() })
 	return append(slices.Clone(history[max(first, 0):]), next)
@@ -89,8 +90,8 @@ func (rm *roomManager) queueRooms() ([]bus.RoomGrant, error) {
 	return slices.DeleteFunc(slices.Clone(rm.me.Rooms), func(g bus.RoomGrant) bool { return !g.Durable || g.Topics != nil }), nil
 }
 
-// poll refreshes the queues of the rooms in grants that are due, and returns the cached results for all of them. A room
-// that has never been read is missing from the result.
+// poll refreshes the cached queue status of the user's rooms (grants) that are due for it, and returns the cached
+// results for all those rooms. A room that has never been read is missing from the result.
 func (m *queueMonitor) poll(ctx context.Context, grants []bus.RoomGrant) map[bus.RoomID]roomQueues {
 	m.polling.Lock()
 	defer m.polling.Unlock()
@@ -98,7 +99,7 @@ func (m *queueMonitor) poll(ctx context.Context, grants []bus.RoomGrant) map[bus
 	now := m.server.now()
 	known := m.keepOnly(grants)
 	if now.Sub(m.polledAt).Abs() < queuePollInterval*3/4 {
-		return known // another tab has just polled
+		return known // another browser tab has just polled
 	}
 	m.polledAt = now
 
@@ -137,13 +138,13 @@ func (m *queueMonitor) keepOnly(grants []bus.RoomGrant) map[bus.RoomID]roomQueue
 // result.
 func (m *queueMonitor) readRoom(ctx context.Context, grant bus.RoomGrant, previous roomQueues) {
 	var result roomQueues
-	if !grant.Encrypted {
+	if !grant.Encrypted { // an encrypted room has no queues
 		result.queues, result.err = m.server.API.QueueStatuses(ctx, grant.Room)
 	}
 
 	now := m.server.now()
 	switch {
-	case result.err != nil, grant.Role != bus.Owner: // only owners can list consumers
+	case result.err != nil, grant.Role != bus.Owner: // skip the consumers after an error; only owners can list them
 	case now.Sub(previous.consumersAt) < consumerPollInterval:
 		result.consumers = previous.consumers
 		result.consumersAt = previous.consumersAt
@@ -187,7 +188,8 @@ func (m *queueMonitor) record(id bus.RoomID, r roomQueues) {
 	m.rooms[id] = r
 }
 
-// observe adds a status that a queue's own page has read to the queue's graph history, and returns that history.
+// observe adds q, a status that the queue's detail page has fetched, to the queue's graph history, and returns that
+// history.
 func (m *queueMonitor) observe(q bus.QueueStatus) []queueSample {
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -110,12 +110,13 @@ func (r *contentRestorer) mustRunSequentially(previous, next *RoomReport) bool {
 	return previous.Kind != next.Kind || r.backup.retentionToFit(previous.Room, retention) != retention
 }
 
-// startWriter starts a goroutine that restores the messages or files of report's room. The caller sends it the part's
-// records, and then closes its records channel.
+// startWriter starts a goroutine that restores one part of the backup, which is either the messages or the files of a
+// room. The caller sends the part's records to the returned writer's records channel, and then closes it.
 func (r *contentRestorer) startWriter(ctx context.Context, report *RoomReport) *partWriter {
 	w := &partWriter{records: make(chan stream.Record), ended: make(chan struct{})}
-	w.sent.What = report.partName() + ": sent"
+	w.sent.What = report.partName() + ": sent" // the label for progress reports
 
+	// Restore files, unless the part contains messages.
 	write := func() error {
 		defer longwork.Allow(ctx, streamio.TransferTimeout(report.Bytes))() // time to read the files back
 		return r.rooms.files.Restore(ctx, report.Room, report.files, w.records)
@@ -136,20 +137,22 @@ func (r *contentRestorer) startWriter(ctx context.Context, report *RoomReport) *
 // writeMessages creates a room's stream and fills it with messages from the backup, except those that users have
 // deleted.
 func (r *contentRestorer) writeMessages(ctx context.Context, report *RoomReport, messages <-chan stream.Record) error {
+	// dropStream is set if the room already has a stream, which is empty or left over from an interrupted restore.
 	if report.dropStream != nil {
 		if err := report.dropStream(ctx, r.rooms.nc, report.Room); err != nil {
 			return err
 		}
 	}
 
-	// An archived room's record may have the size limit of an empty stream. Update it, or later backups would
-	// copy that limit and could not be restored.
+	// The room's record stores the size limit that is reserved for it. An archived room's record may have the limit of
+	// an empty stream. Update it, or later backups would copy that limit and could not be restored.
 	retention := r.retentionFor(report.room)
 	if err := change.SetReservedBytes(ctx, r.live.Store, report.Room, retention.MaxBytes); err != nil {
 		return err
 	}
 
-	// Create the stream, with limits that are high enough for all of the backup's messages.
+	// Create the stream, with limits that are high enough for all of the backup's messages. hidden holds the sequence
+	// numbers of deleted messages, which new messages must not reuse.
 	hidden := report.room.Hidden
 	raisedRetention := r.backup.retentionToFit(report.Room, retention)
 	restore, err := history.BeginRestore(ctx, r.rooms.nc, report.Room, raisedRetention,
@@ -162,7 +165,7 @@ func (r *contentRestorer) writeMessages(ctx context.Context, report *RoomReport,
 	var bytes int64
 	for m := range messages {
 		bytes += recordBytes(m)
-		if hidden.Has(m.Revision) {
+		if hidden.Has(m.Revision) { // Revision is the message's sequence number
 			continue
 		}
 		if err := restore.Write(ctx, m); err != nil {

@@ -53,7 +53,7 @@ type Report struct {
 // Read parses the import file o.File and checks that it has the numbers of users, rooms and members in o.Expect. It does not
 // contact the cluster.
 func Read(con *term.Console, o Options) (*Documents, error) {
-	if o.Write && o.Expect == nil {
+	if o.Write && o.Expect == nil { // Write is set by --yes
 		return nil, term.Usagef("--yes needs --expect users=N,rooms=N,members=N with the counts from the system you are importing from")
 	}
 
@@ -99,6 +99,8 @@ func Run(ctx context.Context, con *term.Console, live *admin.Live, docs *Documen
 
 	// Write the changes, unless something prevents it.
 	report := &Report{Source: docs.name, Items: planner.items, NotInSource: planner.notInSource}
+
+	// A cluster without any user records hasn't been bootstrapped.
 	noAdmin := len(planner.state.Users()) == 0 && len(planner.state.UnreadableRecords()) == 0
 	isBlocked := report.countConflicts() > 0 && !o.Partial
 	report.DryRun = !o.Write || noAdmin || isBlocked
@@ -197,6 +199,9 @@ func (r *Report) write(ctx context.Context, con *term.Console, live *admin.Live,
 			concurrency = admin.MaxConcurrentUserChanges
 		}
 
+		// For each item, RunConcurrently calls the first function to get its group, within which items are written one
+		// at a time. The second function writes the item, and the third gets the results, one at a time and in order.
+		// Unavailable and Internal errors leave the outcome unknown, and stop the run.
 		err := admin.RunConcurrently(len(items), concurrency, func(n int) string { return items[n].conflictKey(n) },
 			func(n int) (writeResult, error) {
 				if err := ctx.Err(); err != nil {
@@ -228,6 +233,8 @@ func (r *Report) write(ctx context.Context, con *term.Console, live *admin.Live,
 					con.Infof("importing: %d of %d done", done, total)
 				}
 
+				// Verified means that all services have confirmed the change, and Waiting lists those that didn't
+				// respond in time.
 				switch {
 				case result.Verified:
 				case item.Outcome == Revoke && len(result.Waiting) == 0:
@@ -261,8 +268,8 @@ func (i *Item) conflictKey(n int) string {
 	return fmt.Sprint(n)
 }
 
-// write makes the item's change and records it in the audit log: it creates a user, room or membership, or else revokes
-// a user.
+// write makes the item's change and records it in the audit log. Depending on which of the item's fields is set, it
+// creates a user, room or membership, or revokes a user.
 func (i *Item) write(ctx context.Context, live *admin.Live, timeout time.Duration) (bus.Change, error) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
@@ -307,6 +314,8 @@ func (r *Report) print(con *term.Console) error {
 	for _, o := range outcomes {
 		header = append(header, string(o))
 	}
+
+	// The last column counts what exists in the cluster but not in the import file.
 	totals.AppendHeader(append(header, "only here"))
 	for _, kind := range kinds {
 		row := table.Row{kind}

@@ -140,6 +140,8 @@ const exampleLine = `{"room":"ops","topic":"log.n1","text":"disk full"}`
 // signals without content.
 func parseOutgoing(line string, lineNumber int, out *client.OutgoingMessage) (bus.RoomID, error) {
 	var in outgoingLine
+
+	// The line is decoded into in, which is also where decodeOutgoing looks for the text and data fields.
 	if err := decodeOutgoing(line, &in, &in); err != nil {
 		return in.Room, bus.E(bus.Invalid, "stdin line %d is not a valid JSON message: %w", lineNumber, err).WithHint(exampleLine)
 	}
@@ -147,7 +149,8 @@ func parseOutgoing(line string, lineNumber int, out *client.OutgoingMessage) (bu
 }
 
 // decodeOutgoing decodes one JSON line into document. It rejects unknown fields, trailing input, and text and data
-// fields that disagree. in must point to document itself or to the outgoingLine embedded in it.
+// fields that disagree. document is an *outgoingLine, or a pointer to a struct that embeds one. In both cases, the
+// argument in points to that outgoingLine, whose text and data fields are checked after decoding.
 func decodeOutgoing(line string, document any, in *outgoingLine) error {
 	decoder := json.NewDecoder(strings.NewReader(line))
 	decoder.DisallowUnknownFields()
