@@ -109,9 +109,8 @@ func (f *File) differencesFrom(files map[string][]byte) (names []string) {
 		}
 	}
 
-	// The node's server configuration has no route password while that password is being rotated. So if the recovery
-	// file was made during such a rotation, check that the node is still in the rotation, which its "old" password
-	// shows.
+	// The servers require no route password while that password is being rotated. So if the recovery file was made
+	// during such a rotation, check that the node is still in the rotation, which its "old" password shows.
 	isReplacing := f.Secrets["route-next.pass"] != nil || f.Secrets["route-old.pass"] != nil
 	if isReplacing && secrets["route-old.pass"] == nil {
 		names = append(names, "route.pass")
