@@ -33,7 +33,7 @@ func disconnectReason(serverText string) string {
 		return "account_limit"
 	case "Authentication Expired":
 		return reasonExpired
-	case "Authentication Failure":
+	case "Authentication Failure": // how a configuration reload closes a client that it no longer authorizes
 		return "reloaded"
 	}
 	return strings.ReplaceAll(strings.ToLower(serverText), " ", "_")
