@@ -16,7 +16,7 @@ func (g Grant) subscribeRules(rules []bus.SubjectRule, subject string, user bus.
 	// A rule without a queue allows every queue group, unless another rule for the subject names one. So adding rules
 	// for the user's own queue groups makes nats-server reject all others.
 	if g.OwnQueuesOnly {
-		for _, rule.Queue = range bus.OwnQueues(user) {
+		for _, rule.Queue = range bus.OwnQueues(user) { // each iteration sets rule.Queue
 			rules = append(rules, rule)
 		}
 	}
@@ -28,14 +28,15 @@ func (g Grant) subscribeRules(rules []bus.SubjectRule, subject string, user bus.
 // messages away from the service.
 func (a *Access) DeniedQueues() (denied []bus.SubjectRule) {
 	for _, g := range a.Rooms {
-		// One rule covers the reserved queue groups in all rooms, so add it only once. Rank 0 is an unknown role.
+		// If the user has any room with non-durable subjects, deny the reserved queue groups. One rule covers all
+		// rooms, so add it only once. Rank 0 is an unknown role.
 		if g.Role.Rank() > 0 && g.hasPlainSubjects() && denied == nil {
 			denied = append(denied, bus.SubjectRule{Subject: bus.AnyRoomSubscribe, Queue: bus.ServiceQueues})
 		}
 
-		// In a room that was made durable after its creation, the recorder may use its legacy queue group, which is
-		// what RecorderQueue returns for the zero Room.
-		if g.Grown {
+		// In a room that was made durable after its creation, the recorder may use its legacy queue group, so deny that
+		// too. RecorderQueue returns the legacy name when given the zero Room.
+		if g.Grown { // made durable after its creation
 			denied = append(denied, bus.SubjectRule{
 				Subject: bus.RoomSubscribe(g.Room),
 				Queue:   bus.RecorderQueue(bus.Room{}), Room: g.Room,

@@ -71,13 +71,15 @@ func (t *Tracker) Observe(sender bus.UserKey, m Message) (Order, error) {
 		if !m.SentAt.After(sessions.evictedUntil) {
 			return Order{}, replayError(sender, m)
 		}
-		window = &replayWindow{highestCounter: m.Counter, lastSentAt: m.SentAt, evictedUntil: sessions.evictedUntil}
+		window = &replayWindow{highestCounter: m.Counter, lastSentAt: m.SentAt, evictedUntil: sessions.evictedUntil} // counters start wherever this receiver first sees the session
 		sessions.evictOldest()
 		window.mark(m.Counter)
 		sessions.windows[m.Session] = window
 		return Order{}, nil
 	}
 
+	// This session may have been evicted and then seen again. Its messages from before the eviction may already have
+	// been accepted.
 	if !m.SentAt.After(window.evictedUntil) {
 		return Order{}, replayError(sender, m)
 	}

@@ -27,7 +27,10 @@ func pruneRoomKeys(ctx context.Context, log *slog.Logger, svc components) {
 	isEmptied := map[bus.RoomID]bool{} // purged rooms that have no keys left
 	for stream.Pause(ctx, keyPruneInterval/2+rand.N(keyPruneInterval)) == nil {
 		for _, room := range svc.view.State().Rooms() {
+			// MustPurge is false again while a purged room is being restored, in which case it may have keys again.
 			hasNoKeysLeft := isEmptied[room.ID] && room.MustPurge()
+
+			// mayPurge is true only on the primary node, and only if another node agrees with its clock.
 			if !room.Encrypted || hasNoKeysLeft || !svc.mayPurge() {
 				continue
 			}

@@ -14,8 +14,8 @@ import (
 // Put stores a record in a bucket of account CTRL.
 type Put = func(bucket, key string, record any)
 
-// BulkLoad writes the records that fill passes to put directly into their buckets, and waits until all are stored. It
-// bypasses w.Store, which takes milliseconds to confirm each change.
+// BulkLoad quickly stores many records. It calls fill with a put function that writes one record directly into its
+// bucket, and then waits until all are stored. It bypasses w.Store, which takes milliseconds to confirm each change.
 func (w *World) BulkLoad(fill func(put Put)) {
 	w.T.Helper()
 	js, err := jetstream.New(w.Ops(), jetstream.WithPublishAsyncMaxPending(1000), jetstream.WithPublishAsyncTimeout(30*time.Second))

@@ -21,6 +21,8 @@ func (e *Enforcer) notifyGainedAccess(user *userConns, conns []*connection, prev
 
 	notified := false
 	for _, conn := range conns {
+		// session is what the connection may do; if its credential doesn't list that, assume the previous access.
+		// scoped is what the same login would get now.
 		session := conn.WithAssumedRights(cmp.Or(previous, current))
 		scoped, _ := current.ForLogin(session.Login, now)
 
@@ -35,13 +37,13 @@ func (e *Enforcer) notifyGainedAccess(user *userConns, conns []*connection, prev
 
 		// Only one instance notifies each node's clients.
 		if !e.isNotifierFor(conn.id.server.node) {
-			if previous != current { // check again once the responsible instance's lease would have expired
+			if previous != current { // in case that instance has died, check again once its lease would have expired
 				e.scheduleSweep(now.Add(lease.MaxLease + 2*maxClockSkew))
 			}
 			continue
 		}
 
-		conn.hintedAccess = current
+		conn.hintedAccess = current                   // don't ask again for this access
 		if !notified && session.Login.Account == "" { // no notice reaches an application account
 			notified = true
 			var notices []notice
@@ -51,11 +53,14 @@ func (e *Enforcer) notifyGainedAccess(user *userConns, conns []*connection, prev
 			e.notify(user.key, append(notices, notice{bus.NoticeReauthenticate, bus.Notice{V: 1}}))
 		}
 
-		// The session misses nothing, so don't force a reconnect. Only the Go SDK acts on the notice, and other clients
-		// lose nothing.
+		// Don't force a reconnect if the only change is that a room has become durable, because the session still
+		// receives its messages. The Go SDK reconnects on the notice anyway, and other clients lose nothing.
 		if session.Suffices(scoped) && !endsTooEarly {
 			continue
 		}
+
+		// Ask the client to reconnect, and close the connection after a grace period unless a newer request has
+		// replaced this one.
 		e.requestReconnect(conn, "widened", func() bool { return conn.hintedAccess == current })
 	}
 }
@@ -66,6 +71,8 @@ func (e *Enforcer) notifyGainedAccess(user *userConns, conns []*connection, prev
 // the user without access to a room.
 func (e *Enforcer) isNotifierFor(node string) bool {
 	notifier := ""
+
+	// Holders lists the running service processes, which are those that hold a lease.
 	for _, holder := range e.view.Holders() {
 		// Instances of the first release are never chosen, because they notify only the users they admitted.
 		if holder.Service != "authcallout" || holder.MaxLevel() == stream.FirstLevel {
@@ -97,11 +104,14 @@ func (e *Enforcer) notifyLostAccess(user *userConns, previous, current *access.A
 		return e.flush != nil
 	}
 
-	// Otherwise notify only a user who has lost a room permission and may still connect.
+	// Otherwise notify only a user who has lost a room permission (previous has one that current lacks) and may still
+	// connect.
 	if current == nil || previous == nil || previous == current || !access.HasExtraRights(current.Rooms, previous.Rooms) ||
 		!decide(current, nil, e.cfg.Now()).allow {
 		return false
 	}
+
+	// Send the notices once, and only if this instance is responsible for a node on which the user is connected.
 	for _, conn := range user.conns {
 		if e.isNotifierFor(conn.id.server.node) {
 			e.notify(user.key, diffNotices(previous, current, e.view.State()))
@@ -114,7 +124,8 @@ func (e *Enforcer) notifyLostAccess(user *userConns, previous, current *access.A
 // notifyOtherUsers sends the notices about a change that go to invitees and room owners. An invited user is told of the
 // invitation. The owners of an encrypted room are told if the room may need a new key.
 func (e *Enforcer) notifyOtherUsers(change access.Change) {
-	// These notices belong to no node, so the first instance by name sends them.
+	// Only one auth service instance must send these notices. They concern no particular node (""), so it is the first
+	// instance by name.
 	if !e.isNotifierFor("") {
 		return
 	}
@@ -169,7 +180,8 @@ func diffNotices(before, after *access.Access, state access.State) (notices []no
 	return notices
 }
 
-// notify publishes notices to the user with the given key, once mu is released. A failure is only logged.
+// notify queues notices for the user with the given key. The caller holds mu, and the notices are published when it
+// unlocks. A failure is only logged.
 func (e *Enforcer) notify(key bus.UserKey, notices []notice) {
 	if e.publish == nil {
 		return

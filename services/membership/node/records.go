@@ -48,7 +48,7 @@ func (n *Node) countRecords(ctx context.Context) {
 
 		n.mu.Lock()
 
-		// Build a new slice, because publishStats may still be reading the old one.
+		// Keep only the newest few counts. Build a new slice, because publishStats may still be reading the old one.
 		counts := append(slices.Clone(n.recordCounts), replica.Report{replica.UserRecords: state})
 		n.recordCounts = counts[max(0, len(counts)-replica.ReportsPerNode):]
 		n.mu.Unlock()
@@ -65,6 +65,9 @@ type recordCount struct{ raw, records sys.ReplicaState }
 // name with their last counts, and is updated.
 func (n *Node) excludeBarriers(ctx context.Context, replicas replica.Report, cache map[string]recordCount) {
 	n.mu.Lock()
+
+	// Start tracking each bucket whose replicas differ in a way that is neither lag nor corruption, so leftover
+	// barriers may be the cause.
 	for _, d := range n.differences {
 		if _, isKnown := cache[d.Stream]; !isKnown && !d.Lags && !indicatesDamage(d) {
 			cache[d.Stream] = recordCount{}
@@ -74,6 +77,8 @@ func (n *Node) excludeBarriers(ctx context.Context, replicas replica.Report, cac
 
 	for name, count := range cache {
 		raw, exists := replicas[name]
+
+		// Leave the counts alone if the replica's messages expire by age, or if the replica isn't current.
 		if !exists || raw.Expires || raw.IsBehind {
 			continue
 		}
@@ -119,6 +124,8 @@ func (n *Node) countLocalRecords(ctx context.Context, bucket string) (sys.Replic
 	if err != nil {
 		return before, err
 	}
+
+	// The count is usable only if the bucket didn't change, and the consumer ran on this node's replica.
 	if after != before || barriers.Node != n.cfg.Node || barriers.Pending > after.Messages {
 		return before, errStreamChanged
 	}

@@ -54,10 +54,12 @@ func onboardService(ctx context.Context, s *server, in actionRequest) (service o
 			WithHint("unibusctl token create %s --account %s", username, in.Account)
 	}
 
-	permissions = permissions.For(username)
+	permissions = permissions.For(username) // fill in the {handle} placeholder
 	service.Rights = describePermissions(permissions)
 	service.Inbox = permissions.Inbox
 	service.URL = nodes.WithoutUserinfo(strings.Join(s.Bus.URLs, ","))
+
+	// Tell the service about the CA only if that is a file.
 	if ca := s.Bus.CAFile; ca != bus.SystemCA && !bus.IsInlineCA(ca) {
 		service.CA = ca
 	}
@@ -87,7 +89,7 @@ func (s *server) checkNewService(ctx context.Context, username bus.Handle, accou
 	switch list, err := s.API.AppAccounts(ctx, bus.AppAccountQuery{Account: account}); {
 	case err != nil:
 		return err
-	case len(list.Accounts) == 0 || !list.Accounts[0].Declared:
+	case len(list.Accounts) == 0 || !list.Accounts[0].Declared: // only grants may be left of an account that no server has
 		return bus.E(bus.NotFound, "cannot grant access, because no server has the account %s", account).WithHint("unibusctl account list")
 	case len(list.Accounts[0].MissingOn) > 0:
 		return bus.E(bus.Conflict, "cannot grant access, because account %s is not yet configured on %s",

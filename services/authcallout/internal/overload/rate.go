@@ -34,8 +34,9 @@ type controller struct {
 	recentOpened [endWhenQuietAfter]int // new connections in each of the latest samples, as a ring buffer
 }
 
-// observe updates the allowed rate of new connections with the next sample. Pacing starts at an overload, slows down or
-// speeds up depending on how long the test logins take, and stops when the storm is over.
+// observe updates the allowed rate of new connections with the next sample of the server's load. Pacing (limiting that
+// rate) starts at an overload. The rate then falls or rises depending on how long the test logins take, and pacing
+// stops when the storm of connections is over.
 func (c *controller) observe(s sample) {
 	if !c.isActive {
 		if s.isOverloaded {
@@ -45,6 +46,8 @@ func (c *controller) observe(s sample) {
 		return
 	}
 
+	// Update the counters. fastLogins counts the consecutive samples with a fast test login, and recentOpened is a ring
+	// buffer of the new connections per sample.
 	c.samplesSinceChange++
 	c.fastLogins = countUnlessReset(c.fastLogins, s.loginTime > fastLogin)
 	c.samplesSinceOverload = countUnlessReset(c.samplesSinceOverload, s.isOverloaded)
@@ -54,11 +57,11 @@ func (c *controller) observe(s sample) {
 	case c.isQuiet() || c.samplesSinceOverload >= endAfter: // stop pacing
 		*c = controller{maxRate: c.maxRate}
 	case c.samplesSinceChange < adjustAfter: // give the last change time to take effect
-	case s.loginTime >= lateAfter:
+	case s.loginTime >= lateAfter: // very slow
 		c.setRate(c.rate / 2)
-	case s.loginTime >= slowLogin:
+	case s.loginTime >= slowLogin: // somewhat slow
 		c.setRate(c.rate * 4 / 5)
-	case c.fastLogins >= adjustAfter:
+	case c.fastLogins >= adjustAfter: // fast for long enough
 		c.setRate(c.rate * 4 / 3)
 	}
 }
@@ -71,7 +74,7 @@ func (c *controller) isQuiet() bool {
 	for _, n := range c.recentOpened {
 		total += n
 	}
-	return c.samplesSinceOverload >= endWhenQuietAfter && total/len(c.recentOpened) < max(c.rate/4, pacing.MinRate/2)
+	return c.samplesSinceOverload >= endWhenQuietAfter && total/len(c.recentOpened) < max(c.rate/4, pacing.MinRate/2) // average connections per sample
 }
 
 func (c *controller) setRate(rate int) {

@@ -26,10 +26,11 @@ const (
 // CheckBackupUnits returns an error if the inventory schedules backups, but the node's release is too old and would
 // silently make none.
 func (h *Host) CheckBackupUnits(ctx context.Context, inv *inventory.Inventory) error {
+	// A node of a local cluster has no systemd units to run backups.
 	if !inv.Backup.IsDeclared() || h.IsLocal() {
 		return nil
 	}
-	output, err := h.Run(ctx, "backup_units")
+	output, err := h.Run(ctx, "backup_units") // the node script reports whether its release has the backup units
 	if err == nil && output.Get("release") == "old" {
 		return bus.E(bus.Conflict, "the inventory %s schedules backups, but the release on %s is too old to run them", inv.Path, h.Name).
 			WithHint("upgrade the nodes: unibusctl cluster apply --programs")

@@ -21,8 +21,8 @@ import (
 // mayDiscard (--discard-last-copies) allows the latter, and also tolerates peers that may only be lagging.
 func appDifferencesToRepair(node string, c compare.AppComparison, mayDiscard bool) (toRepair []replica.Difference, err error) {
 	for _, d := range c.Differences {
-		// d.Node is the one node that is missing messages, and d.Holder is the one that has them. Either may be empty.
-		isBehindOnlyPeer := c.Replicas == 2 && d.Holder != "" && d.Holder != node
+		// d.Node is set if exactly one node is missing the messages, and d.Holder if exactly one node has them.
+		isBehindOnlyPeer := c.Replicas == 2 && d.Holder != "" && d.Holder != node // of two replicas, the other one has the messages
 		// If a replica wasn't compared, it may have the same messages as the holder, which then isn't the only one.
 		hasSoleHolder := d.Holder != "" && len(c.Nodes) == c.Replicas
 		nodeIsSoleHolder := hasSoleHolder && d.Holder == node
@@ -36,7 +36,7 @@ func appDifferencesToRepair(node string, c compare.AppComparison, mayDiscard boo
 				node, c.Stream, d.Found).
 				WithHint("%s. To accept their loss, repeat the command with --discard-last-copies",
 					bus.ShellLiteral(compare.DescribeRescue(d)))
-		case d.Lags && (hasSoleHolder || mayDiscard): // ignore it: a server that was killed may keep an expired message forever
+		case d.Lags && (hasSoleHolder || mayDiscard): // mere lag is ignored, because a server that was killed may keep an expired message forever
 		case d.Lags:
 			return nil, bus.E(bus.Unavailable, "cannot rebuild this node from its peers, because "+
 				"the other nodes do not have the same data yet: %s: %s", c.Stream, d.Found).
@@ -65,12 +65,15 @@ func collectAppDamage(node string, comparisons []compare.AppComparison, mayDisca
 			continue // the stream isn't on this node
 		}
 
+		// This checks that a resync is safe, and keeps only the differences that it would repair. Damage then leaves
+		// out lag.
 		if c.Differences, err = appDifferencesToRepair(node, c, mayDiscard); err != nil {
 			return nil, err
 		}
 		damage = append(damage, c.Damage()...)
 
-		// A stream without a leader has no working replica, so it is left to checkLastCopies.
+		// A stream without a leader has no working replica, so there is nothing to compare. checkLastCopies decides
+		// about such streams.
 		arePeersUnchecked := c.Replicas >= stream.Replicas && !c.Leaderless && !hasComparedPeers(node, c)
 		if arePeersUnchecked && !mayDiscard {
 			return nil, bus.E(bus.Unavailable, "the other nodes' replicas of %s could not be compared, and a refill could spread a loss"+
@@ -92,7 +95,7 @@ func hasComparedPeers(node string, c compare.AppComparison) bool {
 // read. In that case, the node can't be said to have the same data as the others.
 func requireAllRead(node string, comparisons []compare.AppComparison) error {
 	for _, c := range comparisons {
-		concernsNode := c.Replicas >= stream.Replicas || slices.Contains(c.Nodes, node)
+		concernsNode := c.Replicas >= stream.Replicas || slices.Contains(c.Nodes, node) // a stream with three replicas should be on every node
 		if concernsNode && c.IsUnread() {
 			return bus.E(bus.Unavailable, "could not read stream %s to verify that the replica on node %s is complete: %s", c.Stream, node, c.Why).
 				WithHint("repeat the command; if this stream still can't be read: unibusctl cluster refill %s --stream %s", node, c.Stream)
@@ -157,10 +160,11 @@ func (g *healthGate) findAppDamage(ctx context.Context, node string, s bus.AppSt
 	}
 	result.Differences = append(result.Differences, toRepair...)
 
+	// The node's replica was left out of the comparison because it is stuck, so report the stream as missing there.
 	if !slices.Contains(comparison.Nodes, node) {
 		result.Missing = []string{comparison.Stream}
 	}
-	if comparison.Compared == compare.ByCounts {
+	if comparison.Compared == compare.ByCounts { // only message counts were compared, not contents
 		result.Unverified = []compare.AppComparison{comparison}
 	}
 	return result, err
@@ -171,7 +175,7 @@ func (g *healthGate) findAppDamage(ctx context.Context, node string, s bus.AppSt
 // without progress.
 func checkComparedWithPeers(node string, s bus.AppStream, c compare.AppComparison, isStuck bool) error {
 	switch {
-	case c.Replicas > 0 && c.Replicas < stream.Replicas:
+	case c.Replicas > 0 && c.Replicas < stream.Replicas: // a replica count of 0 means unknown
 		return errFewReplicas
 	case c.Compared == compare.NotCompared, c.ReadFailed:
 		return bus.E(bus.Unavailable, "the replicas of stream %s cannot be compared, so none was replaced: %s", s.FullName(), c.Why).
@@ -196,7 +200,7 @@ func (g *healthGate) waitForAppReplica(ctx context.Context, id copyprogress.Repl
 	var log WaitLog
 	for {
 		survey, lagging, err := g.pollCopyProgress(ctx, wait, id.Node)
-		reason := survey.describeUnresponsive(g.inventory, "")
+		reason := survey.describeUnresponsive(g.inventory, "") // "": no node is excepted
 		if err != nil {
 			reason = "the servers do not answer: " + err.Error()
 		}

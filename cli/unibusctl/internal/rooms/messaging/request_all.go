@@ -61,7 +61,8 @@ func (s *Session) loadExpectedResponders(ctx context.Context, o RequestOptions) 
 
 	machines, err := s.API.Responders(ctx, o.Room, o.Topic)
 	if bus.CodeOf(err) == bus.NotFound {
-		// The missing thing is the API route. If it were the room, withRoom would report that first.
+		// NotFound means that the cluster is too old to have this API route. If the room didn't exist, the caller's
+		// withRoom would report that first.
 		return nil, bus.E(bus.Conflict, "--all needs a cluster of level 8 (storage format version): %w", err).
 			WithHint("upgrade the nodes, and then run: unibusctl cluster rollout finish")
 	}
@@ -97,6 +98,7 @@ func (s *Session) collectResponses(
 	maps.Copy(opts.Header, o.Header)
 	opts.Header.Set(bus.OneEachHeader, "true") // ask for only the first response of each responder
 
+	// names resolves senders' keys to usernames for printing.
 	names := newSyncMemberCache(s, r)
 	names.cache.byKey = make(map[bus.UserKey]bus.MemberInfo)
 
