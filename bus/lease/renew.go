@@ -44,15 +44,18 @@ type barrierRecord struct {
 // ownKey returns the key of the barrier records that the claim's process writes only for itself.
 func (c leaseClaim) ownKey() string { return stream.BarrierPrefix + c.Instance + "." + c.Boot }
 
-// newBarrierRecord returns a barrier record with the given lease claims. It includes the View's revision sum, with
-// which other Views detect lost records, unless a loss has already been reported. The caller holds mu.
+// newBarrierRecord returns a barrier (a record that the View writes and reads back to confirm that it is current) with
+// the given lease claims. It includes the sum of the revisions of the View's records, so that a View with a smaller sum
+// can tell that it is missing records. The sum is left out once a loss has been reported. The caller holds mu.
 func (v *View) newBarrierRecord(claims ...leaseClaim) barrierRecord {
 	data := &v.data
-	b := barrierRecord{V: v.levels.inMetadata, Claims: claims, Created: data.created}
+	b := barrierRecord{V: v.levels.inMetadata, Claims: claims, Created: data.created} // V is the storage format level
 	if data.isComparable() {
-		b.Sum = max(data.RevisionSum(), data.barrierSum) // evidence of a loss must outlast the barrier that revealed it
+		// Pass on a larger sum from an earlier barrier, because evidence of a loss must outlast the barrier that
+		// revealed it.
+		b.Sum = max(data.RevisionSum(), data.barrierSum)
 		if b.V >= stream.Level8 {
-			b.Accepted = data.rollback.revision
+			b.Accepted = data.rollback.revision // the revision at which an operator last accepted a data loss
 		}
 	}
 	return b
@@ -88,7 +91,8 @@ type Snapshot struct {
 	LastSeq uint64    // sequence of the newest record
 }
 
-// Snapshot returns a copy of all records that includes every write committed before the call. It requires Config.Keep.Raw.
+// Snapshot returns a copy of all records that includes every write committed before the call. The View must keep its
+// records as stored (Config.Keep.Raw).
 func (v *View) Snapshot(ctx context.Context) (Snapshot, error) {
 	if !v.cfg.Keep.Raw {
 		return Snapshot{}, bus.E(bus.Internal, "a snapshot needs a View with Keep.Raw")
@@ -101,6 +105,9 @@ func (v *View) Snapshot(ctx context.Context) (Snapshot, error) {
 
 	v.mu.RLock()
 	defer v.mu.RUnlock()
+
+	// Barrier has just advanced confirmedAt. It can only be earlier again if the View has reloaded its records since
+	// then.
 	if v.barriers.confirmedAt.Before(calledAt) {
 		return Snapshot{}, bus.E(bus.Unavailable, "the records were loaded again meanwhile").WithHint("repeat the command")
 	}
@@ -111,6 +118,8 @@ func (v *View) Snapshot(ctx context.Context) (Snapshot, error) {
 // canceled, it releases the lease, so that writers don't wait for this process.
 func (v *View) keepLease(ctx context.Context) {
 	handlers := map[string]nats.MsgHandler{v.barriers.inbox + ".*": v.handleBarrierAck}
+
+	// A View that takes a lease also receives other services' renewal requests and stream positions.
 	if v.cfg.Lease != 0 {
 		handlers[requestPrefix+allInstances+".*"] = v.handleRenewRequest
 		handlers[requestPrefix+v.Instance()+".*"] = v.handleRenewRequest
@@ -143,7 +152,7 @@ func (v *View) keepLease(ctx context.Context) {
 		server := v.cfg.Conn.ConnectedServerName() // called without mu, because it waits for a running dial
 		v.mu.Lock()
 		now := v.cfg.Now()
-		v.watchFeed(now, server)
+		v.watchFeed(now, server)               // check that the consumer is still delivering
 		step := renewStep{wait: renewInterval} // nothing to do until the data are loaded; installData then wakes this loop
 		if v.live {
 			step = v.barriers.nextStep(now)
@@ -156,7 +165,7 @@ func (v *View) keepLease(ctx context.Context) {
 		if hasLease {
 			step.wait = min(step.wait, leaseExpiry.Sub(now)+time.Millisecond) // wake up when the lease expires
 		} else if hadLease {
-			v.wake()
+			v.wake() // tell waiters that the lease is lost
 		}
 		v.mu.Unlock()
 
@@ -186,17 +195,20 @@ func (v *View) keepLease(ctx context.Context) {
 	}
 }
 
-// runStep performs one step of the lease renewal loop: it writes an on-demand barrier, requests a renewal, or writes
-// the shared record that renews all requested leases. The caller must not hold mu.
+// runStep performs one step of the lease renewal loop. A lease is renewed by writing a record (a barrier) and reading
+// it back. The step either writes a barrier that a caller is waiting for, asks the responsible service for a renewal,
+// or writes the shared barrier that renews all requested leases. The caller must not hold mu.
 func (v *View) runStep(step renewStep) error {
 	if step.wait > 0 {
 		return nil
 	}
 
-	token := randomHex(8)
+	token := randomHex(8) // identifies the barrier when it is read back
 	v.mu.Lock()
 	tracker := &v.barriers
 	now := v.cfg.Now()
+
+	// The barrier must be stored after every sequence number seen so far, or else the stream has been rolled back.
 	tracker.minSeq = v.lossDetector.minBarrierSeq(v.data.created)
 
 	switch {
@@ -216,7 +228,7 @@ func (v *View) runStep(step renewStep) error {
 	default: // step.writeShared
 		record := v.newBarrierRecord(tracker.sharedClaims(now)...)
 		renewToken := tracker.renewToken
-		boot := tracker.self.Boot
+		boot := tracker.self.Boot // identifies this run of the process
 		tracker.unansweredSince = now
 		v.mu.Unlock()
 		// Each connection uses its own key. A late record of the previous connection
@@ -250,10 +262,12 @@ func writeBarrier(nc *nats.Conn, key, reply string, r barrierRecord) error {
 	return nc.PublishMsg(m)
 }
 
-// handleRenewRequest queues another service's lease renewal request, so that one barrier record can renew both leases. A
-// request with a zero lease duration announces that the sender has released its lease.
+// handleRenewRequest queues another service's lease renewal request, so that one write to the users stream (a barrier
+// record) can renew both leases. A request with a zero lease duration announces that the sender has released its lease.
 func (v *View) handleRenewRequest(m *nats.Msg) {
 	var c leaseClaim
+
+	// Boot identifies one run of the sending process, and must match the last token of the subject.
 	if json.Unmarshal(m.Data, &c) != nil || !strings.HasSuffix(m.Subject, "."+c.Boot) {
 		return
 	}
@@ -273,8 +287,9 @@ func (v *View) handleRenewRequest(m *nats.Msg) {
 	}
 }
 
-// handleBarrierAck handles JetStream's publish acknowledgement of a barrier record. The acknowledgement does not confirm that
-// the View is current. It only shows why a write failed, or which records the View's consumer must now deliver.
+// handleBarrierAck handles JetStream's publish acknowledgement of a barrier, a record that the View writes and reads
+// back to confirm that it is current. The acknowledgement alone confirms nothing. It only shows why a write failed, or
+// that the barrier is stored and the View's consumer must now deliver it.
 func (v *View) handleBarrierAck(m *nats.Msg) {
 	var ack struct {
 		Error *struct {
@@ -293,16 +308,16 @@ func (v *View) handleBarrierAck(m *nats.Msg) {
 	case json.Unmarshal(m.Data, &ack) != nil: // ignore a malformed acknowledgement
 	case ack.Error != nil:
 		v.fault = "barrier refused: " + ack.Error.Description
-	case v.live:
+	case v.live: // the View's records are loaded and its consumer works
 		// The last token of the reply subject is the barrier's token.
 		v.barriers.markStored(m.Subject[strings.LastIndex(m.Subject, ".")+1:], v.cfg.Now())
 	}
 }
 
-// handleBarrier processes a barrier record that the View's consumer has delivered. If the record has this process's
-// token, the View has applied all records from before the token was created, provided that the stream's clock and the
-// local clock agree. isConfirmed reports whether that is the case, so that the caller wakes waiters only then. The
-// caller holds mu.
+// handleBarrier processes a barrier (a record that a service writes and reads back to renew its lease) that the View's
+// consumer has delivered. If it is this process's own barrier, the View has applied all records from before the barrier
+// was started, provided that the stream's clock and the local clock agree. isConfirmed reports whether that is the
+// case, so that the caller wakes waiters only then. The caller holds mu.
 func (v *View) handleBarrier(r stream.Record) (isConfirmed bool, err error) {
 	barrier, err := v.recordHolders(r, false /* loading */)
 	if err != nil {
@@ -321,12 +336,16 @@ func (v *View) handleBarrier(r stream.Record) (isConfirmed bool, err error) {
 		v.stopForLostRecords(&v.data)
 	}
 
+	// A barrier has one claim for each process whose lease it renews. Boot identifies the process, and Token its
+	// request.
 	now := v.cfg.Now()
 	for _, claim := range barrier.Claims {
 		if claim.Token == "" {
 			continue // repeated from an earlier record
 		}
 		v.barriers.markPeerContact(claim, now)
+
+		// The request has been served, so it needn't be included in a later barrier.
 		if v.barriers.requests[claim.Boot].Token == claim.Token {
 			delete(v.barriers.requests, claim.Boot)
 		}
@@ -337,20 +356,20 @@ func (v *View) handleBarrier(r stream.Record) (isConfirmed bool, err error) {
 		// This is our own barrier. Before it renews the lease, check that the stream hasn't been rolled back.
 		if v.cfg.Lease != 0 && v.levels.confirmedLevel >= rollbackMinLevel {
 			switch {
-			case v.barriers.isSeqReused(claim.Token, r.Revision):
+			case v.barriers.isSeqReused(claim.Token, r.Revision): // the barrier got a sequence number that was already used
 				v.stopForRollback(rollbackRecord{Seen: v.lossDetector.Newest})
-			case v.lossDetector.recordMissing:
+			case v.lossDetector.recordMissing: // a record that this View saw earlier is gone
 				v.stopForRollback(rollbackRecord{Seen: v.lossDetector.Record})
 			}
 		}
 
 		wasInFlight, err := v.barriers.markDelivered(claim.Token, r.At, now)
-		if err != nil {
+		if err != nil { // the stream's clock and the local clock differ too much
 			v.dater.isSkewed = true
 			return false, err
 		}
 		if wasInFlight {
-			v.dater = barrierDater{confirmedSeq: r.Revision, confirmedAt: v.barriers.confirmedAt}
+			v.dater = barrierDater{confirmedSeq: r.Revision, confirmedAt: v.barriers.confirmedAt} // the reference point for dating later barriers
 			v.feed.deliveredBarrier = true
 			isConfirmed = true
 			v.fault = "no barrier within the lease" // the reason to report if this lease runs out

@@ -104,9 +104,12 @@ func (e *epochRecord) envelopeEntries(envelopes [][]byte) (entries []kvEntry) {
 	return entries
 }
 
-// deltaBaseEpoch returns the epoch against whose member list the given epoch's list is delta-encoded, or 0 if the list is
-// stored in full. With epochs numbered from 0, the base is the epoch number with its lowest set bit cleared. The base is
-// usually recent, so the delta is small, and a full list is at most eight steps away.
+// deltaBaseEpoch returns the epoch (key generation) against whose member list the given epoch's list is delta-encoded,
+// or 0 if the list is stored in full.
+//
+// Epochs start at 1. Counting them from 0 instead, the base is the number with its lowest set bit cleared. For example,
+// epoch 8 is based on 7, 7 on 5, and 5 on 1. The base is usually recent, so the delta is small, and a full list is at
+// most eight steps away.
 func deltaBaseEpoch(epoch uint64) uint64 {
 	n := epoch - 1
 	if n%fullRosterInterval == 0 {
@@ -230,8 +233,8 @@ func (s *epochStore) newestEpoch(ctx context.Context) (*epochRecord, error) {
 	}
 
 	// The last record written may belong to an earlier epoch, because each record is written twice, and a restore
-	// writes them in any order. So search forward from it: double the step until an epoch is missing, and then halve
-	// it.
+	// writes them in any order. So search forward from its epoch number for the last epoch that exists: double the step
+	// until an epoch is missing, and then halve the step down to 0.
 	epoch, err := strconv.ParseUint(strings.TrimPrefix(newest.Subject, stream.Subject(stream.RoomKeys, string(s.room)+".")), 10, 63)
 	for step, isGrowing := uint64(1), true; err == nil && step > 0; {
 		next, err := s.lastRecord(ctx, epochKey(s.room, epoch+step))
@@ -262,7 +265,7 @@ func (s *epochStore) getEnvelope(ctx context.Context, e *epochRecord, user bus.U
 		switch offset := index % envelopesPerRecord * seal.EnvelopeSize; {
 		case err != nil:
 			return nil, err
-		case m == nil: // the epoch was interrupted, but an owner may have granted the key separately
+		case m == nil: // writing the epoch was interrupted, but an owner may have granted the key separately
 		case len(m.Data) < offset+seal.EnvelopeSize:
 			return nil, bus.E(bus.Internal, "the stored keys for epoch %d of room %s are truncated", e.Epoch, s.room)
 		default:
@@ -303,8 +306,9 @@ func (s *epochStore) newEpochRecord(ctx context.Context, roster *seal.Roster, ne
 
 	record.V = versionCompact
 
-	// Ordinary is the epoch up to which no roster has an owner appointed by an admin. Continue from the previous
-	// record's value, and advance it until such a roster or this epoch is reached.
+	// Set record.Ordinary, the epoch up to which no member list has an owner appointed by an admin. New clients may
+	// start verifying the lists there. Continue from the previous record's value, and advance it until such a list or
+	// this epoch is reached, scanning a limited number of epochs.
 	if newest != nil {
 		record.Ordinary = newest.Ordinary
 	}

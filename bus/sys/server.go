@@ -121,11 +121,11 @@ func Servers(ctx context.Context, nc *nats.Conn, expected int) ([]Server, error)
 			byID[s.ID] = s
 		}
 
-		if resp.Data.ConfigLoadTime != nil {
+		if resp.Data.ConfigLoadTime != nil { // a VARZ response
 			s.ConfigLoadTime = *resp.Data.ConfigLoadTime
 			s.Cluster = resp.Data.Cluster.Name
 			s.MaxPayload = resp.Data.MaxPayload
-		} else if resp.Data.Accounts != nil {
+		} else if resp.Data.Accounts != nil { // a STATZ response; count only the accounts of users and applications
 			s.Connections = 0
 			for _, account := range resp.Data.Accounts {
 				if _, isApp := bus.AppAccountOf(account.Name); isApp || account.Name == UserAccount {
@@ -246,7 +246,7 @@ func requestFaults(ctx context.Context, nc *nats.Conn, expected int, selectFault
 			if resp.Data == nil {
 				return false
 			}
-			// Readers create and delete consumers all the time, so one may just be missing.
+			// Ignore errors about consumers. Clients create and delete them all the time, so a missing one is no fault.
 			resp.Data.Errors = slices.DeleteFunc(resp.Data.Errors, func(e healthError) bool { return e.Type == "CONSUMER" })
 			faults[resp.Server.Name] = selectFaults(*resp.Data)
 			return len(faults) == expected

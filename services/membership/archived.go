@@ -46,7 +46,7 @@ func reclaimArchivedRooms(ctx context.Context, log *slog.Logger, svc components)
 			opCtx, cancel := context.WithTimeout(ctx, taskTimeout)
 			isDraining := room.ArchivedAt != nil && now.Sub(*room.ArchivedAt) < archiveDrainDelay
 
-			// room.Holds is 0 until the room is first shrunk.
+			// room.Holds, the bytes that the shrunk stream reserves, is 0 until the room is first shrunk.
 			wasRecentlyShrunk := room.Holds != 0 && now.Sub(measuredAt[room.ID]) < archiveRemeasureInterval
 			switch purgeAt := room.PurgeAt(); {
 			case purgeAt != nil && !now.Before(*purgeAt):

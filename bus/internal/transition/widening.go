@@ -23,19 +23,21 @@ func Compare(old, next bus.Membership) Widening {
 	return Widening{
 		PermanentRole: next.PermanentRole().Rank() > old.PermanentRole().Rank(),
 		TemporaryRole: next.ExpiresAt != nil && !coversTemporaryRole(old, next),
-		LeavesGroup:   IsByGroup(old) && !IsByGroup(next),
+		LeavesGroup:   IsByGroup(old) && !IsByGroup(next), // the permanent role no longer depends on a single sign-on group
 		Topics:        !old.Topics.Includes(next.Topics),
 	}
 }
 
-// coversTemporaryRole reports whether old is certain to give the temporary role of next for at least as long.
+// coversTemporaryRole reports whether the membership old already gives at least the temporary role of next, for at
+// least as long. next must have an expiry.
 func coversTemporaryRole(old, next bus.Membership) bool {
 	if old.PermanentRole().Rank() >= next.Role.Rank() {
 		return true
 	}
 	endsNoEarlier := old.ExpiresAt != nil && !old.ExpiresAt.Before(*next.ExpiresAt)
 
-	// Through is another room whose membership the role depends on.
+	// A role that was approved automatically depends on membership in another room, named by Through. old must have no
+	// such condition, or the same one as next.
 	dependsOnNoMore := old.Through == "" || old.Through == next.Through
 	return old.Role.Rank() >= next.Role.Rank() && endsNoEarlier && dependsOnNoMore
 }

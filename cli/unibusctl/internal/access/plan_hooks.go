@@ -52,7 +52,7 @@ func (p *planner) planHooks(roomID bus.RoomID, want Room) {
 			continue
 		case expiry != nil && !expiry.After(p.Now):
 			continue // already expired
-		case entry.Reads:
+		case entry.Reads: // a read token, which apply cannot create
 			p.addManualFix("%s: %s", term.Reworded(
 				"hook %s is a read token, which an owner of room %s must create",
 				"hook %s reads room %s, so an owner of the room makes it", name, roomID),
@@ -68,9 +68,9 @@ func (p *planner) planHooks(roomID bus.RoomID, want Room) {
 			p.recordDateOnlyExpiry(entry.Expires)
 		}
 		p.planHookSecret(roomID, newHook, expiry, isSecretLost)
-		if entry.Expires == "" {
+		if entry.Expires == "" { // the hook then ends with the caller's access, if that expires
 			p.remarkCallerExpiry()
-		} else { // the cluster would silently shorten an expiry that outlasts the caller
+		} else { // check that the caller's access lasts as long, or the cluster would silently shorten the expiry
 			p.recordOpenDelegation(rules.Delegation{Room: roomID, Until: expiry})
 		}
 	}
@@ -87,17 +87,17 @@ func hookLabel(roomID bus.RoomID, name bus.HookName) string {
 // parseHook validates a webhook's entry in the file. It returns the request that creates the webhook, and its expiry or
 // nil.
 func (p *planner) parseHook(name bus.HookName, entry Hook) (request bus.NewHook, expiry *time.Time, err error) {
-	request = bus.NewHook{Name: name, Topic: cmp.Or(entry.Topic, string(name)), Template: string(entry.Template), Reads: entry.Reads}
+	request = bus.NewHook{Name: name, Topic: cmp.Or(entry.Topic, string(name)), Template: string(entry.Template), Reads: entry.Reads} // the topic defaults to the hook's name
 	request.Signed, _ = settingOrDefault(p.file, entry.Signed, false)
 	if entry.Reads {
-		request.Topic = entry.Topic // Validate rejects a topic for a read token
+		request.Topic = entry.Topic // a read token has no default topic, and Validate rejects an explicit one
 	}
 
 	expiry, err = parseExpiry(entry.Expires)
 	if err == nil && expiry != nil && expiry.After(p.Now) {
 		request.TTL = hookTTL(*expiry, p.Now)
 	}
-	if err == nil && entry.Expect != "" {
+	if err == nil && entry.Expect != "" { // how long the hook may be silent before an alert is raised
 		request.Expect, err = bus.ParseSeconds(entry.Expect)
 	}
 
@@ -115,13 +115,14 @@ func (p *planner) compareHook(current bus.HookInfo, entry Hook, want bus.NewHook
 	name := current.Name
 	revokeCommand := bus.Command("unibusctl hook revoke %s %s", roomID, name)
 
+	// A file of version 1 that omits "signed" leaves it unchanged, so compare it only if the file states it.
 	_, isSignedStated := settingOrDefault(p.file, entry.Signed, false)
 	differsInSigned := isSignedStated && current.Signed != want.Signed
-	if current.Topic != want.Topic || current.Template != want.Template || current.Reads != want.Reads || differsInSigned {
+	if current.Topic != want.Topic || current.Template != want.Template || current.Reads != want.Reads || differsInSigned { // Reads: the hook is a read token
 		p.addManualFix("hook %s of room %s differs in topic, template, signed or reads, which are fixed when a hook is made: %s",
 			name, roomID, revokeCommand)
 	}
-	if current.ExpectSeconds != int64(want.Expect/time.Second) {
+	if current.ExpectSeconds != int64(want.Expect/time.Second) { // Expect: how long the hook may be silent before an alert
 		p.addManualFix("hook %s of room %s differs in expect, which is fixed when a hook is made: %s", name, roomID, revokeCommand)
 	}
 
@@ -137,7 +138,7 @@ func (p *planner) compareHook(current bus.HookInfo, entry Hook, want bus.NewHook
 // already, the step only gives it a new secret.
 func (p *planner) planHookSecret(roomID bus.RoomID, request bus.NewHook, expiry *time.Time, exists bool) {
 	label := hookLabel(roomID, request.Name)
-	description := term.Reworded("create %s", "make %s", label)
+	description := term.Reworded("create %s", "make %s", label) // the wording for terminals, and the older one that scripts rely on
 	if expiry != nil {
 		description = term.Textf("%s, until %s", description, expiry.Format(time.RFC3339))
 	}

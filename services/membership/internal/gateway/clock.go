@@ -28,20 +28,23 @@ func (g *Gateway) withoutUnconfirmedExpiries(
 	if len(rest) == len(names) {
 		return names, false
 	}
-	// The confirmation doesn't apply to state.Now if the clock has been set back since then.
+	// Delete them after all if another node agrees with this node's clock. That agreement is about the clock as it is
+	// now, so it doesn't apply to state.Now if the clock has been set back since then. Round(0) makes the comparison
+	// use the wall clock.
 	if g.isClockConfirmed(ctx) && !g.stateAfterMargin().Now.Before(state.Now.Round(0)) {
 		return names, false
 	}
 	return rest, true
 }
 
-// isDroppedByClock reports whether the only reason to delete a consumer is an expiry that has not been recorded yet.
+// isDroppedByClock reports whether a consumer is due to be deleted only because a membership has expired by this node's
+// clock. That is the case if it would be kept when expiries are ignored.
 func isDroppedByClock(state access.State, room bus.RoomID, name consumerName) bool {
 	if action, _ := chooseFenceAction(state, room, name); action != dropConsumer {
 		return false
 	}
 
-	// Decide again as if no membership had expired yet.
+	// Decide again at the zero time, when no membership has expired yet.
 	state.Now = time.Time{}
 	action, _ := chooseFenceAction(state, room, name)
 	return action != dropConsumer

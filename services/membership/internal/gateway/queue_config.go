@@ -55,6 +55,8 @@ func (g *Gateway) completeQueueConfig(
 		return c, nil
 	}
 	c.setFilters(c.filters().WithRetries(room, strings.TrimPrefix(name.name, bus.SharedConsumerPrefix)))
+
+	// A new queue needs nothing more, unless its deliver policy is "new".
 	if existing == nil && c.DeliverPolicy != "new" {
 		return c, nil
 	}
@@ -70,7 +72,8 @@ func (g *Gateway) completeQueueConfig(
 		return c, nil
 	}
 
-	// The server can neither purge nor rewind a consumer whose deliver policy is "new". So start it at a sequence number instead.
+	// The server can neither purge nor rewind a consumer whose deliver policy is "new". So start it at a sequence
+	// number instead, and keep the requested start position in the metadata, to show it to clients.
 	original, err := json.Marshal(c.startPosition)
 	c.Metadata = cloneWithEntry(c.Metadata, startMetadata, string(original))
 	c.startPosition = startPosition{DeliverPolicy: "by_start_sequence", OptStartSeq: info.State.LastSeq + 1}

@@ -34,6 +34,7 @@ func roomLastCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
+// ifLastFlag returns the --if-last flag, which makes publishing conditional. *to stays nil unless the flag is given.
 func ifLastFlag(to **uint64) cli.Flag {
 	return &cli.StringFlag{
 		Name:  "if-last",
