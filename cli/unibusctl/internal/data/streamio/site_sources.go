@@ -39,7 +39,7 @@ func (p *SourcePosition) SetSite(site bus.Handle, found FoundOrigin, config jsap
 	p.IsOtherOrigin = headerHasIdentity || found != SameOrigin
 
 	// Messages may repeat if some were already copied, and neither the header nor the site confirms that the stream is
-	// the same.
+	// the same. A source with its own consumer is safe, because it takes its position from that consumer.
 	p.mayRepeat = !headerHasIdentity && found == UnknownOrigin && p.Reached > 0 && p.Consumer == nil
 }
 

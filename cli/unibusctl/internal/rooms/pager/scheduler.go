@@ -344,9 +344,9 @@ func (s *scheduler) dropDeleted(ctx context.Context, l *lane) []*trackedAlert {
 	return s.dueAlerts(l, s.now())
 }
 
-// recipients returns the users to page at l's current escalation step. For a new alert it includes the users of earlier steps,
-// who would otherwise be the last to learn of it. For access requests it returns the owners of the requested rooms, who alone
-// can approve them.
+// recipients returns the users to page about the due alerts, at lane l's current escalation step. If hasNew is set, one
+// of the alerts is new, so the users of earlier steps are included, who would otherwise be the last to learn of it. For
+// access requests it returns the owners of the requested rooms, who alone can approve them.
 func (s *scheduler) recipients(ctx context.Context, l *lane, due []*trackedAlert, members roster, hasNew bool) (users []bus.Handle) {
 	plan := members.scheduleAt(s.now())
 
