@@ -45,7 +45,7 @@ func SaveForwarder(ctx context.Context, s *Store, forwarder bus.Forward, revisio
 	defer a.End()
 	if inherited != nil {
 		revision = 0
-	}
+	} // create the new record
 	revision, err = a.Write(ctx, stream.Forwards, forwardKey(forwarder), forwarder, revision)
 
 	// Mark the old record as removed. If that fails, lists still omit it while the new one is in use.
@@ -59,6 +59,7 @@ func SaveForwarder(ctx context.Context, s *Store, forwarder bus.Forward, revisio
 // inheritedForwarder returns forwarder f's record if that is still stored under a former key of its user, and has the
 // given revision. LoadForwarder returns such a record after a key rotation. In any other case the result is nil.
 func inheritedForwarder(ctx context.Context, s *Store, f bus.Forward, revision uint64) (*bus.ForwardInfo, error) {
+	// A new forwarder (revision 0) inherits nothing, and neither does a user who has had only one key.
 	if revision == 0 || len(keyHistory(s.State(), f.User)) == 1 {
 		return nil, nil
 	}
@@ -70,11 +71,14 @@ func inheritedForwarder(ctx context.Context, s *Store, f bus.Forward, revision u
 	return &stored, nil
 }
 
-// keyHistory returns the user key k and the keys that it replaced, newest first. The list stops at a rebuilt host that
-// reclaimed its username, because such a host inherits nothing from the one that it replaces.
+// keyHistory returns the user key k and the keys that it replaced, newest first. It stops where a rebuilt host
+// reclaimed the username with a new key, because that key inherits nothing from the earlier ones.
 func keyHistory(state access.State, k bus.UserKey) []bus.UserKey {
 	keys := []bus.UserKey{k}
+
+	// u.Rotates is the key that u's key replaced.
 	for u, _, _ := state.User(k); u.Rotates != nil; u, _, _ = state.User(*u.Rotates) {
+		// Stop at a key whose rotations don't lead to k, which means that the username was reclaimed, and at a cycle.
 		if state.NewestKey(*u.Rotates) != k || slices.Contains(keys, *u.Rotates) {
 			break
 		}
@@ -118,6 +122,7 @@ func forwardInfo(s *Store, f bus.Forward, m stream.Message) bus.ForwardInfo {
 	state := s.State()
 	u, _, _ := state.User(f.User)
 	return bus.ForwardInfo{
+		// Seen is when the record was last written, and Is holds the status.
 		Forward: f, Handle: u.Handle, Seen: m.At.UTC(), Is: f.Status(m.At, state.Now),
 		Revision: m.Sequence,
 	}
@@ -145,9 +150,11 @@ func ListForwarders(ctx context.Context, s *Store) ([]bus.ForwardInfo, error) {
 	return all, err
 }
 
-// withoutReplaced returns all without each orphaned forwarder for which another user runs one with the same room and
-// name. Only its own user could remove an orphan. Without a replacement it stays in the list, because nobody does its
-// work.
+// withoutReplaced returns all without the orphaned forwarders that have been replaced, that is, for which a forwarder
+// with the same room and name exists that isn't orphaned.
+//
+// An orphan's user can no longer run it, and nobody else may remove it, so it is hidden instead. An orphan without a
+// replacement stays in the list, to show that nobody does its work.
 func withoutReplaced(all []bus.ForwardInfo, isOrphan func(bus.ForwardInfo) bool) []bus.ForwardInfo {
 	return slices.DeleteFunc(slices.Clone(all), func(f bus.ForwardInfo) bool {
 		return isOrphan(f) && slices.ContainsFunc(all, func(other bus.ForwardInfo) bool {
@@ -156,8 +163,9 @@ func withoutReplaced(all []bus.ForwardInfo, isOrphan func(bus.ForwardInfo) bool)
 	})
 }
 
-// listAllForwarders returns every stored forwarder, including removed ones. It reads the keys one by one because every node
-// polls it, and creating a consumer would be a write on all servers.
+// listAllForwarders returns every stored forwarder, including removed ones. It reads the keys one by one instead of
+// using a consumer. Every node calls it periodically, and creating a consumer would be a write on all servers each
+// time.
 func listAllForwarders(ctx context.Context, s *Store) ([]bus.ForwardInfo, error) {
 	ctx, cancel := withWriteTimeout(ctx)
 	defer cancel()

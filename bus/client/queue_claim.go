@@ -107,7 +107,8 @@ func elapsedSince(t time.Time) time.Duration {
 }
 
 // reportProgress tells the servers that the job is still in progress, which restarts its ack wait. If they confirm it,
-// the claim records when the report was sent, and how long the gap before it may have been.
+// the claim records the time of the report and the longest gap between reports so far. isCertainlyOwned uses both to
+// tell whether the job may have been redelivered.
 func (c *claim) reportProgress(ctx context.Context) {
 	sentAt := time.Now()
 	if c.worker.queue.sendAck(ctx, c.newestDelivery().ackSubject, "+WPI") != nil {
@@ -141,8 +142,9 @@ func (c *claim) mayBeRedelivered() bool {
 	return c.longestReportGap() >= minAckWait
 }
 
-// absorbRedelivery handles a redelivery of a job that this worker already has. It returns true if the handler need not
-// run again. If the claim is still open, it carries on with the new delivery d.
+// absorbRedelivery handles a redelivery d of a job for which this worker already has claim c. It returns true if the
+// handler need not run again, because it is still working on the job or has already produced a result. An open claim
+// carries on with the new delivery.
 func (c *claim) absorbRedelivery(d delivery) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -152,11 +154,12 @@ func (c *claim) absorbRedelivery(d delivery) bool {
 		c.isClosed = true
 		return false
 	case c.isClosed:
-		// The redelivery may have crossed the result on its way. If the delivery count hasn't risen, the queue was
-		// recreated, and the job must run again.
+		// If the result was reported and the delivery count has risen, the server sent this redelivery just before the
+		// result arrived, so ignore it. If the count hasn't risen, the queue was recreated, and the job must run again.
 		return c.isReported && d.count > c.delivery.count
 	}
 
+	// Switch to the new delivery, which has a new ack wait, and wake up a pending attempt to report the result.
 	c.delivery = d
 	c.confirmedAt = d.notBefore
 	c.maxReportGap = 0
@@ -165,8 +168,8 @@ func (c *claim) absorbRedelivery(d delivery) bool {
 	return true
 }
 
-// setResult records the result that is to be reported. It can replace an earlier result, except for an Ack. It returns
-// false if the claim is closed, in which case nothing is reported.
+// setResult records the job's result (Ack, Nak or Term) that is to be reported to the servers. It replaces an earlier
+// result, unless that was an Ack. It returns false if the claim is closed, in which case nothing is reported.
 func (c *claim) setResult(r result) bool {
 	if r.kind == resultNak {
 		c.stopProgress() // a later progress report would replace the delay of the Nak
@@ -177,7 +180,7 @@ func (c *claim) setResult(r result) bool {
 	isReplaceable := c.result.kind != resultAck && c.result != r
 	if !c.isClosed && isReplaceable {
 		c.result = r
-		c.resultSentAt = time.Time{}
+		c.resultSentAt = time.Time{} // the new result hasn't been sent yet
 	}
 	return !c.isClosed
 }
@@ -206,8 +209,8 @@ func (c *claim) close(isReported bool) {
 	c.isReported = c.isReported || isReported
 }
 
-// isCertainlyOwned reports whether the servers have had no reason to deliver the job again, assuming the given ack
-// wait.
+// isCertainlyOwned reports whether the job is certain not to have been redelivered, given the queue's ack wait. That is
+// the case if no gap between progress reports has reached ackWait, and no Nak has become due.
 func (c *claim) isCertainlyOwned(ackWait time.Duration) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -250,8 +253,9 @@ func (c *claim) checkOwnership(ctx context.Context) (ownership, error) {
 	return ownershipMaybeLost, nil
 }
 
-// report sends the job's result to the servers, retrying for up to jetStreamTimeout. After a bus.Unavailable error, or
-// a Term that came too late, the claim stays open so that the result can be reported later.
+// report sends the job's result to the servers, retrying for up to jetStreamTimeout. The claim stays open, so that the
+// result can be reported later, in two cases: after a bus.Unavailable error, and if the result is a Term but another
+// worker may have the job by now.
 func (c *claim) report(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, jetStreamTimeout)
 	defer cancel()
@@ -304,7 +308,8 @@ func (c *claim) attemptReport(ctx context.Context) (canRetry bool, err error) {
 		}
 	}
 
-	// Check that the job is still ours. The first attempt of an Ack needs no check, because the work is done.
+	// Check that the job is still ours. An Ack is sent regardless, because the work is done, so it is checked only on a
+	// retry, to see whether the earlier attempt got through.
 	if jobResult.kind != resultAck || wasSent {
 		owned, err := c.checkOwnership(ctx)
 		switch {
@@ -385,7 +390,7 @@ func (c *claim) reportPendingResult(ctx context.Context) error {
 		select {
 		case <-time.After(wait):
 		case <-c.redelivered:
-		case <-c.worker.queue.room.conn.state().changed:
+		case <-c.worker.queue.room.conn.state().changed: // the connection's state has changed
 		case <-workerStopped:
 			return nil
 		case <-ctx.Done():

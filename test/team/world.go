@@ -124,7 +124,7 @@ func (w *World) RetryChange(what string, do func(context.Context) (change.Result
 		switch {
 		case err == nil:
 			return res
-		case ctx.Err() != nil, bus.CodeOf(err) != bus.Unavailable && !errors.As(err, &unconfirmed):
+		case ctx.Err() != nil, bus.CodeOf(err) != bus.Unavailable && !errors.As(err, &unconfirmed): // out of time, or an error that a retry can't fix
 			w.T.Fatalf("%s: %v", what, err)
 		}
 	}
@@ -159,14 +159,15 @@ func (w *World) Join(id bus.RoomID, p *Person, role bus.RoomRole) {
 	})
 }
 
-// MustSetUp makes a change that the test needs as a precondition. It retries for up to 30 s while the test's View can't
-// yet confirm that its records are current, because nothing is written in that case. what describes the change in
-// messages.
+// MustSetUp makes a change that the test needs as a precondition. It retries for up to 30 s while the change is
+// rejected because the test's copy of the access records isn't yet confirmed to be current. Such an attempt writes
+// nothing, so a retry is safe. what describes the change in messages.
 func (w *World) MustSetUp(what string, do func(context.Context) error) {
 	w.T.Helper()
 	ctx, cancel := context.WithTimeout(w.T.Context(), 30*time.Second)
 	defer cancel()
 
+	// Polling ends as soon as the function returns nil. The change's real outcome is kept in err.
 	var err error
 	_ = cluster.Poll(ctx, func(context.Context) error {
 		if err = do(w.T.Context()); bus.CodeOf(err) == bus.Unavailable && cluster.IsNoLeaseError(err.Error()) {

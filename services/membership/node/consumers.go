@@ -36,7 +36,9 @@ func (n *Node) protectConsumers(ctx context.Context) {
 		began := time.Now()
 		rooms = n.damagedRooms(rooms)
 		for name, room := range rooms {
-			// Once a room's consumers are dealt with, record that for the next orders to the store check.
+			// CheckSkips does the moving and rewinding, and returns true once it has finished. If the room is known to
+			// have lost messages (Exposure is set), record the result, which is later passed on to the check of the
+			// store's files.
 			if n.cfg.CheckSkips(ctx, &room.Damage) && room.Exposure != nil {
 				n.mu.Lock()
 				n.recovery.consumerChecks[name] = storecheck.Order{
@@ -54,9 +56,12 @@ func (n *Node) protectConsumers(ctx context.Context) {
 	}
 }
 
-// damagedRooms returns, by stream name, the rooms whose local replica is damaged or missing messages, or whose
-// consumers haven't been checked since it was. previous is the last result, whose progress is carried over.
+// damagedRooms returns, by stream name, the rooms whose consumers need protection from this node's replica: those whose
+// replica is corrupt or missing messages, and those whose consumers haven't been checked since such a loss. previous is
+// the last result, whose progress is carried over.
 func (n *Node) damagedRooms(previous map[string]*damagedRoom) map[string]*damagedRoom {
+	// successors has an entry for each stream whose local replica is bad. The value is the node that should lead it
+	// instead.
 	successors := n.successors()
 	rooms := map[string]*damagedRoom{}
 	n.mu.Lock()
@@ -66,7 +71,8 @@ func (n *Node) damagedRooms(previous map[string]*damagedRoom) map[string]*damage
 		rooms[name] = &damagedRoom{}
 	}
 
-	// Add the rooms that have lost messages, unless their consumers were already checked for this notice.
+	// Add the rooms for which the store check has reported lost messages, unless their consumers were already checked
+	// for this notice. Exposure says which consumers may have read past the loss, and FoundAt identifies the notice.
 	for _, notice := range n.storeReport.Notices {
 		checked := n.recovery.consumerChecks[notice.Stream]
 		if notice.Exposure == nil || (checked.ConsumersChecked && checked.FoundAt.Equal(notice.FoundAt)) {
@@ -86,7 +92,7 @@ func (n *Node) damagedRooms(previous map[string]*damagedRoom) map[string]*damage
 	for name, room := range rooms {
 		room.Room = bus.RoomID(strings.TrimPrefix(name, bus.RoomStream("")))
 		room.Node = n.cfg.Node
-		room.Successor, room.IsInUse = successors[name]
+		room.Successor, room.IsInUse = successors[name] // IsInUse: the server still reads the bad replica
 	}
 	return rooms
 }

@@ -12,16 +12,17 @@ type largeMap[K comparable, V any] map[K]V
 
 const keysPerDecode = 64
 
-// UnmarshalYAML decodes a large mapping in chunks of keysPerDecode, because the YAML library's check for duplicate keys
-// takes quadratic time. It uses the older of the library's two signatures, because only that one keeps rejecting
-// unknown fields.
+// UnmarshalYAML decodes a large mapping in chunks of keysPerDecode entries, because the YAML library's check for
+// duplicate keys takes quadratic time. The library accepts two signatures for this method. This is the older one,
+// because only it keeps rejecting unknown fields.
 func (m *largeMap[K, V]) UnmarshalYAML(decode func(any) error) error {
+	// Decoding into a nodeCapture yields the YAML node that decode reads from.
 	var captured nodeCapture
 	if err := decode(&captured); err != nil {
 		return err
 	}
 
-	// Content has two nodes for each entry: its key and its value.
+	// Decode a small or unusual mapping in one go. Content has two nodes for each entry: its key and its value.
 	n := captured.node
 	if n == nil || n.Kind != yaml.MappingNode || len(n.Content) <= 2*keysPerDecode || !hasDistinctPlainKeys(n) {
 		return decode((*map[K]V)(m))
@@ -47,10 +48,11 @@ func (f *nodeCapture) UnmarshalYAML(n *yaml.Node) error {
 	return nil
 }
 
-// hasDistinctPlainKeys reports whether a mapping has no duplicate key, alias or merge, whose meaning depends on the other keys.
+// hasDistinctPlainKeys reports whether the keys of a YAML mapping are all distinct scalars, with no alias or merge key.
+// Only then does each entry mean the same when it is decoded apart from the others.
 func hasDistinctPlainKeys(n *yaml.Node) bool {
 	seen := make(map[string]bool, len(n.Content)/2)
-	for pair := range slices.Chunk(n.Content, 2) {
+	for pair := range slices.Chunk(n.Content, 2) { // Content alternates keys and values
 		key := pair[0]
 		if key.Kind != yaml.ScalarNode || key.ShortTag() == "!!merge" || seen[key.Value] {
 			return false

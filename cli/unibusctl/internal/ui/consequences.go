@@ -14,8 +14,8 @@ type explainedChange struct {
 	Notes []consequence.Note `json:"notes"`
 }
 
-// accessChangeWithNotes is like accessChange, for an action that changes one user's access. It adds notes that explain
-// the consequences, such as which credentials still work.
+// accessChangeWithNotes wraps an action that changes one user's access. It is like accessChange, but adds notes that
+// explain the consequences, such as which credentials still work.
 func accessChangeWithNotes(action func(context.Context, *server, actionRequest) (bus.Change, error)) actionFunc {
 	return accessChange(func(ctx context.Context, s *server, in actionRequest) (explainedChange, error) {
 		change, err := action(ctx, s, in)
@@ -24,9 +24,13 @@ func accessChangeWithNotes(action func(context.Context, *server, actionRequest) 
 		if change.Consequences != nil {
 			consequences = *change.Consequences
 		}
+
+		// Left lists the credentials that still work, and Ended those that the change has ended.
 		consequences.Left.Tokens = change.Tokens // older nodes send the tokens, but no Consequences
-		if len(change.Hooks) > 0 {               // the page shows the hooks separately
-			// Keep only the hooks that the user knows through a machine user's key, because change.Hooks omits those.
+
+		// The page shows the webhooks in change.Hooks separately, so drop them from the notes. Keep only the webhooks
+		// whose secret the user knows through a machine user's key (SeenThrough), because change.Hooks omits those.
+		if len(change.Hooks) > 0 {
 			consequences.Left.Hooks = slices.DeleteFunc(consequences.Left.Hooks, func(h bus.HookInfo) bool { return h.SeenThrough == "" })
 			consequences.Ended.Hooks = nil
 		}
@@ -45,8 +49,8 @@ func previewRevoke(ctx context.Context, s *server, in actionRequest) (any, error
 
 	edit := consequence.Revoke
 	if in.Account != "" {
-		// Leave out the credentials that the user has seen. The result of the real revocation lists those that lead to
-		// the account.
+		// For one grant, leave out the credentials of others that the user has made or seen. The real revocation will
+		// report those of them that give access to the account.
 		current.Seen = bus.Credentials{}
 		edit = consequence.RevokeAccount(in.Account)
 	}

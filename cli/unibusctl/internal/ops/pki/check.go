@@ -107,6 +107,9 @@ func (c *checker) checkCA(role CA) {
 			c.addCriticalText(path, problem, fix)
 			continue
 		}
+
+		// Commands that sign certificates turn off warnsOfCAExpiry, because they must be able to replace a CA that is
+		// about to expire. They still check a signing CA that is already invalid.
 		if c.warnsOfCAExpiry || c.isInvalidSigner(role, cert) {
 			c.checkValidity(path, cert, c.rotateHint(role, cert))
 		}
@@ -122,6 +125,8 @@ func (c *checker) isInvalidSigner(role CA, cert *x509.Certificate) bool {
 	if !c.now.Before(cert.NotBefore) && c.now.Before(cert.NotAfter) {
 		return false
 	}
+
+	// During a CA rotation two certificates are trusted, but only one of them signs.
 	rotation, err := c.dir.Rotation(role)
 	_, signer := rotation.TrustAfter("" /* the current stage */)
 	return err != nil || cert.Equal(signer)
@@ -144,6 +149,7 @@ func (c *checker) caProblem(role CA, cert *x509.Certificate) (problem term.Text,
 	case !cert.IsCA || cert.KeyUsage&x509.KeyUsageCertSign == 0:
 		return term.Textf("cannot sign certificates"), c.restoreHint(role)
 	case cert.MaxPathLen != 0 || !cert.MaxPathLenZero:
+		// Terminals show the first wording. Scripts get the second, which must not change.
 		return term.Reworded(
 			"may sign further CAs (no path length 0)",
 			"may make further authorities (no path length 0)"), c.restoreHint(role)
@@ -164,6 +170,7 @@ func externalCAProblem(cert *x509.Certificate) term.Text {
 	case !cert.IsCA || (cert.KeyUsage != 0 && cert.KeyUsage&x509.KeyUsageCertSign == 0):
 		return term.Textf("cannot sign certificates")
 	case !bytes.Equal(cert.RawIssuer, cert.RawSubject):
+		// Terminals show the first wording. Scripts get the second, which must not change.
 		return term.Reworded(
 			"is signed by another CA, %s, which is the one that clients trust",
 			"is signed by another authority, %s, which is the one that clients trust", cert.Issuer)
@@ -182,6 +189,7 @@ func (c *checker) checkCAKey(role CA, certs []*x509.Certificate) {
 		switch {
 		case !term.Exists(path):
 		case c.onNode:
+			// Terminals show the first wording. Scripts get the second, which must not change.
 			c.addCriticalText(path, term.Reworded(
 				"is the key of a CA, which must not be on a node",
 				"is the key of an authority, and this is a node"), "move it to the PKI directory, off the node")
@@ -194,7 +202,7 @@ func (c *checker) checkCAKey(role CA, certs []*x509.Certificate) {
 	if errors.Is(err, errMissing) || c.onNode {
 		return
 	}
-	c.Files++
+	c.Files++ // the number of files checked
 	if err != nil {
 		c.addCriticalText(path, term.ErrorText(err), c.restoreHint(role))
 		return
@@ -206,8 +214,7 @@ func (c *checker) checkCAKey(role CA, certs []*x509.Certificate) {
 	}
 }
 
-// checkNodeCerts checks one node's certificates. They must be valid for exactly the names of
-// the node.
+// checkNodeCerts checks the directory of node n's certificates, and the certificate and key of each role in it.
 func (c *checker) checkNodeCerts(dir LeafDir, n inventory.Node) {
 	if !hasNodeCerts(dir) {
 		c.addCritical(string(dir), "has no certificates", c.issueHint(n.Name, false /* force */))
@@ -263,6 +270,7 @@ func (c *checker) leafProblems(cert *x509.Certificate, role LeafRole, n inventor
 		problems = append(problems, term.Text{Released: problem})
 	}
 
+	// With term.Reworded, terminals show the first wording, and scripts get the second, which must not change.
 	if cert.IsCA {
 		problems = append(problems, term.Reworded("is itself a CA", "is itself an authority"))
 	}
@@ -364,7 +372,7 @@ func formatDays(d time.Duration) string {
 // checkKeyMode records a finding if a private key is accessible to anyone but its owner. On a node, the services' group
 // may also read the key.
 func (c *checker) checkKeyMode(path string) {
-	mask := fs.FileMode(0o077)
+	mask := fs.FileMode(0o077) // the permission bits that must not be set
 	chmod := "600"
 	if c.onNode {
 		mask = 0o037
@@ -388,8 +396,8 @@ func (c *checker) checkDirMode(path string) {
 	}
 }
 
-// checkUnknownNodes warns of certificates for nodes that are not in the inventory. Whoever owns that host can use them
-// until they expire.
+// checkUnknownNodes warns of certificates for nodes that are not among the known nodes of the inventory. Whoever has
+// such a node's host can still use its certificates until they expire.
 func (c *checker) checkUnknownNodes(known []inventory.Node) {
 	for _, name := range c.dir.Nodes() {
 		if !slices.ContainsFunc(known, func(n inventory.Node) bool { return n.Name == name }) {

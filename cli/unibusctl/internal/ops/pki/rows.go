@@ -101,7 +101,7 @@ func CertStatuses(dir Dir, inventoryNodes []inventory.Node, now time.Time) []Cer
 		}
 		if cas, err := ReadCerts(dir.CACert(LeafRole(subjectRole(cert)).authority())); err == nil {
 			if violation := checkNameConstraints(cert, cas); violation != nil {
-				rows[len(rows)-1].addProblem(term.Critical, term.Textf("is refused by clients: %v", violation))
+				rows[len(rows)-1].addProblem(term.Critical, term.Textf("is refused by clients: %v", violation)) // the row that was just added for path
 			}
 		}
 	}
@@ -165,6 +165,7 @@ func (c *CertStatus) Compare(dir Dir, cert *x509.Certificate, now time.Time) {
 		return
 	}
 
+	// Run the CA check only to load the trusted CAs. Its findings are ignored.
 	check := &checker{dir: dir, now: now}
 	check.checkCAs()
 	if problem := check.chainProblem(cert, role.authority()); problem != "" {
@@ -191,6 +192,7 @@ func Summary(rows []CertStatus, worst term.Severity) term.Text {
 		}
 	}
 
+	// The result reads like "5 certificates, the first expires in 30 d (FILE)", or "FILE PROBLEM".
 	if worst == term.OK {
 		return term.Textf("%s, the first expires in %s (%s)", term.ReleasedCount(len(rows), "certificate"), formatDays(first.timeLeft), first.Source)
 	}

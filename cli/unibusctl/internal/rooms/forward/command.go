@@ -145,13 +145,13 @@ func (f *Forwarder) execute(
 	return nil
 }
 
-// newSurvivorReporter returns the callback for processes of one run that cannot be killed. The callback prints a
-// warning, and returns whether to keep waiting for them to exit.
+// newSurvivorReporter returns a callback for one run of the command. The callback is given the run's processes that
+// cannot be killed. It prints a warning, and returns whether to keep waiting for them to exit.
 func (f *Forwarder) newSurvivorReporter(ctx context.Context) func([]int) bool {
 	hasWarned := false
 	return func(pids []int) bool {
 		switch {
-		case f.MayOverlap || ctx.Err() != nil:
+		case f.MayOverlap || ctx.Err() != nil: // the next run may start while they still exist
 			f.WarnAlways("the command's processes %v cannot be killed, and are left running", pids)
 			return false
 		case !hasWarned:
@@ -171,7 +171,9 @@ func (f *Forwarder) PrintFailureOutput(label string, err error) {
 	}
 
 	f.printTail(label+" stdout: ", failure.stdout, maxFailureLines)
-	if _, omitted := failure.stderr.Tail(1); omitted > 0 { // otherwise the error already has all of stderr
+
+	// The error's text already has the last line of stderr, so print stderr only if there is more.
+	if _, omitted := failure.stderr.Tail(1); omitted > 0 {
 		f.printTail(label+" stderr: ", failure.stderr, maxFailureLines)
 	}
 }
