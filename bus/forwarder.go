@@ -43,7 +43,8 @@ func (f Forward) Validate() error {
 
 	const maxHolderLength, maxWhyLength = 100, 300
 
-	// The record version must be 1, and Next is a stream sequence number, which starts at 1.
+	// The record version V must be 1, and Next is a stream sequence number, which starts at 1. Holder names the active
+	// worker, and Why is the delivery target's error text.
 	if f.V != 1 || f.Next == 0 || len(f.Holder) > maxHolderLength || len(f.Why) > maxWhyLength ||
 		!utf8.ValidString(f.Holder+f.Why) {
 		return E(Invalid, "invalid state of forwarder %s", f.Name)
@@ -67,12 +68,13 @@ type ForwardInfo struct {
 	Revision uint64    `json:"revision"`
 }
 
-// Status returns the status of a forwarder whose record was last updated at seen.
+// Status returns a forwarder's status: without a worker, stalled, or active. seen is when its record was last updated.
+// A worker that hasn't updated it within ForwarderTimeout counts as gone.
 func (f Forward) Status(seen, now time.Time) string {
 	switch {
 	case f.Holder == "" || now.Sub(seen) > ForwarderTimeout:
 		return ForwarderNoWorker
-	case f.Stuck != nil:
+	case f.Stuck != nil: // delivery is failing
 		return ForwarderStalled
 	}
 	return ForwarderActive

@@ -141,28 +141,32 @@ func membershipOf(m bus.MemberInfo) membership {
 }
 
 // exportMembership formats a room member's role for an access file. Applying the result later or on another cluster
-// must not turn an invitation into a membership.
+// must not turn an invitation or a temporary admission into a lasting membership.
 func exportMembership(m bus.MemberInfo) string {
 	entry := membershipOf(m)
 	switch {
 	case m.Status == bus.Invited:
 		entry.invited = true
 	case m.Through != "" && m.Afterwards != "":
-		// m.Role is derived from a membership in the room m.Through, and an exported role must not outlive that
-		// membership. So export only the member's own role, or else a form that grants nothing.
+		// The user holds m.Role only while they are a member of the other room m.Through. Export just m.Afterwards, the
+		// role that they keep in any case.
 		entry = membership{role: m.Afterwards, topics: m.Topics}
 	case m.Through != "":
+		// The user has no role apart from that. Export the form "ROLE through ROOM", which grants nothing when applied.
 		entry = membership{role: m.Role, through: m.Through, topics: m.Topics}
 	}
 	return entry.String()
 }
 
-// String returns the membership as it is written in an access file.
+// String returns the membership as it is written in an access file, such as "writer until 2030-01-01T00:00:00Z then
+// reader".
 func (m membership) String() string {
 	s := string(m.role)
 	if m.invited {
 		s = "invited as " + s
 	}
+
+	// "through ROOM" marks a user who was admitted automatically as a member of that other room.
 	if m.through != "" {
 		s += " through " + string(m.through)
 	}
@@ -178,12 +182,12 @@ func (m membership) String() string {
 	return s
 }
 
-// permanentRole returns the permanent role, or "" if there is none.
+// permanentRole returns the role that the membership grants without a time limit, or "" if there is none.
 func (m membership) permanentRole() bus.RoomRole {
 	switch {
-	case m.invited || m.through != "":
+	case m.invited || m.through != "": // not accepted yet, or dependent on membership in another room
 		return ""
-	case m.until != nil:
+	case m.until != nil: // temporary, so only the role that follows it counts
 		return m.afterwards
 	}
 	return m.role
@@ -396,6 +400,8 @@ func Export(s State) File {
 	exportAccounts(&f, s)
 	exportWorkloads(&f, s)
 
+	// Version 2 is the default, because earlier releases can read it. Some features need version 3; exportAccounts and
+	// exportWorkloads have raised it for theirs.
 	if f.mentionsQueuesOrInvites() || f.mentionsAuditors() {
 		f.Version = fileVersion3
 	}
@@ -484,6 +490,8 @@ func exportInvitedUsers(f *File, s State) {
 		}
 
 		entry := User{Role: omitDefault(invite.Role, bus.Member), Expires: formatOptionalTime(invite.Until), DefaultAccount: invite.DefaultAccount}
+
+		// The invite may limit the user's access to a number of seconds after they register.
 		if invite.Access != 0 {
 			entry.ExpiresAfter = formatSeconds(invite.Access)
 		}

@@ -21,7 +21,7 @@ import (
 func (r *SSOReport) diagnose(settings bus.SSOSettings, result, withUserinfo inspection) {
 	decodeClaims(result.Claims, &r.Claims)
 	decodeClaims(cmp.Or(result.Userinfo, withUserinfo.Userinfo), &r.Userinfo)
-	r.Handle = result.Handle
+	r.Handle = result.Handle // the username
 	r.Groups = append([]string{}, result.Groups...)
 	r.Rooms = grantedRooms(settings, result.Groups)
 	if result.Rejected != "" { // the rejection already has a finding
@@ -154,6 +154,7 @@ var profileClaims = []string{
 // string, in a list, or as a key of an object.
 func findGroupClaim(claims map[string]any, isGroup func(any) bool) string {
 	for _, name := range slices.Sorted(maps.Keys(claims)) {
+		// Skip the standard profile claims, which cannot hold groups or which users may be able to edit.
 		if slices.Contains(profileClaims, name) {
 			continue
 		}

@@ -96,7 +96,7 @@ func checkAccount(natsAccount string, wanted bus.AppAccount) error {
 }
 
 // sendConnect sends a CONNECT line and a PING, and waits for the INFO that the server sends after a successful login.
-// It returns a serverError if the server responds with -ERR.
+// It skips any other INFO, and returns a serverError if the server responds with -ERR.
 func sendConnect(out io.Writer, in *bufio.Reader, connect []byte) (serverFacts, error) {
 	if _, err := out.Write(append(connect, pingLine...)); err != nil {
 		return serverFacts{}, err

@@ -52,7 +52,7 @@ func printRestoredTokens(a *cmdutil.App, tokens []rescue.RestoredToken) {
 		switch {
 		case t.Revived:
 			a.Printf("%s is revived", describeRestoredToken(t))
-		case t.KnownTo != "":
+		case t.KnownTo != "": // the name of a revoked user who may know the token
 			a.Printf("%s is not revived, because %s has seen it", describeRestoredToken(t), t.KnownTo)
 		default:
 			a.Printf("%s is not revived", describeRestoredToken(t))

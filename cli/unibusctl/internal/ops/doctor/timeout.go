@@ -18,11 +18,12 @@ func (o *Options) WithTimeout(ctx context.Context) (context.Context, context.Can
 	deadline := time.Now().Add(limit)
 	timer := time.AfterFunc(limit, cancel)
 
-	// Wrap o.Live to pause the timer while it loads the records. That time grows with the cluster, and has its own
-	// limit.
+	// Wrap o.Live to pause the timer while it connects and loads the cluster's records. That time grows with the
+	// cluster, and has its own limit.
 	openLive := o.Live
 	o.Live = func(ctx context.Context, reach nodes.Reach) (*admin.Live, error) {
 		if timer.Stop() {
+			// The remaining time is computed here, before the load, and the timer restarts with it afterwards.
 			defer timer.Reset(time.Until(deadline))
 		}
 		return openLive(ctx, reach)
@@ -76,6 +77,7 @@ func (c *checker) addError(severity term.Severity, node, check, hint string, err
 		result.TimedOut = true
 	}
 
+	// Scripts rely on the originally released wording, so it goes into Detail. Terminals show Reworded, if it is set.
 	result.Detail = detail.Released
 	result.Reworded = detail.Reworded
 	c.add(result)

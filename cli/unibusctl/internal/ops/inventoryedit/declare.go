@@ -41,7 +41,7 @@ type Draft struct {
 }
 
 // Edit reads the inventory at path, lets edit change a draft of it, and validates the result. The returned draft's File
-// has all the changes, but is not saved.
+// has all the changes, but is not saved, and its Edit.Changes lists them.
 func Edit(c *term.Console, cluster Cluster, path string, edit func(*Draft) error) (*Draft, error) {
 	file, err := inventory.Open(path)
 	if err != nil {
@@ -63,6 +63,8 @@ func Edit(c *term.Console, cluster Cluster, path string, edit func(*Draft) error
 	if err := inventory.CheckLeafShares(d.LeafAccounts(), d.Shares); err != nil {
 		return nil, err
 	}
+
+	// Write the edited accounts and shares into the file's text, and parse it again to validate the whole inventory.
 	if err := file.Declare(d.AccountRows); err != nil {
 		return nil, err
 	}
@@ -110,6 +112,7 @@ func (d *Draft) noAccountError(name bus.AppAccount) *bus.Error {
 // PutAccount adds or updates an account, and returns it. limits maps setting names, such as "disk", to their new
 // values. Other limits keep their current values, or get the defaults in a new account.
 func (d *Draft) PutAccount(name bus.AppAccount, limits map[string]string) (inventory.Account, error) {
+	// Record that the command asked for this account, even if nothing about it changes.
 	d.AskFor(applied.Account, string(name))
 	account, exists := d.Before.Account(name)
 	if !exists {
@@ -133,6 +136,7 @@ func (d *Draft) accountsWithout(name bus.AppAccount) []inventory.Account {
 // RemoveAccount removes an account from the draft. It fails if the account has shares, or if neither the inventory nor
 // any server has it.
 func (d *Draft) RemoveAccount(ctx context.Context, name bus.AppAccount) error {
+	// Record that the command named this account, even if the inventory no longer has it.
 	d.AskFor(applied.Account, string(name))
 
 	// An interrupted run may have removed the account from the inventory, but not yet from the servers.
@@ -160,6 +164,7 @@ func (d *Draft) RemoveAccount(ctx context.Context, name bus.AppAccount) error {
 // AddShare adds a share (an export from one account to another) to the draft, and reports whether it is new. It may ask
 // the user for confirmation.
 func (d *Draft) AddShare(s bus.AppShare) (isNew bool, err error) {
+	// Record that the command asked for this share, even if the inventory already has it.
 	d.AskFor(applied.Share, s.String())
 	if slices.Contains(d.Shares, s) {
 		return false, nil
@@ -175,6 +180,8 @@ func (d *Draft) AddShare(s bus.AppShare) (isNew bool, err error) {
 	}
 
 	d.Shares = append(d.Shares, s)
+
+	// The share may combine with others to let messages reach a third account. If so, the user must confirm that.
 	return true, d.confirmIndirectShares()
 }
 
@@ -193,8 +200,10 @@ func (d *Draft) confirmIndirectShares() error {
 // RemoveShare removes a share from the draft. If s.As is empty, s matches the share whatever its name in the importing
 // account.
 func (d *Draft) RemoveShare(ctx context.Context, s bus.AppShare) error {
+	// Record that the command named this share, even if the inventory no longer has it.
 	d.AskFor(applied.Share, s.String())
 	matches := func(other bus.AppShare) bool {
+		// Ignore the other share's local name if s specifies none.
 		if s.As == "" {
 			other.As = ""
 		}
@@ -219,6 +228,8 @@ func (d *Draft) RemoveShare(ctx context.Context, s bus.AppShare) error {
 // Import adds the accounts and shares in rows to the draft, and asks for confirmation before changing an existing
 // account. It removes nothing, and importing the same rows again changes nothing.
 func (d *Draft) Import(rows inventory.AccountRows) error {
+	// Put the rows into the draft. AskFor records that the command named an item, even if the inventory already has it.
+	// An account that allows leaf nodes keeps allowing them.
 	for _, a := range rows.Accounts {
 		d.AskFor(applied.Account, string(a.Name))
 		d.Accounts = append(d.accountsWithout(a.Name), d.preserveLeafAccess(a))

@@ -47,6 +47,7 @@ func (r *reader) readAuthorization(v value) {
 		case "auth_callout", "auth_hook":
 			r.recordSetting(field, "auth_callout", "")
 		default:
+			// Report any other field in the plan. Those other than timeout and proxy_required are reported as unknown.
 			r.recordOtherSetting(field, "authorization.", "timeout proxy_required", "")
 		}
 	}
@@ -54,7 +55,9 @@ func (r *reader) readAuthorization(v value) {
 	users := r.readUsers(userList, defaults, GlobalAccount)
 	if singleUser.Name != "" || singleUser.Login == LoginToken {
 		users = append(users, singleUser)
-		if defaults != nil { // the server applies default permissions only to a list of users
+
+		// The server applies default permissions only to a list of users, so the plan reports them for a single user.
+		if defaults != nil {
 			r.recordSetting(defaultsField, "authorization.permissions", GlobalAccount)
 		}
 	}
@@ -215,9 +218,9 @@ func (r *reader) finishConfUsers() {
 			u := &a.Users[i]
 			hasUsers = true
 			switch {
-			case r.noAuthUser != "" && (u.Name == r.noAuthUser || u.NKey == r.noAuthUser):
+			case r.noAuthUser != "" && (u.Name == r.noAuthUser || u.NKey == r.noAuthUser): // the user whom no_auth_user assigns to anonymous clients
 				u.Login = LoginNone
-			case r.hasVerifyAndMap && u.Login == LoginPassword:
+			case r.hasVerifyAndMap && u.Login == LoginPassword: // verify_and_map identifies users by their TLS certificates
 				u.Login = LoginCertificate
 			}
 		}
@@ -227,7 +230,8 @@ func (r *reader) finishConfUsers() {
 		return a.ID != GlobalAccount && a.ID != r.systemAccountID && a.ID != defaultSystemAccount
 	}
 	hasAppAccounts := slices.ContainsFunc(r.Accounts, isAppAccount)
-	// The server accepts anonymous clients if it has no users, or if only the system account has any.
+	// The server accepts anonymous clients if it has no users at all. It also does if the only users are in the system
+	// account, and there is neither an authorization block nor a no_auth_user.
 	if onlySystemNeedsLogin := !hasAppAccounts && !r.hasAuthBlock && r.noAuthUser == ""; !hasUsers || onlySystemNeedsLogin {
 		global := r.globalAccount(value{})
 		global.Users = append(global.Users, User{Login: LoginNone})
