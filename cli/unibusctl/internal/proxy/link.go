@@ -50,6 +50,7 @@ func (l *link) countPong() (isForProxy bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 
+	// A node answers PINGs in order, so the nth PONG answers the nth PING on the connection, whoever sent it.
 	l.pongs++
 	if l.pongs != l.proxyPingNumber {
 		return false

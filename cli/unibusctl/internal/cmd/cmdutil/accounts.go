@@ -78,7 +78,7 @@ func isResponderUnableToReply(grant bus.AccountAccess, share bus.AppShare) bool 
 		return permissions.Decide(bus.SubjectUse{Publish: true, Subject: subject}).Allowed
 	}
 
-	// Replies to another account go to subjects that match bus.ShareReplies, so test one such subject.
+	// The user can reply if the grant has allow_responses, or allows the reply subjects.
 	if !permissions.Responses.IsZero() || mayPublish(strings.Replace(bus.ShareReplies, ">", "server.request", 1)) {
 		return false
 	}

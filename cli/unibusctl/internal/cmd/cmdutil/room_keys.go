@@ -16,25 +16,28 @@ import (
 // because it needs the same protection.
 const TrustSuffix = ".trust"
 
-// trustFile returns the path of the file with the identity's pinned keys: the value of --trust, or else a file next to the
-// identity. A profile's trust file is used only together with that profile's identity. It is empty for a credential without
-// --trust.
+// trustFile returns the path of the file in which the user pins other users' public keys. That is the "trust" setting,
+// or else a file next to the user's key file (the identity). If the key comes from a credential, there is no key file,
+// so the path is empty unless the setting is given.
 func trustFile(a *App) string {
 	if a.UsesCredentialKey() {
 		return a.Settings.Trust
 	}
 
-	// If the identity was overridden, don't use the profile's trust file.
+	// A profile's trust file belongs to that profile's identity. Don't use it if the identity was set elsewhere, such
+	// as by a flag.
 	if from := a.SettingSource("trust"); from != a.SettingSource("identity") && strings.HasPrefix(from, "profile ") {
 		return a.Settings.Identity + TrustSuffix
 	}
 	return cmp.Or(a.Settings.Trust, a.Settings.Identity+TrustSuffix)
 }
 
-// NewRoomKeys returns the manager of an identity's keys for encrypted rooms. It prints security warnings to stderr.
-func NewRoomKeys(a *App, api *client.Client, id seal.Identity, trust string) (*client.Keys, error) {
-	store := client.FileTrust(trust)
-	if trust == "" {
+// NewRoomKeys returns the manager of an identity's keys for encrypted rooms. trustPath is the file in which other
+// users' public keys are pinned; if it is empty, any attempt to pin one fails. The manager prints security warnings to
+// stderr.
+func NewRoomKeys(a *App, api *client.Client, id seal.Identity, trustPath string) (*client.Keys, error) {
+	store := client.FileTrust(trustPath)
+	if trustPath == "" {
 		store = noTrustFile{}
 	}
 	return client.NewKeys(client.KeysConfig{
@@ -59,11 +62,12 @@ func NewMemberClient(a *App, api *client.Client) (m MemberClient, err error) {
 	return m, err
 }
 
-// WithMemberClient calls do with a client that acts as the --identity user. With --direct it instead returns a usage error
-// that gives why as the reason.
-func WithMemberClient(a *App, why string, do func(m MemberClient) error) error {
+// WithMemberClient calls do with an API client that acts as the --identity user. --direct uses the operator's key
+// instead of a user's, so with that flag it returns a usage error. reason explains in that error why the command needs
+// a user.
+func WithMemberClient(a *App, reason string, do func(m MemberClient) error) error {
 	if a.Settings.Direct {
-		return &term.UsageError{Problem: why + ": run the command without --direct", Next: a.Command}
+		return &term.UsageError{Problem: reason + ": run the command without --direct", Next: a.Command}
 	}
 
 	api, err := a.OpenAPI()
@@ -88,6 +92,8 @@ func WithKeys(ctx context.Context, a *App, do func(ctx context.Context, k *clien
 		if _, err := m.Keys.PublishEncryptionKey(ctx); err != nil {
 			return err
 		}
+
+		// If the user has rotated their key, give the new key access to the encrypted rooms of the previous ones.
 		InheritRooms(ctx, a, m)
 		return do(ctx, m.Keys, m.API)
 	})

@@ -74,7 +74,7 @@ func runMigrateCheck(ctx context.Context, a *cmdutil.App, sides streamcopy.Sides
 		a.Infof("This check compared the message counts, the first and last message of each stream, and the consumers' positions.")
 	}
 
-	if err == nil {
+	if err == nil { // the users could be listed
 		printUserConnections(a, check.Users)
 	}
 	return diffErr
@@ -153,7 +153,7 @@ func printUserConnections(a *cmdutil.App, users streamcopy.Users) {
 
 	a.Printf("%d of %d users are connected to unibus", connected, len(users.Users))
 	for _, user := range users.Users {
-		if user.LastLogin != nil {
+		if user.LastLogin != nil { // set only for a user who isn't connected
 			a.Printf("not connected now: %s, last login %s", user.Handle, term.FormatTime(user.LastLogin))
 		}
 	}

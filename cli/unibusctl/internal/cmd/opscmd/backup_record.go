@@ -31,9 +31,11 @@ func omittedFromBackup(summary backup.Summary, contents backup.Contents, account
 	return strings.Join(omitted, " and ")
 }
 
-// auditBackup records a finished backup in the audit log. A backup made with the membership service's key goes into a
-// separate hash chain, because that key may not write to the operator's chain.
+// auditBackup records a finished backup in the audit log. omitted describes what the backup lacks, or is "". A backup
+// made with the membership service's key goes into a separate hash chain, because that key may not write to the
+// operator's chain.
 func auditBackup(ctx context.Context, a *cmdutil.App, live *admin.Live, summary backup.Summary, omitted string, isMembershipKey bool) {
+	// Backups are audited only from storage format level 7 on.
 	if live.View.Level() < stream.Level7 {
 		return
 	}
@@ -58,6 +60,7 @@ func auditBackup(ctx context.Context, a *cmdutil.App, live *admin.Live, summary 
 // updateBackupRecord applies change to the cluster's record of backups, from which `status` and the alerts learn about
 // manual backups. A failure is only a warning, because the backup itself matters more.
 func updateBackupRecord(ctx context.Context, a *cmdutil.App, live *admin.Live, change func(*backups.Record)) {
+	// A cluster at a lower storage format level has no such record.
 	if live.View.Level() < backups.MinLevel {
 		return
 	}

@@ -59,7 +59,8 @@ func (f *clusterFiles) programFlags() []cli.Flag {
 	}
 }
 
-// resolve finds the cluster, and fills in the paths that no flag has set.
+// resolve finds the cluster's directory, and fills in the paths that no flag has set. scope says which kinds of cluster
+// the command accepts. If the inventory is valid, resolve also sets f.Log, the audit log for changes to the nodes.
 func (f *clusterFiles) resolve(a *cmdutil.App, scope target.Scope) error {
 	cluster, err := a.FindCluster(target.Request{Files: f.paths(), Scope: scope})
 	if err != nil {
@@ -99,13 +100,15 @@ func (f *clusterFiles) dir() string { return filepath.Dir(f.Inventory) }
 
 // findClusterFiles finds the cluster directory, and returns given with its empty paths filled in.
 func findClusterFiles(a *cmdutil.App, given target.Files) (target.Files, error) {
-	// Read the variable here, because the pki commands' flags don't: they must ignore it when --dir is given.
+	// The pki commands must ignore UNIBUS_INVENTORY when --dir is given, so their flags don't read it. Apply it here
+	// instead.
 	given.Inventory = cmp.Or(given.Inventory, a.Getenv("UNIBUS_INVENTORY"))
 	cluster, err := a.FindCluster(target.Request{Files: given})
 	if err != nil {
 		return given, err
 	}
 
+	// Fail if no flag or variable named an inventory, and the default one doesn't exist.
 	if cluster.Parsed == nil && !cluster.IsNamed && !term.Exists(cluster.Inventory) {
 		return given, &term.UsageError{
 			Problem: "cannot find the cluster directory: there is no " + inventory.FileName + " here, and your profile doesn't lead to one",
@@ -115,8 +118,9 @@ func findClusterFiles(a *cmdutil.App, given target.Files) (target.Files, error) 
 	return cluster.Files, nil
 }
 
-// resolveGivenInventory finds the cluster for inventoryPath, unless that is empty. If it is a local cluster, access is
-// set up to use its directory instead of ssh.
+// resolveGivenInventory checks whether inventoryPath belongs to a local cluster, whose nodes are all on this host. If
+// so, it sets access.Local to their directory, so that they are reached without ssh. It does nothing if inventoryPath
+// is empty.
 func resolveGivenInventory(a *cmdutil.App, inventoryPath string, access *remote.Access) error {
 	if inventoryPath == "" {
 		return nil

@@ -44,8 +44,9 @@ func clusterGateCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
-// printReadinessPassed prints the result of a successful readiness check (`cluster gate`). It claims that all replicas
-// are current only if the check had no warnings.
+// printReadinessPassed prints the result of a successful readiness check (`cluster gate`). gate.Warnings are about
+// replicas that may lag, so it claims that all replicas are current only if there are none. gate.Conditions are the
+// problems that the nodes report, which didn't fail the check.
 func printReadinessPassed(a *cmdutil.App, gate rollout.OpenGate, elapsed time.Duration) error {
 	allReplicasCurrent := len(gate.Warnings) == 0
 	result := map[string]any{
@@ -57,6 +58,7 @@ func printReadinessPassed(a *cmdutil.App, gate rollout.OpenGate, elapsed time.Du
 		cmdutil.WarnOfProblems(a, gate.Conditions)
 	}
 
+	// The first three messages are for a terminal, and the last two for scripts.
 	switch {
 	case a.IsPretty() && allReplicasCurrent && len(gate.Conditions) > 0:
 		return a.PrintWrapped("All %d nodes are serving, and every replica is current: one node can be taken down.", gate.Nodes)

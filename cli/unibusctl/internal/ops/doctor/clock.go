@@ -66,6 +66,8 @@ func (r offsetRange) narrow(ctx context.Context, read func() *offsetRange) offse
 // no date.
 func (c *checker) fetchHealth(ctx context.Context, n *targetNode) (h nodes.Health, offset *offsetRange, err error) {
 	began := c.Now()
+
+	// Reach queries a list of nodes. Here it has only this one, so the result has one element.
 	health, err := nodes.Reach{API: []string{n.apiURL}, CA: c.Reach.CA, Timeout: c.Reach.Timeout}.Health(ctx)
 	if err != nil {
 		return h, nil, err
@@ -95,8 +97,9 @@ func (c *checker) checkClock(ctx context.Context, n *targetNode, health nodes.He
 	}
 }
 
-// addClockOffset records the "clock" check for a node's measured offset. It fails only if even the smallest possible
-// offset is too large, and is skipped if the measurement is inconclusive.
+// addClockOffset records the "clock" check for a node's measured offset. The measurement is a range. The check fails
+// only if even the offset in that range that is closest to zero is too large, and is skipped if the measurement is
+// inconclusive.
 func (c *checker) addClockOffset(node string, offset offsetRange) {
 	const offFormat = "off by %s or more from this machine's"
 	switch minOffset := offset.minOffset(); {

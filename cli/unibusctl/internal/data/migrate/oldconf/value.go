@@ -232,8 +232,8 @@ func (r *reader) recordSetting(v value, name, account string) {
 }
 
 // recordOtherSetting records a field that the caller doesn't handle, under the name prefix+key, so that the plan can
-// report it. The field is marked as unknown unless it is in the space-separated knownNames. An unknown field that
-// defines a variable in use is skipped.
+// report it. The field is marked as unknown unless it is in the space-separated knownNames. An unknown field is skipped
+// if another setting refers to it as a $variable, because it then just defines that variable.
 func (r *reader) recordOtherSetting(v value, prefix, knownNames, account string) {
 	switch {
 	case slices.Contains(strings.Fields(knownNames), v.lowerKey()):

@@ -85,7 +85,9 @@ func (p *planner) oldAccountName(id string) string {
 // usersOfImport returns the applications that have permission to use an import, and the streams that store its
 // messages.
 func (a *Account) usersOfImport(i oldconf.Import) []string {
-	local := destinationPattern(i.As)
+	local := destinationPattern(i.As) // the subjects as they appear in this account
+
+	// Calling a service takes permission to publish. Any other import takes permission to subscribe.
 	users := a.handles(func(program *Program) bool { return mayUse(program.Rights, i.IsService, local) })
 	if i.IsService {
 		return users
@@ -105,7 +107,10 @@ func findExport(exporter, importer *oldconf.Account, imp oldconf.Import) (oldcon
 	tokens := strings.Split(imp.Subject, ".")
 	for _, export := range exporter.Exports {
 		isAllowed := !export.IsPrivate || slices.Contains(export.Importers, importer.ID)
-		if export.AccountPosition > 0 { // the server then checks that subject token, and ignores the list of importers
+
+		// The export has an account_token_position. The server then requires the importer's ID at that position (from
+		// 1) of the subject, and ignores the list of importers.
+		if export.AccountPosition > 0 {
 			isAllowed = export.AccountPosition <= len(tokens) && tokens[export.AccountPosition-1] == importer.ID
 		}
 		if isAllowed && export.IsService == imp.IsService && wildcard.Covers(export.Subject, imp.Subject) {
@@ -138,7 +143,10 @@ func (p *planner) shareForImport(a *Account, imp oldconf.Import) (bus.AppShare, 
 			wildcardCount++
 			tokens[n] = "*"
 		}
-		if ref != nil && ref[1]+ref[2] != strconv.Itoa(wildcardCount) { // only one of the two groups matches
+
+		// The reference's number must be its position among the wildcards. The number is in ref[1] for "$1", or in
+		// ref[2] for "{{wildcard(1)}}", and the other is empty.
+		if ref != nil && ref[1]+ref[2] != strconv.Itoa(wildcardCount) {
 			return share, fmt.Errorf("a share cannot reorder wildcards, as %s does", imp.As)
 		}
 	}

@@ -25,8 +25,8 @@ func (j *job) planConsumerPositions(ctx context.Context, r *reader) error {
 	if slices.ContainsFunc(j.old.consumers, func(c jsapi.ConsumerInfo) bool { return c.Unacknowledged > 0 }) {
 		exactStates = j.readExactStates(ctx, r)
 
-		// An application may still delay one of these messages, which wouldn't show as a change. So a rehearsal's copy
-		// can't be reused by the final run.
+		// An application may yet delay the redelivery of an unacknowledged message, and that wouldn't be detected as a
+		// change to the stream. So if this is a rehearsal, the final run must copy the stream again.
 		j.isReusableByFinalRun = j.isReusableByFinalRun && j.run.Final
 	}
 	return j.writer.PlanConsumerStates(exactStates, r.readFunc(ctx))
@@ -43,12 +43,14 @@ func (j *job) readExactStates(ctx context.Context, r *reader) map[string]jsapi.C
 	}
 	states := map[string]jsapi.ConsumerState{}
 
-	// Errors are ignored, because a consumer without an exact state resumes from its ack floor.
+	// ForeignSnapshot calls Tar for an older server's snapshot format, and Entry for the newer one. Errors are ignored,
+	// because a consumer without an exact state resumes from its ack floor.
 	_ = r.client.ForeignSnapshot(ctx, j.name(), streamio.SnapshotReader{
 		IsOld: r.version < versionSnapshotsMessages, WithConsumers: true,
 		Tar: func(files io.Reader) error { return readConsumerFiles(files, states) },
 		Entry: func(m streamio.Message) error {
-			if m.Seq > 0 { // the consumers come before the messages
+			// Files have sequence 0, and their name as the subject. They come before the messages, which aren't needed.
+			if m.Seq > 0 {
 				return errStopReading
 			}
 			var file struct{ State jsapi.ConsumerState }
@@ -61,9 +63,9 @@ func (j *job) readExactStates(ctx context.Context, r *reader) map[string]jsapi.C
 	return states
 }
 
-// releaseConsumers restores the inactive thresholds of an active copy's consumers, which were extended so that they
-// wouldn't expire during the migration. The copy may be from an earlier, interrupted run. It returns notes about those
-// thresholds.
+// releaseConsumers lets the copied consumers of the job's stream expire again. Their inactive thresholds were extended
+// for the migration, possibly by an earlier, interrupted run, and this restores them. It acts only after a successful
+// final copy. If it changed anything, it returns notes for the user about the thresholds.
 func (j *job) releaseConsumers(ctx context.Context) (notes []string, err error) {
 	oldStream := j.streamToWrite()
 	if !j.run.Final || !j.hasSucceeded() || !oldStream.CanExpire() {
@@ -74,5 +76,7 @@ func (j *job) releaseConsumers(ctx context.Context) (notes []string, err error) 
 	if err != nil || !hasChanged {
 		return nil, err
 	}
+
+	// Record the new settings, so that this change isn't later mistaken for an application's.
 	return oldStream.DescribeThresholds(), j.recordSettings(ctx)
 }

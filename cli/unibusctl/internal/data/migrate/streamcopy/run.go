@@ -143,6 +143,8 @@ func Copy(ctx context.Context, o Options) (Report, error) {
 	r := &run{Options: o, transfers: make(chan struct{}, maxConcurrentTransfers)}
 	defer r.closeExporters()
 
+	// Plan the jobs and check the preconditions. The last step connects to other accounts whose streams are mirrored or
+	// sourced.
 	for _, prepare := range []func(context.Context) error{r.plan, r.checkKeepReplicas, r.checkLimits, r.checkLeafLink, r.openExporters} {
 		if err := prepare(ctx); err != nil {
 			return Report{}, err
@@ -154,7 +156,7 @@ func Copy(ctx context.Context, o Options) (Report, error) {
 	r.execute(ctx)
 
 	report := Report{Account: o.Account, Final: o.Final, Streams: []Result{}, Notes: r.notes, ElapsedMS: time.Since(started).Milliseconds()}
-	report.IsLinked = r.isLinked
+	report.IsLinked = r.isLinked // the old cluster is connected to the account as a leaf node or hub
 	report.DowntimeMS = r.estimateDowntime(time.Since(prepared)).Milliseconds()
 	for _, j := range r.jobs {
 		report.Streams = append(report.Streams, j.result)
@@ -162,12 +164,13 @@ func Copy(ctx context.Context, o Options) (Report, error) {
 	return report, ctx.Err()
 }
 
-// execute carries out the planned jobs, and reports the result of each.
+// execute carries out the planned jobs, one for each stream, and reports the result of each. An error fails only its
+// own job: j.fail records it, and ignores nil.
 func (r *run) execute(ctx context.Context) {
 	var pending []*job
 	for _, j := range r.jobs {
 		if j.step == stepCopy {
-			r.total += j.old.State.Bytes
+			r.total += j.old.State.Bytes // for the progress bar
 		}
 		if j.step == stepNone {
 			j.report(ctx)
@@ -177,8 +180,10 @@ func (r *run) execute(ctx context.Context) {
 	}
 
 	// Group the jobs into waves, so that a stream (an origin) is copied before the streams that mirror or source it.
-	// Earlier copies of those streams are removed first, in the opposite order.
 	waves := streamio.InWaves(pending, (*job).readsFrom)
+
+	// If unibus has earlier copies of mirroring or sourcing streams that will be copied again, remove them first, in
+	// the opposite order.
 	for _, wave := range slices.Backward(waves) {
 		for _, j := range wave {
 			if j.step == stepCopy && j.unibus != nil && len(j.unibus.Config.Origins()) > 0 {
@@ -190,11 +195,13 @@ func (r *run) execute(ctx context.Context) {
 	r.hasBegunCopies = true
 	for _, wave := range waves {
 		for _, j := range wave {
+			// Streams that source each other share a wave. Note whether one that reads from j is copied together with
+			// it.
 			j.hasEarlyReader = slices.ContainsFunc(wave, func(other *job) bool { return other.readsFrom(j) })
 			j.fail(j.checkOriginsCopied(ctx, wave))
 		}
 		streamio.ForEach(wave, streamio.MaxConcurrentStreams, func(_ int, j *job) {
-			if j.result.Action == "" {
+			if j.result.Action == "" { // no result yet, so no step above has failed the job
 				j.fail(j.execute(ctx))
 			}
 			j.report(ctx)
@@ -239,6 +246,8 @@ func (r *run) waitForReplicas(ctx context.Context) {
 	for _, node := range down {
 		r.notes = append(r.notes, fmt.Sprintf("%s is down, and gets its replicas when it is back: keep the old cluster until then", node))
 	}
+
+	// An error fails all of these jobs, although they had succeeded. failLate ignores nil.
 	for _, name := range names {
 		r.job(name).failLate(ctx, err)
 	}
@@ -280,6 +289,8 @@ func (r *run) checkLateActivity(ctx context.Context, jobs []*job) {
 			return
 		}
 
+		// Compare the old stream's current state with the one that was recorded for the copy. Messages that the server
+		// stored by itself, such as advisories, don't count.
 		if activity := describeActivity(j.record.Old, r.withoutServerWrites(ctx, j.record.Old, current)); activity != "" {
 			j.result.Action = InUse
 			j.result.Reason = "after its copy became active, " + activity + " in the old cluster"
@@ -295,6 +306,7 @@ func (r *run) waitForMirrorsAndSources(ctx context.Context, jobs []*job) {
 	isBehind := make([]bool, len(jobs))
 	streamio.ForEach(jobs, maxConcurrentQueries, func(i int, j *job) {
 		if r.Final && j.hasSucceeded() && len(j.old.Config.Origins()) > 0 {
+			// Of the origins in this account, wait only for those that are part of this run.
 			isBehind[i] = !j.waitForOrigins(ctx, r.New, func(name string) bool { return r.job(name) != nil })
 		}
 	})
