@@ -66,6 +66,8 @@ func (l Login) load() (cred credential, err error) {
 	return cred, err
 }
 
+// parseCredential returns the key and the connection settings in the text of a credential file. It gives a specific
+// error if the file holds a token instead.
 func parseCredential(text []byte) (*sig.Identity, client.Profile, error) {
 	if _, err := parseToken(text); err == nil {
 		return nil, client.Profile{}, errors.New("the file contains a token rather than a credential: pass it with --token-file")

@@ -145,12 +145,14 @@ func openAccount(a *cmdutil.App, m cmdutil.MemberClient, account bus.AppAccount)
 }
 
 // readAccountInto fetches the unibus account's settings, and sets o.Shares from them. If the account allows leaf nodes,
-// it also sets o.ConfirmLink.
+// the old cluster may be linked to it, so it also sets o.ConfirmLink, which asks the user before a final copy in that
+// case.
 func readAccountInto(ctx context.Context, a *cmdutil.App, o *streamcopy.Options) error {
 	list, err := cmdutil.QueryBackend(ctx, a, func(ctx context.Context, b cmdutil.Backend) (bus.AppAccountList, error) {
 		return b.AppAccounts(ctx, bus.AppAccountQuery{Account: o.Account})
 	})
 
+	// The list has at most the one account.
 	for _, info := range list.Accounts {
 		for _, share := range info.Shares {
 			o.Shares = append(o.Shares, share.AppShare)
@@ -181,6 +183,8 @@ func ensureGrant(ctx context.Context, a *cmdutil.App, account bus.AppAccount) er
 	if isGranted && grant.Mode == bus.AccountFull {
 		return nil
 	}
+
+	// Offer a grant only to an admin who has none. An existing, narrower grant is not replaced.
 	if isGranted || me.Role != bus.Admin {
 		return bus.E(bus.Forbidden, "user %s needs a full grant for account %s (access to all its subjects and "+
 			"streams) to migrate streams", me.Handle, account).
@@ -207,6 +211,7 @@ func runMigrateCopy(ctx context.Context, a *cmdutil.App, m cmdutil.MemberClient,
 		return err
 	}
 
+	// An exporter is another account that shares a stream which this account mirrors or sources.
 	o.OpenExporter = func(ctx context.Context, account bus.AppAccount) (e streamcopy.Exporter, err error) {
 		if err = ensureGrant(ctx, a, account); err == nil {
 			e.Client, e.Ledger, err = openAccount(a, m, account)
@@ -248,7 +253,7 @@ func runMigrateCopy(ctx context.Context, a *cmdutil.App, m cmdutil.MemberClient,
 		return err
 	case len(report.Streams) == 0:
 		a.Infof("nothing to copy: the account has no streams in the old cluster")
-	case report.IsLinked:
+	case report.IsLinked: // a final run found the old cluster connected to the account by a leaf node link
 		a.Infof("the copy took %s. Next, run `unibusctl migrate check`, restart the old servers without JetStream, and only then start your applications", took)
 	case o.Final:
 		a.Infof("the copy took %s. Next, start the programs on unibus (point your applications at the new cluster), and run `unibusctl migrate check`", took)

@@ -40,6 +40,7 @@ func backupNowCommand(a *cmdutil.App) *cli.Command {
 			"   unibusctl backup now --node n1",
 		Flags: append(files.flags(), &cli.StringSliceFlag{Name: "node", Usage: "back up only on the node `NAME` (repeat)"}),
 		Action: func(c *cli.Context) error {
+			// This command needs a cluster on separate hosts. A local cluster has no scheduled backups.
 			if err := files.resolve(a, target.Deployed); errors.Is(err, target.ErrOneMachine) {
 				return errNoBackupTimers()
 			} else if err != nil {
@@ -86,6 +87,7 @@ func (v verifiedBackups) describe() term.Text {
 	case v.ReadBack:
 		return term.Textf("%s; copied off the site, read back and compared", summary)
 	case v.Offsite:
+		// The first wording is for terminals. Scripts get the second, which they may already match.
 		return term.Reworded("%s; your upload command succeeded, but nothing was read back from the "+
 			"destination to verify the copy", "%s; copied off the site", summary)
 	}
@@ -127,7 +129,7 @@ func makeVerifiedBackup(ctx context.Context, a *cmdutil.App, files clusterFiles)
 	}
 
 	result.Offsite = inv.Backup.LeavesSite()
-	result.ReadBack = inv.Backup.Place != ""
+	result.ReadBack = inv.Backup.Place != "" // a copy at a configured destination is downloaded again and compared
 	var firstErr error
 	for _, h := range hosts {
 		if len(files.Only) > 0 && !slices.Contains(files.Only, h.Name) {
@@ -138,7 +140,7 @@ func makeVerifiedBackup(ctx context.Context, a *cmdutil.App, files clusterFiles)
 			return result, ctx.Err()
 		case firstErr == nil:
 			firstErr = err
-		case err != nil:
+		case err != nil: // only the first error is returned, so print the later ones
 			a.WarnAlways("%v", err)
 		}
 	}
@@ -146,13 +148,14 @@ func makeVerifiedBackup(ctx context.Context, a *cmdutil.App, files clusterFiles)
 }
 
 // backUpNode runs one node's backups now. If the node keeps full backups, it makes one, verifies it with keys (if there
-// are any) and appends it to v. If backups are uploaded off-site, the node then uploads a state backup too.
+// are any) and appends it to v. If backups are uploaded off-site, the node then also uploads a state backup, which has
+// the latest access changes.
 func (v *verifiedBackups) backUpNode(ctx context.Context, a *cmdutil.App, h *remote.Host, inv *inventory.Inventory, secretsDir string, keys []age.Identity) error {
 	if err := nodeconf.CheckBackupsApplied(ctx, h, inv, secretsDir); err != nil {
 		return err
 	}
 
-	if inv.Backup.KeptOn(h.Name) > 0 {
+	if inv.Backup.KeptOn(h.Name) > 0 { // the number of full backups that this node keeps
 		a.Infof("%s: making a backup", h.Name)
 		if err := h.RunBackupJob(longwork.WithLog(ctx, a.Infof), remote.BackupJobFullNow); err != nil {
 			return err
@@ -165,6 +168,8 @@ func (v *verifiedBackups) backUpNode(ctx context.Context, a *cmdutil.App, h *rem
 		if err != nil {
 			return fmt.Errorf("cannot verify the backup on node %s: %w", h.Name, err)
 		}
+
+		// The last field says whether decryption was tested.
 		v.Backups = append(v.Backups, verifiedBackup{h.Name, stored.Path, stored.Size, keys != nil})
 	}
 
@@ -196,6 +201,7 @@ func verifyStoredBackup(ctx context.Context, stored remote.StoredBackup, secrets
 		return backup.CheckDecryptable(stored.Path, stored.Head, keys)
 	}
 
+	// The nodes sign their backups with the membership service's key.
 	signer, err := audit.SeedSigner(filepath.Join(secretsDir, "membership-ctrl.nk")).PublicKey()
 	if err != nil {
 		return err

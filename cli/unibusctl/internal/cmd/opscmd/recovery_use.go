@@ -81,6 +81,8 @@ func (t *takeover) run(ctx context.Context) error {
 	if err := t.useProfile(t.inventory); err != nil {
 		return err
 	}
+
+	// Remember the ssh logins that were given or found, for later commands.
 	if err := remote.SaveLogins(ctx); err != nil {
 		return err
 	}
@@ -96,6 +98,8 @@ func (t *takeover) run(ctx context.Context) error {
 		a.WarnAlways("this recovery file doesn't contain the cluster's backup key, so you can't use it to decrypt backups. Ask " +
 			"another operator for a newer file.")
 	}
+
+	// These are deferred so that they appear after the result: first the profile's status, then the next step.
 	defer a.Infof("Next: unibusctl cluster apply --check")
 	defer cmdutil.PrintProfileStatus(a, a.Settings.Profile.Name)
 	return a.PrintResult(map[string]any{
@@ -104,8 +108,11 @@ func (t *takeover) run(ctx context.Context) error {
 	}, "You operate the cluster %s from this machine, as the admin %s.", t.inventory.Cluster, t.handle)
 }
 
-// readFromNodes fetches the current inventory from any reachable node, and then reads the key files of the nodes in it.
+// readFromNodes sets t.inventory to the one that was last applied to the nodes, if a reachable node has a record of it.
+// It then reads the key files of the nodes in that inventory into t.nodeFiles.
 func (t *takeover) readFromNodes(ctx context.Context) error {
+	// The operator may be new to the cluster, so let ssh search for a working login on each node, using those from
+	// --from.
 	remote.SearchLogins(ctx, t.from)
 
 	// Start from the local inventory, or else the one in the recovery file. Either may be outdated.
@@ -154,7 +161,7 @@ func (t *takeover) describePlan(ctx context.Context) (summary string, details []
 	switch {
 	case t.hasInventory:
 		inventoryStep = "leave %s as it is"
-	case t.record == nil:
+	case t.record == nil: // the nodes have no record of the applied inventory
 		inventoryStep = "write %s from the recovery file; the nodes keep none, so it may be outdated"
 	}
 	adminStep := "make you the admin %s"
@@ -175,9 +182,13 @@ func (t *takeover) writeFiles() error {
 	if err := t.writeKeys(); err != nil {
 		return err
 	}
+
+	// Note which keys the recovery file has, so that `status` can tell when it becomes outdated.
 	recordRecoveryFile(t.app, t.file, t.files)
 
 	backupSettings := t.inventory.Backup
+
+	// Warn if the recovery file can't reach the current backup destination (Place).
 	if len(t.file.Secrets.MissingOffsite(backupSettings)) > 0 || t.file.Backups().Place != backupSettings.Place {
 		t.app.WarnAlways("the recovery file is outdated: it is missing the current backup destination or its credentials. Ask " +
 			"another operator for a newer file.")
@@ -193,7 +204,7 @@ func (t *takeover) writeFiles() error {
 	switch {
 	case t.hasInventory:
 		return nil
-	case t.record == nil:
+	case t.record == nil: // the nodes have no record of the applied settings, so use the recovery file's
 		return t.writeInventory(t.file.Inventory, t.file.Settings)
 	}
 	backupPaths, err := t.record.WriteFiles(t.files.Inventory)

@@ -35,12 +35,14 @@ type Secret struct {
 	IsNew  bool // SecretFile does not have it yet
 }
 
-// ApplySecret chooses or generates the scrape secret, makes the nodes accept it by adding its hash to the inventory,
-// and stores it in d. If the change is rejected, d keeps its previous secret.
+// ApplySecret chooses or generates the secret with which Prometheus scrapes the nodes, makes the nodes accept it by
+// adding its hash to the inventory, and stores it in d. If the change is rejected, d keeps its previous secret.
 func (d Dir) ApplySecret(ctx context.Context, cluster inventoryedit.Cluster, change SecretChange, rand io.Reader) (Secret, error) {
 	var secret Secret
 	var inventoryPath string
 	applyErr := cluster.Change(ctx, func(draft *inventoryedit.Draft) (err error) {
+		// Note the path for later. AskFor records that the command is about this setting, even if its value stays the
+		// same.
 		inventoryPath = draft.File.Path
 		draft.AskFor(applied.Setting, inventory.MetricsHashesKey)
 		secret, err = d.planSecret(draft.Before.MetricsHashes, change, rand)
@@ -61,11 +63,11 @@ func (d Dir) ApplySecret(ctx context.Context, cluster inventoryedit.Cluster, cha
 	// node is down. The other nodes may already require it.
 	inv, err := inventory.Read(inventoryPath)
 	switch {
-	case err != nil: // unknown, so leave the staged secret for the next run
+	case err != nil: // the outcome is unknown, so leave the staged secret for the next run
 	case slices.Contains(inv.MetricsHashes, scrape.Hash(secret.Value)):
 		err = d.commitSecret(secret)
 	default:
-		err = os.Remove(d.Path(pendingSecretFile))
+		err = os.Remove(d.Path(pendingSecretFile)) // the hash wasn't saved, so discard the staged secret
 	}
 	return secret, cmp.Or(applyErr, err)
 }
@@ -73,17 +75,20 @@ func (d Dir) ApplySecret(ctx context.Context, cluster inventoryedit.Cluster, cha
 // planSecret chooses the secret to use, given the hashes that are in the inventory. It writes nothing. A stored secret
 // whose hash isn't listed is never reused, because another operator may have revoked it after a leak.
 func (d Dir) planSecret(hashes []string, change SecretChange, rand io.Reader) (Secret, error) {
-	// An interrupted run may have left a staged secret.
+	// An interrupted run may have left a new secret in the pending file. If its hash is listed, that secret is adopted
+	// below.
 	pending, err := d.readValidSecret(pendingSecretFile, hashes)
 	if err != nil {
 		return Secret{}, err
 	}
 
+	// Keep the cluster's existing secrets. The value is empty if this directory has none of them.
 	if pending == "" && change == KeepSecrets && len(hashes) > 0 {
 		current, err := d.readValidSecret(SecretFile, hashes)
 		return Secret{Value: current, Hashes: hashes}, err
 	}
 
+	// Use the pending secret, or generate one. IsNew says that it has yet to be stored as the current secret.
 	secret := Secret{Value: pending, Hashes: hashes, IsNew: true}
 	if pending == "" {
 		if secret.Value, err = scrape.NewSecret(rand); err != nil {

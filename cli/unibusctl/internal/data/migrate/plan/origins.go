@@ -72,6 +72,8 @@ func (p *planner) findExporter(a *Account, origin jsapi.Origin) *Account {
 		}
 
 		for _, request := range sourcingRequests(origin) {
+			// The import must cover the request under both of its names: with the origin's API prefix in this account,
+			// and with $JS.API in the exporter.
 			isImported := wildcard.Covers(destinationPattern(imp.As), strings.TrimSuffix(origin.External.APIPrefix, ".")+request)
 			if isImported && wildcard.Covers(imp.Subject, "$JS.API"+request) {
 				return exporter
@@ -86,9 +88,9 @@ func (p *planner) findExporter(a *Account, origin jsapi.Origin) *Account {
 func sourcingRequests(o jsapi.Origin) []string {
 	create := ".CONSUMER.CREATE." + o.Name
 	switch filters := oldcluster.FiltersOf(o); {
-	case o.Consumer != nil:
+	case o.Consumer != nil: // the origin names an existing consumer, which the server resets
 		return []string{".CONSUMER.RESET." + o.Name + "." + o.Consumer.Name}
-	case len(filters) == 1:
+	case len(filters) == 1: // a request for a single filter may include the consumer's name and the filter
 		return []string{create, create + ".*." + filters[0]}
 	}
 	return []string{create}

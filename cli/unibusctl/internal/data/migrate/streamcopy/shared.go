@@ -58,13 +58,14 @@ func (j *job) isSharedOrigin(info jsapi.OriginInfo) bool {
 	})
 }
 
-// mayHaveImporter reports whether the old stream has a consumer through which a stream in another account mirrors or
-// sources it. That consumer is copied with the stream, and the other account may have been migrated already, so it may
-// start reading immediately. Other shared consumers are created only once the copy is active.
+// mayHaveImporter reports whether another account may start to mirror or source the job's stream as soon as it is
+// copied. That is so if the old stream already has a shared consumer for that purpose, because the consumer is copied
+// with the stream, and the other account may have been migrated already. Other shared consumers are created only once
+// the copy is active.
 func (j *job) mayHaveImporter() bool {
 	return slices.ContainsFunc(j.run.Shares, func(s bus.AppShare) bool {
 		c, exists := j.old.consumer(s.Consumer)
-		feedsStream := exists && jsapi.ConsumerConfigOf(c.Config).AckPolicy == "flow_control"
+		feedsStream := exists && jsapi.ConsumerConfigOf(c.Config).AckPolicy == "flow_control" // the ack policy of a consumer that feeds a mirror or source
 		return s.From == j.run.Account && s.Stream == j.name() && feedsStream
 	})
 }
@@ -118,8 +119,9 @@ func (j *job) originViaShare(o jsapi.Origin) jsapi.Origin {
 	return o
 }
 
-// addOriginChanges adds to changes the "mirror" or "sources" setting with which the copy reads streams in other
-// accounts through shared consumers. It adds a note for each such stream.
+// addOriginChanges handles a stream that mirrors or sources streams (origins) in other accounts. In unibus, it must
+// read them through consumers that those accounts share. If any origin has such a share, this adds the rewritten
+// "mirror" or "sources" setting to changes. It adds a note for the user about each origin in another account.
 func (j *job) addOriginChanges(changes jsapi.Fields) {
 	var settings []json.RawMessage
 	hasShares := false
@@ -145,7 +147,7 @@ func (j *job) addOriginChanges(changes jsapi.Fields) {
 
 // collectSharedPositions records in j.pendingPositions how far the old stream has read each stream that it mirrors or
 // sources through a share, so that the shared consumers can be moved there. It also points the writer's sources at
-// those consumers. In a rehearsal, there are no positions to record.
+// those consumers. In a rehearsal, it only empties the map.
 func (j *job) collectSharedPositions() {
 	j.pendingPositions = map[string]sharedPosition{}
 	for i, o := range j.old.Config.Origins() {
@@ -154,9 +156,11 @@ func (j *job) collectSharedPositions() {
 			continue
 		}
 
-		// A mirror has the same sequences as its origin. For a source, use the position that findSources found.
+		// A mirror has the same sequences as its origin, so its position is its own last sequence.
 		position := sharedPosition{Reached: j.old.State.LastSeq}
 		if j.old.Config.Mirror == nil {
+			// For a source, findSources has looked for the position in the stream's messages. That isn't exact if they
+			// have been removed, but a stream that was caught up can then resume at the origin's end.
 			source := &j.writer.Sources[i]
 			source.Origin = j.originViaShare(o)
 			position = sharedPosition{Reached: source.Reached, IsAtEnd: !source.IsExact && j.old.isCaughtUpWith(o.Name)}
@@ -168,8 +172,9 @@ func (j *job) collectSharedPositions() {
 	}
 }
 
-// positionSharedConsumers moves each shared consumer in j.pendingPositions to its recorded position, and removes it
-// from that map. If some remain because their streams have no final copy yet, the error wraps errOriginMissing.
+// positionSharedConsumers sets where the job's stream resumes reading the streams that it mirrors or sources in other
+// accounts (its origins). For each entry of j.pendingPositions, it moves the consumer that the origin's account shares,
+// and deletes the entry. If some remain because their origins have no final copy yet, the error wraps errOriginMissing.
 func (j *job) positionSharedConsumers(ctx context.Context) (missingErr error) {
 	for _, o := range j.old.Config.Origins() {
 		share, hasShare := j.shareForOrigin(o)
@@ -194,15 +199,17 @@ func (j *job) positionSharedConsumers(ctx context.Context) (missingErr error) {
 	return missingErr
 }
 
-// positionRemainingConsumers positions the shared consumers of streams that were copied before the streams that they
-// read from in other accounts. That order is unavoidable if two streams source each other. It updates the ledger, and
-// fails the jobs whose consumers still can't be positioned.
+// positionRemainingConsumers finishes, in a final run, the streams that were copied before a stream that they mirror or
+// source in another account. That order is unavoidable if two streams source each other. It sets the positions of the
+// shared consumers that feed them, and fails the jobs for which that is still impossible.
 func (r *run) positionRemainingConsumers(ctx context.Context) {
 	for _, j := range r.jobs {
 		if !r.Final || !j.hasSucceeded() || j.record == nil || len(j.record.Unplaced) == 0 {
 			continue
 		}
 
+		// Unplaced holds the positions that couldn't be set earlier. Save those that still remain in the ledger, for
+		// the next run.
 		j.pendingPositions = maps.Clone(j.record.Unplaced)
 		err := j.positionSharedConsumers(ctx)
 		j.record.Unplaced = j.pendingPositions
@@ -217,9 +224,9 @@ type sharedConsumer struct {
 	origin jsapi.Origin // the mirror or source setting of the old stream
 }
 
-// moveTo makes the shared consumer deliver the messages after position, and creates it if needed. readerExists says
-// that the stream that mirrors or sources through it is already active, in which case a consumer that is delivering is
-// left alone.
+// moveTo makes the shared consumer deliver the messages after position, and creates it if needed. The consumer feeds a
+// stream in another account, the reader, which mirrors or sources this one. If readerExists, the reader is already
+// active, and a consumer that is delivering to it is left alone.
 func (c sharedConsumer) moveTo(ctx context.Context, position sharedPosition, readerExists bool) error {
 	nextSeq, err := c.findNextSeq(ctx, position)
 	if err != nil {
@@ -228,6 +235,8 @@ func (c sharedConsumer) moveTo(ctx context.Context, position sharedPosition, rea
 
 	var info jsapi.ConsumerInfo
 	err = c.query(ctx, "INFO", nil, &info)
+
+	// Create a missing consumer, unless the reader's setting named its own consumer, which is copied with the stream.
 	if jsapi.HasErrCode(err, jsapi.CodeConsumerNotFound) && c.origin.Consumer == nil {
 		info, err = c.createOrUpdate(ctx, c.newConfig(nextSeq))
 	}
@@ -240,8 +249,9 @@ func (c sharedConsumer) moveTo(ctx context.Context, position sharedPosition, rea
 	if readerExists && isDelivering {
 		return nil
 	}
-	// Reset the consumer if it is behind, or has been delivering to an earlier copy. Any other consumer that is ahead
-	// has skipped nothing that the reading stream needs.
+	// Reset the consumer if it is behind, or has been delivering to an earlier copy of the reader. If it is ahead
+	// without having delivered, it has skipped nothing that the reader needs. A consumer that starts at a point in time
+	// isn't reset.
 	isPositioned := !isDelivering && info.AckFloor.Stream+1 >= nextSeq
 	if !isPositioned && !c.startsByTime(nextSeq) {
 		if err := c.query(ctx, "RESET", jsapi.Fields{"seq": max(nextSeq, config.StartSeq)}, nil); err != nil {
@@ -262,6 +272,8 @@ func (c sharedConsumer) findNextSeq(ctx context.Context, position sharedPosition
 		return 0, err
 	}
 
+	// The ledger is the local record of what has been copied. record.Old is the origin's state in the old cluster at
+	// that time.
 	record, _ := c.Ledger.find(originCopy)
 	switch {
 	case !record.IsActive || originCopy.isInactiveCopy():
@@ -270,7 +282,7 @@ func (c sharedConsumer) findNextSeq(ctx context.Context, position sharedPosition
 		// The reading stream is ahead of the origin's copy, and would skip the new messages that get those sequences.
 		const format = "its origin %s has stored messages since it was copied: copy account %s again"
 		return 0, &permanentError{InUse, fmt.Sprintf(format, c.share.Stream, c.share.From)}
-	case position.IsAtEnd:
+	case position.IsAtEnd: // the reader had read the whole origin, but its exact position is unknown
 		position.Reached = record.Old.LastSeq
 	}
 	return max(position.Reached+1, c.origin.StartSeq), nil
@@ -278,8 +290,9 @@ func (c sharedConsumer) findNextSeq(ctx context.Context, position sharedPosition
 
 func (c sharedConsumer) startsByTime(next uint64) bool { return next == 1 && c.origin.StartTime != nil }
 
-// newConfig returns the initial configuration of the shared consumer, which delivers to an unused subject until it has
-// been positioned. It has no start sequence, because a work queue would reject that.
+// newConfig returns the initial configuration of a consumer that feeds a mirror or source in another account. It
+// delivers to an unused subject until it has been moved to nextSeq. It has no start sequence, because a work queue
+// would reject that.
 func (c sharedConsumer) newConfig(nextSeq uint64) json.RawMessage {
 	config := jsapi.Fields{
 		"durable_name":    c.share.Consumer,
@@ -290,6 +303,8 @@ func (c sharedConsumer) newConfig(nextSeq uint64) json.RawMessage {
 		"flow_control":    true,
 		"idle_heartbeat":  time.Second,
 	}
+
+	// If nothing has been read yet, honor the start time in the mirror or source setting.
 	if c.startsByTime(nextSeq) {
 		config["deliver_policy"] = "by_start_time"
 		config["opt_start_time"] = c.origin.StartTime
