@@ -33,7 +33,8 @@ import (
 // listener on this host. Over ssh the browser runs on another host, so the user pastes the redirect URL instead.
 
 // FindSSOProfile sets s.Profile for single sign-on: to the profile that has signed in at these API URLs before, or else
-// to a new one. name is the profile's name, and keyFile is the path of the user's key. Both may be empty.
+// to a new one. A non-empty name selects the profile instead. keyFile is the path of the user's key for a new profile;
+// if it is empty, the key goes into the profile's directory.
 func (s *Session) FindSSOProfile(name, keyFile string) error {
 	urls := nodes.SplitURLs(s.URLs)
 	if name == "" {
@@ -44,6 +45,8 @@ func (s *Session) FindSSOProfile(name, keyFile string) error {
 		if err != nil {
 			return err
 		}
+
+		// SignIn is the path of the file in which a profile stores its single sign-on session.
 		hasSignedInHere := func(p client.Profile) bool { return sharesURL(p.APIURLs, urls) && term.Exists(p.SignIn()) }
 		if i := slices.IndexFunc(profiles, hasSignedInHere); i >= 0 {
 			name = profiles[i].Name
@@ -64,6 +67,7 @@ func (s *Session) FindSSOProfile(name, keyFile string) error {
 		}
 	}
 
+	// Use an existing profile of that name, provided that it is for the same cluster.
 	switch existing, err := client.OpenProfile(s.Getenv, dir); {
 	case err == nil && !sharesURL(existing.APIURLs, urls):
 		return bus.E(bus.Conflict, "cannot save the connection settings under this name: profile %s is there already, for another cluster",
@@ -354,7 +358,7 @@ func (s *Session) SignIn(ctx context.Context, api *client.Client, auth Authoriza
 	}
 
 	session := client.SSOSession{V: 1, User: api.Key(), Provider: auth.provider}
-	if auth.clientConfig.Renews {
+	if auth.clientConfig.Renews { // the cluster expects the client to refresh its token
 		session.Refresh = auth.tokens.Refresh
 	}
 	if r.User.ExpiresAt != nil {

@@ -61,6 +61,7 @@ func (l Listener) Validate() error {
 		return errors.New("--client-ca must be the certificate file of your own CA")
 	case slices.Contains(l.ClientNames, ""):
 		return errors.New("--client-name is empty")
+	// remoteAddress is valid only if the proxy listens on an address that other hosts can reach.
 	case l.remoteAddress().IsValid() && !l.checksClients() && !l.AllowRemote:
 		return fmt.Errorf("other hosts could connect to %s with no login: "+
 			"require client certificates with --client-ca and --client-name, or accept the risk with --allow-remote", l.remoteAddress())
@@ -77,7 +78,7 @@ func (l Listener) describeClients() string {
 	switch {
 	case l.checksClients():
 		return "whoever has a certificate for " + strings.Join(l.ClientNames, " or ")
-	case !l.remoteAddress().IsValid():
+	case !l.remoteAddress().IsValid(): // the proxy listens only on loopback addresses
 		return "every process on this machine"
 	}
 	return "anyone who can reach this port over the network"

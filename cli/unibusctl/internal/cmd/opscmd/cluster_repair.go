@@ -71,7 +71,7 @@ func runClusterReplicas(ctx context.Context, a *cmdutil.App) error {
 
 	streams, err := rescue.RaiseReplicas(ctx, nc, func(what string) { a.Infof("%s", what) })
 	if streams != nil {
-		result := map[string]any{"streams": streams, "proven": err == nil}
+		result := map[string]any{"streams": streams, "proven": err == nil} // "proven" says that all streams passed the check
 		printErr := term.PrintRows(&a.Console, result, streams,
 			table.Row{"stream", "was", "replicas", "leader", "followers current", "takes writes"},
 			func(s rescue.ReplicaResult) table.Row {
@@ -113,10 +113,12 @@ func runClusterAccept(ctx context.Context, a *cmdutil.App) error {
 		return err
 	}
 	return a.PrintResult(map[string]any{"accepted": true}, "accepted: the services %s within seconds. Next: unibusctl cluster wait",
+		// The second word is for terminals. Scripts get the older wording.
 		cmdutil.LabelForOutput(a, "decide again", "resume"))
 }
 
-// planAccept returns the plan for accepting the current access records although newer ones were lost. If a loss was
+// planAccept returns the plan for `cluster accept`. The services block access when they detect that recent user and
+// permission records were lost (a rollback), and the plan makes them accept the remaining records. If a loss was
 // detected, the plan asks for confirmation, and planAccept fails while a node's replica is out of sync.
 func planAccept(ctx context.Context, a *cmdutil.App, backend *cmdutil.DirectBackend) (operation.Plan, error) {
 	lossDescription, _ := backend.View.DetectedRollback()
@@ -143,7 +145,7 @@ func planAccept(ctx context.Context, a *cmdutil.App, backend *cmdutil.DirectBack
 	}
 
 	plan.Question = "resume service? Any user whose revocation is lost will regain access, unless you have revoked them again"
-	plan.Terms = []string{lossDescription}
+	plan.Terms = []string{lossDescription} // the confirmation is void if this changes before the plan runs
 	return plan, nil
 }
 
@@ -159,7 +161,7 @@ func findLaggingNode(ctx context.Context, nc *nats.Conn) (node, streamName strin
 		if i := slices.IndexFunc(health, stream.Health.IsCatchingUp); i >= 0 {
 			node = health[i].Behind[0]
 			streamName = health[i].Stream
-		} else if ctx.Err() == nil {
+		} else if ctx.Err() == nil { // an empty result proves nothing if the time ran out
 			return "", ""
 		}
 
@@ -234,6 +236,7 @@ func clusterRepairCommand(a *cmdutil.App) *cli.Command {
 // parseRepairStream validates the stream name given to `cluster repair`. It accepts the control-plane streams (account CTRL)
 // and the streams of rooms.
 func parseRepairStream(word string) (string, error) {
+	// RoomStream("") is the prefix of all room streams' names.
 	room, isRoomStream := strings.CutPrefix(word, bus.RoomStream(""))
 	if !isRoomStream {
 		return rescue.StreamNameOf(word)
@@ -255,6 +258,7 @@ func runRoomRepair(ctx context.Context, a *cmdutil.App, id bus.RoomID, o cluster
 		return bus.E(bus.NotFound, "there is no room %s that stores messages", id).WithHint("unibusctl room list")
 	}
 
+	// Room streams are in the NATS account BUS. Connect with the membership service's seed for it.
 	seed, err := cmdutil.FindBusSeed(o.busSeed, a.Settings.OpsSeed, "" /* no hint */)
 	if err != nil {
 		return err
@@ -280,6 +284,8 @@ func runRoomRepair(ctx context.Context, a *cmdutil.App, id bus.RoomID, o cluster
 	if err := a.Confirm(question); err != nil {
 		return err
 	}
+
+	// Record runs the function, and writes the action to the audit log.
 	_, err = backend.Record(ctx, "cluster.repair",
 		bus.AuditEntry{Room: id, Detail: repair.Stream + " was lost; made again, empty"}, func() (bus.Change, error) {
 			return bus.Change{}, history.RecreateEmpty(ctx, nc, room, backend.View.Level(), a.Now())
@@ -288,7 +294,7 @@ func runRoomRepair(ctx context.Context, a *cmdutil.App, id bus.RoomID, o cluster
 		return err
 	}
 
-	repair.Restored = &stream.Extent{}
+	repair.Restored = &stream.Extent{} // marks the stream as recreated in the JSON output
 	return a.PrintResult(repair, "room %s has an empty stream, and takes messages again within 20 s", id)
 }
 
@@ -330,8 +336,9 @@ func runClusterRepair(ctx context.Context, a *cmdutil.App, o clusterRepairOption
 	return printRepair(a, *repair)
 }
 
-// diagnoseFrozenStream asks the servers whether a restart may fix a frozen stream, and records the answer in r. Without the
-// system account's seed it skips this check, which the repair itself makes later.
+// diagnoseFrozenStream asks the servers whether a restart may fix a frozen stream (one that is readable, but accepts no
+// writes), and records the answer in repair. It does nothing for a stream in another state. Without the system
+// account's seed it also skips the check, which the repair itself makes later.
 func diagnoseFrozenStream(ctx context.Context, a *cmdutil.App, nc *nats.Conn, repair *backup.Repair, sysSeed string) error {
 	reach, err := cmdutil.EndpointsWithSysSeed(a, sysSeed)
 	if repair.State != rescue.StreamFrozen || err != nil || !term.Exists(reach.SysSeed) {
@@ -354,8 +361,9 @@ func printRepair(a *cmdutil.App, repair backup.Repair) error {
 	}
 	printRestoredTokens(a, repair.Tokens)
 
-	if repair.Restored == nil {
+	if repair.Restored == nil { // the stream wasn't recreated
 		if repair.Restart != "" { // the node whose server should be restarted
+			// Adapt the command to the cluster: a local one needs a different command.
 			restart := cmdutil.NewHintRewriter(a)(repair.Restart, "systemctl restart unibus-nats")
 			return a.Printf("%s: frozen: first restart the server that leads it, on %s: %s", repair.Stream, repair.Restart, restart)
 		}

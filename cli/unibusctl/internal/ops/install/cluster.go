@@ -67,6 +67,7 @@ const (
 
 // ownerOf determines which cluster a host belongs to, by comparing its node name and secrets with this cluster's.
 func (c *Cluster) ownerOf(ctx context.Context, m *remote.Machine) (owner, error) {
+	// m.Name is the node name found on the host, and m.Host.Name the one that the inventory gives it.
 	if m.Name != "" && m.Name != m.Host.Name {
 		return anotherCluster, nil // installed under a different node name
 	}
@@ -79,6 +80,8 @@ func (c *Cluster) ownerOf(ctx context.Context, m *remote.Machine) (owner, error)
 	if len(secrets) == 0 {
 		return nobody, nil
 	}
+
+	// A secret that this cluster's secrets directory doesn't have must be another cluster's.
 	if unknown, err := secrets.Unknown(c.Sources.Secrets); err != nil || len(unknown) > 0 {
 		return anotherCluster, err
 	}
@@ -89,13 +92,14 @@ func (c *Cluster) ownerOf(ctx context.Context, m *remote.Machine) (owner, error)
 // without one of the hosts. owners[i] is the owner of machines[i].
 func checkOwners(machines []*remote.Machine, owners []owner) error {
 	for i, m := range machines {
+		// The host has none of a node's secrets, yet it has a JetStream store or a node name.
 		hasUnknownData := owners[i] == nobody && (m.HasStore || m.Name != "")
 		if owners[i] == anotherCluster || hasUnknownData {
 			return occupiedError(m)
 		}
 	}
-	// No node starts until all are installed. So if one has started and another is empty, this isn't an interrupted
-	// installation.
+	// No node starts until all are installed. So if one host has no installation while another has a store, which means
+	// that its node has run, this isn't an interrupted installation.
 	if i := slices.Index(owners, nobody); i >= 0 && slices.ContainsFunc(machines, hasStore) {
 		h := machines[i].Host
 		return bus.E(bus.Conflict, "this cluster is already installed, but node %s has no unibus installation", h.Name).
@@ -120,7 +124,7 @@ func hasStore(m *remote.Machine) bool { return m.HasStore }
 func (c *Cluster) HasStarted() bool { return slices.ContainsFunc(c.Machines, hasStore) }
 
 // Check prints warnings about the hosts and their network, and returns an error if the cluster would not work on them.
-// It does nothing once a node has started.
+// It is meant for a first installation, and does nothing once a node has started.
 func (c *Cluster) Check(ctx context.Context) error {
 	if c.HasStarted() {
 		return nil
@@ -153,8 +157,9 @@ func (c *Cluster) CheckPrograms() error {
 	return c.Sources.CheckPrograms(c.Machines, c.Version)
 }
 
-// Run calls show to print the plan, asks the user the question, and then calls steps while the hosts are locked. It
-// fails instead if a host has changed since Inspect. Nothing is written to the audit log, which doesn't exist yet.
+// Run carries out an installation. It calls show to print the plan, asks the user to confirm question, and then calls
+// steps while the hosts are locked. It fails instead if a host has changed since Inspect. Nothing is written to the
+// audit log, which doesn't exist yet.
 func (c *Cluster) Run(ctx context.Context, show func(), question string, steps func(context.Context) error) error {
 	var hosts []*remote.Host
 	for _, m := range c.Machines {
@@ -168,6 +173,7 @@ func (c *Cluster) Run(ctx context.Context, show func(), question string, steps f
 		return steps(ctx)
 	}
 
+	// operation.Run calls plan before the confirmation, and again after it.
 	plan := func(ctx context.Context) (operation.Plan, error) {
 		err := c.Inspect(ctx)
 		if err == nil && !slices.Equal(c.machineStates(), inspectedStates) {
@@ -207,6 +213,8 @@ func Silent(c *term.Console) *term.Console {
 
 // Start starts the nodes that have never run, and waits until all are ready.
 func (c *Cluster) Start(ctx context.Context) error {
+	// A host has a JetStream store once its node has run. Run the "start" script on the others, under the
+	// installation's lock.
 	neverStarted := slices.DeleteFunc(slices.Clone(c.Machines), hasStore)
 	_, err := nodes.MapConcurrently(neverStarted, func(m *remote.Machine) (remote.ScriptOutput, error) { return c.lock.On(m.Host).Change(ctx, "start") })
 	if err != nil {

@@ -24,8 +24,8 @@ func (p *planner) planConnections(a *Account) {
 			hasTLS = p.old.Server.HasTLS && !p.old.Server.AllowsPlain
 		}
 
-		// A proxy doesn't serve WebSocket. An application with an nkey has security settings, so it should manage TLS
-		// itself.
+		// An application gets a proxy if it lacks TLS or a login, with two exceptions. A proxy doesn't serve WebSocket.
+		// And an application with an nkey already has security settings, so it should manage TLS itself.
 		hasLogin := user.Login != oldconf.LoginNone && user.Login != oldconf.LoginCertificate
 		isOnlyWebSocket := len(user.ConnectionTypes) > 0 && !slices.Contains(user.ConnectionTypes, "STANDARD")
 		canUseProxy := user.NKey == "" && !isOnlyWebSocket
@@ -35,13 +35,13 @@ func (p *planner) planConnections(a *Account) {
 }
 
 // tlsUseByUser reports, for each user connected to the old account, whether all of that user's connections use TLS. The
-// entry for "" covers all users.
+// entry for "" covers all connections, and serves for applications that have no username.
 func (a *Account) tlsUseByUser() map[string]bool {
 	hasTLS := map[string]bool{}
 	for _, c := range a.connections {
 		for _, user := range []string{c.User, ""} {
 			allUseTLS, isSeen := hasTLS[user]
-			hasTLS[user] = c.TLSVersion != "" && (allUseTLS || !isSeen)
+			hasTLS[user] = c.TLSVersion != "" && (allUseTLS || !isSeen) // one connection without TLS makes it false for good
 		}
 	}
 	return hasTLS

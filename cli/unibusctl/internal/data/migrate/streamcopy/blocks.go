@@ -101,7 +101,7 @@ func readRecord(r io.Reader, checksum hash.Hash64) (m streamio.Message, err erro
 	}
 
 	le := binary.LittleEndian
-	length := int(le.Uint32(head[:]) &^ hasHeaderBit)
+	length := int(le.Uint32(head[:]) &^ hasHeaderBit) // the top bit of the length says whether the message has a header
 	subjectBytes := int(le.Uint16(head[20:]))
 	if length > maxRecordBytes || length < recordHeadBytes+subjectBytes+checksumBytes {
 		return m, errDamagedRecord
@@ -113,6 +113,8 @@ func readRecord(r io.Reader, checksum hash.Hash64) (m streamio.Message, err erro
 	}
 
 	seq := le.Uint64(head[4:])
+
+	// Flags in the sequence mark an erased record, or a marker that another message was deleted.
 	if seq&noMessageBits != 0 {
 		return m, nil
 	}
@@ -147,6 +149,7 @@ func readRecord(r io.Reader, checksum hash.Hash64) (m streamio.Message, err erro
 // decode.
 func readConsumerFiles(r io.Reader, states map[string]jsapi.ConsumerState) error {
 	return forEachFile(r, func(name string, content io.Reader) error {
+		// nats-server keeps a consumer's state in obs/NAME/o.dat.
 		if isState, _ := path.Match("obs/*/o.dat", name); !isState { // the pattern is valid
 			return nil
 		}
