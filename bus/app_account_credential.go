@@ -39,6 +39,8 @@ func (r AccountRights) CredentialPermissions() SubjectPermissions {
 	}
 
 	permissions := SubjectPermissions{Publish: r.withStreamLookup(publish), Subscribe: subscribe}
+
+	// Carry over NATS's allow_responses setting, which only a grant with subject patterns can have.
 	if r.Mode == AccountPatterns {
 		permissions.Responses = r.Responses
 	}
@@ -70,6 +72,8 @@ func (p SubjectPatterns) leakDenies() (denies []string) {
 			})
 		}
 
+		// Each candidate matches some of the longer subjects, such as orders.*.* or orders.*.*.>. Add it unless other
+		// deny rules already cover it.
 		for _, candidate := range selectLongerSubjects(pattern, slices.Concat(longerAllows, longerDenies), isSafeToDeny) {
 			fits := totalBytes+len(candidate) <= maxAddedDenyBytes
 			if fits && !jointlyCover(longerDenies, candidate) && !anyPatternCovers(denies, candidate) {
@@ -86,6 +90,9 @@ func (p SubjectPatterns) leakDenies() (denies []string) {
 // denies.
 func (p SubjectPatterns) internalTrafficDenies() (denies []string) {
 	const restoreUploads = "$JS.SNAPSHOT.RESTORE.>"
+
+	// Judge an allowed pattern by the widest subscription that nats-server accepts under it: orders.* lets a client
+	// subscribe to orders.>.
 	canReceive := func(pattern, subjects string) bool { return wildcard.Overlaps(widestSubscription(pattern), subjects) }
 
 	for _, internalSubjects := range []string{BackupInboxPrefix + ".>", CheckInboxPrefix + ".>", restoreUploads} {
@@ -104,12 +111,14 @@ func (p SubjectPermissions) deniesLeakOf(other SubjectPermissions) bool {
 	return len(subjects) > 0
 }
 
-// firstLeakMatching looks for an allowed pattern of p, such as a.*, that leaks longer subjects matching one of
-// patterns. It returns the first such leak, and the matching subjects that p's deny rules don't block. subjects is nil
-// if there is no such leak.
+// firstLeakMatching looks for a leak through which a subscriber could receive subjects that match one of patterns. A
+// leak is a flaw in nats-server 2.15.3: an allowed pattern such as a.* also delivers longer subjects, such as a.b.c.
+//
+// It returns the first such leak of p, and the matching subjects that p's deny rules don't block. subjects is nil if
+// there is none.
 func (p SubjectPermissions) firstLeakMatching(patterns []string) (_ PatternLeak, subjects []string) {
 	denied := p.Subscribe.ignoringQueueGroups().Deny
-	isDelivered := func(subjects string) bool { return !jointlyCover(denied, subjects) }
+	isDelivered := func(pattern string) bool { return !jointlyCover(denied, pattern) }
 
 	for _, leak := range p.Leaks() {
 		for _, leaked := range leak.Subjects {

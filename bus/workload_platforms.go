@@ -110,6 +110,7 @@ func (r WorkloadRule) detectPlatform(issuerURL string) (platform, bool) {
 		func(p platform) bool {
 			return p.subjectPrefix != "" && strings.HasPrefix(r.requiredValue(subjectClaim), p.subjectPrefix)
 		},
+		// needsAnySubject is true for the owner claims of CircleCI and Buildkite.
 		func(p platform) bool { return p.ownerClaim == owner.Name && needsAnySubject(owner) },
 	} {
 		if i := slices.IndexFunc(platforms, matches); i >= 0 {
@@ -132,10 +133,11 @@ func (r WorkloadRule) CheckFor(issuerURL string) error {
 		return err
 	}
 	if _, err := url.Parse(issuerURL); err != nil {
-		return checkIssuerURL(issuerURL)
+		return checkIssuerURL(issuerURL) // returns the error that explains the invalid URL
 	}
 
-	// On a known platform, the rule must require the owner's ID, or the sub claim if that is good enough there.
+	// On a known platform, the rule must require the ID of the repository's owner. Requiring the sub claim is enough,
+	// unless the platform's subjectPolicy rejects it because its names can be taken over.
 	p, isKnown := r.detectPlatform(issuerURL)
 	subjectSuffices := p.subjectPolicy != subjectRejected && r.requiredValue(subjectClaim) != ""
 	if !isKnown || p.isOwnerIDRequiredBy(r) || subjectSuffices {
@@ -154,8 +156,9 @@ func (r WorkloadRule) WarningsFor(issuerURL string) (warnings []string) {
 		return nil
 	}
 
-	// A sub claim that contains names can be taken over by a stranger. With Buildkite's --subject-claim, it contains an
-	// ID instead.
+	// On some platforms the token's sub claim consists of names, which a stranger can take over. Warn of that unless
+	// the rule requires the owner's ID, either as a claim of its own or as the sub claim itself (Buildkite's
+	// --subject-claim).
 	subjectIsID := p.ownerFormat.pattern.MatchString(r.requiredValue(subjectClaim))
 	if p.subjectPolicy == subjectWarned && !p.isOwnerIDRequiredBy(r) && !subjectIsID {
 		warnings = append(warnings, fmt.Sprintf("whoever takes over a name in its sub at %s can log in: name %s, if the tokens have it",

@@ -53,7 +53,7 @@ func OverviewOf(c bus.Cluster, now time.Time) *Overview {
 		overview.Nodes = append(overview.Nodes, Node{
 			Node: n.Node, Status: n.Status, Problems: len(problems), Notice: n.Notice,
 			WrongClock: slices.ContainsFunc(n.Faults, func(f bus.NodeFault) bool { return f.Code == condition.ClockWrong }),
-			Unrelated:  len(slices.DeleteFunc(problems, isAboutReplica)),
+			Unrelated:  len(slices.DeleteFunc(problems, isAboutReplica)), // the problems that don't concern a replica
 			Copying:    n.Copying, Starting: n.Starting,
 			Conditions: condition.ListPublic(n.Notices, slices.Concat(n.Faults, n.Warnings)),
 		})
@@ -69,8 +69,8 @@ func OverviewOf(c bus.Cluster, now time.Time) *Overview {
 
 func isAboutReplica(f bus.NodeFault) bool { return condition.Of(f).Is(condition.AboutReplica) }
 
-// SplitFix splits a node's error message into the problem and the unibusctl command that it suggests at its end, if
-// any.
+// SplitFix splits a node's error message of the form "PROBLEM: unibusctl ARGS" into the problem (What) and the
+// suggested command (Next). If the message suggests no command, all of it is the problem.
 func SplitFix(text string) bus.NodeFault {
 	const program = "unibusctl "
 	what, arguments, hasFix := strings.Cut(text, ": "+program)
@@ -80,8 +80,8 @@ func SplitFix(text string) bus.NodeFault {
 	return bus.NodeFault{What: what, Next: program + arguments}
 }
 
-// FirstNotice picks the notice to report in fields that hold only one, or returns nil. It skips advisory conditions,
-// because clients derive their exit code from those fields.
+// FirstNotice returns the first of notices that isn't merely advisory, or nil. It is used for response fields that hold
+// a single notice. Clients derive their exit code from those fields, and an advisory must not affect it.
 func FirstNotice(notices []bus.NodeFault) *bus.NodeFault {
 	for _, f := range notices {
 		if !condition.Of(f).Is(condition.Advisory) {

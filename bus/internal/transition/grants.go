@@ -18,14 +18,16 @@ const LaterGrantsLevel = stream.Level10
 // If u already has these, it returns u itself. It returns an error if the result would give anything that wasn't
 // requested.
 //
-// If the expiry would otherwise widen access, the result uses fields that need LaterGrantsLevel even below that level.
-// The caller must then reject it.
+// Keeping an expiry from widening access can take fields that the cluster can store only from LaterGrantsLevel on.
+// Grant sets them even at a lower storage format level, and the caller must then reject the result.
 func (c Change) Grant(u bus.User, account bus.AppAccount, request bus.GrantChange) (bus.User, error) {
 	s := c.grantsOf(u, account)
+
+	// A temporary exception needs an expiry, and a storage format that can record what follows it.
 	request.Temporary = request.Temporary && request.ExpiresAt != nil && c.Level >= LaterGrantsLevel
 
-	// Fill in the username, but keep a private inbox that the user already has. It may date from before a rename, and
-	// applications still use it.
+	// Replace the {handle} placeholder in the permissions with the username, but keep a private inbox that the user
+	// already has. It may date from before a rename, and applications still use it.
 	if requested := request.Rights; requested != nil {
 		request.Rights = new(requested.For(u.Handle))
 		if s.hasInbox(requested.Inbox) {
@@ -33,7 +35,7 @@ func (c Change) Grant(u bus.User, account bus.AppAccount, request bus.GrantChang
 		}
 	}
 
-	// Apply the request, and then check the result independently.
+	// Apply the request. As a safeguard, then check with separate code that the user gains nothing beyond its scope.
 	next := c.applyGrant(u, s, request)
 	scope := c.scopeOf(s, request)
 	if gain := findUnrequestedGain(u, next, account, c.At, scope); gain != nil {
@@ -42,25 +44,27 @@ func (c Change) Grant(u bus.User, account bus.AppAccount, request bus.GrantChang
 	return next, nil
 }
 
-// applyGrant returns u with request applied to their grants s, without checking the result for unrequested access.
+// applyGrant returns u with request applied. s describes u's current grants for the account. It doesn't check whether
+// the result gives access that wasn't requested; Grant does that.
 func (c Change) applyGrant(u bus.User, s grantState, request bus.GrantChange) bus.User {
 	next := c.applyRequest(s.startingGrant(), request)
 
-	// The effective grant of a user with single sign-on groups may hide deny rules of the user's limits, so add those
-	// back.
+	// If the access comes from single sign-on groups, s.direct holds the limits that an admin has put on it. Their deny
+	// rules may not show in the effective grant, so include them when amending it.
 	if isAmendment(request) && s.isByGroup() && s.direct != nil {
 		next.AccountRights = amendRights(s.effective.AccountRights, withDeniesOf(s.direct.AccountRights, *request.Rights))
 	}
 
 	// If the user has access through a group and the request stays within it, store only a limit, so that the access
 	// still depends on the group.
-	keepsTerm := !request.Expires || request.Temporary
+	keepsTerm := !request.Expires || request.Temporary // the request sets no expiry, or only one for a temporary exception
 	if s.isByGroup() && keepsTerm && isWithin(next.AccountRights, s.fromGroups.AccountRights) {
 		if c.Level >= LaterGrantsLevel {
 			return c.limitGroup(u, s, request)
 		}
 
-		// Limits can't be stored at this level. Avoid creating a direct grant if the request takes nothing away.
+		// The cluster's storage format is too old for limits. If the request takes nothing away, change nothing rather
+		// than create a direct grant, which would be independent of the group.
 		if covers(next, *s.effective) {
 			return u
 		}
@@ -69,10 +73,11 @@ func (c Change) applyGrant(u bus.User, s grantState, request bus.GrantChange) bu
 	return s.store(u, c.withAfterwards(s, next, request))
 }
 
-// limitGroup applies request as a limit on what u's single sign-on groups give, so that u still loses the account on
-// leaving the groups. The limits contain only what commands have specified, and everything else keeps following the
-// groups.
+// limitGroup returns u with request stored as a cap on what u's single sign-on groups give. Unlike a direct grant, a
+// cap gives nothing by itself, so u still loses the account on leaving the groups. It contains only what admins have
+// specified, and everything else keeps following the groups.
 func (c Change) limitGroup(u bus.User, s grantState, request bus.GrantChange) bus.User {
+	// Start from the existing cap, or else from one that allows everything.
 	limits := fullGrant(s.account)
 	if s.direct != nil {
 		limits = *s.direct
@@ -80,14 +85,15 @@ func (c Change) limitGroup(u bus.User, s grantState, request bus.GrantChange) bu
 
 	next := c.applyRequest(limits, request)
 
-	// If storing only the specified parts would take away other permissions, store the complete permissions instead.
+	// A cap that holds only the specified parts can drop permissions that nobody mentioned, such as presets. In that
+	// case, store the user's complete permissions with request applied.
 	if wanted := c.applyRequest(*s.effective, request); request.Rights != nil && removesUnmentioned(next.AccountRights, wanted.AccountRights) {
 		next.AccountRights = wanted.AccountRights
 	}
 	next.LimitsGroup = true
 	next = c.withAfterwards(s, next, request)
 
-	// Don't store limits that have no effect.
+	// Don't store a cap that has no effect, and remove any earlier one.
 	switch restrictsNothing := covers(next, fullGrant(s.account)) && next.Afterwards == nil; {
 	case restrictsNothing && s.direct == nil:
 		return u
@@ -97,8 +103,8 @@ func (c Change) limitGroup(u bus.User, s grantState, request bus.GrantChange) bu
 	return s.store(u, next)
 }
 
-// applyRequest returns a new grant, made by the author of the change, with the permissions, connection limit and expiry
-// that request specifies. The rest is copied from base.
+// applyRequest returns a new grant with the permissions, connection limit and expiry that request specifies. Whatever
+// request leaves out is copied from base. The grant records the author and time of c.
 func (c Change) applyRequest(base bus.AccountGrant, request bus.GrantChange) bus.AccountGrant {
 	g := bus.AccountGrant{
 		AccountAccess: base.AccountAccess, ExpiresAt: base.ExpiresAt, MaxConnections: base.MaxConnections, GrantedAt: c.At, GrantedBy: c.By,
@@ -106,7 +112,7 @@ func (c Change) applyRequest(base bus.AccountGrant, request bus.GrantChange) bus
 
 	switch {
 	case request.Rights == nil: // keep the permissions of base
-	case isAmendment(request):
+	case isAmendment(request): // the request edits the permissions of base instead of replacing them
 		g.AccountRights = amendRights(g.AccountRights, *request.Rights)
 	default:
 		g.AccountRights = *request.Rights
@@ -115,7 +121,7 @@ func (c Change) applyRequest(base bus.AccountGrant, request bus.GrantChange) bus
 	if request.MaxConnections != nil {
 		g.MaxConnections = *request.MaxConnections
 	}
-	if request.Expires {
+	if request.Expires { // the request sets the expiry; a nil ExpiresAt means never
 		g.ExpiresAt = request.ExpiresAt
 	}
 	return g
@@ -128,10 +134,11 @@ func (c Change) withAfterwards(s grantState, next bus.AccountGrant, request bus.
 		return next
 	}
 
-	canStoreLater := c.Level >= LaterGrantsLevel
+	canStoreLater := c.Level >= LaterGrantsLevel // the storage format supports Afterwards
 
-	// Make an earlier revocation apply again at the expiry. Only single sign-on groups could undo it, so at older
-	// storage format levels only single sign-on users need this.
+	// If next overrides an earlier revocation, keep RevokedBy, so that the revocation applies again at the expiry.
+	// Without it, the user's single sign-on groups could then give the account back. At older storage format levels, it
+	// is therefore kept only for single sign-on users.
 	if canStoreLater || s.usesSSO {
 		next.RevokedBy = s.revokedBy
 	}
@@ -140,9 +147,10 @@ func (c Change) withAfterwards(s grantState, next bus.AccountGrant, request bus.
 
 	// An exception is a temporary grant after which the previous one applies again.
 	switch isException := request.Temporary || (setsOnlyExpiry && canStoreLater); {
-	case request.Expires:
+	case request.Expires: // the request sets a new expiry
 		next.Afterwards = s.remainderOf(s.direct, next, isException)
 		if isException {
+			// Keep a later grant from taking the exception's permissions as its starting point.
 			next = c.preserveBaseline(s, next)
 		}
 	case canStoreLater: // the expiry is unchanged, so keep what follows it, within the requested limits
@@ -151,8 +159,11 @@ func (c Change) withAfterwards(s grantState, next bus.AccountGrant, request bus.
 	return next
 }
 
-// remainderOf returns what is left of the user's old grant g, and of the grants that follow it, once the new temporary
-// grant next has expired. It returns nil if nothing is left. isException says that next only overrides g for a while.
+// remainderOf returns the part of the user's old grant g that applies again once the new temporary grant, next, has
+// expired. It treats the grants chained to g through Afterwards in the same way, and returns nil if nothing is left.
+// isException is true if next only overrides g for a while, and false if next replaces g.
+//
+// A "limit" (LimitsGroup) is a grant that gives nothing, and only caps what the user's single sign-on groups give.
 func (s grantState) remainderOf(g *bus.AccountGrant, next bus.AccountGrant, isException bool) *bus.AccountGrant {
 	if hasLapsed(g) { // ended without a revocation; preserveBaseline decides again what to keep
 		return nil
@@ -163,15 +174,16 @@ func (s grantState) remainderOf(g *bus.AccountGrant, next bus.AccountGrant, isEx
 
 	remainder := *g
 	remainder.Afterwards = s.remainderOf(g.Afterwards, next, isException)
-	returnsToDirect := remainder.Afterwards != nil && !remainder.Afterwards.LimitsGroup
+	returnsToDirect := remainder.Afterwards != nil && !remainder.Afterwards.LimitsGroup // g is followed by a grant that isn't just a limit
 	switch {
 	// g expires no later than next, so nothing of it is left.
 	case !outlasts(g.ExpiresAt, next.ExpiresAt):
 		return remainder.Afterwards
-	// A limit stays, and so does a grant that the exception exceeds.
+	// A limit stays. So does a grant if next is an exception that allows something more.
 	case g.LimitsGroup, isException && !covers(*g, next):
 		return &remainder
-	// Any other grant ends. But if it gave less than the user's single sign-on groups do, it stays as a limit on them.
+	// Any other grant ends. But if the user would then fall back to groups that give more than g did, g stays as a
+	// limit on them.
 	case !returnsToDirect && s.groupExceeds(*g):
 		remainder.LimitsGroup = true
 		return &remainder
@@ -179,16 +191,17 @@ func (s grantState) remainderOf(g *bus.AccountGrant, next bus.AccountGrant, isEx
 	return remainder.Afterwards
 }
 
-// limitLaterGrants applies the limits in request to g, the grant that takes over when the current one expires, and to
-// the grants that follow g. A nil g stands for what the user's single sign-on groups give. Limits for which request
-// specifies no expiry are permanent.
+// limitLaterGrants narrows the grants that apply after the user's current one expires, so that the expiry doesn't lift
+// the restrictions in request. g is the first of these grants, and the others are chained to it through Afterwards. A
+// nil g stands for what the user's single sign-on groups give. It returns g's replacement. Restrictions for which
+// request specifies no expiry are permanent.
 func (c Change) limitLaterGrants(s grantState, g *bus.AccountGrant, request bus.GrantChange) *bus.AccountGrant {
 	if hasLapsed(g) && s.fromGroups != nil { // the user has joined a group since g ended
 		g = c.noLimits(s.account)
 	}
 
-	// Work out the limits. If the specified parts alone would take away other permissions, use the complete
-	// permissions.
+	// Express the restrictions as a grant: full access, with request applied. That can drop permissions that request
+	// doesn't mention, such as presets. In that case, apply request to the permissions that g would give instead.
 	limits := c.applyRequest(fullGrant(s.account), request)
 	base := g
 	if g == nil || g.FollowsGroups() {
@@ -200,7 +213,7 @@ func (c Change) limitLaterGrants(s grantState, g *bus.AccountGrant, request bus.
 		}
 	}
 
-	// If only the groups' grant follows, add a limit on it where needed.
+	// If only the groups' grant follows, cap it with the restrictions, unless the groups give no more anyway.
 	if g == nil {
 		if !s.groupExceeds(limits) {
 			return nil
@@ -229,7 +242,8 @@ func (c Change) RevokeGrant(u bus.User, account bus.AppAccount) bus.User {
 		return u // already revoked
 	}
 
-	// Keep the long-term permissions in the record, because a later grant starts from them.
+	// Store the revocation as an ended grant. It keeps the user's long-term permissions (or else those from their
+	// groups), because a later grant starts from them.
 	revoked := *cmp.Or(s.baseline, s.fromGroups)
 	if revoked.IsByGroup() {
 		revoked.GrantedBy = c.By // the revocation is stored as a direct grant

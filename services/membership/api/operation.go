@@ -130,12 +130,15 @@ func newOperation[In, Out any](
 	o.serve = func(a *api, x *exchange) error {
 		in := new(In)
 		c := x.caller
+
+		// An operation with its own size limit takes a large body, which hasn't been read yet.
 		if x.op.maxBodySize > 0 {
 			if err := a.readLargeBody(x, act); err != nil {
 				return err
 			}
 		}
 
+		// Decode the request into in, and let it validate itself if it can.
 		if err := o.shape.bind(x.r, x.body, in); err != nil {
 			return err
 		}
@@ -160,8 +163,9 @@ const (
 	maxLargeBodiesPerUser = 3
 )
 
-// readLargeBody reads a large request body into x.body and verifies it against the signed digest. It first checks that
-// the caller may perform act in the room named in the path. The request's nonce has already been recorded.
+// readLargeBody reads a large request body into x.body and verifies it against the signed digest. Before reading
+// anything, it checks that the caller may perform act in the room named in the path. The replay check (recording the
+// request's nonce) has already been done.
 func (a *api) readLargeBody(x *exchange, act action) error {
 	room, err := bus.ParseRoomID(chi.URLParam(x.r, "room"))
 	if err == nil {
@@ -171,6 +175,7 @@ func (a *api) readLargeBody(x *exchange, act action) error {
 		return err
 	}
 
+	// Limit how many large bodies are read at once.
 	release, err := a.largeBodies.acquire(x.caller.key)
 	if err != nil {
 		return x.markNoEffect(err)
@@ -186,7 +191,7 @@ func (a *api) readLargeBody(x *exchange, act action) error {
 	if int64(len(body)) > x.op.maxBodySize {
 		return bodyTooLarge(x.op.maxBodySize)
 	}
-	if sig.DigestOf(body) != x.digest || len(x.r.Trailer) > 0 {
+	if sig.DigestOf(body) != x.digest || len(x.r.Trailer) > 0 { // the protocol forbids HTTP trailers
 		return x.rejectAuth("signature", nil)
 	}
 	x.body = body
@@ -226,9 +231,12 @@ func (a *api) authorize(c *caller, act action, t target) error {
 // authorizes and reads in one atomic step. Once a change to the caller's access has returned, no response is therefore
 // built from their earlier access.
 func readOperation[In, Out any](s operationSpec, act action, h handler[In, Out]) operation {
-	s.leaseOnly = true
+	s.leaseOnly = true // this node's lease suffices, so no quorum check is needed
 	return newOperation[In, Out](s, act, []int{http.StatusOK}, func(a *api, x *exchange, in *In) error {
 		var out Out
+
+		// Decide runs the callback on the current records. Until release is called, this node acknowledges no change to
+		// the caller's access.
 		release, err := a.view.Decide(x.caller.key, func(state access.State) error {
 			c, err := a.reauthorize(state, x.caller, act, in)
 			if err == nil {
@@ -258,6 +266,8 @@ func queryOperation[In, Out any](s operationSpec, act action, h handler[In, Out]
 			return err
 		}
 
+		// Decide repeats the authorization on the current records. Nothing follows that must block changes, so release
+		// at once.
 		release, err := a.view.Decide(x.caller.key, x.caller.reauthorize)
 		release()
 		return x.writeResult(out, err)
@@ -313,7 +323,8 @@ func (a *api) adminAs(c *caller, check func(state access.State) error) *admin.Li
 // reauthorize checks against the given state that the caller is still active and may perform act as described by the
 // decoded request in. It returns a copy of the caller with that state.
 func (a *api) reauthorize(state access.State, c *caller, act action, in any) (*caller, error) {
-	// Users who rotate their own key lose access before the new key is active, and the rotation must still finish.
+	// Users who replace their own key lose access before the new key is active. The rotation must still finish, so let
+	// the request pass if the new key has already replaced the caller's.
 	if r, ok := in.(*rotateRequest); ok && r.isApplied(state, c.key) {
 		return c, nil
 	}
@@ -343,10 +354,10 @@ func (e *exchange) writeChangeResult(successStatus int, out any, err error) erro
 
 	switch result := out.(type) {
 	case bus.Change:
-		if result.Already {
+		if result.Already { // nothing had to change
 			successStatus = http.StatusOK
 		}
-		if !result.Verified {
+		if !result.Verified { // not all services have confirmed the change
 			successStatus = http.StatusAccepted
 			result.Congestion = e.describeCongestion()
 			out = result
@@ -382,8 +393,9 @@ func (e *exchange) markNoEffect(err error) error {
 
 // baseOperation returns an operation without a handler, whose request and response schemas are derived from In and Out.
 func baseOperation[In, Out any](s operationSpec, statuses ...int) operation {
+	// any(*new(Out)) is a zero Out. A response that is one record with a revision gets an ETag.
 	_, hasETag := any(*new(Out)).(revisioned)
-	if s.response == nil {
+	if s.response == nil { // the spec has no example response for the documentation
 		s.response = exampleChange
 	}
 	return operation{

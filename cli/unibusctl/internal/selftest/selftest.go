@@ -49,6 +49,7 @@ func IsRoutine(e bus.AuditEntry, handle string) bool {
 		return false
 	}
 
+	// A test user's name consists of the test room's name and the user's purpose in the test.
 	room, purpose := match[1], match[2]
 	switch e.Action {
 	case admin.UserAdd:

@@ -18,9 +18,11 @@ type repeatDetector struct {
 	last map[access.Change]bus.Membership // by room and user, as of the last change
 }
 
-// isRepeat reports whether change c has written a membership again with the same permissions. It must be called with
-// every change, in order. state may have later changes already.
+// isRepeat reports whether change c merely rewrites a room membership with the status, role and topics that it already
+// had. Such a write takes no access away. It must be called with every change, in order. state may already include
+// changes that come after c.
 func (d *repeatDetector) isRepeat(state access.State, c access.Change) bool {
+	// Forget the membership that the previous change wrote. It is replaced below if the new one is known.
 	key := access.Change{Room: c.Room, User: c.User}
 	before, wasKnown := d.last[key]
 	delete(d.last, key)

@@ -31,8 +31,8 @@ func isCompressed(f *os.File) bool {
 		return false
 	}
 
-	// The length field of an uncompressed 24 MB record can look like the magic. If the file is large enough for that,
-	// also require the header of an S2 stream.
+	// An uncompressed file starts with the length of its first record, and a length of about 24 MB has the same bytes
+	// as compressedMagic. If the file is large enough to hold such a record, also require the header of an S2 stream.
 	info, err := f.Stat()
 	canBeRecord := err == nil && info.Size() >= int64(recordLen(head))
 	return !canBeRecord || bytes.Contains(head, []byte(s2Magic))

@@ -50,13 +50,15 @@ func parseQuestion(verb, subject, stream string, account *bus.AppAccount) (grant
 	return q, nil
 }
 
-// readStreams returns what the caller can see of an account's streams, for questions about subjects. hasAllNodes says
-// that every node contributed to account. Any failure is recorded in the result's Problem field.
+// readStreams returns the names and, if possible, the settings of an account's streams, to answer questions about
+// access to subjects. hasAllNodes is true if every node answered the query that returned account. If the settings can't
+// be read, the result's Problem field says why.
 func readStreams(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, account bus.AppAccountInfo, hasAllNodes bool, subjects ...string) grantcheck.Streams {
 	ctx, cancel := context.WithTimeout(ctx, streamSettingsTimeout)
 	defer cancel()
 
-	// The list of names may be incomplete, because members may not see them.
+	// The list of names is complete only if it is as long as the account's stream count. A caller who isn't an admin
+	// may not be shown the names.
 	streams := grantcheck.NamedStreams(account, hasAllNodes && len(account.Streams) == account.Usage.Streams)
 
 	// The API reveals only the names, so connect to the account with the caller's own grant to read the settings.
@@ -165,28 +167,30 @@ func reportVerdict(a *cmdutil.App, v grantcheck.Verdict, reason string) error {
 	return a.ReportCheck(answer, codes[v], v.String()+": "+reason)
 }
 
-// noteAccessThroughStreams prints a note if the user may still reach the messages through JetStream. It follows a "no"
-// for publish or subscribe, which people tend to take for "can't write" or "can't read".
+// noteAccessThroughStreams prints a note if the user may still reach the messages through JetStream. It is called after
+// "acl can-i" has answered "no" for publish or subscribe, which people tend to take for "can't write" or "can't read".
 func noteAccessThroughStreams(a *cmdutil.App, info bus.AccessInfo, o aclCanIOptions) {
 	g, rejection := findUsableGrant(info, o.account)
 	if rejection != "" {
 		return
 	}
+
+	// verb is the broader question to ask: "write" or "read".
 	if verb, ok := grantcheck.WiderVerb(g.AccountRights, o.subjectUse()); ok {
 		a.Infof("Note: %s may still be able to %s these messages through JetStream. To check: %s", info.User.Handle, verb,
 			bus.Command("unibusctl acl can-i %s %s %s --account %s", info.User.Handle, verb, o.subject, g.Account))
 	}
 }
 
-// noteAccessInAccounts prints what the answer of "acl can-i" would be in the user's application accounts. It follows a
-// "no" for rooms, in case the question was meant for an account.
+// noteAccessInAccounts prints what the answer of "acl can-i" would be in the user's application accounts. It is called
+// after the answer for rooms was "no", in case the question was meant for an account.
 func noteAccessInAccounts(a *cmdutil.App, info bus.AccessInfo, o aclCanIOptions) {
 	for _, g := range info.Grants {
 		checkCommand := bus.Command("unibusctl acl can-i %s %s %s --account %s", info.User.Handle, o.verb, o.subject, g.Account)
 		switch {
 		case g.CredentialPermissions().Decide(o.subjectUse()).Allowed:
 			a.Infof("Note: this answer is only about rooms. The user's permissions in account %s do allow this. To confirm: %s", g.Account, checkCommand)
-		case len(info.Rooms) == 0:
+		case len(info.Rooms) == 0: // without rooms, the question was probably about an account
 			a.Infof("Note: this answer is only about rooms. Account %s doesn't allow this either. To see why: %s", g.Account, checkCommand)
 		}
 	}

@@ -82,8 +82,8 @@ func (r *Record) Last() Revision {
 // Revision returns the number of the newest revision, or 0.
 func (r *Record) Revision() int { return r.Last().Number }
 
-// Newest returns the record with the highest revision number. A tie is broken by time, and arises only between runs
-// that reached no node in common. Records may be nil.
+// Newest returns the record with the highest revision number. A tie is broken by time, and arises only if two runs of
+// unibusctl wrote their records to disjoint sets of nodes. Records may be nil, which their methods accept.
 func Newest(records ...*Record) (newest *Record) {
 	for _, r := range records {
 		winsTie := r.Revision() == newest.Revision() && r.Last().At.After(newest.Last().At)
@@ -94,8 +94,9 @@ func Newest(records ...*Record) (newest *Record) {
 	return newest
 }
 
-// Complete returns the full configuration that results from installing the items in shipped. It adds the recorded items
-// that don't come from nodes.env or nats.conf, such as binaries, unless shipped replaces them.
+// Complete returns the full configuration that results from installing the items in shipped on the cluster that r
+// describes. Items from nodes.env and nats.conf ("declared" items) are taken only from shipped. Other items, such as
+// binaries, keep their recorded value unless shipped has one. r may be nil.
 func (r *Record) Complete(shipped Items) Items {
 	all := Items{}
 	if r != nil {
@@ -121,9 +122,12 @@ func (r *Record) Next(files Files, items Items, revision Revision) *Record {
 
 	// Remember the earlier values of keys, CAs and binaries, so that outdated copies of them can be recognized.
 	for item, value := range items {
+		// Skip the items that come from nodes.env or nats.conf, and the marker of the last rollback.
 		if item.Kind().IsDeclared() || item.Kind() == Rollback {
 			continue
 		}
+
+		// Add the value that is being replaced, and drop any that is empty or current again.
 		former := append(slices.Clone(r.Former[item]), r.Items[item])
 		former = slices.DeleteFunc(former, func(v string) bool { return v == value || v == "" })
 		if len(former) > 0 {
@@ -135,16 +139,19 @@ func (r *Record) Next(files Files, items Items, revision Revision) *Record {
 
 func lastOf[T any](list []T, n int) []T { return list[max(0, len(list)-n):] }
 
-// Undone returns the changes by which installing wanted would accidentally undo recorded changes. That is the case if
-// the operator's directory hasn't seen an item's recorded value, or wants one of the item's former values. A nil seen
-// means that the directory has seen nothing. For the kinds in chosen, the operator has explicitly selected the value,
-// so a former one is allowed.
+// Undone returns the changes that installing wanted would make by accident, because the operator's files are out of
+// date. seen holds the digest of each item as of the last time that those files were in sync with the nodes, and is nil
+// if that is unknown.
+//
+// A change counts if the operator hasn't seen the item's recorded value, or if it brings back one of the item's former
+// values. A former value is allowed for the kinds in chosen, which the operator has selected explicitly.
 func (r *Record) Undone(wanted Items, seen Seen, chosen ...Kind) (undone []Change) {
 	if r == nil {
 		return nil
 	}
 
-	// Leave out the rollback item, so that it shows up as a difference: installing anything may undo a rollback.
+	// The record has an item that names the last rollback, if there was one. Leave it out of wanted, so that it shows
+	// up as a difference: installing anything may undo a rollback.
 	for _, c := range Diff(r.Items, wanted.Without(Rollback)) {
 		kind := c.Item.Kind()
 		isUnseen := seen == nil || seen[c.Item] != Digest([]byte(r.Items[c.Item]))
@@ -167,8 +174,8 @@ func (r *Record) UndoneNames(declared Items, seen Seen) []Change {
 	})
 }
 
-// LastChangeOf returns the newest revision that changed any of the items in changes, or else the newest revision of
-// all.
+// LastChangeOf returns the newest revision in r's history that changed any of the items that changes refer to. If there
+// is none, it returns r's latest revision.
 func (r *Record) LastChangeOf(changes []Change) Revision {
 	touchesSameItem := func(c Change) bool {
 		return slices.ContainsFunc(changes, func(other Change) bool { return other.Item == c.Item })

@@ -40,7 +40,8 @@ func (c *Cluster) installedJetStreamConf() []byte {
 }
 
 // configureWith creates any missing keys and certificates, and generates the configuration of the local nodes.
-// jetStreamConf is the text of the installed storage limits, which computed limits must not fall below.
+// jetStreamConf is the text of the installed JetStream limits. The computed limits stay at least that high, because a
+// reload can't lower them.
 func (c *Cluster) configureWith(jetStreamConf []byte) error {
 	saved, err := c.loadOptions()
 	if err != nil {
@@ -60,6 +61,9 @@ func (c *Cluster) configureWith(jetStreamConf []byte) error {
 		}
 
 		etc := c.path(n.Name, "etc")
+
+		// Common replaces the operator's nats.conf on a node that must not get an edit of that file yet. It is nil
+		// otherwise.
 		files, err := nodeconf.Node{
 			Inventory: nodeconf.KeepSpace(c.inventory, jetStreamConf), Name: n.Name, Secrets: c.path("secrets"), PKI: c.pki(),
 			Etc: etc, State: c.path(n.Name, "state"), ListenHost: saved.Listen, Common: c.natsConfEdit.heldByNode[n.Name],
