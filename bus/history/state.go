@@ -11,11 +11,12 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// ReadRoom is like Read, but also handles job rooms, and state rooms, which keep only the newest message of each topic.
+// ReadRoom passes every message of a room to each, like Read. It also handles job rooms (job queues) and state rooms,
+// which keep only the newest message of each topic.
 //
-// Read would miss a topic whose message is replaced during the call: the old message is gone, and the new one is past
-// the end of the range being read. ReadRoom adds the newest message of each such topic, so it returns every topic that
-// had a value at the time of the call. If a topic occurs twice, the later message is the current one.
+// In a state room, Read would miss a topic whose message is replaced during the call: the old message is gone, and the
+// new one is past the end of the range being read. ReadRoom adds the newest message of each such topic, so it returns
+// every topic that had a value at the time of the call. If a topic occurs twice, the later message is the current one.
 func ReadRoom(ctx context.Context, nc *nats.Conn, room bus.Room, each func(stream.Record) error) (replica.Comparison, error) {
 	if room.Retention.Jobs {
 		return readJobRoom(ctx, nc, room.ID, each)
@@ -41,6 +42,8 @@ func ReadRoom(ctx context.Context, nc *nats.Conn, room bus.Room, each func(strea
 		}
 
 		seen[subject] = true
+
+		// Extend the count and the sequence range that Read returned.
 		if comparison.Messages++; comparison.Messages == 1 {
 			comparison.FirstSeq = m.Sequence
 		}
@@ -74,10 +77,12 @@ func digestOf(m stream.Record) string {
 }
 
 // verifyState checks the restore of a state room, which keeps the newest message of each topic. Every topic must have
-// its value from the backup, or a newer one. Topics that pass are removed from r.topicDigests.
+// its value from the backup, or a newer one. r.topicDigests holds the digest of each topic's backed-up message, and
+// topics that pass are removed from it.
 func (r *Restore) verifyState(ctx context.Context) error {
 	room := bus.Room{ID: r.room, Retention: bus.Retention{State: true}}
 	stored, err := ReadRoom(ctx, r.nc, room, func(m stream.Record) error {
+		// Revision is the message's sequence. One beyond the backup's last sequence was written after the restore.
 		if subject := sha256.Sum256([]byte(m.Key)); m.Revision > r.extent.LastSeq || r.topicDigests[subject] == digestOf(m) {
 			delete(r.topicDigests, subject)
 		}

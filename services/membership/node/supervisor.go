@@ -87,6 +87,7 @@ func (s *supervisor) decide(d decision, health *serverHealth) string {
 	switch {
 	case len(s.cfg.ServerCommand) == 0: // this node can't control its server
 	case !health.unreachableSince.IsZero(): // the server is down
+		// If this node stopped the server only to restart it, start it again quickly. Otherwise wait for startDelay.
 		if s.isStoppedToRestart(now.Sub(health.unreachableSince)) {
 			request("start", checkInterval/2)
 		} else if now.Sub(health.unreachableSince) >= startDelay {
@@ -97,16 +98,17 @@ func (s *supervisor) decide(d decision, health *serverHealth) string {
 		s.recordStop(f.Code, "its nats-server was stopped: "+f.What, condition.IsRepairRestart(f.Code))
 		request("stop", stopRetryInterval)
 	case health.jetStreamDisabled && hasSpace(health.storeDir):
-		// A full disk disabled JetStream, and there is space again. Restart without the peers' consent, because if all
-		// disks were full, none can give it. This server runs no streams, so the restart harms nothing, and nothing
-		// else enables JetStream again.
+		// A full disk disabled JetStream, and there is space again. Only a restart enables JetStream again. A restart
+		// normally needs the other nodes' consent, but if all disks were full, none could give it. This server runs no
+		// streams, so the restart harms nothing.
 		s.recordStop(condition.WriteFailed, enableJetStreamText, true /* restartsImmediately */)
 		request("stop", stopRetryInterval)
 	case !health.hangingSince.IsZero() && now.Sub(health.hangingSince) >= frozenTimeout && !s.isConnected(): // frozen
 		switch hasTriedStop := s.requestedAt.After(health.hangingSince); {
 		case hasTriedStop && s.stopCode == condition.ServerHangs && s.restartsImmediately:
-			// A firewall that drops packets looks like a frozen server, but stopping the server doesn't help. It may be
-			// down now, or someone may have started it.
+			// This node stopped the server for hanging, and it still doesn't answer. A firewall that drops packets
+			// looks like that too, and the server may really be down now, so request a start. Someone may also have
+			// started it already.
 			request("start", startRetryInterval)
 		case !hasTriedStop && health.peersServing:
 			// Stop without the peers' consent, which cannot arrive through a frozen server. They already

@@ -24,6 +24,8 @@ func (p *planner) lastMembership(roomID bus.RoomID, username bus.Handle) bus.Mem
 // user have had a membership, the newest key's counts.
 func (p *planner) indexLastMembers(roomID bus.RoomID) map[bus.Handle]bus.MemberInfo {
 	last := map[bus.Handle]bus.MemberInfo{}
+
+	// RelatedMembers covers the rooms that the access file changes without naming them.
 	for _, m := range slices.Concat(p.FormerMembers[roomID], p.rooms[roomID].Members, p.RelatedMembers[roomID]) {
 		other, isKnown := last[m.Handle]
 		if !isKnown || p.keyCreatedAt[m.SignPub].After(p.keyCreatedAt[other.SignPub]) {

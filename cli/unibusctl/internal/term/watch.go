@@ -21,7 +21,8 @@ func (c *Console) WatchFlag() cli.Flag {
 		Name: "watch", Aliases: []string{"w"}, Usage: "refresh every 2 seconds until you press Ctrl-C",
 		Action: func(_ *cli.Context, isOn bool) error {
 			if isOn {
-				// Both streams share the flag, so whichever prints first clears the window.
+				// isStale makes the next print clear the window. Stdout and stderr share it, so whichever prints first
+				// does that.
 				c.Out.isStale = new(atomic.Bool)
 				c.Err.isStale = c.Out.isStale
 			}
@@ -36,11 +37,12 @@ func (c *Console) WatchFlag() cli.Flag {
 // An outage or a failed check is reported but doesn't stop the loop, because that is when people watch. Any other error
 // does.
 func (c *Console) Watch(ctx context.Context, show func() error) error {
-	if c.Out.isStale == nil { // no --watch
+	if c.Out.isStale == nil { // WatchFlag sets isStale only for --watch
 		return show()
 	}
 
 	for {
+		// On a capable terminal, mark the screen as stale, which makes the next print clear it.
 		c.Out.isStale.Store(c.IsPretty() && c.Getenv("TERM") != "dumb")
 		err := show()
 		switch isOutage := ExitCode(err) == ExitUnavailable || errors.As(err, new(*CheckResult)); {

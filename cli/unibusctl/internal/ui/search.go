@@ -90,6 +90,7 @@ func (s *server) searchRoom(ctx context.Context, id bus.RoomID, filter messaging
 		return nil, err
 	}
 
+	// memberOf looks up a sender's membership, after making sure that it is cached.
 	memberOf := func(k bus.UserKey) bus.MemberInfo {
 		s.manager.resolveSender(ctx, r, k)
 		s.manager.mu.Lock()

@@ -17,9 +17,9 @@ type retryPeriod struct {
 	LastAt time.Time `json:"last_at"`
 }
 
-// updateStall sets r.StalledSince if a consumer with a backlog has, for a whole grace period, shown no sign of an
-// application or done nothing but redeliver. It tracks these two periods in r.Wait and r.Retries. last is the record
-// from the previous poll.
+// updateStall sets r.StalledSince if a consumer with a backlog is stuck. That is the case if, for a whole grace period,
+// no application has shown any activity (tracked in r.Wait), or the consumer has only redelivered messages (tracked in
+// r.Retries). c is the consumer as the server reports it, and last is its record from the previous poll.
 func (r *consumerRecord) updateStall(c *serverConsumer, last *consumerRecord) {
 	// Restart the inactivity period at any sign of an application. A consumer without history counts as progressing.
 	hasProgressed := last.Wait.Since.IsZero() || r.hasFinishedSince(last)
@@ -54,7 +54,10 @@ func (r *consumerRecord) isWaitingForServer() bool {
 // none. It assumes that no message has been finished since the previous poll (last).
 func (r *consumerRecord) nextRetryPeriod(last *consumerRecord, gracePeriod time.Duration) *retryPeriod {
 	period := last.Retries
-	if period != nil && r.MeasuredAt.Sub(period.LastAt)/2 > gracePeriod { // so long a pause means that the messages were postponed
+
+	// A pause of more than two grace periods since the last redelivery means that the application postponed the
+	// messages, so the period is over.
+	if period != nil && r.MeasuredAt.Sub(period.LastAt)/2 > gracePeriod {
 		period = nil
 	}
 	// Since nothing was finished, each first delivery has added an unacknowledged message. The rest were redeliveries.

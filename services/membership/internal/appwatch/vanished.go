@@ -41,6 +41,7 @@ func (r *consumerRecord) mayFinishSoon(c *serverConsumer, last *consumerRecord) 
 		return false
 	}
 
+	// Assume that it finishes if there is no earlier poll to tell its pace, or if twice its last pace would be enough.
 	isPaceUnknown := last.MeasuredAt.IsZero()
 	return isPaceUnknown || r.Pending <= 2*delivered
 }
@@ -65,6 +66,7 @@ func (h *history) updateAbsences(stats *mergedStats, now time.Time) {
 		}
 	}
 
+	// Record the consumers that have just gone missing. h.consumers holds the records from earlier rounds.
 	for key, last := range h.consumers {
 		if !last.wouldLeaveBacklog() || isPresent(key, last) {
 			continue
@@ -84,6 +86,7 @@ func (m *mergedStats) isReadInFull(account bus.AppAccount, node string) bool {
 // listNotices returns the account's notices about consumers that disappeared with a backlog. It repeats the unexpired
 // notices, and adds new ones for the streams that this node leads.
 func (a *accountPoller) listNotices(account serverAccount, h *history, now time.Time) (notices []vanishNotice) {
+	// Repeat the notices in h, which holds the statistics merged from all nodes.
 	for key, s := range h.streams {
 		if key.account != a.account {
 			continue
@@ -92,7 +95,9 @@ func (a *accountPoller) listNotices(account serverAccount, h *history, now time.
 			notices = append(notices, vanishNotice{s.Name, v})
 		}
 	}
-	if a.lastPoll != nil && now.Sub(a.lastPoll.At) >= maxReportAge { // after an outage, the merged statistics are empty
+
+	// After an outage, the merged statistics are empty, so also take the notices from this node's own last poll.
+	if a.lastPoll != nil && now.Sub(a.lastPoll.At) >= maxReportAge {
 		notices = append(notices, a.listUnmergedNotices(h, now)...)
 	}
 
@@ -123,9 +128,11 @@ func (a *accountPoller) listUnmergedNotices(h *history, now time.Time) []vanishN
 	})
 }
 
-// confirmAbsences returns a notice for each absent consumer that is really gone from stream s. Consumers that the local
-// server still has are deleted from absent: they are missing only because their leader's node isn't reporting.
+// confirmAbsences returns a notice for each consumer in absent that is really gone from s, a stream on the local
+// server. absent holds the last records of consumers that no node reports any more, by name.
 func confirmAbsences(s *serverStream, absent map[string]*consumerRecord) (notices []vanishNotice) {
+	// Remove from absent the consumers that the local server still has: they are unreported only because their leader's
+	// node is silent. One that was created after the last record is a different consumer with the same name.
 	for i := range s.Consumers {
 		if c := &s.Consumers[i]; absent[c.Name] != nil && !c.Created.After(absent[c.Name].MeasuredAt) {
 			delete(absent, c.Name)
@@ -157,6 +164,9 @@ func (m *mergedStats) keepCurrentNotices(s *streamRecord, now time.Time) {
 	var current []bus.AppVanishedConsumer
 	for _, vanished := range s.Vanished {
 		isListed := slices.ContainsFunc(current, func(newer bus.AppVanishedConsumer) bool { return newer.Name == vanished.Name })
+
+		// successor is the consumer that now has the same name, if any. Skipped means that it doesn't get the old
+		// backlog.
 		successor := m.consumersByKey[consumerKey{s.key(), vanished.Name}]
 		vanished.Skipped = isBacklogSkipped(vanished, s, successor)
 		if !isListed && len(current) < maxNotices && !isNoticeExpired(vanished, s, successor, now) {
@@ -170,6 +180,8 @@ func (m *mergedStats) keepCurrentNotices(s *streamRecord, now time.Time) {
 // consumer that now has its name, or nil.
 func isNoticeExpired(vanished bus.AppVanishedConsumer, s *streamRecord, successor *consumerRecord, now time.Time) bool {
 	age := now.Sub(vanished.LastSeenAt)
+
+	// LossesIntended, below, means that the stream's metadata declares such losses as expected.
 	isStreamRecreated := s.CreatedAt.After(vanished.LastSeenAt)
 	switch {
 	case age >= noticeTTL || isStreamRecreated || s.LossesIntended:
@@ -190,13 +202,15 @@ func isBacklogSkipped(vanished bus.AppVanishedConsumer, s *streamRecord, success
 	}
 	isDropped := s.Retention == "interest" // an interest stream drops a deleted consumer's messages
 
-	// The vanished consumer may have finished up to half of its backlog after the last poll (see mayFinishSoon).
+	// The successor skips the backlog if it starts with less than half of it. The vanished consumer may have finished
+	// the other half after the last poll.
 	beginsLater := successor.InitialBacklog != nil && *successor.InitialBacklog*2 < vanished.Backlog
 	return isDropped || beginsLater
 }
 
-// initialBacklogOf returns an upper bound for how many messages from before its creation consumer c receives. It
-// returns nil if the deliver policy skips none that matter. A value from the previous poll (last) is kept.
+// initialBacklogOf returns an upper bound on how many messages consumer c receives that were stored before it was
+// created. This shows whether a recreated consumer skips its predecessor's backlog. It returns nil if the deliver
+// policy skips nothing that matters. Once the record from the previous poll (last) has a value, that value is kept.
 func initialBacklogOf(c *serverConsumer, last *consumerRecord) *uint64 {
 	if last.InitialBacklog != nil {
 		return last.InitialBacklog

@@ -47,11 +47,11 @@ const (
 	moveConsumer // to the key that has replaced its owner's
 )
 
-// chooseFenceAction decides whether an existing consumer must be kept, deleted, or moved to its owner's new key. For a
-// move, successor is the consumer's new name. It is a pure function.
+// chooseFenceAction decides whether an existing consumer must be kept, deleted, or moved to its owner's new key after a
+// key rotation. For a move, successor is the consumer's new name. It is a pure function.
 //
-// A suspended or expired user keeps their consumers. Such a user has no connection in account BUS, so nothing reaches
-// them, and they continue from their position when their access is restored.
+// A suspended or expired user keeps their consumers. Such a user has no connection in the NATS account that holds the
+// rooms (BUS), so nothing reaches them, and they continue from their position when their access is restored.
 func chooseFenceAction(state access.State, room bus.RoomID, name consumerName) (action fenceAction, successor consumerName) {
 	record, _, known := state.Room(room)
 	if name.isShared() {
@@ -63,6 +63,7 @@ func chooseFenceAction(state access.State, room bus.RoomID, name consumerName) (
 		return keepConsumer, successor
 	}
 
+	// Any other consumer belongs to one user, whose key is part of its name.
 	owner, err := bus.ParseUserKey(name.owner)
 	if err != nil || record.Status != bus.RoomActive || record.Encrypted {
 		return dropConsumer, successor
@@ -87,9 +88,9 @@ func roleIn(state access.State, room bus.RoomID, user bus.UserKey) bus.RoomRole 
 	return ""
 }
 
-// fenceRoom stops a room's consumers from delivering to users who have lost access. It deletes the consumers whose
-// owner may no longer read the room. If cancelPulls is set, it also cancels all pulls that are waiting at shared
-// consumers, because the server cannot tell whose they are.
+// fenceRoom stops a room's consumers from delivering to users who have lost access (a "fence"). It deletes the
+// consumers whose owner may no longer read the room. If cancelPulls is set, it also cancels all pulls that are waiting
+// at shared consumers (which several users pull from), because the server cannot tell whose they are.
 func (g *Gateway) fenceRoom(ctx context.Context, room bus.RoomID, cancelPulls bool) error {
 	// Wait until every pull that was authorized earlier has been published.
 	g.pullBarrier.Lock()
@@ -110,6 +111,9 @@ func (g *Gateway) fenceRoom(ctx context.Context, room bus.RoomID, cancelPulls bo
 	if err != nil {
 		return err
 	}
+
+	// Postpone the consumers whose owner has expired only by this node's clock, until another node agrees about the
+	// time.
 	names, isPostponed := g.withoutUnconfirmedExpiries(ctx, state, room, names)
 
 	var isLeaderSilent atomic.Bool
@@ -122,6 +126,7 @@ func (g *Gateway) fenceRoom(ctx context.Context, room bus.RoomID, cancelPulls bo
 		return err
 	})
 
+	// Report unfinished work as an error, so that the fence is retried.
 	if err == nil && isPostponed {
 		return errClockUnconfirmed
 	}
@@ -138,9 +143,10 @@ func withStepTimeout[T any](ctx context.Context, step func(context.Context) (T, 
 }
 
 // stateForFence returns the access state from which to decide which of the named consumers to keep. If any would be
-// deleted or moved, it first brings the View up to date. The View may lag, and another node may have created the
-// consumer for a new member.
+// deleted or moved, it first brings the View, this node's copy of the access records, up to date. The View may lag, and
+// another node may have created the consumer for a new member.
 func (g *Gateway) stateForFence(ctx context.Context, room bus.RoomID, names []consumerName) (access.State, error) {
+	// This state is slightly in the future, so that deliveries stop before a membership expires.
 	state := g.stateAfterMargin()
 	needsAction := func(name consumerName) bool {
 		action, _ := chooseFenceAction(state, room, name)
@@ -157,9 +163,9 @@ func (g *Gateway) stateForFence(ctx context.Context, room bus.RoomID, names []co
 }
 
 // fenceConsumer stops one consumer from delivering to users who have lost access. Depending on its owner's access in
-// state, it deletes the consumer, moves it to the owner's new key, or checks its topic filters. For a shared consumer,
-// it cancels the waiting pulls if cancelPulls is set. unlisted holds this node's unanswered requests to create the
-// consumer.
+// state, it deletes the consumer, moves it to the owner's new key, or checks its topic filters. A shared consumer is
+// one that several users pull from. For such a consumer, it cancels the waiting pulls if cancelPulls is set. unlisted
+// describes this node's unanswered requests to create the consumer, which may still take effect.
 func (g *Gateway) fenceConsumer(
 	ctx context.Context, state access.State, room bus.RoomID, name consumerName, cancelPulls bool, unlisted unlistedConsumer,
 ) error {
@@ -180,10 +186,11 @@ func (g *Gateway) fenceConsumer(
 }
 
 // dropConsumer deletes a consumer, and waits until its leader has stopped. The response to the deletion does not prove
-// that, because all nodes delete it at the same time and only one gets the leader's response.
+// that, because the gateways of all nodes send the deletion at the same time, and only one of them gets the leader's
+// response.
 //
-// mayAppear says that an unanswered request may still create the consumer. If it isn't found then, the result is
-// errConsumerMayAppear.
+// mayAppear is true if an unanswered request may still create the consumer. If the server then has no such consumer to
+// delete, the result is errConsumerMayAppear.
 func (g *Gateway) dropConsumer(ctx context.Context, room bus.RoomID, name consumerName, mayAppear bool) error {
 	if !mayAppear {
 		// Keep checking this consumer until it is seen to stop, although the server will no longer list it.
@@ -251,7 +258,8 @@ func (g *Gateway) cancelPulls(ctx context.Context, room bus.RoomID, name consume
 		return err
 	}
 
-	// Ask the leader to step down until no pulls are waiting or a new leader has been elected.
+	// Ask the leader to step down until no pulls are waiting or a new leader has been elected, which shows as a new
+	// term. A zero term means that there is no leader at the moment. Each round gets a longer timeout.
 	var initialTerm leaderTerm
 	deadline := g.cfg.Now().Add(2 * fenceStepTimeout)
 	for timeout := electionPollTimeout; g.cfg.Now().Before(deadline); timeout += electionPollTimeout {
@@ -315,6 +323,8 @@ func (g *Gateway) createSuccessor(ctx context.Context, room bus.RoomID, info *co
 	var sent sentCreation
 	defer func() { finish(g.cfg.Now(), sent) }()
 
+	// The new key must still be allowed the consumer, and this node must hold its lease, without which its copy of the
+	// access records may be stale.
 	leaseExpiry, _ := g.cfg.View.Lease()
 	if action, _ := chooseFenceAction(g.stateAfterMargin(), room, successor); action != keepConsumer || !g.cfg.View.IsLeaseValid(leaseExpiry) {
 		return errNoLease

@@ -75,7 +75,7 @@ func runClusterCheck(ctx context.Context, a *cmdutil.App, o clusterCheckOptions)
 
 	if a.Settings.Direct || o.deepResult {
 		if evidence.Streams, err = fetchStreamHealth(ctx, reach); err != nil {
-			return &term.CheckResult{Code: 2, Line: "CRITICAL: " + err.Error()}
+			return &term.CheckResult{Code: 2, Line: "CRITICAL: " + err.Error()} // Nagios's code for CRITICAL
 		}
 		evidence.Writes = reach.ProbeWrites(ctx)
 	}
@@ -84,7 +84,9 @@ func runClusterCheck(ctx context.Context, a *cmdutil.App, o clusterCheckOptions)
 	result := verdict.Check()
 	doc := map[string]any{"nodes": health, "streams": evidence.Streams, "verdict": verdict}
 
-	// With --deep, report the replica comparison instead, unless the verdict above is more important.
+	// With --deep, also compare the replicas. Their result replaces the one above if the cluster is otherwise healthy,
+	// if it is worse than a result below CRITICAL, or if it is equally bad and says more than a warning or a lost room
+	// does.
 	if o.deepResult {
 		deep := checkDeep(ctx, a, reach, o.busSeed, doc)
 		isWorse := result.Code < int(term.Critical) && deep.Code > result.Code
@@ -95,7 +97,8 @@ func runClusterCheck(ctx context.Context, a *cmdutil.App, o clusterCheckOptions)
 		}
 	}
 
-	// Adapt the suggested commands to the cluster in use.
+	// Adapt the suggested commands to the cluster in use, in both wordings of the line: Line for scripts, and Reworded
+	// for terminals.
 	rewriteHints := cmdutil.NewHintRewriter(a)
 	result.Line = rewriteHints("", result.Line)
 	result.Reworded = rewriteHints("", result.Reworded)

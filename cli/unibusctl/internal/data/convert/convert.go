@@ -56,6 +56,7 @@ func Data(ctx context.Context, ctrl, rooms *nats.Conn, logf func(format string, 
 		return out, conversionError("the users", err)
 	}
 
+	// Already means that an earlier run has converted the records, so only the cleanup is left.
 	out.Already = !stream.IsPreRelease(users.CachedInfo().Config)
 	if !out.Already {
 		if err := convertRecords(ctx, js, rooms, &out, logf); err != nil {
@@ -70,6 +71,7 @@ func Data(ctx context.Context, ctrl, rooms *nats.Conn, logf func(format string, 
 		}
 	}
 
+	// Raise the size limit of the bucket of request nonces to that of the first release.
 	return out, updateStreamConfig(ctx, js, stream.Nonces,
 		func(current, want *jetstream.StreamConfig) { current.MaxBytes = max(current.MaxBytes, want.MaxBytes) })
 }
@@ -115,6 +117,7 @@ func convertRecords(ctx context.Context, js jetstream.JetStream, nc *nats.Conn, 
 		return err
 	}
 
+	// Give the bucket of request nonces the new format's message limit.
 	if err := updateStreamConfig(ctx, js, stream.Nonces,
 		func(current, want *jetstream.StreamConfig) { current.MaxMsgs = want.MaxMsgs }); err != nil {
 		return err
@@ -130,6 +133,8 @@ func checkServicesStopped(ctx context.Context, js jetstream.JetStream) error {
 	if err != nil {
 		return conversionError("the members", err)
 	}
+
+	// Each old service wrote to this bucket every few seconds, so a recent write means that one may be running.
 	if info := s.CachedInfo(); info.TimeStamp.Sub(info.State.LastTime) < minIdleTime {
 		return bus.E(bus.Conflict, "services of the old release are still running, or have only just stopped").
 			WithHint("stop them on every node, and repeat the command after %s", minIdleTime)
@@ -180,7 +185,8 @@ func createRecord(ctx context.Context, js jetstream.JetStream, bucket, key strin
 }
 
 // updateStreamConfig updates the configuration of a bucket's stream. change edits the current configuration, and may
-// take values from want, the first release's configuration.
+// take values from want, the configuration that the first release of unibus defines for the bucket, which is the target
+// of the conversion.
 func updateStreamConfig(
 	ctx context.Context, js jetstream.JetStream, bucket string, change func(current, want *jetstream.StreamConfig),
 ) error {
@@ -249,23 +255,23 @@ func rewriteSubject(subject string, from, to bus.RoomID) string {
 	return "store." + string(to) + strings.TrimPrefix(subject, "store."+string(from))
 }
 
-// copyRoom creates the stream of room to, and copies the messages of room from into it with their sequences and
+// copyRoom creates the stream of room dst, and copies the messages of room src into it with their sequences and
 // timestamps. It returns the number of messages.
-func copyRoom(ctx context.Context, nc *nats.Conn, from, to bus.RoomID, retention bus.Retention) (uint64, error) {
+func copyRoom(ctx context.Context, nc *nats.Conn, src, dst bus.RoomID, retention bus.Retention) (uint64, error) {
 	// Read the messages once just to get their sequence range.
-	source, err := history.Read(ctx, nc, from, func(stream.Record) error { return nil })
+	source, err := history.Read(ctx, nc, src, func(stream.Record) error { return nil })
 	if err != nil {
 		return 0, err
 	}
 
-	restore, err := history.BeginRestore(ctx, nc, to, retention, source.Extent, stream.FirstLevel)
+	restore, err := history.BeginRestore(ctx, nc, dst, retention, source.Extent, stream.FirstLevel)
 	if err != nil {
 		return 0, err
 	}
 	defer restore.Abandon()
 
-	_, err = history.Read(ctx, nc, from, func(m stream.Record) error {
-		m.Key = rewriteSubject(m.Key, from, to)
+	_, err = history.Read(ctx, nc, src, func(m stream.Record) error {
+		m.Key = rewriteSubject(m.Key, src, dst)
 		return restore.Write(ctx, m)
 	})
 	if err != nil {

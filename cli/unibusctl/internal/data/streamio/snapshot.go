@@ -196,7 +196,10 @@ type SnapshotReader struct {
 // server sends, it calls reader.Entry or reader.Tar.
 func (c *Client) ForeignSnapshot(ctx context.Context, stream string, reader SnapshotReader) error {
 	options := jsapi.Fields{"no_consumers": !reader.WithConsumers}
-	chunkBytes := SmallChunkBytes // nats-server 2.9 sends a chunk every 10 ms, even if none is acknowledged
+
+	// A server before 2.15 doesn't wait for a slow reader (2.9 sends a chunk every 10 ms, even if none is
+	// acknowledged), so it gets small chunks. A newer one is limited by a window.
+	chunkBytes := SmallChunkBytes
 	if !reader.IsOld {
 		chunkBytes = LargeChunkBytes
 		options["window_size"] = SnapshotWindow
