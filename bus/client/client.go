@@ -93,7 +93,8 @@ func New(cfg Config) (*Client, error) {
 		return nil, err
 	}
 
-	// Ignore the profile if the caller overrode its addresses or CA, because they may belong to another cluster.
+	// The client keeps the profile's node addresses and routes up to date. Don't do that if the caller overrode the
+	// profile's addresses or CA, because the overrides may belong to another cluster.
 	if !slices.Equal(cfg.URLs, cfg.Profile.APIURLs) || cfg.CAFile != cfg.Profile.CA {
 		cfg.Profile = Profile{}
 	}
@@ -217,6 +218,7 @@ func (r *response) apiError() error {
 			WithHint("make the proxy pass on the Host header; nginx: proxy_set_header Host $http_host; Caddy: header_up Host {hostport}")
 	}
 
+	// maybeApplied means that an earlier attempt of this request got no response.
 	if busErr := new(bus.Error); r.maybeApplied && errors.As(apiErr, &busErr) && busErr.Code == bus.Conflict {
 		annotated := *busErr
 		annotated.Msg += " (an earlier attempt got no response, and may have succeeded)"

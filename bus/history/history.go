@@ -62,7 +62,7 @@ func Stream(room bus.RoomID, retention bus.Retention, level stream.Level) jetstr
 }
 
 // Verify checks that the stream configuration got matches want, as stream.Verify does. It ignores differences in the
-// retention limits and the storage format level, because Ensure corrects those.
+// retention limits, direct reads and the storage format level (kept in the metadata), because Ensure corrects those.
 func Verify(got, want jetstream.StreamConfig) error {
 	if _, err := stream.LevelOf(got); err != nil {
 		return err
@@ -116,16 +116,17 @@ func mayCreateStream(room bus.Room, firstStoredAt, now time.Time, hasSeenStream 
 	return !hadStream && now.Sub(firstStoredAt) < newRoomGracePeriod
 }
 
-// EnsureUnlessLost is like Ensure, but does not recreate a lost stream. If state shows that the room had a stream that
-// is now missing, it returns an error that wraps ErrLost. hasSeenStream reports whether the caller has seen the stream
-// before. It works for both new and existing rooms.
+// EnsureUnlessLost creates or updates a room's stream like Ensure, for both new and existing rooms, but does not
+// recreate a lost stream. If state shows that the room had a stream that is now missing, it returns an error that wraps
+// ErrLost. hasSeenStream is true if the caller has seen the stream exist before.
 func EnsureUnlessLost(
 	ctx context.Context, nc *nats.Conn, state access.State, room bus.RoomID, retention bus.Retention, deleted bus.Sequences,
 	level stream.Level, hasSeenStream bool,
 ) error {
 	record, _, _ := state.Room(room)
 
-	// exceedsRecord is true if retention has higher limits than the room's stored record.
+	// If retention raises the limits in the room's record, make all nodes confirm them even if the stream already has
+	// them. An earlier attempt may have set them while a node was offline.
 	_, exceedsRecord := withHigherLimits(Stream(room, record.Retention, level), Stream(room, retention, level))
 	return ensureStream(ctx, nc, room, retention, deleted, level, ensureOptions{
 		mayCreate:   !record.Durable || mayCreateStream(record, access.OldestRecordTime(state, room), state.Now, hasSeenStream),
@@ -149,6 +150,8 @@ func RecreateEmpty(ctx context.Context, nc *nats.Conn, room bus.Room, level stre
 	}
 
 	want := Stream(room.ID, room.Retention, level)
+
+	// Also start after the room's individually deleted messages (Hidden), whose numbers must not be reused.
 	want.FirstSeq = max(uint64(now.UnixMilli()), room.Hidden.Last()+1)
 	if _, err := stream.JetStream(nc).CreateStream(ctx, want); err != nil {
 		return wrapStreamError(room.ID, err)
@@ -178,7 +181,8 @@ type ensureOptions struct {
 }
 
 // ensureStream finds or creates a room's stream, and then updates it to match retention and the storage format level. A
-// new stream's sequence numbers start after those of the room's deleted messages.
+// new stream's sequence numbers start after those in deleted, the room's individually deleted messages, so that no
+// number is reused.
 func ensureStream(
 	ctx context.Context, nc *nats.Conn, room bus.RoomID, retention bus.Retention, deleted bus.Sequences, level stream.Level, opts ensureOptions,
 ) error {
@@ -223,6 +227,8 @@ func ensureStream(
 	}
 
 	want.FirstSeq = got.FirstSeq // an update must not move the beginning of the stream
+
+	// originKey marks a stream that was created at storage format level 8 or later, so an update must not add it.
 	if got.Metadata[originKey] == "" {
 		delete(want.Metadata, originKey)
 	}
@@ -263,12 +269,16 @@ func findOrCreateStream(
 	return s, nil
 }
 
-// withoutEvictingLimits returns want without the limits that would make a state room or a job room drop messages. got
-// is the stream's current configuration. A service that lags may still ask for the limits that the room had before.
+// withoutEvictingLimits returns want, adjusted so that applying it can't make a state room or a job room drop messages.
+// got is the stream's current configuration. This is needed because a service with an outdated room record may still
+// ask for the room's earlier limits.
 func withoutEvictingLimits(want, got jetstream.StreamConfig) jetstream.StreamConfig {
+	// A stream that has become a job queue stays one.
 	if isJobStream(got) {
 		want = withJobSettings(want)
 	}
+
+	// Only state rooms and job rooms use DiscardNew. Their size limit must not shrink.
 	if want.Discard == jetstream.DiscardNew {
 		want.MaxBytes = max(want.MaxBytes, got.MaxBytes)
 	}
@@ -370,6 +380,7 @@ func Sender(ctx context.Context, nc *nats.Conn, room bus.RoomID, seq uint64) (bu
 		return err
 	})
 
+	// The callback never ran, so there is no such message.
 	if err == nil && sender == (bus.UserKey{}) {
 		err = bus.E(bus.NotFound, "room %s keeps no message %d", room, seq).WithHint("unibusctl room history %s", room)
 	}
@@ -418,6 +429,7 @@ func deleteMessage(ctx context.Context, nc *nats.Conn, room bus.RoomID, seq uint
 		return s, nil
 	}
 	if err != nil {
+		// The message already counts as deleted for readers: the room's record hides it before its bytes are erased.
 		return nil, bus.E(bus.Unavailable, "message %d of room %s is deleted, but not erased yet: %w", seq, room, err).WithHint("repeat the command")
 	}
 	return s, nil
@@ -443,9 +455,10 @@ func isMessageGone(ctx context.Context, nc *nats.Conn, room bus.RoomID, seq uint
 const replicaConfirmTimeout = 2500 * time.Millisecond
 
 // unconfirmedNodes waits for the replicas of s to catch up, and returns the nodes that have not done so in time. A
-// replica must also have been active after since, because a server that has just lost power still looks current for
-// about ten seconds, and online for more than two minutes. known is false if the replicas' state could not be read.
-func unconfirmedNodes(ctx context.Context, s jetstream.Stream, since time.Time) (nodes []string, known bool) {
+// replica must also have been active after deletedAt, the time of the change to confirm, because a server that has just
+// lost power still looks current for about ten seconds, and online for more than two minutes. known is false if the
+// replicas' state could not be read.
+func unconfirmedNodes(ctx context.Context, s jetstream.Stream, deletedAt time.Time) (nodes []string, known bool) {
 	ctx, cancel := context.WithTimeout(ctx, replicaConfirmTimeout)
 	defer cancel()
 
@@ -453,7 +466,8 @@ func unconfirmedNodes(ctx context.Context, s jetstream.Stream, since time.Time) 
 		if info, err := s.Info(ctx); err == nil && info.Cluster != nil {
 			nodes, known = nil, true
 			for _, peer := range info.Cluster.Replicas {
-				if peer.Offline || !peer.Current || peer.Lag > 0 || peer.Active > time.Since(since) {
+				// peer.Active is how long ago the leader last heard from the replica.
+				if peer.Offline || !peer.Current || peer.Lag > 0 || peer.Active > time.Since(deletedAt) {
 					nodes = append(nodes, peer.Name)
 				}
 			}
@@ -546,9 +560,9 @@ func encodeHeader(h nats.Header) []byte {
 }
 
 // CheckMessage returns a bus.Invalid error if r is not a valid message of the room, or if its sequence number is not
-// greater than after. Restore writes only messages that pass this check. The check is no stricter than the stream
+// greater than prevSeq. Restore writes only messages that pass this check. The check is no stricter than the stream
 // itself, so every message read from a stream can be restored, even one that unibus would reject.
-func CheckMessage(room bus.RoomID, r stream.Record, after uint64) error {
+func CheckMessage(room bus.RoomID, r stream.Record, prevSeq uint64) error {
 	topic, isValidSubject := strings.CutPrefix(r.Key, strings.TrimSuffix(bus.StoreSubscribe(room), ">"))
 
 	// The subject must be in the room, and have no empty tokens, wildcards, spaces or control characters.
@@ -559,7 +573,8 @@ func CheckMessage(room bus.RoomID, r stream.Record, after uint64) error {
 		return bus.E(bus.Invalid, "%.80q is not a message of room %s", r.Key, room)
 	}
 
-	if r.Revision <= after || r.Value == nil {
+	// Revision is the message's sequence number, and Value its payload.
+	if r.Revision <= prevSeq || r.Value == nil {
 		return bus.E(bus.Invalid, "the messages of room %s are not in order at sequence %d", room, r.Revision)
 	}
 

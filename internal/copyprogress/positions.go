@@ -126,8 +126,9 @@ func (p Positions) IsLeaderless(stream string) bool {
 // Measure returns the sorted names of the streams that node is copying from its peers, and how many of its total bytes
 // it already has. faults are the problems that node's server reports.
 //
-// A server reports a copy only once it has begun. Until then it reports the replica as missing or not current, and at
-// first only that it lacks the list of streams. So any fault other than a failed write may indicate a copy.
+// A server reports a copy (FaultCopying) only once it has begun. Before that, it reports that it lacks the list of
+// streams, and later that the replica is missing or not current. So any fault other than a failed write may indicate a
+// copy.
 func (p Positions) Measure(node string, faults []sys.StoreFault) (copying []string, progress bus.CopyProgress) {
 	isFaulty := map[string]bool{}
 	copyHasBegun := map[string]bool{}
@@ -139,6 +140,8 @@ func (p Positions) Measure(node string, faults []sys.StoreFault) (copying []stri
 	// A fault without a stream name applies to the whole server.
 	isServerBehind := isFaulty[""]
 
+	// A stream's goal is the position of its most advanced peer. A replica that lacks only a few writes isn't being
+	// copied, unless its server says so.
 	for stream, goal := range p.Goals(node) {
 		local := p[node].Replicas[stream]
 		isBehind := (isFaulty[stream] || isServerBehind) && local.LastSeq < goal.LastSeq

@@ -99,6 +99,8 @@ func (t *connTable) add(srv *server, reported sys.Connection, now time.Time) *co
 		t.users[user.nkey] = user
 	}
 
+	// The connection's tags, which the auth service set at login, describe its session. isOpenEnded means that its
+	// credential isn't limited by the usual time to live.
 	conn := &connection{
 		Session: access.ReadSession(reported.Tags, reported.Start, reported.IsSuspended()), id: id, owner: user, host: string(reported.Host),
 		name: truncateName(reported.Name), firstSeen: now, isOpenEnded: isMarkedOpenEnded(reported.Tags), isLeaf: reported.IsLeaf,
@@ -154,12 +156,12 @@ func (t *connTable) remove(conn *connection) {
 	}
 }
 
-// connsOnServer returns the connections to a server. If onlyUser, an nkey, is not empty, it returns just those of that
-// user.
+// connsOnServer returns the connections to a server. If onlyUser is not empty, it returns just those of the user with
+// that nkey.
 func (t *connTable) connsOnServer(srv *server, onlyUser string) (conns []*connection) {
 	candidates := maps.Values(t.byID)
 	if onlyUser != "" {
-		candidates = slices.Values(cmp.Or(t.users[onlyUser], &userConns{}).conns)
+		candidates = slices.Values(cmp.Or(t.users[onlyUser], &userConns{}).conns) // none if the user is unknown
 	}
 
 	for c := range candidates {
@@ -170,7 +172,8 @@ func (t *connTable) connsOnServer(srv *server, onlyUser string) (conns []*connec
 	return conns
 }
 
-// excessConns returns the user's connections that exceed limit, oldest first, so that the user keeps the newest ones.
+// excessConns returns the connections to close because the user has more than limit, oldest first, so that the user
+// keeps the newest ones.
 //
 // Each auth service instance may know only some of the connections. Together the instances still never close too many,
 // because an instance closes a connection only if it knows of at least limit newer ones.
@@ -179,9 +182,9 @@ func (u *userConns) excessConns(limit int, isResponsive func(*server) bool) []*c
 		return nil
 	}
 
-	// Don't count connections that are being closed, or those on unresponsive servers, which may no longer exist. Nor
-	// do those in application accounts count: these have their own limit, because an application's instances share a
-	// user.
+	// Count only live connections. Skip those that are already being closed (kick is set), and those on unresponsive
+	// servers, which may no longer exist. Also skip connections to application accounts. They have their own limit,
+	// because all instances of an application log in as one user.
 	live := make([]*connection, 0, len(u.conns))
 	for _, c := range u.conns {
 		if c.kick == nil && !c.isInApp() && isResponsive(c.id.server) {

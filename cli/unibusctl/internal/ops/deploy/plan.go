@@ -100,7 +100,8 @@ func (d *deployment) nextCommand() string {
 			needRestart = append(needRestart, h.newReport(h.fileChanges(), true /* running */))
 		}
 
-		// A share that is reloaded together with its account would lose messages.
+		// A share gives one account access to another's subjects. If it were reloaded together with a new account that
+		// it uses, it would lose messages, so the account must be loaded first.
 		accounts := nodeconf.DeclaredAccounts(h.installedFiles[nodeconf.AccountsConf])
 		hasAccount := func(name bus.AppAccount) bool { return !h.isDeployed() || slices.Contains(accounts, name) }
 		needsAccountsFirst = needsAccountsFirst || inventory.CheckShareOrder(d.inventory.Shares, hasAccount) != nil
@@ -108,7 +109,7 @@ func (d *deployment) nextCommand() string {
 
 	activate := "unibusctl cluster rollout reload"
 	switch {
-	case slices.ContainsFunc(d.selected, d.hasOtherSettings):
+	case slices.ContainsFunc(d.selected, d.hasOtherSettings): // a node's nats.conf differs from the operator's
 		activate = "unibusctl cluster apply, which tries the edited nats.conf on one node at a time"
 	case len(needRestart) > 0:
 		activate = "unibusctl cluster rollout " + rolloutCommand(needRestart)
@@ -123,15 +124,15 @@ func (d *deployment) nextCommand() string {
 }
 
 // printPlan prints the result of `deploy plan` or `deploy stage`: the files that differ on each node, and the units
-// that need a restart. done means that the files were installed, in which case nextCommand is suggested instead of
-// showing diffs.
+// that need a restart. done is true if the files were installed (`deploy stage`). It then suggests nextCommand instead
+// of showing diffs.
 func (d *deployment) printPlan(ctx context.Context, done bool, nextCommand string) error {
 	reports := []nodeReport{}
 	changeCount := 0
 	for _, h := range d.selected {
 		changes := h.fileChanges()
 		changeCount += len(changes)
-		reports = append(reports, h.newReport(changes, h.probe.Name != "")) // a node that was never staged runs nothing
+		reports = append(reports, h.newReport(changes, h.probe.Name != "")) // Name is empty on a node that never got any files, so nothing runs there
 	}
 	if d.JSON {
 		return d.Print(map[string]any{"done": done, "nodes": reports}, nil)
@@ -147,6 +148,9 @@ func (d *deployment) printPlan(ctx context.Context, done bool, nextCommand strin
 				return err
 			}
 		}
+
+		// Mention a unit only if a reload wouldn't be enough. requiredRestarts lists unit names, and possibly a marker
+		// for a nats-server configuration that can't be reloaded, which the prefix match attributes to its unit.
 		for _, unit := range reports[i].Restart {
 			if slices.ContainsFunc(h.requiredRestarts(), func(mark string) bool { return strings.HasPrefix(mark, unit) }) {
 				d.Infof("%s: %s runs with the new files after its next restart", h.Name, unit)
@@ -188,6 +192,7 @@ func (d *deployment) printDiff(ctx context.Context, h *host) error {
 		}
 		d.Printf("%s: %s %s (%04o %s%s)", h.Name, c.Action, c.Target.Path, c.Target.Mode, c.Target.Owner, note)
 
+		// Only the replaced text files were read. A NUL byte means that the installed file is binary after all.
 		old, ok := deployed[c.Name]
 		if !ok || bytes.ContainsRune(old, 0) {
 			continue

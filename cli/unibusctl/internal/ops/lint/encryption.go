@@ -48,6 +48,8 @@ func NamesEncryptionKey(text []byte) bool {
 func (l *linter) checkEncryption() {
 	const problem = "jetstream has an encryption key: the node cannot check encrypted files for damage, not even those of the users"
 	key := l.encryptionKey()
+
+	// l.running is the configuration that the server currently runs with, if it was given with --against.
 	isRunningWithKey := l.running != nil && l.running.encryptionKey() != nil
 	switch {
 	case key == nil:
@@ -78,6 +80,8 @@ func (l *linter) mayHaveEncryptedStore() bool {
 	if !l.isOnNode() {
 		return false
 	}
+
+	// "a|b|c" lists the alternative names that nats-server accepts for a setting.
 	store := os.DirFS(filepath.Join(l.setting("jetstream.store_dir|store|storedir").string(), "jetstream"))
 	if _, err := fs.ReadDir(store, "."); err != nil {
 		return !errors.Is(err, fs.ErrNotExist)

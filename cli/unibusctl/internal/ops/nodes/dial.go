@@ -164,6 +164,8 @@ func (r Reach) dialFirst(ctx context.Context, dial func(url string, timeout time
 	for _, serverURL := range r.NATS {
 		go func() {
 			nc, err := dial(serverURL, timeout)
+
+			// With several servers to choose from, also check whether this one is cut off from its cluster.
 			results <- dialResult{nc, err == nil && len(r.NATS) > 1 && sys.IsLeaderless(nc, leaderCheckTimeout), err}
 		}()
 	}
@@ -174,6 +176,7 @@ func (r Reach) dialFirst(ctx context.Context, dial func(url string, timeout time
 	for received := range r.NATS {
 		select {
 		case result := <-results:
+			// Keep the first isolated server as a fallback. If a second one is isolated too, it is simply used below.
 			if result.isIsolated && isolated == nil {
 				isolated = result.nc
 				continue
