@@ -39,8 +39,9 @@ func (r AccountRights) mayLookUpStreams() bool {
 	return r.withStreamLookup(publish).accepts(StreamLookupSubject, wildcard.Matches)
 }
 
-// restrictStreamLookup corrects r, the intersection of a and b. A preset in r may implicitly allow
-// [StreamLookupSubject]. If a or b doesn't allow that subject, the result denies it.
+// restrictStreamLookup takes r, the computed intersection of the permissions a and b, and keeps it from allowing more
+// than they do. A preset (a named set of permissions) in r may implicitly allow [StreamLookupSubject]. If a or b
+// doesn't allow that subject, the result denies it.
 func (r AccountRights) restrictStreamLookup(a, b AccountRights) AccountRights {
 	if len(r.Presets) == 0 || !r.mayLookUpStreams() {
 		return r

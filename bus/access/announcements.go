@@ -39,10 +39,12 @@ func AcceptsAnnouncements(s State, id bus.RoomID) bool {
 func knownSecretNotices(s State, since time.Time) (out []Announcement) {
 	hooks, _ := s.Hooks(bus.HookQuery{}) // only an unknown user causes an error
 	for _, hook := range hooks {
-		if hook.Reads {
+		if hook.Reads { // the hook is a read token
 			continue // a read token stops working when its user loses access
 		}
 
+		// Warn once about each user who has seen one of the hook's secrets. Person follows key rotations to the user's
+		// current record.
 		notified := map[bus.UserKey]bool{}
 		for _, secret := range hook.Secrets {
 			key, err := bus.ParseUserKey(secret.SeenBy)
@@ -52,11 +54,16 @@ func knownSecretNotices(s State, since time.Time) (out []Announcement) {
 
 			user := s.Person(key).User
 			lostAccessAt := accessEndTime(user)
+
+			// Skip users who still have access, or who lost it no later than since.
 			if notified[user.Key] || lostAccessAt == nil || s.Now.Before(*lostAccessAt) || !lostAccessAt.After(since) {
 				continue
 			}
 
 			notified[user.Key] = true
+
+			// The fields are the room, a topic that identifies the event so that it is posted only once, the text and
+			// the time.
 			out = append(out, Announcement{
 				hook.Room, fmt.Sprintf("unibus.hook-known.%s-%s-%d", hook.SignPub.Hex()[:10], user.Key.Hex()[:10], lostAccessAt.Unix()),
 				fmt.Sprintf("the access of %s has ended, who knows the secret of the hook %s: %s", user.Handle, hook.Name,
@@ -82,11 +89,14 @@ func keyReplacedNotices(s State, since time.Time) (out []Announcement) {
 	s.table.usersByHandle.Scan(func(_ string, e *entry) bool {
 		newKey := e.user
 
-		// Skip all but completed key rotations. Rotates is the old key, and Becomes is set until the rotation finishes.
+		// Consider only completed key rotations that single sign-on made after since. Rotates is the key that this one
+		// replaced, and Becomes stays set until the rotation finishes.
 		if newKey.Rotates == nil || newKey.Becomes != "" || newKey.CreatedBy != bus.SSOActor || !newKey.CreatedAt.After(since) {
 			return true
 		}
 
+		// Post to each room that the user is in now. An Announcement's second field is a topic that identifies the
+		// event, so that it is posted only once.
 		user := s.Person(newKey.Key).User
 		for _, m := range s.MembershipsOf(user.Key) {
 			if m.Status == bus.Present {

@@ -73,10 +73,13 @@ func grantAccount(state access.State, grantor string, user bus.User, account bus
 		}
 	}
 
-	// Changed grants must still fit into the user's record.
+	// If the grants have changed, they must still fit into the user's record.
 	if updated.Grants == user.Grants {
 		return updated, nil
 	}
+
+	// A new expiry may lengthen the chain of grants that take over from each other. Entries that neither give nor
+	// withhold anything (IsOnlyHistory) don't count.
 	directGrant, _ := updated.OwnGrant(account, state.Now)
 	if request.Expires && len(slices.DeleteFunc(transition.Sequence(directGrant), transition.IsOnlyHistory)) > maxGrantsInSequence {
 		return user, bus.E(bus.Conflict,
@@ -92,6 +95,9 @@ func grantAccount(state access.State, grantor string, user bus.User, account bus
 // it gives.
 func checkGrantLevel(state access.State, user bus.User, account bus.AppAccount) error {
 	directGrant, _ := user.OwnGrant(account, state.Now)
+
+	// requireLevel completes the phrases below, as in "a grant's limit of connections needs a cluster of level 10, and
+	// this one has level 9".
 	switch {
 	case !directGrant.IsValidAt(state.Now): // a grant that isn't in effect gives nothing
 	case directGrant.MaxConnections != 0:
@@ -104,7 +110,8 @@ func checkGrantLevel(state access.State, user bus.User, account bus.AppAccount) 
 }
 
 // checkGrantableAccounts returns an error if a single sign-on group or an invite can't grant these application
-// accounts: an account has a custom inbox, or uses a feature that the cluster's storage format level doesn't support.
+// accounts: the access to an account sets a custom inbox prefix, or uses a feature that the cluster's storage format
+// level doesn't support.
 func checkGrantableAccounts(state access.State, accounts []bus.AccountAccess) error {
 	for _, account := range accounts {
 		if account.Inbox != "" && account.Inbox != bus.PrivateInbox {
@@ -123,8 +130,8 @@ func checkGrantableAccounts(state access.State, accounts []bus.AccountAccess) er
 }
 
 // returnToGroups returns user with only the access to account that their single sign-on groups give, dropping any
-// direct grant, limits or revocation. If that may widen their access, it returns an error unless the admin grantor may
-// grant as much.
+// direct grant, limits or revocation. grantor is the admin who makes the change. If the change may widen the user's
+// access, it returns an error unless grantor is allowed to give access for that long.
 func returnToGroups(state access.State, grantor string, user bus.User, account bus.AppAccount) (bus.User, error) {
 	if !user.Kind().UsesSSO() {
 		return user, bus.E(bus.Conflict, "%s does not use single sign-on, and so has no groups", user.Handle).
@@ -148,8 +155,8 @@ func returnToGroups(state access.State, grantor string, user bus.User, account b
 // revokeAccount returns user without access to an application account, even if their single sign-on groups give it.
 // revoker is recorded as the author of the change.
 func revokeAccount(state access.State, revoker string, user bus.User, account bus.AppAccount) (bus.User, error) {
-	// A revoked user is otherwise immutable, but can still lose an account, because a new key would inherit their
-	// grants.
+	// Check that the user may be changed, except for a revoked user whose key hasn't been replaced (RotatedTo). Such a
+	// user can still lose an account, because a new key would inherit their grants.
 	if user.Status != bus.Revoked || user.RotatedTo != nil {
 		if err := checkUserMutable(user); err != nil {
 			return user, err
@@ -167,8 +174,8 @@ func revokeAccount(state access.State, revoker string, user bus.User, account bu
 func syncGroupGrants(state access.State, user bus.User, actor string) bus.User {
 	transitions := transition.New(actor, state.Now, state.Level)
 
-	// A user who is unlinked from single sign-on keeps their last groups' grants as direct grants, just as they keep
-	// their rooms.
+	// user.Account is the user's identity at the single sign-on provider, not an application account. A user who has
+	// been unlinked from it keeps their last groups' grants as direct grants, just as they keep their rooms.
 	if user.Account == nil {
 		return transitions.AdoptGroupGrants(user)
 	}
@@ -192,14 +199,15 @@ func checkGrantsFit(user bus.User) error {
 			continue
 		}
 
-		// The permissions that a command specifies may contradict those that it keeps.
+		// A change can leave a grant invalid, if the permissions that it specified contradict those that it kept.
 		if err := grant.Validate(); err != nil {
 			return bus.E(bus.Conflict, "%s cannot have this grant: %w", user.Handle, err).
 				WithHint("add --full, and specify the complete set of permissions again")
 		}
 
-		// The grants that take over after this one expires take space too. To count them, add their patterns, and a
-		// dummy pattern for each preset, to the deny list of a copy that is only validated.
+		// The grants that take over after this one expires take space too. To have them counted, build a copy that is
+		// validated but never stored. Its deny list gets their patterns, and a dummy pattern of the same length for
+		// each preset (a named set of permissions).
 		combined := grant.AccountAccess
 		for _, later := range transition.Sequence(grant)[1:] {
 			if err := later.Validate(); err != nil {
@@ -212,7 +220,7 @@ func checkGrantsFit(user bus.User) error {
 			combined.Subscribe.Deny = slices.Concat(combined.Subscribe.Deny,
 				later.Publish.Allow, later.Publish.Deny, later.Subscribe.Allow, later.Subscribe.Deny)
 		}
-		if len(combined.Subscribe.Deny) > 0 {
+		if len(combined.Subscribe.Deny) > 0 { // only this mode may have patterns
 			combined.Mode = bus.AccountPatterns
 		}
 		directGrants = append(directGrants, combined)

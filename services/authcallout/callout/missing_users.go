@@ -27,9 +27,9 @@ type userRecordStatus struct {
 	isRestoring bool
 }
 
-// decideUnknown returns the outcome for a key or login token that is in no record. That is normally rejection. While
-// users may still be missing from the records, the login is closed instead, so that the client keeps retrying. It is a
-// pure function.
+// decideUnknown returns the outcome of a login whose key or token belongs to no known user. Normally that is rejection,
+// the outcome that the caller has prepared. But while the user records are empty or being restored, the user may yet
+// appear. The connection is then closed without a rejection, so that the client keeps retrying. It is a pure function.
 func decideUnknown(rejection outcome, clientName string, records userRecordStatus) outcome {
 	switch {
 	case clientName == ProbeName || clientName == doctorName:

@@ -32,6 +32,7 @@ func (m metadata) intent() (intent bus.AppIntent) {
 		intent.InvalidMetadata = bus.AppLossesKey
 	}
 
+	// MaxRest is how long messages may wait for the application, such as "15m".
 	if m.MaxRest == "" {
 		return intent
 	}

@@ -28,11 +28,14 @@ func decideTopics(grant access.Grant, call *apiCall) error {
 		allowed = mayRead(call.info.SubjectsFilter)
 	case opMessageGet, opDirectGet: // getMessage also checks the subject of the result
 		hasFilter := call.get.LastBySubject != "" || call.get.NextBySubject != ""
+
+		// A search by time without a subject could find a message of any topic.
 		searchesAllByTime := !hasFilter && call.get.StartTime != nil
 		allowed = mayRead(call.get.LastBySubject) && mayRead(call.get.NextBySubject) && !searchesAllByTime
 	case opConsumerCreate:
 		allowed = access.MayConsume(grant.Topics, call.room, call.create.Config.FilterSubject, call.create.Config.FilterSubjects)
 	case opConsumerNames, opConsumerList:
+		// A member who is limited to some topics may not list the consumers that the room's members share.
 		allowed = !call.listsShared
 	case opConsumerInfo, opConsumerDelete:
 		allowed = true
@@ -71,8 +74,9 @@ func mayAppearWithForbiddenFilters(state access.State, room bus.RoomID, name con
 	return slices.ContainsFunc(c.unanswered, func(s sentCreation) bool { return !mayKeepFilters(state, room, name, s.config) })
 }
 
-// fenceTopics deletes a member's consumer if its filters select topics that the member may no longer read. mayAppear
-// says that an unanswered request may still create such a consumer.
+// fenceTopics deletes a member's consumer if its filters select topics that the member may no longer read. mayAppear is
+// true if an unanswered request may still create such a consumer. In that case, a missing consumer results in
+// errConsumerMayAppear.
 func (g *Gateway) fenceTopics(ctx context.Context, state access.State, room bus.RoomID, name consumerName, mayAppear bool) error {
 	owner, _ := bus.ParseUserKey(name.owner) // the caller has validated it
 
@@ -93,7 +97,8 @@ func (g *Gateway) fenceTopics(ctx context.Context, state access.State, room bus.
 	case mayKeepFilters(state, room, name, &info.Config):
 		return nil
 	}
-	// Update the View and check again, because it may lag behind that of the node that created the consumer.
+	// The filters look forbidden, but this node's copy of the access records (the View) may lag behind that of the node
+	// that created the consumer. Bring it up to date and check again.
 	if _, err := withStepTimeout(ctx, func(ctx context.Context) (any, error) { return nil, g.cfg.View.Barrier(ctx) }); err != nil {
 		return err
 	}

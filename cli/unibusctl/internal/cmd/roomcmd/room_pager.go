@@ -79,7 +79,8 @@ func (p *pagerCommand) settings() []pagerSetting {
 func roomPagerCommand(a *cmdutil.App) *cli.Command {
 	p := &pagerCommand{}
 
-	// MayOverlap keeps a page from waiting for an earlier command that can't be killed.
+	// With MayOverlap, a page's --exec command starts even while an earlier one, which couldn't be killed, is still
+	// running.
 	p.Forwarder = &forward.Forwarder{Console: &a.Console, Environ: cmdutil.CommandEnviron(), MayOverlap: true}
 
 	flags := append(forwarderFlags(a, &p.ForwarderOptions, "call"),
@@ -179,8 +180,8 @@ func (p *pagerCommand) configure(a *cmdutil.App, c *cli.Context) error {
 		return term.Usagef("to log in to ntfy, set either NTFY_TOKEN, or NTFY_USER and NTFY_PASSWORD")
 	case p.server == nil: // ntfy isn't used
 	case token+user != "":
-		p.server.User = url.UserPassword(user, cmp.Or(token, password))
-	case p.server.User != nil && c.String("ntfy") != "":
+		p.server.User = url.UserPassword(user, cmp.Or(token, password)) // ntfy takes a token as the password of an empty username
+	case p.server.User != nil && c.String("ntfy") != "": // the URL on the command line contains credentials
 		a.Infof("WARNING: all users of this machine can read the password in --ntfy: set NTFY_USER and NTFY_PASSWORD in the --env-file instead")
 	}
 
@@ -245,6 +246,8 @@ func (p *pagerCommand) run(ctx context.Context, a *cmdutil.App) error {
 			return term.Usagef("when the pager logs in with a credential, you must set --state FILE. The pager uses that file to " +
 				"remember which users have a working phone")
 		}
+
+		// By default, the pager saves its state beside the user's key file.
 		p.MemoryFile = cmp.Or(p.MemoryFile, fmt.Sprintf("%s.pager.%s.%s", a.Settings.Identity, p.Room, p.Name))
 		return pager.Run(ctx, cmdutil.NewMessagingSession(a, m, term.Program), p.Options)
 	})

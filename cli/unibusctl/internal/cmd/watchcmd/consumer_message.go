@@ -70,6 +70,7 @@ func consumerShowCommand(a *cmdutil.App) *cli.Command {
 		Before: t.parseArgs(),
 		Action: func(c *cli.Context) error {
 			return withConsumer(c.Context, a, t, func(stream *streamclient.Client, consumer *streamclient.Consumer) error {
+				// The output also says whether the message could be skipped, which is what CheckSkip's error tells.
 				return printConsumerDetail(a, t, consumer, stream.CheckSkip(consumer))
 			})
 		},

@@ -26,12 +26,14 @@ func (l *linter) checkReloadFrom(runningDir string) {
 	}
 	l.running = running
 
+	// A share between accounts must not be added in the same reload as one of its accounts.
 	l.checkShareOrder()
 	if l.setting("cluster.name").string() != running.setting("cluster.name").string() {
 		l.addFinding(term.Warning, l.settingPos("cluster.name"), "cluster.name was changed: after a reload the other nodes refuse this one",
 			"keep it; a cluster gets another name only when all nodes are stopped")
 	}
 
+	// In the names below, "a|b" lists the alternative names that nats-server accepts for a setting.
 	if l.numberOrDefault("max_payload", defaultMaxPayload) < running.numberOrDefault("max_payload", defaultMaxPayload) {
 		l.addFinding(term.Warning, l.settingPos("max_payload"),
 			"max_payload was lowered: after a reload this server closes each client that sends a larger message",

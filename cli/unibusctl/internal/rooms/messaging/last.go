@@ -21,6 +21,7 @@ func (s *Session) Last(ctx context.Context, id bus.RoomID, topic string, raw boo
 		case !found:
 			return bus.E(bus.NotFound, "topic %s in room %s has no message", topic, id).WithHint("unibusctl room history %s", id)
 		case raw:
+			// A webhook's message may have the posted document appended to its text. Print only the text.
 			text, _ := bus.SplitOriginal(m.Header.Get(bus.OriginalHeader), m.Data)
 			return s.printRaw(text)
 		}

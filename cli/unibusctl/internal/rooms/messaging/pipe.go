@@ -60,6 +60,7 @@ func (s *Session) Pipe(ctx context.Context, requestedRooms []PipeRoom, responder
 
 	outages := &outageReporter{Console: s.Console, cancel: cancelPipe}
 	roomUpdates := make(chan []bus.RoomGrant, 1)
+
 	topics := newTopicWatcher(s.Console)
 	for _, r := range requestedRooms {
 		topics.rooms = append(topics.rooms, r.Room)
@@ -98,9 +99,10 @@ func (s *Session) Pipe(ctx context.Context, requestedRooms []PipeRoom, responder
 	return preferCancelCause(ctx, p.publishStdin(ctx, roomUpdates))
 }
 
-// subscribeAll subscribes to each wanted room that has no subscription yet, and prints the list of rooms if it has
-// changed. grants lists the rooms that the user can currently access. Subscriptions to other rooms are kept, so that
-// messages resume as soon as the user is readmitted, unless the room has been archived.
+// subscribeAll subscribes to each wanted room that has no subscription yet, and prints {"hearing": [ROOM, ...]} if the
+// list of rooms has changed. The wanted rooms are p.requestedRooms, or else all of the user's rooms. grants lists the
+// rooms that the user can currently access. Subscriptions to other rooms are kept, so that messages resume as soon as
+// the user is readmitted, unless the room has been archived.
 func (p *pipe) subscribeAll(ctx context.Context, grants []bus.RoomGrant) error {
 	wanted := p.requestedRooms
 	accessible := map[bus.RoomID]bus.RoomGrant{}
@@ -135,7 +137,8 @@ func (p *pipe) subscribeAll(ctx context.Context, grants []bus.RoomGrant) error {
 }
 
 // unsubscribeArchived ends the subscriptions to rooms that have been archived. Otherwise they would accumulate, and the
-// servers would reject each of them after every reconnect. It checks only the rooms that are missing from accessible.
+// servers would reject each of them after every reconnect. accessible holds the rooms that the user can access now,
+// which can't be archived, so only the others are looked up.
 func (p *pipe) unsubscribeArchived(ctx context.Context, accessible map[bus.RoomID]bus.RoomGrant) {
 	for id, sub := range p.subs {
 		if _, ok := accessible[id]; ok || p.archived[id] || sub == nil {
@@ -236,9 +239,9 @@ type pipePublisher struct {
 	inFlight      sync.WaitGroup
 }
 
-// publishLine handles one line of a pipe's stdin, which is a message, a live request or a response, and prints its
-// result. Messages to one room are sent in line order, and a stalled room does not delay other rooms. Results can be
-// printed in any order.
+// publishLine handles one line of a pipe's stdin and prints its result. The line is a message to publish, a request
+// that waits for responses, or a response to a request that the pipe received. Messages to one room are sent in line
+// order, and a stalled room does not delay other rooms. Results can be printed in any order.
 func (pp *pipePublisher) publishLine(ctx context.Context, lineNumber int, line stdinLine) {
 	p := pp.pipe
 	out := client.OutgoingMessage{Topic: "text"}
@@ -251,16 +254,16 @@ func (pp *pipePublisher) publishLine(ctx context.Context, lineNumber int, line s
 	roomID := in.Room
 	switch {
 	case err != nil: // reported below, like the result of a message
-	case in.ReplyTo != 0:
+	case in.ReplyTo != 0: // a response
 		roomID, err = p.reply(ctx, in, out.Data)
 		p.printResult(pipeResponse{Sent: lineNumber, Room: roomID}, err)
 		return
 	case roomID == "":
 		err = bus.E(bus.Invalid, "the line names no room").WithHint(`{"room":"ops","text":"disk full"}`)
-	case in.Responses != nil:
+	case in.Responses != nil: // a request
 		pp.startRequest(ctx, lineNumber, in, out)
 		return
-	default:
+	default: // a message; if it asks for replies, print them when they come
 		p.expectReplies(roomID, out)
 	}
 
