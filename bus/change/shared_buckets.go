@@ -24,13 +24,15 @@ const (
 	maxForwardBytes = 800
 )
 
-// x
+// mayUseSharedBucket returns a bus.Forbidden error if bucket is too full for a new record of this kind. usedFraction is
+// how full the bucket is, from 0 to 1. Each kind may fill only a part of the bucket. isUpdate says that record replaces
+// an existing one, which is always allowed. For invites, that is derived from the record itself.
 func mayUseSharedBucket(record any, isUpdate bool, bucket string, usedFraction float64) error {
 	var limit float64
 	var kind, reservedFor string
 	switch r := record.(type) {
 	case invite:
-		isUpdate = r.Status != bus.InviteOpen // only a new invite is open
+		isUpdate = r.Status != bus.InviteOpen // an open invite counts as a new one
 		limit = maxInviteFill
 		kind = "invites"
 		reservedFor = "cursors; invites leave it after 31 days"
