@@ -24,6 +24,9 @@ func (l GroupLoss) String() string {
 // group's grant applies to each account, so the other groups' grants are lost unless that one includes them.
 func (s SSOSettings) LossesOf(groups []string) (losses []GroupLoss) {
 	memberGroups := selectWhere(s.Groups, func(g SSOGroup) bool { return slices.Contains(groups, g.Group) })
+
+	// For each account, find the group whose grant was chosen. Then list the other groups' grants that it doesn't
+	// include.
 	for _, chosen := range s.AccountsOf(groups) {
 		isChosen := func(a AccountAccess) bool { return a.Account == chosen.Account && a.Equal(chosen.AccountRights) }
 		winnerIndex := slices.IndexFunc(memberGroups, func(g SSOGroup) bool { return slices.ContainsFunc(g.Accounts, isChosen) })

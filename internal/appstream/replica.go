@@ -94,8 +94,9 @@ func (d streamDetail) replica(account bus.AppAccount) Replica {
 		},
 		State: d.State.ReplicaState, Created: d.Created, Group: d.Group, OldestAt: d.State.OldestAt,
 	}
-	// While a replica's Raft group isn't running, the server describes it as the only replica, with itself as the
-	// leader. Only the group's name shows whether the stream really has a single replica.
+	// d.Cluster.Group is empty for a stream with a single replica. But it is also empty while a replica's Raft group
+	// isn't running (IsIdle): the server then describes it as the only replica, with itself as the leader. Only the
+	// group's name, d.Group, tells the two cases apart.
 	if r.IsIdle = d.Cluster.Group == "" && !singleGroupPattern.MatchString(d.Group); r.IsIdle {
 		return r
 	}

@@ -21,7 +21,7 @@ func findExcess(r bus.AccountRights, others ...bus.AccountRights) string {
 		return "use every subject"
 	}
 
-	// Collect what others allow, separately for publishing, subscribing and responding to requests.
+	// To compare the response permission alone, build a grant that allows nothing else.
 	denyAll := bus.SubjectPatterns{Deny: []string{">"}}
 	responsesOnly := bus.AccountRights{Mode: bus.AccountPatterns, Publish: denyAll, Subscribe: denyAll, Responses: r.Responses}
 	responsesCovered := r.Responses.IsZero()
@@ -60,7 +60,8 @@ func isWithin(r, other bus.AccountRights) bool {
 // there is none. Subjects that p itself denies don't count.
 func findExcessPattern(p bus.SubjectPatterns, others []bus.SubjectPatterns) string {
 	for _, pattern := range allowList(p) {
-		// A deny rule of the other side matters only if it overlaps pattern, and p doesn't deny that overlap too.
+		// Another permission set allows pattern if its allow rules cover it, and none of its deny rules takes a part
+		// away. A part that p denies too doesn't count.
 		deniesPartOfPattern := func(deny string) bool {
 			overlap, overlaps := overlapOf(pattern, deny)
 			return overlaps && !anyCovers(p.Deny, overlap) && !anyCovers(p.Deny, deny)

@@ -31,6 +31,7 @@ type Request struct {
 // credential returns the credential that the client presents, without verifying it. If the client must be denied before
 // any verification, reason is the label for that.
 func (r *authRequest) credential() (_ access.Credential, reason string) {
+	// Accept only ordinary NATS clients and leaf nodes, but not, for example, WebSocket or MQTT clients.
 	if isClient := r.clientKind == "Client" && r.clientType == "nats"; !isClient && !r.isLeaf() {
 		return access.Credential{}, "kind"
 	}
@@ -38,7 +39,10 @@ func (r *authRequest) credential() (_ access.Credential, reason string) {
 	claimed, reason := access.ReadCredential(access.ConnectFields{
 		NKey: r.nkey, Signature: r.sig, User: r.user, Password: r.password, Token: r.token,
 	})
-	if reason != "anonymous" && r.jwt != "" { // clients can't log in with their own JWT
+
+	// The reason "anonymous" means that no credential was found. Clients can't log in with their own JWT, so reject one
+	// that comes with a credential.
+	if reason != "anonymous" && r.jwt != "" {
 		return access.Credential{}, "jwt"
 	}
 	if reason == "anonymous" {
@@ -48,7 +52,8 @@ func (r *authRequest) credential() (_ access.Credential, reason string) {
 		}
 	}
 
-	if reason == "" && r.isLeaf() && claimed.Token == "" { // a leaf node needs a login token; this also keeps out the keys of backups
+	// A leaf node must use a login token. That also keeps a backup's key from being used for one.
+	if reason == "" && r.isLeaf() && claimed.Token == "" {
 		return access.Credential{}, reasonNotALeaf
 	}
 	return claimed, reason
@@ -75,8 +80,9 @@ func (r *authRequest) verifyClient(claimed access.Credential) (identity Request,
 }
 
 // verifyLoginToken checks that the client has a login token that the records know, and that suits its account and kind
-// of connection. reason is empty if so; otherwise it says why the client is denied. Whether the token is still valid is
-// decided later, while changes to its user are held back.
+// of connection. reason is empty if so; otherwise it says why the client is denied. Once the token matches, r is marked
+// as authenticated. The caller checks later whether the token has expired or been revoked, while changes to its user
+// are held back.
 func (r *authRequest) verifyLoginToken(claimed access.Credential, state access.State) (identity Request, reason string) {
 	id, _ := bus.LoginTokenID(claimed.Token)
 	owner, _ := state.TokenHolder(id)
@@ -114,15 +120,16 @@ func (s *Service) identify(authReq *authRequest) (identity Request, rejection ou
 	case claimed.Token == "":
 		identity, reason = authReq.verifyClient(claimed)
 	default:
-		// A wrong login token is denied from memory, before the rate limit of any user and without a barrier, so that a
-		// flood of wrong tokens cannot delay a valid login. This is safe only with a lease, because the creation of a
-		// token waits until every service with a lease knows the token.
+		// A wrong login token is denied from memory, before the rate limit of any user and without a round trip to the
+		// cluster, so that a flood of wrong tokens cannot delay a valid login. This is safe only with a lease, because
+		// the creation of a token waits until every service with a lease knows the token.
 		if _, hasLease := s.view.Lease(); !hasLease {
-			return identity, closeOutcome("no_lease", nil), false
+			return identity, closeOutcome("no_lease", nil), false // close the connection, so that the client tries again
 		}
 		state := s.view.State()
 		identity, reason = authReq.verifyLoginToken(claimed, state)
 		if reason != "" && isUnknownToken(claimed.Token, state) {
+			// While the cluster has no users or is being restored, the client is made to retry instead of being denied.
 			return identity, s.rejectOrCloseUnknown(authReq, denyOutcome(reason)), false
 		}
 	}
@@ -134,10 +141,13 @@ func (s *Service) identify(authReq *authRequest) (identity Request, rejection ou
 // unchanged. It is a pure function.
 func decideLogin(identity Request, userAccess *access.Access, lookupErr error, now time.Time) (*access.Access, outcome) {
 	out := decide(userAccess, lookupErr, now)
+
+	// A suspended user continues below, because they are admitted to a separate account (WAIT).
 	if !out.allow && !out.suspended {
 		return userAccess, out
 	}
 
+	// Narrow the access to what the credential gives: a workload's token, the user's own key, or a login token.
 	var scoped *access.Access
 	var reason string
 	switch {

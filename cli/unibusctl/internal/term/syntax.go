@@ -109,7 +109,7 @@ func (l *commandLine) expandAlias(word string, rest []string) (argv []string, ok
 		return nil, false
 	}
 	verb := resolveVerb(noun, word, rest[1:])
-	if verb == "" && (noun.Command(word) != nil || suggestedVerbs[word] != nil) {
+	if verb == "" && (noun.Command(word) != nil || suggestedVerbs[word] != nil) { // let the parser run it, or suggest a similar command
 		verb = word // let the parser run it, or suggest a similar command
 	}
 	return append([]string{noun.Name, verb}, rest[1:]...), verb != ""
@@ -173,12 +173,12 @@ func resolveVerb(noun *cli.Command, verb string, rest []string) string {
 	return ""
 }
 
-// movePositionalFlags turns extra positional arguments into values of the flags that Syntax.PositionalFlags lists for the
-// command.
+// movePositionalFlags turns extra positional arguments into values of the flags that Syntax.PositionalFlags lists for
+// the command, as if the user had typed --name=ARGUMENT.
 func (l *commandLine) movePositionalFlags() {
-	firstExtra := len(strings.Fields(l.selectedCommand().ArgsUsage))
+	firstExtra := len(strings.Fields(l.selectedCommand().ArgsUsage)) // ArgsUsage has one word for each regular argument
 	for _, name := range l.syntax.PositionalFlags[l.syntaxKey()] {
-		depth, flag := l.findFlag("--" + name)
+		depth, flag := l.findFlag("--" + name) // depth is the position in l.path of the command that has the flag
 		if len(l.args) <= firstExtra || l.seenFlags[flag] || l.pasteErrorHint(l.args[firstExtra]) != "" {
 			continue // no extra argument, the flag was already given, or the argument looks like a paste error
 		}

@@ -21,14 +21,20 @@ import (
 // out of the operator's PKI directory until SaveFiles, because they wouldn't match the inventory if the change were
 // rejected.
 func (d *deployment) findJoining(dir pki.Dir) error {
-	if !d.isApply || !slices.ContainsFunc(d.selected, func(h *host) bool { return h.isDeployed() }) { // only cluster apply adds nodes, and only to an existing cluster
+	// Only "cluster apply" adds nodes, and only to a cluster that already has a deployed node.
+	if !d.isApply || !slices.ContainsFunc(d.selected, func(h *host) bool { return h.isDeployed() }) {
 		return nil
 	}
 
+	// The certificates must change if a node was removed from the inventory, if one joins, or if a node's addresses
+	// differ from the names in its certificates.
 	changesNodes := d.lacksRecordedNode()
 	for _, h := range d.reachableNodes() {
+		// A host joins if it isn't deployed yet, or if it replaces another node's host.
 		h.isJoining = !h.isDeployed() || h.join.Replaces != "" || h.Name == d.options.Successor
-		h.hasNewNames = dir.HasOtherNames(h.Node, pki.APILeaf) // unlike the server certificate, the API certificate lists no other node
+
+		// The API certificate lists only this node's addresses, while the server certificate may list other nodes too.
+		h.hasNewNames = dir.HasOtherNames(h.Node, pki.APILeaf)
 		changesNodes = changesNodes || h.isJoining || h.hasNewNames || dir.HasOtherNames(h.Node, pki.ServerLeaf)
 	}
 	if !changesNodes {
@@ -54,7 +60,7 @@ func (h *host) isEmpty() bool { return !h.isDeployed() || (h.isJoining && !h.joi
 // SaveFiles writes the edited inventory and the newly issued certificates to the operator's directory. It does nothing
 // unless the run changes the set of nodes or their addresses.
 func (s *Staging) SaveFiles() error {
-	if s.draftPKI == "" {
+	if s.draftPKI == "" { // no certificates were issued, so the nodes and addresses are unchanged
 		return nil
 	}
 	if s.options.Draft != nil {
@@ -179,6 +185,6 @@ func (s *Staging) CopyPrograms(ctx context.Context, lock remote.Lock, programs C
 	if err := lock.On(target).Send(ctx, probe.Changes); err != nil {
 		return err
 	}
-	_, err = lock.On(target).InstallChanges(ctx, "place", probe.Changes, remote.BackupID(s.Now()))
+	_, err = lock.On(target).InstallChanges(ctx, "place", probe.Changes, remote.BackupID(s.Now())) // "place" is the mode for ordinary files
 	return err
 }

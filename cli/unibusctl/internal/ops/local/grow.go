@@ -218,7 +218,8 @@ func (g *growth) checkHosts(ctx context.Context) error {
 		if store == "" {
 			emptyNodes = append(emptyNodes, h.Name)
 		}
-		if !g.hasMoved(h) { // it was moved to a different host than h
+		if !g.hasMoved(h) { // an earlier run moved it to a different host than h
+			// g.Dead is the node, if any, whose previous host the user has declared to be permanently off.
 			if err := checkStopped(current, tryConnect(ctx, current.NATSAddress()), g.Dead == h.Name); err != nil {
 				return err
 			}
@@ -306,7 +307,7 @@ func (g *growth) moveAll(ctx context.Context, lock remote.Lock) error {
 		}
 	}
 
-	if err := g.waitUntilReady(ctx, 0 /* stallTimeout */, g.hosts); err != nil {
+	if err := g.waitUntilReady(ctx, 0 /* default stallTimeout */, g.hosts); err != nil {
 		return bus.E(bus.CodeOf(err), "cannot move a node while the cluster is not healthy: %w", err).
 			WithHint("%s", g.withDir("unibusctl local status"))
 	}
@@ -411,8 +412,8 @@ func (g *growth) retireAsOwner(successor inventory.Node) error {
 }
 
 // waitUntilReady runs the readiness check until all three nodes, local or moved, have all data. A stream with only one
-// complete replica is an error as long as a node in remaining has yet to be stopped for its move. See rollout.Options
-// for stallTimeout.
+// complete replica is an error as long as a node in remaining has yet to be stopped for its move. stallTimeout limits
+// how long copying may make no progress, and 0 selects the default.
 func (g *growth) waitUntilReady(ctx context.Context, stallTimeout time.Duration, remaining []*remote.Host) error {
 	_, err := rollout.WaitHealthy(ctx, g.Console, rollout.Options{
 		Inventory: g.inventory.Path, GateTimeout: g.Timeout, StallTimeout: stallTimeout, Live: g.Live, WaitsForAccounts: true,

@@ -118,7 +118,7 @@ func (c *Cluster) fillDefaults(console *term.Console) {
 func (c *Cluster) check(s Settings, localInUse *local.Cluster, scope Scope) error {
 	differsFromLocal := localInUse != nil && !term.IsSameFile(c.Inventory, localInUse.InventoryFile())
 	switch {
-	case c.IsProfileForeign && s.IsProfileNamed:
+	case c.IsProfileForeign && s.IsProfileNamed: // the user chose a profile, and it is for another cluster
 		next := "run the command without the profile, or specify its inventory with --inventory FILE"
 		if profileInventory := inventoryBeside(s.Profile.OpsSeed); profileInventory != "" {
 			next = bus.Command("run the command without the profile, or add --inventory %s", profileInventory)
@@ -126,7 +126,7 @@ func (c *Cluster) check(s Settings, localInUse *local.Cluster, scope Scope) erro
 		problem := fmt.Sprintf("the profile %s is for the cluster at %s, but %s is for %s",
 			s.Profile.Name, addressesOf(s.Profile.APIURLs), c.Inventory, c.describe())
 		return &term.UsageError{Problem: problem, Next: next}
-	case differsFromLocal && !c.IsNamed && scope == AnyCluster:
+	case differsFromLocal && !c.IsNamed && scope == AnyCluster: // the inventory was only found here, not named by the user
 		return term.Usagef("your profile is for the cluster in %s, but %s in the current directory is for another cluster: "+
 			"choose one with --inventory FILE",
 			localInUse.ShortDir(), inventory.FileName)
