@@ -63,8 +63,9 @@ func (p SubjectPatterns) forQueueGroup(queue string) SubjectPatterns {
 	return result
 }
 
-// ignoringQueueGroups converts p to plain patterns. The result allows what p allows in at least one queue group, and
-// denies what p denies in all of them.
+// ignoringQueueGroups returns p without the queue groups that its patterns may name, as in "orders.> workers". An allow
+// pattern just loses its group. A deny pattern with a group is dropped, because other groups can still subscribe. So
+// the result allows whatever p allows in at least one group.
 func (p SubjectPatterns) ignoringQueueGroups() SubjectPatterns {
 	result := SubjectPatterns{Deny: slices.DeleteFunc(slices.Clone(p.Deny), hasQueue)}
 	for _, pattern := range p.Allow {
@@ -74,9 +75,11 @@ func (p SubjectPatterns) ignoringQueueGroups() SubjectPatterns {
 	return result
 }
 
-// rejectsQueueGroup reports whether nats-server rejects a subscription to filter because of its queue group. It does so
-// if the allow patterns that match filter name only other groups, or if the group is the server's reserved one. match
-// is the server version's way of comparing a pattern with a subscription.
+// rejectsQueueGroup reports whether nats-server rejects a subscription to filter because of its queue group. An allow
+// pattern may name a group, as in "orders.> workers". The server rejects the subscription if such patterns match filter
+// and none of them permits this group. Otherwise it rejects only its own reserved group.
+//
+// match compares a pattern with a subscription. It is a parameter because server versions do that differently.
 func (p SubjectPatterns) rejectsQueueGroup(filter, queue string, match func(pattern, subject string) bool) bool {
 	namesOtherGroups := false
 	for _, pattern := range p.Allow {
@@ -115,18 +118,18 @@ func (index allowIndex) covers(pattern string) bool {
 	return index.contains[pattern] || anyPatternMatches(index.patterns, pattern, coversWithQueue)
 }
 
-// allowsAllOf reports whether this allow list certainly permits every subscription that pattern permits. pattern comes
-// from another allow list, and otherQueuePatterns are the entries of that list which name a queue group, as in
-// "orders.> workers".
+// allowsAllOf compares two subscribe allow lists, one entry at a time. It reports whether the list in index certainly
+// permits every subscription that pattern, an entry of the other list, permits. otherQueuePatterns are the other list's
+// entries that name a queue group, as in "orders.> workers".
 func (index allowIndex) allowsAllOf(pattern string, otherQueuePatterns []string) bool {
 	subject, queue := splitQueue(pattern)
 	if queue != "" && anyPatternMatches(index.queuePatterns, pattern, coversWithQueue) {
 		return true
 	}
 
-	// On subjects that match a pattern with a queue group, nats-server allows only the named groups. An overlap with
-	// such a pattern may therefore restrict pattern. That is acceptable only if pattern has no group, and its own list
-	// restricts the overlap to named groups too.
+	// On subjects that match an entry with a queue group, nats-server allows only the named groups. So if such an entry
+	// in index overlaps pattern, index may reject groups that pattern permits. That is harmless only if pattern has no
+	// group, and the other list also limits those subjects to named groups.
 	for _, queuePattern := range index.queuePatterns {
 		restrictedSubject, _ := splitQueue(queuePattern)
 		overlap, overlaps := wildcard.Intersect(restrictedSubject, subject)

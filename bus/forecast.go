@@ -36,7 +36,7 @@ func (l Limit) String() string {
 	if l.Used >= l.Limit {
 		return l.What + ": full"
 	}
-	if l.Full == nil {
+	if l.Full == nil { // Full is the date on which the limit is forecast to be reached
 		return fmt.Sprintf("%s: %d %% used", l.What, 100*l.Used/l.Limit)
 	}
 	return fmt.Sprintf("%s: %d %% used, and full on %s at the pace of the last weeks", l.What, 100*l.Used/l.Limit,
@@ -69,8 +69,9 @@ func ForecastFull(samples []UsageSample, limit int64) *time.Time {
 		return &latest.At
 	}
 
-	// Compute the growth rate between every pair of samples that are far enough apart. The rate from each sample to the
-	// next such sample also counts as a daily rate.
+	// Compute the growth rate between every pair of samples that are at least minSampleInterval apart. allRates gets
+	// every such rate. dailyRates gets only the short-term ones: from each sample to the first later sample that is far
+	// enough away.
 	var dailyRates, allRates []float64 // growth per second
 	for i, from := range samples {
 		isNextSample := true

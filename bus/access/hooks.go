@@ -20,9 +20,11 @@ func (a *Access) MayPostWithSecret(hash string, now time.Time) bool {
 	return valid && a.MayPublish(a.User.Hook.Room, now)
 }
 
-// LookupReadToken returns the Access of the read-only hook whose token has the given hash, or nil if the token is not valid. A
-// token is valid only while the user to whom it was shown has been able to read the room without interruption, so that a
-// former member cannot keep reading.
+// LookupReadToken returns the Access of the read token with the given hash, or nil if the token is not valid. A read
+// token is stored as a webhook user that reads its room instead of posting (Hook.Reads).
+//
+// A token is valid only while the user to whom it was shown has been able to read the room without interruption, so
+// that a former member cannot keep reading.
 func LookupReadToken(s State, hash string) *Access {
 	hookAccess := s.HookBySecret(hash)
 	if hookAccess == nil || !hookAccess.User.Hook.Reads || !hookAccess.User.ActiveAt(s.Now) || len(hookAccess.Rooms) == 0 {
@@ -37,8 +39,9 @@ func LookupReadToken(s State, hash string) *Access {
 	return nil
 }
 
-// creatorStayedMember reports whether the user who saw a secret has been a member of the room ever since. It is false
-// for an operator, and for an admin who is not a member.
+// creatorStayedMember reports whether the user to whom a hook's secret was shown at its creation (SeenBy) has been a
+// member of the room, with all its topics, ever since. It is false for an operator, who has no user key, and for an
+// admin who is not a member.
 func creatorStayedMember(s State, id bus.RoomID, secret bus.HookSecret) bool {
 	k, err := bus.ParseUserKey(secret.SeenBy)
 	if err != nil {
@@ -73,6 +76,7 @@ func (s State) SignedHook(h bus.Handle) *Access {
 // HooksOf returns the webhooks of room id, or of all rooms if id is empty, including revoked ones. They are sorted by room,
 // then by name, then newest first.
 func (s State) HooksOf(id bus.RoomID) (hooks []UserRevision) {
+	// The index's keys begin with the room ID and a space.
 	prefix := ""
 	if id != "" {
 		prefix = string(id) + " "
@@ -92,6 +96,7 @@ func (s State) HooksOf(id bus.RoomID) (hooks []UserRevision) {
 // Hook returns the hook with that name in a room. If the name was used several times,
 // it returns the newest one, which may be revoked.
 func (s State) Hook(id bus.RoomID, name bus.HookName) (UserRevision, error) {
+	// HooksOf lists hooks with the same name newest first.
 	for _, u := range s.HooksOf(id) {
 		if u.Hook.Name == name {
 			return u, nil
@@ -109,7 +114,7 @@ func (s State) Hooks(q bus.HookQuery) ([]bus.HookInfo, error) {
 		if err != nil {
 			return nil, err
 		}
-		viewer = s.Person(k)
+		viewer = s.Person(k) // covers the user's earlier and later keys too
 	}
 
 	out := []bus.HookInfo{}
@@ -128,9 +133,11 @@ func (s State) Hooks(q bus.HookQuery) ([]bus.HookInfo, error) {
 	return out, nil
 }
 
-// HooksWithKnownSecret returns the webhooks through which user k could still post to room id without having write
-// access, because the user has seen a valid secret. It also returns the user's read tokens that have become invalid. If
-// id is empty, it checks all rooms.
+// HooksWithKnownSecret returns the hooks that need attention after user k has lost access to room id, or to any room if
+// id is empty. These are:
+//   - webhooks through which the user could still post without having write access, because the user has seen a valid
+//     secret
+//   - read tokens that were shown to the user and have stopped working
 func (s State) HooksWithKnownSecret(k bus.UserKey, id bus.RoomID) []bus.HookInfo {
 	u, _, _ := s.User(k)
 	if id == "" && u.ExpiresAt != nil && u.ExpiresAt.After(s.Now) {
@@ -169,11 +176,12 @@ func HookInfo(s State, u UserRevision) bus.HookInfo {
 
 	validSecrets := u.Hook.ValidSecrets(s.Now)
 
-	// A read token works only while the user who saw its secret stays in the room.
+	// A read token (Hook.Reads) works only while the user who saw its secret stays in the room.
 	info.Stopped = u.Hook.Reads && !slices.ContainsFunc(validSecrets, func(secret bus.HookSecret) bool {
 		return creatorStayedMember(s, info.Room, secret)
 	})
 
+	// A secret is valid until its own expiry or the hook's, whichever is earlier.
 	for _, secret := range validSecrets {
 		secretInfo := bus.HookSecretInfo{SeenBy: secret.SeenBy, MadeAt: secret.MadeAt, Until: u.ExpiresAt}
 		if secret.Until != nil && (u.ExpiresAt == nil || secret.Until.Before(*u.ExpiresAt)) {
@@ -191,10 +199,10 @@ func HookInfo(s State, u UserRevision) bus.HookInfo {
 // CountHooksCreatedBy returns the number of unrevoked webhooks in active rooms that p has created with any of their keys.
 func (s State) CountHooksCreatedBy(p Person) int64 { return int64(s.countHooks(p, true /* live */)) }
 
-// countHooks counts the webhooks that p created with any of their keys. If live is true, it counts those that are
-// unrevoked and in an active room. Otherwise it counts the rest.
+// countHooks counts the webhooks that p created with any of their keys. A hook is live if it isn't revoked and its room
+// is active. If the live argument is true, only live hooks are counted, and otherwise only the others.
 func (s State) countHooks(p Person, live bool) (n int) {
-	for e := range withPrefix(s.table.hooks, "") {
+	for e := range withPrefix(s.table.hooks, "") { // the empty prefix selects all hooks
 		room, _, _ := s.Room(e.user.Hook.Room)
 		creator, err := bus.ParseUserKey(e.user.CreatedBy)
 		if err == nil && p.HasKey(creator) && live == (e.user.Status != bus.Revoked && room.Status == bus.RoomActive) {

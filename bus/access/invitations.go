@@ -29,6 +29,8 @@ func (s State) Invitation(m bus.Membership) (effective bus.Membership, reason st
 		return m, ""
 	}
 
+	// The inviter may have replaced their key since. They must have been an owner of the room, or an admin, ever since
+	// the invitation, and their own access must last at least as long as the access that they offered.
 	inviter := s.currentKey(k)
 	invitee, _, _ := s.User(m.User)
 	delegation, _ := MemberDelegation(m, m.Room, invitee, bus.MemberGrant{Role: m.Role, ExpiresAt: m.ExpiresAt})
@@ -41,6 +43,8 @@ func (s State) Invitation(m bus.Membership) (effective bus.Membership, reason st
 	}
 
 	m.Status = bus.Declined
+
+	// For example: "alice, who made it, does not have the room for that long".
 	return m, fmt.Sprintf("%s, who made it, %s", cmp.Or(string(inviter.Handle), "somebody"), reason)
 }
 
@@ -56,6 +60,9 @@ func (s State) Invitations(k bus.UserKey) []bus.RoomInvitation {
 	out := []bus.RoomInvitation{}
 	for _, m := range s.MembershipsOf(k) {
 		r, _, ok := s.Room(m.Room)
+
+		// Skip anything but a valid invitation to an active room. s.Invitation shows an invitation as declined if its
+		// inviter has lost the permission to invite.
 		if effective, _ := s.Invitation(m.Membership); effective.Status != bus.Invited || !ok || r.Status != bus.RoomActive {
 			continue
 		}

@@ -125,9 +125,9 @@ func newSSORefresher(file string, nodes *cluster) *ssoRefresher {
 	return &ssoRefresher{file: file, cluster: nodes}
 }
 
-// start begins a refresh in the background, unless one is running. It returns the running refresh, and whether this
-// call started it. rejectedAt is the start time of a rejected request that calls for the refresh, or zero for a routine
-// one.
+// start begins to refresh the user's single sign-on access in the background, unless one is running. It returns the
+// running refresh, and whether this call started it. If the refresh is needed because a request was rejected,
+// rejectedAt is when that request began. It is zero for a routine refresh.
 func (r *ssoRefresher) start(ctx context.Context, rejectedAt time.Time) (run *refreshRun, started bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -230,9 +230,11 @@ func (r *ssoRefresher) refreshLoop(ctx context.Context) {
 		r.mu.Lock()
 		wait := r.nextCheck.Sub(r.cluster.now())
 		r.mu.Unlock()
+
+		// Sleep until the next check is due, but not so briefly that the loop spins, and for at most the poll interval.
 		sleep(ctx, min(refreshPollInterval, max(minRefreshDelay/4, wait)))
 	}
-	r.finish()
+	r.finish() // waits for a token exchange that is in progress
 }
 
 // refresh renews the user's single sign-on access if that is needed, and saves the outcome in the session file. If
@@ -262,10 +264,11 @@ func (r *ssoRefresher) refresh(ctx context.Context, rejectedAt time.Time) (renew
 	switch {
 	case err != nil || session.Refresh == "" || session.User != r.cluster.identity.Key(): // there is no usable session
 		return false, err
-	case !rejectedAt.IsZero() && session.Done.After(rejectedAt): // another process has refreshed since the rejection
+	case !rejectedAt.IsZero() && session.Done.After(rejectedAt): // another process has refreshed successfully since the rejection
 		return true, nil
+	// It is too early: a routine refresh isn't due, or a refresh has failed only a moment ago (Tried).
 	case rejectedAt.IsZero() && now.Before(session.nextAttempt()),
-		!rejectedAt.IsZero() && now.Sub(session.Tried) < minRefreshDelay: // too early
+		!rejectedAt.IsZero() && now.Sub(session.Tried) < minRefreshDelay:
 		return false, nil
 	}
 
@@ -291,8 +294,9 @@ func (r *ssoRefresher) exchangeToken(ctx context.Context, session *SSOSession) e
 	api := &Client{cluster: r.cluster} // has no refresher, which avoids recursion
 	tokens, err := r.useRefreshToken(ctx, session)
 	if bus.CodeOf(err) == bus.Unauthenticated {
-		// Dex (an identity provider) keeps one refresh token per person, so another host with the same key may be the
-		// one that refreshes access. If access has been extended, count that as a success.
+		// The provider has rejected the refresh token. Dex (an identity provider) keeps only one refresh token per
+		// person, so another host with the same key may now hold it. If that host has extended the user's access beyond
+		// the saved expiry (session.Ends), count that as a success.
 		if me, meErr := api.Me(ctx); meErr == nil && me.ExpiresAt != nil && me.ExpiresAt.After(session.Ends) {
 			session.MarkRefreshed(r.cluster.now(), *me.ExpiresAt)
 			return nil
@@ -302,8 +306,8 @@ func (r *ssoRefresher) exchangeToken(ctx context.Context, session *SSOSession) e
 		return err
 	}
 
-	// Send the access token only if the nodes need it, and still use the same provider. An admin may have changed the
-	// settings since the sign-in.
+	// Send the access token only if the nodes need it for the provider's userinfo endpoint, and still use the same
+	// provider. An admin may have changed the settings since the sign-in.
 	config, err := api.SSOOffer(ctx)
 	if err != nil {
 		return err
@@ -335,6 +339,7 @@ func (r *ssoRefresher) useRefreshToken(ctx context.Context, session *SSOSession)
 		session.Refresh = ""
 	}
 
+	// Save a new refresh token, together with whether the provider took the client's credentials as HTTP basic auth.
 	if tokens.Refresh != "" && (tokens.Refresh != session.Refresh || tokens.BasicAuth != session.BasicAuth) {
 		session.Refresh = tokens.Refresh
 		session.BasicAuth = tokens.BasicAuth

@@ -119,7 +119,7 @@ func (wh *webhookHandler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 
 // handlePost serves a webhook POST, which stores the body as a message in the hook's room. It checks the secret before
 // buffering any of the body, so that unauthenticated clients use no memory. Every invalid secret gets the same response
-// and costs one map lookup.
+// and costs one map lookup. The string passed to wh.unavailable is the reason for its 503 response.
 func (wh *webhookHandler) handlePost(x *exchange) hookResponse {
 	auth := wh.auth
 	if x.r.Method != http.MethodPost {
@@ -130,13 +130,14 @@ func (wh *webhookHandler) handlePost(x *exchange) hookResponse {
 		return wh.unavailable(x, "rate_address")
 	}
 
+	// Look up the hook. Recheck fails if this node's copy of the access data may be stale.
 	var hookAccess *access.Access
 	var signature *signedBody
 	if err := auth.cfg.View.Recheck(func(state access.State) error {
 		hookAccess, signature = authenticateHook(state, x.r)
 		return nil
 	}); err != nil {
-		return wh.unavailable(x, "no_lease") // this node's access data may be stale
+		return wh.unavailable(x, "no_lease")
 	}
 	if hookAccess == nil {
 		return wh.rejectSecret(x)
@@ -150,7 +151,8 @@ func (wh *webhookHandler) handlePost(x *exchange) hookResponse {
 		}
 	}
 
-	// A signed request is authenticated only once its whole body has been read through the verifier.
+	// A signed request is authenticated only once its whole body has been read. signature wraps the body, and hashes it
+	// while ingestMessage reads it.
 	if signature != nil {
 		x.r.Body = signature
 	} else {
@@ -165,7 +167,7 @@ func (wh *webhookHandler) handlePost(x *exchange) hookResponse {
 func authenticateHook(state access.State, r *http.Request) (*access.Access, *signedBody) {
 	secret := requestSecret(r)
 	hash := bus.HashHookSecret(secret)
-	if bySecret := state.HookBySecret(hash); bySecret.MayPostWithSecret(hash, state.Now) {
+	if bySecret := state.HookBySecret(hash); bySecret.MayPostWithSecret(hash, state.Now) { // false if bySecret is nil
 		return bySecret, nil
 	}
 
@@ -236,8 +238,7 @@ func headerSecret(r *http.Request) string {
 }
 
 // ingestMessage reads a webhook's body and stores it as a message in the hook's room. Concurrency limits are charged to
-// the hook's creator. As with a signed API request, the request is counted as in flight only after its body has been
-// read.
+// the hook's creator. The request takes an in-flight slot only after its body has been read.
 func (wh *webhookHandler) ingestMessage(x *exchange, hookAccess *access.Access, topic string) hookResponse {
 	signature, _ := x.r.Body.(*signedBody) // nil if a secret has authenticated the request
 	auth := wh.auth
@@ -267,7 +268,7 @@ func (wh *webhookHandler) ingestMessage(x *exchange, hookAccess *access.Access, 
 	if err != nil {
 		return wh.unavailable(x, "body")
 	}
-	if !signature.isValid() {
+	if !signature.isValid() { // true for a nil signature
 		return wh.rejectSecret(x)
 	}
 	if signature != nil {
@@ -316,7 +317,8 @@ func (wh *webhookHandler) ingestMessage(x *exchange, hookAccess *access.Access, 
 	// An alert that has changed and then returned to an earlier state looks like a duplicate. Store it under a new ID.
 	if result.Duplicate {
 		if seq, ok := wh.hasAlertReturned(ctx, hookConfig.Room, msg, message); ok {
-			// Every sender of this alert derives the same ID.
+			// Build the new ID from the old one and the newest sequence number, so that every sender of this alert
+			// derives the same ID.
 			header[bus.MessageIDHeader] = []string{fmt.Sprintf("%s-%d", message.ID[:40], seq)}
 			result = wh.recorder.PublishWithRetry(ctx, hookConfig.Room, msg)
 		}
@@ -337,13 +339,16 @@ func (wh *webhookHandler) ingestMessage(x *exchange, hookAccess *access.Access, 
 }
 
 // hasAlertReturned reports whether the alert m, which the stream rejected as a duplicate, is really a return to an
-// earlier state, such as firing again after being resolved. It must then be stored again. sent is m as it was
-// published. seq is the sequence of the hook's newest message on the topic.
+// earlier state, such as firing again after being resolved. The alert must then be stored again. sent is m in its
+// published form, and supplies the sender and topic. seq is the sequence number of the hook's newest message on that
+// topic.
 func (wh *webhookHandler) hasAlertReturned(ctx context.Context, room bus.RoomID, sent recorder.Message, m hook.Message) (seq uint64, ok bool) {
 	last, err := wh.recorder.LastMessage(ctx, room, sent.Sender, sent.Topic)
 	if err != nil {
 		return 0, false
 	}
+
+	// A stored message also contains the JSON document that the sender posted. Compare the newest one with m's.
 	_, lastDocument := bus.SplitOriginal(last.Header.Get(bus.OriginalHeader), last.Data)
 	return last.Sequence, hook.Returned(lastDocument, m.Original)
 }
@@ -393,7 +398,7 @@ func (wh *webhookHandler) parseMessage(ctx context.Context, topic string, body [
 
 	t, err := hook.Parse(template)
 	if err != nil {
-		t = nil // another release accepted this template, and the message is readable without it
+		t = nil // the template was saved by another release; without it, the message gets the default format
 	}
 	return hook.Read(topic, body, t), true
 }
@@ -438,7 +443,8 @@ func (s *Server) WarnExpiringHooks(ctx context.Context) {
 			continue // not yet halfway through the warning period
 		}
 
-		// text[1:] drops the leading newline.
+		// text[1:] drops the leading newline. The callback reports whether the hook's last message is from before the
+		// warning period, and so carried no warning.
 		s.webhooks.publishWarning(ctx, h, fmt.Sprintf("expires-%d", hookAccess.User.ExpiresAt.Unix()), text[1:], func() (bool, error) {
 			last, err := s.webhooks.recorder.LastMessage(ctx, h.Room, h.SignPub, h.Topic)
 			return err == nil && last.Time.Before(warningStart), err
@@ -446,22 +452,22 @@ func (s *Server) WarnExpiringHooks(ctx context.Context) {
 	}
 }
 
-// publishWarning publishes text to a hook's room with the hook as sender, provided that isNeeded returns true. It
-// publishes at most once for each id, and a failed attempt is repeated at the next call. The id is also the message ID,
-// because another node may publish the same warning concurrently.
+// publishWarning publishes text to a hook's room with the hook as sender, provided that isNeeded returns true. Once the
+// warning has been stored or found unnecessary, later calls with the same id do nothing. After a failure, the next call
+// tries again. The id is also the message ID, which deduplicates the warning if another node publishes it concurrently.
 func (wh *webhookHandler) publishWarning(ctx context.Context, h bus.HookInfo, id, text string, isNeeded func() (bool, error)) {
 	warningKey := h.SignPub.Hex() + id
 	if wh.warned[warningKey] {
 		return
 	}
 
-	isPending, err := isNeeded()
-	if err == nil && isPending {
+	isStillNeeded, err := isNeeded()
+	if err == nil && isStillNeeded {
 		m := recorder.Message{
 			Sender: h.SignPub, RateKey: h.SignPub, Topic: h.Topic,
 			Header: nats.Header{bus.MessageIDHeader: {id}}, Data: []byte(text),
 		}
-		isPending = wh.recorder.Publish(ctx, h.Room, m).Seq == 0 // sequence 0 means that it wasn't stored
+		isStillNeeded = wh.recorder.Publish(ctx, h.Room, m).Seq == 0 // sequence 0 means that it wasn't stored
 	}
-	wh.warned[warningKey] = err == nil && !isPending
+	wh.warned[warningKey] = err == nil && !isStillNeeded
 }

@@ -15,8 +15,9 @@ import (
 // StreamReader returns what the caller can see of an account's streams, for questions about these subjects.
 type StreamReader func(ctx context.Context, account bus.AppAccountInfo, hasAllNodes bool, subjects ...string) grantcheck.Streams
 
-// parseQuestion completes t from the words of a test such as "can read orders.> in shop" or "cannot delete stream
-// ORDERS in shop". The second word must be read, write or delete.
+// parseQuestion parses a test from the access file that asks what user can do in an account, and returns t with its
+// fields filled in. words is a phrase such as "can read orders.> in shop" or "cannot delete stream ORDERS in shop". The
+// caller must have checked that the second word is read, write or delete.
 func (t Test) parseQuestion(user string, words []string) (Test, error) {
 	t.Verb = grantcheck.Verb(words[1])
 	t.Allowed = words[0] == "can"
@@ -43,7 +44,7 @@ func (t Test) parseQuestion(user string, words []string) (Test, error) {
 func (s *State) readTestedStreams(ctx context.Context, read StreamReader, tests Tests) {
 	subjects := map[bus.AppAccount][]string{}
 	for _, t := range tests {
-		if t.Verb != "" {
+		if t.Verb != "" { // publish and subscribe tests have no Verb, and don't depend on streams
 			subjects[t.Account] = append(subjects[t.Account], t.Subject)
 		}
 	}
@@ -52,12 +53,15 @@ func (s *State) readTestedStreams(ctx context.Context, read StreamReader, tests 
 	for name := range subjects {
 		account, isDeclared := s.DeclaredAccounts[name]
 		account.Name = name
+
+		// The third argument says whether every node has contributed to the account's declaration.
 		s.Streams[name] = read(ctx, account, isDeclared && s.hasAllNodes, subjects[name]...)
 	}
 }
 
-// runQuestionTest runs a read, write or delete test. It checks the user's planned permissions against the streams that
-// exist now, and records a problem if the test fails.
+// runQuestionTest runs an assertion from the access file, such as that a user "can read orders.> in shop". The verb is
+// read, write or delete. It checks the user's planned permissions against the streams that exist now, and records a
+// problem if the test fails.
 func (p *planner) runQuestionTest(t Test) {
 	account, streams := p.DeclaredAccounts[t.Account], p.Streams[t.Account]
 	account.Name = t.Account
@@ -73,7 +77,8 @@ func (p *planner) runQuestionTest(t Test) {
 		answer = inquiry.Answer(t.User, permissions)
 	}
 
-	// "Possibly" proves neither "can" nor "cannot", so it fails both kinds of test.
+	// t.Allowed is the expected outcome, and answer.How describes the way in which the user has access. "Possibly"
+	// proves neither "can" nor "cannot", so it fails both kinds of test.
 	switch {
 	case answer.Verdict == grantcheck.Possibly && streams.Problem != nil:
 		p.addTestProblem(t, fmt.Sprintf("fails: %s possibly can, by %s (can't read all stream settings: %v)",
@@ -84,7 +89,7 @@ func (p *planner) runQuestionTest(t Test) {
 		p.addTestProblem(t, fmt.Sprintf("fails: %s can, by %s", t.User, answer.How))
 	case answer.Verdict == grantcheck.No && t.Allowed:
 		p.addTestProblem(t, "fails")
-	case !t.Allowed && hasGrant && t.Verb != grantcheck.Write && !inquiry.IsStored():
+	case !t.Allowed && hasGrant && t.Verb != grantcheck.Write && !inquiry.IsStored(): // passes, but perhaps only because there is nothing to read or delete yet
 		p.addNote("the test %q passes, but no stream stores %s yet, so check again if you add one", t.text, t.Subject)
 	}
 }

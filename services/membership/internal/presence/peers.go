@@ -60,11 +60,12 @@ func (t *Tracker) handleLedgerRequest(m *nats.Msg) {
 	}
 }
 
-// pagesAfter returns the changes to this node's presence ledger since a peer's cursor c, split into at least one page.
-// Only the last page has the observed periods and the new cursor.
+// pagesAfter returns the changes to this node's presence ledger (when each user was last seen) since a peer's cursor c,
+// split into at least one page. Only the last page has the new cursor, and the periods during which presence was
+// observed.
 func (t *Tracker) pagesAfter(c cursor) (pages []ledgerPage) {
-	if c.Boot != t.processID {
-		c.Version = 0 // the cursor is from an earlier process, so send everything
+	if c.Boot != t.processID { // Boot identifies the process whose versions the cursor counts
+		c.Version = 0 // this node has restarted since, so send everything
 	}
 	changes, version := t.ledger.changesAfter(c.Version)
 

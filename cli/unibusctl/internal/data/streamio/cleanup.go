@@ -14,8 +14,8 @@ import (
 // cleanupTimeout limits the cleanup after an interrupt. The next run finds anything that is left.
 const cleanupTimeout = 5 * time.Second
 
-// abort ends a failed upload and deletes the partly written stream, unless it may contain messages from another source.
-// It runs even if ctx is canceled.
+// abortUpload ends a failed upload and deletes the partly written stream, unless it may contain messages from another
+// source. It runs even if ctx is canceled.
 func (w *Writer) abortUpload(ctx context.Context, u *upload) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTimeout)
 	defer cancel()
@@ -31,7 +31,8 @@ func (w *Writer) abortUpload(ctx context.Context, u *upload) {
 }
 
 // hasOnlyUploadedMessages reports whether the stream of a failed upload is certain to contain nothing but uploaded
-// messages, so that it is safe to delete. info and infoErr are the result of a STREAM.INFO request for it.
+// messages, so that it is safe to delete. info and infoErr are the result of a STREAM.INFO request for the stream.
+// mayHaveWholeArchive is true if the upload got as far as sending the end of its archive.
 func (w *Writer) hasOnlyUploadedMessages(info jsapi.StreamInfo, infoErr error, mayHaveWholeArchive bool) bool {
 	switch {
 	case jsapi.HasErrCode(infoErr, jsapi.CodeStreamNotFound):
@@ -41,21 +42,24 @@ func (w *Writer) hasOnlyUploadedMessages(info jsapi.StreamInfo, infoErr error, m
 		return !mayHaveWholeArchive
 	}
 
-	// The stream must be empty, or be marked as this writer's unfinished work and have no newer messages.
+	// The stream must be empty, or be marked as this writer's unfinished work and have no messages beyond w.LastSeq,
+	// the last one to be uploaded.
 	return info.State.LastSeq == 0 || (w.isMarkedUnfinished(info.Config) && info.State.LastSeq <= w.LastSeq)
 }
 
 // RemoveStranded deletes the writer's stream after it has become unreachable, for example because the node that
-// received the upload is down. It does so only if the stream is still closed to new messages. It reports whether the
-// stream was deleted.
+// received the upload is down. An unfinished upload is "closed": the stream listens only on a placeholder subject, so
+// it can't contain an application's messages. Only a closed stream is deleted. The result reports whether the stream
+// was deleted.
 func (w *Writer) RemoveStranded(ctx context.Context) bool {
-	// A stream that gets messages from a mirror, source or schedule is never closed.
+	// Give up if the writer created no stream, or if the stream gets messages from a mirror, source or schedule, which
+	// a placeholder subject doesn't stop.
 	if !w.mayHaveCreatedStream || w.finalConfig().With(w.Interim).IsSelfDriven() {
 		return false
 	}
 
-	// A closed stream listens on UnusedSubject. The servers know a stream's subjects even if it doesn't respond, and
-	// then list it as missing.
+	// List the streams on the placeholder subject. The servers know a stream's subjects even if it doesn't respond, and
+	// then list its name under Missing.
 	var closedStreams Listing
 	err := w.Client.Query(ctx, "STREAM.LIST", jsapi.Fields{"subject": UnusedSubject(w.name())}, &closedStreams)
 	isThisUpload := func(s jsapi.StreamInfo) bool { return s.Config.Name == w.name() && w.isMarkedUnfinished(s.Config) }
