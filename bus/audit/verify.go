@@ -74,8 +74,8 @@ func verifyStream(ctx context.Context, nc *nats.Conn, source auditStream, signer
 	if info.Config.FirstSeq > 1 {
 		v.addFinding(0, "", 0, "the stream was created with %d as its first sequence", info.Config.FirstSeq)
 	}
-	// A stream that drops its oldest messages stays almost full. If it is less than half full, somebody has removed
-	// them.
+	// A stream that drops its oldest messages stays almost full. So if its first messages are gone while it is less
+	// than half full, somebody has removed them.
 	if info.State.FirstSeq > 1 && info.State.Bytes < uint64(info.Config.MaxBytes)/2 {
 		v.addFinding(0, "", 0,
 			"the stream begins at sequence %d and holds %d of %d bytes: somebody removed the oldest messages; the stream was not full",
@@ -248,6 +248,9 @@ func (v *verifier) linkBlock(c *chain, b block[bus.AuditEntry], ref blockRef) bo
 		*c = chain{restartSeq: ref.Seq}
 	}
 
+	// c.head is the chain's newest block so far, and its N is 0 if there is none. Blocks are numbered from 1, and each
+	// names its predecessor's hash (Prev) and stream sequence (PrevSeq). v.firstSeq is where the stream or export file
+	// begins.
 	i, isDuplicate := c.findBlock(b.N)
 	isRestart := false
 	switch {
@@ -320,9 +323,10 @@ func (c *chain) removeMissing(n uint64) {
 	}
 }
 
-// checkCheckpoint verifies the checkpoint b, a signed block that lists the newest block (head) of every chain. b
-// belongs to ownChain and is stored at checkpointRef. The signature must be valid and trusted, each listed head must be
-// in its chain unchanged, and no head may go back or disappear since the writer's previous checkpoint.
+// checkCheckpoint verifies the checkpoint b, a signed block that lists the newest block (head) of every writer's hash
+// chain. b belongs to ownChain and is stored at checkpointRef, and sig is its signature of data. The signature must be
+// valid and trusted, each listed head must be in its chain unchanged, and no head may go back or disappear since the
+// writer's previous checkpoint.
 func (v *verifier) checkCheckpoint(ownChain *chain, b block[bus.AuditEntry], checkpointRef blockRef, data, sig []byte) {
 	if !hasValidSignature(data, b.Signer, sig) {
 		v.addFinding(checkpointRef.Seq, b.Instance, b.N,
@@ -338,18 +342,19 @@ func (v *verifier) checkCheckpoint(ownChain *chain, b block[bus.AuditEntry], che
 	if !slices.Contains(v.report.Signers, b.Signer) {
 		v.report.Signers = append(v.report.Signers, b.Signer)
 	}
-	ownChain.covered = max(ownChain.covered, b.N)
+	ownChain.covered = max(ownChain.covered, b.N) // the newest block that a checkpoint confirms
 	v.lastCheckpointAt = b.At
 
-	// A writer needs at most checkpointsToCover checkpoints to cover a block, so everything stored before that many
-	// must be covered by now.
+	// It can take up to checkpointsToCover checkpoints of one writer until a block is confirmed by one. So remember
+	// that many, and require that every block stored before the oldest of them is confirmed.
 	ownChain.checkpointSeqs = append(ownChain.checkpointSeqs, checkpointRef.Seq)
 	if n := len(ownChain.checkpointSeqs); n > checkpointsToCover {
 		ownChain.checkpointSeqs = ownChain.checkpointSeqs[n-checkpointsToCover:]
 		v.coveredBelow = max(v.coveredBelow, ownChain.checkpointSeqs[0])
 	}
 
-	// Check each listed head against the previous checkpoint and against its chain.
+	// Check each listed head against the previous checkpoint and against its chain. The comparison with the previous
+	// checkpoint is skipped for an export file, and for blocks that the stream has dropped.
 	for _, name := range slices.Sorted(maps.Keys(b.Heads)) {
 		head := b.Heads[name]
 		previousHead := ownChain.checkpointHeads[name]
@@ -372,9 +377,9 @@ func (v *verifier) checkCheckpoint(ownChain *chain, b block[bus.AuditEntry], che
 	ownChain.checkpointHeads = b.Heads
 }
 
-// checkHead checks that the named chain contains, unchanged, the block ref that a checkpoint lists as its newest. If
-// so, the chain counts as covered up to that block. Otherwise it adds a finding. checkpointSeq is the checkpoint's
-// stream sequence.
+// checkHead checks that the named writer's hash chain contains, unchanged, the block ref that a checkpoint lists as
+// that chain's newest. If so, the chain counts as confirmed (covered) up to that block. Otherwise it adds a finding.
+// checkpointSeq is the checkpoint's stream sequence.
 func (v *verifier) checkHead(name string, ref blockRef, checkpointSeq uint64) {
 	c := v.chain(name)
 	if c.contradicted || ref.Seq < c.restartSeq {
@@ -418,7 +423,8 @@ func (v *verifier) finish() bus.AuditReport {
 			continue
 		}
 
-		// The blocks after the newest covered one aren't signed yet.
+		// Count the blocks after c.covered, the newest one that a signed checkpoint confirms. i becomes the index of
+		// the first of them.
 		i, found := c.findBlock(c.covered)
 		if found {
 			i++

@@ -159,7 +159,8 @@ func (w *worker) fetchJobs(ctx context.Context, maxJobs int, untilEmpty bool) er
 			return nil
 		}
 
-		// Wait until a handler is free, and then ask for as many jobs as there are free handlers.
+		// Wait until a handler is free, by taking a slot and returning it at once. Then ask for as many jobs as there
+		// are free handlers.
 		select {
 		case w.handlerSlots <- struct{}{}:
 			<-w.handlerSlots
@@ -183,8 +184,8 @@ func (q *Queue) isEmpty(ctx context.Context) bool {
 	return err == nil && info.NumPending == 0 && info.NumAckPending == 0
 }
 
-// accept starts a goroutine that runs the handler for job and then reports its result. It does nothing more if the job
-// is a redelivery that needs no new run.
+// accept starts a goroutine that runs the handler for job and then reports its result. If the job is a redelivery that
+// needs no new run, it starts nothing.
 func (w *worker) accept(job *Job) {
 	w.mu.Lock()
 	previous := w.claims[idOf(job)]
@@ -197,7 +198,7 @@ func (w *worker) accept(job *Job) {
 	w.mu.Unlock()
 
 	w.accepted++
-	w.handlerSlots <- struct{}{}
+	w.handlerSlots <- struct{}{} // w.handle frees the slot and calls w.handlers.Done
 	w.handlers.Add(1)
 	w.reporters.Go(func() {
 		defer w.forget(jobClaim)

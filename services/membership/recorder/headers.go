@@ -44,6 +44,8 @@ func storedHeaders(room bus.RoomID, sender bus.UserKey, in nats.Header, level st
 	}
 
 	slices.Sort(otherNames) // so that a retry has the same result
+
+	// Keep the conditions apart until the end, so that bus.CheckHeaders doesn't see them.
 	var conditions nats.Header
 	for _, name := range otherNames {
 		switch {

@@ -23,9 +23,9 @@ type messageFiles struct {
 // no other copy from which to repair it.
 var errNotReplicated = errors.New("the stream has no other replica")
 
-// readMessages reads the stream's settings, consumer positions, index and new blocks, and stores the blocks' state in
-// in.nextLedger. It returns nil if there are no messages to check. That includes a lost settings file, which it records
-// as damage.
+// readMessages reads the stream's settings, consumer positions, index and new block files. It stores the blocks'
+// current state in in.nextLedger, while in.Blocks keeps their state from the previous check. It returns nil if there
+// are no messages to check. That includes a lost settings file, which it records as damage.
 func (in *inspection) readMessages() (*messageFiles, error) {
 	if in.streamDir == "" {
 		return nil, nil
@@ -60,8 +60,9 @@ func (in *inspection) readMessages() (*messageFiles, error) {
 		return nil, err
 	}
 
-	// While reading the blocks, tick off the known sample messages and choose new ones. Before the server starts, also
-	// re-read the blocks that consumers have read since they were last verified.
+	// Samples are messages that earlier checks saw on disk, and remembered in order to notice a loss. While reading the
+	// blocks, tick off the known samples and choose new ones. Before the server starts, also re-read the blocks that
+	// consumers have read since they were last verified.
 	for _, b := range in.Blocks {
 		for _, sample := range b.Samples {
 			files.sampleFound[sample.Seq] = false
@@ -96,6 +97,9 @@ func highestSeq(blocks []block) (highest uint64) {
 // lost.
 func (in *inspection) addLostSettings() {
 	finding := damage{part: PartMessages, description: "the file with its settings is gone or cannot be read"}
+
+	// in.Blocks lists the block files as of the previous check. Valid is the size of a block's valid records, and Last
+	// is 0 if the block has no messages.
 	for _, b := range in.Blocks {
 		finding.lostBytes += b.Valid
 		if b.Last > 0 {
@@ -112,7 +116,8 @@ func (in *inspection) willReplay(seq uint64) bool {
 }
 
 // checkMessages looks for corrupt or lost messages in the blocks that readMessages has read, and adds them to
-// in.findings. It also records in in.nextLedger how far the messages are synced and verified.
+// in.findings. It also records how far the messages are synced and verified, in in.nextLedger, the state that the next
+// check compares against.
 func (in *inspection) checkMessages(files *messageFiles) error {
 	in.detectConfigChange(files.config)
 	in.checkBlocks()
@@ -136,8 +141,9 @@ func (in *inspection) checkMessages(files *messageFiles) error {
 	return in.checkSamples(files)
 }
 
-// detectConfigChange records in the next ledger if the stream's limits may have been lower at some time since the last
-// check, which could explain missing messages.
+// detectConfigChange notes if the stream's limits may have been lower at some time since the last check, which could
+// explain missing messages. config is the stream's current settings, and in.Config those at the last check. The result
+// goes into in.nextLedger, the record for the next check.
 func (in *inspection) detectConfigChange(config streamConfig) {
 	const startupWindow = 2 * time.Minute
 	modTime := in.config.file.ModTime
@@ -146,7 +152,7 @@ func (in *inspection) detectConfigChange(config streamConfig) {
 	// exception is a starting server, which sometimes rewrites the same settings.
 	isStartupRewrite := config == in.Config && time.Unix(0, modTime).Sub(in.StoppedAt).Abs() < startupWindow
 	if in.ConfigModTime != 0 && in.ConfigModTime != modTime && !isStartupRewrite {
-		in.nextLedger.ReconfiguredIndex = in.snapshot.index + 1
+		in.nextLedger.ReconfiguredIndex = in.snapshot.index + 1 // every snapshot so far predates the change
 	}
 	in.recordConfig(config, modTime)
 }
@@ -161,18 +167,23 @@ func (in *inspection) recordConfig(config streamConfig, modTime int64) {
 	}
 }
 
-// checkBlocks adds a finding for each message block with an invalid record that no crash explains.
+// checkBlocks adds a finding for each message block with an invalid record that no crash explains. It examines the
+// blocks as they are on disk now (in.nextLedger), whereas in.Blocks is their state at the previous check.
 func (in *inspection) checkBlocks() {
-	highest := uint64(0)
+	highest := uint64(0) // the highest sequence number before the invalid record
 	for i, b := range in.nextLedger.Blocks {
-		// The server truncates a torn end, and gets those messages again. If it had synced them, checkSamples finds the
-		// loss.
+		// A crash can leave the last block with a half-written record. The server truncates it, and gets those messages
+		// again. If it had already synced them, checkSamples finds the loss.
 		tornEnd := b.isTorn() && i == len(in.nextLedger.Blocks)-1
 
-		// A new block may have reached the disk with no more than the tombstone that it begins with.
+		// A crash can also leave a new block incomplete. Such a block has no messages yet, at most the tombstone that
+		// it begins with, and is newer than the Raft snapshot.
 		unsynced := in.serverStopped && b.Last == 0 && b.File.ModTime > in.snapshot.file.ModTime
 
 		highest = max(highest, b.HighestSeq)
+
+		// An invalid record is also harmless if the server will rewrite it from its Raft log, or if the check before
+		// the server's start has already accepted it.
 		if b.Fault != "" && !tornEnd && !unsynced && !in.willReplay(highest+1) && !in.isKnownTornTail(in.Blocks, b) {
 			in.findings = append(in.findings, in.describeFault(b, highest))
 		}
@@ -186,8 +197,7 @@ func (in *inspection) describeFault(b block, lastGoodSeq uint64) damage {
 	salvaged := in.salvageAfterFault(b)
 	finding.lostBytes = b.File.Size - b.Valid - int64(len(salvaged.data))
 
-	// If the record lengths are intact, only the gaps between the remaining valid records are lost. Otherwise the
-	// server gives up on the whole rest of the block.
+	// The block reaches at least to the invalid record, and as far as it did at the previous check.
 	blockLastSeq := max(lastGoodSeq+1, blockAt(in.Blocks, b.Index).Last)
 	for _, seq := range salvaged.seqs {
 		blockLastSeq = max(blockLastSeq, seq)
@@ -223,12 +233,15 @@ func blockAt(blocks []block, index int) block {
 // checkLastMessages adds a finding if messages that had been synced to disk are missing from the end of the stream.
 // Left alone, the server would trust its index and mark them as deleted.
 func (in *inspection) checkLastMessages(files *messageFiles) (err error) {
+	// Find how far the messages should reach, according to the index and the previous check (in.SyncedSeq and
+	// in.Blocks). Messages after the Raft snapshot don't count, because the server replays them.
 	expectedLastSeq := min(max(files.indexLastSeq, in.SyncedSeq, highestSeq(in.Blocks)), in.snapshot.lastSeq)
 	if expectedLastSeq <= files.highestSeq {
 		return nil
 	}
 
-	// The server may have removed the last messages on purpose, and lost only its record of that.
+	// The server may have removed the last messages on purpose, and lost only its record of that. Then nothing is
+	// damaged, but that record (the end marker) has to be written again.
 	if expectedLastSeq == in.snapshot.lastSeq {
 		if in.needsEndMarker, err = in.mayHaveRemovedLastMessages(files); in.needsEndMarker || err != nil {
 			return err
@@ -241,14 +254,15 @@ func (in *inspection) checkLastMessages(files *messageFiles) (err error) {
 		in.findings = append(in.findings, damage{
 			part: PartMessages, description: fmt.Sprintf("its messages end at %d, and had reached %d", files.highestSeq, expectedLastSeq),
 			lost:      in.unexplainedRange(files.highestSeq, expectedLastSeq),
-			lostBytes: int64(expectedLastSeq-files.highestSeq) * recordHeaderLen,
+			lostBytes: int64(expectedLastSeq-files.highestSeq) * recordHeaderLen, // a lower bound
 		})
 	}
 	return nil
 }
 
-// unexplainedRange returns the sequence numbers in (after, last], or nil if there are none. It leaves out the messages
-// that follow an invalid record in their block, because describeFault has already determined which of those are lost.
+// unexplainedRange returns the sequence numbers in (after, last] that no earlier finding accounts for, as one range, or
+// nil if there are none. A finding about a block with an invalid record already says which messages are lost up to
+// lostKnownThrough, the end of that block.
 func (in *inspection) unexplainedRange(after, last uint64) []SeqRange {
 	for _, d := range in.findings {
 		after = max(after, d.lostKnownThrough)
@@ -263,7 +277,7 @@ func (in *inspection) unexplainedRange(after, last uint64) []SeqRange {
 // been removed on purpose. In that case the server deletes their block and marks the last sequence number in a new one,
 // which it doesn't sync. A power cut can leave that new block without records.
 func (in *inspection) mayHaveRemovedLastMessages(files *messageFiles) (bool, error) {
-	// The newest block must have no messages, and not because it was truncated.
+	// This explanation fits only if the newest block on disk has no messages, and hasn't lost them by being truncated.
 	if n := len(in.nextLedger.Blocks); n > 0 {
 		newestBlock := in.nextLedger.Blocks[n-1]
 		previous := blockAt(in.Blocks, newestBlock.Index)
@@ -275,13 +289,13 @@ func (in *inspection) mayHaveRemovedLastMessages(files *messageFiles) (bool, err
 
 	// Find out whether something explains the absence of the newest message that the snapshot lists as existing.
 	const maxMessageLen = 1 << 20
-	lastMessage := sampleMessage{Seq: in.snapshot.newestLiveSeq(), Size: maxMessageLen}
+	lastMessage := sampleMessage{Seq: in.snapshot.newestLiveSeq(), Size: maxMessageLen} // its size is unknown, so assume the largest
 	if lastMessage.Seq <= files.highestSeq {
-		return true, nil
+		return true, nil // the snapshot itself lists the missing ones as removed
 	}
 
-	// If that message was a sample, its details are known. Otherwise, the preceding sample gives a lower bound for its
-	// time.
+	// Earlier checks remembered some messages as samples. If this message is one of them, its details are known.
+	// Otherwise, the preceding sample gives a lower bound for its time.
 	for _, b := range in.Blocks {
 		for _, sample := range b.Samples {
 			if sample.Seq == lastMessage.Seq {
@@ -305,9 +319,9 @@ func (in *inspection) isKnownTornTail(known []block, b block) bool {
 }
 
 // checkSamples adds a finding for each deleted or rewritten block that has lost one of its sample messages without an
-// explanation.
+// explanation. Samples are messages that an earlier check saw on disk.
 func (in *inspection) checkSamples(files *messageFiles) error {
-	for _, previous := range files.staleBlocks {
+	for _, previous := range files.staleBlocks { // each block's state at the previous check
 		description, err := in.findMissingSample(previous, files)
 		if err != nil {
 			return err
@@ -319,7 +333,7 @@ func (in *inspection) checkSamples(files *messageFiles) error {
 		if description != "" && !isReported {
 			in.findings = append(in.findings, damage{
 				part: PartMessages, description: description,
-				lost:      []SeqRange{{max(previous.First, current.Last+1), previous.Last}},
+				lost:      []SeqRange{{max(previous.First, current.Last+1), previous.Last}}, // the part that the block no longer has
 				lostBytes: max(previous.Valid-current.Valid, 0),
 			})
 		}
@@ -327,24 +341,29 @@ func (in *inspection) checkSamples(files *messageFiles) error {
 	return nil
 }
 
-// findMissingSample checks whether the sample messages that were remembered from a block still exist. previous is the
-// block's last verified state. It returns a description of the first sample that is gone without an explanation, or ""
-// if there is none.
+// findMissingSample checks whether a block's sample messages still exist. Samples are messages that an earlier check
+// saw on disk, and previous is the block's state at that check. It returns a description of the first sample that is
+// gone without an explanation, or "" if there is none.
 func (in *inspection) findMissingSample(previous block, files *messageFiles) (string, error) {
 	for _, sample := range previous.Samples {
-		// Skip a sample that is still there, that the server will replay from its log, or that was never synced.
+		// A missing sample is harmless if the server will store it again from its Raft log.
 		isReplayed := in.willReplay(sample.Seq) && !in.lostSyncedPart(previous)
+
+		// needsEndMarker means that the last messages up to the snapshot's end were taken to be removed on purpose. A
+		// sample among them is not excused as unsynced, but checked below.
 		isCoveredByEndMarker := in.needsEndMarker && sample.Seq <= in.snapshot.lastSeq
 
-		// The leader's snapshot can end a replay early, and the server then copies the messages that it dropped.
+		// A sample is also harmless if it was never synced, and a crash or a replay may have dropped it. The leader's
+		// snapshot can end a replay early, and the server then copies the messages that it dropped.
 		mayBeDropped := in.serverStopped || sample.Seq <= in.ReplayEndSeq
 		wasUnsynced := mayBeDropped && sample.Seq > max(files.highestSeq, in.SyncedSeq) && !isCoveredByEndMarker
 		if files.sampleFound[sample.Seq] || isReplayed || wasUnsynced {
 			continue
 		}
 
-		// The server removes messages by writing a new file. Except for a replay, it truncates a file only where it
-		// finds damage, and its next snapshot then lists the lost messages as deleted.
+		// A synced sample that vanished because its file was truncated is lost, even if the snapshot lists it as
+		// deleted. The server removes messages by writing a new file. Except for a replay, it truncates a file only
+		// where it finds damage, and its next snapshot then lists the lost messages as deleted.
 		if sample.Seq <= in.SyncedSeq && in.wasTruncated(previous) && !in.mayBeTruncatedForReplay(previous) {
 			return fmt.Sprintf("%s was cut, and message %d is gone", previous.name(), sample.Seq), nil
 		}
@@ -370,11 +389,11 @@ func (in *inspection) isRemovedOnPurpose(sample sampleMessage, files *messageFil
 	return err == nil && missing.isExplained(), err
 }
 
-// lostSyncedPart reports whether a block has lost messages that the server had synced, given the block's previous
-// state. It is true if the server is stopped, and the block began at or before the snapshot's last message but now ends
-// before it. The block's missing sample messages then indicate damage, because the Raft log can't replay messages from
-// before the snapshot.
+// lostSyncedPart reports whether a block has lost messages that the server had synced to disk, given the block's state
+// at the previous check. The Raft log can't replay such messages, because the snapshot already covers them.
 func (in *inspection) lostSyncedPart(previous block) bool {
+	// Everything up to the snapshot's last message is synced. The block has lost some of that if it began at or before
+	// that message, but no longer reaches it. This is judged only while the server is stopped.
 	lastSeq := in.snapshot.lastSeq
 	return in.serverStopped && previous.First <= lastSeq && !slices.ContainsFunc(in.nextLedger.Blocks, func(b block) bool {
 		return b.Index == previous.Index && b.HighestSeq >= lastSeq
@@ -395,8 +414,9 @@ func (in *inspection) mayBeTruncatedForReplay(previous block) bool {
 	return previous.First <= in.ReplayStartSeq && in.ReplayStartSeq <= previous.HighestSeq && previous.Last <= in.ReplayEndSeq
 }
 
-// describeMissing gathers the facts needed to decide whether a missing sample message was removed on purpose: the
-// stream's limits, the operations in its Raft log, and which older and newer messages remain.
+// describeMissing gathers the facts needed to decide whether a sample message was removed on purpose. A sample is a
+// message that an earlier check saw on disk. The facts are the stream's limits, the operations in its Raft log, and
+// which older and newer messages remain.
 func (in *inspection) describeMissing(sample sampleMessage, files *messageFiles) (missing missingSample, err error) {
 	if _, err := in.logChanges(); err != nil { // fills in.log
 		return missing, err
@@ -408,12 +428,14 @@ func (in *inspection) describeMissing(sample sampleMessage, files *messageFiles)
 		newerSeqs:    int64(max(files.highestSeq, in.snapshot.lastSeq)) - int64(sample.Seq),
 	}
 
+	// Go through the blocks that are on disk now.
 	for _, b := range in.nextLedger.Blocks {
 		if b.Last > sample.Seq {
 			missing.newerBytes += b.File.Size
 		}
 
-		// A block with tombstones may outlive its messages, so it proves nothing.
+		// The sample wasn't the oldest message if an older block is left. A block with tombstones doesn't count,
+		// because it may outlive its messages.
 		if b.Last != 0 && b.Last < sample.Seq && !b.HasTombstones {
 			missing.isOldest = false
 		}

@@ -41,6 +41,7 @@ func runClusterWait(parent context.Context, a *cmdutil.App, minReady int) error 
 
 	lastStatus := ""
 	var log rollout.WaitLog
+
 	rewriteHints := cmdutil.NewHintRewriter(a)
 	for {
 		health, err := a.Endpoints().Health(ctx)
@@ -61,6 +62,7 @@ func runClusterWait(parent context.Context, a *cmdutil.App, minReady int) error 
 			}
 		}
 
+		// Stop if enough nodes are ready and complete. Otherwise choose the status to show while waiting.
 		readySummary := fmt.Sprintf("%d of %d nodes are ready", ready, len(health))
 		switch {
 		case ready-len(incomplete) >= minReady && a.IsPretty():
@@ -70,7 +72,7 @@ func runClusterWait(parent context.Context, a *cmdutil.App, minReady int) error 
 			a.Printf("%s", nodes.EvaluateHealth(health, nil, nil).Line)
 			return nil
 		case nodes.IsDoneOrExpired(ctx) && lastStatus != "": // the timeout cut this poll short, so keep the previous status
-		case ready >= minReady:
+		case ready >= minReady: // enough nodes are ready, but some are still incomplete
 			lastStatus = incomplete[0]
 		case a.IsStderrBrief():
 			lastStatus = readySummary
@@ -78,7 +80,7 @@ func runClusterWait(parent context.Context, a *cmdutil.App, minReady int) error 
 			lastStatus = nodes.DescribeWait(health, nil, nil)
 		}
 
-		if log.IsDue(lastStatus, a.Now()) {
+		if log.IsDue(lastStatus, a.Now()) { // avoids repeating the same status
 			a.Infof("waiting: %s", lastStatus)
 		}
 		if err := stream.Pause(ctx, 500*time.Millisecond); err != nil {

@@ -23,6 +23,8 @@ var (
 // programsOf returns the programs that a shell command line calls, without duplicates. It recognizes only plain names
 // and absolute paths.
 func programsOf(line string) (programs []string) {
+	// Blank out quoted text and comments, split the line at operators such as && and |, and take each command's first
+	// word.
 	for _, command := range separatorPattern.Split(quotedPattern.ReplaceAllString(line, `""`), -1) {
 		if m := programPattern.FindStringSubmatch(command); m != nil && !slices.Contains(programs, m[1]) {
 			programs = append(programs, m[1])
@@ -34,6 +36,7 @@ func programsOf(line string) (programs []string) {
 // CheckBackupPrograms checks that the host has the programs needed to upload backups off-site. If any are missing, it
 // returns a finding with the given severity.
 func (m *Machine) CheckBackupPrograms(ctx context.Context, inv *inventory.Inventory, severity term.Severity) (term.Findings, error) {
+	// Backups are uploaded either by the operator's own command, or with rclone if the destination is remote.
 	programs := programsOf(inv.Backup.Command)
 	if inv.Backup.Place.IsRemote() {
 		programs = []string{"rclone"}
@@ -42,6 +45,7 @@ func (m *Machine) CheckBackupPrograms(ctx context.Context, inv *inventory.Invent
 		return nil, nil
 	}
 
+	// Ask the host which of the programs are missing.
 	output, err := m.Host.Run(ctx, append([]string{"machine_programs"}, programs...)...)
 	missing := output.All("missing")
 	if len(missing) == 0 {

@@ -62,6 +62,8 @@ func Balance(ctx context.Context, c *term.Console, reach nodes.Reach, busSeed st
 	}
 	slices.Sort(nodeNames)
 
+	// operation.Run calls plan, asks plan.Question, and then calls plan.Act. Failed moves are kept in moveErr, so that
+	// the result is still returned.
 	var streams []*ledStream
 	result := Balanced{DryRun: dryRun}
 	var moveErr error
@@ -87,7 +89,7 @@ func Balance(ctx context.Context, c *term.Console, reach nodes.Reach, busSeed st
 		}
 		return plan, nil
 	}
-	// Leaders also move on their own, so this isn't recorded in the audit log.
+	// Leaders also move on their own, so the operation isn't recorded in the audit log.
 	if err := operation.Run(ctx, c, operation.Operation{OnlyPlans: dryRun, Plan: plan}); err != nil {
 		return Balanced{}, err
 	}
@@ -222,7 +224,7 @@ func (m *leaderMover) connect(ctx context.Context, account string) (*nats.Conn, 
 	switch name, isApp := bus.AppAccountOf(account); {
 	case isApp:
 		m.conn, m.dialErr = m.reach.DialForBackup(ctx, m.reach.OpsSeed, name)
-	case account == controlAccount:
+	case account == controlAccount: // the account with unibus's own records, to which ops is connected
 		m.conn, m.dialErr = m.ops, nil
 	default: // the account that holds the rooms
 		m.conn, m.dialErr = m.reach.Dial(ctx, m.busSeed, "_INBOX_membership")
