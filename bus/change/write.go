@@ -16,8 +16,9 @@ import (
 )
 
 // writeAndConfirm writes one record to the users bucket, and waits until no service uses the previous one any more. It
-// returns an *Unproven error if the record is stored, but it has to stop waiting. Between the write and the wait it
-// calls each function in releases, which should undo the caller's View.Hold calls for other users.
+// returns an *Unproven error if the record is stored, but the wait ends before all services have confirmed. Between the
+// write and the wait it calls each function in releases, which should undo the caller's View.Hold calls for other
+// users. (A hold keeps changes to a user's access from being confirmed while a decision relies on that access.)
 func (a *Attempt) writeAndConfirm(
 	ctx context.Context, key string, record any, cond writeCondition, releases ...func(),
 ) (Result, error) {
@@ -64,7 +65,8 @@ func (a *Attempt) Write(ctx context.Context, bucket, key string, record any, rev
 	return a.write(ctx, bucket, key, record, writeCondition{revision: revision})
 }
 
-// Put stores value under key without a compare-and-set. bucket must not be one that a lease.View caches.
+// Put stores value under key without a compare-and-set, after checking that the caller is still allowed to make the
+// change. It doesn't wait for other services to see the write, so bucket must not be one that a lease.View caches.
 func (a *Attempt) Put(ctx context.Context, bucket, key string, value []byte) error {
 	if err := a.caller.Allowed(a.view); err != nil {
 		return err
@@ -83,8 +85,8 @@ func (s *Store) Add(ctx context.Context, bucket string, r stream.Record) error {
 	return addRecord(ctx, s, bucket, r, writeCondition{})
 }
 
-// addRecord writes the copied record r unchanged, if cond holds. A record without a value is written as a delete
-// marker. It checks no quota.
+// addRecord writes r, a record that was copied from elsewhere, to bucket exactly as it is, if the compare-and-set
+// condition cond holds. A record without a value is written as a delete marker. It checks no quota.
 func addRecord(ctx context.Context, s *Store, bucket string, r stream.Record, cond writeCondition) error {
 	a := s.newAttempt()
 	defer a.End()
@@ -104,9 +106,10 @@ func (a *Attempt) ChargeQuota(bucket string, records, size int) error {
 	return a.chargeQuota(a.caller.Key, bucket, false /* exempt */, records, size)
 }
 
-// write stores record under key if cond holds, and returns the new revision. It returns a bus.Conflict error if the record has
-// changed meanwhile, and bus.Forbidden if the caller may not fill the bucket any further. It returns bus.Unavailable without a
-// quorum, or if the response was lost; the record may then have been stored.
+// write stores record under key if cond holds, and returns the new revision. cond is a compare-and-set condition. It
+// returns a bus.Conflict error if the record has changed meanwhile, and bus.Forbidden if the caller may not fill the
+// bucket any further. It returns bus.Unavailable without a quorum, or if the response was lost; the record may then
+// have been stored.
 func (a *Attempt) write(ctx context.Context, bucket, key string, record any, cond writeCondition) (uint64, error) {
 	value, err := json.Marshal(record)
 	if err != nil {
@@ -116,6 +119,8 @@ func (a *Attempt) write(ctx context.Context, bucket, key string, record any, con
 	if err := a.checkSharedBucket(ctx, bucket, record); err != nil {
 		return 0, err
 	}
+
+	// Count one record against the caller's quota. A write that removes access or completes an operation may exceed it.
 	if err := a.chargeQuota(a.caller.Key, bucket, isQuotaExempt(previousRecord(a.State(), record), record), 1,
 		len(value)); err != nil {
 		return 0, err

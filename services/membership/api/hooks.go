@@ -34,6 +34,9 @@ func (a *api) listHooks(ctx context.Context, c *caller, in *listHooksQuery) (hoo
 	}
 
 	all, err := c.admin.Hooks(ctx, bus.HookQuery{Room: in.Room, SeenBy: string(in.SeenBy)})
+
+	// Drop the hooks of rooms in which the caller may not list them. The copy makes an empty result [] rather than null
+	// in JSON.
 	return hooksAnswer{slices.DeleteFunc(append([]bus.HookInfo{}, all...), func(h bus.HookInfo) bool {
 		return checkPermission(c.principal(), hookList, c.roomTarget(h.Room, bus.UserKey{})) != nil
 	})}, err
@@ -93,7 +96,7 @@ func hookOperations() []operation {
 			id: "listHooks", method: http.MethodGet, path: "/v1/hooks", tag: "hooks", summary: "List hooks",
 			detail:   "The hooks of the caller's rooms; for admins and auditors, of all rooms. The response contains no secrets. " + notFoundNote,
 			response: hooksAnswer{[]bus.HookInfo{exampleHook}}, errors: []int{http.StatusForbidden, http.StatusNotFound},
-		}, meShow, (*api).listHooks),
+		}, meShow, (*api).listHooks), // meShow needs no special role; listHooks checks each room itself
 		writeOperation(operationSpec{
 			id: "createHook", method: http.MethodPost, path: "/v1/rooms/{room}/hooks", tag: "hooks", summary: "Create a hook",
 			detail: "Owners of the room and admins. The room must be durable and not encrypted. Only this response contains the secret. POST /hooks with Authorization: Bearer SECRET stores its body as a message. GET /read does the opposite for a hook that reads: docs/rooms/webhooks.md. " + notFoundNote,

@@ -77,7 +77,7 @@ func (s *PublishStreams) Serve(conn net.Conn, caller Caller) {
 	c := &streamConn{
 		caller: caller, conn: conn, out: line.NewOutbox(conn, maxUnreadAckBytes), closed: make(chan struct{}),
 		slots:   make(chan struct{}, maxQueuedPerStream),
-		session: access.Session{Start: now, Revision: caller.Access.Newest, Ends: caller.Access.CredentialExpiry(), Rooms: caller.Access.Rooms},
+		session: access.Session{Start: now, Revision: caller.Access.Newest, Ends: caller.Access.CredentialExpiry(), Rooms: caller.Access.Rooms}, // Ends is in Unix seconds, or 0 for no expiry
 	}
 	c.lastActive.Store(now.UnixNano())
 	c.close = sync.OnceFunc(func() {
@@ -147,15 +147,15 @@ func (s *PublishStreams) exceedsAccess(state access.State, c *streamConn) bool {
 func (s *PublishStreams) Changed(change access.Change) {
 	state := s.r.cfg.View.State()
 
-	// Act as if there were other traffic, so that rate limits apply to publish streams again and they can't delay the
-	// change.
+	// Rate limits are waived for publish streams while there is no other traffic. Act as if there were some, so that
+	// the limits apply again and a flood of messages can't delay the change.
 	s.r.mu.Lock()
 	s.r.contention.otherRoomAt = state.Now
 	s.r.contention.otherSenderAt = state.Now
 	s.r.mu.Unlock()
 
 	s.closeMatching(func(c *streamConn) bool {
-		isAffected := change.User == bus.UserKey{} || change.User == c.caller.Key
+		isAffected := change.User == bus.UserKey{} || change.User == c.caller.Key // a change without a user may affect anybody
 		return isAffected && s.exceedsAccess(state, c)
 	})
 }
@@ -274,8 +274,9 @@ type batch struct {
 	flushing bool // flushBatch is running
 }
 
-// complete is called when the pending message p is acked or times out. If p was the last message in flight and others
-// are waiting, it marks the batch as flushing and returns true. The caller must then run flushBatch.
+// complete is called when message p, which a publish stream sent to JetStream, is acked or times out. If p was the
+// batch's last message in flight and others are waiting, complete marks the batch as flushing and returns true. The
+// caller must then run flushBatch to send those.
 func (b *batch) complete(p *pendingMessage) bool {
 	if p != b.last {
 		return false
@@ -299,7 +300,7 @@ func (s *PublishStreams) enqueue(q *queuedMessage, id bus.RoomID) {
 	if room != nil && room.wasConverted {
 		room = nil // a formerly plain room has subscribers that publish streams would bypass
 	}
-	mustWait := room != nil && (room.batch.last != nil || room.batch.flushing)
+	mustWait := room != nil && (room.batch.last != nil || room.batch.flushing) // a batch is in flight, or is being sent
 	isQueueFull := mustWait && s.queuedBytes+q.size() > maxPendingBytes
 	if mustWait && !isQueueFull {
 		room.batch.waiting = append(room.batch.waiting, q)
@@ -314,6 +315,7 @@ func (s *PublishStreams) enqueue(q *queuedMessage, id bus.RoomID) {
 		})
 	case isQueueFull:
 		s.finishMessage(q, func() { q.sendAck(*r.rejectFor(reasonRateLimited, "quota", bus.Unavailable, roomOverloadText)) })
+	// The message is not part of a queue, so it has no earlier wait and no messages behind it.
 	case !mustWait:
 		s.finishMessage(q, func() { s.sendQueued(room, q, new(time.Time), func() bool { return false }) })
 	}
@@ -340,6 +342,7 @@ func (s *PublishStreams) flushBatch(room *room) {
 		}
 		r.mu.Unlock()
 
+		// Send each message and free its queue slot. The inner function tells sendQueued whether more messages follow.
 		for i, q := range messages {
 			s.finishMessage(q, func() { s.sendQueued(room, q, &blockedSince, func() bool { return i < len(messages)-1 }) })
 		}

@@ -79,16 +79,16 @@ func (g *Grant) UnmarshalYAML(decode func(any) error) error {
 	if captured.node != nil && captured.node.Kind == yaml.ScalarNode {
 		return decode(&g.Access)
 	}
-	return decode((*grantFields)(g))
+	return decode((*grantFields)(g)) // grantFields has no UnmarshalYAML method, which avoids recursion
 }
 
-// MarshalYAML writes a grant on one line.
+// MarshalYAML writes a grant on one line: as just its access mode if no other field is set, and otherwise as a mapping.
 func (g Grant) MarshalYAML() (any, error) {
 	if reflect.DeepEqual(g, Grant{Access: g.Access}) {
 		return g.Access, nil
 	}
 	var n yaml.Node
-	err := n.Encode(grantFields(g))
+	err := n.Encode(grantFields(g)) // grantFields has no MarshalYAML method, which avoids recursion
 	n.Style = yaml.FlowStyle
 	return &n, err
 }
@@ -102,7 +102,7 @@ func (g Grant) permissions() (bus.AccountRights, error) {
 // permissionsFor validates the grant entry, and returns the permissions that it gives to a user. A missing or empty
 // field never means full access.
 func (g Grant) permissionsFor(username bus.Handle) (r bus.AccountRights, err error) {
-	// Determine the mode.
+	// Determine the mode. "extended", which can't be granted, is left for Validate to reject.
 	hasPatterns := g.Publish != nil || g.Subscribe != nil || g.Presets != nil || g.Responses != "" || g.PrivateInbox
 	switch {
 	case g.Access == "" && !hasPatterns:
@@ -175,7 +175,7 @@ func (p *Patterns) patterns() (bus.SubjectPatterns, error) {
 
 // exportGrant returns the access file entry for the permissions r, with the given expiry ("" for none).
 func exportGrant(r bus.AccountRights, expires string) Grant {
-	// Write the permissions that make up read-only access in their short form.
+	// If r includes everything that makes up read-only access, write "read-only" and list only the extra permissions.
 	if extra, isReadOnly := r.CutReadOnly(); isReadOnly {
 		r = extra
 		r.Mode = readOnlyAccess
@@ -253,7 +253,8 @@ func (s State) UnstatedGrants(f File) (warnings []string) {
 			continue
 		}
 
-		// An entry can describe the current grant and the one that follows it, but not a third.
+		// A grant may be followed by another when it expires (Afterwards). A file entry can describe the current grant
+		// and the next one, but not a third.
 		exportedPermissions := []bus.AccountRights{g.AccountRights}
 		next := ownNextGrant(g)
 		if next != nil {
@@ -265,7 +266,8 @@ func (s State) UnstatedGrants(f File) (warnings []string) {
 				g.Handle, g.Account, formatOptionalTime(next.ExpiresAt), next.Afterwards))
 		}
 
-		// An entry can't set the prefix of a private inbox, which differs from the default if the user was renamed.
+		// An entry can't set the prefix of a private inbox, which differs from the default if the user was renamed. For
+		// returns the permissions with the default prefix for that username.
 		if i := slices.IndexFunc(exportedPermissions, func(r bus.AccountRights) bool { return r.Inbox != r.For(g.Handle).Inbox }); i >= 0 {
 			warnings = append(warnings, fmt.Sprintf("the exported file cannot state the inbox %s of %s in account %s. The user's existing grant "+
 				"keeps that inbox prefix, but a new grant would get %s",
@@ -321,7 +323,7 @@ func (s *State) readDeclaredAccounts(ctx context.Context, from Grants, f File) {
 		return
 	}
 
-	s.hasAllNodes = len(list.Missing) == 0
+	s.hasAllNodes = len(list.Missing) == 0 // if a node didn't respond, an account may be declared although it isn't listed
 	s.DeclaredAccounts = map[bus.AppAccount]bus.AppAccountInfo{}
 	for _, a := range list.Accounts {
 		if a.Declared {

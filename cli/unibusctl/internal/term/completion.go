@@ -57,6 +57,7 @@ func printCompletions(ctx context.Context, c *Console, root *cli.Command, words 
 	}
 	line, _ := c.Syntax.parse(root, typed) // the line is unfinished, so errors are normal
 
+	// Tell the shell not to add file names. Only completion scripts that understand this line set the variable.
 	if c.Getenv(noFilesVariable) != "" && !line.mayBeFile(valueFlag, words) {
 		if err := c.Out.print(noFilesLine + "\n"); err != nil {
 			return err

@@ -52,6 +52,8 @@ func (p *requestParser) parse(m message) (request, bool) {
 	// ignores a call whose header ends differently.
 	header := bytes.TrimSuffix(m.headerTail, []byte("\r\n\r\n"))
 	line := header[bytes.LastIndexByte(header, '\n')+1:]
+
+	// Consecutive requests often come from the same client, so reuse the last result.
 	if !bytes.Equal(line, p.lastLine) {
 		p.lastLine = append(p.lastLine[:0], line...)
 		p.lastCaller = parseCaller(line)
@@ -87,6 +89,8 @@ func parseCaller(line []byte) caller {
 		return caller{}
 	}
 
+	// The connection's tags say which login token it used, if any. The other arguments of ReadSession don't affect
+	// that.
 	c := caller{node: info.Server, address: info.Host, token: access.ReadSession(info.Tags, time.Time{}, false /* isSuspended */).Login.Token}
 	if account, isApp := bus.AppAccountOf(info.Account); isApp {
 		c.account = account

@@ -63,7 +63,7 @@ func (r *Repair) SaveAndRecreate(
 	if err := r.CheckRestart(ctx, nc, sys); err != nil {
 		return err
 	}
-	if r.Restart != "" {
+	if r.Restart != "" { // CheckRestart has found a node to restart
 		return bus.E(bus.Conflict, "stream %s isn't accepting writes. Restarting nats-server on node %s may cure that without deleting "+
 			"anything, so try a restart first", r.Stream, r.Restart).
 			WithHint("on %s: systemctl restart unibus-nats; then: unibusctl --direct cluster repair %s --dry-run", r.Restart, r.Stream)
@@ -89,8 +89,9 @@ func (r *Repair) SaveAndRecreate(
 	return r.recreateFrom(ctx, con, nc, OpenCopy(path, r.Stream), started)
 }
 
-// Recreate recreates a missing stream from the earlier copy at path, after the operator confirms. revive selects the
-// login tokens that work again. It may be nil unless the copy has login tokens.
+// Recreate recreates a missing stream from the earlier copy at path, after the operator confirms. A copy of the users
+// stream may contain login tokens that were revoked later, so revive selects the tokens that may work again. It may be
+// nil if the copy has no login tokens.
 func (r *Repair) Recreate(ctx context.Context, con *term.Console, nc *nats.Conn, path string, revive *rescue.TokenChoice) (err error) {
 	started := con.Now()
 	records := OpenCopy(path, r.Stream)

@@ -15,9 +15,9 @@ import (
 const maxFollowerSilence = 15 * time.Second
 
 // WaitForFollowers waits until the followers of the named streams have caught up with their leaders, and returns the
-// nodes that are down. Use it if the login can't query each server, as [Writer.CompareReplicas] requires.
+// nodes that are down. It is the alternative to [Writer.CompareReplicas] for a login that can't query each server.
 //
-// A leader calls its followers current before they have begun to copy. So this also waits for the account's usage,
+// A leader reports its followers as current before they have begun to copy. So this also waits for the account's usage,
 // which is the sum of what the servers really store, to reach the expected size.
 func (c *Client) WaitForFollowers(ctx context.Context, names []string) (down []string, err error) {
 	began := time.Now()
@@ -43,7 +43,7 @@ func (c *Client) WaitForFollowers(ctx context.Context, names []string) (down []s
 			return 0, err
 		}
 		if followers.isBehind || account.Disk+account.Memory < expectedBytes {
-			return min(account.Disk+account.Memory, expectedBytes), errCopyStalled
+			return min(account.Disk+account.Memory, expectedBytes), errCopyStalled // WaitWhileGrowing retries as long as the returned size grows
 		}
 		return expectedBytes, nil
 	})
@@ -63,6 +63,7 @@ type followerSummary struct {
 func (f *followerSummary) add(s jsapi.StreamInfo, isAwaited bool) {
 	f.bytes += s.State.Bytes
 	for _, follower := range s.Cluster.Replicas {
+		// If the leader doesn't say how long a follower has been silent, assume that it has been for the whole wait.
 		isDown := follower.Offline || cmp.Or(follower.Silence, f.waited) > maxFollowerSilence
 		switch {
 		case isDown && isAwaited && !slices.Contains(f.down, follower.Node):

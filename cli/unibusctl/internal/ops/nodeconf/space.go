@@ -24,12 +24,13 @@ func KeepSpace(inv *inventory.Inventory, installed []byte) *inventory.Inventory 
 	if !inv.SetsAccountsDisk {
 		installedAccountsGB := findLimit(fileStorePattern, installed) - inv.StorageGB
 		if installedAccountsGB > 0 {
-			// This inverts newServerLimits: it is the smallest total that yields the installed limit.
+			// newServerLimits reserves the accounts' total divided by 70%, rounded up. Invert that, to get the smallest
+			// total that yields the installed limit.
 			adjusted.AccountsDiskGB = max(inv.AccountsDiskGB, 7*(installedAccountsGB-1)/10+1)
 		}
 	}
 	if !inv.SetsAccountsMemory {
-		adjusted.AccountsMemoryMB = max(inv.AccountsMemoryMB, findLimit(memoryStorePattern, installed)-builtinAccountsMemoryMB)
+		adjusted.AccountsMemoryMB = max(inv.AccountsMemoryMB, findLimit(memoryStorePattern, installed)-builtinAccountsMemoryMB) // the installed limit also covers unibus's own accounts
 	}
 	return &adjusted
 }

@@ -42,6 +42,7 @@ type ListedFile struct {
 
 // ListFiles returns the path, size and checksum of the node's files that match the shell patterns.
 func (h *Host) ListFiles(ctx context.Context, patterns []string) (files []ListedFile, err error) {
+	// join_list is a function of the script that runs on the node. It prints "listed SHA256 SIZE PATH" for each file.
 	output, err := h.Run(ctx, append([]string{"join_list"}, patterns...)...)
 	for _, line := range output {
 		var f ListedFile
