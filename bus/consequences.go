@@ -86,8 +86,9 @@ type GrantDiff struct {
 // permissions, which credentials stop working, and which credentials that they know keep working.
 //
 // To predict a change, copy before and edit its User (for a key rotation, User.SignPub), Rooms and Grants. The effects
-// on credentials are derived from those. after.Seen is not read, and after.Tokens is read only for tokens that are
-// marked as ended. Pass a future time as now to see the effects at that time, such as after an expiry.
+// on credentials are derived from those. Seen holds the credentials of others that the user has created or seen.
+// after.Seen is not read, and after.Tokens is read only for tokens that are marked as ended. Pass a future time as now
+// to see the effects at that time, such as after an expiry.
 func ConsequencesOf(before, after UserAccess, now time.Time) Consequences {
 	result := Consequences{Grants: diffGrants(before, after, now)}
 	result.Widens = after.exceedsIgnoringGrants(before, now) ||
@@ -108,11 +109,11 @@ func ConsequencesOf(before, after UserAccess, now time.Time) Consequences {
 	result.Ended.Invites = selectWhere(before.Seen.Invites, change.endsInvite)
 
 	result.Expiring = change.expiringCredentials()
-	result.StillEnded = selectWhere(before.Workloads, change.workloadStaysEnded)
-	result.LeftIn = change.accountsLosingAccess()
+	result.StillEnded = selectWhere(before.Workloads, change.workloadStaysEnded) // logins that ended with an earlier grant, and that a new grant doesn't revive
+	result.LeftIn = change.accountsLosingAccess()                                // accounts in which what the user has set up keeps running
 
-	// Find the credentials that the user has created or seen and that keep working. Most of them matter only if the
-	// user doesn't remain an admin.
+	// Find the credentials that the user has created or seen and that keep working (Left). Most of them matter only if
+	// the user doesn't remain an admin.
 	result.Left.Hooks = selectWhere(before.Seen.Hooks, change.leavesHookUsable)
 	if !change.remainsPermanentAdmin() {
 		// A suspended or expired key can work again, so only revoked keys are omitted.
@@ -176,6 +177,8 @@ func (a UserAccess) exceedsIgnoringGrants(other UserAccess, now time.Time) bool 
 	gainsActiveStatus := a.isActive(now) && !other.isActive(now)
 	gainsUsableKey := !a.User.KeyDisabled && other.User.KeyDisabled
 	escapesSSO := other.User.Kind().UsesSSO() && !a.User.Kind().UsesSSO() // the identity provider no longer controls the user's access
+
+	// If other is revoked, then a has more simply by not being revoked.
 	return gainsActiveStatus || gainsUsableKey || other.User.Status == Revoked || escapesSSO ||
 		expiresLater(a.User.FixedExpiry(), other.User.FixedExpiry()) || !other.User.Role.Includes(a.User.Role) ||
 		slices.ContainsFunc(a.Rooms, hasMoreInRoom)
@@ -219,7 +222,8 @@ func (a UserAccess) accountExpiry(account AppAccount, now time.Time) (expiry *ti
 			grant = *grant.next()
 		}
 
-		// For a limited group grant, ExpiresAt is only when the limits expire. The access itself continues.
+		// A group's grant with limits that an admin has set (Limited) has an ExpiresAt, but that is only when the
+		// limits end. The access itself continues.
 		if grant.Account == account && !grant.Limited {
 			expiry = earlierExpiry(expiry, grant.ExpiresAt)
 		}
@@ -259,8 +263,9 @@ func (c accessChange) endedTokens() (ended []LoginTokenInfo) {
 			continue // it had already ended
 		}
 
-		// The change may end the token directly, by replacing the user's key, or by removing access that the token
-		// needs.
+		// The change may end the token in three ways: by marking it as ended, by replacing the user's key, or by
+		// removing access that the token needs. tokenEndReason checks the last, and also considers the Ended field set
+		// here.
 		if i := slices.IndexFunc(c.after.Tokens, func(next LoginTokenInfo) bool { return next.ID == token.ID }); i >= 0 {
 			token.Ended = c.after.Tokens[i].Ended
 		}
@@ -282,7 +287,8 @@ func (c accessChange) endedWorkloads() (ended []WorkloadInfo) {
 			continue // it had already ended
 		}
 
-		// The change may end the login directly, or by removing access that the login needs.
+		// The change may end the login directly, or by removing access that the login needs. workloadEndReason checks
+		// the latter, and also considers the Ended field set here.
 		if i := slices.IndexFunc(c.after.Workloads, func(next WorkloadInfo) bool { return next.ID == login.ID }); i >= 0 {
 			login.Ended = c.after.Workloads[i].Ended
 		}
@@ -387,8 +393,8 @@ func (c accessChange) endsReadToken(h HookInfo) bool {
 // leavesHookUsable reports whether the webhook or read token h, whose secret the user may know, still gives access that
 // the user loses in the change.
 func (c accessChange) leavesHookUsable(h HookInfo) bool {
+	// SeenThrough names a machine user that has seen the secret, and whose key the user may have.
 	if h.SeenThrough != "" {
-		// The user may know the secret through a machine user whose key they have.
 		return c.isHookActive(h) && !c.remainsPermanentAdmin()
 	}
 	if h.Reads {
@@ -396,7 +402,8 @@ func (c accessChange) leavesHookUsable(h HookInfo) bool {
 		return c.isHookActive(h) && c.replacesKey() && !c.endsReadToken(h)
 	}
 
-	// A webhook matters only if the user can no longer write to its room anyway.
+	// A webhook matters only if it lets the user do something that they otherwise couldn't: if they are neither a
+	// permanent admin nor a permanent writer in its room.
 	membership, _ := c.after.room(h.Room)
 	keepsWriting := c.keepsPermanentAccess() && membership.Role.MayPublish()
 	return c.isHookActive(h) && !c.remainsPermanentAdmin() && !keepsWriting
@@ -437,7 +444,8 @@ func diffGrants(before, after UserAccess, now time.Time) (diffs []GrantDiff) {
 		diff.Added = selectWhere(newTerms, func(term string) bool { return !slices.Contains(oldTerms, term) })
 		diff.Removed = selectWhere(oldTerms, func(term string) bool { return !slices.Contains(newTerms, term) })
 		if diff.Before != nil && diff.After != nil {
-			// Presets and the like can restrict access without any term appearing or disappearing.
+			// A switch to presets, responses or a private inbox can restrict access without any phrase (term) appearing
+			// or disappearing. Describe that as a removal, and the reverse as an addition.
 			diff.Removed = append(diff.Removed, diff.Before.implicitLossTerms(diff.After.AccountRights)...)
 			diff.Added = append(diff.Added, diff.After.implicitLossTerms(diff.Before.AccountRights)...)
 		}
@@ -487,7 +495,7 @@ func (g GrantInfo) next() *GrantInfo {
 	g.ExpiresAt = successor.ExpiresAt
 	g.Limited = successor.Limited
 	g.Afterwards = successor.Afterwards
-	if successor.ByGroup {
+	if successor.ByGroup { // the successor comes from a single sign-on group
 		g.GrantedBy = SSOActor
 	}
 	return &g
@@ -516,7 +524,7 @@ func grantTerms(g *GrantInfo) (terms []string) {
 		addIf(true, "until "+g.ExpiresAt.UTC().Format(time.RFC3339))
 	}
 	addIf(isGroupGrant(g), "through a group")
-	addIf(g.Default, "default")
+	addIf(g.Default, "default") // the account is the user's default one
 	if g.Afterwards != nil {
 		addIf(true, "then "+g.Afterwards.String())
 	}

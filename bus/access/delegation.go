@@ -38,25 +38,31 @@ func MayDelegate(s State, actor string, d Delegation) error {
 	grantorMembership, _, _ := s.Membership(d.Room, k)
 	notAdmin := grantor.Role != bus.Admin
 
-	// Access that the identity provider keeps renewing has no known expiry. It limits only grants with d.Control set,
-	// to the end of the current sign-in. Otherwise no single sign-on user could add a permanent member.
+	// Access that the identity provider keeps renewing has no known expiry. It limits only grants with which the
+	// grantor could regain lost access (d.Control), such as the owner role. Those must end with the current sign-in.
+	// Otherwise no single sign-on user could add a permanent member.
 	outlastsSignIn := grantor.Kind().UsesSSO() && d.Control && expiresAfter(d.Until, grantor.ExpiresAt)
 
 	switch {
-	case notAdmin && d.Room == "":
+	case notAdmin && d.Room == "": // no room means access to the bus itself
 		return bus.E(bus.Forbidden, "only an admin may do this")
 	case notAdmin && (grantorMembership.Status != bus.Present || grantorMembership.Role != bus.Owner):
 		return bus.E(bus.Forbidden, "only an owner of the room or an admin may do this")
+	// A temporary owner can't grant access beyond the end of that role.
 	case notAdmin && grantorMembership.PermanentRole() != bus.Owner &&
 		expiresAfter(d.Until, grantorMembership.ExpiresAt):
 		return grantTooLongError(d, grantorMembership.ExpiresAt, "you are owner of room %s until %s, and cannot grant access beyond that",
 			d.Room, formatRFC3339(grantorMembership.ExpiresAt))
+	// The grant ends at d.Until or when the recipient expires. That must not be later than the grantor's admin-set
+	// expiry.
 	case expiresAfter(earlierExpiry(d.Until, FixedExpiry(d.To)), FixedExpiry(grantor)):
 		return grantTooLongError(d, FixedExpiry(grantor), "your own access ends at %s, and you cannot grant access beyond that",
 			formatRFC3339(FixedExpiry(grantor)))
+	// The grantor is an owner only through a single sign-on group.
 	case outlastsSignIn && notAdmin && grantorMembership.PermanentRole() == bus.Owner && grantorMembership.AddedBy == bus.SSOActor:
 		return grantTooLongError(d, grantor.ExpiresAt,
 			"you own room %s through a single sign-on group, and this would outlast the group", d.Room)
+	// A single sign-on admin gives lasting control to a user whom the identity provider doesn't govern.
 	case outlastsSignIn && d.Room == "" && !d.To.Kind().UsesSSO():
 		return grantTooLongError(d, grantor.ExpiresAt,
 			"your own access ends at %s unless you sign in again, and this would outlast it", formatRFC3339(grantor.ExpiresAt))
@@ -68,6 +74,8 @@ func MayDelegate(s State, actor string, d Delegation) error {
 // latestExpiry.
 func grantTooLongError(d Delegation, latestExpiry *time.Time, format string, args ...any) error {
 	e := bus.E(bus.Forbidden, format, args...)
+
+	// Only an admin can help with access to the bus itself, or with a grant of control that has no known recipient.
 	if d.Room == "" || (d.To.Key == (bus.UserKey{}) && d.Control) {
 		return e.WithHint("ask an admin whose own access doesn't expire to make this change")
 	}
@@ -81,7 +89,8 @@ func FixedExpiry(u bus.User) *time.Time { return u.FixedExpiry() }
 
 // UserDelegation returns the access that caller grants by changing a user record from oldUser to newUser, for checking
 // with MayDelegate. ok is false if the change grants nothing. oldUser is zero for a new user, and also for a new key,
-// because somebody else may hold that key.
+// because somebody else may hold that key. d.Control is set if the caller could use the change to regain lost access:
+// if it makes an admin, or changes the caller's own record.
 func UserDelegation(oldUser, newUser bus.User, caller bus.UserKey) (d Delegation, ok bool) {
 	if newUser.Status == bus.Revoked {
 		return d, false
@@ -102,10 +111,12 @@ func UserDelegation(oldUser, newUser bus.User, caller bus.UserKey) (d Delegation
 func MemberDelegation(existing bus.Membership, id bus.RoomID, recipient bus.User, grant bus.MemberGrant) (d Delegation, ok bool) {
 	present := existing.Status == bus.Present
 
-	// Once a role from a single sign-on group is granted directly, no group can remove it.
+	// Granting a role directly and without expiry adds something even if a single sign-on group already gives that
+	// role, because leaving the group then no longer removes it.
 	makesPermanent := present && existing.AddedBy == bus.SSOActor && grant.ExpiresAt == nil
 
-	// A role with Through set doesn't count here, because it depends on membership of another room.
+	// The current role counts only if it lasts as long as the grant, and doesn't depend on membership of another room
+	// (Through).
 	hasRoleLongEnough := existing.Through == "" && existing.Role.Rank() >= grant.Role.Rank() &&
 		!expiresAfter(grant.ExpiresAt, existing.ExpiresAt)
 	hasRole := existing.PermanentRole().Rank() >= grant.Role.Rank() || hasRoleLongEnough
@@ -113,6 +124,7 @@ func MemberDelegation(existing bus.Membership, id bus.RoomID, recipient bus.User
 		hasRole = false // the grant adds topics
 	}
 
+	// Control marks a grant with which the grantor could regain access after losing their own.
 	d = Delegation{Room: id, To: recipient, Until: grant.ExpiresAt, Control: makesPermanent || grant.Role == bus.Owner}
 	return d, makesPermanent || !present || !hasRole
 }

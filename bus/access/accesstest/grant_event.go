@@ -40,6 +40,7 @@ func (e GrantEvent) Apply(u bus.User, now time.Time) (bus.User, error) {
 		return renamed, change.CheckRename(u, renamed)
 	}
 
+	// An event without any of those fields means that time has passed.
 	u, _ = transition.ExpireGrants(u, now)
 	return u, nil
 }

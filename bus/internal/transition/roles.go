@@ -9,25 +9,25 @@ import (
 
 // This file has the transitions that change a current member's role, or when and how the membership expires.
 
-// SetRole changes the current role and keeps the expiry. A membership that depends on a single sign-on group or on
-// another room still does.
+// SetRole returns m with a new current role, and the same expiry. If the membership came from a single sign-on group or
+// from membership of another room, it keeps depending on that.
 func (c Change) SetRole(m bus.Membership, role bus.RoomRole) bus.Membership {
 	isPromoted := m.Role != bus.Owner && role == bus.Owner
 	if isPromoted && c.Level >= stream.Level8 {
-		m.OwnerSince = &c.At
+		m.OwnerSince = &c.At // invitations that the member sent before this promotion stay invalid
 	}
 	m.Role = role
-	return c.fitTopics(m, role)
+	return c.fitTopics(m, role) // drops the topics for publishing if role may not publish
 }
 
-// SetPermanentRole replaces both the permanent role and any temporary role. If the old permanent role came from a
-// group, the new one still depends on that group: see Adopt.
+// SetPermanentRole returns m with role as its permanent role, and without any temporary role. If the old permanent role
+// came from a single sign-on group, the new one still depends on that group: see Adopt.
 func (c Change) SetPermanentRole(m bus.Membership, role bus.RoomRole) bus.Membership {
 	m.ExpiresAt = nil
-	m.Afterwards = ""
-	m.Through = ""
-	m.Assigned = false
-	m.RemovedBy = ""
+	m.Afterwards = ""  // the role that was to follow the temporary one
+	m.Through = ""     // the room whose membership the temporary role depended on
+	m.Assigned = false // marked a temporary role that was given without an access request
+	m.RemovedBy = ""   // who had removed the user manually
 	return c.SetRole(m, role)
 }
 

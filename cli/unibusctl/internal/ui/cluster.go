@@ -87,7 +87,7 @@ func pendingUpgrade(cluster *bus.Cluster) (reminder, command string) {
 	switch {
 	case cluster.Level >= cluster.NewestLevel:
 		return "", ""
-	case len(cluster.Older) > 0:
+	case len(cluster.Older) > 0: // the nodes that run an older release
 		return "An upgrade is under way: " + strings.Join(cluster.Older,
 			", ") + " run an older release.", "unibusctl cluster apply --programs"
 	}
@@ -142,7 +142,7 @@ func buildClusterView(health []nodes.Health, cluster *bus.Cluster, now time.Time
 	downCount := len(verdict.NodesIn(nodes.Down))
 	if view.HasNoQuorum {
 		view.mergeQuorumLoss(downCount)
-	} else if verdict.State == nodes.NoLogins {
+	} else if verdict.State == nodes.NoLogins { // the nodes have a quorum, but nobody can connect
 		view.addLoginFailure(nodeVerdicts)
 	}
 	switch {
@@ -245,8 +245,8 @@ func (v *clusterView) mergeQuorumLoss(downCount int) {
 	}
 
 	for _, p := range v.Problems {
-		if p.Warn && downCount > 0 {
-			continue // this node is only waiting for a quorum
+		if p.Warn && downCount > 0 { // a warning comes from a node that is up, and only waits for a quorum
+			continue
 		}
 		merged.Nodes = append(merged.Nodes, p.Nodes...)
 		merged.RunOn = p.RunOn
@@ -317,18 +317,18 @@ func describeFailure(n nodes.NodeVerdict, p nodes.Problem) problem {
 
 	shown := describeWarning(n.Name, p)
 	switch {
-	case p.IsRefusedDisk():
+	case p.IsRefusedDisk(): // the node keeps its server stopped because it doesn't trust its disk
 		shown.Warn = false
 		shown.Impact = oneNodeDownImpact
 	case p.Kind == nodes.ProblemNoServer:
 		return withCommand("The server on "+n.Name+" does not answer", oneNodeDownImpact, "sudo systemctl start unibus-nats")
 	case n.State == nodes.Down:
 		return withCommand(n.Name+" does not answer", oneNodeDownImpact, "sudo systemctl start unibus.target")
-	case p.Kind == nodes.ProblemSilent:
+	case p.Kind == nodes.ProblemSilent: // the node doesn't answer this host
 		shown.Impact = "The other nodes can still reach it."
 	case p.Kind == nodes.ProblemNotReady && p.Next == "":
 		return withCommand(n.Name+" is not ready", term.Printable(p.What), "journalctl -u unibus-membership -n 50")
-	case p.Kind == nodes.ProblemFault && n.State == nodes.Serving:
+	case p.Kind == nodes.ProblemFault && n.State == nodes.Serving: // a fault normally takes a node out of service
 		shown.Impact = "The node stays in service, because the cluster can't run without it."
 	case p.Kind == nodes.ProblemFault:
 		shown.Impact = "The node has left service, and will return automatically once the problem is fixed."
@@ -432,6 +432,7 @@ func (v *clusterView) setMetrics(all []nodes.NodeVerdict, now time.Time) {
 		}
 	}
 
+	// Show the fullest streams first.
 	slices.SortFunc(v.Streams, func(a, b streamUsage) int {
 		return cmp.Or(cmp.Compare(float64(b.Bytes)/float64(b.MaxBytes), float64(a.Bytes)/float64(a.MaxBytes)),
 			cmp.Compare(a.Contents, b.Contents))
@@ -457,7 +458,7 @@ func describeStream(s bus.NodeStream, leader string) streamUsage {
 		usage.Contents = "room " + room
 		usage.WhenFull = "oldest messages are dropped; job and state rooms refuse new ones"
 	} else if description, isKnown := streamDescriptions[s.Stream]; isKnown {
-		usage.Contents = description[0]
+		usage.Contents = description[0] // the pair is the contents, and what happens when the stream is full
 		usage.WhenFull = cmp.Or(description[1], usage.WhenFull)
 	}
 	return usage

@@ -33,7 +33,7 @@ func describeSettings(id queueID, info *jetstream.ConsumerInfo) bus.ConfiguredQu
 	queue.Deliveries = info.Delivered.Consumer
 	queue.Custom = len(config.BackOff) > 0 || config.HeadersOnly || config.AckWait%time.Millisecond != 0
 
-	// Convert the filters back to topics.
+	// Convert the filters back to topics, without the filter that unibus adds for retried jobs.
 	for _, filter := range (Filters{Subjects: filtersOf(config)}).WithoutRetries(id.room, id.name).Subjects {
 		topic, isTopic := strings.CutPrefix(filter, TopicFilter(id.room, ""))
 		queue.Topics = append(queue.Topics, topic)
@@ -46,7 +46,7 @@ func describeSettings(id queueID, info *jetstream.ConsumerInfo) bus.ConfiguredQu
 // Settings returns the queues of a room, sorted by name.
 func (s *Service) Settings(ctx context.Context, room bus.RoomID) ([]bus.ConfiguredQueue, error) {
 	all := []bus.ConfiguredQueue{}
-	if s.cfg.View.Level() < stream.Level8 {
+	if s.cfg.View.Level() < stream.Level8 { // queues don't exist below this storage format level
 		return all, nil
 	}
 
@@ -69,7 +69,8 @@ func (s *Service) Settings(ctx context.Context, room bus.RoomID) ([]bus.Configur
 }
 
 // Delete deletes a queue. Unless force is set, it returns a bus.Conflict error for a queue that has unfinished jobs.
-// alreadyGone reports that there was no such queue.
+// guard checks the caller's permission again just before the deletion. alreadyGone reports that there was no such
+// queue.
 func (s *Service) Delete(ctx context.Context, room bus.RoomID, name string, force bool, guard Guard) (alreadyGone bool, err error) {
 	alreadyGone = true
 	_, err = withQueue(ctx, s, queueID{room, name}, func(api serverAPI, id queueID, info *jetstream.ConsumerInfo) (struct{}, error) {

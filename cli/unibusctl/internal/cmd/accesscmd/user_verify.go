@@ -52,11 +52,11 @@ func verifyUser(ctx context.Context, a *cmdutil.App, keys *client.Keys, o userVe
 		t.AppendRows([]table.Row{
 			{"user", o.user},
 			{"key", fingerprint.NKey},
-			{cmdutil.LabelForOutput(a, "number", "fingerprint"), fingerprint.Number},
+			{cmdutil.LabelForOutput(a, "number", "fingerprint"), fingerprint.Number}, // "number" is the label that scripts expect
 			{"compared", cmdutil.FormatVerifiedAt(fingerprint.Verified)},
 			{"trusted admin", fingerprint.Admin},
 		})
-		if fingerprint.Was != nil {
+		if fingerprint.Was != nil { // the key that this username had before
 			t.AppendRow(table.Row{"was", fingerprint.Was.NKey()})
 		}
 	}); err != nil {

@@ -193,7 +193,7 @@ func writeBackup(
 func (to Target) write(
 	w io.Writer, info snapshotInfo, sources []partSource, recipients []age.Recipient, signer Signer,
 ) (counts []PartCount, head Head, err error) {
-	head.NamedIfIncomplete = to.NameIfIncomplete
+	head.NamedIfIncomplete = to.NameIfIncomplete // tells Prune that an incomplete backup would have had another name
 	head.CreatedAt = info.at
 	if head.Signer, err = signer.PublicKey(); err != nil {
 		return nil, head, err
@@ -314,6 +314,8 @@ func (w *diskReserveWriter) Write(p []byte) (int, error) {
 		return 0, err
 	}
 
+	// Keep a tenth of the disk free, but by default no more than maxReserveBytes. The beginning of a backup needs less,
+	// so that a small backup still succeeds on a nearly full disk.
 	reserve := min(size/10, maxReserveBytes)
 	if w.leavesTenthFree {
 		reserve = size / 10
@@ -514,7 +516,7 @@ func readLines(r io.Reader) (*decodedBackup, error) {
 	bytesInMemory := int64(0)
 	rooms := roomValidator{byRoom: map[bus.RoomID]*RoomContents{}}
 	var accounts accountValidator
-	var line span
+	var line span // scanLines keeps this at the current line's offsets
 
 	info, counts, err := scanLines(r, lineHandler{
 		position: &line,
@@ -522,7 +524,7 @@ func readLines(r io.Reader) (*decodedBackup, error) {
 			if IsAccountPart(p.Name) {
 				return accounts.beginPart(p.Name)
 			}
-			if p.Name == appliedPart {
+			if p.Name == appliedPart { // the configuration files from which the cluster was installed
 				decoded.applied = map[string][]byte{}
 			}
 			if isSnapshotPart[p.Name] {
