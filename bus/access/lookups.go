@@ -42,10 +42,13 @@ func (t *Table) indexMember(e *entry, add bool) {
 // false, it removes the record instead.
 func (t *Table) indexUser(e *entry, add bool) {
 	u := e.user
+
+	// Account is the user's single sign-on identity. Each index key ends with the record's own key, which makes it
+	// unique.
 	if u.Account != nil {
 		setIf(t.accounts, accountPrefix(u.Account.Subject)+string(u.Handle)+" "+e.key, e, add)
 	}
-	if u.Rotates != nil {
+	if u.Rotates != nil { // the old key that this one replaces
 		setIf(t.rotations, u.Rotates.Hex()+" "+string(u.Handle)+" "+e.key, e, add)
 	}
 	t.indexLogins(e, add)
@@ -64,7 +67,8 @@ func setIf[V any](in index[V], key string, v V, set bool) {
 // provider. A subject may contain any character, so callers must still compare it.
 func accountPrefix(subject string) string { return subject + "\x00" }
 
-// countPresent returns the number of present members of a room.
+// countPresent returns the number of current members of a room. Permanent members are already counted in the table.
+// Temporary ones are checked one by one, because they may have expired.
 func (s State) countPresent(id bus.RoomID) int {
 	n, _ := s.table.permanentCount.Get(string(id))
 	for e := range withPrefix(s.table.temporaryByKey, memberKeyPrefix(id)) {

@@ -110,7 +110,7 @@ func (b *uploadBody) detach() (readErr error) {
 func (b *uploadBody) Read(p []byte) (int, error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if b.upload == nil {
+	if b.upload == nil { // the attempt is over: see detach
 		return 0, io.ErrClosedPipe
 	}
 

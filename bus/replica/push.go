@@ -27,7 +27,9 @@ func (r *replicaReader) openPushed(ctx context.Context, from uint64, nodes []str
 
 	for _, reader := range readers {
 		if r.sources[reader.Node] == nil {
-			reader.EndsWithWindow = r.callback == nil // without payloads, a larger window would overrun the connection
+			// Without a callback, only headers are read. A larger flow-control window of those would overrun the
+			// connection, so the reader stops after the first window, and is then reopened.
+			reader.EndsWithWindow = r.callback == nil
 			r.sources[reader.Node] = newPushedSource(ctx, reader)
 		} else {
 			reader.Close()
@@ -41,7 +43,7 @@ func (r *replicaReader) openPushed(ctx context.Context, from uint64, nodes []str
 func newPushedSource(ctx context.Context, reader *stream.Reader) *replicaSource {
 	next, stop := iter.Pull2(reader.Messages(ctx))
 	src := &replicaSource{node: reader.Node, next: next, stop: func() { stop(); reader.Close() }}
-	src.head.Pending = reader.Pending
+	src.head.Pending = reader.Pending // before the first message is read, this shows whether the replica has any
 
 	reader.Idle = func(waited time.Duration) error {
 		if waited > idleTimeout {
@@ -52,8 +54,9 @@ func newPushedSource(ctx context.Context, reader *stream.Reader) *replicaSource 
 	return src
 }
 
-// openNextWindow reopens a node's replica at sequence from, after its push consumer has delivered one flow-control
-// window. It retries for longer than openSources waits for a third replica, because this one has just been responding.
+// openNextWindow reopens a node's replica at sequence from, after its push consumer has stopped at the end of its first
+// flow-control window. It retries for up to stallTimeout. That is longer than a replica gets when it is first opened,
+// because this one has just been responding.
 func (r *replicaReader) openNextWindow(ctx context.Context, from uint64, node string) error {
 	for began := time.Now(); ; {
 		err := r.openPushed(ctx, from, []string{node})

@@ -30,7 +30,7 @@ func (p *planner) checkProviderChange(current, want bus.SSOSettings) {
 	for _, username := range slices.Sorted(maps.Keys(p.users)) {
 		u := p.users[username]
 		isFormerName := slices.ContainsFunc(p.FormerNames, func(f bus.FormerName) bool { return f.Handle == username }) // a replaced key
-		if u.Account == nil || isFormerName {
+		if u.Account == nil || isFormerName {                                                                           // Account is the user's single sign-on identity
 			continue
 		}
 		if identity := u.Account; identity.Issuer != want.Issuer || identity.Client != want.Client {
@@ -44,13 +44,13 @@ func (p *planner) checkProviderChange(current, want bus.SSOSettings) {
 	}
 }
 
-// noteAffectedUsers adds notes that explain how a change of OIDC provider affects users, who must all have signed in
-// with the same earlier issuer and client. It rejects the plan if restricted users could sign in again under a new
-// name, and the file doesn't say whether the provider is the same.
+// noteAffectedUsers adds notes that explain how a change of OIDC provider affects users. All of them must have signed
+// in with the same earlier issuer and client. It rejects the plan if restricted users (revoked, suspended or with an
+// end date) could sign in again under a new name, and the file doesn't say whether the provider is the same.
 func (p *planner) noteAffectedUsers(users []bus.UserInfo, current, want bus.SSOSettings) {
 	var active, restricted []string
 	for _, u := range users {
-		status := cmp.Or(p.file.Users[u.Handle].Status, u.Status)
+		status := cmp.Or(p.file.Users[u.Handle].Status, u.Status) // the status that the user will have once the file is applied
 		switch {
 		case u.Status == bus.Revoked:
 			restricted = append(restricted, fmt.Sprintf("%s (revoked)", u.Handle))
@@ -63,7 +63,7 @@ func (p *planner) noteAffectedUsers(users []bus.UserInfo, current, want bus.SSOS
 		}
 	}
 
-	identity := *users[0].Account
+	identity := *users[0].Account // Account is the user's single sign-on identity
 	provider := fmt.Sprintf("issuer %s, client %s", identity.Issuer, identity.Client)
 	_, isListedAsPrevious := want.PreviousOf(identity)
 	switch {
@@ -88,6 +88,7 @@ func (p *planner) noteAffectedUsers(users []bus.UserInfo, current, want bus.SSOS
 			formatNameList(restricted))
 	}
 
+	// Unless the file's `previous` list says whether the provider is the same, ask for that.
 	if isListedAsPrevious {
 		return
 	}

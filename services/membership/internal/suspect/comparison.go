@@ -95,10 +95,11 @@ func (c Comparison) IsMissingMessages(replicaCount int) bool {
 		return false
 	}
 
+	// A stream has at most three replicas. With three, it is enough that both peers certainly have more.
 	bothPeersHaveMore := replicaCount >= stream.Replicas && c.allPeers(func(p Peer) bool { return p.HasMore >= Certain })
 
-	// A single trusted peer can be enough, but only with Lasting evidence, because a server that was killed may keep
-	// messages that no consumer wants.
+	// A single trusted peer can be enough, but only if the difference has lasted (Lasting), and holds for every trusted
+	// peer. A server that was killed may keep messages for a while that no consumer wants.
 	trustedPeersStillHaveMore := c.anyPeer(func(p Peer) bool { return p.IsTrusted && p.HasMore == Lasting }) &&
 		c.allPeers(func(p Peer) bool { return p.HasMore == Lasting || !p.IsTrusted })
 	return bothPeersHaveMore || trustedPeersStillHaveMore
@@ -109,6 +110,8 @@ func (c Comparison) IsMissingMessages(replicaCount int) bool {
 // make the local replica a suspect.
 func (c Comparison) FullerPeer() string {
 	for _, p := range c.Peers {
+		// The peer must have had more messages for a while (Lasting), or certainly have more if it is the only peer. It
+		// must also not be likely to lack local messages, nor be certain to lack the other peer's.
 		isFuller := p.HasMore == Lasting || (p.HasMore == Certain && len(c.Peers) == 1)
 		if isFuller && p.IsTrusted && p.HasFewer < Likely && p.TrailsOtherPeer < Certain {
 			return p.Node
@@ -126,7 +129,8 @@ func (c Comparison) SortFullestFirst(nodes []string) {
 		trails[p.Node] = p.TrailsOtherPeer
 	}
 
-	// Evidence up to Faint is normal for healthy replicas, so it all ranks the same.
+	// Sort by the evidence that a node has fewer messages than the other peer. Evidence up to Faint is normal for
+	// healthy replicas, so it all ranks the same.
 	slices.SortStableFunc(nodes, func(a, b string) int { return cmp.Compare(max(trails[a], Faint), max(trails[b], Faint)) })
 }
 
@@ -144,6 +148,9 @@ func (c Comparison) HasOnlyOlderMessages() bool {
 	local := c.Local.Newest()
 	return c.allPeers(func(p Peer) bool {
 		peer := p.History.Newest()
+
+		// The peer has removed more messages than the local replica, and the difference is the local replica's extra
+		// messages. Check that they all fit between the two first sequences.
 		maxOlderMessages := peer.FirstSeq - min(local.FirstSeq, peer.FirstSeq)
 		return peer.removedCount() <= local.removedCount()+maxOlderMessages
 	})
@@ -162,6 +169,9 @@ func (c Comparison) MissingRange() SeqRange {
 		}
 
 		missing.First = min(missing.First, max(peer.FirstSeq, 1))
+
+		// If the local replica merely starts later, only the messages before its first are missing. Otherwise they
+		// could be anywhere.
 		lacksOnlyOldest := local.FirstSeq > peer.FirstSeq && local.gapCount() == 0 && local.LastSeq >= peer.LastSeq
 		if lacksOnlyOldest {
 			missing.Last = max(missing.Last, local.FirstSeq-1)

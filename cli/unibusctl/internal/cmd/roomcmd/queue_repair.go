@@ -160,6 +160,8 @@ func runQueueRetry(ctx context.Context, a *cmdutil.App, api *client.Client, o de
 		}
 		if a.Confirm(fmt.Sprintf("retry %s anyway?", term.Pluralize(len(result.Unconfirmed), "such job"))) == nil {
 			var more bus.DeadLetterResult
+
+			// Through limits the second request to the dead letters that the first one covered.
 			confirmed := bus.DeadLetterSelection{Jobs: jobNumbers(result.Unconfirmed), Confirm: true, Through: result.Through}
 			more, err = api.RetryDeadLetters(ctx, o.room, o.name, confirmed)
 			result.Done = append(result.Done, more.Done...)

@@ -52,8 +52,9 @@ func (c *Catalog) applyNewestAccess(ctx context.Context, choice *Choice) error {
 	return nil
 }
 
-// run examines every file that isn't clearly older than the best one. It then examines one older backup too, in case
-// the best one's date is wrong without being in the future. If that backup turns out to be newer, the search continues.
+// run searches the backups for the one with the newest users and permissions, and leaves it in s.best. It examines
+// every file that isn't clearly older than the best so far. It then examines one older backup too, in case the best
+// one's date is wrong without being in the future. If that backup turns out to be newer, the search continues.
 func (s *accessSearch) run(ctx context.Context) error {
 	for {
 		candidate := s.next(s.mayBeNewer)
@@ -128,8 +129,9 @@ func (s *accessSearch) examine(ctx context.Context, b *Candidate) error {
 		return err
 	case isNewer:
 		s.setBest(b, records)
+	// The best file is dated in the future, so its date says nothing. But it is at least as new as b, so it includes
+	// all changes up to b's date.
 	case s.IsInFuture(s.best) && !s.IsInFuture(b) && b.CreatedAt.After(s.coveredUntil):
-		// The best file's date can't be trusted, but it is at least as new as b.
 		s.coveredUntil = b.CreatedAt
 	}
 	return nil
@@ -138,7 +140,6 @@ func (s *accessSearch) examine(ctx context.Context, b *Candidate) error {
 // skipUnusable returns an error unless it is safe to continue without b, which can't be used because of cause.
 func (s *accessSearch) skipUnusable(b *Candidate, cause error) error {
 	hasOtherCopy := slices.ContainsFunc(s.queue, func(other *Candidate) bool { return other.Name == b.Name })
-	// After a key rotation, the last backups that the old key signed can be only seconds older than the chosen one.
 	isFromOldKey := b.Signer != "" && !slices.Contains(s.Trust.Signers, b.Signer) && !b.latestDate().After(s.coveredUntil)
 
 	switch {
@@ -161,9 +162,9 @@ func ignoreHint(b *Candidate) bus.ShellLiteral {
 		"--revoked to list the users revoked since the previous backup", b.Name))
 }
 
-// isNewer reports whether b, whose contents are records, was taken after the best file so far. It goes by which of the
-// two includes the other's records, and uses their dates to break ties. It returns an error if the order can't be
-// decided.
+// isNewer reports whether backup b was taken after s.best, the newest backup found so far. records is b's contents. It
+// goes by which of the two includes the other's records, and uses their dates to break ties. It returns an error if the
+// order can't be decided.
 func (s *accessSearch) isNewer(b *Candidate, records *backup.Restorable) (bool, error) {
 	mismatch := records.CheckIncludes(s.bestRecords)
 	includesBest := mismatch == nil
@@ -175,10 +176,12 @@ func (s *accessSearch) isNewer(b *Candidate, records *backup.Restorable) (bool, 
 		earlier, later = later, earlier
 	}
 
-	// The nodes give each state backup a later name than the previous one, even after a clock has been set back.
+	// The later date is wrong if it is in the future, or if the times in the file names (namedAt) have the opposite
+	// order. The nodes give each state backup a later name than the previous one, even after a clock has been set back.
 	isMisdated := s.IsInFuture(later) || (!later.namedAt.IsZero() && earlier.namedAt.After(later.namedAt))
 
 	switch {
+	// Neither includes the other. That is an error unless b is from a time that s.best is known to cover.
 	case !includesBest && !isInBest && b.CreatedAt.After(s.coveredUntil):
 		return false, bus.E(bus.Invalid, "cannot combine %s with %s: %w", b, s.best, mismatch).WithHint("%s", ignoreHint(b))
 	case !includesBest && !isInBest: // for example, b is from before the cluster was last restored
