@@ -29,13 +29,14 @@ func BeginUnpurge(ctx context.Context, s *Store, id bus.RoomID) (Result, error) 
 // stays archived. It returns a bus.Conflict error if the room was purged again after BeginUnpurge.
 func FinishUnpurge(ctx context.Context, s *Store, id bus.RoomID) (Result, error) {
 	return updatePurgedRoom(ctx, s, id, func(r *bus.Room) error {
+		// BeginUnpurge set Returns, which suspends the purge. If MustPurge is true again, a new purge has cleared it.
 		if r.MustPurge() {
 			return bus.E(bus.Conflict, "someone purged room %s again during the restore", id)
 		}
 		if r.Purged {
 			r.Purged = false
 			r.Returns = false
-			r.Holds = 0 // the size reserved by the old stream doesn't apply to the new one
+			r.Holds = 0 // Holds is the size that the old stream reserved, which doesn't apply to the new one
 		}
 		return nil
 	})

@@ -55,12 +55,14 @@ func (d *viewData) applyBarrierSum(b barrierRecord) {
 	}
 }
 
-// findRegressions sets d.regressedKeys to the keys for which old, the previous data, has a newer record than the newly
-// loaded d. Later writes can hide such a loss in the sum of revisions, but not in this comparison.
+// findRegressions detects lost records. It sets d.regressedKeys to the keys for which old, the previous data, has a
+// newer record than the newly loaded d. The other check for losses compares the sum of all revisions, in which later
+// writes can hide a loss.
 func (d *viewData) findRegressions(old *viewData) {
 	d.regressedKeys = nil
 
-	// The comparison means nothing after a reported loss, or unless d has been read at least as far as old.
+	// The comparison means nothing once a loss has been reported in old. It also requires that d has been read at least
+	// as far as old.
 	if !old.isComparable() || !d.hasReached(Checkpoint{
 		Place:    StreamPosition{Created: old.created, Seq: old.lastSeq},
 		Accepted: old.rollback.revision,
@@ -68,6 +70,7 @@ func (d *viewData) findRegressions(old *viewData) {
 		return
 	}
 
+	// Since lists the records that are newer in old than in d.
 	for _, c := range old.Since(d.Table) {
 		if c.Revision != 0 { // revision 0 means that the key exists only in d
 			d.regressedKeys = append(d.regressedKeys, c.Key)
@@ -99,8 +102,8 @@ func (l *lossDetector) mergeCheckpoint(c Checkpoint) {
 	}
 }
 
-// stopForLostRecords drops the lease until an operator accepts the data loss. It is called when no replica has the
-// records that are missing from d. The caller holds mu.
+// stopForLostRecords drops the lease until an operator accepts the data loss. It is called when d, the loaded data,
+// lacks records and no replica has them. The caller holds mu.
 func (v *View) stopForLostRecords(d *viewData) {
 	if v.lossDetector.rollback != nil {
 		return // already stopped
@@ -111,8 +114,9 @@ func (v *View) stopForLostRecords(d *viewData) {
 			d.regressedKeys[:min(len(d.regressedKeys), 50)])
 	}
 
-	// If the checkpoint's record is missing, the end of the stream is gone, as after a rollback. Otherwise records in
-	// the middle are lost.
+	// The checkpoint says where the newest access record was seen. It counts unless an operator has accepted a loss
+	// since. If its record is missing, the end of the stream is gone, as after a rollback. Otherwise records in the
+	// middle are lost, which Damage reports.
 	if checkpoint := v.lossDetector.Checkpoint; checkpoint.Accepted >= d.rollback.revision && d.lacksRecordAt(checkpoint.Place) {
 		v.stopForRollback(rollbackRecord{Seen: checkpoint.Place})
 		return

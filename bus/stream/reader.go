@@ -172,7 +172,7 @@ func (r *Reader) receive(ctx context.Context) (*nats.Msg, error) {
 	if r.headers == nil {
 		return r.sub.NextMsg(r.Silence)
 	}
-	if len(r.headers) > 0 { // saves a timer
+	if len(r.headers) > 0 { // a message is waiting, so no timer is needed
 		return <-r.headers, nil
 	}
 
@@ -184,8 +184,8 @@ func (r *Reader) receive(ctx context.Context) (*nats.Msg, error) {
 			return nil, ctx.Err()
 		case <-time.After(r.Silence):
 		}
-		// On a slow link, the messages may wait behind those of other consumers. The response to a ping waits in the
-		// same queue.
+		// On a slow link, the messages may only be queued behind those of other consumers. The response to a ping waits
+		// in the same queue, so wait once more after it has arrived.
 		if hasPinged || r.ping(ctx) != nil {
 			return nil, nats.ErrTimeout
 		}
@@ -221,6 +221,8 @@ func (r *Reader) Messages(ctx context.Context) iter.Seq2[Message, error] {
 		defer stop()
 
 		for lastMessageAt := time.Now(); ; {
+			// With EndsWithWindow, the server stops after its first flow control window. End once that window has been
+			// read.
 			if r.isWindowFull && r.Buffered() == 0 {
 				yield(Message{}, ErrWindowEnded)
 				return
@@ -316,8 +318,8 @@ func (r *Reader) handleControl(msg *nats.Msg, status string) error {
 		return fmt.Errorf("consumer ended with status %s %s", status, msg.Header.Get("Description"))
 	}
 
-	// A control message with a reply subject is a flow control request. Leaving it unanswered stops the server from
-	// sending more.
+	// A control message with a reply subject is a flow control request. With EndsWithWindow, leave it unanswered, which
+	// stops the server from sending more than its first window.
 	if msg.Reply != "" && r.EndsWithWindow {
 		r.isWindowFull = true
 	}

@@ -25,8 +25,9 @@ const (
 	idleCheckpointInterval = 5 * time.Minute
 )
 
-// loadCheckpoint returns the position in the users stream that this node had reached before it last stopped. It returns
-// the zero value if dir is empty or the file cannot be read; the other nodes may still have their checkpoints.
+// loadCheckpoint returns the position in the users stream that this node had reached before it last stopped, which
+// reveals whether the cluster has rolled back to old data. It returns the zero value if no directory is configured or
+// the file cannot be read. The other nodes may still have their checkpoints.
 func loadCheckpoint(dir string, log *slog.Logger) (state lease.PersistedState) {
 	if dir == "" {
 		return state
@@ -55,8 +56,8 @@ func saveCheckpoints(ctx context.Context, dir string, log *slog.Logger, currentS
 	save := func() {
 		state := currentState()
 
-		// If no access record has changed, only lease renewals have advanced the stream. Save those less often, except
-		// at shutdown.
+		// state.Record is the position of the newest access record. If it hasn't changed, only lease renewals have
+		// advanced the stream. Save those less often, except at shutdown.
 		isIdle := ctx.Err() == nil && state.Record == saved.Record && state.Newest.At.Sub(saved.Newest.At).Abs() < idleCheckpointInterval
 		if state == saved || state.Newest.Seq == 0 || isIdle {
 			return

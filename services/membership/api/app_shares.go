@@ -15,7 +15,7 @@ func (a *api) addShareWarnings(shares []bus.AppShareInfo) {
 		}
 		// Ignore the error: the statistics are unknown for a few seconds after startup, and that must not make the
 		// account list fail.
-		list, _ := a.appStats.Streams(bus.AppFiguresQuery{Account: share.From, Stream: share.Stream}, func(bus.AppAccount) bool { return true })
+		list, _ := a.appStats.Streams(bus.AppFiguresQuery{Account: share.From, Stream: share.Stream}, func(bus.AppAccount) bool { return true }) // the callback allows every account
 		for _, origin := range list.Streams {
 			if warning := appstream.DeletionWarning(share.AppShare, origin.Retention); warning != "" {
 				shares[i].Warnings = append(shares[i].Warnings, warning)

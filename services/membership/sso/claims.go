@@ -83,6 +83,7 @@ func groupsUnreadable(claims claimSet, claim string) bool {
 		return false
 	}
 
+	// With OIDC distributed claims, _claim_names lists the claims that must be fetched from elsewhere.
 	var distributed claimSet
 	_ = json.Unmarshal(claims["_claim_names"], &distributed) // most tokens have none
 	for name := range distributed {
@@ -91,6 +92,8 @@ func groupsUnreadable(claims claimSet, claim string) bool {
 		}
 	}
 
+	// The claim gave no groups. That is a problem if it is present anyway, or its path leads through something that
+	// isn't an object.
 	raw, isPathValid := findClaim(claims, claim)
 	hasTooManyGroups := claim == bus.SSOClaim && claims["hasgroups"] != nil
 	return raw != nil || !isPathValid || hasTooManyGroups

@@ -51,8 +51,8 @@ func Allow(ctx context.Context, extra time.Duration) (done func()) {
 	return func() { restartLimits(ctx, -extra) }
 }
 
-// restartLimits adds change to the timeout of every limit on ctx, including those of its parents, and restarts their
-// timers.
+// restartLimits restarts the timers of all time limits on ctx, including those of its parents. A limit cancels its
+// context unless it is restarted in time. change is first added to each timeout, and may be 0 or negative.
 func restartLimits(ctx context.Context, change time.Duration) {
 	for l := limitOf(ctx); l != nil; l = l.outer {
 		l.mu.Lock()

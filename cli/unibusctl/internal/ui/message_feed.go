@@ -49,13 +49,13 @@ type messageFeed struct {
 func (st *eventStream) streamMessages(id bus.RoomID, position uint64) {
 	feed := &messageFeed{eventStream: st, id: id, position: position}
 	for {
-		wake := st.dataChanged.changed()
+		wake := st.dataChanged.changed() // get the channel first, so that no change is missed
 		var retry <-chan time.Time
 		isStreamOpen := true
 		switch batch, err := feed.nextBatch(); {
 		case err != nil:
-			feed.room = nil // makes the next batch a full reload
-			isStreamOpen = st.send(event{Kind: "said", Error: newErrorResponse(err)})
+			feed.room = nil                                                           // makes the next batch a full reload
+			isStreamOpen = st.send(event{Kind: "said", Error: newErrorResponse(err)}) // "said" is the event kind for a room's messages
 			retry = time.After(messageRetryInterval)
 		case batch.hasNews():
 			isStreamOpen = st.sendBatch(batch)
@@ -70,7 +70,7 @@ func (st *eventStream) streamMessages(id bus.RoomID, position uint64) {
 		case <-st.ctx.Done():
 			return
 		}
-		if !st.throttle() {
+		if !st.throttle() { // limits how often the page is updated
 			return
 		}
 	}
@@ -93,7 +93,7 @@ func (f *messageFeed) nextBatch() (messageBatch, error) {
 		batch = f.newMessages()
 	} else {
 		// This is the first batch, or the last one failed, or the room was resubscribed.
-		_, _, f.lastMissedReason = f.manager.messagesSince(r, 0)
+		_, _, f.lastMissedReason = f.manager.messagesSince(r, 0) // only the reason why messages were missed is needed
 		batch = messageBatch{Reset: true, MissedReason: f.lastMissedReason}
 	}
 	if batch.Reset {
@@ -136,6 +136,7 @@ func (f *messageFeed) reload(r *room, missedReason string) (batch messageBatch, 
 		f.hasMessages = f.sendCachedHistory(r)
 	}
 
+	// If the feed is already showing r, this is a reload after missed messages, which jumps to the newest ones.
 	batch, f.newestIndex, err = f.initialBatch(r, missedReason, f.position, r == f.room /* reloaded */)
 	switch {
 	case err == nil:
@@ -156,8 +157,9 @@ func (st *eventStream) sendCachedHistory(r *room) bool {
 	})
 }
 
-// sendBatch sends a batch to the browser, and returns false if the stream has ended. New messages are sent in small
-// chunks, because the browser can't paint while it processes one.
+// sendBatch sends a batch to the browser, as events of the kind "said", and returns false if the stream has ended. New
+// messages are sent in small chunks, because the browser can't paint while it processes one. A Reset batch replaces the
+// whole page, and is sent in one piece.
 func (st *eventStream) sendBatch(batch messageBatch) bool {
 	for ; !batch.Reset && len(batch.Messages) > maxMessagesPerEvent; batch.Messages = batch.Messages[maxMessagesPerEvent:] {
 		if !st.send(event{Kind: "said", Data: messageBatch{Messages: batch.Messages[:maxMessagesPerEvent]}}) {
@@ -176,13 +178,14 @@ func (st *eventStream) initialBatch(
 	ctx, cancel := context.WithTimeout(st.ctx, requestTimeout)
 	defer cancel()
 
-	received, read, firstUnread := st.manager.readState(r)
+	received, read, firstUnread := st.manager.readState(r) // read is the user's read cursor
 	batch = messageBatch{Reset: true, Reloaded: reloaded, Read: read, MissedReason: missedReason, Draft: st.prefs.draft(r.ID())}
 	if !reloaded {
 		batch.ScrollTo = cmp.Or(position, firstUnread)
 		batch.FirstUnread = firstUnread
 	}
 
+	// A room that isn't durable has no history. Show the messages that this process has cached.
 	if !r.Durable() {
 		batch.Messages, _, _ = st.manager.messagesSince(r, 0)
 		return batch, received, nil

@@ -53,6 +53,8 @@ func (rm *roomManager) readCursor(ctx context.Context, id bus.RoomID, last uint6
 		return last, nil
 	}
 
+	// RewindCursor takes and returns the next sequence to read. It moves that back if a restore has caused sequence
+	// numbers to be reused.
 	next, err := rm.server.API.RewindCursor(ctx, id, min(lastRead, last)+1, prefs.readTime(id))
 	if err != nil {
 		return 0, err

@@ -13,6 +13,7 @@ import (
 func runAccountGrant(ctx context.Context, a *cmdutil.App, o accountGrantOptions) error {
 	var before bus.GrantInfo
 	applyGrant := func(ctx context.Context, b cmdutil.Backend) (_ bus.Change, err error) {
+		// Expires means "set the expiry to ExpiresAt", where nil is no expiry.
 		o.change.Expires = o.expires != nil
 		if o.change.Expires {
 			if o.change.ExpiresAt, err = o.expires.ResolveTime(ctx, a, b); err != nil {
@@ -29,6 +30,9 @@ func runAccountGrant(ctx context.Context, a *cmdutil.App, o accountGrantOptions)
 
 	return a.ApplyChange(ctx, applyGrant, func(ctx context.Context, b cmdutil.Backend) {
 		after := o.lookUpGrant(ctx, b)
+
+		// Amending a grant that didn't exist with only deny rules gives access to everything else, which may surprise
+		// the admin.
 		if before.Account == "" && o.change.Amend && hasOnlyDenies(after.AccountRights) {
 			a.Infof("User %s had no access to the account before, and may now use every subject that is not denied.", after.Handle)
 		}
@@ -60,6 +64,9 @@ func reportGrantLifetime(a *cmdutil.App, before, after bus.GrantInfo) {
 	}
 
 	user := after.Handle
+
+	// The grant stops depending on the group if it came from one before, or if a direct grant has just begun to
+	// override a group's.
 	leavesGroup := before.GrantedBy == bus.SSOActor || (after.OverrulesGroup && !before.OverrulesGroup)
 	switch {
 	case after.GrantedBy == bus.SSOActor:
@@ -73,6 +80,9 @@ func reportGrantLifetime(a *cmdutil.App, before, after bus.GrantInfo) {
 	if after.ExpiresAt == nil {
 		return
 	}
+
+	// The previous grant was open-ended, or had a follow-up grant (Afterwards), so the admin may not expect the access
+	// to end.
 	hadLongerAccess := before.Account != "" && (before.ExpiresAt == nil || before.Afterwards != nil)
 	switch expiry := term.FormatTime(after.ExpiresAt); {
 	case after.Afterwards != nil:

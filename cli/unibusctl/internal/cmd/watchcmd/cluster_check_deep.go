@@ -15,6 +15,8 @@ import (
 // checkDeep compares the contents of all streams' replicas, and returns the result of that check. It prints the
 // differences and the streams that couldn't be fully compared, and adds the details to doc, the command's JSON output.
 func checkDeep(ctx context.Context, a *cmdutil.App, reach nodes.Reach, busSeed string, doc map[string]any) term.CheckResult {
+	// The comparison reads the rooms' streams, which needs the seed of their NATS account (BUS). By default it is
+	// beside the operator's seed.
 	seed, err := cmdutil.FindBusSeed(busSeed, reach.OpsSeed, "")
 	if err != nil {
 		return compare.EvaluateReplicas(nil, err)
@@ -39,6 +41,8 @@ func checkDeep(ctx context.Context, a *cmdutil.App, reach nodes.Reach, busSeed s
 
 	printDifferences(a, compared)
 	printAppDifferences(a, appResults)
+
+	// unread are the streams that couldn't be read. unverified are those whose comparison had no clear result.
 	unread := append(compare.UnreadStreams(compared, err), compare.UnreadAppStreams(appResults)...)
 	unverified := []string{}
 	for _, s := range compare.Unverified(appResults) {
@@ -77,7 +81,8 @@ func printAppDifferences(a *cmdutil.App, apps []compare.AppComparison) {
 		for _, diff := range result.Differences {
 			a.Infof("%s: %s", diff.Stream, diff.Found)
 
-			// If only one node has the messages, and no majority or lag explains that, say how to rescue them.
+			// Say how to rescue messages that only one node (Holder) has. That doesn't apply if two replicas agree that
+			// another (Node) is at fault, if a replica only lags, or if the stream isn't fully replicated.
 			if diff.Holder != "" && diff.Node == "" && !diff.Lags && result.Replicas >= stream.Replicas {
 				a.Infof("%s", compare.DescribeRescue(diff))
 			}

@@ -29,8 +29,8 @@ func (m Mark) AddTo(c jsapi.StreamConfig) jsapi.Fields {
 	return jsapi.Fields{"metadata": metadata}
 }
 
-// startsWithOneReplica reports whether the stream has a single replica after its upload and any handover, and gets any
-// others later.
+// startsWithOneReplica reports whether the stream is deliberately left with a single replica after its upload, and gets
+// any others later. That includes a large stream that is uploaded to two replicas and then scaled down to one.
 //
 // Uploading straight to several replicas would leave the receiving one with a different creation time. That time
 // identifies the stream, so a stream that sources it would mistake each new leader for a new stream, and copy
@@ -39,7 +39,7 @@ func (w *Writer) startsWithOneReplica() bool {
 	if w.usesTwoReplicas {
 		return true
 	}
-	return w.finalConfig().Replicas > 1 && w.permissions.canUpdateStreams
+	return w.finalConfig().Replicas > 1 && w.permissions.canUpdateStreams // adding replicas is a stream update
 }
 
 // mayDropNeededMessages reports whether a new replica of an interest stream could remove messages that a consumer still
@@ -70,7 +70,8 @@ func (w *Writer) interimSettings() jsapi.Fields {
 		changes["max_consumers"] = -1
 	}
 
-	// Prepare for adding replicas later.
+	// Prepare for adding replicas later. With interest retention, a new replica could remove messages before it knows
+	// all consumers.
 	if w.mayDropNeededMessages() {
 		changes["retention"] = "limits"
 	}
@@ -78,17 +79,21 @@ func (w *Writer) interimSettings() jsapi.Fields {
 		changes["num_replicas"] = 1
 	}
 
-	// Keep publishers out for now, because a single replica must not acknowledge messages.
+	// Keep publishers out for now, because a single replica must not acknowledge messages. This doesn't apply to a
+	// self-driven stream, which gets its messages from a mirror, a source or a schedule.
 	if w.startsWithOneReplica() && !final.IsSelfDriven() {
 		maps.Copy(changes, ClosedSettings(final.Name))
 	}
 
+	// Add the caller's temporary settings. Mark is the metadata entry that tells a later run that the stream is
+	// unfinished.
 	maps.Copy(changes, w.Interim)
 	if len(changes) > 0 || w.hasPendingMessages() {
 		maps.Copy(changes, w.Mark.AddTo(final))
 	}
 
-	// A large stream is first uploaded to two replicas. handOver fills in the name of the receiving node.
+	// A large stream is first uploaded to two replicas. Add an empty metadata entry, in which handOver later records
+	// the node that received the upload.
 	if w.usesTwoReplicas {
 		changes["num_replicas"] = 2
 		maps.Copy(changes, Mark{Key: uploaderKey}.AddTo(final.With(changes)))
@@ -103,8 +108,9 @@ func (w *Writer) settingsForConsumers(final jsapi.StreamConfig) jsapi.Fields {
 	for _, c := range w.Consumers {
 		consumer := c.settings()
 
-		// The stream's consumer limits are also defaults, so a durable consumer would start to expire. A consumer with
-		// a temporarily extended inactive threshold would exceed them.
+		// The stream's consumer limits are also defaults, so lift them if they would change a consumer. An inactive
+		// threshold would make a durable consumer expire, and a consumer whose own threshold is temporarily extended
+		// would exceed it. MaxAckPending would apply to a consumer that sets none.
 		wouldBeLimited := final.ConsumerLimits.MaxAckPending > 0 && consumer.MaxAckPending == 0
 		if final.ConsumerLimits.InactiveThreshold > 0 || wouldBeLimited {
 			changes["consumer_limits"] = jsapi.Fields{}
