@@ -23,8 +23,9 @@ type Attempt struct {
 	unlock      func() // releases the write lock; nil if none is held
 }
 
-// Begin starts an Attempt to change a record that is not cached in the lease.View. It locks key against other attempts
-// in this process, and makes sure that the View is up to date. Call End once the Attempt can have no further effect.
+// Begin starts an Attempt, one try at checking and writing a change, for a record that is not in the lease.View (this
+// process's cache of access records). It locks key against other attempts in this process. It also brings the View up
+// to date, because permission checks read from it. Call End once the Attempt can have no further effect.
 func (s *Store) Begin(ctx context.Context, key string) (a *Attempt, err error) {
 	unlock, err := s.core.lockKey(ctx, key)
 	if err != nil {
@@ -70,16 +71,18 @@ func (a *Attempt) End() {
 	a.unlockWrites()
 }
 
-// lockWrites serializes this process's writers whose compare-and-set uses the same subject filter. The lock is held from the
-// check until the View shows the written record. Without it, all but one of many concurrent writers would lose the
-// compare-and-set, some of them every time.
+// lockWrites makes this process's writers take turns if their compare-and-set uses the same subject filter. The lock is
+// held from the check until the View (the cache of access records) shows the written record. Without it, all but one of
+// many concurrent writers would lose the compare-and-set, some of them every time.
 //
-// The lock is only an optimization: the compare-and-set still protects against other processes. A stuck writer delays the
-// others only briefly, which matters most for a revoke. An Attempt holds one such lock at a time.
+// The lock is only an optimization: the compare-and-set still protects against other processes. So after
+// writeLockTimeout, lockWrites returns without the lock, and a stuck writer can't hold up an urgent revocation. An
+// Attempt holds one such lock at a time.
 func (a *Attempt) lockWrites(ctx context.Context, filter string) {
 	a.unlockWrites()
 
-	// No access decision is in progress during the wait, so don't delay changes to the caller's access meanwhile.
+	// The Attempt may have a hold, which delays changes to the caller's own access while a decision is in progress. No
+	// decision is made during the wait, so release the hold meanwhile.
 	if a.releaseHold != nil {
 		a.releaseCaller()
 		defer a.holdCaller()
@@ -90,8 +93,8 @@ func (a *Attempt) lockWrites(ctx context.Context, filter string) {
 	if unlock, err := a.lockKey(waitCtx, filter); err == nil {
 		a.unlock = unlock
 		if filter == allUsersFilter && a.countWrite(filter)%writesPerPause == 0 {
-			// Pause briefly, so that a revocation on another node can win the compare-and-set. Only the delay matters,
-			// not the result.
+			// An unbroken series of writes to user records would starve a revocation on another node. So every
+			// writesPerPause writes, pause for one barrier round trip. Only the delay matters, not the result.
 			_ = a.barrier(waitCtx)
 		}
 	}
@@ -113,8 +116,9 @@ func (a *Attempt) unlockWrites() {
 	}
 }
 
-// ensureCurrent makes sure that the in-memory View includes every completed change. A valid lease guarantees that. Without
-// one, ensureCurrent calls barrier.
+// ensureCurrent makes sure that the View, this process's cache of access records, includes every completed change. A
+// valid lease guarantees that. Without one, ensureCurrent writes a barrier record and waits until the View has read it
+// back.
 func (c *storeCore) ensureCurrent(ctx context.Context) error {
 	if _, held := c.view.Lease(); !held {
 		if err := c.barrier(ctx); err != nil {
@@ -122,8 +126,9 @@ func (c *storeCore) ensureCurrent(ctx context.Context) error {
 		}
 	}
 
-	// This call only starts the deduplication grace period. Doing so at any change lets it begin before members are
-	// added.
+	// The result isn't needed. The first call that sees storage format level 7 starts a grace period, after which
+	// membership writes can rely on deduplication IDs. Calling it for every change lets that period begin before
+	// members are added.
 	c.allWritersDeduplicate(c.State())
 	return nil
 }

@@ -20,9 +20,11 @@ const (
 	asAnySubject                       // pattern must match at least one subject that they stand for
 )
 
-// match reports whether pattern matches other, comparing them token by token. mode says how to treat wildcards in
-// other: as ordinary text, as every subject that they stand for (all must match), or as any such subject (one match is
-// enough).
+// match reports whether the NATS subject pattern matches other, comparing them token by token. mode says how to treat
+// wildcards in other:
+//   - asText: they are ordinary characters.
+//   - asEverySubject: pattern must match every subject that other stands for.
+//   - asAnySubject: pattern must match at least one such subject.
 //
 // It doesn't allocate, because some callers use it for every message.
 func match(pattern, other string, mode wildcardMode) bool {
@@ -36,7 +38,7 @@ func match(pattern, other string, mode wildcardMode) bool {
 			return false
 		case patternToken == ">":
 			return true
-		case otherToken == ">" && mode != asText: // only ">" covers it, but anything overlaps it
+		case otherToken == ">" && mode != asText: // pattern's token isn't ">", so it matches some of these subjects but not all
 			return mode == asAnySubject
 		case !tokensMatch:
 			return false

@@ -134,7 +134,8 @@ func (nw *network) host(i int) string {
 	return nw.prefix + strconv.Itoa(i)
 }
 
-// cut isolates node i from the other nodes. With CutBoth, this process can't reach the node either.
+// cut isolates node i from the other nodes. CutOut drops only the packets that it sends to them, and CutIn only those
+// that it receives from them. With CutBoth, this process can't reach the node either.
 func (nw *network) cut(i int, how Cut) error {
 	switch how {
 	case CutBoth: // detach the node from the bridge, so that it doesn't see its link go down

@@ -12,9 +12,11 @@ type GrantWidening struct {
 	Until  *time.Time // the end of the last period in which it gives more; nil if that period never ends
 }
 
-// CompareGrants reports whether next gives more in an account than old does, at any time from now on. Access that would
-// outlast the user's single sign-on groups counts as more.
+// CompareGrants compares two versions of a user's record. It reports whether next gives more access to account than old
+// does at any time from now on, and until when. Access that the user would keep after leaving their single sign-on
+// groups counts as more, if old tied it to those groups.
 func CompareGrants(old, next bus.User, account bus.AppAccount, now time.Time) (gain GrantWidening) {
+	// Find the period of wider access that ends last. A nil end means never.
 	for _, p := range comparePeriods(old, next, account, now) {
 		if p.givesMore() && (!gain.Widens || outlasts(p.until, gain.Until)) {
 			gain = GrantWidening{Widens: true, Until: p.until}
@@ -41,18 +43,20 @@ func (p comparedPeriod) givesMore() bool {
 	return !covers(before, after)
 }
 
-// comparePeriods cuts the time from now on into spans in which neither the old nor the next record changes its access
-// to account, and returns the spans in which next gives access. It does so twice: with the user's single sign-on
-// groups, and as if the user had left them. The spans are also cut at splits, any of which may be nil.
+// comparePeriods lines up two versions of a user's record, so that their access to account can be compared. It cuts the
+// time from now on into spans in which neither version's access changes, and returns the spans in which next gives
+// access. It does so twice: with the user's single sign-on groups, and as if the user had left them. splits are
+// additional times at which to cut, and any of them may be nil.
 func comparePeriods(old, next bus.User, account bus.AppAccount, now time.Time, splits ...*time.Time) (compared []comparedPeriod) {
 	for _, isWithoutGroups := range []bool{false, true} {
 		if isWithoutGroups {
 			old, next = withoutGroups(old), withoutGroups(next)
 		}
 
-		before := old.GrantPeriods(account, now)
+		before := old.GrantPeriods(account, now) // in time order
 		for _, after := range next.GrantPeriods(account, now) {
-			// Cut this period into spans. A nil time means never.
+			// Cut this period of the new record into spans. A nil time means never, and outlasts(a, b) means that a is
+			// later than b.
 			for from := new(after.From); from != nil && outlasts(after.ExpiresAt, from); {
 				// Drop the old periods that have expired by the start of the span.
 				for len(before) > 0 && !outlasts(before[0].ExpiresAt, from) {

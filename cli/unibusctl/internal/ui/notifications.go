@@ -23,8 +23,8 @@ type notification struct {
 	IsAlert  bool   `json:"alarm,omitempty"`
 }
 
-// newNotification returns the desktop notification for message m. For an encrypted room it has no sender or text,
-// because operating systems store and sync notifications.
+// newNotification returns the desktop notification for message m, which is at position in the room's message list. For
+// an encrypted room it has no sender or text, because operating systems store and sync notifications.
 func newNotification(r *room, m client.Message, position uint64, isAlert bool) *notification {
 	n := &notification{Position: position, IsAlert: isAlert}
 	if r.Encrypted() {
@@ -33,7 +33,7 @@ func newNotification(r *room, m client.Message, position uint64, isAlert bool) *
 
 	// Use only the text of a webhook message, without the original document.
 	text, _ := bus.SplitOriginal(m.Header.Get(bus.OriginalHeader), m.Data)
-	line := []rune(term.OneLine(string(text[:min(len(text), 10*maxNotificationLength)])))
+	line := []rune(term.OneLine(string(text[:min(len(text), 10*maxNotificationLength)]))) // the first cut only limits the work for a huge message
 	if len(line) > maxNotificationLength {
 		line = append(line[:maxNotificationLength-1], '…')
 	}
@@ -60,15 +60,18 @@ type pendingMessage struct {
 	mentionsUser bool // the text mentions the user
 }
 
-// applyPending applies a message to the room's alert state. It records a notification if the message fires an urgent
-// alert or mentions the user.
+// applyPending applies a queued message, whose sender has now been resolved, to the room's alert state. It records a
+// desktop notification if the message fires an urgent alert or mentions the user.
 func (r *room) applyPending(m pendingMessage) {
 	isAlert := false
+
+	// Skip messages that alertState already includes. State rooms, which keep only the newest message per sender and
+	// topic, aren't checked for alerts.
 	if m.Seq > r.appliedSeq && !r.IsState() {
 		isAlert = slices.ContainsFunc(r.alertState.Apply(m.Message, r.members[m.Sender]), func(e alerts.Event) bool {
 			return e.Kind == alerts.Fired && e.Alert.ShouldPage(alerts.DefaultThreshold)
 		})
-		if r.replay != nil { // the replay that is under way needs this message too
+		if r.replay != nil { // older alerts are still being loaded, and that replay must include this message too
 			r.replay.applied = append(r.replay.applied, m.Message)
 		}
 	}

@@ -177,6 +177,7 @@ type streamDetail struct {
 	bus.AppConsumerList
 }
 
+// runStreamShow prints the stream that q selects, together with its consumers.
 func runStreamShow(ctx context.Context, a *cmdutil.App, api *client.Client, q bus.AppFiguresQuery) error {
 	s, err := findStream(ctx, a, api, q)
 	if err != nil {
@@ -210,7 +211,7 @@ func findStream(ctx context.Context, a *cmdutil.App, api *client.Client, q bus.A
 			term.Quote(q.Stream), term.Quote(s.Name)).
 			WithHint("unibusctl stream show %s", streamFullName(s))
 	}
-	noteCoverage(a, list.AppCoverage)
+	noteCoverage(a, list.AppCoverage) // warns if some nodes' statistics are missing
 	return bus.AppStreamInfo{}, bus.E(bus.NotFound, "there is no stream %s, or you don't have permission to see it. A new stream takes about "+
 		"ten seconds to appear", term.Quote(q.Stream)).
 		WithHint("unibusctl stream list; if it was deleted, the audit log says by whom: unibusctl audit list --action 'stream.*'")
@@ -246,8 +247,8 @@ func handleRoomConsumersError(ctx context.Context, a *cmdutil.App, api *client.C
 		return failure
 	}
 
-	// For an account, list its consumers. A script expects the columns of a room, so it gets the error with a hint
-	// instead. Errors from these lookups are ignored, because they only improve the hint.
+	// If it names an account, list that account's consumers on a terminal. A script expects the columns of a room, so
+	// it gets the error with a hint instead. Errors from these lookups are ignored, because they only improve the hint.
 	accounts, _ := api.AppAccounts(ctx, bus.AppAccountQuery{Account: bus.AppAccount(room)})
 	if len(accounts.Accounts) > 0 {
 		q.Account = accounts.Accounts[0].Name

@@ -12,9 +12,12 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// SaveCopy writes the messages of one stream to a new file at path, in the backup's line format but unencrypted. Anyone with
-// the ops seed (the operator's NATS key) can read the streams anyway, and repairing a stream should not require a second key.
-// path must not exist.
+// SaveCopy writes the messages of the named stream to a new file at path, which must not exist. at is the time to
+// record for the copy. each must pass every message to emit, and the stream extent that it returns is SaveCopy's
+// result.
+//
+// The file has the backup's line format but is unencrypted. Anyone with the ops seed (the operator's NATS key) can read
+// the streams anyway, and repairing a stream should not require a second key.
 func SaveCopy(
 	path, name string, at time.Time, each func(emit func(stream.Record) error) (stream.Extent, error),
 ) (extent stream.Extent, err error) {

@@ -74,7 +74,7 @@ func Prepare(ctx context.Context, c *term.Console, o Options, sources Sources) (
 	if err != nil {
 		return nil, err
 	}
-	d.isApply = true
+	d.isApply = true // tolerates nodes that don't respond
 	if err := d.prepare(ctx, sources); err != nil {
 		d.Close()
 		return nil, err
@@ -116,6 +116,9 @@ func (s *Staging) Nodes() (all []NodeState) {
 			continue
 		}
 
+		// Marks are the restarts that the changed files need, and Drifted the files that something else has changed.
+		// HasOlderPrograms is set if a binary that stays can't read the newest storage format level; the text of that
+		// error isn't needed.
 		all = append(all, NodeState{
 			Host: h.Host, IsDeployed: h.isDeployed(), Revision: h.revision, Version: h.versions.unibus, Files: remote.Names(h.probe.Changes),
 			Marks: h.requiredRestarts(), Drifted: h.drifted, Streams: h.probe.AppStreams, Trial: h.trial, Joins: h.isJoining, Join: h.join,
@@ -157,7 +160,7 @@ func (d *deployment) prepare(ctx context.Context, sources Sources) (err error) {
 		return fmt.Errorf("cannot create a working directory: %w", err)
 	}
 
-	if !sources.KeepsPrograms {
+	if !sources.KeepsPrograms { // otherwise the nodes keep the binaries that they have
 		if d.programs, d.arch, err = sources.commonFiles(); err != nil {
 			return withArchiveHint(err, d.Version, d.askArch(ctx))
 		}
@@ -171,12 +174,15 @@ func (d *deployment) prepare(ctx context.Context, sources Sources) (err error) {
 		return err
 	}
 
+	// Find the hosts that are joining the cluster or changing their addresses, which need new certificates, and then
+	// compare the files.
 	if err = d.findJoining(pki.Dir(sources.PKI)); err == nil {
 		err = d.compareWithNodes(ctx, sources)
 	}
 	if err != nil {
-		// The error may come from an outdated inventory, which the nodes' certificates don't match. Report that
-		// instead, because the original advice to issue new certificates would do harm.
+		// The error may come from an outdated inventory, whose addresses don't match the nodes' certificates. Report
+		// that instead, because the original advice to issue new certificates would do harm. This applies in cluster
+		// apply, or if the operator's directory has a record of what it last saw on the nodes (d.seen).
 		if outdated := d.checkNoUnseenAddressChanges(); outdated != nil && (d.isApply || d.seen != nil) {
 			return outdated
 		}
@@ -194,12 +200,14 @@ func (d *deployment) compareWithNodes(ctx context.Context, sources Sources) erro
 		}
 	}
 
-	// The files must have been generated from the nats.conf that was read at the start.
+	// The files were generated from nats.conf on disk, so make sure that nobody has edited it since this command first
+	// read it.
 	if current, err := applied.ReadFiles(d.inventory.Path); err != nil || current.NATSConf != d.configTexts.NATSConf {
 		return bus.E(bus.Conflict, "file %s was changed while this command was running", nodeconf.CommonFile).WithHint("repeat the command")
 	}
 
-	// Pass each error as the result, so that the first can be returned on its own.
+	// MapConcurrently would combine the errors. Collect them as results instead, so that the first can be returned on
+	// its own.
 	failures, _ := nodes.MapConcurrently(d.selected, func(h *host) (error, error) { return d.inspectNode(ctx, h), nil })
 	for _, err := range failures {
 		if err != nil {
@@ -210,8 +218,8 @@ func (d *deployment) compareWithNodes(ctx context.Context, sources Sources) erro
 }
 
 // inspectNode finds out which of h.files differ on node h. If the host already runs a node, it also reads the versions
-// of its binaries, and tests the new configuration there. cluster apply skips unreachable nodes; other commands fail on
-// them.
+// of its binaries, and tests the new configuration there. h.err is the error from reading the node's state earlier. If
+// the node was unreachable, `cluster apply` skips it, and other commands fail.
 func (d *deployment) inspectNode(ctx context.Context, h *host) (err error) {
 	if bus.CodeOf(h.err) == bus.Unavailable {
 		if d.isApply {
@@ -224,8 +232,8 @@ func (d *deployment) inspectNode(ctx context.Context, h *host) (err error) {
 		return err
 	}
 
-	// Reading the node's state failed earlier. The host may belong to another node, which CheckDeployable explains
-	// better.
+	// Reading the node's state failed although the host is reachable. The host may belong to another node, so prefer
+	// the clearer error that CheckDeployable gives for that.
 	if h.err != nil {
 		if err := h.CheckDeployable(h.probe); err != nil {
 			return err
@@ -233,7 +241,7 @@ func (d *deployment) inspectNode(ctx context.Context, h *host) (err error) {
 		return h.err
 	}
 
-	if h.isEmpty() {
+	if h.isEmpty() { // no node runs on this host yet
 		return nil
 	}
 	if h.keptPrograms, h.versions, err = inspectNodePrograms(ctx, h.Host, "" /* backup */); err != nil {
@@ -249,10 +257,10 @@ func (d *deployment) inspectNode(ctx context.Context, h *host) (err error) {
 }
 
 // testConfigOnNode works out the effects of node h's new nats-server configuration, and stores them in h.trial and
-// h.writtenFiles. If possible, it also has the node's own nats-server validate that configuration. It doesn't change
-// the node.
+// h.writtenFiles (the files that the new settings make the server write). If possible, it also has the node's own
+// nats-server validate that configuration. It doesn't change the node.
 func (d *deployment) testConfigOnNode(ctx context.Context, h *host) error {
-	scriptArgs := []string{"trial"}
+	scriptArgs := []string{"trial"} // the node script's command; the changed files follow as name and content
 	var currentFiles, changedFiles []remote.File
 	for name, data := range h.installedFiles {
 		if strings.HasPrefix(name, "nats/") {
@@ -272,7 +280,8 @@ func (d *deployment) testConfigOnNode(ctx context.Context, h *host) error {
 		}
 	}
 
-	// Build local copies of the configuration before and after the change, and compare them.
+	// Build local copies of the configuration before and after the change, and compare them. The "after" tree is
+	// written twice: first the current files, then the changed ones over them.
 	treeDir := func(name string) string { return filepath.Join(d.workDir, h.Name, name) }
 	for _, tree := range []struct {
 		name  string
@@ -291,14 +300,15 @@ func (d *deployment) testConfigOnNode(ctx context.Context, h *host) error {
 	output, err := h.Run(ctx, scriptArgs...)
 	h.trial.Digest = output.Get("config")
 	h.trial.Invalid = output.Get("invalid")
-	h.trial.WhyRestart = output.Get("restart")
+	h.trial.WhyRestart = output.Get("restart") // why a reload isn't enough, or ""
 	return err
 }
 
-// requiredRestarts returns the systemd units that must restart for the node's changed files to take effect. The result
-// also includes ConfigMark if nats-server can't reload its new configuration.
+// requiredRestarts returns the systemd units that must restart for the node's changed files to take effect. If
+// nats-server can't reload its new configuration, the result also includes ConfigMark, a pseudo-unit that stands for
+// that restart.
 func (h *host) requiredRestarts() []string {
-	if h.isEmpty() {
+	if h.isEmpty() { // no node runs on this host yet
 		return nil
 	}
 
@@ -354,8 +364,8 @@ func (d *deployment) checkNodesCanRun(ctx context.Context, sources Sources) erro
 }
 
 // Install uploads and installs the changed files on the reachable nodes. Before replacing any file, it saves the edited
-// inventory and adds the changes to the nodes' record of applied changes. It adds no revision if the record already has
-// them.
+// inventory, and adds changes as a new revision to the record of applied changes that the nodes keep. It adds no
+// revision if an earlier run has already recorded the same changes.
 func (d *deployment) Install(ctx context.Context, lock remote.Lock, changes []applied.Change) error {
 	for _, h := range d.reachableNodes() {
 		if !h.IsLocked(ctx) { // the node came up after the locks were taken
@@ -364,19 +374,21 @@ func (d *deployment) Install(ctx context.Context, lock remote.Lock, changes []ap
 		}
 	}
 
+	// Remember the operator's ssh logins for later commands.
 	if err := remote.SaveLogins(ctx); err != nil {
 		d.WarnAlways("%v", err)
 	}
 	if err := d.sendAll(ctx, lock); err != nil {
 		return err
 	}
-	if d.options.Draft != nil {
+	if d.options.Draft != nil { // the inventory with this command's edits
 		if err := d.options.Draft.Save(); err != nil {
 			return err
 		}
 	}
 
-	// Record the change before installing it, so that an interrupted run is protected too.
+	// Record the change before installing it, so that the record covers an interrupted run too. A new revision is
+	// needed if the wanted configuration or the list of changes differs from the last one recorded.
 	isRecorded := d.record != nil && maps.Equal(d.record.Items, d.wantedItems) && d.record.Files == d.configTexts
 	if !isRecorded || (len(changes) > 0 && !slices.Equal(changes, d.record.Last().Changes)) {
 		d.record = d.record.Next(d.configTexts, d.wantedItems, d.newRevision(changes))
@@ -384,7 +396,7 @@ func (d *deployment) Install(ctx context.Context, lock remote.Lock, changes []ap
 	if err := d.saveRecord(ctx, lock); err != nil {
 		return err
 	}
-	d.saveSeen(applied.SeenOf(d.wantedItems))
+	d.saveSeen(applied.SeenOf(d.wantedItems)) // notes in the operator's directory what it has last seen on the nodes
 
 	if err := d.installAll(ctx, lock); err != nil {
 		return err
@@ -402,7 +414,7 @@ func (d *deployment) Install(ctx context.Context, lock remote.Lock, changes []ap
 func (h *host) noteInstalled(ctx context.Context, lock remote.Lock) (remote.ScriptOutput, error) {
 	scriptArgs := []string{"note_installed"}
 	for _, f := range h.files {
-		if !f.CreateOnly {
+		if !f.CreateOnly { // a CreateOnly file belongs to the operator, who may edit it
 			scriptArgs = append(scriptArgs, f.Target().Path)
 			h.installedFiles[f.Name] = f.Data
 		}
@@ -410,13 +422,15 @@ func (h *host) noteInstalled(ctx context.Context, lock remote.Lock) (remote.Scri
 	return lock.On(h.Host).Change(ctx, scriptArgs...)
 }
 
-// MarkCurrent records on each reachable node, except those named, that it has fully applied the latest revision. The
-// nodes warn about any node that has an earlier revision.
+// MarkCurrent records on each reachable node, except those named, that it has fully applied the latest revision of the
+// cluster's configuration. This matters because the nodes warn about any node that has an earlier revision.
 func (d *deployment) MarkCurrent(ctx context.Context, lock remote.Lock, except ...string) error {
 	_, err := nodes.MapConcurrently(d.reachableNodes(), func(h *host) (remote.ScriptOutput, error) {
 		if h.revision == d.record.Revision() || slices.Contains(except, h.Name) {
 			return nil, nil
 		}
+
+		// applied_reached is a shell function that runs on the node and writes the number to its revision file.
 		return lock.On(h.Host).Change(ctx, "applied_reached", strconv.Itoa(d.record.Revision()))
 	})
 	return err

@@ -34,6 +34,7 @@ func (c *Cluster) renderedAccountRows() (rows inventory.AccountRows) {
 // checkNewLeafListener returns an error if inv enables leaf nodes where they were off, and that isn't possible. The
 // leaf ports must be free, and the cluster must have reached the storage format level that supports leaf nodes.
 func (c *Cluster) checkNewLeafListener(ctx context.Context, inv *inventory.Inventory) error {
+	// Nothing to check unless inv needs the listener and the current configuration has no account with leaf nodes.
 	if !inv.HasLeafListener() || len(c.renderedAccountRows().LeafAccounts()) > 0 {
 		return nil
 	}
@@ -48,12 +49,12 @@ func (c *Cluster) checkNewLeafListener(ctx context.Context, inv *inventory.Inven
 	}
 
 	switch {
-	case c.hasNoData(), c.storedLevel() >= stream.Level11: // a new cluster starts at the newest level
+	case c.hasNoData(), c.storedLevel() >= stream.Level11: // a new cluster starts at the newest level; Level11 supports leaf nodes
 		return nil
 	case len(c.runningServers()) > len(inv.Nodes)/2: // with a quorum, ask the running cluster for its level
 		return rollout.CheckLiveLeafLevel(ctx, c.Live, c.operatorEndpoints())
 	}
-	return rollout.CheckLeafLevel(c.storedLevel())
+	return rollout.CheckLeafLevel(c.storedLevel()) // the stored level is too low, so this returns the error
 }
 
 // nodesNeedingLeafRestart returns the nodes whose running server must restart to open or close its leaf node listener,
@@ -81,7 +82,9 @@ func readVarz(ctx context.Context, n inventory.Node) (sys.Varz, error) {
 // confirmLeafChanges validates the leaf node settings in inv. It asks for confirmation if applying them would restart
 // the servers, or disconnect an account's leaf nodes.
 func (c *Cluster) confirmLeafChanges(ctx context.Context, inv *inventory.Inventory) error {
-	rendered := c.renderedAccountRows()
+	rendered := c.renderedAccountRows() // the accounts in the nodes' current configuration
+
+	// CheckLeafOrder rejects changes that are unsafe while only some servers have the new configuration.
 	if err := cmp.Or(inv.CheckLeafOrder(rendered), c.checkNewLeafListener(ctx, inv)); err != nil {
 		return err
 	}
@@ -137,7 +140,7 @@ func (c *Cluster) planLeafRestarts(ctx context.Context, inv *inventory.Inventory
 	if len(lostStreams) > 0 {
 		plan = append(plan, "WARNING: the restart empties these memory streams with one replica: "+nodes.NameStreams(lostStreams))
 	}
-	return plan, c.findPrograms()
+	return plan, c.findPrograms() // fails now if a binary needed for the restart is missing
 }
 
 // restartForLeaves restarts the nodes whose leaf node listener must be opened or closed. It restarts one at a time,
@@ -183,7 +186,8 @@ func (c *Cluster) waitUntilCaughtUp(ctx context.Context) error {
 	return cmp.Or(c.loadState(), c.loadInventory())
 }
 
-// probeReplicas returns nil if every local nats-server passes its health check, and all services are healthy.
+// probeReplicas returns nil if every local nats-server passes its health check, which covers its stream replicas, and
+// all unibus services are healthy.
 func (c *Cluster) probeReplicas(ctx context.Context) error {
 	for _, n := range c.localNodes() {
 		monitor, err := monitorOf(n)
@@ -197,14 +201,15 @@ func (c *Cluster) probeReplicas(ctx context.Context) error {
 	return c.probeAll(ctx)
 }
 
-// closeOutdatedLeafLinks closes the leaf node connections that changes affect, because a reload doesn't update existing
-// connections.
+// closeOutdatedLeafLinks closes the leaf node connections that the given configuration changes affect, so that they
+// reconnect with the new settings. A reload doesn't update existing connections.
 func (c *Cluster) closeOutdatedLeafLinks(ctx context.Context, changes []applied.Change) error {
+	// Select the links of the changed accounts, and those of any account that is no longer allowed to have leaf nodes.
 	links := leaflink.Selection{Accounts: rollout.OutdatedLinks(c.inventory, changes), Allowed: c.inventory.LeafAccounts()}
 	for _, n := range c.runningServers() {
 		links.Node = n.Name
 		if err := rollout.CloseLinks(ctx, c.Console, c.operatorEndpoints(), links); err != nil {
-			return &term.OutcomeError{Err: err}
+			return &term.OutcomeError{Err: err} // tells the operator that the command has already changed something
 		}
 	}
 	return nil

@@ -50,17 +50,17 @@ type pendingStart struct {
 	Digest  string  `json:"digest,omitempty"`
 }
 
-// recordStart adds the newly started process p to the state, in the list for its kind of service. A started server is
-// no longer halted.
+// recordStart adds the newly started process p to the state, in the list for its kind of service. It also removes p's
+// service from Halted, the list of servers that their own node has stopped.
 func (s *state) recordStart(start pendingStart, p process) {
 	p.Exe = start.Exe
 	p.Digest = start.Digest
 
-	if start.Service == storeCheck {
+	if start.Service == storeCheck { // the background check of a node's store
 		s.Watchers[watcherKey(start.Node)] = p
 		return
 	}
-	if start.Service == storeGuard {
+	if start.Service == storeGuard { // watches for a swapped disk
 		s.Guards[start.Node] = p
 		return
 	}
@@ -221,8 +221,9 @@ func (c *Cluster) reconcilePendingStart() {
 	}
 }
 
-// forgetForeignProcesses removes the entries whose pid now belongs to a different binary. After a reboot, even a
-// process's start time can be the same as before. The kernel's boot ID can't be used to detect that, because in some
+// forgetForeignProcesses removes the recorded processes whose pid now belongs to a different binary, so that they
+// aren't mistaken for the cluster's own. Comparing start times is not enough, because after a reboot another process
+// can have the same pid and start time. The kernel's boot ID can't be used to detect a reboot, because in some
 // containers a sandboxed service sees a different ID than a shell.
 func (s *state) forgetForeignProcesses() {
 	isForeign := func(_ string, p process) bool {
