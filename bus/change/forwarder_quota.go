@@ -21,13 +21,16 @@ func checkForwarderLimits(ctx context.Context, s *Store, f bus.Forward) error {
 	if err != nil {
 		return err
 	}
+
+	// Identify each user by their first key, so that the limits hold across key rotations.
 	state := s.State()
 	u, _, _ := state.User(f.User)
 	return checkNewForwarderRecord(all, f, u, func(k bus.UserKey) bus.UserKey { return state.Person(k).First })
 }
 
-// checkNewForwarderRecord returns an error if a record for owner's forwarder may not be added to the existing records.
-// firstKey maps any key of a user to their first key, which identifies them across key rotations.
+// checkNewForwarderRecord returns an error if adding a record for owner's forwarder to the existing ones would exceed a
+// limit: on forwarders in the cluster, on forwarders per user, or on records per user. firstKey maps any key of a user
+// to their first key, which identifies them across key rotations.
 func checkNewForwarderRecord(existing []bus.ForwardInfo, forwarder bus.Forward, owner bus.User, firstKey func(bus.UserKey) bus.UserKey) error {
 	id := forwarderID{firstKey(forwarder.User), forwarder.Room, forwarder.Name}
 
@@ -46,8 +49,9 @@ func checkNewForwarderRecord(existing []bus.ForwardInfo, forwarder bus.Forward, 
 	}
 
 	isFull := len(distinct) >= bus.MaxForwards || ownerForwarders >= bus.ForwardsPerUser
-	// Nobody can delete a forwarder's record. Without a limit for keys that users choose themselves, a user could fill
-	// the bucket by moving their forwarders from key to key.
+	// Nobody can delete a forwarder's record. So a user who can get new keys without an admin, by rotating their own
+	// key or by enrolling again with a reusable invite, could fill the bucket by moving their forwarders from key to
+	// key. Limit such a user's records too.
 	choseOwnKey := access.IsSelfRotated(owner) || owner.IsReclaimed()
 
 	switch {

@@ -36,14 +36,15 @@ func withWorkloadsEnded(u bus.User) bus.User {
 	return u.WithWorkloadLogins(logins)
 }
 
-// listEndedWorkloads returns the workload logins that work in the snapshot, and that the plan writes as ended. It
-// leaves out those of users who aren't written or are revoked.
+// listEndedWorkloads returns the workload logins that this restore disables. The plan marks all workload logins as
+// ended in each user record that it writes, so these are the logins of those users that still worked in the snapshot.
+// It leaves out revoked users.
 func (p *restorePlan) listEndedWorkloads(snap *Snapshot) []bus.WorkloadInfo {
-	saved := snap.Users()
+	saved := snap.Users() // a State with only the snapshot's users
 	saved.Now = p.now
 	return slices.DeleteFunc(saved.WorkloadLogins(), func(w bus.WorkloadInfo) bool {
-		userKey, _ := bus.ParseUserKey(w.NKey) // can't fail: NKey was formatted from a key
-		written, err := valueOrZero(access.DecodeUser(p.writes[PartUsers][userKey.Hex()]))
+		userKey, _ := bus.ParseUserKey(w.NKey)                                             // can't fail: NKey was formatted from a key
+		written, err := valueOrZero(access.DecodeUser(p.writes[PartUsers][userKey.Hex()])) // err is set if the plan doesn't write this user
 		return w.Ended != "" || err != nil || written.Status == bus.Revoked
 	})
 }
@@ -54,7 +55,7 @@ func differsOnlyInFetchedKeys(a, b stream.Record) bool {
 	issuerA, err1 := valueOrZero(access.DecodeIssuer(a))
 	issuerB, err2 := valueOrZero(access.DecodeIssuer(b))
 	if !issuerA.Pasted {
-		issuerA.Keys = issuerB.Keys
+		issuerA.Keys = issuerB.Keys // leaves the fetched keys out of the comparison
 	}
 	return err1 == nil && err2 == nil && reflect.DeepEqual(issuerA, issuerB)
 }
@@ -69,8 +70,9 @@ func reportWiderIssuer(savedRecord, liveRecord stream.Record, report reportFunc)
 	}
 }
 
-// reportWiderWorkloads reports a user's workload logins that work in the cluster (live), but don't work with the same
-// rule in the snapshot (saved).
+// reportWiderWorkloads finds access that a user has in the cluster (live) but not in the snapshot (saved). It reports
+// each workload login that works now, unless the snapshot has a working one with the same name and rule. WorkloadEnd
+// returns "" for a login that works.
 func reportWiderWorkloads(saved, live bus.User, now time.Time, report reportFunc) {
 	for _, liveLogin := range live.WorkloadLogins() {
 		isSaved := slices.ContainsFunc(saved.WorkloadLogins(), func(savedLogin bus.WorkloadLogin) bool {

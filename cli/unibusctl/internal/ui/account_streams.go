@@ -58,8 +58,9 @@ type accountStats struct {
 	Sites     []bus.SiteStatus   `json:"sites,omitempty"`
 }
 
-// loadAccountStats returns an application account's streams, problems and remote sites. A user who may not see its
-// statistics gets only what their own grant says.
+// loadAccountStats returns an application account's streams, the problems that need attention, and its remote sites. A
+// user who may not see its statistics learns only whether they have a grant (access to the account), and which streams
+// it lets them read.
 func (s *server) loadAccountStats(ctx context.Context, account bus.AppAccount) (stats accountStats, err error) {
 	grant, hasGrant := s.manager.grantFor(account)
 	stats = accountStats{Attention: []attentionItem{}, Readable: readableStreams(grant.AccountRights), HasGrant: hasGrant}
@@ -69,6 +70,8 @@ func (s *server) loadAccountStats(ctx context.Context, account bus.AppAccount) (
 
 	list, problems, err := s.loadStreamsAndAttention(ctx, bus.AppFiguresQuery{Account: account, Limit: bus.MaxAppFigures}, nil)
 	stats.List = list
+
+	// problems covers all accounts, so keep only this one's.
 	if problems != nil {
 		stats.Sites = slices.DeleteFunc(slices.Clone(problems.Sites), func(s bus.SiteStatus) bool { return s.Account != account })
 		for _, item := range problems.Items {
@@ -104,8 +107,8 @@ type streamPage struct {
 	HasGrant bool               `json:"has_grant"`
 }
 
-// loadStreamPage returns the statistics of one stream in an application account. They are left unset if the user may
-// not see them, or the nodes don't have them.
+// loadStreamPage returns the statistics of one stream in an application account, and whether the user has a grant
+// (access) for that account. The statistics are left unset if the user may not see them, or the nodes don't have them.
 func (s *server) loadStreamPage(ctx context.Context, account bus.AppAccount, name string) (streamPage, error) {
 	var page streamPage
 	_, page.HasGrant = s.manager.grantFor(account)
@@ -118,7 +121,7 @@ func (s *server) loadStreamPage(ctx context.Context, account bus.AppAccount, nam
 		return page, err
 	}
 
-	page.Coverage = &list.AppCoverage
+	page.Coverage = &list.AppCoverage // how old and how complete the statistics are
 	if len(list.Streams) > 0 {
 		page.Stream = &list.Streams[0]
 	}
@@ -138,8 +141,9 @@ type consumerPage struct {
 	revision string
 }
 
-// listConsumers returns one page of the consumers whose names contain in.Text. If the statistics have changed since the
-// browser loaded the surrounding stream or account, the response includes that too.
+// listConsumers returns one page of the consumers whose names contain in.Text. The browser shows the list beside a
+// stream or account, whose statistics it loaded at in.Revision. If they have changed since, the response also includes
+// that stream or account, so that the numbers agree.
 func listConsumers(ctx context.Context, s *server, in actionRequest) (any, error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
@@ -154,7 +158,8 @@ func listConsumers(ctx context.Context, s *server, in actionRequest) (any, error
 	return page, err
 }
 
-// loadConsumerPage returns one page of the consumers that match the request, sorted by in.Order, or else worst first.
+// loadConsumerPage returns one page of the consumers that match the request, sorted by in.Order, or else with the most
+// serious problems first.
 func (s *server) loadConsumerPage(ctx context.Context, in actionRequest) (consumerPage, error) {
 	q := bus.AppFiguresQuery{Account: in.Account, Stream: in.Stream, Name: in.Text, Offset: max(0, in.Offset), Limit: consumersPerPage}
 	if in.Order != nil {
@@ -167,7 +172,7 @@ func (s *server) loadConsumerPage(ctx context.Context, in actionRequest) (consum
 		list, err = s.API.AppConsumers(ctx, q)
 	}
 
-	consumers := append([]bus.AppConsumerInfo{}, list.Consumers...)
+	consumers := append([]bus.AppConsumerInfo{}, list.Consumers...) // encodes as [] instead of null
 	return consumerPage{Consumers: consumers, Offset: q.Offset, Total: list.Total, revision: list.Revision}, err
 }
 

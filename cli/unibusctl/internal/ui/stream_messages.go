@@ -129,8 +129,8 @@ func (r *streamReader) findEnd(ctx context.Context, filter string, knownMatch ui
 	if last != nil {
 		return last.Seq + 1, nil
 	}
-	// For the filter >, the server looks only at the stream's last sequence, whose message may be gone. Search forwards
-	// in growing steps instead.
+	// No last message was found, although one matches. For the filter >, the server looks only at the stream's last
+	// sequence, whose message may have been deleted. So search forwards in growing steps until nothing follows.
 	for step := uint64(storedPageSize); ; step *= 4 {
 		next, err := r.get(ctx, streamclient.Query{From: knownMatch + step, NextOn: filter})
 		if err != nil || next == nil {
@@ -146,11 +146,12 @@ func (r *streamReader) findEnd(ctx context.Context, filter string, knownMatch ui
 func (r *streamReader) readBackwards(ctx context.Context, filter string, first, end uint64) (messagePage, error) {
 	page := messagePage{Messages: []*storedMessage{}}
 	span := uint64(4)  // small, because nothing is known yet about the size of the messages
-	overflowSeq := end // the last match read from a span that had too many
+	overflowSeq := end // the last match read from a span that had too many; end if there was none
 
 	for end > first && len(page.Messages) < storedPageSize {
+		// A span that reaches back to overflowSeq may have too many matches again, so go only half way there.
 		if overflowSeq < end {
-			span = min(span, (end-overflowSeq+1)/2) // halve the distance to it
+			span = min(span, (end-overflowSeq+1)/2)
 		}
 
 		begin := end - min(span, end-first)
@@ -162,7 +163,7 @@ func (r *streamReader) readBackwards(ctx context.Context, filter string, first, 
 			overflowSeq = matches[len(matches)-1].Seq // too many matches, so retry with a narrower span
 		case len(matches) == 0:
 			end = begin
-			span = min(span, end/4+1) * 4 // no matches, so widen the span
+			span = min(span, end/4+1) * 4 // no matches, so quadruple the span; min prevents an overflow
 		default:
 			end = begin
 			slices.Reverse(matches)
@@ -172,7 +173,7 @@ func (r *streamReader) readBackwards(ctx context.Context, filter string, first, 
 			needed := uint64(max(1, storedPageSize-len(page.Messages)))
 			span = max(1, min(2*span, span/uint64(len(matches))*needed))
 		}
-		if r.Received > maxBytesPerPage {
+		if r.Received > maxBytesPerPage { // the page has used up its byte budget
 			break
 		}
 	}
@@ -229,7 +230,10 @@ func (r *streamReader) readSubjects(ctx context.Context, filter string, offset i
 	if err != nil {
 		return page, err
 	}
-	if state.NumSubjects > maxListedSubjects && filter == ">" { // the server would sort them all, for each page
+
+	// Don't list a huge stream without a filter, because the server would sort all its subjects for each page. TooMany
+	// tells the browser how many there are.
+	if state.NumSubjects > maxListedSubjects && filter == ">" {
 		page.TooMany = state.NumSubjects
 		return page, nil
 	}
@@ -247,7 +251,7 @@ func (r *streamReader) readSubjects(ctx context.Context, filter string, offset i
 	page.Offset = clampOffset(offset, page.Total, storedPageSize)
 	for _, subject := range subjects[page.Offset:min(page.Total, page.Offset+storedPageSize)] {
 		row := subjectRow{Subject: subject, Messages: state.Subjects[subject]}
-		if row.Last, row.Unread, err = r.readLast(ctx, subject); err != nil {
+		if row.Last, row.Unread, err = r.readLast(ctx, subject); err != nil { // Unread says why Last is missing
 			return page, err
 		}
 		page.Subjects = append(page.Subjects, row)
@@ -257,6 +261,7 @@ func (r *streamReader) readSubjects(ctx context.Context, filter string, offset i
 
 // readLast returns the last message on a subject. If the message can't be shown, it returns a short reason instead.
 func (r *streamReader) readLast(ctx context.Context, subject string) (last *storedMessage, reason string, err error) {
+	// Don't read more once this page has used up its byte budget, or if the subject can't be used in a query.
 	if r.Received > maxBytesPerPage || !streamclient.IsSubjectFilter(subject) {
 		return nil, "not loaded", nil
 	}
@@ -267,7 +272,7 @@ func (r *streamReader) readLast(ctx context.Context, subject string) (last *stor
 		return nil, "not in your grant", nil
 	case err != nil:
 		return nil, "", err
-	case last == nil || last.Subject != subject: // a stored subject may look like a wildcard
+	case last == nil || last.Subject != subject: // a stored subject may contain * or >, which the query treats as a wildcard
 		return nil, "not loaded", nil
 	}
 	return last, "", nil

@@ -12,8 +12,9 @@ const (
 	attentionConsumerAhead bus.AttentionKind = "consumer_ahead"
 )
 
-// updateAheadSince sets r.AheadSince to when the consumer's position got stuck beyond the end of s, the local replica
-// of its stream. It is zero if the consumer isn't ahead. last is the record from the previous poll.
+// updateAheadSince tracks a consumer whose position is beyond the end of its stream, and which therefore misses new
+// messages. It sets r.AheadSince to when the consumer was first seen at that position, or to zero if it isn't ahead. s
+// is the local replica of the stream, and last is the consumer's record from the previous poll.
 func (r *consumerRecord) updateAheadSince(s *serverStream, last *consumerRecord) {
 	switch {
 	case r.Position <= s.State.LastSeq:

@@ -32,6 +32,8 @@ func (g *Gateway) attemptCreation(ctx context.Context, user bus.UserKey, call *a
 	if err != nil {
 		return nil, err
 	}
+
+	// A state room keeps only the newest message per sender and topic.
 	if room, _, _ := g.cfg.View.State().Room(call.room); name.isShared() && room.Retention.State {
 		return nil, badRequest("a state room cannot have shared consumers, because a new message could replace one that is still being processed")
 	}
@@ -44,12 +46,13 @@ func (g *Gateway) attemptCreation(ctx context.Context, user bus.UserKey, call *a
 	}
 	defer unlock()
 
-	// Register the creation before authorizing it. A later check for users who lost access (a fence) then waits for it
-	// and finds the consumer. An earlier fence is for a change that checkCall sees.
+	// When a user loses access, a cleanup called a fence deletes their consumers. Register the creation before
+	// authorizing it, so that none escapes: a fence that starts later waits for this creation and finds the consumer,
+	// and one that started earlier is for a change that checkCall sees.
 	otherCreations, finish := g.creations.begin(call.room, name)
-	var sent sentCreation
+	var sent sentCreation // tells finish whether the consumer may now exist
 	defer func() { finish(g.cfg.Now(), sent) }()
-	defer g.cfg.View.Hold(user)()
+	defer g.cfg.View.Hold(user)() // keeps changes to the user's access from completing until this returns
 	if err := g.checkCall(user, call); err != nil {
 		return nil, err
 	}
@@ -61,12 +64,14 @@ func (g *Gateway) attemptCreation(ctx context.Context, user bus.UserKey, call *a
 	if existing != nil {
 		config = config.asUpdateOf(&existing.Config)
 	}
+
+	// A shared consumer is a job queue, which needs some settings of unibus's own.
 	if name.isShared() {
 		if config, err = g.completeQueueConfig(ctx, call.room, name, config, existing); err != nil {
 			return nil, err
 		}
 	}
-	if config.Durable != "" && !g.limits.changes.hasToken(user, g.cfg.Now()) {
+	if config.Durable != "" && !g.limits.changes.hasToken(user, g.cfg.Now()) { // only checks; auditChange takes the token if something changes
 		return nil, errRateLimit
 	}
 
@@ -90,7 +95,7 @@ func (g *Gateway) attemptCreation(ctx context.Context, user bus.UserKey, call *a
 
 // findOrAllowNew returns the existing consumer with the given name. If there is none, it checks that a new one may be
 // created: it returns nil, nil if so, and an error if a quota or rate limit forbids it. inFlight lists the other
-// consumers that this node is creating in the room.
+// consumers that this node is creating in the room, which count toward the quotas.
 func (g *Gateway) findOrAllowNew(
 	ctx context.Context, user bus.UserKey, call *apiCall, name consumerName, inFlight []consumerName,
 ) (*consumerInfo, error) {
@@ -101,7 +106,9 @@ func (g *Gateway) findOrAllowNew(
 
 	exists := slices.Contains(names, name)
 
-	// Finish any pending move of this consumer from the user's previous key, or its position would be lost.
+	// A consumer's name includes its owner's key, so after a key rotation the consumer is moved to a new name. If a
+	// move to this name is still due, do it now, or the consumer's position would be lost. chooseFenceAction decides
+	// whether a consumer is kept, deleted or moved.
 	for _, old := range names {
 		if action, successor := chooseFenceAction(g.stateAfterMargin(), call.room, old); action == moveConsumer && successor == name {
 			if err := g.moveConsumer(ctx, call.room, old, successor); err != nil {
@@ -134,7 +141,7 @@ func union(a, b []consumerName) []consumerName {
 }
 
 // deleteConsumer deletes the consumer that the call names, and returns the JetStream API response. It audits the
-// deletion unless the consumer is known to be ephemeral.
+// deletion if the consumer was durable, or if its info couldn't be read.
 func (g *Gateway) deleteConsumer(ctx context.Context, user bus.UserKey, call *apiCall) (any, error) {
 	name := resolveConsumer(user.NKey(), call.room, call.consumer)
 	info, infoErr := g.consumerInfo(ctx, call.room, name)
@@ -142,8 +149,8 @@ func (g *Gateway) deleteConsumer(ctx context.Context, user bus.UserKey, call *ap
 		return nil, infoErr
 	}
 
-	// Authorize again under a hold, which delays access changes, so that a user who was just demoted can't delete a
-	// queue.
+	// Authorize again under a hold, which keeps changes to the user's access from completing until this function
+	// returns. That way a user who was just demoted can't delete a shared consumer.
 	defer g.cfg.View.Hold(user)()
 	if err := g.checkCall(user, call); err != nil {
 		return nil, err

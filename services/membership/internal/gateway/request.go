@@ -159,7 +159,7 @@ func (c *apiCall) parseArguments(argument string, body []byte) error {
 	case opConsumerInfo, opConsumerDelete:
 		c.consumer = argument
 		return checkConsumerName(argument)
-	case opDirectGet:
+	case opDirectGet: // a get of the last message has its subject in the API subject, and no body
 		if argument != "" {
 			c.get.LastBySubject = argument
 			return nil
@@ -190,7 +190,7 @@ func (c *apiCall) parseCreate(name string, body []byte) error {
 	config := &c.create.Config
 	c.consumer = cmp.Or(name, config.Durable, config.Name)
 	switch {
-	case cmp.Or(config.Durable, c.consumer) != c.consumer, cmp.Or(config.Name, c.consumer) != c.consumer:
+	case cmp.Or(config.Durable, c.consumer) != c.consumer, cmp.Or(config.Name, c.consumer) != c.consumer: // Durable and Name must each be empty or equal to c.consumer
 		return badRequest("`name`, `durable_name` and the request subject refer to different consumers; use the same name in each")
 	case c.create.Action != "" && c.create.Action != "create" && c.create.Action != "update":
 		return badRequest("action must be create, update or empty")
@@ -374,9 +374,10 @@ type ack struct {
 // maxAckBytes limits the body of an ack, which may have a delay or a reason.
 const maxAckBytes = 512
 
-// parseAck parses an ack on reply.<owner>.<name>.ack.<node>.<stream>.<five numbers>. The owner is a user or a room, and
-// the server has checked that the sender is that user or a writer in that room. Everything after the owner is chosen by
-// the sender and is untrusted.
+// parseAck parses an ack on reply.<owner>.<name>.ack.<node>.<stream>.<five numbers>, where owner and name identify the
+// consumer. The owner is a user or a room, and the server has checked that the sender is that user or a writer in that
+// room. Everything after the owner is chosen by the sender and is untrusted. ok is false if the subject or body isn't
+// acceptable.
 func parseAck(subject string, body []byte) (a ack, ok bool) {
 	var streamName string
 	rest := strings.TrimPrefix(subject, "reply.")
@@ -389,6 +390,8 @@ func parseAck(subject string, body []byte) (a ack, ok bool) {
 	if a.room == "" || checkConsumerName(a.consumer.name) != nil || !isAckNumbersSuffix(a.numbers) {
 		return a, false
 	}
+
+	// A shared consumer belongs to its room. Otherwise a writer in one room could ack the messages of another.
 	if a.consumer.isShared() && a.consumer.owner != string(a.room) {
 		return a, false
 	}

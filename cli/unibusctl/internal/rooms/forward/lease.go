@@ -88,7 +88,7 @@ func (l *Lease) Run(
 		cancelWork(err)
 		<-renewDone
 
-		l.lastCursor = l.record.Forward
+		l.lastCursor = l.record.Forward // remembered in case the record is lost
 		leaseLost := errors.Is(context.Cause(workCtx), errLeaseLost)
 		if !leaseLost {
 			l.release(context.WithoutCancel(ctx))
@@ -98,7 +98,7 @@ func (l *Lease) Run(
 		if ctx.Err() != nil || !mayRetry {
 			return err
 		}
-		if !leaseLost { // a node may have died together with the previous worker
+		if !leaseLost { // the cluster is unavailable, perhaps because a node died together with the previous worker
 			l.Infof("WARNING: %v; trying again", err)
 		}
 		if err := sleep(ctx, pollInterval); err != nil {
@@ -154,11 +154,11 @@ func (l *Lease) acquire(ctx context.Context, firstCursor func(context.Context) (
 			if isActive, err := l.takeOverIfFree(ctx, &standby, record, firstCursor); isActive || err != nil {
 				return err
 			}
-		case code == bus.NotFound && l.isConfirmedNonMember(ctx):
+		case code == bus.NotFound && l.isConfirmedNonMember(ctx): // the user isn't a member of the room, so retrying can't help
 			return err
-		case code == bus.Unavailable, code == bus.NotFound: // NotFound means that all nodes run an older release
-			// The active worker can't have renewed its lease either, so give it requestTimeout after the outage before
-			// taking over.
+		case code == bus.Unavailable, code == bus.NotFound: // for a member, NotFound means that all nodes run an older release
+			// The active worker can't have renewed its lease either. Backdate the takeover timer so that it runs out
+			// requestTimeout from now, which gives that worker time to renew after the outage.
 			standby.unchangedSince = time.Now().Add(requestTimeout - takeoverTimeout)
 			standby.unwritableSince = time.Time{}
 			if standby.isNewNotice(string(code)) {
@@ -174,8 +174,10 @@ func (l *Lease) acquire(ctx context.Context, firstCursor func(context.Context) (
 	}
 }
 
-// takeOverIfFree tries to acquire the lease, unless record shows that another worker is alive. isActive reports whether
-// this process is now the active worker. Temporary errors aren't returned, because the caller polls again.
+// takeOverIfFree tries to acquire the forwarder's lease, unless record, the lease record just read, shows that another
+// worker is alive. standby carries the timers from one poll to the next. firstCursor returns the position at which a
+// new forwarder starts. isActive reports whether this process is now the active worker. Temporary errors aren't
+// returned, because the caller polls again.
 func (l *Lease) takeOverIfFree(
 	ctx context.Context, standby *standbyState, record bus.ForwardInfo, firstCursor func(context.Context) (uint64, time.Time, error),
 ) (isActive bool, err error) {
@@ -187,6 +189,8 @@ func (l *Lease) takeOverIfFree(
 		if l.ServerTime().Sub(record.Seen) > bus.ForwarderTimeout {
 			standby.unchangedSince = time.Time{} // the record is already stale, so don't wait
 		}
+
+		// Remember the position, in case the record is lost later. Revision 0 means that there is no record.
 		if record.Revision > 0 {
 			l.lastCursor = record.Forward
 		}
@@ -200,7 +204,8 @@ func (l *Lease) takeOverIfFree(
 		return false, nil
 	}
 
-	// If the record stays unwritable for takeoverTimeout, start without writing it.
+	// Start the clock at the first attempt to write. If writes keep failing for takeoverTimeout, tell tryAcquire to
+	// start working without the write.
 	standby.unwritableSince = cmp.Or(standby.unwritableSince, time.Now())
 	err = l.tryAcquire(ctx, record, firstCursor, time.Since(standby.unwritableSince) >= takeoverTimeout)
 	if code := bus.CodeOf(err); code != bus.Conflict && code != bus.Unavailable {
@@ -225,14 +230,16 @@ func (l *Lease) isConfirmedNonMember(ctx context.Context) bool {
 
 // tryAcquire tries to make this process the active worker by writing the lease record, which the caller has just read.
 // It fails if another process wrote the record first. With force, it succeeds even if the cluster is unavailable for
-// writes. firstCursor returns the position at which a new forwarder starts.
+// writes. firstCursor returns the position at which a new forwarder starts. A cursor is the next sequence number to
+// deliver (Next) and the time of the message before it (At).
 func (l *Lease) tryAcquire(
 	ctx context.Context, record bus.ForwardInfo, firstCursor func(context.Context) (uint64, time.Time, error), force bool) (err error,
 ) {
 	previousWorker := record.Holder
 	isNew := record.Revision == 0 || record.Ended // never stored, or removed since
 
-	// Backups contain no cursors, so the record disappears when the cluster is restored.
+	// Backups contain no cursors, so the record disappears when the cluster is restored. This process may still
+	// remember the last cursor that it saw.
 	cursorLost := record.Revision == 0 && l.lastCursor.Next > 0 && !l.lastCursor.Ended
 
 	// Choose where to start. A new forwarder's position is computed only once, so that it doesn't move between
@@ -264,6 +271,7 @@ func (l *Lease) tryAcquire(
 		return err
 	}
 
+	// This process is now the active worker. If the write failed, carry on with the unwritten record.
 	l.failingSince = time.Time{}
 	l.initialCursor = bus.Forward{}
 	if err != nil {
@@ -329,8 +337,8 @@ func (l *Lease) renewLoop(ctx context.Context) {
 	}
 }
 
-// renew rewrites the lease record, and cancels this worker's work if another process has taken over. It ignores the
-// cancellation of ctx, because the next write needs the resulting revision.
+// renew rewrites the lease record, and cancels this worker's work if another process has taken over. It finishes the
+// write even if ctx is canceled, because the next write is a compare-and-set that needs the resulting revision.
 func (l *Lease) renew(ctx context.Context) {
 	l.writeMu.Lock()
 	defer l.writeMu.Unlock()
@@ -342,6 +350,7 @@ func (l *Lease) renew(ctx context.Context) {
 	stored, err := l.putRecord(ctx, record)
 
 	// A conflict means that another process has taken over, or that the response to an earlier write of ours was lost.
+	// Read the record to find out. In the second case, adopt its revision.
 	if bus.CodeOf(err) == bus.Conflict {
 		stored, err = l.doRequest(ctx, l.readState)
 		if err == nil && stored.Holder != record.Holder {
@@ -405,7 +414,7 @@ func (l *Lease) Advance(next uint64, at time.Time) {
 func (l *Lease) SetStalled(cause error) {
 	now := l.ServerTime().UTC()
 	l.updateRecord(func(record *bus.ForwardInfo) bool {
-		stalledSince := record.Stuck
+		stalledSince := record.Stuck // nil unless already stalled
 		record.Stuck = nil
 		record.Why = ""
 		if cause != nil {
