@@ -140,6 +140,9 @@ func (s *accessSearch) examine(ctx context.Context, b *Candidate) error {
 // skipUnusable returns an error unless it is safe to continue without b, which can't be used because of cause.
 func (s *accessSearch) skipUnusable(b *Candidate, cause error) error {
 	hasOtherCopy := slices.ContainsFunc(s.queue, func(other *Candidate) bool { return other.Name == b.Name })
+
+	// A backup with an untrusted signer is safe to skip if the best file is known to cover its date. After a key
+	// rotation, the last backups that the old key signed can be only seconds older than the chosen one.
 	isFromOldKey := b.Signer != "" && !slices.Contains(s.Trust.Signers, b.Signer) && !b.latestDate().After(s.coveredUntil)
 
 	switch {
