@@ -66,8 +66,10 @@ type Caller struct {
 	Request string // id in all audit entries of one request; empty means a new id for each change
 }
 
-// New returns a Live that acts on behalf of the caller of cfg.Store.
+// New returns a Live, which runs admin operations on the cluster and audits them. They are made on behalf of
+// cfg.Store's caller.
 func New(cfg Config) *Live {
+	// Replace the optional callbacks with no-ops.
 	if cfg.Unrecorded == nil {
 		cfg.Unrecorded = func(bus.AuditEntry, bool, error) {}
 	}
@@ -119,7 +121,7 @@ func Open(ctx context.Context, opts OpenOptions) (live *Live, err error) {
 
 	view, err := lease.New(lease.Config{
 		Conn: opts.Conn, Service: "unibusctl", Node: Direct,
-		Keep: access.Keep{EncryptionKeys: true, Raw: opts.Raw}, Brief: true,
+		Keep: access.Keep{EncryptionKeys: true, Raw: opts.Raw}, Brief: true, // Brief marks a short-lived process
 	})
 	if err != nil {
 		return nil, err
@@ -141,10 +143,12 @@ func Open(ctx context.Context, opts OpenOptions) (live *Live, err error) {
 	running.Go(func() { auditWriter.Run(runCtx) })
 	live.close = func() { stop(); running.Wait(); opts.Conn.Close() }
 
-	// Wait for a barrier, a marker that is written to the stream and read back, which shows that the View is complete.
+	// Wait until the deadline opts.By for a barrier, a marker that is written to the stream and read back. Its arrival
+	// shows that the View is complete.
 	barrierCtx, cancel := context.WithDeadline(ctx, opts.By)
 	defer cancel()
-	// Raise the limits of full streams while the barrier runs. It repeats its write until a full stream accepts it.
+	// A full stream rejects the barrier's write, which is repeated until it succeeds. So if the caller permits it by
+	// setting opts.Raised, raise the size limits of full streams meanwhile.
 	var raiseDone sync.WaitGroup
 	var raiseErr error
 	if opts.Raised != nil {
@@ -224,7 +228,8 @@ func (l *Live) record(ctx context.Context, action string, entry *bus.AuditEntry,
 		}
 	}
 
-	// Log the outcome. If the change revoked another key than the one specified, log that key.
+	// Log the outcome. A revocation by an old key may revoke the key that has replaced it (result.Ended), so log that
+	// key.
 	if result.Ended != nil {
 		logged.User = result.Ended.NKey()
 	}
@@ -267,20 +272,22 @@ func auditResult(c bus.Change, err error) string {
 		return "failed"
 	case code != "":
 		return "refused"
-	case !c.Verified:
+	case !c.Verified: // committed, but not confirmed
 		return "unproven"
-	case c.Already:
+	case c.Already: // there was nothing to change
 		return "already"
 	}
 	return "ok"
 }
 
-// Change calls do, which makes one change through the Store, and audits it like Record. If the change is committed but
-// not confirmed, the error is nil and Verified is false.
+// Change calls do, which makes one change through the Store, and writes an audit entry before and after it. If the
+// change is committed but not confirmed, the error is nil and Verified is false.
 //
-// If the change concerns a user other than the caller, or removes access, the result's Hooks lists the webhooks through
-// which that user can still post. The result's Remains lists the invites, invitations and rooms that the loss of access
-// or ownership affects, and its Tokens the login tokens that a leaving or former admin has created.
+// If entry names a user, Change adds to the result what an admin may need to follow up on:
+//   - Hooks: the webhooks through which that user can still post. They are left out if the caller changes their own
+//     record without removing access.
+//   - Remains: the invites, invitations and rooms that the user's loss of access or ownership affects.
+//   - Tokens: the login tokens that a leaving or former admin has created.
 func (l *Live) Change(
 	ctx context.Context, action string, entry bus.AuditEntry, do func() (change.Result, error),
 ) (bus.Change, error) {
@@ -318,7 +325,7 @@ func (l *Live) timestamp() time.Time { return l.Now().UTC().Truncate(time.Millis
 func (l *Live) Audit(ctx context.Context, q bus.AuditQuery) (records []bus.AuditRecord, next string, err error) {
 	// The callback resolves a user in the query to keys. A username stands for all the keys that the user has had.
 	return audit.Read(ctx, l.Conn, q, func(user string) (nkeys []string, err error) {
-		if user == Direct {
+		if user == Direct { // not a user, but the actor name for changes that bypass the API
 			return []string{Direct}, nil
 		}
 		keys, err := l.View.State().KeysOf(user)

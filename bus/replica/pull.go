@@ -86,7 +86,7 @@ func (p *puller) deleteConsumer() { _ = p.nc.PublishRequest(p.subject("DELETE"),
 func (p *puller) startSource(ctx context.Context) *replicaSource {
 	ctx, cancel := context.WithCancel(ctx)
 	src := &replicaSource{node: p.node(), headersOnly: p.consumer.Config.HeadersOnly}
-	src.head.Pending = p.pending
+	src.head.Pending = p.pending // the number of messages that are left to read
 
 	batches := make(chan []stream.Message)
 	var finalErr error // set before batches is closed
@@ -97,11 +97,12 @@ func (p *puller) startSource(ctx context.Context) *replicaSource {
 
 	src.stop = func() {
 		cancel()
-		for range batches { // wait until the goroutine has unsubscribed, because a login may have only a few subscriptions
+		for range batches { // drain until the goroutine has unsubscribed and exited, because a login may have only a few subscriptions
 		}
 		p.deleteConsumer()
 	}
 
+	// The last result of next is always true, because the end of the replica is reported as an error.
 	var batch []stream.Message
 	src.next = func() (stream.Message, error, bool) {
 		if len(batch) == 0 {
@@ -121,7 +122,8 @@ func (p *puller) startSource(ctx context.Context) *replicaSource {
 func (p *puller) sendBatches(ctx context.Context, batches chan<- []stream.Message) error {
 	batchBytes := firstBatchBytes
 
-	// Idle time is counted in empty pulls, so that a single pause of the server or the link doesn't look like the end.
+	// The replica is finished once it has been idle for a while, or for longer if it claims to have more messages. Idle
+	// time is counted in empty pulls, so that a single pause of the server or the link doesn't look like the end.
 	var idle time.Duration
 	for idle < idleTimeout || (p.pending > 0 && idle < lostTimeout) {
 		began := time.Now()
@@ -210,7 +212,8 @@ func (p *puller) receiveBatch(ctx context.Context, inbox <-chan *nats.Msg, maxMe
 
 		// Stored messages have an ack subject, and anything else is a status.
 		if isStored := strings.HasPrefix(msg.Reply, "$JS.ACK."); !isStored {
-			if len(batch) > 0 { // if it is a lasting error, the next pull finds it
+			// Return what has arrived, and ignore the status. If it is a lasting error, the next pull gets it again.
+			if len(batch) > 0 {
 				return batch, nil
 			}
 			return nil, statusError(msg.Header)
@@ -246,7 +249,7 @@ func statusError(h nats.Header) error {
 // receive waits for the next message on inbox, and fails if the replica stays silent. To tell a silent replica from a
 // congested link, it sends one ping, whose response waits in the same queue as the messages, and then waits once more.
 func (p *puller) receive(ctx context.Context, inbox <-chan *nats.Msg) (*nats.Msg, error) {
-	if len(inbox) > 0 { // saves a timer
+	if len(inbox) > 0 { // a waiting message needs no timer
 		return <-inbox, nil
 	}
 

@@ -13,7 +13,8 @@ import (
 // This file limits how many users one plan may leave without access.
 
 // findLosses finds the users whom the plan leaves without access, now or within a day. It adds each to p.losingAccess,
-// which counts towards the limit on such losses, or to p.leftWithNothing, which doesn't.
+// which counts towards the limit on how many users one plan may lock out, or to p.leftWithNothing, which only causes a
+// warning.
 func (p *planner) findLosses() {
 	tomorrow := p.Now.Add(imminentExpiry)
 	for _, username := range slices.Sorted(maps.Keys(p.changedSnapshots)) {
@@ -26,24 +27,27 @@ func (p *planner) findLosses() {
 
 		switch {
 		case !changeNow.LosesAccess && !changeTomorrow.LosesAccess, !p.hasAccess(p.existingUsers[username]): // loses nothing, or had no access before
+		// The loss counts if the user can no longer log in, or loses a grant under --prune. In strict mode every loss
+		// counts.
 		case losesLogin, losesGrant && p.opts.Prune, p.opts.Strict:
 			p.losingAccess = append(p.losingAccess, string(username))
 		default:
-			// The user can still log in and ask for a room. Earlier releases let a file take a user's last room without
-			// any flag.
+			// The user can still log in and ask for a room. This doesn't count as a loss, so that files which earlier
+			// releases applied without any flag keep working.
 			p.leftWithNothing = append(p.leftWithNothing, string(username))
 		}
 	}
 }
 
-// accessAt returns the access that the user has at time t, with each grant that has expired by then replaced by its
-// successor.
+// accessAt returns the access that the user has at time t. A temporary grant may name another that takes its place when
+// it expires (Afterwards), so each grant that has expired by t is replaced by that successor.
 func (u userSnapshot) accessAt(t time.Time) bus.UserAccess {
 	// Count only an expiry that an admin has set, because a user who merely has to sign in again has lost nothing.
 	u.User.ExpiresAt = u.User.FixedExpiry()
 
 	u.Grants = slices.Clone(u.Grants)
 	for i, g := range u.Grants {
+		// Follow the chain of successors until one is still valid at t, or none is left.
 		for next := g.Afterwards; next != nil && isExpiredAt(u.Grants[i].ExpiresAt, t); next = next.Afterwards {
 			u.Grants[i].Afterwards = next.Afterwards
 			u.Grants[i].AccountRights = next.AccountRights
@@ -63,6 +67,7 @@ func (p *planner) checkLossOfAccess(userCount int) {
 		return isDrastic && len(usernames) > p.opts.MaxLosingAccess
 	}
 
+	// For the warning, count both groups together.
 	if len(p.leftWithNothing) > 0 && exceedsLimit(slices.Concat(p.losingAccess, p.leftWithNothing)) {
 		p.warnings = append(p.warnings, fmt.Sprintf("%d of %d people would be left without any room or account: %s",
 			len(p.leftWithNothing), userCount, formatNameList(p.leftWithNothing)))
@@ -72,6 +77,8 @@ func (p *planner) checkLossOfAccess(userCount int) {
 		return
 	}
 	lossCount := len(p.losingAccess)
+
+	// The message recommends --prune=N, so mention what else that flag does, unless it is already set.
 	pruneCaveat := ""
 	if !p.opts.Prune {
 		pruneCaveat = ", and also suspends users and removes members and hooks that the file does not name"
@@ -80,9 +87,9 @@ func (p *planner) checkLossOfAccess(userCount int) {
 		lossCount, userCount, strings.Join(p.losingAccess[:min(lossCount, maxListed)], ", "), lossCount, pruneCaveat)
 }
 
-// usersDependingOnUnreadRooms returns the users for whom the plan depends on rooms whose members were not read. These
-// are the users who seem to be left without a room, and those who get a default account, which a member of a room can't
-// have.
+// usersDependingOnUnreadRooms returns the users whose room memberships the plan needs to know, because it hasn't read
+// the members of every room. There are two kinds: users who lose some access and seem to be left without a room, and
+// users who get a default account, which a member of a room can't have.
 func (p *planner) usersDependingOnUnreadRooms() (users []bus.UserInfo) {
 	for _, username := range slices.Sorted(maps.Keys(p.changedSnapshots)) {
 		after := p.changedSnapshots[username]

@@ -47,7 +47,9 @@ func Decode(file io.Reader) (io.Reader, error) {
 		_, _ = in.Discard(len("\uFEFF")) // cannot fail: the bytes are buffered
 	}
 
-	const cursorDigits = 20 // a cursor file has a padded sequence number and a line break
+	// Reject the file in which an export saves its position. That file starts with a sequence number padded to 20
+	// digits.
+	const cursorDigits = 20
 	if head, _ := in.Peek(cursorDigits + 1); len(head) > cursorDigits && len(bytes.Trim(head[:cursorDigits], "0123456789")) == 0 {
 		return nil, errors.New("this is an export's progress file, not an audit log: specify only the exported log files")
 	}
@@ -72,14 +74,15 @@ type lineReader struct {
 	done       bool
 }
 
-// Read implements io.Reader. Each line is held back until the next non-blank line arrives, so that the last line and
-// any blank lines after it can be treated specially.
+// Read implements io.Reader. It passes on the input's lines, but drops trailing blank lines. To do so, it holds each
+// line back in r.lastLine until the next non-blank line arrives.
 func (r *lineReader) Read(p []byte) (int, error) {
 	for r.pending.Len() == 0 && !r.done {
 		r.done = !r.lines.Scan()
 		switch {
 		case r.done:
-			// End of input. Add a newline to the last line only if it is complete.
+			// End of input. End the last line with a newline only if it is valid JSON, so that a line that was cut off
+			// still looks incomplete.
 			r.pending.Write(r.lastLine)
 			if json.Valid(r.lastLine) {
 				r.pending.WriteByte('\n')

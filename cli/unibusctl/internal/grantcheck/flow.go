@@ -70,8 +70,9 @@ func sourceTemplate(pattern string) template {
 // wildcardReference matches the tokens $N and {{wildcard(N)}} in the destination of a transform.
 var wildcardReference = regexp.MustCompile(`^(?:\$(\d+)|{{\s*[wW]ildcard\s*\(\s*(\d+)\s*\)\s*}})$`)
 
-// destinationTemplate parses the destination of a subject transform. The verdict is Yes if the template is exact. It is
-// Possibly if dest calls a function other than wildcard, which is treated as able to produce anything.
+// destinationTemplate parses the destination of a subject transform. $N and {{wildcard(N)}} become a * that is labeled
+// N. The verdict is Yes if the template is exact. It is Possibly if dest calls any other mapping function, which is
+// treated as able to produce anything.
 func destinationTemplate(dest string) (template, Verdict) {
 	labels := map[int]string{}
 	tokens := strings.Split(dest, ".")
@@ -82,21 +83,22 @@ func destinationTemplate(dest string) (template, Verdict) {
 		case token == ">":
 			labels[i] = ">"
 		case strings.Contains(token, "{{"):
-			return template{strings.Join(append(tokens[:i], ">"), "."), labels}, Possibly
+			return template{strings.Join(append(tokens[:i], ">"), "."), labels}, Possibly // the rest of the subject can be anything
 		}
 	}
 	return template{strings.Join(tokens, "."), labels}, Yes
 }
 
-// mapTo applies the subject mapping from t to dest, to the part of subject that matches t. ok is false if no part
-// matches.
+// mapTo maps subject from template t to template dest, as a NATS subject transform does. subject may contain wildcards,
+// so only the subjects that match both it and t are mapped. ok is false if there are none.
 func (t template) mapTo(dest template, subject string) (mapped string, ok bool) {
 	overlap, ok := wildcard.Intersect(t.pattern, subject)
 	if !ok {
 		return "", false
 	}
 
-	// Record what each labeled wildcard of t has matched.
+	// Record what each wildcard of t has matched. A wildcard's label, such as "1" or ">", is the name by which dest
+	// refers to it.
 	srcTokens, destTokens := strings.Split(overlap, "."), strings.Split(dest.pattern, ".")
 	valueByLabel := map[string]string{}
 	for i, token := range srcTokens {
@@ -135,7 +137,8 @@ func (s stream) links() (links flow) {
 		return nil
 	}
 
-	// The stream captures the messages that are published on its subjects.
+	// The stream captures the messages that are published on its subjects. The zero node stands for core NATS, entrance
+	// for the stream before its subject transform, and s.node() for its stored messages.
 	entrance := node{stage: arriving, stream: s.Name}
 	for _, subject := range s.Subjects {
 		links = append(links, newLink(node{}, entrance, jsapi.Transform{From: subject}))
@@ -167,6 +170,8 @@ func (s stream) links() (links flow) {
 
 	if s.Republish != nil {
 		republishLink := newLink(s.node(), node{}, s.Republish.Transform)
+
+		// If only the headers are republished, the flow counts as possible rather than certain.
 		republishLink.certainty = min(republishLink.certainty, yesOrPossibly(!s.Republish.HeadersOnly))
 		links = append(links, republishLink)
 	}
@@ -189,7 +194,8 @@ func (f flow) reversed() flow {
 // maxCrossings limits how often one link is followed exactly, because a cycle of transforms can produce ever longer subjects.
 const maxCrossings = 64
 
-// reachableFrom returns the start locations, and every location that their messages can reach through the links of f.
+// reachableFrom returns the start locations, and every location that their messages can reach through the links of f. A
+// location is a set of subjects at one point of the message flow, such as a stream.
 func (f flow) reachableFrom(start ...location) []location {
 	reached := slices.Clone(start)
 	seen := map[location]bool{}
@@ -199,6 +205,7 @@ func (f flow) reachableFrom(start ...location) []location {
 	for i := 0; i < len(reached); i++ {
 		current := reached[i]
 		for linkIndex, edge := range f {
+			// Skip a link that starts elsewhere, or that excludes these subjects.
 			if edge.from != current.node || (edge.except != "" && wildcard.Covers(edge.except, current.subject)) {
 				continue
 			}
@@ -207,6 +214,7 @@ func (f flow) reachableFrom(start ...location) []location {
 				continue
 			}
 
+			// A path is only as certain as its least certain link.
 			next := location{edge.to, subject, min(current.certainty, edge.certainty)}
 			if crossings[linkIndex]++; crossings[linkIndex] > maxCrossings {
 				// A cycle of transforms can produce ever longer subjects, so settle for the link's whole destination

@@ -119,8 +119,8 @@ func limitInvitedRooms(rooms []bus.InvitedRoom, topics *bus.TopicPermissions) er
 		return term.Usagef("--subscribe and --publish only apply to rooms: add --room ROOM")
 	}
 
-	// The publish patterns apply only to the rooms where the user may publish. If there is no such room, they stay, so
-	// that validation rejects them.
+	// Give the publish patterns only to the rooms where the user may publish. If there is no such room, the patterns
+	// are a mistake, so leave them on every room, where validation will reject them.
 	hasWriter := slices.ContainsFunc(rooms, func(r bus.InvitedRoom) bool { return r.Role.MayPublish() })
 	for n, r := range rooms {
 		rooms[n].Topics = topics
@@ -139,7 +139,7 @@ func inviteStatus(a *cmdutil.App, i bus.InviteInfo) string {
 		return string(i.Status)
 	case !cmdutil.ClusterNow(a).Before(i.ExpiresAt):
 		return cmdutil.StatusExpired
-	case i.Dead != "":
+	case i.Dead != "": // Dead says why, such as that the invite's admin was revoked
 		return "invalidated: " + i.Dead
 	case isUsedUp(i):
 		return statusUsedUp
@@ -185,7 +185,8 @@ func runInviteShow(ctx context.Context, a *cmdutil.App, id string) error {
 		return err
 	}
 
-	// Hosts refer to their reusable invite, whereas a personal invite refers to its user.
+	// Find the users who joined with the invite. A host's record names the reusable invite that it used, whereas a
+	// personal invite names its one user.
 	users := []bus.UserInfo{}
 	usernames := map[string]string{}
 	for _, u := range allUsers {
@@ -204,7 +205,7 @@ func runInviteShow(ctx context.Context, a *cmdutil.App, id string) error {
 	if err := a.PrintFields(inviteFields(a, invite, usernames)); err != nil || len(users) == 0 {
 		return err
 	}
-	if err := a.Printf(""); err != nil {
+	if err := a.Printf(""); err != nil { // a blank line before the table
 		return err
 	}
 	return showUsers(a, users)
@@ -212,6 +213,7 @@ func runInviteShow(ctx context.Context, a *cmdutil.App, id string) error {
 
 // inviteFields returns the lines that "invite show" prints about an invite. usernames maps nkeys to usernames.
 func inviteFields(a *cmdutil.App, invite bus.InviteInfo, usernames map[string]string) (fields cmdutil.FieldList) {
+	// addAbsenceLimit adds a line about what happens once a host has been offline for that long. 0 means never.
 	addAbsenceLimit := func(name string, seconds int64) {
 		if seconds != 0 {
 			fields.Add(name, "after an absence of "+term.FormatDuration(time.Duration(seconds)*time.Second))
@@ -291,6 +293,7 @@ func runInviteRenew(ctx context.Context, a *cmdutil.App, id string, renewal bus.
 		return err
 	}
 
+	// The text is the hint that is shown if an interrupt leaves the outcome unknown.
 	return a.RunWithInterruptGrace(ctx, "run the command again, because the old token may already have stopped working",
 		func(ctx context.Context, b cmdutil.Backend) error {
 			renewed, err := b.RenewInvite(ctx, id, renewal)
@@ -327,6 +330,7 @@ func inviteTakeOverCommand(a *cmdutil.App) *cli.Command {
 
 // runInviteTakeOver makes the caller the admin who is responsible for a reusable invite.
 func runInviteTakeOver(ctx context.Context, a *cmdutil.App, id string) error {
+	// The text is the hint that is shown if an interrupt leaves the outcome unknown.
 	return a.RunWithInterruptGrace(ctx, bus.Command("unibusctl invite show %s shows the result",
 		id), func(ctx context.Context, b cmdutil.Backend) error {
 		info, already, err := b.TakeOverInvite(ctx, id)
@@ -334,6 +338,7 @@ func runInviteTakeOver(ctx context.Context, a *cmdutil.App, id string) error {
 			return err
 		}
 
+		// Terminals show the first wording. Scripts get the second (Released), which must not change.
 		message := term.Reworded("Took over invite %s.", "took over invite %s", id)
 		if already {
 			message = term.Reworded(

@@ -13,7 +13,7 @@ import (
 // checkLeafUsage validates the arguments and flags of "token create --leaf".
 func (o tokenCreateOptions) checkLeafUsage() error {
 	switch {
-	case !o.token.Leaf:
+	case !o.token.Leaf: // "token create" also gets here with --mqtt alone
 		return term.Usagef("--mqtt requires --leaf")
 	case o.user == "":
 		return term.Usagef("--leaf needs a username for the leaf node: token create MACHINE --leaf")
@@ -34,12 +34,15 @@ func (o tokenCreateOptions) checkLeafUsage() error {
 // runLeafTokenCreate creates a login token for a leaf node, and writes the leaf node's configuration to the directory
 // o.out. It first adds the machine user if needed. If the configuration can't be written, the token is revoked again.
 func runLeafTokenCreate(ctx context.Context, a *cmdutil.App, o tokenCreateOptions) error {
+	// The username comes from the MACHINE argument if it was given. That machine user gets access to the token's
+	// account.
 	o.user = cmp.Or(string(o.machine.username), o.user)
 	o.machine.accounts = []bus.AppAccount{o.token.Account}
 	if err := o.checkLeafUsage(); err != nil {
 		return err
 	}
 
+	// The text is the hint that is shown if an interrupt leaves the outcome unknown.
 	return a.RunWithInterruptGrace(ctx, "unibusctl token list shows whether the token was created",
 		func(ctx context.Context, b cmdutil.Backend) (err error) {
 			site := siteconf.Site{HasMQTT: o.hasMQTT}
@@ -73,7 +76,7 @@ func readLeafSettings(ctx context.Context, b cmdutil.Backend, account bus.AppAcc
 	switch {
 	case err != nil:
 		return bus.LeafSettings{}, err
-	case len(list.Accounts) == 0 || !list.Accounts[0].Declared:
+	case len(list.Accounts) == 0 || !list.Accounts[0].Declared: // only leftover grants still name it
 		return bus.LeafSettings{}, bus.E(bus.NotFound, "there is no account %s", account).WithHint("unibusctl account list")
 	case list.Accounts[0].Leaves == nil:
 		return bus.LeafSettings{}, bus.E(bus.Conflict, "account %s does not allow leaf nodes", account).

@@ -184,6 +184,7 @@ func Retry(ctx context.Context, timeout time.Duration, attempt func() error) err
 // retryEagerly is like Retry, but is meant for a stream or consumer that is electing its leader. A request that arrives
 // too early gets no response at all, so the first attempt has a short timeout, which doubles with each retry.
 func (c *Client) retryEagerly(ctx context.Context, timeout time.Duration, attempt func(context.Context) error) error {
+	// Allow for a few network round trips, as measured by the last request.
 	attemptTimeout := retryInterval/2 + min(3*time.Duration(c.roundTrip.Load()), requestTimeout/2)
 	return Retry(ctx, timeout, func() error {
 		attemptCtx, cancel := context.WithTimeout(ctx, attemptTimeout)
