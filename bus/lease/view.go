@@ -128,6 +128,7 @@ func New(cfg Config) (*View, error) {
 	return v, nil
 }
 
+// newView returns an empty View that hasn't loaded any records. It doesn't check cfg or use the connection: see New.
 func newView(cfg Config) *View {
 	return &View{
 		cfg: cfg, log: cfg.Log, data: viewData{Table: access.NewTable(cfg.Keep)}, accessCache: map[bus.UserKey]*access.Access{},
@@ -169,7 +170,8 @@ func (v *View) Access(k bus.UserKey) (*access.Access, error) {
 	v.mu.RLock()
 	cached := v.accessCache[k]
 
-	// If the clock has been set back, cached entries may lack roles that only seemed to have expired.
+	// If the clock has been set back since entries were cached, they may lack temporary roles that only seemed to have
+	// expired.
 	clockWentBack := v.cachedAt.Sub(now) > stream.ClockTolerance
 	v.mu.RUnlock()
 	if cached != nil && cached.IsCurrent(now) && !clockWentBack {
@@ -182,7 +184,7 @@ func (v *View) Access(k bus.UserKey) (*access.Access, error) {
 		clear(v.accessCache)
 	}
 	if clockWentBack || now.After(v.cachedAt) {
-		v.cachedAt = now.Round(0)
+		v.cachedAt = now.Round(0) // the latest wall-clock time at which an entry was computed
 	}
 
 	cached, err := v.data.At(now, v.levels.confirmedLevel).Access(k)
@@ -230,12 +232,13 @@ func (v *View) waitUntil(ctx context.Context, cond func() bool) error {
 			load := v.progress
 			v.mu.RUnlock()
 
-			if load.loaded < load.total { // not a lack of quorum, because only a quorum can create the consumer
+			if load.loaded < load.total { // the load has begun, so the cause isn't a lack of quorum
 				return bus.E(bus.Unavailable, "still loading, %d of %d records: %s", load.loaded, load.total, fault).
 					WithHint("repeat the command, with a longer --timeout or none")
 			}
 
-			// A missing stream isn't a lack of quorum either, and waiting doesn't help.
+			// A missing stream isn't a lack of quorum either, and waiting doesn't help. faultAbsent has the form
+			// "problem: command".
 			if problem, fixCommand, _ := strings.Cut(faultAbsent, ": "); fault == faultAbsent {
 				return bus.E(bus.Unavailable, "%s", problem).WithHint("%s", bus.ShellLiteral(fixCommand))
 			}

@@ -10,8 +10,9 @@ import (
 
 // This file finds what exists in the cluster but is not in the access file.
 
-// stepsPruneWouldAdd returns the descriptions of the steps that --prune would add to remove access. It plans again with
-// that option, so the two cannot disagree. It also stores the terminal wording of those steps in p.reworded.
+// stepsPruneWouldAdd returns the descriptions of the steps that --prune would add to remove access. It runs the planner
+// again with that option, so the result can't differ from what --prune does. It also stores the wording of those steps
+// for a terminal in p.reworded.
 func (p *planner) stepsPruneWouldAdd() (descriptions []string) {
 	if p.opts.Prune {
 		return nil
@@ -24,6 +25,8 @@ func (p *planner) stepsPruneWouldAdd() (descriptions []string) {
 
 	pruneOpts := p.opts
 	pruneOpts.Prune = true
+
+	// Cancel each step against an equal one in the current plan. A negative count means that only --prune has the step.
 	for _, s := range runPlanner(p.file, p.State, pruneOpts).steps {
 		plannedCount[s.Description]--
 		if s.Revokes && plannedCount[s.Description] < 0 {
@@ -64,6 +67,8 @@ func (p *planner) accountsMissingFromFile() map[bus.AppAccount][]string {
 			holders[g.Account] = append(holders[g.Account], string(g.Handle))
 		}
 	}
+
+	// The single sign-on groups count only if the file manages single sign-on.
 	for _, group := range p.plannedSSO.Groups {
 		for _, granted := range group.Accounts {
 			if _, isInFile := p.file.Accounts[granted.Account]; !isInFile && p.file.SSO != nil {

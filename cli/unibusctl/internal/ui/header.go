@@ -90,6 +90,8 @@ func (s *server) loadHeader(context.Context) (any, error) {
 	header.Me = string(manager.me.Handle)
 	header.Admin = manager.me.Role == bus.Admin
 	header.Invited = append(header.Invited, manager.me.Invitations...)
+
+	// Inspects lets the user read what an admin reads. Accounts lets them see application accounts.
 	header.Inspects = manager.me.Role.MayInspect()
 	header.Accounts = header.Inspects || len(manager.me.Grants) > 0
 
@@ -160,7 +162,7 @@ func (s *server) loadRoomPage(ctx context.Context, id bus.RoomID) (any, error) {
 
 	if detail.Encrypted && s.Bus.Keys != nil {
 		keyStatus, err := s.Bus.Keys.RoomStatus(ctx, id)
-		page.Fingerprint = keyStatus.Number
+		page.Fingerprint = keyStatus.Number // the fingerprint that members compare
 		page.HasKey = keyStatus.HasKey
 		nameOf := func(k bus.UserKey) string {
 			i := slices.IndexFunc(detail.Members, func(m bus.MemberInfo) bool { return m.SignPub == k })
@@ -169,6 +171,8 @@ func (s *server) loadRoomPage(ctx context.Context, id bus.RoomID) (any, error) {
 			}
 			return detail.Members[i].DisplayName()
 		}
+
+		// List the owners whom admins have appointed since the members last compared the room's fingerprint.
 		for _, a := range keyStatus.Appointed {
 			page.Appointed = append(page.Appointed, ownerAppointment{a.At, nameOf(a.Owner), nameOf(a.Admin)})
 		}

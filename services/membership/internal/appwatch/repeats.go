@@ -22,10 +22,11 @@ const (
 	maxTallyWaits = 5
 )
 
-// updateRepeats detects a consumer that processes the same messages many times over. It adds the deliveries since the
-// previous poll (last) to r.RepeatTally, and sets r.Repeats once they amount to a problem.
+// updateRepeats detects a consumer that processes the same messages many times over. It keeps a tally of deliveries and
+// of distinct messages in r.RepeatTally, continuing from the previous poll (last). Once the tally amounts to a problem,
+// it is reported in r.Repeats.
 func (r *consumerRecord) updateRepeats(c *serverConsumer, last *consumerRecord) {
-	// An application that has declared long waits may be postponing jobs on purpose.
+	// An application that has declared that its messages may wait a long time may be postponing jobs on purpose.
 	if mayDelayJobs := r.MaxRestSeconds > 0; mayDelayJobs {
 		return
 	}
@@ -34,6 +35,9 @@ func (r *consumerRecord) updateRepeats(c *serverConsumer, last *consumerRecord) 
 	if last.Repeats != nil && r.MeasuredAt.Sub(last.Repeats.Until) < lossReportPeriod {
 		r.Repeats = last.Repeats
 	}
+
+	// Drop the tally if the consumer is stalled or has lost messages, or if its position can't be compared with the
+	// last one.
 	hasOtherProblem := !r.StalledSince.IsZero() || r.Lost > last.Lost
 	if hasOtherProblem || !r.isComparableWith(last) {
 		return
@@ -46,6 +50,7 @@ func (r *consumerRecord) updateRepeats(c *serverConsumer, last *consumerRecord) 
 		return
 	}
 
+	// A new tally begins with the messages that were unacknowledged at the previous poll.
 	tally := bus.AppRepeats{Messages: clampToUint(last.Unacked), Since: last.MeasuredAt}
 	if last.RepeatTally != nil {
 		tally = *last.RepeatTally
@@ -57,8 +62,10 @@ func (r *consumerRecord) updateRepeats(c *serverConsumer, last *consumerRecord) 
 	switch {
 	case isRepeating(tally, r.Unacked):
 		r.Repeats = &tally
+	// Keep the tally for up to maxTallyWaits ack waits, or as many minutes if that is longer. An older one is dropped,
+	// so that earlier good work can't hide new repeats.
 	case tally.Until.Sub(tally.Since)/maxTallyWaits < max(time.Minute, c.Config.AckWait):
-		r.RepeatTally = &tally // still recent; an older tally is dropped so that it can't hide new repeats
+		r.RepeatTally = &tally
 	}
 }
 

@@ -37,7 +37,7 @@ func (r *Restorable) Overlay(state *Restorable) error {
 	r.state = &stateOverlay{StateFile: StateFile{state.path, state.CreatedAt, state.Digest}}
 	r.snap = snap
 	if state.applied != nil {
-		r.applied = state.applied
+		r.applied = state.applied // the configuration files from which the cluster was installed
 	}
 
 	// Drop the contents of rooms that no longer exist, and report them as skipped.

@@ -42,7 +42,7 @@ func (r *Restorable) RestoreRoom(
 	ctx context.Context, live *admin.Live, rooms *Rooms, id bus.RoomID, o Options, logf func(format string, args ...any),
 ) (Report, error) {
 	started := time.Now()
-	r.blocks.countReads(ctx)
+	r.blocks.countReads(ctx) // each block read counts as progress, so that ctx doesn't time out
 	out := r.reportWithoutRecords(o)
 	if _, err := r.roomContents(id); err != nil {
 		return out, err
@@ -74,6 +74,7 @@ func (r *Restorable) RestoreRoom(
 		return out, err
 	}
 
+	// With nothing to write, only the consumers' positions remain. restore honors a dry run.
 	if o.DryRun || (!hasWrites && !room.Purged) {
 		return out, cursors.restore(ctx, &out)
 	}
@@ -136,6 +137,9 @@ func (r *Restorable) restoreRoomKeys(ctx context.Context, store *change.Store, i
 	keys := slices.DeleteFunc(slices.Clone(r.snap.Part(rescue.PartRoomKeys).Records), func(k stream.Record) bool {
 		return k.Value == nil || !strings.HasPrefix(k.Key, string(id)+".")
 	})
+
+	// Restore the keys concurrently. strconv.Itoa gives each its own group, so none waits for another, and there are no
+	// results to report.
 	return admin.RunConcurrently(len(keys), admin.MaxConcurrentChanges, strconv.Itoa, func(i int) (struct{}, error) {
 		return struct{}{}, change.RestoreRecord(ctx, store, stream.RoomKeys, keys[i])
 	}, func(int, struct{}) error { return nil })
@@ -240,7 +244,7 @@ func (e *roomExtractor) writeRecord(part string, r stream.Record) error {
 		// A record's key is <blob ID>.<suffix>. A file's last record has its description rather than data.
 		id, suffix, _ := strings.Cut(r.Key, ".")
 		name, isComplete := e.names[id]
-		if !isComplete {
+		if !isComplete { // the backup doesn't have the whole file
 			return nil
 		}
 		if err := e.openFile(filepath.Join("files", string(name))); err != nil || suffix == files.EndRecordSuffix {

@@ -103,6 +103,7 @@ func (s Scheduler) Run(ctx context.Context) error {
 		copyErr = s.runStep(&state, &state.Copy, func() error { return s.upload(ctx, &state, newest) })
 	}
 
+	// An empty cluster has nothing to back up, which is an error only if the backup was forced.
 	if errors.Is(backupErr, ErrNoUsers) && !s.IsForced {
 		backupErr = nil
 	}
@@ -152,6 +153,8 @@ func (s Scheduler) makeBackup(ctx context.Context) error {
 	// Make sure that the new name sorts last.
 	newest, _ := s.findNewest()
 	name := FileName(latest(s.Now(), newest.at.Add(time.Second)))
+
+	// An incomplete backup gets a name that says so. A large backup fails rather than use the last tenth of the disk.
 	summary, err := s.Create(ctx, Target{Path: filepath.Join(s.Dir, name), NameIfIncomplete: true, LeavesTenthFree: true})
 	if err != nil {
 		return err
@@ -164,7 +167,8 @@ func (s Scheduler) prune() error {
 	keep := s.Declaration.Keep
 	newest, _ := s.findNewest()
 
-	// Prune always counts the newest backup as one of keep. There may be none if the clock is far behind.
+	// Prune always counts the newest backup as one of keep. If the clock is far behind, all backups seem to be in the
+	// future and none is the newest, so add one to make up for it.
 	if newest.name == "" {
 		keep++
 	}
@@ -188,7 +192,7 @@ func (s Scheduler) upload(ctx context.Context, state *progress, file storedBacku
 	state.CopiedTo = s.Destination
 	if file.isComplete() {
 		state.Offsite = file.info(s.Node)
-		state.Offsite.ReadBack = s.Declaration.Place != "" // a configured destination is checked after each upload
+		state.Offsite.ReadBack = s.Declaration.Place != "" // a configured destination (Place) is read back after each upload
 	}
 	return nil
 }

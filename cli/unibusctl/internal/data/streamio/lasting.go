@@ -33,10 +33,12 @@ type consumerProgress struct {
 	delivered uint64 // stream sequence of the last delivery
 }
 
-// newRequiredMessages returns an empty set for the stream as it is configured during the upload. Expiry times are
-// measured from began.
+// newRequiredMessages returns an empty record of the messages that the stream must keep, given its temporary
+// configuration during the upload. Expiry times are measured from began.
 func (w *Writer) newRequiredMessages(began time.Time) *requiredMessages {
 	required := &requiredMessages{config: w.finalConfig().With(w.interimSettings()), began: began, byTimeLeft: map[time.Duration]*SequenceSet{}}
+
+	// If acknowledgements remove messages, note how far each consumer has got, because those messages may be gone.
 	if required.config.RemovesConsumed() {
 		for _, c := range w.Consumers {
 			required.removingConsumers = append(required.removingConsumers,
@@ -46,8 +48,9 @@ func (w *Writer) newRequiredMessages(began time.Time) *requiredMessages {
 	return required
 }
 
-// add records that the stream must keep m until it expires. It skips messages that may be removed for other reasons:
-// schedules, and messages that a consumer may have acknowledged.
+// add records that the stream must keep m until it expires, so that a missing m can later be counted as lost. It skips
+// messages that may be removed for other reasons: message schedules, and messages that a consumer's acknowledgement may
+// have removed.
 func (r *requiredMessages) add(m Message) {
 	mayHaveAcknowledged := func(c consumerProgress) bool {
 		return m.Seq <= c.delivered &&
@@ -58,6 +61,7 @@ func (r *requiredMessages) add(m Message) {
 		return
 	}
 
+	// Group the messages by the time from the start of the upload until they expire, rounded down to expiryStep.
 	timeLeft := backuplogin.MaxSession // no upload outlasts its login
 	if lifetime, expires := m.lifetime(r.config); expires {
 		timeLeft = min(timeLeft, time.Unix(0, m.Nanos).Add(lifetime).Sub(r.began)).Truncate(expiryStep)
@@ -110,6 +114,7 @@ func (w *Writer) countLost(present *requiredMessages, from uint64, after jsapi.S
 		}
 	}
 
+	// Compare how many unexpired messages the stream must have with how many it has, allowing for the replaced ones.
 	return subOrZero(w.required.count(from, w.LastSeq, after.Now),
 		present.count(from, w.LastSeq, after.Now)+replaced)
 }

@@ -39,7 +39,7 @@ func parsePipeLine(line string, out *client.OutgoingMessage) (in pipeLine, err e
 
 	// Reject combinations of fields that make no sense.
 	problem := ""
-	isRequest := in.Responses != nil
+	isRequest := in.Responses != nil // Responses is the number of responses to wait for
 	isResponse := in.ReplyTo != 0
 	isTimeoutValid := in.Timeout >= 0 && in.Timeout <= MaxRequestTimeout.Seconds()
 	hasMessageFields := in.Topic != "" || in.ID != "" || in.Headers != nil
@@ -61,7 +61,7 @@ func parsePipeLine(line string, out *client.OutgoingMessage) (in pipeLine, err e
 		return in, bus.E(bus.Invalid, "%s", problem).WithHint("unibusctl help requests")
 	}
 
-	// A failure response needs no text.
+	// A failure response needs no text, so pretend that an empty one was given.
 	if in.Failure != nil && !in.Data.present {
 		in.Text.present = true
 	}
@@ -94,9 +94,9 @@ func (r *recentMap[K, V]) get(k K) (v V, ok bool) {
 	return v, ok
 }
 
-// subscribeRequests subscribes to the live requests of grant's room, if the pipe has a responder topic and isn't
+// subscribeRequests subscribes to the live requests of grant's room, if the pipe has a topic to respond on and isn't
 // subscribed yet. Each request is printed with a number, which a later input line uses to respond. If no rooms were
-// named explicitly, it skips rooms in which the user cannot receive requests.
+// named explicitly, it skips rooms in which the user cannot respond: encrypted ones, and those they may not write to.
 func (p *pipe) subscribeRequests(ctx context.Context, grant bus.RoomGrant) error {
 	cannotRespond := grant.Encrypted || !grant.Role.MayPublish()
 	isSkipped := p.requestedRooms == nil && cannotRespond
