@@ -326,8 +326,8 @@ func (s *Session) openBrowser(ctx context.Context, page string) {
 }
 
 // SignIn presents the provider's tokens to the cluster. That registers the profile's key for the single sign-on
-// identity, or extends the access of its existing user. It then names the profile, and saves what is needed to refresh
-// the sign-in.
+// identity, or extends the access of its existing user. It then renames a temporary profile after the user, and saves
+// what is needed to refresh the sign-in.
 func (s *Session) SignIn(ctx context.Context, api *client.Client, auth Authorization) (r Result, err error) {
 	if err := s.Profile.Save(); err != nil {
 		return r, err
