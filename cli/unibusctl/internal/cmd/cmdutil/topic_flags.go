@@ -9,6 +9,7 @@ import (
 // TopicFlags holds the flags that limit a membership to some topics.
 type TopicFlags struct{ subscribe, publish []string }
 
+// Flags returns --subscribe and --publish, which limit a room member to certain topics. They store their patterns in t.
 func (t *TopicFlags) Flags() []cli.Flag {
 	return []cli.Flag{
 		&cli.StringSliceFlag{

@@ -95,6 +95,8 @@ func ProxyCommand(a *cmdutil.App) *cli.Command {
 				return term.Usagef("%v", err)
 			}
 
+			// Take the nodes' URLs and CA only from a flag or a UNIBUS_ variable. Next to an application, NATS_URL
+			// points to the proxy itself.
 			if isSetForUnibus(a, "nats-url") {
 				login.URLs = nodes.SplitURLs(a.Settings.NATSURL)
 			}
@@ -117,6 +119,7 @@ func parseProxyReplicas(text string) (raises bool, err error) {
 	return true, nil
 }
 
+// parseProxyAddresses parses the values of --listen. If there are none, it returns the default address.
 func parseProxyAddresses(texts []string) (addresses []netip.AddrPort, err error) {
 	if len(texts) == 0 {
 		texts = []string{proxy.DefaultAddress}
@@ -166,6 +169,7 @@ func checkProxyLogin(c *cli.Context, login proxy.Login) error {
 	return nil
 }
 
+// runProxy starts the proxy, prints the URL at which applications can connect, and serves them until ctx is canceled.
 func runProxy(ctx context.Context, a *cmdutil.App, listener proxy.Listener, login proxy.Login, options proxy.Options) error {
 	p, err := proxy.Listen(ctx, listener, login, options, &a.Console)
 	if err != nil {
@@ -185,7 +189,7 @@ func runProxyCheck(ctx context.Context, a *cmdutil.App, address netip.AddrPort) 
 	health, err := proxy.Check(ctx, address)
 	switch {
 	case err != nil:
-		return bus.E(bus.Invalid, "the proxy at %s does not work: %w", address, err)
+		return bus.E(bus.Invalid, "the proxy at %s does not work: %w", address, err) // Invalid gives exit code 1
 	case health.Account == "":
 		return a.PrintResult(health, "The proxy reaches %s. It demands TLS, so its login was not tried.", health.Node)
 	}

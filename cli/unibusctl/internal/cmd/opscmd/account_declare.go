@@ -121,7 +121,7 @@ func runAccountPut(c *cli.Context, a *cmdutil.App, cluster inventoryedit.Cluster
 	var isNew bool
 	err := cluster.Change(c.Context, func(d *inventoryedit.Draft) (err error) {
 		if isNew = !d.Has(name); isNew && !mayAdd {
-			return d.RequireAccount(name)
+			return d.RequireAccount(name) // fails with "no such account"
 		}
 		account, err = d.PutAccount(name, givenLimits(c))
 		return err
@@ -130,7 +130,7 @@ func runAccountPut(c *cli.Context, a *cmdutil.App, cluster inventoryedit.Cluster
 		return err
 	}
 
-	// The hints below are deferred so that they appear after the result.
+	// The hints below are deferred so that they appear after the result. Row formats the account as in the inventory.
 	result := map[string]any{"name": name, "limits": account.Limits, "added": isNew}
 	if account.AllowsLeaves {
 		result["leaves"] = true

@@ -70,6 +70,7 @@ func runClusterFinish(ctx context.Context, a *cmdutil.App, without []string) err
 	upgrade := backend.View.Upgrade(nodeNames)
 	result := finishUpgradeResult{
 		Verb: "finish", PreviousLevel: upgrade.Level, Level: upgrade.Level,
+		// Older lists the services that run an older release, and Away the nodes that are down.
 		OutdatedServices: append([]string{}, upgrade.Older...), DownNodes: append([]string{}, upgrade.Away...), RaisedStreams: []string{},
 	}
 
@@ -77,7 +78,9 @@ func runClusterFinish(ctx context.Context, a *cmdutil.App, without []string) err
 		return err
 	}
 
-	// Levels 8 and 9 each depend on a feature that must already work on every running node.
+	// Check what the new levels depend on. From level 8, each node needs a working gateway (the service that authorizes
+	// JetStream calls in rooms). From level 9, its server must let the services watch the connections of application
+	// accounts.
 	serving := slices.DeleteFunc(slices.Clone(nodeNames), func(n string) bool { return slices.Contains(without, n) })
 	if upgrade.Level < stream.Level8 {
 		if err := rollout.CheckGateways(ctx, backend.Conn, serving); err != nil {
@@ -95,6 +98,7 @@ func runClusterFinish(ctx context.Context, a *cmdutil.App, without []string) err
 		return printFinishResult(a, result)
 	}
 
+	// Record runs the function, and writes the action to the audit log.
 	_, err = backend.Record(ctx, "cluster.finish",
 		bus.AuditEntry{Detail: fmt.Sprintf("level %d becomes %d", upgrade.Level, stream.NewestLevel)},
 		func() (bus.Change, error) {
@@ -119,6 +123,7 @@ func checkCanFinishUpgrade(upgrade lease.Upgrade, without []string) error {
 			WithHint("unibusctl cluster apply --programs")
 	}
 
+	// upgrade.Away lists the nodes that are down. It must match --without exactly.
 	for _, n := range without {
 		if !slices.Contains(upgrade.Away, n) {
 			return term.Usagef("cannot use --without %s: that node is not down, and this flag only skips nodes that are offline", n)
@@ -135,8 +140,8 @@ func checkCanFinishUpgrade(upgrade lease.Upgrade, without []string) error {
 	return nil
 }
 
-// printFinishResult prints the result of `cluster rollout finish`. If the level has yet to be raised, it lists what
-// will stop working afterwards.
+// printFinishResult prints the result of `cluster rollout finish`, which raises the cluster's storage format level.
+// result.Done is false for a preview (without --yes), which lists what will stop working afterwards.
 func printFinishResult(a *cmdutil.App, result finishUpgradeResult) error {
 	switch {
 	case a.JSON:

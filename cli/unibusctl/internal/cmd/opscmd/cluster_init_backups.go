@@ -17,9 +17,12 @@ func (c *clusterInit) addsBackups() bool {
 }
 
 // checkBackupFlags returns an error if the off-site backup flags differ from the settings in an existing inventory,
-// which would override them.
+// which would override them. The flags are fine if they ask for no off-site upload, or if this run is about to write
+// them to the inventory.
 func (c *clusterInit) checkBackupFlags() error {
 	settings := c.cluster.Inventory.Backup
+
+	// The inventory lists the upload credentials by file name.
 	isUndeclared := func(file string) bool { return !slices.Contains(settings.Secrets, filepath.Base(file)) }
 	isSameDestination := c.backups.command == settings.Command && c.backups.destination == settings.Place
 	matchesInventory := isSameDestination && !slices.ContainsFunc(c.backups.secrets.Value(), isUndeclared)
@@ -47,6 +50,8 @@ func (c *clusterInit) describeBackups() (lines []string) {
 	if c.addsBackups() {
 		return []string{"backups: " + c.backups.describe()}
 	}
+
+	// Otherwise the inventory's settings apply. Comparing them with empty settings describes each of them.
 	for _, change := range inventory.BackupChanges(inventory.BackupSettings{}, c.cluster.Inventory.Backup) {
 		lines = append(lines, change.Text)
 	}
@@ -61,6 +66,7 @@ func (c *clusterInit) setUpBackups() error {
 		return err
 	}
 
+	// inventoryLines also stores the credentials and creates the key.
 	lines, err := c.backups.inventoryLines(c.files.Secrets)
 	if err != nil {
 		return err
@@ -85,6 +91,6 @@ func (c *clusterInit) makeFirstBackup(ctx context.Context) error {
 			"apply the change before retrying: unibusctl cluster apply", c.files.Inventory)
 		return err
 	}
-	c.app.Infof("%s", result.describe().Current())
+	c.app.Infof("%s", result.describe().Current()) // the current wording, as for a terminal
 	return nil
 }

@@ -92,7 +92,7 @@ func runClusterReplace(ctx context.Context, a *cmdutil.App, o applyOptions, lost
 		return err
 	}
 
-	// Replace the lost node's entry, or the new host's if it is already listed.
+	// Put the successor in the place of any entry that has the lost node's name or the new host.
 	for _, row := range inv.Nodes {
 		if row.Name != lost && row.SSHHost() != successor.SSHHost() {
 			continue

@@ -43,6 +43,8 @@ type progressReader struct {
 	sent      longwork.Counter
 }
 
+// Read reads from the backup file for an upload command, and reports the bytes as progress, which keeps the upload from
+// being canceled as stalled.
 func (r *progressReader) Read(p []byte) (int, error) {
 	n, err := r.file.Read(p)
 	r.sent.Add(r.ctx, int64(n))

@@ -18,6 +18,8 @@ func SharedConsumer(importer bus.AppAccount, stream string, o jsapi.Origin) stri
 		return o.Consumer.Name
 	}
 
+	// Derive the name from the reading stream and from what it reads (the origin's name and filters), so that each
+	// mirror or source gets its own consumer.
 	identity, _ := json.Marshal([]any{stream, o.Selection}) // can't fail: the values contain only strings
 	digest := sha256.Sum256(identity)
 	return fmt.Sprintf("to-%s-%x", importer, digest[:4])

@@ -28,11 +28,14 @@ func (p *planner) reportLoweredLimits(a *Account) {
 		planned := limit.Get(a.Limits)
 		oldAccountLimit := limit.Get(a.old.Limits)
 		text := limit.Key + "=" + limit.Format(planned)
+
+		// A limit of 0 means that none was set. A lowered limit is listed as KEY=NEW (was OLD).
 		switch old := cmp.Or(oldAccountLimit, limit.Get(serverLimits)); {
 		case limit.Block == applimit.JetStreamBlock && !hadJetStream: // the account didn't use JetStream, so it loses nothing
 		case old == 0:
 			lowered = append(lowered, text+" (was not set)")
 		case limit.IsStorage():
+			// Planned sizes count all three replicas, so convert the old size to the same basis before comparing.
 			if p.scaleForReplicas(old, oldAccountLimit) > planned {
 				lowered = append(lowered, text+" (was "+term.FormatSize(old)+")")
 			}

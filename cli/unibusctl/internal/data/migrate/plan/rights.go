@@ -22,9 +22,11 @@ func (p *planner) planRights(a *Account, program *Program) bool {
 	rights.Publish = p.convertPatterns(program, old.Publish, "publish")
 	rights.Subscribe = p.convertPatterns(program, old.Subscribe, "subscribe")
 	if r := old.Responses; r != nil {
-		// A Max of -1 means no limit.
+		// Clamp the old limits to what a grant can store. A Max of -1 means no limit.
 		rights.Responses = bus.NewResponses(int(max(min(r.Max, math.MaxInt32), -1)), min(r.Expires, maxResponseTime))
 	}
+
+	// A user without any restrictions gets full access.
 	if rights.Publish.IsZero() && rights.Subscribe.IsZero() && rights.Responses.IsZero() {
 		rights.Mode = bus.AccountFull
 	}
@@ -65,7 +67,9 @@ func (p *planner) convertPatterns(program *Program, old bus.SubjectPatterns, dir
 		}
 
 		report(widenToFit(subject), "A grant cannot allow to %s %q, so that pattern is left out.", direction, pattern)
-		if queue != "" && direction == "subscribe" { // the dropped pattern kept other queue groups out, so deny them
+
+		// The dropped pattern kept other queue groups out of this subject. So deny all queue groups there: "SUBJECT >".
+		if queue != "" && direction == "subscribe" {
 			converted.Deny = append(converted.Deny, widenToFit(subject)+" >")
 		}
 	}
@@ -110,7 +114,7 @@ func widenToFit(subject string) string {
 		}
 	}
 
-	// If the pattern is still too long, replace tokens at its end with ">".
+	// While the pattern is too long, replace its last two tokens with ">", which shortens it by one token each time.
 	for !fitsGrant(strings.Join(tokens, "."), "publish") {
 		tokens = append(tokens[:len(tokens)-2], ">")
 	}
@@ -135,6 +139,8 @@ func (p *planner) reportTrailingStars(a *Account, program *Program) {
 	permissions := bus.SubjectPermissions{Subscribe: program.Rights.Subscribe}
 	for _, pattern := range permissions.Subscribe.Allow {
 		subject, queue, _ := strings.Cut(pattern, " ")
+
+		// A subscription is affected if older servers allow it under this pattern, but newer ones reject it.
 		isNoLongerAllowed := func(subscription string) bool {
 			decision := permissions.Decide(bus.SubjectUse{Subject: subscription, Queue: queue})
 			return wildcard.Matches(subject, subscription) && decision.Allowed && decision.NewerServersDiffer
@@ -171,6 +177,7 @@ func (p *planner) reportStricterDenies(program *Program) {
 		return
 	}
 
+	// allowed has only the application's allow list, to test which subjects it could reach without its denies.
 	allowed := bus.AccountRights{Mode: bus.AccountPatterns, Subscribe: bus.SubjectPatterns{Allow: program.Rights.Subscribe.Allow}}
 	for _, deny := range program.old.Permissions.Subscribe.Deny {
 		subject, _, _ := strings.Cut(normalizePattern(deny), " ")
@@ -191,6 +198,7 @@ func (p *planner) reportStricterDenies(program *Program) {
 // mayUse reports whether rights allow publishing (or, if isPublishing is false, subscribing) to at least some of the
 // subjects that pattern matches.
 func mayUse(rights bus.AccountRights, isPublishing bool, pattern string) bool {
+	// Permissions returns the publish and the subscribe patterns. Start with the latter.
 	publish, patterns := rights.Permissions()
 	if isPublishing {
 		patterns = publish

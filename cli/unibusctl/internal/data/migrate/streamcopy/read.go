@@ -47,6 +47,7 @@ func (v version) isSnapshotHarmless(s jsapi.StreamConfig) bool {
 	switch {
 	case v >= versionRemovesAnything:
 		return true
+	// These versions remove messages for the stream's limits, but not for acknowledgements or rollups.
 	case v >= versionRemovesByLimits:
 		return !s.RemovesConsumed() && !s.AllowRollup
 	}
@@ -87,7 +88,7 @@ func (r *reader) readFunc(ctx context.Context) streamio.ReadFunc {
 }
 
 // read calls each for every message, in order. If the snapshot fails, the remaining messages are requested one by one.
-// A server that rejects snapshots may allow that, and it doesn't depend on the server's file format.
+// Those requests may work on a server that rejects snapshots, and don't depend on the server's file format.
 func (r *reader) read(ctx context.Context, each func(streamio.Message) error) error {
 	state := r.stream.State
 	if state.Messages == 0 {
@@ -108,6 +109,8 @@ func (r *reader) read(ctx context.Context, each func(streamio.Message) error) er
 
 	if !r.isOneByOne {
 		err := r.readSnapshot(ctx, accept)
+
+		// Fall back only if the snapshot itself failed, rather than the callback or ctx.
 		if err == nil || callbackErr != nil || ctx.Err() != nil {
 			return err
 		}
@@ -153,8 +156,8 @@ func (r *reader) listDeleted(ctx context.Context) ([]uint64, error) {
 		return nil, err
 	}
 
-	// The server lists only deletions after the first message. If that has moved, some that the snapshot has may be
-	// unlisted.
+	// The server lists only the deletions after the stream's current first message. If the start of the stream has
+	// moved since state was fetched, the snapshot may hold deleted messages that are no longer listed.
 	if info.State.FirstSeq != state.FirstSeq && uint64(len(info.State.Deleted)) < state.NumDeleted {
 		return nil, errors.New("the stream's oldest messages were removed while it was being read, so the snapshot can't be used")
 	}
@@ -171,6 +174,8 @@ func (r *reader) readOneByOne(ctx context.Context, nextSeq uint64, each func(str
 	}
 
 	lastSeq := r.stream.State.LastSeq
+
+	// Limit a batch so that its responses fit into maxRequestedBytes, even if each has the maximum payload size.
 	maxBatchSize := uint64(min(maxConcurrentRequests, max(1, maxRequestedBytes/max(r.maxPayload, 1))))
 	for batchSize := uint64(1); nextSeq <= lastSeq; {
 		responses := make([]response, min(batchSize, maxBatchSize, lastSeq-nextSeq+1))

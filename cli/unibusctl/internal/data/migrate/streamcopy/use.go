@@ -14,8 +14,9 @@ import (
 // creationTolerance is how much the replicas of one stream may disagree about its creation time.
 const creationTolerance = time.Minute
 
-// describeActivity describes the first sign that applications have used a stream since the fingerprint before was
-// taken. It returns "" if nothing has changed, apart from messages and consumers that may have expired.
+// describeActivity describes the first sign that applications have used a stream since an earlier record of its state,
+// the fingerprint passed as before. It returns "" if nothing has changed, apart from messages and consumers that may
+// have expired.
 func describeActivity(before fingerprint, current *streamInfo) string {
 	after := current.fingerprint()
 	switch {
@@ -34,7 +35,7 @@ func describeActivity(before fingerprint, current *streamInfo) string {
 		switch consumer := after.Consumers[name]; {
 		case !existed:
 			return fmt.Sprintf("its consumer %s is new", name)
-		case consumer.hasMovedFrom(previous, after.Messages < before.Messages):
+		case consumer.hasMovedFrom(previous, after.Messages < before.Messages): // the second argument says that messages have expired
 			return fmt.Sprintf("its consumer %s has moved on", name)
 		case consumer.Settings != previous.Settings:
 			return fmt.Sprintf("its consumer %s was changed", name)
