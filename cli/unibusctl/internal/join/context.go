@@ -32,9 +32,10 @@ func (n *NATSContext) SetUser(key bus.UserKey) {
 	n.APIPrefix = bus.JetStreamPrefix(key)
 }
 
-// SetUserUnlessInAccount sets the prefixes that a client needs to connect as user u. For a user of rooms, those are the
-// ones that SetUser sets. If the user logs in to an application account by default, the standard NATS prefixes apply,
-// except that the user's grant for that account, if it is among grants, may name a private inbox.
+// SetUserUnlessInAccount sets the inbox and JetStream prefixes that a client needs to connect as user u. A user without
+// a default account connects to the rooms, and needs prefixes that are derived from their key. A user with a default
+// application account keeps the standard NATS prefixes, unless their grant for that account is among grants and names a
+// private inbox.
 func (n *NATSContext) SetUserUnlessInAccount(u bus.UserInfo, grants ...bus.GrantInfo) {
 	if u.DefaultAccount == "" {
 		n.SetUser(u.SignPub)
@@ -47,8 +48,9 @@ func (n *NATSContext) SetUserUnlessInAccount(u bus.UserInfo, grants ...bus.Grant
 }
 
 // RotateContexts updates the nats CLI contexts after a user's key has been replaced, and returns the names of those it
-// changed. In each context for oldKey, it sets the inbox and JetStream prefixes for newKey, and keeps all other fields.
-// The old key is revoked, so the contexts work again as soon as their key file holds the new one.
+// changed. It recognizes the contexts for oldKey by their inbox prefix. In each, it sets the inbox and JetStream
+// prefixes for newKey, and keeps all other fields. The old key is revoked, so the contexts work again as soon as their
+// key file holds the new one.
 func RotateContexts(con *term.Console, oldKey, newKey bus.UserKey) (names []string, err error) {
 	dir, err := natsConfigDir(con.Getenv)
 	if err != nil {
@@ -136,10 +138,11 @@ func (n NATSContext) Write(con *term.Console, label, name string, makeDefault bo
 // Write. The label is chosen so that it doesn't replace another user's context, or one that `unibusctl user context`
 // writes.
 func (n NATSContext) ForAccount(con *term.Console, user bus.Handle, grant bus.GrantInfo) (_ NATSContext, label string) {
+	// With an nkey, the token field names the account to log in to.
 	n = NATSContext{URL: n.URL, CA: n.CA, NKey: n.NKey, Token: grant.Account.NATSAccount(), InboxPrefix: grant.Inbox}
 
 	label = string(grant.Account)
-	if label == string(user) || label == "ops" || label == "sys" {
+	if label == string(user) || label == "ops" || label == "sys" { // `user context` uses these labels
 		label += "-account"
 	}
 	if n.wouldChangeUser(con, label) {
@@ -148,7 +151,8 @@ func (n NATSContext) ForAccount(con *term.Console, user bus.Handle, grant bus.Gr
 	return n, label
 }
 
-// wouldChangeUser reports whether Write would replace a context of this cluster that names another key file.
+// wouldChangeUser reports whether saving n as the nats CLI context unibus-<label> would replace another user's context:
+// one for the same cluster, but with a different key file. It returns false if it can't tell.
 func (n NATSContext) wouldChangeUser(con *term.Console, label string) bool {
 	dir, err := natsConfigDir(con.Getenv)
 	if err != nil {

@@ -75,14 +75,15 @@ type fallback struct {
 	cause         *apiError // the first form's error; set once operation has been sent
 }
 
-// next returns the fallback operation if the first form of the request failed in a way that the fallback may fix.
-// Otherwise it returns nil, and logs a warning if the fallback has succeeded.
+// next handles a response to the request, whose error is apiErr (nil for success). It returns the fallback operation if
+// the request's first form failed in a way that the fallback may fix. Otherwise it returns nil, which passes the
+// response on to the client.
 func (f *fallback) next(apiErr *apiError) []byte {
 	switch {
-	case f.cause == nil && f.mayFix(apiErr):
+	case f.cause == nil && f.mayFix(apiErr): // the first form has failed
 		f.cause = apiErr
 		return f.operation
-	case f.cause != nil && apiErr == nil:
+	case f.cause != nil && apiErr == nil: // the fallback has succeeded, so warn that it was needed
 		f.report()
 	}
 	return nil
@@ -97,7 +98,8 @@ func (f *fallback) mayFix(apiErr *apiError) bool {
 		return apiErr.Code == codeConsumerReplicas || apiErr.Code == codeConsumerExists
 	}
 
-	// These two errors may be gone a moment later. The fallback would then give the stream one replica for no reason.
+	// For a stream, any error is worth the fallback except these two, which may be gone a moment later. The fallback
+	// would then give the stream one replica for no reason.
 	return apiErr.Code != codeUnavailable && apiErr.Code != codeStreamNotFound
 }
 
@@ -130,7 +132,8 @@ func (r *replicaRaiser) noteUnsubscribe(line []byte) {
 // fails. A stream with one replica is requested with three first, and then as the client wrote it. A consumer with one
 // replica is requested as written first, and then with its stream's replica count.
 func (r *replicaRaiser) rewrite(req request) []byte {
-	// An update of an interest stream must keep the stream's replica count, so start by probing for that.
+	// An update of a stream with interest retention must keep the stream's replica count. So first send a probe, a
+	// request that finds out that count. The remembered handler sends the update when the probe's response arrives.
 	if isInterestUpdate(req) {
 		update := newInterestUpdate(req, r.log)
 		probe := update.probe()
@@ -145,6 +148,7 @@ func (r *replicaRaiser) rewrite(req request) []byte {
 		return probe
 	}
 
+	// Prepare the request's first form and its fallback. Both helpers return nil if there is nothing to change.
 	first, second := req.body(), req.body()
 	if req.isForConsumer {
 		second = inheritReplicas(second)
@@ -169,12 +173,15 @@ func (r *replicaRaiser) remember(req request, e exchange) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 
-	r.forgetLocked(req.reply)
+	r.forgetLocked(req.reply) // drop an earlier request with the same reply subject
 	if len(r.pending) == maxFallbacks || r.heldBytes.Load() >= maxHeldBytes {
 		return false
 	}
 
 	reply := req.reply
+
+	// oneShots are the client's subscriptions that end after one message. Hiding a response from one means recreating
+	// it.
 	pending := &pendingRequest{exchange: e, size: int64(len(req.payload) + len(req.lineStart)), oneShots: r.oneShots}
 	pending.expiry = time.AfterFunc(responseTimeout, func() {
 		r.mu.Lock()
@@ -199,13 +206,13 @@ func (r *replicaRaiser) forgetLocked(reply string) {
 
 // isAwaitedResponse reports whether a MSG or HMSG line is the response to a pending request.
 func (r *replicaRaiser) isAwaitedResponse(line []byte) bool {
-	if r.heldBytes.Load() == 0 {
+	if r.heldBytes.Load() == 0 { // no request is pending, so skip the parsing and the lock
 		return false
 	}
 	fields := splitFields(line)
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return len(fields) > 3 && r.pending[fields[1]] != nil
+	return len(fields) > 3 && r.pending[fields[1]] != nil // the line is "MSG subject sid size", and pending is keyed by reply subject
 }
 
 // handleResponse decides what to do with the response to a pending request. line is its MSG line, and apiErr its error,
@@ -221,8 +228,9 @@ func (r *replicaRaiser) handleResponse(line []byte, apiErr *apiError) (isHidden 
 	if pending == nil {
 		return false, nil
 	}
-	// Each matching subscription gets a copy of a response. Hide the further copies of an error without advancing the
-	// exchange: only a second message for the same subscription is a new response.
+	// The client gets a copy of the response on each matching subscription, and hiddenFrom lists those whose copy of
+	// the latest error was hidden. An error on another subscription is just one more copy, and is hidden too. Anything
+	// else is a new response, for which next decides whether to try another form.
 	var nextOp []byte
 	if len(pending.hiddenFrom) == 0 || slices.Contains(pending.hiddenFrom, sid) || apiErr == nil {
 		if nextOp = pending.next(apiErr); nextOp == nil {

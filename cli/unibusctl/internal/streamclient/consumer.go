@@ -53,7 +53,7 @@ func (c *Client) Inspect(ctx context.Context, name string, seq uint64) (*Consume
 	case seq != 0:
 		consumer.Message, err = c.getDelivered(ctx, consumer, seq)
 		if _, uncertainty := consumer.searchStart(); uncertainty != "" {
-			consumer.Note = fmt.Sprintf(uncertainMessageNote, "different", uncertainty)
+			consumer.Note = fmt.Sprintf(uncertainMessageNote, "different", uncertainty) // "The consumer may be waiting on a different message, because ..."
 		}
 	case consumer.Unacked == 0:
 		consumer.Note = "No message is waiting for an acknowledgement."
@@ -118,14 +118,16 @@ func (c *Client) findOldestUnacked(ctx context.Context, consumer *Consumer) erro
 	switch {
 	case consumer.Message == nil:
 		consumer.Note = "The unacknowledged message wasn't found. It may just have been acknowledged or deleted, or the consumer's filter has changed."
+	// If the message is the last one delivered, no later one can be pending, so there is no doubt.
 	case uncertainty != "" && consumer.Message.Seq < consumer.Position:
-		consumer.Note = fmt.Sprintf(uncertainMessageNote, "later", uncertainty)
+		consumer.Note = fmt.Sprintf(uncertainMessageNote, "later", uncertainty) // "The consumer may be waiting on a later message, because ..."
 	}
 	return nil
 }
 
-// searchStart returns the query from which to search for the consumer's oldest unacknowledged message. If the search
-// may find a message that is too early, uncertainty says why.
+// searchStart returns the query from which to search for the consumer's oldest unacknowledged message. The search may
+// find an earlier message, for which the consumer isn't waiting. If so, uncertainty says why, in words for the user;
+// otherwise it is empty.
 func (c *Consumer) searchStart() (query Query, uncertainty string) {
 	query.From = c.AckFloor + 1
 
@@ -152,7 +154,8 @@ func (c *Consumer) searchStart() (query Query, uncertainty string) {
 		uncertainty = "this one could have reached max_deliver already"
 	}
 
-	// A consumer that allows only one unacknowledged message can't have moved past that message.
+	// A consumer that allows only one unacknowledged message must be waiting on the last one that it delivered, which
+	// is at Position.
 	if uncertainty != "" && c.MaxUnacked == 1 && c.Unacked == 1 {
 		return Query{From: c.Position}, ""
 	}

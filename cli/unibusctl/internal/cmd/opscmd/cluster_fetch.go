@@ -78,7 +78,7 @@ func fromFlag(logins *[]string) cli.Flag {
 func runClusterFetch(ctx context.Context, a *cmdutil.App, o clusterFetchOptions) error {
 	scope := target.Deployed
 	if len(o.from) > 0 {
-		scope = target.NewDirectory
+		scope = target.NewDirectory // with --from, the cluster directory need not exist yet
 	}
 	if err := o.resolve(a, scope); err != nil {
 		return err
@@ -126,6 +126,7 @@ func runClusterFetch(ctx context.Context, a *cmdutil.App, o clusterFetchOptions)
 // inventory. It returns nil if the nodes have no record.
 func (o clusterFetchOptions) fetchRecord(ctx context.Context, a *cmdutil.App) (*applied.Record, error) {
 	if len(o.from) == 0 {
+		// Without --from, the local inventory must be readable, because it names the nodes.
 		if _, _, err := o.ReadFiles(); err != nil {
 			return nil, bus.E(bus.Invalid, "%w", err).WithHint("specify a node to download the settings from: unibusctl cluster fetch --from USER@HOST")
 		}
@@ -159,6 +160,7 @@ func (o clusterFetchOptions) writeFiles(ctx context.Context, a *cmdutil.App, rec
 }
 
 // printFetched prints the recent revisions of the cluster's settings, and how the fetch changes the local files.
+// result.Done is false for a dry run.
 func printFetched(a *cmdutil.App, result clusterFetchResult) error {
 	printChanges := func(heading string, changes []applied.Change) {
 		_ = a.PrintWrapped("%s", heading) // if stdout is broken, the final Printf reports that

@@ -33,7 +33,8 @@ func (r *clusterRestore) openBackups(ctx context.Context) error {
 		return bus.E(bus.NotFound, "the recovery file has no backup key, so the backups can't be decrypted").
 			WithHint("put backup.key into %s", r.files.Secrets)
 	}
-	// The backup destination may have newer credentials, which the operator has put into the secrets directory.
+	// The backup destination may have newer credentials, which the operator has put into the secrets directory. Those
+	// replace the recovery file's.
 	r.secrets = maps.Clone(r.file.Secrets)
 	r.secrets.TakeOffsiteFrom(localKeys)
 
@@ -44,6 +45,8 @@ func (r *clusterRestore) openBackups(ctx context.Context) error {
 	for _, name := range r.ignored {
 		r.catalog.Ignore(name)
 	}
+
+	// If this resumes an interrupted restore, leave out the backups that the half-restored cluster has made since.
 	r.catalog.List = r.progress.withoutOwnBackups(r.catalog.List, r.app.Now())
 
 	r.app.Infof("Verifying the backups.")
@@ -88,6 +91,7 @@ func (r *clusterRestore) listBackups(ctx context.Context) error {
 // inventory, or else none. It never returns the lost hosts that only the recovery file lists, because they may now
 // belong to someone else and must not be sent any secret.
 func (r *clusterRestore) newHosts() ([]*remote.Host, error) {
+	// Start from the recovery file's inventory, but prefer one in the cluster directory.
 	inv, err := inventory.Parse(inventory.FileName, r.file.Inventory)
 	switch {
 	case term.Exists(r.files.Inventory):
@@ -114,11 +118,11 @@ func (r *clusterRestore) newHosts() ([]*remote.Host, error) {
 }
 
 // adoptGivenSecrets adds the --backup-secret files to the restored cluster's secrets, but only if the backup came from
-// the destination that the inventory configures. Credentials for reading backups from somewhere else, such as where a
-// custom upload command put them, may allow more than the nodes should have.
+// the destination that the inventory configures. If it came from somewhere else, such as the target of a custom upload
+// command, the credentials may allow more than the nodes should have.
 func (r *clusterRestore) adoptGivenSecrets() error {
 	inv, err := inventory.Parse(r.files.Inventory, r.inventoryText)
-	if err != nil || string(inv.Backup.Place) != r.backup.Full.Where {
+	if err != nil || string(inv.Backup.Place) != r.backup.Full.Where { // Where is the location that the backup was read from
 		return err
 	}
 	given, err := nodeconf.ReadOffsiteSecrets(r.location.secrets.Value())
@@ -166,6 +170,7 @@ const shownEarlier = 3
 func (r *clusterRestore) describeBackups() (details []string) {
 	add := func(format string, args ...any) { details = append(details, fmt.Sprintf(format, args...)) }
 
+	// The full backup supplies the messages. The users and permissions may come from a different backup.
 	full, accessBackup := r.backup.Full, r.backup.Access
 	add("messages of %s: %s", term.FormatTime(&full.CreatedAt), full)
 	add("it holds %s", cmp.Or(r.backup.SummarizeContents(), "NO messages or files; --backup FILE chooses another one"))
@@ -186,7 +191,7 @@ func (r *clusterRestore) describeBackups() (details []string) {
 
 	var earlier []string
 	for _, c := range r.catalog.List {
-		if c.Kind != recovery.State && c.Name != full.Name && c.CreatedAt.Before(full.CreatedAt) {
+		if c.Kind != recovery.State && c.Name != full.Name && c.CreatedAt.Before(full.CreatedAt) { // a state backup has no messages
 			earlier = append(earlier, c.Name)
 		}
 	}

@@ -152,6 +152,8 @@ func Run(ctx context.Context, o Options) Report {
 	slices.SortStableFunc(c.checks, func(x, y Check) int {
 		return cmp.Or(cmp.Compare(x.Node, y.Node), cmp.Compare(x.Name, y.Name))
 	})
+
+	// c.skipped maps each skipped check to the flag that would enable it, if there is one.
 	skipped := slices.AppendSeq([]string{}, maps.Keys(c.skipped))
 	slices.Sort(skipped)
 	return Report{
@@ -240,6 +242,7 @@ func (c *checker) listNodes() {
 		return
 	}
 
+	// Without an inventory, these checks are skipped. Record which flag would enable them.
 	c.addMissingFlag("route ports, admin listeners and monitors", "--inventory")
 	for i, u := range c.Reach.NATS {
 		n := &targetNode{name: strings.TrimPrefix(u, "tls://"), natsURL: u}
@@ -261,7 +264,7 @@ func (c *checker) runChecks(ctx context.Context) {
 	work.Go(func() {
 		c.forEachNode(func(n *targetNode) {
 			c.checkServer(ctx, n)
-			n.offersWebSocket = make(chan bool, 1)
+			n.offersWebSocket = make(chan bool, 1) // checkNode's API check sends the answer, for the WebSocket probe
 		})
 		close(serversIdentified)
 		c.forEachNode(func(n *targetNode) { c.checkNode(ctx, n) })
@@ -288,6 +291,8 @@ func (c *checker) runChecks(ctx context.Context) {
 		return
 	}
 	defer live.Close()
+
+	// Reworded takes the wording for terminals, and then the older one that scripts get.
 	c.addText(term.OK, "cluster", "store", "", term.Reworded(
 		"a test write was stored by a quorum",
 		"a barrier was stored by a quorum"))
@@ -360,7 +365,7 @@ func (c *checker) checkStreams(ctx context.Context) {
 		hint := bus.Command("unibusctl --direct cluster repair %s --dry-run", health.Stream)
 		err := writes[i].err
 		if err != nil {
-			err = term.Reworded("accepts no writes", "takes no write").Wrap(err)
+			err = term.Reworded("accepts no writes", "takes no write").Wrap(err) // the first wording is for terminals, and the second for scripts
 		}
 		// The duration reveals a leader that is slow but reports no fault.
 		okDetail := fmt.Sprintf("a record was stored by a quorum in %d ms, led by %s", writes[i].took.Milliseconds(), health.Leader)
@@ -377,6 +382,7 @@ func (c *checker) checkStreamHealth(h stream.Health) {
 
 	switch {
 	case h.Err != nil:
+		// Pick a better hint if the stream doesn't exist, or if it has the wrong number of replicas.
 		if e := new(bus.Error); h.Absent && errors.As(h.Err, &e) {
 			hint = e.Hint
 		} else if bus.CodeOf(h.Err) == bus.Conflict && h.Replicas != stream.Replicas {
@@ -388,8 +394,8 @@ func (c *checker) checkStreamHealth(h stream.Health) {
 	case h.FollowersCurrent < stream.Replicas-1:
 		c.addCheck(term.Warning, "cluster", check, hint, "%s", summary)
 	case h.UsedFraction() >= stream.UsageWarningThreshold:
-		// Suggest a quarter more, but cap that so that even the smallest account keeps enough space to store a
-		// revocation.
+		// Suggest raising the limit by a quarter, but by no more than maxGrowthMiB. Even the smallest NATS account must
+		// keep enough space to store a revocation.
 		const maxGrowthMiB = 96
 		limitMiB := h.LimitBytes >> 20
 		hint = fmt.Sprintf("nats --context unibus-ops stream edit %s --max-bytes %dMiB", h.Stream, limitMiB+min(limitMiB/4, maxGrowthMiB))

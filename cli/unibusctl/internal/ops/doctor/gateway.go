@@ -22,7 +22,8 @@ func (c *checker) checkGateways(ctx context.Context, live *admin.Live) {
 	ctx, cancel := context.WithTimeout(ctx, c.stepTimeout(gatewayTimeout))
 	defer cancel()
 	c.forEachNode(func(n *targetNode) {
-		// With an empty room, the request changes nothing, and the gateway only tests itself.
+		// A fence request normally concerns one room. With an empty room ID it changes nothing, and the gateway only
+		// tests itself.
 		err := fence.Request(ctx, live.Conn, n.name, "")
 		if err != nil && ctx.Err() != nil {
 			err = fmt.Errorf("%w: %w", err, ctx.Err())

@@ -44,7 +44,7 @@ func (c *checker) checkPorts(ctx context.Context) {
 		switch {
 		case len(problems) > 0:
 			c.addCheck(worst, h.Name, "ports", "if the node runs: "+strings.Join(slices.Compact(fixes), "; "), "%s", strings.Join(problems, "; "))
-		case err == nil:
+		case err == nil: // report success only if all ports could be tried
 			c.addCheck(term.OK, h.Name, "ports", "", "open to your machine and the other nodes")
 		}
 	}
