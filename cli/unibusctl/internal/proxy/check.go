@@ -34,12 +34,13 @@ func Check(ctx context.Context, address netip.AddrPort) (Health, error) {
 	case isClosed(err):
 		return Health{}, errors.New("the proxy closed the connection, because it reaches no node, cannot log in, or cannot read its " +
 			"login files. Check the proxy's log for the cause")
-	case err != nil, greeting.Nonce != proxyNonce:
+	case err != nil, greeting.Nonce != proxyNonce: // a unibus proxy always sends this fixed nonce
 		return Health{}, errors.New("another program is using this port, not a unibus proxy")
 	case greeting.TLSRequired:
 		return Health{Node: greeting.Name}, nil
 	}
 
+	// The proxy adds its own login, so send none.
 	facts, err := sendConnect(socket, in, formatConnect(clientOptions{Name: checkName}, loginFields{}))
 	if err != nil {
 		return Health{}, errors.New("the proxy cannot log in to the cluster: check the proxy's log for the cause")

@@ -43,8 +43,8 @@ type session struct {
 	hasClientLeft    atomic.Bool
 }
 
-// readClient reads from the client. Once the proxy is stopping, it fails when the client falls silent, or after a total
-// wait of maxStopWait.
+// readClient reads from the client. Once the proxy is stopping, it still reads what the client has in flight, but fails
+// after quietInterval without data, or once such reads have taken maxStopWait in total.
 func (s *session) readClient(data []byte) (int, error) {
 	if s.stopping.Err() == nil {
 		return s.clientConn.Read(data)
@@ -94,7 +94,7 @@ func (s *session) run(ctx context.Context, node *nodeConn) {
 		defer abort()
 		s.relayLink(ctx, s.link)
 		for s.replaceLink(ctx) {
-			s.toClient.inject(s.filter.formatInfo)
+			s.toClient.inject(s.filter.formatInfo) // tell the client about the new node
 			s.relayLink(ctx, s.link)
 		}
 	}()
@@ -108,7 +108,7 @@ func (s *session) run(ctx context.Context, node *nodeConn) {
 	// the whole connection first could reset it, and lose that data.
 	defer time.AfterFunc(closeTimeout, abort).Stop()
 	s.toNode.mu.Lock()
-	s.hasClientLeft.Store(!errors.Is(err, errWrite))
+	s.hasClientLeft.Store(!errors.Is(err, errWrite)) // a failed write is the node's fault; any other end is the client's
 	_ = s.link.tlsConn.CloseWrite()
 	s.toNode.mu.Unlock()
 	<-ctx.Done()
@@ -149,7 +149,8 @@ func (s *session) mayKeepSocket() bool {
 // replaceLink logs in again after the link to a node has ended, and reports whether the session can continue. The
 // client's operations wait meanwhile.
 func (s *session) replaceLink(ctx context.Context) bool {
-	// Check before locking too, because the lock is held for as long as the client is in the middle of a message.
+	// mayKeepSocket says whether the client may stay connected during the switch. Check that before locking too,
+	// because the lock is held for as long as the client is in the middle of a message.
 	if !s.mayKeepSocket() {
 		return false
 	}
@@ -163,7 +164,7 @@ func (s *session) replaceLink(ctx context.Context) bool {
 	if err != nil {
 		return false
 	}
-	if node.facts.Account == sys.SuspendedAccount {
+	if node.facts.Account == sys.SuspendedAccount { // the user has been suspended in the meantime
 		node.close()
 		return false
 	}

@@ -72,7 +72,8 @@ var changeRewrites = []struct {
 // with a username, which must keep its spelling.
 var pastTenseVerbPattern = regexp.MustCompile(`^(suspended|revoked|archived|purged|the) `)
 
-// describeChange rewords what, the value of bus.Change.What, as a sentence for a terminal.
+// describeChange rewords the description of a change (bus.Change.What), whose form is fixed for scripts, as a sentence
+// for a terminal. The first matching pattern in changeRewrites supplies the wording.
 func describeChange(what string) string {
 	for _, rewrite := range changeRewrites {
 		if match := rewrite.what.FindStringSubmatchIndex(what); match != nil {
@@ -80,6 +81,7 @@ func describeChange(what string) string {
 		}
 	}
 
+	// Otherwise just capitalize the text, but only if it starts with a known word. Any other may be a username.
 	if pastTenseVerbPattern.MatchString(what) {
 		return strings.ToUpper(what[:1]) + what[1:]
 	}
@@ -94,11 +96,12 @@ func PrintChange(a *App, c bus.Change) error {
 	}
 
 	line := describeChange(c.What)
-	if c.Closed > 0 && c.Holders > 0 {
+	if c.Closed > 0 && c.Holders > 0 { // Holders counts the services that had a lease at the time
 		line += ", and closed " + term.Pluralize(c.Closed, "connection")
 	}
 
-	// A note that all nodes have confirmed the change is left out if it would make the line wrap.
+	// Add a note on how many nodes have confirmed the change, unless the change had been made already. If all have,
+	// leave the note out where it would make the line wrap.
 	note, allConfirmed := confirmationNote(c)
 	showsNote := !allConfirmed || a.Verbose || a.FitsOnLine(line+note+".")
 	if showsNote && !c.Already {
@@ -108,6 +111,7 @@ func PrintChange(a *App, c bus.Change) error {
 		return err
 	}
 
+	// With --verbose, add a line such as "Revision 42, acknowledged by 6 of 6 services in 12 ms".
 	details := fmt.Sprintf("Revision %d, acknowledged by %d of %d services in %d ms", c.Revision,
 		c.Holders-len(c.Expired), c.Holders, c.ElapsedMS)
 	if len(c.Expired) > 0 {
@@ -131,14 +135,15 @@ func confirmationNote(c bus.Change) (note string, all bool) {
 	if _, err := fmt.Sscanf(c.Callouts, "%d/%d", &confirmed, &total); err != nil || confirmed == 0 {
 		return "", true
 	}
-	// After a crash and a quick restart, a node's auth service is counted twice until the first one's lease has
-	// expired. So if every server is accounted for, take the total from the servers instead.
+	// c.Servers is "N/M" too: the connections were checked on N of M servers. After a crash and a quick restart, a
+	// node's auth service is counted twice until the first one's lease has expired. So if every server is accounted
+	// for, take the total from the servers instead.
 	var checked, servers int
 	if _, err := fmt.Sscanf(c.Servers, "%d/%d", &checked, &servers); err == nil && checked == servers && confirmed == servers {
 		total = servers
 	}
 
-	total = max(total, stream.Replicas)
+	total = max(total, stream.Replicas) // a node that is down has no lease, but still counts
 	if confirmed < total {
 		return fmt.Sprintf(" (confirmed on %d of %d nodes)", confirmed, total), false
 	}

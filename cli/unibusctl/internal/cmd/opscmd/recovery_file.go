@@ -166,6 +166,7 @@ func (t *recoveryTarget) write(a *cmdutil.App, files clusterFiles) error {
 		return err
 	}
 
+	// Note which keys the file has, so that `status` can tell when it becomes outdated.
 	recordRecoveryFile(a, file, files)
 	if len(file.Secrets.BackupKeys()) == 0 {
 		a.WarnAlways("directory %s has no backup key, so this recovery file can't decrypt your backups. If you have a backup key, move it "+

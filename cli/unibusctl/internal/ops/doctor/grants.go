@@ -50,8 +50,9 @@ func (c *checker) checkGrants(ctx context.Context, live *admin.Live) {
 	}
 }
 
-// needsAudit reports whether checkGrants must read the audit log to find excessive grants that state alone does not reveal.
-// Reading the log is slow, and unnecessary in most clusters.
+// needsAudit reports whether checkGrants must read the audit log to find excessive grants that state alone does not
+// reveal. That is so if an admin has an expiry, or if it is unknown who set a room's automatic approval. Reading the
+// log is slow, and unnecessary in most clusters.
 func needsAudit(state access.State) bool {
 	isTemporaryAdmin := func(u access.UserRevision) bool { return u.Role == bus.Admin && access.FixedExpiry(u.User) != nil }
 
@@ -77,6 +78,8 @@ func (c *checker) settingChanges(ctx context.Context, live *admin.Live) (changes
 
 	for _, action := range []string{admin.UserSet, admin.RoomSet} {
 		q := bus.AuditQuery{Action: action, Kind: bus.AuditOutcome, Limit: auditPageSize}
+
+		// Read all pages. Audit returns the cursor for the next one, which is empty after the last.
 		for hasMore := true; hasMore; hasMore = q.After != "" {
 			var page []bus.AuditRecord
 			if page, q.After, err = live.Audit(ctx, q); err != nil {

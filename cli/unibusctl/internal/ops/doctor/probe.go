@@ -68,6 +68,8 @@ func deriveProbe(seedFile, purpose string) (p probeUser, err error) {
 // deriveProbes derives the keys of doctor's three test users from the operator's seed in the file opsSeed.
 func deriveProbes(opsSeed string) (*probeSet, error) {
 	p := &probeSet{}
+
+	// Each purpose gives a different key: for the user in the test room, the one outside it, and the revoked one.
 	for _, u := range []struct {
 		to      *probeUser
 		purpose string
@@ -88,7 +90,7 @@ func (c *checker) checkRecords(live *admin.Live) {
 		problems = append(problems, fmt.Sprintf("%s %s cannot be read", record.Bucket, record.Key))
 		hint = bus.Command("nats --context unibus-ops kv revert %s %s REVISION, with the last good one of kv history; not if unibusctl audit list shows a later change that took access away", record.Bucket, record.Key)
 	}
-	c.addPassOrFail("cluster", "records", hint, "every record can be read", strings.Join(problems, "; "))
+	c.addPassOrFail("cluster", "records", hint, "every record can be read", strings.Join(problems, "; ")) // fails if the last argument isn't empty
 }
 
 // checkConnectionLimits reports users who exceed their connection limit, so that their clients evict each other. It finds them
@@ -131,7 +133,7 @@ func (c *checker) checkForwarders(ctx context.Context, live *admin.Live) {
 
 	var idle []term.Text
 	for _, f := range forwarders {
-		if f.Is != bus.ForwarderActive {
+		if f.Is != bus.ForwarderActive { // Is holds the forwarder's status
 			idle = append(idle, term.Textf("%s of %s in room %s %s", f.Name, f.Handle, f.Room, describeForwarderState(f.Is)))
 		}
 	}
@@ -140,6 +142,8 @@ func (c *checker) checkForwarders(ctx context.Context, live *admin.Live) {
 		c.addCheck(term.Warning, "cluster", "forwards", "unibusctl room forwarders", "%s", term.JoinTexts(idle, "; "))
 		return
 	}
+
+	// The first wording is for terminals, and the second for scripts.
 	c.addText(term.OK, "cluster", "forwards", "", term.Reworded("%d, all active", "%d, and all work", len(forwarders)))
 }
 
@@ -158,11 +162,12 @@ func describeForwarderState(state string) term.Text {
 // services. The users can still connect immediately, because a service catches up with all changes before it denies a
 // user.
 func (c *checker) registerProbeUsers(ctx context.Context, live *admin.Live, probes *probeSet) error {
-	// A test user must not be the first user, or bootstrap couldn't register the first admin.
+	// Bootstrap registers the first admin only in a cluster without users, so a test user must not be the first.
 	if live.View.State().UserRecordCount() == 0 {
 		return bus.E(bus.Conflict, "there are no users yet; restore a backup, or for a new cluster run unibusctl --direct bootstrap")
 	}
 
+	// The names of the test room and users contain a tag from the member's key, such as doctor-1a2b3c4d-in.
 	tag := probes.member.key.Hex()[:8]
 	probes.room = bus.RoomID("doctor-" + tag)
 
@@ -221,6 +226,7 @@ func (c *checker) registerProbeUsers(ctx context.Context, live *admin.Live, prob
 		return err
 	}
 
+	// Waiting lists the services that didn't acknowledge a change in time.
 	unresponsive := slices.Concat(changes[0].Waiting, changes[1].Waiting)
 	slices.Sort(unresponsive)
 	unresponsive = slices.Compact(unresponsive)
@@ -345,7 +351,8 @@ func sendProbes(ctx context.Context, nc *nats.Conn, probes []permissionProbe) (r
 	}
 
 	// The server sends its errors before the PONG, so LastError is the final one once the flush has returned. nats.go
-	// passes the errors to the handler later, in order, so collect them until that one arrives.
+	// passes the errors to the handler later, in order, so collect them until that one arrives. If nothing was
+	// rejected, LastError hasn't changed, and the loop doesn't run.
 	for lastReceived := nc.LastError(); !errors.Is(lastHandled, lastReceived); {
 		select {
 		case lastHandled = <-reported:
@@ -399,7 +406,8 @@ func forbiddenOperations(p *probeSet, self, other bus.UserKey) []permissionProbe
 		publishProbe(bus.InboxPrefix(other) + ".probe"), publishProbe(bus.NoticeSubject(other, "probe")),
 		publishProbe("store." + string(p.room) + ".probe"),
 		publishProbe("$JS.API.INFO"), publishProbe("$KV.UNIBUS_users.probe"), publishProbe("$SYS.REQ.USER.INFO"), publishProbe("doctor.probe"),
-		// A rejection names the subject after its mapping, so these are subjects that the server doesn't map.
+		// These subjects belong to unibus's JetStream gateway and to requests. The publishes avoid subjects that the
+		// server maps, because its rejection would name the mapped subject and not match the probe.
 		subscribeProbe("js.>"), subscribeProbe("reply.>"), subscribeProbe("asking.>"), subscribeProbe("ask.>"), subscribeProbe("gateway.>"),
 		publishProbe("gateway.probe"), publishProbe("reply." + other.NKey() + ".probe"), publishProbe("reply.doctor-other.probe"),
 	}
@@ -436,7 +444,8 @@ func (c *checker) checkMember(ctx context.Context, n *targetNode, probes *probeS
 	c.addResult(n.name, "deny.beyond", hint, "all else is refused",
 		c.tryPermissions(ctx, nc, nil, forbiddenOperations(probes, probes.member.key, probes.nonMember.key)))
 
-	// Leave this connection out of the cross-node check, which would blame its missing messages on the network.
+	// If the echo test showed wrong permissions, leave this connection out of the cross-node check, which would blame
+	// its missing messages on the network.
 	if errors.As(err, new(violationError)) {
 		nc.Close()
 		return nil

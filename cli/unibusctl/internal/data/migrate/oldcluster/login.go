@@ -119,7 +119,8 @@ func readContext(dir, name string) (s settings, err error) {
 func (l Login) servers() (servers []*url.URL) {
 	for text := range strings.SplitSeq(l.settings.URL, ",") {
 		if text = strings.TrimSpace(text); !strings.Contains(text, "://") {
-			// This is probably the rest of a password that contains an unescaped comma.
+			// An entry without a scheme that has an "@" and follows another entry is probably the rest of a password
+			// with an unescaped comma.
 			if len(servers) > 0 && strings.Contains(text, "@") {
 				return nil
 			}

@@ -62,13 +62,13 @@ func (r *reader) readServerSetting(v value) {
 	case "tls":
 		r.readTLS(v)
 	case "allow_non_tls":
-		server.AllowsPlain = v.raw != false
+		server.AllowsPlain = v.raw != false // v.raw can have any type, and only the value false turns this off
 		r.recordSetting(v, name, "")
 	case "listen", "host", "net":
 		r.listenHost = cmp.Or(hostOf(v), r.listenHost)
 		r.recordSetting(v, name, "")
 	case "http", "https", "http_port", "https_port", "monitor_port":
-		if v.raw != int64(0) {
+		if v.raw != int64(0) { // port 0 turns monitoring off
 			r.monitorHosts = append(r.monitorHosts, hostOf(v))
 		}
 		r.recordSetting(v, "http_port", "")
@@ -132,6 +132,7 @@ func (r *reader) readJetStream(v value) {
 		case "key", "ek", "encryption_key", "tpm":
 			r.recordSetting(field, "jetstream.key", "")
 		default:
+			// Report any other field in the plan. It counts as unknown unless it is in otherJetStreamSettings.
 			r.recordOtherSetting(field, "jetstream.", otherJetStreamSettings, "")
 		}
 	}
@@ -140,10 +141,10 @@ func (r *reader) readJetStream(v value) {
 // readTLS reads the "tls" block of the client port, to find out whether clients use TLS and need certificates.
 func (r *reader) readTLS(v value) {
 	for _, field := range r.fields(v) {
-		r.Server.HasTLS = true
+		r.Server.HasTLS = true // set in the loop, so that an empty block doesn't count
 		switch field.lowerKey() {
 		case "verify":
-			r.Server.VerifiesClients = r.Server.VerifiesClients || field.raw != false
+			r.Server.VerifiesClients = r.Server.VerifiesClients || field.raw != false // anything but the value false turns it on
 			r.recordSetting(field, "tls.verify", "")
 		case "verify_and_map":
 			r.hasVerifyAndMap = r.isEnabled(field)
