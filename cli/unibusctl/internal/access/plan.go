@@ -72,14 +72,15 @@ func (s State) hasAccess(u bus.UserInfo) bool {
 	return u.Status == bus.Active && (u.ExpiresAt == nil || u.ExpiresAt.After(s.Now))
 }
 
-// isInviteInvalidated reports whether an open invite is unusable because its creator is no longer an admin or has changed
-// keys. It checks the creator itself, because nodes of older releases do not mark such invites.
+// isInviteInvalidated reports whether an open invite is unusable because its creator is no longer an admin or has
+// changed keys. Nodes mark such an invite as Dead, but those of older releases don't, so the function also looks up the
+// creator.
 func (s State) isInviteInvalidated(i bus.InviteInfo) bool {
 	if i.Dead != "" {
 		return true
 	}
 	k, err := bus.ParseUserKey(i.CreatedBy)
-	if err != nil { // an operator made it, with the ops seed
+	if err != nil { // an operator, who has no user key, made it
 		return false
 	}
 	return !slices.ContainsFunc(s.Users, func(u bus.UserInfo) bool { return u.SignPub == k && u.Role == bus.Admin && s.hasAccess(u) })
@@ -259,7 +260,8 @@ func (ph phase) takesAccess() bool { return ph == phaseRevoke || ph >= phaseRevo
 // second go ahead and spoil each other's compare-and-set.
 const maxConcurrentUserSteps = 32
 
-// concurrency returns how many steps of the phase may run at once.
+// concurrency returns how many steps of the phase may run at once. Phases that write user records have lower limits,
+// because a node writes those one at a time.
 func (ph phase) concurrency() int {
 	switch ph {
 	case phaseRooms, phaseMembers:
@@ -279,10 +281,13 @@ func MakePlan(f File, s State, o Options) (Plan, error) {
 		return Plan{}, bus.E(bus.Invalid, "%w%s", errFileProblem, strings.Join(p.problems, "; "))
 	}
 
+	// Predict which invites the plan replaces, and list the rooms and accounts that exist but aren't in the file.
 	p.predictReplacedInvites()
 	missing := p.missingFromFile()
 	p.checkMissingFromFile(missing)
 
+	// Refusal and Obstacle say why the plan may be shown but not applied. LeftAlone lists what only pruning would
+	// change.
 	plan := Plan{
 		Notes: p.notes, LosingAccess: p.losingAccess, AwaitsInvitee: p.awaitsInvitee, ManualFixes: p.manualFixes, Refusal: p.refusal,
 		LeftAlone: p.stepsPruneWouldAdd(), Unnamed: missing, Obstacle: p.obstacle, Warnings: p.warnings, state: s, reworded: p.reworded,
@@ -296,7 +301,7 @@ func MakePlan(f File, s State, o Options) (Plan, error) {
 	for _, step := range p.steps {
 		step.Stage = int(step.phase)
 		step.Concurrency = step.concurrency()
-		plan.ResignsCaller = plan.ResignsCaller || step.phase == phaseResign
+		plan.ResignsCaller = plan.ResignsCaller || step.phase == phaseResign // the caller gives up being an admin
 		plan.Steps = append(plan.Steps, step.Step)
 	}
 	return plan, nil
@@ -371,7 +376,8 @@ func runPlanner(f File, s State, o Options) *planner {
 	p := newPlanner(f, s, o)
 	userCount := p.countPeople()
 
-	// Record how each user got their username, and keep or withdraw the open personal invites.
+	// Record which users were invited under a given username, and which chose their own. Also keep or withdraw each
+	// open invite that is for one named user.
 	for _, invite := range s.Invites {
 		switch {
 		case invite.UsedBy == nil: // not used yet
@@ -387,7 +393,7 @@ func runPlanner(f File, s State, o Options) *planner {
 
 	// Plan each section of the file. Later sections depend on the users, rooms and grants of earlier ones.
 	adminsBefore := p.countAdmins()
-	p.planInstallations()
+	p.planInstallations() // the plain NATS installations that accounts were migrated from
 	for _, username := range slices.Sorted(maps.Keys(f.Users)) {
 		p.setErrorLocation("users", username)
 		p.planUser(username, f.Users[username])
@@ -400,7 +406,7 @@ func runPlanner(f File, s State, o Options) *planner {
 		p.setErrorLocation("rooms", id)
 		p.planRoom(id, f.Rooms[id])
 	}
-	p.planGrantTo()
+	p.planGrantTo() // the rooms' grant_to settings
 	p.planSSO()
 	p.planAccounts()
 	p.checkDefaultAccounts()
@@ -430,8 +436,8 @@ func runPlanner(f File, s State, o Options) *planner {
 	return p
 }
 
-// countPeople returns the number of users who have access. It doesn't count services, or hosts that the file doesn't
-// list.
+// countPeople returns the number of users who have access. It doesn't count services, or hosts (users that joined with
+// a reusable invite) that the access file doesn't list.
 func (p *planner) countPeople() (n int) {
 	for username, u := range p.users {
 		_, isInFile := p.file.Users[username]
@@ -519,8 +525,8 @@ func (p *planner) addStep(stepPhase phase, conflictKey any, description, confirm
 		step.Revokes = true
 		step.ConfirmCommand = confirmCommand
 	}
-	if stepPhase >= phaseRevokeSelf {
-		step.ConflictKey = "" // the steps that remove the caller's own access run one at a time
+	if stepPhase >= phaseRevokeSelf { // this phase and the later ones take away the caller's own access
+		step.ConflictKey = "" // a shared key makes these steps run one at a time
 	}
 
 	p.steps = append(p.steps, phasedStep{phase: stepPhase, Step: step})
@@ -550,12 +556,13 @@ func (p *planner) addDetails(lines ...string) {
 	last.Details = append(last.Details, lines...)
 }
 
-// revokePhaseFor returns the phase for a step that takes a permission away from a user.
+// revokePhaseFor returns the phase for a step that takes a permission away from a user. Such steps normally run early
+// in the plan. The caller's own permissions are taken away late, because the other steps may need them.
 func (p *planner) revokePhaseFor(username bus.Handle) phase {
 	_, exists := p.existingUsers[username]
 	switch {
 	case !exists:
-		return phaseRooms // after the step that adds the user
+		return phaseRooms // the plan itself adds this user, so use the phase that follows that step
 	case username == p.Caller:
 		return phaseRevokeSelf
 	}
@@ -581,7 +588,7 @@ func (p *planner) countAdmins() (n int) {
 
 // checkLockout records a problem if the plan would leave no admin, or only admins whose access expires. It also records
 // one if the caller, or more than a tenth of the users, would lose all access, unless Options.MaxLosingAccess allows
-// that many.
+// that many. userCount and adminsBefore are the numbers from before the plan.
 func (p *planner) checkLockout(userCount, adminsBefore int) {
 	if p.countAdmins() == 0 && adminsBefore > 0 {
 		p.addProblem("no admin would be left after applying this file")
@@ -589,6 +596,8 @@ func (p *planner) checkLockout(userCount, adminsBefore int) {
 	}
 
 	p.checkLossOfAccess(userCount)
+
+	// There was an admin without an expiry before the plan, and there would be none after it.
 	if slices.ContainsFunc(p.Users, p.isPermanentAdmin) && len(p.permanentAdmins()) == 0 {
 		p.addProblem("the access of every admin would expire: at least one admin must have no expiry")
 	}
@@ -608,8 +617,8 @@ func (p *planner) permanentAdmins() (admins []bus.Handle) {
 func (p *planner) orderSteps(adminsBefore int) {
 	wasPermanentAdmin := func(username bus.Handle) bool { return p.isPermanentAdmin(p.existingUsers[username]) }
 
-	// If none of the current permanent admins stays, run the user steps first, so that the new admins exist before the
-	// old ones go.
+	// A permanent admin is one whose access doesn't expire. If the plan keeps none of the current ones, move the user
+	// steps into the very first phase, so that the new admins exist before the old ones lose their role.
 	if existingAdminStays := slices.ContainsFunc(p.permanentAdmins(), wasPermanentAdmin); !existingAdminStays && adminsBefore > 0 {
 		for i, s := range p.steps {
 			if s.phase == phaseUsers {

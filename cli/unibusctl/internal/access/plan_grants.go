@@ -41,8 +41,9 @@ func (g Grant) grantAt(username bus.Handle, now time.Time) (want bus.GrantInfo, 
 	return want, false, nil
 }
 
-// ownNextGrant returns the chain of grants that take over when g expires, or nil. It stops at the first that comes from
-// a single sign-on group, because that one is not part of the user's entry in the file.
+// ownNextGrant returns the chain of grants that take over, one after another, when g expires, or nil. It cuts the chain
+// before the first grant that comes from a single sign-on group, because such a grant is not part of the user's entry
+// in the access file.
 func ownNextGrant(g bus.GrantInfo) *bus.NextGrant {
 	if g.Afterwards == nil || g.Afterwards.ByGroup {
 		return nil
@@ -53,8 +54,8 @@ func ownNextGrant(g bus.GrantInfo) *bus.NextGrant {
 }
 
 // keepInboxPrefixes copies the private inbox prefixes of a user's current grant into want, the grant from the file, and
-// into the grant that follows want. The file cannot state a prefix, and the existing one stays even if the user is
-// renamed.
+// into the grant that takes over when want expires. The file can ask for a private inbox but cannot state its prefix,
+// and an existing prefix must stay even if the user is renamed.
 func keepInboxPrefixes(want *bus.GrantInfo, current bus.GrantInfo) {
 	if current.GrantedBy == bus.SSOActor {
 		return // not the user's own grant
@@ -65,6 +66,8 @@ func keepInboxPrefixes(want *bus.GrantInfo, current bus.GrantInfo) {
 		nextInbox = next.Inbox
 	}
 
+	// For each of the two grants that has a private inbox, prefer the prefix of its current counterpart, then that of
+	// the other current grant, and only then the newly derived one.
 	if want.Inbox != "" {
 		want.Inbox = cmp.Or(current.Inbox, nextInbox, want.Inbox)
 	}
@@ -78,13 +81,14 @@ func keepInboxPrefixes(want *bus.GrantInfo, current bus.GrantInfo) {
 func isSameGrant(current, want bus.GrantInfo) bool {
 	hasSamePermissions := current.Equal(want.AccountRights)
 
-	// For a group's grant with limits for this user, the cluster may word the same permissions as the group's grant
-	// does.
+	// Limited marks a grant from a single sign-on group that an admin has narrowed for this user. The cluster may
+	// express its permissions with other patterns than the file does, so compare what they allow.
 	if current.Limited {
 		hasSamePermissions = current.Includes(want.AccountRights) && want.Includes(current.AccountRights)
 	}
 
-	// A grant that comes purely from a group doesn't match an entry for the user.
+	// A grant that comes purely from a group doesn't match an entry for the user. The grants that take over at expiry
+	// must match too.
 	isSetForUser := current.GrantedBy != bus.SSOActor || current.Limited
 	return isSetForUser && hasSamePermissions && current.MaxConnections == want.MaxConnections && isSameTime(current.ExpiresAt, want.ExpiresAt) &&
 		isSameNextGrant(ownNextGrant(current), want.Afterwards)
@@ -111,7 +115,7 @@ func (p *planner) planGrant(key grantKey, entry Grant, current bus.GrantInfo) {
 		return
 	}
 
-	// An expired entry gives no grant. Leave a grant from a single sign-on group alone.
+	// An expired entry gives no grant, so revoke the user's own. Leave a grant from a single sign-on group alone.
 	hasOwnGrant := current.Account != "" && current.GrantedBy != bus.SSOActor
 	if hasExpired {
 		if hasOwnGrant {
@@ -129,7 +133,8 @@ func (p *planner) planGrant(key grantKey, entry Grant, current bus.GrantInfo) {
 		return
 	}
 
-	// Work out whether the change widens or narrows the user's access.
+	// Work out whether the change widens or narrows the user's access, by applying it to a snapshot of the user. An
+	// entry that only narrows a group's grant is stored as that grant with limits, rather than as the user's own.
 	want.Account = key.account
 	if p.onlyLimitsGroupGrant(username, current, want) {
 		want.GrantedBy = bus.SSOActor
@@ -144,6 +149,7 @@ func (p *planner) planGrant(key grantKey, entry Grant, current bus.GrantInfo) {
 	}
 	diff := p.grantDiff(username, key.account, edit)
 
+	// Before widening access, make sure that the username belongs to the person whom the file means.
 	if diff.Widens && !p.verifyUserIdentity(username) {
 		return
 	}
@@ -168,9 +174,12 @@ func (p *planner) planGrant(key grantKey, entry Grant, current bus.GrantInfo) {
 	p.recordGrantDelegation(current, want, diff.Widens)
 }
 
-// withGroupFallback returns want, followed by the grant that the user's single sign-on groups give once want and its
-// successor have expired. It finds the group's grant in current, the user's existing grant.
+// withGroupFallback models what a user has after their own grant expires. Grants form a chain: Afterwards is the grant
+// that takes over at expiry. It returns want, the grant from the file, with the grant of the user's single sign-on
+// groups added to the end of its chain, if that chain expires. The group's grant is taken from current, the user's
+// existing grant.
 func withGroupFallback(want, current bus.GrantInfo) bus.GrantInfo {
+	// Find the group's grant: either further down current's chain, or current itself.
 	groupGrant := current.Afterwards
 	for groupGrant != nil && !groupGrant.ByGroup {
 		groupGrant = groupGrant.Afterwards
@@ -179,6 +188,7 @@ func withGroupFallback(want, current bus.GrantInfo) bus.GrantInfo {
 		groupGrant = &bus.NextGrant{AccountRights: current.AccountRights, MaxConnections: current.MaxConnections, ByGroup: true}
 	}
 
+	// A grant from the file has at most one successor.
 	switch {
 	case want.ExpiresAt == nil: // never expires
 	case want.Afterwards == nil:
@@ -207,6 +217,7 @@ func (p *planner) onlyLimitsGroupGrant(username bus.Handle, current, want bus.Gr
 	before, _ := groupPermissions(p.SSO, p.users[username], want.Account)
 	after, isGiven := groupPermissions(p.plannedSSO, p.users[username], want.Account)
 
+	// before and after are what the groups give under the current and the planned single sign-on settings.
 	isWithinGroupGrant := isGiven && before.Includes(want.AccountRights) && after.Includes(want.AccountRights)
 	isNarrower := !want.Includes(after) || want.MaxConnections != 0
 	hasNoExpiry := want.ExpiresAt == nil && current.ExpiresAt == nil // with an expiry, the user would get a grant of their own
@@ -215,7 +226,8 @@ func (p *planner) onlyLimitsGroupGrant(username bus.Handle, current, want bus.Gr
 }
 
 // checkGrantStorable records a problem if the cluster would not store the grant want as it is. Some features need a
-// newer storage format level, and a "then" grant must allow less than the grant that it follows.
+// newer storage format level, and a "then" grant (want.Afterwards, which takes over when want expires) must drop at
+// least one of want's permissions or lower its connection limit.
 func (p *planner) checkGrantStorable(key grantKey, want bus.GrantInfo) {
 	p.requireLevelForPermissions(want.AccountRights, string(key.user))
 	if want.MaxConnections != 0 {
@@ -256,15 +268,20 @@ func (p *planner) addGrantStep(stepPhase phase, key grantKey, current, want bus.
 		description += ", until " + want.ExpiresAt.Format(time.RFC3339)
 	}
 
+	// Expires says whether the request sets the expiry. It must not if want only narrows the grant of a single sign-on
+	// group (Limited), because the user would then get an independent grant.
 	change := bus.GrantChange{Rights: &want.AccountRights, Expires: !want.Limited, ExpiresAt: want.ExpiresAt, Default: becomesDefault}
-	// Send the limit even if it is 0, or the limit of an ended grant would apply again. Below level 10 no grant has a
-	// limit, and an older service rejects the field.
+	// Send the connection limit even if it is 0 (none), or the limit of an ended grant would apply again. Below storage
+	// format level 10 no grant has a limit, and an older service rejects the field.
 	if want.MaxConnections != 0 || current.MaxConnections != 0 || p.Level >= stream.Level10 {
 		change.MaxConnections = &want.MaxConnections
 	}
 
 	changes := []bus.GrantChange{change}
-	if next := want.Afterwards; next != nil { // set the later grant first, and then the present one as a temporary exception
+
+	// A grant with a successor takes two requests. The first sets the successor, and the second sets want as a
+	// temporary exception to it.
+	if next := want.Afterwards; next != nil {
 		description += ", then " + next.String()
 		change.Temporary = true
 		change.MaxConnections = &want.MaxConnections
@@ -290,14 +307,15 @@ func (p *planner) addGrantStep(stepPhase phase, key grantKey, current, want bus.
 	if stepPhase == phaseMembers {
 		p.lastStep().ConflictKey = p.grantConflictKey(key.user)
 	}
-	if current.Account != "" {
+	if current.Account != "" { // the user already has a grant, so the step is shown as a change
 		p.lastStep().Changes = true
 		p.setHeadline("change the grant of %s for account %s", key.user, key.account)
 	}
 }
 
-// grantConflictKey returns the Step.ConflictKey for a user's grants. It spreads the users over maxConcurrentUserSteps
-// keys, which limits how many grants run at once. Grants share their phase with memberships, which have a higher limit.
+// grantConflictKey returns the Step.ConflictKey for a step that changes a user's grant. Steps with the same key run one
+// at a time, so assigning the users in turn to maxConcurrentUserSteps keys limits how many grants run at once. The
+// phase's own limit is too high for them, because it is meant for memberships.
 func (p *planner) grantConflictKey(username bus.Handle) string {
 	if p.grantBuckets == nil {
 		p.grantBuckets = map[bus.Handle]int{}
@@ -311,15 +329,17 @@ func (p *planner) grantConflictKey(username bus.Handle) string {
 	return fmt.Sprint("grants ", bucket)
 }
 
-// recordGrantDelegation records until when the last step grants additional access by changing a user's grant from
-// current to want. That lets the planner check that the caller doesn't grant access that outlasts their own.
+// recordGrantDelegation records until when the step just added gives a user additional access, by changing their grant
+// from current to want. widens says whether the change adds any access. The planner later checks that the caller
+// doesn't grant access that outlasts their own.
 func (p *planner) recordGrantDelegation(current, want bus.GrantInfo, widens bool) {
-	next := want.Afterwards
+	next := want.Afterwards // the grant that takes over when want expires
 	switch {
 	case next == nil && !widens: // nothing is added
+	// There is no successor, or the user already has it, so the additional access ends with want.
 	case next == nil, isSameNextGrant(ownNextGrant(current), next) && current.Includes(next.AccountRights):
-		p.recordDelegation("", want.ExpiresAt) // a grant that follows want adds nothing new
+		p.recordDelegation("" /* no room */, want.ExpiresAt)
 	default:
-		p.recordDelegation("", next.ExpiresAt)
+		p.recordDelegation("" /* no room */, next.ExpiresAt)
 	}
 }

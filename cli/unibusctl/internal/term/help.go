@@ -25,7 +25,7 @@ func (c *Console) helpWidth() int {
 //
 // It is only for explicit requests. After a usage error, unibusctl prints one line and a hint instead.
 func printHelp(c *Console, l *commandLine) error {
-	isOverview := len(l.path) == 1 && !l.showsAll && c.IsPretty() && c.QuickStart != ""
+	isOverview := len(l.path) == 1 && !l.showsAll && c.IsPretty() && c.QuickStart != "" // a path of length 1 is the root command
 	if isOverview {
 		return c.Out.print(l.name() + " - " + l.path[0].Usage + "\n\n" + strings.TrimSuffix(c.QuickStart, "\n"))
 	}
@@ -93,6 +93,7 @@ func writeCommands(h *helpWriter, l *commandLine) {
 		return slices.ContainsFunc(groups, func(g Group) bool { return slices.Contains(g.Commands, name) })
 	})
 	if len(ungrouped) > 0 {
+		// The title is "Commands" if there are no groups, and otherwise "Other commands".
 		groups = append(groups, Group{map[bool]string{true: "Commands", false: "Other commands"}[len(groups) == 0], ungrouped})
 	}
 
@@ -126,7 +127,7 @@ func usageLine(l *commandLine) string {
 	// Append the flags whose values may also be given as arguments.
 	for _, name := range l.syntax.PositionalFlags[l.syntaxKey()] {
 		_, flag := l.findFlag("--" + name)
-		placeholder := cmp.Or(l.nextPlaceholder(flag), "FILE")
+		placeholder := cmp.Or(l.nextPlaceholder(flag), "FILE") // the name of the flag's value
 		if !isRequired(flag) {
 			placeholder = "[" + placeholder + "]"
 		}
@@ -225,8 +226,10 @@ func (h *helpWriter) writeList(title string, items [][2]string, termWidth int) {
 		prefix := continuationIndent + item[0]
 		if len(item[0]) > termWidth {
 			h.WriteString(prefix + "\n")
-			prefix = ""
+			prefix = "" // the term has been written, so the explanation starts on its own line
 		}
+
+		// Pad the term to the width of its column. Skip the line if there is nothing left to write.
 		if prefix != "" || item[1] != "" {
 			h.writeWrapped(prefix+indent[len(prefix):], indent, item[1])
 		}
@@ -290,10 +293,12 @@ func describeFlag(f cli.Flag) (flagText, usage string) {
 	flagText = "--" + f.Names()[0]
 	usage = d.GetUsage()
 	for _, alias := range f.Names()[1:] {
-		flagText = strings.Repeat("-", min(len(alias), 2)) + alias + ", " + flagText
+		flagText = strings.Repeat("-", min(len(alias), 2)) + alias + ", " + flagText // "-x" for a one-letter alias, otherwise "--name"
 	}
 	if d.TakesValue() {
 		name := "VALUE"
+
+		// The usage text may name the value in backquotes, as in "write to `FILE`".
 		if m := valueNamePattern.FindStringSubmatch(usage); m != nil {
 			name = m[1]
 		}

@@ -52,6 +52,9 @@ func (w *Writer) Upload(ctx context.Context, read ReadFunc) error {
 		return err
 	}
 
+	// Decide where the stream's sources resume, note any risks from missing permissions, and choose the number of
+	// replicas. An upload to two replicas is faster than to one, because the server then doesn't sync each message to
+	// disk.
 	w.setSourceStarts()
 	w.noteMissingPermissions()
 	w.usesTwoReplicas = w.shouldUploadToPair()
@@ -68,7 +71,7 @@ func (w *Writer) Upload(ctx context.Context, read ReadFunc) error {
 		return markStallRetryable(err)
 	}
 
-	// If the stream was uploaded to two replicas for speed, finish by handing it over to the second.
+	// After an upload to two replicas, move leadership to the follower and scale the stream down to it.
 	if err := w.waitUntilSettled(ctx); err != nil || !w.usesTwoReplicas {
 		return err
 	}
@@ -134,6 +137,7 @@ func (w *Writer) sendArchive(ctx context.Context, u *upload, maxPayload int, rea
 		}
 	}
 
+	// The fitter edits headers that would make the server drop or reject a message.
 	fitter := messageFitter{maxPayload: maxPayload, keepsExpired: !w.finalConfig().AllowTTL}
 	w.sentChecksum = checksum{seed: maphash.MakeSeed()}
 	w.required = w.newRequiredMessages(time.Now())
@@ -143,11 +147,13 @@ func (w *Writer) sendArchive(ctx context.Context, u *upload, maxPayload int, rea
 		if len(m.Header) > 0 {
 			fitter.now = time.Now()
 		}
+
+		// In a stream with sources, some messages carry a header with the position at which their source resumes.
 		if m = fitter.fit(withSourcePositions(m, w.Sources)); m.Size() > maxPayload {
 			return &TooLargeError{m.Seq, m.Size()}
 		}
 
-		w.noteLostPosition(m)
+		w.noteLostPosition(m) // warns if that header had to be dropped
 		w.sentChecksum.add(m)
 		w.required.add(m)
 		progress.Add(ctx, m.StoredBytes())
@@ -186,7 +192,8 @@ func (u *upload) start(ctx context.Context, state jsapi.StreamState) error {
 		return err
 	}
 
-	// The first chunk's round trip is the baseline for the window.
+	// The window limits how many chunks await a response. It is nil while state.json is sent, and that round trip
+	// becomes its baseline.
 	began := time.Now()
 	if err := u.addFile(ctx, "state.json", state); err != nil {
 		return err
@@ -241,7 +248,10 @@ func (u *upload) flush(ctx context.Context) error {
 func (u *upload) sendChunks(ctx context.Context, minBytes int) (err error) {
 	for u.unsent.Len() >= minBytes && err == nil {
 		chunk := u.unsent.Next(maxChunkBytes)
-		if u.window == nil { // the first chunk is retried until the server has subscribed
+
+		// The first chunk is sent on its own, with retries until the server has subscribed. Later chunks go through the
+		// flow control window.
+		if u.window == nil {
 			err = u.client.send(ctx, u.subject, chunk, nil, uploadTimeout)
 		} else {
 			err = u.window.send(ctx, chunk)

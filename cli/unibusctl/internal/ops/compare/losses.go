@@ -21,6 +21,7 @@ import (
 // comparison. All replicas have the same gap in that case, so the loss can be recognized only by checking the gap
 // against the room's retention and its record of deleted messages.
 func findLosses(ctx context.Context, opsConn, roomsConn *nats.Conn, comparisons []replica.Comparison) error {
+	// There is nothing to do unless a room's stream has a gap. RoomStream("") is the prefix of those streams' names.
 	if !slices.ContainsFunc(comparisons, func(c replica.Comparison) bool {
 		return len(c.Gaps) > 0 && strings.HasPrefix(c.Stream, bus.RoomStream(""))
 	}) {
@@ -34,7 +35,8 @@ func findLosses(ctx context.Context, opsConn, roomsConn *nats.Conn, comparisons 
 
 	var errs []error
 	for _, room := range rooms {
-		// Skip the room if its deletions alone explain all the gaps.
+		// Skip the room if its deletions alone explain all the gaps. A first sequence of 0 leaves retention out of that
+		// check.
 		i := slices.IndexFunc(comparisons, func(c replica.Comparison) bool { return c.Stream == bus.RoomStream(room.ID) })
 		if i < 0 || describeLoss(room, comparisons[i].Gaps, 0) == "" {
 			continue
@@ -55,9 +57,9 @@ func findLosses(ctx context.Context, opsConn, roomsConn *nats.Conn, comparisons 
 
 // describeLoss returns a one-line description of the gaps in a room's stream that neither retention nor a deletion
 // explains, or "" if there are none. Each gap is an inclusive range of sequences. firstSeq is the stream's first
-// sequence.
+// sequence; retention explains anything before it. room.Hidden lists the deleted messages.
 func describeLoss(room bus.Room, gaps [][2]uint64, firstSeq uint64) string {
-	if room.Retention.IsSparse() { // its gaps are replaced values or finished jobs
+	if room.Retention.IsSparse() { // the room keeps only the latest values or unfinished jobs, so gaps are normal
 		return ""
 	}
 

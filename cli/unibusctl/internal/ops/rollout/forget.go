@@ -37,7 +37,7 @@ func planRemoval(ctx context.Context, c *term.Console, reach nodes.Reach, node s
 	}
 	defer nc.Close()
 
-	servers, err := sys.Servers(ctx, nc, 0)
+	servers, err := sys.Servers(ctx, nc, 0 /* wait for any number of servers */)
 	if err != nil {
 		return operation.Plan{}, err
 	}
@@ -52,7 +52,9 @@ func planRemoval(ctx context.Context, c *term.Console, reach nodes.Reach, node s
 			strings.Join(running, ", ")).WithHint("unibusctl cluster status")
 	}
 
-	accounts, _ := sys.AppSurvey{Conn: nc, IsSystem: true, Nodes: running}.Run(ctx) // needed only for a warning, so ignore errors
+	// Find out whether there are application accounts, whose streams may have only one replica. That is needed only for
+	// a warning, so errors are ignored.
+	accounts, _ := sys.AppSurvey{Conn: nc, IsSystem: true, Nodes: running}.Run(ctx)
 	return operation.Plan{
 		Show: func() {
 			if len(accounts.Accounts) > 0 {
@@ -62,12 +64,14 @@ func planRemoval(ctx context.Context, c *term.Console, reach nodes.Reach, node s
 		},
 		Question: fmt.Sprintf("forget %s permanently? The node will be removed from the cluster, and can only rejoin with an empty JetStream store",
 			node),
-		Terms:   running,
+		Terms:   running, // the confirmed plan is rejected if the set of running nodes changes
 		Changes: []string{"forget " + node},
 		Act: func(ctx context.Context, _ remote.Lock) error {
 			if err := removePeer(ctx, reach, node, cmp.Or(c.Timeout, forgetTimeout)); err != nil {
 				return err
 			}
+
+			// The deferred call prints this advice after the result.
 			if !c.JSON {
 				defer c.Infof("the loss of one more node would stop the cluster: start a new node with an empty store directory soon")
 			}
