@@ -59,7 +59,8 @@ func ShowFolded[T any](a *App, folded []T, stateOf func(T) string, command strin
 		states[i] = fmt.Sprintf("%d %s", count[state], state)
 	}
 
-	line := /* such as "and 12 machines: 10 active, 2 expired" */ "and " + term.Pluralize(len(folded), "machine")
+	// The result reads like "and 12 machines: 10 active, 2 expired".
+	line := "and " + term.Pluralize(len(folded), "machine")
 	if len(states) > 0 {
 		line += ": " + strings.Join(states, ", ")
 	}
