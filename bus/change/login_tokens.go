@@ -46,16 +46,16 @@ func addLoginToken(state access.State, creator string, user bus.User, token bus.
 	token.Name = request.Name
 	token.Account = request.Account
 	token.CreatedBy = creator
-	token.CreatedAt = access.GrantTimestamp(state, user.Key, "")
+	token.CreatedAt = access.GrantTimestamp(state, user.Key, "") // normally the current time
 	if !request.Permanent {
 		token.ExpiresAt = new(timestampOf(state).Add(cmp.Or(request.TTL, bus.DefaultLoginTokenTTL)))
 	}
 
 	// A token for another user may not outlast its creator's access. The default lifetime is shortened to fit, but an
-	// explicit one is rejected.
+	// explicit one that is too long is rejected.
 	if creator != user.Key.NKey() {
 		if usesDefault := !request.Permanent && request.TTL == 0; usesDefault {
-			token.ExpiresAt = newUserExpiry(state, Caller{Name: creator}, bus.Member, token.ExpiresAt)
+			token.ExpiresAt = newUserExpiry(state, Caller{Name: creator}, bus.Member, token.ExpiresAt) // caps the expiry at the creator's own
 		}
 		if err := access.MayDelegate(state, creator, access.Delegation{To: user, Until: token.ExpiresAt}); err != nil {
 			return user, err
@@ -65,7 +65,7 @@ func addLoginToken(state access.State, creator string, user bus.User, token bus.
 	// At the limit, make room by dropping the oldest token that no longer works.
 	tokens := slices.Clone(user.LoginTokens())
 	if len(tokens) >= bus.MaxLoginTokens {
-		i := slices.IndexFunc(tokens, func(t bus.LoginToken) bool { return user.TokenEnd(t, state.Now) != "" })
+		i := slices.IndexFunc(tokens, func(t bus.LoginToken) bool { return user.TokenEnd(t, state.Now) != "" }) // TokenEnd says why a token no longer works
 		if i < 0 {
 			return user, bus.E(bus.Conflict, "%s has %d login tokens, the most a user may have", user.Handle, len(tokens)).
 				WithHint("unibusctl token list --user %s", user.Handle)
@@ -137,14 +137,14 @@ func TokenNotFoundError(id string) error {
 	return bus.E(bus.NotFound, "no login token %.16s", id).WithHint("unibusctl token list")
 }
 
-// markEndedLogins returns newUser with each login token and workload login marked as ended if it doesn't work under
-// oldUser or newUser, so that no later change makes it work again. The old record counts too, because a token may have
-// stopped working through an expiry, which writes nothing.
+// markEndedLogins returns newUser, the next version of the record oldUser, with its dead logins marked. A login token
+// or workload login that doesn't work under either version is marked as ended, so that no later change makes it work
+// again. The old version counts too, because a token may have stopped working through an expiry, which writes nothing.
 func markEndedLogins(oldUser, newUser bus.User, now time.Time) bus.User {
 	tokens := slices.Clone(newUser.LoginTokens())
 	for i, t := range tokens {
 		if _, existed := oldUser.LoginToken(t.ID); existed {
-			tokens[i].Ended = cmp.Or(oldUser.TokenEnd(t, now), newUser.TokenEnd(t, now))
+			tokens[i].Ended = cmp.Or(oldUser.TokenEnd(t, now), newUser.TokenEnd(t, now)) // the reason, or "" if it still works
 		}
 	}
 	return markEndedWorkloads(oldUser, newUser.WithLoginTokens(tokens), now)

@@ -83,6 +83,9 @@ func (s *session) dialServer() error {
 // run performs the client's login, and then relays between the WebSocket and nats-server until one side closes.
 func (s *session) run(ws *websocket.Conn) {
 	ws.SetReadLimit(-1) // messages are streamed, and the server limits payloads
+
+	// Buffer both directions. Before each read from one side, which may block, flush what is buffered for the other
+	// side.
 	stream := &messageStream{ctx: context.WithoutCancel(s.ctx), ws: ws}
 	s.toClient = bufio.NewWriterSize(stream, bufferSize)
 	s.toServer = bufio.NewWriterSize(&limitedConn{Conn: s.server}, bufferSize)
@@ -94,6 +97,8 @@ func (s *session) run(ws *websocket.Conn) {
 	timer.Stop()
 	if err != nil {
 		s.recordRejection(err)
+
+		// Tell a client with a rejected credential what nats-server itself would.
 		if reason := s.rejectionReason(err); reason == refusedLogin || reason == refusedNoUser {
 			_, _ = s.toClient.WriteString("-ERR 'Authorization Violation'\r\n")
 		}
@@ -102,14 +107,15 @@ func (s *session) run(ws *websocket.Conn) {
 	}
 
 	s.bridge.cfg.Log.Info("WebSocket login", "caller", key.NKey(), "from", s.peer.Address.String())
-	s.client.loggedIn = true
+	s.client.loggedIn = true // lifts the limit on bytes read before the login
 	s.bridge.markLoggedIn(s)
 
 	clientDone := make(chan struct{})
 	go func() {
 		defer close(clientDone)
 		s.recordRejection(s.relayClient())
-		// The server reads the remaining data and then closes its side, which ends relayServer.
+		// The client has finished, so half-close the server connection. The server reads the remaining data and then
+		// closes its side, which ends relayServer. The timer ends the session if it doesn't.
 		time.AfterFunc(closeTimeout, func() { s.cancel(nil) })
 		_ = s.toServer.Flush()
 		_ = s.server.CloseWrite()
@@ -273,7 +279,7 @@ func (s *session) relayServer() error {
 		if _, err := s.toClient.Write(line); err != nil {
 			return err
 		}
-		s.inMessage = true
+		s.inMessage = true // no lame duck INFO may be inserted until the payload is complete
 		if err := natswire.CopyPayload(s.toClient, s.fromServer, payloadLen); err != nil {
 			return err
 		}

@@ -74,7 +74,7 @@ func withoutRemovedAccounts(ctx context.Context, a *cmdutil.App, user string, gr
 	}
 
 	for _, account := range list.Accounts {
-		if g, ok := cmdutil.FindGrant(grants, account.Name); ok && !account.Declared {
+		if g, ok := cmdutil.FindGrant(grants, account.Name); ok && !account.Declared { // Declared: some server has the account
 			a.Infof("No server has account %s, so this grant has no effect: %s", g.Account, describeGrant(g))
 			grants = slices.DeleteFunc(grants, func(other bus.GrantInfo) bool { return other.Account == g.Account })
 		}
@@ -85,7 +85,7 @@ func withoutRemovedAccounts(ctx context.Context, a *cmdutil.App, user string, gr
 // printAccess prints the result of "acl explain": the subjects that a user may use, and why. Only the JSON output
 // includes the shares.
 func printAccess(a *cmdutil.App, info bus.AccessInfo, shares []bus.AppShareInfo) error {
-	if a.IsBrief() {
+	if a.IsBrief() { // the short format for terminals
 		return showAccess(a, info)
 	}
 
@@ -128,6 +128,8 @@ func grantRules(grants []bus.GrantInfo) (rows []table.Row) {
 
 		permissions := g.CredentialPermissions()
 		addRows("publish", permissions.Publish)
+
+		// With allow_responses, the user may respond on any reply subject, even one that a deny rule covers.
 		if !g.Responses.IsZero() {
 			rows = append(rows, table.Row{"respond", ">", fmt.Sprintf("account %s: %s, also a denied one", g.Account, g.Responses)})
 		}
@@ -171,7 +173,7 @@ func presetReason(permissions bus.AccountRights, verb, pattern string) string {
 		if preset.ReadsStream() {
 			publish = append(publish, bus.StreamLookupSubject)
 		}
-		if slices.Contains(map[string][]string{"publish": publish, "subscribe": subscribe}[verb], pattern) {
+		if slices.Contains(map[string][]string{"publish": publish, "subscribe": subscribe}[verb], pattern) { // the preset's patterns for verb
 			names = append(names, string(preset))
 		}
 	}
@@ -304,11 +306,13 @@ func runACLCanI(ctx context.Context, a *cmdutil.App, o aclCanIOptions) error {
 	if len(info.Grants) > 0 {
 		answer.Reason += " in rooms; --account asks about an account"
 	}
-	if !info.Admitted {
+	if !info.Admitted { // the user can't log in at all
 		answer.Reason = fmt.Sprintf("%s is not admitted: %s", info.User.Handle, info.Reason)
 	}
 	for _, rule := range rules {
-		rulePatterns := bus.SubjectPatterns{Allow: []string{rule.Subject}} // a credential for rooms denies nothing but queue groups
+		// Wrap the rule in a permission set, to reuse its subject matching. No deny list is needed, because a
+		// credential for rooms denies nothing but queue groups.
+		rulePatterns := bus.SubjectPatterns{Allow: []string{rule.Subject}}
 		if (bus.SubjectPermissions{Publish: rulePatterns, Subscribe: rulePatterns}).Decide(use).Allowed {
 			answer.Allowed = true
 			answer.Reason = ruleReason(rule)
@@ -337,8 +341,8 @@ func runACLCanI(ctx context.Context, a *cmdutil.App, o aclCanIOptions) error {
 // running and whether the servers have the account. If they can't be asked, it warns and answers for the oldest
 // version.
 func decideWithServers(ctx context.Context, a *cmdutil.App, info bus.AccessInfo, o aclCanIOptions) canIAnswer {
-	answer := decideInAccount(info, o, bus.AppAccountInfo{})
-	if !answer.Allowed && o.subjectUse().Publish { // all versions reject the same messages
+	answer := decideInAccount(info, o, bus.AppAccountInfo{}) // no server details yet, so this assumes the oldest version
+	if !answer.Allowed && o.subjectUse().Publish {           // all versions reject the same messages
 		return answer
 	}
 
@@ -349,7 +353,7 @@ func decideWithServers(ctx context.Context, a *cmdutil.App, info bus.AccessInfo,
 	}
 
 	answer = decideInAccount(info, o, accountInfo)
-	if answer.Allowed && !accountInfo.Declared {
+	if answer.Allowed && !accountInfo.Declared { // only the grant is left of the account
 		return canIAnswer{Reason: fmt.Sprintf("no server has the account %s, for which %s still has a grant", account, info.User.Handle)}
 	}
 	return answer
@@ -448,8 +452,8 @@ func decideInRoom(info bus.AccessInfo, verb string, room bus.RoomID, topic strin
 func findUsableGrant(info bus.AccessInfo, requested bus.AppAccount) (g bus.GrantInfo, rejection string) {
 	account := cmp.Or(requested, info.User.DefaultAccount)
 	g, hasGrant := cmdutil.FindGrant(info.Grants, account)
-	// info.Admitted is about a login with only the user's nkey. Two reasons for rejecting that say nothing about a
-	// login that specifies the account: no_grant, and having both rooms and a default account.
+	// info.Admitted and info.Reason describe a login that names no account. Two reasons for rejecting such a login
+	// don't apply to a login that names one, so ignore them: "no_grant", and having both rooms and a default account.
 	isAmbiguousKey := info.Reason == "rooms_and_default_account" && requested != ""
 	switch {
 	case !info.Admitted && info.Reason != "no_grant" && !isAmbiguousKey:
@@ -461,7 +465,7 @@ func findUsableGrant(info bus.AccessInfo, requested bus.AppAccount) (g bus.Grant
 }
 
 // decideInAccount answers "acl can-i" for the application account in o, or else the user's default account. accountInfo
-// tells how strictly the servers match wildcards.
+// tells how strictly the servers match wildcards, which depends on their nats-server version.
 func decideInAccount(info bus.AccessInfo, o aclCanIOptions, accountInfo bus.AppAccountInfo) canIAnswer {
 	g, rejection := findUsableGrant(info, o.account)
 	if rejection != "" {
@@ -498,6 +502,8 @@ func isValidSubject(s string, allowWildcards bool) bool {
 func mapPublishSubject(subject string) string {
 	const minRequestTokens, ackTokens, ackConsumerToken = 4, 9, 3
 
+	// A live request on ask.REST becomes asking.NODE.REST, and an ack on $JS.ACK.STREAM.CONSUMER... becomes
+	// reply.CONSUMER.ack.
 	switch tokens := strings.Split(subject, "."); {
 	case tokens[0] == "ask" && len(tokens) >= minRequestTokens:
 		return "asking.node." + strings.Join(tokens[1:], ".")

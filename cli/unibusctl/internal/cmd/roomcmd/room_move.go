@@ -16,6 +16,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
+// roomMoveCommand returns the "room move" command.
 func roomMoveCommand(a *cmdutil.App) *cli.Command {
 	var from, to bus.RoomID
 	return &cli.Command{
@@ -46,9 +47,9 @@ func grantAfterMove(m bus.MemberInfo) (grant bus.MemberGrant, skipReason string)
 		return grant, "they are invited, but have not accepted yet"
 	case m.ByGroup:
 		return grant, "they have access through a single sign-on group"
-	case m.Afterwards != "": // copy the permanent role, and not the temporary one
+	case m.Afterwards != "": // Afterwards is the permanent role that follows a temporary one: copy only that
 		return bus.MemberGrant{Role: m.Afterwards, Topics: m.Topics}, ""
-	case m.Through != "":
+	case m.Through != "": // the role was approved automatically, for a member of that room
 		return grant, fmt.Sprintf("they have access only as a member of room %s", m.Through)
 	}
 	return bus.MemberGrant{Role: m.Role, ExpiresAt: m.ExpiresAt, Topics: m.Topics}, ""
@@ -73,7 +74,7 @@ func runRoomMove(ctx context.Context, a *cmdutil.App, from, to bus.RoomID) error
 		if move.from, err = roomWithAllMembers(ctx, b, from); err != nil {
 			return err
 		}
-		if move.to, err = roomWithAllMembers(ctx, b, to); err != nil || a.Settings.Direct {
+		if move.to, err = roomWithAllMembers(ctx, b, to); err != nil || a.Settings.Direct { // with --direct, the caller is an operator and has no user record
 			return err
 		}
 		me, err := b.Me(ctx)
@@ -109,8 +110,9 @@ func runRoomMove(ctx context.Context, a *cmdutil.App, from, to bus.RoomID) error
 	return move.announce(ctx, a)
 }
 
-// check rejects the move unless the caller may change the old room's description. That is the last step, and would
-// otherwise fail after the members have been told to leave.
+// check rejects the move unless the caller may change the old room's description. That is the last step of a move, and
+// would otherwise fail after the members have been told to leave. direct is set for an operator who uses --direct, and
+// may change any room.
 func (r roomMove) check(direct bool) error {
 	callerMembership := cmdutil.FindMember(r.from.Members, r.caller.NKey)
 	isOwner := callerMembership.Status == bus.Present && callerMembership.Role == bus.Owner
@@ -145,7 +147,8 @@ func (r roomMove) memberGrant(m bus.MemberInfo, direct bool) (grant bus.MemberGr
 	grant, skipReason := grantAfterMove(m)
 	status := memberStatus(m)
 
-	// Nobody can give an inactive user the key of an encrypted room.
+	// Only an admin or operator may add a user who isn't active, and never to an encrypted room, because nobody can
+	// give such a user the room's key.
 	mayAddInactive := !r.to.Encrypted && (direct || r.caller.Role == bus.Admin)
 	switch {
 	case skipReason != "": // already skipped
@@ -162,7 +165,7 @@ func (r roomMove) memberGrant(m bus.MemberInfo, direct bool) (grant bus.MemberGr
 	}
 
 	switch {
-	case skipReason == "" && m.Afterwards != "":
+	case skipReason == "" && m.Afterwards != "": // Afterwards is the permanent role behind a temporary one
 		return grant, fmt.Sprintf("%s becomes %s: their temporary role %s is not copied", m.DisplayName(), grant.Role, m.Role)
 	case skipReason == "":
 		return grant, ""
@@ -183,7 +186,9 @@ func coversGrant(m bus.MemberInfo, grant bus.MemberGrant) bool {
 	return m.Afterwards.Rank() >= grant.Role.Rank()
 }
 
-// uncopiedSettings describes the old room's settings that the new room does not share, since a move does not copy them.
+// uncopiedSettings describes how the new room's settings differ from the old room's, since a move does not copy them.
+// Each entry is a clause about the new room, such as "it is not durable". Gaining durability, encryption or restricted
+// queue groups isn't reported.
 func (r roomMove) uncopiedSettings() (out []string) {
 	from := r.from.Settings()
 	to := r.to.Settings()
@@ -222,8 +227,8 @@ func (r roomMove) uncopiedSettings() (out []string) {
 	return out
 }
 
-// announce copies the description to the new room, and posts a notice in the old one. The old room's description
-// marks the move as finished, so it is updated last.
+// announce copies the description to the new room if that has none, and posts a notice in the old room. Last, it
+// changes the old room's description to "moved to room NEW: OLD DESCRIPTION", which marks the move as finished.
 func (r roomMove) announce(ctx context.Context, a *cmdutil.App) error {
 	from := r.from.Room
 	to := r.to.Room

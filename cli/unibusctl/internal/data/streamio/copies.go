@@ -48,8 +48,8 @@ func (w *Writer) pollLeaderUntil(ctx context.Context, check func(jsapi.StreamInf
 			return info, err
 		}
 
-		// A shrinking lag counts as progress, but only while the followers are still copying the uploaded messages
-		// rather than newer ones.
+		// A shrinking lag counts as progress, but only while the followers are still copying the uploaded messages (up
+		// to w.LastSeq) rather than newer ones. Report restarts the stall timer.
 		lag := sumLags(info)
 		if lag < lastLag && info.State.LastSeq-min(lag, info.State.LastSeq) < w.LastSeq {
 			longwork.Report(stallCtx, func() string {
@@ -57,7 +57,7 @@ func (w *Writer) pollLeaderUntil(ctx context.Context, check func(jsapi.StreamInf
 			})
 		}
 		lastLag = lag
-		w.sawFollowerCopying = w.sawFollowerCopying || lag > maxLogLag
+		w.sawFollowerCopying = w.sawFollowerCopying || lag > maxLogLag // a small lag is normal replication
 
 		if err = check(info); err == nil {
 			longwork.Advance(ctx)
@@ -88,6 +88,10 @@ func (w *Writer) waitForCopies(ctx context.Context, startDelay time.Duration) (j
 	return w.pollLeaderUntil(ctx, func(info jsapi.StreamInfo) error {
 		followers := followerSummary{waited: time.Since(began)}
 		followers.add(info, true /* isAwaited */)
+
+		// Right after a follower is added, the leader may report it as current before it has begun to copy. So always
+		// wait copyStartDelay, and up to startDelay unless some copying was seen. Also wait until the leader has all
+		// uploaded messages.
 		mayYetBegin := followers.waited < copyStartDelay || (followers.waited < startDelay && !w.sawFollowerCopying)
 		if followers.isBehind || mayYetBegin || info.State.LastSeq < w.LastSeq {
 			return errCopyStalled // keep polling; returned only if the wait times out
@@ -107,7 +111,7 @@ func WaitWhileGrowing(ctx context.Context, attempt func() (stored int64, err err
 		stored, err := attempt()
 		if stored > maxStored {
 			maxStored = stored
-			longwork.Advance(stallCtx)
+			longwork.Advance(stallCtx) // restart the stall timer
 		}
 
 		if err == nil || IsRejection(err) {
