@@ -66,7 +66,7 @@ func LoadStateCursor(ctx context.Context, nc *nats.Conn) (StateCursor, error) {
 
 	ctx, cancel := context.WithTimeout(ctx, 2*stream.APITimeout)
 	defer cancel()
-	name := stream.Name(stream.Invites)
+	name := stream.Name(stream.Invites) // the cursor is stored in the invites bucket, which backups leave out
 	// First check that the cursor exists. The server counts a request for a missing message as an error, and every node
 	// calls this all day.
 	switch subjects, err := stream.Subjects(ctx, nc, name, cursorSubject); {
@@ -125,7 +125,8 @@ type Writes struct{ Records, RoomKeys time.Time }
 // small requests, regardless of cluster size. It ignores barrier (synchronization) writes and deletions of outdated room
 // keys. Errors have the code bus.Unavailable.
 func (c StateCursor) WritesAfter(ctx context.Context, nc *nats.Conn) (w Writes, err error) {
-	// Barrier keys have three tokens, so these filters skip the many barriers in the stream.
+	// The users stream has many barriers, whose keys have three or more tokens. To skip them, match only the keys with
+	// one or two tokens, and the membership keys.
 	if w.Records, err = firstWrite(ctx, nc, stream.Users, c.Records, "*", "*.*", "member.>"); err == nil {
 		w.RoomKeys, err = firstWrite(ctx, nc, stream.RoomKeys, c.RoomKeys, ">")
 	}
@@ -191,9 +192,13 @@ func earlierTime(a, b time.Time) time.Time {
 // Routine writes that leave access.Digest unchanged don't count as changes. If one precedes a real change, its time is
 // returned, so the result may be too early but never too late.
 func (c StateCursor) OldestChange(w Writes, state access.State) time.Time {
+	// PendingSince is set while a backup has been started but hasn't succeeded, and holds the time of the oldest
+	// change.
 	if !c.PendingSince.IsZero() {
 		return c.PendingSince
 	}
+
+	// Writes to the users stream count only if they have changed the digest. Writes to the room keys always count.
 	if !w.Records.IsZero() && access.Digest(state) != c.Digest {
 		return earlierTime(w.Records, w.RoomKeys)
 	}

@@ -23,7 +23,8 @@ func (m *minter) admitToApp(authReq *authRequest, identity Request, userAccess *
 		return nil, err
 	}
 
-	// Most sessions have a maximum length. The exceptions are marked as open-ended in the credential's tags.
+	// Most sessions have a maximum length. The exceptions are those of machine users, and of an admin who runs
+	// "unibusctl migrate copy". They are marked as open-ended in the credential's tags.
 	tags := userAccess.Tags()
 	sessionLen := m.limitedSessionLength(authReq)
 	switch login := (access.Login{Account: granted.Account, Workload: identity.workload}); {
@@ -42,9 +43,10 @@ func (m *minter) admitToApp(authReq *authRequest, identity Request, userAccess *
 	return m.admitToAccount(authReq, identity, userAccess, granted.Account.NATSAccount(), perms, sessionLen, expires)
 }
 
-// admitSuspendedFromApp builds the encrypted response that parks a suspended user, who wants an application account, in
-// account WAIT. The client may not publish, but may subscribe to any subject except the notices of other users. That
-// reveals nothing, because notices are the only messages in that account.
+// admitSuspendedFromApp builds the encrypted auth callout response for a suspended user who asked for an application
+// account. It parks the client in account WAIT, the account for suspended users. The client may not publish, but may
+// subscribe to any subject except the notices of other users. That reveals nothing, because notices are the only
+// messages in that account.
 func (m *minter) admitSuspendedFromApp(authReq *authRequest, identity Request, userAccess *access.Access, expires time.Time) ([]byte, error) {
 	perms, err := encodeAppPermissions(userAccess.Tags(), bus.SubjectPermissions{
 		Publish: bus.SubjectPatterns{Deny: []string{">"}}, Subscribe: bus.SubjectPatterns{Deny: []string{"notice.>"}},

@@ -40,7 +40,7 @@ func (a *api) grantAccount(ctx context.Context, c *caller, in *grantRequest) (bu
 		return bus.Change{}, err
 	}
 	return c.admin.GrantAccount(ctx, in.Account, string(in.User), bus.GrantChange{
-		Rights: in.Rights, Expires: in.ExpiresAt.set, ExpiresAt: in.ExpiresAt.value, Default: in.Default, Amend: in.Amend,
+		Rights: in.Rights, Expires: in.ExpiresAt.set, ExpiresAt: in.ExpiresAt.value, Default: in.Default, Amend: in.Amend, // Expires: whether the request sets the expiry at all
 		MaxConnections: (*bus.ConnectionLimit)(in.MaxConnections), Temporary: in.Temporary, FollowGroups: in.FollowGroups,
 	})
 }
@@ -184,7 +184,8 @@ func (a *api) revokeToken(ctx context.Context, c *caller, in *tokenPath) (bus.Ch
 	return c.admin.RevokeLoginToken(ctx, string(in.ID))
 }
 
-// loginOperations returns the routes for the grants of application accounts, and for login tokens.
+// loginOperations returns the routes for the grants of application accounts, and for login tokens. The values at the
+// top are examples for the API documentation.
 func loginOperations() []operation {
 	rights := bus.AccountRights{Mode: bus.AccountPatterns, Publish: bus.SubjectPatterns{Allow: []string{"orders.>", "_INBOX.>"}}}
 	grant := bus.GrantInfo{

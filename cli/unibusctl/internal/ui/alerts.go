@@ -76,7 +76,7 @@ func (s *server) loadFiringAlerts(context.Context) (any, error) {
 	defer manager.mu.Unlock()
 
 	out := firingAlerts{Groups: []alertGroup{}}
-	if manager.me == nil {
+	if manager.me == nil { // the user's details haven't been loaded yet
 		return out, nil
 	}
 
@@ -98,7 +98,7 @@ func (s *server) loadFiringAlerts(context.Context) (any, error) {
 		}
 	}
 
-	// Sort by severity, then groups that need a response first, then by age.
+	// Sort by severity, then groups with any unacknowledged alert first, then by age.
 	slices.SortStableFunc(out.Groups, func(a, b alertGroup) int {
 		return cmp.Or(cmp.Compare(a.Rank, b.Rank), cmp.Compare(min(b.Unacked, 1), min(a.Unacked, 1)),
 			a.Since.Compare(*b.Since), cmp.Compare(a.Room, b.Room))
@@ -130,17 +130,17 @@ func newAlertGroup(group []alerts.Alert) alertGroup {
 	summary := alertGroup{
 		ID: first.GroupID(), Name: term.Printable(first.Name), Text: term.Printable(cmp.Or(first.Summary, first.Text)),
 		Description: term.Printable(first.Description), Where: term.Printable(describeHosts(group)),
-		Rank: int(alerts.SeverityCritical - first.Level()), Count: len(group), Seq: first.Seq,
-		Selection: alerts.Selection{IDs: []string{first.GroupID()}, AsOf: group[len(group)-1].Seq}.String(),
+		Rank: int(alerts.SeverityCritical - first.Level()), Count: len(group), Seq: first.Seq, // 0 is the most severe
+		Selection: alerts.Selection{IDs: []string{first.GroupID()}, AsOf: group[len(group)-1].Seq}.String(), // identifies these alerts when the user responds
 	}
-	if first.Summary == "" && summary.Where != "" { // the text would repeat the labels
+	if first.Summary == "" && summary.Where != "" { // without a summary, the text only repeats the labels, which Where shows
 		summary.Text = summary.Name
 	}
 
 	// Combine the alerts' labels, times, responders and links.
 	commonLabels := maps.Clone(first.Labels)
 	for _, alert := range group {
-		maps.DeleteFunc(commonLabels, func(k, v string) bool { return alert.Labels[k] != v })
+		maps.DeleteFunc(commonLabels, func(k, v string) bool { return alert.Labels[k] != v }) // keep only the labels that all alerts share
 		since := alert.At
 		if !alert.Since.IsZero() {
 			since = alert.Since
@@ -225,12 +225,13 @@ func formatLabels(all, without map[string]string) string {
 	return term.Printable(strings.Join(out, " "))
 }
 
-// alertsInMessage returns the alerts that m reports, grouped by name and severity. The web UI shows them only if m is from a
-// webhook.
+// alertsInMessage returns the alerts that m reports, grouped by name and severity. It parses every message as if it
+// came from a webhook, and leaves it to the web UI to show the result only for those that did.
 func alertsInMessage(m client.Message) (out []alertGroup) {
 	report := alerts.ReadReport(m, true /* fromHook */)
 
-	// A single alert that has no ID, or was only guessed, is better shown as the message's own text.
+	// A single alert that has no ID, or whose text merely looks like the resolution of an alert, is better shown as the
+	// message's own text.
 	if len(report.Alerts) == 1 && (report.Alerts[0].ID == "" || report.IsGuess) {
 		return nil
 	}
@@ -317,7 +318,7 @@ func (rm *roomManager) replayOlderAlerts(ctx context.Context) {
 // replayRoom rebuilds a room's alert state from its stored history, to include open alerts that predate the messages
 // read at startup. On success it clears r.replay.
 func (rm *roomManager) replayRoom(ctx context.Context, r *room) (err error) {
-	shouldReplay := r.replay.mayHaveAlerts // only this goroutine changes r.replay
+	shouldReplay := r.replay.mayHaveAlerts // set if the room is short, or its recent messages have alert topics; only this goroutine changes r.replay
 	if !shouldReplay {
 		reqCtx, cancel := context.WithTimeout(ctx, requestTimeout)
 		defer cancel()
@@ -325,7 +326,8 @@ func (rm *roomManager) replayRoom(ctx context.Context, r *room) (err error) {
 		if err != nil {
 			return err
 		}
-		// Skip only a room that is both large and shows no sign of alerts.
+		// The recent messages show no sign of alerts. Replay anyway, unless the room can be larger than the default and
+		// has no webhook.
 		shouldReplay = detail.Retention == nil || detail.Retention.WithDefaults().MaxBytes <= bus.DefaultRoomBytes ||
 			slices.ContainsFunc(detail.Members, func(m bus.MemberInfo) bool { return m.Kind().IsHook() })
 	}
@@ -367,7 +369,7 @@ func (s *server) respondToAlerts(ctx context.Context, id bus.RoomID, verb alerts
 	}
 
 	s.manager.mu.Lock()
-	r.alertState.Expire(s.now())
+	r.alertState.Expire(s.now()) // end the acknowledgements and snoozes that have run out
 	selected := slices.DeleteFunc(r.alertState.Select(selection), func(a alerts.Alert) bool { return !verb.AppliesTo(a) })
 	messages := r.alertState.Messages(alerts.Action{Verb: verb}, selected)
 	s.manager.mu.Unlock()

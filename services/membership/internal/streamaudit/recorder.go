@@ -81,7 +81,8 @@ func (r *Recorder) Run(ctx context.Context) {
 	defer work.Wait()
 	work.Go(func() { r.receive(ctx) })
 
-	// Make one last pass after ctx is canceled, to flush the open groups.
+	// Periodically write the entries that are due. Repeated requests form a group, which gets one entry for its first
+	// request and a summary of the repeats. Make one last pass after ctx is canceled, to flush the open groups.
 	for isStopping := false; !isStopping; {
 		isStopping = stream.Pause(ctx, tickInterval) != nil
 		now := r.cfg.Now()
@@ -106,9 +107,10 @@ func (r *Recorder) Run(ctx context.Context) {
 	}
 }
 
-// writeDelay returns how long node self waits before it writes a request's audit entry, so that nodes whose names sort
-// earlier can write it first. receiver, the node that the client sent the request to, is skipped because it doesn't see
-// the request.
+// writeDelay returns how long the node named self waits before it writes the audit entry for a request to delete or
+// purge a stream. Nodes whose names sort earlier get to write it first. holders lists the running services. receiver is
+// the node that the client is connected to. It doesn't count, because a server passes on to its own node only the
+// requests that came from other servers.
 func writeDelay(holders []lease.Holder, self, receiver string) time.Duration {
 	earlierNodes := map[string]bool{}
 	for _, h := range holders {
@@ -119,8 +121,8 @@ func writeDelay(holders []lease.Holder, self, receiver string) time.Duration {
 	return time.Duration(len(earlierNodes)) * takeoverDelay
 }
 
-// write stores the audit entry for a group's first request, and then tells the other nodes. If it fails, one of them
-// takes over.
+// write stores the audit entry for the first of a group of repeated requests to delete or purge a stream, and then
+// tells the other nodes. If it fails, one of them takes over.
 func (r *Recorder) write(ctx context.Context, first firstEntry) {
 	ctx, cancel := context.WithTimeout(ctx, recordTimeout)
 	defer cancel()
@@ -135,8 +137,8 @@ func (r *Recorder) write(ctx context.Context, first firstEntry) {
 	}
 }
 
-// announce tells all nodes that an audit entry is stored. For a delete or full purge of a named stream, it includes the
-// details, because one node didn't see the request.
+// announce tells all nodes that an audit entry is stored, so that they don't write it too. For a delete or full purge
+// of a named stream, it includes the details, because the node that the client is connected to never sees the request.
 func (r *Recorder) announce(first firstEntry) error {
 	message := announcement{ID: first.id}
 	if entry := first.entry; !first.isPartial && entry.Stream != "" {
@@ -150,7 +152,8 @@ func (r *Recorder) announce(first firstEntry) error {
 	return r.cfg.Conn.Publish(writtenPrefix+r.cfg.Node, body)
 }
 
-// receive passes stream delete and purge requests to the grouper, reconnecting as needed until ctx is canceled.
+// receive passes stream delete and purge requests to the grouper, which combines repeated ones. It reconnects as needed
+// until ctx is canceled.
 func (r *Recorder) receive(ctx context.Context) {
 	var parser requestParser
 	var warnedAt time.Time

@@ -39,6 +39,7 @@ func printJobs(a *cmdutil.App, list bus.JobList, limit int) error {
 		return nil
 	}
 
+	// The list is shorter than both the limit and the count of unfinished jobs, so explain why some are absent.
 	if len(list.Jobs) < limit && uint64(len(list.Jobs)) < unfinishedJobs(list.QueueStatus) {
 		defer a.Infof("Not listed: jobs that a worker has taken but hasn't reported progress on yet.")
 	}
@@ -107,6 +108,9 @@ func printDeadLetterResult(a *cmdutil.App, o deadLetterOptions, verb string, res
 	}
 
 	doc := map[string]any{"room": o.room, "name": o.name, "done": result.Done, "unconfirmed": result.Unconfirmed, "refused": result.Refused}
+
+	// Build a summary such as "Retried 2 dead letters and 1 delayed job of queue mail". Undelayed lists the jobs that
+	// hadn't failed permanently, and whose next attempt the retry has made due.
 	var counts []string
 	if len(result.Done) > 0 || len(result.Undelayed) == 0 {
 		counts = append(counts, term.Pluralize(len(result.Done), "dead letter"))

@@ -58,8 +58,8 @@ func (w *accountsWait) mayHaveJustFinished(now time.Time) bool {
 // been passed to observe. It returns a waitReason to keep waiting, a warning to pass despite the lag, or neither if
 // nothing lags. In strict mode it never passes with a warning, and returns an error once the copy has stalled.
 func (w *accountsWait) evaluate(lagging []laggingReplica, now time.Time) (waitReason, warning string, err error) {
-	w.freezeTargets()
-	w.healthySince = cmp.Or(w.healthySince, now)
+	w.freezeTargets()                            // streams that only begin to lag from now on set no target
+	w.healthySince = cmp.Or(w.healthySince, now) // start of the period in which nothing else has blocked the check
 	if len(lagging) == 0 {
 		return "", "", nil
 	}
@@ -76,9 +76,9 @@ func (w *accountsWait) evaluate(lagging []laggingReplica, now time.Time) (waitRe
 		account, _, _ := strings.Cut(example.Stream, "/")
 		return "", "", bus.E(bus.Unavailable, "cannot continue: %s", waitReason).WithHint("unibusctl account show %s", account)
 	case w.isStrict: // keep waiting
-	case sinceLastProgress >= accountsGracePeriod:
+	case sinceLastProgress >= accountsGracePeriod: // the replicas have stopped catching up
 		return "", waitReason + risk, nil
-	case w.isNearTimeout(now) && !w.isAnyBelowTarget(lagging):
+	case w.isNearTimeout(now) && !w.isAnyBelowTarget(lagging): // they lack only messages written during the wait
 		return "", waitReason + risk + "; a longer --timeout waits longer", nil
 	}
 	return waitReason, "", nil
