@@ -15,8 +15,8 @@ import (
 // Decryption takes longer than everything else, so several goroutines decrypt messages at the same time. A single
 // goroutine then calls the handler in the order in which the messages arrived.
 func (r *RoomSubscription) dispatch(ctx context.Context, m Message) {
-	// In an encrypted room, an unfiltered subscription also decrypts the messages that it doesn't deliver, because only
-	// a sender's complete sequence shows whether a message is missing.
+	// In an encrypted room, a subscription that receives all topics also decrypts the messages that it doesn't deliver,
+	// because only a sender's complete sequence shows whether a message is missing.
 	isSelected := TopicMatches(r.opts.Topic, m.Topic)
 	needsAllTopics := r.decryptor != nil && !r.decryptor.isFiltered
 	if ctx.Err() != nil || (!isSelected && !needsAllTopics) {
@@ -59,7 +59,7 @@ func (r *RoomSubscription) dispatch(ctx context.Context, m Message) {
 			return
 		}
 
-		data, err := r.decryptor.checkOrder(m.Sender, decrypted, err)
+		data, err := r.decryptor.checkOrder(m.Sender, decrypted, err) // also rejects stale or replayed messages
 		if err != nil {
 			r.room.conn.log.Warn("a message cannot be opened", "room", r.room.id, "sender", m.Sender, "seq", m.Seq, "err", err)
 			r.undecryptable.Add(1)
@@ -126,7 +126,7 @@ func (r *RoomSubscription) waitForKeyAndDecrypt(ctx context.Context, m Message) 
 		return seal.Message{}, errNoKey
 	}
 
-	storedBy := r.watermark.knownSince(m.Time)
+	storedBy := r.watermark.knownSince(m.Time) // a local time by which m was certainly stored
 	reportedCode := bus.Code("")
 
 	// If a stall was reported, report its end too.
@@ -152,7 +152,8 @@ func (r *RoomSubscription) waitForKeyAndDecrypt(ctx context.Context, m Message) 
 			return decrypted, err
 		}
 
-		// Tell the application that delivery has stalled, once for each kind of error.
+		// Tell the application that delivery has stalled, once for each kind of error. Report a rejection at once, and
+		// an outage only after a few retries.
 		if (attempt >= keyRetriesBeforeReport || isRejected) && reportedCode != bus.CodeOf(err) {
 			reportedCode = bus.CodeOf(err)
 			stallErr := keyStallError(r.room.id, err)

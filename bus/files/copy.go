@@ -26,10 +26,10 @@ import (
 // EndRecordSuffix is the key suffix of the record that ends a file in a backup copy. The full key is <id>.file.
 const EndRecordSuffix = "file"
 
-// Save backs up a room's files by passing their records to each: a file's chunks, then an end record that describes it.
-// It returns the files that it copied completely. The end record is emitted only if the whole file was read and its
-// digest matches, so a file that is removed or replaced during the copy gets none. Memory use does not depend on file
-// size.
+// Save backs up a room's files by passing their records to the callback each: first a file's chunks, then an end record
+// that describes the file. It returns the files that it copied completely. The end record is emitted only if the whole
+// file was read and its digest matches, so a file that is removed or replaced during the copy gets none. Memory use
+// does not depend on file size.
 func (s *Store) Save(ctx context.Context, roomID bus.RoomID, each func(stream.Record) error) ([]bus.StoredBlob, error) {
 	dir, _, err := s.readDirectory(ctx, roomID)
 	if err != nil {
@@ -42,6 +42,9 @@ func (s *Store) Save(ctx context.Context, roomID bus.RoomID, each func(stream.Re
 	checker := CopyChecker{Room: roomID}
 	for _, blob := range dir.Blobs {
 		recordCount := uint64(0)
+
+		// emit validates a record and passes it on. It wraps its errors in abortError, to tell them from errors of
+		// reading the file.
 		emit := func(keySuffix string, value []byte) error {
 			recordCount++
 			r := stream.Record{Key: blob.ID + "." + keySuffix, Revision: recordCount, At: blob.CreatedAt, Value: value}
@@ -55,6 +58,7 @@ func (s *Store) Save(ctx context.Context, roomID bus.RoomID, each func(stream.Re
 			return nil
 		}
 
+		// A chunk's key ends in its number, which is the count of the file's records so far.
 		err := contents.read(blob, func(p []byte) error { return emit(fmt.Sprintf("%08d", recordCount), p) })
 		if err == nil {
 			var value []byte
@@ -87,7 +91,9 @@ type CopyChecker struct {
 	names     map[bus.BlobName]bool
 }
 
-// Add validates the next record of the copy. It returns a bus.Invalid error if the copy is corrupt.
+// Add validates the next record in the backup of a room's files. Each file consists of its chunks in order, followed by
+// an end record that describes it. Add appends each complete file to c.Files, and returns a bus.Invalid error if the
+// backup is corrupt.
 func (c *CopyChecker) Add(r stream.Record) error {
 	corruptError := func(why string) error {
 		return bus.E(bus.Invalid, "the copy of the files of room %s is damaged at %.60q: %s", c.Room, r.Key, why)
@@ -149,8 +155,9 @@ func (s *Store) StoredBlobs(ctx context.Context, id bus.RoomID) ([]bus.StoredBlo
 	return d.Blobs, err
 }
 
-// HasDirectorySince reports whether the store was created before at and has a file directory for the room. If so, a
-// missing file must have been deleted on purpose. Otherwise it may have been lost.
+// HasDirectorySince reports whether the blob store was created before the given time, and has a directory (list of
+// files) for the room. Callers pass a time at which a file is known to have existed. If the result is true and that
+// file is missing, it must have been deleted on purpose. Otherwise it may have been lost along with an earlier store.
 func (s *Store) HasDirectorySince(ctx context.Context, roomID bus.RoomID, at time.Time) (bool, error) {
 	_, sequence, err := s.readDirectory(ctx, roomID)
 	if err != nil || sequence == 0 { // sequence 0 means that there is no directory

@@ -351,8 +351,8 @@ func (o *Opener) Finish() (OpenedFile, error) {
 		return OpenedFile{}, err
 	}
 
-	// The signature covers the associated data followed by the hash of all encrypted chunks. Sum appends the hash, to a
-	// copy because the capacity is limited.
+	// The signature covers the associated data followed by the hash of all encrypted chunks. Limiting the slice's
+	// capacity makes Sum append the hash to a copy, instead of writing into associatedData.
 	signed := o.ciphertextHash.Sum(o.associatedData[:len(o.associatedData):len(o.associatedData)])
 	if !ed25519.Verify(o.file.Sender[:], signed, o.buf[signatureStart:]) {
 		return OpenedFile{}, o.tamperedError("its signature is wrong")

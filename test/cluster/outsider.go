@@ -26,7 +26,8 @@ func StartOutsider(t testing.TB) *Outsider {
 	nw := startNetwork(t, (ReservePorts(t)-firstBlock)/blockSize, 1)
 	o := &Outsider{network: nw, Gateway: nw.host(254), Hidden: nw.host(253)}
 
-	// Give this host the Hidden address, and make the Outsider send packets for it to a MAC address that doesn't exist.
+	// Give this host a second address, Hidden, that the Outsider can't reach: its packets for that address go to a MAC
+	// address that doesn't exist, and are dropped as a firewall would drop them.
 	for _, args := range [][]string{
 		{"addr", "add", o.Hidden + "/32", "dev", nw.bridge()},
 		{"-n", nw.namespaceName(1), "neigh", "add", o.Hidden, "lladdr", "02:00:00:00:00:01", "dev", "eth0"},

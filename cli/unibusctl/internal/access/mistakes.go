@@ -64,6 +64,7 @@ func joinMistakes(mistakes []string) string {
 // suggestField returns the end of the error message about an unknown field in the named Go type. It suggests a similar
 // field, or else lists the valid ones. It returns "" for a type that it doesn't know.
 func suggestField(field, goType string) string {
+	// The types of the file's entries, by what the message calls them, as in ": a room has FIELD, FIELD, ...".
 	entries := map[string]any{
 		"a file": File{}, "a user": User{}, "a room": Room{}, "a hook": Hook{}, "retention": Retention{},
 		"sso": SSO{}, "a previous provider": PreviousProvider{}, "an account": Account{}, "a grant": grantFields{}, "a direction": Patterns{},
@@ -154,6 +155,8 @@ func explainSplitValue(mapping, name *yaml.Node) string {
 // checkWholeNumber validates value if path, a list of keys in the access file, leads to one of the integer settings
 // below. It rejects a number that the YAML library would change: the library drops a fraction, and reads 010 as 8.
 func checkWholeNumber(path []string, value *yaml.Node) error {
+	// The paths are version, users.NAME.budget, invites.uses (list indexes aren't part of a path) and
+	// rooms.NAME.queues.NAME.max_pending.
 	isVersion := len(path) == 1 && path[0] == "version"
 	isBudget := len(path) == 3 && path[0] == "users" && path[2] == "budget"
 	isUses := slices.Equal(path, []string{"invites", "uses"})

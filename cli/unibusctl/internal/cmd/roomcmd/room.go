@@ -39,6 +39,7 @@ func RoomCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
+// roomCreateCommand returns the "room create" command.
 func roomCreateCommand(a *cmdutil.App) *cli.Command {
 	var newRoom bus.NewRoom
 	return &cli.Command{
@@ -89,7 +90,7 @@ func roomCreateCommand(a *cmdutil.App) *cli.Command {
 
 			return a.MakeChange(c.Context, func(ctx context.Context, b cmdutil.Backend) (bus.Change, error) {
 				change, err := b.CreateRoom(ctx, newRoom)
-				if a.IsPretty() && change.Verified {
+				if a.IsPretty() && change.Verified { // in a terminal, describe the room once all nodes have confirmed it
 					change.What = cmdutil.DescribeNewRoom(newRoom)
 				}
 
@@ -178,6 +179,7 @@ func parseAge(s string) (int64, error) {
 	return int64(d / time.Second), err
 }
 
+// parseByteSize parses a flag value such as 64MiB into bytes.
 func parseByteSize(s string) (int64, error) {
 	n, err := bytesize.Parse(s, bytesize.MaxInJSON)
 	if err != nil {
@@ -246,8 +248,8 @@ func runRoomList(ctx context.Context, a *cmdutil.App) error {
 		})
 }
 
-// VisibleRooms returns the rooms that the caller may list: all rooms for an admin or with --direct, and otherwise the caller's
-// own. invited holds the caller's pending room invitations.
+// VisibleRooms returns the rooms that the caller may list: all rooms for an admin or auditor or with --direct, and
+// otherwise the caller's own. invited holds the caller's pending room invitations.
 func VisibleRooms(ctx context.Context, a *cmdutil.App, b cmdutil.Backend) (rooms []bus.RoomInfo, invited []bus.RoomInvitation, err error) {
 	listAll := a.Settings.Direct
 	invited = []bus.RoomInvitation{}
@@ -264,6 +266,7 @@ func VisibleRooms(ctx context.Context, a *cmdutil.App, b cmdutil.Backend) (rooms
 	return rooms, invited, err
 }
 
+// roomShowCommand returns the "room show" command.
 func roomShowCommand(a *cmdutil.App) *cli.Command {
 	var id bus.RoomID
 	return &cli.Command{
@@ -278,7 +281,7 @@ func roomShowCommand(a *cmdutil.App) *cli.Command {
 			}
 
 			sortByHandle(r.Members)
-			if a.IsBrief() {
+			if a.IsBrief() { // the short format for terminals
 				return showRoom(a, r)
 			}
 
@@ -322,6 +325,7 @@ func formatRetention(retention bus.Retention, r bus.RoomInfo) string {
 		return "its messages and files until somebody deletes them: " + bus.Command("unibusctl room archive %s --messages purge", r.Room)
 	}
 
+	// The result reads like "32 MiB on each node, 1000 messages, 24h0m0s".
 	text := fmt.Sprintf("%d MiB on each node", retention.MaxBytes>>20)
 	if retention.State {
 		text += ", the newest message of each sender's topic"
@@ -342,6 +346,7 @@ type roomMembersOptions struct {
 	all, machines, presence bool
 }
 
+// roomMembersCommand returns the "room members" command.
 func roomMembersCommand(a *cmdutil.App) *cli.Command {
 	var id bus.RoomID
 	var o roomMembersOptions
@@ -410,7 +415,7 @@ func runRoomMembers(ctx context.Context, a *cmdutil.App, id bus.RoomID, o roomMe
 		for _, m := range members {
 			roleAfterExpiry := "-"
 			if m.ExpiresAt != nil {
-				roleAfterExpiry = cmp.Or(string(m.Afterwards), "out")
+				roleAfterExpiry = cmp.Or(string(m.Afterwards), "out") // Afterwards is the permanent role, if any
 			}
 			row := table.Row{
 				m.DisplayName(), m.Role, m.Status, memberStatus(m), m.NKey, m.AddedAt.Format(time.DateOnly),
@@ -420,7 +425,8 @@ func runRoomMembers(ctx context.Context, a *cmdutil.App, id bus.RoomID, o roomMe
 				row = append(row, fmt.Sprintf("given by %s, %s", keyChange.RotatedByName(), keyChange.At.Format(time.DateOnly)))
 			}
 			if hasTopics {
-				// Fill the key column with "-" if the table has it but this row doesn't.
+				// Topics is the last column. Before it, pad the row with "-" if the table has a key column but this row
+				// doesn't; otherwise the slicing drops the "-" again.
 				row = append(append(row, "-")[:len(header)-1], m.Topics.String())
 			}
 			t.AppendRow(row)
@@ -445,6 +451,7 @@ func memberName(members []bus.MemberInfo, nkey string) string {
 	return nkey
 }
 
+// roomSetCommand returns the "room set" command.
 func roomSetCommand(a *cmdutil.App) *cli.Command {
 	var id bus.RoomID
 	var description string
@@ -554,6 +561,7 @@ func roomSetCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
+// roomArchiveCommand returns the "room archive" command.
 func roomArchiveCommand(a *cmdutil.App) *cli.Command {
 	var id bus.RoomID
 	var messages string
@@ -594,6 +602,8 @@ func planArchive(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, id bus.
 	if err != nil {
 		return err
 	}
+
+	// Archiving an archived room changes nothing, and only confirms that all nodes know of it.
 	if r.Status == bus.RoomArchived {
 		return a.PrintPlan(fmt.Sprintf("prove again that room %s is archived", id))
 	}
@@ -605,6 +615,7 @@ func planArchive(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, id bus.
 	return a.PrintPlan(fmt.Sprintf("archive room %s %s, which these %d lose", id, cmdutil.PermanentlyLabel(a), len(members)), members...)
 }
 
+// roomDeleteMessageCommand returns the "room delete-message" command.
 func roomDeleteMessageCommand(a *cmdutil.App) *cli.Command {
 	var id bus.RoomID
 	var seq uint64
@@ -628,7 +639,7 @@ func roomDeleteMessageCommand(a *cmdutil.App) *cli.Command {
 			return a.PromptAndMakeChange(c.Context, fmt.Sprintf("delete message %d of room %s permanently?", seq, id),
 				func(ctx context.Context, b cmdutil.Backend) (bus.Change, error) {
 					change, err := b.HideMessage(ctx, id, seq)
-					warnUnerased(a, change.UnerasedOn)
+					warnUnerased(a, change.UnerasedOn) // nodes that may still have the data on disk
 					return change, err
 				})
 		},
