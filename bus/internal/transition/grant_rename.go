@@ -23,8 +23,9 @@ func (c Change) CheckRename(old, renamed bus.User) error {
 				old.Handle, g.Account, gain.what).WithHint(hint, g.Account, old.Handle, g.Account, renamed.Handle)
 		}
 	}
-	// Also reject the rename if one of the user's limits denies a subject that contains the old username. Limits apply
-	// to groups that the user joins later too, and a sign-in can't be rejected.
+	// Also reject the rename if one of the user's limits denies a subject that contains the old username. (A limit
+	// restricts what the user's groups can grant.) Even if the limit has no effect yet, it would apply to a group that
+	// the user joins later, and that sign-in couldn't be rejected then.
 	containsUsername := func(pattern string) bool {
 		return slices.Contains(strings.Fields(strings.ReplaceAll(pattern, ".", " ")), string(old.Handle))
 	}

@@ -64,12 +64,13 @@ func newRecovery(cfg Config) recovery {
 	r := recovery{
 		peers: map[string]peerReport{}, stalled: map[string][]sys.StoreFault{}, consumerChecks: map[string]storecheck.Order{},
 	}
-	r.stuckStarts.resetIfRestarted("")
+	r.stuckStarts.resetIfRestarted("") // initializes the watch; no server ID is known yet
 
+	// The node takes part in recovery only if a store check runs, in which case StoreReport is the path of its report.
 	r.local.Recovers = cfg.StoreReport != ""
 	if r.local.Recovers {
 		r.orders = storecheck.ReadOrders(storecheck.OrdersPath(cfg.StoreReport))
-		maps.Copy(r.consumerChecks, r.orders.Streams)
+		maps.Copy(r.consumerChecks, r.orders.Streams) // the orders also record which streams' consumers were checked
 	}
 	return r
 }
@@ -93,7 +94,7 @@ func (n *Node) setPeerRecoveryReport(node string, r recoveryReport) {
 // because it is waiting for messages or a write has failed.
 func (n *Node) recordStalled(account string, faults []sys.StoreFault) {
 	faults = slices.DeleteFunc(slices.Clone(faults), func(f sys.StoreFault) bool {
-		// A failed write in monitoredAccount is handled elsewhere, as a fault of the whole node.
+		// A failed write in monitoredAccount (the control plane) is handled elsewhere, as a fault of the whole node.
 		hasFailed := f.Kind == sys.FaultWriteFailed && account != monitoredAccount
 		isStalled := f.Kind == sys.FaultCopying || hasFailed
 		return f.Stream == "" || !isStalled
@@ -113,13 +114,13 @@ func (n *Node) Blocker() bus.NodeFault {
 }
 
 // recoverStreams advances the recovery of damaged or stalled ("troubled") streams by one step. It publishes the status
-// of the local replicas, plans this node's part, and writes the resulting orders for the store check. It reports
-// whether any node has a troubled stream.
+// of the local replicas, plans this node's part, and writes the resulting orders for the store check, which carries
+// them out while the server is stopped. It reports whether any node has a troubled stream.
 func (n *Node) recoverStreams(ctx context.Context) (isTroubled bool) {
-	if n.cfg.StoreReport == "" {
+	if n.cfg.StoreReport == "" { // no store check runs on this node
 		return false
 	}
-	if !n.cfg.Conn.IsConnected() { // leave the orders alone, because they must survive the restart that they wait for
+	if !n.cfg.Conn.IsConnected() { // the server may be restarting to carry out the orders, so leave them alone
 		n.setLocalRecoveryReport(recoveryReport{Recovers: true})
 		return false
 	}
@@ -179,9 +180,9 @@ func (n *Node) setLocalRecoveryReport(report recoveryReport) {
 	}
 }
 
-// troubledStreams returns the streams whose replica is damaged, waiting for a replacement, or stalled: local lists
-// those on this node, and all those on any node, sorted. Both are nil unless isKnownServer, which means that the store
-// check supports this nats-server version.
+// troubledStreams returns the streams whose replica is damaged, waiting for a replacement, or stalled: the result local
+// lists those on this node, and the result all lists those on any node, sorted. Both are nil unless isKnownServer,
+// which means that the store check supports this nats-server version.
 func (n *Node) troubledStreams(isKnownServer bool) (local, all []string) {
 	now := n.cfg.Now()
 	n.mu.Lock()
@@ -205,9 +206,10 @@ func (n *Node) troubledStreams(isKnownServer bool) (local, all []string) {
 	slices.Sort(local)
 	local = slices.Compact(local)
 
-	// Limit the list. The streams of monitoredAccount sort first, apart from the audit log, so they are kept.
+	// Limit the list. The control-plane streams (those of monitoredAccount), apart from the audit log, sort first, so
+	// they survive the cut.
 	local = local[:min(len(local), maxNotices)]
-	local = append(local, n.troubledAccountStreamsLocked()...)
+	local = append(local, n.troubledAccountStreamsLocked()...) // application streams have a limit of their own
 
 	all = slices.Clone(local)
 	for _, p := range n.recovery.peers {
@@ -238,6 +240,8 @@ func (n *Node) describeLocalReplicas(streams []string, live map[string]*liveRepl
 
 	for _, name := range streams {
 		replica := live[name]
+
+		// A failed write overrides what the server otherwise says about the replica.
 		isFailure := func(f sys.StoreFault) bool { return f.Stream == name && f.Kind == sys.FaultWriteFailed }
 		if slices.ContainsFunc(n.recovery.stalled[sys.UserAccount], isFailure) {
 			replica = &liveReplica{isFailed: true}
@@ -252,7 +256,7 @@ func (n *Node) describeLocalReplicas(streams []string, live map[string]*liveRepl
 			status.State = replicaUntrusted
 		}
 
-		status.WaitsForSeq = n.storeReport.Stalled[name]
+		status.WaitsForSeq = n.storeReport.Stalled[name] // nonzero if the replica lacks the last messages of its Raft snapshot
 		if isKnown {
 			statuses[name] = status
 		}
@@ -296,13 +300,13 @@ func (n *Node) isGoodByStatsLocked(node, name string) bool {
 	// An earlier release discards a damaged log without asking, and its replica may still be empty.
 	wasEmptied := state.LastSeq == 0 &&
 		slices.ContainsFunc(stats.Damage, func(d storecheck.DamageNotice) bool { return d.Stream == name })
-	hasReplica := hasStream || name == storecheck.MetaGroup
+	hasReplica := hasStream || name == storecheck.MetaGroup // the meta group has a Raft log, but isn't listed as a stream
 	return hasReplica && !wasEmptied && !slices.Contains(n.damagedStreamsLocked(node), name)
 }
 
-// planOrders returns the orders for this node's store check: its part of the recovery plan for each of the given
-// troubled streams, and any resync. live is the server's view of the running replicas. It also rebuilds the pending
-// restarts and the warnings in n.recovery.
+// planOrders returns the orders for this node's store check, which repairs replicas while the server is stopped: its
+// part of the recovery plan for each of the given troubled streams, and any resync. live is the server's view of the
+// running replicas. It also rebuilds the pending restarts and the warnings in n.recovery.
 func (n *Node) planOrders(streams []string, live map[string]*liveReplica) storecheck.Orders {
 	now := n.cfg.Now()
 	state := &n.recovery
@@ -321,7 +325,8 @@ func (n *Node) planOrders(streams []string, live map[string]*liveReplica) storec
 	state.warnings = nil
 	state.blocker = bus.NodeFault{}
 
-	// Tell the store check which damaged rooms have had their consumers checked.
+	// A damage notice has an Exposure until someone has checked whether consumers read past the lost messages. Tell the
+	// store check which ones have been checked. FoundAt ties a result to its notice.
 	for _, notice := range n.storeReport.Notices {
 		if result := state.consumerChecks[notice.Stream]; notice.Exposure != nil &&
 			result.ConsumersChecked && result.FoundAt.Equal(notice.FoundAt) {
@@ -346,11 +351,15 @@ func (n *Node) planOrders(streams []string, live map[string]*liveReplica) storec
 			plan = planAccountRecovery(name, replicas)
 			state.stuckStarts.observe(name, local, notice, leader != "")
 		}
-		if !plan.isRoutine && n.hasOlderPeerLocked() { // that peer's log position is unknown, and it wouldn't do its part
+
+		// A routine plan is one during which the stream keeps working. Any other plan must wait while a peer runs an
+		// earlier release, because that peer's log position is unknown, and it wouldn't do its part.
+		if !plan.isRoutine && n.hasOlderPeerLocked() {
 			plan = recoveryPlan{isWaiting: !replicas.hasLeader()}
 		}
 
-		// Act only once this node's step has been stable for a while.
+		// Act only once this node's step has been stable for a while. step starts with the previous step's time, so
+		// that comparing the two shows only real changes.
 		step := recoveryStep{
 			action: plan.actions[n.cfg.Node], isWaiting: plan.isWaiting, isLost: plan.isLost, since: state.steps[name].since,
 		}
@@ -371,7 +380,7 @@ func (n *Node) planOrders(streams []string, live map[string]*liveReplica) storec
 		order.FoundAt = notice.FoundAt
 		order.Action = step.action
 		if local.State == replicaStalled {
-			order.Index = local.Position.Index
+			order.Index = local.Position.Index // where the replica's Raft log ends
 		}
 		setOrder(name, order)
 
@@ -395,6 +404,7 @@ func (n *Node) planOrders(streams []string, live map[string]*liveReplica) storec
 	n.warnOfStuckStartLocked()
 	orders.Resync = n.planResyncLocked()
 
+	// While the server stops for a repair, keep the previous orders that the new plan would withdraw.
 	for name, order := range n.ordersToKeepLocked(now) {
 		if orders.Streams[name].Action == "" {
 			setOrder(name, order)
@@ -407,6 +417,9 @@ func (n *Node) planOrders(streams []string, live map[string]*liveReplica) storec
 // stopping server closes its streams while it still responds, which changes the plan and would withdraw the orders.
 func (n *Node) ordersToKeepLocked(now time.Time) map[string]storecheck.Order {
 	state := &n.recovery
+
+	// Remember when the node was last seen out of service for a repair restart. The orders are kept until
+	// commandTimeout after that.
 	if n.outOfService != "" && condition.IsRepairRestart(n.causeCode) {
 		state.stoppingAt = now
 	}
@@ -414,8 +427,9 @@ func (n *Node) ordersToKeepLocked(now time.Time) map[string]storecheck.Order {
 		return nil
 	}
 
-	// Without an order, the store check leaves an application replica alone, and sets any other damaged replica aside.
-	// That would replace a replica that was chosen as the source with a worse one.
+	// Keep the orders whose loss would do harm. Without an order, the store check would leave a replica of an
+	// application stream unrepaired. It would also set aside a damaged replica that was chosen as the source for the
+	// other nodes (ActionRestore), which would then be replaced with a worse one.
 	kept := map[string]storecheck.Order{}
 	for id, order := range state.orders.Streams {
 		if storecheck.IsAccountStream(id) || order.Action == storecheck.ActionRestore {
@@ -433,11 +447,12 @@ func (n *Node) hasOlderPeerLocked() bool {
 	})
 }
 
-// delay returns how long the step must have been unchanged before it is carried out. The wait is longer if an election
-// may still fix the problem. local is the status of this node's replica.
+// delay returns how long this node's step in the recovery of a stream must have been unchanged before it is carried
+// out. The wait lets all nodes learn the same facts, and is longer if a leader election may still fix the problem.
+// local is the status of this node's replica.
 func (s recoveryStep) delay(local replicaStatus, plan recoveryPlan) time.Duration {
 	switch {
-	case plan.isRoutine:
+	case plan.isRoutine: // the stream keeps working without the nodes that act
 		return 0
 	case s.action == "",
 		local.State == replicaStalled, local.State == replicaFailed, local.State == replicaDamaged, local.State == replicaUntrusted:
@@ -447,25 +462,26 @@ func (s recoveryStep) delay(local replicaStatus, plan recoveryPlan) time.Duratio
 }
 
 // restartFor describes the server restart that is needed to carry out action on the named stream. The bool result is
-// false if the action needs no restart, or if an operator has just marked the replica and is expected to restart the
-// server.
+// false if the action needs no restart (backing up the replica's files), or if an operator has just marked the replica
+// for replacement and is expected to restart the server.
 func restartFor(
 	name string, notice storecheck.DamageNotice, action storecheck.Action, plan recoveryPlan, replicas replicaSet, now time.Time,
 ) (restartNeed, bool) {
 	need := restartNeed{
 		restartReason: restartReason{name, action, notice.Since.UnixNano()},
-		needsPermit:   plan.isRoutine && !notice.Held, // a stream's recovery needs none, because it may be that no node is serving
-		overridden:    len(replicas) < stream.Replicas && replicas.isOverridden(),
+		needsPermit:   plan.isRoutine && !notice.Held,                             // a stream's recovery needs none, because it may be that no node is serving
+		overridden:    len(replicas) < stream.Replicas && replicas.isOverridden(), // the operator allows going on without an unresponsive node
 	}
 	isLeftToOperator := notice.Forced && plan.isRoutine && now.Sub(notice.FoundAt) < markGrace
 	return need, action != storecheck.ActionPreserve && !isLeftToOperator
 }
 
 // warnOfStepLocked adds a warning if this node has set its replica of the named stream aside, and the recovery is
-// blocked or impossible. For a control-plane stream, the warning also becomes the node's Blocker.
+// blocked or impossible. For a control-plane stream, the warning is also recorded as the reason why the node can't
+// serve.
 func (n *Node) warnOfStepLocked(name string, step recoveryStep, replicas replicaSet) {
 	state := replicas[n.cfg.Node].State
-	if state != replicaSetAside && state != replicaHeld {
+	if state != replicaSetAside && state != replicaHeld { // held: the Raft log is set aside too
 		return
 	}
 

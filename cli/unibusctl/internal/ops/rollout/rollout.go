@@ -76,7 +76,7 @@ func WaitHealthy(ctx context.Context, c *term.Console, o Options) (OpenGate, err
 	}
 
 	g.timeoutText = "the gate stays closed" // only users of "cluster gate" know the word "gate"
-	warnings, err := g.waitForGate(ctx, "")
+	warnings, err := g.waitForGate(ctx, "") // "": no node is excepted
 	if err != nil {
 		return OpenGate{Conditions: g.listConditions(ctx)}, err
 	}
@@ -151,6 +151,7 @@ func (g *healthGate) planRollout(ctx context.Context, hosts []*remote.Host, resu
 
 	accountsBefore, err := g.checkPlan(ctx, hosts, results, verb)
 	plan.Act = func(ctx context.Context, lock remote.Lock) error {
+		// If the cluster has application accounts, report at the end how the rollout has changed their shares.
 		if len(accountsBefore.Accounts) > 0 {
 			defer reportSharesSince(ctx, g.Console, g.endpoints, g.nodeNames(), accountsBefore)
 		}
@@ -287,6 +288,7 @@ func withResumeHint(err error, node, verb string, o Options) error {
 func (g *healthGate) pendingUnits(ctx context.Context, h *remote.Host, verb string) ([]string, error) {
 	isConfigLoaded := false // whether the server runs the configuration on its disk
 	if verb != "restart" {
+		// Compare the digest of the configuration on disk with the one that the running server reports.
 		output, err := h.Run(ctx, "digest")
 		if err != nil {
 			return nil, err
@@ -316,7 +318,7 @@ func (g *healthGate) pendingUnits(ctx context.Context, h *remote.Host, verb stri
 		return nil, err
 	}
 
-	// Mention connection pacing only once per rollout.
+	// Warn, once per rollout, that the node will begin to slow down new connections when overloaded (pacing).
 	if output.IsPacingPending() && g.inventory.AllowsPacing() && !g.hasNotedPacing {
 		g.hasNotedPacing = true
 		g.Infof("WARNING: %s", inventory.PacingNote)
@@ -346,9 +348,10 @@ func (g *healthGate) describeStaleCerts(ctx context.Context, h *remote.Host) (st
 
 const natsUnit = "unibus-nats"
 
-// checkConfigOf returns an error if it isn't safe for node h to load the configuration on its disk by means of verb.
-// The configuration must keep every account that has streams, and must not add leaf nodes or shares too early. It also
-// returns the running servers' accounts.
+// checkConfigOf returns an error if it isn't safe for node h to load the configuration on its disk by means of verb
+// ("restart", "upgrade" or "reload"). The configuration must keep every account that has streams. It must not add leaf
+// nodes or shares (exports between accounts) before the cluster's storage format level and all its servers are ready
+// for them. checkConfigOf also returns the running servers' accounts.
 func (g *healthGate) checkConfigOf(ctx context.Context, h *remote.Host, verb string) (bus.AppAccountList, error) {
 	running, err := g.surveyAccounts(ctx)
 	if err != nil {
@@ -369,6 +372,7 @@ func (g *healthGate) checkConfigOf(ctx context.Context, h *remote.Host, verb str
 // nodes are healthy beforehand, and until all nodes are afterwards. It then verifies that nats-server has loaded the
 // new configuration and certificates.
 func (g *healthGate) rollNode(ctx context.Context, lock remote.Lock, h *remote.Host, verb string, units []string) error {
+	// Wait for all nodes except this one.
 	if err := g.waitUntilHealthy(ctx, h.Name); err != nil {
 		return err
 	}
@@ -418,7 +422,7 @@ func (g *healthGate) rollNode(ctx context.Context, lock remote.Lock, h *remote.H
 		}
 	}
 
-	if err := g.waitUntilHealthy(ctx, ""); err != nil {
+	if err := g.waitUntilHealthy(ctx, ""); err != nil { // "": all nodes
 		return err
 	}
 
@@ -435,6 +439,8 @@ func (g *healthGate) rollNode(ctx context.Context, lock remote.Lock, h *remote.H
 			WithHint("on %s: journalctl -u unibus-nats; if the setting requires a restart, use cluster rollout upgrade", h.Name)
 	}
 
+	// After a reload, close the leaf node connections that it has made outdated, and check that it hasn't changed the
+	// cluster name or lowered max_payload.
 	if err := cmp.Or(closeLinksSince(ctx, g.Console, g.endpoints, varzBefore, varz),
 		checkHarmfulReload(serversBefore, h.Name, varz)); err != nil {
 		return err
