@@ -88,8 +88,8 @@ func quoteQueued(patterns []string) []string {
 }
 
 // implicitLossTerms describes access that is lost in a change from r to next, and that comparing their Terms wouldn't
-// reveal. This happens if r allows every subject that it doesn't deny, whereas next has no allow list either, but is
-// restricted to what its presets, responses or private inbox imply.
+// reveal. Without an allow list, r may allow every subject that it doesn't deny. next may have no allow list either,
+// and yet be restricted to what its presets, responses or private inbox imply.
 func (r AccountRights) implicitLossTerms(next AccountRights) (terms []string) {
 	if r.Mode != AccountPatterns || next.Mode != AccountPatterns {
 		return nil
@@ -108,7 +108,7 @@ func (r AccountRights) implicitLossTerms(next AccountRights) (terms []string) {
 // Warnings returns a message for each subscribe pattern that delivers more subjects than it matches (see
 // [PatternLeak]), and for each preset that can't work because of a deny rule.
 func (r AccountRights) Warnings() (warnings []string) {
-	for _, leak := range r.CredentialPermissions().Leaks() {
+	for _, leak := range r.CredentialPermissions().Leaks() { // a pattern such as orders.* that also delivers longer subjects
 		warnings = append(warnings, leak.String())
 	}
 

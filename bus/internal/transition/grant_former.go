@@ -12,11 +12,13 @@ import (
 // itself, so there is no baseline and a command has to specify the permissions.
 
 // baselineGrant returns the permissions that a later grant would start from if u lost access to the account now. Those
-// are u's long-term permissions, ignoring temporary exceptions. It returns nil if u never had any.
+// are u's long-term permissions, ignoring temporary exceptions. s is what u's record says about the account. It returns
+// nil if u never had any permissions.
 func (c Change) baselineGrant(u bus.User, s grantState) *bus.AccountGrant {
 	periods := u.GrantPeriods(s.account, c.At)
 
-	// If single sign-on groups play no part, use the last of the user's direct grants.
+	// Single sign-on groups play no part if they give nothing, if an admin has revoked the account, or if u has no
+	// current or future access. Then use the last grant in the sequence of u's direct grants, even if it has ended.
 	if s.fromGroups == nil || s.revokedBy != "" || len(periods) == 0 {
 		if s.lastDirect == nil {
 			return nil
@@ -31,7 +33,7 @@ func (c Change) baselineGrant(u bus.User, s grantState) *bus.AccountGrant {
 	if last > 0 && periods[last].IsByGroup() && covers(periods[last].AccountGrant, periods[last-1].AccountGrant) {
 		last--
 	}
-	periods[last].LimitsGroup = false
+	periods[last].LimitsGroup = false // return a real grant, and not a limit on the groups' grant
 	return &periods[last].AccountGrant
 }
 
@@ -41,9 +43,10 @@ func (s grantState) lacksBaseline() bool {
 	return s.effective == nil && s.lastDirect != nil && s.lastDirect.LimitsGroup
 }
 
-// preserveBaseline returns the sequence of grants that starts with g. If the sequence ends with a temporary exception,
-// it appends a grant that gives no access by itself, so that the exception doesn't become the baseline from which later
-// grants start.
+// preserveBaseline returns the sequence of grants that starts with g, each linked to the next by Afterwards. s.baseline
+// is the user's long-term permissions, from which later grants start. If the sequence ends with a temporary exception,
+// preserveBaseline appends a grant that gives no access by itself, so that the exception doesn't become the new
+// baseline.
 func (c Change) preserveBaseline(s grantState, g bus.AccountGrant) bus.AccountGrant {
 	isTemporary := g.ExpiresAt != nil && g.EndedAt == nil && !g.LimitsGroup
 	switch {
@@ -58,8 +61,8 @@ func (c Change) preserveBaseline(s grantState, g bus.AccountGrant) bus.AccountGr
 		baseline := *s.baseline
 		baseline.EndedAt = cmp.Or(baseline.EndedAt, &c.At)
 
-		// With two different temporary grants, nobody knows which one a renewal means. Marking the baseline as only a
-		// limit forces the next command to specify the permissions.
+		// If g doesn't include the baseline, nobody knows which of the two a later renewal means. Marking the baseline
+		// as only a limit (LimitsGroup) forces the next command to specify the permissions.
 		if s.revokedBy == "" && !covers(g, baseline) {
 			baseline.LimitsGroup = true
 		}

@@ -42,7 +42,8 @@ func (a *api) listForwarders(ctx context.Context, c *caller, in *listForwardersQ
 		forwarders = slices.DeleteFunc(forwarders, func(f bus.ForwardInfo) bool {
 			t := c.roomTarget(f.Room, bus.UserKey{})
 
-			// A member who is limited to some topics sees only their own forwarders.
+			// A member who is limited to some topics sees only their own forwarders. For such a member, maySeeLastError
+			// is true for exactly those.
 			isHidden := !c.isAdminOrAuditor() && !c.maySeeLastError(f) && t.topicLimits != nil
 			isOtherRoom := in.Room != "" && f.Room != in.Room
 			return isOtherRoom || isHidden || checkPermission(c.principal(), forwardList, t) != nil
@@ -50,7 +51,7 @@ func (a *api) listForwarders(ctx context.Context, c *caller, in *listForwardersQ
 
 		for i, f := range forwarders {
 			if !c.maySeeLastError(f) {
-				forwarders[i].Why = "" // the last error
+				forwarders[i].Why = "" // the last error, which may quote a message
 			}
 		}
 		return nil
@@ -103,6 +104,9 @@ type saveForwarderRequest struct {
 // saveForwarder stores the cursor and worker status of one of the caller's forwarders, which deliver a room's messages
 // to another system. It writes no audit log entry, because it changes no access and is called every few seconds.
 func (a *api) saveForwarder(ctx context.Context, c *caller, in *saveForwarderRequest) (forwardAnswer, error) {
+	// Next is the next sequence to deliver, and At the time of the message before it. Holder is the active worker,
+	// which took over at Since. Stuck and Why say since when and why delivery has been failing. Ended removes the
+	// forwarder.
 	f := bus.Forward{
 		V: 1, Room: in.Room, User: c.key, Name: in.Name, Next: in.Next, Holder: in.Holder, Since: in.Since,
 		Stuck: in.Stuck, Why: in.Why, Ended: in.Ended,

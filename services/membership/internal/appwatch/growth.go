@@ -30,8 +30,8 @@ type burstTrend struct {
 	Rises         int       `json:"rises"` // number of bursts after the first
 }
 
-// afterPoll returns the growth period updated with the latest number of pending messages, or nil if there are none. g
-// may be nil, and isn't modified.
+// afterPoll updates g, a period in which a backlog has kept reaching new peaks, with the latest number of pending
+// messages. It returns the updated period, or nil if nothing is pending. g may be nil, and isn't modified.
 func (g *backlogGrowth) afterPoll(pending uint64, now time.Time) *backlogGrowth {
 	if pending == 0 {
 		return nil
@@ -44,7 +44,7 @@ func (g *backlogGrowth) afterPoll(pending uint64, now time.Time) *backlogGrowth 
 	case pending > g.Peak:
 		grown := &backlogGrowth{Since: g.Since, Initial: g.Initial, Peak: pending, PeakAt: now, Trend: g.Trend}
 
-		// The first rise of a period is the start of a burst.
+		// The first rise of a period is the start of a burst. Trend tracks a series of bursts, across periods.
 		if isNewBurst := g.Peak == g.Initial; isNewBurst {
 			grown.Trend = g.Trend.afterBurst(g.Initial, now)
 		}
@@ -78,18 +78,20 @@ func (g *backlogGrowth) isBehind(pending uint64, now time.Time, gracePeriod time
 	return isSteady || g.Trend.isRising(now, gracePeriod)
 }
 
-// isRising reports whether bursts have raised the backlog significantly over at least gracePeriod, and are still
-// occurring at about their usual rate. t may be nil.
+// isRising reports whether a series of bursts has raised the backlog significantly over at least gracePeriod, and
+// whether they are still occurring at about their usual rate. A baseline is the backlog just before a burst. t may be
+// nil.
 func (t *burstTrend) isRising(now time.Time, gracePeriod time.Duration) bool {
 	if t == nil || t.Rises < minRises {
 		return false
-	}
+	} // At is the time of the latest burst
 	duration := t.At.Sub(t.Since)
 	averageGap := duration / time.Duration(t.Rises)
 	return duration >= gracePeriod && t.LastBaseline >= t.FirstBaseline+minBacklogGrowth && now.Sub(t.At) <= 2*averageGap
 }
 
-// beginning returns how many messages were pending when the growth began, and when that was. g may be nil.
+// beginning returns how many messages were pending when the backlog began to grow, and when that was. If the backlog
+// has grown over a series of bursts, that is the start of the first one. g may be nil.
 func (g *backlogGrowth) beginning() (from uint64, since time.Time) {
 	switch {
 	case g == nil:

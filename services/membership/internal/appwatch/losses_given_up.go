@@ -22,17 +22,21 @@ func (r *consumerRecord) countGivenUp(s *serverStream, c *serverConsumer, last *
 	redelivered := clampToUint(r.Redelivered)
 	known := &knownGiveUps{}
 	r.KnownGiveUps = known
+
+	// The consumer is monitored if it was polled before, or is so new that no poll was missed.
 	isMonitored := !last.MeasuredAt.IsZero() || r.MeasuredAt.Sub(r.CreatedAt) < maxPollInterval
 	switch {
 	case last.KnownGiveUps != nil:
 		*known = *last.KnownGiveUps
+	// There is no count to continue from, and the consumer has a past. Only record a baseline, so that a restart or an
+	// upgrade doesn't report old losses.
 	case !isMonitored || last.Deliveries > 0:
-		// Only record a baseline, so that a restart or an upgrade doesn't report old losses.
 		*known = knownGiveUps{MaxStored: redelivered, NewestSeq: c.Delivered.StreamSeq, Deliveries: r.Deliveries}
 		return 0
 	}
 
-	// A given-up message counts as redelivered, but not as unacknowledged. Subtract those that are already known.
+	// A given-up message counts as redelivered, but not as unacknowledged, for as long as the stream stores it.
+	// Subtract those that are already counted: known.MaxStored is the most of them that can still be in the stream.
 	known.MaxStored = min(known.MaxStored, redelivered, s.maxStoredUpTo(known.NewestSeq))
 	givenUp = subOrZero(redelivered, clampToUint(r.Unacked)+known.MaxStored)
 	// An ack floor that lags although nothing was unacknowledged also shows a given-up message. The floor moves only
@@ -55,6 +59,8 @@ func (r *consumerRecord) countGivenUp(s *serverStream, c *serverConsumer, last *
 // reached max_deliver, because the stream has removed it without moving the ack floor. This detects given-up messages
 // that leave the stream too soon to show in the redelivery count.
 func (r *consumerRecord) wasOldestGivenUp(s *serverStream, last *consumerRecord, known *knownGiveUps) bool {
+	// The oldest message must have been overdue, and must have left the stream (MaxSeq is its highest possible
+	// sequence). It must not have been acknowledged, which would have moved the ack floor, or been counted as expired.
 	oldest := last.Oldest
 	if oldest == nil || !oldest.IsOverdue || s.State.FirstSeq <= oldest.MaxSeq ||
 		r.AckFloor != last.AckFloor || r.Expired > last.Expired {
@@ -79,8 +85,8 @@ func (r *consumerRecord) countSingleAttemptGiveUps(known *knownGiveUps, last *co
 		known.AckedUpTo = r.Deliveries
 	}
 
-	// Each delivery is a different message, so those since the last acknowledgement are either still unacknowledged or
-	// given up.
+	// Each delivery is a different message. The settled ones are no longer unacknowledged. Those that are neither
+	// possibly acknowledged (AckedUpTo) nor already counted (Deliveries) must have been given up.
 	settled := subOrZero(r.Deliveries, clampToUint(r.Unacked))
 	givenUp := max(atLeast, subOrZero(settled, max(known.AckedUpTo, known.Deliveries)))
 	if givenUp > 0 {

@@ -88,6 +88,8 @@ func refillCommand(node, streams string) string {
 // by restarting its server, or leave them to an operator. The result includes the status to show to operators. Decide
 // does no I/O.
 func Decide(f Facts) Decision {
+	// A status reads like "2 of its replicas may lack messages; it compares them". blocksRestarts means that no other
+	// node should restart yet. A waiting status blocks restarts only up to maxReadinessWait.
 	newStatus := func(reason, nextCommand string, blocksRestarts bool) *Status {
 		return &Status{What: f.describeCause() + "; " + reason, Next: nextCommand, BlocksRestarts: blocksRestarts, IsWarning: f.suspectCount() > 0}
 	}
@@ -98,6 +100,8 @@ func Decide(f Facts) Decision {
 		resyncCommand = refillCommand(f.Node, storecheck.InterestStreams)
 	}
 
+	// Verdicts counts the suspect replicas with each verdict. IsRequested means that an operator has asked for the
+	// resync, and will restart the server.
 	isReplaceable := f.Verdicts[Replace] > 0
 	mayWaitLonger := f.ComparedFor < verdictTimeout || (f.IsRequested && f.RequestAge < requestTimeout)
 
@@ -105,7 +109,7 @@ func Decide(f Facts) Decision {
 	awaitsVerdicts := f.Verdicts[Undecided]+f.Verdicts[NoSafeSource] > 0 && mayWaitLonger
 
 	switch {
-	case !f.IsListComplete:
+	case !f.IsListComplete: // the suspects aren't all identified yet
 		return Decision{Status: waitingStatus("its server makes the streams and consumers")}
 	case f.suspectCount() == 0:
 		return Decision{}
@@ -116,10 +120,11 @@ func Decide(f Facts) Decision {
 			f.IsEmptyStart || f.PeersDownFor < peerTimeout)}
 	case awaitsVerdicts:
 		return Decision{Status: waitingStatus("it compares them")}
-	case isReplaceable && f.IsRequested:
+	case isReplaceable && f.IsRequested: // the operator restarts the server
 		return Decision{Status: newStatus("the next start of its server copies them again", resyncCommand, true), ShouldReplace: true}
+	// Two nodes have started with an empty store. No application can cause this, so leave it to an operator. Restarting
+	// the third node would leave only incomplete replicas to lead.
 	case f.IsEmptyStart && f.PeerStartedEmpty && f.Verdicts[Replace]+f.Verdicts[NoSafeSource] > 0:
-		// No application can cause this, and restarting the third node would leave only incomplete replicas to lead.
 		return Decision{Status: newStatus("another node began empty too", resyncCommand, true)}
 	case isReplaceable && f.restartBlocker() != "":
 		return Decision{Status: newStatus(f.restartBlocker(), resyncCommand, false)}
@@ -156,7 +161,7 @@ func (f Facts) describeCause() string {
 		return "it began with an empty store"
 	case f.IsEmptyStart:
 		return fmt.Sprintf("it began with an empty store, and %d of its interest streams may lack messages", f.suspectCount())
-	case f.suspectCount() == 0:
+	case f.suspectCount() == 0: // replicas with missing messages were moved away, to be copied again
 		return "it has set short replicas aside"
 	}
 	return fmt.Sprintf("%d of its replicas may lack messages", f.suspectCount())
@@ -166,7 +171,7 @@ func (f Facts) describeCause() string {
 // may.
 func (f Facts) restartBlocker() string {
 	switch {
-	case f.HasRestarted:
+	case f.HasRestarted: // it restarts only once for each start with an empty store
 		return "its server has already restarted for that"
 	case f.RestartsInLastDay >= MaxRestartsPerDay:
 		return fmt.Sprintf("its server has already restarted for that %d times in a day", f.RestartsInLastDay)

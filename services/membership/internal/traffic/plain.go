@@ -143,8 +143,8 @@ func (r *flowReader) updateDeliveries(list connectionList, delivered map[subscri
 	for id, n := range delivered {
 		added += max(0, n-r.delivered[id])
 	}
-	// Forget a missing subscription only if its connection is listed. An idle service isn't listed, but still has its
-	// counters.
+	// Forget a subscription that is missing from delivered only if its connection is in list. An idle service isn't
+	// listed, but its subscriptions still exist.
 	maps.DeleteFunc(r.delivered, func(id subscriptionID, _ int64) bool {
 		_, exists := delivered[id]
 		return !exists && slices.ContainsFunc(list.Connections, func(c connection) bool { return c.CID == id.cid })
@@ -165,6 +165,7 @@ func listSince(ctx context.Context, monitor Monitor, query string, since time.Ti
 			return list, err
 		}
 
+		// Closed connections are sorted by the time at which they stopped.
 		oldest := list.Connections[limit-1]
 		if oldest.Stop != nil {
 			oldest.LastActivity = *oldest.Stop

@@ -255,14 +255,14 @@ func diffFiles(files []File, existing map[string]remoteFile) []Change {
 		change := Change{File: f, Target: f.Target()}
 		current, exists := existing[change.Target.Path]
 		switch {
-		case !exists && f.ReplaceOnly: // never created
+		case !exists && f.ReplaceOnly: // this file is only ever replaced, never created
 		case !exists:
 			change.Action = "create"
-		case f.CreateOnly: // never changed
+		case f.CreateOnly: // this file is only ever created, never changed
 		case current.sum != f.checksum():
 			change.Action = "replace"
 		case current.mode != strconv.FormatInt(int64(change.Target.Mode), 8) || current.owner != change.Target.Owner:
-			change.Action = "owner"
+			change.Action = "owner" // only the mode or owner differs
 		}
 		if change.Action != "" {
 			changes = append(changes, change)
