@@ -34,6 +34,8 @@ func decideEnrollment(state access.State, invite access.ReusableInvite, key bus.
 			WithHint("if this machine is a clone, delete its copy of the profile and repeat the command; if it is renamed, keep --handle %s",
 				user.Handle)
 	}
+
+	// Such a key is done, unless it began to reclaim an absent host's username and hasn't finished.
 	if joinedWithInvite && !isAwaitingHandle(state, user) {
 		return enrollment{handle: user.Handle, isEnrolled: true}, checkEnrolledHost(state, user)
 	}
@@ -50,7 +52,7 @@ func decideEnrollment(state access.State, invite access.ReusableInvite, key bus.
 			WithHint("ask an admin for a new invite")
 	}
 
-	// Choose the username. A key that has joined with this invite is resuming a reclaim here.
+	// Choose the username. A key that has already joined gets here only to resume its unfinished reclaim.
 	if joinedWithInvite {
 		handle = user.Handle
 	} else if err := requireUnregistered(state, key); err != nil {
@@ -79,7 +81,7 @@ func decideEnrollment(state access.State, invite access.ReusableInvite, key bus.
 
 	// The username is taken, so the host can get it only by reclaiming it.
 	reason := reclaimRejectionReason(invite, holder, state.Now)
-	if reason == "" && joinedWithInvite && *user.Rotates != holder.Key {
+	if reason == "" && joinedWithInvite && *user.Rotates != holder.Key { // Rotates is the key that the unfinished reclaim was replacing
 		reason = "another host has reclaimed it"
 	}
 	if reason != "" {
@@ -92,8 +94,8 @@ func decideEnrollment(state access.State, invite access.ReusableInvite, key bus.
 
 	decision := enrollment{handle: handle, replaces: access.UserRevision{User: holder, Revision: revision}}
 
-	// A host that expired through absence has been absent for longer than a reclaim requires: see
-	// bus.InviteReuse.Validate.
+	// Require the old host to have been absent for ReclaimAfter. That is already known if it expired through absence,
+	// because an invite's limit for that is longer.
 	if !isExpiredByAbsence(holder) {
 		decision.requiredAbsence = time.Duration(invite.Reuse.ReclaimAfter) * time.Second
 	}
@@ -108,20 +110,22 @@ func hasOnlyArchivedRooms(state access.State, i access.ReusableInvite) bool {
 	return len(i.Accounts) == 0 && len(i.Rooms) > 0 && !slices.ContainsFunc(i.Rooms, isActive)
 }
 
-// reclaimRejectionReason returns why a reusable invite can't give the username of the host holder to a new key, however
-// long holder has been absent. It returns "" if the invite can.
+// reclaimRejectionReason returns why a new key can't use a reusable invite to take over the username of holder, the
+// host that has that name now. It returns "" if it can. The caller checks separately that holder has been absent for
+// long enough.
 func reclaimRejectionReason(invite access.ReusableInvite, holder bus.User, now time.Time) string {
 	switch {
 	case invite.Reuse.ReclaimAfter == 0:
 		return "this invite gives no handle to a second key"
-	case !isEnrolledBy(holder, invite.ID) || holder.Enrollment.Handle != holder.Handle:
+	case !isEnrolledBy(holder, invite.ID) || holder.Enrollment.Handle != holder.Handle: // another invite enrolled holder, or an admin has renamed it
 		return "this invite did not create it"
 	case holder.Status != bus.Active:
 		return "its user is " + string(holder.Status)
 	case !holder.Kind().MayBeReclaimed():
 		return "its user is no longer a plain host"
 	case holder.ExpiredAt(now) && !isExpiredByAbsence(holder), isExpiredByAbsence(holder) && hasPassed(holder.Enrollment.Until, now):
-		// An expiry caused by absence alone doesn't prevent a reclaim, but any other expiry does.
+		// An expiry caused by absence alone doesn't prevent a reclaim, but any other expiry does. For an absent host,
+		// Enrollment.Until is the expiry that it had before.
 		return "the access of its user has ended"
 	}
 	return ""
@@ -175,19 +179,22 @@ func newHostRecord(state access.State, invite access.ReusableInvite, key bus.Use
 	}
 	host = transition.New(bus.InviteActor, state.Now, state.Level).GrantToHost(host, invite.Accounts, decision.replaces.User)
 
-	// The host's access lasts as long as the invite says, but no longer than that of the invite's admin.
+	// The invite gives access either until a fixed time (Until, set above) or for Access seconds. Either way, it lasts
+	// no longer than the access of the invite's admin.
 	if invite.Access != 0 {
 		host.ExpiresAt = new(now.Add(time.Duration(invite.Access) * time.Second))
 	}
 	host.ExpiresAt = newUserExpiry(state, Caller{Name: invite.CreatedBy}, bus.Member, host.ExpiresAt)
 
 	if oldHost := decision.replaces.User; oldHost.Handle != "" {
+		// If the old host expired only because it was absent, use the expiry that it had before.
 		if isExpiredByAbsence(oldHost) {
-			oldHost.ExpiresAt = oldHost.Enrollment.Until // the expiry from before the absence
+			oldHost.ExpiresAt = oldHost.Enrollment.Until
 		}
 		host.ExpiresAt = earlier(host.ExpiresAt, oldHost.ExpiresAt)
 
-		// As in a key rotation, the new key stays suspended until the old one is revoked.
+		// As in a key rotation, the new key stays suspended until the old one (Rotates) is revoked. Becomes is the
+		// status that it gets then.
 		host.Status = bus.Suspended
 		host.Rotates = &oldHost.Key
 		host.Becomes = bus.Active

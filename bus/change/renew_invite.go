@@ -19,6 +19,7 @@ func (s *Store) RenewInvite(ctx context.Context, id string, renewal bus.InviteRe
 	token := newInviteToken()
 	token.id = id
 
+	// The callback edits the invite's record, which is zero if there is none, and returns whether it has changed it.
 	info, _, err := s.updateReusableInvite(ctx, id, func(state access.State, invite *access.ReusableInvite) (bool, error) {
 		if invite.ID == "" {
 			return false, noReusableInviteError(id)
@@ -29,7 +30,8 @@ func (s *Store) RenewInvite(ctx context.Context, id string, renewal bus.InviteRe
 			return false, err
 		}
 
-		// The invite's validity depends on the caller's admin role from here on.
+		// The invite stays valid only while the admin in CreatedBy has been an admin ever since HeldSince. Make that
+		// the caller, from now on.
 		if invite.CreatedBy != s.caller.Name {
 			invite.TakenOverFrom = invite.CreatedBy
 		}
@@ -47,8 +49,8 @@ func (s *Store) RenewInvite(ctx context.Context, id string, renewal bus.InviteRe
 		return true, nil
 	})
 
-	// A join with the old token may still be in flight. The barrier keeps it from being stored after this call returns:
-	// see commitInvite.
+	// A join with the old token may still be in flight. Write a barrier, a marker in the stream that keeps such a join
+	// from being stored after this call returns: see commitInvite.
 	if err == nil {
 		err = s.core.barrier(ctx)
 	}
@@ -61,6 +63,7 @@ func (s *Store) RenewInvite(ctx context.Context, id string, renewal bus.InviteRe
 // checkRenewal returns an error if the renewal's settings are invalid, if the reusable invite can no longer be renewed,
 // or if it gives access for longer than the caller may.
 func (s *Store) checkRenewal(state access.State, invite access.ReusableInvite, renewal bus.InviteRenewal) error {
+	// Check the new lifetime and the reuse settings by validating them as if they were a new invite.
 	if err := (bus.NewInvite{Role: bus.Member, TTL: renewal.TTL, Reusable: &invite.Reuse}).Validate(); err != nil {
 		return err
 	}
@@ -77,6 +80,8 @@ func (s *Store) checkRenewal(state access.State, invite access.ReusableInvite, r
 		return rejection("the access that it gives has ended")
 	}
 
+	// The caller must be allowed to grant access for as long as the invite gives it. If the invite sets no end, its
+	// hosts get the caller's own expiry, if any.
 	return access.MayDelegate(state, s.caller.Name,
 		access.Delegation{Until: cmp.Or(invite.Until, newUserExpiry(state, s.caller, bus.Member, nil))})
 }

@@ -60,6 +60,7 @@ func (r *Room) SubscribeRequests(ctx context.Context, opts ResponderOptions, han
 		return nil, err
 	}
 
+	// Start detecting pauses of this process, which CheckRequest takes into account.
 	r.conn.pauses.start(r.conn.openCtx)
 	handleUnlessExpired := func(m Message) {
 		if err := r.CheckRequest(r.conn.openCtx, m); err != nil {
@@ -95,8 +96,9 @@ func (r *Room) awaitResponderPermission(ctx context.Context, topic string) error
 			return err
 		}
 
-		// Test the permission on a subject within the room's requests. "_probe" is in the sender's position, so no real
-		// request arrives there. A member who is restricted to some topics must name one of them.
+		// Test the permission by subscribing to a subject among the room's requests. After the room's prefix, a request
+		// subject has the sender and then the topic. "_probe" takes the sender's place, so no real request arrives
+		// there. A member who is restricted to some topics must name one of them.
 		probeSubject := strings.TrimSuffix(bus.RequestSubscribe(r.id), ">") + "_probe"
 		if filters := r.conn.topicPermissions(r.id).Readable(topic); len(filters) > 0 {
 			probeSubject += "." + filters[0]
@@ -105,6 +107,7 @@ func (r *Room) awaitResponderPermission(ctx context.Context, topic string) error
 			return err
 		}
 
+		// Give up if the denial is permanent. A nil error means that a retry may succeed.
 		if err := r.conn.explainDenial(ctx, r.id, started); err != nil {
 			return err
 		}

@@ -42,7 +42,7 @@ func (p *process) watchOverload(ctx context.Context) (stop func()) {
 	watcher.Go(func() {
 		p.overload.Run(ctx, overload.Config{
 			ProcNet: os.DirFS(overload.ProcNet), Port: port, MaxRate: p.cfg.pacingRate, Dir: p.cfg.stateDir, Log: p.log,
-			LogIn: func() { p.makeTestLogin(ctx) },
+			LogIn: func() { p.makeTestLogin(ctx) }, // called to measure how long a login takes
 		})
 	})
 	return func() {
@@ -56,8 +56,8 @@ func (p *process) watchOverload(ctx context.Context) (stop func()) {
 func (p *process) makeTestLogin(ctx context.Context) {
 	// Wait for a handshake, on a connection that doesn't reconnect.
 	options := p.connSettings(authSeedFile, "test login", 0 /* default ping interval */)
-	options.Once = true
-	options.Lost = nil
+	options.Once = true // don't retry if the attempt fails
+	options.Lost = nil  // closing this connection must not restart the service
 	options.Timeout = testLoginTimeout
 	nc, err := sys.Connect(options)
 	if err != nil {
@@ -72,12 +72,12 @@ func (p *process) makeTestLogin(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, testLoginTimeout)
 	defer cancel()
 
-	// Wait behind the authorization requests that the server has yet to send.
+	// Send the local server a request, which waits behind the authorization requests that it has yet to send.
 	if p.ctrlConn.IsConnected() {
 		sys.AnyResponds(ctx, p.ctrlConn, []string{p.cfg.node})
 	}
 
-	// Wait behind the authorization responses that the server has yet to verify.
+	// Flush each auth connection, which waits behind the authorization responses that the server has yet to verify.
 	for _, authConn := range p.authConns {
 		if authConn.IsConnected() {
 			_ = authConn.FlushWithContext(ctx)

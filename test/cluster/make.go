@@ -14,7 +14,8 @@ import (
 func Make(t *testing.T, args ...string) {
 	t.Helper()
 
-	// Build with an overridden server in a separate directory, so that bin/ keeps the server for `make up`.
+	// If the tests run with a different nats-server binary, build in a separate directory, so that bin/ keeps the
+	// normal server for `make up`.
 	if server := os.Getenv(ServerEnv); server != "" {
 		args = append(args, "BIN="+RepositoryFile("bin/scripts"), "WITH_SERVER="+server)
 	}

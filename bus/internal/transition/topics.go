@@ -2,14 +2,14 @@ package transition
 
 import "unibus.internal/bus"
 
-// SetTopics limits a membership to topics, or lifts its limits if topics is nil. On a record that has ended, it sets
-// the limits with which Add or Invite starts.
+// SetTopics returns membership m limited to topics, or without limits if topics is nil. If the membership has ended,
+// these are the limits that apply when the user is next added or invited.
 func (c Change) SetTopics(m bus.Membership, topics *bus.TopicPermissions) bus.Membership {
 	if m.Topics.Equal(topics) {
 		return m
 	}
 	m.Topics = topics
-	if m.Status != "" {
+	if m.Status != "" { // an empty status marks a record that is only being created
 		m.TopicsChangedAt = &c.At
 	}
 	return m

@@ -74,6 +74,8 @@ func collectVarz(v *sys.Varz, health *Health, sink metricSink) {
 		}
 	}
 
+	// An open listener of these kinds bypasses unibus's authentication. The exception is a leaf node listener that the
+	// accounts allow, which the health check tests separately.
 	for _, l := range v.ForeignListeners() {
 		bypassesAuth := l.Open || (l.Kind == leafListener && health.leafListenerBypassesAuth(v))
 		sink.gauge(boolToFloat(bypassesAuth), "unibus_nats_foreign_listener",

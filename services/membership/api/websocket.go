@@ -33,12 +33,13 @@ func (m *authMiddleware) handleWebSocket(w http.ResponseWriter, r *http.Request)
 	ctx := context.WithoutCancel(r.Context())
 	upgraded, err := m.cfg.Bridge.Open(w, r, bridge.Peer{
 		Address: x.remoteAddr, Network: rateLimitPrefix(x.remoteAddr),
-		// Admit runs once nats-server has accepted the login. Only users may connect this way.
+		// Admit runs once nats-server has accepted the login. It admits only users, not services or operators, and only
+		// within the user's connection limit.
 		Admit: func(c access.Credential) (bus.UserKey, bool) {
 			key, isUser := m.findUser(ctx, c)
 			return key, isUser && m.conns.markAuthenticated(ctx, key)
 		},
-		OnClose: func() { m.conns.onConnState(conn, http.StateClosed) },
+		OnClose: func() { m.conns.onConnState(conn, http.StateClosed) }, // net/http doesn't report the closing of an upgraded connection
 	})
 
 	switch {
@@ -86,7 +87,7 @@ func (m *authMiddleware) findUser(ctx context.Context, c access.Credential) (key
 		}
 		if c.WorkloadToken != "" {
 			verdict := workload.Decide(state, c.WorkloadToken)
-			return verdict.Machine.Key, verdict.IsFromOwner
+			return verdict.Machine.Key, verdict.IsFromOwner // IsFromOwner: signed for the repository or project that the login names
 		}
 		key, _ := bus.ParseUserKey(c.NKey) // no user has the zero key
 		_, _, known := state.User(key)

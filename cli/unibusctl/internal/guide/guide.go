@@ -44,7 +44,7 @@ func Find(pages []Page, name string) (found Page, ok bool) {
 		case p.Name == name:
 			return p, true
 		case strings.Contains(p.Name, name):
-			ok = found.Name == "" // a second match makes the name ambiguous
+			ok = found.Name == "" // true for the first partial match, and false from the second on
 			found = p
 		}
 	}

@@ -50,7 +50,8 @@ func (t *Tracker) Troubles(state access.State) (troubles []Trouble) {
 		return needsUserAction(e) && (e.isCurrent(now) || isLockedOut(state, e, now))
 	})
 
-	// A rejection counts only if it comes from an application, or from an unknown client that keeps sending a token.
+	// Every disconnect that was found counts. A rejection counts only if it comes from an application, or from an
+	// unknown client that keeps being rejected. needsUserAction lets an unknown client through only if it sent a token.
 	for _, e := range events {
 		trouble := Trouble{describe(state, e), e.RunStart, e.RunCount, isLockedOut(state, e, now), isLeafEvent(state, e)}
 		isApplication := trouble.Machine || e.Token != ""
@@ -62,9 +63,10 @@ func (t *Tracker) Troubles(state access.State) (troubles []Trouble) {
 	return troubles
 }
 
-// isLockedOut reports whether e is a rejected login of a machine user that hasn't connected since, although no admin
-// has withdrawn its access. Rejections older than lockoutWindow don't count.
+// isLockedOut reports whether e is a rejected login of a machine user that should be running, but hasn't connected
+// since. It is false if an admin has withdrawn the user's access, or if the rejection is older than lockoutWindow.
 func isLockedOut(state access.State, e event, now time.Time) bool {
+	// Unverified means that the client only claimed to be this user. e.Last is the time of the latest rejection.
 	if e.Kind != bus.Refusal || e.Unverified || e.LastLogin.After(e.Last) || now.Sub(e.Last) >= lockoutWindow {
 		return false
 	}
@@ -89,8 +91,9 @@ func isGrantRevoked(u bus.User, e event) bool {
 	})
 }
 
-// hasReplacedToken reports whether the token rejected in e was revoked, and u has logged in since getting a newer one.
-// That is how a token is rotated without downtime, and the rejection comes from the old process.
+// hasReplacedToken reports whether the login rejected in e used a revoked token that u has already replaced, by logging
+// in after a newer token was created. That happens when a token is rotated without downtime. The rejection then comes
+// from the old process, and is harmless.
 func hasReplacedToken(u bus.User, e event, now time.Time) bool {
 	rejected, isKnown := u.LoginToken(e.Token)
 	if !isKnown || rejected.Ended != bus.TokenRevoked {
@@ -98,6 +101,7 @@ func hasReplacedToken(u bus.User, e event, now time.Time) bool {
 	}
 
 	return slices.ContainsFunc(u.LoginTokens(), func(t bus.LoginToken) bool {
+		// A successor is a token for the same purpose that is no older and still valid.
 		isSuccessor := t.Account == rejected.Account && t.Leaf == rejected.Leaf && !t.CreatedAt.Before(rejected.CreatedAt) &&
 			u.TokenEnd(t, now) == ""
 		return isSuccessor && e.LastLogin.After(t.CreatedAt)
@@ -112,10 +116,14 @@ func needsUserAction(e event) bool {
 		// Rejections during an outage stop by themselves, and the cluster's alerts cover them. A suspension is meant to
 		// keep clients waiting.
 		return false
-	case "token", "malformed_token", "workload_unknown_key": // nothing else reveals that an issuer's manually entered keys are stale
+	// Bad tokens count even without a known user. So does an unknown signing key, because nothing else reveals that an
+	// issuer's manually entered keys are stale.
+	case "token", "malformed_token", "workload_unknown_key":
 		return true
 	}
-	return e.User != "" && !e.Unverified // anybody can claim a public key
+
+	// Any other rejection counts only if the client has proven who it is, because anybody can claim a public key.
+	return e.User != "" && !e.Unverified
 }
 
 // refusedCollector exports metrics about machine users whose logins keep being rejected.
@@ -172,21 +180,23 @@ func (c refusedCollector) collectLockedOut(ch chan<- prometheus.Metric, newestFi
 	}
 }
 
-// collectRepeated exports how long each user's logins have kept being rejected, for the maxRefusedSeries longest cases,
-// and the total number of such users. It modifies troubles.
+// collectRepeated exports how long each user's logins have kept being rejected, for the maxRefusedSeries longest cases.
+// It also exports the total number of such users. It filters and sorts troubles in place.
 func (c refusedCollector) collectRepeated(ch chan<- prometheus.Metric, troubles []Trouble) {
 	troubles = slices.DeleteFunc(troubles, func(t Trouble) bool {
 		return t.Kind != bus.Refusal || t.Handle == "" || !t.IsRepeated()
 	})
+
+	// Put the longest cases first. RunStart is when the current series of rejections began.
 	slices.SortStableFunc(troubles, func(a, b Trouble) int {
 		return cmp.Or(a.RunStart.Compare(b.RunStart),
 			cmp.Compare(a.Handle, b.Handle))
 	})
 
-	machines := map[bus.Handle]bool{}
+	rejectedUsers := map[bus.Handle]bool{}
 	exported := map[[3]string]bool{} // two tokens can have the same labels
 	for _, t := range troubles {
-		machines[t.Handle] = true
+		rejectedUsers[t.Handle] = true
 		labels := [3]string{string(t.Handle), string(t.Account), t.Reason}
 		if exported[labels] || len(exported) == maxRefusedSeries {
 			continue
@@ -199,5 +209,5 @@ func (c refusedCollector) collectRepeated(ch chan<- prometheus.Metric, troubles 
 		}
 	}
 
-	ch <- prometheus.MustNewConstMetric(c.rejectedCount, prometheus.GaugeValue, float64(len(machines)))
+	ch <- prometheus.MustNewConstMetric(c.rejectedCount, prometheus.GaugeValue, float64(len(rejectedUsers)))
 }

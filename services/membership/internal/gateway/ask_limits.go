@@ -31,7 +31,8 @@ func newVolumeLimiter[K comparable](messages, bytes int) *volumeLimiter[K] {
 	return &volumeLimiter[K]{bytesPerSecond: bytes, minSize: bytes / messages, buckets: map[K]*rate.Limiter{}}
 }
 
-// allow reports whether key may send a message of size bytes now, and charges it if so.
+// allow reports whether key may send a message of size bytes now, and if so deducts it from key's budget. Each message
+// counts as at least minSize bytes, which also limits the number of messages.
 func (l *volumeLimiter[K]) allow(key K, size int, now time.Time) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -54,7 +55,8 @@ type answeredRequests struct {
 	byOrigin map[string][]uint64 // ticket IDs, the newest last
 }
 
-// add records that origin has answered the request with this ticket ID, and reports whether that is its first response.
+// add records that the responder origin has answered the request with this ticket ID, and reports whether that is its
+// first response to that request. Only each responder's latest maxRememberedResponses are remembered.
 func (a *answeredRequests) add(origin string, id uint64) (isFirst bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -124,6 +126,7 @@ func newLiveMetrics(reg prometheus.Registerer) (m liveMetrics) {
 		"Replies to requests in rooms. The results are the same as for requests, plus expired (the reply came after a minute or a "+
 			"restart) and no_responders (nobody was subscribed).", "result")
 
+	// The labels are in the order of the liveResult constants.
 	for result, label := range [numLiveResults]string{"ok", "invalid", "forbidden", "limited", "unavailable", "expired", "no_responders"} {
 		m.responses[result] = responses.WithLabelValues(label)
 		if liveResult(result) < liveExpired { // the later results apply only to responses

@@ -114,6 +114,8 @@ func Run(ctx context.Context, session *messaging.Session, o Options) error {
 		watchers.Go(func() { p.pingMonitor(watchCtx) })
 	}
 
+	// Several pager processes may run. p.work runs only while this one holds the lease, which makes it the active
+	// worker.
 	err := watchedSession.WithLease(ctx, o.ForwarderOptions, p.work)
 	stop()
 	watchers.Wait()
@@ -124,6 +126,7 @@ func Run(ctx context.Context, session *messaging.Session, o Options) error {
 	return err
 }
 
+// newPager returns a pager that hasn't connected or loaded its saved state yet.
 func newPager(c *term.Console, api *client.Client, o Options) *pager {
 	p := &pager{
 		Console: c, opts: o, api: api, status: &status{Console: c}, persistent: newPersistentState(),
@@ -132,6 +135,8 @@ func newPager(c *term.Console, api *client.Client, o Options) *pager {
 
 	p.channels = &channels{
 		ntfy: o.Ntfy, command: o.Forwarder, execFrom: o.ExecFrom, quota: o.Quota, now: p.now, status: p.status,
+		// sender supplies the room and sender for the environment of the notification command. The sender is the
+		// pager's own user.
 		sender: func() (client.Message, bus.Handle) {
 			members := p.cachedRoster()
 			self, _ := members.member(members.Pager)
