@@ -11,12 +11,12 @@ import (
 	"unibus.internal/bus/internal/transition"
 )
 
-// checkGrantedTopics returns an error if grant cannot turn the membership old into next, because of their topic
-// permissions.
+// checkGrantedTopics returns an error if the topic limits that grant would give a room member are not allowed. old is
+// the user's membership before the grant, and next the one after it.
 func checkGrantedTopics(state access.State, grant grantCommand, old, next bus.Membership) error {
 	name := state.NameOf(grant.user)
 	changesTopics := grant.specifiesTopics() && !grant.Topics.Equal(old.Topics)
-	hasLastingRole := old.Status == bus.Present && (old.PermanentRole() != "" || transition.IsByGroup(old))
+	hasLastingRole := old.Status == bus.Present && (old.PermanentRole() != "" || transition.IsByGroup(old)) // permanent, or given by a single sign-on group
 	limitsOwnTopics := grant.caller.Name == grant.user.NKey() && changesTopics && countPatterns(next) > 0
 	user, _, _ := state.User(grant.user)
 
@@ -30,7 +30,8 @@ func checkGrantedTopics(state access.State, grant grantCommand, old, next bus.Me
 		// An owner can't be limited to some topics, and this grant would keep the earlier limits.
 		return limitedOwnerError(name, old, grant.ExpiresAt)
 	case limitsOwnTopics && user.Role != bus.Admin:
-		// A user could spend their whole quota of patterns, and then nobody else could limit them.
+		// Each user may have only so many topic patterns. Users who could limit themselves could use them all up, and
+		// then no owner could limit them in another room.
 		return bus.E(bus.Forbidden,
 			"you cannot restrict your own topic permissions").WithHint("ask another owner of room %s, or an admin", grant.room)
 	}
@@ -47,7 +48,7 @@ func checkGrantedTopics(state access.State, grant grantCommand, old, next bus.Me
 }
 
 // limitedOwnerError returns the error for making a user an owner although their current or last membership, m, is
-// limited to some topics.
+// limited to some topics. until is the requested expiry, for the suggested command.
 func limitedOwnerError(name string, m bus.Membership, until *time.Time) error {
 	verb := "was"
 	if m.Status == bus.Present || m.Status == bus.Invited {
@@ -133,9 +134,12 @@ func checkPatternLimit(state access.State, m bus.Membership) error {
 	return nil
 }
 
-// checkRename returns an error if a new username would change the room topics that u may use, because a topic pattern
-// contains the username. Only a change of a membership may do that, because only such a change stops the deliveries of
-// consumers. Nor may the new name give u anything in an application account.
+// checkRename returns an error if u can't be given the new username in renamed, because that would change what u may
+// access.
+//
+// A room's topic patterns may contain a placeholder for the username, so a rename would change the permitted topics.
+// Unlike a change of the membership, it wouldn't stop the user's consumers from delivering the old ones. The new name
+// must not give u anything in an application account either.
 func checkRename(state access.State, u, renamed bus.User) error {
 	usesHandle := func(pattern string) bool { return strings.Contains(pattern, bus.HandlePlaceholder) }
 	for _, m := range state.MembershipsOf(u.Key) {
@@ -148,5 +152,5 @@ func checkRename(state access.State, u, renamed bus.User) error {
 		}
 	}
 
-	return transition.New("", state.Now, state.Level).CheckRename(u, renamed)
+	return transition.New("", state.Now, state.Level).CheckRename(u, renamed) // checks the application accounts
 }

@@ -25,12 +25,12 @@ func (s *Store) SetWorkloadLogin(ctx context.Context, userKey bus.UserKey, name 
 
 	return s.updateLogins(ctx, userKey, func(state access.State, user bus.User) (loginChange, error) {
 		old, exists := workloadNamed(user, name)
-		isActive := exists && user.WorkloadEnd(old, state.Now) == ""
+		isActive := exists && user.WorkloadEnd(old, state.Now) == "" // WorkloadEnd says why a login has stopped working
 		description := fmt.Sprintf("workload login %s of %s", name, user.Handle)
 
 		switch {
 		case isActive && old.Equal(rule):
-			return loginChange{user, "created " + description, replace /* disconnect */}, nil
+			return loginChange{user, "created " + description, replace /* disconnect */}, nil // nothing changes; replace repeats the check for stale connections
 		case isActive && !replace:
 			return loginChange{}, bus.E(bus.Conflict, "%s exists already, with a different rule", description).
 				WithHint("add --replace to change the rule; this closes the login's existing connections")
@@ -63,12 +63,14 @@ func withWorkloadLogin(state access.State, creator string, user bus.User, name s
 	now := *timestampOf(state)
 	login := bus.WorkloadLogin{
 		ID: secrets.NewID(), Name: name, WorkloadRule: rule, Audience: issuer.Audience(user.Handle, name), CreatedAt: now, CreatedBy: creator,
-		// Older tokens are rejected even if the record shows no earlier revocation: it may come from a backup, or may
-		// have dropped the revoked login to make room for a newer one.
+		// The login rejects tokens issued before NotBefore. That is needed even if the record shows no earlier
+		// revocation: the record may come from a backup, or may have dropped the revoked login to make room for a newer
+		// one.
 		NotBefore: now.Add(-bus.IssuerClockTolerance),
 	}
 
-	// A login that replaces one with the same name keeps its token audience.
+	// A login that replaces one with the same name keeps its token audience. markEndedWorkloads first sets Ended if the
+	// old login has stopped working.
 	switch old, exists := workloadNamed(markEndedWorkloads(user, user, now), name); {
 	case exists && old.Ended == "": // applications that also match the new rule may keep using their token
 		login.Audience, login.NotBefore = old.Audience, old.NotBefore
@@ -77,13 +79,14 @@ func withWorkloadLogin(state access.State, creator string, user bus.User, name s
 		login.NotBefore = latestIssueTime(old, login.NotBefore) // tokens issued for the ended login stay invalid
 	}
 
+	// The audience identifies the login, so no other user's working login may have it.
 	if holder, other, isTaken := state.WorkloadByAudience(login.Audience); isTaken && holder.Key != user.Key &&
 		holder.WorkloadEnd(other, now) == "" {
 		return user, bus.E(bus.Conflict, "%s already uses the token audience %s: choose another name", holder.Handle, login.Audience)
 	}
 
 	// At the limit, make room by dropping a login that ended so long ago that a new login would reject its tokens
-	// anyway.
+	// anyway, because all of them were issued before the default NotBefore.
 	logins := slices.DeleteFunc(slices.Clone(user.WorkloadLogins()), func(old bus.WorkloadLogin) bool { return old.Name == name })
 	if len(logins) >= bus.MaxWorkloadLogins {
 		defaultNotBefore := now.Add(-bus.IssuerClockTolerance)
@@ -152,12 +155,19 @@ func (s *Store) RevokeWorkloadLogin(ctx context.Context, k bus.UserKey, name str
 	})
 }
 
-// markEndedWorkloads returns newUser with each workload login marked as ended if it doesn't work under oldUser or
-// newUser, so that no later change makes it work again. The old record counts too, because an expiry writes nothing.
+// markEndedWorkloads returns newUser, a user's updated record, with the workload logins that have stopped working
+// marked as ended, so that no later change makes them work again. A workload login lets pods or jobs connect with their
+// platform's token.
+//
+// A login counts as stopped if either record says so. It may have stopped under oldUser without being marked, because
+// an expiry writes nothing.
 func markEndedWorkloads(oldUser, newUser bus.User, now time.Time) bus.User {
 	logins := slices.Clone(newUser.WorkloadLogins())
 	for i, login := range logins {
 		_, existed := oldUser.WorkloadLogin(login.ID)
+
+		// WorkloadEnd returns why the login has stopped working, or "". Logins that this change adds, or that are
+		// already marked, stay as they are.
 		if endReason := cmp.Or(oldUser.WorkloadEnd(login, now), newUser.WorkloadEnd(login, now)); existed && login.Ended == "" && endReason != "" {
 			logins[i].Ended = endReason
 			logins[i].EndedAt = truncateTime(&now)

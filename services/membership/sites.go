@@ -22,12 +22,15 @@ func listSites(state access.State, tracker *presence.Tracker, events *connevents
 	troubles := events.Troubles(state)
 	for _, site := range all {
 		status := appwatch.KnownSite{Site: site}
+
+		// A site logs in with tokens, so it was last seen when one of those was.
 		for _, tokenID := range site.Tokens {
 			if seen := tracker.TokenLastSeen(tokenID); seen.After(status.LastSeen) {
 				status.LastSeen = seen
 			}
 		}
 
+		// A link is flapping if the site's leaf node connection has been disconnected repeatedly.
 		status.IsFlapping = slices.ContainsFunc(troubles, func(t connevents.Trouble) bool {
 			return t.Kind == bus.Disconnect && t.IsLink && t.IsRepeated() && t.Handle == site.Name && t.Account == site.Account
 		})

@@ -109,7 +109,7 @@ func NewEnforcer(cfg EnforcerConfig) *Enforcer {
 		sweeps: map[string]*nodeSweep{}, awaitingEvent: map[connID]bool{},
 	}
 
-	e.table.connLimiter = cfg.Service.cfg.Places
+	e.table.connLimiter = cfg.Service.cfg.Places // the limiter for application accounts
 	e.table.rateLimiter = cfg.Service.rateLimiter
 	if cfg.Notices != nil {
 		e.publish = cfg.Notices.Publish
@@ -141,7 +141,7 @@ func (e *Enforcer) Watch() error {
 func (e *Enforcer) subscribeToEvents(subject string) error {
 	sub, err := e.cfg.Control.Subscribe(subject, e.handleConnEvent)
 	if err == nil {
-		err = sub.SetPendingLimits(1<<20, 512<<20)
+		err = sub.SetPendingLimits(1<<20, 512<<20) // messages and bytes
 	}
 	if err != nil {
 		return bus.E(bus.Unavailable, "cannot subscribe to connection events: %w", err)
@@ -177,22 +177,26 @@ func (e *Enforcer) handleConnEvent(msg *nats.Msg) {
 	defer e.unlock()
 	srv, known := e.table.ensureServer(event.Server, event.Node)
 	if !known {
-		e.sweepSoon(srv.node) // the new server may have more connections
+		e.sweepSoon(srv.node) // fetch the new server's connection list, as it may already have connections
 	}
 
 	if !isConnect {
 		e.handleDisconnect(connID{srv, event.CID})
 		return
 	}
+
+	// unibus's own services aren't subject to enforcement. awaitingEvent holds connections that were found in a
+	// server's connection list before their event arrived.
 	if !e.serviceKeys[string(event.User)] {
 		delete(e.awaitingEvent, connID{srv, event.CID})
 		e.handleConnect(srv, event.Connection, "connect")
 	}
 }
 
-// handleDisconnect removes a closed connection from the table, and remembers it in case a pending connection list still includes
-// it.
+// handleDisconnect removes a closed connection from the table, and completes any request to close it (a kick).
 func (e *Enforcer) handleDisconnect(id connID) {
+	// If the servers' connection lists are being fetched, they may still include this connection. Remember it, so that
+	// it isn't added back.
 	if e.closedWhileListing != nil {
 		e.closedWhileListing[id] = true
 	}
@@ -210,10 +214,13 @@ func (e *Enforcer) handleConnect(srv *server, reported sys.Connection, reason st
 	conn := e.table.add(srv, reported, e.cfg.Now())
 	e.scheduleRenewal(conn)
 	e.scheduleCloseBeforeExpiry(conn)
+
+	// Note that the server has admitted this connection.
 	e.cfg.Service.dispatch.admittedConns.add(responseKey{srv.id, reported.CID}, e.cfg.Now())
 
 	// If this instance approved the login, it has a hold on the user, which delays the acknowledgement of changes to
-	// them.
+	// them. The connection can be checked only if the View (the cached access records) is current: either it has a
+	// lease, or it is complete and the hold keeps changes from being acknowledged.
 	releaseHold := e.cfg.Service.inflight.remove(responseKey{srv.id, reported.CID}, nil)
 	_, hasLease := e.view.Lease()
 	canCheck := hasLease || (releaseHold != nil && e.isViewComplete())
@@ -221,18 +228,19 @@ func (e *Enforcer) handleConnect(srv *server, reported sys.Connection, reason st
 		e.checkSelectedConns(conn.owner, []*connection{conn}, reason)
 	}
 
-	// Release the hold once the check is done and the connection, if forbidden, is closed.
+	// Release the hold once the check is done and the connection, if forbidden, has been closed (kicked).
 	release := func(lease.EnforcementResult) { releaseHold() }
 	switch {
 	case releaseHold == nil: // no hold to release
 	case canCheck && conn.kick != nil:
 		e.afterKicks([]*kick{conn.kick}, release)
 	case canCheck:
-		e.afterKicks(nil, release)
+		e.afterKicks(nil, release) // there is nothing to wait for
 	default:
 		e.deferChange(release) // wait until the View has loaded
 	}
 
+	// Apply the per-user connection limit. Application accounts have limits of their own.
 	if !conn.isInApp() {
 		e.scheduleLimitCheck(conn.owner)
 	}
@@ -269,7 +277,7 @@ func (e *Enforcer) enforceConnLimit(ctx context.Context, user *userConns) {
 	e.mu.Lock()
 	defer e.unlock()
 	user.lastLimitCheck = e.cfg.Now()
-	e.applyLists(lists, user.nkey)
+	e.applyLists(lists, user.nkey) // brings the connection table up to date
 	user.limitCheckQueued = false
 	e.closeExcess(user, lists)
 }
@@ -277,12 +285,13 @@ func (e *Enforcer) enforceConnLimit(ctx context.Context, user *userConns) {
 // closeExcess closes the user's oldest connections until the per-user limit is met. It considers only servers that
 // returned a connection list. Otherwise the stale connections of a killed server would displace live ones.
 func (e *Enforcer) closeExcess(user *userConns, lists sys.ConnectionLists) {
-	excess := user.excessConns(e.cfg.Limit, func(s *server) bool { return lists.Whole[s.id] != nil })
+	excess := user.excessConns(e.cfg.Limit, func(s *server) bool { return lists.Whole[s.id] != nil }) // Whole holds the complete lists, by server ID
 	if len(excess) == 0 {
 		return
 	}
 
-	// Tell the user why, and make sure that the notice arrives before the connections close.
+	// Tell the user why, including the limit (Most), and make sure that the notice arrives before the connections
+	// close.
 	e.notify(user.key, []notice{{bus.NoticeConnectionLimit, bus.Notice{V: 1, Most: e.cfg.Limit}}})
 	if e.flush != nil {
 		defer e.delayKicksUntilFlush()()
@@ -294,7 +303,7 @@ func (e *Enforcer) closeExcess(user *userConns, lists sys.ConnectionLists) {
 	}
 
 	for _, conn := range excess {
-		e.kick(conn, "cap")
+		e.kick(conn, "cap") // the string labels the closed connection in logs and metrics
 	}
 }
 
@@ -316,7 +325,9 @@ func (e *Enforcer) HandleChange(change access.Change, done func(lease.Enforcemen
 		e.checkAllUsers()
 	}
 
-	// A change to a room can affect anybody, so check every user whose access has changed.
+	// A change to a room can affect anybody, so check every user whose access differs from when they were last checked.
+	// The string labels closed connections in logs and metrics. afterKicks calls done once the given requests to close
+	// connections have ended.
 	if change.Room != "" && change.User == (bus.UserKey{}) {
 		for _, user := range e.table.users {
 			if current, _ := e.view.Access(user.key); current != user.checkedAccess {
@@ -335,10 +346,11 @@ func (e *Enforcer) HandleChange(change access.Change, done func(lease.Enforcemen
 	e.afterKicks(e.pendingKicks(func(conn *connection) bool { return conn.owner.key == change.User }), done)
 }
 
-// deferChange postpones the enforcement of a change until the View has loaded all records again. If that takes longer
-// than kickTimeout, it calls done with an unconfirmed result.
+// deferChange postpones the enforcement of a change until the View (the cached access records) has loaded all records
+// again. checkAllUsers then takes over done. If that takes longer than kickTimeout, it calls done with an unconfirmed
+// result.
 func (e *Enforcer) deferChange(done func(lease.EnforcementResult)) {
-	waiter := &kickWaiter{remaining: 1, done: done}
+	waiter := &kickWaiter{remaining: 1, done: done} // its address identifies this change in the map
 	e.deferredChanges[waiter] = done
 
 	time.AfterFunc(kickTimeout, func() {
@@ -352,28 +364,32 @@ func (e *Enforcer) deferChange(done func(lease.EnforcementResult)) {
 	})
 }
 
-// Resync rechecks every known connection against the View, and schedules a fetch of the servers' connection lists. Call
-// it when the View acquires a lease, or when connection events may have been lost.
+// Resync rechecks every known connection against the View (the cached access records), and schedules a fetch of the
+// servers' connection lists. Call it when the View acquires a lease, or when connection events may have been lost.
 func (e *Enforcer) Resync() {
 	e.mu.Lock()
 	defer e.unlock()
 
+	// A sweep fetches one node's connection list. It may be left to that node's own auth service, unless listedAt is
+	// zero.
 	for _, sweep := range e.sweeps {
-		sweep.listedAt = time.Time{} // makes this instance fetch the list itself, rather than delegate the sweep
+		sweep.listedAt = time.Time{}
 	}
 	e.scheduleSweep(e.cfg.Now())
 
+	// Without a lease, the View may be stale.
 	if _, held := e.view.Lease(); !held {
 		return
 	}
 	e.checkAllUsers()
 }
 
-// checkAllUsers checks every connection against its user's current access. This also completes the changes that
-// deferChange postponed.
+// checkAllUsers closes every connection that has a permission which its user has lost. It also completes the changes
+// whose enforcement was postponed while the access records were loading: each is reported as done once all pending
+// requests to close connections (kicks) have ended.
 func (e *Enforcer) checkAllUsers() {
 	for _, user := range e.table.users {
-		e.checkUser(user, "narrowed")
+		e.checkUser(user, "narrowed") // the string labels closed connections in logs and metrics
 	}
 	for waiter, done := range e.deferredChanges {
 		delete(e.deferredChanges, waiter)
@@ -413,7 +429,9 @@ func (e *Enforcer) checkUser(user *userConns, reason string) {
 func (e *Enforcer) checkConns(user *userConns, conns []*connection, current *access.Access, reason string) {
 	now := e.cfg.Now()
 	state := e.view.State()
-	_, hasLease := e.view.Lease()
+	_, hasLease := e.view.Lease() // without a lease, this service can't admit logins
+
+	// out says whether the user could log in now.
 	out := decide(current, nil, now)
 	if out.reason == "expired" {
 		reason = "expired"
@@ -427,10 +445,12 @@ func (e *Enforcer) checkConns(user *userConns, conns []*connection, current *acc
 	}
 
 	for _, conn := range conns {
+		// If the credential doesn't list the session's permissions, assume those from before the change.
 		session := conn.WithAssumedRights(cmp.Or(previous, current))
 
-		// A client can't be asked to reconnect if it is parked as suspended (Waits), or its credential is about to
-		// expire.
+		// A suspended user's client is parked in an account without permissions (Waits). Such a client can't be asked
+		// to reconnect by itself, and neither can one whose credential is about to expire. It has to be closed (kicked)
+		// instead.
 		cannotRenewGracefully := conn.Waits || time.Unix(session.Ends, 0).Sub(now) < 2*reconnectTimeout
 		switch {
 		case conn.kick != nil: // it is already being closed
@@ -438,12 +458,14 @@ func (e *Enforcer) checkConns(user *userConns, conns []*connection, current *acc
 			if hasLease { // without a lease the client could not reconnect; a new lease rechecks all users
 				e.kick(conn, "resumed")
 			}
-		case state.Exceeds(session, current):
+		case state.Exceeds(session, current): // the session has a permission that the user has lost
 			e.kick(conn, reason)
 		case hasLease && cannotRenewGracefully && expiresTooEarly(session, current, conn.renewalHorizon(e.cfg.TTL, now), now):
 			// The access was extended, and the client needs a new credential.
 			e.kick(conn, "session")
-		case conn.isOpenEnded && conn.renewTimer == nil: // its user may no longer be a machine user, whose sessions have no time limit
+		// A machine user's session has no time limit. Start a renewal timer in case the user is no longer a machine
+		// user.
+		case conn.isOpenEnded && conn.renewTimer == nil:
 			e.scheduleRenewal(conn)
 		}
 	}
@@ -466,12 +488,13 @@ func (e *Enforcer) scheduleExpiry(user *userConns, current *access.Access, now t
 	if untilExpiry <= 0 { // nothing is going to expire
 		return
 	}
-	// The wall clock may be set meanwhile, so check it at least every hour.
+	// Wake up at least every hour, because the timer doesn't notice if the wall clock is changed.
 	user.expiryTimer = time.AfterFunc(min(untilExpiry, time.Hour), func() { e.handleExpiry(user) })
 }
 
-// handleExpiry rechecks a user's connections when the user or one of their temporary memberships expires. If the user
-// is missing from a View that is still loading a new stream, the check is retried until loading is complete.
+// handleExpiry is called by a timer when a user's access, or a temporary part of it, expires. It closes the connections
+// that are no longer allowed. If the user is missing from the View (the cached access records) while that is still
+// loading, it tries again a second later.
 func (e *Enforcer) handleExpiry(user *userConns) {
 	e.mu.Lock()
 	defer e.unlock()
@@ -480,19 +503,23 @@ func (e *Enforcer) handleExpiry(user *userConns) {
 	case current == nil && !e.isViewComplete():
 		user.expiryTimer = time.AfterFunc(time.Second, func() { e.handleExpiry(user) })
 	default:
-		e.checkUser(user, "narrowed")
+		e.checkUser(user, "narrowed") // the string labels closed connections in logs and metrics
 	}
 }
 
 // NumClosing returns the number of connections that still have a permission their user has lost, and whose server has
-// not yet confirmed closing them. It excludes connections that are closed only to force a reconnect. After the loss of
-// a node, all of that node's connections would otherwise be included, one after another.
+// not yet confirmed closing them.
+//
+// It leaves out connections that are being closed only to force a reconnect. Counting those would, after a node is
+// lost, add each of that node's connections in turn.
 func (e *Enforcer) NumClosing() (n int) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 
 	state := e.view.State()
 	for _, conn := range e.table.byID {
+		// Skip connections that nobody has tried to close: there is neither a pending request (kick) nor an unconfirmed
+		// one.
 		if conn.kick == nil && !conn.closeUnconfirmed {
 			continue
 		}

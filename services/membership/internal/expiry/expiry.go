@@ -61,6 +61,7 @@ func newItem(kind bus.ExpiryKind, h holder, fixCommand string) Item {
 // NeedsAttentionOf reports whether viewer should be warned about the item. The caller has checked that viewer may see
 // it.
 func (i Item) NeedsAttentionOf(viewer bus.UserKey) bool {
+	// holder is the kind of thing whose access expires.
 	switch {
 	case !i.Soon, i.holder == holderNode: // a node has its own warnings
 		return false
@@ -125,8 +126,8 @@ type validity struct {
 	usage       usage
 }
 
-// evaluate reports whether the access belongs on the list of upcoming expiries, and whether it expires soon enough to
-// warn about. Short-lived access never gets a warning.
+// evaluate reports whether the access that is valid during v belongs on the list of upcoming expiries, and whether it
+// expires soon enough to warn about. Short-lived access never gets a warning.
 func (v validity) evaluate(now time.Time) (isListed, isSoon bool) {
 	lifetime := v.until.Sub(v.from)
 	remaining := v.until.Sub(now)
@@ -135,11 +136,12 @@ func (v validity) evaluate(now time.Time) (isListed, isSoon bool) {
 	switch {
 	case remaining <= 0, v.usage == unused:
 		return false, false
-	case v.usage == unseen: // possibly unused, so list it only in its last week
+	case v.usage == unseen: // a machine user without a recent connection: list it only in its last week
 		isSoon = isLongLived && remaining <= minNotice
 		return isSoon, isSoon
 	}
 
+	// Warn for a fraction of the lifetime, but for at least a week and at most 30 days.
 	warningPeriod := min(max(lifetime/noticeDivisor, minNotice), maxNotice)
 	return true, isLongLived && remaining <= warningPeriod
 }

@@ -58,9 +58,10 @@ func (s *status) set(c check, problem error) {
 	}
 }
 
-// isWorthLogging reports whether problem differs enough from the previous one to be logged. The text of a network error
-// can differ at each attempt, so a change is logged once a minute at most. A change in the recipients is always logged,
-// because only people cause it. The caller must hold mu.
+// isWorthLogging reports whether problem, the latest failure of check c, differs enough from that check's previous
+// failure to be logged. The text of a network error can differ at each attempt, so a change is logged once a minute at
+// most. A changed result of the check of who gets paged is always logged, because only people cause it. The caller must
+// hold mu.
 func (s *status) isWorthLogging(c check, previous, problem error) bool {
 	if previous == nil {
 		return true
@@ -77,8 +78,9 @@ func (s *status) get(c check) error {
 	return s.problems[c]
 }
 
-// setActive marks this process as the active pager, and calls report with its current problems, now and after every change. A
-// nil report marks it as a standby.
+// setActive marks this process as the active pager, rather than a standby. It calls report with the pager's current
+// problems, immediately and after every later check. If report is nil, the process becomes a standby and reports
+// nothing.
 func (s *status) setActive(report func(error)) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
