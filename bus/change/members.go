@@ -57,7 +57,8 @@ func (s *Store) AdmitMember(ctx context.Context, id bus.RoomID, userKey bus.User
 			return Result{}, err
 		}
 
-		// A grant that approves an access request may give no more than was requested.
+		// Asked means that the grant approves the user's access request, so it may give no more than was requested. The
+		// request must stay valid until the membership is written, and putMembership then calls releaseHolds.
 		releaseHolds := func() {}
 		if command.Asked {
 			releaseHolds = a.holdRequest(state, id, userKey)
@@ -75,7 +76,7 @@ func (s *Store) AdmitMember(ctx context.Context, id bus.RoomID, userKey bus.User
 
 		old, revision, _ := state.Membership(id, userKey)
 		name := state.NameOf(userKey)
-		if isRepeated {
+		if isRepeated { // the user already has this invitation
 			what := fmt.Sprintf("already_invited %s to room %s", name, id)
 			return Result{Already: true, Invited: true, Revision: revision, What: what}, nil
 		}
@@ -85,7 +86,8 @@ func (s *Store) AdmitMember(ctx context.Context, id bus.RoomID, userKey bus.User
 		res.Already = old.Status == bus.Present && hasSamePermissions(old, next) && transition.IsByGroup(old) == transition.IsByGroup(next)
 		res.What = describeGrant(name, next, res.Already)
 
-		// Check for stale connections even if nothing changed, so that repeating an unconfirmed change confirms it.
+		// If the member now can't publish or is limited to some topics, close their connections that still have wider
+		// permissions. Do so even if nothing changed, so that repeating an unconfirmed change confirms it.
 		mayHaveLostAccess := !next.Role.MayPublish() || next.Topics != nil
 		if old.Status == bus.Present && mayHaveLostAccess {
 			return a.closeStaleConnections(ctx, res, err, userKey)
@@ -94,30 +96,32 @@ func (s *Store) AdmitMember(ctx context.Context, id bus.RoomID, userKey bus.User
 	})
 }
 
-// describeGrant returns the summary (Result.What) of a grant that has given the user called name the membership m.
-// already says that the grant changed nothing.
-func describeGrant(name string, m bus.Membership, already bool) string {
+// describeGrant returns a one-line summary of a grant that has given the user called name the membership m, such as
+// "ann is writer of room ops". If isUnchanged is set, the summary starts with "already_", as in "already_writer ann in
+// room ops".
+func describeGrant(name string, m bus.Membership, isUnchanged bool) string {
 	switch {
 	case m.Status == bus.Invited:
 		return fmt.Sprintf("%s is invited to room %s as %s, and in it once they accept%s", name, m.Room, formatRole(m), formatTopics(m))
-	case already:
+	case isUnchanged:
 		return fmt.Sprintf("already_%s %s in room %s%s", m.Role, name, m.Room, formatTopics(m))
 	}
 	return fmt.Sprintf("%s is %s of room %s%s", name, formatRole(m), m.Room, formatTopics(m))
 }
 
-// holdRequest delays changes to the access of the requester k, and of the user who enabled the room's automatic
-// approvals (GrantTo), until release is called. Withdrawing the access request, or removing that user's access, then
-// waits until the request is decided.
-func (a *Attempt) holdRequest(state access.State, id bus.RoomID, k bus.UserKey) (release func()) {
+// holdRequest keeps an access request for room id valid while it is being approved. Until release is called, changes to
+// the access of two users can't complete: the requester, and the user who enabled the room's automatic approvals
+// (GrantToBy). So withdrawing the request, or removing that user's access, waits until the request is decided.
+func (a *Attempt) holdRequest(state access.State, id bus.RoomID, requester bus.UserKey) (release func()) {
 	room, _, _ := state.Room(id)
 	grantor, _ := bus.ParseUserKey(room.GrantToBy) // the zero key for an operator
-	releaseRequester := a.view.Hold(k)
+	releaseRequester := a.view.Hold(requester)
 	releaseGrantor := a.view.Hold(state.Person(grantor).Key)
 	return func() { releaseRequester(); releaseGrantor() }
 }
 
-// formatRole formats m's role and expiry for Result.What.
+// formatRole formats m's role and expiry for the middle of a sentence: "writer", "writer until TIME", or "writer until
+// TIME, then reader again," if an earlier role returns at the expiry.
 func formatRole(m bus.Membership) string {
 	switch {
 	case m.ExpiresAt == nil:
@@ -183,7 +187,7 @@ func (s *Store) ExpireMembership(ctx context.Context, expired access.ExpiredMemb
 		// Unlike writeMembership, this also works if the user's key has been replaced.
 		res, err := a.writeAndConfirm(ctx, access.MemberKey(expired.Room, expired.User), m, cond)
 		err = retryOnConflict(err)
-		res.Already = !state.IsExpiryPending(expired)
+		res.Already = !state.IsExpiryPending(expired) // an earlier call has recorded the expiry
 		res.What = fmt.Sprintf("the shift of %s in room %s has ended",
 			state.NameOf(expired.User), expired.Room)
 

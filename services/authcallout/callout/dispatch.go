@@ -55,9 +55,10 @@ type standbyOrder struct {
 	defaultRank int
 }
 
-// newStandbyOrder computes, for each server, the position of node self in the order in which auth service instances
-// take over that server's requests. Only instances that hold a lease are included. The instance on the server's node
-// comes first, and the others follow by name, wrapping around.
+// newStandbyOrder computes this node's rank for the login requests of each server. The rank is its position in the
+// order in which the auth service instances take over a request. self is this node's name. The instance on the server's
+// own node comes first, and the others follow by name, wrapping around. Other instances count only if they hold a
+// lease.
 func newStandbyOrder(self string, leaseHolders []lease.Holder) standbyOrder {
 	nodes := []string{self}
 	firstRank := 0
@@ -76,6 +77,8 @@ func newStandbyOrder(self string, leaseHolders []lease.Holder) standbyOrder {
 	slices.Sort(nodes)
 	selfIndex := slices.Index(nodes, self)
 	order := standbyOrder{byServer: map[string]int{}, defaultRank: min(firstRank+selfIndex, maxStandbyRank)}
+
+	// For the server on nodes[i], the rank is the distance from i to this node in the circular list.
 	for i, node := range nodes {
 		order.byServer[sys.PeerID(node)] = min(firstRank+(selfIndex-i+len(nodes))%len(nodes), maxStandbyRank)
 	}
@@ -115,9 +118,10 @@ type dispatcher struct {
 	lastClaim      time.Time // when another instance last claimed a request
 }
 
-// UseControl gives the Service a connection to account CTRL. On it the instances exchange claims, the messages with which they
-// announce the requests they are handling. The Service also closes logins through it, and learns of restores. Call UseControl
-// before Listen.
+// UseControl gives the Service a connection to the control account, CTRL. Over it, the auth service instances exchange
+// claims, which announce the requests that each is handling, and withdrawals of those claims. The Service also uses it
+// to close the connections of logins that nobody answered, and to learn that a backup is being restored. Call
+// UseControl before Listen.
 func (s *Service) UseControl(control *nats.Conn) error {
 	s.dispatch.publish = control.Publish
 	s.closer.servers = controlServers{control}
@@ -178,6 +182,9 @@ func (d *dispatcher) hasOpenClaim(reply string) bool {
 // another auth service instance has priority for it.
 func (s *Service) handleRequest(msg *nats.Msg) {
 	job := authJob{msg: msg, respond: msg.Respond, received: s.cfg.Now()}
+
+	// Rank 0 means that this instance has priority. An instance that can't decide logins at the moment doesn't wait
+	// either, because it only observes the request.
 	rank := s.standbyRank(msg.Reply, job.received)
 	if rank == 0 || !s.mayDecide() {
 		s.claimRequest(job)
@@ -189,13 +196,14 @@ func (s *Service) handleRequest(msg *nats.Msg) {
 }
 
 // takeOver runs when this instance's turn comes for a request for which another instance had priority. It claims the
-// request, unless somebody else has, or the primary (the instance on the server's node) has claimed other requests
-// after since.
-func (s *Service) takeOver(job authJob, since time.Time) {
+// request unless another instance has done so. If the primary (the instance on the requesting server's node) has
+// claimed any other request after waitingSince, the primary is alive. takeOver then waits another turn, or drops the
+// request if no time is left.
+func (s *Service) takeOver(job authJob, waitingSince time.Time) {
 	now := s.cfg.Now()
 	switch {
 	case s.dispatch.claimed.has(job.msg.Reply): // another instance is handling it
-	case !s.dispatch.hasPrimaryClaimedSince(serverIDFromReply(job.msg.Reply), since):
+	case !s.dispatch.hasPrimaryClaimedSince(serverIDFromReply(job.msg.Reply), waitingSince):
 		s.claimRequest(job)
 	case now.Sub(job.received)+standbyDelay < Deadline:
 		// The primary is alive and only behind, and a second answer would add to its server's load. Give it another
@@ -225,6 +233,7 @@ func (s *Service) standbyRank(reply string, now time.Time) int {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 
+	// The order depends on which instances hold a lease, so recompute it from time to time.
 	if now.Sub(d.orderUpdatedAt).Abs() >= standbyOrderTTL {
 		d.order = newStandbyOrder(s.cfg.Node, d.leaseHolders())
 		d.orderUpdatedAt = now
@@ -245,8 +254,8 @@ func (s *Service) claimRequest(job authJob) {
 		d.markProgress(now)
 	}
 
-	// Don't announce a request that might not be answered here: this instance may only observe it, or the workers are
-	// blocked, for example on a full log pipe.
+	// Don't announce a request that this instance might not answer. That is the case if it can't decide logins at the
+	// moment (it has no lease) and only observes them, or if its workers are blocked, for example on a full log pipe.
 	job.observeOnly = !s.mayDecide()
 	job.isClaimed = !job.observeOnly && !d.isStalled(now)
 	s.enqueue(job)
@@ -290,8 +299,8 @@ type recentSet[K comparable] struct {
 	rotatedAt         time.Time // when current was started
 }
 
-// add counts one occurrence of k. If the current generation of keys is too old or too large, it first starts a new one,
-// and forgets the generation before.
+// add counts one occurrence of k. The set keeps two maps, current and previous, so that old keys are forgotten in bulk.
+// If the current map is too old or too large, add first makes it the previous one and starts a new map.
 func (r *recentSet[K]) add(k K, now time.Time) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

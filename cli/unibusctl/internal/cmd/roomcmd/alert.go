@@ -136,6 +136,8 @@ func alertActionCommand(a *cmdutil.App, verb alerts.Verb, usage, description str
 				if err != nil {
 					return err
 				}
+
+				// findRoom sets o.room, from firstArg or from the alert that firstArg names.
 				if err := o.findRoom(c.Context, a, session, me, firstArg); err != nil {
 					return err
 				}
@@ -156,6 +158,8 @@ func alertActionCommand(a *cmdutil.App, verb alerts.Verb, usage, description str
 func (o *alertActionOptions) findRoom(ctx context.Context, a *cmdutil.App, session *messaging.Session, me bus.UserDetail, firstArg string) error {
 	room, parseErr := bus.ParseRoomID(firstArg)
 	o.room = room
+
+	// With --all, or if the argument is one of the user's rooms, it can only mean a room.
 	if o.all || slices.ContainsFunc(me.Rooms, func(g bus.RoomGrant) bool { return g.Room == room }) {
 		return parseErr
 	}
@@ -212,13 +216,13 @@ func (o alertActionOptions) choose(open []alerts.Alert) (chosen []alerts.Alert, 
 		if err != nil {
 			return nil, &bus.Error{Code: bus.CodeOf(err), Msg: "room " + string(o.room) + ": " + err.Error(), Hint: listCommand}
 		}
-		// Prefer the matches that the action applies to. Take over alerts that are already acknowledged or snoozed only
-		// if the argument matches nothing else.
+		// Prefer the matches that the action applies to. If there are none, keep the others, so that a user can take
+		// over an alert that someone else has acknowledged or snoozed. That makes no sense for unack.
 		if applicableMatches := applicable(matches); len(applicableMatches) > 0 || o.Verb == alerts.Unack {
 			matches = applicableMatches
 		}
 		for _, alert := range matches {
-			if !isChosen[alert.ID()] && !alert.AutoGranted {
+			if !isChosen[alert.ID()] && !alert.AutoGranted { // an access request that was granted automatically needs no action
 				isChosen[alert.ID()] = true
 				chosen = append(chosen, alert)
 			}
@@ -263,8 +267,8 @@ func alertTestCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
-// roomAckCommand returns `room ack`, the older form of `alert ack` from storage level 7. When its output is piped, it prints
-// the sequence number of the acknowledgement.
+// roomAckCommand returns `room ack`, an older form of `alert ack`. When its output is piped, it prints only the
+// sequence number of the message that records the acknowledgement.
 func roomAckCommand(a *cmdutil.App) *cli.Command {
 	o := alertActionOptions{Action: alerts.Action{Verb: alerts.Ack}, all: true}
 	return &cli.Command{
@@ -276,7 +280,7 @@ func roomAckCommand(a *cmdutil.App) *cli.Command {
 			if _, err := strconv.ParseUint(s, 10, 62); err != nil {
 				return "", &term.UsageError{Problem: "NUMBER must be the sequence number of the alert's message", Next: "unibusctl alert ack --help"}
 			}
-			return "#" + s, nil
+			return "#" + s, nil // "#" marks the argument as a sequence number, not an alert's name
 		})),
 		Action: func(c *cli.Context) error {
 			return WithMessagingSession(a, func(session *messaging.Session) error {

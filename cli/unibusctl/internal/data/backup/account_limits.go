@@ -22,14 +22,15 @@ const maxDiskOverrun = 32 << 20
 // declareHint is the end of the hints about creating an account or raising its limits.
 const declareHint = "with unibusctl account add (or local account add, which takes --dir); or add --skip-account %s"
 
-// checkDeclared returns a bus.Conflict error unless every server in declared, which is keyed by node, has the account.
-// The error says which limits the account needs for the given streams.
+// checkDeclared returns a bus.Conflict error unless the account exists on every node's server. declared holds each
+// node's application accounts. The error says which limits the account needs for the given streams.
 func checkDeclared(account bus.AppAccount, declared map[string]sys.AppAccounts, streams []*StreamReport) error {
 	for _, node := range slices.Sorted(maps.Keys(declared)) {
 		if _, ok := declared[node][account]; ok {
 			continue
 		}
 
+		// Compared with zero limits, Lacking lists every limit that is needed, such as "disk=300MB".
 		needs := requiredLimits(streams, jsapi.AccountInfo{})
 		return bus.E(bus.Conflict, "create the missing account before you restore: the backup has streams of account %s, "+
 			"which %s does not declare. These streams need the account limits %s%s",
@@ -45,14 +46,15 @@ func checkDeclared(account bus.AppAccount, declared map[string]sys.AppAccounts, 
 func requiredLimits(streams []*StreamReport, usage jsapi.AccountInfo) jsapi.AccountLimits {
 	needs := jsapi.AccountLimits{Streams: usage.Streams}
 	for _, report := range streams {
-		if report.Action != ActionWrite {
+		if report.Action != ActionWrite { // the restore won't write this stream
 			continue
 		}
 
 		usage.Disk += report.Bytes * int64(report.Replicas)
 		needs.Consumers = max(needs.Consumers, int64(report.Consumers))
 
-		// A stream that replaces an empty one is already counted in usage. A renamed copy has no max_bytes.
+		// A stream that replaces an empty one is already counted in usage. One that is restored under another name (As)
+		// gets no max_bytes, and so reserves nothing.
 		if !report.replacesEmpty {
 			needs.Streams++
 		}
@@ -75,29 +77,31 @@ func reservePairSpace(streams []*StreamReport, spare streamio.SpareDisk) {
 	}
 }
 
-// adviseHeadroom returns a clause for an error message. It recommends the disk limit that lets the restored streams
-// discard old messages when they are full, or is "" if the account has that much. This is only advice, because a backup
+// adviseHeadroom returns a clause for an error message, such as "; disk=300MB leaves the headroom that ...". A full
+// stream needs some spare disk space to discard old messages, and the clause recommends a limit that leaves it after
+// streams are restored. It returns "" if the account's limit is already enough. This is only advice, because a backup
 // must always fit into the account that it was made from.
 func adviseHeadroom(streams []*StreamReport, usage jsapi.AccountInfo) string {
-	// The stored bytes may or may not be within a reservation, so this errs on the large side.
+	// Add up the space that max_bytes settings reserve, and the space used outside them. All of the current data is
+	// counted as outside, which errs on the large side.
 	space := bus.AppReservation{Reserved: usage.Reserved, Unreserved: usage.Disk}
 	for _, report := range streams {
 		if report.Action != ActionWrite {
 			continue
 		}
 		switch maxBytes := report.saved.settings.MaxBytes; {
-		case maxBytes <= 0 || report.As != "": // a renamed copy has no max_bytes
+		case maxBytes <= 0 || report.As != "": // a stream restored under another name gets no max_bytes
 			space.Unreserved += report.Bytes * int64(report.Replicas)
 		case !report.replacesEmpty:
 			space.Reserved += maxBytes * int64(report.Replicas)
 		}
 	}
 
-	if usage.Limits.Disk < 0 || !space.LacksHeadroom(usage.Limits.Disk) {
+	if usage.Limits.Disk < 0 || !space.LacksHeadroom(usage.Limits.Disk) { // a negative limit means unlimited
 		return ""
 	}
 	return fmt.Sprintf("; disk=%dMB leaves the headroom that a full stream needs to discard old messages",
-		(space.Needed()+1<<20-1)>>20)
+		(space.Needed()+1<<20-1)>>20) // bytes to MB, rounded up
 }
 
 // checkMaxPayload returns a bus.Conflict error if the servers would reject a message in the backup, because max_payload
@@ -110,10 +114,12 @@ func checkMaxPayload(ctx context.Context, c *streamio.Client, account bus.AppAcc
 
 	for _, report := range streams {
 		report.maxPayload = int(nc.MaxPayload())
+
+		// size is that of the stream's largest message.
 		if size := report.saved.sizes.published; report.Action == ActionWrite && int64(size) > nc.MaxPayload() {
 			return bus.E(bus.Conflict, "stream %s of account %s has a message of %d bytes, which is too large to restore: "+
 				"the servers need max_payload: %dMB",
-				report.Stream, account, size, (size+1<<20-1)>>20).
+				report.Stream, account, size, (size+1<<20-1)>>20). // bytes to MB, rounded up
 				WithHint("raise max_payload in nats.conf and run unibusctl cluster apply. To restore without this account, "+
 					"add --skip-account %s", account)
 		}

@@ -15,16 +15,18 @@ type KnownMachine struct {
 	KnownTo bus.Handle `json:"known_to"`
 }
 
-// findKnownMachines returns the machine users whose keys were created by one of the revoked users, and so may still be
-// known to that user. Other credentials that these users have seen aren't listed, because the restore itself
-// invalidates them.
+// findKnownMachines returns the machine users whose private keys one of the revoked users created, and so may still
+// have. The other credentials that the revoked users have seen aren't listed, because restoring the backup invalidates
+// them.
 func findKnownMachines(users access.State, revoked []bus.UserKey) (known []KnownMachine) {
 	for _, key := range revoked {
 		user, _, _ := users.User(key)
+
+		// Describe what the user has access to, and which secrets they have seen.
 		before := access.UserAccess(users, user)
 		before.Seen = access.SeenBy(users, key)
 
-		// Ask which keys a revocation of this user would leave working.
+		// Left.Keys are the keys that the user knows and that would keep working after the user's revocation.
 		for _, machine := range consequence.Predict(before, consequence.Revoke, users.Now).Left.Keys {
 			isListed := slices.ContainsFunc(known, func(m KnownMachine) bool { return m.SignPub == machine.SignPub })
 			if !isListed && !slices.Contains(revoked, machine.SignPub) {

@@ -85,26 +85,28 @@ func (f clusterFacts) checkJoin() error {
 		return nil
 	}
 
+	// oldName is the node that the host replaces, or its own name if it replaces none. j.lostNode is set if this run
+	// replaces a node, and j.Replaces if an earlier, interrupted run did.
 	name := j.host.Name
 	oldName := j.predecessor()
 	isReplacement := j.lostNode != "" || j.Replaces != ""
 	switch {
-	case j.signOfLife != "":
+	case j.signOfLife != "": // the replaced node still responds
 		return stillAnswersError(oldName, j.signOfLife)
-	case j.oldHost != nil && !j.mayLoseData && len(j.lostCopies) > 0:
+	case j.oldHost != nil && !j.mayLoseData && len(j.lostCopies) > 0: // some streams exist only on the old host, which this run would stop
 		return leftBehindError(oldName, j.lostCopies)
-	case j.HasStore && j.Replaces != oldName: // its data isn't from an interrupted run of this join
+	case j.HasStore && j.Replaces != oldName: // the host has data that isn't from an interrupted run of this join
 		return j.host.StoreInUseError()
 	case f.members == nil:
 		return bus.E(bus.Unavailable, "the servers didn't report which nodes belong to the cluster").WithHint("unibusctl cluster status")
 	case !isReplacement && f.hasMember(name):
 		return bus.E(bus.Conflict, "node %s belongs to the cluster, but its host has no unibus data",
 			name).WithHint("unibusctl cluster replace %s %s", name, j.host.SSH)
-	case j.renames() && !j.hasStarted() && f.hasMember(name):
+	case j.renames() && !j.hasStarted() && f.hasMember(name): // renames: the host takes a different name than the node it replaces
 		return bus.E(bus.Conflict, "the cluster already has a node named %s", name).WithHint("choose another --name")
 	case j.renames() && j.lostNode == "" && f.hasMember(oldName):
 		return bus.E(bus.Conflict, "the replacement of node %s was interrupted", oldName).WithHint("unibusctl cluster replace %s %s", oldName, j.host.SSH)
-	case len(j.lostCopies) > 0 && !j.mayLoseData:
+	case len(j.lostCopies) > 0 && !j.mayLoseData: // some streams existed only on the replaced node
 		return bus.E(bus.Conflict, "%s", j.describeLosses()).
 			WithHint("if the old host's disk can be saved, start that host instead. To accept the loss of this data, " +
 				"add --discard-last-copies")
@@ -156,7 +158,8 @@ func (j *joinFacts) describeLosses() string {
 	return fmt.Sprintf("%s had the only copy of %s: those messages are lost", j.lostNode, strings.Join(j.lostCopies, ", "))
 }
 
-// adjust returns a node's step, modified for the join. j is nil if no node joins.
+// adjust returns step, the planned rollout step for node n, with the changes that are needed when a node joins the
+// cluster. j is nil if no node joins.
 func (j *joinFacts) adjust(n nodeFacts, step Step) Step {
 	const authUnit = "unibus-authcallout"
 	switch {
@@ -165,7 +168,7 @@ func (j *joinFacts) adjust(n nodeFacts, step Step) Step {
 		step = Step{Node: step.Node, Files: step.Files, Restart: []string{}, Joins: true}
 	case n.Joins:
 		step.Joins = true
-	case j.renames() && !slices.Contains(step.Restart, authUnit):
+	case j.renames() && !slices.Contains(step.Restart, authUnit): // the new node replaces one with a different name
 		// Restart the other nodes' auth services, which would otherwise keep asking the old server for its connections.
 		step.Restart = append(step.Restart, authUnit)
 	}

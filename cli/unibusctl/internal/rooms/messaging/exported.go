@@ -37,7 +37,7 @@ func isExported(line string) bool {
 }
 
 // parseExported parses a line from history --json or sub --json, and returns a new message with the same topic, payload
-// and headers. For a dead letter, it returns the original job.
+// and headers. For a dead letter (the record of a failed queue job), it returns the original job.
 func parseExported(line string) (out client.OutgoingMessage, err error) {
 	var in exportedLine
 	if err = json.Unmarshal([]byte(line), &in); err == nil {
@@ -61,7 +61,8 @@ func (l *exportedLine) toOutgoing() (client.OutgoingMessage, error) {
 	}
 	out := client.OutgoingMessage{Topic: l.Topic, Data: l.Data.value, ID: l.ID, Header: header}
 
-	// The payload may be given as text, as data, or as both if they agree.
+	// The payload may be given in the JSON field text, in data, or in both if they agree. In a webhook's message, data
+	// holds the text followed by the original document.
 	text, _ := bus.SplitOriginal(header.Get(bus.OriginalHeader), l.Data.value)
 	switch {
 	case !l.Data.present && !l.Text.present:
@@ -72,12 +73,13 @@ func (l *exportedLine) toOutgoing() (client.OutgoingMessage, error) {
 	case l.Text.present && l.Text.value != string(text):
 		return out, errors.New("the JSON fields text and data differ; keep the one you edited, and remove the other")
 	}
-	// With the original's ID, the room could drop the new message as a duplicate. The request header goes too, because
-	// nobody waits for replies to the new message.
+	// Remove the headers that belong to the original delivery. With the same message ID, the room could drop the new
+	// message as a duplicate, and nobody waits for replies to it.
 	for _, name := range []string{bus.MessageIDHeader, bus.OrderHeader, requestHeader} {
 		header.Del(name)
 	}
 
+	// Only unibus itself, under its system key, publishes dead letters.
 	isDeadLetter := l.NKey == bus.SystemKey().NKey() && header.Get(bus.DeadLetterTopicHeader) != ""
 	if !isDeadLetter {
 		return out, nil

@@ -64,6 +64,8 @@ func memberAt(m bus.MemberInfo, now time.Time) bus.MemberInfo {
 		}
 		m.ExpiresAt = nil
 		m.Afterwards = ""
+
+		// Through and ByRequest say which access request gave the temporary role, so they end with it.
 		m.Through = ""
 		m.ByRequest = false
 	}
@@ -118,8 +120,9 @@ func (r roster) pageable(now time.Time) (out []bus.Handle) {
 	return sortHandles(out)
 }
 
-// scheduleAt returns the escalation steps at the given time: first the members of each --first room, then the alert room's
-// on-call shift, then everybody. Users who are in a room only through an access request are paged only if nobody else can be.
+// scheduleAt returns the escalation steps at the given time: first the members of each --first room, then the alert
+// room's on-call shift, then everybody. A shift consists of a room's temporary members. Users who are in a room only
+// through an access request are paged only if nobody else can be.
 func (r roster) scheduleAt(now time.Time) (s schedule) {
 	pageable := r.pageable(now)
 
@@ -132,7 +135,8 @@ func (r roster) scheduleAt(now time.Time) (s schedule) {
 		return sortHandles(out)
 	}
 
-	// recordSkipped lists the members who cannot be paged. isOnCall decides whether the team was relying on them.
+	// recordSkipped adds the members who cannot be paged to s.skipped. isOnCall gets the reason why one can't, and
+	// reports whether that is a problem, because the team relies on that person.
 	recordSkipped := func(members []bus.MemberInfo, isOnCall func(reason string) bool) {
 		for _, m := range members {
 			if !slices.Contains(pageable, m.Handle) {
@@ -144,6 +148,7 @@ func (r roster) scheduleAt(now time.Time) (s schedule) {
 
 	// Each --first room is one step: its on-call shift if anyone on it can be paged, and otherwise all its members.
 	for _, room := range r.First {
+		// Leave out those who are in the room only through an access request. Afterwards is the role that outlasts it.
 		members := slices.DeleteFunc(r.activePeople(room.Members, now), func(m bus.MemberInfo) bool { return isByRequest(m) && m.Afterwards == "" })
 		shift := filter(members, isOnShift)
 		recordSkipped(shift, always)
@@ -151,8 +156,8 @@ func (r roster) scheduleAt(now time.Time) (s schedule) {
 			s.addStep("on call in room "+string(room.Room), people)
 			continue
 		}
-		// Not being a writer is no problem here, because a room's owner often only manages it, and isn't in the alert
-		// room.
+		// Nobody on the shift can be paged, so use the whole room. A member who can't write in the alert room isn't a
+		// problem here, because a room's owner often only manages it.
 		recordSkipped(members, func(reason string) bool { return reason != notWriter })
 		s.addStep("room "+string(room.Room), pageableAmong(members))
 	}
@@ -162,8 +167,8 @@ func (r roster) scheduleAt(now time.Time) (s schedule) {
 	shift := filter(team, isOnShift)
 	recordSkipped(shift, always)
 	s.addStep("on call", pageableAmong(shift))
-	// Without earlier steps, everybody is on call. Only an expiry counts as a problem, because a suspension is
-	// deliberate.
+	// If there are no steps so far, the whole team is on call. A skipped member is then a problem only if their access
+	// has expired, because a suspension is deliberate.
 	recordSkipped(team, func(reason string) bool { return s.steps == nil && reason == accessExpired })
 
 	// The last step is everybody. It replaces the previous step if that has the same people.
