@@ -49,10 +49,11 @@ type ReusableInvite struct {
 
 // Validate checks every field that access decisions depend on.
 func (i ReusableInvite) Validate() error {
-	if i.V != 1 || (i.Status != bus.InviteOpen && i.Status != bus.InviteWithdrawn) {
+	if i.V != 1 || (i.Status != bus.InviteOpen && i.Status != bus.InviteWithdrawn) { // V is the record's version
 		return bus.E(bus.Invalid, "an invite of version %d with the status %.20q is unknown", i.V, i.Status)
 	}
 
+	// Validate the fields that all invites share as if they were a request for a new invite. Then check each room.
 	err := bus.NewInvite{Role: bus.Member, Rooms: i.Rooms, Reusable: &i.Reuse, Accounts: i.Accounts, DefaultAccount: i.DefaultAccount}.Validate()
 	for _, r := range i.Rooms {
 		_, roomErr := bus.ParseRoomID(string(r.Room))
@@ -107,10 +108,11 @@ func InviteUses(s State, id string) int {
 	return n
 }
 
-// EnrolledUsers yields the records of all keys that the hosts of a reusable invite have had, revoked ones included.
+// EnrolledUsers yields the user records of all hosts that joined with the reusable invite id. There is one record for
+// each key that a host has had, including revoked keys.
 func EnrolledUsers(s State, id string) iter.Seq[UserRevision] {
 	return func(yield func(UserRevision) bool) {
-		for e := range withPrefix(s.table.enrolled, id+" ") {
+		for e := range withPrefix(s.table.enrolled, id+" ") { // the index keys start with the invite's ID and a space
 			if !yield(e.asUser()) {
 				return
 			}

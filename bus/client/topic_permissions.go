@@ -51,20 +51,21 @@ func (c *Conn) updateTopicPermissions(requestedAt time.Time, rooms ...bus.RoomGr
 	c.topicPerms.Store(&updated)
 	c.topicsFetchedAt = requestedAt
 
-	// An older response about another room may still arrive, and will be ignored. So fetch all rooms again.
+	// Raising topicsFetchedAt makes this function ignore older responses that are still on their way, even about other
+	// rooms. So fetch all rooms again.
 	notify(c.refreshRoomsSignal)
 
 	for s := range c.subs {
 		if !slices.Equal(s.filters, s.currentFilters()) {
-			notify(c.handoverSignal)
+			notify(c.handoverSignal) // opens the new connection
 		}
 	}
 }
 
-// isTopicAllowed reports whether the user's topic permissions in a room satisfy allows. Before it returns false it asks the
-// API, because an owner may just have widened them.
-func (c *Conn) isTopicAllowed(ctx context.Context, room bus.RoomID, allows func(*bus.TopicPermissions) bool) bool {
-	if allows(c.topicPermissions(room)) {
+// isTopicAllowed reports whether the user's topic permissions in a room pass the test isAllowed. Before it returns
+// false, it fetches the permissions again and retests, because a room owner may just have widened them.
+func (c *Conn) isTopicAllowed(ctx context.Context, room bus.RoomID, isAllowed func(*bus.TopicPermissions) bool) bool {
+	if isAllowed(c.topicPermissions(room)) {
 		return true
 	}
 
@@ -79,7 +80,7 @@ func (c *Conn) isTopicAllowed(ctx context.Context, room bus.RoomID, allows func(
 	c.mu.Lock()
 	c.updateTopicPermissions(requestedAt, me.Rooms...)
 	c.mu.Unlock()
-	return allows(c.topicPermissions(room))
+	return isAllowed(c.topicPermissions(room))
 }
 
 // checkPublishTopic returns a bus.Forbidden error if the user is known to be restricted to other topics.
@@ -121,8 +122,8 @@ func (s *Subscription) currentFilters() []string {
 		return nil
 	}
 
-	// Only a responder narrows its subscription. A durable room's subscription has to see each readable message, or it
-	// would fetch the others from the API later.
+	// A responder needs only the requests on its own topic. Any other subscription takes all readable topics, because
+	// in a durable room it would otherwise see gaps, and fetch the missing messages from the API.
 	filter := ">"
 	if s.isResponder {
 		filter = s.topic
@@ -147,6 +148,8 @@ func (s *Subscription) subscribeFilters(nc *nats.Conn, handler nats.MsgHandler) 
 		return natsSubscriptions{sub}, nil
 	}
 
+	// Choose how a topic filter becomes a subject. That depends on whether s receives requests, a durable room's stored
+	// messages (its feed), or plain room messages.
 	subjectOf := bus.RoomTopicSubscribe
 	switch {
 	case s.isResponder:
@@ -190,9 +193,11 @@ func (subs natsSubscriptions) drain() {
 	}
 }
 
-// skipOtherTopics advances the sequencer to the sequence number next, in a page for a member who is restricted to some
-// topics. Most missing sequence numbers belong to other topics, so it reports only the gaps that the page names.
+// skipOtherTopics advances the sequencer to the sequence number next, for a member who is restricted to some topics.
+// Most of the skipped numbers belong to other topics, and are passed over silently. Only the ranges that page lists as
+// expired or lost are reported to the subscriber as gaps.
 func (s *sequencer) skipOtherTopics(page *messagePage, next uint64) {
+	// Report the part of each gap that hasn't been passed yet, if it begins before next.
 	for _, g := range page.gapsForQuery(s.sub.room.id, MessageQuery{After: s.nextSeq - 1}) {
 		g.First = max(g.First, s.nextSeq)
 		if g.First <= g.Last && g.First < next {
@@ -203,10 +208,11 @@ func (s *sequencer) skipOtherTopics(page *messagePage, next uint64) {
 	s.skipSilentlyTo(max(next, s.nextSeq))
 }
 
-// deliverFiltered delivers a page of stored messages for a member who is restricted to some topics, and advances the
-// sequencer to the end of the range that the page covers.
+// deliverFiltered delivers a page of stored messages, fetched from the API, to a member who is restricted to some
+// topics. The page omits other topics, so its sequence numbers have gaps. The sequencer, which delivers messages in
+// order, is advanced to page.Through, the last sequence number that the page covers.
 func (s *sequencer) deliverFiltered(page *messagePage) error {
-	// Don't deliver deleted messages, even if they have arrived over NATS.
+	// s.pending holds messages that arrived early over NATS. Drop those that have been deleted since (Hidden).
 	for _, seq := range page.Hidden {
 		s.dropPending(seq)
 	}

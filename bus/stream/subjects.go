@@ -51,26 +51,28 @@ func allPages(fetchPage func(offset int) (items []string, total int, err error))
 	seen := map[string]bool{}
 	lastItem := ""
 	for offset := 0; ; {
-		some, total, err := fetchPage(offset)
+		page, total, err := fetchPage(offset)
 		if err != nil {
 			return nil, err
 		}
 
-		// Pages must overlap. If this one doesn't, deletions have shifted the list and items may have been skipped, so
-		// step back.
-		if offset > 0 && (len(some) == 0 || some[0] > lastItem) {
+		// Each page is requested so that it overlaps the previous one by pageOverlap items. If it doesn't, deletions
+		// have shifted the list and items may have been skipped, so step back.
+		if offset > 0 && (len(page) == 0 || page[0] > lastItem) {
 			offset = max(0, offset-10*pageOverlap)
 			continue
 		}
 
-		for _, s := range some {
+		for _, s := range page {
 			seen[s] = true
 		}
-		if offset+len(some) >= total || len(some) <= pageOverlap {
+
+		// Stop at the end of the list, or at a page so short that the next offset wouldn't advance.
+		if offset+len(page) >= total || len(page) <= pageOverlap {
 			return slices.Sorted(maps.Keys(seen)), nil
 		}
 
-		lastItem = some[len(some)-1]
-		offset += len(some) - pageOverlap
+		lastItem = page[len(page)-1]
+		offset += len(page) - pageOverlap
 	}
 }

@@ -61,6 +61,8 @@ func NewMetrics(reg prometheus.Registerer) *Metrics {
 // startAtZero creates the time series for each reason for which a login can fail, so that a monitor sees the first
 // failure as an increase.
 func (m *Metrics) startAtZero() {
+	// The reasons for closing a login's connection so that the client retries. Each also counts as a request that ended
+	// in an error.
 	closeReasons := []string{
 		"no_lease", "no_barrier", "lease_lost", "unswept", "overloaded", "pace", "no_users", "restoring", "account_full", "grant_full",
 		"no_leaves",
@@ -73,6 +75,7 @@ func (m *Metrics) startAtZero() {
 		m.requests.WithLabelValues("error", reason)
 	}
 
+	// The reasons for rejecting a login.
 	denyReasons := []string{
 		reasonUnknown, "hook", "revoked", "suspended", "expired", "unknown_status", "broken_record", "too_many_rooms", "too_large", "kind",
 		"anonymous", "jwt", "key", "nonce", "signature", "ambiguous", "token", reasonMalformedToken, "token_ended", "no_grant",

@@ -17,13 +17,14 @@ func (q *appAccountsQuery) target(c *caller) target { return (&loginsQuery{User:
 // listAppAccounts returns the application accounts that match the query, with their reserved storage and any warnings
 // about what they share with other accounts. It omits the streams of accounts whose statistics the caller may not see.
 func (a *api) listAppAccounts(ctx context.Context, c *caller, in *appAccountsQuery) (bus.AppAccountList, error) {
+	// The user filter is resolved in the same way as in a query for logins.
 	list, err := c.admin.AppAccounts(ctx, bus.AppAccountQuery{Account: in.Account, User: (&loginsQuery{User: in.User}).user(c)})
 	for i, account := range list.Accounts {
 		if account.Declared { // the account exists on a server, and isn't just named in leftover grants
 			list.Accounts[i].Reservations = a.reservations(account.Name)
 			a.addShareWarnings(account.Shares)
 		}
-		if account.Leaves != nil && in.Account != "" { // leaf nodes need the CA to connect
+		if account.Leaves != nil && in.Account != "" { // if one account was asked for, add the CA that its leaf nodes need to connect
 			account.Leaves.CA = a.clientCA()
 		}
 	}
@@ -42,6 +43,7 @@ func (a *api) listAppAccounts(ctx context.Context, c *caller, in *appAccountsQue
 
 // appAccountOperations returns the route for the state of application accounts.
 func appAccountOperations() []operation {
+	// shop is the example response for the API documentation.
 	shop := bus.AppAccountInfo{
 		Name: "shop", Declared: true, MissingOn: []string{}, Users: 2,
 		Limits: bus.AppAccountLimits{Disk: 1 << 30, Memory: 32 << 20, Streams: 20, Consumers: 50, Connections: 500},

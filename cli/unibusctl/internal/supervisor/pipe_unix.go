@@ -44,7 +44,7 @@ func (p *outputPipe) startCopy() {
 // pipe open for writing.
 func (p *outputPipe) finishCopy(deadline time.Time) (isOpen bool) {
 	_ = p.readEnd.SetReadDeadline(deadline) // pipes support it
-	if <-p.copied == nil {
+	if <-p.copied == nil {                  // the goroutine that copies the output has reached EOF
 		return false
 	}
 	// On a busy host, the deadline can pass before all of the command's output is read. Drain what is left in the pipe
@@ -55,7 +55,7 @@ func (p *outputPipe) finishCopy(deadline time.Time) (isOpen bool) {
 	}
 	isOpen = true
 	_ = raw.Control(func(fd uintptr) { // it fails only for a closed file
-		for buf := make([]byte, maxPipeBytes); len(buf) > 0; {
+		for buf := make([]byte, maxPipeBytes); len(buf) > 0; { // read at most one full pipe, because a writer may keep adding more
 			n, err := syscall.Read(int(fd), buf)
 			if n <= 0 {
 				isOpen = err != nil // EOF gives no error; an empty pipe with a writer gives EAGAIN

@@ -43,10 +43,11 @@ type history struct {
 	PresentSince time.Time `json:"present_since"` // since when the service has run, apart from restarts
 }
 
-// observe updates the history with a check at now, which found the service with or without a lease.
+// observe records a check made at now, which found the service with or without a lease. It keeps track of when the
+// service last held one (HeldAt), and of how long it has been running, apart from quick restarts (PresentSince).
 func (h *history) observe(hasLease bool, now time.Time) {
 	gap := now.Sub(h.CheckedAt)
-	if gap < 0 { // the clock was set back, which must not prolong the wait
+	if gap < 0 { // the clock was set back: shift the times too, so that the time without a lease doesn't shrink
 		h.HeldAt = h.HeldAt.Add(gap)
 		h.PresentSince = h.PresentSince.Add(gap)
 	}
@@ -67,13 +68,14 @@ func isOverdue(h history, ttl time.Duration) bool {
 	return isGraceOver && h.CheckedAt.Sub(h.HeldAt) >= ttl
 }
 
-// Watch checks the lease regularly until ctx is canceled, and saves when it was last held. It calls cfg.OnOverdue at
+// Watch regularly checks whether the service holds its lease, the proof that its access data is current, until ctx is
+// canceled. It saves when the lease was last held, so that a restart doesn't reset that time. It calls cfg.OnOverdue at
 // each check while there has been no lease for cfg.TTL.
 func Watch(ctx context.Context, cfg Config) {
 	file := historyFile{dir: cfg.Dir, log: cfg.Log}
 	leases := file.load()
 
-	// Save in the background, because a disk that hangs must not keep connections open.
+	// Save in the background. A disk that hangs must not delay OnOverdue, which closes the clients' connections.
 	toSave := make(chan history, 1)
 	var saving sync.WaitGroup
 	saving.Go(func() { file.saveEach(toSave) })

@@ -88,7 +88,7 @@ func inviteCreateCommand(a *cmdutil.App, name, usage string) *cli.Command {
 			if invite.Reusable, err = reuse.settings(); err != nil {
 				return err
 			}
-			if invite.Reusable != nil && invite.TTL == 0 { // the API would take 0 for the default
+			if invite.Reusable != nil && invite.TTL == 0 { // the API would treat a zero TTL as a request for the default
 				return term.Usagef("a reusable invite must be valid for 1m to 365d")
 			}
 			if err := limitInvitedRooms(invite.Rooms, topics.Permissions()); err != nil {
@@ -153,12 +153,12 @@ func runInviteCreate(ctx context.Context, a *cmdutil.App, invite bus.NewInvite) 
 	})
 }
 
-// noteInvitedAccessDuration says at a terminal when the new user's access will expire, because the invite's own expiry is easily
-// mistaken for that.
+// noteInvitedAccessDuration tells the operator when the invited user's access will expire, because the invite's own
+// expiry (--expires) is easily mistaken for that.
 func noteInvitedAccessDuration(a *cmdutil.App, invite bus.NewInvite, hasExpiresFlag bool) {
 	switch {
-	case !a.IsBrief() || invite.Reusable != nil: // only for a personal invite, in a terminal
-	case invite.Access > 0:
+	case !a.IsBrief() || invite.Reusable != nil: // print the note only for a single-use invite, and only in a terminal
+	case invite.Access > 0: // Access is how long the user's access lasts
 		a.Infof("Their access will expire %s after they join.", term.FormatDuration(invite.Access))
 	case hasExpiresFlag:
 		a.Infof("Note: --expires only limits how long the invite can be used. Their access will be permanent. To limit it, " +
@@ -179,7 +179,7 @@ func describeInvitedAccounts(accounts []bus.AccountAccess) string {
 func printJoinCommand(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, created bus.InviteCreated, caPin string) error {
 	join := cmdutil.FormatJoinCommand(a, created.Token, caPin)
 	if created.Reusable != nil {
-		join += " --retry " + bus.BriefDuration(fleetRetry)
+		join += " --retry " + bus.BriefDuration(fleetRetry) // hosts that join unattended keep retrying
 	}
 	err := a.PrintResult(map[string]any{"invite": created, "join": join}, "%s", join)
 	if line := cmdutil.ReplicaStatusLine(ctx, b); line != "" { // stdout carries only the join command
@@ -249,7 +249,7 @@ func runInviteList(ctx context.Context, a *cmdutil.App) error {
 			case invite.Status != bus.InviteOpen: // keep the stored status
 			case !now.Before(invite.ExpiresAt):
 				status = "expired"
-			case invite.Dead != "":
+			case invite.Dead != "": // Dead says why the invite no longer works, such as a revoked creator
 				status = "dead: " + invite.Dead
 			case isUsedUp(invite):
 				status = statusUsedUp
@@ -257,7 +257,7 @@ func runInviteList(ctx context.Context, a *cmdutil.App) error {
 
 			if invite.Reusable != nil {
 				usedBy = formatUses(invite)
-				invite.Handle = bus.Handle(invite.Reusable.Handles)
+				invite.Handle = bus.Handle(invite.Reusable.Handles) // show the pattern of the usernames, such as "web-*"
 			}
 			if invite.UsedBy != nil {
 				usedBy = cmp.Or(string(usernames[*invite.UsedBy]), invite.UsedBy.NKey())
@@ -310,6 +310,8 @@ func runInviteWithdraw(ctx context.Context, a *cmdutil.App, id string) error {
 			return err
 		}
 
+		// Each message has two wordings: one for terminals, and the released one that scripts and the JSON output rely
+		// on.
 		message := term.Reworded("Withdrew invite %s.", "withdrawn invite %s", info.ID)
 		if already {
 			message = term.Reworded(
