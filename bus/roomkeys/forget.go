@@ -34,12 +34,13 @@ func PruneKeys(ctx context.Context, store *change.Store, room bus.Room, findOlde
 	// Envelopes are stored under <room>.<epoch>.<suffix>, and rosters under <room>.<epoch>.
 	filter := string(room.ID) + ".*.*"
 	switch {
-	case room.MustPurge():
+	case room.MustPurge(): // the room is archived, and its data must be deleted
 		filter = string(room.ID) + ".>"
 	case room.Returns: // the room is being restored, which writes its key records
 		return 0, nil
 	}
-	// List the records before looking at the content, because a restore writes messages before their keys.
+	// List the key records before looking at the content. A restore writes messages before their keys, so the messages
+	// of every listed key are then already there.
 	recordKeys, err := change.Keys(ctx, store, stream.RoomKeys, filter)
 	if err == nil && !room.MustPurge() && len(recordKeys) > 0 {
 		var oldestContent OldestContent
@@ -69,7 +70,7 @@ func epochFromKey(key string) uint64 {
 }
 
 // firstNeededEpoch returns the oldest epoch (generation of the room key) that the room's stored content may still need.
-// It returns 0 if the room has no complete epoch.
+// oldest describes the oldest of that content. It returns 0 if the room has no complete epoch.
 func firstNeededEpoch(ctx context.Context, reader recordReader, room bus.RoomID, oldest OldestContent) (uint64, error) {
 	epochs := newEpochStore(reader, room)
 	newest, err := epochs.newestEpoch(ctx)

@@ -65,7 +65,8 @@ const (
 )
 
 // decideClose returns what to do about a login that this instance has left unanswered. Closing the connection makes the
-// client retry, but must not hit one that another instance has admitted or may still admit. It is a pure function.
+// client retry, but must not hit one that another instance has admitted or may still admit. An instance "claims" a
+// request to announce that it is handling it. decideClose is a pure function.
 func decideClose(login undecidedLogin) closeStep {
 	isStale := login.age > maxRequestAge // this process was paused or is overloaded, and may have forgotten a claim
 	cannotClose := isStale || login.state == loginUnknown
@@ -73,13 +74,13 @@ func decideClose(login undecidedLogin) closeStep {
 	switch {
 	case login.isClaimedByOther:
 		return staySilent
-	case login.observeOnly && login.isOtherDeciding: // that instance is overloaded: it has dropped the request, or may still answer
+	case login.observeOnly && login.isOtherDeciding: // this instance has no lease, and an active one is overloaded: it has dropped the request, or may still answer
 		return staySilent
 	case login.state == loginAdmitted:
 		return staySilent
 	case cannotClose && login.isRepeated:
-		// A server that was asked to reload handles no kick, and accepts no connection, until it has an answer to this
-		// request. Without one it would reject the login itself, 25 s later.
+		// A repeated request comes from a server that is reloading. Until it has an answer, it accepts no connections
+		// and ignores requests to close one. Without an answer it would reject the login itself, 25 s later.
 		return rejectLogin
 	case cannotClose:
 		return giveUp
@@ -118,7 +119,7 @@ func newLoginCloser() *loginCloser {
 // decideClose agrees then. reason is a label for log and metrics. It does nothing if too many logins are waiting
 // already.
 func (s *Service) scheduleClose(job authJob, authReq *authRequest, reason string) {
-	if s.closer.servers == nil {
+	if s.closer.servers == nil { // there is no connection through which to close logins
 		return
 	}
 	if s.closer.waiting.Add(1) > maxWaitingLogins {
@@ -126,6 +127,7 @@ func (s *Service) scheduleClose(job authJob, authReq *authRequest, reason string
 		return
 	}
 
+	// A server asks about the same connection again when it reloads.
 	job.isRepeated = s.closer.scheduled.has(authReq.key())
 	s.closer.scheduled.add(authReq.key(), s.cfg.Now())
 	s.dispatch.afterFunc(job.received.Add(closeDelay).Sub(s.cfg.Now()), func() {
@@ -137,6 +139,7 @@ func (s *Service) scheduleClose(job authJob, authReq *authRequest, reason string
 // closeIfUndecided closes the connection of an unanswered login, so that its client retries. It does nothing if another
 // instance has admitted the login or may still answer it.
 func (s *Service) closeIfUndecided(job authJob, authReq *authRequest, reason string) {
+	// Decide from local knowledge first, and ask the server only if that isn't enough.
 	step := decideClose(s.describeUndecided(job, authReq, loginNotQueried))
 	if step == queryServer {
 		step = s.closeOnServer(job, authReq, reason)
@@ -145,7 +148,8 @@ func (s *Service) closeIfUndecided(job authJob, authReq *authRequest, reason str
 		return
 	}
 
-	// Remember the login in case the server asks again, and stop the server from waiting for an answer.
+	// Remember the login in case the server asks again. Unless the decision was to give up, also send a rejection,
+	// because even a closed connection doesn't stop the server from waiting for an answer.
 	s.closer.finished.add(authReq.key(), s.cfg.Now())
 	if step != giveUp {
 		s.unblockServer(job, authReq)
@@ -155,6 +159,7 @@ func (s *Service) closeIfUndecided(job authJob, authReq *authRequest, reason str
 // closeOnServer asks the server whether it has admitted an unanswered login, and closes the connection if decideClose
 // then agrees. It returns the final decision, which is closeLogin only if the connection is gone.
 func (s *Service) closeOnServer(job authJob, authReq *authRequest, reason string) closeStep {
+	// Limit how many logins are being closed at once.
 	s.closer.slots <- struct{}{}
 	defer func() { <-s.closer.slots }()
 	ctx, cancel := context.WithTimeout(context.Background(), 2*kickTimeout) //nolint:forbidigo // a timer has no caller
@@ -169,6 +174,7 @@ func (s *Service) closeOnServer(job authJob, authReq *authRequest, reason string
 		return step
 	}
 
+	// If the server doesn't confirm that the connection is gone, decide again with the login's state unknown.
 	result := s.closer.servers.kickLogin(ctx, authReq)
 	if !result.IsConfirmed() {
 		return decideClose(s.describeUndecided(job, authReq, loginUnknown))
@@ -181,8 +187,9 @@ func (s *Service) closeOnServer(job authJob, authReq *authRequest, reason string
 
 func (r *authRequest) key() responseKey { return responseKey{r.serverID, r.clientID} }
 
-// describeUndecided collects what this instance knows about an unanswered login, for decideClose. state is the server's
-// response, if it was queried.
+// describeUndecided collects what this auth service instance knows about a login that it hasn't answered, for
+// decideClose. state is what the server says about the login, or loginNotQueried. A claim is another instance's
+// announcement that it is handling a request.
 func (s *Service) describeUndecided(job authJob, authReq *authRequest, state loginState) undecidedLogin {
 	if s.dispatch.admittedConns.has(authReq.key()) {
 		state = loginAdmitted

@@ -42,7 +42,7 @@ func (a *api) lastMessage(ctx context.Context, c *caller, in *lastMessageQuery) 
 		return out, bus.E(bus.Conflict, "reading a topic's last value needs a cluster of level 8 (the storage "+
 			"format version), but this one is at level %d", c.state.Level).
 			WithHint("unibusctl cluster rollout finish")
-	case room.Purged:
+	case room.Purged: // the room's messages have been deleted
 		return out, nil
 	}
 

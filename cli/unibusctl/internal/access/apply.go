@@ -145,6 +145,7 @@ func Apply(ctx context.Context, con *term.Console, cluster Cluster, f File, o Ap
 		return err
 	}
 
+	// Only print the plan for --check, without --yes, or if it can't be applied (Refusal or Obstacle says why).
 	if a.Check || !a.Yes || plan.Refusal != nil || plan.Obstacle != nil {
 		return a.printPlan(plan)
 	}
@@ -229,7 +230,7 @@ func (a *applier) makePlan(ctx context.Context) (Plan, error) {
 	if err == nil && a.needsSSO(state) {
 		err = state.ReadSSO(ctx, a.Accounts)
 	}
-	if err == nil && a.file.Version >= fileVersion3 {
+	if err == nil && a.file.Version >= fileVersion3 { // only files from this version on describe application accounts and queues
 		state.readDeclaredAccounts(ctx, a.Grants, a.file)
 	}
 	if err == nil { // a file of any version can end grants and tokens
@@ -239,6 +240,8 @@ func (a *applier) makePlan(ctx context.Context) (Plan, error) {
 		err = state.ReadWorkloads(ctx, a.Workloads)
 	}
 	if err == nil {
+		// Find the keys known to admins who may lose that role, and the rooms that the file affects without naming
+		// them.
 		state.readSeenKeys(ctx, a.cluster, a.file, a.Options)
 		err = state.readRoomsOutsideFile(ctx, a.cluster, a.file, a.Options)
 	}
@@ -293,8 +296,10 @@ func (a *applier) printLeftAlone() {
 // recordNotes copies everything from p except its steps into the applier and its result. It prints the notes and
 // warnings that no earlier plan of this run had.
 func (a *applier) recordNotes(p Plan) {
-	a.reworded = p.reworded
+	a.reworded = p.reworded // the terminal wording of the plan's texts
 	a.incomplete = p.Incomplete
+
+	// Copy into non-nil slices, so that they are encoded as [].
 	a.result.LeftAlone = append([]string{}, p.LeftAlone...)
 	a.result.Unnamed = append([]string{}, p.Unnamed...)
 	a.awaitsInvitee = p.AwaitsInvitee
@@ -335,8 +340,12 @@ func appendNew(list *[]string, texts []string) []string {
 	return fresh
 }
 
-// printPlan prints the steps of a plan without running them, and says what to do next. It returns an error if the plan
-// was rejected or is incomplete, if --yes was given for a blocked plan, or if --check finds differences.
+// printPlan prints the steps of a plan without running them, and says what to do next. It returns an error in these
+// cases:
+//
+//   - The plan was rejected outright (p.Refusal), or part of the cluster couldn't be compared (p.Incomplete).
+//   - --yes was given, but something such as a missing permission blocks the plan (p.Obstacle).
+//   - --check finds differences.
 func (a *applier) printPlan(p Plan) error {
 	for _, s := range p.Steps {
 		if err := a.recordStep(s); err != nil {
@@ -394,9 +403,11 @@ func (a *applier) printNoChanges() error {
 		line := term.Textf("nothing to change by apply, but the state differs from the file in %s", term.ReleasedCount(a.manualFixes, "place"))
 		return a.printLine("%s", a.ForStdout(line))
 	}
-	if a.awaitsInvitee {
+	if a.awaitsInvitee { // part of the file concerns a user who was invited but hasn't joined
 		return a.printLine("nothing to change now: a part of the file waits until somebody has joined")
 	}
+
+	// The cluster may have things that the file doesn't list. Don't mention that if scripts rely on the older output.
 	if hasMore := len(a.result.LeftAlone)+len(a.result.Unnamed) > 0; hasMore && !a.isOutputFrozen() {
 		return a.printLine("nothing to change, but the cluster has more than the file names")
 	}
@@ -406,6 +417,7 @@ func (a *applier) printNoChanges() error {
 // applyPlan runs the steps of a plan, one stage after another. If parent is canceled, it finishes the steps that have
 // started.
 func (a *applier) applyPlan(parent context.Context, p Plan) (err error) {
+	// Prepare the function that formats join commands, in case a step creates an invite.
 	if len(p.Steps) > 0 {
 		if a.joinCommand, err = a.Join(parent); err != nil {
 			return err
@@ -444,6 +456,8 @@ type stepResult struct {
 // applyStage runs the steps of one stage concurrently, and reports their results in order. It starts no more steps
 // after one fails, and returns the first error.
 func (a *applier) applyStage(parent context.Context, steps []Step) error {
+	// RunConcurrently takes three callbacks. The first groups the steps that must not overlap, the second runs a step,
+	// and the third reports its result.
 	return admin.RunConcurrently(len(steps), steps[0].Concurrency, func(i int) string { return steps[i].ConflictKey },
 		func(i int) (*stepResult, error) {
 			if err := parent.Err(); err != nil {
@@ -486,13 +500,15 @@ func (a *applier) reportStep(s Step, outcome StepResult) error {
 		}
 	}
 
-	// Record the credentials that the affected user knows, and that stay valid.
+	// If the step affected a user, record the webhook secrets and other credentials that the user knows and that stay
+	// valid.
 	a.result.Steps[len(a.result.Steps)-1].Hooks = outcome.Change.Hooks
 	if c := outcome.Change.Consequences; c != nil {
 		a.result.Steps[len(a.result.Steps)-1].Left = c.Left
 	}
 	a.PrintExposedHooks(outcome.Change)
 
+	// For a workload login, print the audience that the workload's tokens must carry.
 	if w := outcome.Change.Workload; w != nil {
 		a.result.Steps[len(a.result.Steps)-1].Audience = w.Audience
 		return a.printLine("%saudience %s", detailIndent, w.Audience)
@@ -511,8 +527,9 @@ func (a *applier) applyStep(parent context.Context, s Step) (StepResult, error) 
 	return s.Do(ctx, a.cluster)
 }
 
-// trackOutcome remembers what a step has left unresolved: a change that the services have not confirmed, or a new
-// secret whose response was lost. outcome and err are the step's results.
+// trackOutcome remembers what a step has left unresolved: a change that the services have not confirmed, or an invite
+// or webhook that may have been created, but whose secret was lost with the response. outcome and err are the step's
+// results.
 func (a *applier) trackOutcome(s Step, outcome StepResult, err error) {
 	mayHaveTakenEffect := err == nil || bus.CodeOf(err) == bus.Unavailable || bus.CodeOf(err) == bus.Internal
 
@@ -520,13 +537,14 @@ func (a *applier) trackOutcome(s Step, outcome StepResult, err error) {
 	a.revocationsToConfirm = slices.DeleteFunc(a.revocationsToConfirm, func(earlier Step) bool { return earlier.Description == s.Description })
 	switch {
 	case err == nil && outcome.Change.Verified, !mayHaveTakenEffect: // confirmed, or certainly not made
-	case s.Revokes:
+	case s.Revokes: // will be repeated, because the next plan won't contain it
 		a.revocationsToConfirm = append(a.revocationsToConfirm, s)
 	case err == nil:
 		a.unconfirmed = append(a.unconfirmed, s)
 	}
 
-	// Track lost secrets, so that the next plan creates them again.
+	// Track lost secrets, so that the next plan creates them again. s.Secret names the invite or webhook, and isn't the
+	// secret itself.
 	switch {
 	case err == nil:
 		a.LostSecrets = slices.DeleteFunc(a.LostSecrets, func(secret string) bool { return secret == s.Secret })
@@ -558,8 +576,8 @@ func (a *applier) unconfirmedError() error {
 	for _, s := range slices.Concat(a.unconfirmed, a.revocationsToConfirm) {
 		descriptions = append(descriptions, s.Description)
 		switch {
-		case s.ConfirmCommand == "":
-		case a.Direct:
+		case s.ConfirmCommand == "": // no command can confirm this step
+		case a.Direct: // keep --direct in the suggested command
 			commands = append(commands, strings.Replace(s.ConfirmCommand, term.Program, term.Program+" --direct", 1))
 		default:
 			commands = append(commands, s.ConfirmCommand)
@@ -608,7 +626,7 @@ func (a *applier) reportSuccess(ctx context.Context) error {
 		return a.printNoChanges()
 	}
 
-	a.PrintNote(a.AfterWrite(ctx))
+	a.PrintNote(a.AfterWrite(ctx)) // AfterWrite returns a closing note, if there is one
 	if unresolvedErr != nil {
 		return &term.OutcomeError{Err: unresolvedErr}
 	}

@@ -32,8 +32,8 @@ type Collector struct {
 }
 
 // New returns a Collector that queries the servers over view's connection. reservations returns the space that an
-// account's streams reserve, and mostConsumers each account's highest number of consumers on one stream. Both return
-// nil if the value is unknown.
+// account's streams reserve, and mostConsumers returns each account's highest number of consumers on one stream. Both
+// return nil if the value is unknown.
 func New(view *lease.View, reservations func(bus.AppAccount) *bus.AppReservations, mostConsumers func() map[bus.AppAccount]int) *Collector {
 	return &Collector{
 		view: view, reservations: reservations, mostConsumers: mostConsumers,
@@ -63,7 +63,7 @@ const maxUnreadAge = 2 * time.Minute
 // query fails, nothing is exported until a later one succeeds.
 func (c *Collector) Refresh(ctx context.Context) {
 	// Skip the query if the last result is recent and hasn't been scraped yet, or if the cluster's storage format level
-	// is too old.
+	// is too old for application accounts.
 	c.mu.Lock()
 	canSkip := c.isAwaitingScrape && c.view.Config().Now().Sub(c.measuredAt).Abs() < maxUnreadAge
 	c.mu.Unlock()

@@ -16,6 +16,8 @@ import (
 func (in *inspection) dropStaleExpiries() error {
 	dir := filepath.Join(in.streamDir, "msgs")
 	expiries := filepath.Join(dir, "thw.db")
+
+	// Keep the list if the server's index still matches the newest block, which shows that nothing was appended.
 	if in.streamDir == "" || !exists(expiries) || in.account.index.matchesNewestBlock(dir) {
 		return nil
 	}

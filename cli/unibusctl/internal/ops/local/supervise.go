@@ -67,12 +67,12 @@ func (c *Cluster) Supervise(ctx context.Context, o UpOptions, ready func(Started
 	}
 
 	if err == nil {
-		preexisting = nil
+		preexisting = nil // from now on this call stops all processes when it ends
 		notifyReady()
-		if c.natsConfEdit.failure != nil {
+		if c.natsConfEdit.failure != nil { // an edit of nats.conf was rolled back
 			c.Warn(c.natsConfEdit.failure)
 		}
-		for _, refusal := range c.listStartRefusals() { // the other nodes serve clients meanwhile
+		for _, refusal := range c.listStartRefusals() { // servers that a disk or clock check kept from starting; the other nodes serve clients meanwhile
 			c.Warn(refusal)
 		}
 		c.keepRunning(ctx) // blocks until it is time to stop
@@ -133,11 +133,11 @@ func (c *Cluster) keepRunning(ctx context.Context) {
 	renewedAt := c.Now()
 	lastReported := ""
 
-	for len(c.localNodes()) > 0 || c.inventory == nil {
+	for len(c.localNodes()) > 0 || c.inventory == nil { // a nil inventory hasn't been loaded yet
 		if stream.Pause(ctx, superviseInterval) != nil {
 			return
 		}
-		reapChildren()
+		reapChildren() // collect the exit status of child processes
 
 		err := c.withStateLock(ctx, func() error {
 			err := errors.Join(c.loadInventory(), c.restartExited(backoffs)) // if the inventory is invalid, the previous one stays in use
@@ -159,7 +159,8 @@ func (c *Cluster) keepRunning(ctx context.Context) {
 }
 
 // restartExited restarts the local services and store helper processes that have exited, subject to each one's backoff.
-// It leaves halted servers stopped, and also rotates the logs. It continues after errors, and returns them all.
+// It doesn't restart a server that was stopped on purpose (halted). It also rotates the logs. It continues after
+// errors, and returns them all.
 func (c *Cluster) restartExited(backoffs map[string]*restartBackoff) (err error) {
 	mayRestart := func(key string) bool {
 		if backoffs[key] == nil {
@@ -177,10 +178,13 @@ func (c *Cluster) restartExited(backoffs map[string]*restartBackoff) (err error)
 				continue
 			}
 			c.Infof("%s has exited, and is being restarted. The last line of %s: %s", key, log, lastLines(log, 1))
+
+			// Also refresh cluster.json, and report it if a disk or clock check kept the server from starting.
 			err = errors.Join(err, c.start(n.Name, s), c.writeDescription(), c.startRefusals[n.Name])
 		}
 
-		// While its server runs, a node also needs the background check and the guard of its store.
+		// While its server runs, a node also needs two helper processes: one checks the store in the background, and
+		// the guard kills the server if the disk under the store is swapped.
 		err = errors.Join(err, rotateLog(c.logFile(n.Name, storeCheck)))
 		if c.isRunning(n.Name, natsServer) && !c.state.Watchers[watcherKey(n.Name)].isAlive() &&
 			mayRestart(processKey(n.Name, storeCheck)) {

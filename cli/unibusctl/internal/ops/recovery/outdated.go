@@ -49,10 +49,11 @@ func (f *File) Note(secrets string) error {
 	return term.WriteFile(filepath.Join(secrets, noteName), data, 0o600, true /* overwrite */)
 }
 
-// Outdated returns the items that have changed since the last recovery file was recorded in the directory secrets by
-// Note. f is the current cluster directory, as read by [Collect]. The error is fs.ErrNotExist if nothing was recorded.
-func (f *File) Outdated(secrets string) ([]string, error) {
-	data, err := os.ReadFile(filepath.Join(secrets, noteName))
+// Outdated returns the items that have changed since the operator's last recovery file was made. [File.Note] recorded
+// that file's digests in secretsPath, the secrets directory. f holds the current files, as read by [Collect]. The error
+// is fs.ErrNotExist if nothing was recorded.
+func (f *File) Outdated(secretsPath string) ([]string, error) {
+	data, err := os.ReadFile(filepath.Join(secretsPath, noteName))
 	if err != nil {
 		return nil, err
 	}
@@ -61,8 +62,8 @@ func (f *File) Outdated(secrets string) ([]string, error) {
 		return nil, err
 	}
 
-	// Another operator may have added an off-site credential that only the inventory mentions here. That counts as a
-	// change too.
+	// The inventory may name an off-site backup credential that another operator added, and whose file isn't here. If
+	// the recovery file lacks it too, add a placeholder digest, so that it shows up as a change.
 	current := f.digests()
 	for _, name := range f.Secrets.MissingOffsite(f.Backups()) {
 		if path := secretsDir + offsiteDir + name; noted[path] == nil {

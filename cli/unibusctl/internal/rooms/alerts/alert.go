@@ -118,7 +118,7 @@ func newAlert(m client.Message, report hook.Report, n int) Alert {
 	// same ID.
 	if reported.ID != "" {
 		a.fullID = m.Sender.Hex() + " " + reported.ID
-		a.isLegacy = isLegacy(m)
+		a.isLegacy = isLegacy(m) // stored by an older release
 		a.shortID = shortHash(a.fullID)
 	}
 	return a
@@ -158,11 +158,12 @@ func (a *Alert) isRestartedBy(report hook.Alert) bool {
 	return report.Restarts || (!a.Since.IsZero() && report.Since.Unix() > a.Since.Unix())
 }
 
-// isNewerThan reports whether a began after the outage that report resolves, in which case report must not resolve a.
-// Such a stale report can come from the slower of two redundant senders.
+// isNewerThan reports whether alert a began after the outage that report, a "resolved" notification, is about. If so,
+// report must not resolve a. Such a stale report can come from the slower of two redundant senders.
 func (a *Alert) isNewerThan(report hook.Alert) bool {
-	// If a client gives no start time, Alertmanager uses the end time as the start. That time is in the future while
-	// the alert fires, and is the present when it is resolved, so the two can't be compared.
+	// Since and Until are the start and end times that the sender gives, and At is when a's first message was stored.
+	// If a client gives no start time, Alertmanager uses the end time as the start. That is in the future while the
+	// alert fires, and the present when it is resolved, so the start times can't be compared.
 	if a.Since.After(a.At) && report.Since.Equal(report.Until) {
 		return false
 	}
@@ -188,7 +189,7 @@ func (a *Alert) clearAckAndSnooze(at time.Time) {
 // acknowledged or snoozed alert, and zero if the alert will need none.
 func (a Alert) DueAt() time.Time {
 	switch {
-	case a.AutoGranted, a.AckedBy != "" && a.IsSingleEvent(): // the alert will never need a response
+	case a.AutoGranted, a.AckedBy != "" && a.IsSingleEvent(): // an access request that needs no approval, or an acknowledged one-off alert
 		return time.Time{}
 	case a.SnoozedBy != "":
 		return a.SnoozedUntil
@@ -208,6 +209,7 @@ func (a Alert) DueAt() time.Time {
 // Status returns whether the alert is firing, acknowledged or snoozed at time now. An alert that will never need a
 // response counts as acknowledged.
 func (a Alert) Status(now time.Time) Status {
+	// DueAt is when the alert next needs a response, or zero if it never will.
 	switch due := a.DueAt(); {
 	case due.IsZero(), a.AckedBy != "" && now.Before(due):
 		return Acknowledged
@@ -224,7 +226,7 @@ func (a *Alert) nextEvent() (at time.Time, kind EventKind) {
 	case a.SnoozedBy != "":
 		at = a.SnoozedUntil
 		kind = SnoozeEnded
-	case a.AckedBy != "" && a.IsSingleEvent():
+	case a.AckedBy != "" && a.IsSingleEvent(): // a one-off alert, which no message will resolve, closes when its acknowledgement ends
 		at = a.AckedUntil
 		kind = Closed
 	case a.AckedBy != "":
