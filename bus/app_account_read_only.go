@@ -43,7 +43,7 @@ func ReadOnlyRightsWith(extra AccountRights) (AccountRights, error) {
 
 	r := ReadOnlyRights()
 	r.Presets = withoutDuplicates(slices.Concat(r.Presets, extra.Presets))
-	r.Publish = extra.Publish
+	r.Publish = extra.Publish // only deny rules: allowing a publish was rejected above
 	r.Subscribe = SubjectPatterns{Allow: extra.Subscribe.Allow, Deny: withoutDuplicates(slices.Concat(r.Subscribe.Deny, extra.Subscribe.Deny))}
 	return r, r.Validate()
 }

@@ -169,8 +169,8 @@ func (s SSOSettings) Validate() error {
 		return nil
 	}
 
-	accessLifetime := time.Duration(s.Lasts) * time.Second
-	signInLifetime := time.Duration(s.SignIn) * time.Second
+	accessLifetime := time.Duration(s.Lasts) * time.Second  // counted from the provider's newest token
+	signInLifetime := time.Duration(s.SignIn) * time.Second // counted from the last interactive sign-in
 	params, paramsErr := url.ParseQuery(s.Params)
 	switch {
 	case !isSecureURL(s.Issuer):
@@ -323,7 +323,7 @@ func (a Account) BelongsTo(s SSOSettings) bool {
 // from the provider's newest token, one counted from the last interactive sign-in, and any expiry that an admin has
 // set. It depends only on the times in the record, so a replayed token changes nothing.
 func (a Account) Expiry(s SSOSettings) time.Time {
-	expiry := a.SeenAt.Add(time.Duration(s.Lasts) * time.Second)
+	expiry := a.SeenAt.Add(time.Duration(s.Lasts) * time.Second) // SeenAt is the time of the provider's newest token
 	if signInExpiry := a.SignedInAt.Add(time.Duration(s.SignIn) * time.Second); signInExpiry.Before(expiry) {
 		expiry = signInExpiry
 	}

@@ -130,7 +130,7 @@ func Parse(text string) (*Template, error) {
 		return nil, bus.E(bus.Invalid, "a template may have at most %d bytes", bus.MaxHookTemplate)
 	}
 
-	t, err := template.New("hook").Funcs(templateFuncs(time.Time{})).Parse(text)
+	t, err := template.New("hook").Funcs(templateFuncs(time.Time{})).Parse(text) // the functions are only declared here; execute supplies the real deadline
 	if err != nil {
 		return nil, bus.E(bus.Invalid, "the template cannot be read: %w", err)
 	}

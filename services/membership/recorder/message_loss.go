@@ -64,7 +64,7 @@ func (r *Recorder) isClosedByLoss(room *room) bool {
 		return true
 	}
 	r.setStreamLostLocked(room, false)
-	room.needsStreamCheck = true                     // syncRooms sets its limits
+	room.needsStreamCheck = true                     // syncRooms then applies the room's limits to the stream
 	if info.State.LastSeq == 0 && room.lastSeq > 0 { // the stream was recreated empty, not restored
 		r.recordSequenceReset(room, 0)
 	}
@@ -103,7 +103,7 @@ func (r *Recorder) setStreamLostLocked(room *room, lost bool) {
 		r.cfg.Log.Info("a room that had lost its messages has a stream again", "room", room.id)
 	}
 	room.loss.streamLost = lost
-	room.needsStreamCheck = lost
+	room.needsStreamCheck = lost // syncRooms keeps checking a lost stream
 }
 
 func restoreHint(id bus.RoomID) string {
@@ -148,7 +148,8 @@ func (r *Recorder) wasRecreatedEmpty(ctx context.Context, room *room) bool {
 // of streams. If so, it marks every room so that recordRoom checks its stream. Comparing counts avoids a request per
 // room while nothing is lost.
 func (r *Recorder) detectMissingStreams(streamCount int) (isMissing bool) {
-	// Subtract the streams that rooms should have. The remainder doesn't change when rooms are created or purged.
+	// Subtract the streams that rooms should have. The remainder doesn't change when rooms are created or purged, so it
+	// falls only if a stream has disappeared.
 	for _, room := range r.cfg.View.State().DurableRooms() {
 		if !room.Purged {
 			streamCount--
@@ -177,7 +178,7 @@ func (r *Recorder) Conditions() (out []bus.NodeFault) {
 	for _, room := range r.rooms {
 		if room.loss.streamLost {
 			lostRooms++
-		} else if r.cfg.Now().Sub(room.loss.resetAt) < lossReportPeriod {
+		} else if r.cfg.Now().Sub(room.loss.resetAt) < lossReportPeriod { // the stream was recently reset to an earlier sequence
 			resetRooms++
 		}
 	}
@@ -197,7 +198,8 @@ func (r *Recorder) Conditions() (out []bus.NodeFault) {
 		})
 	}
 
-	// Lost rooms also count as unrecorded, but are reported above.
+	// Warn once some rooms have been unrecorded for unrecordedGrace. Observe returns for how long its condition has
+	// held. Lost rooms also count as unrecorded, but are reported above.
 	if unrecordedRooms := int(r.unrecorded.Load()) - lostRooms; r.unrecordedFor.Observe(unrecordedRooms > 0, r.cfg.Now()) >= unrecordedGrace {
 		out = append(out, bus.NodeFault{
 			Code: condition.RoomsUnrecorded,

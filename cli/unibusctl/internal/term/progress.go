@@ -44,7 +44,7 @@ func (c *Console) Progress(name string) *Progress {
 // Update draws the progress line for done of total bytes. It redraws at most ten times a second, except on completion.
 // It is safe for concurrent use.
 func (p *Progress) Update(done, total int64) {
-	if p.screen == nil {
+	if p.screen == nil { // progress isn't shown
 		return
 	}
 
@@ -61,7 +61,7 @@ func (p *Progress) Update(done, total int64) {
 // Add counts n more items of work whose total is unknown, and draws the name and the running count, at most ten times a
 // second. It is safe for concurrent use.
 func (p *Progress) Add(n int) {
-	if p.screen == nil {
+	if p.screen == nil { // progress isn't shown
 		return
 	}
 
@@ -124,7 +124,7 @@ func truncateToWidth(s string, width int) string {
 
 // Clear erases the progress line, so that other output can follow.
 func (p *Progress) Clear() {
-	if p.screen == nil {
+	if p.screen == nil { // progress isn't shown
 		return
 	}
 
@@ -133,6 +133,8 @@ func (p *Progress) Clear() {
 	if p.lastDrawnAt.IsZero() {
 		return // nothing was drawn
 	}
+
+	// Overwrite the line with spaces, and return to its start.
 	p.screen.redraw(strings.Repeat(" ", max(0, p.width-1)))
 	p.screen.redraw("")
 }

@@ -64,10 +64,12 @@ func explainForLink(e bus.ConnectionEvent) bus.Explanation {
 
 // needsNewToken reports whether a new login token would fix the cause of e.
 func needsNewToken(e bus.ConnectionEvent) bool {
+	// These reasons mean that the token has expired or been revoked, is mistyped, or isn't a token for a leaf node.
 	switch e.Reason {
 	case "token_ended", "malformed_token", "not_a_leaf":
 		return true
-	case "token": // with a known ID, the secret is wrong
+	// The reason "token" means that no token matched. If the token's ID was recognized, only its secret is wrong.
+	case "token":
 		return e.Token != ""
 	}
 	return false

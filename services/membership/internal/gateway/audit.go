@@ -42,11 +42,11 @@ func (g *Gateway) auditCleanup(action string, room bus.RoomID, name consumerName
 }
 
 // auditDenial writes an audit entry for a call that was rejected for lack of permission, subject to a rate limit. It
-// ignores other errors.
+// ignores other errors, except "stream not found" in a room, which is how non-members are rejected.
 func (g *Gateway) auditDenial(user bus.UserKey, call *apiCall, err error) {
 	code := bus.Forbidden
 	switch apiErr, ok := errors.AsType[*jsapi.Error](err); {
-	case apiErr == errNoStream && call.room != "": // also returned to users who aren't members of the room
+	case apiErr == errNoStream && call.room != "":
 		code = bus.NotFound
 	case !ok || apiErr.Code != http.StatusForbidden:
 		return

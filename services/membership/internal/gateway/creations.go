@@ -101,7 +101,8 @@ const (
 	unanswered                        // the consumer may still appear later
 )
 
-// outcomeOf returns the outcome of a CREATE request that ended with err.
+// outcomeOf classifies a consumer CREATE request that ended with err: it was never sent, it got no response and so may
+// still take effect, or the server answered it with success or an error.
 func outcomeOf(err error) creationOutcome {
 	switch _, isRejected := errors.AsType[*jsapi.Error](err); {
 	case errors.Is(err, errUnencodable):
@@ -133,7 +134,7 @@ func (t *creationTracker) begin(room bus.RoomID, name consumerName) (others []co
 		case answered:
 			t.remember(room, name, now, unlistedConsumer{until: sent.until})
 		case unanswered:
-			t.remember(room, name, now, unlistedConsumer{sent.until, []sentCreation{sent}})
+			t.remember(room, name, now, unlistedConsumer{sent.until, []sentCreation{sent}}) // the request is kept too, because it may still create the consumer
 		case notSent:
 			// Remember nothing, or a member could slow down their own removal with thousands of rejected requests.
 		}
@@ -152,7 +153,6 @@ func (t *creationTracker) remember(room bus.RoomID, name consumerName, now time.
 	defer t.mu.Unlock()
 	names := t.unlisted[room]
 
-	// Keep the earlier requests that may still take effect.
 	c.unanswered = append(names[name].asOf(now).unanswered, c.unanswered...)
 	setEntry(&names, name, c)
 	setEntry(&t.unlisted, room, names)

@@ -46,7 +46,10 @@ func (s *Store) MarkForQuarantine(ctx context.Context, name string) error {
 				Stream: name, Part: PartMessages, What: "an operator has asked for a new copy", Since: now, Created: r.App.Created,
 			}
 		}
-		if !notice.Held { // a held replica's files are already set aside
+
+		// Mark the files as damaged and in use, so that the next check quarantines them whatever it finds. Forget any
+		// earlier recovery from them. Skip this for a held replica, whose files are already set aside.
+		if !notice.Held {
 			notice.State = StateInUse
 			notice.Forced = true
 			notice.FoundAt = now
@@ -89,9 +92,9 @@ func (s *Store) Override(ctx context.Context, name string) error {
 	})
 }
 
-// Clear deletes the named stream's damage notice and quarantined files, and lets a held replica run again. It fails
-// while the server is using damaged files, and does nothing if there is no notice. If name is SuspectStreams, it clears
-// the warnings about skipped messages instead.
+// Clear deletes the named stream's damage notice and quarantined files. If the replica was kept from running (held)
+// until the nodes decide on a repair, it may run again. Clear fails while the server is using damaged files, and does
+// nothing if there is no notice. If name is SuspectStreams, it clears the warnings about skipped messages instead.
 func (s *Store) Clear(ctx context.Context, name string) error {
 	if meansSuspectStreams(name) {
 		return s.clearSkips(ctx)
@@ -111,9 +114,9 @@ func (s *Store) Clear(ctx context.Context, name string) error {
 	})
 }
 
-// RestoreQuarantined moves a stream's quarantined files back into the store. It restores the files that are waiting for
-// a replacement, or else the first ones that were set aside. The server must be stopped. The files stay in use until
-// MarkForQuarantine or Clear is called.
+// RestoreQuarantined moves a stream's quarantined files back into the store. If the replica is waiting to be replaced,
+// it restores the files that were set aside for that. Otherwise it restores those from the first time that the replica
+// was damaged. The server must be stopped. The files stay in use until MarkForQuarantine or Clear is called.
 func (s *Store) RestoreQuarantined(ctx context.Context, name string) error {
 	return s.updateNotice(ctx, name, func(notice DamageNotice, r *replica) error {
 		dir := firstDir
@@ -125,6 +128,7 @@ func (s *Store) RestoreQuarantined(ctx context.Context, name string) error {
 			return errors.Join(fmt.Errorf("this node has no quarantined files for %s", name), err)
 		}
 
+		// Record that the old files are in use again, and cancel any repair that is in progress.
 		notice.State = StateRestored
 		notice.Forced = false
 		notice.ChosenAsSource = false
@@ -134,6 +138,8 @@ func (s *Store) RestoreQuarantined(ctx context.Context, name string) error {
 			return err
 		}
 
+		// The quarantined files may include the Raft log. Also let the server run the replica again, if it was kept
+		// from that.
 		withLog := slices.ContainsFunc(files, func(file string) bool { return strings.HasPrefix(file, "raft-") })
 		if err := r.releaseHold(); err != nil {
 			return err
@@ -173,16 +179,17 @@ func (s *Store) updateNotice(ctx context.Context, name string, update func(Damag
 	}
 
 	r := s.replicaOf(name)
-	if r == nil || !r.isAppStream() {
+	if r == nil || !r.isAppStream() { // noticeForGroup reduces the notice to a warning if the stream was deleted or recreated
 		return update(s.noticeForGroup(notices[name], r), r)
 	}
 
-	// An application may have recreated or scaled the stream since its ledger was saved.
-	result := &inspection{replica: r, now: s.now()}
-	if _, err := result.readAccountConfig(); err != nil {
+	// An application may have recreated or scaled the stream since its last verified state (ledger) was saved. So read
+	// the current number of replicas, and adjust the notice to it.
+	current := &inspection{replica: r, now: s.now()}
+	if _, err := current.readAccountConfig(); err != nil {
 		return err
 	}
-	r.App.Replicas = result.nextLedger.App.Replicas
+	r.App.Replicas = current.nextLedger.App.Replicas
 	notice, _ := s.noticeForStream(notices[name], r)
 	return update(notice, r)
 }

@@ -79,7 +79,8 @@ func (s Selection) String() string {
 	return strings.Join(append([]string{strconv.FormatUint(s.AsOf, 10)}, s.IDs...), "_")
 }
 
-// ParseSelection reads the result of Selection.String.
+// ParseSelection parses the result of Selection.String: a sequence number and one or more hexadecimal alert IDs, joined
+// by underscores. It returns false if s has another form.
 func ParseSelection(s string) (Selection, bool) {
 	parts := strings.Split(s, "_")
 	asOf, err := strconv.ParseUint(parts[0], 10, 64)
@@ -117,7 +118,7 @@ func (s *State) findBySelection(selection Selection) (out []*Alert) {
 			isGroupSelected[g] = ids[a.GroupID()]
 		}
 
-		if a.Seq <= selection.AsOf && (ids[a.shortID] || isGroupSelected[g]) {
+		if a.Seq <= selection.AsOf && (ids[a.shortID] || isGroupSelected[g]) { // ignore alerts that were reported after the user made the selection
 			out = append(out, a)
 		}
 	}
@@ -177,7 +178,7 @@ func (s *State) applyTo(act Action, targets []*Alert, now time.Time) (events []E
 			kind = Unacked
 		}
 
-		s.schedule(a)
+		s.schedule(a) // so that the acknowledgement or snooze expires on time
 		if kind != "" {
 			events = append(events, Event{Kind: kind, Alert: *a, By: act.By})
 		}
@@ -199,11 +200,12 @@ func hasActionHeader(m client.Message) bool {
 }
 
 // applyAction applies the Action in m, for which IsAction must be true. topic is m's topic, split into tokens. A
-// malformed message changes nothing, so its alerts keep paging.
+// malformed message changes nothing, so its alerts keep paging. The pager is the program that notifies people of the
+// room's alerts.
 func (s *State) applyAction(m client.Message, topic []string, sender bus.MemberInfo) []Event {
 	act := Action{Verb: Verb(m.Header.Get(verbHeader)), By: m.Header.Get(byHeader)}
 
-	// The topic ack.WHICH.HANDLE names the user on whose behalf the sender acts.
+	// The topic ack.SEQRANGE.USERNAME names the user on whose behalf the sender acts.
 	if topic[0] == topicAck && len(topic) > 2 {
 		act.By = strings.Join(topic[2:], ".")
 	}
@@ -234,7 +236,8 @@ func (s *State) applyAction(m client.Message, topic []string, sender bus.MemberI
 
 	if act.Verb == Resolve {
 		for _, a := range targets {
-			// A replay that began at the reminder might mistake it for a new alert.
+			// The state is rebuilt by replaying messages. A replay that began at a reminder (a repeated report) might
+			// mistake it for a new alert, so record that it must not begin there.
 			if a.reminder != nil {
 				s.addReplaySpan(a, m.Seq)
 			}
@@ -273,7 +276,8 @@ func (s *State) findBySeq(seqRange string) (out []*Alert) {
 	return out
 }
 
-// Messages returns the room messages that apply act to exactly the alerts in targets. Call it before Do.
+// Messages returns the room messages that apply act to exactly the alerts in targets. Call it before Do, which changes
+// the alerts' state.
 //
 // Older pagers (storage format level 7) read only the topic, ack.FIRST-LAST, which acknowledges all alerts in a range
 // of messages. For their sake, an acknowledgement or resolution uses such a topic wherever it covers no other alert.
@@ -284,7 +288,8 @@ func (s *State) Messages(act Action, targets []Alert) (out []client.OutgoingMess
 		chosen[a] = true
 	}
 
-	// inRange collects the chosen alerts since message rangeStart, as long as an ack topic can cover them.
+	// A chosen alert goes either into a range, which gets an ack topic, or into outsideRanges. inRange collects the
+	// chosen alerts since message rangeStart, as long as an ack topic can cover them.
 	var inRange, outsideRanges []*Alert
 	rangeStart := uint64(1)
 	flushRange := func() {
@@ -297,7 +302,7 @@ func (s *State) Messages(act Action, targets []Alert) (out []client.OutgoingMess
 	// Visit the open alerts in groups, one for each message that reported them.
 	for i := 0; i < len(s.open); {
 		seq := s.open[i].Seq
-		breaksRange := act.Verb != Ack && act.Verb != Resolve
+		breaksRange := act.Verb != Ack && act.Verb != Resolve // other actions never use an ack topic
 		var chosenInMessage []*Alert
 		for ; i < len(s.open) && s.open[i].Seq == seq; i++ {
 			if a := &s.open[i]; chosen[a] {
@@ -324,7 +329,7 @@ func (s *State) Messages(act Action, targets []Alert) (out []client.OutgoingMess
 // seqRange is not empty, the last message gets the topic ack.SEQRANGE, which older pagers understand.
 func (s *State) encodeAction(act Action, targets []*Alert, seqRange string) (out []client.OutgoingMessage) {
 	for chunk := range slices.Chunk(targets, maxIDsPerMessage) {
-		selection := Selection{AsOf: s.lastSeq}
+		selection := Selection{AsOf: s.lastSeq} // the selection excludes alerts that are reported after the newest message seen
 		for _, a := range chunk {
 			selection.IDs = append(selection.IDs, a.shortID)
 		}
@@ -343,13 +348,14 @@ func (s *State) encodeAction(act Action, targets []*Alert, seqRange string) (out
 	}
 
 	if seqRange != "" {
-		out[len(out)-1].Topic = strings.TrimSuffix(topicAck+"."+seqRange+"."+act.By, ".")
+		out[len(out)-1].Topic = strings.TrimSuffix(topicAck+"."+seqRange+"."+act.By, ".") // for example, "ack.3-7.alice", or "ack.3-7" if act.By is empty
 	}
 	return out
 }
 
-// describeAction returns the text of an action for the room's history. It does not quote the alerts, whose messages may be
-// deleted later.
+// describeAction returns the text of an action for the room's history. It has the form "[USER] VERB alert ID of #SEQ
+// [for DURATION]", or says "3 alerts of #FIRST to #LAST" for several. It does not quote the alerts, whose messages may
+// be deleted later.
 func describeAction(act Action, targets []*Alert) string {
 	subject := fmt.Sprintf("alert %s of #%d", targets[0].shortID, targets[0].Seq) // frozen text
 	if len(targets) > 1 {
