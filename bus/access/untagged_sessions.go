@@ -32,7 +32,7 @@ func (s Session) StartedEarlier(by time.Duration) Session {
 // before, the user's access before the last change. The client is then notified of new permissions, possibly twice,
 // because the service that authorized it sends a notice too.
 func (s Session) WithAssumedRights(before *Access) Session {
-	if s.Revision == 0 && before != nil {
+	if s.Revision == 0 && before != nil { // Revision is 0 if the credential has no readable list of permissions
 		s.Rooms = before.Rooms
 		s.Ends = before.CredentialExpiry()
 	}
@@ -43,7 +43,7 @@ func (s Session) WithAssumedRights(before *Access) Session {
 // membership or a room. A session that began then must be closed. If in doubt, it returns true. It doesn't check
 // whether the user may connect at all: see Access.
 func (s State) MayHaveLostRightSince(k bus.UserKey, since time.Time) bool {
-	isRecent := func(t time.Time) bool { return t.UnixMilli() > since.UnixMilli() }
+	isAfterSince := func(t time.Time) bool { return t.UnixMilli() > since.UnixMilli() }
 	for e := range withPrefix(s.table.memberships, k.Hex()+" ") {
 		if e.err != nil {
 			return true // the membership is unreadable
@@ -52,7 +52,8 @@ func (s State) MayHaveLostRightSince(k bus.UserKey, since time.Time) bool {
 			continue // the membership was deleted
 		}
 
-		// A temporary role that has expired counts as a change at its expiry.
+		// A temporary role that has expired counts as a change at its expiry. At applies the expiry, which clears
+		// m.ExpiresAt.
 		m := e.membership().At(s.Now)
 		changedAt := e.storedAt
 		if expiry := e.member.fields.ExpiresAt; expiry != nil && m.ExpiresAt == nil && expiry.After(changedAt) {
@@ -61,16 +62,16 @@ func (s State) MayHaveLostRightSince(k bus.UserKey, since time.Time) bool {
 
 		roomEntry := s.table.find(RoomKey(m.Room))
 		switch {
-		case m.Status != bus.Present && m.RemovedAt != nil && isRecent(*m.RemovedAt):
+		case m.Status != bus.Present && m.RemovedAt != nil && isAfterSince(*m.RemovedAt):
 			return true
 		case m.Status == bus.Removed && m.RemovedAt == nil:
 			return true // removed at an unknown time
 		case m.Status != bus.Present: // removed before since, or only ever invited
-		case isRecent(changedAt) && (!m.Role.MayPublish() || m.Topics != nil):
+		case isAfterSince(changedAt) && (!m.Role.MayPublish() || m.Topics != nil):
 			return true // the user may have been a writer of the whole room before
-		case roomEntry.room != nil && ownQueuesOnly(*roomEntry.room, m.Role) && isRecent(roomEntry.storedAt):
+		case roomEntry.room != nil && ownQueuesOnly(*roomEntry.room, m.Role) && isAfterSince(roomEntry.storedAt):
 			return true // the room may have restricted its queue groups
-		case roomEntry.room != nil && roomEntry.room.Status != bus.RoomActive && isRecent(roomEntry.archivedAt()):
+		case roomEntry.room != nil && roomEntry.room.Status != bus.RoomActive && isAfterSince(roomEntry.archivedAt()): // the room was archived after since
 			return true
 		}
 	}

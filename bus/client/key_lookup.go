@@ -74,13 +74,14 @@ func (r *roomKeys) refetchKeys(ctx context.Context, epoch uint64, since time.Tim
 // covered epoch (a key generation). If the previous request was too recent, it instead returns how long to wait. The
 // caller holds the lock.
 func (r *roomKeys) tryRefetchKeys(ctx context.Context, epoch uint64, since time.Time) (wait time.Duration, err error) {
-	// Fetch from the newest known epoch on, or from the wanted epoch if its key is missing.
+	// The request fetches the epochs after afterEpoch. Make it include the newest known epoch, and the wanted epoch if
+	// its key is missing.
 	afterEpoch := max(r.newestRoster().Epoch, 1) - 1
 	if _, hasKey := r.keysByEpoch[epoch]; !hasKey {
 		afterEpoch = min(afterEpoch, epoch-1)
 	}
 
-	if r.recheckedAt.After(since) && r.recheckedAfter <= afterEpoch {
+	if r.recheckedAt.After(since) && r.recheckedAfter <= afterEpoch { // recheckedAt and recheckedAfter describe the previous request
 		return 0, nil
 	}
 	if wait = keyRequestInterval - time.Since(r.recheckedAt); wait > 0 {
@@ -117,7 +118,8 @@ func (w *arrivalWatermark) observe(stored time.Time) {
 // knownSince returns a time on the local clock by which a received message had certainly been stored. stored is the
 // message's Time, which comes from a server's clock.
 func (w *arrivalWatermark) knownSince(stored time.Time) time.Time {
-	// The mark covers every message that had been received when it was taken. Take a new one for any later message.
+	// A mark is a local time, together with the storage time of the newest message received by then. It covers all
+	// those messages. Take a new mark if this message was stored later.
 	if w.markedAt.IsZero() || stored.UnixNano() > w.newestAtMark {
 		w.newestAtMark = w.newestStoredAt.Load()
 		w.markedAt = time.Now()
@@ -138,7 +140,7 @@ func (r *roomKeys) lookupEpoch(ctx context.Context, sender bus.UserKey, epoch ui
 	// If the key is missing, ask the servers, subject to the sender's rate limit. If the epoch exists, the missing key
 	// isn't the sender's fault, so use a shared limit instead.
 	if epoch <= r.newestRoster().Epoch {
-		sender = bus.UserKey{}
+		sender = bus.UserKey{} // the zero key selects the shared limit
 	}
 	if !hasKey && epoch >= 1 && r.allowKeyRequest(sender) {
 		err := r.refreshAfter(ctx, min(r.newestRoster().Epoch, epoch-1))
@@ -171,7 +173,6 @@ func (r *roomKeys) lookupEpoch(ctx context.Context, sender bus.UserKey, epoch ui
 		}
 	}
 
-	// The members' copies of a brand-new key may still be uploading.
 	if roster := r.newestRoster(); roster.Epoch == epoch && epoch > 0 &&
 		r.userKeys.cfg.Now().Sub(r.newestSeenAt) < keyUploadTimeout {
 		return seal.Epoch{}, r.errMissingKey(roster)

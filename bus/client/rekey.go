@@ -269,9 +269,9 @@ func (r *roomKeys) nextMembers(current *seal.Roster, serverMembers []bus.MemberK
 	// Check that this user may create the key.
 	roles := map[bus.UserKey]bus.RoomRole{}
 	switch {
-	case o.Appointment != nil:
+	case o.Appointment != nil: // an admin has appointed this user as an owner
 		roles[me] = bus.Owner
-	case current.Epoch == 0 && r.lastResponse.Creator == me:
+	case current.Epoch == 0 && r.lastResponse.Creator == me: // the room has no key yet
 		roles[me] = bus.Owner
 	case current.Epoch == 0:
 		return nil, bus.E(bus.Forbidden, "only the creator of room %s can generate its first key", r.roomID)
@@ -285,13 +285,14 @@ func (r *roomKeys) nextMembers(current *seal.Roster, serverMembers []bus.MemberK
 
 	// Keep the current members, unless the servers have removed or demoted them.
 	for _, m := range current.Members {
+		// roles[m.User] is already set only for this user, who must stay an owner.
 		if role := lowerRole(m.Role, serverRoles[m.User]); roles[m.User].Rank() < role.Rank() {
 			roles[m.User] = role
 		}
 	}
 
 	// Add the users whose admission an owner has signed earlier, and those whom the caller admits now.
-	for _, a := range o.preAdmitted {
+	for _, a := range o.preAdmitted { // unlike o.Admit, these are skipped if the servers disagree
 		if serverRoles[a.User].Rank() >= a.Role.Rank() && roles[a.User].Rank() < a.Role.Rank() {
 			roles[a.User] = a.Role
 		}
@@ -318,7 +319,7 @@ func (k *Keys) RekeyIfNeeded(ctx context.Context, id bus.RoomID) error {
 
 	status, err := r.status(ctx)
 	r.unlock()
-	isUpToDate := status.HasKey && !status.RekeyRequired && status.Promised == 0
+	isUpToDate := status.HasKey && !status.RekeyRequired && status.Promised == 0 // Promised counts admitted users who are waiting for a key
 	if err != nil || !status.Owner || isUpToDate {
 		return err
 	}

@@ -183,7 +183,8 @@ func (wh *webhookHandler) handleRead(x *exchange) hookResponse {
 		}
 	}
 
-	// Reads that don't wait are limited per token creator, who is identified by their first key.
+	// Reads that don't wait have their own concurrency limit, per creator of the token. A creator is identified by
+	// their first key, which a key rotation doesn't change.
 	creator, _ := bus.ParseUserKey(tokenAccess.User.CreatedBy)
 	release, err := wh.shortPolls.acquire(wh.auth.cfg.View.State().Person(creator).First)
 	if err != nil {
@@ -193,13 +194,14 @@ func (wh *webhookHandler) handleRead(x *exchange) hookResponse {
 	return wh.longPoll(x, secretHash, tokenAccess.User, q)
 }
 
-// longPoll reads the room of the read token hook repeatedly, until there is something to return or q.wait has elapsed.
-// It checks the token again after each read, and returns early if the server is shutting down.
+// longPoll reads a room repeatedly, until there is something to return or q.wait has elapsed. hook is the user record
+// of the read token, which determines the room. longPoll checks the token again after each read, and returns early if
+// the server is shutting down.
 func (wh *webhookHandler) longPoll(x *exchange, secretHash string, hook bus.User, q readQuery) hookResponse {
 	ctx := x.r.Context()
 	room := hook.Hook.Room
 	for deadline := time.Now().Add(q.wait); ; {
-		isLastAttempt := q.newest || !time.Now().Add(readPollInterval).Before(deadline)
+		isLastAttempt := q.newest || !time.Now().Add(readPollInterval).Before(deadline) // from=new asks only for the current cursor, so there is nothing to wait for
 		select {
 		case <-wh.stopping:
 			isLastAttempt = true
@@ -284,6 +286,9 @@ type (
 func encodeReadResponse(state access.State, room bus.RoomID, q readQuery, result readResult) *bytes.Buffer {
 	roomRecord, _, _ := state.Room(room)
 	messages := result.Messages
+
+	// The next cursor follows the last message. Without messages, it stays where it was, or moves past those that have
+	// expired.
 	nextSeq := max(result.after, result.ExpiredTo) + 1
 	cursorTime := result.at
 	if n := len(messages); n > 0 {
@@ -305,9 +310,9 @@ func encodeReadResponse(state access.State, room bus.RoomID, q readQuery, result
 			missing.Lost += gap.Last - gap.First + 1
 		}
 	}
-	// Messages that the cluster lost always count as missing. So do expired ones, which are all other skipped sequences
-	// except deleted messages. But a reader without a cursor doesn't miss those, and in a sparse room they were only
-	// replaced or finished.
+	// Count the messages that the reader has missed. Those that the cluster lost always count. If the reader gave a
+	// cursor, so do expired ones: every sequence up to nextSeq that was neither returned nor deleted. That doesn't
+	// apply to state rooms and job rooms (IsSparse), where a gap is only a replaced value or a finished job.
 	missing.Missing = missing.Lost
 	if q.hasCursor && !roomRecord.Retention.IsSparse() {
 		missing.Missing = nextSeq - 1 - result.after - uint64(len(messages)+len(roomRecord.Hidden.Between(result.after+1, nextSeq-1, math.MaxInt)))

@@ -210,12 +210,12 @@ func (m metaState) isActive() bool {
 	return m.Leader != "" && m.Last > 0 && !m.IsCatchingUp && !m.IsObserver
 }
 
-// hasCreatedAll reports whether the server has created all the streams and consumers that were in its meta log in the
-// earlier state.
+// hasCreatedAll reports whether the server, now in state m, has created all the streams and consumers that its meta log
+// had in the earlier state. The meta log is the Raft log that lists them.
 //
 // The server's /healthz can't tell: during a catch-up it counts entries as applied when it has only collected them, and
-// creates everything in one step at the end. That step is over when the queue is idle, or a later entry has been
-// applied.
+// creates everything in one step at the end. That step is over when the queue of entries to apply is idle, or an entry
+// after earlier.Last has been applied.
 func (m metaState) hasCreatedAll(earlier metaState) bool {
 	hasDrained := m.isIdle && m.Applied >= earlier.Last
 	return earlier.isActive() && m.isActive() && (hasDrained || m.Applied > earlier.Last)

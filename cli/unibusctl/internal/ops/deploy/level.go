@@ -59,7 +59,8 @@ type programVersions struct{ unibus, server string }
 // inspectNodePrograms finds out which storage format levels the binaries on a node can read, and their versions. If
 // backup is not empty, it inspects the binaries that a rollback to that backup would restore.
 func inspectNodePrograms(ctx context.Context, h *remote.Host, backup string) (levels programLevels, versions programVersions, err error) {
-	// The node searches each binary for the levels' marker strings, and prints "marks PATH MARKER...".
+	// A binary that can read a level contains that level's marker string. The node searches each binary for the
+	// markers, and prints "marks PATH MARKER...".
 	markers := strings.Join(slices.Sorted(maps.Values(levelMarkers)), "\n")
 	output, err := h.Run(ctx, append([]string{"program_marks", backup, markers}, recordReaders...)...)
 
