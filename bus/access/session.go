@@ -38,14 +38,14 @@ const expiryGracePeriod = 5 * time.Second
 const maxViewLag = 10*time.Second + stream.ClockTolerance
 
 // CredentialExpiry returns the Unix time at which a NATS credential with this access expires, or 0 if only the maximum
-// session length applies. That is when the user expires, or shortly after a.ShiftEnd, whichever comes first.
+// session length applies. That is when the user expires, or shortly after their first temporary membership, grant or
+// token expires (a.ShiftEnd), whichever comes first.
 func (a *Access) CredentialExpiry() (expiry int64) {
 	if a.User.ExpiresAt != nil {
 		expiry = a.User.ExpiresAt.Unix()
 	}
 
-	// ShiftEnd is the earliest expiry of a temporary membership, grant or token. It doesn't matter for a suspended
-	// user, who has no permissions.
+	// Temporary access doesn't matter for a suspended user, who has no permissions.
 	if a.ShiftEnd.IsZero() || a.User.Status != bus.Active {
 		return expiry
 	}
@@ -142,7 +142,9 @@ func ReadSession(tags []byte, start time.Time, isSuspended bool) Session {
 		return untagged
 	}
 
-	// The others are "<room>=<code>", optionally followed by "/<topics>".
+	// The others are "<room>=<code>", optionally followed by "/<topics>". The code is r (reader) or w (writer), or q
+	// and v for the same with only the user's own queue groups. It has the prefix d in a durable room, or g if the room
+	// became durable later (Grown).
 	s.Rooms = make([]Grant, 0, len(remainingTags)-1)
 	for _, tag := range remainingTags[1:] {
 		room, code, _ := strings.Cut(tag, "=")
@@ -181,7 +183,7 @@ func (s State) Exceeds(session Session, current *Access) bool {
 	}
 
 	mayConnect, _ := current.Admitted(s.Now)
-	scoped, _ := current.ForLogin(session.Login, s.Now)
+	scoped, _ := current.ForLogin(session.Login, s.Now) // the part of the access that applies to this session's kind of login
 	switch {
 	case session.isAheadOfView(current, s.Now):
 		return false // this service's records are too old to compare with
@@ -190,7 +192,7 @@ func (s State) Exceeds(session Session, current *Access) bool {
 	// The session was opened during a suspension, and has no permissions. After the user is resumed, it is closed only
 	// to make the client reconnect, which doesn't count here.
 	case session.Waits:
-		return !mayConnect && !current.IsSuspended(s.Now)
+		return !mayConnect && !current.IsSuspended(s.Now) // close it only if the user is neither active nor suspended any more
 	case session.Revision == 0: // the credential doesn't list its permissions
 		return !mayConnect || s.untaggedExceeds(session, current)
 	}
@@ -209,8 +211,9 @@ func (s Session) Lacks(a *Access, now time.Time) bool {
 	return lacksGateway || HasExtraRights(s.Rooms, a.Rooms)
 }
 
-// Suffices reports whether the session can stay open without missing anything that a grants. Unlike Lacks, it ignores that a
-// room has become durable, because the session still receives that room's messages on the non-durable subjects.
+// Suffices reports whether the session can stay open without missing anything that the user's current access (a)
+// grants. Unlike Lacks, it ignores that a room was made durable after its creation (Grown), because the session still
+// receives that room's messages on the non-durable subjects.
 func (s Session) Suffices(a *Access) bool {
 	rooms := slices.Clone(a.Rooms)
 	for i := range rooms {
@@ -219,7 +222,7 @@ func (s Session) Suffices(a *Access) bool {
 			rooms[i].Grown = false
 		}
 	}
-	return (s.Gateway || !a.Gateway) && !HasExtraRights(s.Rooms, rooms)
+	return (s.Gateway || !a.Gateway) && !HasExtraRights(s.Rooms, rooms) // Gateway is the permission to make JetStream calls in rooms
 }
 
 // isAheadOfView reports whether another service authorized the session from a record newer than those in a. The two
@@ -229,7 +232,8 @@ func (s Session) isAheadOfView(a *Access, now time.Time) bool {
 	return s.Revision > a.Newest && now.Sub(s.Start) < maxViewLag
 }
 
-// HasExtraRights reports whether grants includes a room permission that have does not. Both must be sorted by room.
+// HasExtraRights reports whether the room permissions in grants include one that is missing from those in have. Both
+// lists must be sorted by room.
 func HasExtraRights(have, grants []Grant) bool {
 	for _, g := range grants {
 		// Advance have to g's room.
@@ -242,7 +246,7 @@ func HasExtraRights(have, grants []Grant) bool {
 		if g.Role.Rank() > 0 && !covered {
 			return true
 		}
-		if g.Role.MayPublish() && !have[0].Role.MayPublish() {
+		if g.Role.MayPublish() && !have[0].Role.MayPublish() { // a role that may publish passed the check above, so have[0] is the same room
 			return true
 		}
 	}

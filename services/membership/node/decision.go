@@ -110,6 +110,7 @@ func evaluate(in healthInput) decision {
 		return result
 	}
 
+	// A node that must restart its server to recover a stream leaves at once, without permits.
 	if !in.restartsToRecover {
 		result.stayReason = in.drainBlocker()
 	}
@@ -122,9 +123,11 @@ func (in healthInput) isFresh(p peer) bool { return in.now.Sub(p.lastSeen) < rep
 // isExpired reports whether a peer has been unresponsive for so long that its permission is no longer needed.
 func (in healthInput) isExpired(p peer) bool { return in.now.Sub(p.lastSeen) > peerExpiry }
 
-// nextPermit decides which faulty peer, if any, this node now permits to leave service. It renews or keeps the current
-// permit until permitCooldown has passed. It grants a new one only if this node is healthy and operational.
+// nextPermit decides which faulty peer, if any, this node now permits to leave service. The current permit is renewed
+// while its peer is still faulty. No other peer gets one until permitCooldown has passed since the last renewal. A new
+// permit is granted only if this node is healthy and its services work.
 func (in healthInput) nextPermit(healthy bool) drainPermit {
+	// A node that restarts to recover a stream leaves without a permit.
 	needsPermit := func(p peer) bool {
 		return in.isFresh(p) && len(p.Faults) > 0 && !hasFault(p, condition.RestartToRecover)
 	}
@@ -132,7 +135,8 @@ func (in healthInput) nextPermit(healthy bool) drainPermit {
 	permit := in.permit
 	mayGrant := healthy && in.operational
 
-	// A node that fails again need not wait for the cooldown, because no other node has had a permit since.
+	// A healthy node renews the permit even after it has lapsed: a peer that fails again need not wait for the
+	// cooldown, because no other node has had a permit since. A faulty node renews it only while it is still valid.
 	mayRenew := mayGrant || permit.holder(in.now) != ""
 	for _, p := range in.peers {
 		if p.Node == permit.node && needsPermit(p) && mayRenew {
@@ -155,8 +159,9 @@ func (in healthInput) nextPermit(healthy bool) drainPermit {
 	return drainPermit{}
 }
 
-// drainBlocker returns the reason why this faulty node may not leave service, or "" if it may. That needs the
-// permission of at least two peers, and every peer that hasn't expired must be serving and agree.
+// drainBlocker returns the reason why this faulty node may not leave service, or "" if it may. Every peer must be
+// serving and must have given this node its permit, and there must be at least two such peers. Peers that have long
+// been unresponsive are ignored.
 func (in healthInput) drainBlocker() string {
 	serving := 0
 	for _, p := range in.peers {
@@ -164,9 +169,9 @@ func (in healthInput) drainBlocker() string {
 		case in.isExpired(p): // unresponsive for so long that it has no say
 		case !in.isFresh(p):
 			return p.Node + " does not report"
-		case p.Away || !p.Able:
+		case p.Away || !p.Able: // the peer has left service, or its services don't work
 			return p.Node + " does not serve"
-		case p.Grant != in.node:
+		case p.Grant != in.node: // Grant is the node that the peer permits to leave
 			return p.Node + " has not agreed to it"
 		default:
 			serving++

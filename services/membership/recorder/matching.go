@@ -44,6 +44,9 @@ func (r *Recorder) Matching(
 	}
 
 	page = r.withoutHidden(room, page, after, since)
+
+	// Report messages that expired before the reader got them. A stream that was recreated empty starts at
+	// Config.FirstSeq, and nothing below that has expired in it.
 	if first := info.State.FirstSeq; since.IsZero() && first > max(after+1, info.Config.FirstSeq) {
 		page.ExpiredTo = first - 1
 	}
@@ -120,7 +123,7 @@ func (r *Recorder) selectMatchingOnLeader(
 func (r *Recorder) scanMatching(
 	ctx context.Context, room bus.RoomID, filters []string, after uint64, since time.Time, limit int,
 ) (Page, error) {
-	topics := &bus.TopicPermissions{Subscribe: filters}
+	topics := &bus.TopicPermissions{Subscribe: filters} // only used to match topics against the filters
 	page := Page{Messages: []bus.StoredMessage{}}
 	for ; len(page.Messages) == 0; since = (time.Time{}) { // since applies only to the first read
 		unfiltered, err := r.readPage(ctx, room, after, since, MaxMessages)
@@ -143,7 +146,7 @@ func (r *Recorder) scanMatching(
 				break
 			}
 		}
-		page.Through = after
+		page.Through = after // the page covers the history up to this sequence
 	}
 
 	// Drop the gaps that lie beyond the end of this page.
@@ -202,7 +205,8 @@ func (r *Recorder) startOfNewestMatching(ctx context.Context, room bus.RoomID, f
 	defer cancel()
 
 	// For each filter, do a binary search for the latest position that is followed by at least limit matches. Filters
-	// may overlap, so their counts can't be added up.
+	// may overlap, so their counts can't be added up. low carries over from one filter to the next, because the latest
+	// such position of any filter is enough.
 	low := uint64(0)
 	for _, filter := range filters {
 		for after, high := low, last; low < high; after = high - (high-low)/2 {

@@ -43,11 +43,14 @@ func (a *applier) recordStep(s Step) error {
 		}
 	}
 
+	// On stderr, print the full form with --verbose, or if it says more than the short one. Otherwise print just the
+	// parts that were left out of stdout to keep it as in earlier releases.
 	hasMore := len(effectLines) > 0 || s.Irreversible
 	switch {
 	case a.Verbose, hasMore && !a.JSON:
 		for _, line := range s.fullForm(effectLines) {
-			if rest, isDetail := strings.CutPrefix(line, detailIndent); isDetail { // Infof drops the indent, so "- PATTERN" would look like a step
+			// Infof drops the indent, so mark a detail line with a bar. Otherwise "- PATTERN" would look like a step.
+			if rest, isDetail := strings.CutPrefix(line, detailIndent); isDetail {
 				line = "|   " + rest
 			}
 			a.Infof("%s", line)
@@ -66,8 +69,8 @@ func (a *applier) printLines(lines []string) error {
 // pipe, and the file has a version that those releases can read.
 func (a *applier) isOutputFrozen() bool { return !a.IsPretty() && a.file.Version < fileVersion3 }
 
-// printStepExtras prints a step's widening mark and details on stderr, for when stdout must omit them: see
-// isOutputFrozen.
+// printStepExtras prints on stderr whether a step widens access, and its details. It is used when stdout must omit
+// them, to look as in earlier releases: see isOutputFrozen.
 func (a *applier) printStepExtras(s Step) {
 	if s.Widens {
 		a.Infof("%s %s", wideningMark, s.Description)
@@ -84,7 +87,8 @@ func (s Step) sign() string {
 	return "+ "
 }
 
-// pipeForm returns the lines about the step that a pipe gets. descriptionOnly leaves out the mark and the details.
+// pipeForm returns the lines that describe the step if stdout is a pipe: a sign and the description, a mark if the step
+// widens access, and the details. descriptionOnly leaves out the mark and the details.
 func (s Step) pipeForm(descriptionOnly bool) []string {
 	line := s.sign() + term.OneLine(s.Description)
 	if descriptionOnly {
@@ -100,7 +104,7 @@ func (s Step) pipeForm(descriptionOnly bool) []string {
 // followed by the details and effectLines (from describeEffects).
 func (s Step) fullForm(effectLines []string) []string {
 	sign := s.sign()
-	if s.Changes {
+	if s.Changes { // the step modifies something, rather than adding or removing it
 		sign = "~ "
 	}
 
@@ -202,8 +206,8 @@ func describePermissionChanges(name string, e Effect, stepSubject string) (lines
 	}
 
 	switch {
-	case !e.LosesAccess, stepSubject == subjectLogin: // nothing to add
-	case e.keepsLogin:
+	case !e.LosesAccess, stepSubject == subjectLogin: // access remains, or the step's description already says that it ends
+	case e.keepsLogin: // the user can still log in
 		lines = append(lines, name+" is left without any room or account")
 	default:
 		lines = append(lines, "the access of "+name+" ends at once")
@@ -242,6 +246,7 @@ func describeCredentials(e Effect) (lines []string) {
 	addLines("ends for good: ", e.Ended)
 	addLines("ends for good at the expiry: ", e.Expiring)
 
+	// Left has the credentials that the user has created or seen, and that keep working.
 	staysValidPrefix := fmt.Sprintf("%s has seen it, and it stays valid: ", e.User)
 	for _, u := range e.Left.Keys {
 		lines = append(lines, fmt.Sprintf("%sthe credential of %s", staysValidPrefix, u.Handle))
