@@ -56,7 +56,7 @@ func (h *Health) collect(sink metricSink) {
 	}
 
 	leaseExpiry, hasLease := h.cfg.View.Lease()
-	sink.gauge(max(0, leaseExpiry.Sub(h.cfg.Now()).Seconds())*boolToFloat(hasLease), "unibus_lease_remaining_seconds",
+	sink.gauge(max(0, leaseExpiry.Sub(h.cfg.Now()).Seconds())*boolToFloat(hasLease), "unibus_lease_remaining_seconds", // 0 without a lease
 		"How much longer this node may authorise requests without hearing from a quorum. At 0, it stops serving the API.")
 	sink.gauge(float64(h.cfg.Certs.NotAfter().Unix()), "unibus_tls_certificate_not_after_timestamp_seconds",
 		"When the HTTPS API's certificate expires.", "role", "api")
@@ -127,7 +127,7 @@ func collectSSOAccounts(sink metricSink, state access.State) {
 	count := map[string]int{"current": 0, "lacking": 0, "expired": 0}
 	var lastConfirmed time.Time
 	for _, u := range state.Users() {
-		identity := u.Account
+		identity := u.Account // Account is the user's single sign-on identity
 		if identity == nil || !identity.BelongsTo(sso.SSOSettings) || u.Status == bus.Revoked {
 			continue
 		}

@@ -16,7 +16,7 @@ import (
 func printDiagnosedUser(a *cmdutil.App, u bus.UserDetail, diagnosis bus.UserDiagnosis) error {
 	isEmpty := len(diagnosis.Grants)+len(diagnosis.Tokens)+len(diagnosis.Workloads)+len(diagnosis.Connections)+len(diagnosis.Missing)+len(diagnosis.Refusals)+len(diagnosis.Disconnects) == 0
 	switch {
-	case a.JSON && isEmpty: // as with --direct
+	case a.JSON && isEmpty: // there is no diagnosis to add, as is always the case with --direct
 		return printUser(a, u, nil)
 	case a.JSON:
 		return a.Print(withEffectivePermissions(map[string]any{"user": u, "diagnosis": diagnosis}, u.Grants), nil)
@@ -52,7 +52,8 @@ func diagnosisFields(a *cmdutil.App, d bus.UserDiagnosis) (fields cmdutil.FieldL
 		}
 	}
 
-	// List the valid tokens before the ended ones, and the newest first within each group.
+	// List the valid tokens before the ended ones, and the newest first within each group. min(len(Ended), 1) is 0 for
+	// a valid token, and 1 for an ended one.
 	tokens := slices.Clone(d.Tokens)
 	slices.Reverse(tokens)
 	slices.SortStableFunc(tokens, func(x, y bus.LoginTokenInfo) int { return min(len(x.Ended), 1) - min(len(y.Ended), 1) })
@@ -65,10 +66,11 @@ func diagnosisFields(a *cmdutil.App, d bus.UserDiagnosis) (fields cmdutil.FieldL
 
 	addTruncatedList(a, &fields, "Connection", d.Connections, d.ConnectionCount, bus.Command("unibusctl conn list --user %s", user),
 		func(c bus.ConnectionInfo) { fields.Add("Connection", describeOpenConnection(a, c)) })
-	if len(d.Missing) > 0 {
+	if len(d.Missing) > 0 { // Missing lists the nodes that didn't report their connections
 		fields.Add("Connection", "unknown on "+strings.Join(d.Missing, ", ")+", which did not answer")
 	}
 
+	// Only for an application is it worth saying that there are no connections or rejected logins.
 	isApplication := d.User.Machine || len(d.Grants)+len(d.Tokens) > 0
 	if isApplication && d.ConnectionCount+len(d.Missing) == 0 {
 		fields.Add("Connection", "none")
@@ -76,8 +78,8 @@ func diagnosisFields(a *cmdutil.App, d bus.UserDiagnosis) (fields cmdutil.FieldL
 	if isApplication && len(d.Refusals) == 0 {
 		fields.Add("Refused", "never since "+term.FormatTime(&d.KnownSince))
 	}
-	// Of the routine disconnects, only the latest is of interest, and only for an application: it says why the
-	// application is not connected.
+	// Of the routine disconnects, only the latest, which comes first, is of interest, and only for an application: it
+	// says why the application is not connected.
 	var disconnects []bus.ConnectionEvent
 	for i, e := range d.Disconnects {
 		if !e.Routine || (i == 0 && isApplication) {
@@ -118,7 +120,7 @@ func describeTokenState(a *cmdutil.App, t bus.LoginTokenInfo) string {
 	if t.Leaf {
 		parts = append(parts, "for a leaf node")
 	}
-	switch expiry := cmp.Or(t.EndsAt, t.ExpiresAt); {
+	switch expiry := cmp.Or(t.EndsAt, t.ExpiresAt); { // EndsAt is set if the user or their grant expires before the token
 	case t.Ended != "":
 		parts = append(parts, "ended ("+string(t.Ended)+")")
 	case expiry != nil:

@@ -102,7 +102,7 @@ func runWorkloadCreate(ctx context.Context, a *cmdutil.App, ref workloadRef, rul
 	})
 
 	if created != nil {
-		warnOfRule(ctx, a, rule)
+		warnOfRule(ctx, a, rule) // the login was stored, even if err says that this isn't confirmed
 	}
 	if created == nil || a.JSON {
 		return err
@@ -113,8 +113,8 @@ func runWorkloadCreate(ctx context.Context, a *cmdutil.App, ref workloadRef, rul
 	return cmp.Or(err, a.Printf("Audience: %s", created.Audience))
 }
 
-// confirmNarrowerRule warns and asks for confirmation if replacing a workload login's rule adds conditions, which may
-// lock out applications that can log in now.
+// confirmNarrowerRule warns and asks for confirmation if replacing a workload login's rule adds conditions for tokens,
+// which may lock out applications that can log in now.
 func confirmNarrowerRule(ctx context.Context, a *cmdutil.App, ref workloadRef, rule bus.WorkloadRule) error {
 	logins, _ := listWorkloads(ctx, a, workloadFilter{user: ref.user}) // the change reports its own errors
 	i := slices.IndexFunc(logins, func(w bus.WorkloadInfo) bool { return w.Name == ref.name && w.Ended == "" })
@@ -123,6 +123,8 @@ func confirmNarrowerRule(ctx context.Context, a *cmdutil.App, ref workloadRef, r
 	}
 
 	rule.MaxSessionSeconds = 0 // a session limit keeps nobody out
+
+	// Terms describes a rule as a list of phrases. Keep those that the existing rule doesn't have.
 	newConditions := slices.DeleteFunc(rule.Terms(), func(condition string) bool { return slices.Contains(logins[i].Terms(), condition) })
 	if len(newConditions) == 0 {
 		return nil
@@ -255,7 +257,7 @@ func runWorkloadShow(ctx context.Context, a *cmdutil.App, ref workloadRef) error
 		fields.Add("max session", term.FormatDuration(time.Duration(login.MaxSessionSeconds)*time.Second))
 	}
 	if login.Ended == "" {
-		fields.Add("tokens from", term.FormatTime(&login.NotBefore))
+		fields.Add("tokens from", term.FormatTime(&login.NotBefore)) // earlier tokens are rejected
 	} else {
 		defer a.Infof("To create it again: %s", cmdutil.CreateWorkloadCommand(login))
 	}
@@ -321,7 +323,7 @@ func checkWorkloadAccount(ctx context.Context, a *cmdutil.App, result bus.Worklo
 	if !result.Admitted {
 		return result
 	}
-	if account, isKnown := fetchAccountInfo(ctx, a, result.Login.Account); isKnown && !account.Declared {
+	if account, isKnown := fetchAccountInfo(ctx, a, result.Login.Account); isKnown && !account.Declared { // Declared: at least one server has the account
 		result.Admitted = false
 		result.Failed = "account"
 		result.Detail = "no server has account " + string(account.Name)
@@ -353,7 +355,7 @@ func printWorkloadTest(a *cmdutil.App, result bus.WorkloadTest) error {
 	if result.Login != nil {
 		fields.Add("login", fmt.Sprintf("%s of %s, for account %s", result.Login.Name, result.Login.Handle, result.Login.Account))
 	}
-	fields.Add("token of", result.Instance)
+	fields.Add("token of", result.Instance) // the pod or CI run that the token was issued to
 	for _, c := range result.Claims {
 		if a.Verbose {
 			fields.Add("claim", c)
@@ -377,4 +379,5 @@ func printWorkloadTest(a *cmdutil.App, result bus.WorkloadTest) error {
 		outcome = "can't be accepted right now, so a client that uses it would retry"
 	}
 	return bus.E(bus.Conflict, "the token %s: %s", outcome, term.OneLine(result.Detail)).WithHint("%s", bus.ShellLiteral(result.Hint))
+	//
 }
