@@ -21,6 +21,7 @@ func ReviveLoginToken(ctx context.Context, s *Store, k bus.UserKey, id string) e
 			return Result{}, TokenNotFoundError(id)
 		}
 
+		// Ended is the reason why a token was disabled. Clear it only if the reason was a restore.
 		if tokens[i].Ended == bus.TokenRestored {
 			tokens[i].Ended = ""
 		}

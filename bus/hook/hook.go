@@ -51,10 +51,11 @@ func Read(topic string, body []byte, t *Template) Message {
 	payload := parseAlertmanager(body)
 	if payload == nil {
 		m := readDocument(topic, body, t)
-		m.report = readSimpleReport(topic, []byte(m.Text), m.Original)
+		m.report = readSimpleReport(topic, []byte(m.Text), m.Original) // detects alerts in messages from other senders
 		return m
 	}
 
+	// The ID depends only on the alerts, so that the same notification from two Alertmanager instances is stored once.
 	m := Message{Text: payload.formatText(), Original: body, ID: contentID(topic, "alerts", payload.dedupeParts()...), Alerts: true, report: payload.report()}
 	if t != nil && len(body) <= maxTemplateInput {
 		if document, isJSON := decodeObject(body); isJSON {
@@ -175,7 +176,7 @@ func (a *alertmanagerPayload) dedupeParts() (parts [][]byte) {
 	if a.Omitted > 0 {
 		parts = append(parts, fmt.Appendf(nil, "and %d more", a.Omitted))
 	}
-	if a.Unread != "" {
+	if a.Unread != "" { // an excerpt of the part that couldn't be parsed
 		parts = append(parts, []byte(a.Unread))
 	}
 	if a.isReminder() {
@@ -194,8 +195,8 @@ func Returned(latest, repeated []byte) bool {
 		!slices.EqualFunc(a.dedupeParts(), b.dedupeParts(), bytes.Equal)
 }
 
-// formatText returns one line for each alert, firing ones first. Each line is complete in
-// itself, because no other document may mention that alert.
+// formatText returns one line for each alert, firing ones first. Each line is complete in itself, because no other
+// notification may mention that alert.
 func (a *alertmanagerPayload) formatText() string {
 	sorted := slices.Clone(a.Alerts)
 	slices.SortStableFunc(sorted, func(x, y alertmanagerAlert) int { return cmp.Compare(sortRank(x), sortRank(y)) })
@@ -208,7 +209,10 @@ func (a *alertmanagerPayload) formatText() string {
 	if a.Omitted > 0 {
 		lines = append(lines, fmt.Sprintf("and %d more", a.Omitted))
 	}
-	if placeholder, ok := a.unparsedAlert(); ok { // as a line, so that pagers which read only the text page for it too
+
+	// If a part of the payload couldn't be parsed, it may hide a firing alert. Add a line for it, so that pagers which
+	// read only the text page for it too.
+	if placeholder, ok := a.unparsedAlert(); ok {
 		lines = append(lines, "FIRING "+placeholder.Says)
 	}
 	return strings.Join(lines, "\n")
@@ -273,8 +277,8 @@ func (a alertmanagerAlert) formatLabels() string {
 var labelPattern = regexp.MustCompile(` (\(?\w+=)`)
 
 // singleLine collapses an alert's text to one line. Otherwise whoever sets a label could inject a line that looks like
-// another alert, or like its resolution. Text that looks like a label gets a non-breaking space, so that it is not
-// parsed as one.
+// another alert, or like its resolution. It also replaces the space before each "name=" with a non-breaking one, so
+// that a reader of the line doesn't parse that text as a label.
 func singleLine(s string) string {
 	s = strings.Join(strings.Fields(s), " ")
 	if !strings.Contains(s, "=") {
@@ -284,7 +288,8 @@ func singleLine(s string) string {
 }
 
 // flattenLabels collapses each label and summary in a decoded Alertmanager or Grafana document to one line, in place.
-// It prepares the document for a template. If allStrings is true, it collapses every string field.
+// It prepares the document for a template, in whose output a line break could otherwise forge another alert. If
+// allStrings is true, it collapses every string field.
 func flattenLabels(value any, allStrings bool) {
 	switch value := value.(type) {
 	case []any:

@@ -141,7 +141,9 @@ func isTopic(s string) bool {
 func explainRefusedKey(ctx context.Context, a *cmdutil.App) *bus.Error {
 	genericErr := bus.E(bus.Unauthenticated, "the cluster does not accept your key: it is suspended, revoked, expired or not registered")
 	id, err := a.Signer()
-	if err != nil || !a.IsStderrBrief() { // a script that retries should not fill the audit log with connections
+
+	// Connect only for a user at a terminal. A script that retries should not fill the audit log with connections.
+	if err != nil || !a.IsStderrBrief() {
 		return genericErr
 	}
 
@@ -162,9 +164,10 @@ func explainRefusedKey(ctx context.Context, a *cmdutil.App) *bus.Error {
 	return genericErr
 }
 
-// explainMissingRoom returns a specific error if the user is invited to the room but has not accepted yet.
+// explainMissingRoom returns a specific error if the user is invited to the room but has not accepted yet. Otherwise it
+// returns nil.
 func explainMissingRoom(ctx context.Context, a *cmdutil.App, room bus.RoomID) *bus.Error {
-	if a.Settings.Direct {
+	if a.Settings.Direct { // --direct uses the operator's key, and not a user's
 		return nil
 	}
 
@@ -176,7 +179,7 @@ func explainMissingRoom(ctx context.Context, a *cmdutil.App, room bus.RoomID) *b
 }
 
 // explainUnreachable returns a specific error if the servers are running but reject connections because they have no
-// quorum.
+// quorum. Otherwise it returns nil.
 func explainUnreachable(ctx context.Context, a *cmdutil.App) *bus.Error {
 	health, err := a.Endpoints().Health(ctx)
 	verdict := nodes.Assess(nodes.Evidence{Health: health}, a.Now())
@@ -195,7 +198,7 @@ func quorumError(v nodes.Verdict) *bus.Error {
 // the room can't be looked up.
 func durableHint(ctx context.Context, a *cmdutil.App, room string) string {
 	switch {
-	case a.Command == term.Program+" room create":
+	case a.Command == term.Program+" room create": // the room doesn't exist yet
 		return "the same command with --durable"
 	case room == "" && len(a.Args) > 0:
 		room = a.Args[0]

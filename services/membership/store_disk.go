@@ -85,7 +85,8 @@ func (d diskCommands) guard(ctx context.Context) int {
 	return 0
 }
 
-// showDisk prints why admit rejects the store's disk, if it does, and returns the exit code.
+// showDisk prints why nats-server may not start with the store's current disk, and prints nothing if it may. It returns
+// the exit code.
 func (d diskCommands) showDisk() int {
 	mounts, err := d.readMounts()
 	if err != nil {

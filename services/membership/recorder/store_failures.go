@@ -28,9 +28,9 @@ type outcomeSample struct {
 	stored, failed uint64
 }
 
-// countRejection counts a rejected message in the metrics under the label why. If the cluster is at fault, it also
-// counts as a failure to store. Rejections in a room that has lost its stream don't, because that has its own health
-// condition.
+// countRejection counts a rejected message in the metrics under the label why. The reasons listed below are the
+// cluster's fault, so they also count as failures to store, for the health check. A rejection because the room has lost
+// its stream isn't among them, because that has its own health condition.
 func (r *Recorder) countRejection(why string) {
 	r.metrics.rejected.WithLabelValues(why).Inc()
 	switch why {
@@ -50,5 +50,7 @@ func (o *storeOutcomes) isMostlyFailing(now time.Time) bool {
 	}
 
 	oldest := o.samples[0]
+
+	// Observe returns how long the condition has been true without a break.
 	return o.failingFor.Observe(current.failed-oldest.failed > current.stored-oldest.stored, now) >= failureGrace
 }

@@ -57,7 +57,7 @@ func (m *Monitor) Refresh(ctx context.Context) {
 
 	nc := m.view.Config().Conn
 	snapshot := m.lastSnapshot()
-	snapshot.declaration, snapshot.declarationErr = backups.ReadDeclaration(m.declarationPath)
+	snapshot.declaration, snapshot.declarationErr = backups.ReadDeclaration(m.declarationPath) // the backup schedule that the operator has configured
 	// The empty update keeps the record from expiring, which would clear the alert about a backup timer that stopped
 	// long ago.
 	if record, err := backups.Update(ctx, nc, m.now(), func(*backups.Record) {}); err == nil {
@@ -65,11 +65,13 @@ func (m *Monitor) Refresh(ctx context.Context) {
 		snapshot.isKnown = true
 	}
 
-	// Each series of state backups has a cursor, which marks the last change that was backed up.
+	// State backups come in two series: those that the operator runs, and scheduled ones. Each has a cursor, which
+	// marks the last change that was backed up.
 	if cursor, err := rescue.LoadStateCursor(ctx, nc); err == nil {
 		snapshot.operatorRun = m.loadProgress(ctx, snapshot.operatorRun, cursor)
 	}
 
+	// Scheduled state backups are expected only with an upload command, and once there are users to back up.
 	expectsScheduled := snapshot.declaration != nil && snapshot.declaration.Command != "" && m.view.State().UserRecordCount() > 0
 	if !expectsScheduled {
 		snapshot.scheduled = stateProgress{}

@@ -110,7 +110,7 @@ func bearerToken(r *http.Request) string {
 }
 
 // fetchAuthcallout fetches the metrics of the local auth service. It forwards no part of the scraper's request, because
-// the same listener also serves profiles.
+// the auth service's listener also serves debugging profiles, which a scraper must not reach.
 func (h *Handler) fetchAuthcallout(ctx context.Context, port int) (body []byte, contentType string, err error) {
 	ctx, cancel := context.WithTimeout(ctx, authcalloutTimeout)
 	defer cancel()

@@ -19,15 +19,16 @@ type RejoinCheck struct {
 	unsettledAt time.Time       // when such a replica last appeared to be missing messages
 }
 
-// IsCompared reports whether enough readings have arrived since the rejoin to tell if the replica with the given key is
-// missing messages. peerReplicas is the number of its replicas on peers that are reporting. A true result is
-// remembered, because a busy stream shows a faint loss in about every third reading.
+// IsCompared reports whether enough readings have arrived since this node rejoined (r.At) to tell if its replica with
+// the given key is missing messages. peerReplicas is the number of the stream's replicas on peers that are reporting. A
+// true result is remembered, because on a busy stream about every third reading shows a slight apparent loss.
 func (r *RejoinCheck) IsCompared(key string, comparison Comparison, peerReplicas int, expiry Expiry) bool {
 	if r.isCompared[key] {
 		return true
 	}
 
-	// Record signs of progress, which extend the timeout in HasTimedOut.
+	// Record signs of progress, which extend the timeout in HasTimedOut: the local replica is catching up, or more
+	// readings will soon settle a suspicion.
 	local := comparison.Local.since(r.At)
 	if n := len(local); n >= 2 && local[n-1].IsBehind && local[n-1].LastSeq > local[n-2].LastSeq {
 		r.advancedAt = local[n-1].To
@@ -36,7 +37,9 @@ func (r *RejoinCheck) IsCompared(key string, comparison Comparison, peerReplicas
 		r.unsettledAt = comparison.Local.Newest().To
 	}
 
-	// Count the peers that give a definite answer, either a lasting loss or none. A peer that is behind isn't required.
+	// Count the peers that give a definite answer. HasMore is the strength of the evidence that a peer has messages
+	// that the local replica lacks. It must be either Lasting, or weak while the local replica has all the peer's
+	// messages. A peer that is behind isn't required.
 	conclusivePeers := 0
 	for _, p := range comparison.Peers {
 		switch peerHistory := p.History.since(r.At); {
@@ -77,10 +80,12 @@ func (h History) since(at time.Time) History {
 	return h[i:]
 }
 
-// hasAllMessagesOf reports whether the local replica has caught up with the peer's first reading, and has kept all the
-// messages that the peer has.
+// hasAllMessagesOf reports whether the local replica has caught up with the peer, and has kept all the messages that
+// the peer has. local and peer are readings of each replica's counts, oldest first, and peer must not be empty. expiry
+// has the stream's settings that remove messages over time.
 func hasAllMessagesOf(local, peer History, expiry Expiry) bool {
-	// Ignore the readings from before the local replica caught up.
+	// Ignore the local readings from before the replica had caught up with the peer's first reading. At least one must
+	// remain, and the newest must not be behind.
 	local = slices.DeleteFunc(slices.Clone(local), func(r Reading) bool {
 		return r.LastSeq < peer[0].LastSeq || r.Applied < peer[0].Applied
 	})

@@ -74,6 +74,7 @@ func runClusterStatus(ctx context.Context, a *cmdutil.App) error {
 	doc := map[string]any{"nodes": health, "streams": streams, "cluster": clusterReport, "attention": attention, "verdict": verdict}
 	doc["closed_client_ports"] = closedPorts
 	err = term.PrintRows(&a.Console, doc, health, table.Row{"node", "status", "version", "url", "why"}, func(n nodes.Health) table.Row {
+		// The table doesn't suggest the command that is running, and adapts other commands to a local cluster.
 		why := strings.TrimSuffix(n.Problem(a.Now()), ": "+nodes.StatusCommand)
 		return table.Row{n.Node, n.Status, n.Version, n.URL, rewriteHints(n.Node, why)}
 	})
@@ -115,11 +116,11 @@ func printClusterNotes(a *cmdutil.App, health []nodes.Health, clusterReport *bus
 		printSingleReplicas(a, clusterReport)
 		noteBackups(a, clusterReport)
 		if next := unfinishedUpgradeNote(clusterReport); next != "" {
-			a.Infof("%s", cmdutil.NewHintRewriter(a)("", next))
+			a.Infof("%s", cmdutil.NewHintRewriter(a)("", next)) // adapts the suggested command to a local cluster
 		}
 	}
 
-	if note := nodes.ExtraNodesNote(max(nodeCount, len(a.Endpoints().NATS))); note != "" {
+	if note := nodes.ExtraNodesNote(max(nodeCount, len(a.Endpoints().NATS))); note != "" { // only for more than three nodes
 		a.Infof("%s", note)
 	}
 }
@@ -152,7 +153,7 @@ func printCluster(a *cmdutil.App, clusterReport *bus.Cluster) error {
 			certExpiry = earliest.NotAfter.Format(time.DateOnly)
 		}
 		if len(n.Messages) > 0 {
-			messageRate = fmt.Sprint(n.Messages[len(n.Messages)-1])
+			messageRate = fmt.Sprint(n.Messages[len(n.Messages)-1]) // the count for the latest minute
 		}
 
 		return table.Row{

@@ -73,12 +73,15 @@ func (t *tally) add(m streamio.Message) error {
 	t.bytes += m.StoredBytes()
 	t.last = m.Seq
 
+	// Track the size of the largest message, both as stored and as published, that is, without the header that a stream
+	// with sources adds. The if only saves the work of removing that header.
 	t.sizes.stored = max(t.sizes.stored, m.Size())
 	if m.Size() > t.sizes.published {
 		t.sizes.published = max(t.sizes.published, streamio.WithoutSource(m).Size())
 	}
 
-	// Hash the message without the identity in its source header, because a restore may remove that.
+	// Hash the message without the last word of its source header, which identifies the origin stream, because a
+	// restore may remove that word.
 	t.scratch = streamio.WithoutSourceIdentity(m).AppendHead(t.scratch[:0])
 	t.hash.Write(t.scratch)
 	t.hash.Write(m.Data)

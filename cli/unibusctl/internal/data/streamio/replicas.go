@@ -37,8 +37,8 @@ func (w *Writer) Replicate(ctx context.Context) (err error) {
 		return w.scaleConsumers(ctx)
 	}
 
-	// Scale the stream unless an earlier run has. If the servers reject a setting that can be dropped, retry without
-	// it.
+	// Scale the stream unless an earlier run has. The loop repeats only if the servers reject a setting that
+	// dropRejectedSetting can remove.
 	info, err := w.Client.WaitForLeader(ctx, w.name())
 	for isDone := err != nil || info.Config.Replicas == replicas; !isDone; isDone = !w.dropRejectedSetting(err) {
 		changes := jsapi.Fields{"num_replicas": replicas, "placement": w.finalConfig().Placement}
@@ -54,6 +54,8 @@ func (w *Writer) Replicate(ctx context.Context) (err error) {
 	if err == nil {
 		err = w.scaleConsumers(ctx)
 	}
+
+	// Wait for the followers of a large stream, or of an interest stream whose retention is temporarily changed.
 	if err == nil && (w.usesTwoReplicas ||
 		w.Bytes > MaxSmallStream || w.mayDropNeededMessages()) {
 		_, err = w.waitForCopies(ctx, copyStartDelay)
@@ -104,7 +106,7 @@ func (w *Writer) mayHaveExpired(c Consumer) bool {
 func (w *Writer) waitForStream(ctx context.Context) error {
 	_, err := w.pollLeaderUntil(ctx, func(info jsapi.StreamInfo) error {
 		hasAllPeers := len(info.Cluster.Replicas)+1 >= info.Config.Replicas
-		if info.State.LastSeq < w.LastSeq || info.Cluster.Desired != nil || !hasAllPeers {
+		if info.State.LastSeq < w.LastSeq || info.Cluster.Desired != nil || !hasAllPeers { // Desired is set while the stream is being scaled
 			return errUnsettled
 		}
 		return nil
@@ -142,15 +144,16 @@ func (w *Writer) CompareReplicas(byNode map[string]map[string]appstream.Holding)
 // isReplicaComplete reports whether replica has all uploaded messages, its consumers are at their planned positions,
 // and it has the same creation time as the others. all has every reported replica of the stream.
 func (w *Writer) isReplicaComplete(replica appstream.Holding, all []appstream.Holding) bool {
-	// Another replica may be ahead by new messages, but not by more than that.
+	// hasMore reports whether other has more messages than its newer sequence numbers explain, so that replica must
+	// lack some.
 	hasMore := func(other appstream.Holding) bool {
 		return other.State.Messages > replica.State.Messages+subOrZero(other.State.LastSeq, replica.State.LastSeq)
 	}
 	isOlder := func(other appstream.Holding) bool { return other.Created.Before(replica.Created) }
 	isMisplaced := func(c jsapi.ConsumerInfo) bool { return !w.isAtPlannedPosition(c.Name, c.Position) }
 
-	// The creation time identifies the stream, and it should be the same everywhere if all replicas were copied from
-	// one.
+	// The creation time identifies the stream. If the stream began with one replica in this upload, all others were
+	// copied from that one, and must have the same time.
 	hasLaterCreationTime := (w.mayHaveCreatedStream || w.usesTwoReplicas) && w.startsWithOneReplica() &&
 		slices.ContainsFunc(all, isOlder)
 

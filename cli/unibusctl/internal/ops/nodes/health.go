@@ -201,7 +201,7 @@ func fetchHealth(ctx context.Context, client *http.Client, url string) Health {
 	h.URL = url
 	h.Reached = true
 	h.Ready = resp.StatusCode == http.StatusOK
-	h.Until = nil // take the expiry from the TLS connection, not from the response body
+	h.Until = nil // the certificate's expiry comes from the TLS connection, not from the body
 	h.Date = resp.Header.Get("Date")
 	if resp.TLS != nil && len(resp.TLS.VerifiedChains) > 0 {
 		chain := resp.TLS.VerifiedChains[0]
@@ -248,7 +248,7 @@ func (r Reach) AllReady(ctx context.Context) error {
 		return err
 	}
 	if CountReady(nodes) < len(nodes) {
-		result := EvaluateHealth(nodes, nil, nil)
+		result := EvaluateHealth(nodes, nil, nil) // no streams or test writes to judge
 		return bus.E(bus.Unavailable, "%s", result.Text().Current()).WithHint("%s", bus.ShellLiteral(NextCommand(nodes)))
 	}
 	return nil
