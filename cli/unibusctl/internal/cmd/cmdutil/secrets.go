@@ -29,7 +29,7 @@ const secretAdvice = "give the name of a file with the key, or - for stdin"
 func rejectMisplacedSecrets(c *cli.Context) error {
 	for _, f := range c.Command.Flags {
 		name := f.Names()[0]
-		values := append(c.StringSlice(name), c.String(name))
+		values := append(c.StringSlice(name), c.String(name)) // a flag is either a list or a single string, so ask for both
 		if slices.Contains(flagsForSecrets, name) || !slices.ContainsFunc(values, bus.ContainsSecret) {
 			continue
 		}
@@ -38,7 +38,7 @@ func rejectMisplacedSecrets(c *cli.Context) error {
 		if documented, ok := f.(cli.DocGenerationFlag); ok && len(documented.GetEnvVars()) > 0 {
 			source += " or " + documented.GetEnvVars()[0]
 		}
-		if slices.ContainsFunc(values, bus.ContainsCredential) {
+		if slices.ContainsFunc(values, bus.ContainsCredential) { // a machine user's credential, which gets its own advice
 			return misplacedCredentialError(source)
 		}
 		stringFlag, ok := f.(*cli.StringFlag)
@@ -53,7 +53,7 @@ func rejectMisplacedSecrets(c *cli.Context) error {
 		if len(usage) == 0 || !bus.ContainsSecret(value) {
 			continue
 		}
-		name := strings.Trim(usage[min(i, len(usage)-1)], "[].|-")
+		name := strings.Trim(usage[min(i, len(usage)-1)], "[].|-") // strip the syntax from a name such as "[FILE...]"
 		if !slices.Contains(argumentsForSecrets, name) {
 			return misplacedSecretError(name, name == "FILE")
 		}
@@ -83,8 +83,7 @@ func hideSecretVariables(a *App) (err error) {
 		case bus.ContainsCredential(value) && name != client.CredentialVariable:
 			redacted[name] = ""
 			err = misplacedCredentialError(name)
-		case bus.ContainsCredential(value), name == InviteVariable, !bus.ContainsSecret(value):
-		// The variable contains no secret, or is the right place for it.
+		case bus.ContainsCredential(value), name == InviteVariable, !bus.ContainsSecret(value): // the right place for the secret, or no secret at all
 		case name == client.CredentialVariable:
 			redacted[name] = bus.RedactSecrets(value)
 			a.Infof("WARNING: %s has a secret in it that isn't a credential (it may be a key, invite or token). Set this variable to the "+

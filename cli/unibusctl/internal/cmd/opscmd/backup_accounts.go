@@ -25,7 +25,7 @@ import (
 // (membership-ctrl.nk).
 func accountLogin(ctx context.Context, a *cmdutil.App, live *admin.Live, seed string) backup.AccountLogin {
 	return backup.AccountLogin{
-		Declared: func(ctx context.Context) (map[string]sys.AppAccounts, error) {
+		Declared: func(ctx context.Context) (map[string]sys.AppAccounts, error) { // the accounts that each node's server has
 			return backup.DeclaredAccounts(ctx, live.View)
 		},
 		Shares: func(ctx context.Context) ([]bus.AppShare, error) { return backup.DeclaredShares(ctx, live.View) },
@@ -33,13 +33,13 @@ func accountLogin(ctx context.Context, a *cmdutil.App, live *admin.Live, seed st
 			// Discard asynchronous errors, which the default handler would write to stderr.
 			return a.Endpoints().DialForBackup(ctx, seed, account, nats.ErrorHandler(func(*nats.Conn, *nats.Subscription, error) {}))
 		},
-		Replicas: func(ctx context.Context, account bus.AppAccount) (map[string][]appstream.Replica, error) {
+		Replicas: func(ctx context.Context, account bus.AppAccount) (map[string][]appstream.Replica, error) { // each node's replicas of the account's streams
 			return backup.AccountReplicas(ctx, live.View, account)
 		},
-		Holdings: func(ctx context.Context, account bus.AppAccount) (map[string]map[string]appstream.Holding, error) {
+		Holdings: func(ctx context.Context, account bus.AppAccount) (map[string]map[string]appstream.Holding, error) { // like Replicas, but with the consumers
 			return backup.AccountHoldings(ctx, live.View, account)
 		},
-		Losses: sync.OnceValue(func() map[string]string {
+		Losses: sync.OnceValue(func() map[string]string { // known data loss in single-replica streams
 			names, _ := live.View.Nodes(ctx) // if this fails, the later comparison of the replicas fails too
 			return compare.KnownLosses(ctx, live.Conn, names)
 		}),
@@ -130,8 +130,8 @@ func listSavedStreams(a *cmdutil.App, accounts []*backup.AccountContents) {
 	}
 }
 
-// printStreams prints what a restore did with each application stream, and warns about anything that the operator still
-// has to restore or check.
+// printRestoredStreams prints what a restore did with each application stream, and warns about anything that the
+// operator still has to restore or check.
 func printRestoredStreams(a *cmdutil.App, report backup.Report) {
 	for _, s := range report.Streams {
 		a.Printf("%s", a.ForStdout(describeRestoredStream(s, report.DryRun)))
@@ -171,14 +171,15 @@ func describeRestoredStream(s *backup.StreamReport, isDryRun bool) term.Text {
 		return term.Textf("%s %s", describeStream(s.Account, s.StreamContents), result)
 	}
 
-	// The stream already existed with the same contents. Terminals also get told what was compared.
+	// The stream already existed with the same contents. The first wording is for terminals, and also says what was
+	// compared. The second is for scripts.
 	return term.Reworded(
 		"account %s: stream %s: its %d messages are %[5]s. Compared: each message, and the names of %[4]d consumers",
 		"account %s: stream %s: %d messages, %d consumers %s", s.Account, s.Stream, s.Messages, s.Consumers, result)
 }
 
 // describeStreamResult says what a restore did with a stream, such as "written as COPY, read back" or "skipped:
-// REASON".
+// REASON". If the stream's messages weren't all read back (s.Verified), s.Reason is appended instead.
 func describeStreamResult(s *backup.StreamReport, isDryRun bool) string {
 	asSuffix := ""
 	if s.As != "" {

@@ -30,6 +30,7 @@ type backupLocation struct {
 	secrets cli.StringSlice
 }
 
+// flags returns the flags that say where to look for backups, and with which credentials.
 func (l *backupLocation) flags() []cli.Flag {
 	return []cli.Flag{
 		&cli.StringFlag{
@@ -48,14 +49,15 @@ func (l *backupLocation) isLocalDir() bool {
 	return l.path != "" && (term.Exists(l.path) || err != nil)
 }
 
-// open returns the backup destination from --backups, or else the one in configured, or nil if there is neither. Its
-// credentials come from keys (the contents of a secrets directory), overridden by any --backup-secret files.
+// open returns the off-site backup destination that --backups names, or else the one in the configured settings, or nil
+// if there is neither. It is accessed through hosts. Its credentials come from keys (the contents of a secrets
+// directory), overridden by any --backup-secret files.
 func (l *backupLocation) open(configured inventory.BackupSettings, keys recovery.Keys, hosts []*remote.Host) (_ *remote.Site, err error) {
 	destination := configured.Place
 	if l.path != "" {
 		destination, err = parseDestination(l.path)
 	}
-	if destination == "" {
+	if destination == "" { // none is set, or --backups is invalid
 		return nil, err
 	}
 
@@ -100,7 +102,8 @@ func (s *backupSearch) search(ctx context.Context, a *cmdutil.App, catalog *reco
 }
 
 // sources returns where to look for backups: the nodes first, because their copies are nearer, and then the off-site
-// destination. For a drill, or with --backups, only the destination is used if there is one.
+// destination. For `backup drill`, which tests what would be left if the nodes were lost, or with --backups, only the
+// destination is used if there is one.
 func (s *backupSearch) sources(a *cmdutil.App) (sources []recovery.Source, _ error) {
 	if !term.Exists(s.files.Inventory) {
 		return nil, &term.UsageError{
@@ -218,6 +221,8 @@ func mergeCopies(catalog *recovery.Catalog, allStates bool) []listedBackup {
 			continue
 		}
 		rowIndex[file{candidate.Name, candidate.Bytes}] = len(rows)
+
+		// The last field lists where the backup's copies are.
 		rows = append(rows, listedBackup{candidate.Name, candidate.Kind, candidate.CreatedAt, candidate.Bytes, []string{candidate.Where}})
 	}
 

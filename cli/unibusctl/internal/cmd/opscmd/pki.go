@@ -137,6 +137,8 @@ func runPKIInit(a *cmdutil.App, o pkiInitOptions) error {
 	}
 
 	hadCAs := term.Exists(o.dir.CAKey(pki.ClientCA))
+
+	// With --force, existing CAs are replaced, and copies of their keys are kept.
 	err = changeKeysIf(a, o.force, string(o.dir), func() error { return o.dir.Init(newIssuer(a), importedCA, o.force) })
 	if err != nil {
 		return err
@@ -149,6 +151,8 @@ func runPKIInit(a *cmdutil.App, o pkiInitOptions) error {
 	if o.inventory != "" {
 		return runPKIIssue(a, o.dir, o.inventory, "" /* all nodes */, o.force)
 	}
+
+	// Any node certificates in the directory were signed by the previous CAs.
 	if names := o.dir.Nodes(); len(names) > 0 {
 		a.Infof("the certificates of nodes %s are no longer valid. To reissue them: %s", strings.Join(names, ", "),
 			bus.Command("unibusctl pki issue --dir %s --inventory nodes.env --force", o.dir))
@@ -341,7 +345,7 @@ func pkiStatusCommand(a *cmdutil.App) *cli.Command {
 			localFlag(&o.access),
 		},
 		Action: func(c *cli.Context) error {
-			o.onNodes = o.onNodes || o.access.Local != ""
+			o.onNodes = o.onNodes || o.access.Local != "" // --local implies --nodes
 			if o.dir == "" && len(o.extraPorts) == 0 && !o.probePorts && !o.onNodes {
 				return term.Usagef("pki status needs --dir, --connect, --live or --nodes to select which certificates to check")
 			}

@@ -44,7 +44,8 @@ AUTHCALLOUT_ADMIN_PORT=%d
 STORAGE_GB=16
 `
 
-// Inventory returns the text of the inventory of a cluster with this name.
+// Inventory returns the text of the nodes.env file for a cluster with this name on the network's nodes. The file's
+// ports are those of the first node.
 func (n Network) Inventory(name string) []byte {
 	var rows strings.Builder
 	for i, node := range n.Nodes {

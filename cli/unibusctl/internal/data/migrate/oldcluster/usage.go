@@ -125,7 +125,8 @@ func (l Login) AccountName(ctx context.Context) string {
 	}
 	defer nc.Close()
 
-	// Ask the servers about this very connection. If the request fails, name stays empty.
+	// Ask the servers about this very connection. Client IDs are per server, so only the connected server's response
+	// counts. If the request fails, name stays empty.
 	clientID, _ := nc.GetClientID() // without an ID, the server lists all of the account's connections
 	name := ""
 	_ = request(ctx, nc, "$SYS.REQ.ACCOUNT.PING.CONNZ", fmt.Sprintf(`{"auth":true,"cid":%d}`, clientID), func(data []byte) (isValid, isLast bool) {
@@ -189,6 +190,7 @@ func (u *Usage) readAccountStreams(ctx context.Context, nc *nats.Conn) error {
 			Missing []string     `json:"missing"`
 		}
 		err := request(ctx, nc, "$JS.API.STREAM.LIST", fmt.Sprintf(`{"offset":%d}`, len(u.Streams)), func(data []byte) (isValid, isLast bool) {
+			// Accept only a response whose type is that of the JetStream API, because an application may respond too.
 			return strings.Contains(string(data), "io.nats.jetstream.api") && json.Unmarshal(data, &page) == nil, true
 		})
 
@@ -213,7 +215,7 @@ func (u *Usage) readAccountStreams(ctx context.Context, nc *nats.Conn) error {
 }
 
 // readConnections sends a CONNZ request to subject, and adds every server's connections to u.Connections. It also sets
-// u.Servers and u.Account.
+// u.Servers to the number of servers that responded, and u.Account to the login's account.
 func (u *Usage) readConnections(ctx context.Context, nc *nats.Conn, subject string) error {
 	type connz struct {
 		Connections []Connection `json:"connections"`
@@ -249,7 +251,7 @@ func requestAllServers[T any](ctx context.Context, nc *nats.Conn, subject, body 
 			seenServerIDs = append(seenServerIDs, response.Server.ID)
 			results = append(results, *response.Data)
 		}
-		return isValid, false
+		return isValid, false // never the last: the number of servers is unknown
 	})
 	return results, err
 }

@@ -26,10 +26,10 @@ func isServerMessage(m streamio.Message) bool {
 	return isServerSubject(m.Subject) || isMarker || isScheduled
 }
 
-// withoutServerWrites hides the messages that the old server has itself stored in a stream since the fingerprint
-// before, such as advisories, so that they don't count as application activity. If all new messages are from the
-// server, it returns a copy of current with the earlier last sequence. Otherwise, or if any new message is gone or
-// unreadable, it returns current.
+// withoutServerWrites hides the messages, such as advisories, that the old server has itself stored in a stream since
+// an earlier state (before), so that they don't count as application activity. If all new messages are from the server,
+// it returns a copy of current with the earlier last sequence. Otherwise, or if any new message is gone or unreadable,
+// it returns current.
 func (s Sides) withoutServerWrites(ctx context.Context, before fingerprint, current *streamInfo) *streamInfo {
 	if current.State.LastSeq <= before.LastSeq || !s.hasOnlyServerWrites(ctx, current, before.LastSeq+1) {
 		return current
@@ -55,7 +55,7 @@ func (s Sides) hasOnlyServerWrites(ctx context.Context, old *streamInfo, nextSeq
 		return false
 	}
 	err = r.readOneByOne(ctx, nextSeq, func(m streamio.Message) error {
-		if m.Seq != nextSeq || !isServerMessage(m) {
+		if m.Seq != nextSeq || !isServerMessage(m) { // a gap counts too, because the missing message may have been an application's
 			return errApplicationMessage
 		}
 		nextSeq++

@@ -65,7 +65,8 @@ func (j *job) newWriter(changes jsapi.Fields) *streamio.Writer {
 	}
 }
 
-// chooseChanges returns the settings in which the active copy differs from the old stream.
+// chooseChanges returns the settings that the finished copy gets in place of the old stream's: its replica count, no
+// placement, no server-generated metadata, and mirrors or sources that read other accounts through shares.
 func (j *job) chooseChanges() jsapi.Fields {
 	config := j.old.Config
 	changes := jsapi.Fields{"num_replicas": j.targetReplicas(), "placement": nil, "metadata": withoutServerMetadata(config.Metadata)}
@@ -82,12 +83,14 @@ func (j *job) chooseChanges() jsapi.Fields {
 // inactiveSettings returns the temporary settings that keep a copy from receiving or generating messages until it is
 // activated.
 func (j *job) inactiveSettings() jsapi.Fields {
-	// Mirrors and schedules can be set only when a stream is created. So the final copy of such a stream gets messages
-	// immediately, and must treat them as the old stream would.
+	// The server itself adds messages to a stream with a mirror, sources or schedules. Mirrors and schedules can be set
+	// only when a stream is created, so the final copy of such a stream gets messages immediately, and must treat them
+	// as the old stream would.
 	if j.run.Final && j.old.Config.IsSelfDriven() {
 		return nil
 	}
 
+	// Keep applications' messages out, and turn off everything with which the server would add its own.
 	changes := streamio.ClosedSettings(j.name())
 	maps.Copy(changes, jsapi.Fields{"mirror": nil, "mirror_direct": false, "sources": nil, "allow_msg_schedules": false, "subject_delete_marker_ttl": 0})
 	return changes

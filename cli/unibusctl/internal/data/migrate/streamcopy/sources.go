@@ -48,7 +48,8 @@ func (s *streamInfo) mayBeFull() bool {
 	return limits.Discard == "new" && (isAtLimit || limits.DiscardPerSubject)
 }
 
-// findSources returns how far the old stream has read each of its sources. It returns nil in a rehearsal.
+// findSources returns how far the old stream has read each of the streams that it sources (its origins), so that the
+// copy can resume there. It returns nil in a rehearsal.
 func (j *job) findSources(ctx context.Context, r *reader) ([]streamio.SourcePosition, error) {
 	if !j.run.Final {
 		return nil, nil
@@ -61,7 +62,8 @@ func (j *job) findSources(ctx context.Context, r *reader) ([]streamio.SourcePosi
 	positions, err := j.writer.FindSources(reported, r.readFunc(ctx))
 
 	// The server may not report an exact position. But the applications are stopped, so a source that has caught up is
-	// at the end of its origin.
+	// at the end of its origin. This applies only to an origin in the same account that isn't read through a named
+	// consumer.
 	for i, p := range positions {
 		if lastSeq, isKnown := j.originLastSeqs[p.Name]; isKnown && p.External == nil && p.Consumer == nil && j.old.isCaughtUpWith(p.Name) {
 			positions[i].CatchUp(lastSeq)
@@ -82,6 +84,7 @@ func (j *job) waitForOrigins(ctx context.Context, c *streamio.Client, exists fun
 		}
 
 		for _, o := range current.originInfos() {
+			// A stream that is full may never get rid of its lag, so don't wait for that.
 			isBehind := !isConnected(o) || (o.Lag > 0 && !current.mayBeFull())
 			isInSameAccount := j.old.Config.Follows(o.Name) && exists(o.Name)
 			if isBehind && (isInSameAccount || j.isSharedOrigin(o)) {
@@ -92,9 +95,12 @@ func (j *job) waitForOrigins(ctx context.Context, c *streamio.Client, exists fun
 	}) == nil
 }
 
-// waitForSourcingConsumers waits, in a final run, until an old stream with interest retention no longer holds messages
-// for a mirror or source. It refuses the copy if that takes too long. The consumer that feeds such a stream is named
-// after its account, so it isn't copied, and the copy would drop those messages before a new consumer exists.
+// waitForSourcingConsumers waits, in a final run, until the mirrors and sources of an old stream with interest
+// retention have received all its messages. It rejects the copy if that takes too long.
+//
+// Such a stream keeps a message only while a consumer needs it. The consumers that the server creates for mirrors and
+// sources aren't copied, because they are named after the old account. So the copy would drop their messages before new
+// consumers exist.
 func (j *job) waitForSourcingConsumers(ctx context.Context) error {
 	if !j.run.Final || j.old.Config.Retention != "interest" {
 		return nil
