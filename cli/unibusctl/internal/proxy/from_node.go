@@ -25,16 +25,19 @@ func (r *linkReader) filterLine(line []byte) (forward []byte, payloadSize int, e
 
 	switch {
 	case natswire.HasVerb(line, "PING"):
-		r.pongSender.start(func() { s.sendOnLink(r.link, staticOps(pongLine)) })
+		r.pongSender.start(func() { s.sendOnLink(r.link, staticOps(pongLine)) }) // in the background, so that this reader never waits for a write
 		return nil, 0, nil
 	case natswire.HasVerb(line, "PONG") && r.link.countPong(): // the PONG answers the proxy's PING
 		return nil, 0, nil
-	case r.extraOKs > 0 && natswire.HasVerb(line, "+OK"):
+	case r.extraOKs > 0 && natswire.HasVerb(line, "+OK"): // a +OK for one of the proxy's own operations
 		r.extraOKs--
 		return nil, 0, nil
 	}
 
 	forward, payloadSize, err = s.filter.filterLine(line)
+
+	// Intercept the response to a request whose replica count the proxy has adjusted. Copy line, because reading the
+	// payload can overwrite it.
 	if payloadSize > 0 && s.raiser != nil && s.raiser.isAwaitedResponse(line) {
 		return r.filterResponse(slices.Clone(line), payloadSize)
 	}
@@ -59,6 +62,7 @@ func (r *linkReader) filterResponse(line []byte, size int) (forward []byte, payl
 		return line, size, nil
 	}
 
+	// On a verbose connection, the node answers each of these operations with a +OK that the client must not get.
 	if r.session.options.Verbose {
 		r.extraOKs += len(operations)
 	}

@@ -20,9 +20,9 @@ type SignedReports struct {
 	clusterErr, attentionErr error
 }
 
-// FetchReports fetches the status of all nodes from one node. With withAttention, it also fetches the problems in
-// application accounts. It fetches nothing if the user has no identity. Errors are kept in the result, for
-// WarnOfFailure.
+// FetchReports asks one node for the status of all nodes. If withAttention is set, it also fetches the attention
+// report, which lists the problems in application accounts. It fetches nothing if the user has no identity. Errors are
+// kept in the result, for WarnOfFailure.
 func FetchReports(ctx context.Context, a *App, withAttention bool) (reports SignedReports) {
 	if !a.HasIdentity() {
 		return reports
@@ -48,7 +48,7 @@ func FetchReports(ctx context.Context, a *App, withAttention bool) (reports Sign
 
 	cluster, err := api.Cluster(ctx)
 	if reports.clusterErr = err; err == nil {
-		NewHintRewriter(a).ApplyToReport(&cluster)
+		NewHintRewriter(a).ApplyToReport(&cluster) // adapt the suggested commands if this is a local cluster
 		reports.Cluster = &cluster
 	}
 

@@ -89,7 +89,7 @@ func printTokenExpiry(a *cmdutil.App, logins []tokens.Login, hasExpires bool) {
 		if l.ExpiresAt != nil && (earliest == nil || l.ExpiresAt.Before(*earliest)) {
 			earliest = l.ExpiresAt
 		}
-		if l.NKey == "" && !l.IsNew {
+		if l.NKey == "" && !l.IsNew { // the user logs in with a token from an earlier run
 			withOldTokens = append(withOldTokens, string(l.Handle))
 		}
 	}
@@ -121,7 +121,7 @@ func printProgramLogins(a *cmdutil.App, logins []tokens.Login) error {
 		switch {
 		case l.NKey != "":
 			return table.Row{l.Handle, l.Account, "its key " + l.NKey}
-		case l.File == "":
+		case l.File == "": // the token already existed, so no file was written
 			return table.Row{l.Handle, l.Account, "token " + l.TokenID + ", of an earlier run"}
 		}
 		return table.Row{l.Handle, l.Account, "the token in " + l.File}

@@ -68,6 +68,8 @@ func runClusterLogin(ctx context.Context, a *cmdutil.App, o clusterLoginOptions)
 	}
 
 	a.PrintHeading()
+
+	// A login can only be given after a node's name, so hosts has just that node.
 	if o.login != "" {
 		if err := hosts[0].SetLogin(ctx, o.login); err != nil {
 			return err

@@ -135,7 +135,7 @@ func rotateSecretsOneStage(ctx context.Context, a *cmdutil.App, o configRotateOp
 		if err != nil {
 			return err
 		}
-		results = append(results, rotatedSecret{s.Name, !isPending})
+		results = append(results, rotatedSecret{s.Name, !isPending}) // the second field is AlreadyAtStage
 		isAnyPending = isAnyPending || isPending
 	}
 
@@ -156,8 +156,8 @@ func rotateSecretsOneStage(ctx context.Context, a *cmdutil.App, o configRotateOp
 	a.PrintHeading()
 	applyCommand := ""
 	for _, s := range o.secrets {
-		// max picks "rollout upgrade" over "rollout reload", and its restart also applies everything that a reload
-		// would.
+		// Choose one command that applies the stage for all the secrets. max compares the strings, and so picks
+		// "rollout upgrade" over "rollout reload". The upgrade's restart also applies everything that a reload would.
 		applyCommand = max(applyCommand, s.ApplyCommand)
 	}
 
@@ -189,7 +189,8 @@ func rotateSecretsOneStage(ctx context.Context, a *cmdutil.App, o configRotateOp
 		})
 }
 
-// rotateSecrets runs every remaining stage of the secrets' rotation, and applies each one to the nodes.
+// rotateSecrets runs every remaining stage (trust, issue, retire) of the secrets' rotation, and applies each one to the
+// nodes.
 func rotateSecrets(ctx context.Context, a *cmdutil.App, o configRotateOptions) error {
 	dir := o.node.Secrets
 	if o.access.Local != "" {
@@ -207,10 +208,11 @@ func rotateSecrets(ctx context.Context, a *cmdutil.App, o configRotateOptions) e
 		names = append(names, s.Name)
 	}
 
-	// The operator confirms the rotation once, so each stage may apply only the changes that rotating these secrets
-	// causes.
+	// The operator confirms the rotation only once, so each stage may apply only the changes that rotating these
+	// secrets causes. Confirmed accepts those changes.
 	apply := applyOptions{NoResult: true, Confirmed: func(c applied.Change) bool {
-		// The digests of off-site secrets are salted with the xkey, so they change with it.
+		// The cluster tracks the credentials for off-site backups by digests that are salted with the xkey, so they
+		// seem to change with it.
 		isResalted := c.Item.Kind() == applied.Offsite && slices.Contains(names, "xkey")
 		// An interrupted run can leave generated files out of date.
 		return isResalted || c.Item.Kind() == applied.Templates || (c.Item.Kind() == applied.Key && slices.Contains(names, c.Item.Name()))
@@ -229,11 +231,12 @@ func rotateSecrets(ctx context.Context, a *cmdutil.App, o configRotateOptions) e
 	}
 
 	plan := rotation{subject: strings.Join(names, ", "), details: append(drift, "In each stage, the nodes reload or restart one at a time.")}
-	if len(slices.Compact(slices.Sorted(slices.Values(names)))) == len(nodeconf.Secrets()) {
+	if len(slices.Compact(slices.Sorted(slices.Values(names)))) == len(nodeconf.Secrets()) { // every secret was named
 		plan.subject = "all keys and the route password"
 	}
 
-	// Each secret repeats the stage that its files have reached, because the nodes may not have all of it.
+	// Find the stage at which each secret starts. An interrupted rotation repeats the stage that the secret's files
+	// have reached, because the nodes may not have all of it.
 	firstStage := map[string]string{}
 	for _, s := range o.secrets {
 		firstStage[s.Name] = s.ResumeStage(dir, slices.Contains(unapplied, s.Name))
@@ -265,14 +268,16 @@ func rotateSecrets(ctx context.Context, a *cmdutil.App, o configRotateOptions) e
 		return err
 	}
 
+	// The last stage has now run, so list the access that outlives a retired ops key.
 	o.stage = pki.StageRetire
 	printDirectAccessGrants(ctx, a, o)
 	return plan.reportDone(a)
 }
 
-// planUnapplied compares the cluster directory with the nodes before a key rotation. It returns the names of the
-// secrets whose current files the nodes don't have yet, and the drift that the first stage will report. It fails if a
-// node is unreachable, or the files can't be applied or have unrelated changes.
+// planUnapplied compares the cluster directory with the nodes before a key rotation. It returns the names of the files
+// and secrets that the nodes don't have yet. drift describes what was changed on the nodes other than by `cluster
+// apply`, for the rotation's plan. It fails if a node is unreachable, or the files can't be applied or have unrelated
+// changes.
 func planUnapplied(ctx context.Context, a *cmdutil.App, o applyOptions) (names, drift []string, err error) {
 	options, _, err := o.rolloutOptions(a)
 	if err != nil {
@@ -287,7 +292,7 @@ func planUnapplied(ctx context.Context, a *cmdutil.App, o applyOptions) (names, 
 	if err := o.operationPlan(ctx, a, application).Refusal; err != nil {
 		return nil, nil, err
 	}
-	if len(application.Plan.Behind()) > 0 {
+	if len(application.Plan.Behind()) > 0 { // the nodes that are down
 		return nil, nil, bus.E(bus.Unavailable, "a key rotation needs all nodes, but %s can't be reached", strings.Join(application.Plan.Behind(), " and ")).
 			WithHint("unibusctl status")
 	}

@@ -79,6 +79,7 @@ func (o *newOperator) printPlan(summary string, details []string) {
 // writeKeys writes the recovery file's keys and CAs to the cluster directory, after making Git ignore them. It keeps
 // copies of any keys that it replaces.
 func (o *newOperator) writeKeys() error {
+	// Made lists the directories that this command fills, and Given the secret files that the operator has supplied.
 	secrets := gitguard.Secrets{Made: []string{o.files.Secrets, o.files.PKI}, Given: []string{o.source.path, o.source.passphraseFile}}
 	if err := gitguard.Protect(o.files.Inventory, secrets); err != nil {
 		return err
@@ -91,8 +92,8 @@ func (o *newOperator) writeKeys() error {
 	return err
 }
 
-// writeInventory writes nodes.env, and nats.conf (settings) unless that exists. The inventory is written last, because
-// a repeated command takes it as a sign that both files are there.
+// writeInventory writes inventory to nodes.env. It first writes settings to nats.conf, unless that file exists. The
+// order matters, because a repeated command takes nodes.env as a sign that both files are there.
 func (o *newOperator) writeInventory(inventory, settings []byte) error {
 	if len(settings) > 0 && !term.Exists(o.settingsPath()) {
 		if err := term.WriteFile(o.settingsPath(), settings, 0o644, false /* overwrite */); err != nil {
@@ -147,8 +148,9 @@ func (o *newOperator) useProfile(inv *inventory.Inventory) error {
 	return useClusterProfile(a, o.files, inv)
 }
 
-// becomeAdmin uses the ops seed to make the profile's key that of the admin o.handle, and returns what it did. If that
-// admin exists with another key, the key is replaced only if mayReplace is set.
+// becomeAdmin registers the profile's key as the key of the admin named o.handle, logging in with the operator's ops
+// seed. It returns whether the admin was added, kept or given a new key. An existing admin's key is replaced only if
+// mayReplace is set.
 func (o *newOperator) becomeAdmin(ctx context.Context, mayReplace bool) (recovery.AdminAction, error) {
 	a := o.app
 	key, err := cmdutil.ReadKey(a.Settings.Identity)

@@ -115,9 +115,10 @@ func (o *shareOptions) share() (bus.AppShare, error) {
 	return s, nil
 }
 
-func shareAddCommand(a *cmdutil.App, with clusterBinder) *cli.Command {
+// shareAddCommand returns `share add`. withCluster adds the flags that select the cluster, and opens it.
+func shareAddCommand(a *cmdutil.App, withCluster clusterBinder) *cli.Command {
 	var o shareOptions
-	return with(a, cli.Command{
+	return withCluster(a, cli.Command{
 		Name: "add", ArgsUsage: "FROM TO", Usage: "share subjects, a service or a consumer with another account",
 		Description: "Exports subjects, a service or a consumer from account FROM, and imports it into account TO. " +
 			"Applications in TO don't need their own access to FROM. No clients are disconnected.\n\n" +
@@ -143,7 +144,7 @@ func shareAddCommand(a *cmdutil.App, with clusterBinder) *cli.Command {
 		}
 
 		if s.Kind == bus.ShareConsumer {
-			defer a.Infof("%s", describeConsumerUse(s))
+			defer a.Infof("%s", describeConsumerUse(s)) // deferred so that it appears after the result
 		}
 		result := map[string]any{"share": s, "added": isNew}
 		if !isNew {
@@ -153,9 +154,10 @@ func shareAddCommand(a *cmdutil.App, with clusterBinder) *cli.Command {
 	})
 }
 
-func shareRemoveCommand(a *cmdutil.App, with clusterBinder) *cli.Command {
+// shareRemoveCommand returns `share remove`. withCluster adds the flags that select the cluster, and opens it.
+func shareRemoveCommand(a *cmdutil.App, withCluster clusterBinder) *cli.Command {
 	var o shareOptions
-	return with(a, cli.Command{
+	return withCluster(a, cli.Command{
 		Name: "remove", ArgsUsage: "FROM TO", Usage: "stop sharing subjects, a service or a consumer",
 		Description: "Removes a share (an export from account FROM to account TO) from all nodes. Identify the share with the\n" +
 			"accounts and flags that you used to add it. Messages that account TO has already copied aren't deleted,\n" +
@@ -170,6 +172,8 @@ func shareRemoveCommand(a *cmdutil.App, with clusterBinder) *cli.Command {
 		if err := cluster.Change(c.Context, func(d *inventoryedit.Draft) error { return d.RemoveShare(c.Context, s) }); err != nil {
 			return err
 		}
+
+		// After the result, warn that open pull requests on a shared consumer may still get messages.
 		defer rollout.WarnOfOpenPulls(&a.Console, s)
 		return a.PrintResult(map[string]any{"share": s, "removed": true}, "ended on all nodes: %s", s)
 	})

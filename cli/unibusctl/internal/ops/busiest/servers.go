@@ -81,7 +81,7 @@ func (s *Servers) List(ctx context.Context) (bus.ConnectionList, error) {
 
 	for _, lists := range responses {
 		result.Missing = append(result.Missing, lists.Missing...)
-		for _, serverList := range lists.Whole {
+		for _, serverList := range lists.Whole { // the lists of which every page has arrived
 			for _, conn := range serverList.Rows {
 				key, err := bus.ParseUserKey(string(conn.User))
 				isService := len(conn.Tags) == 0 // the auth service tags each user's connection
@@ -100,6 +100,8 @@ func (s *Servers) List(ctx context.Context) (bus.ConnectionList, error) {
 // connectionInfo converts a connection that node's server reported for the user key into the API's format.
 func connectionInfo(node string, key bus.UserKey, c sys.Connection) bus.ConnectionInfo {
 	traffic := c.Traffic()
+
+	// The auth service records how the user logged in in the connection's tags.
 	login := access.ReadSession(c.Tags, c.Start, c.IsSuspended()).Login
 	return bus.ConnectionInfo{
 		Server: node, CID: c.CID, SignPub: key, NKey: key.NKey(), Suspended: c.IsSuspended(),

@@ -18,7 +18,7 @@ const manyConnections = 1000
 // needs nftables. The cluster works without that, so a problem is only a recommendation.
 func (c *checker) checkPacing(ctx context.Context) {
 	connections := c.connections.Load()
-	if connections < manyConnections || !c.ChecksPorts {
+	if connections < manyConnections || !c.ChecksPorts { // ChecksPorts enables the checks that need ssh
 		return
 	}
 	if c.Inventory == nil {

@@ -11,11 +11,12 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// FindSuccessor returns the inventory entries of the node named lost and of the node that will replace it. given has
-// the new host's ssh login, and any name or addresses that the operator has chosen. Other addresses are discovered over
-// ssh.
+// FindSuccessor returns the inventory entries of the node that is being replaced, whose name is lost, and of the node
+// that will replace it. given has the new host's ssh login, and any name or addresses that the operator has chosen.
+// Other addresses are discovered over ssh.
 //
-// If the inventory already lists the replacement, under another name, and not the lost node, then only old.Name is set.
+// If the inventory no longer has the lost node, but already lists the new host under another name, then only old.Name
+// is set.
 func FindSuccessor(
 	ctx context.Context, c *term.Console, access remote.Access, inv *inventory.Inventory, lost string, given inventory.Node,
 ) (old, successor inventory.Node, err error) {
@@ -70,7 +71,9 @@ func FindSuccessor(
 	case err != nil, !state.HasStore: // failed, or the host is empty
 	case listedIndex < 0: // includes the outdated data of an abandoned replacement
 		err = hosts[0].StoreInUseError()
-	case old.SSH == "" && state.Replaces != lost: // the host isn't in the middle of replacing lost
+	// The host is listed and has data, but the lost node isn't in the inventory. That is fine only if the host is in
+	// the middle of replacing that node.
+	case old.SSH == "" && state.Replaces != lost:
 		err = bus.E(bus.NotFound, "the inventory %s has no node %s to replace, and host %s is already in use as node %s",
 			inv.Path, lost, successor.SSH, successor.Name).WithHint("unibusctl cluster status")
 	}

@@ -79,9 +79,12 @@ func parseLine(line string) (Entry, bool) {
 		return Entry{}, false
 	}
 
+	// The pattern's group is the client's address.
 	if match := tlsPattern.FindStringSubmatch(line); match != nil {
 		return Entry{Kind: TLSFailure, Address: match[1], Count: 1}, true
 	}
+
+	// The groups are the NATS account and the stream.
 	if match := overloadPattern.FindStringSubmatch(line); match != nil {
 		e := Entry{Kind: StreamOverload, NATSAccount: match[1], Stream: match[2], Count: 1}
 		if account, isApp := bus.AppAccountOf(e.NATSAccount); isApp {
@@ -99,6 +102,8 @@ func parseLine(line string) (Entry, bool) {
 	if account, isApp := bus.AppAccountOf(e.NATSAccount); isApp {
 		e.Account = account
 	}
+
+	// The groups are the client's address, its connection ID and its quoted name.
 	if client := clientPattern.FindStringSubmatch(match[1]); client != nil {
 		e.Address = client[1]
 		e.cid = client[2]

@@ -45,6 +45,8 @@ func Read(ctx context.Context, hosts []*remote.Host, since time.Time) (Report, e
 			} else {
 				logs[i].err = logs[i].readJournal(ctx, h)
 			}
+
+			// A log that was read can still be useless if the server is set not to log these problems there.
 			if logs[i].err == nil {
 				logs[i].err = checkLogSettings(ctx, h)
 			}
@@ -84,7 +86,8 @@ type tallyKey struct {
 // tally adds up the entries that have the same tallyKey.
 type tally map[tallyKey]Entry
 
-// add merges e into the entry with the same key. The counts are summed, and the details come from the later of the two.
+// add merges e into the entry for the same problem of the same client, which is identified by its nkey, or else its
+// address. The counts are summed, and the details come from the later of the two.
 func (t tally) add(e Entry) {
 	key := tallyKey{e.Kind, cmp.Or(e.NKey, e.Address), e.NATSAccount, e.Subject, e.Queue, e.Stream}
 	other, isKnown := t[key]
@@ -155,7 +158,8 @@ func (l *nodeLog) readJournal(ctx context.Context, h *remote.Host) error {
 	return err
 }
 
-// addJournal counts the journal lines in the node script's output, and notes whether the script had to truncate them.
+// addJournal counts the client problems in the journal lines that the remote script has printed, each with the prefix
+// "log ". It also notes whether they reached maxJournalBytes, at which the script cuts them off.
 func (l *nodeLog) addJournal(output remote.ScriptOutput) {
 	size := 0
 	for _, text := range output {
