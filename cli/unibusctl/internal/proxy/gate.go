@@ -25,9 +25,12 @@ type loginGate struct {
 	trialLogin      singleflight.Group
 }
 
-// waitUntilOpen waits until the proxy can take another login, and reports whether a new client may be sent its INFO. If
-// the last login failed, tryLogin must succeed first, and all waiting clients share one call of it.
+// waitUntilOpen holds back a new client until the proxy can take another login, and reports whether the client may then
+// be sent its INFO. If the last login failed, tryLogin must succeed first, and all waiting clients share one call of
+// it.
 func (g *loginGate) waitUntilOpen(ctx context.Context, tryLogin func() error) bool {
+	// Some logins run in the background, without their clients waiting for the result. Wait while there are too many of
+	// those, or while one is being retried.
 	for g.retryingLogins.Load() > 0 || g.unawaitedLogins.Load() >= maxUnawaitedLogins {
 		if !sleep(ctx, gateInterval) {
 			return false

@@ -39,7 +39,10 @@ func (a *App) FindCluster(request target.Request) (*target.Cluster, error) {
 
 	a.Cluster = cluster
 	a.InventoryPath = ""
-	if cluster.LocalDir == "" && request.Scope != target.NewDirectory { // a local cluster records its unfinished changes itself
+
+	// InventoryPath is where unfinished changes are recorded. A local cluster records them itself, and a new directory
+	// has none.
+	if cluster.LocalDir == "" && request.Scope != target.NewDirectory {
 		a.InventoryPath = cluster.Inventory
 	}
 
@@ -49,7 +52,7 @@ func (a *App) FindCluster(request target.Request) (*target.Cluster, error) {
 	}
 
 	switch profile := a.Settings.Profile.Name; {
-	case !cluster.IsProfileForeign: // the profile needs no adjustment
+	case !cluster.IsProfileForeign: // the profile isn't for another cluster
 	case term.Exists(cluster.Reach(cluster.Parsed).OpsSeed):
 		a.Infof("Note: this command uses the cluster in %s. Your selected profile %s is for another cluster.", cluster.Inventory, profile)
 		a.replaceProfile(cluster.Reach(cluster.Parsed))
@@ -76,16 +79,17 @@ func (a *App) replaceProfile(reach nodes.Reach) {
 	replace("api-url", &a.Settings.APIURL, strings.Join(reach.API, ","))
 
 	// Otherwise the discarded profile would be updated with this cluster's addresses.
-	a.Settings.Profile = client.Profile{} // or it would learn the addresses of this cluster
+	a.Settings.Profile = client.Profile{}
 }
 
 // settingsHeading returns the heading that names the cluster above plans and prompts, for a command that reads no
-// inventory.
+// inventory. It is made from the profile and the URLs in use.
 func (a *App) settingsHeading() string {
 	settings := a.TargetSettings()
 	isAPIIrrelevant := a.Settings.Direct || a.SettingSource("api-url") == "default"
 
-	// If the NATS URLs aren't the profile's, leave out API URLs that are unused or merely the default.
+	// If a flag or variable has pointed the NATS URLs away from the profile's, the API URLs may belong to another
+	// cluster. Leave them out if they are unused (--direct) or merely the default.
 	if isAPIIrrelevant && !slices.Equal(settings.Reach.NATS, settings.Profile.NATSURLs) {
 		settings.Reach.API = nil
 	}

@@ -76,7 +76,9 @@ func InheritRooms(ctx context.Context, a *App, m MemberClient) {
 			a.Warn(bus.E(bus.Invalid, "%s: %w", path, err))
 			return
 		}
-		if previous.Key() == m.Id.Key() { // the identity file still holds the old key
+
+		// The rotation isn't complete until the user puts the new key into the identity file.
+		if previous.Key() == m.Id.Key() {
 			return
 		}
 
@@ -114,7 +116,7 @@ func RotateKey(ctx context.Context, a *App, b Backend, user string, newKey bus.U
 		}
 	}()
 
-	// Users who rotate their own key have the old seed, which can transfer their encrypted rooms.
+	// Users who rotate their own key through the API have the old seed, which can transfer their encrypted rooms.
 	api, viaAPI := b.(*client.Client)
 	if identity, err := a.Signer(); viaAPI && err == nil && identity.Key() == detail.SignPub {
 		return rotateOwnKey(ctx, a, api, identity, newKey)
@@ -209,8 +211,8 @@ func savePreviousSeed(a *App) (undo func(), err error) {
 	path := a.Settings.Identity + previousSeedsSuffix
 	noUndo := func() {}
 
-	// A credential has no key file to save the seed next to. Only the key matters here, so ignore an error about the
-	// CA.
+	// A credential has no key file to save the seed next to, and RequireProfileFiles supplies the error for that. It
+	// also fails if the CA isn't in a file, which doesn't matter here.
 	if err := RequireProfileFiles(a, "transferring encrypted rooms to a new key"); a.UsesCredentialKey() {
 		return noUndo, err
 	}

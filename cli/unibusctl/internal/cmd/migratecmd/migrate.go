@@ -45,7 +45,7 @@ func (o *oldClusterFlags) flags() []cli.Flag {
 
 // logins returns one login for each --from.
 func (o *oldClusterFlags) logins(a *cmdutil.App) (logins []oldcluster.Login, err error) {
-	if len(o.from) == 0 && o.creds+o.ca != "" {
+	if len(o.from) == 0 && o.creds+o.ca != "" { // either flag is set
 		return nil, term.Usagef("--from-creds and --from-ca need --from, which specifies the old cluster to connect to")
 	}
 

@@ -49,8 +49,8 @@ const convertTimeout = 4 * time.Hour
 
 // runClusterConvert converts the data of a pre-release build in place, after asking for confirmation.
 func runClusterConvert(ctx context.Context, a *cmdutil.App, busSeed string) error {
-	// Use a context without a deadline, so that each request gets its own timeout. A request that is sent while there
-	// is no leader never gets a response.
+	// Enforce the overall timeout by canceling ctx, because without a deadline each request gets its own timeout. That
+	// matters because a request that is sent while there is no leader never gets a response.
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer time.AfterFunc(cmp.Or(a.Timeout, convertTimeout), cancel).Stop()

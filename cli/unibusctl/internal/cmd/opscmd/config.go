@@ -57,6 +57,8 @@ func configInitCommand(a *cmdutil.App) *cli.Command {
 		},
 		Action: func(*cli.Context) error {
 			var publicKeys map[string]string
+
+			// With --force, existing keys are replaced, and copies of them are kept.
 			err := changeKeysIf(a, force, dir, func() (err error) {
 				publicKeys, err = nodeconf.Init(dir, a.Rand, force)
 				return err
@@ -123,6 +125,8 @@ func configRecoverCommand(a *cmdutil.App) *cli.Command {
 
 			var recovered []nodeconf.Recovered
 			var unfinishedRotations []string
+
+			// Save the missing keys, and keep copies of any that are replaced.
 			_, err = preserveKeys(a, secrets, func() (err error) {
 				recovered, unfinishedRotations, err = nodeconf.ParseNodeSecrets(files).Recover(secrets, a.Rand, force)
 				return err
@@ -137,7 +141,7 @@ func configRecoverCommand(a *cmdutil.App) *cli.Command {
 					strings.Join(unfinishedRotations, ", "),
 					bus.Command("unibusctl config rotate %s --stage retire ...", unfinishedRotations))
 			}
-			if slices.ContainsFunc(recovered, func(r nodeconf.Recovered) bool { return r.State == "new" }) {
+			if slices.ContainsFunc(recovered, func(r nodeconf.Recovered) bool { return r.State == "new" }) { // a key had to be generated, because the node doesn't have it
 				warnRecoveryOutdated(a)
 				a.Infof("The servers do not know the new keys yet. Install them with `unibusctl deploy stage ... --yes`. Then, one " +
 					"node at a time, run `systemctl restart unibus-nats unibus-authcallout` followed by " +
@@ -238,8 +242,9 @@ func runConfigRender(a *cmdutil.App, node nodeconf.Node, outDir string, dryRun b
 		a.Infof("Next: %s", bus.Command("unibusctl config check --dir %s", outDir))
 	}
 
+	// Warn of shares that pass messages on to a third account, treating all of them as new.
 	inventory.WarnOfIndirectShares(&a.Console, nil, node.Inventory.Shares)
-	if note := nodes.ExtraNodesNote(len(node.Inventory.Nodes)); note != "" {
+	if note := nodes.ExtraNodesNote(len(node.Inventory.Nodes)); note != "" { // for a cluster with more than three nodes
 		a.Infof("%s", note)
 	}
 

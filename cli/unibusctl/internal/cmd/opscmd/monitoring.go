@@ -96,6 +96,9 @@ func runMonitoringConfig(ctx context.Context, a *cmdutil.App, o *monitoringOptio
 	if err != nil {
 		return err
 	}
+
+	// Write the files that have changed. The alerts link to --runbook-url, or else to the URL that the directory's
+	// files already use.
 	written, err := remote.Install(monitoring.Files(inv, ca, cmp.Or(o.manual, dir.ManualURL())), string(dir), false /* dryRun */)
 	if err != nil {
 		return err
@@ -142,7 +145,7 @@ func printMonitoringResult(a *cmdutil.App, result monitoringResult) error {
 	a.Infof("%d of %d targets answer from this machine.", len(result.Targets)-len(failed), len(result.Targets))
 	isAnyRejected := false
 
-	// Warn only once for each node.
+	// Warn only once for each node. A node's targets are next to each other in the list.
 	for _, t := range slices.CompactFunc(failed, func(x, y monitoring.Target) bool { return x.Node == y.Node }) {
 		a.Warn(bus.E(bus.Unavailable, "cannot scrape node %s: %s", t.Node, t.Error))
 		isAnyRejected = isAnyRejected || t.IsRefused
@@ -161,9 +164,9 @@ func printMonitoringResult(a *cmdutil.App, result monitoringResult) error {
 func printMonitoringSteps(a *cmdutil.App, result monitoringResult) {
 	config := result.Dir.Path(monitoring.ConfigFile)
 	switch {
-	case !result.Dir.HasJobs():
+	case !result.Dir.HasJobs(): // the operator's own configuration doesn't scrape the cluster yet
 		a.Infof("Next: add the scrape jobs from %s and the rule file %s to your %s.", monitoring.JobsFile, monitoring.RulesFile, config)
-	case slices.Contains(result.Changed, monitoring.ConfigFile):
+	case slices.Contains(result.Changed, monitoring.ConfigFile): // the configuration was just created
 		a.Infof("Next: add your Alertmanager to %s, import %s/ into Grafana, and run:", monitoring.ConfigFile, monitoring.DashboardsDir)
 		a.Infof("%s", bus.Command("prometheus --config.file %s", config))
 	case slices.Contains(result.Changed, monitoring.RulesFile):

@@ -20,6 +20,7 @@ var failurePatterns = []*regexp.Regexp{
 
 // FindFailure returns the message in a server's log lines that best explains why it has failed, or "".
 func FindFailure(lines []string) string {
+	// The patterns are ordered from most to least informative. For each, prefer the latest line.
 	for _, pattern := range failurePatterns {
 		for _, line := range slices.Backward(lines) {
 			if match := pattern.FindStringSubmatch(line); match != nil {

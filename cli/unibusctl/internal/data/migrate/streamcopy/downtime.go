@@ -13,8 +13,9 @@ type copyTime struct {
 }
 
 // estimateDowntime estimates how long a final run will take if every stream has to be copied again. It returns 0 unless
-// this run is a rehearsal, and all its streams have inactive copies. elapsed, the duration of this run, is only a lower
-// bound, because a repeated rehearsal copies only what has changed.
+// this run is a rehearsal, and all its streams have inactive copies. The estimate uses the recorded time of each
+// stream's last copy. elapsed, the duration of this run, is only a lower bound, because a repeated rehearsal copies
+// only what has changed.
 func (r *run) estimateDowntime(elapsed time.Duration) time.Duration {
 	for _, j := range r.jobs {
 		if r.Final || !j.hasSucceeded() || j.record == nil || j.record.IsActive {
@@ -39,7 +40,8 @@ func (r *run) estimateDowntime(elapsed time.Duration) time.Duration {
 			allWork += took.Transfer + took.Replication
 		}
 
-		// A wave takes as long as its tightest bottleneck. Large streams are transferred one at a time.
+		// A wave takes as long as its tightest bottleneck: the slowest stream, the large streams (which are transferred
+		// one at a time), the limit on concurrent transfers, or the limit on streams in progress.
 		total += max(longest, largeTransfers, allTransfers/maxConcurrentTransfers, allWork/streamio.MaxConcurrentStreams)
 	}
 	return max(total, elapsed)

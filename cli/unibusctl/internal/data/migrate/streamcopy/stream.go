@@ -150,8 +150,9 @@ func (c consumerFingerprint) hasMovedFrom(before consumerFingerprint, messagesEx
 	return c.Delivered.Consumer != before.Delivered.Consumer || hasAcknowledged
 }
 
-// updateSettings copies only the settings from a later fingerprint. The other values stay, so that what applications
-// have done in the meantime still shows as a change since the copy.
+// updateSettings copies only the digests of the stream's and consumers' settings from a later fingerprint, after the
+// migration itself has changed those settings. The counts and positions stay, so that what applications have done in
+// the meantime still shows as a change since the copy.
 func (f *fingerprint) updateSettings(later fingerprint) {
 	f.Settings = later.Settings
 	f.Consumers = maps.Clone(f.Consumers)
