@@ -95,7 +95,7 @@ func decideEnrollment(state access.State, invite access.ReusableInvite, key bus.
 	decision := enrollment{handle: handle, replaces: access.UserRevision{User: holder, Revision: revision}}
 
 	// Require the old host to have been absent for ReclaimAfter. That is already known if it expired through absence,
-	// because an invite's limit for that is longer.
+	// because an invite's limit for that is at least as long.
 	if !isExpiredByAbsence(holder) {
 		decision.requiredAbsence = time.Duration(invite.Reuse.ReclaimAfter) * time.Second
 	}
