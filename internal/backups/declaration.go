@@ -70,12 +70,14 @@ const maxStagger = 40 * time.Minute
 // LastDue returns the most recent time, up to now, at which node was scheduled to start a full backup. node must be in
 // d.Nodes.
 func (d *Declaration) LastDue(node string, now time.Time) time.Time {
-	// The nodes start one after another, in the order of d.Nodes.
+	// The nodes start one after another, in the order of d.Nodes. They are either spread evenly over the interval, or
+	// at most maxStagger apart.
 	stagger := d.Interval() / time.Duration(len(d.Nodes))
 	if !d.IsSpread {
 		stagger = min(stagger, maxStagger)
 	}
 
+	// The node's backups are due at offset plus a multiple of the interval. Round now down to such a time.
 	offset := time.Duration(d.AtMinute)*time.Minute + time.Duration(slices.Index(d.Nodes, node))*stagger
 	return now.Add(-offset).Truncate(d.Interval()).Add(offset)
 }

@@ -30,11 +30,12 @@ func ExpireGrants(u bus.User, now time.Time) (_ bus.User, expired []bus.AppAccou
 // previousHost is the user whose username it reclaims, or zero.
 func (c Change) GrantToHost(host bus.User, inviteAccounts []bus.AccountAccess, previousHost bus.User) bus.User {
 	for _, offered := range inviteAccounts {
-		offered.AccountRights = offered.For(host.Handle)
+		offered.AccountRights = offered.For(host.Handle) // fill in the host's username
 		g := bus.AccountGrant{AccountAccess: offered, GrantedAt: c.At, GrantedBy: c.By}
 
 		// A rebuilt host gets no more than it had before, so that reclaiming a username doesn't undo what an admin has
-		// narrowed or revoked.
+		// narrowed or revoked. If neither the old nor the offered permissions include the other, the grant is stored as
+		// ended, without any grant to follow it.
 		if previous, hasPrevious := previousHost.OwnGrant(offered.Account, c.At); hasPrevious {
 			var isComparable bool
 			if g, isComparable = c.inheritGrant(previous, offered.AccountRights); !isComparable {
@@ -51,7 +52,8 @@ func (c Change) GrantToHost(host bus.User, inviteAccounts []bus.AccountAccess, p
 // inheritGrant returns the grant old, and the grants scheduled to follow it, narrowed to the permissions that an invite
 // offers. isComparable is false if neither set of permissions includes the other, so that an admin has to decide.
 func (c Change) inheritGrant(old bus.AccountGrant, offered bus.AccountRights) (_ bus.AccountGrant, isComparable bool) {
-	// Narrow the following grants first, and leave out any that isn't comparable.
+	// old.Afterwards is the grant that takes over when old expires. Narrow that one first. If it isn't comparable, skip
+	// it and link to the grant after it.
 	if old.Afterwards != nil {
 		next, keepNext := c.inheritGrant(*old.Afterwards, offered)
 		if old.Afterwards = next.Afterwards; keepNext {
@@ -60,7 +62,9 @@ func (c Change) inheritGrant(old bus.AccountGrant, offered bus.AccountRights) (_
 	}
 
 	switch {
-	case !old.IsValidAt(c.At) || old.LimitsGroup || offered.Includes(old.AccountRights): // nothing to narrow
+	// There is nothing to narrow if the grant is no longer valid, if it only caps what the user's groups give, or if
+	// the invite offers at least as much.
+	case !old.IsValidAt(c.At) || old.LimitsGroup || offered.Includes(old.AccountRights):
 	case old.Includes(offered):
 		old.AccountRights = offered
 		old.GrantedAt = c.At

@@ -35,7 +35,7 @@ func (q *requestQueue) push(job authJob) (dropped authJob, isFull bool) {
 	if len(q.jobs) > maxQueuedRequests {
 		return q.removeOldest(), true
 	}
-	q.ready <- struct{}{}
+	q.ready <- struct{}{} // wake a worker; q.ready holds one element for each queued request
 	return authJob{}, false
 }
 
@@ -44,7 +44,8 @@ func (q *requestQueue) pop(now time.Time) authJob {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 
-	// Normally take the oldest request. Also take it if it is past its Deadline, because its login must then be closed.
+	// Normally take the oldest request. Also take it if it has waited longer than Deadline, the limit for a reply,
+	// because its login must then be closed.
 	if age := now.Sub(q.jobs[0].received); age < backlogAge || age > Deadline {
 		return q.removeOldest()
 	}

@@ -141,7 +141,8 @@ func (r *deadLettersRequest) check(c *caller) error {
 // maxAuditedJobs is the most jobs that one audit log entry lists.
 const maxAuditedJobs = 10
 
-// auditEntry describes the selected dead letters (jobs that have failed permanently) for the audit log.
+// auditEntry describes the selected dead letters (jobs that have failed permanently) for the audit log. It adds text
+// such as ", jobs 17 18 and 3 more, confirmed" to the queue's entry.
 func (r *deadLettersRequest) auditEntry() bus.AuditEntry {
 	entry := r.queuePath.auditEntry()
 	listed := r.Jobs[:min(len(r.Jobs), maxAuditedJobs)]
@@ -171,7 +172,7 @@ func resolveDeadLetters(act action) handler[deadLettersRequest, bus.DeadLetterRe
 
 		err = runAudited(ctx, c, act, in.auditEntry(), func() (already bool, err error) {
 			out, err = retryOrDiscard(ctx, in.Room, in.Queue, in.DeadLetterSelection, a.writeGuard(c))
-			return len(out.Done)+len(out.Undelayed) == 0, err
+			return len(out.Done)+len(out.Undelayed) == 0, err // nothing changed if no job was retried, discarded or made due early
 		})
 		return out, err
 	}

@@ -13,10 +13,11 @@ import (
 
 // This file has generate_key, for machines that log in only with login tokens.
 
-// generateKey returns a new public key that begins with prefix, and whose private key nobody can find.
+// generateKey returns a new public key that begins with prefix, and whose private key nobody can find. It is for users
+// who log in only with tokens.
 //
-// The key's second half is a digest of its first half, which IsGeneratedKey recognizes. A later run can thus tell the
-// user that generate_key created from another user with the same username.
+// The key's second half is a digest of its first half, which IsGeneratedKey recognizes. A later run can thus
+// distinguish the user that generate_key created from another user with the same username.
 func generateKey(prefix ...byte) (key bus.UserKey) {
 	// Not every byte string is a valid public key, so try until one is.
 	for {

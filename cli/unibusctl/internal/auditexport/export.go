@@ -48,35 +48,37 @@ type Exporter struct {
 
 // Open opens or creates an export file. It blocks while another process is writing the file.
 func Open(ctx context.Context, c *term.Console, path string) (*Exporter, error) {
-	if info, err := os.Stat(path); err == nil && !info.Mode().IsRegular() { // otherwise its cursor could be a new file in /dev
+	// Reject a device such as /dev/stdout, because the file with the export's position would be created next to it, in
+	// /dev.
+	if info, err := os.Stat(path); err == nil && !info.Mode().IsRegular() {
 		return nil, bus.E(bus.Invalid, "%s is not a regular file", path).WithHint("for stdout: unibusctl audit export -")
 	}
 
-	j := &Exporter{path: path}
-	err := j.lockCursor(ctx, c, path+cursorSuffix)
+	e := &Exporter{path: path}
+	err := e.lockCursor(ctx, c, path+cursorSuffix)
 	if err != nil {
 		return nil, err
 	}
-	if err := j.resume(c.WarnAlways); err != nil {
-		j.Close()
+	if err := e.resume(c.WarnAlways); err != nil {
+		e.Close()
 		return nil, writeError(path, err)
 	}
 
-	j.resumedAtSeq = j.lastSeq
-	return j, nil
+	e.resumedAtSeq = e.lastSeq
+	return e, nil
 }
 
 // OpenStream returns an Exporter that writes to out and keeps its position in the file named cursor. If cursor is
 // empty, it starts at the oldest message and creates no file. After a crash, the last messages may be repeated.
 func OpenStream(ctx context.Context, c *term.Console, out io.Writer, cursor string) (*Exporter, error) {
-	j := &Exporter{path: "stdout", out: out}
+	e := &Exporter{path: "stdout", out: out}
 	if cursor != "" {
-		if err := j.lockCursor(ctx, c, cursor); err != nil {
+		if err := e.lockCursor(ctx, c, cursor); err != nil {
 			return nil, err
 		}
 	}
-	j.resumedAtSeq = j.lastSeq
-	return j, nil
+	e.resumedAtSeq = e.lastSeq
+	return e, nil
 }
 
 // lockCursor opens the named cursor file, waits for an exclusive lock on it, and loads the cursor. It tells the user if
@@ -124,7 +126,7 @@ func (e *Exporter) Close() {
 	}
 }
 
-// reopen opens the file at j.path, unless that file is already open. This follows log rotation.
+// reopen opens the file at e.path, unless that file is already open. This follows log rotation.
 func (e *Exporter) reopen() error {
 	if e.file != nil {
 		onDisk, err := os.Stat(e.path)
@@ -160,7 +162,7 @@ func (e *Exporter) write(blocks []bus.AuditBlock) error {
 	}
 
 	e.lastSeq = blocks[len(blocks)-1].Seq
-	e.lastFingerprint = fingerprint(lines)
+	e.lastFingerprint = fingerprint(lines) // covers only the last message
 	e.lastWrittenAt = time.Now()
 	e.needsRestartLine = false
 	if err := e.saveCursor(); err != nil {
@@ -253,8 +255,10 @@ func (e *Exporter) exportBatch(ctx context.Context, c *term.Console, fetch Sourc
 	defer cancel()
 
 	batch, err := fetch(ctx, e.lastSeq)
+
+	// Stop on an error, or if there is nothing new. batch.Last is the newest sequence of the whole log.
 	if err != nil || (batch.Last >= e.lastSeq && len(batch.Blocks) == 0) {
-		return false, err // an error, or nothing new
+		return false, err
 	}
 
 	// Make sure that the batch continues the export.
@@ -298,7 +302,7 @@ func (e *Exporter) exportBatch(ctx context.Context, c *term.Console, fetch Sourc
 
 // overlapStartSeq returns the sequence after which to fetch in order to re-read the last exported message. If the log
 // is now shorter than the export, it selects the log's newest messages instead. It then goes back several sequences,
-// because health checks that test writing also use some up.
+// because the newest ones may be write probes of health checks instead of audit entries.
 func (e *Exporter) overlapStartSeq(batch bus.AuditBlocks) uint64 {
 	const lookBack = 16
 	if batch.Last < e.lastSeq {
@@ -311,16 +315,17 @@ func (e *Exporter) overlapStartSeq(batch bus.AuditBlocks) uint64 {
 const clockTolerance = 10 * time.Second
 
 // wasLogReplaced reports whether the cluster's audit log is a different one from the log that was exported, as after a
-// restore. overlap has the log's messages from around the last exported sequence. A shorter log alone doesn't prove
-// that, because a lagging replica looks the same.
+// restore. overlap has the log's messages from around the last exported sequence. A shorter log alone doesn't prove a
+// replacement, because a lagging replica looks the same.
 func (e *Exporter) wasLogReplaced(overlap bus.AuditBlocks) bool {
 	hasLastExported := false
 	for _, b := range overlap.Blocks {
 		switch {
 		case b.Seq > e.lastSeq: // not exported yet, so there is nothing to compare
-		case b.Seq == e.lastSeq && e.lastFingerprint != "":
+		case b.Seq == e.lastSeq && e.lastFingerprint != "": // the same sequence must still have the same content
 			return fingerprint(audit.ExportLines(b)) != e.lastFingerprint
-		case parseBlockHeader(b).At.After(e.lastWrittenAt.Add(clockTolerance)): // newer than the export of its sequence
+		// A message that was written after we exported its sequence must belong to another log.
+		case parseBlockHeader(b).At.After(e.lastWrittenAt.Add(clockTolerance)):
 			return true
 		case b.Seq == e.lastSeq:
 			hasLastExported = true
@@ -341,8 +346,8 @@ func (e *Exporter) warnOfChainGaps(c *term.Console, blocks []bus.AuditBlock) {
 	for _, b := range blocks {
 		header := parseBlockHeader(b)
 
-		// Each audit writer has its own chain. The predecessor should be that writer's last block, or be older than
-		// this run.
+		// Each audit writer has its own chain. A block's predecessor must be the last block exported from that writer,
+		// or date from before this run of the export began. Anything newer was skipped.
 		if header.PrevSeq > max(e.lastSeqByWriter[b.Subject], e.resumedAtSeq) {
 			c.WarnAlways("the cluster did not deliver sequence %d of the audit log, so export file %s has a gap before %d. Check the replicas with: "+
 				"unibusctl cluster check --deep",

@@ -17,7 +17,8 @@ type pendingSnapshot struct {
 }
 
 // countLostPending returns how many of the messages that were pending at an earlier poll have since been removed by the
-// stream's limits without being delivered. It also sets r.PendingSnapshot for the next poll.
+// stream's limits without being delivered. last is the record of the previous poll, whose snapshot describes those
+// messages. It also sets r.PendingSnapshot for the next poll.
 func (r *consumerRecord) countLostPending(s *serverStream, c *serverConsumer, last *consumerRecord) (lost uint64) {
 	if snapshot := last.PendingSnapshot; snapshot != nil {
 		missing := snapshot.countMissing(s, c)
@@ -27,8 +28,8 @@ func (r *consumerRecord) countLostPending(s *serverStream, c *serverConsumer, la
 
 		// Keep the snapshot until some of its messages turn out to be missing, or all have been delivered or removed.
 		isResolved := missing > 0 || c.Delivered.StreamSeq >= snapshot.LastSeq || s.State.FirstSeq > snapshot.LastSeq
-		// If the deliveries don't explain the drop in pending messages, some were deleted individually or the filter
-		// has changed.
+		// Also drop the snapshot if deliveries don't explain the fall in pending messages. Some were then deleted
+		// individually, or the filter has changed.
 		hasShrunk := r.Pending+r.Deliveries < snapshot.Count+snapshot.Deliveries
 		if r.Pending > 0 && !isResolved && !hasShrunk {
 			r.PendingSnapshot = snapshot
@@ -45,17 +46,17 @@ func newPendingSnapshot(s *serverStream, c *serverConsumer) *pendingSnapshot {
 	return &pendingSnapshot{c.Pending, s.State.FirstSeq, s.State.FirstTime, s.State.LastSeq, c.Delivered.Deliveries, c.Unacked}
 }
 
-// countMissing returns how many of the snapshot's messages have been removed from the start of stream s without being
-// delivered to consumer c.
+// countMissing returns how many of the messages that were pending for consumer c at snapshot p have since been removed
+// from the start of stream s, without being delivered.
 func (p *pendingSnapshot) countMissing(s *serverStream, c *serverConsumer) uint64 {
 	if s.State.FirstSeq <= p.FirstSeq {
 		return 0
 	}
 
-	remaining := s.maxStoredUpTo(p.LastSeq)
+	remaining := s.maxStoredUpTo(p.LastSeq) // at most this many of them are still stored
 	delivered := subOrZero(c.Delivered.Deliveries, p.Deliveries)
-	// The pending count is usable only while nothing is being delivered, because it drops before the replicas have
-	// counted a delivery.
+	// c.Pending may give a tighter limit. It is usable only while nothing is being delivered, because it drops before
+	// the replicas have counted a delivery.
 	isIdle := delivered == 0 && c.Unacked <= p.Unacked
 	if isIdle && s.State.FirstSeq > c.Delivered.StreamSeq+1 {
 		remaining = min(remaining, c.Pending)
@@ -75,16 +76,19 @@ func (r *consumerRecord) countSkipped(s *serverStream, c *serverConsumer, last *
 		return 0
 	}
 
+	// Record where the consumer is now. If the stream's start hasn't passed where the consumer was at the last poll,
+	// nothing was skipped. Nor is it a loss if no stream limit can have removed the messages.
 	r.nextSeq = max(c.Delivered.StreamSeq+1, s.State.FirstSeq)
-	publishedAfter := last.MeasuredAt
+	oldestMessageAt := last.MeasuredAt
 	if last.PendingSnapshot != nil {
-		publishedAfter = last.PendingSnapshot.FirstAt
+		oldestMessageAt = last.PendingSnapshot.FirstAt
 	}
-	if last.nextSeq == 0 || s.State.FirstSeq <= last.nextSeq || !s.hasAppliedRetention(publishedAfter, r.MeasuredAt) {
+	if last.nextSeq == 0 || s.State.FirstSeq <= last.nextSeq || !s.hasAppliedRetention(oldestMessageAt, r.MeasuredAt) {
 		return 0
 	}
 
-	// Any advance in position beyond the number of deliveries was skipped.
+	// Any advance in position beyond the number of deliveries was skipped. That can't exceed the number of messages
+	// that were removed.
 	skipped := subOrZero(r.nextSeq-last.nextSeq, r.Deliveries-last.Deliveries)
 	if skipped > 0 && r.PendingSnapshot != nil {
 		r.PendingSnapshot = newPendingSnapshot(s, c) // so that countLostPending doesn't count them again

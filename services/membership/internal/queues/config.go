@@ -17,13 +17,16 @@ func CheckConfig(room bus.RoomID, consumer string, filters []string, maxDeliver 
 	if err != nil {
 		return err
 	}
-	// With a limit of 1, the server also doesn't report the redelivery count, which is needed to find jobs whose
-	// advisory was missed.
+
+	// Reject a limit of 1. Besides the reason in the error, the server then doesn't report the redelivery count, which
+	// is needed to find failed jobs whose advisory was missed.
 	if maxDeliver == 1 {
 		return bus.E(bus.Invalid, "the delivery limit of a queue must be at least 2, because a delivery can be lost in a failover; "+
 			"terminate a job that must not be retried")
 	}
 
+	// Dead letters (jobs that have failed permanently) are stored in the same room, so the queue must not receive them
+	// as jobs. A queue without a filter would receive everything.
 	filters = slices.DeleteFunc(slices.Clone(filters), func(f string) bool { return f == "" })
 	deadLetters := bus.StoreSubject(room, bus.SystemKey(), bus.DeadLetterTopics(name))
 	if len(filters) == 0 || slices.ContainsFunc(filters, func(f string) bool { return wildcard.Overlaps(f, deadLetters) }) {
@@ -31,6 +34,8 @@ func CheckConfig(room bus.RoomID, consumer string, filters []string, maxDeliver 
 			"topic %s, whose filter subject is store.%s.*.%s", bus.DeadLetterTopics(name), name, room, name)
 	}
 
+	// Counting the jobs that match overlapping filters takes one query for each combination of them, and their number
+	// is limited.
 	if _, ok := countTerms(filters); !ok {
 		return bus.E(bus.Invalid, "the topics of this queue overlap too much for unibus to count lost jobs; use fewer overlapping patterns")
 	}
@@ -64,8 +69,8 @@ func (f Filters) WithRetries(room bus.RoomID, queue string) Filters {
 	return Filters{Subjects: append(slices.Clip(subjects), retryFilter(room, queue)), Metadata: metadata}
 }
 
-// WithoutRetries returns f without the filter for retried jobs that WithRetries added. Clients see the result, because
-// they compare it with the configuration that they would create.
+// WithoutRetries undoes WithRetries: it returns f without the final filter, through which the queue receives retried
+// jobs. Clients are shown the result, because they compare it with the configuration that they would create.
 func (f Filters) WithoutRetries(room bus.RoomID, queue string) Filters {
 	last := len(f.Subjects) - 1
 	if last < 1 || f.Subjects[last] != retryFilter(room, queue) {

@@ -133,9 +133,9 @@ func isSameText(a, b []byte) bool {
 	return bytes.Equal(bytes.TrimSpace(bus.NormalizeText(a)), bytes.TrimSpace(bus.NormalizeText(b)))
 }
 
-// Install writes the keys into dir. It also removes the "next" and "old" versions of those keys that k doesn't have,
-// which are left from a rotation that has since finished. Call it within [Preserve], because it overwrites and deletes
-// keys.
+// Install writes the keys into dir. During a rotation, a key also has a "next" or "old" file. Install removes such
+// files from dir unless k has them too, because they are left from a rotation that has since finished. Call it within
+// [Preserve], because it overwrites and deletes keys.
 func (k Keys) Install(dir string) error {
 	existing, err := ReadKeys(dir)
 	if err != nil {
@@ -211,6 +211,7 @@ func Collect(inventoryPath, secrets string, cas pki.Dir, now time.Time) (*File, 
 }
 
 // BackupKeys returns the age identities that decrypt backups: the one in backup.key, and earlier ones under any name.
+// It tries to parse every key file, and skips those that aren't age identities.
 func (k Keys) BackupKeys() []age.Identity {
 	var all []age.Identity
 	for _, data := range k {

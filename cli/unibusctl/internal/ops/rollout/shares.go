@@ -101,8 +101,9 @@ func (g *healthGate) checkShares(ctx context.Context, h *remote.Host, verb strin
 }
 
 // checkLoadedShares returns an error if a reload has given the node a share (an export between accounts) too early:
-// before every server had its accounts, or at too old a storage format level. It is for commands that see a node's
-// configuration only after the server has loaded it.
+// before every server had the share's accounts, or at too old a storage format level. before and after list the
+// accounts before and after the reload. It is for commands that see a node's configuration only after the server has
+// loaded it.
 func checkLoadedShares(
 	ctx context.Context, open doctor.OpenLiveFunc, reach nodes.Reach, node string, before, after bus.AppAccountList,
 ) error {
@@ -166,6 +167,9 @@ func reportShares(c *term.Console, allNodes []string, before, after bus.AppAccou
 	for _, s := range sharesOf(after) {
 		previous, isKnown := removed[s.AppShare]
 		delete(removed, s.AppShare)
+
+		// Report a share that is new, or that was missing on some nodes before. after.Missing lists the nodes that
+		// didn't respond.
 		isChanged := !isKnown || len(previous.MissingOn) > 0
 		switch {
 		case len(s.MissingOn) > 0:
