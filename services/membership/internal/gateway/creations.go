@@ -153,6 +153,7 @@ func (t *creationTracker) remember(room bus.RoomID, name consumerName, now time.
 	defer t.mu.Unlock()
 	names := t.unlisted[room]
 
+	// Keep the consumer's earlier requests that got no response and may still create it.
 	c.unanswered = append(names[name].asOf(now).unanswered, c.unanswered...)
 	setEntry(&names, name, c)
 	setEntry(&t.unlisted, room, names)
