@@ -40,8 +40,8 @@ func (s Session) WithAssumedRights(before *Access) Session {
 }
 
 // MayHaveLostRightSince reports whether user k may have lost a room permission after since, through a change to a
-// membership or a room. A session that began then must be closed. If in doubt, it returns true. It doesn't check
-// whether the user may connect at all: see Access.
+// membership or a room. A session that began then must be closed. It is for sessions whose credential doesn't list
+// their permissions. If in doubt, it returns true. It doesn't check whether the user may connect at all: see Access.
 func (s State) MayHaveLostRightSince(k bus.UserKey, since time.Time) bool {
 	isAfterSince := func(t time.Time) bool { return t.UnixMilli() > since.UnixMilli() }
 	for e := range withPrefix(s.table.memberships, k.Hex()+" ") {

@@ -173,6 +173,7 @@ func (r *roomKeys) lookupEpoch(ctx context.Context, sender bus.UserKey, epoch ui
 		}
 	}
 
+	// If the newest epoch was first seen only moments ago, this user's copy of its key may still be uploading.
 	if roster := r.newestRoster(); roster.Epoch == epoch && epoch > 0 &&
 		r.userKeys.cfg.Now().Sub(r.newestSeenAt) < keyUploadTimeout {
 		return seal.Epoch{}, r.errMissingKey(roster)
