@@ -49,8 +49,8 @@ type handleClaim struct {
 	invites  []bus.InviteInfo // open invites that name the handle, and used ones whose user is not registered yet
 }
 
-// check returns nil if the username is available to the claiming key. It isn't if another user has or had it, or if an
-// invite reserves it for somebody else.
+// check returns nil if the username is available to the claiming key. It returns an error if another user has or had
+// the name (c.owners), or if an invite reserves it for somebody else (c.invites).
 func (c handleClaim) check() error {
 	for _, owner := range c.owners {
 		switch {
@@ -68,7 +68,7 @@ func (c handleClaim) check() error {
 		}
 	}
 
-	if len(c.invites) == 0 || c.invited {
+	if len(c.invites) == 0 || c.invited { // invited: an admin chose this name for this user, in an invite
 		return nil
 	}
 	conflict := bus.E(bus.Conflict, "handle %s is reserved for whoever has the invite %s", c.handle, c.invites[0].ID)
@@ -104,15 +104,17 @@ func (a *Attempt) writeReservation(ctx context.Context, claim handleClaim, owner
 		return reservedHandle{}, err
 	}
 
-	// Most usernames are new, so first try to create the record.
+	// Most usernames are new, so first try to create the record: the zero writeCondition requires that none exists.
+	// previous is what an undo would write, and starts as a reservation without an owner.
 	reservation := Reservation{V: 1, User: ownerKey, Handle: claim.handle}
 	previous := Reservation{V: 1, Handle: claim.handle}
-	if a.State().Level >= stream.Level8 {
+	if a.State().Level >= stream.Level8 { // older storage formats don't record which invites name the username
 		reservation.Invites = claim.inviteID
 	}
 	rev, err := a.write(ctx, stream.Handles, string(claim.handle), reservation, writeCondition{})
 
-	// A conflict means that the name has a reservation. Replace that, if the claim allows it.
+	// A conflict means that the name already has a reservation. Replace that if the claim allows it, and try once more
+	// if another writer gets in between.
 	for try := 0; bus.CodeOf(err) == bus.Conflict && try < 2; try++ {
 		var previousRev uint64
 		if previous, previousRev, err = a.readReservation(ctx, claim.handle); err != nil {
@@ -144,9 +146,9 @@ func (a *Attempt) writeReservation(ctx context.Context, claim handleClaim, owner
 }
 
 // checkHandleAvailable returns an error if claim.handle is a reserved name that caller may not use, or belongs to
-// another user in state. It appends the name's current owner to claim.owners.
+// another user in state. An operator may use some reserved names. It appends the name's current owner to claim.owners.
 func checkHandleAvailable(state access.State, caller Caller, claim *handleClaim) error {
-	if err := bus.CheckReservedHandle(claim.handle, !caller.isUser()); err != nil {
+	if err := bus.CheckReservedHandle(claim.handle, !caller.isUser() /* an operator */); err != nil {
 		return err
 	}
 	if u, _, ok := state.UserByHandle(claim.handle); ok {
@@ -158,7 +160,8 @@ func checkHandleAvailable(state access.State, caller Caller, claim *handleClaim)
 // checkReservation returns an error if the stored reservation, or an open invite, keeps claim.key from taking the
 // username claim.handle.
 func (a *Attempt) checkReservation(ctx context.Context, claim handleClaim, stored Reservation) error {
-	// If the reservation is for a registered user, that decides it.
+	// If the reservation is for a registered user, the name is available only to that same person. An owner whose
+	// record can't be read counts as somebody else.
 	if owner, err := bus.ParseUserKey(stored.User); err == nil {
 		state := a.State()
 		if state.Unreadable(owner.Hex()) != nil {
@@ -170,8 +173,8 @@ func (a *Attempt) checkReservation(ctx context.Context, claim handleClaim, store
 		}
 	}
 
-	// The reservation has no owner, or its owner was never registered. Only an invite can still hold the name, and
-	// invites don't count against a claim that has one itself.
+	// The reservation has no owner, or its owner was never registered, so only an invite can still hold the name. Other
+	// invites don't matter if an admin has invited this user under this name.
 	if claim.invited {
 		return claim.check()
 	}
@@ -211,8 +214,9 @@ func (a *Attempt) checkOpenInvites(ctx context.Context, claim handleClaim, store
 	return claim.check()
 }
 
-// inviteReservesHandle reports whether invite i still keeps key k from taking the invite's username. An invite that
-// another key has redeemed does so until that key is registered or the invite expires.
+// inviteReservesHandle reports whether invite i still keeps key k from taking the invite's username. An expired invite
+// never does. An open one does while it is valid. A used one holds the name for the key that redeemed it, until that
+// key is registered as a user.
 func inviteReservesHandle(state access.State, i bus.InviteInfo, k bus.UserKey) bool {
 	if !state.Now.Before(i.ExpiresAt) {
 		return false
@@ -257,6 +261,8 @@ func (c *storeCore) listReservations(ctx context.Context) iter.Seq2[Reservation,
 				yield(Reservation{}, bus.E(bus.Unavailable, "read the handles: %w", err))
 				return
 			}
+
+			// Record strips the stream's subject prefix from the message's key.
 			if r, err := DecodeReservation(m.Record(stream.Subject(stream.Handles, ""))); err == nil && !yield(r, nil) {
 				return
 			}
@@ -282,10 +288,11 @@ func (a *Attempt) readReservation(ctx context.Context, handle bus.Handle) (Reser
 	return reservation, msg.Sequence, nil
 }
 
-// releaseHandle undoes a reservation after the change that needed it was rejected. A failure is only logged: the next
-// attempt to take the handle replaces a reservation whose user does not exist.
+// releaseHandle undoes the reservation of a username (handle) by writing back the previous record, after the change
+// that needed the name was rejected. A failure is only logged: the next attempt to take the name replaces a reservation
+// whose user does not exist.
 func (a *Attempt) releaseHandle(ctx context.Context, reserved reservedHandle) {
-	if reserved.revision == 0 {
+	if reserved.revision == 0 { // nothing was written
 		return
 	}
 	if _, err := a.write(ctx, stream.Handles, string(reserved.previous.Handle), reserved.previous,

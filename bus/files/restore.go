@@ -82,7 +82,9 @@ func (s *Store) restoreBatch(ctx context.Context, roomID bus.RoomID, blobs []bus
 		return nil, err
 	}
 
-	// Write the markers first, so that Reconcile can find the chunks if the restore is interrupted.
+	// Write the markers first. A marker is a message that flags an upload in progress, by which the background cleanup
+	// (Reconcile) finds its chunks if the restore is interrupted. Then write the chunks, and wait until they are
+	// stored.
 	err = batch.forEach(func(u *Upload) error { return u.renewMarker(ctx) })
 	for i := 0; i < len(batch) && err == nil; i++ {
 		err = batch[i].writeFromBackup(blobs[i].ID, records)
@@ -91,12 +93,14 @@ func (s *Store) restoreBatch(ctx context.Context, roomID bus.RoomID, blobs []bus
 		err = batch.forEach(func(u *Upload) error { u.writing.Wait(); return u.chunkErr() })
 	}
 
+	// Add the files to the room's directory. If that write isn't confirmed, it may still have succeeded.
 	mayBeListed := false
 	if err == nil {
 		err = s.updateDirectory(ctx, roomID, change.Caller{}, batch.addTo)
 		mayBeListed = errors.Is(err, errUnconfirmed)
-		// Clean up each upload according to the outcome.
 	}
+
+	// Clean up each upload according to the outcome.
 	return batch, batch.forEach(func(u *Upload) error {
 		switch {
 		case err == nil:
@@ -127,6 +131,7 @@ func (s *Store) newBatch(ctx context.Context, roomID bus.RoomID, blobs []bus.Sto
 		return nil, err
 	}
 
+	// Count the files against the room's limit while they are being uploaded.
 	s.mu.Lock()
 	s.pendingBytes[roomID] += totalBytes
 	s.mu.Unlock()
@@ -144,6 +149,7 @@ func (s *Store) newBatch(ctx context.Context, roomID bus.RoomID, blobs []bus.Sto
 // the backup.
 func (u *Upload) writeFromBackup(savedID string, records <-chan stream.Record) error {
 	for r := range records {
+		// A record's key is the file's ID, a dot and a suffix. A special suffix marks the end of the file.
 		switch fileID, keySuffix, _ := strings.Cut(r.Key, "."); {
 		case fileID != savedID: // skip the records of other files
 		case keySuffix == EndRecordSuffix:
@@ -159,16 +165,19 @@ func (u *Upload) writeFromBackup(savedID string, records <-chan stream.Record) e
 }
 
 // addTo returns directory d with the batch's files added. It fails if a name is taken, the room is full, or an upload
-// has paused for so long that Reconcile may have removed its chunks.
+// has paused for so long that the background cleanup (Reconcile) may have removed its chunks.
 func (b uploadBatch) addTo(d bus.BlobDirectory) (_ bus.BlobDirectory, err error) {
 	for _, u := range b {
 		if _, exists := findBlob(d, u.info.Name); exists {
 			return d, AlreadyExistsError(u.room, u.info.Name)
 		}
-		if u.markerAge() > maxCommitMarkerAge { // must be checked after reading the directory, as Commit explains
+
+		// An active upload keeps renewing its marker message. Check the marker's age here, after the directory has been
+		// read; Commit explains why.
+		if u.markerAge() > maxCommitMarkerAge {
 			return d, bus.E(bus.Unavailable, "the upload paused for too long")
 		}
-		if d, err = u.store.withFile(d, u.info, 0); err != nil {
+		if d, err = u.store.withFile(d, u.info, 0 /* no other pending bytes */); err != nil {
 			return d, err
 		}
 	}

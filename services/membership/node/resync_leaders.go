@@ -30,12 +30,14 @@ func (n *Node) stepDownSuspects(ctx context.Context, monitor *suspectMonitor) (l
 }
 
 // chooseSuccessorsLocked returns the nodes that should lead a stream instead of this one, best first. If the local
-// replica is a suspect, those are all trusted peers. Otherwise it is a peer that has more messages, if there is one.
+// replica may be missing messages (isSuspect), those are all peers whose replica has no known problem. Otherwise the
+// result is a peer that has more messages, or empty if there is none.
 func (n *Node) chooseSuccessorsLocked(s suspect.Stream, comparison suspect.Comparison, isSuspect bool) []string {
 	if fuller := comparison.FullerPeer(); !isSuspect && fuller != "" {
 		return []string{fuller}
 	}
 
+	// If the local replica isn't a suspect, no successor is needed, so every node is filtered out.
 	isUnfit := func(node string) bool {
 		return !isSuspect || node == n.cfg.Node || !n.isReplicaTrustedLocked(node, s.ID())
 	}
@@ -45,18 +47,18 @@ func (n *Node) chooseSuccessorsLocked(s suspect.Stream, comparison suspect.Compa
 }
 
 // planHandovers returns, by account, the step-down requests for the application streams and consumers that this node
-// leads but shouldn't. Each names the best successor that is current in that Raft group. A group without such a
-// successor is left out.
+// leads but shouldn't, because its replica may be missing messages. Each request names the best successor that has
+// caught up in that Raft group. A group without such a successor is left out.
 func (n *Node) planHandovers(monitor *suspectMonitor) map[bus.AppAccount][]handover {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 
 	byAccount := map[bus.AppAccount][]handover{}
-	for id, successors := range n.resync.successors {
+	for id, successors := range n.resync.successors { // each list is sorted best first
 		s := monitor.streams[id]
 		addIfLeading := func(subject string, group suspect.Group) {
 			i := slices.IndexFunc(successors, group.IsCurrent)
-			if s.Account != "" && group.Leader == n.cfg.Node && i >= 0 {
+			if s.Account != "" && group.Leader == n.cfg.Node && i >= 0 { // Account is empty for unibus's own streams
 				byAccount[s.Account] = append(byAccount[s.Account], handover{subject, successors[i]})
 			}
 		}

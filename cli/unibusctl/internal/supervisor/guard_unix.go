@@ -42,8 +42,9 @@ type guard struct {
 	lifeline *os.File // the write end of its stdin
 }
 
-// startGuard starts a guard: a shell in its own session that kills a command's processes if this process dies. It
-// detects that when the lifeline pipe on its stdin is closed.
+// startGuard starts a guard: a shell in its own session that kills the supervised command's processes if this process
+// dies. This process holds the only write end (lifeline) of the pipe on the guard's stdin, so the guard reads EOF when
+// that happens.
 func (s *Supervisor) startGuard() (*guard, error) {
 	stdin, lifeline, err := os.Pipe()
 	if err != nil {
@@ -51,8 +52,8 @@ func (s *Supervisor) startGuard() (*guard, error) {
 	}
 	defer stdin.Close() //nolint:errcheck // the guard has its own copy
 
-	cmd := exec.Command(shell, "-c", `eval "$GUARD"`, "exec-guard")
-	cmd.Env = []string{"GUARD=" + guardScript} // not as an argument, which would fill the output of ps
+	cmd := exec.Command(shell, "-c", `eval "$GUARD"`, "exec-guard") // "exec-guard" becomes the shell's $0
+	cmd.Env = []string{"GUARD=" + guardScript}                      // not as an argument, which would fill the output of ps
 	cmd.Stdin = stdin
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	if _, err := s.start(cmd); err != nil {

@@ -20,6 +20,7 @@ import (
 
 // UserCommand returns the "user" command.
 func UserCommand(a *cmdutil.App) *cli.Command {
+	// After resuming a user, tell the admin about the login tokens and workload tokens that stay invalid.
 	resume := func(b cmdutil.Backend, ctx context.Context, user string) (bus.Change, error) {
 		done, err := b.ResumeUser(ctx, user)
 		if err == nil {
@@ -46,6 +47,7 @@ func UserCommand(a *cmdutil.App) *cli.Command {
 					"applications after you resume them.\n\n" +
 					"   unibusctl user suspend alice",
 			}),
+			// The empty function simulates the change for the confirmation prompt: resuming a user ends no tokens.
 			userChangeCommand(a, resume, func(*bus.UserAccess) {}, cli.Command{
 				Name: "resume", Usage: "unblock a suspended user; their old tokens stay revoked",
 				Description: "Lets a suspended user connect again. Login tokens from before the suspension stay revoked, so replace them with " +
@@ -230,6 +232,8 @@ func formatSSOGroups(identity *bus.Account) string {
 	switch {
 	case identity == nil:
 		return ""
+	// LacksAt is set if the user's latest token had none of the configured groups. If groups are still stored
+	// nevertheless, that token had no groups claim at all.
 	case identity.LacksAt == nil:
 		return strings.Join(identity.Groups, ", ")
 	case len(identity.Groups) == 0:
@@ -274,7 +278,7 @@ func readUser(ctx context.Context, a *cmdutil.App, user string) (bus.UserDetail,
 
 // printUser prints the details of a user, and their quota unless that is nil.
 func printUser(a *cmdutil.App, u bus.UserDetail, quota *bus.Quota) error {
-	if a.IsBrief() {
+	if a.IsBrief() { // the short format for a terminal
 		return showUser(a, u, quota)
 	}
 
@@ -294,7 +298,7 @@ func printUser(a *cmdutil.App, u bus.UserDetail, quota *bus.Quota) error {
 			{"revoked", term.FormatTime(u.RevokedAt)},
 		})
 
-		if u.Account != nil {
+		if u.Account != nil { // Account is the user's single sign-on identity
 			t.AppendRows([]table.Row{
 				{"account", u.Account.Subject + " at " + u.Account.Issuer},
 				{"signed in", term.FormatTime(&u.Account.SignedInAt)},
@@ -327,6 +331,9 @@ func printUser(a *cmdutil.App, u bus.UserDetail, quota *bus.Quota) error {
 				fmt.Sprintf("%s, by %s: unibusctl room accept %s", i.Role, i.Handle, i.Room),
 			})
 		}
+
+		// Consent lists the users who may add this user to rooms without asking, and the rooms to which the user may be
+		// added without being asked.
 		for _, k := range u.Consent.Users {
 			t.AppendRow(table.Row{"not asked by", k.NKey()})
 		}
@@ -350,8 +357,9 @@ func formatQuotaUsage(s bus.QuotaUsage, shift int, unit string) string {
 	return strings.TrimSpace(fmt.Sprintf("%d of %d %s", s.Used>>shift, s.Limit>>shift, unit))
 }
 
-// userChangeCommand completes command, which has no flags, with a USER argument and an action that calls change for
-// that user. edit simulates that change, so that the command can ask first if it would end the user's tokens.
+// userChangeCommand builds a command that changes one user, such as "user suspend". command supplies the name and help
+// text, and gets a USER argument and an action that calls change. edit simulates the change on a copy of the user's
+// access, so that the command can ask for confirmation if the change would end the user's tokens.
 func userChangeCommand(
 	a *cmdutil.App, change func(b cmdutil.Backend, ctx context.Context, user string) (bus.Change, error), edit consequence.Edit, command cli.Command,
 ) *cli.Command {
@@ -432,7 +440,7 @@ func runUserRevoke(ctx context.Context, a *cmdutil.App, o userRevokeOptions) err
 	return a.PromptAndMakeChange(ctx, fmt.Sprintf("revoke %s permanently?", o.user),
 		func(ctx context.Context, b cmdutil.Backend) (bus.Change, error) {
 			change, err := b.RevokeUser(ctx, o.user, o.onlyThisKey)
-			if change.Verified && change.Consequences == nil {
+			if change.Verified && change.Consequences == nil { // an older node doesn't report the consequences
 				a.Infof("WARNING: the revoked user may still have copies of keys that they created for applications. This node's release is " +
 					"too old to list those keys, so run the command again after upgrading.")
 			}
@@ -454,9 +462,12 @@ func planRevoke(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, o userRe
 	if err != nil {
 		return err
 	}
+
+	// Print the side effects, except for the webhooks, which hookLines covers.
 	previewChange(ctx, a, b, u.NKey, consequence.Revoke, omitHooks)
 
-	// If the key is already replaced or revoked, the command confirms that again.
+	// If the key is already replaced or revoked, the command confirms that again. Revoking a replaced key also revokes
+	// the keys to which its holder has rotated.
 	if u.RotatedTo != nil && !o.onlyThisKey {
 		return a.PrintPlan(fmt.Sprintf("prove again that this key of %s is revoked, and revoke the newer keys that it made itself",
 			u.Handle),
@@ -481,7 +492,7 @@ func describeExposedHooks(ctx context.Context, b cmdutil.Backend, u bus.UserDeta
 		switch {
 		case revoke:
 			out = append(out, fmt.Sprintf("revoke hook %s of room %s", h.Name, h.Room))
-		case h.Reads:
+		case h.Reads: // a read token, which stops working when the user who saw it loses access
 			out = append(out, fmt.Sprintf("hook %s reads room %s no more until it is renewed: its secret is known to %s", h.Name, h.Room,
 				u.Handle))
 		default:
@@ -545,7 +556,8 @@ func planRotate(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, user str
 		return err
 	}
 
-	// If the same user already has the new key, an interrupted rotation is being resumed.
+	// Reject a new key that belongs to another user. If this user already has it, an interrupted rotation is being
+	// resumed.
 	if other, err := b.User(ctx, newKey.NKey()); err == nil && other.Handle != u.Handle {
 		return bus.E(bus.Conflict, "the new key is already registered: key %s belongs to user %s", newKey, other.Handle).
 			WithHint("create a different key: unibusctl identity new --out FILE")
@@ -553,7 +565,7 @@ func planRotate(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, user str
 		return err
 	}
 
-	previewChange(ctx, a, b, u.NKey, consequence.Rotate(newKey), nil)
+	previewChange(ctx, a, b, u.NKey, consequence.Rotate(newKey), nil /* show all side effects */)
 	return a.PrintPlan(fmt.Sprintf("give handle and role of %s (%s) to %s, with these rooms, and revoke %s", u.Handle,
 		u.Role, newKey, u.NKey), describeMemberships(u)...)
 }
@@ -617,7 +629,7 @@ func userSetCommand(a *cmdutil.App) *cli.Command {
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&o.user, cmdutil.ParseUserName)),
 		Action: func(c *cli.Context) error {
 			p := &o.patch
-			p.Expires = o.expires != nil
+			p.Expires = o.expires != nil /* whether to set the expiry */
 			if c.IsSet("quota") {
 				p.Budget = &budget
 			}
@@ -654,6 +666,8 @@ func runUserSet(ctx context.Context, a *cmdutil.App, o userSetOptions) error {
 				return err
 			}
 
+			// Print the side effects. List the credentials that the user knows and that stay valid only if the change
+			// can take access away.
 			previewChange(ctx, a, b, u.NKey, consequence.Patch(o.patch), func(c *bus.Consequences) {
 				if o.patch.Role == nil && !o.patch.Expires && !o.patch.DisableKey {
 					omitKnownCredentials(c)
@@ -708,10 +722,10 @@ func describePatch(u bus.UserInfo, p bus.UserPatch) []string {
 	if p.Role != nil {
 		addIfChanged("role", string(u.Role), string(*p.Role))
 	}
-	if p.Expires {
+	if p.Expires { // the patch sets the expiry, possibly to none
 		addIfChanged("expires", formatExpiry(u.ExpiresAt), formatExpiry(p.ExpiresAt))
 	}
-	if p.Budget != nil {
+	if p.Budget != nil { // the quota, as a multiple of the default; a stored 0 means 1
 		addIfChanged("budget", fmt.Sprint(max(u.Budget, 1)), fmt.Sprint(*p.Budget))
 	}
 	if p.Machine != nil {
@@ -720,7 +734,7 @@ func describePatch(u bus.UserInfo, p bus.UserPatch) []string {
 	if p.DisableKey && !u.KeyDisabled {
 		addIfChanged("key", "enabled", "disabled")
 	}
-	if p.NoAccount && u.Account != nil {
+	if p.NoAccount && u.Account != nil { // Account is the user's single sign-on identity
 		addIfChanged("account", u.Account.Subject, "none")
 	}
 	if p.NoDefaultAccount && u.DefaultAccount != "" {
@@ -755,7 +769,8 @@ func validateUserChange(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, 
 		}
 	}
 
-	// The cluster must keep at least one admin without an expiry.
+	// The cluster must keep at least one admin without an expiry. That is at risk only if u is such an admin, and stops
+	// being one through this change.
 	isPermanentAdmin := func(u bus.UserInfo) bool { return u.Role == bus.Admin && u.Status == bus.Active && u.ExpiresAt == nil }
 	if after := applyUserPatch(u, p); !isPermanentAdmin(u) || (isPermanentAdmin(after) && !revokes) {
 		return nil
@@ -771,7 +786,7 @@ func validateUserChange(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, 
 // checkUsernameAvailable returns an error if u can't be renamed to username, because the name is reserved, another user
 // has or had it, or an open invite is for it.
 func checkUsernameAvailable(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, u bus.UserInfo, username bus.Handle) error {
-	if err := bus.CheckReservedHandle(username, a.Settings.Direct); err != nil {
+	if err := bus.CheckReservedHandle(username, a.Settings.Direct /* an operator */); err != nil {
 		return err
 	}
 
@@ -795,6 +810,7 @@ func checkUsernameAvailable(ctx context.Context, a *cmdutil.App, b cmdutil.Backe
 		return err
 	}
 
+	// Dead is set for an open invite that is no longer valid.
 	invites, err := b.Invites(ctx)
 	if err == nil && slices.ContainsFunc(invites, func(i bus.InviteInfo) bool {
 		return i.Handle == username && i.Status == bus.InviteOpen && i.Dead == "" && cmdutil.ClusterNow(a).Before(i.ExpiresAt)
@@ -809,7 +825,7 @@ func applyUserPatch(u bus.UserInfo, p bus.UserPatch) bus.UserInfo {
 	if p.Role != nil {
 		u.Role = *p.Role
 	}
-	if p.Expires {
+	if p.Expires { // the patch sets the expiry, possibly to none
 		u.ExpiresAt = p.ExpiresAt
 	}
 	return u
@@ -828,10 +844,13 @@ func revokeExposedHooks(ctx context.Context, b cmdutil.Backend, change bus.Chang
 		change.What += fmt.Sprintf(", and hook %s of room %s", hook.Name, hook.Room)
 		change.Verified = change.Verified && hookChange.Verified
 		change.Hooks = change.Hooks[1:]
+
+		// Remove the webhook from the lists that are shown to the admin: Left has the credentials that still work, and
+		// Ended those that have stopped working and may need to be renewed.
 		if change.Consequences != nil {
 			isRevoked := func(other bus.HookInfo) bool { return other.SignPub == hook.SignPub }
 			change.Consequences.Left.Hooks = slices.DeleteFunc(change.Consequences.Left.Hooks, isRevoked)
-			change.Consequences.Ended.Hooks = slices.DeleteFunc(change.Consequences.Ended.Hooks, isRevoked) // there is nothing to renew
+			change.Consequences.Ended.Hooks = slices.DeleteFunc(change.Consequences.Ended.Hooks, isRevoked)
 		}
 	}
 	return change, nil
