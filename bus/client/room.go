@@ -86,6 +86,7 @@ type Room struct {
 // look up whether the room is durable or encrypted. An encrypted room also requires DialConfig.Keys. Room returns a
 // bus.NotFound error if the user is not a member.
 func (c *Conn) Room(ctx context.Context, id bus.RoomID) (*Room, error) {
+	// If the room is being prefetched, wait for that instead of sending a second request.
 	if done := c.prefetches[id]; done != nil {
 		select {
 		case <-done:
@@ -127,10 +128,13 @@ func (c *Conn) openRoom(ctx context.Context, id bus.RoomID) (*Room, error) {
 	if err != nil {
 		return nil, err
 	}
+
+	// Record the topics that the user is limited to in this room, if any.
 	c.mu.Lock()
 	c.updateTopicPermissions(requestedAt, bus.RoomGrant{Room: id, Topics: topics})
 	c.mu.Unlock()
 
+	// Don't rely on the servers alone: this fails if they call a room unencrypted that the client knows as encrypted.
 	encrypted, err := c.cfg.Keys.checkEncrypted(id, info.Encrypted)
 	if err != nil {
 		return nil, err
@@ -139,7 +143,7 @@ func (c *Conn) openRoom(ctx context.Context, id bus.RoomID) (*Room, error) {
 	r := c.newRoom(id, info.Durable, encrypted)
 	r.isState = info.Retention != nil && info.Retention.State
 	r.isJobRoom = info.Retention != nil && info.Retention.Jobs
-	r.alwaysDurable = info.Durable && info.DurableSince == nil
+	r.alwaysDurable = info.Durable && info.DurableSince == nil // the room was created durable, rather than converted later
 	if encrypted {
 		if c.cfg.Keys == nil {
 			return nil, bus.E(bus.Invalid, "room %s is encrypted, but this client holds no keys: set DialConfig.Keys", id)

@@ -40,8 +40,9 @@ const frozenProbeAttempts = 6
 // healthPollInterval is the pause between two checks of a stream whose replicas are catching up.
 const healthPollInterval = 250 * time.Millisecond
 
-// StreamNameOf resolves word to the name of a stream in account CTRL. word may be the stream's full name, the name of
-// its bucket, or the last word of that name.
+// StreamNameOf resolves word to the name of one of unibus's own streams, in the NATS account CTRL. word may be the
+// stream's full name, the name of its bucket, or the last word of that name. For example, "users" resolves to
+// KV_UNIBUS_users, and "audit" to UNIBUS_AUDIT.
 func StreamNameOf(word string) (string, error) {
 	names := []string{}
 	for _, name := range stream.Names() {
@@ -127,7 +128,8 @@ func NodeToRestart(ctx context.Context, nc, system *nats.Conn, name string) (str
 		leader = info.Cluster.Leader
 	}
 
-	// A restart counts as tried if it was recent, and came after the stream's last write.
+	// A restart counts as tried if it was recent, and came after the stream's last write. So the minimum uptime is the
+	// shorter of the window and the time since that write.
 	return pickNodeToRestart(leader, uptimes, min(recentRestartWindow, info.TimeStamp.Sub(info.State.LastTime))), nil
 }
 
@@ -168,7 +170,7 @@ func SaveStream(ctx context.Context, nc, system *nats.Conn, name string, each fu
 			extent.FirstSeq = m.Sequence
 		}
 		extent.LastSeq = m.Sequence
-		return each(m.Record(""))
+		return each(m.Record("" /* no prefix to strip */))
 	})
 	return extent, err
 }
@@ -302,7 +304,7 @@ func selectMessages(name string, from Copy) (sizesToKeep map[uint64]int64, first
 	lastSeq := uint64(0)
 	sizesToKeep = map[uint64]int64{}
 	prefix := strings.TrimSuffix(stream.Definition(name).Subjects[0], ">")
-	isAuditStream := name == stream.Audit || name == stream.Access
+	isAuditStream := name == stream.Audit || name == stream.Access // Access is a second copy of the audit entries about access changes
 
 	err = from(func(r stream.Record) error {
 		key, hasPrefix := strings.CutPrefix(r.Key, prefix)
@@ -318,7 +320,7 @@ func selectMessages(name string, from Copy) (sizesToKeep map[uint64]int64, first
 		case isAuditStream:
 			sizesToKeep[r.Revision] = size
 		case !strings.HasPrefix(key, stream.BarrierPrefix): // barriers are only synchronization markers
-			delete(sizesToKeep, newestByKey[key])
+			delete(sizesToKeep, newestByKey[key]) // drop the key's previous record
 			newestByKey[key] = r.Revision
 			sizesToKeep[r.Revision] = size
 		}
@@ -343,7 +345,8 @@ func deleteIfEmpty(ctx context.Context, js jetstream.JetStream, nc *nats.Conn, n
 		return bus.E(bus.Unavailable, "stream %s: %w", name, err)
 	}
 
-	// A stream that still has the loading transform is left over from an interrupted repair.
+	// A repair loads a stream through private subjects that start with loadPrefix, and a transform maps them to the
+	// real ones. A stream that still has that transform is left over from an interrupted repair.
 	if transform := existing.CachedInfo().Config.SubjectTransform; transform != nil && strings.HasPrefix(transform.Source, loadPrefix) {
 		return stream.Delete(ctx, nc, name)
 	}
@@ -405,7 +408,7 @@ func loadMessages(
 			return nil
 		}
 
-		m := nats.NewMsg(loadPrefix + r.Key)
+		m := nats.NewMsg(loadPrefix + r.Key) // the stream's subject transform removes the prefix
 		m.Data = r.Value
 		if r.Value == nil {
 			m.Header.Set("KV-Operation", "DEL")
@@ -446,7 +449,7 @@ func verifyStream(ctx context.Context, nc *nats.Conn, name string, want stream.E
 		return bus.E(bus.Internal, "stream %s was created again, but differs from the copy: %w", name,
 			err).WithHint("keep the copy; unibusctl --direct cluster check")
 	}
-	reader, err := stream.Open(ctx, nc, name, "", nats.ConsumerConfig{DeliverPolicy: nats.DeliverAllPolicy})
+	reader, err := stream.Open(ctx, nc, name, "" /* any node */, nats.ConsumerConfig{DeliverPolicy: nats.DeliverAllPolicy})
 	if err != nil {
 		return mismatchError(err)
 	}
@@ -461,7 +464,7 @@ func verifyStream(ctx context.Context, nc *nats.Conn, name string, want stream.E
 		if m.Sequence != nextSeq {
 			return mismatchError(fmt.Errorf("sequence %d is missing", nextSeq))
 		}
-		hashRecord(hash, m.Record(""))
+		hashRecord(hash, m.Record("" /* no prefix to strip */))
 		if nextSeq++; nextSeq > want.LastSeq {
 			break
 		}
@@ -528,7 +531,7 @@ func RaiseReplicas(ctx context.Context, nc *nats.Conn, progress func(string)) ([
 		}
 		config := st.CachedInfo().Config
 		results = append(results, ReplicaResult{Stream: name, Was: config.Replicas})
-		config.Replicas = stream.Replicas
+		config.Replicas = stream.Replicas // check the other settings as if the stream had three replicas already
 		if err := stream.Check(config); err != nil {
 			return nil, err
 		}

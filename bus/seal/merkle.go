@@ -34,6 +34,7 @@ func newMerkleTree(leaves []Hash) merkleTree {
 		width *= 2
 	}
 
+	// The root is at index 1, and the children of node n are at 2n and 2n+1. So the leaves are the second half.
 	t := make(merkleTree, 2*width)
 	copy(t[width:], leaves)
 	for n := width - 1; n > 0; n-- {
@@ -71,13 +72,14 @@ func (t merkleTree) appendPath(out []byte, leaf int) []byte {
 }
 
 // cutPath splits b into a Merkle proof and the payload that follows it. ok is false if the proof is malformed. A proof
-// is the leaf's node index as one byte, followed by one sibling hash for each level below the root.
+// is the leaf's node index as one byte, followed by one sibling hash for each level below the root. The root has index
+// 1, and the children of node n are 2n and 2n+1.
 func cutPath(b []byte) (path, payload []byte, ok bool) {
 	if len(b) == 0 || b[0] == 0 || b[0] >= 2*MaxBatchSize {
 		return nil, nil, false
 	}
 
-	// The root has index 1, so the leaf's depth is the bit length of its index minus one.
+	// The leaf's depth is the bit length of its index minus one.
 	size := 1 + (bits.Len8(b[0])-1)*pathEntrySize
 	if len(b) < size {
 		return nil, nil, false
@@ -116,8 +118,8 @@ type epochCipher struct {
 	aead  cipher.AEAD
 }
 
-// aeadOf returns the cipher for the messages of epoch e. It reuses the previous cipher if the epoch is the same. c may
-// be nil.
+// aeadOf returns the cipher for the messages of epoch e, which is one generation of the room's key. It reuses the
+// previous cipher if the epoch is the same. c may be nil.
 func (c *SignatureCache) aeadOf(e Epoch) cipher.AEAD {
 	if c == nil {
 		return e.aead()

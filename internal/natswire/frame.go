@@ -19,7 +19,7 @@ func HasVerb(line []byte, verb string) bool {
 	}
 
 	for i := range n {
-		matchesLowerCase := verb[i] >= 'A' && line[i] == verb[i]+'a'-'A'
+		matchesLowerCase := verb[i] >= 'A' && line[i] == verb[i]+'a'-'A' // only a letter has a lower-case form
 		if line[i] != verb[i] && !matchesLowerCase {
 			return false
 		}
@@ -31,15 +31,15 @@ func HasVerb(line []byte, verb string) bool {
 // the trailing CRLF. ok is false if that field isn't a valid size.
 func PayloadSize(line []byte) (size int, ok bool) {
 	line = bytes.TrimRight(line, " \t\r\n")
-	n, err := strconv.ParseUint(string(line[bytes.LastIndexAny(line, " \t")+1:]), 10, 30)
+	n, err := strconv.ParseUint(string(line[bytes.LastIndexAny(line, " \t")+1:]), 10, 30) // a size must fit in 30 bits
 	if err != nil {
 		return 0, false
 	}
 	return int(n) + len("\r\n"), true
 }
 
-// CopyPayload copies n bytes from in to out. It avoids io.CopyN, because a read from in may flush out, which must not
-// happen while out is itself reading from in.
+// CopyPayload copies n bytes from in to out. It avoids io.CopyN, which would let out read from in through ReadFrom. A
+// read from in may flush out, and that must not happen in the middle of such a call.
 func CopyPayload(out io.Writer, in *bufio.Reader, n int) error {
 	for n > 0 {
 		// Wait until at least one byte is buffered, then copy only what is buffered.

@@ -25,6 +25,7 @@ func describeSSOGains(current, want bus.SSOSettings) (gains []string) {
 		return gains
 	}
 
+	// Lasts is how long access lasts after the provider's newest token, and SignIn how long after the last sign-in.
 	if want.Lasts > current.Lasts || want.SignIn > current.SignIn {
 		gains = append(gains, "access lasts longer")
 	}
@@ -32,10 +33,14 @@ func describeSSOGains(current, want bus.SSOSettings) (gains []string) {
 		gains = append(gains, "people may replace their key by signing in")
 	}
 	readsUserinfo := func(s bus.SSOSettings) bool { return s.Userinfo != nil && *s.Userinfo }
+
+	// Claim, Scopes, Params and Userinfo determine which groups the provider reports.
 	if current.Claim != want.Claim || current.Scopes != want.Scopes || current.Params != want.Params ||
 		readsUserinfo(current) != readsUserinfo(want) {
 		gains = append(gains, "groups are found in another way")
 	}
+
+	// These settings affect whom unibus trusts. Previous lists the earlier issuers and clients.
 	if current.CA != want.CA || current.Redirect != want.Redirect || !slices.Equal(current.Previous, want.Previous) {
 		gains = append(gains, "ca, redirect or previous changes")
 	}

@@ -456,14 +456,18 @@ func (p *inventoryParser) finish() (*Inventory, error) {
 	return p.inv, p.checkCollisions()
 }
 
-// setSharedNames sets Node.SharedNames, the names that every node's certificate must include. A node advertises the public
-// addresses of all nodes to its clients. When a client reconnects to a DNS name, it expects that name in the certificate. When
-// it reconnects to an IP address, it expects the name of the node that it first connected to.
+// setSharedNames sets Node.SharedNames, the DNS names of all nodes, which every node's certificate must include if any
+// node's public address is an IP address.
+//
+// A node advertises the public addresses of all nodes to its clients. When a client reconnects to a DNS name, it
+// expects that name in the certificate. When it reconnects to an IP address, it expects the name of the node that it
+// first connected to.
 func (inv *Inventory) setSharedNames() {
 	var names []string
 	hasPublicIP := false
 	for _, n := range inv.Nodes {
 		for _, name := range append([]string{n.Name}, n.Addresses()...) {
+			// Anything that doesn't parse as an IP address is a name.
 			if _, err := netip.ParseAddr(name); err != nil && !slices.Contains(names, name) {
 				names = append(names, name)
 			}
@@ -612,6 +616,8 @@ func (p *inventoryParser) checkCollisions() error {
 			}
 
 			addresses := []string{hostAddress}
+
+			// These ports are also reached through the node's public address, so they must be unique there too.
 			isPublicPort := portName == "nats" || portName == "route" || portName == "api" || portName == leafPortName
 			if isPublicPort && n.Public != hostAddress {
 				addresses = append(addresses, n.Public)
