@@ -66,8 +66,9 @@ func SignIn(ctx context.Context, s *Store, token access.Token, key bus.UserKey, 
 		return writer.registerUser(ctx, token, key, cmp.Or(handle, bus.HandleFrom(token.Name)))
 	}
 
-	// Whether a token without a groups claim removes memberships depends on the other users. Only the write of the user
-	// record serializes that decision, so for such a token the user record is written first.
+	// Remove the rooms that the user's groups no longer grant. A token without a groups claim is handled only after the
+	// user record is written: whether it removes memberships depends on the other users, and only that write serializes
+	// the decision.
 	if token.Groups != nil {
 		if err := writer.reconcileRooms(ctx, key, admission.User.Account, true /* reduce */); err != nil {
 			return Result{}, err
@@ -80,6 +81,9 @@ func SignIn(ctx context.Context, s *Store, token access.Token, key bus.UserKey, 
 	groupsChanged := false
 	res, err := s.updateUser(ctx, key, "signed_in", func(state access.State, user *bus.User) (bool, error) {
 		latest, err := access.Admit(state, token, key, false /* replace */)
+
+		// If the key no longer counts as this user's, it has been revoked or replaced meanwhile. checkUserMutable says
+		// which.
 		if err == nil && (latest.New || latest.Replaces != (bus.UserKey{})) {
 			err = checkUserMutable(*user)
 		}
@@ -103,7 +107,7 @@ func SignIn(ctx context.Context, s *Store, token access.Token, key bus.UserKey, 
 		err = writer.reconcileRooms(ctx, key, nil, true /* reduce */)
 	}
 
-	res.Ended = replacedKey
+	res.Ended = replacedKey // the key that this sign-in has revoked, if any
 	if err = cmp.Or(err, missingGroupErr); err != nil {
 		return res, err
 	}
@@ -121,7 +125,8 @@ func (w ssoWriter) registerUser(ctx context.Context, token access.Token, key bus
 			WithHint("unibusctl join ... --handle NAME")
 	}
 
-	// The writer acts as a service, so apply the stricter username rules for users here.
+	// This writer is a service, which may choose usernames that a user may not. So apply the stricter rules for users
+	// here.
 	a := w.store.newAttempt()
 	handleErr := cmp.Or(bus.CheckReservedHandle(handle, false /* byOps */), a.checkChosenHandle(ctx, handle, key))
 	a.End()
@@ -138,7 +143,7 @@ func (w ssoWriter) registerUser(ctx context.Context, token access.Token, key bus
 	res, err := w.store.register(ctx, func(a *Attempt) (bus.User, error) {
 		admission, err := access.Admit(a.State(), token, key, false /* replace */)
 		user := a.newUser(key, handle, bus.Member)
-		user.Account = admission.User.Account
+		user.Account = admission.User.Account // the user's identity at the single sign-on provider
 		user.ExpiresAt = admission.User.ExpiresAt
 		return syncGroupGrants(a.State(), user, bus.SSOActor), err
 	}, key, handle, false /* invited */)
@@ -147,7 +152,7 @@ func (w ssoWriter) registerUser(ctx context.Context, token access.Token, key bus
 	}
 
 	res.What = fmt.Sprintf("registered %s as %s, %s", key, handle, bus.Member)
-	return res, w.reconcileRooms(ctx, key, nil, false /* reduce */)
+	return res, w.reconcileRooms(ctx, key, nil /* stored identity */, false /* reduce */)
 }
 
 // reconcileRooms brings user k's memberships in line with their single sign-on groups. If reduce is true, it makes only
@@ -205,7 +210,7 @@ func (w ssoWriter) reconcileRoom(ctx context.Context, k bus.UserKey, pending *bu
 			return Result{}, nil
 		}
 
-		// A new membership beyond the user's limits is logged and skipped.
+		// A membership that would be new must fit within the user's limits. If it doesn't, log and skip it.
 		if m, _, _ := state.Membership(id, k); m.Status != bus.Present {
 			if err := cmp.Or(checkRoomLimit(state, k), checkPatternLimit(state, changes[i])); err != nil {
 				a.log.Warn("the groups of the account grant too many rooms", "user", user.Handle, "room", id, "err", err)
@@ -278,6 +283,8 @@ func SetSSO(ctx context.Context, s *Store, requested bus.SSOSettings) (Result, e
 				return Result{}, err
 			}
 		}
+
+		// Keep the existing record, if there is one, with its time and author.
 		if isUnchanged && current.V != 0 {
 			record = current
 		}
@@ -302,9 +309,9 @@ func SetSSO(ctx context.Context, s *Store, requested bus.SSOSettings) (Result, e
 	return res, wrapPartialSSOError(newSSOWriter(s).reconcileUsers(ctx))
 }
 
-// withOmittedSettings returns the new single sign-on settings, completed from the stored ones. If the provider is
-// unchanged, it copies each setting of storage format levels 8 and 9 that the new settings omit. A client that does not
-// know these settings therefore cannot erase them.
+// withOmittedSettings returns the new single sign-on settings, completed from the stored ones. An older client doesn't
+// know the settings that storage format levels 8 and 9 added, and must not erase them. So if the provider is unchanged,
+// each of those that the new settings omit is copied from stored.
 func withOmittedSettings(settings, stored bus.SSOSettings) bus.SSOSettings {
 	sameProvider := settings.Issuer == stored.Issuer && settings.Client == stored.Client
 	if settings.Previous == nil && sameProvider {
@@ -356,7 +363,7 @@ func checkSSOLevel(state access.State, settings, stored bus.SSOSettings) error {
 		return checkGrantableAccounts(state, accounts)
 	case slices.ContainsFunc(settings.Groups, func(g bus.SSOGroup) bool { return g.Role != "" }):
 		return checkRoleLevel(state, bus.Auditor)
-	case settings.Previous != nil:
+	case settings.Previous != nil: // Previous lists earlier providers
 		return requireLevel(state, stream.Level8, "a list of previous providers needs")
 	case settings.UsesUserinfo():
 		return requireLevel(state, stream.Level8, "reading groups from userinfo needs")
@@ -410,7 +417,7 @@ func (w ssoWriter) reconcileUsers(ctx context.Context) error {
 // longer grant, updates their expiry and application account grants, and then adds new rooms.
 func (w ssoWriter) reconcileUser(ctx context.Context, u bus.User) error {
 	// A revoked user loses rooms and grants too, because an admin can give them a new key.
-	if err := w.reconcileRooms(ctx, u.Key, nil, true /* reduce */); err != nil {
+	if err := w.reconcileRooms(ctx, u.Key, nil /* stored identity */, true /* reduce */); err != nil {
 		return err
 	}
 
@@ -424,7 +431,7 @@ func (w ssoWriter) reconcileUser(ctx context.Context, u bus.User) error {
 
 	// Write the user's record only if it changes.
 	if _, changed := applySettings(w.store.core.State(), u); changed {
-		_, err := w.store.updateUser(ctx, u.Key, "settled", func(state access.State, u *bus.User) (changed bool, _ error) {
+		_, err := w.store.updateUser(ctx, u.Key, "settled", func(state access.State, u *bus.User) (changed bool, _ error) { // "settled" only labels the result
 			*u, changed = applySettings(state, *u)
 			return changed, nil
 		})
@@ -436,5 +443,5 @@ func (w ssoWriter) reconcileUser(ctx context.Context, u bus.User) error {
 	if u.Status == bus.Revoked {
 		return nil
 	}
-	return w.reconcileRooms(ctx, u.Key, nil, false /* reduce */)
+	return w.reconcileRooms(ctx, u.Key, nil /* stored identity */, false /* reduce */)
 }

@@ -53,6 +53,8 @@ func (s *Supervisor) run(ctx context.Context, c Command) (hasLeftovers bool, err
 	processes := newProcessSet(cmd.Process.Pid)
 	ctx, giveUp := context.WithCancelCause(ctx)
 	defer giveUp(nil)
+
+	// At a terminal, give up if the command tries to read from it. It runs in the background, and would hang.
 	if sharesTerminal := cmd.SysProcAttr.Setpgid; sharesTerminal {
 		go watchForPrompt(ctx, cmd.Process.Pid, giveUp)
 	}
@@ -67,7 +69,7 @@ func (s *Supervisor) run(ctx context.Context, c Command) (hasLeftovers bool, err
 	for _, pipe := range []*outputPipe{stdout, stderr} {
 		if isOpen := pipe.finishCopy(deadline); isOpen {
 			hasLeftovers = true
-			s.discard(pipe)
+			s.discard(pipe) // keeps reading, so that the background process doesn't die of SIGPIPE
 		}
 	}
 

@@ -42,6 +42,8 @@ func (s Stream) DescribeThresholds() (notes []string) {
 	}
 
 	for _, c := range s.Consumers {
+		// Skip thresholds that are too long to matter, and the consumers that the server creates for mirrors and
+		// sources.
 		if threshold := c.settings().InactiveThreshold; needsHold(threshold) && !c.settings().Sourcing {
 			notes = append(notes, fmt.Sprintf("consumer %s has inactive_threshold %s: unless a program uses it within that time from now, it expires%s",
 				c.Name, threshold, consequence))
@@ -50,9 +52,9 @@ func (s Stream) DescribeThresholds() (notes []string) {
 	return notes
 }
 
-// configUntilRelease returns the stream configuration to use from Open until ReleaseConsumers, while consumers have
-// extended inactive thresholds. If final would reject or alter those consumers, the conflicting settings are deferred:
-// they are saved in the metadata for ReleaseConsumers to apply.
+// configUntilRelease returns the stream configuration to use after the upload, while consumers still have their
+// temporarily extended inactive thresholds. If final would reject or alter those consumers, the conflicting settings
+// are deferred: they are saved in the metadata for ReleaseConsumers to apply.
 func (w *Writer) configUntilRelease(final jsapi.StreamConfig) jsapi.StreamConfig {
 	changes := w.settingsForConsumers(final)
 	if !w.CanExpire() || len(changes) == 0 {
@@ -72,6 +74,7 @@ func (c *Client) ReleaseConsumers(ctx context.Context, name string) (hasChanged 
 	}
 
 	err = forEachConsumer(consumers, func(consumer jsapi.ConsumerInfo) error {
+		// A Writer extends ("holds") a threshold by adding holdTime to it.
 		if !IsHeld(consumer) {
 			return nil
 		}

@@ -17,15 +17,16 @@ import (
 // stopTimeout is how long a process may take to exit after SIGTERM, and again after SIGKILL.
 const stopTimeout = 15 * time.Second
 
-// start launches service s of a node, and records it in the state file. It also starts the helper processes that watch
-// the node's store. For nats-server, it first checks the store, disk and clock. If the disk or clock check rejects the
-// start, it records why in c.startRefusals and returns nil.
+// start launches service s of a node, and records it in the state file. It also starts the two helpers that watch the
+// node's store: the guard, which kills the server if its disk is swapped, and the background check for corruption. For
+// nats-server, it first checks the store, disk and clock. If the disk or clock check rejects the start, it records why
+// in c.startRefusals and returns nil.
 func (c *Cluster) start(node string, s service) error {
 	cmd, err := c.serviceCommand(node, s)
 	if err != nil {
 		return err
 	}
-	digest, err := c.digest(node, s)
+	digest, err := c.digest(node, s) // a fingerprint of the service's configuration
 	if err != nil {
 		return err
 	}
@@ -83,6 +84,7 @@ func (c *Cluster) launchRecorded(node string, s service, cmd command, digest str
 // so that the services are its children and inherit its limits.
 func (c *Cluster) startNode(node string) error {
 	if c.state.Supervisor.isAlive() {
+		// The supervisor starts every server that isn't listed as halted.
 		c.state.Halted = slices.DeleteFunc(c.state.Halted, func(k string) bool { return k == processKey(node, natsServer) })
 		return c.saveState()
 	}

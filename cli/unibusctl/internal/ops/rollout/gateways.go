@@ -20,6 +20,7 @@ func CheckGateways(ctx context.Context, nc *nats.Conn, names []string) error {
 	ctx, cancel := context.WithTimeout(ctx, gatewayCheckTimeout)
 	defer cancel()
 
+	// A request without a room only makes the gateway check that it could stop a room's deliveries.
 	_, err := nodes.MapConcurrently(names, func(node string) (struct{}, error) { return struct{}{}, fence.Request(ctx, nc, node, "") })
 	if err != nil {
 		return bus.E(bus.Conflict, "every node needs the configuration of this release first: %w", err).
