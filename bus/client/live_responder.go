@@ -60,7 +60,8 @@ func (r *Room) SubscribeRequests(ctx context.Context, opts ResponderOptions, han
 		return nil, err
 	}
 
-	// Start detecting pauses of this process, which CheckRequest takes into account.
+	// Start watching for pauses of this process, such as a suspended virtual machine, during which a request may have
+	// waited in the socket.
 	r.conn.pauses.start(r.conn.openCtx)
 	handleUnlessExpired := func(m Message) {
 		if err := r.CheckRequest(r.conn.openCtx, m); err != nil {
