@@ -57,7 +57,7 @@ func MayReadSubject(topics *bus.TopicPermissions, id bus.RoomID, subject string)
 	// Stored subjects have the form "store.<room>.<sender>.<topic>".
 	rest, inRoom := strings.CutPrefix(subject, strings.TrimSuffix(bus.StoreSubscribe(id), ">"))
 	sender, topic, _ := strings.Cut(rest, ".")
-	return inRoom && sender != ">" && topics.MaySubscribe(topic)
+	return inRoom && sender != ">" && topics.MaySubscribe(topic) // ">" in the sender's place would match every topic
 }
 
 // MayConsume reports whether topics allows a consumer of room id with the given FilterSubject and FilterSubjects. A nil
@@ -75,9 +75,9 @@ func MayConsume(topics *bus.TopicPermissions, id bus.RoomID, filter string, filt
 	return true
 }
 
-// withTopicRules appends the permissions of g, a membership that is limited to some topics. They deliberately omit
-// bus.RoomReply, on which writers acknowledge shared consumers and respond anonymously, and bus.StreamHeadSubject,
-// which reveals when others publish.
+// withTopicRules appends the NATS permissions of g, a room membership that is limited to some topics, to publish and
+// subscribe, and returns both. It deliberately omits two subjects: bus.RoomReply, on which writers acknowledge shared
+// consumers and respond anonymously, and bus.StreamHeadSubject, which reveals when others publish.
 func (g Grant) withTopicRules(publish, subscribe []bus.SubjectRule, a *Access) (_, _ []bus.SubjectRule) {
 	if g.Role.Rank() == 0 { // an unknown role grants nothing
 		return publish, subscribe
@@ -92,6 +92,8 @@ func (g Grant) withTopicRules(publish, subscribe []bus.SubjectRule, a *Access) (
 		}
 	}
 
+	// Allow each readable topic on every kind of subject that carries it: direct messages (in a room that is or was
+	// non-durable), the feed of stored messages, and requests, which only writers may answer.
 	for _, pattern := range g.Topics.Readable(">") {
 		if g.hasPlainSubjects() {
 			subscribe = g.subscribeRules(subscribe, bus.RoomTopicSubscribe(g.Room, pattern), a.User.Key)

@@ -31,7 +31,9 @@ const (
 	PriorityRetry
 )
 
-// limit returns the size up to which a job room of roomBytes accepts a message of this priority.
+// limit returns the size up to which a job room of roomBytes accepts a message of this priority. The rest is reserved,
+// so that a full room can still be emptied: a failed job needs space for its dead letter, and a dead letter for its
+// retry.
 func (p Priority) limit(roomBytes int64) int64 {
 	switch p {
 	case PriorityJob:
@@ -61,9 +63,9 @@ const (
 	spaceFull
 )
 
-// estimateJobSpace decides whether a message of the given size fits within limit. measured is the room's last measured
-// size. inFlight is the bytes that this node has sent and that the measurement may not include. The other nodes are
-// assumed to have sent as many.
+// estimateJobSpace decides whether a message of the given size fits within a room's size limit. measured is the room's
+// last measured size. inFlight is the bytes that this node has sent and that the measurement may not include. The
+// result is spaceUnknown if the message wouldn't fit should every node have sent as many.
 func estimateJobSpace(measured, inFlight, size, limit int64) jobSpace {
 	switch {
 	case measured+size > limit:
@@ -86,6 +88,8 @@ func (r *Recorder) checkJobSpace(room *room, m Message, size int64) *bus.Recorde
 				"headers, so that its dead letter fits if it fails", maxJobSize))
 	}
 
+	// Estimate the room's size from its last measurement and what this node has sent since. Above FinishedJobsLimit,
+	// ask for a cleanup. RequestCleanup reports whether there may be finished jobs to remove.
 	inFlight := max(room.usage.bytesSince, int64(room.pendingBytes))
 	mayShrink := room.usage.bytes+inFlight+size > FinishedJobsLimit(roomBytes) && r.cfg.RequestCleanup(room.id)
 	switch space := estimateJobSpace(room.usage.bytes, inFlight, size, m.Priority.limit(roomBytes)); {
@@ -103,9 +107,9 @@ func (r *Recorder) rejectFullJobRoom(id bus.RoomID) *bus.Recorded {
 		"with: unibusctl room set "+string(id)+" --max-bytes SIZE")
 }
 
-// systemHeaders returns the headers with which a dead letter or a retry is stored in a job room. The size limit for
-// headers does not apply, because the job's own headers may have used it up, and this message is all that remains of
-// the job.
+// systemHeaders returns the headers with which unibus itself stores a dead letter or a retry in a job room: the job's
+// kept headers, and an ID for deduplication. The size limit for headers does not apply, because the job's own headers
+// may have used it up, and this message is all that remains of the job.
 func systemHeaders(in nats.Header) nats.Header {
 	out := nats.Header{}
 	maps.Copy(out, in)

@@ -52,14 +52,14 @@ func hasRetentionPassed(before, now queueSample) bool {
 	return droppedOldestJob || droppedNewMessage
 }
 
-// countLost estimates how many jobs retention removed between two samples before any worker had received them.
-//
-// In a room with a message limit, some messages may both arrive and be removed between the samples. They are assumed to
-// be jobs if the room contains nothing but jobs, or if the queue has a backlog and no workers.
+// countLost estimates how many jobs retention removed between two samples before any worker had received them. retained
+// counts the queue's jobs that are still stored: all of them, and the new ones that arrived between the samples.
 func countLost(before, now queueSample, retained retainedJobs) uint64 {
 	// The jobs that were waiting before, minus the earlier jobs that are still stored.
 	removedWaiting := subtract(before.waiting, subtract(retained.all, retained.new))
 
+	// In a room with a message limit, some messages may both arrive and be removed between the samples. Count those as
+	// jobs if the room contains nothing but jobs, or if the queue has a backlog and no workers.
 	hasOnlyJobs := retained.all > 0 && retained.all >= now.messages
 	isAbandoned := now.waiting > 0 && now.deliveries == before.deliveries && !now.hasWorkers
 	if hasOnlyJobs || isAbandoned {
@@ -73,9 +73,9 @@ func countLost(before, now queueSample, retained retainedJobs) uint64 {
 	return subtract(removedWaiting, deliveredAndRemoved)
 }
 
-// refresh takes a new sample of a queue's state, and adds to q.lost the jobs that retention has removed since the
-// previous sample. Its JetStream requests are not atomic. They are ordered so that, for a busy queue, any error is an
-// undercount.
+// refresh takes a new sample of a queue's state, and adds to q.lost the unfinished jobs that the room's retention
+// limits have removed since the previous sample. Its JetStream requests are not atomic. They are ordered so that, for a
+// busy queue, any error is an undercount.
 func (s *Service) refresh(ctx context.Context, api serverAPI, q *queue) error {
 	state, err := api.streamState(ctx, q.room)
 	if err != nil {
@@ -125,10 +125,13 @@ func (s *Service) refresh(ctx context.Context, api serverAPI, q *queue) error {
 		q.counted = nil
 		clear(q.exhausted)
 		before = queueSample{}
-	case room.Retention.Jobs: // a job room removes only finished jobs
-	case sample.deliveries < before.deliveries, finished.has(before.oldestWaitingSeq) && sample.deliveries == before.deliveries: // purged or rewound
+	case room.Retention.Jobs: // a room of this kind removes only finished jobs, so none is lost
+	// If the delivery count has fallen, or a waiting job was finished without any delivery, the queue was rewound or
+	// purged.
+	case sample.deliveries < before.deliveries, finished.has(before.oldestWaitingSeq) && sample.deliveries == before.deliveries:
 		before = queueSample{}
-	case hasRetentionPassed(before, sample):
+	case hasRetentionPassed(before, sample): // retention may have removed undelivered jobs
+		// Count the stored jobs: those that have arrived since the previous sample, and all of them.
 		var retained retainedJobs
 		if retained.new, err = api.countJobs(ctx, q.room, filters, before.lastSeq+1); err == nil {
 			retained.all, err = api.countJobs(ctx, q.room, filters, sample.firstSeq)
@@ -136,7 +139,7 @@ func (s *Service) refresh(ctx context.Context, api serverAPI, q *queue) error {
 		if err != nil {
 			return err
 		}
-		deleted := room.Hidden.Between(before.finishedSeq+1, sample.firstSeq-1, math.MaxInt) // deliberately deleted jobs aren't lost
+		deleted := room.Hidden.Between(before.finishedSeq+1, sample.firstSeq-1, math.MaxInt) // Hidden lists the messages that were deleted on purpose, which aren't lost
 		q.lost += subtract(countLost(before, sample, retained), uint64(len(deleted)))
 	}
 
@@ -146,6 +149,7 @@ func (s *Service) refresh(ctx context.Context, api serverAPI, q *queue) error {
 
 	// Also count the jobs that were removed while a worker had them.
 	if !room.Retention.Jobs {
+		// Add the jobs that workers have reported on as candidates. countLostInProgress checks which of them are gone.
 		for seq := range s.progress.attemptsOf(q.queueID, info) {
 			q.removed[seq] = true
 		}
@@ -157,9 +161,10 @@ func (s *Service) refresh(ctx context.Context, api serverAPI, q *queue) error {
 	return nil
 }
 
-// observe fetches a queue's consumer info, and uses it to confirm which of the jobs that workers reported as finished
-// were really delivered.
+// observe fetches and returns a queue's consumer info. It also uses the info to confirm which of the jobs that workers
+// reported as finished were really delivered.
 func (s *Service) observe(ctx context.Context, api serverAPI, id queueID) (*jetstream.ConsumerInfo, error) {
+	// Take the workers' reports first, so that the info is at least as new as they are.
 	claims := s.progress.claims(id)
 	info, err := api.consumerInfo(ctx, id)
 	if err == nil {
@@ -180,7 +185,8 @@ func isUnserved(q bus.QueueStatus, hasDelivered bool) bool {
 func (q *queue) countLostInProgress(before, now queueSample, finished seqSet, deleted bus.Sequences) (lost uint64) {
 	accountedFor := finished.union(q.counted)
 
-	// Count the jobs that are known individually, from the server's advisories or the workers' reports.
+	// Count the jobs that are known individually (q.removed), from the server's advisories or the workers' reports.
+	// Such a job is lost if it was delivered and is no longer stored.
 	for seq := range q.removed {
 		if seq < now.firstSeq && seq <= now.deliveredSeq && !deleted.Has(seq) && !accountedFor.has(seq) {
 			q.counted.add(seq, seq)
@@ -188,19 +194,19 @@ func (q *queue) countLostInProgress(before, now queueSample, finished seqSet, de
 		}
 	}
 
-	// The server sends no advisory if it removes a whole block. But once all the jobs that were in progress are gone,
-	// they can be counted.
+	// The server sends no advisory if it removes a whole block. But once retention has passed all the jobs that were in
+	// progress at the earlier sample, every one of them is lost unless it was finished, deleted or already counted.
 	if before.inProgress > 0 && now.firstSeq > before.deliveredSeq {
 		notLost := accountedFor.within(before.finishedSeq+1, before.deliveredSeq).count()
 		notLost += uint64(len(deleted.Between(before.finishedSeq+1, before.deliveredSeq, math.MaxInt)))
-		// The server counts a job as in progress before its delivery is replicated, and so before it is in
-		// before.deliveredSeq.
+		// Cap the server's count at the number of delivered, unfinished sequences. The server counts a job as in
+		// progress slightly before it includes the job in deliveredSeq.
 		inProgress := min(uint64(before.inProgress), subtract(before.deliveredSeq, before.finishedSeq))
 		lost = max(lost, subtract(inProgress, notLost))
 		q.counted.add(1, before.deliveredSeq)
 	}
 
-	q.counted = q.counted.newest(maxBacklog)
+	q.counted = q.counted.newest(maxBacklog) // limit the memory use
 	return lost
 }
 

@@ -77,7 +77,8 @@ func (rg *requestGrouper) add(r request, now time.Time) {
 
 	g := rg.openGroupLocked(keyOf(r), now)
 	if g == nil && !rg.allowStreamNameLocked(r, now) {
-		// The user has named too many streams, so combine this request with others without a name.
+		// The user has exceeded the rate at which the log names their streams, so group this request with their other
+		// ones without a stream name.
 		r.stream = ""
 		g = rg.openGroupLocked(keyOf(r), now)
 	}
@@ -142,9 +143,12 @@ type firstEntry struct {
 	isPartial bool
 }
 
-// takeDue returns the audit entries that this node must write now: firsts for the first request of each group, oldest
-// first, and summaries with the number of repeats in groups that have ended. If isStopping is set, all groups end.
-// delay returns how long to wait for a peer to write the entry, given the node that received the request.
+// takeDue returns the audit entries that this node must write now. A group is a request and its repeats. Every node
+// sees it, but only one needs to write it.
+//
+// firsts has an entry for the first request of each group, oldest first. summaries has the number of repeats in groups
+// that have ended. If isStopping is set, all groups end. delay returns how long to wait for a peer to write the entry,
+// given the node that received the request.
 func (rg *requestGrouper) takeDue(
 	now time.Time, isStopping bool, delay func(node string) time.Duration,
 ) (firsts []firstEntry, summaries []bus.AuditEntry) {
@@ -155,8 +159,8 @@ func (rg *requestGrouper) takeDue(
 		switch {
 		case g.hasWriter: // a node has already taken on the first entry
 		case rg.peerWritesUntil[g.id].After(g.firstAt):
-			// A peer has written it. Record that now, because a node without a lease may wait until that information
-			// has expired.
+			// A peer has announced that it writes this group. Record that now: the announcement expires, and a node
+			// whose access records aren't confirmed as current may wait longer than that.
 			g.hasWriter = true
 		case now.Sub(g.waitingSince) >= delay(g.first.node):
 			// No peer has written it in time, so this node does.

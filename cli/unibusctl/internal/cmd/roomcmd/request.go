@@ -78,7 +78,7 @@ func RequestCommand(a *cmdutil.App) *cli.Command {
 			if err := checkBatch(o, all, batch); err != nil {
 				return err
 			}
-			return runRequest(c.Context, a, o, cmp.Or(textArgs...), all, batch)
+			return runRequest(c.Context, a, o, cmp.Or(textArgs...), all, batch) // cmp.Or gives TEXT, or "" if it was omitted
 		},
 	}
 }

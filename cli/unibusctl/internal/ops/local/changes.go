@@ -35,6 +35,8 @@ func (c *Cluster) unrenderedChanges(inv *inventory.Inventory) ([]applied.Change,
 		return text
 	}
 
+	// Reconstruct what the nodes have: the wanted configuration, but with the accounts, shares and nats.conf from the
+	// generated files.
 	wanted := files.Items(inv)
 	rendered := wanted.WithMetadata(nodeconf.DeclaredMetadata(readNodeFile(nodeconf.NodeConf))).WithNATSConf(string(readNodeFile(nodeconf.CommonConf)))
 	return applied.Diff(rendered, wanted), nil
@@ -52,7 +54,8 @@ func (c *Cluster) planDraft(ctx context.Context, d *inventoryedit.Draft) ([]appl
 		return nil, err
 	}
 
-	// An edit of nats.conf is applied only by local up, so leave it out.
+	// Only `local up` applies an edit of nats.conf, so warn about one and leave it out. It is detected by comparing
+	// with the last nats.conf that worked on each node.
 	if err := c.saveMissingWorkingConfs(); err != nil {
 		return nil, err
 	}
@@ -61,6 +64,7 @@ func (c *Cluster) planDraft(ctx context.Context, d *inventoryedit.Draft) ([]appl
 	}
 	changes = c.withoutNATSConfEdit(changes)
 
+	// Ask if there are changes besides the command's own edit.
 	if len(d.Edit.Others(changes)) > 0 {
 		if err := c.confirmChanges(ctx, inv, changes); err != nil {
 			return nil, err
@@ -101,6 +105,8 @@ func (c *Cluster) confirmChanges(ctx context.Context, inv *inventory.Inventory, 
 		return err
 	}
 
+	// Compute the changes again, in case the files were edited meanwhile. planDraft left out an edit of nats.conf, so
+	// do the same.
 	latest, err := c.unrenderedChanges(inv)
 	if err == nil && !slices.Equal(c.withoutNATSConfEdit(latest), changes) {
 		return operation.OutdatedPlanError()
@@ -137,6 +143,8 @@ func (c *Cluster) flushPendingAudit(ctx context.Context) error {
 		return nil
 	}
 
+	// Record calls the function only once the audit log has the attempt. So if Unaudited is still set afterwards, that
+	// has failed.
 	plan := operation.Plan{Changes: c.state.Unaudited, NeedsAudit: true}
 	err := c.Log.At(c.operatorEndpoints()).Record(ctx, applyAction, plan, func() error {
 		c.state.Unaudited = nil

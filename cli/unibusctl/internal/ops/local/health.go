@@ -82,7 +82,7 @@ func (c *Cluster) Status(ctx context.Context) (Status, error) {
 	}
 
 	switch {
-	case !status.Healthy && c.state.Supervisor.isAlive():
+	case !status.Healthy && c.state.Supervisor.isAlive(): // the supervisor is running, so `local up` wouldn't help
 		return status, bus.E(bus.Unavailable, "the cluster is not healthy").WithHint("read the logs in %s", c.path("*", "log"))
 	case !slices.ContainsFunc(status.Processes, func(p ProcessStatus) bool { return p.PID != 0 }) && !status.Healthy:
 		return status, bus.E(bus.Unavailable, "the cluster is stopped").WithHint("%s", c.withDir("unibusctl local up"))
@@ -96,7 +96,8 @@ func (c *Cluster) Status(ctx context.Context) (Status, error) {
 }
 
 // waitHealthy waits until every local service is healthy. It fails immediately if a process exits, unless that is a
-// server that its own node has stopped. It holds the cluster's lock only while it inspects the processes.
+// server that its own node has stopped. Meanwhile it starts any services that were left for this process to start. It
+// holds the cluster's lock only while it inspects the processes.
 func (c *Cluster) waitHealthy(ctx context.Context) error {
 	timeout := cmp.Or(c.Timeout, healthyTimeout)
 	ctx, cancel := context.WithTimeoutCause(ctx, timeout, fmt.Errorf("the cluster is still not healthy after %s", timeout))
@@ -117,6 +118,7 @@ func (c *Cluster) waitHealthy(ctx context.Context) error {
 			err = c.probeAll(ctx)
 		}
 
+		// Once the wait gets long, say what it is for, whenever that changes.
 		showsReasons := c.Verbose || c.Now().Sub(began) > quietWait
 		if showsReasons && err != nil && err.Error() != lastReported && ctx.Err() == nil {
 			lastReported = err.Error()
@@ -130,8 +132,8 @@ func (c *Cluster) waitHealthy(ctx context.Context) error {
 	return exitErr
 }
 
-// startServicesLeftToSupervisor starts the services that another command has stopped and left for the supervisor to
-// start. It does nothing unless this process is the supervisor.
+// startServicesLeftToSupervisor starts the services that another command has stopped and removed from the cluster's
+// process list, so that the supervisor starts them again. It does nothing unless this process is the supervisor.
 func (c *Cluster) startServicesLeftToSupervisor() error {
 	if c.state.Supervisor.PID != os.Getpid() || !c.state.Supervisor.isAlive() {
 		return nil
@@ -142,7 +144,7 @@ func (c *Cluster) startServicesLeftToSupervisor() error {
 			if _, listed := c.state.Processes[processKey(n.Name, s)]; listed || c.isHaltedServer(n.Name, s) {
 				continue
 			}
-			if err := errors.Join(c.start(n.Name, s), c.writeDescription()); err != nil {
+			if err := errors.Join(c.start(n.Name, s), c.writeDescription()); err != nil { // also update cluster.json and env
 				return err
 			}
 		}
@@ -153,7 +155,7 @@ func (c *Cluster) startServicesLeftToSupervisor() error {
 // checkNoneExited returns an error if a local service has exited, other than a server that its own node has halted. It
 // also fails if the disk or clock check has kept more than one server from starting.
 func (c *Cluster) checkNoneExited() error {
-	if refusals := c.listStartRefusals(); len(refusals) > 1 { // the remaining node has no quorum
+	if refusals := c.listStartRefusals(); len(refusals) > 1 { // with two of the three servers blocked, there is no quorum
 		return refusals[0]
 	}
 
@@ -194,7 +196,8 @@ func (c *Cluster) probe(ctx context.Context, n inventory.Node, s service) error 
 		return c.getHealth(ctx, loopbackURL("http", n.Ports.AuthcalloutAdmin)+"/readyz")
 	}
 
-	// The membership service's error may suggest commands that are meant for a deployed node.
+	// s is the membership service. Its error may suggest commands for a deployed node, so adapt them to a local
+	// cluster.
 	if err := c.getHealth(ctx, loopbackURL("https", n.Ports.API)+"/healthz"); err != nil {
 		return errors.New(c.RewriteHint(n.Name, err.Error()))
 	}
