@@ -108,7 +108,8 @@ func (k *Keys) nowInSeconds() time.Time { return k.cfg.Now().UTC().Truncate(time
 // envelope), which an attacker can write.
 const maxCachedKeyNumber = 1024
 
-// privateKey returns this user's private encryption key with number n, which is derived from the user's identity.
+// privateKey returns this user's private encryption key with number n, which is derived from the user's identity. It
+// caches only keys with low numbers, which bounds the size of the cache.
 func (k *Keys) privateKey(n uint64) (*seal.PrivateKey, error) {
 	if p, known := k.privateKeys.Load(n); known {
 		return p.(*seal.PrivateKey), nil
@@ -129,7 +130,8 @@ func (k *Keys) PublishEncryptionKey(ctx context.Context) (bus.EncryptionKey, err
 		return bus.EncryptionKey{}, err
 	}
 
-	// If the servers have a key, check that it really is ours.
+	// If the servers have a key, check that it really is ours. A user's keys are numbered (N), and each private key is
+	// derived from the identity and that number. pinKeys then records the key in the local trust store.
 	if published := me.EncryptionKey; published != nil {
 		private, err := k.privateKey(published.N)
 		if err != nil {
@@ -143,7 +145,7 @@ func (k *Keys) PublishEncryptionKey(ctx context.Context) (bus.EncryptionKey, err
 		return *published, k.pinKeys([]bus.MemberKey{{SignPub: k.cfg.Identity.Key(), EncryptionKey: published}})
 	}
 
-	// The servers have no key. Publish the newest one that the trust store knows of, or else the first.
+	// The servers have no key. Publish the highest-numbered one that the local trust store knows of, or else key 1.
 	keyNumber := uint64(1)
 	if err := k.updateTrust(func(t *Trust) { keyNumber = max(keyNumber, t.Users[k.cfg.Identity.Key()].N) }); err != nil {
 		return bus.EncryptionKey{}, err

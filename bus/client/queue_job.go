@@ -70,6 +70,8 @@ func (q *Queue) newJob(m *nats.Msg, notBefore time.Time) *Job {
 		Deliveries: count, queue: q, storedSeq: meta.Sequence.Stream,
 		delivery: delivery{ackSubject: m.Reply, count: count, number: meta.Sequence.Consumer, notBefore: notBefore},
 	}
+
+	// A retried job is stored as a new message. Show it with the original's sender, topic and sequence number.
 	job.Message, job.IsRetry = unwrapRetry(job.Message, q.name)
 	return job
 }
@@ -112,6 +114,7 @@ func (j *Job) Context() context.Context { return j.ctx }
 // now. It asks the servers for the limit, which an owner may have changed. If that fails, it returns the error, and isLast is
 // based on the last known limit.
 func (j *Job) IsLastDelivery(ctx context.Context) (isLast bool, err error) {
+	// In Queue.Consume, the job may have been redelivered to this worker since, so use the newest delivery.
 	d := j.delivery
 	if j.claim != nil {
 		d = j.claim.newestDelivery()
@@ -123,7 +126,7 @@ func (j *Job) IsLastDelivery(ctx context.Context) (isLast bool, err error) {
 
 	ctx, cancel := context.WithTimeout(ctx, jetStreamAttemptTimeout)
 	defer cancel()
-	_, err = j.queue.consumerInfo(ctx)
+	_, err = j.queue.consumerInfo(ctx) // refreshes the cached settings
 	return j.queue.cachedSettings().isLastDelivery(d.count), err
 }
 
@@ -157,10 +160,10 @@ func (j *Job) Term(ctx context.Context, reason string) error {
 // InProgress restarts the job's AckWait timer, to postpone redelivery. It does not wait for a confirmation.
 // Queue.Consume calls it automatically while a handler runs.
 func (j *Job) InProgress() error {
-	if j.isFinished.Load() { // it would replace the delay of a NakWithDelay
+	if j.isFinished.Load() { // after a result, a progress report would replace the delay of a NakWithDelay
 		return nil
 	}
-	if err := j.queue.room.conn.liveConn().nc.Publish(j.delivery.ackSubject, []byte("+WPI")); err != nil {
+	if err := j.queue.room.conn.liveConn().nc.Publish(j.delivery.ackSubject, []byte("+WPI")); err != nil { // JetStream's "work in progress" ack
 		return bus.E(bus.Unavailable, "cannot report the progress of job %d: %w", j.Seq, err)
 	}
 	return nil
@@ -170,11 +173,12 @@ func (j *Job) InProgress() error {
 func (j *Job) finish(ctx context.Context, r result) error {
 	j.isFinished.Store(true)
 
-	// In Queue.Consume, the job's claim reports the result, after checking that this worker still has the job.
+	// A job from Queue.Consume has a claim, which tracks this worker's hold on it. While the claim is open, setResult
+	// returns true, and the claim reports the result after checking that this worker still has the job.
 	if j.claim != nil && j.claim.setResult(r) {
 		return j.claim.report(ctx)
 	}
-	if j.claim != nil && r.kind == resultNak && j.claim.hasNak() { // repeating a Nak would disturb the next delivery
+	if j.claim != nil && r.kind == resultNak && j.claim.hasNak() { // the claim is closed; repeating its Nak would disturb the next delivery
 		return nil
 	}
 

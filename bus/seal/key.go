@@ -32,7 +32,7 @@ type PrivateKey struct {
 }
 
 // NewPrivateKey derives an identity's encryption key with the number n, which counts from 1. The seed of this X-Wing
-// (MLKEM768-X25519) key is the secret that the identity derives for the purpose
+// (MLKEM768-X25519) key is the secret that id.Derive returns for these bytes:
 //
 //	"unibus/v1/encryption-seed" 00 | n, 8 bytes
 func NewPrivateKey(id Identity, n uint64) (*PrivateKey, error) {

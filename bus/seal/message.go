@@ -67,9 +67,10 @@ type Plaintext struct {
 	Payload []byte
 }
 
-// Seal encrypts and signs up to MaxBatchSize messages with the room key of epoch e, and returns one ciphertext for
-// each. All members have the room key, so only the signature stops them from writing in each other's name. The messages
-// share one signature, over the root of a Merkle tree of their associated data and payloads.
+// Seal encrypts and signs up to MaxBatchSize messages with the room key of epoch e (one generation of that key, with
+// its member list, the roster), and returns one ciphertext for each. All members have the room key, so only the
+// signature stops them from writing in each other's name. The messages share one signature, over the root of a Merkle
+// tree of their associated data and payloads.
 //
 // Each ciphertext has these fields:
 //
@@ -177,8 +178,9 @@ func MessageEpoch(raw []byte) (uint64, error) {
 	return binary.BigEndian.Uint64(raw[1:]), nil
 }
 
-// Open decrypts a message. It verifies that sender was allowed to write, and sent the message for this room, topic and
-// member list. It does not detect replays; use a Tracker for that. cache may be nil.
+// Open decrypts a message. e is one generation (epoch) of the room key, with its member list (the roster). Open
+// verifies that sender was allowed to write, and sent the message for this room, topic and member list. It does not
+// detect replays; use a Tracker for that. cache may be nil.
 func (e Epoch) Open(sender bus.UserKey, topic string, raw []byte, cache *SignatureCache) (Message, error) {
 	epoch, err := MessageEpoch(raw)
 	if err != nil {
@@ -212,8 +214,11 @@ func (e Epoch) Open(sender bus.UserKey, topic string, raw []byte, cache *Signatu
 	if hasPath {
 		batchSignature.root = rootFromPath(hashLeaf(associatedData, payload), path)
 	}
+
+	// Accept the current format, or else the old one. The cache is used only if the path is long enough to show that
+	// other messages share the signature.
 	switch {
-	case hasPath && cache.verify(batchSignature, len(path) > 1): // a longer path means that other messages share the signature
+	case hasPath && cache.verify(batchSignature, len(path) > 1): // valid
 	case ed25519.Verify(sender[:], slices.Concat(associatedData, afterSignature), batchSignature.bytes[:]):
 		// Builds before the first release wrote no path, and signed each message on its own.
 		payload = afterSignature

@@ -38,6 +38,7 @@ func (a *api) setQueue(ctx context.Context, c *caller, in *setQueueRequest) (out
 	entry.Detail += fmt.Sprintf(", max deliver %d, ack wait %s, max pending %d, topics %.200s", in.MaxDeliver,
 		bus.BriefDuration(in.AckWait()), in.MaxAckPending, strings.Join(in.Topics, " "))
 
+	// writeGuard authorizes the caller again before each write. Already means that there was nothing to change.
 	err = runAudited(ctx, c, queueSet, entry, func() (_ bool, err error) {
 		out.Already, err = a.gateway.SetQueue(ctx, gateway.QueueChange{
 			Admin: c.key, Room: in.Room, Name: in.Queue, Settings: in.QueueSettings, FromNow: in.FromNow, Guard: a.writeGuard(c),
@@ -59,6 +60,7 @@ func (a *api) deleteQueue(ctx context.Context, c *caller, in *deleteQueueRequest
 		entry.Detail += ", forced"
 	}
 
+	// writeGuard authorizes the caller again before each write. Already means that there was nothing to change.
 	err = runAudited(ctx, c, queueDelete, entry, func() (_ bool, err error) {
 		out.Already, err = a.queues.Delete(ctx, in.Room, in.Queue, in.Force, a.writeGuard(c))
 		return out.Already, err

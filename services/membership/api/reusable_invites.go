@@ -41,14 +41,16 @@ func (a *api) revokeInviteUsers(ctx context.Context, c *caller, in *invitePath) 
 	return c.admin.RevokeInviteUsers(ctx, string(in.ID))
 }
 
-// planEnrollment sets x.enrollment if in has the token of a reusable invite with which the request's key may enroll. It
-// does nothing for a single-use invite. It decides before anything is written, so that a host which is rejected in a
-// loop fills neither the nonce bucket nor the audit log.
+// planEnrollment handles a host's request to join with a reusable invite. If in has such an invite's token, and the
+// request's key may use it, it sets x.enrollment. It does nothing for a single-use invite. It decides before anything
+// is written, so that a host which is rejected in a loop fills neither the nonce bucket nor the audit log.
 func (m *authMiddleware) planEnrollment(ctx context.Context, x *exchange, in enrollRequest) error {
 	plan, err := m.cfg.Store.PlanEnrollment(ctx, string(in.Token), x.key, bus.Handle(in.Handle), m.cfg.Presence.IsAbsent)
+
+	// Any error other than Unauthenticated means that the token is right, but the host was rejected. Audit that.
 	if e := new(bus.Error); errors.As(err, &e) && e.Code != bus.Unauthenticated {
-		// The key belongs to no user. The audit log merges repeated denials with this code, whichever key they name.
-		// Only the invite's public ID, which follows the "ubi_" prefix, is logged.
+		// The key belongs to no user, so the entry uses the code Unauthenticated, whose repeats the audit log merges
+		// whichever key they name. Only the invite's public ID, which follows the "ubi_" prefix, is logged.
 		m.audit.recordDenial(x.newCaller(), inviteRedeem, target{}, bus.Unauthenticated, fmt.Sprintf("invite %.16s: %s", in.Token[4:], e.Msg))
 		if errors.Is(err, change.ErrNotAbsent) { // the host that has this username hasn't been gone for long enough
 			return &rateLimitedError{e, reclaimRetryAfter}
@@ -58,6 +60,7 @@ func (m *authMiddleware) planEnrollment(ctx context.Context, x *exchange, in enr
 		return err
 	}
 	// Hosts enroll one at a time. Limit those that are waiting, so that they can't take the slots of other requests.
+	// The zero key makes all hosts share one limit.
 	if x.releaseEnrollment, err = m.acquireSlot(m.enrollments, bus.UserKey{}); err != nil {
 		return &rateLimitedError{bus.E(bus.Unavailable, "too many hosts are joining at the "+
 			"moment; try again").WithHint("repeat the command"), time.Second}

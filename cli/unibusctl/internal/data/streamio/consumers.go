@@ -31,6 +31,8 @@ type Consumer struct {
 // transient consumers, which client libraries recreate themselves. unknown has the names of the consumers whose
 // position couldn't be read.
 func SelectConsumers(list Listing, lastSeq uint64) (kept []Consumer, unknown []string) {
+	// list.Missing names the consumers whose state is unknown. Remove the transient ones from that list, or count them
+	// if they have no name to look for.
 	unknown = slices.Clone(list.Missing)
 	unnamedTransients := 0
 	for _, c := range list.Consumers {
@@ -51,6 +53,8 @@ func SelectConsumers(list Listing, lastSeq uint64) (kept []Consumer, unknown []s
 			if c.Unacknowledged > 0 {
 				state.Delivered = state.AckFloor
 			}
+
+			// The consumer may be ahead of the last message that is restored.
 			state.Delivered.Stream = min(state.Delivered.Stream, lastSeq)
 			state.AckFloor.Stream = min(state.AckFloor.Stream, lastSeq)
 			kept = append(kept, Consumer{
@@ -60,7 +64,7 @@ func SelectConsumers(list Listing, lastSeq uint64) (kept []Consumer, unknown []s
 		}
 	}
 
-	// If all of the missing consumers are transient, no position is needed.
+	// If only the unnamed transient consumers are left in unknown, no position is missing.
 	if len(unknown) == unnamedTransients {
 		return kept, nil
 	}
@@ -74,6 +78,7 @@ func (c Consumer) settings() jsapi.ConsumerConfig { return jsapi.ConsumerConfigO
 // Upload. exactStates has the full states, by consumer name, that the original stream's server has reported, if any.
 // read is called only if the stream's messages are needed.
 func (w *Writer) PlanConsumerStates(exactStates map[string]jsapi.ConsumerState, read ReadFunc) error {
+	// Each search describes one consumer, and has worked out from the messages where that consumer originally started.
 	searches, err := searchStarts(&w.Stream, read)
 	if err != nil {
 		return err
@@ -83,16 +88,17 @@ func (w *Writer) PlanConsumerStates(exactStates map[string]jsapi.ConsumerState, 
 	for _, search := range searches {
 		state, warning := search.state()
 
-		// Prefer the exact state, unless the derived one uses pending messages to skip replaced values, which the
-		// server's state can't express.
+		// Prefer the exact state. The exception is a derived state with pending messages: it uses them to skip replaced
+		// values, which the server's state can't express.
 		exact, hasExact := exactStates[search.Name]
 		skipsReplacedValues := len(state.Pending) > 0
 		if hasExact && search.canUseExactState(exact) && !skipsReplacedValues {
-			maps.DeleteFunc(exact.Redelivered, func(seq, _ uint64) bool { return seq > search.Reached.Stream })
+			maps.DeleteFunc(exact.Redelivered, func(seq, _ uint64) bool { return seq > search.Reached.Stream }) // drop redeliveries beyond the last reported delivery
 			w.plannedStates[search.Name] = exact
 			continue
 		}
 
+		// Use the derived state. markStarted keeps it from being all zero, which the servers would treat as no state.
 		w.plannedStates[search.Name] = search.markStarted(state)
 		if warning != "" {
 			w.addNote("consumer %s %s", search.Name, warning)
@@ -111,17 +117,18 @@ func (w *Writer) PlanConsumerStates(exactStates map[string]jsapi.ConsumerState, 
 	return nil
 }
 
-// canUseExactState reports whether c can be restored with state, which lists its pending messages individually. The
-// state must be self-consistent, and match the counts that c's leader reported. c must have unacknowledged messages,
-// but no more than maxPendingRestored.
+// canUseExactState reports whether consumer c can be restored with state, the server's full delivery state, which lists
+// each pending message. The state must be self-consistent, and match the counts that c's leader reported. c must have
+// unacknowledged messages, but no more than maxPendingRestored.
 func (c Consumer) canUseExactState(state jsapi.ConsumerState) bool {
+	// Each pending message must lie between the ack floor and the last delivery.
 	for seq := range state.Pending {
 		if seq <= state.AckFloor.Stream || seq > state.Delivered.Stream {
 			return false
 		}
 	}
 
-	hasSameDeliveries := state.Delivered.Consumer == c.Reached.Consumer && state.Delivered.Stream <= c.Reached.Stream
+	hasSameDeliveries := state.Delivered.Consumer == c.Reached.Consumer && state.Delivered.Stream <= c.Reached.Stream // Reached is the last delivery that the leader reported
 	return c.Unacknowledged > 0 && c.Unacknowledged <= maxPendingRestored &&
 		len(state.Pending) == c.Unacknowledged && hasSameDeliveries
 }
@@ -163,10 +170,13 @@ func (w *Writer) CheckPositions(existing []jsapi.ConsumerInfo) error {
 	for _, want := range w.Consumers {
 		i := slices.IndexFunc(existing, func(c jsapi.ConsumerInfo) bool { return c.Name == want.Name })
 		if i < 0 {
+			// Reworded takes the message's wording for terminals, and then the older wording that scripts rely on.
 			return term.Reworded("consumer %s is missing from the new copy of the stream",
 				"the copy lacks its consumer %s", want.Name).Err()
 		}
 
+		// The delivery count must match too, unless a mirror or source reads from the consumer: the server restarts
+		// that count.
 		got, planned := existing[i], w.plannedStates[want.Name].Delivered
 		hasSameDeliveries := got.Delivered.Consumer == planned.Consumer || want.feedsMirrorOrSource()
 		if !hasSameDeliveries || !w.isAtPlannedPosition(got.Name, got.Position) {

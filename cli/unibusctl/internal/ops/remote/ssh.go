@@ -97,6 +97,8 @@ func (h *Host) call(ctx context.Context, words ...string) (ScriptOutput, error) 
 	if !hasBegun {
 		text = stdout.String()
 	}
+
+	// The script reports a failure with a "fault" line.
 	output := ScriptOutput(strings.Split(strings.TrimSuffix(text, "\n"), "\n"))
 	if fault := output.Get("fault"); fault != "" {
 		return nil, bus.E(bus.Conflict, "%s: %s", h.Name, fault)
@@ -119,7 +121,7 @@ func (h *Host) call(ctx context.Context, words ...string) (ScriptOutput, error) 
 func (h *Host) scriptCalling(ctx context.Context, words []string) *bytes.Buffer {
 	var script bytes.Buffer
 	script.WriteString(nodeScript)
-	fmt.Fprintf(&script, "lock_token=%s\n", tokensOf(ctx)[h.SSH])
+	fmt.Fprintf(&script, "lock_token=%s\n", tokensOf(ctx)[h.SSH]) // tokensOf maps each ssh address to the token of the lock held there
 
 	script.WriteString("main")
 	for _, word := range append([]string{h.Name}, words...) {

@@ -22,14 +22,15 @@ func (v ServerVersions) String() string {
 	return "nats-server changes from " + cmp.Or(strings.Join(v.From, " and "), unknown) + " to " + cmp.Or(v.To, unknown)
 }
 
-// serverVersions returns the nats-server versions before and after the plan. It returns nil if the plan neither
-// installs binaries nor restarts a server into a version that an earlier command installed.
+// serverVersions returns the nats-server versions that the nodes run now (From), and the version that they will run
+// after the plan (To). It returns nil if the plan neither installs binaries nor restarts a server into a version that
+// an earlier command installed.
 func (f clusterFacts) serverVersions() *ServerVersions {
 	v := &ServerVersions{From: []string{}}
 	isRelevant := f.installsPrograms
 
 	for _, n := range f.nodes {
-		from := cmp.Or(n.runningVersion, n.ServerVersion)
+		from := cmp.Or(n.runningVersion, n.ServerVersion) // the installed version, if no server is running
 		if from != "" && !slices.Contains(v.From, from) {
 			v.From = append(v.From, from)
 		}

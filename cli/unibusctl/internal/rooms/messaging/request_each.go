@@ -75,9 +75,9 @@ func (s *Session) loadTargets(ctx context.Context, o RequestOptions) (targets []
 			continue
 		}
 
-		target := requestTarget{m, strings.ReplaceAll(o.Topic, bus.HandlePlaceholder, string(m.Handle)), m.Topics.Expand(m.Handle)}
+		target := requestTarget{m, strings.ReplaceAll(o.Topic, bus.HandlePlaceholder, string(m.Handle)), m.Topics.Expand(m.Handle)} // the member, the topic of its request, and its topic permissions
 		isActive := m.UserStatus == bus.Active && !m.Expired && m.Status == bus.Present
-		if !m.Kind().MustRespond() || !isActive || !m.Role.MayPublish() || !target.permissions.MaySubscribe(target.topic) {
+		if !m.Kind().MustRespond() || !isActive || !m.Role.MayPublish() || !target.permissions.MaySubscribe(target.topic) { // MustRespond is true for machine users that can connect
 			continue
 		}
 		if _, err := bus.ParseTopic(target.topic); err != nil {
@@ -108,7 +108,7 @@ func findCrossReader(targets []requestTarget) bus.Handle {
 
 // requestInBatches sends a request to each target, with up to batch.Size requests open at a time, and combines their
 // results. After an error, or a failed or missing response with batch.StopOnFailure, it starts no more requests, waits
-// for the open ones, and reports the remaining targets as skipped.
+// for the open ones, and reports the remaining targets as skipped. A Size of 0 means maxBatch.
 func (s *Session) requestInBatches(
 	ctx context.Context, r *client.Room, o RequestOptions, batch BatchOptions, targets []requestTarget,
 ) (total requestSummary, err error) {
@@ -128,8 +128,9 @@ func (s *Session) requestInBatches(
 			target := targets[0]
 			targets = targets[1:]
 			request := o
-			request.Topic = target.topic
+			request.Topic = target.topic // the target's own topic
 			go func() {
+				// The map names the one user whose response is expected.
 				summary, err := s.collectResponses(ctx, r, request, map[string]bus.Handle{target.NKey: target.Handle})
 				if err != nil {
 					summary.Missing = []bus.Handle{target.Handle}

@@ -113,7 +113,7 @@ func (s *Server) topicURL(topic string) *url.URL {
 // SubscribeLinks returns the ntfy:// link with which the user's ntfy app subscribes to their notifications, and the equivalent
 // URL for a browser.
 func (s *Server) SubscribeLinks(user bus.Handle) (appLink, browserURL string) {
-	u := s.topicURL(s.topic("hears", user))
+	u := s.topicURL(s.topic("hears", user)) // the topic that receives the user's notifications
 	browserURL = u.String()
 
 	if u.Scheme == "http" {
@@ -173,7 +173,8 @@ func (s *Server) Notify(ctx context.Context, n Notification) error {
 	return s.send(ctx, http.MethodPost, "/", body)
 }
 
-// encode returns the JSON request that publishes n to its recipient's notification topic.
+// encode returns the JSON request that publishes n to its recipient. Each user has two ntfy topics: "hears" receives
+// notifications, and "says" receives button presses.
 func (s *Server) encode(n Notification) ([]byte, error) {
 	message := map[string]any{
 		"topic": s.topic("hears", n.To), "sequence_id": n.ID, "title": n.Title, "message": n.Text,
@@ -183,7 +184,7 @@ func (s *Server) encode(n Notification) ([]byte, error) {
 		message["priority"] = priorityUrgent
 	}
 
-	// The acknowledge button posts its token to the user's second topic, where Listen receives it.
+	// The acknowledge button posts its token (n.Button) to the user's "says" topic, where Listen receives it.
 	var actions []map[string]any
 	if n.Button != "" {
 		actions = append(actions, map[string]any{
@@ -214,12 +215,13 @@ func (s *Server) Delete(ctx context.Context, user bus.Handle, id string) error {
 }
 
 // HasRecentUrgent reports whether the ntfy server accepted an urgent notification for the user within the last period.
-// It considers only notifications whose ID starts with prefix and that no silent notification has replaced.
+// It considers only notifications whose ID starts with prefix. An urgent notification no longer counts once a silent
+// one has replaced it.
 func (s *Server) HasRecentUrgent(ctx context.Context, user bus.Handle, prefix string, period time.Duration) (bool, error) {
 	ctx, cancel := context.WithTimeout(ctx, notifyTimeout)
 	defer cancel()
 
-	path := fmt.Sprintf("/%s/json?poll=1&since=%ds", s.topic("hears", user), int(period.Seconds()))
+	path := fmt.Sprintf("/%s/json?poll=1&since=%ds", s.topic("hears", user), int(period.Seconds())) // the topic that receives the user's notifications
 	resp, err := s.doRequest(ctx, http.MethodGet, path, nil)
 	if err != nil {
 		return false, err
@@ -247,12 +249,14 @@ func (s *Server) HasRecentUrgent(ctx context.Context, user bus.Handle, prefix st
 // checking access.
 func (s *Server) Check(ctx context.Context, user bus.Handle) error {
 	const query = "?priority=unibus-check"
-	err := s.send(ctx, http.MethodPost, "/"+s.topic("hears", user)+query, nil) // status 400 means that access was granted
+
+	// Notifications go to the user's "hears" topic. Status 400 means that access was granted.
+	err := s.send(ctx, http.MethodPost, "/"+s.topic("hears", user)+query, nil)
 	if err != nil && statusOf(err) != http.StatusBadRequest {
 		return fmt.Errorf("pages cannot be sent: %w", err)
 	}
 
-	// Repeat the test as a phone would, without credentials.
+	// Repeat the test on the "says" topic, to which the button posts, without credentials as a phone would.
 	phone := Server{URL: s.topicURL(s.topic("says", user))}
 	if err := phone.send(ctx, http.MethodPost, query, nil); err != nil && statusOf(err) != http.StatusBadRequest {
 		return fmt.Errorf("phones cannot acknowledge without ntfy access everyone 'ub*' write-only: %w", err)
@@ -337,7 +341,7 @@ func redactURL(err error) error {
 // Listen calls onPress for each button press by these users, including those within replayWindow, until the connection
 // ends. It calls onOpen when the server has accepted the subscription.
 func (s *Server) Listen(ctx context.Context, users []bus.Handle, onOpen func(), onPress func(ButtonPress)) error {
-	if len(users) == 0 {
+	if len(users) == 0 { // there is no topic to subscribe to
 		onOpen()
 		<-ctx.Done()
 		return ctx.Err()
@@ -346,7 +350,7 @@ func (s *Server) Listen(ctx context.Context, users []bus.Handle, onOpen func(), 
 	userByTopic := map[string]bus.Handle{}
 	topics := []string{}
 	for _, user := range users {
-		topic := s.topic("says", user)
+		topic := s.topic("says", user) // the topic to which the user's buttons post
 		userByTopic[topic] = user
 		topics = append(topics, topic)
 	}
@@ -363,7 +367,7 @@ func (s *Server) Listen(ctx context.Context, users []bus.Handle, onOpen func(), 
 	defer resp.Close() //nolint:errcheck // it is read only
 	onOpen()
 
-	for lines := bufio.NewScanner(resp); lines.Scan(); idleTimer.Reset(idleTimeout) {
+	for lines := bufio.NewScanner(resp); lines.Scan(); idleTimer.Reset(idleTimeout) { // each line is one JSON event
 		var m struct{ Event, Topic, Message string }
 		if json.Unmarshal(lines.Bytes(), &m) == nil && m.Event == "message" && userByTopic[m.Topic] != "" {
 			onPress(ButtonPress{userByTopic[m.Topic], strings.TrimSpace(m.Message)})
