@@ -155,9 +155,9 @@ func (s *Store) StoredBlobs(ctx context.Context, id bus.RoomID) ([]bus.StoredBlo
 	return d.Blobs, err
 }
 
-// HasDirectorySince reports whether the blob store was created before the given time, and has a directory (list of
-// files) for the room. Callers pass a time at which a file is known to have existed. If the result is true and that
-// file is missing, it must have been deleted on purpose. Otherwise it may have been lost along with an earlier store.
+// HasDirectorySince reports whether the blob store was created before the given time, such as that of a backup, and has
+// a directory (list of files) for the room. If so, a file that existed at that time and is missing now must have been
+// deleted on purpose. Otherwise it may have been lost.
 func (s *Store) HasDirectorySince(ctx context.Context, roomID bus.RoomID, at time.Time) (bool, error) {
 	_, sequence, err := s.readDirectory(ctx, roomID)
 	if err != nil || sequence == 0 { // sequence 0 means that there is no directory
