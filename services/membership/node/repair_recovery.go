@@ -469,7 +469,7 @@ func restartFor(
 ) (restartNeed, bool) {
 	need := restartNeed{
 		restartReason: restartReason{name, action, notice.Since.UnixNano()},
-		needsPermit:   plan.isRoutine && !notice.Held,                             // a stream's recovery needs none, because it may be that no node is serving
+		needsPermit:   plan.isRoutine && !notice.Held,                             // ask the peers first, except in a stream's recovery, when perhaps no node is serving
 		overridden:    len(replicas) < stream.Replicas && replicas.isOverridden(), // the operator allows going on without an unresponsive node
 	}
 	isLeftToOperator := notice.Forced && plan.isRoutine && now.Sub(notice.FoundAt) < markGrace
