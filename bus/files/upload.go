@@ -87,6 +87,7 @@ func (s *Store) begin(ctx context.Context, roomID bus.RoomID, info bus.BlobInfo)
 	}
 
 	// Check that the file fits into the room together with this process's other uploads, and count it as pending.
+	// withFile is called only for its check of the limits.
 	u := s.newUpload(roomID, info, make(slots, uploadSlots))
 	s.mu.Lock()
 	if _, err = s.withFile(dir, u.info, s.pendingBytes[roomID]); err == nil {
@@ -159,8 +160,8 @@ func (s *Store) withFile(d bus.BlobDirectory, blob bus.StoredBlob, pendingBytes 
 	return d, nil
 }
 
-// renewMarker rewrites the upload's marker message, which tells Reconcile that the upload is active and that its chunks
-// must be kept.
+// renewMarker rewrites the upload's marker message, which tells the background cleanup (Reconcile) that the upload is
+// active and that its chunks must be kept.
 func (u *Upload) renewMarker(ctx context.Context) error {
 	before := u.store.cfg.Now()
 	if err := u.store.writeMarker(ctx, u.room, u.info.ID); err != nil {
@@ -209,7 +210,7 @@ func (s *Store) publishWithRetry(ctx context.Context, subject string, data []byt
 		}
 
 		var apiErr *jetstream.APIError
-		unconfirmed = unconfirmed || !errors.As(err, &apiErr)
+		unconfirmed = unconfirmed || !errors.As(err, &apiErr) // without an API error, the server may have stored the message
 		if err := wrapError(err); err.Code != bus.Unavailable {
 			return err
 		}
@@ -222,9 +223,9 @@ func (s *Store) publishWithRetry(ctx context.Context, subject string, data []byt
 // Buffer returns a pooled chunk buffer to fill and pass to Upload.Write. The caller may also just discard it.
 func (s *Store) Buffer() *[ChunkSize]byte { return s.buffers.Get().(*[ChunkSize]byte) }
 
-// Write stores the first n bytes of buf as the file's next chunk. Every chunk but the last must be full. Write returns
-// before the chunk is stored, so an error refers to an earlier chunk. It blocks while too many chunks are in
-// flight. The caller must not use buf afterwards.
+// Write stores the first n bytes of buf as the file's next chunk, and renews the marker that shows the upload as
+// active. Every chunk but the last must be full. Write returns before the chunk is stored, so an error refers to an
+// earlier chunk. It blocks while too many chunks are in flight. The caller must not use buf afterwards.
 func (u *Upload) Write(buf *[ChunkSize]byte, n int) error {
 	if err := u.chunkErr(); err != nil {
 		return err
@@ -253,7 +254,7 @@ func (u *Upload) Write(buf *[ChunkSize]byte, n int) error {
 			u.cancel()
 			return
 		}
-		u.store.buffers.Put(buf)
+		u.store.buffers.Put(buf) // return the buffer to the pool
 	})
 	return nil
 }
@@ -265,11 +266,11 @@ func (u *Upload) chunkErr() error {
 }
 
 // Abort cancels the upload and removes its stored chunks. If an unconfirmed chunk may still arrive, Abort keeps the
-// upload's marker message, so that Reconcile removes that chunk later.
+// upload's marker message, so that the background cleanup (Reconcile) finds and removes that chunk later.
 func (u *Upload) Abort(ctx context.Context) {
 	u.release()
 	if err := u.chunkErr(); !errors.Is(err, errUnconfirmed) {
-		u.store.removeChunks(ctx, u.room, u.info.ID)
+		u.store.removeChunks(ctx, u.room, u.info.ID) // removes the marker too
 		return
 	}
 
@@ -291,23 +292,24 @@ func (u *Upload) Commit(ctx context.Context, c change.Caller, mustBeNew bool) (b
 		u.Abort(ctx)
 		return bus.BlobInfo{}, err
 	}
-	if err := u.store.checkSpace(ctx, 0); bus.CodeOf(err) == bus.Conflict { // other uploads may have begun at the same time
+	if err := u.store.checkSpace(ctx, 0); bus.CodeOf(err) == bus.Conflict { // check that the store isn't over its limit, because other uploads may have begun at the same time
 		u.Abort(ctx)
 		return bus.BlobInfo{}, err
 	}
 
 	var replacedIDs []string
 	err := u.store.updateDirectory(ctx, u.room, c, func(d bus.BlobDirectory) (bus.BlobDirectory, error) {
-		replacedIDs = replacedIDs[:0]
+		replacedIDs = replacedIDs[:0] // this function runs again after a lost compare-and-set
 		if i, exists := findBlob(d, u.info.Name); exists {
 			if mustBeNew {
 				return d, AlreadyExistsError(u.room, u.info.Name)
 			}
 			replacedIDs = append(replacedIDs, d.Blobs[i].ID)
 		}
-		// This check must come after reading the directory. Reconcile rewrites the directory before it removes the
-		// chunks of a paused upload. If it has already done so, the marker is too old. If it does so later, the
-		// compare-and-set fails.
+		// Reconcile, the background cleanup, removes the chunks of an upload whose marker hasn't been renewed for too
+		// long, and rewrites the directory before it does so. This check must therefore come after reading the
+		// directory. If Reconcile has already run, the marker is too old here. If it runs later, the compare-and-set
+		// fails.
 		if u.markerAge() > maxCommitMarkerAge {
 			return d, bus.E(bus.Unavailable, "the upload paused for too long")
 		}

@@ -122,7 +122,7 @@ func (r *Restore) keepAlive(ctx context.Context) {
 			if err := r.archive.AddSkippableBlock(paddingBlockType, []byte{0}); err != nil {
 				r.sendErr = r.wrapError(err)
 			}
-			_ = r.sendChunks(ctx, 1) // the next Write returns the error
+			_ = r.sendChunks(ctx, 1) // send everything that is buffered; the next Write returns any error
 		}
 		isDone := r.finished || r.sendErr != nil
 		r.mu.Unlock()

@@ -136,6 +136,7 @@ func (w *clockWarner) incidentWarning() []bus.NodeFault {
 		return nil
 	}
 
+	// List the streams with expiring messages that have ever had a message.
 	var names []string
 	for _, s := range w.streams {
 		if s.State.LastSeq > 0 {

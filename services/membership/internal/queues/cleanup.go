@@ -55,7 +55,8 @@ func isRemovable(room bus.RoomID, subject string, seq uint64, queues []queueCove
 		isSelected = true
 	}
 
-	// A job that no queue selects counts as unfinished, because its queue may be created later.
+	// A system message is a notice, unless it is a retried job. A job that no queue selects counts as unfinished,
+	// because its queue may be created later.
 	isNotice := wildcard.Overlaps(systemSubject(room, ">"), subject) && !wildcard.Overlaps(retryFilter(room, "*"), subject)
 	return isSelected || isNotice
 }
@@ -183,6 +184,8 @@ func (c *roomCleaner) run(ctx context.Context, wake chan struct{}) {
 		if !isDone && !isGone(err) {
 			signal(wake) // work remains, so run another pass
 		}
+
+		// Pause between passes, unless the last one merely ran out of time.
 		if isDone || err != nil {
 			_ = stream.Pause(ctx, cleanupInterval) // the select above handles cancellation
 		}
@@ -190,7 +193,8 @@ func (c *roomCleaner) run(ctx context.Context, wake chan struct{}) {
 }
 
 // runPass removes finished jobs from the room, oldest first. isDone is true if the room is then small enough or has no
-// finished jobs left, and false if maxPassTime ran out first. If none are left, it tells the other nodes.
+// finished jobs left, and false if maxPassTime ran out first. If no finished jobs are left, it tells the other nodes,
+// so that they stop asking for a cleanup.
 func (c *roomCleaner) runPass(ctx context.Context, room bus.Room) (isDone bool, err error) {
 	state, err := c.api.streamState(ctx, c.id)
 	if err != nil {
@@ -206,11 +210,16 @@ func (c *roomCleaner) runPass(ctx context.Context, room bus.Room) (isDone bool, 
 	if err != nil {
 		return false, err
 	}
-	// The newest message stays, because a subscriber that knows its sequence number would otherwise wait for it.
+	// Consider the jobs that some queue has finished and no earlier pass has examined. The newest message stays,
+	// because a subscriber that knows its sequence number would otherwise wait for it.
 	candidates := c.unexamined(queues).within(state.FirstSeq, subtract(state.LastSeq, 1))
+
+	// next is the first sequence number that this pass hasn't dealt with. Record the progress on return, so that the
+	// next pass skips those jobs.
 	next := state.FirstSeq
 	defer func() { c.markExamined(queues, next) }()
 
+	// Read the candidates in batches, and remove those that every queue has finished.
 	for deadline := c.cfg.Now().Add(maxPassTime); len(candidates) > 0; candidates = candidates.within(next, state.LastSeq) {
 		if excess <= 0 || c.cfg.Now().After(deadline) {
 			return excess <= 0, nil
@@ -290,14 +299,15 @@ func (c *roomCleaner) markExamined(queues []queueCoverage, next uint64) {
 	}
 }
 
-// remove deletes finished messages from the room, after any dead letters that they have closed.
+// remove deletes finished messages from the room. If one of them is the retry or discard of a dead letter (the record
+// of a failed job) that is still stored, it deletes that dead letter first.
 func (c *roomCleaner) remove(ctx context.Context, messages []stream.Message) error {
 	var deadLetterSeqs, seqs []uint64
 	for _, m := range messages {
 		seqs = append(seqs, m.Sequence)
 
-		// A retry or a discard is the only proof that its dead letter was dealt with. If an interrupted request has
-		// left that dead letter behind, it must be removed first.
+		// A retry or a discard is the only proof that its dead letter was dealt with. An interrupted request may have
+		// left that dead letter behind, and it would look open again once the proof is gone.
 		kind, queue, job := parseSystemSubject(c.id, m.Subject)
 		if !slices.Contains([]string{kindRetry, kindDiscarded}, kind) {
 			continue
@@ -325,7 +335,7 @@ func (c *roomCleaner) remove(ctx context.Context, messages []stream.Message) err
 func storedSize(m stream.Message) int64 {
 	size := len(m.Subject) + len(m.Data)
 	for name, values := range m.Header {
-		if bus.IsKeptHeader(name) || name == nats.MsgIdHdr { // a direct get adds others
+		if bus.IsKeptHeader(name) || name == nats.MsgIdHdr { // count only stored headers, not those that a direct get adds
 			size += len(name) + len(strings.Join(values, ""))
 		}
 	}

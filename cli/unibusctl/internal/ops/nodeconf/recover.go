@@ -28,7 +28,7 @@ func NodeSecretFiles() []string {
 		if k.OnNode {
 			names = append(names, "creds/"+k.File())
 		}
-		if k.HasAlternateFile() {
+		if k.HasAlternateFile() { // the node has a second seed file for rotations
 			names = append(names, "creds/"+k.NextFile())
 		}
 	}
@@ -54,9 +54,11 @@ func ParseNodeSecrets(files map[string][]byte) NodeSecrets {
 		}
 	}
 
+	// Take the route password from the route URL in the server's configuration. The configuration also defines
+	// ROUTE_PASSWORD, except during a rotation, when the servers don't require the password.
 	if m := routeURLPattern.FindSubmatch(files[SecretsConf]); m != nil {
 		nodeSecrets[routePasswordFile] = append(slices.Clone(m[1]), '\n')
-		if !bytes.Contains(files[SecretsConf], []byte("ROUTE_PASSWORD:")) { // a rotation is in progress
+		if !bytes.Contains(files[SecretsConf], []byte("ROUTE_PASSWORD:")) {
 			nodeSecrets[pki.GenerationPath(routePasswordFile, "old")] = nodeSecrets[routePasswordFile]
 		}
 	}
@@ -123,6 +125,7 @@ func (n NodeSecrets) Recover(dir string, random io.Reader, force bool) (results 
 			"another node with --node")
 	}
 
+	// Find the secrets for which dir has a file, but no version that matches the node's.
 	notInDir, err := n.Unknown(dir)
 	if err != nil {
 		return nil, nil, err
@@ -163,7 +166,8 @@ func (n NodeSecrets) Recover(dir string, random io.Reader, force bool) (results 
 				err = term.WriteFile(path, nodeValue, 0o600, true /* force */)
 			}
 		case !term.Exists(path) && nodeValue != nil:
-			// This is the derived gateway key. Save it, because the keys it is derived from may be replaced below.
+			// dir has no file for this secret, yet knows its value, so it is the gateway key that is derived from other
+			// keys. Save it, because the keys it is derived from may be replaced below.
 			result.State = "taken"
 			err = term.WriteFile(path, nodeValue, 0o600, true /* force */)
 		case !term.Exists(path):

@@ -21,7 +21,8 @@ func ReplayAlerts(
 	reqCtx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 
-	// Fetch the members after the caller has read last, so that the list includes every sender.
+	// The caller has already determined the sequence number last, so a member list fetched now includes the sender of
+	// every message up to it.
 	memberList, err := api.Members(reqCtx, r.ID(), true /* include former members */)
 	if err != nil {
 		return nil, false, err
@@ -71,7 +72,7 @@ func (s *Session) loadAlerts(ctx context.Context, r *client.Room, now func() tim
 
 	reqCtx, cancel := s.WithTimeout(ctx, term.ReadTimeout)
 	defer cancel()
-	next, _, err := r.Cursor(reqCtx, client.FromNow())
+	next, _, err := r.Cursor(reqCtx, client.FromNow()) // the sequence number that the room's next message will get
 	if err != nil {
 		return nil, err
 	}
