@@ -55,11 +55,14 @@ func (l *Live) recordChange(
 		}
 
 		before, after := access.UserAccess(stateBefore, oldUser), access.UserAccess(stateAfter, newUser)
+
+		// Credentials that the user has seen may need replacing, so let the result list them.
 		if l.shouldListSeenCredentials(action, oldUser, newUser, result.Already) {
 			before.Seen = l.credentialsSeenBy(ctx, stateBefore, oldUser.Key, account)
 		}
 
-		// In a repeated rotation the old key is already revoked, so the new one would seem to gain everything.
+		// Already means that the change had been made before. In a repeated key rotation, the old key is already
+		// revoked, so the new one would seem to gain everything. Give both the same status to prevent that.
 		if result.Already {
 			before.User.Status = after.User.Status
 		}
@@ -93,30 +96,33 @@ func changedRecords(stateBefore, stateAfter access.State, entry bus.AuditEntry, 
 }
 
 // shouldListSeenCredentials reports whether the result of a change should list the credentials of others that the
-// changed user has created or seen. That list describes other users, so a member who changes their own record does not
-// get it. isRepeated says that the change had been made before.
+// changed user has created or seen, and that may need replacing if the user loses access. That list describes other
+// users, so a member who changes their own record does not get it. isRepeated says that the change had been made
+// before.
 func (l *Live) shouldListSeenCredentials(action string, oldUser, newUser bus.User, isRepeated bool) bool {
 	switch action {
-	case UserSet:
+	case UserSet: // only if the role or expiry changed; a repeat can't tell any more
 		oldExpiry, newExpiry := access.FixedExpiry(oldUser), access.FixedExpiry(newUser)
 		return isRepeated || oldUser.Role != newUser.Role || describeExpiry(oldExpiry) != describeExpiry(newExpiry)
-	case UserRotate:
+	case UserRotate: // unless an ordinary member rotates their own key
 		return oldUser.Key != l.caller.Key || oldUser.Role.MayInspect()
 	}
-	return action != AccountGrant && action != TokenRevoke
+	return action != AccountGrant && action != TokenRevoke // so for suspensions and revocations of a user or grant
 }
 
 // credentialsSeenBy returns the credentials whose secrets user k may know, because they created or saw them. If account
 // is not empty, it returns only the credentials that give access to that application account.
 func (l *Live) credentialsSeenBy(ctx context.Context, state access.State, k bus.UserKey, account bus.AppAccount) bus.Credentials {
 	seen := access.SeenBy(state, k)
-	// The change is already made, so an error here must not fail it. After an error only single-use invites are
-	// missing. These stop working when their creator loses permission, and so are never left behind.
+	// The caller has already made its change, so ignore an error here. Only single-use invites are then missing from
+	// the result. Those stop working anyway when their creator loses permission.
 	seen.Invites, _ = l.Store.InvitesSeenBy(ctx, state, k)
 	if account == "" {
 		return seen
 	}
 
+	// Keep only the credentials for the account. A machine user's key counts if that user has a grant for it or is an
+	// admin.
 	return bus.Credentials{
 		Keys: slices.DeleteFunc(seen.Keys, func(info bus.UserInfo) bool {
 			machine, _, _ := state.User(info.SignPub)
@@ -140,8 +146,8 @@ func describeGrant(after bus.UserAccess, account bus.AppAccount, consequences bu
 			continue
 		}
 		words[1] = grant.String()
-		// Comparing the grant with no access yields its other terms, such as the expiry. That list would repeat each
-		// pattern, so the patterns are removed first.
+		// Add the grant's other terms, such as its expiry. ConsequencesOf lists them as what the grant adds to having
+		// no access at all. Its list would also repeat each pattern, so the patterns are removed first.
 		grant.AccountRights = bus.AccountRights{Mode: bus.AccountPatterns}
 		for _, diff := range bus.ConsequencesOf(bus.UserAccess{}, bus.UserAccess{Grants: []bus.GrantInfo{grant}}, now).Grants {
 			words = append(words, diff.Added...)
@@ -189,7 +195,7 @@ func withEndedTokens(detail string, tokens []bus.LoginTokenInfo) string {
 // describeExpiredGrants returns the audit detail for the expiry of u's grants for these application accounts. It says
 // what access u still has there at now, and which login tokens and workload logins the expiry has invalidated.
 func describeExpiredGrants(u bus.User, accounts []bus.AppAccount, now time.Time) string {
-	text := "account " + strings.Trim(fmt.Sprint(accounts), "[]") // frozen text
+	text := "account " + strings.Trim(fmt.Sprint(accounts), "[]") // frozen text, such as "account shop stats"
 	var ended bus.Credentials
 
 	for _, account := range accounts {

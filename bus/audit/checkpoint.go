@@ -26,7 +26,7 @@ type Signer interface {
 
 // runCheckpoints schedules a signed checkpoint about once a minute if the audit log has grown. It runs until ctx is done.
 func (w *Writer) runCheckpoints(ctx context.Context) {
-	if w.cfg.Signer == nil {
+	if w.cfg.Signer == nil { // checkpoints need a signing key
 		return
 	}
 
@@ -113,6 +113,7 @@ func (w *Writer) readHeads(ctx context.Context) (heads map[string]blockRef, isDu
 		}
 		heads[name] = blockRef{b.N, m.Sequence, hashOf(m.Data)}
 
+		// If the head is itself a checkpoint with this Writer's key, it covers itself and the heads that it lists.
 		if sig != nil && b.Signer == w.signerKey && hasValidSignature(m.Data, b.Signer, sig) {
 			covered[name] = max(covered[name], b.N)
 			for other, ref := range b.Heads {
@@ -121,7 +122,8 @@ func (w *Writer) readHeads(ctx context.Context) (heads map[string]blockRef, isDu
 		}
 	}
 
-	// Compare the heads with those read earlier, to detect a rewritten stream.
+	// Compare the heads with those read earlier, to detect a rewritten stream. N is a block's number in its chain. A
+	// head before the stream's first sequence was removed by the size limit.
 	for name, known := range w.knownHeads {
 		head, exists := heads[name]
 		removed := !exists || head.N < known.N

@@ -53,7 +53,7 @@ func (w *SilenceWatcher) Check(ctx context.Context) {
 
 	// Rebuild the cache on each call, so that hooks that are no longer watched drop out of it.
 	watched := map[bus.UserKey]*watchedHook{}
-	for _, hookUser := range state.HooksOf("") {
+	for _, hookUser := range state.HooksOf("") { // "": the hooks of all rooms
 		if hookUser.Hook.ExpectSeconds <= 0 || !access.AcceptsAnnouncements(state, hookUser.Hook.Room) || ctx.Err() != nil {
 			continue
 		}
@@ -63,6 +63,8 @@ func (w *SilenceWatcher) Check(ctx context.Context) {
 			cached = &watchedHook{lastMessageAt: hookUser.CreatedAt}
 		}
 		watched[hookUser.Key] = cached
+
+		// Skip the requests if the last known message is recent enough, and no alert needs resolving.
 		if cached.hasNoOpenAlert && !isSilent(hookUser.User, cached.lastMessageAt, state.Now) {
 			continue
 		}
@@ -91,23 +93,23 @@ func (a silenceAlert) needsUpdate(u bus.User, lastMessageAt, now time.Time) bool
 	return !a.isFiring || silenceDeadline(u, lastMessageAt).Unix() > a.since.Unix() || now.Sub(a.at) >= silenceReminderInterval
 }
 
-// checkHook publishes, repeats or resolves the silence alert for one webhook, u, depending on when it last posted. It
-// updates cached with what it reads from the room.
+// checkHook publishes, repeats or resolves the silence alert for webhook u, which fires if the webhook hasn't posted
+// for longer than expected. It updates cached with what it reads from the room.
 func (w *SilenceWatcher) checkHook(ctx context.Context, u bus.User, cached *watchedHook, now time.Time) error {
 	ctx, cancel := context.WithTimeout(ctx, silenceCheckTimeout)
 	defer cancel()
 	r := w.Recorder
 	topic := "alert.silence." + string(u.Handle)
 	cached.hasNoOpenAlert = false
-	// Read the last alert before the hook's newest message. A node that sees another node's resolution then also sees
-	// the message that caused it.
+	// Read the last alert first, and the hook's newest message second. If another node has just resolved the alert,
+	// this node then also sees the message that caused the resolution, and doesn't fire again.
 	stored, err := r.LastMessage(ctx, u.Hook.Room, bus.SystemKey(), topic)
 	if err != nil {
 		return err
 	}
 	lastAlert := silenceAlert{at: stored.Time, seq: stored.Sequence}
 	alerts := hook.ReadReport(topic, stored.Header.Get(hook.AlertsHeader), stored.Data, nil).Alerts
-	if stored.Sequence > 0 && len(alerts) > 0 { // under this topic, the empty text of a missing message would read as an alert
+	if stored.Sequence > 0 && len(alerts) > 0 { // sequence 0 means no message, whose empty text would otherwise parse as an alert
 		lastAlert.isFiring = alerts[0].Firing
 		lastAlert.since = alerts[0].Since
 	}
@@ -165,5 +167,7 @@ func newSilenceMessage(u bus.User, lastMessageAt time.Time, last silenceAlert, n
 	}
 
 	alert.Says = fmt.Sprintf("%s: %s (hook=%s)", silenceAlertName, alert.Summary, name)
+
+	// The text reads like "FIRING NAME: hook backup has sent nothing for 1h (hook=backup)".
 	return hook.NewMessage(fmt.Sprintf("%s.%s.%d", u.Handle, strings.ToLower(status), last.seq), status+" "+alert.Says, alert)
 }

@@ -96,11 +96,13 @@ func (t *Tests) UnmarshalYAML(n *yaml.Node) error {
 func parseTest(user, sentence string) (Test, error) {
 	t := Test{text: user + ": " + sentence}
 	words := strings.Fields(sentence)
+
+	// Tests with the verbs read, write and delete have a syntax of their own.
 	if len(words) > 1 && grantcheck.IsVerb(words[1]) {
 		return t.parseQuestion(user, words)
 	}
 
-	// Take out the optional "queue GROUP".
+	// Take out the optional "queue GROUP" of "can subscribe SUBJECT queue GROUP in ACCOUNT".
 	if namesQueue := len(words) == 7 && words[1] == "subscribe" && words[3] == "queue"; namesQueue {
 		t.Queue = words[4]
 		words = slices.Delete(words, 3, 5)
@@ -200,7 +202,7 @@ func (p *planner) runAccountTest(t Test) {
 			cmp.Or(suggestName(t.Account, p.DeclaredAccounts), p.suggestUser(t.User)))
 		return
 	}
-	if t.Verb != "" {
+	if t.Verb != "" { // a test with read, write or delete
 		p.runQuestionTest(t)
 		return
 	}
@@ -253,15 +255,16 @@ func (p *planner) isLockedOut(username bus.Handle) bool {
 // plannedPermissions returns the permissions that a user has in an account once the file is applied. hasGrant is false
 // if the user will have no grant for the account.
 func (p *planner) plannedPermissions(account bus.AppAccount, username bus.Handle) (_ bus.AccountRights, hasGrant bool) {
-	if _, isUser := p.users[username]; !isUser { // an invited user gets the grant after joining
+	if _, isUser := p.users[username]; !isUser { // not a user yet: use what they get on joining, from an invite or else from the file
 		if rights, isInvited := p.keptInvitePermissions(account, username); isInvited {
 			return rights, true
 		}
-		entry, isListed := p.file.Accounts[account].Users[username]
-		want, hasExpired, _ := entry.grantAt(username, p.Now) // planGrant reports the entry's mistakes
+		entry, isListed := p.file.Accounts[account].Users[username] // the file's entry for the user in this account
+		want, hasExpired, _ := entry.grantAt(username, p.Now)       // planGrant reports the entry's mistakes
 		return want.AccountRights, isListed && !hasExpired
 	}
 
+	// For an existing user, use the access that the planned steps result in.
 	for _, g := range p.currentSnapshot(username).Grants {
 		if g.Account == account {
 			return g.AccountRights, true

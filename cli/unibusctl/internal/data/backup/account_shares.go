@@ -46,9 +46,10 @@ type earlyConsumer struct {
 	info  jsapi.ConsumerInfo
 }
 
-// findPrecedences works out in which order to back up accounts that share a consumer. If the consumer feeds a mirror or
-// source from a stream that keeps consumed messages, the importing account comes first, and the consumer's current
-// state is returned in early. Otherwise the exporting account comes first. isCopiedAfter explains why.
+// findPrecedences works out in which order to back up accounts that share a consumer, so that no message is missing
+// from both copies. If the consumer feeds a mirror or source from a stream that keeps consumed messages, the importing
+// account (To) comes first, and the consumer's current state is returned in early. Otherwise the exporting account
+// (From) comes first. isCopiedAfter explains why.
 func findPrecedences(
 	ctx context.Context, login AccountLogin, shares []bus.AppShare, accounts []bus.AppAccount,
 ) (precedences []precedence, early []earlyConsumer) {
@@ -88,8 +89,10 @@ func findFeedingConsumer(ctx context.Context, login AccountLogin, share bus.AppS
 	return jsapi.ConsumerInfo{}, false
 }
 
-// withEarlyPositions returns the consumers of appStream, with those in early set back to the positions that they had at
-// the start of the backup. A consumer that was recreated since then keeps its current position.
+// withEarlyPositions returns list, the consumers of appStream, with some positions set back. early holds the state of
+// consumers that feed another account's mirror or source, as read at the start of the backup. Those consumers get that
+// earlier position, with their current configuration. A consumer that was recreated since then keeps its current
+// position.
 func withEarlyPositions(list streamio.Listing, appStream bus.AppStream, early []earlyConsumer) streamio.Listing {
 	list.Consumers = slices.Clone(list.Consumers)
 	for i, current := range list.Consumers {
@@ -144,7 +147,7 @@ func (r *accountRestorer) findMissingShares(ctx context.Context, accounts []*Acc
 			saved = append(saved, a.Shares...)
 		}
 	}
-	if len(saved) == 0 || r.options.Login.Shares == nil {
+	if len(saved) == 0 || r.options.Login.Shares == nil { // Login.Shares is nil in a restore drill
 		return nil, nil
 	}
 

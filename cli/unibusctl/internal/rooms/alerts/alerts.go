@@ -86,12 +86,13 @@ func (s *State) Apply(m client.Message, sender bus.MemberInfo) []Event {
 	events := s.Expire(m.Time)
 	s.lastSeq = max(s.lastSeq, m.Seq)
 
-	// The nodes themselves report a webhook that has gone silent, in the same format that a webhook uses.
+	// The nodes themselves report a webhook that has gone silent, in the same format that a webhook uses. So treat them
+	// as an unknown sender, which counts as a webhook below.
 	if m.Sender == bus.SystemKey() {
 		sender = bus.MemberInfo{}
 	}
 
-	changes, isControl := s.applyControl(m, sender)
+	changes, isControl := s.applyControl(m, sender) // a control message, such as an acknowledgement, reports no alert
 	if !isControl {
 		// Treat an unknown sender as a webhook, because a spurious page is better than a missed one.
 		changes = s.applyReport(m, sender, ReadReport(m, sender.Kind().IsHook() || sender.Handle == ""))
@@ -99,7 +100,7 @@ func (s *State) Apply(m client.Message, sender bus.MemberInfo) []Event {
 	}
 
 	if len(s.open) == 0 {
-		s.replaySpans = nil
+		s.replaySpans = nil // with no open alert, Cursor needn't move back
 	}
 	return append(events, changes...)
 }
@@ -109,8 +110,8 @@ func (s *State) Apply(m client.Message, sender bus.MemberInfo) []Event {
 // webhook's secret can choose its topics.
 func (s *State) applyControl(m client.Message, sender bus.MemberInfo) (events []Event, isControl bool) {
 	topic := strings.Split(m.Topic, ".")
-	fromPager := m.Sender == s.Pager
-	if sender.Kind().IsHook() || (sender.Handle == "" && !fromPager) {
+	fromPager := m.Sender == s.Pager                                   // s.Pager is the key of the process that sends pages
+	if sender.Kind().IsHook() || (sender.Handle == "" && !fromPager) { // an unknown sender may be a webhook
 		return nil, false
 	}
 
@@ -138,7 +139,7 @@ func isAlertTopic(topic string) bool {
 func ReadReport(m client.Message, fromHook bool) hook.Report {
 	text, document := bus.SplitOriginal(m.Header.Get(bus.OriginalHeader), m.Data)
 	switch {
-	case hasActionHeader(m) && m.Header.Get(hook.AlertsHeader) == "": // an action is not an alert, even if its sender is unknown
+	case hasActionHeader(m) && m.Header.Get(hook.AlertsHeader) == "": // an action, such as an acknowledgement, is not an alert, even if its sender is unknown
 	case fromHook:
 		return hook.ReadReport(m.Topic, m.Header.Get(hook.AlertsHeader), text, document)
 	case isAlertTopic(m.Topic):
@@ -153,7 +154,7 @@ func (s *State) recordReminder(a *Alert, m client.Message, report hook.Alert) {
 		a.LastSeen = m.Time
 	}
 	a.reminder = &reminder{m.Seq, report}
-	a.isLegacy = isLegacy(m)
+	a.isLegacy = isLegacy(m) // older alert messages expire by other rules
 
 	// The first reminder after an acknowledgement shows that the alert is still firing, which affects DueAt.
 	if a.AckedBy != "" && a.remindedAfterAckAt.IsZero() {
@@ -309,7 +310,8 @@ func (s *State) Cursor(next uint64, at time.Time) (uint64, time.Time) {
 		at = s.open[0].At.Add(-1) // one nanosecond before that message
 	}
 
-	// It also must not start in the middle of messages that only make sense together.
+	// The replay also must not start inside a span of messages that only make sense together. Go through the spans
+	// newest first, because moving back to the start of one may land inside an earlier one.
 	for _, span := range slices.Backward(s.replaySpans) {
 		if span.first < next && next <= span.last {
 			next = span.first
