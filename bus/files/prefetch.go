@@ -50,6 +50,8 @@ func (s *Store) prefetchFiles(ctx context.Context, roomID bus.RoomID, blobs []bu
 					continue
 				}
 
+				// Limit the number of concurrent requests. Small chunks have a limit of their own, because it takes
+				// more of them to saturate the network.
 				pool := s.largeChunkSlots
 				if blob.Size-index*ChunkSize <= smallChunkBytes {
 					pool = s.smallChunkSlots

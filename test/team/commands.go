@@ -48,8 +48,8 @@ type DoctorReport struct {
 	Checks  []struct{ Status, Node, Check, Found, Proves, Next string }
 }
 
-// HasFailure reports whether the named check failed on node with a finding that contains text. The failure must also
-// explain what the check proves and what to do next.
+// HasFailure reports whether the named check failed on node with a finding that contains text. It counts only a result
+// that also says what the check proves and what to do next.
 func (d DoctorReport) HasFailure(node, check, text string) bool {
 	for _, result := range d.Checks {
 		if result.Node == node && result.Check == check && result.Status != "ok" && strings.Contains(result.Found, text) &&

@@ -95,7 +95,7 @@ func (e *Enforcer) sendKicks(srv *server) {
 		k.isSent = true
 		queue.inFlight++
 		e.afterUnlock = append(e.afterUnlock, func() {
-			if k.conn.isLeaf {
+			if k.conn.isLeaf { // a leaf node connection is closed by other means
 				go e.kickLeafNode(k)
 				return
 			}
@@ -115,6 +115,9 @@ func (e *Enforcer) expireKick(k *kick) {
 	defer e.unlock()
 
 	now := e.cfg.Now()
+
+	// While the server keeps confirming other kicks, it is only slow. So measure the timeout from its last
+	// confirmation.
 	remaining := k.conn.id.server.kicks.lastConfirmedAt.Add(kickTimeout).Sub(now)
 	switch {
 	case e.kicks[k.id] == nil: // it has finished
@@ -175,6 +178,7 @@ func (e *Enforcer) finishKick(k *kick, result sys.Outcome) {
 		e.afterUnlock = append(e.afterUnlock, func() { e.cfg.Log.Warn("closing a connection is not confirmed", logArgs...) })
 	}
 
+	// Add the result to the totals of everyone who is waiting for this kick.
 	for _, waiter := range k.waiters {
 		waiter.Unproven = waiter.Unproven || !result.IsConfirmed()
 		if result.IsConfirmed() {

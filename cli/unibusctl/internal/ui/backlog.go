@@ -49,6 +49,7 @@ func (rm *roomManager) loadBacklog(ctx context.Context, r *room) error {
 		from = page[len(page)-1].Seq + 1
 	}
 
+	// Cache the newest messages for display.
 	lastPage := make([]message, 0, len(b.newest))
 	for _, m := range client.Ordered(b.newest) {
 		lastPage = append(lastPage, rm.convertMessage(m))
@@ -57,8 +58,10 @@ func (rm *roomManager) loadBacklog(ctx context.Context, r *room) error {
 	rm.mu.Lock()
 	defer rm.mu.Unlock()
 	r.lastPage = lastPage
+
+	// If the backlog doesn't reach back to the room's first message, older messages may have open alerts, which
+	// replayOlderAlerts looks for later. A short room is searched even without any sign of alerts.
 	if b.first > 1 && !r.IsState() {
-		// Older messages may have open alerts, which replayOlderAlerts looks for later.
 		r.replay = &alertReplay{mayHaveAlerts: b.hasAlertTopics || b.last <= maxQuietRoomMessages}
 	}
 
@@ -92,6 +95,7 @@ func (rm *roomManager) locateBacklog(ctx context.Context, r *room) (*backlog, er
 	r.readCursor = lastRead
 	r.appliedSeq = last
 
+	// Start at the first unread message, or at the first one that is recent enough for alerts if that is earlier.
 	recent, _, err := api.Messages(ctx, id, client.MessageQuery{Since: rm.server.now().Add(-alerts.MaxAge), Limit: 1})
 	if err != nil {
 		return nil, err
@@ -101,7 +105,7 @@ func (rm *roomManager) locateBacklog(ctx context.Context, r *room) (*backlog, er
 		first = min(recent[0].Seq, lastRead+1)
 	}
 
-	// If there are too many, only count the oldest unread messages.
+	// If there are too many, read only the newest maxBacklog. The unread messages before those are just counted.
 	if last >= first+maxBacklog {
 		first = last - maxBacklog + 1
 		r.untrackedUnread = int(first - min(first, lastRead+1))
@@ -120,7 +124,9 @@ func (rm *roomManager) readBacklogPage(ctx context.Context, r *room, b *backlog,
 	}
 
 	for _, gap := range gaps {
-		wasUnread := b.readCursor > 0 && gap.Last > b.readCursor // messages removed by retention are no loss for a new member
+		// Report lost messages, and unread messages that were removed. A cursor of 0 marks a new member, for whom
+		// messages removed by retention are no loss.
+		wasUnread := b.readCursor > 0 && gap.Last > b.readCursor
 		if gap.Reason == client.GapLost || wasUnread {
 			rm.recordMissed(r.ID(), gap.Err())
 		}

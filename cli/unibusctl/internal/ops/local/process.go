@@ -87,7 +87,7 @@ func (c command) launch() (process, error) {
 	if err != nil {
 		return process{}, errors.Join(fmt.Errorf("a local cluster needs /proc: %w", err), cmd.Process.Kill())
 	}
-	p.Exe = c.path
+	p.Exe = c.path // inspectProcess gives only a truncated name
 	return p, cmd.Process.Release()
 }
 
@@ -153,8 +153,8 @@ func (c command) start() (*exec.Cmd, error) {
 	return cmd, nil
 }
 
-// rotateLog copies a log that has reached maxLogBytes to PATH.1, and empties it. The process that writes the log
-// appends to it, and so needn't reopen it.
+// rotateLog copies the end of a log that has reached maxLogBytes to PATH.1, and empties the log. The process that
+// writes the log appends to it, and so needn't reopen it.
 func rotateLog(path string) error {
 	if info, err := os.Stat(path); err != nil || info.Size() < maxLogBytes {
 		return nil // there is no log yet, or it is still small

@@ -29,6 +29,7 @@ type Key struct {
 // Keys lists every nkey. The auth service has one key per account, because a user
 // in the server's configuration belongs to exactly one account.
 func Keys() []Key {
+	// The third field says whether the seed is installed on the nodes.
 	return []Key{
 		{"authcallout-auth", nkeys.PrefixByteUser, true},
 		{"authcallout-ctrl", nkeys.PrefixByteUser, true},
@@ -198,7 +199,8 @@ func readSecrets(dir string) (*secrets, error) {
 		s.alternateSeeds[k.Name] = seed
 		s.acceptedPublicKeys[k.Name] = []string{public}
 
-		// If both files exist, "next" wins.
+		// During a rotation, the second key is in the "old" or the "next" file. If both exist, "next" wins. Outside a
+		// rotation, the alternate seed is the current one.
 		for _, generation := range []string{"old", "next"} {
 			file := pki.GenerationPath(k.File(), generation)
 			if !term.Exists(filepath.Join(dir, file)) {

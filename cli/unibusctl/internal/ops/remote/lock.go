@@ -76,11 +76,11 @@ func TakeLock(ctx context.Context, c *term.Console, hosts []*Host) (lockedCtx co
 	}
 	// Every command locks the nodes in the same order, so that one of two competing commands wins.
 	for _, h := range slices.SortedFunc(slices.Values(hosts), func(a, b *Host) int { return cmp.Compare(a.Name, b.Name) }) {
-		if _, wasAsked := tokens[h.SSH]; wasAsked || h.IsLocal() {
+		if _, wasAsked := tokens[h.SSH]; wasAsked || h.IsLocal() { // tokens is keyed by SSH address
 			continue
 		}
 
-		token, err := h.takeLock(ctx, c, holder)
+		token, err := h.takeLock(ctx, c, holder) // the token is "" if the node doesn't respond
 		if err != nil {
 			unlock()
 			return ctx, nil, nil, err
@@ -92,6 +92,7 @@ func TakeLock(ctx context.Context, c *term.Console, hosts []*Host) (lockedCtx co
 		}
 	}
 
+	// The Lock is a function that turns a host into one that may be changed.
 	return context.WithValue(ctx, lockTokensKey{}, tokens), func(h *Host) LockedHost { return LockedHost{h} }, unlock, nil
 }
 
@@ -112,6 +113,7 @@ func (h *Host) takeLock(ctx context.Context, c *term.Console, holder string) (st
 			return "", ctx.Err() // an unreachable node isn't an error
 		}
 
+		// The script reports when the current holder last renewed the lock, or nothing if we got it.
 		switch renewal := output.Get("renewed"); {
 		case renewal == "": // the lock was free, and is now ours
 			return token, nil
