@@ -54,7 +54,7 @@ func invalidatedReason(state access.State, i access.ReusableInvite) string {
 	case i.Secret == "":
 		return "it was restored from a backup, which has no invite tokens"
 	}
-	return AdminLostReason(state, i.CreatedBy, i.HeldSince)
+	return AdminLostReason(state, i.CreatedBy, i.HeldSince) // is its creator still an admin, without interruption?
 }
 
 // createReusableInvite implements CreateInvite for a valid request with req.Reusable set.
@@ -139,8 +139,8 @@ func (s *Store) updateReusableInvite(
 		return info, false, err
 	}
 
-	// A change that is stored but not confirmed is no error here: every enrollment is a compare-and-set that fails
-	// after it.
+	// A change that is stored but not yet confirmed by all services (Unproven) is no error here. A service with the old
+	// record can't enroll a host, because every enrollment is a compare-and-set that fails after this write.
 	if _, err := writes.confirm(ctx); err != nil && !errors.As(err, new(*Unproven)) {
 		return info, false, err
 	}
@@ -150,12 +150,8 @@ func (s *Store) updateReusableInvite(
 	return reusableInviteInfo(state, invite, revision), !changed, nil
 }
 
-// commitInvite applies edit to the record of a reusable invite and writes it. It reports whether edit changed the
-// record.
-//
-// The compare-and-set covers only that record, because a withdrawal must not lose against the joins that it is meant to
-// stop. A join that the stream leader accepted at the same moment may therefore be stored after this write, but before
-// any later barrier (a marker that is written to the stream and read back).
+// The compare-and-set covers only the invite's record, so that a withdrawal can't keep losing against the joins that it
+// is meant to stop.
 func (b *batch) commitInvite(
 	ctx context.Context, id string, edit func(state access.State, i *access.ReusableInvite) (bool, error),
 ) (changed bool, err error) {
@@ -293,7 +289,7 @@ func (b *batch) revokeEnrolledUsers(ctx context.Context, id string) (revoked []b
 	// Repeat until a round revokes nobody. Setting the count to -1 forces another round.
 	for countBeforeRound := -1; countBeforeRound != len(revoked); {
 		countBeforeRound = len(revoked)
-		if err := b.barrier(ctx); err != nil {
+		if err := b.barrier(ctx); err != nil { // catch up with all stored records
 			return revoked, err
 		}
 

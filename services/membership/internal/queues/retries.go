@@ -68,8 +68,9 @@ type deadLetter struct {
 	failedSeq uint64 // of the job, or of its retry; it ends the topic
 }
 
-// eachOpenLetter calls do for each of a queue's open (neither retried nor discarded) dead letters that was stored after
-// the sequence number after, until do returns false. total counts all open dead letters.
+// eachOpenLetter calls do for each of a queue's open (neither retried nor discarded) dead letters, until do returns
+// false. The parameter after is a sequence number, and only later dead letters are passed. total counts all open dead
+// letters.
 func (s *Service) eachOpenLetter(
 	ctx context.Context, api serverAPI, id queueID, after uint64, do func(deadLetter) (more bool, err error),
 ) (total int, err error) {
@@ -80,8 +81,8 @@ func (s *Service) eachOpenLetter(
 
 	filter := systemSubject(id.room, bus.DeadLetterTopics(id.name))
 	return len(open), api.scan(ctx, id.room, filter, after+1, func(m stream.Message) (more bool, err error) {
-		_, _, seq := parseSystemSubject(id.room, m.Subject)
-		if room, _, _ := s.cfg.View.State().Room(id.room); !open[seq] || room.Hidden.Has(m.Sequence) {
+		_, _, seq := parseSystemSubject(id.room, m.Subject)                                            // the sequence number of the failed job
+		if room, _, _ := s.cfg.View.State().Room(id.room); !open[seq] || room.Hidden.Has(m.Sequence) { // Hidden: deleted by a user
 			return true, nil
 		}
 		return do(deadLetter{m, originInHeaders(m, seq), seq})
@@ -111,15 +112,16 @@ func (s *Service) DeadLetters(ctx context.Context, room bus.RoomID, name string,
 	})
 }
 
-// checkRetry decides whether the job in a dead letter may run again. rejection says why it may not, and warning says
-// why it needs the caller's confirmation. Both are empty if the retry is fine. sender is the result of
-// access.SuccessorOf for the key that sent the job, or zero if that key is no user's. It is a pure function.
+// checkRetry decides whether the job in a dead letter (the record of a permanent failure) may run again. rejection says
+// why it may not, and warning says why it needs the caller's confirmation. Both are empty if the retry is fine. sender
+// is the current record of the user who sent the job, or zero if there is none. It is the record of an old key only if
+// that key was revoked before it was replaced, as after a theft. It is a pure function.
 func checkRetry(room bus.Room, letter deadLetter, sender bus.User) (rejection, warning string) {
-	omitted := letter.Header.Get(bus.DeadLetterOmittedHeader)
+	omitted := letter.Header.Get(bus.DeadLetterOmittedHeader) // the part of the job that didn't fit into the dead letter
 	switch {
 	case omitted == "payload":
 		return "its payload was too large for a dead letter", ""
-	case room.Hidden.Has(letter.seq), room.Hidden.Has(letter.failedSeq):
+	case room.Hidden.Has(letter.seq), room.Hidden.Has(letter.failedSeq): // the original job, or the attempt that failed, was deleted
 		return "somebody has deleted it", ""
 	case letter.sender == bus.SystemKey(): // the cluster sent it, so there is no user to check
 	case sender.Status == "":
@@ -166,7 +168,10 @@ func (r *deadLetterRequest) run(ctx context.Context) (bus.DeadLetterResult, erro
 	r.result = bus.DeadLetterResult{
 		Done: []uint64{}, Unconfirmed: []bus.SkippedJob{}, Refused: []bus.SkippedJob{}, After: r.selection.After, Through: r.selection.Through,
 	}
-	if !r.selection.All { // a dead letter is newer than its job
+
+	// The selection's job numbers are sequence numbers, and a dead letter is stored after its job. So start the scan at
+	// the lowest one.
+	if !r.selection.All {
 		r.result.After = max(r.result.After, slices.Min(r.selection.Jobs))
 	}
 
@@ -181,7 +186,7 @@ func (r *deadLetterRequest) run(ctx context.Context) (bus.DeadLetterResult, erro
 			if letter.Sequence > r.result.Through { // a job that fails again must not keep the request going
 				return false, nil
 			}
-			if r.selection.All || slices.Contains(r.selection.Jobs, letter.seq) {
+			if r.selection.All || slices.Contains(r.selection.Jobs, letter.seq) { // seq is the original job's, and Sequence the dead letter's own
 				if err := r.closeLetter(ctx, letter); err != nil {
 					return false, err
 				}
@@ -194,6 +199,7 @@ func (r *deadLetterRequest) run(ctx context.Context) (bus.DeadLetterResult, erro
 			return r.result, err
 		}
 
+		// A retry also makes selected jobs run now that haven't failed permanently, but are waiting out a delay.
 		if r.kind == kindRetry {
 			if err := r.cancelDelays(ctx, api, info); err != nil {
 				return r.result, err
@@ -273,8 +279,8 @@ func (r *deadLetterRequest) addRetryFilter(ctx context.Context, api serverAPI, i
 	return err
 }
 
-// closeLetter retries or discards one dead letter, and records the outcome in r.result. It skips a retry that isn't
-// allowed, or that needs a confirmation the caller didn't give.
+// closeLetter retries or discards one dead letter (the record of a permanently failed job), and records the outcome in
+// r.result. It skips a retry that isn't allowed, or that needs a confirmation the caller didn't give.
 func (r *deadLetterRequest) closeLetter(ctx context.Context, letter deadLetter) error {
 	state := r.cfg.View.State()
 	room, _, _ := state.Room(r.id.room)
@@ -292,6 +298,7 @@ func (r *deadLetterRequest) closeLetter(ctx context.Context, letter deadLetter) 
 	return r.guard.run(func() error {
 		// A full job room may have no space for a discard message, so just delete the dead letter. The exception is a
 		// dead letter that may be the room's newest message, which must stay because subscribers would wait for it.
+		// Through is the room's last sequence number when the request began.
 		if r.kind == kindDiscarded && room.Retention.Jobs && letter.Sequence < r.result.Through {
 			return r.markDone(letter, r.cfg.Remove(ctx, r.id.room, []uint64{letter.Sequence}))
 		}
@@ -315,7 +322,7 @@ func (r *deadLetterRequest) markDone(l deadLetter, err error) error {
 // publish stores the retry or the discard of a dead letter in the room.
 func (r *deadLetterRequest) publish(ctx context.Context, l deadLetter) error {
 	switch stored := r.cfg.Publish(ctx, r.id.room, r.closingMessage(l)); {
-	case stored.Code == bus.Unavailable: // withRetries tries again
+	case stored.Code == bus.Unavailable: // a plain error, so that the caller tries again
 		return fmt.Errorf("job %d: %s", l.seq, stored.Detail)
 	case stored.Seq == 0:
 		return bus.E(stored.Code, "could not retry job %d, so its dead letter was kept: %s", l.seq, stored.Detail)
@@ -326,7 +333,7 @@ func (r *deadLetterRequest) publish(ctx context.Context, l deadLetter) error {
 // closingMessage returns the message that closes a dead letter: either its retry or its discard.
 func (r *deadLetterRequest) closingMessage(letter deadLetter) recorder.Message {
 	m := recorder.Message{
-		RateKey: bus.UserKey{'r', 'e', 't', 'r', 'y'}, Priority: recorder.PriorityRetry,
+		RateKey: bus.UserKey{'r', 'e', 't', 'r', 'y'}, Priority: recorder.PriorityRetry, // a made-up key, so that retries have a rate limit of their own
 		Topic: systemTopic(r.kind, r.id.name, strconv.FormatUint(letter.failedSeq, 10)), Header: nats.Header{},
 	}
 	if r.kind == kindRetry {

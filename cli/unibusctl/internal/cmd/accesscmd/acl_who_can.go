@@ -15,6 +15,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
+// aclWhoCanCommand returns the "acl who-can" command.
 func aclWhoCanCommand(a *cmdutil.App) *cli.Command {
 	var verb, subject, stream string
 	var account bus.AppAccount
@@ -75,7 +76,7 @@ func runACLWhoCan(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, name b
 	if err != nil {
 		return err
 	}
-	streams := readStreams(ctx, a, b, account, len(list.Missing) == 0, q.Subject)
+	streams := readStreams(ctx, a, b, account, len(list.Missing) == 0, q.Subject) // Missing lists the nodes that didn't respond
 	inquiry, err := grantcheck.NewInquiry(account, streams, q)
 	if err != nil {
 		return err

@@ -36,6 +36,8 @@ func IsOtherFormat(path string) bool {
 	}
 	defer f.Close() //nolint:errcheck // nothing was written
 
+	// Compare only the start of the magic line, without the format version. A shorter file counts as a backup if it
+	// matches so far.
 	start, _ := io.ReadAll(io.LimitReader(f, int64(len("unibus-backup "))))
 	return !strings.HasPrefix(magic, string(start))
 }
