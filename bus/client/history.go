@@ -34,7 +34,10 @@ func (r *Room) decryptPage(ctx context.Context, page messagePage) ([]Message, er
 	var decryptor *decryptor
 	if r.encrypted {
 		decryptor = r.keys.newDecryptor(false /* isNonDurable */)
-		decryptor.deleted = uint64(len(page.Hidden)) // the servers' list of deleted messages explains some gaps
+
+		// Tell the decryptor how many messages were deleted on purpose, because they explain some gaps in the senders'
+		// message counters.
+		decryptor.deleted = uint64(len(page.Hidden))
 	}
 
 	for _, stored := range page.Messages {

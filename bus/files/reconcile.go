@@ -36,13 +36,17 @@ func (s *Store) PurgeRoom(ctx context.Context, roomID bus.RoomID) error {
 	return nil
 }
 
-// purgeRooms finishes interrupted purges of archived rooms.
+// purgeRooms deletes the files of archived rooms, to finish purges that were interrupted. s.purged remembers the rooms
+// that this process has already emptied.
 func (s *Store) purgeRooms(ctx context.Context) error {
 	for _, r := range s.cfg.View.State().Rooms() {
 		room, _, _ := s.cfg.View.State().Room(r.ID) // read it again, because a restore may have begun since
 
 		s.mu.Lock()
 		alreadyPurged := s.purged[r.ID]
+
+		// MustPurge is false for a room that is in use or being restored. It may get files again, so forget any earlier
+		// purge.
 		if !room.MustPurge() {
 			delete(s.purged, r.ID)
 		}
@@ -82,13 +86,14 @@ func (s *Store) Reconcile(ctx context.Context) (removed int, err error) {
 			continue
 		}
 
-		// If the file isn't in the room's directory, rewrite the directory unchanged, in case the uploader is only
-		// paused. The uploader's commit then fails its compare-and-set, retries, and finds that its marker is too old.
+		// If the file isn't in the room's directory, its uploader may only be paused, and must not commit it after the
+		// chunks are gone. So rewrite the directory unchanged. The uploader's commit then fails its compare-and-set,
+		// retries, and finds that its marker is too old.
 		isListed := false
 		err = s.updateDirectory(ctx, roomID, change.Caller{}, func(d bus.BlobDirectory) (bus.BlobDirectory, error) {
 			isListed = slices.ContainsFunc(d.Blobs, func(file bus.StoredBlob) bool { return file.ID == blobID })
 			if isListed {
-				return d, errNothingToDo
+				return d, errNothingToDo // succeeds without writing
 			}
 			return d, nil
 		})
@@ -107,7 +112,8 @@ func (s *Store) Reconcile(ctx context.Context) (removed int, err error) {
 		}
 	}
 
-	// A remaining marker may belong to an active upload, which needs the space that it has reserved.
+	// If any marker didn't lead to a removal, it may belong to an active upload, which needs the space that it has
+	// reserved.
 	if len(markers) > removed {
 		return removed, nil
 	}
@@ -117,7 +123,7 @@ func (s *Store) Reconcile(ctx context.Context) (removed int, err error) {
 // listMarkers returns the marker messages of all rooms. A marker flags a file that is being uploaded or deleted. Markers
 // written during the call may be missed.
 func (s *Store) listMarkers(ctx context.Context) (markers []stream.Message, err error) {
-	subjects, err := stream.Subjects(ctx, s.cfg.Conn, Stream, subjectPrefix+"U.*.*")
+	subjects, err := stream.Subjects(ctx, s.cfg.Conn, Stream, subjectPrefix+"U.*.*") // U.<room>.<file ID>
 	if err != nil {
 		return nil, s.wrapStoreError(err, "the blob store cannot be read now")
 	}

@@ -23,9 +23,9 @@ type WiderAccess struct {
 	Next string `json:"next"` // the command that removes the access
 }
 
-// findWiderAccess returns the access that the cluster grants beyond the snapshot. It examines the records that the plan
-// skips because the cluster has a different version. It can't tell which version is newer, because a standby cluster's
-// times and revisions date from its last restore.
+// findWiderAccess returns the access that the cluster (live) grants beyond the snapshot. It examines the records that
+// the restore plan p skips because the cluster has a different version. It reports them all, because it can't tell
+// which version is newer: a standby cluster's times and revisions date from its last restore.
 func findWiderAccess(snap *Snapshot, live recordSet, p *restorePlan) (wider []WiderAccess) {
 	users := snap.Users()
 	for _, skipped := range p.skipped {
@@ -64,8 +64,8 @@ func compareKey(r stream.Record, key string) int { return strings.Compare(r.Key,
 type reportFunc func(fixCommand, format string, args ...any)
 
 // reportWiderUser reports each way in which a user has more access in the cluster than in the snapshot: an outdated
-// webhook secret, status, role, key, logins or expiry. It ignores unreadable records, and users who are revoked or
-// expired in the cluster.
+// webhook secret, status, role, key, logins or expiry. Each report has a command that fixes the difference. It ignores
+// unreadable records, and users who are revoked or expired in the cluster.
 func reportWiderUser(savedRecord, liveRecord stream.Record, now time.Time, report reportFunc) {
 	saved, err1 := access.DecodeUser(savedRecord)
 	live, err2 := access.DecodeUser(liveRecord)
@@ -75,7 +75,8 @@ func reportWiderUser(savedRecord, liveRecord stream.Record, now time.Time, repor
 
 	name := live.Handle
 	if hook := live.Hook; hook != nil && saved.Hook != nil {
-		// The newest secret comes first.
+		// A webhook is stored as a user. Its newest secret comes first, so an older one in the cluster has since been
+		// replaced.
 		if len(hook.Secrets) > 0 && len(saved.Hook.Secrets) > 0 && hook.Secrets[0].MadeAt.Before(saved.Hook.Secrets[0].MadeAt) {
 			report(bus.Command("unibusctl hook renew %s %s", hook.Room, hook.Name),
 				"hook %s of room %s has a secret here that is replaced in the backup", hook.Name, hook.Room)
@@ -95,12 +96,14 @@ func reportWiderUser(savedRecord, liveRecord stream.Record, now time.Time, repor
 
 	savedExpiry := saved.ExpiresAt
 	liveExpiry := live.ExpiresAt
-	if saved.Account != nil && live.Account != nil { // with single sign-on, each refresh moves ExpiresAt
+	if saved.Account != nil && live.Account != nil { // with single sign-on, each refresh moves ExpiresAt, so compare the expiry that an admin set
 		savedExpiry = saved.Account.Until
 		liveExpiry = live.Account.Until
 	}
 	switch {
-	case !expiresEarlier(savedExpiry, liveExpiry), probes.IsProbe(*live): // the expiry of doctor's test users is extended by each run
+	// Nothing to report unless the snapshot's expiry is earlier. The test users of `unibusctl doctor` are ignored,
+	// because each run extends their expiry.
+	case !expiresEarlier(savedExpiry, liveExpiry), probes.IsProbe(*live):
 	case savedExpiry.After(now):
 		report(bus.Command("unibusctl user set %s --expires %s", name, formatTime(savedExpiry)),
 			"%s expires at %s in the backup, and later or never here", name, formatTime(savedExpiry))
@@ -115,7 +118,7 @@ func reportWiderUser(savedRecord, liveRecord stream.Record, now time.Time, repor
 func reportWiderRoom(savedRecord, liveRecord stream.Record, report reportFunc) {
 	saved, err1 := access.DecodeRoom(savedRecord)
 	live, err2 := access.DecodeRoom(liveRecord)
-	if err1 != nil || err2 != nil || isDifferentRoom(*live, *saved) || live.Purged {
+	if err1 != nil || err2 != nil || isDifferentRoom(*live, *saved) || live.Purged { // a purged room has no data left to expose
 		return
 	}
 
@@ -139,7 +142,8 @@ func reportWiderRoom(savedRecord, liveRecord stream.Record, report reportFunc) {
 		return
 	}
 
-	// Hidden holds the sequences of individually deleted messages.
+	// Hidden holds the sequences of individually deleted messages. List all of the snapshot's, and drop those that the
+	// cluster has deleted too.
 	for _, seq := range slices.DeleteFunc(saved.Hidden.Between(1, math.MaxInt64, math.MaxInt), live.Hidden.Has) {
 		report(bus.Command("unibusctl room delete-message %s %d", live.ID, seq),
 			"message %d of room %s is deleted in the backup, and not here", seq, live.ID)
@@ -170,12 +174,13 @@ func reportWiderMember(savedRecord, liveRecord stream.Record, users access.State
 		report(removeCommand, "%s is a member of room %s here, and not in the backup", name, live.Room)
 	case saved.Role.Rank() < live.Role.Rank():
 		fixCommand := bus.Command("unibusctl room add %s %s --role %s", live.Room, name, saved.Role)
-		if saved.ExpiresAt != nil || transition.IsByGroup(saved) { // that command would make the lower role permanent
+		if saved.ExpiresAt != nil || transition.IsByGroup(saved) { // that command would make a temporary or group-given role permanent
 			fixCommand = removeCommand
 		}
 		report(fixCommand, "%s is %s of room %s here, and %s in the backup", name, live.Role, live.Room, saved.Role)
 	case saved.Role == live.Role && expiresEarlier(saved.ExpiresAt, live.ExpiresAt):
 		report(removeCommand, "%s is %s of room %s until %s in the backup, and longer here", name, live.Role, live.Room, formatTime(saved.ExpiresAt))
+	// The role isn't higher now, but the cluster's membership will outlast the snapshot's in some other way.
 	case gain.PermanentRole, gain.TemporaryRole, gain.LeavesGroup:
 		report(removeCommand, "%s keeps a role in room %s here that ends earlier in the backup, or with a group or another room", name, live.Room)
 	}

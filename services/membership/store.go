@@ -74,7 +74,7 @@ func runStore(ctx context.Context, args []string, stdout, stderr io.Writer) int 
 		return startupFailure(log, exitUsage, err)
 	}
 
-	// Some commands only decide whether the server may run, and don't open the store.
+	// Some commands, such as admit and guard, only decide whether the server may run, and don't open the store.
 	disk := diskCommands{
 		records: storecheck.DiskRecords(*report), storeDir: *dir, serverPID: *pid, mountsStdin: *mountsStdin, stdout: stdout, log: log,
 		clock: newClockGuard(*report),
@@ -110,7 +110,7 @@ func runStore(ctx context.Context, args []string, stdout, stderr io.Writer) int 
 	}
 
 	if command == "watch" {
-		runtime.GOMAXPROCS(1)
+		runtime.GOMAXPROCS(1) // the background check shouldn't take more than one CPU from the server
 		store.Watch(ctx, watchOwnBinary())
 		return 0
 	}

@@ -30,7 +30,7 @@ func (r *Recorder) Last(ctx context.Context, room bus.RoomID, topic string) (*bu
 		return nil, nil
 	}
 
-	if record, _, _ := r.cfg.View.State().Room(room); record.Hidden.Has(m.Sequence) {
+	if record, _, _ := r.cfg.View.State().Room(room); record.Hidden.Has(m.Sequence) { // Hidden lists the messages that were marked for deletion
 		return nil, historyUnavailable(room, errors.New("the newest message of the topic is being deleted"))
 	}
 	out, err := r.toStoredMessage(room, *m)
@@ -87,14 +87,15 @@ func (r *Recorder) getFromLeader(ctx context.Context, room bus.RoomID, query map
 func (r *Recorder) startOfNewest(ctx context.Context, room bus.RoomID, last uint64, limit int) (uint64, error) {
 	want := uint64(limit)
 	low := uint64(0)
-	high := last - min(last, want)
+	high := last - min(last, want) // the answer if every sequence number has a message
 
 	if rec, _, _ := r.cfg.View.State().Room(room); !rec.Retention.IsSparse() {
 		return high, nil
 	}
 
-	// In a state room or a job room, most sequence numbers no longer have a message. Do a binary search for a position
-	// that is followed by exactly limit messages. The first probe is at 0, because most rooms fit into one page.
+	// In a sparse room (a state room or a job room), most sequence numbers no longer have a message. Do a binary search
+	// for a position that is followed by exactly limit messages. The first probe is at 0, because most rooms fit into
+	// one page.
 	ctx, cancel := context.WithTimeout(ctx, streamTimeout)
 	defer cancel()
 	for after := low; low < high; after = low + (high-low)/2 {

@@ -49,9 +49,10 @@ func (e event) isSameAs(other event) bool {
 	return e.Kind == other.Kind && e.Login == other.Login && (e.User != "" || e.Address == other.Address)
 }
 
-// isCurrent reports whether the problem behind e may still be occurring.
+// isCurrent reports whether the problem behind e, a rejected login or a disconnect, may still be occurring. That is the
+// case if it last occurred recently enough for its kind.
 func (e event) isCurrent(now time.Time) bool {
-	if !e.LinkStart.IsZero() {
+	if !e.LinkStart.IsZero() { // the disconnect of a leaf node
 		return now.Sub(e.Last) < linkWindow
 	}
 
@@ -151,7 +152,7 @@ func (l *eventLog) add(e event) {
 	defer l.mu.Unlock()
 
 	h := l.historyLocked(e.User, e.Last)
-	e.First = e.Last
+	e.First = e.Last // start as a new event with a new run (a series without a long pause)
 	e.RunStart = e.Last
 	e.RunCount = e.Count
 	i := slices.IndexFunc(h.events, e.isSameAs)
@@ -160,7 +161,7 @@ func (l *eventLog) add(e event) {
 		return
 	}
 
-	previous := h.withRecovery(h.events[i])
+	previous := h.withRecovery(h.events[i]) // fills in whether the user has connected since
 	e.First = previous.First
 	e.Count += previous.Count
 	if previous.isCurrent(e.Last) { // no long pause, so the run of occurrences continues
@@ -178,7 +179,7 @@ func (h *userHistory) insert(e event) {
 	h.events = append(h.events, e)
 
 	limit := maxEventsPerKind
-	if e.User == "" {
+	if e.User == "" { // logins with unknown credentials share one history
 		limit = maxAnonymousEvents
 	}
 	sameKind := slices.DeleteFunc(slices.Clone(h.events), func(other event) bool { return other.Kind != e.Kind })
@@ -186,8 +187,8 @@ func (h *userHistory) insert(e event) {
 		return
 	}
 
-	// Drop the oldest routine event, or one that anybody could have caused. If there is none, drop the oldest of the
-	// rest.
+	// Drop the oldest unimportant event: a routine disconnect, or a login failure that anybody could have caused
+	// because its credential wasn't verified. If there is none, drop the oldest of the rest.
 	importance := func(e event) int { return boolToInt(!e.Unverified && !isRoutine(e)) }
 	leastUseful := slices.MinFunc(sameKind, func(a, b event) int {
 		return cmp.Or(cmp.Compare(importance(a), importance(b)),
@@ -196,7 +197,8 @@ func (h *userHistory) insert(e event) {
 	h.events = slices.DeleteFunc(h.events, leastUseful.isSameAs)
 }
 
-// merge adds the events that another node has recorded since knownSince, along with the logins that they imply.
+// merge adds the events that another node has recorded, along with the successful logins that they imply. knownSince is
+// when that node's records begin. If it is earlier than the start of this log, the log now reaches back that far.
 func (l *eventLog) merge(events []event, knownSince time.Time) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -208,10 +210,14 @@ func (l *eventLog) merge(events []event, knownSince time.Time) {
 	for _, e := range events {
 		h := l.historyLocked(e.User, e.Last)
 
-		// Logins aren't sent separately, so reconstruct them from Recovered and LastLogin.
+		// Successful logins aren't sent separately, so reconstruct them. Recovered means that the user connected to the
+		// event's account after the event.
 		if e.Recovered && !h.connectedAt[e.Account].After(e.Last) {
 			h.connectedAt[e.Account] = e.Last.Add(time.Millisecond)
 		}
+
+		// LastLogin is the last login to this account or, if there was none, to any account. One from after the event
+		// is kept as a login to any account, and one from before it as a login to this account.
 		switch {
 		case e.LastLogin.After(e.Last) && e.LastLogin.After(h.lastLogin):
 			h.lastLogin = e.LastLogin
@@ -240,7 +246,8 @@ func combine(a, b event) event {
 		a.First = b.First
 	}
 
-	// Extend a's run of occurrences if b's began earlier and continues into it.
+	// A run is a series of occurrences without a long pause. If b's run began earlier and was still going on when a's
+	// began, they are the same run.
 	if isSameRun := b.isCurrent(a.RunStart); isSameRun && b.RunStart.Before(a.RunStart) {
 		a.RunStart = b.RunStart
 		a.RunCount = max(a.RunCount, b.RunCount)

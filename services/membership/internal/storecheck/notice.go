@@ -149,6 +149,9 @@ func severity(p Part) int {
 
 // addFindings returns a replica's damage notice updated with newly found damage. old is the existing notice, or the
 // zero value if there is none. findings must not be empty. The notice describes the most serious finding.
+//
+// The check itself repairs a damaged index or consumer, so these leave only a warning. Anything worse stays in use
+// (StateInUse) until the server's next start sets the files aside.
 func addFindings(old DamageNotice, stream string, findings []damage, now time.Time) DamageNotice {
 	notice := old
 	now = now.UTC().Truncate(time.Millisecond)
@@ -160,14 +163,15 @@ func addFindings(old DamageNotice, stream string, findings []damage, now time.Ti
 
 	worst := slices.MaxFunc(findings, func(a, b damage) int { return severity(a.part) - severity(b.part) })
 	switch isAlreadyRepaired := severity(worst.part) <= severity(PartConsumer); {
-	// Leave the notice alone if an operator has restored the files, or equally serious damage is already awaiting
-	// repair.
+	// Leave the notice alone if an operator has put the damaged files back on purpose, or equally serious damage is
+	// already awaiting repair. ChosenAsSource would mean that the nodes put them back, to recover the stream from them.
 	case notice.State == StateRestored && !notice.ChosenAsSource,
 		notice.State == StateInUse && severity(notice.Part) >= severity(worst.part):
-	case isAlreadyRepaired && notice.State == "": // only a warning remains
+	case isAlreadyRepaired && notice.State == "": // there is no notice yet, so record the warning
 		notice.Part = worst.part
 		notice.What = worst.description
 		notice.State = StateQuarantined
+	// Start a new repair, and forget what was decided about earlier damage.
 	case !isAlreadyRepaired:
 		notice.Part = worst.part
 		notice.What = worst.description
@@ -175,6 +179,8 @@ func addFindings(old DamageNotice, stream string, findings []damage, now time.Ti
 		notice.FoundAt = now
 		notice.ChosenAsSource = false
 		notice.Preserved = false
+
+		// While earlier files are set aside and not yet replaced, the estimate must keep describing those.
 		if !notice.AwaitsReplacement() {
 			notice.LostBytes = 0
 			for _, d := range findings {
@@ -185,13 +191,14 @@ func addFindings(old DamageNotice, stream string, findings []damage, now time.Ti
 	return notice
 }
 
-// withFindings returns the notice updated with the damage that an inspection found, including which consumers may have
-// read the lost messages.
+// withFindings returns the notice updated with the damage that an inspection found. While the damaged files are in use,
+// it also records the Exposure: which messages were lost, and where the consumers were at that point.
 func (n DamageNotice) withFindings(result *inspection) DamageNotice {
 	updated := addFindings(n, result.id(), result.findings, result.now)
-	updated.Created = result.App.Created
+	updated.Created = result.App.Created // tells an application's stream from a later one with the same name
 
-	// Once damage is known not to be an application's doing, that holds until the replica has been replaced.
+	// NotCausedByApp allows a restart of the server for the repair, which an application must not be able to provoke.
+	// Once set, it stays set until the replica has been replaced.
 	notCausedByApp := slices.ContainsFunc(result.findings, func(d damage) bool { return d.notCausedByApp })
 	updated.NotCausedByApp = notCausedByApp || (n.NotCausedByApp && (n.State == StateInUse || n.AwaitsReplacement()))
 
@@ -207,27 +214,29 @@ func (n DamageNotice) isAcceptedDamage(result *inspection) bool {
 	return n.ChosenAsSource && result.firstFinding() == n.What
 }
 
-// withoutObsoleteQuarantine returns the notice without its quarantined Copy, if the running replica has since received
-// its messages from a leader or moved on to a newer snapshot. The files that were set aside must then never be
-// restored.
+// withoutObsoleteQuarantine returns the notice without Copy, its reference to the damaged files that were set aside, if
+// those files are obsolete and must never be restored. They are obsolete once the running replica has received all its
+// messages from a leader, or has moved on to a newer Raft snapshot.
 func (n DamageNotice) withoutObsoleteQuarantine(result *inspection) DamageNotice {
 	isSuperseded := result.isComplete || result.snapshot.index != n.Copy.Snapshot
-	if n.AwaitsReplacement() && !n.Held && isSuperseded {
+	if n.AwaitsReplacement() && !n.Held && isSuperseded { // a held replica isn't running, so nothing can have superseded its files
 		n.Copy = QuarantinedCopy{}
 	}
 	return n
 }
 
-// noticeForGroup ties a damage notice to the Raft group of the stream's replica r, which may be nil. If the stream was
-// deleted or recreated, the notice is reduced to a warning, so that no repair applies to a new or restored stream with
-// the same name.
+// noticeForGroup ties a damage notice to the Raft group of the stream's replica r, which is nil if this node has no
+// such replica. The first call records the group in the notice. If the stream is later deleted or recreated, the notice
+// is reduced to a warning, so that no repair applies to a new or restored stream with the same name.
 func (s *Store) noticeForGroup(notice DamageNotice, r *replica) DamageNotice {
 	switch {
 	case notice.State == "", notice.State == StateUnrepaired: // there is no repair to tie to a group
 	case notice.Group == "" && r != nil:
 		notice.Group = r.Group
 	case notice.Group == "", r != nil && r.Group == notice.Group: // there is no group to compare with, or it is unchanged
-	case r != nil, notice.AwaitsReplacement() && !exists(filepath.Join(s.raftRoot(), notice.Group)): // the stream was recreated or deleted
+	// A replica with another group means that the stream was recreated. Without a replica, the stream was deleted if
+	// its files were set aside and its Raft directory is gone too.
+	case r != nil, notice.AwaitsReplacement() && !exists(filepath.Join(s.raftRoot(), notice.Group)):
 		return notice.asWarningOnly()
 	}
 	return notice

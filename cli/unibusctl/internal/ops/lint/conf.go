@@ -280,6 +280,8 @@ func (c *confFile) parseFile(path string, includePos confPos, includeStack []str
 			}
 		case word == "{", word == "[":
 			name := strings.ToLower(previous.key)
+
+			// A block with the same name as an earlier one in the same parent replaces it.
 			if earlierPos, ok := currentBlock.blocks[name]; ok && name != "" && word == "{" {
 				c.replaced = append(c.replaced, replacedBlock{previous.key, previous.pos, earlierPos})
 			}
@@ -299,10 +301,10 @@ func (c *confFile) parseFile(path string, includePos confPos, includeStack []str
 			previous = confKey{pos, strings.Trim(word, `"'`)}
 			continue
 		}
-		previous = confKey{pos: pos}
+		previous = confKey{pos: pos} // after a bracket or include, no key is pending
 	}
 
-	if c.beforeParse != nil {
+	if c.beforeParse != nil { // an optional hook
 		c.beforeParse(text)
 	}
 	tree, err := conf.ParseFileWithChecks(path)
