@@ -40,7 +40,8 @@ func limitsWaitError(room bus.RoomID, nodes []string) error {
 }
 
 // withHigherLimits returns got with each size, count and age limit raised to that of want, if want's is higher.
-// isRaised reports whether any limit changed. A stream that rejects new messages when it is full is returned unchanged.
+// isRaised reports whether any limit changed. A stream that rejects new messages when it is full is returned unchanged,
+// because its size limits don't drop stored messages.
 func withHigherLimits(got, want jetstream.StreamConfig) (_ jetstream.StreamConfig, isRaised bool) {
 	if got.Discard != jetstream.DiscardOld {
 		return got, false
@@ -61,11 +62,13 @@ func higherLimit[T ~int64](current, wanted T) T {
 	return wanted
 }
 
-// raiseLimits updates stream s to the configuration raised, which has higher limits. It returns an error that wraps
-// ErrLimitsWait unless all nodes confirm that they have applied the update.
+// raiseLimits updates stream s to the configuration raised, which has higher limits. A node that missed the update
+// would drop messages by the old limits. So unless all nodes confirm that they have applied it, raiseLimits returns an
+// error that wraps ErrLimitsWait.
 //
-// It never undoes the increase. The limits cached in s may be stale, from a server that has just woken up, or another
-// request may have raised them since. Setting them again would then delete acknowledged messages on every node.
+// It never undoes the increase after a failure. The old limits cached in s may be stale, from a server that has just
+// woken up, or another request may have raised them since. Setting them again would then delete acknowledged messages
+// on every node.
 func raiseLimits(ctx context.Context, js jetstream.JetStream, room bus.RoomID, s jetstream.Stream, raised jetstream.StreamConfig) error {
 	// Don't start if a follower would miss the update.
 	isSilent := func(p *jetstream.PeerInfo) bool { return p.Offline || p.Active > maxFollowerSilence }
@@ -80,6 +83,7 @@ func raiseLimits(ctx context.Context, js jetstream.JetStream, room bus.RoomID, s
 		return wrapStreamError(room, err)
 	}
 
+	// Any other error, such as a timeout, leaves it unknown whether the update was applied.
 	var behind []string
 	if err == nil {
 		if behind, err = waitForSettings(ctx, s); err == nil {
@@ -109,7 +113,7 @@ func waitForSettings(ctx context.Context, s jetstream.Stream) (behind []string, 
 		_ = s.DeleteConsumer(ctx, info.Name) // on failure, InactiveThreshold removes it
 	}()
 
-	hasNotAnswered := func(p *jetstream.PeerInfo) bool { return !p.Current || p.Active == 0 }
+	hasNotAnswered := func(p *jetstream.PeerInfo) bool { return !p.Current || p.Active == 0 } // Active is 0 until the follower has responded
 	for {
 		behind = matchingFollowers(info.Cluster, hasNotAnswered)
 		if len(behind) == 0 && info.Cluster != nil && info.Cluster.Leader != "" {

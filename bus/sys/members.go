@@ -30,8 +30,10 @@ type Members struct {
 }
 
 // RequestMembers asks the servers for the size of the cluster and the names of its servers. nc must be in the
-// control-plane account, CTRL. Only the JetStream leader reports the names. If another server first reports a size
-// equal to expectedSize, RequestMembers returns immediately, without names.
+// control-plane account, CTRL. Only the JetStream leader reports the names.
+//
+// expectedSize is the number of servers that the caller already knows. If another server first reports that size, the
+// caller is missing none, so RequestMembers returns immediately, without names.
 func RequestMembers(ctx context.Context, nc *nats.Conn, expectedSize int) (Members, error) {
 	inbox := nc.NewInbox()
 	sub, err := nc.ChanSubscribe(inbox, make(chan *nats.Msg, responseBufferSize))

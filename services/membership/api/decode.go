@@ -172,9 +172,12 @@ func (s *requestShape) bind(r *http.Request, body []byte, dest any) error {
 		switch p.location {
 		case "path":
 			value := chi.URLParam(r, p.name)
+
+			// chi leaves a parameter escaped if the URL has a RawPath, which happens when the client's escaping differs
+			// from Go's. Only file names can contain such characters, so unescape only those.
 			if unescaped, err := url.PathUnescape(value); err == nil && r.URL.RawPath != "" &&
 				destStruct.FieldByIndex(p.fieldIndex).Type() == reflect.TypeFor[bus.BlobName]() {
-				value = unescaped // clients escape different characters, and file names may contain them
+				value = unescaped
 			}
 			values = []string{value}
 		case "query":
@@ -188,7 +191,7 @@ func (s *requestShape) bind(r *http.Request, body []byte, dest any) error {
 			return invalidf("%s is given twice", p.name)
 		}
 		if len(values) == 0 {
-			if defaultValue, ok := p.schema.Default.(int64); ok {
+			if defaultValue, ok := p.schema.Default.(int64); ok { // only integer parameters have defaults
 				destStruct.FieldByIndex(p.fieldIndex).SetInt(defaultValue)
 			}
 			continue

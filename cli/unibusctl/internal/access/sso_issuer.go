@@ -13,9 +13,9 @@ import (
 // exampleHost matches the domains that RFC 2606 reserves for documentation.
 var exampleHost = regexp.MustCompile(`(?i)(^|\.)example(\.(com|net|org))?$`)
 
-// checkIssuer fetches the configuration of a new identity provider in the file, at most once in a run. It returns an
-// error if the response shows that nobody could sign in. Without a response it only warns, because the nodes may reach
-// what this host cannot.
+// checkIssuer tests a new identity provider in the access file by fetching its OIDC configuration, at most once in a
+// run. current holds the cluster's single sign-on settings. It returns an error if the response shows that nobody could
+// sign in. Without a response it only warns, because the nodes may reach what this host cannot.
 func (a *applier) checkIssuer(ctx context.Context, current bus.SSOSettings) error {
 	if a.SkipIssuerCheck || a.file.SSO == nil {
 		return nil
@@ -38,7 +38,7 @@ func (a *applier) checkIssuer(ctx context.Context, current bus.SSOSettings) erro
 	switch {
 	case !errors.As(err, &failure): // including nil
 		return err
-	case failure.Code == bus.Invalid, bus.CodeOf(failure.Err) == bus.NotFound:
+	case failure.Code == bus.Invalid, bus.CodeOf(failure.Err) == bus.NotFound: // the configuration is unusable, or the server has none at this URL
 		return bus.E(bus.Invalid, "nothing was changed: sso: %v", failure).
 			WithHint("%s (--skip-issuer-check applies the file anyway)", bus.ShellLiteral(failure.Hint))
 	}

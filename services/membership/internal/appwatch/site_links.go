@@ -129,8 +129,9 @@ func (m *monitorLinks) cacheLink(ctx context.Context, id uint64) error {
 	return nil
 }
 
-// addSites adds the local leaf node connections and the newest check of every remote site to this node's report. It
-// also refreshes w.knownSites. In a cluster without sites, it makes no request.
+// addSites adds the local leaf node connections, and the newest health check of every remote site (a leaf node that is
+// allowed to connect), to this node's report. It also refreshes w.knownSites, and forgets the checks of sites that were
+// removed. In a cluster without sites, it makes no request.
 func (w *Watcher) addSites(ctx context.Context, r report) {
 	known := w.cfg.Sites()
 	var links map[bus.AppAccount][]siteLink
@@ -146,6 +147,7 @@ func (w *Watcher) addSites(ctx context.Context, r report) {
 		return !slices.ContainsFunc(known, func(s KnownSite) bool { return s.key() == key })
 	})
 
+	// links has an entry, possibly empty, for each account that allows leaf nodes.
 	for name, account := range r.Accounts {
 		if _, isAllowed := links[name]; isAllowed {
 			account.Sites = &siteReport{Links: links[name], Checks: map[bus.Handle]*siteCheck{}}

@@ -82,9 +82,10 @@ func (g *Gateway) awaitLastResponses(ctx context.Context) {
 	}
 }
 
-// parseLiveRequest parses a request on asking.<node>.<room>.<U>.<topic...>, where U is the requester's nkey. It returns
-// the topic and a ticket that says where responses go. ok is false if the request has no valid inbox for a response or
-// an error. The room and the topic are not validated.
+// parseLiveRequest parses a request-reply request on asking.<node>.<room>.<U>.<topic...>, where U is the requester's
+// nkey. It returns the topic and a ticket that says where responses go. ok is false if the subject is malformed or the
+// reply subject isn't the requester's own inbox, so that not even an error can be sent. The room and the topic are not
+// validated.
 func parseLiveRequest(senders *bus.Senders, m *nats.Msg) (t ticket, topic string, ok bool) {
 	tokens := strings.SplitN(m.Subject, ".", 5)
 	if len(tokens) != 5 {
@@ -96,7 +97,7 @@ func parseLiveRequest(senders *bus.Senders, m *nats.Msg) (t ticket, topic string
 	}
 
 	t = ticket{room: bus.RoomID(tokens[2]), requester: requester, inbox: m.Reply, wantsErrors: m.Header.Get(bus.ErrorsHeader) == "true"}
-	t.oneEach = m.Header.Get(bus.OneEachHeader) == "true"
+	t.oneEach = m.Header.Get(bus.OneEachHeader) == "true" // pass on only each responder's first response
 	return t, tokens[4], true
 }
 
@@ -116,8 +117,9 @@ func (g *Gateway) handleLiveRequest(m *nats.Msg) {
 	}
 }
 
-// relayRequest authorizes the request m and publishes it to the responders on topic. The new reply subject contains t
-// in encrypted form, and only the room's writers can publish on it.
+// relayRequest authorizes the request m and publishes it to the responders on topic. t is the ticket that says who
+// asked and where responses go. The gateway doesn't store it, but encrypts it into the new reply subject, on which only
+// the room's writers can publish.
 func (g *Gateway) relayRequest(t ticket, topic string, m *nats.Msg) error {
 	now := g.cfg.Now()
 	if !g.live.requestLimit.allow(t.requester, m.Size(), now) {
@@ -145,9 +147,9 @@ func (g *Gateway) relayRequest(t ticket, topic string, m *nats.Msg) error {
 
 	t.topic = topic
 	t.expires = now.Add(responseTimeout)
-	g.live.lastRequest.Store(now.UnixNano())
+	g.live.lastRequest.Store(now.UnixNano()) // a stopping gateway waits for the responses to its last request
 	return g.publishLive(&nats.Msg{
-		Subject: "asked." + strings.SplitN(m.Subject, ".", 3)[2], // keeps <room>.<U>.<topic>; the server maps "asked." to "ask."
+		Subject: "asked." + strings.SplitN(m.Subject, ".", 3)[2], // keeps <room>.<requester>.<topic>; the server maps "asked." to "ask."
 		Reply:   "reply." + string(t.room) + "._answer." + g.cfg.Node + "." + g.live.tickets.seal(t),
 		Header:  header, Data: m.Data,
 	})
@@ -215,8 +217,9 @@ func (g *Gateway) handleLiveResponse(m *nats.Msg) {
 }
 
 // relayResponse authorizes a response to a live (request-reply) request and forwards it to the requester's inbox. The
-// response arrives on reply.<origin>._answer.<node>.<ticket>, where origin is a room or a user's nkey. The server has
-// already checked that the publisher is a writer in that room, or is that user.
+// response arrives on reply.<origin>._answer.<node>.<ticket>, where origin is a room or a user's nkey, and the ticket
+// is the encrypted record of who asked. The server has already checked that the publisher is a writer in that room, or
+// is that user.
 func (g *Gateway) relayResponse(m *nats.Msg) error {
 	now := g.cfg.Now()
 	origin, _, _ := strings.Cut(strings.TrimPrefix(m.Subject, "reply."), ".")

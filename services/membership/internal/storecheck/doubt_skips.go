@@ -22,8 +22,8 @@ type Skip struct {
 	FoundAt  time.Time `json:"found"`
 }
 
-// AddSkip returns a copy of skips that includes skip. If the consumer is already listed, its range is widened. A new
-// consumer is dropped if there are already MaxSkips.
+// AddSkip returns a copy of skips that includes skip, a range of messages that a consumer may have skipped. If the
+// consumer is already listed, its range is widened. A new consumer is dropped if there are already MaxSkips.
 func AddSkip(skips []Skip, skip Skip) []Skip {
 	skips = slices.Clone(skips)
 	i := slices.IndexFunc(skips, func(s Skip) bool { return s.Stream == skip.Stream && s.Consumer == skip.Consumer })
@@ -38,7 +38,8 @@ func AddSkip(skips []Skip, skip Skip) []Skip {
 	return skips
 }
 
-// SkipsWith returns the saved skips merged with those in newSkips that were found since an operator last cleared them.
+// SkipsWith returns the saved list of consumers that may have skipped messages, merged with newSkips. It leaves out
+// entries of newSkips that were found before an operator last cleared the list, so that they don't come back.
 func (rs *ResyncState) SkipsWith(newSkips []Skip) []Skip {
 	skips := rs.Skips
 	for _, skip := range newSkips {
@@ -49,8 +50,9 @@ func (rs *ResyncState) SkipsWith(newSkips []Skip) []Skip {
 	return skips
 }
 
-// saveSkips adds the order's list of consumers that may have skipped messages to the store's ResyncState. order may be
-// nil.
+// saveSkips durably records the consumers that may have skipped messages, because they were led by a replica with
+// missing messages. It takes them from order, the membership service's instruction for resyncing such replicas, and
+// adds them to the store's ResyncState. order may be nil.
 func (s *Store) saveSkips(order *ResyncOrder) error {
 	if order == nil {
 		return nil

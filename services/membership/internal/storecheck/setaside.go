@@ -21,7 +21,8 @@ const (
 // movedPath is a file or directory of a replica, with the name under which it is set aside.
 type movedPath struct{ name, path string }
 
-// messagePaths returns the paths to move aside in order to discard the replica's messages. The meta group has none.
+// messagePaths returns the paths to move aside in order to discard the replica's messages. JetStream's meta group has
+// no stream directory, and so has none.
 func (r *replica) messagePaths() []movedPath {
 	if r.streamDir == "" {
 		return nil
@@ -30,9 +31,11 @@ func (r *replica) messagePaths() []movedPath {
 		return []movedPath{{"stream", r.streamDir}}
 	}
 
-	// In an application stream, the consumers' files stay. A consumer with a single replica then gets the messages
-	// again, whereas it would skip them if it were recreated with the policy "new". The settings are moved, so that the
-	// server recreates the stream instead of loading it. An interest stream gets them back in restoreInterestSettings.
+	// In an application stream, the consumers' files stay. If they were moved too, a single-replica consumer with the
+	// deliver policy "new" would be recreated and skip messages.
+	//
+	// The stream's settings (meta.inf and meta.sum) are moved, so that the server recreates the stream instead of
+	// loading it. For a stream with interest retention, restoreInterestSettings puts them back.
 	return []movedPath{
 		{"settings", filepath.Join(r.streamDir, "meta.inf")},
 		{"settings-sum", filepath.Join(r.streamDir, "meta.sum")},
@@ -72,9 +75,9 @@ func wouldOverwrite(paths []movedPath, dir string) bool {
 	return slices.ContainsFunc(paths, func(p movedPath) bool { return exists(p.path) && exists(filepath.Join(dir, p.name)) })
 }
 
-// prepareQuarantineDir creates a directory into which the stream's paths can be moved, and returns its name. That is
-// firstDir, unless the move would overwrite files there. In that case it is latestDir, whose previous contents are
-// deleted.
+// prepareQuarantineDir creates a directory into which a damaged replica's files (paths) can be moved, and returns its
+// name. The files from the stream's first damage go to firstDir and are kept. If they are in the way, the directory is
+// latestDir, whose previous contents are deleted.
 func (s *Store) prepareQuarantineDir(stream string, paths []movedPath) (string, error) {
 	name := firstDir
 	if wouldOverwrite(paths, s.quarantineDir(stream, name)) {
@@ -94,8 +97,9 @@ func (s *Store) originalsDir(stream string, found time.Time) string {
 	return filepath.Join(s.quarantineDir(stream, originalDir), found.Format(dirTimeLayout))
 }
 
-// moveAside moves a replica's paths into the quarantine directory named dir. It never overwrites files there. A path
-// that is already taken goes to partialDir instead, replacing any earlier one.
+// moveAside moves a replica's paths into the quarantine directory named dir. It never overwrites files there, because
+// they may still be needed. If dir already has a file of that name, the path goes to a second quarantine directory,
+// partialDir, where it does replace any earlier one.
 func (s *Store) moveAside(stream string, paths []movedPath, dir string) error {
 	for _, p := range paths {
 		to := s.quarantineDir(stream, dir)
@@ -147,7 +151,8 @@ func (r *replica) holdFile() string {
 	return filepath.Join(r.raftDir, "snapshots", fmt.Sprintf("snap.%d.%[1]d", int64(math.MaxInt64)))
 }
 
-// hold keeps the server from running the replica, by writing an unreadable Raft snapshot. See holdFile.
+// hold keeps the server from running the replica, so that it can't vote in Raft elections as an empty replica would. It
+// does so by writing a fake Raft snapshot that is newer than any other, and that the server can't read.
 func (r *replica) hold() error {
 	dir := filepath.Dir(r.holdFile())
 	if err := os.MkdirAll(dir, 0o700); err != nil {
@@ -167,8 +172,9 @@ func (r *replica) releaseHold() error {
 	return ignoreMissing(os.Remove(r.holdFile()))
 }
 
-// moveBack moves paths from the quarantine directory named dir back into the store. It goes in reverse order, so that
-// the Raft log comes before the messages. The call can be repeated after an interruption.
+// moveBack moves a replica's paths from the quarantine directory named dir back into the store. paths lists the
+// messages before the Raft log, and moveBack goes in reverse order so that the log is restored first. The call can be
+// repeated after an interruption.
 func (s *Store) moveBack(stream string, paths []movedPath, dir string) error {
 	for _, p := range slices.Backward(paths) {
 		from := filepath.Join(s.quarantineDir(stream, dir), p.name)
@@ -176,7 +182,8 @@ func (s *Store) moveBack(stream string, paths []movedPath, dir string) error {
 			continue
 		}
 
-		// First move away whatever the server has put there since.
+		// First move away whatever the server has put there since. The name is taken in dir, so moveAside uses a
+		// separate directory.
 		if err := s.moveAside(stream, []movedPath{p}, dir); err != nil {
 			return err
 		}
@@ -188,8 +195,8 @@ func (s *Store) moveBack(stream string, paths []movedPath, dir string) error {
 }
 
 // repairMetadataFile repairs a damaged index, peers or term file, and ignores other kinds of damage. It deletes an
-// index or peers file, which the server rebuilds. It overwrites a term file with the term after the last one in the
-// ledger, because the replica isn't known to have voted in that term.
+// index or peers file, which the server rebuilds. It overwrites a Raft term file with the last verified term plus one
+// and no vote. The verified term itself is unsafe, because the replica may have voted in it already.
 func (r *replica) repairMetadataFile(finding damage) error {
 	switch finding.part {
 	case PartIndex, PartPeers:

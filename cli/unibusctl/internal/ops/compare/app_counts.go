@@ -180,18 +180,20 @@ func newCountCaveats(before, after *appStreamInfo) (caveats countCaveats) {
 		return caveats
 	}
 
+	// Keep the nodes that were up to date both before and after sampling. The others may just be lagging.
 	caveats.currentNodes = slices.DeleteFunc(before.currentNodes(),
 		func(node string) bool { return !slices.Contains(after.currentNodes(), node) })
 	caveats.hasTTL = after.Config.AllowTTL
 	caveats.hasInterestRetention = after.Config.Retention == interestRetention
 	if maxAge := after.Config.MaxAge; maxAge > 0 {
-		caveats.expiredUntil = after.Now.Add(stream.ClockTolerance - maxAge)
+		caveats.expiredUntil = after.Now.Add(stream.ClockTolerance - maxAge) // messages older than this may have expired
 	}
 	return caveats
 }
 
 // evaluateCounts fills in and returns the result for a stream whose messages weren't compared, based on samples of its
-// replicas' message counts (oldest first). If the samples are inconclusive, result.Why gives the reason.
+// replicas' message counts (oldest first). result.Compared says which method gave an answer. If the samples are
+// inconclusive, it stays NotCompared, and result.Why gives the reason.
 func evaluateCounts(result AppComparison, samples []replicaSet, caveats countCaveats) AppComparison {
 	inSyncIndex := slices.IndexFunc(samples, replicaSet.isInSync)
 	switch {
@@ -230,13 +232,13 @@ func evaluateCounts(result AppComparison, samples []replicaSet, caveats countCav
 	return result
 }
 
-// incompleteNodes returns the nodes whose replica was missing some of another replica's messages in all samples,
-// whether or not that is certain to be corruption.
+// incompleteNodes returns the nodes whose replica of a stream was missing some of another replica's messages in all
+// samples. A sample is one poll of all replicas' message counts. The cause may be corruption or merely lag.
 func incompleteNodes(samples []replicaSet) (incomplete []string) {
 	nodes := samples[0].nodes()
 	for _, node := range nodes {
 		hasMoreMessages := func(peer string) bool {
-			isMissing, _ := isMissingMessagesOf(node, peer, samples, countCaveats{})
+			isMissing, _ := isMissingMessagesOf(node, peer, samples, countCaveats{}) // the caveats affect only the certainty, which is ignored
 			return isMissing
 		}
 		if slices.ContainsFunc(nodes, hasMoreMessages) {
@@ -246,9 +248,10 @@ func incompleteNodes(samples []replicaSet) (incomplete []string) {
 	return incomplete
 }
 
-// countDifferences looks for replicas of the named stream that were missing messages in all samples. It returns one
-// Difference that summarizes them, or an empty slice. The Difference is marked as Lags unless it is certain to be
-// corruption. All samples must have the same nodes.
+// countDifferences looks for replicas of the named stream that were missing messages in all samples (polls of the
+// replicas' message counts). It returns one Difference that summarizes them, or an empty slice. Lags is set in the
+// Difference if something harmless may explain it, and is false if it is certain to be corruption. All samples must
+// have the same nodes.
 func countDifferences(name string, samples []replicaSet, caveats countCaveats) []replica.Difference {
 	newest := samples[len(samples)-1]
 	nodes := newest.nodes()
@@ -267,7 +270,8 @@ func countDifferences(name string, samples []replicaSet, caveats countCaveats) [
 		}
 	}
 
-	// Identify the odd one out: the only node that has the messages, or the only node that is missing them.
+	// Identify the odd one out: the only node that has the messages (Holder), or the only node that is missing them
+	// (Node). Such a node differs from each of its peers.
 	diff.Found = newest.describeCounts()
 	switch peerCount := len(nodes) - 1; {
 	case differingPairs == 0:
@@ -301,8 +305,8 @@ func isMissingMessagesOf(node, peer string, samples []replicaSet, caveats countC
 		return true, bothCurrent
 	}
 
-	// Otherwise, node is missing messages if it had always removed more than peer ever did, unless peer hasn't yet
-	// reached node's initial last sequence.
+	// Otherwise compare how many messages each has removed. node is missing messages if its lowest count exceeds peer's
+	// highest. That proves nothing if peer is still behind the last sequence that node had in the first sample.
 	minRemovedByNode, maxRemovedByPeer := removedCount(oldest[node]), uint64(0)
 	for _, s := range samples {
 		minRemovedByNode = min(minRemovedByNode, removedCount(s[node]))

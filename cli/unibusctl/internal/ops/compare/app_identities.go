@@ -18,7 +18,8 @@ import (
 const splitIdentityHelp = `"A restored stream has two identities" in unibusctl help backups`
 
 // DescribeSplitIdentity returns a one-line warning, with the fix, about a stream whose replicas have different creation
-// times. s.Endangered lists the streams that source from it and could receive its messages twice.
+// times. nats-server identifies a stream by that time, so a stream that sources it could receive its messages twice.
+// s.Endangered lists the streams that do so now.
 func DescribeSplitIdentity(s appstream.SplitIdentity) string {
 	const problem = "the replicas of %s differ in their time of creation, "
 	if len(s.Endangered) == 0 {
@@ -31,13 +32,14 @@ func DescribeSplitIdentity(s appstream.SplitIdentity) string {
 		startSeqSettings = append(startSeqSettings, fmt.Sprintf("opt_start_seq %d for the source %s of %s", e.StartSeq, e.Source, e.Stream))
 	}
 	return fmt.Sprintf(problem+"so a restart can repeat all its messages; fix: first stop its publishers, and set %s, as in %s",
-		s.Stream, nodes.NameFirst(startSeqSettings, len(startSeqSettings)), splitIdentityHelp)
+		s.Stream, nodes.NameFirst(startSeqSettings, len(startSeqSettings)), splitIdentityHelp) // lists all the settings
 }
 
-// addSplitIdentities sets SplitIdentity in the results of the account's streams whose replicas have different creation
-// times.
+// addSplitIdentities finds the account's streams whose replicas have different creation times, and sets SplitIdentity
+// in their entries of compared. nats-server identifies a stream by that time, so another stream that sources it may
+// copy its messages twice.
 func (c appComparer) addSplitIdentities(ctx context.Context, account bus.AppAccount, compared []AppComparison) {
-	splits, _ := appstream.SplitIdentities(ctx, c.survey, account) // the comparison itself reports an unresponsive server
+	splits, _ := appstream.SplitIdentities(ctx, c.survey, account) // the error is dropped, because the comparison itself reports an unresponsive server
 	for _, s := range splits {
 		if i := slices.IndexFunc(compared, func(a AppComparison) bool { return a.Stream == s.Stream }); i >= 0 {
 			compared[i].SplitIdentity = &s
@@ -46,7 +48,8 @@ func (c appComparer) addSplitIdentities(ctx context.Context, account bus.AppAcco
 }
 
 // evaluateIdentities returns a warning about one stream whose replicas have different creation times, or the zero value
-// if there is no such stream. It prefers a stream for which a restart would be harmful.
+// if there is no such stream. It prefers one that other streams source from (Endangered), because a restart could make
+// them copy its messages again.
 func evaluateIdentities(apps []AppComparison) (verdict term.CheckResult) {
 	for _, c := range apps {
 		if s := c.SplitIdentity; s != nil && (verdict.Line == "" || len(s.Endangered) > 0) {
