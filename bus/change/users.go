@@ -27,7 +27,7 @@ func (s *Store) Bootstrap(ctx context.Context, key bus.UserKey, handle bus.Handl
 		}
 
 		res, err := a.writeAndConfirm(ctx, key.Hex(), a.newUser(key, handle, bus.Admin),
-			writeCondition{filter: allUsersFilter})
+			writeCondition{filter: allUsersFilter}) // its expected sequence is 0, so no user record may exist
 		if bus.CodeOf(err) == bus.Conflict {
 			a.releaseHandle(ctx, reserved)
 			return Result{}, alreadyBootstrappedError()
@@ -56,8 +56,8 @@ func (s *Store) AddUser(ctx context.Context, key bus.UserKey, handle bus.Handle,
 	return s.addUser(ctx, key, handle, false /* invited */, role, func(_ access.State, u bus.User) bus.User { return u })
 }
 
-// addUser implements AddUser. prepare can add an expiry and grants to the new record, and may be called more than once.
-// invited says that the user has an invite for this username.
+// addUser implements AddUser: it registers key under the username handle. prepare can add an expiry and grants to the
+// new record, and may be called more than once. invited is true if the user has an invite for this username.
 func (s *Store) addUser(
 	ctx context.Context, key bus.UserKey, handle bus.Handle, invited bool, role bus.Role, prepare func(access.State, bus.User) bus.User,
 ) (Result, error) {
@@ -65,6 +65,8 @@ func (s *Store) addUser(
 	res, err := s.register(ctx, func(a *Attempt) (bus.User, error) {
 		u := prepare(a.State(), a.newUser(key, handle, role))
 		requested := u.ExpiresAt
+
+		// A temporary admin's own expiry caps the new user's.
 		u.ExpiresAt = newUserExpiry(a.State(), a.caller, role, requested)
 		if u.ExpiresAt != requested {
 			expiryNote = fmt.Sprintf(", until %s like the admin who let them in", formatExpiry(u.ExpiresAt))
@@ -76,12 +78,12 @@ func (s *Store) addUser(
 	return res, err
 }
 
-// newUserExpiry returns the expiry for a user whom caller creates. For a non-admin it is requested, capped at the
-// caller's own expiry, because AddUser has no parameter for it. For a new admin it is not capped: access.MayDelegate
-// rejects one that is too late.
+// newUserExpiry returns the expiry for a user whom caller creates, so that a temporary admin can't create access that
+// outlasts their own. For a non-admin, the requested expiry is capped at the caller's, because AddUser has no parameter
+// with which to shorten it. For a new admin it is not capped: access.MayDelegate rejects one that is too late.
 func newUserExpiry(state access.State, caller Caller, role bus.Role, requested *time.Time) *time.Time {
 	k, err := bus.ParseUserKey(caller.Name)
-	if err != nil || role == bus.Admin {
+	if err != nil || role == bus.Admin { // a caller without a user key has no expiry
 		return requested
 	}
 	creator, _, _ := state.User(k)
@@ -106,8 +108,9 @@ func (s *Store) register(
 				return Result{}, err
 			}
 		}
-		// Check again, against the state on which the write is based. Another caller may replace a reservation whose
-		// user doesn't exist yet, so only the write's condition prevents two calls from giving one name to two keys.
+		// Check again, against the state on which the write is based. The reservation is not enough, because another
+		// caller may replace one whose user doesn't exist yet. Only cond, the compare-and-set over all user records,
+		// prevents two calls from giving one name to two keys.
 		state, cond := a.beginUserWrite(ctx)
 		if err := requireUnregistered(state, key); err != nil {
 			return Result{}, err
@@ -261,7 +264,7 @@ func (s *Store) PatchUser(ctx context.Context, key bus.UserKey, patch bus.UserPa
 		if newUser.Handle != oldUser.Handle {
 			err := cmp.Or(checkRename(state, oldUser, newUser),
 				checkHandleAvailable(state, a.caller, &handleClaim{handle: newUser.Handle, key: key}))
-			if err == nil && *reserved == (reservedHandle{}) {
+			if err == nil && *reserved == (reservedHandle{}) { // an earlier attempt may have reserved the name
 				*reserved, err = a.reserveHandle(ctx, newUser.Handle, key, false /* invited */)
 			}
 			if err != nil {
@@ -275,7 +278,7 @@ func (s *Store) PatchUser(ctx context.Context, key bus.UserKey, patch bus.UserPa
 		res, err := a.writeAndConfirm(ctx, key.Hex(), newUser, cond)
 		res.OldUser, res.NewUser = oldUser, newUser
 
-		// Summarize the change.
+		// Summarize the change, as in "changed bob: robert, member, expires never". Already means that nothing changed.
 		unlinksSSO := patch.NoAccount && oldUser.Account != nil
 		res.Already = newUser.Handle == oldUser.Handle && newUser.Role == oldUser.Role && sameTime(newUser.ExpiresAt, oldUser.ExpiresAt) &&
 			newUser.Budget == oldUser.Budget && newUser.Machine == oldUser.Machine && !unlinksSSO &&
@@ -296,7 +299,8 @@ func (s *Store) PatchUser(ctx context.Context, key bus.UserKey, patch bus.UserPa
 			res.What += ", key disabled"
 		}
 
-		// A repeated request must confirm that the key's connections are closed.
+		// If the key was already disabled, this is a repeated request, which must still confirm that the key's
+		// connections are closed.
 		if patch.DisableKey && oldUser.KeyDisabled {
 			return a.closeStaleConnections(ctx, res, retryOnConflict(err), key)
 		}
@@ -307,7 +311,7 @@ func (s *Store) PatchUser(ctx context.Context, key bus.UserKey, patch bus.UserPa
 // applyUserPatch returns a user's record with the changes of a patch.
 func applyUserPatch(user bus.User, patch bus.UserPatch, state access.State) bus.User {
 	// Unlink the user from single sign-on.
-	if patch.NoAccount && user.Account != nil {
+	if patch.NoAccount && user.Account != nil { // Account is the single sign-on identity
 		if !patch.Expires { // go back from the SSO expiry to the one that an admin set, if any
 			patch.Expires = true
 			patch.ExpiresAt = user.Account.Until
@@ -316,18 +320,20 @@ func applyUserPatch(user bus.User, patch bus.UserPatch, state access.State) bus.
 	}
 
 	if patch.Role != nil {
+		// Record the time of a promotion, so that invites from an earlier term as admin stay invalid. Older storage
+		// format levels don't have this field.
 		if user.Role != bus.Admin && *patch.Role == bus.Admin && state.Level >= stream.Level8 {
 			user.AdminSince = timestampOf(state)
 		}
 		user.Role = *patch.Role
 	}
 
-	if patch.Expires {
+	if patch.Expires { // the patch sets the expiry; a nil ExpiresAt means never
 		if user.ExpiredAt(state.Now) {
 			user.InterruptedAt = timestampOf(state) // records the gap in access
 		}
 		user.ExpiresAt = truncateTime(patch.ExpiresAt)
-		if user.Account != nil {
+		if user.Account != nil { // for a single sign-on user, signing in must not extend access beyond this expiry
 			user = access.WithAdminExpiry(state, user, user.ExpiresAt)
 		}
 	}
@@ -373,6 +379,7 @@ func (s *Store) SetEncryptionKey(ctx context.Context, key bus.UserKey, newKey bu
 		return Result{}, err
 	}
 
+	// The callback reports whether it changed the record.
 	return s.updateUser(ctx, key, fmt.Sprintf("encryption_key_%d", newKey.N), func(_ access.State, u *bus.User) (bool, error) {
 		if err := checkUserMutable(*u); err != nil {
 			return false, err
@@ -389,8 +396,10 @@ func (s *Store) SetEncryptionKey(ctx context.Context, key bus.UserKey, newKey bu
 }
 
 // updateUser applies edit to the record of the user with the given key, writes it, and closes the connections that are
-// no longer allowed. edit reports whether it changed the record. An unchanged record is written too, to confirm it
-// again. outcome is the first word of Result.What.
+// no longer allowed. edit reports whether it changed the record. An unchanged record is written too, so that a repeated
+// request also waits until all services have confirmed it.
+//
+// outcome begins the summary in Result.What, as in "suspended bob", or "already_suspended bob" if nothing changed.
 func (s *Store) updateUser(
 	ctx context.Context, key bus.UserKey, outcome string, edit func(state access.State, u *bus.User) (bool, error),
 ) (Result, error) {
@@ -406,7 +415,7 @@ func (s *Store) updateUser(
 		if err != nil {
 			return Result{}, err
 		}
-		newUser = markEndedLogins(oldUser, newUser, state.Now)
+		newUser = markEndedLogins(oldUser, newUser, state.Now) // tokens that stop working must stay ended after a later change
 		if changed {
 			if err := a.checkUserChange(ctx, state, oldUser, newUser); err != nil {
 				return Result{}, err
@@ -440,6 +449,9 @@ func (a *Attempt) checkUserChange(ctx context.Context, state access.State, oldUs
 	if err := cmp.Or(checkLastAdmin(state, oldUser, newUser), mayChangeUser(state, a.caller, oldUser, newUser)); err != nil {
 		return err
 	}
+
+	// Only an active admin may invite, and cannotInviteReason is "" for one. The invites from an earlier term as admin
+	// must not start working again.
 	if cannotInviteReason(oldUser, state.Now) != "" && cannotInviteReason(newUser, state.Now) == "" {
 		return a.withdrawInvitesOf(ctx, newUser.Key)
 	}
@@ -485,7 +497,10 @@ func isPermanentAdmin(state access.State, u bus.User) bool {
 	if u.Role != bus.Admin || u.ExpiresAt != nil {
 		return false
 	}
-	if u.Becomes == bus.Active { // the new key of an unfinished rotation
+
+	// u is the new key of an unfinished rotation, and Rotates is the old key. u counts once the old key's record names
+	// it as the replacement.
+	if u.Becomes == bus.Active {
 		old, _, ok := state.User(*u.Rotates)
 		return ok && old.RotatedTo != nil && *old.RotatedTo == u.Key
 	}

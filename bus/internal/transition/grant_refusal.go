@@ -11,8 +11,10 @@ import (
 // This file builds the error message for a grant that the guard rejects.
 
 // unrequestedGainError returns the error for a command that would give a user more than it asked for. s holds the
-// user's current grants. The hint shows the command that would grant the same access explicitly.
+// user's current grants, scope what the command is entitled to give, and gain the excess. The hint shows the command
+// that would grant the same access explicitly.
 func unrequestedGainError(username bus.Handle, s grantState, scope requestScope, gain unrequestedGain) error {
+	// Explain the cause if it is a known one. An exception is a temporary grant that overrides the usual one.
 	reason := ""
 	switch {
 	case s.lacksBaseline():
@@ -23,6 +25,7 @@ func unrequestedGainError(username bus.Handle, s grantState, scope requestScope,
 		reason = ": their exception ends at " + scope.exceptionEnd.UTC().Format(time.RFC3339) + ", and the new expiry would prolong it"
 	}
 
+	// For example: "that would let bob publish to orders.> in account shop, which the command does not name".
 	g := gain.period.AccountGrant
 	return bus.E(bus.Conflict, "that would let %s %s in account %s, which the command does not name%s", username, gain.what, g.Account, reason).
 		WithHint("if you intend to allow that, grant it explicitly: unibusctl account grant %s %s %s", g.Account, username, s.flagsFor(g))
@@ -62,11 +65,11 @@ func (s grantState) flagsFor(g bus.AccountGrant) []string {
 	switch {
 	case isLimited(g):
 		add("max-connections", strconv.Itoa(int(g.MaxConnections)))
-	case s.lastDirect != nil && slices.ContainsFunc(Sequence(*s.lastDirect), isLimited):
+	case s.lastDirect != nil && slices.ContainsFunc(Sequence(*s.lastDirect), isLimited): // an earlier or scheduled grant of the user has a limit
 		add("max-connections", "unlimited")
 	}
 
-	leavesGroup := s.isByGroup() && !g.IsByGroup()
+	leavesGroup := s.isByGroup() && !g.IsByGroup() // g replaces access that came from a single sign-on group
 	wasTemporary := s.effective != nil && s.effective.ExpiresAt != nil
 	switch {
 	case g.ExpiresAt != nil:

@@ -26,8 +26,9 @@ type accountInspection struct {
 	fileExists map[int]bool  // by block number: all block files, including those that weren't read
 }
 
-// runForAccount checks the files of an application replica for corruption. It stores what it finds in in.findings, and
-// the files' new state in in.nextLedger. While the stream is being created or scaled, only its Raft files are checked.
+// runForAccount checks the files of a replica of an application's stream for corruption. It stores what it finds in
+// in.findings, and the files' new state in in.nextLedger, against which the next check compares. While the stream is
+// being created or scaled, it isn't settled, and only its Raft files are checked.
 func (in *inspection) runForAccount() error {
 	isSettled, err := in.readAccountConfig()
 	if err != nil {
@@ -63,15 +64,16 @@ func (in *inspection) runForAccount() error {
 	return in.checkAccountEnd()
 }
 
-// readAccountConfig loads an application stream's settings, and resets the ledger (the last verified state) if the
-// stream was recreated. isSettled reports whether the blocks can be checked. It is false until the server has created
-// the stream, and while the stream is gaining or losing its Raft group.
+// readAccountConfig loads an application stream's settings, and starts in.nextLedger (the state to save) as a copy of
+// in.ledger (the last verified state). It resets both if the stream was recreated. isSettled reports whether the blocks
+// can be checked. It is false until the server has created the stream, and while the stream is gaining or losing its
+// Raft group.
 func (in *inspection) readAccountConfig() (isSettled bool, err error) {
 	if in.raftDir != "" {
 		in.detectGroupReset()
 	}
 	in.nextLedger = in.ledger
-	if exists(filepath.Join(in.streamDir, "meta.key")) {
+	if exists(filepath.Join(in.streamDir, "meta.key")) { // the store is encrypted, so it can't be checked
 		return false, errEncrypted
 	}
 
@@ -93,13 +95,15 @@ func (in *inspection) readAccountConfig() (isSettled bool, err error) {
 	if !config.Created.Equal(in.App.Created) {
 		in.ledger = ledger{Stream: in.Stream, Account: in.Account, Group: in.Group, GroupCreated: in.GroupCreated}
 		in.App.Created = config.Created
-		in.app.absent = nil
+		in.app.absent = nil // forget the old stream's missing blocks
 		in.nextLedger = in.ledger
 	}
 
 	in.account.config = config
 	next := &in.nextLedger
 	in.recordConfig(config.streamConfig, in.app.settings.file.ModTime)
+
+	// The newest message is tracked only for a stream with one replica, to notice if its sequence numbers start over.
 	if in.raftDir != "" || config.Replicas > 1 {
 		next.App.WasReplicated = true
 		next.App.NewestSeq = 0
@@ -138,16 +142,17 @@ func (in *inspection) readAccountBlocks() (err error) {
 	return in.readBlocksWithin(reader)
 }
 
-// readBlocksWithin reads an application stream's new and changed blocks, newest first, and stores their state in
-// in.nextLedger. It always reads back as far as the newest message, to find where the replica ends. Older blocks are
-// read only if mayRead allows it, and otherwise keep their previous state.
+// readBlocksWithin reads an application stream's new and changed block files, newest first, and stores their state in
+// in.nextLedger for the next check. It always reads back as far as the newest message, to find where the replica ends.
+// Older blocks are read only while account.mayRead, the budget for this check, allows it. Otherwise they are postponed,
+// and keep their previous state.
 func (in *inspection) readBlocksWithin(reader blockReader) error {
 	indexes, err := listBlocks(reader.dir)
 	if err != nil {
 		return err
 	}
 
-	known := blocksByIndex(in.Blocks)
+	known := blocksByIndex(in.Blocks) // as of the previous check
 	account := &in.account
 	account.blocks = map[int]block{}
 	account.fileExists = map[int]bool{}
@@ -171,9 +176,9 @@ func (in *inspection) readBlocksWithin(reader blockReader) error {
 		account.fileExists[index] = true
 		if !isPostponed {
 			account.blocks[index] = b
-			foundNewestMessage = foundNewestMessage || b.Last != 0
+			foundNewestMessage = foundNewestMessage || b.Last != 0 // Last is 0 in a block without messages
 		}
-		if isKnown || !isPostponed {
+		if isKnown || !isPostponed { // a postponed new block has no state to keep
 			blocks = append(blocks, b)
 		}
 	}
@@ -191,8 +196,9 @@ func (a *accountInspection) highest() (highestSeq uint64) {
 	return highestSeq
 }
 
-// checkAccountRaft is like checkRaft, but doesn't compare the log with its earlier state in the ledger. The server
-// resets the log of a replica that an application moves or scales, so a log that has shrunk isn't necessarily corrupt.
+// checkAccountRaft checks the Raft files of a replica of an application's stream for damage. Unlike checkRaft alone, it
+// doesn't compare the log with its state at the previous check. The server resets the log of a replica that an
+// application moves or scales, so a log that has shrunk isn't necessarily corrupt.
 func (in *inspection) checkAccountRaft() error {
 	in.allowsLogReset = true
 	if err := in.checkRaft(); err != nil {
@@ -213,11 +219,14 @@ func (in *inspection) checkAccountBlocks() {
 	known := blocksByIndex(in.Blocks)
 	blocks := in.nextLedger.Blocks
 	for i, b := range blocks {
-		if _, isRead := in.account.blocks[b.Index]; b.Fault == "" || !isRead {
+		if _, isRead := in.account.blocks[b.Index]; b.Fault == "" || !isRead { // skip valid blocks, and those that this check didn't read
 			continue
 		}
 
-		previous := known[b.Index]
+		previous := known[b.Index] // the block's state at the previous check
+
+		// The fault predates the server's start if the server isn't running, the file hasn't changed since the server
+		// was last stopped, or the previous check saw the same fault.
 		predatesServerStart := in.serverStopped || b.File.ModTime < in.StoppedAt.UnixNano() ||
 			(previous.Fault != "" && previous.File == b.File)
 		laterBlocks := blocks[i+1:]
@@ -232,8 +241,8 @@ func (in *inspection) checkAccountBlocks() {
 		finding := in.describeFault(b, max(b.HighestSeq, highestSeq(blocks[:i])))
 		finding.lostBytes = estimateLostBytes(in.countLost(b, finding))
 
-		// If these bytes were valid in an earlier check of the same file, an application can't have uploaded the
-		// damage.
+		// An application can restore a snapshot that is already damaged. But if these bytes were valid in an earlier
+		// check of the same file, the damage arose on this disk.
 		finding.notCausedByApp = previous.Fault == "" && previous.File.sameFile(b.File) && b.Valid < previous.Valid
 		in.findings = append(in.findings, finding)
 	}
@@ -243,36 +252,40 @@ func (in *inspection) checkAccountBlocks() {
 // in b, either in b or in a later block. If so, the fault isn't from a crash, which can only affect what follows the
 // last synced message.
 func (in *inspection) hasSyncedAfterFault(b block, later []block) bool {
-	if in.account.config.PersistMode == "async" {
+	if in.account.config.PersistMode == "async" { // such a stream doesn't sync its messages
 		return false
 	}
 
 	isSynced := func(seq uint64) bool {
-		isInSnapshot := seq <= in.snapshot.lastSeq
-		return seq > b.Last && (isInSnapshot || in.raftDir == "") // with one replica, the server syncs each message
+		isInSnapshot := seq <= in.snapshot.lastSeq                // a Raft snapshot covers only synced messages
+		return seq > b.Last && (isInSnapshot || in.raftDir == "") // b.Last is the last message before the fault
 	}
 
 	if slices.ContainsFunc(later, func(next block) bool { return isSynced(next.First) }) {
 		return true
 	}
-	return slices.ContainsFunc(in.salvageAfterFault(b).seqs, isSynced)
+	return slices.ContainsFunc(in.salvageAfterFault(b).seqs, isSynced) // the valid records that follow the fault in b
 }
 
-// checkAccountEnd sets in.isComplete to whether an application replica has the last message of its Raft snapshot. If it
-// doesn't, and a power cut explains that, it sets in.needsEndMarker.
+// checkAccountEnd sets in.isComplete to whether a replica of an application's stream has the last message of its Raft
+// snapshot, and updates in.nextLedger, the state to save for the next check.
+//
+// If that message is missing only because the server removed the stream's last messages just before a power cut, it
+// sets in.needsEndMarker: the files lack only the record of where the stream ends.
 func (in *inspection) checkAccountEnd() (err error) {
 	highest := in.account.highest()
 	in.isComplete = highest >= in.snapshot.lastSeq
 	next := &in.nextLedger
 	if in.isComplete {
-		next.SyncedSeq = in.snapshot.lastSeq
+		next.SyncedSeq = in.snapshot.lastSeq // messages up to here survive a power cut
 		next.App.StalledSnapshot = 0
 		return nil
 	}
 
 	next.SyncedSeq = min(in.SyncedSeq, highest)
 
-	// A stall that was recorded for an older snapshot no longer applies.
+	// StalledSnapshot names a snapshot whose last messages the replica never got. It no longer applies once there is a
+	// newer snapshot.
 	if next.App.StalledSnapshot != in.snapshot.index {
 		next.App.StalledSnapshot = 0
 	}
@@ -284,14 +297,18 @@ func (in *inspection) checkAccountEnd() (err error) {
 }
 
 // hasLostOnlyEndMarker reports whether the files look like the result of a power cut just after the server removed the
-// stream's last messages. In that case, the replica once had the last message of its Raft snapshot, the blocks with
-// those messages are gone, and a newer block is empty. highest is the highest sequence number on disk.
+// stream's last messages on purpose. All that is lost then is the end marker, the record of the stream's last sequence
+// number. The signs are that the replica once had the last message of its Raft snapshot, the blocks with those messages
+// are gone, and a newer block is empty. highest is the highest sequence number on disk.
 //
 // A replica that was still copying, or that lost its last block, must get the rest from the leader instead.
 func (in *inspection) hasLostOnlyEndMarker(highest uint64) bool {
 	account := &in.account
+
+	// in.Blocks are the block files as of the previous check, and account.index is the server's own list of them
+	// (index.db).
 	hadLastMessage := max(in.SyncedSeq, highestSeq(in.Blocks), account.index.lastSeq) >= in.snapshot.lastSeq
-	blocks := in.nextLedger.Blocks
+	blocks := in.nextLedger.Blocks // the block files now
 	if !hadLastMessage || len(blocks) == 0 {
 		return false
 	}
@@ -309,6 +326,7 @@ func (in *inspection) hasLostOnlyEndMarker(highest uint64) bool {
 	// block.
 	isIndexStale := len(in.Blocks) > 0 && in.Blocks[len(in.Blocks)-1].File.ModTime > in.app.index.file.ModTime
 
+	// The newest block must be empty, and neither the previous check nor the index may point to a loss.
 	return newest.Last == 0 &&
 		!slices.ContainsFunc(in.Blocks, func(b block) bool { return indicatesLoss(b.Index, b.First, b.Last) }) &&
 		(isIndexStale || !slices.ContainsFunc(account.index.blocks, func(b indexedBlock) bool {

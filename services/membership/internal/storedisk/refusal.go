@@ -46,7 +46,7 @@ func (b *StartBlocker) Details() (lines []string) {
 // describe returns lines of text that tell an operator when the disk was swapped, where the old and new files are, and
 // which streams may be harmed.
 func (e *Exchange) describe() []string {
-	if e.At.IsZero() {
+	if e.At.IsZero() { // the details couldn't be saved
 		return []string{"The store was exchanged under the running server, which was killed. No more is known: any stream may be harmed."}
 	}
 

@@ -52,10 +52,11 @@ func editSourceWords(header []byte, edit func([]string) []string) []byte {
 }
 
 // WithoutSourceIdentity returns m without the last word of its Nats-Stream-Source header, which identifies the stream
-// that m was copied from. Don't change the result: the digests in existing backups depend on it.
+// that m was copied from. The output for a given message must stay the same in future releases, because the digests in
+// existing backups depend on it.
 func WithoutSourceIdentity(m Message) Message {
 	m.Header = editSourceWords(m.Header, func(words []string) []string {
-		if len(words) != sourceHeaderWords {
+		if len(words) != sourceHeaderWords { // the header has no identity
 			return words
 		}
 		return words[:sourceHeaderWords-1]
@@ -71,8 +72,8 @@ func WithoutSource(m Message) Message {
 		return m
 	}
 
-	m.Header = slices.Concat(before, rest[end:])
-	if string(m.Header) == "NATS/1.0\r\n\r\n" { // no other headers are left
+	m.Header = slices.Concat(before, rest[end:]) // sourceHeader begins with the previous line's CRLF, which rest[end:] supplies again
+	if string(m.Header) == "NATS/1.0\r\n\r\n" {  // no other headers are left
 		m.Header = nil
 	}
 	return m
@@ -143,6 +144,7 @@ type messageFitter struct {
 // fit returns m with any header changes that the servers need to store it, and counts those changes. It renames a TTL
 // header that is about to expire, and removes the source header from a message that exceeds max_payload.
 func (f *messageFitter) fit(m Message) Message {
+	// keepsExpired is set if the stream ignores TTL headers, so that it can hold messages whose TTL has passed.
 	if f.keepsExpired && m.expiresBefore(f.now.Add(ttlMargin)) {
 		f.expired++
 		m = withPastTTL(m)
@@ -154,7 +156,7 @@ func (f *messageFitter) fit(m Message) Message {
 	return m
 }
 
-// notes describes the changes that fit has made, for the user.
+// notes describes, for the user, the header changes that fit has made so that the servers would store the messages.
 func (f *messageFitter) notes() (notes []string) {
 	if f.expired > 0 {
 		notes = append(notes, fmt.Sprintf("%d messages have Past-TTL in place of their header Nats-TTL, for which the servers would drop them",
@@ -167,7 +169,8 @@ func (f *messageFitter) notes() (notes []string) {
 	return notes
 }
 
-// IsRestoredAs reports whether got is the same message as want, apart from the header changes that a restore may make.
+// IsRestoredAs reports whether got is the same message as want, apart from the header changes that a restore may make:
+// removing the Nats-Stream-Source header, and renaming the Nats-TTL header.
 func IsRestoredAs(want, got Message) bool {
 	if want.Seq != got.Seq || want.Nanos != got.Nanos || want.Subject != got.Subject || !bytes.Equal(want.Data, got.Data) {
 		return false

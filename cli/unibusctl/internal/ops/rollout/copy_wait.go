@@ -45,9 +45,9 @@ func newCopyWait(now time.Time) *copyWait {
 	}
 }
 
-// recordTargets sets the target sequence of each stream that has none yet, to that of its most advanced replica.
-// Servers that are starting don't list all streams at once, so targets are added until freezeTargets is called or
-// gateTimeout has passed.
+// recordTargets sets the target of each stream that has none yet: the sequence that lagging replicas must reach, which
+// is that of the stream's most advanced replica. Servers that are starting don't list all streams at once, so later
+// polls may add targets, until w.addTargetsUntil.
 func (w *copyWait) recordTargets(positions copyprogress.Positions, now time.Time) {
 	if !now.Before(w.addTargetsUntil) {
 		return
@@ -61,7 +61,7 @@ func (w *copyWait) recordTargets(positions copyprogress.Positions, now time.Time
 	}
 
 	for group, lastSeq := range highestSeqs {
-		if _, isKnown := w.targetSeqs[group]; !isKnown && group != "" {
+		if _, isKnown := w.targetSeqs[group]; !isKnown && group != "" { // streams are identified by their Raft group
 			w.targetSeqs[group] = lastSeq
 		}
 	}
@@ -71,18 +71,20 @@ func (w *copyWait) recordTargets(positions copyprogress.Positions, now time.Time
 func (w *copyWait) freezeTargets() { w.addTargetsUntil = time.Time{} }
 
 // observe updates w with the replicas that are lagging now. It reports whether any replica has made progress, meaning
-// that it came closer to its target sequence or became current. Messages beyond the target were written during the
-// wait, so they don't count.
+// that it came closer to its target or became current. The target is the stream's last sequence when the wait began.
+// Messages beyond it were written during the wait, so they don't count.
 func (w *copyWait) observe(lagging []laggingReplica, now time.Time) (hasProgressed bool) {
 	isLagging := map[copyprogress.ReplicaID]bool{}
 	for _, r := range lagging {
 		isLagging[r.ReplicaID] = true
 		targetSeq, hasTarget := w.targetSeqs[r.group]
+
+		// A replica with a target is pending from when it is first seen lagging until it has been current once.
 		if _, isKnown := w.isPending[r.ReplicaID]; hasTarget && !isKnown {
 			w.isPending[r.ReplicaID] = true
 		}
 
-		if !w.progress.Advances(r.ReplicaID, r.serverID, r.lastSeq) {
+		if !w.progress.Advances(r.ReplicaID, r.serverID, r.lastSeq) { // no new messages since the last poll
 			continue
 		}
 		w.hasAdvanced[r.ReplicaID] = true
@@ -107,8 +109,8 @@ func (w *copyWait) observe(lagging []laggingReplica, now time.Time) (hasProgress
 	return hasProgressed
 }
 
-// isAdvancing reports whether a copy only needs more time: some replica that has received messages during the wait is
-// still lagging, and there was progress recently.
+// isAdvancing reports whether the lagging replicas only need more time. That is so if a replica that has received
+// messages during the wait hasn't caught up yet, and the last progress was less than accountsGracePeriod ago.
 func (w *copyWait) isAdvancing(now time.Time) bool {
 	for id := range w.hasAdvanced {
 		if w.isPending[id] {
@@ -127,8 +129,9 @@ func (w *copyWait) isAnyBelowTarget(lagging []laggingReplica) bool {
 	})
 }
 
-// pollCopyProgress asks the servers about their replicas, and returns their responses and the node's lagging replicas.
-// It records those in wait, and restarts ctx's stall timeout if they have made progress.
+// pollCopyProgress asks the servers about their replicas, and returns their responses and the replicas that are lagging
+// on node. It records those in wait. If they have made progress, it restarts the timeout that cancels ctx when the work
+// stalls.
 func (g *healthGate) pollCopyProgress(ctx context.Context, wait *copyWait, node string) (replicaSurvey, []laggingReplica, error) {
 	survey, err := g.surveyReplicas(ctx)
 	if err != nil {
