@@ -30,8 +30,9 @@ func openChunkWindow(nc *nats.Conn, subject string) (*chunkWindow, error) {
 
 func (w *chunkWindow) close() { _ = w.responses.Unsubscribe() }
 
-// send publishes a chunk, after waiting for space in the window. messages is the number of messages in the archive so
-// far. An error may belong to an earlier chunk.
+// send publishes one chunk of a stream restore. It first waits for responses to earlier chunks while too many are in
+// flight, so an error may belong to an earlier chunk. messages is the total number of messages in the archive up to the
+// end of this chunk.
 func (w *chunkWindow) send(ctx context.Context, chunk []byte, messages uint64) error {
 	for w.isFull(messages) {
 		if err := w.receiveResponse(ctx); err != nil {
@@ -64,7 +65,7 @@ func (w *chunkWindow) receiveResponse(ctx context.Context) error {
 		return err
 	}
 
-	w.stored = w.inFlight[0]
+	w.stored = w.inFlight[0] // the number of messages acknowledged so far
 	w.inFlight = w.inFlight[1:]
 	_, err = decodeRestoreResponse(m.Data)
 	return err

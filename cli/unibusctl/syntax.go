@@ -39,13 +39,15 @@ func commandSyntax() term.Syntax {
 			"conn refused": "conn problems", "conn closed": "conn problems", "conn errors": "conn problems", "refusals": "conn problems",
 			"room rmm": "room delete-message", "room page": "room pager", "forwarders": "room forwarders",
 		},
-		// With an argument, logs is still the history of that room, and account info shows that account.
+		// BareAliases apply only without an argument: "logs ROOM" is still that room's history, and "account info NAME"
+		// shows that account.
 		BareAliases: map[string]string{"logs": "cluster logs", "account info": "whoami"},
 		// Existing scripts depend on these names: never remove one.
 		Deprecated: map[string]string{
 			"room admit": "room approve", "room refuse": "room deny", "room hide": "room delete-message",
 			"room forwards": "room forwarders", "room call": "room pager",
 		},
+		// These flags' values may also be given as arguments.
 		PositionalFlags: map[string][]string{
 			"bootstrap":     {"handle"},
 			"user add":      {"handle", "sign-pub"},
@@ -59,8 +61,8 @@ func commandSyntax() term.Syntax {
 			"backup create": {"out"},
 			"backup key":    {"out"},
 		},
-		GuideFirst: map[string]bool{"sso": true, "monitoring": true, "proxy": true},
-		FileVerbs:  map[string]string{"migrate": "plan"},
+		GuideFirst: map[string]bool{"sso": true, "monitoring": true, "proxy": true}, // "help NAME" prints the guide of that name
+		FileVerbs:  map[string]string{"migrate": "plan"},                            // the subcommand to run if a path is given instead
 		Hints:      guessHints(),
 		Groups:     commandGroups(),
 	}
@@ -125,7 +127,8 @@ func commandGroups() map[string][]term.Group {
 	}
 }
 
-// guessHints returns hints for commands and flags that users commonly try, but that have no exact equivalent.
+// guessHints returns hints for commands and flags that users commonly try, but that have no exact equivalent. Each hint
+// has an explanation and a command to run next, and is keyed by what the user typed.
 func guessHints() map[string]term.UsageError {
 	hints := map[string]term.UsageError{}
 	add := func(problem, next string, guesses ...string) {

@@ -40,8 +40,9 @@ var legacyPhrases = []struct {
 // legacyReplicaPattern matches an older release's messages about replicas.
 var legacyReplicaPattern = regexp.MustCompile(`\b(replica|replicas (of|are|may)|has no leader|interest streams?|streams of accounts|copy)\b`)
 
-// classifyByText returns the table's row for a problem that has no code because it comes from an older release. It
-// recognises the problem by its hint or message, and falls back to the Unclassified row.
+// classifyByText returns the row of the table of known problems for a fault that has no code because it comes from an
+// older release. It recognises the problem by its suggested command (Next) or its message (What), and falls back to the
+// Unclassified row.
 func classifyByText(f bus.NodeFault) Row {
 	if strings.HasPrefix(f.Next, AcceptDiskCommand) {
 		return Lookup(DiskRefused)

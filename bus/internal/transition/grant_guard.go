@@ -46,22 +46,24 @@ type unrequestedGain struct {
 	period bus.GrantPeriod
 }
 
-// findUnrequestedGain compares a user's old and next records for an application account, at all times from now on. It
-// returns the first thing that next allows although neither old nor the request's scope does, or nil if there is none.
+// findUnrequestedGain guards against a grant command giving more than the admin asked for. It compares a user's old and
+// next records for an application account, at all times from now on. It returns the first thing that next allows
+// although neither old nor scope (what the request is entitled to give) does, or nil if there is none.
 func findUnrequestedGain(old, next bus.User, account bus.AppAccount, now time.Time, scope requestScope) *unrequestedGain {
 	for _, period := range comparePeriods(old, next, account, now, scope.until, scope.exceptionEnd) {
-		// Collect what the request permits in this period.
+		// Collect what the request permits in this period. It permits nothing after its expiry. Nor does it in a period
+		// that assumes that the user has left their single sign-on groups, unless it may outlast those groups.
 		var permitted []bus.AccountRights
 		var connectionLimits []bus.ConnectionLimit
-		isInTerm := outlasts(scope.until, &period.after.From)
+		isInTerm := outlasts(scope.until, &period.after.From) // the period begins before the request's expiry
 		allowed := scope.at(period.after.From)
 		if isInTerm && len(allowed.rights) > 0 && (scope.outlastsGroups || !period.isWithoutGroups) {
 			permitted = slices.Clone(allowed.rights)
 			connectionLimits = append(connectionLimits, allowed.connections)
 		}
 
-		// Add what the old record gives at the same time. If the request moved the expiry, then after the new expiry
-		// also add what the old record would have given later.
+		// Add what the old record gives at the same time. period.before also has the old record's later periods. If the
+		// request moved the expiry, those may begin earlier, so they count too once the new expiry has passed.
 		for _, oldPeriod := range period.before {
 			if !oldPeriod.From.After(period.after.From) || (scope.movesExpiry && !isInTerm) {
 				permitted = append(permitted, oldPeriod.AccountRights)
@@ -86,13 +88,14 @@ func findUnrequestedGain(old, next bus.User, account bus.AppAccount, now time.Ti
 	return nil
 }
 
-// scopeOf returns what request is entitled to give to a user with the grants s. Anything that it leaves out defaults to
-// the current grant, or else to the user's former permissions, or else, for a first grant, to everything.
+// scopeOf returns what request is entitled to give to a user with the grants s, so that the result of the change can be
+// checked against it. Anything that the request leaves out defaults to the current grant, or else to the user's former
+// permissions, or else, for a first grant, to everything.
 //
-// It deliberately doesn't ask the transitions which grant they start from, because it would then allow whatever they
-// inherit.
+// It deliberately works out these defaults independently of the code that applies the request. Otherwise it would allow
+// whatever that code inherits by mistake.
 func (c Change) scopeOf(s grantState, request bus.GrantChange) requestScope {
-	scope := requestScope{movesExpiry: request.Expires}
+	scope := requestScope{movesExpiry: request.Expires} // Expires is true if the request sets the expiry
 	requested := s.requestedRights(request)
 
 	switch {
@@ -109,12 +112,13 @@ func (c Change) scopeOf(s grantState, request bus.GrantChange) requestScope {
 		scope.until = request.ExpiresAt
 	}
 
-	// The permissions of an exception (a temporary grant that overrides the usual one) are extended only if the request
-	// specifies them, or sets nothing but the expiry. Otherwise the baseline applies once the exception expires.
+	// An exception is a temporary grant that overrides the usual one, the baseline. If the request changes only the
+	// expiry, it extends the exception. If it sets permissions or a limit, then from the exception's expiry on, what it
+	// leaves out defaults to the baseline.
 	if s.isException() && setsRightsOrLimit(request) {
 		scope.exceptionEnd = s.direct.ExpiresAt
 		scope.afterException = allowanceFor(request, requested, *s.baseline)
-		if s.baseline.EndedAt != nil || s.baseline.LimitsGroup {
+		if s.baseline.EndedAt != nil || s.baseline.LimitsGroup { // the baseline gives no access by itself
 			scope.afterException = allowanceForEnded(request, requested, *s.baseline)
 		}
 	}
@@ -140,14 +144,15 @@ func allowanceFor(request bus.GrantChange, requested []bus.AccountRights, base b
 	return a
 }
 
-// allowanceForEnded is like allowanceFor, but for a former grant that no longer gives access.
+// allowanceForEnded returns what request may give to a user whose former grant no longer gives access. As in
+// allowanceFor, that is the requested permissions, plus those of former that the request leaves as they are.
 func allowanceForEnded(request bus.GrantChange, requested []bus.AccountRights, former bus.AccountGrant) allowance {
 	if isOnlyLimit(request) {
 		return allowance{} // a limit or a deny rule doesn't revive a grant that has ended
 	}
 
 	a := allowanceFor(request, requested, former)
-	if former.LimitsGroup { // it only says what the user may not do, so there are no permissions to inherit
+	if former.LimitsGroup { // former only restricted what a single sign-on group gave, so there are no permissions to inherit
 		a.rights = requested
 	}
 	return a
@@ -169,8 +174,9 @@ func isOnlyLimit(request bus.GrantChange) bool {
 	return len(r.Presets)+len(r.Publish.Allow)+len(r.Subscribe.Allow) == 0
 }
 
-// requestedRights returns the permissions that request explicitly allows, as a list of at most one element. For an
-// amendment to the existing permissions, that is only what the amendment adds, subject to the existing deny rules.
+// requestedRights returns the permissions that request explicitly allows, as a list of at most one element. A request
+// either replaces the user's permissions or amends them. For an amendment, the result is only what it adds, subject to
+// the existing deny rules.
 func (s grantState) requestedRights(request bus.GrantChange) []bus.AccountRights {
 	if request.Rights == nil {
 		return nil
@@ -179,16 +185,21 @@ func (s grantState) requestedRights(request bus.GrantChange) []bus.AccountRights
 		return []bus.AccountRights{*request.Rights}
 	}
 
+	// The amendment applies to the current grant, or else the last one, or else to full access.
 	base := cmp.Or(s.effective, s.lastDirect, new(fullGrant(s.account)))
 	requested := withDeniesOf(base.AccountRights, *request.Rights)
-	if s.direct != nil && s.direct.LimitsGroup { // the grant from the user's groups may hide some deny rules of their limits
+
+	// The user's own grant may only restrict what their single sign-on groups give. The effective grant may then lack
+	// some of its deny rules, so add those too.
+	if s.direct != nil && s.direct.LimitsGroup {
 		requested = withDeniesOf(s.direct.AccountRights, requested)
 	}
 	return []bus.AccountRights{onlyAllowed(requested, base.Inbox)}
 }
 
-// withDeniesOf adds to amendment the deny rules of existing that still override it. That is all of them, except a rule
-// that denies everything, and the rule for inboxes if the amendment opens them.
+// withDeniesOf returns amendment, a set of permissions to add to existing, with the deny rules of existing that still
+// override it. Two rules don't: a deny of ">", which only says that nothing was allowed so far, and the deny of all
+// inboxes if the amendment allows them.
 func withDeniesOf(existing, amendment bus.AccountRights) bus.AccountRights {
 	publish, subscribe := existing.Permissions()
 	if opensInbox(existing, amendment) {
@@ -200,9 +211,11 @@ func withDeniesOf(existing, amendment bus.AccountRights) bus.AccountRights {
 }
 
 // onlyAllowed turns amendment into permissions that allow only what it explicitly lists. An empty allow list would
-// allow everything, so such a direction is denied completely. Presets already restrict the subjects, and use inbox, the
-// user's private inbox, if there is one.
+// allow everything, so publishing or subscribing is denied completely if its list is empty. inbox is the user's private
+// inbox prefix, or "".
 func onlyAllowed(amendment bus.AccountRights, inbox string) bus.AccountRights {
+	// A preset is a named set of permissions, which already restricts the subjects. It needs the user's inbox for
+	// responses.
 	if len(amendment.Presets) > 0 {
 		amendment.Inbox = cmp.Or(amendment.Inbox, inbox)
 		return amendment
@@ -211,7 +224,7 @@ func onlyAllowed(amendment bus.AccountRights, inbox string) bus.AccountRights {
 	if len(amendment.Publish.Allow) == 0 {
 		amendment.Publish.Deny = []string{">"}
 	}
-	if len(amendment.Subscribe.Allow) == 0 && amendment.Inbox == "" {
+	if len(amendment.Subscribe.Allow) == 0 && amendment.Inbox == "" { // a private inbox counts as an allowed subscription
 		amendment.Subscribe.Deny = []string{">"}
 	}
 	return amendment

@@ -64,8 +64,8 @@ func (a *api) diagnoseUser(ctx context.Context, c *caller, in *userPath) (bus.Us
 }
 
 // visibleKeysOf returns the current and former keys of u that the caller may see. Former keys matter because an
-// application that was overlooked in a key rotation may still use one. A non-admin doesn't get the keys from before
-// their username was reclaimed, because those belonged to another host.
+// application that was overlooked in a key rotation may still use one. Admins and auditors see them all. Anyone else
+// sees only their own key and its predecessors, and not the keys of another host that had the username before.
 func (c *caller) visibleKeysOf(u bus.UserInfo) []bus.UserKey {
 	keys, _ := c.state.KeysOf(string(u.Handle))
 	if !slices.Contains(keys, u.SignPub) { // the username now belongs to somebody else

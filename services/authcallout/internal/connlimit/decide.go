@@ -48,7 +48,7 @@ func decide(limits counts, servers []serverUsage) Verdict {
 
 	switch {
 	case limits.user > 0 && used.user >= limits.user:
-		return GrantFull
+		return GrantFull // the user's limit, which is part of their grant for the account
 	case limits.account > 0 && used.account >= limits.account:
 		return AccountFull
 	}

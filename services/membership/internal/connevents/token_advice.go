@@ -7,9 +7,10 @@ import (
 	"unibus.internal/bus"
 )
 
-// adviseOnToken returns e's explanation, with its advice to create a new login token adapted to the tokens that u has.
-// The suggested command keeps the lifetime of the credential that it replaces. Otherwise, a service that had a
-// permanent credential would be locked out again when the default lifetime runs out.
+// adviseOnToken returns the explanation of the rejected login e, with its advice to create a new login token adapted to
+// the tokens that u has. It adds an --expires flag to the suggested command, explanation.Next, to keep the lifetime of
+// the credential that is replaced. Otherwise, a service that had a permanent credential would be locked out again when
+// the default lifetime runs out.
 func adviseOnToken(e bus.ConnectionEvent, u bus.User, now time.Time) bus.Explanation {
 	explanation := e.Explanation
 	if e.Reason == "key_disabled" { // a key has no expiry of its own
@@ -18,11 +19,11 @@ func adviseOnToken(e bus.ConnectionEvent, u bus.User, now time.Time) bus.Explana
 	}
 
 	oldToken, isKnown := u.LoginToken(e.Token)
-	if !isKnown || (e.Reason != "token_ended" && e.Reason != "token") {
+	if !isKnown || (e.Reason != "token_ended" && e.Reason != "token") { // only a token that has ended or had the wrong secret needs replacing
 		return explanation
 	}
 	explanation.Next += lifetimeFlag(oldToken)
-	if u.TokenEnd(oldToken, now) == "" { // the client sent a wrong secret for a token that still works
+	if u.TokenEnd(oldToken, now) == "" { // "" means that the token still works, so the client sent a wrong secret
 		return explanation
 	}
 

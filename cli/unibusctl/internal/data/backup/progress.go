@@ -46,12 +46,12 @@ func reportProgress(ctx context.Context, sources []partSource) {
 	}
 }
 
-// allowForRecords extends the stall timeout of ctx for a step that makes requests for each record or cursor in the
-// backup. Call done when the step ends.
+// allowForRecords extends the timeout that cancels ctx when the work stalls, for a step that makes requests for each
+// control-plane record or cursor in the backup. Call done when the step ends.
 func (r *Restorable) allowForRecords(ctx context.Context) (done func()) {
 	records := 0
 	for _, p := range r.counts {
-		if !IsRoomPart(p.Part) && !IsAccountPart(p.Part) {
+		if !IsRoomPart(p.Part) && !IsAccountPart(p.Part) { // those parts hold messages, which aren't requested one by one
 			records += p.Records
 		}
 	}

@@ -37,11 +37,12 @@ func (r *Restorable) Lacks(w Wanted) string {
 
 	selected, err := r.selectStreams(w.Account, w.Stream)
 	if err != nil {
+		// For example "it has no stream ORDERS of account shop", or "it has no stream of account shop".
 		return fmt.Sprintf("it has no %s of account %s", strings.TrimSpace("stream "+w.Stream), w.Account)
 	}
 
-	// Reject a backup that was made during a restore, so that repeating that restore finds the backup that it began
-	// with.
+	// Reject a backup that was made while one of the streams was being restored. If that restore is repeated, it then
+	// picks the same older backup as before.
 	for _, s := range selected.saved {
 		if s.settings.Metadata[unfinishedKey] != "" {
 			return fmt.Sprintf("stream %s was being restored at that time", s.Stream)
@@ -91,7 +92,7 @@ func findMistyped(word string, names []string) string {
 		}
 	}
 
-	// A name with a different number is a sibling rather than a misspelling.
+	// A name with different digits, such as ORDERS2 for ORDERS1, is a sibling rather than a misspelling.
 	hasOtherNumber := func(name string) bool {
 		return notDigitPattern.ReplaceAllString(name, "") != notDigitPattern.ReplaceAllString(word, "")
 	}
