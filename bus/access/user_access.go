@@ -30,7 +30,10 @@ func UserAccess(s State, u bus.User) bus.UserAccess {
 func SeenBy(s State, k bus.UserKey) (seen bus.Credentials) {
 	// Collect k and the keys that it replaced.
 	ownKeys := map[string]bool{}
-	for u, _, ok := s.User(k); ok && !ownKeys[u.Key.NKey()]; { // damaged records may form a cycle
+
+	// Rotates is the key that u's key replaced. The loop ends when it meets a key again, which happens at the oldest
+	// key, or if damaged records form a cycle.
+	for u, _, ok := s.User(k); ok && !ownKeys[u.Key.NKey()]; {
 		ownKeys[u.Key.NKey()] = true
 		if u.Rotates != nil {
 			u, _, ok = s.User(*u.Rotates)

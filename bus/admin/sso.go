@@ -91,7 +91,7 @@ func (a LiveAccounts) SignIn(
 func overruledGroupGrants(state access.State, k bus.UserKey) (clauses []string) {
 	u, _, _ := state.User(k)
 	sso, _ := access.SSO(state)
-	if u.Account == nil {
+	if u.Account == nil { // the user has no single sign-on identity
 		return nil
 	}
 

@@ -12,6 +12,8 @@ import (
 func (c *Client) GrantAccount(ctx context.Context, account bus.AppAccount, user string, change bus.GrantChange) (bus.Change, error) {
 	in := nonZeroParams("rights", change.Rights, "default", change.Default, "amend", change.Amend, "max_connections", change.MaxConnections,
 		"follow_groups", change.FollowGroups, "temporary", change.Temporary)
+
+	// Expires means "set the expiry". A nil ExpiresAt is then sent too, and removes it.
 	if change.Expires {
 		in["expires_at"] = change.ExpiresAt
 	}
@@ -42,6 +44,7 @@ func grantPath(account bus.AppAccount, user string) apiPath {
 
 // Grants returns the grants that match q. A grant gives one user access to one application account.
 func (c *Client) Grants(ctx context.Context, q bus.GrantQuery) ([]bus.GrantInfo, error) {
+	// readAllPages advances after between the calls.
 	after := ""
 	return readAllPages(&after, func() ([]bus.GrantInfo, string, error) {
 		out, err := getJSON[struct {
@@ -57,6 +60,7 @@ func (c *Client) Grants(ctx context.Context, q bus.GrantQuery) ([]bus.GrantInfo,
 //
 // The request is not retried if its response is lost, because that would create a second token.
 func (c *Client) CreateLoginToken(ctx context.Context, user string, n bus.NewLoginToken) (bus.LoginTokenCreated, error) {
+	// A token without an application account is for the rooms.
 	in := nonZeroParams("app_account", n.Account, "rooms", n.Account == "", "name", n.Name, "expires_in_seconds", n.TTL,
 		"permanent", n.Permanent, "leaf_node", n.Leaf)
 	out, err := postOnce[struct{ Token bus.LoginTokenCreated }](ctx, c, userPath(user).join("/tokens"), in)
@@ -66,6 +70,7 @@ func (c *Client) CreateLoginToken(ctx context.Context, user string, n bus.NewLog
 // LoginTokens returns a user's login tokens, including those that are no longer valid. If user is empty, it returns
 // your own tokens, or everyone's if you are an admin.
 func (c *Client) LoginTokens(ctx context.Context, user string) ([]bus.LoginTokenInfo, error) {
+	// readAllPages advances after between the calls.
 	after := ""
 	return readAllPages(&after, func() ([]bus.LoginTokenInfo, string, error) {
 		out, err := getJSON[struct {

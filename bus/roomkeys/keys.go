@@ -96,7 +96,10 @@ func Read(ctx context.Context, reader recordReader, room bus.RoomID, user, recip
 		return page, nil
 	}
 	page.Epoch = newest.Epoch
-	page.Begin = newest.Ordinary // no roster up to this epoch has an admin's appointment, so a new client may start verifying here
+
+	// Ordinary is an epoch up to which no roster has an owner appointed by an admin, so a new client may start
+	// verifying there.
+	page.Begin = newest.Ordinary
 
 	pageBytes := 0
 	for epoch := after + 1; epoch <= newest.Epoch; epoch++ {
@@ -166,6 +169,7 @@ func compareRoster(state access.State, room bus.RoomID, newest *epochRecord) (re
 		if rosterEntry, isListed := roster.Member(m.User); !isListed || rosterEntry.Role.Rank() < m.Role.Rank() {
 			waiting = append(waiting, bus.WaitingMember{
 				User: m.User, Handle: u.Handle, Role: m.Role,
+				// Has is the role in the roster. Key says whether the member has published an encryption key.
 				Has: rosterEntry.Role, Key: u.EncryptionKey != nil, Admission: m.Admission,
 			})
 		}
@@ -186,10 +190,11 @@ func rekeyReasonFor(state access.State, room bus.RoomID, epoch *epochRecord, ent
 	// A member who has regained access since the epoch began must not read the messages sent in their absence.
 	// epoch.Members is the revision of the room's memberships at that time.
 	case revision > epoch.Members && membership.AddedAt.After(epochStart),
-		user.InterruptedAt != nil && user.InterruptedAt.After(epochStart):
+		user.InterruptedAt != nil && user.InterruptedAt.After(epochStart): // for example by a suspension
 		return bus.RekeyReturned
 	case membership.Role.Rank() < entry.Role.Rank():
 		return bus.RekeyDemoted
+	// The roster names the member's encryption key by its number (N) and its hash.
 	case user.EncryptionKey == nil || user.EncryptionKey.N != entry.N ||
 		seal.HashOf(user.EncryptionKey.Public) != entry.Key:
 		return bus.RekeyNewKey
@@ -319,6 +324,7 @@ func checkSuccessor(state access.State, r *seal.Roster, newest *epochRecord) err
 		}
 	}
 
+	// The callback says whether a key belongs to an admin, who may appoint an owner.
 	return r.VerifySuccessor(previousRoster, r.Room, room.Creator, func(k bus.UserKey) bool {
 		u, _, ok := state.User(k)
 		return ok && u.Role == bus.Admin && u.ActiveAt(state.Now)
@@ -376,6 +382,7 @@ func checkEpoch(state access.State, uploader bus.UserKey, r *seal.Roster, envelo
 				WithHint("unibusctl room check %s", r.Room)
 		case !isOldSigningKey && membership.Role.Rank() < entry.Role.Rank():
 			return 0, bus.E(bus.Conflict, "%s is %s of room %s, and not %s", user.Handle, membership.Role, r.Room, entry.Role)
+		// The roster names the member's encryption key by its number (N) and its hash.
 		case user.EncryptionKey == nil || user.EncryptionKey.N != entry.N ||
 			seal.HashOf(user.EncryptionKey.Public) != entry.Key:
 			return 0, bus.E(bus.Conflict, "the encryption key of %s has changed", user.Handle)
@@ -447,7 +454,7 @@ func putEnvelopes(ctx context.Context, attempt *change.Attempt, room bus.RoomID,
 // envelopes is the key of one epoch (key generation), encrypted for user. The caller must have created them, and must
 // be an owner or that user, because the user's client accepts no other sender.
 func Grant(ctx context.Context, store *change.Store, room bus.RoomID, user bus.UserKey, envelopes []bus.GrantedKey) (change.Result, error) {
-	attempt, err := store.Begin(ctx, "grant "+string(room)+user.Hex())
+	attempt, err := store.Begin(ctx, "grant "+string(room)+user.Hex()) // locks out concurrent grants to this user in this room
 	if err != nil {
 		return change.Result{}, err
 	}
@@ -501,6 +508,8 @@ func Grant(ctx context.Context, store *change.Store, room bus.RoomID, user bus.U
 		if _, isListed := epoch.roster.Member(user); isListed && epoch.Complete {
 			return change.Result{}, bus.E(bus.Conflict, "%s has the key of epoch %d", member.Handle, granted.Epoch)
 		}
+
+		// Check that the caller made the envelope, for user's current encryption key.
 		if err := seal.CheckEnvelope(granted.Envelope, epoch.roster, caller, user, *member.EncryptionKey); err != nil {
 			if !newest.roster.IsOwner(caller) {
 				return change.Result{}, bus.E(bus.Forbidden,

@@ -28,8 +28,8 @@ func (s *Service) identifyWorkload(authReq *authRequest, claimed access.Credenti
 	authReq.identity = identity
 	authReq.loginDescription = identity.describeLogin()
 
-	// Only a token that was really issued for this workload's project reaches the audit log, which strangers must not
-	// be able to fill.
+	// Only a token that was really issued for this workload's project (IsFromOwner) reaches the audit log, which
+	// strangers must not be able to fill. Marking the request as verified allows that.
 	if verdict.IsFromOwner {
 		authReq.nkey = verdict.Machine.Key.NKey()
 		authReq.isVerified = true
@@ -38,7 +38,7 @@ func (s *Service) identifyWorkload(authReq *authRequest, claimed access.Credenti
 	switch verdict.Reason {
 	case "":
 		return identity, outcome{}, true
-	case workload.NoLogin:
+	case workload.NoLogin: // while the cluster is empty or being restored, make the client retry instead
 		return identity, s.rejectOrCloseUnknown(authReq, denyOutcome(verdict.Reason)), false
 	case workload.UnknownKey: // the issuer may have a new signing key
 		s.requestKeys(verdict.Workload.Issuer)

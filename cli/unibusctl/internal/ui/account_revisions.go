@@ -32,6 +32,7 @@ func (s *server) loadStreamsAndAttention(
 ) (list *bus.AppStreamList, problems *bus.Attention, err error) {
 	problems = cached
 	err = loadUntilConsistent(func() (isConsistent bool, err error) {
+		// The list is nil without an error if the node has no statistics for the account.
 		if list, err = s.loadStreams(ctx, q); list == nil {
 			return true, err
 		}
@@ -49,10 +50,10 @@ func (s *server) reloadParentPage(ctx context.Context, in actionRequest, page *c
 	if in.Stream != "" {
 		stream, err := s.loadStreamPage(ctx, in.Account, in.Stream)
 		page.Beside = stream
-		return stream.Coverage == nil || stream.Coverage.Revision == page.revision, err
+		return stream.Coverage == nil || stream.Coverage.Revision == page.revision, err // no statistics, so nothing to compare
 	}
 
 	stats, err := s.loadAccountStats(ctx, in.Account)
 	page.Beside = stats
-	return stats.List == nil || stats.List.Revision == page.revision, err
+	return stats.List == nil || stats.List.Revision == page.revision, err // no statistics, so nothing to compare
 }

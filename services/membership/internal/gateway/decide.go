@@ -24,12 +24,13 @@ type requirement struct {
 	appliesTopics bool
 }
 
-// requirement returns the permission that the call requires. Every member may read, using their own consumers. A shared
-// consumer delivers each message to only one caller, so only writers may pull from it and only owners may configure it.
+// requirement returns the permission that the JetStream API call requires. Every member may read, using their own
+// consumers, to which the gateway applies the member's topic limits. A shared consumer delivers each message to only
+// one caller, so only writers may pull from it and only owners may configure it.
 func (c *apiCall) requirement() requirement {
 	r := requirement{room: c.room, role: bus.Reader, durable: true, appliesTopics: true}
 	if isSharedName(c.consumer) {
-		r.appliesTopics = false // its filters and its jobs belong to the whole room
+		r.appliesTopics = false // it covers the whole room, so reject members who are limited to some topics
 		switch c.op {
 		case opPull:
 			r.role = bus.Writer
@@ -40,17 +41,19 @@ func (c *apiCall) requirement() requirement {
 	return r
 }
 
-// decide checks whether a caller meets need, and returns the caller's grant for the room. Every gateway request is
-// authorized here. userAccess must be the caller's access as of expiryMargin after now, or nil if they have none. It is
-// a pure function.
+// decide checks whether a caller has the permission that a JetStream call or request requires (need), and returns the
+// caller's grant for the room. Every gateway request is authorized here. It is a pure function.
+//
+// userAccess is nil if the caller has no access. It must be computed for the time now+expiryMargin, so that deliveries
+// can be stopped before a temporary membership expires.
 func decide(userAccess *access.Access, now time.Time, need requirement) (access.Grant, error) {
-	if userAccess == nil || !userAccess.Gateway {
+	if userAccess == nil || !userAccess.Gateway { // Gateway: the user may make JetStream calls in rooms
 		return access.Grant{}, errNoStream
 	}
 	if admitted, _ := userAccess.Admitted(now); !admitted {
 		return access.Grant{}, errNoStream
 	}
-	if need.room == "" {
+	if need.room == "" { // any valid user may do this
 		return access.Grant{}, nil
 	}
 
@@ -62,7 +65,7 @@ func decide(userAccess *access.Access, now time.Time, need requirement) (access.
 		return grant, errEncrypted
 	case need.durable && !grant.Durable:
 		return grant, errNotDurable
-	case grant.Topics != nil && !need.appliesTopics:
+	case grant.Topics != nil && !need.appliesTopics: // the member is limited to some topics, which this call can't enforce
 		return grant, errLimited
 	case grant.Role.Rank() >= need.role.Rank():
 		return grant, nil

@@ -96,7 +96,7 @@ const ownerPause = 100 * 365 * 24 * time.Hour
 func (s *Service) SetPaused(ctx context.Context, room bus.RoomID, name string, paused bool, guard Guard) (unchanged bool, err error) {
 	var until time.Time // the zero time resumes the queue
 	if paused {
-		until = s.cfg.Now().Add(ownerPause)
+		until = s.cfg.Now().Add(ownerPause) // nats-server has no pause without an end, so this lasts 100 years
 	}
 
 	unchanged = true
@@ -136,7 +136,9 @@ func awaitInfo(ctx context.Context, api serverAPI, id queueID, isApplied func(*j
 // the dead letters stay. A worker that is running one of the jobs continues, and its result is ignored.
 func (s *Service) Purge(ctx context.Context, room bus.RoomID, name string, guard Guard) (purged uint64, err error) {
 	var lastSeq uint64
-	isCounted := false // a retry must not purge jobs that have arrived since the first attempt
+
+	// A retry must not purge jobs that have arrived since the first attempt, so look up the last job only once.
+	isCounted := false
 	return withQueue(ctx, s, queueID{room, name}, func(api serverAPI, id queueID, info *jetstream.ConsumerInfo) (uint64, error) {
 		if !canRewind(info) {
 			return 0, cannotPurgeError(id, info)
@@ -153,7 +155,7 @@ func (s *Service) Purge(ctx context.Context, room bus.RoomID, name string, guard
 		}
 
 		// Move the consumer past the last job.
-		if err := guard.run(func() error { return rewind(ctx, api, room, info, lastSeq+1) }); err != nil {
+		if err := guard.run(func() error { return rewind(ctx, api, room, info, lastSeq+1) }); err != nil { // guard checks the caller's permission again
 			return 0, err
 		}
 		s.report(id, jobReport{Seq: lastSeq, Kind: reportPurged})
@@ -246,6 +248,7 @@ func (s *Service) describeConsumer(ctx context.Context, api serverAPI, room bus.
 
 // DeleteConsumer deletes a consumer of a member, or a queue if user is zero. name is the name that its clients use.
 func (s *Service) DeleteConsumer(ctx context.Context, room bus.RoomID, user bus.UserKey, name string, guard Guard) error {
+	// On the server, a consumer's name starts with its owner: the room for a queue, and otherwise the member's key.
 	fullName := string(room) + "~" + name
 	if user != (bus.UserKey{}) {
 		fullName = user.NKey() + "~" + name
@@ -260,6 +263,8 @@ func (s *Service) DeleteConsumer(ctx context.Context, room bus.RoomID, user bus.
 			err = bus.E(bus.NotFound, "room %s has no such consumer", room).WithHint("unibusctl consumer list %s", room)
 		default:
 			wasSent = true
+
+			// guard checks the caller's permission again just before the write.
 			err = guard.run(func() error {
 				return api.call(ctx, "CONSUMER.DELETE."+bus.RoomStream(room)+"."+fullName, nil, new(struct{}))
 			})

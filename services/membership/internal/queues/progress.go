@@ -101,22 +101,22 @@ func (p *progress) apply(id queueID, reports []jobReport, now time.Time) {
 	}
 }
 
-// apply records one report. Finished or purged jobs are added to q.claimed, and any other report becomes the job's
-// latest attempt.
+// apply records one report from a worker. Finished or purged jobs are added to q.claimed, where they wait until observe
+// has confirmed that the queue delivered them. Any other report becomes the job's latest attempt.
 func (q *queueProgress) apply(r jobReport, now time.Time) {
 	_, isKnown := q.attempts[r.Seq]
 	switch {
-	case r.Kind == reportPurged:
+	case r.Kind == reportPurged: // a purge covers every job up to r.Seq
 		q.claimed.add(1, r.Seq)
 		maps.DeleteFunc(q.attempts, func(seq uint64, _ attempt) bool { return seq <= r.Seq })
 	case r.Kind == reportFinished:
 		q.claimed.add(r.Seq, r.lastSeq())
 		q.claimed = q.claimed.newest(maxRanges)
-		for i := range r.More + 1 {
+		for i := range r.More + 1 { // More counts the finished jobs that follow r.Seq
 			delete(q.attempts, r.Seq+i)
 		}
 	case q.isFinished(r.Seq): // ignore a late report about a finished job
-	case isKnown, len(q.attempts) < maxAttempts:
+	case isKnown, len(q.attempts) < maxAttempts: // track only a limited number of jobs
 		q.attempts[r.Seq] = attempt{at: now, isHandedBack: r.Kind == reportHandedBack, delay: r.Delay}
 	}
 }
@@ -134,8 +134,8 @@ func (p *progress) claims(id queueID) seqSet {
 }
 
 // observe updates what is known about a queue from its current consumer info. claims holds the jobs that workers had
-// reported as finished before info was fetched. Those that the queue has delivered become finished, and the rest are
-// dropped.
+// reported as finished before info was fetched. A worker could report any sequence, so only the claims that the queue
+// has really delivered become finished, and the rest are dropped.
 func (p *progress) observe(id queueID, claims seqSet, info *jetstream.ConsumerInfo, now time.Time) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -149,11 +149,14 @@ func (p *progress) observe(id queueID, claims seqSet, info *jetstream.ConsumerIn
 	}
 	q.created = info.Created
 	q.touchedAt = now
-	// Keep an attempt for one more observation after its job has ended, so that the job can still be counted as lost.
+	// Forget the latest attempt of each job that has ended. Wait one more observation for that, so that the job can
+	// still be counted as lost.
 	maps.DeleteFunc(q.attempts, func(seq uint64, _ attempt) bool { return seq <= min(q.lastFinishedThrough, finishedThrough(info)) })
 	q.lastFinishedThrough = finishedThrough(info)
 
 	q.settle(info, now)
+
+	// Save memory: don't list the jobs that count as finished anyway, and keep only the newest ranges.
 	q.finished = q.finished.without(q.implicitlyFinished(info)).newest(maxRanges)
 }
 
@@ -162,8 +165,9 @@ func (q *queueProgress) isSameQueue(info *jetstream.ConsumerInfo) bool {
 	return q.created.IsZero() || q.created.Equal(info.Created)
 }
 
-// settle advances q.settled, the sequence number up to which jobs count as finished without a worker's report. It moves
-// to a position that the queue reached at least settleTime ago.
+// settle advances q.settled, the sequence number up to which jobs count as finished without a worker's report. It takes
+// two steps: the position up to which the server shows all jobs as finished is first noted in q.settling, and becomes
+// q.settled at least settleTime later.
 func (q *queueProgress) settle(info *jetstream.ConsumerInfo, now time.Time) {
 	q.settled = min(q.settled, q.lastFinishedThrough) // the queue may have been rewound
 	q.settling = min(q.settling, q.lastFinishedThrough)
@@ -185,7 +189,9 @@ func (q *queueProgress) implicitlyFinished(info *jetstream.ConsumerInfo) seqSet 
 	return rangeOf(topicsSince+1, max(q.settled, subtract(info.Config.OptStartSeq, 1)))
 }
 
-// withProgress calls read with a queue's entry, which is empty if nothing is known about the queue that info describes.
+// withProgress calls read, with p.mu held, on what workers have reported about a queue's jobs. info is the queue's
+// current consumer info. read gets an empty entry if nothing is known, or if the entry is for an earlier queue with the
+// same name.
 func (p *progress) withProgress(id queueID, info *jetstream.ConsumerInfo, read func(*queueProgress)) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
