@@ -54,7 +54,7 @@ func invalidatedReason(state access.State, i access.ReusableInvite) string {
 	case i.Secret == "":
 		return "it was restored from a backup, which has no invite tokens"
 	}
-	return AdminLostReason(state, i.CreatedBy, i.HeldSince) // is its creator still an admin, without interruption?
+	return AdminLostReason(state, i.CreatedBy, i.HeldSince) // its creator must have been an admin without interruption
 }
 
 // createReusableInvite implements CreateInvite for a valid request with req.Reusable set.
@@ -94,7 +94,9 @@ func (s *Store) checkNewReusableInvite(state access.State, req bus.NewInvite) er
 			return err
 		}
 	}
-	if state.LastUserSequence() == 0 { // Bootstrap requires that no record exists yet
+
+	// A host must not be the first user, because Bootstrap creates the first admin only while no user record exists.
+	if state.LastUserSequence() == 0 {
 		return bus.E(bus.Conflict, "this cluster has no admin yet").WithHint("unibusctl --direct bootstrap --handle NAME --sign-pub KEY")
 	}
 
@@ -108,8 +110,8 @@ func (s *Store) checkNewReusableInvite(state access.State, req bus.NewInvite) er
 				room.ID)
 		}
 	}
-	// Each host's expiry is capped at that of the invite's admin when it joins, so only an explicit expiry can be too
-	// late.
+	// Each host's expiry is capped at that of the invite's admin when it joins, so only an explicit expiry (req.Until)
+	// can be too late. Without one, the check uses the caller's own expiry.
 	return access.MayDelegate(state, s.caller.Name,
 		access.Delegation{Until: cmp.Or(req.Until, newUserExpiry(state, s.caller, bus.Member, nil))})
 }
@@ -150,8 +152,12 @@ func (s *Store) updateReusableInvite(
 	return reusableInviteInfo(state, invite, revision), !changed, nil
 }
 
-// The compare-and-set covers only the invite's record, so that a withdrawal can't keep losing against the joins that it
-// is meant to stop.
+// commitInvite applies edit to the record of a reusable invite and writes it. It reports whether edit changed the
+// record.
+//
+// The compare-and-set covers only the invite's record, because a withdrawal must not lose against the joins that it is
+// meant to stop. A join that the stream leader accepted at the same moment may therefore be stored after this write,
+// but before any later barrier (a marker that is written to the stream and read back).
 func (b *batch) commitInvite(
 	ctx context.Context, id string, edit func(state access.State, i *access.ReusableInvite) (bool, error),
 ) (changed bool, err error) {
@@ -159,7 +165,7 @@ func (b *batch) commitInvite(
 		state := b.State()
 		key := access.InviteKey(id)
 		invite, revision, _ := access.InviteByID(state, id)
-		err := state.Unreadable(key)
+		err := state.Unreadable(key) // don't overwrite a stored record that can't be decoded
 		if err == nil {
 			changed, err = edit(state, &invite)
 		}
@@ -198,7 +204,7 @@ func (s *Store) TakeOverInvite(ctx context.Context, id string) (info bus.InviteI
 		}
 		invite.TakenOverFrom = invite.CreatedBy
 		invite.CreatedBy = s.caller.Name
-		invite.HeldSince = access.GrantTimestamp(state, s.caller.Key, "")
+		invite.HeldSince = access.GrantTimestamp(state, s.caller.Key, "") // the new admin must stay an admin from now on
 		return true, access.MayDelegate(state, s.caller.Name, access.Delegation{Until: newUserExpiry(state, s.caller, bus.Member, nil)})
 	})
 }
@@ -267,6 +273,8 @@ func (s *Store) RevokeInviteUsers(ctx context.Context, id string) (res Result, r
 		return res, revoked, err
 	}
 
+	// Wait for the confirmation, and then close the connections of all the invite's users, including those that an
+	// interrupted call has revoked.
 	res, err = writes.confirm(ctx)
 	var keys []bus.UserKey
 	for u := range access.EnrolledUsers(s.State(), id) {

@@ -52,7 +52,8 @@ func countOpenLetters(ctx context.Context, api serverAPI, id queueID) (int, erro
 		return 0, err
 	}
 
-	// Listing them is necessary only if there are also retries or discards.
+	// Any other message about the queue is a retry or a discard. If there is none, all dead letters are open. Otherwise
+	// they have to be listed.
 	totalCount, err := api.countSubjects(ctx, id.room, systemSubject(id.room, systemTopic("*", id.name, "*")))
 	if err != nil || totalCount == deadCount {
 		return deadCount, err
@@ -210,8 +211,8 @@ func (r *deadLetterRequest) run(ctx context.Context) (bus.DeadLetterResult, erro
 	})
 }
 
-// prepare fixes the last sequence number that the request covers. For a retry, it also makes sure that this queue, and
-// no other, will receive the retried jobs.
+// prepare sets Through, the last sequence number that the request covers, unless an earlier request has done so. For a
+// retry, it also makes sure that this queue, and no other, will receive the retried jobs.
 func (r *deadLetterRequest) prepare(ctx context.Context, api serverAPI, info *jetstream.ConsumerInfo) error {
 	if r.result.Through == 0 {
 		state, err := api.streamState(ctx, r.id.room)
