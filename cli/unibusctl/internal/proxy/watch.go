@@ -29,9 +29,10 @@ type silenceMeter struct {
 	silence   time.Duration
 }
 
-// measure updates m.silence, and reports whether there has been any read activity since the last call. It must be
-// called once in each watchInterval.
+// measure updates m.silence, the time for which a read on the connection has been waiting without data. It reports
+// whether there has been any read activity since the last call. It must be called once in each watchInterval.
 func (m *silenceMeter) measure() (hasRead bool) {
+	// readSteps is incremented before and after each read, so it is odd while a read is waiting.
 	steps := m.source.readSteps.Load()
 	hasRead = steps != m.lastSteps
 	m.lastSteps = steps
@@ -79,13 +80,14 @@ func (s *session) watch(ctx context.Context, l *link) {
 			s.proxy.nodes.markHeard(l.facts.Name)
 		case nodeMeter.silence >= maxNodeSilence:
 			s.closeLink(l, "the connection has been silent for two minutes")
+		// The node has been silent on all of the proxy's connections for a while, so check whether it is frozen.
 		case nodeMeter.silence >= suspectSilence && !s.proxy.nodes.wasHeardRecently(l.facts.Name):
 			frozenCheck.start(func() { s.closeLinkIfFrozen(ctx, l) })
 		}
 		pinger.pingIfDue()
 
-		// Only subscribers need watching. A publisher takes no messages from a queue group, and may read nothing while
-		// it is idle.
+		// Only subscribers need watching, because a dead one would keep taking messages from its queue group. A
+		// publisher may read nothing while it is idle, and so miss the pings.
 		if !s.hasSubscribed.Load() {
 			continue
 		}
@@ -95,7 +97,7 @@ func (s *session) watch(ctx context.Context, l *link) {
 			s.reportClientError(fmt.Errorf("the subscriber hasn't answered a ping for %s, so the proxy is disconnecting it. To wait longer, "+
 				"raise --ping-max", clientMeter.silence))
 			s.closeClient()
-		case silentIntervals > 0 && clientMeter.silence%clientPingInterval == 0:
+		case silentIntervals > 0 && clientMeter.silence%clientPingInterval == 0: // once for each full interval of silence
 			clientPing.start(func() { s.toClient.inject(staticOps(pingLine)) })
 		}
 	}

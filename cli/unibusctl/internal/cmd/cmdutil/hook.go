@@ -14,8 +14,8 @@ func HookURLAndCurl(a *App, created bus.HookCreated, header string) (url, curl s
 	var urls []string
 	path := "/hooks"
 	secretSuffix := "/" + created.Secret
-	curlArgs := bus.Command(" -H %s -d %s ", header, "it works")
-	if created.Hook.Reads { // a read token
+	curlArgs := bus.Command(" -H %s -d %s ", header, "it works") // "it works" is the message to post
+	if created.Hook.Reads {                                      // a read token
 		path = "/read"
 		secretSuffix = ""
 		curlArgs = bus.Command(" -H %s ", header)
@@ -26,12 +26,13 @@ func HookURLAndCurl(a *App, created bus.HookCreated, header string) (url, curl s
 	}
 
 	switch ca := a.Settings.CA; {
-	case bus.IsInlineCA(ca):
+	case bus.IsInlineCA(ca): // the certificate itself is configured, so there is no file to name
 		curlArgs = " --cacert CA-FILE" + curlArgs
 	case ca != "" && ca != bus.SystemCA:
 		curlArgs = bus.Command(" --cacert %s", ca) + curlArgs
 	}
 
+	// For example: curl -fsS --retry 5 --retry-connrefused --cacert ca.crt -H HEADER -d 'it works' https://HOST/hooks
 	if len(urls) == 1 {
 		curl = "curl -fsS --retry 5 --retry-connrefused" + curlArgs + bus.Command("%s", urls[0])
 	} else {
@@ -50,7 +51,7 @@ func PrintExposedHooks(a *App, c bus.Change) {
 	canStillPost := false
 	for _, hook := range c.Hooks {
 		renew := bus.Command("unibusctl hook renew %s %s", hook.Room, hook.Name)
-		if hook.Reads { // a read token, which has stopped working
+		if hook.Reads { // a read token, which stops working when a user who knows it loses access
 			_ = a.PrintWrapped("WARNING: hook %s reads room %s no more, because the user knows its secret: %s", hook.Name, hook.Room, renew)
 			continue
 		}

@@ -30,6 +30,7 @@ func (c *clusterInit) steps() (steps []initStep, err error) {
 		return nil, err
 	}
 
+	// add appends a step. progress is printed when it starts. The format plan and its args describe it in the plan.
 	add := func(run func(context.Context) error, progress, plan string, args ...any) {
 		steps = append(steps, initStep{fmt.Sprintf(plan, args...), progress, run})
 	}
@@ -92,7 +93,7 @@ func (c *clusterInit) runSteps(ctx context.Context, steps []initStep) error {
 
 // writeFiles writes whatever the cluster directory lacks: the inventory, keys, certificates and backup settings.
 func (c *clusterInit) writeFiles(context.Context) error {
-	if c.newInventory != nil {
+	if c.newInventory != nil { // nil if the inventory already exists
 		if err := term.WriteFile(c.files.Inventory, c.newInventory, 0o644, false /* overwrite */); err != nil {
 			return err
 		}
@@ -159,7 +160,7 @@ func (c *clusterInit) registerAdmin(ctx context.Context, key bus.UserKey) error 
 	if _, _, isRegistered := direct.View.State().User(key); isRegistered {
 		return nil
 	}
-	if _, err = direct.Bootstrap(ctx, key, c.handle); bus.CodeOf(err) == bus.Conflict {
+	if _, err = direct.Bootstrap(ctx, key, c.handle); bus.CodeOf(err) == bus.Conflict { // Conflict means that the cluster already has other users
 		return bus.E(bus.Conflict, "%w", err).WithHint("to add yourself: unibusctl --direct user add HANDLE %s --role admin", key.NKey())
 	}
 	return err
@@ -175,7 +176,7 @@ func verifyCluster(ctx context.Context, a *cmdutil.App, files clusterFiles) erro
 		return err
 	}
 	_, err = rollout.WaitHealthy(ctx, install.Silent(&a.Console), rollout.Options{
-		IgnoresIncomplete: true, // safe, because no node is stopped afterwards
+		IgnoresIncomplete: true, // don't wait for replicas that are missing messages: no node is stopped afterwards
 		Inventory:         files.Inventory, Access: remote.Access{SSHConfig: files.SSHConfig},
 		Endpoints: reach, GateTimeout: a.Timeout, Live: a.OpenLiveAt,
 	})

@@ -113,7 +113,7 @@ func runRestore(ctx context.Context, a *cmdutil.App, source backupSource, o back
 		return err
 	}
 	defer opened.Close()
-	if err := opened.CheckUsersExist(o.Revoked); err != nil {
+	if err := opened.CheckUsersExist(o.Revoked); err != nil { // the users that --revoked names must be in the backup
 		return err
 	}
 
@@ -145,6 +145,7 @@ func runRestore(ctx context.Context, a *cmdutil.App, source backupSource, o back
 				return err
 			}
 
+			// Deferred, so that this advice appears after the report.
 			defer explainWithheldTokens(a, report.Tokens)
 			if o.Merge {
 				defer adviseRestart(a, report)
@@ -278,7 +279,9 @@ func backupDrillCommand(a *cmdutil.App) *cli.Command {
 			}
 			defer opened.Close()
 
-			if source.path == "" && a.CanAsk() { // a drill changes nothing, so scripts don't need --yes
+			// Ask only if the backup was chosen automatically and there is a terminal. A drill changes nothing, so
+			// scripts don't need --yes.
+			if source.path == "" && a.CanAsk() {
 				if err := a.Confirm("restore the backup into three temporary servers on this machine?"); err != nil {
 					return err
 				}
@@ -358,11 +361,12 @@ const skipRoomDataHint = "to skip messages and files, add --without-messages --w
 
 // printRestore prints the result of a restore into a real cluster, followed by what the operator must review.
 func printRestore(a *cmdutil.App, report backup.Report) error {
-	// Deferred calls run in reverse order, so this warning comes last, where it doesn't scroll away.
+	// The deferred warnings follow the report, in reverse order. So the one about extra access comes last, where it
+	// doesn't scroll away.
 	defer warnOfWiderAccess(a, report.Wider)
 	defer warnOfExposedMachineKeys(a, report.Machines)
 	defer warnOfEnabledKeys(a, report.EnabledKeys)
-	if report.CanDisableKeys {
+	if report.CanDisableKeys { // the cluster supports disabled keys, so report.EnabledKeys may be incomplete
 		defer a.Infof("A restore can re-enable any key that you disabled after the backup was made, even if its user wasn't a machine " +
 			"user in the backup. To disable such a key again, run `unibusctl user set USER --machine --no-key`.")
 	}
@@ -410,7 +414,7 @@ func printRestoreReport(a *cmdutil.App, report backup.Report) error {
 		a.Printf("archived room %s: the backup says so", r)
 	}
 	for _, hook := range report.Hooks {
-		if hook.KnownTo != "" {
+		if hook.KnownTo != "" { // a revoked user knows the webhook's secret
 			a.Printf("revoked hook %s of room %s, because %s knows its secret: %s makes another", hook.Name, hook.Room,
 				hook.KnownTo, bus.Command("unibusctl hook create %s --name %s", hook.Room, hook.Name))
 		} else {
@@ -472,11 +476,12 @@ func warnOfWiderAccess(a *cmdutil.App, wider []rescue.WiderAccess) {
 		"permissions are the correct ones, restore into an empty cluster instead, or remove the extra access with "+
 		"these commands:", term.Pluralize(len(wider), "place"))
 	for _, w := range wider {
-		a.WarnAlways("%s: %s", w.What, w.Next)
+		a.WarnAlways("%s: %s", w.What, w.Next) // the extra access, and the command that removes it
 	}
 }
 
-// printContents prints what a restore did with the messages and files of each room.
+// printRestoredRooms prints what a restore did with the messages and files of each room, such as "room ops: 120
+// messages written, read back".
 func printRestoredRooms(a *cmdutil.App, report backup.Report) {
 	for _, contents := range report.Contents {
 		outcome := map[string]string{
@@ -497,7 +502,7 @@ func explainInterrupt(ctx context.Context, o backup.Options, err error) error {
 	switch {
 	case o.DryRun, ctx.Err() == nil:
 		return err
-	case errors.Is(context.Cause(ctx), context.DeadlineExceeded), longwork.HasStalled(ctx):
+	case errors.Is(context.Cause(ctx), context.DeadlineExceeded), longwork.HasStalled(ctx): // timed out or stalled, rather than interrupted by the user
 		return errors.New("fully restored streams are kept, but " + consequenceNote)
 	}
 	return &term.OutcomeError{Err: errors.New("interrupted: " + consequenceNote)}

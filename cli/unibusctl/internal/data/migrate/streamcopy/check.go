@@ -105,7 +105,8 @@ func (s Sides) compare(ctx context.Context, c *Comparison, isListedInUnibus bool
 		return nil
 	}
 
-	// Messages that the old server has stored by itself since the copy don't count as a difference.
+	// If the ledger (the local record of the copies) knows this copy, leave out the messages that the old server has
+	// stored by itself since then. They don't count as a difference.
 	if entry, ok := s.Ledger.find(p.unibus); ok {
 		p.record = &entry
 		if p.old = s.withoutServerWrites(ctx, entry.Old, p.old); p.old.State.LastSeq < c.Old.LastSeq {
@@ -133,7 +134,7 @@ func (c *Comparison) compareStates(p streamPair) {
 	if p.unibus.isInactiveCopy() {
 		c.addProblem("its copy is inert, until a final run has finished")
 	}
-	if p.unibus.Created.Equal(p.old.Created) {
+	if p.unibus.Created.Equal(p.old.Created) { // a copy never has the same creation time
 		c.addProblem("both logins lead to the same stream")
 	}
 
@@ -143,6 +144,7 @@ func (c *Comparison) compareStates(p streamPair) {
 		c.addProblem("it gets nothing from another account, until a final run has followed that account's")
 	}
 
+	// Count the messages that each side has stored since the copy, whose last sequence is in the ledger's record.
 	if p.record != nil {
 		copiedSeq := p.record.Old.LastSeq
 		c.Old.StoredSince = new(oldState.LastSeq - min(oldState.LastSeq, copiedSeq))
@@ -189,7 +191,7 @@ func (c *Comparison) compareConsumers(p streamPair) {
 			c.addProblem("unibus lacks its consumer %s", old.Name)
 		case !exists:
 			c.addNote("unibus lacks its consumer %s, which may have expired", old.Name)
-		case streamio.IsHeld(copied) && !p.unibus.isInactiveCopy():
+		case streamio.IsHeld(copied) && !p.unibus.isInactiveCopy(): // its inactive threshold is still extended for the migration
 			c.addProblem("its consumer %s lacks its inactive_threshold, until a final run has finished", old.Name)
 		case isBehind:
 			c.addProblem("its consumer %s has acknowledged up to message %d in the old cluster, and is at %d in unibus",
@@ -200,7 +202,8 @@ func (c *Comparison) compareConsumers(p streamPair) {
 
 // compareFirstAndLast compares the first and the last message in the range that both sides share, and records a problem
 // in c if they differ. Two messages are enough to recognize a copy, because each copy was read back in full when it was
-// made. Without a ledger record, this also shows whether both sides have stored different messages since the copy.
+// made. The range ends where the copy ended, if the ledger has a record of that. Without a record, it reaches further,
+// and so also shows whether both sides have stored different messages since the copy.
 func (s Sides) compareFirstAndLast(ctx context.Context, c *Comparison, p streamPair) error {
 	first := max(p.old.State.FirstSeq, p.unibus.State.FirstSeq, 1)
 	last := min(p.old.State.LastSeq, p.unibus.State.LastSeq)
@@ -221,6 +224,7 @@ func (s Sides) compareFirstAndLast(ctx context.Context, c *Comparison, p streamP
 			return fmt.Errorf("unibus: %w", err)
 		}
 
+		// NextMessage skips deleted messages, so check that both sides returned the same sequence, within the range.
 		isOnBothSides := isInOld && isInUnibus && old.Seq == copied.Seq && old.Seq <= last
 		// Headers are not compared, because the copy may have changed those that the server sets.
 		if isOnBothSides && (old.Nanos != copied.Nanos || old.Subject != copied.Subject || !bytes.Equal(old.Data, copied.Data)) {
