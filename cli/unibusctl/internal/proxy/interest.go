@@ -49,8 +49,9 @@ func isInterestUpdate(req request) bool {
 	return req.isUpdate && json.Unmarshal(req.body(), &config) == nil && string(config.Retention) == interestRetention
 }
 
-// newInterestUpdate prepares to probe for the stream's replica count, by trying each count with each possible
-// retention.
+// newInterestUpdate prepares an update of a stream with interest retention, which must keep the stream's replica count.
+// The proxy finds that count by trial, so this lists the guesses: each count with each retention that the stream may
+// have now.
 func newInterestUpdate(req request, log *limitedLog) *interestUpdate {
 	u := &interestUpdate{req: req, log: log}
 	// One replica comes first, because the account's limits can reject a probe for more before the server compares anything.
@@ -72,9 +73,11 @@ func (u *interestUpdate) formatWith(fields jsonObject) []byte {
 	return u.req.formatWith(config.format())
 }
 
-// next handles the response to a probe or to the real update, and returns the operation to send next: another probe if
-// the guess was wrong, or the real update if it was right. It returns nil to pass the response on to the client. That
-// includes any unexpected error, so the stream is never updated with an unconfirmed replica count.
+// next handles the response to a probe or to the real update. A probe is an update with a guess at the stream's replica
+// count and retention, and an impossible placement. It always fails, but its error shows whether the guess was right.
+// next returns the operation to send next: another probe if the guess was wrong, or the real update if it was right. It
+// returns nil to pass the response on to the client. That includes any unexpected error, so the stream is never updated
+// with an unconfirmed replica count.
 func (u *interestUpdate) next(apiErr *apiError) []byte {
 	switch {
 	case apiErr == nil: // the update succeeded
@@ -83,10 +86,10 @@ func (u *interestUpdate) next(apiErr *apiError) []byte {
 				"can lose messages; to add replicas safely, see unibusctl help stream-failures", u.req.stream, kept)
 		}
 	case u.isSent: // the real update failed
-	case apiErr.Code == codeMoveAndScale && len(u.guesses) > 1:
+	case apiErr.Code == codeMoveAndScale && len(u.guesses) > 1: // the guess was wrong
 		u.guesses = u.guesses[1:]
 		return u.probe()
-	case apiErr.Code == codeNoPeers, apiErr.Code == codeMoving, apiErr.Code == codeReconfiguring:
+	case apiErr.Code == codeNoPeers, apiErr.Code == codeMoving, apiErr.Code == codeReconfiguring: // the guess was right, so send the update without the impossible placement
 		u.isSent = true
 		return u.formatWith(nil)
 	}

@@ -45,13 +45,16 @@ func (s *session) open(ctx context.Context) *nodeConn {
 		return nil
 	}
 
-	// A client that hasn't sent a PING isn't waiting for the login, and may already be publishing. The gate limits
-	// those.
+	// A client that hasn't sent a PING isn't waiting for the login, and may already be publishing. Count its login,
+	// because new clients are held back while there are too many of these.
 	if !s.hasPinged() {
 		s.proxy.gate.unawaitedLogins.Add(1)
 		defer s.proxy.gate.unawaitedLogins.Add(-1)
 	}
 	node, err = s.proxy.logInAt(ctx, node, cred, s.options)
+
+	// If the node just closed the connection, a client that waits for the login will retry by itself. Retry for any
+	// other.
 	if errors.Is(err, errLoginClosed) && !s.awaitsLogin() {
 		return s.retryLogin(ctx)
 	}
@@ -84,9 +87,11 @@ func (s *session) awaitsLogin() bool {
 	return s.hasPinged()
 }
 
-// retryLogin repeats the login for as long as the nodes close the connection, until ctx is canceled. It is for a client
-// that may have published already, and wouldn't try again by itself. It returns nil on failure.
+// retryLogin repeats the login until a node accepts or rejects it, instead of just closing the connection, or until ctx
+// is canceled. It is for a client that may have published already, and wouldn't try again by itself. It returns nil on
+// failure.
 func (s *session) retryLogin(ctx context.Context) *nodeConn {
+	// Hold back new clients meanwhile, so that they don't compete with this login.
 	s.proxy.gate.retryingLogins.Add(1)
 	defer s.proxy.gate.retryingLogins.Add(-1)
 

@@ -92,8 +92,8 @@ func recoveryVerifyCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
-// runRecoveryVerify implements `recovery verify`. It decrypts a recovery file. With compare, it also returns an error
-// if the file's keys differ from those in the cluster directory.
+// runRecoveryVerify implements `recovery verify`. It decrypts a recovery file. If compare is set, it also returns an
+// error if the file's keys differ from those in the cluster directory.
 func runRecoveryVerify(a *cmdutil.App, files clusterFiles, source recoverySource, compare bool) error {
 	file, err := source.read(a)
 	if err != nil {
@@ -118,6 +118,7 @@ func runRecoveryVerify(a *cmdutil.App, files clusterFiles, source recoverySource
 			WithHint("if the recovery file is out of date, create a new one: unibusctl recovery create --out FILE")
 	}
 
+	// Note that this file is current, so that `status` can tell when it becomes outdated.
 	recordRecoveryFile(a, file, files)
 	return a.PrintResult(result, "%s of %s opens, and has the current keys", source.path, term.FormatTime(&file.CreatedAt))
 }

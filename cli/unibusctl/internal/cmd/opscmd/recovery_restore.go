@@ -94,7 +94,7 @@ func (r *clusterRestore) run(ctx context.Context) error {
 
 	// If confirmation is impossible, fail now rather than after reading gigabytes.
 	if !r.dryRun && !a.CanConfirm() {
-		return a.Confirm("restore the cluster?")
+		return a.Confirm("restore the cluster?") // returns the error that asks for --yes
 	}
 	if err := r.open(); err != nil {
 		return err
@@ -164,7 +164,7 @@ func (r *clusterRestore) checkNoConflictingKeys() error {
 // backup's are rejected without --own-inventory, because they may be older and would bring back access that was removed
 // since.
 func (r *clusterRestore) chooseInventory() (err error) {
-	saved := r.backup.Applied()
+	saved := r.backup.Applied() // the files that were last applied, as stored in the backup
 	if saved == nil {
 		r.app.WarnAlways("the backups hold no inventory (nodes.env), so the restore uses a saved copy, which may be outdated. Check that it lists " +
 			"your latest accounts and shares.")
@@ -177,7 +177,7 @@ func (r *clusterRestore) chooseInventory() (err error) {
 		if r.inventoryText, err = bus.ReadText(r.files.Inventory); err != nil {
 			return err
 		}
-		r.settingsText = nil
+		r.settingsText = nil // a local inventory doesn't get the backup's nats.conf
 	}
 	if term.Exists(r.settingsPath()) {
 		if r.settingsText, err = bus.ReadText(r.settingsPath()); err != nil {
@@ -185,6 +185,8 @@ func (r *clusterRestore) chooseInventory() (err error) {
 		}
 	}
 
+	// If a credential for off-site uploads is missing, turn them off. Do so in both versions, or that would count as a
+	// difference.
 	savedInventory := saved[inventory.FileName]
 	if err := r.adoptGivenSecrets(); err != nil {
 		return err
@@ -227,17 +229,17 @@ func (r *clusterRestore) prepareHosts(ctx context.Context) error {
 	}
 
 	if len(r.logins) > 0 {
-		remote.UseWrittenLogins(ctx, inv)
+		remote.UseWrittenLogins(ctx, inv) // use the logins exactly as the operator typed them
 	}
 	a.Infof("Checking the machines.")
 	if err := r.cluster.Inspect(ctx); err != nil {
 		return err
 	}
 	switch {
-	case r.cluster.HasStarted() && !term.Exists(r.progressFile()):
+	case r.cluster.HasStarted() && !term.Exists(r.progressFile()): // running, and not because of an earlier run of this restore
 		return bus.E(bus.Conflict, "these hosts have the cluster already installed, and a restore won't overwrite it").
 			WithHint("unibusctl status; to manage the cluster from this computer: unibusctl recovery use FILE")
-	case !r.cluster.HasStarted() && r.progress.IsRestored:
+	case !r.cluster.HasStarted() && r.progress.IsRestored: // the progress file says that the data was restored, but these hosts have never run
 		return bus.E(bus.Conflict, "progress file %s is left from a restore on other machines. That earlier restore can't be resumed "+
 			"here, because it would miss any newer backups", r.progressFile()).
 			WithHint("choose an empty --dir")
@@ -299,7 +301,7 @@ func (r *clusterRestore) describePlan() (summary string, details []string) {
 		add("%s: %s, with the addresses %s", n.Name, n.SSH, strings.Join(n.Addresses(), ", "))
 	}
 	if r.filesOnly {
-		add("the newest backup is %s", r.backup.Access)
+		add("the newest backup is %s", r.backup.Access) // the backup that supplies users and permissions
 		return fmt.Sprintf("write %s, %s and %s", r.files.Inventory, r.files.Secrets, r.files.PKI), details
 	}
 
@@ -319,12 +321,14 @@ func (r *clusterRestore) describePlan() (summary string, details []string) {
 		}
 	}
 
+	// Say what restoring under this username does to the admins in the backup.
 	admins := r.admins()
 	add("%s", recovery.DescribeTakeover(admins, r.handle))
 	if otherAdmins := recovery.DescribeOtherAdmins(admins, r.handle); otherAdmins != "" {
 		add("%s. If you are one of them, use that --handle", otherAdmins)
 	}
 
+	// Comparing the backup settings with empty ones describes each of them.
 	for _, change := range inventory.BackupChanges(inventory.BackupSettings{}, inv.Backup) {
 		add("%s", change.Text)
 	}

@@ -27,7 +27,7 @@ func (c *checker) checkBackups(ctx context.Context, live *admin.Live) {
 	switch {
 	case status == nil || !status.HasCommand: // no scheduled off-site copy is known, so check the state backup directly
 		c.checkStateBackups(ctx, live)
-	case backups.HasProblem(*status, backups.StateLate):
+	case backups.HasProblem(*status, backups.StateLate): // the state backups are behind
 		c.addCheck(term.Warning, "cluster", "backup.state", "unibusctl backup now", "a change is not copied after five minutes")
 	default:
 		c.addCheck(term.OK, "cluster", "backup.state", "", "every change that is five minutes old is copied")
@@ -37,11 +37,12 @@ func (c *checker) checkBackups(ctx context.Context, live *admin.Live) {
 // checkFullBackups records the first problem with the full backups, or else the age of the newest one if they are
 // scheduled.
 func (c *checker) checkFullBackups(status bus.BackupStatus) {
+	// Late state backups are the subject of another check.
 	i := slices.IndexFunc(status.Problems, func(p bus.BackupProblem) bool { return p.Kind != backups.StateLate })
 	switch {
 	case i >= 0:
 		c.addCheck(term.Warning, "cluster", "backup.full", status.Problems[i].Next, "%s", status.Problems[i].What)
-	case status.MaxAgeSeconds > 0 && status.Newest != nil:
+	case status.MaxAgeSeconds > 0 && status.Newest != nil: // full backups are scheduled
 		c.addCheck(term.OK, "cluster", "backup.full", "", "the newest is %s old", term.FormatDuration(c.Now().Sub(status.Newest.CreatedAt)))
 	}
 }
@@ -54,6 +55,9 @@ func (c *checker) checkStateBackups(ctx context.Context, live *admin.Live) {
 	}
 
 	const hint = "journalctl -u unibus-backup-state.service, on each node"
+
+	// The cursor records how far the newest state backup reaches. Find the writes after it, and the oldest real change
+	// among them.
 	cursor, err := rescue.LoadStateCursor(ctx, live.Conn)
 	var writes rescue.Writes
 	if err == nil && cursor.Enabled() {
@@ -63,7 +67,7 @@ func (c *checker) checkStateBackups(ctx context.Context, live *admin.Live) {
 	switch oldest := cursor.OldestChange(writes, live.View.State()); {
 	case err != nil:
 		c.addError(term.Unknown, "cluster", "backup.state", "unibusctl cluster status", err)
-	case !cursor.Enabled() && c.Inventory != nil && c.Inventory.Backup.LeavesSite(): // only the nodes can check scheduled off-site backups
+	case !cursor.Enabled() && c.Inventory != nil && c.Inventory.Backup.LeavesSite(): // the nodes check their scheduled off-site backups themselves
 	case !cursor.Enabled():
 		c.addRecommendation("set up state backups, or a lost site undoes every access change since the last backup that was copied away: unibusctl help backups")
 	case oldest.IsZero():

@@ -16,7 +16,7 @@ import (
 
 // checkWebSocket repeats the login and permission checks of the NATS port on the node's WebSocket endpoint.
 func (c *checker) checkWebSocket(ctx context.Context, n *targetNode, probes *probeSet) {
-	if !<-n.offersWebSocket {
+	if !<-n.offersWebSocket { // wait until the API check has found out
 		return
 	}
 

@@ -14,10 +14,11 @@ import (
 	"unibus.internal/cli/unibusctl/internal/access"
 )
 
-// planInstallation builds the access file's record of this installation. "unibusctl apply" uses the record to tell
-// installations apart, and to find users who have been removed from one. If the output directory has an earlier plan
-// for the same installation, its ID is kept.
+// planInstallation builds the access file's record of the old NATS installation that is being migrated. "unibusctl
+// apply" uses the record to tell installations apart, and to find users who have been removed from one. If the output
+// directory has an earlier plan for the same installation, its ID is kept.
 func (p *planner) planInstallation() error {
+	// The sources (account keys, or the configuration file's path) identify the installation from one plan to the next.
 	sources, err := p.sources()
 	if err != nil {
 		return err
@@ -27,6 +28,8 @@ func (p *planner) planInstallation() error {
 		return err
 	}
 
+	// Collect the keys of all users that this installation is known to have had. Those that no longer migrate are
+	// recorded as left out, because an earlier plan may have given them access.
 	knownKeys := p.oldUserKeys()
 	id, isSameInstallation := findInstallation(earlier, sources)
 	if isSameInstallation {
@@ -46,10 +49,10 @@ func (p *planner) planInstallation() error {
 	return nil
 }
 
-// installationSources returns the values by which a later plan recognizes the same installation: the account keys in
-// operator mode, and otherwise the path of the configuration file.
+// sources returns the values by which a later plan recognizes the same installation: the account keys in operator mode,
+// and otherwise the path of the configuration file.
 func (p *planner) sources() (installationSources []string, err error) {
-	if p.old.ConfPath == "" {
+	if p.old.ConfPath == "" { // operator mode
 		for _, a := range p.Accounts {
 			installationSources = append(installationSources, a.old.ID)
 		}

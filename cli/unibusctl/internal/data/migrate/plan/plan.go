@@ -196,7 +196,7 @@ func (p *planner) planAccounts() error {
 			WithHint("split the accounts across several clusters, and make a plan for each")
 	}
 
-	// No account names are reserved.
+	// The callback says whether a name is allowed. No account names are reserved.
 	names, err := assignNames(nameRequests, func(string) bool { return true })
 	for i, name := range names {
 		p.Accounts[i].Name = bus.AppAccount(name)
@@ -255,6 +255,7 @@ func (p *planner) addFinding(f Finding) {
 	existing.Subjects = append(existing.Subjects, f.Subjects...)
 }
 
+// withoutRepeats returns list without duplicates, in the order of first appearance.
 func withoutRepeats(list []string) (distinct []string) {
 	isSeen := map[string]bool{}
 	for _, item := range list {

@@ -97,7 +97,7 @@ func (i *issuer) readState(ctx context.Context) (err error) {
 	if i.grants, err = i.cluster.Grants(ctx, bus.GrantQuery{}); err != nil {
 		return err
 	}
-	i.tokens, err = i.cluster.LoginTokens(ctx, "")
+	i.tokens, err = i.cluster.LoginTokens(ctx, "") // of all users
 	return err
 }
 
@@ -153,6 +153,8 @@ func fileName(f access.File, l Login) string {
 // checkApplied returns an error unless the cluster has the machine user of l and its grant. That also keeps an
 // unrelated user with the same username from getting a token that was meant for the machine user.
 func (i *issuer) checkApplied(f access.File, l Login) error {
+	// The user must have the right kind of key: its own, or else one that unibus generated. A namesake is a user of the
+	// same name who doesn't belong to the migrated installation.
 	exists := slices.ContainsFunc(i.users, func(u bus.UserInfo) bool {
 		isCandidate := u.Handle == l.Handle && u.Status != bus.Revoked && u.Machine
 		return isCandidate && (l.NKey != "" || access.IsGeneratedKey(u.SignPub)) && !f.IsNamesake(u)
@@ -169,6 +171,7 @@ func (i *issuer) checkApplied(f access.File, l Login) error {
 // It returns an error if that file exists but doesn't hold a valid token for l.
 func (i *issuer) findToken(l *Login, path string) error {
 	validTokens := slices.DeleteFunc(slices.Clone(i.tokens), func(t bus.LoginTokenInfo) bool {
+		// Ended says why a token is no longer valid, and is empty for a valid one.
 		return t.Handle != l.Handle || t.Account != l.Account || t.Ended != ""
 	})
 
@@ -178,6 +181,7 @@ func (i *issuer) findToken(l *Login, path string) error {
 		return t.ID == fileTokenID && t.Handle == l.Handle && t.Account == l.Account
 	})
 
+	// Decide by whether the file exists, and which token it has. Tokens from this command are recognized by their name.
 	switch earlierIndex := slices.IndexFunc(validTokens, func(t bus.LoginTokenInfo) bool { return t.Name == tokenName }); {
 	case errors.Is(err, fs.ErrNotExist) && earlierIndex >= 0: // an earlier run created a token, but its file isn't here
 		l.TokenID = validTokens[earlierIndex].ID
