@@ -51,7 +51,7 @@ type Session struct {
 
 var invitePattern = regexp.MustCompile(`^ubi_[0-9a-f]{16}_[a-z2-7]{32}$`)
 
-// ParseInvite parses the text of an invite.
+// ParseInvite checks the form of an invite token, and returns it in lower case without surrounding space.
 func ParseInvite(s string) (string, error) {
 	s = strings.ToLower(strings.TrimSpace(s))
 	if !invitePattern.MatchString(s) {
@@ -75,7 +75,8 @@ func (s *Session) hasTemporaryProfile() bool {
 }
 
 // FindProfile sets s.Profile to the profile that an interrupted join started with the same invite, or else to a new
-// profile. name is the profile's name, and keyFile is the path of the user's key. Both may be empty.
+// profile. A non-empty name selects the profile instead. keyFile is the path of the user's key; if it is empty, a new
+// profile keeps the key in its own directory.
 func (s *Session) FindProfile(name, keyFile string) error {
 	inviteID := strings.Split(s.Token, "_")[1] // the token has the form ubi_ID_SECRET
 	if name == "" {
@@ -285,8 +286,9 @@ func fetchPinnedCA(ctx context.Context, apiURL, pin string, now time.Time) (*x50
 	if u.Port() == "" {
 		addr = net.JoinHostPort(u.Hostname(), "443")
 	}
-	// Only the certificates are read from this connection, and findPinnedCA verifies them. It does so during the
-	// handshake, so that a firewall that responds in place of the node doesn't keep DialTLS from trying the HTTP proxy.
+	// Only the certificates are read from this connection, and findPinnedCA verifies them. DialTLS falls back on the
+	// HTTP proxy only if the handshake fails. So verify during the handshake, in case a firewall responds in place of
+	// the node.
 	conn, err := client.DialTLS(ctx, addr, &tls.Config{
 		InsecureSkipVerify: true, MinVersion: tls.VersionTLS12, ServerName: u.Hostname(),
 		VerifyConnection: func(state tls.ConnectionState) error {
@@ -297,6 +299,8 @@ func fetchPinnedCA(ctx context.Context, apiURL, pin string, now time.Time) (*x50
 	if verifyErr := new(bus.Error); errors.As(err, &verifyErr) {
 		return nil, verifyErr
 	}
+
+	// Unwrap a network error, because its text repeats the address.
 	if opErr, ok := err.(*net.OpError); ok { //nolint:errorlint // its text repeats the address; a wrapped one is a part of the text
 		err = opErr.Err
 	}
@@ -390,7 +394,7 @@ func (s *Session) Redeem(ctx context.Context, api *client.Client) (r Result, err
 }
 
 // Connect makes a trial connection as the new user, and writes nats CLI contexts for that user, even if the connection
-// fails. It records the server and the contexts in r.
+// fails. It records the server and the contexts in r, and returns an error if the connection failed.
 func (s *Session) Connect(ctx context.Context, id sig.Signer, r *Result) (err error) {
 	server, urls, connectErr := s.connectOnce(ctx, id)
 
@@ -403,6 +407,7 @@ func (s *Session) Connect(ctx context.Context, id sig.Signer, r *Result) (err er
 		s.Infof("WARNING: the nats CLI gets no context, because it couldn't be written: %v", err)
 	}
 
+	// If the user has a default account but no grant for it, that explains the failure.
 	isDefault := func(g bus.GrantInfo) bool { return g.Default }
 	if account := r.User.DefaultAccount; connectErr != nil && account != "" && !slices.ContainsFunc(r.User.Grants, isDefault) {
 		return bus.E(bus.Forbidden, "user %s is registered, but can't connect because they no longer have access to their "+
@@ -418,11 +423,15 @@ func (s *Session) Connect(ctx context.Context, id sig.Signer, r *Result) (err er
 	return nil
 }
 
-// writeAccountContext writes a nats CLI context for a person who was invited to just one application account and to no
-// room, and returns its name, or "" for anyone else. It must be written first so that it becomes the default, because
-// the context for rooms would show that person no streams.
+// writeAccountContext writes a nats CLI context for the application account of a person who was invited to just that
+// account and to no room, and returns its name. It returns "" for anyone else, or if the context can't be written. Call
+// it before writing the user's context for rooms, so that this one becomes the default: the other would show that
+// person no streams.
 func (s *Session) writeAccountContext(base NATSContext, u bus.UserDetail) string {
 	isPersonalInvite := s.Token != "" && u.Invite == "" // u.Invite is set for a reusable invite
+
+	// Also skip it if the user has named the context, or if the account is their default, to which the normal context
+	// leads.
 	if !isPersonalInvite || s.Context != "" || len(u.Rooms) > 0 || len(u.Grants) != 1 || u.DefaultAccount != "" {
 		return ""
 	}
@@ -432,7 +441,8 @@ func (s *Session) writeAccountContext(base NATSContext, u bus.UserDetail) string
 	return name
 }
 
-// renameAndSelectProfile renames a temporary profile after the user, appending a server address if that name is taken.
+// renameAndSelectProfile renames a temporary profile after the user. If that name is taken, it appends a server
+// address, and then a number.
 //
 // It then makes the profile the selected one. The exception is when another profile is already selected and the user
 // chose the location of this profile or its key, since it may then be meant for a service.
@@ -460,7 +470,7 @@ func (s *Session) renameAndSelectProfile(username string) error {
 
 	isManaged = isManaged && strings.HasPrefix(s.Profile.Identity, s.Profile.Dir) // and the key's location too
 	maySelect := isManaged || client.SelectedProfile(s.Getenv) == ""
-	if filepath.Dir(s.Profile.Dir) != client.ProfilesDir(s.Getenv) || !maySelect {
+	if filepath.Dir(s.Profile.Dir) != client.ProfilesDir(s.Getenv) || !maySelect { // a profile outside the standard directory is never selected
 		return nil
 	}
 	return client.SelectProfile(s.Getenv, s.Profile.Name)

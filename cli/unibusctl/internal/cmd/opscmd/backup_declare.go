@@ -32,6 +32,7 @@ type backupSetup struct {
 	secrets     cli.StringSlice // credential files that the upload needs
 }
 
+// flags returns the flags that configure off-site uploads of backups.
 func (b *backupSetup) flags() []cli.Flag {
 	return []cli.Flag{
 		&cli.StringFlag{
@@ -337,7 +338,7 @@ func (b *backupSetup) testDestinationAndSaveSecrets(ctx context.Context, a *cmdu
 func (b *backupSetup) editInventory(file *inventory.File, before inventory.BackupSettings, secretsDir string) error {
 	_, err := b.storeSecrets(secretsDir)
 	if err == nil && b.uploadsOffsite() {
-		err = file.SetOtherSite(b.applyTo(before))
+		err = file.SetOtherSite(b.applyTo(before)) // the off-site destination, upload command and credentials
 	}
 	if err != nil || before.IsDeclared() {
 		return err
@@ -347,6 +348,9 @@ func (b *backupSetup) editInventory(file *inventory.File, before inventory.Backu
 	if err != nil {
 		return err
 	}
+
+	// Spread the nodes' backups over the day. Setting the recipient, the backup key's public half, is what turns
+	// backups on.
 	if err := file.Set("BACKUP_SPREAD", "yes"); err != nil {
 		return err
 	}

@@ -38,6 +38,7 @@ type backupSource struct {
 	ignored []string // the values of --ignore-backup
 }
 
+// backupReadFlags returns the flags that give the keys to verify and decrypt a backup.
 func backupReadFlags(source *backupSource) []cli.Flag {
 	return []cli.Flag{
 		&cli.StringFlag{
@@ -92,6 +93,7 @@ func (s *backupSource) findRestoreTarget(a *cmdutil.App) error {
 		return err
 	}
 
+	// By default, the cluster's other secrets are in the directory of the ops seed.
 	s.files.Secrets = cmp.Or(s.files.Secrets, filepath.Dir(a.Settings.OpsSeed))
 	return nil
 }
@@ -293,7 +295,7 @@ func (s *backupSource) openFromCatalog(ctx context.Context, a *cmdutil.App, cata
 	if choice.Full.Kind != recovery.State {
 		a.Infof("The backup contains %s.", choice.Count(s.wanted))
 	}
-	if choice.Access != choice.Full {
+	if choice.Access != choice.Full { // they come from a newer state backup
 		a.Infof("Users and permissions come from the backup taken at %s: %s.", term.FormatTime(&choice.Access.CreatedAt), choice.Access)
 	}
 	if s.path == "" {
@@ -305,13 +307,14 @@ func (s *backupSource) openFromCatalog(ctx context.Context, a *cmdutil.App, cata
 // checkDrillChoice returns an error if a recovery would have to fall back on an older or incomplete backup. A recovery continues
 // in that case, but the purpose of a drill is to find such problems in time.
 func checkDrillChoice(choice recovery.Choice) error {
+	// PassedOver lists the newer backups that weren't chosen. Err is set for those that couldn't be used.
 	for _, r := range choice.PassedOver {
 		if r.Err != nil {
 			return bus.E(bus.Invalid, "the test restore failed: %w", r.Err).WithHint("unibusctl backup now; to test the previous "+
 				"backup: unibusctl backup drill %s", choice.Full.Name)
 		}
 	}
-	if choice.Full.Kind == recovery.Incomplete || choice.Lacks(backup.Wanted{}) != "" {
+	if choice.Full.Kind == recovery.Incomplete || choice.Lacks(backup.Wanted{}) != "" { // the empty Wanted asks about the whole backup
 		return bus.E(bus.NotFound, "there is no complete backup, so a recovery would use the incomplete backup %s", choice.Full).
 			WithHint("unibusctl backup now; to test the incomplete backup: unibusctl backup drill %s", choice.Full.Name)
 	}

@@ -89,7 +89,7 @@ func (c deployedCluster) Loaded(ctx context.Context) (loaded inventory.AccountRo
 				"%s, which couldn't be checked: %w", inv.Path, n.Name, err).
 				WithHint("unibusctl cluster apply")
 		}
-		loaded.AddLoaded(varz.Metadata)
+		loaded.AddLoaded(varz.Metadata) // the server's metadata lists its accounts and shares
 	}
 	return loaded, nil
 }

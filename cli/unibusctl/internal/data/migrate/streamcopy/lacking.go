@@ -28,9 +28,12 @@ func (m missingMessages) storedSinceCopy() uint64 {
 // minCount returns a lower bound for the number of old messages that the copy no longer has.
 func (m missingMessages) minCount() uint64 {
 	oldState, unibusState := m.old.State, m.unibus.State
+
+	// The copy can have no more old messages than it has messages in all, or than there are sequences from its first to
+	// the old stream's last. The subtractions use min to stop at zero.
 	maxStillPresent := min(unibusState.Messages, oldState.LastSeq+1-min(oldState.LastSeq+1, unibusState.FirstSeq))
 	missing := oldState.Messages - min(oldState.Messages, maxStillPresent)
-	if m.newestMissing != nil {
+	if m.newestMissing != nil { // an old message before the copy's first is known to be missing
 		return max(missing, 1)
 	}
 	return missing
@@ -48,7 +51,7 @@ func (m missingMessages) likelyCause() string {
 	switch {
 	case config.RemovesConsumed() && m.mayBeConsumed():
 		return "its consumers"
-	case config.MaxPerSubject > 0 && m.storedSinceCopy() >= m.minCount(), config.AllowRollup && m.storedSinceCopy() > 0:
+	case config.MaxPerSubject > 0 && m.storedSinceCopy() >= m.minCount(), config.AllowRollup && m.storedSinceCopy() > 0: // a new message can replace one old one, or with a rollup any number
 		return "newer messages of the same subjects"
 	case m.newestMissing == nil: // the remaining causes remove only the oldest messages
 		return ""
@@ -56,7 +59,7 @@ func (m missingMessages) likelyCause() string {
 		return "their age"
 	case config.MaxMsgs > 0 && int64(state.Messages) >= config.MaxMsgs:
 		return "max_msgs"
-	case config.MaxBytes > 0 && state.Bytes+m.newestMissing.StoredBytes() > config.MaxBytes:
+	case config.MaxBytes > 0 && state.Bytes+m.newestMissing.StoredBytes() > config.MaxBytes: // the newest missing message would not fit
 		return "max_bytes"
 	}
 	return ""
@@ -67,11 +70,12 @@ func (m missingMessages) likelyCause() string {
 func (m missingMessages) mayBeConsumed() bool {
 	var deliveries uint64
 	for _, copied := range m.unibus.consumers {
-		if copied.Delivered.Stream == 0 { // it has received nothing, although a copied consumer may count one delivery
+		// This consumer has received nothing, although its delivery count may be 1 as a side effect of the copy.
+		if copied.Delivered.Stream == 0 {
 			continue
 		}
 		old, _ := m.old.consumer(copied.Name)
-		deliveries += copied.Delivered.Consumer - min(copied.Delivered.Consumer, old.AckFloor.Consumer)
+		deliveries += copied.Delivered.Consumer - min(copied.Delivered.Consumer, old.AckFloor.Consumer) // deliveries beyond what had been acknowledged in the old cluster
 	}
 
 	// The deliveries to transient consumers are unknown, so they may explain any number.
@@ -82,6 +86,9 @@ func (m missingMessages) mayBeConsumed() bool {
 // limits or consumers can explain the missing ones, and a problem if not.
 func (s Sides) compareMessages(ctx context.Context, c *Comparison, p streamPair) (err error) {
 	missing := missingMessages{streamPair: p}
+
+	// The old stream's messages before the copy's first one are certainly missing from the copy. Find the newest of
+	// them.
 	if missing.newestMissing, err = s.findLastOldMessageBefore(ctx, p.old, p.unibus.State.FirstSeq); err != nil {
 		return s.wrapOldError(ctx, err)
 	}

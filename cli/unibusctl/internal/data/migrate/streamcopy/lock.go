@@ -47,7 +47,7 @@ func tryLock(ctx context.Context, nc *nats.Conn) (isTaken bool, err error) {
 	inbox := nc.NewInbox()
 	var isHeld atomic.Bool
 	_, err = nc.Subscribe(lockSubject, func(m *nats.Msg) {
-		if isHeld.Load() && m.Reply != inbox {
+		if isHeld.Load() && m.Reply != inbox { // answer other runs, but not this run's own request
 			_ = m.Respond([]byte(lockTaken)) // only fails on a closed connection
 		}
 	})
