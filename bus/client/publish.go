@@ -127,7 +127,7 @@ func (f *PublishFuture) errUnconfirmed(ctxErr error) error {
 		cause = *last
 	}
 	e := bus.E(bus.Unavailable, "the message may or may not be stored: %w", cause).WithHint("unibusctl room history %s", f.room.id)
-	e.Err = errors.Join(ctxErr, cause)
+	e.Err = errors.Join(ctxErr, cause) // so that errors.Is matches both
 	return e
 }
 
@@ -142,16 +142,14 @@ func (f *PublishFuture) withLastError(ctxErr error) error {
 // PublishAsync starts to send a message, and keeps trying until ctx is done. Call Wait to know the result. If the
 // application exits before Wait has returned, the message may be lost.
 //
-// Up to 256 messages can be in flight, or one that is sent alone: see OutgoingMessage.ID. PublishAsync
-// then blocks until the oldest one has a result. Subscriptions receive the messages of
-// one Room in the order of the calls of PublishAsync, even if nodes fail and the messages are
-// stored in another order. In a room that is not durable, this order holds only for
-// messages of one connection.
+// Up to 256 messages can be in flight, but a message that is conditional or may be a duplicate is sent alone: see
+// OutgoingMessage.ID. At that limit, PublishAsync blocks until the oldest one has a result. Subscriptions receive the
+// messages of one Room in the order of the calls of PublishAsync, even if nodes fail and the messages are stored in
+// another order. In a room that is not durable, this order holds only for messages of one connection.
 //
 // In a state room, PublishAsync also blocks while another message of the same topic is in flight.
 //
-// In an encrypted room, messages that are sent in quick succession share a signature,
-// which makes them much faster.
+// In an encrypted room, messages that are sent in quick succession share a signature, which makes them much faster.
 func (r *Room) PublishAsync(ctx context.Context, o OutgoingMessage) *PublishFuture {
 	if durable := r.durableSender.Load(); durable != nil { // the room was made durable after it was opened
 		return durable.PublishAsync(ctx, o)
@@ -461,14 +459,16 @@ func (r *Room) finishSent(future *PublishFuture, seq uint64, err error) {
 	newlyFinished := int(oldestInFlight - r.releasedBelow)
 	r.releasedBelow = oldestInFlight
 
-	// Predict whether the caller's next message ID will be a duplicate, in which case that message must be sent alone.
+	// A message whose ID may be a duplicate must be sent alone, so predict from this result whether the caller's next
+	// ID will be new. One duplicate or error is enough to expect more. Only a message that was sent alone (exclusive)
+	// restores the expectation of new IDs.
 	expectsDuplicate := future.duplicate || err != nil // after an error, the caller may send the message again
 	if future.hasCallerID && (future.exclusive || expectsDuplicate) {
 		r.expectsFreshIDs.Store(!expectsDuplicate)
 	}
 	r.mu.Unlock()
 
-	r.releaseWindow(newlyFinished * future.windowSlots()) // if future was sent alone, newlyFinished is 1
+	r.releaseWindow(newlyFinished * future.windowSlots()) // a message that was sent alone holds all slots, and newlyFinished is then 1
 	future.complete(seq, err)
 }
 
@@ -485,6 +485,7 @@ func (r *Room) recordStored(future *PublishFuture, attempt *pendingAck, ack bus.
 // sendFirstAttempt sends m to a durable room and returns its pending acknowledgement. It uses a publish stream (a
 // direct connection to a node) if one is open, and NATS otherwise.
 func (r *Room) sendFirstAttempt(m *nats.Msg) *pendingAck {
+	// Use the publish stream to the node that leads the room's JetStream stream, if that node is known.
 	leader, _ := r.leader.Load().(string)
 	if stream := r.conn.streams.streamTo(leader); stream != nil {
 		if attempt := stream.send(r.id, m); attempt != nil {

@@ -32,7 +32,7 @@ func (s *State) readEndedGrants(ctx context.Context, cluster Cluster, f File) er
 
 	s.unplanned.endedGrants = map[bus.Handle][]bus.GrantInfo{}
 	for _, g := range all {
-		if g.Ended && g.Status != bus.Revoked {
+		if g.Ended && g.Status != bus.Revoked { // Status is the user's status, not the grant's
 			s.unplanned.endedGrants[g.Handle] = append(s.unplanned.endedGrants[g.Handle], g)
 		}
 	}
@@ -53,7 +53,7 @@ func (s *State) readOtherPatterns(ctx context.Context, cluster Cluster, f File) 
 		for _, m := range r.Members {
 			currentCount[m.Handle] += countPatterns(m.Topics)
 			if _, isInFile := f.Rooms[r.Room].Members[m.Handle]; isInFile {
-				netGain[m.Handle] -= countPatterns(m.Topics)
+				netGain[m.Handle] -= countPatterns(m.Topics) // the file's entry, which is added below, replaces these
 			}
 		}
 	}
@@ -67,12 +67,14 @@ func (s *State) readOtherPatterns(ctx context.Context, cluster Cluster, f File) 
 		}
 	}
 
-	// In the worst case, a user has the maximum of both subscribe and publish patterns in every unread room.
+	// Keep the users who gain patterns and could exceed the limit. In the worst case, a user has the maximum of both
+	// subscribe and publish patterns in every unread room.
 	atRisk := slices.DeleteFunc(slices.Clone(s.Users), func(u bus.UserInfo) bool {
 		worstCase := currentCount[u.Handle] + netGain[u.Handle] + len(isUnread)*2*bus.MaxTopicPatterns
 		return u.Status == bus.Revoked || netGain[u.Handle] <= 0 || worstCase <= bus.MaxTopicPatternsPerUser
 	})
 
+	// Fetch each of those users, and count their patterns in the unread rooms.
 	s.unplanned.patterns = map[bus.Handle]int{}
 	return admin.RunConcurrently(len(atRisk), admin.MaxConcurrentChanges,
 		func(i int) string { return atRisk[i].NKey },
@@ -94,12 +96,16 @@ func countPatterns(t *bus.TopicPermissions) int {
 	return len(t.Subscribe) + len(t.Publish)
 }
 
-// checkUserLimits records a problem for each user whose topic patterns or grants would exceed their limit. It never
-// objects to a plan that only takes rooms or accounts away. It must run after computeStepEffects.
+// checkUserLimits records a problem for each user whose topic patterns or grants would exceed their limit once the plan
+// is applied. It never objects to a plan that only takes rooms or accounts away. It must run after computeStepEffects,
+// which works out each user's access after the plan.
 func (p *planner) checkUserLimits() {
 	for _, username := range slices.Sorted(maps.Keys(p.changedSnapshots)) {
 		before, after := p.initialSnapshot(username), p.changedSnapshots[username]
 		patternsBefore, patternsAfter := p.countPatternsInLoadedRooms(before), p.countPatternsInLoadedRooms(after)
+
+		// p.unplanned has what also counts against the limits, but isn't part of the plan: patterns in rooms that
+		// weren't loaded, and grants that have ended.
 		if total := patternsAfter + p.unplanned.patterns[username]; patternsAfter > patternsBefore && total > bus.MaxTopicPatternsPerUser {
 			p.addProblem("%s would have %d topic patterns in all rooms, but the limit is %d", username, total, bus.MaxTopicPatternsPerUser)
 		}

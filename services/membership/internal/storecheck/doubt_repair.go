@@ -94,7 +94,7 @@ func (s *Store) finishResync(order *ResyncOrder) error {
 		s.log.Warn("files that were set aside stay, because another node may have lost its own", "dir", s.resyncDir(state))
 	}
 
-	state.EmptyStartFinished = true
+	state.EmptyStartFinished = true // also ends the checks that follow a start with an empty store
 	state.SafeCopies = nil
 	state.SetAsideAt = time.Time{}
 	return s.saveResyncState(state)
@@ -111,10 +111,10 @@ func (s *Store) replaceSuspectReplicas(order *ResyncOrder, notices map[string]Da
 		if !state.IsResyncing() {
 			state.SetAsideAt = now
 		}
-		state.Replacements++
-		state.ReplacedAt = append(state.ReplacementsInLastDay(now), now)
+		state.Replacements++                                             // numbers the directory for the old files
+		state.ReplacedAt = append(state.ReplacementsInLastDay(now), now) // the times of the last day's replacements
 		state.Replacing = order.Replace
-		state.SafeCopies = append(state.SafeCopies, order.CompleteStreams...)
+		state.SafeCopies = append(state.SafeCopies, order.CompleteStreams...) // these need no replacement
 		state.RequestedAt = time.Time{}
 		if err := s.saveResyncState(&state); err != nil {
 			return err
@@ -128,6 +128,8 @@ func (s *Store) replaceSuspectReplicas(order *ResyncOrder, notices map[string]Da
 	dir := filepath.Join(s.resyncDir(&state), fmt.Sprint(state.Replacements))
 	for _, id := range slices.Sorted(maps.Keys(state.Replacing)) {
 		r := s.replicaOf(id)
+
+		// Skip a stream that was recreated or scaled down since the order, or is being repaired for corruption.
 		if r == nil || !r.isStillReplaceable(state.Replacing[id], notices[id]) {
 			continue
 		}
@@ -165,7 +167,7 @@ func (n DamageNotice) IsBeingRepaired() bool {
 // messages as deleted. The settings, consumers and vote stay, so that the server knows what to keep before it copies
 // anything. The call can be repeated after an interruption.
 func (s *Store) setSuspectReplicaAside(r *replica, dir string) error {
-	r.forgetFiles(true /* withLog */)
+	r.forgetFiles(true /* withLog */) // so that the missing files aren't reported as damage
 	if err := errors.Join(s.saveLedger(r), s.mkdir(dir)); err != nil {
 		return err
 	}

@@ -78,7 +78,7 @@ func (c *Client) List(ctx context.Context, endpoint string, deadline time.Time) 
 			return err
 		}
 
-		isAwaitingLeader := latest.isAwaitingLeader()
+		isAwaitingLeader := latest.isAwaitingLeader() // the missing items may still get a leader, so a retry may find them
 		if merged != nil {
 			latest = latest.fillFrom(*merged)
 		}

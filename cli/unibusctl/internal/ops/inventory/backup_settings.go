@@ -164,7 +164,7 @@ func CheckBackupCommand(command string) error {
 	switch {
 	case strings.TrimSpace(command) == "" || isPlaceholderValue(backupCommandKey, command):
 		return errors.New("the backup command is empty or still contains a placeholder: specify the command that uploads your backups")
-	case strings.ContainsAny(command, "'\u201c\u201d\u201e\u2018\u2019\u201a"):
+	case strings.ContainsAny(command, "'\u201c\u201d\u201e\u2018\u2019\u201a"): // the single quote, and typographic quotes
 		return errors.New(`the backup command may contain only " for quotes`)
 	case strings.ContainsFunc(command, func(r rune) bool { return !unicode.IsPrint(r) }):
 		return errors.New("the backup command must be one line of printable characters")
@@ -293,14 +293,16 @@ type BackupChange struct {
 	IsAccess bool
 }
 
-// BackupChanges describes the differences between two sets of backup settings, for the operator to review.
+// BackupChanges describes the differences between two sets of backup settings, for the operator to review. Each text
+// follows the prefix "backups: ", as in "backups: new ones can be read by: age1...". The first argument of add marks a
+// change to who can get or read backups, or the end of all backups.
 func BackupChanges(before, after BackupSettings) (changes []BackupChange) {
 	add := func(affectsAccess bool, format string, args ...any) {
 		changes = append(changes, BackupChange{"backups: " + fmt.Sprintf(format, args...), affectsAccess})
 	}
 
 	switch {
-	case !after.IsDeclared() && before.IsDeclared():
+	case !after.IsDeclared() && before.IsDeclared(): // backups are being turned off
 		add(true, "no more are made or copied, and no alert watches them; existing ones stay")
 		return changes
 	case before.schedule() == after.schedule(): // the schedule is unchanged
@@ -313,7 +315,7 @@ func BackupChanges(before, after BackupSettings) (changes []BackupChange) {
 		add(false, "the next one deletes all but the newest %d on its node", after.Keep)
 	}
 
-	// Changes to the off-site upload.
+	// Changes to the off-site upload, which uses either a shell command or a destination (Place).
 	if before.Command != after.Command && before.Command != "" {
 		add(true, "no longer copied off the site by: %s", withoutURLPassword(before.Command))
 	}

@@ -45,7 +45,7 @@ func (s *Session) Reply(ctx context.Context, o ReplyOptions) error {
 	return s.retryUntilStarted(ctx, func() (started bool, err error) {
 		err = s.withRoom(ctx, o.Room, func(ctx context.Context, r *client.Room, _ *outageReporter) error {
 			names := newSyncMemberCache(s, r)
-			names.cache.expectsFewSenders = true
+			names.cache.expectsFewSenders = true // look up senders one by one, instead of loading all members
 			return (&responder{s, o, r, names}).run(ctx, func() { started = true })
 		})
 		return started, err
