@@ -186,13 +186,15 @@ func (r *roomKeys) formerKeys(ctx context.Context, former seal.Identity) (map[ui
 		}
 	}
 
+	// Decrypt with the former identity's private keys, which are derived from it by key number.
 	return r.openEnvelopes(envelopes, former.Key(), func(n uint64) (*seal.PrivateKey, error) {
 		return seal.NewPrivateKey(former, n)
 	}), nil
 }
 
 // signSuccessionEpoch creates and uploads a new room key in which former, the user's previous identity and an owner,
-// admits the current identity. It is for rooms with no other owner. current is the room's newest signed member list.
+// admits the current identity. It is for rooms with no other owner. myEncryptionKey is the current identity's public
+// encryption key. current is the room's newest signed member list.
 func (r *roomKeys) signSuccessionEpoch(
 	ctx context.Context, current *seal.Roster, former seal.Identity, myEncryptionKey bus.EncryptionKey,
 ) error {
@@ -220,7 +222,8 @@ func (r *roomKeys) signSuccessionEpoch(
 		members = append(members, m)
 	}
 
-	// The former identity signs the new member list, and so must be in it. The next list will omit it.
+	// The former identity signs the new member list, and so must be in it. The next list will omit it. Derive its
+	// encryption key again, and sign the public half (Bind).
 	formerEntry, _ := current.Member(former.Key())
 	formerPrivate, err := seal.NewPrivateKey(former, formerEntry.N)
 	if err != nil {

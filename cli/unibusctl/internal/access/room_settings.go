@@ -58,8 +58,10 @@ func retentionLimits(file *Retention, record *bus.Retention) []retentionLimit {
 func exportRetention(record bus.Retention) *Retention {
 	file := new(Retention)
 	record = record.WithDefaults()
+
+	// Each limit points to a number in record, and to its text in file.
 	for _, limit := range retentionLimits(file, &record) {
-		*limit.text = limit.zeroWord
+		*limit.text = limit.zeroWord // such as "unlimited", or "" to leave the setting out
 		if *limit.value != 0 {
 			*limit.text = limit.format(*limit.value)
 		}
@@ -83,7 +85,7 @@ func (r *Retention) applyTo(record bus.Retention) (_ bus.Retention, err error) {
 	for _, limit := range retentionLimits(r, &record) {
 		switch {
 		case *limit.text == "": // not set in the file
-		case limit.zeroWord != "" && (*limit.text == limit.zeroWord || *limit.text == "0"): // 0 is accepted too, as in the command "room set"
+		case limit.zeroWord != "" && (*limit.text == limit.zeroWord || *limit.text == "0"): // zeroWord, such as "unlimited", means no limit; so does 0, as in the command "room set"
 			*limit.value = 0
 		default:
 			if *limit.value, err = limit.parse(*limit.text); err != nil {
@@ -114,6 +116,7 @@ func RetentionChanges(from, to bus.Retention) (changes []string, deletes bool) {
 		changes = append(changes, fmt.Sprintf("jobs %t instead of %t", to.Jobs, from.Jobs))
 	}
 
+	// Pair each numeric limit with its text, as the access file would show it.
 	before := retentionLimits(exportRetention(from), &from)
 	after := retentionLimits(exportRetention(to), &to)
 	for i, newLimit := range after {
@@ -203,7 +206,7 @@ func (p *planner) desiredRetention(room bus.RoomInfo, want Room) bus.Retention {
 		return current
 	}
 
-	_, exists := p.rooms[room.Room]
+	_, exists := p.rooms[room.Room] // false for a room that the plan creates
 	shrinks := exists && next.WithDefaults().MaxBytes < current.WithDefaults().MaxBytes
 	switch {
 	case exists && next.State != current.State:
@@ -251,11 +254,11 @@ func (p *planner) planRoomSettings(room bus.RoomInfo, want Room) {
 		description += "; this deletes the messages beyond the new limit"
 	}
 
-	p.reservedBytes += max(0, next.WithDefaults().MaxBytes-room.Retention.WithDefaults().MaxBytes)
+	p.reservedBytes += max(0, next.WithDefaults().MaxBytes-room.Retention.WithDefaults().MaxBytes) // a higher max_bytes reserves more disk on each node
 	p.addStep(phaseRooms, p.nextStreamKey(), description, "", func(ctx context.Context, a admin.Admin) (bus.Change, error) {
 		return a.PatchRoom(ctx, roomID, bus.RoomPatch{Retention: &next})
 	})
-	p.lastStep().Changes = true
+	p.lastStep().Changes = true // the step modifies something, rather than adding or removing it
 	if deletes || next.Jobs != room.Retention.Jobs {
 		p.markIrreversible()
 	}
@@ -271,6 +274,7 @@ func (p *planner) planRestrictQueues(room bus.RoomInfo, want *bool) {
 		p.addNote("room %s restricts its queue groups, which the file does not say: write restrict_queues: true", roomID)
 	case want == nil, *want == room.RestrictQueues: // nothing to change
 	case *want:
+		// Restricting takes a permission away, so it runs early with the revocations.
 		p.addRoomPatchStep(phaseRevoke, roomID, fmt.Sprintf("restrict the queue groups of room %s; its readers reconnect", roomID),
 			bus.Command("unibusctl room set %s --restrict-queues", roomID), patch)
 	default:
@@ -316,13 +320,14 @@ func (p *planner) planGrantTo() {
 				"", bus.RoomPatch{GrantTo: &want})
 			p.setHeadline("approve requests for room %s from members of %s", roomID, want)
 			p.markWidening(true)
-			p.recordOpenDelegation(rules.Delegation{Room: roomID, Control: true})
+			p.recordOpenDelegation(rules.Delegation{Room: roomID, Control: true}) // the caller must be allowed to grant lasting access to anybody in that room
 		}
 	}
 }
 
-// mayGrantTo reports whether room may automatically admit the members of the room to (its grant_to setting). If not, it
-// records a problem so that apply does not fail halfway, or a note if that room can't be created yet.
+// mayGrantTo reports whether room may have the grant_to setting `to`, which automatically approves the access requests
+// of the members of that other room. If not, it records a problem so that apply does not fail halfway, or a note if the
+// other room can't be created yet.
 func (p *planner) mayGrantTo(room bus.RoomDetail, to bus.RoomID) bool {
 	other, exists := p.rooms[to]
 	_, isInFile := p.file.Rooms[to]
@@ -331,9 +336,9 @@ func (p *planner) mayGrantTo(room bus.RoomDetail, to bus.RoomID) bool {
 		p.addProblem("room %s is encrypted, and cannot have grant_to: only its owners can admit people", room.Room)
 	case to == room.Room:
 		p.addProblem("room %s: grant_to names the room itself", room.Room)
-	case !exists && isInFile:
+	case !exists && isInFile: // the other room is created only when its invited owner has joined
 		p.awaitsInvitee = true
-		p.addNote("%s", term.Reworded(
+		p.addNote("%s", term.Reworded( // Reworded takes the current text, and that of earlier releases
 			"grant_to of room %s waits until room %s exists",
 			"grant_to of room %s waits until room %s is there", room.Room, to))
 	case other.Status != bus.RoomActive:

@@ -53,7 +53,8 @@ func chooseEviction(logins []*session, newNetwork netip.Prefix, now time.Time) (
 		}
 	}
 
-	// Spare a recent login, unless its network has more of them than the newcomer's would.
+	// Spare a recent login, unless its network has more pending logins than the new connection's network would have
+	// with it.
 	if victim != nil && counts[victim.peer.Network] <= counts[newNetwork]+1 && now.Sub(victim.began) < loginGrace {
 		return nil
 	}

@@ -18,13 +18,13 @@ const interestRetention = "interest"
 // test/upstream verifies both.
 func (c *replicaCheck) restoreInterestSettings() error {
 	r := c.replica
-	awaitsResync := c.notice.State == StateQuarantined && !c.notice.Held
+	awaitsResync := c.notice.State == StateQuarantined && !c.notice.Held // the files were set aside, and the server may run the replica
 	if !awaitsResync || exists(filepath.Join(r.streamDir, "meta.inf")) {
 		return nil
 	}
 
 	// Use the newest readable settings that belong to this stream, and not to an earlier one with the same name.
-	for _, name := range []string{latestDir, firstDir} {
+	for _, name := range []string{latestDir, firstDir} { // the most recently quarantined files, then the earliest ones
 		dir := c.quarantineDir(r.id(), name)
 		settings, settingsErr := os.ReadFile(filepath.Join(dir, "settings"))
 		checksum, checksumErr := os.ReadFile(filepath.Join(dir, "settings-sum"))

@@ -31,7 +31,8 @@ func (s *Store) keepInterestSettings() error {
 		return nil
 	}
 
-	// After a repeated refill, keep nothing, in case the settings were the problem.
+	// If the previous refill was recent and also kept the settings, keep nothing this time, in case they were the
+	// problem.
 	var oldState ResyncState
 	_ = readJSON(resyncStatePath(oldRoot), &oldState) // an earlier release didn't write this file
 	if oldState.KeptSettings && s.now().Sub(oldState.At) < repeatedRefillTime {
@@ -58,7 +59,7 @@ func (s *Store) keepInterestSettings() error {
 				_ = os.RemoveAll(filepath.Join(s.root, dir)) // if this fails, the server ignores a directory without stream settings
 				continue
 			}
-			state.SafeCopies = append(state.SafeCopies, id)
+			state.SafeCopies = append(state.SafeCopies, id) // the resync need not replace this replica
 		}
 	}
 
@@ -73,7 +74,7 @@ func isReplicatedInterestStream(streamDir string) bool {
 
 // copyStreamSettings copies the settings of the named stream and its consumers from one stream directory to another.
 func (s *Store) copyStreamSettings(from, to, name string) error {
-	consumers, err := listDir(filepath.Join(from, "obs"))
+	consumers, err := listDir(filepath.Join(from, "obs")) // nats-server keeps consumers in the directory obs
 	if err != nil {
 		return err
 	}
@@ -88,7 +89,8 @@ func (s *Store) copyStreamSettings(from, to, name string) error {
 }
 
 // copySettings copies the settings of a stream or consumer, or returns errBadChecksum if they are corrupt. They are
-// verified here because the server doesn't verify a consumer's settings.
+// verified here because the server doesn't verify a consumer's settings. from and to are directories. hashKey is the
+// name with which the server keys the checksum: "STREAM" or "STREAM/CONSUMER".
 func (s *Store) copySettings(from, to, hashKey string) error {
 	settings, settingsErr := os.ReadFile(filepath.Join(from, "meta.inf"))
 	checksum, checksumErr := os.ReadFile(filepath.Join(from, "meta.sum"))

@@ -46,7 +46,7 @@ func streamExtraFields(a *cmdutil.App, s bus.AppStreamInfo) (fields [][2]string)
 	for _, consumer := range s.Vanished {
 		text := fmt.Sprintf("%s, last seen %s ago with a backlog of %d", term.OneLine(consumer.Name), cmdutil.AgeOf(a, consumer.LastSeenAt), consumer.Backlog)
 		if consumer.Skipped {
-			text += ", which its successor skips"
+			text += ", which its successor skips" // a new consumer has the same name, but doesn't get that backlog
 		}
 		fields = append(fields, [2]string{"Vanished", text})
 	}

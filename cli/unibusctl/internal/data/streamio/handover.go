@@ -38,8 +38,9 @@ const NoSpaceForPair = "its account has no room for a second replica during the 
 // planned streams take with their final replicas, plus anything reserved by ReservePair.
 type SpareDisk struct{ Limit, Needed int64 }
 
-// ReservePair reserves the disk space for uploading s to two replicas, and reports whether the account has enough.
-// replicas is the stream's final number of replicas.
+// ReservePair reserves the disk space for the second replica that stream s has temporarily, when it is uploaded to a
+// pair of replicas for speed. It reports whether the account has enough. replicas is the stream's final number of
+// replicas.
 func (d *SpareDisk) ReservePair(s Stream, replicas int) bool {
 	// Nothing is needed if the second replica is already counted, the disk is unlimited, or s is too small for a pair.
 	if replicas > 1 || d.Limit < 0 || s.Messages < minPairMessages {
@@ -54,8 +55,8 @@ func (d *SpareDisk) ReservePair(s Stream, replicas int) bool {
 	return true
 }
 
-// shouldUploadToPair reports whether to upload the stream to two replicas, which avoids a disk sync for each message.
-// If a large stream would benefit but can't use a pair, it logs the reason.
+// shouldUploadToPair reports whether to give a single-replica stream a second replica during the upload, which avoids a
+// disk sync for each message. If a large stream would benefit but can't use a pair, it logs the reason.
 func (w *Writer) shouldUploadToPair() bool {
 	config := w.finalConfig()
 	syncsEachMessage := !config.IsInMemory() && config.PersistMode != "async"
@@ -84,7 +85,7 @@ func (w *Writer) logSlowUpload(why string) {
 // example because only one node fits the placement. It reports whether it did, in which case the caller should retry.
 func (w *Writer) fallBackToOneReplica(err error) bool {
 	isRejected := errors.As(err, new(*jsapi.Error)) && !jsapi.HasErrCode(err, jsapi.CodeStreamExists)
-	isAboutMaxMsgSize := jsapi.HasErrCode(err, jsapi.CodeMirrorSizeTooSmall) || jsapi.HasErrCode(err, jsapi.CodeSourceSizeTooSmall)
+	isAboutMaxMsgSize := jsapi.HasErrCode(err, jsapi.CodeMirrorSizeTooSmall) || jsapi.HasErrCode(err, jsapi.CodeSourceSizeTooSmall) // these errors have nothing to do with the number of replicas
 	if !w.usesTwoReplicas || !isRejected || isAboutMaxMsgSize {
 		return false
 	}
@@ -102,12 +103,12 @@ func IsAbandonedPair(info jsapi.StreamInfo) bool {
 	return isPair && uploader == "" && info.Cluster.Leader == "" && !mayHaveOtherMessages
 }
 
-// handOver finishes an upload to two replicas. It moves leadership from the node that received the upload to its
-// follower, and then scales the stream down to that follower. It works from the servers' current state, so a later run
-// can repeat it.
+// handOver finishes the upload of a single-replica stream that was temporarily given two replicas for speed. It moves
+// leadership from the node that received the upload to its follower, and then scales the stream down to that follower.
+// It works from the servers' current state, so a later run can repeat it.
 func (w *Writer) handOver(ctx context.Context) error {
 	info, err := w.Client.WaitForLeader(ctx, w.name())
-	uploader, isPair := info.Config.Metadata[uploaderKey]
+	uploader, isPair := info.Config.Metadata[uploaderKey] // the key marks a stream that hasn't been handed over yet
 	if err != nil || !isPair {
 		return err
 	}
@@ -154,13 +155,15 @@ func (w *Writer) handOver(ctx context.Context) error {
 	return w.checkHandoverPositions(ctx)
 }
 
-// moveLeaderFrom waits for the follower to copy the stream, and then makes the node uploader step down, retrying if
-// needed. It returns the stream's info once the follower is the leader and has reached the last uploaded message.
+// moveLeaderFrom moves a two-replica stream's leadership from uploader, the node that received the upload, to the
+// follower. It waits for the follower to copy the stream, and then makes uploader step down, retrying if needed. It
+// returns the stream's info once the follower is the leader and has reached the last uploaded message.
 func (w *Writer) moveLeaderFrom(ctx context.Context, uploader string) (jsapi.StreamInfo, error) {
 	const maxStepDowns = 5
 	for attempt := range maxStepDowns {
-		// A follower can't copy during an election, so repeatedly stepping down too early would keep it empty. Use the
-		// short delay only for the first attempt on a small stream.
+		// A follower can't copy during an election, so repeatedly stepping down too early would keep it empty.
+		// startDelay is how long to wait for the copy to begin. Use the short delay only for the first attempt on a
+		// small stream.
 		startDelay := lateCopyDelay
 		if attempt == 0 && w.Bytes <= maxUnseenBytes {
 			startDelay = copyStartDelay
@@ -170,7 +173,7 @@ func (w *Writer) moveLeaderFrom(ctx context.Context, uploader string) (jsapi.Str
 			return info, err
 		}
 
-		w.sawFollowerCopying = false
+		w.sawFollowerCopying = false                                         // waitForCopies must look for a new copy after the election
 		_ = w.Client.Call(ctx, "STREAM.LEADER.STEPDOWN."+w.name(), nil, nil) // the result is checked below
 		info, err = w.Client.WaitForLeader(ctx, w.name())
 		if err != nil || (info.Cluster.Leader != uploader && info.State.LastSeq >= w.LastSeq) {
@@ -183,14 +186,15 @@ func (w *Writer) moveLeaderFrom(ctx context.Context, uploader string) (jsapi.Str
 // checkFollower verifies the former follower, which is now the leader, against the state of the stream as uploaded. It
 // returns ErrIncompleteFollower if messages are missing that the stream's settings can't have removed.
 func (w *Writer) checkFollower(ctx context.Context, uploaded jsapi.StreamState, follower jsapi.StreamInfo) error {
-	// Skip reading the stream if the counts show no further removals. New messages don't affect this number.
+	// Skip reading the stream if the follower has removed no more messages than the uploader had. New messages don't
+	// affect that count.
 	countRemoved := func(s jsapi.StreamState) uint64 { return s.LastSeq - s.Messages }
 	if countRemoved(follower.State) <= countRemoved(uploaded) {
 		return nil
 	}
 
 	// Read the follower's messages, and make sure that it was still the leader at the end.
-	present := w.newRequiredMessages(w.required.began)
+	present := w.newRequiredMessages(w.required.began) // collects those of the follower's messages that the stream must keep
 	if _, err := w.Client.Snapshot(ctx, w.name(), w.Bytes, LargeChunkBytes, present.collect); err != nil {
 		return fmt.Errorf("%w: %w", errNotHandedOver, err)
 	}
