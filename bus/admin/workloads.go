@@ -45,6 +45,7 @@ func (l *Live) SetIssuer(ctx context.Context, name bus.IssuerName, settings bus.
 		return bus.Change{}, err
 	}
 
+	// For the audit log, say whether the nodes fetch the issuer's public keys, or which keys were entered manually.
 	detail := fmt.Sprintf("issuer %.32s, %s, fetched keys", name, settings.URL)
 	if keys, err := bus.ParseIssuerKeys([]byte(settings.Keys)); err == nil {
 		detail = fmt.Sprintf("issuer %.32s, %s, pasted keys %s", name, settings.URL, strings.Join(bus.IssuerKeyIDs(keys), " "))
@@ -109,7 +110,7 @@ func (l *Live) RevokeWorkloadLogin(ctx context.Context, user, name string) (bus.
 		if err != nil {
 			return bus.Change{}, err
 		}
-		user = l.View.State().Person(u.Key).Key.NKey()
+		user = l.View.State().Person(u.Key).Key.NKey() // Person resolves any of the user's keys to the newest
 
 		var storedUser bus.User
 		result, err := l.changeLogins(ctx, WorkloadRevoke, user, fmt.Sprintf("workload login %.32s", name), func(k bus.UserKey) (change.Result, error) {

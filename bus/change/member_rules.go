@@ -36,10 +36,10 @@ func (g grantCommand) specifiesTopics() bool { return g.Topics != nil || g.AllTo
 func decideGrant(state access.State, grant grantCommand) (next bus.Membership, isRepeated bool, err error) {
 	// A caller who needs the user's consent, and doesn't have it in advance, can only invite them.
 	callerKey, needsConsent := callerNeedingConsent(state, grant.caller, grant.user)
-	needsConsent = needsConsent && !grant.Asked // an access request counts as consent
+	needsConsent = needsConsent && !grant.Asked // approving the user's access request needs no further consent
 	old := transition.Current(state, grant.room, grant.user)
 	user, _, _ := state.User(grant.user)
-	inviteOnly := needsConsent && !state.Person(callerKey).CoveredBy(user.Consent, grant.room)
+	inviteOnly := needsConsent && !state.Person(callerKey).CoveredBy(user.Consent, grant.room) // user.Consent says who may add the user without asking
 	next = applyGrant(state, grant, old, inviteOnly)
 
 	if err := checkGrantedTopics(state, grant, old, next); err != nil {
@@ -50,11 +50,11 @@ func decideGrant(state access.State, grant grantCommand) (next bus.Membership, i
 	}
 
 	if takesResponsibility(state, grant, old, next) {
-		next = transitionsBy(grant.caller, state).Adopt(next)
+		next = transitionsBy(grant.caller, state).Adopt(next) // the caller becomes the membership's grantor
 	}
 
-	// Limit how often such a caller adds the user or raises their role, because each time may force the user to
-	// reconnect.
+	// Limit how often a caller who needs consent adds the user or raises their role, because each time may force the
+	// user to reconnect. Adds records the recent times.
 	next.Adds = recentAdds(old.Adds, state.Now)
 	raisesRole := old.Status != bus.Present || next.Role.Rank() > old.Role.Rank()
 	if needsConsent && raisesRole {
@@ -89,9 +89,9 @@ func applyGrant(state access.State, grant grantCommand, old bus.Membership, invi
 
 	switch {
 	case old.Status != bus.Present && inviteOnly:
-		inviter, _ := bus.ParseUserKey(grant.caller.Name) // only users need consent
+		inviter, _ := bus.ParseUserKey(grant.caller.Name) // only users need consent, so the caller is a user
 		next = transitions.Invite(next, grant.Role, grant.ExpiresAt, access.GrantTimestamp(state, inviter, grant.room))
-		next.Admission = grant.Admission
+		next.Admission = grant.Admission // for an encrypted room, the owner's signed approval
 	case old.Status != bus.Present:
 		// An automatically approved member stays only while they are in the trusted room.
 		next = transitions.DependOn(transitions.Add(next, grant.Role, grant.ExpiresAt), grant.request.trustedRoom)
@@ -134,15 +134,15 @@ func (g grantCommand) repeatsExpiry(old bus.Membership) bool {
 	return !g.Asked && sameTime(g.ExpiresAt, old.ExpiresAt) && g.Role.Rank() <= old.Role.Rank()
 }
 
-// isCoveredBy reports whether the existing membership old already has a role that is at least as high and lasting as
-// that of g, a temporary grant, and so keeps its role.
+// isCoveredBy reports whether the user's existing membership (old) makes the temporary grant g unnecessary, so that
+// they keep their role. That is so if old's role is at least as high, and lasts at least as long.
 func (g grantCommand) isCoveredBy(old bus.Membership) bool {
 	if old.PermanentRole().Rank() >= g.Role.Rank() {
 		return true
 	}
 
-	// A temporary role that outlasts g is kept only if g approves an access request, because any other grant is meant
-	// to change the expiry. A role that ends with another room (Through) doesn't count as outlasting g.
+	// A temporary role that outlasts g is kept only if g approves an access request (Asked), because any other grant is
+	// meant to change the expiry. A role that ends with another room (Through) doesn't count as outlasting g.
 	lastsLonger := old.Through == "" && old.ExpiresAt != nil && old.ExpiresAt.After(*g.ExpiresAt)
 	return g.Asked && lastsLonger && old.Role.Rank() >= g.Role.Rank()
 }
@@ -152,7 +152,8 @@ func (g grantCommand) isCoveredBy(old bus.Membership) bool {
 func checkWidening(state access.State, grant grantCommand, old, next bus.Membership) error {
 	widening := transition.Compare(old, next)
 
-	// In an automatic approval, whoever set the room's grant_to has allowed the temporary role, but nothing else.
+	// In an automatic approval through a trusted room, whoever set the room's grant_to has already allowed the
+	// temporary role. So check only the other ways in which access grows.
 	if grant.request.trustedRoom != "" {
 		widening.TemporaryRole = false
 	}
@@ -160,6 +161,8 @@ func checkWidening(state access.State, grant grantCommand, old, next bus.Members
 	if widening == (transition.Widening{}) {
 		return nil
 	}
+
+	// The last argument marks access with which the caller could get back in after losing their own.
 	return mayGrantUntil(state, grant, widening.Until(next), widening.LeavesGroup || next.Role == bus.Owner)
 }
 
@@ -171,16 +174,18 @@ func mayGrantUntil(state access.State, g grantCommand, until *time.Time, givesCo
 	return access.MayDelegate(state, g.caller.Name, access.Delegation{Room: g.room, To: recipient, Until: until, Control: givesControl})
 }
 
-// takesResponsibility reports whether grant's caller becomes responsible for an existing membership, by granting all of
-// it again while being entitled to. That is how an owner confirms a membership that access.Violations reports as
-// outlasting its grantor's permissions. old and next are the membership before and after the grant.
+// takesResponsibility reports whether the caller of grant becomes the grantor of an existing membership. That happens
+// if they grant the whole membership again, and are allowed to. It lets an owner confirm a membership that
+// access.Violations reports as outlasting its original grantor's permissions. old and next are the membership before
+// and after the grant.
 func takesResponsibility(state access.State, grant grantCommand, old, next bus.Membership) bool {
 	// This doesn't apply to new members, to memberships from a single sign-on group, or to the caller's own membership.
 	if old.Status != bus.Present || transition.IsByGroup(old) || grant.caller.Name == grant.user.NKey() {
 		return false
 	}
 
-	// Nor does it apply if the grant doesn't determine the role.
+	// Nor does it apply if the grant leaves the role as it is: a temporary grant that the existing role already covers,
+	// or one that only sets topics.
 	isCovered := grant.ExpiresAt != nil && grant.isCoveredBy(old)
 	onlySetsTopics := grant.specifiesTopics() && next.Role == old.Role && sameTime(next.ExpiresAt, old.ExpiresAt)
 	if isCovered || onlySetsTopics {

@@ -93,7 +93,7 @@ func (t *Trust) pinEncryptionKey(user bus.UserKey, key *bus.EncryptionKey, now t
 	known := t.Users[user]
 	hash := seal.HashOf(key.Public)
 	switch {
-	case key.N < known.N:
+	case key.N < known.N: // N is the key's number, which grows with each new key
 		return bus.E(bus.Forbidden, "the servers returned encryption key %d for %s, but this client has already seen a newer one, %d",
 			key.N, user, known.N)
 	case key.N == known.N && known.Key != nil && *known.Key != hash:

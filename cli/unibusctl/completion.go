@@ -66,7 +66,7 @@ func completeNames(ctx context.Context, a *cmdutil.App, command, placeholder str
 	case placeholder == "NAME" && group == "workload" && verb != "create":
 		query = func(ctx context.Context, b cmdutil.Backend) ([]string, error) {
 			logins, err := b.WorkloadLogins(ctx, "")
-			return collectNames(logins, func(w bus.WorkloadInfo) (string, bool) { return w.Name, slices.Contains(before, string(w.Handle)) }), err
+			return collectNames(logins, func(w bus.WorkloadInfo) (string, bool) { return w.Name, slices.Contains(before, string(w.Handle)) }), err // only the logins of the user who was named earlier on the line
 		}
 	case placeholder == "ID" && group == "invite":
 		query = func(ctx context.Context, b cmdutil.Backend) ([]string, error) { return inviteIDs(ctx, a, b, verb) }
@@ -112,14 +112,14 @@ func userNames(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, room bus.
 
 // inviteIDs returns the IDs of the invites that the `invite` subcommand verb can act on, for shell completion.
 func inviteIDs(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, verb string) ([]string, error) {
-	if me, _ := b.Me(ctx); !a.Settings.Direct && !me.Role.MayInspect() { // the audit log would record a denial
+	if me, _ := b.Me(ctx); !a.Settings.Direct && !me.Role.MayInspect() { // only admins and auditors may list invites; for others, the audit log would record a denial
 		return nil, nil
 	}
 
 	invites, err := b.Invites(ctx)
 	return collectNames(invites, func(i bus.InviteInfo) (string, bool) {
 		mayWithdraw := verb == "withdraw" && i.Status == bus.InviteOpen
-		return i.ID, verb == "show" || i.Reusable != nil || mayWithdraw
+		return i.ID, verb == "show" || i.Reusable != nil || mayWithdraw // a reusable invite suits every subcommand
 	}), err
 }
 
@@ -153,7 +153,7 @@ func consumerNames(ctx context.Context, a *cmdutil.App, room bus.RoomID) (names 
 			return nil
 		}
 		all, err := session.API.Consumers(ctx, room)
-		names = collectNames(all, func(c bus.ConsumerInfo) (string, bool) { return c.Name, c.NKey != "" })
+		names = collectNames(all, func(c bus.ConsumerInfo) (string, bool) { return c.Name, c.NKey != "" }) // a shared consumer, such as a queue, has no user key
 		return err
 	})
 	return names

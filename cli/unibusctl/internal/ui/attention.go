@@ -33,7 +33,7 @@ func (s *server) loadQueueAttention(ctx context.Context) (any, error) {
 
 // queueAttention lists the problems of the queues and consumers in page, for the overview.
 func queueAttention(page queuesPage) attention {
-	out := attention{Items: []attentionItem{}, IsComplete: page.Unread == 0, Unknown: []string{}}
+	out := attention{Items: []attentionItem{}, IsComplete: page.Unread == 0, Unknown: []string{}} // Unread counts the rooms that haven't been polled yet
 	for _, q := range page.Queues {
 		out.add(q.Finding, fmt.Sprintf("Queue %s of %s", q.Name, q.Room), fmt.Sprintf("queues/%s/%s", q.Room, q.Name))
 	}

@@ -76,6 +76,7 @@ func formatFraction(used, limit int64) string {
 // that remain for accounts that no server has.
 func warnAboutAccounts(a *cmdutil.App, list bus.AppAccountList) {
 	for _, account := range list.Accounts {
+		// Accounts with leftovers get their warning below.
 		if !slices.ContainsFunc(list.Leftovers, func(leftovers bus.AppAccountLeftovers) bool { return leftovers.Account == account.Name }) {
 			warnAboutAccount(a, account)
 		}

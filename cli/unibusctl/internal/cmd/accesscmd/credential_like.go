@@ -28,7 +28,7 @@ func (m *machineAccess) copyAccess(ctx context.Context, a *cmdutil.App, b cmduti
 
 	m.isCopy = true
 	m.role = original.Role
-	if original.Budget > 1 {
+	if original.Budget > 1 { // Budget is the quota, as a multiple of the default limits; 0 means 1
 		m.copiedQuota = &original.Budget
 	}
 	if original.Kind().UsesSSO() {

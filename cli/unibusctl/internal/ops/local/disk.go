@@ -30,7 +30,7 @@ func (c *Cluster) checkServerMayStart(node string) (mayStart bool, err error) {
 	err = c.runStoreCommand(node, "admit")
 	exitErr, isExitErr := errors.AsType[*exec.ExitError](err)
 	switch {
-	case isExitErr && exitErr.ExitCode() == exitUnknownVerb:
+	case isExitErr && exitErr.ExitCode() == exitUnknownVerb: // the binary is from an earlier release, without this check
 		return true, nil
 	case !isExitErr || exitErr.ExitCode() != exitRefused: // success, or an error that isn't a rejection
 		return err == nil, err
@@ -39,7 +39,7 @@ func (c *Cluster) checkServerMayStart(node string) (mayStart bool, err error) {
 	if c.startRefusals == nil {
 		c.startRefusals = map[string]error{}
 	}
-	c.startRefusals[node] = cmp.Or(c.checkDisk(node), c.checkClock(node))
+	c.startRefusals[node] = cmp.Or(c.checkDisk(node), c.checkClock(node)) // the command doesn't say which check failed, so find out
 
 	key := processKey(node, natsServer)
 	delete(c.state.Processes, key)
@@ -100,7 +100,7 @@ func (c *Cluster) startStoreGuard(node string) {
 	cmd, err := c.storeCommand(node, "guard", "--pid", strconv.Itoa(c.state.Processes[processKey(node, natsServer)].PID))
 	if err == nil {
 		cmd.log = c.logFile(node, storeGuard)
-		_, err = c.launchRecorded(node, storeGuard, cmd, "" /* digest */)
+		_, err = c.launchRecorded(node, storeGuard, cmd, "" /* digest */) // a guard has no configuration to compare
 	}
 	if err != nil {
 		c.Infof("WARNING: cannot start the process that monitors the JetStream store of node %s: %v", node, err)
