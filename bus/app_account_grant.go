@@ -205,7 +205,8 @@ func (u User) GrantFor(account AppAccount, now time.Time) (grant AccountGrant, o
 // ValidGrants returns the grant in effect at now for each account that u may use, sorted by account. See GrantFor.
 func (u User) ValidGrants(now time.Time) (grants []AccountGrant) {
 	for _, stored := range u.AccountGrants() {
-		// An account can have both an individual and a group grant. Comparing their origins lists it only once.
+		// An account can have both an individual and a group grant, and GrantFor returns the same result for both. Add
+		// that result only for the stored grant of the same kind, so that the account is listed once.
 		if effective, ok := u.GrantFor(stored.Account, now); ok && effective.IsByGroup() == stored.IsByGroup() {
 			grants = append(grants, effective)
 		}

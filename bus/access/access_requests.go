@@ -21,8 +21,9 @@ type pendingRequest struct {
 
 // maxGrant returns the highest role and latest expiry that approving the request can grant. The role is at most writer.
 //
-// Users can't approve their own requests, unless they are members of the trusted room named in the room's GrantTo
-// setting. In that case trustedRoom is set, and the grant expires no later than their membership of that room.
+// It returns errNoPendingRequest if the request is decided, expired or missing. Users can't approve their own requests,
+// unless they are members of the trusted room named in the room's GrantTo setting. In that case trustedRoom is set, and
+// the grant expires no later than their membership of that room.
 func (p pendingRequest) maxGrant(now time.Time) (grant bus.MemberGrant, trustedRoom bus.RoomID, err error) {
 	request := p.request
 	expiry := now.Add(p.request.Duration()).UTC().Truncate(time.Millisecond)
@@ -42,6 +43,8 @@ func (p pendingRequest) maxGrant(now time.Time) (grant bus.MemberGrant, trustedR
 	case p.room.GrantTo == "" || p.room.Encrypted || !qualifiesForGrantTo(p.trustedMembership, request.At):
 		return grant, "", bus.E(bus.Forbidden, "you cannot approve your own request")
 	default:
+		// The request is approved automatically. The grant must end with a temporary membership of the trusted room,
+		// and with the access of the user who set GrantTo (p.maxExpiry).
 		trustedRoom = p.room.GrantTo
 		if p.trustedMembership.ExpiresAt != nil && p.trustedMembership.PermanentRole() == "" &&
 			p.trustedMembership.ExpiresAt.Before(expiry) {
@@ -87,6 +90,8 @@ func loadPendingRequest(s State, id bus.RoomID, requester bus.UserKey) (pending 
 	}
 
 	pending.room, _, _ = s.Room(id)
+
+	// Use the room's effective trusted room: the setting is void if the user who made it has lost their permissions.
 	pending.room.GrantTo, pending.maxExpiry, _ = GrantTo(s, pending.room)
 	pending.membership, _, _ = s.Membership(id, requester)
 
@@ -111,13 +116,14 @@ func IsRequestValid(s State, key bus.UserKey, request bus.AccessRequest) bool {
 		seen[requester.Key] = true // damaged records may form a cycle
 		requester, _, _ = s.User(*requester.Rotates)
 
-		// Answers is the time of the newest request that was approved for this former key.
+		// Answers is the time of the newest request that was approved for this former key. If that is this request or a
+		// later one, the request has been decided.
 		if m, _, _ := s.Membership(request.Room, requester.Key); m.Answers != nil && !request.At.After(*m.Answers) {
 			return false
 		}
 	}
 
-	// The zero Right requires only access to the bus.
+	// Check that the user has had access ever since. The zero Right asks only about access to the bus, not to a room.
 	held, _ := HeldSince(s, requester.Key, Right{}, request.At)
 	return held
 }
@@ -128,7 +134,7 @@ func AccessRequests(s State) []bus.AccessRequestInfo {
 	out := []bus.AccessRequestInfo{}
 	s.table.usersByHandle.Scan(func(_ string, e *entry) bool {
 		u := e.user
-		if u.Asks == nil || !u.ActiveAt(s.Now) {
+		if u.Asks == nil || !u.ActiveAt(s.Now) { // Asks holds the user's access requests
 			return true
 		}
 
@@ -175,7 +181,8 @@ func effectiveMembership(s State, m bus.Membership) bus.Membership {
 	trustedRoom := s.table.find(RoomKey(m.Through)).room
 	trustedEntry := s.table.find(MemberKey(m.Through, m.User))
 
-	// m.Answers is the time of the access request that was approved.
+	// The user still qualifies if the trusted room is active, and they have been in it since before the access request
+	// that was approved (at m.Answers).
 	if trustedRoom != nil && trustedRoom.Status == bus.RoomActive && trustedEntry.member != nil &&
 		qualifiesForGrantTo(trustedEntry.membership().At(s.Now), *m.Answers) {
 		return m.At(s.Now)

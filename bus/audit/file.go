@@ -108,7 +108,7 @@ func parseLines(text []byte) (m bus.AuditBlock, err error) {
 		if !hasPrefix {
 			return m, errLinesModified
 		}
-		b.Entries = append(b.Entries, append([]byte("{"), entry...))
+		b.Entries = append(b.Entries, append([]byte("{"), entry...)) // the line's prefix had replaced the opening brace
 	}
 
 	data, err := json.Marshal(b)
@@ -120,7 +120,7 @@ func parseLines(text []byte) (m bus.AuditBlock, err error) {
 
 // LastCompleteMessage finds the last complete message in tail, the final bytes of an audit export file. It returns the
 // message's sequence number and the number of bytes that follow it. If there is no complete message, it returns 0 and
-// len(tail).
+// len(tail). A message is exported as a line for each entry, followed by a block line with the rest.
 func LastCompleteMessage(tail []byte) (seq uint64, trailingBytes int) {
 	// Scan backwards, line by line, for the block line that ends a message.
 	for trailingBytes = 0; trailingBytes < len(tail); {
@@ -189,7 +189,7 @@ const maxLineSize = 1 << 20
 // Read verifies one audit export file, reading it to its end. name identifies the file in findings. Read returns only
 // I/O errors; verification failures appear in the report.
 func (f *FileVerifier) Read(name string, file io.Reader) error {
-	f.reportIncomplete()
+	f.reportIncomplete() // the previous file may have ended in the middle of a message
 	f.fileName = name
 	f.pendingLineNum = 1
 
@@ -305,7 +305,7 @@ func (v *verifier) checkFileMessage(m bus.AuditBlock) {
 	v.checkMessage(m.Seq, m.Subject, m.Data)
 }
 
-// checkUncovered checks the first block of the named chain that no signed checkpoint covers. If later checkpoints
+// checkUncovered checks the first block of the named hash chain that no signed checkpoint covers. If later checkpoints
 // should have covered the block, it is reported as forged. Otherwise it may just be recent, and only v.firstUncovered
 // is updated.
 func (v *verifier) checkUncovered(name string, c *chain) {
@@ -319,6 +319,9 @@ func (v *verifier) checkUncovered(name string, c *chain) {
 	}
 
 	uncovered := c.blocks[i]
+
+	// Checkpoints should cover every block before v.coveredBelow. A chain that a checkpoint contradicts has already
+	// been reported.
 	if uncovered.Seq < v.coveredBelow && !c.contradicted {
 		v.addFinding(uncovered.Seq, name, uncovered.N, "no checkpoint covers block %d, and later ones should: somebody added it", uncovered.N)
 		return

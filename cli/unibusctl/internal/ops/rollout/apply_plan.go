@@ -130,8 +130,8 @@ func (p Plan) Behind() (names []string) {
 }
 
 // CheckDone returns an error if the plan, once carried out, must not be reported as complete because a node was down
-// and missed it. Only harmless changes, which take nothing away, may leave a node behind. A plan without changes fails
-// too, because it may be the repetition of a run that had some.
+// and missed it (is behind). Only harmless changes, which take nothing away, may leave a node behind. If a node is
+// behind, a plan without changes fails too, because it may repeat an earlier run whose changes that node missed.
 func (p Plan) CheckDone() error {
 	behind := strings.Join(p.Behind(), " and ")
 	harmfulChanges := slices.DeleteFunc(slices.Clone(p.Changes), applied.Change.IsHarmless)
@@ -177,22 +177,22 @@ func makePlan(facts clusterFacts) (Plan, error) {
 	if plan.Server = facts.serverVersions(); plan.Server != nil {
 		plan.Warnings = append(plan.Warnings, plan.Server.warnings()...)
 	}
-	if facts.inventory.AllowsPacing() && slices.ContainsFunc(facts.nodes, nodeFacts.getsPacing) {
+	if facts.inventory.AllowsPacing() && slices.ContainsFunc(facts.nodes, nodeFacts.getsPacing) { // the upgrade brings a node the pacing of new connections
 		plan.Warnings = append(plan.Warnings, inventory.PacingNote)
 	}
 	if facts.isClusterDown {
 		plan.Warnings = append(plan.Warnings, "the cluster is down, so this plan was checked only against the nodes' disks, and is audited afterwards")
 	}
-	if facts.join != nil {
+	if facts.join != nil { // a new node joins the cluster in this run
 		plan.Warnings = append(plan.Warnings, facts.join.warnings()...)
-		plan.lostCopies = slices.Sorted(slices.Values(facts.join.lostCopies))
+		plan.lostCopies = slices.Sorted(slices.Values(facts.join.lostCopies)) // the streams that only the replaced node had
 	}
 
 	var refusal error
 	for _, n := range facts.nodes {
-		step := facts.join.adjust(n, facts.planNode(n))
+		step := facts.join.adjust(n, facts.planNode(n)) // adjust does nothing if no node joins
 
-		// A node that is down goes first, because the others can be spared only once it is back.
+		// A node that is down goes first, because the cluster can do without another node only once this one is back.
 		if step.isDown && (step.restarts() || step.TriesSettings) {
 			plan.Steps = slices.Insert(plan.Steps, 0, step)
 		} else {
@@ -224,10 +224,12 @@ func (f clusterFacts) addedShares() []bus.AppShare {
 // server doesn't respond and isn't going to be restarted, the node is marked as Behind.
 func (f clusterFacts) planNode(n nodeFacts) Step {
 	step := Step{Node: n.Host.Name, Files: append([]string{}, n.Files...), Restart: []string{}, isDown: n.downReason != ""}
+
+	// A restart mark records on a node that a restart is due, either for the new files or from an earlier run.
 	restartMarks := slices.Concat(n.Marks, n.pendingRestarts)
 
 	// Look for a reason to restart nats-server. Setting step.Why causes the restart below.
-	hasOldConfig := n.runningDigest != n.Trial.Digest
+	hasOldConfig := n.runningDigest != n.Trial.Digest // Trial is the test of the new configuration on the node
 	if hasOldConfig && slices.Contains(restartMarks, deploy.ConfigMark) {
 		step.Why = cmp.Or(n.Trial.WhyRestart, "a reload cannot load the new configuration")
 	}
@@ -261,7 +263,7 @@ func (f clusterFacts) planNode(n nodeFacts) Step {
 
 	switch {
 	case slices.Contains(step.Restart, natsUnit): // the restart loads everything
-	case n.runningDigest == "":
+	case n.runningDigest == "": // the server doesn't respond
 		step.Behind = true
 		step.Why = n.downReason
 	default:
@@ -274,8 +276,8 @@ func isCertificate(name string) bool { return slices.Contains(pki.CertificateFil
 
 func isServerCertificate(name string) bool { return isCertificate(name) && pki.IsReadByServer(name) }
 
-// missedAccount returns an account that is already in use on other nodes but missing on this one, or "". A reload
-// wouldn't bring its existing subscriptions to the node: see lateAccounts.
+// missedAccount returns an account that is already in use on other nodes but missing on this one, or "". The node then
+// needs a restart, because a reload wouldn't bring it the account's existing subscriptions: see lateAccounts.
 func (f clusterFacts) missedAccount(node string) bus.AppAccount {
 	for _, a := range f.accounts.Accounts {
 		_, isKept := f.inventory.Account(a.Name)
@@ -360,6 +362,8 @@ func (f clusterFacts) checkWithNodesDown(p Plan) error {
 	// Find the nodes that stay down: those that the plan doesn't bring back or start.
 	var down []string
 	for i, s := range p.Steps {
+		// A node that is down comes back if the plan repairs its server, if the whole cluster is being started, or if
+		// it is restarted first. makePlan puts such a node first.
 		isRevived := !s.Behind && (s.revivesServer || f.isClusterDown || (i == 0 && s.restarts()))
 		if s.isDown && !isRevived && !s.Joins {
 			down = append(down, s.Node)
@@ -381,10 +385,10 @@ func (f clusterFacts) checkWithNodesDown(p Plan) error {
 		return bus.E(bus.Unavailable, "too few nodes answer to apply changes: %s cannot be reached", strings.Join(p.Behind(), " and ")).
 			WithHint("unibusctl status. If the nodes are running, check that you can log in to them over ssh")
 	}
-	if i := slices.IndexFunc(p.Steps, Step.needsGate); i >= 0 {
+	if i := slices.IndexFunc(p.Steps, Step.needsGate); i >= 0 { // needsGate: the step restarts a node that may be serving
 		return reject(fmt.Sprintf("restart %s on %s", strings.Join(p.Steps[i].Restart, ", "), p.Steps[i].Node))
 	}
-	if len(p.Behind()) > 0 && slices.ContainsFunc(p.Steps, func(s Step) bool { return s.TriesSettings }) {
+	if len(p.Behind()) > 0 && slices.ContainsFunc(p.Steps, func(s Step) bool { return s.TriesSettings }) { // TriesSettings: the node gets an edited nats.conf, which may not work
 		return reject("an edit of nats.conf, which could stop a second server")
 	}
 	if i := slices.IndexFunc(p.Changes, needsAllNodes); i >= 0 {
@@ -397,7 +401,7 @@ func (f clusterFacts) checkWithNodesDown(p Plan) error {
 func needsAllNodes(c applied.Change) bool {
 	switch c.Item.Kind() {
 	case applied.Account:
-		return c.Effect == applied.Adds || c.Effect == applied.Ends
+		return c.Effect == applied.Adds || c.Effect == applied.Ends // an account is added or removed
 	case applied.Share:
 		return c.Effect == applied.Adds
 	case applied.Node, applied.Key, applied.CA, applied.Program:
@@ -457,6 +461,7 @@ func (f clusterFacts) nodeWarnings(n nodeFacts, step Step) []string {
 		warnf("%s closes its connections to the API and over WebSocket; clients move to the other nodes", step.Node)
 	}
 
+	// Trial reports the limits that the new configuration lowers: max_payload and max_connections.
 	if limit := n.Trial.LowerPayload; limit > 0 {
 		warnf("%s will disconnect each client that sends more than %s at once", step.Node, term.FormatSize(int64(limit)))
 	}

@@ -32,8 +32,9 @@ type dueSummary struct {
 	isUrgent bool // a new alert must not wait: it is more severe than the others, or no notification shows any of them
 }
 
-// duration returns how long the given escalation step lasts before the next page. Each repeat of the last step lasts
-// twice as long as the one before, up to a limit. If the ntfy quota is low, repeats use that limit right away.
+// duration returns how long the given escalation step lasts before the next page. The configured steps last p.wait
+// each. Higher step numbers are repeats of the last step, and each lasts twice as long as the one before, up to a
+// limit. If little of the notification service's (ntfy's) quota is left, repeats use that limit right away.
 func (p timingPolicy) duration(step int) time.Duration {
 	limit := max(maxRepeatInterval, p.wait)
 	d := p.wait
@@ -75,8 +76,8 @@ func (e escalation) next(pending dueSummary, policy timingPolicy, now time.Time)
 		after.since = now
 	}
 
-	// Repeats of the last step slow down because they are being ignored. That doesn't apply to a new alert, so reset
-	// them.
+	// Repeats of the last step become less frequent because their alerts are being ignored. A new alert hasn't been
+	// ignored, so go back to the last step's normal interval.
 	if pending.hasNew && after.step > policy.steps {
 		after.step = policy.steps
 		after.since = now
