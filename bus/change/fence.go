@@ -23,7 +23,7 @@ const fenceTimeout = 2 * time.Second
 // more is enough.
 func (a *Attempt) confirmFence(ctx context.Context, res Result) []lease.Holder {
 	state := a.State()
-	if state.Level < stream.Level8 || a.servers.leaseHolders == nil {
+	if state.Level < stream.Level8 || a.servers.leaseHolders == nil { // no gateways yet, or no way to list them
 		return nil
 	}
 
@@ -43,8 +43,8 @@ func (a *Attempt) confirmFence(ctx context.Context, res Result) []lease.Holder {
 	return nil
 }
 
-// requestFence asks the gateways in turn to stop room's deliveries to removed users, until one succeeds. It returns nil on
-// success, and otherwise all the gateways.
+// requestFence asks the gateways in turn to fence room, that is, to stop its deliveries to removed users. One success
+// is enough, and the result is then nil. If all fail, it returns them all.
 func (a *Attempt) requestFence(ctx context.Context, gateways []lease.Holder, room bus.RoomID) (unfenced []lease.Holder) {
 	for _, gateway := range gateways {
 		callCtx, cancel := context.WithTimeout(ctx, fenceTimeout)
@@ -59,14 +59,16 @@ func (a *Attempt) requestFence(ctx context.Context, gateways []lease.Holder, roo
 	return unfenced
 }
 
-// gatewaysToRequest returns the gateways (membership services) that can be asked to fence a room again, that is, to
-// stop its deliveries to removed users. acks says how the services responded to the removal. It returns none if every
-// gateway fenced the room at that time. It also returns none if all have lost their lease, because each then fences
-// before its node stores another message.
+// gatewaysToRequest returns the gateways (membership services) to ask to fence a room again, that is, to stop its
+// deliveries to removed users. acks says how the services responded to the removal, and leaseHolders lists those that
+// have a lease now.
+//
+// It returns none if every gateway fenced the room at the time. It also returns none if all have lost their lease,
+// because each then fences before its node stores another message.
 func gatewaysToRequest(acks lease.Proven, leaseHolders []lease.Holder) (gateways []lease.Holder) {
 	isGateway := func(h lease.Holder) bool { return h.Service == "membership" }
 	leaseLost := slices.Concat(acks.Expired, acks.Released)
-	if !slices.ContainsFunc(leaseLost, isGateway) && !slices.ContainsFunc(acks.Failed, isGateway) {
+	if !slices.ContainsFunc(leaseLost, isGateway) && !slices.ContainsFunc(acks.Failed, isGateway) { // every gateway has already fenced the room
 		return nil
 	}
 

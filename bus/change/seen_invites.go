@@ -37,13 +37,13 @@ func (s *Store) InvitesSeenBy(ctx context.Context, state access.State, k bus.Use
 	return seen, err
 }
 
-// whoMayKnowToken returns the admins who may have been shown the current token of a reusable invite. A record from
-// before storage format level 10 does not say whether the second admin has taken the invite over or has renewed its
-// token, so both admins count.
+// whoMayKnowToken returns the admins who may have been shown the current token of a reusable invite.
 func whoMayKnowToken(i access.ReusableInvite) []string {
 	switch {
 	case len(i.SeenBy) > 0:
 		return i.SeenBy
+	// A record from before storage format level 10 has no SeenBy. It shows that the invite has passed from one admin to
+	// another, but not whether the token was replaced then, so both count.
 	case i.TakenOverFrom != "":
 		return []string{i.TakenOverFrom, i.CreatedBy}
 	}

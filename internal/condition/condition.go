@@ -123,7 +123,7 @@ func ListPublic(public, private []bus.NodeFault) []Active {
 	}
 
 	for _, f := range private {
-		if row := Of(f); !Has(list, row.Code) {
+		if row := Of(f); !Has(list, row.Code) { // row is the condition's entry in the table of all conditions
 			summary := Describe(bus.NodeFault{Code: row.Code, What: row.Summary, Next: "unibusctl cluster status"})
 			summary.IsSummary = true
 			list = append(list, summary)

@@ -111,8 +111,11 @@ func sharedNotices(report storecheck.Report) []storecheck.DamageNotice {
 	notices := slices.Clone(report.Notices[:min(len(report.Notices), maxNotices)])
 	for i := range notices {
 		notices[i].Exposure = nil // omitted, because its size grows with the number of consumers
+
+		// The nodes have recovered the stream from this replica, so it can be trusted. A node of an earlier release
+		// doesn't know ChosenAsSource, so report the state in which the damaged files are no longer in use.
 		if notices[i].ChosenAsSource {
-			notices[i].State = storecheck.StateQuarantined // so that a node of an earlier release trusts the chosen replica too
+			notices[i].State = storecheck.StateQuarantined
 		}
 	}
 	return notices
@@ -220,7 +223,7 @@ func (n *Node) damagedStreamsLocked(node string) (streams []string) {
 		}
 	}
 
-	streams = append(streams, n.recovery.peers[node].Doubted...)
+	streams = append(streams, n.recovery.peers[node].Doubted...) // Doubted: the replicas that may be missing messages
 	return streams
 }
 
@@ -228,9 +231,10 @@ func (n *Node) damagedStreamsLocked(node string) (streams []string) {
 // if there is none. The caller must hold mu.
 func (n *Node) healthyPeerLocked(name string) string {
 	for _, p := range n.allNodes {
-		described, isDescribed := n.recovery.peers[p.Node].Copies[name]
+		// A peer reports the status of some of its replicas. One that it doesn't mention is taken to be good.
+		status, hasStatus := n.recovery.peers[p.Node].Copies[name]
 		isLive := p.Node != n.cfg.Node && n.isReportingLocked(p.Node)
-		canLead := !isDescribed || described.State == replicaGood
+		canLead := !hasStatus || status.State == replicaGood
 		if isLive && canLead && !slices.Contains(n.damagedStreamsLocked(p.Node), name) {
 			return p.Node
 		}
@@ -254,6 +258,9 @@ func (n *Node) successors() map[string]string {
 			successorByStream[name] = n.healthyPeerLocked(name)
 		}
 	}
+
+	// Add the rooms whose replica is being resynced because it is missing messages. Each has a list of candidates, best
+	// first.
 	for name, nodes := range n.resync.successors {
 		if suspect.IsRoomStream(name) {
 			// Take the best candidate that is reporting, or else the best one.
@@ -280,6 +287,7 @@ func (n *Node) stepDownDamaged(ctx context.Context) {
 	}
 
 	for _, account := range jsz.Accounts {
+		// Use the connection to the stream's NATS account: that of the rooms, or that of unibus's own records.
 		nc := n.cfg.Rooms
 		if account.Name == monitoredAccount {
 			nc = n.cfg.Conn
@@ -287,7 +295,7 @@ func (n *Node) stepDownDamaged(ctx context.Context) {
 
 		for _, s := range account.Streams {
 			successor := successors[s.Name]
-			if successor == "" || s.Cluster.Leader != n.cfg.Node {
+			if successor == "" || s.Cluster.Leader != n.cfg.Node { // no suitable successor, or this node isn't the leader
 				continue
 			}
 			n.logStepDown(s.Name, successor, requestStepDown(ctx, nc, s.Name, successor))
@@ -331,9 +339,9 @@ func parseAPIError(response []byte) error {
 	return errors.New(parsed.Error.Description)
 }
 
-// watchStore drives the repair of corrupt replicas, until ctx is canceled. It periodically reads the store check's
-// report, gives up leadership of damaged replicas, and writes the check's orders. It polls faster while any node has
-// trouble with a stream.
+// watchStore drives the repair of corrupt replicas, until ctx is canceled. The store check is a separate process that
+// verifies the server's files. watchStore periodically reads its report, gives up leadership of damaged replicas, and
+// writes it orders for the repair. It polls faster while any node has trouble with a stream.
 func (n *Node) watchStore(ctx context.Context) {
 	for started := n.cfg.Now(); ; {
 		began := time.Now()

@@ -64,7 +64,7 @@ func (p *planner) checkAccountGroups(name bus.AppAccount, account Account) {
 		p.setErrorLocation("accounts", name, "groups", group)
 		if p.file.SSO != nil {
 			if _, listed := p.file.SSO.Groups[group]; listed {
-				if !p.groupHasAccount(group, name) {
+				if !p.groupHasAccount(group, name) { // the grant is new
 					p.checkAccountUsable(name)
 				}
 				continue
@@ -113,14 +113,15 @@ func (p *planner) canHaveGrant(key grantKey) bool {
 	entry, isInFile := p.file.Users[key.user]
 
 	switch {
-	case entry.Status == bus.Revoked, !exists && p.noAccess[key.user]: // the user is being revoked, or expired before joining
+	// In the first case nothing is recorded: the user is being revoked, or their access expired before they joined.
+	case entry.Status == bus.Revoked, !exists && p.noAccess[key.user]:
 	case u.Status == bus.Revoked:
 		p.addProblem("account %s lists user %s, who is revoked; to record that, write %s: {status: revoked} under users",
 			key.account, key.user, key.user)
 	case exists:
 		return true
 	case p.isGrantedByInvite(key): // the user gets the grant by joining
-	case isInFile || p.hasKeptInvite[key.user]:
+	case isInFile || p.hasKeptInvite[key.user]: // the user has yet to join with an invite
 		p.awaitsInvitee = true
 		p.addNote("%s gets account %s when you apply the file after they have joined", key.user, key.account)
 	default:
@@ -171,8 +172,9 @@ func (p *planner) isPrunable(g bus.GrantInfo) bool {
 	return g.GrantedBy != bus.SSOActor && !isManagedElsewhere
 }
 
-// planDefaultAccount plans to remove a user's default account if want is empty. Otherwise it only checks want, and
-// explains why the user won't get it, if so: planGrant sets the default account together with the grant.
+// planDefaultAccount plans to remove a user's default account if want is empty. Setting one needs no step here, because
+// planGrant does that together with the grant. So for any other want, it only checks the name, and adds a note if the
+// user won't get that account.
 func (p *planner) planDefaultAccount(username bus.Handle, want bus.AppAccount) {
 	if _, err := bus.ParseAppAccount(string(want)); want != "" && err != nil {
 		p.addProblem("default_account of %s: %v", username, err)
@@ -191,19 +193,20 @@ func (p *planner) planDefaultAccount(username bus.Handle, want bus.AppAccount) {
 			func(ctx context.Context, a admin.Admin) (bus.Change, error) {
 				return a.PatchUser(ctx, u.SignPub.NKey(), bus.UserPatch{NoDefaultAccount: true})
 			})
-		p.lastStep().Changes = true // a terminal shows ~, and a pipe keeps its +
+		p.lastStep().Changes = true // shown as a change (~) in a terminal; piped output keeps the + that scripts expect
 		p.recordEffectOn(username, subjectDefault, func(u *userSnapshot) { u.setDefaultAccount("") })
-	case want != u.DefaultAccount && !isGranted: // not an error: a default account outlasts its grant, so exports can have this
+	// This isn't an error, because a default account outlasts its grant, so an exported file can look like this.
+	case want != u.DefaultAccount && !isGranted:
 		p.addManualFix("%s does not get their default_account %.40s until they are among the users of that account%s", username, want,
 			suggestName(want, p.file.Accounts))
-	case want != u.DefaultAccount && !p.newDefaults[username]:
+	case want != u.DefaultAccount && !p.newDefaults[username]: // planGrant hasn't set it
 		p.addNote("%s does not get the default account %s: their grant has ended", username, want)
 	}
 }
 
 // checkDefaultAccounts records a problem for each user who would have both rooms and a default account after the plan.
 func (p *planner) checkDefaultAccounts() {
-	// Check the new default accounts against the rooms whose members weren't read.
+	// Check the new default accounts against the user's rooms whose member lists the plan hasn't loaded.
 	for _, username := range slices.Sorted(maps.Keys(p.newDefaults)) {
 		if rooms := p.OtherRooms[username]; len(rooms) > 0 {
 			p.setErrorLocation("users", username, "default_account")
@@ -212,7 +215,7 @@ func (p *planner) checkDefaultAccounts() {
 		}
 	}
 
-	// Check the planned members of the other rooms. Report only the conflicts that the file causes.
+	// Check the planned members of the loaded rooms. Report only the conflicts that the file causes.
 	for _, roomID := range slices.Sorted(maps.Keys(p.roles)) {
 		for _, username := range slices.Sorted(maps.Keys(p.roles[roomID])) {
 			account := p.users[username].DefaultAccount

@@ -35,7 +35,8 @@ func (m *membership) parseTopics(s string) (err error) {
 		}
 	}
 
-	// The permissions must suit both the role and the one that follows it, if any.
+	// The permissions must suit the role. If that role is temporary, they must also suit the one that remains after it
+	// (m.afterwards).
 	m.topics = topics
 	if err := topics.Validate(m.role); err != nil || m.afterwards == "" {
 		return err
@@ -71,7 +72,7 @@ func likelyMistake(word string, count int) string {
 	case "topics":
 		return "`all topics` or `no topics` must stand alone after the role; the pattern for every topic is >"
 	case ">":
-		if count > 1 {
+		if count > 1 { // a lone > is valid
 			return "> alone matches every topic, so a dot may be missing before it"
 		}
 	}
@@ -125,8 +126,9 @@ func (p *planner) planTopics(r bus.RoomInfo, username bus.Handle, current, want 
 	return false
 }
 
-// allowsTopic reports whether the user's planned topic permissions allow what the file's test t asks about. If t has no
-// topic, any one allowed topic is enough.
+// allowsTopic reports whether the user's planned topic permissions allow what t asks about. t is one of the access
+// file's tests, which says that a user may or may not publish or subscribe. If t has no topic, any one allowed topic is
+// enough.
 func (p *planner) allowsTopic(t Test) bool {
 	switch topics := p.topics[membershipKey(t.Room, t.User)].Expand(t.User); {
 	case topics == nil: // not limited to any topics

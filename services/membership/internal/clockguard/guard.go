@@ -32,7 +32,8 @@ func (g Guard) Admit(ctx context.Context) (*Skew, error) {
 		return &result.Skew, g.write(holdFile, result.Skew)
 	}
 
-	// If too few peers responded to decide, a recent block for a large skew stays in force.
+	// If too few peers responded to decide, and an earlier check recently blocked the server for a large skew, keep it
+	// blocked.
 	isUndecided := !result.isConfirmed && len(result.Peers) <= 1
 	if previousSkew := g.Hold(); previousSkew != nil && previousSkew.isLarge() && isUndecided && !g.IsOverridden() {
 		return previousSkew, nil
@@ -71,8 +72,9 @@ func (g Guard) check(ctx context.Context) verdict {
 	return v
 }
 
-// recordExposure saves the verdict on a clock that the server has already been running with: a hold file if the clock
-// is wrong, and an incident file if the skew is large.
+// recordExposure saves the verdict on a clock that the server has already been running with. If the clock is wrong, it
+// writes the hold file, which records that the server must not start. If the skew is large, it writes the incident
+// file.
 func (g Guard) recordExposure(v verdict) (err error) {
 	if v.isWrong {
 		err = g.write(holdFile, v.Skew)

@@ -90,9 +90,9 @@ func (s *accountSaver) latestReplicas() map[string][]appstream.Replica {
 	return s.replicas
 }
 
-// isObviouslyComplete reports whether the leader sent every message that it counted, and the followers' latest reports
-// match the copy. A report from before the copy is good enough, because a replica never gains a message below its last
-// sequence. This saves a request for each idle stream.
+// isObviouslyComplete reports whether the backup's copy of a stream needs no further check: the leader sent every
+// message that it counted, and the followers' latest reports match the copy. A report from before the copy is good
+// enough, because a replica never gains a message below its last sequence. This saves a request for each idle stream.
 func (r *replicaSearch) isObviouslyComplete(copied *streamCopy) bool {
 	wasCompared := len(copied.before.Cluster.Replicas) == 0 // a single replica has nothing to be compared with
 	for _, follower := range copied.before.Cluster.Replicas {
@@ -120,12 +120,13 @@ func (r *replicaSearch) findGap(ctx context.Context, copied *streamCopy) gap {
 		return gap{}
 	}
 
+	// Wait less once another stream of the account has turned out to be incomplete.
 	timeout := settleTimeout
 	if r.saver.hasFoundGap.Load() {
 		timeout = shortSettleTimeout
 	}
 
-	check := newCopyCheck(copied, r.outvoted)
+	check := newCopyCheck(copied, r.outvoted) // r.outvoted lists the nodes whose replicas are known to be corrupt
 	for deadline := time.Now().Add(timeout); ; {
 		isLastPoll := time.Now().After(deadline)
 		obs, err := r.observe(ctx, check)
@@ -157,8 +158,8 @@ type observation struct {
 	consumedSeq uint64                       // all messages up to this sequence are consumed, and due to be removed
 }
 
-// observe collects the stream's current state from its leader and from each replica, for comparison with the copy that
-// check describes.
+// observe collects the stream's current state from its leader and from each replica. check uses it to judge whether the
+// backup's copy of the stream is complete.
 func (r *replicaSearch) observe(ctx context.Context, check *copyCheck) (obs observation, err error) {
 	client := r.saver.client
 	if obs.leader, err = client.WaitForLeader(ctx, r.name); err != nil {
@@ -166,8 +167,8 @@ func (r *replicaSearch) observe(ctx context.Context, check *copyCheck) (obs obse
 	}
 	state := obs.leader.State
 
-	// If the leader seems to have withheld messages, new ones may simply have replaced them. The counts can't show
-	// that, so ask for the list of deleted messages.
+	// The leader is suspect if it counts messages that it didn't send for the copy. But messages that arrived after the
+	// copy may simply have replaced them. The counts can't show that, so ask for the list of deleted messages.
 	if check.isLeaderSuspect && state.LastSeq > check.endSeq && state.NumDeleted > 0 && state.NumDeleted <= maxDeletedListed {
 		var detailed jsapi.StreamInfo
 		if client.Call(ctx, "STREAM.INFO."+r.name, jsapi.Fields{"deleted_details": true}, &detailed) == nil &&
@@ -189,7 +190,8 @@ func (r *replicaSearch) observe(ctx context.Context, check *copyCheck) (obs obse
 		}
 	}
 
-	// If the first observation wasn't conclusive, find out which messages are only waiting to be removed.
+	// Interest and work queue streams remove consumed messages, but replicas may do so at different times. If the first
+	// observation wasn't conclusive, find out which messages are only waiting to be removed.
 	if obs.leader.Config.RemovesConsumed() && check.observations > 0 {
 		if list, err := client.ListOnce(ctx, "CONSUMER.LIST."+r.name); err == nil && len(list.Missing) == 0 {
 			obs.consumedSeq = consumedUpTo(obs.leader.Config, list.Consumers)
@@ -202,7 +204,10 @@ func (r *replicaSearch) observe(ctx context.Context, check *copyCheck) (obs obse
 // Differences up to there don't matter: a follower that missed an acknowledgement keeps the message for minutes.
 func consumedUpTo(config jsapi.StreamConfig, consumers []jsapi.ConsumerInfo) uint64 {
 	isUnfiltered := func(c jsapi.ConsumerInfo) bool { return !jsapi.ConsumerConfigOf(c.Config).IsFiltered() }
-	if config.Retention == "workqueue" && !slices.ContainsFunc(consumers, isUnfiltered) { // the queue keeps jobs for future consumers
+
+	// A work queue keeps the messages that no consumer's filter selects, for future consumers. So without an unfiltered
+	// consumer, the ack floors prove nothing.
+	if config.Retention == "workqueue" && !slices.ContainsFunc(consumers, isUnfiltered) {
 		return 0
 	}
 
@@ -234,27 +239,29 @@ func newCopyCheck(copied *streamCopy, outvoted []string) *copyCheck {
 	}
 }
 
-// countNotCopied returns a lower bound for the number of messages that replica has and the copy doesn't. It counts only
-// sequences after consumedSeq, and up to the end of the copy.
+// countNotCopied returns a lower bound for the number of messages that replica has and the backup's copy doesn't. It
+// counts only sequences after consumedSeq, and up to the end of the copy.
 func (c *copyCheck) countNotCopied(replica sys.ReplicaState, consumedSeq uint64) uint64 {
 	from := max(replica.FirstSeq, consumedSeq+1)
 	if replica.Messages == 0 || from > c.endSeq {
 		return 0
 	}
 
-	// Assume that the replica has a message for every sequence outside that range.
+	// Only the replica's total is known. For a lower bound, assume that it has a message for every sequence outside the
+	// range. Then subtract the messages that the copy has within the range.
 	mayBeOutside := subOrZero(replica.LastSeq, c.endSeq) + from - replica.FirstSeq
 	return subOrZero(subOrZero(replica.Messages, mayBeOutside), c.sequences.CountIn(from, c.endSeq))
 }
 
-// countUnsent returns how many messages the leader has within the copy's range, but didn't send. The result is exact if
-// the leader has listed its deleted messages, and a lower bound otherwise.
+// countUnsent returns how many messages the leader has within the range of the backup's copy, but didn't send for that
+// copy. The result is exact if the leader has listed its deleted messages, and a lower bound otherwise.
 func (c *copyCheck) countUnsent(leader jsapi.StreamState) uint64 {
 	if len(leader.Deleted) == 0 {
 		return c.countNotCopied(countsOf(leader), 0)
 	}
 
-	// Of the sequences that aren't in the copy, subtract those that the leader has deleted.
+	// Count the sequences in the range that aren't in the copy, and subtract those that the leader has deleted. A
+	// message that was copied before its deletion isn't among them, so it is not subtracted.
 	notCopied := subOrZero(c.endSeq+1, leader.FirstSeq) - c.sequences.CountIn(leader.FirstSeq, c.endSeq)
 	deleted := slices.DeleteFunc(slices.Sorted(slices.Values(leader.Deleted)),
 		func(seq uint64) bool { return seq < leader.FirstSeq || seq > c.endSeq })
@@ -282,6 +289,8 @@ func (c *copyCheck) compareFollower(node string, obs observation) followerResult
 	follower, isKnown := obs.replicas[node]
 	state := follower.State
 	previous := c.followerResults[node]
+
+	// A follower that hasn't reported, or hasn't reached the end of the copy (c.endSeq), can't be judged yet.
 	if previous == followerAgrees || !isKnown || state.LastSeq < c.endSeq {
 		return previous
 	}
@@ -292,7 +301,12 @@ func (c *copyCheck) compareFollower(node string, obs observation) followerResult
 	// Without acknowledgements and per-message TTLs, replicas remove messages in the same order. Two with the same
 	// first and last message then have the same messages in between.
 	removesInStep := isLeaderKnown && !settings.RemovesConsumed() && !settings.AllowTTL
+
+	// The leader is stuck if it has stored nothing since the copy began, while the follower has.
 	isLeaderStuck := isLeaderKnown && leader.State.LastSeq == c.endSeq && state.LastSeq > c.endSeq
+
+	// The follower's oldest message is missing from the copy, although it is within the copy's range and not yet
+	// consumed.
 	isOldestNotCopied := state.Messages > 0 && state.FirstSeq > obs.consumedSeq && state.FirstSeq <= c.endSeq &&
 		c.sequences.CountIn(state.FirstSeq, state.FirstSeq) == 0
 
@@ -308,10 +322,10 @@ func (c *copyCheck) compareFollower(node string, obs observation) followerResult
 		return previous
 	case removesInStep && state.Messages > leader.State.Messages &&
 		(previous == followerHasMore || c.observations < maxUnclearObservations):
-		return previous // the servers responded at different moments, which hides a small difference
+		return previous // the servers may just have responded at different moments, so wait for a clearer observation
 	case isOldestNotCopied:
 		return followerDiffers
-	case removesInStep && timingSlack(state, leader.State) == 0 && follower.Bytes != leader.Bytes:
+	case removesInStep && timingSlack(state, leader.State) == 0 && follower.Bytes != leader.Bytes: // the same messages should have the same size
 		return followerDiffers
 	}
 	return followerAgrees
@@ -323,7 +337,8 @@ func timingSlack(a, b sys.ReplicaState) uint64 {
 	return max(a.FirstSeq, b.FirstSeq) - min(a.FirstSeq, b.FirstSeq) + max(a.LastSeq, b.LastSeq) - min(a.LastSeq, b.LastSeq)
 }
 
-// update revises the suspicion of the leader, and the result for each follower, with a new observation.
+// update revises the check of a backup's copy with a new observation of the stream's replicas. The leader stays suspect
+// only while it still counts messages that it didn't send. Each follower is compared with the copy again.
 func (c *copyCheck) update(obs observation) {
 	c.observations++
 	if c.isLeaderSuspect {
@@ -335,12 +350,13 @@ func (c *copyCheck) update(obs observation) {
 	}
 }
 
-// groupFollowers returns the names of the followers, grouped by what their counts say about the copy.
+// groupFollowers returns the names of the followers, grouped by how their replicas compare with the backup's copy of
+// the stream.
 func (c *copyCheck) groupFollowers(obs observation) map[followerResult][]string {
 	groups := map[followerResult][]string{}
 	for _, follower := range obs.leader.Cluster.Replicas {
 		result := c.followerResults[follower.Node]
-		if result == followerAhead {
+		if result == followerAhead { // it has messages after the leader's last
 			result = followerHasMore
 		}
 
@@ -359,8 +375,8 @@ func (c *copyCheck) groupFollowers(obs observation) map[followerResult][]string 
 	return groups
 }
 
-// isSettled reports whether the copy can be accepted: nothing suggests that it is missing messages, and either a
-// follower agrees with it or all followers are offline.
+// isSettled reports whether the backup's copy of a stream can be accepted: nothing suggests that it is missing
+// messages, and either a follower agrees with it or all followers are offline.
 func (c *copyCheck) isSettled(obs observation) bool {
 	groups := c.groupFollowers(obs)
 	if c.isLeaderSuspect || len(groups[followerHasMore]) > 0 {
@@ -370,9 +386,9 @@ func (c *copyCheck) isSettled(obs observation) bool {
 		!slices.ContainsFunc(obs.leader.Cluster.Replicas, func(f jsapi.Peer) bool { return !f.Offline })
 }
 
-// verdict describes the problem with a copy whose differences from the replicas have outlasted the wait. If another
-// replica is likely to be more complete, it proposes that node, unless it is in abandoned. It returns the zero gap if
-// no problem is evident.
+// verdict describes the problem with a backup's copy of a stream, once the copy and the replicas have had time to agree
+// and still don't. If another replica is likely to be more complete, it proposes that node, unless it is in abandoned,
+// the former leaders whose copies were incomplete. It returns the zero gap if no problem is evident.
 func (c *copyCheck) verdict(obs observation, abandoned []string) (found gap) {
 	leader := obs.leader.Cluster.Leader
 	groups := c.groupFollowers(obs)
@@ -380,6 +396,9 @@ func (c *copyCheck) verdict(obs observation, abandoned []string) (found gap) {
 	found.isLeaderOutvoted = len(disagreeing) > 1 && len(groups[followerAgrees]) == 0
 
 	leaderCounts := countsOf(obs.leader.State)
+
+	// hasFewerThanLeader ignores the messages that the leader counts but didn't send, and differences that timing
+	// explains.
 	hasFewerThanLeader := func(node string) bool {
 		counts := obs.replicas[node].State
 		return subOrZero(leaderCounts.Messages, counts.Messages) > c.unsent+timingSlack(leaderCounts, counts)
@@ -388,7 +407,7 @@ func (c *copyCheck) verdict(obs observation, abandoned []string) (found gap) {
 	// Describe the problem, and collect the nodes that might have a better replica.
 	var candidates []string
 	switch {
-	case c.isLeaderSuspect:
+	case c.isLeaderSuspect: // the leader counts messages that it didn't send
 		found.description = fmt.Sprintf("%s cannot read %d of the messages that it counts", leader, c.unsent)
 		candidates = slices.Concat(disagreeing, groups[followerAgrees])
 	case len(groups[followerHasMore]) > 0 && len(groups[followerAgrees]) > 0:
@@ -409,7 +428,8 @@ func (c *copyCheck) verdict(obs observation, abandoned []string) (found gap) {
 		found.description = fmt.Sprintf("its copy from %s could not be compared, because the other servers do not report their replicas", leader)
 	}
 
-	// Choose the candidate with the most messages.
+	// Choose the candidate with the most messages. Skip a follower that agrees with the copy but has fewer messages
+	// than the leader.
 	for _, node := range candidates {
 		isWorse := !slices.Contains(disagreeing, node) && hasFewerThanLeader(node)
 		isBest := found.betterNode == "" || obs.replicas[node].State.Messages > obs.replicas[found.betterNode].State.Messages
@@ -430,6 +450,8 @@ func (c *copyCheck) verdict(obs observation, abandoned []string) (found gap) {
 // failed to load a message for a snapshot. A single failure may be caused by a purge.
 func (r *replicaSearch) handleSnapshotFailure(ctx context.Context, info jsapi.StreamInfo, failure error) {
 	leader := info.Cluster.Leader
+
+	// Recognize the server's error for a message that it can't read, as opposed to a stream that was closed meanwhile.
 	isUnreadable := strings.Contains(failure.Error(), "couldn't load next message") &&
 		!strings.Contains(failure.Error(), "closed")
 
@@ -449,7 +471,8 @@ func (r *replicaSearch) handleSnapshotFailure(ctx context.Context, info jsapi.St
 }
 
 // moveLeader asks leader to step down in favor of found.betterNode, and waits until the stream has a different leader.
-// It then records the old leader's replica as incomplete.
+// It then records the old leader's replica as incomplete, so that the backup doesn't return to it, and as corrupt if
+// all other replicas contradicted it.
 func (r *replicaSearch) moveLeader(ctx context.Context, leader string, found gap) error {
 	client := r.saver.client
 	err := client.Call(ctx, "STREAM.LEADER.STEPDOWN."+r.name,
@@ -460,7 +483,7 @@ func (r *replicaSearch) moveLeader(ctx context.Context, leader string, found gap
 	if err == nil {
 		err = streamio.Retry(ctx, streamio.LeaderTimeout, func() error {
 			var info jsapi.StreamInfo
-			if client.Call(ctx, "STREAM.INFO."+r.name, nil, &info) != nil || cmp.Or(info.Cluster.Leader, leader) == leader {
+			if client.Call(ctx, "STREAM.INFO."+r.name, nil, &info) != nil || cmp.Or(info.Cluster.Leader, leader) == leader { // no leader yet, or still the old one
 				return errors.New("no other node was elected")
 			}
 			return nil

@@ -19,7 +19,7 @@ type Unread struct {
 	Why    string `json:"why"`
 }
 
-// UnreadStreams takes the results and the error from Replicas, and returns the streams that weren't read on every node.
+// UnreadStreams returns the streams that weren't read on every node. comparisons and err are the results of Replicas.
 func UnreadStreams(comparisons []replica.Comparison, err error) []Unread {
 	unread := []Unread{}
 	for _, c := range comparisons {
@@ -30,7 +30,9 @@ func UnreadStreams(comparisons []replica.Comparison, err error) []Unread {
 			unread = append(unread, Unread{c.Stream, err.Error()})
 		}
 	}
-	if err != nil { // after an error, the application accounts aren't compared at all
+
+	// After an error, the application accounts aren't compared at all. The name "*" stands for their streams.
+	if err != nil {
 		unread = append(unread, Unread{"*", err.Error()})
 	}
 	return unread
@@ -58,9 +60,9 @@ func describeMissing(nodes []string) string {
 	return strings.Join(nodes, " and ") + " did not report in time, and may be down"
 }
 
-// WithUnread returns an UNKNOWN result that lists the unread streams, unless there are none or verdict is already
-// critical. In those cases it returns verdict. timeout is the value of --timeout if that cut the comparison short, and
-// "" otherwise.
+// WithUnread returns an UNKNOWN result that lists the streams whose replicas couldn't all be read for a comparison. It
+// returns verdict unchanged if there are no such streams, or if verdict is already critical. timeout is the value of
+// --timeout if that cut the comparison short, and "" otherwise.
 func WithUnread(verdict term.CheckResult, unread []Unread, timeout string) term.CheckResult {
 	if len(unread) == 0 || verdict.Code == int(term.Critical) {
 		return verdict
