@@ -63,6 +63,8 @@ func (c *Client) AddUser(ctx context.Context, key bus.UserKey, handle bus.Handle
 func (c *Client) PatchUser(ctx context.Context, user string, p bus.UserPatch) (bus.Change, error) {
 	in := nonZeroParams("handle", p.Handle, "role", p.Role, "budget", p.Budget, "machine", p.Machine, "no_account", p.NoAccount,
 		"no_default_app_account", p.NoDefaultAccount, "disable_key", p.DisableKey)
+
+	// Expires means "set the expiry". A nil ExpiresAt is then sent too, and removes it.
 	if p.Expires {
 		in["expires_at"] = p.ExpiresAt
 	}

@@ -243,7 +243,7 @@ func (a *JszAccount) UnmarshalJSON(data []byte) error {
 		}
 
 		// A state room keeps one message per subject, and a job room rejects new messages when full. Both remove
-		// messages from the middle of the stream.
+		// messages from the middle of the stream, and IsStateRoom is set for both.
 		isSparse := s.Config.MaxPerSubject == 1 || s.Config.Discard == "new"
 		a.Streams[i].State.IsStateRoom = isSparse && strings.HasPrefix(a.Streams[i].Name, bus.RoomStream(""))
 	}
@@ -263,6 +263,8 @@ func (j *Jsz) Replicas() map[string]ReplicaState {
 		}
 		for _, s := range a.Streams {
 			state := s.State.ReplicaState
+
+			// For a stream with a maximum age, note whether its oldest message should have expired a while ago.
 			if expiry, expires := a.expiries[s.Name]; expires {
 				state.Expires = true
 				state.IsOverdue = j.Now.Sub(expiry) > maxExpiryDelay

@@ -150,7 +150,9 @@ func (c *statsCollector) collect(ctx context.Context, now time.Time) (stats node
 	stats.Space.Free, diskSize = diskSpace(jsz.Config.Directory)
 	stats.Warnings = resourceWarnings(c.node, stats, diskSize, now)
 
-	if faults, err := c.monitor.StoreFaults(ctx, sys.UserAccount); err == nil { // runChecks reports an unresponsive server
+	// Add warnings for the room and file streams with lasting faults, and mark the replicas that are behind. A copy
+	// that has stopped advancing counts as behind.
+	if faults, err := c.monitor.StoreFaults(ctx, sys.UserAccount); err == nil { // on error, runChecks reports the unresponsive server
 		c.faults = faults
 		stats.CatchingUp = slices.ContainsFunc(faults, func(f sys.StoreFault) bool { return f.Kind == sys.FaultCopying })
 		lastSeqOf := func(name string) uint64 { return stats.Replicas[name].LastSeq }
@@ -185,6 +187,8 @@ func roomStreams(jsz *sys.Jsz, server string) map[bus.RoomID]traffic.RoomStream 
 func (c *statsCollector) persistentFaults(faults []sys.StoreFault, now time.Time) (warnings []bus.NodeFault) {
 	since := map[string]time.Time{}
 	for _, f := range faults {
+		// Consider only the first fault of each stream. A fault without a stream, or a replica that is merely copying,
+		// doesn't count.
 		if _, isDuplicate := since[f.Stream]; isDuplicate || f.Stream == "" || f.Kind == sys.FaultCopying {
 			continue
 		}

@@ -50,6 +50,7 @@ func (w *Watcher) Run(ctx context.Context, cfg Config) {
 	}
 	defer func() { _ = writeRequest(cfg.Dir, 0 /* no limit */, 0) }() // if this fails, the firewall rule expires anyway
 
+	// The sampler measures the login load, and the pacer derives a limit on new connections from that.
 	sampling := sampler{logIn: cfg.LogIn, listPeers: func() map[string]bool { return listPeers(cfg.ProcNet, cfg.Port) }}
 	pacer := controller{maxRate: cfg.MaxRate}
 	ticks := time.Tick(sampleInterval)

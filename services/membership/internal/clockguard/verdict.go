@@ -76,6 +76,8 @@ func evaluateClock(peers []peerClock) (v verdict) {
 	v.isWrong = len(peers) >= stream.Replicas-1
 	for _, peer := range peers {
 		v.Peers = append(v.Peers, peer.peer)
+
+		// The peers must agree with each other to within the clock tolerance, or a tenth of the skew if that is more.
 		isConsistent := (peer.ahead - v.Ahead).Abs() <= max(stream.ClockTolerance, v.Ahead.Abs()/10)
 
 		// For a small skew, the peers must also be serving, so that stopping this server leaves a quorum.

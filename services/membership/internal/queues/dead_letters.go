@@ -56,7 +56,7 @@ func (s *Service) Terminate(room bus.RoomID, consumer string, seq, deliveries ui
 	id := queueID{room, strings.TrimPrefix(consumer, bus.SharedConsumerPrefix)}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.terminating[room] == maxTerminationsPerRoom {
+	if s.terminating[room] == maxTerminationsPerRoom { // too many are waiting for this room, so the job will be redelivered
 		return
 	}
 	select {
@@ -90,6 +90,7 @@ func (s *Service) runTerminations(ctx context.Context, api serverAPI) {
 		case t := <-s.terminations:
 			s.retryTermination(ctx, api, t)
 
+			// Update the room's count of unfinished terminations, which Terminate limits.
 			s.mu.Lock()
 			s.terminating[t.room]--
 			if s.terminating[t.room] == 0 {
@@ -108,7 +109,7 @@ func (s *Service) retryTermination(ctx context.Context, api serverAPI, t termina
 
 	for {
 		err := s.terminate(ctx, api, t)
-		if err == nil || isGone(err) {
+		if err == nil || isGone(err) { // isGone: the queue or its stream was deleted
 			return
 		}
 		// Don't retry if the room is full (bus.Conflict), because that would tie up goroutines that other rooms need.
@@ -134,8 +135,9 @@ func (s *Service) terminate(ctx context.Context, api serverAPI, t termination) e
 		return nil
 	}
 
-	// The job isn't in progress. Forward the +TERM only if the dead letter already exists. Otherwise the server would
-	// forget a job that reached the delivery limit, and it would never get one.
+	// The job isn't in progress: it is already finished, or was never delivered. Forward the +TERM only if the dead
+	// letter already exists. Otherwise the server would forget a job that reached the delivery limit, which would then
+	// never get a dead letter.
 	if t.seq <= finishedThrough(info) || t.seq > info.Delivered.Stream {
 		stored, err := hasDeadLetter(ctx, api, t.queueID, t.seq)
 		if stored {
@@ -156,7 +158,7 @@ func (s *Service) terminate(ctx context.Context, api serverAPI, t termination) e
 }
 
 // finishExhausted stores the dead letters of q's jobs that have reached the delivery limit, and then acknowledges those
-// jobs. It stops at the first error, and the next sweep continues.
+// jobs. It stops at the first error, and leaves the rest to the next periodic sweep.
 func (s *Service) finishExhausted(ctx context.Context, api serverAPI, q *queue) {
 	if len(q.exhausted) == 0 {
 		return
@@ -184,16 +186,19 @@ func (s *Service) finishExhausted(ctx context.Context, api serverAPI, q *queue) 
 	}
 }
 
-// storeOverdue stores the dead letters that are still missing overdueAfter after the server's max-deliveries advisory,
-// and reports whether it has to run again. Every node runs it, because the primary node can miss advisories during a
-// restart without losing its role, and its search for missed jobs works only in an idle queue.
+// storeOverdue is the fallback for dead letters that the primary node should have stored. It stores those that are
+// still missing once the server's max-deliveries advisory is overdueAfter old, and reports whether it has to run again.
+// Every node runs it, because the primary can miss advisories during a restart without losing its role, and its own
+// search for missed jobs works only in an idle queue.
 //
-// It does not acknowledge the jobs, because that search would attribute the falling count of redeliveries to another
-// job.
+// storeOverdue does not acknowledge the jobs. That would lower the queue's count of redeliveries, which the primary's
+// search would attribute to another job.
 func (s *Service) storeOverdue(ctx context.Context, api serverAPI) (again bool) {
 	_, hasLease := s.cfg.View.Lease()
 	now := s.cfg.Now()
-	hasTime := func() bool { return s.cfg.Now().Sub(now) < overdueAfter } // advisories and the sweep are blocked meanwhile
+
+	// Limit the time spent here, because it blocks the handling of advisories and the periodic sweep of the queues.
+	hasTime := func() bool { return s.cfg.Now().Sub(now) < overdueAfter }
 
 	for _, q := range s.queues {
 		due, expired := q.overdueJobs(now)
@@ -208,7 +213,7 @@ func (s *Service) storeOverdue(ctx context.Context, api serverAPI) (again bool) 
 					_, err = s.storeExhausted(ctx, api, q.queueID, info, due[0])
 				}
 				if err == nil {
-					delete(q.unchecked, due[0])
+					delete(q.unchecked, due[0]) // this job needs no further attempt
 				}
 			}
 		}
@@ -218,9 +223,9 @@ func (s *Service) storeOverdue(ctx context.Context, api serverAPI) (again bool) 
 	return again
 }
 
-// overdueJobs returns the jobs in q.unchecked whose max-deliveries advisory is at least overdueAfter old, in ascending
-// order. It removes the jobs that are finished, and gives up on those older than standbyRetention, whose number is
-// expired.
+// overdueJobs returns, in ascending order, the jobs in q.unchecked whose max-deliveries advisory is at least
+// overdueAfter old. It removes the jobs that are finished from q.unchecked. It also removes those whose advisory is
+// older than standbyRetention, and returns their number as expired.
 func (q *queue) overdueJobs(now time.Time) (due []uint64, expired int) {
 	for seq := range q.unchecked {
 		switch advisedAt, isExhausted := q.exhausted[seq]; {
@@ -242,7 +247,8 @@ func (q *queue) overdueJobs(now time.Time) (due []uint64, expired int) {
 func (s *Service) storeExhausted(
 	ctx context.Context, api serverAPI, id queueID, info *jetstream.ConsumerInfo, seq uint64,
 ) (isRemoved bool, err error) {
-	// A partitioned leader misses acks, and then gives up on jobs that are in fact finished.
+	// Skip a job that a worker has reported as finished. A partitioned leader misses acks, and then gives up on such
+	// jobs.
 	if s.progress.isReportedFinished(id, info, seq) {
 		return false, nil
 	}
@@ -274,6 +280,8 @@ func (s *Service) storeDeadLetter(ctx context.Context, api serverAPI, id queueID
 	if job == nil {
 		return true, nil
 	}
+
+	// A job needs no dead letter if it doesn't match filters, was deleted, or is itself a dead letter.
 	if room, _, _ := s.cfg.View.State().Room(id.room); !needsDeadLetter(room, filters, job) {
 		return false, nil
 	}

@@ -47,7 +47,8 @@ func SeenOf(items Items) Seen {
 	return seen
 }
 
-// ReadSeen reads an inventory's seen file. It returns nil if there is none.
+// ReadSeen reads the "seen file" beside an inventory, which lists the digest of each configuration item as of the
+// directory's last sync with the nodes. It returns nil if there is no such file.
 func ReadSeen(inventoryPath string) (Seen, error) {
 	text, err := bus.ReadText(SeenPath(inventoryPath))
 	if errors.Is(err, fs.ErrNotExist) {
@@ -59,7 +60,8 @@ func ReadSeen(inventoryPath string) (Seen, error) {
 	return parseSeen(SeenPath(inventoryPath), string(text))
 }
 
-// parseSeen parses the text of a seen file, in which each line is "DIGEST ITEM". path is used in error messages.
+// parseSeen parses the text of a "seen file", which lists the digest of each configuration item as of the directory's
+// last sync with the nodes. Each line is "DIGEST ITEM". path is used in error messages.
 func parseSeen(path, text string) (Seen, error) {
 	seen := Seen{}
 	for i, line := range strings.Split(text, "\n") {
@@ -103,9 +105,9 @@ func ReadFiles(inventoryPath string) (f Files, err error) {
 	return f, nil
 }
 
-// WriteFiles overwrites the operator's inventory and nats.conf with the versions in r, and updates the seen file to
-// show that the directory is in sync with r. It backs up each file that it replaces, and returns the paths of those
-// backups.
+// WriteFiles overwrites the operator's inventory and nats.conf with the versions in r, the nodes' record of what was
+// applied. It also updates the "seen file" beside the inventory, which says that the directory is in sync with r. It
+// backs up each file that it replaces, and returns the paths of those backups.
 func (r *Record) WriteFiles(inventoryPath string) (backupPaths []string, err error) {
 	if _, err := inventory.Parse("the recorded inventory", []byte(r.Inventory)); err != nil {
 		return nil, err
