@@ -48,6 +48,8 @@ func (r *replicaReader) openSources(ctx context.Context, from uint64) error {
 		}
 
 		missing := r.missingNodes()
+
+		// Stop if all replicas are open, or if two are and another attempt would exceed the wait for the third.
 		if len(missing) == 0 || (len(r.sources) > 1 && time.Since(began)+retryInterval > thirdReplicaTimeout) {
 			return nil
 		}
@@ -86,14 +88,18 @@ func openConcurrently[T any](ctx context.Context, n int, open func(ctx context.C
 // consumerConfig returns the settings for a pull or push consumer that reads a replica from sequence from, or reads
 // each subject's last message if r has a filter.
 func (r *replicaReader) consumerConfig(from uint64) nats.ConsumerConfig {
-	config := nats.ConsumerConfig{DeliverPolicy: nats.DeliverByStartSequencePolicy, OptStartSeq: from, HeadersOnly: r.callback == nil}
+	config := nats.ConsumerConfig{DeliverPolicy: nats.DeliverByStartSequencePolicy, OptStartSeq: from, HeadersOnly: r.callback == nil} // without a callback, nobody needs the payloads
 	if r.filter != "" {
 		config = nats.ConsumerConfig{DeliverPolicy: nats.DeliverLastPerSubjectPolicy, FilterSubject: r.filter}
 	}
 
-	// Stay within the stream's limit. If it has none, this is 0, which leaves the choice to the caller.
+	// Stay within the stream's limit for the inactive threshold. If the stream has no limit, the result is 0, and the
+	// caller chooses a value.
 	config.InactiveThreshold = min(r.consumerLimits.InactiveThreshold, stallTimeout)
-	if r.consumerLimits.MaxAckPending > 0 { // the server would apply the stream's limit, and then reject a consumer without acks
+
+	// Turn off MaxAckPending explicitly. Otherwise the server would apply the stream's limit, and then reject the
+	// consumer, because it uses no acks.
+	if r.consumerLimits.MaxAckPending > 0 {
 		config.MaxAckPending = -1
 	}
 	return config
@@ -107,7 +113,10 @@ func (r *replicaReader) openPulled(ctx context.Context, from uint64) error {
 		needsPayloadSource := r.payloadSource() == nil
 		pullers, err := openConcurrently(ctx, attemptsPerNode*len(r.missingNodes()), func(ctx context.Context, i int) (*puller, error) {
 			config := r.consumerConfig(from)
-			if r.sharesPayloads { // only the first consumer asks for payloads, and only if no open one does
+
+			// If only one replica needs to send payloads, the others send just headers. The first new consumer asks for
+			// payloads, unless an open one already delivers them.
+			if r.sharesPayloads {
 				config.HeadersOnly = !needsPayloadSource || i > 0
 			}
 			return newPuller(ctx, r.nc, r.name, config)

@@ -9,10 +9,10 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// Combine merges a full backup with state, a later control-plane snapshot of the same cluster. It returns the records to
-// restore along with the full backup's messages and files. Both snapshots must have passed Check. It returns a bus.Invalid
-// error if state is from another cluster or is older than full, because it could then bring back access that had been
-// removed.
+// Combine merges a full backup with state, a later backup of the same cluster that has only the records (such as users,
+// rooms and members). It returns the records to restore along with the full backup's messages and files. Both snapshots
+// must have passed Check. It returns a bus.Invalid error if state is from another cluster or is older than full,
+// because it could then bring back access that had been removed.
 func Combine(full, state *Snapshot) (*Snapshot, error) {
 	if !sameCluster(full, state) {
 		return nil, bus.E(bus.Invalid,
@@ -25,6 +25,7 @@ func Combine(full, state *Snapshot) (*Snapshot, error) {
 			WithHint("use a newer state backup; if there is none, nothing has changed since the backup: leave out --state-backup")
 	}
 
+	// Use state's records, but keep the older room keys that the full backup's messages need.
 	combined := *state
 	combined.Parts = slices.Clone(state.Parts)
 	combined.Part(PartRoomKeys).Records = withOutdatedEnvelopes(state, full)
@@ -41,15 +42,17 @@ func sameCluster(a, b *Snapshot) bool {
 	})
 }
 
-// isOlder reports whether snapshot a is older than b, meaning that it is missing something that b has. It relies on
-// revisions, and uses the timestamps only if those are equal, because the timestamps come from different clocks. Users,
-// rooms and members are never removed, so a later snapshot has each of them at the same or a higher revision.
+// isOlder reports whether snapshot a is older than b, meaning that it is missing something that b has. Users, rooms and
+// members are never removed, so a later snapshot has each of them at the same or a higher revision. The timestamps come
+// from different clocks, so they decide only if all revisions are equal.
 func isOlder(a, b *Snapshot) bool {
 	aHasNewer := false
 	for _, name := range []string{PartUsers, PartRooms, PartMembers} {
 		recordsA := recordsByKey(a.Part(name))
 		recordsB := recordsByKey(b.Part(name))
 
+		// a is older if it lacks a record of b, has an earlier revision of it, or has other content at the same
+		// revision. A nil Value marks a deleted key.
 		for key, recordB := range recordsB {
 			recordA := recordsA[key]
 			diverges := recordA.Revision == recordB.Revision && !sameValue(recordA, recordB)
@@ -74,16 +77,20 @@ func recordsByKey(p *Part) map[string]stream.Record {
 	return out
 }
 
-// withOutdatedEnvelopes returns the room key records of state, plus the envelopes (room keys encrypted for one member)
-// that only full has. The cluster deleted those along with the last message that needed them, but the restore brings
-// such messages back. An old envelope reveals nothing that its member couldn't read at the time.
+// withOutdatedEnvelopes merges the room key records of two backups: state, a recent one without messages, and full, an
+// older one with messages. It returns state's records, plus the envelopes (room keys encrypted for one member) that
+// only full has.
+//
+// The cluster deleted those envelopes along with the last message that needed them, but the restore brings such
+// messages back. An old envelope reveals nothing that its member couldn't read at the time.
 func withOutdatedEnvelopes(state, full *Snapshot) []stream.Record {
 	isUnpurged := map[bus.RoomID]bool{}
 	for _, room := range state.UnpurgedRooms() {
 		isUnpurged[room.ID] = true
 	}
 
-	// A record's key starts with the room ID. An envelope's key has three tokens.
+	// Add the envelopes that state lacks or has marked as deleted, except for purged rooms. A record's key starts with
+	// the room ID, and an envelope's key has three tokens.
 	keys := recordsByKey(state.Part(PartRoomKeys))
 	for _, r := range full.Part(PartRoomKeys).Records {
 		room, _, _ := strings.Cut(r.Key, ".")

@@ -124,7 +124,6 @@ func quotedLen(data []byte) int {
 		}
 		i += n + 1
 
-		// A quote ends the string only if an even number of backslashes precedes it.
 		escapes := 0
 		for data[i-2-escapes] == '\\' { // stops at the opening quote at the latest
 			escapes++

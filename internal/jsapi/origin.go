@@ -76,10 +76,11 @@ type OriginInfo struct {
 	Error   *Error        `json:"error"`
 }
 
-// NextOf returns the sequence at which the stream can resume reading the source o, in the same account, without
-// skipping a message. It returns 0 if the stream reports no position beyond the source's configured start.
+// NextOf returns the sequence number at which the stream can resume reading from its source o without skipping a
+// message. It ignores sources in other accounts. It returns 0 if the stream reports no position beyond the source's
+// configured start.
 func (s StreamInfo) NextOf(o Origin) (next uint64) {
-	// If several sources match, use the lowest position.
+	// Sources are matched by name and subject filter (Describe). If several match, use the lowest position.
 	for _, source := range s.Sources {
 		if source.External == nil && source.Describe() == o.Describe() && (next == 0 || source.Seq < next) {
 			next = source.Seq + 1

@@ -38,12 +38,13 @@ var buildCache sync.Map // by build variant: func() (dir string, err error)
 func Binaries(t testing.TB, edits ...controls.Edit) string {
 	t.Helper()
 	if len(edits) > 0 {
-		tier.RefuseQuick(t, "edited programs")
+		tier.RefuseQuick(t, "edited programs") // fails the test in the quick tier, which builds nothing
 	}
 	if dir := os.Getenv(ProgramsEnv); dir != "" {
 		return dir
 	}
 
+	// Build once for each combination of edits, race detector and nats-server.
 	variant := fmt.Sprint(edits, tier.HasRaceDetector(), os.Getenv(ServerEnv))
 	build, _ := buildCache.LoadOrStore(variant, sync.OnceValues(func() (string, error) {
 		// Build in the user's cache directory, where the next go build finds the binaries up to date. The lock lets two
@@ -71,8 +72,8 @@ func Binaries(t testing.TB, edits ...controls.Edit) string {
 // raceFlags are those of the Makefile, so that the programs reuse what was compiled for the unit tests.
 var raceFlags = []string{"-race", "-gcflags=all=-dwarf=false", "-gcflags=crypto/internal/...=-race=false"}
 
-// Build builds our binaries into dir, and puts nats-server beside them. overlay is the file for go build -overlay (see
-// controls.Overlay).
+// Build builds unibus's binaries into dir, and puts nats-server beside them. overlay is the file for go build -overlay,
+// which lets a test substitute edited source files (see controls.Overlay).
 func Build(dir, overlay string) error {
 	// The Makefile's GOFLAGS still apply, so the binaries are the same as those that make builds.
 	buildArgs := []string{"build", "-trimpath", "-buildvcs=false", "-ldflags=-w", "-overlay=" + overlay}

@@ -44,7 +44,7 @@ func NatsCLI(t testing.TB) string {
 // OldServer builds a stock nats-server of the given version and returns its path.
 func OldServer(t testing.TB, version string) string {
 	t.Helper()
-	tier.RefuseQuick(t, "nats-server "+version)
+	tier.RefuseQuick(t, "nats-server "+version) // fails the test in the quick tier, which builds nothing
 	path, err := natsServer.binaryAt(version)
 	if err != nil {
 		t.Fatal(err)

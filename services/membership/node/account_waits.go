@@ -52,8 +52,9 @@ func (w *stuckStartWatch) observe(id string, local replicaStatus, notice storech
 
 func (w *stuckStartWatch) streams() []string { return slices.Sorted(maps.Keys(w.byStream)) }
 
-// checkStuckStarts looks for application replicas that are stuck in nats-server's startup recovery after waiting for a
-// leader, and logs each new one. It does so at most once per statsInterval.
+// checkStuckStarts looks at the replicas of application streams that had to wait for a leader when the server started.
+// Such a replica can get stuck in nats-server's startup recovery, and then makes no Raft snapshots. It logs each newly
+// stuck one. It does so at most once per statsInterval.
 func (n *Node) checkStuckStarts(ctx context.Context) {
 	watch := &n.recovery.stuckStarts
 	now := n.cfg.Now()
@@ -69,10 +70,13 @@ func (n *Node) checkStuckStarts(ctx context.Context) {
 	}
 }
 
-// findStuck updates the watched replicas from their current Raft state in live, and returns those that have just turned
-// out to be stuck. A replica is stuck if its log hasn't been compacted within compactionTime of catching up.
+// findStuck updates the watched replicas, which had to wait for a leader at startup, from their current Raft state in
+// live. It returns those that have just turned out to be stuck in nats-server's startup recovery. A replica is stuck if
+// its Raft log hasn't been compacted within compactionTime of catching up.
 func (w *stuckStartWatch) findStuck(live map[string]*liveReplica, now time.Time) (newlyStuck []string) {
 	for id, waiting := range w.byStream {
+		// waiting.since is when the replica caught up, or zero until then. waiting.applied is its applied log index at
+		// that time.
 		r := live[id]
 		switch {
 		case r == nil && !waiting.since.IsZero(): // its stream was deleted
@@ -93,8 +97,8 @@ func (w *stuckStartWatch) findStuck(live map[string]*liveReplica, now time.Time)
 	return newlyStuck
 }
 
-// warnOfStuckStartLocked adds a warning if a replica is stuck in nats-server's startup recovery. It mentions only the
-// first such replica, because one restart fixes them all.
+// warnOfStuckStartLocked adds a warning to the node's status if a replica is stuck in nats-server's startup recovery,
+// and so makes no Raft snapshots. It mentions only the first such replica, because one restart fixes them all.
 func (n *Node) warnOfStuckStartLocked() {
 	r := &n.recovery
 	for _, id := range r.stuckStarts.streams() {
@@ -102,7 +106,7 @@ func (n *Node) warnOfStuckStartLocked() {
 			r.warnings = append(r.warnings, bus.NodeFault{
 				Code: condition.RestartNeeded,
 				What: "its replica of " + id + " has started without a leader, and makes no snapshots until its server restarts" +
-					n.describeRestartLossLocked(),
+					n.describeRestartLossLocked(), // says what a restart would lose, if anything
 				Next: "systemctl restart unibus-nats, on " + n.cfg.Node,
 			})
 			return

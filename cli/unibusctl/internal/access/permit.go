@@ -27,13 +27,14 @@ func (p *planner) newPermissionChecker() permissionChecker {
 	return permissionChecker{p, p.currentSnapshot(p.Caller).User}
 }
 
-// check records whether the cluster would forbid the caller to perform step. before and after are the access of the
+// check records whether the cluster would forbid the caller to perform step. p.caller is the caller as the earlier
+// steps have left them, and p.existingUsers has the users from before the plan. before and after are the access of the
 // affected user around the step. Both are zero if the step changes no user.
 func (p permissionChecker) check(step *phasedStep, before, after userSnapshot) {
 	var reason string
 	switch {
 	case p.caller.Handle == "": // an operator may do everything
-	case ownRole(p.existingUsers[p.Caller]) != bus.Admin:
+	case ownRole(p.existingUsers[p.Caller]) != bus.Admin: // ownRole ignores a role from a single sign-on group
 		p.blockAsForbidden("only an admin may apply a file", "without --yes, apply shows the changes")
 	case p.caller.Role != bus.Admin || !p.hasAccess(p.caller):
 		reason = "an earlier step ends your own rights as an admin"
@@ -51,11 +52,12 @@ func (p permissionChecker) check(step *phasedStep, before, after userSnapshot) {
 // explainExcessDelegation returns the reason why step grants more access than the caller has, or "" if it doesn't.
 // before and after are the access of the affected user around the step.
 func (p permissionChecker) explainExcessDelegation(step *phasedStep, before, after userSnapshot) string {
-	// Collect what the step grants, both explicitly and by changing the user's own record.
+	// A delegation describes access that the caller passes on to somebody. Collect those of the step: any that the
+	// planner has recorded for it, and any that results from changing the affected user's record.
 	var delegations []rules.Delegation
 	if step.delegation != nil {
 		delegation := *step.delegation
-		if len(step.users) == 1 && !step.hasUnknownRecipient {
+		if len(step.users) == 1 && !step.hasUnknownRecipient { // name the recipient, if there is exactly one and it is known
 			delegation.To = recordOf(after.User)
 		}
 		delegations = append(delegations, delegation)

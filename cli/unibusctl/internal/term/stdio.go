@@ -96,9 +96,10 @@ func (c *Console) InputPath(path string) (string, error) {
 		return "", err
 	}
 
+	// Stdin has been consumed. The copy has no name, so keep it open and refer to it through /proc, which child
+	// processes can open too.
 	c.In = strings.NewReader("")
 	c.stdinSpool = f
-	// Child processes can open this path too.
 	c.stdinSpoolPath = fmt.Sprintf("/proc/%d/fd/%d", os.Getpid(), f.Fd())
 	return c.stdinSpoolPath, nil
 }

@@ -54,7 +54,7 @@ func newAttentionItem(item bus.AttentionItem) attentionItem {
 		page = "people/" + string(item.User)
 	case item.Room != "":
 		page = "rooms/" + string(item.Room)
-	case item.Kind == bus.AttentionExpiring: // an invite
+	case item.Kind == bus.AttentionExpiring: // an expiry without a user or room is that of an invite; this page lists invites
 		page = "fleets"
 	case item.Stream != "":
 		page += "/" + url.PathEscape(item.Stream)
@@ -89,11 +89,13 @@ type accountsOverview struct {
 // loadAccountAttention returns the overview page's section about application accounts: their problems, and the streams
 // in the worst condition.
 func (s *server) loadAccountAttention(ctx context.Context) (any, error) {
-	if !s.manager.hasAccounts() { // the user's own access can still expire
+	if !s.manager.hasAccounts() { // no accounts to show, but the user's own access can still expire
 		problems, err := s.loadAttention(ctx)
 		return accountsOverview{attention: accountAttention(nil, problems)}, err
 	}
 
+	// problems is nil if the node is too old to report any. Otherwise load the worst streams too, with problems from
+	// the same revision of the statistics.
 	page, problems, err := s.loadAccounts(ctx)
 	var worst *bus.AppStreamList
 	if problems != nil {
@@ -102,8 +104,9 @@ func (s *server) loadAccountAttention(ctx context.Context) (any, error) {
 	return accountsOverview{accountAttention(page.Accounts, problems), worst}, err
 }
 
-// accountAttention combines the problems that the nodes have reported (which may be nil) with those of the accounts
-// themselves, and lists what couldn't be checked.
+// accountAttention builds the web UI's list of problems with application accounts. It combines the problems that the
+// nodes have reported with each account's own Finding, and lists what couldn't be checked. reported is nil if a node is
+// too old to report problems.
 func accountAttention(accounts []accountRow, reported *bus.Attention) attention {
 	out := attention{Items: []attentionItem{}, IsComplete: true, Unknown: []string{}}
 	hasReportedProblem := map[bus.AppAccount]bool{}
@@ -117,7 +120,8 @@ func accountAttention(accounts []accountRow, reported *bus.Attention) attention 
 		out.Omitted = reported.Total - len(reported.Items)
 	}
 
-	// Add an account's own problem unless the nodes may have covered it. They don't report configuration problems.
+	// Add an account's own finding, unless the nodes have reported a problem for the account, which may be the same
+	// one. They never report that an account is missing from a node's configuration, so always add that.
 	for _, a := range accounts {
 		isConfigProblem := !a.Declared || len(a.MissingOn) > 0
 		if isConfigProblem || !hasReportedProblem[a.Name] {

@@ -16,7 +16,8 @@ func permissionFields(d grantcheck.Description) cmdutil.FieldList {
 	return cmdutil.FieldList{{"  Publish", d.Publish}, {"  Subscribe", d.Subscribe}, {"  Streams", d.Streams}}
 }
 
-// printEffectivePermissions prints what each grant allows. Only call it at a terminal.
+// printEffectivePermissions prints what each of a user's account grants allows. The output is for people, so the caller
+// must first check that stdout is a terminal.
 func printEffectivePermissions(a *cmdutil.App, grants []bus.GrantInfo) error {
 	if len(grants) == 0 {
 		return nil

@@ -10,6 +10,7 @@ import (
 // checkClock returns an error if the node's clock check has stopped its nats-server or prevented it from starting, and
 // hasn't passed since.
 func (c *Cluster) checkClock(node string) error {
+	// "show-clock" prints why the clock check has failed, or nothing if it hasn't.
 	var reason []byte
 	if cmd, err := c.storeCommand(node, "show-clock"); err == nil {
 		reason, _ = exec.Command(cmd.path, cmd.args...).Output() // errors are ignored, because earlier releases have no clock check

@@ -16,10 +16,11 @@ func (c *Cluster) storeReportFile(node string) string { return c.path(node, "sto
 
 func watcherKey(node string) string { return strings.TrimPrefix(node, "n") }
 
-// storeCommand returns the command "unibus-membership store VERB" for a node, as the systemd units would run it.
+// storeCommand returns the command "unibus-membership store VERB" for a node, as the systemd units would run it. If the
+// binaries can't be found, it returns an error and the command is unusable.
 func (c *Cluster) storeCommand(node, verb string, args ...string) (command, error) {
 	err := c.findPrograms()
-	if verb == "check" {
+	if verb == "check" { // only this verb takes the path of the nats-server binary
 		args = append(args, "--server", c.programs[natsServer])
 	}
 	return command{
@@ -89,6 +90,7 @@ func (c *Cluster) EmptyStore(ctx context.Context, node string) error {
 // the other nodes.
 func (c *Cluster) ReplaceReplica(ctx context.Context, node, stream string) error {
 	return c.withNode(ctx, node, func() error {
+		// Mark the replica, so that the store check quarantines it when the node starts again.
 		if err := c.runStoreCommand(node, "mark", stream); err != nil {
 			return err
 		}

@@ -12,6 +12,9 @@ import (
 // rotated.
 func (s *secrets) deriveBackupLogins() error {
 	s.backupLogins = map[string][]string{}
+
+	// The parents are the membership service's key and the operator's key. alternateSeeds has the other generation of a
+	// key that is being rotated.
 	for _, parent := range []string{"membership-ctrl", "ops"} {
 		var keys []string
 		for _, seed := range [][]byte{s.seeds[parent], s.alternateSeeds[parent]} {

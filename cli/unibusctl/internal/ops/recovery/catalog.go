@@ -223,7 +223,7 @@ func (c *Catalog) Add(ctx context.Context, sources ...Source) (failures []error)
 		}
 
 		for _, name := range slices.Sorted(maps.Keys(result.sizes)) {
-			if at, err := timeOfName(name); err == nil && IsBackupName(name) {
+			if at, err := timeOfName(name); err == nil && IsBackupName(name) { // the name contains the backup's date
 				c.List = append(c.List, &Candidate{
 					Name: name, Where: source.String(), Kind: kindOf(name), Bytes: result.sizes[name], CreatedAt: at, namedAt: at, source: source,
 				})
@@ -248,12 +248,13 @@ func (c *Catalog) fetchNewest(ctx context.Context, matches func(*Candidate) bool
 			return nil
 		}
 		b := c.List[i]
-		if b.path != "" || b.fetchErr != nil {
+		if b.path != "" || b.fetchErr != nil { // already downloaded, or the download has failed
 			return b
 		}
 
-		// Anybody who can write to a source can give an old backup a new name. So look again once the list has been
-		// sorted by the date in this file's header.
+		// c.List is sorted newest first, but until a backup is downloaded, its date comes only from its name. Anybody
+		// who can write to a source can give an old backup a new name. fetchOnce reads the real date from the file's
+		// header and sorts the list again, so repeat the search.
 		c.fetchOnce(ctx, b)
 	}
 }
@@ -312,7 +313,9 @@ type download struct {
 // maxSurplusBytes is how much extra output is ignored. It allows for a login shell that prints something as it exits.
 const maxSurplusBytes = 64 << 10
 
-// Write stores the part of p that lies within the listed size. It fails if far more than that size arrives.
+// Write saves the next part of a backup that is being downloaded. It stores only as many bytes as the listing gave as
+// the file's size, and ignores a small surplus, such as what a login shell prints as it exits. It fails if far more
+// arrives.
 func (d *download) Write(p []byte) (int, error) {
 	wanted := min(int64(len(p)), max(0, d.size-d.received))
 	d.received += int64(len(p))

@@ -18,8 +18,9 @@ type WaitLog struct {
 	printedAt time.Time
 }
 
-// IsDue reports whether reason should be printed now, and if so records it as printed. A new reason is always due, the
-// same reason never, and one in which only the copy progress changed at most every progressInterval.
+// IsDue reports whether reason, the cause of a wait, should be printed now, and if so records it as printed. A new
+// reason is always due, and an unchanged one never is. If only the progress figures in its text have changed, it is due
+// at most once per progressInterval.
 func (l *WaitLog) IsDue(reason string, now time.Time) bool {
 	onlyProgressChanged := progressPattern.ReplaceAllString(reason, "") == progressPattern.ReplaceAllString(l.last, "")
 	if reason == l.last || (onlyProgressChanged && now.Sub(l.printedAt) < progressInterval) {
