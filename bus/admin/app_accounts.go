@@ -65,15 +65,17 @@ func errNoAccountsListed() error {
 // slow every grant.
 const accountQueryTimeout = 500 * time.Millisecond
 
-// checkAccountDeclared returns an error if user k is about to get an application account that a running server lacks.
-// That catches a misspelt name. It also keeps applications out of a new account until every server has it, because a
-// server does not learn of the subscriptions that were made before it got the account. A grant that the user has
-// already may always change.
+// checkAccountDeclared returns an error if user k is about to be granted an application account that a running server
+// lacks. That catches a misspelt name. It also keeps applications out of a new account until every server has it,
+// because a server does not learn of the subscriptions that were made before it got the account.
 func (l *Live) checkAccountDeclared(ctx context.Context, account bus.AppAccount, k bus.UserKey) error {
 	state := l.View.State()
 	u, _, err := state.Find(k.NKey())
+
+	// Skip the check if the user already has a grant, which may always be changed. Also skip it if the storage format
+	// level is too low, because the Store then rejects the grant and says why.
 	if _, hasGrant := u.GrantFor(account, state.Now); err != nil || hasGrant || l.View.Level() < stream.Level9 {
-		return err // nil if the storage format level is too low: the Store rejects that, and says why
+		return err
 	}
 
 	if _, err := bus.ParseAppAccount(string(account)); err != nil {
@@ -85,8 +87,10 @@ func (l *Live) checkAccountDeclared(ctx context.Context, account bus.AppAccount,
 // checkInvitedAccounts returns an error if a personal (single-use) invite is invalid, or grants an application account
 // that a running server lacks. A reusable invite may be created before its account.
 func (l *Live) checkInvitedAccounts(ctx context.Context, invite bus.NewInvite) error {
+	// There is nothing more to check for a reusable invite. Nor is there if the storage format level is too low,
+	// because the Store then rejects the invite and says why.
 	if err := invite.Validate(); err != nil || invite.Reusable != nil || l.View.Level() < stream.Level12 {
-		return err // nil if the storage format level is too low: the Store rejects that, and says why
+		return err
 	}
 
 	for _, granted := range invite.Accounts {
@@ -131,14 +135,15 @@ func (d *declaredAccountCache) check(account bus.AppAccount, now func() time.Tim
 	return nil
 }
 
-// checkRunningServersHave returns an error unless most servers respond, and all of those have the application account.
+// checkRunningServersHave returns an error unless a majority of the servers respond, and all of those have the
+// application account.
 func (l *Live) checkRunningServersHave(ctx context.Context, account bus.AppAccount) error {
 	servers, nodes, err := l.requestDeclaredAccounts(ctx)
 	if err != nil {
 		return err
 	}
 
-	// If too few responded within the short timeout, ask again without it.
+	// requestDeclaredAccounts waits only briefly. If too few responded, ask again without that limit.
 	if len(servers) <= len(nodes)/2 {
 		servers, _ = sys.RequestAppAccounts(ctx, l.Conn, nodes)
 	}

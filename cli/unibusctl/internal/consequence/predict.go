@@ -49,12 +49,12 @@ func Patch(p bus.UserPatch) Edit {
 		}
 
 		switch {
-		case !p.Expires: // the expiry is unchanged
-		case a.User.Account == nil:
+		case !p.Expires: // Expires says whether the patch sets an expiry
+		case a.User.Account == nil: // the user has no single sign-on identity
 			a.User.ExpiresAt = p.ExpiresAt
 		default:
-			// A single sign-on user's expiry is stored with their identity. Copy it, because the caller shares the
-			// pointer.
+			// A single sign-on user's expiry is stored with their identity (Account). Copy that first, because the
+			// caller shares the pointer.
 			a.User.Account = new(*a.User.Account)
 			a.User.Account.Until = p.ExpiresAt
 		}
@@ -73,7 +73,7 @@ func RevokeAccount(account bus.AppAccount) Edit {
 func FollowGroups(account bus.AppAccount) Edit {
 	return func(a *bus.UserAccess) {
 		a.Grants = slices.DeleteFunc(slices.Clone(a.Grants), func(g bus.GrantInfo) bool {
-			isGivenByGroup := g.GrantedBy == bus.SSOActor || g.OverrulesGroup
+			isGivenByGroup := g.GrantedBy == bus.SSOActor || g.OverrulesGroup // OverrulesGroup: an individual grant for an account that a group also gives
 			return g.Account == account && a.User.Kind().UsesSSO() && !isGivenByGroup
 		})
 	}

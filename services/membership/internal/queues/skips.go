@@ -41,8 +41,8 @@ type checkedConsumer struct {
 	isFinal     bool // the corrupt files were no longer in use
 }
 
-// Skipped describes the durable consumers that may have permanently skipped messages because of the corruption. It
-// returns "" if there are none.
+// Skipped describes the durable consumers that may have permanently skipped messages because of a corrupt replica. It
+// names one and counts the others, which are in the log of the damaged node. It returns "" if there are none.
 func (d *Damage) Skipped() string {
 	if len(d.skipped) == 0 {
 		return ""
@@ -73,9 +73,11 @@ func (s *Service) CheckSkips(ctx context.Context, d *Damage) (done bool) {
 		d.skipped = map[string]uint64{}
 	}
 
+	// The work isn't finished while the server still reads the corrupt files, because consumers can go on skipping
+	// messages.
 	done = !d.IsInUse
 	for _, name := range names {
-		if !d.consumers[name].isFinal {
+		if !d.consumers[name].isFinal { // isFinal: already checked after those files were out of use
 			err := s.checkConsumer(ctx, *api, d, name)
 			done = done && (err == nil || isGone(err))
 		}
@@ -99,10 +101,12 @@ func (s *Service) checkConsumer(ctx context.Context, api serverAPI, d *Damage, n
 		placement := map[string]any{"placement": map[string]string{"preferred": d.Successor}}
 		return errors.Join(errDamagedLeader, api.call(ctx, "CONSUMER.LEADER.STEPDOWN."+target, placement, new(struct{})))
 	}
-	if d.Exposure == nil || info.Config.Durable == "" { // the lost messages are unknown, or the consumer is ephemeral
+	if d.Exposure == nil || info.Config.Durable == "" { // only the step-down applies: the lost messages are unknown, or the consumer is ephemeral
 		return nil
 	}
 
+	// Remember how far the consumer is verified, and under which leader. The result is final once the corrupt files are
+	// out of use.
 	checked := checkedConsumer{after: finishedThrough(info), leaderSince: leaderSince(info), isFinal: !d.IsInUse}
 	if skipped := d.possiblySkipped(info); len(skipped) > 0 {
 		if checked.after, err = s.recoverSkipped(ctx, api, d, info, skipped); err != nil {
@@ -121,9 +125,10 @@ func leaderSince(info *jetstream.ConsumerInfo) time.Time {
 }
 
 // possiblySkipped returns the ranges of lost messages that a consumer has moved past while the node with the corrupt
-// replica may have been its leader.
+// replica may have been its leader. d.Exposure says which messages are lost, and where each consumer was before that.
 func (d *Damage) possiblySkipped(info *jetstream.ConsumerInfo) (skipped []storecheck.SeqRange) {
-	// Start from the consumer's recorded position, or from the previous check if there was one.
+	// The cursor says that the consumer skipped nothing up to After, and read the later messages after the time Since.
+	// Use the position recorded with the damage, or else the consumer's start. A previous check replaces both.
 	cursor, known := d.Exposure.Consumers[info.Name]
 	if !known {
 		cursor = storecheck.Cursor{After: subtract(info.Config.OptStartSeq, 1), Since: d.Exposure.Since}
@@ -142,7 +147,7 @@ func (d *Damage) possiblySkipped(info *jetstream.ConsumerInfo) (skipped []storec
 
 	// Intersect the lost ranges with the part of the stream that the consumer has covered since.
 	until := info.Delivered.Stream
-	if reached, known := d.Exposure.Reached[info.Name]; known {
+	if reached, known := d.Exposure.Reached[info.Name]; known { // where the consumer was when the damaged server stopped
 		until = min(until, reached)
 	}
 	for _, lost := range d.Exposure.Lost {
@@ -154,9 +159,9 @@ func (d *Damage) possiblySkipped(info *jetstream.ConsumerInfo) (skipped []storec
 	return skipped
 }
 
-// recoverSkipped makes up for the messages in skipped that a consumer may have missed because of a corrupt replica. It
-// rewinds the consumer if possible. Otherwise a queue's jobs become dead letters, and any other consumer is recorded in
-// d.skipped. It returns the sequence number up to which the consumer has then skipped nothing.
+// recoverSkipped makes up for the messages in skipped, which a consumer may have missed because of a corrupt replica.
+// It rewinds the consumer if possible. Otherwise a queue's jobs become dead letters, and any other consumer is recorded
+// in d.skipped. It returns the sequence number up to which the consumer needs no further check.
 func (s *Service) recoverSkipped(
 	ctx context.Context, api serverAPI, d *Damage, info *jetstream.ConsumerInfo, skipped []storecheck.SeqRange,
 ) (after uint64, err error) {
@@ -179,7 +184,7 @@ func (s *Service) recoverSkipped(
 			firstSkipped = seq
 		}
 		if canRewind(info) || !isQueue {
-			return false, nil
+			return false, nil // the first message of each range is enough
 		}
 		_, err = s.storeDeadLetter(ctx, api, id, filtersOf(info.Config), jobFailure{seq: seq, reason: reasonSkipped})
 		return true, err
@@ -192,7 +197,9 @@ func (s *Service) recoverSkipped(
 	log := s.cfg.Log.With("room", d.Room, "consumer", info.Name, "seq", firstSkipped)
 	switch {
 	case canRewind(info):
-		after = min(after, firstSkipped-1) // rewinding forgets the unfinished messages, so include them
+		// Go back to the first skipped message, or to the first unfinished one if that is earlier, because a rewind
+		// forgets which messages are in progress.
+		after = min(after, firstSkipped-1)
 		if err = rewind(ctx, api, d.Room, info, after+1); err == nil {
 			log.Warn("a consumer goes back to a message that a damaged replica may have skipped", "repeats", info.Delivered.Stream-after)
 		}
@@ -205,8 +212,8 @@ func (s *Service) recoverSkipped(
 	return after, err
 }
 
-// rewind makes a consumer continue at message seq, or at its configured start if that is later. The server rejects a
-// position before that start, and the ack floor of a new consumer can lie there.
+// rewind makes a consumer continue at message seq, or at its configured start if that is later, because the server
+// rejects a position before the start. seq can be that early if it comes from a new consumer's ack floor.
 func rewind(ctx context.Context, api serverAPI, room bus.RoomID, info *jetstream.ConsumerInfo, seq uint64) error {
 	if at := info.Config.OptStartTime; at != nil {
 		start, err := api.getMessage(ctx, room, messageQuery{StartTime: at})

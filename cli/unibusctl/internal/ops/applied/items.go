@@ -75,6 +75,8 @@ func (f Files) Items(inv *inventory.Inventory) Items {
 
 	for _, n := range inv.Nodes {
 		n.SSH = "" // excluded, because each operator may have their own ssh login
+
+		// A node's value is its inventory row without the name, followed by any ports that differ from the defaults.
 		items[Node.Item(n.Name)] = strings.TrimPrefix(n.Row(), n.Name+" ") + n.Ports.Unusual()
 	}
 

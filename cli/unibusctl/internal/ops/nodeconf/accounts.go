@@ -39,7 +39,8 @@ func RenderAccounts(node string, accounts, leafAccounts []bus.AppAccount, shares
 	return string(renderTemplate(AccountsConf, c))
 }
 
-// limitSettings returns the settings for one block of an account, such as "max_file: 1GB, max_mem: 32MB".
+// limitSettings formats the limits that belong in the named block of an account's NATS configuration, such as
+// "max_file: 1GB, max_mem: 32MB".
 func limitSettings(block string, limits bus.AppAccountLimits) string {
 	var settings []string
 	for _, limit := range applimit.Of(limits) {

@@ -31,7 +31,7 @@ func CheckAccountEvents(ctx context.Context, nc *nats.Conn, names []string) erro
 		case !answered:
 			return bus.E(bus.Unavailable, "nats-server on node %s does not report its configuration", node).
 				WithHint("unibusctl cluster status")
-		case accounts == nil:
+		case accounts == nil: // an older configuration has no list of accounts, not even an empty one
 			return bus.E(bus.Conflict, "every node needs the configuration of this release first, "+
 				"but the server of %s runs an older one", node).
 				WithHint("unibusctl cluster apply --programs")
@@ -104,10 +104,11 @@ func checkRemovable(node string, kept []bus.AppAccount, running bus.AppAccountLi
 	return nil
 }
 
-// checkNoAccountLost compares the accounts from before and after a node's reload, and returns an error if the node has
-// lost an account that has streams.
+// checkNoAccountLost compares the accounts from before and after a node's reload, and returns an error if the node had
+// an account with streams and has lost it.
 func checkNoAccountLost(node string, before, after bus.AppAccountList) error {
 	for _, a := range before.Accounts {
+		// MissingOn lists the nodes whose server lacks the account.
 		isKept := slices.ContainsFunc(after.Accounts, func(b bus.AppAccountInfo) bool {
 			return b.Name == a.Name && !slices.Contains(b.MissingOn, node)
 		})
@@ -121,8 +122,8 @@ func checkNoAccountLost(node string, before, after bus.AppAccountList) error {
 }
 
 // lateAccounts returns the accounts that a reload added to a node after applications had begun to use them on other
-// nodes. A server discards the subscriptions of an account that it doesn't have, and receives them again only when a
-// route reconnects.
+// nodes. The node misses those applications' subscriptions: a server discards the subscriptions of an account that it
+// doesn't have, and receives them again only when a route reconnects.
 func lateAccounts(node string, before, after bus.AppAccountList) (names []string) {
 	for _, a := range after.Accounts {
 		wasMissing := slices.ContainsFunc(before.Accounts, func(b bus.AppAccountInfo) bool {
@@ -192,7 +193,7 @@ func (g *healthGate) findLastCopies(ctx context.Context, h *remote.Host) ([]bus.
 		return nil, err
 	}
 	accounts, err := g.surveyAccounts(ctx)
-	if err != nil || len(stored)+len(accounts.Accounts) == 0 {
+	if err != nil || len(stored)+len(accounts.Accounts) == 0 { // an error, or there are no application accounts or streams
 		return nil, err
 	}
 

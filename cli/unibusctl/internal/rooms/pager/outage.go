@@ -49,7 +49,7 @@ func (p *pager) reportOutage(ctx context.Context, o *outage, cause error) {
 
 	timeout := outageTimeout
 	if !p.status.isActive() {
-		timeout += standbyDelay
+		timeout += standbyDelay // so that the active pager reports first
 	}
 	if now.Sub(o.since) < timeout || now.Before(o.retryAt) {
 		return
@@ -57,13 +57,14 @@ func (p *pager) reportOutage(ctx context.Context, o *outage, cause error) {
 
 	p.status.set(checkCluster, fmt.Errorf("the pager has lost the cluster: %w", cause))
 
-	// When a repeat is due, start over with everyone.
+	// When a repeat is due, forget who has been notified, so that everyone is paged again.
 	if !now.Before(o.repeatAt) {
 		o.interval = min(max(2*o.interval, firstOutageRepeat), maxRepeatInterval)
 		o.notified = nil
 		o.repeatAt = now.Add(o.interval)
 	}
-	// Look up who is on call each time, because a shift can end during the outage.
+	// Page those on the first escalation step who haven't been notified yet. Look up who is on call each time, because
+	// a shift can end during the outage.
 	recipients := filter(p.cachedRoster().scheduleAt(p.now()).peopleAt(1), func(h bus.Handle) bool { return !slices.Contains(o.notified, h) })
 	if len(recipients) == 0 {
 		return
@@ -120,7 +121,7 @@ func (p *pager) sendLastNotice(ctx context.Context, cause error) {
 		bus.Forbidden:       "it has lost access to the room",
 		bus.NotFound:        "it has lost access to the room",
 	}[bus.CodeOf(cause)]
-	onCall := p.cachedRoster().scheduleAt(p.now()).peopleAt(1)
+	onCall := p.cachedRoster().scheduleAt(p.now()).peopleAt(1) // the first escalation step
 	if !hasLostAccess || len(onCall) == 0 {
 		return
 	}
@@ -142,8 +143,9 @@ func (p *pager) sendLastNotice(ctx context.Context, cause error) {
 	}
 }
 
-// sendNotice sends n to recipients as an urgent notification. notified lists the users who now have the notice, and
-// sent holds the channels through which this call reached each user.
+// sendNotice sends n to recipients as an urgent notification about the pager itself. notified lists the users who now
+// have the notice, from this call or from another pager process. sent holds the channels through which this call
+// reached each user.
 func (p *pager) sendNotice(
 	ctx context.Context, recipients []bus.Handle, kind string, n ntfy.Notification,
 ) (notified []bus.Handle, sent map[bus.Handle]route) {
@@ -162,7 +164,7 @@ func (p *pager) sendNotice(
 		}
 		n.To = user
 		n.Urgent = true
-		deliveries = append(deliveries, delivery{Notification: n, via: p.channels.routeAt(1)})
+		deliveries = append(deliveries, delivery{Notification: n, via: p.channels.routeAt(1)}) // the channels of the first escalation step
 	}
 
 	sent = map[bus.Handle]route{}

@@ -41,9 +41,10 @@ type worker struct {
 	retryPressesAt    time.Time // zero: no press waits
 }
 
-// work runs while this process is the active pager. It reads the alert room from the cursor (next, at) and pages for
-// its alerts until ctx is canceled.
+// work runs while this process is the active pager. It pages for the alerts in the alert room until ctx is canceled. It
+// starts reading at sequence number next, and at is the time of the message before that.
 func (p *pager) work(ctx context.Context, room *client.Room, next uint64, at time.Time) error {
+	// Record how far the cluster's clock is from the local one. Round(0) drops the monotonic reading.
 	p.clockOffset.Store(int64(p.opts.Forwarder.Lease.ServerTime().Sub(p.Now().Round(0))))
 	if _, err := p.refreshRoster(ctx); err != nil { // without the members, acknowledgements would be ignored
 		return err
@@ -74,8 +75,9 @@ func (p *pager) work(ctx context.Context, room *client.Room, next uint64, at tim
 	return w.run(ctx, next, at)
 }
 
-// run is the active pager's main loop. It replays the alert room from the cursor (next, at), and then handles messages,
-// deletions, access requests and button presses, and sends the pages that are due, until ctx is canceled.
+// run is the active pager's main loop. It replays the alert room from the cursor, where next is the next message's
+// sequence number and at is the time of the message before it. It then handles messages, deletions, access requests and
+// button presses, and sends the pages that are due, until ctx is canceled.
 func (w *worker) run(ctx context.Context, next uint64, at time.Time) error {
 	backlogEnd, _, err := w.room.Cursor(ctx, client.FromNow())
 	if err != nil {
@@ -112,7 +114,7 @@ func (w *worker) run(ctx context.Context, next uint64, at time.Time) error {
 		case m := <-incoming:
 			next, at = w.apply(ctx, m)
 		case <-time.After(catchUpTimeout): // the last messages may be deleted, or not meant for subscribers
-			backlogEnd = 0
+			backlogEnd = 0 // stop waiting for the backlog
 		case <-ctx.Done():
 			return ctx.Err()
 		}
@@ -127,7 +129,7 @@ func (w *worker) run(ctx context.Context, next uint64, at time.Time) error {
 		case current := <-requests:
 			w.publishRequests(ctx, current)
 		case <-w.pressQueued:
-			w.retryPressesAt = time.Time{}
+			w.retryPressesAt = time.Time{} // handle the new button press at once
 		case text := <-w.notes:
 			w.publishAsync(ctx, client.OutgoingMessage{Topic: noteTopic, Data: []byte(text)})
 		case <-time.After(wait):
@@ -148,8 +150,9 @@ func (w *worker) run(ctx context.Context, next uint64, at time.Time) error {
 			wait = min(wait, time.Until(w.retryPressesAt))
 		}
 
-		// Save the cursor. But if all alerts have ended and the phones don't show that yet, keep the old one, so that a
-		// standby would replay those messages.
+		// Save the cursor from which a standby would replay the room. state.Cursor moves it back far enough to rebuild
+		// the open alerts. If none is open but the phones don't show that yet, keep the old cursor, so that a standby
+		// would replay those alerts too.
 		arePhonesCurrent := wait > 0 && !w.scheduler.hasUpdates
 		if len(w.scheduler.open) > 0 || arePhonesCurrent {
 			w.opts.Forwarder.Lease.Advance(w.scheduler.state.Cursor(next, at))
@@ -157,7 +160,8 @@ func (w *worker) run(ctx context.Context, next uint64, at time.Time) error {
 	}
 }
 
-// apply passes a message to the scheduler, and returns the cursor after it.
+// apply passes a message from the alert room to the scheduler, together with its sender's membership. It returns the
+// cursor after the message: the next sequence number and the message's time.
 func (w *worker) apply(ctx context.Context, m client.Message) (next uint64, at time.Time) {
 	sender, isKnown := w.cachedRoster().member(m.Sender)
 
@@ -205,7 +209,7 @@ func (w *worker) handlePresses(ctx context.Context) {
 // room.
 func (w *worker) acknowledge(ctx context.Context, press verifiedPress) error {
 	targets := w.scheduler.selectPressed(press, w.now())
-	if len(targets) == 0 {
+	if len(targets) == 0 { // the press covers no alert that is still unacknowledged
 		return nil
 	}
 
@@ -252,8 +256,8 @@ func (p *pager) pollRequests(ctx context.Context, out chan<- []bus.AccessRequest
 	}
 }
 
-// publishRequests publishes access requests in the alert room, so that they are paged like alerts. It does not
-// repeat a message that is still in flight.
+// publishRequests publishes access requests in the alert room, so that they are paged like alerts. It publishes each
+// message at most once, so as not to repeat one that is still in flight.
 func (w *worker) publishRequests(ctx context.Context, requests []bus.AccessRequestInfo) {
 	owners := func(id bus.RoomID) string {
 		return joinHandles(w.scheduler.pageableOwners(ctx, id, w.cachedRoster()), ",")
