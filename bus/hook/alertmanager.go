@@ -54,7 +54,7 @@ type alertmanagerAlert struct {
 // parseAlertmanager parses an Alertmanager webhook payload, which may be truncated. It returns nil if body is not such a
 // payload.
 func parseAlertmanager(body []byte) *alertmanagerPayload {
-	body = bytes.TrimPrefix(body, []byte(truncationNote))
+	body = bytes.TrimPrefix(body, []byte(truncationNote)) // the API adds this note to a body that it has truncated
 	d := json.NewDecoder(bytes.NewReader(body))
 	if open, _ := d.Token(); open != json.Delim('{') {
 		return nil
@@ -69,7 +69,7 @@ func parseAlertmanager(body []byte) *alertmanagerPayload {
 	// them, so a body that is truncated within the first alert has only the receiver.
 	cutInFirstAlert := isMalformed && a.hasReceiver && len(a.Alerts) == 0
 	isRecognized := a.hasGroupKey || a.hasNamedAlert || cutInFirstAlert
-	isEmpty := len(a.Alerts) == 0 && a.Unread == ""
+	isEmpty := len(a.Alerts) == 0 && a.Unread == "" // Unread is the part that couldn't be parsed
 	if !a.hasAlertList || !isRecognized || isEmpty {
 		return nil
 	}
@@ -179,6 +179,7 @@ func (a *alertmanagerPayload) addAlert(value json.RawMessage) {
 		Generator: decodeText(fields.GeneratorURL), Dashboard: decodeText(fields.DashboardURL), Panel: decodeText(fields.PanelURL),
 	}
 
+	// A well-formed alert is evidence that the payload is in Alertmanager's format.
 	if alert.Labels["alertname"] != "" && (alert.Status == statusFiring || alert.Status == statusResolved) {
 		a.hasNamedAlert = true
 	}
@@ -266,24 +267,25 @@ func (a *alertmanagerPayload) alerts() (out []Alert) {
 // report converts the payload to a Report. It adds placeholder alerts for alerts that the sender omitted or that could not
 // be parsed.
 func (a *alertmanagerPayload) report() Report {
-	r := Report{Alerts: a.alerts(), Reminds: true}
+	r := Report{Alerts: a.alerts(), Reminds: true} // Reminds: the sender repeats an alert while it fires
 	omittedID := "omitted " + bus.Truncate(a.GroupKey, maxDescriptionBytes)
 
 	switch {
 	case a.Omitted > 0:
-		// Which alerts are left out is unknown, so every notification but a reminder may be about a new one. Alertmanager
-		// computes the status and the common labels after it has cut the list, so neither describes the omitted alerts.
+		// Which alerts are left out is unknown, so every notification but a reminder may be about a new one, and
+		// restarts the placeholder. Alertmanager computes the status and the common labels after it has cut the list,
+		// so neither describes the omitted alerts.
 		placeholder := newOmittedAlert(fmt.Sprintf("%d more alerts were left out of the notification (max_alerts)", a.Omitted))
 		placeholder.ID = omittedID
 		placeholder.Restarts = !a.isReminder()
 		if name := singleLine(a.CommonLabels["alertname"]); name != "" {
 			placeholder.Labels = map[string]string{"after": name}
 		}
-		if strings.HasPrefix(a.From, "http") {
+		if strings.HasPrefix(a.From, "http") { // From is the sender's external URL
 			placeholder.Links = []string{singleLine(a.From)}
 		}
 		r.Alerts = append(r.Alerts, placeholder)
-	case a.Unread == "":
+	case a.Unread == "": // nothing was omitted or unparsable
 		// The payload is complete, so resolve any earlier placeholder for this group.
 		r.Ends = []string{omittedID}
 	}

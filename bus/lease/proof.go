@@ -73,6 +73,8 @@ func (u *Unproven) Error() string {
 // Proofs subscribes to the acknowledgements of changes that this process writes, and returns their collector.
 func (v *View) Proofs() (*Proofs, error) {
 	p := &Proofs{view: v, pending: map[*changeProof]struct{}{}}
+
+	// An acknowledgement is addressed to the writing process, or to all. Its subject ends with the sender's boot ID.
 	for _, recipient := range []string{v.Instance(), allInstances} {
 		if _, err := v.cfg.Conn.Subscribe(ackPrefix+recipient+".*", p.handleAck); err != nil {
 			return nil, bus.E(bus.Unavailable, "cannot subscribe to acknowledgements: %w", err)
@@ -81,8 +83,8 @@ func (v *View) Proofs() (*Proofs, error) {
 	return p, nil
 }
 
-// handleAck records a service's acknowledgement in every pending Proof for the same key and stream, and wakes their
-// waiters.
+// handleAck records a service's acknowledgement in every pending Proof (a change that awaits confirmation) for the same
+// key and stream, and wakes their waiters.
 func (p *Proofs) handleAck(m *nats.Msg) {
 	var ack ackMessage
 	if json.Unmarshal(m.Data, &ack) != nil || !strings.HasSuffix(m.Subject, "."+ack.Boot) {
@@ -92,6 +94,7 @@ func (p *Proofs) handleAck(m *nats.Msg) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for pending := range p.pending {
+		// The creation time identifies the stream. Keep only the newest revision that each service has acknowledged.
 		if pending.key == ack.Key && pending.created.Equal(ack.Created) && ack.Revision > pending.acks[ack.Boot].revision {
 			pending.acks[ack.Boot] = holderAck{ack.Revision, ack.EnforcementResult}
 			select {
@@ -106,7 +109,7 @@ func (p *Proofs) handleAck(m *nats.Msg) {
 // result is known.
 func (p *Proofs) Of(key string) Proof {
 	p.view.mu.RLock()
-	created := p.view.data.created
+	created := p.view.data.created // the stream's creation time, which identifies it
 	p.view.mu.RUnlock()
 
 	pending := &changeProof{owner: p, key: key, created: created, acks: map[string]holderAck{}, ackCh: make(chan struct{}, 1)}
@@ -129,7 +132,8 @@ func (p *changeProof) Wait(ctx context.Context, rev uint64, committed time.Time,
 }
 
 // wait blocks until every service that may hold a lease on the old state has acknowledged the change at revision, has
-// released its lease, or has had its lease expire. See Proof.Wait for the arguments.
+// released its lease, or has had its lease expire. committed is when the change was written. onWait is called once for
+// each service that is slow, with the time left. If ctx is canceled first, wait returns an *Unproven error.
 func (p *changeProof) wait(ctx context.Context, revision uint64, committed time.Time, onWait func(Holder, time.Duration)) (Proven, error) {
 	v := p.owner.view
 
@@ -233,15 +237,16 @@ func (p *changeProof) pendingHolders(rev uint64, holders []Holder, committed tim
 	return pending, deadline
 }
 
-// summarizeAcks fills in result.Closed, result.Failed and result.Released from the acknowledgements of the change at
-// revision rev.
+// summarizeAcks summarizes the services' acknowledgements of the change at revision rev. It sets result.Closed to the
+// number of connections that they closed, result.Failed to the services that couldn't enforce the change, and
+// result.Released to those that gave up their lease instead.
 func (p *changeProof) summarizeAcks(rev uint64, result *Proven) {
 	p.owner.mu.Lock()
 	defer p.owner.mu.Unlock()
 
 	closedByNode := map[string]int{}
 	for _, h := range result.Acked {
-		ack := p.acks[h.Boot]
+		ack := p.acks[h.Boot]   // Boot identifies one run of a service
 		if ack.revision < rev { // the holder released its lease instead of acknowledging
 			result.Released = append(result.Released, h)
 			continue

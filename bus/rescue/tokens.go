@@ -45,9 +45,11 @@ func WithholdTokens(r stream.Record, revive TokenChoice, now time.Time) (stream.
 	return withholdTokens(r, revive, nil, now)
 }
 
-// withholdTokens marks a user's workload logins and login tokens as ended, except for the tokens that revive selects.
-// It returns the new record, and the tokens that were valid in r at now. A user in revoked gets no token back, and a
-// token that such a user may know is revived only if revive lists its ID.
+// withholdTokens marks a user's workload logins and login tokens in the backup record r as ended, except for the tokens
+// that revive selects. It returns the new record, and the tokens that were valid in r at now.
+//
+// revoked lists the users who have been revoked since the backup. They get no token back. A token that one of them may
+// know is revived only if revive lists its ID, and not by revive.All.
 func withholdTokens(r stream.Record, revive TokenChoice, revoked revokedPeople, now time.Time) (stream.Record, []RestoredToken) {
 	r = endWorkloads(r)
 	user, err := valueOrZero(access.DecodeUser(r))
@@ -96,9 +98,9 @@ func withAllRevived(u bus.User) bus.User {
 	return u.WithLoginTokens(tokens)
 }
 
-// planTokens withholds the login tokens in the user records that the plan writes, except those that o revives. For
-// users who already exist, it finds the tokens that an earlier restore has withheld. It returns a bus.NotFound error if
-// o selects a token that can't be revived.
+// planTokens withholds (disables) the login tokens in the user records that the plan writes, except those that o
+// selects to be revived. For users who already exist, it finds the tokens that an earlier restore has withheld. It
+// returns a bus.NotFound error if o selects a token that can't be revived.
 func (p *restorePlan) planTokens(snap *Snapshot, live recordSet, o RestoreOptions) error {
 	users := snap.Users()
 	revoked := findRevokedPeople(users, o.Revoked)
@@ -129,9 +131,10 @@ type revival struct {
 	id   string
 }
 
-// planWithheldTokens handles the login tokens of a user who already exists in the cluster. tokens are those that are
-// valid in the snapshot. It adds the ones that an earlier restore has withheld to the plan's report, and schedules
-// those that the operator selected to be revived.
+// planWithheldTokens handles the login tokens of a user who already exists in the cluster. A restore withholds
+// (disables) tokens unless the operator selects them to be revived. tokens are those that are valid in the snapshot.
+// This function adds the ones that an earlier restore has withheld to the plan's report, and schedules the revival of
+// the selected ones.
 func (p *restorePlan) planWithheldTokens(savedRecord, liveRecord stream.Record, tokens []RestoredToken, revive TokenChoice) {
 	saved, err1 := valueOrZero(access.DecodeUser(savedRecord))
 	live, err2 := valueOrZero(access.DecodeUser(liveRecord))
@@ -152,9 +155,9 @@ func (p *restorePlan) planWithheldTokens(savedRecord, liveRecord stream.Record, 
 
 		switch {
 		case !exists || live.TokenEnd(liveToken, p.now) != "": // gone, or ended for another reason
-		case !isWithheld && slices.Contains(revive.IDs, token.ID): // it works already
+		case !isWithheld && slices.Contains(revive.IDs, token.ID): // it works already, but list it because the operator named it
 			p.tokens = append(p.tokens, token)
-		case isWithheld && savedGrant.GrantedAt.Equal(liveGrant.GrantedAt):
+		case isWithheld && savedGrant.GrantedAt.Equal(liveGrant.GrantedAt): // still the same grant
 			p.tokens = append(p.tokens, token)
 			if token.Revived {
 				p.toRevive = append(p.toRevive, revival{live.Key, token.ID})

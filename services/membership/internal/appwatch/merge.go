@@ -95,7 +95,7 @@ func (m *mergedStats) addAccounts(report nodeReport) {
 		// Each server reports cluster-wide usage, so don't add these up.
 		account.usage.Disk = max(account.usage.Disk, poll.Disk)
 		account.usage.Memory = max(account.usage.Memory, poll.Memory)
-		account.revision += uint64(poll.At.UnixNano())
+		account.revision += uint64(poll.At.UnixNano()) // a checksum that changes with every new poll
 		account.isIncomplete = account.isIncomplete || poll.IsIncomplete
 		if account.measuredAt.IsZero() || poll.At.Before(account.measuredAt) {
 			account.measuredAt = poll.At
@@ -236,13 +236,14 @@ func (m *mergedStats) computeTotals(streams map[streamKey]*streamRecord) {
 		m.streams = append(m.streams, &s.AppStreamInfo)
 		if a := m.accounts[key.account]; a != nil {
 			a.usage.Streams++
-			a.usage.Consumers = max(a.usage.Consumers, s.Consumers)
+			a.usage.Consumers = max(a.usage.Consumers, s.Consumers) // the account's consumer limit applies per stream
 		}
 	}
 }
 
-// addStreamProblems sets each stream's vanished consumers, origins and overall condition. These depend on the reports
-// of all nodes, so they are computed after merging.
+// addStreamProblems completes each stream's record with notices about consumers that have vanished, the status of the
+// streams that it mirrors or sources (origins), and its overall condition. These depend on the reports of all nodes, so
+// they are computed after merging.
 func (m *mergedStats) addStreamProblems(current []nodeReport, now time.Time) {
 	for _, r := range current {
 		for account, reported := range r.Accounts {
@@ -255,7 +256,7 @@ func (m *mergedStats) addStreamProblems(current []nodeReport, now time.Time) {
 	for _, s := range m.streamsByKey {
 		m.keepCurrentNotices(s, now)
 		s.Origins = s.listOrigins(m.streamsByKey)
-		if s.Faults = s.listProblems(); len(s.Faults) > 0 {
+		if s.Faults = s.listProblems(); len(s.Faults) > 0 { // the worst comes first
 			s.Condition = s.Faults[0]
 		}
 	}
@@ -284,7 +285,7 @@ func worstCondition(s *bus.AppStreamInfo) bus.AppCondition {
 		consumerCondition = bus.AppRepeating
 	}
 
-	if conditionRank(consumerCondition) < conditionRank(s.Condition) {
+	if conditionRank(consumerCondition) < conditionRank(s.Condition) { // a lower rank is worse
 		return consumerCondition
 	}
 	return s.Condition

@@ -105,6 +105,8 @@ func (g *Gateway) tasks() []func(context.Context) {
 // flight.
 func (g *Gateway) Run(ctx context.Context) {
 	defer close(g.stopped)
+
+	// Serve requests to fence a room, that is, to stop its deliveries to users who have lost access.
 	sub, err := fence.Serve(g.cfg.View.Config().Conn, g.cfg.Node, func(room bus.RoomID) error { return g.handleFenceRequest(ctx, room) })
 	if err != nil {
 		g.cfg.Log.Error("cannot serve fence requests", "err", err)
@@ -117,6 +119,7 @@ func (g *Gateway) Run(ctx context.Context) {
 	}
 	defer g.nc.Close()
 
+	// Subscribe to the responses to live requests before the first one is relayed.
 	g.subscribeResponses()
 	var running sync.WaitGroup
 	for _, task := range g.tasks() {

@@ -62,11 +62,15 @@ func (w *reloadWatch) check(ctx context.Context, serverID string) error {
 	if err != nil {
 		return nil //nolint:nilerr // the node's health reports a silent monitor
 	}
+
+	// The server has no leaf node listener, so skip it until it restarts.
 	if varz.Leaf.Port == 0 {
 		w.serverWithoutListener = serverID
 		return nil
 	}
 
+	// Select the connections from before the last reload in the accounts whose settings changed, and any in an account
+	// that doesn't allow leaf nodes.
 	toClose := leaflink.Selection{
 		Node: w.Node, Accounts: leaflink.Outdated(w.appliedMetadata, varz.Metadata), Allowed: sys.LeafAccountsIn(varz.Metadata),
 		Before: varz.ConfigLoadTime,

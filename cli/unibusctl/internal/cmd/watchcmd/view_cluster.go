@@ -79,13 +79,16 @@ func checkAllServing(a *cmdutil.App, verdict nodes.Verdict, health []nodes.Healt
 		if verdict.State.Severity() == term.Critical {
 			return bus.E(bus.Unavailable, "%s", verdict.Headline()).WithHint(troubleshootingCommand)
 		}
-		if verdict.State == nodes.LinkFails && !a.JSON && !a.IsPretty() { // otherwise the last lines of output would be about lesser problems
+
+		// A failing link between nodes is no outage, but warn of it here. Otherwise the last lines of output would be
+		// about lesser problems.
+		if verdict.State == nodes.LinkFails && !a.JSON && !a.IsPretty() {
 			a.Infof("WARNING: %s", verdict.Headline())
 		}
 		return nil
 	}
 
-	// Some nodes aren't serving.
+	// Some nodes aren't serving. The error says how many are ready, followed by detail.
 	detail := verdict.QuorumHint()
 	if verdict.State == nodes.NoQuorum {
 		detail = "; " + verdict.Headline()
@@ -162,7 +165,7 @@ func nextSteps(a *cmdutil.App, verdict nodes.Verdict, health []nodes.Health) (st
 	// Starting a node doesn't help if it rejects its disk.
 	hasRejectedDisk := func(n nodes.NodeVerdict) bool { return slices.ContainsFunc(n.Problems, nodes.Problem.IsRefusedDisk) }
 	switch down := slices.DeleteFunc(verdict.NodesIn(nodes.Down), hasRejectedDisk); {
-	case verdict.State == nodes.NoAnswer && len(down) == len(verdict.Nodes):
+	case verdict.State == nodes.NoAnswer && len(down) == len(verdict.Nodes): // no node responds, so the addresses may be wrong
 		steps = append(steps, nextStep(a, health, false /* waited */))
 	case len(down) > 0:
 		steps = append(steps, startNodesHint(a, cmdutil.JoinEach(down, func(n nodes.NodeVerdict) string { return n.Name })))
