@@ -7,9 +7,9 @@ import (
 // BearerHeaderPrefix is the start of the HTTP header that carries a webhook's secret.
 const BearerHeaderPrefix = "Authorization: Bearer "
 
-// HookURLAndCurl returns a webhook's URL, which contains its secret, and a curl command that sends the secret in a header
-// instead. With several nodes the command tries each in turn, because the first may be down. For a read token, the URL never
-// contains the secret.
+// HookURLAndCurl returns a webhook's URL, which contains its secret, and a curl command that sends the secret in the
+// given header instead. With several nodes the command tries each in turn, because the first may be down. A hook can
+// also be a read token, which reads the room instead of posting. Its URL never contains the secret.
 func HookURLAndCurl(a *App, created bus.HookCreated, header string) (url, curl string) {
 	var urls []string
 	path := "/hooks"

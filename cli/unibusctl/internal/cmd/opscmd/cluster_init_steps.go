@@ -176,7 +176,7 @@ func verifyCluster(ctx context.Context, a *cmdutil.App, files clusterFiles) erro
 		return err
 	}
 	_, err = rollout.WaitHealthy(ctx, install.Silent(&a.Console), rollout.Options{
-		IgnoresIncomplete: true, // don't wait for replicas that are missing messages: no node is stopped afterwards
+		IgnoresIncomplete: true, // skip the check for a node with the only complete copy of a stream: no node is stopped
 		Inventory:         files.Inventory, Access: remote.Access{SSHConfig: files.SSHConfig},
 		Endpoints: reach, GateTimeout: a.Timeout, Live: a.OpenLiveAt,
 	})
