@@ -21,7 +21,8 @@ type inspection struct {
 	GroupsUnreadable           bool `json:"groups_unreadable"`
 }
 
-// inspect asks a node what it would read from the tokens under the settings. nonce is empty for refreshed tokens.
+// inspect asks a node which username and groups it would read from the provider's tokens under the given single sign-on
+// settings. nonce is empty for refreshed tokens.
 func (s *Session) inspect(ctx context.Context, node Node, settings bus.SSOSettings, tokens client.Tokens, nonce string) (inspection, error) {
 	ctx, cancel := s.WithTimeout(ctx, term.ChangeTimeout)
 	defer cancel()

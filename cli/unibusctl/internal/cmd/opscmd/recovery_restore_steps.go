@@ -31,6 +31,8 @@ type restoreProgress struct {
 // withoutOwnBackups returns list without the backups that the half-restored cluster has uploaded since the restore
 // first began. The first run removes nothing, and records in p what later runs need to recognize those backups.
 func (p *restoreProgress) withoutOwnBackups(list []*recovery.Candidate, now time.Time) []*recovery.Candidate {
+	// On the first run, note the time: the lost cluster made no backup after it. Also note its backups that a wrong
+	// clock has dated later, so that they aren't mistaken for new ones.
 	if p.LostBy.IsZero() {
 		p.LostBy = now
 		for _, c := range list {
@@ -73,7 +75,8 @@ func (r *clusterRestore) saveProgress() error {
 
 // writeFiles writes the keys, nodes.env and nats.conf to the cluster directory.
 func (r *clusterRestore) writeFiles() error {
-	// Write the keys with the operator's added credentials, but record the recovery file as it really is.
+	// r.secrets has the recovery file's keys plus the credentials that the operator has added. Write those, but record
+	// the file's original contents, so that `status` can tell whether it is outdated.
 	originalFile := *r.file
 	r.file.Secrets = r.secrets
 	if err := r.writeKeys(); err != nil {
@@ -125,7 +128,7 @@ func (r *clusterRestore) runSteps(ctx context.Context) error {
 
 	err := r.printResult("The cluster %s is restored, and you are an admin with the handle %s.", r.cluster.Inventory.Cluster, r.handle)
 	cmdutil.PrintProfileStatus(a, a.Settings.Profile.Name)
-	if r.report == nil || hasWithheldTokens(r.report.Tokens) {
+	if r.report == nil || hasWithheldTokens(r.report.Tokens) { // without a report, an earlier run restored the data
 		a.Infof("Restored tokens are disabled by default, because a login token may have been revoked since the backup. To "+
 			"enable one that wasn't revoked: %s", r.reviveCommand())
 	}

@@ -42,7 +42,9 @@ func (c *checker) checkServer(ctx context.Context, n *targetNode) {
 		return
 	}
 
-	c.roundTrip.CompareAndSwap(0, int64(time.Since(began)/2)) // one round trip for TCP, and one for the INFO
+	// Remember the round trip time to the first server that answers. Reading the INFO took two round trips: one for
+	// TCP, and one for the INFO.
+	c.roundTrip.CompareAndSwap(0, int64(time.Since(began)/2))
 	n.info = info
 	if n.inventoryEntry == nil && info.Name != "" {
 		n.name = info.Name
@@ -136,8 +138,8 @@ func (c *checker) checkRejectsUnauthenticated(n *targetNode) {
 	c.checkConnectionRefused(n, "deny.unknown", "journalctl -u unibus-authcallout, on the node", nats.Nkey(pub, kp.Sign))
 }
 
-// checkConnectionRefused records whether the server rejects a login with loginOptions, under the name check. A missing
-// response is a failure too.
+// checkConnectionRefused tries a login that the server must reject, and records the result under the name check. It
+// fails if the login succeeds, or gets no response.
 func (c *checker) checkConnectionRefused(n *targetNode, check, hint string, loginOptions ...nats.Option) {
 	started := c.Now()
 	nc, err := nats.Connect(n.natsURL, c.probeOptions(loginOptions...)...)
@@ -170,7 +172,7 @@ func (c *checker) checkMembership(ctx context.Context, n *targetNode) (isReady b
 
 	health, offset, err := c.fetchHealth(ctx, n)
 	if err != nil {
-		return false // checkServer has reported the problem
+		return false // the CA can't be loaded, which checkServer has reported
 	}
 
 	c.mu.Lock()
@@ -183,6 +185,8 @@ func (c *checker) checkMembership(ctx context.Context, n *targetNode) (isReady b
 	switch {
 	case !health.Reached:
 		err := fmt.Errorf("%w: %s", errSilent, health.Error)
+
+		// An unreached node has a hint only if the problem is its certificate.
 		if hasBadCertificate := health.Hint != ""; hasBadCertificate {
 			err = errors.New(err.Error()) // the node did respond, so keep the text but don't wrap errSilent
 		}
@@ -245,7 +249,8 @@ func (c *checker) checkCertificate(ctx context.Context, n *targetNode, check str
 	c.addCheck(term.OK, n.name, check, "", "%d days left", status.Days)
 }
 
-// addRouteError records that a node's route port couldn't be checked, because it didn't respond or needs an ssh tunnel.
+// addRouteError records that a node's route port couldn't be checked. Either the port didn't respond, or it is
+// reachable only through an ssh tunnel that couldn't be opened. The latter is just skipped if c.MaySkipRoutes is set.
 func (c *checker) addRouteError(n *targetNode, check string, err error) {
 	switch {
 	case !errors.Is(err, remote.ErrNoTunnel):
@@ -260,6 +265,7 @@ func (c *checker) addRouteError(n *targetNode, check string, err error) {
 // checkRouteTLS checks that the server rejects route connections that present no certificate or one from a foreign CA.
 // When run on the node itself, it also checks that the server's client-facing certificate is rejected.
 func (c *checker) checkRouteTLS(ctx context.Context, n *targetNode, port remote.Port) {
+	// Collect the client certificates to try, each under a label for the error message.
 	certsByLabel := map[term.Text][]tls.Certificate{term.Textf("no certificate"): nil}
 	if foreignCA, err := (pki.Issuer{Now: c.Now(), Rand: rand.Reader}).NewCA(pki.ClusterCA); err == nil {
 		certsByLabel[term.Reworded("a certificate of another CA", "a certificate of another authority")] = []tls.Certificate{{Certificate: [][]byte{foreignCA.Cert.Raw}, PrivateKey: foreignCA.Key}}
@@ -440,6 +446,7 @@ func (c *checker) checkVarz(ctx context.Context, n *targetNode) {
 	ctx, cancel := context.WithTimeout(ctx, c.stepTimeout(requestTimeout))
 	defer cancel()
 
+	// couldAsk is false without the system account's seed, unless this host is the node.
 	varz, couldAsk, err := fetchVarz(ctx, c.Reach, n.natsURL, n.inventoryEntry)
 	if !couldAsk {
 		c.addMissingFlag("the state of the server of "+n.name, "--sys-seed")
@@ -450,13 +457,13 @@ func (c *checker) checkVarz(ctx context.Context, n *targetNode) {
 			fmt.Errorf("the server does not report its state: %w", err))
 		return
 	}
-	c.connections.Add(int64(varz.Connections))
+	c.connections.Add(int64(varz.Connections)) // the total tells checkPacing whether the cluster is busy
 
 	okDetail := "no leafnode, websocket, mqtt or gateway; the monitor on loopback"
 	unexpectedLeafPort := varz.Leaf.Port
 
-	// A leaf node listener is expected if an account allows leaf nodes. The node's health shows whether it has logins
-	// of its own.
+	// A leaf node listener is expected if an account allows leaf nodes. Whether that listener has logins of its own,
+	// which would bypass the auth callout, shows in the node's health instead.
 	if len(sys.LeafAccountsIn(varz.Metadata)) > 0 {
 		okDetail = fmt.Sprintf("leaf nodes on port %d; no websocket, mqtt or gateway; the monitor on loopback", varz.Leaf.Port)
 		unexpectedLeafPort = 0
@@ -518,7 +525,7 @@ var digestPattern = regexp.MustCompile(`[0-9a-f]{64}`)
 // checkConfigDrift checks that the server's running configuration matches the one on disk. It does so only for the node
 // whose configuration directory was given.
 func (c *checker) checkConfigDrift(ctx context.Context, n *targetNode, runningDigest string) {
-	if c.Etc == "" || c.Node != n.name {
+	if c.Etc == "" || c.Node != n.name { // c.Etc is the configuration directory of the node c.Node
 		return
 	}
 
@@ -536,7 +543,7 @@ func (c *checker) checkConfigDrift(ctx context.Context, n *targetNode, runningDi
 		return
 	case err != nil:
 		problem = "the server refuses the configuration on disk: " + term.OneLine(err.Error())
-	case diskDigest == "" || diskDigest != digestPattern.FindString(runningDigest):
+	case diskDigest == "" || diskDigest != digestPattern.FindString(runningDigest): // digestPattern extracts the hex digest
 		problem = "the server runs another configuration than the one on disk"
 	}
 	c.addPassOrFail(n.name, "config", bus.Command("unibusctl config check --dir %s, then reload the server", c.Etc),

@@ -39,6 +39,8 @@ func (p streamPair) whyNotReplaceable() string {
 	}
 
 	lastSeq := p.unibus.State.LastSeq
+
+	// An inactive copy is marked with the last sequence that was copied into it. Anything after that was stored later.
 	if copiedSeq, isInactive := p.unibus.inactiveCopyEnd(); isInactive {
 		if lastSeq > copiedSeq && p.unibus.Config.Mirror == nil { // a mirror's new messages also exist in its origin
 			return "it has stored " + term.Pluralize(lastSeq-copiedSeq, "message")
@@ -52,7 +54,7 @@ func (p streamPair) whyNotReplaceable() string {
 	case p.record == nil || !p.record.IsActive:
 		return fmt.Sprintf("it has messages up to %d, and is not known here as an unused copy", lastSeq)
 	}
-	return describeActivity(p.record.Copy, p.unibus)
+	return describeActivity(p.record.Copy, p.unibus) // an activated copy: "" unless it has been used since
 }
 
 // decide compares the two sides and returns the next step for the stream. isFinal is false in a rehearsal. If the step
@@ -61,10 +63,11 @@ func (p streamPair) decide(isFinal bool) (next step, action Action, reason strin
 	if p.unibus == nil {
 		return stepCopy, "", ""
 	}
-	if p.unibus.Created.Equal(p.old.Created) {
+	if p.unibus.Created.Equal(p.old.Created) { // a copy never has the same creation time
 		return stepNone, Refused, "both logins lead to the same stream"
 	}
 
+	// The ledger's record has the state of both sides (Old and Copy) at the time of the last copy.
 	isOldUnchanged := p.record != nil && p.record.Old.equal(p.old.fingerprint())
 	if !p.unibus.isInactiveCopy() {
 		return p.decideForActive(isFinal, isOldUnchanged)
@@ -77,7 +80,7 @@ func (p streamPair) decide(isFinal bool) (next step, action Action, reason strin
 	switch obstacle := p.whyNotReplaceable(); {
 	case obstacle != "":
 		return stepNone, Refused, "in unibus " + obstacle
-	case isIntact && !isFinal:
+	case isIntact && !isFinal: // a rehearsal has nothing to do
 		return stepNone, Unchanged, ""
 	case isIntact && p.record.CanBeFinal && describeActivity(p.record.Copy, p.unibus) == "":
 		return stepActivate, "", ""
@@ -182,7 +185,8 @@ func fetchUnibusStream(ctx context.Context, c *streamio.Client, name string) (*s
 	}
 
 	if seemsAbsent() {
-		// A server that is starting also briefly denies having a stream. IsEmpty waits for that to pass.
+		// A server that is starting also briefly denies having a stream. IsEmpty is called only because it waits for
+		// that to pass.
 		if _, err := c.IsEmpty(ctx, name, streamio.LeaderTimeout/2); err != nil {
 			return nil, err
 		}
@@ -214,11 +218,14 @@ func (r *run) planDependentStreams() {
 	}
 }
 
-// replaceWithOrigin handles the named stream, which mirrors or sources a stream that the job origin will replace. It
-// plans to replace the named stream too, or else cancels the origin's replacement. It reports whether it changed the
-// plan.
+// replaceWithOrigin adjusts the plan for a dependent stream: the named stream in unibus, which mirrors or sources a
+// stream that origin's job will replace. It would get all messages twice. So this plans to replace the dependent stream
+// too, or else cancels the origin's replacement. It reports whether it changed the plan.
 func (r *run) replaceWithOrigin(origin *job, name string) bool {
 	dependent := r.job(name)
+
+	// The dependent stream can be replaced if it is an earlier copy that this run would have kept, and nothing in it
+	// would be lost.
 	isReplaceable := dependent != nil && dependent.unibus != nil && (dependent.result.Action == Unchanged || dependent.step == stepActivate) &&
 		dependent.whyNotReplaceable() == ""
 
@@ -282,7 +289,8 @@ func (r *run) checkLimits(ctx context.Context) error {
 		maxConsumers = max(maxConsumers, int64(len(j.old.consumers)))
 	}
 
-	// Compare the totals with the account's limits.
+	// Compare the totals with the account's limits. Storage must cover both what the streams store and what they
+	// reserve with max_bytes. If a limit is too low, advise a value that also leaves headroom.
 	needed := jsapi.AccountLimits{
 		Disk:      max(disk.stored, disk.Reserved),
 		Memory:    max(memory.stored, memory.Reserved),
@@ -293,7 +301,7 @@ func (r *run) checkLimits(ctx context.Context) error {
 	advised.Disk = disk.Needed()
 	advised.Memory = memory.Needed()
 	limits := account.Limits
-	shortfalls := applimit.Lacking(limits, needed, advised)
+	shortfalls := applimit.Lacking(limits, needed, advised) // settings such as "disk=300MB"
 	if len(shortfalls) > 0 && len(copies) > 0 {
 		return bus.E(bus.Conflict, "account %s is too small for these streams with their replicas: it needs at least %s", r.Account, strings.Join(shortfalls, " ")).
 			WithHint("an operator runs: unibusctl account set %s --%s", r.Account, bus.ShellLiteral(strings.Join(shortfalls, " --")))
@@ -310,7 +318,7 @@ func (r *run) checkLimits(ctx context.Context) error {
 		}
 	}
 
-	if limits.Disk >= 0 && disk.LacksHeadroom(limits.Disk) {
+	if limits.Disk >= 0 && disk.LacksHeadroom(limits.Disk) { // a negative limit means none
 		r.notes = append(r.notes, fmt.Sprintf("disk=%dMB leaves the headroom that a full stream needs to discard old messages", megabytes(disk.Needed())))
 	}
 	return nil

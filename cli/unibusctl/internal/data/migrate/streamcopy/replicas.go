@@ -44,7 +44,7 @@ func (r *run) checkKeepReplicas(context.Context) error {
 // if --keep-replicas has changed, or if a rehearsal needs its timing to estimate the downtime. For an active copy with
 // a different number of replicas than --keep-replicas asks for, it adds a note on how to change that.
 func (j *job) reviewEarlierCopy() {
-	if j.step != stepActivate && j.result.Action != Unchanged {
+	if j.step != stepActivate && j.result.Action != Unchanged { // only these two outcomes keep the earlier copy
 		return
 	}
 
