@@ -57,6 +57,8 @@ func (p *nodePicker) acceptsNewConnection(ctx context.Context, node *nodeConn) b
 	ctx, cancel := context.WithTimeout(ctx, greetingTimeout)
 	defer cancel()
 
+	// Start a new attempt every greetingInterval, without waiting for the earlier ones. A success is recorded with
+	// markHeard, and ends the loop.
 	name := node.facts.Name
 	for ctx.Err() == nil {
 		go func() {

@@ -140,7 +140,7 @@ func parseLocalUpOptions(a *cmdutil.App, c *cli.Context) (o local.UpOptions, err
 		}
 		o.Ports = local.StandardPorts(offset)
 	}
-	if base, err := strconv.Atoi(a.Getenv("UNIBUS_PORT_BASE")); err == nil {
+	if base, err := strconv.Atoi(a.Getenv("UNIBUS_PORT_BASE")); err == nil { // if set, it overrides the offset
 		o.Ports = local.ConsecutivePorts(base)
 	}
 
@@ -153,7 +153,7 @@ func printLocalStart(a *cmdutil.App, started local.Started) error {
 	if started.IsUnchanged {
 		a.Infof("There was nothing to do: all processes are healthy and current.")
 	}
-	if len(started.Nodes) == len(started.APIURLs) {
+	if len(started.Nodes) == len(started.APIURLs) { // no node has moved to a host of its own
 		a.Infof("The cluster is up: three nodes on this machine, at %s.", started.APIURLs[0])
 		a.Infof("One machine is not highly available. To move to three hosts, see: unibusctl help one-machine")
 	} else {
@@ -163,7 +163,7 @@ func printLocalStart(a *cmdutil.App, started local.Started) error {
 	if started.HostErr != nil {
 		a.Infof("WARNING: this machine can't reach the cluster at its --host address, so your admin commands will fail here: %v", started.HostErr)
 	}
-	if started.DeclaresBackups {
+	if started.DeclaresBackups { // its inventory schedules backups, which a local cluster doesn't make
 		a.WarnAlways("%s. Remove them, and %s", local.MakesNoBackups, local.BackupAdvice)
 	}
 	if started.IsOldLevel {
@@ -179,7 +179,7 @@ func printLocalStart(a *cmdutil.App, started local.Started) error {
 		a.Infof("You are still using the credential in %s. To act as the admin, add: %s", client.CredentialVariable, bus.Command("--profile %s", started.Profile))
 	case currentProfile == started.Profile || currentProfile == started.Dir:
 		a.Infof("You are the cluster's admin, with the profile %s.", started.Profile)
-	case strings.Contains(started.Profile, "/") || a.Getenv("UNIBUS_PROFILE") != "":
+	case strings.Contains(started.Profile, "/") || a.Getenv("UNIBUS_PROFILE") != "": // the profile is a directory, or the variable would override `profile use`
 		a.Infof("To act as the cluster's admin: %s", bus.Command("export UNIBUS_PROFILE=%s", started.Profile))
 	default:
 		a.Infof("You are still using the profile %s. To act as the admin: %s", currentProfile, bus.Command("unibusctl profile use %s", started.Profile))

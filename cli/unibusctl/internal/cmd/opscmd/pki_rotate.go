@@ -69,6 +69,8 @@ const replacesOwnCAWarning = "WARNING: you supplied the current client CA, but t
 // rotateCAOneStage implements `pki rotate-ca --stage`. It runs one stage of a CA rotation and says what comes next.
 // Without --yes it only shows the plan.
 func rotateCAOneStage(ctx context.Context, a *cmdutil.App, o rollout.CertificateOptions, role pki.CA, stage string) error {
+	// This stage generates a new CA unless the operator has supplied one (Successor), or an earlier run has. Warn if
+	// that would replace a CA that the operator had imported.
 	state, err := o.Dir.Rotation(role) // on error, RotateCA below reports it
 	generatesCA := err == nil && stage == pki.StageTrust && o.Successor == nil && !state.IsUnderWay()
 	if generatesCA && state.IsExternal() {
@@ -97,6 +99,7 @@ func rotateCAOneStage(ctx context.Context, a *cmdutil.App, o rollout.Certificate
 // rotateCA runs the remaining stages of a CA rotation. For the client CA, it stops with an error after the trust stage,
 // unless areClientsReady confirms that all clients have the new CA certificate.
 func rotateCA(ctx context.Context, a *cmdutil.App, o certificateOptions, role pki.CA, areClientsReady bool) error {
+	// Find the stage at which to start, which is a later one if an earlier run was interrupted.
 	var firstStage string
 	var dir pki.Dir
 	err := o.runWithTimeout(ctx, a, func(ctx context.Context, o rollout.CertificateOptions) (err error) {
@@ -113,6 +116,8 @@ func rotateCA(ctx context.Context, a *cmdutil.App, o certificateOptions, role pk
 	}
 
 	plan := rotation{subject: "the " + role.Name() + " CA", stages: pki.StagesFrom(firstStage)}
+
+	// This run generates a new CA unless the operator has supplied one (Successor), or an earlier run has.
 	generatesCA := firstStage == pki.StageTrust && o.Successor == nil && !state.IsUnderWay()
 	pauses := role == pki.ClientCA && firstStage == pki.StageTrust && !areClientsReady
 	switch {
@@ -128,7 +133,7 @@ func rotateCA(ctx context.Context, a *cmdutil.App, o certificateOptions, role pk
 	if !generatesCA && o.Successor == nil && !areClientsReady { // the new CA comes from an earlier run
 		plan.resumed = []string{plan.subject}
 	}
-	if generatesCA && state.IsExternal() {
+	if generatesCA && state.IsExternal() { // the current CA was imported by the operator
 		plan.details = append(plan.details, replacesOwnCAWarning)
 	}
 

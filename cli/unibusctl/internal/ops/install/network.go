@@ -48,7 +48,7 @@ func FindNodes(ctx context.Context, c *term.Console, access remote.Access, login
 		return Network{}, err
 	}
 
-	ports := cmp.Or(layout.Ports, freePorts(machines))
+	ports := cmp.Or(layout.Ports, freePorts(machines)) // the layout's ports, if it has any
 	for i, m := range machines {
 		network.Nodes[i].Public = m.Host.Public
 		network.Nodes[i].Ports = ports
@@ -63,7 +63,7 @@ func FindNodes(ctx context.Context, c *term.Console, access remote.Access, login
 			i := slices.IndexFunc(network.Nodes, func(other inventory.Node) bool { return other.Name == n.Name })
 			return net.JoinHostPort(addresses[i].String(), strconv.Itoa(ports.Route))
 		}
-		blocked, err := findClosedPorts(ctx, machines, []remote.NeededPort{{Name: "route", Address: routeAddress, ForNodes: term.Critical}})
+		blocked, err := findClosedPorts(ctx, machines, []remote.NeededPort{{Name: "route", Address: routeAddress, ForNodes: term.Critical}}) // ForNodes: test the port from the other nodes
 		if err != nil {
 			return Network{}, err
 		}
@@ -253,7 +253,7 @@ func privateNetworks(machines []*remote.Machine, public []string) (networks [][]
 		switch {
 		case network[0].Is6():
 			return 3
-		case sharedAddressSpace.Contains(network[0]):
+		case sharedAddressSpace.Contains(network[0]): // 100.64.0.0/10, which VPNs use
 			return 2
 		case slices.Contains(public, network[0].String()):
 			return 1
@@ -275,13 +275,13 @@ func resolve(ctx context.Context, host string) []string {
 func findClosedPorts(ctx context.Context, machines []*remote.Machine, ports []remote.NeededPort) ([]remote.Link, error) {
 	check := remote.PortCheck{Ports: ports}
 	for _, m := range machines {
-		// A test listener could take the port from this host's node. Cluster.Inspect decides whether the host is
-		// acceptable.
+		// A host with a store has run a node, and a test listener could take that node's port. Whether such a host is
+		// acceptable is for Cluster.Inspect to decide.
 		if m.HasStore {
 			return nil, nil
 		}
 		check.Hosts = append(check.Hosts, m.Host)
 	}
-	check.Empty = check.Hosts
+	check.Empty = check.Hosts // all of them need temporary listeners
 	return check.FindClosed(ctx)
 }

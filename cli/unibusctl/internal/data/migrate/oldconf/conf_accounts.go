@@ -140,7 +140,8 @@ func (r *reader) readMappings(a *Account, v value) {
 				case "dest", "destination", "subject":
 					mapping.Destinations = append(mapping.Destinations, r.text(part))
 				case "weight", "cluster":
-					// A destination that is limited to one cluster counts as weighted too.
+					// A mapping counts as weighted unless each destination gets 100% of the messages. A cluster's name
+					// isn't a full weight either, so a destination that is limited to one cluster counts too.
 					text, _ := part.raw.(string)
 					isFullWeight := text == "100%" || text == "100" || (text == "" && r.number(part) == 100)
 					mapping.IsWeighted = mapping.IsWeighted || !isFullWeight

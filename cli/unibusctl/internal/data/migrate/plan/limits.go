@@ -54,6 +54,7 @@ func (p *planner) planLimits(a *Account) {
 		// The account has no JetStream, so give it minimal limits.
 		limits = bus.AppAccountLimits{Disk: 8 * megabyte, Memory: 8 * megabyte, Streams: 1, Consumers: 1}
 	case a.Usage == nil: // the streams weren't read
+		// The old limit is scaled for three replicas. If there was none, keep the default.
 		limits.Disk = cmp.Or(p.scaleForReplicas(old.Disk, a.old.Limits.Disk), limits.Disk)
 		limits.Memory = cmp.Or(p.scaleForReplicas(old.Memory, a.old.Limits.Memory), limits.Memory)
 	}
@@ -63,10 +64,11 @@ func (p *planner) planLimits(a *Account) {
 	for _, s := range a.streams {
 		maxConsumers = max(maxConsumers, s.State.Consumers)
 	}
-	// All accounts together may have half of a server's connections.
+	// Choose the default number of connections. All accounts together may have half of a server's.
 	connections := min(applimit.Defaults().Connections, defaultMaxConnections/2/len(p.Accounts))
 	connections = countLimit(len(a.programs), 0, connections) // allow for applications that aren't connected at the moment
 
+	// countLimit takes the number in use, the old limit, and the default.
 	a.Limits = bus.AppAccountLimits{
 		Disk: min(limits.Disk, maxAccountDisk), Memory: min(limits.Memory, maxAccountMemory),
 		Streams:     countLimit(len(a.streams), old.Streams, limits.Streams),
@@ -85,7 +87,7 @@ func keepOptionalLimits(a *Account) {
 		switch old := limit.Get(a.old.Limits); {
 		case !limit.IsOptional(): // planLimits sets the others
 		case limit.IsSize():
-			limit.Set(&a.Limits, (min(old, maxAccountCount*megabyte)+megabyte-1)/megabyte*megabyte)
+			limit.Set(&a.Limits, (min(old, maxAccountCount*megabyte)+megabyte-1)/megabyte*megabyte) // cap it, and round it up to a megabyte
 		default:
 			limit.Set(&a.Limits, min(old, maxAccountCount))
 		}
@@ -108,7 +110,7 @@ func (p *planner) storageLimit(a *Account, storage string) int64 {
 
 	// A full stream needs room for a few more messages before it can discard old ones.
 	headroom := 4 * max(p.old.Server.MaxPayload, defaultMaxPayload)
-	return roundSize(min(size, maxAccountDisk)*clusterReplicas*5/4 + min(headroom, gigabyte))
+	return roundSize(min(size, maxAccountDisk)*clusterReplicas*5/4 + min(headroom, gigabyte)) // dividing by 4/5 leaves a fifth free
 }
 
 // scaleForReplicas scales an old storage limit for streams with three replicas. limit comes from either the account or
@@ -214,7 +216,7 @@ func (p *planner) reportRelaxedServerLimits() {
 		{"max_control_line", old.MaxControlLine, defaultMaxControlLine},
 		{"max_subscriptions", old.MaxSubscriptions, defaultMaxSubscriptions},
 	} {
-		if limit.value != 0 && limit.value < limit.ours {
+		if limit.value != 0 && limit.value < limit.ours { // 0 means that it wasn't set
 			p.addFinding(Finding{Kind: Note, What: fmt.Sprintf("%s was %d, and the nodes allow %d.", limit.name, limit.value, limit.ours)})
 		}
 	}
