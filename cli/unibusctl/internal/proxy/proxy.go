@@ -104,7 +104,7 @@ func (p *Proxy) Serve(ctx context.Context) {
 	defer abortSessions()
 
 	var group sync.WaitGroup
-	group.Go(func() { _ = p.tryLogin(ctx) }) // tryLogin logs the result
+	group.Go(func() { _ = p.tryLogin(ctx) }) // test the login once at the start; tryLogin logs the result
 	for _, port := range p.ports {
 		group.Go(func() {
 			for socket := p.accept(port); socket != nil; socket = p.accept(port) {
@@ -179,8 +179,8 @@ func (p *Proxy) logIn(ctx context.Context, options clientOptions) (*nodeConn, er
 	return nil, err
 }
 
-// logInAt logs in on the connection node, or on another node if that one can't complete the login. It logs the outcome
-// and records it in the login gate.
+// logInAt logs in on the given connection, or on another node if that one can't complete the login. It logs the
+// outcome, and records it so that new clients are held back after a failure.
 func (p *Proxy) logInAt(ctx context.Context, node *nodeConn, cred credential, options clientOptions) (*nodeConn, error) {
 	node, err := p.nodes.logIn(ctx, node, cred, options)
 	if !errors.Is(ctx.Err(), context.Canceled) {
@@ -207,7 +207,7 @@ type pendingLogins struct {
 }
 
 // add registers a pending login by its cancel function, and returns the entry to pass to remove. If the list is full,
-// it first cancels the oldest login.
+// it first cancels the oldest login, and reports that with isFull.
 func (p *pendingLogins) add(cancel context.CancelFunc) (entry *list.Element, isFull bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -52,7 +52,7 @@ func (a *App) APIClient(urls, ca string, identity sig.Signer) (*client.Client, e
 	// runs.
 	return NewClient(a, client.Config{
 		URLs: strings.Split(urls, ","), CAFile: ca, Identity: identity,
-		SignIn: a.Settings.Profile.SignIn(), Profile: a.Settings.Profile,
+		SignIn: a.Settings.Profile.SignIn(), Profile: a.Settings.Profile, // SignIn is the file with the single sign-on session
 	}, "set --api-url URLS or UNIBUS_API_URL; unibusctl env shows what is used")
 }
 
@@ -60,7 +60,7 @@ func (a *App) APIClient(urls, ca string, identity sig.Signer) (*client.Client, e
 // invalid, it returns a usage error with the given hint.
 func NewClient(a *App, cfg client.Config, hint string) (*client.Client, error) {
 	cfg.Now = a.Now
-	cfg.MinStepTimeout = a.Endpoints().StepTimeout(0)
+	cfg.MinStepTimeout = a.Endpoints().StepTimeout(0) // 0 unless --timeout allows longer requests
 	cfg.Rand = a.Rand
 	cfg.OnClock = a.recordClockOffset
 	c, err := client.New(cfg)
@@ -70,8 +70,8 @@ func NewClient(a *App, cfg client.Config, hint string) (*client.Client, error) {
 	return c, nil
 }
 
-// recordClockOffset stores the offset of the cluster's clock, and warns once that the local clock is wrong. unibusctl
-// compensates when it signs requests, but the nodes reject other applications on this host.
+// recordClockOffset stores how far the cluster's clock is ahead of the local one, and warns once that the local clock
+// is wrong. unibusctl compensates when it signs requests, but the nodes reject other applications on this host.
 func (a *App) recordClockOffset(ahead time.Duration) {
 	a.ClockOffset.Store(int64(ahead))
 	a.clockWarning.Do(func() {
@@ -122,7 +122,7 @@ func WithQueueAPI(a *App, do func(*client.Client) error) error {
 // WatchAPI calls show, which fetches and prints something through the API. With --watch, it does so repeatedly, with a
 // separate timeout for each call.
 func WatchAPI(ctx context.Context, a *App, show func(context.Context, *client.Client) error) error {
-	return WithQueueAPI(a, func(api *client.Client) error {
+	return WithQueueAPI(a, func(api *client.Client) error { // despite its name, this just opens an API client for the user
 		return a.Watch(ctx, func() error {
 			ctx, cancel := a.WithTimeout(ctx, term.ChangeTimeout)
 			defer cancel()

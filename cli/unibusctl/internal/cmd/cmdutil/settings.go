@@ -142,7 +142,7 @@ func GlobalFlags(a *App) []cli.Flag {
 		// Append the environment variables to the usage text, as in " ($A, $B)".
 		usage := global.usage
 		for i, variable := range global.env {
-			usage += [2]string{" ($", ", $"}[min(i, 1)] + variable
+			usage += [2]string{" ($", ", $"}[min(i, 1)] + variable // " ($" before the first variable, ", $" before the others
 		}
 		if len(global.env) > 0 {
 			usage += ")"
@@ -233,16 +233,17 @@ func warnIfSSOExpiresSoon(a *App, p client.Profile) {
 	a.Infof("WARNING: your access ends at %s%s: run unibusctl join to sign in again and renew it", term.FormatTime(&session.Ends), why)
 }
 
-// openProfile loads a credential, the named profile or the selected profile into a.Settings.
+// openProfile loads the connection settings into a.Settings. They come from a credential if one is specified, or else
+// from the named profile, or else from the selected one.
 func openProfile(a *App, name string) (err error) {
 	// The proxy lets other clients act as its user, so it never uses a profile.
 	if a.Command == term.Program+" proxy" {
 		return nil
 	}
 
-	// These commands work without a profile. They ignore its errors, and except for `profile save` they also ignore a
-	// credential.
-	words := strings.Fields(a.Command)
+	// The commands listed here work without a profile, so they ignore an error in it. They also ignore a credential,
+	// except for `profile save`.
+	words := strings.Fields(a.Command) // such as "unibusctl profile save"
 	isOptional := len(words) > 1 && slices.Contains([]string{"join", "local", "profile", "version"}, words[1])
 	if !isOptional || a.Command == term.Program+" profile save" {
 		if isFound, err := openCredential(a, name); isFound {
@@ -274,6 +275,7 @@ func resolveSetting(a *App, c *cli.Context, global globalSetting) SettingOrigin 
 		}
 	}
 
+	// A UNIBUS_ variable overrides the profile. Any other, such as NATS_URL, applies only if the profile has no value.
 	for _, variable := range variables {
 		if value := strings.TrimRight(a.Getenv(variable), "\r\n"); value != "" && (profileValue == "" || strings.HasPrefix(variable, "UNIBUS_")) {
 			return SettingOrigin{global.name, value, "env " + variable}

@@ -130,7 +130,7 @@ func runBackupState(ctx context.Context, a *cmdutil.App, o backupStateOptions, r
 	switch {
 	case level < stream.Level8:
 		copier.Cursors = backup.FileCursor(o.cursorFile)
-	case o.declaration != nil:
+	case o.declaration != nil: // a scheduled backup, which the inventory configures
 		copier.Cursors = backups.StateCursor{Conn: nc, Declaration: o.declaration}
 	default:
 		copier.Cursors = backup.ClusterCursor{Conn: nc}
@@ -199,7 +199,7 @@ func disableStateBackups(ctx context.Context, a *cmdutil.App, cursors backup.Cur
 	cursor, err := cursors.Load(ctx)
 	if err == nil && cursor.Enabled() {
 		cursor.Disabled = true
-		cursor.PendingSince = time.Time{}
+		cursor.PendingSince = time.Time{} // no change is waiting to be uploaded any more
 		_, err = cursors.Store(ctx, cursor)
 	}
 	if err != nil {
@@ -212,7 +212,7 @@ func disableStateBackups(ctx context.Context, a *cmdutil.App, cursors backup.Cur
 // that a timer running with --quiet logs one line per backup.
 func printStateBackup(a *cmdutil.App, result backup.StateResult) error {
 	switch {
-	case result.Copied || a.JSON:
+	case result.Copied || a.JSON: // a new backup was uploaded
 		return a.PrintResult(result, "%s", a.ForStdout(term.Reworded(
 			"your upload command accepted backup %s: %d bytes, signed by %s; nothing was read back to verify the copy",
 			"copied %s: %d bytes, signed by %s", result.Name, result.Bytes, result.Signer)))

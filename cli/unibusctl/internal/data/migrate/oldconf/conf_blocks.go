@@ -77,6 +77,8 @@ func (r *reader) recordUnknownNested(v value, path, account string) {
 
 	for _, block := range r.items(v) {
 		fields, isBlock := block.raw.(map[string]any)
+
+		// Limit the total number of values that are searched.
 		if r.nestedValueCount += 1 + len(fields); r.nestedValueCount > maxNestedValues {
 			r.fail(v, "the server configuration is too large: its blocks have more than %d settings", maxNestedValues)
 			return

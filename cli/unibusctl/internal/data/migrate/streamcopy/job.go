@@ -163,6 +163,8 @@ func (j *job) execute(ctx context.Context) error {
 		if err != nil {
 			return j.run.wrapOldError(ctx, err)
 		}
+
+		// If it still matches the ledger's record, activate the copy with the notes and settings from that record.
 		if j.record.Old.equal(old.fingerprint()) {
 			j.result.Notes = j.record.Notes
 			j.writer = j.newWriter(maps.Clone(j.record.Changes))
@@ -176,7 +178,7 @@ func (j *job) execute(ctx context.Context) error {
 			return j.finish(ctx, Copied)
 		}
 
-		if j.writer != nil && streamio.IsUnreachable(err) {
+		if j.writer != nil && streamio.IsUnreachable(err) { // delete the unfinished upload, whose node may be down
 			j.writer.RemoveStranded(ctx)
 		}
 
@@ -195,7 +197,7 @@ func (j *job) execute(ctx context.Context) error {
 		}
 
 		j.log(fmt.Sprintf("%v; trying again", err))
-		j.run.addProgress(-j.reportedBytes)
+		j.run.addProgress(-j.reportedBytes) // take back the failed attempt's progress
 		if err := stream.Pause(ctx, retryInterval); err != nil {
 			return err
 		}
@@ -251,7 +253,7 @@ func (j *job) transfer(ctx context.Context) error {
 		return j.run.wrapOldError(ctx, err)
 	}
 	j.old = old
-	j.isReusableByFinalRun = j.run.Final || !old.Config.IsSelfDriven()
+	j.isReusableByFinalRun = j.run.Final || !old.Config.IsSelfDriven() // the server keeps adding to a mirror, source or schedule, so a rehearsal's copy won't do
 	j.writer = j.newWriter(j.chooseChanges())
 
 	// Prepare the consumers' positions and the sources' positions.
@@ -322,7 +324,7 @@ func (j *job) send(ctx context.Context, r *reader, add func(streamio.Message) er
 		return j.run.wrapOldError(ctx, err)
 	}
 
-	j.addProgress(j.old.State.Bytes - j.reportedBytes)
+	j.addProgress(j.old.State.Bytes - j.reportedBytes) // complete the stream's share of the progress bar
 	return j.checkAllRead(ctx, j.sentCount)
 }
 
@@ -339,6 +341,8 @@ func (j *job) checkAllRead(ctx context.Context, readCount uint64) error {
 		return j.run.wrapOldError(ctx, err)
 	}
 
+	// Reading more messages than the stream had is always wrong. Reading fewer than it has now is wrong only if it has
+	// stored nothing since, because otherwise new messages may have displaced old ones.
 	before := j.old.State
 	isUnchanged := current.State.LastSeq == before.LastSeq && current.Created.Equal(j.old.Created)
 	if readCount > before.Messages || (isUnchanged && readCount < current.State.Messages) {
@@ -415,6 +419,8 @@ func (j *job) recordCopy(ctx context.Context) error {
 		Old: j.old.fingerprint(), Copy: copied.fingerprint(), CanBeFinal: j.isReusableByFinalRun, Notes: j.result.Notes,
 		Changes: maps.Clone(j.writer.Changes), KeepsReplicas: j.keepsReplicas(), Took: j.took, Unplaced: j.pendingPositions,
 	}
+
+	// If the last message sent is also the copy's last, record its time.
 	if j.sentCount > 0 && j.lastSent.Seq == copied.State.LastSeq {
 		j.record.LastStored = time.Unix(0, j.lastSent.Nanos)
 	}
@@ -443,6 +449,7 @@ func (j *job) checkMissingMessages(storedCount, sentCount uint64) error {
 // removeExisting deletes the stream of the same name in unibus, if there is one, and its ledger record. It first checks
 // again that no data would be lost, because much time may have passed since the run was planned.
 func (j *job) removeExisting(ctx context.Context) error {
+	// isListedWithoutReplica means that unibus lists the stream although no server has it, as after a failed upload.
 	if j.unibus == nil && !j.isListedWithoutReplica {
 		return nil
 	}
@@ -466,7 +473,7 @@ func (j *job) removeExisting(ctx context.Context) error {
 		}
 	}
 
-	j.streamPair = streamPair{old: j.old}
+	j.streamPair = streamPair{old: j.old} // forget the stream in unibus, and its record
 	j.isListedWithoutReplica = false
 	return j.run.Ledger.remove(j.name())
 }
@@ -485,6 +492,7 @@ func (j *job) closeExisting(ctx context.Context) error {
 		return nil
 	}
 
+	// Close the stream, and mark it as an inactive copy that ends at its present last sequence.
 	before := j.unibus
 	changes := streamio.ClosedSettings(j.name())
 	maps.Copy(changes, inactiveCopyMark(before.State.LastSeq).AddTo(before.Config))
@@ -503,9 +511,9 @@ func (j *job) closeExisting(ctx context.Context) error {
 	return cmp.Or[error](j.run.New.UpdateStream(ctx, before.Config), err, &permanentError{Refused, "a program has just written to it in unibus"})
 }
 
-// checkNoMessagesConsumed returns an error if the existing stream in unibus may have consumed messages from a stream
-// that it mirrors or sources, and that removes what it has delivered, such as a work queue. Replacing it would lose
-// those messages.
+// checkNoMessagesConsumed guards the replacement of the stream's existing copy in unibus. That copy may mirror or
+// source a stream (an origin) that removes what it has delivered, such as a work queue. If the origin has fewer
+// messages than when it was copied, they may now exist only here, so this returns an error.
 func (j *job) checkNoMessagesConsumed(ctx context.Context) error {
 	if j.unibus == nil {
 		return nil
@@ -572,10 +580,10 @@ func (j *job) finish(ctx context.Context, action Action) error {
 // recordSettings saves the copy's current settings in the ledger, so that this run's own changes to them aren't later
 // mistaken for an application's.
 func (j *job) recordSettings(ctx context.Context) error {
-	here, err := fetchStream(ctx, j.run.New, j.name())
+	copied, err := fetchStream(ctx, j.run.New, j.name())
 	if err != nil {
 		return err
 	}
-	j.record.Copy.updateSettings(here.fingerprint())
+	j.record.Copy.updateSettings(copied.fingerprint())
 	return j.run.Ledger.put(j.name(), *j.record)
 }
