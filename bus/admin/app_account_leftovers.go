@@ -16,7 +16,7 @@ func (l *Live) AppAccountLeftovers() []bus.AppAccountLeftovers {
 	leftovers := leftoverSet{}
 	sso, _ := access.SSO(state)
 
-	// Add the groups first, because addUser depends on them.
+	// Add the single sign-on groups first. addUser omits the grants that a listed group accounts for.
 	for _, group := range sso.Groups {
 		for _, granted := range group.Accounts {
 			leftovers.entry(granted.Account).Groups = append(leftovers.entry(granted.Account).Groups, group.Group)
@@ -30,7 +30,7 @@ func (l *Live) AppAccountLeftovers() []bus.AppAccountLeftovers {
 		leftovers.addUser(state, u)
 	}
 	for _, w := range state.WorkloadLogins() {
-		if w.Ended == "" {
+		if w.Ended == "" { // Ended says why a login no longer works
 			leftovers.entry(w.Account).Workloads = append(leftovers.entry(w.Account).Workloads, w.Name+" of "+string(w.Handle))
 		}
 	}
@@ -79,14 +79,15 @@ func (s leftoverSet) addUser(state access.State, u bus.User) {
 		switch leftovers := s.entry(g.Account); {
 		case g.Ended:
 			leftovers.EndedGrants = append(leftovers.EndedGrants, u.Handle)
+		// List the grant, unless it comes from a single sign-on group and the account's groups are listed. Such a grant
+		// ends when the group loses the account.
 		case g.GrantedBy != bus.SSOActor || len(leftovers.Groups) == 0:
-			// A single sign-on group's grant is omitted, because it ends when the group loses the account.
 			leftovers.Grants = append(leftovers.Grants, u.Handle)
 		}
 	}
 
 	for _, t := range u.LoginTokens() {
-		if t.Account != "" && u.TokenEnd(t, state.Now) == "" {
+		if t.Account != "" && u.TokenEnd(t, state.Now) == "" { // TokenEnd says why a token no longer works
 			s.entry(t.Account).Tokens = append(s.entry(t.Account).Tokens, t.ID)
 		}
 	}

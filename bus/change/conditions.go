@@ -34,29 +34,32 @@ func (a *Attempt) beginUserWrite(ctx context.Context) (access.State, writeCondit
 	return state, writeCondition{revision: state.LastUserSequence(), filter: allUsersFilter}
 }
 
-// beginMembershipWrite takes this process's write lock for user k's memberships. It returns the state on which to base
-// a change of user k's membership in room id, and the compare-and-set condition for its write. The condition is that
-// none of the user's membership records, readable or not, has changed since. Otherwise two rooms could add the user at
-// once and exceed the room limit, and the user could no longer connect. Every write of a membership must use this
-// condition, for the reason given at allUsersFilter.
+// beginMembershipWrite prepares a change of user k's membership in room id. It takes this process's write lock for the
+// user's memberships, and returns the state to base the change on and the compare-and-set condition for the write.
 //
-// A subject filter makes nats-server scan the members of all rooms. To avoid that, from storage format level 7 on each
-// write uses the revision of its predecessor as its message ID. The stream rejects a duplicate ID for two minutes,
-// which is longer than a View with a valid lease can lag. The revision of the key itself protects against writers that
-// were paused for longer.
+// The condition is that none of the user's membership records, readable or not, has changed since that state. Otherwise
+// two rooms could add the user at once and exceed the room limit, and the user could no longer connect. Every write of
+// a membership must use this condition, for the reason given at allUsersFilter.
 func (a *Attempt) beginMembershipWrite(ctx context.Context, id bus.RoomID, k bus.UserKey) (access.State, writeCondition) {
 	filter := stream.Subject(stream.Members, "*."+k.Hex())
 	a.lockWrites(ctx, filter)
 	state := a.State()
+
+	// Expect the last revision on any subject that matches the filter, that is, of the user's memberships in all rooms.
 	cond := writeCondition{revision: state.NewestMembership(k), filter: filter}
 
 	if state.Level < stream.Level7 {
 		return state, cond
 	}
 
+	// The filter makes nats-server scan the members of all rooms, so from storage format level 7 on a message ID
+	// replaces it. The ID is made from the revision of the user's newest membership, so two writes based on the same
+	// state collide. The stream rejects a duplicate ID for two minutes, which is longer than a service with a valid
+	// lease can lag.
 	cond.dedupID = fmt.Sprintf("%.32s %d", k.Hex(), cond.revision)
 
-	// Until every writer sends a message ID, the subject filter is needed as well.
+	// Drop the filter once every writer sends a message ID. Then expect only the revision of this one key, which
+	// protects against writers that were paused for longer.
 	if a.allWritersDeduplicate(state) {
 		cond.revision = access.RevisionOf(state, access.MemberKey(id, k))
 		cond.filter = ""
@@ -64,9 +67,10 @@ func (a *Attempt) beginMembershipWrite(ctx context.Context, id bus.RoomID, k bus
 	return state, cond
 }
 
-// allWritersDeduplicate reports whether every membership write that may be in flight in the cluster carries a deduplication
-// ID. Until then, all writers must use the same subject filter. It becomes true a grace period after storage format level 7 is
-// first seen, when the leases of writers at an older level have expired.
+// allWritersDeduplicate reports whether every membership write that may be in flight in the cluster carries a message
+// ID, by which the stream rejects concurrent writes. Until then, writers must also guard their writes with a subject
+// filter. It becomes true a grace period after this process first sees storage format level 7, when the leases of
+// writers at an older level have expired.
 func (c *storeCore) allWritersDeduplicate(state access.State) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()

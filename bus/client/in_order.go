@@ -45,7 +45,8 @@ func InOrder(messages iter.Seq2[Message, error]) iter.Seq2[Message, error] {
 	}
 }
 
-// Ordered is like InOrder for a slice of messages.
+// Ordered returns the stored messages of a durable room with each sender's messages once and in the order in which they
+// were sent. It is InOrder for a slice.
 func Ordered(messages []Message) []Message {
 	r := newOrderedReader()
 	out := make([]Message, 0, len(messages))
@@ -101,12 +102,14 @@ func newOrderedReader() *orderedReader {
 
 // add buffers the next message in storage order, unless it is a duplicate.
 func (r *orderedReader) add(m Message) {
+	// The reorderer drops duplicates, which shows only in its counter.
 	duplicatesBefore := r.stats.Duplicates
 	r.reorderer.add(m, time.Time{}) // no time is needed, because waits are limited by size
 	if r.stats.Duplicates > duplicatesBefore {
 		return
 	}
 
+	// Reserve the next output position for this sender's session.
 	r.slots = append(r.slots, sessionKeyOf(m))
 	r.bytes += len(m.Data)
 	r.buffered.add(m.Seq, true)
@@ -116,6 +119,8 @@ func (r *orderedReader) add(m Message) {
 // flush is true or the buffer is full, it gives up on the earlier message instead of waiting. It returns false if yield
 // returns false.
 func (r *orderedReader) yieldReady(yield func(Message, error) bool, flush bool) bool {
+	// r.slots has one entry for each buffered message, in storage order, which names its sender's session. Each slot is
+	// filled with that session's next message in sending order.
 	for len(r.slots) > 0 {
 		session := r.slots[0]
 		if len(r.ready[session]) == 0 {
@@ -134,7 +139,7 @@ func (r *orderedReader) yieldReady(yield func(Message, error) bool, flush bool) 
 		r.bytes -= len(m.Data)
 		r.buffered.remove(m.Seq)
 
-		// A reader that resumes after m must not skip any message that is still buffered.
+		// Next is where a reader resumes after m. It must not skip any message that is still buffered.
 		m.Next = r.buffered.lowest(m.Seq + 1)
 		if !yield(m, nil) {
 			return false
@@ -143,12 +148,12 @@ func (r *orderedReader) yieldReady(yield func(Message, error) bool, flush bool) 
 	return true
 }
 
-// skipMissing gives up waiting for the next missing messages of session id, and delivers the buffered messages that
-// directly follow them. The session must have buffered messages.
+// skipMissing gives up waiting for the next missing messages of session id (one run of a sender's message numbering),
+// and delivers the buffered messages that directly follow them. The session must have buffered messages.
 func (r *reorderer) skipMissing(id sessionKey) {
 	for _, s := range r.senders[id.sender].sessions {
 		if s.id == id.id {
-			r.skipTo(s, slices.Min(slices.Collect(maps.Keys(s.held))))
+			r.skipTo(s, slices.Min(slices.Collect(maps.Keys(s.held)))) // skip to the lowest number that is buffered
 			return
 		}
 	}

@@ -28,12 +28,13 @@ func (r *Room) sendNonDurable(ctx context.Context, m *nats.Msg, future *PublishF
 		return
 	}
 
-	// Join the current batch if it waits for the same flush with the same context. Otherwise start a new one.
+	// The receipt stands for the flush that will confirm m. Join the current batch if it waits for the same flush with
+	// the same context. Otherwise start a new one.
 	r.mu.Lock()
 	if b := r.receipts; b != nil && b.receipt == receipt && b.ctxDone == ctx.Done() {
 		b.messages = append(b.messages, sentMessage{m, future})
 		r.mu.Unlock()
-		receipt.release(r.conn) // the batch's own receipt keeps the Conn from switching connections
+		receipt.release(r.conn) // the batch already holds this receipt, which keeps the Conn from switching connections
 		return
 	}
 
@@ -46,6 +47,7 @@ func (r *Room) sendNonDurable(ctx context.Context, m *nats.Msg, future *PublishF
 // confirmBatch waits until the server has received the messages in b, and completes their futures. Messages that the
 // server denied are retried in the background.
 func (r *Room) confirmBatch(ctx context.Context, b *receiptBatch) {
+	// The receipt stands for the flush that follows the messages. Its result says which subjects the server denied.
 	confirmed := b.receipt.wait(ctx, r.conn, r.id)
 
 	// Stop further messages from joining the batch.
@@ -65,9 +67,9 @@ func (r *Room) confirmBatch(ctx context.Context, b *receiptBatch) {
 		}
 	}
 
-	r.releaseWindow(len(finished)) // one slot each: only messages to durable rooms take several
+	r.releaseWindow(len(finished)) // free one slot of the send window for each message
 	for _, m := range finished {
-		m.future.complete(0, confirmed.err)
+		m.future.complete(0, confirmed.err) // no sequence number, because the room stores nothing
 	}
 
 	for _, m := range denied {

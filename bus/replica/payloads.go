@@ -13,15 +13,16 @@ import (
 // To save bandwidth, a room's payloads are transferred only once: one replica sends them, and the others send only
 // headers. From the first message for which that isn't enough, all replicas send payloads.
 
-// sharePayload copies the payload of message seq from the replica that sends payloads to the replicas that sent only
-// its headers. It returns false if that replica doesn't have the message, or if another replica's headers don't match
-// it.
+// sharePayload completes message seq for the replicas that are read with headers only. Just one replica is read with
+// payloads, and sharePayload copies the payload from there. It returns false if that replica doesn't have the message,
+// or if another replica's headers don't match it.
 func (r *replicaReader) sharePayload(seq uint64) bool {
 	full := r.payloadSource()
 	if full == nil || !full.isAt(seq) {
 		return false
 	}
 
+	// A source's head is its next message.
 	expected := withoutPayload(full.head)
 	for _, src := range r.sources {
 		if !src.headersOnly || !src.isAt(seq) {

@@ -52,6 +52,7 @@ func waitToStart(t testing.TB, o Options) (started func()) {
 	}
 	defer releaseLong()
 
+	// An "early" slot stands for a cluster that has started but whose test isn't running yet.
 	return slotEarly.acquire(t, "to start", func() bool {
 		return len(slotEarly.acquiredTimes()) < maxEarlyClusters && (o.Long || len(slotLong.acquiredTimes()) == 0)
 	})
@@ -102,7 +103,8 @@ func (s slotKind) acquire(t testing.TB, what string, isFree func() bool) (releas
 		}
 		defer unlock()
 
-		// Check and take the slot under the directory's lock, which all test processes share.
+		// Check and take the slot under the directory's lock, which all test processes share. A test that already holds
+		// a "running" slot skips the check.
 		if runningSlots, _ := filepath.Glob(filepath.Join(slotDir(), string(slotRunning)+testSuffix+"*")); len(runningSlots) == 0 && !isFree() {
 			return errBusy
 		}

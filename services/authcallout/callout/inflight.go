@@ -31,9 +31,12 @@ func newInflightResponses() *inflightResponses {
 	return r
 }
 
-// add registers a login approval that a server may act on within ttl. It calls releaseHold when the response expires or
-// is canceled, and then onExpire if it expired. Call add before sending the response, because the connect event may
-// arrive immediately. The returned function cancels this response, but not a later one with the same key.
+// add registers a response that approves a login, and that a server may act on within ttl. While the response is in
+// flight, a hold keeps changes to the user's access from being confirmed. add calls releaseHold when the response
+// expires or is canceled, and then onExpire if it expired.
+//
+// Call add before sending the response, because the connect event may arrive immediately. The returned function cancels
+// this response, but not a later one with the same key.
 func (r *inflightResponses) add(key responseKey, releaseHold func(), ttl time.Duration, onExpire func()) (cancel func()) {
 	response := &inflightResponse{releaseHold: releaseHold}
 	cancel = func() { r.release(key, response) }
@@ -56,9 +59,9 @@ func (r *inflightResponses) add(key responseKey, releaseHold func(), ttl time.Du
 	return cancel
 }
 
-// remove removes the response registered under key, and returns the function that releases its hold, which the caller
-// must call. It returns nil if this instance did not send the response or the response has expired. If expected is not
-// nil, the entry is removed only if it is that response.
+// remove removes the response registered under key, and returns the function that releases its hold (which delays
+// changes to the user's access), which the caller must call. It returns nil if this instance did not send the response
+// or the response has expired. If expected is not nil, the entry is removed only if it is that response.
 func (r *inflightResponses) remove(key responseKey, expected *inflightResponse) (releaseHold func()) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

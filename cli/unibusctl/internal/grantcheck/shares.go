@@ -11,6 +11,8 @@ func (in *Inquiry) reviewShares(r *Review, shares []bus.AppShare) {
 		r.add(Holder{Kind: "account", Name: string(other), Answer: Answer{answer.Verdict, answer.How + ", through " + through}})
 	}
 
+	// share.From is the exporter, and share.To the importer. The importer of subjects can read them, and the importer
+	// of a service can publish requests to it. For the exporter it is the other way round.
 	for _, share := range shares {
 		switch {
 		case share.From == account && share.Kind == bus.ShareSubjects:
@@ -44,12 +46,14 @@ func (in *Inquiry) reviewShares(r *Review, shares []bus.AppShare) {
 	}
 }
 
-// answerForOrigin answers the question for the exporter of share, a shared consumer through which that account's stream
-// may be copied into this account.
+// answerForOrigin answers the access question for the account that exports share. The share is a consumer on one of
+// that account's streams, through which the stream may be copied into the account in question.
 func (in *Inquiry) answerForOrigin(share bus.AppShare) (a Answer) {
 	how := "using its own stream " + share.Stream + ", which this account copies"
 
-	// The exporter has access if the messages come from its stream, or possibly if some stream's settings are unknown.
+	// considerEntryPoints checks whether the exporter's stream is one of entryPoints, the places where the messages in
+	// question can originate. If some stream's settings are unknown, it possibly is. keepBest takes the weakest of the
+	// verdicts that it is given, and keeps the best result so far.
 	considerEntryPoints := func(entryPoints []location, maxVerdict Verdict) {
 		a.keepBest(how, Possibly, maxVerdict, yesIf(in.hasUnknownStream))
 		for _, l := range entryPoints {
@@ -62,7 +66,8 @@ func (in *Inquiry) answerForOrigin(share bus.AppShare) (a Answer) {
 		return a
 	}
 
-	// The exporter can delete messages only by overwriting them, which needs a per-subject limit or rollups.
+	// The exporter can delete messages only by overwriting them, which needs a per-subject limit or rollups. Check each
+	// stream that holds the messages.
 	for _, s := range in.streamParts {
 		considerEntryPoints(s.streamEntryPoints, min(Possibly, s.hasSetting(s.MaxPerSubject > 0 || s.AllowRollup)))
 	}

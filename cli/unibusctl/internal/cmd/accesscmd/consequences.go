@@ -29,8 +29,9 @@ func previewChange(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, user 
 	cmdutil.PrintNotes(a, consequences)
 }
 
-// previewBeforePrompt calls previewChange if the command is about to ask a person. With --yes it makes no
-// request, so it cannot hold up the change.
+// previewBeforePrompt prints the side effects that edit would have on user, if the command is about to ask a person for
+// confirmation. adjust, if not nil, can filter them first. With --yes it makes no request, so it cannot hold up the
+// change.
 func previewBeforePrompt(ctx context.Context, a *cmdutil.App, user string, edit consequence.Edit, adjust func(*bus.Consequences)) {
 	if a.Yes || !a.CanConfirm() {
 		return
@@ -89,8 +90,9 @@ func omitHooks(c *bus.Consequences) {
 	c.Ended.Hooks = nil
 }
 
-// showHooksAsRevoked adjusts a preview for "user revoke --hooks". It moves the hooks and read tokens that the user has
-// seen from the credentials that stay valid to those that end.
+// showHooksAsRevoked adjusts a preview for "user revoke --hooks". That command revokes the webhooks and read tokens
+// whose secret the user has seen directly, so they move from the credentials that stay valid (c.Left) to those that end
+// (c.Ended).
 func showHooksAsRevoked(c *bus.Consequences) {
 	for _, h := range c.Left.Hooks {
 		if isSeenDirectly(h) {
@@ -99,7 +101,8 @@ func showHooksAsRevoked(c *bus.Consequences) {
 	}
 	c.Left.Hooks = slices.DeleteFunc(c.Left.Hooks, isSeenDirectly)
 
-	// A revoked read token can't be renewed, so describe it like any other hook, without that advice.
+	// A revoked read token can't be renewed. Clear Reads, so that it is described like any other hook, without the
+	// advice to renew it.
 	for i := range c.Ended.Hooks {
 		c.Ended.Hooks[i].Reads = false
 	}

@@ -28,6 +28,6 @@ func EffectsOf(before, after string) (e Effects) {
 		RenamesCluster:   next.setting("cluster.name").string() != running.setting("cluster.name").string(),
 		ClosesAllClients: len(next.changedAuthSettings(running)) > 0,
 		LowerPayload:     newLimitIfLowered("max_payload", defaultMaxPayload),
-		LowerConnections: newLimitIfLowered("max_connections|max_conn", defaultMaxConnections),
+		LowerConnections: newLimitIfLowered("max_connections|max_conn", defaultMaxConnections), // "a|b" lists alternative names of a setting
 	}
 }

@@ -51,12 +51,13 @@ func (c *Cluster) Change(ctx context.Context, edit func(*inventoryedit.Draft) er
 			if err := c.applyDraft(ctx, draft); err != nil {
 				return err
 			}
-			return c.closeOutdatedLeafLinks(ctx, changes)
+			return c.closeOutdatedLeafLinks(ctx, changes) // a reload doesn't update existing leaf node connections
 		}
 		if err := c.applyAndAudit(ctx, changes, apply); err != nil {
 			return err
 		}
 
+		// Warn of added shares that let another account delete messages, and of too little space.
 		c.warnOfDeletions(ctx, draft.AddedShares())
 		c.warnOfSpace(draft.Before)
 		return nil
@@ -119,13 +120,15 @@ func (c *Cluster) confirmRemovals(ctx context.Context, d *inventoryedit.Draft) e
 func (c *Cluster) applyDraft(ctx context.Context, d *inventoryedit.Draft) error {
 	if len(d.AddedShares()) == 0 || len(d.Accounts) == len(d.Before.Accounts) {
 		return c.applyFile(ctx, d.File)
+		//
 	}
 
 	if err := c.checkShareLevel(ctx, d.AddedShares()); err != nil {
 		return err
 	}
 
-	// Apply the new accounts with the old shares, and then with the new shares.
+	// Apply the new accounts with the old shares, and then with the new shares. A share is an export from one account
+	// to another.
 	for _, shares := range [][]bus.AppShare{d.Before.Shares, d.Shares} {
 		step, err := inventory.Open(d.File.Path)
 		if err != nil {
@@ -148,6 +151,7 @@ func (c *Cluster) applyFile(ctx context.Context, file *inventory.File) error {
 		return c.saveAndRender(ctx, file)
 	}
 
+	// Note which configuration each process runs with, so that they can be marked as up to date after the reload.
 	digestsBefore, err := c.digests()
 	if err != nil {
 		return err
@@ -166,7 +170,7 @@ func (c *Cluster) applyFile(ctx context.Context, file *inventory.File) error {
 	if err := c.markStillUpToDate(digestsBefore); err != nil {
 		return err
 	}
-	return c.warnOfLeftovers(ctx)
+	return c.warnOfLeftovers(ctx) // grants and invites that added accounts inherit, or removed ones leave behind
 }
 
 // checkAccountChanges returns an error if the cluster can't safely switch to the accounts and shares in inv, for
@@ -193,6 +197,9 @@ func (c *Cluster) saveAndRender(ctx context.Context, file *inventory.File) (err 
 	}
 
 	accountsBefore := c.renderedAccounts()
+
+	// Generate the configuration and validate it. Nodes that haven't yet run with an edited nats.conf keep the last
+	// working one.
 	if err = c.configure(); err == nil {
 		err = cmp.Or(c.checkAccountRules(), c.checkServerAccepts(ctx), c.holdBackConfEdit())
 	}

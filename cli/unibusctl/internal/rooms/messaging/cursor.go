@@ -54,6 +54,8 @@ func (s *Session) historyQuery(ctx context.Context, id bus.RoomID, from From) (c
 
 	ctx, cancel := s.WithTimeout(ctx, term.ReadTimeout)
 	defer cancel()
+
+	// RewindCursor returns next unchanged unless the room has been restored since.
 	next := from.query.After + 1
 	rewound, err := s.API.RewindCursor(ctx, id, next, from.at)
 	if err != nil || rewound == next {

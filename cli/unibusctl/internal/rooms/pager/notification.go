@@ -103,8 +103,9 @@ func composePage(room bus.RoomID, due []*trackedAlert, skipped []skippedUser) co
 	return page
 }
 
-// composeUpdate builds a silent notification with one status line for each group of similar alerts, newest first. The
-// text stays the same when only part of a group resolves, because every change costs an ntfy message.
+// composeUpdate builds a silent notification about the state of alerts, with one status line for each group of similar
+// alerts, newest first. The text stays the same when only part of a group resolves, because every change of the text
+// uses up a message of the ntfy push service's quota.
 func composeUpdate(room bus.RoomID, all []*trackedAlert) content {
 	update := content{text: "The alert was deleted."} // shown if no alerts remain
 	groups := groupAlerts(slices.SortedStableFunc(slices.Values(all), func(a, b *trackedAlert) int { return cmp.Compare(b.Seq, a.Seq) }))
@@ -134,9 +135,9 @@ func composeUpdate(room bus.RoomID, all []*trackedAlert) content {
 func (g alertGroup) formatStatus() string {
 	alert := g[max(0, slices.IndexFunc(g, (*trackedAlert).isOpen))]
 	switch {
-	case alert.outcome != "":
+	case alert.outcome != "": // such as "Resolved"
 		return alert.outcome + ": "
-	case alert.hasEnded && alert.Room != "": // an access request was approved, denied or withdrawn, or the access has ended
+	case alert.hasEnded && alert.Room != "": // Room marks an access request; it was approved, denied or withdrawn, or the access has ended
 		return "Closed: "
 	case alert.SnoozedBy != "":
 		return fmt.Sprintf("Snoozed by %s until %s: ", alert.SnoozedBy, alert.SnoozedUntil.UTC().Format("Mon 15:04 UTC"))
