@@ -12,10 +12,10 @@ import (
 // This file finds the invites that specify a username without reading all invites. From storage format level 8 on, the
 // username's reservation lists them. Older invites are found by one scan in the life of a process.
 
-// invitesForHandle returns the invites that specify the username handle, given that name's stored reservation. It may
-// omit invites that no longer reserve the name.
+// invitesForHandle returns the invites that were made out for the username handle. reservation is the stored record
+// that reserves that name. Invites that no longer reserve the name may be omitted.
 func (a *Attempt) invitesForHandle(ctx context.Context, handle bus.Handle, reservation Reservation) ([]bus.InviteInfo, error) {
-	if a.State().Level < stream.Level8 {
+	if a.State().Level < stream.Level8 { // reservations don't list their invites yet, so search all invites
 		all, err := a.listInvites(ctx)
 		return withValidity(a.State(), slices.DeleteFunc(all, func(i bus.InviteInfo) bool { return i.Handle != handle })), err
 	}
@@ -52,7 +52,7 @@ func (c *storeCore) scanInvitesOnce(ctx context.Context) (map[bus.Handle][]strin
 	}
 
 	// Let only one caller scan. The others find its result once they get the lock.
-	unlock, err := c.lockKey(ctx, "the invites")
+	unlock, err := c.lockKey(ctx, "the invites") // the key is only a name for the lock
 	if err != nil {
 		return nil, err
 	}
@@ -76,11 +76,11 @@ func (c *storeCore) scanInvitesOnce(ctx context.Context) (map[bus.Handle][]strin
 	return scanned, nil
 }
 
-// updatedInviteList returns the Invites field, a space-separated list of IDs, for a username reservation that replaces
-// old. If newInviteID is not empty, the list gains that ID, and loses the invites that can never reserve the username
-// again.
+// updatedInviteList returns the new value of the Invites field when the username reservation old is rewritten. The
+// field is a space-separated list of the invites for that username. If newInviteID is not empty, the list gains that
+// ID, and loses the invites that were withdrawn or have expired.
 func (a *Attempt) updatedInviteList(ctx context.Context, old Reservation, newInviteID string) (string, error) {
-	if newInviteID == "" || a.State().Level < stream.Level8 {
+	if newInviteID == "" || a.State().Level < stream.Level8 { // the list is stored from storage format level 8 on
 		return old.Invites, nil
 	}
 

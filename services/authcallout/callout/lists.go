@@ -20,7 +20,7 @@ const (
 // applyLists updates the table from the servers' connection lists. If onlyUser is not empty, they cover just the user
 // with that nkey. Call it once after each beginListing.
 func (e *Enforcer) applyLists(lists sys.ConnectionLists, onlyUser string) {
-	for _, list := range lists.Whole {
+	for _, list := range lists.Whole { // the lists of which every page has arrived
 		e.applyServerList(list, lists.Began, onlyUser)
 	}
 	e.pendingLists--
@@ -34,7 +34,7 @@ func (e *Enforcer) applyLists(lists sys.ConnectionLists, onlyUser string) {
 // that nkey.
 func (e *Enforcer) applyServerList(list *sys.Listing, listedAt time.Time, onlyUser string) {
 	srv, _ := e.table.ensureServer([]byte(list.Server), []byte(list.Node))
-	if onlyUser == "" { // otherwise another user may have a connection there that must be closed
+	if onlyUser == "" { // only a full list shows that the server has no connection left that must be closed
 		srv.unresponsive = false
 		e.sweepState(srv.node).listedServer = srv.id
 	}
@@ -50,14 +50,14 @@ func (e *Enforcer) applyServerList(list *sys.Listing, listedAt time.Time, onlyUs
 	for _, row := range list.Rows {
 		listed[row.CID] = true
 		id := connID{srv, row.CID}
-		if e.closedWhileListing[id] || e.serviceKeys[string(row.User)] {
+		if e.closedWhileListing[id] || e.serviceKeys[string(row.User)] { // closed since the list was requested, or one of unibus's own services
 			continue
 		}
 		if conn := e.table.byID[id]; conn != nil && conn.owner.nkey == string(row.User) {
 			knownByUser[conn.owner] = append(knownByUser[conn.owner], conn)
 		} else if added := e.handleConnect(srv, row, "sweep"); added.kick != nil && added.Revision != 0 {
-			// It is forbidden, so report it if its connect event turns out to be lost. A connection without tags
-			// (Revision 0) is exempt, because it may never have had the lost permission.
+			// handleConnect has begun to close it, so report it if its connect event turns out to be lost. A connection
+			// without tags (Revision 0) is exempt, because it may never have had the lost permission.
 			e.awaitingEvent[added.id] = true
 			time.AfterFunc(connEventTimeout, func() { e.reportMissedEvent(added) })
 		}
@@ -66,7 +66,7 @@ func (e *Enforcer) applyServerList(list *sys.Listing, listedAt time.Time, onlyUs
 	// Remove the connections that the list lacks, unless they are newer than the list.
 	for _, conn := range e.table.connsOnServer(srv, onlyUser) {
 		switch isMissing := !listed[conn.id.cid] && conn.firstSeen.Before(listedAt); {
-		case isMissing && conn.isLeaf:
+		case isMissing && conn.isLeaf: // a leaf node that is still being set up may be missing from the list
 			go e.checkUnlistedLeafNode(conn)
 		case isMissing:
 			e.handleDisconnect(conn.id)
@@ -79,25 +79,27 @@ func (e *Enforcer) applyServerList(list *sys.Listing, listedAt time.Time, onlyUs
 	}
 }
 
-// recheckConns checks the already known connections of a user that appear in a server's list, and retries what the
-// server hasn't confirmed.
+// recheckConns checks conns, the already known connections of a user that a server has just listed again. If the server
+// never confirmed an attempt to close one of them (a kick), it retries that as needed.
 func (e *Enforcer) recheckConns(user *userConns, conns []*connection) {
 	current, _ := e.view.Access(user.key)
 	_, hasLease := e.view.Lease()
 
 	for _, conn := range conns {
-		if !conn.closeUnconfirmed || conn.kick != nil {
+		if !conn.closeUnconfirmed || conn.kick != nil { // no unconfirmed kick, or another one is running
 			continue
 		}
+
+		// exceeds means that the connection has permissions that the user has lost.
 		switch exceeds := e.view.State().Exceeds(conn.Session, current); {
 		case !hasLease && exceeds && e.view.Complete():
 			// A server that returns from a partition forces an election, which can make all leases expire. Repeating a
 			// kick needs no lease.
 			e.kick(conn, "narrowed")
 		case hasLease && !exceeds:
-			// The connection is allowed, so the unconfirmed kick was only meant to force a reconnect. The client may
-			// have missed that request. The check below repeats it if it was about new permissions, and the renewal
-			// timer repeats any other.
+			// The connection is allowed, so the unconfirmed kick was only meant to force a reconnect, and the client
+			// may have missed the hint to do so. Reset the state, so that it is asked again: by the check below if it
+			// has new permissions to pick up, and otherwise by the renewal timer.
 			conn.closeUnconfirmed = false
 			conn.hintedAccess = nil
 			if conn.renewTimer != nil {
@@ -108,12 +110,12 @@ func (e *Enforcer) recheckConns(user *userConns, conns []*connection) {
 	}
 
 	if hasLease {
-		e.checkSelectedConns(user, conns, "narrowed")
+		e.checkSelectedConns(user, conns, "narrowed") // "narrowed" is the reason in logs and metrics
 	}
 }
 
-// reportMissedEvent logs and counts a forbidden connection that was found only in a server's connection list. It does
-// nothing if the connection's connect event has arrived in the meantime.
+// reportMissedEvent logs and counts a connection that had to be closed, but was found only in a server's periodic
+// connection list, because its connect event was lost. It does nothing if that event has arrived in the meantime.
 func (e *Enforcer) reportMissedEvent(conn *connection) {
 	e.mu.Lock()
 	defer e.mu.Unlock()

@@ -11,9 +11,9 @@ import (
 	"unibus.internal/internal/applimit"
 )
 
-// Attention returns the problems in the accounts that v allows, and how complete the statistics behind them are. Site
-// problems come first, then stream and consumer problems from the worst down, then account limits. Consumers of one
-// stream that have the same problem share one item.
+// Attention returns the problems in the accounts that the caller may see (v), and how complete the statistics behind
+// them are. Problems of remote sites come first, then stream and consumer problems from the worst down, then account
+// limits. Consumers of one stream that have the same problem share one item.
 func (w *Watcher) Attention(v Visibility) ([]bus.AttentionItem, bus.AppCoverage) {
 	stats := w.currentStats()
 	visible, _ := stats.visibleAccounts(v, bus.AppFiguresQuery{}) // fails only if the query names an account
@@ -44,7 +44,8 @@ func (w *Watcher) Attention(v Visibility) ([]bus.AttentionItem, bus.AppCoverage)
 				continue
 			}
 
-			// A stream that is silent only because remote sites are disconnected gets no item.
+			// A stream is "silent" if it hears nothing from a stream that it copies. That gets no item if the only
+			// cause is that remote sites are disconnected.
 			if isExpected := condition == bus.AppSilent && isSilentOnlyForAwaySites(s); slices.Contains(s.Faults, condition) && !isExpected {
 				items = append(items, streamItem(s, condition))
 			}
@@ -89,7 +90,7 @@ func streamItem(s *bus.AppStreamInfo, problem bus.AppCondition) bus.AttentionIte
 	case bus.AppConsumerVanished:
 		item.Kind = bus.AttentionConsumerVanished
 		item.Consumer = s.Vanished[0].Name
-		item.Urgent = s.Retention == "interest" || s.Vanished[0].Skipped
+		item.Urgent = s.Retention == "interest" || s.Vanished[0].Skipped // urgent if the backlog is lost
 		item.What = describeVanished(s)
 	case bus.AppSilent:
 		origin := findOrigin(s, problem)

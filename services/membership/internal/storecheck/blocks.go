@@ -86,8 +86,8 @@ type blockReader struct {
 	decompresses bool                  // if false, a compressed block causes errCompressed
 }
 
-// update reads the directory's new data, given the previously known blocks, and returns the blocks that exist now,
-// oldest first. stale lists the known blocks that were deleted or read again from the beginning.
+// update reads what has been added to the directory's block files since known was recorded, and returns the blocks that
+// exist now, oldest first. stale lists the known blocks that were deleted or read again from the beginning.
 func (r blockReader) update(known []block) (blocks, stale []block, err error) {
 	indexes, err := listBlocks(r.dir)
 	if err != nil {
@@ -99,7 +99,7 @@ func (r blockReader) update(known []block) (blocks, stale []block, err error) {
 	for _, index := range indexes {
 		b := staleByIndex[index]
 		b.Index = index
-		continued, err := r.updateBlock(&b)
+		continued, err := r.updateBlock(&b) // continued: only new records were read, and the earlier ones still count
 		if errors.Is(err, fs.ErrNotExist) { // the server has just deleted the block
 			continue
 		} else if err != nil {
@@ -151,6 +151,7 @@ func (r blockReader) updateBlock(b *block) (continued bool, err error) {
 		return false, err
 	}
 
+	// Reading can continue where it stopped if the file is unchanged or was appended to, unless a full reread is due.
 	unchanged := info == b.File
 	hasGrown := info.sameFile(b.File) && info.Size > b.File.Size && !b.Compressed
 	continued = (unchanged || hasGrown) && !r.shouldReread(b)
@@ -167,14 +168,14 @@ func (r blockReader) updateBlock(b *block) (continued bool, err error) {
 		dropCache(f) // otherwise the page cache would hide a disk fault until the next boot
 	}
 
-	// Continue only if the last known record is still in place.
+	// Continue only if the last known record is still in place. b.Valid is where that record ends, with its checksum.
 	if continued && b.Valid > 0 {
 		var sum [checksumLen]byte
 		_, err := f.ReadAt(sum[:], b.Valid-checksumLen)
 		continued = err == nil && littleEndian.Uint64(sum[:]) == b.Checksum
 	}
 	if continued {
-		b.Samples = slices.Clone(b.Samples) // don't modify the slice in the caller's ledger
+		b.Samples = slices.Clone(b.Samples) // don't modify the caller's copy of the block
 		b.Grown = true
 		b.Fault = ""
 	} else {
@@ -205,10 +206,11 @@ func (r blockReader) updateBlock(b *block) (continued bool, err error) {
 	return continued, err
 }
 
-// readRecords reads records from the given reader and adds them to b's state, calling r.visit for each message.
-func (r blockReader) readRecords(b *block, from io.Reader) error {
-	return readRecords(from, blockKey(r.name, b.Index), func(rec *record) {
-		b.Valid += rec.size
+// readRecords reads the records of block b from src, and updates b's summary with them. It calls r.visit for each
+// message.
+func (r blockReader) readRecords(b *block, src io.Reader) error {
+	return readRecords(src, blockKey(r.name, b.Index), func(rec *record) {
+		b.Valid += rec.size // the length of the valid records so far
 		b.Checksum = rec.checksum
 		b.HighestSeq = max(b.HighestSeq, rec.seq)
 
@@ -233,7 +235,8 @@ const maxFileLen = 1 << 40
 func (b *block) addSample(r *record) {
 	sample := sampleMessage{Seq: r.seq, Time: r.time, Size: r.size}
 
-	// Keep one sample per subject, because the older message is the first to be removed on purpose.
+	// Keep one sample per subject, the newest, because an older message is the first to be removed on purpose. If the
+	// list is full, drop the oldest sample.
 	switch i := slices.IndexFunc(b.Samples, func(other sampleMessage) bool { return other.Subject == string(r.subject) }); {
 	case i >= 0:
 		sample.Subject = b.Samples[i].Subject // reuse the string

@@ -96,15 +96,16 @@ func (w *Writer) ReadBack(ctx context.Context) (messages uint64, isSame bool, er
 	return messages, err == nil && readChecksum == w.sentChecksum, err
 }
 
-// Adopt replaces Upload for a stream that an earlier, interrupted run has already uploaded. It takes over the changes
-// that the earlier run made to the placement and sources, and finishes any pending handover.
+// Adopt continues with a stream that an earlier, interrupted run has already uploaded, and is called in place of
+// Upload. It records in w.Changes how that run changed the stream's placement and sources, and completes the upload if
+// necessary. read yields the original messages.
 func (w *Writer) Adopt(ctx context.Context, read ReadFunc) error {
 	info, err := w.Client.WaitForLeader(ctx, w.name())
 	if err != nil {
 		return err
 	}
 
-	if info.Config.Placement == nil {
+	if info.Config.Placement == nil { // the earlier run had to drop the placement
 		w.Changes["placement"] = nil
 	}
 
@@ -117,8 +118,9 @@ func (w *Writer) Adopt(ctx context.Context, read ReadFunc) error {
 	}
 	w.Changes["sources"] = sources
 
-	// If the stream still has the two replicas that it was uploaded to, hand it over. That requires knowing which
-	// messages it must have.
+	// A stream is uploaded to two replicas, and then handed over: scaled down to the replica that didn't receive the
+	// upload. uploaderKey stays in the metadata until then. The handover needs to know which messages the stream must
+	// have.
 	_, w.usesTwoReplicas = info.Config.Metadata[uploaderKey]
 	if err := w.waitUntilSettled(ctx); err != nil || !w.usesTwoReplicas {
 		return err
@@ -143,8 +145,9 @@ func (w *Writer) Open(ctx context.Context) error {
 		return err
 	}
 
-	// The settings come last, because they remove the mark. If the servers reject a setting that can be dropped, retry
-	// without it.
+	// The settings come last, because they remove the "unfinished" mark. Those that conflict with the consumers'
+	// temporary settings are deferred until ReleaseConsumers. If the servers reject a setting that can be dropped,
+	// retry without it.
 	for {
 		err = w.Client.UpdateStream(ctx, w.configUntilRelease(w.finalConfig()))
 		if !w.dropRejectedSetting(err) {

@@ -26,6 +26,8 @@ func (g *healthGate) warnOfDuplicates(ctx context.Context, running bus.AppAccoun
 	defer nc.Close()
 
 	for _, a := range accounts {
+		// A "split" is a stream whose replicas disagree on its creation time. Endangered lists the streams that source
+		// from it.
 		splits, _ := appstream.SplitIdentities(ctx, sys.AppSurvey{Conn: nc, IsSystem: true, Nodes: g.nodeNames()}, a.Name)
 		for _, s := range splits {
 			if len(s.Endangered) > 0 {

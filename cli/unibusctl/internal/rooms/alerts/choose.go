@@ -34,7 +34,8 @@ func Find(open []Alert, word string) ([]Alert, error) {
 	seq, _ := strconv.ParseUint(strings.TrimPrefix(word, "#"), 10, 64) // 0 if word is not a number
 	hasPrefix := func(id string) bool { return len(word) >= minPrefix && strings.HasPrefix(id, strings.ToLower(word)) }
 
-	// Collect the matching alerts for each way of interpreting word.
+	// Collect the matching alerts for each way of interpreting word. Each alert ID and each group ID counts as a
+	// separate meaning, so that a prefix of two IDs is ambiguous.
 	matchesByMeaning := map[string][]Alert{}
 	for _, a := range open {
 		for meaning, matches := range map[string]bool{
