@@ -13,9 +13,9 @@ func (r AccountRights) Intersect(other AccountRights) AccountRights {
 	return r.intersect(other).restrictStreamLookup(r, other)
 }
 
-// intersect implements Intersect, except that it doesn't restrict [StreamLookupSubject]. It must give the same result
-// in every release, because the permission digest that identifies a session is computed from it when a user's group
-// grant has limits.
+// intersect implements Intersect, except that it doesn't restrict [StreamLookupSubject]. It returns the permissions
+// that both r and other give. The result must be the same in every release: if a user's group grant has limits, the
+// digest that identifies their session's permissions is computed from it.
 func (r AccountRights) intersect(other AccountRights) AccountRights {
 	switch {
 	case other.Includes(r):
@@ -35,7 +35,7 @@ func (r AccountRights) intersect(other AccountRights) AccountRights {
 	}
 
 	// On nats-server 2.15.3, a pattern that ends in * also delivers ("leaks") longer subjects. The result must not leak
-	// any subject that either side denies.
+	// any subject that either side denies. Deny rules for a queue group are left out.
 	if result.mayLeak() {
 		originalDenies := slices.Concat(r.CredentialPermissions().Subscribe.Deny, other.CredentialPermissions().Subscribe.Deny)
 		result.Subscribe = result.Subscribe.withoutLeaksOf(slices.DeleteFunc(originalDenies, hasQueue))
@@ -59,8 +59,8 @@ func (p SubjectPatterns) intersect(other SubjectPatterns) SubjectPatterns {
 	result.Allow = withoutDuplicates(candidates)
 	allowedByP, allowedByOther := indexAllowed(p.effectiveAllows()), indexAllowed(other.effectiveAllows())
 
-	// Drop the candidates that either side doesn't allow. Repeat while that drops patterns with a queue group, because
-	// without them a plain pattern allows every queue group again.
+	// Drop the candidates that either side doesn't allow. What a plain pattern allows depends on the list's queue-group
+	// patterns: without them, it allows every queue group again. So repeat until no queue-group pattern is dropped.
 	for {
 		queued := selectWhere(result.Allow, hasQueue)
 		result.Allow = selectWhere(result.Allow, func(pattern string) bool {
@@ -110,8 +110,8 @@ func (p SubjectPatterns) withoutLeaksOf(denied []string) SubjectPatterns {
 			continue
 		}
 
-		// The deny rule is too long to store, so drop the pattern that leaks. If any pattern has a queue group, drop
-		// the plain patterns too.
+		// One of the deny rules would be too long to store, so drop the pattern that leaks instead. If any allowed
+		// pattern has a queue group, also drop all patterns that have none.
 		p.Allow = selectWhere(p.Allow, func(pattern string) bool {
 			subject, queue := splitQueue(pattern)
 			return subject != leak.Pattern && (queue != "" || !slices.ContainsFunc(p.Allow, hasQueue))
@@ -122,9 +122,9 @@ func (p SubjectPatterns) withoutLeaksOf(denied []string) SubjectPatterns {
 	}
 }
 
-// collapseToPresets rewrites r, which must consist only of subject patterns, to use presets and a private inbox. Each
-// of the candidates whose subjects are all in r's allow lists replaces those subjects, and so does inbox. If the result
-// would be invalid, it returns r unchanged.
+// collapseToPresets rewrites r, which must consist only of subject patterns, in a shorter form. A preset is a named set
+// of patterns. If r allows all subjects of a preset in candidates, that preset replaces them. The same goes for inbox,
+// the prefix of a private inbox. If the result would be invalid, it returns r unchanged.
 func (r AccountRights) collapseToPresets(candidates []Preset, inbox string) AccountRights {
 	collapsed := r
 	publishAllows, subscribeAllows := indexAllowed(r.Publish.Allow), indexAllowed(r.Subscribe.Allow)

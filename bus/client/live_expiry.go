@@ -28,8 +28,8 @@ type requestExpiry struct {
 }
 
 // formatExpiry returns the value of bus.ExpiresHeader, on the cluster's clock, for a live request whose sender waits
-// until deadline. The request is valid for at least clockResolution, by which two hosts' estimates of that clock can
-// differ.
+// until deadline. Two hosts' estimates of that clock can differ by clockResolution, so the request is valid for at
+// least that long.
 func (c *Conn) formatExpiry(deadline time.Time) string {
 	apiCluster := c.cfg.API.cluster
 	clusterNow, isFresh := apiCluster.clock.clusterTime(apiCluster.now(), requesterClockAge)
@@ -47,7 +47,8 @@ func (c *Conn) takeExpiry(m *nats.Msg) requestExpiry {
 		m.Header = nil
 	}
 
-	// Without an expiry, the request's age decides. It may have waited in the socket while this process was paused.
+	// Without a valid header, the request expires by its age, counted from notBefore. It may have waited in the socket
+	// while this process was paused.
 	if err != nil {
 		return requestExpiry{notBefore: c.pauses.earliestArrival(time.Now())}
 	}
@@ -65,6 +66,7 @@ func (r *Room) CheckRequest(ctx context.Context, m Message) error {
 		return bus.E(bus.Invalid, "the message is not a live request of room %s", r.id)
 	}
 
+	// The request has expired if the sender's deadline has passed, or if it is older than any request may be.
 	isPastDeadline := !m.expiry.at.IsZero() && r.conn.cfg.API.hasPassed(ctx, m.expiry.at)
 	if isPastDeadline || elapsedSince(m.expiry.notBefore) > maxRequestTimeout {
 		return bus.E(bus.Unavailable, "the request %s in room %s has expired, and is not run", m.Topic, r.id)
@@ -72,9 +74,9 @@ func (r *Room) CheckRequest(ctx context.Context, m Message) error {
 	return nil
 }
 
-// hasPassed reports whether the cluster's clock is past t. If the last reading of that clock is outdated, and either it
-// or the local clock says that t has passed, hasPassed takes a new reading. If that fails, it errs on the safe side and
-// returns true.
+// hasPassed reports whether the cluster's clock is past t. It estimates that clock from the last API response. If the
+// estimate is outdated, and either the estimate or the local clock says that t has passed, hasPassed asks the API
+// again. If that fails, it errs on the safe side and returns true.
 func (c *Client) hasPassed(ctx context.Context, t time.Time) bool {
 	apiCluster := c.cluster
 	localNow := apiCluster.now()
@@ -128,6 +130,7 @@ func (p *pauseDetector) earliestArrival(now time.Time) time.Time {
 	}
 	p.awakeAt = now
 
+	// Just after a pause, the message may have waited in the socket since the pause began.
 	if now.Sub(p.wokeAt).Abs() < awakeInterval {
 		return p.pausedAt
 	}

@@ -57,9 +57,9 @@ func (r *Room) subscribeReplies(ctx context.Context) error {
 // Room.Request, RequestOne or RequestMany.
 func (m Message) IsRequest() bool { return m.replySubject != "" || m.Header.Get(requestHeader) != "" }
 
-// Reply responds to a request that was sent with Request, RequestOne or RequestMany. It returns a bus.Invalid error if
-// to is not a request in this room. For other errors, see Publish. Responses to RequestOne and RequestMany are not
-// acknowledged, so for those Reply does not wait for a server.
+// Reply responds to a request that was sent with Request, RequestOne or RequestMany. to is the received request. Reply
+// returns a bus.Invalid error if that message isn't a request in this room. For other errors, see Publish. Responses to
+// RequestOne and RequestMany are not acknowledged, so for those Reply does not wait for a server.
 func (r *Room) Reply(ctx context.Context, to Message, data []byte) error {
 	if to.replySubject != "" { // a live request, from RequestOne or RequestMany
 		return r.respond(ctx, to, data, nats.Header{})

@@ -7,10 +7,12 @@ type ForeignListener struct {
 	Open bool
 }
 
-// ForeignListeners reports, for each of gateway, leafnode, MQTT and WebSocket, whether the server has it enabled. An
-// outgoing leaf node connection counts as open too, because the other end can then use the account. A leaf node
-// listener doesn't count if the server's accounts allow leaf nodes: only a login there can show whether it has users of
-// its own.
+// ForeignListeners reports, for each of gateway, leafnode, MQTT and WebSocket, whether the server has it enabled, which
+// would offer a way in that unibus didn't set up. An outgoing leaf node connection counts too, because the other end
+// can then use the account.
+//
+// A leaf node listener doesn't count if an application account is declared to accept leaf nodes. Only a login there can
+// show whether the listener has users of its own.
 func (v *Varz) ForeignListeners() []ForeignListener {
 	hasUndeclaredPort := v.Leaf.Port != 0 && len(LeafAccountsIn(v.Metadata)) == 0
 	return []ForeignListener{

@@ -261,7 +261,7 @@ const maxListItems = bus.MaxRoomsPerUser
 func (b *schemaBuilder) objectSchema(t reflect.Type) *schema {
 	s := &schema{Type: "object", Properties: map[string]*schema{}}
 	if b.forRequest {
-		s.Additional = new(false)
+		s.Additional = new(false) // additionalProperties: a request may have no unknown fields
 	}
 
 	for _, f := range reflect.VisibleFields(t) {

@@ -20,8 +20,7 @@ func (r *Recorder) Ensure(ctx context.Context, room bus.RoomID, retention bus.Re
 		return nil
 	}
 
-	// The room is plain (it stores no messages) and about to become durable. Start recording it now, so that messages
-	// are stored as soon as the first client sees the change.
+	// The stored record doesn't have the new retention yet. The flush makes sure that the server has the subscription.
 	record.Retention = retention
 	if r.recordRoom(ctx, record) && r.cfg.Conn.FlushTimeout(streamTimeout) == nil {
 		return nil
@@ -76,7 +75,7 @@ func (r *Recorder) eraseOnce(ctx context.Context, room bus.RoomID, hidden bus.Se
 	}
 	r.mu.Unlock()
 
-	for _, seq := range hidden.Between(1, math.MaxInt64, math.MaxInt) {
+	for _, seq := range hidden.Between(1, math.MaxInt64, math.MaxInt) { // all of them
 		if erased[seq] {
 			continue
 		}

@@ -23,8 +23,7 @@ func (p *planner) warnOfRiskyPermissions() {
 			p.addNote("WARNING: %s: %s", label, warning)
 		}
 
-		// Restricting only publishing or only subscribing is often intended, so note that only for new or changed
-		// permissions.
+		// A user's permissions are stored with their username filled in, so do the same before comparing.
 		if holder.kind == "user" {
 			permissions = permissions.For(bus.Handle(holder.name))
 		}
@@ -44,7 +43,7 @@ func (p *planner) warnOfRiskyPermissions() {
 	}
 	for _, invite := range p.file.Invites {
 		for _, name := range slices.Sorted(maps.Keys(invite.Accounts)) {
-			checkGrant(invite.Accounts[name], grantHolder{name, "invite for", invite.Handles})
+			checkGrant(invite.Accounts[name], grantHolder{name, "invite for", invite.Handles}) // a reusable invite is identified by its pattern of usernames
 		}
 	}
 }

@@ -15,10 +15,10 @@ type Copies struct {
 	Sender bus.UserKey // of the job; zero if there are none
 }
 
-// CopiesOf returns the dead letters and retries that a room stores for a job. seq is the sequence number of the job,
-// which may be gone, or of one of those copies.
+// CopiesOf returns the dead letters and retries that a room stores for a job, both of which are copies of the job's
+// message. seq is the sequence number of the job, which may be gone, or of one of those copies.
 func (s *Service) CopiesOf(ctx context.Context, room bus.RoomID, seq uint64) (Copies, error) {
-	if s.cfg.View.Level() < stream.Level8 {
+	if s.cfg.View.Level() < stream.Level8 { // older storage format levels have no such copies
 		return Copies{}, nil
 	}
 
@@ -39,7 +39,7 @@ func (s *Service) CopiesOf(ctx context.Context, room bus.RoomID, seq uint64) (Co
 			}
 		}
 
-		// Copies are system messages that were stored after the job.
+		// Copies are system messages that were stored after the job. The wildcards match any kind, queue and job.
 		err = api.scan(ctx, room, systemSubject(room, systemTopic("*", "*", "*")), copies.Job+1, func(m stream.Message) (more bool, err error) {
 			if job, isCopy := originOfCopy(room, m); isCopy && job.seq == copies.Job {
 				copies.Seqs = append(copies.Seqs, m.Sequence)

@@ -164,8 +164,9 @@ func (in *inspection) addDamage(part Part, file, format string, args ...any) {
 	in.findings = append(in.findings, damage{part: part, file: file, description: fmt.Sprintf(format, args...)})
 }
 
-// run checks the replica's files for damage. It stores what it finds in findings and the files' new state in
-// nextLedger. The current ledger keeps the previous state, unless the server has recreated the Raft group.
+// run checks the replica's files for damage. It compares them with in.ledger, their state at the last check, which it
+// changes only if the server has recreated the Raft group. It stores the damage in in.findings, and the files' new
+// state in in.nextLedger.
 //
 // The order of reads matters while the server is running. Each file is read before the one that would explain a change
 // in it: the consumers and the index before the blocks, the blocks before the log, and the log before the snapshot.
@@ -174,7 +175,7 @@ func (in *inspection) run() error {
 	in.nextLedger = in.ledger
 
 	for _, dir := range []string{in.raftDir, in.streamDir} {
-		if dir != "" && exists(filepath.Join(dir, "meta.key")) {
+		if dir != "" && exists(filepath.Join(dir, "meta.key")) { // nats-server writes this file only for an encrypted store
 			return errEncrypted
 		}
 	}
@@ -191,6 +192,9 @@ func (in *inspection) run() error {
 	// for invalid records, and count everything that has disappeared as lost.
 	if in.hasDamage(PartLog) {
 		in.checkBlocks()
+
+		// staleBlocks are the earlier states of the blocks that were deleted or read again from the start. The lost
+		// ranges are attached to the first finding.
 		for _, previous := range messages.staleBlocks {
 			if current := blockAt(in.nextLedger.Blocks, previous.Index); current.Last < previous.Last {
 				in.findings[0].lost = append(in.findings[0].lost, SeqRange{max(previous.First, current.Last+1), previous.Last})
@@ -211,6 +215,8 @@ func (in *inspection) detectGroupReset() {
 		return
 	}
 
+	// A different creation time than the recorded one means that the group was recreated. For unibus's own streams,
+	// forget everything but the replica's identity.
 	switch isReset := !in.GroupCreated.IsZero() && !in.GroupCreated.Equal(group.Created); {
 	case isReset && in.isAppStream(): // an application stream keeps its messages
 		in.forgetLog()

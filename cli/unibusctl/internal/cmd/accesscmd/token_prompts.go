@@ -20,7 +20,8 @@ func confirmSimilarMachine(ctx context.Context, a *cmdutil.App, name bus.Handle)
 	}
 
 	users, err := cmdutil.QueryBackend(ctx, a, func(ctx context.Context, b cmdutil.Backend) ([]bus.UserInfo, error) {
-		// If the lookup fails for another reason, addTokenMachine repeats it and reports the error.
+		// Look for similar names only if the user certainly doesn't exist. If the lookup fails for another reason,
+		// addTokenMachine repeats it and reports the error.
 		if _, err := b.User(ctx, string(name)); err == nil || bus.CodeOf(err) != bus.NotFound {
 			return nil, nil
 		}

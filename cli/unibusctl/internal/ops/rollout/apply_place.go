@@ -11,11 +11,11 @@ import (
 )
 
 // TryBackupDestination tests the off-site backup destination from each node, if the plan changes the destination or its
-// secrets, or adds a node. The destination may be down, and that must not hold up a new node or a new key, so for those
-// plans a failure is only a warning.
+// secrets, or adds a node. A failure is normally an error. If the plan adds a node or replaces a key, it is only a
+// warning, because a destination that is down must not hold those up.
 func (a *ApplyRun) TryBackupDestination(ctx context.Context) error {
 	backup := a.inventory.Backup
-	if backup.Place == "" {
+	if backup.Place == "" { // no off-site destination is configured
 		return nil
 	}
 
@@ -30,11 +30,11 @@ func (a *ApplyRun) TryBackupDestination(ctx context.Context) error {
 	hasNewNode := false
 	for _, n := range a.staging.Nodes() {
 		hasNewNode = hasNewNode || n.Joins
-		if n.Err == nil {
+		if n.Err == nil { // the node can be reached
 			site.Hosts = append(site.Hosts, n.Host)
 		}
 	}
-	if !isNewDestination && !hasNewNode && !hasChange(applied.Offsite) {
+	if !isNewDestination && !hasNewNode && !hasChange(applied.Offsite) { // Offsite items are the destination's secrets
 		return nil
 	}
 
