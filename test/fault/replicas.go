@@ -120,14 +120,16 @@ func Overwrite(t *testing.T, path string, offset int, data []byte) {
 }
 
 // AllowServerStop lets a node's membership service stop its nats-server, by installing a script that sends the given
-// signal and then SIGKILL 2 s later. An installed package sends TERM first, on which a server with a working disk hands
-// over its leaderships.
+// signal and then SIGKILL 2 s later. A real installation sends TERM, which makes a server with a working disk hand over
+// its leaderships.
 //
 // Call started after each start of that server, to tell the script the new PID.
 func AllowServerStop(t *testing.T, w *team.World, node int, signal string) (started func()) {
 	t.Helper()
 	dir := t.TempDir()
 	pidFile, scriptFile := filepath.Join(dir, "pid"), filepath.Join(dir, "command")
+
+	// The service calls the script with "start" or "stop". It does nothing for "start".
 	script := "#!/bin/sh\n[ \"$1\" = start ] && exit\np=$(cat " + pidFile + ")\nkill -" +
 		signal + " \"$p\" && sleep 2 && kill -KILL \"$p\" 2>/dev/null\nexit 0\n"
 	if err := os.WriteFile(scriptFile, []byte(script), 0o700); err != nil {

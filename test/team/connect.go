@@ -61,7 +61,8 @@ func (w *World) TryLogin(i int, p *Person) (LoginResult, error) {
 	started := time.Now()
 	err = c.Connect(wire.AuthFields(p.Pair, c.Info.Nonce))
 
-	// A suspended user can connect, but isn't allowed to subscribe to this subject, as an active user is.
+	// A suspended user can connect too. Tell them apart by subscribing to a notice subject that only active users may
+	// use.
 	if err == nil && errors.Is(c.Sub(bus.NoticeSubject(p.key, bus.NoticeAdmitted), "", "1"), wire.ErrDenied) {
 		return LoginDenied, ErrSuspended
 	}

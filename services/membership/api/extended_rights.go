@@ -38,7 +38,7 @@ func (s rightsSupport) understands(r bus.AccountRights) bool {
 // records.
 func (s rightsSupport) maskUnknownRights(response any) any {
 	v := reflect.ValueOf(response)
-	if (s.knowsRights && s.knowsReadStream) || !s.hasUnknownRights(v) {
+	if (s.knowsRights && s.knowsReadStream) || !s.hasUnknownRights(v) { // the client understands everything, or there is nothing to mask
 		return response
 	}
 
@@ -98,9 +98,9 @@ func typeContainsRights(t reflect.Type, visited map[reflect.Type]bool) bool {
 	return false
 }
 
-// maskInPlace sets the mode of every bus.AccountRights in v that the client doesn't understand to bus.AccountExtended.
-// v must be settable. Data that v refers to may be shared, so pointers and slices are replaced with copies before
-// anything behind them is changed.
+// maskInPlace sets the mode of every bus.AccountRights in v that the client doesn't understand to bus.AccountExtended,
+// a placeholder that keeps an old client from misreading the permissions. v must be settable. Data that v refers to may
+// be shared, so pointers and slices are replaced with copies before anything behind them is changed.
 func (s rightsSupport) maskInPlace(v reflect.Value) {
 	switch {
 	case !s.hasUnknownRights(v):
@@ -182,7 +182,8 @@ func (c *caller) checkUserGrantNotDropped(u bus.User, in *grantRequest) error {
 	}
 
 	// Setting the expiry discards the scheduled grants, unless the change is only temporary. That is acceptable if the
-	// request asks for a permanent mode such as full access, because it then states the whole result.
+	// request removes the expiry and asks for a fixed mode such as full access, because it then states the whole
+	// result. ExpiresAt.set means that the request has the field, and a nil value means never.
 	isExplicitPermanent := in.ExpiresAt.value == nil && in.Rights.Mode != bus.AccountPatterns
 	dropsFutureGrants := in.ExpiresAt.set && !in.Temporary && !isExplicitPermanent
 	for _, period := range u.GrantPeriods(in.Account, c.state.Now) {

@@ -15,13 +15,16 @@ import (
 )
 
 // planEndAccess adds a step that removes all of a user's access by calling do. verb names the action, such as
-// "suspend", and status is the user's status afterwards.
+// "suspend", and status is the user's status afterwards. If it affects the user who applies the file, the step runs
+// late.
 func (p *planner) planEndAccess(
 	username bus.Handle, verb string, status bus.Status, do func(a admin.Admin, ctx context.Context, user string) (bus.Change, error),
 ) {
 	p.noAccess[username] = true
 	p.addStep(p.resignPhaseFor(username), username, verb+" "+string(username), bus.Command("unibusctl user %s %s", verb, username),
 		func(ctx context.Context, a admin.Admin) (bus.Change, error) { return do(a, ctx, string(username)) })
+
+	// Simulate the step, so that the plan can show its side effects.
 	p.recordEffectOn(username, subjectLogin, func(u *userSnapshot) { u.User.Status = status })
 }
 
@@ -40,8 +43,8 @@ func (p *planner) verifyUserIdentity(username bus.Handle) bool {
 	choseAtSignIn := existing.Kind().UsesSSO() && !p.wasInvited[username]
 	choseUsername := p.choseOwnUsername[username] || choseAtSignIn
 
-	// A host needs its key even if only a room lists it, because anybody with the token of its reusable invite could
-	// get that username.
+	// existing.Invite is set for a host that joined with a reusable invite. Such a host needs its key in the file even
+	// if only a room lists it, because anybody with the invite's token could get that username.
 	needsKey := existing.Invite != "" || (isInFile && choseUsername)
 	if !exists || !needsKey || want.Key != "" {
 		return true
@@ -71,6 +74,8 @@ func (p *planner) planUser(username bus.Handle, want User) {
 		p.addProblem("%v", err)
 		return
 	}
+
+	// ownRole is the role in the user's own record, ignoring one that a single sign-on group gives.
 	want.Role = p.wantedRole(username, want, ownRole(p.users[username]))
 	if _, err := bus.ParseRole(string(want.Role)); err != nil {
 		p.addProblem("%s: %v", username, err)
@@ -129,7 +134,7 @@ func (p *planner) planUser(username bus.Handle, want User) {
 		p.addProblem("%s already exists with their own key, and generate_key is only for new machine users: choose another username, or to "+
 			"keep the existing user, write key: %s", username, current.SignPub.NKey())
 		return
-	case exists && want.Key != "" && key != current.SignPub && p.handlesByKey[key] == username:
+	case exists && want.Key != "" && key != current.SignPub && p.handlesByKey[key] == username: // the file has an earlier key of this user
 		p.addProblem("the key of %s has been replaced; if %s shows that this was intended, write key: %s", username,
 			bus.Command("unibusctl audit list --user %s", username), current.SignPub.NKey())
 		return
@@ -153,7 +158,7 @@ func (p *planner) planUser(username bus.Handle, want User) {
 		switch {
 		case ownRole(current).Includes(want.Role): // a demotion
 			stepPhase = p.resignPhaseFor(username)
-		case want.Key == "":
+		case want.Key == "": // a promotion needs the key, to be sure who gets it
 			p.addProblem("%s exists already, and a name makes nobody an %s without a matching public key: add their key to the entry (%s)",
 				username, want.Role,
 				bus.Command("unibusctl user show %s", username))
@@ -201,11 +206,13 @@ func (p *planner) planUser(username bus.Handle, want User) {
 	}
 }
 
-// noteUnknownUser adds a note if the entry would revoke or suspend a user who doesn't exist. If the username is
-// misspelt, the intended user keeps their access. It is only a note, because the file may be meant for a new cluster
-// too.
+// noteUnknownUser adds a note if want, the file's entry for username, would revoke or suspend a user who doesn't exist.
+// If the username is misspelt, the intended user keeps their access. It is only a note, because the file may be meant
+// for a new cluster too.
 func (p *planner) noteUnknownUser(username bus.Handle, want User) {
 	_, isInvited := p.hasKeptInvite[username]
+
+	// An entry with a key creates the user, so suspending it is no mistake.
 	endsAccess := want.Status == bus.Revoked || (want.Status == bus.Suspended && want.Key == "")
 	if isInvited || !endsAccess {
 		return
@@ -225,12 +232,15 @@ func (p *planner) noteUnknownUser(username bus.Handle, want User) {
 // planQuota adds a step that sets a user's quota multiplier (budget), if it differs from the file.
 func (p *planner) planQuota(current bus.UserInfo, want User) {
 	username := current.Handle
+
+	// stated is false if the file's format is too old to mention the setting, which then stays unchanged.
 	budget, stated := settingOrDefault(p.file, want.Budget, 1)
 	if !stated || budget == max(current.Budget, 1) { // a stored 0 counts as 1
 		return
 	}
 
-	// A reduction runs early, with the revocations.
+	// A reduction runs early, with the revocations. An increase needs proof that the username belongs to the intended
+	// user.
 	stepPhase := phaseUsers
 	if budget < current.Budget {
 		stepPhase = p.revokePhaseFor(username)
@@ -243,11 +253,12 @@ func (p *planner) planQuota(current bus.UserInfo, want User) {
 		func(ctx context.Context, a admin.Admin) (bus.Change, error) {
 			return a.PatchUser(ctx, current.SignPub.NKey(), bus.UserPatch{Budget: &budget})
 		})
-	p.setHeadline("set the quota multiplier of %s to %d", username, budget)
+	p.setHeadline("set the quota multiplier of %s to %d", username, budget) // the wording for terminals
 }
 
 // planMachine adds a step that marks a user as a machine or as a person, if that differs from the file.
 func (p *planner) planMachine(current bus.UserInfo, want User) {
+	// stated is false if the file's format is too old to mention the setting, which then stays unchanged.
 	isMachine, stated := settingOrDefault(p.file, want.Machine, false)
 	if !stated || isMachine == current.Machine {
 		return
@@ -265,6 +276,7 @@ func (p *planner) planMachine(current bus.UserInfo, want User) {
 		stepPhase = p.revokePhaseFor(current.Handle)
 	}
 
+	// The command confirms a revocation, so it is only needed for the change to a person.
 	p.addStep(stepPhase, current.Handle, description, bus.Command("unibusctl user set %s --machine=false", current.Handle),
 		func(ctx context.Context, a admin.Admin) (bus.Change, error) {
 			return a.PatchUser(ctx, current.SignPub.NKey(), bus.UserPatch{Machine: &isMachine})
@@ -277,6 +289,8 @@ func (p *planner) planMachine(current bus.UserInfo, want User) {
 func (p *planner) planDisabledKey(current bus.UserInfo, want User) {
 	username := current.Handle
 	wantsDisabled := want.KeyDisabled != nil && *want.KeyDisabled
+
+	// Find out whether the user will be a machine. An old file format leaves that setting unchanged.
 	isMachine, isStated := settingOrDefault(p.file, want.Machine, false)
 	if !isStated {
 		isMachine = current.Machine
@@ -293,7 +307,7 @@ func (p *planner) planDisabledKey(current bus.UserInfo, want User) {
 		p.addProblem("%s: key_disabled is only for a user with machine: true who doesn't use single sign-on", username)
 	case username == p.Caller:
 		p.addProblem("%s: you can't disable the key with which you are applying this file; ask another admin to apply it", username)
-	case p.requireStorageLevel(stream.Level12, "key_disabled of "+string(username)):
+	case p.requireStorageLevel(stream.Level12, "key_disabled of "+string(username)): // otherwise it has recorded a problem
 		stepPhase := phaseUsers // a new machine's key must be disabled before the machine gets any access
 		if _, exists := p.existingUsers[username]; exists {
 			stepPhase = p.revokePhaseFor(username)
@@ -313,6 +327,7 @@ func (p *planner) planNewUser(username bus.Handle, key bus.UserKey, want User, e
 	formerNameIndex := slices.IndexFunc(p.FormerNames, func(f bus.FormerName) bool { return f.Handle == username })
 	keyOwner, isKeyTaken := p.handlesByKey[key]
 
+	// Caller is empty for an operator with --direct, who may use reserved usernames.
 	switch err := bus.CheckReservedHandle(username, p.Caller == ""); {
 	case expiry != nil && !expiry.After(p.Now):
 		p.noAccess[username] = true // the access expired before the user joined
@@ -329,6 +344,7 @@ func (p *planner) planNewUser(username bus.Handle, key bus.UserKey, want User, e
 		p.addProblem("the key given for %s already belongs to %s (%s)%s", username, keyOwner, cmp.Or(p.users[keyOwner].Status, bus.Revoked),
 			p.suggestRename(keyOwner, username, key))
 	default:
+		// The description has two wordings: one for terminals, and the released one that scripts rely on.
 		description := term.Reworded("add user %s as %s", "add %s, %s", username, want.Role)
 		if want.GenerateKey {
 			description = term.Textf("%s, with a key that nobody holds", description)
@@ -350,6 +366,7 @@ func (p *planner) planNewUser(username bus.Handle, key bus.UserKey, want User, e
 		}
 		p.recordEffectOn(username, subjectLogin, func(u *userSnapshot) { u.User = added })
 
+		// Let the rest of the plan treat the user as existing.
 		p.users[username] = added
 		p.handlesByKey[key] = username
 		p.isAdmin[username] = want.Role == bus.Admin
@@ -372,7 +389,7 @@ func (p *planner) suggestRename(oldName, newName bus.Handle, key bus.UserKey) st
 // planExpiry adds a step that sets a user's expiry (nil means never), if it differs from the file. It returns false if
 // the caller should not go on to plan the user's status, because the user is being suspended or a problem was recorded.
 func (p *planner) planExpiry(username bus.Handle, current bus.UserInfo, want User, expiry *time.Time) bool {
-	// Handle an expiry that has already passed.
+	// Handle an expiry that has already passed. FixedExpiry is the stored expiry, ignoring that of single sign-on.
 	if expiry != nil && !expiry.After(p.Now) {
 		switch {
 		case isExpiredAt(current.FixedExpiry(), p.Now), current.Status != bus.Active && want.Status != bus.Active:
@@ -398,10 +415,11 @@ func (p *planner) planExpiry(username bus.Handle, current bus.UserInfo, want Use
 	nkey := current.SignPub.NKey()
 	if expiry != nil {
 		expiryText = expiry.Format(time.RFC3339)
-		p.recordDateOnlyExpiry(want.Expires)
+		p.recordDateOnlyExpiry(want.Expires) // to point out later that a bare date doesn't include that day
 	}
 
-	// An earlier expiry takes access away, so it runs with the revocations.
+	// An earlier expiry takes access away, so it runs with the revocations. Otherwise the username must provably belong
+	// to the intended user.
 	if _, exists := p.existingUsers[username]; exists && isEarlier {
 		stepPhase = p.revokePhaseFor(username)
 		confirmCommand = bus.Command("unibusctl user set %s --expires %s", username, expiryText)
@@ -409,6 +427,7 @@ func (p *planner) planExpiry(username bus.Handle, current bus.UserInfo, want Use
 		return false
 	}
 
+	// Record the outcome for the rest of the plan, and add the step.
 	updated := p.withExpiry(current, expiry)
 	p.noAccess[username] = !p.hasAccess(updated) // a later expiry can restore an expired user's access
 	p.hasExpiry[username] = updated.ExpiresAt != nil
@@ -429,6 +448,7 @@ func (p *planner) planExpiry(username bus.Handle, current bus.UserInfo, want Use
 // withExpiry returns u as it will be after an admin sets its expiry (nil means never). For a single sign-on user,
 // access may still end earlier, when their sign-in runs out.
 func (p *planner) withExpiry(u bus.UserInfo, expiry *time.Time) bus.UserInfo {
+	// Account is the user's single sign-on identity, and is nil for other users.
 	if u.Account == nil {
 		u.ExpiresAt = expiry
 		return u
@@ -437,7 +457,7 @@ func (p *planner) withExpiry(u bus.UserInfo, expiry *time.Time) bus.UserInfo {
 	identity := *u.Account
 	identity.Until = expiry
 	u.Account = &identity
-	if identity.BelongsTo(p.SSO) {
+	if identity.BelongsTo(p.SSO) { // the identity is from the cluster's current provider
 		u.ExpiresAt = new(identity.Expiry(p.SSO))
 	} else if expiresBefore(expiry, u.ExpiresAt) {
 		u.ExpiresAt = expiry // from another provider, so the access can only get shorter

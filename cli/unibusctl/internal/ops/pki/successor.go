@@ -15,8 +15,10 @@ func (r Rotation) IsExternal() bool { return subjectRole(r.old) == "" }
 func (r Rotation) IsUnderWay() bool { return r.stage != "" }
 
 // WithSuccessor returns a rotation that replaces the client CA with successor, a CA imported by [ReadExternalCA], after
-// checking that successor is suitable. It returns r unchanged if successor is nil or is already the new CA. In the
-// trust stage, successor replaces any new CA that hasn't signed anything yet.
+// checking that successor is suitable. It returns r unchanged if successor is nil or is already the new CA.
+//
+// A rotation has three stages: trust adds the new CA, issue signs with it, and retire removes the old one. stage is the
+// one about to run. In the trust stage, successor replaces any new CA that hasn't signed anything yet.
 func (r Rotation) WithSuccessor(successor *KeyPair, stage string, issuer Issuer, nodes []inventory.Node, cas map[CA]*KeyPair) (Rotation, error) {
 	if successor == nil || successor.Cert.Equal(r.next) {
 		return r, nil
@@ -26,11 +28,11 @@ func (r Rotation) WithSuccessor(successor *KeyPair, stage string, issuer Issuer,
 	name := cert.Subject.CommonName
 	hasSameIdentity := bytes.Equal(cert.RawSubject, r.old.RawSubject) && bytes.Equal(cert.SubjectKeyId, r.old.SubjectKeyId)
 	switch {
-	case cert.Equal(r.old) && stage == StageRetire && !r.IsUnderWay(): // the retire stage is being repeated
+	case cert.Equal(r.old) && stage == StageRetire && !r.IsUnderWay(): // the rotation has finished, and its last stage is being repeated
 		return r, nil
 	case cert.Equal(r.old):
 		return r, bus.E(bus.Conflict, "%s is already the client CA", name).WithHint("pass the new CA's certificate with --client-ca FILE")
-	case stage != StageTrust || r.stage == StageIssue:
+	case stage != StageTrust || r.stage == StageIssue: // too late to choose another new CA
 		return r, bus.E(bus.Conflict, "every stage of a CA rotation must use the same new CA, but "+
 			"%s is not the CA that was given to --stage trust", name).WithHint("omit --client-ca, " +
 			"or start with --stage trust")

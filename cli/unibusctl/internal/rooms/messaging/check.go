@@ -291,13 +291,13 @@ func (c *checker) dialNode(ctx context.Context, sub *nodeSubscriber, natsURL, ap
 		return nil, err
 	}
 
-	// If the client port is unreachable, the SDK falls back to the WebSocket of any node, which could pass the check in
-	// place of a dead node.
+	// If the client port is unreachable, the SDK falls back to the WebSocket of any node. A healthy node could then
+	// pass the check in place of a dead one.
 	server, isOverWebSocket := conn.Server()
 	switch {
 	case !isOverWebSocket, strings.HasPrefix(natsURL, "wss://"):
 		return conn, nil
-	case apiURL == "":
+	case apiURL == "": // this node's own WebSocket address is unknown
 		c.Infof("Not checked: %s. That row shows the results for node %s instead, reached over WebSocket.", sub.name, server)
 		return conn, nil
 	}
@@ -359,8 +359,9 @@ func (c *checker) publishMessages(ctx context.Context) {
 	publishCtx, cancel := context.WithTimeout(ctx, c.Duration)
 	defer cancel()
 
-	// Acknowledgements may arrive for up to checkDrainTimeout after publishing stops. During an outage, PublishAsync
-	// blocks until ackCtx is canceled, so that timer must be started outside the loop.
+	// Acknowledgements may arrive for up to checkDrainTimeout after publishing stops, and ackCtx is canceled then. The
+	// timer is started by a callback, because during an outage PublishAsync blocks the loop below until ackCtx is
+	// canceled.
 	ackCtx, stop := context.WithCancel(context.WithoutCancel(ctx))
 	defer stop()
 	context.AfterFunc(publishCtx, func() { time.AfterFunc(checkDrainTimeout, stop) })
@@ -403,7 +404,7 @@ func (c *checker) awaitDelivery(ctx context.Context) {
 	tick := time.NewTicker(50 * time.Millisecond)
 	defer tick.Stop()
 
-	stored := uint64(len(c.ackLatencies))
+	stored := uint64(len(c.ackLatencies)) // there is one latency for each acknowledged message
 	for {
 		pending := false
 		for _, subscriber := range c.subscribers {
