@@ -19,8 +19,8 @@ type rewindRecord struct {
 	Stream time.Time `json:"stream"`
 }
 
-// HasRewound reports whether the cursor of the read token hook has been reset for the restored room stream that was created at
-// streamCreated. See [Rewound].
+// HasRewound reports whether the cursor of the read token with the key hook has been reset for the restored room stream
+// that was created at streamCreated. See [Rewound].
 func HasRewound(ctx context.Context, s *Store, hook bus.UserKey, streamCreated time.Time) (bool, error) {
 	msg, err := s.Last(ctx, stream.Rewinds, hook.Hex())
 	if err != nil {
@@ -37,7 +37,7 @@ func Rewound(ctx context.Context, s *Store, hook bus.UserKey, streamCreated time
 		return err
 	}
 
-	value, err := json.Marshal(rewindRecord{1, streamCreated.UTC()})
+	value, err := json.Marshal(rewindRecord{1, streamCreated.UTC()}) // 1 is the record's version
 	if err != nil {
 		return bus.E(bus.Internal, "encode the cursor of a hook: %w", err)
 	}

@@ -24,7 +24,8 @@ type Admission struct {
 	Owner  bus.UserKey // the signer: an owner, or a member whom the user replaces (see AllowsSuccessor)
 }
 
-// Sign signs the admission with s, and returns it in its stored form. The fields, separated by |, are:
+// Sign signs the admission (a permission to give a user a room's keys) with s, and returns it in its stored form. The
+// fields, separated by |, are:
 //
 //	"unibus/v1/admission" 00 | room (length byte and ID) | user | role (1 reader, 2 writer, 3 owner) |
 //	epoch (8 bytes) | roster hash | time (Unix milliseconds, 8 bytes) | signer's key |
@@ -79,8 +80,9 @@ func (a Admission) IsValid(room bus.RoomID, user bus.UserKey, chain []*Roster, n
 	return a.isValidFor(room, user, chain, now) && chain[len(chain)-1].IsOwner(a.Owner)
 }
 
-// AllowsSuccessor reports whether the admission lets user replace the member who signed it. Before a key rotation, a
-// member of any role signs such an admission for their next key. chain is the room's verified rosters, as for IsValid.
+// AllowsSuccessor reports whether the admission (a signed permission to give a user a room's keys) lets user replace
+// the member who signed it, a.Owner. Before a key rotation, a member of any role signs such an admission for their next
+// key. chain is the room's verified rosters, as for IsValid.
 //
 // departed reports whether the servers say that a member has left. The signer must have left, so that one membership
 // never admits a second user.
@@ -89,6 +91,8 @@ func (a Admission) AllowsSuccessor(room bus.RoomID, user bus.UserKey, chain []*R
 		return false
 	}
 	signer, isMember := chain[len(chain)-1].Member(a.Owner)
+
+	// The new key may not get a higher role than the old one has.
 	return isMember && signer.Role.Rank() >= a.Role.Rank() && departed(a.Owner)
 }
 

@@ -51,7 +51,7 @@ type Appointment struct {
 }
 
 // Appoint returns an admin's signed permission for owner to sign the room's roster (member list) for epoch, even though
-// the previous roster does not list them as an owner.
+// the previous roster does not list them as an owner. previous is that roster's hash.
 func Appoint(admin sig.Signer, room bus.RoomID, epoch uint64, previous Hash, owner bus.UserKey) (*Appointment, error) {
 	s, err := admin.Sign(appointmentBytes(room, epoch, previous, owner))
 	if err != nil {

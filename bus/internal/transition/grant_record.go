@@ -42,15 +42,16 @@ func (c Change) grantsOf(u bus.User, account bus.AppAccount) grantState {
 	}
 
 	if effective, ok := u.GrantFor(account, c.At); ok {
-		// If the user's limits explicitly deny inboxes, use explicit patterns. Otherwise that rule would be mistaken
-		// for the one implied by subscribe-only mode, which a preset can lift.
+		// LimitsGroup means that s.direct caps what the groups give. If that cap denies inboxes, express the result as
+		// explicit patterns. Otherwise the deny rule would be mistaken for the one that subscribe-only mode implies,
+		// which a preset can lift.
 		if effective.LimitsGroup && slices.Contains(s.direct.Subscribe.Deny, anyInbox) {
 			effective.AccountRights = asPatterns(effective.AccountRights)
 		}
 		s.effective = &effective
 	}
 
-	s.baseline = c.baselineGrant(u, s)
+	s.baseline = c.baselineGrant(u, s) // what a later grant would start from
 	return s
 }
 
@@ -67,8 +68,8 @@ func (s grantState) groupExceeds(g bus.AccountGrant) bool {
 	return s.fromGroups != nil && s.revokedBy == "" && !covers(g, *s.fromGroups)
 }
 
-// startingGrant returns the grant that a command modifies: the current one, or else the permissions and connection
-// limit of the last one, or else full access.
+// startingGrant returns the grant that a command modifies: the one in effect. If there is none, it has the permissions
+// and connection limit of the user's last direct grant, which has ended, or else full access.
 func (s grantState) startingGrant() bus.AccountGrant {
 	if s.effective != nil {
 		return *s.effective

@@ -55,6 +55,8 @@ func (s SSO) settings() (settings bus.SSOSettings, err error) {
 		return settings, bus.E(bus.Invalid, "sso.issuer is missing: set it to the identity provider's URL, or to none to turn off single sign-on")
 	}
 
+	// SignIn is how often users must sign in interactively. Lasts is how long access lasts after a token refresh, and
+	// defaults to the same.
 	signInInterval := bus.DefaultSignInTTL
 	if s.SignIn != "" {
 		signInInterval, err = bus.ParseSeconds(s.SignIn)
@@ -70,7 +72,7 @@ func (s SSO) settings() (settings bus.SSOSettings, err error) {
 	settings = bus.SSOSettings{
 		Issuer: s.Issuer, Client: s.Client, Lasts: int64(accessDuration / time.Second), SignIn: int64(signInInterval / time.Second), Groups: []bus.SSOGroup{},
 		Claim: s.Claim, Scopes: s.Scopes, Params: s.Params, Redirect: s.Redirect, ClientSecret: s.ClientSecret, CA: string(s.CA),
-		NoReplace: s.Replace != nil && !*s.Replace,
+		NoReplace: s.Replace != nil && !*s.Replace, // whether signing in must not replace a user's key
 	}
 	if s.Userinfo != nil && *s.Userinfo {
 		settings.Userinfo = new(true)
@@ -92,6 +94,7 @@ func (s SSO) settings() (settings bus.SSOSettings, err error) {
 		}
 	}
 
+	// Previous lists the identity providers that the cluster used before.
 	if s.Previous != nil {
 		for _, p := range *s.Previous {
 			if p.Same == nil {
@@ -114,11 +117,12 @@ func (f File) SSOSettings(current bus.SSOSettings) (bus.SSOSettings, error) {
 	if err != nil {
 		return want, err
 	}
-	if want.Scopes != current.Scopes && want.Scopes != "" && !slices.Contains(strings.Fields(want.Scopes), "openid") {
+	if want.Scopes != current.Scopes && want.Scopes != "" && !slices.Contains(strings.Fields(want.Scopes), "openid") { // scopes that the cluster already has are accepted as they are
 		return want, bus.E(bus.Invalid, "sso.scopes is invalid: separate the scopes with spaces, and one of them must be openid")
 	}
 
-	// Keep the settings that an older file version can't state, as long as the provider stays the same.
+	// Keep the settings that an older file version can't state, as long as the provider stays the same. Previous lists
+	// earlier providers, and Userinfo says whether to query the provider's userinfo endpoint.
 	sameProvider := current.Issuer == want.Issuer && current.Client == want.Client
 	if _, stated := settingOrDefault(f, f.SSO.Previous, nil); !stated && sameProvider {
 		want.Previous = current.Previous
@@ -155,7 +159,7 @@ func exportSSO(s State) *SSO {
 		Claim: settings.Claim, Scopes: settings.Scopes, Params: settings.Params, Redirect: settings.Redirect, ClientSecret: settings.ClientSecret, CA: Text(settings.CA),
 		Userinfo: settings.Userinfo,
 	}
-	if settings.NeedsRefresh() {
+	if settings.NeedsRefresh() { // otherwise Lasts has its default, the sign-in interval
 		section.Lasts = formatSeconds(settings.Lasts)
 	}
 
@@ -233,7 +237,7 @@ func (p *planner) planSSO() {
 			room, exists := p.rooms[r.Room]
 			_, isInFile := p.file.Rooms[r.Room]
 			switch {
-			case !exists && isInFile:
+			case !exists && isInFile: // the file has the room, but the plan can't create it yet
 				p.awaitsInvitee = true
 				p.addNote("%s", term.Reworded(
 					"single sign-on is unchanged until room %s exists",
@@ -246,7 +250,7 @@ func (p *planner) planSSO() {
 			case room.Encrypted:
 				p.addProblem("sso: group %s grants room %s, which is encrypted: only its owners can admit people", g.Group, r.Room)
 			}
-			needsNewRoom = needsNewRoom || !slices.ContainsFunc(p.Rooms, func(existing bus.RoomDetail) bool { return existing.Room == r.Room })
+			needsNewRoom = needsNewRoom || !slices.ContainsFunc(p.Rooms, func(existing bus.RoomDetail) bool { return existing.Room == r.Room }) // the room doesn't exist until this plan creates it
 		}
 	}
 
@@ -256,8 +260,9 @@ func (p *planner) planSSO() {
 		return
 	}
 
-	// If the request omits Userinfo, Previous, or a group's Role or Accounts, the API keeps the stored value. So want,
-	// the request, gets explicit values for what it clears, while planned stays as the settings will be stored.
+	// If the request omits Userinfo, Previous, or a group's Role or Accounts, the API keeps the stored value. So to
+	// clear one, the request (want) needs an explicit empty value. planned is a copy without those values, as the
+	// settings will be stored.
 	planned := want
 	planned.Groups = slices.Clone(want.Groups)
 	if want.Userinfo == nil && current.Userinfo != nil {
@@ -278,6 +283,7 @@ func (p *planner) planSSO() {
 		want.Previous = []bus.SSOProvider{} // nil would keep the list
 	}
 
+	// Each description has two wordings: one for terminals, and the released one that scripts rely on.
 	description := term.Reworded(
 		"enable single sign-on with %s",
 		"let people in by their accounts at %s", want.Issuer)
@@ -297,7 +303,8 @@ func (p *planner) planSSO() {
 		}
 	}
 
-	// Users may lose rooms, so run with the revocations if possible.
+	// Users may lose rooms, so run with the revocations. Run later if single sign-on was off, or if a room must be
+	// created first.
 	stepPhase := phaseRevoke
 	if current.Issuer == "" || needsNewRoom {
 		stepPhase = phaseMembers
@@ -310,12 +317,12 @@ func (p *planner) planSSO() {
 	p.markWidening(len(gains) > 0)
 	p.addDetails(gains...)
 	p.addRemarks(p.describeGroupChanges(current, planned)...)
-	p.lastStep().Changes = current.Issuer != "" && want.Issuer != ""
+	p.lastStep().Changes = current.Issuer != "" && want.Issuer != "" // the step edits settings, rather than turning them on or off
 
 	p.recordEffect(func(u *userSnapshot) { p.simulateSSOChange(u, planned) }, p.ssoUsers()...)
 	p.plannedSSO = planned
 	p.warnOfGroupLosses(current, planned)
-	if want.Issuer != "" { // access through the provider has no end date
+	if want.Issuer != "" { // the caller must be allowed to give access without an end date
 		p.recordOpenDelegation(rules.Delegation{})
 	}
 }
@@ -328,7 +335,7 @@ func isSameSSO(a, b bus.SSOSettings) bool {
 		return a.Group == b.Group && a.Role == b.Role && slices.Equal(a.Rooms, b.Rooms) && slices.EqualFunc(a.Accounts, b.Accounts, isSameAccount)
 	}
 	hasSameGroups := slices.EqualFunc(a.Groups, b.Groups, isSameGroup)
-	a.Groups, b.Groups = nil, nil
+	a.Groups, b.Groups = nil, nil // compare all other fields
 	return hasSameGroups && reflect.DeepEqual(a, b)
 }
 

@@ -56,7 +56,8 @@ func (s *server) loadDiagnosis(ctx context.Context, user string) (any, error) {
 // The text continues a sentence that begins with the username.
 func describeUserState(d bus.UserDiagnosis, now time.Time) string {
 	isUnresolved := func(e bus.ConnectionEvent) bool { return !e.Routine && !e.Recovered && now.Sub(e.Last) < recentTrouble }
-	// Anybody can claim a user's key in a login, so an unverified rejection says nothing about a user who is connected.
+	// Anybody can claim a user's key in a login. So a rejected login that didn't prove its key (Unverified) says
+	// nothing about a user who is connected.
 	isRelevantRejection := func(e bus.ConnectionEvent) bool { return isUnresolved(e) && (!e.Unverified || d.ConnectionCount == 0) }
 
 	if i := slices.IndexFunc(d.Refusals, isRelevantRejection); i >= 0 {
@@ -69,7 +70,7 @@ func describeUserState(d bus.UserDiagnosis, now time.Time) string {
 	switch {
 	case d.ConnectionCount > 0:
 		return "has " + plural(d.ConnectionCount, "connection")
-	case len(d.Missing) > 0:
+	case len(d.Missing) > 0: // some nodes didn't answer
 		return "is not connected to the nodes that answer"
 	}
 	return "is not connected"

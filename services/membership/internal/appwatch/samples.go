@@ -57,10 +57,12 @@ func (s *samples) upToNow(account bus.AppAccount, stats *mergedStats) []bus.AppS
 // withSample returns a copy of s with a new sample from stats, or s itself if no sample is due. Streams and consumers
 // that aren't in stats are dropped.
 func (s *samples) withSample(stats *mergedStats, now time.Time) *samples {
+	// A sample is due at the poll that is nearest to the end of the interval.
 	if len(stats.streams) == 0 || now.Sub(s.at).Abs() < sampleInterval-pollInterval/2 {
 		return s
 	}
 
+	// The fields are the time, and the samples of streams, consumers and accounts.
 	next := &samples{now, map[streamKey][]bus.AppStreamSample{}, make(map[consumerKey]consumerSamples, len(s.consumers)), s.extendAccounts(stats.streams)}
 	for _, info := range stats.streams {
 		key := streamKey{info.Account, info.Name}
@@ -82,7 +84,8 @@ func (s *samples) withSample(stats *mergedStats, now time.Time) *samples {
 func (s *samples) extendAccounts(streams []*bus.AppStreamInfo) map[bus.AppAccount][]bus.AppStreamSample {
 	accounts := map[bus.AppAccount][]bus.AppStreamSample{}
 	for _, info := range streams {
-		// At an account's first stream, append the new sample.
+		// When the loop reaches an account's first stream, append the account's new sample. It starts from the previous
+		// LastSeq.
 		if accounts[info.Account] == nil {
 			var initial bus.AppStreamSample
 			if earlier := s.accounts[info.Account]; len(earlier) > 0 {

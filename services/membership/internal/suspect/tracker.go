@@ -71,6 +71,8 @@ func (t *Tracker) MarkMissingMessages(s Stream, missing SeqRange, now time.Time)
 	if !suspect.HasConfirmedLoss() {
 		suspect.LostRange = missing
 	}
+
+	// Since is when the suspicion began. A safe copy was only due for a routine check, so its suspicion begins now.
 	if suspect.Since.IsZero() || suspect.IsSafeCopy {
 		suspect.Since = now
 	}
@@ -95,7 +97,8 @@ func (t *Tracker) MarkMissingMessages(s Stream, missing SeqRange, now time.Time)
 func (t *Tracker) Refresh(
 	ctx context.Context, server *sys.Monitor, resync storecheck.ResyncState, extraIDs []string, now time.Time,
 ) (map[string]Stream, error) {
-	// Suspects are only presumed during a resync, so otherwise there is nothing to list.
+	// Replicas are suspected without evidence only while the node resyncs from its peers. Otherwise there is nothing to
+	// add to the list.
 	t.IsListComplete = t.IsListComplete || !resync.IsResyncing()
 	if t.IsListComplete && len(t.Suspects)+len(extraIDs) == 0 {
 		return nil, nil
@@ -110,11 +113,15 @@ func (t *Tracker) Refresh(
 		return nil, err
 	}
 
-	// The list is complete only once the server has been assigned its replicas and has created them all.
+	// The server's list of streams is complete only once it has been assigned its replicas (HasJoined) and has created
+	// them all (hasCreatedAll). It may need no replica if there is only the rooms' account, or if the cluster has more
+	// servers than a stream has replicas.
 	hasOnlyRooms := len(accounts) == 1
 	needsNoReplica := meta.isActive() && (hasOnlyRooms || meta.Size > stream.Replicas)
 	t.HasJoined = t.HasJoined || needsNoReplica || !resync.IsEmptyStart() || hasControlReplica(ctx, server)
 	t.hasCreatedAll = t.hasCreatedAll || meta.hasCreatedAll(t.firstActiveMeta)
+
+	// Remember the state of the meta group when it became active. hasCreatedAll is judged against that state.
 	if !t.firstActiveMeta.isActive() || !meta.isActive() {
 		t.firstActiveMeta = meta
 	}
@@ -142,11 +149,12 @@ func accountsWithStreams(streamIDs, natsAccounts []string) []string {
 	return slices.DeleteFunc(natsAccounts, func(account string) bool { return !isWanted[account] })
 }
 
-// update refreshes the suspects from a new poll of the server's streams, and drops those whose stream was deleted. A
-// stream's absence means nothing unless listsAllStreams is set.
+// update refreshes the suspects (replicas that may be missing messages) from a new poll of the server's streams. It
+// drops those whose stream has been absent for deletionTime, and so was deleted. listsAllStreams is true if the poll is
+// known to be complete. Otherwise a stream's absence means nothing.
 func (t *Tracker) update(streams map[string]Stream, listsAllStreams bool, resync storecheck.ResyncState, now time.Time) {
 	if !t.IsListComplete {
-		t.list(streams, resync, now)
+		t.list(streams, resync, now) // the server may not have reported all streams yet, so build the list again
 		t.IsListComplete = listsAllStreams
 	}
 
@@ -160,8 +168,8 @@ func (t *Tracker) update(streams map[string]Stream, listsAllStreams bool, resync
 			suspect.Stream = current
 			suspect.unlistedSince = time.Time{}
 		case !listsAllStreams || suspect.unlistedSince.IsZero():
-			// The stream is absent or was recreated. Start the deletion timer, and forget who led the stream and its
-			// consumers.
+			// The stream is absent or was recreated. Start the deletion timer, or restart it if the poll may be
+			// incomplete. Also forget the stream's leader and consumers.
 			suspect.unlistedSince = now
 			suspect.Group.Leader = ""
 			suspect.Consumers = nil
@@ -173,9 +181,14 @@ func (t *Tracker) update(streams map[string]Stream, listsAllStreams bool, resync
 	}
 }
 
-// list rebuilds t.Suspects with the replicas that need verifying even though no loss has been seen. These are each new
-// copy and, after a start with an empty store, each interest stream that is older than the store. Suspects with a
-// confirmed loss are kept.
+// list rebuilds t.Suspects with the replicas that must be compared with their peers even though no loss has been seen.
+// These are:
+//
+//   - The replicas in resync.SafeCopies, which were newly copied with their consumers already in place.
+//   - After a start with an empty store, each interest stream that is older than the store. Its replica may have
+//     dropped messages because it didn't have its consumers yet.
+//
+// Suspects with a confirmed loss are kept.
 func (t *Tracker) list(streams map[string]Stream, resync storecheck.ResyncState, now time.Time) {
 	suspects := map[string]Suspect{}
 	for id, s := range streams {

@@ -94,7 +94,7 @@ func (p *pagerCommand) warnUnknownVariables(a *cmdutil.App, file pagerFile) {
 	for _, s := range p.settings() {
 		known = append(known, s.variable)
 	}
-	known = append(known, setting.Names(term.Program)...) // under systemd the file is also the environment
+	known = append(known, setting.Names(term.Program)...) // under systemd the file is also the environment, so it may hold unibusctl's own settings
 
 	for _, name := range slices.Sorted(maps.Keys(file)) {
 		isForNetwork := strings.HasPrefix(name, "SSL_CERT_") || strings.HasSuffix(strings.ToUpper(name), "_PROXY")

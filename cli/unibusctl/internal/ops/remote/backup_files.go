@@ -37,7 +37,7 @@ func (n NodeBackups) List(ctx context.Context) (map[string]int64, error) {
 	files, err := n.Host.listFiles(ctx, command, nil)
 	sizes := map[string]int64{}
 	for name, size := range files {
-		sizes[strings.Replace(name, ".", n.infix(), 1)] = size
+		sizes[strings.Replace(name, ".", n.infix(), 1)] = size // "a.tar" on node n1 becomes "a-n1.tar"
 	}
 	return sizes, err
 }
@@ -148,7 +148,7 @@ func (h *Host) runAsBackupUser(ctx context.Context, command string, workFiles ma
 
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	stdout := &scriptOutputWriter{dest: w, cancel: cancel, preamble: []byte("\n")}
+	stdout := &scriptOutputWriter{dest: w, cancel: cancel, preamble: []byte("\n")} // the mark begins with a newline, which the first line would lack
 	stdout.silenceTimer = time.AfterFunc(silenceTimeout, func() {
 		cancel(bus.E(bus.Conflict, "%s: the transfer stalled, and nothing has arrived for %s",
 			h.Name, term.FormatDuration(silenceTimeout)))
@@ -193,7 +193,7 @@ func (w *scriptOutputWriter) Write(p []byte) (n int, err error) {
 
 	output := p
 	if !w.hasBegun {
-		w.preamble, output, w.hasBegun = bytes.Cut(append(w.preamble, p...), []byte(beginMark))
+		w.preamble, output, w.hasBegun = bytes.Cut(append(w.preamble, p...), []byte(beginMark)) // until the mark arrives, output is empty and everything is kept in preamble
 	}
 
 	if len(w.preamble) > maxStderrBytes {

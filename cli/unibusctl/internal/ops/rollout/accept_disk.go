@@ -39,7 +39,7 @@ func AcceptDisk(ctx context.Context, c *term.Console, node string, o Options) er
 				}
 			},
 			Question: change + "?",
-			Terms:    details,
+			Terms:    details, // the plan is rejected if these change before it runs
 			Changes:  []string{change},
 			Act:      func(ctx context.Context, lock remote.Lock) error { return lock.On(r.host).AcceptDisk(ctx) },
 		}, nil
