@@ -196,9 +196,9 @@ func mergeJsz(info *bus.AppAccountInfo, jszByNode map[string]appJsz) {
 			for _, replica := range account.Streams {
 				earlier, isKnown := streams[replica.Name]
 				merged := earlier
-				// Prefer the leader's description of the stream. However, a server that is starting or stopping
-				// describes its replica as the only one and itself as the leader, so prefer any replica that is in a
-				// Raft group to that.
+				// Prefer the leader's description of the stream. But a server that is starting or stopping has no Raft
+				// group, and wrongly calls its replica the only one and itself the leader. So any replica that is in a
+				// group overrides such a description.
 				isInGroup := replica.Cluster.Group != ""
 				if !isKnown || (isInGroup && (replica.Cluster.Leader == node || earlier.SingleReplica)) {
 					merged = replica.stream(info.Name)

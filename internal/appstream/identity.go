@@ -87,8 +87,9 @@ func findSplitIdentities(account bus.AppAccount, replicas []identifiedReplica) (
 	return splits
 }
 
-// findEndangered takes all replicas of one stream, and returns that stream's sources that have already read from
-// origin, another stream in the same account. These would copy the messages again if origin's creation time changed.
+// findEndangered reports where one stream would copy messages twice if the creation time of origin, another stream in
+// the same account, changed. replicas are all replicas of the first stream. The result has each of its sources that has
+// already read from origin.
 func findEndangered(replicas []identifiedReplica, origin string) (endangered []EndangeredSource) {
 	for _, source := range replicas[0].Config.Sources {
 		// Only the leader is certain to report its position in the source, so take the highest of all replicas.

@@ -22,11 +22,11 @@ const openEndedLength = 100 * 365 * 24 * time.Hour
 // only for machine users in application accounts, and only if limitMachineSessions is false. It is a pure function.
 func mayBeOpenEnded(kind bus.UserKind, login access.Login, limitMachineSessions bool) bool {
 	switch {
-	case limitMachineSessions, login.Account == "":
+	case limitMachineSessions, login.Account == "": // an empty Account means a login for rooms
 		return false
-	case login.Workload.ID != "": // the platform's token is checked only at login
+	case login.Workload.ID != "": // a CI platform's token is checked only at login, so the session must end
 		return false
-	case kind.UsesSSO(): // a group member whose permissions are limited loses the stream lookup permission only at the next login
+	case kind.UsesSSO(): // a limit on a group's grant removes the stream lookup permission only at the next login, so the session must end
 		return false
 	}
 	return kind.IsMachine()
@@ -51,7 +51,8 @@ func isMarkedOpenEnded(tags []byte) bool {
 	return bytes.HasPrefix(expiry, []byte("+"))
 }
 
-// staysOpenEnded reports whether c's session is open-ended, and a new one would be too.
+// staysOpenEnded reports whether c's session is open-ended (has no maximum length), and a new one would be too. Besides
+// machine users, that applies to an admin who runs "unibusctl migrate copy".
 func (e *Enforcer) staysOpenEnded(c *connection) bool {
 	if !c.isOpenEnded {
 		return false
@@ -65,8 +66,8 @@ func (e *Enforcer) staysOpenEnded(c *connection) bool {
 }
 
 // CloseOverdue closes the connections to the local server that are older than the session TTL. Call it while this
-// instance has had no lease for that long, and so may have missed revocations. A younger connection was admitted under
-// the lease of another instance.
+// instance has had no lease for that long, and so may have missed revocations. (A lease is the proof that its access
+// data is current.) A younger connection was admitted under the lease of another instance.
 func (e *Enforcer) CloseOverdue() {
 	e.mu.Lock()
 	defer e.unlock()

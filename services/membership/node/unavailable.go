@@ -32,7 +32,7 @@ func (c *statsCollector) idleReplicas(jsz *sys.Jsz, faults []sys.StoreFault, now
 	}
 	for _, a := range jsz.Accounts {
 		for _, s := range a.Streams {
-			if a.Name == sys.UserAccount && s.Cluster.Leader == "" {
+			if a.Name == sys.UserAccount && s.Cluster.Leader == "" { // the account that holds the rooms
 				since[s.Name] = cmp.Or(c.idleSince[s.Name], now)
 			}
 		}
@@ -87,12 +87,12 @@ func (n *Node) unavailableStreamsLocked() (streams []string) {
 	return streams
 }
 
-// warnOfUnavailableLocked adds or updates a warning on node c for each unavailable stream whose replica there is idle
-// (failed or leaderless).
+// warnOfUnavailableLocked adds or updates a warning on cluster node c for each stream in unavailable (those without a
+// quorum) whose replica on c has failed or has no leader.
 func (n *Node) warnOfUnavailableLocked(c *bus.ClusterNode, unavailable []string) {
 	stats := n.stats[c.Node]
 	for _, name := range unavailable {
-		if stats == nil || !slices.Contains(stats.Idle, name) {
+		if stats == nil || !slices.Contains(stats.Idle, name) { // Idle lists the failed or leaderless replicas
 			continue
 		}
 
@@ -102,8 +102,8 @@ func (n *Node) warnOfUnavailableLocked(c *bus.ClusterNode, unavailable []string)
 			c.Warnings = append(c.Warnings, replicaFailure(name, "it has no leader", ""))
 		}
 
-		// `cluster refill` needs a working stream, so suggest a restart instead. If the node has found damage, that
-		// warning already says what to do.
+		// Next is the suggested command. The usual one, `cluster refill`, needs a working stream, so suggest a restart
+		// instead. If the node has found damage, the warning about that already says what to do.
 		c.Warnings[i].Next = "systemctl restart unibus-nats, on " + c.Node
 		if slices.ContainsFunc(stats.Damage, func(d storecheck.DamageNotice) bool { return d.Stream == name }) {
 			c.Warnings[i].Next = "unibusctl cluster status"

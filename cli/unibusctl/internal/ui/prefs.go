@@ -205,8 +205,8 @@ func (p *prefsStore) advance(id bus.RoomID, seq uint64, at time.Time) {
 	}
 }
 
-// nodeName returns the name of the node at an API address. If node is not empty, it stores
-// that name first.
+// nodeName returns the remembered name of the node at an API address. If node is not empty, it first remembers that as
+// the name.
 func (p *prefsStore) nodeName(url, node string) string {
 	p.mu.Lock()
 	defer p.mu.Unlock()

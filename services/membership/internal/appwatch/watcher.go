@@ -131,6 +131,7 @@ func (w *Watcher) pollServer(ctx context.Context) (report, error) {
 		return report{}, err
 	}
 
+	// Keep one poller for each account that the server has. limits has an entry for each.
 	maps.DeleteFunc(w.pollers, func(name bus.AppAccount, _ *accountPoller) bool {
 		_, isDeclared := limits[name]
 		return !isDeclared
@@ -151,6 +152,8 @@ func (w *Watcher) pollServer(ctx context.Context) (report, error) {
 		}
 		localReport.Accounts[name] = accountReport{Limits: limit, Connections: connections[name], Poll: poll}
 	}
+
+	// Add the state of the remote sites' links, and store the report like one from any other node.
 	linksCtx, cancel := context.WithTimeout(ctx, pollInterval/2)
 	defer cancel()
 	w.addSites(linksCtx, localReport)
@@ -185,6 +188,8 @@ func (w *Watcher) receive(node string, r report) {
 			account.Poll = w.received[node].Accounts[name].Poll
 		}
 		complete.Accounts[name] = account
+
+		// Keep the newest result of each remote site's check, from whichever node made it.
 		if account.Sites != nil {
 			for site, check := range account.Sites.Checks {
 				w.keepNewerCheckLocked(siteKey{name, site}, check)
@@ -199,6 +204,7 @@ func (w *Watcher) receive(node string, r report) {
 // currentStats returns the cluster-wide statistics, merged from the latest report of each node that is still in the
 // cluster. The result is cached for maxMergeAge, or until a report arrives.
 func (w *Watcher) currentStats() *mergedStats {
+	// The keys of this map are the cluster's nodes, always including the local one.
 	isUnresponsive := map[string]bool{}
 	for _, n := range w.cfg.Cluster().Nodes {
 		isUnresponsive[n.Node] = n.Status == bus.NodeUnresponsive
@@ -215,7 +221,7 @@ func (w *Watcher) currentStats() *mergedStats {
 	var reports []nodeReport
 	for _, node := range slices.Sorted(maps.Keys(isUnresponsive)) {
 		r := w.received[node]
-		reports = append(reports, nodeReport{r.report, node, !isUnresponsive[node] && now.Sub(r.at) < maxReportAge})
+		reports = append(reports, nodeReport{r.report, node, !isUnresponsive[node] && now.Sub(r.at) < maxReportAge}) // the last field says whether the report is current
 	}
 	w.merged, w.mergedAt = merge(reports, now), now
 	w.merged.addSites(reports, w.knownSites, w.siteChecks, now)

@@ -24,8 +24,9 @@ const (
 // that gateway.
 type evictionSchedule map[string]time.Time
 
-// due updates the schedule and returns the nodes whose silent gateways should be disconnected now. lastHeard holds each
-// node's last heartbeat. Nothing is scheduled while this node has no lease (confirmed access data).
+// due updates e, which holds the time of each node's next eviction, and returns the nodes whose silent gateways should
+// be disconnected now. lastHeard holds each node's last heartbeat. Nothing is scheduled while this node has no lease
+// (confirmed access data).
 func (e evictionSchedule) due(hasLease bool, lastHeard map[string]time.Time, now time.Time) (nodes []string) {
 	for node, heardAt := range lastHeard {
 		switch next, isScheduled := e[node]; {
@@ -49,6 +50,8 @@ func (g *Gateway) evict(ctx context.Context, node string) {
 	defer cancel()
 
 	systemConn := g.cfg.View.Config().Conn
+
+	// List the connections on that node that use the same nkey as this gateway. Whole holds the complete lists.
 	for _, list := range sys.List(ctx, systemConn, []string{node}, g.nc.Opts.Nkey, g.cfg.Now).Whole {
 		for _, conn := range list.Rows {
 			if list.Node == node && string(conn.User) == g.nc.Opts.Nkey {

@@ -18,9 +18,9 @@ func (o roomAddOptions) checkTopicOnlyChange(members []bus.MemberInfo, user stri
 
 	current := cmdutil.FindMember(members, user)
 	former := findFormerMember(members, user)
-	hasTemporaryRole := current.ExpiresAt != nil && current.Afterwards != ""
+	hasTemporaryRole := current.ExpiresAt != nil && current.Afterwards != "" // Afterwards is the permanent role that returns at the expiry
 	switch {
-	case current.Status == "" && former.Status != "":
+	case current.Status == "" && former.Status != "": // the user is a former member
 		// Suggest the lowest role that fits the topics, because the user's last role may have been a temporary one.
 		role := bus.Reader
 		if o.topics.Permissions().Validate(role) != nil {

@@ -45,7 +45,7 @@ func SignersIn(secrets string) []string {
 // ones during a rotation. read returns the contents of a key file. Missing or invalid keys are skipped.
 func signersOf(read func(name string) []byte) (signers []string) {
 	for _, key := range nodeconf.Keys() {
-		if key.Name != "ops" && key.Name != "membership-ctrl" {
+		if key.Name != "ops" && key.Name != "membership-ctrl" { // the operator's key, and the one with which the nodes sign
 			continue
 		}
 		for _, name := range generations(key.File()) {
@@ -143,7 +143,8 @@ const maxWithSimilar = 3
 func (c *Catalog) Choose(ctx context.Context, wanted backup.Wanted) (choice Choice, err error) {
 	c.warnOfFutureDates()
 
-	// A backup is worth trying unless it, or an equivalent one, has been rejected.
+	// State backups have no messages, so skip them. Any other is worth trying unless it has been rejected, or an
+	// equivalent one was readable and lacked something.
 	wantsAll := wanted == backup.Wanted{}
 	isWorthTrying := func(b *Candidate) bool {
 		return b.Kind != State && !slices.ContainsFunc(choice.PassedOver, func(r Rejection) bool {
@@ -181,6 +182,8 @@ func (c *Catalog) Choose(ctx context.Context, wanted backup.Wanted) (choice Choi
 
 		c.Console.WarnAlways("an unusable backup was passed over: %s", rejection)
 		b.release()
+
+		// Backups with a name similar to the wanted one suggest a typing error, so stop after a few of those.
 		if rejection.Similar != "" {
 			similarCount++
 		}
@@ -217,6 +220,8 @@ func (c *Catalog) openIfSuitable(ctx context.Context, b *Candidate, wanted backu
 	}
 
 	lacks := opened.Lacks(wanted)
+
+	// A zero Wanted asks for everything, which a backup that its name marks as incomplete can't provide.
 	if b.Kind == Incomplete && wanted == (backup.Wanted{}) {
 		lacks = cmp.Or(lacks, "it is named as incomplete")
 	}
@@ -225,6 +230,8 @@ func (c *Catalog) openIfSuitable(ctx context.Context, b *Candidate, wanted backu
 	}
 
 	defer opened.Close()
+
+	// Tell the operator what the backup holds instead, and any name that the wanted one may be a misspelling of.
 	return nil, Rejection{Candidate: b, Lacks: lacks, Holds: opened.Count(wanted), Similar: opened.FindSimilar(wanted)}
 }
 
@@ -248,7 +255,7 @@ func (c *Catalog) noChoiceError(passedOver []Rejection) error {
 	switch {
 	case len(passedOver) == 0:
 		return bus.E(bus.NotFound, "%s", c.describeEmpty()).WithHint("specify where the backups are stored with --backups")
-	case !slices.ContainsFunc(passedOver, isUsable):
+	case !slices.ContainsFunc(passedOver, isUsable): // none of them could even be opened
 		return passedOver[0].Err
 	}
 
@@ -271,7 +278,7 @@ func (c *Catalog) Open(ctx context.Context, name string) (Choice, error) {
 			return Choice{}, err
 		}
 		r, err := c.check(ctx, b)
-		return Choice{Restorable: r, Full: b, Access: b}, err
+		return Choice{Restorable: r, Full: b, Access: b}, err // this one backup provides both the messages (Full) and the users (Access)
 	}
 
 	var failure error = bus.E(bus.NotFound, "there is no backup %s", name).WithHint("%s", c.ListCommand())
@@ -294,9 +301,9 @@ func (c *Catalog) Open(ctx context.Context, name string) (Choice, error) {
 	}
 }
 
-// ChooseForCluster chooses the backups from which to rebuild a lost cluster. It opens the named backup, or the newest complete one,
-// or else the newest incomplete one, and gives it the newest users and permissions of any backup. Its hints suggest
-// --ignore-backup, so the calling command must have that flag.
+// ChooseForCluster chooses the backups from which to rebuild a lost cluster. The messages come from the named backup,
+// or else the newest complete one, or else the newest incomplete one. The users and permissions come from whichever
+// backup has the newest. Its hints suggest --ignore-backup, so the calling command must have that flag.
 func (c *Catalog) ChooseForCluster(ctx context.Context, name string) (Choice, error) {
 	choice, err := c.chooseMessages(ctx, name)
 	if err != nil {
