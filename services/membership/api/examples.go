@@ -158,6 +158,6 @@ func exampleProblem(status int) bus.Problem {
 		return p
 	}
 	// What remains is 429, which has no error code of its own.
-	p, _ := newProblem(tooManyRequests(time.Second, "key", Rate{50, 200}, "UNIBUS_RATE_KEY"), "5f0c1f2e3d4c5b6a")
+	p, _ := newProblem(tooManyRequests(time.Second, "key", Rate{50, 200}, "UNIBUS_RATE_KEY"), "5f0c1f2e3d4c5b6a") // 50 requests per second, in bursts of up to 200
 	return p
 }

@@ -36,7 +36,7 @@ func (r readResult) conflictText(room bus.RoomID) string {
 		"go on with from=%d", room, r.resumeAt-1, r.resumeAt)
 }
 
-// readPage reads the messages that follow the cursor in q, in the room of the read token hook. It then checks whether
+// readPage reads the messages that follow the cursor in q, in the room of a read token (hook). It then checks whether
 // the room was restored from a backup, which can invalidate the cursor. Checking after the read ensures that no restore
 // is missed. isFinal means that the result will be sent even if it is empty, so the check can't be skipped.
 func (wh *webhookHandler) readPage(ctx context.Context, hook bus.User, q readQuery, isFinal bool) (out readResult, err error) {
@@ -65,10 +65,12 @@ func (wh *webhookHandler) readPage(ctx context.Context, hook bus.User, q readQue
 		return out, nil
 	}
 
-	// The cursor is only a sequence number.
+	// The cursor is only a sequence number. A non-zero resumeAt rejects it, and tells the reader where to continue.
 	if out.resumeAt, err = wh.checkSequenceCursor(ctx, hook, q); err != nil || out.resumeAt > 0 {
 		return out, err
 	}
+
+	// An empty page may mean that the cursor lies beyond the end of the room. Reject that too.
 	if !out.advances() && !q.newest {
 		if lastSeq, isPastEnd := wh.roomEndsBefore(ctx, room, q.after); isPastEnd {
 			out.resumeAt = lastSeq + 1
@@ -83,7 +85,7 @@ func (wh *webhookHandler) readPage(ctx context.Context, hook bus.User, q readQue
 // rewindByTime then moves the cursor back to that message and reads the page again. Otherwise it returns r unchanged.
 func (wh *webhookHandler) rewindByTime(ctx context.Context, room bus.RoomID, r readResult) (readResult, error) {
 	// Find the first message that was stored after the cursor's timestamp.
-	newer, err := wh.recorder.Messages(ctx, room, 0, r.at.Add(1), 1 /* limit */)
+	newer, err := wh.recorder.Messages(ctx, room, 0 /* any sequence */, r.at.Add(1), 1 /* limit */)
 	switch {
 	case err != nil:
 		return r, err
@@ -96,16 +98,16 @@ func (wh *webhookHandler) rewindByTime(ctx context.Context, room bus.RoomID, r r
 
 	r.after = newer.Messages[0].Seq - 1
 	r.restored = true
-	r.Page, err = wh.recorder.Messages(ctx, room, r.after, time.Time{}, recorder.MaxMessages)
+	r.Page, err = wh.recorder.Messages(ctx, room, r.after, time.Time{} /* any time */, recorder.MaxMessages)
 	return r, err
 }
 
-// checkSequenceCursor validates a read cursor that has a sequence number but no timestamp. It returns 0 if the cursor
-// is valid, and otherwise the sequence at which the reader must resume.
+// checkSequenceCursor validates a read cursor that has a sequence number but no timestamp. hook is the read token's
+// user. It returns 0 if the cursor is valid, and otherwise the sequence at which the reader must resume.
 //
-// A sequence alone does not show whether it predates a restore from backup. After a restore, all sequences past the end
-// of the backup are therefore rejected, until the read token hook has been used once with a cursor at or before that
-// point.
+// After a restore from backup, the room reuses the sequence numbers past the end of the backup. A bare sequence doesn't
+// show whether it is from before the restore. So all such sequences are rejected until the reader has rewound, by
+// reading once from the end of the backup or earlier.
 func (wh *webhookHandler) checkSequenceCursor(ctx context.Context, hook bus.User, q readQuery) (resume uint64, err error) {
 	room := hook.Hook.Room
 	store := wh.auth.cfg.Store
@@ -121,7 +123,7 @@ func (wh *webhookHandler) checkSequenceCursor(ctx context.Context, hook bus.User
 	}
 
 	// Find the end of the backup: it precedes the first message that was stored in the new stream.
-	firstSinceRestore, err := wh.recorder.Messages(ctx, room, 0, streamCreated, 1)
+	firstSinceRestore, err := wh.recorder.Messages(ctx, room, 0 /* any sequence */, streamCreated, 1 /* limit */)
 	if err != nil {
 		return 0, err
 	}
@@ -130,7 +132,7 @@ func (wh *webhookHandler) checkSequenceCursor(ctx context.Context, hook bus.User
 		resume = firstSinceRestore.Messages[0].Seq
 	}
 
-	if q.after >= resume && !q.newest {
+	if q.after >= resume && !q.newest { // a reader that asks for the newest position has no old cursor
 		return resume, nil
 	}
 	return 0, change.Rewound(ctx, store, hook.Key, streamCreated) // record that this reader has rewound

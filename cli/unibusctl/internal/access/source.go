@@ -46,12 +46,15 @@ func ParseNamed(name string, r io.Reader) (File, error) {
 	root := new(yaml.Node)
 	f, err := parse(r, root)
 	parseErr, isParseErr := errors.AsType[*bus.Error](err)
+
+	// If parsing succeeded, or failed with an error that has no line numbers to rewrite, return the result as it is.
 	if !isParseErr {
 		f.source = &source{name: name, root: root}
 		return f, cmp.Or(err, f.readKeyFiles(filepath.Dir(name)))
 	}
 
-	// Rewrite each "line N:" as "NAME:N:". A $ in the name must be escaped in the replacement.
+	// Rewrite each "line N:" as "NAME:N:". A $ in the name must be escaped in the replacement. The message's standard
+	// prefix (nothingChanged) is removed first, and put back afterwards.
 	text := strings.TrimPrefix(parseErr.Error(), nothingChanged)
 	text = linePattern.ReplaceAllString(text, "${1}"+strings.ReplaceAll(name, "$", "$$")+":${2}:")
 	if !strings.HasPrefix(text, name+":") {
@@ -70,7 +73,7 @@ func (s *source) locate(path []any) string {
 		return ""
 	}
 
-	node := s.root.Content[0]
+	node := s.root.Content[0] // the top-level mapping of the YAML document
 	line := node.Line
 	for _, key := range path {
 		name, value := findChild(node, fmt.Sprint(key))
@@ -89,6 +92,8 @@ func (s *source) atLine(line int) string {
 	if s == nil {
 		return ""
 	}
+
+	// s.later lists the files that were merged into the first one. Their lines are numbered from offset+1 to end.
 	for _, part := range s.later {
 		if part.offset < line && line <= part.end {
 			return fmt.Sprintf("%s:%d: ", part.name, line-part.offset)

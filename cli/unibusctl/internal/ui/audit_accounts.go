@@ -17,9 +17,9 @@ var streamRequests = map[string]string{bus.AuditStreamDelete: "delete", bus.Audi
 // roomDeletions are the actions that delete data of a room.
 var roomDeletions = []string{admin.RoomPurge, admin.RoomHide, "room.blob.delete", "queue.delete", "queue.purge", "queue.discard"}
 
-// loadDeletions returns the deletes and purges for the audit log page. Those in rooms are taken from loaded, the
-// records already read. Those of streams are searched for across q's whole period, because in a busy audit log the
-// newest records wouldn't reach back to them.
+// loadDeletions returns the events about deletions and purges for the audit log page. Deletions in rooms are picked
+// from loaded, the records already read. Deletions of application streams need a query of their own over q's whole
+// period, because in a busy audit log the loaded records wouldn't reach back to them.
 func (s *server) loadDeletions(ctx context.Context, q bus.AuditQuery, loaded []bus.AuditRecord, names map[string]string) ([]auditEvent, error) {
 	records := slices.DeleteFunc(slices.Clone(loaded), func(r bus.AuditRecord) bool { return !slices.Contains(roomDeletions, r.Action) })
 	if q.Room == "" && s.manager.isAdminOrAuditor() {
@@ -39,8 +39,13 @@ func (s *server) loadDeletions(ctx context.Context, q bus.AuditQuery, loaded []b
 func (e *auditEvent) describeStreamRequest(r bus.AuditRecord, who string) {
 	stream := string(r.Account) + "/" + term.Printable(r.Stream)
 	e.Kind = "change"
+
+	// Drop the account and stream from the start of the detail, because the sentence names them. Events with the same
+	// mergeKey are shown as one.
 	e.Detail = strings.TrimPrefix(strings.TrimPrefix(e.Detail, "account "+string(r.Account)+", stream "+term.Printable(r.Stream)), ", ")
 	e.mergeKey = strings.Join([]string{r.Action, r.Actor, stream}, " ")
+
+	// Words alternates between plain text and names, as in: alice asked to delete the stream shop/ORDERS.
 	e.Words = []string{"", cmp.Or(who, "Somebody"), " asked to " + streamRequests[r.Action] + " the stream ", stream}
 	if r.Stream == "" { // the entry sums up a flood of requests about many streams
 		e.Words = []string{"", cmp.Or(who, "Somebody"), " asked to " + streamRequests[r.Action] + " streams of ", string(r.Account)}
@@ -68,9 +73,10 @@ func (e *auditEvent) explainRefusal(username string) {
 	explanation := refusal.Explain()
 	e.Detail = explanation.Summary
 	e.Hint = explanation.Next
-	hasWrongSecret := reason == "token" && refusal.Token != ""
+	hasWrongSecret := reason == "token" && refusal.Token != "" // the token's ID is known, so it was the secret that didn't match
 	if hasWrongSecret || reason == "token_ended" || reason == "malformed_token" {
-		// The usual hint creates a client's token, but the entry does not say whether this one was a leaf node's.
+		// The usual hint suggests creating a client's token, which would be wrong for a leaf node. The entry doesn't
+		// say which kind this token was, so suggest a neutral command.
 		e.Hint = bus.Command("unibusctl user show %s", username)
 	}
 
@@ -95,6 +101,8 @@ func (s *server) markMistypedRooms(ctx context.Context, events []auditEvent) err
 		e := &events[i]
 		if e.notFoundRoom != "" && !slices.ContainsFunc(rooms, func(r bus.RoomInfo) bool { return r.Room == e.notFoundRoom }) {
 			e.Kind = "typo"
+
+			// Words alternates between plain text and names, starting with text.
 			e.Words = []string{"", e.user, " asked for the room ", string(e.notFoundRoom), ", which does not exist"}
 			e.Detail = ""
 		}

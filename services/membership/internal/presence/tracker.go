@@ -94,6 +94,7 @@ func (t *Tracker) handleEvent(m *nats.Msg) {
 		t.cfg.OnEvent(m, e)
 	}
 
+	// The ledger records when each user and each token was last seen.
 	t.ledger.markSeen(string(e.User), t.cfg.Now())
 	if token, ok := tokenOf(e.Connection); ok {
 		t.ledger.markSeen(token, t.cfg.Now())
@@ -130,13 +131,16 @@ func (t *Tracker) HandleLease(held bool) {
 	}
 }
 
-// Run periodically surveys who is connected and saves the ledger, until ctx is canceled.
+// Run periodically surveys who is connected, and saves the ledger of when each user was last seen, until ctx is
+// canceled. It also watches the connection events of application accounts.
 func (t *Tracker) Run(ctx context.Context) {
 	defer t.save()
 	var watching sync.WaitGroup
 	defer watching.Wait()
 	watching.Go(func() { t.watchApps(ctx) })
 
+	// A survey's continuityID changes whenever a connection may have been missed, for example after a restart. It is
+	// empty while that is the case.
 	retryDelay, lastContinuityID := minRetryInterval, ""
 	for t.cfg.View.WaitLease(ctx) == nil {
 		s, err := t.currentSurvey(ctx)
@@ -146,8 +150,8 @@ func (t *Tracker) Run(ctx context.Context) {
 			wait = retryDelay
 			retryDelay = min(2*retryDelay, surveyInterval)
 		case s.continuityID != lastContinuityID:
-			// Something has restarted. More restarts tend to follow, and each one keeps the time since the previous
-			// survey from counting as observed, so survey again soon.
+			// Something has restarted, and more restarts tend to follow. A restart means that the time since the
+			// previous survey doesn't count as observed, so survey again soon to lose less of it.
 			wait = surveyInterval / 10
 			retryDelay = minRetryInterval
 			lastContinuityID = s.continuityID
@@ -164,6 +168,7 @@ func (t *Tracker) Run(ctx context.Context) {
 // surveyInterval. Surveys tend to fail and be repeated just when the servers are busy with reconnecting clients, so
 // clients that connect during the wait prolong it.
 func (t *Tracker) waitForSurvey(ctx context.Context, wait time.Duration) error {
+	// After each pause, recompute the total wait from the current number of connections, and pause for any remainder.
 	for waited := time.Duration(0); waited < wait; {
 		if err := stream.Pause(ctx, wait-waited); err != nil {
 			return err
@@ -257,6 +262,7 @@ func (t *Tracker) IsAbsent(ctx context.Context, user bus.UserKey, minAbsence tim
 		return false, nil
 	}
 
+	// Count only the time since then during which connections were being observed.
 	isAbsentIn := func(s *survey) (bool, error) {
 		return decideAbsence(s, nkey, t.ledger.observedAfter(absentSince()), minAbsence)
 	}
@@ -276,9 +282,9 @@ func (t *Tracker) IsAbsent(ctx context.Context, user bus.UserKey, minAbsence tim
 	return isAbsentIn(t.queryNodes(ctx, &user))
 }
 
-// decideAbsence reports whether a user has been absent for minAbsence. s is a survey of the current connections, and
-// observed is the time since the user was last seen during which they couldn't have connected unnoticed. It returns an
-// error if the survey is inconclusive.
+// decideAbsence reports whether a user has been absent for minAbsence. s is a survey of the current connections.
+// observed is how much of the time since the user was last seen was fully monitored, so that a connection would have
+// been noticed. It returns an error if the survey is inconclusive.
 func decideAbsence(s *survey, nkey string, observed, minAbsence time.Duration) (bool, error) {
 	switch {
 	case s.connected[nkey]:
@@ -286,7 +292,7 @@ func decideAbsence(s *survey, nkey string, observed, minAbsence time.Duration) (
 	case len(s.unresponsive) > 0:
 		return false, bus.E(bus.Unavailable, "cannot determine who is connected to %s", strings.Join(s.unresponsive, " and ")).
 			WithHint("unibusctl cluster status")
-	case s.continuityID == "":
+	case s.continuityID == "": // the survey may have missed a user who couldn't connect
 		return false, bus.E(bus.Unavailable, "cannot tell which users are absent, because users cannot log in at the moment").
 			WithHint("unibusctl cluster status")
 	}

@@ -72,7 +72,7 @@ func (m *machineAccess) applyPermissionFlags(topics *bus.TopicPermissions, permi
 func (m *machineAccess) check(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, replace bool) (*bus.UserDetail, error) {
 	var me bus.UserDetail
 	var err error
-	if !a.Settings.Direct {
+	if !a.Settings.Direct { // with --direct, the caller is an operator and has no user
 		if me, err = b.Me(ctx); err != nil {
 			return nil, err
 		}
@@ -94,7 +94,7 @@ func (m *machineAccess) check(ctx context.Context, a *cmdutil.App, b cmdutil.Bac
 	existing, err := b.User(ctx, string(m.username))
 	switch {
 	case bus.CodeOf(err) == bus.NotFound && !replace:
-		// A new user inherits the caller's expiry.
+		// The user is new. Without --expires, it inherits the caller's expiry.
 		return nil, m.checkDelegation(ctx, a, b, me.UserInfo, bus.UserInfo{ExpiresAt: me.FixedExpiry()})
 	case err != nil:
 		return nil, err
@@ -127,7 +127,7 @@ func (m *machineAccess) check(ctx context.Context, a *cmdutil.App, b cmdutil.Bac
 }
 
 // dryRunOnCluster asks the cluster whether it would accept each step of the machine user's setup, without making any.
-// Only the cluster knows everything that the user has and had.
+// Only the cluster can decide that, because it alone knows all of the user's current and former access.
 func (m *machineAccess) dryRunOnCluster(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, replace bool) error {
 	patch, err := m.userPatch(ctx, a, b)
 	if err != nil {
@@ -138,7 +138,8 @@ func (m *machineAccess) dryRunOnCluster(ctx context.Context, a *cmdutil.App, b c
 		Rooms: m.memberships(), Accounts: m.accounts, Rights: m.change.Rights, Amend: m.change.Amend,
 	})
 
-	// m.check has already found the user and its rooms, so NotFound means that the node is too old to have this API.
+	// The caller has already checked that the user and the rooms exist, so NotFound means that the node is too old to
+	// have this API.
 	if isOlderNode := bus.CodeOf(err) == bus.NotFound; !isOlderNode {
 		return err
 	}
@@ -157,8 +158,9 @@ func (m *machineAccess) memberships() (rooms []bus.MachineRoom) {
 	return rooms
 }
 
-// checkDelegation returns an error if the machine user's access would outlast that of the calling admin. caller is zero
-// with --direct. machine is the user before the flags are applied.
+// checkDelegation returns an error if the machine user's access would outlast that of the calling admin. machine is the
+// user's record before the command's flags (m) are applied. caller is zero for an operator who uses --direct, and who
+// has no limit.
 func (m *machineAccess) checkDelegation(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, caller, machine bus.UserInfo) (err error) {
 	machineExpiry := machine.ExpiresAt
 	if m.expires != nil {
@@ -167,10 +169,11 @@ func (m *machineAccess) checkDelegation(ctx context.Context, a *cmdutil.App, b c
 		}
 	}
 
+	// A single sign-on user's access also has a deadline that each sign-in extends. FixedExpiry ignores that one.
 	latestAllowed := caller.FixedExpiry()
 
-	// For an admin machine, the caller's sign-in deadline counts too. Otherwise it would give a single sign-on user
-	// access without signing in.
+	// If the machine user is to be an admin, the sign-in deadline counts too. Otherwise the caller could use the
+	// machine's credential to keep their access without signing in again.
 	if cmp.Or(m.role, machine.Role) == bus.Admin {
 		latestAllowed = caller.ExpiresAt
 	}
@@ -183,7 +186,8 @@ func (m *machineAccess) checkDelegation(ctx context.Context, a *cmdutil.App, b c
 		WithHint("ask an admin whose access doesn't expire, or create a new machine user with --expires %s", until)
 }
 
-// keepExistingRoles keeps the machine user's current role and expiry in each room whose --room flag has no role.
+// keepExistingRoles makes the setup keep the machine user's current role and expiry in each room whose --room flag
+// names no role. It returns an error if the requested topic limits aren't valid for that role.
 func (m *machineAccess) keepExistingRoles(ctx context.Context, b cmdutil.Backend, user string) error {
 	m.roomExpiry = map[bus.RoomID]*time.Time{}
 	for i, r := range m.rooms {
@@ -230,8 +234,8 @@ func (m *machineAccess) checkRooms(ctx context.Context, b cmdutil.Backend) error
 	return nil
 }
 
-// checkAccounts returns an error unless each of m's accounts exists on the servers. For a new grant, every node must
-// have it.
+// checkAccounts returns an error unless each application account that the machine user should get is configured on a
+// server (Declared). If the user has no grant for an account yet, every node must have that account.
 func (m *machineAccess) checkAccounts(ctx context.Context, b cmdutil.Backend) error {
 	if len(m.accounts) == 0 {
 		return nil
@@ -288,7 +292,8 @@ type machineSetup struct {
 	unconfirmed       error // the first change that not all nodes have confirmed
 }
 
-// run creates the machine user, or replaces the key of existing if that isn't nil, and gives it its access.
+// run creates the machine user with the new key, and then gives the user its access. If existing isn't nil, it replaces
+// that user's key instead of creating a user.
 func (s *machineSetup) run(ctx context.Context, a *cmdutil.App, existing *bus.UserDetail) error {
 	if err := s.registerKey(ctx, a, existing); err != nil {
 		return err
@@ -299,11 +304,11 @@ func (s *machineSetup) run(ctx context.Context, a *cmdutil.App, existing *bus.Us
 	return nil
 }
 
-// registerKey adds a user with the new key, or gives that key to existing if that isn't nil. This step comes first, so
-// that the old key never gets the new access.
+// registerKey adds a user with the new key, s.key. If existing isn't nil, it replaces that user's key instead. This
+// step comes first, so that the old key never gets the new access.
 func (s *machineSetup) registerKey(ctx context.Context, a *cmdutil.App, existing *bus.UserDetail) error {
 	if existing != nil {
-		s.isMarkedAsMachine = true
+		s.isMarkedAsMachine = true // only a machine user's key can be replaced here
 		rotation, err := cmdutil.RotateKey(ctx, a, s.backend, existing.NKey, s.key)
 		if err == nil {
 			s.rotation = rotation
@@ -315,7 +320,10 @@ func (s *machineSetup) registerKey(ctx context.Context, a *cmdutil.App, existing
 	}
 
 	role := cmp.Or(s.role, bus.Member)
-	if role == bus.Admin { // promote it last: until its key is delivered, it must not count as the last admin
+
+	// Add a future admin as a member, and promote it at the very end. Nobody has its key yet, so it must not satisfy
+	// the rule that one admin always remains.
+	if role == bus.Admin {
 		role = bus.Member
 	}
 	err := s.recordResult(s.backend.AddUser(ctx, s.key, s.username, role))
@@ -344,7 +352,8 @@ func (s *machineSetup) grantAccess(ctx context.Context, a *cmdutil.App) error {
 
 	patchResult, err := b.PatchUser(ctx, user, patch)
 	if s.disablesKey {
-		// The key has never been used, so a server that is down has no connection to close, and needn't confirm.
+		// The key has never been used, so a server that is down has no connection to close. Drop the parts of the
+		// result that would report such a server as unconfirmed.
 		patchResult.Unproven = nil
 		patchResult.Congestion = ""
 	}
@@ -359,30 +368,33 @@ func (s *machineSetup) grantAccess(ctx context.Context, a *cmdutil.App) error {
 		}
 	}
 	for _, account := range s.accounts {
+		// Without permission flags, leave an existing grant alone. If it has ended since it was read, a request would
+		// bring it back.
 		if _, hasGrant := cmdutil.FindGrant(s.existingGrants, account); hasGrant && s.change.Rights == nil {
-			continue // if the grant has ended since the check, a request would bring it back
+			continue
 		}
 		if err := s.recordResult(b.GrantAccount(ctx, account, user, s.change)); err != nil {
 			return err
 		}
 	}
-	for _, g := range s.copiedGrants {
+	for _, g := range s.copiedGrants { // the grants of the machine user that --like names
 		if err := s.recordResult(b.GrantAccount(ctx, g.Account, user, copyOfGrant(g))); err != nil {
 			return err
 		}
 	}
 
-	// The admin role comes last, so that a half-finished user never counts as the last admin.
+	// The admin role comes last, so that a half-finished user never satisfies the rule that one admin always remains.
 	if s.role == bus.Admin {
 		return s.recordResult(b.PatchUser(ctx, user, bus.UserPatch{Role: &s.role}))
 	}
 	return nil
 }
 
-// recordResult takes the results of one change, and returns err. It remembers the first change that is committed but
-// not confirmed by all nodes. That isn't an error here, because otherwise no credential could be replaced while a node
-// is down.
+// recordResult notes the outcome of one step of the setup, and returns err unchanged, so that it can wrap a call. It
+// remembers the first change that is committed but not confirmed by all nodes. That isn't an error here, because
+// otherwise no credential could be replaced while a node is down.
 func (s *machineSetup) recordResult(change bus.Change, err error) error {
+	// Collect the workload logins that ended with an earlier grant, and that the new grant doesn't bring back.
 	if change.Consequences != nil {
 		s.stillEnded = append(s.stillEnded, change.Consequences.StillEnded...)
 	}
@@ -399,13 +411,14 @@ func (s *machineSetup) unfinishedError(cause error) error {
 	if code := bus.CodeOf(cause); code == bus.Conflict || code == bus.Forbidden {
 		hint += ", and omit the room, account or setting that was rejected"
 	}
-	if !s.isMarkedAsMachine {
+	if !s.isMarkedAsMachine { // --replace accepts only a machine user
 		hint = bus.Command("unibusctl user set %s --machine; then %s", s.username, bus.ShellLiteral(hint))
 	}
-	if s.isCopy { // --replace would not copy the missing access
+	if s.isCopy { // the access was being copied with --like, which --replace wouldn't finish
 		hint = bus.Command("unibusctl user revoke %s; then repeat the command with another username", s.username)
 	}
 
+	// Report any cause that counts as a temporary outage, such as a timeout, as Unavailable.
 	code := bus.CodeOf(cause)
 	if term.ExitCode(cause) == term.ExitUnavailable {
 		code = bus.Unavailable

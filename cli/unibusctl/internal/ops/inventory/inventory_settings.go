@@ -11,7 +11,7 @@ import (
 func Settings(text []byte) map[string]string {
 	settings := map[string]string{}
 	f := File{lines: splitLines(text)}
-	for _, s := range f.assignmentsWithPrefix("") {
+	for _, s := range f.assignmentsWithPrefix("") { // the empty prefix selects all assignments
 		isRow := nodeKeyPattern.MatchString(s.key) || accountKeyPattern.MatchString(s.key) || shareKeyPattern.MatchString(s.key)
 		if !isRow {
 			settings[s.key] = s.value
