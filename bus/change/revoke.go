@@ -63,7 +63,8 @@ var errReplaced = errors.New("the key was replaced")
 // results into res. It revokes the new key of an unfinished rotation, so that the rotation cannot complete. It also
 // revokes keys that were just replaced, because their revocation may not be confirmed yet.
 func (s *Store) revokeRelatedKeys(ctx context.Context, lineage access.Lineage, res Result) (Result, error) {
-	// Say in the summary if the revoked key isn't the one that was specified, or if a newer key stays valid.
+	// Say in the summary if the revoked key (Last) isn't the one that the caller specified (Named), or if a newer key
+	// stays valid (Kept).
 	if lineage.Last != lineage.Named {
 		res.Ended = lineage.Last
 		res.What += fmt.Sprintf(", with the key %s that replaced %s", lineage.Last, lineage.Named)
@@ -101,7 +102,8 @@ func checkSelfRotationLimit(state access.State, u bus.User) error {
 	windowStart := state.Now.Add(-selfRotationWindow)
 	handle := u.Handle
 
-	// Walk back through the former keys, for as long as the user created each one themselves within the window.
+	// Walk back through the former keys, for as long as the user created each one themselves within the window. Rotates
+	// is the key that u's key replaced.
 	for ok := true; ok && access.IsSelfRotated(u) && u.CreatedAt.After(windowStart) &&
 		rotations < maxSelfRotations; rotations++ {
 		u, _, ok = state.User(*u.Rotates)

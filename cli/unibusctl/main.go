@@ -46,7 +46,7 @@ func main() {
 		Getenv: os.Getenv, Now: time.Now, Version: version,
 	}, Rand: rand.Reader, Environ: os.Environ()}
 
-	ctx, endLogins := remote.ShareLogins(ctx)
+	ctx, endLogins := remote.ShareLogins(ctx) // all calls to a node share one ssh connection
 	code := runCommandLine(ctx, a, os.Args[1:])
 	endLogins()
 	os.Exit(code)

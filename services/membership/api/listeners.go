@@ -86,6 +86,8 @@ func (h *Health) probeLeafListener(ctx context.Context, varz *sys.Varz) string {
 	}
 
 	if cached := h.leafProof.Load(); cached == nil || !cached.serverStart.Equal(varz.Start) {
+		// ErrForeign means that the listener has users of its own. Any other error leaves the question open, and isn't
+		// cached.
 		err := h.loginAsLeaf(ctx, varz.Leaf.Port)
 		if err != nil && !errors.Is(err, leafguard.ErrForeign) {
 			h.cfg.Log.Warn("the leaf listener cannot be tried", "err", err)

@@ -30,8 +30,8 @@ func accessAfterJoin(u User) (time.Duration, error) {
 func (p *planner) planOpenInvite(invite bus.InviteInfo) {
 	username := invite.Handle
 	_, isInFile := p.file.Users[username]
-	isInvalidated := p.isInviteInvalidated(invite)
-	if isInvalidated && !isInFile { // exports omit such an invite, and it can never work again
+	isInvalidated := p.isInviteInvalidated(invite) // its creator is no longer an admin, or has changed keys
+	if isInvalidated && !isInFile {                // exports omit such an invite, and it can never work again
 		return
 	}
 
@@ -39,6 +39,8 @@ func (p *planner) planOpenInvite(invite bus.InviteInfo) {
 	p.hasKeptInvite[username] = p.hasKeptInvite[username] || isKept
 	if !isKept {
 		p.planWithdrawal(invite.ID, inviteLabel(username))
+
+		// Withdrawing an invite that no longer works is only a cleanup. Withdrawing one that works can't be undone.
 		p.lastStep().isCleanup = isInvalidated
 		p.lastStep().Irreversible = !isInvalidated
 		return
@@ -46,6 +48,7 @@ func (p *planner) planOpenInvite(invite bus.InviteInfo) {
 
 	p.keptInvites = append(p.keptInvites, invite)
 	for _, r := range invite.Rooms {
+		// Record the role only for a room that the plan tracks, and only if no user has taken the username.
 		if p.roles[r.Room] != nil && p.users[username].Handle == "" {
 			p.roles[r.Room][username] = r.Role
 			p.topics[membershipKey(r.Room, username)] = r.Topics
@@ -65,8 +68,9 @@ func (p *planner) planWithdrawal(id, label string) {
 func inviteLabel(username bus.Handle) string { return "the invite of " + string(username) }
 
 // inviteContradictsFile reports whether an open personal invite must be withdrawn. That is the case if it grants
-// something other than what the file says, --prune would remove part of it, its token was lost, or it is invalidated.
-// An invite that merely lacks a room or account from the file is kept, because a later run adds that.
+// something other than what the file says, --prune would remove part of it, its token was lost, or its creator is no
+// longer an admin with the same key. An invite that merely lacks a room or account from the file is kept, because a
+// later run adds that.
 func (p *planner) inviteContradictsFile(invite bus.InviteInfo) bool {
 	want, isInFile := p.file.Users[invite.Handle]
 	switch {
@@ -83,7 +87,8 @@ func (p *planner) inviteContradictsFile(invite bus.InviteInfo) bool {
 		return true
 	}
 
-	// Compare how long the access lasts, and the accounts. planUser reports any parse errors.
+	// Compare how long the access lasts, and the accounts. An invite has either a duration after joining (Access) or a
+	// fixed end (Until). planUser reports any parse errors.
 	if accessDuration, _ := accessAfterJoin(want); accessDuration != 0 &&
 		accessDuration != time.Duration(invite.Access)*time.Second {
 		return true
@@ -136,6 +141,7 @@ func (p *planner) planInvite(username bus.Handle, want User) {
 	}
 	p.addInvitedAccounts(&invite)
 
+	// Reworded takes the wording for terminals, and then the older wording that scripts rely on.
 	description := term.Reworded("invite %s as %s", "invite %s, %s", username, invite.Role)
 	if invite.Until != nil {
 		description = term.Textf("%s until %s", description, invite.Until.Format(time.RFC3339))
@@ -147,6 +153,7 @@ func (p *planner) planInvite(username bus.Handle, want User) {
 		p.addProblem("%s: %v", username, err)
 	}
 
+	// Steps with the same ConflictKey don't run concurrently. Secret names the invite whose token the step produces.
 	p.steps = append(p.steps, phasedStep{phase: phaseInvites, Step: Step{
 		Description: description.Released, Headline: description.Reworded,
 		ConflictKey: string(username), Secret: inviteLabel(username), Widens: true, Details: describeInvite(invite),
@@ -159,23 +166,26 @@ func (p *planner) planInvite(username bus.Handle, want User) {
 }
 
 // recordInviteDelegation records until when the invite that the last step creates can give access, so that the planner
-// can check that this doesn't outlast the caller's own. expires is the setting in the user's entry.
+// can check that this doesn't outlast the caller's own access. expires is the "expires" setting of the invited user in
+// the file.
 func (p *planner) recordInviteDelegation(invite bus.NewInvite, expires string) {
 	until := invite.Until
 	switch {
-	case invite.Access != 0:
+	case invite.Access != 0: // the access lasts for a duration after joining
 		until = new(p.Now.Add(invite.TTL + invite.Access)) // the user may join at the last moment
 	case expires == "" && invite.Role != bus.Admin:
 		until = p.callerExpiry() // the cluster gives such an invite the caller's expiry
 		p.remarkCallerExpiry()
 	}
 
+	// Control marks the admin role, with which the invitee could give the caller's access back after it has expired.
 	p.recordOpenDelegation(rules.Delegation{Until: until, Control: invite.Role == bus.Admin})
 }
 
 // predictReplacedInvites handles the invites that the file still needs, but that become invalid because a step ends
-// their creator's admin access. The plan has no step for them, because compareAgain replaces them afterwards. So it
-// only adds a remark to the step that causes this, and blocks the plan if the caller may not create a replacement.
+// their creator's admin access. The plan has no step that replaces them, because a second plan does that after this one
+// is applied (see compareAgain). So this function only adds a remark to the step that is the cause, and blocks the plan
+// if the caller may not create a replacement.
 func (p *planner) predictReplacedInvites() {
 	// Find the invites that the steps invalidate.
 	stepByEndedInvite := map[string]*phasedStep{}
@@ -202,10 +212,10 @@ func (p *planner) predictReplacedInvites() {
 			laterState.Users[n] = p.currentSnapshot(p.Caller).User
 		}
 	}
-	causeBySecret := map[string]*phasedStep{} // by the Step.Secret of the replacement
+	causeBySecret := map[string]*phasedStep{} // keyed by the invite's label, which is the Secret field of the step that replaces it
 	for n, invite := range laterState.Invites {
 		if cause := stepByEndedInvite[invite.ID]; cause != nil && p.hasKeptInvite[invite.Handle] {
-			laterState.Invites[n].Dead = "its admin's rights end"
+			laterState.Invites[n].Dead = "its admin's rights end" // any reason marks the invite as invalid
 			causeBySecret[inviteLabel(invite.Handle)] = cause
 		}
 	}

@@ -74,7 +74,7 @@ func (s *State) addRoom(r bus.RoomDetail) {
 	}
 
 	all := r.Members
-	r.Members = all[:0:0] // stays nil if the members were not read
+	r.Members = all[:0:0] // a new empty slice, which stays nil if the members were not read
 	for _, m := range all {
 		switch {
 		case m.Kind().IsHook():
@@ -88,8 +88,8 @@ func (s *State) addRoom(r bus.RoomDetail) {
 }
 
 // isSelfTestRoom reports whether r is the room that "unibusctl doctor" keeps for its test user. No file could create
-// that room, because a file cannot list its owner. With anybody else in it, it counts as an ordinary room, so that
-// nobody can hide there.
+// that room, because a file cannot list its owner. If it has another member, a webhook, stored messages or automatic
+// access for another room, it counts as an ordinary room, so that nobody can hide there.
 func (s State) isSelfTestRoom(r bus.RoomDetail) bool {
 	if !selftest.IsRoomName(r.Room) || len(r.Members) != 1 || !selftest.IsUser(string(r.Members[0].Handle)) {
 		return false
@@ -140,6 +140,8 @@ func (s *State) readLimits(ctx context.Context, cluster Cluster, f File) error {
 		Cluster(ctx context.Context) (bus.Cluster, error)
 	})
 	needsStorage := s.mayReserveStorage(f)
+
+	// The status is needed for the free storage, and for the storage format level if the file uses newer features.
 	if needsCluster := needsStorage || f.Version >= fileVersion3 || f.mentionsDisabledKeys(); !needsCluster || !ok {
 		return nil
 	}
@@ -244,8 +246,9 @@ func freeRoomBytes(cluster bus.Cluster) (free int64) {
 // isUnread reports whether r has members that were not loaded.
 func isUnread(r bus.RoomDetail) bool { return r.Status == bus.RoomActive && r.Members == nil }
 
-// readRoomsOutsideFile sets s.RelatedMembers and s.OtherRooms, which describe the rooms whose members haven't been
-// read. A small file for a large cluster must not read every room, so it asks only for what the plan of f depends on.
+// readRoomsOutsideFile reads what the plan of f needs to know about the rooms whose members haven't been read, because
+// a small file for a large cluster must not read every room. It sets s.RelatedMembers to the members of the rooms that
+// f can change indirectly. It sets s.OtherRooms to the unread rooms of each user for whom those matter.
 func (s *State) readRoomsOutsideFile(ctx context.Context, cluster Cluster, f File, o Options) error {
 	unread := map[bus.RoomID]bool{}
 	for _, r := range s.Rooms {

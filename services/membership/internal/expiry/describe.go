@@ -43,8 +43,9 @@ func describeToken(u bus.User, t bus.LoginToken) string {
 // replaceTokenCommand returns the command that the operator should run next to replace u's expiring token t, which must
 // have an expiry.
 func replaceTokenCommand(u bus.User, t bus.LoginToken, now time.Time) string {
-	// If a replacement exists, suggest revoking t. Only that clears the warning, because having a replacement doesn't
-	// show that every instance of the application uses it.
+	// If a replacement exists, which is a newer, valid token of the same kind that lasts clearly longer, suggest
+	// revoking t. Only that clears the warning, because having a replacement doesn't show that every instance of the
+	// application uses it.
 	for _, other := range u.LoginTokens() {
 		lastsLonger := other.ExpiresAt == nil || other.ExpiresAt.Sub(*t.ExpiresAt) > minNotice
 		isNewer := other.Account == t.Account && other.Leaf == t.Leaf && other.CreatedAt.After(t.CreatedAt)
@@ -61,7 +62,7 @@ func replaceTokenCommand(u bus.User, t bus.LoginToken, now time.Time) string {
 	if t.Account != "" {
 		target = bus.ShellLiteral(bus.Command("--account %s", t.Account))
 	}
-	if !u.Kind().IsMachine() {
+	if !u.Kind().IsMachine() { // a person must create their own token
 		return bus.Command("unibusctl token create %s, as %s", target, u.Handle)
 	}
 	return bus.Command("unibusctl token create %s --user %s --expires never", target, u.Handle)

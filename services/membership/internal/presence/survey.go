@@ -161,6 +161,8 @@ func (t *Tracker) queryNodes(ctx context.Context, user *bus.UserKey) *survey {
 		serverIDs = append(serverIDs, id)
 		for _, c := range list.Rows {
 			s.connected[string(c.User)] = true
+
+			// Login tokens are tracked like users, under a name of their own.
 			if token, ok := tokenOf(c); ok {
 				s.connected[token] = true
 			}
@@ -178,9 +180,9 @@ func (t *Tracker) queryNodes(ctx context.Context, user *bus.UserKey) *survey {
 	return s
 }
 
-// countConnections estimates how many connections the servers had to scan to produce lists, and stores the estimate,
-// which paces the surveys. A list that arrived too late was no cheaper. If one is missing, the result is therefore at
-// least the previous estimate, as updated by connect and disconnect events.
+// countConnections estimates how many connections the servers had to scan to produce lists. It stores and returns the
+// estimate, which determines how often surveys run. A server whose list is missing may have done the work anyway. In
+// that case the result is at least the previous estimate, which connect and disconnect events keep up to date.
 func (t *Tracker) countConnections(lists sys.ConnectionLists) (n int64) {
 	for _, list := range lists.Whole {
 		n += int64(len(list.Rows))

@@ -53,7 +53,7 @@ func (l *serverLoad) begin(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	l.beganAt = state.Get("now")
+	l.beganAt = state.Get("now") // Unix time by the node's clock
 	l.processID = state.Get("process")
 
 	scriptArgs := []string{"reload"}
@@ -62,7 +62,7 @@ func (l *serverLoad) begin(ctx context.Context) error {
 	}
 	l.Infof("%s: %s", l.host.Name, strings.Join(scriptArgs, " "))
 	output, err := l.lock.On(l.host).Change(ctx, scriptArgs...)
-	l.digest = output.Get("config")
+	l.digest = output.Get("config") // the digest of the configuration on disk
 
 	// After a restart, it is the new process that has to survive.
 	if err == nil && !l.isReload() {
@@ -132,7 +132,8 @@ func (l *serverLoad) checkServing(ctx context.Context) error {
 	return nil
 }
 
-// explain adds the server's own error message to a failure.
+// explain adds the error message from the server's log to a failure. It returns failure unchanged if the server was
+// never asked to load the files, or has logged no error since.
 func (l *serverLoad) explain(ctx context.Context, failure error) error {
 	if l.beganAt == "" {
 		return failure
@@ -160,6 +161,7 @@ func (l *serverLoad) undo(ctx context.Context) error {
 		}
 	}
 
+	// Fall back to a restart.
 	l.restart = []string{natsUnit}
 	return l.run(ctx)
 }

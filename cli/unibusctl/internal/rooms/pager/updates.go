@@ -21,11 +21,11 @@ const (
 	infoShare, lowQuotaShare = 0.25, 0.5
 )
 
-// queueInfoNotifications queues silent notifications about new alerts below the paging threshold, for the users of the
-// first escalation step. Notices of automatically granted access go to the owners of the affected room instead.
-// sendUpdates later sends them.
+// queueInfoNotifications queues silent notifications about new alerts that aren't severe enough to page anyone, for the
+// users of the first escalation step. Notices of automatically granted access go to the owners of the affected room
+// instead. sendUpdates later sends them.
 func (s *scheduler) queueInfoNotifications(ctx context.Context, now time.Time) {
-	l := s.lanes[kindInfo]
+	l := s.lanes[kindInfo] // a lane holds the users' notifications of one kind
 	members := s.cluster.cachedRoster()
 	unannounced := filter(s.open, func(t *trackedAlert) bool {
 		isReportable := t.AutoGranted || t.isFiring(now)
@@ -35,7 +35,7 @@ func (s *scheduler) queueInfoNotifications(ctx context.Context, now time.Time) {
 		return
 	}
 
-	onCall := members.scheduleAt(now).peopleAt(1)
+	onCall := members.scheduleAt(now).peopleAt(1) // escalation steps count from 1
 	byPerson := map[bus.Handle][]*trackedAlert{}
 	for _, t := range unannounced {
 		recipients := onCall
@@ -48,6 +48,7 @@ func (s *scheduler) queueInfoNotifications(ctx context.Context, now time.Time) {
 		}
 	}
 
+	// Add the alerts to each user's notification, which goes through the channels of the first step.
 	for user, userAlerts := range byPerson {
 		phone := l.phoneOf(user)
 		phone.add(userAlerts)
@@ -65,11 +66,13 @@ type pendingUpdate struct {
 	hasDeleted bool // the outdated notification shows a deleted message
 }
 
-// findOutdated returns a silent update for each notification whose content is out of date. For the other notifications,
-// it forgets the alerts that need no further update.
+// findOutdated returns a silent update for each notification on a user's phone whose content is out of date. For the
+// other notifications, it forgets the alerts that need no further update.
 func (s *scheduler) findOutdated(now time.Time) (updates []pendingUpdate) {
 	for _, l := range s.lanes {
 		for user, phone := range l.phones {
+			// kept are the notification's alerts whose messages haven't been deleted. due are those that still page the
+			// user.
 			kept := phone.undeletedAlerts()
 			due := filter(kept, func(t *trackedAlert) bool { return l.kind != kindInfo && t.isFiring(now) })
 			update := pendingUpdate{to: user, lane: l, phone: phone, hasDeleted: len(kept) < len(phone.alerts)}
@@ -80,7 +83,7 @@ func (s *scheduler) findOutdated(now time.Time) (updates []pendingUpdate) {
 				// offline phone receives only the last version of a notification, so a silent update would keep it from
 				// ringing.
 				continue
-			case len(due) > 0:
+			case len(due) > 0: // repeat the page without the deleted text
 				update.content = composePage(s.opts.Room, due, nil)
 			default:
 				update.content = composeUpdate(s.opts.Room, kept)
@@ -112,7 +115,7 @@ func (s *scheduler) sendUpdates(ctx context.Context, now time.Time) time.Duratio
 	if left := s.nextUpdateAt.Sub(now); left > 0 {
 		return left
 	}
-	if !s.cluster.isStillActive(ctx) {
+	if !s.cluster.isStillActive(ctx) { // another pager has taken over
 		return 0
 	}
 
@@ -141,7 +144,7 @@ func (s *scheduler) sendUpdates(ctx context.Context, now time.Time) time.Duratio
 		deliveries[i] = d
 	}
 
-	for i, accepted := range s.channels.sendAll(ctx, deliveries) {
+	for i, accepted := range s.channels.sendAll(ctx, deliveries) { // accepted has the channels that took the notification
 		if accepted.isEmpty() && !deliveries[i].via.isEmpty() {
 			s.nextUpdateAt = now.Add(updateRetryInterval) // sending failed, so try again later
 			continue
