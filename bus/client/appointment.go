@@ -66,8 +66,8 @@ type Appointed struct {
 	Passed []bus.UserKey `json:"passed"` // earlier owners who were still in the room, and could have admitted the new one
 }
 
-// appointmentsAfter returns the owners that admins appointed after the given epoch (key generation). It finds them in
-// chain, the room's verified member lists.
+// appointmentsAfter returns the room owners that admins appointed after the given epoch (key generation). It finds them
+// in chain, the room's verified member lists (rosters), one for each epoch.
 func appointmentsAfter(chain rosterChain, afterEpoch uint64) []Appointed {
 	out := []Appointed{}
 	for i, roster := range chain {
@@ -80,7 +80,7 @@ func appointmentsAfter(chain rosterChain, afterEpoch uint64) []Appointed {
 			previous = chain[i-1]
 		}
 
-		// The roster that starts an appointment is signed by the new owner.
+		// The first roster after an appointment is signed by the new owner, so its Signer is the appointed user.
 		out = append(out, Appointed{roster.Epoch, roster.CreatedAt, roster.Signer, roster.Appointed.Admin, roster.BypassedOwners(previous)})
 	}
 	return out
@@ -129,7 +129,8 @@ func (r *roomKeys) alertAppointments(ctx context.Context) error {
 	return nil
 }
 
-// warning returns the error that alerts the user to this appointment. displayName formats a user's key.
+// warning returns the error that alerts the user that an admin has appointed a new owner of an encrypted room.
+// displayName formats a user's key.
 func (a Appointed) warning(room bus.RoomID, displayName func(bus.UserKey) string) *bus.Error {
 	// Mention any owners who were still in the room, and whom the admin has therefore passed over.
 	bypassNote := ""
@@ -147,13 +148,13 @@ func (a Appointed) warning(room bus.RoomID, displayName func(bus.UserKey) string
 			room, a.Owner.NKey())
 }
 
-// recordOwnAppointment suppresses the alert for an epoch (key generation) that this user created as the room's newly
-// appointed owner.
+// recordOwnAppointment suppresses the alert about an admin appointing an owner, because that owner is this user. epoch
+// is the key generation that the user created as the new owner.
 func (r *roomKeys) recordOwnAppointment(epoch uint64) error {
 	r.alertedEpoch = epoch
 	return r.userKeys.updateTrust(func(t *Trust) {
-		// The trust store has only one "confirmed up to" epoch, so don't advance it past appointments that the user
-		// hasn't confirmed.
+		// room.Appointed says that the user knows of all appointments up to that epoch. So don't advance it if that
+		// would skip one that the user hasn't confirmed.
 		if room := t.Rooms[r.roomID]; len(appointmentsAfter(r.rosters, room.Appointed)) == 0 {
 			room.Appointed = epoch
 			t.Rooms[r.roomID] = room

@@ -140,7 +140,7 @@ func (r *accountRestorer) close() {
 func (r *accountRestorer) plan(ctx context.Context, accounts []*AccountContents, out *Report) error {
 	r.clients = map[bus.AppAccount]*streamio.Client{}
 	r.existing = map[bus.AppAccount][]jsapi.StreamInfo{}
-	var declared map[string]sys.AppAccounts
+	var declared map[string]sys.AppAccounts // the accounts that each server has; fetched when first needed
 
 	for _, a := range accounts {
 		isSkipped := slices.Contains(r.options.Skip, a.Account)
@@ -179,6 +179,7 @@ func (r *accountRestorer) plan(ctx context.Context, accounts []*AccountContents,
 		}
 	}
 
+	// With all streams planned, decide where their mirrors and sources continue.
 	out.Streams = r.reports
 	err := r.planOrigins(ctx)
 	if err != nil {
@@ -218,6 +219,7 @@ func (r *accountRestorer) planAccount(ctx context.Context, account bus.AppAccoun
 		}
 	}
 
+	// Remember the existing streams, except for the empty ones that will be replaced.
 	r.existing[account] = slices.DeleteFunc(list.Streams, func(s jsapi.StreamInfo) bool {
 		return slices.ContainsFunc(streams,
 			func(report *StreamReport) bool { return report.replacesEmpty && report.name() == s.Config.Name })
@@ -236,9 +238,9 @@ func (r *accountRestorer) planAccount(ctx context.Context, account bus.AppAccoun
 	}
 
 	needs := requiredLimits(streams, usage)
-	lacking := applimit.Lacking(usage.Limits, needs, needs)
+	lacking := applimit.Lacking(usage.Limits, needs, needs) // settings such as "disk=300MB" for the limits that are too low
 	if len(lacking) == 0 {
-		reservePairSpace(streams, streamio.SpareDisk{Limit: usage.Limits.Disk, Needed: needs.Disk})
+		reservePairSpace(streams, streamio.SpareDisk{Limit: usage.Limits.Disk, Needed: needs.Disk}) // decide which streams have room for the faster upload
 		return nil
 	}
 
@@ -261,7 +263,7 @@ func accountError(account bus.AppAccount, err error) error {
 }
 
 // planStream decides what to do with one backed-up stream, given the cluster's list of streams, and records that in
-// report. The report's action stays ActionWrite if the stream doesn't exist.
+// report. If the stream doesn't exist, the report keeps its initial action, ActionWrite.
 func (r *accountRestorer) planStream(ctx context.Context, c *streamio.Client, report *StreamReport, list streamio.Listing) error {
 	i := slices.IndexFunc(list.Streams, func(s jsapi.StreamInfo) bool { return s.Config.Name == report.name() })
 	isUnresponsive := slices.Contains(list.Missing, report.name()) // listed, but its state is unknown
@@ -269,6 +271,7 @@ func (r *accountRestorer) planStream(ctx context.Context, c *streamio.Client, re
 		return nil
 	}
 
+	// The stream exists. If it has never had a message and the backup has more to offer, it may be replaced.
 	isEmpty, err := c.IsEmpty(ctx, report.name(), 0 /* gracePeriod */)
 	backupHasMore := isUnresponsive || report.LastSeq > 0 || report.Consumers > list.Streams[i].State.Consumers
 	switch {
@@ -293,7 +296,7 @@ func (r *accountRestorer) planEmptyStream(report *StreamReport) error {
 	switch {
 	case r.options.ReplaceEmpty:
 		report.replacesEmpty = true
-	case r.merge:
+	case r.merge: // existing streams are left alone instead of causing an error
 		report.skip("it exists, and has never had a message: --replace-empty replaces it")
 	default:
 		return bus.E(bus.Conflict, "stream %s of account %s already exists and is empty; "+
@@ -304,13 +307,13 @@ func (r *accountRestorer) planEmptyStream(report *StreamReport) error {
 }
 
 // planExistingStream marks a stream that already exists in the cluster as either the same as in the backup, or skipped.
-// It counts as the same if it has all of the backup's messages. It also does if an interrupted restore wrote it, and
-// its limits or consumers can have removed the missing messages.
+// It counts as the same if it has all of the backup's messages. It may also lack some, if an interrupted restore wrote
+// it and its limits or consumers can have removed them since.
 func (r *accountRestorer) planExistingStream(ctx context.Context, c *streamio.Client, report *StreamReport, existing jsapi.StreamInfo) error {
 	report.alreadyExists = true
 
-	// Find out whether an interrupted restore of this backup created the stream. Once the stream has lost its mark,
-	// only the audit log can tell.
+	// Find out whether an interrupted restore of this backup created the stream. A restore marks a stream in its
+	// metadata until the stream is finished. Once that mark is gone, only the audit log can tell.
 	isMarked := existing.Config.Metadata[unfinishedKey] == report.saved.SHA256
 	isFromEarlierRestore := isMarked
 	if !isFromEarlierRestore && r.interruptedSince != nil && existing.Config.RemovesMessages() {
@@ -324,7 +327,7 @@ func (r *accountRestorer) planExistingStream(ctx context.Context, c *streamio.Cl
 	// Compare the messages only if the counts allow a match.
 	if existing.State.LastSeq >= report.LastSeq && (isFromEarlierRestore || existing.State.Messages >= report.Messages) {
 		missing, err := r.compareWithBackup(ctx, c, report)
-		mayHaveRemoved := isFromEarlierRestore && report.As == "" && report.saved.settings.RemovesMessages()
+		mayHaveRemoved := isFromEarlierRestore && report.As == "" && report.saved.settings.RemovesMessages() // As is set for a read-only copy under another name
 		if err == nil && (missing == 0 || mayHaveRemoved) {
 			report.Action = ActionSame
 			report.Verified = missing == 0
@@ -350,7 +353,7 @@ func (r Report) StreamsError() error {
 	}
 
 	first := failed[0]
-	reason := term.Text{Released: first.Reason, Reworded: first.reworded}
+	reason := term.Text{Released: first.Reason, Reworded: first.reworded} // the reason in its wording for scripts and for terminals
 	return bus.E(bus.Unavailable, "%d application streams were not restored; the first is %s in account %s: %w",
 		len(failed), first.Stream, first.Account, reason.Err()).
 		WithHint("stop the applications that use these streams, fix the cause, and repeat the restore with --account %s --replace-empty",
@@ -371,13 +374,13 @@ func (r Report) SkippedError() error {
 }
 
 // RestoreAccount restores the streams of one application account that the cluster is missing, or just onlyStream if
-// that is set. It writes no records, and so changes nobody's access. A stream that fails is recorded in the report
-// instead of being returned as an error: see [Report.StreamsError].
+// that is set. It writes no access records, and so changes nobody's access. A stream that fails is recorded in the
+// report instead of being returned as an error: see [Report.StreamsError].
 func (r *Restorable) RestoreAccount(
 	ctx context.Context, live *admin.Live, account bus.AppAccount, onlyStream string, o Options, logf func(format string, args ...any),
 ) (Report, error) {
 	started := time.Now()
-	r.blocks.countReads(ctx)
+	r.blocks.countReads(ctx) // reading the backup counts as progress
 	out := r.reportWithoutRecords(o)
 	selected, err := r.selectStreams(account, onlyStream)
 	if err != nil {
@@ -406,7 +409,7 @@ func (r *Restorable) RestoreAccount(
 		if err := restorer.write(ctx); err != nil {
 			return bus.Change{}, err
 		}
-		restorer.releaseConsumers(ctx)
+		restorer.releaseConsumers(ctx)  // undo the temporary settings that kept consumers from expiring
 		streamsErr = out.StreamsError() // audit the failure, so that a repeated restore knows that this one is unfinished
 		return bus.Change{Verified: streamsErr == nil}, streamsErr
 	})
@@ -417,8 +420,8 @@ func (r *Restorable) RestoreAccount(
 	return out, err
 }
 
-// findUnfinishedRestore searches the audit log for restores with this detail since the last successful one. It returns
-// when the first of them began, or the zero time if there is none.
+// findUnfinishedRestore returns when an unfinished restore began, or the zero time if there is none. detail is the text
+// of that restore's audit entry. It searches the audit log for the first such restore since the last successful one.
 func (r *Restorable) findUnfinishedRestore(ctx context.Context, live *admin.Live, detail string) (began time.Time, err error) {
 	for q := (bus.AuditQuery{Action: "cluster.restore", Since: r.CreatedAt, Limit: auditPageSize}); ; {
 		page, next, err := live.Audit(ctx, q)
@@ -427,8 +430,9 @@ func (r *Restorable) findUnfinishedRestore(ctx context.Context, live *admin.Live
 		}
 
 		for _, e := range page {
-			// Match by prefix, because a restore of the whole account counts too, and because the audit log truncates
-			// long text.
+			// The entry must be about this backup file, and its text must be a prefix of detail. A prefix is enough
+			// because a restore of the whole account, which has a shorter text, counts too, and because the audit log
+			// truncates long text.
 			isSame := strings.Contains(e.Detail, r.Digest) && strings.HasPrefix(detail, e.Detail)
 			switch {
 			case isSame && e.Kind == bus.AuditOutcome && e.Code == "": // it succeeded

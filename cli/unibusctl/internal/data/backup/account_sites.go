@@ -39,19 +39,21 @@ type askedSite struct {
 	askedAt time.Time // zero if the site gave no usable answer
 }
 
-// listSites returns the sites that are in the backup or in the cluster, apart from those that the cluster has revoked since.
+// listSites returns the remote sites that the cluster has now, and those that only the backup has. It leaves out a site
+// from the backup that the cluster has revoked since.
 func (r *Restorable) listSites(live access.State) []sites.Site {
 	all := sites.Known(live)
 	for _, s := range sites.Known(r.snap.Users()) {
-		if _, _, isInCluster := live.UserByHandle(s.Name); !isInCluster {
+		if _, _, isInCluster := live.UserByHandle(s.Name); !isInCluster { // if the cluster has the user, its state decides
 			all = append(all, s)
 		}
 	}
 	return all
 }
 
-// askSites lists the streams at the remote sites of each account in which a stream is restored, and stores the answers
-// in r.sites. A site that fails to respond, or whose answer is too large, is left unchecked.
+// askSites asks the remote sites for their streams, and stores the answers in r.sites. It asks only the sites of
+// accounts in which a stream is restored. A site that fails to respond, or whose answer is too large, is left
+// unchecked.
 func (r *accountRestorer) askSites(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, siteTimeout)
 	defer cancel()
@@ -109,9 +111,9 @@ func (r *accountRestorer) siteOf(account bus.AppAccount, o jsapi.Origin) *askedS
 	return nil
 }
 
-// planSource decides where report's stream resumes its source p, which copies from a stream at this site. That depends
-// on whether the site's stream is still the one from the time of the backup. It adds notes about messages that will be
-// repeated or missed.
+// planSource decides where report's restored stream resumes its source p, which copies from a stream at this remote
+// site. p.Reached is the last sequence that it had copied when the backup was made. The decision depends on whether the
+// site's stream is still the one from that time. It adds notes about messages that will be repeated or missed.
 func (s *askedSite) planSource(report *StreamReport, p *streamio.SourcePosition, backedUpAt time.Time) {
 	info, isFound := s.Find(p.Name)
 	// The site's clock may be wrong, so compare ages rather than times.
@@ -119,7 +121,8 @@ func (s *askedSite) planSource(report *StreamReport, p *streamio.SourcePosition,
 	predatesBackup := isFound && isBeforeBackup(info.Created)
 	hasOldMessages := info.State.Messages > 0 && isBeforeBackup(info.State.FirstTime)
 
-	// A stream that was created before the site had set its clock only seems old. Its first message gives that away.
+	// A stream that was created before the site had set its clock only seems old. It is really a new one if a message
+	// from after the backup has a sequence number that was already copied.
 	reusesNumbers := info.State.Messages > 0 && info.State.FirstSeq <= p.Reached && !hasOldMessages
 
 	origin := streamio.UnknownOrigin
@@ -160,9 +163,10 @@ func (r *accountRestorer) eachSiteReader(origin *StreamReport, do func(site bus.
 	}
 }
 
-// lastReadAtSites returns the highest sequence of origin that a stream at a remote site has read, and won't accept
-// again. That applies to mirrors, and to sources with their own consumer, which can stay attached throughout the
-// restore. It adds notes about site streams that the operator should recreate.
+// lastReadAtSites returns the highest sequence of the restored stream origin that a stream at a remote site has already
+// read, and won't accept again. New messages must get higher numbers than that. Only mirrors, and sources with their
+// own consumer, remember their position across the restore. It adds notes about site streams that the operator should
+// recreate.
 func (r *accountRestorer) lastReadAtSites(origin *StreamReport) (last uint64) {
 	r.eachSiteReader(origin, func(site bus.Handle, reader jsapi.StreamInfo, o jsapi.Origin) {
 		position := reader.State.LastSeq
@@ -182,7 +186,7 @@ func (r *accountRestorer) lastReadAtSites(origin *StreamReport) (last uint64) {
 		case position-origin.LastSeq > maxSiteLead: // implausibly far ahead
 			origin.addNote("stream %s at site %s is at message %d, too far ahead of the backup to continue from there, so it will "+
 				"miss new messages: "+advice, bus.ShellQuote(reader.Config.Name), site, position)
-		case reader.Config.Mirror == nil:
+		case reader.Config.Mirror == nil: // a source with its own consumer
 			last = max(last, position)
 		default:
 			origin.addNote("the mirror %s at site %s keeps messages up to %d that the backup doesn't have. To make it match the restored "+
@@ -213,7 +217,8 @@ type siteSource struct {
 	repeats  int // how many restored messages it will copy again
 }
 
-// willCopyAgain reports whether m is in the range that the source reads a second time, and matches its filters.
+// willCopyAgain reports whether a remote site's source will copy the restored message m a second time: m is in the
+// range that the source reads again, and matches its filters.
 func (s *siteSource) willCopyAgain(m streamio.Message) bool {
 	filters := []string{s.Filter}
 	if len(s.Transforms) > 0 {
@@ -230,7 +235,8 @@ func (s *siteSource) willCopyAgain(m streamio.Message) bool {
 // noteSiteSources adds a warning for each source at a remote site that will copy restored messages of origin that it
 // already has. This happens because the site treats the restored stream as new, and forgets its position.
 func (r *accountRestorer) noteSiteSources(origin *StreamReport) error {
-	// Find the range that each source will read again.
+	// Find the range that each source will read again: from its configured start, or from where its restored consumer
+	// stands, up to what it has already read.
 	var sources []*siteSource
 	r.eachSiteReader(origin, func(site bus.Handle, reader jsapi.StreamInfo, o jsapi.Origin) {
 		s := &siteSource{

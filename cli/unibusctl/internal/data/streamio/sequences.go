@@ -35,6 +35,8 @@ func (s *SequenceSet) runs() iter.Seq2[uint64, uint64] {
 	return func(yield func(first, last uint64) bool) {
 		last := uint64(0)
 		for encoded := s.earlierRuns; len(encoded) > 0; {
+			// Each run is two varints: its distance from the end of the previous run, and its last number minus its
+			// first.
 			distance, n := binary.Uvarint(encoded)
 			length, m := binary.Uvarint(encoded[n:])
 			encoded = encoded[n+m:]
@@ -63,6 +65,7 @@ func (s *SequenceSet) CountIn(from, to uint64) (count uint64) {
 // CountOf returns how many of the given numbers are in the set. numbers must be sorted in ascending order.
 func (s *SequenceSet) CountOf(numbers []uint64) (count uint64) {
 	for first, last := range s.runs() {
+		// Consume the numbers up to the end of this run, and count those within it.
 		for ; len(numbers) > 0 && numbers[0] <= last; numbers = numbers[1:] {
 			if numbers[0] >= first {
 				count++
@@ -75,7 +78,7 @@ func (s *SequenceSet) CountOf(numbers []uint64) (count uint64) {
 // nthLast returns the nth largest number in the set, or the smallest if the set has fewer than n. An n of 0 counts as
 // 1. It returns 0 for an empty set.
 func (s *SequenceSet) nthLast(n uint64) uint64 {
-	toSkip := subOrZero(s.count, max(n, 1))
+	toSkip := subOrZero(s.count, max(n, 1)) // the number of smaller members of the set
 	for first, last := range s.runs() {
 		if toSkip <= last-first {
 			return first + toSkip
