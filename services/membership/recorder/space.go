@@ -64,7 +64,7 @@ func (u roomUsage) isStale(limit, size int64, now time.Time) bool {
 	switch {
 	case age < 0: // the leader did not respond, and usageRetryDelay has not passed
 		return false
-	case isLargeMessage(limit, size):
+	case isLargeMessage(limit, size): // large relative to the room's limit
 		return true
 	case u.projectedSize(size) > limit/2:
 		return age > usageMaxAgeNearFull
@@ -140,7 +140,7 @@ type senderUsage struct {
 }
 
 // reserve adds size bytes to the sender's usage. It returns false, and adds nothing, if that would exceed the share of
-// the room that one sender may fill.
+// the room that one sender may fill within the room's minimum message age.
 func (s *senderUsage) reserve(size int64, retention bus.Retention, now time.Time) bool {
 	period := time.Duration(retention.MinAgeSeconds) * time.Second
 
@@ -217,6 +217,8 @@ type contentionTracker struct {
 	otherRoomAt, otherSenderAt time.Time // when another room, or another sender, had a message
 }
 
+// observe records a message from sender to room. If either differs from that of the previous message, it notes the
+// time, because this node then has competing traffic and rate limits apply to publish streams.
 func (c *contentionTracker) observe(room *room, sender bus.UserKey, now time.Time) {
 	if c.room != room {
 		c.room = room
@@ -247,7 +249,8 @@ func (r *Recorder) limiterFor(sender bus.UserKey) senderLimiter {
 			clear(r.senderLimiters) // bounds the memory, at the cost of resetting all limits
 		}
 
-		// The limits are in tokens, and a message that arrives over NATS costs clusterSize tokens.
+		// The first limiter is for bytes. The second is for messages, and allows half of a room's rate. The limits are
+		// in tokens, and a message that arrives over NATS costs clusterSize tokens.
 		l = senderLimiter{
 			rate.NewLimiter(clusterSize*r.cfg.SenderRate, clusterSize*r.cfg.SenderBurst),
 			rate.NewLimiter(clusterSize*r.cfg.Rate/2, clusterSize*r.cfg.Burst/2),
@@ -339,7 +342,7 @@ func (r *Recorder) refreshRoomUsage(room *room) {
 
 	state := s.CachedInfo().State
 	room.usage = roomUsage{measuredAt: requestedAt, bytes: int64(state.Bytes), oldest: state.FirstTime}
-	if cluster := s.CachedInfo().Cluster; cluster != nil && !room.wasConverted {
+	if cluster := s.CachedInfo().Cluster; cluster != nil && !room.wasConverted { // a room that was once plain can't use publish streams
 		// Senders are told the leader, so that they can open a publish stream to it.
 		room.usage.leader = cluster.Leader
 	}

@@ -26,11 +26,12 @@ type deliveredJobs struct {
 // redelivery. The server doesn't say, so it relies on attempts, the workers' last report on each job. hasAllReports is
 // false while some nodes may not pass reports on. It is a pure function.
 func classifyJobs(info *jetstream.ConsumerInfo, attempts map[uint64]attempt, hasAllReports bool, now time.Time) deliveredJobs {
-	ackWait := slices.Max(append(slices.Clip(info.Config.BackOff), info.Config.AckWait))
+	ackWait := slices.Max(append(slices.Clip(info.Config.BackOff), info.Config.AckWait)) // the longest that the server waits for an ack
 	lastDelivery := *cmp.Or(info.Delivered.Last, new(leaderSince(info)))
 	hasIdleWorker := info.NumWaiting > 0 && !info.Paused // an idle worker would have got any job that is due
 
-	// Guess the state of the jobs that have no usable report.
+	// Guess the state of the jobs that have no usable report. They may be running if reports may be missing, or if the
+	// last delivery was within the ack wait. Otherwise they are delayed if a worker is idle, and else waiting.
 	unreported := bus.JobWaiting
 	switch {
 	case !hasAllReports, now.Sub(lastDelivery) <= ackWait:
@@ -55,14 +56,16 @@ func classifyJobs(info *jetstream.ConsumerInfo, attempts map[uint64]attempt, has
 		lastReport := attempts[seq]
 		state := bus.JobRunning
 		dueAt := lastReport.at.Add(ackWait)
-		if lastReport.isHandedBack {
+		if lastReport.isHandedBack { // the worker sent a nak, possibly with a delay
 			state = bus.JobDelayed
 			dueAt = lastReport.at.Add(lastReport.delay)
 		}
 
 		switch {
 		case now.Before(dueAt): // still running or delayed, as reported
-		case hasIdleWorker, isRealDelivery && lastDelivery.After(dueAt): // due jobs go out first, so it has been redelivered since
+		// The job was due. It has been delivered again since if a worker is idle or there was a later delivery, because
+		// due jobs go out first. The report is then out of date.
+		case hasIdleWorker, isRealDelivery && lastDelivery.After(dueAt):
 			state = unreported
 		default:
 			state = bus.JobWaiting
@@ -85,7 +88,7 @@ func (d deliveredJobs) firstAwaitingRedelivery(info *jetstream.ConsumerInfo) uin
 		}
 	}
 	switch {
-	case d.counts[bus.JobWaiting] > len(reportedWaiting): // some waiting jobs are unidentified, so start at the oldest unfinished one
+	case d.counts[bus.JobWaiting] > len(reportedWaiting): // more jobs are waiting than reports identify, so start at the oldest unfinished one
 		return finishedThrough(info) + 1
 	case len(reportedWaiting) > 0:
 		return slices.Min(reportedWaiting)

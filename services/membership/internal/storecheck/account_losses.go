@@ -31,7 +31,7 @@ func (in *inspection) checkIndexedBlocks() error {
 	account := &in.account
 	known := blocksByIndex(in.Blocks)
 	absent := map[int]absentBlock{}
-	isReported := in.hasDamage(PartMessages)
+	isReported := in.hasDamage(PartMessages) // the stream's messages already have a finding
 
 	for _, indexed := range account.index.blocks {
 		// Skip a block that wasn't read, has all its messages, or has a fault that is already reported.
@@ -41,8 +41,8 @@ func (in *inspection) checkIndexedBlocks() error {
 			continue
 		}
 
-		previous := known[indexed.index]
-		wasIntact := previous.Fault == "" && previous.Last >= indexed.newestSeq
+		previous := known[indexed.index]                                        // the block as the last check saw it
+		wasIntact := previous.Fault == "" && previous.Last >= indexed.newestSeq // so an application can't have caused the fault by uploading a bad snapshot
 		isLost, err := in.isCertainlyLost(indexed, current, previous)
 		if err != nil {
 			return err
@@ -51,6 +51,8 @@ func (in *inspection) checkIndexedBlocks() error {
 		description := fmt.Sprintf("%s ends before message %d, which its index names", current.name(), indexed.newestSeq)
 		if !account.fileExists[indexed.index] {
 			description = fmt.Sprintf("%d.blk is gone with %d messages that its index names", indexed.index, indexed.messages)
+
+			// Remember across checks since when the file has been absent, and whether it was intact before.
 			absence, isKnown := in.app.absent[indexed.index]
 			if !isKnown {
 				absence = absentBlock{since: in.now, wasIntact: wasIntact}
@@ -100,7 +102,7 @@ func (in *inspection) isCertainlyLost(indexed indexedBlock, current, previous bl
 	config := in.account.config
 	indexedAt := time.Unix(0, in.app.index.file.ModTime)
 	if !in.serverStopped {
-		indexedAt = indexedAt.Add(-indexDelay)
+		indexedAt = indexedAt.Add(-indexDelay) // a running server may have looked at the blocks that much before it wrote the index
 	}
 
 	// Rule out expiry, changed limits, and removals that no Raft log records.
@@ -123,7 +125,8 @@ func (in *inspection) isCertainlyLost(indexed indexedBlock, current, previous bl
 		return false, nil
 	}
 
-	// Keep only the messages that are missing although the Raft snapshot says that they exist.
+	// A replica whose index is behind the Raft snapshot may still be copying these messages from the leader. Otherwise,
+	// test the block's first and last message: keep those that are missing although the snapshot says that they exist.
 	isCopying := in.account.index.lastSeq < in.snapshot.lastSeq && indexed.newestSeq > in.account.highest()
 	missing := slices.DeleteFunc([]uint64{indexed.oldestSeq, indexed.newestSeq}, func(seq uint64) bool {
 		return seq <= current.HighestSeq || seq > in.snapshot.lastSeq || in.snapshot.isRemoved(seq)
@@ -154,9 +157,9 @@ func (c *logChanges) mayRemove(seq uint64, config streamConfig) bool {
 	return c.hasUnknownEntry || c.deleted[seq] || len(c.purgeFilters) > 0 || (newMessagesEvictOld && c.messages > 0)
 }
 
-// isUntouchedSinceIndex reports whether the server is stopped, and the blocks show that it has removed nothing from the
-// indexed block since it wrote the index. It detects removals that no Raft log records, by their effect on other
-// blocks.
+// isUntouchedSinceIndex reports whether the server certainly removed no message from the block indexed after it wrote
+// its index file. It is for removals that no Raft log records. Such a removal would have modified another block's file,
+// so the function checks that none has changed since. The result is false while the server is running.
 func (in *inspection) isUntouchedSinceIndex(indexed indexedBlock) bool {
 	account := &in.account
 	for index := range account.fileExists {
@@ -167,7 +170,7 @@ func (in *inspection) isUntouchedSinceIndex(indexed indexedBlock) bool {
 	}
 
 	// The server writes a tombstone for each message that it removes, except for a block's last message. It also starts
-	// a new block before it removes the newest one.
+	// a new block before it removes the newest one. Only in those two cases does a removal show in another block.
 	removalLeavesTrace := indexed.messages > 1 || indexed.index == account.index.newestBlock
 	return in.serverStopped && removalLeavesTrace && account.config.PersistMode != "async"
 }
@@ -175,7 +178,7 @@ func (in *inspection) isUntouchedSinceIndex(indexed indexedBlock) bool {
 // checkSingleReplica adds a finding if a stream with one replica has lost its files, and the server has recreated it
 // empty. It also records the stream's newest message for the next check to compare with.
 func (in *inspection) checkSingleReplica() {
-	next := &in.nextLedger.App
+	next := &in.nextLedger.App // the state that this check saves for the next
 	switch {
 	case in.hasRestartedSequence():
 		in.addDamage(PartEmptied, "" /* file */, "it had messages up to %d", in.App.NewestSeq)
@@ -218,6 +221,8 @@ func (in *inspection) wasRecreatedAfterStoreLoss() bool {
 	if !isNewStore || in.App.WasReplicated || !in.App.Created.Before(storeCreated) {
 		return false
 	}
+
+	// A message from before the store was created shows that the stream was moved here.
 	for _, b := range in.account.blocks {
 		if b.FirstAt != 0 && b.FirstAt < storeCreated.UnixNano() {
 			return false

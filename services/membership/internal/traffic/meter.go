@@ -66,9 +66,10 @@ type Measurement struct {
 	Flow  Flow           // for AddFlow
 }
 
-// Measure returns this node's message rates since the previous call, and adds the messages to the totals. rooms holds
-// the current state of the local replicas of durable rooms. The first call returns no rates. After an error, the next
-// call covers both periods.
+// Measure returns this node's message rates since the previous call, and adds the messages to the totals. Rates are
+// given for plain (non-durable) rooms, durable rooms and application accounts. The result also has the server's flow
+// statistics. rooms holds the current state of the local replicas of durable rooms. The first call returns no rates.
+// After an error, the next call covers both periods.
 func (m *Meter) Measure(ctx context.Context, rooms map[bus.RoomID]RoomStream, now time.Time) (Measurement, error) {
 	accountTotals, err := readAccounts(ctx, m.monitor)
 	if err != nil {

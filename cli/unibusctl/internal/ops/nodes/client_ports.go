@@ -56,8 +56,8 @@ func (r Reach) APIURLForServer(i int) string {
 
 func hostOf(address string) string { return (&url.URL{Host: HostPort(address)}).Hostname() }
 
-// ClosedAtServingNodes returns those of the closed NATS client ports that aren't explained by a node being out of
-// service, with the node's name filled in where it is known. Closed ports aren't part of the verdict, because some
+// ClosedAtServingNodes returns the closed NATS client ports that aren't explained by a node being out of service, with
+// the node's name filled in where it is known. Closed ports don't affect the cluster's health verdict, because some
 // teams let only their applications reach that port.
 func (v Verdict) ClosedAtServingNodes(closed []ClosedPort) []ClosedPort {
 	unexplained := []ClosedPort{}
@@ -68,7 +68,8 @@ func (v Verdict) ClosedAtServingNodes(closed []ClosedPort) []ClosedPort {
 			}
 		}
 
-		// A port that can't be matched to a serving node may belong to a missing one.
+		// Report the port if it belongs to a serving node. If its node is unknown, report it only if no node is
+		// missing, because it may belong to that node.
 		if port.Node != "" || len(v.Missing()) == 0 {
 			unexplained = append(unexplained, port)
 		}

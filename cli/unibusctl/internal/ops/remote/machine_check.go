@@ -67,7 +67,7 @@ func (m *Machine) checkClock() term.Findings {
 
 // checkMemory warns if the host has less than the recommended memory. Less than the minimum is critical.
 func (m *Machine) checkMemory() term.Findings {
-	if m.MemoryBytes >= nodeMemoryBytes-kernelMemoryBytes {
+	if m.MemoryBytes >= nodeMemoryBytes-kernelMemoryBytes { // a host reports a little less than it has, because its kernel keeps some
 		return nil
 	}
 	severity := term.Warning
@@ -131,7 +131,7 @@ func (m *Machine) checkAccounts(inv *inventory.Inventory) (findings term.Finding
 
 // checkPorts reports the node's ports on which another program is already listening.
 func (m *Machine) checkPorts(inv *inventory.Inventory) (findings term.Findings) {
-	if m.HasStore { // the listeners may be the node's own
+	if m.HasStore { // unibus has run here before, so the listeners may be the node's own
 		return nil
 	}
 
