@@ -134,6 +134,8 @@ func Open(cfg Config) *Store {
 func (s *Store) Bootstrap(ctx context.Context) error {
 	clusterLevel := s.cfg.View.Level()
 	config := streamConfig(clusterLevel)
+
+	// Unless an operator has fixed the size limit, start small. The stream grows as files are added.
 	if isResizable(config) {
 		config = withReservation(config, headroomBytes)
 	}
@@ -152,7 +154,7 @@ func (s *Store) Bootstrap(ctx context.Context) error {
 		_, err = stream.RaiseLevel(ctx, s.js, Stream, clusterLevel)
 	}
 	if err == nil && clusterLevel >= stream.Level8 {
-		_ = s.releaseSpace(ctx) // on failure, Reconcile tries again
+		_ = s.releaseSpace(ctx) // shrinks the size limit to what the files need; on failure, Reconcile tries again
 	}
 
 	return err
@@ -187,7 +189,8 @@ func (s *Store) List(ctx context.Context, roomID bus.RoomID) (bus.BlobList, erro
 	return list, nil
 }
 
-// Usage returns how many bytes all files together use on each node, and how many they may use.
+// Usage returns how many bytes all files together use on each node, and how many they may use. The limit excludes the
+// headroom that is kept free for deletions and reads.
 func (s *Store) Usage(ctx context.Context) (used, limit int64, err error) {
 	ctx, cancel := context.WithTimeout(ctx, stream.APITimeout)
 	defer cancel()
@@ -197,7 +200,7 @@ func (s *Store) Usage(ctx context.Context) (used, limit int64, err error) {
 	}
 
 	info := blobStream.CachedInfo()
-	return int64(info.State.Bytes), cmp.Or(s.sizeLimit(info.Config), StreamBytes) - headroomBytes, nil
+	return int64(info.State.Bytes), cmp.Or(s.sizeLimit(info.Config), StreamBytes) - headroomBytes, nil // sizeLimit is 0 if only the nodes' storage limits the stream
 }
 
 // Size returns the total size of the given rooms' files, in bytes.
@@ -253,7 +256,7 @@ func normalizeName(n bus.BlobName) string {
 // findBlob returns the index of the named file in d, and whether it exists. If it doesn't, the index is where it would
 // be inserted.
 func findBlob(d bus.BlobDirectory, name bus.BlobName) (int, bool) {
-	if canonical, err := bus.ParseBlobName(string(name)); err == nil {
+	if canonical, err := bus.ParseBlobName(string(name)); err == nil { // a name that isn't valid is looked up as it is
 		name = canonical
 	}
 	return slices.BinarySearchFunc(d.Blobs, name, func(blob bus.StoredBlob, n bus.BlobName) int {
@@ -352,7 +355,7 @@ func (s *Store) getLastMessages(ctx context.Context, filters []string) ([]stream
 // bus.Unavailable error otherwise. The error codes come from nats-server's errors.json.
 func (s *Store) wrapStoreError(err error, message string) *bus.Error {
 	const codeAccountLimit, codeNoResources, codeNoStorage = 10002, 10023, 10047
-	if growth := new(growthError); errors.As(err, &growth) {
+	if growth := new(growthError); errors.As(err, &growth) { // the stream is full and couldn't be enlarged, so report why
 		return growth.growErr
 	}
 
@@ -431,7 +434,8 @@ func (s *Store) tryUpdateDirectory(
 		return err
 	}
 
-	// Check permission before edit, which writes markers and whose error reveals which files exist.
+	// Check permission before calling edit, because edit may write garbage markers, and its error reveals which files
+	// exist.
 	if err := c.Allowed(s.cfg.View); err != nil {
 		return err
 	}

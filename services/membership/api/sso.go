@@ -109,7 +109,7 @@ func (m *authMiddleware) verifyIDToken(x *exchange, in enrollRequest) error {
 		bus.SignIn{IDToken: in.IDToken, Challenge: in.Challenge, AccessToken: in.AccessToken})
 	if bus.CodeOf(err) == bus.Unauthenticated {
 		m.cfg.Log.Info("an ID token is invalid", "request", x.requestID, "err", err)
-		return x.rejectAuth("account", err)
+		return x.rejectAuth("account", err) // "account" is the metrics label for an invalid single sign-on token
 	}
 	if err != nil {
 		m.cfg.Log.Warn("cannot verify an ID token", "request", x.requestID, "err", err)

@@ -15,7 +15,7 @@ func (p *planner) checkLimits() {
 	if roomCounts == nil {
 		roomCounts = map[bus.Handle]int{}
 	}
-	for id, members := range p.roles {
+	for id, members := range p.roles { // p.roles has each room's members once the plan is applied
 		if p.rooms[id].Status != bus.RoomActive {
 			continue
 		}

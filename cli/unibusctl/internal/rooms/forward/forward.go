@@ -119,7 +119,8 @@ func (f *Forwarder) Deliver(ctx context.Context, m client.Message, sender string
 	isRetry := false
 	start := time.Now()
 	err := f.retry(ctx, m, "forwarded", func() error {
-		// Renewing cancels ctx if another process has taken over.
+		// The lease makes this process the forwarder's only active worker. Renewing it cancels ctx if another process
+		// has taken over.
 		if f.Lease != nil {
 			f.Lease.RenewIfStale(ctx)
 		}
@@ -152,10 +153,11 @@ func (f *Forwarder) Deliver(ctx context.Context, m client.Message, sender string
 	return f.retry(ctx, m, "stored as forwarded", func() error { return f.SaveCursor(m.Room, m.Next, m.Time) })
 }
 
-// attemptDelivery runs the command for m. The command may be rejecting m for its length, so attemptDelivery falls back
-// to a truncated version if keepsFailing is set, or if another message had to be truncated recently.
+// attemptDelivery runs the command for m. If that fails, the command may be rejecting m for its length. So
+// attemptDelivery then tries a truncated version, provided that m has been failing for a while (keepsFailing) or
+// another message had to be truncated recently.
 func (f *Forwarder) attemptDelivery(ctx context.Context, m client.Message, sender string, keepsFailing bool) error {
-	text, _ := bus.SplitOriginal(m.Header.Get(bus.OriginalHeader), m.Data)
+	text, _ := bus.SplitOriginal(m.Header.Get(bus.OriginalHeader), m.Data) // a webhook's message may have the original document after its text
 	truncated := truncate(m, text)
 	recentlyTruncated := time.Since(f.lastTruncated) < truncateWindow
 
@@ -170,7 +172,8 @@ func (f *Forwarder) attemptDelivery(ctx context.Context, m client.Message, sende
 		return err
 	}
 
-	// Try the full message once more, in case the destination has just recovered.
+	// Only the truncated version got through. Try the full message once more, in case the destination has just
+	// recovered and the length wasn't the problem.
 	if !recentlyTruncated && f.runCommand(ctx, m, sender, text) == nil {
 		return nil
 	}
@@ -181,8 +184,9 @@ func (f *Forwarder) attemptDelivery(ctx context.Context, m client.Message, sende
 	return nil
 }
 
-// truncate returns the start of m's text as valid UTF-8. If that omits anything, it appends a note with the command
-// that shows the whole message. It returns nil if the result would equal text.
+// truncate returns a shortened, valid UTF-8 version of text, which is the text of message m. If it cuts anything off,
+// it appends a note such as "[the beginning of 9000 bytes: unibusctl room history ...]", with the command that shows
+// the whole message. It returns nil if the result would equal text.
 func truncate(m client.Message, text []byte) []byte {
 	valid := strings.ToValidUTF8(string(text), "\uFFFD")
 	prefix := bus.Truncate(valid, maxTruncatedBytes)
