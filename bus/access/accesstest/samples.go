@@ -131,6 +131,9 @@ func NewSamples(t *testing.T, prefix string, now time.Time, ca string) Samples {
 	purged.Status = bus.RoomArchived
 	purged.ArchivedAt = &past
 	purged.Durable = true
+
+	// The remaining fields mark a purged room that is being restored (Returns), whose stream was shrunk (Holds), and
+	// whose deleted message 7 may still be on the disk of node n9 (Unerased).
 	purged.Begun = true
 	purged.Purged = true
 	purged.Returns = true

@@ -51,7 +51,7 @@ func (w *emptiedWatch) check(ctx context.Context, serverID string, apps *appColl
 
 	var warnings []bus.NodeFault
 	for _, r := range apps.replicas {
-		if w.wasEmptied[r.FullName()] && r.Created.Before(w.startedAt) {
+		if w.wasEmptied[r.FullName()] && r.Created.Before(w.startedAt) { // a stream that was recreated since the restart is a different one
 			warnings = append(warnings, bus.NodeFault{
 				Code: condition.MemoryStreamEmptied,
 				What: fmt.Sprintf("%s emptied %s, a memory stream with one replica", w.describeRestart(), r.FullName()),

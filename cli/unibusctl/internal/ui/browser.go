@@ -57,7 +57,7 @@ func (s *server) openBrowser(ctx context.Context, link string) {
 	// Keep the file until the link expires, unless there is an error.
 	for expired := time.After(loginLinkTTL); err == nil; {
 		select {
-		case err = <-exited: // the opener exits immediately, or when the user closes the browser
+		case err = <-exited: // nil if the opener succeeded, and the loop then keeps waiting
 		case <-expired:
 			return
 		case <-ctx.Done():

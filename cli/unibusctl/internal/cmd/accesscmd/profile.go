@@ -66,7 +66,7 @@ func runProfileList(a *cmdutil.App) error {
 	}
 	return term.PrintRows(&a.Console, map[string]any{"profiles": rows}, rows, table.Row{"", "name", "cluster", "key"},
 		func(p profileRow) table.Row {
-			return table.Row{map[bool]string{true: "*"}[p.Selected], p.Name, strings.Join(p.APIURLs, " "), p.Identity}
+			return table.Row{map[bool]string{true: "*"}[p.Selected], p.Name, strings.Join(p.APIURLs, " "), p.Identity} // "*" marks the selected profile
 		})
 }
 
@@ -151,6 +151,8 @@ func runProfileSave(a *cmdutil.App, name string) error {
 	if err := profile.Save(); err != nil {
 		return err
 	}
+
+	// Select the new profile if none is selected, and it is in the standard directory.
 	if filepath.Dir(dir) == client.ProfilesDir(a.Getenv) && client.SelectedProfile(a.Getenv) == "" {
 		if err := client.SelectProfile(a.Getenv, profile.Name); err != nil {
 			return err
@@ -160,12 +162,13 @@ func runProfileSave(a *cmdutil.App, name string) error {
 	return nil
 }
 
-// natsURLsToKeep returns the NATS servers for a new profile or credential. If the user has chosen only the API URL, the NATS
-// URLs in the settings belong to another cluster, so it derives them from the API URL.
+// natsURLsToKeep returns the NATS URLs to store in a new profile or credential. These are normally the ones in the
+// settings. But if the user has given only an API URL, the NATS URLs still come from the defaults or a profile, and so
+// belong to another cluster. It then derives them from the API URL.
 func natsURLsToKeep(a *cmdutil.App) []string {
-	from := a.SettingSource("nats-url")
-	isChosen := from != "default" && !strings.HasPrefix(from, "profile ")
-	if isChosen || from == a.SettingSource("api-url") {
+	source := a.SettingSource("nats-url")
+	isChosen := source != "default" && !strings.HasPrefix(source, "profile ")
+	if isChosen || source == a.SettingSource("api-url") { // both URLs come from the same place, so they match
 		return nodes.SplitURLs(a.Settings.NATSURL)
 	}
 	return nodes.SplitURLs(nodes.DeriveNATSURLs(a.Settings.APIURL))

@@ -127,7 +127,7 @@ func (v *roomValidator) addRecord(r stream.Record) error {
 
 // storedSize returns the size of a message in nats-server's file store.
 func storedSize(r stream.Record) int64 {
-	const messageFraming, headersFraming = 30, 4 + len("NATS/1.0\r\n\r\n")
+	const messageFraming, headersFraming = 30, 4 + len("NATS/1.0\r\n\r\n") // the fixed overhead of each message, and of a header block
 	size := messageFraming + len(r.Key) + len(r.Value)
 	if len(r.Header) > 0 {
 		size += headersFraming
@@ -319,7 +319,7 @@ func (r *Rooms) saveMessages(
 
 	kept.LastSeq = read.LastSeq
 	if kept.Messages == 0 {
-		kept.FirstSeq = kept.LastSeq + 1
+		kept.FirstSeq = kept.LastSeq + 1 // as JetStream reports an empty stream
 	}
 	return kept, read.Differences, nil
 }
@@ -427,7 +427,8 @@ func (r *contentRestorer) planRoom(ctx context.Context, c *RoomContents, want Co
 
 	room, isKnown, skipReason := r.backup.snap.Restorable(r.live.View.State(), c.Room)
 
-	// A purged room can be restored by name, and has received no messages since.
+	// A purged room is restored only if the operator asks for it by name. It has received no messages since the purge,
+	// so treat it as new to the cluster.
 	if r.onlyRoom != "" && room.Purged {
 		isKnown = false
 		skipReason = ""
@@ -503,8 +504,9 @@ func (r *contentRestorer) readExistingStreams(ctx context.Context) (map[string]*
 	return streams, err
 }
 
-// readExistingStream reads the cluster's current stream of a room, for comparison with the backup. It returns a bus.NotFound
-// error if the stream does not exist.
+// readExistingStream reads the cluster's current stream of a room, for comparison with the backup. It computes a digest
+// of the messages up to the backup's last sequence. For a job room or a state room, which removes single messages, it
+// also notes which messages remain. It returns a bus.NotFound error if the stream does not exist.
 func (r *contentRestorer) readExistingStream(ctx context.Context, report *RoomReport) (*existingStream, error) {
 	digest := history.NewDigest()
 	latestBySubject := map[string]uint64{}
@@ -537,7 +539,7 @@ func (r *contentRestorer) readExistingStream(ctx context.Context, report *RoomRe
 		clusterExtent:   read.Extent,
 		latestBySubject: latestBySubject,
 		remainingJobs:   remainingJobs,
-		recreated:       report.Count > 0 && initialSeq > report.extent.FirstSeq,
+		recreated:       report.Count > 0 && initialSeq > report.extent.FirstSeq, // the stream began after the backup's first message, so it was lost and recreated
 		clusterDigest:   digest.Sum(),
 		backupDigest:    history.NewDigest(),
 	}, err
@@ -557,7 +559,8 @@ func (r *contentRestorer) compareExistingStreams(streams map[string]*existingStr
 		return nil
 	}
 
-	// Compute the digest of the backup's messages that each existing stream should have.
+	// Read the backup once, to leave the deleted messages out of the counts, and to compute the digest of the messages
+	// that each existing stream should have.
 	err := r.backup.scanRooms(lineHandler{
 		onRecord: func(part string, m stream.Record) error {
 			if report := withDeletions[part]; report != nil && report.room.Hidden.Has(m.Revision) {
@@ -581,7 +584,8 @@ func (r *contentRestorer) compareExistingStreams(streams map[string]*existingStr
 		case identical && e.clusterExtent.LastSeq >= e.LastSeq:
 			e.Action = ActionSame
 			e.Verified = true
-		// The stream was left by an interrupted restore, or belongs to an archived room and is empty.
+		// Replace the stream if an interrupted restore left it without a room record, or if it belongs to an archived
+		// room and is empty. dropStream is called before the messages are written.
 		case identical && !e.hasRoomRecord, e.clusterExtent.Messages == 0 && e.room.Status == bus.RoomArchived:
 			e.dropStream = history.Drop
 		case e.clusterExtent.Messages == 0: // the stream was lost and recreated empty
@@ -636,6 +640,8 @@ func (r *contentRestorer) planFiles(ctx context.Context, c *RoomContents, room b
 		switch {
 		case skipReason != "":
 			report = reportFor(ActionSkip, skipReason)
+		// The file isn't in the room. It was deleted after the backup if the audit log says so, or if the room's file
+		// list was written since without it.
 		case i < 0 && (hasNewerList || deleted[string(file.Name)]):
 			report = reportFor(ActionSkip, "deleted here since; backup extract writes them into a directory")
 		case i < 0:
@@ -694,11 +700,11 @@ func (r *contentRestorer) filesDeletedSinceBackup(ctx context.Context, id bus.Ro
 // normally creates streams, skips archived rooms and may report an empty room's missing stream as data loss. Rooms that
 // already existed are skipped: if their stream is missing, messages were lost, and that must stay visible.
 func (r *contentRestorer) createMissingStreams(ctx context.Context) error {
-	if r.rooms == nil {
+	if r.rooms == nil { // the restore doesn't include room contents
 		return nil
 	}
 	_, err := mapConcurrently(r.backup.durableRooms(), admin.MaxConcurrentStreamChanges, func(room bus.Room) (none struct{}, err error) {
-		if _, known, _ := r.backup.snap.Restorable(r.live.View.State(), room.ID); !known {
+		if _, known, _ := r.backup.snap.Restorable(r.live.View.State(), room.ID); !known { // known: the cluster already has the room
 			err = history.Ensure(ctx, r.rooms.nc, room.ID, r.retentionFor(room), room.Hidden, r.rooms.view.Level())
 			longwork.Advance(ctx)
 		}
@@ -715,7 +721,7 @@ func (r *contentRestorer) retentionFor(room bus.Room) bus.Retention {
 	if r.archivedMaxBytes == nil {
 		r.archivedMaxBytes = map[bus.RoomID]int64{}
 		for _, archived := range r.backup.archivedRooms() {
-			r.archivedMaxBytes[archived.ID] = archived.Holds
+			r.archivedMaxBytes[archived.ID] = archived.Holds // the size to which its stream was shrunk, or 0
 		}
 	}
 

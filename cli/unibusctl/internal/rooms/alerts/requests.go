@@ -25,8 +25,9 @@ const requestTopicTokens = 5
 // PagedHeader is the header that lists the handles of the users whom the pager has notified, separated by commas.
 const PagedHeader = bus.HeaderPrefix + "Called"
 
-// applyRequest applies the pager's message about an access request, which is tracked as an alert. topic holds the
-// tokens of request.ROOM.HANDLE.TIME.STATUS.
+// applyRequest applies a message about an access request, which is tracked as an alert. The room's pager, the program
+// that notifies people of alerts, publishes these messages. topic holds the tokens of
+// request.ROOM.USERNAME.TIME.STATUS, and all but the last identify the request.
 func (s *State) applyRequest(m client.Message, topic []string) {
 	id := strings.Join(topic[:requestTopicTokens-1], ".")
 	status := topic[requestTopicTokens-1]
@@ -84,7 +85,7 @@ func (s *State) RequestMessages(requests []bus.AccessRequestInfo, owners func(bu
 
 	// Close the alerts whose requests no longer exist.
 	for _, a := range s.open {
-		if a.Room != "" && !current[a.fullID] {
+		if a.Room != "" && !current[a.fullID] { // only alerts about access requests have a Room
 			out = append(out, client.OutgoingMessage{Topic: a.fullID + "." + requestClosed, Data: []byte("no answer is needed any more")})
 		}
 	}
