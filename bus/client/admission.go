@@ -92,8 +92,9 @@ func (k *Keys) Admit(ctx context.Context, id bus.RoomID, user string, g bus.Memb
 		user = key.NKey()
 		g.Admission, result.Keyless = k.Admission(ctx, id, key, g.Role)
 
-		// Forbidden means that the caller isn't an owner in the room's signed member list. Before the room's first key
-		// there is no such list, so there can be no admission. Any other error is a real failure.
+		// result.Keyless is now the error from signing, if any. Forbidden means that the caller isn't an owner in the
+		// room's signed member list. Before the room's first key there is no such list, so there can be no admission.
+		// Any other error is a real failure.
 		if result.Keyless != nil && bus.CodeOf(result.Keyless) != bus.Forbidden {
 			return AdmitResult{}, result.Keyless
 		}
@@ -124,8 +125,8 @@ func (k *Keys) Admit(ctx context.Context, id bus.RoomID, user string, g bus.Memb
 }
 
 // Grant gives a member the room keys from before they joined, so that they can read older messages. It covers the
-// epochs (key generations) from first on, as far as the caller has their keys. It returns the number of keys granted,
-// or a bus.Forbidden error if the caller is not an owner.
+// epochs (key generations) from firstEpoch on, as far as the caller has their keys. It returns the number of keys
+// granted, or a bus.Forbidden error if the caller is not an owner.
 func (k *Keys) Grant(ctx context.Context, id bus.RoomID, user bus.UserKey, firstEpoch uint64) (int, error) {
 	r, err := k.lockAndRefresh(ctx, id)
 	if err != nil {

@@ -81,7 +81,7 @@ func (e *Enforcer) Run(ctx context.Context) {
 
 	var background sync.WaitGroup
 	defer background.Wait()
-	background.Go(func() { e.renewAtNewLevel(ctx) })
+	background.Go(func() { e.renewAtNewLevel(ctx) }) // makes old clients reconnect once the storage format level reaches 8
 	background.Go(func() { e.watchAppAccounts(ctx) })
 
 	for ctx.Err() == nil {
@@ -170,8 +170,9 @@ func (e *Enforcer) wakeUp() {
 	}
 }
 
-// runSweep checks the connections of a node's server once it responds, or leaves that to the node's own auth service.
-// If the check fails, the node stays due for another one.
+// runSweep runs one sweep of a node: it waits for the node's server to respond, and then checks its connections against
+// current permissions. It may leave that check to the node's own auth service. If the sweep fails, the node stays due
+// for another one.
 func (e *Enforcer) runSweep(ctx context.Context, node string) {
 	earliestNext := time.After(minSweepInterval)
 	isSwept := e.awaitServer(ctx, node) && (e.delegateSweep(ctx, node) || e.sweep(ctx, node))
@@ -220,16 +221,17 @@ func (e *Enforcer) watchForSilence(ctx context.Context, node string, timeout tim
 	case <-time.After(silenceTimeout):
 		e.mu.Lock()
 		e.setFaults(node, func(faults *serverFaults) { faults.isSilent = true })
-		e.unlock()
+		e.unlock() // releases mu, and then logs what setFaults has queued
 		<-done
 	}
 }
 
-// sweep fetches the connection list of a node's server, and closes the connections that current permissions do not allow.
-// It finds such connections only if an event or a kick was lost. It reports whether the server has confirmed closing all of them.
+// sweep fetches the connection list of a node's server, and closes the connections that current permissions do not
+// allow. Normally there are none, unless a connection event or an earlier request to close a connection (a kick) was
+// lost. It reports whether the server has confirmed closing all of them.
 func (e *Enforcer) sweep(ctx context.Context, node string) bool {
 	var lists sys.ConnectionLists
-	e.beginListing()
+	e.beginListing() // a list may be older than a disconnect event, so track those meanwhile
 	e.watchForSilence(ctx, node, listTimeout, func(ctx context.Context) { lists = e.lister.list(ctx, node) })
 
 	e.mu.Lock()
@@ -243,7 +245,7 @@ func (e *Enforcer) sweep(ctx context.Context, node string) bool {
 	e.setFaults(node, func(faults *serverFaults) { *faults = serverFaults{} })
 	kickResult := e.watchKicks(node)
 	e.unlock()
-	if result := <-kickResult; result.Unproven {
+	if result := <-kickResult; result.Unproven { // the server didn't confirm every kick
 		return false
 	}
 
@@ -276,9 +278,9 @@ func (e *Enforcer) SweepLocalServer(ctx context.Context) bool {
 	}
 	e.unlock()
 
-	// A server that is only too busy to list its connections need not finish the list. The waiting clients are what
-	// keeps it busy. Admitting them makes the list come sooner, and so also closes any forbidden connection that no
-	// event has shown.
+	// It is enough if the server is merely too busy to list its connections in time. The clients that are waiting to be
+	// admitted are what keeps it busy. Admitting them lets the list arrive sooner, and with it any forbidden connection
+	// that no event has shown.
 	listCtx, cancel := context.WithTimeout(ctx, joinListTimeout)
 	defer cancel()
 	isSwept := hadLeaseBefore && (e.sweep(listCtx, e.cfg.Node) || e.isOnlyBusy(ctx, e.cfg.Node))
@@ -298,7 +300,7 @@ func (e *Enforcer) isOnlyBusy(ctx context.Context, node string) bool {
 	hasForbiddenConn := e.sweepState(node).hasForbiddenConn
 	e.unlock()
 
-	return responds && !hasForbiddenConn && !(<-kickResult).Unproven
+	return responds && !hasForbiddenConn && !(<-kickResult).Unproven // Unproven: the server didn't confirm every kick
 }
 
 // IsSwept reports whether node's server may admit clients. After an outage it may not, until the connections that became
@@ -326,7 +328,7 @@ func (e *Enforcer) setFaults(node string, update func(*serverFaults)) {
 	wasSilent := faults.isSilent
 	update(faults)
 	if faults.stopsLogins() {
-		e.unsweptNodes.Store(node, true)
+		e.unsweptNodes.Store(node, true) // the node admits no clients while it is in this set
 	}
 
 	switch {

@@ -78,7 +78,7 @@ func (a *api) putBlob(x *exchange, in *putBlobRequest) error {
 
 	release, err := a.transfers.acquire(c.key)
 	if err != nil {
-		return x.markNoEffect(err)
+		return x.markNoEffect(err) // tells the client that nothing was changed
 	}
 	defer release()
 	x.extendDeadlines()
@@ -91,7 +91,7 @@ func (a *api) putBlob(x *exchange, in *putBlobRequest) error {
 	// Respond without reading the body if the client is repeating an upload whose response was lost, or if the name is
 	// taken and the client doesn't want to replace the file.
 	isIdentical := existing.SHA256 == info.SHA256 && existing.Size == size
-	if err == nil && (isIdentical || in.Fresh != "") {
+	if err == nil && (isIdentical || in.Fresh != "") { // Fresh is the header If-None-Match: *
 		release, err := a.view.Decide(c.key, c.reauthorize) // the lookup took time, so check the caller's access again
 		release()
 		if err == nil && !isIdentical {
@@ -288,9 +288,9 @@ func (a *api) getBlob(x *exchange, in *getBlobRequest) error {
 	return nil
 }
 
-// sendBlob writes remaining bytes of a stored file, starting at offset, to the response. It stops if the caller loses
-// access. If mustVerify is set, it compares the bytes with the file's digest before it sends the last chunk, so that a
-// corrupt file never arrives complete.
+// sendBlob writes a part of a stored file to the response. The part begins at offset, and remaining is its length. It
+// stops if the caller loses access. If mustVerify is set, it compares the bytes with the file's digest before it sends
+// the last chunk, so that a corrupt file never arrives complete.
 func (a *api) sendBlob(x *exchange, room bus.RoomID, blob bus.StoredBlob, offset, remaining int64, mustVerify bool) error {
 	ctl := http.NewResponseController(x.w)
 	var sum hash.Hash

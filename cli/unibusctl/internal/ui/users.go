@@ -76,6 +76,7 @@ func (s *server) loadUsersPage(ctx context.Context) (any, error) {
 		}
 	}
 	slices.SortFunc(page.Users, func(a, b userRow) int {
+		// Sort people before machines, and ordinary users before webhooks.
 		return cmp.Or(comparePeopleFirst(a.Machine, b.Machine), cmp.Compare(a.Hook, b.Hook),
 			cmp.Compare(a.Handle, b.Handle))
 	})

@@ -18,7 +18,7 @@ import (
 // A stream whose kind doesn't allow a full comparison doesn't change the exit code, but the status line lists it
 // instead of saying that all data is the same. For streams that should have been read but weren't, see WithUnread.
 func WithAppReplicas(verdict term.CheckResult, streams int, apps []AppComparison) term.CheckResult {
-	worstApp := evaluateIdentities(apps)
+	worstApp := evaluateIdentities(apps) // warns if a stream's replicas have different creation times
 	for _, c := range apps {
 		if v := c.evaluate(); v.Code > worstApp.Code {
 			worstApp = v
@@ -100,7 +100,7 @@ func (c AppComparison) evaluate() term.CheckResult {
 		return term.CheckResult{Code: int(term.Critical), Line: "CRITICAL: " + line}
 	}
 
-	if c.Lost != "" {
+	if c.Lost != "" { // Lost describes the messages that the only replica has lost
 		return critical(fmt.Sprintf("%s has one replica, and %s; next: unibusctl status", c.Stream, c.Lost))
 	}
 

@@ -125,6 +125,7 @@ func (c *Cluster) startAll(ctx context.Context, o UpOptions) (keys []string, err
 		return nil, err
 	}
 
+	// Running servers keep their last working nats.conf for now. An edit is tried on them later, one at a time.
 	if err := c.holdBackConfEditOnRunning(ctx); err != nil {
 		return nil, err
 	}
@@ -179,6 +180,7 @@ func (c *Cluster) Render(ctx context.Context, o UpOptions) error {
 // log.
 func (c *Cluster) saveOptionsAndConfigure(ctx context.Context, o UpOptions) error {
 	if c.inventory != nil {
+		// Reject edits that remove an account with streams, or add shares or leaf nodes that the cluster can't support.
 		if err := c.checkAccountsKept(ctx, c.inventory.AccountNames()); err != nil {
 			return err
 		}
@@ -186,7 +188,7 @@ func (c *Cluster) saveOptionsAndConfigure(ctx context.Context, o UpOptions) erro
 			return err
 		}
 		c.warnOfEditedShares()
-		if err := c.saveMissingWorkingConfs(); err != nil {
+		if err := c.saveMissingWorkingConfs(); err != nil { // so that an edit of nats.conf can be rolled back
 			return err
 		}
 	}
@@ -201,7 +203,7 @@ func (c *Cluster) saveOptionsAndConfigure(ctx context.Context, o UpOptions) erro
 	}
 
 	// Find the changes before the configuration is regenerated. Remember which come from nats.conf, in case that edit
-	// is withdrawn.
+	// is rolled back later.
 	changes, _ := c.unrenderedChanges(c.inventory) // configure reports a file that can't be read
 	c.natsConfEdit = confEdit{}
 	for _, change := range changes {
@@ -222,7 +224,7 @@ func (c *Cluster) saveOptionsAndConfigure(ctx context.Context, o UpOptions) erro
 func (c *Cluster) checkPortsFree(planned []inventory.Node) error {
 	// The ports of this cluster's running services aren't conflicts.
 	var ownPorts []int
-	for i, ports := range c.state.Ports[:min(len(c.state.Ports), len(planned))] {
+	for i, ports := range c.state.Ports[:min(len(c.state.Ports), len(planned))] { // c.state.Ports has the ports with which each node was started
 		for _, s := range services() {
 			if c.isRunning(planned[i].Name, s) {
 				ownPorts = append(ownPorts, s.ports(ports)...)
@@ -334,6 +336,7 @@ func (c *Cluster) checkServersCanRestart(ctx context.Context, keys []string) err
 
 // startMissing starts every local service that isn't running, and returns the keys of those that it tried to start.
 func (c *Cluster) startMissing(ctx context.Context) (keys []string, err error) {
+	// Record the ports with which the processes are started, so that a later run knows that they are this cluster's.
 	c.state.Ports = nil
 	for _, n := range c.inventory.Nodes {
 		c.state.Ports = append(c.state.Ports, n.Ports)
