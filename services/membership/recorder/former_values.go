@@ -70,8 +70,9 @@ func (r *Recorder) queueFormerValueCleanup(v stateValue) {
 	}
 }
 
-// replaceFormerValues runs until ctx is canceled. For each queued value of a state room, it removes the values that the
-// sender published on that topic with earlier keys.
+// replaceFormerValues removes outdated values from state rooms, until ctx is canceled. A state room keeps the latest
+// value per topic and sender key, so a new value doesn't replace those that the sender published before a key rotation.
+// For each queued new value, this removes them.
 func (r *Recorder) replaceFormerValues(ctx context.Context) {
 	for {
 		select {

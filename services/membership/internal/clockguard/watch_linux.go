@@ -49,6 +49,7 @@ func (g Guard) Watch(ctx context.Context, pid int, log *slog.Logger) error {
 		log.Warn("cannot compare the clock with the other nodes", "err", err)
 	}
 
+	// Each round waits for a clock problem, freezes the server, checks the clock, and then resumes or kills the server.
 	for result := (verdict{}); !result.isWrong; {
 		wasConfirmed := g.waitForClockProblem(ctx, baseline, result.isConfirmed)
 		if ctx.Err() != nil {
@@ -66,7 +67,7 @@ func (g Guard) Watch(ctx context.Context, pid int, log *slog.Logger) error {
 		}
 
 		// If the clock is confirmed for the first time, the jump was a correction, and the server has been running with
-		// a wrong clock until now.
+		// a wrong clock until now. Record by how much it was off.
 		if result.isConfirmed && !wasConfirmed {
 			result.Skew = Skew{At: result.At.Add(-jump), Ahead: -jump}
 		}
@@ -88,7 +89,7 @@ func (g Guard) applyVerdict(v verdict, server *os.Process, log *slog.Logger) {
 	defer send()
 	defer time.AfterFunc(recordTimeout, send).Stop()
 
-	if err := g.recordExposure(v); err != nil {
+	if err := g.recordExposure(v); err != nil { // saves that the server has run with a wrong clock, if it has
 		log.Error("cannot record the wrong clock", "err", err)
 	}
 	if v.isWrong {
@@ -99,7 +100,8 @@ func (g Guard) applyVerdict(v verdict, server *os.Process, log *slog.Logger) {
 }
 
 // waitForClockProblem blocks until the clock has jumped since baseline, the peers contradict a clock that isn't
-// confirmed yet, or ctx is canceled. It reports whether a peer had confirmed the clock by then.
+// confirmed yet, or ctx is canceled. isConfirmed says whether a peer has already confirmed the clock, that is, agreed
+// with its time. The result says the same at the time of the return.
 func (g Guard) waitForClockProblem(ctx context.Context, baseline time.Time, isConfirmed bool) bool {
 	waitCtx, stopWaiting := context.WithCancel(ctx)
 	defer stopWaiting()

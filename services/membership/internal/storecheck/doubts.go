@@ -56,15 +56,16 @@ func resyncStatePath(root string) string {
 
 func (s *Store) metaGroupFile() string { return filepath.Join(s.raftRoot(), MetaGroup, "meta.inf") }
 
-// readResyncState loads the store's ResyncState. It returns nil for a store from an earlier release, which has been
-// checked but has no such file. Otherwise, a missing or unreadable file counts as a start with an empty store.
+// readResyncState loads what the store remembers about replicas that may be missing messages. It returns nil for a
+// store from an earlier release, which has been checked before but has no such file. Otherwise, a missing or unreadable
+// file yields the zero state, which stands for a server that started with an empty store.
 func (s *Store) readResyncState() *ResyncState {
 	var state ResyncState
 	if readJSON(resyncStatePath(s.root), &state) == nil {
 		return &state
 	}
 
-	wasChecked := exists(s.ledgerDir()) || exists(s.accountLedgerDir())
+	wasChecked := exists(s.ledgerDir()) || exists(s.accountLedgerDir()) // each check leaves ledgers, the replicas' last verified states
 	if wasChecked && !exists(resyncStatePath(s.root)) {
 		return nil
 	}
@@ -89,13 +90,15 @@ func (s *Store) saveResyncState(state *ResyncState) error {
 }
 
 // recordEmptyStart saves the creation time of a new, empty store, unless that is already known. It must run before the
-// first ledger is written, because a ledger makes the store look as if it came from an earlier release.
+// first ledger is written, because a ledger (a replica's last verified state) makes the store look as if it came from
+// an earlier release.
 func (s *Store) recordEmptyStart() error {
 	state := s.readResyncState()
 	if !state.IsEmptyStart() || !state.At.IsZero() {
 		return nil
 	}
 
+	// The store is as old as the server's meta Raft group.
 	var meta raftGroupMeta
 	_ = readJSON(s.metaGroupFile(), &meta) // the server may not have created it yet
 	state.At = cmp.Or(meta.Created, s.now()).UTC()

@@ -117,7 +117,7 @@ func showInvites(a *cmdutil.App, invites []bus.InviteInfo, usernames map[bus.Use
 		case invite.Status != bus.InviteOpen: // keep the stored status
 		case !cmdutil.ClusterNow(a).Before(invite.ExpiresAt):
 			status = cmdutil.StatusExpired
-		case invite.Dead != "":
+		case invite.Dead != "": // Dead is why an open invite is no longer valid
 			status = "invalidated"
 			rooms = strings.TrimSpace(rooms + " (" + invite.Dead + ")")
 		default:
@@ -188,6 +188,8 @@ func showAudit(a *cmdutil.App, records []bus.AuditRecord, usernameOf func(nkey s
 	})
 
 	return cmdutil.ShowList(a, records, table.Row{"time (utc)", "actor", "action", "result", "target"}, func(r bus.AuditRecord) table.Row {
+		// The target reads like "alice in room ops: DETAIL". TrimPrefix removes the separator if the parts before it
+		// are empty.
 		target := cmdutil.ShortKey(usernameOf(r.User))
 		if r.Room != "" {
 			target = strings.TrimPrefix(target+" in room "+string(r.Room), " in ")

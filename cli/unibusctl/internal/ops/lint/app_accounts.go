@@ -81,6 +81,8 @@ func (l *linter) checkAppIsolation(name bus.AppAccount, block *confValue) {
 				fmt.Sprintf("account %s has users: they would bypass the auth callout, and could not be revoked", name.NATSAccount()), "remove them")
 		}
 	}
+
+	// "|" separates the alternative names that nats-server accepts for a setting.
 	if v := block.lookup("jetstream.max_bytes_required|max_stream_bytes|max_bytes"); v.isTrue() {
 		l.addFinding(term.Warning, v.pos,
 			fmt.Sprintf("account %s requires max_bytes: most programs could create no stream or bucket", name.NATSAccount()), "remove it")
@@ -91,6 +93,9 @@ func (l *linter) checkAppIsolation(name bus.AppAccount, block *confValue) {
 // required limit that is missing, in which case ok is false.
 func (l *linter) checkAppLimits(name bus.AppAccount, block *confValue) (limits bus.AppAccountLimits, ok bool) {
 	ok = true
+
+	// The server's metadata lists each account's limits as the operator declared them. declaredValue uses that to undo
+	// any conversion that was applied when the configuration was generated.
 	metadataLimits := sys.AppAccountsIn(map[string]string{sys.AppAccountsKey: l.setting(accountsListPath).string()})[name]
 	for _, limit := range applimit.All() {
 		n, isNumber := block.lookup(limit.Block + "." + settingNames(limit)).number()
@@ -149,7 +154,7 @@ func (l *linter) checkEventSubscribers() {
 		if allowed != nil && allowed.kind == confMap {
 			allowed = allowed.lookup("allow")
 		}
-		if !slices.Contains(allowed.strings(), appEvents) && !l.hasCriticalAt(u.pos) {
+		if !slices.Contains(allowed.strings(), appEvents) && !l.hasCriticalAt(u.pos) { // don't report a user twice
 			l.addCritical(u.pos, fmt.Sprintf("%s may not subscribe to %s: it would not see the connections of application accounts", u, appEvents),
 				hintRenderAgain)
 		}
@@ -220,6 +225,7 @@ func (l *linter) checkRemovedAccounts() {
 	at := l.settingPos("accounts")
 
 	if l.isOnNode() {
+		// In a setting's path, "|" separates the alternative names that nats-server accepts.
 		stored, _ := remote.StoredAppStreams(l.setting("jetstream.store_dir|store|storedir").string()) // reading the store needs root, so errors are ignored
 		if err := remote.CheckAccountsKept(configured, stored); err != nil {
 			l.addCritical(at, err.Error(), "keep its row in nodes.env until they are deleted")

@@ -47,7 +47,7 @@ func (l *Log) Operator(ctx context.Context) string {
 	if l == nil {
 		return remote.Operator()
 	}
-	if _, err := l.Key(); err != nil {
+	if _, err := l.Key(); err != nil { // the operator has no identity
 		return remote.Operator()
 	}
 
@@ -82,7 +82,7 @@ func (l *Log) Record(ctx context.Context, action string, plan Plan, act func() e
 	if plan.NeedsAudit {
 		timeout = writeTimeout
 	}
-	entry := bus.AuditEntry{Kind: bus.AuditAttempt, Action: action, Request: strings.ToLower(rand.Text()[:12])}
+	entry := bus.AuditEntry{Kind: bus.AuditAttempt, Action: action, Request: strings.ToLower(rand.Text()[:12])} // the random prefix pairs each attempt with its outcome
 	if err := l.write(ctx, timeout, entry, plan.Changes); err != nil && plan.NeedsAudit {
 		return bus.E(bus.Unavailable, "the audit log cannot be written, so nothing was changed: %w", err).
 			WithHint("unibusctl cluster status. To install files while the audit log is unavailable: unibusctl deploy stage")
@@ -93,13 +93,14 @@ func (l *Log) Record(ctx context.Context, action string, plan Plan, act func() e
 	switch {
 	case err != nil:
 		entry.Result = "failed"
-	case plan.IsUnproven:
+	case plan.IsUnproven: // a node that is down hasn't got the changes
 		entry.Result = "unproven"
 	default:
 		entry.Result = "ok"
 	}
 
-	if err == nil { // the servers may still be recovering from the change
+	// After a success, allow the longer timeout, because the servers may still be recovering from the change.
+	if err == nil {
 		timeout = writeTimeout
 	}
 	if err := l.write(context.WithoutCancel(ctx), timeout, entry, plan.Changes); err != nil {

@@ -89,7 +89,8 @@ func (m *memberCache) lookupSender(ctx context.Context, key bus.UserKey) bus.Mem
 func (m *memberCache) loadUnknown(ctx context.Context, key bus.UserKey) error {
 	query := client.MemberQuery{User: key.NKey()}
 
-	// From time to time, load all members instead of one, because many hosts of a fleet tend to appear together.
+	// Load all members instead of one, because many hosts of a fleet tend to appear together. Don't if that was done
+	// very recently, or while a cache that expects few senders has seen only a few.
 	hasFewSenders := m.expectsFewSenders && len(m.byKey) < maxLookups/2
 	if !hasFewSenders && m.Now().Sub(m.loadedAt) >= memberRefreshInterval/maxLookups {
 		query.User = ""
@@ -98,7 +99,7 @@ func (m *memberCache) loadUnknown(ctx context.Context, key bus.UserKey) error {
 
 	err := m.load(ctx, query)
 	if _, found := m.byKey[key]; !found {
-		m.failedLookups.allow(key, m.Now(), memberRefreshInterval)
+		m.failedLookups.allow(key, m.Now(), memberRefreshInterval) // called only to record the failure
 	}
 	return err
 }
@@ -109,7 +110,7 @@ func (m *memberCache) load(ctx context.Context, query client.MemberQuery) error 
 	ctx, cancel := m.WithTimeout(ctx, term.ReadTimeout)
 	defer cancel()
 
-	query.All = true
+	query.All = true // include former members
 	members, err := m.API.FindMembers(ctx, m.room.ID(), query)
 	if err != nil {
 		return err
