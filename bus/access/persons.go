@@ -22,7 +22,8 @@ type Person struct {
 func (s State) Person(k bus.UserKey) Person {
 	p := Person{First: k, keys: map[bus.UserKey]bool{}}
 
-	// Walk back to the first key. For now, p.keys only guards against cycles in damaged records.
+	// Walk back to the first key. Rotates is the key that a key replaced. For now, p.keys only guards against cycles in
+	// damaged records.
 	for u, _, _ := s.User(k); u.Rotates != nil && !p.keys[p.First]; u, _, _ = s.User(p.First) {
 		p.keys[p.First] = true
 		p.First = *u.Rotates
@@ -33,8 +34,8 @@ func (s State) Person(k bus.UserKey) Person {
 	for next := &p.First; next != nil && !p.HasKey(*next); next = p.RotatedTo {
 		p.User, _, _ = s.User(*next)
 
-		// A new host has taken over the username with a reusable invite. It doesn't inherit the earlier keys'
-		// permissions.
+		// A new host has taken over (reclaimed) the username with a reusable invite. It doesn't inherit the earlier
+		// keys' permissions, so they stay in p.keys with the value false.
 		if p.IsReclaimed() {
 			for former := range p.keys {
 				p.keys[former] = false
@@ -52,7 +53,8 @@ func (p Person) HasKey(k bus.UserKey) bool {
 }
 
 // CoveredBy reports whether c, another user's consent setting, allows p to add that user to room. A consent that names
-// one of p's former keys also applies, unless the username has been reclaimed since.
+// one of p's former keys also applies, unless another host has taken over the username since. p.keys is false for such
+// keys.
 func (p Person) CoveredBy(c *bus.Consent, room bus.RoomID) bool {
 	for k, sinceReclaim := range p.keys {
 		if sinceReclaim && c.Covers(k, room) {
@@ -147,7 +149,8 @@ func (s State) Lineage(user string) (Lineage, error) {
 
 // RelatedKeys returns the keys that must be revoked along with lineage.Last, the newest key that a revocation covers.
 func (s State) RelatedKeys(lineage Lineage) (keys []bus.UserKey) {
-	// Include the new keys of its unfinished rotations, which have Becomes set.
+	// Include the new keys of its unfinished rotations, which have Becomes set. The index of rotations is keyed by the
+	// old key first. If a key rather than a username was revoked, include only the rotations that its holder began.
 	for e := range withPrefix(s.table.rotations, lineage.Last.Hex()+" ") {
 		if u := e.user; u.Becomes != "" && (lineage.byHandle || IsSelfRotated(*u)) {
 			keys = append(keys, u.Key)
@@ -189,6 +192,8 @@ func (s State) KeysOf(user string) ([]bus.UserKey, error) {
 		return nil, err
 	}
 
+	// Walk back through the earlier keys. Rotates is the key that a key replaced, and RotatedTo the key that replaced
+	// it.
 	keys := []bus.UserKey{u.Key}
 	for u.Rotates != nil && !slices.Contains(keys, *u.Rotates) { // damaged records may form a cycle
 		previous, _, ok := s.User(*u.Rotates)

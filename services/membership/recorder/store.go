@@ -22,7 +22,7 @@ import (
 func (r *Recorder) handleMsg(room *room, m *nats.Msg) {
 	sender, topic, err := r.parseSubject(room.id, m)
 	if err != nil {
-		r.replyToSender(room.id, m.Reply, sender, *r.reject("malformed", bus.Invalid, err.Error()))
+		r.replyToSender(room.id, m.Reply, sender, *r.reject("malformed", bus.Invalid, err.Error())) // the first argument is a metric label
 		return
 	}
 
@@ -83,6 +83,7 @@ func (m Message) rateTokens() int {
 // storeMessage checks whether a message may be stored, and sends it to the room's stream. It calls onResult once
 // with the result, or never if the result stays unknown.
 func (r *Recorder) storeMessage(room *room, m Message, onResult func(bus.Recorded)) {
+	// In a state room, a new value also replaces those that the sender stored under their earlier keys.
 	if room.isStateRoom {
 		onResult = r.withFormerValueCleanup(stateValue{room.id, m.Sender, m.Topic}, onResult)
 	}
@@ -101,6 +102,8 @@ func (r *Recorder) publishToStream(room *room, m Message, onResult func(bus.Reco
 
 	header, err := storedHeaders(room.id, m.Sender, m.Header, r.cfg.View.Level())
 	isJobRoom := room.isJobRoom.Load()
+
+	// A dead letter or retry that unibus itself stores is exempt from the limits on headers.
 	if isJobRoom && m.fromSystem {
 		header = systemHeaders(m.Header)
 		err = nil
@@ -133,6 +136,8 @@ func (r *Recorder) publishToStream(room *room, m Message, onResult func(bus.Reco
 		if !canWrite(r.cfg.View, state, room.id, m) {
 			return errWriteForbidden
 		}
+
+		// Don't store the message while a consumer might still deliver it to a user who was removed from the room.
 		if !r.cfg.IsFenced(room.id) {
 			return errNotFenced
 		}
@@ -259,20 +264,22 @@ func (r *Recorder) addPending(p *pendingMessage, m Message) (token string, rejec
 	defer r.mu.Unlock()
 	room := p.room
 
-	// On a publish stream, a room that has this node to itself is exempt from the rate limit.
+	// A publish stream is a direct connection from the sender. Its messages are exempt from the room's rate limit if no
+	// other room has used this node recently.
 	r.contention.observe(room, m.RateKey, p.sentAt)
 	isUncontended := m.viaStream && p.sentAt.Sub(r.contention.otherRoomAt) > uncontendedAfter
 	if !r.hasCapacity(room, p.size) || (!isUncontended && !room.limiter.AllowN(p.sentAt, m.rateTokens())) {
 		return "", r.rejectFor(reasonRateLimited, "quota", bus.Unavailable, roomOverloadText)
 	}
 
+	// Each sender may fill only a share of the room's storage.
 	p.senderShare = room.shareFor(m.RateKey, r.firstKeyOf)
 	// Shares do not apply to state rooms and job rooms, where a replaced value or a finished job frees its space again.
 	if !room.retention.IsSparse() && !p.senderShare.reserve(p.storedSize, room.retention.WithDefaults(), p.sentAt) {
 		return "", r.reject("share", bus.Conflict, shareExceededText(room.id, room.retention.WithDefaults(), p.storedSize))
 	}
 
-	p.lastSeqAtSend = room.lastSeq
+	p.lastSeqAtSend = room.lastSeq // lets the ack reveal a stream that was reset
 	room.pendingMsgs++
 	room.pendingBytes += p.size
 	r.pendingMsgs++
@@ -322,6 +329,8 @@ func (r *Recorder) removePending(token string) *pendingMessage {
 	}
 
 	room := p.room
+
+	// Messages from publish streams are sent in batches. If p was the last of its batch, send the next one.
 	if room.batch.complete(p) {
 		go r.PublishStreams.flushBatch(room)
 	}
@@ -347,9 +356,12 @@ func (r *Recorder) handlePubAck(m *nats.Msg) {
 	if p == nil {
 		return // too late: the message has timed out, and the sender may have retried it
 	}
-	defer p.release()
+	defer p.release() // stop delaying changes to the sender's access
 
 	var ack pubAck
+
+	// A message that wasn't stored is refunded to the sender's share of the room. State rooms and job rooms have no
+	// shares.
 	switch err := json.Unmarshal(m.Data, &ack); {
 	case len(m.Data) == 0 && m.Header.Get("Status") == "503": // no responders
 		r.refundShare(p)

@@ -37,7 +37,7 @@ func describeInvite(invite bus.InviteInfo, now time.Time) inviteRow {
 	case invite.Status != bus.InviteOpen: // show the stored status
 	case !now.Before(invite.ExpiresAt):
 		row.State = "expired"
-	case invite.Dead != "":
+	case invite.Dead != "": // Dead says why the invite is no longer valid
 		row.State = "invalidated: " + term.Printable(invite.Dead)
 	case invite.Reusable != nil && invite.Uses >= invite.Reusable.MaxUses:
 		row.State = "used up"
@@ -88,8 +88,8 @@ func (s *server) loadFleetsPage(ctx context.Context) (any, error) {
 // maxPresenceRooms limits the rooms whose presence is read to find out when hosts were last seen.
 const maxPresenceRooms = 5
 
-// loadLastSeen returns when users were last seen, by nkey. Only owners can read a room's presence, so it covers the
-// members of those rooms in reusable invites that the user owns, up to maxPresenceRooms.
+// loadLastSeen returns when users were last seen, by nkey. Only a room's owners can read who is present there. So the
+// result covers the members of up to maxPresenceRooms rooms that a reusable invite names and that the user owns.
 func (s *server) loadLastSeen(ctx context.Context, invites []bus.InviteInfo) map[string]*time.Time {
 	var rooms []bus.RoomID
 	for _, invite := range invites {
@@ -138,6 +138,7 @@ func listHosts(users []bus.UserInfo, open bus.ConnectionList, lastSeen map[strin
 		hosts = append(hosts, host)
 	}
 
+	// Any other state has rank 0.
 	rank := map[string]int{"absent": -2, "unknown": -1, "connected": 1}
 	slices.SortFunc(hosts, func(a, b hostRow) int {
 		return cmp.Or(cmp.Compare(rank[a.State], rank[b.State]), cmp.Compare(a.Handle, b.Handle))

@@ -78,8 +78,8 @@ type host struct {
 	writtenFiles map[string]string // see newWrittenFiles
 }
 
-// ReadFiles returns the inventory to apply, which is o.Draft if that is set. texts holds the text of that inventory and
-// of nats.conf, for the record of applied changes.
+// ReadFiles returns the inventory to apply: o.Draft, an edited inventory that isn't saved yet, or else the inventory
+// file. texts holds the text of that inventory and of nats.conf, for the record of applied changes.
 func (o Options) ReadFiles() (inv *inventory.Inventory, texts applied.Files, err error) {
 	file := o.Draft
 	if file == nil {
@@ -175,6 +175,8 @@ func (d *deployment) planStage(ctx context.Context, sources Sources, apply bool)
 		d.Infof("- %s", change.Text)
 	}
 
+	// The "seen file" records what the operator's directory last saw on the nodes. A change since then may be another
+	// operator's.
 	if err := d.checkNoUnseenChanges(sources); err != nil {
 		if apply && d.seen != nil {
 			return operation.Plan{}, err
@@ -188,7 +190,10 @@ func (d *deployment) planStage(ctx context.Context, sources Sources, apply bool)
 		if err := d.Install(ctx, lock, changes); err != nil {
 			return err
 		}
-		if len(d.selected) < len(d.allNodes) { // nodes that the operator left out on purpose must not be reported as behind
+
+		// Mark the nodes as having the latest revision only if all of them were selected. Otherwise those that the
+		// operator left out on purpose would be reported as behind.
+		if len(d.selected) < len(d.allNodes) {
 			return nil
 		}
 		return d.MarkCurrent(ctx, lock)
@@ -200,6 +205,8 @@ func (d *deployment) planStage(ctx context.Context, sources Sources, apply bool)
 // node's generated configuration. It checks that configuration as `config check` does, and returns an error if it
 // wouldn't work.
 func (d *deployment) buildFiles(ctx context.Context, h *host, sharedFiles []remote.File, sources Sources) error {
+	// Keep the node's current storage limits, because a reload can't lower them. Leave out the shares that this install
+	// must not apply yet.
 	inv := nodeconf.KeepSpace(d.inventory, h.installedFiles[nodeconf.JetStreamConf])
 	inv.Shares = inventory.SharesNotIn(d.withheldShares, inv.Shares)
 	files, err := nodeconf.Node{
@@ -212,8 +219,8 @@ func (d *deployment) buildFiles(ctx context.Context, h *host, sharedFiles []remo
 	h.files = slices.Concat(sharedFiles, files)
 	slices.SortFunc(h.files, func(x, y remote.File) int { return strings.Compare(x.Target().Path, y.Target().Path) })
 
-	// While an edit of nats.conf is held back, skip the checks. The wanted files have already passed them, and a
-	// finding in the old nats.conf must not block its removal.
+	// If heldSettings is set, the files use that earlier text instead of the edited nats.conf. Skip the checks then.
+	// The wanted files have already passed them, and a finding in the old nats.conf must not block its removal.
 	if h.heldSettings != nil {
 		return nil
 	}
@@ -331,6 +338,6 @@ func (d *deployment) installOn(ctx context.Context, lock remote.Lock, h *host, m
 
 	// All installs of a run share one backup, so that one rollback undoes them together.
 	d.runID = cmp.Or(d.runID, remote.BackupID(d.Now()))
-	h.backupID, err = lock.On(h.Host).InstallChanges(ctx, "place", h.probe.Changes, cmp.Or(h.backupID, d.runID))
+	h.backupID, err = lock.On(h.Host).InstallChanges(ctx, "place", h.probe.Changes, cmp.Or(h.backupID, d.runID)) // "place" is the mode for ordinary files
 	return err
 }

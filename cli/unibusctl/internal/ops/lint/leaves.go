@@ -20,7 +20,7 @@ func (l *linter) leafAccounts() []bus.AppAccount {
 // because any other could define users who bypass the auth callout. If leaf nodes are enabled, it also checks that they
 // can log in only to the accounts that allow them.
 func (l *linter) checkLeafNodes() {
-	for _, block := range l.conf.root.lookupAll("leafnodes|leaf") {
+	for _, block := range l.conf.root.lookupAll("leafnodes|leaf") { // the "|" separates the two names that nats-server accepts
 		if !isOff(block) && !l.isRenderedIn(mainConf, block) {
 			l.addCritical(block.pos, "leafnodes is set: "+reasonUnexpectedListener, "remove it")
 		}
@@ -44,6 +44,7 @@ func (l *linter) checkLeafNodes() {
 		l.addCritical(domain.pos, "jetstream.domain is set: leaf nodes would get mappings that unibus has not rendered", "remove it")
 	}
 
+	// Every account that doesn't allow leaf nodes must set its limit for them to 0.
 	for _, account := range l.accountBlocks() {
 		name, isApp := bus.AppAccountOf(account.key)
 		limit, isSet := account.value.lookup("limits.max_leafnodes|max_leafs").number()

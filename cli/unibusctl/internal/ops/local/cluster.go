@@ -157,4 +157,5 @@ func poll(ctx context.Context, condition func() error) error {
 			return fmt.Errorf("%w: %w", context.Cause(ctx), lastErr)
 		}
 	}
+	// x
 }

@@ -115,7 +115,7 @@ func (node Node) Files() ([]remote.File, error) {
 		if k.OnNode {
 			files = append(files, remote.File{Name: "creds/" + k.File(), Mode: 0o600, Data: clusterSecrets.seeds[k.Name]})
 		}
-		if k.HasAlternateFile() {
+		if k.HasAlternateFile() { // a second seed file, so that two keys are accepted during a rotation
 			files = append(files, remote.File{Name: "creds/" + k.NextFile(), Mode: 0o600, Data: clusterSecrets.alternateSeeds[k.Name]})
 		}
 	}
@@ -242,6 +242,8 @@ func newNodeConfig(inv *inventory.Inventory, n inventory.Node, s *secrets, etc, 
 		RouteListen: hostPort(routeListenHost(inv, n), n.Ports.Route),
 		APIListen:   hostPort(listenHost(n.Public), n.Ports.API),
 		Advertise:   n.NATSAddress(), Ports: n.Ports,
+		// Both has each user's accepted public keys: two while a key is replaced, and otherwise one. RouteDemands makes
+		// the servers require the route password.
 		Key: s.publicKeys, Both: s.acceptedPublicKeys, RoutePassword: s.routePassword, RouteDemands: !s.routePasswordOptional,
 		BusServices: strings.Join(slices.Concat(
 			s.acceptedPublicKeys["authcallout-bus"], s.acceptedPublicKeys["membership-bus"], s.acceptedPublicKeys[GatewayKey]), ","),
