@@ -83,14 +83,16 @@ func (e *textError) Error() string { return e.text.Released }
 
 func (e *textError) Unwrap() error { return e.cause }
 
-// ErrorText returns err's message as a Text. It has both a current and a released wording if err is, or wraps, an error
-// that was made from a Text.
+// ErrorText returns err's message as a Text, which can hold two wordings: the current one for terminals, and the
+// released one that scripts rely on. They differ only if err is, or wraps, an error that was made from a Text.
 func ErrorText(err error) Text {
 	message := err.Error()
 	inner, ok := errors.AsType[*textError](err)
 	if !ok {
 		return Text{Released: message}
 	}
+
+	// The message contains the inner error's released wording. Swap that part to get the current wording.
 	return newText(strings.Replace(message, inner.text.Released, inner.text.Current(), 1), message)
 }
 

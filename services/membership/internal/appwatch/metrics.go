@@ -124,13 +124,14 @@ func (e exporter) streams(name bus.AppAccount, worstFirst []*bus.AppStreamInfo) 
 		e.gauge(fillDesc, float64(s.PercentFull)/100, account, stream)
 		e.gauge(maxPendingDesc, float64(s.MaxPending), account, stream)
 
+		// Export each fault that the stream has. Three conditions are also exported, as 0, when they don't apply.
 		for _, condition := range conditionOrder {
 			isAlwaysExported := condition == bus.AppFull || condition == bus.AppNearlyFull || condition == bus.AppUnavailable
 			if hasFault := slices.Contains(s.Faults, condition); hasFault || isAlwaysExported {
 				e.gauge(conditionDesc, oneIf(hasFault), account, stream, string(condition))
 			}
 		}
-		if isSilentOnlyForAwaySites(s) {
+		if isSilentOnlyForAwaySites(s) { // it gets no messages only because its remote sites are disconnected
 			e.gauge(conditionDesc, 1, account, stream, "sites_away")
 		}
 
@@ -147,7 +148,7 @@ func (e exporter) exportConsumers(name bus.AppAccount, durable []*consumerRecord
 
 	// Sort consumers with a problem first, then those with a backlog, then by name. All healthy conditions rank the
 	// same.
-	rank := func(c *consumerRecord) int { return min(conditionRank(c.Condition), conditionRank(bus.AppOK)) }
+	rank := func(c *consumerRecord) int { return min(conditionRank(c.Condition), conditionRank(bus.AppOK)) } // lower is worse; conditions better than AppOK count as AppOK
 	slices.SortFunc(durable, func(a, b *consumerRecord) int {
 		if a.Condition != b.Condition && rank(a) != rank(b) {
 			return cmp.Compare(rank(a), rank(b))
@@ -191,8 +192,8 @@ func (e exporter) exportVanished(name bus.AppAccount, streams []*bus.AppStreamIn
 }
 
 // labelOf returns name as a metric label value. Labels end up in alerts, so it quotes a name that could control a
-// terminal or hide text. It also quotes a name that already looks escaped, because two identical series would fail the
-// whole scrape.
+// terminal or hide text. It also quotes a name that already looks escaped, which could otherwise equal the quoted form
+// of another name. Two identical series would fail the whole scrape.
 func labelOf(name string) string {
 	for character, isSafe := range bus.Characters(name) {
 		if !isSafe || character == `\` {

@@ -21,8 +21,9 @@ import (
 // to each other in a single message.
 const maxPendingRestored = 20_000
 
-// searchStarts works out where each of the stream's consumers started, and returns one finished search per consumer. It
-// calls read for the stream's messages only if a search needs them.
+// searchStarts works out at which message each of the stream's consumers started, so that a restored consumer doesn't
+// get older ones. It returns one finished search per consumer. It calls read for the stream's messages only if a search
+// needs them.
 func searchStarts(original *Stream, read ReadFunc) ([]*startSearch, error) {
 	var searches, needMessages []*startSearch
 	for _, c := range original.Consumers {
@@ -110,8 +111,9 @@ func matchesFilter(c jsapi.ConsumerConfig, subject string) bool {
 // add updates the search with the stream's next message.
 func (s *startSearch) add(m Message) {
 	storedAt := time.Unix(0, m.Nanos)
-	// Timestamps may go backwards after a leader change. So both "last before" fields advance only as long as every
-	// message so far was before the time in question.
+	// Timestamps may go backwards after a leader change. So lastBeforeStartTime and lastBeforeCreation advance only
+	// while they still point at the previous message, that is, while every message so far was before the time in
+	// question.
 	if storedAt.Before(s.settings.StartTime) && s.lastBeforeStartTime == s.previousSeq {
 		s.lastBeforeStartTime = m.Seq
 	}
@@ -122,7 +124,8 @@ func (s *startSearch) add(m Message) {
 		s.lastBeforeCreation = Message{Seq: m.Seq, Nanos: m.Nanos}
 	}
 
-	// Record the messages that match the consumer's filter.
+	// Of the messages that match the consumer's filter, record those that it has been delivered, and those that predate
+	// it.
 	isDelivered := m.Seq <= s.Reached.Stream
 	isRelevant := isPreexisting || isDelivered
 	if !isRelevant || !matchesFilter(s.settings, m.Subject) {
@@ -157,7 +160,7 @@ func (s *startSearch) canLocateCreation() bool {
 func (s *startSearch) state() (restoredState jsapi.ConsumerState, warning string) {
 	restoredState.Position = s.State
 	position := s.State.Delivered.Stream
-	if s.hasLostStart() {
+	if s.hasLostStart() { // the saved position is 0, which may only mean that its first message is unacknowledged
 		position, warning = s.findStart()
 	}
 
@@ -168,11 +171,12 @@ func (s *startSearch) state() (restoredState jsapi.ConsumerState, warning string
 	}
 	restoredState.Delivered.Stream = position
 
-	// A last_per_subject consumer may not have received all of its initial values yet.
+	// A last_per_subject consumer may not have received all of its initial values (the last message of each subject at
+	// its creation) yet.
 	switch {
-	case !s.skipsReplacedValues() || position >= s.preexisting.last:
+	case !s.skipsReplacedValues() || position >= s.preexisting.last: // another policy, or it has received them all
 		return restoredState, warning
-	case s.lastBySubject != nil && s.canLocateCreation():
+	case s.lastBySubject != nil && s.canLocateCreation(): // the initial values are known
 		return s.skipReplacedValues(restoredState)
 	}
 	return restoredState, replacedValuesWarning
@@ -188,7 +192,8 @@ func (s *startSearch) findStart() (position uint64, warning string) {
 	startsInPast := policy == "by_start_time" && (s.Created.IsZero() || s.settings.StartTime.Before(s.Created))
 
 	// Counting back from the last delivery gives bounds for the start. The consumer's first message is at most its
-	// number of deliveries away, and at least its number of unacknowledged messages.
+	// number of first deliveries (Reached.Consumer minus redeliveries) back, and at least its number of unacknowledged
+	// messages. Both bounds are the sequence just before that message.
 	earliest := subOrZero(s.delivered.nthLast(subOrZero(s.Reached.Consumer, uint64(s.Redelivered))), 1)
 	latest := subOrZero(s.delivered.nthLast(uint64(s.Unacknowledged)), 1)
 
@@ -201,7 +206,7 @@ func (s *startSearch) findStart() (position uint64, warning string) {
 		return 0, "begins with the first message of the stream, because this backup does not say where it had begun"
 	case policy == "last_per_subject":
 		return 0, "" // skipReplacedValues adjusts this
-	case !s.canLocateCreation():
+	case !s.canLocateCreation(): // the timestamps don't show which messages predate the consumer
 		return earliest, ""
 	case policy == "last" && earliest < s.preexisting.last:
 		position = s.preexisting.last - 1 // it started with the last message that existed at its creation
@@ -216,16 +221,20 @@ func (s *startSearch) findStart() (position uint64, warning string) {
 	return position, ""
 }
 
-// skipReplacedValues adjusts the state of a last_per_subject consumer, so that it gets only the initial values that it
-// hasn't received yet. It returns a warning if the consumer may get replaced values too.
+// skipReplacedValues adjusts the state with which a last_per_subject consumer is restored. Such a consumer starts with
+// initial values: the last message of each subject when it was created. It should get only those that it hasn't
+// received yet, and not the older messages that they replaced. The result includes a warning if it may get replaced
+// values too.
 func (s *startSearch) skipReplacedValues(state jsapi.ConsumerState) (jsapi.ConsumerState, string) {
 	undelivered := slices.DeleteFunc(slices.Sorted(maps.Values(s.lastBySubject)),
 		func(seq uint64) bool { return seq <= state.Delivered.Stream })
 
+	// Move the consumer to just before the first undelivered value. That is enough if no replaced value lies among the
+	// rest.
 	state.Delivered.Stream = undelivered[0] - 1
 	state.AckFloor.Stream = undelivered[0] - 1
 	if s.preexisting.CountIn(undelivered[0], s.preexisting.last) == uint64(len(undelivered)) {
-		return state, "" // there are no replaced values in between
+		return state, ""
 	}
 
 	// nats-server keeps the list of initial values only in memory, and can't restore it. So restore them as delivered
@@ -237,7 +246,7 @@ func (s *startSearch) skipReplacedValues(state jsapi.ConsumerState) (jsapi.Consu
 	state.Pending = map[uint64]jsapi.PendingMessage{}
 	for _, seq := range undelivered {
 		state.Delivered = jsapi.SequencePair{Consumer: state.Delivered.Consumer + 1, Stream: seq}
-		state.Pending[seq] = jsapi.PendingMessage{Sequence: state.Delivered.Consumer, Timestamp: int64(time.Second)}
+		state.Pending[seq] = jsapi.PendingMessage{Sequence: state.Delivered.Consumer, Timestamp: int64(time.Second)} // one second after the Unix epoch
 	}
 	return state, ""
 }

@@ -111,7 +111,7 @@ func parseAccountSize(key, value string) (int64, error) {
 		return 0, fmt.Errorf("%s must be a size such as 500MB or 3GB, in whole MB, not %q", key, value)
 	case err != nil, n == 0:
 		return 0, fmt.Errorf("%s must be from 1MB to %dGB, not %q", key, maxAccountNumber, value)
-	case n > maxAccountNumber<<20 && n%(1<<30) != 0: // earlier releases can't parse such a size
+	case n > maxAccountNumber<<20 && n%(1<<30) != 0: // written in MB, it would exceed the number that earlier releases can parse
 		return 0, fmt.Errorf("%s: a size above %dMB must be a whole number of GB, not %q", key, maxAccountNumber, value)
 	}
 	return n, nil
@@ -179,6 +179,7 @@ func (p *inventoryParser) finishAccounts() error {
 	// Sort, so that the order of the lines doesn't affect the generated configuration.
 	slices.SortFunc(p.inv.Accounts, func(a, b Account) int { return cmp.Compare(a.Name, b.Name) })
 
+	// Use the computed totals, unless the file has a line that sets them.
 	diskGB, memoryMB := AccountsSpace(p.inv.Accounts)
 	if p.inv.SetsAccountsDisk = p.lineOfKey[AccountsDiskKey] > 0; !p.inv.SetsAccountsDisk {
 		p.inv.AccountsDiskGB = diskGB

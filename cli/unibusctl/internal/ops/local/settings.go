@@ -69,7 +69,7 @@ func readEnvFile(path string) (all []assignment, err error) {
 func parseValue(key, text string) (value, warning string) {
 	value = strings.TrimSpace(text)
 	if m := quotedValuePattern.FindStringSubmatch(value); m != nil { // a quoted value followed by a comment
-		return m[1] + m[2], ""
+		return m[1] + m[2], "" // only one of the two groups matches, depending on the kind of quote
 	}
 	if n := len(value); n >= 2 && strings.ContainsAny(value[:1], `"'`) && value[n-1] == value[0] { // a quoted value
 		return value[1 : n-1], ""
@@ -185,7 +185,8 @@ func (c *Cluster) checkService(node string, s service) (line int, err error) {
 
 	err = check(settings)
 
-	// The service reports no line number, so drop lines from the end until it accepts the rest.
+	// The service reports no line number, so drop lines from the end until it accepts the rest. The last line dropped
+	// is the bad one.
 	for n := len(settings) - 1; n >= 0 && err != nil; n-- {
 		errWithoutLine := check(settings[:n])
 		if errWithoutLine == nil {

@@ -140,7 +140,7 @@ func (a *ApplyRun) Run(ctx context.Context, lock remote.Lock) error {
 		return err
 	}
 
-	steps, err := a.holdSettings(ctx)
+	steps, err := a.holdSettings(ctx) // leave the edit of nats.conf for rollOutSettings
 	if err != nil {
 		return err
 	}
@@ -171,7 +171,8 @@ func (a *ApplyRun) Run(ctx context.Context, lock remote.Lock) error {
 	if err := a.rollOutSettings(ctx, lock, steps); err != nil {
 		return err
 	}
-	// Record that the nodes are up to date. Until then, the next run would resume this run's changes.
+	// Record that the nodes are up to date, except those that are down (Behind). Until then, the next run would resume
+	// this run's changes.
 	if err := a.staging.MarkCurrent(ctx, lock, a.Plan.Behind()...); err != nil {
 		return &term.OutcomeError{Err: err}
 	}
@@ -206,11 +207,11 @@ func (a *ApplyRun) runRound(ctx context.Context, lock remote.Lock, steps []Step)
 			}
 		}
 	}
-	if err := a.closeOutdatedLinks(ctx, steps); err != nil {
+	if err := a.closeOutdatedLinks(ctx, steps); err != nil { // leaf node connections whose access has changed
 		return err
 	}
 
-	if err := a.reviveServers(ctx, lock, steps); err != nil {
+	if err := a.reviveServers(ctx, lock, steps); err != nil { // those that a bad configuration file has stopped
 		return err
 	}
 	for _, s := range steps {
@@ -222,7 +223,7 @@ func (a *ApplyRun) runRound(ctx context.Context, lock remote.Lock, steps []Step)
 	}
 
 	for _, s := range steps {
-		if s.needsGate() {
+		if s.needsGate() { // the step restarts a node that may be serving
 			if err := a.rollNode(ctx, lock, a.factsOf(s).Host, "restart", s.Restart); err != nil {
 				return stoppedAt(s.Node, err)
 			}
@@ -324,6 +325,7 @@ func (a *ApplyRun) loadFiles(ctx context.Context, lock remote.Lock, h *remote.Ho
 	}
 	defer nc.Close()
 
+	// Use that connection while it is up, and otherwise a new one.
 	readVarz := func() (sys.Varz, error) {
 		if !nc.IsConnected() {
 			return reach.VarzOf(ctx, h.Node)
@@ -355,9 +357,10 @@ func (a *ApplyRun) loadFiles(ctx context.Context, lock remote.Lock, h *remote.Ho
 	}
 }
 
-// handleRejectedReload marks the node so that the next plan restarts its server, and returns the error for the
-// operator. The current plan couldn't foresee the rejection, because the setting was already on the disk, and nobody
-// has agreed to a restart yet.
+// handleRejectedReload handles a server that has rejected a reload. It marks the node so that the next plan restarts
+// its server, and returns the error for the operator. It doesn't restart the server now, because the operator has
+// agreed only to a reload. The plan couldn't foresee the rejection, because the offending setting was already on the
+// node's disk.
 func handleRejectedReload(ctx context.Context, lock remote.Lock, h *remote.Host) error {
 	if _, err := lock.On(h).Change(ctx, "mark_due", deploy.ConfigMark); err != nil {
 		return err
@@ -385,7 +388,10 @@ func (a *ApplyRun) reportAccounts(ctx context.Context) {
 
 	for _, account := range after.Accounts {
 		isNew := !slices.Contains(accountNames(a.facts.accounts), account.Name)
-		if isNew && account.Usage.Connections > 0 { // lateAccounts explains why that matters
+
+		// A server discards the subscriptions of an account that it doesn't have yet. The nodes are reloaded in order,
+		// so all but the first may have done so.
+		if isNew && account.Usage.Connections > 0 {
 			a.Infof("WARNING: account %s accepted connections before every node had loaded it. Until those applications reconnect, "+
 				"their subscriptions may miss messages published through these nodes: %s", account.Name, strings.Join(a.nodeNames()[1:], " and "))
 		}

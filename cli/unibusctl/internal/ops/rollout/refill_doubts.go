@@ -42,15 +42,17 @@ func (r *nodeRepair) planSuspectResync(ctx context.Context, name string) (operat
 		return operation.Plan{}, bus.E(bus.Unavailable, "%s is not ready: %s", h.Name, health.Error).WithHint("unibusctl cluster wait")
 	}
 
+	// Choose the result messages. The older name, interestStreams, keeps its original wording, because scripts may rely
+	// on it.
 	unchangedFormat := "%s has no replica in doubt, so none was replaced; its warnings about skipped messages end within seconds"
 	doneFormat := "%s has copied its replicas that were in doubt from the other nodes"
-	if name == interestStreams { // the older name keeps its released messages
+	if name == interestStreams {
 		unchangedFormat = "%s reports no interest stream that its empty start has left in doubt: nothing was changed"
 		doneFormat = "%s has copied its interest streams from the other nodes"
 	}
 
-	// Without suspect replicas, only the warnings are cleared. With the older name not even that, because its message
-	// says that nothing was changed.
+	// health.Doubts describes the suspect replicas. If there are none, only the warnings are cleared. With the older
+	// name nothing at all is done, because its message says that nothing was changed.
 	if health.Doubts == nil && name == interestStreams {
 		return operation.Plan{Act: func(context.Context, remote.Lock) error { return r.PrintResult(result, unchangedFormat, h.Name) }}, nil
 	}
@@ -58,7 +60,7 @@ func (r *nodeRepair) planSuspectResync(ctx context.Context, name string) (operat
 		return operation.Plan{
 			Changes: []string{fmt.Sprintf("end the warnings of %s about skipped messages", h.Name)},
 			Act: func(ctx context.Context, lock remote.Lock) error {
-				if _, err := lock.On(h).ClearDamage(ctx, interestStreams); err != nil {
+				if _, err := lock.On(h).ClearDamage(ctx, interestStreams); err != nil { // nodes are sent the older name, which every release understands
 					return err
 				}
 				return r.PrintResult(result, unchangedFormat, h.Name)
@@ -100,7 +102,8 @@ func (g *healthGate) healthOf(ctx context.Context, node string) (nodes.Health, e
 }
 
 // waitUntilNotSuspect waits until a restarted node is ready, has compared its replicas with its peers', and reports
-// none as suspect. It fails if replicas remain suspect and the node no longer asks others to wait for it.
+// none as suspect (possibly missing messages; health.Doubts). It fails if replicas remain suspect and the node no
+// longer asks others to wait for it.
 func (g *healthGate) waitUntilNotSuspect(ctx context.Context, node string) error {
 	lastPrinted := ""
 	wait := newCopyWait(g.Now())

@@ -62,6 +62,8 @@ func (c *cluster) fail(i int, reason, why string) {
 func (c *cluster) notify(i int, notices ...bus.NodeFault) {
 	c.node(i).Notices = notices
 	c.health[i].Conditions = condition.ListPublic(notices, nil)
+
+	// The node's health also summarizes its first notice, as a warning.
 	if first := healthz.FirstNotice(notices); first != nil {
 		c.node(i).Notice = first
 		c.health[i].Reason = "warning"
