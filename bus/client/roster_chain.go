@@ -58,7 +58,7 @@ func (r *roomKeys) extendChainTo(ctx context.Context, epoch uint64) error {
 func (r *roomKeys) fetchOlderRosters(
 	ctx context.Context, first, end uint64, wantHash seal.Hash,
 ) (older rosterChain, envelopes map[uint64][]byte, err error) {
-	// Fetch at least a full page.
+	// Fetch at least a full page, so that reading backwards doesn't cost one request per epoch. Epochs start at 1.
 	if end > minRosterPage {
 		first = min(first, end-minRosterPage)
 	} else {
@@ -85,7 +85,8 @@ func (r *roomKeys) fetchOlderRosters(
 		}
 	}
 
-	// Follow the chain of hashes backwards, from the roster that we trust down to first.
+	// Follow the chain of hashes backwards, from the roster that we trust down to first. end and wantHash move back
+	// with each step.
 	for _, roster := range slices.Backward(older) {
 		if roster.Room != r.roomID || roster.Epoch+1 != end || roster.Hash() != wantHash {
 			return nil, nil, r.raiseAlertFor(r.errRosterChanged(roster.Epoch))
@@ -108,7 +109,8 @@ func (r *roomKeys) fetchOlderRosters(
 // memory nor into one request's timeout.
 func (r *roomKeys) verifySkippedHistory(ctx context.Context) error {
 	for {
-		// Fetch the page that ends with the oldest verified roster. Epoch 0 means that nothing is left to verify.
+		// Look up the oldest verified roster in the trust store, and fetch the page that ends with it. Epoch 0 means
+		// that nothing is left to verify.
 		var oldestVerified Skipped
 		if err := r.userKeys.updateTrust(func(t *Trust) { oldestVerified = t.Rooms[r.roomID].Skipped }); err != nil ||
 			oldestVerified.Epoch == 0 {
@@ -123,6 +125,7 @@ func (r *roomKeys) verifySkippedHistory(ctx context.Context) error {
 			return err
 		}
 
+		// Check that each roster is a valid successor of the one before, and has no owner appointed by an admin.
 		var previous *seal.Roster
 		for _, roster := range older {
 			if roster.Appointed != nil {

@@ -331,6 +331,7 @@ func loadKeys(cfg config) ([]callout.Keys, error) {
 		keys = append(keys, pair)
 	}
 
+	// The issuer that the configuration expects, if any, must be one of those loaded.
 	for _, pair := range keys {
 		if cfg.issuer == "" || pair.Issuer.Public == cfg.issuer {
 			return keys, nil

@@ -94,7 +94,7 @@ func checkConsumerConfig(c consumerConfig, room bus.RoomID, name consumerName) (
 	if err := cmp.Or(checkDelivery(&c, name), checkFilters(&c, room), checkTimeSettings(&c)); err != nil {
 		return consumerConfig{}, err
 	}
-	if name.isShared() {
+	if name.isShared() { // a work queue, which several users share
 		if err := queues.CheckConfig(room, name.name, append(slices.Clip(c.FilterSubjects), c.FilterSubject), c.MaxDeliver); err != nil {
 			return consumerConfig{}, badRequest("%v", err)
 		}
@@ -114,8 +114,8 @@ func checkConsumerConfig(c consumerConfig, room bus.RoomID, name consumerName) (
 	case c.MaxAckPending < 0 || c.MaxAckPending > maxAckPending:
 		c.MaxAckPending = maxAckPending
 	}
-	// Every consumer has three replicas. With a single replica on a paused node, it would survive its deletion, and
-	// deliver when the node wakes up. For a durable consumer, Replicas 0 means as many as the stream.
+	// Every consumer has three replicas. A consumer whose only replica is on a paused node would survive its deletion,
+	// and deliver when the node wakes up. For a durable consumer, Replicas 0 means as many as the stream.
 	switch {
 	case name.isShared():
 		c.Durable = c.Name
@@ -145,8 +145,8 @@ func checkConsumerConfig(c consumerConfig, room bus.RoomID, name consumerName) (
 // ack policy.
 func checkDelivery(c *consumerConfig, name consumerName) error {
 	if name.isShared() {
-		// Cutting off a removed user relies on both rules. It works by canceling pending pulls, and a delivery needs
-		// the consumer's quorum only if acks are on.
+		// A shared consumer must be a pull consumer with explicit acks, so that a removed user can be cut off. That
+		// works by canceling the user's pending pulls, and only with acks does a delivery need the consumer's quorum.
 		c.AckPolicy = cmp.Or(c.AckPolicy, "explicit")
 		if c.AckPolicy != "explicit" || c.DeliverSubject != "" {
 			return badRequest("a shared consumer is a pull consumer: it must have ack_policy explicit, and no deliver_subject")
@@ -220,8 +220,9 @@ func (c *consumerConfig) originalStart() startPosition {
 	return original
 }
 
-// asUpdateOf returns c adjusted for use as an update of existing. It carries over the metadata that unibus added. If c
-// asks for the consumer's original start position, it also keeps the existing, possibly advanced, one.
+// asUpdateOf returns c adjusted for use as an update of the consumer existing. It carries over the metadata that unibus
+// added. unibus may have recreated the consumer at a later start position, while clients still see and send the
+// original one. If c asks for the original, the result keeps the actual position.
 func (c consumerConfig) asUpdateOf(existing *consumerConfig) consumerConfig {
 	if c.hasSameStart(existing.originalStart()) {
 		c.startPosition = existing.startPosition
@@ -254,7 +255,7 @@ func (info *consumerInfo) forClient() *consumerInfo {
 		_, *name, _ = strings.Cut(*name, "~") // the server's name is "<owner>~<name>"
 	}
 	out.Config.startPosition = info.Config.originalStart()
-	out.Config.setFilters(info.Config.creatorFilters(info.Name))
+	out.Config.setFilters(info.Config.creatorFilters(info.Name)) // hide the filters that unibus added
 	out.Config.Metadata = maps.Clone(out.Config.Metadata)
 	delete(out.Config.Metadata, startMetadata)
 	return &out
@@ -266,10 +267,13 @@ func (info *consumerInfo) configForSuccessor(name consumerName) consumerConfig {
 	config := info.Config
 	config.Name = name.String()
 	config.Durable = name.String()
+
+	// A push consumer delivers to its owner's inbox, which is named after the owner's key.
 	if owner := inboxOwner(config.DeliverSubject); owner != "" {
 		config.DeliverSubject = inboxPrefix + name.owner + strings.TrimPrefix(config.DeliverSubject, inboxPrefix+owner)
 	}
 
+	// Keep the original start position in the metadata, to show it to clients, and drop nats-server's own metadata.
 	original, _ := json.Marshal(config.originalStart()) // it was decoded from JSON
 	config.Metadata = cloneWithEntry(config.Metadata, startMetadata, string(original))
 	maps.DeleteFunc(config.Metadata, func(key, _ string) bool { return strings.HasPrefix(key, "_nats.") })

@@ -25,6 +25,8 @@ func (s *Store) isHalfDeleted(r *replica) (isDeleted bool) {
 			isDeleted = true
 		}
 	}
+
+	// Reading the log is all that is wanted here, so start without earlier results (nil), and discard those returned.
 	_, _, _ = blockReader{ // an unreadable log explains nothing, so ignore errors
 		dir: filepath.Join(s.raftRoot(), MetaGroup, "msgs"), name: MetaGroup, shouldReread: rereadAll,
 		visit: func(_ *block, entry *record) { eachOperation(entry, visitOperation) },

@@ -34,8 +34,9 @@ func (r laggingReplica) String() string {
 	return fmt.Sprintf("on %s, %s is not current", r.Node, r.Stream)
 }
 
-// describeCopy describes the progress of the first node that is copying replicas from their leaders, or returns "" if
-// there is none. isStalled selects the wording for a copy that has stopped advancing.
+// describeCopy describes the progress of the first node that is copying replicas from their leaders, as in "n2 is
+// copying STREAM, and has 12.0 of 100.0 GiB". It returns "" if there is no such node. isStalled selects the wording for
+// a copy that has stopped advancing.
 func describeCopy(lagging []laggingReplica, isStalled bool) string {
 	copies := slices.DeleteFunc(slices.Clone(lagging), func(r laggingReplica) bool { return !r.isCopying || r.isLeaderless })
 	if len(copies) == 0 {
@@ -97,7 +98,7 @@ func (s replicaSurvey) describeUnresponsive(inv *inventory.Inventory, exceptNode
 	for _, n := range inv.Nodes {
 		_, reportedFaults := s.accounts[n.Name]
 		_, reportedPositions := s.positions[n.Name]
-		hasResponded := reportedFaults && (reportedPositions || s.positions == nil)
+		hasResponded := reportedFaults && (reportedPositions || s.positions == nil) // positions are requested only if some server has a fault
 		if !hasResponded && n.Name != exceptNode {
 			return fmt.Sprintf("the server of %s does not answer", n.Name)
 		}
@@ -126,7 +127,8 @@ func (s replicaSurvey) laggingReplicas(exceptNode string) (lagging []laggingRepl
 				ReplicaID: copyprogress.ReplicaID{Node: node, Stream: f.Stream}, serverID: server.ID,
 				group: peerPositions[f.Stream].Group, lastSeq: server.Replicas[f.Stream].LastSeq, nodeProgress: progress,
 				isCopying: isBeingCopied || f.Kind == sys.FaultCopying,
-				// Only trust this if every responding server reported its positions.
+				// A stream counts as leaderless only if every server that reported its faults (s.accounts) also
+				// reported its positions.
 				isLeaderless: len(s.positions) == len(s.accounts) && s.positions.IsLeaderless(f.Stream),
 			})
 		}
