@@ -102,7 +102,7 @@ func FindProvider(ctx context.Context, offer bus.SSOOffer) (Provider, error) {
 	if provider.Scopes == "" {
 		provider.Scopes = "openid profile"
 		for _, scope := range []string{"groups", "offline_access"} { // some providers reject unknown scopes
-			if slices.Contains(metadata.Scopes, scope) && (scope != "offline_access" || offer.Renews) {
+			if slices.Contains(metadata.Scopes, scope) && (scope != "offline_access" || offer.Renews) { // offline_access gives a refresh token, which is needed only if access is renewed
 				provider.Scopes += " " + scope
 			}
 		}
@@ -200,7 +200,7 @@ func (p Provider) requestToken(ctx context.Context, form url.Values, basicAuth b
 // every other error, such as the error page of a proxy.
 func oauthErrorCode(err error) string {
 	e := new(oauth2.RetrieveError)
-	rejections := []int{http.StatusOK, http.StatusBadRequest, http.StatusUnauthorized, http.StatusForbidden}
+	rejections := []int{http.StatusOK, http.StatusBadRequest, http.StatusUnauthorized, http.StatusForbidden} // some providers report an error with status 200
 	if !errors.As(err, &e) || !slices.Contains(rejections, e.Response.StatusCode) {
 		return ""
 	}

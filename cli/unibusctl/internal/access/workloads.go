@@ -75,8 +75,9 @@ func (f File) readKeyFiles(dir string) error {
 	return nil
 }
 
-// readKeyFile returns the text of a file, or an error unless it is a valid key set. An empty file must not pass, because empty
-// keys mean that the nodes fetch them.
+// readKeyFile returns the issuer's public keys from the file at path, in normalized form. It returns an error unless
+// the file is a valid key set. An empty file must not pass, because an issuer without keys tells the nodes to fetch
+// them.
 func readKeyFile(path string) (string, error) {
 	text, err := bus.ReadFile(path, bus.MaxFileSize)
 	if err != nil {
@@ -128,7 +129,7 @@ type Workloads interface {
 // ReadWorkloads reads the cluster's issuers and workload logins into s. It leaves s unchanged on clusters of older releases, which
 // have none.
 func (s *State) ReadWorkloads(ctx context.Context, from Workloads) (err error) {
-	if s.Issuers, err = from.Issuers(ctx); err == nil && len(s.Issuers) > 0 { // without an issuer, all logins have ended
+	if s.Issuers, err = from.Issuers(ctx); err == nil && len(s.Issuers) > 0 { // without an issuer, no workload login can be valid
 		s.Workloads, err = from.WorkloadLogins(ctx, "")
 	}
 	if bus.CodeOf(err) == bus.NotFound {

@@ -120,7 +120,7 @@ const unicodeDashes = "\u2013\u2014\u2015\u2212"
 func (l *commandLine) restoreFlagHyphens(word string) string {
 	name := strings.TrimLeft(word, unicodeDashes)
 	flagText, _, _ := strings.Cut(name, "=")
-	if _, flag := l.findFlag("--" + flagText); name == word || len(flagText) < 2 || flag == nil {
+	if _, flag := l.findFlag("--" + flagText); name == word || len(flagText) < 2 || flag == nil { // no leading dash, a one-letter name, or an unknown flag
 		return ""
 	}
 	return "--" + name
@@ -236,7 +236,8 @@ func (l *commandLine) validate() error {
 		}
 	}
 
-	// The command takes no arguments. Don't say "flags only" if some of its flags can be given as arguments.
+	// The command takes no arguments, but got some. Don't say "flags only" if some of its flags can be given as
+	// arguments.
 	if command.ArgsUsage == "" && len(l.args) > 0 {
 		hint := ": " + l.name() + " takes flags only"
 		if l.syntax.PositionalFlags[l.syntaxKey()] != nil {

@@ -44,8 +44,9 @@ func (c *Console) ReportCheck(v any, code int, line string) error {
 	return c.ReportCheckResult(v, CheckResult{Code: code, Line: line})
 }
 
-// ReportCheckResult is like ReportCheck, but takes a result whose status line may have both a released and a current
-// wording.
+// ReportCheckResult reports the result of a monitoring check. With --json it prints v. It returns result as an error,
+// from which ReportError takes the exit code and, without --json, the status line. Unlike with ReportCheck, that line
+// may have both a released and a current wording.
 func (c *Console) ReportCheckResult(v any, result CheckResult) error {
 	if c.JSON {
 		if err := c.Print(v, nil); err != nil {
@@ -158,7 +159,7 @@ func (c *Console) writeStderr(text string) {
 
 	width, tty := c.Err.size()
 	if tty {
-		text = rewordNodePhrases(text)
+		text = rewordNodePhrases(text) // update outdated phrases in text that came from a node
 	}
 	_ = c.Err.print(wrapMessage(OneLine(text), width) + "\n")
 }
@@ -222,8 +223,8 @@ func (c *Console) Confirm(prompt string) error {
 		return Usagef("%s needs --yes when it cannot ask for confirmation", Quote(OneLine(prompt)))
 	}
 
-	c.printHeading() // a prompt is shown even with --quiet
-	if c.AroundQuestion != nil {
+	c.printHeading()             // a prompt is shown even with --quiet
+	if c.AroundQuestion != nil { // lets the command release its lock while waiting for the answer
 		return c.AroundQuestion(func() error { return c.ask(prompt) })
 	}
 	return c.ask(prompt)

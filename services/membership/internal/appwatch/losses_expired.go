@@ -35,7 +35,9 @@ func (r *consumerRecord) countExpired(s *serverStream, c *serverConsumer, last *
 		return 0
 	}
 
-	// The server acknowledges the messages that it removes, so find out whether and when there was an acknowledgement.
+	// The server acknowledges the messages that it removes, so a loss looks like an acknowledgement. Find out whether
+	// and when there was one. removed is how many of the unacknowledged messages must be gone, because the stream no
+	// longer has room for them below the last delivery.
 	removed := subOrZero(clampToUint(last.Unacked), s.maxStoredUpTo(oldest.LastDeliveredSeq))
 	wasAcked := r.AckFloor > last.AckFloor || removed > 0 // a message that hit max_deliver can block the ack floor
 	ackedBy := r.MeasuredAt
@@ -57,6 +59,8 @@ func (r *consumerRecord) countExpired(s *serverStream, c *serverConsumer, last *
 // locateOldestUnacked estimates the stream sequence and publish time of the consumer's oldest unacknowledged message,
 // which the server doesn't report. It narrows the estimate with last, the record from the previous poll.
 func (r *consumerRecord) locateOldestUnacked(s *serverStream, c *serverConsumer, last *consumerRecord) *oldestUnacked {
+	// The message lies between the ack floor and the point that leaves room for all unacknowledged messages up to the
+	// last delivery.
 	oldest := &oldestUnacked{
 		MinSeq:           max(c.AckFloor.StreamSeq+1, s.State.FirstSeq),
 		MaxSeq:           subOrZero(c.Delivered.StreamSeq+1, clampToUint(r.Unacked)),
@@ -67,7 +71,7 @@ func (r *consumerRecord) locateOldestUnacked(s *serverStream, c *serverConsumer,
 	}
 
 	// If the message had already been delivered at the previous poll, it is either the one that was oldest then, or a
-	// later one.
+	// later one. r.AckFloor and last.Deliveries are both consumer sequences.
 	previous := last.Oldest
 	wasDelivered := previous != nil && r.AckFloor < last.Deliveries
 	isSameMessage := wasDelivered && r.AckFloor == last.AckFloor && previous.MaxSeq >= oldest.StreamFirstSeq
@@ -85,6 +89,7 @@ func (r *consumerRecord) locateOldestUnacked(s *serverStream, c *serverConsumer,
 		oldest.MaxSeq = oldest.MinSeq
 	}
 
+	// A message that has been waiting since the previous poll is overdue, and not merely in flight.
 	oldest.IsOverdue = isSameMessage || isLaterMessage
 	if oldest.isFirstInStream() {
 		oldest.PublishedBy = oldest.StreamFirstAt
@@ -110,15 +115,18 @@ func (o *oldestUnacked) hasAgedOut(s *serverStream, ackedBy time.Time) bool {
 	return isConfirmed || s.isAboutToExpire(o.PublishedBy, ackedBy)
 }
 
-// wasEvicted reports whether s appears to have discarded the message to stay within max_msgs or max_bytes.
+// wasEvicted reports whether the stream s appears to have discarded o, a consumer's oldest unacknowledged message at
+// the previous poll, to stay within max_msgs or max_bytes.
 func (o *oldestUnacked) wasEvicted(s *serverStream) bool {
-	// Messages for other consumers can evict old ones and then be removed themselves, so that no poll finds the stream
-	// completely full.
+	// In a stream that removes messages on ack, the message may simply have been acknowledged, unless the stream is at
+	// or near its limit. Near is enough, because messages for other consumers can evict old ones and then be removed
+	// themselves, so that no poll finds the stream completely full.
 	const nearLimitPercent = 95
 	isNearLimit := s.State.NumDeleted > 0 && s.percentFull() >= nearLimitPercent
 	mayBeAcked := s.removesOnAck() && !s.isAtLimit() && !isNearLimit
 
-	// Project where the stream will start at the next poll, if it keeps removing messages at the same rate.
+	// Project where the stream will start at the next poll, if it keeps removing messages at the same rate. MaxSeq is
+	// the highest sequence that the message can have.
 	projectedFirstSeq := s.State.FirstSeq + subOrZero(s.State.FirstSeq, o.StreamFirstSeq)
 	return s.isEvicting() && !mayBeAcked && projectedFirstSeq > o.MaxSeq
 }

@@ -50,7 +50,8 @@ func (a *Auditor) Forget() { a.lastInSync = nil }
 // Check writes an audit entry for each share (an export between accounts) that was added or removed since the stored
 // record. running lists the shares that any server has, and isComplete says whether all servers responded.
 func (a *Auditor) Check(ctx context.Context, running []bus.AppShare, isComplete bool, now time.Time) error {
-	// Avoid reading the store while nothing changes.
+	// Avoid reading the store if, within the last hour, its record agreed with the servers, and nothing has changed
+	// since.
 	if a.lastInSync != nil && now.Sub(a.lastInSyncAt).Abs() < time.Hour &&
 		len(entriesFor(a.lastInSync.Shares, running, isComplete)) == 0 {
 		return nil
@@ -62,7 +63,8 @@ func (a *Auditor) Check(ctx context.Context, running []bus.AppShare, isComplete 
 		return err
 	}
 
-	// If the last save failed, don't audit the same changes again.
+	// audited tracks the shares as the audit log knows them. a.unsaved points to it, so that if the save below fails,
+	// the next call continues from there and doesn't audit the same changes again.
 	audited := stored
 	if a.unsaved != nil && a.unsaved.Revision == stored.Revision {
 		audited = *a.unsaved

@@ -32,8 +32,9 @@ func (s *Store) mayCheckStopped(ctx context.Context, orders Orders) bool {
 	return s.checkServerVersion(orders) == nil || IsKnownServer(natsversion.OfBinary(ctx, s.ServerBinary))
 }
 
-// persistValue saves a value from the orders in the named file in the store, because a reboot deletes the orders. It
-// returns value. If value is empty, it saves nothing and returns the stored value.
+// persistValue keeps a value, such as the server version, that comes from the nodes' repair orders. The orders are lost
+// in a reboot, so it saves the value in the named file in the store, and returns it. If value is empty, it saves
+// nothing and returns the stored value.
 func (s *Store) persistValue(name, value string) string {
 	path := filepath.Join(s.stateDir, name)
 	stored, _ := os.ReadFile(path) // missing before the first orders

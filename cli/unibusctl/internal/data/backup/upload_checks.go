@@ -26,8 +26,8 @@ const (
 // can't be collected.
 type stepLog string
 
-// newStepLog creates an empty temporary file for logging a command's failed steps. It returns "" if that isn't possible
-// on this host.
+// newStepLog creates an empty temporary file in which bash logs the exit codes of an upload command's failed steps, and
+// returns its path. It returns "" if that isn't possible, because the host isn't Linux or has no bash.
 func newStepLog() stepLog {
 	if _, err := exec.LookPath("bash"); err != nil || !canWatchCommands {
 		return ""
@@ -51,9 +51,12 @@ func (l stepLog) wrapCommand(line string) string {
 		return "(set -o pipefail) 2>/dev/null && set -o pipefail; " + line
 	}
 
+	// bash runs the ERR trap after each failed step.
 	line = "trap " + quoteForShell("echo $? >>"+quoteForShell(string(l))) + " ERR; " + line
 
-	// If the echo of sh expands backslashes, as on Debian, make that of bash do the same with xpg_echo.
+	// Replace sh with bash. Where the echo of sh expands backslashes, as on Debian, echo '\c' prints nothing, and
+	// xpg_echo makes the echo of bash do the same. -E passes the trap on to subshells and functions, and the final "sh"
+	// becomes $0.
 	return `[ "$(echo '\c')" ] || set -- -O xpg_echo; exec bash "$@" -E -o pipefail -c ` + quoteForShell(line) + " sh"
 }
 
@@ -61,7 +64,7 @@ func (l stepLog) reset() { _ = os.Truncate(string(l), 0) } // if this fails, the
 
 func (l stepLog) remove() { _ = os.Remove(string(l)) }
 
-// check returns an error if the log has a failed step.
+// check returns an error if the log, which has one exit code per line, has a failed step.
 func (l stepLog) check() error {
 	codes, _ := os.ReadFile(string(l)) // the command may have cleaned its /tmp
 	if first, _, hasFailed := strings.Cut(string(codes), "\n"); hasFailed {
@@ -79,8 +82,8 @@ type feeder struct {
 
 // feed writes size bytes of file to the command's stdin.
 func (f feeder) feed(file io.Reader, size int64) error {
-	// Send one byte, to see when the command begins to read. Forget the steps that failed before then, such as creating
-	// a directory that exists, because they can't have lost any of the backup.
+	// Send one byte, to see when the upload command begins to read. Forget its steps that failed before then, such as a
+	// mkdir of an existing directory, because they can't have lost any of the backup.
 	firstByte := min(size, 1)
 	if _, err := io.CopyN(f.pipe, file, firstByte); err != nil {
 		return err
@@ -92,7 +95,8 @@ func (f feeder) feed(file io.Reader, size int64) error {
 		return err
 	}
 
-	// Delay EOF, so that the timestamps of a temporary copy show whether a later step has read it.
+	// Delay EOF by more than the precision of file timestamps. If the command writes a temporary copy and a later step
+	// reads it, the copy's access time is then later than its modification time, which shows that it was read.
 	f.waitUntilRead()
 	f.pause(fileTimeStep)
 	return nil

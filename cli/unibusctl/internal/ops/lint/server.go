@@ -201,8 +201,9 @@ func (l *linter) restorePaths(output, file string) string {
 	return strings.ReplaceAll(output, strings.TrimSuffix(file, filepath.FromSlash(mainConf)), l.dir+string(filepath.Separator))
 }
 
-// copyConfig copies the configuration files to destDir. In the copies, paths into the tls directory under configuredEtc
-// are rewritten to point into l.dir.
+// copyConfig copies the configuration files to destDir, so that nats-server can load them on this host. They refer to
+// certificates under configuredEtc, the directory in which they will be installed. In the copies, those paths point
+// into l.dir, the directory being checked.
 func (l *linter) copyConfig(configuredEtc, destDir string) error {
 	absDir, err := filepath.Abs(l.dir)
 	if err != nil {
