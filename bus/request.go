@@ -35,11 +35,11 @@ type UserPatch struct {
 // Validate checks the patch's quota and expiry. A new expiry must be after now, and no later than the year 9999.
 func (p UserPatch) Validate(now time.Time) error {
 	switch {
-	case p.Budget != nil && (*p.Budget < 1 || *p.Budget > MaxQuotaMultiplier):
+	case p.Budget != nil && (*p.Budget < 1 || *p.Budget > MaxQuotaMultiplier): // Budget is the quota multiplier
 		return E(Invalid, "the quota multiplier must be 1 to %d", MaxQuotaMultiplier)
 	case p.ExpiresAt == nil:
 		return nil
-	case p.Expires && !p.ExpiresAt.After(now):
+	case p.Expires && !p.ExpiresAt.After(now): // Expires: the patch sets the expiry
 		return E(Invalid, "check that an expiry is in the future: %s has already passed", p.ExpiresAt.UTC().Format(time.RFC3339)).
 			WithHint("unibusctl user suspend takes access away now")
 	case p.ExpiresAt.UTC().Year() > 9999: // JSON can't represent such a time
@@ -194,11 +194,11 @@ func (g MemberGrant) Validate(now time.Time) error {
 		return err
 	}
 
-	if g.Asked && g.ExpiresAt == nil {
+	if g.Asked && g.ExpiresAt == nil { // Asked: the grant approves an access request
 		return E(Invalid, "the approval of an access request needs an expiry")
 	}
 
-	// A membership's expiry has the same bounds as a user's.
+	// A membership's expiry has the same bounds as a user's, so reuse that check.
 	return UserPatch{Expires: true, ExpiresAt: g.ExpiresAt}.Validate(now)
 }
 

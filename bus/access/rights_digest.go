@@ -25,11 +25,12 @@ func (a *Access) rightsDigest() string {
 	return hex.EncodeToString(sum[:16])
 }
 
-// digestedRights returns the permissions to hash into the session digest for g, which is u's application account grant
-// at now.
+// digestedRights returns the permissions to hash into the session digest, by which services tell whether a connection's
+// permissions have changed. g is u's application account grant at now.
 //
-// If g is the intersection of a group's grant and the user's own limits, bus.AccountRights.Intersect may have added a
-// deny rule for the stream lookup subject. That rule is left out, because the digest must be the same in all releases.
+// If g is the intersection of a group's grant and the user's own limits (LimitsGroup), bus.AccountRights.Intersect may
+// have added a deny rule for the stream lookup subject. That rule is left out, because the digest must be the same in
+// all releases.
 func digestedRights(u bus.User, g *bus.AccountGrant, now time.Time) *bus.AccountRights {
 	deniesLookup := func(r bus.AccountRights) bool { return slices.Contains(r.Publish.Deny, bus.StreamLookupSubject) }
 	if !g.LimitsGroup || !deniesLookup(g.AccountRights) {
@@ -67,6 +68,7 @@ func encodeForDigest(r bus.AccountRights) string {
 		parts = append(parts, encodeDigestResponses(r.Responses))
 	}
 
+	// Every preset except serve: receives replies, and so needs an inbox.
 	getsReplies := func(p bus.Preset) bool { return !strings.HasPrefix(string(p), "serve:") }
 	switch {
 	case r.Inbox != "":

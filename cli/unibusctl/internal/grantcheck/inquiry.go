@@ -165,7 +165,8 @@ func (in *Inquiry) locate(streams []stream) (locations []location) {
 	return locations
 }
 
-// locateSubject returns the locations of the messages on in.Subject, and sets in.entryPoints to where they come from.
+// locateSubject returns every location (a core NATS subject or a part of a stream) where the messages on in.Subject can
+// be found. It also sets in.entryPoints to where they are first published or enter the account.
 func (in *Inquiry) locateSubject(streams []stream) []location {
 	// Start with wherever messages go after they are published on the subject.
 	targets := []location{{subject: in.Subject, certainty: Yes}}
@@ -183,7 +184,7 @@ func (in *Inquiry) locateSubject(streams []stream) []location {
 	// Trace the messages back to where they enter the account.
 	in.entryPoints = in.flow.entryPoints(targets...)
 	for i, l := range in.entryPoints {
-		if l.stage == external { // we can't see which subjects that stream has
+		if l.stage == external { // a stream of another account or domain, whose subjects we can't see
 			in.entryPoints[i].certainty = Possibly
 		}
 	}

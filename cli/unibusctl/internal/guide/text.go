@@ -88,7 +88,7 @@ func splitCells(row string) (cells []string) {
 		if separator == nil {
 			return append(cells, stripMarkdown(strings.TrimSpace(row)))
 		}
-		cells = append(cells, stripMarkdown(strings.TrimSpace(row[:separator[1]-1])))
+		cells = append(cells, stripMarkdown(strings.TrimSpace(row[:separator[1]-1]))) // the match ends with the "|", and may include the character before it
 		row = row[separator[1]:]
 	}
 }

@@ -51,9 +51,9 @@ func newAuthenticator(addr netip.AddrPort, now func() time.Time, rand io.Reader)
 		ipAddress: addr.String(), now: now, rand: rand, links: map[[sha256.Size]byte]time.Time{},
 		sessions: map[[sha256.Size]byte]time.Time{},
 	}
-	a.address = fmt.Sprintf("unibus-%x.localhost:%d", a.randomBytes(hostNameSize), addr.Port())
-	a.serverProof = a.newSecret()
-	a.requestKey = a.randomBytes(secretSize)
+	a.address = fmt.Sprintf("unibus-%x.localhost:%d", a.randomBytes(hostNameSize), addr.Port()) // a random host name under localhost
+	a.serverProof = a.newSecret()                                                               // lets a page with a session recognize this process
+	a.requestKey = a.randomBytes(secretSize)                                                    // pages encrypt their requests with it
 	return a
 }
 

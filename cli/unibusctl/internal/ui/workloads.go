@@ -15,7 +15,7 @@ func (s *server) loadWorkloads(ctx context.Context, user string) ([]bus.Workload
 		return nil, nil
 	}
 	slices.SortStableFunc(logins, func(a, b bus.WorkloadInfo) int {
-		return cmp.Or(cmp.Compare(a.Ended, b.Ended), cmp.Compare(a.Handle, b.Handle))
+		return cmp.Or(cmp.Compare(a.Ended, b.Ended), cmp.Compare(a.Handle, b.Handle)) // Ended is "" for a valid login, which sorts first
 	})
 	return logins, err
 }

@@ -85,7 +85,7 @@ type SourcePosition struct {
 func headerWordsOf(s jsapi.Selection) []string {
 	name := s.Name
 	if s.External != nil {
-		name += ":" + sys.PeerID(s.External.APIPrefix)
+		name += ":" + sys.PeerID(s.External.APIPrefix) // the server's hash of the API prefix
 	}
 	if len(s.Transforms) == 0 {
 		return []string{name, cmp.Or(s.Filter, ">"), ">"}
@@ -140,7 +140,7 @@ func (s Stream) FindSources(reported *SourcePositions, read ReadFunc) ([]SourceP
 			messagesAfter[i] = 0
 			p.latestSeq = m.Seq
 			p.Reached = seq
-			if s.keepsSourceHeader(m) {
+			if s.keepsSourceHeader(m) { // a message that is too large would lose its header
 				p.carrierSeq = m.Seq
 				p.carrierMsg = Message{Nanos: m.Nanos, Header: append(p.carrierMsg.Header[:0], m.Header...)}
 			}
@@ -151,13 +151,13 @@ func (s Stream) FindSources(reported *SourcePositions, read ReadFunc) ([]SourceP
 	// Prefer the reported position, unless a message from that source arrived after the report.
 	for i := range positions {
 		p := &positions[i]
-		p.hasGap = s.LastSeq-p.latestSeq > messagesAfter[i]
+		p.hasGap = s.LastSeq-p.latestSeq > messagesAfter[i] // messages after the source's latest one have been removed
 		reportedSeq, isReported := reported.lookup(p.Origin)
 		if reportedSeq > 0 && p.latestSeq <= reported.LastSeq {
 			p.Reached = reportedSeq
 		}
 		isAtConfiguredStart := isReported && p.latestSeq == 0 && p.StartSeq > 0
-		p.IsExact = !p.hasGap || reportedSeq > 0 || isAtConfiguredStart
+		p.IsExact = !p.hasGap || reportedSeq > 0 || isAtConfiguredStart // nothing was removed, or the position is known anyway
 	}
 	return positions, err
 }
@@ -186,19 +186,21 @@ func (p *SourcePosition) CatchUp(end uint64) {
 	p.IsExact = true
 }
 
-// requiredStartSeq returns the opt_start_seq that the source needs in order to resume at the right message, or 0 if it
-// needs none. The setting is needed when no stored message (the carrier) holds the position in its header.
-// carrierExpires is true if that message will expire too soon to be relied on.
+// requiredStartSeq returns the opt_start_seq that a restored stream's source needs in order to resume at the right
+// message, or 0 if it needs none. The server normally finds the position in the Nats-Stream-Source header of a stored
+// message (the carrier). The setting is needed when there is no such message. carrierExpires is true if that message
+// will expire too soon to be relied on.
 func (p SourcePosition) requiredStartSeq(carrierExpires bool) uint64 {
 	hasCarrier := p.carrierSeq > 0 && !carrierExpires
 	isUntouched := p.latestSeq == 0 && !p.hasGap // there is no sign that the source ever delivered a message
 
 	next := p.Reached + 1
-	if p.IsOtherOrigin {
+	if p.IsOtherOrigin { // the origin may have been replaced, so read it from its start
 		next = 1
 	}
 
-	// A source with its own consumer takes its position from that consumer.
+	// The configured start may already be late enough. And a source with its own consumer takes its position from that
+	// consumer.
 	hasSufficientStart := p.StartSeq >= next || (p.StartTime != nil && next == 1)
 	if p.Consumer != nil || hasCarrier || isUntouched || hasSufficientStart {
 		return 0
@@ -210,12 +212,12 @@ func (p SourcePosition) requiredStartSeq(carrierExpires bool) uint64 {
 // returns "" if there is no such risk.
 func (p SourcePosition) DuplicatesWarning() string {
 	switch {
-	case p.site != "" && p.IsOtherOrigin && p.IsExact:
+	case p.site != "" && p.IsOtherOrigin && p.IsExact: // the origin is at a remote site
 		return p.siteWarning()
-	case p.IsOtherOrigin && p.Reached > 0:
+	case p.IsOtherOrigin && p.Reached > 0: // the origin may have been replaced by another stream
 		return fmt.Sprintf("it may get all messages of %s again, because that is not known to be the stream which it has read up to %d",
 			p.describe(), p.Reached)
-	case !p.IsExact && p.Consumer == nil:
+	case !p.IsExact && p.Consumer == nil: // the stream may have read, and then removed, messages beyond the known position
 		return fmt.Sprintf("it may get messages of %s again that it has removed, because it was not known to have all of them",
 			p.describe())
 	}
@@ -225,7 +227,8 @@ func (p SourcePosition) DuplicatesWarning() string {
 // setSourceStarts sets opt_start_seq for each source whose position isn't held by the header of a stored message. It
 // also adds notes about these changes, and about possible duplicates.
 func (w *Writer) setSourceStarts() {
-	replicatedBy := time.Now().Add(2 * TransferTimeout(w.Bytes)) // by then, each replica has seen the messages that hold positions
+	// A stored message holds a position only if it doesn't expire before every replica has received it.
+	replicatedBy := time.Now().Add(2 * TransferTimeout(w.Bytes))
 	configs := make([]json.RawMessage, len(w.Sources))
 	for i, p := range w.Sources {
 		configs[i] = p.Raw
@@ -266,9 +269,9 @@ func withSourcePositions(m Message, positions []SourcePosition) Message {
 
 	p := positions[i]
 	switch {
-	case p.IsOtherOrigin && len(words) == sourceHeaderWords:
+	case p.IsOtherOrigin && len(words) == sourceHeaderWords: // the header is complete, so it includes the origin's identity
 		// The origin may be a different stream, so keep its identity for the server to compare.
-		if p.site != "" && p.carrierSeq == m.Seq {
+		if p.site != "" && p.carrierSeq == m.Seq { // a source at a remote site also gets its position
 			m.Header = p.withPosition(m.Header, p.Reached)
 		}
 		return m
@@ -282,8 +285,9 @@ func withSourcePositions(m Message, positions []SourcePosition) Message {
 	return WithoutSourceIdentity(m)
 }
 
-// withPosition returns a message header in which the Nats-Stream-Source sequence is seq. It also upgrades the short
-// form that nats-server 2.9 wrote.
+// withPosition returns a copy of a message header in which the sequence of Nats-Stream-Source is seq. That value's
+// words are the origin's name, the sequence, the filter, the transform and further ones. nats-server 2.9 wrote only the
+// first two, so the filter and transform are added if they are missing.
 func (p SourcePosition) withPosition(header []byte, seq uint64) []byte {
 	return editSourceWords(header, func(words []string) []string {
 		if len(words) < 4 {
@@ -294,8 +298,8 @@ func (p SourcePosition) withPosition(header []byte, seq uint64) []byte {
 	})
 }
 
-// withUnknownIdentity pads the Nats-Stream-Source value in header with an identity that matches no stream, so that the
-// server reads the origin from the start.
+// withUnknownIdentity pads the Nats-Stream-Source value in header to its full number of words, the last of which
+// identifies the origin stream. The padding matches no stream, so the server reads the origin from the start.
 func withUnknownIdentity(header []byte) []byte {
 	return editSourceWords(header, func(words []string) []string {
 		for len(words) < sourceHeaderWords {
