@@ -17,8 +17,9 @@ type Gap struct {
 // order. Any such part proves that acknowledged messages were lost.
 //
 // missing is a range in which no replica stores a message. oldest is the first sequence number of the room's stream.
-// Retention removes only the oldest messages, so it accounts for everything below that. deleted is bus.Room.Hidden.
-// Read oldest and deleted after the messages, or a message that was removed in between looks lost.
+// Retention removes only the oldest messages, so it accounts for everything below that. deleted lists the messages that
+// were deleted on purpose, from bus.Room.Hidden. Read oldest and deleted after the messages, or a message that was
+// removed in between looks lost.
 func Unexplained(missing Gap, oldest uint64, deleted bus.Sequences) []Gap {
 	var lost []Gap
 	nextUnexplained := max(missing.First, oldest, 1)

@@ -47,8 +47,8 @@ func newCursorRestorer(ctx context.Context, contents *contentRestorer, o Options
 	}
 	r.saved = savedCursors{slices.Clone(r.backup.cursors.consumers), r.backup.cursors.forwarders}
 
-	// If a room has an empty stream that is about to be replaced, keep the consumers that were created on it. They
-	// continue after the restored messages.
+	// If a room has an empty stream that is about to be replaced (dropStream is set), keep the consumers that were
+	// created on it, unless the backup has one of the same name. They continue after the restored messages.
 	for _, report := range contents.reports {
 		if report.Action != ActionWrite || report.dropStream == nil || r.live.View.Level() < stream.Level8 {
 			continue
@@ -61,7 +61,7 @@ func newCursorRestorer(ctx context.Context, contents *contentRestorer, o Options
 			if !slices.ContainsFunc(r.saved.consumers,
 				func(s savedConsumer) bool { return s.Room == c.Room && s.Config.Durable == c.Config.Durable }) {
 				c.Next = report.LastSeq + 1
-				c.StreamCreated = time.Time{}
+				c.StreamCreated = time.Time{} // so that it isn't mistaken for a consumer that someone has deleted
 				r.saved.consumers = append(r.saved.consumers, c)
 			}
 		}
@@ -118,7 +118,7 @@ func (r *cursorRestorer) restoreOne(kind string, id bus.RoomID, restore func() (
 	}
 
 	action := ActionSkip
-	room, _, reason := r.backup.snap.Restorable(r.live.View.State(), id)
+	room, _, reason := r.backup.snap.Restorable(r.live.View.State(), id) // reason is set if the room can't be restored
 	if reason == "" && room.Status != bus.RoomActive {
 		reason = "the room is archived"
 	}
@@ -132,7 +132,8 @@ func (r *cursorRestorer) restoreOne(kind string, id bus.RoomID, restore func() (
 	return &RoomReport{Room: id, Kind: kind, Count: 1, Action: action, Reason: reason, Verified: isVerified}, nil
 }
 
-// addResult adds an outcome of restoreOne to r.results, merging it into an existing report with the same outcome.
+// addResult adds the outcome for one consumer or forwarder to r.results. Equal outcomes in one room are merged into one
+// report with a count. The unused index and the error are there to fit admin.RunConcurrently.
 func (r *cursorRestorer) addResult(_ int, result *RoomReport) error {
 	if result == nil {
 		return nil
@@ -185,12 +186,12 @@ func (r *cursorRestorer) restoreForwarder(ctx context.Context, f bus.Forward) (a
 	}
 
 	existing, err := change.LoadForwarder(ctx, r.live.Store, f.Room, f.User, f.Name)
-	if err != nil || existing.Revision > 0 {
+	if err != nil || existing.Revision > 0 { // a revision above 0 means that the cluster has a position
 		return ActionSame, "", err
 	}
 
 	if !r.dryRun {
-		_, err = change.SaveForwarder(ctx, r.live.Store, f, 0)
+		_, err = change.SaveForwarder(ctx, r.live.Store, f, 0 /* create */)
 	}
 	switch bus.CodeOf(err) {
 	case bus.Conflict: // its worker stored a position first
@@ -206,10 +207,11 @@ func (r *cursorRestorer) restoreForwarder(ctx context.Context, f bus.Forward) (a
 func (r *cursorRestorer) restoreConsumer(ctx context.Context, c savedConsumer) (action, why string, err error) {
 	config := configAtPosition(c)
 
-	// If a user owns the consumer, rather than the room, check the user's access and move it to the user's newest key.
+	// A consumer's name is OWNER~NAME, where the owner is the room or a user's key. For a user, check their access, and
+	// move the consumer to their newest key.
 	owner, name := c.owner()
-	user, keyErr := bus.ParseUserKey(owner)
-	if keyErr == nil {
+	user, userKeyErr := bus.ParseUserKey(owner)
+	if userKeyErr == nil {
 		newest, isMember := r.memberAfterRestore(c.Room, user)
 		if !isMember {
 			return ActionSkip, reasonNoMember, nil
@@ -227,8 +229,8 @@ func (r *cursorRestorer) restoreConsumer(ctx context.Context, c savedConsumer) (
 		return action, why, err
 	}
 
-	// A push consumer delivers without being asked, and its owner may be removed at this very moment. So start it
-	// paused.
+	// A push consumer delivers without being asked, and its owner may lose access at this very moment. So start it
+	// paused for a short while, which leaves time for the second check below.
 	isPush := config.DeliverSubject != ""
 	if until := time.Now().Add(pushDelay); isPush && (config.PauseUntil == nil || config.PauseUntil.Before(until)) {
 		config.PauseUntil = &until
@@ -247,8 +249,9 @@ func (r *cursorRestorer) restoreConsumer(ctx context.Context, c savedConsumer) (
 		return ActionSame, "", nil
 	}
 
-	// Check the user's access again with up-to-date records, and delete the consumer if it was lost in the meantime.
-	if err == nil && keyErr == nil {
+	// For a user's consumer, check their access again with up-to-date records, and delete the consumer if they have
+	// lost access in the meantime.
+	if err == nil && userKeyErr == nil {
 		if err = r.live.View.Barrier(ctx); err == nil {
 			if newest, isMember := currentMember(r.live.View.State(), c.Room, user); isPush && (!isMember || newest != user) {
 				return ActionSkip, reasonNoMember, call("DELETE", nil)
@@ -259,7 +262,7 @@ func (r *cursorRestorer) restoreConsumer(ctx context.Context, c savedConsumer) (
 		}
 	}
 
-	// Wait until the consumer has a leader.
+	// Reading the consumer waits until it has a leader.
 	if err == nil {
 		_, err = readConsumer(ctx, r.rooms.nc, c.Room, config.Durable)
 	}
@@ -269,7 +272,8 @@ func (r *cursorRestorer) restoreConsumer(ctx context.Context, c savedConsumer) (
 // planConsumer decides whether the saved consumer c should be recreated under name. It returns the action and, for a
 // skip, the reason.
 func (r *cursorRestorer) planConsumer(ctx context.Context, c savedConsumer, name string) (action, why string, err error) {
-	// In a dry run, the room's stream hasn't been restored, so it can't be inspected.
+	// A dry run hasn't restored the room's stream, so it can't inspect one that is missing or would be replaced. Such a
+	// stream would get the consumer.
 	isReplaced := slices.ContainsFunc(r.reports, func(report *RoomReport) bool {
 		return report.Room == c.Room && report.Kind == "messages" && report.Action == ActionWrite
 	})
@@ -300,12 +304,12 @@ func configAtPosition(c savedConsumer) jetstream.ConsumerConfig {
 	config.Metadata = map[string]string{}
 	maps.Copy(config.Metadata, c.Config.Metadata)
 	maps.DeleteFunc(config.Metadata, func(key, _ string) bool { return strings.HasPrefix(key, "_nats.") }) // set by the server
-	if c.Next == 0 {
+	if c.Next == 0 {                                                                                       // the consumer is still at its configured start
 		return config
 	}
 
-	// Remember the start that the client asked for, unless an earlier restore has done so. Marshal can't fail, because
-	// the values were decoded from JSON.
+	// Remember the start that the client asked for, unless an earlier restore has done so. The client is shown that
+	// start instead of the restored position. Marshal can't fail, because the values were decoded from JSON.
 	original, _ := json.Marshal(struct {
 		Policy jetstream.DeliverPolicy `json:"deliver_policy"`
 		Seq    uint64                  `json:"opt_start_seq,omitempty"`

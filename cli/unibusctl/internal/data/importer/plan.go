@@ -175,7 +175,7 @@ func (p *planner) planUser(u userDocument) Item {
 	if owner, _, ok := p.state.UserByHandle(u.Handle); ok && owner.Key != u.Key {
 		return newItem(Conflict, "the handle belongs to %s here: write another one into this line", owner.Key)
 	}
-	if err := p.refusedHandles[u.Handle]; err != nil {
+	if err := p.refusedHandles[u.Handle]; err != nil { // used here before, or reserved by an invite
 		return newItem(Conflict, "%v: write another one into this line", err)
 	}
 
@@ -192,6 +192,8 @@ func (p *planner) planUser(u userDocument) Item {
 	if newUser.ExpiresAt != nil {
 		item.Detail += ", until " + term.FormatTime(u.ExpiresAt)
 	}
+
+	// An import grants no special role by itself: an admin needs --admins, and an auditor becomes a member.
 	if u.Role == bus.Admin && !p.docs.admins[u.Key] {
 		newUser.Role = bus.Member
 		item.Detail = fmt.Sprintf("%s, %s; an admin there, and a member here without --admins %s",
@@ -290,6 +292,7 @@ func (p *planner) planRoom(r roomDocument) Item {
 // planExistingRoom compares a room in the import file ("there") with the same room in this cluster ("here"). An import
 // never changes an existing room, so a difference that matters is a conflict for the operator to resolve.
 func planExistingRoom(r roomDocument, current bus.Room) Item {
+	// A plain room can be made durable later, but a room that was created durable can never be used as a plain one.
 	wasCreatedDurable := current.Durable && current.DurableSince == nil
 	switch {
 	case current.Status == bus.RoomArchived && r.Archived:
@@ -409,6 +412,7 @@ func (p *planner) listNotInSource() {
 		}
 	}
 	for _, m := range p.state.Memberships() {
+		// Report a missing member only if the file has the room.
 		if u, _, _ := p.state.User(m.User); m.Status == bus.Present && inSource[m.Room] && u.Status != bus.Revoked {
 			addIfMissing(Members, memberID{m.Room, m.User}, string(m.Room)+"/"+p.nameOf(m.User))
 		}

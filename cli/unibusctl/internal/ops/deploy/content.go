@@ -121,9 +121,9 @@ func (s Sources) readPrograms(bin string) (files []remote.File, arch string, err
 	return files, arch, nil
 }
 
-// findUnits locates the systemd unit files to deploy, and returns them with a directory name for messages. Unless
-// s.Units is set, it prefers a deploy/systemd directory over the built-in units, because the binaries in bin may be
-// from another release.
+// findUnits locates the systemd unit files to deploy, and returns them with a directory name for messages. bin is the
+// directory of the binaries. It uses s.Units if that is set. Otherwise it looks for a deploy/systemd directory, here or
+// next to bin. The units built into unibusctl come last, because the binaries may be from another release.
 func (s Sources) findUnits(bin string) (units fs.FS, dir string) {
 	if s.Units != "" {
 		return os.DirFS(s.Units), s.Units
@@ -146,7 +146,8 @@ func (s Sources) readUnits(bin string) (files []remote.File, err error) {
 			return nil, fmt.Errorf("cannot find the systemd unit files: %w", err)
 		}
 
-		// Older releases lack two of the backup units. Their drop-ins are required only if the unit itself was found.
+		// Older releases lack two of the backup units. So the drop-in files of those units are required only if the
+		// unit itself was found, in an earlier round of this loop.
 		isParentUnit := func(f remote.File) bool { return f.Name+".d" == group.dir }
 		isOptional := (group.dir == stateBackupDropinDir || group.dir == declaredBackupDropinDir) && !slices.ContainsFunc(files, isParentUnit)
 		if len(names) == 0 && !isOptional {
@@ -173,7 +174,7 @@ func (s Sources) Version(ctx context.Context, ownVersion string) string {
 		return cmp.Or(ownVersion, "this release")
 	}
 	program, _ := filepath.Abs(filepath.Join(s.Bin, "unibusctl"))
-	output, _ := exec.CommandContext(ctx, program, "--version").Output() // fails if the binary is for another architecture
+	output, _ := exec.CommandContext(ctx, program, "--version").Output() // the output is like "unibusctl VERSION"; the call fails for a binary of another architecture
 	if words := strings.Fields(string(output)); len(words) > 1 {
 		return words[1]
 	}

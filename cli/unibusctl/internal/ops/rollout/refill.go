@@ -53,7 +53,7 @@ func Refill(ctx context.Context, c *term.Console, node, busSeed string, force bo
 	if err != nil {
 		return false, err
 	}
-	repair.isRepair = true
+	repair.isRepair = true // corruption on other nodes doesn't fail the health checks
 
 	var result refillResult
 	err = repair.runOperation(ctx, refillAction, func(ctx context.Context) (plan operation.Plan, err error) {
@@ -64,14 +64,16 @@ func Refill(ctx context.Context, c *term.Console, node, busSeed string, force bo
 			return repair.planWipe(ctx, &result, busSeed)
 		}
 
-		// No difference was found, which means nothing for a stream that couldn't be read.
+		// No difference was found, but that proves nothing for a stream that couldn't be read. So fail if there is one,
+		// unless the operator accepts losses.
 		if !o.DiscardsLastCopies {
 			err = requireAllRead(node, result.Unverified)
 		}
 		return plan, err
 	})
 
-	if err == nil && !result.Done { // an interrupted run may have left the node still copying
+	// If nothing was erased, still wait for the node, because an interrupted run may have left it copying.
+	if err == nil && !result.Done {
 		err = repair.waitUntilHealthy(ctx, "")
 	}
 	if err != nil {
@@ -105,7 +107,8 @@ func (r *nodeRepair) planWipe(ctx context.Context, result *refillResult, busSeed
 	}
 	warnings, refusal := r.checkLastCopies(node, lastCopyStreams)
 
-	// The operator confirms this exact list, so the plan is rejected if it changes during the prompt.
+	// List the streams that will lose data. The operator agrees to this exact list (Terms), so the plan is rejected if
+	// it changes during the prompt.
 	streamsLosingData := result.streamsWithLosses()
 	for _, s := range lastCopyStreams {
 		streamsLosingData = append(streamsLosingData, s.FullName())
@@ -163,8 +166,9 @@ func (r *nodeRepair) wipe(ctx context.Context, lock remote.Lock, result *refillR
 		return err
 	}
 
-	// Relax the comparison: the erased node has no last copies to protect, and an application that scales a stream must
-	// not make the resync fail. Whether unread streams are acceptable still depends on the operator's flag.
+	// Compare again, with DiscardsLastCopies set to relax the checks: the erased node has no last copies to protect,
+	// and an application that scales a stream must not make the resync fail. The operator's own value of that flag
+	// still decides whether streams that couldn't be read are acceptable.
 	acceptsUnread := r.DiscardsLastCopies
 	r.DiscardsLastCopies = true
 	remaining, err := r.findDamage(ctx, node, busSeed)
@@ -199,6 +203,7 @@ func (g *healthGate) requirePeersReady(ctx context.Context, node string) error {
 		return err
 	}
 
+	// health is in the order of the inventory's nodes.
 	for i, n := range health {
 		if name := g.inventory.Nodes[i].Name; name != node && (!n.Ready || n.Node != name) {
 			return bus.E(bus.Unavailable, "a refill copies a node's data from the other nodes, but "+
@@ -321,8 +326,8 @@ func checkReplicasLost(
 const stallTimeout = time.Minute
 
 // waitForCatchUp waits until a node's server has caught up with its peers, or has copied nothing for stallTimeout. Both
-// count as success. Until then, its replicas may be missing messages without being corrupt, so comparing them would be
-// misleading.
+// count as success. While a server is catching up, its replicas may be missing messages without being corrupt, so
+// comparing them would be misleading.
 func (g *healthGate) waitForCatchUp(ctx context.Context, node string) error {
 	ctx, cancel := g.withWaitTimeout(ctx, NewNodeTimeout)
 	defer cancel()
