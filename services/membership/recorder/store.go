@@ -22,7 +22,7 @@ import (
 func (r *Recorder) handleMsg(room *room, m *nats.Msg) {
 	sender, topic, err := r.parseSubject(room.id, m)
 	if err != nil {
-		r.replyToSender(room.id, m.Reply, sender, *r.reject("malformed", bus.Invalid, err.Error())) // the first argument is a metric label
+		r.replyToSender(room.id, m.Reply, sender, *r.reject("malformed", bus.Invalid, err.Error())) // "malformed" is a metric label
 		return
 	}
 

@@ -157,5 +157,4 @@ func poll(ctx context.Context, condition func() error) error {
 			return fmt.Errorf("%w: %w", context.Cause(ctx), lastErr)
 		}
 	}
-	// x
 }
