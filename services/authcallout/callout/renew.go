@@ -30,13 +30,15 @@ const (
 // requestReconnect asks a client to reconnect, and closes its connection after a grace period. The connection stays
 // open if isStillNeeded returns false at that point.
 func (e *Enforcer) requestReconnect(conn *connection, reason string, isStillNeeded func() bool) {
-	// The request is a lame duck hint, which some applications take for a shutdown. So only clients of the rooms get
-	// it.
+	// The request is a lame duck notice (a "hint"), which some applications take for a shutdown. So it isn't sent to
+	// clients of application accounts, only to clients of rooms.
 	getsHint := conn.Login.Account == ""
 	if getsHint {
 		e.afterUnlock = append(e.afterUnlock, func() { e.sendHint(conn) })
 	}
 
+	// check closes (kicks) the connection after the grace period. If the client has opened a new connection by then, it
+	// gets one extension to drain the old one, after which isFinal is true.
 	requestedAt := e.cfg.Now()
 	var check func(isFinal bool)
 	check = func(isFinal bool) {
@@ -62,7 +64,7 @@ func (e *Enforcer) sendHint(conn *connection) {
 		e.cfg.Log.Warn("a hint was not sent", "err", err)
 		e.mu.Lock()
 		defer e.unlock()
-		conn.hintedAccess = nil // the next check retries, at the latest after a reconnect
+		conn.hintedAccess = nil // forget that the client was notified, so that the next check retries
 	}
 }
 
@@ -89,8 +91,9 @@ func (e *Enforcer) scheduleRenewal(conn *connection) {
 		return
 	}
 
-	// A credential is valid for 9 to 10 tenths of the TTL. Pick a random time within the last tenth before it can
-	// expire.
+	// A credential is valid for 90 to 100 % of the TTL. untilLatest is the time until the last moment that still leaves
+	// the client time to reconnect before 90 %, but at least 1 % of the TTL. The timer fires up to 10 % earlier, at
+	// random.
 	tenth := conn.longestSession(e.cfg.TTL) / 10
 	untilLatest := max(conn.Start.Add(9*tenth-reconnectTimeout).Sub(e.cfg.Now()), tenth/10)
 	conn.renewTimer = time.AfterFunc(untilLatest-rand.N(min(tenth, untilLatest)), func() {
@@ -98,11 +101,11 @@ func (e *Enforcer) scheduleRenewal(conn *connection) {
 		defer e.unlock()
 		switch _, hasLease := e.view.Lease(); {
 		case e.table.byID[conn.id] != conn: // already closed
-		case e.staysOpenEnded(conn): // the View did not know that yet when the timer was set
+		case e.staysOpenEnded(conn): // the session turns out to have no maximum length
 			conn.renewTimer = nil
 		case !hasLease: // the client could not log in again, and its credential is still valid
 			e.scheduleRenewal(conn)
-		case conn.Waits: // a suspended user's parked connection is closed without a hint
+		case conn.Waits: // a suspended user's parked connection is closed without being asked to reconnect
 			e.kick(conn, "session")
 		default:
 			e.requestReconnect(conn, "session", func() bool { return true })
@@ -118,13 +121,13 @@ func sessionLength(ttl time.Duration, serverID string, cid uint64) time.Duration
 	return ttl - spread%(ttl/10+1)
 }
 
-// scheduleCloseBeforeExpiry schedules a connection to be closed in the last seconds of its credential. The usual
-// renewal needs a lease, and so may not have happened by then. The server would otherwise end the session with an
-// error, after which some libraries never reconnect.
+// scheduleCloseBeforeExpiry schedules a connection to be closed in the last seconds of its credential. It is a fallback
+// for scheduleRenewal, which acts only while this service has a lease and can admit logins. Without it, the server
+// would end the session with an error, after which some libraries never reconnect.
 func (e *Enforcer) scheduleCloseBeforeExpiry(conn *connection) {
 	// The credential expires with the session, or with the user's access (Ends) if that is sooner.
 	expiry := conn.Start.Add(sessionLength(e.cfg.TTL, conn.id.server.id, conn.id.cid))
-	if conn.isOpenEnded {
+	if conn.isOpenEnded { // not limited by the TTL
 		expiry = conn.Start.Add(openEndedLength)
 	}
 	expiresWithAccess := conn.Ends != 0 && conn.Ends < expiry.Unix()
@@ -133,7 +136,10 @@ func (e *Enforcer) scheduleCloseBeforeExpiry(conn *connection) {
 	}
 
 	untilExpiry := expiry.Sub(e.cfg.Now())
-	if e.cfg.TTL == 0 || untilExpiry < 0 { // if it has outlived that expiry, its credential was issued under a longer TTL
+
+	// Do nothing if sessions are unlimited, or if the computed expiry has passed. The credential must then have been
+	// issued under a longer TTL.
+	if e.cfg.TTL == 0 || untilExpiry < 0 {
 		return
 	}
 
@@ -141,7 +147,8 @@ func (e *Enforcer) scheduleCloseBeforeExpiry(conn *connection) {
 		e.mu.Lock()
 		defer e.unlock()
 
-		// If the user's access is expiring, a reconnect helps only if that access has been extended since.
+		// Close the connection if it is still open. But if the user's access itself is expiring, a reconnect helps only
+		// if that access has been extended since.
 		if e.table.byID[conn.id] == conn && (!expiresWithAccess || e.isRenewalOverdue(conn)) {
 			e.kick(conn, "session")
 		}
@@ -167,11 +174,13 @@ func (c *connection) renewalHorizon(ttl time.Duration, now time.Time) time.Time 
 	return c.Start.Add(ttl)
 }
 
-// expiresTooEarly reports whether a session's credential expires before horizon, and earlier than the user's access now requires.
-// That happens when the expiry of the user, a grant or a temporary membership was extended, or when a temporary membership ended
-// without removing permissions.
+// expiresTooEarly reports whether a client should reconnect to get a longer-lived credential. That is the case if its
+// session's credential expires before horizon, although the user's current access would allow a later expiry.
+//
+// This happens when the expiry of the user, a grant or a temporary membership was extended, or when a temporary
+// membership ended without removing permissions.
 func expiresTooEarly(session access.Session, userAccess *access.Access, horizon, now time.Time) bool {
-	scoped, _ := userAccess.ForLogin(session.Login, now)
+	scoped, _ := userAccess.ForLogin(session.Login, now) // the part of the user's access that this login may use
 	if scoped == nil {
 		return false
 	}

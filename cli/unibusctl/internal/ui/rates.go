@@ -99,7 +99,7 @@ func busiest(rates map[string]float64, total float64, kind string) []rateSource 
 	}
 
 	slices.SortFunc(sources, func(a, b rateSource) int { return cmp.Or(cmp.Compare(b.Rate, a.Rate), cmp.Compare(a.Name, b.Name)) })
-	sources = sources[:min(len(sources), maxListedSources/2)]
+	sources = sources[:min(len(sources), maxListedSources/2)] // rooms and accounts each get half of the list
 
 	for _, s := range sources {
 		total -= s.Rate

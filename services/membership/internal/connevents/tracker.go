@@ -73,8 +73,9 @@ func New(cfg Config) (*Tracker, error) {
 	return t, nil
 }
 
-// Run records kicked connections once their reason is known, and exchanges events with the other nodes at startup and
-// after each outage. It returns when ctx is canceled.
+// Run does the Tracker's background work until ctx is canceled. It records each connection that was closed by force
+// (kicked), once the auth service's reason for that is known. At startup and after each outage, it also exchanges
+// events with the other nodes.
 func (t *Tracker) Run(ctx context.Context) {
 	isCaughtUp := false
 	var shareAt time.Time
@@ -123,7 +124,8 @@ func (t *Tracker) sendEvents(node string) {
 		return
 	}
 
-	// Put routine events last, so that they are the ones cut off.
+	// Put routine disconnects last, so that they are the ones cut off. knownSince is the time from which this node
+	// knows events.
 	events, knownSince := t.events.find(t.cfg.Now(), func(event) bool { return true })
 	slices.SortStableFunc(events, func(a, b event) int { return boolToInt(isRoutine(a)) - boolToInt(isRoutine(b)) })
 	pages := slices.Collect(slices.Chunk(events[:min(len(events), maxSharedEvents)], eventsPerPage))
@@ -178,6 +180,7 @@ func (t *Tracker) HandleServerEvent(m *nats.Msg, e sys.Event) {
 		return
 	}
 
+	// Translate the server's text into a reason code. Disconnects that have no code aren't recorded.
 	reason := disconnectReason(readReason(m.Data))
 	if !strings.HasSuffix(m.Subject, ".DISCONNECT") || reason == "" {
 		return
@@ -194,7 +197,7 @@ func (t *Tracker) HandleServerEvent(m *nats.Msg, e sys.Event) {
 		Login:  connreport.Login{User: string(e.User), Account: account, Token: strings.Clone(login.Token), Reason: reason},
 	}
 	if isLeafEvent(t.state(), closed) {
-		closed.LinkStart = e.Start
+		closed.LinkStart = e.Start // when the leaf node connection began
 	}
 
 	// The server doesn't say why it kicked a client, so wait for the auth service's report.

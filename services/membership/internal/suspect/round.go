@@ -58,6 +58,8 @@ func (c *Counter) Count(
 		return nil, nil, false, err
 	}
 
+	// The server's meta log lists all streams. Check that the server has created everything that was in the log, either
+	// now or at the previous call.
 	hasAllSettings := meta.hasCreatedAll(meta) || meta.hasCreatedAll(c.previousMeta)
 	c.previousMeta = meta
 
@@ -75,7 +77,7 @@ func (c *Counter) Count(
 		}
 		for _, s := range streams[:min(len(streams), MaxCounts-len(counts))] {
 			counts[s.Key()] = s.toCounts(node, now)
-			replicas[s.Key()] = Replica{ID: s.ID(), Created: s.Created, Replicas: len(s.Group.Peers) + 1}
+			replicas[s.Key()] = Replica{ID: s.ID(), Created: s.Created, Replicas: len(s.Group.Peers) + 1} // Peers omits this node
 		}
 	}
 
@@ -106,6 +108,8 @@ type countedStream struct {
 // toCounts converts the stream's state on the given node to Counts. They are marked IsBehind if the replica has no
 // leader, is catching up or being moved, or hasn't applied any Raft entry yet.
 func (s countedStream) toCounts(node string, now time.Time) Counts {
+	// before and after are the stream's Raft state just before and after its message counts were read, so the counts
+	// are from a log index between Applied and Committed.
 	isCopying := s.before.IsPaused || s.before.IsCatchingUp || s.after.IsPaused || s.after.IsCatchingUp
 	counts := Counts{
 		Messages: s.State.Messages, FirstSeq: s.State.FirstSeq, LastSeq: s.State.LastSeq,
@@ -119,10 +123,11 @@ func (s countedStream) toCounts(node string, now time.Time) Counts {
 	return counts
 }
 
-// countAccount returns the replicated room or application streams in one account. It reads the Raft state before and
-// after the streams, which brackets the log position at which their counts were taken.
+// countAccount returns the state of the replicated room or application streams in one NATS account, for comparing their
+// message counts with other nodes. It reads the Raft state before and after the streams, so each count is known to be
+// from a Raft log index between the two.
 func countAccount(ctx context.Context, server *sys.Monitor, natsAccount string) (counted []countedStream, err error) {
-	var before, after map[string]map[string]raftState
+	var before, after map[string]map[string]raftState // by account, and then by Raft group
 	if err := monitoring.Get(ctx, server, "/raftz?acc="+natsAccount, &before); err != nil || len(before) == 0 {
 		return nil, err
 	}

@@ -71,9 +71,9 @@ func describeRetention(r bus.RoomInfo) string {
 		return "none: messages are not stored"
 	case r.Status == bus.RoomArchived:
 		return "keeps " + formatRetention(*retention, r)
-	case retention.State:
+	case retention.State: // a state room
 		return fmt.Sprintf("the newest message of each sender's topic, at most %d MiB", retention.MaxBytes>>20)
-	case retention.Jobs:
+	case retention.Jobs: // a job room
 		return fmt.Sprintf("every unfinished job, at most %d MiB", retention.MaxBytes>>20)
 	}
 
@@ -91,16 +91,18 @@ func describeRetention(r bus.RoomInfo) string {
 // machine users are summarized by status instead of being listed.
 func showMembers(a *cmdutil.App, id bus.RoomID, members []bus.MemberInfo, presence memberPresence) error {
 	listed, foldedMachines := cmdutil.FoldMachines(members, isMachineMember)
+
+	// The notes are deferred, so that they follow the tables.
 	defer presence.explain(a, listed)
 	defer explainTopics(a, members)
 
 	err := cmdutil.ShowList(a, listed, table.Row{"handle", "role", "status", "presence", "age", "expires", "key"}, func(m bus.MemberInfo) table.Row {
 		expires := cmdutil.ExpiresIn(a, m.ExpiresAt)
 		keyNote := ""
-		if m.Afterwards != "" {
+		if m.Afterwards != "" { // the role that remains after a temporary one expires
 			expires += ", then " + string(m.Afterwards)
 		}
-		if m.KeyGiven != nil {
+		if m.KeyGiven != nil { // somebody else has replaced the member's key
 			keyNote = "replaced by " + m.KeyGiven.RotatedByName()
 			if m.KeyGiven.By == bus.InviteActor {
 				keyNote = "rebuilt" // the host has rejoined with a reusable invite
@@ -122,8 +124,9 @@ func showMembers(a *cmdutil.App, id bus.RoomID, members []bus.MemberInfo, presen
 	}, bus.Command("unibusctl room members %s --machines", id))
 }
 
-// explainReplacedKeys warns about members whose key was replaced by someone else. Hosts that were rebuilt and rejoined
-// through their invite share one line, because a fleet may have hundreds.
+// explainReplacedKeys warns about members whose key was replaced by someone else. Every entry in members must have
+// KeyGiven set, which says who did that. Hosts that were rebuilt and rejoined through their invite share one line,
+// because a fleet may have hundreds.
 func explainReplacedKeys(a *cmdutil.App, members []bus.MemberInfo) {
 	var rebuilt []bus.MemberInfo
 	for _, m := range members {
@@ -179,7 +182,7 @@ func showHooks(a *cmdutil.App, hooks []bus.HookInfo) error {
 
 		renewCommand := bus.Command("unibusctl hook renew %s %s", h.Room, h.Name)
 		switch {
-		case len(h.Secrets) == 0:
+		case len(h.Secrets) == 0: // only valid secrets are listed
 			expires = cmdutil.StatusExpired
 			advice = append(advice, fmt.Sprintf("Hook %s has expired: %s", h.Name, renewCommand))
 		case h.Stopped:
@@ -205,18 +208,18 @@ func showHooks(a *cmdutil.App, hooks []bus.HookInfo) error {
 func showForwarders(a *cmdutil.App, forwarders []bus.ForwardInfo) error {
 	countByStatus := map[string]int{}
 	err := cmdutil.ShowList(a, forwarders, table.Row{"room", "name", "user", "status", "cursor", "worker"}, func(f bus.ForwardInfo) table.Row {
-		countByStatus[f.Is]++
+		countByStatus[f.Is]++ // Is holds the forwarder's status
 		status := "running"
 		worker := f.Holder
 		switch f.Is {
 		case bus.ForwarderStalled:
 			status = "stalled"
-			worker = strings.TrimSuffix(worker+": "+f.Why, ": ")
+			worker = strings.TrimSuffix(worker+": "+f.Why, ": ") // append the reason, if there is one
 		case bus.ForwarderNoWorker:
 			status = "no active worker"
 			worker = "last seen " + cmdutil.AgeOf(a, f.Seen) + " ago"
 		}
-		return table.Row{f.Room, f.Name, f.Handle, status, f.Next, worker}
+		return table.Row{f.Room, f.Name, f.Handle, status, f.Next, worker} // Next is the cursor
 	})
 
 	verdict := &term.CheckResult{Line: "OK: " + term.Pluralize(len(forwarders), "forwarder") + " running."}

@@ -65,7 +65,7 @@ func (r *rollback) plan(ctx context.Context) (operation.Plan, error) {
 	nodeBackups := []string{}
 	backupsDiffer := false
 	for _, h := range r.selected { // query all nodes before changing any
-		response, err := h.Run(ctx, "entries", r.targetBackup)
+		response, err := h.Run(ctx, "entries", r.targetBackup) // the node script lists the backup's files
 		if err != nil {
 			return operation.Plan{}, err
 		}
@@ -82,13 +82,13 @@ func (r *rollback) plan(ctx context.Context) (operation.Plan, error) {
 		r.reports = append(r.reports, h.newReport(changes, true /* running */))
 
 		if r.refusal == nil && !r.uninstall {
-			r.refusal = cmp.Or(h.checkKeepsConfig(response.Get("runs"), changes), checkKeepsAccounts(response))
+			r.refusal = cmp.Or(h.checkKeepsConfig(response.Get("runs"), changes), checkKeepsAccounts(response)) // "runs" names a running unit, if any
 		}
 		r.refusal = cmp.Or(r.refusal, r.checkRestoredPrograms(ctx, h))
 	}
-	// A deployment may have reached only some nodes. The other nodes' latest backup is then from an older one, perhaps
-	// from their first installation. The IDs can't show which nodes belong together, because a resumed deployment has
-	// two IDs.
+	// Don't roll back all nodes if their latest backups differ. The last deployment may have reached only some nodes,
+	// and then the others would go back further, perhaps to before their first installation. The operator has to
+	// choose, because the IDs can't show which nodes belong together: a resumed deployment has two IDs.
 	if backupsDiffer && len(r.options.Only) == 0 {
 		return operation.Plan{}, bus.E(bus.Conflict, "the most recent deployment isn't the same on all nodes: %s", strings.Join(nodeBackups, ", ")).
 			WithHint("select each node that you want to roll back with --node NODE")
@@ -111,7 +111,7 @@ func (r *rollback) restore(ctx context.Context, lock remote.Lock, change applied
 	newBackupID := remote.BackupID(r.Now())
 	r.recordRollback(ctx, lock, newBackupID, change)
 	for i, h := range r.selected {
-		if _, err := lock.On(h.Host).Change(ctx, "back", h.backupID, newBackupID); err != nil {
+		if _, err := lock.On(h.Host).Change(ctx, "back", h.backupID, newBackupID); err != nil { // the node script's rollback function
 			return withResumeHint(err, r.selected[i:], r.options, r.uninstall)
 		}
 		r.Infof("%s: restored %s from backup %s", h.Name, term.Pluralize(len(r.reports[i].Changes), "file"), h.backupID)
@@ -121,7 +121,7 @@ func (r *rollback) restore(ctx context.Context, lock remote.Lock, change applied
 
 // print shows the files that the rollback affects: as JSON, or as text in a dry run.
 func (r *rollback) print() error {
-	if r.JSON {
+	if r.JSON { // with --yes, the rollback has been carried out
 		return r.Print(map[string]any{"done": r.Yes, "nodes": r.reports}, nil)
 	}
 	if r.Yes {
@@ -149,29 +149,34 @@ func (d *deployment) checkRestoredPrograms(ctx context.Context, h *host) error {
 	if err != nil {
 		return err
 	}
-	return checkLevel(d.level, restored, fmt.Sprintf("in backup %s of %s", h.backupID, h.Name),
+	return checkLevel(d.level, restored, fmt.Sprintf("in backup %s of %s", h.backupID, h.Name), // d.level is the cluster's storage format level
 		"the upgrade is finished, so the only way back is to restore a backup from before it: unibusctl help upgrade")
 }
 
-// recordRollback adds a rollback to the nodes' record of applied changes, so that other operators don't undo it by
-// accident. A failure is only a warning, because a rollback may be the way out of a full disk.
+// recordRollback adds a rollback to the nodes' record of applied configuration changes, so that other operators don't
+// undo it by accident. id identifies this rollback. A failure is only a warning, because a rollback may be the way out
+// of a full disk.
 func (d *deployment) recordRollback(ctx context.Context, lock remote.Lock, id string, change applied.Change) {
 	if d.record == nil {
 		return
 	}
 
-	// Forget which binaries and templates are outdated, because returning to them is the purpose of a rollback.
+	// Drop the recorded versions of the binaries and templates, because returning to older ones is the purpose of a
+	// rollback.
 	items := d.record.Items.Without(applied.Program, applied.Templates)
 	items[change.Item] = id
-	d.seen, _ = applied.ReadSeen(d.inventory.Path) // a corrupt seen file is left as it is
+
+	// The seen file lists what the operator's directory last saw on the nodes, and amendRecord updates it. A corrupt
+	// one is left as it is.
+	d.seen, _ = applied.ReadSeen(d.inventory.Path)
 	if err := d.amendRecord(ctx, lock, items, []applied.Change{change}); err != nil {
 		d.WarnAlways("the rollback could not be recorded on all nodes: %v", err)
 	}
 }
 
-// checkKeepsConfig returns an error if a rollback's changes would remove the configuration from a running node.
-// runningUnit is one of the node's running units, or "". The failure would show only at the next start, perhaps months
-// later.
+// checkKeepsConfig returns an error if a rollback's changes would remove the configuration from a running node. Such a
+// node would keep running, and fail only at its next start, perhaps months later. runningUnit is one of the node's
+// running systemd units, or "" if none runs.
 func (h *host) checkKeepsConfig(runningUnit string, changes []fileChange) error {
 	if runningUnit == "" || !slices.Contains(changes, fileChange{remote.EtcDir + "/node.env", "remove"}) {
 		return nil
@@ -198,9 +203,9 @@ func checkKeepsAccounts(entries remote.ScriptOutput) error {
 	return remote.CheckAccountsKept(nodeconf.DeclaredAccounts(text), entries.AppStreams())
 }
 
-// withResumeHint adds to err the commands that resume the rollback on the remaining nodes. A node that did not respond
-// may have finished, in which case its newest backup is the rollback's own; so each command names the backup to
-// restore.
+// withResumeHint adds to err the commands that resume the rollback on the remaining nodes. Each command names the
+// backup to restore instead of using the latest one. That is because the failed node may really have finished, and its
+// latest backup would then be the one that the rollback itself made.
 func withResumeHint(err error, remaining []*host, o Options, uninstall bool) error {
 	var commands []string
 	for _, h := range remaining {

@@ -30,7 +30,7 @@ func (v Verdict) Headline() string {
 	case NoLogins, StreamsFail:
 		return cmp.Or(v.Outage, "a stream of the cluster does not work")
 	case HasWarnings:
-		if copies := v.ProblemsOf(ProblemCopying); len(copies) > 0 {
+		if copies := v.ProblemsOf(ProblemCopying); len(copies) > 0 { // a node that is still copying replicas is the most important warning
 			return copies[0].What
 		}
 		if i := slices.IndexFunc(v.Nodes, NodeVerdict.IsRepairing); i >= 0 {
@@ -82,7 +82,8 @@ func (v Verdict) Check() term.CheckResult {
 	brokenStreams := v.ProblemsOf(ProblemBrokenStream)
 	otherProblems := v.additionalProblems()
 
-	// Describe the main problem, and decide which other problems remain to be listed.
+	// Describe the main problem, and decide which other problems remain to be listed. term.Reworded takes the wording
+	// for terminals, and then the released one.
 	var parts []term.Text
 	switch {
 	case v.State == Healthy:
@@ -93,13 +94,13 @@ func (v Verdict) Check() term.CheckResult {
 		parts = append(parts, term.Reworded("no node is ready%s: %s", "no node may serve%s: %s", v.QuorumHint(), v.describeMissing()))
 	case len(brokenStreams) > 0:
 		parts = append(parts, brokenStreams[0].withNext())
-		otherProblems = slices.DeleteFunc(slices.Clone(v.Problems), func(p Problem) bool { return p.Kind == ProblemBrokenStream })
+		otherProblems = slices.DeleteFunc(slices.Clone(v.Problems), func(p Problem) bool { return p.Kind == ProblemBrokenStream }) // of the rest, list all but the other broken streams
 	case v.Outage != "":
 		parts = append(parts, term.Textf("%s; next: %s", v.Outage, StatusCommand))
 		otherProblems = v.Problems
 	case len(v.Missing()) > 0:
 		parts = append(parts, term.Textf("%s: %s", v.DescribeReady(), v.describeMissing()))
-	default:
+	default: // there is no main problem, so list them all
 		otherProblems = v.Problems
 	}
 
@@ -118,8 +119,9 @@ func (v Verdict) Check() term.CheckResult {
 	return term.NewCheckResult(severity, term.Textf("%s: %s", strings.ToUpper(severity.String()), term.JoinTexts(parts, "; ")))
 }
 
-// additionalProblems returns the link, node and limit problems, except for the first problem of each missing node,
-// which describeMissing already reports.
+// additionalProblems returns the problems that a status line lists after its main message: those of links, nodes and
+// capacity limits. It leaves out the first problem of each node that isn't serving, because describeMissing already
+// reports that one.
 func (v Verdict) additionalProblems() []Problem {
 	problems := v.LinkProblems()
 	for _, n := range v.Nodes {
@@ -135,8 +137,8 @@ func (v Verdict) additionalProblems() []Problem {
 // chooseForLine selects the problems to show in a check's status line, keeping their order. It picks up to
 // maxProblemsInLine, and adds more if needed so that each kind of problem appears at least once for each node.
 func chooseForLine(problems []Problem) (chosen []Problem) {
-	// Pick problems from the nodes in turn. Otherwise, a node with a warning for each of its streams would hide the
-	// other nodes' problems.
+	// Pick in rounds: in each round, every node (or set of nodes) gets its next problem chosen. Otherwise, a node with
+	// a warning for each of its streams would hide the other nodes' problems.
 	isChosen := make([]bool, len(problems))
 	for slotsLeft := min(len(problems), maxProblemsInLine); slotsLeft > 0; {
 		hasHadTurn := map[string]bool{}
@@ -175,11 +177,11 @@ func (v Verdict) describeMissing() string {
 
 // withNext returns the problem's description, followed by the suggested next step if there is one.
 func (p Problem) withNext() term.Text {
-	what := term.Text{Released: p.String(), Reworded: p.reworded}
+	what := term.Text{Released: p.String(), Reworded: p.reworded} // Released is the wording for scripts, and Reworded the one for terminals
 	switch {
 	case p.Next == "":
 		return what
-	case len(p.Nodes) == 1 && p.Kind != ProblemCopying: // use the same format as the node's /healthz
+	case len(p.Nodes) == 1 && p.Kind != ProblemCopying: // "WHAT: NEXT", the same format as the node's /healthz
 		return term.Textf("%s: %s", what, p.Next)
 	}
 	return term.Textf("%s; next: %s", what, p.Next)

@@ -77,9 +77,9 @@ func (l Link) String() string {
 func (l Link) Fix() string {
 	_, port, _ := net.SplitHostPort(l.Address)
 	if l.Port == LeafPort().Name {
-		return fmt.Sprintf("open port %s to your sites, and for this check to your machine", port)
+		return fmt.Sprintf("open port %s to your sites, and for this check to your machine", port) // sites are the remote leaf nodes
 	}
-	if l.From == "" {
+	if l.From == "" { // the link from the operator's host
 		return fmt.Sprintf("open port %s to your machine and your users", port)
 	}
 	return fmt.Sprintf("check the address, and open port %s between the nodes", port)
@@ -105,7 +105,7 @@ type PortCheck struct {
 // FindClosed tests the links between the hosts, and returns those that don't work. If a node can't be reached by ssh,
 // it returns an error along with the results from the other nodes.
 func (c PortCheck) FindClosed(ctx context.Context) ([]Link, error) {
-	// Start temporary listeners on the hosts that don't run a node yet.
+	// Start temporary listeners on the hosts that don't run a node yet (c.Empty).
 	stopFuncs, _ := nodes.MapConcurrently(c.Empty, func(h *Host) (func(), error) { return h.listen(ctx, c.Ports), nil })
 	lacksListener := map[string]bool{}
 	for i, stop := range stopFuncs {
@@ -132,11 +132,13 @@ func (c PortCheck) FindClosed(ctx context.Context) ([]Link, error) {
 // linksFrom returns the links to test from a node, or from the operator's host if from is nil.
 func (c PortCheck) linksFrom(from *Host) (links []Link) {
 	for _, to := range c.Hosts {
+		// If some hosts don't run a node yet (c.Empty), test only the links to and from those.
 		isWanted := len(c.Empty) == 0 || slices.Contains(c.Empty, from) || slices.Contains(c.Empty, to)
 		if to == from || !isWanted {
 			continue
 		}
 
+		// A link's severity says how bad it is if the port is closed to the other nodes, or to the operator.
 		for _, port := range c.Ports {
 			l := Link{To: to.Name, Port: port.Name, Address: port.Address(to.Node), Severity: port.ForOperator}
 			if from != nil {
@@ -151,7 +153,8 @@ func (c PortCheck) linksFrom(from *Host) (links []Link) {
 	return links
 }
 
-// tryFromHere connects to l's address from this host, and returns l with its result set.
+// tryFromHere connects to l's address from this host, and returns l with its result set. The result stays empty if the
+// connection was neither accepted nor refused, as after a timeout.
 func tryFromHere(ctx context.Context, l Link) Link {
 	switch conn, err := (Port{Address: l.Address}).Dial(ctx); {
 	case err == nil:
@@ -177,7 +180,7 @@ func (h *Host) tryLinks(ctx context.Context, links []Link) ([]Link, error) {
 		targets = append(targets, host+"/"+port)
 	}
 
-	output, err := h.Run(ctx, append([]string{"machine_reach"}, targets...)...)
+	output, err := h.Run(ctx, append([]string{"machine_reach"}, targets...)...) // the node script's function for testing addresses
 	if err != nil {
 		return nil, err
 	}
