@@ -41,7 +41,7 @@ func limitsWaitError(room bus.RoomID, nodes []string) error {
 
 // withHigherLimits returns got with each size, count and age limit raised to that of want, if want's is higher.
 // isRaised reports whether any limit changed. A stream that rejects new messages when it is full is returned unchanged,
-// because its size limits don't drop stored messages.
+// because only its leader applies the limits, so a follower can't drop messages by outdated ones.
 func withHigherLimits(got, want jetstream.StreamConfig) (_ jetstream.StreamConfig, isRaised bool) {
 	if got.Discard != jetstream.DiscardOld {
 		return got, false
