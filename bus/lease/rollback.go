@@ -82,8 +82,9 @@ func (d *viewData) lacksRecordAt(r StreamPosition) bool {
 	return r.Created.Equal(d.created) && !d.HasRevision(r.Key, r.Seq)
 }
 
-// trackNewestRecord updates the checkpoint and sets l.Record to the newest record in d. If d is missing the record that
-// l.Record refers to, it keeps l.Record and sets l.recordMissing instead.
+// trackNewestRecord remembers the position of the newest record in d as l.Record, so that its later loss can be
+// detected. If d is missing the record that l.Record already refers to, that loss has happened: it keeps l.Record and
+// sets l.recordMissing instead. It also updates the checkpoint, which detects the loss of older records.
 func (l *lossDetector) trackNewestRecord(d *viewData) {
 	l.updateCheckpoint(d)
 	l.recordMissing = d.lacksRecordAt(l.Record)
@@ -111,13 +112,18 @@ func (l *lossDetector) minBarrierSeq(created time.Time) uint64 {
 	return l.Newest.Seq
 }
 
-// acceptRollback records that an operator has accepted a data loss, and forgets the stream positions that were seen
-// before then. acceptance was decoded from stored. It reports whether this lets a stopped service make decisions again.
+// acceptRollback records that an operator has accepted a data loss. It forgets the stream positions that were seen
+// before then, because the stream no longer reaches them. stored is the acceptance as stored in the stream, and
+// acceptance is its decoded value. It reports whether this lets a stopped service make decisions again.
 func (l *lossDetector) acceptRollback(acceptance rollbackRecord, stored stream.Record) (canResume bool) {
 	l.acceptedAt = stored.At
+
+	// The acceptance itself becomes the newest known position.
 	if !l.Newest.At.After(stored.At) {
 		l.Newest = StreamPosition{acceptance.Seen.Created, stored.Revision, stored.At, l.node, ""}
 	}
+
+	// Record is the position of the newest record seen, whose absence would count as a loss.
 	if !l.Record.At.After(stored.At) {
 		l.Record = StreamPosition{}
 		l.recordMissing = false
@@ -134,7 +140,7 @@ func (l *lossDetector) acceptRollback(acceptance rollbackRecord, stored stream.R
 // unreportedRollback returns a detected rollback that isn't yet recorded in the stream, or nil. inStream is the
 // stream's current rollback record, whose revision the result carries for a compare-and-set.
 func (l *lossDetector) unreportedRollback(inStream rollbackRecord) *rollbackRecord {
-	if l.rollback == nil || (inStream.revision != 0 && !inStream.Accepted) {
+	if l.rollback == nil || (inStream.revision != 0 && !inStream.Accepted) { // a revision other than 0 means that there is a record; unless accepted, it is already a report
 		return nil
 	}
 	record := *l.rollback
@@ -145,14 +151,16 @@ func (l *lossDetector) unreportedRollback(inStream rollbackRecord) *rollbackReco
 // unreportedRollback returns a record of the data loss that this View has detected but not yet reported in the stream, or nil.
 // The caller holds mu.
 func (v *View) unreportedRollback() *rollbackRecord {
-	if !v.live || v.levels.confirmedLevel < rollbackMinLevel {
+	if !v.live || v.levels.confirmedLevel < rollbackMinLevel { // the data aren't loaded yet, or the storage format has no rollback records
 		return nil
 	}
 
 	record := v.lossDetector.unreportedRollback(v.data.rollback)
 	switch {
 	case record == nil: // nothing to report
-	case v.cfg.Lease == 0 && !record.Damage: // a rollback record names the node that saw more, and a CLI command is not a node
+	// A CLI command (Lease is 0) reports only Damage, which means that earlier records are missing. A report that the
+	// stream's end was rolled back must name the node that saw more, and a CLI command is not a node.
+	case v.cfg.Lease == 0 && !record.Damage:
 		return nil
 	case v.levels.confirmedLevel < stream.Level8:
 		record.Damage = false // older storage formats don't have this field
@@ -160,12 +168,16 @@ func (v *View) unreportedRollback() *rollbackRecord {
 	return record
 }
 
-// PersistedState returns the state that the process should save and pass as Config.Memory at its next start.
+// PersistedState returns what the View knows about how far the users stream has advanced. The process should save it
+// and pass it as Config.Memory at its next start, so that it can detect lost records after a restart.
 func (v *View) PersistedState() PersistedState {
 	v.mu.RLock()
 	defer v.mu.RUnlock()
 	state := v.lossDetector.PersistedState
-	if v.levels.inMetadata < stream.Level8 && !v.data.created.IsZero() { // before the first load the level is unknown
+
+	// Checkpoints exist only from storage format level 8 on. Before the first load (created is zero), the level is
+	// unknown, so keep the checkpoint.
+	if v.levels.inMetadata < stream.Level8 && !v.data.created.IsZero() {
 		state.Checkpoint = Checkpoint{}
 	}
 	return state
@@ -178,21 +190,22 @@ type positionMessage struct {
 	Checkpoint Checkpoint `json:"checkpoint,omitzero"`
 }
 
-// publishPosition sends the newest stream position that v knows to all services, so that they can detect a rollback
-// before their first lease. A service without a lease calls it repeatedly, because it may be the only one that
-// remembers the position. A failed attempt is therefore ignored.
+// publishPosition sends the newest position of the users stream that v knows to all services, so that they can detect a
+// rollback before they get their first lease. A service without a lease calls it repeatedly, because it may be the only
+// one that remembers the position. A failed attempt is therefore ignored.
 func publishPosition(v *View) {
 	v.mu.RLock()
 	m := positionMessage{v.lossDetector.Newest, v.lossDetector.Checkpoint}
 	v.mu.RUnlock()
 	value, err := json.Marshal(m)
-	if err == nil && v.cfg.Lease != 0 {
+	if err == nil && v.cfg.Lease != 0 { // Lease is 0 in a CLI command, which doesn't publish
 		_ = v.cfg.Conn.Publish(requestPrefix+positionRecipient+"."+v.Instance(), value)
 	}
 }
 
 // handlePosition records the stream position and checkpoint that another View has published, so that this View can
-// detect a rollback. It ignores a position in a different incarnation of the stream.
+// detect a rollback. It ignores a position from a stream with another creation time, which is a different stream with
+// the same name.
 func handlePosition(v *View, m *nats.Msg) {
 	var position positionMessage
 	if json.Unmarshal(m.Data, &position) != nil {
@@ -207,10 +220,11 @@ func handlePosition(v *View, m *nats.Msg) {
 	v.lossDetector.mergeCheckpoint(position.Checkpoint)
 }
 
-// stopForRollback records a data loss and drops the lease until an operator accepts the loss. A CLI command has no
-// lease and keeps working, because it must be able to repair the state. The caller holds mu.
+// stopForRollback records a data loss, and drops the lease so that this service makes no access decisions until an
+// operator accepts the loss. A CLI command has no lease (cfg.Lease is 0) and keeps working, because it must be able to
+// repair the state. The caller holds mu.
 func (v *View) stopForRollback(record rollbackRecord) {
-	if v.lossDetector.rollback != nil {
+	if v.lossDetector.rollback != nil { // already stopped
 		return
 	}
 
@@ -221,8 +235,9 @@ func (v *View) stopForRollback(record rollbackRecord) {
 	}
 }
 
-// applyRollbackRecord applies r, a record that reports a data loss or an operator's acceptance of one. A report drops
-// the lease, and an acceptance lets the View get a new one. The caller holds mu.
+// applyRollbackRecord applies r, a record that reports that the users stream has lost data, or that an operator has
+// accepted such a loss. A report drops the lease, so that this service stops making access decisions. An acceptance
+// lets the View get a new lease. The caller holds mu.
 func (v *View) applyRollbackRecord(d *viewData, r stream.Record) {
 	record := rollbackRecord{revision: r.Revision}
 	if err := json.Unmarshal(r.Value, &record); err != nil {
@@ -231,7 +246,9 @@ func (v *View) applyRollbackRecord(d *viewData, r stream.Record) {
 	}
 
 	d.rollback = record
-	// Forget the barriers from before this record: they may come from services that still remembered the lost records.
+	// Forget the evidence of lost records that was gathered before this record. barrierSum comes from barriers (the
+	// writes with which services confirm that they are current), whose writers may still have remembered the lost
+	// records.
 	d.barrierSum = 0
 	d.regressedKeys = nil
 
@@ -239,8 +256,8 @@ func (v *View) applyRollbackRecord(d *viewData, r stream.Record) {
 	case !record.Accepted:
 		v.stopForRollback(record)
 	case v.lossDetector.acceptRollback(record, r):
-		v.fault = "no barrier yet"
-		v.barriers.reset() // barriers in flight started while the lost position still counted
+		v.fault = "no barrier yet" // the reason for having no lease until the next barrier
+		v.barriers.reset()         // barriers in flight started while the lost position still counted
 		v.log.Warn("an operator has accepted what the servers have", "stream", usersStream)
 		v.wake()
 		v.barriers.wakeLoop()
@@ -272,11 +289,11 @@ func (v *View) DetectedRollback() (what, node string) {
 	return v.lossDetector.rollback.String(), v.lossDetector.rollback.Seen.By
 }
 
-// AcceptRollback accepts the servers' current data after a rollback, so that the services make decisions again. It
-// needs the operator (ops) credentials.
+// AcceptRollback accepts the servers' current data after they have lost records (a rollback), so that the services make
+// access decisions again. It needs the operator (ops) credentials.
 func (v *View) AcceptRollback(ctx context.Context) error {
-	// If this View detected the loss itself, wait for its rollback record, which would otherwise override the
-	// acceptance.
+	// If this View detected the loss itself, wait until it has reported the loss in the stream. A report that arrived
+	// later would override the acceptance.
 	if err := v.waitUntil(ctx, func() bool { return v.unreportedRollback() == nil }); err != nil {
 		return err
 	}

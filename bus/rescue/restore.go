@@ -116,7 +116,7 @@ func Restore(ctx context.Context, v *lease.View, store *change.Store, snap *Snap
 
 	// Write the missing records.
 	if len(plan.writes[PartUsers]) > 0 {
-		defer announceRestore(v.Config().Conn)()
+		defer announceRestore(v.Config().Conn)() // meanwhile, clients with unknown keys are disconnected instead of rejected
 	}
 	for _, part := range writeOrder {
 		if err := writePart(ctx, store, part, plan); err != nil {
@@ -285,8 +285,9 @@ func planRestore(snap *Snapshot, live recordSet, o RestoreOptions, now time.Time
 	return plan, nil
 }
 
-// restoredHooks returns the snapshot's webhooks that a restore makes usable again. It also returns, with KnownTo set,
-// those that must be revoked because a user in revoked may know their secret. live holds the cluster's current records.
+// restoredHooks returns the snapshot's webhooks that a restore makes usable again. It also returns those that must be
+// revoked because one of the users in revoked may know their secret, with KnownTo set to that user. live holds the
+// cluster's current records.
 func (s *Snapshot) restoredHooks(revoked []bus.UserKey, live recordSet, now time.Time) (restored []RestoredHook) {
 	savedUsers := s.Users()
 	savedUsers.Now = now
@@ -304,7 +305,7 @@ func (s *Snapshot) restoredHooks(revoked []bus.UserKey, live recordSet, now time
 
 		entry := RestoredHook{Room: hook.Room, Name: hook.Name, Key: hook.SignPub}
 		entry.KnownTo, _ = revokedUsers.whoKnowsHook(hook)
-		if entry.KnownTo != "" || !exists {
+		if entry.KnownTo != "" || !exists { // a hook that is already revoked in the cluster isn't made usable
 			restored = append(restored, entry)
 		}
 	}
@@ -354,7 +355,7 @@ func (p *restorePlan) planUsers(snap *Snapshot, live recordSet, revokedKeys map[
 	// Find out which key owns each username in the cluster.
 	ownerByUsername := map[bus.Handle]string{}
 	for key, r := range live[PartUsers] {
-		if u, err := valueOrZero(access.DecodeUser(r)); err == nil && u.RotatedTo == nil {
+		if u, err := valueOrZero(access.DecodeUser(r)); err == nil && u.RotatedTo == nil { // a key that was replaced (RotatedTo) no longer owns the name
 			ownerByUsername[u.Handle] = key
 		}
 	}
@@ -381,7 +382,7 @@ func (p *restorePlan) planUsers(snap *Snapshot, live recordSet, revokedKeys map[
 		savedUser, savedErr := valueOrZero(access.DecodeUser(r))
 		isRotatedFrom := func(owner string) bool { return savedUser.Rotates != nil && savedUser.Rotates.Hex() == owner }
 		if owner, taken := ownerByUsername[savedUser.Handle]; taken && savedErr == nil &&
-			savedUser.RotatedTo == nil && !isRotatedFrom(owner) {
+			savedUser.RotatedTo == nil && !isRotatedFrom(owner) { // Rotates is the key that savedUser replaces, and RotatedTo its own replacement
 			p.skippedUsers[r.Key] = true
 			p.skip(PartUsers, r.Key, fmt.Sprintf("the handle %s is that of %s here; this key stays unknown, which is denied", savedUser.Handle, owner))
 			return
@@ -449,7 +450,7 @@ func valueOrZero[T any](p *T, err error) (v T, _ error) {
 func revokedRecord(r stream.Record, u *bus.User, now time.Time) stream.Record {
 	u.Status = bus.Revoked
 	u.RevokedAt = &now
-	u.Becomes = ""
+	u.Becomes = "" // cancels the activation of a new key in an unfinished rotation
 	if value, err := json.Marshal(u); err == nil {
 		r.Value = value
 	}
@@ -565,8 +566,8 @@ func (p *restorePlan) planMembers(snap *Snapshot, live recordSet, conflictingRoo
 	}, p.keepExisting(PartMembers, "the membership is here, and stays as it is"))
 }
 
-// planHandles decides which of the snapshot's username reservations to write. It skips those of users who aren't
-// restored. Existing reservations stay as they are.
+// planHandles decides which of the snapshot's username reservations to write. The first callback handles those that the
+// cluster lacks, and skips the reservations of users who aren't restored. Existing reservations stay as they are.
 func (p *restorePlan) planHandles(snap *Snapshot, live recordSet) {
 	p.compare(PartHandles, snap.Part(PartHandles).Records, live, func(r stream.Record) {
 		reservation, err := change.DecodeReservation(r)

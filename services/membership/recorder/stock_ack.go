@@ -41,7 +41,7 @@ type jetStreamPubAck struct {
 // gets the matching JetStream error.
 func newPubAck(room bus.RoomID, result bus.Recorded) jetStreamPubAck {
 	ack := jetStreamPubAck{Recorded: result, Stream: bus.RoomStream(room)}
-	if result.Seq != 0 {
+	if result.Seq != 0 { // the message was stored
 		return ack
 	}
 

@@ -7,8 +7,8 @@ import (
 )
 
 // warnOfGroupLosses warns about grants that a member of two single sign-on groups doesn't get in full, because the
-// permissions of groups aren't combined. It reports only the losses that are new when the settings change from have to
-// want.
+// permissions of groups aren't combined: one group's grant overrules the other's. It reports only the losses that are
+// new when the settings change from have to want.
 func (p *planner) warnOfGroupLosses(have, want bus.SSOSettings) {
 	const maxWarnings = 20
 	isNew := func(loss bus.GroupLoss, groups []string) bool {
@@ -28,7 +28,7 @@ func (p *planner) warnOfGroupLosses(have, want bus.SSOSettings) {
 	for _, username := range p.ssoUsers() {
 		identity := p.existingUsers[username].Account
 		for _, loss := range want.LossesOf(identity.Groups) {
-			if identity.BelongsTo(want) && isNew(loss, identity.Groups) {
+			if identity.BelongsTo(want) && isNew(loss, identity.Groups) { // BelongsTo: the user signed in with the provider in want
 				add(loss.String(), string(username))
 			}
 		}

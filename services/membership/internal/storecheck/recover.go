@@ -19,27 +19,30 @@ func (c *replicaCheck) recordPendingAction(action Action) error {
 }
 
 // restoreAsSource carries out the nodes' decision to recover the stream from this damaged replica. It moves any
-// quarantined files back into the store, repairs them enough for the server to lead with them, and marks the notice
-// accordingly.
+// quarantined files back into the store, repairs them enough for the server to lead with them, and records that in the
+// replica's damage notice.
 func (c *replicaCheck) restoreAsSource() error {
 	r := c.replica
-	if err := c.recordPendingAction(ActionRestore); err != nil {
+	if err := c.recordPendingAction(ActionRestore); err != nil { // lets the next check finish the job after an interruption
 		return err
 	}
 
+	// If the files were set aside, move them back, including the Raft log if the replica was held (kept from running).
 	if c.notice.AwaitsReplacement() {
 		if err := errors.Join(r.releaseHold(), c.moveBack(r.id(), r.movedPaths(c.notice.Held), c.notice.Copy.Dir)); err != nil {
 			return err
 		}
 	}
 
-	// Files in a format that the check can't read are used as they are.
+	// Forget the files' last verified state, and repair them. Files in a format that the check can't read are used as
+	// they are.
 	r.forgetFiles(true /* withLog */)
 	if err := c.makeUsable(); err != nil && !errors.Is(err, errCompressed) && !errors.Is(err, errEncrypted) {
 		return err
 	}
 
-	// Start a new ledger from the restored files, because Watch must know what the server will replay.
+	// Record the restored files as the new verified state (the ledger), because the background check must know what the
+	// server will replay.
 	if result, err := c.inspect(r, true /* server stopped */, rereadAll); err == nil {
 		r.ledger = result.nextLedger
 	}
@@ -72,7 +75,7 @@ func (c *replicaCheck) makeUsable() error {
 		}
 	}
 
-	isLogDamaged := result.hasDamage(PartLog) || c.notice.Held
+	isLogDamaged := result.hasDamage(PartLog) || c.notice.Held // a held replica had its Raft log set aside
 	if isLogDamaged {
 		for _, b := range result.nextLedger.Log {
 			if _, err := c.backUpOriginal(filepath.Join(r.raftDir, "msgs", b.name()), "raft-"+b.name()); err != nil {
@@ -136,10 +139,11 @@ func (c *replicaCheck) salvageBlock(b block) error {
 }
 
 // useIncompleteAsSource makes this replica the source for recovering the stream, although it is missing the last
-// messages of its Raft snapshot. The nodes order that if all three replicas are missing those messages, and no check
-// saw them before they were gone.
+// messages of its Raft snapshot. The nodes order that (c.order) if all three replicas are missing those messages, and
+// no earlier store check saw the messages on disk.
 func (c *replicaCheck) useIncompleteAsSource(result *inspection) error {
-	// Ignore the order if the Raft log has changed since it was given.
+	// Ignore the order if the Raft log has changed since it was given, or if this is the meta group, which has no
+	// messages.
 	logEnd, err := result.position()
 	if err != nil || logEnd.Index != c.order.Index || c.replica.streamDir == "" {
 		return err
@@ -149,18 +153,18 @@ func (c *replicaCheck) useIncompleteAsSource(result *inspection) error {
 	result.addDamage(PartMessages, "" /* file */, "its messages end at %d, and its Raft snapshot at %d",
 		highestSeq(result.nextLedger.Blocks), result.snapshot.lastSeq)
 	notice := addFindings(c.notice, result.Stream, result.findings, result.now)
-	notice.PendingAction = ActionRestore
+	notice.PendingAction = ActionRestore // lets the next check finish the job after an interruption
 	if err := c.storeNotice(notice); err != nil {
 		return err
 	}
 	return c.restoreAsSource()
 }
 
-// restoreLog moves a held (stopped) replica's Raft log back from quarantine, so that the replica can vote again. Its
-// messages stay set aside.
+// restoreLog moves a replica's Raft log back from quarantine, and releases the hold that has kept the server from
+// running the replica, so that it can vote again. Its messages stay set aside.
 func (c *replicaCheck) restoreLog() error {
 	r := c.replica
-	if err := c.recordPendingAction(ActionRestoreLog); err != nil {
+	if err := c.recordPendingAction(ActionRestoreLog); err != nil { // lets the next check finish the job after an interruption
 		return err
 	}
 
@@ -174,14 +178,15 @@ func (c *replicaCheck) restoreLog() error {
 	return c.storeNotice(notice)
 }
 
-// preserve backs up a running replica's message blocks by hard-linking them into its notice's directory, and returns
-// the updated notice. The server deletes and replaces blocks when it follows a leader that is missing their messages,
-// and the links survive that.
+// preserve backs up a running replica's message blocks, because another replica was chosen to recover the stream from.
+// The server deletes and replaces blocks when it follows a leader that is missing their messages. So preserve
+// hard-links them into the directory of the replica's damage notice, and returns that notice updated to record the
+// backup.
 func (s *Store) preserve(r *replica, notice DamageNotice) (DamageNotice, error) {
 	now := s.now().UTC().Truncate(time.Millisecond)
 	backupDir := s.originalsDir(r.id(), now)
 
-	if notice.Since.IsZero() {
+	if notice.Since.IsZero() { // there is no notice yet
 		notice.Stream = r.id()
 		notice.Created = r.App.Created
 		notice.Since = now
@@ -196,7 +201,7 @@ func (s *Store) preserve(r *replica, notice DamageNotice) (DamageNotice, error) 
 	if err := s.mkdir(backupDir); err != nil {
 		return notice, err
 	}
-	indexes, err := listBlocks(filepath.Join(r.streamDir, "msgs")) // the ledger of an application stream may omit some
+	indexes, err := listBlocks(filepath.Join(r.streamDir, "msgs")) // the saved list of an application stream's blocks may omit some
 	if err != nil {
 		return notice, err
 	}
@@ -214,6 +219,7 @@ func (s *Store) preserve(r *replica, notice DamageNotice) (DamageNotice, error) 
 // unchanged. Such a notice doesn't describe the files that were set aside, so if the replica is still waiting for its
 // messages, they are examined here.
 func (s *Store) upgradeOldNotice(notice DamageNotice, result *inspection) (DamageNotice, error) {
+	// Only an old notice has Since without FoundAt. An empty State means that there is no notice.
 	if notice.State == "" || !notice.FoundAt.IsZero() || notice.Since.IsZero() {
 		return notice, nil
 	}
@@ -236,11 +242,11 @@ func (s *Store) upgradeOldNotice(notice DamageNotice, result *inspection) (Damag
 		if err != nil && !errors.Is(err, errCompressed) {
 			return notice, err
 		}
-		if notice.AwaitsReplacement() && highestSeq(blocks) <= highest {
+		if notice.AwaitsReplacement() && highestSeq(blocks) <= highest { // keep the directory chosen before, unless this one has newer messages
 			continue
 		}
 
-		// Estimate the loss from the messages missing at the end, plus the invalid bytes.
+		// Estimate the loss: the minimum record size for each message missing at the end, plus the invalid bytes.
 		highest = highestSeq(blocks)
 		notice.Copy = QuarantinedCopy{Dir: name, Snapshot: result.snapshot.index}
 		notice.LostBytes = int64(result.snapshot.lastSeq-min(highest, result.snapshot.lastSeq)) * recordHeaderLen
