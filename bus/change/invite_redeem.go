@@ -17,7 +17,7 @@ import (
 // meanwhile. So once a revocation of the creator returns, none of their invites can admit anybody.
 func (s *Store) inviterAsCaller(i invite) Caller {
 	inviter := Caller{Name: i.CreatedBy, Key: s.caller.Key}
-	if k, err := bus.ParseUserKey(i.CreatedBy); err == nil {
+	if k, err := bus.ParseUserKey(i.CreatedBy); err == nil { // CreatedBy is not a key if an operator made the invite
 		inviter.Key = k
 	}
 
@@ -56,7 +56,7 @@ func (s *Store) RedeemInvite(ctx context.Context, token string, key bus.UserKey,
 			WithHint("run the command again without --handle")
 	case inv.Handle != "":
 		handle = inv.Handle
-		if inv.Status == bus.InviteOpen { // an earlier release may have given the name away
+		if inv.Status == bus.InviteOpen { // the invite reserves the name, but an earlier release may have given it away
 			if err := checkHandleAvailable(a.State(), Caller{Name: inv.CreatedBy},
 				&handleClaim{handle: handle, key: key, invited: true}); err != nil {
 				return Result{}, err
@@ -117,7 +117,8 @@ func (s *Store) RedeemInvite(ctx context.Context, token string, key bus.UserKey,
 	return res, nil
 }
 
-// registerInvitedUser registers the user of an invite, or confirms the registration again on a retry.
+// registerInvitedUser registers the user of an invite. If an interrupted call has already done so, it makes sure that
+// all services know about the registration.
 func (s *Store) registerInvitedUser(ctx context.Context, inv invite, key bus.UserKey, handle bus.Handle) (Result, error) {
 	user, _, known := s.core.State().User(key)
 	if !known {
@@ -127,17 +128,17 @@ func (s *Store) registerInvitedUser(ctx context.Context, inv invite, key bus.Use
 		return Result{}, invalidInviteError("the user is " + string(user.Status))
 	}
 
-	// Rewrite the unchanged record, which confirms it again.
+	// Rewrite the unchanged record, which waits until all services have confirmed it.
 	return s.updateUser(ctx, key, "registered", func(access.State, *bus.User) (bool, error) { return false, nil })
 }
 
-// applyTo returns the new user u with the invite's expiry and accounts. The grants are part of the write that creates
-// the user, so that joining again can't bring back a grant that an admin has revoked.
+// applyTo returns the new user u with the invite's expiry and its grants for application accounts. The grants are part
+// of the write that creates the user, so that joining again can't bring back a grant that an admin has revoked.
 func (i invite) applyTo(state access.State, u bus.User) bus.User {
 	u.ExpiresAt = i.Until
-	if i.Access != 0 {
+	if i.Access != 0 { // the duration of the access in seconds, as an alternative to Until
 		u.ExpiresAt = new(u.CreatedAt.Add(time.Duration(i.Access) * time.Second))
 	}
 	u.DefaultAccount = i.DefaultAccount
-	return transition.New(i.CreatedBy, state.Now, state.Level).GrantToHost(u, i.Accounts, bus.User{})
+	return transition.New(i.CreatedBy, state.Now, state.Level).GrantToHost(u, i.Accounts, bus.User{} /* no previous holder of the username */)
 }

@@ -419,8 +419,8 @@ func (c *cluster) updatePreferredNode(i int, works bool) {
 // request should be signed again. If the clocks differ, it records the node's offset for later signatures. The node's
 // time comes from the Date header, which is as authentic as the node's certificate.
 func (c *cluster) correctClock(i int, resp *response) bool {
-	// Compare with the signed time rather than the current offset, so that all requests that failed from the same skew
-	// are retried.
+	// The rejection has another cause if the signed time was close enough to the node's. Comparing with the signed
+	// time, rather than the current offset, ensures that all requests that failed from the same skew are retried.
 	if resp.date.IsZero() || resp.date.Sub(resp.signedAt).Abs() <= sig.Window {
 		return false
 	}
@@ -527,8 +527,10 @@ func (c *cluster) sendOnce(ctx context.Context, i int, r request) (_ *response, 
 	return resp, connectionCount.Load(), nil
 }
 
-// recordProcess records that the service process responderID responded for node i, and counts how many requests in a
-// row it has accepted that were signed for it alone. boundID is the process that the request was signed for, or empty.
+// recordProcess records that the service process responderID responded for node i. A request's signature can be bound
+// to one process, which saves storing its nonce in the cluster. recordProcess counts how many bound requests in a row
+// this process has accepted, because writes are bound only after several. boundID is the process that the request was
+// bound to, or empty.
 func (c *cluster) recordProcess(i int, responderID, boundID string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -587,11 +589,12 @@ func (r *response) checkHasBody() error {
 	return nil
 }
 
-// newHTTPRequest builds and signs a request for node i. boundProcessID identifies the only service process for which
-// the signature is valid, or is empty if any process may accept it.
+// newHTTPRequest builds and signs a request for node i. If possible, it binds the signature to the service process that
+// last responded there, so that the cluster needn't store the nonce to prevent replays. boundProcessID identifies that
+// process, or is empty if any process may accept the request.
 //
-// A write that is not idempotent is never bound to a process. The cluster must then store the signature's nonce, so
-// without a quorum it rejects the request before it has any effect.
+// A write that is not idempotent is never bound. Because its nonce must be stored first, a cluster without a quorum
+// rejects it before it has any effect.
 func (c *cluster) newHTTPRequest(ctx context.Context, i int, r request) (req *http.Request, boundProcessID string, err error) {
 	if !strings.HasPrefix(r.path, "/") {
 		return nil, "", bus.E(bus.Invalid, "invalid path %.100q: it must begin with a slash", r.path)

@@ -90,8 +90,8 @@ func (p messagePage) gapsForQuery(room bus.RoomID, q MessageQuery) (gaps []Gap) 
 	// Messages between q.After and the start of the page have expired. That doesn't apply to a state room, where they
 	// were replaced, or to a query that doesn't start at a sequence number.
 	if !p.State && !q.Newest && q.Since.IsZero() {
-		lastExpired := p.ExpiredTo
-		if len(p.Messages) > 0 && !p.Filtered {
+		lastExpired := p.ExpiredTo              // set only if the room is now empty
+		if len(p.Messages) > 0 && !p.Filtered { // in a page that is filtered by topic, absent messages may just have other topics
 			lastExpired = p.Messages[0].Seq - 1
 		}
 
@@ -145,8 +145,9 @@ func (r *Room) HistoryPage(ctx context.Context, q MessageQuery) (messages []Mess
 	}
 }
 
-// reportGap reports messages that the room no longer stores to the subscription's OnLost and OnGap callbacks, or else
-// to DialConfig.OnMissed. It does so before any later message is delivered.
+// reportGap reports messages that the room no longer stores, before any later message is delivered. It calls the
+// subscription's OnLost and OnGap callbacks, if set. Without OnGap, it falls back to DialConfig.OnMissed, unless OnLost
+// was called and the messages have merely expired.
 func (r *RoomSubscription) reportGap(ctx context.Context, g Gap) {
 	r.runInOrder(ctx, func() {
 		if r.opts.OnLost != nil {
@@ -155,7 +156,7 @@ func (r *RoomSubscription) reportGap(ctx context.Context, g Gap) {
 		switch {
 		case r.opts.OnGap != nil:
 			r.opts.OnGap(g)
-		case r.opts.OnLost == nil || g.Reason == GapLost: // OnLost alone is enough only for expired messages
+		case r.opts.OnLost == nil || g.Reason == GapLost:
 			r.inner.mu.Lock()
 			defer r.inner.mu.Unlock()
 			r.inner.reportMissed(g.Err())

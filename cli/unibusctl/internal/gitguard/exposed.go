@@ -53,7 +53,7 @@ func FindExposed(ctx context.Context, paths []Path) (exposure Exposure, firstErr
 		// run a program.
 		listing, err := exec.CommandContext(ctx, "git", "-C", root, "-c", "core.fsmonitor=", "--literal-pathspecs",
 			"ls-files", "-z", "-t", "--cached", "--others", "--exclude-standard", "--", relPath).Output()
-		if err != nil && !errors.Is(err, exec.ErrNotFound) && mayHoldSecret(p) {
+		if err != nil && !errors.Is(err, exec.ErrNotFound) && mayHoldSecret(p) { // a failure matters only if there may be a secret
 			firstErr = cmp.Or(firstErr, fmt.Errorf("%s: %s", p.Name, describeFailure(ctx, err)))
 		}
 

@@ -60,6 +60,7 @@ func (r *removals) summarize(since time.Time) (summaries []Summary) {
 	defer r.mu.Unlock()
 
 	for _, known := range r.byAccount {
+		// Each account's list is sorted newest first, so cut it at the first old removal.
 		if firstOld := slices.IndexFunc(known, func(k Removal) bool { return !k.At.After(since) }); firstOld >= 0 {
 			known = known[:firstOld]
 		}

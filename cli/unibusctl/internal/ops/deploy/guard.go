@@ -18,9 +18,10 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// readOperatorFiles sets d.wantedItems to the configuration in the operator's directory, with digests for its secrets,
-// CAs and binaries. It sets d.seen to what that directory last saw on the nodes. programs holds the binaries and units
-// to install, or is nil.
+// readOperatorFiles sets d.wantedItems to the configuration in the operator's directory, as named items that can be
+// compared with the nodes' record. Secrets, CAs and binaries are represented by digests. It sets d.seen to the items
+// that the directory last saw on the nodes, from its "seen file". programs holds the binaries and units to install, or
+// is nil.
 func (d *deployment) readOperatorFiles(sources Sources, programs []remote.File) (err error) {
 	if d.seen, err = applied.ReadSeen(d.inventory.Path); err != nil && !d.options.Overwrite {
 		return err
@@ -42,7 +43,8 @@ func (d *deployment) readOperatorFiles(sources Sources, programs []remote.File) 
 		if err != nil {
 			return fmt.Errorf("cannot read a file listed in BACKUP_SECRETS: %w", err)
 		}
-		// The file may hold a password. Salt the digest, so that nobody can guess the password from the seen file.
+		// The file may hold a password. Salt its digest with that of a random cluster secret, the xkey, so that nobody
+		// can guess the password from the seen file.
 		items[applied.Offsite.Item(name)] = applied.Digest(append(secret, secretDigests["xkey"]...))
 	}
 
@@ -52,6 +54,7 @@ func (d *deployment) readOperatorFiles(sources Sources, programs []remote.File) 
 		items[item] = applied.Digest([]byte(items[item] + applied.Digest(f.Data)))
 	}
 
+	// Items that this run doesn't install, such as binaries, keep their recorded values.
 	d.wantedItems, err = withCAs(d.record.Complete(items), pki.Dir(sources.PKI))
 	return err
 }
@@ -102,7 +105,7 @@ func (d *deployment) checkNoUnseenChanges(sources Sources) error {
 
 	// Binaries that the operator chose explicitly may be older than the installed ones.
 	var explicitKinds []applied.Kind
-	if sources.Bin != "" {
+	if sources.Bin != "" { // --bin was given
 		explicitKinds = append(explicitKinds, applied.Program)
 	}
 	if undone := d.record.Undone(d.wantedItems, d.seen, explicitKinds...); len(undone) > 0 {
@@ -122,7 +125,8 @@ func (d *deployment) checkNoUnseenChanges(sources Sources) error {
 }
 
 // checkNoUnseenAddressChanges returns an error if the operator's inventory would undo a recorded change to the nodes'
-// names or addresses, which go into certificates. It doesn't need the secrets or the PKI directory.
+// names or addresses, which go into certificates. It counts only changes that the operator's directory hasn't seen,
+// according to its "seen file". It doesn't need the secrets or the PKI directory.
 func (d *deployment) checkNoUnseenAddressChanges() error {
 	if d.options.Overwrite {
 		return nil
@@ -152,6 +156,7 @@ func (d *deployment) undoError(undone []applied.Change) error {
 		remedies = append(remedies, "use the release that the nodes run")
 	}
 
+	// The %s is the revision that made the change. A list of the changes follows it.
 	problem := "your cluster directory is out of date: it has not seen %s, and would undo it"
 	if d.seen == nil {
 		problem = "this directory does not say what it has seen of the cluster's change history, so your files may be outdated. It differs from %s"
@@ -161,20 +166,20 @@ func (d *deployment) undoError(undone []applied.Change) error {
 }
 
 // externallyChangedFiles returns the paths of the files that the run would overwrite, although something else has
-// changed them since they were last installed. areProgramsChosen means that the operator selected the binaries
-// explicitly.
+// changed them since they were last installed. It leaves out those that are safe to overwrite. areProgramsChosen means
+// that the operator selected the binaries explicitly.
 func (h *host) externallyChangedFiles(areProgramsChosen bool) (paths []string) {
 	if h.probe == nil {
 		return nil
 	}
 	for _, c := range h.probe.Changes {
-		_, isGenerated := nodeconf.Edited(c.Data)
-		isEdited, hasHeader := nodeconf.Edited(h.installedFiles[c.Name])
+		_, isGenerated := nodeconf.Edited(c.Data)                        // the new version is a generated file
+		isEdited, hasHeader := nodeconf.Edited(h.installedFiles[c.Name]) // about the version on the node
 		switch {
 		case c.Action != "replace" || !slices.Contains(h.drifted, c.Target.Path): // not being replaced, or not changed by anything else
 		case isGenerated && (isEdited || !hasHeader): // edited by hand, although its header warns that edits are overwritten
 		case slices.Contains(pki.LeafFiles(), c.Name): // a newer certificate has already been copied into the PKI directory
-		case path.IsAbs(c.Name) && areProgramsChosen: // the operator asked for these binaries and units
+		case path.IsAbs(c.Name) && areProgramsChosen: // only binaries and units have absolute names, and the operator asked for these
 		default:
 			paths = append(paths, c.Target.Path)
 		}

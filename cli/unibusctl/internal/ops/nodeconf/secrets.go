@@ -21,7 +21,9 @@ type Secret struct {
 	ApplyCommand string                                    // command that applies a stage on the nodes when they have the new files
 }
 
-// Secrets returns all secrets that can be rotated without downtime.
+// Secrets returns all secrets that can be rotated without downtime. Each has its name, its file, a function that
+// generates a new value, and the command that makes the nodes use it: a reload for the route password, and a restart
+// for the keys.
 func Secrets() []Secret {
 	const restart = "unibusctl cluster rollout upgrade"
 	const reload = "unibusctl cluster rollout reload"
@@ -39,9 +41,9 @@ func Secrets() []Secret {
 	return all
 }
 
-// completedStage returns the last completed stage of the secret's rotation, or "" if no rotation is in progress. It infers the
-// stage from the files in dir. The issue stage writes NAME-old and then renames NAME-next to NAME, so it is incomplete while
-// both exist.
+// completedStage returns the last completed stage of the secret's rotation, or "" if no rotation is in progress. It
+// infers the stage from the files in dir. The trust stage creates NAME-next. The issue stage writes NAME-old and then
+// renames NAME-next to NAME, so it is incomplete while both exist. The retire stage deletes NAME-old.
 func (s Secret) completedStage(dir string) string {
 	switch {
 	case term.Exists(filepath.Join(dir, pki.GenerationPath(s.file, "next"))):
@@ -55,8 +57,12 @@ func (s Secret) completedStage(dir string) string {
 // IsBeingRotated reports whether dir has both an old and a new value of the secret.
 func (s Secret) IsBeingRotated(dir string) bool { return s.completedStage(dir) != "" }
 
-// ResumeStage returns the stage at which to start or continue a full rotation of the secret. isUnapplied means that
-// some node lacks the secret's current files, which is the only sign of an interrupted retire stage.
+// ResumeStage returns the stage at which to start or continue a full rotation of the secret, whose stages are trust,
+// issue and retire. An interrupted rotation repeats the last stage that was completed in dir, because the nodes may not
+// have it yet.
+//
+// isUnapplied is true if some node lacks the secret's current files. That is the only sign of an interrupted retire
+// stage, which leaves no trace in dir.
 func (s Secret) ResumeStage(dir string, isUnapplied bool) string {
 	switch done := s.completedStage(dir); {
 	case done != "":
@@ -74,7 +80,7 @@ func (s Secret) IsStagePending(dir, stage string) (bool, error) {
 	if err := s.checkStageOrder(done, stage); err != nil {
 		return false, err
 	}
-	isRetired := done == "" && stage == pki.StageRetire
+	isRetired := done == "" && stage == pki.StageRetire // the last stage ends the rotation, which then looks like none
 	return done != stage && !isRetired, nil
 }
 
@@ -87,6 +93,7 @@ func (s Secret) checkStageOrder(done, want string) error {
 // value, the issue stage makes it current, and the retire stage deletes the old value. After a crash, a second call
 // completes the stage. If the stage is already done, it changes nothing.
 func (s Secret) ApplyStage(dir, stage string, random io.Reader) error {
+	// The gateway's key may be derived from other keys. Save it first, so that the rotation doesn't change it too.
 	if err := saveDerivedGatewayKey(dir); err != nil {
 		return err
 	}
