@@ -29,7 +29,8 @@ func (s *Store) CreateHook(ctx context.Context, id bus.RoomID, key bus.UserKey, 
 			return Result{}, err
 		}
 
-		// Each of these features needs a newer storage format level, but only if it is requested.
+		// Each of these features needs a newer storage format level, but only if it is requested. Expect is the
+		// interval at which the hook expects messages.
 		if err := requireLevel(state, stream.Level7, "hooks that verify signatures need"); request.Signed && err != nil {
 			return Result{}, err
 		}
@@ -66,9 +67,9 @@ func (s *Store) CreateHook(ctx context.Context, id bus.RoomID, key bus.UserKey, 
 	return hookCreatedResponse(s.State(), secret, key, res, err)
 }
 
-// capExpiry returns the earlier of requested and the expiry that an admin has set for creator. nil means never. The
-// expiry of a single sign-on is ignored, because it is extended every few days; when the SSO account lapses, the room
-// gets a notice.
+// capExpiry returns the earlier of requested and the expiry that an admin has set for creator, so that what creator
+// creates doesn't outlast their own access. nil means never. The expiry of a single sign-on session is ignored, because
+// it is extended every few days. If such a session lapses, a webhook's room gets a notice instead.
 func capExpiry(creator bus.User, requested *time.Time) *time.Time {
 	creatorExpiry := access.FixedExpiry(creator)
 	if creatorExpiry != nil && (requested == nil || creatorExpiry.Before(*requested)) {
@@ -87,8 +88,8 @@ func addHookSecret(state access.State, caller Caller, hookUser *bus.User, secret
 		if err := requireOwnerMembership(state, caller, hookUser.Hook.Room); err != nil {
 			return err
 		}
-		callerKey, _ := bus.ParseUserKey(caller.Name) // a member has a key
-		newSecret.MadeAt = access.GrantTimestamp(state, callerKey, hookUser.Hook.Room)
+		callerKey, _ := bus.ParseUserKey(caller.Name)                                  // a member has a key
+		newSecret.MadeAt = access.GrantTimestamp(state, callerKey, hookUser.Hook.Room) // now, unless another node's clock has dated the caller's membership later
 	}
 	if hookUser.Hook.Signed {
 		newSecret.Signing = bus.HookSigningKey(secret)
@@ -113,13 +114,14 @@ func addHookSecret(state access.State, caller Caller, hookUser *bus.User, secret
 	return access.MayDelegate(state, caller.Name, access.Delegation{Room: hook.Room, Until: hookUser.ExpiresAt})
 }
 
-// limitSecretOverlap keeps the renewal of a webhook from extending its old secret beyond what the user who saw that
-// secret could grant. In that case it resets oldSecret.Until to the hook's previous expiry. hook is the record before
-// the renewal.
+// limitSecretOverlap shortens the overlap in which a renewed webhook's old secret stays valid. The user who was shown
+// that secret must not keep access through it for longer than they could grant themselves. If they would,
+// oldSecret.Until is reset to the hook's previous expiry. hook is the record before the renewal.
 func limitSecretOverlap(state access.State, hook bus.User, oldSecret *bus.HookSecret) {
 	seenBy, err := bus.ParseUserKey(oldSecret.SeenBy)
 
-	// There is nothing to limit if an operator saw the secret, or if the overlap doesn't outlast the previous expiry.
+	// There is nothing to limit if an operator saw the secret (SeenBy is then not a key), or if the overlap doesn't
+	// outlast the previous expiry.
 	if err != nil || hook.ExpiresAt == nil || !hook.ExpiresAt.Before(*oldSecret.Until) {
 		return
 	}
@@ -131,9 +133,9 @@ func limitSecretOverlap(state access.State, hook bus.User, oldSecret *bus.HookSe
 	}
 }
 
-// requireOwnerMembership returns a bus.Forbidden error unless caller is an owner of room id. Operators, and admins who
-// have not joined, cannot read the room themselves, and so may not create a read token for it. Joining is visible to
-// the other members.
+// requireOwnerMembership returns a bus.Forbidden error unless caller is an owner of room id, and so may create a read
+// token for it. Operators, and admins who have not joined, cannot read the room themselves. An admin must join first,
+// which the other members can see.
 func requireOwnerMembership(state access.State, caller Caller, id bus.RoomID) error {
 	k, err := bus.ParseUserKey(caller.Name)
 	membership, _, _ := state.Membership(id, k)

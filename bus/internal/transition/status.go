@@ -29,29 +29,33 @@ func (c Change) Add(former bus.Membership, role bus.RoomRole, until *time.Time) 
 		V: bus.MembershipVersion, Room: former.Room, User: former.User,
 		Role: role, Status: bus.Present, ExpiresAt: until,
 		AddedAt: c.At, AddedBy: c.By,
-		Answers: former.Answers, // otherwise the access request would be pending again
-		Adds:    former.Adds,
+		Answers: former.Answers, // the access request that was last approved, which would otherwise be pending again
+		Adds:    former.Adds,    // the recent additions by non-admins
 		Topics:  former.Topics, TopicsChangedAt: former.TopicsChangedAt,
 	}
 
-	// The earlier removal may not have been confirmed, so consumers for more topics may still exist.
+	// Mark the topic limits as changed. The removal that ended former may not have reached all nodes, so the user may
+	// still have consumers for more topics.
 	if m.Topics != nil && former.Status != "" {
 		m.TopicsChangedAt = &c.At
 	}
+
+	// An earlier manual removal must apply again when a temporary membership expires, or a single sign-on group would
+	// add the user back.
 	if until != nil {
 		m.RemovedBy = c.lastingRemoval(former)
 	}
-	return c.markAssigned(m, true /* isShift */)
+	return c.markAssigned(m, true /* isShift */) // a temporary role counts as an on-call shift
 }
 
-// Invite is like Add, but the membership begins only with Accept. at is the time from which the inviter must keep their
-// permission to invite.
+// Invite is like Add, but the membership begins only with Accept. at is the time of the invitation. It is stored in
+// AddedAt, because the invitation stays valid only if the inviter has kept their permission to invite since then.
 func (c Change) Invite(former bus.Membership, role bus.RoomRole, until *time.Time, at time.Time) bus.Membership {
 	m := c.Add(former, role, until)
 	m.Status = bus.Invited
 	m.AddedAt = at
 	m.RemovedAt = former.RemovedAt
-	m.RemovedBy = c.lastingRemoval(former)
+	m.RemovedBy = c.lastingRemoval(former) // an earlier manual removal still applies if the invitation lapses
 	return m
 }
 
@@ -69,6 +73,9 @@ func (c Change) Accept(m bus.Membership) bus.Membership {
 	m.Status = bus.Present
 	m.AddedAt = c.At
 	m.RemovedAt = nil
+
+	// RemovedBy records an earlier manual removal, which keeps single sign-on groups from adding the user again. A
+	// permanent membership overrides it, but it must outlast a temporary one.
 	if m.ExpiresAt == nil {
 		m.RemovedBy = ""
 	}
@@ -81,13 +88,13 @@ func (Change) Decline(m bus.Membership) bus.Membership {
 	return m
 }
 
-// Remove ends a membership manually, so that no single sign-on group or reusable invite adds the user again. It also
-// applies to a membership that has already ended in another way.
+// Remove ends a membership manually. It records who did so in RemovedBy, so that no single sign-on group or reusable
+// invite adds the user again. It also applies to a membership that has already ended in another way.
 func (c Change) Remove(m bus.Membership) bus.Membership {
 	if m.Status != bus.Removed {
 		m = c.markRemoved(m)
 	}
-	if c.Level >= stream.Level7 {
+	if c.Level >= stream.Level7 { // older storage format levels don't have this field
 		m.RemovedBy = c.By
 	}
 	return m

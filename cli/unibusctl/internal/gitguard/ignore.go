@@ -71,7 +71,7 @@ func Protect(inventory string, secrets Secrets) error {
 	lines := strings.Split(string(bus.NormalizeText(text)), "\n")
 
 	// Choose the patterns. The default is to ignore only what unibus creates.
-	sharedFiles := []string{inventory, inventory + ".seen"}
+	sharedFiles := []string{inventory, inventory + ".seen"} // the inventory, and the record of what it last saw on the nodes
 	header := denyHeader
 	patterns := append(ignorePatterns(dir, "/", secrets.Made), leftovers...)
 	switch {

@@ -300,7 +300,7 @@ func (rm *roomManager) subscribe(ctx context.Context, conn *client.Conn, id bus.
 		return
 	}
 	delete(rm.openErrs, id)
-	rm.rooms[id] = r // only now, or a page could read the history before the subscription begins
+	rm.rooms[id] = r // published only now, or a browser tab could read the history before the subscription begins
 	rm.pendingAdded.notify()
 	rm.server.dataChanged.notify()
 }
@@ -343,7 +343,7 @@ func (rm *roomManager) handleMessage(r *room, m client.Message) {
 	r.observeTimeLocked(m.Time)
 	shown := rm.convertMessage(m)
 	shown.Index = r.received
-	shown.Late = m.Seq > 0 && (rm.status == client.Disconnected || m.Time.Before(rm.statusChangedAt)) // stored during a disconnect
+	shown.Late = m.Seq > 0 && (rm.status == client.Disconnected || m.Time.Before(rm.statusChangedAt)) // it was stored while this process was disconnected
 
 	r.recent = append(r.recent, shown)
 	r.recentBytes += len(shown.Text)
@@ -356,7 +356,7 @@ func (rm *roomManager) handleMessage(r *room, m client.Message) {
 	if !shown.Mine {
 		r.unreadPositions = append(r.unreadPositions, shown.position())
 		if len(r.unreadPositions) > maxTrackedUnread {
-			r.untrackedUnread++
+			r.untrackedUnread++ // the oldest unread message is only counted from now on
 			r.unreadPositions = r.unreadPositions[1:]
 		}
 	}
@@ -384,7 +384,8 @@ func (rm *roomManager) handleDeleted(r *room, seq uint64) {
 	}
 	r.unreadPositions = slices.DeleteFunc(r.unreadPositions, func(n uint64) bool { return n == seq })
 
-	// Keep the entry in r.recent, because messages there are found by counting.
+	// Blank the entry in r.recent instead of removing it, because messages there are located by counting from the
+	// newest.
 	for i, m := range r.recent {
 		if m.Seq == seq {
 			r.recentBytes -= len(m.Text)
@@ -523,8 +524,9 @@ func (rm *roomManager) loadHistory(ctx context.Context, r *room, before uint64) 
 		stored, err = r.History(ctx, client.MessageQuery{Newest: true, Limit: pageSize})
 		more = len(stored) > 0 && stored[0].Seq > 1
 
-		// If the newest messages were all deleted, search backwards from the end of the room. But if the newest message
-		// has a time, it exists and just can't be decrypted, and neither can older ones.
+		// An empty page has two causes. If the newest messages were all deleted, search backwards from the end of the
+		// room. If Cursor returns a time, the newest message exists but can't be decrypted. Neither can older ones, so
+		// set before to 0 to skip the search.
 		if err == nil && len(stored) == 0 {
 			var newestAt time.Time
 			if before, newestAt, err = r.Cursor(ctx, client.FromNow()); !newestAt.IsZero() {
@@ -548,8 +550,8 @@ func (rm *roomManager) loadHistory(ctx context.Context, r *room, before uint64) 
 	return page, more, nil
 }
 
-// loadAround reads one page of a durable room's messages, starting a number of messages (before) ahead of sequence
-// number position. hasNewer is true if there may be newer messages.
+// loadAround reads one page of a durable room's messages around sequence number position. The page starts that many
+// sequence numbers earlier as the parameter before says. hasNewer is true if there may be newer messages.
 func (rm *roomManager) loadAround(ctx context.Context, r *room, position, before uint64) (page []message, hasNewer bool, err error) {
 	after := position - min(position, before)
 	stored, err := r.History(ctx, client.MessageQuery{After: after, Limit: pageSize})
@@ -575,7 +577,7 @@ func (rm *roomManager) loadAround(ctx context.Context, r *room, position, before
 // there may be older ones. Deleted and expired messages leave gaps, so it searches further back until it finds some.
 func readBefore(ctx context.Context, r *client.Room, before uint64) (messages []client.Message, more bool, err error) {
 	for distance := uint64(pageSize); ; distance *= 4 {
-		after := max(before, distance+1) - distance - 1
+		after := max(before, distance+1) - distance - 1 // before-1-distance, but not below 0
 		more = after > 0
 
 		// Read forwards up to before, keeping the last pageSize messages.
@@ -615,13 +617,14 @@ func (rm *roomManager) setSenderNames(ctx context.Context, r *room, messages []m
 	rm.mu.Lock()
 	defer rm.mu.Unlock()
 	for i, m := range messages {
-		r.observeTimeLocked(m.At)
+		r.observeTimeLocked(m.At) // remembers the time of the newest message shown
 		messages[i] = r.withSenderLocked(m)
 	}
 }
 
-// resolveSender reloads the room's members if sender is unknown, at most once per memberLookupInterval for each sender. If the
-// limit were per room, the second of two new members would stay unnamed, and their alert acknowledgements would be ignored.
+// resolveSender reloads the room's members if sender is unknown, at most once per memberLookupInterval for each sender.
+// The limit is per sender and not per room, so that a new member is recognized even right after another one. Until then
+// they would have no name, and their alert acknowledgements would be ignored.
 func (rm *roomManager) resolveSender(ctx context.Context, r *room, sender bus.UserKey) {
 	rm.mu.Lock()
 	_, known := r.members[sender]
@@ -659,7 +662,8 @@ func (rm *roomManager) cacheMembers(r *room, members []bus.MemberInfo) {
 func (rm *roomManager) markRead(r *room, position uint64) {
 	rm.mu.Lock()
 	if position > r.readCursor {
-		// The oldest unread messages are only counted, so estimate how many of them remain.
+		// The positions of the oldest unread messages aren't tracked, only their number. Assume that each position
+		// passed was one of them. None remain once the user reaches a tracked message.
 		r.untrackedUnread -= int(position - r.readCursor)
 		reachesTracked := len(r.unreadPositions) > 0 && position >= slices.Min(r.unreadPositions)
 		if r.untrackedUnread < 0 || reachesTracked {
@@ -671,19 +675,19 @@ func (rm *roomManager) markRead(r *room, position uint64) {
 	at := r.newestAt
 	rm.mu.Unlock()
 
-	if r.Durable() {
+	if r.Durable() { // save the position across restarts
 		rm.server.prefs.advance(r.ID(), position, at)
 	}
 	rm.server.dataChanged.notify()
 }
 
-// readState returns the number of messages received, the read cursor, and the position of the first unread
-// message, or 0 if there is none.
+// readState returns the number of messages received in r, the position up to which the user has read, and the position
+// of the first unread message, or 0 if there is none.
 func (rm *roomManager) readState(r *room) (received, read, firstUnread uint64) {
 	rm.mu.Lock()
 	defer rm.mu.Unlock()
 	switch {
-	case r.untrackedUnread > 0:
+	case r.untrackedUnread > 0: // older unread messages are only counted, so assume that they start right after the cursor
 		firstUnread = r.readCursor + 1
 	case len(r.unreadPositions) > 0:
 		firstUnread = slices.Min(r.unreadPositions) // positions are in the senders' order, not sorted

@@ -82,7 +82,8 @@ func (in *inspection) readConsumers() error {
 			in.newConsumers[name] = progress.Verified
 		}
 
-		// If everything that the consumer had read was verified, it read anything newer after the last inspection.
+		// Since is the time after which the consumer made its unverified reads. If it had none so far, any new ones
+		// came after the last inspection.
 		if progress.Verified == progress.Delivered {
 			progress.Since = in.verifiedAt
 		}
@@ -97,8 +98,9 @@ func (in *inspection) readConsumers() error {
 	return nil
 }
 
-// initialVerifiedSeq returns the sequence number after which a newly seen consumer's reads are tracked. That is its
-// starting point if it was created recently and that point is known, and otherwise its current position.
+// initialVerifiedSeq returns the sequence number after which a newly seen consumer's reads are tracked, in case those
+// messages later turn out to be damaged. dir is the consumer's directory. For a recently created consumer, the result
+// is where it started. For an older one, or if its deliver policy doesn't reveal the start, it is the current position.
 func (in *inspection) initialVerifiedSeq(dir string, state consumerState) uint64 {
 	config, err := readConsumerConfig(dir)
 	isNew := err == nil && in.now.Sub(config.Created) < newConsumerAge
@@ -108,14 +110,15 @@ func (in *inspection) initialVerifiedSeq(dir string, state consumerState) uint64
 	return max(config.StartSeq, 1) - 1
 }
 
-// advanceVerifiedPositions moves each consumer's Verified position forward over the delivered messages that this
-// inspection has just read from disk and found intact.
+// advanceVerifiedPositions updates each consumer's Verified position, up to which the messages were found intact after
+// the consumer had read them. It moves the position forward over the delivered messages that this inspection has just
+// read from disk. Damage that is found later can't have affected those deliveries.
 func (in *inspection) advanceVerifiedPositions() {
 	if len(in.nextLedger.ConsumerPositions) == 0 {
 		return
 	}
 
-	lastKnownSeq := highestSeq(in.Blocks) // later messages are new, and were read just now
+	lastKnownSeq := highestSeq(in.Blocks) // as of the previous inspection; later messages are new, and were read just now
 	for name, progress := range in.nextLedger.ConsumerPositions {
 		// Stop before the first block with delivered messages that wasn't re-read in this inspection.
 		verified := progress.Delivered
@@ -128,7 +131,7 @@ func (in *inspection) advanceVerifiedPositions() {
 
 		progress.Verified = verified
 		if verified == progress.Delivered {
-			progress.Since = time.Time{}
+			progress.Since = time.Time{} // Since dates the unverified reads, and none are left
 		}
 		in.nextLedger.ConsumerPositions[name] = progress
 	}
@@ -144,9 +147,10 @@ func (l *ledger) hasUnverifiedReads(b *block) bool {
 	return false
 }
 
-// exposure returns which messages the inspection found lost, and where the consumers were at that point, merged with an
-// earlier Exposure that may be nil. It returns nil if no messages are lost, or if the stream isn't in the account that
-// holds the rooms.
+// exposure returns the facts needed to decide which consumers may have skipped lost messages: the ranges that the
+// inspection found lost, and where the consumers were at that point. If earlier is not nil, it keeps those positions
+// and adds the new ranges. It returns nil if no messages are lost, or if the stream isn't in the account that holds the
+// rooms.
 func (in *inspection) exposure(earlier *Exposure) *Exposure {
 	const maxRanges = 64
 	exposure := Exposure{Consumers: in.cursors(), Since: in.verifiedAt}
@@ -176,13 +180,16 @@ func (in *inspection) exposure(earlier *Exposure) *Exposure {
 		exposure.Lost = exposure.Lost[:len(exposure.Lost)-1]
 	}
 
+	// Once the server has stopped, the consumers' Raft logs show the last message that each can have read from the
+	// damaged files.
 	if in.serverStopped {
 		exposure.Reached = in.loggedSeqByConsumer
 	}
 	return &exposure
 }
 
-// cursors returns the position up to which each consumer is known not to have skipped anything.
+// cursors returns, by consumer name, the position up to which the consumer has certainly read only intact messages, and
+// a time after which it read any later ones. Together they show whether it can have skipped messages that were lost.
 func (in *inspection) cursors() map[string]Cursor {
 	cursors := map[string]Cursor{}
 	for name, after := range in.newConsumers {
@@ -194,7 +201,7 @@ func (in *inspection) cursors() map[string]Cursor {
 		if progress.OldestUnacked > 0 { // an unacknowledged message may be read again
 			cursor.After = min(cursor.After, progress.OldestUnacked-1)
 		}
-		if progress.Verified == progress.Delivered {
+		if progress.Verified == progress.Delivered { // it had no unverified reads at the last inspection
 			cursor.Since = in.verifiedAt
 		}
 		cursors[name] = cursor

@@ -50,8 +50,8 @@ type readinessStatus struct {
 }
 
 // checkNodes is the first part of the readiness check. It checks that the nodes are ready, that none asks the others to
-// wait because of suspect replicas, and that unibus's own streams are current and accept writes. exceptNode may be
-// down, because it is the next to be changed.
+// wait because its replicas may be missing messages, and that unibus's own streams are current and accept writes.
+// exceptNode may be down, because it is the next to be changed.
 //
 // A problem that may clear up is returned in the status's waitReason. An error means that waiting won't help.
 func (g *healthGate) checkNodes(ctx context.Context, exceptNode string) (readinessStatus, error) {
@@ -102,7 +102,7 @@ func (g *healthGate) checkNodes(ctx context.Context, exceptNode string) (readine
 		warnings:     nodes.DescribeReplicaWarnings(health, exceptNode),
 		reportedCopy: nodes.DescribeAnyCopy(health, exceptNode),
 	}
-	if warning != "" { // it is one of the node's own warnings, but more specific
+	if warning != "" { // checkSuspectReplicas has put one of these warnings more specifically
 		status.warnings = []string{warning}
 	}
 	return status, nil
@@ -113,7 +113,7 @@ func (g *healthGate) checkNodes(ctx context.Context, exceptNode string) (readine
 // ctx's stall timeout whenever there is some.
 func (g *healthGate) checkReplicas(ctx context.Context, status readinessStatus, wait *accountsWait, exceptNode string) (readinessStatus, error) {
 	if status.isNodeDown {
-		wait.interrupt()
+		wait.interrupt() // replicas can't be expected to advance meanwhile
 		return status, nil
 	}
 
@@ -137,7 +137,7 @@ func (g *healthGate) checkReplicas(ctx context.Context, status readinessStatus, 
 		survey.describeUnresponsive(g.inventory, exceptNode))
 	if status.waitReason != "" {
 		wait.interrupt()
-		if progress := describeCopy(lagging, now.Sub(wait.lastCopiedAt) >= accountsGracePeriod); progress != "" {
+		if progress := describeCopy(lagging, now.Sub(wait.lastCopiedAt) >= accountsGracePeriod /* stalled */); progress != "" {
 			return readinessStatus{waitReason: progress + "; " + status.waitReason}, nil
 		}
 		return status, nil
@@ -206,6 +206,8 @@ func (g *healthGate) waitForGate(ctx context.Context, exceptNode string) (warnin
 		if err != nil {
 			return nil, err
 		}
+
+		// Until there is a complete result, keep this partial one for the timeout error.
 		if lastStatus.waitReason == "" && !nodes.IsDoneOrExpired(ctx) {
 			lastStatus = status
 		}
