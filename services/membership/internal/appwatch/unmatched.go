@@ -11,8 +11,9 @@ type unmatchedPeriod struct {
 	LastSeq uint64    `json:"last_seq"` // none of the counted jobs has a higher sequence
 }
 
-// clearedSeq returns the stream sequence up to which consumer c needs no more messages from work queue s. It returns 0
-// if s isn't a work queue, or if c has no filter and so matches every message.
+// clearedSeq returns the stream sequence up to which the filtered consumer c needs no more messages from work queue s.
+// Messages that remain up to there don't match its filter. It returns 0 if s isn't a work queue, or if c has no filter
+// and so matches every message.
 func clearedSeq(s *serverStream, c *serverConsumer) uint64 {
 	switch {
 	case s.Config.Retention != "workqueue" || !c.isFiltered():
@@ -22,12 +23,12 @@ func clearedSeq(s *serverStream, c *serverConsumer) uint64 {
 	case c.Pending > 0:
 		return c.Delivered.StreamSeq
 	}
-	return s.State.LastSeq
+	return s.State.LastSeq // nothing is pending
 }
 
-// updateUnmatched counts the jobs in work queue s that no consumer's filter matches, and adds those that retention has
-// removed since the previous poll to r.Lost. s must come from the stream's leader. last and consumers are the previous
-// poll's records.
+// updateUnmatched sets r.Unmatched to the number of jobs in work queue s that no consumer's filter matches, and which
+// nobody will therefore process. It adds those that retention has removed since the previous poll to r.Lost. s must
+// come from the stream's leader. last and consumers are the previous poll's records.
 func (r *streamRecord) updateUnmatched(s *serverStream, last *streamRecord, consumers map[consumerKey]*consumerRecord) {
 	isEveryConsumerRead := len(s.Consumers) >= s.State.Consumers
 	if s.Config.Retention != "workqueue" || !isEveryConsumerRead {
@@ -36,8 +37,8 @@ func (r *streamRecord) updateUnmatched(s *serverStream, last *streamRecord, cons
 
 	// Find the sequence that every consumer has passed.
 	clearedByAll := s.State.LastSeq
-	givenUp := uint64(0)
-	mayBeTaken := false // a new consumer, or one with a new filter, may have taken the jobs
+	givenUp := uint64(0) // jobs that may have reached a consumer's max_deliver
+	mayBeTaken := false  // a new consumer, or one with a new filter, may have taken the jobs
 	for i := range s.Consumers {
 		c := &s.Consumers[i]
 		// Only a consumer's leader knows what is pending, so use its record. That is one poll old, which gives finished
@@ -53,6 +54,7 @@ func (r *streamRecord) updateUnmatched(s *serverStream, last *streamRecord, cons
 		}
 	}
 
+	// If the previous poll found unmatched jobs too, continue that period.
 	since := r.MeasuredAt
 	if last.UnmatchedPeriod != nil && !mayBeTaken {
 		since = last.UnmatchedPeriod.Since
@@ -63,7 +65,7 @@ func (r *streamRecord) updateUnmatched(s *serverStream, last *streamRecord, cons
 	if s.State.Messages == 0 || s.State.FirstSeq > clearedByAll {
 		return
 	}
-	leftBehind := max(1, subOrZero(s.State.Messages, s.State.LastSeq-clearedByAll))
+	leftBehind := max(1, subOrZero(s.State.Messages, s.State.LastSeq-clearedByAll)) // all messages, minus the most that can lie beyond clearedByAll
 	if r.Unmatched = subOrZero(leftBehind, givenUp); r.Unmatched == 0 {
 		return
 	}

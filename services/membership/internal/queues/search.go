@@ -36,17 +36,18 @@ type missedJobSearch struct {
 }
 
 // searchMissed looks for jobs in q that reached the delivery limit without this node receiving the advisory, and stores
-// their dead letters. It runs only while no worker has a job, pauses the queue meanwhile, and resumes where the
-// previous call stopped.
+// their dead letters. Such jobs show only in the consumer's count of redelivered messages. It runs only while no worker
+// has a job, pauses the queue meanwhile, and resumes where the previous call stopped.
 func (s *Service) searchMissed(ctx context.Context, api serverAPI, q *queue) {
 	if q.sample.redelivered == 0 { // no job was missed
-		// Raise the search's floor only after two such samples, because a new leader reports zero until it has loaded
-		// the consumer's state.
+		// The finished jobs needn't ever be searched, so raise the floor, below which the search doesn't look. Do that
+		// one sample late, through nextFloor, because a new leader reports zero until it has loaded the consumer's
+		// state.
 		q.search = missedJobSearch{floor: q.search.nextFloor, nextFloor: q.sample.finishedSeq}
 		return
 	}
 
-	if q.sample.inProgress > 0 || len(q.exhausted) > 0 {
+	if q.sample.inProgress > 0 || len(q.exhausted) > 0 { // a worker has a job, or a dead letter is still to be stored
 		return
 	}
 	if q.search.next <= q.search.floor && q.search.top == q.sample.finishedSeq { // nothing is left to search
@@ -82,8 +83,9 @@ func endSearchPause(ctx context.Context, api serverAPI, id queueID) {
 	}
 }
 
-// probeJobs tests the jobs of a paused queue, newest first, to find those that have reached the delivery limit. It
-// stops when it has found them all, when the pause is about to end, or when a worker has a job.
+// probeJobs tests the jobs of a paused queue, newest first, to find those that have reached the delivery limit
+// unnoticed. The consumer's count of redelivered messages says how many are left. It stops when it has found them all,
+// when the pause is about to end, when a worker has a job, or when a dead letter is still to be stored (q.exhausted).
 func (s *Service) probeJobs(ctx context.Context, api serverAPI, q *queue) error {
 	deadline := s.cfg.Now().Add(searchPause - time.Second)
 	info, err := awaitInfo(ctx, api, q.queueID, func(info *jetstream.ConsumerInfo) bool { return info.Paused })
@@ -95,9 +97,11 @@ func (s *Service) probeJobs(ctx context.Context, api serverAPI, q *queue) error 
 		return info.Paused && info.NumAckPending == 0 && info.NumRedelivered > 0 && len(q.exhausted) == 0 && s.cfg.Now().Before(deadline)
 	}
 
+	// The search resumes across calls. Sequences up to floor, and those above next up to top, have been searched.
 	search := &q.search
 
-	// Start a new round, which covers the jobs delivered since the previous one.
+	// If the last round has reached the floor or the stream's first message, start a new one for the jobs delivered
+	// since.
 	if search.next <= max(search.floor, subtract(q.sample.firstSeq, 1)) {
 		search.floor = max(search.floor, search.top, subtract(q.sample.firstSeq, 1))
 		search.next = info.Delivered.Stream
@@ -125,15 +129,16 @@ func (s *Service) probeJobs(ctx context.Context, api serverAPI, q *queue) error 
 	return nil
 }
 
-// probeJob tests whether the job at seq has reached the delivery limit, and stores its dead letter if so. It
-// acknowledges the job and checks whether the consumer's count of redelivered messages falls. It returns the updated
-// consumer info.
+// probeJob tests whether the job at seq has reached the delivery limit unnoticed, and stores its dead letter if so. It
+// acknowledges the job, which changes nothing for a finished job, but lowers the consumer's count of redelivered
+// messages for a failed one. before and after are the consumer's info around that acknowledgement.
 func (s *Service) probeJob(
 	ctx context.Context, api serverAPI, q *queue, seq uint64, before *jetstream.ConsumerInfo,
 ) (after *jetstream.ConsumerInfo, err error) {
 	// The acknowledgement may take effect although its response is lost, so only the count decides.
 	ackErr := api.ackJob(ctx, q.queueID, seq)
 
+	// Retry for long enough to outlast a leader election.
 	for range maxInfoAttempts {
 		after, err = api.consumerInfo(ctx, q.queueID)
 		if err == nil && after.Cluster.Leader != before.Cluster.Leader && stream.Pause(ctx, retryInterval) == nil {
@@ -152,20 +157,21 @@ func (s *Service) probeJob(
 	}
 
 	s.cfg.Log.Info("found a failed job whose advisory was missed", "room", q.room, "queue", q.name, "seq", seq)
-	q.exhausted[seq] = s.cfg.Now()
+	q.exhausted[seq] = s.cfg.Now() // the jobs at the delivery limit that still need a dead letter
 	s.finishExhausted(ctx, api, q)
 	return after, nil
 }
 
-// listJobs returns the sequences of a queue's stored jobs from first to last.
-func listJobs(ctx context.Context, api serverAPI, id queueID, info *jetstream.ConsumerInfo, first, last uint64) (seqs []uint64, err error) {
+// listJobs returns the sorted sequences of a queue's stored jobs from firstSeq to lastSeq, inclusive. info is the
+// queue's consumer, whose subject filters select the jobs.
+func listJobs(ctx context.Context, api serverAPI, id queueID, info *jetstream.ConsumerInfo, firstSeq, lastSeq uint64) (seqs []uint64, err error) {
 	for _, filter := range filtersOf(info.Config) {
-		for next := first; next <= last; {
+		for next := firstSeq; next <= lastSeq; {
 			job, err := api.getMessageWithRecheck(ctx, id.room, messageQuery{Seq: next, Next: filter})
 			if err != nil {
 				return nil, err
 			}
-			if job == nil || job.Seq > last {
+			if job == nil || job.Seq > lastSeq {
 				break
 			}
 			seqs = append(seqs, job.Seq)

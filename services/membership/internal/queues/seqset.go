@@ -27,7 +27,8 @@ func (s *seqSet) add(first, last uint64) {
 		return
 	}
 
-	// Merge all the ranges that overlap or touch the new one, and replace them with the result.
+	// Merge all the ranges that overlap or touch the new one, and replace them with the result. s is sorted, search
+	// finds the first range that ends at or after a number, and subtract stops at 0.
 	from := s.search(subtract(first, 1))
 	to := from
 	for ; to < len(*s) && subtract((*s)[to].first, 1) <= last; to++ {
@@ -62,7 +63,8 @@ func (s seqSet) without(other seqSet) (out seqSet) {
 	for _, r := range s {
 		hasRemainder := true
 
-		// Cut each overlapping range of other out of r, from left to right.
+		// Cut each overlapping range of other out of r, from left to right. Both sets are sorted, so the ranges of
+		// other that end before r are dropped for good.
 		for other = other[other.search(r.first):]; len(other) > 0 && other[0].first <= r.last; other = other[1:] {
 			if other[0].first > r.first {
 				out = append(out, seqRange{r.first, other[0].first - 1})

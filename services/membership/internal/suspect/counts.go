@@ -126,8 +126,9 @@ func (h *Histories) AddRound(round Round, from, to time.Time) {
 	h.add(round.Node, round.Counts, from, to)
 }
 
-// add appends a reading, taken between from and to, to the history of each of node's replicas in counts. It also drops
-// readings that are too old.
+// add appends a reading, taken between from and to, to the history of each of node's replicas. counts holds the
+// replicas' message counts by stream key. It also drops readings that are too old, but keeps at least minHistory of
+// each.
 func (h *Histories) add(node string, counts map[string]Counts, from, to time.Time) {
 	h.Version++
 	byKey := h.forNode(node).byKey
@@ -158,15 +159,16 @@ func (h *Histories) Of(key string, now time.Time) map[string]History {
 	return byNode
 }
 
-// areEqual reports whether two replicas are current and have removed the same messages, judging by their two newest
-// readings. It can only confirm this while no messages are being removed, as in a stream that just grows.
+// areEqual reports whether two replicas of a stream are current and have removed the same messages, judging by the two
+// newest readings of each one's message counts. It can only confirm this while no messages are being removed, as in a
+// stream that just grows.
 func areEqual(a, b History) bool {
 	const readings = 2
 	if len(a) < readings || len(b) < readings {
 		return false
 	}
 
-	// All four readings must match a's newest one. FirstSeq is ignored if both readings are empty.
+	// All four readings must match a's newest one. FirstSeq is ignored if both compared readings have no messages.
 	differs := func(r Reading) bool {
 		firstSeqDiffers := r.FirstSeq != a.Newest().FirstSeq && r.Messages+a.Newest().Messages > 0
 		return r.IsBehind || r.removedCount() != a.Newest().removedCount() || firstSeqDiffers

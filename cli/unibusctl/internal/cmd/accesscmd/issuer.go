@@ -67,7 +67,7 @@ func (o *issuerOptions) applyTo(c *cli.Context, s bus.IssuerSettings) (_ bus.Iss
 	case o.fetch:
 		s.CA = ""
 	}
-	if o.fetch {
+	if o.fetch { // without stored keys, the nodes fetch them
 		s.Keys = ""
 	}
 
@@ -311,7 +311,8 @@ func runIssuerRemove(ctx context.Context, a *cmdutil.App, name bus.IssuerName, r
 	if !revokesLogins {
 		return a.PromptAndMakeChange(ctx, fmt.Sprintf("remove issuer %s?", name), remove)
 	}
-	// Keep the logins that are already revoked, so that a second run confirms the revocations that the first couldn't.
+	// Skip logins that have ended for another reason, but keep those that are already revoked. A second run then
+	// confirms the revocations that not every node confirmed the first time.
 	logins, err := listWorkloads(ctx, a, workloadFilter{issuer: name})
 	if err != nil {
 		return err

@@ -65,7 +65,7 @@ func (r *Restorable) drillInto(
 		return Report{}, fmt.Errorf("%w; the restore drill's temporary servers logged:\n%s", err, c.logTails())
 	}
 
-	live, err := admin.Open(ctx, admin.OpenOptions{Conn: nc, Now: time.Now, By: time.Now().Add(drillStartTimeout), Raw: true})
+	live, err := admin.Open(ctx, admin.OpenOptions{Conn: nc, Now: time.Now, By: time.Now().Add(drillStartTimeout), Raw: true}) // Raw keeps the undecoded records, which a restore needs
 	if err != nil {
 		return Report{}, fmt.Errorf("%w; the restore drill's temporary servers logged:\n%s", err, c.logTails())
 	}
@@ -79,7 +79,7 @@ func (r *Restorable) drillInto(
 	defer rooms.Close()
 
 	o.Accounts.Login = c.accountLogin()
-	o.Accounts.anyPlacement = true
+	o.Accounts.anyPlacement = true // the temporary servers don't have the original names and tags
 	report, err := r.Restore(ctx, live, rooms, o, logf)
 
 	// Drop the warnings that don't apply, because no user or site can connect to the temporary servers.
@@ -93,6 +93,7 @@ func (r *Restorable) drillInto(
 // user with the account's name.
 func (c *drillCluster) accountLogin() AccountLogin {
 	return AccountLogin{
+		// Declared lists the accounts by node. One made-up node stands for all the servers.
 		Declared: func(context.Context) (map[string]sys.AppAccounts, error) {
 			return map[string]sys.AppAccounts{"the drill": c.accounts}, nil
 		},

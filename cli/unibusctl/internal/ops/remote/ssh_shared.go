@@ -62,7 +62,8 @@ func (h *Host) sharedOptions(ctx context.Context) []string {
 }
 
 // newOptions returns the ssh options that create and reuse a control socket for h. It returns nil if no socket can be
-// created, or if the operator's ssh configuration already shares connections, because theirs may be the only way in.
+// created, or if the operator's ssh configuration already shares connections, because their existing connection may be
+// the only way to log in.
 func (s *sharedConnections) newOptions(ctx context.Context, h *Host) []string {
 	settings, _ := h.sshSettings(ctx) // the actual ssh call reports a faulty configuration
 	if settings.Get("controlmaster") != "false" || settings.Get("controlpath") != "" {
@@ -72,7 +73,7 @@ func (s *sharedConnections) newOptions(ctx context.Context, h *Host) []string {
 	if s.dir == "" {
 		s.dir, _ = os.MkdirTemp("", "unibus-ssh-") // on error, the empty path fails the check below
 	}
-	if !socketDirPattern.MatchString(s.dir) {
+	if !socketDirPattern.MatchString(s.dir) { // the path must be short enough for a socket, and need no quoting
 		return nil
 	}
 

@@ -73,8 +73,8 @@ type pageResult struct {
 	replaced  map[bus.Handle]string // the IDs of the notifications that the page supersedes
 }
 
-// recordDeliveries updates l with the outcome of sending page, and returns whom it reached. accepted[i] holds the
-// channels that accepted the page for recipients[i].
+// recordDeliveries updates the paging state l with the outcome of sending page, and returns whom it reached.
+// accepted[i] holds the channels (ntfy or a shell command) that accepted the page for recipients[i].
 func (l *lane) recordDeliveries(page outgoingPage, recipients []bus.Handle, accepted []route) pageResult {
 	result := pageResult{replaced: map[bus.Handle]string{}}
 	l.unreached = nil
@@ -92,15 +92,16 @@ func (l *lane) recordDeliveries(page outgoingPage, recipients []bus.Handle, acce
 		if replacedID := l.recordPageTo(user, page.id, accepted[i], page.due); replacedID != "" {
 			result.replaced[user] = replacedID
 		}
-		l.phones[user].text = page.text
+		l.phones[user].text = page.text // the text of the user's current notification
 	}
 	return result
 }
 
-// recordPageTo records that user was paged for the due alerts, with notification id and through the channels in via. It
-// returns the ID of the user's previous ntfy notification if the new one supersedes it.
+// recordPageTo records that user was paged for the due alerts, with notification id and through the channels in via:
+// ntfy push notifications, a shell command (exec), or both. It returns the ID of the user's previous ntfy notification
+// if the new one supersedes it.
 func (l *lane) recordPageTo(user bus.Handle, id string, via route, due []*trackedAlert) (replacedID string) {
-	phone := l.phoneOf(user)
+	phone := l.phoneOf(user) // what the user has been notified of so far
 
 	// Once all earlier alerts have ended, it no longer matters that the command ran for them.
 	if !slices.ContainsFunc(phone.alerts, (*trackedAlert).isOpen) {
@@ -108,7 +109,7 @@ func (l *lane) recordPageTo(user bus.Handle, id string, via route, due []*tracke
 	}
 
 	phone.add(due)
-	phone.via = route{ntfy: phone.via.ntfy || via.ntfy, exec: phone.via.exec || via.exec}
+	phone.via = route{ntfy: phone.via.ntfy || via.ntfy, exec: phone.via.exec || via.exec} // accumulates the channels used
 	phone.text = ""
 
 	if via.ntfy && phone.id != id {
