@@ -112,6 +112,7 @@ func (s *Session) inspectOnAllNodes(
 			continue
 		}
 
+		// Keep the first result, but replace a rejection with an acceptance.
 		if bestNode.API == nil || (best.Rejected != "" && result.Rejected == "") {
 			best, bestNode = result, node
 		}
@@ -123,7 +124,7 @@ func (s *Session) inspectOnAllNodes(
 		}
 	}
 
-	if bestNode.API == nil {
+	if bestNode.API == nil { // no node responded
 		return best, bestNode, err
 	}
 	for _, rejection := range distinctRejections {

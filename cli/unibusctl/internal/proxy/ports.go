@@ -76,6 +76,7 @@ func (p *Proxy) closePorts() {
 // the same port, because nats.go waits 2 s before reconnecting if it knows only one. With TLS it returns none, because
 // the certificate may not be valid for these names.
 func (p *Proxy) advertisedURLs(local netip.AddrPort) []string {
+	// The name localhost is safe to advertise only if the proxy listens on that port at both 127.0.0.1 and ::1.
 	isLocalhost := local.Addr().IsLoopback() && slices.Contains(p.localhostPorts, local.Port())
 	if !isLocalhost || p.listener.hasTLS() || p.options.NoAdvertise {
 		return nil

@@ -19,14 +19,14 @@ func (c *Client) CheckSkip(consumer *Consumer) error {
 	switch {
 	case consumer.Message == nil:
 		return bus.E(bus.Conflict, "consumer %s has no message to skip", consumer.Name)
-	case consumer.AckPolicy != "explicit":
+	case consumer.AckPolicy != "explicit": // the only policy that acknowledges a single message
 		return bus.E(bus.Conflict, "skipping needs explicit acks, but consumer %s has the ack policy %q, so earlier messages would be skipped too",
 			consumer.Name, consumer.AckPolicy)
 	}
 	return c.checkPermission(c.ackSubject(consumer.Name, consumer.Message.Seq))
 }
 
-// DeletionWarning returns a sentence if skipping a message can delete it from the stream, and "" otherwise.
+// DeletionWarning returns a warning for the user if skipping a message can delete it from the stream, and "" otherwise.
 func (c *Consumer) DeletionWarning() string {
 	switch c.Retention {
 	case "limits":

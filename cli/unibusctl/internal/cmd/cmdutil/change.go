@@ -83,7 +83,7 @@ func ReplicaStatusLine(ctx context.Context, b Backend) string {
 // user what to do in that case.
 func CheckConfirmed(c bus.Change, hint string) error {
 	switch {
-	case c.Congestion != "":
+	case c.Congestion != "": // a congested network link has probably delayed the confirmation
 		where := ""
 		if len(c.Unproven) > 0 {
 			where = " on " + strings.Join(c.Unproven, ", ")
@@ -92,12 +92,12 @@ func CheckConfirmed(c bus.Change, hint string) error {
 			WithHint("to find the clients that congest the link, run unibusctl conn list --busiest; %s", bus.ShellLiteral(hint))}
 	case len(c.Unproven) > 0:
 		// These nodes haven't confirmed that they closed the affected connections.
-		if node := c.Unproven[0]; node != bus.UnknownNodes {
+		if node := c.Unproven[0]; node != bus.UnknownNodes { // UnknownNodes is a placeholder, not a node's name
 			hint += bus.Command("; only if the node is switched off permanently: unibusctl cluster forget %s", node)
 		}
 		return &UnconfirmedError{bus.E(bus.Unavailable, "%s: %w on %s: revision %d, closed %d, servers %s",
 			c.What, term.ErrNotConfirmed, strings.Join(c.Unproven, ", "), c.Revision, c.Closed, c.Servers).WithHint("%s", bus.ShellLiteral(hint))}
-	case !c.Verified:
+	case !c.Verified: // some services haven't confirmed the change
 		return &UnconfirmedError{bus.E(bus.Unavailable, "%s: %w: revision %d, still waiting for %s",
 			c.What, term.ErrNotConfirmed, c.Revision, strings.Join(c.Waiting, ", ")).WithHint("%s", bus.ShellLiteral(hint))}
 	}
@@ -128,7 +128,7 @@ func (a *App) RunWithInterruptGrace(
 	switch {
 	case err == nil || parent.Err() == nil:
 		return err
-	case ctx.Err() != nil && !errors.As(err, new(*UnconfirmedError)):
+	case ctx.Err() != nil && !errors.As(err, new(*UnconfirmedError)): // the grace period ran out without a known outcome
 		err = bus.E(bus.Unavailable, "interrupted: the change may or may not have been made").
 			WithHint("%s", bus.ShellLiteral(unknownOutcomeHint))
 	}
@@ -164,7 +164,9 @@ func statusCommandFor(a *App) string {
 	return "unibusctl audit list"
 }
 
-// formatChangeLine formats a confirmed change in the stable one-line form that scripts parse.
+// formatChangeLine formats a confirmed change in the stable one-line form that scripts parse, such as "WHAT: revision
+// 42, proven by 6 of 6 lease holders in 12 ms; closed 1, servers 3/3". Lease holders are the services that must confirm
+// a change, and c.Expired lists those that didn't respond.
 func formatChangeLine(c bus.Change) string {
 	if c.Holders == 0 && c.Servers != "" { // nobody's access has changed
 		return fmt.Sprintf("%s: servers %s, in %d ms", c.What, c.Servers, c.ElapsedMS)

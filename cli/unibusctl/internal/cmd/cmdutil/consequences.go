@@ -27,7 +27,10 @@ func PrintConsequences(a *App, change bus.Change) {
 	if change.Consequences != nil {
 		consequences = *change.Consequences
 	}
-	consequences.Left.Tokens = change.Tokens // older nodes send the tokens, but no Consequences
+
+	// Left holds the credentials that the user has seen and that still work. Older nodes send the tokens among them,
+	// but no Consequences.
+	consequences.Left.Tokens = change.Tokens
 
 	// Leave out the hooks that PrintExposedHooks and printAccessLossImpact print on stdout.
 	isPrinted := func(h bus.HookInfo) bool {
@@ -48,19 +51,21 @@ func PrintConsequences(a *App, change bus.Change) {
 // printAccessLossImpact prints the invites, invitations, auto-approvals and ownerless rooms that are affected when a user
 // loses access or a role. With --json it prints nothing, because the JSON output of the change includes them.
 func printAccessLossImpact(a *App, change bus.Change) {
-	if a.JSON || change.Remains == nil {
+	if a.JSON || change.Remains == nil { // Remains lists what is affected
 		return
 	}
 
+	// Invites let new users join the cluster.
 	for _, invite := range change.Remains.Invites {
 		next := "unibusctl invite create makes another one"
-		if invite.Reusable != nil { // a new invite could not rebuild this invite's hosts
+		if invite.Reusable != nil { // a new invite couldn't be used to rebuild the hosts that joined with this one
 			next = bus.Command("unibusctl invite renew %s", invite.ID)
 		}
 		_ = a.PrintWrapped("their invite %s for %s is %s: %s", invite.ID, DescribeInvite(invite),
 			LabelForOutput(a, "dead", "invalidated"), next)
 	}
 
+	// Invitations offer an existing user membership in a room.
 	for _, invitation := range change.Remains.Invitations {
 		_ = a.PrintWrapped("their invitation of %s to room %s is void: %s", invitation.Handle, invitation.Room,
 			bus.Command("unibusctl room add %s %s --role %s", invitation.Room, invitation.Handle, invitation.Role))

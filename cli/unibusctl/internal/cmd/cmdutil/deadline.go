@@ -17,8 +17,10 @@ func (a *App) parseTimeOrDuration(s string, sign int) (time.Time, error) {
 	}
 
 	t, err := bus.ParseTime(s)
+
+	// Try again with a zone appended. If that works, only the zone is missing, and err already says so.
 	_, errWithZone := bus.ParseTime(strings.TrimSpace(s) + "Z")
-	if err != nil && errWithZone != nil { // if only the zone is missing, err already says so
+	if err != nil && errWithZone != nil {
 		err = bus.E(bus.Invalid, "%s is neither a time (2027-01-31, 2027-01-31T12:00Z) nor a duration (90m, 24h, 30d)", term.Quote(s))
 	}
 	return t, err
@@ -51,7 +53,7 @@ func (a *App) ParseDeadline(s string) (d Deadline, err error) {
 	d.text = s
 	if d.duration, err = bus.ParseDuration(s); err != nil {
 		d.duration = 0
-		d.at, err = a.parseTimeOrDuration(s, 1)
+		d.at, err = a.parseTimeOrDuration(s, 1) // 1 means the future
 	}
 	if err == nil && d.duration == 0 && d.at.IsZero() { // the zero time, which applications print for an unset value
 		err = bus.E(bus.Invalid, "%s is in the past", term.Quote(s))
@@ -67,7 +69,8 @@ func (a *App) ParseDeadlineOrNever(s string) (Deadline, error) {
 	return a.ParseDeadline(s)
 }
 
-// ResolveTime returns the deadline as an absolute time, or nil for never. Repeated calls return the same time.
+// ResolveTime returns the deadline as an absolute time, or nil for never. A duration counts from the cluster's current
+// time. Repeated calls return the same time.
 func (d *Deadline) ResolveTime(ctx context.Context, a *App, b Backend) (*time.Time, error) {
 	if d.duration != 0 {
 		// Convert the duration only once, so that the result doesn't move with the clock.
@@ -90,7 +93,7 @@ func (d *Deadline) ResolveTime(ctx context.Context, a *App, b Backend) (*time.Ti
 func (d *Deadline) Remaining(ctx context.Context, a *App, b Backend) (time.Duration, error) {
 	switch {
 	case d.duration != 0:
-		return bus.ParseSeconds(d.text)
+		return bus.ParseSeconds(d.text) // parse the text again, to require whole seconds
 	case d.at.IsZero():
 		return 0, nil
 	}

@@ -23,8 +23,8 @@ func newApplyResult(application *rollout.ApplyRun, done bool) clusterApplyResult
 	return clusterApplyResult{Plan: application.Plan, Revision: application.Record().Revision(), Done: done}
 }
 
-// printApplyResult prints result with --json, and otherwise line. If another command owns stdout, it prints line on
-// stderr.
+// printApplyResult prints the outcome of `cluster apply`: as result in JSON with --json, and otherwise as the sentence
+// in line. If the apply is part of another command that prints its own result (o.NoResult), line goes to stderr.
 func printApplyResult(a *cmdutil.App, o applyOptions, result clusterApplyResult, line string) error {
 	switch {
 	case o.NoResult:
@@ -53,8 +53,8 @@ func describeApplied(o applyOptions, application *rollout.ApplyRun) string {
 		application.Record().Revision(), nodeCount-len(application.Plan.Behind()), nodeCount, filepath.Base(applied.SeenPath(o.Inventory)))
 }
 
-// printApplyPlan prints the plan of `cluster apply`: drift, changes, versions, each node's steps and warnings. It uses
-// stderr if stdout is reserved for JSON or another command's result.
+// printApplyPlan prints the plan of `cluster apply`: drift (what was changed on the nodes by other means), changes,
+// versions, each node's steps and warnings. It uses stderr if stdout is reserved for JSON or another command's result.
 func printApplyPlan(ctx context.Context, a *cmdutil.App, o applyOptions, application *rollout.ApplyRun) {
 	printSection := func(heading string, items []string) {
 		if len(items) == 0 {
@@ -79,7 +79,7 @@ func printApplyPlan(ctx context.Context, a *cmdutil.App, o applyOptions, applica
 
 	printSection("Changes:", applied.Texts(application.Plan.Changes))
 	versions := describeVersions(ctx, a, o, strings.Join(application.Versions(), " and "))
-	if application.Plan.Server != nil {
+	if application.Plan.Server != nil { // the nats-server versions
 		versions = append(versions, application.Plan.Server.String())
 	}
 	printSection("Versions:", versions)
@@ -91,18 +91,18 @@ func printApplyPlan(ctx context.Context, a *cmdutil.App, o applyOptions, applica
 	printSection("Nodes:", steps)
 
 	printSection("Warnings:", application.Plan.Warnings)
-	if application.Refusal == nil {
+	if application.Refusal == nil { // the plan can be carried out
 		application.WarnOfAccess(ctx)
 	}
 }
 
-// describeVersions returns the plan's line about releases, or nil if there is nothing to say. installed names the
-// releases that the nodes have.
+// describeVersions returns the plan's line about unibus releases, or nil if there is nothing to say. installed names
+// the releases that the nodes have, and a.Version is this unibusctl's own.
 func describeVersions(ctx context.Context, a *cmdutil.App, o applyOptions, installed string) []string {
 	switch {
 	case installed == "":
 		return nil
-	case !o.KeepsPrograms:
+	case !o.KeepsPrograms: // new binaries will be installed
 		return []string{fmt.Sprintf("the nodes have %s, and get %s", installed, o.Version(ctx, a.Version))}
 	case a.Version != "" && installed != a.Version:
 		return []string{fmt.Sprintf("the nodes keep %s; only --programs installs %s", installed, a.Version)}
@@ -119,13 +119,13 @@ func describeStep(step rollout.Step) string {
 	if step.Reload {
 		actions = append(actions, "reload")
 	}
-	if step.Joins {
+	if step.Joins { // a new node
 		actions = append(actions, "start, and copy the data of the others")
 	}
 	if len(step.Restart) > 0 {
 		actions = append(actions, "restart "+strings.Join(step.Restart, ", "))
 	}
-	if step.Behind {
+	if step.Behind { // the node is down, so it doesn't get the change
 		actions = append(actions, "stays behind")
 	}
 

@@ -51,6 +51,8 @@ type (
 // runWithStallTimeout calls work and logs its progress. It cancels work after stallTimeout without progress or, if
 // --timeout is set, after that total time instead.
 func runWithStallTimeout(ctx context.Context, a *cmdutil.App, work func(context.Context) error) error {
+	// Without --timeout, the deadline is practically unlimited. It still keeps requests from using their short default
+	// timeouts.
 	ctx, cancel := a.WithTimeout(longwork.WithLog(ctx, a.Infof), farDeadline)
 	defer cancel()
 	if a.Timeout == 0 {
@@ -72,8 +74,9 @@ func runWithStallTimeout(ctx context.Context, a *cmdutil.App, work func(context.
 	}
 }
 
-// withRawState connects to the cluster and calls do with access to the control-plane records as they are stored. If
-// busSeedPath names a seed for the NATS account BUS, do also gets access to the messages and files of rooms.
+// withRawState connects to the cluster and calls do with access to the control-plane records (users, rooms and
+// permissions) exactly as they are stored, for a backup or restore. If busSeedPath names a seed for the NATS account
+// BUS, do also gets access to the messages and files of rooms. The work is canceled if it stalls.
 func withRawState(ctx context.Context, a *cmdutil.App, dial dialFunc, busSeedPath string, do rawStateFunc) error {
 	return runWithStallTimeout(ctx, a, func(ctx context.Context) error {
 		dialRooms := sync.OnceValues(func() (*nats.Conn, error) {
@@ -102,9 +105,12 @@ func withRawState(ctx context.Context, a *cmdutil.App, dial dialFunc, busSeedPat
 				return err
 			}
 			rooms = backup.OpenRooms(nc, d.View)
-			defer debug.SetGCPercent(debug.SetGCPercent(roomsGCPercent)) // restores the previous setting on return
+
+			// Collect garbage more often, because reading rooms buffers much data. The inner call sets the new target
+			// now, and the deferred one restores the old.
+			defer debug.SetGCPercent(debug.SetGCPercent(roomsGCPercent))
 		}
-		defer rooms.Close()
+		defer rooms.Close() // safe on nil
 
 		return do(ctx, d.Live, rooms)
 	})
@@ -125,6 +131,7 @@ func withFailover(a *cmdutil.App, dial dialFunc) dialFunc {
 // retryWithRawState is like withRawState, for a backup. A node failure can break any step of a backup, so if do fails
 // because something was unavailable, it is called again on new connections, as long as mayRetry returns true.
 func retryWithRawState(ctx context.Context, a *cmdutil.App, dial dialFunc, busSeedPath string, mayRetry func() bool, do rawStateFunc) error {
+	// Set a practically unlimited deadline. Without any, logins and requests would use their short default timeouts.
 	ctx, cancel := a.WithTimeout(ctx, farDeadline)
 	defer cancel()
 
@@ -138,6 +145,8 @@ func retryWithRawState(ctx context.Context, a *cmdutil.App, dial dialFunc, busSe
 
 		firstFailedAt = cmp.Or(firstFailedAt, time.Now())
 		isLastAttempt := attempt == maxBackupAttempts || time.Since(firstFailedAt) > failoverTimeout
+
+		// A failure before do was ever called isn't retried.
 		mayBeNodeFailure := hasBegun && term.ExitCode(err) == term.ExitUnavailable
 		if isLastAttempt || !mayBeNodeFailure || !mayRetry() || stream.Pause(ctx, backupAttemptInterval) != nil {
 			return err

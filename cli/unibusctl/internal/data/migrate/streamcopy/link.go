@@ -21,7 +21,7 @@ const (
 // checkLeafLink asks for confirmation before a final run if the old cluster is connected to the unibus account as a
 // leaf node. The old streams and their active copies would then both get each new message.
 func (r *run) checkLeafLink(ctx context.Context) (err error) {
-	if !r.Final || len(r.jobs) == 0 || r.ConfirmLink == nil {
+	if !r.Final || len(r.jobs) == 0 || r.ConfirmLink == nil { // ConfirmLink is nil if the account allows no leaf nodes
 		return nil
 	}
 

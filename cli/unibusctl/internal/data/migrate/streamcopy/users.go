@@ -82,6 +82,7 @@ func findLastLogins(ctx context.Context, d Directory, account bus.AppAccount, re
 
 		// The pages go back in time, but the entries in each page are oldest first.
 		for _, entry := range slices.Backward(page) {
+			// An entry's Detail is a comma-separated list, in which the account appears as "account NAME".
 			if user := remaining[entry.User]; user != nil && slices.Contains(strings.Split(entry.Detail, ", "), "account "+string(account)) {
 				user.LastLogin = new(entry.At.UTC())
 				delete(remaining, entry.User)
