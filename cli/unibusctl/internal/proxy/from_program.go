@@ -21,7 +21,7 @@ func (s *session) filterFromClient(line []byte) (forward []byte, payloadSize int
 	if err != nil || natswire.HasVerb(line, "PONG") { // a PONG is for the proxy, which is the only one to ping the client
 		return nil, 0, err
 	}
-	s.link.countOperation(natswire.HasVerb(line, "PING"))
+	s.link.countOperation(natswire.HasVerb(line, "PING")) // tracks which operations a later PONG will confirm
 
 	switch {
 	case payloadSize > 0:
@@ -35,7 +35,7 @@ func (s *session) filterFromClient(line []byte) (forward []byte, payloadSize int
 		}
 	case natswire.HasVerb(line, "SUB"):
 		s.hasSubscribed.Store(true)
-	case natswire.HasVerb(line, "UNSUB") && s.raiser != nil:
+	case natswire.HasVerb(line, "UNSUB") && s.raiser != nil: // a hidden response may use up an auto-unsubscribing subscription
 		s.raiser.noteUnsubscribe(line)
 	}
 	return forward, payloadSize, nil
@@ -50,7 +50,7 @@ func (s *session) shouldIntercept(req request, payloadSize int) bool {
 // interceptRequest reads the payload of a client's stream or consumer request, and returns the complete operation to
 // forward, with its replica count adjusted if that is enabled. It returns nil if the operation will be sent later.
 func (s *session) interceptRequest(req request, payloadSize int) (operation []byte, err error) {
-	if payloadSize > maxUpdateSize {
+	if payloadSize > maxUpdateSize { // only a stream update is intercepted at such a size
 		return nil, errLargeUpdate
 	}
 

@@ -50,7 +50,8 @@ func (l *limitedLog) warn(kind warningKind, format string, args ...any) {
 	}
 }
 
-// shouldPrintWarning reports whether a warning is within the rate limits, and if so, counts it as printed.
+// shouldPrintWarning reports whether a warning is within the rate limits, and if so, counts it as printed. In each
+// warningInterval, a text is printed only once, and at most maxWarnings of each kind are printed.
 func (l *limitedLog) shouldPrintWarning(kind warningKind, text string) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -65,8 +65,8 @@ func (p *nodePicker) dialOrder(addresses []string) (order []string, delay time.D
 	}
 
 	order = shuffle(addresses)
-	slices.SortStableFunc(order, func(a, b string) int { return p.failedAt[a].Compare(p.failedAt[b]) })
-	if len(order) == 1 { // the address may be a load balancer
+	slices.SortStableFunc(order, func(a, b string) int { return p.failedAt[a].Compare(p.failedAt[b]) }) // an address that hasn't failed has the zero time, and so sorts first
+	if len(order) == 1 {                                                                                // the address may be a load balancer, so try it once for each node
 		order = slices.Repeat(order, clusterSize)
 	}
 	return order, min(max(2*p.dialTime, minDialDelay), maxDialDelay)
@@ -125,7 +125,7 @@ func (p *nodePicker) dialAndReport(ctx context.Context, address string, cred cre
 	node, err := p.dial(ctx, address, cred)
 	switch {
 	case err == nil:
-		p.mu.Lock()
+		p.mu.Lock() // the time of the last successful dial, from which the delay between dials is derived
 		p.dialTime = time.Since(began)
 		p.mu.Unlock()
 	case ctx.Err() != nil:

@@ -22,8 +22,8 @@ type readerFunc func([]byte) (int, error)
 
 func (f readerFunc) Read(data []byte) (int, error) { return f(data) }
 
-// newSource returns a buffered reader for conn that calls beforeRead before each read from conn, and counts those reads
-// in readSteps.
+// newSource returns a buffered reader for conn that calls beforeRead before each read from conn. It increments
+// readSteps before and after each read, so that an odd value shows that a read is waiting.
 func newSource(conn io.Reader) *source {
 	s := new(source)
 	s.Reader = bufio.NewReaderSize(readerFunc(func(data []byte) (int, error) {
@@ -82,11 +82,12 @@ func (s *sink) flush() error {
 	return nil
 }
 
-// inject sends the proxy's own operations between two relayed ones. It calls operations with the lock held.
+// inject sends the proxy's own operations between two relayed ones. It gets them by calling operations with the lock
+// held.
 func (s *sink) inject(operations func() []byte) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.isBroken {
+	if s.isBroken { // a message was cut off, so further data would become part of it
 		return
 	}
 	_, _ = s.Write(operations())
@@ -106,8 +107,8 @@ type lineFilter func(line []byte) (forward []byte, payloadSize int, err error)
 // first protocol line that has already been read, or nil.
 func relay(out *sink, in *source, line []byte, filter lineFilter) (err error) {
 	// Flush before each read. That way the proxy buffers no more than one read, and a slow receiver slows the sender
-	// down.
-	holdsLock := false // passOperation holds out.mu while it reads a payload
+	// down. passOperation already holds out.mu while it reads a payload, so beforeRead must not lock it then.
+	holdsLock := false
 	in.beforeRead = func() error {
 		if !holdsLock {
 			out.mu.Lock()
@@ -145,6 +146,6 @@ func passOperation(out *sink, in *source, line []byte, filter lineFilter) error 
 
 	_, _ = out.Write(forward) // only flush can fail
 	err = natswire.CopyPayload(out, in.Reader, payloadSize)
-	out.isBroken = err != nil
+	out.isBroken = err != nil // if the payload was cut off, nothing more may be sent
 	return err
 }

@@ -31,6 +31,7 @@ func openCredential(a *App, name string) (isFound bool, err error) {
 			WithHint("set the variable to your credential, or run: unset %s", client.CredentialVariable)
 	}
 
+	// The credential may come from stdin. The reader opens stdin only if it is read.
 	stdin := &credentialReader{a: a}
 	credential, err := client.OpenCredential(a.Getenv, name, stdin)
 	if stdin.reader != nil {
@@ -107,6 +108,8 @@ func RequireProfileFiles(a *App, what string) error {
 // store something, because a key that is trusted afresh on each run gives no protection.
 type noTrustFile struct{}
 
+// Update implements client.TrustStore for a user without a trust file. It rejects any change that would store
+// something, because a key that is trusted afresh on each run gives no protection.
 func (noTrustFile) Update(change func(*client.Trust) error) error {
 	return client.MemoryTrust().Update(func(t *client.Trust) error {
 		// Apply the change to an empty store, and accept it only if the store stays empty.

@@ -20,7 +20,8 @@ func FormatJoinCommand(a *App, token, pin string) string {
 		line = bus.Command("unibusctl join %s %s --ca %s", a.Settings.APIURL, token, bus.SystemCA)
 	}
 
-	// Include the inviting admin's key. The invite reaches the user out of band, so no server can forge that key.
+	// Include the inviting admin's key, so that the new user can trust it. The invite reaches the user out of band, so
+	// no server can forge that key.
 	if id, err := a.Signer(); err == nil && !a.Settings.Direct {
 		line += " --admin " + id.Key().NKey()
 	}
@@ -56,7 +57,7 @@ func CAPin(ctx context.Context, a *App) (string, error) {
 		return "", err
 	}
 	for _, h := range health {
-		if h.CA != nil {
+		if h.CA != nil { // the CA that verified this node's certificate
 			return join.Fingerprint(h.CA), nil
 		}
 	}
@@ -76,7 +77,7 @@ func DescribeHosts(r bus.InviteReuse) string {
 // DescribeInvite says who can join with an invite and for how long, such as "member bob for 24h0m0s".
 func DescribeInvite(invite bus.InviteInfo) string {
 	text := string(invite.Role)
-	if invite.Reusable != nil {
+	if invite.Reusable != nil { // a reusable invite is for several hosts, so describe those instead
 		text = DescribeHosts(*invite.Reusable)
 	}
 	if invite.Handle != "" {

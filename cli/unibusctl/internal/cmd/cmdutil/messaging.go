@@ -15,7 +15,7 @@ import (
 func NewMessagingSession(a *App, m MemberClient, name string) *messaging.Session {
 	cfg := client.DialConfig{
 		URLs: strings.Split(a.Settings.NATSURL, ","), CAFile: a.Settings.CA, Identity: m.Id, Name: name, API: m.API,
-		Keys: m.Keys, Once: true,
+		Keys: m.Keys, Once: true, // Once: don't retry the first connection
 		OnRotated: func(to bus.UserKey) {
 			a.Infof("WARNING: your key was replaced by the new key %s. If you don't recognize the new key, ask an admin immediately to "+
 				"run: unibusctl user revoke YOUR_USERNAME", to)

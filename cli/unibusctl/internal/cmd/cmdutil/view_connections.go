@@ -11,7 +11,8 @@ import (
 
 // DescribeClient returns the name, language and version that a client reports, on one line.
 func DescribeClient(c bus.ConnectionInfo) string {
-	if c.Line { // a direct connection for publishing to durable rooms
+	// This isn't a NATS connection, but a direct one for publishing to durable rooms, which has no language or version.
+	if c.Line {
 		return term.OneLine(strings.TrimSpace(c.Name + " (line)"))
 	}
 	client := strings.TrimSpace(fmt.Sprintf("%s %s %s", c.Name, c.Lang, c.Version))

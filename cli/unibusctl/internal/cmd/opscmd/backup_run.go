@@ -96,6 +96,7 @@ func (j *backupJob) load(a *cmdutil.App) (err error) {
 		return fmt.Errorf("cannot read the credentials for uploading backups: %w", err)
 	}
 
+	// List the directories that are deleted after the job, so that a backup left in one of them isn't taken as stored.
 	j.scratchDirs = []string{j.workDir}
 	if isSystemdUnit := a.Getenv("RUNTIME_DIRECTORY") == j.workDir; isSystemdUnit { // the unit has PrivateTmp, so these are its own too
 		j.scratchDirs = append(j.scratchDirs, "/tmp", "/var/tmp")
@@ -138,7 +139,7 @@ func (j *backupJob) uploadCommand(timeout time.Duration) backup.Command {
 		Supervisor: new(supervisor.Supervisor),
 		Hint:       "check the backup destination, its credentials, and BACKUP_PLACE or BACKUP_COMMAND in nodes.env. The node retries the upload automatically",
 
-		ScratchDirs: j.scratchDirs,
+		ScratchDirs: j.scratchDirs, // deleted afterwards, so a backup left in one doesn't count as stored
 	}
 }
 
@@ -169,6 +170,7 @@ func (j *backupJob) runFull(ctx context.Context, a *cmdutil.App) error {
 		Declaration: j.schedule,
 		Node:        j.node,
 		Dir:         j.dir,
+		// These digests let the scheduler detect a change of settings or of the destination.
 		Settings:    digestOfSettings(j.schedule, j.secrets),
 		Destination: digestOfSettings(j.schedule.Command, j.secrets),
 		IsForced:    isForced,
@@ -193,7 +195,7 @@ func (j *backupJob) create(ctx context.Context, a *cmdutil.App, destination back
 	busSeed := filepath.Join(j.credentialsDir, "membership-bus.nk")
 
 	hasBegun := false
-	mayRetry := func() bool { return summary.File == "" }
+	mayRetry := func() bool { return summary.File == "" } // retry only if no file was written
 	dial := cmdutil.DialMembership(a, j.seed())
 	err = retryWithRawState(ctx, a, dial, busSeed, mayRetry, func(ctx context.Context, live *admin.Live, rooms *backup.Rooms) error {
 		if live.View.State().UserRecordCount() == 0 {
@@ -255,7 +257,8 @@ func (j *backupJob) runState(ctx context.Context, a *cmdutil.App) error {
 	}
 	defer lock.Close() //nolint:errcheck // nothing was written to it
 
-	// The cursor tracks only changes to records. Use a digest to also detect a new inventory, key or destination.
+	// The backup cursor tracks only changes to records. To also upload after a change of the inventory, key or
+	// destination, compare a digest of those with the one saved at the last upload.
 	settingsFile := filepath.Join(dir, "settings")
 	settings := digestOfSettings(j.schedule, j.secrets, j.appliedFiles)
 	uploadedSettings, _ := os.ReadFile(settingsFile) // an error only causes one extra upload

@@ -113,6 +113,8 @@ func (c *clusterInit) run(ctx context.Context) error {
 	if err := c.loadOrBuildInventory(ctx); err != nil {
 		return err
 	}
+
+	// Use the ssh logins exactly as the operator typed them.
 	if len(c.logins) > 0 {
 		remote.UseWrittenLogins(ctx, c.cluster.Inventory)
 	}
@@ -131,7 +133,7 @@ func (c *clusterInit) run(ctx context.Context) error {
 		return c.writeInventoryOnly()
 	case c.cluster.HasStarted() && !isUnfinished:
 		return c.reportInstalled(ctx)
-	case !isUnfinished && term.Exists(applied.SeenPath(c.files.Inventory)):
+	case !isUnfinished && term.Exists(applied.SeenPath(c.files.Inventory)): // the .seen file shows that this inventory was applied before
 		return bus.E(bus.Conflict, "cannot install: inventory file %s belongs to a cluster that was installed before. The hosts have "+
 			"none of that cluster's data, so you may need to restore the cluster from a backup instead", c.files.Inventory).
 			WithHint("to restore that cluster: unibusctl recovery restore; to continue after deploy stage: " +
@@ -305,7 +307,7 @@ func (c *clusterInit) describeNodes() (lines []string) {
 				term.FormatSize(m.MemoryBytes), term.FormatSize(m.Store.UsableBytes())))
 	}
 
-	if inv.AllowsPacing() {
+	if inv.AllowsPacing() { // slowing down new connections during a reconnect storm
 		lines = append(lines, inventory.PacingNote)
 	}
 	if note := nodes.ExtraNodesNote(len(inv.Nodes)); note != "" {

@@ -81,7 +81,8 @@ func (p *Plan) Write(dir string, force bool) (paths []string, err error) {
 		existing, _ := bus.ReadText(path) // an unreadable file counts as different
 		existing = bytes.ReplaceAll(existing, []byte("\r\n"), []byte("\n"))
 
-		// A file from an earlier plan starts with the same heading.
+		// A file from an earlier plan starts with the same first line. For the accounts file, only the start of that
+		// line is the same in every release.
 		isFromPlan := bytes.HasPrefix(existing, f.Text[:bytes.IndexByte(f.Text, '\n')]) || bytes.HasPrefix(existing, []byte(accountsHeading))
 		switch {
 		case !term.Exists(path) || bytes.Equal(existing, f.Text): // new or unchanged
