@@ -104,6 +104,8 @@ func (a *App) OpenLive(ctx context.Context, opts LiveOptions) (*DirectBackend, e
 		}
 	}
 
+	// By is the deadline for loading the records, and Patience the timeout for writing an audit entry. The callbacks
+	// report that a change is waiting for an unresponsive service, can't be audited, or has needed a bigger bucket.
 	live, err := admin.Open(ctx, admin.OpenOptions{
 		Conn: nc, Now: a.Now, By: deadline, Loading: onLoading, Raw: opts.Raw, Contents: rooms, Patience: auditTimeout,
 		Waiting: func(h lease.Holder, left time.Duration) {
@@ -130,7 +132,7 @@ func (a *App) OpenLive(ctx context.Context, opts LiveOptions) (*DirectBackend, e
 	}
 
 	rooms.view = live.View
-	if rollbackWarning, _ := live.View.DetectedRollback(); rollbackWarning != "" {
+	if rollbackWarning, _ := live.View.DetectedRollback(); rollbackWarning != "" { // the cluster has lost recent records
 		a.Infof("WARNING: %s", rollbackWarning)
 	}
 	return &DirectBackend{live, a, rooms}, nil
@@ -169,10 +171,10 @@ func (d *DirectBackend) CreateRoom(ctx context.Context, r bus.NewRoom) (bus.Chan
 	return d.Live.CreateRoom(ctx, r)
 }
 
-// HideMessage deletes a message. It rejects a sequence number that does not exist yet, because the message that later
-// gets it would be unreadable.
+// HideMessage deletes a message from a room. It rejects a sequence number that does not exist yet, because the message
+// that later gets it would be unreadable.
 func (d *DirectBackend) HideMessage(ctx context.Context, id bus.RoomID, seq uint64) (bus.Change, error) {
-	if room, _, _ := d.View.State().Room(id); room.Durable && !room.Hidden.Has(seq) {
+	if room, _, _ := d.View.State().Room(id); room.Durable && !room.Hidden.Has(seq) { // Hidden lists the messages that are already deleted
 		nc, err := d.rooms.connect(ctx)
 		if nc != nil { // nil if the membership seed is missing, so the check is skipped
 			defer nc.Close()
@@ -221,11 +223,11 @@ func (r *roomStorage) withConn(ctx context.Context, skippedWarning string, do fu
 	return do(nc)
 }
 
-// Ensure creates or updates the stream that stores a room's messages. If the seed is missing, it returns
-// admin.ErrLater.
+// Ensure creates or updates the stream that stores a room's messages. hidden lists the room's deleted messages. If the
+// seed for the NATS account BUS is missing, it returns admin.ErrLater, which leaves the work to a membership service.
 func (r *roomStorage) Ensure(ctx context.Context, id bus.RoomID, retention bus.Retention, hidden bus.Sequences) error {
 	skippedWarning := fmt.Sprintf("room %s stores nothing until a unibus-membership has made its stream", id)
-	skippedErr := admin.ErrLater
+	skippedErr := admin.ErrLater // stays set if withConn doesn't call the function
 	err := r.withConn(ctx, skippedWarning, func(nc *nats.Conn) error {
 		skippedErr = nil
 

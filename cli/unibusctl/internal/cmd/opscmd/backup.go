@@ -167,7 +167,7 @@ func runBackupCreate(ctx context.Context, a *cmdutil.App, o backupCreateOptions,
 	if o.dir != "" {
 		o.out = filepath.Join(o.dir, backup.FileName(a.Now()))
 	}
-	destination := backup.Target{Path: o.out, NameIfIncomplete: o.dir != ""}
+	destination := backup.Target{Path: o.out, NameIfIncomplete: o.dir != ""} // in --dir, an incomplete backup gets a name that says so
 	if o.out == "-" {
 		if destination.Stdout, err = a.Stdout(); err != nil {
 			return err

@@ -97,7 +97,7 @@ func (o applyOptions) rolloutOptions(a *cmdutil.App) (options rollout.ApplyOptio
 		Options: rollout.Options{Inventory: o.Inventory, Access: access, Endpoints: o.reach(a, inv), GateTimeout: a.Timeout, Live: a.OpenPatiently},
 		Files:   o.Options, Sources: o.Sources, Lost: o.Lost, Moves: o.Moves, SkipsChecks: o.SkipsChecks,
 	}
-	options.Sources.KeepsPrograms = !o.Programs && o.Bin == "" && o.Units == ""
+	options.Sources.KeepsPrograms = !o.Programs && o.Bin == "" && o.Units == "" // keep the installed binaries unless a flag asks for new ones
 	options.DiscardsLastCopies = o.DiscardsLastCopies
 	options.IgnoresIncomplete = o.IgnoresIncomplete
 	options.RestartsForSettings = o.Restart
@@ -120,7 +120,7 @@ func applyCluster(ctx context.Context, a *cmdutil.App, o applyOptions) error {
 	if o.DryRun || o.Check {
 		return previewApply(ctx, a, o, options)
 	}
-	options.Files.Operator = auditLog.Operator(ctx)
+	options.Files.Operator = auditLog.Operator(ctx) // who runs the command, for the record of applied settings
 
 	// operation.Run plans again after the confirmation, and each plan replaces the previous one.
 	var application *rollout.ApplyRun
@@ -141,6 +141,8 @@ func applyCluster(ctx context.Context, a *cmdutil.App, o applyOptions) error {
 	// On success, clear the reminders about interrupted commands that this run supersedes.
 	op := operation.Operation{Action: "cluster.apply", Hosts: hosts, Log: auditLog, Plan: plan}
 	op.Finishes = []string{"cluster.apply", "cluster.stage", "cluster.rollback"} // repeating a rollback now would undo this run
+
+	// A run that installs binaries leaves its own kind of reminder, because only another such run can finish it.
 	if !options.Sources.KeepsPrograms {
 		op.NotedAs = "cluster.apply-programs"
 		op.Finishes = append(op.Finishes, op.NotedAs)
@@ -155,19 +157,21 @@ func applyCluster(ctx context.Context, a *cmdutil.App, o applyOptions) error {
 // operationPlan converts a planned rollout into the form that operation.Run needs: what to show, ask, audit and do.
 func (o applyOptions) operationPlan(ctx context.Context, a *cmdutil.App, application *rollout.ApplyRun) operation.Plan {
 	plan := operation.Plan{
-		Show:       func() { printApplyPlan(ctx, a, o, application) },
-		Refusal:    application.Refusal,
-		Terms:      application.Terms(),
-		Wait:       application.WaitForGate,
-		Changes:    applied.Texts(application.Plan.Changes),
+		Show:    func() { printApplyPlan(ctx, a, o, application) },
+		Refusal: application.Refusal,
+		Terms:   application.Terms(),
+		Wait:    application.WaitForGate,
+		Changes: applied.Texts(application.Plan.Changes),
+		// A change normally needs its audit entry first. That doesn't apply if it only removes access, or if the
+		// cluster has no quorum to write one.
 		NeedsAudit: !onlyRemovesAccess(application.Plan.Changes) && !application.IsClusterStopped(),
-		IsUnproven: application.Plan.CheckDone() != nil,
+		IsUnproven: application.Plan.CheckDone() != nil, // a node that is down will miss the change
 		Act:        application.Run,
 	}
 
 	// If the caller has limited which changes are allowed, reject any others.
 	if o.Confirmed != nil && plan.Refusal == nil {
-		if unconfirmed := slices.DeleteFunc(slices.Clone(application.Plan.Changes), o.Confirmed); len(unconfirmed) > 0 {
+		if unconfirmed := slices.DeleteFunc(slices.Clone(application.Plan.Changes), o.Confirmed); len(unconfirmed) > 0 { // Confirmed returns true for an allowed change
 			plan.Refusal = bus.E(bus.Conflict, "your files have other changes that the nodes don't have yet: %s",
 				strings.Join(applied.Texts(unconfirmed), "; ")).WithHint("undo them, or first run: unibusctl cluster apply")
 		}
@@ -186,9 +190,12 @@ func (o applyOptions) operationPlan(ctx context.Context, a *cmdutil.App, applica
 		}
 	}
 
-	if len(plan.Changes) == 0 {
+	if len(plan.Changes) == 0 { // nothing has changed, but the nodes still have to reload or restart
 		plan.Changes = []string{"activate the files that the nodes have"}
 	}
+
+	// Ask for confirmation, unless the plan is just the edit that the command asked for, and only adds things or raises
+	// limits.
 	if isHarmlessEdit := o.Edit != nil && application.IsOnlyEdit(*o.Edit) && application.Plan.IsHarmless(); !isHarmlessEdit {
 		plan.Question = cmp.Or(o.Question, "apply this?")
 	}
@@ -246,7 +253,7 @@ func previewApply(ctx context.Context, a *cmdutil.App, o applyOptions, options r
 // go ahead even if the audit log can't be written.
 func onlyRemovesAccess(changes []applied.Change) bool {
 	for _, c := range changes {
-		if c.Effect != applied.Ends {
+		if c.Effect != applied.Ends { // Ends means that the change removes access
 			return false
 		}
 	}

@@ -27,6 +27,8 @@ var (
 // lines somewhere that Read doesn't look. Otherwise an empty log would be mistaken for one without problems.
 func checkLogSettings(ctx context.Context, h *remote.Host) error {
 	names := []string{nodeconf.CommonConf, nodeconf.LocalConf}
+
+	// Each round reads one level of includes.
 	for range maxIncludeDepth {
 		files, err := h.Read(ctx, names...)
 		if err != nil {
@@ -36,6 +38,7 @@ func checkLogSettings(ctx context.Context, h *remote.Host) error {
 		// Collect the included files for the next round.
 		names = nil
 		for _, name := range slices.Sorted(maps.Keys(files)) {
+			// Strip the comments, and find each "key value" pair.
 			for _, match := range settingPattern.FindAllStringSubmatch(commentPattern.ReplaceAllString(string(files[name]), ""), -1) {
 				key, value := strings.ToLower(match[1]), strings.Trim(match[2], `"'`)
 				if key == "include" {

@@ -66,6 +66,7 @@ func decodeJWT(source value, text string) (claims, error) {
 		return claims{}, errors.New("the JWT has an invalid signature")
 	}
 
+	// Reuse source for the "nats" object, so that its fields keep the file or setting as their location.
 	source.raw = fields.NATS
 	kind, _ := fields.NATS["type"].(string)
 	return claims{kind, fields.Subject, fields.Issuer, fields.Name, fields.IssuedAt, fields.Expires, fields.Begins, source}, nil
@@ -100,6 +101,7 @@ func (r *reader) addJWT(source value, text string) {
 		return
 	}
 
+	// Keep the newer of the two, and leave the older in jwt.
 	if jwt.issuedAt > r.jwts[i].issuedAt {
 		r.jwts[i], jwt = jwt, r.jwts[i]
 	}

@@ -162,6 +162,7 @@ func (p *Program) describeOldLogin() string {
 func (p *Program) describeNewLogin() string {
 	switch {
 	case p.NKey != "" && p.OldLogin == oldconf.LoginCreds:
+		// unibus ignores the JWT in a creds file, so the application must also give its public key in the server URL.
 		return "the same file, and its key in the URL"
 	case p.NKey != "":
 		return "the same nkey"
@@ -188,7 +189,7 @@ func (p *printer) writeFindings(plan *Plan, kind Kind) {
 		if f.Instead != "" {
 			p.writeWrapped("  Do:    ", f.Instead)
 		}
-		if f.Leaf != "" {
+		if f.Leaf != "" { // an alternative that uses a leaf node
 			p.writeWrapped("  Or:    ", f.Leaf)
 		}
 	}

@@ -58,7 +58,8 @@ func (p *planner) applyUsage() error {
 	return nil
 }
 
-// accountOfLogin returns the planned account that the login behind u belongs to, or nil if that can't be determined.
+// accountOfLogin returns the planned account that a login to the old cluster belongs to, or nil if that can't be
+// determined. u is what was read with that login.
 func (p *planner) accountOfLogin(u oldcluster.Usage) *Account {
 	if u.Account != "" {
 		return p.account(u.Account)
@@ -83,6 +84,7 @@ func isUser(u oldconf.User, nameOrKey string) bool {
 // applyUsage stores the account's own streams and connections from u, skipping whichever of the two couldn't be read.
 func (a *Account) applyUsage(u oldcluster.Usage) {
 	if u.StreamsErr == nil {
+		// A system account login sees all accounts, so keep only this one's. Any other login sees only its own.
 		a.streams = slices.DeleteFunc(slices.Clone(u.Streams), func(s oldcluster.Stream) bool { return u.IsSystem && s.Account != a.old.ID })
 		slices.SortFunc(a.streams, func(x, y oldcluster.Stream) int { return cmp.Compare(x.Config.Name, y.Config.Name) })
 		a.Usage = &Usage{Streams: len(a.streams)}
@@ -132,9 +134,10 @@ func (a *Account) connectionsOf(u oldconf.User) []oldcluster.Connection {
 }
 
 // connectedAs describes the old cluster's current connections of one kind, such as mqtt or Leafnode, for a finding's
-// "Who" list. For each account, it gives the usernames and then the number of connections.
+// "Who" list. For each account, it gives the usernames and then the number of connections, such as "3 connections to
+// shop now".
 func (p *planner) connectedAs(kind string) (who []string) {
-	isOfKind := func(c oldcluster.Connection) bool { return c.Kind == kind || c.Type == kind }
+	isOfKind := func(c oldcluster.Connection) bool { return c.Kind == kind || c.Type == kind } // the server reports a leaf node in Kind, and MQTT or WebSocket in Type
 	for _, a := range p.Accounts {
 		if count := len(slices.DeleteFunc(slices.Clone(a.connections), func(c oldcluster.Connection) bool { return !isOfKind(c) })); count > 0 {
 			who = append(who, a.handles(func(program *Program) bool { return slices.ContainsFunc(a.connectionsOf(program.old), isOfKind) })...)
