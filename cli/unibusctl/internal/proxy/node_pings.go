@@ -20,10 +20,11 @@ type nodePinger struct {
 	sending  singleTask
 }
 
-// pingIfDue pings the node if this link needs a ping of its own, or if no other link has just pinged that node. It must
-// be called once in each watchInterval.
+// pingIfDue pings the node if this link (one client's connection to the node) needs a ping of its own, or if no other
+// link has just pinged that node. It must be called once in each watchInterval.
 func (p *nodePinger) pingIfDue() {
-	if p.sending.isRunning.Load() || p.link.awaitsPong() { // a blocked link must leave the probe to the others
+	// If this link's last ping is still being sent or awaits its PONG, leave it to the other links to test the node.
+	if p.sending.isRunning.Load() || p.link.awaitsPong() {
 		return
 	}
 	if p.needsOwnPing() || p.session.proxy.nodes.claimProbe(p.link.facts.Name) {
@@ -46,9 +47,9 @@ func (p *nodePinger) needsOwnPing() bool {
 	case lastBreak != nil && !lastBreak.Before(p.pingedAt):
 		// A load balancer that dropped another link may have dropped this one too.
 		return true
+	// readSteps is odd while a read is waiting. So an even count means that the proxy isn't reading from the node: it
+	// is waiting for a slow client, and can't answer the node's pings.
 	case p.link.in.readSteps.Load()%2 == 0:
-		// An even count means that the proxy isn't reading from the node. It is waiting for a slow client, and can't
-		// answer the node's pings.
 		return true
 	}
 	return time.Since(p.pingedAt) >= idlePingInterval

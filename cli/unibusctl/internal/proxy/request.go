@@ -47,7 +47,7 @@ func parseRequest(line []byte, payloadSize int) (req request, ok bool) {
 	case natswire.HasVerb(line, "HPUB") && (count == 4 || count == 5):
 		subjects = fields[1 : count-2]
 		size, err := strconv.Atoi(fields[count-2])
-		if err != nil || size < 0 || size > payloadSize-len("\r\n") {
+		if err != nil || size < 0 || size > payloadSize-len("\r\n") { // payloadSize includes the final CRLF
 			return req, false
 		}
 		req.headerSize = size
@@ -59,7 +59,7 @@ func parseRequest(line []byte, payloadSize int) (req request, ok bool) {
 	if len(subjects) > 1 {
 		req.reply = subjects[1]
 	}
-	req.lineStart = strings.Join(fields[:len(fields)-1], " ")
+	req.lineStart = strings.Join(fields[:len(fields)-1], " ") // without the size, which changes if the payload is rewritten
 
 	for _, endpoint := range []string{"STREAM.CREATE.", "STREAM.UPDATE.", "CONSUMER.CREATE.", "CONSUMER.DURABLE.CREATE."} {
 		if names, found := strings.CutPrefix(req.subject, prefix+endpoint); found {

@@ -127,16 +127,16 @@ func fetchUsernames(ctx context.Context, a *cmdutil.App, userFilter string) (map
 		usernames[u.NKey] = u.Handle
 	}
 
-	// The logs are needed most when the cluster is down, so a failed lookup is only a warning, unless the filter is a
-	// username (parseErr == nil) and so depends on the result.
-	_, parseErr := bus.ParseHandle(userFilter)
+	// The logs are needed most when the cluster is down, so a failed lookup is only a warning. The exception is a
+	// filter by username, which depends on the lookup. The filter is a username if it parses as one.
+	_, usernameErr := bus.ParseHandle(userFilter)
 	isKnown := slices.ContainsFunc(users, func(u bus.UserInfo) bool { return string(u.Handle) == userFilter })
 	switch {
-	case err != nil && parseErr == nil:
+	case err != nil && usernameErr == nil:
 		return nil, err
 	case err != nil:
 		a.Infof("WARNING: cannot look up usernames, so users are shown by their keys: %v", err)
-	case parseErr == nil && !isKnown:
+	case usernameErr == nil && !isKnown:
 		return nil, bus.E(bus.NotFound, "there is no user %s", userFilter).WithHint("unibusctl user list")
 	}
 	return usernames, nil
@@ -145,7 +145,7 @@ func fetchUsernames(ctx context.Context, a *cmdutil.App, userFilter string) (map
 // printServerLogs prints the log entries as a table, followed by hints on how to investigate them. Without --user, it
 // limits the number of entries for each user.
 func printServerLogs(a *cmdutil.App, report serverlog.Report, usernames map[string]bus.Handle, o clusterLogsOptions) error {
-	for _, node := range report.Cut {
+	for _, node := range report.Cut { // the nodes whose logs were truncated
 		a.Infof("WARNING: node %s has too many matching log lines, so only the newest are counted", node)
 	}
 	if a.JSON {
@@ -193,9 +193,9 @@ func checkViolationCommand(e serverlog.Entry, user string) string {
 	return term.OneLine(bus.Command("unibusctl acl can-i %s publish %s --account %s", user, e.Subject, e.Account))
 }
 
-// limitEntriesPerUser returns the log entries to show. It hides all but the first (newest) maxLogRowsPerUser of each
-// user, and all entries of the temporary users that `unibusctl doctor` creates. hiddenUsers names both kinds of users,
-// because someone could otherwise hide behind a username that looks like one of doctor's.
+// limitEntriesPerUser returns the log entries to show: the first (newest) maxLogRowsPerUser of each user, and none of
+// the test users that `unibusctl doctor` creates. hiddenUsers names every user with hidden entries. That includes the
+// test users, because someone could otherwise hide behind a username that looks like theirs.
 func limitEntriesPerUser(entries []serverlog.Entry, nameOf func(nkey string) string) (shown []serverlog.Entry, hiddenUsers []string) {
 	rowsByUser := map[string]int{}
 	for _, e := range entries {

@@ -41,12 +41,13 @@ func (r *reader) readOperatorMode() {
 		r.err = bus.E(bus.Invalid, "cannot combine the JWTs with this configuration file: the file defines users of its own, "+
 			"so its server doesn't accept JWTs").
 			WithHint("pass either the configuration file or the JWTs, but not both")
-	case len(operators) > 1 && !r.isOperatorMode:
+	case len(operators) > 1 && !r.isOperatorMode: // several are allowed only if a configuration file is in operator mode
 		r.err = bus.E(bus.Invalid, "only one NATS operator can be migrated at a time, but %s and %s are different operators",
 			operators[0].nats.location(), operators[1].nats.location()).
 			WithHint("pass the directory of a single operator")
 	}
 
+	// Replace any accounts from the configuration file.
 	r.Accounts = nil
 	clear(r.accountsByID)
 	r.isOperatorMode = true
@@ -134,7 +135,7 @@ func (r *reader) readAccountJWT(jwt claims) *Account {
 			}
 		case "trace":
 			r.recordSetting(field, "tracing", a.ID)
-		case "imports", "signing_keys", "strict_signing_key_usage", "revocations", "default_permissions":
+		case "imports", "signing_keys", "strict_signing_key_usage", "revocations", "default_permissions": // read elsewhere, with the imports and users
 		default:
 			r.recordOtherClaim(field, "accounts.", "cluster_traffic", a.ID)
 		}
@@ -271,9 +272,11 @@ func (r *reader) readImportClaim(a *Account, v value) {
 	}
 }
 
-// isImportAuthorized reports whether the activation rules allow an import. They reject it if only private exports cover
-// it, and token, its activation token, is valid for none of them. If the token is valid for a private export, the
-// importer is added to that export's Importers.
+// isImportAuthorized reports whether the old servers' activation rules allow an import. A private export can be
+// imported only with a valid activation token. So the result is false if only private exports cover the import, and
+// token is valid for none of them. An import that no export covers is left for the plan to report.
+//
+// If token is valid for a private export, the importer is added to that export's Importers.
 func (r *reader) isImportAuthorized(importer *Account, imp Import, token value) bool {
 	exporter, isKnown := r.accountJWT(imp.From)
 	if !isKnown {
@@ -287,7 +290,7 @@ func (r *reader) isImportAuthorized(importer *Account, imp Import, token value) 
 
 	isRejected := false
 	for n, exportClaim := range r.items(exporter.nats.get("exports")) {
-		export := &r.Account(imp.From).Exports[n]
+		export := &r.Account(imp.From).Exports[n] // Exports is in the same order as the JWT's list
 		switch {
 		case export.IsService != imp.IsService || !wildcard.Covers(export.Subject, imp.Subject): // this export doesn't cover the import
 		case !export.IsPrivate:

@@ -36,10 +36,11 @@ func (r *reader) readUserJWT(jwt claims, operators []claims) {
 		r.expandTemplates(&user, jwt, account)
 	}
 
-	if r.number(effectiveClaims.get("subs")) == 0 || r.number(account.nats.get("limits").get("subs")) == 0 { // a JWT omits a limit of 0
+	// A JWT omits a limit of 0, so a missing subscription limit allows none.
+	if r.number(effectiveClaims.get("subs")) == 0 || r.number(account.nats.get("limits").get("subs")) == 0 {
 		user.Restrictions = append(user.Restrictions, "only without subscriptions")
 	}
-	if user.Permissions.isZero() {
+	if user.Permissions.isZero() { // a user without permissions gets the account's defaults
 		r.readUserClaims(&user, account.nats.get("default_permissions"), a.ID)
 	}
 
@@ -186,7 +187,7 @@ func (r *reader) templateValues(call string, user, account claims) (values []str
 	// tag(NAME) yields the value of each of the user's NAME:VALUE tags. account-tag(NAME) uses the account's tags.
 	if match := tagCallPattern.FindStringSubmatch(call); match != nil {
 		owner := user
-		if match[1] != "" {
+		if match[1] != "" { // the call has the prefix "account-"
 			owner = account
 		}
 		for _, tag := range r.texts(owner.nats.get("tags")) {

@@ -72,6 +72,8 @@ func (p *planner) userNameRequest(a *Account, u oldconf.User) nameRequest {
 	request := nameRequest{identity: a.old.ID + "/" + cmp.Or(u.NKey, u.Name)}
 	switch {
 	case u.Name != "":
+		// A --rename entry can name the user in any of these ways. Without one, prefer the old name, and then
+		// ACCOUNT-NAME.
 		request.chosen = p.chosenName(a.OldName+"/"+u.Name, u.NKey, u.Name)
 		request.candidates = []string{toName(u.Name, "user"), toName(string(a.Name)+"-"+u.Name, "user")}
 	case u.NKey != "":
@@ -130,8 +132,9 @@ func assignNames(requests []nameRequest, isAllowed func(string) bool) ([]string,
 	return names, nil
 }
 
-// candidate returns the name to try in a round of assignNames. Once the listed candidates run out, it appends a hash of
-// the request's identity. In later rounds the hash also covers position, the request's index, to make the name unique.
+// candidate returns the name that the request tries in the given round of assignNames. It tries the listed candidates
+// first. The next round appends a hash of the request's identity to the first of them. If even that fails, the hash
+// also covers the round and position (the request's index), so that the name becomes unique.
 func (r nameRequest) candidate(round, position int) string {
 	if round < len(r.candidates) {
 		return r.candidates[round]
@@ -160,9 +163,10 @@ var (
 // toName converts text to a valid account name or username. If the name wouldn't start with a letter, it gets
 // fallbackPrefix.
 func toName(text, fallbackPrefix string) string {
+	// Remove the accents, and turn each run of other invalid characters into a dash.
 	text = accentPattern.ReplaceAllString(norm.NFD.String(strings.ToLower(text)), "")
 	name := strings.Trim(separatorPattern.ReplaceAllString(text, "-"), "-_")
-	if name == "" || name[0] < 'a' {
+	if name == "" || name[0] < 'a' { // starts with a digit, which sorts before the letters
 		name = fallbackPrefix + "-" + name
 	}
 	return strings.TrimRight(name[:min(len(name), maxNameLength)], "-")

@@ -16,7 +16,8 @@ type explanation struct {
 	connectionKind string // the kind of connection that uses the setting, if the old cluster reports that
 }
 
-// explanationOf returns the text of the finding for an old server setting. It returns false if the setting needs none.
+// explanationOf returns the kind, text and advice of the finding for an old server setting. It returns false if the
+// setting needs no finding.
 func explanationOf(setting string) (explanation, bool) {
 	cannotMove := func(what, instead string) explanation {
 		return explanation{kind: CannotMove, what: what, instead: instead}
@@ -31,6 +32,7 @@ func explanationOf(setting string) (explanation, bool) {
 		return moreRights("An account has no limit "+limit+" of its own.", "The limits that it has are in: unibusctl help declare-accounts"), true
 	}
 
+	// The entries with a fourth field name the kind of connection that uses the setting.
 	e, ok := map[string]explanation{
 		"leafnodes": {CannotMove, "Leaf nodes: their logins do not move, and the nodes open no such connection themselves.", relay, "Leafnode"},
 		"gateway":   cannotMove("Gateways: unibus is one cluster of three nodes, and joins no other.", relay),
@@ -84,6 +86,7 @@ func explanationOf(setting string) (explanation, bool) {
 // a finding, or lists the setting in p.Replaced if applications won't notice the difference.
 func (p *planner) reportSettings() {
 	for _, setting := range p.old.Settings {
+		// A setting has an explanation if applications will notice that it is gone.
 		explained, isExplained := explanationOf(setting.Name)
 		oldAccount := p.old.Account(setting.Account)
 		switch {
@@ -95,7 +98,7 @@ func (p *planner) reportSettings() {
 			})
 		case setting.Name == "http_port" && !p.old.Server.HasOpenMonitor: // other hosts couldn't reach the old monitor port either
 			p.Replaced = append(p.Replaced, setting.Name)
-		case !isExplained || (oldAccount != nil && oldAccount.IsSystem):
+		case !isExplained || (oldAccount != nil && oldAccount.IsSystem): // nobody will notice, or it belongs to the system account
 			// List the cluster, tls and resolver blocks once each, instead of listing every setting in them.
 			block, _, _ := strings.Cut(setting.Name, ".")
 			if block != "cluster" && block != "tls" && block != "resolver" {
