@@ -22,7 +22,8 @@ func (s State) canBeCharged(k bus.UserKey, m bus.Membership) bool {
 }
 
 // Payer returns the newest key of the user whose quota a room's storage is charged to. That is whoever last raised the
-// room's limit, or else its creator, provided that they are still an active owner or admin.
+// room's limit, or else its creator, provided that they are still an active owner or admin. Otherwise it is the
+// longest-standing owner.
 func (s State) Payer(id bus.RoomID) bus.UserKey {
 	r, _, _ := s.Room(id)
 	if s.Level < stream.Level7 { // older releases always charge the creator

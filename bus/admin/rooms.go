@@ -112,13 +112,15 @@ func (l *Live) Members(_ context.Context, id bus.RoomID, includeFormer bool) ([]
 	return access.MemberInfos(l.View.State(), id, includeFormer), nil
 }
 
-// createStream creates the stream of a new durable room, and sets opts.Begun if it did. Call it before writing the
-// room's record; in the reverse order, an interruption could leave a room that stores nothing.
+// createStream creates the stream of a new durable room. If it did, it sets opts.Begun, so that the room's record says
+// that the stream exists. Call it before writing that record; in the reverse order, an interruption could leave a room
+// that stores nothing.
 //
 // precheck must return an error if the Store would reject the room's owner. A stream without a room reserves its space
 // permanently, so a user could otherwise use up the storage with rejected rooms.
 func (l *Live) createStream(ctx context.Context, id bus.RoomID, opts *bus.RoomOptions, precheck func() error) (err error) {
-	// If the room exists, the Store rejects it. Without Contents, the membership services create the stream.
+	// Do nothing if the room exists, which the Store will reject, or if it needs no stream. If l.Contents is nil, the
+	// membership services create the stream instead.
 	if _, _, exists := l.View.State().Room(id); exists || !opts.Durable || l.Contents == nil {
 		return nil
 	}
@@ -146,7 +148,8 @@ func (l *Live) CreateRoom(ctx context.Context, room bus.NewRoom) (bus.Change, er
 			return change.Result{}, err
 		}
 
-		// The Store is going to reject this kind of room, so don't leave a stream behind.
+		// If the cluster's storage format level is too low for this kind of room, let the Store reject it, without
+		// creating a stream that would be left behind.
 		if !l.supportsRetention(room.Retention) {
 			return l.Store.CreateRoom(ctx, room.Room, owner, room.RoomOptions)
 		}
@@ -193,7 +196,8 @@ func (l *Live) PatchRoom(ctx context.Context, id bus.RoomID, patch bus.RoomPatch
 		err = cmp.Or(err, change.CheckMakeDurable(l.View.State(), room, patch))
 		changesStream := patch.Retention != nil || becomesDurable
 
-		// If the stream isn't affected, or the Store is going to reject the patch, leave everything to the Store.
+		// Leave everything to the Store if it is going to reject the patch, if the stream isn't affected, or if this
+		// process doesn't manage streams (l.Contents is nil).
 		if err != nil || !l.supportsRetention(patched.Retention) || !changesStream || room.Status != bus.RoomActive || l.Contents == nil {
 			return l.toChange(l.Store.PatchRoom(ctx, id, patch))
 		}
@@ -206,7 +210,8 @@ func (l *Live) PatchRoom(ctx context.Context, id bus.RoomID, patch bus.RoomPatch
 			if becomesDurable {
 				room.Retention = patched.Retention
 
-				// The stream of a job room cannot be changed back, and the write of the record may still fail.
+				// Don't make the stream that of a job room yet. That can't be undone, and the write of the record may
+				// still fail.
 				room.Retention.Jobs = false
 			}
 			if _, err := l.ensureStream(ctx, id, room.Retention, room.Hidden); err != nil {
@@ -223,7 +228,7 @@ func (l *Live) PatchRoom(ctx context.Context, id bus.RoomID, patch bus.RoomPatch
 		// Give the stream its final limits. If the patch failed, those are the ones in the stored record.
 		if err != nil {
 			patched, _, _ = l.View.State().Room(id)
-			if !patched.Durable { // the stream stays for the next attempt
+			if !patched.Durable { // the room didn't become durable; keep any new stream for the next attempt
 				return result, err
 			}
 		}
@@ -234,7 +239,7 @@ func (l *Live) PatchRoom(ctx context.Context, id bus.RoomID, patch bus.RoomPatch
 	})
 }
 
-// withHigherLimits returns the retention current with each limit raised to that of next, where next keeps more
+// withHigherLimits returns a copy of current in which each limit is raised to that of next, if next keeps more
 // messages.
 func withHigherLimits(current, next bus.Retention) bus.Retention {
 	higher := func(a, b int64) int64 {
@@ -288,15 +293,17 @@ func (l *Live) HideMessage(ctx context.Context, id bus.RoomID, seq uint64) (bus.
 		func() (bus.Change, error) {
 			result, err := l.toChange(l.Store.HideMessage(ctx, id, seq, 0 /* keep all deletion marks */))
 
-			// The room's list of deletions may be full. Try again without the messages that have expired.
+			// A conflict may mean that the room's list of deleted messages is full. Try again, dropping the entries for
+			// messages that are older than the oldest stored one.
 			if bus.CodeOf(err) == bus.Conflict && l.Contents != nil {
 				result, err = l.toChange(l.Store.HideMessage(ctx, id, seq, l.Contents.Oldest(ctx, id)))
 			}
-			if err != nil || l.Contents == nil {
+			if err != nil || l.Contents == nil { // without Contents, the membership services erase it
 				return result, err
 			}
 
-			// Erase the bytes. Promise a time by which they are gone only if no offline node may still have them.
+			// Erase the bytes, and record the nodes that were offline and may still have them. Only if there are none,
+			// promise a time by which the bytes are gone.
 			offline, err := l.Contents.Erase(ctx, id, seq)
 			if err != nil {
 				return result, err

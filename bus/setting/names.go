@@ -94,7 +94,7 @@ func CheckEnviron(program string, environ []string) (mistakes []Mistake) {
 		case program == unibusctl: // a service's setting is fine in unibusctl
 		case program == authcallout && isListed(givenToAuthcallout, name): // unused, but put there by unibusctl
 		default:
-			mistake = Check(program, name)
+			mistake = Check(program, name) // a service's setting, which may belong to the other service
 		}
 		if mistake != nil {
 			mistakes = append(mistakes, *mistake)
@@ -130,7 +130,8 @@ func typo(program, name, meant string) *Mistake {
 // minSimilarity is the lowest similarity that counts as a typo. It is that of a word of five letters in which two are swapped.
 const minSimilarity = 0.5
 
-// closest returns the variable that most resembles word after its prefix, or "" if none does.
+// closest returns the variable in names that most resembles word, ignoring the UNIBUS_ prefix of each name. It returns
+// "" if none is similar enough.
 func closest(word string, names []string) (best string) {
 	highest := 0.0
 	for _, name := range names {

@@ -68,7 +68,8 @@ func (a *Account) setLeaves(value string) error {
 
 // CheckLeafShares returns an error if a share (an export from account From to account To) would give a leaf node more
 // access to another account than a client has. nats-server doesn't check a leaf node's reply subjects, and passes some
-// of them on to the other account. leafAccounts lists the accounts that allow leaf nodes.
+// of them on to the other account. So an account in leafAccounts, which allow leaf nodes, may neither export anything
+// nor import a consumer.
 func CheckLeafShares(leafAccounts []bus.AppAccount, shares []bus.AppShare) error {
 	const refusal = "account %s cannot both allow leaf nodes and have the share %q: a leaf node could then reach the JetStream API of account %s"
 	const hint = "an account with leaf nodes can import subjects and services, but can't export any. See unibusctl help leaf-nodes"

@@ -38,9 +38,9 @@ func (l *linter) checkFiles() {
 	})
 }
 
-// checkManualEdits warns about generated files that were edited by hand, because the next `config render` would undo edits
-// that the node may need. It does nothing if there is already a critical finding, which may concern the same edit. checkFiles
-// reports unreadable files.
+// checkManualEdits warns about generated files that were edited by hand, because the next `config render` would undo
+// edits that the node may need. It does nothing if there is already a critical finding, which may concern the same
+// edit. It skips unreadable files, which checkFiles reports.
 func (l *linter) checkManualEdits() {
 	if l.findings.Worst() == term.Critical {
 		return
@@ -102,7 +102,7 @@ func (l *linter) seedPath(k nodeconf.Key) string { return l.path("creds/" + k.Fi
 // reports the operator's emergency (break-glass) keys, which must not be on a node.
 func (l *linter) checkKeys() {
 	for _, k := range nodeconf.Keys() {
-		if k.Name == nodeconf.GatewayKey && l.predatesGateway() { // checkMappings warns about this
+		if k.Name == nodeconf.GatewayKey && l.predatesGateway() { // an older configuration has no such key, and checkMappings warns about that
 			continue
 		}
 
@@ -119,7 +119,9 @@ func (l *linter) checkKeys() {
 		if public, ok := l.checkSeedFile(k, at, effectIfMissing); ok {
 			l.checkKeyInConfig(k, at, public)
 		}
-		if k.HasAlternateFile() { // during a rotation, the auth service accepts both keys
+
+		// Some keys always have a second file, so that the auth service can accept two keys during a rotation.
+		if k.HasAlternateFile() {
 			l.checkSeedFile(k, confPos{file: l.path("creds/" + k.NextFile())}, "unibus-authcallout does not start without it")
 		}
 	}
@@ -153,7 +155,8 @@ func (l *linter) checkSeedFile(k nodeconf.Key, at confPos, effectIfMissing strin
 }
 
 // checkKeyInConfig checks that the nats-server configuration lists public, the public key of k, in the setting that
-// needs it. at is the position of k's seed file.
+// needs it. at is the position of k's seed file. Each finding has two wordings: the first for terminals, and the
+// second, which must not change, for scripts.
 func (l *linter) checkKeyInConfig(k nodeconf.Key, at confPos, public string) {
 	switch k.Prefix {
 	case nkeys.PrefixByteAccount, nkeys.PrefixByteCurve:
@@ -167,8 +170,8 @@ func (l *linter) checkKeyInConfig(k nodeconf.Key, at confPos, public string) {
 				k.Name, at.file), hintRenderAgain)
 		}
 	default:
-		// A user key's name ends in its account, as in "membership-ctrl". A name without that suffix matches any
-		// account.
+		// A user key must be among the configuration's users. Its name ends in its account, as in "membership-ctrl",
+		// except for the gateway's key. A name without a suffix matches any account.
 		_, account, _ := strings.Cut(k.Name, "-")
 		account = strings.ToUpper(account)
 		if k.Name == nodeconf.GatewayKey {
@@ -194,6 +197,9 @@ func (l *linter) checkCertificates() {
 
 	n, isInInventory := l.inventoryNode()
 	inventoryPath := ""
+
+	// If the inventory doesn't list this node, n has no name, and VerifyNode takes it from the certificates. Without
+	// any inventory, use the configured name.
 	switch name := l.setting("server_name").string(); {
 	case isInInventory:
 		inventoryPath = l.inventory.Path
@@ -214,6 +220,7 @@ func (l *linter) checkCertsCoverAddresses() {
 		role  pki.LeafRole
 		paths []string
 	}{
+		// "|" separates a setting's aliases.
 		{pki.ServerLeaf, []string{"listen", "host|net", "client_advertise"}},
 		{pki.RouteLeaf, []string{"cluster.listen", "cluster.host|net", "cluster.cluster_advertise|advertise"}},
 	} {
@@ -231,8 +238,8 @@ func (l *linter) checkCertsCoverAddresses() {
 			}
 			ip := net.ParseIP(host)
 			isEveryAddress := ip != nil && ip.IsUnspecified()
-			if v == nil || host == "" || v.kind == confNumber || isEveryAddress {
-				continue // there is no specific host to check
+			if v == nil || host == "" || v.kind == confNumber || isEveryAddress { // unset, only a port, or every address
+				continue
 			}
 			if !slices.Contains(pki.Names(cert), pki.CanonicalName(host)) {
 				l.addCritical(v.pos, fmt.Sprintf("%s is %s, which %s does not name: TLS to it fails", canonicalPath(path),
@@ -245,7 +252,7 @@ func (l *linter) checkCertsCoverAddresses() {
 // checkTLSPaths checks that each TLS setting names the expected certificate or key file. Manual edits easily mix up the files
 // of the client CA and the cluster CA.
 func (l *linter) checkTLSPaths() {
-	for _, rule := range []struct{ path, want, why string }{ // want: the file of the tls directory that the setting must name
+	for _, rule := range []struct{ path, want, why string }{ // want is the expected file in the tls directory
 		{"tls.cert_file", "server.crt", "clients trust the client CA alone"},
 		{"tls.key_file", "server.key", "it belongs to server.crt"},
 		{"cluster.tls.cert_file", "route.crt", "the other nodes trust the cluster CA alone"},
@@ -254,6 +261,9 @@ func (l *linter) checkTLSPaths() {
 	} {
 		v := l.setting(rule.path)
 		block := rule.path[:strings.LastIndexByte(rule.path, '.')]
+
+		// A block may have a list of certificates, under either of two names, in place of cert_file and key_file. That
+		// isn't supported.
 		switch certList := l.setting(block + ".certs|certificates"); {
 		case certList != nil && !strings.HasSuffix(rule.path, ".ca_file"):
 			l.addCritical(certList.pos, block+".certs is set: unibus checks, renews and watches only one certificate on each port",
@@ -284,5 +294,5 @@ func (l *linter) configuredEtcDir() string {
 	if !isSet(v) || !filepath.IsAbs(v.text) {
 		return ""
 	}
-	return filepath.Dir(filepath.Dir(v.text))
+	return filepath.Dir(filepath.Dir(v.text)) // the path has the form DIR/tls/server.crt
 }

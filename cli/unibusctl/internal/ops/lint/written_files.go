@@ -3,8 +3,8 @@ package lint
 import "path"
 
 // WrittenFiles returns the files that the configuration in a node's directory tells nats-server to write, mapped to the
-// names of their settings. nats-server -t doesn't try to open them. The result is empty if the configuration can't be
-// read.
+// names of their settings. The caller can then check that they are writable, which nats-server -t doesn't do. The
+// result is empty if the configuration can't be read.
 func WrittenFiles(dir string) map[string]string {
 	files := map[string]string{}
 	l := &linter{dir: dir}
@@ -12,7 +12,8 @@ func WrittenFiles(dir string) map[string]string {
 		return files
 	}
 
-	// For a setting that names a directory, fileInside is a file name to use within it.
+	// "|" separates a setting's aliases. For a setting that names a directory, fileInside is a file name to use within
+	// it.
 	for setting, fileInside := range map[string]string{
 		"log_file|logfile":                   "",
 		"pid_file|pidfile":                   "",
