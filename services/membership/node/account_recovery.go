@@ -27,9 +27,10 @@ func planAccountRecovery(id string, replicas replicaSet) recoveryPlan {
 		replicaCount = max(replicaCount, replica.Replicas)
 	}
 
+	// Marked means that an operator wants the replica replaced.
 	isUndamaged := replicas.areAll(replicaGood, replicaStalled, replicaEmpty) &&
 		!replicas.anyReplica(func(c replicaStatus) bool { return c.Marked })
-	hasTooFew := replicaCount > 0 && replicaCount < stream.Replicas // a held (stopped) replica reports 0 replicas
+	hasTooFew := replicaCount > 0 && replicaCount < stream.Replicas // a replica that is kept stopped reports 0 replicas
 	if !isUndamaged && !hasTooFew {
 		return planRecovery(id, replicas)
 	}
@@ -49,6 +50,7 @@ func planAccountRecovery(id string, replicas replicaSet) recoveryPlan {
 // themselves. A replica is chosen only if no complete replica can be elected, and no other replica has any of those
 // messages.
 func chooseNodeToMarkEnd(replicas replicaSet) string {
+	// A replica can be elected if its Raft log reaches the last entry that may have been committed.
 	confirmed := confirmedPosition(replicas)
 	isElectable := func(c replicaStatus) bool { return c.Position.Index != 0 && c.Position.Compare(confirmed) >= 0 }
 	if replicas.anyReplica(func(c replicaStatus) bool { return c.State == replicaGood && isElectable(c) }) {
@@ -57,6 +59,8 @@ func chooseNodeToMarkEnd(replicas replicaSet) string {
 
 	for _, node := range replicas.nodesIn(replicaStalled) {
 		stalled := replicas[node]
+
+		// The stalled replica waits for the messages after its LastSeq, up to WaitsForSeq.
 		hasAwaitedMessages := func(other replicaStatus) bool {
 			return other.Messages > 0 && other.LastSeq > stalled.LastSeq && other.FirstSeq <= stalled.WaitsForSeq
 		}
@@ -67,27 +71,29 @@ func chooseNodeToMarkEnd(replicas replicaSet) string {
 	return ""
 }
 
-// mayRestartForAccount reports whether the server may restart automatically to carry out a repair order for an
+// mayRestartForAccount reports whether the server may restart automatically to carry out action, a repair of an
 // application stream. Applications must not be able to cause restarts, so that needs an operator's request, or damage
 // that no application can have caused.
 func mayRestartForAccount(
 	notice storecheck.DamageNotice, action storecheck.Action, plan recoveryPlan, replicas replicaSet, hasOnlyCopyInMemory bool,
 ) bool {
-	isWantedByOperator := notice.Forced || replicas.isOverridden()
+	isWantedByOperator := notice.Forced || replicas.isOverridden() // an operator forced the repair, or allowed it without the third node
 
-	// A restart loses the streams whose only copy is in memory. A stream that still works with two replicas can wait
-	// for an operator instead.
+	// A restart loses the streams whose only copy is in memory. If the damaged stream still works with two replicas
+	// (isRoutine), it can wait for an operator instead.
 	isWorthTheLoss := !hasOnlyCopyInMemory || !plan.isRoutine
 
-	// No application can cause ActionMarkEnd, because the replica must already have been stalled when the server was
-	// last stopped.
+	// ActionMarkEnd unblocks a replica that waits for messages that no node has. No application can cause it, because
+	// the replica must already have been stalled when the server was last stopped.
 	return isWantedByOperator || action == storecheck.ActionMarkEnd || (notice.NotCausedByApp && isWorthTheLoss)
 }
 
-// warnOfManualRestartLocked adds a warning that an application stream won't work until an operator restarts the server,
-// because the node may not do so automatically.
+// warnOfManualRestartLocked adds a warning that application stream id won't work until an operator restarts the server,
+// because the node may not do so automatically. action is this node's part in plan, the stream's recovery.
 func (n *Node) warnOfManualRestartLocked(id string, action storecheck.Action, plan recoveryPlan) {
-	if !plan.isRoutine && action != storecheck.ActionPreserve { // otherwise the damage notice's warning already has the command
+	// No warning is needed if the stream keeps working (isRoutine), or if this node only backs up its intact files
+	// (ActionPreserve). The damage notice's own warning already has the command then.
+	if !plan.isRoutine && action != storecheck.ActionPreserve {
 		n.recovery.warnings = append(n.recovery.warnings, bus.NodeFault{
 			Code: condition.RestartNeeded,
 			What: id + " can be recovered from this node's damaged replica, which needs a restart" + n.describeRestartLossLocked(),
@@ -163,7 +169,7 @@ func (n *Node) stepDownInAccounts(ctx context.Context) {
 			err := n.stepDownInAccount(ctx, r, successor)
 			n.logStepDown(r.FullName(), successor, err)
 			if err != nil {
-				pause = stepDownInterval
+				pause = stepDownInterval // wait longer, because each attempt adds a login to the audit log
 			}
 		}
 	}
@@ -189,8 +195,8 @@ func (n *Node) damagedAccountLeaders(ctx context.Context) []appstream.Replica {
 	})
 }
 
-// unfitToLeadLocked returns the streams that node shouldn't lead. These are the ones from damagedStreamsLocked, plus
-// those with damaged messages that have too few replicas to be repaired.
+// unfitToLeadLocked returns the streams that node shouldn't lead, because its replica is corrupt or may be missing
+// messages. That includes streams with too few replicas for a repair, if their messages are damaged.
 func (n *Node) unfitToLeadLocked(node string) []string {
 	ids := n.damagedStreamsLocked(node)
 	for _, notice := range n.noticesLocked(node) {
@@ -209,7 +215,7 @@ func (n *Node) accountSuccessor(r appstream.Replica) string {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 
-	historyByNode := n.counts.Of(key, now)
+	historyByNode := n.counts.Of(key, now) // each node's recent readings of its replica
 	for _, node := range slices.Sorted(maps.Keys(historyByNode)) {
 		if node != n.cfg.Node && !historyByNode[node].Newest().IsBehind &&
 			!slices.Contains(n.unfitToLeadLocked(node), r.FullName()) {
@@ -236,6 +242,9 @@ func (n *Node) stepDownInAccount(ctx context.Context, r appstream.Replica, succe
 // tells the operator how to restore the stream from a backup, or accept the loss.
 func unrepairedWarning(node string, notice storecheck.DamageNotice) bus.NodeFault {
 	account, name, _ := storecheck.SplitAccountStream(notice.Stream)
+
+	// The advice reads "with a backup from before the loss: RESTORE --as NAME; then, or to accept the loss: REFILL",
+	// where RESTORE and REFILL are commands.
 	restore := bus.Command("unibusctl --direct restore FILE --age-identity KEY --account %s --stream %s", account, name)
 	const backup = "with a backup from before the loss: "
 	accept := "; then, or to accept the loss: " + refillCommand(node, notice.Stream)

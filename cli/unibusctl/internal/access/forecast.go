@@ -76,8 +76,9 @@ func (u userSnapshot) edited(edit func(*userSnapshot)) userSnapshot {
 	maps.Copy(next.memberships, u.memberships)
 	edit(&next)
 
-	// A role that was granted automatically to members of another room (grant_to) ends if the user leaves that room, or
-	// becomes limited to some topics there. The user falls back to their permanent role, if any.
+	// A role that was granted automatically to members of another room (m.through, set with grant_to) ends if the user
+	// leaves that room, or becomes limited to some topics there. The user falls back to their permanent role
+	// (m.afterwards), if any.
 	for roomID, m := range next.memberships {
 		_, wasInSource := u.memberships[m.through]
 		source, isInSource := next.memberships[m.through]
@@ -159,7 +160,10 @@ func (p *planner) buildInitialSnapshots() map[bus.Handle]*userSnapshot {
 		}
 		return byUsername(p.handlesByKey[k])
 	}
-	addUnreadRoom := func(snapshot *userSnapshot, id bus.RoomID) { // no step changes this room, so any role will do
+
+	// addUnreadRoom adds a membership in a room whose members weren't read. No step changes such a room, so any role
+	// will do.
+	addUnreadRoom := func(snapshot *userSnapshot, id bus.RoomID) {
 		if _, isKnown := snapshot.memberships[id]; !isKnown {
 			snapshot.memberships[id] = activeMembership{membership: membership{role: bus.Reader}}
 		}
@@ -199,7 +203,7 @@ func (p *planner) buildInitialSnapshots() map[bus.Handle]*userSnapshot {
 		if len(hook.Secrets) == 0 {
 			continue
 		}
-		creator := byNKey(hook.Secrets[0].SeenBy) // an older secret ends within the hour
+		creator := byNKey(hook.Secrets[0].SeenBy) // the newest secret; an older one ends within the hour
 		creator.Seen.Hooks = append(creator.Seen.Hooks, hook)
 		if hook.Reads && !hook.Stopped { // a read token works only while its creator is in the room
 			addUnreadRoom(creator, hook.Room)
@@ -246,7 +250,7 @@ func (p *planner) computeStepEffects() {
 	for i := range p.steps {
 		step := &p.steps[i]
 		checker := p.newPermissionChecker()
-		if len(step.users) == 0 {
+		if len(step.users) == 0 { // a step without users, such as one for a room, still needs its check
 			checker.check(step, userSnapshot{}, userSnapshot{})
 		}
 
@@ -255,6 +259,9 @@ func (p *planner) computeStepEffects() {
 			after := before.edited(step.edit)
 			checker.check(step, before, after)
 			effect := effectOf(before, after, p.Now)
+
+			// keepsLogin: the user is neither suspended, revoked nor expired afterwards. Left: the credentials of
+			// others that the user knows, and that stay valid.
 			effect.keepsLogin = p.hasAccess(after.User)
 			effect.Left = knownCredentialsToShow(before, after, effect)
 			p.changedSnapshots[username] = withoutEnded(after, effect.Ended)
@@ -340,8 +347,10 @@ func diffLists(before, after []string) (added, removed []string) {
 	return without(after, before), without(before, after)
 }
 
-// knownCredentialsToShow picks the credentials to show with a step from e.Left, those that the user knows and that stay
-// valid. e.Left describes a state rather than a change, so in full it would be repeated with each of the user's steps.
+// knownCredentialsToShow picks the credentials to show with a step. e is the step's effect on a user, and e.Left has
+// the credentials of others that this user knows and that stay valid. That describes a state rather than a change, so
+// in full it would be repeated with each of the user's steps. It is shown in full only if the user loses their login or
+// admin role, or expires sooner.
 func knownCredentialsToShow(before, after userSnapshot, e Effect) bus.Credentials {
 	losesAdminRole := before.User.Role == bus.Admin && after.User.Role != bus.Admin
 	expiresSooner := expiresBefore(after.User.FixedExpiry(), before.User.FixedExpiry())
@@ -381,8 +390,9 @@ func withoutEnded(snapshot userSnapshot, ended bus.Credentials) userSnapshot {
 	return snapshot
 }
 
-// addEffect adds e to the step, unless e changes nothing. It also marks the step as irreversible if e ends a
-// credential, and as a change if e alters an existing membership in the step's room.
+// addEffect adds e, what the step does to one user, to the step's effects, unless e changes nothing. It also sets
+// s.Irreversible if e ends a credential, and s.Changes if e alters a membership that exists both before and after, in
+// the room that the step is about.
 func (s *Step) addEffect(e Effect) {
 	endsCredentials := countCredentials(e.Ended) > 0
 	hasDiff := e.Role != nil || len(e.Rooms)+len(e.Grants) > 0

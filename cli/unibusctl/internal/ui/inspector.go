@@ -74,7 +74,7 @@ type inspector struct {
 func (st *eventStream) startInspector(id bus.RoomID, view string) {
 	name, filter, _ := strings.Cut(view, "/")
 	table := &inspector{manager: st.manager, id: id}
-	start := func() { st.poll("inspection", new(notifier), inspectInterval, table.load) }
+	start := func() { st.poll("inspection", new(notifier) /* never fires */, inspectInterval, table.load) }
 
 	if name == "topics" {
 		table.filter = filter

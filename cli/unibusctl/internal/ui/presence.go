@@ -28,6 +28,8 @@ func (s *server) loadPresence(ctx context.Context, id bus.RoomID) (any, error) {
 	}
 
 	report, err := s.API.Presence(ctx, id)
+
+	// The API gives these errors if the cluster is too old, or the user no longer owns the room.
 	if code := bus.CodeOf(err); code == bus.NotFound || code == bus.Conflict || code == bus.Forbidden {
 		return out, nil
 	}
@@ -35,7 +37,7 @@ func (s *server) loadPresence(ctx context.Context, id bus.RoomID) (any, error) {
 		return nil, err
 	}
 
-	out.Silent = append(out.Silent, report.Silent...)
+	out.Silent = append(out.Silent, report.Silent...) // the nodes that didn't respond
 	for _, m := range report.Members {
 		if m.State == bus.PresenceConnected {
 			m.LastSeen = nil // it would change with each poll, and the section is resent when it changes

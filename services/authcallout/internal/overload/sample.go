@@ -41,7 +41,7 @@ func (s *sampler) take(opened int, isRecovering bool) sample {
 		s.testLoginsLeft = testLoginSamples
 	}
 
-	previousPeers := s.latePeers
+	previousPeers := s.latePeers // the clients that were connected at the previous late login, if any
 	s.latePeers = nil
 	if s.testLoginsLeft == 0 {
 		return sample{opened: opened}

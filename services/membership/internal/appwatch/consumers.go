@@ -57,7 +57,7 @@ func evaluateConsumer(account bus.AppAccount, s *serverStream, c *serverConsumer
 		last = &consumerRecord{} // a new or recreated consumer has no history
 	}
 
-	record.ClearedSeq = clearedSeq(s, c)
+	record.ClearedSeq = clearedSeq(s, c) // in a work queue, the consumer needs no message up to this sequence
 	if record.Durable {
 		record.countLosses(s, c, last)
 		record.InitialBacklog = initialBacklogOf(c, last)
@@ -69,12 +69,12 @@ func evaluateConsumer(account bus.AppAccount, s *serverStream, c *serverConsumer
 		}
 		record.updateStall(c, last)
 		record.Growth = last.Growth.afterPoll(record.Pending, now)
-		record.MayFinish = record.mayFinishSoon(c, last)
+		record.MayFinish = record.mayFinishSoon(c, last) // the application may finish the backlog before the next poll
 	}
 
 	if record.Durable {
 		record.updateRepeats(c, last)
-		record.updateAheadSince(s, last)
+		record.updateAheadSince(s, last) // detects a position beyond the end of the stream
 	}
 
 	record.Condition = record.condition()

@@ -125,7 +125,7 @@ func (s StateCopier) Run(ctx context.Context) (StateResult, error) {
 	if err != nil {
 		return StateResult{}, err
 	}
-	records, err := source.Cut(ctx)
+	records, err := source.Cut(ctx) // a consistent snapshot of the records
 	if err != nil {
 		return StateResult{}, err
 	}
@@ -203,7 +203,7 @@ func (s StateCopier) markPending(ctx context.Context, cursor rescue.StateCursor,
 
 	revision, err := s.Cursors.Store(ctx, pending)
 	if err != nil {
-		if bus.CodeOf(err) != bus.Conflict {
+		if bus.CodeOf(err) != bus.Conflict { // a conflict only means that another node has updated the cursor
 			s.Warn("%v", err)
 		}
 		return cursor
@@ -213,9 +213,11 @@ func (s StateCopier) markPending(ctx context.Context, cursor rescue.StateCursor,
 	return pending
 }
 
-// commitCursor stores copied, the cursor of the file that was just uploaded, retrying if the stored cursor has changed
-// since before was loaded. If another node has recorded a file in the meantime, it returns that node's cursor instead,
-// and isNewest reports whether that file has the same content.
+// commitCursor stores copied, the cursor that describes the state backup file that was just uploaded. before is the
+// cursor from before the upload. The write is a compare-and-set, and is retried after a conflict.
+//
+// If another node has recorded a file in the meantime, commitCursor returns that node's cursor instead. isNewest
+// reports whether the returned cursor describes the same content as copied.
 func (s StateCopier) commitCursor(
 	ctx context.Context, before, copied rescue.StateCursor,
 ) (current rescue.StateCursor, isNewest bool, err error) {
@@ -231,7 +233,7 @@ func (s StateCopier) commitCursor(
 		if err != nil {
 			return current, false, err
 		}
-		if current.Name != before.Name {
+		if current.Name != before.Name { // another node has recorded a different file
 			return current, current.Digest == copied.Digest && current.RoomKeys.Sequence == copied.RoomKeys.Sequence, nil
 		}
 	}
@@ -297,8 +299,8 @@ func (c ClusterCursor) Store(ctx context.Context, cursor rescue.StateCursor) (ui
 // which cannot store the cursor. With an empty path nothing is kept, and every run makes a backup.
 type FileCursor string
 
-// Load returns the cursor stored in the file, or the zero cursor if there is no file. It fails if the file contains
-// something else, so that Store doesn't overwrite it.
+// Load returns the cursor stored in the file, or the zero cursor if the path is empty or there is no file. It fails if
+// the file contains something else, so that Store doesn't overwrite it.
 func (f FileCursor) Load(context.Context) (c rescue.StateCursor, err error) {
 	if f == "" {
 		return c, nil
@@ -329,7 +331,8 @@ func isStateCursor(c rescue.StateCursor) bool {
 	return c.V == 1 && hasContent
 }
 
-// Store writes c to the file. A file has no revisions, so the returned revision is always 0.
+// Store writes c to the file, or does nothing if the path is empty. A file has no revisions, so the returned revision
+// is always 0.
 func (f FileCursor) Store(_ context.Context, c rescue.StateCursor) (uint64, error) {
 	if f == "" {
 		return 0, nil

@@ -43,11 +43,13 @@ func backupFiles(inv *inventory.Inventory, secretsDir string) ([]remote.File, er
 		Place:        string(settings.Place),
 		IsSpread:     settings.IsSpread,
 	}
+
+	// Place is a configured backup destination, which comes with its own upload command.
 	if settings.Place != "" {
 		config.Command = settings.Place.BackupCommand()
 	}
 	for _, n := range inv.Nodes {
-		if settings.KeptOn(n.Name) > 0 {
+		if settings.KeptOn(n.Name) > 0 { // only the nodes that make backups
 			config.Nodes = append(config.Nodes, n.Name)
 		}
 	}
