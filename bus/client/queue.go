@@ -142,7 +142,7 @@ func (r *Room) checkSupportsQueues(ctx context.Context) error {
 	case r.isState:
 		return bus.E(bus.Invalid, "room %s is a state room, so it can't have queues: a new message would replace a waiting job", r.id).
 			WithHint("unibusctl room create NAME --durable")
-	case !r.durable && r.durableSender.Load() == nil:
+	case !r.durable && r.durableSender.Load() == nil: // durableSender is set if the room was made durable after it was opened
 		return bus.E(bus.Invalid, "room %s stores no messages, so it has no queues", r.id).
 			WithRoomReason(bus.ReasonNotDurable, r.id).WithHint("unibusctl room set %s --durable", r.id)
 	}
@@ -268,7 +268,7 @@ func (r *Room) Queues(ctx context.Context) ([]QueueInfo, error) {
 	}
 	// The nodes hide the queues from a member who is restricted to some topics. Without this error, the room would seem
 	// to have none.
-	if !r.conn.isTopicAllowed(ctx, r.id, func(p *bus.TopicPermissions) bool { return p == nil }) {
+	if !r.conn.isTopicAllowed(ctx, r.id, func(p *bus.TopicPermissions) bool { return p == nil }) { // nil permissions mean all topics
 		return nil, bus.E(bus.Forbidden, "the queues of room %s are only for members who have all its topics", r.id).
 			WithHint("unibusctl room members %s", r.id)
 	}

@@ -161,8 +161,8 @@ func healthFrom(info *jetstream.StreamInfo) Health {
 		h.LimitBytes = uint64(max(0, info.Config.MaxBytes))
 		h.LimitMessages = uint64(max(0, info.Config.MaxMsgs))
 	}
-	h.Remade = info.Config.FirstSeq > 1 // a repair recreates a stream with a later first sequence
-	_, h.Missing = RetentionShortfall(name, info.State, info.TimeStamp)
+	h.Remade = info.Config.FirstSeq > 1                                 // a repair recreates a stream with a later first sequence
+	_, h.Missing = RetentionShortfall(name, info.State, info.TimeStamp) // how much of its promised retention an audit stream has dropped
 	h.Err = Check(info.Config)
 	if info.Cluster == nil {
 		return h

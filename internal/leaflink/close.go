@@ -54,7 +54,7 @@ func (s Selection) reasonToClose(c sys.Connection) string {
 		return ""
 	case !slices.Contains(s.Allowed, account):
 		return "no_leaves"
-	case slices.Contains(s.Accounts, account) && (s.Before.IsZero() || c.Start.Before(s.Before)):
+	case slices.Contains(s.Accounts, account) && (s.Before.IsZero() || c.Start.Before(s.Before)): // s.Accounts must reconnect, unless the connection started after s.Before
 		return "shares_changed"
 	}
 	return ""

@@ -53,9 +53,9 @@ func (e *Enforcer) kickLeafNode(k *kick) {
 	e.finishKickByID(k.id, k.conn.leafLink().Kick(ctx, e.cfg.Control))
 }
 
-// checkUnlistedLeafNode handles a leaf node connection that is missing from its server's list, as one that is still
-// being set up can be. It forgets the connection if its account's list lacks it too, and otherwise requests another
-// sweep of the server.
+// checkUnlistedLeafNode handles a leaf node connection that was missing when its server listed all its connections (a
+// sweep). That can happen while the connection is still being set up. If the server's list for the connection's account
+// lacks it too, the connection is forgotten. Otherwise the server is swept again.
 func (e *Enforcer) checkUnlistedLeafNode(c *connection) {
 	ctx, cancel := context.WithTimeout(context.Background(), answerTimeout) //nolint:forbidigo // it outlasts its sweep
 	defer cancel()

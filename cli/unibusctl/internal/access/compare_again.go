@@ -45,7 +45,7 @@ func (a *applier) compareAgain(ctx context.Context) (Plan, error) {
 // planAgain is like makePlan, for a run that may have made changes already. A blocked plan counts as an error.
 func (a *applier) planAgain(ctx context.Context) (Plan, error) {
 	plan, err := a.makePlan(ctx)
-	if err == nil && plan.Obstacle != nil {
+	if err == nil && plan.Obstacle != nil { // the steps may be shown but not applied, as for a missing permission
 		err = plan.Obstacle
 	}
 
@@ -73,7 +73,7 @@ func (a *applier) checkForConcurrentChanges(plan Plan) error {
 	var conflicting []string
 	for _, s := range plan.Steps {
 		isDestructive := (s.Revokes || s.Irreversible) && !s.isCleanup
-		if wasApplied[s.Description] || isDestructive || plan.Refusal != nil {
+		if wasApplied[s.Description] || isDestructive || plan.Refusal != nil { // Refusal: the new plan can't be applied
 			conflicting = append(conflicting, s.Description)
 		}
 	}
@@ -116,11 +116,11 @@ func (a *applier) withdrawDuplicateInvites(ctx context.Context, s State) error {
 		strings.Join(withdrawn, "; ")).WithHint("unibusctl invite list")
 }
 
-// hasEarlierInvite reports whether somebody else created an equivalent invite during this run, before this run created
-// ours. Both invites must still be usable.
+// hasEarlierInvite reports whether somebody else created an invite equivalent to ours during this run, and did so
+// before this run created ours. Both invites must still be usable.
 func (a *applier) hasEarlierInvite(s State, ours bus.InviteInfo) bool {
 	isUsable := func(i bus.InviteInfo) bool {
-		return i.Status == bus.InviteOpen && i.Dead == "" && i.ExpiresAt.After(s.Now)
+		return i.Status == bus.InviteOpen && i.Dead == "" && i.ExpiresAt.After(s.Now) // Dead says why an open invite is no longer valid
 	}
 	return isUsable(ours) && slices.ContainsFunc(s.Invites, func(other bus.InviteInfo) bool {
 		isFromOtherRun := !a.isInviteFromThisRun[other.ID] && !a.isPreexistingInvite[other.ID]

@@ -23,17 +23,18 @@ func (s *Store) noticeForStream(notice DamageNotice, r *replica) (_ DamageNotice
 		return notice, false
 	}
 
+	// The stream is gone if it was deleted, or replaced by another with the same name.
 	isGone := !notice.isAbout(r)
 	if !isGone {
 		notice.Created = r.App.Created
 	}
-	hasFiles := exists(s.quarantineDir(notice.Stream, firstDir)) || exists(s.quarantineDir(notice.Stream, originalDir))
+	hasFiles := exists(s.quarantineDir(notice.Stream, firstDir)) || exists(s.quarantineDir(notice.Stream, originalDir)) // any of the replica's quarantined files
 
 	switch {
 	case isGone && !hasFiles:
 		return DamageNotice{}, true
 	case isGone:
-		return notice.asWarningOnly(), false
+		return notice.asWarningOnly(), false // nothing is left to repair
 	case notice.State == StateUnrepaired:
 		return notice, false
 	case notice.State == StateInUse && r.App.Replicas > 0 && !r.isRepairable(): // the stream was scaled down, so no repair is possible
@@ -42,6 +43,8 @@ func (s *Store) noticeForStream(notice DamageNotice, r *replica) (_ DamageNotice
 			FoundAt: notice.FoundAt, Created: notice.Created, State: StateUnrepaired,
 		}, false
 	}
+
+	// Tie the notice to the replica's Raft group, so that no repair applies to a later stream with the same name.
 	return s.noticeForGroup(notice, r), false
 }
 
@@ -59,8 +62,8 @@ func (n DamageNotice) isAbout(r *replica) bool {
 func (s *Store) removeNotice(id string) error { return os.RemoveAll(s.noticeDir(id)) }
 
 // withUnrepairedFindings returns the notice updated with new damage in a stream that has too few replicas for a repair.
-// It moves the findings from result into the next ledger, so that they aren't reported again once an operator has
-// accepted the loss.
+// It moves the findings from result into the ledger, the state that is saved for the next check, so that they aren't
+// reported again once an operator has accepted the loss.
 func (n DamageNotice) withUnrepairedFindings(result *inspection) DamageNotice {
 	next := &result.nextLedger.App
 	for _, finding := range result.findings {
@@ -97,6 +100,8 @@ func (in *inspection) hasUnreportedFindings() bool {
 // there are none.
 func describeSingleReplicaConsumers(streamDir string) string {
 	const maxListed = 5
+
+	// nats-server keeps a stream's consumers in the directory "obs".
 	names, _ := listDir(filepath.Join(streamDir, "obs")) // anything unreadable is left out, here and below
 	var descriptions []string
 	for _, name := range names {

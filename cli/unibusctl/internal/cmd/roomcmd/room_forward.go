@@ -140,7 +140,7 @@ func printForwarders(a *cmdutil.App, forwarders []bus.ForwardInfo) error {
 
 	var stalled, withoutWorker int
 	for _, f := range forwarders {
-		switch f.Is {
+		switch f.Is { // Is holds the status
 		case bus.ForwarderStalled:
 			stalled++
 		case bus.ForwarderNoWorker:
@@ -152,8 +152,11 @@ func printForwarders(a *cmdutil.App, forwarders []bus.ForwardInfo) error {
 	if !a.JSON && len(forwarders) > 0 {
 		if err := term.PrintRows(&a.Console, doc, forwarders,
 			table.Row{"room", "name", "user", "is", "since", "next", "machine", "why"}, func(f bus.ForwardInfo) table.Row {
-				// f.Is is the forwarder's status, which determines which timestamp is shown.
+				// Show since when the forwarder has had its status: when its worker took over, when delivery began to
+				// fail, or when a worker was last seen.
 				since := map[string]*time.Time{bus.ForwarderActive: &f.Since, bus.ForwarderStalled: f.Stuck, bus.ForwarderNoWorker: &f.Seen}[f.Is]
+
+				// Next is the next sequence to deliver, Holder the active worker, and Why the last error.
 				return table.Row{f.Room, f.Name, f.Handle, f.Is, term.FormatTime(since), f.Next, f.Holder, f.Why}
 			}); err != nil {
 			return err

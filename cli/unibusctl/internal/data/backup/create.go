@@ -108,7 +108,8 @@ func Create(
 		return Summary{}, err
 	}
 
-	// Read the cursors, and list the rooms and accounts. Their messages are read later, while the backup is written.
+	// Read the positions (cursors) of consumers and forwarders, and list the rooms and accounts. Their messages are
+	// read later, while the backup is written. roomContents then returns a summary of each room.
 	var cursorParts, roomParts, accountParts []partSource
 	roomContents := func() []*RoomContents { return []*RoomContents{} }
 	var done func()
@@ -173,7 +174,7 @@ func Verify(ctx context.Context, path string, f *File, keys []age.Identity) (Sum
 	if err != nil {
 		return s, err
 	}
-	broken, err := decoded.snap.Check()
+	broken, err := decoded.snap.Check() // broken lists the records that can't be read
 	if err != nil {
 		return s, err
 	}

@@ -15,6 +15,8 @@ import (
 
 func (c *checker) inventoryName() string { return cmp.Or(c.inventory, "nodes.env") }
 
+// issueHint tells the operator how to issue new certificates for a node. With force, the suggested command replaces the
+// existing ones. On a node, which has no CA keys, the hint is a description instead of a command.
 func (c *checker) issueHint(node string, force bool) string {
 	if c.onNode {
 		return fmt.Sprintf("issue new certificates for %s and install them", node)
@@ -65,7 +67,7 @@ func (c *checker) rotateHint(role CA, ca *x509.Certificate) string {
 		return newCAsHint
 	}
 
-	nextStage := map[string]string{"": StageTrust, StageTrust: StageIssue, StageIssue: StageRetire}[rotation.stage]
+	nextStage := map[string]string{"": StageTrust, StageTrust: StageIssue, StageIssue: StageRetire}[rotation.stage] // rotation.stage is the last stage that was completed
 	command := bus.Command("unibusctl pki rotate-ca --authority %s --stage %s --dir %s --inventory %s",
 		role.Name(), nextStage, c.dir, c.inventoryName())
 	if nextStage == StageTrust && subjectRole(ca) == "" {

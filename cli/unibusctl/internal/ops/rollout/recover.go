@@ -37,7 +37,8 @@ func RecoverStream(ctx context.Context, c *term.Console, node, name string, o Op
 	}
 
 	err = r.runOperation(ctx, "cluster.recover", func(ctx context.Context) (operation.Plan, error) {
-		// Make the reachable nodes part of what is confirmed, because the missing host may return during the prompt.
+		// The operator confirms the list of reachable nodes too (Terms), so that the plan is rejected if the missing
+		// host returns during the prompt. A node is reachable if this run got its lock.
 		var reachableNodes []string
 		for _, h := range r.all {
 			if h.IsLocked(ctx) {
