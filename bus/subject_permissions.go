@@ -89,8 +89,9 @@ func (p SubjectPermissions) decide(use SubjectUse, match func(pattern, subject s
 		return decision
 	}
 
-	// An accepted subscription gets no messages on denied subjects. If no pattern covers it, it also gets longer
-	// subjects that the allow list doesn't include.
+	// An accepted subscription gets no messages on denied subjects (LeftOut). Version 2.15.3 also accepts orders.>
+	// under the pattern orders.*, which doesn't really cover it. Such a subscription gets longer subjects that the
+	// allow list doesn't include (Unnamed).
 	rules := p.Subscribe.forQueueGroup(use.Queue)
 	decision.LeftOut = intersectEach(rules.Deny, use.Subject)
 	if !rules.accepts(use.Subject, wildcard.Covers) {
@@ -110,12 +111,13 @@ func (p SubjectPermissions) decidePublish(subject string) SubjectDecision {
 	// Clients can't choose a reply subject under $JS. Only the server does, for acks and flow control.
 	canBeReply := !wildcard.Matches("$JS.>", subject) ||
 		anyPatternMatches([]string{"$JS.ACK.>", "$JS.FC.>"}, subject, wildcard.Matches)
-	mayRespond := !p.Responses.IsZero() && canBeReply
+	mayRespond := !p.Responses.IsZero() && canBeReply // the client has NATS's permission to respond to requests
 	return SubjectDecision{Allowed: isAllowed, AsResponse: !isAllowed && mayRespond}
 }
 
 // Remarks returns human-readable caveats about the decision, such as subjects that a subscription misses or receives
-// unexpectedly. They are worded to follow a statement of whether the attempt is allowed.
+// unexpectedly. They are worded to follow a statement of whether the attempt is allowed, as in "denied, but a
+// subscription to orders.> receives such messages".
 func (d SubjectDecision) Remarks() (clauses []string) {
 	if len(d.LeftOut) > 0 {
 		clauses = append(clauses, "messages on the denied subjects are left out: "+strings.Join(d.LeftOut, " "))
@@ -124,6 +126,7 @@ func (d SubjectDecision) Remarks() (clauses []string) {
 		clauses = append(clauses, "it also receives subjects that no pattern names: "+strings.Join(d.Unnamed, " "))
 	}
 
+	// A rejected attempt may still have a way through: as a response, in a queue group, or by a wider subscription.
 	switch {
 	case d.AsResponse:
 		clauses = append(clauses, "but it is accepted as the response to a request that names it")
@@ -134,6 +137,7 @@ func (d SubjectDecision) Remarks() (clauses []string) {
 		clauses = append(clauses, fmt.Sprintf("but a subscription to %s receives such messages", d.ReceivedThrough))
 	}
 
+	// The decision is for nats-server 2.15.3. Mention it if later versions decide the opposite.
 	switch {
 	case d.NewerServersDiffer && d.Allowed:
 		clauses = append(clauses, "nats-server 2.15.4 and later refuse this subscription")
@@ -174,8 +178,9 @@ func (p SubjectPermissions) Leaks() (leaks []PatternLeak) {
 	return leaks
 }
 
-// leaks returns the allowed patterns, such as orders.*, through which nats-server 2.15.3 also delivers longer subjects
-// that p doesn't mention. p must not contain queue groups.
+// leaks returns the allowed patterns through which nats-server 2.15.3 delivers more than the allow list includes. That
+// version accepts a subscription to orders.> under the pattern orders.*, and then also delivers orders.a.b. p must not
+// contain queue groups.
 func (p SubjectPatterns) leaks() (leaks []PatternLeak) {
 	for _, pattern := range p.allowsEndingInStar() {
 		subscription := widestSubscription(pattern)
@@ -215,6 +220,7 @@ func (p SubjectPatterns) findWiderSubscription(filter, queue string, match func(
 		return "" // deny rules block these messages for every subscription
 	}
 
+	// Try the allowed patterns themselves as subscriptions.
 	candidates := rules.effectiveAllows()
 	if queue != "" {
 		// A pattern that names another queue group rejects only the subscriptions that it matches, so a slightly wider
@@ -223,8 +229,9 @@ func (p SubjectPatterns) findWiderSubscription(filter, queue string, match func(
 	}
 
 	for _, pattern := range candidates {
+		// Version 2.15.3 accepts > in place of a pattern's final *. Newer servers don't.
 		wider := widestSubscription(pattern)
-		if !match(pattern, wider) { // newer servers don't accept > in place of a final *
+		if !match(pattern, wider) {
 			wider = pattern
 		}
 		if wildcard.Covers(wider, filter) && p.acceptsSubscription(wider, queue, match) {
@@ -250,6 +257,7 @@ func withOneMoreWildcard(filter string) (wider []string) {
 // empty if there is no such group. match is how the server version compares a pattern with a subscription.
 func (p SubjectPatterns) findQueueSubscription(filter string, match func(pattern, subject string) bool) (subscription, queue string) {
 	for _, queue := range p.queueGroups()[1:] { // skip the first entry, "", which means no group
+		// A non-empty result shows that this group can receive some of the messages at all.
 		wider := p.findWiderSubscription(filter, queue, match)
 		switch {
 		case wider != "" && p.acceptsSubscription(filter, queue, match):
@@ -281,12 +289,13 @@ func (p SubjectPatterns) unlistedLongerSubjects(pattern string) []string {
 	return selectLongerSubjects(pattern, relevantRules, func(subjects string) bool { return !anyPatternCovers(relevantRules, subjects) })
 }
 
-// selectLongerSubjects splits the subjects that extend pattern into one filter for each length, and returns the filters
-// that keep accepts, shortest first. For the pattern a, the filters are a.*, a.*.* and so on. If all lengths from some
-// point on are kept, one final filter such as a.*.*.> stands for them.
+// selectLongerSubjects describes, as a short list of filters, those subjects that have more tokens than pattern and
+// that keep accepts. It offers keep one filter for each length: for the pattern a, those are a.*, a.*.* and so on. The
+// result has the accepted filters, shortest first. If all lengths from some point on are accepted, one final filter
+// such as a.*.*.> stands for them.
 //
-// rules are the patterns that keep consults. keep must give the same result for all lengths that the rules don't
-// distinguish.
+// rules are the patterns on which keep bases its decision. They serve only to bound the search: keep must give the same
+// result for all lengths beyond that of the longest rule.
 func selectLongerSubjects(pattern string, rules []string, keep func(filter string) bool) (filters []string) {
 	// Find how many tokens the longest rule has beyond pattern. All greater lengths behave alike.
 	depth := 0
@@ -295,7 +304,8 @@ func selectLongerSubjects(pattern string, rules []string, keep func(filter strin
 	}
 	extendedBy := func(tokens int) string { return pattern + strings.Repeat(".*", tokens) }
 
-	// If those lengths are kept, merge them with the kept lengths just below into one filter that ends in >.
+	// If all lengths beyond depth are kept, one filter that ends in > covers them. Extend that filter downwards for as
+	// long as the shorter lengths are kept too.
 	if keep(extendedBy(depth) + ".>") {
 		for depth > 0 && keep(extendedBy(depth)) {
 			depth--

@@ -27,9 +27,12 @@ type sharedFieldsKey struct {
 
 const maxSharedFieldsKeys = 1024
 
-// pack splits m for compact storage in a Table. It returns the fields other than Room, User and AddedAt, shared with an
-// earlier membership if possible, and m.AddedAt in Unix nanoseconds. If that number can't represent m.AddedAt exactly,
-// the time stays in the shared fields and addedAt is 0.
+// pack splits m so that a Table can store many memberships in little memory. Most have the same role, status and so on,
+// so those fields are returned in a struct that is shared with an earlier membership if possible. Room and User are
+// left out, because the record's key contains them.
+//
+// addedAt is m.AddedAt in Unix nanoseconds. If that number can't represent the time exactly, the time stays in the
+// struct and addedAt is 0.
 func (c sharedFieldsCache) pack(m bus.Membership) (_ *sharedFields, addedAt int64) {
 	shared := &sharedFields{m}
 	shared.fields.Room = ""
@@ -44,19 +47,20 @@ func (c sharedFieldsCache) pack(m bus.Membership) (_ *sharedFields, addedAt int6
 		return cached, addedAt
 	}
 
-	if len(c) >= maxSharedFieldsKeys {
+	if len(c) >= maxSharedFieldsKeys { // keeps the cache bounded
 		clear(c)
 	}
 	c[cacheKey] = shared
 	return shared, addedAt
 }
 
-// membership rebuilds the stored membership from the compact form in e, without applying its expiry. e.member must not
-// be nil.
+// membership rebuilds the stored membership from the compact form in e, without applying its expiry. To save memory,
+// e.member leaves out the room and user, which are in e.key, and usually the time, which is in e.addedAt. e.member must
+// not be nil.
 func (e *entry) membership() bus.Membership {
 	m := e.member.fields
 	// The key is "member.<room>.<user key in hex>". decodeMember has checked that it matches the record.
-	dot := len(e.key) - 2*len(m.User) - 1
+	dot := len(e.key) - 2*len(m.User) - 1 // the index of the dot before the user's key
 	m.Room = bus.RoomID(e.key[len(memberPrefix):dot])
 	if e.addedAt != 0 {
 		m.AddedAt = time.Unix(0, e.addedAt).UTC()

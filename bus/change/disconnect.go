@@ -42,10 +42,11 @@ func (a *Attempt) closeStaleConnections(ctx context.Context, res Result, err err
 	a.releaseCaller()
 	defer a.holdCaller()
 	lists := a.sweepServers(ctx, &res, users)
-	fenceInput := res
+	fenceInput := res // the input for confirmFence below
 
-	// The servers' responses show their clocks. If one differs, a service may hold a lease that the change didn't wait
-	// for. Wait until any such lease has expired, and check the servers again.
+	// A service may decide from its cached access records while it holds a lease, and the change has waited for all
+	// known leases. But the servers' responses show their clocks, and a clock that differs may have hidden a lease.
+	// Wait until any such lease has expired, and check the servers again.
 	if leasesEnd, mayExist := a.view.HiddenLeasesEnd(lists); mayExist {
 		remaining := max(0, leasesEnd.Sub(a.now()))
 		a.onWait(hiddenHolders, remaining)
@@ -57,13 +58,14 @@ func (a *Attempt) closeStaleConnections(ctx context.Context, res Result, err err
 
 		a.sweepServers(ctx, &res, users)
 
-		// A hidden service may be a gateway, so treat one as having missed the change.
+		// The hidden service may be a JetStream gateway, which is part of the membership service. Add a placeholder to
+		// the services that didn't acknowledge the change, so that confirmFence assumes that a gateway missed it.
 		fenceInput.Expired = append(slices.Clip(res.Expired), lease.Holder{Service: "membership"})
 	}
 
 	// Make sure that the consumers of durable rooms have stopped delivering to removed users ("fencing").
 	var unfenced []lease.Holder
-	if len(res.Swept.Missing) == 0 { // otherwise the change is not confirmed anyway
+	if len(res.Swept.Missing) == 0 { // if a server didn't respond, the change is not confirmed anyway
 		unfenced = a.confirmFence(ctx, fenceInput)
 	}
 
@@ -85,7 +87,7 @@ func (a *Attempt) sweepServers(ctx context.Context, res *Result, users []bus.Use
 
 	var lists sys.ConnectionLists
 	nodes, err := a.servers.nodeNames(ctx, false /* skipCache */)
-	timeout := sweepTimeoutAfter(res.Proven, nodes)
+	timeout := sweepTimeoutAfter(res.Proven, nodes) // longer if the services' acknowledgements show that every server is running
 	if err == nil {
 		lists, err = a.servers.listConnections(ctx, userFilter, "" /* all nodes */, timeout, leafAccountsOf(a.State(), users)...)
 	}
@@ -95,6 +97,8 @@ func (a *Attempt) sweepServers(ctx context.Context, res *Result, users []bus.Use
 		return lists
 	}
 
+	// res.Swept collects the outcome. Close each connection of these users that has more permissions than the user has
+	// now.
 	res.Swept = &DisconnectResult{}
 	state := a.State()
 	affected := make(map[bus.UserKey]bool, len(users))
@@ -109,7 +113,7 @@ func (a *Attempt) sweepServers(ctx context.Context, res *Result, users []bus.Use
 		}
 		current, _ := a.view.Access(connUser) // nil if the record cannot be read
 
-		// The connection may have been authorized some time before it was established.
+		// The connection may have been authorized some time before it was established, so assume the earlier time.
 		return state.Exceeds(access.ReadSession(c.Tags, c.Start, c.IsSuspended()).StartedEarlier(maxSessionStartDelay), current)
 	})
 	return lists

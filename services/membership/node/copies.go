@@ -88,18 +88,23 @@ type liveReplica struct {
 	account  appstream.Replica // the zero value for unibus's own streams
 }
 
-// describeReplica determines the status of a local replica from its damage notice and from live, the server's view of
-// it. live is nil if the server isn't running the replica. If no notice explains that, the bool result is false,
-// because the server may still be starting, and may have the best copy.
+// describeReplica returns what this node tells its peers about a local replica, so that they can plan a recovery. It
+// uses the replica's damage notice, and live, the running server's view of it.
+//
+// live is nil if the server isn't running the replica. If the notice doesn't explain that, the bool result is false and
+// the status is unknown: the server may still be starting, and may have the best copy.
 func describeReplica(notice storecheck.DamageNotice, live *liveReplica, now time.Time) (replicaStatus, bool) {
 	isRecent := func(at time.Time) bool { return now.Sub(at) < overrideTTL }
+
+	// Marked means that an operator wants the replica replaced. Preserved means that its files were recently backed up,
+	// and Overridden that an operator has recently allowed a recovery without the third node.
 	status := replicaStatus{
 		LostBytes: notice.LostBytes, Marked: notice.Forced,
 		Preserved: notice.Preserved && isRecent(notice.FoundAt), Overridden: isRecent(notice.OverriddenAt),
 	}
 
 	switch {
-	case notice.Held:
+	case notice.Held: // its Raft log is in quarantine, so the server doesn't run it
 		status.State = replicaHeld
 		status.Position = notice.Copy.Position
 		return status, true
@@ -119,11 +124,11 @@ func describeReplica(notice storecheck.DamageNotice, live *liveReplica, now time
 	switch {
 	case live.isFailed:
 		status.State = replicaFailed
-	case notice.AwaitsReplacement():
+	case notice.AwaitsReplacement(): // its messages are in quarantine
 		status.State = replicaSetAside
-	case notice.State == storecheck.StateInUse:
+	case notice.State == storecheck.StateInUse: // the server is running on corrupt files, which its next start quarantines
 		status.State = replicaDamaged
-	case notice.UsesDamagedFiles():
+	case notice.UsesDamagedFiles(): // corrupt files that a restart won't replace
 		status.State = replicaUntrusted
 	case live.Index == 0:
 		status.State = replicaEmpty
@@ -136,8 +141,8 @@ func describeReplica(notice storecheck.DamageNotice, live *liveReplica, now time
 	return status, true
 }
 
-// readLiveReplicas returns the Raft state of the local server's replicas of unibus's own streams and of the meta group,
-// by stream name.
+// readLiveReplicas returns the Raft state of the local server's replicas of unibus's own streams and of JetStream's
+// meta group, by stream name. "Live" means that the state comes from the running server rather than from its files.
 func readLiveReplicas(ctx context.Context, monitor *sys.Monitor) (map[string]*liveReplica, error) {
 	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
@@ -148,7 +153,7 @@ func readLiveReplicas(ctx context.Context, monitor *sys.Monitor) (map[string]*li
 	}
 	byStream := map[string]*liveReplica{storecheck.MetaGroup: groups[storecheck.MetaGroup]}
 
-	for _, account := range []string{monitoredAccount, sys.UserAccount} {
+	for _, account := range []string{monitoredAccount, sys.UserAccount} { // the accounts with the control streams and with the rooms' streams
 		if groups, err = readRaftGroups(ctx, monitor, account, "" /* all groups */); err != nil {
 			return nil, err
 		}

@@ -68,7 +68,8 @@ func parseStat(pid int, stat []byte) (p process, ok bool) {
 	p.session, _ = strconv.Atoi(fields[session])
 	p.isZombie = fields[state] == "Z" && fields[threads] == "1" // the state describes only the first thread
 
-	// A process that was stopped by something other than SIGSTOP or SIGTSTP has tried to use the terminal.
+	// State T means stopped. A process that was stopped by a signal other than SIGSTOP or SIGTSTP has tried to use the
+	// terminal.
 	if fields[state] == "T" && len(fields) > exitCode {
 		// This field holds the signal that stopped the process. It is 0 if the parent has already collected it, or if
 		// the process belongs to another user.
@@ -92,7 +93,8 @@ func newProcessSet(root int) *processSet {
 	return &processSet{root: root, members: map[int]bool{root: true}}
 }
 
-// refresh updates the set from /proc, and returns the pids of the members that are still running.
+// refresh updates the set of the supervised command's processes from /proc, and returns the pids of the members that
+// are still running. s.root is the pid of the command's shell.
 func (s *processSet) refresh() (running []int) {
 	all, ok := listProcesses()
 	if !ok {
@@ -130,21 +132,23 @@ func (s *processSet) refresh() (running []int) {
 			running = append(running, p.pid)
 		}
 	}
-	// Forget pids that are no longer in use, because the kernel may reuse them. A process that forks and exits while
-	// /proc is read can hide its child from that listing, but the child is still in its process group, which Kill
-	// probes.
+	// Forget pids that are no longer in use, because the kernel may reuse them. But keep a pid whose process group
+	// still exists, which signal 0 tests. The listing can miss a process: one that forks and exits while /proc is read
+	// hides its child.
 	maps.DeleteFunc(s.members, func(pid int, _ bool) bool { return !isInUse[pid] && syscall.Kill(-pid, 0) != nil })
 	slices.Sort(running)
 	return running
 }
 
-// signal sends sig once to each member. It signals whole process groups where it can, because a group includes a child
-// that is being forked.
+// signal sends sig once to each process in the set. It signals whole process groups where it can, because a group also
+// includes a child that is just being forked.
 func (s *processSet) signal(sig syscall.Signal) {
 	for pid := range s.members {
-		_ = syscall.Kill(-pid, sig) // fails for most members, which lead no group
+		// Signal the group that pid leads. That fails for most members, which lead no group. Signal pid itself only if
+		// no other iteration reaches it through its group.
+		_ = syscall.Kill(-pid, sig)
 		if group, err := syscall.Getpgid(pid); err == nil && !s.members[group] {
-			_ = syscall.Kill(pid, sig) // it may have ended
+			_ = syscall.Kill(pid, sig) // fails if the process has exited
 		}
 	}
 }

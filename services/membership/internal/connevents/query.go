@@ -26,7 +26,7 @@ func (t *Tracker) Find(state access.State, q Query, limit int) bus.ConnectionEve
 	events, knownSince := t.events.find(t.cfg.Now(), func(e event) bool {
 		matchesUser := q.Keys == nil || slices.Contains(nkeys, e.User)
 		matchesAccount := q.Account == "" || e.Account == q.Account
-		return matchesUser && matchesAccount && !e.Last.Before(q.Since) && (q.All || !isRoutine(e))
+		return matchesUser && matchesAccount && !e.Last.Before(q.Since) && (q.All || !isRoutine(e)) // All includes the routine disconnects that healthy applications have too
 	})
 
 	list := bus.ConnectionEventList{Events: []bus.ConnectionEvent{}, Total: len(events), KnownSince: apiTime(knownSince)}
@@ -53,6 +53,7 @@ func describe(state access.State, e event) bus.ConnectionEvent {
 		out.Machine = u.Kind().IsMachine()
 	}
 
+	// Start with the general explanation. Then adapt it to a leaf node, and to the login tokens that the user has.
 	out.Explanation = out.Explain()
 	if isLeafEvent(state, e) {
 		out.Explanation = explainForLink(out)

@@ -20,9 +20,10 @@ const (
 	recordTimeout = time.Second
 )
 
-// Guard watches for a disk being mounted, unmounted or moved at the store's path while the server with the given pid is
-// running. If that happens, it kills the server and returns the Exchange, with an error if that couldn't be recorded.
-// It returns nil when the server exits. The caller must see the same mounts as the server.
+// Guard watches for a disk being mounted, unmounted or moved at the store's path while the nats-server with the given
+// pid is running. If that happens, it kills the server and returns a description of the swap (an Exchange), with an
+// error if that couldn't be saved. It returns nil when the server exits. The caller must see the same mounts as the
+// server.
 func (r Records) Guard(storeDir string, pid int, now func() time.Time) (*Exchange, error) {
 	g, err := newGuard(pid)
 	if err != nil {
@@ -50,15 +51,15 @@ func (r Records) Guard(storeDir string, pid int, now func() time.Time) (*Exchang
 	}
 }
 
-// killServer stops the server from writing to a swapped disk, and returns the recorded Exchange. It freezes the server
-// immediately, but kills it only once the record is written or recordTimeout has passed, because its supervisor then
-// starts it again.
+// killServer stops the server from writing to a swapped disk, and returns the saved description of the swap. It freezes
+// the server immediately, but delays killing it: the supervisor restarts a killed server, and only the saved record
+// blocks that start. If saving takes longer than recordTimeout, it kills the server anyway.
 func (r Records) killServer(g *guard, store *openStore, now time.Time) (*Exchange, error) {
 	g.signal(unix.SIGSTOP)
 	defer g.signal(unix.SIGKILL)
 	defer time.AfterFunc(recordTimeout, func() { g.signal(unix.SIGKILL) }).Stop()
 
-	markErr := r.markExchange()
+	markErr := r.markExchange() // an empty record, which fits even on a full disk
 	e := store.describeExchange(now)
 	return e, errors.Join(markErr, r.write(r.exchangeFile(), e))
 }
@@ -188,8 +189,9 @@ func (s *openStore) describeExchange(now time.Time) *Exchange {
 	return e
 }
 
-// movedPath returns the open directory's current path, or its original path if that can't be determined. If the
-// directory was deleted, the kernel adds a suffix that says so.
+// movedPath returns the current path of the server's JetStream directory, which s holds open and which may have been
+// moved since. It returns the original path if the current one can't be determined. If the directory was deleted, the
+// kernel adds a suffix that says so.
 func (s *openStore) movedPath() string {
 	dir, err := s.root.Open(".")
 	if err != nil {

@@ -92,7 +92,7 @@ func tokenCreateCommand(a *cmdutil.App) *cli.Command {
 			case !hasMachine && o.machine.change.Rights != nil:
 				return term.Usagef("the permission flags only apply when you create a new MACHINE user along with the token. A token for an " +
 					"existing user always has that user's permissions")
-			case o.forRooms == (o.token.Account != ""):
+			case o.forRooms == (o.token.Account != ""): // both or neither
 				return term.Usagef("a login token needs either --account ACCOUNT or --rooms")
 			case o.user == "" && !hasMachine && a.Settings.Direct:
 				return term.Usagef("with --direct, you must specify the machine user: add --user USER")
@@ -281,11 +281,12 @@ const roomsLabel = "(rooms)"
 // showTokens prints login tokens in the short table for a terminal.
 func showTokens(a *cmdutil.App, tokens []bus.LoginTokenInfo) error {
 	return cmdutil.ShowList(a, tokens, table.Row{"id", "user", "account", "name", "expires", "last used"}, func(t bus.LoginTokenInfo) table.Row {
+		// For an ended token, show the reason in place of the expiry.
 		expires := cmp.Or(describeTokenEnd(t.Ended), cmdutil.ExpiresIn(a, t.End()))
-		if t.Ended == bus.TokenInterrupted { // describeTokenEnd's wording can't change, because pipes get it too
+		if t.Ended == bus.TokenInterrupted { // clearer than describeTokenEnd's wording, which scripts rely on
 			expires = "user lost access"
 		}
-		if t.EndsWith != "" {
+		if t.EndsWith != "" { // the expiry is that of the grant or the user, not the token's own
 			expires += " (" + string(t.EndsWith) + ")"
 		}
 
@@ -311,7 +312,7 @@ func describeTokenEnd(end bus.TokenEnd) string {
 	switch end {
 	case bus.TokenRestored:
 		return "ended by restore"
-	case bus.TokenInterrupted:
+	case bus.TokenInterrupted: // its user was suspended, revoked or expired, or got a new key
 		return "ended with access"
 	}
 	return string(end)
@@ -320,8 +321,8 @@ func describeTokenEnd(end bus.TokenEnd) string {
 // noteEndedTokens tells an admin who has resumed a user that the user's old login tokens stay invalid. It says nothing
 // unless the suspension ended a token and no valid token is left.
 func noteEndedTokens(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, user string) {
-	tokens, _ := b.LoginTokens(ctx, user) // only for a note, and an older cluster has none
-	endedIndex := slices.IndexFunc(tokens, func(t bus.LoginTokenInfo) bool { return t.Ended == bus.TokenInterrupted })
+	tokens, _ := b.LoginTokens(ctx, user)                                                                              // errors are ignored: this is only for a note, and an older cluster has no tokens
+	endedIndex := slices.IndexFunc(tokens, func(t bus.LoginTokenInfo) bool { return t.Ended == bus.TokenInterrupted }) // TokenInterrupted is how a suspension ends a token
 	hasValid := slices.ContainsFunc(tokens, func(t bus.LoginTokenInfo) bool { return t.Ended == "" })
 	if endedIndex < 0 || hasValid || a.JSON {
 		return

@@ -12,6 +12,7 @@ import (
 // noteUnfinished warns about interrupted operations, and tells the operator which commands to run again. It reads only
 // the cluster directory, so it also works while the cluster is down, and before an installation has saved a profile.
 func noteUnfinished(a *cmdutil.App) {
+	// Prefer the inventory in the working directory. If there is none, use that of the cluster in use.
 	inventoryPath := inventory.FileName
 	if inv := target.InventoryInUse(&a.Console, a.TargetSettings()); inv != nil && !term.Exists(inventoryPath) {
 		inventoryPath = inv.Path
