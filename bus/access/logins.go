@@ -18,9 +18,9 @@ type Login struct {
 	Workload WorkloadSession // zero unless the client sent a token from a platform such as Kubernetes
 }
 
-// ForLogin narrows a to what a connection with this login may use at now: either the user's rooms or one application
-// account. If the login must be rejected, scoped is nil and reason is a short label for logs, metrics and the audit
-// log. The caller must also check Admitted.
+// ForLogin narrows the user's access to what a connection with this login may use at now: either the user's rooms or
+// one application account. If the login must be rejected, scoped is nil and reason is a short label for logs, metrics
+// and the audit log. The caller must also check Admitted, which says whether the user may connect at all.
 func (a *Access) ForLogin(login Login, now time.Time) (scoped *Access, reason string) {
 	if usesKey := login.Token == "" && login.Workload == (WorkloadSession{}); usesKey && a.User.KeyDisabled {
 		return nil, "key_disabled"
@@ -28,7 +28,7 @@ func (a *Access) ForLogin(login Login, now time.Time) (scoped *Access, reason st
 	if login.Account == "" && a.User.DefaultAccount != "" {
 		return nil, "default_account" // a user with a default application account can't use rooms
 	}
-	if login == (Login{}) {
+	if login == (Login{}) { // a login to the rooms with the user's key needs no narrowing
 		return a, ""
 	}
 
@@ -43,7 +43,7 @@ func (a *Access) ForLogin(login Login, now time.Time) (scoped *Access, reason st
 			return nil, "no_grant"
 		}
 		scoped.Rooms = nil
-		scoped.Gateway = false
+		scoped.Gateway = false        // no JetStream calls or requests in rooms
 		scoped.ShiftEnd = time.Time{} // expiries of room memberships don't apply in an account
 		scoped.accountRights = &grant.AccountRights
 		scoped.rightsForDigest = digestedRights(a.User, &grant, now)
@@ -69,8 +69,9 @@ func (a *Access) ForLogin(login Login, now time.Time) (scoped *Access, reason st
 	return scoped, ""
 }
 
-// ForKey is like ForLogin for a client that has authenticated with the user's key. account is the application account
-// that the client requested, or "" for the user's default.
+// ForKey narrows the user's access to what a client may use that has authenticated with the user's key. account is the
+// application account that the client requested, or "" for the user's default. If the login must be rejected, scoped is
+// nil and reason is a short label.
 func (a *Access) ForKey(account bus.AppAccount, now time.Time) (scoped *Access, reason string) {
 	if account != "" {
 		return a.ForLogin(Login{Account: account}, now)
@@ -100,8 +101,8 @@ func (a *Access) limitExpiry(t *time.Time) {
 	}
 }
 
-// NextExpiry returns the next time after now at which anything in a expires: the user, or one of their memberships,
-// account grants or login tokens. It returns the zero time if nothing does.
+// NextExpiry returns the next time after now at which any part of this access expires: the user, or one of their
+// memberships, account grants or login tokens. It returns the zero time if nothing does.
 func (a *Access) NextExpiry(now time.Time) time.Time {
 	next := a.ShiftEnd // the earliest expiry of a temporary membership
 	consider := func(t *time.Time) {
@@ -134,7 +135,7 @@ func (s State) TokenHolder(id string) (bus.User, bool) {
 func (s State) UsersWithLogins() (users []bus.User) {
 	users = slices.Grow(users, s.table.withLogins.Len())
 	for e := range withPrefix(s.table.withLogins, "") {
-		if e.user.RotatedTo == nil && e.user.Becomes == "" {
+		if e.user.RotatedTo == nil && e.user.Becomes == "" { // Becomes is set while a rotation is unfinished
 			users = append(users, *e.user)
 		}
 	}
@@ -151,7 +152,7 @@ func (t *Table) indexLogins(e *entry, add bool) {
 		setIf(t.tokens, token.ID, e, add)
 	}
 	for _, w := range e.user.WorkloadLogins() {
-		setIf(t.audiences, w.Audience+" "+e.key, e, add)
+		setIf(t.audiences, w.Audience+" "+e.key, e, add) // several users can have the same audience, so append the key
 	}
 }
 
@@ -165,17 +166,18 @@ func GrantInfos(u bus.User, now time.Time, includeEnded bool) (infos []bus.Grant
 			MaxConnections: g.MaxConnections, Limited: g.LimitsGroup,
 		}
 		if !hasEnded {
+			// OverrulesGroup marks a direct grant for an account that one of the user's groups also gives.
 			_, hasGroup := u.GroupGrant(g.Account)
 			info.OverrulesGroup = hasGroup && !g.IsByGroup()
 
-			// The first period is the current one.
+			// Add the grants that will follow this one. The first period is the current one, so skip it.
 			info.Afterwards = nextGrant(u.GrantPeriods(g.Account, now)[1:])
 		}
 		infos = append(infos, info)
 	}
 
-	// The record is sorted by account. It can hold two grants for one account: a direct grant, and one from the user's
-	// single sign-on groups. List only the one that is in effect.
+	// The stored grants are sorted by account. There can be two for one account: a direct grant, and one from the
+	// user's single sign-on groups. List only the one that is in effect.
 	for _, stored := range u.AccountGrants() {
 		effective, ok := u.GrantFor(stored.Account, now)
 		switch {

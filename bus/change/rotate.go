@@ -60,19 +60,20 @@ func (s *Store) RotateUserWithAdmissions(ctx context.Context, oldKey, newKey bus
 
 		// Activate the new key, and close the old key's connections.
 		res, err := a.finishRotation(ctx, oldKey, newKey)
-		res.Closed = revocation.Closed
+		res.Closed = revocation.Closed // the number of connections that the revocation closed
 		res.Already = wasFinished && copied == 0
 		res.What = summary
-		if res.Already {
+		if res.Already { // a repeated call that had nothing left to do
 			res.What = "already_" + res.What
 		}
 		return a.closeStaleConnections(ctx, res, err, oldKey)
 	})
 }
 
-// unfinishedRotationError turns an *Unproven error into a bus.Unavailable error if oldKey has not been revoked yet
-// (step 3 of RotateUser). Otherwise callers would treat the rotation as done, although the old key is still valid and
-// Reconcile would not finish it. Other errors are returned unchanged.
+// unfinishedRotationError adjusts an error from the early steps of a key rotation. An *Unproven error normally means
+// that a change is stored and only awaits confirmation. But until oldKey is revoked (step 3 of RotateUser), that key is
+// still valid, and Reconcile would not finish the rotation. So the error becomes bus.Unavailable, which tells the
+// caller to repeat the command. Other errors are returned unchanged.
 func (a *Attempt) unfinishedRotationError(oldKey bus.UserKey, err error) error {
 	unconfirmed := new(Unproven)
 	if old, _, _ := a.State().User(oldKey); old.RotatedTo != nil || !errors.As(err, &unconfirmed) {
@@ -96,23 +97,26 @@ func (a *Attempt) registerNewKey(ctx context.Context, oldKey, newKey bus.UserKey
 			WithHint("unibusctl user rotate %s --sign-pub KEY", *oldUser.RotatedTo)
 	}
 
-	// The new key must be unused, unless an earlier call for this rotation has registered it.
+	// The new key must be unused, unless an earlier call for this rotation has registered it. A new key's Rotates names
+	// the key that it replaces, and an old key's RotatedTo names its successor.
 	if existing, _, ok := state.User(newKey); ok && existing.Rotates != nil && *existing.Rotates == oldKey {
 		if existing.Status == bus.Revoked {
 			return false, successorRevokedError(newKey)
 		}
 
-		// Keep the record if the rotation is complete (Becomes is empty), or has already revoked the old key.
+		// Keep the record if the rotation is complete, or has already revoked the old key. Becomes is the status that
+		// the new key will get, and is empty once it has.
 		if existing.Becomes == "" || oldUser.RotatedTo != nil {
 			return existing.Becomes == "", nil
 		}
 	} else if state.Unreadable(newKey.Hex()) != nil {
-		return false, state.UserNotFoundError(newKey)
+		return false, state.UserNotFoundError(newKey) // this reports that the record is unreadable
 	} else if err := requireUnregistered(state, newKey); err != nil {
 		return false, err
 	}
 
-	// A webhook's key can't be rotated, nor can the new key of an unfinished rotation.
+	// A webhook's key can't be rotated, nor can the new key of an unfinished rotation. checkUserMutable supplies the
+	// error.
 	if oldUser.Becomes != "" || !oldUser.Kind().MayBeChanged() {
 		return false, checkUserMutable(oldUser)
 	}
@@ -120,7 +124,7 @@ func (a *Attempt) registerNewKey(ctx context.Context, oldKey, newKey bus.UserKey
 	newUser := successorRecord(oldUser, newKey, a.caller.Name, a.timestamp())
 	if a.caller.Key == oldKey {
 		err = checkSelfRotationLimit(state, oldUser)
-	} else { // the caller may hold the new key, and so must be allowed to grant all that the user has
+	} else { // another caller may hold the new key, and so must be allowed to grant all that the user has
 		err = mayChangeUser(state, a.caller, bus.User{}, newUser)
 	}
 	if err != nil {
@@ -142,8 +146,11 @@ func successorRecord(oldUser bus.User, newKey bus.UserKey, createdBy string, now
 	next.RevokedAt = nil
 	next.RotatedTo = nil
 	next.Tokens = nil // a thief of the old key may have created them
+
+	// If someone else rotates the key, the new one is usable for logins. If the user does, a disabled key stays
+	// disabled, so that its holder can't get a working one.
 	if createdBy != oldUser.Key.NKey() {
-		next.KeyDisabled = false // the holder of a disabled key must not be able to get a working one
+		next.KeyDisabled = false
 	}
 
 	// The new key stays suspended until the rotation finishes, and then gets the status in Becomes.
@@ -153,7 +160,8 @@ func successorRecord(oldUser bus.User, newKey bus.UserKey, createdBy string, now
 	if oldUser.Status == bus.Suspended {
 		next.Becomes = bus.Suspended // a suspended user stays suspended with the new key
 	}
-	// Only the order of these two times shows that the revocation came before the new key, and clocks differ.
+	// If the old key is already revoked, make sure that the new one is dated after that, even if clocks differ. Only
+	// the order of these two times shows that the revocation came first.
 	if oldUser.RevokedAt != nil && !oldUser.RevokedAt.Before(now) {
 		next.CreatedAt = oldUser.RevokedAt.Add(time.Millisecond)
 	}
@@ -179,10 +187,10 @@ func (a *Attempt) copyMemberships(
 	if u, _, _ := a.State().User(newKey); u.IsReclaimed() { // a rebuilt host gets only the rooms of its invite
 		return 0, nil
 	}
-	// mustKeepTarget reports whether the new key's membership (the target) must be left as it is. That is so once the
-	// old key is revoked, if the new key's rotation has finished or the target is newer than the old key's membership
-	// (the source). A concurrent call may be further along, and the last step of a rotation removes the old key's
-	// memberships.
+	// mustKeepTarget reports whether the new key's membership (the target) must not be overwritten from the old key's
+	// (the source). It can be only once the old key is revoked. Then the target stays if it is newer than the source,
+	// or if the rotation has finished (Becomes is empty). A concurrent call may have finished it, and its last step
+	// removes the old key's memberships.
 	mustKeepTarget := func(state access.State, sourceRev, targetRev uint64) bool {
 		oldUser, _, _ := state.User(oldKey)
 		newUser, _, _ := state.User(newKey)
@@ -206,19 +214,20 @@ func (a *Attempt) copyMemberships(
 
 	// Copy the old key's memberships and invitations.
 	for _, m := range a.State().MembershipsOf(oldKey) {
-		// Access granted through another room must be requested again, so treat it as expired.
+		// Access that was approved automatically through another room must be requested again, so take the membership
+		// as it will be after its expiry.
 		if m.Through != "" && m.ExpiresAt != nil {
 			m.Membership = m.At(*m.ExpiresAt)
 		}
 		room, _, _ := a.State().Room(m.Room)
-		if !isLive(m.Membership) || room.Purged { // an archived room stays readable for its last members
+		if !isLive(m.Membership) || room.Purged { // an archived room stays readable for its last members, unless it was purged
 			continue
 		}
 
 		state, cond := a.beginMembershipWrite(ctx, m.Room, newKey)
 		target, targetRev, ok := state.Membership(m.Room, newKey)
 		updated := movedMembership(m.Membership, newKey, admissions[m.Room])
-		if updated.Admission == nil && isLive(target) { // Reconcile passes no admissions
+		if updated.Admission == nil && isLive(target) { // keep a stored admission, because Reconcile passes none
 			updated.Admission = target.Admission
 		}
 		if mustKeepTarget(state, m.Revision, targetRev) || (ok && reflect.DeepEqual(target, updated)) {
@@ -239,8 +248,8 @@ func (a *Attempt) copyMemberships(
 // the start of the rotation. If the old key's record or memberships have changed since, it returns errRaced to restart
 // the rotation, which could otherwise restore permissions that were removed meanwhile.
 func (a *Attempt) revokeOldKey(ctx context.Context, oldKey, newKey bus.UserKey, initialState access.State) (Result, error) {
-	// The write's condition covers all users, so nobody can revoke the new key meanwhile. It may belong to the last
-	// admin.
+	// The write succeeds only if no user record at all has changed since. So nobody can revoke the new key meanwhile,
+	// which may belong to the last admin.
 	state, cond := a.beginUserWrite(ctx)
 	oldUser, rev, ok := state.User(oldKey)
 	if !ok {
@@ -250,6 +259,8 @@ func (a *Attempt) revokeOldKey(ctx context.Context, oldKey, newKey bus.UserKey, 
 		return Result{}, successorRevokedError(newKey)
 	}
 
+	// Restart if the old key has changed during this rotation, or was rotated to another key. If an earlier attempt has
+	// already rotated it to newKey, carry on.
 	_, initialRev, _ := initialState.User(oldKey)
 	isUnchanged := rev == initialRev && state.NewestMembership(oldKey) == initialState.NewestMembership(oldKey)
 	if (oldUser.RotatedTo == nil && !isUnchanged) || (oldUser.RotatedTo != nil && *oldUser.RotatedTo != newKey) {
@@ -261,7 +272,8 @@ func (a *Attempt) revokeOldKey(ctx context.Context, oldKey, newKey bus.UserKey, 
 		oldUser.RevokedAt = timestampOf(state)
 	}
 	oldUser.RotatedTo = &newKey
-	// The record is written even without a change, which confirms it again.
+	// Write the record even if an earlier attempt has already done so, because that gets it confirmed by all services
+	// again.
 	res, err := a.writeAndConfirm(ctx, oldKey.Hex(), oldUser, cond)
 	return res, retryOnConflict(err)
 }

@@ -31,14 +31,15 @@ type Difference struct {
 // stream without having lost it. Compare does no I/O.
 //
 // Single counts differ even between healthy replicas, because servers report and expire messages at different times. A
-// damaged replica differs permanently: over several reports, the range of its counts does not overlap those of the others.
-// The counts of the users bucket are ignored, because a killed server keeps old barrier (synchronization) messages forever:
-// see CompareRecords. A replica may also hold more than the others while its retention has not run yet. The counts of a
-// replica that is behind prove nothing.
+// damaged replica differs permanently: over several reports, the range of its counts does not overlap those of the
+// others. A replica lags if its newest report is behind the oldest reports of two others.
 //
-// The caller must pass reports from the same period, at least a second apart, and omit unresponsive nodes. Compare ignores
-// a node with fewer than ReportsPerNode reports. A replica lags if its newest report is behind the oldest reports of two
-// others.
+// Some differences prove nothing: those of a replica that is behind, and extra messages that a replica's retention has
+// yet to remove. The counts of the users bucket are ignored too, because a killed server keeps old barrier
+// (synchronization) messages forever: see CompareRecords.
+//
+// The caller must pass reports from the same period, at least a second apart, and omit unresponsive nodes. Compare
+// ignores a node with fewer than ReportsPerNode reports.
 func Compare(reports map[string][]Report, servers int) []Difference {
 	// Collect the nodes that have enough reports, and every stream that they mention.
 	nodes := []string{}
@@ -74,7 +75,7 @@ func Compare(reports map[string][]Report, servers int) []Difference {
 			d.Stream = name
 			differences = append(differences, d)
 		} else if i := findLagging(summaries); i >= 0 {
-			other := (i + 1) % len(summaries)
+			other := (i + 1) % len(summaries) // any other replica, for the description
 			description := fmt.Sprintf("%s holds %s, %s holds %s", holders[i], summaries[i], holders[other], summaries[other])
 			differences = append(differences, Difference{Stream: name, Node: holders[i], Found: description, Lags: true})
 		}
@@ -102,6 +103,7 @@ func findLagging(summaries []replicaSummary) int {
 	return slices.IndexFunc(summaries, func(s replicaSummary) bool {
 		ahead := 0
 		for _, other := range summaries {
+			// Both need a full set of reports, and s must never have reached the position at which other began.
 			if s.reports == ReportsPerNode && other.reports == ReportsPerNode && s.lastSeq.high < other.lastSeq.low {
 				ahead++
 			}
@@ -134,7 +136,8 @@ type replicaSummary struct {
 	isStateRoom, expires, isOverdue, isBehind bool // true if so in any report
 }
 
-// summarize returns the ranges of the named stream's counts over one node's newest ReportsPerNode reports.
+// summarize returns the lowest and highest values of the named stream's counts over one node's newest ReportsPerNode
+// reports, along with the flags that any of those reports sets.
 func summarize(reports []Report, name string) (s replicaSummary) {
 	for _, r := range reports[len(reports)-ReportsPerNode:] {
 		state, ok := r[name]
@@ -142,7 +145,7 @@ func summarize(reports []Report, name string) (s replicaSummary) {
 			continue
 		}
 
-		absent := uint64(0)
+		absent := uint64(0) // the number of sequences without a message, between the first and the last
 
 		// Count the gaps, except in rooms that remove messages from the middle of the stream. There the number rises
 		// and falls with each write, so even healthy replicas can differ in it.
@@ -183,11 +186,11 @@ func compareSummaries(a, b replicaSummary) relation {
 		return relationDifferent
 	case a.reports < ReportsPerNode || b.reports < ReportsPerNode || !a.lastSeq.overlaps(b.lastSeq):
 		return relationUnknown // the stream is being created or deleted, or one replica lags
-	case a.ignoreCounts, a.messages.overlaps(b.messages) && a.absent.overlaps(b.absent):
+	case a.ignoreCounts, a.messages.overlaps(b.messages) && a.absent.overlaps(b.absent): // the counts match, or aren't compared for this stream
 		return relationSame
 	case a.expiresInStepWith(b):
 		return relationSame
-	case a.isBehind, b.isBehind: // it may have missed a removal, or dropped messages that it will replay
+	case a.isBehind, b.isBehind: // a replica that is behind may have missed a removal, or dropped messages that it will replay
 		return relationUnknown
 	case a.hasYetToExpire(b), b.hasYetToExpire(a):
 		return relationUnknown
@@ -233,7 +236,8 @@ func findDifference(nodes []string, summaries []replicaSummary) (difference Diff
 		return difference, false
 	}
 
-	// Describe every replica, and look for the odd one out.
+	// Describe every replica, and look for the odd one out: one that differs from at least two others while those
+	// agree, and that has less than they do. Comparing with the next replica is enough for that.
 	for i, node := range nodes {
 		if difference.Found != "" {
 			difference.Found += ", "

@@ -93,7 +93,8 @@ type queuesPage struct {
 	Failed    []string      `json:"failed"` // why rooms cannot be read
 }
 
-// loadQueuesPage polls the user's rooms that are due, and returns all known queues and consumers.
+// loadQueuesPage refreshes the cached queue status of those of the user's rooms that are due for it, and returns all
+// known queues and consumers.
 func (s *server) loadQueuesPage(ctx context.Context) (queuesPage, error) {
 	grants, err := s.manager.queueRooms()
 	if err != nil {
@@ -101,7 +102,7 @@ func (s *server) loadQueuesPage(ctx context.Context) (queuesPage, error) {
 	}
 	rooms := s.queues.poll(ctx, grants)
 	page := buildQueuesPage(rooms, s.now())
-	page.Unread = len(grants) - len(rooms)
+	page.Unread = len(grants) - len(rooms) // the rooms that haven't been read yet
 	return page, nil
 }
 
@@ -174,8 +175,8 @@ func (s *server) loadQueuePage(ctx context.Context, route string) (any, error) {
 }
 
 // readPayloads returns the payloads of a queue's dead letters, as far as the room still has them. in.Jobs lists their
-// sequence numbers in ascending order. It uses the API instead of the room's subscription, which may still be counting
-// thousands of unread jobs.
+// sequence numbers in ascending order. It reads them through the API, because the room's subscription may still be busy
+// with thousands of unread jobs.
 func readPayloads(ctx context.Context, s *server, in actionRequest) (any, error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
@@ -194,7 +195,8 @@ func readPayloads(ctx context.Context, s *server, in actionRequest) (any, error)
 			}
 		}
 
-		// Continue after this page. Always drop the first sequence, so that the loop ends.
+		// Continue with the sequences after this page. Drop the first one in any case, so that the loop always makes
+		// progress.
 		wanted = slices.DeleteFunc(wanted[1:], func(seq uint64) bool { return seq <= page[len(page)-1].Seq })
 	}
 	return payloads, nil

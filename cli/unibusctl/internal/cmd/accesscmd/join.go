@@ -48,6 +48,8 @@ func JoinCommand(a *cmdutil.App) *cli.Command {
 				Name: "handle", Usage: "`NAME` to use as your username, if the invite doesn't set one; can be a hostname with --retry, " +
 					"--invite-file or UNIBUS_INVITE",
 				Action: cmdutil.SkipIfEmpty(func(c *cli.Context, name string) error {
+					// A script may pass a hostname, which is turned into a valid username. A person must give a valid
+					// one.
 					if isUnattended(a, c) {
 						return cmdutil.ParseInto(&session.Handle, join.HandleOfHost)(c, name)
 					}
@@ -146,7 +148,7 @@ var errJoinDirect = &term.UsageError{Problem: "join only works through the API: 
 // signInAgain repeats the single sign-on for the user of an existing profile.
 func signInAgain(ctx context.Context, a *cmdutil.App, session *join.Session, dryRun bool) error {
 	p := a.Settings.Profile
-	if p.Dir == "" {
+	if p.Dir == "" { // without a profile there is no known cluster, so the command needs its URL argument
 		return term.Usagef("URL is missing")
 	}
 	session.Profile = p
@@ -155,6 +157,8 @@ func signInAgain(ctx context.Context, a *cmdutil.App, session *join.Session, dry
 	if dryRun {
 		return planJoin(a, session)
 	}
+
+	// This is the only attempt, so it is also the last.
 	return runJoin(ctx, a, session, true /* isLast */)
 }
 
@@ -198,8 +202,8 @@ func planJoin(a *cmdutil.App, session *join.Session) error {
 }
 
 // runJoin makes one attempt to join the cluster. It registers the user's key with an invite or by single sign-on, tests
-// the connection, and prints the result. If not every node confirms the registration, it prints the result only on the
-// last attempt.
+// the connection, and prints the result. isLast says that no retry will follow. If some nodes haven't confirmed the
+// registration and isLast is false, it returns an error early, so that the caller retries.
 func runJoin(parent context.Context, a *cmdutil.App, session *join.Session, isLast bool) error {
 	ctx, cancel := a.WithTimeout(parent, term.ChangeTimeout)
 	defer func() { cancel() }() // cancel is replaced after a sign-in
@@ -251,11 +255,14 @@ func runJoin(parent context.Context, a *cmdutil.App, session *join.Session, isLa
 
 	// Set up the keys for encrypted rooms.
 	roomKeys, err := cmdutil.NewRoomKeys(a, api, signer, session.Profile.Identity+cmdutil.TrustSuffix)
-	if err == nil && session.Admin != (bus.UserKey{}) { // pin the admin now; later only the untrusted servers could name one
+
+	// Trust the inviting admin's key now. Later, only the servers could name an admin, and encrypted rooms don't trust
+	// them.
+	if err == nil && session.Admin != (bus.UserKey{}) {
 		err = roomKeys.TrustAdmin(session.Admin)
 	}
-	// Owners need this key to add the new user to encrypted rooms. A host that joined with a reusable invite has no
-	// such rooms, and the key would triple the size of its record.
+	// Publish the user's encryption key, which owners need to add the user to encrypted rooms. Skip that for a host
+	// that joined with a reusable invite: it has no such rooms, and the key would triple the size of its record.
 	if err == nil && result.User.Invite == "" {
 		_, err = roomKeys.PublishEncryptionKey(ctx)
 	}
@@ -434,8 +441,8 @@ func runUserContext(ctx context.Context, a *cmdutil.App, o userContextOptions) e
 	return writeNATSContext(a, natsContext, label, o.name, o.makeDefault)
 }
 
-// writeNATSContext saves a context for the nats CLI, and prints how to use it. label goes into the default name, if
-// name is empty.
+// writeNATSContext saves a context for the nats CLI, and prints how to use it. If name is empty, the context gets a
+// default name that contains label, such as the username.
 func writeNATSContext(a *cmdutil.App, natsContext join.NATSContext, label, name string, makeDefault bool) error {
 	// Fail now if the key file can't be used.
 	if _, err := bus.ReadSecret(natsContext.NKey); err != nil {
