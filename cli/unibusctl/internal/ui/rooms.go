@@ -550,8 +550,8 @@ func (rm *roomManager) loadHistory(ctx context.Context, r *room, before uint64) 
 	return page, more, nil
 }
 
-// loadAround reads one page of a durable room's messages around sequence number position. The page starts that many
-// sequence numbers earlier as the parameter before says. hasNewer is true if there may be newer messages.
+// loadAround reads one page of a durable room's messages around sequence number position. The page begins after
+// sequence number position-before. hasNewer is true if there may be newer messages.
 func (rm *roomManager) loadAround(ctx context.Context, r *room, position, before uint64) (page []message, hasNewer bool, err error) {
 	after := position - min(position, before)
 	stored, err := r.History(ctx, client.MessageQuery{After: after, Limit: pageSize})
