@@ -78,8 +78,8 @@ func (s State) Access(k bus.UserKey) (*Access, error) {
 		return a, nil
 	}
 
-	a.Newest = max(e.revision, s.NewestMembership(k))
-	a.Gateway = s.Level >= stream.Level8
+	a.Newest = max(e.revision, s.NewestMembership(k)) // the newest revision of any record that a depends on
+	a.Gateway = s.Level >= stream.Level8              // the user may make JetStream calls and requests in rooms
 	for _, m := range s.MembershipsOf(k) {
 		room, _, ok := s.Room(m.Room)
 		a.Newest = max(a.Newest, s.table.find(RoomKey(m.Room)).revision)
@@ -94,8 +94,8 @@ func (s State) Access(k bus.UserKey) (*Access, error) {
 			a.ShiftEnd = *m.ExpiresAt
 		}
 		a.Rooms = append(a.Rooms, Grant{
-			Room: m.Room, Role: m.Role, Durable: room.Durable, Encrypted: room.Encrypted, Grown: room.DurableSince != nil,
-			OwnQueuesOnly: ownQueuesOnly(room, m.Role) || (room.RestrictQueues && m.Topics != nil),
+			Room: m.Room, Role: m.Role, Durable: room.Durable, Encrypted: room.Encrypted, Grown: room.DurableSince != nil, // Grown: made durable after its creation
+			OwnQueuesOnly: ownQueuesOnly(room, m.Role) || (room.RestrictQueues && m.Topics != nil), // the user can't join arbitrary queue groups
 			Topics:        m.Topics.Expand(e.user.Handle),
 		})
 	}
@@ -140,6 +140,8 @@ func (a *Access) IsSuspended(now time.Time) bool {
 func (a *Access) Permissions() (publish, subscribe []bus.SubjectRule) {
 	publish = make([]bus.SubjectRule, 0, len(a.Rooms))
 	subscribe = make([]bus.SubjectRule, 0, len(a.Rooms)+2)
+
+	// Every user receives replies, and notices about their own access.
 	subscribe = append(subscribe, bus.SubjectRule{Subject: bus.InboxSubscribe(a.User.Key)},
 		bus.SubjectRule{Subject: bus.NoticeSubscribe(a.User.Key)})
 
@@ -155,15 +157,15 @@ func (a *Access) Permissions() (publish, subscribe []bus.SubjectRule) {
 		if g.Role.Rank() == 0 {
 			continue // an unknown role grants nothing
 		}
-		if g.hasPlainSubjects() {
+		if g.hasPlainSubjects() { // the room isn't durable, or was made durable later
 			subscribe = g.subscribeRules(subscribe, bus.RoomSubscribe(g.Room), a.User.Key)
 		}
-		if g.Durable {
+		if g.Durable { // a durable room's messages arrive on its feed once they are stored
 			subscribe = g.subscribeRules(subscribe, bus.FeedSubscribe(g.Room), a.User.Key)
 		}
 	}
 
-	if a.Gateway {
+	if a.Gateway { // from storage format level 8 on
 		return a.withGatewayRules(publish, subscribe)
 	}
 	return publish, subscribe

@@ -171,7 +171,7 @@ func (t *Table) Put(r stream.Record) {
 	case stream.Members:
 		var m *bus.Membership
 		if m, e.err = decodeMember(logical, t.hasValidatedKey); m != nil {
-			e.member, e.addedAt = t.sharedFields.pack(*m)
+			e.member, e.addedAt = t.sharedFields.pack(*m) // a compact form that shares equal fields between memberships
 		}
 	default:
 		if key == SSOKey {
@@ -197,6 +197,7 @@ func (t *Table) Put(r stream.Record) {
 		e.err = nil
 	}
 
+	// Most entries use none of the rare fields, so let them share one empty instance to save memory.
 	if *e.rareFields == *noRareFields {
 		e.rareFields = noRareFields
 	}
@@ -212,7 +213,8 @@ func (t *Table) Deny(key string, err error) {
 // put stores e as the newest entry for its key, and updates all indexes.
 func (t *Table) put(e *entry) {
 	// Build e's key for the secondary index: "<user> <room>" for a membership, or "<username> <key>" for a user. It
-	// overlaps with e.key, so both are sliced from one string to save memory.
+	// overlaps with e.key, so both are sliced from one string to save memory. A membership's e.key ends in "<user>", so
+	// appending " <room>" yields a string that contains both.
 	var indexKey string
 	room, user, isMember := splitMemberKey(e.key)
 	if isMember {
@@ -244,10 +246,10 @@ func (t *Table) put(e *entry) {
 	case e.err != nil:
 		t.unreadable.Set(e.key, e)
 	case e.member != nil:
-		t.indexMember(e, true)
+		t.indexMember(e, true /* add */)
 	case e.user != nil:
 		t.usersByHandle.Set(indexKey, e)
-		t.indexUser(e, true)
+		t.indexUser(e, true /* add */)
 		t.indexEnrollment(e)
 		if h := e.user.Hook; h != nil {
 			t.hooks.Set(string(h.Room)+" "+e.key, e)
@@ -258,14 +260,15 @@ func (t *Table) put(e *entry) {
 	}
 }
 
-// removeFromIndexes removes the replaced entry old from the secondary indexes, where the new entry might not overwrite it.
+// removeFromIndexes removes the entry old, which is being replaced, from the secondary indexes. The new entry may have
+// other index keys, and so might not overwrite it.
 func (t *Table) removeFromIndexes(old *entry) {
 	t.unreadable.Delete(old.key)
 	switch {
 	case old.member != nil:
-		t.indexMember(old, false)
+		t.indexMember(old, false /* add */)
 	case old.user != nil:
-		t.indexUser(old, false)
+		t.indexUser(old, false /* add */)
 		t.unindexEnrollment(old)
 		t.usersByHandle.Delete(string(old.user.Handle) + " " + old.key)
 		if h := old.user.Hook; h != nil {
@@ -283,7 +286,7 @@ func expiryIndexKey(e *entry) string {
 }
 
 // hasValidatedKey reports whether the Table has a readable membership of user, a hex-encoded key. If so, that key has
-// already been validated, which costs as much as decoding the rest of a record.
+// already been validated, and the caller can skip the validation, which costs as much as decoding the rest of a record.
 func (t *Table) hasValidatedKey(user string) bool {
 	known := false
 	t.memberships.Ascend(user+" ", func(key string, e *entry) bool {
@@ -337,7 +340,7 @@ func ChangeOf(key string, revision uint64) Change {
 // record that t no longer has.
 func (t *Table) Since(old *Table) (changes []Change) {
 	t.records.Scan(func(key string, e *entry) bool {
-		// An entry from Deny has no revision, so it always counts as changed.
+		// An entry that was marked unreadable by Deny has no revision, so it always counts as changed.
 		if was := old.find(key); was.revision < e.revision || e.revision == 0 {
 			changes = append(changes, ChangeOf(key, e.revision))
 		}

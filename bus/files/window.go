@@ -12,8 +12,9 @@ func (s slots) release() { <-s }
 // window limits the chunks of one transfer.
 type window struct{ own, shared slots }
 
-// tryAcquire takes a free slot, preferring the transfer's own slots to the shared ones. It returns the semaphore on
-// which to release the slot, or nil if none is free.
+// tryAcquire takes a free slot, which allows one more chunk of a file to be in flight. It prefers the transfer's own
+// slots to those shared with other transfers. It returns the semaphore on which to release the slot, or nil if none is
+// free.
 func (w window) tryAcquire() slots {
 	for _, s := range [...]slots{w.own, w.shared} {
 		select {
@@ -25,8 +26,9 @@ func (w window) tryAcquire() slots {
 	return nil
 }
 
-// acquire takes one of the transfer's own slots or a shared one, waiting until one is free. It returns the semaphore on
-// which to release the slot, or nil if done is closed first.
+// acquire takes a slot, which allows one more chunk of a file to be in flight. It waits until one of the transfer's own
+// slots, or one shared with other transfers, is free. It returns the semaphore on which to release the slot, or nil if
+// done is closed first.
 func (w window) acquire(done <-chan struct{}) slots {
 	if s := w.tryAcquire(); s != nil {
 		return s

@@ -53,7 +53,8 @@ func (p *replicaPicker) countIncomplete(c *jetstream.ClusterInfo) int {
 	return min(len(p.incomplete), stream.Replicas-1)
 }
 
-// candidateNodes returns the running nodes with a replica that may be complete, the leader first.
+// candidateNodes returns the online nodes whose replica of the stream hasn't been found to be missing records, the
+// leader first.
 func (p *replicaPicker) candidateNodes(c *jetstream.ClusterInfo) (names []string) {
 	if c == nil {
 		return nil
@@ -65,16 +66,17 @@ func (p *replicaPicker) candidateNodes(c *jetstream.ClusterInfo) (names []string
 			names = append(names, r.Name)
 		}
 	}
-	return slices.DeleteFunc(names, func(n string) bool { return n == "" || slices.Contains(p.incomplete, n) })
+	return slices.DeleteFunc(names, func(n string) bool { return n == "" || slices.Contains(p.incomplete, n) }) // the leader's name is "" during an election
 }
 
-// chooseNode returns the node whose replica the View should read next, or "" if any node will do. It prefers localNode,
-// unless a replica has failed or the process is short-lived.
+// chooseNode returns the node whose replica of the users stream the View should read next, or "" if any node will do.
+// It prefers localNode, unless a replica has failed or the process is short-lived.
 func (p *replicaPicker) chooseNode(cluster *jetstream.ClusterInfo, localNode string, isShortLived bool) string {
 	candidates := p.candidateNodes(cluster)
 	peers := otherNodes(cluster, localNode)
 	switch {
-	case len(p.incomplete) > 0 && len(candidates) > 0 && p.countIncomplete(cluster) < stream.Replicas: // some replica is missing records, so try one that may be complete
+	// Some replicas are missing records, but not all, so try one that may be complete.
+	case len(p.incomplete) > 0 && len(candidates) > 0 && p.countIncomplete(cluster) < stream.Replicas:
 		return candidates[p.replicaIndex%len(candidates)]
 	case p.replicaIndex > 0 && len(peers) > 0: // the last attempt failed, so try the next peer
 		return peers[(p.replicaIndex-1)%len(peers)]
@@ -84,8 +86,9 @@ func (p *replicaPicker) chooseNode(cluster *jetstream.ClusterInfo, localNode str
 	return localNode
 }
 
-// recordFeedEnd updates p after a consumer of node's replica has stopped with err. hadLoaded says whether the consumer
-// had loaded all records, and deliveredBarrier whether it had also delivered one of this View's barriers.
+// recordFeedEnd updates p, which picks the replica that the View reads next, after a consumer of node's replica has
+// stopped with err. hadLoaded is true if the consumer had loaded all records. deliveredBarrier is true if it had also
+// delivered a barrier, a write with which this View confirms that it is current.
 func (p *replicaPicker) recordFeedEnd(node, localNode string, hadLoaded, deliveredBarrier bool, err error) {
 	if deliveredBarrier { // the replica worked, so forget earlier failures
 		p.incomplete = nil
@@ -93,7 +96,9 @@ func (p *replicaPicker) recordFeedEnd(node, localNode string, hadLoaded, deliver
 		p.outdated = false
 	}
 
-	// At the first confirmed loss, discard the mere suspicions, which must not add up to a loss on all replicas.
+	// errRecordsLost means that a loss is only suspected, and errReplicaOutdated that it is certain. From the first
+	// certain loss on (p.outdated), count only those, so that suspicions can't make it look as if all replicas had lost
+	// records.
 	if errors.Is(err, errReplicaOutdated) && !p.outdated {
 		p.incomplete = nil
 		p.failedAttempts = 0
@@ -101,7 +106,8 @@ func (p *replicaPicker) recordFeedEnd(node, localNode string, hadLoaded, deliver
 	}
 	isIncomplete := errors.Is(err, errReplicaOutdated) || (errors.Is(err, errRecordsLost) && !p.outdated)
 
-	// Choose the replica to try next. Index 0 is the local one.
+	// Choose the replica to try next. Index 0 is the local one. Move on if loading failed, try a peer if the local
+	// replica stalled, and otherwise go back to the local one.
 	switch {
 	case !hadLoaded:
 		p.replicaIndex = (p.replicaIndex + 1) % stream.Replicas
@@ -114,7 +120,7 @@ func (p *replicaPicker) recordFeedEnd(node, localNode string, hadLoaded, deliver
 	switch {
 	case isIncomplete && !slices.Contains(p.incomplete, node):
 		p.incomplete = append(p.incomplete, node)
-	case len(p.incomplete) > stream.Replicas/2:
+	case len(p.incomplete) > stream.Replicas/2: // a majority is incomplete, so count the tries of the remaining replica
 		p.failedAttempts++
 	}
 }
@@ -158,8 +164,9 @@ func feedConsumer() nats.ConsumerConfig {
 	return start
 }
 
-// openLocal opens a consumer on the local node, retrying with backoff until it succeeds. It starts after wait, and
-// returns nil if ctx is canceled first.
+// openLocal opens a consumer of the users stream on the local node, so that a View that is reading another node's
+// replica can switch back. It starts after wait, and retries with backoff until it succeeds. It returns nil if ctx is
+// canceled first.
 func (v *View) openLocal(ctx context.Context, localNode string, wait time.Duration) *stream.Reader {
 	for stream.Pause(ctx, wait) == nil {
 		// Try only while the current consumer works and the lease was renewed recently.

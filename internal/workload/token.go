@@ -102,7 +102,7 @@ func findClaim(object map[string]any, name string) any {
 const contextsClaim = "oidc.circleci.com/context-ids"
 
 // matchableValues returns the texts that a workload rule may match for the named claim. That is normally just the
-// claim's value. Only CircleCI's list of contexts yields one text per entry.
+// claim's value, or "" if the value is a list or an object. Only CircleCI's list of contexts yields one text per entry.
 func matchableValues(name string, value any) (texts []string) {
 	list, isList := value.([]any)
 	if !isList || name != contextsClaim {

@@ -49,7 +49,7 @@ func (w GrantWorld) WriteFile(text string) string {
 }
 
 // SetUpGroups configures single sign-on with two groups: "dev" has full access to the account "shop", and "staff" has
-// none. The identity provider is a stub, because SignIn creates the tokens itself.
+// none. Sessions last a day. The identity provider is a stub, because SignIn creates the tokens itself.
 func (w GrantWorld) SetUpGroups() {
 	w.T.Helper()
 	provider := httptest.NewServer(http.NotFoundHandler())

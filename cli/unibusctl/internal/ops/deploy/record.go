@@ -40,7 +40,7 @@ func (i *installation) isDeployed() bool { return len(i.installedFiles[nodeconf.
 // If the node can't be read, the error is stored in the result rather than returned. A corrupt record only sets
 // isRecordDamaged.
 func readInstallation(ctx context.Context, h *remote.Host) (i installation, err error) {
-	output, err := h.Run(ctx, "applied_state")
+	output, err := h.Run(ctx, "applied_state") // a function of the shell script that runs on the node
 	if err == nil {
 		i.installedFiles, err = h.Read(ctx, slices.Concat(nodeconf.TemplateNames(), pki.LeafFiles())...)
 	}
@@ -51,7 +51,7 @@ func readInstallation(ctx context.Context, h *remote.Host) (i installation, err 
 	i.revision, _ = strconv.Atoi(output.Get("revision")) // 0 means unknown
 	i.level = parseStoreLevel(output)
 	i.join = output.JoinState()
-	i.drifted = output.All("drifted")
+	i.drifted = output.All("drifted") // the files that something else has changed
 
 	i.record, err = parseRecord(output)
 	if bus.CodeOf(err) == bus.Invalid {
@@ -101,7 +101,7 @@ func (d *deployment) readNodes(ctx context.Context) error {
 // run doesn't reinstall the old ones.
 func (d *deployment) adoptCertificates(dir pki.Dir) error {
 	for _, h := range d.allNodes {
-		if !h.isDeployed() || !term.Exists(dir.CACert(pki.ClientCA)) {
+		if !h.isDeployed() || !term.Exists(dir.CACert(pki.ClientCA)) { // there is nothing to copy from, or no PKI directory to copy to
 			continue
 		}
 		hasChanged, err := dir.AdoptLeaves(h.Name, h.installedFiles)
@@ -155,11 +155,11 @@ func (d *deployment) saveSeen(seen applied.Seen) {
 }
 
 // amendRecord adds a revision to the nodes' record of applied changes, for a change that doesn't come from nodes.env or
-// nats.conf. items is the whole new configuration. Only the amended items are marked as seen in the operator's
-// directory.
+// nats.conf. items is the whole new configuration. In the operator's directory, only the amended items are marked as
+// seen, so other operators' changes still count as unseen.
 //
-// d.record must not be nil. Callers don't create a record for a cluster without one, because nothing shows that it runs
-// the operator's files.
+// d.record must not be nil. Callers don't create a record for a cluster without one, because nothing shows that the
+// cluster runs the operator's files.
 func (d *deployment) amendRecord(ctx context.Context, lock remote.Lock, items applied.Items, changes []applied.Change) error {
 	amended := applied.Diff(d.record.Items, items)
 	d.record = d.record.Next(d.record.Files, items, d.newRevision(changes))
@@ -170,7 +170,7 @@ func (d *deployment) amendRecord(ctx context.Context, lock remote.Lock, items ap
 		for _, c := range amended {
 			seen[c.Item] = applied.Digest([]byte(items[c.Item]))
 		}
-		maps.DeleteFunc(seen, func(_ applied.Item, digest string) bool { return digest == "" })
+		maps.DeleteFunc(seen, func(_ applied.Item, digest string) bool { return digest == "" }) // a removed item has an empty digest
 		d.saveSeen(seen)
 	}
 	return err
@@ -230,7 +230,7 @@ func askForRecords(ctx context.Context, hosts []*remote.Host) (newest *applied.R
 		}
 		record, err := parseRecord(output)
 		if record != nil {
-			keepLogin(ctx, record, output.Get("node"), h.Login(ctx))
+			keepLogin(ctx, record, output.Get("node"), h.Login(ctx)) // keeps using the ssh login that has just worked, whatever the record says
 		}
 		return record, err
 	})
