@@ -23,6 +23,7 @@ func readOnlyCopySettings(name string) jsapi.Fields {
 
 // r.Stream is the original name of the stream, and r.As the new one. Both must be buckets of the same kind.
 func (r *StreamReport) renameSubject(m streamio.Message) streamio.Message {
+	// r.Stream is the original name of the stream, and r.As the new one. Both must be buckets of the same kind.
 	for streamPrefix, subjectPrefix := range map[string]string{"KV_": "$KV.", "OBJ_": "$O."} {
 		bucket, isBucketName := strings.CutPrefix(r.As, streamPrefix)
 		if !isBucketName || !strings.HasPrefix(r.Stream, streamPrefix) {
