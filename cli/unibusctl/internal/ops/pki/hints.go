@@ -67,7 +67,7 @@ func (c *checker) rotateHint(role CA, ca *x509.Certificate) string {
 		return newCAsHint
 	}
 
-	nextStage := map[string]string{"": StageTrust, StageTrust: StageIssue, StageIssue: StageRetire}[rotation.stage] // rotation.stage is the last stage that was completed
+	nextStage := map[string]string{"": StageTrust, StageTrust: StageIssue, StageIssue: StageRetire}[rotation.stage] // rotation.stage is the last stage that was begun
 	command := bus.Command("unibusctl pki rotate-ca --authority %s --stage %s --dir %s --inventory %s",
 		role.Name(), nextStage, c.dir, c.inventoryName())
 	if nextStage == StageTrust && subjectRole(ca) == "" {
