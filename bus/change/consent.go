@@ -108,7 +108,7 @@ func (s *Store) SetConsent(ctx context.Context, k bus.UserKey, consent bus.Conse
 		return Result{}, err
 	}
 
-	return s.updateUser(ctx, k, "consent_given", func(_ access.State, u *bus.User) (bool, error) {
+	return s.updateUser(ctx, k, "consent_given", func(_ access.State, u *bus.User) (bool, error) { // "consent_given" only labels the result
 		if err := checkUserMutable(*u); err != nil {
 			return false, err
 		}

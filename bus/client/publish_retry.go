@@ -62,7 +62,7 @@ type publishRetry struct {
 // awaitAck waits for the acknowledgement of attempt, and sends extra copies of the message while it is overdue. It also
 // records whether the message may have been stored without our knowing.
 func (p *publishRetry) awaitAck(ctx context.Context, attempt *pendingAck) (bus.Recorded, error) {
-	resends := resender{room: p.room, message: p.message, number: p.future.number, attempt: attempt}
+	resends := resender{room: p.room, message: p.message, number: p.future.number, attempt: attempt} // sends the extra copies
 	ack, err := attempt.await(ctx, p.room.conn, &resends)
 	hasCopies := resends.stop()
 
@@ -87,7 +87,8 @@ func (p *publishRetry) handleRejection(ctx context.Context, ack bus.Recorded) er
 		return nil
 	}
 
-	// A conflict means that the message's condition has failed, or else that the room is full.
+	// A conflict means that the room is full, or, for a conditional publish, that the topic has had another message
+	// since the one that the sender expected.
 	if conditionErr := p.room.topicChangedError(ack, p.future.topic); p.future.conditional && conditionErr != nil {
 		// The room checks for a duplicate ID before it checks the condition, so no earlier attempt was stored. That is
 		// no longer certain once the room may have forgotten the ID.
@@ -103,7 +104,7 @@ func (p *publishRetry) handleRejection(ctx context.Context, ack bus.Recorded) er
 	roomFullErr.Err = ErrRoomFull
 	p.roomFullCount++
 	if p.roomFullCount < maxRoomFullRetries {
-		p.backoff.delay = minRetryDelay / 2
+		p.backoff.delay = minRetryDelay / 2 // reset the backoff
 	} else if !p.maybeStored {
 		return roomFullErr
 	}

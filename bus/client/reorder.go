@@ -39,8 +39,9 @@ func (h orderHeader) encode() string {
 	return h.session + " " + strconv.FormatUint(h.number, 10) + " " + strconv.FormatUint(h.base, 10)
 }
 
-// parseOrderHeader parses a header of the form "SESSION NUMBER BASE". It returns false if the header is empty or
-// invalid.
+// parseOrderHeader parses a header of the form "SESSION NUMBER BASE". SESSION identifies one run of a sender's
+// numbering, and NUMBER is the message's number in it. BASE is the lowest number that was still unacknowledged when it
+// was sent. It returns false if the header is empty or invalid.
 func parseOrderHeader(header string) (orderHeader, bool) {
 	session, numbers, _ := strings.Cut(header, " ")
 	numberText, baseText, _ := strings.Cut(numbers, " ")
@@ -167,6 +168,7 @@ func (r *reorderer) recordEarlier(m Message) {
 		return
 	}
 
+	// Move past the message. Any numbers before it that were never seen count as skipped.
 	s := r.sessionFor(m, order)
 	delete(s.skipped, order.number)
 	if order.number >= s.next {
@@ -198,7 +200,8 @@ func (r *reorderer) add(m Message, now time.Time) {
 		r.skipTo(other.session, other.number)
 	}
 
-	// The message is early. Don't wait for messages that the sender had already settled, or if too many are being held.
+	// The message is early. order.base is the lowest number that the sender still had unacknowledged, so don't wait for
+	// any below that. Also stop waiting if too many messages are being held.
 	if order.number > s.next {
 		r.skipTo(s, order.base)
 		if order.number > s.next && s.sender.held >= r.maxHeld {
@@ -249,6 +252,7 @@ func (r *reorderer) flushSession(s *session) {
 // skip records the message numbers from s.next up to, but not including, end as skipped, so that a late arrival is not
 // mistaken for a duplicate. It remembers at most maxSkipped numbers.
 func (s *session) skip(end uint64) {
+	// Start at most maxSkipped numbers before end. The min avoids an underflow.
 	for number := max(s.next, end-min(end, maxSkipped)); number < end; number++ {
 		if len(s.skipped) >= maxSkipped {
 			clear(s.skipped)
@@ -277,8 +281,8 @@ func (r *reorderer) deliverReady(s *session) {
 // timeout, or the zero time if no message is buffered.
 func (r *reorderer) expire(now time.Time) time.Time {
 	for {
-		oldest := r.held.values[r.held.lowest(math.MaxUint64)]
-		if oldest.session == nil || now.Before(oldest.deadline) { // a nil session means that no message is held
+		oldest := r.held.values[r.held.lowest(math.MaxUint64)] // the zero value if no message is held
+		if oldest.session == nil || now.Before(oldest.deadline) {
 			return oldest.deadline
 		}
 		r.skipTo(oldest.session, oldest.number)

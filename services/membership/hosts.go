@@ -28,7 +28,7 @@ const (
 // their invite allows. Only the primary node does the work, but it is harmless if two nodes do so at once.
 func maintainHosts(ctx context.Context, log *slog.Logger, svc components) {
 	live := admin.New(admin.Config{Conn: svc.ctrlConn, View: svc.view, Store: svc.store, Audit: svc.audit, Now: time.Now})
-	nextSearch := map[string]time.Time{} // by invite
+	nextSearch := map[string]time.Time{} // by invite ID: when to look for absent hosts again
 	isAbsent := func(ctx context.Context, user bus.UserKey, limit time.Duration) (bool, error) {
 		absent, err := svc.presence.IsAbsent(ctx, user, limit)
 		return absent && svc.node.IsClockConfirmed(), err // expiry is permanent, so another node must agree on the time
@@ -44,7 +44,7 @@ func maintainHosts(ctx context.Context, log *slog.Logger, svc components) {
 			opCtx, cancel := context.WithTimeout(ctx, hostTaskTimeout)
 			var err error
 			switch maxAbsence := time.Duration(invite.Reuse.ExpireAbsent) * time.Second; {
-			case invite.RevokingSince != nil && state.Now.Sub(*invite.RevokingSince) > stalledWithdrawalAge:
+			case invite.RevokingSince != nil && state.Now.Sub(*invite.RevokingSince) > stalledWithdrawalAge: // a withdrawal was interrupted
 				_, err = live.RevokeInviteUsers(opCtx, invite.ID)
 			case maxAbsence != 0 && !state.Now.Before(nextSearch[invite.ID]):
 				nextSearch[invite.ID] = state.Now.Add(min(maxAbsence/10, maxAbsenceCheckInterval))
@@ -66,6 +66,7 @@ func expireAbsentHosts(
 	ctx context.Context, hosts []change.ExpiringHost, isAbsent change.AbsenceCheck,
 	expire func(context.Context, access.UserRevision) (bus.Change, error),
 ) error {
+	// strconv.Itoa gives each host its own group, so none waits for another. There are no results to report.
 	return admin.RunConcurrently(len(hosts), admin.MaxConcurrentUserChanges, strconv.Itoa, func(i int) (bus.Change, error) {
 		if absent, err := isAbsent(ctx, hosts[i].Key, hosts[i].Limit); err != nil || !absent {
 			return bus.Change{}, err

@@ -76,7 +76,8 @@ func (e *Exporter) loadCursor() error {
 	return nil
 }
 
-// saveCursor writes the last exported sequence and its fingerprint to the cursor files, if there are any.
+// saveCursor writes the last exported sequence, and a hash of that message (its fingerprint), to the cursor files, if
+// there are any. The sequence has a fixed width, so that each write overwrites the previous one completely.
 func (e *Exporter) saveCursor() error {
 	if e.cursorFile == nil {
 		return nil
@@ -107,6 +108,9 @@ func (e *Exporter) resume(warn func(format string, args ...any)) error {
 	// If the export file has no message, look at the most recently rotated file.
 	if tail.seq == 0 {
 		tail = newestRotatedTail(e.path)
+
+		// The rotated file belongs to another audit log if it ends at the cursor's sequence, but with a different
+		// message.
 		isOtherLog := tail.seq == e.lastSeq && e.lastFingerprint != "" && tail.fingerprint != e.lastFingerprint
 		if tail.seq < e.lastSeq || isOtherLog {
 			return e.reopen() // the rotated file is outdated, so trust the cursor
@@ -193,19 +197,22 @@ func readTail(name string) (fileTail, error) {
 
 	seq, trailingBytes := audit.LastCompleteMessage(tail)
 	cut := len(tail) - trailingBytes
+
+	// The result has the last complete message's sequence and fingerprint, the file's size up to its end, and the bytes
+	// after it.
 	return fileTail{name, info.ModTime(), seq, fingerprint(tail[:cut]), info.Size() - int64(trailingBytes), tail[cut:]}, nil
 }
 
 // hasTornWrite reports whether the file ends with a partial message left by a killed run, which the next run will
-// rewrite. Any other trailing data was written by someone else and must be kept. cursor is the last sequence known to
-// be written.
+// rewrite. A message is a block of JSON lines, one for each audit entry. Any other trailing data was written by someone
+// else and must be kept. cursor is the last sequence known to be written.
 func (f fileTail) hasTornWrite(cursor uint64) bool {
 	if len(f.trailing) == 0 || (f.seq == 0 && f.completeSize > 0) {
 		return false // nothing is left over, or a long file has no message near its end
 	}
 
-	rest := bytes.TrimRight(f.trailing, "\x00") // a power failure can leave zeros
-	rest, restarted := bytes.CutPrefix(rest, []byte(audit.RestartLine))
+	rest := bytes.TrimRight(f.trailing, "\x00")                         // a power failure can leave zeros
+	rest, restarted := bytes.CutPrefix(rest, []byte(audit.RestartLine)) // a new audit log begins, whose sequences start again
 
 	// The lines of a partial message all begin with the same sequence, followed by an index that counts from 0.
 	const opening = `{"seq":`
@@ -220,7 +227,9 @@ func (f fileTail) hasTornWrite(cursor uint64) bool {
 			_, _ = fmt.Sscanf(string(line), opening+"%d,", &seq) // on error, the prefix check below fails
 		}
 
-		// A hand-made extract of entries looks the same, but has sequences that were already exported.
+		// A hand-made extract of entries looks the same, but has sequences that were already exported. If the file has
+		// no complete message, compare with the cursor. Without a cursor either, only a cut-off last line shows a torn
+		// write.
 		isNew := seq > f.seq
 		if f.seq == 0 {
 			isNew = seq > cursor && (cursor > 0 || !bytes.HasSuffix(rest, []byte("\n")))

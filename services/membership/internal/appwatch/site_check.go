@@ -89,9 +89,11 @@ func (c *siteCheck) update(ctx context.Context, server siteServer, site *site, s
 	c.Streams = nil
 
 	for _, info := range response.List {
-		position, isReadByCluster := site.positionIn(info.Config.Name, last.At)
+		position, isReadByCluster := site.positionIn(info.Config.Name, last.At) // how far the cluster has read this stream; nil if unknown
 		readsCluster := slices.ContainsFunc(info.Config.Origins(),
 			func(o jsapi.Origin) bool { return sites.IsInCluster(o.Selection) })
+
+		// Track only the streams that are copied in either direction and have a valid name, up to a limit.
 		if isCopied := isReadByCluster || readsCluster; !isCopied || !isStreamName(info.Config.Name) ||
 			len(c.Streams) == maxSiteStreams {
 			continue
@@ -103,7 +105,8 @@ func (c *siteCheck) update(ctx context.Context, server siteServer, site *site, s
 		record.LastAt = unixNanos(info.State.LastTime)
 		record.IsMirror = readsCluster && info.Config.Mirror != nil
 		if record.IsMirror {
-			// The site mirrors a cluster stream, so check that the mirror isn't ahead of that stream.
+			// Use the mirror's position from the previous check, or the current one if that is lower. The cluster's
+			// stream must have been polled after that check.
 			origin := stats.streamsByKey[streamKey{site.Account, info.Config.Mirror.Name}]
 			if origin != nil && origin.isReliableSince(last.At) && !last.At.IsZero() {
 				record.comparePositions(min(previous.LastSeq, record.LastSeq), origin.LastSeq, now)
@@ -151,8 +154,10 @@ func (c *siteCheck) find(info jsapi.StreamInfo) siteStream {
 	return siteStream{Name: info.Config.Name, Created: unixNanos(info.Created)}
 }
 
-// comparePositions updates whether a mirror or source is skipping messages, because its position is beyond its origin's
-// last sequence in two consecutive checks. originLastSeq must have been read after position.
+// comparePositions detects a mirror or source that is skipping messages. That happens if its position is beyond its
+// origin's last sequence, as after the origin has lost messages. To count, this must be seen in two consecutive checks,
+// so s.AheadPosition keeps the position from the previous check if it was ahead. originLastSeq must have been read
+// after position.
 func (s *siteStream) comparePositions(position, originLastSeq uint64, now time.Time) {
 	if s.IsSkipping && originLastSeq >= s.AheadPosition {
 		s.SkippedAt = now // the origin has caught up by reusing the skipped sequence numbers
@@ -172,6 +177,8 @@ func isRewritten(ctx context.Context, server siteServer, info jsapi.StreamInfo, 
 	state := info.State
 	isUnchanged := state.LastSeq == previous.LastSeq && unixNanos(state.LastTime) == previous.LastAt
 	isGone := state.Messages == 0 || state.FirstSeq > previous.LastSeq
+
+	// Skip the comparison also if the previous time is unknown, or if the stream's average message is too large.
 	if isUnchanged || isGone || previous.LastAt == 0 || uint64(state.Bytes)/state.Messages > maxComparedBytes {
 		return false, nil
 	}
@@ -206,7 +213,7 @@ func siteBacklog(response sites.Streams) *uint64 {
 			if !sites.IsInCluster(origin.Selection) {
 				continue
 			}
-			if origin.Silence < 0 || origin.Silence > heartbeatTimeout || origin.Error != nil {
+			if origin.Silence < 0 || origin.Silence > heartbeatTimeout || origin.Error != nil { // Silence is the time since the last contact, and negative if there was none
 				return nil
 			}
 			sum += origin.Lag

@@ -28,7 +28,7 @@ func loadPresence(
 	switch {
 	case isRequired && !isAPI:
 		return presence, term.Usagef("--presence is for owners of the room, and does not work with --direct: log in as an owner instead")
-	case isRequired:
+	case isRequired: // always load it
 	case !isAPI || !a.IsBrief() || !isOwnerAmong(members, api.Key()): // for anyone but an owner, the audit log would record a denial
 		return presence, nil
 	}

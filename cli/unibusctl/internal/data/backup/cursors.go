@@ -60,7 +60,7 @@ func (c savedConsumer) validate() error {
 		return err
 	}
 
-	owner, name := c.owner()
+	owner, name := c.owner() // the name on the server is "<owner>~<name>"
 	_, keyErr := bus.ParseUserKey(owner)
 	hasOwner := keyErr == nil || owner == string(c.Room)
 	if name == "" || !hasOwner {
@@ -268,12 +268,14 @@ func nextUnfinished(info *jetstream.ConsumerInfo) uint64 {
 	policy := info.Config.DeliverPolicy
 	hasExplicitStart := policy == jetstream.DeliverByStartSequencePolicy || policy == jetstream.DeliverByStartTimePolicy
 	switch {
-	case info.Delivered.Consumer == 0 && hasExplicitStart:
+	case info.Delivered.Consumer == 0 && hasExplicitStart: // nothing was delivered yet
 		return 0
+	// Everything delivered is finished. Redeliveries count as unfinished, because such a job may still need its dead
+	// letter.
 	case info.NumAckPending == 0 && info.NumRedelivered == 0:
-		// Everything delivered is finished. Redeliveries count as unfinished, because such a job may still need its
-		// dead letter.
 		return info.Delivered.Stream + 1
 	}
+
+	// Resume at the first unacknowledged message, but not before the configured start.
 	return max(info.AckFloor.Stream+1, info.Config.OptStartSeq)
 }

@@ -57,7 +57,7 @@ func Preserve(dir string, now time.Time, change func() error) (KeyChange, error)
 		if after.contains(before[name]) {
 			_ = os.Remove(filepath.Join(copyDir, name)) // a needless copy does no harm
 		} else {
-			result.Kept = append(result.Kept, name)
+			result.Kept = append(result.Kept, name) // only the copy has this key now
 		}
 	}
 
