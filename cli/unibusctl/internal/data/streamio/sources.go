@@ -285,9 +285,9 @@ func withSourcePositions(m Message, positions []SourcePosition) Message {
 	return WithoutSourceIdentity(m)
 }
 
-// withPosition returns a copy of a message header in which the sequence of Nats-Stream-Source is seq. That value's
-// words are the origin's name, the sequence, the filter, the transform and further ones. nats-server 2.9 wrote only the
-// first two, so the filter and transform are added if they are missing.
+// withPosition returns a message header in which the sequence of Nats-Stream-Source is seq. That value's words are
+// ORIGIN SEQUENCE FILTER TRANSFORM SUBJECT IDENTITY. If it has the short form that nats-server 2.9 wrote, the filter
+// and transform are added.
 func (p SourcePosition) withPosition(header []byte, seq uint64) []byte {
 	return editSourceWords(header, func(words []string) []string {
 		if len(words) < 4 {
