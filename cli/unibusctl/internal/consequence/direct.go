@@ -15,10 +15,10 @@ import (
 // (using the ops seed instead of a user's key), and that still give access. The records don't say which operator
 // created them.
 func DescribeDirect(state access.State, invites []bus.InviteInfo) []Note {
-	var known bus.Credentials
+	var known bus.Credentials // what operators may still know the secrets of
 	var personNotes []Note
 
-	for u := range access.UsersAfter(state, "") {
+	for u := range access.UsersAfter(state, "") { // all users
 		// A token counts if an operator created it, or if a machine user created it with a key that an operator
 		// registered.
 		for _, t := range u.LoginTokens() {
@@ -28,6 +28,7 @@ func DescribeDirect(state access.State, invites []bus.InviteInfo) []Note {
 			}
 		}
 
+		// Warn about the user's key if an operator registered it and it still gives access.
 		switch {
 		case u.Status == bus.Revoked, u.KeyDisabled, u.Hook != nil, isTestUser(u.User, state.Now), !isDirectKey(state, u.User): // nothing to warn about
 		case u.Kind().IsMachine():
@@ -79,8 +80,8 @@ func isDirectKey(state access.State, u bus.User) bool {
 func describeDirectInvites(invites []bus.InviteInfo, now time.Time) (notes []Note) {
 	for _, invite := range invites {
 		isDirect := invite.CreatedBy == admin.Direct || invite.TakenOverFrom == admin.Direct
-		if isDirect && invite.Status == bus.InviteOpen && invite.Dead == "" && now.Before(invite.ExpiresAt) {
-			text := fmt.Sprintf("they have created invite %s (%s), which stays valid. Withdraw it", invite.ID, invite.Role)
+		if isDirect && invite.Status == bus.InviteOpen && invite.Dead == "" && now.Before(invite.ExpiresAt) { // Dead says why an open invite no longer works
+			text := fmt.Sprintf("they have created invite %s (%s), which stays valid. Withdraw it", invite.ID, invite.Role) // "they" are the operators
 			notes = append(notes, Note{Text: text, Command: bus.Command("unibusctl invite withdraw %s", invite.ID), IsWarning: true})
 		}
 	}

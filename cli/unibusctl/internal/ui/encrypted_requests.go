@@ -17,8 +17,8 @@ import (
 // too.
 const encryptedTargetHeader = "Encrypted-Target"
 
-// decryptRequest decrypts the URL and body of a request that web/encrypt.js has encrypted. It returns r if that isn't
-// encrypted.
+// decryptRequest decrypts the URL and body of a request that web/encrypt.js has encrypted. It returns r unchanged if
+// the request isn't encrypted.
 //
 // The encryption hides requests from whoever takes over the port after this process exits. It needs no authentication
 // tag: the session authenticates the request, and nobody can get between the page and a process that is still
@@ -30,7 +30,7 @@ func decryptRequest(r *http.Request, key []byte) (*http.Request, error) {
 	}
 
 	target, err := decryptTarget(header, key)
-	if err != nil || !strings.HasPrefix(target.Path, r.URL.Path) {
+	if err != nil || !strings.HasPrefix(target.Path, r.URL.Path) { // the visible path must be a prefix of the real one
 		return nil, bus.E(bus.Invalid, "the browser's request wasn't encrypted with the key of this unibusctl ui process")
 	}
 

@@ -25,7 +25,7 @@ func (v Visibility) only(account bus.AppAccount) Visibility {
 func (m *mergedStats) visibleAccounts(v Visibility, q bus.AppFiguresQuery) (map[bus.AppAccount]bool, error) {
 	visible := map[bus.AppAccount]bool{}
 	for name := range m.accounts {
-		if v.only(q.Account)(name) {
+		if v.only(q.Account)(name) { // v restricted to q's account, if q names one
 			visible[name] = true
 		}
 	}
@@ -59,8 +59,8 @@ func (m *mergedStats) coverage(v Visibility, visible map[bus.AppAccount]bool) bu
 	return coverage
 }
 
-// revision returns an identifier for the polls behind the accounts that v allows. It is the same on every node that has
-// those polls, whatever a query selects.
+// revision returns an identifier for the version of the statistics of the accounts that v allows. It is built from the
+// times of their polls, so it is the same on every node that has those polls, whatever a query selects.
 func (m *mergedStats) revision(v Visibility) string {
 	sum := uint64(0)
 	for name, a := range m.accounts {
@@ -88,7 +88,7 @@ func (w *Watcher) Streams(q bus.AppFiguresQuery, v Visibility) (bus.AppStreamLis
 	stats := w.currentStats()
 	visible, err := stats.visibleAccounts(v, q)
 	list := bus.AppStreamList{Streams: []bus.AppStreamInfo{}, AppCoverage: stats.coverage(v, visible)}
-	if q.Stream == "" && visible[q.Account] {
+	if q.Stream == "" && visible[q.Account] { // q names an account, and no stream
 		list.History = w.samples.Load().upToNow(q.Account, stats)
 	}
 

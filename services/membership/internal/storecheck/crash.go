@@ -11,11 +11,13 @@ import (
 // repairAfterCrash fixes the leftovers of a power cut that would make the server misread or fail to load a replica. The
 // server must be stopped. changed reports whether a message block was modified or added.
 func (in *inspection) repairAfterCrash() (changed bool, err error) {
+	// nextLedger lists the blocks of the Raft log and of the stream, as this inspection has found them.
 	if in.raftDir != "" {
 		err = dropMisleadingIndex(in.raftDir, in.nextLedger.Log)
 	}
 
-	// With one replica, only the index keeps the server from reusing the sequence numbers of lost messages.
+	// With one replica (no Raft directory), an index that reaches beyond the blocks must stay. It alone keeps the
+	// server from reusing the sequence numbers of lost messages.
 	isIndexNeeded := in.raftDir == "" && in.account.index.lastSeq > in.account.highest()
 	if in.streamDir != "" && err == nil && !isIndexNeeded {
 		err = dropMisleadingIndex(in.streamDir, in.nextLedger.Blocks)
@@ -58,10 +60,11 @@ func (in *inspection) mayTruncateFault(b block) bool {
 	return isRead && !b.Compressed && !in.hasSyncedAfterFault(b, nil)
 }
 
-// writeEndMarker appends a block with a tombstone for the Raft snapshot's last sequence number. Without it, the server
-// waits for a leader from which to copy the missing messages, and can't become that leader itself.
+// writeEndMarker appends a block with a tombstone for the last sequence number of the replica's Raft snapshot. It is
+// for a replica whose blocks end before that number. Without the marker, the server waits for a leader from which to
+// copy the missing messages, and can't become that leader itself.
 func (in *inspection) writeEndMarker() error {
-	if err := dropIndex(in.streamDir); err != nil {
+	if err := dropIndex(in.streamDir); err != nil { // so that the server reads the blocks again, including the new one
 		return err
 	}
 	return in.appendBlock(func(key string) []byte {
@@ -74,6 +77,9 @@ func (in *inspection) writeEndMarker() error {
 func (in *inspection) appendBlock(encode func(key string) []byte) error {
 	dir := filepath.Join(in.streamDir, "msgs")
 	newBlock := block{Index: 1}
+
+	// Number the new block after the last one. Fault is set if a block ends with invalid data. In an application
+	// stream, leave that alone if cutting it off could lose a message.
 	for _, b := range in.nextLedger.Blocks {
 		newBlock.Index = b.Index + 1
 		if b.Fault == "" || (in.isAppStream() && !in.mayTruncateFault(b)) {

@@ -122,8 +122,8 @@ func (s *Store) Watch(ctx context.Context, stop func() bool) {
 
 	for !stop() {
 		// Application accounts have their own schedule, so their CPU time isn't counted here.
-		cpuBefore := cpuTime() - w.accounts.cost
-		inputs := s.statInputs()
+		cpuBefore := cpuTime() - w.accounts.cost // CPU time so far, without that of the application accounts
+		inputs := s.statInputs()                 // changes when another process writes orders or a notice
 		report := w.checkIfDiskUsable(ctx)
 		if ctx.Err() != nil {
 			return
@@ -185,6 +185,9 @@ func (w *watcher) checkAll(ctx context.Context) Report {
 	}
 
 	orders := w.readOrders()
+
+	// Apply the membership service's order about resynced replicas: finish the resync, and record the consumers that
+	// may have skipped messages.
 	resyncErr := errors.Join(w.finishResync(orders.Resync), w.saveSkips(orders.Resync))
 	if err := w.checkServerVersion(orders); err != nil {
 		return newReport(w.withdrawFindings(notices), err)
@@ -257,12 +260,14 @@ func (w *watcher) checkReplicas(
 		// The result is unreliable, or the nodes have accepted this damage.
 		case errors.Is(err, errSnapshotChanged), notice.isAcceptedDamage(result):
 			continue
+		// No damage was found. Bring any existing notice up to date, and save the verified state.
 		case err == nil && len(result.findings) == 0:
 			if notice, err = w.upgradeOldNotice(notice, result); err == nil {
 				w.setNotice(notices, notice.withoutObsoleteQuarantine(result))
 				err = w.commitInspection(result)
 			}
-		// Skip a replica that is already awaiting repair, unless its messages are now damaged too.
+		// Damage was found. It is new unless the replica's notice already says that damaged files are in use. Even
+		// then, damaged messages are reported.
 		case err == nil && (notice.State != StateInUse || result.hasDamage(PartMessages)):
 			suspects = append(suspects, result)
 		}
@@ -280,7 +285,7 @@ func suspectBlocks(suspects []*inspection) func(*block) bool {
 	chosen := map[uint64]bool{}
 	for _, result := range suspects {
 		for _, b := range slices.Concat(result.nextLedger.Blocks, result.nextLedger.Log) {
-			if b.Read.Equal(result.now) {
+			if b.Read.Equal(result.now) { // this inspection read the block in full
 				chosen[b.File.Inode] = true
 			}
 		}
@@ -313,10 +318,11 @@ func (w *watcher) setNotice(notices map[string]DamageNotice, n DamageNotice) {
 }
 
 // withdrawFindings removes the damage notices that this process created before it learned that it can't read this
-// server version's files. Notices with quarantined files are kept. It returns the remaining notices.
+// server version's files, because they may be false. Notices with quarantined files are kept. It returns the remaining
+// notices.
 func (w *watcher) withdrawFindings(notices map[string]DamageNotice) map[string]DamageNotice {
 	for name := range w.createdNotices {
-		if !exists(w.quarantineDir(name, firstDir)) && os.RemoveAll(w.noticeDir(name)) == nil {
+		if !exists(w.quarantineDir(name, firstDir)) && os.RemoveAll(w.noticeDir(name)) == nil { // firstDir holds the files set aside at the first damage
 			delete(notices, name)
 			delete(w.unsaved, name)
 		}
@@ -353,9 +359,11 @@ func (w *watcher) chooseRereads() func(*block) bool {
 	now := w.now()
 	elapsed := max(0, now.Sub(w.lastCheckAt))
 	w.lastCheckAt = now
+
+	// Each group has its own read budget: blocks that a consumer has read, blocks that have grown, and all others.
 	consumed, grown, old := blocksToScrub(w.replicasByPriority(), now)
 
-	chosen := map[uint64]bool{}
+	chosen := map[uint64]bool{} // by inode
 	w.consumedBudget.refill(elapsed)
 	w.consumedBudget.selectBlocks(consumed, chosen)
 	w.activeBudget.refill(elapsed)
@@ -373,8 +381,8 @@ func blocksToScrub(replicas []*replica, now time.Time) (consumed, grown, old []*
 	for _, r := range replicas {
 		for kind, blocks := range map[Part][]block{PartMessages: r.Blocks, PartLog: r.Log} {
 			for i := range blocks {
-				age := now.Sub(blocks[i].Read).Abs() // time since the block was last read in full
-				isDueIfConsumed := age >= consumedScrubInterval && (!blocks[i].Grown || age >= activeScrubInterval)
+				age := now.Sub(blocks[i].Read).Abs()                                                                // time since the block was last read in full
+				isDueIfConsumed := age >= consumedScrubInterval && (!blocks[i].Grown || age >= activeScrubInterval) // a block that is still growing is re-read no more often than other such blocks
 				switch {
 				case kind == PartMessages && isDueIfConsumed && r.hasUnverifiedReads(&blocks[i]):
 					consumed = append(consumed, &blocks[i])

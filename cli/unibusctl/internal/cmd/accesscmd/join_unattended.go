@@ -44,6 +44,8 @@ func findInviteToken(a *cmdutil.App, argument, file string) (string, error) {
 	return argument, nil
 }
 
+// parseInviteFrom returns the invite token in text. source names the file or environment variable that text came from,
+// for the error message.
 func parseInviteFrom(source, text string) (string, error) {
 	token, err := join.ParseInvite(text)
 	if err != nil {

@@ -26,6 +26,7 @@ type roomAddOptions struct {
 	allTopics bool
 }
 
+// roomAddCommand returns the "room add" command.
 func roomAddCommand(a *cmdutil.App) *cli.Command {
 	var o roomAddOptions
 	return &cli.Command{
@@ -80,7 +81,7 @@ func roomAddCommand(a *cmdutil.App) *cli.Command {
 				change, err := addMember(ctx, a, b, o.room, user, grant)
 
 				// Warn if the membership's duration isn't what the user may expect.
-				if err == nil && o.expires != nil && change.Already {
+				if err == nil && o.expires != nil && change.Already { // nothing changed, so --expires may have had no effect
 					warnIfPermanent(ctx, a, b, o.room, user)
 				}
 				if formerEnd := describeRemovedExpiry(previous, grant); err == nil && formerEnd != "" {
@@ -103,7 +104,8 @@ func warnIfPermanent(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, id 
 }
 
 // describeRemovedExpiry says when membership m would have ended, if grant makes it permanent. Otherwise it returns "".
-// The result is for a warning, because someone who lowers a role does not expect the membership to last longer.
+// The result completes the warning "the membership no longer ends ...", because someone who lowers a role does not
+// expect the membership to last longer.
 func describeRemovedExpiry(m bus.MemberInfo, grant bus.MemberGrant) string {
 	changesTopics := grant.Topics != nil || grant.AllTopics
 	permanentRole := m.Role
@@ -193,6 +195,7 @@ func addMember(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, id bus.Ro
 	return result.Change, err
 }
 
+// roomRemoveCommand returns the "room remove" command.
 func roomRemoveCommand(a *cmdutil.App) *cli.Command {
 	var id bus.RoomID
 	var users []string
@@ -205,7 +208,7 @@ func roomRemoveCommand(a *cmdutil.App) *cli.Command {
 			return changeMembers(c.Context, a, id, users, func(ctx context.Context, b cmdutil.Backend, user string) (bus.Change, error) {
 				change, err := removeMember(ctx, a, b, id, user)
 				if err == nil {
-					rekeyIfNeeded(ctx, a, b, id)
+					rekeyIfNeeded(ctx, a, b, id) // an encrypted room needs a key that the removed user doesn't know
 				}
 				return change, err
 			})
@@ -350,6 +353,7 @@ func addSwappedArgsHint(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, 
 	return busErr.WithHint("%s %s %s: the room comes first", bus.ShellLiteral(a.Command), room, id)
 }
 
+// roomAcceptCommand returns the "room accept" command.
 func roomAcceptCommand(a *cmdutil.App) *cli.Command {
 	var id bus.RoomID
 	var autoFrom string
@@ -375,7 +379,7 @@ func roomAcceptCommand(a *cmdutil.App) *cli.Command {
 				return term.Usagef("ROOM is missing")
 			}
 
-			if err := cmdutil.RequireAPI(a); err != nil {
+			if err := cmdutil.RequireAPI(a); err != nil { // so the backend below is the API client
 				return err
 			}
 			return a.MakeChange(c.Context, func(ctx context.Context, b cmdutil.Backend) (bus.Change, error) {
@@ -388,8 +392,8 @@ func roomAcceptCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
-// acceptRoom accepts the user's invitation to a room. An invitation to an encrypted room is accepted through the user's
-// encryption keys.
+// acceptRoom accepts the user's invitation to a room. An invitation to an encrypted room is accepted through the client
+// that manages the user's encryption keys.
 func acceptRoom(ctx context.Context, a *cmdutil.App, api *client.Client, id bus.RoomID) (bus.Change, error) {
 	me, err := api.Me(ctx)
 	if err != nil {
@@ -459,6 +463,7 @@ func setAutoAccept(ctx context.Context, a *cmdutil.App, api *client.Client, name
 	return change, err
 }
 
+// roomDeclineCommand returns the "room decline" command.
 func roomDeclineCommand(a *cmdutil.App) *cli.Command {
 	var id bus.RoomID
 	return &cli.Command{
@@ -486,6 +491,7 @@ func roomDeclineCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
+// roomLeaveCommand returns the "room leave" command.
 func roomLeaveCommand(a *cmdutil.App) *cli.Command {
 	var id bus.RoomID
 	return &cli.Command{
