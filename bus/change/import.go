@@ -140,7 +140,7 @@ func (s *Store) ImportMember(ctx context.Context, id bus.RoomID, userKey bus.Use
 		}
 
 		grant := grantCommand{MemberGrant: bus.MemberGrant{Role: role}, caller: a.caller, room: id, user: userKey}
-		former := transition.Current(state, id, userKey) // carries over the limits of the user's former keys
+		former := transition.Current(state, id, userKey) // the user's present state in the room, including topic limits from their former keys
 		membership := transitionsBy(a.caller, state).Add(former, role, nil /* no expiry */)
 		if err := cmp.Or(checkGrantedTopics(state, grant, former, membership), checkWidening(state, grant, former, membership),
 			checkRoomLimit(state, userKey)); err != nil {

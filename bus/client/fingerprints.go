@@ -60,7 +60,7 @@ func (k *Keys) Fingerprint(ctx context.Context, name string) (UserFingerprint, e
 			out.Was = &pinnedKey
 		}
 		out.Verified = t.Users[key].Verified
-		_, out.Admin = t.Admins[key]
+		_, out.Admin = t.Admins[key] // whether the user is trusted to appoint room owners
 	})
 	return out, err
 }

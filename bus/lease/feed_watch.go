@@ -24,8 +24,8 @@ func (v *View) watchFeed(now time.Time, server string) {
 	feed.stop = nil
 }
 
-// isFeedStalled reports whether the View's consumer is overdue in delivering a barrier record that JetStream has
-// stored. The caller holds mu.
+// isFeedStalled reports whether the View's consumer is overdue in delivering a barrier, a record that the View has
+// written to confirm that it is current, and that JetStream has stored. The caller holds mu.
 func (v *View) isFeedStalled(now time.Time) bool {
 	stored := v.barriers.storedBarriers
 	feed := &v.feed
@@ -37,7 +37,7 @@ func (v *View) isFeedStalled(now time.Time) bool {
 	if len(stored) == 0 || feed.reader.Buffered() > 0 {
 		return false // nothing is outstanding, or this process is merely reading too slowly
 	}
-	if feed.isRemoteIdle(now) {
+	if feed.isRemoteIdle(now) { // the consumer is on another node, and has been silent for a while
 		timeout = min(timeout, remoteFeedStallTimeout)
 	}
 

@@ -34,9 +34,9 @@ func (l LeafLink) IsGone(ctx context.Context, nc *nats.Conn) bool {
 	return listing != nil && len(listing.Rows) == 0
 }
 
-// Kick asks the server to close the leaf node's connection. The server answers "no such client" for a leaf node that is
-// still being registered, so Kick retries until the account's connection list confirms that it is gone, or ctx is
-// canceled.
+// Kick asks the server to close the leaf node's connection, and returns the outcome. The server answers "no such
+// client" (Gone) even for a leaf node that is still being registered. So on that answer, Kick retries until the
+// account's connection list confirms that the connection is gone. It returns Silent if ctx is canceled first.
 func (l LeafLink) Kick(ctx context.Context, nc *nats.Conn) Outcome {
 	for {
 		if outcome := Kick(ctx, nc, l.Server, l.CID); outcome != Gone || l.IsGone(ctx, nc) {
@@ -80,6 +80,7 @@ func (cl *ConnectionLists) addLeafLinks(other ConnectionLists) {
 		}
 	}
 
+	// Whole holds each server's complete list. A server that other lacks contributes no rows.
 	for server, listing := range cl.Whole {
 		for _, conn := range cmp.Or(other.Whole[server], &Listing{}).Rows {
 			i, isListed := slices.BinarySearchFunc(listing.Rows, conn.CID, func(row Connection, cid uint64) int { return cmp.Compare(row.CID, cid) })

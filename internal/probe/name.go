@@ -46,8 +46,9 @@ func Name(name string, key nkeys.KeyPair, now time.Time) string {
 		base64.RawURLEncoding.EncodeToString(signature))
 }
 
-// NameWithSeed is like Name, but takes the seed file of the ops or membership-ctrl key. It signs with the backup key
-// that is derived from that seed, because the auth service knows that key.
+// NameWithSeed is like Name, but takes the seed file of the ops or membership-ctrl key. It signs with the key for
+// backup logins, which is derived from that seed, because the auth service knows that key. If the seed can't be read,
+// it returns name unchanged.
 func NameWithSeed(name, seedFile string, now time.Time) string {
 	key, err := backuplogin.Read(seedFile)
 	if err != nil {

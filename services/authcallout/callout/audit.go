@@ -31,9 +31,9 @@ func (s *Service) auditDecision(authReq *authRequest, out outcome, now time.Time
 	}
 	switch {
 	case out.allow: // no error code
-	case out.reason == reasonUnknown:
+	case out.reason == reasonUnknown: // the key belongs to no user
 		entry.Code = bus.Unauthenticated
-		if authReq.clientName == doctorName {
+		if authReq.clientName == doctorName { // unibusctl doctor tests that an unknown key is rejected
 			entry.Detail += ", calls itself " + doctorName // frozen text
 		}
 	case out.logAsError: // a corrupt record or oversized permissions, not a deliberate denial

@@ -50,7 +50,7 @@ func (s *server) handleEvents(w http.ResponseWriter, r *http.Request) {
 	defer cancel()
 	s.addStream(stream)
 	defer s.removeStream(stream)
-	s.manager.syncNeeded.notify()
+	s.manager.syncNeeded.notify() // reload the user's rooms
 
 	stream.startView(r.URL.Query().Get("at"))
 	controller := http.NewResponseController(w)
@@ -97,7 +97,7 @@ func (s *server) handleEvents(w http.ResponseWriter, r *http.Request) {
 func (st *eventStream) startView(route string) {
 	// Every page shows the header and the firing alerts.
 	st.poll("top", st.dataChanged, heartbeatInterval, st.loadHeader)
-	st.poll("fires", st.dataChanged, 10*time.Second, st.loadFiringAlerts)
+	st.poll("fires", st.dataChanged, 10*time.Second, st.loadFiringAlerts) // the firing alerts
 
 	page, rest, _ := strings.Cut(route, "/")
 	switch page {
@@ -118,8 +118,8 @@ func (st *eventStream) startView(route string) {
 		st.poll("queue-attention", &st.queues.changed, queuePollInterval, st.loadQueueAttention)
 		st.poll("account-attention", st.accessChanged, 2*accountPollInterval, st.loadAccountAttention)
 		if st.manager.isAdminOrAuditor() {
-			st.poll("on", st.accessChanged, 3*time.Second, st.loadConnectedUsers)
-			st.poll("foreign-rooms", st.accessChanged, 30*time.Second, st.countForeignRooms)
+			st.poll("on", st.accessChanged, 3*time.Second, st.loadConnectedUsers)            // who is connected
+			st.poll("foreign-rooms", st.accessChanged, 30*time.Second, st.countForeignRooms) // rooms that the user isn't a member of
 		}
 	case "people":
 		if !st.manager.isAdminOrAuditor() {

@@ -64,7 +64,7 @@ func (s ticketSealer) seal(t ticket) string {
 	_, _ = rand.Read(buf)
 
 	// Append the plaintext after the nonce: expiry, flags, the requester's key, and "<room> <topic> <inbox>".
-	buf = binary.BigEndian.AppendUint64(buf, uint64(t.expires.Sub(s.start)))
+	buf = binary.BigEndian.AppendUint64(buf, uint64(t.expires.Sub(s.start))) // relative to s.start, so that setting the clock doesn't move it
 	flags := byte(0)
 	if t.wantsErrors {
 		flags |= flagWantsErrors
@@ -94,7 +94,7 @@ func (s ticketSealer) open(token string, now time.Time) (t ticket, ok bool) {
 
 	// The start of the nonce serves as the ticket's ID. Decryption authenticates it.
 	id := binary.BigEndian.Uint64(buf)
-	if buf, err = s.aead.Open(buf[nonceSize:nonceSize], buf[:nonceSize], buf[nonceSize:], nil); err != nil {
+	if buf, err = s.aead.Open(buf[nonceSize:nonceSize], buf[:nonceSize], buf[nonceSize:], nil); err != nil { // decrypt in place; buf is now the plaintext
 		return t, false
 	}
 
@@ -104,7 +104,7 @@ func (s ticketSealer) open(token string, now time.Time) (t ticket, ok bool) {
 	t = ticket{
 		id: id, room: bus.RoomID(room), topic: topic, requester: bus.UserKey(buf[ticketKeyOffset:ticketHeaderSize]), inbox: inbox,
 		wantsErrors: buf[ticketFlagsOffset]&flagWantsErrors != 0, oneEach: buf[ticketFlagsOffset]&flagOneEach != 0,
-		expires: s.start.Add(time.Duration(binary.BigEndian.Uint64(buf))),
+		expires: s.start.Add(time.Duration(binary.BigEndian.Uint64(buf))), // stored as the time since s.start
 	}
 	return t, now.Before(t.expires)
 }

@@ -65,7 +65,8 @@ func (c *Client) mayPublish(ctx context.Context, subject string) (bool, error) {
 	return !isDenied, nil
 }
 
-// noteMissingPermissions adds a note for each risk that arises because the login may not update streams or consumers.
+// noteMissingPermissions adds a note for each risk that arises because the restore's login may not update streams or
+// consumers. Auth services of older releases don't allow that.
 func (w *Writer) noteMissingPermissions() {
 	if !w.permissions.canUpdateStreams && w.finalConfig().Replicas > 1 {
 		w.addNote("a stream that sources it can get its messages again, because the auth services are too old: after the upgrade, run unibusctl cluster check --deep")

@@ -64,6 +64,7 @@ var (
 // they suggest commands for a deployed node, such as systemctl. RewriteHint replaces those with local equivalents. node
 // is the node that the message is about; any value that isn't a local node's name means unknown.
 func (c *Cluster) RewriteHint(node, text string) string {
+	// A host named in the text, as in "on n2", takes precedence.
 	if m := namedNodePattern.FindStringSubmatch(text); m != nil {
 		node = m[1]
 	}
@@ -71,6 +72,7 @@ func (c *Cluster) RewriteHint(node, text string) string {
 		node = ""
 	}
 
+	// Remove phrases such as ", on n2", keeping the punctuation after them, and then rewrite each command.
 	stopsFirst := strings.Contains(text, "systemctl stop ")
 	return commandPattern.ReplaceAllStringFunc(hostPhrasePattern.ReplaceAllString(text, "$1"), func(command string) string {
 		// A preceding "systemctl stop" becomes "local down", which also stops the supervisor, so only "local up" can
@@ -104,7 +106,7 @@ func (c *Cluster) rewriteCommand(node, command string) string {
 		return c.logCommand(node, command)
 	case startsWith("; unibusctl deploy plan"): // not needed: local up keeps the configuration up to date
 		return ""
-	case startsWith("nats"):
+	case startsWith("nats"): // the NATS CLI with a context, such as unibus-sys, whose suffix names the key
 		key := strings.TrimPrefix(command, "nats --context unibus-")
 		return bus.Command("nats --server %s --tlsca %s --nkey %s", strings.Join(nodes.Reach{}.ForInventory(c.inventory).NATS, ","),
 			c.caFile(), c.seedFile(key))
@@ -141,6 +143,7 @@ func (c *Cluster) logCommand(node, journalctl string) string {
 		}
 	}
 
+	// If the original is followed by a pipe, such as into grep, pass on the whole logs.
 	if strings.HasSuffix(journalctl, "|") {
 		return bus.Command("cat %s |", files)
 	}

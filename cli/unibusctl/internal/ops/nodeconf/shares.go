@@ -61,8 +61,8 @@ func consumerImports(s bus.AppShare) []natsImport {
 		apiCall("INFO", false /* manyResponses */),
 		apiCall("MSG.NEXT", true /* manyResponses */),
 		apiCall("RESET", false /* manyResponses */), // a mirror uses this call to set where it resumes
-		// A final ">" would also match the longer ack format, which has other tokens in the positions of the stream and
-		// consumer names.
+		// Acks and flow control. A final ">" would also match the longer ack format, which has other tokens in the
+		// positions of the stream and consumer names.
 		{natsExport: natsExport{kind: "service", subject: "$JS.ACK." + name + ".*.*.*.*.*"}},
 		{natsExport: natsExport{kind: "service", subject: "$JS.FC." + name + ".*"}},
 		{natsExport: natsExport{kind: "stream", subject: s.DeliverSubject()}},

@@ -22,7 +22,7 @@ func (a *ApplyRun) formerCluster() *healthGate {
 // host.
 func (a *ApplyRun) formerHost() *remote.Host {
 	oldNode := a.options.Lost
-	newNode, _ := a.inventory.Node(a.options.Files.Successor)
+	newNode, _ := a.inventory.Node(a.options.Files.Successor) // the node that replaces it
 	hosts, err := remote.Hosts(a.formerCluster().inventory, a.Access)
 	if err != nil || oldNode.Public == newNode.Public || oldNode.SSHHost() == newNode.SSHHost() {
 		return nil
@@ -35,14 +35,17 @@ func (a *ApplyRun) formerHost() *remote.Host {
 // node.
 func (a *ApplyRun) gatherMoveFacts(ctx context.Context, j *joinFacts) (err error) {
 	h := a.formerHost()
+
+	// Without a host to stop, the replacement will be rejected because the node is still alive. The streams only add
+	// detail to that error.
 	if h == nil || !a.options.Moves {
-		list, _ := a.formerCluster().surveyAccounts(ctx) // the join will be rejected; this only adds detail
+		list, _ := a.formerCluster().surveyAccounts(ctx)
 		j.lostCopies = fullNames(singleReplicas(list, j.lostNode))
 		return nil
 	}
 
 	j.oldHost = h
-	j.signOfLife = ""
+	j.signOfLife = "" // that the node is alive is no obstacle, because this run stops it
 	j.lostCopies, err = a.formerCluster().findCopiesLeftBehind(ctx, h)
 	return err
 }
@@ -90,7 +93,7 @@ func fullNames(streams []bus.AppStream) (names []string) {
 // stopOldNode stops and disables the replaced node on its old host. It first makes sure that the other nodes have all
 // data, except for the streams whose loss the operator has accepted.
 func (a *ApplyRun) stopOldNode(ctx context.Context, lock remote.Lock, j *joinFacts) error {
-	former := a.formerCluster()
+	former := a.formerCluster()    // the nodes as they were before the replacement
 	former.WaitsForAccounts = true // a stream may only just have been given more replicas
 	if err := former.waitUntilHealthy(ctx, j.lostNode); err != nil {
 		return err
@@ -105,6 +108,8 @@ func (a *ApplyRun) stopOldNode(ctx context.Context, lock remote.Lock, j *joinFac
 	if err != nil {
 		return err
 	}
+
+	// Fail if stopping the node would lose a stream that the plan didn't list as lost.
 	if unplanned := slices.DeleteFunc(leftBehind,
 		func(name string) bool { return slices.Contains(j.lostCopies, name) }); len(unplanned) > 0 {
 		return leftBehindError(j.lostNode, unplanned)
