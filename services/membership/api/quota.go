@@ -49,7 +49,7 @@ func (m *quotaManager) usageAndLimits(person access.Person) (*quotaUsage, bus.Me
 
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	usage := m.usage[person.First]
+	usage := m.usage[person.First] // First is the user's first key, which stays the same across rotations
 	if usage == nil {
 		usage = &quotaUsage{lock: make(chan struct{}, 1)}
 		m.usage[person.First] = usage
@@ -72,7 +72,7 @@ func (m *quotaManager) quota(person access.Person) (bus.Budget, []bus.Room) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 
-	// Hooks use the same limit as rooms.
+	// Hooks use the same limit as rooms. The count of changes is rounded, because it drains continuously.
 	return bus.Budget{
 		Rooms:    bus.QuotaUsage{Used: roomsCreated, Limit: limits.Rooms},
 		Hooks:    bus.QuotaUsage{Used: m.view.State().CountHooksCreatedBy(person), Limit: limits.Rooms},
@@ -135,13 +135,13 @@ func (m *quotaManager) chargeChange(c *caller, act action, bodySize int) error {
 	}
 
 	person := m.view.State().Person(c.key)
-	cost := changeCost(act, bodySize, func() int { return m.view.State().CountRetiredBy(person) })
+	cost := changeCost(act, bodySize, func() int { return m.view.State().CountRetiredBy(person) }) // CountRetiredBy counts the user's deleted rooms and hooks
 	usage, limits := m.usageAndLimits(person)
 
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if limits.Changes > 0 && usage.changes+cost > float64(limits.Changes) {
-		// The client may retry once one change has drained from the count.
+		// The count drains steadily over a day, so the client may retry after the time that one change takes to drain.
 		return &rateLimitedError{quotaExceededError(bus.Unavailable, c.access.User,
 			fmt.Sprintf("%d changes in a day", limits.Changes)), day / time.Duration(limits.Changes)}
 	}
@@ -157,8 +157,8 @@ func quotaExceededError(code bus.Code, u bus.User, what string) *bus.Error {
 			"with: unibusctl user set %s --budget %d", u.Handle, 2*max(u.Budget, 1))
 }
 
-// lockQuota locks a user's quota, so that checking and using it is atomic. Before calling release, the caller must
-// either complete the checked change or add its size to uploadingBytes.
+// lockQuota locks the quota of payer, the user who is charged, so that checking and using it is atomic. Before calling
+// release, the caller must either complete the checked change or add its size to uploadingBytes.
 func (m *quotaManager) lockQuota(ctx context.Context, payer access.Person) (usage *quotaUsage, release func(), err error) {
 	usage, _ = m.usageAndLimits(payer)
 	select {
@@ -174,7 +174,7 @@ func (m *quotaManager) lockQuota(ctx context.Context, payer access.Person) (usag
 func (m *quotaManager) checkRoomGrowth(ctx context.Context, c *caller, r bus.Room, newBytes int64) (release func(), err error) {
 	growth := newBytes - r.ReservedBytes()
 	chargedBytes := growth
-	if payer := m.view.State().Payer(r.ID); growth > 0 && payer != c.key {
+	if payer := m.view.State().Payer(r.ID); growth > 0 && payer != c.key { // Payer is the user whom the room is charged to
 		chargedBytes = newBytes // the caller takes over the whole room from another user
 	}
 	return m.checkRoomQuota(ctx, c, c.key, 0 /* new rooms */, growth, chargedBytes)
@@ -188,7 +188,7 @@ func (m *quotaManager) checkRoomQuota(
 ) (release func(), err error) {
 	return m.lockAndCheck(ctx, c, payerKey, func(payer bus.User, quota bus.Budget) error {
 		switch reserved, capacity := m.clusterSpace(ctx); {
-		case clusterBytes > 0 && capacity == 0:
+		case clusterBytes > 0 && capacity == 0: // the capacity is unknown
 			return bus.E(bus.Unavailable, "cannot check how much space is left for durable rooms; try again").
 				WithHint("unibusctl cluster status")
 		case clusterBytes > 0 && reserved+clusterBytes > capacity*8/10:
@@ -209,8 +209,8 @@ func (m *quotaManager) checkRoomQuota(
 	})
 }
 
-// checkHookQuota checks whether a member may create another hook. The caller must create it before it
-// calls release.
+// checkHookQuota returns an error if the member has used up their quota of hooks. Otherwise the quota stays locked
+// until release is called, so create the hook before that.
 func (m *quotaManager) checkHookQuota(ctx context.Context, c *caller) (release func(), err error) {
 	return m.lockAndCheck(ctx, c, c.key, func(payer bus.User, quota bus.Budget) error {
 		if !quota.Hooks.Allows(1) {

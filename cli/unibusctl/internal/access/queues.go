@@ -136,6 +136,8 @@ func (s *State) ReadQueues(ctx context.Context, source Queues) error {
 		queues []bus.ConfiguredQueue
 		err    error
 	}
+
+	// The three functions give each call's ordering key, read one room, and store one result.
 	return admin.RunConcurrently(len(rooms), admin.MaxConcurrentChanges, func(i int) string { return string(rooms[i].Room) },
 		func(i int) (response, error) {
 			if source == nil {
@@ -167,7 +169,7 @@ func (s State) DescribeUnreadQueues() (note string, failure error) {
 	for _, id := range slices.Sorted(maps.Keys(s.UnreadQueues)) {
 		names = append(names, string(id))
 
-		// Keep the first real failure as the cause.
+		// Report the first real failure as the cause, or the last expected error if there is none.
 		if failure == nil {
 			cause = s.UnreadQueues[id]
 		}
@@ -265,6 +267,8 @@ func (p *planner) planQueue(roomID bus.RoomID, name string, entry Queue, current
 	if current.Name != "" {
 		description = "change " + label
 	}
+
+	// Queues are created in the same phase as hooks. The key limits how many such steps run at a time.
 	p.addStep(phaseHooks, p.nextStreamKey(), description, "", func(ctx context.Context, _ admin.Admin) (bus.Change, error) {
 		already, err := p.opts.Queues.SetQueue(ctx, roomID, name, want, fromNow)
 		return bus.Change{Already: already, Verified: true}, err
@@ -277,7 +281,7 @@ func (p *planner) planQueue(roomID bus.RoomID, name string, entry Queue, current
 	if losesTopic && current.Unfinished > 0 {
 		p.addDetails(fmt.Sprintf("unfinished jobs: %d; no worker gets those that the new topics do not match", current.Unfinished))
 	}
-	if _, storesMessages := p.Queues[roomID]; storesMessages && current.Name == "" && !fromNow {
+	if _, storesMessages := p.Queues[roomID]; storesMessages && current.Name == "" && !fromNow { // only a room that exists and can store jobs has an entry
 		p.addDetails("it also takes the jobs that the room has stored, unless it has from: now")
 		p.checkRenamedQueue(roomID, name, entry, want)
 	}
@@ -293,7 +297,7 @@ func (p *planner) checkRenamedQueue(roomID bus.RoomID, name string, entry Queue,
 
 	for _, old := range p.Queues[roomID] {
 		_, isInFile := p.file.Rooms[roomID].Queues[old.Name]
-		if isInFile || old.Custom || old.Deliveries == 0 || !slices.ContainsFunc(old.Topics, sharesTopic) {
+		if isInFile || old.Custom || old.Deliveries == 0 || !slices.ContainsFunc(old.Topics, sharesTopic) { // Custom: an application configured it; no deliveries: no finished jobs
 			continue
 		}
 

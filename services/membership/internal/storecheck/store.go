@@ -102,15 +102,18 @@ func (s *Store) findReplicas() error {
 	if err != nil {
 		return err
 	}
-	maps.DeleteFunc(s.groups, func(name string, _ raftGroupMeta) bool { _, found := slices.BinarySearch(names, name); return !found })
+	maps.DeleteFunc(s.groups, func(name string, _ raftGroupMeta) bool { _, found := slices.BinarySearch(names, name); return !found }) // forget groups whose directory is gone
 
 	// Find each stream's Raft group. Take the newest, because the server may leave a deleted stream's group behind.
 	groupByStream := map[string]string{}
 	for _, name := range names {
 		meta, isKnown := s.groups[name]
+
+		// A group's metadata is read only once, and cached in s.groups. The meta group belongs to no stream, so it is
+		// listed under its own name.
 		if name == MetaGroup {
 			_ = readJSON(filepath.Join(raftRoot, name, "meta.inf"), &meta) // only its creation time is needed
-			meta.Metadata = raftGroupMeta{}.Metadata
+			meta.Metadata = raftGroupMeta{}.Metadata                       // clear the other fields
 			meta.Metadata.Stream = MetaGroup
 		} else if !isKnown && (readJSON(filepath.Join(raftRoot, name, "meta.inf"), &meta) != nil || !meta.isValid()) {
 			continue
@@ -171,7 +174,7 @@ func (s *Store) inspectWithin(
 
 	err := result.run()
 	if errors.Is(err, errNotReplicated) || s.isHalfDeleted(r) {
-		// Don't report damage in a stream that has nothing to be repaired from, or is being deleted.
+		// Reset the verified state to an empty one.
 		result.nextLedger = ledger{Stream: r.Stream, Account: r.Account, Group: r.Group}
 		result.findings = nil
 		err = nil
@@ -190,12 +193,15 @@ func (s *Store) commitInspection(result *inspection) error {
 	_, isOnDisk := s.ledgerFiles[result.id()]
 	result.unsaved = result.unsaved || !isOnDisk || !reflect.DeepEqual(result.ledger, result.nextLedger)
 
+	// Saving is urgent for a new ledger, while the server is stopped, for the meta group (which has no stream
+	// directory), and if the Raft term, the snapshot or the sample messages have changed.
 	sameSamples := func(a, b block) bool { return slices.Equal(a.Samples, b.Samples) }
-	isUrgent := !isOnDisk || result.serverStopped || result.streamDir == "" || // the meta group
+	isUrgent := !isOnDisk || result.serverStopped || result.streamDir == "" ||
 		result.Term != result.nextLedger.Term || result.Snapshot != result.nextLedger.Snapshot ||
 		!slices.EqualFunc(result.Blocks, result.nextLedger.Blocks, sameSamples) || result.hasUrgentAccountChange()
 
-	// Applications may have thousands of streams, and a sync for each would delay every start of the server.
+	// Skip the fsync for routine changes of application streams. There may be thousands, and a sync for each would
+	// delay every start of the server.
 	needsSync := !result.isAppStream() || !isOnDisk || result.hasUrgentAccountChange()
 
 	result.ledger = result.nextLedger
@@ -214,15 +220,16 @@ func (s *Store) commitInspection(result *inspection) error {
 	return err
 }
 
-// hasUrgentAccountChange reports whether the inspection changed a part of an application stream's ledger that a check
-// after a crash depends on, so that it must be saved immediately.
+// hasUrgentAccountChange reports whether the inspection changed a part of an application stream's ledger (its last
+// verified state) that a check after a crash depends on, so that it must be saved immediately. The fields of in hold
+// the previous ledger, and in.nextLedger the new one.
 func (in *inspection) hasUrgentAccountChange() bool {
 	previous := in.App
 	next := in.nextLedger.App
 	hasFirstMessage := previous.NewestSeq == 0 && next.NewestSeq != 0
-	isNewStream := in.ConfigModTime == 0 && in.nextLedger.ConfigModTime != 0
-	syncedSeqChanged := in.SyncedSeq != in.nextLedger.SyncedSeq
-	historyChanged := previous.WasReplicated != next.WasReplicated || len(previous.Reported) != len(next.Reported)
+	isNewStream := in.ConfigModTime == 0 && in.nextLedger.ConfigModTime != 0                                       // the stream's settings file is seen for the first time
+	syncedSeqChanged := in.SyncedSeq != in.nextLedger.SyncedSeq                                                    // the messages that are known to survive a power cut
+	historyChanged := previous.WasReplicated != next.WasReplicated || len(previous.Reported) != len(next.Reported) // Reported lists the losses already reported
 	return in.isAppStream() && (hasFirstMessage || isNewStream || syncedSeqChanged || historyChanged)
 }
 

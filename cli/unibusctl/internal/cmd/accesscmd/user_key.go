@@ -37,8 +37,8 @@ func confirmDisablingKey(ctx context.Context, a *cmdutil.App, o userSetOptions) 
 	return a.Confirm(fmt.Sprintf("disable the key of %s permanently?", o.user))
 }
 
-// validateDisabledKey returns an error if the cluster would reject the patch p because it disables u's key, or because
-// that key is already disabled.
+// validateDisabledKey returns an error if the cluster would reject the patch p for a reason to do with a disabled key:
+// either p disables the key of a user who needs it, or p makes an admin of a user whose key is disabled.
 func validateDisabledKey(ctx context.Context, b cmdutil.Backend, u bus.UserInfo, p bus.UserPatch) error {
 	isMachine := u.Machine
 	if p.Machine != nil {
@@ -55,7 +55,7 @@ func validateDisabledKey(ctx context.Context, b cmdutil.Backend, u bus.UserInfo,
 	case !isMachine:
 		return bus.E(bus.Conflict, "can't disable the key of %s, who is not a machine user", u.Handle).
 			WithHint("if this user is an application: unibusctl user set %s --machine --no-key", u.Handle)
-	case u.Kind().UsesSSO() && !p.NoAccount:
+	case u.Kind().UsesSSO() && !p.NoAccount: // NoAccount unlinks single sign-on
 		return bus.E(bus.Conflict, "can't disable the key of %s, because single sign-on needs it to renew their access", u.Handle).
 			WithHint("unibusctl user set %s --no-sso --no-key", u.Handle)
 	}

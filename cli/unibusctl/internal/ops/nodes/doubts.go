@@ -32,6 +32,7 @@ func (n NodeVerdict) IsRepairing() bool {
 		return condition.IsRepairRestart(condition.Of(health.fault()).Code)
 	}
 
-	// The node is serving, but has suspect replicas, and its advice is simply to wait.
+	// The node is serving, but has suspect replicas (Doubts). It asks other nodes not to restart yet, and its advice is
+	// simply to wait.
 	return len(n.Problems) > 0 && health.Doubts != nil && health.Doubts.Waits && health.Doubts.Next == WaitCommand
 }

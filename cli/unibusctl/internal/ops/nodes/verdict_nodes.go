@@ -77,7 +77,7 @@ func mergeOverviews(e Evidence, now time.Time) (merged healthz.Overview) {
 		}
 
 		for _, l := range overview.Links {
-			switch i := slices.IndexFunc(merged.Links,
+			switch i := slices.IndexFunc(merged.Links, // the same pair of nodes, in either direction
 				func(known bus.LinkFault) bool { return involvesNode(known, l.From) && involvesNode(known, l.To) }); {
 			case i < 0:
 				merged.Links = append(merged.Links, l)
@@ -111,7 +111,7 @@ func listNodes(health []Health, overview healthz.Overview) (list []NodeVerdict) 
 	for _, n := range overview.Nodes {
 		known = append(known, bus.ClusterNode{Node: n.Node})
 	}
-	IdentifyUnreachable(health, known)
+	IdentifyUnreachable(health, known) // names a node that didn't respond, by elimination
 
 	// Several addresses may lead to the same node. List it once, unless its responses disagree about its readiness.
 	for _, h := range health {
@@ -150,7 +150,7 @@ func assessNodes(e Evidence, overview healthz.Overview, now time.Time) []NodeVer
 			entry = overview.Nodes[j]
 		}
 		if e.IsDeep {
-			entry = healthz.Node{Status: entry.Status} // keep only the status: the caller does its own comparison
+			entry = healthz.Node{Status: entry.Status} // the caller compares the replicas itself, so drop the nodes' own warnings
 		}
 
 		hasFaultyLink := slices.ContainsFunc(overview.Links, func(l bus.LinkFault) bool { return involvesNode(l, n.Name) })
@@ -213,7 +213,8 @@ func (h Health) state() NodeState {
 }
 
 // findProblems collects all of the node's problems, from its own /healthz response, the detailed cluster report, and
-// entry, which is its entry in the cluster overview. It avoids listing a problem twice. isDeep is Evidence.IsDeep.
+// entry, which is its entry in the cluster overview. It avoids listing a problem twice. isDeep means that the caller
+// compares the replicas itself.
 func (n NodeVerdict) findProblems(entry healthz.Node, isDeep bool, now time.Time) (problems []Problem) {
 	add := func(kind ProblemKind, faults ...bus.NodeFault) {
 		for _, f := range faults {
@@ -237,7 +238,7 @@ func (n NodeVerdict) findProblems(entry healthz.Node, isDeep bool, now time.Time
 	add(ProblemWarning, slices.DeleteFunc(slices.Clone(report.Warnings), isCopyWarning)...)
 
 	// Add the conditions from /healthz that aren't covered yet.
-	detailed := slices.Clip(problems)
+	detailed := slices.Clip(problems) // the problems so far
 	seenCodes := map[bus.FaultCode]bool{}
 	for _, f := range n.publicConditions(entry, isDeep) {
 		// A serving node can list a code several times, such as once per full bucket. primaryProblem covers only the
@@ -264,12 +265,13 @@ func (n NodeVerdict) findProblems(entry healthz.Node, isDeep bool, now time.Time
 
 // publicConditions returns the problems that /healthz lists for the node, leaving out those that the caller reports in
 // another way. The node's own response is preferred to entry, its entry in the cluster overview, because peers learn of
-// a change up to ten seconds later.
+// a change up to ten seconds later. isDeep means that the caller compares the replicas itself.
 func (n NodeVerdict) publicConditions(entry healthz.Node, isDeep bool) (faults []bus.NodeFault) {
 	listed := entry.Conditions
 	if health := n.Health; health != nil && health.Reached {
-		// From the overview, keep only the measured (summary) conditions that the node doesn't list itself. An older
-		// node lists nothing, and no node sees its own clock skew.
+		// Start with the node's own list. From the overview, add only the conditions that peers have measured
+		// (IsSummary), and that the node doesn't list itself. Those are needed because an older node lists nothing, and
+		// no node sees its own clock skew.
 		isOutdated := func(c condition.Active) bool { return !c.IsSummary || condition.Has(health.Conditions, c.Code) }
 		listed = slices.Concat(health.Conditions, slices.DeleteFunc(slices.Clone(listed), isOutdated))
 	}
@@ -277,7 +279,7 @@ func (n NodeVerdict) publicConditions(entry healthz.Node, isDeep bool) (faults [
 	for _, c := range listed {
 		switch {
 		case c.Code == condition.Copying, c.Code == condition.NotReady: // the node's state shows these
-		case c.IsSummary && (isDeep || n.Report != nil): // the caller has a better source
+		case c.IsSummary && (isDeep || n.Report != nil): // the caller has its own comparison or the detailed report
 		default:
 			faults = append(faults, c.NodeFault)
 		}
@@ -294,7 +296,7 @@ func (n NodeVerdict) primaryProblem(notReadyReason string, entry healthz.Node, n
 		return ProblemSilent, bus.NodeFault{Code: condition.NodeDown, What: "it does not report"}
 	case health == nil && n.State == NotReady:
 		return ProblemNotReady, bus.NodeFault{Code: condition.NotReady, What: cmp.Or(notReadyReason, "it reports that it is not ready")}
-	case health == nil:
+	case health == nil: // the overview may have a notice about the node
 		return ProblemWarning, *cmp.Or(entry.Notice, &bus.NodeFault{})
 	case health.HasTimedOut:
 		return ProblemSilent, bus.NodeFault{Code: condition.NodeDown, What: health.Error}
