@@ -8,7 +8,7 @@ type Mapping struct {
 
 // Mappings returns the subject mappings of the NATS account BUS, which holds the rooms, on the given node. They route a
 // user's JetStream calls and requests to the gateway, which authorizes them, on the node to which the user is
-// connected.
+// connected. Each entry has the source subject, the destination, and a description.
 func Mappings(node string) []Mapping {
 	return []Mapping{
 		{"js.*.>", "js.$1." + node + ".>", "the JetStream API of a user"},
