@@ -134,6 +134,7 @@ func utf16Order(data []byte) binary.ByteOrder {
 		return nil
 	}
 
+	// Accept a byte order mark, or an ASCII character paired with a zero byte.
 	switch first, second := data[0], data[1]; {
 	case first == 0xff && second == 0xfe, first != 0 && first < 0x80 && second == 0:
 		return binary.LittleEndian

@@ -182,7 +182,8 @@ func (w *Writer) Record(ctx context.Context, e bus.AuditEntry) error {
 	now := w.cfg.Now()
 	e = sanitizeEntry(e, now)
 
-	// Queue the entry, unless it only needs to be counted.
+	// Queue the entry, unless it is a repeat or over quota, and so only needs to be counted. While writes are failing,
+	// queue those too, so that their callers get the error.
 	w.mu.Lock()
 	if !w.failing && w.suppressLocked(e, now) {
 		w.mu.Unlock()
@@ -249,7 +250,7 @@ func (w *Writer) queueAsyncLocked(e bus.AuditEntry, now time.Time) {
 	}
 	w.queuedAsync++
 	w.queue = append(w.queue, queuedEntry{entry: e})
-	w.scheduleFlushLocked(now, w.queuedAsync == maxBlockEntries)
+	w.scheduleFlushLocked(now, w.queuedAsync == maxBlockEntries /* wakeNow */)
 }
 
 // dropLocked adds n to the count of dropped entries, which the next block reports. The caller must hold w.mu.
@@ -315,6 +316,8 @@ func (w *Writer) Run(ctx context.Context) {
 	w.mu.Lock()
 	w.sweepCountersLocked(w.cfg.Now(), true /* flushAll */)
 	w.mu.Unlock()
+
+	// Write blocks until none is left.
 	for stopCtx.Err() == nil && w.writeBlock(stopCtx) {
 	}
 	if w.cfg.Signer != nil {
@@ -342,7 +345,7 @@ func (w *Writer) timeUntilWork() time.Duration {
 	now := w.cfg.Now()
 
 	// Retries, synchronous entries, full blocks and checkpoints don't wait.
-	if w.inflight != nil || w.queuedSync > 0 || w.queuedAsync >= maxBlockEntries || w.pendingHeads != nil {
+	if w.inflight != nil || w.queuedSync > 0 || w.queuedAsync >= maxBlockEntries || w.pendingHeads != nil { // pendingHeads is set when a checkpoint is due
 		return 0
 	}
 
@@ -447,9 +450,9 @@ func (w *Writer) dequeueBlock() *inflightBlock {
 	return block
 }
 
-// tryPublish makes one attempt to publish a block of the audit log, and reports whether the stream has stored it. If
-// another message got onto the Writer's subject first, it reloads the chain's head and returns false without an error,
-// so that the caller tries again.
+// tryPublish makes one attempt to publish a block of the audit log, and reports whether the stream has stored it. Each
+// block links to the previous one on the Writer's subject, the chain's head. If another message got onto that subject
+// first, it reloads the head and returns false without an error, so that the caller tries again.
 func (w *Writer) tryPublish(ctx context.Context, block *inflightBlock) (bool, error) {
 	if !w.headLoaded {
 		m, err := w.lastMessage(ctx, w.subject)
@@ -477,8 +480,8 @@ func (w *Writer) tryPublish(ctx context.Context, block *inflightBlock) (bool, er
 		w.markStored(block, ack.Sequence)
 		return true, nil
 	}
-	// An earlier attempt may have succeeded in spite of its error. So read the first
-	// message after the one on which this block was built.
+	// An earlier attempt may have succeeded in spite of its error. To find out, read the first message on the subject
+	// after the one on which this block was built.
 	nextMsg, readErr := w.getMessage(ctx, messageRequest{Seq: w.lastSeq + 1, NextFor: w.subject})
 	switch {
 	case readErr != nil:
@@ -505,7 +508,7 @@ func (w *Writer) tryPublish(ctx context.Context, block *inflightBlock) (bool, er
 }
 
 // updateHead sets the chain's head, the block that the next one links to, from m, the newest message on the Writer's
-// subject. m is nil if there is none.
+// subject. m is nil if there is none. It also sets w.lastSeq, the sequence that the next publish expects.
 //
 // The head never moves back to an older block than the Writer has written or read. If the stream has gone back,
 // somebody has rewritten it. Verify detects that, because the Writer continues from the true head.
@@ -533,7 +536,8 @@ func (w *Writer) updateHead(m *stream.Message) {
 var errCannotSign = errors.New("cannot be signed")
 
 // buildBlock encodes inflight as the next block of the Writer's hash chain, and sets its number, bytes and hash. If
-// inflight has heads, it is a checkpoint and is signed. Any error wraps errCannotSign.
+// inflight lists the newest block (head) of every chain, it is a checkpoint and is signed. Any error wraps
+// errCannotSign.
 func (w *Writer) buildBlock(inflight *inflightBlock) (err error) {
 	b := block[json.RawMessage]{
 		V: formatVersion, Instance: w.cfg.Instance, N: w.head.N + 1, Prev: w.head.Hash, PrevSeq: w.head.Seq,
@@ -547,8 +551,8 @@ func (w *Writer) buildBlock(inflight *inflightBlock) (err error) {
 		b.Signer = w.signerKey
 		b.Heads = inflight.heads
 
-		// The checkpoint must list the current head of the Writer's own chain, which may be newer than the one that was
-		// read.
+		// The checkpoint must list the current head of the Writer's own chain, which may be newer than when the heads
+		// were collected.
 		if w.head.N > 0 {
 			inflight.heads[w.cfg.Instance] = w.head
 		}
@@ -566,7 +570,8 @@ func (w *Writer) buildBlock(inflight *inflightBlock) (err error) {
 }
 
 // markStored records that the stream has stored block at sequence seq. It advances the chain's head and releases the
-// callers that wait for the block's entries. For a checkpoint, it also records which blocks are now covered.
+// callers that wait for the block's entries. For a checkpoint, it also records in w.covered the newest block of each
+// chain that the checkpoint signs.
 func (w *Writer) markStored(block *inflightBlock, seq uint64) {
 	w.head = blockRef{N: block.n, Seq: seq, Hash: block.hash}
 	w.lastSeq = seq
@@ -578,7 +583,7 @@ func (w *Writer) markStored(block *inflightBlock, seq uint64) {
 		close(pending.stored)
 	}
 
-	if block.heads == nil {
+	if block.heads == nil { // not a checkpoint
 		return
 	}
 	w.covered[w.cfg.Instance] = block.n

@@ -161,7 +161,9 @@ func serve(ctx context.Context, cfg config, log *slog.Logger, svc components) in
 	}
 
 	log.Info("draining", "delay", cfg.drainDelay)
-	sdNotify(stoppingNotification(cfg))
+	sdNotify(stoppingNotification(cfg)) // tell systemd
+
+	// Report unhealthy, and keep serving for drainDelay, so that load balancers have time to notice.
 	svc.health.Drain()
 	svc.server.Drain()
 	if exitCode == 0 {
@@ -171,7 +173,7 @@ func serve(ctx context.Context, cfg config, log *slog.Logger, svc components) in
 			log.Error("cannot go on", "err", err)
 		}
 	}
-	// Allow enough time for a change that is still waiting for its confirmation.
+	// Allow enough time for an access change that is still waiting for the other services to confirm it.
 	shutdownCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cfg.lease+api.ProofMargin)
 	defer cancel()
 	if err := errors.Join(svc.server.Shutdown(shutdownCtx), adminServer.Shutdown(shutdownCtx)); err != nil {

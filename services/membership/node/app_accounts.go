@@ -67,7 +67,8 @@ func (c *appCollector) refresh(ctx context.Context, now time.Time) {
 		c.replicas = replicas
 	}
 
-	// The fault check covers all rooms too, so run it less often if there are no application streams.
+	// The server's fault check also covers every room, which is costly, so run it less often if there are no
+	// application streams.
 	isIdle := len(c.replicas) == 0 && len(c.faults) == 0
 	if isIdle && now.Sub(c.checkedAt).Abs() < appFaultsInterval {
 		return
@@ -138,7 +139,7 @@ func (c *appCollector) warnings(leaderless []bus.AppStream, now time.Time) (warn
 		since[f.Stream] = cmp.Or(c.faultySince[f.Stream], now)
 		switch {
 		case f.Kind == sys.FaultUnknownAccount: // f.Stream holds the account's name
-			warnings = slices.Insert(warnings, 0, bus.NodeFault{
+			warnings = slices.Insert(warnings, 0, bus.NodeFault{ // first, so that the limit on warnings doesn't drop it
 				Code: condition.AccountMissing,
 				What: "its configuration lacks the account " + f.Stream + ", which has streams", Next: accountsHelpCommand,
 			})

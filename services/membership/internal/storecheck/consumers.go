@@ -32,8 +32,11 @@ func (s *Store) checkConsumers(r *replica) (findings []damage, err error) {
 	for name, groups := range s.consumerGroups(r) {
 		stateDir := filepath.Join(r.streamDir, "obs", name)
 		config, _ := readConsumerConfig(stateDir) // the server can do without this file
+
+		// Skip a consumer with a single replica. Also skip one with several Raft groups, because one of them is left
+		// over from another consumer of this name.
 		if len(groups) > 1 || config.Replicas == 1 {
-			continue // a group is left over from another consumer of this name
+			continue
 		}
 		if r.isAppStream() && (config.Replicas == 2 || !exists(stateDir)) { // it has only two replicas, or is stored in memory
 			continue
@@ -52,6 +55,7 @@ func (s *Store) checkConsumers(r *replica) (findings []damage, err error) {
 			errs = append(errs, fmt.Errorf("consumer %s: %w", name, err))
 		}
 
+		// A damaged log doesn't show how far the consumer has read.
 		if check.highestLoggedSeq > 0 && !check.hasDamage(PartLog) {
 			r.loggedSeqByConsumer[name] = check.highestLoggedSeq
 		}
@@ -76,10 +80,10 @@ func (s *Store) consumerGroups(r *replica) map[string][]string {
 	return groups
 }
 
-// check inspects the consumer's Raft files for damage, works out from its log how far it has read, and resets its state
-// file to match.
+// check inspects the consumer's Raft files for damage, works out from its log how far it has read, and rewinds its
+// state file so that the server replays that log.
 func (c *consumerCheck) check() error {
-	if exists(filepath.Join(c.raftDir, "meta.key")) {
+	if exists(filepath.Join(c.raftDir, "meta.key")) { // the server writes this file only if the store is encrypted
 		return errEncrypted
 	}
 	if err := c.checkRaft(); err != nil {
@@ -93,6 +97,7 @@ func (c *consumerCheck) check() error {
 		return err
 	}
 
+	// The position is known only if every entry of the log was understood. An unreadable snapshot contributes 0.
 	if snapshot, _ := parseConsumerState(c.snapshot.state); !history.hasUnknownEntry {
 		c.highestLoggedSeq = max(snapshot.delivered.stream, history.highestSeq)
 	}
@@ -102,7 +107,7 @@ func (c *consumerCheck) check() error {
 // resetState rewinds the consumer's state file to where its Raft log begins. The server then replays the log, so the
 // resulting position depends only on files with checksums. For rooms this happens even if nothing looks wrong, because
 // most corrupt states look valid. An application's consumer is reset only if its state is unreadable or ahead of its
-// log.
+// log. history summarizes the log.
 func (c *consumerCheck) resetState(history consumerHistory) error {
 	path := filepath.Join(c.stateDir, stateFile)
 	data, err := os.ReadFile(path)
@@ -116,6 +121,7 @@ func (c *consumerCheck) resetState(history consumerHistory) error {
 		c.addDamage(PartConsumer, path, "its state cannot be read")
 	}
 
+	// base is the state at the start of the log.
 	baseData := c.baseState(history, state)
 	base, err := parseConsumerState(baseData)
 	switch {
@@ -127,12 +133,16 @@ func (c *consumerCheck) resetState(history consumerHistory) error {
 		return nil
 	}
 
+	// The file differs from base. Decide whether to leave it, and whether the difference counts as damage. loggedSeq is
+	// the furthest that the log shows the consumer to have read.
 	loggedSeq := max(base.delivered.stream, history.highestSeq)
 	switch {
 	case !isReadable: // already reported above
 	case c.isAppConsumer && !state.isAheadOf(loggedSeq):
 		return nil
-	case c.isAppConsumer: // a purge, or a feature that rooms don't use, may have moved the state, so don't report damage
+	// An application's state can be ahead after a purge, or through a feature that rooms don't use. So reset it without
+	// reporting damage.
+	case c.isAppConsumer:
 	case state.isImpossible(loggedSeq):
 		c.addDamage(PartConsumer, path, "its state has reached message %d, and its Raft log only %d",
 			max(state.delivered.stream, state.ackFloor.stream), loggedSeq)
@@ -143,7 +153,8 @@ func (c *consumerCheck) resetState(history consumerHistory) error {
 // baseState returns the encoded consumer state at the point where the Raft log begins, or nil if that can't be
 // determined. current is the content of the state file.
 func (c *consumerCheck) baseState(history consumerHistory, current consumerState) []byte {
-	// A consumer that was restored, or whose logs were all set aside, has delivered more than its log says.
+	// Without a snapshot, the base is the consumer's start, but only if the log goes back to the first delivery. It
+	// doesn't for a consumer that was restored, or whose logs were all set aside.
 	hasNeverDelivered := history.firstDelivery == 0 && current.delivered.consumer == 0
 	logHasAllDeliveries := history.firstDelivery == 1 || hasNeverDelivered
 

@@ -152,8 +152,8 @@ func closeLinksSince(ctx context.Context, c *term.Console, reach nodes.Reach, be
 	})
 }
 
-// closeOutdatedLinks closes the leaf node connections whose access the plan changes. It also covers nodes whose step
-// has no work, because an interrupted run may have reloaded them.
+// closeOutdatedLinks closes the leaf node connections whose access the plan changes. It does so even on nodes that have
+// nothing left to do in this run, because an interrupted run may have reloaded them without closing the connections.
 func (a *ApplyRun) closeOutdatedLinks(ctx context.Context, steps []Step) error {
 	links := leaflink.Selection{Accounts: OutdatedLinks(a.inventory, a.Plan.Changes), Allowed: a.inventory.LeafAccounts()}
 	for _, s := range steps {
@@ -177,7 +177,7 @@ func (a *ApplyRun) warnOfClosedLeafPorts(ctx context.Context) {
 			check.Hosts = append(check.Hosts, n.Host)
 		}
 	}
-	closed, _ := check.FindClosed(ctx) // the error is about ssh, which tests from this host don't need
+	closed, _ := check.FindClosed(ctx) // only checks over ssh can fail, and these run from this host
 	for _, link := range closed {
 		a.WarnAlways("%s: %s", link, link.Fix())
 	}

@@ -35,9 +35,9 @@ type workerHealth struct {
 	pausedUntil     time.Time
 }
 
-// record updates the worker's health with the result of running the command for job seq. If many different jobs in a
-// row fail with a missing or non-executable program, the host is probably at fault, so the worker pauses for increasing
-// periods.
+// record updates the worker's health with the result of running the command for job seq. If the process couldn't be
+// started at all, the worker stops taking jobs until that works again. If many different jobs in a row fail with a
+// missing or non-executable program, the host is probably at fault, so the worker pauses for increasing periods.
 func (h *workerHealth) record(seq uint64, failure error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
