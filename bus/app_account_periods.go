@@ -48,10 +48,12 @@ func (u User) GroupLimits(now time.Time) (limits []GroupLimit) {
 	for _, stored := range u.AccountGrants() {
 		var startsAt *time.Time // nil means now
 
-		// Walk the chain of grants that replace each other as they expire.
+		// Walk the chain of grants that replace each other as they expire (Afterwards), starting with the one in effect
+		// now.
 		for grant := new(stored.At(now)); grant != nil; grant = grant.Afterwards {
 			if grant.IsValidAt(now) {
-				// FollowsGroups marks a limit that restricts nothing, so it isn't listed.
+				// A grant with LimitsGroup gives nothing itself, and only narrows what the groups give. If it narrows
+				// nothing (FollowsGroups), it isn't listed.
 				if grant.LimitsGroup && !grant.FollowsGroups() {
 					limits = append(limits, GroupLimit{grant.Account, new(grant.AccountRights), grant.MaxConnections, startsAt, grant.ExpiresAt})
 				}

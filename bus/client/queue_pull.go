@@ -154,6 +154,8 @@ func (f *fetcher) setStall(why error) {
 // ended normally, by filling the batch or expiring. It gives up if statusChanged is closed.
 func (q *Queue) pull(ctx context.Context, statusChanged <-chan struct{}, batch int, deliver func(*Job)) error {
 	settings := q.cachedSettings()
+
+	// Stay within the queue's limits, where 0 means none.
 	batch = min(batch, cmp.Or(settings.maxBatch, batch))
 	expiry := min(pullExpiry, cmp.Or(settings.maxExpiry, pullExpiry))
 
@@ -169,8 +171,9 @@ func (q *Queue) pull(ctx context.Context, statusChanged <-chan struct{}, batch i
 	// receive handles one reply, which is either a job or the status that ends the request. batch counts the jobs still
 	// wanted.
 	began := time.Now()
-	outcome := errPullUnanswered
+	outcome := errPullUnanswered // unless a status message or an interruption says otherwise
 	receive := func(m *nats.Msg) (wantsMore bool) {
+		// notBefore is the earliest time at which the server can have sent the job, and so have started its ack timer.
 		notBefore := time.Now()
 		if elapsedSince(began) > expiry+pullGrace { // this process was paused, so the job may have been sent much earlier
 			notBefore = began
@@ -189,7 +192,7 @@ func (q *Queue) pull(ctx context.Context, statusChanged <-chan struct{}, batch i
 	request := fmt.Appendf(nil, `{"batch":%d,"expires":%d}`, batch, expiry)
 	isOpen := nc.PublishRequest(bus.JetStreamPrefix(q.room.conn.key)+".CONSUMER.MSG.NEXT."+q.subject(),
 		sub.Subject, request) == nil
-	lostTimer := time.After(expiry + pullGrace)
+	lostTimer := time.After(expiry + pullGrace) // fires if neither the jobs nor a status arrive
 	for isOpen {
 		select {
 		case m := <-arrived:
@@ -282,7 +285,7 @@ func (q *Queue) checkMayWork(ctx context.Context) error {
 	isWriter := slices.ContainsFunc(c.rooms, q.allowsWork)
 	c.mu.Unlock()
 
-	if isWriter || c.Status() != Connected {
+	if isWriter || c.Status() != Connected { // without a connection, leave the check for later
 		return nil
 	}
 	return q.checkRole(ctx)

@@ -75,7 +75,7 @@ func (r *RoomSubscription) newSequencer(ctx, runCtx context.Context) (*sequencer
 		if err != nil {
 			return nil, err
 		}
-		s.nextSeq += page.ExpiredTo
+		s.nextSeq += page.ExpiredTo // ExpiredTo is the last sequence of a room that is now empty
 		if len(page.Messages) > 0 {
 			s.nextSeq = page.Messages[0].Seq // earlier messages are no longer stored
 			if len(page.Lost) > 0 {
@@ -84,6 +84,7 @@ func (r *RoomSubscription) newSequencer(ctx, runCtx context.Context) (*sequencer
 		}
 
 	case fromSequence:
+		// Read the messages just before the start, without going below sequence 1.
 		fetchLookBack := func() ([]bus.StoredMessage, error) {
 			page, _, err := api.Messages(ctx, room,
 				MessageQuery{After: from.seq - 1 - min(from.seq-1, lookBackMessages), Limit: lookBackMessages})
@@ -128,7 +129,8 @@ func (r *RoomSubscription) newSequencer(ctx, runCtx context.Context) (*sequencer
 		}
 		s.nextSeq = last + 1
 		s.recordEarlier(page)
-		// A replica that lags leaves out the newest messages, which would later look like those of a restored room.
+		// A lagging replica leaves out the newest messages. Record the current time instead of theirs, or they would
+		// later look like messages of a restored room.
 		if endsBefore(page, last) && !s.isTopicRestricted() {
 			s.recordStoredAt(time.Now())
 		}
@@ -150,7 +152,9 @@ func endsBefore(page []bus.StoredMessage, seq uint64) bool {
 // calls DialConfig.OnMissed and rewinds delivery to the first message since the restore. If not, it counts down
 // restoreChecksLeft.
 func (s *sequencer) checkRestored(ctx context.Context) (bool, error) {
-	if s.suspectedStoredAt.IsZero() { // FromStart before its first message: there is nothing to compare with
+	// suspectedSeq and suspectedStoredAt are the position and time at which the restore was first suspected. Without a
+	// time, as with FromStart before its first message, there is nothing to compare with.
+	if s.suspectedStoredAt.IsZero() {
 		s.restoreChecksLeft = 0
 		return false, nil
 	}
@@ -158,6 +162,8 @@ func (s *sequencer) checkRestored(ctx context.Context) (bool, error) {
 	ctx, cancel := context.WithTimeout(ctx, fetchTimeout)
 	defer cancel()
 	room := s.sub.room
+
+	// RewindCursor returns the same sequence if the room wasn't restored.
 	resumeSeq, err := room.conn.cfg.API.RewindCursor(ctx, room.id, s.suspectedSeq, s.suspectedStoredAt)
 	if err != nil {
 		return false, err
@@ -179,8 +185,9 @@ func (s *sequencer) checkRestored(ctx context.Context) (bool, error) {
 	return true, nil
 }
 
-// recordEarlier takes note of the messages in page that precede the subscription's start, without delivering them.
-// Their senders' later messages then don't wait for them.
+// recordEarlier shows the reorderer the messages in page that precede the subscription's start, without delivering
+// them. The reorderer holds a message back until it has seen the sender's previous one, so it would otherwise wait for
+// these.
 func (s *sequencer) recordEarlier(page []bus.StoredMessage) {
 	for _, stored := range page {
 		if stored.Seq < s.nextSeq {
@@ -216,6 +223,8 @@ func (r *RoomSubscription) deliveryLoop(ctx context.Context, s *sequencer) {
 		if state.connectCount > connectCount {
 			connectCount = state.connectCount
 			fetchToEnd = true
+
+			// The room may also have been restored from a backup during the outage, so schedule one check for that.
 			s.suspectRestore(1)
 		}
 
@@ -229,7 +238,7 @@ func (r *RoomSubscription) deliveryLoop(ctx context.Context, s *sequencer) {
 			case isDraining && err != nil && bus.CodeOf(err) != bus.Unavailable:
 				// The user may not read the remaining messages, so stop trying.
 				fetchToEnd = false
-				s.highestSeq = s.nextSeq - 1
+				s.highestSeq = s.nextSeq - 1 // forget that later messages exist
 			case err == nil && !isComplete && len(s.pending) == 0 && failures > maxHeadFetchFailures:
 				// An announced message never appeared, so ignore the announcement.
 				s.highestSeq = s.nextSeq - 1
@@ -251,11 +260,15 @@ func (r *RoomSubscription) deliveryLoop(ctx context.Context, s *sequencer) {
 			}
 		}
 
+		// Deliver the messages that have waited too long for their sender's earlier ones. heldTimer is nil if no
+		// message is still held back.
 		heldTimer := s.expireHeld()
 		interval := gapCheckInterval
 		if s.isTopicRestricted() { // a member who is restricted to some topics gets no announcement that would reveal a missed message
 			interval /= 3
 		}
+
+		// Publish a copy of the statistics for other goroutines.
 		stats := s.stats
 		r.sequencerStats.Store(&stats)
 
@@ -289,9 +302,9 @@ func (r *RoomSubscription) deliveryLoop(ctx context.Context, s *sequencer) {
 // hasMissing reports whether a message that is known to exist has not been received yet.
 func (s *sequencer) hasMissing() bool { return s.highestSeq >= s.nextSeq || len(s.pending) > 0 }
 
-// processBuffered processes all messages and sequence number announcements that have arrived over NATS. It must run
-// before each fetch from the API, because an announcement can overtake its message, and because messages arrive during
-// a fetch. Otherwise a subscription to a busy room would fetch every message from the API.
+// processBuffered processes everything that has arrived over NATS: messages, and announcements of the room's newest
+// sequence number. It must run before each fetch from the API. Messages that are waiting in the buffer would otherwise
+// look missing, and a subscription to a busy room would fetch every message from the API.
 func (s *sequencer) processBuffered() {
 	messages, highestSeq := s.sub.feed.takeAll()
 	for _, m := range messages {
@@ -301,7 +314,8 @@ func (s *sequencer) processBuffered() {
 }
 
 // processMessage handles a message received over NATS. It delivers the message if it is next in sequence, buffers it if
-// it is early, and drops it if it is a duplicate.
+// it is early, and drops it if it is a duplicate. feed.release frees the message's space in the receive buffer; for a
+// message in s.pending, dropPending does that later.
 func (s *sequencer) processMessage(m Message) {
 	switch {
 	case m.Seq < s.nextSeq: // a duplicate
@@ -312,7 +326,8 @@ func (s *sequencer) processMessage(m Message) {
 			s.suspectRestore(maxRestoreChecks)
 		}
 	case m.Seq == s.nextSeq && s.restoreChecksLeft == maxRestoreChecks:
-		// A restore was just suspected, so earlier messages probably exist. Hold this one until the first check.
+		// A restore was just suspected, and none of the checks for it has run yet. Earlier messages probably exist, so
+		// hold this one until the first check.
 		s.dropPending(m.Seq)
 		s.pending[m.Seq] = m
 	case m.Seq == s.nextSeq:
@@ -393,8 +408,9 @@ func (s *sequencer) fetchMissing(toEnd bool, suspectedGap *uint64) (complete boo
 			MessageQuery{After: s.nextSeq - 1, Limit: fetchPageSize})
 		cancel()
 
-		// If NATS didn't deliver these messages, we may have missed a restore from a backup too. Check that before
-		// accepting them, because other messages may have to come first.
+		// If NATS didn't deliver these messages, we may have missed a restore from a backup too. Schedule one check for
+		// that before accepting them, because other messages may have to come first. The only exception is a
+		// topic-restricted (Filtered) page whose first message did arrive over NATS.
 		if len(page.Messages) > 0 && s.nextSeq > 1 {
 			if _, wasReceived := s.pending[page.Messages[0].Seq]; !wasReceived || !page.Filtered {
 				s.suspectRestore(1)
@@ -438,6 +454,9 @@ func (s *sequencer) fetchMissing(toEnd bool, suspectedGap *uint64) (complete boo
 			if page.State { // in a state room, the absent messages were replaced by newer ones
 				s.skipSilentlyTo(stored.Seq)
 			}
+
+			// Messages are missing before this one. The first time, give up so that the caller retries. The second
+			// time, report them as lost.
 			if stored.Seq > s.nextSeq {
 				if *suspectedGap != s.nextSeq {
 					*suspectedGap = s.nextSeq
@@ -471,15 +490,17 @@ func (s *sequencer) fetchMissing(toEnd bool, suspectedGap *uint64) (complete boo
 	}
 }
 
-// skipAbsent advances the sequencer to sequence number next, and reports the messages that it skips as gaps. Deleted
-// messages, which page.Hidden lists, are not reported.
-func (s *sequencer) skipAbsent(page *messagePage, next uint64) {
-	for s.nextSeq < next {
+// skipAbsent advances the sequencer to the sequence number target, past messages that the room doesn't have, and
+// reports them to the application as gaps. Deleted messages, which page.Hidden lists, are skipped without a report.
+func (s *sequencer) skipAbsent(page *messagePage, target uint64) {
+	for s.nextSeq < target {
 		// Handle the range up to the next deleted message.
-		last := next - 1
+		last := target - 1
 		if len(page.Hidden) > 0 {
 			last = min(last, page.Hidden[0]-1)
 		}
+
+		// splitGaps divides the range into expired and lost messages.
 		for _, g := range page.splitGaps(s.sub.room.id, s.nextSeq, last) {
 			s.skipGap(g)
 		}
@@ -494,6 +515,7 @@ func (s *sequencer) skipAbsent(page *messagePage, next uint64) {
 // message is not reported as lost, and is not delivered even if it arrived before its deletion.
 func (s *sequencer) skipDeleted(deletedSeqs *[]uint64) {
 	for ; len(*deletedSeqs) > 0; *deletedSeqs = (*deletedSeqs)[1:] {
+		// Discard any buffered copy of the deleted message, and deliver whatever precedes it.
 		s.dropPending((*deletedSeqs)[0])
 		s.deliverPending()
 		if (*deletedSeqs)[0] > s.nextSeq { // other messages must come first
@@ -502,7 +524,9 @@ func (s *sequencer) skipDeleted(deletedSeqs *[]uint64) {
 		if (*deletedSeqs)[0] == s.nextSeq {
 			s.nextSeq++
 			s.stats.Hidden++
-			if s.sub.decryptor != nil { // tell the decryptor to expect a gap in some sender's numbering
+			// In an encrypted room, each sender numbers its messages, and the decryptor checks for gaps. Tell it to
+			// expect one.
+			if s.sub.decryptor != nil {
 				s.sub.runInOrder(s.ctx, func() { s.sub.decryptor.deleted++ })
 			}
 		}

@@ -25,7 +25,7 @@ func (r *authRequest) findTokenFragment() (id string, found bool) {
 	const maxSearched = 256 // anybody can send long texts
 	for _, text := range []string{r.token, r.password, r.user} {
 		if match := tokenFragmentPattern.FindStringSubmatch(text[:min(len(text), maxSearched)]); match != nil {
-			return match[1] + match[2], true // at most one of the submatches is set
+			return match[1] + match[2], true // the token's ID, from whichever of the pattern's two groups matched
 		}
 	}
 	return "", false
@@ -34,7 +34,7 @@ func (r *authRequest) findTokenFragment() (id string, found bool) {
 // reportRejection tells the membership services about a login that was denied, or closed without an answer, so that
 // they can show it to the operator. It ignores other outcomes.
 func (s *Service) reportRejection(authReq *authRequest, out outcome) {
-	isUndecided := out.noResponse && !out.closeConn
+	isUndecided := out.noResponse && !out.closeConn // no response is sent, and the connection isn't closed either
 	if s.cfg.Reports == nil || authReq == nil || out.allow || isUndecided {
 		return
 	}
@@ -47,8 +47,9 @@ func (s *Service) reportRejection(authReq *authRequest, out outcome) {
 	})
 }
 
-// reportUnusedResponse reports an approved login from which no connection has come. The audit log says allow, but the
-// server has died, or has stalled for so long that it rejects the client.
+// reportUnusedResponse counts, reports and logs a login that was approved, but for which no connection has appeared.
+// The audit log says that it was allowed, but the server has died, or has stalled for so long that it rejects the
+// client.
 func (s *Service) reportUnusedResponse(authReq *authRequest) {
 	s.cfg.Metrics.unusedResponses.Inc()
 	s.reportRejection(authReq, denyOutcome(reasonUnusedResponse))
@@ -58,9 +59,10 @@ func (s *Service) reportUnusedResponse(authReq *authRequest) {
 	}
 }
 
-// findRejectedUser returns the user that a rejected client has claimed to be, or the zero value if the records have no
-// such user. From a client that has not authenticated it takes only a key, a token's ID or an audience, and only if the
-// records have them.
+// findRejectedUser returns the user that a rejected client has claimed to be, for the operator's list of rejected
+// logins. It returns the zero value if there is no such user. An unauthenticated client can send anything, so the
+// result uses only identifiers that match a stored record: a key, a token's ID or a workload token's audience.
+// Unverified means that the client hasn't proved its claim.
 func (r *authRequest) findRejectedUser(state access.State) connreport.Login {
 	if r.identity.workloadName != "" { // a workload token, whose audience has identified the machine user
 		return connreport.Login{User: r.identity.User.NKey(), Account: r.identity.account, Unverified: !r.isVerified}
@@ -93,7 +95,7 @@ func (r *authRequest) findRejectedUser(state access.State) connreport.Login {
 }
 
 // reportClosing tells the membership services why conn is about to be closed, so that they can show it to the operator.
-// reason is the kick's label.
+// reason is the label under which the closing appears in logs and metrics.
 func (e *Enforcer) reportClosing(conn *connection, reason string) {
 	reports := e.cfg.Service.cfg.Reports
 	if reports == nil {

@@ -46,13 +46,14 @@ func spend(budget *int64, size int64) bool {
 }
 
 // checkAccounts checks and repairs the replicas in application accounts while the server is stopped. It returns the
-// damage notices that it created or changed. An error in one replica doesn't stop the others from being checked.
+// damage notices that it created or changed. Unchanged files are re-read only until thoroughUntil. An error in one
+// replica doesn't stop the others from being checked.
 func (s *Store) checkAccounts(
 	ctx context.Context, orders Orders, notices map[string]DamageNotice, thoroughUntil time.Time,
 ) (changed []DamageNotice, err error) {
 	shared := &accountsCheck{
 		orders: orders, reportDamage: s.reportsAccountDamage(orders), thoroughUntil: thoroughUntil,
-		changedBudget: startReadLimit, unchangedBudget: startReadLimit,
+		changedBudget: startReadLimit, unchangedBudget: startReadLimit, // bytes that may be read, in changed and unchanged blocks
 	}
 
 	var errs []error
@@ -95,6 +96,8 @@ func (c *replicaCheck) runForAccount(shared *accountsCheck) error {
 		return err
 	}
 
+	// Corrupt files stay in use if the cluster can't report damage yet, or if the stream has too few replicas or no
+	// Raft log.
 	if !shared.reportDamage || !r.isRepairable() || r.raftDir == "" {
 		return c.keepAccountReplica(result, shared)
 	}
@@ -115,8 +118,9 @@ func (c *replicaCheck) refreshAccountNotice() error {
 	return c.removeNotice(c.replica.id())
 }
 
-// repairAccountReplica acts on the inspection of an application stream that has three replicas. It carries out any
-// order from the nodes. Otherwise it records and repairs damage, or prepares an intact replica for the server's start.
+// repairAccountReplica acts on the inspection of an application stream that has three replicas. It first carries out
+// any repair order that the cluster's nodes have agreed on. Otherwise it records and repairs damage, or prepares an
+// intact replica for the server's start. c.notice is the record of the replica's known damage.
 func (c *replicaCheck) repairAccountReplica(result *inspection, shared *accountsCheck) error {
 	if isDone, err := c.executeOrder(); isDone {
 		return err
@@ -136,7 +140,8 @@ func (c *replicaCheck) repairAccountReplica(result *inspection, shared *accounts
 }
 
 // keepAccountReplica finishes the check of an application replica whose files must stay in use even if they are
-// corrupt. It records any findings as unrepaired, and prepares the replica for the server's start.
+// corrupt, for example because it has no peers to repair from. It records any findings as unrepaired, and prepares the
+// replica for the server's start.
 func (c *replicaCheck) keepAccountReplica(result *inspection, shared *accountsCheck) error {
 	isSettled := c.replica.App.Replicas > 0 // Replicas is 0 while the stream is being scaled
 	if shared.reportDamage && isSettled {
@@ -145,6 +150,7 @@ func (c *replicaCheck) keepAccountReplica(result *inspection, shared *accountsCh
 		}
 	}
 
+	// Clear the findings, so that the replica is prepared as if it were intact.
 	result.findings = nil
 	return c.prepareAccountReplica(result, shared)
 }
@@ -167,6 +173,8 @@ func (c *replicaCheck) prepareAccountReplica(result *inspection, shared *account
 		return c.commitInspection(result)
 	}
 
+	// The nodes may have ordered the replica to stop waiting for messages that none of them has. The crash repair below
+	// then marks those as removed.
 	isOrdered, err := c.isOrderedToMarkEnd(result)
 	if err != nil {
 		return err
@@ -177,7 +185,8 @@ func (c *replicaCheck) prepareAccountReplica(result *inspection, shared *account
 		result.needsEndMarker = true
 	}
 
-	// If the repair changes any blocks, inspect them again so that the ledger matches.
+	// If the repair changes any blocks, inspect them again so that the ledger matches. The callback asks for no
+	// additional blocks to be re-read.
 	changed, err := result.repairAfterCrash()
 	if changed && err == nil {
 		result, err = c.inspectWithin(c.replica, true /* server stopped */, func(*block) bool { return false }, shared.mayRead)
@@ -192,7 +201,8 @@ func (c *replicaCheck) prepareAccountReplica(result *inspection, shared *account
 		// deleted instead of copying them.
 		err = dropIndex(result.streamDir)
 
-		// Record it as stalled, unless this restart was itself caused by an ActionMarkEnd order.
+		// Record at which snapshot the replica is stalled, so that the nodes can agree to give those messages up. Skip
+		// that if this restart was itself made to carry out such an order.
 		if !shared.orders.hasMarkEndOrder() {
 			result.nextLedger.App.StalledSnapshot = result.snapshot.index
 		}
@@ -201,9 +211,11 @@ func (c *replicaCheck) prepareAccountReplica(result *inspection, shared *account
 	return errors.Join(err, c.storeNotice(c.notice.withoutObsoleteQuarantine(result)), c.commitInspection(result))
 }
 
-// isOrderedToMarkEnd reports whether the nodes have agreed that this stalled replica should treat the last messages of
-// its Raft snapshot as removed. The order applies only if the Raft log still ends where it did when the order was
-// given.
+// isOrderedToMarkEnd reports whether the nodes have ordered this replica to stop waiting for messages that no node has.
+// A replica is stalled if its Raft snapshot lists final messages that its files lack, and that was already so at an
+// earlier start. The order makes it treat those messages as removed.
+//
+// The order applies only if the Raft log still ends where it did when the order was given.
 func (c *replicaCheck) isOrderedToMarkEnd(result *inspection) (bool, error) {
 	isStalled := !result.isComplete && result.snapshot.index != 0 && result.App.StalledSnapshot == result.snapshot.index
 	if c.order.Action != ActionMarkEnd || !isStalled || c.notice.AwaitsReplacement() {

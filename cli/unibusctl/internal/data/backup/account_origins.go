@@ -13,8 +13,9 @@ import (
 // This file keeps mirrors and sources from repeating or skipping messages after a restore. A "reader" is a stream that
 // mirrors or sources another stream, and that other stream is its "origin".
 
-// originOf returns the account and name of the stream that o, a mirror or source in account, copies from. The account
-// is "" if o is external and no share in the backup leads to it.
+// originOf returns the account and name of the stream that o, a mirror or source in account, copies from. A stream in
+// another account is reached through a share, which its API prefix identifies. The account is "" if no share in the
+// backup matches.
 func (r *accountRestorer) originOf(account bus.AppAccount, o jsapi.Origin) (_ bus.AppAccount, name string) {
 	if o.External == nil {
 		return account, o.Name
@@ -54,9 +55,9 @@ func (r *accountRestorer) isRestoredAfter(report, other *StreamReport) bool {
 		(r.copiesFrom(other, report) && hasLowerSizeLimit(other, report))
 }
 
-// planOrigins plans how mirrors and sources continue after the restore. It decides where each restored stream resumes
-// its sources, and which sequence number comes next in streams that others copy from. It adds notes about possible
-// duplicates.
+// planOrigins plans how mirrors and sources continue after the restore. An origin is a stream that they copy from. It
+// decides where each restored stream resumes its sources, and which sequence number comes next in each origin. It adds
+// notes about possible duplicates.
 func (r *accountRestorer) planOrigins(ctx context.Context) (err error) {
 	if r.options.As != "" { // a renamed copy has no mirror or sources
 		return nil
@@ -72,7 +73,8 @@ func (r *accountRestorer) planOrigins(ctx context.Context) (err error) {
 		}
 	}
 
-	// Look at each stream from the side of those that copy from it, in the cluster and at remote sites.
+	// Treat each restored stream as an origin, and account for the streams that copy from it, in the cluster and at
+	// remote sites (leaf nodes).
 	r.askSites(ctx)
 	for _, report := range r.reports {
 		if report.Action != ActionWrite {
@@ -86,7 +88,8 @@ func (r *accountRestorer) planOrigins(ctx context.Context) (err error) {
 		}
 	}
 
-	// Check whether each source will find the same stream that it was reading before.
+	// Check whether each source will find the same stream that it was reading before. IsOtherOrigin means that it may
+	// not, so its saved position can't be trusted.
 	for _, report := range r.reports {
 		for i, p := range report.sources {
 			if site := r.siteOf(report.Account, p.Origin); site != nil {
@@ -113,7 +116,8 @@ func (r *accountRestorer) warnOfDuplicates() {
 }
 
 // listImporterStreams loads the stream lists of accounts that import a consumer of origin, because they may have a
-// mirror of it. It adds them to r.existing. If an account can't be read, it adds a note to origin.
+// mirror of it. origin is a stream in the backup. It adds them to r.existing. If an account can't be read, it adds a
+// note to origin.
 func (r *accountRestorer) listImporterStreams(ctx context.Context, origin *StreamReport) {
 	sharesOrigin := func(s bus.AppShare) bool {
 		return s.Kind == bus.ShareConsumer && s.From == origin.Account && s.Stream == origin.Stream
@@ -133,7 +137,8 @@ func (r *accountRestorer) listImporterStreams(ctx context.Context, origin *Strea
 	}
 }
 
-// isCopiedByOtherAccount reports whether an existing stream in another account mirrors or sources origin.
+// isCopiedByOtherAccount reports whether a stream that already exists in the cluster, in another account, mirrors or
+// sources origin, a stream in the backup.
 func (r *accountRestorer) isCopiedByOtherAccount(origin *StreamReport) bool {
 	for account, streams := range r.existing {
 		copiesOrigin := func(o jsapi.Origin) bool { return o.External != nil && r.pointsTo(account, o, origin) }
@@ -148,8 +153,9 @@ func (r *accountRestorer) isCopiedByOtherAccount(origin *StreamReport) bool {
 // skipUsedSequences raises origin's last sequence past any that its mirrors and sources have already seen, because they
 // would ignore a new message with such a number.
 func (r *accountRestorer) skipUsedSequences(origin *StreamReport) {
-	// A mirror that still exists, in the cluster or at a remote site, can be ahead of the backup. So can any reader in
-	// the backup itself if origin removes consumed messages, because the readers were then backed up later.
+	// Find the highest sequence that any reader has seen. A mirror that still exists, in the cluster or at a remote
+	// site, can be ahead of the backup. If origin removes consumed messages, its readers were backed up after it, so
+	// they can be ahead too.
 	lastRead := max(origin.LastSeq, r.lastReadAtSites(origin))
 	if origin.saved.settings.RemovesConsumed() {
 		lastRead = max(lastRead, r.lastReadInBackup(origin))
@@ -178,7 +184,7 @@ func (r *accountRestorer) skipUsedSequences(origin *StreamReport) {
 // lastReadInBackup returns the highest sequence of origin that any mirror or source in the backup had read.
 func (r *accountRestorer) lastReadInBackup(origin *StreamReport) (last uint64) {
 	for _, a := range r.backup.accounts {
-		for _, s := range a.saved {
+		for _, s := range a.saved { // a mirror has the same sequence numbers as its origin
 			if s.settings.Mirror != nil && r.pointsTo(a.Account, *s.settings.Mirror, origin) {
 				last = max(last, s.LastSeq)
 			}
@@ -195,9 +201,10 @@ func (r *accountRestorer) lastReadInBackup(origin *StreamReport) (last uint64) {
 	return last
 }
 
-// noteExistingSources adds a warning for each existing stream in the same account that sources origin, and may skip or
-// repeat messages. Such a stream treats the restored origin as new, and reads it from its opt_start_seq. The operator
-// has to fix that, because a restore doesn't change existing streams.
+// noteExistingSources warns about streams that aren't part of the restore, but have a source that reads from origin, a
+// restored stream in the same account. Such a source treats the restored stream as new and reads it from its
+// opt_start_seq, so it may skip or repeat messages. The operator has to fix that, because a restore doesn't change
+// existing streams.
 func (r *accountRestorer) noteExistingSources(origin *StreamReport) {
 	for _, s := range r.existing[origin.Account] {
 		for _, o := range s.Config.Sources {
@@ -206,6 +213,8 @@ func (r *accountRestorer) noteExistingSources(origin *StreamReport) {
 				continue
 			}
 
+			// For example: "COPY sources it, is not restored with it, and may get its messages again; to prevent that,
+			// set opt_start_seq 42 for the source ORDERS of COPY". next is where the source should resume.
 			const advice = "%s sources it, is not restored with it, and %s; to prevent that, set opt_start_seq %d for the source %s of %[1]s"
 			switch next := min(s.NextOf(o), origin.LastSeq+1); {
 			case o.StartSeq > origin.LastSeq+1:
@@ -221,9 +230,10 @@ func (r *accountRestorer) noteExistingSources(origin *StreamReport) {
 // or will have, the same messages up to p's position.
 func (r *accountRestorer) isRestoredOrigin(account bus.AppAccount, p streamio.SourcePosition) bool {
 	return slices.ContainsFunc(r.reports, func(origin *StreamReport) bool {
-		isFromBackup := origin.Action == ActionWrite || origin.Action == ActionSame
-		// Two kinds of stream may be behind the position in the backup. A queue has had its sequence raised past its
-		// readers, possibly by an interrupted restore, and a mirror catches up under the same numbers.
+		isFromBackup := origin.Action == ActionWrite || origin.Action == ActionSame // being restored now, or already restored
+		// p.Reached is the last sequence that the source had read. The origin in the backup may end before that in two
+		// harmless cases. A stream that removes consumed messages has its sequence raised past its readers by the
+		// restore. And a mirror catches up with the same messages under the same numbers.
 		reachesPosition := p.Reached <= origin.LastSeq || origin.saved.settings.RemovesConsumed() ||
 			origin.saved.settings.Mirror != nil
 		return isFromBackup && reachesPosition && r.pointsTo(account, p.Origin, origin)
@@ -247,7 +257,8 @@ func (r *accountRestorer) hasExistingOrigin(ctx context.Context, account bus.App
 		return true
 	}
 
-	// The stream is newer than the backup. It was restored if its message at that position is older.
+	// The stream was created after the backup. It is a restored copy of the original if its message at that position is
+	// from before the backup.
 	m, isFound, _ := c.NextMessage(ctx, name, max(p.Reached, 1))
 	return isFound && time.Unix(0, m.Nanos).Before(r.backup.CreatedAt)
 }
