@@ -30,8 +30,9 @@ func HasRewound(ctx context.Context, s *Store, hook bus.UserKey, streamCreated t
 	return msg != nil && json.Unmarshal(msg.Data, &record) == nil && record.Stream.Equal(streamCreated), nil
 }
 
-// Rewound records that the reader of the read token hook has moved its cursor back after its room was restored from a backup.
-// From then on, its sequence numbers refer to the restored stream, which was created at streamCreated.
+// Rewound records that the reader of a read token has moved its cursor back after the token's room was restored from a
+// backup. hook is the token's key. From then on, the reader's sequence numbers refer to the restored stream, which was
+// created at streamCreated.
 func Rewound(ctx context.Context, s *Store, hook bus.UserKey, streamCreated time.Time) error {
 	if err := requireLevel(s.State(), stream.Level8, "cursors of read hooks need"); err != nil {
 		return err
