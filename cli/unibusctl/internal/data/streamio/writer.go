@@ -105,7 +105,7 @@ func (w *Writer) Adopt(ctx context.Context, read ReadFunc) error {
 		return err
 	}
 
-	if info.Config.Placement == nil { // the earlier run had to drop the placement
+	if info.Config.Placement == nil { // the earlier run left the placement out
 		w.Changes["placement"] = nil
 	}
 
