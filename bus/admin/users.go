@@ -18,14 +18,14 @@ import (
 // defaultPageSize is the number of entries in a page if the query has no limit.
 const defaultPageSize = 100
 
-// paginate returns the page of a sorted list that follows the cursor after, and the cursor for the next page, which is
-// empty at the end. The list must be sorted by names that never change. An entry that exists throughout is then on
-// exactly one page, even if others are added or removed between two pages.
-func paginate[T any](sorted []T, limit int, after string, name func(T) string) (page []T, next string) {
+// paginate returns the page of a sorted list that follows cursor, and the cursor for the next page, which is empty at
+// the end. A cursor is the name of a page's last entry. The list must be sorted by names that never change. An entry
+// that exists throughout is then on exactly one page, even if others are added or removed between two pages.
+func paginate[T any](sorted []T, limit int, cursor string, name func(T) string) (page []T, next string) {
 	start := 0
-	if after != "" {
-		start, _ = slices.BinarySearchFunc(sorted, after, func(t T, s string) int { return strings.Compare(name(t), s) })
-		if start < len(sorted) && name(sorted[start]) == after {
+	if cursor != "" {
+		start, _ = slices.BinarySearchFunc(sorted, cursor, func(t T, s string) int { return strings.Compare(name(t), s) })
+		if start < len(sorted) && name(sorted[start]) == cursor {
 			start++
 		}
 	}
@@ -236,7 +236,7 @@ func (l *Live) CreateInvite(ctx context.Context, invite bus.NewInvite) (created 
 		if err == nil {
 			created, err = l.Store.CreateInvite(ctx, invite)
 		}
-		return bus.Change{Revision: created.Revision, Verified: true}, err
+		return bus.Change{Revision: created.Revision, Verified: true}, err // Verified: there is nothing for the services to confirm
 	})
 	return created, err
 }
@@ -250,7 +250,7 @@ func (l *Live) WithdrawInvite(ctx context.Context, id string) (info bus.InviteIn
 		var already bool
 		var err error
 		info, already, err = l.Store.WithdrawInvite(ctx, id)
-		return bus.Change{Revision: info.Revision, Already: already, Verified: true}, err
+		return bus.Change{Revision: info.Revision, Already: already, Verified: true}, err // Verified: there is nothing for the services to confirm
 	})
 	return info, c.Already, err
 }

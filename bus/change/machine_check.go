@@ -10,11 +10,11 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// CheckMachineSetup is a dry run of the changes that set up a machine user. It returns the error with which a Store
-// would reject one of them, if the admin caller made them in state. It also rejects a setup that would bring back a
-// grant or a membership that has ended.
+// CheckMachineSetup is a dry run of the changes that set up a machine user. caller is the admin who would make them,
+// starting from state. It returns the error with which a Store would reject one of them. It also rejects a setup that
+// would bring back a grant or a membership that has ended.
 //
-// It writes nothing: it makes the Store's own decisions on a copy of the records that they read.
+// It writes nothing: it runs the Store's own checks on a copy of the records that they read.
 func CheckMachineSetup(state access.State, caller Caller, setup bus.MachineSetup) error {
 	user, err := planMachineUser(state, caller, setup)
 	if err != nil {
@@ -52,6 +52,7 @@ func CheckMachineSetup(state access.State, caller Caller, setup bus.MachineSetup
 // permissions don't show that anybody wants to undo a revocation.
 func checkRestoresNoEndedAccess(state access.State, user bus.User, setup bus.MachineSetup) error {
 	for _, account := range setup.Accounts {
+		// The user has a grant of their own on record, but no access: the grant has ended.
 		_, hadGrant := user.OwnGrant(account, state.Now)
 		if _, hasGrant := user.GrantFor(account, state.Now); hadGrant && !hasGrant {
 			return bus.E(bus.Conflict, "the grant of %s for account %s has ended, and a new credential won't restore that access",
@@ -80,14 +81,17 @@ func planMachineUser(state access.State, caller Caller, setup bus.MachineSetup) 
 		CreatedAt: state.Now, CreatedBy: caller.Name, ExpiresAt: newUserExpiry(state, caller, bus.Member, nil),
 	}
 
-	// An existing user gets the record that a finished key rotation would leave. It keeps the old key here, and so the
-	// memberships that a rotation would copy.
+	// Replace means that the machine exists and gets a new key. Simulate the record that a finished key rotation would
+	// leave. It keeps the old key here, so that the user's memberships apply without being copied.
 	if setup.Replace {
 		old, _, err := state.Find(string(setup.Handle))
 		if err != nil {
 			return old, err
 		}
 		registered = successorRecord(old, old.Key, caller.Name, state.Now)
+
+		// A successor's record starts out as a rotation in progress, with its future status in Becomes. Finish that
+		// rotation.
 		registered.Status = registered.Becomes
 		registered.Becomes = ""
 		registered.Rotates = nil
@@ -118,8 +122,8 @@ type draft struct {
 	revision uint64
 }
 
-// newDraft returns a scratch state with the records needed to try out changes that caller makes to user: both users,
-// the single sign-on settings, and user's memberships and rooms.
+// newDraft returns a scratch state with the records needed to try out changes that the admin caller makes to user.
+// These are the records of both, the single sign-on settings, and the memberships and rooms of user.
 func newDraft(state access.State, caller Caller, user bus.User) *draft {
 	d := &draft{stored: state, table: access.NewTable(access.Keep{})}
 	if admin, _, isUser := state.User(caller.Key); isUser {

@@ -56,13 +56,13 @@ func (c *Conn) handleNotice(m *nats.Msg) {
 			return
 		}
 		c.connLimitReportedAt = now
-		c.log.Warn("this user has too many connections: the oldest are closed", "most", notice.Most)
+		c.log.Warn("this user has too many connections: the oldest are closed", "most", notice.Most) // Most is the limit
 		queueCallbackWith(c, c.cfg.OnCrowded, notice.Most)
 	case bus.NoticeAdded, bus.NoticeRole, bus.NoticeReauthenticate:
 		// The user may have gained a room. Reconnect to get the new permissions first, and fetch the room list
 		// afterwards, so that the room is usable when OnRooms is called.
 		notify(c.handoverSignal)
-	case bus.NoticeRekey:
+	case bus.NoticeRekey: // an encrypted room needs a new key
 		notify(c.rekeySignal)
 	default:
 		notify(c.refreshRoomsSignal)
@@ -113,7 +113,7 @@ func (c *Conn) handleAuthError(server *serverConn) {
 	}
 
 	if c.setStatus(Revoked) {
-		c.cancelActive()
+		c.cancelActive() // stop everything that is waiting on this Conn
 		server.nc.Close()
 	}
 }

@@ -12,6 +12,8 @@ import (
 func (c *Conn) upgradeRoomsMadeDurable() {
 	c.openRooms.Range(func(_, value any) bool {
 		r := value.(*Room)
+
+		// durableSender is set once a Room has been upgraded.
 		if !r.durable && r.durableSender.Load() == nil && slices.ContainsFunc(c.rooms, func(g bus.RoomGrant) bool {
 			return g.Room == r.id && g.Durable
 		}) {

@@ -51,6 +51,8 @@ func readHookBody(h http.Header, body io.Reader) (b hookBody, err error) {
 func readWithinLimit(r io.Reader) (data []byte, truncated bool, err error) {
 	limit := maxHookBodySize
 	data, err = io.ReadAll(io.LimitReader(r, maxHookBodySize+1))
+
+	// If the data is over the limit, look at its beginning to see whether it has alerts.
 	if err == nil && len(data) > limit && len(hook.Alerts(nil, data[:largeHookBodySize])) > 0 {
 		limit = maxAlertsBodySize
 		data, err = io.ReadAll(io.LimitReader(io.MultiReader(bytes.NewReader(data), r), maxAlertsBodySize+1))

@@ -18,8 +18,9 @@ import (
 // checkTimeout limits each shell that Check runs.
 const checkTimeout = 10 * time.Second
 
-// Check determines whether the shell command in line can start at all, without running it. Exit codes 126 and 127 don't
-// prove that it can't, because a correct script also exits with them when one input makes it call a missing tool.
+// Check determines whether the shell command in line can start at all, without running it. A real run couldn't prove
+// that by its exit codes 126 and 127, because a correct script also exits with them when one input makes it call a
+// missing tool.
 //
 // It returns a *StartError if no process can be started at present. Any other error proves that the command fails for
 // every input: there is no shell, its syntax is wrong, or its first program cannot be run. A nil result proves nothing.
@@ -77,7 +78,7 @@ func (c checker) path(name string) string {
 // runProbe runs a shell line that answers a yes-or-no question by exiting with 0 or 1. It returns the last line of its
 // stdout, and whether the answer was yes. Any other outcome is returned as a *StartError.
 func (c checker) runProbe(ctx context.Context, line string) (answer string, ok bool, err error) {
-	stdin, err := NewInput(nil) // a real run needs one too
+	stdin, err := NewInput(nil) // a real run needs an input file too, so test that one can be created
 	if err != nil {
 		return "", false, err
 	}
@@ -178,12 +179,13 @@ var (
 func parseFirstProgram(line string) (dir string, words []string) {
 	line = strings.TrimSpace(line)
 
-	// Give up on pipelines, lists and background jobs, which can hide the program's failure.
+	// Give up on pipelines, lists and background jobs, which can hide the program's failure. inertText first removes
+	// quoted text and harmless operators such as &&.
 	if strings.ContainsAny(inertText.ReplaceAllString(line, ""), ";|&\n") {
 		return "", nil
 	}
 
-	// Collect words up to the first one that the shell would expand.
+	// Collect words up to the first one that the shell would expand, and remove their quotes.
 	for m := literalWord.FindStringSubmatch(line); m != nil; m = literalWord.FindStringSubmatch(line) {
 		word := m[1]
 		if word[0] == '\'' || word[0] == '"' {

@@ -109,7 +109,7 @@ func (c *Cluster) saveProfile() error {
 
 	p.APIURLs = endpoints.API
 	p.NATSURLs = endpoints.NATS
-	p.Nodes = nil
+	p.Nodes = nil // forget the addresses that the nodes have announced
 	return p.Save()
 }
 
