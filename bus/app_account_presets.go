@@ -66,6 +66,8 @@ func ParsePreset(s string) (Preset, error) {
 			continue
 		}
 
+		// Each kind has a function that turns a target into subjects, and says whether the target is valid. kind.target
+		// describes the expected form.
 		_, _, isValidTarget := kind.subjects(target)
 		publish, subscribe, _ := kind.subjects(withLongestHandle(target)) // assume the longest username for the length check
 		if !isValidTarget && !strings.Contains(kind.target, "SUBJECT") {
@@ -102,7 +104,8 @@ func (p Preset) split() (kind presetKind, target string, isKnown bool) {
 // Subjects returns the subject patterns that the preset allows, or none if it is invalid. inboxes is the pattern of the
 // user's reply inboxes, which is included if the preset receives replies.
 //
-// The result is the same in every release. A connection may also get [StreamLookupSubject]: see [Preset.ReadsStream].
+// The result is the same in every release. It omits [StreamLookupSubject], which a connection gets in addition if
+// [Preset.ReadsStream] is true.
 func (p Preset) Subjects(inboxes string) (publish, subscribe []string) {
 	kind, target, isKnown := p.split()
 	if !isKnown {

@@ -33,6 +33,8 @@ func (u UserInfo) FixedExpiry() *time.Time {
 // another grant follows the current one without a gap, access continues. If the user has no access, the result is now.
 func (u User) GrantEnd(account AppAccount, now time.Time) *time.Time {
 	end := &now
+
+	// The periods are in order. Extend end for as long as the next one starts exactly there.
 	for _, period := range u.GrantPeriods(account, now) {
 		if period.From.Equal(*end) {
 			end = period.ExpiresAt

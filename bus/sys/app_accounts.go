@@ -58,7 +58,7 @@ func parseLimits(text string) (l bus.AppAccountLimits, ok bool) {
 		if _, err := fmt.Sscanf(numbers[i], "%d", fields[i]); err != nil {
 			return l, false
 		}
-		if size, isSize := fields[i].(*int64); isSize {
+		if size, isSize := fields[i].(*int64); isSize { // only sizes are int64
 			*size <<= 20 // MiB to bytes
 		}
 	}

@@ -108,7 +108,7 @@ func buildWithClockSkew(t testing.TB, tree, dir string, services []Service) map[
 	if bytes.Count(source, []byte(clockRead)) != 1 {
 		t.Fatal("package time reads the clock in another way now")
 	}
-	source = bytes.Replace(source, []byte(clockRead), []byte(clockRead+"\tsec += *wrongBy\n"), 1)
+	source = bytes.Replace(source, []byte(clockRead), []byte(clockRead+"\tsec += *wrongBy\n"), 1) // wrongBy, the offset, is declared in skewedTimeSource
 
 	// Write the patched file, the code that loads the offset, and the overlay that points the compiler at both.
 	replace := map[string]string{}

@@ -109,7 +109,8 @@ func (d *requestDecoder) open(msg *nats.Msg) (*authRequest, error) {
 		return nil, errors.New("the request has no user key")
 	}
 
-	// Find the generation of our keys that the request is addressed to.
+	// During a key rotation the service has several sets of keys. The request's subject names the issuer key that it is
+	// addressed to.
 	var keys *Keys
 	for i := range d.keys {
 		if d.keys[i].Issuer.Public == claims.Subject {

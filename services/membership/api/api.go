@@ -130,6 +130,8 @@ func NewServer(cfg Config) *Server {
 	apiMetrics := newMetrics(cfg.Metrics, cfg.Audit.Dropped)
 	denials := &denialAuditor{writer: cfg.Audit, log: cfg.Log, now: cfg.Now, metrics: apiMetrics, denials: newRateLimiter[bus.UserKey](denialRate)}
 
+	// A semaphore's arguments are its description for error messages, its total limit and its limit for each user.
+	// Members get only a part of the request slots.
 	auth := &authMiddleware{
 		cfg: cfg, audit: denials, metrics: apiMetrics, bodyTimeout: bodyTimeout,
 		addressLimiter: newRateLimiter[netip.Prefix](cfg.AddressRate), adminLimiter: newRateLimiter[bus.UserKey](cfg.KeyRate),
@@ -274,9 +276,9 @@ func (s *Server) serveHTTP(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 
-	// Trailers arrive after the body, in the server's own request. The router copies the request, and the
-	// copy shares the map only if it exists already. Without this map the auth middleware would not see
-	// unannounced trailers.
+	// The auth middleware must see any trailers, which net/http adds to its own request after the body has been read.
+	// The router works on a copy of the request, which shares the Trailer map only if that exists already. So create it
+	// now, or unannounced trailers would go unnoticed.
 	if r.Trailer == nil {
 		r.Trailer = http.Header{}
 	}

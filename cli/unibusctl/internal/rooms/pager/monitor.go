@@ -54,7 +54,7 @@ func (p *pager) refreshRoster(ctx context.Context) (roster, error) {
 	for _, id := range p.opts.First {
 		room := stepRoom{Room: id}
 		room.Members, err = p.api.Members(ctx, id, false /* include former members */)
-		room.Lost = bus.CodeOf(err) == bus.NotFound || bus.CodeOf(err) == bus.Forbidden
+		room.Lost = bus.CodeOf(err) == bus.NotFound || bus.CodeOf(err) == bus.Forbidden // the pager is no longer a member
 
 		// After a temporary error, keep the room's previous members.
 		if i := slices.IndexFunc(previous.First, func(s stepRoom) bool { return s.Room == id }); err != nil && !room.Lost && i >= 0 {
@@ -97,13 +97,13 @@ func (p *pager) handleRosterChange() {
 	}
 	p.printedUnconfirmed = unconfirmed
 
-	// Unconfirmed phones are no problem if the first page also goes through the shell command.
+	// Unconfirmed phones are no problem if the first page (step 1) also goes through the shell command.
 	if p.channels.routeAt(1).exec {
 		unconfirmed = nil
 	}
 	p.status.set(checkRecipients, checkSchedule(members, plan, unconfirmed))
 
-	// Resubscribe if the set of users who can be paged has changed.
+	// If the set of users who can be paged has changed, resubscribe to the button presses on their notifications.
 	if people := members.pageable(now); p.listeners == nil || !slices.Equal(people, p.listeners) {
 		p.listeners = append([]bus.Handle{}, people...)
 		wake(p.listenersChanged)
@@ -122,6 +122,7 @@ func (p *pager) unconfirmed(people []bus.Handle) []bus.Handle {
 func describeSchedule(plan schedule, o Options) []string {
 	lines := []string{fmt.Sprintf("escalation of room %s, for severity %s and above:", o.Room, o.MinSeverity)}
 
+	// describeDelay says how long after the alert a step begins, by adding up the durations of the earlier steps.
 	describeDelay := func(step int) string {
 		if step == 1 {
 			return "at once"
@@ -246,7 +247,8 @@ func (p *pager) syncClock(ctx context.Context) error {
 	start := p.Now()
 	_, serverTime, err := p.api.Forwarder(ctx, p.opts.Room, p.opts.Name)
 
-	// A response that took longer than this was read after the process had been frozen, so its timestamp is stale.
+	// The request should have timed out by then, so a slower response was read after the process had been frozen, and
+	// its timestamp is stale.
 	if end := p.Now(); err == nil && end.Sub(start) < 2*requestTimeout {
 		p.clockOffset.Store(int64(serverTime.Sub(end.Round(0))))
 	}
@@ -354,7 +356,7 @@ func (p *pager) watchLogin(ctx context.Context) {
 			continue
 		}
 
-		// The check needs the topics of some user.
+		// The check needs the ntfy topics of a user, and any user will do.
 		people := p.cachedRoster().pageable(p.now())
 		if len(people) == 0 {
 			continue
@@ -382,6 +384,7 @@ func (p *pager) pingMonitor(ctx context.Context) {
 	var pingedAt time.Time
 	var lastFailure string
 	for sleep(ctx, time.Second) {
+		// With ntfy, wait until the login has been checked and the subscription to button presses has worked.
 		isNtfyVerified := p.opts.Ntfy == nil || (p.hasCheckedLogin.Load() && p.hasListened.Load())
 		if time.Since(pingedAt) < pingInterval || !isNtfyVerified || !p.status.isWorking() {
 			continue
@@ -397,8 +400,8 @@ func (p *pager) pingMonitor(ctx context.Context) {
 	}
 }
 
-// ping requests a URL. Its errors leave out the URL, whose path is usually a secret. They are worded to follow the
-// monitor's name in a warning.
+// ping requests a URL. Its errors leave out the URL, whose path is usually a secret. They continue a sentence that
+// begins with the monitor, as in "the external monitor ... does not answer".
 func ping(ctx context.Context, u *url.URL) error {
 	ctx, cancel := context.WithTimeout(ctx, pingTimeout)
 	defer cancel()
@@ -409,7 +412,7 @@ func ping(ctx context.Context, u *url.URL) error {
 	}
 
 	resp, err := http.DefaultClient.Do(r)
-	if e := new(url.Error); errors.As(err, &e) {
+	if e := new(url.Error); errors.As(err, &e) { // a url.Error contains the URL, so keep only its cause
 		return fmt.Errorf("does not answer: %w", e.Err)
 	} else if err != nil {
 		return fmt.Errorf("does not answer: %w", err)
