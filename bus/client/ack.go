@@ -40,6 +40,8 @@ func (c *Conn) sendForAck(m *nats.Msg) *pendingAck {
 		Subject: m.Subject, Reply: server.acks.prefix + token,
 		Header: m.Header, Data: m.Data,
 	})
+
+	// A user who may publish nowhere gets a connection with a tiny payload limit.
 	if server.isReadOnlyError(err) {
 		err = errDenied // the real cause is a missing permission, and not the message's size
 	}
@@ -61,6 +63,7 @@ func (a *pendingAck) await(ctx context.Context, c *Conn, resends *resender) (ack
 		return ack, a.err
 	}
 
+	// Choose how often to check on an overdue ack, and from when its wait counts.
 	checkInterval := overdueInterval
 	sentAt := time.Now()
 	if a.stream != nil {
@@ -71,8 +74,8 @@ func (a *pendingAck) await(ctx context.Context, c *Conn, resends *resender) (ack
 	defer overdueTimer.Stop()
 
 	for {
-		// The server reports a missing publish permission asynchronously, so check for that whenever it reports an
-		// error.
+		// The server reports a missing publish permission asynchronously. Check for that now, and again whenever
+		// denialsChanged fires. An ack that has already arrived takes precedence.
 		var denialsChanged <-chan struct{}
 		if a.server != nil {
 			var denied bool

@@ -204,7 +204,7 @@ func parsePage(data []byte) (page connzPage, ok bool) {
 				case "name":
 					page.node = string(DecodeString(value))
 				case "time":
-					_ = page.time.UnmarshalJSON(value) // on error the time stays zero, which agrees with no clock
+					_ = page.time.UnmarshalJSON(value) // on error the time stays zero, so it can't confirm any clock
 				}
 			})
 		case "data":
@@ -256,7 +256,8 @@ func (l *Listing) addPage(page connzPage) (next int) {
 	default:
 		lastCID := l.Rows[len(l.Rows)-1].CID
 
-		// Without an overlap, connections may have been skipped. Step back further each time.
+		// Rows are sorted by connection ID. Without an overlap, connections may have been skipped. Step back further
+		// each time.
 		if len(page.rows) == 0 || page.rows[0].CID > lastCID {
 			l.overlap *= 2
 			next = max(0, page.offset-l.overlap)

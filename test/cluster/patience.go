@@ -30,7 +30,7 @@ func (l *Layout) probeTimeoutOf(nodes ...int) time.Duration {
 			return pausedProbeTimeout
 		}
 	}
-	return tier.Limit(pausedProbeTimeout, probeTimeout)
+	return tier.Limit(pausedProbeTimeout, probeTimeout) // the longer timeout, unless this run enforces the promised times
 }
 
 // hasPausedService reports whether a service of node i is paused. The node's other services may be

@@ -67,11 +67,12 @@ func planRecovery(name string, replicas replicaSet) recoveryPlan {
 
 	switch {
 	case len(good) >= minServingPeers, hasGoodLeader, isWorkingMetaGroup:
-		// The stream has a good source, so the bad replicas can simply be replaced.
+		// The stream has a good source, so the bad replicas can simply be replaced. Start with the held ones, whose
+		// files are set aside and which don't run.
 		plan.isRoutine = true
 		plan.assign(storecheck.ActionReplace, replicas.nodesIn(replicaHeld)...)
 		for node, c := range replicas {
-			if c.Marked && len(good) >= minServingPeers {
+			if c.Marked && len(good) >= minServingPeers { // Marked: an operator wants it replaced
 				plan.assign(storecheck.ActionReplace, node)
 			}
 		}
@@ -87,9 +88,9 @@ func planRecovery(name string, replicas replicaSet) recoveryPlan {
 			byLostBytes := func(a, b string) int { return cmp.Compare(replicas[a].LostBytes, replicas[b].LostBytes) }
 			plan.assign(storecheck.ActionRestore, slices.MinFunc(damaged, byLostBytes))
 		}
-	case haveAllReported && len(replicas.nodesIn(replicaFailed)) > 0: // their log positions are unknown until they run again
+	case haveAllReported && len(replicas.nodesIn(replicaFailed)) > 0: // the server stopped these after an error; their log positions are unknown until they run again
 		plan.assign(storecheck.ActionRestart, replicas.nodesIn(replicaFailed)...)
-	case haveAllReported, len(replicas) >= minServingPeers && replicas.isOverridden(): // there is no leader, but enough is known to choose one
+	case haveAllReported, len(replicas) >= minServingPeers && replicas.isOverridden(): // there is no leader, and all nodes have reported or an operator allows going on without the third
 		plan.planElection(replicas)
 	default:
 		plan.isWaiting = true // a node that hasn't reported may have the only good replica
@@ -100,24 +101,27 @@ func planRecovery(name string, replicas replicaSet) recoveryPlan {
 // planElection adds the actions that let a stream without a leader elect its best replica.
 func (p *recoveryPlan) planElection(replicas replicaSet) {
 	source := chooseSource(replicas)
+
+	// Find the good replicas whose files haven't been backed up yet.
 	unpreserved := slices.DeleteFunc(replicas.nodesIn(replicaGood), func(node string) bool { return replicas[node].Preserved })
 
 	switch {
 	case source == "":
 		p.isLost = !replicas.areAll(replicaEmpty) // if all are empty, the stream is new and will elect an empty replica
-	case replicas[source].State != replicaGood && len(unpreserved) > 0 && !replicas.isOverridden():
+	case replicas[source].State != replicaGood && len(unpreserved) > 0 && !replicas.isOverridden(): // isOverridden: an operator allows a recovery without the third node
 		// Once the good replicas follow the damaged source, they delete the messages that it has lost. So back them up
 		// first.
 		p.assign(storecheck.ActionPreserve, unpreserved...)
 		p.isWaiting = true
 	case replicas[source].State != replicaGood:
-		p.assign(storecheck.ActionRestore, source)
+		p.assign(storecheck.ActionRestore, source) // make the damaged files the source for the other nodes
 	case len(replicas) >= stream.Replicas:
-		// The source is good, and only needs the votes of the held (stopped) replicas, which can restart empty.
+		// The source is good, and only needs more votes. A held replica is one whose files and log have been set aside,
+		// so it doesn't run. It can restart empty.
 		p.assign(storecheck.ActionReplace, replicas.nodesIn(replicaHeld)...)
 	default:
 		// With a node missing, a held replica needs its old log back, because an empty replica's vote counts only if
-		// all three vote.
+		// all three vote. If it has no log, no election is possible.
 		for _, node := range replicas.nodesIn(replicaHeld) {
 			p.isLost = replicas[node].Position.Index == 0
 			if !p.isLost {
@@ -131,10 +135,11 @@ func (p *recoveryPlan) planElection(replicas replicaSet) {
 // replicas whose Raft log has all confirmed entries, it prefers an undamaged one, then the one that has lost the least,
 // then the one with the newest log.
 func chooseSource(replicas replicaSet) string {
+	// Normally any replica with files of its own is a candidate, even if they are damaged or set aside.
 	candidates := replicas.nodesIn(replicaGood, replicaDamaged, replicaUntrusted, replicaSetAside, replicaHeld)
 	if stalled := replicas.nodesIn(replicaStalled); len(stalled) >= stream.Replicas {
-		// All replicas are stalled. Choose one with the newest message, because the others delete whatever the source
-		// is missing.
+		// All replicas are stalled, waiting for messages from a leader. Choose one with the newest message, because the
+		// others delete whatever the source is missing.
 		var newestSeq uint64
 		for _, node := range stalled {
 			newestSeq = max(newestSeq, replicas[node].LastSeq)
@@ -162,8 +167,8 @@ func chooseSource(replicas replicaSet) string {
 }
 
 // confirmedPosition returns an upper bound on the position of the last confirmed (committed) Raft log entry. Every such
-// entry is on two replicas, so the bound is the second newest position. If a log is missing or may have lost its end,
-// it is the newest.
+// entry is on two replicas, so the bound is normally the second newest position. It is the newest position if a node
+// hasn't reported, or if a replica's log is missing (empty) or was set aside (held) and may have lost its end.
 func confirmedPosition(replicas replicaSet) storecheck.Position {
 	var positions []storecheck.Position
 	for _, c := range replicas {

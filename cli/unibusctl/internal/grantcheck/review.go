@@ -62,7 +62,7 @@ func (in *Inquiry) Review(records Records) Review {
 			usernames = invite.Reusable.Handles
 			isUsedUp = invite.Uses >= invite.Reusable.MaxUses && invite.Reusable.ReclaimAfter == 0 // reclaiming a username takes no use
 		}
-		if invite.Status == bus.InviteOpen && invite.Dead == "" && records.Now.Before(invite.ExpiresAt) && !isUsedUp {
+		if invite.Status == bus.InviteOpen && invite.Dead == "" && records.Now.Before(invite.ExpiresAt) && !isUsedUp { // Dead says why an invite no longer works
 			r.add(Holder{Kind: "invite", Name: invite.ID, Answer: in.answerForNewUsers(invite.Accounts, usernames)})
 		}
 	}
@@ -109,7 +109,7 @@ func (in *Inquiry) reviewUsers(r *Review, records Records) {
 		switch {
 		case t.Account != account || t.Ended != "": // for another account, or no longer valid
 		case t.Leaf:
-			hasLeafToken[t.NKey] = in.account.Leaves != nil
+			hasLeafToken[t.NKey] = in.account.Leaves != nil // Leaves is nil if the account accepts no leaf nodes
 		default:
 			tokenCounts[t.NKey]++
 		}
@@ -181,7 +181,7 @@ func (in *Inquiry) answerForNewUsers(granted []bus.AccountAccess, usernames stri
 	for _, user := range in.usernamesToTry(permissions) {
 		if answer.Verdict == No && strings.HasPrefix(string(user), prefix) {
 			userAnswer := in.Answer(user, permissions.For(user))
-			answer.keepBest(fmt.Sprintf("%s, with the username %s", userAnswer.How, user), Possibly, userAnswer.Verdict)
+			answer.keepBest(fmt.Sprintf("%s, with the username %s", userAnswer.How, user), Possibly, userAnswer.Verdict) // only Possibly, because the user would have to choose that name
 		}
 	}
 	return answer
@@ -209,7 +209,8 @@ func (in *Inquiry) usernamesToTry(permissions bus.AccountRights) (users []bus.Ha
 		return slices.Compact(slices.Sorted(strings.SplitSeq(strings.Join(subjects, "."), ".")))
 	}
 
-	// Find each substring of those names' tokens that, used as the username, makes a permission's token match.
+	// For each permission token with the placeholder, find the usernames that turn it into a token of those names. The
+	// username would begin where the placeholder does, so try each possible end.
 	publish, subscribe := permissions.Permissions()
 	for _, permissionToken := range distinctTokens(slices.Concat(publish.Allow, allowedSubjects(subscribe))) {
 		start := strings.Index(permissionToken, bus.HandlePlaceholder)

@@ -202,13 +202,16 @@ func (f *Fetcher) handleStatus(m *nats.Msg) {
 
 	f.mu.Lock()
 	defer f.mu.Unlock()
+
+	// ChangedAt identifies the issuer's settings.
 	if known := f.statuses[s.Issuer]; !known.ChangedAt.Equal(s.ChangedAt) || s.StartedAt.After(known.StartedAt) {
 		f.statuses[s.Issuer] = s
 	}
 }
 
 // handleUnknownKey records that an auth service has seen a token signed with an unknown key, which triggers a fetch for
-// that issuer. It runs on every node, because the primary may die before it has fetched the keys.
+// that issuer. It runs on every node, because the primary, the one node that fetches keys, may die before it has
+// fetched the keys.
 func (f *Fetcher) handleUnknownKey(m *nats.Msg) {
 	issuer, exists := f.cfg.Admin.View.State().Issuer(bus.IssuerName(strings.TrimPrefix(m.Subject, workload.KeyRequestPrefix)))
 	if !exists {

@@ -24,7 +24,7 @@ func (p Position) Compare(other Position) int {
 
 // checkRaft checks the replica's Raft log, snapshot, term file and peers file for damage.
 func (in *inspection) checkRaft() (err error) {
-	if _, err := in.readIndex(&in.indexes[1], in.raftDir, in.Group, "Raft log"); err != nil {
+	if _, err := in.readIndex(&in.indexes[1], in.raftDir, in.Group, "Raft log"); err != nil { // indexes[1] caches the log's index file
 		return err
 	}
 
@@ -55,7 +55,7 @@ func (in *inspection) checkRaft() (err error) {
 // committed. Unless it finds an invalid entry or a gap, it records the snapshot and commit indexes in the next ledger.
 func (in *inspection) checkLog() {
 	lastIndex := in.snapshot.index
-	committed := in.CommittedIndex
+	committed := in.CommittedIndex // the highest index that earlier checks saw committed
 
 	for i, b := range in.nextLedger.Log {
 		// The server syncs each entry, so a crash can only tear the last one, which the node hasn't acknowledged.
@@ -82,6 +82,8 @@ func (in *inspection) checkLog() {
 // mayBeUnsynced reports whether the invalid tail of the log's last block may be a single entry that
 // is being written, or was torn by a power cut.
 func (in *inspection) mayBeUnsynced(b block) bool {
+	// While the server runs, accept a file that ends in the middle of a record, or a tail that was accepted before the
+	// server started.
 	if !in.serverStopped {
 		return b.isTorn() || in.isKnownTornTail(in.Log, b)
 	}
@@ -91,7 +93,8 @@ func (in *inspection) mayBeUnsynced(b block) bool {
 		return false
 	}
 
-	// A valid record after the bad one proves that the bad one was synced.
+	// Look for valid records after the first b.Valid bytes. One that follows the bad record proves that the bad one was
+	// synced.
 	return len(salvageRecords(data[b.Valid:], blockKey(in.Group, b.Index)).data) == 0
 }
 
@@ -133,7 +136,7 @@ func (in *inspection) loadSnapshot() error {
 		return err
 	}
 
-	if in.snapshot, err = parseSnapshot(in.Group, data, in.streamDir != ""); err != nil {
+	if in.snapshot, err = parseSnapshot(in.Group, data, in.streamDir != ""); err != nil { // only a stream's group has a stream directory
 		return fmt.Errorf("its Raft snapshot: %w", err)
 	}
 	in.snapshot.path = path
@@ -152,7 +155,7 @@ func (in *inspection) checkTermAndPeers() error {
 		return littleEndian.Uint64(data), nil
 	})
 
-	// A missing file counts as term 0.
+	// A missing file counts as term 0. in.Term is the term at the last check, and a lower one is damage.
 	switch unreadable := errors.Is(err, errUnknownFormat); {
 	case !unreadable && ignoreMissing(err) != nil:
 		return err
@@ -201,14 +204,14 @@ func (in *inspection) readLog() (*logChanges, error) {
 	return log, err
 }
 
-// visitLog calls visit with each Raft log entry after the snapshot that a starting server would read, and returns the
+// visitLog calls visit with each Raft log entry that a starting server would read after its snapshot, and returns the
 // position of the last one. Like the server, it stops at the first missing or invalid entry.
 func (in *inspection) visitLog(visit func(*record)) (Position, error) {
 	end := Position{Term: in.snapshot.term, Index: in.snapshot.index}
 	_, _, err := blockReader{
 		dir: filepath.Join(in.raftDir, "msgs"), name: in.Group, shouldReread: rereadAll,
 		visit: func(_ *block, r *record) {
-			if r.seq == end.Index+1 {
+			if r.seq == end.Index+1 { // after a gap, no later entry matches
 				end = Position{Term: entryTerm(r), Index: r.seq}
 				visit(r)
 			}

@@ -64,16 +64,17 @@ func (s *Staging) UndoesLastEdit(ctx context.Context, node string) bool {
 	return err == nil && len(previous) > 0 && applied.AreSameSettings(nodeconf.CommonText(previous), s.configTexts.NATSConf)
 }
 
-// HoldSettings holds back an edit of nats.conf, so that it can be applied separately. It makes Install give each node
-// in byNode the text listed there instead of the operator's nats.conf. The record of applied changes still gets the
+// HoldSettings holds back an edit of nats.conf, so that it can be applied separately. Install then gives each node in
+// byNode the text listed there instead of the operator's nats.conf. The record of applied changes still gets the
 // operator's text. HoldSettings fails if the other changes don't work with the held text.
 func (s *Staging) HoldSettings(ctx context.Context, byNode map[string]*string) error {
 	s.formerRecord = s.record
 	for _, h := range s.selected {
 		h.heldSettings = byNode[h.Name]
-		h.editedFiles = onlySettingsFiles(h.files)
+		h.editedFiles = onlySettingsFiles(h.files) // keep the edited files for later
 	}
 
+	// Generate the files again with the held text, and let each node's server validate them. trial has the outcome.
 	if err := s.compareWithNodes(ctx, s.sources); err != nil {
 		return err
 	}
@@ -116,6 +117,8 @@ func (s *Staging) InstallSettings(ctx context.Context, lock remote.Lock, node st
 // that Install gave it.
 func (s *Staging) RestoreSettings(ctx context.Context, lock remote.Lock, node string) (err error) {
 	h := s.hostNamed(node)
+
+	// h.files has the previous nats.conf, because the edit was held back. Find where the node's files differ from that.
 	if h.probe, err = h.Probe(ctx, onlySettingsFiles(h.files)); err != nil || len(h.probe.Changes) == 0 {
 		return err
 	}
@@ -133,14 +136,15 @@ func (s *Staging) RestoreSettings(ctx context.Context, lock remote.Lock, node st
 	return err
 }
 
-// RecordRestoredSettings puts a node's previous nats.conf back into the record of applied changes after a failed edit,
-// so that neither cluster fetch nor a recovery hands out that edit.
+// RecordRestoredSettings updates the record of applied changes after an edit of nats.conf has failed and been undone on
+// node. It records that node's previous nats.conf again, so that neither "cluster fetch" nor a recovery hands out the
+// failed edit.
 //
-// otherChanges are the run's remaining changes. They stay open, and the next run audits them as done. editedNodes still
-// run with the edit, so they aren't marked as up to date.
+// otherChanges are the run's other changes. If there are any, they stay unfinished, and the next run completes and
+// audits them. Otherwise the nodes are marked as up to date, except for editedNodes, which still run with the edit.
 func (s *Staging) RecordRestoredSettings(ctx context.Context, lock remote.Lock, node string, otherChanges []applied.Change, editedNodes []string) error {
 	texts := s.configTexts
-	texts.NATSConf = *s.hostNamed(node).heldSettings + "\n"
+	texts.NATSConf = *s.hostNamed(node).heldSettings + "\n" // heldSettings is the node's nats.conf from before the edit
 
 	// If the former record has the same settings, reuse its exact text.
 	if former := s.formerRecord; former != nil && applied.AreSameSettings(former.NATSConf, texts.NATSConf) {
@@ -156,7 +160,7 @@ func (s *Staging) RecordRestoredSettings(ctx context.Context, lock remote.Lock, 
 	if err := s.saveRecord(ctx, lock); err != nil {
 		return err
 	}
-	s.saveSeen(applied.SeenOf(items))
+	s.saveSeen(applied.SeenOf(items)) // the operator's directory is in sync with the new record
 
 	if len(otherChanges) > 0 {
 		return nil
@@ -180,6 +184,8 @@ func (h *host) checkWritable(ctx context.Context) error {
 	if len(h.writtenFiles) == 0 {
 		return nil
 	}
+
+	// writtenFiles maps each such file to its setting. The node's script reports one that can't be written.
 	output, err := h.Run(ctx, append([]string{"settings_unwritable"}, slices.Sorted(maps.Keys(h.writtenFiles))...)...)
 	if file := output.Get("unwritable"); file != "" {
 		return bus.E(bus.Invalid, "nats.conf sets %s, but nats-server on %s cannot write %s", h.writtenFiles[file], h.Name, file).
