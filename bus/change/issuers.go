@@ -52,8 +52,9 @@ func withIssuerSettings(state access.State, changedBy string, name bus.IssuerNam
 		ChangedAt: *timestampOf(state), ChangedBy: changedBy,
 	}
 
-	// All issuers share one random cluster ID, so only the first issuer keeps the ID generated above. Otherwise copy
-	// the ID from this issuer's existing record or, if it has none, from another issuer.
+	// All issuers share one random cluster ID, which is part of their tokens' audience. Only the first issuer keeps the
+	// ID generated above. The loop copies each existing issuer's ID in turn, and stops at this issuer's own record if
+	// there is one.
 	for _, other := range state.Issuers() {
 		if updated.Cluster = other.Cluster; other.Name == name {
 			break
@@ -123,7 +124,7 @@ func (s *Store) RemoveIssuer(ctx context.Context, name bus.IssuerName) (Result, 
 			return issuerChange{}, issuerNotFoundError(name)
 		}
 
-		decision := issuerChange{issuers[i], "removed issuer " + string(name), issuers[i].Removed}
+		decision := issuerChange{issuers[i], "removed issuer " + string(name), issuers[i].Removed} // the last field, isAlready, says that nothing changes
 
 		// Keep a record marked as removed, because the next issuer takes the cluster's ID from it.
 		if !decision.isAlready {

@@ -67,7 +67,8 @@ func (v *View) followStream(ctx context.Context) {
 			return
 		}
 
-		// The consumer has failed. Note which replica it read, and mark the View as not loaded.
+		// The consumer has failed. Note which replica it read, and mark the View as not loaded (live). If it had been
+		// working on another node, and was stopped to switch to the local one or because it stalled, retry at once.
 		v.mu.Lock()
 		incompleteBefore := len(picker.incomplete)
 		wasRemote := v.live && node != v.feed.server
@@ -84,7 +85,7 @@ func (v *View) followStream(ctx context.Context) {
 		v.progress.loaded = 0
 		v.progress.total = 0
 
-		if errors.Is(err, errUntrusted) {
+		if errors.Is(err, errUntrusted) { // the records already read may be wrong too
 			v.dropLease(err.Error())
 			v.progress.gaveUp = true
 			v.progress.deadline = time.Time{}
@@ -109,8 +110,9 @@ func (v *View) followStream(ctx context.Context) {
 		case <-time.After(backoff/2 + mrand.N(backoff)): // a random pause, so that not all Views reload at once
 		}
 
-		// Back off further, unless the attempt was only an urgent request or has just ruled out a replica. Retrying a
-		// request is cheap for the cluster, but retrying a load is not.
+		// Back off further, with two exceptions. One is an urgent attempt that never got a consumer: retrying a request
+		// is cheap for the cluster, but retrying a load is not. The other is an attempt that has just found a replica
+		// to be incomplete.
 		if (node != "" || !isUrgent) && len(picker.incomplete) == incompleteBefore {
 			backoff = min(2*backoff, maxReloadBackoff)
 		}
@@ -153,9 +155,9 @@ var (
 	errLossAccepted     = errors.New("an operator has accepted a loss, so only what the servers have counts")
 )
 
-// runFeed opens a consumer on the users stream and feeds the View from it until an error occurs. reqTimeout applies to
-// its requests, and isUrgent is true while a lease is running out. It returns the node whose replica it read, or "" if
-// it got no consumer.
+// runFeed opens a consumer on the users stream, which holds the access records, and keeps the View's copy of them up to
+// date until an error occurs. reqTimeout applies to its requests, and isUrgent is true while a lease is running out.
+// picker chooses the replica to read. It returns the node whose replica it read, or "" if it got no consumer.
 func (v *View) runFeed(ctx context.Context, reqTimeout time.Duration, isUrgent bool, picker *replicaPicker) (node string, err error) {
 	reader := picker.takeLocalReader() // opened by the previous call, or nil
 	defer func() {
@@ -199,7 +201,7 @@ func (v *View) runFeed(ctx context.Context, reqTimeout time.Duration, isUrgent b
 
 	// Choose a replica and open a consumer on it.
 	localNode := v.cfg.Conn.ConnectedServerName()
-	preferredNode := picker.chooseNode(info.Cluster, localNode, v.cfg.Brief)
+	preferredNode := picker.chooseNode(info.Cluster, localNode, v.cfg.Brief) // Brief marks a short-lived process, for which any node will do
 	incompleteReplicas := picker.countIncomplete(info.Cluster)
 	if reader == nil {
 		timeout := reqTimeout + time.Duration(info.State.NumSubjects)*openTimePerKey
@@ -207,7 +209,7 @@ func (v *View) runFeed(ctx context.Context, reqTimeout time.Duration, isUrgent b
 			timeout += stream.APITimeout
 		}
 		v.mu.Lock()
-		if v.progress.deadline.IsZero() { // extend the load deadline only once, because a leader without a quorum answers too
+		if v.progress.deadline.IsZero() { // extend the deadline for loading only once, because a leader without a quorum answers too and would prolong it forever
 			v.progress.extend(timeout - reqTimeout + stream.APITimeout)
 		}
 		v.mu.Unlock()
@@ -219,8 +221,8 @@ func (v *View) runFeed(ctx context.Context, reqTimeout time.Duration, isUrgent b
 		}
 	}
 
-	// If the consumer is on another node, keep trying to open a local one in the background, and switch to it on
-	// success.
+	// If the consumer is on another node, keep trying to open a local one in the background. On success, stop this
+	// feed, and the next call takes over the local consumer. A View without a lease doesn't bother.
 	var localOpener sync.WaitGroup
 	defer localOpener.Wait()
 	ctx, stop := context.WithCancelCause(ctx)
@@ -259,6 +261,8 @@ func (v *View) checkIdentity(created time.Time) error {
 	}
 
 	v.dropLease("the stream was made again")
+
+	// Also forget what was learned from the old stream about lost records and barrier times.
 	v.lossDetector.rollback = nil
 	v.dater = barrierDater{}
 	v.data = viewData{Table: access.NewTable(v.cfg.Keep)}
@@ -275,7 +279,7 @@ func (v *View) consume(ctx context.Context, feed activeFeed, usersHandle jetstre
 	// While loading, give up sooner on a consumer that sends nothing. Silence is the reader's idle timeout.
 	idleTimeout := feed.reader.Silence
 	feed.reader.Silence = loadIdleTimeout
-	if feed.reader.Node == feed.server || v.cfg.Brief { // the server may stop at a corrupt record that another node still has
+	if feed.reader.Node == feed.server || v.cfg.Brief { // a local server may stop at a corrupt record that another node still has, and a short-lived process can't wait
 		feed.reader.Silence = urgentRequestTimeout
 	}
 	feed.reader.Silence = max(feed.reader.Silence, timeout) // timeout grows with each failure; otherwise the load might never finish on a busy cluster
@@ -296,11 +300,12 @@ func (v *View) consume(ctx context.Context, feed activeFeed, usersHandle jetstre
 	// tryFinishLoad is called whenever the consumer has no more pending records. If the data are complete, it installs
 	// them and clears loading. If the replica is only behind, the load continues for a short while.
 	tryFinishLoad := func() error {
+		// Look for lost records, by comparing with the View's previous data and with the saved checkpoint.
 		data.findRegressions(&v.data) // only this goroutine changes v.data, so no lock is needed
 		v.mu.RLock()
 		data.applyCheckpoint(v.lossDetector.Checkpoint)
 		v.mu.RUnlock()
-		// If no replica is complete, a missing record denies its own key, and installData decides the rest.
+		// Confirm a suspected loss against the stream's current state.
 		hasLostRecords := data.confirmLoss(infoBeforeLoad.State, func() (jetstream.StreamState, error) {
 			reqCtx, cancel := context.WithTimeout(ctx, stream.APITimeout)
 			defer cancel()
@@ -313,6 +318,9 @@ func (v *View) consume(ctx context.Context, feed activeFeed, usersHandle jetstre
 		// A replica that has just rejoined is still catching up. Treating it as corrupt would keep this process on
 		// another node for minutes, and make it depend on two nodes.
 		isCatchingUp = hasLostRecords && feed.incompleteReplicas == 0 && data.lastSeq < infoBeforeLoad.State.LastSeq
+
+		// If another replica may have the lost records, fail so that it is tried. Otherwise deny access for the missing
+		// keys and go on, and installData decides the rest.
 		if hasLostRecords && !isCatchingUp {
 			anotherMayBeComplete := feed.incompleteReplicas < stream.Replicas || (feed.onlySuspected && data.isOutdated())
 			if anotherMayBeComplete || !data.denyMissingKeys(ctx, v.cfg.Conn) {

@@ -12,13 +12,14 @@ import (
 // commandFlag is the only flag of a service that may hold a secret, as an argument of its command.
 const commandFlag = "stop-server"
 
-// ParseFlags parses the flags of a service, whose defaults may come from variables. It returns an error if a flag contains a
-// secret, which the service might publish as its name or look up as an address. Errors and help go to output without secrets.
+// ParseFlags parses the flags of a service, whose defaults may come from environment variables. It returns an error if
+// a flag's value contains a secret, because the service might publish that value as its name or look it up as an
+// address. Errors and help are written to output with secrets redacted.
 func ParseFlags(fs *flag.FlagSet, args []string, output io.Writer) error {
 	fs.SetOutput(redactingWriter{output})
 	err := fs.Parse(args)
 	fs.VisitAll(func(f *flag.Flag) {
-		if err == nil && f.Name != commandFlag && bus.ContainsSecret(f.Value.String()) {
+		if err == nil && f.Name != commandFlag && bus.ContainsSecret(f.Value.String()) { // commandFlag holds a command line, whose arguments may be secrets
 			err = fmt.Errorf("the value of -%s has a secret, and keys belong in files. It must be: %s", f.Name, f.Usage)
 		}
 	})

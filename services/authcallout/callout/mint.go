@@ -242,7 +242,7 @@ func roomFromSubject(subject string) (bus.RoomID, bool) {
 func (m *minter) encodePermissions(userAccess *access.Access) ([]byte, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if cached, ok := m.permissionCache[userAccess.User.Key]; ok && cached.access == userAccess {
+	if cached, ok := m.permissionCache[userAccess.User.Key]; ok && cached.access == userAccess { // an Access is replaced, not modified, when it changes
 		return cached.permissions, nil
 	}
 
@@ -259,7 +259,7 @@ func (m *minter) encodePermissions(userAccess *access.Access) ([]byte, error) {
 	}
 	fields := bytes.TrimSuffix(bytes.TrimPrefix(raw.Bytes(), []byte("{")), []byte("}\n")) // without the enclosing braces
 	subscriptions, payload := connLimits(userAccess)
-	fields = fmt.Appendf(fields, `,"subs":%d,"data":-1,"payload":%d,%s`, subscriptions, payload, encodeTags(userAccess.Tags()))
+	fields = fmt.Appendf(fields, `,"subs":%d,"data":-1,"payload":%d,%s`, subscriptions, payload, encodeTags(userAccess.Tags())) // the NATS limits; -1 means unlimited
 
 	if len(m.permissionCache) > maxCachedPermissions {
 		clear(m.permissionCache)
@@ -279,16 +279,18 @@ func (m *minter) admit(authReq *authRequest, identity Request, userAccess *acces
 }
 
 // admitSuspended builds the encrypted response that admits a suspended user to the account WAIT, where nobody can
-// publish. A denial would be worse, because most client libraries stop reconnecting after two denials. Some also drop a
-// denied subscription, so the client may subscribe to everything that a member may. It receives only the notices about
-// revocation and about too many connections.
+// publish. A denial would be worse, because most client libraries stop reconnecting after two denials.
+//
+// Some libraries also drop a denied subscription, so the client may subscribe to everything that a member may. In that
+// account it receives only the notices about revocation and about too many connections.
 func (m *minter) admitSuspended(authReq *authRequest, identity Request, userAccess *access.Access, expires time.Time) ([]byte, error) {
 	key := userAccess.User.Key
 	roomSubjects := `"room.>","feed.>"`
-	if userAccess.Gateway {
+	if userAccess.Gateway { // the user may also receive requests
 		roomSubjects += `,"ask.>","` + bus.ServiceDiscovery + `"`
 	}
 
+	// Only active users may subscribe to the "admitted" notice, so denying it shows the client that it is suspended.
 	perms := fmt.Appendf(nil, `"pub":{"deny":[">"]},"sub":{"allow":[%q,%q,%s],"deny":[%q]},"subs":%d,"data":-1,"payload":-1,%s`,
 		bus.InboxSubscribe(key), bus.NoticeSubscribe(key), roomSubjects, bus.NoticeSubject(key, bus.NoticeAdmitted),
 		baseSubscriptions+subscriptionsPerRoom*len(userAccess.Rooms), encodeTags(userAccess.Tags()))
@@ -317,7 +319,9 @@ func (m *minter) limitedSessionLength(c *authRequest) time.Duration {
 	return sessionLength(m.ttl, c.serverID, c.clientID)
 }
 
-// signSession builds the encrypted authorization response for a session that lasts until the Unix time sessionEnd.
+// signSession builds the encrypted authorization response that admits a client to account, for a session that lasts
+// until the Unix time sessionEnd. It signs a user JWT with the JSON-encoded permissions perms, and wraps that in a
+// response that is valid until expires.
 func (m *minter) signSession(authReq *authRequest, identity Request, account string, perms []byte, sessionEnd int64, expires time.Time) ([]byte, error) {
 	bufs := m.bufferPool.Get().(*responseBuffers)
 	defer m.bufferPool.Put(bufs)
@@ -347,8 +351,9 @@ func (m *minter) deny(authReq *authRequest, expires time.Time) ([]byte, error) {
 	return m.sealResponse(bufs, authReq, "error", []byte(DeniedMessage), expires)
 }
 
-// sealResponse builds, signs and encrypts an authorization response in which field is set to value. It uses bufs as
-// scratch space, and value may point into bufs. The returned slice is newly allocated, so the caller may keep it.
+// sealResponse builds, signs and encrypts an authorization response that is valid until expires. Its result is the JSON
+// field named field, such as "jwt", with the given value. It uses bufs as scratch space, and value may point into bufs.
+// The returned slice is newly allocated, so the caller may keep it.
 func (m *minter) sealResponse(bufs *responseBuffers, authReq *authRequest, field string, value []byte, expires time.Time) ([]byte, error) {
 	bufs.claims = fmt.Appendf(bufs.claims[:0], responseClaimsFormat,
 		authReq.serverID, expires.Unix(), m.newJWTID(), m.now().Unix(), authReq.keys.Issuer.Public, authReq.userNKey, field, value)

@@ -122,14 +122,15 @@ func union[M ~map[K]V, K comparable, V any](a, b M) M {
 	return a
 }
 
-// add appends the document of part to s, and returns by how much its line numbers have grown.
+// add appends the YAML document of part to s. The lines of part are renumbered to follow those of s, and offset is the
+// amount by which they were shifted.
 func (s *source) add(part *source) (offset int) {
 	offset = lastLine(s.root)
 	if n := len(s.later); n > 0 {
 		offset = max(offset, s.later[n-1].end)
 	}
 	shiftLines(part.root, offset)
-	s.later = append(s.later, laterSource{part.name, offset, lastLine(part.root)})
+	s.later = append(s.later, laterSource{part.name, offset, lastLine(part.root)}) // remember which lines belong to which file
 	mergeNodes(s.root.Content[0], part.root.Content[0])
 	return offset
 }
@@ -149,26 +150,26 @@ func shiftLines(n *yaml.Node, offset int) {
 	}
 }
 
-// mergeNodes recursively adds the entries of the YAML node from to the node to, so that source.locate finds the entries
-// of both files.
-func mergeNodes(to, from *yaml.Node) {
+// mergeNodes recursively adds the entries of the YAML node src to dst, so that source.locate finds the entries of both
+// files.
+func mergeNodes(dst, src *yaml.Node) {
 	switch {
-	case to.Kind == yaml.ScalarNode && from.Kind != yaml.ScalarNode: // a section without entries
-		*to = *from
-	case to.Kind != from.Kind: // can't be merged, so keep to
-	case to.Kind == yaml.SequenceNode:
-		to.Content = append(to.Content, from.Content...)
-	case to.Kind == yaml.MappingNode:
+	case dst.Kind == yaml.ScalarNode && src.Kind != yaml.ScalarNode: // dst is a section without entries
+		*dst = *src
+	case dst.Kind != src.Kind: // can't be merged, so keep dst
+	case dst.Kind == yaml.SequenceNode:
+		dst.Content = append(dst.Content, src.Content...)
+	case dst.Kind == yaml.MappingNode:
 		// Content alternates between keys and values.
 		values := map[string]*yaml.Node{}
-		for pair := range slices.Chunk(to.Content, 2) {
+		for pair := range slices.Chunk(dst.Content, 2) {
 			values[pair[0].Value] = pair[1]
 		}
-		for pair := range slices.Chunk(from.Content, 2) {
+		for pair := range slices.Chunk(src.Content, 2) {
 			if existing := values[pair[0].Value]; existing != nil {
 				mergeNodes(existing, pair[1])
 			} else {
-				to.Content = append(to.Content, pair...)
+				dst.Content = append(dst.Content, pair...)
 			}
 		}
 	}

@@ -31,7 +31,7 @@ func (a *ApplyRun) gatherJoinFacts(ctx context.Context, n *nodeFacts) (*joinFact
 		return nil, err
 	}
 
-	if j.HasStore { // either the host is rejected, or an interrupted run has passed the other checks
+	if j.HasStore { // the host has data, so either it is rejected, or an interrupted run has passed the other checks
 		return j, nil
 	}
 
@@ -53,6 +53,7 @@ func (a *ApplyRun) gatherJoinFacts(ctx context.Context, n *nodeFacts) (*joinFact
 		return nil, err
 	}
 
+	// Find the streams that only the dead node had.
 	if j.lostNode != "" && j.oldHost == nil {
 		j.lostCopies = a.findLostCopies(ctx, j.host.Name)
 	}
@@ -84,7 +85,7 @@ func (a *ApplyRun) findSignOfLife(ctx context.Context, j *joinFacts) (string, er
 		return "", err
 	}
 	defer nc.Close()
-	servers, err := sys.Servers(ctx, nc, 0)
+	servers, err := sys.Servers(ctx, nc, 0) // 0: the number of servers isn't known
 	if err != nil {
 		return "", err
 	}
@@ -123,6 +124,7 @@ func (g *healthGate) checkPeersComplete(ctx context.Context, j *joinFacts) error
 		return err
 	}
 
+	// The empty node names below mean that no node is exempt from a check.
 	problem, _ := checkSuspectReplicas(health, "", false)
 	for _, n := range health {
 		if n.DamagedReplicas > 0 {
@@ -201,8 +203,11 @@ func (g *healthGate) findLostCopies(ctx context.Context, exceptNode string) (los
 // binaries to that host, and stops or removes the node that is being replaced, where necessary.
 func (a *ApplyRun) prepareJoin(ctx context.Context, lock remote.Lock) error {
 	j := a.facts.join
+
+	// Without a join there may still be something to save: a removed node's row may have been dropped from the
+	// inventory.
 	if j == nil {
-		return a.staging.SaveFiles() // the row of a removed node may have been dropped from the inventory
+		return a.staging.SaveFiles()
 	}
 
 	if err := a.staging.CopyPrograms(ctx, lock, j.programs, j.host); err != nil {
@@ -244,7 +249,7 @@ func (a *ApplyRun) join(ctx context.Context, lock remote.Lock, h *remote.Host) e
 	}
 	longWaitGate := *a.healthGate
 	longWaitGate.StallTimeout = NewNodeTimeout
-	return longWaitGate.waitUntilHealthy(ctx, "")
+	return longWaitGate.waitUntilHealthy(ctx, "") // no node is exempt from the check
 }
 
 // finishJoin removes the new host's record of being in the middle of a join, and reminds the operator to update their
@@ -254,7 +259,7 @@ func (a *ApplyRun) finishJoin(ctx context.Context, lock remote.Lock) error {
 	if j == nil {
 		return nil
 	}
-	if len(a.inventory.MetricsHashes) > 0 {
+	if len(a.inventory.MetricsHashes) > 0 { // Prometheus has credentials for scraping this cluster
 		a.Infof("If node %s has a new address or name, update the Prometheus configuration: unibusctl monitoring config", j.host.Name)
 	}
 	return lock.On(j.host).EndJoin(ctx)
