@@ -56,9 +56,9 @@ var reservedHandles = []string{
 	"authcallout-", "membership-", "unibusctl-", "unibus-", "doctor-", "hook-",
 }
 
-// CheckReservedHandle returns an error for a username with which a user could impersonate a part of unibus. byOps
-// indicates that the caller uses the operator's (ops) seed. Such a caller may create users for itself, so the reserved
-// prefixes are allowed.
+// CheckReservedHandle returns an error for a username with which a user could impersonate a part of unibus. A reserved
+// name that ends in "-" is a prefix. byOps is true if the caller uses the operator's (ops) seed. The operator's tools
+// may create users for themselves, so the prefixes are then allowed.
 func CheckReservedHandle(h Handle, byOps bool) error {
 	for _, name := range reservedHandles {
 		isPrefix := strings.HasSuffix(name, "-")
@@ -207,7 +207,7 @@ func (u User) Validate() error {
 			return err
 		}
 	}
-	if u.Account != nil {
+	if u.Account != nil { // the user's single sign-on identity
 		if err := u.Account.Validate(); err != nil {
 			return err
 		}

@@ -49,7 +49,7 @@ func (r *Room) Last(ctx context.Context, topic string) (m Message, found bool, e
 		return Message{}, false, err
 	}
 	if len(messages) == 0 {
-		return Message{}, false, Gap{r.id, stored.Seq, stored.Seq, GapUndecryptable}.Err()
+		return Message{}, false, Gap{r.id, stored.Seq, stored.Seq, GapUndecryptable}.Err() // report the message as an undecryptable gap
 	}
 	return messages[0], true, nil
 }
@@ -65,9 +65,9 @@ func (r *Room) CompareAndPublish(ctx context.Context, topic string, data []byte,
 	return r.PublishAsync(ctx, OutgoingMessage{Topic: topic, Data: data, IfLast: &last}).Wait(ctx)
 }
 
-// addCondition adds headers to m so that it is stored only if the topic's newest message has the sequence number last.
-// It returns an error if the room or the cluster does not support conditions.
-func (r *Room) addCondition(ctx context.Context, m *nats.Msg, topic string, last uint64) error {
+// addCondition adds headers to m so that it is stored only if the topic's newest message has the sequence number
+// lastSeq. It returns an error if the room or the cluster does not support conditions.
+func (r *Room) addCondition(ctx context.Context, m *nats.Msg, topic string, lastSeq uint64) error {
 	if r.encrypted { // readers would report a rejected message as withheld by the servers
 		return bus.E(bus.Invalid, "room %s is encrypted, and does not support conditional messages", r.id)
 	}
@@ -78,11 +78,13 @@ func (r *Room) addCondition(ctx context.Context, m *nats.Msg, topic string, last
 			return err
 		}
 	}
+
+	// Last has shown that the room is durable, but this Room was opened before it became so.
 	if !r.durable {
 		return bus.E(bus.Conflict, "room %s has become durable since it was opened: connect again", r.id)
 	}
 
-	m.Header.Set(jetstream.ExpectedLastSubjSeqHeader, strconv.FormatUint(last, 10))
+	m.Header.Set(jetstream.ExpectedLastSubjSeqHeader, strconv.FormatUint(lastSeq, 10))
 	m.Header.Set(jetstream.ExpectedLastSubjSeqSubjHeader, bus.StoreTopic(r.id, topic))
 	return bus.CheckHeaders(m.Header)
 }

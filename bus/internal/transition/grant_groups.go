@@ -21,7 +21,7 @@ func (c Change) SetGroupGrants(u bus.User, fromGroups []bus.AccountAccess) bus.U
 		g, existed := u.GroupGrant(access.Account)
 		if !existed || !g.Equal(access.AccountRights) {
 			g = bus.AccountGrant{AccountAccess: access, GrantedAt: c.At, GrantedBy: bus.SSOActor}
-			grants = addOverlapsToLimits(grants, access)
+			grants = addOverlapsToLimits(grants, access) // keep the user's limits from hiding what both they and the group allow
 		}
 		grants = append(grants, g)
 	}
@@ -32,13 +32,16 @@ func (c Change) SetGroupGrants(u bus.User, fromGroups []bus.AccountAccess) bus.U
 // be rejected, and must not fill the record.
 const maxExpandedGrantBytes = 6 << 10
 
-// addOverlapsToLimits rewrites the grants that limit what single sign-on groups give in one account, so that they
-// explicitly list where their patterns overlap with fromGroups. The limits allow no more than before, but intersecting
-// the two then gives the user everything that both allow. It returns grants unchanged if the result would be too large.
+// addOverlapsToLimits keeps a user's limits from taking away more than intended. A limit is a grant that only caps what
+// single sign-on groups give (fromGroups), and the intersection of the two drops patterns that overlap only partly. So
+// this function adds those overlaps to the limits for that account: for orders.*.created and orders.eu.>, it adds
+// orders.eu.created.
+//
+// The limits allow no more than before. It returns grants unchanged if the result would be too large.
 func addOverlapsToLimits(grants []bus.AccountGrant, fromGroups bus.AccountAccess) []bus.AccountGrant {
 	expanded := slices.Clone(grants)
 	for i := range expanded {
-		for g := &expanded[i]; g != nil && g.Account == fromGroups.Account; g = g.Afterwards {
+		for g := &expanded[i]; g != nil && g.Account == fromGroups.Account; g = g.Afterwards { // each grant, and those that follow its expiry
 			if g.LimitsGroup {
 				g.AccountRights = g.WithOverlaps(fromGroups.AccountRights)
 			}
@@ -63,8 +66,8 @@ func (c Change) ReturnToGroups(u bus.User, account bus.AppAccount) bus.User {
 
 	grants := slices.Clone(withoutDirectGrant(u, account).AccountGrants())
 	for i, g := range grants {
-		// Renew the time of the groups' grant, because a restore takes an unchanged time as proof that no revocation
-		// came in between.
+		// Set the time of the groups' grant to now. When a backup is restored, an unchanged time counts as proof that
+		// no revocation came in between, and one may just have been dropped.
 		if g.Account == account {
 			grants[i].GrantedAt = c.At
 		}
@@ -87,6 +90,8 @@ func (c Change) AdoptGroupGrants(u bus.User) bus.User {
 
 	adopted := withoutGroups(u)
 	for _, g := range u.AccountGrants() {
+		// Each group grant becomes a direct grant by the author of this change, combined with any direct grant or limit
+		// that the user has.
 		if s := c.grantsOf(u, g.Account); g.IsByGroup() && s.revokedBy == "" {
 			g.GrantedBy = c.By
 			adopted = withDirectGrant(adopted, c.detachFromGroups(s.direct, g))

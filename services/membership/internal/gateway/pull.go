@@ -25,6 +25,7 @@ func (g *Gateway) handlePull(user bus.UserKey, nkey, target string, m *nats.Msg)
 		return errRateLimit
 	}
 
+	// On the server, a consumer's name is "<owner>~<name>".
 	consumer := resolveConsumer(nkey, c.room, c.consumer)
 	subject := apiPrefix + pullPrefix + streamPrefix + string(c.room) + "." + consumer.owner + "~" + consumer.name
 	body := pull.appendJSON(make([]byte, 0, 128))
@@ -39,9 +40,10 @@ func (g *Gateway) handlePull(user bus.UserKey, nkey, target string, m *nats.Msg)
 	return g.nc.PublishRequest(subject, m.Reply, body)
 }
 
-// handleAck forwards a user's ack to the consumer. It performs no authorization of its own. The server has already
-// checked that the sender may ack for the consumer's owner, and a connection that loses a permission is closed. Acks
-// for a shared consumer (a job queue) are also reported to the OnAck or OnTerminate callback.
+// handleAck forwards a user's ack to the consumer. It performs no authorization of its own. The ack's subject names the
+// consumer's owner, the server has already checked that the sender may publish on it, and a connection that loses a
+// permission is closed. Acks for a shared consumer (a job queue) are also reported to the OnAck or OnTerminate
+// callback.
 func (g *Gateway) handleAck(m *nats.Msg) {
 	parsed, ok := parseAck(m.Subject, m.Data)
 	if !ok {
@@ -66,7 +68,8 @@ func (g *Gateway) handleAck(m *nats.Msg) {
 	g.forwardAck(parsed, m)
 }
 
-// parseNumbers returns how often the message was delivered, and its sequence number.
+// parseNumbers returns how often the acknowledged message was delivered, and its stream sequence. They are the first
+// two tokens of a.numbers, which comes from the ack's subject.
 func (a ack) parseNumbers() (deliveries, seq uint64, err error) {
 	first, rest, _ := strings.Cut(a.numbers, ".")
 	second, _, _ := strings.Cut(rest, ".")
@@ -80,6 +83,7 @@ func (a ack) parseNumbers() (deliveries, seq uint64, err error) {
 // forwardAck passes the ack m on to the server. It keeps m's reply subject only if the server may send a confirmation
 // there.
 func (g *Gateway) forwardAck(a ack, m *nats.Msg) {
+	// numbers holds the original ack subject's delivery count, sequences, time and pending count.
 	subject := "acked." + streamPrefix + string(a.room) + "." + a.consumer.owner + "~" + a.consumer.name + "." + a.numbers
 	if m.Reply != "" && g.mayConfirmAck(a, m.Reply) {
 		g.metrics.count(opAck, g.nc.PublishRequest(subject, m.Reply, m.Data))
@@ -90,10 +94,10 @@ func (g *Gateway) forwardAck(a ack, m *nats.Msg) {
 
 // mayConfirmAck reports whether the server may send its confirmation of an ack to the subject reply. For a user's own
 // consumer, reply must be in that user's inbox. An ack for a shared consumer does not identify its sender, so the inbox
-// of any writer in the room is accepted.
+// of any writer in the room who isn't limited to some topics is accepted.
 func (g *Gateway) mayConfirmAck(a ack, reply string) bool {
 	nkey := inboxOwner(reply)
-	if !a.consumer.isShared() || nkey == "" {
+	if !a.consumer.isShared() || nkey == "" { // an empty nkey means that reply isn't a user's inbox, and matches no owner
 		return nkey == a.consumer.owner
 	}
 

@@ -52,12 +52,12 @@ func (a *ApplyRun) gatherFacts(ctx context.Context) (facts clusterFacts, err err
 
 	// If an account is added or changed, check its limits against the hosts' resources.
 	if slices.ContainsFunc(facts.changes,
-		func(c applied.Change) bool { return c.Item.Kind() == applied.Account && c.Effect != applied.Ends }) {
+		func(c applied.Change) bool { return c.Item.Kind() == applied.Account && c.Effect != applied.Ends }) { // Ends: the account is removed
 		a.inspectHosts(ctx, facts.nodes)
 	}
 
 	// If bad files have stopped so many servers that there is no quorum, plan from the nodes' disks alone.
-	responding := slices.DeleteFunc(slices.Clone(facts.nodes), func(n nodeFacts) bool { return n.runningDigest == "" })
+	responding := slices.DeleteFunc(slices.Clone(facts.nodes), func(n nodeFacts) bool { return n.runningDigest == "" }) // the servers that reported their configuration
 	if facts.isClusterDown = facts.hasBrokenServer() && 2*len(responding) <= len(facts.nodes); facts.isClusterDown {
 		facts.level = a.staging.Level()
 		return facts, nil
@@ -72,8 +72,8 @@ func (a *ApplyRun) gatherFacts(ctx context.Context) (facts clusterFacts, err err
 }
 
 // withInterrupted adds the changes of an interrupted run to changes, so that the run that finishes them also reports
-// and audits them. last, the newest recorded revision, counts as interrupted if it included reloads and restarts, and
-// no node has completed it. Its changes come first in the result.
+// and audits them. last, the newest recorded revision, counts as interrupted if its command was to reload and restart
+// the services (Activates), and no node has completed it. Its changes come first in the result.
 func withInterrupted(changes []applied.Change, last applied.Revision, states []deploy.NodeState) []applied.Change {
 	wasCompleted := slices.ContainsFunc(states, func(n deploy.NodeState) bool { return n.Revision >= last.Number })
 	if wasCompleted || !last.Activates {
@@ -101,7 +101,9 @@ func (a *ApplyRun) examineNode(ctx context.Context, state deploy.NodeState) (nod
 		return n, nil
 	}
 
-	// Find the units that need a restart. If an OS package has installed new units, all of them do.
+	// Ask the node's script which units need a restart ("due"), and which have a new binary ("replaced"). If an OS
+	// package has installed new units ("packaged"), all need a restart, unless this run leaves binaries and units alone
+	// (KeepsPrograms).
 	output, err := h.Run(ctx, "due")
 	if err != nil {
 		return n, err
@@ -109,7 +111,7 @@ func (a *ApplyRun) examineNode(ctx context.Context, state deploy.NodeState) (nod
 	n.units = output.Units()
 	n.pendingRestarts = output.All("due")
 	n.unitsWithNewBinary = output.All("replaced")
-	n.isPacingPending = output.IsPacingPending() && !a.options.Sources.KeepsPrograms
+	n.isPacingPending = output.IsPacingPending() && !a.options.Sources.KeepsPrograms // connection pacing is installed, but not started yet
 	if output.Get("packaged") != "" && !a.options.Sources.KeepsPrograms {
 		for _, u := range n.units {
 			n.pendingRestarts = append(n.pendingRestarts, u.Name)
@@ -147,8 +149,9 @@ func (a *ApplyRun) isBrokenByFile(ctx context.Context, n nodeFacts) bool {
 	wasEdited := func(name string) bool {
 		return strings.HasPrefix(name, "nats/") && slices.Contains(n.Drifted, remote.EtcDir+"/"+name)
 	}
-	// The file must have been edited on the node, or be nats.conf. Any pending edit makes nats.conf differ, so that
-	// counts only if this run undoes the last edit, or the server's log blames a setting.
+	// A file is suspect if it was edited by hand on the node (Drifted). nats.conf is also suspect if it differs from
+	// the operator's (HasOtherSettings). But any pending edit makes it differ, so that counts only if this run undoes
+	// the last edit, or the server's log blames a setting.
 	hasSuspectFile := slices.ContainsFunc(n.Files, wasEdited) ||
 		(n.HasOtherSettings && (a.staging.UndoesLastEdit(ctx, n.Host.Name) || logBlamesSettings(ctx, n.Host)))
 	natsIndex := slices.IndexFunc(n.units, func(u remote.Unit) bool { return u.Name == natsUnit })
@@ -237,7 +240,7 @@ func (a *ApplyRun) askServers(ctx context.Context, f *clusterFacts) error {
 		return err
 	}
 
-	servers, _ := sys.Servers(ctx, nc, len(f.nodes)-len(f.accounts.Missing)) // needed only for warnings, so ignore errors
+	servers, _ := sys.Servers(ctx, nc, len(f.nodes)-len(f.accounts.Missing)) // wait only for the servers that answered above; needed only for warnings, so ignore errors
 	for i, n := range f.nodes {
 		if j := slices.IndexFunc(servers, func(s sys.Server) bool { return s.Name == n.Host.Name }); j >= 0 {
 			f.nodes[i].clients = servers[j].Connections
