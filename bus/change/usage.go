@@ -27,7 +27,7 @@ func SaveUsage(ctx context.Context, s *Store, u Usage) error {
 
 	a := s.newAttempt()
 	defer a.End()
-	_, err := a.Write(ctx, stream.Usage, u.At.UTC().Format(time.DateOnly), u, 0)
+	_, err := a.Write(ctx, stream.Usage, u.At.UTC().Format(time.DateOnly), u, 0) // revision 0: the key must not exist yet
 	if bus.CodeOf(err) == bus.Conflict {
 		return nil
 	}

@@ -46,8 +46,8 @@ func Request(ctx context.Context, nc *nats.Conn, node string, room bus.RoomID) e
 	return nil
 }
 
-// send publishes a fence request for room to node's gateway, and waits for the response until ctx is canceled. It
-// returns the gateway's error, if any.
+// send asks node's gateway to fence room, that is, to stop its consumers from delivering to users who have lost access.
+// It publishes the request, and waits for the response until ctx is canceled. It returns the gateway's error, if any.
 func send(ctx context.Context, nc *nats.Conn, node string, room bus.RoomID) error {
 	// The response subject is derived from an ID at the end of the request's subject.
 	id := nuid.Next()

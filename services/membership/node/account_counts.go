@@ -68,6 +68,7 @@ func (n *Node) publishAccountCounts(replicas []appstream.Replica, faults []sys.S
 		return
 	}
 
+	// Store the counts, and register each counted replica for the comparison.
 	n.mu.Lock()
 	n.counts.AddPeriodic(n.cfg.Node, counts.Replicas, n.cfg.Now())
 	for _, r := range replicas {
@@ -107,7 +108,7 @@ func (n *Node) recordRoomCountsLocked(stats *nodeStats) {
 			continue
 		}
 
-		key := suspect.Key(name, "" /* group */)
+		key := suspect.Key(name, "" /* group */) // a room's key has no Raft group
 		counts[key] = suspect.Counts{
 			Messages: r.Messages, FirstSeq: r.FirstSeq, LastSeq: r.LastSeq, IsBehind: r.IsBehind, IsOverdue: r.IsOverdue,
 		}

@@ -13,6 +13,7 @@ import (
 const byOverhearing = "subscribing to other clients' replies"
 
 // answerRead returns whether and how the client can read the messages in question. It tries the most direct ways first.
+// Each keepBest call offers one way, which is as certain as the weakest of its conditions.
 func (in *Inquiry) answerRead(c client) (a Answer) {
 	for _, l := range in.subjects {
 		a.keepBest("subscribing to "+describeAllowedPart(c.Subscribe, l.subject), l.certainty, c.canReceive(l.subject))
@@ -54,6 +55,7 @@ func describeAllowedPart(p bus.SubjectPatterns, subject string) string {
 		subject, _ = wildcard.Intersect(allowed[0], subject)
 	}
 
+	// Only a part is allowed if several patterns each cover some of the subject, or if a deny rule overlaps it.
 	isCovered := slices.ContainsFunc(allowed, func(pattern string) bool { return wildcard.Covers(pattern, subject) })
 	if (len(allowed) > 1 && !isCovered) || slices.ContainsFunc(p.Deny, overlaps) {
 		return "part of " + subject
@@ -62,7 +64,8 @@ func describeAllowedPart(p bus.SubjectPatterns, subject string) string {
 }
 
 // answerRead returns whether and how the client can read the messages in this part of a stream. getsReplies says
-// whether the client can receive replies, which most of the ways need.
+// whether the client can receive replies, which most of the ways need. Each keepBest call offers one way, which is as
+// certain as the weakest of its conditions. Verdicts are ordered, so max means "or".
 func (s streamPart) answerRead(c client, getsReplies Verdict) (a Answer) {
 	canGetDirectly := func(name string) Verdict {
 		return max(c.canPerform(name, getDirectly), c.canCallAPIWithFilter("DIRECT.GET."+name, s.subject))
@@ -79,7 +82,8 @@ func (s streamPart) answerRead(c client, getsReplies Verdict) (a Answer) {
 		a.keepBest("consuming from "+s.describeConsumer(consumer), consumer.matchesSubject(s.subject),
 			s.canReceiveFrom(c, consumer, getsReplies), yesOrPossibly(!consumer.Config.HeadersOnly))
 	}
-	// A work queue or a consumer limit can reject a new consumer, and a fixed name may be taken.
+	// A work queue or a consumer limit can reject a new consumer, and a fixed name may be taken. So creating one is
+	// certain only if the stream accepts it and the client may choose any name.
 	byCreating, endpoint := "creating a consumer on "+s.String(), "CONSUMER.CREATE."+s.Name
 	acceptsNewConsumer := s.isKnown && s.Retention != "workqueue" && (s.MaxConsumers <= 0 || len(s.consumers) < s.MaxConsumers)
 	a.keepBest(byCreating, getsReplies, yesOrPossibly(acceptsNewConsumer),
@@ -112,15 +116,19 @@ func (c consumer) matchesSubject(subject string) Verdict {
 }
 
 // canReceiveFrom reports whether the client can receive the messages of an existing consumer of the stream, by push or
-// by pull. getsReplies says whether the client can receive replies, which pulling needs.
+// by pull. getsReplies says whether the client can receive replies, which pulling needs. Verdicts are ordered, so min
+// means "and", and max means "or".
 func (s streamPart) canReceiveFrom(c client, consumer consumer, getsReplies Verdict) Verdict {
+	// For a push consumer, the client must receive its deliver subject. That is certain only if it may also join the
+	// consumer's queue group.
 	if deliverSubject := consumer.Config.DeliverSubject; deliverSubject != "" {
 		return min(c.canReceive(deliverSubject), yesOrPossibly(c.Decide(bus.SubjectUse{Subject: deliverSubject, Queue: consumer.Config.DeliverGroup}).Allowed))
 	}
 
 	canPull := min(getsReplies, c.canCallAPI("CONSUMER.MSG.NEXT."+s.Name+"."+consumer.Name))
 
-	// An unknown consumer could be a push consumer. If the whole stream is unknown, the callers cover that case.
+	// anyName stands for consumers that couldn't be listed, and any of them could be a push consumer. If the whole
+	// stream is unknown, the callers cover that case.
 	if consumer.Name == anyName && s.isKnown {
 		return max(canPull, c.onDataSubjects().canReceive(">"))
 	}
@@ -141,15 +149,16 @@ func (in *Inquiry) answerWrite(c client) Answer {
 	a := in.answerPublish(c, in.entryPoints)
 
 	// A client that can update the stream could make it capture a subject that the client can publish to. That is
-	// certain only if the client's publishing is unrestricted.
+	// certain only if the stream's settings are known (hasSetting) and the client's publishing is unrestricted.
 	a.keepBest("changing the subjects of "+s.String(), s.hasSetting(true), c.canPerform(s.Name, updateStream), yesOrPossibly(c.Publish.IsZero()))
 	return a
 }
 
-// answerPublish returns whether and how the client can get a message to one of the entry points.
+// answerPublish returns whether and how the client can get a message to one of entryPoints, the places from which
+// messages flow to the subject or stream in question.
 func (in *Inquiry) answerPublish(c client, entryPoints []location) (a Answer) {
 	for _, l := range entryPoints {
-		if l.stage == published {
+		if l.stage == published { // a core NATS subject
 			a.keepBest("publishing to "+describeAllowedPart(c.Publish, l.subject), l.certainty, c.canPublish(l.subject))
 		}
 	}
@@ -176,6 +185,9 @@ func (in *Inquiry) answerDelete(c client) (a Answer) {
 
 // answerDeleteFrom returns whether and how the client can remove the messages in question from one stream. It tries the
 // most direct ways first.
+//
+// Each keepBest call offers one way, which is as certain as the weakest of its conditions. Verdicts are ordered, so min
+// means "and", and max means "or". hasSetting gives Possibly if the stream's settings are unknown.
 func (in *Inquiry) answerDeleteFrom(c client, part streamPart) (a Answer) {
 	name := part.String()
 	a.keepBest("deleting "+name, c.canPerform(part.Name, deleteStream))
@@ -200,6 +212,8 @@ func (in *Inquiry) answerDeleteFrom(c client, part streamPart) (a Answer) {
 			if consumer.Config.AckPolicy != "explicit" && consumer.Config.AckPolicy != "all" {
 				canRemove = max(canRemove, min(canReceive, yesOrPossibly(consumer.Config.AckPolicy == "none")))
 			}
+
+			// A client that may respond to a delivery can acknowledge it that way too.
 			a.keepBest("consuming from "+part.describeConsumer(consumer), removesConsumed, consumer.matchesSubject(part.subject),
 				max(canRemove, min(canReceive, c.canRespond())))
 		}

@@ -77,7 +77,7 @@ func (h hijacker) Hijack() (net.Conn, *bufio.ReadWriter, error) {
 	h.session.client = &limitedConn{Conn: conn}
 	context.AfterFunc(h.session.ctx, func() { closeTCP(conn) })
 
-	const maxFrameHeader = 14 // the buffer has room for it, so that a frame needs only one write
+	const maxFrameHeader = 14 // of a WebSocket frame; the buffer has room for it, so that a frame needs only one write
 	return h.session.client, bufio.NewReadWriter(buffered.Reader, bufio.NewWriterSize(h.session.client, bufferSize+maxFrameHeader)), nil
 }
 

@@ -12,9 +12,9 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// PlanCertificates wraps makePlan, whose plan copies the certificates in dir to the nodes. It first rejects a directory
-// with outdated CAs or node addresses, and a wrong local clock. The returned plan also adds the certificate changes to
-// the nodes' record of applied changes, even if it fails halfway.
+// PlanCertificates returns the plan from makePlan, which copies the certificates in dir to the nodes, with checks and
+// bookkeeping added. It first rejects a directory with outdated CAs or node addresses, and a wrong local clock. The
+// returned plan also adds the certificate changes to the nodes' record of applied changes, even if it fails halfway.
 func PlanCertificates(
 	ctx context.Context, c *term.Console, o Options, dir pki.Dir, makePlan func(context.Context) (operation.Plan, error),
 ) (operation.Plan, error) {
@@ -33,7 +33,7 @@ func PlanCertificates(
 	copyCertificates := plan.Act
 	plan.Act = func(ctx context.Context, lock remote.Lock) error {
 		err := copyCertificates(ctx, lock)
-		if err := d.recordCertificates(ctx, lock, dir, err == nil); err != nil {
+		if err := d.recordCertificates(ctx, lock, dir, err == nil); err != nil { // the last argument says that the copy succeeded
 			c.WarnAlways("the certificate change could not be recorded on all nodes: %v", err)
 		}
 		return err
@@ -48,6 +48,8 @@ func (d *deployment) prepareCertificates(ctx context.Context, dir pki.Dir) error
 		return err
 	}
 
+	// The seen file (d.seen) records what the operator's directory last saw on the nodes. Reject node addresses that
+	// have changed since.
 	if err := d.checkNoUnseenAddressChanges(); err != nil {
 		if d.seen != nil {
 			return err
@@ -72,8 +74,8 @@ func (d *deployment) checkCAsAreCurrent(dir pki.Dir) error {
 	if err != nil {
 		return nil // the certificate command itself explains better what is missing
 	}
-	// The stages of a CA rotation check their own order. So treat every recorded item as seen, which leaves only a
-	// return to a former CA to reject.
+	// Undone finds the changes that an outdated directory would undo. The stages of a CA rotation check their own
+	// order, so treat every recorded item as seen. That leaves only a return to a former CA to reject.
 	d.seen = applied.SeenOf(d.record.Items)
 	if undone := d.record.Undone(wanted, d.seen); len(undone) > 0 {
 		return d.undoError(undone)
@@ -97,8 +99,11 @@ func (d *deployment) recordCertificates(ctx context.Context, lock remote.Lock, d
 	if d.record == nil {
 		return nil
 	}
+
+	// Update the recorded CAs from dir, but only after a success, because the CAs of a rejected run may belong to
+	// another cluster.
 	items := maps.Clone(d.record.Items)
-	if current, err := withCAs(items, dir); err == nil && succeeded { // the CAs of a rejected run may belong to another cluster
+	if current, err := withCAs(items, dir); err == nil && succeeded {
 		items = current
 	}
 	changes = append(changes, applied.Diff(d.record.Items, items)...)

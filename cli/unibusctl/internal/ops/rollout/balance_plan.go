@@ -31,8 +31,9 @@ func planLeaders(streams []*ledStream, nodes []string) {
 	})
 }
 
-// spread reassigns the streams' targets for as long as some stream can move to a node that leads at least two fewer
-// streams than its current target. It always makes the move with the biggest gap first. mayMove can veto a move.
+// spread evens out how many streams each node is to lead. A stream's target is its planned leader. spread repeatedly
+// moves a stream's target to a node that has a current replica and leads at least two fewer streams, always choosing
+// the biggest such gap. mayMove can veto a move.
 func spread(streams []*ledStream, nodes []string, mayMove func(s *ledStream, to string) bool) {
 	leads := countTargets(streams)
 	for {

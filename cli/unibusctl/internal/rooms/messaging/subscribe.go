@@ -87,14 +87,15 @@ func (s *Session) subscribeOnce(ctx context.Context, opts SubscribeOptions) (sta
 		}
 
 		err = s.consume(ctx, r, client.SubscribeOptions{From: from.start, Topic: opts.Topic}, opts.Count, handle, func() {
-			outages.subscribedRoom.Store(r)
+			outages.subscribedRoom.Store(r) // so that an outage report can name the room
 			started = true
 			if s.IsStderrBrief() {
 				s.Infof("Subscribed to room %s. Press Ctrl-C to stop.", opts.Room)
 			}
 		})
-		// The saved cursor is beyond the end of the room, as after a restore. Report a usage error, or systemd would
-		// keep restarting the command until the room's sequence numbers reached the stale cursor.
+		// A conflict with a saved cursor that has no time means that the cursor is beyond the end of the room, as after
+		// a restore. Report a usage error, or systemd would keep restarting the command until the room's sequence
+		// numbers reached the stale cursor.
 		if !started && forwarder != nil && forwarder.CursorFile != "" && savedNext > 0 && savedAt.IsZero() && bus.CodeOf(err) == bus.Conflict {
 			return &term.UsageError{
 				Problem: err.Error(), Next: bus.Command("rm %s, then run the command again with --from set to the time of the backup", forwarder.CursorFile),
@@ -171,7 +172,7 @@ func (s *Session) resumeCursor(
 	case !r.Durable():
 		s.Infof("WARNING: room %s does not store messages, so messages that are sent while this command is not running are not forwarded", r.ID())
 		return from, nil
-	case next == 0:
+	case next == 0: // no cursor has been saved yet
 		ctx, cancel := s.WithTimeout(ctx, term.ReadTimeout)
 		defer cancel()
 		var err error
@@ -241,7 +242,7 @@ func (f Filter) topicHint() string {
 // returns how many it printed.
 func (s *Session) History(ctx context.Context, id bus.RoomID, from *From, filter Filter, limit int) (printed int, err error) {
 	err = s.withRoom(ctx, id, func(ctx context.Context, r *client.Room, _ *outageReporter) (err error) {
-		begin := From{query: client.MessageQuery{Newest: limit > 0, Since: filter.Since}}
+		begin := From{query: client.MessageQuery{Newest: limit > 0, Since: filter.Since}} // without a limit, read everything from the start
 		if from != nil {
 			if begin, err = s.resolveFrom(ctx, r, *from); err != nil {
 				return err
@@ -378,6 +379,7 @@ func (s *Session) readStored(
 				return
 			}
 
+			// warnGapsBefore warns about, and removes, the gaps that begin before seq.
 			warnGapsBefore := func(seq uint64) {
 				for ; len(gaps) > 0 && gaps[0].First < seq; gaps = gaps[1:] {
 					if g := gaps[0]; fromCursor || g.Reason == client.GapLost {
@@ -398,7 +400,8 @@ func (s *Session) readStored(
 				return
 			}
 
-			// If the topic is frequent, reading all messages is cheaper for the nodes than filtering.
+			// If the page shows that a large share of the messages have the topic, drop the filter. Reading all
+			// messages is then cheaper for the nodes.
 			last := page[len(page)-1].Seq
 			if n := uint64(len(page)); n >= minDensePage && last-page[0].Seq < n*filteredReadCost {
 				query.Topic = ""
@@ -415,7 +418,7 @@ const keyWarningPeriod = 7 * 24 * time.Hour
 // warnKeyReplaced warns, once per member, if someone other than the member has recently replaced the member's key. Whoever
 // made the new key can read and write as that member.
 func (m *memberCache) warnKeyReplaced(member bus.MemberInfo) {
-	keyChange := member.KeyGiven
+	keyChange := member.KeyGiven // set if somebody else has replaced the key
 	if keyChange == nil || member.Status != bus.Present || member.UserStatus == bus.Revoked ||
 		m.Now().Sub(keyChange.At) > keyWarningPeriod || m.warned[member.SignPub] {
 		return
@@ -450,7 +453,7 @@ func (s *Session) printMessage(m client.Message, sender bus.MemberInfo) error {
 
 	if !s.JSON {
 		senderName := cmp.Or(sender.DisplayName(), m.Sender.NKey())
-		text, _ := bus.SplitOriginal(m.Header.Get(bus.OriginalHeader), m.Data)
+		text, _ := bus.SplitOriginal(m.Header.Get(bus.OriginalHeader), m.Data) // leave out a webhook's original document
 		heading := fmt.Sprintf("%s %s %s:", term.FormatTime(&messageTime), senderName, m.Topic)
 		if s.IsPretty() {
 			heading = Heading(messageTime, m.Seq, senderName, m.Topic)
