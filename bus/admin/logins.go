@@ -48,7 +48,8 @@ func (l *Live) GrantAccount(ctx context.Context, account bus.AppAccount, user st
 	}
 
 	return l.changeGrant(ctx, AccountGrant, user, account, strings.Join(words, ", "), func(k bus.UserKey) (change.Result, error) {
-		// FollowGroups must also work for an account that was removed.
+		// FollowGroups only removes the user's individual grant, so it must also work for an account that no longer
+		// exists.
 		if err := l.checkAccountDeclared(ctx, account, k); err != nil && !request.FollowGroups {
 			return change.Result{}, err
 		}
@@ -63,8 +64,8 @@ func describeExpiry(t *time.Time) string {
 	return "until " + t.UTC().Format(time.RFC3339)
 }
 
-// RevokeAccount removes a user's access to an application account. The result's Tokens lists the login tokens of
-// machine users in that account whose secret the user has seen.
+// RevokeAccount removes a user's access to an application account. The user may still get in with a machine user's
+// login token whose secret they have seen, so the result's Tokens lists those tokens for the account.
 func (l *Live) RevokeAccount(ctx context.Context, account bus.AppAccount, user string) (bus.Change, error) {
 	var key bus.UserKey
 	detail := fmt.Sprintf("account %.32s", account) // frozen text

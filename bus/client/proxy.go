@@ -82,7 +82,7 @@ func (r *routes) dialTLS(ctx context.Context, address string, config *tls.Config
 
 // startTLS performs a client TLS handshake on conn. It closes conn if the handshake fails.
 func startTLS(ctx context.Context, conn net.Conn, address string, config *tls.Config) (*tls.Conn, error) {
-	config, _ = loadTLSConfig(config, "") // makes a copy, which can be modified
+	config, _ = loadTLSConfig(config, "" /* no CA file */) // makes a copy, which can be modified
 	host, _, _ := net.SplitHostPort(address)
 	config.ServerName = cmp.Or(config.ServerName, host)
 
@@ -145,7 +145,7 @@ func requestTunnel(conn net.Conn, user *url.Userinfo, address string) error {
 }
 
 // dialFirst races the dials and returns the first connection that succeeds, with its index. It starts them in order,
-// each after delay or as soon as an earlier one fails. It closes any other connections. If all dials fail, it returns
+// each after delay or as soon as an earlier one fails. It closes any other connections. If all dials fail, errs has
 // their errors, in order. Otherwise errs is nil.
 func dialFirst[C io.Closer](
 	ctx context.Context, delay time.Duration, dials []func(context.Context) (C, error),

@@ -90,7 +90,7 @@ func newStreamPool(c *Conn) *streamPool {
 // later ones.
 func (s *streamPool) streamTo(node string) *publishStream {
 	api := s.conn.cfg.API
-	if node == "" || api == nil || api.Key() != s.conn.key { // a stream publishes as the user who signed its request
+	if node == "" || api == nil || api.Key() != s.conn.key { // a stream would publish as the API client's user, so that must be the Conn's user too
 		return nil
 	}
 
@@ -111,7 +111,7 @@ func (s *streamPool) streamTo(node string) *publishStream {
 	}
 
 	if s.burstCount > streamOpenThreshold && !s.opening && now.After(s.backoffs[node].until) {
-		s.opening = s.conn.startWorker(func() { s.runStream(node) })
+		s.opening = s.conn.startWorker(func() { s.runStream(node) }) // opening stays false if the Conn is closing
 	}
 	return nil
 }
@@ -144,8 +144,8 @@ func (s *streamPool) runStream(node string) {
 		stop()
 	}
 
-	// The delay keeps doubling while streams fail quickly. It starts over after a stream that lasted, and is long if
-	// the node doesn't support streams.
+	// Choose the delay before the next attempt. It keeps doubling while streams fail quickly, starts over after a
+	// stream that lasted, and is long if the node doesn't support streams.
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	delete(s.open, node)
@@ -211,7 +211,7 @@ func (s *streamPool) dialAny(node string) (stream *publishStream, in *bufio.Read
 				s.mu.Unlock()
 			case r.err == nil: // another dial has already won
 				line.ForceClose(r.stream.conn)
-			case err == nil || errors.Is(err, errStreamUnsupported): // prefer an error that may be temporary
+			case err == nil || errors.Is(err, errStreamUnsupported): // keep the first error, but prefer one that may be temporary
 				err = r.err
 			}
 		}
@@ -364,7 +364,8 @@ func (s *publishStream) send(id bus.RoomID, m *nats.Msg) *pendingAck {
 		return nil
 	}
 
-	// Releasing keeps the entry but drops its channel, because the ack is still outstanding on the stream.
+	// If the sender stops waiting, release sets its channel to nil but keeps the entry, because the read timeout
+	// depends on whether any ack is outstanding.
 	return &pendingAck{result: result, stream: s, queuedAt: time.Now(), release: func() {
 		s.mu.Lock()
 		defer s.mu.Unlock()
@@ -401,7 +402,7 @@ func (s *publishStream) readAcks(reader *bufio.Reader) error {
 		if err != nil {
 			s.isClosed = true
 			for _, result := range s.waiting {
-				if result != nil {
+				if result != nil { // nil if the sender has stopped waiting
 					result <- ackResult{err: errStreamLost}
 				}
 			}

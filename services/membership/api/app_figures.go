@@ -66,7 +66,7 @@ func (a *api) listAppConsumers(_ context.Context, c *caller, in *appFiguresQuery
 // listAttention returns the problems in application accounts that the caller may see, urgent ones first, along with
 // upcoming expiries and the state of remote sites.
 func (a *api) listAttention(ctx context.Context, c *caller, _ *struct{}) (bus.Attention, error) {
-	streamItems, coverage := a.appStats.Attention(c.statsVisibility())
+	streamItems, coverage := a.appStats.Attention(c.statsVisibility()) // coverage says how recent and complete the statistics are
 	expiries, expiryItems := a.listExpiries(c)
 	attention := newAttention(slices.Concat(streamItems, a.clientAttentionItems(ctx, c), expiryItems), coverage)
 

@@ -49,7 +49,8 @@ type accountPoller struct {
 	maxQueueLengths map[string]int // by stream, since the last poll
 }
 
-// pollIfDue polls the account and compares the result with h. It returns nil if the previous poll is still valid.
+// pollIfDue polls the account and compares the result with h, the history of earlier polls. It returns nil if the
+// previous poll is still valid.
 //
 // It fails only if the server has JetStream disabled. The node must then send no report, so that its streams are
 // treated like those of a node that is down.
@@ -63,8 +64,8 @@ func (a *accountPoller) pollIfDue(ctx context.Context, h *history) (*accountPoll
 	if errors.Is(err, errNoJetStream) {
 		return nil, err
 	}
-	// Back off if the poll was slow. Subtract half an interval, so that the round at the end of the pause finds the
-	// account due.
+	// The longer this poll took, the later the next one is due. Polls are started in rounds, every pollInterval, so
+	// subtract half an interval to make sure that the nearest round finds the account due.
 	a.dueAt = began.Add(min(pollPauseFactor*a.now().Sub(began), maxPollInterval) - pollInterval/2)
 
 	switch {
@@ -90,6 +91,7 @@ func (a *accountPoller) fetch(ctx context.Context) (account serverAccount, isCom
 	ctx, cancel := context.WithTimeout(ctx, pollTimeout)
 	defer cancel()
 
+	// Try with consumers, and then without. dueAt is when that kind of request may be made again.
 	for _, attempt := range []struct {
 		withConsumers bool
 		dueAt         *time.Time
@@ -107,7 +109,8 @@ func (a *accountPoller) fetch(ctx context.Context) (account serverAccount, isCom
 }
 
 // buildPoll turns the server's response about an account into stream and consumer records, and detects problems by
-// comparing them with h. The result is marked incomplete if it exceeds maxStreams or maxConsumers.
+// comparing them with h, the history of earlier polls. The result is marked incomplete if it exceeds maxStreams or
+// maxConsumers.
 func (a *accountPoller) buildPoll(account serverAccount, h *history, now time.Time) *accountPoll {
 	poll := &accountPoll{At: now, Disk: account.Disk, Memory: account.Memory, IsIncomplete: len(account.Streams) > maxStreams}
 	poll.Notices = a.listNotices(account, h, now)
@@ -142,7 +145,7 @@ func (a *accountPoller) buildPoll(account serverAccount, h *history, now time.Ti
 }
 
 // consumerRecordToReport returns the record that this node should report for consumer c of stream s, or nil if that is
-// up to another node. last is the previous record from any node, or nil.
+// up to another node. Normally the consumer's leader reports it. last is the previous record from any node, or nil.
 func (a *accountPoller) consumerRecordToReport(s *serverStream, c *serverConsumer, last *consumerRecord, now time.Time) *consumerRecord {
 	switch c.Group.Leader {
 	case a.node:
@@ -153,8 +156,9 @@ func (a *accountPoller) consumerRecordToReport(s *serverStream, c *serverConsume
 		}
 		return last.asUnavailable()
 	}
-	// Another node leads the consumer. If it has just been elected, it may have polled its server before the election.
-	// Repeat the last record until it reports, so that the consumer doesn't appear deleted.
+	// Another node leads the consumer. If that node has just been elected, its latest poll may be from before the
+	// election, and so omit the consumer. Repeat the last record until it reports, so that the consumer doesn't appear
+	// deleted.
 	if last != nil && now.Sub(last.MeasuredAt) < maxHistoryGap && last.Leader != c.Group.Leader {
 		return last
 	}

@@ -123,6 +123,7 @@ func compareApps(ctx context.Context, reach nodes.Reach, filter bus.AppStream) [
 
 // serverNames returns the sorted names of the cluster's servers, including those that are down.
 func serverNames(ctx context.Context, ops *nats.Conn) ([]string, error) {
+	// Merge two lists: the nodes with a replica of unibus's own streams, and the members of the JetStream cluster.
 	names, err := stream.Peers(ctx, ops)
 	if err != nil {
 		return nil, err
@@ -209,7 +210,7 @@ func (c appComparer) retryInconclusive(ctx context.Context, account bus.AppAccou
 			switch set := sets[s.name]; {
 			case len(set) == 0:
 				s.isDeleted = true
-			case set.replaces(s.listedReplicas):
+			case set.replaces(s.listedReplicas): // the stream was deleted and recreated, so don't compare it again
 				*s = *newAppStream(account, s.name, set)
 				s.result.Why = "it was replaced meanwhile"
 				s.result.wasReplaced = true
@@ -304,7 +305,10 @@ func (c appComparer) compareStreams(ctx context.Context, account bus.AppAccount,
 // error.
 func (c appComparer) logIn(ctx context.Context, account bus.AppAccount) (login accountLogin) {
 	options := []nats.Option{nats.PingInterval(comparePingInterval)}
-	if c.level >= stream.Level10 { // an older auth service rejects this inbox; no stream is read below this level anyway
+
+	// Use the inbox prefix that is meant for comparisons. An older auth service rejects it, but below that level no
+	// stream is read anyway.
+	if c.level >= stream.Level10 {
 		options = append(options, nats.CustomInboxPrefix(bus.CheckInboxPrefix))
 	}
 	login.nc, login.err = dialToCompare(ctx, c.reach, func(r nodes.Reach, ctx context.Context) (*nats.Conn, error) {
@@ -387,7 +391,7 @@ func reasonNotToRead(config jsapi.StreamConfig, consumers, accountLimit int, lev
 
 // compareAndConfirm compares the named stream's replicas message by message. If they differ, it compares them again and
 // returns the second result. An application may have scaled or recreated its stream during a read, so a difference
-// counts as corruption only if both reads found it. Otherwise it is marked as Lags.
+// counts as corruption only if both reads found it. Otherwise it is marked as a harmless lag (Lags).
 func compareAndConfirm(ctx context.Context, nc *nats.Conn, name string, opts replica.CheckOptions) (replica.Comparison, error) {
 	first, err := replica.Check(ctx, nc, name, opts)
 	if err != nil || len(first.Differences) == 0 {
@@ -397,6 +401,7 @@ func compareAndConfirm(ctx context.Context, nc *nats.Conn, name string, opts rep
 	second, err := replica.Recheck(ctx, nc, first, opts)
 	firstReadAllReplicas := len(first.Missing) == 0
 	for i, diff := range second.Differences {
+		// It is the same difference if it blames the same node, and the same node holds the messages.
 		confirms := func(earlier replica.Difference) bool {
 			return !earlier.Lags && earlier.Node == diff.Node && earlier.Holder == diff.Holder
 		}
