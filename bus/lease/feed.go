@@ -279,7 +279,10 @@ func (v *View) consume(ctx context.Context, feed activeFeed, usersHandle jetstre
 	// While loading, give up sooner on a consumer that sends nothing. Silence is the reader's idle timeout.
 	idleTimeout := feed.reader.Silence
 	feed.reader.Silence = loadIdleTimeout
-	if feed.reader.Node == feed.server || v.cfg.Brief { // a local server may stop at a corrupt record that another node still has, and a short-lived process can't wait
+
+	// Give up even sooner on the local replica, or in a short-lived process (Brief). The server may stop at a corrupt
+	// record that another node still has.
+	if feed.reader.Node == feed.server || v.cfg.Brief {
 		feed.reader.Silence = urgentRequestTimeout
 	}
 	feed.reader.Silence = max(feed.reader.Silence, timeout) // timeout grows with each failure; otherwise the load might never finish on a busy cluster
