@@ -67,6 +67,7 @@ func (i invite) validate() error {
 		err = errors.Join(err, idErr, roleErr)
 	}
 
+	// Reuse the validation of a new invite for the accounts.
 	err = errors.Join(err, bus.NewInvite{Accounts: i.Accounts, DefaultAccount: i.DefaultAccount}.Validate())
 	if i.V != 1 || err != nil {
 		return bus.E(bus.Internal, "invite %s cannot be read: version %d: %w", i.ID, i.V, err)
@@ -80,6 +81,8 @@ func (s *Store) CreateInvite(ctx context.Context, req bus.NewInvite) (bus.Invite
 	if err := req.Validate(); err != nil {
 		return bus.InviteCreated{}, err
 	}
+
+	// Until is when the new user's access ends. Validate it like any user's expiry.
 	if err := (bus.UserPatch{Expires: true, ExpiresAt: req.Until}).Validate(s.core.now()); err != nil {
 		return bus.InviteCreated{}, err
 	}
@@ -97,6 +100,8 @@ func (s *Store) CreateInvite(ctx context.Context, req bus.NewInvite) (bus.Invite
 	if err := cmp.Or(checkInvitedRooms(state, req.Rooms), checkInvitedAccounts(state, req.Accounts)); err != nil {
 		return bus.InviteCreated{}, err
 	}
+
+	// Check that the username is free. Other invites for the same name don't count against it.
 	if req.Handle != "" {
 		if err := checkHandleAvailable(state, a.caller, &handleClaim{handle: req.Handle, invited: true}); err != nil {
 			return bus.InviteCreated{}, err
@@ -108,10 +113,11 @@ func (s *Store) CreateInvite(ctx context.Context, req bus.NewInvite) (bus.Invite
 		V: 1, ID: token.id, Secret: token.hash(), Status: bus.InviteOpen, Role: req.Role, Handle: req.Handle, Rooms: req.Rooms,
 		ExpiresAt: a.timestamp().Add(cmp.Or(req.TTL,
 			bus.DefaultInviteTTL)), Access: int64(req.Access / time.Second), CreatedBy: a.caller.Name,
-		CreatedAt: access.GrantTimestamp(state, a.caller.Key, ""), Accounts: req.Accounts, DefaultAccount: req.DefaultAccount,
+		CreatedAt: access.GrantTimestamp(state, a.caller.Key, "" /* no room */), Accounts: req.Accounts, DefaultAccount: req.DefaultAccount,
 	}
 
-	// By default, a non-admin's access expires with the caller's. The invite never outlasts the access that it gives.
+	// If the request sets no expiry, a new user who isn't an admin inherits the caller's. The invite's token never
+	// outlasts the access that it gives.
 	if req.Until == nil && req.Access == 0 {
 		req.Until = newUserExpiry(state, a.caller, req.Role, nil)
 	}
@@ -129,7 +135,9 @@ func (s *Store) CreateInvite(ctx context.Context, req bus.NewInvite) (bus.Invite
 		return bus.InviteCreated{}, err
 	}
 
-	// The caller may not give more than they have. Assume the longest access: an invite redeemed at the last moment.
+	// The caller may not give more than they have. Access is how many seconds the user has after joining, so assume
+	// that the invite is redeemed at the last moment. Control marks a grant with which the caller could regain lost
+	// access.
 	invitee := bus.User{Role: inv.Role, ExpiresAt: inv.Until}
 	if inv.Access != 0 {
 		latestExpiry := inv.ExpiresAt.Add(time.Duration(inv.Access) * time.Second)
@@ -312,8 +320,8 @@ func (c *storeCore) loadRedeemableInvite(ctx context.Context, token string, key 
 	if err != nil {
 		return invite{}, 0, err
 	}
-	// An unknown ID is looked up on every replica. The other rejections look up a nonexistent key too, so that their
-	// timing does not reveal which IDs exist.
+	// Looking up an unknown ID is slow, because it asks every replica. Make the other rejections take as long, by
+	// looking up a nonexistent key, so that their timing does not reveal which IDs exist.
 	reject := func(reason string) (invite, uint64, error) {
 		_, _ = c.Last(ctx, stream.Invites, parsed.id+"x")
 		return invite{}, 0, invalidInviteError(reason)
@@ -345,7 +353,7 @@ func checkInviteCreator(state access.State, i invite) error {
 // must be an active admin or an operator.
 func InvalidInviterReason(state access.State, createdBy string) string {
 	k, err := bus.ParseUserKey(createdBy)
-	if err != nil { // an operator made it on a node, with the ops seed
+	if err != nil { // an operator, who has no user key, made it
 		return ""
 	}
 	u, _, ok := state.User(k)
@@ -360,7 +368,7 @@ func InvalidInviterReason(state access.State, createdBy string) string {
 func AdminLostReason(state access.State, createdBy string, since time.Time) string {
 	creatorKey, err := bus.ParseUserKey(createdBy)
 
-	// An operator's name is not a user key, and has no history to check.
+	// createdBy is not a user key if an operator made the invite. An operator has no history to check.
 	if reason := InvalidInviterReason(state, createdBy); reason != "" || err != nil {
 		return reason
 	}
@@ -386,7 +394,8 @@ func cannotInviteReason(u bus.User, now time.Time) string {
 }
 
 // withdrawInvitesOf withdraws the outstanding single-use invites of a user who is about to become an active admin
-// again. Otherwise the invalidated invites would work again, although their recipients may no longer be welcome.
+// again. Those invites became invalid when the user stopped being an admin. They would now work again, although their
+// recipients may no longer be welcome.
 func (a *Attempt) withdrawInvitesOf(ctx context.Context, admin bus.UserKey) error {
 	invites, err := a.listInvites(ctx)
 	if err != nil {
@@ -398,6 +407,8 @@ func (a *Attempt) withdrawInvitesOf(ctx context.Context, admin bus.UserKey) erro
 		if info.Status == bus.InviteWithdrawn || info.CreatedBy != admin.NKey() || expired {
 			continue
 		}
+
+		// A used invite is still outstanding if its user hasn't finished joining.
 		if info.Status == bus.InviteUsed {
 			if _, _, joined := a.State().User(*info.UsedBy); joined {
 				continue

@@ -74,6 +74,7 @@ func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM, syscall.SIGINT)
 	context.AfterFunc(ctx, stop) // a second signal ends the process immediately
 
+	// The "store" subcommands work directly on nats-server's files. Anything else runs the service.
 	if len(os.Args) > 1 && os.Args[1] == "store" {
 		os.Exit(runStore(ctx, os.Args[2:], os.Stdout, os.Stderr))
 	}

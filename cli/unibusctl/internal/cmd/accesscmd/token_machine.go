@@ -12,8 +12,8 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 )
 
-// addTokenMachine adds the machine user of "token create MACHINE" with its grant, unless the user exists. An existing
-// user gains nothing, so that a script that renews its token cannot undo a revocation or a limit.
+// addTokenMachine handles the MACHINE argument of "token create": it adds that machine user, and grants it the account.
+// If the user exists, nothing changes, so that a script that renews its token cannot undo a revocation or a limit.
 func addTokenMachine(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, m machineAccess) error {
 	account := m.accounts[0]
 	switch _, err := b.User(ctx, string(m.username)); {
@@ -30,7 +30,7 @@ func addTokenMachine(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, m m
 	if err := m.dryRunOnCluster(ctx, a, b, false /* replace */); err != nil {
 		return err
 	}
-	canDisableKey, err := b.CanDisableKeys(ctx)
+	canDisableKey, err := b.CanDisableKeys(ctx) // false for an older cluster
 	if err != nil {
 		return err
 	}
@@ -56,7 +56,7 @@ func addTokenMachine(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, m m
 
 	extent := "full"
 	switch permissions := m.change.Rights; {
-	case permissions == nil:
+	case permissions == nil: // no permission flags
 	case permissions.IsReadOnly():
 		extent = "read-only"
 	case !permissions.Equal(bus.AccountRights{}):
@@ -69,7 +69,9 @@ func addTokenMachine(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, m m
 	return nil
 }
 
-// finishTokenMachineHint returns the commands that give a half-created machine exactly the access that was requested.
+// finishTokenMachineHint returns the commands that give a half-created machine user exactly the access that was
+// requested. For example: "unibusctl user set billing --machine; unibusctl account grant shop billing; then repeat the
+// command".
 func (s *machineSetup) finishTokenMachineHint() bus.ShellLiteral {
 	markCommand := bus.Command("unibusctl user set %s --machine", s.username)
 	if s.disablesKey {

@@ -23,9 +23,11 @@ func (g *growth) targetPKI() pki.Dir { return pki.Dir(g.targetPath("pki")) }
 
 func (g *growth) targetCAFile() string { return g.targetPKI().CACert(pki.ClientCA) }
 
-// adminFiles determines which of the admin's key files must be copied beside the target inventory. files maps each new
-// name to the file's path within the cluster's directory, and p is the admin's profile with the new paths. Files
-// outside the cluster's directory stay where they are.
+// adminFiles is a step in moving a local cluster to separate hosts. It determines which of the admin's key files must
+// be copied from the local cluster's directory (g.Dir) to that of the new inventory. Files outside g.Dir stay where
+// they are.
+//
+// files maps each copy's name to the original's path within g.Dir, and p is the admin's profile with the new paths.
 func (g *growth) adminFiles() (p client.Profile, files map[string]string, err error) {
 	if p, err = client.OpenProfile(g.Getenv, g.Dir); err != nil {
 		return p, nil, err
@@ -48,9 +50,11 @@ func (g *growth) adminFiles() (p client.Profile, files map[string]string, err er
 	return p, files, nil
 }
 
-// checkTargetDir returns an error if the target inventory's directory already holds the keys of another cluster.
+// checkTargetDir returns an error if the directory of the new inventory, to which the local cluster's keys will be
+// copied, already holds the keys of another cluster.
 func (g *growth) checkTargetDir() error {
-	// Root may be reading a service user's directory. With an os.Root, a link there can't lead to root's own files.
+	// This process may run as root while g.Dir belongs to a service user. os.Root keeps a symbolic link there from
+	// leading to root's own files.
 	dir, err := os.OpenRoot(g.Dir)
 	if err != nil {
 		return err
@@ -68,7 +72,7 @@ func (g *growth) checkTargetDir() error {
 		{"pki", "pki/client-ca.crt", "pki/client-ca.crt"},
 		{"admin.nk", "admin.nk", adminFiles["admin.nk"]},
 	} {
-		if check.original == "" || !term.Exists(g.targetPath(check.entry)) {
+		if check.original == "" || !term.Exists(g.targetPath(check.entry)) { // an admin key outside g.Dir isn't copied
 			continue
 		}
 		original, err := dir.ReadFile(check.original)
@@ -85,8 +89,9 @@ func (g *growth) checkTargetDir() error {
 	return nil
 }
 
-// copyKeys copies the cluster's secrets, CAs, admin key and nats.conf beside the target inventory, where the operator
-// of a deployed cluster keeps them. It doesn't replace existing files.
+// copyKeys is a step in moving a local cluster to separate hosts. It copies the cluster's secrets, CAs, admin key and
+// nats.conf beside the target inventory, where the operator of a deployed cluster keeps them. It doesn't replace
+// existing files.
 func (g *growth) copyKeys() error {
 	dir, err := os.OpenRoot(g.Dir)
 	if err != nil {
@@ -104,7 +109,7 @@ func (g *growth) copyKeys() error {
 	if err != nil {
 		return err
 	}
-	files[nodeconf.CommonFile] = nodeconf.CommonFile
+	files[nodeconf.CommonFile] = nodeconf.CommonFile // nats.conf; files maps each copy's name to its original
 	for name, from := range files {
 		if term.Exists(g.targetPath(name)) {
 			continue
@@ -116,14 +121,14 @@ func (g *growth) copyKeys() error {
 	return nil
 }
 
-// copyFiles creates the directory to, and copies the files of the directory from into it. It skips subdirectories,
-// which hold node certificates, because the nodes need new ones for their new addresses.
-func copyFiles(root *os.Root, from, to string) error {
-	entries, err := fs.ReadDir(root.FS(), from)
+// copyFiles creates the directory dst, and copies into it the files of the directory src, which is within root. It
+// skips subdirectories, which hold node certificates, because the nodes need new ones for their new addresses.
+func copyFiles(root *os.Root, src, dst string) error {
+	entries, err := fs.ReadDir(root.FS(), src)
 	if err != nil {
 		return err
 	}
-	if err := os.Mkdir(to, 0o700); err != nil {
+	if err := os.Mkdir(dst, 0o700); err != nil {
 		return err
 	}
 
@@ -131,29 +136,30 @@ func copyFiles(root *os.Root, from, to string) error {
 		if e.IsDir() {
 			continue
 		}
-		if err := copyFile(root, filepath.Join(from, e.Name()), filepath.Join(to, e.Name())); err != nil {
+		if err := copyFile(root, filepath.Join(src, e.Name()), filepath.Join(dst, e.Name())); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// copyFile copies a file within root to the new file to. The copy keeps the original's permissions, limited to 0644.
-func copyFile(root *os.Root, from, to string) error {
-	info, err := root.Stat(from)
+// copyFile copies the file src, which is within root, to the new file dst. The copy keeps the original's permissions,
+// limited to 0644.
+func copyFile(root *os.Root, src, dst string) error {
+	info, err := root.Stat(src)
 	if err != nil {
 		return err
 	}
-	data, err := root.ReadFile(from)
+	data, err := root.ReadFile(src)
 	if err != nil {
 		return err
 	}
-	return term.WriteFile(to, data, info.Mode().Perm()&0o644, false /* force */)
+	return term.WriteFile(dst, data, info.Mode().Perm()&0o644, false /* force */)
 }
 
-// saveOperatorProfile saves a unibusctl profile for the moved cluster that doesn't depend on the local directory, and
-// returns its name: "admin" or, if that is taken, "admin-2" and so on. It selects that profile, unless one for another
-// cluster or user is selected.
+// saveOperatorProfile saves a unibusctl profile for a cluster that has moved from a local directory to separate hosts.
+// It returns the profile's name: "admin" or, if that is taken, "admin-2" and so on. It selects the new profile if none
+// is selected, or if the old local one is.
 func (g *growth) saveOperatorProfile() (name string, err error) {
 	adminProfile, _, err := g.adminFiles()
 	if err != nil {

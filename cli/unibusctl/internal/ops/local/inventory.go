@@ -105,6 +105,7 @@ func (c *Cluster) loadInventory() error {
 		return err
 	}
 
+	// Only a local cluster's inventory begins with this mark. That of a deployed cluster must never be rewritten.
 	if !bytes.HasPrefix(text, []byte(inventoryMark)) {
 		return c.foreignFileError(inventory.FileName)
 	}
@@ -121,8 +122,9 @@ func (c *Cluster) loadInventory() error {
 	return nil
 }
 
-// checkDirUnused returns an error if a new cluster would overwrite or adopt someone else's files. A node's state/
-// directory may exist, because a disk may already be mounted there.
+// checkDirUnused returns an error if a new cluster would overwrite or adopt someone else's files. Files count as a
+// local cluster's own if its state file exists too. A node's state/ directory isn't checked, because a disk may already
+// be mounted there.
 func (c *Cluster) checkDirUnused() error {
 	for _, name := range []string{"profile.json", "admin.nk", "secrets", "pki", "env", "cluster.json", "n1/etc", "n2/etc", "n3/etc"} {
 		if term.Exists(c.path(name)) && !term.Exists(c.path(stateFile)) {
@@ -138,9 +140,9 @@ func (c *Cluster) foreignFileError(name string) error {
 		WithHint("choose an empty directory with --dir")
 }
 
-// plannedNodes returns the nodes of current, with the given public host name and ports applied to those that are still
-// local. An empty host or nil ports keeps the existing values. If current is nil, it starts from three new nodes on
-// loopback.
+// plannedNodes returns the nodes that a local cluster's inventory should list. It applies the given public host name
+// and ports to the nodes of current, except for those that have moved to other hosts. An empty host or nil ports keeps
+// the existing values. If current is nil, it starts from three new nodes on loopback.
 func plannedNodes(current *inventory.Inventory, host string, ports []inventory.Ports) []inventory.Node {
 	var planned []inventory.Node
 	if current != nil {

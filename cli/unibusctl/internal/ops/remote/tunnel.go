@@ -67,20 +67,20 @@ func (h *Host) dialTunnel(ctx context.Context, address string) (net.Conn, error)
 	return nil, err
 }
 
-// relay runs cmd, an ssh call of relayCommand, and copies data between it and conn until it exits. It closes connected
-// once the node has reached the port. It returns nil if the port closed the connection, and an error that matches
-// ErrNoTunnel if ssh itself failed.
+// relay runs cmd, an ssh call that makes a node connect to a TCP port (see relayCommand), and copies data between it
+// and conn until it exits. It closes connected once the node has reached the port. It returns nil if the port closed
+// the connection, and an error that matches ErrNoTunnel if ssh itself failed.
 func relay(cmd *exec.Cmd, conn net.Conn, connected chan<- struct{}) error {
 	stderr := limitedBuffer{limit: maxStderrBytes, discardOverflow: true}
 	cmd.Stderr = &stderr
-	cmd.WaitDelay = time.Second // a shared connection of ssh may keep stderr open
+	cmd.WaitDelay = time.Second // with ssh's connection sharing, another process may keep stderr open
 	stdin, inErr := cmd.StdinPipe()
 	stdout, outErr := cmd.StdoutPipe()
 	if err := errors.Join(inErr, outErr); err != nil {
 		return fmt.Errorf("%w: %w", ErrNoTunnel, err)
 	}
 
-	cmd.Cancel = func() error { // a shared connection would keep the pipes open
+	cmd.Cancel = func() error { // close the pipes, which a shared ssh connection would keep open
 		_ = stdin.Close()
 		_ = stdout.Close()
 		return cmd.Process.Kill()
