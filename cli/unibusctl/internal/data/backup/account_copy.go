@@ -21,7 +21,8 @@ func readOnlyCopySettings(name string) jsapi.Fields {
 	}
 }
 
-// r.Stream is the original name of the stream, and r.As the new one. Both must be buckets of the same kind.
+// renameSubject adapts a message's subject if a key-value bucket or object store is restored under another name,
+// because clients derive the subjects from the bucket's name. Other messages are returned unchanged.
 func (r *StreamReport) renameSubject(m streamio.Message) streamio.Message {
 	// r.Stream is the original name of the stream, and r.As the new one. Both must be buckets of the same kind.
 	for streamPrefix, subjectPrefix := range map[string]string{"KV_": "$KV.", "OBJ_": "$O."} {
