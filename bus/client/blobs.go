@@ -146,8 +146,8 @@ func (r *stableReader) Seek(offset int64, whence int) (int64, error) {
 	return r.offset, err
 }
 
-// Read reads from the content, but no further than the first pass did. It fails if the content has become shorter or
-// has changed since that pass.
+// Read reads from the content, which is read in several passes. The first pass records the size and digest. A later
+// pass reads no further than that size, and fails if the content has become shorter or has changed.
 func (r *stableReader) Read(p []byte) (int, error) {
 	if r.offset >= r.size {
 		return 0, io.EOF

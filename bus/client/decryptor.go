@@ -35,7 +35,7 @@ func (d *decryptor) decryptAndCheck(ctx context.Context, sender bus.UserKey, top
 }
 
 // fetchAndDecrypt decrypts a message, and fetches its key from the servers if the key is not cached. storedBy is a
-// local time at which the message was already stored; it is used only in durable rooms (see decryptStored).
+// local time by which the message had been stored. It is used only in durable rooms (see decryptStored).
 func (d *decryptor) fetchAndDecrypt(
 	ctx context.Context, sender bus.UserKey, topic string, raw []byte, storedBy time.Time,
 ) (seal.Message, error) {
@@ -47,8 +47,8 @@ func (d *decryptor) fetchAndDecrypt(
 }
 
 // checkOrder takes the result (m and err) of decrypting a message, and returns the payload unless decryption failed or
-// the message is stale or replayed. It raises a security alert for such messages, and if one of the sender's messages
-// is missing or late. It must be called in order of arrival.
+// the message is stale or replayed. It raises a security alert for such messages. It also raises one if the sender's
+// message counter shows that a message is missing or late. It must be called in order of arrival.
 func (d *decryptor) checkOrder(sender bus.UserKey, m seal.Message, err error) ([]byte, error) {
 	if err == nil {
 		err = d.checkFreshness(sender, m)
@@ -69,7 +69,7 @@ func (d *decryptor) checkOrder(sender bus.UserKey, m seal.Message, err error) ([
 	}
 
 	switch {
-	case order.Missing > 0 && !d.isFiltered:
+	case order.Missing > 0 && !d.isFiltered: // gaps are expected if the subscription filters topics
 		// Some of the sender's messages are missing. Attribute as many as possible to deletions that the servers have
 		// reported.
 		deleted := min(order.Missing, d.deleted)
@@ -134,8 +134,9 @@ func (r *roomKeys) fetchEpoch(ctx context.Context, sender bus.UserKey, epoch uin
 	return r.lookupEpoch(ctx, sender, epoch)
 }
 
-// checkFreshness rejects a message whose timestamp is too far from now, or that is encrypted with an outdated room key.
-// Such a message is a replay, or comes from a removed member. The check does not apply in durable rooms.
+// checkFreshness rejects a message whose timestamp is too far from now, or that is encrypted with a room key that was
+// replaced more than oldEpochGrace ago. Such a message is a replay, or comes from a removed member. The check does not
+// apply in durable rooms, whose stored messages may be of any age.
 func (d *decryptor) checkFreshness(sender bus.UserKey, m seal.Message) error {
 	if !d.isNonDurable {
 		return nil

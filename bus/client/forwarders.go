@@ -16,8 +16,10 @@ func (c *Client) Forwarder(ctx context.Context, id bus.RoomID, name bus.HookName
 }
 
 // UpdateForwarder replaces the stored state of a forwarder (a worker that delivers a room's messages elsewhere),
-// provided that its revision still equals revision. Otherwise it returns a bus.Conflict error. The conflict may be with
-// the caller's own write, if the response to that write was lost.
+// provided that its revision still equals revision. It returns the new state and the node's current time.
+//
+// If the revision differs, it returns a bus.Conflict error. The conflict may be with the caller's own write, if the
+// response to that write was lost.
 func (c *Client) UpdateForwarder(
 	ctx context.Context, id bus.RoomID, name bus.HookName, state bus.Forward, revision uint64,
 ) (bus.ForwardInfo, time.Time, error) {

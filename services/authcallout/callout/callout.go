@@ -173,13 +173,14 @@ func New(cfg Config) (*Service, error) {
 }
 
 // Listen subscribes to authorization requests on conns, which must be connections to account AUTH. Until Join is
-// called, the Service decides no logins, and only closes those that no other instance decides.
+// called, the Service neither approves nor rejects logins. It only closes the connection of a client that no other
+// instance answers, so that the client retries.
 func (s *Service) Listen(conns ...*nats.Conn) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
 	for _, nc := range conns {
-		sub, err := nc.QueueSubscribe(Subject, Queue+"-"+s.cfg.Node, s.handleRequest)
+		sub, err := nc.QueueSubscribe(Subject, Queue+"-"+s.cfg.Node, s.handleRequest) // a queue group per node, so every node gets each request
 		if err == nil {
 			s.subs = append(s.subs, sub)
 			err = sub.SetPendingLimits(maxQueuedRequests, 64<<20)
@@ -223,8 +224,8 @@ func (s *Service) enqueue(job authJob) {
 }
 
 // Run handles authorization requests until ctx is canceled, with one worker per CPU. It then finishes the queued
-// requests and waits until every response has been used by a server or has expired. The caller may release the View's
-// lease after Run returns.
+// requests and waits until every response has been used by a server or has expired. Only after that may the caller
+// release the lease on the cached access records, because those responses rely on it.
 func (s *Service) Run(ctx context.Context) {
 	var workers sync.WaitGroup
 	stop := make(chan struct{})
@@ -247,7 +248,7 @@ func (s *Service) Run(ctx context.Context) {
 }
 
 // leaveAndDrain drains the subscriptions for authorization requests, and waits up to Deadline until every request
-// already sent to this instance is queued.
+// already sent to this instance is queued. It then calls Leave, so that this instance stops claiming requests.
 func (s *Service) leaveAndDrain() {
 	s.mu.Lock()
 	subs := s.subs
@@ -275,7 +276,8 @@ func (s *Service) leaveAndDrain() {
 	}
 }
 
-// runWorker handles queued authorization requests. Once stop is closed, it handles those that remain and returns.
+// runWorker handles queued authorization requests. s.jobs.ready has one token for each. Once stop is closed, it handles
+// those that remain and returns.
 func (s *Service) runWorker(ctx context.Context, stop <-chan struct{}) {
 	for {
 		select {
@@ -295,19 +297,22 @@ func (s *Service) runWorker(ctx context.Context, stop <-chan struct{}) {
 }
 
 // handleJob handles one queued authorization request. It checks that the request is genuine and still wanted,
-// identifies the client, and then has the login decided and answered. Other auth service instances receive the same
-// request, and may announce with a claim that they are handling it.
+// identifies the client, and then has the login decided and answered.
+//
+// Every auth service instance receives the same request, and announces with a claim that it is handling it. The
+// instance on the requesting server's node is the primary. The others are standbys, which take over if no claim
+// arrives.
 func (s *Service) handleJob(ctx context.Context, job authJob) {
 	s.cfg.Metrics.queueDepth.Set(float64(s.jobs.depth()))
 	now := s.cfg.Now()
 	s.dispatch.markProgress(now)
 
-	if job.observeOnly {
+	if job.observeOnly { // this instance may not decide logins at present
 		s.observeJob(job, now)
 		return
 	}
-	// On an overloaded cluster claims arrive late, and each request would be handled three times, so check again. Only
-	// a claim from the instance on the server's own node counts here, or two standbys could both skip the request.
+	// A standby checks once more for a claim, because on an overloaded cluster claims arrive late, and each request
+	// would be handled three times. Only the primary's claim counts here, or two standbys could both skip the request.
 	if job.isStandby && s.dispatch.claimedByPrimary.has(job.msg.Reply) {
 		s.withdrawClaim(job)
 		return
@@ -327,7 +332,8 @@ func (s *Service) handleJob(ctx context.Context, job authJob) {
 		return
 	}
 
-	// This login has already been closed or abandoned, and the server is asking about it again.
+	// This login has already been closed or abandoned, but the server is asking about it again, and would hang without
+	// an answer.
 	if s.closer.finished.has(authReq.key()) {
 		s.unblockServer(job, authReq)
 		return
@@ -342,7 +348,7 @@ func (s *Service) handleJob(ctx context.Context, job authJob) {
 	}
 
 	// Find out who the client is.
-	authReq.clientName, authReq.isProbe = probe.Verify(authReq.clientName, s.cfg.ProbeKeys, now)
+	authReq.clientName, authReq.isProbe = probe.Verify(authReq.clientName, s.cfg.ProbeKeys, now) // a probe is one of unibus's own test logins
 	identity, rejection, ok := s.identify(authReq)
 	switch {
 	case !ok && rejection.noResponse:
@@ -357,8 +363,8 @@ func (s *Service) handleJob(ctx context.Context, job authJob) {
 	authReq.loginDescription = identity.describeLogin()
 	s.signalExpectedKey(identity.User)
 
-	// Close the login, so that the client retries, if its server's existing connections haven't been checked since an
-	// outage, or if the user is connecting too often.
+	// Close the login without an answer, so that the client retries, in two cases: after an outage its server still has
+	// connections that weren't checked against current permissions (IsSwept), or the user is connecting too often.
 	if s.cfg.IsSwept != nil && !s.cfg.IsSwept(authReq.serverName) {
 		s.withholdResponse(job, authReq, closeOutcome("unswept", nil), nil)
 		return
@@ -368,7 +374,7 @@ func (s *Service) handleJob(ctx context.Context, job authJob) {
 		return
 	}
 
-	if identity.tokenID == "" && s.cfg.BackupKeys.has(authReq.nkey) {
+	if identity.tokenID == "" && s.cfg.BackupKeys.has(authReq.nkey) { // the keys that make backups have no user record
 		s.replyToBackup(job, authReq, identity)
 		return
 	}
@@ -379,9 +385,9 @@ func (s *Service) handleJob(ctx context.Context, job authJob) {
 // would otherwise keep the socket for 25 s, while the client opens others.
 func (s *Service) shed(job authJob) {
 	s.cfg.Metrics.shed.Inc()
-	s.withdrawClaim(job)
+	s.withdrawClaim(job) // tells the other instances that this one won't answer
 
-	if s.cfg.Now().Sub(job.received) > maxRequestAge { // too old to be closed safely: see decideClose
+	if s.cfg.Now().Sub(job.received) > maxRequestAge { // too old to close safely, because another instance may have admitted it meanwhile
 		return
 	}
 	if authReq, err := s.decoder.open(job.msg); err == nil {
@@ -394,7 +400,7 @@ func (s *Service) shed(job authJob) {
 // connection to be closed if no other instance answers. It counts and logs nothing, because normally another instance
 // does answer.
 func (s *Service) observeJob(job authJob, now time.Time) {
-	if now.Sub(job.received) > Deadline || s.dispatch.claimed.has(job.msg.Reply) {
+	if now.Sub(job.received) > Deadline || s.dispatch.claimed.has(job.msg.Reply) { // too old, or another instance has announced that it is handling the request
 		return
 	}
 
@@ -418,8 +424,9 @@ func (s *Service) decideAndReply(ctx context.Context, job authJob, authReq *auth
 		return
 	}
 
-	// The denial may be based on stale data, so bring the View up to date with a barrier write, and decide again. The
-	// barrier runs outside the workers, so that a flood of unknown keys cannot delay registered users.
+	// The denial may be based on stale data, so bring the View up to date with a barrier (a write that it waits to read
+	// back), and decide again. The barrier runs outside the workers, so that a flood of unknown keys cannot delay
+	// registered users.
 	select {
 	case s.barrierSlots <- struct{}{}:
 	default:
@@ -439,7 +446,7 @@ func (s *Service) decideAndReply(ctx context.Context, job authJob, authReq *auth
 			verdict = s.evaluate(identity)
 		}
 
-		if verdict.outcome.reason == reasonUnknown {
+		if verdict.outcome.reason == reasonUnknown { // during a restore, for example, an unknown client should retry
 			verdict.outcome = s.rejectOrCloseUnknown(authReq, verdict.outcome)
 		}
 		s.replyWithinLimits(ctx, job, authReq, identity, releaseHold, verdict)
@@ -454,8 +461,9 @@ type decision struct {
 	outcome     outcome
 }
 
-// evaluate decides an authorization request from the in-memory View, without I/O. If the View has no lease, its data
-// may be stale, and the outcome is to close the login.
+// evaluate decides an authorization request from the View, the cache of access records, without I/O. If the View has no
+// lease, its data may be stale. The outcome is then to close the connection without an answer, so that the client
+// retries.
 func (s *Service) evaluate(identity Request) decision {
 	leaseExpiry, held := s.view.Lease()
 	if !held {
@@ -467,8 +475,9 @@ func (s *Service) evaluate(identity Request) decision {
 	return decision{userAccess, leaseExpiry, out}
 }
 
-// reply sends the authorization response for verdict, unless its outcome is to send none. It calls releaseHold, which
-// lets changes to the user be acknowledged again, once no server can act on the response.
+// reply sends the authorization response for verdict, unless its outcome is to send none. The caller has set a hold,
+// which keeps changes to the user from being acknowledged while this decision can still take effect. reply calls
+// releaseHold once no server can act on the response.
 func (s *Service) reply(job authJob, authReq *authRequest, identity Request, releaseHold func(), verdict decision) {
 	isHoldHandedOver := false
 	defer func() {
@@ -488,7 +497,8 @@ func (s *Service) reply(job authJob, authReq *authRequest, identity Request, rel
 		return
 	}
 
-	// Build the approval for the kind of account that the client gets.
+	// Build the approval for the kind of account that the client gets: an application account, or the one with the
+	// rooms. A suspended user is admitted too, but only to an account in which they wait.
 	now := s.cfg.Now()
 	isAlreadyAdmitted := s.dispatch.admittedConns.has(authReq.key())
 	expires := responseExpiry(now, verdict.leaseExpiry, isAlreadyAdmitted)
@@ -508,14 +518,16 @@ func (s *Service) reply(job authJob, authReq *authRequest, identity Request, rel
 		s.recordOutcome(job, authReq, noResponseOutcome("mint", err), userAccess)
 		return
 	}
-	// The process may have been paused since the lease was checked, so check it again. If a pause comes after this
-	// line, the response's own expiry makes it void.
+	// The decision is valid only under the lease on the cached access records. The process may have been paused since
+	// the lease was checked, so check it again. If a pause comes after this line, the response's own expiry makes it
+	// void.
 	if _, held := s.view.Lease(); !held {
 		s.withholdResponse(job, authReq, closeOutcome("lease_lost", nil), userAccess)
 		return
 	}
 
-	// Keep the hold until the server reports the connection, or the response expires.
+	// Keep the hold until the server reports the connection, or the response expires. The callback runs in the second
+	// case.
 	isHoldHandedOver = true
 	cancelInflight := s.inflight.add(authReq.key(), releaseHold, expires.Sub(now)+expiryMargin, func() {
 		if !isAlreadyAdmitted {
@@ -537,20 +549,22 @@ func (s *Service) reply(job authJob, authReq *authRequest, identity Request, rel
 	s.recordOutcome(job, authReq, noResponseOutcome("reply", err), userAccess)
 }
 
-// responseExpiry returns the time until which a server may accept a login approval. isAlreadyAdmitted says that the
-// server has admitted this connection before.
+// responseExpiry returns the time until which a server may accept a login approval. leaseExpiry is when the lease on
+// the cached access records ends, after which the decision may be outdated. isAlreadyAdmitted is true if the server has
+// admitted this connection before.
 func responseExpiry(now, leaseExpiry time.Time, isAlreadyAdmitted bool) time.Time {
 	leaseLeft := leaseExpiry.Sub(now)
 	shortTTL := min(responseTTL, leaseLeft) // a response must not outlive the lease on which it is based
 
 	// An approval delays changes to its user until it expires or, normally much sooner, the server sends a connect
-	// event. For a connection that is already admitted no event may come, so keep the response short.
+	// event. For a connection that is already admitted no event may come, so let the approval expire soon.
 	if isAlreadyAdmitted {
 		return now.Add(shortTTL)
 	}
 
-	// After the expiry, the server rejects the client as if its credential were wrong. So the response lasts as long as
-	// the lease allows on a server whose clock is behind.
+	// Otherwise let it last as long as is safe, because a slow server that sees an expired approval rejects the client
+	// as if its credential were wrong. Subtract maxClockSkew, so that it ends within the lease even on a server whose
+	// clock is behind.
 	return now.Add(max(shortTTL, leaseLeft-maxClockSkew))
 }
 
@@ -575,9 +589,11 @@ func (s *Service) deny(job authJob, authReq *authRequest, out outcome, userAcces
 	s.recordOutcome(job, authReq, out, userAccess)
 }
 
-// recordOutcome writes the outcome of an authorization request to the log, the metrics and the audit log. The logged
-// key is only what the client claimed, unless the result is allow or the reason concerns the user's record. authReq is
+// recordOutcome writes the outcome of an authorization request to the log, the metrics and the audit log. authReq is
 // nil if the request did not come from a genuine server, and userAccess is nil if it wasn't looked up.
+//
+// Don't trust the logged key in general: it is what the client claimed. It has been verified only if the login was
+// allowed, or was rejected because of the user's record.
 func (s *Service) recordOutcome(job authJob, authReq *authRequest, out outcome, userAccess *access.Access) {
 	now := s.cfg.Now()
 	took := now.Sub(job.received)

@@ -79,7 +79,7 @@ func describeChange(item Item, before, after string) (Effect, string) {
 		return Alters, "replace " + item.Name()
 	case Templates:
 		return Alters, "generate the configuration as this release does"
-	case Rollback:
+	case Rollback: // before names the rollback that is in effect
 		return Alters, "undo the rollback " + before
 	}
 	return Alters, "change " + string(item) // a kind of item from a later release
@@ -106,10 +106,10 @@ func describeAccountOrNode(item Item, before, after string) (Effect, string) {
 // password.
 var plainValuePattern = regexp.MustCompile(`^[\w.,:*-]{0,60}$`)
 
-// describeSetting classifies and describes a change to the inventory setting key. It leaves out values that might
-// contain a password.
+// describeSetting classifies and describes a change of the inventory setting key from before to after. It leaves out
+// values that might contain a password.
 func describeSetting(key, before, after string) (Effect, string) {
-	if key == inventory.MetricsHashesKey {
+	if key == inventory.MetricsHashesKey { // a list of secret hashes; removing any one ends some access
 		isRemoved := func(hash string) bool { return !strings.Contains(after, hash) }
 		if slices.ContainsFunc(strings.FieldsFunc(before, func(r rune) bool { return r == ',' || r == ' ' }), isRemoved) {
 			return Ends, "remove a secret with which Prometheus scrapes the nodes"

@@ -202,9 +202,12 @@ func EvaluateHealth(health []Health, streams []StreamHealth, writes map[string]e
 }
 
 // DescribeWait returns a progress line that says which nodes or streams aren't ready yet. It is EvaluateHealth's status
-// line without the severity or any suggested repair, because most of these problems clear within seconds.
+// line without the severity or any suggested repair, because most of these problems clear within seconds. writes holds
+// the errors of test writes, by stream.
 func DescribeWait(health []Health, streams []StreamHealth, writes map[string]error) string {
 	v := assessReadiness(health, streams, writes)
+
+	// Remove the suggested repairs, which are in Next and after fixSeparator in the description.
 	for i := range v.Problems {
 		v.Problems[i].What, _, _ = strings.Cut(v.Problems[i].What, fixSeparator)
 		v.Problems[i].Next = ""
@@ -333,7 +336,7 @@ func (v Verdict) streamProblems(streams []StreamHealth, writeErrors map[string]e
 	}
 
 	for _, name := range slices.Sorted(maps.Keys(writeErrors)) {
-		what := term.Reworded("stream %s accepts no writes: %v", "stream %s takes no write: %v", name, writeErrors[name])
+		what := term.Reworded("stream %s accepts no writes: %v", "stream %s takes no write: %v", name, writeErrors[name]) // the current wording, and the released one that scripts rely on
 		problems = append(problems, Problem{
 			Kind:     ProblemBrokenStream,
 			Code:     condition.InternalStreamFails,
