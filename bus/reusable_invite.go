@@ -38,7 +38,7 @@ func (r InviteReuse) Validate() error {
 	isValidPeriod := func(seconds int64) bool {
 		return seconds == 0 || (int64(MinAbsence/time.Second) <= seconds && seconds <= int64(MaxAbsence/time.Second))
 	}
-	prefix, hasStar := strings.CutSuffix(r.Handles, "*")
+	prefix, hasStar := strings.CutSuffix(r.Handles, "*") // Handles is the username pattern
 
 	switch {
 	case r.MaxUses < 1 || r.MaxUses > MaxInviteUses:

@@ -16,7 +16,7 @@ func (s State) DependentRooms(c Change) (rooms []bus.RoomID) {
 
 	for _, user := range s.Affected(c) {
 		for e := range withPrefix(s.table.memberships, user.Hex()+" ") {
-			if e.member == nil || e.member.fields.Through != c.Room {
+			if e.member == nil || e.member.fields.Through != c.Room { // Through names the room on which a membership depends
 				continue
 			}
 

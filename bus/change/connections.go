@@ -81,14 +81,17 @@ func (s *serverClient) addLeaseHolderNodes(nodes []string) []string {
 	return nodes
 }
 
-// sweepTimeoutAfter returns how long to wait for the nodes' servers after a change with these acknowledgements. It
-// allows more time if every server is known to be running. An auth service acknowledges through the server of its own
+// sweepTimeoutAfter returns how long to wait for the nodes' servers to list and close connections after an access
+// change. acks says which services have acknowledged the change.
+//
+// The short timeout applies if a server may be dead, so that it doesn't hold up the change. The long one applies if
+// every server is known to be running, and can only be busy. An auth service acknowledges through the server of its own
 // node, so that server was running a moment ago.
 func sweepTimeoutAfter(acks lease.Proven, nodes []string) time.Duration {
 	hasNotAcked := func(node string) bool {
 		return !slices.ContainsFunc(acks.Acked, func(h lease.Holder) bool { return h.Service == "authcallout" && h.Node == node })
 	}
-	if len(acks.Released) > 0 || slices.ContainsFunc(nodes, hasNotAcked) {
+	if len(acks.Released) > 0 || slices.ContainsFunc(nodes, hasNotAcked) { // Released: services that gave up their lease instead of acknowledging
 		return sweepTimeout
 	}
 	return busySweepTimeout
@@ -96,7 +99,8 @@ func sweepTimeoutAfter(acks lease.Proven, nodes []string) time.Duration {
 
 // listConnections asks the servers for the connections of a user, or of all users if user is zero. If node is not
 // empty, the result covers only that node. In leafAccounts it also finds leaf node connections that are still being set
-// up. Servers that don't respond within timeout are listed in the result's Missing field.
+// up. The result's Whole field has the list from each server that answered in full, and Missing names those that didn't
+// within timeout.
 func (s *serverClient) listConnections(
 	ctx context.Context, user bus.UserKey, node string, timeout time.Duration, leafAccounts ...bus.AppAccount,
 ) (sys.ConnectionLists, error) {
@@ -180,7 +184,7 @@ func (s *Store) Connections(ctx context.Context, query bus.ConnectionQuery) (bus
 	if result.Missing == nil {
 		result.Missing = []string{}
 	}
-	result.Servers = fmt.Sprintf("%d/%d", len(lists.Whole), len(lists.Whole)+len(lists.Missing))
+	result.Servers = fmt.Sprintf("%d/%d", len(lists.Whole), len(lists.Whole)+len(lists.Missing)) // servers that answered, out of all; Whole holds the complete lists
 
 	for _, listing := range lists.Whole {
 		for _, conn := range listing.Rows {
@@ -192,7 +196,7 @@ func (s *Store) Connections(ctx context.Context, query bus.ConnectionQuery) (bus
 			if !known && query.User == "" {
 				continue // a service, or an unknown user, whose connections the auth services close
 			}
-			login := access.ReadSession(conn.Tags, conn.Start, conn.IsSuspended()).Login
+			login := access.ReadSession(conn.Tags, conn.Start, conn.IsSuspended()).Login // the connection's tags say how the user logged in
 			if query.Account != "" && login.Account != query.Account {
 				continue
 			}
@@ -217,7 +221,7 @@ func (s *Store) Connections(ctx context.Context, query bus.ConnectionQuery) (bus
 		streamQuery.User = &user
 	}
 	publishStreams, missingNodes := s.core.servers.queryPublishStreams(ctx, streamQuery)
-	addPublishStreams(&result, publishStreams, missingNodes, func(c *bus.ConnectionInfo) bool {
+	addPublishStreams(&result, publishStreams, missingNodes, func(c *bus.ConnectionInfo) bool { // the callback completes each entry, and reports whether to list it
 		u, _, _ := state.User(c.SignPub)
 		c.Handle = u.Handle
 		c.Machine = u.Machine
@@ -282,8 +286,8 @@ func (s *Store) Kick(ctx context.Context, user bus.UserKey, node string, cid uin
 }
 
 // closeConnections closes the connections in lists for which mustClose returns true, and adds their number to
-// res.Closed. It records in res.Swept which servers confirmed, and which are missing. It gives up once timeout passes
-// without a confirmation from any server.
+// res.Closed. It records in res.Swept which servers have closed all such connections (Answered), and which haven't
+// (Missing). It gives up once timeout passes without a confirmation from any server.
 func (s *serverClient) closeConnections(
 	ctx context.Context, res *Result, lists sys.ConnectionLists, timeout time.Duration, mustClose func(sys.Connection) bool,
 ) {

@@ -170,8 +170,9 @@ func ForNewAccount() (values bus.AppAccountLimits) {
 	return values
 }
 
-// Lacking returns an inventory setting, such as "disk=300MB", for each JetStream limit in limits that is lower than
-// needed. The value of each setting comes from advised.
+// Lacking returns an inventory setting, such as "disk=300MB", for each JetStream limit of an account that is too low.
+// limits holds the account's current limits, needed the minimum, and advised the values to suggest, which may be
+// higher.
 func Lacking(limits, needed, advised jsapi.AccountLimits) (settings []string) {
 	for _, l := range All() {
 		if l.jetStreamValue == nil {

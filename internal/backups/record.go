@@ -108,8 +108,8 @@ func (s StateCursor) key() string {
 	return fmt.Sprintf("%s%x", cursorKeyPrefix, sum[:8])
 }
 
-// Load returns the stored cursor, with its revision for Store. If none is stored or it can't be decoded, the cursor is
-// not enabled.
+// Load returns the stored cursor, which says how far the scheduled state backups have copied, with the revision to pass
+// to Store. If none is stored or it can't be decoded, it returns an empty cursor, which counts as not enabled.
 func (s StateCursor) Load(ctx context.Context) (cursor rescue.StateCursor, err error) {
 	stored, err := load(ctx, s.Conn, s.key())
 	if err != nil {
@@ -134,8 +134,9 @@ func (s StateCursor) Store(ctx context.Context, c rescue.StateCursor) (uint64, e
 	return store(ctx, s.Conn, s.key(), data, c.Revision)
 }
 
-// load returns the latest value of a backup history key, which is kept in the invites bucket. If the key is missing, it
-// returns an empty message.
+// load returns the latest value of a backup history key. If the key is missing, it returns an empty message. The
+// history is kept in the invites bucket because backups omit that bucket, so a restored cluster counts as not yet
+// backed up.
 func load(ctx context.Context, nc *nats.Conn, key string) (m *jetstream.RawStreamMsg, err error) {
 	defer func() {
 		if err != nil {
@@ -160,8 +161,8 @@ func load(ctx context.Context, nc *nats.Conn, key string) (m *jetstream.RawStrea
 	return s.GetLastMsgForSubject(ctx, subject)
 }
 
-// store writes a backup history key, which is kept in the invites bucket, and returns its new revision. It returns a
-// bus.Conflict error if the key is no longer at the given revision.
+// store writes a backup history key, and returns its new revision. It returns a bus.Conflict error if the key is no
+// longer at the given revision. The history is kept in the invites bucket, because backups omit that bucket.
 func store(ctx context.Context, nc *nats.Conn, key string, data []byte, revision uint64) (uint64, error) {
 	ctx, cancel := context.WithTimeout(ctx, 2*stream.WriteTimeout)
 	defer cancel()

@@ -62,7 +62,8 @@ func (s *Store) writeLedger(r *replica, sync bool) error {
 	return err
 }
 
-// listLedgers returns the file information of each saved ledger, by stream ID.
+// listLedgers returns the file information of each saved ledger (a replica's last verified state), by stream ID. The
+// ledgers of application streams and of unibus's own streams are in separate directories.
 func (s *Store) listLedgers() (map[string]fileInfo, error) {
 	ids, err := listIDs(s.accountLedgerDir())
 	names, listErr := listDir(s.ledgerDir())

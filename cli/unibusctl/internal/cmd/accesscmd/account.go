@@ -115,8 +115,8 @@ func (f *permissionFlagSet) permissions() (*bus.AccountRights, error) {
 	}
 
 	// Collect each kind of access that the flags ask for. There must be at most one.
-	hasPatterns := !f.publish.IsZero() || !f.subscribe.IsZero() || restricted.IsExtended()
-	if f.full && !hasPatterns { // together with patterns, --full only drops the earlier patterns
+	hasPatterns := !f.publish.IsZero() || !f.subscribe.IsZero() || restricted.IsExtended() // IsExtended covers presets, responses and a private inbox
+	if f.full && !hasPatterns {                                                            // together with patterns, --full only drops the earlier patterns
 		candidates = append(candidates, bus.AccountRights{Mode: bus.AccountFull})
 	}
 	if f.subscribeOnly {
@@ -229,7 +229,7 @@ func accountGrantCommand(a *cmdutil.App) *cli.Command {
 			o.change.Rights = flagChange.Rights
 			o.change.Amend = flagChange.Amend
 
-			if o.change.FollowGroups && (o.expires != nil || o.change != bus.GrantChange{FollowGroups: true}) {
+			if o.change.FollowGroups && (o.expires != nil || o.change != bus.GrantChange{FollowGroups: true}) { // any other field that is set came from another flag
 				return term.Usagef("--follow-groups can't be combined with other flags. Run the command with only --follow-groups, then " +
 					"run it again to set any limits")
 			}
@@ -342,10 +342,10 @@ func describeGrant(g bus.GrantInfo) string {
 	if g.GrantedBy == bus.SSOActor {
 		text += ", through a group"
 	}
-	if g.Limited {
+	if g.Limited { // an admin has narrowed what the groups give
 		text += ", limited"
 	}
-	if g.Default {
+	if g.Default { // the user's default account
 		text += ", default"
 	}
 	if g.Afterwards != nil {
@@ -369,7 +369,7 @@ func describeAccountAccess(granted bus.AccountAccess) string {
 // describeGroupLimit describes, on one line, a limit that an admin has put on what a user's single sign-on groups give
 // them in an account.
 func describeGroupLimit(l bus.GroupLimit) string {
-	text := "revoked, whatever their groups give"
+	text := "revoked, whatever their groups give" // without Rights, the limit is a revocation
 	if l.Rights != nil {
 		text = "their groups give at most: " + l.Rights.String()
 	}

@@ -84,7 +84,7 @@ func (r *Restorable) LoginTokens(revoked []string, now time.Time) (tokens []resc
 	revokedKeys, _ := resolveRevokedKeys(r.snap, revoked) // CheckUsersExist reports unknown names
 	for _, u := range r.snap.Users().Users() {
 		for _, t := range u.LoginTokens() {
-			if u.TokenEnd(t, now) == "" && !slices.Contains(revokedKeys, u.Key) {
+			if u.TokenEnd(t, now) == "" && !slices.Contains(revokedKeys, u.Key) { // an empty TokenEnd means that the token works
 				tokens = append(tokens, rescue.RestoredToken{ID: t.ID, Name: t.Name, Handle: u.Handle, Account: t.Account, ExpiresAt: t.ExpiresAt})
 			}
 		}
@@ -147,18 +147,20 @@ func (r *Restorable) unknownParts() []PartCount {
 	})
 }
 
-// Restore writes the backup into the cluster of live, which must have a raw View. It records the restore in the audit
-// log and waits until all three nodes have the data.
+// Restore writes the backup into the cluster that live is connected to, whose View must keep raw records. It records
+// the restore in the audit log and waits until all three nodes have the data.
 //
-// Restore first checks that everything can be written. Then it writes the contents of rooms, and the records last,
-// because the records grant access to those contents. If rooms is nil, it restores only records. logf reports progress.
-// After an error, repeating the call resumes the restore. A stream of an application account that fails does not end it: see
-// [Report.StreamsError].
+// Restore first checks that everything can be written. Then it writes the contents of rooms, and last the records of
+// users, rooms and members, because those grant access to the contents. If rooms is nil, it restores only records. logf
+// reports progress.
+//
+// After an error, repeating the call resumes the restore. A failure in one stream of an application account doesn't
+// stop the rest: see [Report.StreamsError].
 func (r *Restorable) Restore(
 	ctx context.Context, live *admin.Live, rooms *Rooms, o Options, logf func(format string, args ...any),
 ) (Report, error) {
 	started := time.Now()
-	r.blocks.countReads(ctx)
+	r.blocks.countReads(ctx) // reading the backup counts as progress
 	out := Report{
 		File: r.path, CreatedAt: r.CreatedAt, SHA256: r.Digest, DryRun: o.DryRun, Contents: []*RoomReport{},
 		Unknown: r.unknownParts(),
@@ -173,6 +175,9 @@ func (r *Restorable) Restore(
 	if out.RestoreReport, err = rescue.Restore(ctx, live.View, live.Store, r.snap, recordOptions); err != nil {
 		return out, err
 	}
+
+	// Collect warnings: machine users whose keys a revoked user may still have, and keys that may have been disabled
+	// since the backup.
 	if len(recordOptions.Revoked) > 0 {
 		out.Machines = findKnownMachines(r.snap.Users(), recordOptions.Revoked)
 	}
@@ -200,7 +205,7 @@ func (r *Restorable) Restore(
 
 	// Describe the restore for the audit log.
 	detail := fmt.Sprintf("backup of %s sha256 %s", r.CreatedAt.UTC().Format(time.RFC3339), r.Digest)
-	if r.state != nil {
+	if r.state != nil { // a newer backup of only the records overlays this one
 		out.StateBackup = &r.state.StateFile
 		out.Contents = append(out.Contents, r.state.skipped...)
 		detail += fmt.Sprintf(", state of %s sha256 %.32s", r.state.CreatedAt.UTC().Format(time.RFC3339), r.state.SHA256)
@@ -229,7 +234,7 @@ func (r *Restorable) Restore(
 		if err == nil {
 			err = accounts.write(ctx)
 		}
-		defer r.allowForRecords(ctx)()
+		defer r.allowForRecords(ctx)() // extends the stall timeout for the remaining steps
 		if err == nil {
 			out.RestoreReport, err = rescue.Restore(ctx, live.View, live.Store, r.snap, recordOptions)
 		}
@@ -247,7 +252,7 @@ func (r *Restorable) Restore(
 
 	out.ElapsedMS = time.Since(started).Milliseconds()
 	err = WaitReplicas(ctx, live.Conn)
-	accounts.releaseConsumers(ctx)
+	accounts.releaseConsumers(ctx) // lets the restored consumers expire again
 	return out, err
 }
 
@@ -261,8 +266,8 @@ func countRevived(tokens []rescue.RestoredToken) (n int) {
 }
 
 // WaitReplicas waits until each of unibus's own streams has three current replicas. A follower may be a moment behind
-// even in a healthy cluster. It returns the last error after replicaCatchUpTimeout, or a bus.Conflict error
-// immediately.
+// even in a healthy cluster. It returns the last error after replicaCatchUpTimeout. A bus.Conflict error, which waiting
+// won't fix, is returned immediately.
 func WaitReplicas(ctx context.Context, nc *nats.Conn) error {
 	ctx, cancel := context.WithTimeout(ctx, replicaCatchUpTimeout)
 	defer cancel()

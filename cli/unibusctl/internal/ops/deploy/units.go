@@ -66,11 +66,13 @@ const (
 )
 
 // waitUntilServing waits up to startTimeout for the services on the selected nodes to become ready, and reports whether
-// they did. Until the servers have connected and created the streams, the services report faults that need no repair.
+// they did. Waiting avoids showing the harmless faults that the services report until the servers have connected and
+// created the streams.
 func (d *deployment) waitUntilServing(ctx context.Context) bool {
 	ctx, cancel := d.WithTimeout(ctx, startTimeout)
 	defer cancel()
 
+	// Each service reports a status text. Anything but these two means that it isn't ready.
 	isWaiting := func(status string) bool { return status != "answering" && !strings.HasPrefix(status, "serving") }
 	for _, h := range d.selected {
 		for {
