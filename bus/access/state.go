@@ -260,7 +260,7 @@ func (s State) IsExpiryPending(e ExpiredMembership) bool {
 // key isn't active yet, or the old key still has memberships. They are sorted by username.
 func (s State) InterruptedRotations() (out []UserRevision) {
 	for e := range withPrefix(s.table.rotations, "") {
-		newKey := e.user
+		newKey := e.user // Rotates names the key that newKey replaces
 		oldEntry := s.table.find(e.user.Rotates.Hex())
 
 		// Skip a rotation that the old key's record doesn't confirm, or whose new key has been revoked.

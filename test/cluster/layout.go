@@ -201,8 +201,8 @@ func (l *Layout) inventory() []byte {
 		fmt.Fprintf(&b, "SHARE_%d=\"%s\"\n", i+1, row)
 	}
 
-	// Accounts stays non-nil after the last account is removed. The space must stay reserved then, because a reload
-	// can't lower it.
+	// l.Accounts stays non-nil after a test removes the last account. The space for accounts must stay reserved then,
+	// because a reload can't lower it.
 	if l.Accounts != nil {
 		fmt.Fprintf(&b, "ACCOUNTS_DISK_GB=%d\nACCOUNTS_MEMORY_MB=512\n", max(l.AccountsDiskGB, 8))
 	}

@@ -30,7 +30,8 @@ type period struct {
 	firstNode string // the first by name of those nodes, which reports the period
 }
 
-// add adds a node's message counts to the period that ends nearest to arrivedAt.
+// add adds a node's message counts to the period that ends nearest to arrivedAt. It also tracks the first node by name
+// among those that contributed, which is the one to report the period.
 func (l *ledger) add(node string, flow Flow, arrivedAt time.Time) {
 	end := arrivedAt.Round(Interval).Unix()
 	p := l.periods[end]
@@ -43,8 +44,9 @@ func (l *ledger) add(node string, flow Flow, arrivedAt time.Time) {
 	p.Delivered += flow.Delivered
 }
 
-// settle removes the finished periods, and returns the number of plain-room messages in those that node is responsible
-// for reporting. It skips the period that ends now, whose counts are still arriving from other nodes.
+// settle removes the finished periods from the ledger, and returns how many messages went to plain (non-durable) rooms
+// in them. Every node has the same ledger, so only one reports each period: the result covers the periods whose first
+// node by name is node. It skips the period that ends now, whose counts are still arriving from other nodes.
 func (l *ledger) settle(node string, now time.Time) (messages int64) {
 	for _, end := range slices.Sorted(maps.Keys(l.periods)) {
 		if end >= now.Round(Interval).Unix() {
@@ -68,9 +70,9 @@ func (l *ledger) countPlain(flow Flow) int64 {
 	surplus := flow.Sent - flow.Delivered
 	previousDeficit := min(0, l.uncounted)
 	l.uncounted += surplus
-	// Hold back the part of the surplus that may have reached a service just after that service's server was read. The
-	// sender's own node gets about its share of such messages and has counted them, so the deliveries, times the number
-	// of nodes, bound their number.
+	// The servers aren't read at the same instant, so hold back the part of the surplus that may have reached a service
+	// just after its server was read. About one in stream.Replicas such messages goes to the sender's own node, which
+	// has counted it as delivered. So the deliveries times the number of nodes is an upper bound.
 	maybeInFlight := min(max(0, surplus), stream.Replicas*flow.Delivered)
 	count := max(0, l.uncounted-maybeInFlight)
 	// A negative remainder comes from deliveries whose sender wasn't counted, such as a service or a user on an

@@ -23,7 +23,8 @@ func withFiles(a *cmdutil.App, do func(m cmdutil.MemberClient) error) error {
 	return cmdutil.WithMemberClient(a, "files are available only to room members, through the API", do)
 }
 
-// publishEncryptionKey publishes the member's public encryption key, if the room is encrypted.
+// publishEncryptionKey publishes the member's public encryption key if the room is encrypted, so that an owner can
+// encrypt the room's key for them.
 func publishEncryptionKey(ctx context.Context, a *cmdutil.App, m cmdutil.MemberClient, id bus.RoomID) error {
 	ctx, cancel := a.WithTimeout(ctx, term.ChangeTimeout)
 	defer cancel()

@@ -37,7 +37,7 @@ func StoredAppStreams(storeDir string) (streams []bus.AppStream, err error) {
 			return nil, err
 		}
 		for _, e := range entries {
-			if !strings.HasPrefix(e.Name(), ".") { // the server renames a deleted stream before it removes the files
+			if !strings.HasPrefix(e.Name(), ".") { // the server hides a deleted stream behind a dot before it removes the files
 				streams = append(streams, bus.AppStream{Account: account, Name: e.Name()})
 			}
 		}
@@ -54,7 +54,8 @@ func (h *Host) StoredAppStreams(ctx context.Context) ([]bus.AppStream, error) {
 	return output.AppStreams(), err
 }
 
-// AppStreams parses the application streams in the output of the script's streams, probe or entries function.
+// AppStreams parses the application streams in the output of the shell script that runs on a node. The script's
+// streams, probe and entries commands all list them.
 func (o ScriptOutput) AppStreams() (streams []bus.AppStream) {
 	for _, line := range o {
 		fields := strings.SplitN(line, " ", 3) // stream ACCOUNT NAME

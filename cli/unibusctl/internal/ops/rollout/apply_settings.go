@@ -21,12 +21,12 @@ import (
 // back never restores access.
 
 // holdSettings keeps the edited nats.conf out of the files that are installed first, so that it can be tried separately
-// afterwards. It returns the steps for all other changes.
+// afterwards, and rolled back if a server fails with it. It returns the steps for all other changes.
 func (a *ApplyRun) holdSettings(ctx context.Context) ([]Step, error) {
 	oldSettingsByNode := map[string]*string{}
 	for _, s := range a.Plan.Steps {
-		if s.TriesSettings {
-			oldSettingsByNode[s.Node] = a.factsOf(s).outdatedSettings
+		if s.TriesSettings { // this node is to get the edited file
+			oldSettingsByNode[s.Node] = a.factsOf(s).outdatedSettings // the nats.conf that its server runs now
 		}
 	}
 	if len(oldSettingsByNode) == 0 {
@@ -44,14 +44,14 @@ func (a *ApplyRun) holdSettings(ctx context.Context) ([]Step, error) {
 			n := a.factsOf(steps[i])
 			n.NodeState = state
 			n.outdatedSettings = nil
-			steps[i] = a.facts.join.adjust(n, a.facts.planNode(n))
+			steps[i] = a.facts.join.adjust(n, a.facts.planNode(n)) // adjust adds what a joining node requires
 		}
 	}
 	return steps, nil
 }
 
-// rollOutSettings gives the edited nats.conf to the nodes that need it, one at a time. firstPass holds the steps that
-// have already been carried out, as returned by holdSettings.
+// rollOutSettings gives the edited nats.conf to the nodes that need it, one at a time, after all other changes.
+// firstPass holds the steps that carried out those other changes, in the same order as the plan's steps.
 func (a *ApplyRun) rollOutSettings(ctx context.Context, lock remote.Lock, firstPass []Step) error {
 	for i, s := range a.Plan.Steps {
 		if !s.TriesSettings {
@@ -64,8 +64,8 @@ func (a *ApplyRun) rollOutSettings(ctx context.Context, lock remote.Lock, firstP
 		}
 		load := &serverLoad{healthGate: a.healthGate, host: a.factsOf(s).Host, lock: lock, wasUnready: s.isDown && !a.facts.isClusterDown}
 
-		// If the plan includes a restart, do it now, unless the first pass already did and a reload is enough for the
-		// edit.
+		// If the plan includes a restart, do it now. Skip it only if the first pass has already restarted the server,
+		// the edit can be reloaded, and the operator hasn't asked for a restart.
 		if s.restartsServer() && (trial.WhyRestart != "" || a.facts.restartsForSettings || !firstPass[i].restartsServer()) {
 			load.restart = []string{natsUnit}
 		}
@@ -81,12 +81,13 @@ func (a *ApplyRun) rollOutSettings(ctx context.Context, lock remote.Lock, firstP
 // doesn't, trySettings restores the previous file and returns an error.
 func (a *ApplyRun) trySettings(ctx context.Context, load *serverLoad) error {
 	node := load.host.Name
-	if err := a.waitUntilSpareable(ctx, load); err != nil {
+	if err := a.waitUntilSpareable(ctx, load); err != nil { // until the cluster would survive losing this node
 		return stoppedAt(node, err)
 	}
 
 	// After a reload, the doctor checks test that users can log in. Use them only if they pass beforehand, so that the
-	// edit isn't blamed for an earlier failure.
+	// edit isn't blamed for an earlier failure. hasPassedDoctor saves repeating the test that ended the previous node's
+	// turn.
 	checksLogins := load.isReload() && (a.hasPassedDoctor || a.passesDoctor(ctx))
 
 	a.Infof("%s: trying the edited nats.conf", node)
@@ -98,7 +99,8 @@ func (a *ApplyRun) trySettings(ctx context.Context, load *serverLoad) error {
 		err = a.waitForDoctor(ctx)
 	}
 	if err == nil && !load.isReload() {
-		// A rollback restarts the node again, which is only safe if the other nodes are healthy.
+		// After a restart, wait for the whole cluster. If that fails, roll back, but only if the other nodes are
+		// healthy, because a rollback restarts this node again.
 		if err = a.waitUntilHealthy(ctx, ""); err != nil && a.waitUntilSpareable(ctx, load) != nil {
 			return stoppedAt(node, err)
 		}
@@ -134,7 +136,8 @@ func (a *ApplyRun) waitForDoctor(ctx context.Context) error {
 }
 
 // waitUntilSpareable waits until the cluster would survive the loss of the node that is about to load the edited
-// nats.conf. Even a reload can stop the server, so the node must not have the only complete copy of a stream.
+// nats.conf. Even a reload can stop the server, so the node must not have the only complete copy of a stream, which
+// checkSafeToStop verifies.
 func (a *ApplyRun) waitUntilSpareable(ctx context.Context, load *serverLoad) error {
 	if !load.isReload() {
 		if err := a.waitUntilHealthy(ctx, load.host.Name); err != nil {
@@ -157,8 +160,9 @@ func (a *ApplyRun) waitUntilSpareable(ctx context.Context, load *serverLoad) err
 	return a.checkSafeToStop(ctx, load.host.Name)
 }
 
-// nodesWithEdit returns the nodes that still run the edited nats.conf after it has failed on the node named failed:
-// those that got it earlier in this run, and those that already had it.
+// nodesWithEdit returns the nodes that still run the edited nats.conf after it has failed on the node named failed. The
+// steps run in order, so those are the nodes before the failed one, and the nodes that had no need to try the file
+// (TriesSettings is false) because they already had it.
 func (p Plan) nodesWithEdit(failed string) (names []string) {
 	failedIndex := slices.IndexFunc(p.Steps, func(s Step) bool { return s.Node == failed })
 	for i, s := range p.Steps {
@@ -169,8 +173,9 @@ func (p Plan) nodesWithEdit(failed string) (names []string) {
 	return names
 }
 
-// cancelRestarts removes the restart marks that a failed edit of nats.conf has left on the nodes, which would turn the
-// next reload into a restart. If the edit was staged, the nodes that never tried it are marked too.
+// cancelRestarts cleans up after a failed edit of nats.conf. It removes the marks on the nodes that say that a restart
+// is due, which would turn the next reload into a restart. It does so on every node that was to get the edit, because
+// staging marks even those that never tried it.
 func (a *ApplyRun) cancelRestarts(ctx context.Context, lock remote.Lock) error {
 	var errs []error
 	for _, s := range a.Plan.Steps {
@@ -198,7 +203,7 @@ func (a *ApplyRun) restoreSettings(ctx context.Context, load *serverLoad, cause 
 	// Clean up the restart marks and the record of what was applied.
 	otherChanges := slices.DeleteFunc(slices.Clone(a.Plan.Changes),
 		func(c applied.Change) bool { return c.Item.Kind() == applied.NATSConf })
-	editedNodes := a.Plan.nodesWithEdit(node)
+	editedNodes := a.Plan.nodesWithEdit(node) // the nodes that still run the edited file
 	err = errors.Join(err, a.cancelRestarts(ctx, load.lock))
 	if err := errors.Join(err, a.staging.RecordRestoredSettings(ctx, load.lock, node, otherChanges, editedNodes)); err != nil {
 		return bus.E(bus.Unavailable, "the edited nats.conf failed on %s: %w. The rollback did not finish: %w", node, cause, err).

@@ -213,7 +213,7 @@ func ParseFrom(value string, parseTime func(string) (time.Time, error)) (From, e
 // resolveFrom decides whether a numeric --from is a sequence number or a date. For example, 20261224 is a sequence
 // number if the room has had that many messages, and otherwise a date. Other values are returned unchanged.
 func (s *Session) resolveFrom(ctx context.Context, r *client.Room, from From) (From, error) {
-	seq, err := strconv.ParseUint(from.text, 10, 62)
+	seq, err := strconv.ParseUint(from.text, 10, 62) // 62 bits leave room for arithmetic
 	if err != nil || !r.Durable() {
 		return from, nil
 	}
@@ -307,7 +307,7 @@ func (p *linePublisher) run(ctx context.Context) error {
 		select {
 		case line, more = <-lines:
 		case <-oldestDone:
-			if err := p.drain(ctx, len(p.inFlight)-1); err != nil {
+			if err := p.drain(ctx, len(p.inFlight)-1); err != nil { // completes only the oldest message
 				return err
 			}
 			continue
@@ -363,7 +363,8 @@ func (p *linePublisher) send(ctx context.Context, line stdinLine) error {
 		if !p.room.Durable() && p.sent > 0 {
 			return p.drain(ctx, maxInFlightLines)
 		}
-		// A full room frees space as its messages expire. Failing here would lose the rest of stdin.
+		// Nothing else is in flight here, so inFlight[0] is this message. Retry if the room is full, because it frees
+		// space as its messages expire, and failing would lose the rest of stdin.
 		err = p.awaitAck(ctx, p.room, p.inFlight[0])
 		if bus.CodeOf(err) != bus.Conflict || !errors.Is(err, client.ErrRoomFull) {
 			return p.completeOldest(err)

@@ -33,9 +33,10 @@ type pageRecord struct {
 	step    int
 }
 
-// parseRecord parses the topic of m. ok is false unless m is the record of a page by a process of this pager.
+// parseRecord parses the topic of m, if m is the record that a process of this pager published after sending a page.
+// Otherwise ok is false.
 func (s *scheduler) parseRecord(m client.Message) (r pageRecord, ok bool) {
-	const tokens = 4 // call.LAST.STEP.NAME
+	const tokens = 4 // call.<newest alert paged for>.<escalation step>.<pager name>
 	topic := strings.Split(m.Topic, ".")
 	if m.Sender != s.state.Pager || len(topic) != tokens || topic[0] != pageTopic || topic[tokens-1] != string(s.opts.Name) {
 		return r, false
@@ -47,11 +48,12 @@ func (s *scheduler) parseRecord(m client.Message) (r pageRecord, ok bool) {
 }
 
 // publishRecord logs that a page was sent, and publishes a record of it in the alert room, so that a standby pager can
-// continue the escalation.
+// continue the escalation. l holds that escalation. The record's text is for people, as in "paged alice, bob. No
+// confirmed phone: bob". Its topic and headers are for the standby.
 func (s *scheduler) publishRecord(ctx context.Context, l *lane, page outgoingPage, result pageResult) {
 	text := "paged " + joinHandles(result.reached, ", ")
 	byPhoneOnly := filter(result.reached, func(h bus.Handle) bool { return !slices.Contains(result.byCommand, h) })
-	if unconfirmed := s.cluster.unconfirmed(byPhoneOnly); unconfirmed != nil {
+	if unconfirmed := s.cluster.unconfirmed(byPhoneOnly); unconfirmed != nil { // users who never confirmed that their phone receives pages
 		text += ". No confirmed phone: " + joinHandles(unconfirmed, ", ")
 	}
 	if len(page.skipped) > 0 {
@@ -70,7 +72,7 @@ func (s *scheduler) publishRecord(ctx context.Context, l *lane, page outgoingPag
 	s.pendingRecordIDs[page.id] = true
 	lastSeq := slices.MaxFunc(page.due, compareSeq).Seq
 	s.cluster.publishAsync(ctx, client.OutgoingMessage{
-		Topic: fmt.Sprintf("%s.%d.%d.%s", pageTopic, lastSeq, max(1, l.step), s.opts.Name), Data: []byte(text), Header: header,
+		Topic: fmt.Sprintf("%s.%d.%d.%s", pageTopic, lastSeq, max(1, l.step), s.opts.Name), Data: []byte(text), Header: header, // call.<newest alert paged for>.<escalation step>.<pager name>
 	})
 }
 
@@ -88,7 +90,9 @@ func (s *scheduler) applyRecord(m client.Message, record pageRecord) {
 		recorded.since = since
 	}
 
-	// Earlier releases use one notification ID for a whole room, and don't slow down their repeats.
+	// A record without an ID comes from an earlier release. Those use the room's name as the ID of every notification,
+	// and count each repeat as a further step. Cap the step at the schedule's last, or repeats would be slowed down as
+	// if many had passed.
 	isEarlierRelease := id == ""
 	if isEarlierRelease {
 		id = string(s.opts.Room)
@@ -109,6 +113,8 @@ func (s *scheduler) applyRecord(m client.Message, record pageRecord) {
 		l.escalation = recorded
 		byCommand := strings.Split(m.Header.Get(execHeader), ",")
 		for user := range strings.SplitSeq(m.Header.Get(alerts.PagedHeader), ",") {
+			// Note how each user was reached, so that later updates use the same channels. Assume those of the first
+			// step, plus the command if the record says that it ran.
 			via := s.channels.routeAt(1)
 			via.exec = via.exec || (s.channels.command.Command != "" && slices.Contains(byCommand, user))
 			l.recordPageTo(bus.Handle(user), id, via, due)
