@@ -213,7 +213,7 @@ func ParseFrom(value string, parseTime func(string) (time.Time, error)) (From, e
 // resolveFrom decides whether a numeric --from is a sequence number or a date. For example, 20261224 is a sequence
 // number if the room has had that many messages, and otherwise a date. Other values are returned unchanged.
 func (s *Session) resolveFrom(ctx context.Context, r *client.Room, from From) (From, error) {
-	seq, err := strconv.ParseUint(from.text, 10, 62) // 62 bits leave room for arithmetic
+	seq, err := strconv.ParseUint(from.text, 10, 62)
 	if err != nil || !r.Durable() {
 		return from, nil
 	}
