@@ -52,7 +52,7 @@ func isQuotaExempt(oldRecord, newRecord any) bool {
 	case bus.User:
 		old, known := oldRecord.(bus.User)
 		removesAccess := old.Status == bus.Active && next.Status != bus.Active
-		finishesRotation := old.Becomes != "" && next.Becomes == ""
+		finishesRotation := old.Becomes != "" && next.Becomes == "" // Becomes is set on a new key until its rotation finishes
 		return known && (removesAccess || finishesRotation || revokesLoginToken(old, next))
 	case bus.Room:
 		old, known := oldRecord.(bus.Room)
@@ -68,7 +68,7 @@ func isQuotaExempt(oldRecord, newRecord any) bool {
 	case invite:
 		return next.Status != bus.InviteOpen // the invite is being redeemed or withdrawn
 	case Reservation:
-		return next.User == "" // a username reservation without an owner
+		return next.User == "" // a username reservation that no user owns
 	case QuotaExempt, bus.Forward: // forwarders have limits of their own: see maxForwardBytes
 		return true
 	}

@@ -148,7 +148,7 @@ func (m *authMiddleware) handler(a *api, o *operation) http.HandlerFunc {
 		w.Header().Set("X-Request-Id", x.requestID)
 		defer x.logRequest()
 		defer func() {
-			if x.releaseEnrollment != nil {
+			if x.releaseEnrollment != nil { // set while a host's enrollment holds a concurrency slot
 				x.releaseEnrollment()
 			}
 		}()
@@ -156,6 +156,8 @@ func (m *authMiddleware) handler(a *api, o *operation) http.HandlerFunc {
 		release, err := m.checkRequest(x)
 		if err != nil {
 			release() // release first, because writeError drains the request body
+
+			// If the Host header may be why the signature was rejected, tell the client.
 			if mismatch := hostMismatch(r, m.cfg.Authorities); mismatch != "" && bus.CodeOf(err) == bus.Unauthenticated {
 				w.Header().Set(bus.HostStatusHeader, mismatch)
 			}
@@ -164,6 +166,8 @@ func (m *authMiddleware) handler(a *api, o *operation) http.HandlerFunc {
 		}
 		defer release()
 
+		// Tell the client which process answered, so that it can bind later signatures to it. Users also get the nodes'
+		// addresses.
 		w.Header().Set(bus.ProcessIDHeader, m.processID)
 		if x.caller != nil && m.cfg.NodeAddresses != nil {
 			w.Header().Set(bus.NodesHeader, m.cfg.NodeAddresses())
@@ -182,7 +186,7 @@ func (m *authMiddleware) checkRequest(x *exchange) (release func(), err error) {
 	}
 
 	// Fail closed if this node has no lease, that is, no recent confirmation from a quorum that its access data is
-	// current.
+	// current. Recheck checks that even with an empty callback.
 	if err := m.cfg.View.Recheck(func(access.State) error { return nil }); err != nil {
 		return release, err
 	}
@@ -272,7 +276,7 @@ func (m *authMiddleware) authenticate(x *exchange) error {
 	x.key = verified.Key
 	x.authenticated = true
 
-	// A signature can be bound to one service process, and is then invalid at any other.
+	// A signature can be bound to one service process, whose ID is in Run. It is then invalid at any other.
 	if verified.Run != "" && verified.Run != m.processID {
 		return x.rejectAuth("run", nil)
 	}
@@ -288,7 +292,7 @@ func (m *authMiddleware) authenticate(x *exchange) error {
 		return err
 	}
 	if status != keyStatusActive {
-		if c.access != nil { // a known but inactive user, whose key may have been stolen
+		if c.access != nil { // a known but inactive user; audit it, because the key may have been stolen
 			m.audit.recordDenial(c, "api", target{user: c.key}, bus.Unauthenticated, status)
 		}
 		return x.rejectAuth(status, nil)
@@ -328,6 +332,7 @@ func (m *authMiddleware) verifySignature(x *exchange) (v sig.Verified, err error
 func (m *authMiddleware) lookupCaller(ctx context.Context, x *exchange) (c *caller, status string, err error) {
 	c = x.newCaller()
 	for retried := false; ; retried = true {
+		// Recheck fails unless the View is confirmed to be current. A failed lookup is reported through status instead.
 		err := m.cfg.View.Recheck(func(state access.State) (err error) {
 			c.state = state
 			c.access, err = m.cfg.View.Access(c.key)
@@ -374,9 +379,9 @@ func keyStatus(userAccess *access.Access, lookupErr error, now time.Time) string
 	return reason
 }
 
-// consumeNonce records a request's nonce so that no node accepts the request again. If the signature is valid only for
-// this process or this TLS connection, the in-memory cache is enough to prevent a replay. Otherwise the nonce is stored
-// in the cluster.
+// consumeNonce records a request's nonce so that no node accepts the request again. A signature that is valid only for
+// this process or this TLS connection can't be replayed elsewhere, so its nonce goes into the in-memory cache. Other
+// nonces are stored in the cluster.
 func (m *authMiddleware) consumeNonce(ctx context.Context, x *exchange, verified sig.Verified) error {
 	var err error
 	// A request that opens a publish stream is valid on one TLS connection only. Clients open such a stream to bypass a
@@ -388,7 +393,7 @@ func (m *authMiddleware) consumeNonce(ctx context.Context, x *exchange, verified
 	}
 
 	// An operation that needs a quorum writes the nonce to the cluster even if the cache has it, because the write
-	// shows that this node has a quorum.
+	// shows that this node has a quorum. leaseOnly marks the operations that need none.
 	isCacheEnough := isBoundToTLS || (isBoundToProcess && x.op.leaseOnly)
 	if err == nil && !isCacheEnough {
 		err = m.cfg.Store.ConsumeNonce(ctx, verified.Key, verified.Nonce)
@@ -401,7 +406,7 @@ func (m *authMiddleware) consumeNonce(ctx context.Context, x *exchange, verified
 		m.metrics.noncesRejected.WithLabelValues("replay").Inc()
 		m.audit.recordDenial(x.newCaller(), "api", target{user: x.key}, bus.Unauthenticated, "replay")
 		return x.rejectAuth("replay", err)
-	case bus.Conflict: // the in-memory cache is full
+	case bus.Conflict: // the in-memory cache is full, so reject it like a signature for another process
 		return x.rejectAuth("run", err)
 	case bus.Forbidden: // non-admins have used up their share of the nonce bucket
 		x.reason = "rate_nonces"
@@ -532,7 +537,7 @@ func (e *exchange) writeError(err error) {
 	e.discardBody()
 
 	problem, header := newProblem(err, e.requestID)
-	e.code = bus.Code(problem.Type[len(bus.ProblemType):])
+	e.code = bus.Code(problem.Type[len(bus.ProblemType):]) // the type is a fixed prefix followed by the error code
 	if e.code == bus.Internal {
 		e.auth.cfg.Log.Error("internal error", "request", e.requestID, "route", e.route, "err", err)
 	}

@@ -41,9 +41,9 @@ type restartNeed struct {
 // code returns the fault code with which a node requests this restart.
 func (need restartNeed) code() bus.FaultCode {
 	switch {
-	case need.stream == storecheck.SuspectStreams:
+	case need.stream == storecheck.SuspectStreams: // not one stream, but all replicas that may be missing messages
 		return condition.RestartToCopy
-	case need.needsPermit:
+	case need.needsPermit: // the peers must permit this restart
 		return condition.RestartForDamage
 	default:
 		return condition.RestartToRecover
@@ -65,7 +65,8 @@ func (n *Node) restartFaults(in *healthInput) []fault {
 		return nil
 	}
 
-	// Announce a restart without a permit first, and then wait for this node's turn.
+	// For a restart without a permit, report the fault for announceTime, so that the peers see it coming. Then wait for
+	// this node's turn.
 	if needs := n.pendingRestarts(condition.RestartToRecover); len(needs) > 0 {
 		if n.recoveryRequestedAt.IsZero() {
 			n.recoveryRequestedAt = in.now
@@ -107,8 +108,9 @@ func (n *Node) isStoppingFor(code bus.FaultCode) bool {
 	return n.decision.outOfService && slices.ContainsFunc(n.decision.faults, func(f fault) bool { return f.Code == code })
 }
 
-// pendingRestarts returns the orders that need the kind of restart given by code, and for which the server hasn't
-// restarted yet. If the server is now down for such a restart, it marks all orders as tried.
+// pendingRestarts returns the repairs that need the kind of restart given by code, and for which the server hasn't
+// restarted yet. Repairs are carried out while the server is stopped, so if it is now down for such a restart, all of
+// them are marked as tried.
 func (n *Node) pendingRestarts(code bus.FaultCode) (needs []restartNeed) {
 	hasStopped := !n.health.unreachableSince.IsZero() && n.supervisor.stopCode == code
 	now := n.cfg.Now()
@@ -116,11 +118,13 @@ func (n *Node) pendingRestarts(code bus.FaultCode) (needs []restartNeed) {
 	defer n.mu.Unlock()
 
 	for _, need := range n.recovery.restartNeeds {
-		if hasStopped { // the store check carries out all orders, whichever caused the restart
+		if hasStopped { // whichever repair caused the restart, all are carried out
 			n.restartedFor[need.restartReason] = now
 		}
 
 		triedAt, wasTried := n.restartedFor[need.restartReason]
+
+		// A restart that needs no permit from the peers may be tried again after a while.
 		mayRepeat := !need.needsPermit && now.Sub(triedAt) >= repeatRestartAfter
 		isTried := wasTried && !mayRepeat
 		if need.code() == code && !isTried {
@@ -157,12 +161,12 @@ func keepsServerRunning(p peer) bool {
 
 // isTurnToRecover reports whether this node may stop its server to recover a stream, without the peers' permit. The
 // other streams keep their quorum, because the nodes restart one at a time, in name order, and only while both peers
-// are reporting. If overridden is set, an operator has waived that last condition.
+// are reporting. If overridden is set, an operator has waived the need for both to report.
 func (in healthInput) isTurnToRecover(overridden bool) bool {
 	running := 0
 	for _, p := range in.peers {
 		goesFirst := hasFault(p, condition.RestartToRecover) && p.Node < in.node && in.isFresh(p)
-		isStopped := p.Away && !keepsServerRunning(p)
+		isStopped := p.Away && !keepsServerRunning(p) // Away: the peer is out of service
 		isStarting := in.now.Sub(p.returnedAt) < startTime
 
 		switch {
@@ -183,11 +187,12 @@ func (in healthInput) isTurnToRecover(overridden bool) bool {
 func (in healthInput) mayRequestRestart() bool {
 	serving := 0
 	for _, p := range in.peers {
-		// A peer that only wants a restart itself, and sorts after this node, counts as serving.
+		// A peer also counts as serving if its only fault is its own restart request, and its name sorts after this
+		// node's.
 		yieldsToUs := p.Node > in.node && !p.Away && len(p.Faults) == 1 && isPermitRequest(p.Faults[0])
 		switch {
 		case in.isExpired(p): // unresponsive for so long that it has no say
-		case in.isFresh(p) && p.Why == "" && (p.Able || yieldsToUs):
+		case in.isFresh(p) && p.Why == "" && (p.Able || yieldsToUs): // recently heard, with no reason not to serve, and healthy or yielding
 			serving++
 		default:
 			return false

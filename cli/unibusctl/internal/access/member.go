@@ -23,9 +23,11 @@ type memberFields struct {
 	Topics    string   `yaml:"topics,omitempty" json:"topics,omitempty"` // all or none
 }
 
-// UnmarshalYAML decodes a member from either a line of text or a mapping, and stores it as a line. It uses the older of
-// the YAML library's two signatures, because with the newer one the library accepts unknown fields.
+// UnmarshalYAML decodes a room member from either a line of text or a mapping, and stores it as a line. The YAML
+// library accepts two signatures for this method. This is the older one, because with the newer one the library accepts
+// unknown fields.
 func (m *Member) UnmarshalYAML(decode func(any) error) error {
+	// Decoding into a nodeCapture yields the YAML node, which shows the form of the value.
 	var captured nodeCapture
 	if err := decode(&captured); err != nil {
 		return err

@@ -27,7 +27,7 @@ type permissionsForm struct {
 // fillPermissionsForm returns a form that produces the permissions r if it is saved unchanged.
 func fillPermissionsForm(r bus.AccountRights) permissionsForm {
 	mode := string(r.Mode)
-	if extra, isReadOnly := r.CutReadOnly(); isReadOnly && isEmpty(extra) {
+	if extra, isReadOnly := r.CutReadOnly(); isReadOnly && isEmpty(extra) { // read-only access is stored as patterns, so recognize it
 		mode = readOnlyMode
 	}
 	return permissionsForm{
@@ -94,11 +94,12 @@ func previewPermissions(_ context.Context, _ *server, in actionRequest) (any, er
 		return nil, err
 	}
 
-	// Fill in the username placeholders, if a username has been entered yet.
+	// Fill in the username placeholders, if a username has been entered yet. Only the inbox placeholder is replaced
+	// that way: an inbox that is spelled out stays, because a renamed user keeps their earlier one.
 	if username, err := bus.ParseHandle(in.User); err == nil {
 		inbox := permissions.Inbox
 		if permissions = permissions.For(username); inbox != bus.PrivateInbox {
-			permissions.Inbox = inbox // a renamed user keeps their earlier inbox
+			permissions.Inbox = inbox
 		}
 	}
 	return describePermissions(permissions), nil

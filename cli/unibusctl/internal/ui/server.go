@@ -127,11 +127,11 @@ func Run(ctx context.Context, c *term.Console, o Options) error {
 	defer s.accountConns.close()
 	var workers sync.WaitGroup
 	defer workers.Wait()
-	defer cancel(nil)
+	defer cancel(nil) // runs before workers.Wait, and stops the workers
 	if o.Open {
 		workers.Go(func() { s.openBrowser(ctx, link) })
 	}
-	workers.Go(func() { cancel(s.manager.run(ctx, o.Bus)) })
+	workers.Go(func() { cancel(s.manager.run(ctx, o.Bus)) }) // if the room manager fails, its error stops the UI
 	workers.Go(func() { s.monitor.run(ctx) })
 	workers.Go(func() { s.savePrefsLoop(ctx) })
 	go s.printLinksOnEnter(ctx)
@@ -235,7 +235,7 @@ func (s *server) handler() http.Handler {
 
 	// Apply the security headers and the origin check to every request.
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if !s.hasValidSession(r) { // a read deadline would break the event stream of a session
+		if !s.hasValidSession(r) { // only without a session, because a deadline would break the event stream
 			_ = http.NewResponseController(w).SetReadDeadline(time.Now().Add(unauthenticatedReadTimeout))
 		}
 		h := w.Header()
@@ -271,6 +271,9 @@ func (s *server) handleLogin(w http.ResponseWriter, r *http.Request) {
 	} else {
 		s.console.Infof("someone logged in to the web UI, and the page is open in a browser. If that was not you, press Ctrl-C")
 	}
+
+	// The page uses proof to recognize this process later, and encrypts its requests with requestKey. On an error,
+	// writeJSON sends only the error.
 	writeJSON(w, map[string]any{"session": session, "proof": s.serverProof, "requestKey": s.requestKey}, err)
 }
 
