@@ -94,8 +94,8 @@ func previewPermissions(_ context.Context, _ *server, in actionRequest) (any, er
 		return nil, err
 	}
 
-	// Fill in the username placeholders, if a username has been entered yet. Only the inbox placeholder is replaced
-	// that way: an inbox that is spelled out stays, because a renamed user keeps their earlier one.
+	// Fill in the username placeholders, if a username has been entered yet. For also derives the inbox from the
+	// username. Undo that unless the form has the inbox placeholder, because a renamed user keeps their earlier inbox.
 	if username, err := bus.ParseHandle(in.User); err == nil {
 		inbox := permissions.Inbox
 		if permissions = permissions.For(username); inbox != bus.PrivateInbox {
