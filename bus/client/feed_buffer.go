@@ -52,7 +52,7 @@ func (b *feedBuffer) recordHighestSeq(seq uint64) {
 }
 
 // takeAll removes and returns the buffered messages. Each still occupies buffer capacity until it is passed to release.
-// highestSeq is the highest sequence number passed to recordHighestSeq since the last call.
+// highestSeq is the newest message that was reported to exist without being buffered since the last call, or 0.
 func (b *feedBuffer) takeAll() (messages []Message, highestSeq uint64) {
 	b.mu.Lock()
 	defer b.mu.Unlock()

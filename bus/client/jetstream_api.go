@@ -31,8 +31,8 @@ func (c *Conn) callJetStream(ctx context.Context, subject string, request, respo
 		}
 	}
 
-	// The first callback extracts JetStream's error from each reply, and asks for a retry if the error is temporary.
-	// The second one never finds a reason to give up early.
+	// The first callback checks each reply. It stores JetStream's error in envelope, and returns an error, which causes
+	// a retry, only if that is temporary. The second callback could end the retries early, but never does.
 	var envelope struct {
 		Error *jetstream.APIError `json:"error"`
 	}

@@ -82,7 +82,7 @@ func (c *connectLimiter) updateConnCount(key bus.UserKey, delta int, now time.Ti
 	defer c.mu.Unlock()
 
 	count := c.connCounts[key]
-	if most := max(count.open, count.open+delta); most >= count.recentPeak(now) {
+	if most := max(count.open, count.open+delta); most >= count.recentPeak(now) { // the larger of the counts before and after this change
 		count.peak = most
 		count.peakAt = now
 	}
@@ -102,7 +102,9 @@ func (c *connectLimiter) allow(key bus.UserKey, now time.Time) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 
-	// This is a token bucket, measured in time: burst is its capacity, and used is how long it will take to refill.
+	// This is a token bucket, measured in time: burst is its capacity, and used is how long it will take to refill. The
+	// capacity grows with the number of connections that the key recently had open, because each may be another
+	// instance of the application.
 	extraInstances := max(0, c.connCounts[key].recentPeak(now)-1)
 	burst := time.Duration(c.limit.Burst+burstPerInstance*extraInstances) * costPerConnect
 	used := max(0, c.refilledAt[key].Sub(now))
@@ -116,7 +118,7 @@ func (c *connectLimiter) allow(key bus.UserKey, now time.Time) bool {
 	// Limit the memory, by forgetting the keys whose buckets are full again.
 	if len(c.refilledAt) >= maxTrackedUsers {
 		maps.DeleteFunc(c.refilledAt, func(_ bus.UserKey, refilledAt time.Time) bool { return refilledAt.Before(now) })
-		if len(c.refilledAt) > maxTrackedUsers/2 { // only unregistered clients, which can generate any number of keys, are so numerous
+		if len(c.refilledAt) > maxTrackedUsers/2 { // so many active keys can only come from unregistered clients, which can generate any number
 			clear(c.refilledAt)
 		}
 	}

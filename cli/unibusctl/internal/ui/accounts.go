@@ -80,15 +80,15 @@ func (s *server) loadAccountsPage(ctx context.Context) (accountsPage, error) {
 	return page, err
 }
 
-// addFindings counts the reported problems that belong to r's account, and makes the worst one r.Finding unless that is
-// already as bad.
+// addFindings counts the reported problems that belong to r's account. If one of them is worse than r.Finding, the
+// problem that the row shows, it takes that place.
 func (r *accountRow) addFindings(items []bus.AttentionItem) {
 	for _, item := range items {
 		if item.Account != r.Name {
 			continue
 		}
 		r.Problems++
-		// Use the weights of a nearly full account for a warning, and of a full one for an error.
+		// Rank a warning like a nearly full account (2), and an error like a full one (4): see worstAccountProblem.
 		candidate := newAttentionItem(item).finding
 		candidate.weight = 2
 		if candidate.IsBad {
@@ -119,7 +119,7 @@ func (s *server) loadAccounts(ctx context.Context) (accountsPage, *bus.Attention
 	page.Missing = append(page.Missing, list.Missing...)
 	for _, a := range list.Accounts {
 		row := accountRow{AppAccountInfo: a, Finding: worstAccountProblem(a)}
-		row.Streams = nil
+		row.Streams = nil // not part of the list of accounts
 		page.Accounts = append(page.Accounts, row)
 	}
 
@@ -149,7 +149,7 @@ func (s *server) loadAccountPage(ctx context.Context, name bus.AppAccount) (any,
 	}
 
 	account := list.Accounts[0]
-	page := accountPage{accountRow: accountRow{AppAccountInfo: account, Finding: worstAccountProblem(account)}, Missing: append([]string{}, list.Missing...)}
+	page := accountPage{accountRow: accountRow{AppAccountInfo: account, Finding: worstAccountProblem(account)}, Missing: append([]string{}, list.Missing...)} // Missing lists the nodes that didn't respond
 	if page.Grants, err = s.loadGrants(ctx, name); err != nil {
 		return nil, err
 	}
@@ -192,7 +192,7 @@ func sortTokens(all []bus.LoginTokenInfo) []bus.LoginTokenInfo {
 // grantAccount grants a user access to an application account, or changes their grant. Like unibusctl account grant, it
 // changes only what the form specifies.
 func grantAccount(ctx context.Context, s *server, in actionRequest) (bus.Change, error) {
-	change := bus.GrantChange{Expires: in.Hours != 0 || in.Permanent}
+	change := bus.GrantChange{Expires: in.Hours != 0 || in.Permanent} // Expires means "set the expiry", and a nil ExpiresAt makes the grant permanent
 	if in.Permissions != nil {
 		permissions, err := in.Permissions.parse()
 		if err != nil {
@@ -203,7 +203,10 @@ func grantAccount(ctx context.Context, s *server, in actionRequest) (bus.Change,
 
 	if in.Hours != 0 {
 		change.ExpiresAt = new(s.now().Add(time.Duration(in.Hours) * time.Hour))
-		change.Temporary = change.Rights != nil // if these exceed the current grant, that one applies again afterwards
+
+		// Make new permissions a temporary exception: if they exceed the current grant, that grant applies again after
+		// the expiry.
+		change.Temporary = change.Rights != nil
 	}
 
 	return s.API.GrantAccount(ctx, in.Account, in.User, change)

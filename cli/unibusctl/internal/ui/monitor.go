@@ -72,7 +72,7 @@ func (m *clusterMonitor) run(ctx context.Context) {
 	defer tick.Stop()
 
 	for {
-		wake := m.opened.changed()
+		wake := m.opened.changed() // fires when a tab opens
 		m.mu.Lock()
 		hasViewers := m.openTabs > 0
 		m.mu.Unlock()
@@ -109,7 +109,7 @@ func (m *clusterMonitor) pollHealth(ctx context.Context) {
 	health, err := m.server.Reach.Health(ctx)
 	wg.Wait()
 	if err != nil || ctx.Err() != nil {
-		return // an error can't happen, because the command has already read the same settings
+		return // Health fails only for invalid settings, which the command has already checked
 	}
 
 	m.mu.Lock()
@@ -131,6 +131,8 @@ func (m *clusterMonitor) pollHealth(ctx context.Context) {
 	now := m.server.now()
 	view := buildClusterView(health, cluster, now, m.local)
 	m.trackChanges(view.Nodes, now)
+
+	// Keep the graph of message rates, and extend it below if the report is recent.
 	view.Rates = m.view.Rates
 	if cluster != nil {
 		view.Upgrade, view.UpgradeCommand = pendingUpgrade(cluster)
@@ -144,7 +146,8 @@ func (m *clusterMonitor) pollHealth(ctx context.Context) {
 	m.server.dataChanged.notify()
 }
 
-// trackChanges sets Since for each unhealthy node in statuses, if the monitor saw it fail. The caller must hold m.mu.
+// trackChanges records when each node's health changes, and sets Since in the status of each unhealthy node to when it
+// failed. Since stays nil for a node that was already unhealthy when first seen. The caller must hold m.mu.
 func (m *clusterMonitor) trackChanges(statuses []nodeStatus, now time.Time) {
 	for i, status := range statuses {
 		last, isKnown := m.lastChange[status.Name]
@@ -173,8 +176,8 @@ type connectedUser struct {
 	Moved     bool   `json:"moved,omitempty"` // they were connected to a node that is down now
 }
 
-// usersByNode groups connections into a list of distinct users for each node, people first. A user is marked as moved
-// if the node that they were last connected to is down.
+// usersByNode groups connections into a list of distinct users for each node, people before machine users. A user is
+// marked as moved if the node that they were last connected to is down. It updates m.lastNodeByUser.
 func (m *clusterMonitor) usersByNode(connections []bus.ConnectionInfo) map[string][]connectedUser {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -187,7 +190,7 @@ func (m *clusterMonitor) usersByNode(connections []bus.ConnectionInfo) map[strin
 	byNode := map[string][]connectedUser{}
 	for _, c := range connections {
 		user := connectedUser{Name: cmp.Or(string(c.Handle), c.NKey[:shortKeyLength]), Moved: isDown[m.lastNodeByUser[c.SignPub]], isMachine: c.Machine}
-		if !user.Moved {
+		if !user.Moved { // keep the failed node, so that the mark stays while it is down
 			m.lastNodeByUser[c.SignPub] = c.Server
 		}
 		if !slices.ContainsFunc(byNode[c.Server], func(o connectedUser) bool { return o.Name == user.Name }) {

@@ -41,11 +41,13 @@ func (r *StreamReport) findMissingConsumers(ctx context.Context, c *streamio.Cli
 			continue
 		}
 
+		// Make the recreated consumer continue after its last delivered message.
 		next := saved.State.Delivered.Stream + 1
 		start := jsapi.Fields{"deliver_policy": "by_start_sequence", "opt_start_seq": next, "opt_start_time": nil}
 
-		// A work queue allows no start sequence, and only has unfinished messages anyway. In a recreated stream, the
-		// old sequence would skip messages.
+		// Deliver everything instead in three cases. A work queue allows no start sequence, and only has unfinished
+		// messages anyway. In a recreated stream, the old sequence would skip messages. And a consumer that had
+		// delivered nothing needs no position.
 		mayBeAnotherStream := r.Action != ActionSame && existing.Created.Sub(r.saved.Created).Abs() > stream.ClockTolerance
 		if existing.Config.Retention == "workqueue" || mayBeAnotherStream || next == 1 {
 			start = jsapi.Fields{"deliver_policy": "all", "opt_start_seq": nil, "opt_start_time": nil}

@@ -18,8 +18,8 @@ import (
 const soleCopyTimeout = time.Minute
 
 // SoleCopies returns the streams of an account in which one of the nodes in holders has messages that both other
-// replicas are missing. It compares message counts, and ignores replicas that are merely behind. In a healthy account
-// it returns as soon as the counts allow, which is usually after one request.
+// replicas are missing. It compares message counts, and ignores replicas that are merely behind. It samples the counts
+// for a while, but stops as soon as no stream qualifies, which in a healthy account is usually after one request.
 func SoleCopies(ctx context.Context, servers sys.AppSurvey, account bus.AppAccount, holders []string) ([]replica.Difference, error) {
 	candidates, err := sampleSoleCopies(ctx, servers, account, holders)
 	if err != nil || len(candidates) == 0 {
@@ -68,7 +68,8 @@ func sampleSoleCopies(ctx context.Context, servers sys.AppSurvey, account bus.Ap
 				began = time.Now()
 			}
 
-			// A stream remains a candidate only if it has qualified in every sample so far.
+			// A stream remains a candidate only if it has qualified in every sample so far. One that dropped out
+			// earlier has too few samples.
 			previous := candidates
 			candidates = map[string][]replicaSet{}
 			for name, set := range groupByStream(replicasByNode) {
@@ -90,8 +91,9 @@ func sampleSoleCopies(ctx context.Context, servers sys.AppSurvey, account bus.Ap
 }
 
 // soleHolder returns the node that, in the newest sample, still has messages that all other replicas had already
-// dropped in the oldest sample. It returns "" if there is no such node. Lag in the other replicas can't cause this,
-// because a lagging follower has dropped fewer messages than its leader, never more.
+// dropped in the oldest sample. Each sample holds the counts of one stream's replicas at one time. It returns "" if
+// there is no such node. Lag in the other replicas can't cause this, because a lagging follower has dropped fewer
+// messages than its leader, never more.
 func soleHolder(samples []replicaSet) string {
 	oldest, newest := samples[0], samples[len(samples)-1]
 	if len(newest) < stream.Replicas || !newest.isSameStreamAs(oldest) {
@@ -99,6 +101,8 @@ func soleHolder(samples []replicaSet) string {
 	}
 
 	for holder, holderReplica := range newest {
+		// keptAsMuch reports whether another node, in either sample, had removed no more messages than the holder has
+		// now.
 		keptAsMuch := func(node string) bool {
 			return node != holder && min(removedCount(oldest[node]), removedCount(newest[node])) <= removedCount(holderReplica)
 		}
@@ -122,8 +126,9 @@ func mayBeRightlyRemoved(set replicaSet, holder string, rules appstream.Removal)
 			// The holder's oldest messages may have exceeded the stream's maximum age.
 			peerMayBeComplete = true
 		case rules.Retention == interestRetention:
-			// The peer is complete if it has as many messages as there are above the consumers' ack floor. TTLs are no
-			// excuse here, because an interest stream would delete whatever its consumers skip.
+			// An interest stream must keep the messages above the consumers' ack floor, so the peer is complete if it
+			// has that many. TTLs are no excuse here, because an interest stream would delete whatever its consumers
+			// skip.
 			peerMayBeComplete = peer.State.Messages >= peer.State.LastSeq-min(rules.AckFloor, peer.State.LastSeq)
 		case rules.AllowsTTL:
 			peerMayBeComplete = true // any message may have expired

@@ -91,7 +91,8 @@ func (op Operation) attempt(ctx context.Context, c *term.Console, confirmed *Pla
 		return nil, err
 	}
 
-	// There is nothing to do, but an interrupted run may have left its "unfinished" note, so remove that.
+	// Without an Act there is nothing to do. But an interrupted run may have left a file that reminds the operator to
+	// run the command again. actWithNote removes that file after a success, so run it with an empty action.
 	if plan.Act == nil {
 		return nil, op.actWithNote(ctx, c, plan, func(context.Context) error { return nil })
 	}
@@ -99,6 +100,7 @@ func (op Operation) attempt(ctx context.Context, c *term.Console, confirmed *Pla
 		return &plan, nil
 	}
 
+	// Wait until the cluster is ready, and then act, with entries in the audit log.
 	if plan.Wait != nil {
 		if err := plan.Wait(ctx); err != nil {
 			return nil, err
@@ -120,7 +122,7 @@ func (op Operation) makePlan(ctx context.Context, confirmed *Plan) (Plan, error)
 	if confirmed == nil && plan.Show != nil {
 		plan.Show()
 	}
-	if plan.Refusal == nil && confirmed != nil && !confirmed.covers(plan) {
+	if plan.Refusal == nil && confirmed != nil && !confirmed.covers(plan) { // covers: the confirmed plan would do the same as the new one
 		return plan, OutdatedPlanError()
 	}
 	return plan, plan.Refusal

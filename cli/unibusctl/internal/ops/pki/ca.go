@@ -326,7 +326,7 @@ func readPEM(path, kind string) ([][]byte, error) {
 	for len(bytes.TrimSpace(data)) > 0 {
 		block, rest := pem.Decode(data)
 		if block == nil {
-			return nil, term.Reworded("is damaged, or not a PEM file", "is no PEM file, or damaged").Err()
+			return nil, term.Reworded("is damaged, or not a PEM file", "is no PEM file, or damaged").Err() // the first wording is for terminals, and the second for scripts
 		}
 		if block.Type != kind {
 			return nil, fmt.Errorf("holds a %s, not a %s", block.Type, kind)

@@ -144,7 +144,7 @@ func (p Port) Probe(ctx context.Context) (*Handshake, error) {
 	}
 
 	result.Cert = session.ConnectionState().PeerCertificates[0]
-	if result.CertRole == "" && natsConn.ReceivedInfo() {
+	if result.CertRole == "" && natsConn.ReceivedInfo() { // only a NATS client port greets with INFO
 		result.CertRole = "server"
 	}
 	return result, nil
