@@ -64,9 +64,9 @@ type Admission struct {
 	Lacks error
 }
 
-// Admit decides a single sign-on with an ID token for the given user key, and returns the user record to write. If
-// replace is set, key replaces the key that the account has on another host. If Admit returns an error, the caller must
-// write nothing.
+// Admit decides whether the holder of key may sign in with an ID token from the single sign-on provider, and returns
+// the user record to write. "Account" means the user's identity at that provider. If replace is set, key replaces the
+// key that the account has on another host. If Admit returns an error, the caller must write nothing.
 //
 // No token overrides a revocation or suspension. A token that isn't newer than the previous ones changes nothing, so a
 // stolen or replayed token can't restore a group.
@@ -82,7 +82,8 @@ func Admit(s State, token Token, key bus.UserKey, replace bool) (Admission, erro
 		return Admission{}, s.UserNotFoundError(key)
 	}
 
-	// Work out whose record to write, and whether a key rotation is needed.
+	// Work out whose record to write, and whether a key rotation is needed. holder is the user who is already linked to
+	// the account.
 	admission := Admission{New: !isRegistered, User: user}
 	holder, hasHolder := findAccountHolder(s, sso.SSOSettings, token.account(), key)
 	if hasHolder && holder.Key != key {
@@ -122,7 +123,8 @@ func Admit(s State, token Token, key bus.UserKey, replace bool) (Admission, erro
 	switch {
 	case groupErr != nil && (!isLinked || replacesKey):
 		return Admission{}, groupErr
-	// The user has lost their groups. Reject the sign-in, but have the caller store that fact.
+	// An already linked user has lost their groups. Reject the sign-in through Lacks, but have the caller store the
+	// updated account.
 	case groupErr != nil:
 		admission.User.Account = &account
 		admission.Lacks = groupErr
@@ -160,11 +162,11 @@ func signInAgainError() error {
 	return bus.E(bus.Forbidden, "sign in again").WithHint("unibusctl join")
 }
 
-// findAccountHolder returns the user who is linked to a single sign-on account. During a key rotation both keys are
-// linked, and the new one is returned once the rotation is complete.
+// findAccountHolder returns the user who is linked to a single sign-on account. k is the key with which somebody is
+// signing in. During a key rotation both keys are linked, and the new one is returned once the rotation is complete.
 //
-// Two users share an account if the person registered again before an admin declared two identity providers to be the
-// same. A revoked user always takes precedence, then a suspended user, and then the user with key k.
+// Two users can share an account if the person registered again before an admin declared two identity providers to be
+// the same. A revoked user then takes precedence, then a suspended user, and then the user with key k.
 func findAccountHolder(s State, sso bus.SSOSettings, account bus.Account, k bus.UserKey) (holder bus.User, ok bool) {
 	for e := range withPrefix(s.table.accounts, accountPrefix(account.Subject)) {
 		u := e.user
@@ -172,7 +174,8 @@ func findAccountHolder(s State, sso bus.SSOSettings, account bus.Account, k bus.
 			continue // another account, or a key that has been replaced
 		}
 
-		// Becomes is set on the new key of an unfinished rotation.
+		// Becomes is set on the new key of an unfinished rotation, which any other match replaces. Otherwise, replace
+		// the match so far only with one that takes precedence.
 		preferred := holder.Status == bus.Active && u.Becomes == "" && (u.Status == bus.Suspended || u.Key == k)
 		if !ok || holder.Becomes != "" || u.Status == bus.Revoked || preferred {
 			holder = *u
@@ -182,12 +185,13 @@ func findAccountHolder(s State, sso bus.SSOSettings, account bus.Account, k bus.
 	return holder, ok
 }
 
-// checkKeyReplacement returns an error unless a sign-in with t may replace the key of holder, the user who is linked to
-// the account. keyInUse says that the new key belongs to another user, and replace says that the user asked for the
-// replacement.
+// checkKeyReplacement returns an error unless a single sign-on with the ID token t may give holder a new key. holder is
+// the user who is already linked to the token's account, under another key. keyInUse says that the new key belongs to a
+// different user, and replace says that the user asked for the replacement.
 func checkKeyReplacement(sso bus.SSO, t Token, holder bus.User, keyInUse, replace bool) error {
 	switch {
-	// A new key that is suspended only until its rotation completes (Becomes is Active) doesn't count as suspended.
+	// During a key rotation, the new key is suspended until the rotation completes, and Becomes holds its status
+	// afterwards. That doesn't count as a real suspension.
 	case holder.Status == bus.Revoked || (holder.Status == bus.Suspended && holder.Becomes != bus.Active):
 		return checkSignInAllowed(sso, holder, t) // reports the revocation or suspension
 	case t.SignedIn.IsZero(): // a refreshed token, not an interactive sign-in
@@ -199,7 +203,7 @@ func checkKeyReplacement(sso bus.SSO, t Token, holder bus.User, keyInUse, replac
 	case !replace:
 		return bus.E(bus.Conflict, "%s has a key on another machine", holder.Handle).
 			WithHint("copy the profile from that machine, or revoke its key and use a new one here: unibusctl join ... --replace")
-	case sso.NoReplace || holder.Role == bus.Admin:
+	case sso.NoReplace || holder.Role == bus.Admin: // NoReplace: an admin has turned this feature off
 		return bus.E(bus.Forbidden, "%s cannot replace their key by signing in", holder.Handle).
 			WithHint("an admin runs: unibusctl user rotate %s --sign-pub KEY", holder.Handle)
 	}
@@ -216,7 +220,7 @@ func checkSignInAllowed(sso bus.SSO, u bus.User, t Token) error {
 			WithHint("an admin runs: unibusctl user rotate %s --sign-pub KEY", u.Handle)
 	case u.KeyDisabled: // a linked account could otherwise replace the disabled key
 		return bus.E(bus.Forbidden, "the key of %s is disabled", u.Handle)
-	case u.Status == bus.Suspended && u.Becomes != bus.Active: // a new key is suspended until its rotation completes
+	case u.Status == bus.Suspended && u.Becomes != bus.Active: // a new key is suspended until its rotation completes, and then Becomes active
 		return bus.E(bus.Forbidden, "%s is suspended", u.Handle).WithHint("an admin runs: unibusctl user resume %s", u.Handle)
 	case u.Account != nil && !linked && u.Account.BelongsTo(sso.SSOSettings):
 		return bus.E(bus.Conflict, "user %s is already linked to another account at the identity provider", u.Handle).
@@ -230,7 +234,7 @@ func checkSignInAllowed(sso bus.SSO, u bus.User, t Token) error {
 // applyToken returns u's single sign-on account, updated with the groups and times in an ID token. groupErr is set if
 // the newest token seen for the account has no group that grants access.
 func applyToken(s State, sso bus.SSO, u bus.User, token Token) (account bus.Account, groupErr error) {
-	// Start from the stored account if it is the same one. Otherwise carry over only the admin-set expiry.
+	// Start from the stored account if it is the same one. Otherwise carry over only the admin-set expiry (Until).
 	account = token.account()
 	if u.Account != nil && sameAccount(sso.SSOSettings, *u.Account, account) {
 		account = *u.Account
@@ -242,7 +246,8 @@ func applyToken(s State, sso bus.SSO, u bus.User, token Token) (account bus.Acco
 		account.Until = u.ExpiresAt
 	}
 
-	// Take the groups only from a token that is newer than all earlier ones, so that a replay changes nothing.
+	// Take the groups only from a token that is newer than all earlier ones, so that a replay changes nothing. SeenAt
+	// records the newest token with a group that grants access, and LacksAt a later one without.
 	if grantingGroups := configuredGroups(sso, token.Groups); token.At.After(account.LastTokenTime()) {
 		issuedAt := token.At.UTC().Truncate(time.Millisecond)
 		switch {
@@ -301,6 +306,8 @@ func configuredGroups(sso bus.SSO, groups []string) []string {
 // direction, but access that has already expired is not restored.
 func WithSSOExpiry(s State, u bus.User) bus.User {
 	sso, _ := SSO(s)
+
+	// Leave the user alone unless they are linked to the current identity provider, and their key is still valid.
 	if u.Account == nil || !u.Account.BelongsTo(sso.SSOSettings) || u.Status == bus.Revoked || u.ExpiredAt(s.Now) ||
 		u.RotatedTo != nil {
 		return u
@@ -335,12 +342,13 @@ func WithAdminExpiry(s State, u bus.User, until *time.Time) bus.User {
 }
 
 // GroupMembershipChanges returns the memberships to write so that u's rooms match their single sign-on groups, sorted
-// by room. If reductions is true, it returns only the changes that remove a permission. Otherwise it returns all the
-// others.
+// by room. The caller applies them in two passes: with reductions set, it returns only the changes that lower or remove
+// a role, and without, all the others.
 //
 // Groups affect only the memberships that groups created. A manually granted role is kept, and a manually removed user
 // is not added again. A current or former member keeps their topic permissions.
 func GroupMembershipChanges(s State, u bus.User, reductions bool) (changes []bus.Membership) {
+	// Account is the user's single sign-on identity. It must be from the current identity provider.
 	if u.Account == nil {
 		return nil
 	}

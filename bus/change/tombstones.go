@@ -50,8 +50,9 @@ func Keys(ctx context.Context, s *Store, bucket, filter string) ([]string, error
 	return keys, nil
 }
 
-// WriteTombstones removes the records under keys by overwriting them with tombstones, markers that soon expire. keys must come
-// from Keys, and bucket must not be one that a lease.View caches. Use IsTombstone to recognize a tombstone.
+// WriteTombstones removes the records under keys by overwriting them with tombstones, markers that soon expire. The
+// keys must come from the Keys function, which checks that the bucket is safe for this. The bucket must not be one that
+// the services cache in a lease.View. Use IsTombstone to recognize a tombstone.
 func WriteTombstones(ctx context.Context, s *Store, bucket string, keys []string) error {
 	for batch := range slices.Chunk(keys, tombstoneBatchSize) {
 		var acks []jetstream.PubAckFuture

@@ -19,7 +19,7 @@ var errFound = errors.New("this is the first message")
 func FirstMessage(ctx context.Context, nc *nats.Conn, room bus.RoomID) (first *stream.Message, err error) {
 	err = replica.ReadRange(ctx, nc, bus.RoomStream(room), 1, math.MaxUint64, func(m stream.Message) error {
 		first = &m
-		return errFound
+		return errFound // stops the read after the first message
 	})
 	if errors.Is(err, errFound) {
 		err = nil

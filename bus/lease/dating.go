@@ -32,14 +32,15 @@ type loadedBarrier struct {
 
 func isFromFuture(r stream.Record, now time.Time) bool { return r.At.Sub(now) > stream.ClockTolerance }
 
-// localTime returns when r was stored, by this process's clock. If r's timestamp can't be trusted, it returns now,
-// because dating a barrier too late only makes writers wait longer.
+// localTime converts the timestamp of r, a barrier record that claims a lease, from the stream leader's clock to this
+// process's clock. If the timestamp can't be trusted, it returns now. That is the safe choice: the lease then seems to
+// last longer, which only makes writers wait longer.
 func (d *barrierDater) localTime(r stream.Record, now time.Time) time.Time {
 	age := now.Sub(r.At)
 	isNew := r.Revision > d.confirmedSeq
 
-	// A record that follows this View's last barrier can't be older than that barrier. If it seems to be, the stream's
-	// clock is wrong.
+	// confirmedSeq and confirmedAt are the sequence and time of this View's own last barrier. A later record can't be
+	// older than that. If it seems to be, the stream's clock is wrong.
 	if isNew && !d.confirmedAt.IsZero() && age > now.Sub(d.confirmedAt)+stream.ClockTolerance {
 		d.isSkewed = true
 	}
@@ -50,14 +51,16 @@ func (d *barrierDater) localTime(r stream.Record, now time.Time) time.Time {
 	return now.Add(-age)
 }
 
-// addClaims records the leases claimed in the barrier b, which was decoded from r, and dates them by this process's
-// clock. loading is true while the stream is being loaded. The caller holds mu.
+// addClaims records the leases that other services claim in b, a barrier record that was decoded from r. A lease runs
+// from when its barrier was stored, so addClaims first works out that time by this process's clock. loading is true
+// while the stream's existing records are being read. The caller holds mu.
 func (v *View) addClaims(b barrierRecord, r stream.Record, loading bool) {
 	now := v.cfg.Now()
 
-	// A loaded barrier with a future timestamp is dated later, from the next plausible record.
+	// A loaded barrier with a timestamp in the future can't be dated yet. Put it aside until the next record with a
+	// plausible timestamp, unless it was already dated when the stream was read before.
 	if loading && isFromFuture(r, now) {
-		if r.Revision > v.dater.confirmedSeq { // otherwise an earlier consumer has already dated it
+		if r.Revision > v.dater.confirmedSeq {
 			v.dater.undated = append(v.dater.undated, loadedBarrier{b, r})
 		}
 		return
@@ -65,8 +68,8 @@ func (v *View) addClaims(b barrierRecord, r stream.Record, loading bool) {
 
 	r.At = v.dater.localTime(r, now)
 
-	// Prefer the arrival time. It is an upper bound that trusts no other clock, and it is late only by the consumer's
-	// lag.
+	// For a live record, prefer the arrival time to the converted timestamp, once this View has confirmed a barrier of
+	// its own. The arrival time trusts no other clock, and is late only by the consumer's lag.
 	if !loading && !v.dater.confirmedAt.IsZero() {
 		r.At = now
 	} else {
@@ -84,24 +87,26 @@ func (v *View) dateLoadedBarriers(at time.Time) {
 	v.dater.undated = nil
 }
 
-// HiddenLeasesEnd reports whether a wrong clock may have hidden another service's lease from this View when the servers
-// sent the connection lists, and when any such lease expires. If so, a writer must wait until end, and check the
-// connections again.
+// HiddenLeasesEnd reports whether a wrong clock may have made this View overlook another service's lease, and when any
+// such lease expires. If so, a writer must wait until end, and check the connections again. lists are the servers'
+// connection lists, which include each server's time.
 //
-// A View that has just loaded the stream can't tell an old barrier from one that was stored before a clock jumped.
-// However, a lease also expires by the wall clock of its own node. If every node agrees with the clock that the View
-// used to date the barriers, a lease that looked expired really has expired.
+// Services claim leases in barrier records. A View that has just loaded the stream has only their timestamps to go by,
+// and can't tell an old barrier from a recent one that was stored before a clock jumped. However, a lease also expires
+// by the wall clock of its own node. So if every node agrees with the View's clock, a lease that looked expired really
+// has expired.
 func (v *View) HiddenLeasesEnd(lists sys.ConnectionLists) (end time.Time, mayExist bool) {
 	v.mu.RLock()
 	loadedAt := v.loadedAt
 	v.mu.RUnlock()
 
+	// If the lists were requested more than the longest lease after the load, any such lease had already expired.
 	end = loadedAt.Add(MaxLease + ProofMargin)
 	if !lists.Began.Before(end) {
 		return end, false
 	}
-	// Compare each server's time with ours. These bounds are monotonic, so a correction of our own clock since the load
-	// also counts as a disagreement.
+	// Each server's time must lie between our request and now. The bounds are measured from the load with the monotonic
+	// clock, so a correction of our own wall clock since then also counts as a disagreement.
 	earliest := lists.Began.Sub(loadedAt) - stream.ClockTolerance
 	latest := v.cfg.Now().Sub(loadedAt) + stream.ClockTolerance
 	for _, list := range lists.Whole {

@@ -21,7 +21,8 @@ func (c Change) FollowGroups(m bus.Membership, role bus.RoomRole) (next bus.Memb
 		role = bus.Writer
 	}
 
-	// Add the user, unless they were removed manually or their topic limits couldn't be kept.
+	// The user isn't a member. Add them, unless they were removed manually, or have topic limits that the cluster's
+	// storage format level can't keep for a group's member.
 	if m.Status != bus.Present {
 		cannotKeepLimits := isLimited && c.Level < LimitedGroupLevel
 		if role == "" || m.RemovedBy != "" || cannotKeepLimits {
@@ -31,7 +32,7 @@ func (c Change) FollowGroups(m bus.Membership, role bus.RoomRole) (next bus.Memb
 	}
 
 	switch {
-	case !IsByGroup(m), m.PermanentRole() == role:
+	case !IsByGroup(m), m.PermanentRole() == role: // a manual membership, or nothing to change
 		return m, false
 	case m.ExpiresAt != nil && m.Role.Rank() > role.Rank(): // a manually granted temporary role stays, so change only the role that follows it
 		m.Afterwards = role

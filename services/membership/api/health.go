@@ -168,7 +168,7 @@ func (h *Health) Run(ctx context.Context) {
 		began := h.cfg.Now()
 		h.probeStreams(ctx)
 		// Skip the security checks during startup: the buckets may still be missing, so no auth service would respond
-		// and the probe would only wait.
+		// and the probe would only wait. Afterwards, repeat them periodically, or in every round while they fail.
 		started, isSecure := h.startupStatus()
 		isSecurityProbeDue := began.Sub(lastSecurityProbe) > postureInterval || !isSecure
 		if started && isSecurityProbeDue {
@@ -227,7 +227,7 @@ func (h *Health) probeStreams(ctx context.Context) {
 
 	// Ask the local monitoring endpoint first. If that fails, every stream is queried through NATS instead.
 	monitorCtx, stop := context.WithTimeout(probeCtx, probeTimeout/3)
-	monitorStreams, _ := h.cfg.Monitor.Streams(monitorCtx, "CTRL") // if this fails, every stream is queried
+	monitorStreams, _ := h.cfg.Monitor.Streams(monitorCtx, "CTRL")
 	stop()
 	reports := stream.HealthFromMonitor(probeCtx, h.cfg.Conn, monitorStreams)
 	cancel()
@@ -243,6 +243,8 @@ func (h *Health) probeStreams(ctx context.Context) {
 			h.followerSeenAt = now
 		}
 
+		// Keep a definite error until the stream is healthy again. A stream that merely didn't respond keeps its
+		// previous observation, and bucketProblem judges it by the time since it was last healthy.
 		observation := h.streams[report.Stream]
 		switch {
 		case report.Err == nil && report.Leader != "":
@@ -252,7 +254,9 @@ func (h *Health) probeStreams(ctx context.Context) {
 		}
 		h.streams[report.Stream] = observation
 
-		if report.Replicas == 0 && i < len(h.streamReports) { // the stream didn't respond, so keep the last known replica count
+		// If the stream didn't respond, keep its last known replica count. The streams are always listed in the same
+		// order.
+		if report.Replicas == 0 && i < len(h.streamReports) {
 			reports[i].Replicas = h.streamReports[i].Replicas
 		}
 	}
@@ -271,9 +275,9 @@ func (h *Health) probeSecurity(ctx context.Context) {
 		posture.tls = state.Version >= tls.VersionTLS12
 	}
 	posture.cluster = h.cfg.Conn.ConnectedClusterName() != "" && h.peersSeen()
-	posture.acl = h.hasPermissionLimits(ctx)
-	listenerFault := h.probeListeners(ctx)
-	h.probeFeatures(ctx)
+	posture.acl = h.hasPermissionLimits(ctx) // our own connection is confined by permissions
+	listenerFault := h.probeListeners(ctx)   // a listener that bypasses the auth callout, or ""
+	h.probeFeatures(ctx)                     // stores its own result
 	posture.authEnforced = h.rejectsAnonymous(ctx) && listenerFault == ""
 
 	h.mu.Lock()
@@ -310,8 +314,9 @@ type permissionsCheck struct {
 func (p *permissionsCheck) update(serverID string, now time.Time, response *nats.Msg, err error) bool {
 	switch {
 	case errors.Is(err, context.DeadlineExceeded):
-		// A timeout doesn't fail the check immediately. The response waits in the same queue as events and connection
-		// lists, and if a busy node left service, its load would move to the others.
+		// After a timeout, keep this server's last success for a grace period. The response waits in the same queue as
+		// events and connection lists, so a timeout may only mean that the node is busy. If it left service, its load
+		// would move to the others.
 		return serverID == p.serverID && now.Sub(p.at) < permissionsGrace
 	case err == nil && isRestrictedToControlAccount(response.Data):
 		*p = permissionsCheck{serverID, now}
@@ -407,6 +412,8 @@ func (h *Health) checks() []readinessCheck {
 	if !h.connected {
 		startupProblem = cmp.Or(h.cfg.Certs.caMismatch(), startupProblem)
 	}
+
+	// An unexpected rollback of the access records to an earlier state also keeps the node from starting.
 	if rollback, _ := h.cfg.View.DetectedRollback(); rollback != "" && startupProblem != "" {
 		startupProblem = rollback
 	}
@@ -437,7 +444,8 @@ func failureReasonIf(hasFailed bool, reason string) string {
 }
 
 // usersProblem returns a failure message if a repair has recreated the users stream and the users have not been
-// restored yet. Otherwise it returns "". Only a new cluster may serve without users. The caller must hold h.mu.
+// restored yet. Otherwise it returns "". Only a new cluster may serve without users. lastUserSeq is the sequence of the
+// newest user record, or 0 if there is none. The caller must hold h.mu.
 func (h *Health) usersProblem(lastUserSeq uint64) string {
 	for _, r := range h.streamReports {
 		if r.Stream == stream.Name(stream.Users) && r.Remade && lastUserSeq == 0 {
@@ -518,6 +526,8 @@ func (h *Health) report() (Report, bool) {
 	faults := h.faults(failed)
 	notices := h.Notices()
 
+	// The node is "unavailable" if a readiness check failed, and "faulty" if it is ready despite a fault. A notice is
+	// only a warning.
 	status, reason := "ok", ""
 	var mainProblem bus.NodeFault // for the fields that hold only one problem
 	switch notice := healthz.FirstNotice(notices); {
@@ -534,6 +544,9 @@ func (h *Health) report() (Report, bool) {
 
 	message := joinFix(mainProblem)
 	nextCommand := ""
+
+	// If the access records have gone back to an earlier state, suggest the command with which an operator accepts
+	// that.
 	if rollback, _ := h.cfg.View.DetectedRollback(); rollback != "" {
 		nextCommand = lease.AcceptCommand
 	}
@@ -574,6 +587,8 @@ func (h *Health) healthzHandler(cluster func() bus.Cluster) http.HandlerFunc {
 
 		// Without a connection to its server, this node knows nothing about the others.
 		if h.isConnected() {
+			// The overview of the cluster is cached. Drop it if this node's own health has changed, so that the two
+			// agree. Doubts is set if local replicas may be missing messages.
 			overview.expireOnChange(report.Reason, report.Doubts != nil)
 			report.Overview = overview.get(cluster, h.cfg.Now())
 			report.addMeasuredConditions(overview.problemsOf(report.Node))
@@ -601,6 +616,8 @@ func (h *Health) serveReadyz(w http.ResponseWriter, _ *http.Request) {
 	}
 
 	response := map[string]any{"status": map[bool]string{true: "ok", false: "unavailable"}[ok], "checks": results}
+
+	// Also mention the node's most important problem, if any, with the command that fixes it.
 	if fault := h.cfg.DegradedReason(); fault != "" {
 		response["fault"] = fault
 	} else if notice := healthz.FirstNotice(h.Notices()); notice != nil {

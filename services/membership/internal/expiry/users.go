@@ -15,7 +15,7 @@ var doctorPattern = regexp.MustCompile(`^doctor-[0-9a-f]{8}-(in|out)$`)
 // addUser lists the upcoming expiries of an active user: login tokens, the user itself, account grants and room
 // memberships.
 func (l *lister) addUser(u bus.User) {
-	if !u.Kind().MayConnect() || !u.ActiveAt(l.state.Now) || doctorPattern.MatchString(string(u.Handle)) {
+	if !u.Kind().MayConnect() || !u.ActiveAt(l.state.Now) || doctorPattern.MatchString(string(u.Handle)) { // doctorPattern matches the test users of "unibusctl doctor"
 		return
 	}
 	l.addTokens(u)
@@ -32,7 +32,8 @@ func (l *lister) addUser(u bus.User) {
 	l.addMemberships(u, use)
 }
 
-// usageOf classifies u's access by when it was last used.
+// usageOf classifies u's access by when it was last used. Without recent use, a person's access counts as unused. A
+// machine user's is only "unseen", because its application may just run rarely.
 func (l *lister) usageOf(u bus.User, lastSeen time.Time) usage {
 	switch {
 	case l.state.Now.Sub(lastSeen) <= useWindow:
@@ -76,7 +77,7 @@ func (l *lister) addUserExpiry(u bus.User, use usage) {
 	}
 
 	// Measure the lifetime from the user's first key, so that a key rotation doesn't make the user look short-lived.
-	original, _, _ := l.state.User(l.state.Person(u.Key).First)
+	original, _, _ := l.state.User(l.state.Person(u.Key).First) // First is the user's first key
 	item := newUserItem(bus.ExpiryOfUser, u, bus.Command("unibusctl user set %s --expires TIME", u.Handle))
 	l.add(item, validity{original.CreatedAt, *expiresAt, use}, fmt.Sprintf("All access of %s", u.Handle))
 }
@@ -116,8 +117,9 @@ func (l *lister) addMemberships(u bus.User, use usage) {
 		}
 
 		period := validity{m.AddedAt, *m.ExpiresAt, use}
-		// For a temporary promotion of a permanent member, no record says when it began. For a person, it is usually an
-		// on-call shift, so treat it as short-lived to avoid a warning.
+		// If the user has a permanent role too (Afterwards), this is a temporary promotion, and no record says when it
+		// began. For a person, it is usually an on-call shift. Give it a length of zero, because short-lived access
+		// gets no warning.
 		if m.Afterwards != "" && !u.Kind().IsMachine() {
 			period.from = period.until
 		}

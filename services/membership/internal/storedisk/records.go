@@ -31,14 +31,17 @@ type storeLocation struct {
 	IsOwnDevice bool `json:"own_device,omitempty"`
 }
 
-// locationOf returns the mount that holds path, which must have no symbolic links. It returns the zero value if that
-// mount is unknown, or if the Records depend on it too.
+// locationOf returns the mount that holds the store at path, which must have no symbolic links. It returns the zero
+// value if there is no mount to watch: it is unknown, or the Records directory needs it too, so that the store can't go
+// missing alone.
 func (r Records) locationOf(path string, mounts Mounts) storeLocation {
 	recordsDir := resolveSymlinks(string(r))
 	m := mounts.containing(path)
 	if m == (mount{}) || slices.Contains(mounts.leadingTo(recordsDir), m) {
 		return storeLocation{}
 	}
+
+	// IsOwnDevice tells the real disk from a bind mount of the empty directory on which the disk should be mounted.
 	return storeLocation{Mount: m.point, IsOwnDevice: m.device != mounts.containing(recordsDir).device}
 }
 
@@ -74,11 +77,12 @@ func (r Records) FindLocalBlocker() *StartBlocker {
 	return r.FindBlocker(mounts)
 }
 
-// Admit returns the reason why a server must not start with this store_dir, or nil if it may. In that case it records
-// where the store is mounted, so that later starts can detect a missing disk. A node without records accepts what it
-// finds.
+// Admit decides whether nats-server may start with this store_dir, and returns the reason if it must not. If the server
+// may start, Admit returns nil, and records where the store is mounted, so that later starts can detect a missing disk.
+// At the first start, any mount is accepted.
 //
-// An error means that nothing was recorded. The server may start anyway, because a full disk must not keep it down.
+// An error means that the mount couldn't be recorded. The server may start anyway, because a full disk must not keep it
+// down.
 func (r Records) Admit(storeDir string, mounts Mounts) (*StartBlocker, error) {
 	if blocker := r.FindBlocker(mounts); blocker != nil {
 		return blocker, nil

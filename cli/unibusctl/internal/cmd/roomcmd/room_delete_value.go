@@ -42,7 +42,7 @@ func runRoomDeleteValue(ctx context.Context, a *cmdutil.App, id bus.RoomID, topi
 		defer cancel()
 		deleted, err := m.API.DeleteValue(ctx, id, topic)
 
-		// Warn about nodes that were down, even if only some of the messages were deleted.
+		// Warn about nodes that were down and so still have the messages on disk, even if the deletion failed partway.
 		var unerasedNodes []string
 		for _, change := range deleted {
 			unerasedNodes = append(unerasedNodes, change.UnerasedOn...)

@@ -9,10 +9,11 @@ import (
 	"unibus.internal/bus"
 )
 
-// CheckDecryptable returns an error unless one of the keys decrypts the backup whose first bytes are head. It can't
-// check the signature, so it discards what it decrypts. name is used in the error.
+// CheckDecryptable returns an error unless one of the keys can decrypt a backup. head holds the first bytes of its
+// file, and name is used in the error. The backup's signature can't be checked from those bytes alone, so the plaintext
+// is discarded.
 func CheckDecryptable(name string, head []byte, keys []age.Identity) error {
-	_, payload, _ := bytes.Cut(bytes.TrimPrefix(head, []byte(magic)), []byte("\n")) // skip the two header lines
+	_, payload, _ := bytes.Cut(bytes.TrimPrefix(head, []byte(magic)), []byte("\n")) // skip the magic line and the header line
 	plain, err := age.Decrypt(bytes.NewReader(payload), keys...)
 	if err == nil {
 		_, err = io.CopyN(io.Discard, plain, 1)

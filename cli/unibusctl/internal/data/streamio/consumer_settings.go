@@ -33,19 +33,21 @@ func (w *Writer) interimConsumerConfig(c Consumer, isPaused bool) json.RawMessag
 	original := c.settings()
 	changes := jsapi.Fields{"name": c.Name} // the configuration lacks the name if the server chose it
 
-	// With num_replicas 0, the consumer has as many replicas as its stream, which may still be scaled.
+	// With num_replicas 0, the consumer has as many replicas as its stream. Use that while the stream has a temporary
+	// number of replicas for the upload, or if the servers would reject the original number.
 	inheritsReplicas := w.usesTwoReplicas || (w.startsWithOneReplica() && original.Replicas > 1)
 	if inheritsReplicas || !hasValidReplicas(original, w.finalConfig()) {
 		changes["num_replicas"] = 0
 	}
 
 	if isPaused {
-		changes["pause_until"] = time.Now().Add(holdTime).UTC() // in effect, until resumeConsumers runs
+		changes["pause_until"] = time.Now().Add(holdTime).UTC() // holdTime is over a century, so this lasts until resumeConsumers runs
 	}
 
-	// If another stream sources this one through c, it may still be listening on the old deliver subject. It would
-	// mistake the new stream for the original, and acknowledge new messages below its old position without copying
-	// them. A different subject forces it to request the consumer again, which reveals that the stream was recreated.
+	// A durable consumer with Sourcing set feeds another stream, which may still be listening on the old deliver
+	// subject. That stream would mistake the restored stream for the original, and acknowledge new messages below its
+	// old position without copying them. A different subject forces it to request the consumer again, which reveals the
+	// restore.
 	if original.Sourcing && original.Durable != "" {
 		changes["deliver_subject"] = "$JS.S.restored." + c.Name
 	}
@@ -66,8 +68,9 @@ func hasValidReplicas(c jsapi.ConsumerConfig, streamConfig jsapi.StreamConfig) b
 	return c.Replicas < streamConfig.Replicas && !streamConfig.RemovesConsumed()
 }
 
-// findDifferingConsumers lists the stream's consumers, and returns those written by w for which differs is true. It
-// also returns the original configurations of all of w's consumers, by name.
+// findDifferingConsumers fetches the stream's consumers from the servers. It returns those that w has uploaded, and for
+// which differs reports a relevant difference between the current and the original configuration. It also returns the
+// original configurations of all of w's consumers, by name.
 func (w *Writer) findDifferingConsumers(
 	ctx context.Context, differs func(current, original jsapi.ConsumerConfig) bool,
 ) ([]jsapi.ConsumerInfo, map[string]jsapi.ConsumerConfig, error) {
@@ -91,7 +94,7 @@ func (w *Writer) findDifferingConsumers(
 // If the login may not update consumers, it adds a note for each of them instead.
 func (w *Writer) scaleConsumers(ctx context.Context) error {
 	streamConfig := w.finalConfig()
-	if !slices.ContainsFunc(w.Consumers, func(c Consumer) bool { return c.settings().Replicas > 0 }) {
+	if !slices.ContainsFunc(w.Consumers, func(c Consumer) bool { return c.settings().Replicas > 0 }) { // 0 means the same number as the stream, which needs no update
 		return nil
 	}
 
@@ -130,8 +133,8 @@ func (w *Writer) resumeConsumers(ctx context.Context) error {
 		return err
 	}
 
-	// A last_per_subject consumer may have been restored with pending values. Wait until the server has noticed that
-	// they are overdue, or newer values would be delivered before them.
+	// A last_per_subject consumer may have been restored with the values that it has yet to deliver marked as pending.
+	// Give the server time to schedule their redelivery, or newer values would be delivered before them.
 	hasOverdueValues := func(c jsapi.ConsumerInfo) bool {
 		return c.Unacknowledged > 0 && originalByName[c.Name].DeliverPolicy == "last_per_subject"
 	}

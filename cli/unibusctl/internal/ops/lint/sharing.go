@@ -64,7 +64,8 @@ func (l *linter) checkSharing() {
 	rendered := accountRulesIn(new(confFile).convertValue("", parsed))
 	present := accountRulesIn(l.conf.root)
 	for _, rule := range present {
-		// The mappings of BUS contain the node's name, so they can't be compared if that name is wrong.
+		// The mappings of the BUS account contain the node's name, so they can't be compared if that name is wrong. A
+		// line that already has a critical finding isn't reported again.
 		dependsOnName := rule.account == "BUS" && rule.kind == mappingsKind
 		if slices.ContainsFunc(rendered, rule.sameAs) || l.hasCriticalAt(rule.pos) || (dependsOnName && !isNameValid) {
 			continue
@@ -73,7 +74,7 @@ func (l *linter) checkSharing() {
 			"remove them")
 	}
 
-	l.checkSharesComplete(rendered, present)
+	l.checkSharesComplete(rendered, present) // reports the missing rules that shares need
 }
 
 // displayAccountName returns an account's name for messages. It is quoted if it contains spaces or anything but
