@@ -41,7 +41,8 @@ func ReadCredential(f ConnectFields) (c Credential, reason string) {
 			c.Token = text
 		case isAccount:
 			c.Account = account
-		// A malformed account name. Reject it, so that a typo doesn't connect the client somewhere else.
+		// The text has the prefix of an account name, but is malformed. Reject it, so that a typo doesn't connect the
+		// client somewhere else.
 		case strings.HasPrefix(text, bus.AppAccount("").NATSAccount()):
 			return Credential{}, "no_grant"
 		case len(text) == nkeyLength && text[0] == 'U': // looks like a user's public nkey
@@ -56,7 +57,9 @@ func ReadCredential(f ConnectFields) (c Credential, reason string) {
 		return c, ""
 	case f.NKey == "" && f.Signature == "":
 		return withWorkloadToken(c, f)
-	case f.NKey == "": // with a creds file, nats-server passes on the signature, but neither the JWT nor the key
+	// With a creds file, nats-server passes on the signature, but neither the JWT nor the key. So take the key from the
+	// fields searched above.
+	case f.NKey == "":
 		c.NKey = keyInURL
 	default:
 		c.NKey = f.NKey

@@ -11,9 +11,9 @@ import (
 	"unibus.internal/bus/internal/probes"
 )
 
-// Digest returns a hash of all records in s. The hash ignores automatic writes that take no access away, such as a single
-// sign-on refresh: see withoutRoutineFields. It also ignores a record being rewritten with the same content. The Table must
-// keep encryption keys.
+// Digest returns a hash of all access records in s, by which a backup can tell whether they have changed. The hash
+// ignores automatic writes that take no access away, such as a single sign-on refresh: see withoutRoutineFields. It
+// also ignores a record being rewritten with the same content. The Table must keep encryption keys.
 func Digest(s State) string {
 	sso, _ := SSO(s)
 	hash := sha256.New()
@@ -25,7 +25,7 @@ func Digest(s State) string {
 			content = withoutRoutineFields(*e.user, sso.SSOSettings)
 		case e.room != nil:
 			room := *e.room
-			room.Holds = 0 // measured every hour
+			room.Holds = 0 // the size of an archived room, which is measured every hour
 			content = room
 		case e.member != nil:
 			content = new(e.membership())
@@ -33,7 +33,7 @@ func Digest(s State) string {
 			content = e.sso
 		case e.issuer != nil:
 			issuer := *e.issuer
-			if !issuer.Pasted {
+			if !issuer.Pasted { // the nodes fetch the keys themselves
 				issuer.Keys = nil // fetched again after a restore
 			}
 			content = issuer
@@ -47,15 +47,18 @@ func Digest(s State) string {
 	return hex.EncodeToString(hash.Sum(nil))
 }
 
-// withoutRoutineFields returns u without the fields that unibusctl doctor and single sign-on refreshes rewrite regularly. Both
-// only extend an expiry, so an older copy of the record never grants more.
+// withoutRoutineFields returns u without the fields that unibusctl doctor and single sign-on refreshes rewrite
+// regularly, so that those writes don't change a digest of the records. Both only extend an expiry, so an older copy of
+// the record never grants more.
 func withoutRoutineFields(u bus.User, sso bus.SSOSettings) bus.User {
-	if probes.IsProbe(u) {
+	if probes.IsProbe(u) { // a test user of unibusctl doctor
 		return bus.User{Key: u.Key, Handle: u.Handle, Role: u.Role, Status: u.Status}
 	}
-	if u.Account == nil {
+	if u.Account == nil { // no single sign-on identity
 		return u
 	}
+
+	// Blank the times that each sign-in updates. A pointer to the zero time still shows that the field was set.
 	account := *u.Account
 	if u.ExpiresAt != nil && u.ExpiresAt.Equal(account.Expiry(sso)) {
 		u.ExpiresAt = &time.Time{} // derived from the account; any other expiry was set deliberately

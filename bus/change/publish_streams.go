@@ -42,8 +42,9 @@ func (s *serverClient) queryPublishStreams(ctx context.Context, q line.Query) (o
 	return line.QueryRecorders(ctx, s.conn, recorderNodes(s.leaseHolders()), q)
 }
 
-// addPublishStreams adds to list the direct publishing connections in streams for which include returns true, and the
-// unresponsive nodes in missing. include may modify the connection. The list stays sorted.
+// addPublishStreams adds publish streams, which are clients' direct connections to the nodes, to a list of connections.
+// It adds those in streams for which include returns true, and include may modify them. It also adds the nodes in
+// missing, which didn't respond, to list.Missing. Both lists end up sorted.
 func addPublishStreams(
 	list *bus.ConnectionList, streams []bus.ConnectionInfo, missing []string, include func(*bus.ConnectionInfo) bool,
 ) {

@@ -22,7 +22,7 @@ func (s *serverClient) keepSubscribers(ctx context.Context, lists sys.Connection
 	}
 
 	var nodes []string
-	for _, listing := range lists.Whole {
+	for _, listing := range lists.Whole { // the servers that answered completely the first time
 		nodes = append(nodes, listing.Node)
 	}
 

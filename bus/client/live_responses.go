@@ -106,8 +106,8 @@ func (q *responseQueue) close() {
 }
 
 // next removes and returns the oldest queued response, and waits for one if necessary. A response that arrived in time
-// is returned even if ctx has been canceled since. If the channel denied is closed during the wait, next returns
-// errDenied.
+// is returned even if ctx has been canceled since. denied is closed if the server denies permission for the request,
+// and next then returns errDenied.
 func (q *responseQueue) next(ctx context.Context, c *Conn, denied <-chan struct{}) (*nats.Msg, error) {
 	for {
 		if ctx.Err() != nil {

@@ -9,8 +9,8 @@ import (
 )
 
 // dropInviteSecrets removes the token hashes from the reusable invites among records, in place. A restored invite then
-// admits nobody, because it may have been withdrawn after the backup. It still lists the hosts that joined with it,
-// expires absent ones, and can revoke them.
+// admits nobody, because it may have been withdrawn after the backup. The invite itself stays, so that the hosts that
+// joined with it can still be listed, expired when absent, and revoked.
 func dropInviteSecrets(records []stream.Record) {
 	for i, r := range records {
 		if !access.IsInviteKey(r.Key) {

@@ -42,7 +42,8 @@ func (Collector) Describe(to chan<- *prometheus.Desc) {
 	to <- machinesDesc
 }
 
-// Collect implements prometheus.Collector.
+// Collect implements prometheus.Collector. It reports how many credentials and grants expire soon, for each kind and
+// type of holder, and the machine users' expiries within a week.
 func (c Collector) Collect(to chan<- prometheus.Metric) {
 	gauge := func(desc *prometheus.Desc, value int, labels ...string) {
 		to <- prometheus.MustNewConstMetric(desc, prometheus.GaugeValue, float64(value), labels...)
@@ -75,7 +76,7 @@ func countExpiringWithinWeek(items []Item, now time.Time) (tokens, machines int)
 	affected := map[bus.UserKey]bool{}
 	for _, item := range items {
 		switch {
-		case !item.Soon, item.holder != holderApplication, item.ExpiresAt.Sub(now) > minNotice: // skip
+		case !item.Soon, item.holder != holderApplication, item.ExpiresAt.Sub(now) > minNotice: // not due for renewal, not a machine user's, or more than a week away
 		case item.Kind == bus.ExpiryOfToken:
 			tokens++
 		case item.Kind == bus.ExpiryOfUser, item.Kind == bus.ExpiryOfGrant:

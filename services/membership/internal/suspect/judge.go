@@ -32,17 +32,21 @@ type JudgeOptions struct {
 // Judge decides what should happen to a suspect, a local replica that may be missing messages, given its comparison
 // with the peers' replicas. It does no I/O.
 func Judge(suspect Suspect, comparison Comparison, opts JudgeOptions, now time.Time) Verdict {
+	// A peer can be compared if it is caught up. If the local replica is caught up too, the counts must also give
+	// evidence in both directions.
 	isComparable := func(p Peer) bool {
 		return p.History.isCurrent() && (!comparison.Local.isCurrent() || min(p.HasMore, p.HasFewer) != Unknown)
 	}
+
+	// Don't judge without counts, while the stream is moving between nodes, or unless every peer can be compared.
 	if len(comparison.Local) == 0 || suspect.isMoving() ||
 		len(comparison.Peers) != suspect.Config.Replicas-1 || !comparison.allPeers(isComparable) {
 		return Undecided
 	}
 
 	// In a busy stream a small loss can hide in the counts, so clearing a suspect takes more than an absence of
-	// evidence. It must be a safe new copy, the peers must no longer have the messages in question, or the counts must
-	// be equal.
+	// evidence. One of three things must hold: it is a new copy that was set up before its first message, the peers no
+	// longer have any message that it may be missing, or the counts are equal.
 	isConsumed := suspect.LastSuspectSeq == 0 ||
 		comparison.allPeers(func(p Peer) bool { return p.History.Newest().FirstSeq > suspect.LastSuspectSeq })
 	isEqual := comparison.allPeers(func(p Peer) bool { return areEqual(comparison.Local, p.History) })
@@ -74,16 +78,18 @@ func (c Comparison) mayBeMissingMessages() bool {
 }
 
 // hasSafeSource reports whether the local replica can be discarded and copied again from leader without losing
-// messages. An operator's request (isRequested) relaxes the conditions on the peers.
+// messages. Normally both peers must agree with each other, and neither may be suspected of damage. An operator's
+// request (isRequested) relaxes that.
 func (c Comparison) hasSafeSource(leader string, isRequested bool) bool {
 	leaderIndex := slices.IndexFunc(c.Peers, func(p Peer) bool { return p.Node == leader })
-	if leaderIndex < 0 || c.Peers[leaderIndex].HasFewer >= Likely {
+	if leaderIndex < 0 || c.Peers[leaderIndex].HasFewer >= Likely { // the leader is unknown, or probably lacks messages that the local replica has
 		return false
 	}
 
-	peersAgree := c.BetweenPeers == None || c.BetweenPeers == Faint
+	peersAgree := c.BetweenPeers == None || c.BetweenPeers == Faint // healthy replicas of a busy stream often differ faintly
 
-	// If two replicas are missing messages, the peers disagree, and only the trusted one has them all.
+	// On request, a trusted leader is enough. If two replicas are missing messages, the peers disagree, and only the
+	// trusted one has them all.
 	if isRequested {
 		return peersAgree || c.Peers[leaderIndex].IsTrusted
 	}
@@ -93,8 +99,9 @@ func (c Comparison) hasSafeSource(leader string, isRequested bool) bool {
 // verdictTTL is how long a verdict is shown while the replicas cannot be compared, as during an election.
 const verdictTTL = 15 * time.Second
 
-// RecordVerdict stores a suspect's new verdict, and returns the verdict to display. If the new one is Undecided, that
-// is the previous verdict for up to verdictTTL. The result is for display only: act on the new verdict.
+// RecordVerdict stores the new verdict on the suspect id, a local replica that may be missing messages. It returns the
+// verdict to display, which is the new one, except that Undecided doesn't replace a verdict younger than verdictTTL.
+// The result is for display only: act on the new verdict.
 func (t *Tracker) RecordVerdict(id string, verdict Verdict, now time.Time) Verdict {
 	suspect := t.Suspects[id]
 	if verdict == Undecided && now.Sub(suspect.judgedAt) < verdictTTL {

@@ -229,7 +229,7 @@ func roomVerifyCommand(a *cmdutil.App) *cli.Command {
 }
 
 // verifyRoom prints the fingerprint of an encrypted room's member list, for comparing with another member. With --yes,
-// it records that the user has compared it.
+// it records that the user has compared it. accept is the --accept flag.
 func verifyRoom(ctx context.Context, a *cmdutil.App, keys *client.Keys, id bus.RoomID, accept bool) error {
 	// With --accept, forget the member list seen so far, so that an older one from a restored backup isn't rejected.
 	if accept {
@@ -351,8 +351,8 @@ func rekeyIfNeeded(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, id bu
 }
 
 // keysIfEncrypted returns the user's encryption keys if the room is encrypted and the user can see it, and nil
-// otherwise. Before that, it publishes the user's public encryption key and takes over the rooms of their previous key,
-// if any.
+// otherwise. For such a room it first publishes the user's public encryption key, and takes over the rooms of their
+// previous key, if any. If publishing fails, it warns and returns nil.
 func keysIfEncrypted(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, id bus.RoomID) (*client.Keys, error) {
 	api, ok := b.(*client.Client)
 	if !ok {

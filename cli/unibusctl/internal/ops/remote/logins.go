@@ -192,8 +192,8 @@ func (h *Host) Login(ctx context.Context) string {
 }
 
 // loginFunc returns a function that yields the ssh login for h: the operator's personal login, one that it finds by
-// trying likely users, or else the inventory's. The search runs in that function, outside o.mu, so that an unresponsive
-// node doesn't delay the others.
+// trying likely users, or else the inventory's. The search runs only when the returned function is called, outside
+// o.mu, so that an unresponsive node doesn't delay the others.
 func (o *operatorLogins) loginFunc(ctx context.Context, h *Host) func() string {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -202,7 +202,7 @@ func (o *operatorLogins) loginFunc(ctx context.Context, h *Host) func() string {
 		return func() string { return login }
 	}
 
-	// Also try the users with which the operator logs in to the other nodes.
+	// The likely users are those given to SearchLogins, and those with which the operator logs in to the other nodes.
 	users := slices.Clone(o.users)
 	for _, peer := range h.peers {
 		if user, host := inventory.SplitLogin(o.find(peer)); host != "" {
@@ -220,10 +220,11 @@ func (o *operatorLogins) loginFunc(ctx context.Context, h *Host) func() string {
 	return o.searches[key]
 }
 
-// candidateLogins returns the ssh logins to try for a node, in order. It combines users, and then the inventory's user,
-// with the inventory's ssh host and then with the node's public address. The address is needed because the ssh host may
-// be an alias that only the inventory's author has.
+// candidateLogins returns the ssh logins to try for a node, in order. It tries each of users, followed by the
+// inventory's user, first at the inventory's ssh host and then at the node's public address. The address is needed
+// because the ssh host may be an alias that only the inventory's author has.
 func candidateLogins(n inventory.Node, users []string) (logins []string) {
+	// Each user includes its "@", or is empty. If the inventory's user is among them, its login goes first.
 	inventoryUser, inventoryHost := inventory.SplitLogin(n.SSH)
 	if slices.Contains(users, inventoryUser) {
 		logins = []string{n.SSH}
