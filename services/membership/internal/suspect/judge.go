@@ -32,8 +32,8 @@ type JudgeOptions struct {
 // Judge decides what should happen to a suspect, a local replica that may be missing messages, given its comparison
 // with the peers' replicas. It does no I/O.
 func Judge(suspect Suspect, comparison Comparison, opts JudgeOptions, now time.Time) Verdict {
-	// A peer can be compared if it is caught up. If the local replica is caught up too, the counts must also give
-	// evidence in both directions.
+	// A peer can be compared if it is caught up. If the local replica is caught up too, neither direction of the
+	// comparison may still be Unknown, the lowest level of evidence.
 	isComparable := func(p Peer) bool {
 		return p.History.isCurrent() && (!comparison.Local.isCurrent() || min(p.HasMore, p.HasFewer) != Unknown)
 	}
