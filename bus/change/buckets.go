@@ -33,7 +33,7 @@ func (l leaderReader) Last(ctx context.Context, bucket, key string) (*stream.Mes
 	}
 
 	msg, err := js.GetLastMsg(stream.Name(bucket), stream.Subject(bucket, key), nats.Context(ctx))
-	if errors.Is(err, nats.ErrMsgNotFound) {
+	if errors.Is(err, nats.ErrMsgNotFound) { // double-check on all replicas, because the leader may have lost the message
 		return replica.Last(ctx, l.conn, stream.Name(bucket), stream.Subject(bucket, key))
 	}
 	if err != nil {
@@ -51,6 +51,6 @@ func (l leaderReader) latestRecords(ctx context.Context, bucket string) iter.Seq
 			return
 		}
 		defer reader.Close()
-		reader.Stored(ctx)(yield)
+		reader.Stored(ctx)(yield) // iterates over the records that are stored now
 	}
 }

@@ -337,7 +337,7 @@ func (p *process) handleNodeReport(msg *nats.Msg) {
 	}
 
 	outOfServiceReason := "" // empty while the node is in service
-	if report.Away {
+	if report.Away {         // the node has taken itself out of service
 		outOfServiceReason = "faulty"
 		if len(report.Faults) > 0 {
 			outOfServiceReason = report.Faults[0].What
@@ -349,8 +349,9 @@ func (p *process) handleNodeReport(msg *nats.Msg) {
 	p.view.SetOutOfService(outOfServiceReason)
 }
 
-// handleLeaseChange stops deciding logins when the lease is lost, and resumes when it is held again. Before resuming,
-// it closes the local server's connections that lost access in the meantime. If that fails, reportStatus tries again.
+// handleLeaseChange stops deciding logins when the lease is lost, and resumes when it is held again. The lease
+// guarantees that the service's copy of the access records is current. Before resuming, it closes the local server's
+// connections that lost access in the meantime. If that fails, reportStatus tries again.
 func (p *process) handleLeaseChange(ctx context.Context, held bool) {
 	if !held {
 		p.service.Leave()
@@ -362,15 +363,16 @@ func (p *process) handleLeaseChange(ctx context.Context, held bool) {
 		return
 	}
 	p.service.Join()
-	p.enforcer.Resync()
+	p.enforcer.Resync() // recheck the connections on all servers
 }
 
 // reportStatus notifies the systemd watchdog and updates the status text. It runs in the main loop, so that a hanging
-// loop is noticed. If the service has a lease but isn't deciding logins yet, it also tries again to start.
+// loop is noticed. If the service has a lease but isn't deciding logins yet (Joined), it tries again to start doing so.
 func (p *process) reportStatus(ctx context.Context) {
 	_, _ = daemon.SdNotify(false, daemon.SdNotifyWatchdog)
 
-	// Forget an outdated health report. handleNodeReport applies any newer one.
+	// A health report may have taken this instance out of service. Undo that if the report is outdated.
+	// handleNodeReport applies any newer one.
 	if at := p.lastNodeReport.Load(); at != nil && time.Since(*at) >= nodeReportTTL {
 		p.view.SetOutOfService("")
 	}
@@ -407,7 +409,7 @@ func (p *process) verifyCallout(ctx context.Context) error {
 		if err := p.view.WaitLease(ctx); err != nil {
 			return nil // stopping
 		}
-		if !p.isListening() {
+		if !p.isListening() { // not yet subscribed to authorization requests
 			_ = stream.Pause(ctx, 100*time.Millisecond)
 			continue
 		}
@@ -422,7 +424,8 @@ func (p *process) verifyCallout(ctx context.Context) error {
 		default:
 		}
 
-		// Another instance may have taken the request, so try several times, with growing pauses.
+		// The login was rejected, but the request didn't arrive here. Another instance may have taken it, so try
+		// several times, with growing pauses. Count a failure only while this instance is taking requests (Joined).
 		if rejected && p.service.Joined() {
 			rejections++
 			if rejections == maxProbes {
@@ -519,7 +522,7 @@ func (p *process) serveReadyz(w http.ResponseWriter, _ *http.Request) {
 	status, _ := p.status.Load().(string)
 	code := http.StatusServiceUnavailable
 	if p.isVerified.Load() {
-		if _, held := p.view.Lease(); held && p.service.Joined() {
+		if _, held := p.view.Lease(); held && p.service.Joined() { // Joined means that it takes authorization requests
 			code = http.StatusOK
 		}
 	}

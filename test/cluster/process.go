@@ -238,8 +238,8 @@ func (s *processSpawner) start(c Command, nw *network, i int) (*child, error) {
 
 	proc := &child{Process: identity, exited: make(chan struct{})}
 	go func() {
-		_ = cmd.Wait() // the exit code of a killed service is of no interest
-		s.cpuNanos.Add(int64(cmd.ProcessState.UserTime() + cmd.ProcessState.SystemTime()))
+		_ = cmd.Wait()                                                                     // the exit code of a killed service is of no interest
+		s.cpuNanos.Add(int64(cmd.ProcessState.UserTime() + cmd.ProcessState.SystemTime())) // adds to the total CPU time of all children
 		close(proc.exited)
 	}()
 	return proc, nil

@@ -24,17 +24,19 @@ func opensInbox(existing, amendment bus.AccountRights) bool {
 	return amendment.Inbox != "" || (amendment.UsesDefaultInbox() && existing.Mode == bus.AccountSubscribeOnly)
 }
 
-// amendRights returns rights, modified by the permissions that a command specifies in amendment. Any restriction that
-// the amendment doesn't mention stays in place.
+// amendRights returns rights, a user's permissions in an application account, modified by those that a command
+// specifies in amendment. Any restriction that the amendment doesn't mention stays in place.
 func amendRights(rights, amendment bus.AccountRights) bus.AccountRights {
+	// Expand a mode such as subscribe-only into explicit patterns. If the amendment needs replies, lift the rule that
+	// denies all inboxes.
 	isInboxOpened := opensInbox(rights, amendment)
 	rights = asPatterns(rights)
 	if isInboxOpened {
 		rights.Subscribe.Deny = without(rights.Subscribe.Deny, anyInbox)
 	}
 
-	// Presets replace the existing ones. A rule that denies everything would override them or a private inbox, so
-	// remove it.
+	// Presets (named sets of permissions) replace the existing ones. A rule that denies everything would override them
+	// or a private inbox, so remove it.
 	hasPresets := len(amendment.Presets) > 0
 	if hasPresets {
 		rights.Presets = amendment.Presets

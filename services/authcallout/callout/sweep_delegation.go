@@ -21,16 +21,16 @@ const (
 	delegationCheckInterval = 2 * time.Second
 )
 
-// delegateSweep reports whether the routine check of a node's connections is left to that node's own auth service, and
-// records the decision. If not, the caller must list the connections.
+// delegateSweep reports whether the periodic check (sweep) of a node's connections can be left to that node's own auth
+// service, and records the decision. If it returns false, the caller must list the connections itself.
 func (e *Enforcer) delegateSweep(ctx context.Context, node string) bool {
 	e.mu.Lock()
-	sweep := e.sweepState(node)
+	sweep := e.sweepState(node) // the server that returned the last list
 	mayDelegate, serverID := e.mayDelegate(node), sweep.listedServer
 	e.mu.Unlock()
 
-	// Don't delegate if the server has restarted. One that crashed has sent no disconnect events, and kicks of its
-	// former connections could never be confirmed.
+	// Don't delegate if the server has restarted since the last list. A crashed server has sent no disconnect events,
+	// so requests to close its former connections could never be confirmed.
 	ctx, cancel := context.WithTimeout(ctx, silenceTimeout)
 	defer cancel()
 	isDelegated := mayDelegate && e.lister.isSameServer(ctx, node, serverID)
@@ -51,7 +51,7 @@ func (e *Enforcer) mayDelegate(node string) bool {
 	switch sweep := e.sweepState(node); {
 	case node == e.cfg.Node, e.cfg.Now().Sub(sweep.listedAt).Abs() >= maxListAge:
 		return false
-	case sweep.serverFaults != serverFaults{}, !e.IsSwept(node): // only a list clears these
+	case sweep.serverFaults != serverFaults{}, !e.IsSwept(node): // only listing the connections clears server faults, or marks the node as checked
 		return false
 	case e.table.connLimiter != nil && e.table.connLimiter.WasFullSince(sweep.listedAt):
 		// A login has hit a connection limit, and a lost disconnect event may be the cause.
@@ -59,7 +59,7 @@ func (e *Enforcer) mayDelegate(node string) bool {
 	}
 
 	return slices.ContainsFunc(e.view.Holders(), func(holder lease.Holder) bool {
-		// The first release is excluded, as in isNotifierFor.
+		// Holders lists the running services. An auth service of the first release isn't relied on.
 		return holder.Service == "authcallout" && holder.Node == node && holder.MaxLevel() != stream.FirstLevel
 	})
 }

@@ -17,8 +17,8 @@ type historyFile struct {
 	log *slog.Logger
 }
 
-// load reads the saved lease history. It returns the zero history, in which the last lease was long ago, if the file is
-// missing or unreadable.
+// load reads the saved record of when this service last had a lease. If there is no state directory, or the file is
+// missing or unreadable, it returns the zero history, which counts as no lease for a long time.
 func (f historyFile) load() (h history) {
 	if f.dir == "" {
 		return history{}
@@ -47,7 +47,8 @@ func (f historyFile) saveEach(histories <-chan history) {
 	}
 }
 
-// save replaces the history file atomically. It does not sync, because no connection outlasts a crash of the host.
+// save replaces the history file atomically. It does not sync: the history matters only for connections that are still
+// open, and none survives a crash of the host.
 func (f historyFile) save(h history) error {
 	if f.dir == "" {
 		return errors.New("UNIBUS_STATE_DIR is not set")

@@ -21,12 +21,14 @@ type ConsumerLimits struct {
 	PerCluster int
 }
 
-// ParseConsumerLimits parses OWNER:USER:ROOM:CLUSTER.
+// ParseConsumerLimits parses limits on the number of consumers, written OWNER:USER:ROOM:CLUSTER: for one user in one
+// room, for one user in all rooms, for a room, and for the cluster.
 func ParseConsumerLimits(s string) (ConsumerLimits, error) {
 	var l ConsumerLimits
 	_, err := fmt.Sscanf(s, "%d:%d:%d:%d", &l.PerOwner, &l.PerUser, &l.PerRoom, &l.PerCluster)
-	isCanonical := fmt.Sprintf("%d:%d:%d:%d", l.PerOwner, l.PerUser, l.PerRoom, l.PerCluster) == s
-	// A room's consumers must fit into one page of the server's list: between two pages a fence could miss one.
+	isCanonical := fmt.Sprintf("%d:%d:%d:%d", l.PerOwner, l.PerUser, l.PerRoom, l.PerCluster) == s // Sscanf ignores trailing text
+	// A room's consumers must fit into one page of the server's list. When a user is removed, the gateway lists the
+	// consumers to stop their deliveries, and could miss one between two pages.
 	if err != nil || !isCanonical || min(l.PerOwner, l.PerUser, l.PerRoom, l.PerCluster) < 0 || l.PerRoom > maxPerRoom {
 		return l, fmt.Errorf("invalid consumer limits %q: expected OWNER:USER:ROOM:CLUSTER, such as 20:200:500:2000, with at most %d in a room",
 			s, maxPerRoom)
@@ -49,7 +51,7 @@ func quotaError(format string, args ...any) *jsapi.Error {
 // room's existing consumers.
 func (g *Gateway) checkQuotas(ctx context.Context, user bus.UserKey, room bus.RoomID, name consumerName, inRoom []consumerName) error {
 	limits := g.cfg.Limits
-	switch isFull := countOwnedBy(inRoom, name.owner) >= limits.PerOwner; {
+	switch isFull := countOwnedBy(inRoom, name.owner) >= limits.PerOwner; { // a shared consumer's owner is the room
 	case isFull && name.isShared():
 		return quotaError("a room has at most %d shared consumers", limits.PerOwner)
 	case isFull:
@@ -96,7 +98,10 @@ func (g *Gateway) checkUserQuota(ctx context.Context, user bus.UserKey) error {
 			return nil
 		}
 		total.Add(int64(countOwnedBy(names, nkey)))
-		if g.grantOf(user, rooms[i]).Role == bus.Owner || slices.Contains(chargedRooms, rooms[i]) { // shared consumers count too
+
+		// Shared consumers, whose owner is the room itself, count against the room's owners and the user who is charged
+		// for it.
+		if g.grantOf(user, rooms[i]).Role == bus.Owner || slices.Contains(chargedRooms, rooms[i]) {
 			total.Add(int64(countOwnedBy(names, string(rooms[i]))))
 		}
 		return err
@@ -109,8 +114,9 @@ func (g *Gateway) checkUserQuota(ctx context.Context, user bus.UserKey) error {
 	return err
 }
 
-// roomsChargedTo returns the rooms with a stream whose space is charged to a user. The queues of these rooms are charged to
-// that user too. Otherwise a member could evade the quota by leaving their own rooms.
+// roomsChargedTo returns the active rooms that can have consumers, and whose storage counts against user's quota. Their
+// shared consumers (queues) count against that user too, even if the user has left. Otherwise a member could evade the
+// quota by leaving their own rooms.
 func (g *Gateway) roomsChargedTo(user bus.UserKey) (rooms []bus.RoomID) {
 	state := g.cfg.View.State()
 	for _, room := range state.RoomsChargedTo(state.Person(user)) {

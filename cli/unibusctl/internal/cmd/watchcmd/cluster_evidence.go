@@ -38,13 +38,16 @@ func fetchStatus(ctx context.Context, a *cmdutil.App) (nodes.Evidence, *bus.Atte
 	if a.Settings.Direct {
 		requests.Go(func() { evidence.Streams, streamsErr = fetchStreamHealth(ctx, a.Endpoints()) })
 	}
-	if a.SettingSource("nats-url") != "default" { // the default need not be an address of this cluster
+	if a.SettingSource("nats-url") != "default" { // only if configured: the default address need not be this cluster's
 		requests.Go(func() { evidence.ClosedPorts = a.Endpoints().TryClientPorts(ctx) })
 	}
 
 	evidence.Health, err = fetchHealth(ctx, a)
 	isAnyReady := nodes.CountReady(evidence.Health) > 0
-	if !isAnyReady { // the other requests will probably fail, so a long --timeout would only delay the verdict
+
+	// If no node is ready, the other requests will probably fail. Cut them short, because a long --timeout would only
+	// delay the verdict.
+	if !isAnyReady {
 		defer time.AfterFunc(cmdutil.ReportTimeout, cancel).Stop()
 	}
 	requests.Wait()
@@ -65,7 +68,7 @@ func fetchStatus(ctx context.Context, a *cmdutil.App) (nodes.Evidence, *bus.Atte
 	signed.WarnOfFailure(a, isAnyReady)
 
 	if evidence.Report = signed.Cluster; evidence.Report != nil {
-		nodes.IdentifyUnreachable(evidence.Health, evidence.Report.Nodes)
+		nodes.IdentifyUnreachable(evidence.Health, evidence.Report.Nodes) // name the unreachable nodes from the cluster's report
 		evidence.Report = awaitCurrentReport(ctx, a, evidence)
 	}
 	return evidence, signed.Attention, nil
@@ -77,9 +80,9 @@ const (
 	lateReportInterval = 500 * time.Millisecond
 )
 
-// awaitCurrentReport returns the cluster report in evidence, or a newer one if that report disagrees with a node's own
-// response, as it does just after the node has returned. It waits for up to lateReportTimeout, but not during an
-// outage.
+// awaitCurrentReport returns the report about the whole cluster that is in evidence. That report lags behind just after
+// a node has come back, and then disagrees with the node's own health response. In that case it polls for a newer
+// report, for up to lateReportTimeout. It doesn't wait during an outage.
 func awaitCurrentReport(ctx context.Context, a *cmdutil.App, evidence nodes.Evidence) *bus.Cluster {
 	ctx, cancel := context.WithTimeout(ctx, a.Endpoints().StepTimeout(lateReportTimeout))
 	defer cancel()
@@ -99,8 +102,10 @@ func isReportOutdated(n nodes.NodeVerdict) bool {
 	return n.Health != nil && n.Report != nil && n.Health.Ready != (n.Report.Status == bus.NodeServing)
 }
 
-// followMovedNodes returns health, or fetches it again if an earlier request has just updated the node addresses in the
-// profile. The old address of a replaced node would otherwise count as a node that is down.
+// followMovedNodes handles nodes whose address has changed. The API client saves new addresses in the profile when it
+// learns of them. If that has just removed an address, followMovedNodes switches a's settings to the new ones and
+// fetches the nodes' health again, because the old address would count as a node that is down. Otherwise it returns
+// health unchanged.
 func followMovedNodes(ctx context.Context, a *cmdutil.App, health []nodes.Health) []nodes.Health {
 	before := a.Settings.Profile
 	if before.Dir == "" || !strings.HasPrefix(a.SettingSource("api-url"), "profile ") { // the addresses don't come from a profile

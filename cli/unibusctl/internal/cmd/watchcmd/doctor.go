@@ -52,7 +52,9 @@ func DoctorCommand(a *cmdutil.App) *cli.Command {
 			},
 		},
 		Action: func(c *cli.Context) error {
-			if inventoryPath != "" { // without one, doctor follows the profile, as status does
+			// If an inventory is given, take the cluster's addresses and keys from it. Otherwise they come from the
+			// profile.
+			if inventoryPath != "" {
 				if _, err := a.FindCluster(target.Request{Files: target.Files{Inventory: inventoryPath}}); err != nil {
 					return err
 				}
@@ -97,7 +99,7 @@ func runDoctor(ctx context.Context, a *cmdutil.App, o doctor.Options, inventoryP
 	}
 	if inventoryPath == "" {
 		o.Inventory = findMatchingInventory(a)
-		o.MaySkipRoutes = true
+		o.MaySkipRoutes = true // the user didn't ask for route checks, so skip unreachable route ports
 	}
 
 	// Use the system account key if it is next to the operator key.
@@ -114,14 +116,18 @@ func runDoctor(ctx context.Context, a *cmdutil.App, o doctor.Options, inventoryP
 	ctx, cancel := withTimeout(ctx)
 	defer cancel()
 
-	var reports cmdutil.SignedReports // stays empty without a quorum, when no node would answer
+	// doctor.Run calls o.Backups, which fetches the nodes' reports. Keep those for the notes below. They stay empty
+	// without a quorum, when no node would answer.
+	var reports cmdutil.SignedReports
 	o.Backups = func(ctx context.Context) *bus.BackupStatus {
-		reports = cmdutil.FetchReports(ctx, a, true)
+		reports = cmdutil.FetchReports(ctx, a, true /* withAttention */)
 		return reports.BackupStatus()
 	}
 
 	report := doctor.Run(ctx, o)
 	conditions := nodes.Assess(nodes.Evidence{Health: report.Health, Report: reports.Cluster}, a.Now()).Conditions()
+
+	// These notes are deferred, so that they follow the report.
 	if !a.JSON {
 		defer noteDoctorExpiries(a, reports.Attention)
 		defer noteSiteProblems(a, reports.Attention)
@@ -150,9 +156,9 @@ func runDoctor(ctx context.Context, a *cmdutil.App, o doctor.Options, inventoryP
 	return showDoctor(a, report, took, names)
 }
 
-// findMatchingInventory returns the default inventory (nodes.env) if it lists exactly the configured addresses, and
-// otherwise nil. The working directory may be that of another cluster, and the settings may name only one node, or a
-// proxy.
+// findMatchingInventory returns the default inventory (nodes.env) if it lists exactly the addresses that the command is
+// configured with, and otherwise nil. They can differ because the inventory may be that of another cluster, or the
+// settings may name only one node or a proxy.
 func findMatchingInventory(a *cmdutil.App) *inventory.Inventory {
 	inv := target.InventoryInUse(&a.Console, a.TargetSettings())
 	if inv == nil {
@@ -174,7 +180,7 @@ func printDoctorReport(a *cmdutil.App, report doctor.Report, conditions []nodes.
 	if !a.JSON {
 		statusWords := map[term.Severity]string{term.OK: "OK", term.Warning: "WARN", term.Critical: "FAIL", term.Unknown: "UNKNOWN"}
 		for _, c := range report.Checks {
-			guaranteeLabel := cmdutil.LabelForOutput(a, "proves", "verified")
+			guaranteeLabel := cmdutil.LabelForOutput(a, "proves", "verified") // the wording for scripts, and then that for terminals
 			if c.Status != term.OK {
 				guaranteeLabel = cmdutil.LabelForOutput(a, "not proven", "not verified")
 			}

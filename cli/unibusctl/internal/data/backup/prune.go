@@ -68,14 +68,16 @@ func Prune(dir string, keep int, newest string, now time.Time) ([]string, error)
 		}
 	}
 
-	// Go from newest to oldest. ReadDir has sorted the names, and therefore the times.
+	// Go from newest to oldest. ReadDir has sorted the names, and therefore the times. Until a complete backup has been
+	// found, keep any whose name doesn't mark it as incomplete.
 	hasComplete := !strings.HasSuffix(newest, incompleteSuffix)
 	for i, name := range slices.Backward(older) {
 		mayBeNewestComplete := !hasComplete && !strings.HasSuffix(name, incompleteSuffix)
 		if mayBeNewestComplete {
-			// Keep this backup. If an earlier release wrote it, it may be incomplete despite its name, so keep looking.
+			// An earlier release didn't mark incomplete backups. If it wrote this one, keep looking for a complete
+			// backup.
 			hasComplete = isNamedIfIncomplete(filepath.Join(dir, name))
-		} else if len(older)-i >= keep {
+		} else if len(older)-i >= keep { // len(older)-i backups are newer than this one
 			obsolete = append(obsolete, name)
 		}
 	}
