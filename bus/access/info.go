@@ -82,7 +82,7 @@ func roomInfo(s State, r RoomRevision) bus.RoomInfo {
 		retention = &withDefaults
 	}
 
-	grantTo, _, _ := GrantTo(s, r.Room) // empty if the setting has become void
+	grantTo, _, _ := GrantTo(s, r.Room) // the room whose members are admitted automatically; empty if its setter has lost their permissions
 	return bus.RoomInfo{
 		Room: r.ID, Status: r.Status, Durable: r.Durable, Encrypted: r.Encrypted, Description: r.Description,
 		Creator: r.Creator, CreatedAt: r.CreatedAt, ArchivedAt: r.ArchivedAt,
@@ -111,7 +111,7 @@ func memberInfos(s State, id bus.RoomID, members []MembershipRevision, includeAb
 		out = append(out, bus.MemberInfo{
 			SignPub: m.User, NKey: m.User.NKey(), Handle: u.Handle, Role: m.Role, Status: m.Status, UserStatus: u.Status,
 			AddedAt: m.AddedAt, RemovedAt: m.RemovedAt, ExpiresAt: m.ExpiresAt, Afterwards: m.Afterwards, Revision: m.Revision,
-			Expired: u.ExpiredAt(s.Now), KeyGiven: s.LastRotationByOther(m.User),
+			Expired: u.ExpiredAt(s.Now), KeyGiven: s.LastRotationByOther(m.User), // KeyGiven: somebody else has rotated the member's key
 			Through: m.Through, ByGroup: m.AddedBy == bus.SSOActor,
 			ByRequest: m.IsByRequest(), UserExpiresAt: u.ExpiresAt, Machine: u.Machine, Topics: m.Topics,
 		})
@@ -157,8 +157,8 @@ func Explain(s State, k bus.UserKey) (bus.AccessInfo, error) {
 	// Work out what a client gets if it logs in with this key and doesn't request an account.
 	admitted, reason := userAccess.Admitted(s.Now)
 	withKeyEnabled := *userAccess
-	withKeyEnabled.User.KeyDisabled = false // a machine user's tokens have these permissions even if its key is disabled
-	keyLogin, rejection := withKeyEnabled.ForKey("", s.Now)
+	withKeyEnabled.User.KeyDisabled = false                 // a machine user's tokens have these permissions even if its key is disabled
+	keyLogin, rejection := withKeyEnabled.ForKey("", s.Now) // "" means no account
 	if admitted && rejection != "" {
 		admitted, reason = false, rejection
 	}
@@ -167,7 +167,7 @@ func Explain(s State, k bus.UserKey) (bus.AccessInfo, error) {
 		User: s.UserInfo(UserRevision{userAccess.User, userAccess.Revision}), Admitted: admitted, Reason: reason, Rooms: userAccess.roomGrants(),
 		Publish: []bus.SubjectRule{}, Subscribe: []bus.SubjectRule{}, Grants: GrantInfos(userAccess.User, s.Now, false /* includeEnded */),
 	}
-	if admitted && keyLogin.login.Account == "" {
+	if admitted && keyLogin.login.Account == "" { // the login leads to the rooms, not to a default application account
 		out.Publish, out.Subscribe = userAccess.Permissions()
 	}
 	return out, nil

@@ -193,7 +193,8 @@ func (r *Room) Subscribe(ctx context.Context, opts SubscribeOptions, handler fun
 	return sub, nil
 }
 
-// startDurable begins to deliver the messages of a durable room. ctx limits the setup, and runCtx the delivery.
+// startDurable begins to deliver the messages of a durable room, in a goroutine whose sequencer puts them in order and
+// fetches missed ones. ctx limits the setup, and runCtx the delivery.
 func (r *RoomSubscription) startDurable(ctx, runCtx context.Context) error {
 	if err := r.room.conn.Flush(ctx); err != nil { // from here on, the NATS subscription receives every new message
 		return err
@@ -243,7 +244,7 @@ func (r *RoomSubscription) Drain(ctx context.Context) error {
 
 	// Wait until every message has been dispatched. In an encrypted room, they must then still pass the decryption
 	// queue.
-	dispatched := r.drained
+	dispatched := r.drained // closed once the newest stored message has been dispatched
 	if !r.room.durable {
 		dispatched = r.inner.idle()
 	}
@@ -266,7 +267,7 @@ func (r *RoomSubscription) Stats() SubscriptionStats {
 	s.Delivered = r.delivered.Load()
 	s.Undecryptable = r.undecryptable.Load()
 	s.Dropped = r.inner.Dropped()
-	s.Heard = s.Delivered
+	s.Heard = s.Delivered // Heard and Unopened are deprecated names for these counters
 	s.Unopened = s.Undecryptable
 	return s
 }

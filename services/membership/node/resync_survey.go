@@ -56,15 +56,15 @@ func (n *Node) isReplicaTrustedLocked(node, streamID string) bool {
 	return !mayBeIncomplete && !slices.Contains(n.unfitToLeadLocked(node), streamID)
 }
 
-// checkDifferencesLocked examines the streams whose replicas are suspect, differ, or recently differed. It marks
-// a local replica as a suspect if it is missing messages, and returns a warning if it has unexplained extra
-// messages. It doesn't decide on repairs.
+// checkDifferencesLocked compares the local replicas' message counts with the peers', for the streams that are suspect
+// (possibly missing messages), differ, or recently differed. It marks a local replica as a suspect if it is missing
+// messages, and returns a warning if it has unexplained extra messages. It doesn't decide on repairs.
 func (n *Node) checkDifferencesLocked(monitor *suspectMonitor, now time.Time) (findings comparisonFindings) {
 	findings.comparisons = map[string]suspect.Comparison{}
 	var checked []suspect.Stream
 	for _, id := range monitor.watchedStreams() {
 		s, wasFetched := monitor.streams[id]
-		if !wasFetched {
+		if !wasFetched { // the stream's settings aren't known yet
 			continue
 		}
 
@@ -86,7 +86,8 @@ func (n *Node) checkDifferencesLocked(monitor *suspectMonitor, now time.Time) (f
 			})
 		}
 
-		// Remember that a peer lost messages, so that a later surplus here isn't dismissed as harmless.
+		// Remember if a corrupt or suspect peer certainly has fewer messages. The loss may spread to the other peer,
+		// and the local surplus must then not be dismissed as harmless.
 		if slices.ContainsFunc(comparison.Peers, func(p suspect.Peer) bool {
 			return !p.IsTrusted && p.HasFewer >= suspect.Certain
 		}) {
@@ -120,8 +121,9 @@ func (m *suspectMonitor) explainsSurplus(s suspect.Stream, comparison suspect.Co
 		return false
 	}
 
-	// When a restarted server replays its log, it keeps messages that were originally dropped because no
-	// consumer wanted them. That explains a difference that began soon after the restart.
+	// When a restarted server replays its log, it keeps messages that were originally dropped because no consumer
+	// wanted them. That explains a difference in a stream from before the restart (m.connectedAt), if the difference
+	// began soon after it.
 	if s.HasInterestRetention() {
 		return s.Created.Before(m.connectedAt) && m.differing[s.ID()].Sub(m.connectedAt) < replayTime
 	}
@@ -130,14 +132,15 @@ func (m *suspectMonitor) explainsSurplus(s suspect.Stream, comparison suspect.Co
 	return s.Config.AllowTTL || comparison.HasOnlyOlderMessages()
 }
 
-// updateRejoinCheckLocked advances the check of all local replicas that runs after any node rejoins the cluster.
-// The check finishes when every replica has been compared with its peers or is a suspect, or when it times out.
+// updateRejoinCheckLocked advances the check of all local replicas that runs after any node rejoins the cluster. The
+// check finishes when every replica has had its message counts compared with its peers' or is already suspected of
+// missing messages, or when it times out.
 func (n *Node) updateRejoinCheckLocked(monitor *suspectMonitor, now time.Time) {
 	// Start over if a node has rejoined since the last call.
 	if !monitor.rejoin.At.Equal(n.resync.rejoinedAt) {
 		monitor.rejoin = suspect.RejoinCheck{At: n.resync.rejoinedAt}
 	}
-	if !n.resync.isComparing() {
+	if !n.resync.isComparing() { // the check for this rejoin has finished
 		return
 	}
 
@@ -159,7 +162,7 @@ func (n *Node) updateRejoinCheckLocked(monitor *suspectMonitor, now time.Time) {
 
 		// IsCompared also records each replica's progress, so call it even if allCompared is already false.
 		expiry := monitor.streams[replica.ID].Config.Expiry
-		peerReplicas := min(replica.Replicas, stream.Replicas, livePeers+1) - 1
+		peerReplicas := min(replica.Replicas, stream.Replicas, livePeers+1) - 1 // how many peers can be expected to report counts
 		allCompared = monitor.rejoin.IsCompared(
 			key, n.compareWithPeersLocked(key, replica.ID, expiry, now), peerReplicas, expiry,
 		) && allCompared

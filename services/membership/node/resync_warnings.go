@@ -27,8 +27,9 @@ func (n *Node) resyncWarningsLocked() (warnings []bus.NodeFault) {
 	return append(warnings, result.warnings...)
 }
 
-// missingMessageWarningsLocked returns a warning for each local replica whose counts have confirmed a loss, unless the
-// periodic comparison in n.differences already warns about it. status supplies the suggested command.
+// missingMessageWarningsLocked returns a warning for each local replica that its message counts prove to be missing
+// messages. comparisons holds those counts by stream ID. It skips a replica that the slower, periodic comparison
+// (n.differences) already warns about. status supplies the suggested command.
 func (n *Node) missingMessageWarningsLocked(
 	monitor *suspectMonitor, comparisons map[string]suspect.Comparison, status *suspect.Status,
 ) (warnings []bus.NodeFault) {
@@ -52,11 +53,11 @@ func (n *Node) missingMessageWarningsLocked(
 		}
 		warnings = append(warnings, warning)
 	}
-	return limitWarnings(warnings)
+	return limitWarnings(warnings) // summarizes all but the first few
 }
 
-// skipWarnings returns a warning for each consumer that may have skipped messages because node led it with an
-// incomplete replica.
+// skipWarnings returns a warning for each consumer that may have skipped messages because node led it while its replica
+// of the stream was missing messages ("short").
 func skipWarnings(node string, skips []storecheck.Skip) (warnings []bus.NodeFault) {
 	for _, s := range skips {
 		warnings = append(warnings, bus.NodeFault{
@@ -96,13 +97,16 @@ func (n *Node) logResyncStatus(previous, current *suspect.Status) {
 	}
 }
 
-// isHandledByResyncLocked reports whether a difference between replicas needs no operator yet, because the replicas are
-// still being compared after a rejoin, or the affected node is resyncing its replica.
+// isHandledByResyncLocked reports whether a difference between replicas needs no operator yet. That is so while the
+// replicas are still being compared after a node has rejoined, or while the affected node is resyncing its replica from
+// its peers.
 func (n *Node) isHandledByResyncLocked(d replica.Difference) bool {
-	if n.resync.isComparing() && suspect.IsRoomStream(d.Stream) && !d.Lags {
+	if n.resync.isComparing() && suspect.IsRoomStream(d.Stream) && !d.Lags { // Lags marks a difference that mere lag may explain
 		return true
 	}
 
+	// d.Node is the node that is missing messages. For a peer, rely on its last report, where Doubted lists its suspect
+	// streams.
 	if d.Node == n.cfg.Node {
 		return n.resync.isResyncing() && slices.Contains(n.resync.suspectIDs, d.Stream)
 	}

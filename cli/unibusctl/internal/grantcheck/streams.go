@@ -118,7 +118,8 @@ func (s *Streams) ReadSettings(ctx context.Context, cfg sdk.DialConfig, callerGr
 	}
 	defer reader.conn.Close()
 
-	// A failure to list the streams matters only if the list isn't complete already.
+	// s may already have a complete list of the streams from another source. A failure to list them matters only if it
+	// doesn't.
 	if list, err := reader.listStreams(ctx); err == nil {
 		s.list, s.isComplete = list, true
 	} else if !s.isComplete {
@@ -214,7 +215,7 @@ func (r settingsReader) readStream(ctx context.Context, name string, subjects []
 		if err != nil {
 			return unknownStream(name), err
 		}
-		if s = info.Config; info.Total > 0 {
+		if s = info.Config; info.Total > 0 { // Total is the number of matching subjects
 			storedSubjects = append(storedSubjects, subject)
 		}
 	}

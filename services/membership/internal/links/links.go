@@ -73,11 +73,11 @@ func (w *Watcher) Observe(reports []Report, now time.Time) {
 			pair := [2]string{a.Node, b.Node}
 			state := previous[pair]
 			state.updateCongestion(a, b, now)
-			state.updateMissing(isRunning(a) && isRunning(b) && (a.misses(b.Node) || b.misses(a.Node)), now)
+			state.updateMissing(isRunning(a) && isRunning(b) && (a.misses(b.Node) || b.misses(a.Node)), now) // the link may be cut if both nodes run but one gets no reports from the other
 			w.links[pair] = state
 
 			switch {
-			case state.slowAt.Sub(state.slowSince) >= congestionGrace:
+			case state.slowAt.Sub(state.slowSince) >= congestionGrace: // round trips have been slow for long enough
 				w.faults = append(w.faults, state.congestion)
 			case !state.missingSince.IsZero() && now.Sub(state.missingSince) >= cutGrace:
 				w.faults = append(w.faults, bus.LinkFault{From: a.Node, To: b.Node, State: bus.LinkCut})
@@ -100,11 +100,12 @@ func (l *link) updateMissing(isMissing bool, now time.Time) {
 
 // updateCongestion tracks how long the round trip between nodes a and b has been slow, based on their latest reports.
 func (l *link) updateCongestion(a, b Report, now time.Time) {
-	// Each one-way delay includes the difference between the clocks, which cancels out in the sum.
+	// Ahead says how far a peer's clock seems to be ahead when its report arrives, so a delay makes it negative. Each
+	// one-way delay includes the true difference between the clocks, which cancels out in the sum.
 	isMeasured := a.hears(b.Node) && b.hears(a.Node)
 	delayToA := -a.Ahead[b.Node]
 	delayToB := -b.Ahead[a.Node]
-	sinceSlow := now.Sub(l.slowAt)
+	sinceSlow := now.Sub(l.slowAt) // slowAt is the last slow round trip, and slowSince the first
 
 	switch {
 	case isMeasured && delayToA+delayToB > slowRoundTrip.Milliseconds():

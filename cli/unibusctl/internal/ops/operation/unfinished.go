@@ -69,7 +69,7 @@ type notedKey struct{}
 // or fails, the note reminds the operator to run it again. An operation that runs inside another one gets no note of
 // its own.
 func (op Operation) actWithNote(ctx context.Context, c *term.Console, plan Plan, act func(context.Context) error) error {
-	if c.InventoryPath == "" || op.Action == "" || ctx.Value(notedKey{}) != nil {
+	if c.InventoryPath == "" || op.Action == "" || ctx.Value(notedKey{}) != nil { // there is no inventory or action name, or an outer operation has a note
 		return act(ctx)
 	}
 
@@ -84,13 +84,15 @@ func (op Operation) actWithNote(ctx context.Context, c *term.Console, plan Plan,
 	}
 
 	if err := act(context.WithValue(ctx, notedKey{}, true)); err != nil {
+		// After Ctrl-C, say how to continue, unless the error already describes the outcome.
 		if outcome := new(term.OutcomeError); errors.Is(ctx.Err(), context.Canceled) && !errors.As(err, &outcome) {
 			c.Infof("The change is not finished. To continue, run the command again: %s", note.Command())
 		}
 		return err
 	}
 
-	// Remove this note. If the change reached every node, also remove those of the commands whose work it completed.
+	// Remove this note. If the change reached every node (IsUnproven is false), also remove the notes of the commands
+	// whose work it completed, which op.Finishes lists.
 	for _, other := range Unfinished(c.InventoryPath) {
 		if other.Path == note.Path || (!plan.IsUnproven && slices.Contains(op.Finishes, other.Action)) {
 			_ = os.Remove(other.Path) // a note that stays only causes a needless reminder

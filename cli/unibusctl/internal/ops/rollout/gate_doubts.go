@@ -22,12 +22,12 @@ type comparisonWait struct {
 	since time.Time
 }
 
-// checkComparisons is the third part of the readiness check. If status has passed so far, it waits for the nodes to
-// compare their replicas, and adds what they have found. It fetches the nodes' health again, because a node can compare
-// a replica only once that replica has caught up.
+// checkComparisons is the third part of the readiness check. If status has passed so far, it keeps the check waiting
+// while nodes are comparing their replicas with their peers', and adds any resulting warning. It fetches the nodes'
+// health again, because a node can compare a replica only once that replica has caught up.
 func (g *healthGate) checkComparisons(ctx context.Context, status readinessStatus, wait *comparisonWait, exceptNode string) (readinessStatus, error) {
 	if status.waitReason != "" {
-		*wait = comparisonWait{}
+		*wait = comparisonWait{} // restarts the timeout for the comparisons
 		return status, nil
 	}
 
@@ -44,9 +44,10 @@ func (g *healthGate) checkComparisons(ctx context.Context, status readinessStatu
 	return status, nil
 }
 
-// evaluate returns a waitReason while a node other than exceptNode has suspect replicas that are worth waiting for, or
-// is still comparing its replicas with its peers'. Otherwise it may return a warning, as when a comparison takes longer
-// than comparisonTimeout. With isStrict, it waits for all suspect replicas.
+// evaluate decides whether the readiness check must wait for the nodes' replicas. It returns a waitReason while a node
+// other than exceptNode has suspect replicas (which may be missing messages) and asks the others to wait, or is still
+// comparing its replicas with its peers'. With isStrict, any suspect replica is a reason to wait. Otherwise it may
+// return a warning, as when a comparison takes longer than comparisonTimeout.
 func (w *comparisonWait) evaluate(health []nodes.Health, exceptNode string, isStrict bool, now time.Time) (waitReason, warning string) {
 	if waitReason, warning = checkSuspectReplicas(health, exceptNode, isStrict); waitReason != "" {
 		return waitReason, ""
@@ -56,7 +57,7 @@ func (w *comparisonWait) evaluate(health []nodes.Health, exceptNode string, isSt
 		switch {
 		case n.Node == exceptNode, !n.IsComparing:
 			continue
-		case w.since.IsZero():
+		case w.since.IsZero(): // the wait begins
 			w.since = now
 		case now.Sub(w.since) >= comparisonTimeout:
 			return "", n.Node + " has not been able to compare all its replicas with those of the other nodes"
@@ -72,7 +73,7 @@ func (w *comparisonWait) evaluate(health []nodes.Health, exceptNode string, isSt
 func checkSuspectReplicas(health []nodes.Health, exceptNode string, isStrict bool) (waitReason, warning string) {
 	for _, n := range health {
 		switch {
-		case n.Doubts == nil, n.Node == exceptNode:
+		case n.Doubts == nil, n.Node == exceptNode: // Doubts is nil if the node has no such replicas
 		case n.Doubts.Waits, isStrict:
 			return n.DescribeDoubts(), ""
 		default:
@@ -82,8 +83,9 @@ func checkSuspectReplicas(health []nodes.Health, exceptNode string, isStrict boo
 	return "", warning
 }
 
-// requirePeersComplete returns an error if another node has suspect replicas, so that erasing node would leave only one
-// replica that is known to be complete. With --discard-last-copies, only peers that ask the others to wait count.
+// requirePeersComplete returns an error if another node has suspect replicas, which may be missing messages. Erasing
+// node would then leave only one replica that is known to be complete. With --discard-last-copies the check is looser,
+// and counts only a peer that currently asks the others not to restart.
 func (g *healthGate) requirePeersComplete(ctx context.Context, node string) error {
 	health, err := g.endpoints.Health(ctx)
 	if reason, _ := checkSuspectReplicas(health, node, !g.DiscardsLastCopies); reason != "" {

@@ -15,9 +15,10 @@ import (
 
 // This file warns, before a resync asks for confirmation, about data that the other nodes can't restore.
 
-// warnOfLosses warns about what is lost when the replicas in result are replaced: messages that only that node has, and
-// the positions of consumers whose only replica is there. Every resync restarts a server, so it also warns about
-// streams that would then receive their source's messages again.
+// warnOfLosses warns about what is lost when result.Node's replicas are replaced with copies from its peers: messages
+// that only that node has, and the positions of consumers whose only replica is there. The replacement restarts a
+// server, so it also warns about streams that would then receive their source's messages again. running lists the
+// application accounts and their streams.
 func (g *healthGate) warnOfLosses(ctx context.Context, running bus.AppAccountList, result refillResult) {
 	g.warnOfDuplicates(ctx, running)
 
