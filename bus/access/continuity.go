@@ -22,7 +22,8 @@ type Right struct {
 }
 
 // HeldSince reports whether the user with key k has held right without interruption from since until now, across key
-// rotations. If not, reason completes a sentence that begins with the user's name.
+// rotations. The read tokens and invitations that a user has created are valid only while that is so. If not, reason
+// completes a sentence that begins with the user's name.
 func HeldSince(s State, k bus.UserKey, right Right, since time.Time) (held bool, reason string) {
 	isAfterSince := func(t *time.Time) bool { return t != nil && t.After(since) }
 	var (
@@ -54,7 +55,7 @@ func HeldSince(s State, k bus.UserKey, right Right, since time.Time) (held bool,
 		return false, "has no access now"
 	case interrupted:
 		return false, "had no access for a time"
-	case right == Right{}, right.Admin && stayedAdmin:
+	case right == Right{}, right.Admin && stayedAdmin: // the zero Right needs only access, and with Admin set, being an admin suffices
 		return true, ""
 	case right.Room == "":
 		return false, "has not been an admin ever since"
@@ -131,9 +132,11 @@ func (s State) membershipHistory(m bus.Membership) []bus.Membership {
 }
 
 // GrantTimestamp returns the creation time to store with a grant, such as a read token, that creator makes in room id.
-// id may be empty. The result is normally the current time. However, a node with a faster clock may have put a later
-// timestamp on the creator's permissions. That timestamp is then returned, because HeldSince would otherwise never
-// accept the grant.
+// id may be empty. The result is normally the current time.
+//
+// A grant is valid only if its creator's permissions haven't changed since that time (see HeldSince). A node with a
+// faster clock may have dated such a change in the future. That timestamp is then returned, or the grant would never be
+// valid.
 func GrantTimestamp(s State, creator bus.UserKey, id bus.RoomID) time.Time {
 	u, _, _ := s.User(creator)
 	m, _, _ := s.Membership(id, creator)
@@ -154,8 +157,9 @@ func RemovedBy(s State, id bus.RoomID, k bus.UserKey) string {
 }
 
 // GrantTo returns the trusted room of r, whose members have their access requests for r approved automatically. trusted
-// is empty if there is no such room. until is the latest expiry of such access, or nil for no limit. If the setting is
-// void because the user who made it has lost their permissions, reason says so.
+// is empty if there is no such room. Such access must end by until, the expiry of the user who made the setting, or nil
+// if they have none. The setting is void unless that user has been an owner of r or an admin ever since, and reason
+// then says why.
 func GrantTo(s State, r bus.Room) (trusted bus.RoomID, until *time.Time, reason string) {
 	k, err := bus.ParseUserKey(r.GrantToBy)
 	if r.GrantTo == "" || err != nil || r.GrantToAt == nil { // set by an operator, or before storage format level 8

@@ -78,7 +78,7 @@ type seqRange struct {
 // explains it. It returns a bus.Unavailable error if fewer than two replicas respond, and a bus.NotFound error if
 // the stream is confirmed not to exist. If each returns an error, Read stops and returns it unchanged.
 func Read(ctx context.Context, nc *nats.Conn, name string, each func(stream.Message) error) (Comparison, error) {
-	isRoomCopy := each != nil && strings.HasPrefix(name, bus.RoomStream(""))
+	isRoomCopy := each != nil && strings.HasPrefix(name, bus.RoomStream("")) // a room's messages are being read, not just compared
 	r := &replicaReader{
 		nc: nc, name: name, callback: each, compareAll: true, mayPull: isRoomCopy, sharesPayloads: isRoomCopy,
 	}
@@ -108,7 +108,7 @@ func Recheck(ctx context.Context, nc *nats.Conn, first Comparison, o CheckOption
 	}
 
 	second, err := newChecker(nc, first.Stream, o).compare(ctx, first.differing)
-	second.Extent = first.Extent
+	second.Extent = first.Extent // the second pass covered only a part, so keep the first one's totals
 	second.Gaps = first.Gaps
 	return second, err
 }
@@ -136,7 +136,7 @@ func (r *replicaReader) compare(ctx context.Context, within seqRange) (Compariso
 	r.addGapBefore(result.LastSeq + 1)
 	result.Gaps = r.gaps
 	result.Nodes = slices.Sorted(slices.Values(slices.Concat(r.nodes, r.offline)))
-	result.keepNodes(r.endPass())
+	result.keepNodes(r.endPass()) // moves the nodes that weren't read in full to Missing
 	if err != nil {
 		return result, err
 	}
@@ -145,14 +145,15 @@ func (r *replicaReader) compare(ctx context.Context, within seqRange) (Compariso
 	r.callback = nil
 	r.sharesPayloads = false
 	for len(findings) > 0 {
-		// The number of recorded sequences is limited, so there may be more differences from unrecorded onwards.
+		// Each finding records only a limited number of sequences, so there may be more differences from unrecorded
+		// onwards. 0 means that none were left out.
 		unrecorded := firstUnrecorded(findings)
 		if err := r.confirm(ctx, findings, &result); err != nil || unrecorded == 0 {
 			return result, err
 		}
 
-		// A difference is confirmed. Extend the range for Recheck to the end of the stream, to cover the unrecorded
-		// part.
+		// A difference is confirmed. Extend the range that Recheck will read to the end of the stream (a to of 0), to
+		// cover the unrecorded part.
 		if len(result.Differences) > 0 {
 			result.differing = seqRange{from: min(result.differing.from, unrecorded)}
 			return result, nil
@@ -191,15 +192,15 @@ func (r *replicaReader) endPass() []string {
 	return readNodes
 }
 
-// confirm re-reads the range that contains the findings for confirmPeriod, and stores the differences that persist in
-// result. If the replicas can't all be read again within stallTimeout, the unreadable nodes are moved to
-// result.Missing.
+// confirm separates lasting differences between replicas from temporary ones. It reads the range that contains the
+// findings again and again for confirmPeriod, and stores those that appear every time in result. If the replicas can't
+// all be read again within stallTimeout, the unreadable nodes are moved to result.Missing.
 func (r *replicaReader) confirm(ctx context.Context, findings map[finding][]uint64, result *Comparison) error {
 	// Until a pass confirms them, all findings are put down to lag, because healthy replicas of a busy stream differ in
 	// a single pass.
 	var unexplained map[finding]bool
 	var readNodes []string
-	period, isConfirmed := stallTimeout, false
+	period, isConfirmed := stallTimeout, false // the shorter or longer confirmPeriod applies after the first complete pass
 
 	for begun := time.Now(); time.Since(begun) < period; {
 		from, to := findingRange(findings)
@@ -262,6 +263,7 @@ func Last(ctx context.Context, nc *nats.Conn, name, filter string) (*stream.Mess
 		return nil, unavailable(err)
 	}
 
+	// Ask the leader whether it counts any message on these subjects. If not, there is none.
 	info, err := s.Info(ctx, jetstream.WithSubjectFilter(filter))
 	if err != nil || len(info.State.Subjects) == 0 {
 		if err != nil {
@@ -339,7 +341,7 @@ func (r *replicaReader) unavailableError(err error) error {
 // loadStreamInfo fetches the stream's last sequence number, limits and replica nodes from its leader. It retries for up
 // to stallTimeout until the leader has an online, current follower, because an isolated leader can't be trusted.
 func (r *replicaReader) loadStreamInfo(ctx context.Context) error {
-	if r.leaderless {
+	if r.leaderless { // the caller has set r.nodes for a stream without a leader
 		return nil
 	}
 
@@ -397,8 +399,9 @@ func (r *replicaReader) peekNextMessage(src *replicaSource, to uint64) error {
 		return nil
 	}
 
-	// The message with the newest sequence number may have been removed. The leader's replica (r.nodes[0]) ends with
-	// the newest existing message, so lower the target when it has no more.
+	// src.head is now the message read last, and Pending says how many follow it. The message with the newest sequence
+	// number may have been removed. The leader's replica (r.nodes[0]) ends with the newest existing message, so lower
+	// the target r.lastSeq when it has no more.
 	if src.head.Pending == 0 && src.node == r.nodes[0] {
 		r.lastSeq = min(r.lastSeq, src.head.Sequence)
 	}
@@ -453,13 +456,14 @@ func (r *replicaReader) readAll(ctx context.Context, from, to uint64) (map[findi
 			last = min(last, to)
 		}
 		switch {
-		case err != nil || r.sources[r.nodes[0]] != nil || r.newestSeq >= last: // r.nodes[0] is the leader
+		case err != nil || r.sources[r.nodes[0]] != nil || r.newestSeq >= last: // done, unless the leader (r.nodes[0]) was dropped before the newest message was read
 			return findings, err
 		case try == maxLeaderRetries:
 			return findings, r.unavailableError(fmt.Errorf("node %s has the newest message and does not answer", r.nodes[0]))
 		}
 
-		// Continue after the last message. A read of each subject's last message can't be resumed, so it starts over.
+		// The leader failed, so look up the new one and continue after the last message. With a filter, only each
+		// subject's last message is read. That can't be resumed, so it starts over.
 		r.close()
 		from = max(from, r.newestSeq+1)
 		if r.filter != "" {
@@ -486,7 +490,8 @@ func (r *replicaReader) readPass(ctx context.Context, from, to uint64) (map[find
 			return findings, err
 		}
 
-		// If one replica's payload doesn't do for all of them, reopen them so that each sends its own.
+		// To save bandwidth, one replica may send the payloads while the others send only headers. If that replica
+		// lacks this message or the headers don't match, reopen them all so that each sends its own.
 		if r.sharesPayloads && !r.sharePayload(seq) {
 			r.sharesPayloads = false
 			r.close()
@@ -497,6 +502,7 @@ func (r *replicaReader) readPass(ctx context.Context, from, to uint64) (map[find
 			continue
 		}
 
+		// Note the nodes that have no open replica, and so miss this comparison.
 		r.markSkipped(r.nodes)
 		r.markSkipped(r.offline)
 		m := r.mergeAt(seq, findings)
@@ -507,7 +513,7 @@ func (r *replicaReader) readPass(ctx context.Context, from, to uint64) (map[find
 		}
 
 		r.countMessage(m)
-		r.reopened = 0
+		r.reopened = 0 // progress resets the count of reopenings
 		from = seq + 1
 	}
 }
@@ -550,7 +556,7 @@ func (r *replicaReader) nextSeq(ctx context.Context, from, to uint64) (uint64, e
 			return 0, r.unavailableError(ctx.Err())
 		case r.nc.IsClosed():
 			return 0, r.unavailableError(nats.ErrConnectionClosed)
-		case r.reopened > 0 && len(r.sources) < 2 && time.Since(r.firstReopenedAt) > reopenTimeout:
+		case r.reopened > 0 && len(r.sources) < 2 && time.Since(r.firstReopenedAt) > reopenTimeout: // reopening has made no progress for too long
 			return 0, r.unavailableError(fmt.Errorf("no progress at sequence %d: %w", from, replicaErr))
 		case len(r.sources) < 2, r.compareAll && r.reopened < maxLeaderRetries:
 			if r.reopened++; r.reopened == 1 {
@@ -563,9 +569,9 @@ func (r *replicaReader) nextSeq(ctx context.Context, from, to uint64) (uint64, e
 	}
 }
 
-// peekOrDrop loads the next message of a node's open replica, and returns that replica. If a push consumer has used up
-// its flow-control window, it is reopened at sequence from. On any other error, the replica is closed and removed from
-// r.sources.
+// peekOrDrop loads the next message of a node's open replica, up to sequence to, and returns that replica. If its push
+// consumer has used up its flow-control window, it is reopened at sequence from. On any other error, the replica is
+// closed and removed from r.sources, and the error is returned.
 func (r *replicaReader) peekOrDrop(ctx context.Context, node string, from, to uint64) (*replicaSource, error) {
 	for {
 		src := r.sources[node]
@@ -592,7 +598,8 @@ func (r *replicaReader) addGapBefore(seq uint64) {
 	}
 }
 
-// countMessage adds a merged message to the read's statistics and gaps, and reports progress every progressMessages.
+// countMessage adds a message that has been read from the replicas to the read's statistics, and records any gap in the
+// sequence numbers before it. It reports progress every progressMessages.
 func (r *replicaReader) countMessage(m stream.Message) {
 	r.addGapBefore(m.Sequence)
 	r.hasSeenUnexpired = r.hasSeenUnexpired || !r.isPastRetention(m)
@@ -617,13 +624,14 @@ func (r *replicaReader) mergeAt(seq uint64, findings map[finding][]uint64) strea
 	var withMessage, withoutMessage []*replicaSource
 	for _, node := range slices.Sorted(maps.Keys(r.sources)) {
 		if src := r.sources[node]; src.isAt(seq) {
-			src.hasHead = false
+			src.hasHead = false // consumes the message, which stays readable in src.head
 			withMessage = append(withMessage, src)
 		} else {
 			withoutMessage = append(withoutMessage, src)
 		}
 	}
 
+	// record adds seq to a finding. isLag is true if a lagging replica explains the difference.
 	record := func(f finding, isLag bool) {
 		if len(findings[f]) < maxSequences {
 			findings[f] = append(findings[f], seq)
@@ -683,7 +691,8 @@ func sameMessage(a, b stream.Message) bool {
 		maps.EqualFunc(a.Header, b.Header, func(x, y []string) bool { return slices.Equal(x, y) })
 }
 
-// findingRange returns the smallest range that contains the sequence numbers of all findings.
+// findingRange returns the smallest range that contains the sequence numbers of all findings, which are differences
+// between replicas. Each finding's sequence numbers are in ascending order.
 func findingRange(findings map[finding][]uint64) (from, to uint64) {
 	for _, seqs := range findings {
 		if from == 0 || seqs[0] < from {
@@ -722,8 +731,8 @@ func commonFindings(a, b map[finding][]uint64) map[finding][]uint64 {
 	return common
 }
 
-// toDifferences converts the findings for the named stream into Differences, sorted by description. A finding is marked
-// as lag unless it is in unexplained.
+// toDifferences converts the findings for the named stream into Differences, sorted by description. Each finding lists
+// the sequence numbers that it affects. It is marked as mere lag unless it is in unexplained.
 func toDifferences(name string, findings map[finding][]uint64, unexplained map[finding]bool) []Difference {
 	differences := []Difference{}
 	for f, seqs := range findings {
@@ -733,6 +742,7 @@ func toDifferences(name string, findings map[finding][]uint64, unexplained map[f
 			count += " or more"
 		}
 
+		// For example: "n2 lacks messages that the others hold: 3 in all, the first at 7 8 9".
 		differences = append(differences, Difference{
 			Stream: name, Node: f.node, Holder: f.holder, Lags: !unexplained[f],
 			Found: fmt.Sprintf("%s: %s in all, the first at %s", f.description, count, strings.Trim(firstSeqs, "[]")),

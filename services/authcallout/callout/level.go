@@ -14,8 +14,8 @@ import (
 const renewalSpacing = 5 * time.Millisecond
 
 // renewAtNewLevel waits until the cluster's storage format reaches level 8, then makes clients that connected earlier
-// reconnect, so that they gain permission to use the gateway. Raising the level changes no record, so nothing else
-// would trigger these reconnects.
+// reconnect, so that they gain permission to use the gateway (the service for JetStream calls and requests in rooms).
+// Raising the level changes no record, so nothing else would trigger these reconnects.
 func (e *Enforcer) renewAtNewLevel(ctx context.Context) {
 	for e.view.State().Level < stream.Level8 {
 		select {
@@ -34,9 +34,10 @@ func (e *Enforcer) renewAtNewLevel(ctx context.Context) {
 		time.AfterFunc(rand.N(spread), func() {
 			e.mu.Lock()
 			defer e.unlock()
-			// Without a lease nobody could reconnect, and the next lease checks all users.
+			// Without a lease nobody could reconnect, and the next lease checks all users anyway. Also skip a user
+			// whose entry has been removed or replaced meanwhile.
 			if _, hasLease := e.view.Lease(); hasLease && ctx.Err() == nil && e.table.users[user.nkey] == user {
-				e.checkUser(user, "narrowed")
+				e.checkUser(user, "narrowed") // asks clients that lack a new permission to reconnect; the reason is only a label
 			}
 		})
 	}

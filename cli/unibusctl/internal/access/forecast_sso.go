@@ -21,8 +21,8 @@ func (p *planner) ssoUsers() (handles []bus.Handle) {
 	return handles
 }
 
-// simulateSSOChange updates the snapshot of a single sign-on user with the role, expiry, rooms and accounts that their
-// groups give under the new settings, want.
+// simulateSSOChange forecasts a single sign-on user's access under the new settings, want. It updates snapshot, the
+// planner's model of that user, with the role, expiry, rooms and accounts that their groups will give.
 func (p *planner) simulateSSOChange(snapshot *userSnapshot, want bus.SSOSettings) {
 	if snapshot.User.Status == bus.Revoked { // by an earlier step
 		return
@@ -76,7 +76,8 @@ func applyGroupRole(u *bus.UserInfo, settings bus.SSOSettings) {
 // applyGroupRooms updates a user's snapshot with roles, the room roles that their single sign-on groups give. It does
 // not change memberships that were given manually.
 func (p *planner) applyGroupRooms(snapshot *userSnapshot, roles map[bus.RoomID]bus.RoomRole) {
-	// Add an empty role for each room that the groups no longer give, so that the next loop ends that membership.
+	// Add an empty role for each room that the groups no longer give, so that the next loop ends that membership. The
+	// assignment only creates the map key.
 	for roomID, existing := range snapshot.memberships {
 		if existing.isByGroup && roles[roomID] == "" {
 			roles[roomID] = ""
@@ -129,15 +130,19 @@ func (p *planner) applyGroupAccounts(snapshot *userSnapshot, want bus.SSOSetting
 	// Remove all grants that came from groups, and add them again from the new settings.
 	snapshot.Grants = slices.DeleteFunc(snapshot.Grants, func(g bus.GrantInfo) bool { return g.GrantedBy == bus.SSOActor })
 	for _, granted := range want.AccountsOf(snapshot.User.Account.Groups) {
-		granted.AccountRights = granted.For(snapshot.User.Handle)
+		granted.AccountRights = granted.For(snapshot.User.Handle) // fills in the username placeholder
 		grant, hasGrant := oldGrants[granted.Account]
 		oldGroupPermissions, wasGivenByGroup := groupPermissions(p.SSO, snapshot.User, granted.Account)
 
 		switch {
-		case hasGrant && grant.GrantedBy != bus.SSOActor, !hasGrant && wasGivenByGroup: // given manually, or revoked manually
+		// Leave a grant that was given manually. If the old settings gave the account but the user lacks it, it was
+		// revoked manually, and stays so.
+		case hasGrant && grant.GrantedBy != bus.SSOActor, !hasGrant && wasGivenByGroup:
 			continue
 		case grant.Limited && oldGroupPermissions.Includes(granted.AccountRights):
-			// An admin has limited this user's grant, and those limits still apply.
+			// An admin has limited this user's grant, and the groups give nothing new. So the user gets what both the
+			// old grant and the groups allow. WithOverlaps keeps Intersect from dropping patterns that overlap only in
+			// part.
 			grant.AccountRights = granted.Intersect(grant.WithOverlaps(granted.AccountRights))
 		default: // the API doesn't show which new permissions the user's limits exclude, so assume none
 			grant.AccountAccess = granted
@@ -152,12 +157,12 @@ func (p *planner) applyGroupAccounts(snapshot *userSnapshot, want bus.SSOSetting
 // groupPermissions returns the permissions in account that u's single sign-on groups give under settings. isGiven is
 // false if they give none.
 func groupPermissions(settings bus.SSOSettings, u bus.UserInfo, account bus.AppAccount) (_ bus.AccountRights, isGiven bool) {
-	if u.Account == nil || !u.Account.BelongsTo(settings) {
+	if u.Account == nil || !u.Account.BelongsTo(settings) { // u.Account is the user's single sign-on identity, which must be from this provider
 		return bus.AccountRights{}, false
 	}
 	for _, granted := range settings.AccountsOf(u.Account.Groups) {
 		if granted.Account == account {
-			return granted.For(u.Handle), true
+			return granted.For(u.Handle), true // fills in the username placeholder
 		}
 	}
 	return bus.AccountRights{}, false
@@ -180,8 +185,8 @@ func (p *planner) describeGroupChanges(have, want bus.SSOSettings) (lines []stri
 		effect := effectOf(snapshotOfGroup(oldGroup), snapshotOfGroup(want.Groups[index]), p.Now)
 		effect.Rooms = slices.DeleteFunc(effect.Rooms, func(d RoomDiff) bool { return d.Before == "" })
 		effect.Grants = slices.DeleteFunc(effect.Grants, func(d bus.GrantDiff) bool { return d.Before == nil })
-		effect.LosesAccess = false
-		if oldGroup.Role != bus.Auditor {
+		effect.LosesAccess = false        // a group isn't a user who could lose all access
+		if oldGroup.Role != bus.Auditor { // only an auditor group has a role to lose
 			effect.Role = nil
 		}
 		lines = append(lines, describePermissionChanges("group "+oldGroup.Group, effect, "")...)
@@ -205,9 +210,9 @@ func snapshotOfGroup(g bus.SSOGroup) userSnapshot {
 	})
 }
 
-// relatedRooms returns the rooms whose members haven't been read, but in which f can change a membership indirectly.
-// These are the rooms that single sign-on groups give, and those that automatically admit (with grant_to) the members
-// of such a room or of a room in f.
+// relatedRooms returns the rooms whose members haven't been read from the cluster yet, but in which the access file f
+// can change a membership indirectly. These are the rooms that single sign-on groups give, and those that automatically
+// admit (with grant_to) the members of such a room or of a room in f.
 func (s State) relatedRooms(f File) []bus.RoomID {
 	isGivenByGroup := map[bus.RoomID]bool{}
 	if f.SSO != nil {

@@ -64,7 +64,8 @@ func parseBlockIndex(stream string, data []byte) blockIndex {
 	return index
 }
 
-// parseIndexedBlock reads one block's entry from an index.db. Its times are stored relative to baseTime.
+// parseIndexedBlock reads one block's entry from nats-server's index.db. Its times are stored relative to baseTime. A
+// result that is discarded is a field to skip, which its comment names.
 func parseIndexedBlock(d *decoder, baseTime int64) indexedBlock {
 	b := indexedBlock{index: int(d.uvarint())}
 	d.uvarint() // bytes
@@ -83,7 +84,7 @@ func parseIndexedBlock(d *decoder, baseTime int64) indexedBlock {
 		content.sortDeleted()
 	}
 
-	// If the first message was removed, fall back to the newest one, which is known to exist.
+	// oldestSeq must be a message that still exists. If the first one was removed, use the newest instead.
 	b.newestSeq = content.newestLiveSeq()
 	b.oldestSeq = content.firstSeq
 	if b.newestSeq == 0 || content.isRemoved(b.oldestSeq) {

@@ -17,10 +17,10 @@ import (
 // to compress it.
 
 // protectCompressed works around a nats-server bug that destroys a compressed block if the starting server truncates or
-// appends to it. It makes sure that no such block is compressed, or about to be. It changes no messages, and reports
-// whether it changed a file.
+// appends to it. It decompresses the blocks that the server will write to, and keeps the server from compressing a
+// block while it truncates it. It changes no messages, and reports whether it changed a file.
 func (in *inspection) protectCompressed() (changed bool, err error) {
-	tail, err := in.readTail()
+	tail, err := in.readTail() // newest first, back to the block with the Raft snapshot's last message
 	if err != nil || len(tail) == 0 {
 		return false, err
 	}
@@ -52,9 +52,9 @@ func (in *inspection) protectCompressed() (changed bool, err error) {
 		return changed, nil
 	}
 
-	// Append a block, which the server compresses instead of the one that it truncates, and then deletes. The block
-	// needs a record, because the server would skip an empty block, and a tombstone would remove a message. So it gets
-	// the record of an erased message, which only repeats the last sequence number.
+	// Append a decoy block, which the server compresses instead of the one that it truncates, and then deletes. The
+	// server would skip an empty block, so it needs a record, but a tombstone would remove a message. So it gets the
+	// record of an erased message, which only repeats the last sequence number.
 	return true, in.appendBlock(func(key string) []byte {
 		return encodeEmptyRecord(key, newest.HighestSeq|erasedBit, newest.LastAt)
 	})
@@ -81,7 +81,7 @@ func (in *inspection) readTail() (tail []block, err error) {
 				return nil, err
 			}
 		}
-		if b.Valid == 0 {
+		if b.Valid == 0 { // no valid records
 			continue
 		}
 

@@ -84,7 +84,7 @@ func (h Health) DescribeIncomplete() string {
 func DescribeReplicaWarnings(health []Health, exceptNode string) (lines []string) {
 	for _, h := range health {
 		self, _ := h.overviewOf(h.Node)
-		if count := countProblemsExceptCopying(self) - self.Unrelated; count > 0 && h.Node != exceptNode {
+		if count := countProblemsExceptCopying(self) - self.Unrelated; count > 0 && h.Node != exceptNode { // Unrelated counts the problems that don't concern a replica
 			lines = append(lines, fmt.Sprintf("%s reports %s that may be about its replicas; next: %s",
 				h.Node, term.Pluralize(count, "problem"), StatusCommand))
 		}
