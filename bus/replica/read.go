@@ -200,7 +200,7 @@ func (r *replicaReader) confirm(ctx context.Context, findings map[finding][]uint
 	// a single pass.
 	var unexplained map[finding]bool
 	var readNodes []string
-	period, isConfirmed := stallTimeout, false // the shorter or longer confirmPeriod applies after the first complete pass
+	period, isConfirmed := stallTimeout, false // period becomes confirmPeriod after the first pass over all replicas
 
 	for begun := time.Now(); time.Since(begun) < period; {
 		from, to := findingRange(findings)
