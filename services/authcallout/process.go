@@ -409,7 +409,7 @@ func (p *process) verifyCallout(ctx context.Context) error {
 		if err := p.view.WaitLease(ctx); err != nil {
 			return nil // stopping
 		}
-		if !p.isListening() { // not yet subscribed to authorization requests
+		if !p.isListening() { // this instance can't receive authorization requests at the moment
 			_ = stream.Pause(ctx, 100*time.Millisecond)
 			continue
 		}
