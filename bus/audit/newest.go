@@ -30,7 +30,8 @@ func readNewest(ctx context.Context, nc *nats.Conn, q query) (records []bus.Audi
 	}
 	q.after = cursor{}
 
-	// A consumer can only read forwards, so step backwards through the log in growing batches of blocks.
+	// A consumer can only read forwards, so step backwards through the log in growing batches. Each stream message is a
+	// block of several entries, and a cursor is a block's sequence and an index into it.
 	records = []bus.AuditRecord{}
 	started := time.Now()
 	reachedStart := false
@@ -54,7 +55,7 @@ func readNewest(ctx context.Context, nc *nats.Conn, q query) (records []bus.Audi
 			// A block is stored after its entries were created, so blocks older than this one can't match q.Since.
 			reachedStart = reachedStart || m.At.Before(q.Since.Add(-2*stream.ClockTolerance))
 			q.forEachRecord(m, func(r bus.AuditRecord) bool {
-				if before.Seq == 0 || r.Seq < before.Seq || r.Index < before.Index {
+				if before.Seq == 0 || r.Seq < before.Seq || r.Index < before.Index { // only the cursor's own block can have entries at or after the cursor
 					batchRecords = append(batchRecords, r)
 				}
 				return true

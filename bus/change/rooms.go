@@ -38,7 +38,7 @@ func (s *Store) CreateRoom(ctx context.Context, id bus.RoomID, owner bus.UserKey
 		} else if _, err := a.writeNewRoom(ctx, bus.Room{
 			V: bus.RoomVersion, ID: id, Status: bus.RoomActive, Durable: opts.Durable, Encrypted: opts.Encrypted,
 			Description: opts.Description, Creator: owner, CreatedAt: a.timestamp(), Retention: opts.Retention,
-			Begun:          opts.Begun && state.Level >= stream.Level7,
+			Begun:          opts.Begun && state.Level >= stream.Level7, // the room's stream was created before this record
 			RestrictQueues: opts.RestrictQueues,
 		}); err != nil {
 			return Result{}, err
@@ -96,7 +96,7 @@ func (s *Store) PatchRoom(ctx context.Context, id bus.RoomID, patch bus.RoomPatc
 			checkRetentionLevel(state, newRoom.Retention)); err != nil {
 			return Result{}, err
 		}
-		if patch.GrantTo != nil && newRoom.Status == bus.RoomActive {
+		if patch.GrantTo != nil && newRoom.Status == bus.RoomActive { // GrantTo names a room whose members' access requests are approved automatically
 			if newRoom, err = withGrantTo(state, a.caller, oldRoom, newRoom); err != nil {
 				return Result{}, err
 			}
@@ -166,15 +166,15 @@ func (s *Store) HideMessage(ctx context.Context, id bus.RoomID, seq, oldestSeq u
 			return Result{}, NotDurableError(id)
 		}
 
-		// The list of deletions has a size limit. Ordinary members may use only half of it. Otherwise one member could
-		// fill the list, and nobody could delete a leaked password.
+		// The list of deletions (Hidden) has a size limit. Ordinary members may use only half of it. Otherwise one
+		// member could fill the list, and nobody could delete a leaked password.
 		limit := bus.MaxSequences
 		if state.Level >= stream.Level7 {
 			limit = bus.MaxDeletedSetBytes
 		}
 		callerUser, _, _ := state.User(a.caller.Key)
 		callerMembership, _, _ := state.Membership(id, a.caller.Key)
-		if a.caller.Key != (bus.UserKey{}) && callerUser.Role != bus.Admin && callerMembership.Role != bus.Owner {
+		if a.caller.Key != (bus.UserKey{}) && callerUser.Role != bus.Admin && callerMembership.Role != bus.Owner { // an operator has no key, and gets the full limit too
 			limit /= 2
 		}
 
@@ -194,8 +194,8 @@ func (s *Store) HideMessage(ctx context.Context, id bus.RoomID, seq, oldestSeq u
 	})
 }
 
-// MarkUnerased records that nodes may still have the deleted message seq of room id on disk. It returns those nodes together
-// with the ones recorded earlier. Below storage format level 7 it records nothing.
+// MarkUnerased records that the given nodes may still have the deleted message seq of room id on disk. It returns those
+// nodes together with the ones recorded earlier. Below storage format level 7 it records nothing.
 func (s *Store) MarkUnerased(ctx context.Context, id bus.RoomID, seq uint64, nodes []string) ([]string, error) {
 	room, _, _ := s.State().Room(id)
 	recorded := nodesWithUnerased(room.Unerased, seq)
@@ -207,7 +207,7 @@ func (s *Store) MarkUnerased(ctx context.Context, id bus.RoomID, seq uint64, nod
 
 	return all, s.editUnerased(ctx, id, func(unerased bus.UnerasedMessages) (err error) {
 		for _, node := range newNodes {
-			if unerased[node], err = unerased[node].With(seq, bus.MaxSequences); err != nil {
+			if unerased[node], err = unerased[node].With(seq, bus.MaxSequences); err != nil { // adds seq to the node's set, which has a size limit
 				return err
 			}
 		}
@@ -215,9 +215,10 @@ func (s *Store) MarkUnerased(ctx context.Context, id bus.RoomID, seq uint64, nod
 	})
 }
 
-// MarkRefilled records that a node was wiped and resynced from its peers, so it no longer has any deleted message.
+// MarkRefilled records that a node was wiped and resynced from its peers, so it no longer has any deleted message. It
+// removes the node from every room's list of the nodes that may still have such messages on disk (Unerased).
 func (s *Store) MarkRefilled(ctx context.Context, node string) error {
-	// A server that was offline for long is known only by its peer ID.
+	// A server that was offline for long is listed under a name that contains only its Raft peer ID.
 	isNode := func(name string, _ bus.Sequences) bool {
 		return name == node || strings.Contains(name, "peerID: "+sys.PeerID(node))
 	}
@@ -326,7 +327,8 @@ func requireActiveUser(state access.State, k bus.UserKey) error {
 		return bus.E(bus.Conflict, "%s is revoked", user.Handle).WithHint("unibusctl user show %s", user.Handle)
 	}
 
-	// The rotation will give the new key the rooms of the old one.
+	// k is the new key of an unfinished rotation (Becomes is set). Until the old key is marked as replaced, only the
+	// rotation may add k to rooms, by copying the old key's memberships.
 	if user.Becomes != "" {
 		if old, _, _ := state.User(*user.Rotates); old.RotatedTo == nil {
 			return checkUserMutable(user) // returns the "rotation is not finished" error
@@ -335,8 +337,9 @@ func requireActiveUser(state access.State, k bus.UserKey) error {
 	return nil
 }
 
-// checkRoomLimit returns an error if user k is already in bus.MaxRoomsPerUser rooms. The permissions for more rooms would not
-// fit into one connection. The limit of a user with a default account is zero.
+// checkRoomLimit returns an error if user k can't join another room. A user may be in at most bus.MaxRoomsPerUser
+// rooms, because the permissions for more would not fit into one connection. A user with a default application account
+// may be in none.
 func checkRoomLimit(state access.State, k bus.UserKey) error {
 	userAccess, err := state.Access(k)
 	if err != nil {

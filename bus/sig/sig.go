@@ -178,7 +178,7 @@ func Verify(r *http.Request, body []byte, authorities []string, now time.Time) (
 		return Verified{}, unauthenticatedError(reasonTooLarge)
 	}
 
-	// Report ErrSkew only if the body matches too.
+	// VerifyStream returns the digest even with ErrSkew. Report that error only if the body matches too.
 	verified, digest, err := VerifyStream(r, authorities, now)
 	if err != nil && !errors.Is(err, ErrSkew) {
 		return verified, err
@@ -212,8 +212,8 @@ func VerifyStream(r *http.Request, authorities []string, now time.Time) (Verifie
 			(age.Abs() - Window).Round(time.Millisecond))
 	}
 
-	processID, _, _ := cutProcessID(values.nonce) // parseHeaders has checked the form
-	return Verified{Key: values.key, Run: processID, Nonce: values.nonce, Created: created}, digest, nil
+	processID, _, _ := cutProcessID(values.nonce)                                                        // parseHeaders has checked the form
+	return Verified{Key: values.key, Run: processID, Nonce: values.nonce, Created: created}, digest, nil // Run is the only server process that may accept the request, or ""
 }
 
 func unauthenticatedError(reason string) error {
@@ -260,8 +260,8 @@ func parseHeaders(r *http.Request) (values signedValues, signature []byte, reaso
 	}
 	values.digest = digest
 
-	// Cut the values out wherever they seem to be. The comparison below rejects every spelling except the one that the
-	// unibus-v1 profile prescribes.
+	// Extract the values leniently. input is then compared with the header that these values would produce, which
+	// rejects every spelling except the one that unibus's signature profile prescribes.
 	_, rest, _ := strings.Cut(input, ";created=")
 	created, rest, _ := strings.Cut(rest, `;nonce="`)
 	nonce, rest, _ := strings.Cut(rest, `";keyid="`)
@@ -354,7 +354,7 @@ func splitTarget(target string) (path, query, reason string) {
 		return "", "", "the query is empty"
 	case !isValidEncoding(path, `/\.`):
 		return "", "", "the path contains a forbidden byte, plain or encoded"
-	case !isValidEncoding(strings.ReplaceAll(rawQuery, "?", ""), ""):
+	case !isValidEncoding(strings.ReplaceAll(rawQuery, "?", ""), ""): // a query may contain further question marks
 		return "", "", "the query contains a forbidden byte, plain or encoded"
 	}
 

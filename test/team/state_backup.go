@@ -73,8 +73,8 @@ func (s *StateBackup) RunUnit(t *testing.T, node int, copyCommand string, extraA
 	return cluster.Result{Stdout: stdout.String(), Stderr: stderr.String(), Code: cmd.ProcessState.ExitCode()}
 }
 
-// RunTimer runs the state backup unit on a node until it succeeds, as its timer would. It fails the test unless
-// wantCopy matches whether the unit copied a backup.
+// RunTimer runs the state backup unit on a node until it succeeds, as its timer would. wantCopy says whether the unit
+// is expected to copy a backup off-site, and the test fails otherwise.
 func (s *StateBackup) RunTimer(t *testing.T, node int, wantCopy bool) (r cluster.Result) {
 	t.Helper()
 	cluster.WaitFor(t, 2*time.Minute, "the unit to succeed", func() error {

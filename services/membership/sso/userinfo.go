@@ -94,7 +94,7 @@ func isForOtherClient(clientID string, userinfo claimSet, accessToken string) bo
 
 	namesOtherClient := func(claims claimSet, names ...string) bool {
 		return slices.ContainsFunc(names, func(name string) bool {
-			clients := parseGroups(claims, name) // a string or a list
+			clients := parseGroups(claims, name) // despite its name, reads any claim that is a string or a list
 			return len(clients) > 0 && !slices.Contains(clients, clientID)
 		})
 	}

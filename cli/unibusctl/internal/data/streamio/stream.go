@@ -81,16 +81,16 @@ func (c *Client) Message(ctx context.Context, name string, request jsapi.Fields)
 		return Message{}, false, nil
 	}
 	if err == nil {
-		longwork.Advance(ctx)
+		longwork.Advance(ctx) // counts as progress, which restarts the stall timeout in ctx
 	}
 
 	m := response.Message
 	return Message{Subject: m.Subject, Nanos: m.Time.UnixNano(), Seq: m.Seq, Header: m.Header, Data: m.Data}, err == nil, err
 }
 
-// IsEmpty reports whether a listed stream has never had a message. That includes the remains of a failed upload: a
-// stream that no server has, or two replicas without a leader. Both states also occur while a server starts, so they
-// count only once they have lasted for gracePeriod.
+// IsEmpty reports whether a stream that appears in the account's list has never had a message. That includes the
+// remains of a failed upload: a stream that no server has, or two replicas without a leader (IsAbandonedPair). Both
+// states also occur while a server starts, so they count only once they have lasted for gracePeriod.
 func (c *Client) IsEmpty(ctx context.Context, name string, gracePeriod time.Duration) (isEmpty bool, err error) {
 	graceEnd := time.Now().Add(gracePeriod)
 	err = Retry(ctx, LeaderTimeout+gracePeriod, func() error {
@@ -104,7 +104,7 @@ func (c *Client) IsEmpty(ctx context.Context, name string, gracePeriod time.Dura
 			isEmpty = true
 			return nil
 		case err != nil:
-			graceEnd = time.Now().Add(gracePeriod)
+			graceEnd = time.Now().Add(gracePeriod) // the state is unknown, so the grace period starts over
 			return err
 		case IsAbandonedPair(info) && time.Now().Before(graceEnd):
 			return ErrNoLeader

@@ -57,9 +57,9 @@ func Reload(ctx context.Context, c *term.Console, o Options, onlyNodes []string,
 
 		change = "reload " + strings.Join(toReload, ", ") + ", one after the other"
 		return operation.Plan{
-			Refusal:  o.Endpoints.AllReady(ctx),
+			Refusal:  o.Endpoints.AllReady(ctx), // fails the operation unless all nodes are ready
 			Question: change + "?",
-			Terms:    serverNames(running),
+			Terms:    serverNames(running), // the plan is rejected if these change after the confirmation
 			Changes:  []string{change},
 			Act: func(ctx context.Context, _ remote.Lock) error {
 				return reloadEach(ctx, c, o.Endpoints, o.Live, toReload, running)
@@ -121,9 +121,9 @@ func reloadEach(ctx context.Context, c *term.Console, reach nodes.Reach, open do
 	return nil
 }
 
-// reloadWithAccounts reloads one server, and checks the effect on its application accounts and shares. This command
-// can't read the node's files, so it notices a removed account only afterwards. It then returns an error, so that the
-// caller stops before the other nodes lose the account too.
+// reloadWithAccounts reloads one server, and checks the effect on its application accounts and shares (exports between
+// accounts). This command can't read the node's files, so it notices a removed account only afterwards. It then returns
+// an error, so that the caller stops before the other nodes lose the account too.
 func reloadWithAccounts(
 	ctx context.Context, c *term.Console, reach nodes.Reach, open doctor.OpenLiveFunc, node string, allNodes []string,
 ) (reloadResult, error) {
@@ -140,6 +140,8 @@ func reloadWithAccounts(
 		return result, err
 	}
 
+	// Warn about side effects of the accounts and shares that the reload has added or removed, such as grants that
+	// still refer to a removed account.
 	var changes AccountChanges
 	changes.addDiff(accountNames(before), accountNames(after))
 	WarnOfLeftovers(ctx, c, open, reach, changes)
@@ -203,6 +205,9 @@ func reloadServer(ctx context.Context, c *term.Console, reach nodes.Reach, node 
 	if err != nil {
 		return result, err
 	}
+
+	// Close the leaf node connections that the reload has made outdated, and stop if it has changed a setting that does
+	// harm.
 	if err := cmp.Or(closeLinksSince(ctx, c, reach, varzBefore, varzAfter),
 		checkHarmfulReload(serversBefore, node, varzAfter)); err != nil {
 		return result, err
@@ -221,7 +226,7 @@ func reloadServer(ctx context.Context, c *term.Console, reach nodes.Reach, node 
 			switch missing := result.Clients - countClients(servers); {
 			case missing > 0:
 				result.Dropped = max(result.Dropped, missing)
-				result.ReconnectMS = 0
+				result.ReconnectMS = 0 // some are missing again, so forget an earlier recovery
 				waitReason = fmt.Sprintf("%d clients have not reconnected", missing)
 			case result.Dropped > 0 && result.ReconnectMS == 0:
 				result.ReconnectMS = c.Now().Sub(began).Milliseconds()
