@@ -43,7 +43,8 @@ func describeRestriction(s State, sso bus.SSOSettings, u bus.User) string {
 		return "limited by an end date"
 	}
 
-	// A new user would regain any room that a group gives. Leaving a room voluntarily isn't a restriction.
+	// Look for a room that a group gives, and from which somebody else has removed u. A new user would regain that
+	// room. Leaving a room voluntarily isn't a restriction.
 	for _, g := range sso.Groups {
 		for _, r := range g.Rooms {
 			m, _, _ := s.Membership(r.Room, u.Key)
@@ -65,9 +66,10 @@ func MayChangeProvider(s State, proposed bus.SSOSettings) error {
 		return nil
 	}
 
+	// Previous lists the earlier providers, and Same marks one whose users keep their identity under the current
+	// provider. When switching to a different provider, reject a leftover entry with that mark. It would hand the
+	// accounts of one provider to the users of another.
 	if storedProvider := (bus.Account{Issuer: stored.Issuer, Client: stored.Client}); !storedProvider.BelongsTo(proposed) {
-		// When switching to a different provider, reject a leftover entry that is marked as the same provider. It would
-		// hand the accounts of one provider to the subjects of another.
 		for _, p := range stored.Previous {
 			if p.Same && slices.Contains(proposed.Previous, p) {
 				return bus.E(bus.Invalid,
@@ -108,10 +110,12 @@ func MayChangeProvider(s State, proposed bus.SSOSettings) error {
 		WithHint("add that issuer and client to sso.previous. Set same_provider to true if users keep their subject IDs, or false if not")
 }
 
-// checkNewUser returns an error if the new user of token t appears to be a revoked or otherwise restricted user of an
-// earlier identity provider. It matches by username, and also by subject unless an admin has declared the providers to
-// be different. A different person with the same name needs an invite.
+// checkNewUser returns an error if somebody who signs in for the first time, with the ID token t, appears to be a
+// revoked or otherwise restricted user of an earlier identity provider. A different person with the same name needs an
+// invite.
 func checkNewUser(s State, sso bus.SSOSettings, t Token) error {
+	// The candidates are the users with the same username, and those with the same subject (the provider's ID for a
+	// person). Only accounts from earlier providers matter.
 	sameName := slices.Collect(withPrefix(s.table.usersByHandle, string(bus.HandleFrom(t.Name))+" "))
 	for _, e := range slices.AppendSeq(sameName, withPrefix(s.table.accounts, accountPrefix(t.Subject))) {
 		u := *e.user
@@ -119,7 +123,8 @@ func checkNewUser(s State, sso bus.SSOSettings, t Token) error {
 			continue
 		}
 
-		// An earlier provider that is listed, but doesn't count as the current one, has been declared different.
+		// The same username always counts as a match. The same subject counts unless an admin has declared the
+		// providers to be different, by listing the earlier one without marking it as the same.
 		_, declaredDifferent := sso.PreviousOf(*u.Account)
 		if u.Handle != bus.HandleFrom(t.Name) && (declaredDifferent || u.Account.Subject != t.Subject) {
 			continue
@@ -136,15 +141,19 @@ func checkNewUser(s State, sso bus.SSOSettings, t Token) error {
 }
 
 // missingClaimMeansNoGroups reports whether an ID token without a groups claim should be taken to mean that user is in
-// no group. Dex, Keycloak and Entra ID omit an empty claim, but a misconfigured provider omits it for everybody. So
-// only the first few users lose their rooms in this way, until some token has the claim again.
+// no group, and so loses their rooms.
+//
+// Dex, Keycloak and Entra ID omit the claim for a user without groups, but a misconfigured provider omits it for
+// everybody. So the result is true only for the first few such users in a row. The count starts again when anybody's
+// token has groups.
 func missingClaimMeansNoGroups(s State, sso bus.SSOSettings, user bus.UserKey) bool {
 	users := slices.DeleteFunc(accountHolders(s), func(u bus.User) bool { return !u.Account.BelongsTo(sso) })
 	if len(users) == 0 {
 		return false
 	}
 
-	// Count the other users whose tokens have had no group since the last token that did.
+	// Count the other users whose token had no group (LacksAt) since the last time that anybody's token had one
+	// (SeenAt).
 	lastSeenWithGroups := slices.MaxFunc(users, func(a, b bus.User) int { return a.Account.SeenAt.Compare(b.Account.SeenAt) }).Account.SeenAt
 	active, withoutGroups := 0, 0
 	for _, u := range users {

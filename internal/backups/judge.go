@@ -42,9 +42,11 @@ func Newer(a, b *bus.BackupInfo, now time.Time) (newer *bus.BackupInfo) {
 }
 
 // Judge reports failed and overdue backups, by comparing the schedule with the record of the backups that were made.
-// schedule is nil if the inventory schedules none. stateLag is the age of the oldest access change that is waiting for
-// a state backup.
+// schedule is nil if the inventory schedules none. stateLag is how long the oldest change to users, rooms or members
+// has been waiting to be backed up off-site.
 func Judge(schedule *Declaration, record Record, stateLag time.Duration, now time.Time) bus.BackupStatus {
+	// Find the newest backup: made by hand (Created), copied off-site, or made by a node. Newer with nil just drops a
+	// backup that is dated in the future.
 	status := bus.BackupStatus{
 		Newest:   Newer(record.Created, record.Offsite, now),
 		Offsite:  Newer(record.Offsite, nil, now),
@@ -69,7 +71,7 @@ func Judge(schedule *Declaration, record Record, stateLag time.Duration, now tim
 	switch {
 	case schedule != nil:
 		status.Declared = true
-		status.HasCommand = schedule.Command != ""
+		status.HasCommand = schedule.Command != "" // there is a command that copies backups off-site
 		interval, expectedSince = schedule.Interval(), schedule.WrittenAt
 		hint = backupNowHint
 		for _, node := range schedule.Nodes {

@@ -10,11 +10,11 @@ import (
 // This file has the steps that replace a credential which a former admin may know. The new credential always works before the
 // old one stops, so that no application is locked out.
 
-// describeTokenReplacement warns that a user may still know the login token t, and lists the steps that replace it
-// without an outage.
+// describeTokenReplacement returns notes for an admin who is taking away a user's access. They warn that the user may
+// still know t, a machine user's login token, and list the steps that replace it without an outage.
 func describeTokenReplacement(t bus.LoginTokenInfo) []Note {
 	warning := fmt.Sprintf("this user has seen the %s, which stays valid", describeToken(t))
-	if t.CreatedBy == t.NKey {
+	if t.CreatedBy == t.NKey { // the machine user created the token itself
 		warning = fmt.Sprintf("this user may know the %s, which was created with that machine's key and stays valid", describeToken(t))
 	}
 	return []Note{
@@ -51,8 +51,8 @@ func CreateTokenCommand(t bus.LoginTokenInfo) string {
 	return command
 }
 
-// describeKeyReplacement warns that a user may still have the key of the machine user u, and lists the steps that
-// retire the key without an outage.
+// describeKeyReplacement returns notes for an admin who is taking away a user's access. They warn that the user may
+// still have the key of u, a machine user, and list the steps that retire the key without an outage.
 func describeKeyReplacement(u bus.UserInfo) []Note {
 	firstStep := "1. If an application logs in with this key, switch it to a token, or to a second machine user"
 	secondStep := Note{Text: "2. After replacing any of its tokens listed above, disable the key", Command: DisableKeyCommand(u), IsStep: true}

@@ -12,6 +12,7 @@ type metrics struct {
 	deadLetters, lost, removed                       prometheus.Counter
 }
 
+// newMetrics creates the work queue metrics, and registers them with reg.
 func newMetrics(reg prometheus.Registerer) metrics {
 	factory := promauto.With(reg)
 	gauge := func(name, help string) prometheus.Gauge {

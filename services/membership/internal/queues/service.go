@@ -123,13 +123,13 @@ const (
 	reasonExpired = "Message deleted by stream limits"
 )
 
-// Run monitors the work queues and stores their dead letters until ctx is canceled. nc must be the gateway's NATS
-// connection.
+// Run monitors the work queues until ctx is canceled, and stores a dead letter for each job that reaches its delivery
+// limit. nc must be the connection of the JetStream gateway.
 func (s *Service) Run(ctx context.Context, nc *nats.Conn) {
 	api := newServerAPI(nc)
 	s.api.Store(&api)
-	// Terminations get their own buffer, because any reader can cause them in bulk. They must not push out the
-	// advisories that lead to dead letters.
+	// Subscribe to JetStream's advisories. Those about terminated jobs get their own buffer, because any reader can
+	// cause them in bulk. They must not push out the advisories that lead to dead letters.
 	advisories := make(chan *nats.Msg, maxBacklog)
 	terminations := make(chan *nats.Msg, maxBacklog)
 	for prefix, ch := range map[string]chan *nats.Msg{
@@ -143,6 +143,7 @@ func (s *Service) Run(ctx context.Context, nc *nats.Conn) {
 		defer sub.Unsubscribe() //nolint:errcheck // fails only if the connection is closed
 	}
 
+	// Bulletins are the nodes' broadcasts about the progress of jobs.
 	bulletins, err := nc.Subscribe(bulletinSubject, s.handleBulletin)
 	if err != nil {
 		s.cfg.Log.Error("cannot subscribe, so this node stores no dead letters", "err", err)
@@ -158,7 +159,10 @@ func (s *Service) Run(ctx context.Context, nc *nats.Conn) {
 		workers.Go(func() { s.runTerminations(ctx, api) })
 	}
 
-	var overdue <-chan time.Time // nil while no job is unchecked
+	// One node, the primary, should store each dead letter immediately. Shortly after an advisory, every node checks
+	// that it did, and otherwise stores the letter itself (storeOverdue). The timer is nil while there is nothing to
+	// check.
+	var overdue <-chan time.Time
 	for nextSweep := time.After(0); ; {
 		select {
 		case <-ctx.Done():
@@ -170,7 +174,7 @@ func (s *Service) Run(ctx context.Context, nc *nats.Conn) {
 			}
 		case <-overdue:
 			overdue = nil
-			if s.storeOverdue(ctx, api) {
+			if s.storeOverdue(ctx, api) { // true if there is more to check
 				overdue = time.After(overdueAfter)
 			}
 		case m := <-terminations:
@@ -203,13 +207,16 @@ func (s *Service) handleAdvisory(ctx context.Context, api serverAPI, m *nats.Msg
 	switch q := s.track(id); {
 	case strings.HasPrefix(m.Subject, advisoryCreated):
 		_ = s.refresh(ctx, api, q) // take a first sample for measuring losses; on error, the next sweep does
+	// Remember a job that the server terminated because its message was deleted or expired while a worker had it.
 	case strings.HasPrefix(m.Subject, advisoryTerminated):
 		if isRemoved := advisory.Reason == reasonRemoved || advisory.Reason == reasonExpired; isRemoved && len(q.removed) < maxBacklog {
 			q.removed[advisory.Seq] = true
 		}
-	case len(q.exhausted) < maxBacklog: // the delivery limit; jobs that don't fit are left to searchMissed
+	// The job has reached the delivery limit. Remember it until its dead letter is stored. If the backlog is full,
+	// searchMissed finds the job later.
+	case len(q.exhausted) < maxBacklog:
 		q.exhausted[advisory.Seq] = s.cfg.Now()
-		q.unchecked[advisory.Seq] = true
+		q.unchecked[advisory.Seq] = true                // for storeOverdue, which checks that the dead letter was stored
 		if len(q.exhausted) == 1 && s.cfg.IsPrimary() { // if earlier jobs are waiting, storing has failed, so leave it to the sweep
 			s.finishExhausted(ctx, api, q)
 		}
@@ -224,8 +231,9 @@ func (s *Service) track(id queueID) *queue {
 	return s.queues[id]
 }
 
-// sweep samples the state of every queue and updates the metrics. On the primary node it also stores outstanding dead
-// letters and records lost jobs.
+// sweep samples the state of every queue and updates the metrics. On the primary node, which does the work that only
+// one node should do, it also stores outstanding dead letters and records lost jobs. It does nothing without a lease,
+// because the room records may then be stale.
 func (s *Service) sweep(ctx context.Context, api serverAPI) {
 	if _, held := s.cfg.View.Lease(); !held {
 		return
@@ -246,7 +254,7 @@ func (s *Service) sweep(ctx context.Context, api serverAPI) {
 			err = s.refresh(ctx, api, q)
 		}
 		if isGone(err) {
-			if len(q.unchecked) == 0 { // keep unchecked jobs, because a starting server may wrongly deny that the queue exists
+			if len(q.unchecked) == 0 { // keep a queue whose failed jobs may lack dead letters, because a starting server may wrongly deny that it exists
 				delete(s.queues, id)
 			}
 			continue
@@ -255,11 +263,13 @@ func (s *Service) sweep(ctx context.Context, api serverAPI) {
 		if !s.cfg.IsPrimary() {
 			q.leaveToPrimary(s.cfg.Now())
 		} else if err == nil {
+			// Store dead letters for the jobs that are known to have reached the delivery limit (exhausted), and look
+			// for others whose advisory was missed.
 			s.finishExhausted(ctx, api, q)
 			s.searchMissed(ctx, api, q)
 			s.recordLoss(ctx, api, q)
 			s.scheduleCleanup(id.room)
-			delayed += uint64(len(q.exhausted))
+			delayed += uint64(len(q.exhausted)) // dead letters that couldn't be stored yet
 		}
 
 		waiting += q.sample.status.Waiting
@@ -282,8 +292,9 @@ func (s *Service) sweep(ctx context.Context, api serverAPI) {
 // standbyRetention is how long a node that is not the primary remembers an advisory. A failover takes less.
 const standbyRetention = 2 * time.Minute
 
-// leaveToPrimary discards pending work that the primary node is assumed to have done: the count of lost jobs, and
-// advisories older than standbyRetention. It is called on the other nodes.
+// leaveToPrimary is called on the nodes that aren't the primary, which is the one that records lost jobs and stores
+// dead letters. It forgets the work that the primary is assumed to have done: the count of lost jobs, and jobs that
+// reached their delivery limit (exhausted) more than standbyRetention ago.
 func (q *queue) leaveToPrimary(now time.Time) {
 	q.lost = 0
 	for seq, at := range q.exhausted {
@@ -322,14 +333,15 @@ func (s *Service) logChanges(q *queue) {
 	q.hadDeadLetters = hasDeadLetters
 }
 
-// discover tracks the queues of all active rooms. In a cluster without consumers it costs one request.
+// discover finds the work queues of all active rooms, and starts tracking them. If the cluster has no consumers, and so
+// no queues, it makes only one request.
 func (s *Service) discover(ctx context.Context, api serverAPI) error {
 	if count, err := api.countConsumers(ctx); err != nil || count == 0 {
 		return err
 	}
 
 	for _, room := range s.cfg.View.State().DurableRooms() {
-		if room.Status != bus.RoomActive || room.Encrypted {
+		if room.Status != bus.RoomActive || room.Encrypted { // an encrypted room has no queues
 			continue
 		}
 		ids, err := api.queueIDs(ctx, room.ID)

@@ -160,11 +160,13 @@ func runCredentialCreate(ctx context.Context, a *cmdutil.App, o credentialOption
 		}
 
 		reportCredential(a, o, existing, setup.rotation)
+
+		// Mention the workload logins that the new grants don't bring back.
 		cmdutil.PrintNotes(a, bus.Consequences{StillEnded: setup.stillEnded})
 		if machine, err := b.User(ctx, key.NKey()); err == nil { // the credential works even if this read fails
 			reportMachineAccess(a, o, machine, existing == nil)
 		}
-		return setup.unconfirmed
+		return setup.unconfirmed // an error if some node hasn't confirmed a change
 	})
 }
 
@@ -225,7 +227,7 @@ func reportMachineAccess(a *cmdutil.App, o credentialOptions, machine bus.UserDe
 	for _, g := range machine.Grants {
 		a.Infof("The machine user has access to account %s: %s.", g.Account, describeGrant(g))
 	}
-	if isNew && o.expires == nil && machine.ExpiresAt != nil {
+	if isNew && o.expires == nil && machine.ExpiresAt != nil { // an expiry without --expires was inherited
 		a.WarnAlways("the credential expires at %s, together with your own access. To extend the credential, ask an admin whose access "+
 			"doesn't expire to run: %s",
 			term.FormatTime(machine.ExpiresAt), bus.Command("unibusctl user set %s --expires never", o.username))
@@ -240,8 +242,9 @@ type credentialOutput struct {
 	overwrites bool
 }
 
-// openCredentialOutput prepares to write a credential to path, or to stdout if path is empty. It rejects an existing
-// file, unless that holds the credential of replacedUser (which may be nil), whose key is about to be revoked.
+// openCredentialOutput prepares to write a credential to the file at path, or to stdout if path is empty. It rejects an
+// existing file, unless that file holds the credential of replacedUser, whose key is about to be revoked anyway.
+// replacedUser is nil for a new user.
 func openCredentialOutput(a *cmdutil.App, path string, replacedUser *bus.UserDetail) (out credentialOutput, err error) {
 	out = credentialOutput{a: a, path: path, overwrites: path != "" && term.Exists(path)}
 	if path == "" {

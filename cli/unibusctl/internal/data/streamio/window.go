@@ -48,8 +48,9 @@ type chunkWindow struct {
 	size      windowSize
 }
 
-// newChunkWindow returns a window that sends chunks to subject, and subscribes to their responses. roundTrip is a first
-// measurement of the time that a chunk takes. The caller must close the window.
+// newChunkWindow returns the flow control for a stream upload: a window that limits how many chunks await a response.
+// It sends chunks to subject, and subscribes to their responses. roundTrip is a first measurement of the time that a
+// chunk takes. The caller must close the window.
 func newChunkWindow(nc *nats.Conn, subject string, roundTrip time.Duration) (w *chunkWindow, err error) {
 	const initialChunks = 2
 	w = &chunkWindow{nc: nc, subject: subject, responses: make(chan chunkResponse, maxChunksInFlight+1), size: windowSize{initialChunks, roundTrip}}
