@@ -43,9 +43,10 @@ func (s AppShare) ValidateAmong(existing []AppShare, accounts []AppAccount) erro
 	return checkServiceCycles(append(slices.Clone(existing), s))
 }
 
-// checkServiceCycles rejects service shares in which nats-server could find an import cycle, and then fail to start.
-// The server takes the importer's name for a service, and follows every import whose exporter uses a matching name. It
-// does so in an order that differs from start to start. shares is modified.
+// checkServiceCycles rejects service shares (exports between accounts) in which nats-server could find an import cycle,
+// and then fail to start. The server takes the name under which a service is imported, and follows every further import
+// of a subject that overlaps that name. Its order differs from start to start, so any possible cycle is rejected.
+// shares is modified.
 func checkServiceCycles(shares []AppShare) error {
 	services := slices.DeleteFunc(shares, func(s AppShare) bool { return s.Kind != ShareService })
 	for _, s := range services {
@@ -59,8 +60,9 @@ func checkServiceCycles(shares []AppShare) error {
 }
 
 // findImportCycle imitates nats-server's search for an import cycle through the service share s. Starting at account,
-// it recursively follows each import whose exported subject overlaps the name under which s is imported. visited
-// records the accounts passed so far. It returns the first import that leads back to one of them.
+// it recursively follows each of that account's imports (To is the importer, From the exporter) whose subject overlaps
+// the name under which s is imported. visited records the accounts passed so far. It returns the first import that
+// leads back to one of them.
 func (s AppShare) findImportCycle(services []AppShare, account AppAccount, visited map[AppAccount]bool) (closing AppShare, isCycle bool) {
 	for _, next := range services {
 		if next.To != account || !wildcard.Overlaps(next.Subject, s.ImportedAs()) {

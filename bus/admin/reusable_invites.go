@@ -46,8 +46,8 @@ func describeReuse(invite bus.NewInvite) string {
 	return strings.Join(words, " ")
 }
 
-// TakeOverInvite makes the caller the admin on whose permissions a reusable invite depends. already reports that the
-// caller was that admin before.
+// TakeOverInvite makes the caller the admin on whose permissions a reusable invite depends, and audits that. The result
+// already is true if the caller was that admin before.
 func (l *Live) TakeOverInvite(ctx context.Context, id string) (info bus.InviteInfo, already bool, err error) {
 	_, err = l.Record(ctx, InviteTakeOver, bus.AuditEntry{Detail: "invite " + id}, func() (bus.Change, error) {
 		var err error
@@ -97,8 +97,9 @@ func (l *Live) RevokeInviteUsers(ctx context.Context, id string) (bus.Change, er
 	})
 }
 
-// Enroll registers the caller as a host, as planned by change.Store.PlanEnrollment, and audits that. If the host takes
-// over the username of an absent host, the audit entries have the new key as the actor and the old key as the user.
+// Enroll registers the caller as a host that joins with a reusable invite, as planned by change.Store.PlanEnrollment,
+// and audits that. If the host takes over the username of an absent host, the audit entries have the new key as the
+// actor and the old key as the user.
 func (l *Live) Enroll(ctx context.Context, plan *change.EnrollmentPlan) (bus.Change, error) {
 	inviteID, handle, replacedKey := plan.Describe()
 	action := InviteRedeem
@@ -109,7 +110,8 @@ func (l *Live) Enroll(ctx context.Context, plan *change.EnrollmentPlan) (bus.Cha
 		entry.User = replacedKey.NKey()
 		entry.Detail += ", the key of the absent host is revoked"
 
-		// Work out which login tokens stop working when the key is replaced.
+		// For the audit entry, work out which login tokens stop working, by comparing the old host's access with the
+		// same under the new key.
 		state := l.View.State()
 		former, _, _ := state.User(replacedKey)
 		before := access.UserAccess(state, former)

@@ -35,6 +35,8 @@ func (s *Store) Read(ctx context.Context, roomID bus.RoomID, blob bus.StoredBlob
 		}
 	}()
 
+	// The window limits the chunks in flight, with some slots for this download alone and some shared with other
+	// transfers.
 	window := window{make(slots, downloadSlots), s.sharedSlots}
 	nextToFetch := offset / ChunkSize
 	firstChunk := offset / ChunkSize

@@ -43,7 +43,8 @@ func (n *Node) collectConditions(ch chan<- prometheus.Metric, cluster bus.Cluste
 }
 
 // conditionValues returns the values of the unibus_node_condition metric: 1 for each fault, warning, notice or broken
-// link in the cluster. unavailable lists the streams that have no quorum.
+// link in the cluster. Each series is labeled with the node that it is about (peer), which is empty for a cluster-wide
+// condition. unavailable lists the streams that have no quorum.
 func conditionValues(cluster bus.Cluster, unavailable []string) map[conditionSeries]float64 {
 	values := map[conditionSeries]float64{}
 	set := func(peer string, row condition.Row, value float64) {
@@ -72,7 +73,9 @@ func conditionValues(cluster bus.Cluster, unavailable []string) map[conditionSer
 
 		for _, f := range slices.Concat(p.Warnings, p.Notices) {
 			row := condition.Of(f)
-			if row.Code == condition.ReplicaFails && slices.Contains(unavailable, f.Stream) { // so that one outage pages only once
+
+			// Report a failing replica of a stream without a quorum as that outage, so that it pages only once.
+			if row.Code == condition.ReplicaFails && slices.Contains(unavailable, f.Stream) {
 				row = condition.Lookup(condition.StreamsUnavailable)
 			}
 			set(p.Node, row, 1)

@@ -27,8 +27,9 @@ func systemSubject(room bus.RoomID, topic string) string {
 	return bus.StoreSubject(room, bus.SystemKey(), topic)
 }
 
-// parseSystemSubject parses the subject of a system message about a failed job, whose topic is
-// unibus.<kind>.<queue>.<seq>. kind is "" for any other subject, including one on which a member has published.
+// parseSystemSubject parses the subject of a message that the nodes have stored about a failed job, such as a dead
+// letter. Its topic is unibus.<kind>.<queue>.<seq>. kind is "" for any other subject, including one on which a member
+// has published, because the subject also names the sender.
 func parseSystemSubject(room bus.RoomID, subject string) (kind, queue string, seq uint64) {
 	rest, isSystem := strings.CutPrefix(subject, systemSubject(room, "unibus")+".")
 	tokens := strings.Split(rest, ".")
@@ -61,7 +62,7 @@ const maxCountTerms = 64
 func countTerms(filters []string) (terms map[string]int64, ok bool) {
 	terms = map[string]int64{}
 	for _, filter := range filters {
-		// Add the filter, and subtract its overlap with each earlier term.
+		// Add the filter, and subtract its overlap with each earlier term. For A and B, that gives A + B - (A and B).
 		changes := map[string]int64{filter: 1}
 		for earlier, factor := range terms {
 			if both, overlap := wildcard.Intersect(earlier, filter); overlap {

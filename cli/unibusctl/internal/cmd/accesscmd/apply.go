@@ -68,7 +68,7 @@ func ApplyCommand(a *cmdutil.App) *cli.Command {
 			if o.PruneQueues && !o.Prune {
 				return term.Usagef("--prune-queues needs --prune")
 			}
-			if i := slices.IndexFunc(files, isStrayNumber); i >= 0 && o.Prune {
+			if i := slices.IndexFunc(files, isStrayNumber); i >= 0 && o.Prune { // as in "--prune 5", where 5 is parsed as a file name
 				return term.Usagef("there is no file %s. If you meant this number as the value of --prune, use an equals sign: --prune=%s",
 					files[i], files[i])
 			}
@@ -79,10 +79,10 @@ func ApplyCommand(a *cmdutil.App) *cli.Command {
 			// Tell package access how to print secrets, notes and commands.
 			o.ShowTokens = secretsOut == "-"
 			o.CompleteCommands = a.WithProfile
-			o.HostRetry = fleetRetry
+			o.HostRetry = fleetRetry // the --retry in the join command for hosts
 			o.PrintExposedHooks = func(c bus.Change) {
 				cmdutil.PrintExposedHooks(a, c)
-				if all := c.Consequences; all != nil { // the plan has already shown the other consequences
+				if all := c.Consequences; all != nil { // the plan has already shown all but the credentials and accounts that the user leaves behind
 					c.Consequences = &bus.Consequences{Left: all.Left, LeftIn: all.LeftIn}
 				}
 				cmdutil.PrintConsequences(a, c)
@@ -117,7 +117,7 @@ func ApplyCommand(a *cmdutil.App) *cli.Command {
 				return err
 			}
 			defer b.Close()
-			o.Accounts = ssoAdminOf(b)
+			o.Accounts = ssoAdminOf(b) // the single sign-on settings
 			o.Grants = b
 			o.Workloads = b
 			o.Invites = b
@@ -149,8 +149,8 @@ type pruneFlag struct {
 	maxUsers int
 }
 
-// Set reads the value after the equals sign. For --prune without a value, s is "true". "0" and "1" count as numbers of
-// users, not as booleans.
+// Set reads the value of --prune=VALUE, which is a boolean or the number of users who may lose access. For --prune
+// without a value, s is "true". "0" and "1" count as numbers, not as booleans.
 func (p *pruneFlag) Set(s string) (err error) {
 	if p.enabled, err = strconv.ParseBool(s); err == nil && s != "1" && s != "0" {
 		return nil
@@ -266,7 +266,7 @@ func runAccessExport(ctx context.Context, a *cmdutil.App) error {
 // warnOfOmittedQueues tells the user about the work queues that an export leaves out: those that couldn't be read, and
 // those with custom settings.
 func warnOfOmittedQueues(a *cmdutil.App, s access.State) {
-	if note, failure := s.DescribeUnreadQueues(); note != "" && failure == nil { // the caller returns a failure as its error
+	if note, failure := s.DescribeUnreadQueues(); note != "" && failure == nil { // a failure isn't printed here, because the caller returns it as its error
 		a.Infof("WARNING: the export is incomplete: the file lacks queues that may exist in the cluster, because %s", note)
 	}
 	for _, r := range s.Rooms {

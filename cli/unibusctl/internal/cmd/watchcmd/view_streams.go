@@ -49,8 +49,8 @@ func streamStatus(s bus.AppStreamInfo) string {
 
 func streamSize(s bus.AppStreamInfo) string { return term.FormatSize(int64(s.Bytes)) }
 
-// printAppStreams prints a table of the streams in application accounts. The list has the worst problems first, so it
-// suggests inspecting the first stream if that has one.
+// printAppStreams prints a table of the streams in application accounts. The list has the worst problems first, so if
+// the first stream has a problem, it suggests inspecting that stream.
 func printAppStreams(a *cmdutil.App, list bus.AppStreamList) error {
 	defer noteCoverage(a, list.AppCoverage)
 	if len(list.Streams) == 0 && !a.JSON {
@@ -86,7 +86,7 @@ func printAppStreams(a *cmdutil.App, list bus.AppStreamList) error {
 }
 
 // printAppConsumers prints a table of the consumers in application accounts. The list has the worst problems first, so
-// it suggests inspecting the first consumer's stream if that consumer has one.
+// if the first consumer has a problem, it suggests inspecting that consumer's stream.
 func printAppConsumers(a *cmdutil.App, list bus.AppConsumerList) error {
 	defer noteCoverage(a, list.AppCoverage)
 	if len(list.Consumers) == 0 && !a.JSON {
@@ -114,6 +114,8 @@ func consumerHeader() table.Row {
 	return table.Row{"consumer", "status", "pending", "unacked", "redelivered", "delivered"}
 }
 
+// consumerRow returns a consumer's table row. Its last column says when the consumer last delivered a message: "never",
+// or "-" if it has delivered some but the time is unknown.
 func consumerRow(a *cmdutil.App, c bus.AppConsumerInfo) table.Row {
 	delivered := "-"
 	switch {
@@ -198,11 +200,12 @@ func streamFields(a *cmdutil.App, s bus.AppStreamInfo) [][2]string {
 // scaleUpAdvice explains how to give an overloaded single-replica stream three replicas, using the nats CLI with the
 // context natsContext.
 func scaleUpAdvice(natsContext, streamName, retention string) []string {
-	const reason = "One replica syncs each message alone, and three sync many at once. "
+	const reason = "One replica syncs each message alone, and three sync many at once. " // the reason why three replicas are faster: they batch their disk syncs
 	editCommand := func(flags string) string {
 		return bus.Command("nats --context %s stream edit %s -- %s", natsContext, bus.ShellLiteral(flags), streamName)
 	}
 
+	// BeforeScaleUp and AfterScaleUp are standard sentences of advice.
 	if retention != "interest" {
 		return []string{reason + "To scale up, " + appstream.BeforeScaleUp + ".", "Then: " + editCommand("--replicas=3")}
 	}
@@ -343,7 +346,7 @@ func attentionLines(a *cmdutil.App, attention *bus.Attention) (lines []string) {
 
 	for i, item := range items {
 		lines = append(lines, "- "+item.What)
-		nextHasSameCommand := slices.ContainsFunc(items[i+1:min(i+2, len(items))], func(next bus.AttentionItem) bool { return next.Next == item.Next })
+		nextHasSameCommand := slices.ContainsFunc(items[i+1:min(i+2, len(items))], func(next bus.AttentionItem) bool { return next.Next == item.Next }) // looks at items[i+1], if there is one; Next is the suggested command
 		if item.Next != "" && !nextHasSameCommand {
 			lines = append(lines, "  "+item.Next)
 		}

@@ -39,7 +39,7 @@ func noteUnchecked(a *cmdutil.App, v nodes.Verdict, attention *bus.Attention) {
 			nodesWithoutStats = append(nodesWithoutStats, n.Name)
 		}
 	}
-	if hasAccounts := !attention.MeasuredAt.IsZero(); hasAccounts && len(nodesWithoutStats) > 0 {
+	if hasAccounts := !attention.MeasuredAt.IsZero(); hasAccounts && len(nodesWithoutStats) > 0 { // nothing is measured in a cluster without application accounts
 		a.Infof("Not checked: some streams and consumers, because there are no current statistics from %s.", strings.Join(nodesWithoutStats, ", "))
 	}
 	noteIncomplete(a, attention.AppCoverage)

@@ -25,8 +25,8 @@ func CheckFeatures(dir string) term.Findings {
 	return l.findings
 }
 
-// checkFeatures checks the feature_flags block: it must pin the format of ack subjects, and a block written by the
-// operator must keep sourcesFlag on.
+// checkFeatures checks nats-server's feature_flags block. It must pin the format of ack subjects. A block written by
+// the operator replaces the generated one, so it must also keep sourcesFlag (js_snapshot_sources) on.
 func (l *linter) checkFeatures() {
 	block := l.setting(featuresBlock)
 	l.checkAckFormat(block)
