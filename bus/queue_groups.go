@@ -11,14 +11,17 @@ const (
 	reservedRecorderQueue = "_unibus.recorder"
 )
 
-// RecorderQueue returns the NATS queue group in which the recorders, the services that store messages, subscribe to room
-// r.
+// RecorderQueue returns the NATS queue group in which the recorders, the services that store messages, subscribe to
+// room r.
 //
 // A durable room's group never changes: with recorders in two groups, each message without an ID would be stored twice.
 //
-// Users cannot join the group. In a room that was always durable, they cannot subscribe to the room's subjects at all. The
-// reserved group name is denied to every connection, even one opened before the room became durable. Other converted rooms
-// use the legacy name, which is denied to connections opened after the conversion.
+// Users cannot join the group, for one of three reasons:
+//   - In a room that was always durable, they cannot subscribe to the room's subjects at all.
+//   - A room that was converted to durable from storage format level 8 on has ReservedQueue set. Its group name is
+//     denied to every connection, even one opened before the conversion.
+//   - A room that was converted earlier uses the legacy name, which is denied to connections opened after the
+//     conversion.
 func RecorderQueue(r Room) string {
 	if r.ReservedQueue {
 		return reservedRecorderQueue

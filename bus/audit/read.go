@@ -44,6 +44,9 @@ func parseCursor(s string) (cursor, error) {
 	}
 
 	seqText, indexText, _ := strings.Cut(s, ".")
+
+	// The bit sizes keep both numbers within range of the signed types. Formatting the cursor again rejects other
+	// spellings, such as leading zeros.
 	seq, seqErr := strconv.ParseUint(seqText, 10, 63)
 	index, indexErr := strconv.ParseUint(indexText, 10, 15)
 	c := cursor{seq, int(index)}
@@ -70,7 +73,7 @@ type query struct {
 // their nkeys. If resolveKeys is nil, they must already be nkeys.
 func newQuery(request bus.AuditQuery, resolveKeys KeyResolver) (q query, err error) {
 	q = query{AuditQuery: request, stream: mainStream}
-	if q.Access {
+	if q.Access { // the second stream, which has only the access changes
 		q.stream = accessStream
 	}
 
@@ -162,9 +165,10 @@ func (q *query) forEachRecord(m stream.Message, visit func(bus.AuditRecord) bool
 	return true
 }
 
-// Read returns a page of the audit entries that match wanted, oldest first, and the cursor for the next page. The
-// cursor is empty if Read has reached the end of the stream. A page may have fewer entries than the limit, or none,
-// although more follow: a call reads at most 20,000 blocks or for 1 s. After 2 s it fails with a bus.Unavailable error.
+// Read returns a page of the audit entries that match the query wanted, oldest first, and the cursor for the next page.
+// Entries are stored in blocks, one block per stream message. The cursor is empty if Read has reached the end of the
+// stream. A page may have fewer entries than the limit, or none, although more follow: a call reads at most 20,000
+// blocks or for 1 s. After 2 s it fails with a bus.Unavailable error.
 //
 // Read returns the entries as they are stored; only Verify detects changed ones. With wanted.Newest, the page has the
 // newest entries, still oldest first, and the next page has those before it.
@@ -285,8 +289,9 @@ func Tail(ctx context.Context, nc *nats.Conn, wanted bus.AuditQuery, each func(b
 	return callbackErr
 }
 
-// Heads returns the creation time of the audit stream, and a reference to the newest block of every writing instance,
-// sorted by instance. Backups store these, so that their owner can later prove how far the audit log reached.
+// Heads returns the creation time of the audit stream, and a reference to the newest block of each service instance,
+// sorted by instance. Each instance writes its own hash chain of blocks of audit entries. Backups store these
+// references, so that their owner can later prove how far the audit log reached.
 func Heads(ctx context.Context, nc *nats.Conn) (created time.Time, heads []stream.Record, err error) {
 	info, err := streamInfo(ctx, nc, mainStream)
 	if err != nil {
@@ -299,7 +304,7 @@ func Heads(ctx context.Context, nc *nats.Conn) (created time.Time, heads []strea
 
 		// Skip messages that aren't valid blocks of the instance in their subject.
 		if b, _, err := decodeBlock(m.Data); err == nil && b.Instance == instance {
-			if head, err := json.Marshal(blockRef{b.N, m.Sequence, hashOf(m.Data)}); err == nil {
+			if head, err := json.Marshal(blockRef{b.N, m.Sequence, hashOf(m.Data)}); err == nil { // the block's number in its chain, its stream sequence and its hash
 				newest[instance] = stream.Record{Key: instance, Revision: m.Sequence, At: b.At, Value: head}
 			}
 		}

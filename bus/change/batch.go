@@ -63,7 +63,7 @@ func (b *batch) end() {
 // it refreshes the View and calls plan again, until ctx is canceled.
 func (b *batch) commit(ctx context.Context, plan func() (plannedWrite, error)) error {
 	for {
-		b.holdCaller()
+		b.holdCaller() // delays changes to the caller's own access while plan decides
 		planned, err := plan()
 		if err == nil && planned.record != nil {
 			err = retryOnConflict(b.commitOnce(ctx, planned))
@@ -73,14 +73,15 @@ func (b *batch) commit(ctx context.Context, plan func() (plannedWrite, error)) e
 			return err
 		}
 
-		if err := b.barrier(ctx); err != nil {
+		if err := b.barrier(ctx); err != nil { // refreshes the View
 			return err
 		}
 	}
 }
 
-// commitOnce makes one attempt at the planned write, and waits until this process's View shows the record. Waiting for
-// the other services' acknowledgements is left to confirm.
+// commitOnce makes one attempt at the planned write, and waits until this process's View (its cached records) shows the
+// record. It adds the write to b.unconfirmed, so that the confirm method can later wait for the other services to
+// acknowledge it.
 func (b *batch) commitOnce(ctx context.Context, planned plannedWrite) error {
 	proof := b.proofs.Of(planned.key) // starts collecting acknowledgements
 	revision, err := b.write(ctx, stream.Users, planned.key, planned.record, planned.cond)
@@ -91,7 +92,7 @@ func (b *batch) commitOnce(ctx context.Context, planned plannedWrite) error {
 
 	b.unconfirmed = append(b.unconfirmed, committedWrite{proof, revision, b.now()})
 	b.result.Revision = revision
-	b.releaseCaller() // the write is stored, so changes to the caller's access needn't wait any longer
+	b.releaseCaller() // the write is stored, so stop delaying changes to the caller's own access
 
 	ctx, cancel := withWriteTimeout(ctx)
 	defer cancel()
@@ -105,8 +106,8 @@ func (b *batch) commitOnce(ctx context.Context, planned plannedWrite) error {
 // commitUser writes the user record that plan returns, and plans again after a lost compare-and-set. If plan returns
 // nil, nothing is written.
 //
-// It first waits for its turn in the named queue. All user records share one compare-and-set, so hundreds of concurrent
-// writers would otherwise mostly lose it.
+// It first waits for its turn among this process's writers that use the same queue name. All user records share one
+// compare-and-set, so hundreds of concurrent writers would otherwise mostly lose it.
 func (b *batch) commitUser(ctx context.Context, queue string, plan func(state access.State) (*bus.User, error)) error {
 	leaveQueue, err := b.lockKey(ctx, queue)
 	if err != nil {
@@ -114,7 +115,8 @@ func (b *batch) commitUser(ctx context.Context, queue string, plan func(state ac
 	}
 	defer leaveQueue()
 
-	// Pause now and then, so that writers on other nodes can win the compare-and-set too.
+	// Pause now and then, so that writers on other nodes can win the compare-and-set too. The barrier, a round trip
+	// through the stream, serves as the pause.
 	if b.queuedWrites.Add(1)%writesPerPause == 0 {
 		if err := b.barrier(ctx); err != nil {
 			return err
@@ -142,7 +144,8 @@ func (b *batch) confirm(ctx context.Context) (Result, error) {
 		confirmation, err := write.proof.Wait(ctx, write.revision, write.at, b.onWait)
 
 		// Add up the closed connections, but report the acknowledgements of the write for which the most services
-		// failed to respond.
+		// failed to respond (Expired). Proven is embedded in result, so assigning it also overwrites Closed. Holders is
+		// 0 until the first assignment.
 		totalClosed := result.Closed + confirmation.Closed
 		if result.Holders == 0 || len(confirmation.Expired) > len(result.Expired) {
 			result.Proven = confirmation

@@ -178,12 +178,12 @@ type renewStep struct {
 	wait           time.Duration // do nothing, and check again after this time
 }
 
-// nextStep returns the next action of the lease renewal loop. A lease is renewed by a barrier: a token that is written
-// to the stream and read back.
+// nextStep returns the next action of the lease renewal loop, or how long to wait. A lease is renewed by a barrier: a
+// token that is written to the stream and read back.
 //
-// Only one on-demand barrier is in flight at a time. It confirms nothing for callers that arrive after it started, so
-// those callers share the next one. Otherwise many unknown clients on a busy host could queue up barriers and slow
-// everyone down.
+// An on-demand barrier is one for a caller who needs a current View right now, as when an unknown client logs in. Only
+// one is in flight at a time. It confirms nothing for callers that arrive after it started, so those callers share the
+// next one. Otherwise many unknown clients on a busy host could queue up barriers and slow everyone down.
 //
 // All services renew their leases with one shared record. Each sends its request to the service that wrote the last
 // shared record, and that service writes the next. A service whose token doesn't arrive sends its request to all
@@ -214,25 +214,25 @@ func (b *barrierTracker) nextStep(now time.Time) renewStep {
 
 	// Request a renewal when it is due, or earlier if other services are waiting.
 	interval := min(renewInterval, b.self.Lease/4)
-	peerRequests := b.countRequestsBefore(now, "")
+	peerRequests := b.countRequestsBefore(now, "" /* from all other services */)
 	leaseAge := now.Sub(b.confirmedAt)
 	untilRetry := min(renewRetryInterval, interval) - now.Sub(b.renewRequestedAt)
 	// Renew at a tick that all services share. A clock that is up to a quarter of an interval behind the others doesn't
 	// cause a second renewal.
 	switch renewAfter := interval/4 + bus.UntilNextTick(b.confirmedAt.Add(interval/4), interval); {
-	case leaseAge < renewAfter && (peerRequests == 0 || now.Sub(b.renewRequestedAt) < interval/2):
+	case leaseAge < renewAfter && (peerRequests == 0 || now.Sub(b.renewRequestedAt) < interval/2): // not due yet, and no other service has been waiting for long
 		wakeWithin(renewAfter - leaseAge)
 		if peerRequests > 0 { // other services are waiting for this one to write
 			wakeWithin(interval/2 - now.Sub(b.renewRequestedAt))
 		}
-	case untilRetry > 0:
+	case untilRetry > 0: // due, but a request was sent a moment ago
 		wakeWithin(untilRetry)
 	default:
 		return renewStep{requestRenewal: true}
 	}
 
-	// If this service's request is still open and it may serve the request itself, write the shared record when its
-	// turn comes.
+	// Write the shared record when this service's turn comes, if its own request is still unanswered, it is a possible
+	// writer (waitingSince is set), and it hasn't written a record for that request yet.
 	if _, inFlight := b.inflight[b.renewToken]; inFlight && !b.waitingSince.IsZero() && b.writtenToken != b.renewToken {
 		wait := max(b.writeTime(now, interval).Sub(now), b.backoffLeft(now))
 		if wait <= 0 {
@@ -249,11 +249,13 @@ func (b *barrierTracker) nextStep(now time.Time) renewStep {
 func (b *barrierTracker) writeTime(now time.Time, interval time.Duration) time.Time {
 	turn := b.waitingSince.Add(firstWriterDelay)
 	switch {
-	case b.lastWriter == "": // no service is known to have written the last record
+	// Wait one more delay for each requesting service whose name sorts earlier. The service that wrote the last record
+	// goes first.
+	case b.lastWriter == "": // the last writer is unknown
 		turn = turn.Add(time.Duration(b.countRequestsBefore(now, b.self.Instance)) * nextWriterDelay)
 	case b.lastWriter != b.self.Instance: // the last writer may be writing right now, so let it go first
 		turn = turn.Add(firstWriterDelay + time.Duration(b.countRequestsBefore(now, b.self.Instance))*nextWriterDelay)
-	case b.expectsRequest(now, 2*interval): // this is the writer, but a request is missing; its sender's clock may be behind
+	case b.expectsRequest(now, 2*interval): // this service is the usual writer; give a late request time to arrive
 		turn = b.waitingSince.Add(interval / 4)
 	}
 
@@ -264,24 +266,24 @@ func (b *barrierTracker) writeTime(now time.Time, interval time.Duration) time.T
 	return turn
 }
 
-// backoffLeft returns how much longer to wait for the stream's response to the last barrier write before sending the
-// next. Zero or less means send now.
+// backoffLeft returns how much longer to wait before writing the next barrier, the record that renews a lease. There is
+// a wait only while the stream hasn't responded to the previous write. Zero or less means write now.
 func (b *barrierTracker) backoffLeft(now time.Time) time.Duration {
 	if b.unansweredSince.IsZero() {
 		return 0
 	}
 
 	backoff := unansweredBackoff
-	if b.isService && now.Sub(b.lastPeerContact) > renewRequestTTL { // nothing has been heard from other nodes
+	if b.isService && now.Sub(b.lastPeerContact) > renewRequestTTL { // no word from other nodes, so this one is probably cut off
 		backoff = partitionedBackoff
 	}
 	return backoff - now.Sub(b.unansweredSince)
 }
 
-// countRequestsBefore returns the number of unexpired renewal requests from other processes whose instance name sorts before
-// instance. If instance is empty, it counts the requests of all other processes.
+// countRequestsBefore returns the number of other service processes that have an unexpired request to renew their
+// lease, and whose instance name sorts before instance. If instance is empty, it counts them all.
 func (b *barrierTracker) countRequestsBefore(now time.Time, instance string) (n int) {
-	for boot, claim := range b.requests {
+	for boot, claim := range b.requests { // boot identifies one run of a process
 		if boot != b.self.Boot && now.Sub(claim.at) < renewRequestTTL && (instance == "" || claim.Instance < instance) {
 			n++
 		}
@@ -289,8 +291,9 @@ func (b *barrierTracker) countRequestsBefore(now time.Time, instance string) (n 
 	return n
 }
 
-// expectsRequest reports whether a renewal request from another process is still expected. That is the case if this service
-// wrote a renewal for the process within window, and the process has not requested another since.
+// expectsRequest reports whether another service process is expected to ask for a lease renewal at any moment. That is
+// the case if this service renewed that process's lease within window, and the process has no pending request. The maps
+// are keyed by boot, which identifies one run of a process.
 func (b *barrierTracker) expectsRequest(now time.Time, window time.Duration) bool {
 	for boot, claim := range b.writtenClaims {
 		if _, hasRequested := b.requests[boot]; !hasRequested && boot != b.self.Boot && now.Sub(claim.at) < window {
@@ -308,8 +311,8 @@ func (b *barrierTracker) startOnDemand(token string, now time.Time) leaseClaim {
 	return b.trackToken(token, now)
 }
 
-// startRenewal starts a lease renewal with a new barrier token. It returns the claim to send as the request, and its
-// recipient.
+// startRenewal starts a lease renewal with a new token. One service renews the leases of all by writing a shared
+// record, so it returns the claim to send as a request, and the service to send it to.
 func (b *barrierTracker) startRenewal(token string, now time.Time) (claim leaseClaim, recipient string) {
 	// Normally, ask the service that wrote the last shared record. Ask all services if that one is unknown, or if
 	// renewals aren't getting through.
@@ -331,21 +334,23 @@ func (b *barrierTracker) startRenewal(token string, now time.Time) (claim leaseC
 	return claim, recipient
 }
 
-// trackToken records the start of the barrier with the given token, and returns this process's claim with that token. The
-// resulting lease is measured from now.
+// trackToken records the start of a barrier: a token that is written to the stream and read back, to confirm that this
+// process is up to date. It returns this process's lease claim with that token. The resulting lease is measured from
+// now.
 func (b *barrierTracker) trackToken(token string, now time.Time) leaseClaim {
 	// Forget barriers that were lost long ago.
 	maps.DeleteFunc(b.inflight, func(_ string, s barrierStart) bool { return now.Sub(s.at) > 3*MaxLease })
-	b.inflight[token] = barrierStart{now, b.minSeq}
+	b.inflight[token] = barrierStart{now, b.minSeq} // minSeq is the sequence that the stream has already reached
 	c := b.self
 	c.Token = token
 	return c
 }
 
-// sharedClaims returns the lease claims to write into the next shared barrier record, and remembers them as written.
-// There is one for each unexpired renewal request.
+// sharedClaims returns the lease claims to write into the next shared barrier record, with which one service renews the
+// leases of all. It remembers the claims as written. There is one for each unexpired renewal request, by boot (one run
+// of a service process).
 func (b *barrierTracker) sharedClaims(now time.Time) (claims []leaseClaim) {
-	b.writtenToken = b.renewToken
+	b.writtenToken = b.renewToken // this service's own request is served by this record
 	for boot, claim := range b.requests {
 		if now.Sub(claim.at) > renewRequestTTL {
 			continue
@@ -409,9 +414,9 @@ func (b *barrierTracker) isSeqReused(token string, seq uint64) bool {
 	return ok && seq <= s.minSeq
 }
 
-// markDelivered records that the barrier with the given token was read back from the stream, where it has the timestamp
-// storedAt. It reports whether the token belongs to an in-flight barrier, which confirms that the View is current. It
-// returns an error if the stream's clock and the local clock differ too much.
+// markDelivered records that a barrier, a token that this process had written to the stream, has been read back.
+// storedAt is its timestamp in the stream. It reports whether the token is one that this process is waiting for, which
+// confirms that its View is current. It returns an error if the stream's clock and the local clock differ too much.
 func (b *barrierTracker) markDelivered(token string, storedAt, now time.Time) (isConfirmed bool, err error) {
 	barrier, ok := b.inflight[token]
 	if !ok {
@@ -431,7 +436,11 @@ func (b *barrierTracker) markDelivered(token string, storedAt, now time.Time) (i
 	}
 	b.storedBarriers = slices.DeleteFunc(b.storedBarriers, func(s storedBarrier) bool { return !b.confirmedAt.Before(s.start) })
 	delete(b.inflight, token)
-	if !start.Before(b.waitingSince) && token != b.demandToken { // an on-demand barrier renews no other service's lease
+
+	// waitingSince is the start of this service's wait to write the shared record that renews all services' leases. A
+	// renewal that began since then ends the wait. An on-demand barrier doesn't, because it renews no other service's
+	// lease.
+	if !start.Before(b.waitingSince) && token != b.demandToken {
 		b.waitingSince = time.Time{}
 	}
 	b.wakeLoop()

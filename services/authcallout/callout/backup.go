@@ -94,7 +94,10 @@ func (m *minter) admitBackup(authReq *authRequest, identity Request, login backu
 	if err != nil {
 		return nil, err
 	}
-	perms := fmt.Appendf(nil, `%s,"subs":16,"data":-1,"payload":-1`, raw[1:len(raw)-1]) // raw without its enclosing braces
+
+	// signSession takes the JWT's permissions as JSON fields without braces. Add the limits: 16 subscriptions, and none
+	// on data or payload size.
+	perms := fmt.Appendf(nil, `%s,"subs":16,"data":-1,"payload":-1`, raw[1:len(raw)-1])
 	now := m.now()
 	return m.signSession(authReq, identity, login.account, perms, now.Add(backuplogin.MaxSession).Unix(), now.Add(responseTTL))
 }

@@ -66,6 +66,8 @@ func (l *Limiter) Admit(ctx context.Context, login Login) Verdict {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 
+	// Ping all servers. l.responseCount numbers the responses, so a server whose lastResponse is higher than this has
+	// responded since.
 	countBeforePing := l.responseCount
 	l.schedulePing()
 
@@ -114,7 +116,8 @@ func (l *Limiter) awaitedServers(login Login, sinceCount uint64) (awaited []*ser
 func (l *Limiter) tryReserve(login Login) Verdict {
 	l.expireReservations()
 	loginServer := l.ensureServer(login.Server)
-	// Another auth service may have admitted this very login. To close it now would evict a client.
+	// The login may already have a slot for the same user and account, because another auth service has admitted it.
+	// Rejecting it now would close a connected client.
 	if existing, hasSlot := loginServer.slots[login.ID]; hasSlot && existing.holder == login.Holder {
 		return Fits
 	}
@@ -124,6 +127,8 @@ func (l *Limiter) tryReserve(login Login) Verdict {
 		return NoLeaves
 	}
 
+	// Collect each server's number of connections for this account and this user. A silent server has failed to
+	// respond, and may be dead.
 	usage := make([]serverUsage, 0, len(l.servers))
 	for _, s := range l.servers {
 		usage = append(usage, serverUsage{
@@ -136,7 +141,7 @@ func (l *Limiter) tryReserve(login Login) Verdict {
 	if verdict == Fits {
 		l.reserve(login)
 	} else {
-		l.fullAt = time.Now()
+		l.fullAt = time.Now() // when a login last hit a limit
 	}
 	return verdict
 }

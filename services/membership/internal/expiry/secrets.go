@@ -34,13 +34,15 @@ func (l *lister) addInvites() {
 		uses := access.InviteUses(l.state, invite.ID)
 		isOpen := invite.Status == bus.InviteOpen && invite.Secret != ""
 		isWorking := isOpen && change.AdminLostReason(l.state, invite.CreatedBy, invite.HeldSince) == ""
-		isUsedUp := uses >= invite.Reuse.MaxUses && invite.Reuse.ReclaimAfter == 0
+		isUsedUp := uses >= invite.Reuse.MaxUses && invite.Reuse.ReclaimAfter == 0 // with ReclaimAfter, a new host can still replace an absent one
 		if uses == 0 || isUsedUp || !isWorking {
 			continue
 		}
 
+		// HeldSince is when the invite was created, renewed or taken over by another admin. A takeover doesn't extend
+		// the expiry, so measure from the creation then.
 		period := validity{invite.HeldSince, invite.ExpiresAt, inUse}
-		if invite.TakenOverFrom != "" { // a takeover resets HeldSince like a renewal, but doesn't extend the expiry
+		if invite.TakenOverFrom != "" {
 			period.from = invite.CreatedAt
 		}
 		item := newItem(bus.ExpiryOfInvite, holderApplication, bus.Command("unibusctl invite renew %s --expires DURATION", invite.ID))

@@ -33,6 +33,8 @@ var errFenceTimeout = errors.New("the room is not fenced yet")
 // HandleLease tells the gateway whether the View holds its lease, the permission to decide from its in-memory state. It
 // must be called whenever the lease is gained or lost.
 func (g *Gateway) HandleLease(held bool) {
+	// Changes may be missed without a lease, so every room's consumers must be checked (fenced) again once it is back.
+	// Then wake the loops that depend on the lease.
 	if !held {
 		g.fences.mu.Lock()
 		g.fences.allRoomsQueued = false
@@ -49,12 +51,13 @@ func (g *Gateway) HandleChange(change access.Change, done func(lease.Enforcement
 	before := g.fences.previousState
 	g.fences.previousState = &state
 	user, _, _ := state.User(change.User)
-	isRepeat := g.fences.repeats.isRepeat(state, change)
+	isRepeat := g.fences.repeats.isRepeat(state, change) // the change rewrites a membership without altering it
 
 	switch rooms := roomsToFence(before, state, change); {
 	case len(rooms) > 0: // fence the rooms: stop their deliveries to users who lost access
 		// The writer of the change waits for this node at most until the current lease expires. After that, the change
-		// may count as confirmed, so the recorder must stop storing messages until the fence is done.
+		// may count as confirmed, so from then on (blockAt) the room stores no messages until the fence is done.
+		// Without a lease, that time has already come.
 		deadline, held := g.cfg.View.Lease()
 		if !held {
 			deadline = state.Now
@@ -103,8 +106,9 @@ func roomsToFence(before *access.State, state access.State, c access.Change) []b
 	}
 
 	var rooms []bus.RoomID
-	// Also include the rooms whose access depends on the changed record. Skip that for a change to an active room's own
-	// record, because most such changes affect nobody's access, and the search reads every member's records.
+	// Losing one room can cost a user others, which they were granted as a member of it. Include those dependent rooms,
+	// unless the change is to the record of an active room itself: most such changes affect nobody's access, and the
+	// search reads every member's records.
 	if room, _, _ := state.Room(c.Room); c.User != (bus.UserKey{}) || room.Status != bus.RoomActive {
 		rooms = state.DependentRooms(c)
 	}
@@ -118,13 +122,15 @@ func roomsToFence(before *access.State, state access.State, c access.Change) []b
 // that the room's consumers must be checked (fenced). before is the state at the previous change, or nil if unknown.
 func needsFence(before *access.State, state access.State, c access.Change) bool {
 	if c.Room == "" {
-		return false // a user who may not connect has no inbox, so changes to users need no fence
+		return false // the change is to a user, not a room; one who may not connect can't receive anything
 	}
 	if c.User == (bus.UserKey{}) { // a change to the room itself
 		room, _, _ := state.Room(c.Room)
 		return room.Status != bus.RoomActive
 	}
 
+	// The change is to a membership. A writer without topic limits may receive everything, and a revoked user can't
+	// connect.
 	role := roleIn(state, c.Room, c.User)
 	membership, _, _ := state.Membership(c.Room, c.User)
 	user, _, _ := state.User(c.User)
@@ -133,19 +139,21 @@ func needsFence(before *access.State, state access.State, c access.Change) bool 
 		return false
 	}
 
+	// Otherwise the user may have lost something if they were a member before, or their topic limits have changed.
 	mayHaveBeenMember := before == nil || roleIn(*before, c.Room, c.User) != ""
 	hasChangedTopics := role != "" && membership.Topics != nil && membership.TopicsChangedAt != nil
 	if mayHaveBeenMember || hasChangedTopics {
 		return true
 	}
 
-	// A removal that is written again unchanged also needs a fence, because that is how a change is confirmed after a
-	// failure.
+	// The user wasn't a member before. Fence anyway if the record is a removal, because writing a removal again is how
+	// it is confirmed after a failure.
 	return role == "" && membership.Status != bus.Invited && membership.Status != bus.Declined
 }
 
-// waitForFences waits for a result from each channel, as returned by fenceQueue.add, and returns the first error. It
-// also returns an error if the deadline passes or the gateway stops first.
+// waitForFences waits for fences to finish, and returns the first error. A fence stops a room's deliveries to users who
+// have lost access, and fenceQueue.add returns the channel with its result. It also returns an error if the deadline
+// passes or the gateway stops first.
 func (g *Gateway) waitForFences(deadline time.Time, results ...<-chan error) error {
 	timeout := time.NewTimer(deadline.Sub(g.cfg.Now()))
 	defer timeout.Stop()
@@ -164,8 +172,9 @@ func (g *Gateway) waitForFences(deadline time.Time, results ...<-chan error) err
 	return nil
 }
 
-// handleFenceRequest handles a fence.Request, which asks this node to stop a room's deliveries to users who have lost
-// access. It returns when that is done. If room is empty, it only checks that the gateway is configured correctly.
+// handleFenceRequest handles another process's request (a fence.Request) that asks this node to stop a room's
+// deliveries to users who have lost access. It returns when that is done. If room is empty, it only checks that the
+// gateway is configured correctly.
 func (g *Gateway) handleFenceRequest(ctx context.Context, room bus.RoomID) error {
 	if room == "" {
 		return g.checkSetup(ctx)
@@ -180,13 +189,14 @@ func (g *Gateway) handleFenceRequest(ctx context.Context, room bus.RoomID) error
 	return g.waitForFences(g.cfg.Now().Add(fenceRequestTimeout), g.fences.add(room, fenceRequest{cancelPulls: true}))
 }
 
-// fenceBeforeExpiries stops deliveries to users whose temporary membership is about to expire. It fences each affected
-// room expiryMargin before the expiry, and runs until ctx is canceled.
+// fenceBeforeExpiries stops deliveries to users whose temporary membership is about to expire. For each affected room,
+// it queues a check of the consumers (a "fence") expiryMargin before the expiry. It runs until ctx is canceled.
 func (g *Gateway) fenceBeforeExpiries(ctx context.Context) {
 	const interval = time.Second
 	scheduled := map[access.ExpiredMembership]bool{}
 	for {
-		// Look two intervals ahead, and start one timer for each membership that expires by then.
+		// Look ahead by expiryMargin plus two intervals, and start one timer for each membership that will have expired
+		// by then. scheduled holds those that already have a timer.
 		state := g.stateAfterMargin()
 		state.Now = state.Now.Add(2 * interval)
 		upcoming := map[access.ExpiredMembership]bool{}
@@ -199,7 +209,7 @@ func (g *Gateway) fenceBeforeExpiries(ctx context.Context) {
 				// The membership may have been extended since the timer was started.
 				if state := g.stateAfterMargin(); state.IsExpiryPending(expiry) {
 					for _, room := range roomsToFence(nil, state, access.Change{Room: expiry.Room, User: expiry.User}) {
-						g.fences.add(room, fenceRequest{cancelPulls: true, blockAt: expiry.At})
+						g.fences.add(room, fenceRequest{cancelPulls: true, blockAt: expiry.At}) // if the fence isn't done by the expiry, the room stores no messages until it is
 					}
 				}
 			})
@@ -226,7 +236,8 @@ func (g *Gateway) sweepConsumers(ctx context.Context) {
 			continue
 		}
 
-		// Fencing a room checks each of its consumers.
+		// Queue a check (a "fence") of each room's consumers, and wait for it. Skip rooms whose messages are being
+		// deleted, and encrypted rooms, which have no consumers. After too many failures, skip the rest.
 		failures := 0
 		for _, room := range g.cfg.View.State().DurableRooms() {
 			if room.MustPurge() || room.Encrypted || failures == maxSweepFailures || ctx.Err() != nil {
@@ -242,6 +253,7 @@ func (g *Gateway) sweepConsumers(ctx context.Context) {
 // isFirstGateway reports whether this node sorts first among the membership services that hold a lease. It is used to
 // pick one node for cluster-wide work.
 func (g *Gateway) isFirstGateway() bool {
+	// Holders lists the running services sorted by instance name, so the first membership service in it decides.
 	for _, h := range g.cfg.View.Holders() {
 		if h.Service == "membership" {
 			return h.Instance == g.cfg.View.Instance()
