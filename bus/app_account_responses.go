@@ -48,7 +48,7 @@ func ParseResponses(s string) (Responses, error) {
 		return Responses{}, E(Invalid, "invalid response limit %s: write COUNT/TIME, such as 1/2m or unlimited/30s", quoteInput(s))
 	}
 
-	r := NewResponses(cmp.Or(count, UnlimitedResponses), cmp.Or(ttl, UnlimitedResponses))
+	r := NewResponses(cmp.Or(count, UnlimitedResponses), cmp.Or(ttl, UnlimitedResponses)) // 0 can only mean "unlimited" here
 	return r, r.validate()
 }
 

@@ -114,8 +114,8 @@ func (w *Writer) suppressLocked(e bus.AuditEntry, now time.Time) bool {
 			key.detail = e.Detail
 		}
 
-		// Changes that took effect are written in full, except by the writer of the access stream (which has no
-		// accessWriter), because nobody may fill that stream.
+		// Changes that took effect are always written to the main log. They are also copied to a second stream, which
+		// nobody may be able to fill, so its Writer (the one whose accessWriter is nil) limits them too.
 		limitRepeats = e.Result == "already" || e.Result == "refused" || w.accessWriter == nil
 	case e.Kind == bus.AuditConnect && e.Result == "allow": // logins to one account must not hide those to another
 		key.detail = e.Detail
@@ -227,6 +227,7 @@ func (w *Writer) flushCounterLocked(key repeatKey, counter *repeatCounter, now t
 		summary.Detail = fmt.Sprintf("%d more of this actor, of any kind, within %s", counter.suppressed, key.window())
 	}
 
+	// If the queue is full, record the suppressed entries as dropped instead.
 	if w.queuedAsync == maxQueued {
 		w.dropLocked(counter.suppressed, now)
 		return
@@ -239,7 +240,7 @@ func (w *Writer) flushCounterLocked(key repeatKey, counter *repeatCounter, now t
 func (w *Writer) sweepCountersLocked(now time.Time, flushAll bool) {
 	w.lastSweep = now
 	for actor, bucket := range w.quotas {
-		if bucket.refill(w.quota(), now); bucket.tokens == w.quota().burst {
+		if bucket.refill(w.quota(), now); bucket.tokens == w.quota().burst { // a full bucket is the same as none
 			delete(w.quotas, actor)
 		}
 	}

@@ -32,6 +32,9 @@ func isResizable(c jetstream.StreamConfig) bool {
 	if level, err := stream.LevelOf(c); err != nil || level < stream.Level8 { // earlier releases never enlarge it
 		return false
 	}
+
+	// A Store records each limit that it sets in the metadata, so a different limit is an operator's. Without such a
+	// record, the limit must still be the initial one.
 	if limitSetByStore, ok := c.Metadata[reservationKey]; ok {
 		return limitSetByStore == strconv.FormatInt(c.MaxBytes, 10)
 	}

@@ -286,15 +286,15 @@ func readNewestAudit(
 	}
 	seen := map[position]bool{}
 
-	// The API returns the oldest records first, so query successively earlier time spans, each twice as long as the
-	// last.
+	// Each page lists its oldest records first. To get the newest ones, query successively earlier time spans, each
+	// twice as long as the last.
 	oldest = now
 	end := q.Until
 	pages := 0
 	for span := firstAuditSpan; oldest.After(q.Since) && pages < maxAuditPages; span *= 2 {
 		until := oldest
-		if until.Equal(now) {
-			until = end // zero means no upper limit, because the nodes' clocks may be ahead
+		if until.Equal(now) { // the first span
+			until = end // q.Until may be zero, for no upper limit, because the nodes' clocks may be ahead
 		}
 		oldest = oldest.Add(-span)
 		if oldest.Before(q.Since) {
@@ -338,6 +338,7 @@ func toAuditEvents(records []bus.AuditRecord, names map[string]string) []auditEv
 			continue
 		}
 
+		// Merge the earlier event into this one, which takes its place in the list.
 		if i, hasEarlier := latestByMergeKey[e.mergeKey]; hasEarlier && e.mergeKey != "" && e.At.Sub(events[i].At) < mergeWindow {
 			e.First = events[i].First
 			e.Count += events[i].Count
@@ -370,8 +371,8 @@ func sourceAddresses(r bus.AuditRecord) []string {
 	return []string{term.Printable(r.From)}
 }
 
-// fillPhrase splits phrase at its placeholders, such as %a, and substitutes names for them. The result alternates between
-// plain text and names.
+// fillPhrase splits phrase at its placeholders, and replaces each with the entry of names for its letter. The result
+// alternates between plain text and names. For example, "%u left %r" gives "", "alice", " left ", "ops".
 func fillPhrase(phrase string, names map[byte]string) (words []string) {
 	for phrase != "" {
 		text, rest, hasPlaceholder := strings.Cut(phrase, "%")
@@ -394,6 +395,8 @@ func newAuditEvent(r bus.AuditRecord, names map[string]string) (auditEvent, bool
 		At: r.At, First: r.At, Count: 1, Kind: "change", Detail: term.Printable(r.Detail), From: sourceAddresses(r),
 		user: names[cmp.Or(r.User, r.Actor)],
 	}
+
+	// In a phrase, %a stands for the actor, %u for the affected user and %r for the room.
 	setPhrase := func(phrase string) {
 		e.Words = fillPhrase(phrase, map[byte]string{'a': nameOf(r.Actor), 'u': userName, 'r': string(r.Room)})
 	}
@@ -415,6 +418,8 @@ func newAuditEvent(r bus.AuditRecord, names map[string]string) (auditEvent, bool
 		}
 	}
 
+	// Kind selects the event's style ("no" is a denial), Words alternates between plain text and names, and events with
+	// the same mergeKey are shown as one.
 	switch {
 	case streamRequests[r.Action] != "":
 		e.describeStreamRequest(r, userName)
@@ -500,7 +505,7 @@ func auditHeadline(events []auditEvent) string {
 		}
 	}
 
-	hasUnknownKeys := denied[""]
+	hasUnknownKeys := denied[""] // the empty name stands for unknown keys
 	delete(denied, "")
 	switch users := slices.Collect(maps.Keys(denied)); {
 	case len(users) > 1:

@@ -16,8 +16,9 @@ const (
 	infosPerPage = 256
 )
 
-// listPage builds a JetStream list response with the page of all that the call requests, under the JSON key field.
-// describe converts one item, and returns nil for an item that no longer exists.
+// listPage builds the response to a JetStream list request. It takes from the slice all the page that the call's offset
+// selects, converts each item with describe, and puts the results under the JSON key named by field. describe returns
+// nil for an item that no longer exists.
 func listPage[T any](call *apiCall, field string, all []T, describe func(T) (any, error)) (any, error) {
 	limit := infosPerPage
 	if call.op == opStreamNames || call.op == opConsumerNames {
@@ -81,13 +82,15 @@ func (g *Gateway) listConsumers(ctx context.Context, user bus.UserKey, call *api
 		return nil, err
 	}
 
-	// Leave out other users' consumers.
 	nkey := user.NKey()
+
+	// Leave out other users' consumers. A name resolves to itself only if the consumer is the user's own or a shared
+	// one.
 	names = slices.DeleteFunc(names, func(n consumerName) bool { return n != resolveConsumer(nkey, call.room, n.name) })
 	if g.grantOf(user, call.room).Topics != nil {
 		names = slices.DeleteFunc(names, consumerName.isShared)
 	}
-	call.listsShared = slices.ContainsFunc(names, consumerName.isShared)
+	call.listsShared = slices.ContainsFunc(names, consumerName.isShared) // the permission check before the response is sent needs to know this
 
 	slices.SortFunc(names, func(a, b consumerName) int { return strings.Compare(a.name, b.name) })
 	return listPage(call, "consumers", names, func(n consumerName) (any, error) {

@@ -46,6 +46,8 @@ type Config struct {
 func Watch(ctx context.Context, cfg Config) {
 	var current outage
 	for ctx.Err() == nil {
+		// Each check is made only if the previous one suggests trouble: no lease, no route to another server, and peers
+		// that still serve.
 		_, hasLease := cfg.Lease()
 		lacksRoutes := !hasLease && hasNoRoute(ctx, cfg.Monitor)
 		current.observe(!hasLease, lacksRoutes && cfg.PeersAreServing(ctx), cfg.Now())

@@ -101,15 +101,17 @@ func (h History) newestBefore(later Reading, delay time.Duration) int {
 	return i
 }
 
-// evidenceFromRemovals returns the evidence that replica has lost messages, based on having removed more of them than
-// peer had at a later time. The longer this has held without interruption, the stronger the evidence. The result is
-// Unknown if no reading of replica is early enough to compare.
+// evidenceFromRemovals returns the evidence that replica has lost messages. Both arguments are series of message counts
+// (readings). Replicas remove the same messages, so it is a sign of loss if replica lacks messages that peer still had
+// a little later. The longer this has held without interruption, the stronger the evidence. The result is Unknown if no
+// reading of replica is early enough to compare.
 func evidenceFromRemovals(replica, peer History, expiry Expiry) Evidence {
 	var showingLoss []Reading // readings of replica, newest first
 
 	// Pair each of the peer's readings, newest first, with an earlier reading of the replica. Stop at the first pair
 	// that shows no loss.
 	for _, peerReading := range slices.Backward(peer) {
+		// Removals don't happen at the same instant on all replicas, so require a delay between the two readings.
 		delay := removalDelay
 		if expiry.mayBeExpiring(peerReading) {
 			delay = expiryDelay
@@ -128,11 +130,11 @@ func evidenceFromRemovals(replica, peer History, expiry Expiry) Evidence {
 	if len(showingLoss) == 0 {
 		return None
 	}
-	return max(Likely, evidenceForDuration(showingLoss[0].From.Sub(showingLoss[len(showingLoss)-1].From)))
+	return max(Likely, evidenceForDuration(showingLoss[0].From.Sub(showingLoss[len(showingLoss)-1].From))) // the time between the oldest and newest reading that show a loss
 }
 
-// lacksMessagesOf reports whether r shows that its replica is missing messages that a peer still had in a later
-// reading.
+// lacksMessagesOf reports whether r, a reading of one replica's message counts, shows that the replica is missing
+// messages. later is a reading that was taken afterwards from a peer, which still had those messages.
 func (r Reading) lacksMessagesOf(later Reading, expiry Expiry) bool {
 	if expiry.holdsExpiredMessage(later) {
 		return false // the peer's extra messages may just be expired ones
@@ -142,7 +144,7 @@ func (r Reading) lacksMessagesOf(later Reading, expiry Expiry) bool {
 
 	// The replica has applied at least as much of the Raft log as the peer, yet has an older last message.
 	hasLostNewest := later.Applied > 0 && r.Applied >= later.Committed && r.LastSeq < later.LastSeq
-	return r.removedCount() > later.removedCount() || startsLater || hasLostNewest
+	return r.removedCount() > later.removedCount() || startsLater || hasLostNewest // the first test: it has lost or removed more messages than the peer
 }
 
 // evidenceForDuration returns the strength of the evidence for a loss that has been visible for the given duration.
@@ -156,10 +158,13 @@ func evidenceForDuration(duration time.Duration) Evidence {
 	return None
 }
 
-// evidenceFromRanges returns the evidence that replica has lost messages in a busy stream, where the counts fluctuate.
-// It finds the longest series of replica's newest readings that all have fewer messages, or all have more gaps, than
-// every reading of peer from just before that series onwards. A longer series is stronger evidence.
+// evidenceFromRanges returns the evidence that replica has lost messages in a busy stream, where single readings of the
+// message counts can't be compared because they fluctuate. It compares ranges instead: it finds the longest series of
+// replica's newest readings that all have fewer messages, or all have more gaps, than every reading of peer over the
+// same period. A longer series is stronger evidence.
 func evidenceFromRanges(replica, peer History, expiry Expiry) Evidence {
+	// Start at replica's last reading from before the peer's newest. With per-message TTLs, each replica removes
+	// messages by its own timer, so the ranges prove nothing.
 	last := replica.newestBefore(peer.Newest(), 0)
 	if last < 0 || expiry.AllowTTL {
 		return None
@@ -176,12 +181,14 @@ func evidenceFromRanges(replica, peer History, expiry Expiry) Evidence {
 		peerSeries := peer[peerFirst:]
 
 		// Older messages that only the replica has would add gaps too, so compare gaps only if it has none of those.
+		// Compare the number of messages only if none are expiring.
 		hasMoreGaps := replica[last].FirstSeq >= peer[peerFirst].FirstSeq && isAlwaysLower(peerSeries, series, Counts.gapCount)
 		hasFewer := !expiry.mayBeExpiring(peer.Newest()) && isAlwaysLower(series, peerSeries, func(c Counts) uint64 { return c.Messages })
 		if !hasMoreGaps && !hasFewer {
 			break
 		}
 
+		// A short series can be separate by chance, so the evidence depends on the number of readings.
 		switch readings := min(len(series), len(peerSeries)); {
 		case readings >= bandReadings:
 			evidence = max(Likely, evidenceForDuration(replica[last].From.Sub(replica[first].From)))

@@ -25,6 +25,7 @@ func noteBackups(a *cmdutil.App, clusterReport *bus.Cluster) {
 
 	lines := describeBackups(*clusterReport.Backups, a.Now())
 	if inv := target.InventoryInUse(&a.Console, a.TargetSettings()); inv != nil {
+		// A local cluster makes no backups, so warn if its inventory declares some anyway.
 		if local.IsInventory(inv.Path) && clusterReport.Backups.Declared {
 			lines = append(lines, "WARNING: "+local.MakesNoBackups+". Remove them, and "+local.BackupAdvice)
 		}
@@ -36,8 +37,8 @@ func noteBackups(a *cmdutil.App, clusterReport *bus.Cluster) {
 	}
 }
 
-// describeRecoveryFile returns a warning if the operator's recovery file is outdated or hasn't been checked against the
-// cluster.
+// describeRecoveryFile returns a warning if the operator's recovery file, which holds the cluster's keys and
+// configuration, is outdated or hasn't been checked against the cluster.
 func describeRecoveryFile(inventoryPath string, now time.Time) []string {
 	dir := filepath.Dir(inventoryPath)
 	secrets := filepath.Join(dir, "secrets")
@@ -46,6 +47,8 @@ func describeRecoveryFile(inventoryPath string, now time.Time) []string {
 		return nil // without the cluster's keys, this user couldn't create a recovery file anyway
 	}
 
+	// Outdated compares the current files with what was recorded when the recovery file was made. It fails if nothing
+	// was recorded. That is worth a note only for a deployed cluster that this directory has been in sync with.
 	switch changed, err := current.Outdated(secrets); {
 	case len(changed) > 0:
 		return []string{
@@ -67,13 +70,13 @@ func describeBackups(status bus.BackupStatus, now time.Time) (lines []string) {
 	case status.Newest != nil:
 		line := fmt.Sprintf("Newest backup: %s old, %s, on %s.", age(status.Newest), term.FormatSize(status.Newest.Bytes), status.Newest.Host)
 		switch {
-		case status.Offsite != nil && !status.Offsite.ReadBack:
+		case status.Offsite != nil && !status.Offsite.ReadBack: // the upload wasn't verified at the destination
 			line += " Your upload command last accepted a backup that is " + age(status.Offsite) + " old; nothing was read back to verify the upload."
 		case status.Offsite != nil && !status.Offsite.CreatedAt.Before(status.Newest.CreatedAt):
 			line += " It has left the site, and was found at the backup destination."
 		case status.Offsite != nil:
 			line += " Newest off-site copy: " + age(status.Offsite) + " old."
-		case status.Declared:
+		case status.Declared: // the inventory schedules backups
 			line += " None has left the site, so there is no off-site copy."
 		}
 		lines = append(lines, line)

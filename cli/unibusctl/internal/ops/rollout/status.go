@@ -23,7 +23,8 @@ func DiskCertificates(ctx context.Context, inv *inventory.Inventory, hosts []*re
 		}
 
 		if live {
-			// Ignore a failure here, because the rows for the ports show the error.
+			// Add the certificates that the node's ports serve. Ignore a failure, because the caller's separate rows
+			// for the ports show that error.
 			if ports, err := remote.ProbePorts(ctx, inv, h.Node, h.Access()); err == nil {
 				certs.SetServedCerts(ports)
 			}
