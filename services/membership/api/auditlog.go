@@ -77,7 +77,8 @@ func (a *api) verifyAudit(ctx context.Context, c *caller, _ *emptyRequest) (audi
 	case <-ctx.Done():
 		return auditReportAnswer{}, bus.E(bus.Unavailable, "this node is busy with another verification of the audit log")
 	}
-	// Accept only checkpoints that the nodes' own keys have signed, because anybody can sign one with another key.
+	// Accept only checkpoints that are signed with the key that this node's audit writer uses, because anybody can sign
+	// one with another key.
 	report, err := c.admin.VerifyAudit(ctx, a.audit.writer.Signers()...)
 	return auditReportAnswer{report}, err
 }
