@@ -4,12 +4,12 @@ package controls
 var accountDamageControls = []Control{
 	{
 		"account-end-mark", "after a power cut no replica of an account's emptied stream can be elected",
-		[]Edit{{storeCheck + "/account_inspect.go", "if in.serverStopped && len(in.findings) == 0 && in.hasOnlyLostItsMarker(highest) {", "if false {"}},
+		[]Edit{{storeCheck + "/account_inspect.go", "if in.serverStopped && len(in.findings) == 0 && in.hasLostOnlyEndMarker(highest) {", "if false {"}},
 		[]Test{{Dir: storeCheck, Name: "TestEndOfAnEmptiedAccountStream"}},
 	},
 	{
 		"account-copying", "a replica that was still copying counts the rest of its stream as deleted",
-		[]Edit{{storeCheck + "/account_inspect.go", "if !hadEnd || len(blocks) == 0 {", "if (!hadEnd && false) || len(blocks) == 0 {"}},
+		[]Edit{{storeCheck + "/account_inspect.go", "if !hadLastMessage || len(blocks) == 0 {", "if (!hadLastMessage && false) || len(blocks) == 0 {"}},
 		[]Test{{Dir: storeCheck, Name: "TestEndOfAnEmptiedAccountStream"}},
 	},
 	{
@@ -34,22 +34,22 @@ var accountDamageControls = []Control{
 	},
 	{
 		"account-last-copy", "the only replica of a stream is set aside",
-		[]Edit{{storeCheck + "/account_check.go", `if !a.isJudged || !r.isRepairable() || r.raftDir == "" {`, "if !a.isJudged {"}},
+		[]Edit{{storeCheck + "/account_check.go", `if !shared.reportDamage || !r.isRepairable() || r.raftDir == "" {`, "if !shared.reportDamage {"}},
 		[]Test{{Dir: storeCheck, Name: "TestSingleReplicaIsOnlyReported"}},
 	},
 	{
 		"account-restart", "a program restarts a server by uploading a damaged block",
-		[]Edit{{nodeHealth + "/account_recovery.go", "(notice.Proven && isWorthTheLoss)", "isWorthTheLoss"}},
+		[]Edit{{nodeHealth + "/account_recovery.go", "(notice.NotCausedByApp && isWorthTheLoss)", "isWorthTheLoss"}},
 		[]Test{{Dir: nodeHealth, Name: "TestProgramsCannotRestartAServer"}},
 	},
 	{
 		"account-gate", "a program blocks rollouts by uploading a damaged block",
-		[]Edit{{nodeHealth + "/account_recovery.go", "(d.Proven && d.State == storecheck.StateInUse)", "d.State == storecheck.StateInUse"}},
+		[]Edit{{nodeHealth + "/account_recovery.go", "(notice.NotCausedByApp && notice.State == storecheck.StateInUse)", "notice.State == storecheck.StateInUse"}},
 		[]Test{{Dir: nodeHealth, Name: "TestProgramsCannotCloseTheGate"}},
 	},
 	{
 		"account-end-order", "the nodes give up messages that one of them still has",
-		[]Edit{{nodeHealth + "/account_recovery.go", "!all.any(hasWhatItLacks) {", "(true || !all.any(hasWhatItLacks)) {"}},
+		[]Edit{{nodeHealth + "/account_recovery.go", "!replicas.anyReplica(hasAwaitedMessages) {", "(true || !replicas.anyReplica(hasAwaitedMessages)) {"}},
 		[]Test{{Dir: nodeHealth, Name: "TestEndIsMarkedOnlyIfNoNodeHasIt"}},
 	},
 }

@@ -4,7 +4,7 @@ package controls
 var appRepairControls = []Control{
 	{
 		"app-deep-check", "the deep check says OK although a replica in an account is damaged",
-		[]Edit{{ctlDir + "/internal/cmd/watchcmd/cluster_check_deep.go", "apps = compare.AppReplicas(ctx, reach)", ""}},
+		[]Edit{{ctlDir + "/internal/cmd/watchcmd/cluster_check_deep.go", "appResults = compare.AppReplicas(ctx, reach)", ""}},
 		[]Test{{Dir: accountsDir, Name: "TestDeepCheckFindsDamageInAccounts", WantMessage: "before the damage"}},
 	},
 	{
@@ -29,7 +29,7 @@ var appRepairControls = []Control{
 	},
 	{
 		"app-deep-expiry", "a late timer of a healthy replica counts as damage",
-		[]Edit{{ctlDir + "/internal/ops/compare/app_counts.go", "return true, areCurrent && !mayHoldExpired", "return true, areCurrent || mayHoldExpired"}},
+		[]Edit{{ctlDir + "/internal/ops/compare/app_counts.go", "return true, bothCurrent && !mayHoldExpired", "return true, bothCurrent || mayHoldExpired"}},
 		[]Test{{Dir: ctlDir + "/internal/ops/compare", Name: "TestJudgeCounts"}},
 	},
 	{
@@ -39,27 +39,27 @@ var appRepairControls = []Control{
 	},
 	{
 		"app-refill-surplus", "a refill destroys messages that the two other nodes have lost",
-		[]Edit{{ctlDir + "/internal/ops/rollout/refill_accounts.go", "isSurplus && mayDiscard:", "isSurplus:"}},
+		[]Edit{{ctlDir + "/internal/ops/rollout/refill_accounts.go", "nodeIsSoleHolder && mayDiscard:", "nodeIsSoleHolder:"}},
 		[]Test{{Dir: ctlDir + "/internal/ops/rollout", Name: "TestRefillFromEqualReplicasOfAccounts"}},
 	},
 	{
 		"app-gate-progress", "a replica that does not advance counts as being copied",
-		[]Edit{{"internal/copyprogress/progress.go", "return lastSeq > before.lastSeq", "return true"}},
+		[]Edit{{"internal/copyprogress/progress.go", "return lastSeq > previous.lastSeq", "return true"}},
 		[]Test{{Dir: ctlDir + "/internal/ops/rollout", Name: "TestGateWaitsForAccounts"}},
 	},
 	{
 		"app-gate-deadline", "a program that keeps writing, or scales its streams again and again, blocks a rollout",
-		[]Edit{{ctlDir + "/internal/ops/rollout/copy_wait.go", "hasGained = hasGained || r.lastSeq <= goal", "hasGained = r.lastSeq+goal > 0"}},
+		[]Edit{{ctlDir + "/internal/ops/rollout/copy_wait.go", "hasProgressed = hasProgressed || r.lastSeq <= targetSeq", "hasProgressed = r.lastSeq+targetSeq > 0"}},
 		[]Test{{Dir: ctlDir + "/internal/ops/rollout", Name: "TestGateWaitsForAccounts"}},
 	},
 	{
 		"app-gate-copy", "the gate opens over a copy that only needs more time",
-		[]Edit{{ctlDir + "/internal/ops/rollout/gate_accounts.go", " && !w.isAnyShortOfGoal(late):", ":"}},
+		[]Edit{{ctlDir + "/internal/ops/rollout/gate_accounts.go", " && !w.isAnyBelowTarget(lagging):", ":"}},
 		[]Test{{Dir: ctlDir + "/internal/ops/rollout", Name: "TestGateWaitsForAccounts"}},
 	},
 	{
 		"app-gate-strict", "a node is given up while a stream has no other current replica",
-		[]Edit{{ctlDir + "/internal/ops/rollout/gate_accounts.go", "\tcase w.isStrict:\n", ""}},
+		[]Edit{{ctlDir + "/internal/ops/rollout/gate_accounts.go", "case w.isStrict:", ""}},
 		[]Test{{Dir: ctlDir + "/internal/ops/rollout", Name: "TestGateWaitsForAccounts"}},
 	},
 }

@@ -19,17 +19,17 @@ var appServerControls = []Control{
 	},
 	{
 		"replace-last-copies", "a script gives up the only copy of a stream",
-		[]Edit{{"cli/unibusctl/internal/ops/rollout/join_plan.go", `len(j.lostCopies) > 0 && !j.mayLose`, "false"}},
+		[]Edit{{"cli/unibusctl/internal/ops/rollout/join_plan.go", `len(j.lostCopies) > 0 && !j.mayLoseData`, "false"}},
 		[]Test{{Dir: "cli/unibusctl/internal/ops/rollout", Name: "TestWhoMayJoin", WantMessage: "last copies"}},
 	},
 	{
 		"join-beside-unhealthy", "an empty node starts beside a single one with data",
-		[]Edit{{"cli/unibusctl/internal/ops/rollout/join_plan.go", `case n.whyDown != "":`, "case false:"}},
+		[]Edit{{"cli/unibusctl/internal/ops/rollout/join_plan.go", `case n.downReason != "":`, "case false:"}},
 		[]Test{{Dir: "cli/unibusctl/internal/ops/rollout", Name: "TestNodeJoinsOnlyBesideServingOnes", WantMessage: "unhealthy"}},
 	},
 	{
 		"join-agreed-programs", "one node chooses what a new node runs",
-		[]Edit{{"cli/unibusctl/internal/ops/deploy/join.go", `return !slices.Contains(lists[name], f)`, "return false"}},
+		[]Edit{{"cli/unibusctl/internal/ops/deploy/join.go", `return !slices.Contains(filesByNode[name], f)`, "return false"}},
 		[]Test{{Dir: "cli/unibusctl/internal/ops/deploy", Name: "TestNewNodeGetsOnlyAgreedPrograms", WantMessage: "has added a file"}},
 	},
 	{
@@ -39,7 +39,7 @@ var appServerControls = []Control{
 	},
 	{
 		"app-store-check", "a stream of an account takes the place of ours in the store check",
-		[]Edit{{"services/membership/internal/storecheck/store.go", `id := streamID(g.Metadata.Account, g.Metadata.Stream)`, "id := g.Metadata.Stream"}},
+		[]Edit{{"services/membership/internal/storecheck/store.go", `id := streamID(meta.Metadata.Account, meta.Metadata.Stream)`, "id := meta.Metadata.Stream"}},
 		[]Test{{Dir: "services/membership/internal/storecheck", Name: "TestAccountStreamDoesNotReplaceOurs"}},
 	},
 	{
@@ -61,7 +61,7 @@ var appServerControls = []Control{
 	},
 	{
 		"app-removal", "an account is removed with its streams, which nobody can then read or delete",
-		[]Edit{{ctlDir + "/internal/ops/remote/stored_streams.go", "if len(lost) == 0 {", "if len(lost) >= 0 {"}},
+		[]Edit{{ctlDir + "/internal/ops/remote/stored_streams.go", "if len(orphaned) == 0 {", "if len(orphaned) >= 0 {"}},
 		[]Test{
 			{Dir: ctlDir + "/internal/ops/deploy", Name: "TestStageKeepsAccountsWithStreams"},
 			{Dir: ctlDir + "/internal/ops/deploy", Name: "TestRollbackKeepsAccountsWithStreams"},
@@ -77,7 +77,7 @@ var appServerControls = []Control{
 	},
 	{
 		"app-whole-limit", "streams with one replica fill a node, which then cannot store a revoke",
-		[]Edit{{ctlDir + "/internal/ops/lint/rules.go", "sum += n\n", "sum += n / stream.Replicas\n"}},
+		[]Edit{{ctlDir + "/internal/ops/lint/rules.go", "bytesPerNode += limitBytes\n\t\t\t\treportPos = limit.pos", "bytesPerNode += limitBytes / stream.Replicas\n\t\t\t\treportPos = limit.pos"}},
 		[]Test{{Dir: ctlDir + "/internal/ops/lint", Name: "TestAppAccountRules"}},
 	},
 	{

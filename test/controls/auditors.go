@@ -4,7 +4,7 @@ package controls
 var auditorControls = []Control{
 	{
 		"auditor-only-reads", "an auditor may do everything",
-		[]Edit{{"services/membership/api/may.go", " && isInspection(act) {", " {"}},
+		[]Edit{{"services/membership/api/may.go", " && isAllowedForAuditors(act) {", " {"}},
 		[]Test{{Dir: "services/membership/api", Name: "TestMayAuditor"}},
 	},
 	{
@@ -14,7 +14,7 @@ var auditorControls = []Control{
 	},
 	{
 		"auditor-forwarder-error", "an auditor reads the messages that a forwarder's error quotes",
-		[]Edit{{"services/membership/api/forwarders.go", `all[i].Why = ""`, "_ = i"}},
+		[]Edit{{"services/membership/api/forwarders.go", `forwarders[i].Why = ""`, "_ = i"}},
 		[]Test{{Dir: "test/api", Name: "TestAuditor/routes", WantMessage: "reveals"}},
 	},
 	{

@@ -39,7 +39,7 @@ var backupControls = []Control{
 	},
 	{
 		"state-pending", "a grant that a failed command has delivered stays in the newest file after it is taken back",
-		[]Edit{{"cli/unibusctl/internal/data/backup/state.go", "cursor = s.markPending(ctx, cursor, oldest)", ""}},
+		[]Edit{{"cli/unibusctl/internal/data/backup/state.go", "cursor = s.markPending(ctx, cursor, oldestChange)", ""}},
 		[]Test{{Dir: "cli/unibusctl/internal/data/backup", Name: "TestFailedCopyIsRepeatedAfterARevert"}},
 	},
 	{
@@ -69,7 +69,7 @@ var backupControls = []Control{
 	},
 	{
 		"merge-warns", "a merge of a newer backup leaves a suspended user active without a word",
-		[]Edit{{"bus/rescue/restore.go", "p.widerAccess = findWiderAccess(snap, live, p)", ""}},
+		[]Edit{{"bus/rescue/restore.go", "plan.widerAccess = findWiderAccess(snap, live, plan)", ""}},
 		[]Test{{Dir: "bus/rescue", Name: "TestMergeReportsWiderAccess"}},
 	},
 	{
@@ -79,32 +79,32 @@ var backupControls = []Control{
 	},
 	{
 		"restore-stranded", "a failed upload deletes a stream that may have taken messages, and has lost its leader",
-		[]Edit{{streamIODir + "/cleanup.go", "return !isWhole", "return true"}},
+		[]Edit{{streamIODir + "/cleanup.go", "return !mayHaveWholeArchive", "return true"}},
 		[]Test{{Dir: streamIODir, Name: "TestFailedUploadRemovesOnlyItsOwn"}},
 	},
 	{
 		"restore-interest", "a follower of a restored interest stream removes a message that a consumer still needs",
-		[]Edit{{streamIODir + "/interim.go", "if w.mayLoseInterest() {", "if false {"}},
+		[]Edit{{streamIODir + "/interim.go", "if w.mayDropNeededMessages() {", "if false {"}},
 		[]Test{{Dir: streamIODir, Name: "TestInterimSettings"}},
 	},
 	{
 		"restore-zero-state", "a restored consumer at the start of its stream skips its backlog when another server leads it",
-		[]Edit{{streamIODir + "/consumers.go", "s.markStarted(state)", "state"}},
+		[]Edit{{streamIODir + "/consumers.go", "search.markStarted(state)", "state"}},
 		[]Test{{Dir: "test/accounts", Name: "TestRestoredConsumersChooseNoNewStart", WantMessage: "has skipped"}},
 	},
 	{
 		"restore-identity", "a stream that sources a restored one copies everything again when leaders change",
-		[]Edit{{streamIODir + "/interim.go", "return w.own().Replicas > 1 && w.rights.updatesStreams", "return false"}},
+		[]Edit{{streamIODir + "/interim.go", "return w.finalConfig().Replicas > 1 && w.permissions.canUpdateStreams", "return false"}},
 		[]Test{{Dir: "test/accounts", Name: "TestStreamIsMovedInAndRestored", WantMessage: "want the new order"}},
 	},
 	{
 		"restore-threshold", "a consumer expires during a restore, and takes its messages along",
-		[]Edit{{streamIODir + "/consumer_settings.go", "own.InactiveThreshold + holdTime", "own.InactiveThreshold"}},
+		[]Edit{{streamIODir + "/consumer_settings.go", "original.InactiveThreshold + holdTime", "original.InactiveThreshold"}},
 		[]Test{{Dir: "test/accounts", Name: "TestNoConsumerExpiresBeforeTheEnd", WantMessage: "consumer not found"}},
 	},
 	{
 		"restore-majority", "a restore calls a stream restored that only one of its three replicas has",
-		[]Edit{{streamIODir + "/replicas.go", "whole == answeringNodes && whole > replicas/2", "whole == answeringNodes"}},
+		[]Edit{{streamIODir + "/replicas.go", "complete == respondingNodes && complete > replicas/2", "complete == respondingNodes"}},
 		[]Test{{Dir: streamIODir, Name: "TestRestoreWaitsForEachReplicaThatAnswers"}},
 	},
 	{
@@ -114,7 +114,7 @@ var backupControls = []Control{
 	},
 	{
 		"backup-reads", "the key of the nightly backup, which is on every node, can delete the streams of accounts",
-		[]Edit{{"services/authcallout/callout/backup.go", "if slices.Contains(keys.Restore, req.User.NKey()) {", "if true {"}},
+		[]Edit{{"services/authcallout/callout/backup.go", "if slices.Contains(keys.Restore, identity.User.NKey()) {", "if true {"}},
 		[]Test{{Dir: "services/authcallout/callout", Name: "TestBackupKeyHasOnlyItsRights"}},
 	},
 	{
@@ -129,12 +129,12 @@ var backupControls = []Control{
 	},
 	{
 		"backup-gap", "a backup lacks messages that two replicas hold, and ends with 0",
-		[]Edit{{"cli/unibusctl/internal/data/backup/account_replicas.go", "if r.isPlainlyWhole(c) {", "if true {"}},
+		[]Edit{{"cli/unibusctl/internal/data/backup/account_replicas.go", "if r.isObviouslyComplete(copied) {", "if true {"}},
 		[]Test{{Dir: "test/accounts", Name: "TestBackupBesideDamage", WantMessage: "stream FLIPPED: 100 messages"}},
 	},
 	{
 		"backup-outvoted", "a backup makes a replica the leader that may have deleted messages back",
-		[]Edit{{"cli/unibusctl/internal/data/backup/account_replicas.go", "case len(by[holdsMore]) > 0 && len(by[agrees]) > 0:", "case false:"}},
+		[]Edit{{"cli/unibusctl/internal/data/backup/account_replicas.go", "case len(groups[followerHasMore]) > 0 && len(groups[followerAgrees]) > 0:", "case false:"}},
 		[]Test{{Dir: "cli/unibusctl/internal/data/backup", Name: "TestGapVerdicts"}},
 	},
 	{
@@ -149,12 +149,12 @@ var backupControls = []Control{
 	},
 	{
 		"restore-start", "a restored consumer gets the stream's whole history",
-		[]Edit{{streamIODir + "/starts.go", "position, doubt = s.findStart()", ""}},
+		[]Edit{{streamIODir + "/starts.go", "position, warning = s.findStart()", ""}},
 		[]Test{{Dir: streamIODir, Name: "TestConsumersBeginWhereTheyBegan"}},
 	},
 	{
 		"restore-tokens", "a restore lets a login token work again that has leaked and was revoked",
-		[]Edit{{"bus/rescue/tokens.go", `if t.Ended == "" && !back.Revived {`, "if false {"}},
+		[]Edit{{"bus/rescue/tokens.go", `if token.Ended == "" && !entry.Revived {`, "if false {"}},
 		[]Test{{Dir: "bus/rescue", Name: "TestRestoreRevivesTokensOnlyOnRequest"}},
 	},
 	{
@@ -164,12 +164,12 @@ var backupControls = []Control{
 	},
 	{
 		"export-restore", "an export skips the start of the audit log of a restored cluster",
-		[]Edit{{"cli/unibusctl/internal/auditexport/export.go", "case j.wasLogReplaced(check):", "case false:"}},
+		[]Edit{{"cli/unibusctl/internal/auditexport/export.go", "case e.wasLogReplaced(overlap):", "case false:"}},
 		[]Test{{Dir: "cli/unibusctl/internal/auditexport", Name: "TestExportStartsAgainAfterARestore"}},
 	},
 	{
 		"export-restart", "a forged line hides that the end of an exported audit log was cut off",
-		[]Edit{{"bus/audit/file.go", "out.OK = false\n\t\tout.Findings = slices.Concat(earlier.Findings, out.Findings)", ""}},
+		[]Edit{{"bus/audit/file.go", "report.OK = false\n\t\treport.Findings = slices.Concat(earlier.Findings, report.Findings)", ""}},
 		[]Test{{Dir: "bus/audit", Name: "TestFileWithARestart"}},
 	},
 	{

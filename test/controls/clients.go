@@ -25,8 +25,8 @@ var clients = []Control{
 	{
 		"clear-text", "an encrypted room stores messages and files in the clear",
 		[]Edit{
-			{"services/membership/recorder/store.go", "if n.encrypted && ", "if false && "},
-			{"services/membership/api/blobs.go", "if encrypted && left == size", "if false && left == size"},
+			{"services/membership/recorder/store.go", "if room.encrypted &&", "if false &&"},
+			{"services/membership/api/blobs.go", "if mustBeEncrypted && remaining == size", "if false && remaining == size"},
 		},
 		[]Test{{Dir: "test/rooms", Name: "TestStockClients/clear_text", WantMessage: "clear text over the subjects"}},
 	},
@@ -42,7 +42,7 @@ var clients = []Control{
 	},
 	{
 		"foreign-listener", "a node with a leaf node listener says that it enforces access",
-		[]Edit{{"services/membership/api/health.go", `&& bypass == ""`, `|| bypass != ""`}},
+		[]Edit{{"services/membership/api/health.go", `&& listenerFault == ""`, `|| listenerFault != ""`}},
 		[]Test{{Dir: "test/rooms", Name: "TestStockClients/foreign_listener", WantMessage: "/healthz to name the listener"}},
 	},
 	{
@@ -57,12 +57,12 @@ var clients = []Control{
 	},
 	{
 		"anonymous-probe", "a server with a new configuration is not tried with an anonymous login",
-		[]Edit{{"services/membership/api/anonymous_probe.go", " && current == p.config", ""}},
+		[]Edit{{"services/membership/api/anonymous_probe.go", " && current == r.config", ""}},
 		[]Test{{Dir: "services/membership/api", Name: "TestRefusalProofEnds", WantMessage: "after a reload"}},
 	},
 	{
 		"stock-error", "a stock publisher takes a refusal for a success",
-		[]Edit{{"services/membership/recorder/stock_ack.go", "ack.Error = e", "_ = e"}},
+		[]Edit{{"services/membership/recorder/stock_ack.go", "ack.Error = apiErr", "_ = apiErr"}},
 		[]Test{{Dir: "services/membership/recorder", Name: "TestStockAck"}},
 	},
 	{

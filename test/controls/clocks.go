@@ -16,7 +16,7 @@ var clocks = []Control{
 	},
 	{
 		"skew-quorum", "a few seconds of skew stop a server that the quorum needs",
-		[]Edit{{clockGuardDir + "/verdict.go", " && (r.isServing || v.isLarge())", ""}},
+		[]Edit{{clockGuardDir + "/verdict.go", " && (peer.isServing || v.isLarge())", ""}},
 		[]Test{{Dir: clockGuardDir, Name: "TestVerdicts"}},
 	},
 }

@@ -12,10 +12,10 @@ var closedLoginControls = []Control{
 	{
 		"close-heeds-others", "an auth service closes a login that another one is about to admit",
 		[]Edit{
-			{calloutDir + "/undecided.go", "case l.isClaimedByOther:", "case false:"},
-			{calloutDir + "/undecided.go", "case l.isOnlyObserved && l.isOtherDeciding:", "case false:"},
+			{calloutDir + "/undecided.go", "case login.isClaimedByOther:", "case false:"},
+			{calloutDir + "/undecided.go", "case login.observeOnly && login.isOtherDeciding:", "case false:"},
 			{calloutDir + "/undecided.go", "state = loginAdmitted\n", ""},
-			{calloutDir + "/callout.go", " || s.dispatch.claimed.has(j.msg.Reply)", ""},
+			{calloutDir + "/callout.go", " || s.dispatch.claimed.has(job.msg.Reply)", ""},
 		},
 		[]Test{{Dir: calloutDir, Name: "TestNoLoginIsClosedInDoubt"}},
 	},
@@ -29,7 +29,7 @@ var closedLoginControls = []Control{
 	},
 	{
 		"close-observer-claims", "an auth service without a lease claims logins, and keeps the others from admitting them",
-		[]Edit{{calloutDir + "/dispatch.go", "!j.isOnlyObserved && ", ""}},
+		[]Edit{{calloutDir + "/dispatch.go", "!job.observeOnly &&", ""}},
 		[]Test{{Dir: calloutDir, Name: "TestNoLoginIsClosedInDoubt"}},
 	},
 	{
@@ -39,17 +39,17 @@ var closedLoginControls = []Control{
 	},
 	{
 		"close-ends-wait", "a reload without a quorum blocks a server for minutes",
-		[]Edit{{calloutDir + "/undecided.go", "s.closer.ended.add(c.key(), s.cfg.Now())", ""}},
+		[]Edit{{calloutDir + "/undecided.go", "s.closer.finished.add(authReq.key(), s.cfg.Now())", ""}},
 		[]Test{{Dir: calloutDir, Name: "TestRepeatedRequestForClosedLoginIsAnsweredAtOnce"}},
 	},
 	{
 		"close-without-users", "a cluster that waits for its restore refuses the running programs",
-		[]Edit{{calloutDir + "/missing_users.go", "case users.isEmpty:", "case false:"}},
+		[]Edit{{calloutDir + "/missing_users.go", "case records.isEmpty:", "case false:"}},
 		[]Test{{Dir: calloutDir, Name: "TestTemporaryConditionsCloseTheLogin"}},
 	},
 	{
 		"pacing-after-a-pause", "one pause of the auth service makes its node pace new connections",
-		[]Edit{{"services/authcallout/internal/overload/sample.go", "before != nil && !before[peer]", "!before[peer]"}},
+		[]Edit{{"services/authcallout/internal/overload/sample.go", "previousPeers != nil && !previousPeers[peer]", "!previousPeers[peer]"}},
 		[]Test{{Dir: "services/authcallout/internal/overload", Name: "TestPacingFollowsTheOverload", WantMessage: "single pauses"}},
 	},
 	{
@@ -59,12 +59,12 @@ var closedLoginControls = []Control{
 	},
 	{
 		"session-last-close", "without a quorum a session ends with an error, on which nats.py stops for good",
-		[]Edit{{calloutDir + "/enforce.go", "e.scheduleLastClose(c)", ""}},
+		[]Edit{{calloutDir + "/enforce.go", "e.scheduleCloseBeforeExpiry(conn)", ""}},
 		[]Test{{Dir: calloutDir, Name: "TestSessionWithoutLeaseIsClosedInItsLastSeconds"}},
 	},
 	{
 		"account-no-hint", "a program in an account is told at each end of a session that its server shuts down",
-		[]Edit{{calloutDir + "/renew.go", `getsHint := c.Login.Account == ""`, "getsHint := true"}},
+		[]Edit{{calloutDir + "/renew.go", `getsHint := conn.Login.Account == ""`, "getsHint := true"}},
 		[]Test{{Dir: calloutDir, Name: "TestAccountSessionEndsWithoutHint"}},
 	},
 }

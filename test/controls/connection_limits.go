@@ -9,12 +9,12 @@ const (
 var connectionLimitControls = []Control{
 	{
 		"limit-backstop", "nats-server counts a dead node's connections, and locks their programs out",
-		[]Edit{{"internal/applimit/connection_backstop.go", "return (1+crashes)*declared + ownLogins", "return declared"}},
+		[]Edit{{"internal/applimit/connection_backstop.go", "return (1+toleratedCrashes)*declared + internalLogins", "return declared"}},
 		[]Test{{Dir: "test/accounts", Name: "TestFullAccountSurvivesThreeCrashes", WantMessage: "clients are locked out"}},
 	},
 	{
 		"limit-held", "an account takes four times its connections",
-		[]Edit{{"services/authcallout/callout/limits.go", "if !needsPlace || ", "if true || !needsPlace || "}},
+		[]Edit{{"services/authcallout/callout/limits.go", "if !needsSlot ||", "if true || !needsSlot ||"}},
 		[]Test{{Dir: "test/accounts", Name: "TestAccountConnectionLimit/a_full_account_admits_no_more", WantMessage: "admits a login beyond the limit"}},
 	},
 	{
@@ -24,7 +24,7 @@ var connectionLimitControls = []Control{
 	},
 	{
 		"limit-server-returns", "the connections of a node that was slow once never count again",
-		[]Edit{{connLimitDir + "/servers.go", "s.isSilent = false", ""}},
+		[]Edit{{connLimitDir + "/servers.go", "srv.isSilent = false", ""}},
 		[]Test{{Dir: connLimitDir, Name: "TestServerThatReturnsCountsAgain"}},
 	},
 	{
@@ -34,7 +34,7 @@ var connectionLimitControls = []Control{
 	},
 	{
 		"limit-own-place", "an auth service closes the connection to which another has given the last place",
-		[]Edit{{connLimitDir + "/limiter.go", "hasPlace && p.holder", "false && hasPlace && p.holder"}},
+		[]Edit{{connLimitDir + "/limiter.go", "hasSlot && existing.holder", "false && hasSlot && existing.holder"}},
 		[]Test{{Dir: connLimitDir, Name: "TestLoginDoesNotCountAgainstItself"}},
 	},
 	{
@@ -49,7 +49,7 @@ var connectionLimitControls = []Control{
 	},
 	{
 		"limit-stays", "a command that does not name a grant's limit lifts it",
-		[]Edit{{grantTransitions, " MaxConnections: from.MaxConnections,", ""}},
+		[]Edit{{grantTransitions, " MaxConnections: base.MaxConnections,", ""}},
 		[]Test{{Dir: "bus/change", Name: "TestConnectionLimitStaysUnlessNamed"}},
 	},
 	{

@@ -4,7 +4,7 @@ package controls
 var credentialControls = []Control{
 	{
 		"credential-redacted", "an error prints a credential that stands in the wrong place",
-		[]Edit{{"bus/redact.go", "\tcredentialForm,\n", ""}},
+		[]Edit{{"bus/redact.go", "credentialFormat,", ""}},
 		[]Test{{Dir: "bus", Name: "TestRedactSecrets"}},
 	},
 	{

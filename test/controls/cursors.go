@@ -4,22 +4,22 @@ package controls
 var cursors = []Control{
 	{
 		"key-recheck", "the rate limit on key requests makes a reader skip valid messages",
-		[]Edit{{"bus/client/key_lookup.go", "err := d.keys.refetchKeys(ctx, epoch, existed); err != nil", "false"}},
+		[]Edit{{"bus/client/key_lookup.go", "err := d.roomKeys.refetchKeys(ctx, epoch, storedBy); err != nil", "false"}},
 		[]Test{{Dir: "bus/client", Name: "TestSubscriptionFollowsRapidKeyChanges"}, {Dir: "bus/client", Name: "TestMessagesUnderAReplacedEpochWait"}},
 	},
 	{
 		"key-recheck-backlog", "a member stalls all readers with invalid messages",
-		[]Edit{{"bus/client/key_lookup.go", "if r.recheckedAt.After(existed) && r.recheckedAfter <= after {", "if false {"}},
+		[]Edit{{"bus/client/key_lookup.go", "if r.recheckedAt.After(since) && r.recheckedAfter <= afterEpoch {", "if false {"}},
 		[]Test{{Dir: "bus/client", Name: "TestInvalidMessagesDoNotStallASubscription"}},
 	},
 	{
 		"returning-session", "the servers repeat a message of a session that the reader had forgotten",
-		[]Edit{{"bus/seal/tracker.go", "if !m.SentAt.After(w.evictedUntil) {", "if false {"}},
+		[]Edit{{"bus/seal/tracker.go", "if !m.SentAt.After(window.evictedUntil) {", "if false {"}},
 		[]Test{{Dir: "bus/seal", Name: "TestTrackerRefusesAReplayInAReturningSession"}},
 	},
 	{
 		"cut-off-file", "a file whose source broke off is signed as complete",
-		[]Edit{{"bus/seal/file.go", "last := err == io.EOF", "last := err == io.EOF || err == io.ErrUnexpectedEOF"}},
+		[]Edit{{"bus/seal/file.go", "isLast := err == io.EOF", "isLast := err == io.EOF || err == io.ErrUnexpectedEOF"}},
 		[]Test{{Dir: "bus/seal", Name: "TestEncryptFailsIfTheSourceIsCutOff"}},
 	},
 	{
@@ -39,7 +39,7 @@ var cursors = []Control{
 	},
 	{
 		"shared-buckets", "invites stop forwarders, and new users stop logins and revokes",
-		[]Edit{{"bus/change/shared_buckets.go", "if exists || filled < limit {", "if exists || filled < 9*limit {"}},
+		[]Edit{{"bus/change/shared_buckets.go", "if isUpdate || usedFraction < limit {", "if isUpdate || usedFraction < 9*limit {"}},
 		[]Test{{Dir: "bus/change", Name: "TestOneKindCannotFillASharedBucket"}},
 	},
 }

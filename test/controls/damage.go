@@ -24,12 +24,12 @@ var damageControls = []Control{
 	},
 	{
 		"restart-in-turn", "two damaged nodes wait for each other for ever, and keep their damaged files",
-		[]Edit{{nodeHealth + "/restart.go", "waits := p.Node > i.node && ", "waits := "}},
+		[]Edit{{nodeHealth + "/restart.go", "yieldsToUs := p.Node > in.node &&", "yieldsToUs :="}},
 		[]Test{{Dir: nodeHealth, Name: "TestRestartForDamageWaitsForTheOthers"}},
 	},
 	{
 		"end-mark", "after a power cut no replica of an emptied stream can be elected",
-		[]Edit{{storeCheck + "/crash.go", "return true, in.markEnd()", "return false, nil"}},
+		[]Edit{{storeCheck + "/crash.go", "return true, in.writeEndMarker()", "return false, nil"}},
 		[]Test{{Dir: storeCheck, Name: "TestCheckMarksTheEndOfAnEmptiedStream"}},
 	},
 	{
@@ -44,22 +44,22 @@ var damageControls = []Control{
 	},
 	{
 		"log-by-order", "nodes with the same wrong verdict discard their logs, and elect an empty replica",
-		[]Edit{{storeCheck + "/check.go", "case c.order.Action == Replace && c.order.Found.Equal(n.Found):", "case true:"}},
+		[]Edit{{storeCheck + "/check.go", "case c.order.Action == ActionReplace && c.order.FoundAt.Equal(notice.FoundAt):", "case true:"}},
 		[]Test{{Dir: storeCheck, Name: "TestLogIsDiscardedOnlyByOrder"}},
 	},
 	{
 		"stale-copy", "files that were replaced long ago are put back after a power cut",
-		[]Edit{{storeCheck + "/notice.go", "if n.HasCopy() && !n.Held && isSuperseded {", "if false && isSuperseded {"}},
+		[]Edit{{storeCheck + "/notice.go", "if n.AwaitsReplacement() && !n.Held && isSuperseded {", "if false && isSuperseded {"}},
 		[]Test{{Dir: storeCheck, Name: "TestReplacedFilesAreNeverPutBack"}},
 	},
 	{
 		"current-source", "a stream is recovered from a copy that lacks confirmed messages",
-		[]Edit{{nodeHealth + "/plan.go", "all[node].Position.Compare(confirmed) < 0", "confirmed.Index == 0"}},
+		[]Edit{{nodeHealth + "/repair_plan.go", "replicas[node].Position.Compare(confirmed) < 0", "confirmed.Index == 0"}},
 		[]Test{{Dir: nodeHealth, Name: "TestPlanNeverGivesUpTheNewestLog"}},
 	},
 	{
 		"consumer-state", "one flipped bit in the state of a queue skips its jobs",
-		[]Edit{{storeCheck + "/consumers.go", "return writeFile(path, baseData, 0o600, true)", "return nil"}},
+		[]Edit{{storeCheck + "/consumers.go", "return writeFile(path, baseData, 0o600, true /* sync */)", "return nil"}},
 		[]Test{{Dir: storeCheck, Name: "TestStateOfAConsumerComesFromItsLog"}},
 	},
 }

@@ -10,7 +10,7 @@ func accessCase(name string) []Test {
 var delegation = []Control{
 	{
 		"temporary-owner", "a temporary owner grants access beyond their own",
-		[]Edit{{"bus/access/delegation.go", "case asOwner && own.PermanentRole() != bus.Owner &&", "case false &&"}},
+		[]Edit{{"bus/access/delegation.go", "case notAdmin && grantorMembership.PermanentRole() != bus.Owner &&", "case false &&"}},
 		append(accessCase("temporary_owner_adds_a_member"), Test{Dir: "bus/change", Name: "TestAccessModel"}),
 	},
 	{
@@ -20,17 +20,17 @@ var delegation = []Control{
 	},
 	{
 		"group-owner", "an owner by a single sign-on group keeps the room after leaving the group",
-		[]Edit{{"bus/access/delegation.go", "case renewed && asOwner &&", "case false &&"}},
+		[]Edit{{"bus/access/delegation.go", "case outlastsSignIn && notAdmin &&", "case false &&"}},
 		accessCase("group_owner_pins_herself"),
 	},
 	{
 		"sso-admin", "an admin whom the identity provider can lock out makes an admin whom it cannot",
-		[]Edit{{"bus/access/delegation.go", `case renewed && d.Room == "" &&`, "case false &&"}},
+		[]Edit{{"bus/access/delegation.go", `case outlastsSignIn && d.Room == "" &&`, "case false &&"}},
 		accessCase("single_sign-on_admin_adds_another"),
 	},
 	{
 		"no-accidental-pin", "a temporary role or a request makes a membership by a group permanent",
-		[]Edit{{"bus/change/member_rules.go", "case g.ExpiresAt == nil && transition.IsByGroup(old):", "case transition.IsByGroup(old):"}},
+		[]Edit{{"bus/change/member_rules.go", "case grant.ExpiresAt == nil && transition.IsByGroup(old):", "case transition.IsByGroup(old):"}},
 		accessCase("temporary_role_pins_a_member"),
 	},
 	{
@@ -40,7 +40,7 @@ var delegation = []Control{
 	},
 	{
 		"rotation-delegation", "an admin with an expiry takes the place of a permanent user",
-		[]Edit{{"bus/change/rotate.go", "err = mayChangeUser(state, a.caller, bus.User{}, u)", "err = nil"}},
+		[]Edit{{"bus/change/rotate.go", "err = mayChangeUser(state, a.caller, bus.User{}, newUser)", "err = nil"}},
 		accessCase("expiring_admin_takes_a_key"),
 	},
 	{
@@ -50,7 +50,7 @@ var delegation = []Control{
 	},
 	{
 		"hook-overlap", "a renewal prolongs the secret of a temporary owner",
-		[]Edit{{"bus/change/hooks.go", "old.Until = hook.ExpiresAt", "return"}},
+		[]Edit{{"bus/change/hooks.go", "oldSecret.Until = hook.ExpiresAt", "return"}},
 		accessCase("temporary_owner's_secret"),
 	},
 	{
@@ -60,17 +60,17 @@ var delegation = []Control{
 	},
 	{
 		"return-to-room", "read tokens and invitations work again when their maker is back in the room",
-		[]Edit{{"bus/access/continuity.go", "case m.Status != bus.Present, left:", "case m.Status != bus.Present, left && false:"}},
+		[]Edit{{"bus/access/continuity.go", "case membership.Status != bus.Present, leftRoom:", "case membership.Status != bus.Present, leftRoom && false:"}},
 		accessCase("rotate_remove_add"),
 	},
 	{
 		"owner-since", "the invitations of a demoted owner work again when they are promoted",
-		[]Edit{{"bus/access/continuity.go", "case r.Owner && promoted:", "case false && promoted:"}},
+		[]Edit{{"bus/access/continuity.go", "case right.Owner && promotedToOwner:", "case false && promotedToOwner:"}},
 		accessCase("demote_promote"),
 	},
 	{
 		"admin-since", "the invitations of a removed owner work again when they become an admin",
-		[]Edit{{"bus/access/continuity.go", " && !after(u.AdminSince)", ""}},
+		[]Edit{{"bus/access/continuity.go", " && !isAfterSince(user.AdminSince)", ""}},
 		accessCase("remove_and_make_admin"),
 	},
 	{
@@ -80,17 +80,17 @@ var delegation = []Control{
 	},
 	{
 		"request-continuity", "a request for access outlives a suspension",
-		[]Edit{{"bus/access/access_requests.go", "a.request.Refused = true", "_ = a"}},
+		[]Edit{{"bus/access/access_requests.go", "pending.request.Refused = true", "_ = pending"}},
 		accessCase("request_of_a_suspended_user"),
 	},
 	{
 		"revoke-before-rotation", "a slower clock hides that a key was revoked before it was replaced",
-		[]Edit{{"bus/change/rotate.go", "if old.RevokedAt != nil && !old.RevokedAt.Before(at) {", "if false {"}},
+		[]Edit{{"bus/change/rotate.go", "if oldUser.RevokedAt != nil && !oldUser.RevokedAt.Before(now) {", "if false {"}},
 		[]Test{{Dir: "bus/change", Name: "TestRotationAfterRevokeOnASlowerClock"}},
 	},
 	{
 		"appointment-continuity", "an appointment that a thief has signed works again when the admin is resumed",
-		[]Edit{{"bus/roomkeys/keys.go", `appointedAfter(state, r, newest)); gone != ""`, "appointedAfter(state, r, newest)); false"}},
+		[]Edit{{"bus/roomkeys/keys.go", `earliestAppointmentTime(state, r, newest)); reason != ""`, "earliestAppointmentTime(state, r, newest)); false"}},
 		[]Test{{Dir: "bus/roomkeys", Name: "TestAppointmentEndsWithItsAdmin"}},
 	},
 }

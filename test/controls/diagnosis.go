@@ -6,7 +6,7 @@ const streamAuditDir = "services/membership/internal/streamaudit"
 var diagnosisControls = []Control{
 	{
 		"probe-needs-proof", "a client that calls itself a probe is refused without a trace",
-		[]Edit{{"internal/probe/name.go", "err == nil && key.Verify([]byte(signingDomain+at), signature) == nil", "err == nil && key != nil && signature != nil"}},
+		[]Edit{{"internal/probe/name.go", "err == nil && key.Verify([]byte(signingDomain+timestamp), signature) == nil", "err == nil && key != nil && signature != nil"}},
 		[]Test{{Dir: "internal/probe", Name: "TestOnlyTrustedKeysMarkProbes"}},
 	},
 	{
@@ -19,12 +19,12 @@ var diagnosisControls = []Control{
 	},
 	{
 		"removals-have-budget", "requests for ever new streams push everything else out of the audit log",
-		[]Edit{{streamAuditDir + "/fold.go", " && f.budgets[key].AllowN(now, 1)", ""}},
+		[]Edit{{streamAuditDir + "/fold.go", " && rg.nameLimiters[key].AllowN(now, 1)", ""}},
 		[]Test{{Dir: streamAuditDir, Name: "TestFloodIsFolded"}},
 	},
 	{
 		"removal-is-written-once", "each node records the same delete",
-		[]Edit{{streamAuditDir + "/fold.go", "case f.covered[g.id].After(g.firstAt):", "case false:"}},
+		[]Edit{{streamAuditDir + "/fold.go", "case rg.peerWritesUntil[g.id].After(g.firstAt):", "case false:"}},
 		[]Test{{Dir: streamAuditDir, Name: "TestRequestIsWrittenOnce"}},
 	},
 }

@@ -16,32 +16,32 @@ var doubtControls = []Control{
 	},
 	{
 		"empty-start-peers-serve", "a node discards replicas while another is down",
-		[]Edit{{doubtDir + "/decide.go", "case !f.PeersServe:", "case false:"}},
+		[]Edit{{doubtDir + "/decide.go", "case !f.PeersServing:", "case false:"}},
 		[]Test{{Dir: doubtDir, Name: "TestDecide"}},
 	},
 	{
 		"empty-start-second-node", "two empty nodes copy from each other",
-		[]Edit{{doubtDir + "/decide.go", " && f.HasEmptyPeer && ", " && false && "}},
+		[]Edit{{doubtDir + "/decide.go", " && f.PeerStartedEmpty &&", " && false &&"}},
 		[]Test{{Dir: doubtDir, Name: "TestDecide"}},
 	},
 	{
 		"empty-start-deadline", "a program keeps the gate closed after an empty start",
-		[]Edit{{doubtDir + "/decide.go", "waitCommand, f.Waited < maxWait", "waitCommand, true"}},
+		[]Edit{{doubtDir + "/decide.go", "waitCommand, f.WaitedFor < maxReadinessWait", "waitCommand, true"}},
 		[]Test{{Dir: doubtDir, Name: "TestDecide"}},
 	},
 	{
 		"empty-start-last-copy", "a replica is replaced from a leader that has fewer messages",
-		[]Edit{{doubtDir + "/judge.go", " || s.Peers[i].HasFewer >= Likely", ""}},
+		[]Edit{{doubtDir + "/judge.go", " || c.Peers[leaderIndex].HasFewer >= Likely", ""}},
 		[]Test{{Dir: doubtDir, Name: "TestJudge"}},
 	},
 	{
 		"empty-start-busy", "a busy replica counts as whole because its counts show nothing",
-		[]Edit{{doubtDir + "/judge.go", "isConsumed || isEqual", "isConsumed || isEqual || c.Own.isCurrent()"}},
+		[]Edit{{doubtDir + "/judge.go", "isConsumed || isEqual", "isConsumed || isEqual || comparison.Local.isCurrent()"}},
 		[]Test{{Dir: doubtDir, Name: "TestJudge"}},
 	},
 	{
 		"empty-start-old-order", "an order from before an outage discards replicas",
-		[]Edit{{storeCheck + "/doubt_repair.go", " && now.Sub(o.Given).Abs() < DoubtOrderTTL", ""}},
+		[]Edit{{storeCheck + "/doubt_repair.go", " && now.Sub(o.IssuedAt).Abs() < ResyncOrderTTL", ""}},
 		[]Test{{Dir: storeCheck, Name: "TestOutdatedOrderLeavesNewReplica"}},
 	},
 	{
@@ -59,13 +59,13 @@ var doubtControls = []Control{
 		[]Edit{
 			{doubtDir + "/tracker.go", "if mayHaveSkipped || ", "if false && mayHaveSkipped || "},
 			// The counts would find the same replicas.
-			{doubtDir + "/standing.go", "return hasTwoWitnesses || hasLastingWitness", "return false && (hasTwoWitnesses || hasLastingWitness)"},
+			{doubtDir + "/comparison.go", "return bothPeersHaveMore || trustedPeersStillHaveMore", "return false && (bothPeersHaveMore || trustedPeersStillHaveMore)"},
 		},
 		[]Test{{Dir: accountsDir, Name: "TestNewDiskLosesNoMessage", WantMessage: "has skipped the confirmed messages"}},
 	},
 	{
 		"empty-start-refill", "a refill makes short replicas first",
-		[]Edit{{storeCheck + "/empty_settings.go", "if exists(s.root) || !exists(former) {", "if true {"}},
+		[]Edit{{storeCheck + "/empty_settings.go", "if exists(s.root) || !exists(oldRoot) {", "if true {"}},
 		[]Test{{Dir: accountsDir, Name: "TestRefillSkipsNoMessageOfInterestStreams", WantMessage: "more restarts"}},
 	},
 	{
@@ -75,7 +75,7 @@ var doubtControls = []Control{
 	},
 	{
 		"short-peers-agree", "a short replica is replaced although the other two differ",
-		[]Edit{{doubtDir + "/judge.go", "return peersAgree && s.all(", "return s.all("}},
+		[]Edit{{doubtDir + "/judge.go", "return peersAgree && c.allPeers(", "return c.allPeers("}},
 		[]Test{{Dir: doubtDir, Name: "TestJudge"}},
 	},
 	{
@@ -85,7 +85,7 @@ var doubtControls = []Control{
 	},
 	{
 		"short-loss", "consumers skip confirmed messages after a change of settings that a node has missed",
-		[]Edit{{doubtDir + "/standing.go", "return hasTwoWitnesses || hasLastingWitness", "return false && (hasTwoWitnesses || hasLastingWitness)"}},
+		[]Edit{{doubtDir + "/comparison.go", "return bothPeersHaveMore || trustedPeersStillHaveMore", "return false && (bothPeersHaveMore || trustedPeersStillHaveMore)"}},
 		[]Test{{Dir: accountsDir, Name: "TestShortReplicasAreRepairedBehindTheGate", WantMessage: "of its replicas may lack messages"}},
 	},
 	{
@@ -101,7 +101,7 @@ var doubtControls = []Control{
 	},
 	{
 		"room-limit-repeated", "a second request raises a room's limit although a node has missed it",
-		[]Edit{{"bus/history/history.go", "isRaised || o.mustConfirm", "isRaised"}},
+		[]Edit{{"bus/history/history.go", "isRaised || opts.mustConfirm", "isRaised"}},
 		[]Test{{Dir: accountsDir, Name: "TestUnconfirmedRaiseDeletesNoMessage", WantMessage: "the second attempt succeeded"}},
 	},
 	{

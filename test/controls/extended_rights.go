@@ -4,7 +4,7 @@ package controls
 var extendedRightsControls = []Control{
 	{
 		"preset-closes", "a grant with only presets has no allow list, and so allows everything",
-		[]Edit{{"bus/app_account_rights.go", "publish = publish.limitedTo(mayPublish)", "_ = mayPublish"}},
+		[]Edit{{"bus/app_account_rights.go", "publish = publish.withImpliedAllows(impliedPublish)", "_ = impliedPublish"}},
 		[]Test{{Dir: "bus", Name: "TestDecideExtendedRights"}},
 	},
 	{
@@ -27,7 +27,7 @@ var extendedRightsControls = []Control{
 	},
 	{
 		"private-inbox", "a grant shows a private inbox, and reads all others",
-		[]Edit{{"bus/app_account_rights.go", "reads && !wildcard.Covers(r.Inboxes(), inboxes)", `reads && inboxes == ""`}},
+		[]Edit{{"bus/app_account_rights.go", "readsInboxes &&\n\t\t\t!wildcard.Covers(r.Inboxes(), readableInboxes)", `readsInboxes && readableInboxes == ""`}},
 		[]Test{{Dir: "bus", Name: "TestValidateExtendedRights"}},
 	},
 	{
@@ -42,17 +42,17 @@ var extendedRightsControls = []Control{
 	},
 	{
 		"lookup-not-in-digest", "the services of two releases close each other's sessions of a limited member",
-		[]Edit{{"bus/access/logins.go", "digestedRights(a.User, &grant, now)", "part.rights"}},
+		[]Edit{{"bus/access/logins.go", "digestedRights(a.User, &grant, now)", "scoped.accountRights"}},
 		[]Test{{Dir: "bus/access", Name: "TestRightsDigestIsFrozen"}},
 	},
 	{
 		"intersection-leaks", "a limited member of a group receives subjects that the group does not",
-		[]Edit{{"bus/app_account_intersect.go", "if both.mayLeak() {", "if false {"}},
+		[]Edit{{"bus/app_account_intersect.go", "if result.mayLeak() {", "if false {"}},
 		[]Test{{Dir: "bus", Name: "TestIntersectLeaksNothingNew"}},
 	},
 	{
 		"extended-rights-level", "a service of level 9 takes a grant with only responses for another one",
-		[]Edit{{"bus/change/app_account_grant_rules.go", "c.Rights != nil && c.Rights.IsExtended()", "false"}},
+		[]Edit{{"bus/change/app_account_grant_rules.go", "request.Rights != nil && request.Rights.IsExtended()", "false"}},
 		[]Test{{Dir: "bus/change", Name: "TestExtendedRightsNeedLevel10"}},
 	},
 	{
@@ -62,7 +62,7 @@ var extendedRightsControls = []Control{
 	},
 	{
 		"extended-rights-kept", "an older unibusctl replaces presets that it cannot show",
-		[]Edit{{"services/membership/api/extended_rights.go", "c.understands(have)", "true"}},
+		[]Edit{{"services/membership/api/extended_rights.go", "c.understands(current)", "true"}},
 		[]Test{{Dir: "services/membership/api", Name: "TestOlderClientKeepsExtendedRights"}},
 	},
 }

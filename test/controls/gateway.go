@@ -50,13 +50,12 @@ var gateway = []Control{
 	},
 	{
 		"gateway-member", "anybody reads any durable room",
-		[]Edit{inGateway("decide.go", "case grant.Role.Rank() == 0:\n\t\treturn access.Grant{}, errNoStream",
-			"case grant.Role.Rank() == 0:\n\t\treturn grant, nil")},
+		[]Edit{inGateway("decide.go", "case grant.Role.Rank() == 0:", "case grant.Role.Rank() == 0:\nreturn grant, nil\ncase false:")},
 		gatewayUnitTest("TestDecide"),
 	},
 	{
 		"gateway-admitted", "a suspended user's request that was under way is served",
-		[]Edit{inGateway("decide.go", "a.Admitted(now); !admitted {", "a.Admitted(now); !admitted && false {")},
+		[]Edit{inGateway("decide.go", "userAccess.Admitted(now); !admitted {", "userAccess.Admitted(now); !admitted && false {")},
 		gatewayUnitTest("TestDecide"),
 	},
 	{
@@ -86,12 +85,12 @@ var gateway = []Control{
 	},
 	{
 		"gateway-quota", "parallel requests create any number of consumers",
-		[]Edit{inGateway("consumers.go", "return nil, g.checkQuotas(ctx, user, c.room, name, union(names, inFlight))", "return nil, nil")},
+		[]Edit{inGateway("consumers.go", "return nil, g.checkQuotas(ctx, user, call.room, name, union(names, inFlight))", "return nil, nil")},
 		gatewayLiveTest("TestGateway/quotas", "one user has created 15 consumers"),
 	},
 	{
 		"gateway-end-pulls", "a former writer takes jobs with a pull from before",
-		[]Edit{inGateway("fence.go", "case endPulls && name.isShared():", "case false:")},
+		[]Edit{inGateway("fence.go", "case cancelPulls && name.isShared():", "case false:")},
 		gatewayLiveTest("TestGateway/demote", "a former writer still takes jobs"),
 	},
 	{
@@ -111,8 +110,8 @@ var gateway = []Control{
 	},
 	{
 		"gateway-fence-at-lease", "a user who was removed while no gateway ran receives what is stored before the first fence",
-		[]Edit{inGateway("fence_queue.go", "fenceRequest{endPulls: true, blockAt: state.Now, isLate: true}",
-			"fenceRequest{endPulls: true}")},
+		[]Edit{inGateway("fence_queue.go", "fenceRequest{cancelPulls: true, blockAt: state.Now, isLate: true}",
+			"fenceRequest{cancelPulls: true}")},
 		gatewayLiveTest("TestGatewayFence/all_dead", stillReceives),
 	},
 	{
@@ -122,7 +121,7 @@ var gateway = []Control{
 	},
 	{
 		"gateway-second-fence", "a gateway that has died may have forwarded a pull after the fences of the others",
-		[]Edit{{"bus/change/fence.go", "if !slices.ContainsFunc(gone, isGateway) && !", "if !"}},
+		[]Edit{{"bus/change/fence.go", "if !slices.ContainsFunc(leaseLost, isGateway) && !", "if !"}},
 		[]Test{{Dir: "bus/change", Name: "TestGatewaysToRequest"}},
 	},
 	{
@@ -132,7 +131,7 @@ var gateway = []Control{
 	},
 	{
 		"gateway-repeated-leave", "a former member interrupts the workers of a room at will",
-		[]Edit{inGateway("changes.go", "endPulls: !isRepeat,", "endPulls: !isRepeat || true,")},
+		[]Edit{inGateway("changes.go", "cancelPulls: !isRepeat,", "cancelPulls: !isRepeat || true,")},
 		gatewayLiveTest("TestNeighbours", "a former member has ended the pulls"),
 	},
 	{

@@ -27,7 +27,7 @@ var grantControls = []Control{
 	},
 	{
 		"grant-limit-revives", "a limit of connections brings back a grant that has ended",
-		[]Edit{{grantGuard, "if isOnlyLimit(asked) {", "if false {"}},
+		[]Edit{{grantGuard, "if isOnlyLimit(request) {", "if false {"}},
 		[]Test{grantSequences},
 	},
 	{
@@ -42,7 +42,7 @@ var grantControls = []Control{
 	},
 	{
 		"grant-former-rights", "the rights of an exception come back for good",
-		[]Edit{{grantTransitions, "next = c.keepFormerRights(s, next)", "_ = next"}},
+		[]Edit{{grantTransitions, "next = c.preserveBaseline(s, next)", "_ = next"}},
 		[]Test{{Dir: "bus/internal/transition", Name: "TestFormerRightsAreThoseThatLast"}},
 	},
 	{
@@ -57,12 +57,12 @@ var grantControls = []Control{
 	},
 	{
 		"grant-expiry-keeps-limits", "an expiry hands a limited user the wider rights of their group",
-		[]Edit{{grantTransitions, "case !returnsToOwn && ", "case false && !returnsToOwn && "}},
+		[]Edit{{grantTransitions, "case !returnsToDirect &&", "case false && !returnsToDirect &&"}},
 		[]Test{grantModel},
 	},
 	{
 		"grant-limits-later", "a limit ends with a temporary grant that it did not name",
-		[]Edit{{grantTransitions, "c.limitLater(s, s.own.Afterwards, asked)", "s.own.Afterwards"}},
+		[]Edit{{grantTransitions, "c.limitLaterGrants(s, s.direct.Afterwards, request)", "s.direct.Afterwards"}},
 		[]Test{grantModel},
 	},
 	{
@@ -72,7 +72,7 @@ var grantControls = []Control{
 	},
 	{
 		"grant-amends", "a replaced credential with one more denied subject loses all other limits",
-		[]Edit{{"bus/app_account_grant.go", "Amend: named != nil && !dropsEarlier", "Amend: false"}},
+		[]Edit{{"bus/app_account_grant.go", "Amend: rights != nil && !replace", "Amend: false"}},
 		[]Test{grantModel},
 	},
 	{

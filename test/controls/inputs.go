@@ -19,7 +19,7 @@ var inputs = []Control{
 	},
 	{
 		"apply-sign-in-handle", "apply gives a newcomer's rights to whoever has chosen her handle at sign-in",
-		[]Edit{{"cli/unibusctl/internal/access/plan_users.go", "choseHandle := p.choseOwnHandle[h] || choseAtSignIn", "choseHandle := p.choseOwnHandle[h]"}},
+		[]Edit{{"cli/unibusctl/internal/access/plan_users.go", "choseUsername := p.choseOwnUsername[username] || choseAtSignIn", "choseUsername := p.choseOwnUsername[username]"}},
 		[]Test{{Dir: "cli/unibusctl/internal/access", Name: "TestPlanOfSSOUsers"}},
 	},
 	{
@@ -49,17 +49,17 @@ var inputs = []Control{
 	},
 	{
 		"secret-as-name", "a file or a room is named after a key",
-		[]Edit{{"cli/unibusctl/internal/cmd/cmdutil/parsers.go", "err := refuseSecrets(c); err != nil {", "err := refuseSecrets(c); false {"}},
+		[]Edit{{"cli/unibusctl/internal/cmd/cmdutil/parsers.go", "err := rejectMisplacedSecrets(c); err != nil {", "err := rejectMisplacedSecrets(c); false {"}},
 		[]Test{{Dir: "cli/unibusctl", Name: "TestNoFlagPrintsASecret"}},
 	},
 	{
 		"clone", "a clone joins as its original, and runs the commands that are meant for it",
-		[]Edit{{"bus/change/enroll_rules.go", `if isOurs && handle != "" &&`, `if false && handle != "" &&`}},
+		[]Edit{{"bus/change/enroll_rules.go", `if joinedWithInvite && handle != "" &&`, `if false && handle != "" &&`}},
 		[]Test{{Dir: "bus/change", Name: "TestCloneDoesNotJoinAsTheOriginal"}},
 	},
 	{
 		"renewed-token", "a reclaim that was begun with a leaked token takes the handle after the renewal",
-		[]Edit{{"bus/change/enroll.go", "isEnrolledBy(u, i.ID) && !isAwaitingHandle(state, u)", "isEnrolledBy(u, i.ID)"}},
+		[]Edit{{"bus/change/enroll.go", "isEnrolledBy(user, invite.ID) && !isAwaitingHandle(state, user)", "isEnrolledBy(user, invite.ID)"}},
 		[]Test{{Dir: "bus/change", Name: "TestRenewalStopsJoinsWithTheOldToken"}},
 	},
 }

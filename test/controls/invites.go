@@ -4,7 +4,7 @@ package controls
 var inviteControls = []Control{
 	{
 		"invite-uses", "more hosts join than an invite allows",
-		[]Edit{{"bus/change/enroll_rules.go", "access.InviteUses(state, i.ID) >= i.Reuse.MaxUses", "false"}},
+		[]Edit{{"bus/change/enroll_rules.go", "access.InviteUses(state, invite.ID) >= invite.Reuse.MaxUses", "false"}},
 		[]Test{{Dir: "bus/change", Name: "TestLastUseGoesToOneHost"}},
 	},
 	{

@@ -4,7 +4,7 @@ package controls
 var leases = []Control{
 	{
 		"loss-at-load", "all replicas have lost a revoke, and a service that reloads admits the user under its old lease",
-		[]Edit{{"bus/lease/feed_apply.go", "if d.isOutdated() { // before anybody", "if false { // before anybody"}},
+		[]Edit{{"bus/lease/feed_apply.go", "if data.isOutdated() {", "if false {"}},
 		[]Test{{Dir: "bus/lease", Name: "TestLostRecordsEndTheLease"}},
 	},
 	{
@@ -24,7 +24,7 @@ var leases = []Control{
 	},
 	{
 		"loss-majority", "one bad disk stops the whole cluster",
-		[]Edit{{"bus/lease/placement.go", "case lacks && !slices.Contains(p.incomplete, node)", "case lacks"}},
+		[]Edit{{"bus/lease/placement.go", "case isIncomplete && !slices.Contains(p.incomplete, node)", "case isIncomplete"}},
 		[]Test{{Dir: "bus/lease", Name: "TestOneBadReplicaIsNotDataLoss"}},
 	},
 	{
@@ -34,7 +34,7 @@ var leases = []Control{
 	},
 	{
 		"standby", "a frozen auth service stops the logins of its node",
-		[]Edit{before("services/authcallout/callout/dispatch.go", "j.standby = true", "return")},
+		[]Edit{before("services/authcallout/callout/dispatch.go", "job.isStandby = true", "return")},
 		[]Test{{Dir: "test/access", Name: "TestFrozenNodeAndLostRecords/frozen_auth_service", WantMessage: "logins wait for a frozen process"}},
 	},
 }

@@ -9,7 +9,7 @@ const (
 var leafControls = []Control{
 	{
 		"leaf-gone", "a kick right after the login is taken as confirmed, and the link stays",
-		[]Edit{{"bus/sys/leaf_links.go", "out != Gone || l.IsGone(ctx, nc)", "true"}},
+		[]Edit{{"bus/sys/leaf_links.go", "outcome != Gone || l.IsGone(ctx, nc)", "true"}},
 		[]Test{{Dir: leavesDir, Name: "TestKickOfANewLink", WantMessage: "a link remains"}},
 	},
 	{
@@ -19,7 +19,7 @@ var leafControls = []Control{
 	},
 	{
 		"leaf-reload-by-hand", "after a reload by hand, a site keeps an ended share",
-		[]Edit{{"services/membership/internal/leafguard/reloads.go", "len(links.Accounts) > 0 || ", ""}},
+		[]Edit{{"services/membership/internal/leafguard/reloads.go", "len(toClose.Accounts) > 0 ||", ""}},
 		[]Test{{Dir: leavesDir, Name: "TestReloadByHandEndsLinks", WantMessage: "a link remains"}},
 	},
 	{
@@ -29,7 +29,7 @@ var leafControls = []Control{
 	},
 	{
 		"leaf-listener", "a node serves although its leaf listener has a password of its own",
-		[]Edit{{"services/membership/api/listeners.go", "isForeign: err != nil", "isForeign: false"}},
+		[]Edit{{"services/membership/api/listeners.go", "bypassesAuth: err != nil", "bypassesAuth: false"}},
 		[]Test{{Dir: leavesDir, Name: "TestLeafListenerWithItsOwnLogins", WantMessage: "n1 to leave service"}},
 	},
 	{
@@ -39,17 +39,17 @@ var leafControls = []Control{
 	},
 	{
 		"site-rewritten", "a re-imaged site that has written past its old position skips messages without a warning",
-		[]Edit{{appwatchDir + "/site_check.go", "if !isRewound && !s.Since.Equal(last.LinkStart) {", "if false {"}},
+		[]Edit{{appwatchDir + "/site_check.go", "if !isRewound && !site.Since.Equal(last.LinkStart) {", "if false {"}},
 		[]Test{{Dir: appwatchDir, Name: "TestRewoundSiteIsFoundAfterARollingRestart", WantMessage: "passed its old position"}},
 	},
 	{
 		"site-lead", "one site's implausible answer uses up the sequence numbers of a restored stream",
-		[]Edit{{"cli/unibusctl/internal/data/backup/account_sites.go", "case end-origin.LastSeq > maxSiteLead:", "case false:"}},
+		[]Edit{{"cli/unibusctl/internal/data/backup/account_sites.go", "case position-origin.LastSeq > maxSiteLead:", "case false:"}},
 		[]Test{{Dir: leavesDir, Name: "TestRestoreWithSites", WantMessage: `the restore doesn't say "at site liar`}},
 	},
 	{
 		"client-ca-pause", "a CA rotation replaces the nodes' certificates before clients and sites trust the new CA",
-		[]Edit{{"cli/unibusctl/internal/cmd/opscmd/pki_rotate.go", "first == pki.StageTrust && !areClientsReady", "false"}},
+		[]Edit{{"cli/unibusctl/internal/cmd/opscmd/pki_rotate.go", "firstStage == pki.StageTrust && !areClientsReady", "false"}},
 		[]Test{{Dir: leavesDir, Name: "TestSiteOutlastsMaintenance", WantMessage: "want exit 3"}},
 	},
 }

@@ -5,7 +5,7 @@ package controls
 var leftoverControls = []Control{
 	{
 		"hand-made-sharing", "an export by hand carries the messages of all rooms to another account, and config check only warns",
-		[]Edit{{ctlDir + "/internal/ops/lint/sharing.go", "if slices.ContainsFunc(rendered, s.sameAs) ||", "if len(rendered) > 0 ||"}},
+		[]Edit{{ctlDir + "/internal/ops/lint/sharing.go", "if slices.ContainsFunc(rendered, rule.sameAs) ||", "if len(rendered) > 0 ||"}},
 		[]Test{{Dir: ctlDir + "/internal/ops/lint", Name: "TestHandMadeSharing"}},
 	},
 	{
@@ -15,7 +15,7 @@ var leftoverControls = []Control{
 	},
 	{
 		"forwarders-of-a-person", "one member takes all forwarders of the cluster by replacing their key",
-		[]Edit{{"bus/change/forwarder_quota.go", "if otherID.person == id.person {", "if other.User == f.User {"}},
+		[]Edit{{"bus/change/forwarder_quota.go", "if otherID.person == id.person {", "if other.User == forwarder.User {"}},
 		[]Test{{Dir: "bus/change", Name: "TestForwarderQuotaFollowsThePerson"}},
 	},
 	{
@@ -25,7 +25,7 @@ var leftoverControls = []Control{
 	},
 	{
 		"leftover-invites", "the invite of a removed account enrols hosts into a new one, and nobody was warned",
-		[]Edit{{"bus/admin/app_account_leftovers.go", "found.addInvite(state, invite)", "_ = invite"}},
+		[]Edit{{"bus/admin/app_account_leftovers.go", "leftovers.addInvite(state, invite)", "_ = invite"}},
 		[]Test{{Dir: accountsDir, Name: "TestNothingOutlivesItsReason/removed_account", WantMessage: "does not name the leftovers"}},
 	},
 	{

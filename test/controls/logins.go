@@ -14,12 +14,12 @@ var loginControls = []Control{
 	},
 	{
 		"account-rights-change", "a connection keeps its rights when its grant is narrowed",
-		[]Edit{{"bus/access/session.go", " || part.rightsDigest() != session.rightsDigest", ""}},
+		[]Edit{{"bus/access/session.go", " || scoped.rightsDigest() != session.rightsDigest", ""}},
 		[]Test{accessModel},
 	},
 	{
 		"account-session-ends", "a connection stays when its grant or token has ended",
-		[]Edit{{"bus/access/session.go", "case part == nil:\n\t\treturn true", "case part == nil:\n\t\treturn !allowed"}},
+		[]Edit{{"bus/access/session.go", "case scoped == nil: // this kind of login is no longer valid\n\t\treturn true", "case scoped == nil:\n\t\treturn !mayConnect"}},
 		[]Test{accessModel},
 	},
 	{
@@ -34,27 +34,27 @@ var loginControls = []Control{
 	},
 	{
 		"account-delegation", "an admin with an expiry grants an account for longer",
-		[]Edit{{"bus/change/app_account_grant_rules.go", "; gain.Widens {", "; gain.Widens && false {"}},
+		[]Edit{{"bus/change/app_account_grant_rules.go", "; widening.Widens {", "; widening.Widens && false {"}},
 		[]Test{{Dir: "bus/change", Name: "TestAccessCases"}},
 	},
 	{
 		"account-keeps-limits", "a grant that names no rights lifts the former limits",
-		[]Edit{{grantRecord, "g.AccountRights = s.last.AccountRights", ""}},
+		[]Edit{{grantRecord, "g.AccountRights = s.lastDirect.AccountRights", ""}},
 		[]Test{accessModel},
 	},
 	{
 		"account-revoke-overrules-groups", "a group keeps giving an account that an admin has revoked",
-		[]Edit{{"bus/app_account_grant.go", "case own.IsRevokedAt(now):", "case false:"}},
+		[]Edit{{"bus/app_account_grant.go", "case individual.IsRevokedAt(now):", "case false:"}},
 		[]Test{accessModel},
 	},
 	{
 		"account-rebuilt-host", "a rebuilt host gets back the account that an admin has narrowed or revoked",
-		[]Edit{{"bus/internal/transition/grant_automatic.go", "; had {", "; had && false {"}},
+		[]Edit{{"bus/internal/transition/grant_automatic.go", "; hasPrevious {", "; hasPrevious && false {"}},
 		[]Test{{Dir: "bus/change", Name: "TestRebuiltHostKeepsLimitsOfGrants"}},
 	},
 	{
 		"account-default-or-rooms", "a program for rooms lands in an account with its messages",
-		[]Edit{{"bus/change/rooms.go", "a.User.DefaultAccount != \"\" {", "false {"}},
+		[]Edit{{"bus/change/rooms.go", `userAccess.User.DefaultAccount != "" {`, "false {"}},
 		[]Test{accessModel},
 	},
 	{
@@ -89,17 +89,17 @@ var loginControls = []Control{
 	},
 	{
 		"token-rotation", "the tokens of a machine outlast the rotation of its stolen key",
-		[]Edit{{"bus/change/rotate.go", "u.Tokens = nil //", "//"}},
+		[]Edit{{"bus/change/rotate.go", "next.Tokens = nil", "//"}},
 		[]Test{{Dir: "bus/change", Name: "TestRotationKeepsFields"}},
 	},
 	{
 		"token-for-machines", "an admin gets a secret with which they act as another person",
-		[]Edit{{"bus/change/login_tokens.go", "case by != u.Key.NKey() && !u.Kind().IsMachine():", "case false:"}},
+		[]Edit{{"bus/change/login_tokens.go", "case creator != user.Key.NKey() && !user.Kind().IsMachine():", "case false:"}},
 		[]Test{accessModel},
 	},
 	{
 		"token-delegation", "an admin with an expiry keeps access through a machine's token",
-		[]Edit{{"bus/change/login_tokens.go", "Until: t.ExpiresAt}); err != nil {", "Until: t.ExpiresAt}); err != nil && false {"}},
+		[]Edit{{"bus/change/login_tokens.go", "Until: token.ExpiresAt}); err != nil {", "Until: token.ExpiresAt}); err != nil && false {"}},
 		[]Test{{Dir: "bus/change", Name: "TestAccessCases"}},
 	},
 	{
@@ -109,7 +109,7 @@ var loginControls = []Control{
 	},
 	{
 		"token-bridge", "any token or password of the server's configuration works wherever the API can be reached",
-		[]Edit{{bridgeDir + "/protocol.go", "o.NKey = claimed.NKey\n\t\to.Token = \"\"", "o.NKey = claimed.NKey"}},
+		[]Edit{{bridgeDir + "/protocol.go", "options.NKey = claimed.NKey\n\t\toptions.Token = \"\"", "options.NKey = claimed.NKey"}},
 		[]Test{{Dir: bridgeDir, Name: "FuzzClientLine"}},
 	},
 }

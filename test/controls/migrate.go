@@ -9,12 +9,12 @@ const (
 var migratePlanControls = []Control{
 	{
 		"moved-allow-list", "a user whose only allowed pattern cannot move may do everything",
-		[]Edit{{planRights, "if len(old.Allow) > 0 && len(carried.Allow) == 0 {", "if false {"}},
+		[]Edit{{planRights, "if len(old.Allow) > 0 && len(converted.Allow) == 0 {", "if false {"}},
 		[]Test{{Dir: planDirectory, Name: "TestPlans"}},
 	},
 	{
 		"moved-import", "an import that no export allows becomes a share",
-		[]Edit{{planDirectory + "/shares.go", "case !isOffered:", "case !isOffered && false:"}},
+		[]Edit{{planDirectory + "/shares.go", "case !isExported:", "case !isExported && false:"}},
 		[]Test{{Dir: planDirectory, Name: "TestPlans"}},
 	},
 	{
@@ -24,32 +24,32 @@ var migratePlanControls = []Control{
 	},
 	{
 		"moved-secret", "an error of the parser quotes a part of a password",
-		[]Edit{{"cli/unibusctl/internal/ops/lint/foreign_conf.go", `quotedInputPattern.ReplaceAllString(wrong.problem, "")`, "wrong.problem"}},
+		[]Edit{{"cli/unibusctl/internal/ops/lint/foreign_conf.go", `quotedInputPattern.ReplaceAllString(confErr.problem, "")`, "confErr.problem"}},
 		[]Test{{Dir: planDirectory, Name: "TestPlans"}},
 	},
 	{
 		"generated-key-namesake", "an entry with generate_key takes over a user who has the same handle",
-		[]Edit{{"cli/unibusctl/internal/access/plan_users.go", "known && want.GenerateKey && !IsGeneratedKey(have.SignPub)", "false"}},
+		[]Edit{{"cli/unibusctl/internal/access/plan_users.go", "exists && want.GenerateKey && !IsGeneratedKey(current.SignPub)", "false"}},
 		[]Test{{Dir: "cli/unibusctl/internal/access", Name: "TestGenerateKey"}},
 	},
 	{
 		"moved-account-namesake", "a second installation moves into the account of the first",
-		[]Edit{{ctlDir + "/internal/access/installations.go", "case len(newcomers) > 0:", "case false:"}},
+		[]Edit{{ctlDir + "/internal/access/installations.go", "case len(newUsers) > 0:", "case false:"}},
 		[]Test{{Dir: ctlDir + "/internal/access", Name: "TestInstallationsStayApart", WantMessage: "same account"}},
 	},
 	{
 		"moved-machine-namesake", "the tokens of one installation get the rights of a namesake in another",
-		[]Edit{{ctlDir + "/internal/access/installations.go", "if len(namesakes) == 0 {", "if true {"}},
+		[]Edit{{ctlDir + "/internal/access/installations.go", "if len(clashing) == 0 {", "if true {"}},
 		[]Test{{Dir: ctlDir + "/internal/access", Name: "TestInstallationsStayApart", WantMessage: "same machine"}},
 	},
 	{
 		"moved-user-departed", "a user who is revoked between two plans keeps access",
-		[]Edit{{ctlDir + "/internal/access/installations.go", "!isNamed && !p.noAccess[h]", "!isNamed && false"}},
+		[]Edit{{ctlDir + "/internal/access/installations.go", "!isInFile && !p.noAccess[username]", "!isInFile && false"}},
 		[]Test{{Dir: ctlDir + "/internal/access", Name: "TestInstallationsStayApart", WantMessage: "suspend device"}},
 	},
 	{
 		"moved-revoked-key", "a revoked creds file works again after the move",
-		[]Edit{{planDirectory + "/programs.go", "case p.old.RevokedKeys[u.NKey]:", "case false:"}},
+		[]Edit{{planDirectory + "/programs.go", "case p.old.RevokedKeys[user.NKey]:", "case false:"}},
 		[]Test{{Dir: planDirectory, Name: "TestRevokedKeysAreNotKept", WantMessage: "by its key"}},
 	},
 }

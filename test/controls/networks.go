@@ -36,7 +36,7 @@ var networks = []Control{
 	},
 	{
 		"websocket-logins", "unauthenticated connections fill the memory",
-		[]Edit{{bridgeDir + "/limits.go", "len(b.logins) >= maxLogins || ", ""}},
+		[]Edit{{bridgeDir + "/limits.go", "len(b.pendingLogins) >= maxPendingLogins ||", ""}},
 		[]Test{{Dir: bridgeDir, Name: "TestFloodDisplacesItself"}},
 	},
 	{
@@ -46,7 +46,7 @@ var networks = []Control{
 	},
 	{
 		"websocket-drain", "clients stay on a node until it stops, and miss messages",
-		[]Edit{{"services/membership/serve.go", "\tp.server.Drain()\n", ""}},
+		[]Edit{{"services/membership/serve.go", "svc.server.Drain()", ""}},
 		[]Test{{Dir: "test/network", Name: "TestWebSocket/node_faults", WantMessage: "has not left a draining node"}},
 	},
 	{
@@ -56,7 +56,7 @@ var networks = []Control{
 	},
 	{
 		"addresses-own-profile", "a command for another cluster writes its addresses into the profile",
-		[]Edit{{"bus/client/client.go", "cfg.Profile = Profile{} //", "_ = Profile{} //"}},
+		[]Edit{{"bus/client/client.go", "cfg.Profile = Profile{}", "_ = Profile{}"}},
 		[]Test{{Dir: "bus/client", Name: "TestWhichClientsLearnAddresses"}},
 	},
 	{

@@ -4,7 +4,7 @@ package controls
 var overloadControls = []Control{
 	{
 		"linear-checks", "the replicas of one service stop everybody's logins",
-		[]Edit{{calloutDir + "/enforce.go", "a == u.checkedAccess {", "false {"}},
+		[]Edit{{calloutDir + "/enforce.go", "current == user.checkedAccess {", "false {"}},
 		[]Test{{Dir: calloutDir, Name: "TestWorkDoesNotGrowWithAUsersConnections"}},
 	},
 	{
@@ -14,7 +14,7 @@ var overloadControls = []Control{
 	},
 	{
 		"delegated-sweep", "nobody checks the connections of a node whose auth service is down",
-		[]Edit{{calloutDir + "/sweep_delegation.go", " && h.Node == node", ""}},
+		[]Edit{{calloutDir + "/sweep_delegation.go", " && holder.Node == node", ""}},
 		[]Test{{Dir: calloutDir, Name: "TestDelegatedSweepIsTakenOver/lease_lost", WantMessage: "n2 was listed 0 times"}},
 	},
 	{
@@ -34,12 +34,12 @@ var overloadControls = []Control{
 	},
 	{
 		"replicas-burst", "the replicas of a service are slowed down like a loop",
-		[]Edit{{calloutDir + "/ratelimit.go", "loginsPerReplica*furtherReplicas", "0*furtherReplicas"}},
+		[]Edit{{calloutDir + "/ratelimit.go", "burstPerInstance*extraInstances", "0*extraInstances"}},
 		[]Test{{Dir: calloutDir, Name: "TestReplicasAreNoLoop"}},
 	},
 	{
 		"long-admission", "a server that stalls for some seconds refuses valid programs",
-		[]Edit{{calloutDir + "/callout.go", "max(short, leaseLeft-maxClockSkew)", "short"}},
+		[]Edit{{calloutDir + "/callout.go", "max(shortTTL, leaseLeft-maxClockSkew)", "shortTTL"}},
 		[]Test{{Dir: "test/access", Name: "TestStalledServerRefusesNoValidLogin", WantMessage: "failed after a short stall"}},
 	},
 }

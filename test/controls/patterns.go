@@ -6,7 +6,7 @@ const credentialRules = "bus/app_account_credential.go"
 var patternControls = []Control{
 	{
 		"pattern-length", "orders.* delivers orders.eu.card",
-		[]Edit{{credentialRules, "subscribe.Deny = slices.Concat(subscribe.Deny, subscribe.inAnyQueue().lengthDenies())", ""}},
+		[]Edit{{credentialRules, "subscribe.Deny = slices.Concat(subscribe.Deny, subscribe.ignoringQueueGroups().leakDenies())", ""}},
 		[]Test{{Dir: "bus", Name: "TestCredentialPermissions"}},
 	},
 	{
@@ -19,12 +19,12 @@ var patternControls = []Control{
 	},
 	{
 		"pattern-deny-is-harmless", "a program loses the messages of one allowed pattern because another ends in *",
-		[]Edit{{credentialRules, "return overlaps && !anyPatternCovers(deny, both)", "return overlaps && !anyPatternCovers(deny, both) && false"}},
+		[]Edit{{credentialRules, "return overlaps && !anyPatternCovers(longerDenies, overlap)", "return overlaps && !anyPatternCovers(longerDenies, overlap) && false"}},
 		[]Test{{Dir: "bus", Name: "TestCredentialDeliversWhatIsNamed"}},
 	},
 	{
 		"pattern-deny-size", "a grant with many patterns makes a credential that fits into no message",
-		[]Edit{{credentialRules, "size+len(subjects) <= maxAddedDenyBytes", "size >= 0"}},
+		[]Edit{{credentialRules, "totalBytes+len(candidate) <= maxAddedDenyBytes", "totalBytes >= 0"}},
 		[]Test{{Dir: "bus", Name: "TestCredentialStaysSmall"}},
 	},
 	{
@@ -34,7 +34,7 @@ var patternControls = []Control{
 	},
 	{
 		"own-traffic", "a limited grant reads the account's streams while they are backed up or restored",
-		[]Edit{{credentialRules, "subscribe.Deny = slices.Concat(subscribe.Deny, subscribe.inAnyQueue().ownTrafficDenies())", ""}},
+		[]Edit{{credentialRules, "subscribe.Deny = slices.Concat(subscribe.Deny, subscribe.ignoringQueueGroups().internalTrafficDenies())", ""}},
 		[]Test{{Dir: "bus", Name: "TestCredentialPermissions"}},
 	},
 	{

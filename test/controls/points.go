@@ -24,10 +24,10 @@ var Points = slices.Concat(
 		{"services/membership/node/node.go", "return now().Round(0)", `skew, _ := time.ParseDuration(env.Getenv("UNIBUS_CLOCK_SKEW"))
 	return now().Round(0).Add(skew)`},
 	},
-	pause("services/authcallout/callout/callout.go", "// The process may have been paused since the lease was checked", "REPLY", "true"),
-	pause("services/membership/recorder/store.go", "r.storeMessage(n, message, func", "RECORD", "true"),
-	pause("bus/admin/live.go", "change, err := do()", "MUTATE", "true"),
-	pause("services/membership/api/blobs.go", "stored, err = up.Commit(", "BLOB", "true"),
+	pause("services/authcallout/callout/callout.go", "// The decision is valid only under the lease on the cached access records.", "REPLY", "true"),
+	pause("services/membership/recorder/store.go", "r.storeMessage(room, message, func", "RECORD", "true"),
+	pause("bus/admin/live.go", "result, err := do()", "MUTATE", "true"),
+	pause("services/membership/api/blobs.go", "stored, err = upload.Commit(", "BLOB", "true"),
 	// A View pauses before each record that it applies. Pausing at barriers too would keep
 	// the feed from ever catching up.
 	pause("bus/lease/feed_apply.go", "v.mu.Lock()\n\tv.data.advance(r)", "APPLY", "!strings.HasPrefix(r.Key, stream.BarrierPrefix)"),

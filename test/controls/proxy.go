@@ -6,7 +6,7 @@ const proxyDirectory = ctlDir + "/internal/proxy"
 var proxyControls = []Control{
 	{
 		"proxy-second-login", "a program logs in again through its proxy, and leaves the account",
-		[]Edit{{proxyDirectory + "/protocol.go", "return []byte(noOperation), 0, nil", "return line, 0, nil"}},
+		[]Edit{{proxyDirectory + "/protocol.go", "return []byte(noOpLine), 0, nil", "return line, 0, nil"}},
 		[]Test{{Dir: proxyDirectory, Name: "TestProgramCannotLogInAgain", WantMessage: "the node gets"}},
 	},
 	{
@@ -21,12 +21,12 @@ var proxyControls = []Control{
 	},
 	{
 		"proxy-client-name", "any certificate of the CA opens a proxy",
-		[]Edit{{proxyDirectory + "/listener.go", "if slices.Contains(listed, name) {", "if len(name) > 0 {"}},
+		[]Edit{{proxyDirectory + "/listener.go", "if slices.Contains(allowedNames, name) {", "if len(name) > 0 {"}},
 		[]Test{{Dir: proxyDirectory, Name: "TestClientNamesMatchExactly", WantMessage: "b.example.org"}},
 	},
 	{
 		"proxy-account", "a proxy leads to the rooms",
-		[]Edit{{proxyDirectory + "/login.go", "return checkAccount(n.facts.Account, c.account)", "return nil"}},
+		[]Edit{{proxyDirectory + "/login.go", "return checkAccount(n.facts.Account, cred.account)", "return nil"}},
 		[]Test{{Dir: proxyDirectory, Name: "TestProxyTrustsOnlyWhatANodeProves/rooms", WantMessage: "the node has received"}},
 	},
 	{
@@ -41,12 +41,12 @@ var proxyControls = []Control{
 	},
 	{
 		"proxy-interest-replicas", "an update through the proxy changes the replica count of an interest stream",
-		[]Edit{{proxyDirectory + "/replicas.go", "if isInterestUpdate(call) {", "if false {"}},
+		[]Edit{{proxyDirectory + "/replicas.go", "if isInterestUpdate(req) {", "if false {"}},
 		[]Test{{Dir: accountsDir, Name: "TestInterestStreamKeepsItsReplicas", WantMessage: "after asking for 0 replicas"}},
 	},
 	{
 		"proxy-unread-update", "a large update, or one without a reply subject, bypasses the rule for interest streams",
-		[]Edit{{proxyDirectory + "/from_program.go", "(call.isUpdate && s.raiser != nil) || ", ""}},
+		[]Edit{{proxyDirectory + "/from_program.go", "(req.isUpdate && s.raiser != nil) ||", ""}},
 		[]Test{{Dir: proxyDirectory, Name: "TestInterestUpdateKeepsReplicas/unusual_requests", WantMessage: "unibus proxy probe"}},
 	},
 	{
@@ -56,7 +56,7 @@ var proxyControls = []Control{
 	},
 	{
 		"proxy-node-certificate", "a proxy sends its login to anybody",
-		[]Edit{{proxyDirectory + "/node_conn.go", "RootCAs: c.roots,", "InsecureSkipVerify: true,"}},
+		[]Edit{{proxyDirectory + "/node_conn.go", "RootCAs: cred.roots,", "InsecureSkipVerify: true,"}},
 		[]Test{{Dir: proxyDirectory, Name: "TestProxyTrustsOnlyWhatANodeProves/foreign_certificate", WantMessage: "the node has received"}},
 	},
 }

@@ -55,12 +55,12 @@ var queueControls = []Control{
 	},
 	{
 		"cleanup-of-one-queue", "a job room removes a job that another queue has not finished",
-		[]Edit{{queuesDir + "/cleanup.go", "if !q.finished.has(seq) {", "if !q.finished.has(seq) && !isTaken {"}},
+		[]Edit{{queuesDir + "/cleanup.go", "if !q.finished.has(seq) {", "if !q.finished.has(seq) && !isSelected {"}},
 		[]Test{{Dir: "test/queues", Name: "TestJobRooms/finished_in_every_queue", WantMessage: "although a queue has finished none"}},
 	},
 	{
 		"cleanup-of-untaken", "a job room removes a job whose queue does not exist yet",
-		[]Edit{{queuesDir + "/cleanup.go", "return isTaken || isNotice", "return isTaken || isNotice || true"}},
+		[]Edit{{queuesDir + "/cleanup.go", "return isSelected || isNotice", "return isSelected || isNotice || true"}},
 		[]Test{{Dir: queuesDir, Name: "TestIsRemovable"}},
 	},
 	{

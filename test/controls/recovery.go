@@ -9,7 +9,7 @@ var recoveryControls = []Control{
 	},
 	{
 		"recovery-outdated", "an old recovery file brings back a replaced key",
-		[]Edit{{"cli/unibusctl/internal/ops/recovery/nodes.go", `if 2*agreeing > len(all) {`, `if agreeing > 0 {`}},
+		[]Edit{{"cli/unibusctl/internal/ops/recovery/nodes.go", `if 2*agreeing > len(byNode) {`, `if agreeing > 0 {`}},
 		[]Test{{Dir: "cli/unibusctl/internal/ops/recovery", Name: "TestOutdatedFileIsRefused"}},
 	},
 	{
@@ -39,7 +39,7 @@ var recoveryControls = []Control{
 	},
 	{
 		"adopted-leaves", "a node plants a foreign certificate in the operator's directory",
-		[]Edit{{"cli/unibusctl/internal/ops/pki/adopt.go", `isMeant && isSignedByAny(pair.Cert, trusted)`, `isMeant`}},
+		[]Edit{{"cli/unibusctl/internal/ops/pki/adopt.go", `subjectMatches && isSignedByAny(pair.Cert, trusted)`, `subjectMatches`}},
 		[]Test{{Dir: "cli/unibusctl/internal/ops/pki", Name: "TestAdoptLeaves"}},
 	},
 	{

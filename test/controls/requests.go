@@ -59,13 +59,13 @@ var requests = []Control{
 	{
 		"presence-owners", "every member sees when the others are connected",
 		[]Edit{{
-			"services/membership/api/may.go", `forbidUnless(t.role == bus.Owner, "only an owner of the room may see who is connected")`, "nil",
+			"services/membership/api/may.go", `forbidUnless(t.callerRole == bus.Owner, "only an owner of the room may see who is connected")`, "nil",
 		}},
 		[]Test{{Dir: "services/membership/api", Name: "TestMay"}},
 	},
 	{
 		"absence-observed", "an outage makes every host absent, so that its handle can be taken",
-		[]Edit{{"services/membership/internal/presence/survey.go", `next.epoch != "" && next.epoch == previous.epoch && `, ""}},
+		[]Edit{{"services/membership/internal/presence/survey.go", `next.continuityID != "" && next.continuityID == previous.continuityID &&`, ""}},
 		[]Test{{Dir: "services/membership/internal/presence", Name: "TestAbsenceCountsOnlyObservedTime"}},
 	},
 	{

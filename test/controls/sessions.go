@@ -29,7 +29,7 @@ var sessionControls = []Control{
 	},
 	{
 		"last-lease-saved", "a restart of an auth service during a short loss of the quorum closes all old connections",
-		[]Edit{{lastLeaseDir + "/watch.go", "past := file.load()", "past := history{}"}},
+		[]Edit{{lastLeaseDir + "/watch.go", "leases := file.load()", "leases := history{}"}},
 		[]Test{{Dir: lastLeaseDir, Name: "TestOverdueOneTTLAfterTheLastLease"}},
 	},
 	{

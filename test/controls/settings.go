@@ -9,22 +9,22 @@ var settings = []Control{
 	},
 	{
 		"sso-provider-change", "a new issuer lets a revoked person sign in under a new name, and nobody is warned",
-		[]Edit{{"bus/change/sso.go", "access.MayChangeProvider(state, to); err != nil {", "access.MayChangeProvider(state, to); false {"}},
+		[]Edit{{"bus/change/sso.go", "access.MayChangeProvider(state, settings); err != nil {", "access.MayChangeProvider(state, settings); false {"}},
 		[]Test{{Dir: "bus/change", Name: "TestSetSSOWithAnotherIssuer"}},
 	},
 	{
 		"sso-previous-left-over", "a forgotten line hands people's accounts to the subjects of another provider",
-		[]Edit{{"bus/access/sso_providers.go", "if p.Same && slices.Contains(to.Previous, p) {", "if false {"}},
+		[]Edit{{"bus/access/sso_providers.go", "if p.Same && slices.Contains(proposed.Previous, p) {", "if false {"}},
 		[]Test{{Dir: "bus/access", Name: "TestPreviousProviderCannotBeForgottenOrInherited"}},
 	},
 	{
 		"sso-returning-user", "a revoked person of an earlier provider registers with the same subject or name",
-		[]Edit{{"bus/access/sso.go", "checkNewUser(s, sso.SSOSettings, t); err != nil {", "checkNewUser(s, sso.SSOSettings, t); false {"}},
+		[]Edit{{"bus/access/sso.go", "checkNewUser(s, sso.SSOSettings, token); err != nil {", "checkNewUser(s, sso.SSOSettings, token); false {"}},
 		[]Test{{Dir: "bus/access", Name: "TestRestrictedUserCannotRegisterAtNewIssuer"}},
 	},
 	{
 		"sso-last-group", "whoever leaves their last group keeps all rooms",
-		[]Edit{{"bus/access/sso_providers.go", "return lacking < maxUsersWithoutClaim(active)", "return lacking < 0*active"}},
+		[]Edit{{"bus/access/sso_providers.go", "return withoutGroups < maxUsersWithoutClaim(active)", "return withoutGroups < 0*active"}},
 		[]Test{{Dir: "bus/access", Name: "TestTokenWithoutClaim"}},
 	},
 	{
@@ -34,7 +34,7 @@ var settings = []Control{
 	},
 	{
 		"sso-missing-claim-order", "tokens without the claim that arrive together empty all rooms",
-		[]Edit{{"bus/change/sso.go", "if t.Groups != nil {", "if true {"}},
+		[]Edit{{"bus/change/sso.go", "if token.Groups != nil {", "if true {"}},
 		[]Test{{Dir: "bus/change", Name: "TestTokenWithoutClaimWritesTheUserFirst"}},
 	},
 	{
@@ -44,25 +44,25 @@ var settings = []Control{
 	},
 	{
 		"empty-value", "an unset variable in an access file gives access without an end",
-		[]Edit{{"cli/unibusctl/internal/access/file.go", `blank := value.Kind == yaml.ScalarNode &&`, `blank := false &&`}},
+		[]Edit{{"cli/unibusctl/internal/access/file.go", `isBlank := value.Kind == yaml.ScalarNode &&`, `isBlank := false &&`}},
 		[]Test{{Dir: "cli/unibusctl/internal/access", Name: "TestEmptyFilesAndValuesAreRefused"}},
 	},
 	{
 		"empty-flag", "an unset variable in a script gives access without an end",
 		[]Edit{
-			{"cli/unibusctl/internal/cmd/accesscmd/invite.go", "cmdutil.ParseInto(&i.Access, bus.ParseSeconds)", "cmdutil.SkipIfEmpty(cmdutil.ParseInto(&i.Access, bus.ParseSeconds))"},
+			{"cli/unibusctl/internal/cmd/accesscmd/invite.go", "cmdutil.ParseInto(&invite.Access, bus.ParseSeconds)", "cmdutil.SkipIfEmpty(cmdutil.ParseInto(&invite.Access, bus.ParseSeconds))"},
 			{"cli/unibusctl/internal/cmd/roomcmd/hook.go", "cmdutil.ParseIntoNew(&o.expires, a.ParseDeadlineOrNever)", "cmdutil.SkipIfEmpty(cmdutil.ParseIntoNew(&o.expires, a.ParseDeadlineOrNever))"},
 		},
 		[]Test{{Dir: "cli/unibusctl", Name: "TestScripts"}},
 	},
 	{
 		"export-grant-to", "apply --check does not notice that a room lets the members of another one in",
-		[]Edit{{"cli/unibusctl/internal/access/plan.go", "\tp.planGrantTo()\n", ""}},
+		[]Edit{{"cli/unibusctl/internal/access/plan.go", "p.planGrantTo()", ""}},
 		[]Test{{Dir: "cli/unibusctl/internal/access", Name: "TestExportNoticesNewGrantTo"}},
 	},
 	{
 		"plan-group-role", "a plan calls a former admin a member, although a group makes them an auditor",
-		[]Edit{{"cli/unibusctl/internal/access/plan_users.go", "followGroupRole(&u.User, *cmp.Or(u.newSSO, &p.SSO))", "_ = cmp.Or(u.newSSO, &p.SSO)"}},
+		[]Edit{{"cli/unibusctl/internal/access/plan_users.go", "applyGroupRole(&u.User, *cmp.Or(u.newSSO, &p.SSO))", "_ = cmp.Or(u.newSSO, &p.SSO)"}},
 		[]Test{{Dir: "cli/unibusctl/internal/access", Name: "TestPlanOfAFormerAdminInAGroupOfAuditors"}},
 	},
 }

@@ -19,7 +19,7 @@ var shareControls = []Control{
 	},
 	{
 		"share-with-its-account", "a share arrives with its account in one reload, and loses messages without an error",
-		[]Edit{{ctlDir + "/internal/ops/inventory/shares.go", "if !isEverywhere(side) {", "if false && !isEverywhere(side) {"}},
+		[]Edit{{ctlDir + "/internal/ops/inventory/shares.go", "if !isOnAllServers(account) {", "if false && !isOnAllServers(account) {"}},
 		[]Test{{Dir: ctlDir + "/internal/ops/lint", Name: "TestShareNeedsItsAccountsFirst"}},
 	},
 	{
@@ -29,7 +29,7 @@ var shareControls = []Control{
 	},
 	{
 		"shared-consumer-position", "after a restore, a mirror behind a share skips the messages that came during the backup",
-		[]Edit{{ctlDir + "/internal/data/backup/account_shares.go", "early = append(early, earlyConsumer{s, info})", "_ = info"}},
+		[]Edit{{ctlDir + "/internal/data/backup/account_shares.go", "early = append(early, earlyConsumer{share, info})", "_ = info"}},
 		[]Test{{Dir: "test/accounts", Name: "TestSharedCopiesAmidABackup", WantMessage: "COPY has the orders"}},
 	},
 	{
@@ -39,7 +39,7 @@ var shareControls = []Control{
 	},
 	{
 		"share-indirect", "a third account reads the requests to a shared service, and nothing warns",
-		[]Edit{{"bus/app_account_share_indirect.go", "if hasBothForms &&", "if false && hasBothForms &&"}},
+		[]Edit{{"bus/app_account_share_indirect.go", "if hasRightKinds &&", "if false && hasRightKinds &&"}},
 		[]Test{{Dir: "bus", Name: "TestIndirectShares"}},
 	},
 }

@@ -19,7 +19,7 @@ var singleSignOn = []Control{
 	},
 	{
 		"sso-level", "a node of level 7 reads settings that it does not understand",
-		[]Edit{{"bus/change/sso.go", "checkSSOLevel(state, to, current.SSOSettings); err != nil {", "checkSSOLevel(state, to, current.SSOSettings); false {"}},
+		[]Edit{{"bus/change/sso.go", "checkSSOLevel(state, settings, current.SSOSettings); err != nil {", "checkSSOLevel(state, settings, current.SSOSettings); false {"}},
 		[]Test{{Dir: "bus/change", Name: "TestSetSSOWithSettingsOfLevel8"}},
 	},
 }

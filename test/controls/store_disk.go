@@ -6,7 +6,7 @@ const storeDiskDir = "services/membership/internal/storedisk"
 var storeDiskControls = []Control{
 	{
 		"disk-missing", "a node starts without its disk",
-		[]Edit{{storeDiskDir + "/records.go", `if was.Mount != "" && `, "if false && "}},
+		[]Edit{{storeDiskDir + "/records.go", `if recorded.Mount != "" &&`, "if false &&"}},
 		[]Test{{Dir: storeDiskDir, Name: "TestAdmitNeedsTheFormerMount"}},
 	},
 	{
@@ -16,7 +16,7 @@ var storeDiskControls = []Control{
 	},
 	{
 		"disk-exchange-repair", "the check moves files of an exchanged store",
-		[]Edit{{storeCheck + "/check.go", "if s.diskRefusal() != nil {", "if false {"}},
+		[]Edit{{storeCheck + "/check.go", "if s.diskProblem() != nil {", "if false {"}},
 		[]Test{{Dir: storeCheck, Name: "TestNothingIsRepairedAfterAnExchange"}},
 	},
 }

@@ -9,7 +9,7 @@ const (
 var streamCopyControls = []Control{
 	{
 		"copy-own-data", "a final run deletes a stream that a program has written to in unibus",
-		[]Edit{{streamCopyDir + "/plan.go", "return describeUse(p.record.Copy, p.here)\n", "return \"\"\n"}},
+		[]Edit{{streamCopyDir + "/plan.go", "return describeActivity(p.record.Copy, p.unibus)", `return ""`}},
 		[]Test{{Dir: streamCopyDir, Name: "TestDecide"}},
 	},
 	{
@@ -19,7 +19,7 @@ var streamCopyControls = []Control{
 	},
 	{
 		"copy-checksum", "a damaged message of the old cluster gets a valid checksum in unibus",
-		[]Edit{{streamCopyDir + "/blocks.go", "if !bytes.Equal(checksum.Sum(nil), body[end:]) {", "if false {"}},
+		[]Edit{{streamCopyDir + "/blocks.go", "if !bytes.Equal(checksum.Sum(nil), body[checksumStart:]) {", "if false {"}},
 		[]Test{{Dir: streamCopyDir, Name: "TestReadBlocks"}},
 	},
 	{

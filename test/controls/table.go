@@ -133,8 +133,8 @@ var core = []Control{
 	{
 		"fresh-reads", "a stale replica decides, even without a quorum",
 		[]Edit{
-			before("services/authcallout/callout/callout.go", "until, held := s.view.Lease()\n\tif !held {\n\t\treturn decision{",
-				`plain, err := s.view.(*lease.View).PlainAccess(req.User)
+			before("services/authcallout/callout/callout.go", "leaseExpiry, held := s.view.Lease()\n\tif !held {\n\t\treturn decision{",
+				`plain, err := s.view.(*lease.View).PlainAccess(identity.User)
 	return decision{plain, s.cfg.Now().Add(responseTTL), decide(plain, err, s.cfg.Now())}`),
 			{"services/authcallout/callout/callout.go", "if _, held := s.view.Lease(); !held {", "if false {"},
 			{"services/authcallout/process.go", "p.service.Leave()", ""},
@@ -160,12 +160,12 @@ var core = []Control{
 	},
 	{
 		"ack-wait", "a revoke returns while a service still admits the user",
-		[]Edit{before("bus/lease/holders.go", "out := hs.filter(func(h *holderState) bool {\n\t\t// A boot", "return nil")},
+		[]Edit{before("bus/lease/holders.go", "holders := hs.filter(func(h *holderState) bool {", "return nil")},
 		[]Test{{Dir: "test/access", Name: "TestLeaseFencingWaitsForSlowView", WantMessage: "after the revoke had returned"}},
 	},
 	{
 		"own-barrier", "a service trusts old data after somebody deleted and recreated a stream",
-		[]Edit{before("bus/lease/barriers.go", "if start, ok := b.inflight[token]; ok && b.provenAt", "b.provenAt = b.inflight[token].at")},
+		[]Edit{before("bus/lease/barriers.go", "if start, ok := b.inflight[token]; ok && b.confirmedAt", "b.confirmedAt = b.inflight[token].at")},
 		[]Test{{Dir: "bus/lease", Name: "TestPublishAckGrantsNoLease"}},
 	},
 	{
@@ -180,7 +180,7 @@ var core = []Control{
 	},
 	{
 		"stale-load", "a service reloads older data and admits a revoked user",
-		[]Edit{{"bus/lease/feed_apply.go", "d.lastSeq < v.data.lastSeq", "false"}},
+		[]Edit{{"bus/lease/feed_apply.go", "data.lastSeq < v.data.lastSeq", "false"}},
 		[]Test{{Dir: "bus/lease", Name: "TestLaggingReplicaIsNotInstalled"}},
 	},
 	{
@@ -195,13 +195,13 @@ var core = []Control{
 	},
 	{
 		"silent-feed", "one broken disk takes the lease from healthy services",
-		[]Edit{{"bus/lease/feed_watch.go", "len(stored) == 0 || f.reader.Buffered() > 0", "true"}},
+		[]Edit{{"bus/lease/feed_watch.go", "len(stored) == 0 || feed.reader.Buffered() > 0", "true"}},
 		[]Test{{Dir: "bus/lease", Name: "TestStalledFeedIsDetected"}},
 	},
 	{
 		"lease", "a service decides without a quorum, or after a pause",
 		[]Edit{
-			{"bus/lease/validity.go", "return !givenUp &&", "return true || !givenUp &&"},
+			{"bus/lease/validity.go", "return !isReleased &&", "return true || !isReleased &&"},
 			{"bus/lease/validity.go", "return start.Add(v.cfg.Lease), held", "return now.Add(v.cfg.Lease), held || true"},
 		},
 		[]Test{{Dir: "test/access", Name: "TestLeaseFencingWithoutQuorum", WantMessage: "after the quorum was lost"}, {Dir: "test/access", Name: "TestPartition", WantMessage: "after it was cut off, with a lease of"}},
@@ -223,7 +223,7 @@ var core = []Control{
 	},
 	{
 		"sso-fresh", "an old token, which a provider repeats for disabled accounts, counts as a sign-in",
-		[]Edit{{"services/membership/sso/sso.go", "now.Sub(made) > challengeTTL || ", ""}},
+		[]Edit{{"services/membership/sso/sso.go", "now.Sub(issuedAt) > challengeTTL ||", ""}},
 		[]Test{{Dir: "services/membership/sso", Name: "TestVerifyIDToken"}},
 	},
 	{
@@ -237,24 +237,24 @@ var core = []Control{
 	// Open connections
 	{
 		"kick", "a revoked user stays connected",
-		[]Edit{before("services/authcallout/callout/enforce.go", "e.notifyOtherUsers(c)", "e.afterUnlock = append(e.afterUnlock, func() { done(lease.Enforced{}) })\nreturn")},
+		[]Edit{before("services/authcallout/callout/enforce.go", "e.notifyOtherUsers(change)", "e.afterUnlock = append(e.afterUnlock, func() { done(lease.Enforced{}) })\nreturn")},
 		[]Test{{Dir: "test/access", Name: "TestEnforce/suspend_closes_connections", WantMessage: "is alive 1s after the change returned"}},
 	},
 	{
 		"wait-in-silence", "suspended users can send messages to each other",
-		[]Edit{before("services/authcallout/callout/mint.go", "return m.admitToAccount(c, req, a, sys.SuspendedAccount, perms, m.limitedLength(c), expires)",
+		[]Edit{before("services/authcallout/callout/mint.go", "return m.admitToAccount(authReq, identity, userAccess, sys.SuspendedAccount, perms, m.limitedSessionLength(authReq), expires)",
 			"perms = []byte(`\"pub\":{},\"sub\":{},\"subs\":-1,\"data\":-1,\"payload\":-1`)")},
 		[]Test{{Dir: "test/access", Name: "TestEnforce/suspend_closes_connections", WantMessage: "who waits publishes to"}},
 	},
 	{
 		"connect-recheck", "a user stays connected who logged in during the revoke",
-		[]Edit{{"services/authcallout/callout/enforce.go", `e.checkSome(c.owner, []*connection{c}, reason)`, ""}},
+		[]Edit{{"services/authcallout/callout/enforce.go", `e.checkSelectedConns(conn.owner, []*connection{conn}, reason)`, ""}},
 		// The sweep would close the connection too.
 		[]Test{{Dir: "test/access", Name: "TestEnforceRace", WantMessage: "connections live 1s after the revoke returned", AlsoWithout: "writer-sweep"}},
 	},
 	{
 		"untagged-session", "a session whose rights nobody can read keeps what its user has lost",
-		[]Edit{{"bus/access/session.go", "|| s.untaggedExceeds(session, a)", ""}},
+		[]Edit{{"bus/access/session.go", "|| s.untaggedExceeds(session, current)", ""}},
 		[]Test{{Dir: "bus/access", Name: "TestUnreadableTagsGrantNothing"}},
 	},
 	{
@@ -267,8 +267,8 @@ var core = []Control{
 	{
 		"sweep-first", "a server that returns from a network failure admits users before its old connections are checked",
 		[]Edit{
-			before("services/authcallout/callout/sweep.go", "isSwept := heldBefore &&", "return true"),
-			before("services/authcallout/callout/sweep.go", "_, isUnswept := e.unswept.Load(node)", "return true"),
+			before("services/authcallout/callout/sweep.go", "isSwept := hadLeaseBefore &&", "return true"),
+			before("services/authcallout/callout/sweep.go", "_, isUnswept := e.unsweptNodes.Load(node)", "return true"),
 		},
 		[]Test{
 			{Dir: "services/authcallout/callout", Name: "TestSweepLocalServerFailsWithoutList"},
@@ -282,7 +282,7 @@ var core = []Control{
 	},
 	{
 		"cap", "one member takes all connections",
-		[]Edit{{"services/authcallout/callout/enforce.go", "if u.limitCheckQueued ||", "if true || u.limitCheckQueued ||"}},
+		[]Edit{{"services/authcallout/callout/enforce.go", "if user.limitCheckQueued ||", "if true || user.limitCheckQueued ||"}},
 		[]Test{{Dir: "test/access", Name: "TestEnforce/connection_limit_closes_oldest", WantMessage: "60 are open"}},
 	},
 
@@ -310,16 +310,16 @@ var core = []Control{
 	{
 		"empty-permissions", "a user without rights may do everything, because NATS reads an empty list so",
 		[]Edit{
-			{"services/authcallout/callout/mint.go", "p.Pub.Deny = []string{\">\"}\n\t}", "}\n\tif len(a.Rooms) == 0 {\n\t\tp = jwt.Permissions{}\n\t}"},
-			{"services/authcallout/callout/mint.go", "if r.Empty() {", "if false && r.Empty() {"},
+			{"services/authcallout/callout/mint.go", "perms.Pub.Deny = []string{\">\"}\n\t}", "}\n\tif len(userAccess.Rooms) == 0 {\n\t\tperms = jwt.Permissions{}\n\t}"},
+			{"services/authcallout/callout/mint.go", "if direction.Empty() {", "if false && direction.Empty() {"},
 		},
 		[]Test{{Dir: "test/access", Name: "TestAccessMatrix", WantMessage: `nobody subscribes to ">": denied=false`}},
 	},
 	{
 		"no-reply-permissions", "members may publish outside their rooms",
 		[]Edit{
-			before("services/authcallout/callout/mint.go", "if len(p.Pub.Allow) == 0 {\n\t\tp.Pub.Deny", "p.Resp = &jwt.ResponsePermission{MaxMsgs: 1, Expires: 2 * time.Minute}"),
-			{"services/authcallout/callout/mint.go", "if p.Resp != nil {", "if false {"},
+			before("services/authcallout/callout/mint.go", "if len(perms.Pub.Allow) == 0 {\n\t\tperms.Pub.Deny", "perms.Resp = &jwt.ResponsePermission{MaxMsgs: 1, Expires: 2 * time.Minute}"),
+			{"services/authcallout/callout/mint.go", "if perms.Resp != nil {", "if false {"},
 		},
 		[]Test{{Dir: "test/access", Name: "TestAccessMatrix", WantMessage: `answering "room.secret.x.y": <nil>, want a denial`}},
 	},
@@ -330,7 +330,7 @@ var core = []Control{
 	},
 	{
 		"connect-pace", "one looping program delays all other logins",
-		[]Edit{before("services/authcallout/callout/ratelimit.go", "every := time.Second / time.Duration(c.limit.PerSecond)", "return true")},
+		[]Edit{before("services/authcallout/callout/ratelimit.go", "costPerConnect := time.Second / time.Duration(c.limit.PerSecond)", "return true")},
 		[]Test{
 			{Dir: "services/authcallout/callout", Name: "TestConnectRateLimit"},
 			{Dir: "test/api", Name: "TestThreats/reconnect_loop_is_rate_limited", WantMessage: "connects of a loop were answered"},
@@ -374,7 +374,7 @@ var core = []Control{
 	},
 	{
 		"own-run", "an attacker can resend a captured request to another node",
-		[]Edit{{"services/membership/api/auth.go", `if v.Run != "" &&`, `if false && v.Run != "" &&`}},
+		[]Edit{{"services/membership/api/auth.go", `if verified.Run != "" &&`, `if false && verified.Run != "" &&`}},
 		[]Test{{Dir: "test/api", Name: "TestThreats/T29_process_bound_replay_takes_effect_once", WantMessage: "to n2"}},
 	},
 	{
@@ -399,7 +399,7 @@ var core = []Control{
 	},
 	{
 		"revoke-person", "a thief who replaced the stolen key survives the revoke",
-		[]Edit{before("bus/access/persons.go", "included := true", "return lineage, nil")},
+		[]Edit{before("bus/access/persons.go", "covered := true", "return lineage, nil")},
 		[]Test{
 			{Dir: "bus/access", Name: "TestLineageSelectsKeysToRevoke"},
 			{Dir: "test/api", Name: "TestInsiders/T52_revoke_follows_rotated_key", WantMessage: "thief is admitted"},
@@ -412,7 +412,7 @@ var core = []Control{
 	},
 	{
 		"names-stay", "a newcomer takes the name of somebody else, and with it the roles that an access file gives to that name",
-		[]Edit{before("bus/change/handles.go", "for _, p := range c.owners {", "return nil")},
+		[]Edit{before("bus/change/handles.go", "for _, owner := range c.owners {", "return nil")},
 		[]Test{{Dir: "bus/change", Name: "TestHandleIsNeverReassigned"}},
 	},
 	{
@@ -427,7 +427,7 @@ var core = []Control{
 	},
 	{
 		"consent", "a member forces a colleague into rooms and so closes their connections",
-		[]Edit{{"bus/change/member_rules.go", ":= needsConsent && !state.Person(by)", ":= false && !state.Person(by)"}},
+		[]Edit{{"bus/change/member_rules.go", ":= needsConsent && !state.Person(callerKey)", ":= false && !state.Person(callerKey)"}},
 		[]Test{{Dir: "test/api", Name: "TestInsiders/T54_invitations_cannot_disconnect", WantMessage: "hears of no invitation"}},
 	},
 	{
@@ -442,14 +442,14 @@ var core = []Control{
 	},
 	{
 		"add-limit", "a member does the same to a user who accepts rooms in advance",
-		[]Edit{{"bus/change/consent.go", "if len(times) < maxAddsPerCaller {", "if true {"}},
+		[]Edit{{"bus/change/consent.go", "if len(addTimes) < maxAddsPerCaller {", "if true {"}},
 		[]Test{{Dir: "test/api", Name: "TestInsiders/T54_auto_accept_is_rate_limited", WantMessage: "far too often"}},
 	},
 
 	// Limits
 	{
 		"audit-folds", "a member pushes old entries out of the audit by repeating requests",
-		[]Edit{before("bus/audit/fold.go", "k := foldKey{", "return false")},
+		[]Edit{before("bus/audit/fold.go", "key := repeatKey{", "return false")},
 		[]Test{{Dir: "bus/audit", Name: "TestRepeatedEntriesAreFolded"}},
 	},
 	{
@@ -460,7 +460,7 @@ var core = []Control{
 	{
 		"places", "one user's slow requests block all others",
 		[]Edit{
-			{"services/membership/api/limits.go", "case s.perUser[k] >= s.maxPerUser:", "case false:"},
+			{"services/membership/api/limits.go", "case s.perUser[user] >= s.maxPerUser:", "case false:"},
 			{"services/membership/api/operation.go", "err = a.authorize(x.caller, act, x.caller.roomTarget(room, bus.UserKey{}))", "_ = room"},
 		},
 		[]Test{{Dir: "test/api", Name: "TestThreats/stalled_requests_block_nobody", WantMessage: "answered were"}},
@@ -475,19 +475,19 @@ var core = []Control{
 	},
 	{
 		"sender-share", "one member fills a room, and nobody else can write there",
-		[]Edit{{"services/membership/recorder/space.go", "young+s.current+size > retention.MaxBytes/senderShareDivisor", "false && young > 0"}},
+		[]Edit{{"services/membership/recorder/space.go", "stillRecent+s.current+size > retention.MaxBytes/senderShareDivisor", "false && stillRecent > 0"}},
 		[]Test{{Dir: "services/membership/recorder", Name: "TestSenderShareLimit"}},
 	},
 	{
 		"sender-rate", "one sender uses the full speed of the disks",
-		[]Edit{{"services/membership/recorder/space.go", "if !idle && !r.limiterFor(m.RateKey).allows(int(size), m.rateTokens(), now) {", "if false && idle {"}},
+		[]Edit{{"services/membership/recorder/space.go", "if !isUncontended && !r.limiterFor(m.RateKey).allows(int(size), m.rateTokens(), now) {", "if false && isUncontended {"}},
 		[]Test{{Dir: "services/membership/recorder", Name: "TestSenderRateLimit"}},
 	},
 	{
 		"reserve", "members fill a bucket, and then nobody can log in or be revoked",
 		[]Edit{
 			{"bus/change/quota.go", "case role == bus.Admin || exempt:", "case true:"},
-			{"services/membership/api/quota.go", "reserved+bytes > capacity*8/10", "false"},
+			{"services/membership/api/quota.go", "reserved+clusterBytes > capacity*8/10", "false"},
 		},
 		[]Test{
 			{Dir: "bus/change", Name: "TestBucketQuotaReservesSpaceForAdmins"},
@@ -509,7 +509,7 @@ var core = []Control{
 	},
 	{
 		"late-result", "a worker that was paused makes a dead letter of a job that another one has finished",
-		[]Edit{{"bus/client/queue_claim.go", "return standingLate, nil", "return standingOwn, nil"}},
+		[]Edit{{"bus/client/queue_claim.go", "return ownershipMaybeLost, nil", "return ownershipHeld, nil"}},
 		[]Test{{Dir: "test/queues", Name: "TestWorkers/late-results", WantMessage: "lost contact for too long"}},
 	},
 	{
@@ -538,7 +538,7 @@ var core = []Control{
 	{
 		"feed-repair", "subscribers lose messages when a node dies",
 		[]Edit{
-			{"bus/client/sequencer.go", "if needsFetch && retry == nil {", "if needsFetch && false {"},
+			{"bus/client/sequencer.go", "if needsFetch && retryTimer == nil {", "if needsFetch && false {"},
 			{"bus/client/sequencer.go", "case m.Seq == s.nextSeq:", "case true:"},
 		},
 		[]Test{{Dir: "test/rooms", Name: "TestDurableRoomsSurviveNodeFaults", WantMessage: "to hear all of"}},
@@ -550,12 +550,12 @@ var core = []Control{
 	},
 	{
 		"blob-limits", "one room takes the space for all files",
-		[]Edit{before("bus/files/upload.go", "case len(blobs) > min(l.Count, bus.MaxBlobCount):", "case true:")},
+		[]Edit{before("bus/files/upload.go", "case len(blobs) > min(limits.Count, bus.MaxBlobCount):", "case true:")},
 		[]Test{{Dir: "test/rooms", Name: "TestBlobs/room_file_limits_hold", WantMessage: "files of"}},
 	},
 	{
 		"blob-reserve", "no file can be deleted from a full store",
-		[]Edit{{"bus/files/reservation.go", "int64(i.State.Bytes) + size + reservedBytes", "int64(0)"}},
+		[]Edit{{"bus/files/reservation.go", "int64(info.State.Bytes) + size + headroomBytes", "int64(0)"}},
 		[]Test{{Dir: "test/rooms", Name: "TestBlobs/full_store_allows_deletes", WantMessage: "nobody was refused"}},
 	},
 	{
@@ -582,7 +582,7 @@ var core = []Control{
 	{
 		"hidden-messages", "a hidden password stays readable",
 		[]Edit{
-			{"services/membership/recorder/history.go", "return rec.Hidden.Has(m.Seq)", "return false"},
+			{"services/membership/recorder/history.go", "return record.Hidden.Has(m.Seq)", "return false"},
 			{"bus/history/history.go", "err = s.SecureDeleteMsg(ctx, seq)", ""},
 		},
 		[]Test{{Dir: "test/rooms", Name: "TestRooms/deleted_message_is_not_delivered", WantMessage: "messages, and calls"}},
@@ -609,16 +609,16 @@ var core = []Control{
 	},
 	{
 		"line-binding", "a load balancer that ends TLS stores messages in the name of all who pass",
-		[]Edit{{"services/membership/api/publish_stream.go", "return err == nil && subtle.ConstantTimeCompare([]byte(ours), []byte(binding)) == 1", "return err == nil && subtle.ConstantTimeCompare([]byte(ours), []byte(ours)) == 1"}},
+		[]Edit{{"services/membership/api/publish_stream.go", "return err == nil && subtle.ConstantTimeCompare([]byte(expected), []byte(binding)) == 1", "return err == nil && subtle.ConstantTimeCompare([]byte(expected), []byte(expected)) == 1"}},
 		[]Test{{Dir: "services/membership/api", Name: "TestPublishStreamIsBoundToTLSConnection"}},
 	},
 	{
 		"hook-speaks-only", "a hook connects, signs requests and joins rooms like a user",
 		[]Edit{
 			{"bus/access/rights.go", "case !a.User.Kind().MayConnect():", "case false:"},
-			{"bus/change/rooms.go", "if !u.Kind().MayJoinRooms() {", "if false {"},
+			{"bus/change/rooms.go", "if !user.Kind().MayJoinRooms() {", "if false {"},
 			{"bus/change/users.go", "case !u.Kind().MayBeChanged():", "case false:"},
-			{"bus/access/rights.go", "h := e.user.Hook; h != nil", "h := e.user.Hook; false"},
+			{"bus/access/rights.go", "hook := e.user.Hook; hook != nil", "hook := e.user.Hook; false"},
 		},
 		[]Test{
 			{Dir: "bus/change", Name: "TestHookCanOnlyWriteToItsRoom"},
@@ -635,7 +635,7 @@ var core = []Control{
 	},
 	{
 		"hook-reader", "a program goes on reading a room that whoever set it up has lost",
-		[]Edit{{"bus/access/hooks.go", "&& creatorStayedMember(s, a.User.Hook.Room, secret)", ""}},
+		[]Edit{{"bus/access/hooks.go", "&& creatorStayedMember(s, hookAccess.User.Hook.Room, secret)", ""}},
 		[]Test{
 			{Dir: "bus/change", Name: "TestReadTokenRequiresContinuousMembership"},
 			{Dir: "test/api", Name: "TestHooks/read_token_only_reads", WantMessage: "reads after"},
@@ -643,14 +643,14 @@ var core = []Control{
 	},
 	{
 		"audit-file", "lines that nobody has written are taken for a part of an exported audit",
-		[]Edit{{"bus/audit/file.go", "if b.Seq < v.coveredBelow && !c.broken {", "if false {"}},
+		[]Edit{{"bus/audit/file.go", "if uncovered.Seq < v.coveredBelow && !c.contradicted {", "if false {"}},
 		[]Test{{Dir: "bus/audit", Name: "TestFileDetectsForgedBlock"}},
 	},
 
 	// Operation
 	{
 		"ca-overlap", "a certificate rotation locks out clients or routes",
-		[]Edit{before("cli/unibusctl/internal/ops/pki/rotate.go", "for _, s := range states {\n\t\tif why := s.distrustReason(", "return nil")},
+		[]Edit{before("cli/unibusctl/internal/ops/pki/rotate.go", "for _, s := range nodes {\n\t\tif why := s.distrustReason(", "return nil")},
 		[]Test{{Dir: "cli/unibusctl/internal/ops/pki", Name: "TestOverlap"}, {Dir: "test/nodes", Name: "TestAuthorities", WantMessage: `exit 0, want 1 and "n2 does not trust`}},
 	},
 	{
@@ -665,7 +665,7 @@ var core = []Control{
 	},
 	{
 		"deploy-look", "a deployment starts although a node has no space or is the wrong machine",
-		[]Edit{before("cli/unibusctl/internal/ops/deploy/deploy.go", "machines := map[string]string{}", "return nil")},
+		[]Edit{before("cli/unibusctl/internal/ops/deploy/deploy.go", "nodeByMachineID := map[string]string{}", "return nil")},
 		[]Test{{Dir: "cli/unibusctl/internal/ops/deploy", Name: "TestDeployFit"}},
 	},
 	{
@@ -680,12 +680,12 @@ var core = []Control{
 	},
 	{
 		"apply-not-done", "a share is reported as ended while a node still has it",
-		[]Edit{{"cli/unibusctl/internal/ops/rollout/apply_plan.go", "case len(lacking) > 0:", "case false:"}},
+		[]Edit{{"cli/unibusctl/internal/ops/rollout/apply_plan.go", "case len(harmfulChanges) > 0:", "case false:"}},
 		[]Test{{Dir: "cli/unibusctl/internal/ops/rollout", Name: "TestEndOfAccessIsNotDoneWithANodeDown", WantMessage: "is reported as done"}},
 	},
 	{
 		"deploy-level", "the nodes get programs that cannot read their data",
-		[]Edit{{"cli/unibusctl/internal/ops/deploy/level.go", "if programs[program] < cluster {", "if false {"}},
+		[]Edit{{"cli/unibusctl/internal/ops/deploy/level.go", "if programs[program] < clusterLevel {", "if false {"}},
 		[]Test{{Dir: "cli/unibusctl/internal/ops/deploy", Name: "TestCheckLevel", WantMessage: "programs of level 9 at level 10"}},
 	},
 	{
@@ -705,7 +705,7 @@ var core = []Control{
 	},
 	{
 		"rollout-gate", "a rollout stops a node while another one is down",
-		[]Edit{before("cli/unibusctl/internal/ops/rollout/gate.go", "_, err := g.waitForGate(ctx, except)", "return nil")},
+		[]Edit{before("cli/unibusctl/internal/ops/rollout/gate.go", "_, err := g.waitForGate(ctx, exceptNode)", "return nil")},
 		[]Test{{Dir: "test/nodes", Name: "TestGate/a_node_that_does_not_come_back", WantMessage: `exit 0, want 3 and "n3 is not ready"`}},
 	},
 	{
@@ -746,7 +746,7 @@ var core = []Control{
 	},
 	{
 		"one-node-leaves", "two faulty nodes leave service at the same moment",
-		[]Edit{{"services/membership/node/decision.go", "case p.Grant != i.node:", "case false:"}},
+		[]Edit{{"services/membership/node/decision.go", "case p.Grant != in.node:", "case false:"}},
 		[]Test{{Dir: "services/membership/node", Name: "TestAtMostOneNodeLeavesService"}},
 	},
 
@@ -766,12 +766,12 @@ var core = []Control{
 	},
 	{
 		"payload-of-one-replica", "a backup takes a room's message from the one replica that differs",
-		[]Edit{{"bus/replica/payloads.go", "if !sameMessage(src.head, headers) {", "if false && !sameMessage(src.head, headers) {"}},
+		[]Edit{{"bus/replica/payloads.go", "if !sameMessage(src.head, expected) {", "if false && !sameMessage(src.head, expected) {"}},
 		[]Test{{Dir: "bus/replica", Name: "TestPayloadIsSharedOnlyIfHeadersAgree"}},
 	},
 	{
 		"replicas-differ", "nobody notices a damaged disk, and a refill spreads the damage",
-		[]Edit{{"bus/replica/read.go", "if len(found[f]) < maxSequences {", "if false {"}},
+		[]Edit{{"bus/replica/read.go", "if len(findings[f]) < maxSequences {", "if false {"}},
 		[]Test{{Dir: "bus/replica", Name: "TestMergeFindsDamagedReplica"}},
 	},
 	{
@@ -786,12 +786,12 @@ var core = []Control{
 	},
 	{
 		"lost-room", "a deleted room comes back empty, and nobody hears of it",
-		[]Edit{{"bus/history/history.go", "return !had && now.Sub(known) < newRoomGracePeriod", "return !had || true"}},
+		[]Edit{{"bus/history/history.go", "return !hadStream && now.Sub(firstStoredAt) < newRoomGracePeriod", "return !hadStream || true"}},
 		[]Test{{Dir: "bus/history", Name: "TestMayCreateStream"}},
 	},
 	{
 		"restart-first", "a repair deletes a stream that the restart of a server cures",
-		[]Edit{{"bus/rescue/repair.go", "&& up[node] >= since", "&& up[node] < 0"}},
+		[]Edit{{"bus/rescue/repair.go", "&& uptimes[node] >= minUptime", "&& uptimes[node] < 0"}},
 		[]Test{{Dir: "bus/rescue", Name: "TestRestartFirst"}},
 	},
 	{
@@ -799,8 +799,8 @@ var core = []Control{
 		[]Edit{
 			{"cli/unibusctl/internal/data/importer/plan.go", "p.state.User(u.Key); ok", "p.state.User(u.Key); ok && current.Status != bus.Revoked"},
 			{"cli/unibusctl/internal/data/importer/plan.go", "p.state.Room(r.ID); ok", "p.state.Room(r.ID); ok && current.Status == bus.RoomActive"},
-			{"cli/unibusctl/internal/data/importer/plan.go", "case known && current.Status == bus.Removed:", "case false:"},
-			{"cli/unibusctl/internal/data/importer/plan.go", "case status == bus.Revoked:", "case false && status == bus.Revoked:"},
+			{"cli/unibusctl/internal/data/importer/plan.go", "case hasRecord && current.Status == bus.Removed:", "case false:"},
+			{"cli/unibusctl/internal/data/importer/plan.go", "case userStatus == bus.Revoked:", "case false && userStatus == bus.Revoked:"},
 		},
 		[]Test{{Dir: "cli/unibusctl/internal/data/importer", Name: "TestImportTombstones"}},
 	},
@@ -811,7 +811,7 @@ var core = []Control{
 	},
 	{
 		"tombstones", "a restore gives a revoked user access again",
-		[]Edit{before("bus/rescue/restore.go", "case err != nil:\n\t\t\tp.skip(PartUsers, r.Key,", "case true:\np.writes[PartUsers][r.Key] = r")},
+		[]Edit{before("bus/rescue/restore.go", "case liveErr != nil:\n\t\t\tp.skip(PartUsers, r.Key,", "case true:\np.writes[PartUsers][r.Key] = r")},
 		[]Test{{Dir: "bus/rescue", Name: "TestRestoreTombstonesWin"}},
 	},
 	{
@@ -837,25 +837,25 @@ var core = []Control{
 	{
 		"room-pin", "the servers do the same to a program after its restart, or call the room unencrypted",
 		[]Edit{
-			{"bus/client/room_keys.go", "known = t.Rooms[r.id]", "_ = t.Rooms[r.id]"},
-			{"bus/client/room_keys.go", "was := t.Rooms[r.id]", "was := TrustedRoom{}"},
-			{"bus/client/encrypt.go", "if reported || k == nil {", "if true {"},
+			{"bus/client/room_keys.go", "trusted = t.Rooms[r.roomID]", "_ = t.Rooms[r.roomID]"},
+			{"bus/client/room_keys.go", "stored := t.Rooms[r.roomID]", "stored := TrustedRoom{}"},
+			{"bus/client/encrypt.go", "if serversSayEncrypted || k == nil {", "if true {"},
 		},
 		[]Test{{Dir: "bus/client", Name: "TestKeysDetectRollback"}, {Dir: "bus/client", Name: "TestKeysDetectPlaintextDowngrade"}},
 	},
 	{
 		"admit-by-owner", "the servers name a stranger as a member, who then gets the next key",
-		[]Edit{before("bus/client/rekey.go", "for _, m := range before.Members", "for user, role := range listedRoles {\nroles[user] = role\n}")},
+		[]Edit{before("bus/client/rekey.go", "for _, m := range current.Members", "for user, role := range serverRoles {\nroles[user] = role\n}")},
 		[]Test{{Dir: "bus/client", Name: "TestKeysServerCannotAddMembers"}},
 	},
 	{
 		"admission-once", "the servers bring back a member whom an owner removed",
-		[]Edit{{"bus/seal/admission.go", "r.Member(user); in {", "r.Member(user); false && in {"}},
+		[]Edit{{"bus/seal/admission.go", "roster.Member(user); isMember {", "roster.Member(user); false && isMember {"}},
 		[]Test{{Dir: "bus/seal", Name: "TestAdmission"}},
 	},
 	{
 		"keys-in-use", "keys are removed that a stored message or file still needs",
-		[]Edit{{"bus/roomkeys/forget.go", "if !stored.At.IsZero() && stored.At.Before(since) {", "if false {"}},
+		[]Edit{{"bus/roomkeys/forget.go", "if !oldest.At.IsZero() && oldest.At.Before(cutoff) {", "if false {"}},
 		[]Test{{Dir: "bus/roomkeys", Name: "TestFirstNeededEpoch"}},
 	},
 	{
@@ -871,7 +871,7 @@ var core = []Control{
 	{
 		"message-sender", "a member writes in another member's name",
 		[]Edit{
-			{"bus/seal/message.go", "case ok && known.verify(signed, len(path) > 1):", "case ok || known.verify(signed, true):"},
+			{"bus/seal/message.go", "case hasPath && cache.verify(batchSignature, len(path) > 1):", "case hasPath || cache.verify(batchSignature, true):"},
 			{"bus/seal/message.go", "case ed25519.Verify(sender[:], ", "case true || ed25519.Verify(sender[:], "},
 			{"bus/seal/file.go", "if !ed25519.Verify(o.file.Sender[:],", "if false && !ed25519.Verify(o.file.Sender[:],"},
 		},
@@ -879,12 +879,12 @@ var core = []Control{
 	},
 	{
 		"key-questions", "a member names unknown keys until a reader drops what others say",
-		[]Edit{{"bus/client/key_lookup.go", "if epoch <= r.newest().Epoch {", "if true {"}},
+		[]Edit{{"bus/client/key_lookup.go", "if epoch <= r.newestRoster().Epoch {", "if true {"}},
 		[]Test{{Dir: "bus/client", Name: "TestUnknownEpochsDoNotBlockOtherSenders"}},
 	},
 	{
 		"replay", "the servers repeat old messages",
-		[]Edit{before("bus/seal/tracker.go", "t.mu.Lock()\n\tdefer t.mu.Unlock()\n\ts := t.senders[sender]", "return Order{}, nil")},
+		[]Edit{before("bus/seal/tracker.go", "t.mu.Lock()\n\tdefer t.mu.Unlock()\n\n\tsessions := t.senders[sender]", "return Order{}, nil")},
 		[]Test{{Dir: "bus/seal", Name: "TestTracker"}, {Dir: "bus/client", Name: "TestKeysRejectReplayedMessages"}},
 	},
 }

@@ -39,17 +39,17 @@ var topics = []Control{
 	},
 	{
 		"topics-keep-grant-to", "limiting a member lets them keep a room after leaving the one that let them in",
-		[]Edit{{"bus/change/member_rules.go", "case g.restatesTerm(old):", "case false:"}},
+		[]Edit{{"bus/change/member_rules.go", "case grant.repeatsExpiry(old):", "case false:"}},
 		accessCase("limits:_grant_to_still_ends"),
 	},
 	{
 		"topics-keep-group", "limiting a member of a single sign-on group makes them permanent",
-		[]Edit{{"bus/change/member_rules.go", "case g.limitsGroupMember(old):", "case false:"}},
+		[]Edit{{"bus/change/member_rules.go", "case grant.onlyLimitsGroupMemberTopics(old):", "case false:"}},
 		accessCase("limits:_group_still_ends"),
 	},
 	{
 		"apply-host-key", "apply gives the rooms of a host to whoever reclaims its handle",
-		[]Edit{{"cli/unibusctl/internal/access/plan_users.go", `needsKey := have.Invite != "" ||`, "needsKey := false ||"}},
+		[]Edit{{"cli/unibusctl/internal/access/plan_users.go", `needsKey := existing.Invite != "" ||`, "needsKey := false ||"}},
 		[]Test{{Dir: "cli/unibusctl/internal/access", Name: "TestPlanOfReturningMembers"}},
 	},
 	{

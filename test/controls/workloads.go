@@ -31,7 +31,7 @@ var workloadControls = []Control{
 	},
 	{
 		"workload-signature", "an altered or unsigned token logs in",
-		[]Edit{{workloadDecide, "_, err = t.signed.Verify(public)", "_ = public"}},
+		[]Edit{{workloadDecide, "_, err = t.signed.Verify(publicKey)", "_ = publicKey"}},
 		decidesTokens,
 	},
 	{
@@ -41,7 +41,7 @@ var workloadControls = []Control{
 	},
 	{
 		"workload-claims", "a token of another branch logs in",
-		[]Edit{{workloadDecide, "if len(differences) > 0 || !v.IsOwn {", "if !v.IsOwn {"}},
+		[]Edit{{workloadDecide, "if len(differences) > 0 || !v.IsFromOwner {", "if !v.IsFromOwner {"}},
 		decidesTokens,
 	},
 	{
@@ -61,7 +61,7 @@ var workloadControls = []Control{
 	},
 	{
 		"workload-platform-subject", "a rule for GitHub rests on a name, as one for Forgejo may",
-		[]Edit{{"bus/workload_platforms.go", "p.subject != subjectRefused && ", ""}},
+		[]Edit{{"bus/workload_platforms.go", "p.subjectPolicy != subjectRejected &&", ""}},
 		[]Test{{Dir: "bus", Name: "TestRuleNamesItsOwner"}},
 	},
 	{
@@ -76,7 +76,7 @@ var workloadControls = []Control{
 	},
 	{
 		"workload-future", "a token that is dated ahead outlasts a revoke",
-		[]Edit{{workloadDecide, "case t.issuedAt.After(latest) || t.notBefore.After(latest):", "case t.notBefore.After(latest):"}},
+		[]Edit{{workloadDecide, "case t.issuedAt.After(latestValidStart) || t.notBefore.After(latestValidStart):", "case t.notBefore.After(latestValidStart):"}},
 		decidesTokens,
 	},
 	{
@@ -91,7 +91,7 @@ var workloadControls = []Control{
 	},
 	{
 		"workload-live-rule", "tokens for a revoked login cause fetches, and their clients try for ever",
-		[]Edit{{workloadDecide, `v.Reason == UnknownKey && end != "" &&`, `false && end != "" &&`}},
+		[]Edit{{workloadDecide, `v.Reason == UnknownKey && endReason != "" &&`, `false && endReason != "" &&`}},
 		explainsTokens,
 	},
 	{
@@ -101,7 +101,7 @@ var workloadControls = []Control{
 	},
 	{
 		"workload-audit", "anybody fills the audit log under a machine's name",
-		[]Edit{{calloutDir + "/workload.go", "if v.IsOwn {", "if true {"}},
+		[]Edit{{calloutDir + "/workload.go", "if verdict.IsFromOwner {", "if true {"}},
 		identifiesTokens,
 	},
 	{
@@ -126,22 +126,22 @@ var workloadControls = []Control{
 	},
 	{
 		"workload-public-rule", "a rule admits whoever takes the name of a deleted repository",
-		[]Edit{{workloadChange, "cmp.Or(r.CheckFor(issuer.URL), ", "cmp.Or(issuer.Validate(), "}},
+		[]Edit{{workloadChange, "cmp.Or(rule.CheckFor(issuer.URL),", "cmp.Or(issuer.Validate(),"}},
 		keepsLogins,
 	},
 	{
 		"workload-old-token", "a token from before a revoke or a suspension works again",
-		[]Edit{{"bus/access/workloads.go", ".Before(u.OldestWorkloadToken(w)):", ".IsZero():"}},
+		[]Edit{{"bus/access/workloads.go", ".Before(u.OldestWorkloadToken(workload)):", ".IsZero():"}},
 		modelsWorkloads,
 	},
 	{
 		"workload-clock-ahead", "a token from just before a revoke works with a new login of that name",
-		[]Edit{{workloadChange, "w.NotBefore = latestIssueTime(old, w.NotBefore)", ""}},
+		[]Edit{{workloadChange, "login.NotBefore = latestIssueTime(old, login.NotBefore)", ""}},
 		refusesOldTokens,
 	},
 	{
 		"workload-stays-ended", "a later grant revives a workload login that nobody has named",
-		[]Edit{{"bus/change/login_tokens.go", "withEndedWorkloads(was, u.WithLoginTokens(tokens), now)", "u.WithLoginTokens(tokens)"}},
+		[]Edit{{"bus/change/login_tokens.go", "markEndedWorkloads(oldUser, newUser.WithLoginTokens(tokens), now)", "newUser.WithLoginTokens(tokens)"}},
 		modelsWorkloads,
 	},
 	{
@@ -156,7 +156,7 @@ var workloadControls = []Control{
 	},
 	{
 		"workload-delegation", "an admin with an expiry pastes keys with which they log in afterwards",
-		[]Edit{{"bus/change/issuers.go", "access.MayDelegate(state, by, access.Delegation{}); err != nil {", "error(nil); err != nil {"}},
+		[]Edit{{"bus/change/issuers.go", "access.MayDelegate(state, changedBy, access.Delegation{}); err != nil {", "error(nil); err != nil {"}},
 		[]Test{{Dir: "bus/change", Name: "TestTemporaryAdminSetsNoIssuer"}},
 	},
 	{

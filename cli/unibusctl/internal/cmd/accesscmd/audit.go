@@ -435,7 +435,7 @@ func runAuditExport(ctx context.Context, a *cmdutil.App, file, cursorFile string
 	return exporter.Follow(ctx, &a.Console, source, once)
 }
 
-// openJournal opens the destination of `audit export`: file, or stdout if file is "-". cursorFile stores the export's
+// openExporter opens the destination of `audit export`: file, or stdout if file is "-". cursorFile stores the export's
 // position, and is used only with stdout.
 func openExporter(ctx context.Context, a *cmdutil.App, file, cursorFile string) (*auditexport.Exporter, error) {
 	if file != "-" {
