@@ -41,7 +41,7 @@ var doubtControls = []Control{
 	},
 	{
 		"empty-start-old-order", "an order from before an outage discards replicas",
-		[]Edit{{storeCheck + "/doubt_repair.go", " && now.Sub(o.IssuedAt).Abs() < ResyncOrderTTL", ""}},
+		[]Edit{{storeCheck + "/resync_repair.go", " && now.Sub(o.IssuedAt).Abs() < ResyncOrderTTL", ""}},
 		[]Test{{Dir: storeCheck, Name: "TestOutdatedOrderLeavesNewReplica"}},
 	},
 	{
