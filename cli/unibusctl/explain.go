@@ -14,6 +14,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // explainTimeout limits the queries that find the cause of an error.
@@ -51,13 +52,13 @@ func explainError(ctx context.Context, a *cmdutil.App, err error) error {
 	case reason == bus.ReasonInvalidRoomID && len(a.Args) > 0 && roomSubjectPattern.MatchString(a.Args[0]):
 		room := roomSubjectPattern.FindStringSubmatch(a.Args[0])[1]
 		return bus.E(busErr.Code, "%s is a NATS subject, but this command expects a room name. Give the room's name, and set the topic with --topic",
-			term.Quote(a.Args[0])).
+			wording.Quote(a.Args[0])).
 			WithHint("%s --help; the room is %s", bus.ShellLiteral(a.Command), room)
 	case reason == bus.ReasonInvalidRoomID && isSubjectOfAccount(a):
 		return bus.E(busErr.Code, "%w", err).
 			WithHint("this command only works with rooms. For NATS subjects, set up the nats CLI: unibusctl account context --help")
 	case reason == bus.ReasonInvalidRoomID && a.Command == term.Program+" consumer delete" && len(a.Args) > 0 && strings.Contains(a.Args[0], "/"):
-		return bus.E(busErr.Code, "%s looks like a stream in an application account, but this command only deletes consumers of rooms", term.Quote(a.Args[0])).
+		return bus.E(busErr.Code, "%s looks like a stream in an application account, but this command only deletes consumers of rooms", wording.Quote(a.Args[0])).
 			WithHint("delete the consumer with the nats CLI. To set that up: unibusctl account context --help")
 	case reason == bus.ReasonRoomArchived && busErr.Hint == "":
 		return bus.E(busErr.Code, "%w", err).

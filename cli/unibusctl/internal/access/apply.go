@@ -14,6 +14,7 @@ import (
 	"unibus.internal/bus/admin"
 	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 const (
@@ -182,7 +183,7 @@ func (a *applier) converge(ctx context.Context, plan Plan) error {
 				return bus.E(bus.Conflict, "the cluster's state keeps changing during apply, so it still "+
 					"doesn't match the file").WithHint("unibusctl audit list")
 			}
-			a.Infof("after comparing the state with the file again, apply found more to do: %s", term.Pluralize(len(plan.Steps), "change"))
+			a.Infof("after comparing the state with the file again, apply found more to do: %s", wording.Pluralize(len(plan.Steps), "change"))
 		case !isWorthRetrying(err), attempt >= maxApplyAttempts, ctx.Err() != nil:
 			return err
 		default: // the next plan shows whether the last step was made
@@ -326,7 +327,7 @@ func (a *applier) recordNotes(p Plan) {
 // forOutput returns the wording of a note or step description that suits stdout. released is the original wording,
 // which pipes get. A terminal may get a newer one.
 func (a *applier) forOutput(released string) string {
-	return a.ForStdout(term.Text{Released: released, Reworded: a.reworded[released]})
+	return a.ForStdout(wording.Text{Released: released, Reworded: a.reworded[released]})
 }
 
 // appendNew appends to list the texts that it does not have yet, and returns only these new texts.
@@ -374,17 +375,17 @@ func (a *applier) printPlan(p Plan) error {
 	case len(p.Steps) == 0 && a.Check && p.ManualFixes > 0:
 		return bus.E(bus.Conflict, "the cluster differs from the file in %s. This command can't fix those differences, so you must "+
 			"fix them manually",
-			term.Pluralize(p.ManualFixes, "place")).
+			wording.Pluralize(p.ManualFixes, "place")).
 			WithHint("run the commands above, or correct the file")
 	case len(p.Steps) == 0:
 		return a.printNoChanges()
 	case a.Check && p.Obstacle != nil:
 		a.Infof("applying this file with --yes would be refused: %v", p.Obstacle)
-		return bus.E(bus.Conflict, "%s needed", term.CountAre(len(p.Steps), "change")).WithHint("%s", bus.ShellLiteral(p.Obstacle.Hint))
+		return bus.E(bus.Conflict, "%s needed", wording.CountAre(len(p.Steps), "change")).WithHint("%s", bus.ShellLiteral(p.Obstacle.Hint))
 	case a.Check && a.Prune:
-		return bus.E(bus.Conflict, "%s needed", term.CountAre(len(p.Steps), "change")).WithHint("unibusctl apply %s --prune --yes", a.Args)
+		return bus.E(bus.Conflict, "%s needed", wording.CountAre(len(p.Steps), "change")).WithHint("unibusctl apply %s --prune --yes", a.Args)
 	case a.Check:
-		return bus.E(bus.Conflict, "%s needed", term.CountAre(len(p.Steps), "change")).WithHint("unibusctl apply %s --yes", a.Args)
+		return bus.E(bus.Conflict, "%s needed", wording.CountAre(len(p.Steps), "change")).WithHint("unibusctl apply %s --yes", a.Args)
 	case p.Obstacle != nil:
 		a.Infof("nothing was changed, and --yes would be refused: %v", p.Obstacle)
 		if p.Obstacle.Code != bus.Forbidden { // the mistake is in the file, not in the caller's permissions
@@ -400,7 +401,7 @@ func (a *applier) printPlan(p Plan) error {
 // printNoChanges reports that the plan has no steps, and whether the cluster still differs from the file in some way.
 func (a *applier) printNoChanges() error {
 	if a.manualFixes > 0 {
-		line := term.Textf("nothing to change by apply, but the state differs from the file in %s", term.ReleasedCount(a.manualFixes, "place"))
+		line := wording.Textf("nothing to change by apply, but the state differs from the file in %s", wording.ReleasedCount(a.manualFixes, "place"))
 		return a.printLine("%s", a.ForStdout(line))
 	}
 	if a.awaitsInvitee { // part of the file concerns a user who was invited but hasn't joined
@@ -607,7 +608,7 @@ func (a *applier) reportFailure(err error) error {
 	if len(a.result.Steps) == 0 {
 		return err
 	}
-	a.Infof("%s made; repeat the command to continue", term.CountWere(len(a.result.Steps), "change"))
+	a.Infof("%s made; repeat the command to continue", wording.CountWere(len(a.result.Steps), "change"))
 	a.result.Applied = true
 	return errors.Join(err, a.printJSON())
 }

@@ -12,6 +12,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // This file makes the last comparison of a run. Nothing locks the cluster, so another run or an admin may have changed it between
@@ -82,7 +83,7 @@ func (a *applier) checkForConcurrentChanges(plan Plan) error {
 		return nil
 	}
 	return bus.E(bus.Conflict, "somebody else changed the cluster during apply, so it doesn't match the file. These changes are still needed: %s",
-		term.JoinFirst(conflicting, maxReportedMistakes, len(conflicting))).WithHint("unibusctl audit list")
+		wording.JoinFirst(conflicting, maxReportedMistakes, len(conflicting))).WithHint("unibusctl audit list")
 }
 
 // withdrawDuplicateInvites withdraws each invite that this run created after a concurrent run had created the same one.

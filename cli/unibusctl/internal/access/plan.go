@@ -14,7 +14,7 @@ import (
 	"unibus.internal/bus/admin"
 	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/grantcheck"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 const (
@@ -501,7 +501,7 @@ func (p *planner) requireStorageLevel(required stream.Level, feature string) boo
 }
 
 func (p *planner) addNote(format string, args ...any) {
-	note := term.Textf(format, args...)
+	note := wording.Textf(format, args...)
 	p.notes = append(p.notes, note.Released)
 	p.reworded[note.Released] = note.Reworded
 }

@@ -13,6 +13,7 @@ import (
 	"unibus.internal/bus/admin"
 	"unibus.internal/bus/hook"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // planHooks plans to create the webhooks that a room's entry lists and the cluster lacks, and with --prune to revoke
@@ -53,7 +54,7 @@ func (p *planner) planHooks(roomID bus.RoomID, want Room) {
 		case expiry != nil && !expiry.After(p.Now):
 			continue // already expired
 		case entry.Reads: // a read token, which apply cannot create
-			p.addManualFix("%s: %s", term.Reworded(
+			p.addManualFix("%s: %s", wording.Reworded(
 				"hook %s is a read token, which an owner of room %s must create",
 				"hook %s reads room %s, so an owner of the room makes it", name, roomID),
 				bus.Command("unibusctl hook create %s --name %s --read", roomID, name))
@@ -127,7 +128,7 @@ func (p *planner) compareHook(current bus.HookInfo, entry Hook, want bus.NewHook
 	}
 
 	if entry.Expires != "" && !sameExpiry(current.ExpiresAt, expiry) {
-		p.addManualFix("%s: %s", term.Reworded(
+		p.addManualFix("%s: %s", wording.Reworded(
 			"the expiry of hook %s of room %s changes only with a new secret",
 			"the end of hook %s of room %s changes with its secret", name, roomID),
 			bus.Command("unibusctl hook renew %s %s --expires %s", roomID, name, entry.Expires))
@@ -138,9 +139,9 @@ func (p *planner) compareHook(current bus.HookInfo, entry Hook, want bus.NewHook
 // already, the step only gives it a new secret.
 func (p *planner) planHookSecret(roomID bus.RoomID, request bus.NewHook, expiry *time.Time, exists bool) {
 	label := hookLabel(roomID, request.Name)
-	description := term.Reworded("create %s", "make %s", label) // the wording for terminals, and the older one that scripts rely on
+	description := wording.Reworded("create %s", "make %s", label) // the wording for terminals, and the older one that scripts rely on
 	if expiry != nil {
-		description = term.Textf("%s, until %s", description, expiry.Format(time.RFC3339))
+		description = wording.Textf("%s, until %s", description, expiry.Format(time.RFC3339))
 	}
 
 	plannedAt := time.Now()

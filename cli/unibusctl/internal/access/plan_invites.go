@@ -11,7 +11,7 @@ import (
 	"unibus.internal/bus"
 	rules "unibus.internal/bus/access"
 	"unibus.internal/bus/admin"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // accessAfterJoin returns how long an invited user's access lasts after joining, or 0 if u does not set expires_after.
@@ -142,12 +142,12 @@ func (p *planner) planInvite(username bus.Handle, want User) {
 	p.addInvitedAccounts(&invite)
 
 	// Reworded takes the wording for terminals, and then the older wording that scripts rely on.
-	description := term.Reworded("invite %s as %s", "invite %s, %s", username, invite.Role)
+	description := wording.Reworded("invite %s as %s", "invite %s, %s", username, invite.Role)
 	if invite.Until != nil {
-		description = term.Textf("%s until %s", description, invite.Until.Format(time.RFC3339))
+		description = wording.Textf("%s until %s", description, invite.Until.Format(time.RFC3339))
 	}
 	if invite.Access != 0 {
-		description = term.Textf("%s for %s", description, want.ExpiresAfter)
+		description = wording.Textf("%s for %s", description, want.ExpiresAfter)
 	}
 	if err := invite.Validate(); err != nil {
 		p.addProblem("%s: %v", username, err)

@@ -10,7 +10,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/admin"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // planRoom plans the steps that make one room match its entry in the file: the room itself, and its settings, members,
@@ -354,7 +354,7 @@ func (p *planner) planMember(room bus.RoomDetail, username bus.Handle, want memb
 	switch {
 	case want.until == nil: // there is none
 	case isOutranked:
-		p.addManualFix("%s: %s", term.Reworded(
+		p.addManualFix("%s: %s", wording.Reworded(
 			"%s is a permanent %s of room %s, which an expiry in the file does not change",
 			"%s is %s of room %s for good, which an end in the file does not change", username, current.permanentRole(), room.Room),
 			bus.Command("unibusctl room remove %s %s", room.Room, username))

@@ -12,6 +12,7 @@ import (
 	"unibus.internal/bus/admin"
 	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // planEndAccess adds a step that removes all of a user's access by calling do. verb names the action, such as
@@ -331,7 +332,7 @@ func (p *planner) planNewUser(username bus.Handle, key bus.UserKey, want User, e
 	switch err := bus.CheckReservedHandle(username, p.Caller == ""); {
 	case expiry != nil && !expiry.After(p.Now):
 		p.noAccess[username] = true // the access expired before the user joined
-		p.addNote("%s", term.Reworded(
+		p.addNote("%s", wording.Reworded(
 			"%s is not added: their access expired at %s",
 			"%s is not let in: their access ended at %s", username, expiry.Format(time.RFC3339)))
 	case err != nil:
@@ -345,9 +346,9 @@ func (p *planner) planNewUser(username bus.Handle, key bus.UserKey, want User, e
 			p.suggestRename(keyOwner, username, key))
 	default:
 		// The description has two wordings: one for terminals, and the released one that scripts rely on.
-		description := term.Reworded("add user %s as %s", "add %s, %s", username, want.Role)
+		description := wording.Reworded("add user %s as %s", "add %s, %s", username, want.Role)
 		if want.GenerateKey {
-			description = term.Textf("%s, with a key that nobody holds", description)
+			description = wording.Textf("%s, with a key that nobody holds", description)
 		}
 		p.addStep(phaseUsers, username, description.Released, "",
 			func(ctx context.Context, a admin.Admin) (bus.Change, error) {

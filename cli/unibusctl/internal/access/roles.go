@@ -4,7 +4,7 @@ import (
 	"cmp"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // mentionsAuditors reports whether f gives the role auditor to anybody.
@@ -44,13 +44,13 @@ func ownRole(u bus.UserInfo) bus.Role {
 }
 
 // describeRoleChange returns the description of the step that gives a user a role.
-func describeRoleChange(username bus.Handle, role bus.Role) term.Text {
+func describeRoleChange(username bus.Handle, role bus.Role) wording.Text {
 	switch role {
 	case bus.Auditor:
-		return term.Textf("make %s an auditor", username)
+		return wording.Textf("make %s an auditor", username)
 	case bus.Admin:
-		return term.Reworded("make %s an admin", "make %s a admin", username) // pipes keep the second wording, because scripts may match it
+		return wording.Reworded("make %s an admin", "make %s a admin", username) // pipes keep the second wording, because scripts may match it
 	default:
-		return term.Textf("make %s a %s", username, role)
+		return wording.Textf("make %s a %s", username, role)
 	}
 }

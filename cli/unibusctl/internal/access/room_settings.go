@@ -14,7 +14,7 @@ import (
 	"unibus.internal/bus/admin"
 	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/bytesize"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // This file exports and plans the settings of a room. accesstest.Fields lists those that a file must keep.
@@ -338,7 +338,7 @@ func (p *planner) mayGrantTo(room bus.RoomDetail, to bus.RoomID) bool {
 		p.addProblem("room %s: grant_to names the room itself", room.Room)
 	case !exists && isInFile: // the other room is created only when its invited owner has joined
 		p.awaitsInvitee = true
-		p.addNote("%s", term.Reworded( // Reworded takes the current text, and that of earlier releases
+		p.addNote("%s", wording.Reworded( // Reworded takes the current text, and that of earlier releases
 			"grant_to of room %s waits until room %s exists",
 			"grant_to of room %s waits until room %s is there", room.Room, to))
 	case other.Status != bus.RoomActive:

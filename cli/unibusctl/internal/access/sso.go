@@ -14,7 +14,7 @@ import (
 	rules "unibus.internal/bus/access"
 	"unibus.internal/bus/admin"
 	"unibus.internal/bus/stream"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // SSO is the single sign-on (OIDC) section. SSO users are not listed in the file; their groups determine their access.
@@ -239,7 +239,7 @@ func (p *planner) planSSO() {
 			switch {
 			case !exists && isInFile: // the file has the room, but the plan can't create it yet
 				p.awaitsInvitee = true
-				p.addNote("%s", term.Reworded(
+				p.addNote("%s", wording.Reworded(
 					"single sign-on is unchanged until room %s exists",
 					"the provider of accounts stays as it is until room %s is there", r.Room))
 				return
@@ -284,20 +284,20 @@ func (p *planner) planSSO() {
 	}
 
 	// Each description has two wordings: one for terminals, and the released one that scripts rely on.
-	description := term.Reworded(
+	description := wording.Reworded(
 		"enable single sign-on with %s",
 		"let people in by their accounts at %s", want.Issuer)
 	switch want.Issuer {
 	case "":
-		description = term.Reworded(
+		description = wording.Reworded(
 			"disable single sign-on",
 			"let nobody in by a company account any more")
 	case current.Issuer:
-		description = term.Reworded(
+		description = wording.Reworded(
 			"update the single sign-on settings",
 			"change what company accounts open, and for how long")
 		if isNewProvider {
-			description = term.Reworded(
+			description = wording.Reworded(
 				"enable single sign-on with %s, as client %s",
 				"let people in by their accounts at %s, as client %s", want.Issuer, want.Client)
 		}

@@ -7,7 +7,7 @@ import (
 	"slices"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // PreviousProvider records an earlier OIDC issuer and client, and whether it is the same provider as the current one.
@@ -106,5 +106,5 @@ func (p *planner) noteAffectedUsers(users []bus.UserInfo, current, want bus.SSOS
 // formatNameList joins names, and abbreviates a long list.
 func formatNameList(names []string) string {
 	const maxNames = 50
-	return term.JoinFirst(names, maxNames, len(names))
+	return wording.JoinFirst(names, maxNames, len(names))
 }

@@ -7,7 +7,7 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // DescribeWithdrawnKeys returns a sentence about the signing keys that an issuer of workload tokens loses if it gets
@@ -26,5 +26,5 @@ func DescribeWithdrawnKeys(current bus.IssuerInfo, next bus.IssuerSettings) stri
 	}
 
 	return fmt.Sprintf("tokens signed with key %s stop working for %s of issuer %s",
-		strings.Join(bus.IssuerKeyIDs(withdrawn), " or "), term.Pluralize(current.Logins, "workload login"), current.Name)
+		strings.Join(bus.IssuerKeyIDs(withdrawn), " or "), wording.Pluralize(current.Logins, "workload login"), current.Name)
 }

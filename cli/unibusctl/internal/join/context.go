@@ -12,6 +12,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // NATSContext is a context file of the stock nats CLI, with the field names of that
@@ -195,7 +196,7 @@ var nonAlphanumericPattern = regexp.MustCompile(`[^A-Za-z0-9]+`)
 // ParseContextName returns s if it is a valid name for a nats CLI context, and a usage error otherwise.
 func ParseContextName(s string) (string, error) {
 	if !contextNamePattern.MatchString(s) {
-		return "", term.Usagef("invalid context name %s: use only letters, digits, underscores and dashes", term.Quote(s))
+		return "", term.Usagef("invalid context name %s: use only letters, digits, underscores and dashes", wording.Quote(s))
 	}
 	return s, nil
 }

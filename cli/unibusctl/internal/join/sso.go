@@ -27,6 +27,7 @@ import (
 	"unibus.internal/bus/client"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // This file implements single sign-on (OIDC). The browser shows the provider's login page and is redirected to a
@@ -363,7 +364,7 @@ func (s *Session) SignIn(ctx context.Context, api *client.Client, auth Authoriza
 	}
 	if r.User.ExpiresAt != nil {
 		session.MarkRefreshed(s.Now(), *r.User.ExpiresAt)
-		s.Infof("access lasts until %s%s", term.FormatTime(r.User.ExpiresAt), refreshAdvice(auth.clientConfig, session))
+		s.Infof("access lasts until %s%s", wording.FormatTime(r.User.ExpiresAt), refreshAdvice(auth.clientConfig, session))
 	}
 	return r, session.Save(s.Profile.SignIn())
 }

@@ -6,7 +6,7 @@ import (
 	"sync"
 	"time"
 
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 const (
@@ -70,7 +70,7 @@ func (c *Counter) Add(ctx context.Context, bytes int64) {
 
 func (c *Counter) describe() string {
 	if c.Total < c.done {
-		return c.What + " " + term.FormatSize(c.done)
+		return c.What + " " + wording.FormatSize(c.done)
 	}
-	return fmt.Sprintf("%s %s of %s", c.What, term.FormatSize(c.done), term.FormatSize(c.Total))
+	return fmt.Sprintf("%s %s of %s", c.What, wording.FormatSize(c.done), wording.FormatSize(c.Total))
 }

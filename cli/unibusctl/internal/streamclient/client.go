@@ -12,7 +12,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 	"unibus.internal/internal/jsapi"
 	"unibus.internal/internal/wildcard"
 )
@@ -221,7 +221,7 @@ func parseDirectResponse(response *nats.Msg) (*Message, error) {
 	case err != nil && header.Get("Status") == "404":
 		return nil, nil
 	case err != nil:
-		return nil, bus.E(bus.Unavailable, "expected a message from the stream, but got the status %s", term.Quote(header.Get("Description")))
+		return nil, bus.E(bus.Unavailable, "expected a message from the stream, but got the status %s", wording.Quote(header.Get("Description")))
 	}
 
 	popHeader(nats.JSStream)

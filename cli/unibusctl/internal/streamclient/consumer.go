@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 	"unibus.internal/internal/jsapi"
 	"unibus.internal/internal/wildcard"
 )
@@ -68,7 +68,7 @@ func (c *Client) Inspect(ctx context.Context, name string, seq uint64) (*Consume
 // readConsumer fetches the state of the named consumer and its stream, without any message.
 func (c *Client) readConsumer(ctx context.Context, name string) (*Consumer, error) {
 	if !IsName(name) {
-		return nil, bus.E(bus.Invalid, "%s is not the name of a consumer", term.Quote(name))
+		return nil, bus.E(bus.Invalid, "%s is not the name of a consumer", wording.Quote(name))
 	}
 
 	var info jsapi.ConsumerInfo

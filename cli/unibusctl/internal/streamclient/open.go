@@ -9,7 +9,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // Connect opens a connection to an account, with inbox as the prefix for replies. It never reconnects.
@@ -29,7 +29,7 @@ func Open(
 	ctx context.Context, api *client.Client, account bus.AppAccount, stream string, connect func(inbox string) (*nats.Conn, error),
 ) (*Client, error) {
 	if !IsName(stream) {
-		return nil, bus.E(bus.Invalid, "%s is not a valid stream name", term.Quote(stream))
+		return nil, bus.E(bus.Invalid, "%s is not a valid stream name", wording.Quote(stream))
 	}
 
 	me, err := api.Me(ctx)

@@ -6,6 +6,8 @@ import (
 	"strings"
 
 	"github.com/urfave/cli/v2"
+
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // commandLine is a parsed command line. Only Syntax.parse creates a complete one.
@@ -132,11 +134,11 @@ func (l *commandLine) pasteErrorHint(words ...string) string {
 	for _, w := range words {
 		switch {
 		case l.restoreFlagHyphens(w) != "":
-			return ": " + Quote(w) + " begins with a typographic dash instead of two hyphens: " + l.restoreFlagHyphens(w)
+			return ": " + wording.Quote(w) + " begins with a typographic dash instead of two hyphens: " + l.restoreFlagHyphens(w)
 		case strings.ContainsAny(w, "\u201c\u201d\u201e\u2018\u2019\u201a\u00ab\u00bb"): // curly quotes and guillemets
-			return ": a shell takes only \" and ' for quotes, not those in " + Quote(w)
+			return ": a shell takes only \" and ' for quotes, not those in " + wording.Quote(w)
 		case strings.ContainsAny(w, "\u00a0\u202f\u2007\u200b\ufeff"): // no-break and zero-width spaces
-			return ": there is a space in " + Quote(w) + " that does not end a word: type it again"
+			return ": there is a space in " + wording.Quote(w) + " that does not end a word: type it again"
 		}
 	}
 	return ""
@@ -243,7 +245,7 @@ func (l *commandLine) validate() error {
 		if l.syntax.PositionalFlags[l.syntaxKey()] != nil {
 			hint = ""
 		}
-		return &UsageError{Problem: "unexpected argument " + Quote(l.args[0]) + cmp.Or(l.pasteErrorHint(l.args...), hint), Kind: ExtraArgument}
+		return &UsageError{Problem: "unexpected argument " + wording.Quote(l.args[0]) + cmp.Or(l.pasteErrorHint(l.args...), hint), Kind: ExtraArgument}
 	}
 
 	// ArgsUsage has one word per argument, and "..." allows any number.
@@ -254,7 +256,7 @@ func (l *commandLine) validate() error {
 			hint = ": put TEXT in quotes"
 			kind = UnquotedText
 		}
-		return &UsageError{Problem: "unexpected argument " + Quote(l.args[maxArgs]) + hint, Kind: kind}
+		return &UsageError{Problem: "unexpected argument " + wording.Quote(l.args[maxArgs]) + hint, Kind: kind}
 	}
 	return nil
 }

@@ -7,6 +7,8 @@ import (
 	"strings"
 
 	"github.com/urfave/cli/v2"
+
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // completionFlag is the flag with which the shell scripts ask for completions:
@@ -230,7 +232,7 @@ func (c *Console) CompletionCommand() *cli.Command {
 
 			script, ok := map[string]string{"bash": bashCompletion, "zsh": zshCompletion, "fish": fishCompletion}[arg[0]]
 			if !ok {
-				return Usagef("no completion script for shell %s: choose bash, zsh or fish", Quote(arg[0]))
+				return Usagef("no completion script for shell %s: choose bash, zsh or fish", wording.Quote(arg[0]))
 			}
 			return c.Out.print(script)
 		},

@@ -8,6 +8,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // The exit codes, which main.go explains.
@@ -29,7 +30,7 @@ var exitMeanings = map[int]string{
 
 // ErrNotConfirmed is wrapped by the error for a change that is stored, but that some node may not have applied yet.
 // Scripts look for its released wording on stderr.
-var ErrNotConfirmed = Reworded("saved, but not confirmed", "committed, not proven").Err()
+var ErrNotConfirmed = wording.Reworded("saved, but not confirmed", "committed, not proven").Err()
 
 // UsageError reports a command line that can't be run as written. Next is an optional hint, such as the correct
 // command.
@@ -73,12 +74,14 @@ type CheckResult struct {
 }
 
 // NewCheckResult returns the result for a status line that may have both a released and a current wording.
-func NewCheckResult(s Severity, line Text) CheckResult {
+func NewCheckResult(s Severity, line wording.Text) CheckResult {
 	return CheckResult{Code: int(s), Line: line.Released, Reworded: line.Reworded}
 }
 
 // Text returns the line in both wordings.
-func (r *CheckResult) Text() Text { return Text{Released: r.Line, Reworded: r.Reworded} }
+func (r *CheckResult) Text() wording.Text {
+	return wording.Text{Released: r.Line, Reworded: r.Reworded}
+}
 
 func (r *CheckResult) Error() string { return r.Line }
 

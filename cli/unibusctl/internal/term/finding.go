@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // Severity says how bad a finding is. Its number is the Nagios exit code.
@@ -46,13 +48,15 @@ type Finding struct {
 }
 
 // ProblemText returns the problem in both wordings.
-func (f Finding) ProblemText() Text { return Text{Released: f.Problem, Reworded: f.Reworded} }
+func (f Finding) ProblemText() wording.Text {
+	return wording.Text{Released: f.Problem, Reworded: f.Reworded}
+}
 
 // String returns the finding as one line, in the released wording that scripts rely on.
 func (f Finding) String() string { return f.Text().Released }
 
 // Text formats the finding as "FILE:LINE: SEVERITY: PROBLEM; fix: FIX". The severity is left out if it is critical.
-func (f Finding) Text() Text {
+func (f Finding) Text() wording.Text {
 	prefix := f.File
 	if f.Line > 0 {
 		prefix = fmt.Sprintf("%s:%d", f.File, f.Line)
@@ -60,7 +64,7 @@ func (f Finding) Text() Text {
 	if f.Severity != Critical {
 		prefix += ": " + f.Severity.String()
 	}
-	return Textf("%s: %s; fix: %s", prefix, f.ProblemText(), f.Fix)
+	return wording.Textf("%s: %s; fix: %s", prefix, f.ProblemText(), f.Fix)
 }
 
 // Findings is the result of one check.

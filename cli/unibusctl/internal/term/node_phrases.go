@@ -3,12 +3,14 @@ package term
 import (
 	"regexp"
 	"strings"
+
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // nodePhrases lists outdated phrases that nodes send, each followed by its current wording. Nodes may run any release,
 // so changing the source wouldn't fix what they send.
 //
-// Don't add to this list. Correct a message where it is created, with a [Text] if piped output must keep the old
+// Don't add to this list. Correct a message where it is created, with a [wording.Text] if piped output must keep the old
 // wording.
 var nodePhrases = []string{
 	"not proven: still waiting", "not confirmed: still waiting", // bus/lease/proof.go, bus/change/store.go
@@ -19,7 +21,7 @@ var nodePhrases = []string{
 
 var nodePhraseReplacer = strings.NewReplacer(nodePhrases...)
 
-// pluralAfterOne matches a count such as "1 files", which nodes write. unibusctl itself uses [Pluralize].
+// pluralAfterOne matches a count such as "1 files", which nodes write. unibusctl itself uses [wording.Pluralize].
 var pluralAfterOne = regexp.MustCompile(`(^|[\s(])1 (account|block|byte|certificate|change|check|client|connection|consumer|day|` +
 	`document|file|host|line|member|message|node|place|record|replica|room|route|service|stream|user)s\b( are| were| have)?`)
 
@@ -36,6 +38,7 @@ func rewordNodePhrases(message string) string {
 
 // ForStdoutQuotingNodes is like [Console.ForStdout], but for a message that may include text from a node. At a
 // terminal, it also updates the node's outdated phrases.
-func (c *Console) ForStdoutQuotingNodes(t Text) string {
-	return c.ForStdout(newText(rewordNodePhrases(t.Current()), t.Released))
+func (c *Console) ForStdoutQuotingNodes(t wording.Text) string {
+	t.Reworded = rewordNodePhrases(t.Current())
+	return c.ForStdout(t)
 }

@@ -9,14 +9,13 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"strconv"
 	"strings"
-	"time"
 
 	"github.com/jedib0t/go-pretty/v6/table"
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // Print prints a command's result on stdout. With --json it prints v, and otherwise a table that it populates by calling fill.
@@ -111,16 +110,6 @@ func OneLine(s string) string {
 
 var lineJoiner = strings.NewReplacer("\n", " ", "\t", " ")
 
-// Quote quotes user input for an error message. It redacts secrets and shortens long input.
-func Quote(s string) string {
-	const maxLen = 64
-	s = bus.RedactSecrets(s)
-	if len(s) > maxLen {
-		s = strings.ToValidUTF8(s[:maxLen], "") + "..."
-	}
-	return strconv.Quote(s)
-}
-
 // Infof prints a one-line informational message on stderr, unless --quiet is set.
 func (c *Console) Infof(format string, args ...any) {
 	if !c.Quiet {
@@ -130,7 +119,7 @@ func (c *Console) Infof(format string, args ...any) {
 
 // Warn prints a non-fatal error on stderr, followed by its hint if it has one. With --quiet it prints nothing.
 func (c *Console) Warn(err error) {
-	c.Infof("WARNING: %s", c.forStderr(ErrorText(err)))
+	c.Infof("WARNING: %s", c.forStderr(wording.ErrorText(err)))
 	if next := c.errorHint(err); next != "" {
 		c.Infof("Try: %s", next)
 	}
@@ -220,7 +209,7 @@ func (c *Console) Confirm(prompt string) error {
 		return nil
 	}
 	if !c.CanConfirm() {
-		return Usagef("%s needs --yes when it cannot ask for confirmation", Quote(OneLine(prompt)))
+		return Usagef("%s needs --yes when it cannot ask for confirmation", wording.Quote(OneLine(prompt)))
 	}
 
 	c.printHeading()             // a prompt is shown even with --quiet
@@ -278,7 +267,7 @@ func (c *Console) ReportError(err error) int {
 		return code
 	}
 
-	c.printStderr("%s: %s", Program, c.forStderr(ErrorText(err)))
+	c.printStderr("%s: %s", Program, c.forStderr(wording.ErrorText(err)))
 	if next := c.errorHint(err); next != "" {
 		c.printStderr("Try: %s", next)
 	}
@@ -332,27 +321,4 @@ func PrintRows[T any](c *Console, doc any, list []T, header table.Row, row func(
 			t.AppendRow(row(v))
 		}
 	})
-}
-
-// FormatSize formats a number of bytes for display, such as "512 B" or "1.5 MiB".
-func FormatSize(n int64) string {
-	units := []string{"B", "KiB", "MiB", "GiB", "TiB"}
-	value := float64(n)
-	unit := 0
-	for ; value >= 1024 && unit < len(units)-1; unit++ {
-		value /= 1024
-	}
-
-	if unit == 0 {
-		return fmt.Sprintf("%d B", n)
-	}
-	return fmt.Sprintf("%.1f %s", value, units[unit])
-}
-
-// FormatTime formats t as RFC 3339 in UTC, or returns "-" if t is nil.
-func FormatTime(t *time.Time) string {
-	if t == nil {
-		return "-"
-	}
-	return t.UTC().Format(time.RFC3339)
 }

@@ -6,7 +6,6 @@ import (
 	"math"
 	"regexp"
 	"strings"
-	"time"
 )
 
 // NewTerminalScreen returns a Screen that prints to w what a terminal of this width would show.
@@ -74,35 +73,6 @@ func wrapMessage(line string, width int) string {
 		b.WriteString("\n" + continuationIndent + command)
 	}
 	return b.String()
-}
-
-// FormatDuration formats a duration in its largest unit and, unless that part is zero, the next smaller one: 30d,
-// 1d12h, 5m, 45s.
-func FormatDuration(d time.Duration) string {
-	units := []struct {
-		name string
-		size time.Duration
-	}{{"d", 24 * time.Hour}, {"h", time.Hour}, {"m", time.Minute}, {"s", time.Second}}
-
-	for i, unit := range units[:len(units)-1] {
-		if d < unit.size {
-			continue
-		}
-		text := fmt.Sprintf("%d%s", d/unit.size, unit.name)
-		if rest := d % unit.size / units[i+1].size; rest > 0 {
-			text += fmt.Sprintf("%d%s", rest, units[i+1].name)
-		}
-		return text
-	}
-	return fmt.Sprintf("%ds", max(d, 0)/time.Second)
-}
-
-// Pluralize returns a number with its noun, such as "1 node" or "3 nodes".
-func Pluralize[N int | uint64](n N, noun string) string {
-	if n != 1 {
-		noun += "s"
-	}
-	return fmt.Sprintf("%d %s", n, noun)
 }
 
 // PrintFields prints name-value pairs in two columns. At a terminal, long values wrap within their column.

@@ -6,6 +6,8 @@ import (
 	"strings"
 	"sync"
 	"time"
+
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // Progress is a progress line on stderr. It prints nothing if stderr is not a
@@ -81,9 +83,9 @@ func (p *Progress) formatLine(done, total int64, elapsed time.Duration) string {
 	if total > 0 {
 		fraction = float64(done) / float64(total)
 	}
-	stats := fmt.Sprintf(" %3.0f%% %9s of %s", 100*fraction, FormatSize(done), FormatSize(total))
+	stats := fmt.Sprintf(" %3.0f%% %9s of %s", 100*fraction, wording.FormatSize(done), wording.FormatSize(total))
 	if seconds := elapsed.Seconds(); seconds >= 1 {
-		stats += fmt.Sprintf(", %s/s", FormatSize(int64(float64(done)/seconds)))
+		stats += fmt.Sprintf(", %s/s", wording.FormatSize(int64(float64(done)/seconds)))
 	}
 
 	const maxNameWidth = 24

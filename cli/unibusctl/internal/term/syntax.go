@@ -6,6 +6,8 @@ import (
 	"strings"
 
 	"github.com/urfave/cli/v2"
+
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // Syntax adds aliases and other alternative spellings to the command tree, and groups the commands for the help. Commands are
@@ -191,7 +193,7 @@ func (l *commandLine) movePositionalFlags() {
 
 // unknownCommand returns the usage error for a word that isn't a subcommand, with the best available suggestion.
 func (l *commandLine) unknownCommand(word string) error {
-	problem := "unknown command " + Quote(word)
+	problem := "unknown command " + wording.Quote(word)
 	names := commandNames(l.selectedCommand())
 
 	if hint, ok := l.syntax.Hints[l.syntaxKey(word)]; ok {
@@ -245,7 +247,7 @@ func (l *commandLine) findNestedCommands(verb string) (matches []string) {
 
 // unknownFlag returns the usage error for a flag that the command does not have, with a suggestion if there is one.
 func (l *commandLine) unknownFlag(flagText string) error {
-	problem := "unknown flag " + Quote(flagText)
+	problem := "unknown flag " + wording.Quote(flagText)
 
 	// A hint for the flag on this command takes precedence over a general hint for the flag.
 	for _, key := range []string{l.syntaxKey(flagText), flagText} {

@@ -9,6 +9,7 @@ import (
 	"unicode/utf8"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // A terminal gets the glossary's words and correct plurals on stderr. A pipe gets the released text.
@@ -44,23 +45,6 @@ func TestProgressFitsNamesInAnyScript(t *testing.T) {
 	}
 }
 
-func TestCountsAndLists(t *testing.T) {
-	names := []string{"a", "b", "c"}
-	for _, c := range [][2]string{
-		{CountAre(1, "change"), "1 change is"},
-		{CountAre(0, "change"), "0 changes are"},
-		{CountWere(1, "job"), "1 job was"},
-		{CountWere(2, "job"), "2 jobs were"},
-		{JoinFirst(names, 3, 3), "a, b, c"},
-		{JoinFirst(names, 2, 3), "a, b and 1 more"},
-		{JoinFirst(names, 5, 9), "a, b, c and 6 more"},
-	} {
-		if c[0] != c[1] {
-			t.Errorf("%q, want %q", c[0], c[1])
-		}
-	}
-}
-
 // The line of a check keeps its released words in a pipe, which monitoring systems read.
 func TestCheckLineIsRewordedOnlyInATerminal(t *testing.T) {
 	var out strings.Builder
@@ -68,7 +52,7 @@ func TestCheckLineIsRewordedOnlyInATerminal(t *testing.T) {
 		"OK: 3 of 3 nodes are ready\n": NewTerminalScreen(&out, 80), "OK: 3 of 3 nodes may serve\n": NewScreen(&out),
 	} {
 		out.Reset()
-		(&Console{Out: screen}).ReportError(new(NewCheckResult(OK, Reworded("OK: %d of 3 nodes are ready", "OK: %d of 3 nodes may serve", 3))))
+		(&Console{Out: screen}).ReportError(new(NewCheckResult(OK, wording.Reworded("OK: %d of 3 nodes are ready", "OK: %d of 3 nodes may serve", 3))))
 		if out.String() != want {
 			t.Errorf("%q, want %q", &out, want)
 		}
@@ -78,7 +62,7 @@ func TestCheckLineIsRewordedOnlyInATerminal(t *testing.T) {
 // An error keeps both wordings and its cause, however it is wrapped.
 func TestWrappedErrorKeepsBothWordings(t *testing.T) {
 	inner := bus.E(bus.Unavailable, "revoked bob: %w on n3", ErrNotConfirmed)
-	err := fmt.Errorf("apply: %w", Textf("after %s", ReleasedCount(1, "step")).Wrap(inner))
+	err := fmt.Errorf("apply: %w", wording.Textf("after %s", wording.ReleasedCount(1, "step")).Wrap(inner))
 	var out strings.Builder
 	for want, screen := range map[string]Screen{
 		"unibusctl: apply: after 1 step: revoked bob: saved, but not confirmed on n3\n": NewTerminalScreen(&out, 80),

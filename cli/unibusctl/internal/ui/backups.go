@@ -5,6 +5,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // backupInfo describes the newest complete backup. At is zero if none is recorded.
@@ -32,7 +33,7 @@ func newBackupInfo(status *bus.BackupStatus, now time.Time) *backupInfo {
 	info := &backupInfo{IsScheduled: status.MaxAgeSeconds > 0, Problems: []string{}}
 	if status.Newest != nil {
 		info.At = status.Newest.CreatedAt
-		info.Detail = term.FormatSize(status.Newest.Bytes) + " on " + term.Printable(status.Newest.Host)
+		info.Detail = wording.FormatSize(status.Newest.Bytes) + " on " + term.Printable(status.Newest.Host)
 	}
 	if status.Offsite != nil {
 		info.OffsiteAt = status.Offsite.CreatedAt

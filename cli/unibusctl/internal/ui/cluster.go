@@ -11,6 +11,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 	"unibus.internal/internal/condition"
 )
 
@@ -300,7 +301,7 @@ func listNodeFacts(n nodes.NodeVerdict) (facts []string) {
 		facts = append(facts, "unibus "+term.Printable(n.Health.Version))
 	}
 	if n.Report != nil && n.Report.Space.Limit > 0 {
-		facts = append(facts, term.FormatSize(int64(n.Report.Space.Free))+" of disk free")
+		facts = append(facts, wording.FormatSize(int64(n.Report.Space.Free))+" of disk free")
 	}
 	return facts
 }

@@ -5,7 +5,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/grantcheck"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // rightsView describes what a grant allows, with one preset or pattern per line.
@@ -69,7 +69,7 @@ func describePermissions(r bus.AccountRights) rightsView {
 func describeResponseLimit(r bus.Responses) string {
 	text := "unlimited responses"
 	if r.Max != bus.UnlimitedResponses {
-		text = term.Pluralize(r.Max, "response")
+		text = wording.Pluralize(r.Max, "response")
 	}
 	if r.TTLMillis > 0 {
 		text += " within " + bus.BriefDuration(r.TTL())

@@ -23,6 +23,7 @@ import (
 	"unibus.internal/bus/client"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 //go:embed web
@@ -97,7 +98,7 @@ type server struct {
 func Run(ctx context.Context, c *term.Console, o Options) error {
 	addr, err := netip.ParseAddrPort(o.Listen)
 	if err != nil || !addr.Addr().IsLoopback() {
-		return term.Usagef("--listen %s is not a loopback address with a port, such as 127.0.0.1:8499", term.Quote(o.Listen))
+		return term.Usagef("--listen %s is not a loopback address with a port, such as 127.0.0.1:8499", wording.Quote(o.Listen))
 	}
 
 	prefs, err := openPrefs(o.PrefsFile)

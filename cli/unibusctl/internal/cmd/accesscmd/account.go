@@ -13,6 +13,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/consequence"
 	"unibus.internal/cli/unibusctl/internal/join"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // AccountCommand returns the "account" command. inventoryCommands are its subcommands that change the inventory.
@@ -337,7 +338,7 @@ func describeGrant(g bus.GrantInfo) string {
 		text += ", " + g.MaxConnections.String()
 	}
 	if g.ExpiresAt != nil {
-		text += ", until " + term.FormatTime(g.ExpiresAt)
+		text += ", until " + wording.FormatTime(g.ExpiresAt)
 	}
 	if g.GrantedBy == bus.SSOActor {
 		text += ", through a group"
@@ -377,10 +378,10 @@ func describeGroupLimit(l bus.GroupLimit) string {
 		text += ", " + l.MaxConnections.String()
 	}
 	if l.From != nil {
-		text += ", from " + term.FormatTime(l.From)
+		text += ", from " + wording.FormatTime(l.From)
 	}
 	if l.ExpiresAt != nil {
-		text += ", until " + term.FormatTime(l.ExpiresAt)
+		text += ", until " + wording.FormatTime(l.ExpiresAt)
 	}
 	return text
 }

@@ -5,7 +5,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // runAccountGrant creates or changes a user's grant for an account. It then prints what the result does not show: when
@@ -84,7 +84,7 @@ func reportGrantLifetime(a *cmdutil.App, before, after bus.GrantInfo) {
 	// The previous grant was open-ended, or had a follow-up grant (Afterwards), so the admin may not expect the access
 	// to end.
 	hadLongerAccess := before.Account != "" && (before.ExpiresAt == nil || before.Afterwards != nil)
-	switch expiry := term.FormatTime(after.ExpiresAt); {
+	switch expiry := wording.FormatTime(after.ExpiresAt); {
 	case after.Afterwards != nil:
 		a.Infof("From %s on, user %s will have these permissions: %s.", expiry, user, after.Afterwards)
 	case hadLongerAccess:

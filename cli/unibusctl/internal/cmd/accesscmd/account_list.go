@@ -16,6 +16,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/grantcheck"
 	"unibus.internal/cli/unibusctl/internal/ops/rollout"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 	"unibus.internal/internal/applimit"
 )
 
@@ -69,7 +70,7 @@ func printAccounts(a *cmdutil.App, list bus.AppAccountList) error {
 
 // formatFraction returns the part of a limit that is in use, such as "12% of 1.0 GiB".
 func formatFraction(used, limit int64) string {
-	return fmt.Sprintf("%d%% of %s", used*100/max(limit, 1), term.FormatSize(limit))
+	return fmt.Sprintf("%d%% of %s", used*100/max(limit, 1), wording.FormatSize(limit))
 }
 
 // warnAboutAccounts prints the warnings for a list of accounts, including those about leftovers: the grants and invites
@@ -130,7 +131,7 @@ func warnAboutHeadroom(a *cmdutil.App, name bus.AppAccount, resource string, res
 		// In a terminal, the tables already show the reserved space, so mention it only if it is high.
 		if isMostlyReserved || (reservation.Reserved > 0 && !a.IsPretty() && !a.JSON) {
 			a.Infof("The streams of account %s reserve %s of its %s of %s. New streams can reserve only the rest.",
-				name, term.FormatSize(reservation.Reserved), term.FormatSize(limit), resource)
+				name, wording.FormatSize(reservation.Reserved), wording.FormatSize(limit), resource)
 		}
 		if isMostlyReserved {
 			a.Infof("To make room, give the account more %s or lower a stream's max_bytes. To see what each stream reserves: %s",
@@ -142,7 +143,7 @@ func warnAboutHeadroom(a *cmdutil.App, name bus.AppAccount, resource string, res
 	// The suggested limit is rounded up to whole megabytes.
 	a.Infof("WARNING: the streams of account %s reserve %s of its %s %s limit, which leaves no headroom. A full stream may refuse new "+
 		"messages instead of discarding old ones. Lower a stream's max_bytes, or raise the account's limit to at least %[4]s=%dMB: %s",
-		name, term.FormatSize(reservation.Reserved), term.FormatSize(limit), resource, (reservation.Needed()+1<<20-1)>>20, declareAccountsHint)
+		name, wording.FormatSize(reservation.Reserved), wording.FormatSize(limit), resource, (reservation.Needed()+1<<20-1)>>20, declareAccountsHint)
 }
 
 // accountDetail is the result of account show.
@@ -232,7 +233,7 @@ func showAccountLimits(a *cmdutil.App, account bus.AppAccountInfo) error {
 	return cmdutil.ShowList(a, applimit.Of(account.Limits), header, func(limit applimit.Limit) table.Row {
 		format := limit.Format
 		if limit.IsSize() {
-			format = term.FormatSize
+			format = wording.FormatSize
 		}
 
 		used, reserved := "-", ""
@@ -319,6 +320,6 @@ func showAccountStreams(a *cmdutil.App, streams []bus.AppStream) error {
 		case s.Leader == "":
 			replicas += ", no leader"
 		}
-		return table.Row{s.Name, storage, replicas, s.Messages, term.FormatSize(int64(s.Bytes)), s.Consumers}
+		return table.Row{s.Name, storage, replicas, s.Messages, wording.FormatSize(int64(s.Bytes)), s.Consumers}
 	})
 }

@@ -14,6 +14,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/grantcheck"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 	"unibus.internal/internal/wildcard"
 )
 
@@ -382,10 +383,10 @@ func fetchAccountInfo(ctx context.Context, a *cmdutil.App, name bus.AppAccount) 
 
 func validateCanIArgs(verb, subject string) error {
 	if verb != "publish" && verb != "subscribe" {
-		return term.Usagef("invalid operation %s: expected publish, subscribe, read, write or delete", term.Quote(verb))
+		return term.Usagef("invalid operation %s: expected publish, subscribe, read, write or delete", wording.Quote(verb))
 	}
 	if !isValidSubject(subject, verb == "subscribe") {
-		return bus.E(bus.Invalid, "%s is not a valid subject to %s", term.Quote(subject), verb)
+		return bus.E(bus.Invalid, "%s is not a valid subject to %s", wording.Quote(subject), verb)
 	}
 	return nil
 }

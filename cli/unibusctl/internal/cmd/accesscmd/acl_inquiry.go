@@ -13,6 +13,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/grantcheck"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // This file handles questions with the verbs read, write and delete.
@@ -39,13 +40,13 @@ func parseQuestion(verb, subject, stream string, account *bus.AppAccount) (grant
 	q := grantcheck.Question{Verb: grantcheck.Verb(verb), Subject: subject, Stream: stream}
 	switch {
 	case !grantcheck.IsVerb(verb):
-		return q, term.Usagef("expected read, write or delete, not %s", term.Quote(verb))
+		return q, term.Usagef("expected read, write or delete, not %s", wording.Quote(verb))
 	case (subject == "") == (stream == ""):
 		return q, term.Usagef("give either a SUBJECT or --stream NAME")
 	case subject != "" && !isValidSubject(subject, true /* allowWildcards */):
-		return q, term.Usagef("%s is not a valid subject", term.Quote(subject))
+		return q, term.Usagef("%s is not a valid subject", wording.Quote(subject))
 	case stream != "" && (!isValidSubject(stream, false /* allowWildcards */) || strings.ContainsAny(stream, "./")):
-		return q, term.Usagef("--stream takes the name of one stream, not %s", term.Quote(stream))
+		return q, term.Usagef("--stream takes the name of one stream, not %s", wording.Quote(stream))
 	}
 	return q, nil
 }

@@ -24,6 +24,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/selftest"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // AuditCommand returns the "audit" command.
@@ -151,7 +152,7 @@ func runAuditList(ctx context.Context, a *cmdutil.App, q auditQuery, limit int) 
 		}
 
 		if len(records) == 0 {
-			a.Infof("no matching entries since %s", term.FormatTime(&q.Since))
+			a.Infof("no matching entries since %s", wording.FormatTime(&q.Since))
 		}
 		if a.IsBrief() {
 			return showAudit(a, records, usernameOf)
@@ -160,7 +161,7 @@ func runAuditList(ctx context.Context, a *cmdutil.App, q auditQuery, limit int) 
 			table.Row{"at", "kind", "action", "result", "actor", "user", "room", "from", "detail"},
 			func(r bus.AuditRecord) table.Row {
 				return table.Row{
-					term.FormatTime(&r.At), r.Kind, r.Action, formatAuditResult(r), usernameOf(r.Actor),
+					wording.FormatTime(&r.At), r.Kind, r.Action, formatAuditResult(r), usernameOf(r.Actor),
 					usernameOf(r.User), r.Room, r.From, r.Detail,
 				}
 			})
@@ -326,7 +327,7 @@ func rewindIfReplaced(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, q 
 
 	a.WarnAlways("cannot resume from the last entry printed, because it is no longer in the audit log (such as after a restore). "+
 		"Continuing with all entries since %s",
-		term.FormatTime(&last.At))
+		wording.FormatTime(&last.At))
 	q.After = ""
 	q.Since = last.At
 	*last = bus.AuditRecord{}
@@ -357,7 +358,7 @@ func printNextAuditPage(
 			}
 			continue
 		}
-		line := fmt.Sprintf("%s %-7s %s %s actor=%s user=%s room=%s from=%s %s", term.FormatTime(&r.At), r.Kind,
+		line := fmt.Sprintf("%s %-7s %s %s actor=%s user=%s room=%s from=%s %s", wording.FormatTime(&r.At), r.Kind,
 			r.Action, formatAuditResult(r), usernameOf(r.Actor), usernameOf(r.User), r.Room, r.From, r.Detail)
 		if err := a.Printf("%s", line); err != nil {
 			return false, err
@@ -519,12 +520,12 @@ func runAuditVerifyFiles(a *cmdutil.App, files, signers []string) error {
 		unproven += fmt.Sprintf("; the last %d lines are of a block that is not whole", report.Unfinished)
 	}
 	return printAuditReport(a, map[string]any{"report": report}, report.AuditReport,
-		[]table.Row{{"proven until", term.FormatTime(report.ProvenUntil)}, {"not proven", unproven}})
+		[]table.Row{{"proven until", wording.FormatTime(report.ProvenUntil)}, {"not proven", unproven}})
 }
 
 func parseNKey(s string) (string, error) {
 	if !nkeys.IsValidPublicKey(s) {
-		return "", bus.E(bus.Invalid, "%s is not a public nkey", term.Quote(s))
+		return "", bus.E(bus.Invalid, "%s is not a public nkey", wording.Quote(s))
 	}
 	return s, nil
 }
@@ -596,7 +597,7 @@ func describeAuditRetention(k bus.AuditRetention, now time.Time) string {
 	if k.Oldest == nil {
 		return "nothing yet; " + promised
 	}
-	return fmt.Sprintf("%s, %s ago; %s", term.FormatTime(k.Oldest), now.Sub(*k.Oldest).Round(time.Second), promised)
+	return fmt.Sprintf("%s, %s ago; %s", wording.FormatTime(k.Oldest), now.Sub(*k.Oldest).Round(time.Second), promised)
 }
 
 // describeFinding formats a problem in the audit log with its position, such as "sequence 12: block 7 of membership-n1:

@@ -17,6 +17,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/consequence"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // CredentialCommand returns the "credential" command.
@@ -230,7 +231,7 @@ func reportMachineAccess(a *cmdutil.App, o credentialOptions, machine bus.UserDe
 	if isNew && o.expires == nil && machine.ExpiresAt != nil { // an expiry without --expires was inherited
 		a.WarnAlways("the credential expires at %s, together with your own access. To extend the credential, ask an admin whose access "+
 			"doesn't expire to run: %s",
-			term.FormatTime(machine.ExpiresAt), bus.Command("unibusctl user set %s --expires never", o.username))
+			wording.FormatTime(machine.ExpiresAt), bus.Command("unibusctl user set %s --expires never", o.username))
 	}
 }
 

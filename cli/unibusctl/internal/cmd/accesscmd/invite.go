@@ -15,6 +15,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // InviteCommand returns the "invite" command.
@@ -141,13 +142,13 @@ func runInviteCreate(ctx context.Context, a *cmdutil.App, invite bus.NewInvite) 
 
 		if a.IsBrief() && created.Reusable != nil {
 			a.Infof("Created invite %s for %s, valid for %s. Each host runs:", created.ID, cmdutil.DescribeHosts(*created.Reusable),
-				term.FormatDuration(invite.TTL))
+				wording.FormatDuration(invite.TTL))
 		} else if a.IsBrief() {
 			a.Infof("Created an invite for %s%s, valid for %s. Send them this command:", describeInvitee(created.InviteInfo),
-				describeInvitedAccounts(created.Accounts), term.FormatDuration(invite.TTL))
+				describeInvitedAccounts(created.Accounts), wording.FormatDuration(invite.TTL))
 		} else if !a.JSON {
 			a.Infof("invite %s for %s, until %s; the newcomer runs:", created.ID, cmdutil.DescribeInvite(created.InviteInfo),
-				term.FormatTime(&created.ExpiresAt))
+				wording.FormatTime(&created.ExpiresAt))
 		}
 		return printJoinCommand(ctx, a, b, created, caPin)
 	})
@@ -159,7 +160,7 @@ func noteInvitedAccessDuration(a *cmdutil.App, invite bus.NewInvite, hasExpiresF
 	switch {
 	case !a.IsBrief() || invite.Reusable != nil: // print the note only for a single-use invite, and only in a terminal
 	case invite.Access > 0: // Access is how long the user's access lasts
-		a.Infof("Their access will expire %s after they join.", term.FormatDuration(invite.Access))
+		a.Infof("Their access will expire %s after they join.", wording.FormatDuration(invite.Access))
 	case hasExpiresFlag:
 		a.Infof("Note: --expires only limits how long the invite can be used. Their access will be permanent. To limit it, " +
 			"withdraw this invite and create one with --expires-after.")
@@ -265,7 +266,7 @@ func runInviteList(ctx context.Context, a *cmdutil.App) error {
 			for n, r := range invite.Rooms {
 				rooms[n] = fmt.Sprintf("%s:%s", r.Room, r.Role)
 			}
-			return table.Row{invite.ID, status, invite.Role, invite.Handle, strings.Join(rooms, " "), term.FormatTime(&invite.ExpiresAt), usedBy}
+			return table.Row{invite.ID, status, invite.Role, invite.Handle, strings.Join(rooms, " "), wording.FormatTime(&invite.ExpiresAt), usedBy}
 		})
 }
 
@@ -312,9 +313,9 @@ func runInviteWithdraw(ctx context.Context, a *cmdutil.App, id string) error {
 
 		// Each message has two wordings: one for terminals, and the released one that scripts and the JSON output rely
 		// on.
-		message := term.Reworded("Withdrew invite %s.", "withdrawn invite %s", info.ID)
+		message := wording.Reworded("Withdrew invite %s.", "withdrawn invite %s", info.ID)
 		if already {
-			message = term.Reworded(
+			message = wording.Reworded(
 				"No change: invite %s is already withdrawn.",
 				"already_withdrawn invite %s", info.ID)
 		}

@@ -13,6 +13,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // fleetRetry is the --retry of the join command that is printed for a reusable invite.
@@ -46,7 +47,7 @@ func (r *reuseFlags) flags() []cli.Flag {
 func parseUses(s string) (int, error) {
 	n, err := strconv.Atoi(s)
 	if err != nil || n < 1 || n > bus.MaxInviteUses {
-		return 0, bus.E(bus.Invalid, "a reusable invite must have 1 to %d uses, not %s", bus.MaxInviteUses, term.Quote(s))
+		return 0, bus.E(bus.Invalid, "a reusable invite must have 1 to %d uses, not %s", bus.MaxInviteUses, wording.Quote(s))
 	}
 	return n, nil
 }
@@ -216,7 +217,7 @@ func inviteFields(a *cmdutil.App, invite bus.InviteInfo, usernames map[string]st
 	// addAbsenceLimit adds a line about what happens once a host has been offline for that long. 0 means never.
 	addAbsenceLimit := func(name string, seconds int64) {
 		if seconds != 0 {
-			fields.Add(name, "after an absence of "+term.FormatDuration(time.Duration(seconds)*time.Second))
+			fields.Add(name, "after an absence of "+wording.FormatDuration(time.Duration(seconds)*time.Second))
 		}
 	}
 
@@ -250,7 +251,7 @@ func inviteFields(a *cmdutil.App, invite bus.InviteInfo, usernames map[string]st
 		admin += ", who took it over from " + cmp.Or(usernames[invite.TakenOverFrom], invite.TakenOverFrom)
 	}
 	fields.Add("Admin", admin)
-	fields.Add("Expires", term.FormatTime(&invite.ExpiresAt))
+	fields.Add("Expires", wording.FormatTime(&invite.ExpiresAt))
 	return fields
 }
 
@@ -308,7 +309,7 @@ func runInviteRenew(ctx context.Context, a *cmdutil.App, id string, renewal bus.
 			}
 			if !a.JSON {
 				a.Infof("Renewed invite %s for %s, valid until %s. Each host runs:", id, cmdutil.DescribeHosts(*renewed.Reusable),
-					term.FormatTime(&renewed.ExpiresAt))
+					wording.FormatTime(&renewed.ExpiresAt))
 			}
 			return printJoinCommand(ctx, a, b, renewed, caPin)
 		})
@@ -339,9 +340,9 @@ func runInviteTakeOver(ctx context.Context, a *cmdutil.App, id string) error {
 		}
 
 		// Terminals show the first wording. Scripts get the second (Released), which must not change.
-		message := term.Reworded("Took over invite %s.", "took over invite %s", id)
+		message := wording.Reworded("Took over invite %s.", "took over invite %s", id)
 		if already {
-			message = term.Reworded(
+			message = wording.Reworded(
 				"No change: invite %s is yours.",
 				"already_so: invite %s is yours", id)
 		}

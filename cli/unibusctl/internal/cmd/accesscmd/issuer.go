@@ -16,6 +16,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/consequence"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // IssuerCommand returns the "issuer" command.
@@ -195,7 +196,7 @@ func reportFirstFetch(ctx context.Context, a *cmdutil.App, name bus.IssuerName) 
 				name, issuer.FetchError).
 				WithHint("if the nodes can't reach the issuer, supply its keys yourself: unibusctl issuer set %s --keys FILE", name)
 		case issuer.FetchedAt != nil:
-			a.Infof("The nodes have fetched its %s.", term.Pluralize(len(issuer.Keys), "key"))
+			a.Infof("The nodes have fetched its %s.", wording.Pluralize(len(issuer.Keys), "key"))
 			return nil
 		case a.Now().After(deadline):
 			return bus.E(bus.Unavailable, "token issuer %s was saved, but no node has fetched its keys yet",
@@ -277,12 +278,12 @@ func issuerShowCommand(a *cmdutil.App) *cli.Command {
 				fields.Add("CA", "its own")
 			}
 			if issuer.FetchedAt != nil {
-				fields.Add("fetched", term.FormatTime(issuer.FetchedAt))
+				fields.Add("fetched", wording.FormatTime(issuer.FetchedAt))
 			}
 			fields.Add("fetch error", term.OneLine(issuer.FetchError))
 			fields.Add("logins", issuer.Logins)
 			fields.Add("audiences", issuer.Audience("MACHINE", "NAME"))
-			fields.Add("changed", term.FormatTime(&issuer.ChangedAt))
+			fields.Add("changed", wording.FormatTime(&issuer.ChangedAt))
 			return a.PrintFields(fields)
 		},
 	}
@@ -346,7 +347,7 @@ func revokeQuietly(ctx context.Context, a *cmdutil.App, w bus.WorkloadInfo) (don
 		return err
 	})
 	if err == nil && done.Closed > 0 {
-		a.Infof("Closed %s of %s.", term.Pluralize(done.Closed, "connection"), w)
+		a.Infof("Closed %s of %s.", wording.Pluralize(done.Closed, "connection"), w)
 	}
 	return done, err
 }

@@ -12,6 +12,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/join"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // maxJoinRetryDelay bounds the growing delay between two tries of join --retry.
@@ -71,7 +72,7 @@ func retryWhileUnavailable(ctx context.Context, a *cmdutil.App, limit time.Durat
 
 		if err.Error() != lastReported {
 			lastReported = err.Error()
-			a.Infof("trying again for up to %s: %v", term.FormatDuration(max(0, deadline.Sub(a.Now())).Round(time.Second)), err)
+			a.Infof("trying again for up to %s: %v", wording.FormatDuration(max(0, deadline.Sub(a.Now())).Round(time.Second)), err)
 		}
 
 		// Wait with jitter, so that the hosts of a fleet don't all retry together, but not beyond the deadline.

@@ -15,6 +15,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // ProfileCommand returns the "profile" command.
@@ -178,7 +179,7 @@ func natsURLsToKeep(a *cmdutil.App) []string {
 func checkAPIURLs(urls string) error {
 	for _, raw := range nodes.SplitURLs(urls) {
 		if host := strings.TrimPrefix(raw, "https://"); host != raw && strings.Count(host, ":") > 1 && !strings.ContainsAny(host, "[@") {
-			return term.Usagef("%s is not a valid API address: an IPv6 address needs brackets, as in https://[2001:db8::1]:8470", term.Quote(raw))
+			return term.Usagef("%s is not a valid API address: an IPv6 address needs brackets, as in https://[2001:db8::1]:8470", wording.Quote(raw))
 		}
 	}
 	return nil

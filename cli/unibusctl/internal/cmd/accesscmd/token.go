@@ -14,6 +14,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/consequence"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // TokenCommand returns the "token" command.
@@ -212,11 +213,11 @@ func tokenTarget(t bus.LoginTokenInfo) string {
 func describeTokenExpiry(t bus.LoginTokenInfo) string {
 	switch {
 	case t.EndsAt != nil:
-		return fmt.Sprintf("until %s, when its %s expires", term.FormatTime(t.EndsAt), t.EndsWith)
+		return fmt.Sprintf("until %s, when its %s expires", wording.FormatTime(t.EndsAt), t.EndsWith)
 	case t.ExpiresAt == nil:
 		return "without an expiry"
 	}
-	return "until " + term.FormatTime(t.ExpiresAt)
+	return "until " + wording.FormatTime(t.ExpiresAt)
 }
 
 type tokenListOptions struct {
@@ -270,7 +271,7 @@ func runTokenList(ctx context.Context, a *cmdutil.App, o tokenListOptions) error
 	return term.PrintRows(&a.Console, map[string]any{"tokens": tokens}, tokens, header, func(t bus.LoginTokenInfo) table.Row {
 		return table.Row{
 			t.ID, t.Handle, cmp.Or(string(t.Account), roomsLabel), t.Name, cmp.Or(string(t.Ended), "valid"),
-			term.FormatTime(t.End()), term.FormatTime(t.LastUsed),
+			wording.FormatTime(t.End()), wording.FormatTime(t.LastUsed),
 		}
 	})
 }

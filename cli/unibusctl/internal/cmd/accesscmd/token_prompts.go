@@ -10,6 +10,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // confirmSimilarMachine asks for confirmation before "token create" adds a machine user whose name looks like a typo of
@@ -95,7 +96,7 @@ func printTokenConnections(a *cmdutil.App, token bus.LoginTokenInfo, connections
 	total := len(connections.Connections)
 	usingToken := slices.DeleteFunc(connections.Connections, func(c bus.ConnectionInfo) bool { return c.Token != token.ID })
 	a.Infof("%s has %s. Revoking this token for %s will close %d.",
-		token.Handle, term.Pluralize(total, "open connection"), tokenTarget(token), len(usingToken))
+		token.Handle, wording.Pluralize(total, "open connection"), tokenTarget(token), len(usingToken))
 	printConnectionsToClose(a, usingToken, connections.Missing)
 }
 

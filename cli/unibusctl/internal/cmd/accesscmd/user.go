@@ -16,6 +16,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/consequence"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // UserCommand returns the "user" command.
@@ -293,15 +294,15 @@ func printUser(a *cmdutil.App, u bus.UserDetail, quota *bus.Quota) error {
 			{"status", effectiveStatus(a, u.UserInfo)},
 			{"nkey", u.NKey},
 			{"sign_pub", u.SignPub.Hex()},
-			{"created", term.FormatTime(&u.CreatedAt)},
-			{"expires", term.FormatTime(u.ExpiresAt)},
-			{"revoked", term.FormatTime(u.RevokedAt)},
+			{"created", wording.FormatTime(&u.CreatedAt)},
+			{"expires", wording.FormatTime(u.ExpiresAt)},
+			{"revoked", wording.FormatTime(u.RevokedAt)},
 		})
 
 		if u.Account != nil { // Account is the user's single sign-on identity
 			t.AppendRows([]table.Row{
 				{"account", u.Account.Subject + " at " + u.Account.Issuer},
-				{"signed in", term.FormatTime(&u.Account.SignedInAt)},
+				{"signed in", wording.FormatTime(&u.Account.SignedInAt)},
 				{"groups", formatSSOGroups(u.Account)},
 			})
 		}
@@ -311,7 +312,7 @@ func printUser(a *cmdutil.App, u bus.UserDetail, quota *bus.Quota) error {
 		if u.EncryptionKey != nil {
 			t.AppendRow(table.Row{
 				"encryption key",
-				fmt.Sprintf("number %d, since %s", u.EncryptionKey.N, term.FormatTime(&u.EncryptionKey.CreatedAt)),
+				fmt.Sprintf("number %d, since %s", u.EncryptionKey.N, wording.FormatTime(&u.EncryptionKey.CreatedAt)),
 			})
 		}
 		t.AppendRow(table.Row{"revision", u.Revision})
@@ -747,7 +748,7 @@ func formatExpiry(t *time.Time) string {
 	if t == nil {
 		return "never"
 	}
-	return term.FormatTime(t)
+	return wording.FormatTime(t)
 }
 
 // validateUserChange returns the error with which the cluster would reject a change of a user, so that --dry-run matches the

@@ -8,7 +8,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/consequence"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // This file has the preview of user set --no-key.
@@ -81,6 +81,6 @@ func printKeyConnections(ctx context.Context, a *cmdutil.App, b cmdutil.Backend,
 
 	usingKey := slices.DeleteFunc(connections.Connections, func(c bus.ConnectionInfo) bool { return c.Token != "" || c.Workload != "" })
 	a.Infof("The key of %s has %s. Applications that only use it from time to time aren't shown.",
-		u.Handle, term.Pluralize(len(usingKey), "open connection"))
+		u.Handle, wording.Pluralize(len(usingKey), "open connection"))
 	printConnectionsToClose(a, usingKey, connections.Missing)
 }

@@ -9,6 +9,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // printDiagnosedUser prints a user together with their diagnosis: tokens, connections, and recent rejected logins and
@@ -76,7 +77,7 @@ func diagnosisFields(a *cmdutil.App, d bus.UserDiagnosis) (fields cmdutil.FieldL
 		fields.Add("Connection", "none")
 	}
 	if isApplication && len(d.Refusals) == 0 {
-		fields.Add("Refused", "never since "+term.FormatTime(&d.KnownSince))
+		fields.Add("Refused", "never since "+wording.FormatTime(&d.KnownSince))
 	}
 	// Of the routine disconnects, only the latest, which comes first, is of interest, and only for an application: it
 	// says why the application is not connected.
@@ -142,7 +143,7 @@ func describeOpenConnection(a *cmdutil.App, c bus.ConnectionInfo) string {
 		parts = append(parts, "waits for a resume")
 	}
 	if c.PendingBytes > 0 {
-		parts = append(parts, term.FormatSize(c.PendingBytes)+" unread")
+		parts = append(parts, wording.FormatSize(c.PendingBytes)+" unread")
 	}
 	if client := cmdutil.DescribeClient(c); client != "" {
 		parts = append(parts, client)

@@ -11,7 +11,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/join"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // showUsers prints users in the short table for a terminal. If there are many machine users, it only summarises those.
@@ -50,13 +50,13 @@ func userFields(a *cmdutil.App, u bus.UserDetail, quota *bus.Quota) (fields cmdu
 		fields.Add("Key", u.NKey)
 	}
 
-	fields.Add("Created", term.FormatTime(&u.CreatedAt))
+	fields.Add("Created", wording.FormatTime(&u.CreatedAt))
 	fields.Add("Invite", u.Invite)
 	if u.ExpiresAt != nil {
-		fields.Add("Expires", term.FormatTime(u.ExpiresAt)+" ("+cmdutil.ExpiresIn(a, u.ExpiresAt)+")")
+		fields.Add("Expires", wording.FormatTime(u.ExpiresAt)+" ("+cmdutil.ExpiresIn(a, u.ExpiresAt)+")")
 	}
 	if u.RevokedAt != nil {
-		fields.Add("Revoked", term.FormatTime(u.RevokedAt))
+		fields.Add("Revoked", wording.FormatTime(u.RevokedAt))
 	}
 	if u.RotatedTo != nil {
 		fields.Add("Rotated to", u.RotatedTo.NKey())
@@ -211,7 +211,7 @@ func showJoinResult(a *cmdutil.App, r join.Result) error {
 		line += ", with " + cmdutil.JoinEach(r.User.Grants, func(g bus.GrantInfo) string { return describeAccountAccess(g.AccountAccess) })
 	}
 	if r.User.ExpiresAt != nil {
-		line += ". Your access expires at " + term.FormatTime(r.User.ExpiresAt)
+		line += ". Your access expires at " + wording.FormatTime(r.User.ExpiresAt)
 	}
 	return a.PrintWrapped("%s.", line)
 }

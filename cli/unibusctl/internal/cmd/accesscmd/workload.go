@@ -14,6 +14,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // WorkloadCommand returns the "workload" command.
@@ -108,7 +109,7 @@ func runWorkloadCreate(ctx context.Context, a *cmdutil.App, ref workloadRef, rul
 		return err
 	}
 	if wait := created.NotBefore.Sub(cmdutil.ClusterNow(a)); wait > 0 {
-		a.Infof("Because of an earlier revocation or suspension, only tokens issued from %s onwards are accepted.", term.FormatTime(&created.NotBefore))
+		a.Infof("Because of an earlier revocation or suspension, only tokens issued from %s onwards are accepted.", wording.FormatTime(&created.NotBefore))
 	}
 	return cmp.Or(err, a.Printf("Audience: %s", created.Audience))
 }
@@ -254,10 +255,10 @@ func runWorkloadShow(ctx context.Context, a *cmdutil.App, ref workloadRef) error
 		fields.Add("claim", c)
 	}
 	if login.MaxSessionSeconds != 0 {
-		fields.Add("max session", term.FormatDuration(time.Duration(login.MaxSessionSeconds)*time.Second))
+		fields.Add("max session", wording.FormatDuration(time.Duration(login.MaxSessionSeconds)*time.Second))
 	}
 	if login.Ended == "" {
-		fields.Add("tokens from", term.FormatTime(&login.NotBefore)) // earlier tokens are rejected
+		fields.Add("tokens from", wording.FormatTime(&login.NotBefore)) // earlier tokens are rejected
 	} else {
 		defer a.Infof("To create it again: %s", cmdutil.CreateWorkloadCommand(login))
 	}

@@ -5,7 +5,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // parseClaimFlags parses the values of --claim, each of which may hold several claims separated by commas. It warns
@@ -26,7 +26,7 @@ func parseClaimFlags(a *cmdutil.App, values []string) (claims []bus.Claim, _ err
 
 		if len(parts) > 1 {
 			a.WarnAlways("--claim %s contains commas, so it was split into %d claims. Use a separate --claim for each, or write a literal comma as %s",
-				term.Quote(value), len(parts), cmdutil.EscapedComma)
+				wording.Quote(value), len(parts), cmdutil.EscapedComma)
 		}
 	}
 	return claims, nil

@@ -10,6 +10,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // MakeChange applies one change, waits for its confirmation and prints the result. It then prints the replica status
@@ -181,7 +182,7 @@ func formatChangeLine(c bus.Change) string {
 		line += fmt.Sprintf("; closed %d, servers %s", c.Closed, c.Servers)
 	}
 	if c.GoneBy != nil {
-		line += "; the servers will have erased its data by " + term.FormatTime(c.GoneBy)
+		line += "; the servers will have erased its data by " + wording.FormatTime(c.GoneBy)
 	}
 	return line
 }

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // parseTimeOrDuration parses s as an absolute time or as a duration relative to now. A duration lies in the future if sign is
@@ -21,7 +21,7 @@ func (a *App) parseTimeOrDuration(s string, sign int) (time.Time, error) {
 	// Try again with a zone appended. If that works, only the zone is missing, and err already says so.
 	_, errWithZone := bus.ParseTime(strings.TrimSpace(s) + "Z")
 	if err != nil && errWithZone != nil {
-		err = bus.E(bus.Invalid, "%s is neither a time (2027-01-31, 2027-01-31T12:00Z) nor a duration (90m, 24h, 30d)", term.Quote(s))
+		err = bus.E(bus.Invalid, "%s is neither a time (2027-01-31, 2027-01-31T12:00Z) nor a duration (90m, 24h, 30d)", wording.Quote(s))
 	}
 	return t, err
 }
@@ -56,7 +56,7 @@ func (a *App) ParseDeadline(s string) (d Deadline, err error) {
 		d.at, err = a.parseTimeOrDuration(s, 1) // 1 means the future
 	}
 	if err == nil && d.duration == 0 && d.at.IsZero() { // the zero time, which applications print for an unset value
-		err = bus.E(bus.Invalid, "%s is in the past", term.Quote(s))
+		err = bus.E(bus.Invalid, "%s is in the past", wording.Quote(s))
 	}
 	return d, err
 }
@@ -101,7 +101,7 @@ func (d *Deadline) Remaining(ctx context.Context, a *App, b Backend) (time.Durat
 	now, err := fetchClusterTime(ctx, a, b)
 	left := d.at.Sub(now).Round(time.Second)
 	if err == nil && left <= 0 {
-		err = bus.E(bus.Invalid, "--expires %s is in the past", term.Quote(d.text))
+		err = bus.E(bus.Invalid, "--expires %s is in the past", wording.Quote(d.text))
 	}
 	return left, err
 }

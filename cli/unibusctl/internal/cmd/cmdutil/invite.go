@@ -9,7 +9,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/join"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // FormatJoinCommand returns the `unibusctl join` command line for an invited user. token is the invite, and pin is the
@@ -87,7 +87,7 @@ func DescribeInvite(invite bus.InviteInfo) string {
 		text += fmt.Sprintf(" for %s", time.Duration(invite.Access)*time.Second)
 	}
 	if invite.Until != nil {
-		text += " until " + term.FormatTime(invite.Until)
+		text += " until " + wording.FormatTime(invite.Until)
 	}
 	return text
 }

@@ -10,6 +10,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/rooms/messaging"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // Each command is one function that returns a cli.Command. Its arguments and flags name the variables that they are
@@ -99,7 +100,7 @@ func ParseIntoList[T any](to *[]T, parse func(string) (T, error)) func(*cli.Cont
 func ChoiceParser(what string, words ...string) func(string) (string, error) {
 	return func(s string) (string, error) {
 		if !slices.Contains(words, s) {
-			return "", bus.E(bus.Invalid, "%s %s is refused: a %s must be %s", what, term.Quote(s), what, term.JoinWithOr(words))
+			return "", bus.E(bus.Invalid, "%s %s is refused: a %s must be %s", what, wording.Quote(s), what, wording.JoinWithOr(words))
 		}
 		return s, nil
 	}
@@ -109,7 +110,7 @@ func ChoiceParser(what string, words ...string) func(string) (string, error) {
 func OneOf(flag string, words ...string) func(string) (string, error) {
 	return func(s string) (string, error) {
 		if !slices.Contains(words, s) {
-			return "", term.Usagef("%s must be %s, not %s", flag, term.JoinWithOr(words), term.Quote(s))
+			return "", term.Usagef("%s must be %s, not %s", flag, wording.JoinWithOr(words), wording.Quote(s))
 		}
 		return s, nil
 	}
@@ -154,7 +155,7 @@ func NumberParser(flag string, low, high int) func(string) (int, error) {
 	return func(s string) (int, error) {
 		n, err := strconv.Atoi(s)
 		if err != nil || n < low || n > high {
-			return 0, term.Usagef("%s must be a number from %d to %d, not %s", flag, low, high, term.Quote(s))
+			return 0, term.Usagef("%s must be a number from %d to %d, not %s", flag, low, high, wording.Quote(s))
 		}
 		return n, nil
 	}

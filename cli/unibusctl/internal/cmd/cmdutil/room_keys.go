@@ -10,6 +10,7 @@ import (
 	"unibus.internal/bus/seal"
 	"unibus.internal/bus/sig"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // TrustSuffix is appended to the identity path to name the file with its pinned keys. That file is next to the seed,
@@ -103,5 +104,5 @@ func FormatVerifiedAt(at *time.Time) string {
 	if at == nil {
 		return "never"
 	}
-	return term.FormatTime(at)
+	return wording.FormatTime(at)
 }

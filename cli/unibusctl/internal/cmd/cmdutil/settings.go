@@ -18,6 +18,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // Settings holds the values of the global flags. Each is taken from the first of these sources that has a value: the flag, the
@@ -230,7 +231,7 @@ func warnIfSSOExpiresSoon(a *App, p client.Profile) {
 	if session.Why != "" {
 		why = " (" + session.Why + ")"
 	}
-	a.Infof("WARNING: your access ends at %s%s: run unibusctl join to sign in again and renew it", term.FormatTime(&session.Ends), why)
+	a.Infof("WARNING: your access ends at %s%s: run unibusctl join to sign in again and renew it", wording.FormatTime(&session.Ends), why)
 }
 
 // openProfile loads the connection settings into a.Settings. They come from a credential if one is specified, or else

@@ -11,6 +11,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // AgeOrDash returns how long ago t was, or "-" if t is nil.
@@ -75,7 +76,7 @@ func (f *FieldList) Add(name string, value any) {
 }
 
 // AgeOf returns how long ago something happened.
-func AgeOf(a *App, t time.Time) string { return term.FormatDuration(ClusterNow(a).Sub(t)) }
+func AgeOf(a *App, t time.Time) string { return wording.FormatDuration(ClusterNow(a).Sub(t)) }
 
 // ExpiresIn formats an expiry time relative to now, such as "in 5m" or "2h ago". It returns "" if t is nil.
 func ExpiresIn(a *App, t *time.Time) string {
@@ -83,9 +84,9 @@ func ExpiresIn(a *App, t *time.Time) string {
 	case t == nil:
 		return ""
 	case t.After(ClusterNow(a)) && t.Sub(ClusterNow(a)) < time.Minute:
-		return "in " + term.FormatDuration(max(t.Sub(ClusterNow(a)).Round(time.Second), time.Second))
+		return "in " + wording.FormatDuration(max(t.Sub(ClusterNow(a)).Round(time.Second), time.Second))
 	case t.After(ClusterNow(a)):
-		return "in " + term.FormatDuration(t.Sub(ClusterNow(a)).Round(time.Minute))
+		return "in " + wording.FormatDuration(t.Sub(ClusterNow(a)).Round(time.Minute))
 	}
 	return AgeOf(a, *t) + " ago"
 }

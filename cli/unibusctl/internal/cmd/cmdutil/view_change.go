@@ -7,7 +7,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/stream"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // The view_*.go files format output for terminals. The stable formats for pipes and --json are defined next to each
@@ -97,7 +97,7 @@ func PrintChange(a *App, c bus.Change) error {
 
 	line := describeChange(c.What)
 	if c.Closed > 0 && c.Holders > 0 { // Holders counts the services that had a lease at the time
-		line += ", and closed " + term.Pluralize(c.Closed, "connection")
+		line += ", and closed " + wording.Pluralize(c.Closed, "connection")
 	}
 
 	// Add a note on how many nodes have confirmed the change, unless the change had been made already. If all have,
@@ -121,7 +121,7 @@ func PrintChange(a *App, c bus.Change) error {
 		details += "; connections checked on " + c.Servers + " servers"
 	}
 	if c.GoneBy != nil {
-		details += "; erased from disk by " + term.FormatTime(c.GoneBy)
+		details += "; erased from disk by " + wording.FormatTime(c.GoneBy)
 	}
 	return a.PrintWrapped("%s.", details)
 }

@@ -7,6 +7,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // DescribeClient returns the name, language and version that a client reports, on one line.
@@ -70,7 +71,7 @@ func DescribeEvent(a *App, e bus.ConnectionEvent) string {
 	}
 	details = append(details, fmt.Sprintf("from %s to %s", e.Address, e.Node))
 	if e.Client != "" {
-		details = append(details, "client "+term.Quote(e.Client))
+		details = append(details, "client "+wording.Quote(e.Client))
 	}
 	if e.Unverified {
 		details = append(details, "not proven to be this user")

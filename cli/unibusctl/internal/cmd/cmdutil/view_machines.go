@@ -5,7 +5,7 @@ import (
 	"slices"
 	"strings"
 
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // maxListedMachines is the most machine users that a terminal lists together with people. If there are more, it only
@@ -60,7 +60,7 @@ func ShowFolded[T any](a *App, folded []T, stateOf func(T) string, command strin
 	}
 
 	// The result reads like "and 12 machines: 10 active, 2 expired".
-	line := "and " + term.Pluralize(len(folded), "machine")
+	line := "and " + wording.Pluralize(len(folded), "machine")
 	if len(states) > 0 {
 		line += ": " + strings.Join(states, ", ")
 	}

@@ -13,7 +13,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/data/migrate/streamcopy"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 func migrateCheckCommand(a *cmdutil.App) *cli.Command {
@@ -154,7 +154,7 @@ func printUserConnections(a *cmdutil.App, users streamcopy.Users) {
 	a.Printf("%d of %d users are connected to unibus", connected, len(users.Users))
 	for _, user := range users.Users {
 		if user.LastLogin != nil { // set only for a user who isn't connected
-			a.Printf("not connected now: %s, last login %s", user.Handle, term.FormatTime(user.LastLogin))
+			a.Printf("not connected now: %s, last login %s", user.Handle, wording.FormatTime(user.LastLogin))
 		}
 	}
 

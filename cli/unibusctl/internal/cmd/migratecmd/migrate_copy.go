@@ -19,6 +19,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/data/streamio"
 	"unibus.internal/cli/unibusctl/internal/longwork"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 	"unibus.internal/internal/backuplogin"
 )
 
@@ -99,7 +100,7 @@ func (s *sidesFlags) open(ctx context.Context, a *cmdutil.App, do func(streamcop
 		}
 		if name := login.AccountName(ctx); name != "" && plan.AccountNameFor(name) != s.account {
 			a.WarnAlways("the account names differ: --from is a login to the old account %s, but you are copying into the unibus account "+
-				"%s. Check that this is what you intended.", term.Quote(name), s.account)
+				"%s. Check that this is what you intended.", wording.Quote(name), s.account)
 		}
 
 		if err := ensureGrant(ctx, a, s.account); err != nil {
@@ -199,7 +200,7 @@ func ensureGrant(ctx context.Context, a *cmdutil.App, account bus.AppAccount) er
 		if _, err := b.GrantAccount(ctx, account, me.NKey, bus.GrantChange{Expires: true, ExpiresAt: &until}); err != nil {
 			return err
 		}
-		a.Infof("granted account %s to %s until %s", account, me.Handle, term.FormatTime(&until))
+		a.Infof("granted account %s to %s until %s", account, me.Handle, wording.FormatTime(&until))
 		return nil
 	})
 }
@@ -290,7 +291,7 @@ func printCopyResult(a *cmdutil.App, r streamcopy.Result, isFinal bool) {
 		outcome += ": " + r.Reason
 	}
 
-	a.Printf("%s: %s, %s: %s", r.Stream, term.Pluralize(r.Messages, "message"), term.Pluralize(r.Consumers, "consumer"), outcome)
+	a.Printf("%s: %s, %s: %s", r.Stream, wording.Pluralize(r.Messages, "message"), wording.Pluralize(r.Consumers, "consumer"), outcome)
 	for _, note := range r.Notes {
 		a.WarnAlways("stream %s: %s", r.Stream, note)
 	}

@@ -12,6 +12,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/data/migrate/oldconf"
 	"unibus.internal/cli/unibusctl/internal/data/migrate/plan"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 type migratePlanOptions struct {
@@ -100,7 +101,7 @@ func makeMigrationPlan(ctx context.Context, a *cmdutil.App, o migratePlanOptions
 	for _, rename := range o.renames {
 		separator := strings.LastIndex(rename, "=") // the last one, because a certificate user's name also contains "="
 		if separator < 1 || separator == len(rename)-1 {
-			return nil, term.Usagef("--rename must have the form OLD=NEW, but got %s", term.Quote(rename))
+			return nil, term.Usagef("--rename must have the form OLD=NEW, but got %s", wording.Quote(rename))
 		}
 		options.Names[rename[:separator]] = rename[separator+1:]
 	}

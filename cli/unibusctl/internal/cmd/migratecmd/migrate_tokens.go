@@ -14,6 +14,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/data/migrate/tokens"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 type migrateTokensOptions struct {
@@ -95,7 +96,7 @@ func printTokenExpiry(a *cmdutil.App, logins []tokens.Login, hasExpires bool) {
 	}
 
 	if earliest != nil {
-		a.Infof("The first token expires at %s. To see all expiry dates: unibusctl token list", term.FormatTime(earliest))
+		a.Infof("The first token expires at %s. To see all expiry dates: unibusctl token list", wording.FormatTime(earliest))
 	}
 	if hasExpires && len(withOldTokens) > 0 {
 		a.WarnAlways("--expires applies only to new tokens. The existing tokens of these users keep the expiry that they had: %s", strings.Join(withOldTokens, ", "))

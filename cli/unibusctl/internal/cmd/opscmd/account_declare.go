@@ -8,6 +8,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/inventoryedit"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 	"unibus.internal/internal/applimit"
 )
 
@@ -57,7 +58,7 @@ func missingLimitError() error {
 	for _, key := range applimit.Keys() {
 		flags = append(flags, "--"+key)
 	}
-	return term.Usagef("there is nothing to change in the account. You must name a limit to set, using one of these flags: %s", term.JoinWithOr(flags))
+	return term.Usagef("there is nothing to change in the account. You must name a limit to set, using one of these flags: %s", wording.JoinWithOr(flags))
 }
 
 // givenLimits returns the values of the limit flags and of --leaves that were set on the command line, by inventory

@@ -16,7 +16,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/data/backup"
 	"unibus.internal/cli/unibusctl/internal/ops/compare"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 	"unibus.internal/internal/appstream"
 )
 
@@ -165,15 +165,15 @@ func printRestoredStreams(a *cmdutil.App, report backup.Report) {
 }
 
 // describeRestoredStream returns the line that reports a restore's result for one stream.
-func describeRestoredStream(s *backup.StreamReport, isDryRun bool) term.Text {
+func describeRestoredStream(s *backup.StreamReport, isDryRun bool) wording.Text {
 	result := describeStreamResult(s, isDryRun)
 	if s.Action != backup.ActionSame {
-		return term.Textf("%s %s", describeStream(s.Account, s.StreamContents), result)
+		return wording.Textf("%s %s", describeStream(s.Account, s.StreamContents), result)
 	}
 
 	// The stream already existed with the same contents. The first wording is for terminals, and also says what was
 	// compared. The second is for scripts.
-	return term.Reworded(
+	return wording.Reworded(
 		"account %s: stream %s: its %d messages are %[5]s. Compared: each message, and the names of %[4]d consumers",
 		"account %s: stream %s: %d messages, %d consumers %s", s.Account, s.Stream, s.Messages, s.Consumers, result)
 }

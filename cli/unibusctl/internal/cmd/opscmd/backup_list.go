@@ -22,6 +22,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/ops/target"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // backupLocation holds the flags that say where to look for backups, overriding the inventory.
@@ -192,8 +193,8 @@ func runBackupList(ctx context.Context, a *cmdutil.App, search backupSearch, all
 	rows := mergeCopies(&catalog, allStates)
 	err = term.PrintRows(&a.Console, map[string]any{"backups": rows}, rows,
 		table.Row{"name", "kind", "age", "size", "where"}, func(b listedBackup) table.Row {
-			age := term.FormatDuration(max(time.Second, a.Now().Sub(b.CreatedAt)))
-			return table.Row{b.Name, string(b.Kind), age, term.FormatSize(b.Bytes), strings.Join(b.Where, ", ")}
+			age := wording.FormatDuration(max(time.Second, a.Now().Sub(b.CreatedAt)))
+			return table.Row{b.Name, string(b.Kind), age, wording.FormatSize(b.Bytes), strings.Join(b.Where, ", ")}
 		})
 	return cmp.Or(err, errors.Join(listErrs...))
 }

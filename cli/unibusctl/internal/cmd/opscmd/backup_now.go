@@ -22,7 +22,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/ops/target"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 func backupNowCommand(a *cmdutil.App) *cli.Command {
@@ -71,9 +71,9 @@ type verifiedBackup struct {
 }
 
 // describe returns a one-line summary of the backups that were made, and of how far they were verified.
-func (v verifiedBackups) describe() term.Text {
+func (v verifiedBackups) describe() wording.Text {
 	if len(v.Backups) == 0 {
-		return term.Textf("made no full backup, because BACKUP_NODES names other nodes")
+		return wording.Textf("made no full backup, because BACKUP_NODES names other nodes")
 	}
 
 	verb := "made"
@@ -81,17 +81,17 @@ func (v verifiedBackups) describe() term.Text {
 		verb = "made and verified"
 	}
 	names := cmdutil.JoinEach(v.Backups, func(b verifiedBackup) string { return b.Node })
-	summary := fmt.Sprintf("%s a backup of %s on %s", verb, term.FormatSize(v.Backups[0].Bytes), names)
+	summary := fmt.Sprintf("%s a backup of %s on %s", verb, wording.FormatSize(v.Backups[0].Bytes), names)
 
 	switch {
 	case v.ReadBack:
-		return term.Textf("%s; copied off the site, read back and compared", summary)
+		return wording.Textf("%s; copied off the site, read back and compared", summary)
 	case v.Offsite:
 		// The first wording is for terminals. Scripts get the second, which they may already match.
-		return term.Reworded("%s; your upload command succeeded, but nothing was read back from the "+
+		return wording.Reworded("%s; your upload command succeeded, but nothing was read back from the "+
 			"destination to verify the copy", "%s; copied off the site", summary)
 	}
-	return term.Textf("%s; it stays on the site", summary)
+	return wording.Textf("%s; it stays on the site", summary)
 }
 
 // makeVerifiedBackup makes each node, or those in files.Only, run its scheduled backups and uploads immediately, and

@@ -11,7 +11,7 @@ import (
 	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/data/backup"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 	"unibus.internal/internal/backups"
 )
 
@@ -43,7 +43,7 @@ func auditBackup(ctx context.Context, a *cmdutil.App, live *admin.Live, summary 
 	host, _ := os.Hostname()
 	entry := bus.AuditEntry{
 		At: a.Now().UTC(), Kind: bus.AuditOutcome, Action: admin.BackupCreate, Actor: admin.Direct, Result: "ok",
-		Detail: term.FormatSize(summary.Bytes) + " on " + host,
+		Detail: wording.FormatSize(summary.Bytes) + " on " + host,
 	}
 	if omitted != "" {
 		entry.Detail += ", without " + omitted

@@ -20,6 +20,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/recovery"
 	"unibus.internal/cli/unibusctl/internal/ops/target"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // This file opens the backup that a command refers to: a local file, a name from `backup list`, or the newest backup
@@ -180,7 +181,7 @@ func openVerifiedBackup(ctx context.Context, a *cmdutil.App, source backupSource
 		return backup.Open(ctx, file, head.Signer)
 	}
 	return nil, bus.E(bus.Invalid, "cannot trust backup file %s: it is "+
-		"signed by %s, not by %s", file, term.Quote(head.Signer), cmp.Or(source.signer, "a key of your cluster")).
+		"signed by %s, not by %s", file, wording.Quote(head.Signer), cmp.Or(source.signer, "a key of your cluster")).
 		WithHint("use the cluster directory and profile that this backup belongs to. Only if you are sure that the signer " +
 			"is an old key of your cluster, add --signer KEY")
 }
@@ -296,7 +297,7 @@ func (s *backupSource) openFromCatalog(ctx context.Context, a *cmdutil.App, cata
 		a.Infof("The backup contains %s.", choice.Count(s.wanted))
 	}
 	if choice.Access != choice.Full { // they come from a newer state backup
-		a.Infof("Users and permissions come from the backup taken at %s: %s.", term.FormatTime(&choice.Access.CreatedAt), choice.Access)
+		a.Infof("Users and permissions come from the backup taken at %s: %s.", wording.FormatTime(&choice.Access.CreatedAt), choice.Access)
 	}
 	if s.path == "" {
 		a.Infof("To use an earlier backup, pass its name as an argument. To list them: %s", catalog.ListCommand())
@@ -322,7 +323,7 @@ func checkDrillChoice(choice recovery.Choice) error {
 }
 
 func describeTime(at, now time.Time) string {
-	return fmt.Sprintf("%s (%s ago)", term.FormatTime(&at), term.FormatDuration(max(time.Second, now.Sub(at))))
+	return fmt.Sprintf("%s (%s ago)", wording.FormatTime(&at), wording.FormatDuration(max(time.Second, now.Sub(at))))
 }
 
 // overlayState opens and verifies the state backup that source names, and replaces b's user, room and permission

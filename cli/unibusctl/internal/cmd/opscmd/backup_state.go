@@ -15,6 +15,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/data/backup"
 	"unibus.internal/cli/unibusctl/internal/supervisor"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 	"unibus.internal/internal/backups"
 )
 
@@ -213,7 +214,7 @@ func disableStateBackups(ctx context.Context, a *cmdutil.App, cursors backup.Cur
 func printStateBackup(a *cmdutil.App, result backup.StateResult) error {
 	switch {
 	case result.Copied || a.JSON: // a new backup was uploaded
-		return a.PrintResult(result, "%s", a.ForStdout(term.Reworded(
+		return a.PrintResult(result, "%s", a.ForStdout(wording.Reworded(
 			"your upload command accepted backup %s: %d bytes, signed by %s; nothing was read back to verify the copy",
 			"copied %s: %d bytes, signed by %s", result.Name, result.Bytes, result.Signer)))
 	case result.Name == "":

@@ -11,6 +11,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/rollout"
 	"unibus.internal/cli/unibusctl/internal/ops/target"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // ClusterCommand returns `unibusctl cluster`. The read-only subcommands status, check and wait are defined in another
@@ -214,7 +215,7 @@ func clusterForgetCommand(a *cmdutil.App) *cli.Command {
 
 func parseNode(s string) (string, error) {
 	if !inventory.IsName(s) {
-		return "", bus.E(bus.Invalid, "%s is not a valid name of a node", term.Quote(s))
+		return "", bus.E(bus.Invalid, "%s is not a valid name of a node", wording.Quote(s))
 	}
 	return s, nil
 }

@@ -9,7 +9,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/ops/applied"
 	"unibus.internal/cli/unibusctl/internal/ops/rollout"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // clusterApplyResult is the JSON of `cluster apply`.
@@ -114,7 +114,7 @@ func describeVersions(ctx context.Context, a *cmdutil.App, o applyOptions, insta
 func describeStep(step rollout.Step) string {
 	var actions []string
 	if len(step.Files) > 0 {
-		actions = append(actions, "install "+term.Pluralize(len(step.Files), "file"))
+		actions = append(actions, "install "+wording.Pluralize(len(step.Files), "file"))
 	}
 	if step.Reload {
 		actions = append(actions, "reload")

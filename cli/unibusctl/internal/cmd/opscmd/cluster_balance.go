@@ -10,6 +10,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/ops/rollout"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 const balanceTimeout = 10 * time.Minute
@@ -62,9 +63,9 @@ func runClusterBalance(ctx context.Context, a *cmdutil.App, busSeed string, dryR
 	case result.Moves == 0:
 		a.Infof("No stream leaders need to move: they are already spread as evenly as their replicas allow.")
 	case dryRun:
-		a.Infof("Dry run: %s would move.", term.Pluralize(result.Moves, "leader"))
+		a.Infof("Dry run: %s would move.", wording.Pluralize(result.Moves, "leader"))
 	default:
-		a.Infof("Moved %s.", term.Pluralize(result.Moves, "leader"))
+		a.Infof("Moved %s.", wording.Pluralize(result.Moves, "leader"))
 	}
 	return err
 }

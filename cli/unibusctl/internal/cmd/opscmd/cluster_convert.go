@@ -10,7 +10,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/data/backup"
 	"unibus.internal/cli/unibusctl/internal/data/convert"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 func clusterConvertCommand(a *cmdutil.App) *cli.Command {
@@ -83,5 +83,5 @@ func runClusterConvert(ctx context.Context, a *cmdutil.App, busSeed string) erro
 		return a.Printf("nothing is left to convert")
 	}
 	return a.Reportf("converted %s, %s and %s. Next: unibusctl cluster wait",
-		term.ReleasedCount(result.Rooms, "room"), term.ReleasedCount(result.Members, "member"), term.ReleasedCount(result.Messages, "message"))
+		wording.ReleasedCount(result.Rooms, "room"), wording.ReleasedCount(result.Members, "member"), wording.ReleasedCount(result.Messages, "message"))
 }

@@ -15,6 +15,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/ops/target"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // shownRevisions is how many revisions `cluster fetch` lists without --verbose.
@@ -61,7 +62,7 @@ func clusterFetchCommand(a *cmdutil.App) *cli.Command {
 func fromFlag(logins *[]string) cli.Flag {
 	parse := func(login string) (string, error) {
 		if !inventory.IsLogin(login) {
-			return "", term.Usagef("--from %s is not an ssh login of the form [USER@]HOST", term.Quote(login))
+			return "", term.Usagef("--from %s is not an ssh login of the form [USER@]HOST", wording.Quote(login))
 		}
 		return login, nil
 	}

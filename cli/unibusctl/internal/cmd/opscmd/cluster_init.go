@@ -20,6 +20,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/ops/target"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // clusterInit is one run of `cluster init`. This file decides what it does, and cluster_init_steps.go does it.
@@ -97,7 +98,7 @@ func skipChecksFlag(to *bool) cli.Flag {
 
 func parseClusterName(s string) (string, error) {
 	if !inventory.IsName(s) {
-		return "", term.Usagef("%s is not a valid cluster name: use up to 32 lower-case letters, digits and dashes", term.Quote(s))
+		return "", term.Usagef("%s is not a valid cluster name: use up to 32 lower-case letters, digits and dashes", wording.Quote(s))
 	}
 	return s, nil
 }
@@ -235,7 +236,7 @@ func (c *clusterInit) loadOrBuildInventory(ctx context.Context) (err error) {
 func (c *clusterInit) checkExistingInventory() error {
 	inv := c.cluster.Inventory
 	if len(inv.Nodes) < stream.Replicas {
-		return bus.E(bus.Invalid, "inventory file %s lists only %s, but a cluster needs three", inv.Path, term.Pluralize(len(inv.Nodes), "node"))
+		return bus.E(bus.Invalid, "inventory file %s lists only %s, but a cluster needs three", inv.Path, wording.Pluralize(len(inv.Nodes), "node"))
 	}
 
 	var logins []string
@@ -304,7 +305,7 @@ func (c *clusterInit) describeNodes() (lines []string) {
 		lines = append(lines,
 			fmt.Sprintf("%s: %s, for clients %s, for nodes %s", h.Name, h.SSH, h.Public, inv.RouteHost(h.Node)),
 			fmt.Sprintf("%s: %s, %s of memory, %s of disk", h.Name, cmp.Or(m.System, "Linux"),
-				term.FormatSize(m.MemoryBytes), term.FormatSize(m.Store.UsableBytes())))
+				wording.FormatSize(m.MemoryBytes), wording.FormatSize(m.Store.UsableBytes())))
 	}
 
 	if inv.AllowsPacing() { // slowing down new connections during a reconnect storm

@@ -19,6 +19,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/target"
 	"unibus.internal/cli/unibusctl/internal/selftest"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // maxLogRowsPerUser keeps a user who is denied many different subjects from crowding out the other users.
@@ -77,7 +78,7 @@ func clusterLogsCommand(a *cmdutil.App) *cli.Command {
 func runClusterLogs(ctx context.Context, a *cmdutil.App, o clusterLogsOptions) error {
 	if !term.Exists(o.Inventory) {
 		return &term.UsageError{
-			Problem: "cannot find the nodes to read their logs, because there is no inventory " + term.Quote(o.Inventory) + ": set --inventory FILE",
+			Problem: "cannot find the nodes to read their logs, because there is no inventory " + wording.Quote(o.Inventory) + ": set --inventory FILE",
 			Next:    "unibusctl conn problems, for refused logins and slow consumers; unibusctl history ROOM, for messages",
 		}
 	}
@@ -165,10 +166,10 @@ func printServerLogs(a *cmdutil.App, report serverlog.Report, usernames map[stri
 	})
 
 	if len(shown) == 0 && len(report.Missing) == 0 {
-		a.Infof("no permission violations or slow consumers since %s, as far back as the nodes keep their logs", term.FormatTime(&o.since))
+		a.Infof("no permission violations or slow consumers since %s, as far back as the nodes keep their logs", wording.FormatTime(&o.since))
 	}
 	if len(hiddenUsers) > 0 {
-		a.Infof("Some log entries are hidden for these users: %s. To see them, add --user USER.", term.JoinFirst(hiddenUsers, 5, len(hiddenUsers)))
+		a.Infof("Some log entries are hidden for these users: %s. To see them, add --user USER.", wording.JoinFirst(hiddenUsers, 5, len(hiddenUsers)))
 	}
 	if slices.ContainsFunc(hiddenUsers, selftest.IsUser) {
 		a.Infof("The doctor command creates test users named doctor-..., which cause permission violations on purpose.")

@@ -22,6 +22,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/operation"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 const (
@@ -41,7 +42,7 @@ func clusterReplicasCommand(a *cmdutil.App) *cli.Command {
 		Before: cmdutil.ParseArgs(cmdutil.StringArg(&number)),
 		Action: func(c *cli.Context) error {
 			if number != "3" {
-				return bus.E(bus.Invalid, "replica count %s isn't supported: unibus keeps three replicas of each internal stream", term.Quote(number))
+				return bus.E(bus.Invalid, "replica count %s isn't supported: unibus keeps three replicas of each internal stream", wording.Quote(number))
 			}
 			return runClusterReplicas(c.Context, a)
 		},
@@ -380,7 +381,7 @@ func printRepair(a *cmdutil.App, repair backup.Repair) error {
 	}
 
 	err := a.Reportf("made %s again: %s, sequences %d to %d, three replicas current, takes writes, in %d ms",
-		repair.Stream, term.ReleasedCount(repair.Restored.Messages, "message"), repair.Restored.FirstSeq, repair.Restored.LastSeq, repair.ElapsedMS)
+		repair.Stream, wording.ReleasedCount(repair.Restored.Messages, "message"), repair.Restored.FirstSeq, repair.Restored.LastSeq, repair.ElapsedMS)
 	if repair.Copy == "" { // recreated with --empty
 		a.Infof("Next: unibusctl --direct restore FILE --merge")
 		return err

@@ -14,6 +14,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/ops/target"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 func clusterReplaceCommand(a *cmdutil.App) *cli.Command {
@@ -62,7 +63,7 @@ func clusterReplaceCommand(a *cmdutil.App) *cli.Command {
 
 func parseNodeAddress(s string) (string, error) {
 	if err := inventory.CheckHost(s); err != nil {
-		return "", bus.E(bus.Invalid, "node address %s %w", term.Quote(s), err)
+		return "", bus.E(bus.Invalid, "node address %s %w", wording.Quote(s), err)
 	}
 	return s, nil
 }

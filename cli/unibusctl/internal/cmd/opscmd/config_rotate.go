@@ -19,6 +19,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/rollout"
 	"unibus.internal/cli/unibusctl/internal/ops/target"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 func secretNames() []string {
@@ -95,7 +96,7 @@ func parseSecrets(name string) ([]nodeconf.Secret, error) {
 			return []nodeconf.Secret{s}, nil
 		}
 	}
-	return nil, term.Usagef("secret name %s is not one of %s", term.Quote(name), strings.Join(secretNames(), ", "))
+	return nil, term.Usagef("secret name %s is not one of %s", wording.Quote(name), strings.Join(secretNames(), ", "))
 }
 
 // rotatedSecret is one secret in the JSON output of config rotate.

@@ -17,6 +17,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/local"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 func LocalCommand(a *cmdutil.App) *cli.Command {
@@ -157,7 +158,7 @@ func printLocalStart(a *cmdutil.App, started local.Started) error {
 		a.Infof("The cluster is up: three nodes on this machine, at %s.", started.APIURLs[0])
 		a.Infof("One machine is not highly available. To move to three hosts, see: unibusctl help one-machine")
 	} else {
-		a.Infof("The cluster is up: %s on this machine, and the others have moved to their own hosts.", term.Pluralize(len(started.Nodes), "node"))
+		a.Infof("The cluster is up: %s on this machine, and the others have moved to their own hosts.", wording.Pluralize(len(started.Nodes), "node"))
 	}
 
 	if started.HostErr != nil {
@@ -351,5 +352,5 @@ func runLocalNode(ctx context.Context, cluster *local.Cluster, args []string) er
 	case matches("server", 2) && args[2] == "start":
 		return cluster.ResumeServer(ctx, args[1])
 	}
-	return term.Usagef("unknown action %s for a node", term.Quote(strings.Join(args, " ")))
+	return term.Usagef("unknown action %s for a node", wording.Quote(strings.Join(args, " ")))
 }

@@ -9,7 +9,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/data/streamio"
 	"unibus.internal/cli/unibusctl/internal/longwork"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // This file limits the time of the command that uploads a full backup. The only sign of its progress is how much it has
@@ -29,7 +29,7 @@ func uploadWithStallTimeout(ctx context.Context, a *cmdutil.App, upload uploadFu
 	err := upload(ctx, name, &progressReader{ctx: ctx, file: file, remaining: size, sent: longwork.Counter{What: name + ": sent", Total: size}}, size)
 	if err != nil && longwork.HasStalled(ctx) {
 		return bus.E(bus.Unavailable, "the off-site upload stalled, so backup "+
-			"%s was not copied: the upload command made no progress for at least %s", name, term.FormatDuration(uploadStallTimeout)).
+			"%s was not copied: the upload command made no progress for at least %s", name, wording.FormatDuration(uploadStallTimeout)).
 			WithHint("check the backup destination. The node retries the upload automatically")
 	}
 	return err

@@ -17,6 +17,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/data/backup"
 	"unibus.internal/cli/unibusctl/internal/longwork"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // This file provides the connections and time limits for backups and restores.
@@ -64,7 +65,7 @@ func runWithStallTimeout(ctx context.Context, a *cmdutil.App, work func(context.
 	case err == nil:
 		return nil
 	case longwork.HasStalled(ctx): // don't wrap err, which would be mistaken for an interrupt
-		return bus.E(bus.Unavailable, "gave up after making no progress for %s: %s", term.FormatDuration(stallTimeout), err.Error()).
+		return bus.E(bus.Unavailable, "gave up after making no progress for %s: %s", wording.FormatDuration(stallTimeout), err.Error()).
 			WithHint("unibusctl status, and then repeat the command")
 	case errors.Is(ctx.Err(), context.DeadlineExceeded):
 		return bus.E(bus.Unavailable, "timed out after %s (--timeout): %s", a.Timeout, err.Error()).

@@ -16,6 +16,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 func MonitoringCommand(a *cmdutil.App) *cli.Command {
@@ -172,7 +173,7 @@ func printMonitoringSteps(a *cmdutil.App, result monitoringResult) {
 	case slices.Contains(result.Changed, monitoring.RulesFile):
 		a.Infof("Next: copy these files to Prometheus and reload it, then import %s/ into Grafana again.", monitoring.DashboardsDir)
 	case len(result.Changed) > 0:
-		a.Infof("Next: if Prometheus uses a copy of these files, update %s there.", term.JoinFirst(result.Changed, 3, len(result.Changed)))
+		a.Infof("Next: if Prometheus uses a copy of these files, update %s there.", wording.JoinFirst(result.Changed, 3, len(result.Changed)))
 	}
 }
 

@@ -17,6 +17,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/rollout"
 	"unibus.internal/cli/unibusctl/internal/ops/target"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 func PKICommand(a *cmdutil.App) *cli.Command {
@@ -303,8 +304,8 @@ func pkiVerifyCommand(a *cmdutil.App) *cli.Command {
 }
 
 // formatPKIFinding formats a finding as "FILE: PROBLEM: FIX" for the pki commands, where FIX is the next command to run.
-func formatPKIFinding(f term.Finding) term.Text {
-	return term.Textf("%s: %s: %s", f.File, f.ProblemText(), f.Fix)
+func formatPKIFinding(f term.Finding) wording.Text {
+	return wording.Textf("%s: %s: %s", f.File, f.ProblemText(), f.Fix)
 }
 
 type pkiStatusOptions struct {
@@ -398,7 +399,7 @@ func runPKIStatus(ctx context.Context, a *cmdutil.App, o pkiStatusOptions) error
 	if err := printCertificates(&a.Console, severity, rows); err != nil {
 		return err
 	}
-	return new(term.NewCheckResult(severity, term.Textf("PKI %s - %s", strings.ToUpper(severity.String()), pki.Summary(rows, severity))))
+	return new(term.NewCheckResult(severity, wording.Textf("PKI %s - %s", strings.ToUpper(severity.String()), pki.Summary(rows, severity))))
 }
 
 // printCertificates prints a table of certificates. severity is the overall status, for the JSON output.

@@ -10,6 +10,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/ops/target"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 func RecoveryCommand(a *cmdutil.App) *cli.Command {
@@ -105,7 +106,7 @@ func runRecoveryVerify(a *cmdutil.App, files clusterFiles, source recoverySource
 
 	result := map[string]any{"file": source.path, "created_at": file.CreatedAt, "keys": file.KeyNames(), "compared": compare}
 	if !compare {
-		return a.PrintResult(result, "%s of %s opens; there are no keys here to compare it with", source.path, term.FormatTime(&file.CreatedAt))
+		return a.PrintResult(result, "%s of %s opens; there are no keys here to compare it with", source.path, wording.FormatTime(&file.CreatedAt))
 	}
 
 	current, err := collectKeys(a, files)
@@ -114,11 +115,11 @@ func runRecoveryVerify(a *cmdutil.App, files clusterFiles, source recoverySource
 	}
 	if differing := file.Differences(current); len(differing) > 0 {
 		return bus.E(bus.Conflict, "recovery file %s (created %s) doesn't match the cluster directory. "+
-			"These keys differ: %s", source.path, term.FormatTime(&file.CreatedAt), strings.Join(differing, ", ")).
+			"These keys differ: %s", source.path, wording.FormatTime(&file.CreatedAt), strings.Join(differing, ", ")).
 			WithHint("if the recovery file is out of date, create a new one: unibusctl recovery create --out FILE")
 	}
 
 	// Note that this file is current, so that `status` can tell when it becomes outdated.
 	recordRecoveryFile(a, file, files)
-	return a.PrintResult(result, "%s of %s opens, and has the current keys", source.path, term.FormatTime(&file.CreatedAt))
+	return a.PrintResult(result, "%s of %s opens, and has the current keys", source.path, wording.FormatTime(&file.CreatedAt))
 }

@@ -3,7 +3,7 @@ package opscmd
 import (
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/ops/recovery"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // changeKeys calls change, which may add, overwrite or delete keys in dir. It keeps copies of the replaced keys, and
@@ -32,7 +32,7 @@ func preserveKeys(a *cmdutil.App, dir string, change func() error) (isChanged bo
 	result, err := recovery.Preserve(dir, a.Now(), change)
 	if len(result.Kept) > 0 {
 		a.Infof("Directory %s contains the previous versions of %s. Delete that directory once you are sure that you no longer need them.",
-			result.KeptIn, term.JoinFirst(result.Kept, 4, len(result.Kept)))
+			result.KeptIn, wording.JoinFirst(result.Kept, 4, len(result.Kept)))
 	}
 	return result.IsChanged, err
 }

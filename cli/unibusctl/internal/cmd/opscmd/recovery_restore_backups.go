@@ -15,6 +15,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/recovery"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // This file finds the backups of a lost cluster, and decides whether the restored cluster can upload its own backups
@@ -110,7 +111,7 @@ func (r *clusterRestore) newHosts() ([]*remote.Host, error) {
 	inv.Nodes = inv.Nodes[:min(len(inv.Nodes), len(r.logins))]
 	for i := range inv.Nodes {
 		if !inventory.IsLogin(r.logins[i]) {
-			return nil, term.Usagef("argument %s is not an ssh login of the form [USER@]HOST", term.Quote(r.logins[i]))
+			return nil, term.Usagef("argument %s is not an ssh login of the form [USER@]HOST", wording.Quote(r.logins[i]))
 		}
 		inv.Nodes[i].SSH = r.logins[i]
 	}
@@ -172,9 +173,9 @@ func (r *clusterRestore) describeBackups() (details []string) {
 
 	// The full backup supplies the messages. The users and permissions may come from a different backup.
 	full, accessBackup := r.backup.Full, r.backup.Access
-	add("messages of %s: %s", term.FormatTime(&full.CreatedAt), full)
+	add("messages of %s: %s", wording.FormatTime(&full.CreatedAt), full)
 	add("it holds %s", cmp.Or(r.backup.SummarizeContents(), "NO messages or files; --backup FILE chooses another one"))
-	add("it is %s old, and all later messages are lost", term.FormatDuration(max(time.Second, r.app.Now().Sub(full.CreatedAt))))
+	add("it is %s old, and all later messages are lost", wording.FormatDuration(max(time.Second, r.app.Now().Sub(full.CreatedAt))))
 	if missing := r.backup.Lacks(backup.Wanted{}); missing != "" {
 		add("%s. Afterwards, unibusctl restore --account NAME --stream NAME finds a stream in an earlier backup", missing)
 	}
@@ -186,7 +187,7 @@ func (r *clusterRestore) describeBackups() (details []string) {
 		}
 	}
 	if names := r.catalog.FutureDated(); len(names) > 0 {
-		add("dated in the FUTURE: %s. To restore the messages in one of them, add --backup NAME", term.JoinFirst(names, shownEarlier, len(names)))
+		add("dated in the FUTURE: %s. To restore the messages in one of them, add --backup NAME", wording.JoinFirst(names, shownEarlier, len(names)))
 	}
 
 	var earlier []string
@@ -196,9 +197,9 @@ func (r *clusterRestore) describeBackups() (details []string) {
 		}
 	}
 	if len(earlier) > 0 {
-		add("earlier ones, for --backup: %s", term.JoinFirst(earlier, shownEarlier, len(earlier)))
+		add("earlier ones, for --backup: %s", wording.JoinFirst(earlier, shownEarlier, len(earlier)))
 	}
 
-	add("users and rights of %s: %s", term.FormatTime(&accessBackup.CreatedAt), accessBackup)
+	add("users and rights of %s: %s", wording.FormatTime(&accessBackup.CreatedAt), accessBackup)
 	return details
 }

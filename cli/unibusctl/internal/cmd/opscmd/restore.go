@@ -21,6 +21,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/longwork"
 	"unibus.internal/cli/unibusctl/internal/ops/lint"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 func RestoreCommand(a *cmdutil.App) *cli.Command {
@@ -433,7 +434,7 @@ func printRestoreReport(a *cmdutil.App, report backup.Report) error {
 		a.Printf("dry run: nothing was written")
 	default:
 		a.Reportf("restored the backup of %s: %s written, %d read back as they must be, in %d ms",
-			report.CreatedAt.UTC().Format(time.RFC3339), term.ReleasedCount(report.Written(), "record"), report.Verified, report.ElapsedMS)
+			report.CreatedAt.UTC().Format(time.RFC3339), wording.ReleasedCount(report.Written(), "record"), report.Verified, report.ElapsedMS)
 		if s := report.StateBackup; s != nil {
 			a.Printf("users, rooms, members and room keys are those of %s, taken %s", s.File, s.CreatedAt.UTC().Format(time.RFC3339))
 		}
@@ -474,7 +475,7 @@ func warnOfWiderAccess(a *cmdutil.App, wider []rescue.WiderAccess) {
 	}
 	a.WarnAlways("this cluster grants more than the backup in %s, because --merge never removes existing permissions. If the backup's "+
 		"permissions are the correct ones, restore into an empty cluster instead, or remove the extra access with "+
-		"these commands:", term.Pluralize(len(wider), "place"))
+		"these commands:", wording.Pluralize(len(wider), "place"))
 	for _, w := range wider {
 		a.WarnAlways("%s: %s", w.What, w.Next) // the extra access, and the command that removes it
 	}

@@ -15,6 +15,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/rooms/alerts"
 	"unibus.internal/cli/unibusctl/internal/rooms/messaging"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 const alertOperandHelp = "ALERT is an ID from `unibusctl alert list`, an alert name, or the sequence number of the alert's " +
@@ -83,7 +84,7 @@ func runAlertList(ctx context.Context, a *cmdutil.App, session *messaging.Sessio
 	err = printAlerts(a, alerts)
 	if len(alerts) == 0 && !hasExplicitRooms {
 		a.Infof("This lists only alerts that were sent to your %s. For the cluster and its streams: unibusctl status",
-			term.Pluralize(len(open), "durable room"))
+			wording.Pluralize(len(open), "durable room"))
 	}
 	return err
 }
@@ -178,13 +179,13 @@ func (o *alertActionOptions) findRoom(ctx context.Context, a *cmdutil.App, sessi
 
 	switch {
 	case len(matchingRooms) > 1:
-		return bus.E(bus.Invalid, "alert %s is open in the rooms %s: specify which room you mean", term.Quote(firstArg), strings.Join(matchingRooms, ", ")).
+		return bus.E(bus.Invalid, "alert %s is open in the rooms %s: specify which room you mean", wording.Quote(firstArg), strings.Join(matchingRooms, ", ")).
 			WithHint("%s %s %s", bus.ShellLiteral(a.Command), matchingRooms[0], firstArg)
 	case len(matchingRooms) == 1:
 		o.room = bus.RoomID(matchingRooms[0])
 		o.alertArgs = slices.Insert(o.alertArgs, 0, firstArg)
 	case parseErr != nil:
-		return bus.E(bus.NotFound, "%s is neither a room nor an open alert", term.Quote(firstArg)).WithHint("unibusctl alert list")
+		return bus.E(bus.NotFound, "%s is neither a room nor an open alert", wording.Quote(firstArg)).WithHint("unibusctl alert list")
 	}
 	return nil
 }
@@ -233,7 +234,7 @@ func (o alertActionOptions) choose(open []alerts.Alert) (chosen []alerts.Alert, 
 	case len(chosen) == 0:
 		return nil, &bus.Error{Code: bus.NotFound, Msg: "room " + string(o.room) + " has no alert that can be " + o.Verb.Past(), Hint: listCommand}
 	case len(chosen) > 1 && len(o.alertArgs) == 0 && !o.all:
-		return nil, &term.UsageError{Problem: term.Pluralize(len(chosen), "alert") + " match: specify which ones you mean, or use --all", Next: listCommand}
+		return nil, &term.UsageError{Problem: wording.Pluralize(len(chosen), "alert") + " match: specify which ones you mean, or use --all", Next: listCommand}
 	}
 	return chosen, nil
 }

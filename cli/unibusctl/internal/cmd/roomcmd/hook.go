@@ -18,6 +18,7 @@ import (
 	"unibus.internal/bus/hook"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // HookCommand returns `unibusctl hook` and its subcommands.
@@ -160,7 +161,7 @@ func runHookCreate(ctx context.Context, a *cmdutil.App, o hookOptions, newHook b
 		isCutShort := expiresAt != nil && (newHook.TTL == 0 || cmdutil.ClusterNow(a).Add(newHook.TTL-time.Minute).After(*expiresAt))
 		if err == nil && isCutShort {
 			a.Infof("the hook expires with your own access, at %s. To keep it working longer, ask a room owner with "+
-				"permanent access to renew it", term.FormatTime(expiresAt))
+				"permanent access to renew it", wording.FormatTime(expiresAt))
 		}
 		if err == nil && newHook.Expect > 0 {
 			a.Infof("from now on, an alert fires in room %s whenever the hook sends nothing for %s", o.room, bus.BriefDuration(newHook.Expect))
@@ -232,7 +233,7 @@ func hookListCommand(a *cmdutil.App) *cli.Command {
 			return term.PrintRows(&a.Console, map[string]any{"hooks": hooks}, hooks,
 				table.Row{"room", "name", "topic", "expires", "secret seen by"}, func(h bus.HookInfo) table.Row {
 					seenBy := []string{}
-					expires := term.FormatTime(h.ExpiresAt)
+					expires := wording.FormatTime(h.ExpiresAt)
 					topic := h.Topic
 					if h.Reads { // a read token has no topic
 						topic = "(reads the room)"
@@ -367,5 +368,5 @@ func describeHookExpiry(t *time.Time) string {
 	if t == nil {
 		return "which never expires"
 	}
-	return "until " + term.FormatTime(t)
+	return "until " + wording.FormatTime(t)
 }

@@ -14,6 +14,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/rooms/forward"
 	"unibus.internal/cli/unibusctl/internal/rooms/messaging"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // jobTimeout limits one run of a worker's command, unless --exec-timeout is set.
@@ -90,7 +91,7 @@ func parseGrace(s string) (time.Duration, error) {
 	}
 	d, err := bus.ParseDuration(s)
 	if err != nil {
-		return 0, term.Usagef("--grace must be a duration such as 30s or 10m, not %s", term.Quote(s))
+		return 0, term.Usagef("--grace must be a duration such as 30s or 10m, not %s", wording.Quote(s))
 	}
 	return d, nil
 }

@@ -13,6 +13,7 @@ import (
 	"unibus.internal/bus/client"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // maxPageSize is the largest number of jobs or dead letters that the API returns in one page.
@@ -126,7 +127,7 @@ func (o *deadLetterOptions) listCommand() string {
 func parseJobNumber(s string) (uint64, error) {
 	n, err := strconv.ParseUint(strings.TrimPrefix(s, "#"), 10, 53)
 	if err != nil || n == 0 {
-		return 0, term.Usagef("%s is not a valid job number", term.Quote(s))
+		return 0, term.Usagef("%s is not a valid job number", wording.Quote(s))
 	}
 	return n, nil
 }
@@ -158,7 +159,7 @@ func runQueueRetry(ctx context.Context, a *cmdutil.App, api *client.Client, o de
 		for _, job := range result.Unconfirmed[:min(len(result.Unconfirmed), maxNamedJobs)] {
 			a.WarnAlways("job %d: %s", job.Job, job.Why)
 		}
-		if a.Confirm(fmt.Sprintf("retry %s anyway?", term.Pluralize(len(result.Unconfirmed), "such job"))) == nil {
+		if a.Confirm(fmt.Sprintf("retry %s anyway?", wording.Pluralize(len(result.Unconfirmed), "such job"))) == nil {
 			var more bus.DeadLetterResult
 
 			// Through limits the second request to the dead letters that the first one covered.
@@ -177,11 +178,11 @@ func runQueueRetry(ctx context.Context, a *cmdutil.App, api *client.Client, o de
 	case len(result.Unconfirmed) > 0:
 		return bus.E(bus.Conflict, "%s not retried, because you must confirm the retry of a job whose sender has been revoked or whose "+
 			"headers were lost",
-			term.CountWere(len(result.Unconfirmed), "job")).
+			wording.CountWere(len(result.Unconfirmed), "job")).
 			WithHint("add --yes to retry anyway, or drop the jobs with `unibusctl queue discard`")
 	case len(result.Refused) > 0:
 		return bus.E(bus.Conflict, "%s refused, and cannot be retried, because the job data was "+
-			"lost or deleted", term.CountWere(len(result.Refused), "job")).
+			"lost or deleted", wording.CountWere(len(result.Refused), "job")).
 			WithHint("unibusctl queue discard %s %s %d", o.room, o.name, result.Refused[0].Job)
 	}
 	return nil
@@ -226,7 +227,7 @@ func runQueueDiscard(ctx context.Context, a *cmdutil.App, api *client.Client, o 
 		count = status.DeadLetters
 	}
 	if count > 0 {
-		if err := a.Confirm(fmt.Sprintf("discard %s of queue %s permanently?", term.Pluralize(count, "dead letter"), o.name)); err != nil {
+		if err := a.Confirm(fmt.Sprintf("discard %s of queue %s permanently?", wording.Pluralize(count, "dead letter"), o.name)); err != nil {
 			return err
 		}
 	}

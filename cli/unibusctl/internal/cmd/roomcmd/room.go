@@ -15,6 +15,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/bytesize"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // RoomCommand returns `unibusctl room` and its subcommands.
@@ -184,7 +185,7 @@ func parseByteSize(s string) (int64, error) {
 	n, err := bytesize.Parse(s, bytesize.MaxInJSON)
 	if err != nil {
 		return 0, &term.UsageError{
-			Problem: fmt.Sprintf("%s is not a valid size", term.Quote(s)),
+			Problem: fmt.Sprintf("%s is not a valid size", wording.Quote(s)),
 			Next:    "a number of bytes, or of KiB, MiB or GiB: 64MiB",
 		}
 	}
@@ -236,7 +237,7 @@ func runRoomList(ctx context.Context, a *cmdutil.App) error {
 	if archivedCount > 0 && !a.JSON {
 		defer a.Infof("%s still keeping %d MiB of messages. To delete a room's messages now: unibusctl room archive ROOM --messages "+
 			"purge; to delete them 365 days after archiving: unibusctl room set ROOM --purge-after 365d",
-			term.CountAre(archivedCount, "archived room"), (archivedBytes+1<<20-1)>>20) // rounded up to MiB
+			wording.CountAre(archivedCount, "archived room"), (archivedBytes+1<<20-1)>>20) // rounded up to MiB
 	}
 
 	if a.IsBrief() {
@@ -293,8 +294,8 @@ func roomShowCommand(a *cmdutil.App) *cli.Command {
 					{"encrypted", r.Encrypted},
 					{"description", r.Description},
 					{"creator", memberName(r.Members, r.Creator.NKey())},
-					{"created", term.FormatTime(&r.CreatedAt)},
-					{"archived", term.FormatTime(r.ArchivedAt)},
+					{"created", wording.FormatTime(&r.CreatedAt)},
+					{"archived", wording.FormatTime(r.ArchivedAt)},
 					{"revision", r.Revision},
 				})
 				if r.GrantTo != "" {
@@ -320,7 +321,7 @@ func formatRetention(retention bus.Retention, r bus.RoomInfo) string {
 	case r.Purged:
 		return "nothing: deleted"
 	case r.PurgeAt != nil:
-		return "its messages and files until " + term.FormatTime(r.PurgeAt)
+		return "its messages and files until " + wording.FormatTime(r.PurgeAt)
 	case r.Status == bus.RoomArchived:
 		return "its messages and files until somebody deletes them: " + bus.Command("unibusctl room archive %s --messages purge", r.Room)
 	}
@@ -419,7 +420,7 @@ func runRoomMembers(ctx context.Context, a *cmdutil.App, id bus.RoomID, o roomMe
 			}
 			row := table.Row{
 				m.DisplayName(), m.Role, m.Status, memberStatus(m), m.NKey, m.AddedAt.Format(time.DateOnly),
-				term.FormatTime(m.ExpiresAt), roleAfterExpiry,
+				wording.FormatTime(m.ExpiresAt), roleAfterExpiry,
 			}
 			if keyChange := m.KeyGiven; keyChange != nil {
 				row = append(row, fmt.Sprintf("given by %s, %s", keyChange.RotatedByName(), keyChange.At.Format(time.DateOnly)))
@@ -629,7 +630,7 @@ func roomDeleteMessageCommand(a *cmdutil.App) *cli.Command {
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&id, bus.ParseRoomID), func(_ *cli.Context, s string) (err error) {
 			if seq, err = strconv.ParseUint(s, 10, 62); err != nil || seq == 0 {
 				return &term.UsageError{
-					Problem: fmt.Sprintf("%s is not a valid message sequence number", term.Quote(s)),
+					Problem: fmt.Sprintf("%s is not a valid message sequence number", wording.Quote(s)),
 					Next:    bus.Command("unibusctl room history %s --json", id),
 				}
 			}

@@ -10,7 +10,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // deleteValueTimeout allows for a topic on which each host of a fleet has a value. Each value is
@@ -57,7 +57,7 @@ func runRoomDeleteValue(ctx context.Context, a *cmdutil.App, id bus.RoomID, topi
 		if len(deleted) == 0 {
 			return a.PrintResult(result, "Topic %s in room %s has no value.", topic, id)
 		}
-		err = a.PrintResult(result, "Deleted the value of topic %s in room %s (%s).", topic, id, term.Pluralize(len(deleted), "message"))
+		err = a.PrintResult(result, "Deleted the value of topic %s in room %s (%s).", topic, id, wording.Pluralize(len(deleted), "message"))
 		if err != nil {
 			return err
 		}

@@ -15,6 +15,7 @@ import (
 	"unibus.internal/bus/client"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // withFiles calls do with a client for accessing a room's files as the --identity user. It fails with --direct, because an
@@ -90,7 +91,7 @@ func putFiles(ctx context.Context, a *cmdutil.App, m cmdutil.MemberClient, o roo
 		}
 		files = append(files, f)
 		if other, isDuplicate := pathByName[f.name]; isDuplicate {
-			return bus.E(bus.Invalid, "files %s and %s have the same name; nothing was stored", term.Quote(other), term.Quote(path)).
+			return bus.E(bus.Invalid, "files %s and %s have the same name; nothing was stored", wording.Quote(other), wording.Quote(path)).
 				WithHint("%s %s FILE --name NAME", bus.ShellLiteral(a.Command), o.room)
 		}
 		pathByName[f.name] = path
@@ -109,7 +110,7 @@ func putFiles(ctx context.Context, a *cmdutil.App, m cmdutil.MemberClient, o roo
 		}
 		if err != nil {
 			if len(files) > 1 {
-				a.Infof("%d of %s stored before file %s failed", storedCount, term.CountWere(len(files), "file"), f.name)
+				a.Infof("%d of %s stored before file %s failed", storedCount, wording.CountWere(len(files), "file"), f.name)
 			}
 			return &term.OutcomeError{Err: err}
 		}
@@ -145,7 +146,7 @@ func openUpload(a *cmdutil.App, path, name string) (upload, error) {
 	}
 	if info, err := f.Stat(); err != nil || !info.Mode().IsRegular() {
 		_ = f.Close() // read-only, so the error doesn't matter
-		return upload{}, bus.E(bus.Invalid, "%s is not a regular file", term.Quote(path)).
+		return upload{}, bus.E(bus.Invalid, "%s is not a regular file", wording.Quote(path)).
 			WithHint("%s ROOM - --name NAME stores what is piped", bus.ShellLiteral(a.Command))
 	}
 	return upload{f, blobName}, nil
@@ -163,7 +164,7 @@ func printFileChange(a *cmdutil.App, change bus.BlobChange, outcome, unchangedOu
 		return a.PrintWrapped("File %s.", text)
 	}
 	if change.Blob.SHA256 != "" {
-		text += fmt.Sprintf(", %s, sha256 %s", term.FormatSize(change.Blob.Size), change.Blob.SHA256)
+		text += fmt.Sprintf(", %s, sha256 %s", wording.FormatSize(change.Blob.Size), change.Blob.SHA256)
 	}
 	return a.PrintResult(change, "%s", text)
 }
@@ -237,10 +238,10 @@ func getFile(ctx context.Context, a *cmdutil.App, m cmdutil.MemberClient, o room
 	}
 
 	if a.IsBrief() {
-		return a.PrintWrapped("Downloaded %s (%s).", o.path, term.FormatSize(info.Size))
+		return a.PrintWrapped("Downloaded %s (%s).", o.path, wording.FormatSize(info.Size))
 	}
 	return a.PrintResult(map[string]any{"room": o.room, "name": info.Name, "size": info.Size, "sha256": info.SHA256, "file": o.path},
-		"%s: %s, sha256 %s", o.path, term.FormatSize(info.Size), info.SHA256)
+		"%s: %s, sha256 %s", o.path, wording.FormatSize(info.Size), info.SHA256)
 }
 
 func roomFilesCommand(a *cmdutil.App) *cli.Command {
@@ -270,13 +271,13 @@ func listFiles(ctx context.Context, a *cmdutil.App, m cmdutil.MemberClient, id b
 		members, _ = m.API.Members(ctx, id, true /* include former members */) // on error, the table shows keys instead of names
 	}
 
-	defer a.Infof("%d of %d files, %s of %s", len(list.Blobs), list.MaxCount, term.FormatSize(list.Bytes), term.FormatSize(list.MaxBytes))
+	defer a.Infof("%d of %d files, %s of %s", len(list.Blobs), list.MaxCount, wording.FormatSize(list.Bytes), wording.FormatSize(list.MaxBytes))
 	if a.IsBrief() {
 		return showFiles(a, list.Blobs, members)
 	}
 	return term.PrintRows(&a.Console, list, list.Blobs, table.Row{"name", "size", "stored", "by", "sha256"},
 		func(f bus.BlobInfo) table.Row {
-			return table.Row{f.Name, term.FormatSize(f.Size), term.FormatTime(&f.CreatedAt), memberName(members, f.CreatedBy), f.SHA256}
+			return table.Row{f.Name, wording.FormatSize(f.Size), wording.FormatTime(&f.CreatedAt), memberName(members, f.CreatedBy), f.SHA256}
 		})
 }
 

@@ -17,6 +17,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/rooms/forward"
 	"unibus.internal/cli/unibusctl/internal/rooms/messaging"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // forwarderFlags returns the flags that room forward and room pager share.
@@ -157,7 +158,7 @@ func printForwarders(a *cmdutil.App, forwarders []bus.ForwardInfo) error {
 				since := map[string]*time.Time{bus.ForwarderActive: &f.Since, bus.ForwarderStalled: f.Stuck, bus.ForwarderNoWorker: &f.Seen}[f.Is]
 
 				// Next is the next sequence to deliver, Holder the active worker, and Why the last error.
-				return table.Row{f.Room, f.Name, f.Handle, f.Is, term.FormatTime(since), f.Next, f.Holder, f.Why}
+				return table.Row{f.Room, f.Name, f.Handle, f.Is, wording.FormatTime(since), f.Next, f.Holder, f.Why}
 			}); err != nil {
 			return err
 		}

@@ -12,6 +12,7 @@ import (
 	"unibus.internal/bus/client"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 type roomRekeyOptions struct {
@@ -97,11 +98,11 @@ func printRekeyResult(a *cmdutil.App, result client.RekeyResult) error {
 		return a.Print(result, nil)
 	}
 	if result.Already {
-		a.Reportf("already_so: room %s needs no other key; epoch %d, %s", result.Room, result.Epoch, term.ReleasedCount(result.Members, "member"))
+		a.Reportf("already_so: room %s needs no other key; epoch %d, %s", result.Room, result.Epoch, wording.ReleasedCount(result.Members, "member"))
 		return nil
 	}
 
-	a.Reportf("room %s has epoch %d, of %s", result.Room, result.Epoch, term.ReleasedCount(result.Members, "member"))
+	a.Reportf("room %s has epoch %d, of %s", result.Room, result.Epoch, wording.ReleasedCount(result.Members, "member"))
 	for _, change := range result.Changes {
 		switch {
 		case change.Was == "":
@@ -259,7 +260,7 @@ func verifyRoom(ctx context.Context, a *cmdutil.App, keys *client.Keys, id bus.R
 		for _, appointment := range status.Appointed {
 			t.AppendRow(table.Row{
 				"appointed by an admin",
-				fmt.Sprintf("%s, at %s by %s", appointment.Owner.NKey(), term.FormatTime(&appointment.At), appointment.Admin.NKey()),
+				fmt.Sprintf("%s, at %s by %s", appointment.Owner.NKey(), wording.FormatTime(&appointment.At), appointment.Admin.NKey()),
 			})
 		}
 	}); err != nil {

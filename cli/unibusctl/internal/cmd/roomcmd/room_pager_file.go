@@ -11,6 +11,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/rooms/pager"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // This file reads the pager's --env-file. A questionable line gets only a warning, because a pager that does not start
@@ -71,7 +72,7 @@ func readPagerFile(a *cmdutil.App, path string) (pagerFile, error) {
 func readEnvFile(a *cmdutil.App, path string) ([]byte, error) {
 	data, err := a.ReadFileOrStdin(path, maxEnvFileBytes)
 	if errors.Is(err, bus.ErrFileTooLarge) {
-		return nil, term.Usagef("--env-file is larger than %s", term.FormatSize(maxEnvFileBytes))
+		return nil, term.Usagef("--env-file is larger than %s", wording.FormatSize(maxEnvFileBytes))
 	}
 	if err != nil {
 		return nil, bus.E(bus.Invalid, "cannot open --env-file: %w", err)

@@ -11,6 +11,7 @@ import (
 	"unibus.internal/bus/client"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // memberPresence is the presence of a room's members. It is empty if it was not requested, or is not available.
@@ -78,7 +79,7 @@ func (p memberPresence) explain(a *cmdutil.App, listed []bus.MemberInfo) {
 		presence, ok := p.byNKey[m.NKey]
 		return ok && presence.State == bus.PresenceOffline && presence.LastSeen == nil && m.AddedAt.Before(*since)
 	}) {
-		a.Infof("presence has been tracked since %s", term.FormatTime(since))
+		a.Infof("presence has been tracked since %s", wording.FormatTime(since))
 	}
 }
 
@@ -95,7 +96,7 @@ func printPresence(a *cmdutil.App, members []bus.MemberInfo, p memberPresence) e
 	defer p.explain(a, members)
 	header := table.Row{"handle", "state", "last seen", "nkey"}
 	return term.PrintRows(&a.Console, report, report.Members, header, func(m bus.MemberPresence) table.Row {
-		return table.Row{m.Handle, m.State, term.FormatTime(m.LastSeen), m.NKey}
+		return table.Row{m.Handle, m.State, wording.FormatTime(m.LastSeen), m.NKey}
 	})
 }
 

@@ -11,6 +11,7 @@ import (
 	"unibus.internal/bus/client"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 func roomRequestCommand(a *cmdutil.App) *cli.Command {
@@ -85,11 +86,11 @@ func roomRequestsCommand(a *cmdutil.App) *cli.Command {
 					table.Row{"room", "user", "role", "for", "asked", "why", "next"}, func(r bus.AccessRequestInfo) table.Row {
 						nextStep := bus.Command("unibusctl room admit %s %s", r.Room, r.Handle) // scripts rely on the former command name
 						if r.Through != "" {                                                    // approved automatically
-							nextStep = "is in until " + term.FormatTime(&r.ExpiresAt) + ", as a member of " + string(r.Through)
+							nextStep = "is in until " + wording.FormatTime(&r.ExpiresAt) + ", as a member of " + string(r.Through)
 						}
 						return table.Row{
 							r.Room, r.Handle, r.Role,
-							bus.BriefDuration(time.Duration(r.Seconds) * time.Second), term.FormatTime(&r.At), r.Why, nextStep,
+							bus.BriefDuration(time.Duration(r.Seconds) * time.Second), wording.FormatTime(&r.At), r.Why, nextStep,
 						}
 					})
 			})

@@ -14,6 +14,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/rooms/alerts"
 	"unibus.internal/cli/unibusctl/internal/rooms/messaging"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // maxUnfoldedAlerts is the largest group of similar alerts that a terminal shows as individual rows.
@@ -98,7 +99,7 @@ func printAlerts(a *cmdutil.App, all []alertInfo) error {
 func printAlertRows(a *cmdutil.App, doc any, all []alertInfo) error {
 	return term.PrintRows(&a.Console, doc, all, table.Row{"room", "id", "severity", "status", "by", "since", "alert"},
 		func(i alertInfo) table.Row {
-			return table.Row{i.Room, i.ID, i.Severity, i.Status, cmp.Or(i.By, "-"), term.FormatTime(&i.StartsAt), i.headline()}
+			return table.Row{i.Room, i.ID, i.Severity, i.Status, cmp.Or(i.By, "-"), wording.FormatTime(&i.StartsAt), i.headline()}
 		})
 }
 
@@ -162,7 +163,7 @@ func showAlerts(a *cmdutil.App, all []alertInfo) error {
 // once that time has passed; an acknowledgement then lasts only because the alert is no longer being reported.
 func describeTimeLeft(a *cmdutil.App, until time.Time) string {
 	if left := until.Sub(cmdutil.ClusterNow(a)); left > 0 {
-		return ", " + term.FormatDuration(max(left.Round(time.Minute), time.Minute)) + " left"
+		return ", " + wording.FormatDuration(max(left.Round(time.Minute), time.Minute)) + " left"
 	}
 	return ""
 }
@@ -179,7 +180,7 @@ func showAlertDetails(a *cmdutil.App, all []alertInfo) error {
 		} else {
 			fields.Add("Status", fmt.Sprintf("%s by %s%s", info.Status, info.By, describeTimeLeft(a, info.Until)))
 		}
-		fields.Add("Since", fmt.Sprintf("%s, last reported %s ago", term.FormatTime(&info.StartsAt), cmdutil.AgeOf(a, info.LastSeen)))
+		fields.Add("Since", fmt.Sprintf("%s, last reported %s ago", wording.FormatTime(&info.StartsAt), cmdutil.AgeOf(a, info.LastSeen)))
 		fields.Add("Summary", info.Summary)
 		fields.Add("Description", info.Description)
 
@@ -226,7 +227,7 @@ func printAlertChange(a *cmdutil.App, room bus.RoomID, act alerts.Action, change
 		return printAlertRows(a, map[string]any{"room": room, "seq": change.Seq, "alerts": infos}, infos)
 	}
 
-	summary := fmt.Sprintf("%s %s in room %s", act.Verb.Past(), term.Pluralize(len(infos), "alert"), room)
+	summary := fmt.Sprintf("%s %s in room %s", act.Verb.Past(), wording.Pluralize(len(infos), "alert"), room)
 	if act.Verb == alerts.Ack || act.Verb == alerts.Snooze {
 		summary += " for " + bus.BriefDuration(act.Duration())
 	}

@@ -8,7 +8,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // maxNamedJobs limits the jobs that a message names one by one.
@@ -31,7 +31,7 @@ func printJobs(a *cmdutil.App, list bus.JobList, limit int) error {
 	defer notePause(a, list.Paused, list.Room, list.Name)
 	defer noteMaxPending(a, list.AtMaxPending, list.Room, list.Name)
 	if list.DeadLetters > 0 {
-		defer a.Infof("To see the %s: %s", term.Pluralize(list.DeadLetters, "failed job"),
+		defer a.Infof("To see the %s: %s", wording.Pluralize(list.DeadLetters, "failed job"),
 			bus.Command("unibusctl queue dead %s %s", list.Room, list.Name))
 	}
 	if unfinishedJobs(list.QueueStatus) == 0 {
@@ -45,7 +45,7 @@ func printJobs(a *cmdutil.App, list bus.JobList, limit int) error {
 	}
 	defer a.Infof("%d waiting, %d running, %d delayed.", list.Waiting, list.Running, list.Delayed)
 	return cmdutil.ShowList(a, list.Jobs, table.Row{"job", "state", "age", "topic", "sender", "size"}, func(j bus.UnfinishedJob) table.Row {
-		return table.Row{j.Job, j.State, cmdutil.AgeOf(a, j.Time), j.Topic, senderOf(j.JobInfo), term.FormatSize(int64(j.Size))}
+		return table.Row{j.Job, j.State, cmdutil.AgeOf(a, j.Time), j.Topic, senderOf(j.JobInfo), wording.FormatSize(int64(j.Size))}
 	})
 }
 
@@ -93,7 +93,7 @@ func printDeadLetters(a *cmdutil.App, list bus.DeadLetterList) error {
 func printDeadLetterResult(a *cmdutil.App, o deadLetterOptions, verb string, result bus.DeadLetterResult, failure error) error {
 	if failure != nil {
 		if len(result.Done) > 0 {
-			a.Infof("%s %s. Run the command again to continue.", verb, term.Pluralize(len(result.Done), "dead letter"))
+			a.Infof("%s %s. Run the command again to continue.", verb, wording.Pluralize(len(result.Done), "dead letter"))
 		}
 		return failure
 	}
@@ -113,11 +113,11 @@ func printDeadLetterResult(a *cmdutil.App, o deadLetterOptions, verb string, res
 	// hadn't failed permanently, and whose next attempt the retry has made due.
 	var counts []string
 	if len(result.Done) > 0 || len(result.Undelayed) == 0 {
-		counts = append(counts, term.Pluralize(len(result.Done), "dead letter"))
+		counts = append(counts, wording.Pluralize(len(result.Done), "dead letter"))
 	}
 	if len(result.Undelayed) > 0 {
 		doc["undelayed"] = result.Undelayed
-		counts = append(counts, term.Pluralize(len(result.Undelayed), "delayed job"))
+		counts = append(counts, wording.Pluralize(len(result.Undelayed), "delayed job"))
 	}
 	return a.PrintResult(doc, "%s %s of queue %s", verb, strings.Join(counts, " and "), o.name)
 }

@@ -12,9 +12,10 @@ import (
 	"unibus.internal/bus/client"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
-func countOf(n uint64, noun string) string { return term.Pluralize(int(n), noun) }
+func countOf(n uint64, noun string) string { return wording.Pluralize(int(n), noun) }
 
 // printCreatedQueue confirms that a queue exists, and says how to use it. Unless the room was set up with --jobs, it
 // warns that retention can drop unfinished jobs.
@@ -85,7 +86,7 @@ func printQueue(a *cmdutil.App, q client.QueueInfo) error {
 	fields.Add("Dead letters", fmt.Sprintf("%d, under the topic %s", q.DeadLetters, bus.DeadLetterTopics(q.Name)))
 	fields.Add("Lost jobs", q.LostJobs)
 	fields.Add("Delivery limit", deliveryLimit)
-	fields.Add("Ack wait", term.FormatDuration(time.Duration(q.AckWaitSeconds*float64(time.Second))))
+	fields.Add("Ack wait", wording.FormatDuration(time.Duration(q.AckWaitSeconds*float64(time.Second))))
 	fields.Add("Consumer", fmt.Sprintf("%s%s of stream %s", bus.SharedConsumerPrefix, q.Name, bus.RoomStream(q.Room)))
 	return a.PrintFields(fields)
 }

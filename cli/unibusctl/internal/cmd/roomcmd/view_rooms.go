@@ -13,6 +13,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/rooms/messaging"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // statusUnlessDefault returns status, or "" if it is the usual one. ShowList omits a column that is empty in all rows.
@@ -37,9 +38,9 @@ func showRoom(a *cmdutil.App, r bus.RoomDetail) error {
 	fields.Add("Kind", cmdutil.RoomKind(r.Durable, r.Encrypted, r.Retention))
 	fields.Add("Status", r.Status)
 	fields.Add("Description", r.Description)
-	fields.Add("Created", term.FormatTime(&r.CreatedAt)+" by "+cmdutil.ShortKey(memberName(r.Members, r.Creator.NKey())))
+	fields.Add("Created", wording.FormatTime(&r.CreatedAt)+" by "+cmdutil.ShortKey(memberName(r.Members, r.Creator.NKey())))
 	if r.ArchivedAt != nil {
-		fields.Add("Archived", term.FormatTime(r.ArchivedAt))
+		fields.Add("Archived", wording.FormatTime(r.ArchivedAt))
 	}
 	fields.Add("Retention", describeRetention(r.RoomInfo))
 	if r.GrantTo != "" {
@@ -79,10 +80,10 @@ func describeRetention(r bus.RoomInfo) string {
 
 	limits := []string{fmt.Sprintf("%d MiB", retention.MaxBytes>>20)}
 	if retention.MaxAgeSeconds > 0 {
-		limits = append(limits, term.FormatDuration(time.Duration(retention.MaxAgeSeconds)*time.Second))
+		limits = append(limits, wording.FormatDuration(time.Duration(retention.MaxAgeSeconds)*time.Second))
 	}
 	if retention.MaxMessages > 0 {
-		limits = append(limits, term.Pluralize(int(retention.MaxMessages), "message"))
+		limits = append(limits, wording.Pluralize(int(retention.MaxMessages), "message"))
 	}
 	return "at most " + strings.Join(limits, ", ")
 }
@@ -146,7 +147,7 @@ func explainReplacedKeys(a *cmdutil.App, members []bus.MemberInfo) {
 
 func showFiles(a *cmdutil.App, files []bus.BlobInfo, members []bus.MemberInfo) error {
 	return cmdutil.ShowList(a, files, table.Row{"name", "size", "age", "uploaded by"}, func(f bus.BlobInfo) table.Row {
-		return table.Row{f.Name, term.FormatSize(f.Size), cmdutil.AgeOf(a, f.CreatedAt), cmdutil.ShortKey(memberName(members, f.CreatedBy))}
+		return table.Row{f.Name, wording.FormatSize(f.Size), cmdutil.AgeOf(a, f.CreatedAt), cmdutil.ShortKey(memberName(members, f.CreatedBy))}
 	})
 }
 
@@ -159,7 +160,7 @@ func showRequests(a *cmdutil.App, requests []bus.AccessRequestInfo) error {
 				status = "approved by " + string(r.Through)
 			}
 			return table.Row{
-				r.Room, r.Handle, r.Role, term.FormatDuration(time.Duration(r.Seconds) * time.Second),
+				r.Room, r.Handle, r.Role, wording.FormatDuration(time.Duration(r.Seconds) * time.Second),
 				cmdutil.AgeOf(a, r.At), status, r.Why,
 			}
 		})
@@ -222,14 +223,14 @@ func showForwarders(a *cmdutil.App, forwarders []bus.ForwardInfo) error {
 		return table.Row{f.Room, f.Name, f.Handle, status, f.Next, worker} // Next is the cursor
 	})
 
-	verdict := &term.CheckResult{Line: "OK: " + term.Pluralize(len(forwarders), "forwarder") + " running."}
+	verdict := &term.CheckResult{Line: "OK: " + wording.Pluralize(len(forwarders), "forwarder") + " running."}
 	switch withoutWorker, stalled := countByStatus[bus.ForwarderNoWorker], countByStatus[bus.ForwarderStalled]; {
 	case withoutWorker > 0:
 		verdict.Code = int(term.Critical)
-		verdict.Line = "CRITICAL: " + term.Pluralize(withoutWorker, "forwarder") + " without an active worker."
+		verdict.Line = "CRITICAL: " + wording.Pluralize(withoutWorker, "forwarder") + " without an active worker."
 	case stalled > 0:
 		verdict.Code = int(term.Warning)
-		verdict.Line = "WARNING: " + term.Pluralize(stalled, "forwarder") + " stalled: the --exec command keeps failing."
+		verdict.Line = "WARNING: " + wording.Pluralize(stalled, "forwarder") + " stalled: the --exec command keeps failing."
 	case len(forwarders) == 0:
 		verdict.Line = "No forwarders. To start one: unibusctl room forward --help"
 	}

@@ -13,6 +13,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // ConnCommand returns `unibusctl conn` and its subcommands.
@@ -117,7 +118,7 @@ func printConnections(a *cmdutil.App, list bus.ConnectionList) error {
 		table.Row{"user", "server", "cid", "since", "address", "client", "in", "out", "subs"},
 		func(c bus.ConnectionInfo) table.Row {
 			return table.Row{
-				connectionUserLabel(c), c.Server, c.CID, term.FormatTime(&c.Since), c.Address, cmdutil.DescribeClient(c),
+				connectionUserLabel(c), c.Server, c.CID, wording.FormatTime(&c.Since), c.Address, cmdutil.DescribeClient(c),
 				formatTraffic(c.InMsgs, c.InBytes), formatTraffic(c.OutMsgs, c.OutBytes), c.Subscriptions,
 			}
 		})
@@ -137,7 +138,7 @@ func connectionUserLabel(c bus.ConnectionInfo) string {
 }
 
 func formatTraffic(msgs, bytes int64) string {
-	return fmt.Sprintf("%d (%s)", msgs, term.FormatSize(bytes))
+	return fmt.Sprintf("%d (%s)", msgs, wording.FormatSize(bytes))
 }
 
 type connKickOptions struct {
@@ -195,7 +196,7 @@ func runConnKick(ctx context.Context, a *cmdutil.App, o connKickOptions) error {
 
 		// The plan has two wordings: "1 connection" for a terminal, and "1 connections", as in earlier releases, for
 		// scripts. ForStdout picks one.
-		plan := term.Textf("close %s of %s", term.ReleasedCount(len(details), "connection"), o.user)
+		plan := wording.Textf("close %s of %s", wording.ReleasedCount(len(details), "connection"), o.user)
 		if err := a.PrintPlan(a.ForStdout(plan), details...); err != nil {
 			return err
 		}

@@ -13,6 +13,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/ops/busiest"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 const (
@@ -95,7 +96,7 @@ func printBusiest(a *cmdutil.App, conns []busiest.Connection, list bus.Connectio
 		}
 		return table.Row{
 			user, cmp.Or(string(c.Account), "(rooms)"), c.Server, c.Address,
-			term.FormatSize(c.InRate) + "/s", term.FormatSize(c.OutRate) + "/s",
+			wording.FormatSize(c.InRate) + "/s", wording.FormatSize(c.OutRate) + "/s",
 		}
 	}
 

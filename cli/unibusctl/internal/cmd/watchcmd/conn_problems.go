@@ -10,6 +10,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 func connProblemsCommand(a *cmdutil.App) *cli.Command {
@@ -93,7 +94,7 @@ func showConnectionProblems(a *cmdutil.App, list bus.ConnectionEventList, since 
 
 	switch {
 	case list.Total == 0:
-		a.Infof("no refused logins or lost connections since %s", term.FormatTime(&since))
+		a.Infof("no refused logins or lost connections since %s", wording.FormatTime(&since))
 	case list.Total > len(events):
 		a.Infof("%d older events are not shown: filter with --user or --account", list.Total-len(events))
 	}

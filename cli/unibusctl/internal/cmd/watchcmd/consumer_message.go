@@ -14,6 +14,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/streamclient"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // consumerTarget holds the arguments of consumer show and consumer skip.
@@ -44,7 +45,7 @@ func (t *consumerTarget) parseStream(_ *cli.Context, name string) error {
 
 func parseAppConsumerName(s string) (string, error) {
 	if !streamclient.IsName(s) {
-		return "", bus.E(bus.Invalid, "%s is not the name of a consumer", term.Quote(s))
+		return "", bus.E(bus.Invalid, "%s is not the name of a consumer", wording.Quote(s))
 	}
 	return s, nil
 }
@@ -52,7 +53,7 @@ func parseAppConsumerName(s string) (string, error) {
 func parseStreamSeq(s string) (uint64, error) {
 	seq, err := strconv.ParseUint(s, 10, 64)
 	if err != nil || seq == 0 {
-		return 0, term.Usagef("%s is not a message's sequence number, such as 37", term.Quote(s))
+		return 0, term.Usagef("%s is not a message's sequence number, such as 37", wording.Quote(s))
 	}
 	return seq, nil
 }
@@ -142,5 +143,5 @@ func runConsumerSkip(ctx context.Context, a *cmdutil.App, t consumerTarget, stre
 
 	after.Message = consumer.Message // the result still shows the skipped message
 	return a.PrintResult(consumerDetail{t.account, after}, "Skipped message %d. Consumer %s now has %s.",
-		t.seq, term.OneLine(t.consumer), term.Pluralize(after.Unacked, "unacknowledged message"))
+		t.seq, term.OneLine(t.consumer), wording.Pluralize(after.Unacked, "unacknowledged message"))
 }

@@ -18,6 +18,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/target"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // DoctorCommand returns `unibusctl doctor`.
@@ -94,7 +95,7 @@ func runDoctor(ctx context.Context, a *cmdutil.App, o doctor.Options, inventoryP
 			return err
 		}
 		if o.Node != "" && !slices.ContainsFunc(o.Inventory.Nodes, func(n inventory.Node) bool { return n.Name == o.Node }) {
-			return term.Usagef("there is no node %s in %s", term.Quote(o.Node), inventoryPath)
+			return term.Usagef("there is no node %s in %s", wording.Quote(o.Node), inventoryPath)
 		}
 	}
 	if inventoryPath == "" {

@@ -10,6 +10,7 @@ import (
 	"unibus.internal/bus/client"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // maxStreamName is the longest stream name that nats-server allows, in bytes.
@@ -96,7 +97,7 @@ func parseStreamName(s string, q *bus.AppFiguresQuery) (err error) {
 		name = s
 	}
 	if name == "" || len(name) > maxStreamName || strings.ContainsAny(name, " \t\r\n.*>/") {
-		return bus.E(bus.Invalid, "%s is not a valid stream name: expected STREAM or ACCOUNT/STREAM, such as shop/ORDERS", term.Quote(s))
+		return bus.E(bus.Invalid, "%s is not a valid stream name: expected STREAM or ACCOUNT/STREAM, such as shop/ORDERS", wording.Quote(s))
 	}
 
 	q.Stream = name
@@ -201,19 +202,19 @@ func findStream(ctx context.Context, a *cmdutil.App, api *client.Client, q bus.A
 	case len(list.Streams) == 1:
 		return list.Streams[0], nil
 	case len(list.Streams) > 1:
-		return bus.AppStreamInfo{}, term.Usagef("%d accounts have a stream %s: specify the account too, as in %s", list.Total, term.Quote(q.Stream),
+		return bus.AppStreamInfo{}, term.Usagef("%d accounts have a stream %s: specify the account too, as in %s", list.Total, wording.Quote(q.Stream),
 			bus.ShellQuote(streamFullName(list.Streams[0])))
 	}
 
 	// Nothing matches. The user may have given the name of a bucket instead of its stream.
 	if s, isBucket := findBucket(ctx, api, q); isBucket {
 		return bus.AppStreamInfo{}, bus.E(bus.NotFound, "%s is a bucket, not a stream. Its data is stored in stream %s",
-			term.Quote(q.Stream), term.Quote(s.Name)).
+			wording.Quote(q.Stream), wording.Quote(s.Name)).
 			WithHint("unibusctl stream show %s", streamFullName(s))
 	}
 	noteCoverage(a, list.AppCoverage) // warns if some nodes' statistics are missing
 	return bus.AppStreamInfo{}, bus.E(bus.NotFound, "there is no stream %s, or you don't have permission to see it. A new stream takes about "+
-		"ten seconds to appear", term.Quote(q.Stream)).
+		"ten seconds to appear", wording.Quote(q.Stream)).
 		WithHint("unibusctl stream list; if it was deleted, the audit log says by whom: unibusctl audit list --action 'stream.*'")
 }
 

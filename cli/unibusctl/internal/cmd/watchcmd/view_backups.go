@@ -14,6 +14,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/recovery"
 	"unibus.internal/cli/unibusctl/internal/ops/target"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // noteBackups prints the state of the backups and the recovery file for `status`. The lines go to stderr and don't
@@ -52,7 +53,7 @@ func describeRecoveryFile(inventoryPath string, now time.Time) []string {
 	switch changed, err := current.Outdated(secrets); {
 	case len(changed) > 0:
 		return []string{
-			"WARNING: your recovery file is outdated: it is missing the current " + term.JoinFirst(changed, 4, len(changed)),
+			"WARNING: your recovery file is outdated: it is missing the current " + wording.JoinFirst(changed, 4, len(changed)),
 			"Next: unibusctl recovery create --out FILE; or, if another operator has a newer file: unibusctl recovery use FILE",
 		}
 	case err != nil && term.Exists(applied.SeenPath(inventoryPath)) && !local.IsInventory(inventoryPath):
@@ -64,11 +65,11 @@ func describeRecoveryFile(inventoryPath string, now time.Time) []string {
 
 // describeBackups returns lines about the newest backup and its off-site copy, any problems, and what to do next.
 func describeBackups(status bus.BackupStatus, now time.Time) (lines []string) {
-	age := func(b *bus.BackupInfo) string { return term.FormatDuration(now.Sub(b.CreatedAt)) }
+	age := func(b *bus.BackupInfo) string { return wording.FormatDuration(now.Sub(b.CreatedAt)) }
 	isScheduled := status.MaxAgeSeconds > 0
 	switch {
 	case status.Newest != nil:
-		line := fmt.Sprintf("Newest backup: %s old, %s, on %s.", age(status.Newest), term.FormatSize(status.Newest.Bytes), status.Newest.Host)
+		line := fmt.Sprintf("Newest backup: %s old, %s, on %s.", age(status.Newest), wording.FormatSize(status.Newest.Bytes), status.Newest.Host)
 		switch {
 		case status.Offsite != nil && !status.Offsite.ReadBack: // the upload wasn't verified at the destination
 			line += " Your upload command last accepted a backup that is " + age(status.Offsite) + " old; nothing was read back to verify the upload."

@@ -18,6 +18,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/target"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 const troubleshootingCommand = "unibusctl help troubleshooting"
@@ -29,7 +30,7 @@ func diskFree(n nodes.NodeVerdict) string {
 	if r == nil || n.State == nodes.Down || r.Status == bus.NodeUnresponsive || r.Space.Free == 0 {
 		return ""
 	}
-	return term.FormatSize(int64(r.Space.Free))
+	return wording.FormatSize(int64(r.Space.Free))
 }
 
 // nodeStatusWord returns the word for a node's status in the table of nodes.
@@ -121,7 +122,7 @@ func clusterSummary(verdict nodes.Verdict, attention *bus.Attention) string {
 	case severity == term.OK && attention != nil && attention.Total > 0:
 		return fmt.Sprintf("WARNING: %s, but %s.", verdict.Headline(), attentionSummary(attention))
 	case severity == term.OK && len(verdict.Advisories) > 0:
-		return fmt.Sprintf("OK: all %d nodes are serving, but see %s below.", len(verdict.Nodes), term.Pluralize(len(verdict.Advisories), "problem"))
+		return fmt.Sprintf("OK: all %d nodes are serving, but see %s below.", len(verdict.Nodes), wording.Pluralize(len(verdict.Advisories), "problem"))
 	}
 	return fmt.Sprintf("%s: %s.", strings.ToUpper(severity.String()), verdict.Headline())
 }
@@ -220,7 +221,7 @@ func showNodes(a *cmdutil.App, all []nodes.NodeVerdict) error {
 func showNodeDetails(a *cmdutil.App, all []nodes.NodeVerdict) error {
 	reported := slices.DeleteFunc(slices.Clone(all), func(n nodes.NodeVerdict) bool { return n.Report == nil })
 	header := table.Row{"node", "clock offset", "leader of", "stored", "reserved", "msgs/min"}
-	size := func(bytes uint64) string { return term.FormatSize(int64(bytes)) }
+	size := func(bytes uint64) string { return wording.FormatSize(int64(bytes)) }
 	return cmdutil.ShowList(a, reported, header, func(n nodes.NodeVerdict) table.Row {
 		r := n.Report
 		rate := int64(0)
@@ -228,7 +229,7 @@ func showNodeDetails(a *cmdutil.App, all []nodes.NodeVerdict) error {
 			rate = r.Messages[len(r.Messages)-1] // the most recent minute
 		}
 		return table.Row{
-			n.Name, fmt.Sprintf("%+d ms", r.AheadMS), term.Pluralize(r.Leads, "stream"), size(r.Space.Used),
+			n.Name, fmt.Sprintf("%+d ms", r.AheadMS), wording.Pluralize(r.Leads, "stream"), size(r.Space.Used),
 			size(r.Space.Reserved) + " of " + size(r.Space.Limit), rate,
 		}
 	})

@@ -12,6 +12,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/streamclient"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // maxPayloadPreview is the number of characters that consumer show prints of a payload.
@@ -91,7 +92,7 @@ func consumerFields(t consumerTarget, c *streamclient.Consumer) [][2]string {
 	if m == nil {
 		return fields
 	}
-	fields = append(fields, [2]string{"Message", fmt.Sprint(m.Seq)}, [2]string{"Subject", m.Subject}, [2]string{"Stored", term.FormatTime(&m.Time)})
+	fields = append(fields, [2]string{"Message", fmt.Sprint(m.Seq)}, [2]string{"Subject", m.Subject}, [2]string{"Stored", wording.FormatTime(&m.Time)})
 	for _, name := range slices.Sorted(maps.Keys(m.Header)) {
 		fields = append(fields, [2]string{"Header", name + ": " + strings.Join(m.Header[name], ", ")})
 	}
@@ -100,7 +101,7 @@ func consumerFields(t consumerTarget, c *streamclient.Consumer) [][2]string {
 
 // previewPayload returns a message's payload for display. It shortens long text, and only describes binary data.
 func previewPayload(data []byte) string {
-	size := term.FormatSize(int64(len(data)))
+	size := wording.FormatSize(int64(len(data)))
 	switch {
 	case len(data) == 0:
 		return "(empty)"

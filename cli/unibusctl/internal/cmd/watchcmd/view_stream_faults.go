@@ -8,6 +8,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // streamFaults returns what is wrong with the stream itself. A node of an earlier release sends only its condition.
@@ -93,7 +94,7 @@ func describeOrigin(a *cmdutil.App, origin bus.AppOrigin) string {
 func describeIntent(intent bus.AppIntent) string {
 	var parts []string
 	if intent.MaxRestSeconds > 0 {
-		parts = append(parts, "may rest for "+term.FormatDuration(time.Duration(intent.MaxRestSeconds)*time.Second))
+		parts = append(parts, "may rest for "+wording.FormatDuration(time.Duration(intent.MaxRestSeconds)*time.Second))
 	}
 	if intent.LossesIntended {
 		parts = append(parts, "losses are intended")
@@ -153,7 +154,7 @@ func streamFaultAdvice(fault bus.AppCondition, s bus.AppStreamInfo) string {
 // continues a sentence that begins with the consumer's name. connListCmd is the command that lists the account's
 // connections.
 func lossAdvice(c bus.AppConsumerInfo, connListCmd string) string {
-	messages := func(count uint64) string { return term.Pluralize(int(count), "message") }
+	messages := func(count uint64) string { return wording.Pluralize(int(count), "message") }
 	removed := c.Lost - min(c.Lost, c.GivenUp) // lost to retention, rather than at the max_deliver limit
 	switch {
 	case c.GivenUp >= removed:

@@ -13,6 +13,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 	"unibus.internal/internal/appstream"
 )
 
@@ -47,7 +48,7 @@ func streamStatus(s bus.AppStreamInfo) string {
 	return cmp.Or(strings.Join(faults, ", "), string(bus.AppOK))
 }
 
-func streamSize(s bus.AppStreamInfo) string { return term.FormatSize(int64(s.Bytes)) }
+func streamSize(s bus.AppStreamInfo) string { return wording.FormatSize(int64(s.Bytes)) }
 
 // printAppStreams prints a table of the streams in application accounts. The list has the worst problems first, so if
 // the first stream has a problem, it suggests inspecting that stream.
@@ -70,7 +71,7 @@ func printAppStreams(a *cmdutil.App, list bus.AppStreamList) error {
 			full = fmt.Sprintf("%d%%", s.PercentFull)
 		}
 		if s.Reserved > 0 {
-			reserved = term.FormatSize(s.Reserved)
+			reserved = wording.FormatSize(s.Reserved)
 		}
 
 		replicas := fmt.Sprintf("%d/%d", s.CurrentReplicas, s.Replicas)
@@ -163,15 +164,15 @@ func streamFields(a *cmdutil.App, s bus.AppStreamInfo) [][2]string {
 		messages += fmt.Sprintf(" of %d", s.MaxMessages)
 	}
 	if s.Messages > 0 {
-		messages += fmt.Sprintf(" on %s, the newest %s ago", term.Pluralize(s.Subjects, "subject"), cmdutil.AgeOf(a, s.LastAt))
+		messages += fmt.Sprintf(" on %s, the newest %s ago", wording.Pluralize(s.Subjects, "subject"), cmdutil.AgeOf(a, s.LastAt))
 	}
 	if s.MaxBytes > 0 {
-		size += fmt.Sprintf(" of %s; reserves %s of the account", term.FormatSize(s.MaxBytes), term.FormatSize(s.Reserved))
+		size += fmt.Sprintf(" of %s; reserves %s of the account", wording.FormatSize(s.MaxBytes), wording.FormatSize(s.Reserved))
 	}
 
 	retention := s.Retention
 	if s.MaxAgeSeconds > 0 {
-		retention += ", for " + term.FormatDuration(time.Duration(s.MaxAgeSeconds)*time.Second)
+		retention += ", for " + wording.FormatDuration(time.Duration(s.MaxAgeSeconds)*time.Second)
 	}
 	switch {
 	case s.MaxBytes == 0 && s.MaxMessages == 0: // it can't become full

@@ -7,6 +7,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/operation"
 	"unibus.internal/cli/unibusctl/internal/ops/target"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // noteUnfinished warns about interrupted operations, and tells the operator which commands to run again. It reads only
@@ -28,7 +29,7 @@ func noteUnfinished(a *cmdutil.App) {
 
 	for _, note := range operation.Unfinished(inventoryPath) {
 		a.Infof("WARNING: a change that began %s ago has not finished, which may explain any problems above. If the change was "+
-			"finished another way, delete the file %s to clear this warning.", term.FormatDuration(a.Now().Sub(note.Began)), note.Path)
+			"finished another way, delete the file %s to clear this warning.", wording.FormatDuration(a.Now().Sub(note.Began)), note.Path)
 		a.Infof("Unless the command is still running, run it again: %s", note.Command())
 	}
 }

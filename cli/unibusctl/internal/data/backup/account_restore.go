@@ -15,7 +15,7 @@ import (
 	"unibus.internal/bus/stream"
 	"unibus.internal/bus/sys"
 	"unibus.internal/cli/unibusctl/internal/data/streamio"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 	"unibus.internal/internal/applimit"
 	"unibus.internal/internal/jsapi"
 	"unibus.internal/internal/sites"
@@ -196,7 +196,7 @@ func (r *StreamReport) fail(err error) {
 	r.Action = ActionFail
 	r.Verified = false
 	r.Reason = withHint(err)
-	r.reworded = strings.Replace(r.Reason, err.Error(), term.ErrorText(err).Current(), 1)
+	r.reworded = strings.Replace(r.Reason, err.Error(), wording.ErrorText(err).Current(), 1)
 }
 
 func (r *StreamReport) skip(format string, args ...any) {
@@ -353,7 +353,7 @@ func (r Report) StreamsError() error {
 	}
 
 	first := failed[0]
-	reason := term.Text{Released: first.Reason, Reworded: first.reworded} // the reason in its wording for scripts and for terminals
+	reason := wording.Text{Released: first.Reason, Reworded: first.reworded} // the reason in its wording for scripts and for terminals
 	return bus.E(bus.Unavailable, "%d application streams were not restored; the first is %s in account %s: %w",
 		len(failed), first.Stream, first.Account, reason.Err()).
 		WithHint("stop the applications that use these streams, fix the cause, and repeat the restore with --account %s --replace-empty",

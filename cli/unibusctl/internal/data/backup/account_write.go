@@ -10,7 +10,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/data/streamio"
 	"unibus.internal/cli/unibusctl/internal/longwork"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 	"unibus.internal/internal/appstream"
 	"unibus.internal/internal/jsapi"
 )
@@ -194,7 +194,7 @@ func (j *streamJob) upload(ctx context.Context) error {
 		return ctx.Err()
 	}
 
-	j.log(term.Pluralize(j.Messages, "message"))
+	j.log(wording.Pluralize(j.Messages, "message"))
 	read := j.restorer.backupReader(j.StreamReport)
 
 	// Decide where each consumer will resume. That may need a pass over the backup's messages.
@@ -225,7 +225,7 @@ func (j *streamJob) readBack(ctx context.Context) error {
 		j.Reason = describeRemoved(missing)
 	default:
 		// Reworded takes the wording for terminals, and then the older wording that scripts rely on.
-		return term.Reworded("the restored stream is missing %d of the backup's %d messages",
+		return wording.Reworded("the restored stream is missing %d of the backup's %d messages",
 			"it lacks %d of the backup's %d messages", missing, j.Messages).Err()
 	}
 	return nil

@@ -12,7 +12,7 @@ import (
 	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/data/streamio"
 	"unibus.internal/cli/unibusctl/internal/longwork"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // maxConcurrentRestores is the number of rooms that a restore works on at once. It uploads one room while the earlier
@@ -122,7 +122,7 @@ func (r *contentRestorer) startWriter(ctx context.Context, report *RoomReport) *
 		return r.rooms.files.Restore(ctx, report.Room, report.files, w.records)
 	}
 	if report.Kind == "messages" {
-		r.logf("room %s: %s", report.Room, term.Pluralize(report.Count, "message"))
+		r.logf("room %s: %s", report.Room, wording.Pluralize(report.Count, "message"))
 		write = func() error { return r.writeMessages(ctx, report, w.records) }
 	}
 

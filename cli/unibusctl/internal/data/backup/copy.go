@@ -10,6 +10,7 @@ import (
 	"unibus.internal/bus/rescue"
 	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // SaveCopy writes the messages of the named stream to a new file at path, which must not exist. at is the time to
@@ -61,7 +62,7 @@ func OpenCopy(path, name string) rescue.Copy {
 
 		checkName := func(p rescue.Part) error {
 			if p.Name != name {
-				return bus.E(bus.Invalid, "file %s is a copy of stream %s, not of stream %s", path, term.Quote(p.Name), name)
+				return bus.E(bus.Invalid, "file %s is a copy of stream %s, not of stream %s", path, wording.Quote(p.Name), name)
 			}
 			return nil
 		}

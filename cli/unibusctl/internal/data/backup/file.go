@@ -25,6 +25,7 @@ import (
 	"unibus.internal/bus/rescue"
 	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // This file implements the format of docs/design/backup-format.md. A backup consists of a
@@ -434,7 +435,7 @@ func (f *File) verify(signer string, progress func(size int64) io.Writer) error 
 		return reject("it is incomplete: there is no signature at its end")
 	}
 	if f.Signer != signer {
-		return reject("it is signed by " + term.Quote(f.Signer) + ", not by " + signer)
+		return reject("it is signed by " + wording.Quote(f.Signer) + ", not by " + signer)
 	}
 
 	// Hash the file. The signature covers everything before the trailer, whereas Digest covers the whole file.
@@ -448,7 +449,7 @@ func (f *File) verify(signer string, progress func(size int64) io.Writer) error 
 
 	key, err := nkeys.FromPublicKey(signer)
 	if err != nil || !nkeys.IsValidPublicUserKey(signer) {
-		return bus.E(bus.Invalid, "invalid signer %s: expected a public key (U...)", term.Quote(signer))
+		return bus.E(bus.Invalid, "invalid signer %s: expected a public key (U...)", wording.Quote(signer))
 	}
 	if key.Verify(signed, sig) != nil {
 		return reject("its signature is wrong: the file was changed, or is incomplete")

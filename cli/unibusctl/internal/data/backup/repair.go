@@ -13,6 +13,7 @@ import (
 	"unibus.internal/bus/rescue"
 	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // Repair describes the repair of one stream. It is also the JSON output of `cluster repair`.
@@ -75,7 +76,7 @@ func (r *Repair) SaveAndRecreate(
 	if err != nil {
 		return err
 	}
-	con.Infof("copied %s, up to sequence %d, to %s", term.Pluralize(extent.Messages, "message"), extent.LastSeq, path)
+	con.Infof("copied %s, up to sequence %d, to %s", wording.Pluralize(extent.Messages, "message"), extent.LastSeq, path)
 
 	if err := con.Confirm(fmt.Sprintf("delete stream %s and recreate it from the saved copy? New connections will fail until this finishes",
 		r.Stream)); err != nil {

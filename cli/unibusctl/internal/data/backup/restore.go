@@ -13,7 +13,7 @@ import (
 	"unibus.internal/bus/admin"
 	"unibus.internal/bus/rescue"
 	"unibus.internal/bus/stream"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // replicaCatchUpTimeout limits the time for followers to catch up after a restore.
@@ -245,7 +245,7 @@ func (r *Restorable) Restore(
 	})
 	if err != nil {
 		if written := out.Written(); written > 0 {
-			logf("%s written before the restore stopped; repeat the command to continue", term.CountWere(written, "record"))
+			logf("%s written before the restore stopped; repeat the command to continue", wording.CountWere(written, "record"))
 		}
 		return out, err
 	}

@@ -9,6 +9,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // Wanted is what the user needs from a backup: a room, an account or one of its streams. The zero value means
@@ -29,7 +30,7 @@ func (r *Restorable) Lacks(w Wanted) string {
 	}
 
 	if failed := r.describeFailures(w); len(failed) > 0 {
-		return "it is incomplete, and lacks " + term.JoinFirst(failed, 3, len(failed))
+		return "it is incomplete, and lacks " + wording.JoinFirst(failed, 3, len(failed))
 	}
 	if w.Account == "" {
 		return ""
@@ -118,7 +119,7 @@ func (r *Restorable) describeFailures(w Wanted) (failures []string) {
 func (r *Restorable) Count(w Wanted) string {
 	if room, err := r.roomContents(w.Room); err == nil {
 		return fmt.Sprintf("room %s with %s and %s", w.Room,
-			term.Pluralize(int(room.Messages), "message"), term.Pluralize(room.Files, "file"))
+			wording.Pluralize(int(room.Messages), "message"), wording.Pluralize(room.Files, "file"))
 	}
 
 	selected, err := r.selectStreams(w.Account, w.Stream)
@@ -129,7 +130,7 @@ func (r *Restorable) Count(w Wanted) string {
 	var counts []string
 	for _, s := range selected.Streams {
 		counts = append(counts, fmt.Sprintf("%s with %s and %s", s.Stream,
-			term.Pluralize(int(s.Messages), "message"), term.Pluralize(s.Consumers, "consumer")))
+			wording.Pluralize(int(s.Messages), "message"), wording.Pluralize(s.Consumers, "consumer")))
 	}
-	return term.JoinFirst(counts, 5, len(counts))
+	return wording.JoinFirst(counts, 5, len(counts))
 }

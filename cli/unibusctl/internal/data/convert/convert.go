@@ -23,7 +23,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/history"
 	"unibus.internal/bus/stream"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // KV buckets of the pre-release storage format, which the first release no longer uses.
@@ -99,7 +99,7 @@ func convertRecords(ctx context.Context, js jetstream.JetStream, nc *nats.Conn, 
 			if err != nil {
 				return err
 			}
-			logf("room %s: %s", room.ID, term.Pluralize(messages, "message"))
+			logf("room %s: %s", room.ID, wording.Pluralize(messages, "message"))
 			out.Messages += messages
 		}
 		out.Rooms++

@@ -18,7 +18,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/change"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // Limits on an import file. A file that exceeds one is rejected, never truncated.
@@ -221,10 +221,10 @@ func parseFields(line []byte) (*fieldParser, error) {
 		name := token.(string)
 		value, _ := decoder.Token()
 		if _, nested := value.(json.Delim); nested {
-			return nil, fmt.Errorf("field %s is a list or an object, but must be a single value", term.Quote(name))
+			return nil, fmt.Errorf("field %s is a list or an object, but must be a single value", wording.Quote(name))
 		}
 		if _, twice := f.remaining[name]; twice {
-			return nil, fmt.Errorf("%s appears twice", term.Quote(name))
+			return nil, fmt.Errorf("%s appears twice", wording.Quote(name))
 		}
 		f.remaining[name] = value
 	}
@@ -232,7 +232,7 @@ func parseFields(line []byte) (*fieldParser, error) {
 }
 
 func (f *fieldParser) addProblem(name string, why error) {
-	f.problems = append(f.problems, term.Quote(name)+": "+why.Error())
+	f.problems = append(f.problems, wording.Quote(name)+": "+why.Error())
 }
 
 // takeField removes the named field from f and returns its value. If the field is missing or isn't a T, it records a
@@ -274,7 +274,7 @@ func oneOf[T ~string](words ...T) func(string) (T, error) {
 		if slices.Contains(words, T(s)) {
 			return T(s), nil
 		}
-		return "", fmt.Errorf("%s is not one of %s", term.Quote(s), strings.Trim(fmt.Sprint(words), "[]"))
+		return "", fmt.Errorf("%s is not one of %s", wording.Quote(s), strings.Trim(fmt.Sprint(words), "[]"))
 	}
 }
 
@@ -288,7 +288,7 @@ func (f *fieldParser) takeTime(name string) *time.Time {
 	at := takeString(f, name, func(s string) (time.Time, error) {
 		at, err := bus.ParseTime(s)
 		if err != nil || at.UTC().Year() > 9999 { // JSON cannot represent later years
-			return at, fmt.Errorf("%s is neither null nor a time such as 2027-01-31T12:00:00Z", term.Quote(s))
+			return at, fmt.Errorf("%s is neither null nor a time such as 2027-01-31T12:00:00Z", wording.Quote(s))
 		}
 		return at.UTC(), nil
 	})

@@ -28,6 +28,7 @@ import (
 	"unibus.internal/bus/admin"
 	"unibus.internal/bus/change"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // Options control what is imported, and whether it is written.
@@ -124,11 +125,11 @@ func Run(ctx context.Context, con *term.Console, live *admin.Live, docs *Documen
 			WithHint("unibusctl --direct bootstrap --handle NAME --sign-pub KEY")
 	case conflicts > 0 && report.DryRun:
 		return bus.E(bus.Conflict, "nothing was changed: %s in conflict and cannot be imported",
-			term.CountAre(conflicts, "document")).WithHint("the report explains each conflict. " +
+			wording.CountAre(conflicts, "document")).WithHint("the report explains each conflict. " +
 			"To import only the documents without conflicts, add --partial")
 	case conflicts > 0 && !o.Partial:
 		return bus.E(bus.Conflict, "the import is incomplete: %s in conflict; the other documents were imported",
-			term.CountAre(conflicts, "document")).WithHint("read the report, which explains each conflict")
+			wording.CountAre(conflicts, "document")).WithHint("read the report, which explains each conflict")
 	case report.DryRun:
 		con.Infof("nothing was changed. Next: run the same command with --yes")
 	}
@@ -349,7 +350,7 @@ func ParseCounts(s string) (Counts, error) {
 		kind := Kind(strings.TrimSpace(name))
 		n, err := strconv.Atoi(strings.TrimSpace(number))
 		if _, twice := c[kind]; err != nil || n < 0 || twice || !slices.Contains(kinds, kind) {
-			return nil, fmt.Errorf("%s is not a list such as users=41,rooms=12,members=63", term.Quote(s))
+			return nil, fmt.Errorf("%s is not a list such as users=41,rooms=12,members=63", wording.Quote(s))
 		}
 		c[kind] = n
 	}

@@ -10,7 +10,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/access"
 	"unibus.internal/bus/change"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // Kind is the type of object that a line of an import file describes: a user, a room or a membership.
@@ -180,7 +180,7 @@ func (p *planner) planUser(u userDocument) Item {
 	}
 
 	if u.ExpiresAt != nil && !u.ExpiresAt.After(p.state.Now) && u.Status != bus.Revoked {
-		p.skippedUsers[u.Key] = "expired there at " + term.FormatTime(u.ExpiresAt)
+		p.skippedUsers[u.Key] = "expired there at " + wording.FormatTime(u.ExpiresAt)
 		return newItem(Skipped, "%s", p.skippedUsers[u.Key])
 	}
 
@@ -190,7 +190,7 @@ func (p *planner) planUser(u userDocument) Item {
 	}
 	item := newItem(Create, "%s, %s, %s", u.Key, u.Role, u.Status)
 	if newUser.ExpiresAt != nil {
-		item.Detail += ", until " + term.FormatTime(u.ExpiresAt)
+		item.Detail += ", until " + wording.FormatTime(u.ExpiresAt)
 	}
 
 	// An import grants no special role by itself: an admin needs --admins, and an auditor becomes a member.
@@ -378,7 +378,7 @@ func formatExpiry(t *time.Time) string {
 	if t == nil {
 		return "never"
 	}
-	return term.FormatTime(t)
+	return wording.FormatTime(t)
 }
 
 // listNotInSource collects in p.notInSource the cluster's active users, rooms and members that the import file lacks. They
@@ -458,7 +458,7 @@ func (d *Documents) resolveAdmins(names []string) (map[bus.UserKey]bool, error) 
 		k, ok := keyByName[name]
 		if !ok {
 			slices.Sort(usernames)
-			return nil, bus.E(bus.Invalid, "--admins %s: there is no such active admin in %s", term.Quote(name), d.name).
+			return nil, bus.E(bus.Invalid, "--admins %s: there is no such active admin in %s", wording.Quote(name), d.name).
 				WithHint("choose one of: %s", bus.ShellLiteral(cmp.Or(strings.Join(usernames, ", "), "none")))
 		}
 		chosen[k] = true

@@ -14,7 +14,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/stream"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 	"unibus.internal/internal/jsapi"
 )
 
@@ -30,7 +30,7 @@ const (
 // These errors mean that a stream or consumer can't be reached.
 var (
 	ErrNoResponse = errors.New("no server responds")
-	ErrNoLeader   = term.Reworded("the stream or consumer has no leader; the node that stores it may be down",
+	ErrNoLeader   = wording.Reworded("the stream or consumer has no leader; the node that stores it may be down",
 		"it has no leader; its node may be down").Err()
 )
 

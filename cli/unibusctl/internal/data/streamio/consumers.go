@@ -7,7 +7,7 @@ import (
 	"slices"
 	"time"
 
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 	"unibus.internal/internal/jsapi"
 )
 
@@ -171,7 +171,7 @@ func (w *Writer) CheckPositions(existing []jsapi.ConsumerInfo) error {
 		i := slices.IndexFunc(existing, func(c jsapi.ConsumerInfo) bool { return c.Name == want.Name })
 		if i < 0 {
 			// Reworded takes the message's wording for terminals, and then the older wording that scripts rely on.
-			return term.Reworded("consumer %s is missing from the new copy of the stream",
+			return wording.Reworded("consumer %s is missing from the new copy of the stream",
 				"the copy lacks its consumer %s", want.Name).Err()
 		}
 
@@ -180,7 +180,7 @@ func (w *Writer) CheckPositions(existing []jsapi.ConsumerInfo) error {
 		got, planned := existing[i], w.plannedStates[want.Name].Delivered
 		hasSameDeliveries := got.Delivered.Consumer == planned.Consumer || want.feedsMirrorOrSource()
 		if !hasSameDeliveries || !w.isAtPlannedPosition(got.Name, got.Position) {
-			return term.Reworded("consumer %s is at message %d in the new copy of the stream, but should be at message %d",
+			return wording.Reworded("consumer %s is at message %d in the new copy of the stream, but should be at message %d",
 				"its consumer %s is at message %d in the copy, and should be at %d",
 				got.Name, got.Delivered.Stream, planned.Stream).Err()
 		}

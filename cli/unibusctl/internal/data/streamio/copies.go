@@ -8,7 +8,7 @@ import (
 
 	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/longwork"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 	"unibus.internal/internal/jsapi"
 )
 
@@ -31,7 +31,7 @@ const (
 	minPollInterval = 50 * time.Millisecond
 )
 
-var errCopyStalled = term.Reworded("the stream's new replicas have stopped copying messages from the leader",
+var errCopyStalled = wording.Reworded("the stream's new replicas have stopped copying messages from the leader",
 	"its other replicas have stopped copying it").Err()
 
 // pollLeaderUntil polls the stream's leader until check accepts the stream's info, and returns that info. It gives up
@@ -53,7 +53,7 @@ func (w *Writer) pollLeaderUntil(ctx context.Context, check func(jsapi.StreamInf
 		lag := sumLags(info)
 		if lag < lastLag && info.State.LastSeq-min(lag, info.State.LastSeq) < w.LastSeq {
 			longwork.Report(stallCtx, func() string {
-				return fmt.Sprintf("stream %s: its other replicas have %s left to copy", w.name(), term.Pluralize(lag, "message"))
+				return fmt.Sprintf("stream %s: its other replicas have %s left to copy", w.name(), wording.Pluralize(lag, "message"))
 			})
 		}
 		lastLag = lag

@@ -5,7 +5,7 @@ import (
 	"errors"
 	"fmt"
 
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 	"unibus.internal/internal/jsapi"
 )
 
@@ -25,7 +25,7 @@ const (
 )
 
 // errNotHandedOver means that the handover failed. Another upload may succeed.
-var errNotHandedOver = term.Reworded("a second node could not take over the uploaded stream",
+var errNotHandedOver = wording.Reworded("a second node could not take over the uploaded stream",
 	"the node that has received it could not hand it over").Err()
 
 // ErrIncompleteFollower means that the second replica of an upload is missing messages. Another upload may succeed.

@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"slices"
 
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 	"unibus.internal/internal/appstream"
 	"unibus.internal/internal/jsapi"
 )
@@ -15,13 +15,13 @@ import (
 // MaxConcurrentStreams is how many streams are worth writing at once. Each spends up to 20 s waiting to be scaled.
 const MaxConcurrentStreams = 32
 
-var errUnsettled = term.Reworded("the servers have not finished adding the stream's replicas",
+var errUnsettled = wording.Reworded("the servers have not finished adding the stream's replicas",
 	"the servers have not finished scaling it").Err()
 
 // ErrConsumerDropped means that a server deleted an uploaded consumer. Another upload may succeed. Once, 30 s after it
 // starts, a server deletes the consumers that the cluster doesn't know about, and the cluster only learns of uploaded
 // consumers when the upload ends.
-var ErrConsumerDropped = term.Reworded("a server deleted the consumer, which can happen shortly after a server starts",
+var ErrConsumerDropped = wording.Reworded("a server deleted the consumer, which can happen shortly after a server starts",
 	"the servers have dropped it, as one does that has just started").Err()
 
 // Replicate scales the uploaded stream and its consumers to their final numbers of replicas. For a large or interest
@@ -129,7 +129,7 @@ func (w *Writer) CompareReplicas(byNode map[string]map[string]appstream.Holding)
 		func(replica appstream.Holding) bool { return !w.isReplicaComplete(replica, reported) }))
 	replicas := w.finalConfig().Replicas
 	if !hasEnoughReplicas(complete, replicas, len(byNode)) {
-		return term.Reworded("only %d of the stream's %d replicas have all messages and consumer positions",
+		return wording.Reworded("only %d of the stream's %d replicas have all messages and consumer positions",
 			"only %d of its %d replicas have all its messages and the positions of its consumers", complete, replicas).Err()
 	}
 

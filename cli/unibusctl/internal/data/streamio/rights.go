@@ -8,13 +8,13 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // This file detects which requests an older auth service denies to a restore, so that the restore doesn't start a step
 // that it can't finish.
 
-var errTooOld = term.Reworded("the auth services run an older release, which does not allow this change to a stream or consumer",
+var errTooOld = wording.Reworded("the auth services run an older release, which does not allow this change to a stream or consumer",
 	"the auth services are too old to allow it").Err()
 
 // permissions lists the JetStream requests that the client's login may make, but that older auth services deny.

@@ -10,7 +10,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/longwork"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 	"unibus.internal/internal/jsapi"
 )
 
@@ -127,7 +127,7 @@ func (c *Client) DeleteStream(ctx context.Context, name string) error {
 	return Retry(ctx, LeaderTimeout, func() error {
 		isListed, err := c.isListed(ctx, name)
 		if isListed {
-			return term.Reworded("the existing stream with this name could not be deleted",
+			return wording.Reworded("the existing stream with this name could not be deleted",
 				"cannot delete the stream that is there").Err()
 		}
 		return err

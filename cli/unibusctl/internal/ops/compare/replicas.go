@@ -19,6 +19,7 @@ import (
 	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 const (
@@ -230,7 +231,7 @@ func EvaluateReplicas(comparisons []replica.Comparison, err error) term.CheckRes
 	firstNode := func(byNode map[string]int) string { return slices.Sorted(maps.Keys(byNode))[0] }
 	switch {
 	case unattributedDamage != "":
-		return term.NewCheckResult(term.Critical, term.Reworded(
+		return term.NewCheckResult(term.Critical, wording.Reworded(
 			"CRITICAL: do not empty any node, because it may have the last copy; make a backup now: %s",
 			"CRITICAL: empty no node, because it may have the last copy; make a backup now: %s", unattributedDamage))
 	case len(damageByNode) > 1: // resyncing one node could copy the other's losses
@@ -265,7 +266,7 @@ func EvaluateReplicas(comparisons []replica.Comparison, err error) term.CheckRes
 func evaluateLag(lags []replica.Difference) term.CheckResult {
 	// Prefer a difference that identifies its node: an empty Node sorts lowest.
 	example := slices.MaxFunc(lags, func(a, b replica.Difference) int { return cmp.Compare(a.Node, b.Node) })
-	return term.NewCheckResult(term.Warning, term.Reworded(
+	return term.NewCheckResult(term.Warning, wording.Reworded(
 		"WARNING: %s lags behind in %s, which need not mean damage; check again: unibusctl cluster check --deep",
 		"WARNING: %s lags behind in %s, which proves no damage; ask again: unibusctl cluster check --deep",
 		cmp.Or(example.Node, "a replica"), example.Stream))

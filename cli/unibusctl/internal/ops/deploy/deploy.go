@@ -18,6 +18,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // Options selects the nodes to deploy to, and how to connect to them.
@@ -297,7 +298,7 @@ func (d *deployment) sendAll(ctx context.Context, lock remote.Lock) error {
 		if len(h.probe.Changes) == 0 {
 			continue
 		}
-		d.Infof("%s: sending %s", h.Name, term.Pluralize(len(h.probe.Changes), "file"))
+		d.Infof("%s: sending %s", h.Name, wording.Pluralize(len(h.probe.Changes), "file"))
 		if err := lock.On(h.Host).Send(ctx, h.probe.Changes); err != nil {
 			return err
 		}
@@ -322,7 +323,7 @@ func (d *deployment) installAll(ctx context.Context, lock remote.Lock) error {
 			return err
 		}
 		d.Infof("%s: installed %s; the replaced ones are kept for a rollback, as backup %s",
-			h.Name, term.Pluralize(len(h.probe.Changes), "file"), h.backupID)
+			h.Name, wording.Pluralize(len(h.probe.Changes), "file"), h.backupID)
 	}
 	return nil
 }

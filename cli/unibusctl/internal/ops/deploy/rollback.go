@@ -15,6 +15,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/operation"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 var backupIDPattern = regexp.MustCompile(`^[0-9TZ.]{1,32}$`)
@@ -25,7 +26,7 @@ var backupIDPattern = regexp.MustCompile(`^[0-9TZ.]{1,32}$`)
 // running node.
 func Rollback(ctx context.Context, c *term.Console, o Options, backupID string, uninstall bool) error {
 	if backupID != "" && !backupIDPattern.MatchString(backupID) {
-		return term.Usagef("invalid backup ID %s", term.Quote(backupID))
+		return term.Usagef("invalid backup ID %s", wording.Quote(backupID))
 	}
 
 	d, err := newDeployment(c, o)
@@ -114,7 +115,7 @@ func (r *rollback) restore(ctx context.Context, lock remote.Lock, change applied
 		if _, err := lock.On(h.Host).Change(ctx, "back", h.backupID, newBackupID); err != nil { // the node script's rollback function
 			return withResumeHint(err, r.selected[i:], r.options, r.uninstall)
 		}
-		r.Infof("%s: restored %s from backup %s", h.Name, term.Pluralize(len(r.reports[i].Changes), "file"), h.backupID)
+		r.Infof("%s: restored %s from backup %s", h.Name, wording.Pluralize(len(r.reports[i].Changes), "file"), h.backupID)
 	}
 	return nil
 }

@@ -10,6 +10,7 @@ import (
 	"unibus.internal/bus/rescue"
 	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 	"unibus.internal/internal/backups"
 )
 
@@ -43,7 +44,7 @@ func (c *checker) checkFullBackups(status bus.BackupStatus) {
 	case i >= 0:
 		c.addCheck(term.Warning, "cluster", "backup.full", status.Problems[i].Next, "%s", status.Problems[i].What)
 	case status.MaxAgeSeconds > 0 && status.Newest != nil: // full backups are scheduled
-		c.addCheck(term.OK, "cluster", "backup.full", "", "the newest is %s old", term.FormatDuration(c.Now().Sub(status.Newest.CreatedAt)))
+		c.addCheck(term.OK, "cluster", "backup.full", "", "the newest is %s old", wording.FormatDuration(c.Now().Sub(status.Newest.CreatedAt)))
 	}
 }
 
@@ -78,7 +79,7 @@ func (c *checker) checkStateBackups(ctx context.Context, live *admin.Live) {
 		if age > backups.MaxStateLag {
 			severity = term.Warning
 		}
-		c.addText(severity, "cluster", "backup.state", hint, term.Reworded(
+		c.addText(severity, "cluster", "backup.state", hint, wording.Reworded(
 			"the oldest change that is not backed up is %s old",
 			"the oldest change that is not copied is %s old", age.Round(time.Second)))
 	}

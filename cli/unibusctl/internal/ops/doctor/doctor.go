@@ -22,6 +22,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 	"unibus.internal/internal/probe"
 )
 
@@ -47,7 +48,9 @@ type Check struct {
 }
 
 // DetailText returns the detail in both wordings: the released one that scripts may match, and the one for terminals.
-func (c Check) DetailText() term.Text { return term.Text{Released: c.Detail, Reworded: c.Reworded} }
+func (c Check) DetailText() wording.Text {
+	return wording.Text{Released: c.Detail, Reworded: c.Reworded}
+}
 
 // guaranteesByCheck maps each kind of check to the guarantee that it verifies. Every check needs an entry here.
 func guaranteesByCheck() map[string]string {
@@ -187,11 +190,11 @@ type targetNode struct {
 }
 
 func (c *checker) addCheck(severity term.Severity, node, check, hint, format string, args ...any) {
-	c.addText(severity, node, check, hint, term.Textf(format, args...))
+	c.addText(severity, node, check, hint, wording.Textf(format, args...))
 }
 
 // addText records the result of a check whose detail may have two wordings. hint is dropped if the check is OK.
-func (c *checker) addText(severity term.Severity, node, check, hint string, detail term.Text) {
+func (c *checker) addText(severity term.Severity, node, check, hint string, detail wording.Text) {
 	if severity == term.OK {
 		hint = ""
 	}
@@ -285,7 +288,7 @@ func (c *checker) runChecks(ctx context.Context) {
 		if bus.CodeOf(err) == bus.Unavailable && !nodes.IsTimeout(err) { // a slow quorum looks like a missing one
 			hint += "; " + nodes.SlowLinkHint
 		}
-		c.addError(term.Critical, "cluster", "store", hint, term.Reworded(
+		c.addError(term.Critical, "cluster", "store", hint, wording.Reworded(
 			"cannot confirm that the control-plane state is current",
 			"the state cannot be proven current").Wrap(err))
 		return
@@ -293,7 +296,7 @@ func (c *checker) runChecks(ctx context.Context) {
 	defer live.Close()
 
 	// Reworded takes the wording for terminals, and then the older one that scripts get.
-	c.addText(term.OK, "cluster", "store", "", term.Reworded(
+	c.addText(term.OK, "cluster", "store", "", wording.Reworded(
 		"a test write was stored by a quorum",
 		"a barrier was stored by a quorum"))
 	c.checkRecords(live)
@@ -309,7 +312,7 @@ func (c *checker) runChecks(ctx context.Context) {
 
 	// Finally, log in as the probe users.
 	if err := c.registerProbeUsers(ctx, live, probes); err != nil {
-		c.addError(term.Unknown, "cluster", "probe", "unibusctl --direct user list", term.Reworded(
+		c.addError(term.Unknown, "cluster", "probe", "unibusctl --direct user list", wording.Reworded(
 			"doctor cannot create its test users",
 			"the probe users cannot be prepared").Wrap(err))
 		return
@@ -365,7 +368,7 @@ func (c *checker) checkStreams(ctx context.Context) {
 		hint := bus.Command("unibusctl --direct cluster repair %s --dry-run", health.Stream)
 		err := writes[i].err
 		if err != nil {
-			err = term.Reworded("accepts no writes", "takes no write").Wrap(err) // the first wording is for terminals, and the second for scripts
+			err = wording.Reworded("accepts no writes", "takes no write").Wrap(err) // the first wording is for terminals, and the second for scripts
 		}
 		// The duration reveals a leader that is slow but reports no fault.
 		okDetail := fmt.Sprintf("a record was stored by a quorum in %d ms, led by %s", writes[i].took.Milliseconds(), health.Leader)
@@ -401,7 +404,7 @@ func (c *checker) checkStreamHealth(h stream.Health) {
 		hint = fmt.Sprintf("nats --context unibus-ops stream edit %s --max-bytes %dMiB", h.Stream, limitMiB+min(limitMiB/4, maxGrowthMiB))
 		c.addCheck(term.Warning, "cluster", check, hint, "filled to %.0f %%; at 80 %% members can change nothing in it", 100*h.UsedFraction())
 	default:
-		c.addText(term.OK, "cluster", check, "", term.Reworded("%s, settings correct", "%s, defined as it must be", summary))
+		c.addText(term.OK, "cluster", check, "", wording.Reworded("%s, settings correct", "%s, defined as it must be", summary))
 	}
 }
 

@@ -9,6 +9,7 @@ import (
 	"unibus.internal/bus/access"
 	"unibus.internal/bus/admin"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 const (
@@ -42,7 +43,7 @@ func (c *checker) checkGrants(ctx context.Context, live *admin.Live) {
 	}
 	switch {
 	case len(violations) == 0:
-		c.addText(term.OK, "cluster", "grants", "", term.Reworded(
+		c.addText(term.OK, "cluster", "grants", "", wording.Reworded(
 			"no grant outlasts its creator's access",
 			"none outlasts the right of whoever made it"))
 	case len(violations) > maxGrants:

@@ -27,6 +27,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // checkServer reads a server's INFO into n.info, and checks that the server belongs to this cluster, requires TLS and
@@ -52,7 +53,7 @@ func (c *checker) checkServer(ctx context.Context, n *targetNode) {
 
 	switch {
 	case n.inventoryEntry != nil && info.Name != n.name:
-		err = newViolation("another server answers there: " + term.Quote(info.Name))
+		err = newViolation("another server answers there: " + wording.Quote(info.Name))
 	case !info.AuthRequired:
 		err = newViolation("lets clients in without authentication")
 	case !info.TLSRequired:
@@ -65,7 +66,7 @@ func (c *checker) checkServer(ctx context.Context, n *targetNode) {
 
 	versionProblem := ""
 	if !sys.VersionAllowed(info.Version) {
-		versionProblem = fmt.Sprintf("runs nats-server %s; the oldest allowed is %s", term.Quote(info.Version), sys.OldestVersion)
+		versionProblem = fmt.Sprintf("runs nats-server %s; the oldest allowed is %s", wording.Quote(info.Version), sys.OldestVersion)
 	}
 	c.addPassOrFail(n.name, "nats.version", "install nats-server v"+sys.OldestVersion+" or newer, one node at a time",
 		"nats-server "+info.Version, versionProblem)
@@ -92,7 +93,7 @@ func (c *checker) tryHandshake(ctx context.Context, address string) error {
 	case ctx.Err() != nil:
 		return fmt.Errorf("no TLS handshake: %w", err)
 	default:
-		return term.Reworded(
+		return wording.Reworded(
 			"its certificate is not trusted by --ca",
 			"its certificate is not good for --ca").Wrap(err)
 	}
@@ -181,7 +182,7 @@ func (c *checker) checkMembership(ctx context.Context, n *targetNode) (isReady b
 
 	severity := term.Critical
 	hint := "unibusctl cluster status"
-	var detail term.Text
+	var detail wording.Text
 	switch {
 	case !health.Reached:
 		err := fmt.Errorf("%w: %s", errSilent, health.Error)
@@ -193,19 +194,19 @@ func (c *checker) checkMembership(ctx context.Context, n *targetNode) (isReady b
 		c.addError(severity, n.name, "membership", "systemctl status unibus-membership, on the node", err)
 		return false
 	case n.inventoryEntry != nil && health.Node != n.name:
-		detail = term.Textf("another node answers there: %s", term.Quote(health.Node))
+		detail = wording.Textf("another node answers there: %s", wording.Quote(health.Node))
 	case !health.Ready:
-		detail = term.Reworded("is not ready: %s", "may not serve: %s", health.Error)
+		detail = wording.Reworded("is not ready: %s", "may not serve: %s", health.Error)
 	case health.Status != "ok": // Critical, so that a rollout does not take another node down now
-		detail = term.Reworded("is serving despite a fault: %s", "serves in spite of a fault: %s", health.Error)
+		detail = wording.Reworded("is serving despite a fault: %s", "serves in spite of a fault: %s", health.Error)
 	case health.UnavailableStreams > 0:
-		detail = term.Textf("serves, but %s", health.Error)
+		detail = wording.Textf("serves, but %s", health.Error)
 	case health.Error != "":
 		severity = term.Warning
-		detail = term.Textf("serves, but %s", health.Error)
+		detail = wording.Textf("serves, but %s", health.Error)
 	default:
 		severity = term.OK
-		detail = term.Textf("healthz 200, %s", health.Version)
+		detail = wording.Textf("healthz 200, %s", health.Version)
 	}
 
 	c.addText(severity, n.name, "membership", hint, detail)
@@ -266,28 +267,28 @@ func (c *checker) addRouteError(n *targetNode, check string, err error) {
 // When run on the node itself, it also checks that the server's client-facing certificate is rejected.
 func (c *checker) checkRouteTLS(ctx context.Context, n *targetNode, port remote.Port) {
 	// Collect the client certificates to try, each under a label for the error message.
-	certsByLabel := map[term.Text][]tls.Certificate{term.Textf("no certificate"): nil}
+	certsByLabel := map[wording.Text][]tls.Certificate{wording.Textf("no certificate"): nil}
 	if foreignCA, err := (pki.Issuer{Now: c.Now(), Rand: rand.Reader}).NewCA(pki.ClusterCA); err == nil {
-		certsByLabel[term.Reworded("a certificate of another CA", "a certificate of another authority")] = []tls.Certificate{{Certificate: [][]byte{foreignCA.Cert.Raw}, PrivateKey: foreignCA.Key}}
+		certsByLabel[wording.Reworded("a certificate of another CA", "a certificate of another authority")] = []tls.Certificate{{Certificate: [][]byte{foreignCA.Cert.Raw}, PrivateKey: foreignCA.Key}}
 	}
 	if c.Etc != "" && c.Node == n.name {
 		leaf := pki.LeafDir(filepath.Join(c.Etc, "tls"))
 		if pair, err := tls.LoadX509KeyPair(leaf.Cert(pki.ServerLeaf), leaf.Key(pki.ServerLeaf)); err == nil {
-			certsByLabel[term.Textf("a certificate of the client CA")] = []tls.Certificate{pair}
+			certsByLabel[wording.Textf("a certificate of the client CA")] = []tls.Certificate{pair}
 		}
 	}
 
-	labels := slices.SortedFunc(maps.Keys(certsByLabel), func(x, y term.Text) int { return strings.Compare(x.Released, y.Released) })
-	_, err := nodes.MapConcurrently(labels, func(label term.Text) (_ struct{}, err error) {
+	labels := slices.SortedFunc(maps.Keys(certsByLabel), func(x, y wording.Text) int { return strings.Compare(x.Released, y.Released) })
+	_, err := nodes.MapConcurrently(labels, func(label wording.Text) (_ struct{}, err error) {
 		if err = c.tryRoute(ctx, port, certsByLabel[label]); err != nil {
-			err = term.Textf("with %s", label).Wrap(err)
+			err = wording.Textf("with %s", label).Wrap(err)
 		}
 		return struct{}{}, err
 	})
 
 	switch {
 	case err == nil:
-		c.addText(term.OK, n.name, "route.tls", "", term.Reworded(
+		c.addText(term.OK, n.name, "route.tls", "", wording.Reworded(
 			"TLS only, and %d unauthenticated routes refused",
 			"TLS only, and %d strangers refused", len(certsByLabel)))
 	case errors.As(err, new(violationError)):
@@ -337,7 +338,7 @@ func (c *checker) tryRoute(ctx context.Context, port remote.Port, certs []tls.Ce
 	if _, err := tlsConn.Read(make([]byte, 1)); err != nil {
 		return ignoreRejection(err)
 	}
-	return violationError{term.Reworded(
+	return violationError{wording.Reworded(
 		"the server accepted the connection, which it must refuse",
 		"ADMITTED: the server continued the connection").Err()}
 }
@@ -414,7 +415,7 @@ func (c *checker) checkLoopback(ctx context.Context, n *targetNode) {
 		return
 	}
 	if len(exposed) == 0 {
-		c.addText(term.OK, n.name, "monitor.loopback", "", term.Reworded(
+		c.addText(term.OK, n.name, "monitor.loopback", "", wording.Reworded(
 			"not reachable from other machines",
 			"not to be reached from outside"))
 		return
@@ -482,7 +483,7 @@ func (c *checker) checkVarz(ctx context.Context, n *targetNode) {
 		problems = append(problems, "leafnode remotes")
 	}
 	if !inventory.IsLoopback(varz.HTTPHost) {
-		problems = append(problems, fmt.Sprintf("the monitor is bound to %s, not to loopback", term.Quote(varz.HTTPHost)))
+		problems = append(problems, fmt.Sprintf("the monitor is bound to %s, not to loopback", wording.Quote(varz.HTTPHost)))
 	}
 	slices.Sort(problems)
 	c.addPassOrFail(n.name, "listeners", "unibusctl config check --dir /etc/unibus, on the node", okDetail, strings.Join(problems, "; "))

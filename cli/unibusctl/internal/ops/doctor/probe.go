@@ -21,6 +21,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/selftest"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 const (
@@ -131,30 +132,30 @@ func (c *checker) checkForwarders(ctx context.Context, live *admin.Live) {
 		return
 	}
 
-	var idle []term.Text
+	var idle []wording.Text
 	for _, f := range forwarders {
 		if f.Is != bus.ForwarderActive { // Is holds the forwarder's status
-			idle = append(idle, term.Textf("%s of %s in room %s %s", f.Name, f.Handle, f.Room, describeForwarderState(f.Is)))
+			idle = append(idle, wording.Textf("%s of %s in room %s %s", f.Name, f.Handle, f.Room, describeForwarderState(f.Is)))
 		}
 	}
 
 	if len(idle) > 0 {
-		c.addCheck(term.Warning, "cluster", "forwards", "unibusctl room forwarders", "%s", term.JoinTexts(idle, "; "))
+		c.addCheck(term.Warning, "cluster", "forwards", "unibusctl room forwarders", "%s", wording.JoinTexts(idle, "; "))
 		return
 	}
 
 	// The first wording is for terminals, and the second for scripts.
-	c.addText(term.OK, "cluster", "forwards", "", term.Reworded("%d, all active", "%d, and all work", len(forwarders)))
+	c.addText(term.OK, "cluster", "forwards", "", wording.Reworded("%d, all active", "%d, and all work", len(forwarders)))
 }
 
-func describeForwarderState(state string) term.Text {
+func describeForwarderState(state string) wording.Text {
 	switch state {
 	case bus.ForwarderStalled:
-		return term.Reworded("is stalled", "is stuck")
+		return wording.Reworded("is stalled", "is stuck")
 	case bus.ForwarderNoWorker:
-		return term.Reworded("has no active worker", "is unheld")
+		return wording.Reworded("has no active worker", "is unheld")
 	}
-	return term.Textf("is %s", state)
+	return wording.Textf("is %s", state)
 }
 
 // registerProbeUsers creates any missing records for doctor's test users and room, and sets the users' expiry. It also
@@ -231,7 +232,7 @@ func (c *checker) registerProbeUsers(ctx context.Context, live *admin.Live, prob
 	slices.Sort(unresponsive)
 	unresponsive = slices.Compact(unresponsive)
 	if len(unresponsive) > 0 {
-		err = term.Reworded(
+		err = wording.Reworded(
 			"access changes are delayed by %s",
 			"a change of access waits for %s", strings.Join(unresponsive, ", ")).Err()
 	}
@@ -248,7 +249,7 @@ func (c *checker) checkCalloutLeases(holders []lease.Holder) {
 			c.addCheck(term.OK, n.name, "callout", "", "holds a lease")
 			continue
 		}
-		c.addText(term.Critical, n.name, "callout", "journalctl -u unibus-authcallout, on the node", term.Reworded(
+		c.addText(term.Critical, n.name, "callout", "journalctl -u unibus-authcallout, on the node", wording.Reworded(
 			"the auth service of this node is down, or has no current list of users",
 			"no authcallout holds a lease on this node"))
 	}
@@ -290,7 +291,7 @@ func (c *checker) runProbes(ctx context.Context, probes *probeSet) {
 func (c *checker) connectAs(url string, u probeUser) (*nats.Conn, error) {
 	nc, err := nats.Connect(url, c.natsOptions(nats.Nkey(u.key.NKey(), u.keyPair.Sign), nats.CustomInboxPrefix(bus.InboxPrefix(u.key)))...)
 	if err != nil {
-		return nil, term.Reworded(
+		return nil, wording.Reworded(
 			"doctor's test user cannot log in",
 			"the probe user is not admitted").Wrap(err)
 	}
@@ -372,7 +373,7 @@ func (c *checker) tryPermissions(ctx context.Context, nc *nats.Conn, allowed, fo
 
 	rejections, err := sendProbes(ctx, nc, slices.Concat(allowed, forbidden))
 	if err != nil {
-		return term.Reworded(
+		return wording.Reworded(
 			"the permissions cannot be tested",
 			"the permissions cannot be tried").Wrap(err)
 	}

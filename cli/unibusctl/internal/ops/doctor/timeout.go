@@ -8,6 +8,7 @@ import (
 	"unibus.internal/bus/admin"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // WithTimeout returns a context for the checks that is canceled after [Timeout], or after o.Reach.Timeout if that is
@@ -60,19 +61,19 @@ func (c *checker) addResult(node, check, hint, okDetail string, err error) {
 // instead, because a request that was cut short says nothing about the cluster.
 func (c *checker) addError(severity term.Severity, node, check, hint string, err error) {
 	result := Check{Status: severity, Node: node, Name: check, Hint: hint, IsSilent: errors.Is(err, errSilent)}
-	detail := term.ErrorText(err)
+	detail := wording.ErrorText(err)
 
 	switch {
 	case errors.As(err, new(violationError)): // a wrong response counts, however late it is
 	case c.isOutOfTime():
 		result.Status = term.Unknown
 		result.IsSilent = false
-		detail = term.Textf("no answer in time: the time limit of all checks has run out")
+		detail = wording.Textf("no answer in time: the time limit of all checks has run out")
 		result.Hint = "a longer --timeout"
 		result.TimedOut = true
 	case nodes.IsTimeout(err):
 		// The request had its full time. Keep the severity, because this is what a frozen node looks like.
-		detail = term.Textf("%s (no answer in time)", detail)
+		detail = wording.Textf("%s (no answer in time)", detail)
 		result.Hint += "; " + nodes.SlowLinkHint
 		result.TimedOut = true
 	}

@@ -15,6 +15,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // Layout holds the operator's choices for a new cluster. Zero fields get defaults, which depend on the hosts.
@@ -114,7 +115,7 @@ func FindNode(ctx context.Context, c *term.Console, access remote.Access, inv *i
 func inspectNew(ctx context.Context, c *term.Console, access remote.Access, newNodes []inventory.Node) ([]*remote.Machine, error) {
 	for i, n := range newNodes {
 		if !inventory.IsLogin(n.SSH) {
-			return nil, term.Usagef("the ssh login %s is not in the form [USER@]HOST", term.Quote(n.SSH))
+			return nil, term.Usagef("the ssh login %s is not in the form [USER@]HOST", wording.Quote(n.SSH))
 		}
 		if slices.ContainsFunc(newNodes[:i], func(other inventory.Node) bool { return other.SSH == n.SSH }) {
 			return nil, term.Usagef("host %s is named twice: each node needs its own host", n.SSH)
@@ -130,7 +131,7 @@ func inspectNew(ctx context.Context, c *term.Console, access remote.Access, newN
 			return nil, err
 		}
 		if err := inventory.CheckHost(h.Public); err != nil {
-			return nil, bus.E(bus.Invalid, "%s %w", term.Quote(h.Public), err).WithHint("use the form [USER@]HOST. " +
+			return nil, bus.E(bus.Invalid, "%s %w", wording.Quote(h.Public), err).WithHint("use the form [USER@]HOST. " +
 				"To use another ssh port, set it in ~/.ssh/config")
 		}
 		if inventory.IsLoopback(h.Public) {

@@ -9,6 +9,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // FindSuccessor returns the inventory entries of the node that is being replaced, whose name is lost, and of the node
@@ -36,7 +37,7 @@ func FindSuccessor(
 	}
 
 	if !inventory.IsLogin(given.SSH) {
-		return old, successor, term.Usagef("the ssh login %s is not in the form [USER@]HOST", term.Quote(given.SSH))
+		return old, successor, term.Usagef("the ssh login %s is not in the form [USER@]HOST", wording.Quote(given.SSH))
 	}
 	successor.Name = cmp.Or(given.Name, successor.Name)
 	successor.SSH = given.SSH

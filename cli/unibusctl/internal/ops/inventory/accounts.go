@@ -12,7 +12,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/bytesize"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 	"unibus.internal/internal/applimit"
 )
 
@@ -75,7 +75,7 @@ func (a *Account) Set(key, value string) error {
 
 	limit, ok := applimit.ByKey(key)
 	if !ok {
-		return fmt.Errorf("unknown key %q: expected %s", key, term.JoinWithOr(append(applimit.Keys(), LeavesKey)))
+		return fmt.Errorf("unknown key %q: expected %s", key, wording.JoinWithOr(append(applimit.Keys(), LeavesKey)))
 	}
 	if limit.IsOptional() && value == "0" {
 		limit.Set(&a.Limits, 0)

@@ -16,7 +16,7 @@ import (
 	"filippo.io/age"
 
 	"unibus.internal/cli/unibusctl/internal/ops/offsite"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // BackupSettings describes the scheduled backups that the inventory configures:
@@ -354,5 +354,5 @@ func (b BackupSettings) schedule() string {
 	if b.IsSpread {
 		nodes += ", spread evenly"
 	}
-	return fmt.Sprintf("every %s from %s UTC on %s, keeping %d", term.FormatDuration(b.Every), time.Time{}.Add(b.At).Format("15:04"), nodes, b.Keep)
+	return fmt.Sprintf("every %s from %s UTC on %s, keeping %d", wording.FormatDuration(b.Every), time.Time{}.Add(b.At).Format("15:04"), nodes, b.Keep)
 }

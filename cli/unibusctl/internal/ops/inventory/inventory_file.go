@@ -11,6 +11,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // File is the text of an inventory that a command edits. Operators maintain that file by hand, so an edit changes only
@@ -196,7 +197,7 @@ func quoteValue(key, value string) (string, error) {
 	case key == backupCommandKey:
 		return "'" + value + "'", CheckBackupCommand(value)
 	case strings.ContainsAny(value, "$`\\\r\n"):
-		return "", bus.E(bus.Invalid, "%s cannot contain $, `, \\ or a line break: %s", key, term.Quote(value))
+		return "", bus.E(bus.Invalid, "%s cannot contain $, `, \\ or a line break: %s", key, wording.Quote(value))
 	case wordPattern.MatchString(value):
 		return value, nil
 	case !strings.Contains(value, `"`):
@@ -204,7 +205,7 @@ func quoteValue(key, value string) (string, error) {
 	case !strings.Contains(value, "'"):
 		return "'" + value + "'", nil
 	}
-	return "", bus.E(bus.Invalid, "%s cannot contain both single and double quotes: %s", key, term.Quote(value))
+	return "", bus.E(bus.Invalid, "%s cannot contain both single and double quotes: %s", key, wording.Quote(value))
 }
 
 // Delete removes the assignment of key, if there is one. A comment on its line stays.

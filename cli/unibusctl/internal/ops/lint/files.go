@@ -16,6 +16,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // checkFiles reports files in the node's directory that other users can modify, and checks the services' environment
@@ -74,7 +75,7 @@ func (l *linter) checkEnvFile(path string) {
 		at := confPos{path, lineNumber}
 		switch {
 		case inventory.IsPlaceholder(value) || strings.Contains(value, "{{"):
-			l.addCritical(at, fmt.Sprintf("%s is still the placeholder %s", key, term.Quote(value)), "write the real value")
+			l.addCritical(at, fmt.Sprintf("%s is still the placeholder %s", key, wording.Quote(value)), "write the real value")
 		case isSeed(value):
 			l.addCritical(at, key+" holds a secret seed: an environment can be read from outside the process",
 				"keep seeds in creds only, and make new ones")
@@ -164,7 +165,7 @@ func (l *linter) checkKeyInConfig(k nodeconf.Key, at confPos, public string) {
 		v := l.setting(calloutPath + "." + k.Name)
 		valid := nkeys.IsValidPublicAccountKey(v.string()) || nkeys.IsValidPublicCurveKey(v.string())
 		if valid && v.text != public {
-			l.addFindingText(term.Critical, v.pos, term.Reworded(
+			l.addFindingText(term.Critical, v.pos, wording.Reworded(
 				"auth_callout.%s is not the public key of %s: the server would reject every answer of the auth callout",
 				"auth_callout.%s is not the public key of %s: no answer of the callout would be believed",
 				k.Name, at.file), hintRenderAgain)
@@ -182,7 +183,7 @@ func (l *linter) checkKeyInConfig(k nodeconf.Key, at confPos, public string) {
 				return
 			}
 		}
-		l.addFindingText(term.Critical, at, term.Reworded(
+		l.addFindingText(term.Critical, at, wording.Reworded(
 			"its public key %s is not a user of account %s: the service cannot log in",
 			"its public key %s is no user of account %s: the service cannot log in",
 			public, account), hintRenderAgain)

@@ -13,6 +13,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // mainConf is the path of the main configuration file in a node's directory.
@@ -52,12 +53,12 @@ type linter struct {
 }
 
 func (l *linter) addFinding(s term.Severity, at confPos, problem, fix string) {
-	l.addFindingText(s, at, term.Text{Released: problem}, fix)
+	l.addFindingText(s, at, wording.Text{Released: problem}, fix)
 }
 
 // addFindingText records a finding whose problem may be worded differently for terminals and for scripts. It redacts
 // secrets and drops duplicates.
-func (l *linter) addFindingText(s term.Severity, at confPos, problem term.Text, fix string) {
+func (l *linter) addFindingText(s term.Severity, at confPos, problem wording.Text, fix string) {
 	f := term.Finding{
 		File: at.file, Line: at.line, Severity: s, Fix: fix,
 		Problem: bus.RedactSecrets(problem.Released), Reworded: bus.RedactSecrets(problem.Reworded),

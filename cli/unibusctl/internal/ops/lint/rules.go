@@ -18,6 +18,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 	"unibus.internal/internal/applimit"
 )
 
@@ -287,16 +288,16 @@ func (l *linter) checkAuthUsers(static []staticUser) {
 
 	isListed := map[string]bool{}
 
-	// Check both directions: each listed key must be a static user, and each static user must be listed. term.Reworded
+	// Check both directions: each listed key must be a static user, and each static user must be listed. wording.Reworded
 	// takes a message's wording for terminals, and then the older wording that scripts rely on.
 	for _, v := range authUsers {
 		isListed[v.text] = true
 		switch isStatic := func(u staticUser) bool { return u.nkey == v.text }; {
 		case !nkeys.IsValidPublicUserKey(v.text):
-			l.addFindingText(term.Critical, v.pos, term.Reworded(
+			l.addFindingText(term.Critical, v.pos, wording.Reworded(
 				"auth_users lists %s, which is not a user's public key (U...)",
 				"auth_users lists %s, which is no user's public key (U...)",
-				term.Quote(v.text)), hintRenderAgain)
+				wording.Quote(v.text)), hintRenderAgain)
 		case !slices.ContainsFunc(static, isStatic):
 			l.addCritical(v.pos, "auth_users lists "+v.text+", which is in no account: nobody can connect with it",
 				"remove it, or add the user to its account")
@@ -305,7 +306,7 @@ func (l *linter) checkAuthUsers(static []staticUser) {
 
 	for _, u := range static {
 		if nkeys.IsValidPublicUserKey(u.nkey) && !isListed[u.nkey] {
-			l.addFindingText(term.Critical, u.pos, term.Reworded(
+			l.addFindingText(term.Critical, u.pos, wording.Reworded(
 				"%s is not listed in auth_users: the auth callout would be asked for it, and refuse",
 				"%s is in no auth_users: the auth callout would be asked for it, and refuse",
 				u), "add its nkey to auth_callout.auth_users")
@@ -317,7 +318,7 @@ func (u staticUser) String() string {
 	if u.name != "" {
 		return fmt.Sprintf("the user %s in %s", u.name, u.account)
 	}
-	return fmt.Sprintf("the user %s in %s", term.Quote(u.nkey), u.account)
+	return fmt.Sprintf("the user %s in %s", wording.Quote(u.nkey), u.account)
 }
 
 // checkStaticUser checks that a user defined in the configuration logs in with an nkey, isn't an outsider in the auth
@@ -430,7 +431,7 @@ func (l *linter) checkNetwork() {
 	if !ok {
 		name := l.setting("server_name")
 		if isSet(name) {
-			l.addCritical(name.pos, fmt.Sprintf("there is no node %s in %s", term.Quote(name.text), l.inventory.Path),
+			l.addCritical(name.pos, fmt.Sprintf("there is no node %s in %s", wording.Quote(name.text), l.inventory.Path),
 				"server_name of the node's row, or the right --inventory")
 		}
 		return
@@ -438,7 +439,7 @@ func (l *linter) checkNetwork() {
 
 	if v := l.setting("cluster.name"); isSet(v) && v.text != l.inventory.Cluster && !l.hasCriticalAt(v.pos) {
 		l.addCritical(v.pos, fmt.Sprintf("cluster.name is %s, and %s says %s: this node would not join",
-			term.Quote(v.text), l.inventory.Path, l.inventory.Cluster), "name: "+l.inventory.Cluster)
+			wording.Quote(v.text), l.inventory.Path, l.inventory.Cluster), "name: "+l.inventory.Cluster)
 	}
 	if v := l.setting("client_advertise"); isSet(v) && v.text != self.NATSAddress() {
 		l.addCritical(v.pos, fmt.Sprintf("client_advertise is %s, and %s says %s: clients would be sent elsewhere",
@@ -544,7 +545,7 @@ func (l *linter) checkRoutes() {
 
 	// Any remaining route leads to a host that isn't in the inventory.
 	for address := range routedPeers {
-		l.addFindingText(term.Critical, at, term.Reworded(
+		l.addFindingText(term.Critical, at, wording.Reworded(
 			"cluster.routes names %s, which is not a node of %s",
 			"cluster.routes names %s, which is no node of %s",
 			address, l.inventory.Path), hintRenderAgain)
@@ -619,7 +620,7 @@ func (l *linter) checkValues() {
 				"make new keys (unibusctl config init), and render again")
 		case isShareText(key): // the subject of a share between accounts may look like a placeholder; checkSharing checks it
 		case inventory.IsPlaceholder(v.text) || strings.Contains(mappingFunctionPattern.ReplaceAllString(v.text, ""), "{{"): // a subject mapping function also uses "{{", and is not a placeholder
-			l.addCritical(v.pos, fmt.Sprintf("%s is still the placeholder %s", key, term.Quote(v.text)), "write the real value")
+			l.addCritical(v.pos, fmt.Sprintf("%s is still the placeholder %s", key, wording.Quote(v.text)), "write the real value")
 		}
 
 		if urlPasswordPattern.MatchString(v.text) || passwordKeyPattern.MatchString(key) {

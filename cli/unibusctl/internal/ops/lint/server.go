@@ -18,6 +18,7 @@ import (
 	"unibus.internal/bus/sys"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // serverTimeout limits one run of nats-server, which normally takes milliseconds.
@@ -81,7 +82,7 @@ func (l *linter) validateReload(ctx context.Context, binary, file string) {
 	case err == nil:
 	case errors.As(err, &exitErr) && exitErr.ExitCode() == exitNeedsRestart:
 		reason, _, _ := strings.Cut(firstLine, ": old=") // the old and new values may be secrets
-		l.addFindingText(term.Warning, at, term.Reworded("the server would refuse a reload: %s", "a reload is refused as a whole: %s", reason),
+		l.addFindingText(term.Warning, at, wording.Reworded("the server would refuse a reload: %s", "a reload is refused as a whole: %s", reason),
 			"restart the nodes one at a time: unibusctl cluster rollout restart")
 	default:
 		l.addFinding(term.Unknown, at, "a reload was not tried: "+cmp.Or(firstLine, err.Error()), "check the directory of --against by itself")

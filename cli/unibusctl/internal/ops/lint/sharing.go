@@ -10,7 +10,7 @@ import (
 	"github.com/nats-io/nats-server/v2/conf"
 
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // globalAccount is nats-server's name for the account that owns the mappings outside of any account block.
@@ -81,7 +81,7 @@ func (l *linter) checkSharing() {
 // printable ASCII.
 func displayAccountName(name string) string {
 	if strings.ContainsFunc(name, func(r rune) bool { return r <= ' ' || r > '~' }) {
-		return term.Quote(name)
+		return wording.Quote(name)
 	}
 	return name
 }

@@ -24,6 +24,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/ops/rollout"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // GrowOptions describes the three-host cluster that a local cluster moves to.
@@ -130,7 +131,7 @@ func (c *Cluster) newGrowth(o GrowOptions) (g *growth, err error) {
 		return nil, err
 	}
 	if o.Dead != "" && !slices.ContainsFunc(g.target.Nodes, func(n inventory.Node) bool { return n.Name == o.Dead }) {
-		return nil, term.Usagef("--dead needs the name of a node, but the inventory %s has no node %s", o.Inventory, term.Quote(o.Dead))
+		return nil, term.Usagef("--dead needs the name of a node, but the inventory %s has no node %s", o.Inventory, wording.Quote(o.Dead))
 	}
 
 	if g.hosts, err = remote.Hosts(g.target, remote.Access{SSHConfig: o.SSHConfig}); err != nil {
@@ -329,7 +330,7 @@ func (g *growth) moveAll(ctx context.Context, lock remote.Lock) error {
 		if err != nil {
 			return g.withResumeHint(err, h)
 		}
-		g.Infof("%s: has all data, after %s", h.Name, term.FormatDuration(g.Now().Sub(began).Round(time.Second)))
+		g.Infof("%s: has all data, after %s", h.Name, wording.FormatDuration(g.Now().Sub(began).Round(time.Second)))
 	}
 	return nil
 }
@@ -433,7 +434,7 @@ func (c *Cluster) Retire(ctx context.Context, node, row string) error {
 
 		i := slices.IndexFunc(c.inventory.Nodes, func(n inventory.Node) bool { return n.Name == node })
 		if i < 0 || !strings.HasPrefix(row, node+" ssh=") {
-			return term.Usagef("%s is not a valid inventory row for the node that replaces %s", term.Quote(row), term.Quote(node))
+			return term.Usagef("%s is not a valid inventory row for the node that replaces %s", wording.Quote(row), wording.Quote(node))
 		}
 
 		// Update the inventory first, so that nothing starts the node again.

@@ -15,6 +15,7 @@ import (
 	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 const (
@@ -80,7 +81,7 @@ func (c *Cluster) localNode(name string) (inventory.Node, error) {
 		}
 	}
 	return inventory.Node{}, bus.E(bus.NotFound, "the local cluster in %s has no node %s",
-		c.Dir, term.Quote(name)).WithHint("%s", c.withDir("unibusctl local status"))
+		c.Dir, wording.Quote(name)).WithHint("%s", c.withDir("unibusctl local status"))
 }
 
 // IsInventory reports whether path is the inventory of a local cluster, and not a copy of one.

@@ -15,6 +15,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 	shipped "unibus.internal/deploy/monitoring"
 	"unibus.internal/internal/scrape"
 )
@@ -156,7 +157,7 @@ var (
 // ParseManualURL parses the address of the manual.
 func ParseManualURL(s string) (ManualURL, error) {
 	if !manualURLPattern.MatchString(s) {
-		return "", bus.E(bus.Invalid, "%s is not a valid URL: expected an address such as https://wiki.example.org/unibus", term.Quote(s))
+		return "", bus.E(bus.Invalid, "%s is not a valid URL: expected an address such as https://wiki.example.org/unibus", wording.Quote(s))
 	}
 	return ManualURL(strings.TrimRight(s, "/")), nil
 }

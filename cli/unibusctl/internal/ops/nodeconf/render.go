@@ -23,7 +23,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // templates holds the templates of a node's configuration files. They are embedded because unibusctl also checks the files
@@ -131,7 +131,7 @@ func ConfigPath(p string) (string, error) {
 	}
 	for _, char := range abs {
 		if char <= ' ' || char == 0x7f || strings.ContainsRune("\"'`\\$;#&|<>(){}*?!", char) {
-			return "", bus.E(bus.Invalid, "the path %s contains %q, which cannot be quoted safely in configuration files", term.Quote(abs), char).
+			return "", bus.E(bus.Invalid, "the path %s contains %q, which cannot be quoted safely in configuration files", wording.Quote(abs), char).
 				WithHint("choose a directory without spaces or special shell characters in its path")
 		}
 	}

@@ -5,7 +5,7 @@ import (
 	"slices"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 	"unibus.internal/internal/healthz"
 )
 
@@ -86,7 +86,7 @@ func DescribeReplicaWarnings(health []Health, exceptNode string) (lines []string
 		self, _ := h.overviewOf(h.Node)
 		if count := countProblemsExceptCopying(self) - self.Unrelated; count > 0 && h.Node != exceptNode { // Unrelated counts the problems that don't concern a replica
 			lines = append(lines, fmt.Sprintf("%s reports %s that may be about its replicas; next: %s",
-				h.Node, term.Pluralize(count, "problem"), StatusCommand))
+				h.Node, wording.Pluralize(count, "problem"), StatusCommand))
 		}
 	}
 	return lines

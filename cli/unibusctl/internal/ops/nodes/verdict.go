@@ -12,6 +12,7 @@ import (
 	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 	"unibus.internal/internal/condition"
 	"unibus.internal/internal/healthz"
 )
@@ -336,7 +337,7 @@ func (v Verdict) streamProblems(streams []StreamHealth, writeErrors map[string]e
 	}
 
 	for _, name := range slices.Sorted(maps.Keys(writeErrors)) {
-		what := term.Reworded("stream %s accepts no writes: %v", "stream %s takes no write: %v", name, writeErrors[name]) // the current wording, and the released one that scripts rely on
+		what := wording.Reworded("stream %s accepts no writes: %v", "stream %s takes no write: %v", name, writeErrors[name]) // the current wording, and the released one that scripts rely on
 		problems = append(problems, Problem{
 			Kind:     ProblemBrokenStream,
 			Code:     condition.InternalStreamFails,
@@ -359,7 +360,7 @@ func limitProblems(report *bus.Cluster, overview healthz.Overview, now time.Time
 			}
 		}
 	case overview.NearLimits > 0:
-		what := "the cluster will soon reach " + term.Pluralize(overview.NearLimits, "limit") + forAdmins
+		what := "the cluster will soon reach " + wording.Pluralize(overview.NearLimits, "limit") + forAdmins
 		problems = append(problems, Problem{Kind: ProblemLimit, Code: condition.LimitNear, What: what, Next: StatusCommand})
 	}
 	return problems

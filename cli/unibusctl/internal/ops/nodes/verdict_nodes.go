@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 	"unibus.internal/internal/condition"
 	"unibus.internal/internal/healthz"
 )
@@ -252,7 +252,7 @@ func (n NodeVerdict) findProblems(entry healthz.Node, isDeep bool, now time.Time
 
 	// Older releases send only the number of problems.
 	if count := countProblemsExceptCopying(entry); n.Report == nil && len(problems) == 0 && count > 0 {
-		what := "it reports " + term.Pluralize(count, "problem") + forAdmins
+		what := "it reports " + wording.Pluralize(count, "problem") + forAdmins
 		add(ProblemWarning, bus.NodeFault{Code: condition.Unclassified, What: what, Next: StatusCommand})
 	}
 

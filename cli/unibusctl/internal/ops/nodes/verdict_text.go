@@ -9,6 +9,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // maxProblemsInLine is how many problems a check's status line lists, unless it needs more to show each kind of
@@ -36,7 +37,7 @@ func (v Verdict) Headline() string {
 		if i := slices.IndexFunc(v.Nodes, NodeVerdict.IsRepairing); i >= 0 {
 			return fmt.Sprintf("all %d nodes are serving, and %s is repairing replicas by itself", len(v.Nodes), v.Nodes[i].Name)
 		}
-		return fmt.Sprintf("all %d nodes are serving, with %s", len(v.Nodes), term.Pluralize(len(v.Problems), "problem"))
+		return fmt.Sprintf("all %d nodes are serving, with %s", len(v.Nodes), wording.Pluralize(len(v.Problems), "problem"))
 	case Healthy:
 		if len(v.Nodes) == 1 {
 			return "the node that was asked is healthy"
@@ -72,8 +73,8 @@ func (v Verdict) QuorumHint() string {
 }
 
 // DescribeReady says how many nodes are ready.
-func (v Verdict) DescribeReady() term.Text {
-	return term.Reworded("%d of %d nodes are ready", "%d of %d nodes may serve", v.Serving(), len(v.Nodes))
+func (v Verdict) DescribeReady() wording.Text {
+	return wording.Reworded("%d of %d nodes are ready", "%d of %d nodes may serve", v.Serving(), len(v.Nodes))
 }
 
 // Check returns the verdict as a Nagios exit code and a one-line status: the cluster's main problem first, then other
@@ -82,24 +83,24 @@ func (v Verdict) Check() term.CheckResult {
 	brokenStreams := v.ProblemsOf(ProblemBrokenStream)
 	otherProblems := v.additionalProblems()
 
-	// Describe the main problem, and decide which other problems remain to be listed. term.Reworded takes the wording
+	// Describe the main problem, and decide which other problems remain to be listed. wording.Reworded takes the wording
 	// for terminals, and then the released one.
-	var parts []term.Text
+	var parts []wording.Text
 	switch {
 	case v.State == Healthy:
 		parts = append(parts, v.DescribeReady())
 	case v.State == NoAnswer:
-		parts = append(parts, term.Textf("no node answers: %s", v.describeMissing()))
+		parts = append(parts, wording.Textf("no node answers: %s", v.describeMissing()))
 	case v.Serving() == 0:
-		parts = append(parts, term.Reworded("no node is ready%s: %s", "no node may serve%s: %s", v.QuorumHint(), v.describeMissing()))
+		parts = append(parts, wording.Reworded("no node is ready%s: %s", "no node may serve%s: %s", v.QuorumHint(), v.describeMissing()))
 	case len(brokenStreams) > 0:
 		parts = append(parts, brokenStreams[0].withNext())
 		otherProblems = slices.DeleteFunc(slices.Clone(v.Problems), func(p Problem) bool { return p.Kind == ProblemBrokenStream }) // of the rest, list all but the other broken streams
 	case v.Outage != "":
-		parts = append(parts, term.Textf("%s; next: %s", v.Outage, StatusCommand))
+		parts = append(parts, wording.Textf("%s; next: %s", v.Outage, StatusCommand))
 		otherProblems = v.Problems
 	case len(v.Missing()) > 0:
-		parts = append(parts, term.Textf("%s: %s", v.DescribeReady(), v.describeMissing()))
+		parts = append(parts, wording.Textf("%s: %s", v.DescribeReady(), v.describeMissing()))
 	default: // there is no main problem, so list them all
 		otherProblems = v.Problems
 	}
@@ -109,14 +110,14 @@ func (v Verdict) Check() term.CheckResult {
 		parts = append(parts, p.withNext())
 	}
 	if omitted := len(otherProblems) - len(listed); omitted > 0 {
-		parts = append(parts, term.Textf("and %d more", omitted))
+		parts = append(parts, wording.Textf("and %d more", omitted))
 	}
 	for _, p := range v.Advisories {
-		parts = append(parts, term.Textf("advisory: %s", p.withNext()))
+		parts = append(parts, wording.Textf("advisory: %s", p.withNext()))
 	}
 
 	severity := v.State.Severity()
-	return term.NewCheckResult(severity, term.Textf("%s: %s", strings.ToUpper(severity.String()), term.JoinTexts(parts, "; ")))
+	return term.NewCheckResult(severity, wording.Textf("%s: %s", strings.ToUpper(severity.String()), wording.JoinTexts(parts, "; ")))
 }
 
 // additionalProblems returns the problems that a status line lists after its main message: those of links, nodes and
@@ -176,15 +177,15 @@ func (v Verdict) describeMissing() string {
 }
 
 // withNext returns the problem's description, followed by the suggested next step if there is one.
-func (p Problem) withNext() term.Text {
-	what := term.Text{Released: p.String(), Reworded: p.reworded} // Released is the wording for scripts, and Reworded the one for terminals
+func (p Problem) withNext() wording.Text {
+	what := wording.Text{Released: p.String(), Reworded: p.reworded} // Released is the wording for scripts, and Reworded the one for terminals
 	switch {
 	case p.Next == "":
 		return what
 	case len(p.Nodes) == 1 && p.Kind != ProblemCopying: // "WHAT: NEXT", the same format as the node's /healthz
-		return term.Textf("%s: %s", what, p.Next)
+		return wording.Textf("%s: %s", what, p.Next)
 	}
-	return term.Textf("%s; next: %s", what, p.Next)
+	return wording.Textf("%s; next: %s", what, p.Next)
 }
 
 // maxNamedStreams is how many streams a message lists by name.
@@ -204,5 +205,5 @@ func NameStreams(streams []bus.AppStream) string {
 
 // NameFirst formats the first few names as a list for a message, and says how many more of total there are.
 func NameFirst(names []string, total int) string {
-	return term.JoinFirst(names, maxNamedStreams, total)
+	return wording.JoinFirst(names, maxNamedStreams, total)
 }

@@ -15,6 +15,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // Remaining lifetimes below which a certificate's expiry is reported as a warning or as critical.
@@ -56,7 +57,7 @@ func (c *checker) addCritical(file, problem, fix string) {
 }
 
 // addCriticalText records a critical finding whose problem may be worded differently for terminals and for scripts.
-func (c *checker) addCriticalText(file string, problem term.Text, fix string) {
+func (c *checker) addCriticalText(file string, problem wording.Text, fix string) {
 	c.Findings = append(c.Findings, term.Finding{
 		File: file, Problem: problem.Released, Reworded: problem.Reworded, Fix: fix, Severity: term.Critical,
 	})
@@ -98,7 +99,7 @@ func (c *checker) checkCA(role CA) {
 	c.Files++
 	certs, err := ReadCerts(path)
 	if err != nil {
-		c.addCriticalText(path, term.ErrorText(err), c.restoreHint(role))
+		c.addCriticalText(path, wording.ErrorText(err), c.restoreHint(role))
 		return
 	}
 
@@ -134,7 +135,7 @@ func (c *checker) isInvalidSigner(role CA, cert *x509.Certificate) bool {
 
 // caProblem returns the reason why cert can't serve as the CA with the given role, and a hint for fixing that. problem
 // is empty if cert is suitable. Validity dates aren't checked.
-func (c *checker) caProblem(role CA, cert *x509.Certificate) (problem term.Text, fix string) {
+func (c *checker) caProblem(role CA, cert *x509.Certificate) (problem wording.Text, fix string) {
 	certRole := subjectRole(cert)
 	if certRole == "" && role == ClientCA {
 		// unibus didn't create this certificate, but the client CA may be an imported one.
@@ -143,41 +144,41 @@ func (c *checker) caProblem(role CA, cert *x509.Certificate) (problem term.Text,
 
 	switch {
 	case certRole == string(role.other()):
-		return term.Textf("holds the %s: clients and routes must never share one", role.other()), c.restoreHint(role)
+		return wording.Textf("holds the %s: clients and routes must never share one", role.other()), c.restoreHint(role)
 	case certRole != string(role):
-		return term.Textf("is not a %s of unibus (subject %s)", role, cert.Subject), c.restoreHint(role)
+		return wording.Textf("is not a %s of unibus (subject %s)", role, cert.Subject), c.restoreHint(role)
 	case !cert.IsCA || cert.KeyUsage&x509.KeyUsageCertSign == 0:
-		return term.Textf("cannot sign certificates"), c.restoreHint(role)
+		return wording.Textf("cannot sign certificates"), c.restoreHint(role)
 	case cert.MaxPathLen != 0 || !cert.MaxPathLenZero:
 		// Terminals show the first wording. Scripts get the second, which must not change.
-		return term.Reworded(
+		return wording.Reworded(
 			"may sign further CAs (no path length 0)",
 			"may make further authorities (no path length 0)"), c.restoreHint(role)
 	case !slices.Equal(cert.ExtKeyUsage, role.usage()):
-		return term.Textf("is not limited to %s", usageNames(role.usage())), c.restoreHint(role)
+		return wording.Textf("is not limited to %s", usageNames(role.usage())), c.restoreHint(role)
 	case cert.CheckSignatureFrom(cert) != nil:
-		return term.Textf("is damaged: its signature is not its own"), c.restoreHint(role)
+		return wording.Textf("is damaged: its signature is not its own"), c.restoreHint(role)
 	}
-	return term.Text{}, ""
+	return wording.Text{}, ""
 }
 
 // externalCAProblem returns the reason why an imported CA certificate cannot serve as the client CA, or no text if it can.
 // Importing a CA lets existing clients keep trusting it. The CA may allow more key usages than unibus needs, because routes do
 // not trust it.
-func externalCAProblem(cert *x509.Certificate) term.Text {
+func externalCAProblem(cert *x509.Certificate) wording.Text {
 	allowsServerAuth := func(u x509.ExtKeyUsage) bool { return u == x509.ExtKeyUsageServerAuth || u == x509.ExtKeyUsageAny }
 	switch {
 	case !cert.IsCA || (cert.KeyUsage != 0 && cert.KeyUsage&x509.KeyUsageCertSign == 0):
-		return term.Textf("cannot sign certificates")
+		return wording.Textf("cannot sign certificates")
 	case !bytes.Equal(cert.RawIssuer, cert.RawSubject):
 		// Terminals show the first wording. Scripts get the second, which must not change.
-		return term.Reworded(
+		return wording.Reworded(
 			"is signed by another CA, %s, which is the one that clients trust",
 			"is signed by another authority, %s, which is the one that clients trust", cert.Issuer)
 	case len(cert.ExtKeyUsage)+len(cert.UnknownExtKeyUsage) > 0 && !slices.ContainsFunc(cert.ExtKeyUsage, allowsServerAuth):
-		return term.Textf("cannot sign certificates of servers")
+		return wording.Textf("cannot sign certificates of servers")
 	}
-	return term.Text{}
+	return wording.Text{}
 }
 
 // checkCAKey checks the permissions of a CA's private key files, and that the current key matches one of certs. A
@@ -190,7 +191,7 @@ func (c *checker) checkCAKey(role CA, certs []*x509.Certificate) {
 		case !term.Exists(path):
 		case c.onNode:
 			// Terminals show the first wording. Scripts get the second, which must not change.
-			c.addCriticalText(path, term.Reworded(
+			c.addCriticalText(path, wording.Reworded(
 				"is the key of a CA, which must not be on a node",
 				"is the key of an authority, and this is a node"), "move it to the PKI directory, off the node")
 		default:
@@ -204,7 +205,7 @@ func (c *checker) checkCAKey(role CA, certs []*x509.Certificate) {
 	}
 	c.Files++ // the number of files checked
 	if err != nil {
-		c.addCriticalText(path, term.ErrorText(err), c.restoreHint(role))
+		c.addCriticalText(path, wording.ErrorText(err), c.restoreHint(role))
 		return
 	}
 
@@ -236,7 +237,7 @@ func (c *checker) checkLeaf(dir LeafDir, role LeafRole, n inventory.Node) *x509.
 
 	cert, err := ReadCert(certPath)
 	if err != nil {
-		c.addCriticalText(certPath, term.ErrorText(err), fix)
+		c.addCriticalText(certPath, wording.ErrorText(err), fix)
 	} else {
 		for _, problem := range c.leafProblems(cert, role, n) {
 			c.addCriticalText(certPath, problem, fix)
@@ -246,7 +247,7 @@ func (c *checker) checkLeaf(dir LeafDir, role LeafRole, n inventory.Node) *x509.
 
 	key, err := readKey(keyPath)
 	if err != nil {
-		c.addCriticalText(keyPath, term.ErrorText(err), fix)
+		c.addCriticalText(keyPath, wording.ErrorText(err), fix)
 		return cert
 	}
 	c.checkKeyMode(keyPath)
@@ -258,42 +259,42 @@ func (c *checker) checkLeaf(dir LeafDir, role LeafRole, n inventory.Node) *x509.
 
 // leafProblems returns the reasons why cert isn't a correct certificate for node n in the given role. It checks the
 // subject, signer, key usages and host names, but not the validity dates.
-func (c *checker) leafProblems(cert *x509.Certificate, role LeafRole, n inventory.Node) (problems []term.Text) {
+func (c *checker) leafProblems(cert *x509.Certificate, role LeafRole, n inventory.Node) (problems []wording.Text) {
 	if got := subjectRole(cert); got != string(role) {
-		problems = append(problems, term.Textf("%s of unibus (subject %s)", describeWrongRole(role), cert.Subject))
+		problems = append(problems, wording.Textf("%s of unibus (subject %s)", describeWrongRole(role), cert.Subject))
 	}
 	if got := cert.Subject.CommonName; got != n.Name {
-		problems = append(problems, term.Textf("belongs to node %s, not %s", got, n.Name))
+		problems = append(problems, wording.Textf("belongs to node %s, not %s", got, n.Name))
 	}
 	// If the CA is missing, no certificate can be verified, and that has already been reported.
 	if problem := c.chainProblem(cert, role.authority()); problem != "" && len(c.trustedCAs[role.authority()]) > 0 {
-		problems = append(problems, term.Text{Released: problem})
+		problems = append(problems, wording.Text{Released: problem})
 	}
 
-	// With term.Reworded, terminals show the first wording, and scripts get the second, which must not change.
+	// With wording.Reworded, terminals show the first wording, and scripts get the second, which must not change.
 	if cert.IsCA {
-		problems = append(problems, term.Reworded("is itself a CA", "is itself an authority"))
+		problems = append(problems, wording.Reworded("is itself a CA", "is itself an authority"))
 	}
 	if !slices.Equal(cert.ExtKeyUsage, role.usage()) || len(cert.UnknownExtKeyUsage) > 0 {
-		problems = append(problems, term.Textf("is good for %s, not for %s", usageNames(cert.ExtKeyUsage), usageNames(role.usage())))
+		problems = append(problems, wording.Textf("is good for %s, not for %s", usageNames(cert.ExtKeyUsage), usageNames(role.usage())))
 	}
 
 	// Extra names are a problem only if there is an inventory to say which addresses the node has.
 	certNames := Names(cert)
 	wantNames := NodeNames(n, role)
 	if missing := subtract(wantNames, certNames); len(missing) > 0 {
-		problems = append(problems, term.Textf("does not name %s", strings.Join(missing, ", ")))
+		problems = append(problems, wording.Textf("does not name %s", strings.Join(missing, ", ")))
 	} else if extra := subtract(certNames, wantNames); len(extra) > 0 && c.inventory != "" {
-		problems = append(problems, term.Textf("names %s, which %s does not give to %s", strings.Join(extra, ", "), c.inventory, n.Name))
+		problems = append(problems, wording.Textf("names %s, which %s does not give to %s", strings.Join(extra, ", "), c.inventory, n.Name))
 	}
 	return problems
 }
 
-func describeWrongRole(wanted LeafRole) term.Text {
+func describeWrongRole(wanted LeafRole) wording.Text {
 	if wanted == APILeaf {
-		return term.Reworded("is not an API certificate", "is no api certificate")
+		return wording.Reworded("is not an API certificate", "is no api certificate")
 	}
-	return term.Reworded("is not a %s certificate", "is no %s certificate", wanted)
+	return wording.Reworded("is not a %s certificate", "is no %s certificate", wanted)
 }
 
 // chainProblem checks that cert is signed by the CA with the given role and not by the other CA. It returns a description of

@@ -13,6 +13,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // Init creates the client CA and the cluster CA in d. If importedClientCA is not nil, that existing CA becomes the
@@ -58,7 +59,7 @@ func ReadExternalCA(certFile, keyFile string) (*KeyPair, error) {
 	}
 	problem := externalCAProblem(cert)
 	if subjectRole(cert) == string(ClusterCA) {
-		problem = term.Textf("is a %s: clients and routes must never share one", ClusterCA)
+		problem = wording.Textf("is a %s: clients and routes must never share one", ClusterCA)
 	}
 	if !problem.IsEmpty() {
 		return nil, bus.E(bus.Invalid, "%s %w", certFile, problem.Err())

@@ -14,6 +14,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // CertStatus is one certificate in the output of pki status.
@@ -34,8 +35,8 @@ type CertStatus struct {
 }
 
 // NoteText returns the note in both of its wordings, for terminals and for scripts.
-func (c CertStatus) NoteText() term.Text {
-	return term.Text{Released: c.Note, Reworded: c.rewordedNote}
+func (c CertStatus) NoteText() wording.Text {
+	return wording.Text{Released: c.Note, Reworded: c.rewordedNote}
 }
 
 // TimeLeft returns the time until the certificate expires, in days, or in hours below two
@@ -52,10 +53,10 @@ func newCertStatus(source string, cert *x509.Certificate, now time.Time) CertSta
 	}
 }
 
-func (c *CertStatus) addProblem(s term.Severity, note term.Text) {
+func (c *CertStatus) addProblem(s term.Severity, note wording.Text) {
 	c.Severity = c.Severity.Worse(s)
 	if c.Note != "" {
-		note = term.Textf("%s; %s", c.NoteText(), note)
+		note = wording.Textf("%s; %s", c.NoteText(), note)
 	}
 	c.Note = note.Released
 	c.rewordedNote = note.Reworded
@@ -101,7 +102,7 @@ func CertStatuses(dir Dir, inventoryNodes []inventory.Node, now time.Time) []Cer
 		}
 		if cas, err := ReadCerts(dir.CACert(LeafRole(subjectRole(cert)).authority())); err == nil {
 			if violation := checkNameConstraints(cert, cas); violation != nil {
-				rows[len(rows)-1].addProblem(term.Critical, term.Textf("is refused by clients: %v", violation)) // the row that was just added for path
+				rows[len(rows)-1].addProblem(term.Critical, wording.Textf("is refused by clients: %v", violation)) // the row that was just added for path
 			}
 		}
 	}
@@ -115,7 +116,7 @@ func FileCertStatuses(path string, now time.Time) []CertStatus {
 	if err != nil {
 		role := strings.TrimSuffix(filepath.Base(path), ".crt")
 		row := CertStatus{Source: path, Role: role}
-		row.addProblem(term.Critical, term.ErrorText(err))
+		row.addProblem(term.Critical, wording.ErrorText(err))
 		return []CertStatus{row}
 	}
 	var rows []CertStatus
@@ -132,10 +133,10 @@ func PortCertStatus(handshake *remote.Handshake, now time.Time) CertStatus {
 	row.TrustedCAs = subjectNames(handshake.AcceptedCAs)
 	host, _, _ := net.SplitHostPort(handshake.Address)
 	if err := handshake.Cert.VerifyHostname(host); err != nil {
-		row.addProblem(term.Critical, term.Textf("does not name %s", host))
+		row.addProblem(term.Critical, wording.Textf("does not name %s", host))
 	}
 	if handshake.CertRole != "" && row.Role != handshake.CertRole {
-		row.addProblem(term.Critical, term.Textf("%s, as this port needs", describeWrongRole(LeafRole(handshake.CertRole))))
+		row.addProblem(term.Critical, wording.Textf("%s, as this port needs", describeWrongRole(LeafRole(handshake.CertRole))))
 	}
 	return row
 }
@@ -161,7 +162,7 @@ func subjectNames(raw [][]byte) []string {
 func (c *CertStatus) Compare(dir Dir, cert *x509.Certificate, now time.Time) {
 	role := LeafRole(subjectRole(cert))
 	if !slices.Contains(LeafRoles(), role) {
-		c.addProblem(term.Critical, term.Reworded("is not a certificate of unibus", "is no certificate of unibus"))
+		c.addProblem(term.Critical, wording.Reworded("is not a certificate of unibus", "is no certificate of unibus"))
 		return
 	}
 
@@ -169,7 +170,7 @@ func (c *CertStatus) Compare(dir Dir, cert *x509.Certificate, now time.Time) {
 	check := &checker{dir: dir, now: now}
 	check.checkCAs()
 	if problem := check.chainProblem(cert, role.authority()); problem != "" {
-		c.addProblem(term.Critical, term.Text{Released: problem})
+		c.addProblem(term.Critical, wording.Text{Released: problem})
 		return
 	}
 
@@ -178,13 +179,13 @@ func (c *CertStatus) Compare(dir Dir, cert *x509.Certificate, now time.Time) {
 		certDir = LeafDir(dir)
 	}
 	if onDisk, err := ReadCert(certDir.Cert(role)); err == nil && !onDisk.Equal(cert) {
-		c.addProblem(term.Warning, term.Textf("is not the one in %s: install that and reload", certDir.Cert(role)))
+		c.addProblem(term.Warning, wording.Textf("is not the one in %s: install that and reload", certDir.Cert(role)))
 	}
 }
 
 // Summary returns a one-line summary of rows for a monitoring system. worst must be the worst severity in rows. Of the
 // certificates with that severity, the summary names the one that expires first.
-func Summary(rows []CertStatus, worst term.Severity) term.Text {
+func Summary(rows []CertStatus, worst term.Severity) wording.Text {
 	var first *CertStatus
 	for i, r := range rows {
 		if r.Severity == worst && (first == nil || r.timeLeft < first.timeLeft) {
@@ -194,7 +195,7 @@ func Summary(rows []CertStatus, worst term.Severity) term.Text {
 
 	// The result reads like "5 certificates, the first expires in 30 d (FILE)", or "FILE PROBLEM".
 	if worst == term.OK {
-		return term.Textf("%s, the first expires in %s (%s)", term.ReleasedCount(len(rows), "certificate"), formatDays(first.timeLeft), first.Source)
+		return wording.Textf("%s, the first expires in %s (%s)", wording.ReleasedCount(len(rows), "certificate"), formatDays(first.timeLeft), first.Source)
 	}
-	return term.Textf("%s %s", first.Source, first.NoteText())
+	return wording.Textf("%s %s", first.Source, first.NoteText())
 }

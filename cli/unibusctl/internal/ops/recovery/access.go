@@ -9,7 +9,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/data/backup"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // This file finds the backup with the newest users and permissions. Choosing an older one would undo revocations, so
@@ -208,7 +208,7 @@ func (s *accessSearch) isNewer(b *Candidate, records *backup.Restorable) (bool, 
 	// The dates contradict the records. Revisions go back when nodes are rolled back to disk snapshots, so either file
 	// may have the latest revocations.
 	return false, bus.E(bus.Invalid, "cannot tell which backup is newer: %s is dated %s, but is missing changes that are in %s, dated %s",
-		later, term.FormatTime(&later.CreatedAt), earlier, term.FormatTime(&earlier.CreatedAt)).
+		later, wording.FormatTime(&later.CreatedAt), earlier, wording.FormatTime(&earlier.CreatedAt)).
 		WithHint("if the nodes' clocks were ahead, add --ignore-backup %s. If the nodes were rolled back to disk snapshots between "+
 			"the two backups, add --ignore-backup %s instead", later.Name, earlier.Name)
 }

@@ -15,6 +15,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/longwork"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // This file chooses among the backups in a Catalog.
@@ -67,7 +68,7 @@ func (t Trust) open(ctx context.Context, c *Candidate) (*backup.Restorable, erro
 	}
 	if !slices.Contains(t.Signers, c.Signer) {
 		return nil, bus.E(bus.Invalid, "%s is not signed by a key of %s; it claims to be signed by %s",
-			c, t.Origin, term.Quote(c.Signer)).WithHint(signerHint)
+			c, t.Origin, wording.Quote(c.Signer)).WithHint(signerHint)
 	}
 
 	f, err := backup.Open(ctx, c.path, c.Signer)
@@ -120,7 +121,7 @@ func (r Rejection) String() string {
 	if r.Err != nil {
 		return r.Err.Error()
 	}
-	return fmt.Sprintf("%s of %s: %s%s", r.Name, term.FormatTime(&r.CreatedAt), r.Lacks, r.suggest())
+	return fmt.Sprintf("%s of %s: %s%s", r.Name, wording.FormatTime(&r.CreatedAt), r.Lacks, r.suggest())
 }
 
 func (r Rejection) suggest() string {
@@ -207,7 +208,7 @@ func (c *Catalog) FutureDated() (names []string) {
 func (c *Catalog) warnOfFutureDates() {
 	if names := c.FutureDated(); len(names) > 0 {
 		c.Console.WarnAlways("these backups are dated in the future, so their dates can't be trusted: %s. Check this host's clock. "+
-			"If it is correct, the nodes' clocks were ahead.", term.JoinFirst(names, 3, len(names)))
+			"If it is correct, the nodes' clocks were ahead.", wording.JoinFirst(names, 3, len(names)))
 	}
 }
 
@@ -265,7 +266,7 @@ func (c *Catalog) noChoiceError(passedOver []Rejection) error {
 		suggestion = cmp.Or(suggestion, r.suggest())
 	}
 	return bus.E(bus.NotFound, "cannot find what you asked to restore: no backup since %s has all of that%s",
-		term.FormatTime(&oldest.CreatedAt), suggestion).
+		wording.FormatTime(&oldest.CreatedAt), suggestion).
 		WithHint("check the spelling, or specify an older or incomplete backup by name. To list the backups: %s", c.ListCommand())
 }
 

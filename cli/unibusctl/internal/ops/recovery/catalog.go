@@ -19,6 +19,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/data/backup"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // This file lists backups wherever they are stored, and downloads them when they are needed.
@@ -284,7 +285,7 @@ func (c *Catalog) fetch(ctx context.Context, b *Candidate) (err error) {
 		return err
 	}
 
-	c.Console.Infof("Fetching %s (%s).", b, term.FormatSize(b.Bytes))
+	c.Console.Infof("Fetching %s (%s).", b, wording.FormatSize(b.Bytes))
 	w := &download{file: f, size: b.Bytes, progress: c.Console.Progress(b.Name)}
 	defer w.progress.Clear()
 	if err := cmp.Or(b.source.Fetch(ctx, b.Name, w), f.Close()); err != nil {

@@ -20,6 +20,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // These are the names in the archive, which match those in a cluster directory.
@@ -57,7 +58,7 @@ func (f *File) Encrypt(recipients []age.Recipient) ([]byte, error) {
 
 	if text.Len() > maxFileBytes {
 		return nil, bus.E(bus.Invalid, "the key directories are too large for a recovery file: they contain more than %s",
-			term.FormatSize(maxFileBytes)).
+			wording.FormatSize(maxFileBytes)).
 			WithHint("move everything except keys and certificates out of those directories")
 	}
 	return text.Bytes(), nil
@@ -183,7 +184,7 @@ func parseArchive(r io.Reader) (*File, error) {
 
 		bytesLeft -= header.Size
 		if header.Typeflag != tar.TypeReg || bytesLeft < 0 {
-			return nil, fmt.Errorf("%s is too large, or not a regular file", term.Quote(header.Name))
+			return nil, fmt.Errorf("%s is too large, or not a regular file", wording.Quote(header.Name))
 		}
 		data, err := io.ReadAll(archive)
 		if err != nil {
@@ -215,7 +216,7 @@ func (f *File) add(path string, data []byte) error {
 	case dir+"/" == pkiDir && isKeyName(name):
 		f.CAs[name] = data
 	default:
-		return fmt.Errorf("the recovery file contains %s, which does not belong in a cluster directory", term.Quote(path))
+		return fmt.Errorf("the recovery file contains %s, which does not belong in a cluster directory", wording.Quote(path))
 	}
 	return nil
 }

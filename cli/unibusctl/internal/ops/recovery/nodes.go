@@ -12,6 +12,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // NodeFiles has the keys and certificates of each node that responded, by node name and file name.
@@ -72,7 +73,7 @@ func (f *File) CheckCurrent(byNode NodeFiles) error {
 	slices.Sort(differing)
 	return bus.E(bus.Conflict, "the recovery file (created %s) is outdated, or from another cluster. "+
 		"These items differ from those on the nodes: %s",
-		term.FormatTime(&f.CreatedAt), strings.Join(slices.Compact(differing), ", ")).
+		wording.FormatTime(&f.CreatedAt), strings.Join(slices.Compact(differing), ", ")).
 		WithHint("ask the operator who last replaced a key for a new file, once they have applied that change. If you can't get one: " +
 			"unibusctl help certificates")
 }

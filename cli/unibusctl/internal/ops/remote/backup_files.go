@@ -15,6 +15,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/ops/offsite"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // This file lists and fetches backups over ssh, both from a node and from the off-site backup destination. The
@@ -151,7 +152,7 @@ func (h *Host) runAsBackupUser(ctx context.Context, command string, workFiles ma
 	stdout := &scriptOutputWriter{dest: w, cancel: cancel, preamble: []byte("\n")} // the mark begins with a newline, which the first line would lack
 	stdout.silenceTimer = time.AfterFunc(silenceTimeout, func() {
 		cancel(bus.E(bus.Conflict, "%s: the transfer stalled, and nothing has arrived for %s",
-			h.Name, term.FormatDuration(silenceTimeout)))
+			h.Name, wording.FormatDuration(silenceTimeout)))
 	})
 	defer stdout.silenceTimer.Stop()
 

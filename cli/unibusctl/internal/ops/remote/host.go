@@ -15,6 +15,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // Access says how to reach the nodes of an inventory: over ssh, or in a local directory.
@@ -77,7 +78,7 @@ func Hosts(inv *inventory.Inventory, access Access) ([]*Host, error) {
 // HostAt returns the host at [USER@]HOST, for a caller that has no inventory yet.
 func HostAt(address string, access Access) (*Host, error) {
 	if !inventory.IsLogin(address) {
-		return nil, term.Usagef("the ssh login %s is not in the form [USER@]HOST", term.Quote(address))
+		return nil, term.Usagef("the ssh login %s is not in the form [USER@]HOST", wording.Quote(address))
 	}
 	return &Host{Node: inventory.Node{Name: address, SSH: address}, EtcDir: EtcDir, State: State, transport: access.WithExplicitLogin()}, nil
 }
@@ -232,7 +233,7 @@ func (h *Host) Probe(ctx context.Context, files []File) (*Probe, error) {
 		case len(fields) == 3 && fields[0] == "free": // free KIB DIRECTORY
 			kib, err := strconv.ParseInt(fields[1], 10, 64)
 			if err != nil {
-				return nil, bus.E(bus.Internal, "%s: cannot parse the free disk space that the node reported: %s", h.Name, term.Quote(line))
+				return nil, bus.E(bus.Internal, "%s: cannot parse the free disk space that the node reported: %s", h.Name, wording.Quote(line))
 			}
 			probe.FreeBytes[fields[2]] = kib << 10
 		case len(fields) == 5 && fields[0] == "file": // file CHECKSUM MODE OWNER PATH

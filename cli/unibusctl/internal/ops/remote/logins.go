@@ -18,6 +18,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // This file chooses the ssh login with which an operator reaches a node. The inventory is shared between operators, so
@@ -102,7 +103,7 @@ func SearchLogins(ctx context.Context, knownLogins []string) {
 // login fails or leads to another node.
 func (h *Host) SetLogin(ctx context.Context, login string) error {
 	if !inventory.IsLogin(login) {
-		return term.Usagef("the ssh login %s is not in the form [USER@]HOST", term.Quote(login))
+		return term.Usagef("the ssh login %s is not in the form [USER@]HOST", wording.Quote(login))
 	}
 
 	probe, err := h.At(login).Probe(ctx, nil)

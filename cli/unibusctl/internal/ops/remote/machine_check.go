@@ -11,6 +11,7 @@ import (
 	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // The requirements for a host, from docs/operate/requirements.md.
@@ -75,7 +76,7 @@ func (m *Machine) checkMemory() term.Findings {
 		severity = term.Critical
 	}
 	return m.finding(severity, "use a larger machine", "it has %s of memory, and needs %s",
-		term.FormatSize(m.MemoryBytes), term.FormatSize(nodeMemoryBytes))
+		wording.FormatSize(m.MemoryBytes), wording.FormatSize(nodeMemoryBytes))
 }
 
 // checkDisk checks that the host has room for the inventory's storage size, and then for its backups.
@@ -83,7 +84,7 @@ func (m *Machine) checkDisk(inv *inventory.Inventory) term.Findings {
 	storeBytes := int64(inv.StorageGB) << 30
 	if m.Store.UsableBytes() < storeBytes {
 		return m.finding(term.Critical, "mount a larger disk there", "it has %s for %s, and needs %s",
-			term.FormatSize(m.Store.UsableBytes()), m.Host.State, term.FormatSize(storeBytes))
+			wording.FormatSize(m.Store.UsableBytes()), m.Host.State, wording.FormatSize(storeBytes))
 	}
 	return m.checkBackupDisk(inv)
 }
@@ -117,7 +118,7 @@ func (m *Machine) checkBackupDisk(inv *inventory.Inventory) term.Findings {
 	}
 
 	return m.finding(term.Warning, "for more, mount a larger disk at "+machineBackupDir,
-		"keeping %s, its disk is enough for at most %d GiB of messages", term.Pluralize(keptBackups, "backup"), fittingGiB)
+		"keeping %s, its disk is enough for at most %d GiB of messages", wording.Pluralize(keptBackups, "backup"), fittingGiB)
 }
 
 // checkAccounts warns if the application accounts' limits add up to more disk or memory than the host has.

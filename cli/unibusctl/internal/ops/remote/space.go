@@ -5,7 +5,7 @@ import (
 
 	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // SpaceWarnings returns a warning if the application accounts' disk or memory limits add up to more than the host m
@@ -19,15 +19,15 @@ func SpaceWarnings(inv *inventory.Inventory, m *Machine) (warnings []string) {
 	}
 
 	checkResource := func(resource string, totalLimit, available int64) {
-		prefix := fmt.Sprintf("%s has %s of %s for accounts", m.Host.Name, term.FormatSize(available), resource)
+		prefix := fmt.Sprintf("%s has %s of %s for accounts", m.Host.Name, wording.FormatSize(available), resource)
 		perNode := totalLimit / stream.Replicas
 		switch {
 		case perNode > available:
 			warnings = append(warnings, fmt.Sprintf("%s, but their limits need %s with three replicas, and %s at worst",
-				prefix, term.FormatSize(perNode), term.FormatSize(totalLimit)))
+				prefix, wording.FormatSize(perNode), wording.FormatSize(totalLimit)))
 		case totalLimit > available:
 			warnings = append(warnings, fmt.Sprintf("%s: enough for streams with three replicas (%s), but those with fewer could take %s",
-				prefix, term.FormatSize(perNode), term.FormatSize(totalLimit)))
+				prefix, wording.FormatSize(perNode), wording.FormatSize(totalLimit)))
 		}
 	}
 

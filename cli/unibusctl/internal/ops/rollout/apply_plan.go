@@ -14,7 +14,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 	"unibus.internal/internal/applimit"
 )
 
@@ -425,7 +425,7 @@ func (f clusterFacts) accountWarnings() (warnings []string) {
 		wanted, isKept := f.inventory.Account(a.Name)
 		if !isKept {
 			if a.Usage.Connections > 0 {
-				warnings = append(warnings, fmt.Sprintf("account %s loses its %s", a.Name, term.Pluralize(a.Usage.Connections, "connection")))
+				warnings = append(warnings, fmt.Sprintf("account %s loses its %s", a.Name, wording.Pluralize(a.Usage.Connections, "connection")))
 			}
 			continue
 		}
@@ -449,7 +449,7 @@ func (f clusterFacts) nodeWarnings(n nodeFacts, step Step) []string {
 		warnings = append(warnings, fmt.Sprintf(format, args...))
 	}
 
-	connections := term.Pluralize(n.clients, "connection")
+	connections := wording.Pluralize(n.clients, "connection")
 	switch {
 	case n.runningDigest == "": // the server doesn't respond, so its clients are unknown
 	case slices.Contains(step.Restart, natsUnit):
@@ -463,7 +463,7 @@ func (f clusterFacts) nodeWarnings(n nodeFacts, step Step) []string {
 
 	// Trial reports the limits that the new configuration lowers: max_payload and max_connections.
 	if limit := n.Trial.LowerPayload; limit > 0 {
-		warnf("%s will disconnect each client that sends more than %s at once", step.Node, term.FormatSize(int64(limit)))
+		warnf("%s will disconnect each client that sends more than %s at once", step.Node, wording.FormatSize(int64(limit)))
 	}
 	if limit := n.Trial.LowerConnections; limit > 0 && limit < n.clients {
 		warnf("%s closes %d of its %s, which are beyond max_connections", step.Node, n.clients-limit, connections)

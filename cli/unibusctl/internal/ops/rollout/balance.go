@@ -19,6 +19,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/operation"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 	"unibus.internal/internal/appstream"
 	"unibus.internal/internal/jsapi"
 )
@@ -77,12 +78,12 @@ func Balance(ctx context.Context, c *term.Console, reach nodes.Reach, busSeed st
 			return plan, nil
 		}
 
-		plan.Question = fmt.Sprintf("move the leaders of %s?", term.Pluralize(len(moves), "stream"))
+		plan.Question = fmt.Sprintf("move the leaders of %s?", wording.Pluralize(len(moves), "stream"))
 		plan.Act = func(ctx context.Context, _ remote.Lock) error {
 			m := &leaderMover{reach: reach, busSeed: busSeed, ops: ops}
 			failed := m.moveAll(ctx, c, moves)
 			if result.Moves -= failed; failed > 0 {
-				moveErr = cmp.Or(context.Cause(ctx), error(bus.E(bus.Unavailable, "%s did not move", term.Pluralize(failed, "leader")).
+				moveErr = cmp.Or(context.Cause(ctx), error(bus.E(bus.Unavailable, "%s did not move", wording.Pluralize(failed, "leader")).
 					WithHint("unibusctl cluster status")))
 			}
 			return nil

@@ -15,6 +15,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // gateTimeout is the default limit on waiting for the cluster to be healthy after a node restarts. It allows the server
@@ -65,10 +66,10 @@ func (g *healthGate) checkNodes(ctx context.Context, exceptNode string) (readine
 		name := g.inventory.Nodes[i].Name
 		switch {
 		case n.Ready && n.Node != name:
-			return readinessStatus{waitReason: fmt.Sprintf("at the address of %s another node answers: %s", name, term.Quote(n.Node))}, nil
+			return readinessStatus{waitReason: fmt.Sprintf("at the address of %s another node answers: %s", name, wording.Quote(n.Node))}, nil
 		case n.DamagedReplicas > 0 && name != exceptNode && !g.isRepair: // an operator must repair it
 			return readinessStatus{}, bus.E(bus.Unavailable, "cannot continue: damage was found in %s on node %s, which must be repaired first",
-				term.Pluralize(n.DamagedReplicas, "replica"), name).WithHint("unibusctl cluster status")
+				wording.Pluralize(n.DamagedReplicas, "replica"), name).WithHint("unibusctl cluster status")
 		case n.Ready:
 		case name == exceptNode && name == g.readdressed: // its certificate is still for its old address
 			isExceptNodeDown = true

@@ -15,6 +15,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 	"unibus.internal/internal/leaflink"
 )
 
@@ -139,7 +140,7 @@ func CloseLinks(ctx context.Context, c *term.Console, reach nodes.Reach, links l
 	}
 	if closed > 0 {
 		c.Infof("%s: closed %s from leaf nodes, because a reload does not update existing leaf node connections",
-			links.Node, term.Pluralize(closed, "link"))
+			links.Node, wording.Pluralize(closed, "link"))
 	}
 	return nil
 }

@@ -11,6 +11,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // maxNamedLeftovers is how many users, tokens, invites or groups a line names.
@@ -159,7 +160,7 @@ func nameFirst[Name ~string](names []Name) string {
 	for _, name := range names[:min(len(names), maxNamedLeftovers)] {
 		first = append(first, string(name))
 	}
-	return term.JoinFirst(first, maxNamedLeftovers, len(names))
+	return wording.JoinFirst(first, maxNamedLeftovers, len(names))
 }
 
 func accountNames(list bus.AppAccountList) (names []bus.AppAccount) {

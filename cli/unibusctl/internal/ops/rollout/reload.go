@@ -19,6 +19,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/operation"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 const (
@@ -174,7 +175,7 @@ func selectServers(named []string, running []sys.Server) ([]string, error) {
 
 	for _, n := range named {
 		if !slices.Contains(all, n) {
-			return nil, bus.E(bus.NotFound, "cannot reload the requested node: no server %s answers; the running servers are %s", term.Quote(n),
+			return nil, bus.E(bus.NotFound, "cannot reload the requested node: no server %s answers; the running servers are %s", wording.Quote(n),
 				strings.Join(all, ", ")).WithHint("unibusctl cluster status")
 		}
 	}
@@ -284,7 +285,7 @@ func checkHarmfulReload(before []sys.Server, node string, varz sys.Varz) error {
 		if s.Name != node && s.Cluster != varz.Cluster.Name {
 			return bus.E(bus.Conflict,
 				"its cluster.name is %s now, and that of %s is %s, so the other servers will refuse routes from this node; change the name back",
-				term.Quote(varz.Cluster.Name), s.Name, term.Quote(s.Cluster))
+				wording.Quote(varz.Cluster.Name), s.Name, wording.Quote(s.Cluster))
 		}
 		if i == 0 || s.MaxPayload < lowestMaxPayload {
 			lowestMaxPayload = s.MaxPayload

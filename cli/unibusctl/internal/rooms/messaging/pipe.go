@@ -11,6 +11,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // subscribeRetry is the delay before Session.Pipe retries a failed subscription to a new room.
@@ -220,7 +221,7 @@ func (p *pipe) publishStdin(ctx context.Context, roomUpdates <-chan []bus.RoomGr
 		case line, more := <-lines:
 			if !more {
 				if err := readErr(); err != nil {
-					return bus.E(bus.Invalid, "cannot read stdin, after %s: %w", term.Pluralize(lineNumber-1, "line"), err)
+					return bus.E(bus.Invalid, "cannot read stdin, after %s: %w", wording.Pluralize(lineNumber-1, "line"), err)
 				}
 				return nil
 			}

@@ -6,6 +6,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // maxNamedRooms is how many rooms a notice lists by name.
@@ -85,7 +86,7 @@ func (s *Session) listQueueRooms(ctx context.Context) (rooms []bus.RoomID, err e
 
 	if len(limited) > 0 {
 		s.Infof("Some rooms' queues aren't listed, because you can read only some of their topics: the rooms %s.",
-			term.JoinFirst(limited, maxNamedRooms, len(limited)))
+			wording.JoinFirst(limited, maxNamedRooms, len(limited)))
 	}
 	return rooms, err
 }

@@ -13,6 +13,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // requestSummary is the last line of `request --all --json`.
@@ -160,7 +161,7 @@ func (s *Session) reportSummary(room bus.RoomID, summary requestSummary) error {
 		}
 	}
 
-	machines := term.Pluralize(summary.Expected, "machine")
+	machines := wording.Pluralize(summary.Expected, "machine")
 	skipped := ""
 	if len(summary.Skipped) > 0 {
 		skipped = fmt.Sprintf("; %d skipped", len(summary.Skipped))

@@ -14,6 +14,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // MaxMessageSize is the largest message that a server accepts, in bytes.
@@ -315,7 +316,7 @@ func (p *linePublisher) run(ctx context.Context) error {
 		}
 
 		if ctx.Err() != nil {
-			p.Infof("%s sent; %d more may have been sent", term.CountWere(p.sent, "message"), len(p.inFlight))
+			p.Infof("%s sent; %d more may have been sent", wording.CountWere(p.sent, "message"), len(p.inFlight))
 			return ctx.Err()
 		}
 		if !more {
@@ -330,7 +331,7 @@ func (p *linePublisher) run(ctx context.Context) error {
 		return err
 	}
 	if err := readErr(); err != nil {
-		return bus.E(bus.Invalid, "cannot read stdin, after %s: %w", term.Pluralize(p.sent, "message"), err)
+		return bus.E(bus.Invalid, "cannot read stdin, after %s: %w", wording.Pluralize(p.sent, "message"), err)
 	}
 	if p.sent == 0 {
 		p.Infof("stdin was empty: nothing was sent")
@@ -354,7 +355,7 @@ func (p *linePublisher) send(ctx context.Context, line stdinLine) error {
 	if err != nil {
 		// Finish the earlier messages first, so that the count is accurate.
 		err = errors.Join(p.drain(ctx, 0), err)
-		p.Infof("%s sent before this line, and no message after it", term.CountWere(p.sent, "message"))
+		p.Infof("%s sent before this line, and no message after it", wording.CountWere(p.sent, "message"))
 		return err
 	}
 
@@ -412,7 +413,7 @@ const fullRoomRetryInterval = 3 * time.Second
 func (p *linePublisher) completeOldest(err error) error {
 	if err != nil {
 		if p.sent > 0 {
-			p.Infof("%s sent before the error", term.CountWere(p.sent, "message"))
+			p.Infof("%s sent before the error", wording.CountWere(p.sent, "message"))
 		}
 		return err
 	}

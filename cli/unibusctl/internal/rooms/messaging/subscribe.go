@@ -15,6 +15,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/rooms/alerts"
 	"unibus.internal/cli/unibusctl/internal/rooms/forward"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 	"unibus.internal/internal/wildcard"
 )
 
@@ -435,13 +436,13 @@ func (m *memberCache) warnKeyReplaced(member bus.MemberInfo) {
 	}
 	m.Infof("WARNING: %s gave user %s another key at %s, replacing their old key. Whoever holds the new key can read this room as %s. "+
 		"Ask %s whether they expected this", keyChange.RotatedByName(),
-		member.Handle, term.FormatTime(&keyChange.At), member.Handle, member.Handle)
+		member.Handle, wording.FormatTime(&keyChange.At), member.Handle, member.Handle)
 }
 
 // RebuiltHostNotice describes a member whose username was reclaimed by a new key, using a reusable invite.
 func RebuiltHostNotice(member bus.MemberInfo) string {
 	return fmt.Sprintf("host %s was rebuilt: it joined again through its invite, with a new key, at %s", member.Handle,
-		term.FormatTime(&member.KeyGiven.At))
+		wording.FormatTime(&member.KeyGiven.At))
 }
 
 // printMessage prints one received message, as text under a heading or, with --json, as one JSON line.
@@ -454,7 +455,7 @@ func (s *Session) printMessage(m client.Message, sender bus.MemberInfo) error {
 	if !s.JSON {
 		senderName := cmp.Or(sender.DisplayName(), m.Sender.NKey())
 		text, _ := bus.SplitOriginal(m.Header.Get(bus.OriginalHeader), m.Data) // leave out a webhook's original document
-		heading := fmt.Sprintf("%s %s %s:", term.FormatTime(&messageTime), senderName, m.Topic)
+		heading := fmt.Sprintf("%s %s %s:", wording.FormatTime(&messageTime), senderName, m.Topic)
 		if s.IsPretty() {
 			heading = Heading(messageTime, m.Seq, senderName, m.Topic)
 		}

@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // defaultTopic is the topic of a message whose sender has not named one.
@@ -13,7 +13,7 @@ const defaultTopic = "text"
 
 // Heading returns the text that a terminal shows before a message. seq is 0 in a room that doesn't store messages.
 func Heading(at time.Time, seq uint64, sender, topic string) string {
-	heading := term.FormatTime(&at)
+	heading := wording.FormatTime(&at)
 	if seq != 0 {
 		heading += fmt.Sprintf(" #%d", seq)
 	}

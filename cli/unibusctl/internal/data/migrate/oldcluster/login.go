@@ -24,6 +24,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // ConnectionName is the client name of this package's connections. It tells them apart from the connections of the old
@@ -94,7 +95,7 @@ func readContext(dir, name string) (s settings, err error) {
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
 		return s, bus.E(bus.NotFound, "the nats CLI has no context %s. If you meant a URL, start it with nats:// or tls://",
-			term.Quote(name)).
+			wording.Quote(name)).
 			WithHint("nats context list")
 	case err != nil:
 		return s, bus.E(bus.Invalid, "%w", err)

@@ -7,7 +7,7 @@ import (
 	"github.com/nats-io/nkeys"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 const defaultSystemAccount = "$SYS"
@@ -128,7 +128,7 @@ func (r *reader) connectionTypes(v value) (types []string) {
 // then sets *isSeen. nats-server uses either value, and may pick a different one at each start.
 func (r *reader) failIfRepeated(v value, isSeen *bool) {
 	if *isSeen {
-		r.fail(v, "%s repeats a setting of its block in another spelling, and nats-server picks one at random: remove one", term.Quote(v.key))
+		r.fail(v, "%s repeats a setting of its block in another spelling, and nats-server picks one at random: remove one", wording.Quote(v.key))
 	}
 	*isSeen = true
 }

@@ -13,7 +13,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/ops/lint"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // Read reads the description of a NATS installation. One of the paths may be a nats-server.conf. The others are JWTs,
@@ -86,7 +86,7 @@ func (r *reader) readConf(path string) {
 	if hasNoKnownSettings {
 		detail := ""
 		if len(r.Settings) > 0 {
-			detail = ", only unknown settings such as " + term.Quote(r.Settings[0].Name)
+			detail = ", only unknown settings such as " + wording.Quote(r.Settings[0].Name)
 		}
 		r.err = cmp.Or(r.err, error(bus.E(bus.Invalid, "file %s contains no nats-server settings%s", path, detail).
 			WithHint("pass the server's main configuration file. If it runs without one, create a file with the line port: 4222")))

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // value is a node in a parsed configuration file or JWT, with its location. Its children are wrapped only on demand,
@@ -101,7 +101,7 @@ func (r *reader) fail(v value, format string, args ...any) {
 // failType records that v doesn't have the expected type. It never quotes the value, which may be a secret.
 func (r *reader) failType(v value, expected string) {
 	if !r.failIfUnset(v) {
-		r.fail(v, "setting %s must be %s", term.Quote(v.key), expected)
+		r.fail(v, "setting %s must be %s", wording.Quote(v.key), expected)
 	}
 }
 
@@ -111,7 +111,7 @@ func (r *reader) failIfUnset(v value) bool {
 	name, isUnset := r.unsetVariables[text]
 	if isUnset && r.err == nil {
 		r.err = bus.E(bus.Invalid, "%s: the plan needs the variable %s, which isn't set in the environment or earlier in this file",
-			v.location(), term.Quote(name)).WithHint("export the variable with the value that the old server uses. " +
+			v.location(), wording.Quote(name)).WithHint("export the variable with the value that the old server uses. " +
 			"Variables for passwords and tokens aren't needed")
 	}
 	return isUnset

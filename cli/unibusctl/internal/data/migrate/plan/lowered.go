@@ -7,7 +7,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/data/migrate/oldconf"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 	"unibus.internal/internal/applimit"
 )
 
@@ -37,7 +37,7 @@ func (p *planner) reportLoweredLimits(a *Account) {
 		case limit.IsStorage():
 			// Planned sizes count all three replicas, so convert the old size to the same basis before comparing.
 			if p.scaleForReplicas(old, oldAccountLimit) > planned {
-				lowered = append(lowered, text+" (was "+term.FormatSize(old)+")")
+				lowered = append(lowered, text+" (was "+wording.FormatSize(old)+")")
 			}
 		case old > planned:
 			lowered = append(lowered, text+" (was "+limit.Format(old)+")")

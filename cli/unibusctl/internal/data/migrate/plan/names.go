@@ -15,6 +15,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/data/migrate/oldconf"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 const (
@@ -48,7 +49,7 @@ func (p *planner) chosenName(keys ...string) string {
 func (p *planner) checkNamesUsed() error {
 	for _, key := range slices.Sorted(maps.Keys(p.opts.Names)) {
 		if !p.usedNames[key] {
-			return term.Usagef("--rename: none of the accounts or users being migrated is called %s", term.Quote(key))
+			return term.Usagef("--rename: none of the accounts or users being migrated is called %s", wording.Quote(key))
 		}
 	}
 	return nil

@@ -12,6 +12,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/data/migrate/oldconf"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 const (
@@ -67,7 +68,7 @@ func (p *Plan) findingsOf(kind Kind) []Finding {
 
 func (p *Plan) summary() string {
 	return fmt.Sprintf("%s, %s, %s.\nCannot move: %d. More rights: %d. Fewer rights: %d. Unknown settings: %d.\n",
-		term.Pluralize(len(p.Accounts), "account"), term.Pluralize(len(p.Programs), "program"), term.Pluralize(len(p.Shares), "share"),
+		wording.Pluralize(len(p.Accounts), "account"), wording.Pluralize(len(p.Programs), "program"), wording.Pluralize(len(p.Shares), "share"),
 		len(p.findingsOf(CannotMove)), len(p.findingsOf(MoreRights)), len(p.findingsOf(FewerRights)), len(p.findingsOf(UnknownSetting)))
 }
 
@@ -109,7 +110,7 @@ func (p *printer) writeAccounts(plan *Plan) {
 		}
 		if usage := a.Usage; usage != nil {
 			history += fmt.Sprintf(", with %s of %s and %s",
-				term.Pluralize(usage.Streams, "stream"), term.FormatSize(usage.Bytes), term.Pluralize(usage.Connections, "connection"))
+				wording.Pluralize(usage.Streams, "stream"), wording.FormatSize(usage.Bytes), wording.Pluralize(usage.Connections, "connection"))
 		}
 		p.writeWrapped("    ", history)
 	}

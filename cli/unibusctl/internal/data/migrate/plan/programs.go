@@ -9,7 +9,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/data/migrate/oldcluster"
 	"unibus.internal/cli/unibusctl/internal/data/migrate/oldconf"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // planPrograms turns each old user who can be migrated into a Program: a unibus machine user with a name, permissions
@@ -137,7 +137,7 @@ func (p *planner) reportMissingUsers(a *Account) {
 		slices.Sort(names)
 		p.addFinding(Finding{
 			Kind: CannotMove, At: []string{a.old.At}, Who: names, Instead: advice,
-			What: fmt.Sprintf("Account %s has %s of users that these files lack.", a.Name, term.Pluralize(len(unknownConns), "connection")),
+			What: fmt.Sprintf("Account %s has %s of users that these files lack.", a.Name, wording.Pluralize(len(unknownConns), "connection")),
 		})
 	case len(a.old.Users) == 0:
 		kind := Note

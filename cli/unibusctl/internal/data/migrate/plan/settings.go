@@ -6,7 +6,7 @@ import (
 	"strings"
 
 	"unibus.internal/cli/unibusctl/internal/data/migrate/oldconf"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // explanation is the text of the finding for an old server setting that unibus doesn't have.
@@ -93,7 +93,7 @@ func (p *planner) reportSettings() {
 		case setting.Unknown:
 			p.addFinding(Finding{
 				Kind: UnknownSetting, At: []string{setting.At},
-				What:    fmt.Sprintf("%s is no setting that this release knows, and no variable in use. Nothing of it moves.", term.Quote(setting.Name)),
+				What:    fmt.Sprintf("%s is no setting that this release knows, and no variable in use. Nothing of it moves.", wording.Quote(setting.Name)),
 				Instead: "If the old server acts on it, check what it does, above all to rights.",
 			})
 		case setting.Name == "http_port" && !p.old.Server.HasOpenMonitor: // other hosts couldn't reach the old monitor port either

@@ -9,7 +9,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/data/migrate/oldcluster"
 	"unibus.internal/cli/unibusctl/internal/data/migrate/oldconf"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // applyUsage assigns the streams and connections that were read from the old cluster to the planned accounts. It adds
@@ -141,7 +141,7 @@ func (p *planner) connectedAs(kind string) (who []string) {
 	for _, a := range p.Accounts {
 		if count := len(slices.DeleteFunc(slices.Clone(a.connections), func(c oldcluster.Connection) bool { return !isOfKind(c) })); count > 0 {
 			who = append(who, a.handles(func(program *Program) bool { return slices.ContainsFunc(a.connectionsOf(program.old), isOfKind) })...)
-			who = append(who, fmt.Sprintf("%s to %s now", term.Pluralize(count, "connection"), a.Name))
+			who = append(who, fmt.Sprintf("%s to %s now", wording.Pluralize(count, "connection"), a.Name))
 		}
 	}
 	return who
@@ -157,7 +157,7 @@ func (p *planner) reportStreamChanges(a *Account) {
 		switch oldReplicas := max(s.Config.Replicas, 1); {
 		case oldReplicas < clusterReplicas:
 			p.addFinding(Finding{
-				Kind: Change, Who: who, What: fmt.Sprintf("A stream with %s gets three. %s", term.Pluralize(oldReplicas, "replica"), replicasEffect),
+				Kind: Change, Who: who, What: fmt.Sprintf("A stream with %s gets three. %s", wording.Pluralize(oldReplicas, "replica"), replicasEffect),
 				Instead: "Let the program ask for three. Or copy with --keep-replicas NAME: the loss of one node can then stop the stream.",
 			})
 		case oldReplicas > clusterReplicas:

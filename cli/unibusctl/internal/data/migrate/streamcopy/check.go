@@ -9,7 +9,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/data/streamio"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 	"unibus.internal/internal/jsapi"
 )
 
@@ -110,7 +110,7 @@ func (s Sides) compare(ctx context.Context, c *Comparison, isListedInUnibus bool
 	if entry, ok := s.Ledger.find(p.unibus); ok {
 		p.record = &entry
 		if p.old = s.withoutServerWrites(ctx, entry.Old, p.old); p.old.State.LastSeq < c.Old.LastSeq {
-			c.addNote("since the copy, the old server has stored %s of its own in it", term.Pluralize(c.Old.LastSeq-p.old.State.LastSeq, "message"))
+			c.addNote("since the copy, the old server has stored %s of its own in it", wording.Pluralize(c.Old.LastSeq-p.old.State.LastSeq, "message"))
 		}
 	}
 
@@ -169,7 +169,7 @@ func (c *Comparison) noteOriginsAndReplicas(unibusStream *streamInfo) {
 		}
 	}
 	if unibusStream.Config.Replicas < clusterReplicas {
-		c.addNote("in unibus it has only %s", term.Pluralize(unibusStream.Config.Replicas, "replica"))
+		c.addNote("in unibus it has only %s", wording.Pluralize(unibusStream.Config.Replicas, "replica"))
 	}
 }
 

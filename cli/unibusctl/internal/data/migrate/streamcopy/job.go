@@ -11,7 +11,7 @@ import (
 
 	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/data/streamio"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 	"unibus.internal/internal/jsapi"
 )
 
@@ -347,7 +347,7 @@ func (j *job) checkAllRead(ctx context.Context, readCount uint64) error {
 	isUnchanged := current.State.LastSeq == before.LastSeq && current.Created.Equal(j.old.Created)
 	if readCount > before.Messages || (isUnchanged && readCount < current.State.Messages) {
 		j.mustReadOneByOne = true
-		return fmt.Errorf("the old cluster counts %s, but gives %d; its replica may be damaged", term.Pluralize(before.Messages, "message"), readCount)
+		return fmt.Errorf("the old cluster counts %s, but gives %d; its replica may be damaged", wording.Pluralize(before.Messages, "message"), readCount)
 	}
 
 	// If messages were removed during a rehearsal, the final run must copy the stream again.
@@ -435,7 +435,7 @@ func (j *job) checkMissingMessages(storedCount, sentCount uint64) error {
 	// A rehearsal reads a live stream, so over the time of the copy it may read more than the stream's limits allow.
 	mayRemove := config.Expires() || config.RemovesConsumed() || mayExceedLimits || (!j.run.Final && config.RemovesMessages())
 	if storedCount >= sentCount || !mayRemove {
-		return fmt.Errorf("the copy differs from what was sent: it has %d of %s", storedCount, term.Pluralize(sentCount, "message"))
+		return fmt.Errorf("the copy differs from what was sent: it has %d of %s", storedCount, wording.Pluralize(sentCount, "message"))
 	}
 
 	// Unless the messages may simply have expired, the final run can't reuse a rehearsal's copy.

@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"unibus.internal/cli/unibusctl/internal/data/streamio"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // This file decides whether it is a problem that a copy no longer has some of the old stream's messages. A stream
@@ -93,7 +93,7 @@ func (s Sides) compareMessages(ctx context.Context, c *Comparison, p streamPair)
 		return s.wrapOldError(ctx, err)
 	}
 
-	countText := term.Pluralize(missing.minCount(), "message")
+	countText := wording.Pluralize(missing.minCount(), "message")
 	switch cause := missing.likelyCause(); {
 	case missing.isCopyComplete(): // nothing to report
 	case missing.minCount() == 0:
@@ -102,7 +102,7 @@ func (s Sides) compareMessages(ctx context.Context, c *Comparison, p streamPair)
 		c.addNote("unibus no longer has at least %s of the old cluster, which %s can explain", countText, cause)
 	default:
 		c.addProblem("it has %s in the old cluster, and unibus lacks at least %d of them, which no limit or consumer explains",
-			term.Pluralize(p.old.State.Messages, "message"), missing.minCount())
+			wording.Pluralize(p.old.State.Messages, "message"), missing.minCount())
 	}
 	return nil
 }

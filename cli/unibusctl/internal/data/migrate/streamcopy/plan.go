@@ -8,7 +8,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/data/streamio"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 	"unibus.internal/internal/applimit"
 	"unibus.internal/internal/jsapi"
 )
@@ -43,7 +43,7 @@ func (p streamPair) whyNotReplaceable() string {
 	// An inactive copy is marked with the last sequence that was copied into it. Anything after that was stored later.
 	if copiedSeq, isInactive := p.unibus.inactiveCopyEnd(); isInactive {
 		if lastSeq > copiedSeq && p.unibus.Config.Mirror == nil { // a mirror's new messages also exist in its origin
-			return "it has stored " + term.Pluralize(lastSeq-copiedSeq, "message")
+			return "it has stored " + wording.Pluralize(lastSeq-copiedSeq, "message")
 		}
 		return ""
 	}

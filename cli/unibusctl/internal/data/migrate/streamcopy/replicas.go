@@ -5,7 +5,7 @@ import (
 	"slices"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // This file decides how many replicas a copy gets.
@@ -56,10 +56,10 @@ func (j *job) reviewEarlierCopy() {
 		j.result.Action = ""
 	case j.keepsReplicas() && current < j.targetReplicas() && j.unibus.Config.Retention == "interest":
 		// Scaling up a stream with interest retention directly loses messages.
-		j.note("it is already active with %s. To scale it up safely: %s", term.Pluralize(current, "replica"),
+		j.note("it is already active with %s. To scale it up safely: %s", wording.Pluralize(current, "replica"),
 			bus.Command("nats stream edit %s --retention limits --replicas %d; nats stream edit %[1]s --retention interest", j.name(), j.targetReplicas()))
 	case j.keepsReplicas() && current != j.targetReplicas():
-		j.note("it is active with %s already: %s, once its program asks for that number", term.Pluralize(current, "replica"),
+		j.note("it is active with %s already: %s, once its program asks for that number", wording.Pluralize(current, "replica"),
 			bus.Command("nats stream edit %s --replicas %d", j.name(), j.targetReplicas()))
 	}
 }

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // This file detects whether applications have used a stream between two points in time.
@@ -23,9 +23,9 @@ func describeActivity(before fingerprint, current *streamInfo) string {
 	case after.Created.Sub(before.Created).Abs() > creationTolerance, after.LastSeq < before.LastSeq:
 		return "it was made anew"
 	case after.LastSeq > before.LastSeq:
-		return "it has stored " + term.Pluralize(after.LastSeq-before.LastSeq, "message")
+		return "it has stored " + wording.Pluralize(after.LastSeq-before.LastSeq, "message")
 	case after.Messages < before.Messages && !current.Config.Expires():
-		return "it has lost " + term.Pluralize(before.Messages-after.Messages, "message")
+		return "it has lost " + wording.Pluralize(before.Messages-after.Messages, "message")
 	case after.Settings != before.Settings:
 		return "its settings were changed"
 	}

@@ -1,4 +1,4 @@
-package term
+package wording
 
 import (
 	"fmt"
@@ -36,4 +36,12 @@ func CountWere(n int, noun string) string {
 		return Pluralize(n, noun) + " was"
 	}
 	return Pluralize(n, noun) + " were"
+}
+
+// Pluralize returns a number with its noun, such as "1 node" or "3 nodes".
+func Pluralize[N int | uint64](n N, noun string) string {
+	if n != 1 {
+		noun += "s"
+	}
+	return fmt.Sprintf("%d %s", n, noun)
 }

@@ -1,4 +1,4 @@
-package term
+package wording
 
 import (
 	"cmp"
@@ -94,25 +94,4 @@ func ErrorText(err error) Text {
 
 	// The message contains the inner error's released wording. Swap that part to get the current wording.
 	return newText(strings.Replace(message, inner.text.Released, inner.text.Current(), 1), message)
-}
-
-// ForStdout returns the current wording if stdout is a terminal, and otherwise the released one.
-func (c *Console) ForStdout(t Text) string {
-	if c.IsPretty() {
-		return t.Current()
-	}
-	return t.Released
-}
-
-// forStderr returns the current wording if stderr is a terminal, and otherwise the released one.
-func (c *Console) forStderr(t Text) string {
-	if _, isTerminal := c.Err.size(); isTerminal {
-		return t.Current()
-	}
-	return t.Released
-}
-
-// Reportf is like Printf, for a line that has a Text among its arguments. It prints the wording that suits stdout.
-func (c *Console) Reportf(format string, args ...any) error {
-	return c.Printf("%s", c.ForStdout(Textf(format, args...)))
 }
