@@ -16,6 +16,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/cmd/opscmd"
 	"unibus.internal/cli/unibusctl/internal/cmd/roomcmd"
 	"unibus.internal/cli/unibusctl/internal/cmd/watchcmd"
+	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
@@ -151,7 +152,7 @@ func completeHint(a *cmdutil.App, err error) error {
 		}
 
 		// The key is the profile's own, and the profile has a single sign-on refresh token.
-		if term.Exists(a.Settings.Profile.SignIn()) && a.SettingSource("identity") == "profile "+a.Settings.Profile.Name {
+		if localfile.Exists(a.Settings.Profile.SignIn()) && a.SettingSource("identity") == "profile "+a.Settings.Profile.Name {
 			hint = "unibusctl join: your single sign-on session has expired"
 		}
 	}

@@ -19,6 +19,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/access"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
@@ -71,7 +72,7 @@ func newInterruptibleAPIRunner(
 	return func(args ...string) (int, string, string) {
 		a, out, errw := testApp()
 		a.Now, a.Rand = time.Now, rand.Reader
-		if !term.Exists(seed) {
+		if !localfile.Exists(seed) {
 			if _, err := cmdutil.MakeIdentity(a, seed, false); err != nil {
 				t.Fatal(err)
 			}

@@ -179,7 +179,7 @@ var backupControls = []Control{
 	},
 	{
 		"special-files", "root replaces /dev/null by a file with a secret",
-		[]Edit{{"cli/unibusctl/internal/term/pending.go", "if isSpecialFile(path) {", "if false {"}},
+		[]Edit{{"cli/unibusctl/internal/localfile/pending.go", "if isSpecialFile(path) {", "if false {"}},
 		[]Test{{Dir: "cli/unibusctl/internal/term", Name: "TestWriteFileReplacesNoPipeOrStream"}},
 	},
 }

@@ -21,6 +21,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/audit"
 	"unibus.internal/bus/stream"
+	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -90,7 +91,7 @@ func (e *Exporter) lockCursor(ctx context.Context, c *term.Console, name string)
 
 	// LockFile can't be canceled, so call it in a goroutine.
 	locked := make(chan error, 1)
-	go func() { locked <- term.LockFile(e.cursorFile) }()
+	go func() { locked <- localfile.Lock(e.cursorFile) }()
 	for notified := false; ; {
 		select {
 		case err = <-locked:

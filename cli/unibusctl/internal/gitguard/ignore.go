@@ -13,7 +13,7 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/localfile"
 )
 
 const (
@@ -92,8 +92,8 @@ func Protect(inventory string, secrets Secrets) error {
 	if len(text) > 0 {
 		text = append(text, '\n')
 	}
-	return term.WriteFile(file, fmt.Appendf(text, "%s\n%s\n", header, strings.Join(patterns, "\n")),
-		0o644, true /* force */)
+	return localfile.Replace(file, fmt.Appendf(text, "%s\n%s\n", header, strings.Join(patterns, "\n")),
+		0o644)
 }
 
 // containsOnly reports whether dir contains nothing but the given paths and a few well-known files, so that allowList

@@ -11,6 +11,7 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/cli/unibusctl/internal/wording"
 )
@@ -72,7 +73,7 @@ func RotateContexts(con *term.Console, oldKey, newKey bus.UserKey) (names []stri
 		fields["inbox_prefix"] = bus.InboxPrefix(newKey)
 		fields["jetstream_api_prefix"] = bus.JetStreamPrefix(newKey)
 		if data, err = json.MarshalIndent(fields, "", "  "); err == nil {
-			err = term.WriteFile(path, append(data, '\n'), 0o600, true /* overwrite */)
+			err = localfile.Replace(path, append(data, '\n'), 0o600)
 		}
 		if err != nil {
 			return names, err
@@ -122,13 +123,13 @@ func (n NATSContext) Write(con *term.Console, label, name string, makeDefault bo
 	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
 		return "", "", fmt.Errorf("cannot create the directory for nats CLI contexts: %w", err)
 	}
-	if err := term.WriteFile(path, append(data, '\n'), 0o600, true /* overwrite */); err != nil {
+	if err := localfile.Replace(path, append(data, '\n'), 0o600); err != nil {
 		return "", "", err
 	}
 
 	// context.txt names the default context.
-	if makeDefault || !term.Exists(filepath.Join(dir, "context.txt")) {
-		if err := term.WriteFile(filepath.Join(dir, "context.txt"), []byte(name), 0o600, true /* overwrite */); err != nil {
+	if makeDefault || !localfile.Exists(filepath.Join(dir, "context.txt")) {
+		if err := localfile.Replace(filepath.Join(dir, "context.txt"), []byte(name), 0o600); err != nil {
 			return "", "", err
 		}
 	}

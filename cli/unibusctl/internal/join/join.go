@@ -26,6 +26,7 @@ import (
 	"unibus.internal/bus/client"
 	"unibus.internal/bus/sig"
 	"unibus.internal/bus/sys"
+	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
 	"unibus.internal/cli/unibusctl/internal/term"
@@ -261,7 +262,7 @@ func (s *Session) writeCA(data []byte) error {
 	if err := s.makeProfileDir(); err != nil {
 		return err
 	}
-	return term.WriteFile(s.Profile.CA, data, 0o644, true /* overwrite */)
+	return localfile.Replace(s.Profile.CA, data, 0o644)
 }
 
 func (s *Session) makeProfileDir() error {
@@ -451,7 +452,7 @@ func (s *Session) renameAndSelectProfile(username string) error {
 	if isManaged {
 		name := username
 		dir := filepath.Dir(s.Profile.Dir)
-		for n := 1; term.Exists(filepath.Join(dir, name)); n++ {
+		for n := 1; localfile.Exists(filepath.Join(dir, name)); n++ {
 			name = withServerSuffix(username, s.NATSURL)
 			if n > 1 {
 				name += fmt.Sprintf("-%d", n)

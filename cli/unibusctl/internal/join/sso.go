@@ -25,6 +25,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/cli/unibusctl/internal/wording"
@@ -48,7 +49,7 @@ func (s *Session) FindSSOProfile(name, keyFile string) error {
 		}
 
 		// SignIn is the path of the file in which a profile stores its single sign-on session.
-		hasSignedInHere := func(p client.Profile) bool { return sharesURL(p.APIURLs, urls) && term.Exists(p.SignIn()) }
+		hasSignedInHere := func(p client.Profile) bool { return sharesURL(p.APIURLs, urls) && localfile.Exists(p.SignIn()) }
 		if i := slices.IndexFunc(profiles, hasSignedInHere); i >= 0 {
 			name = profiles[i].Name
 		}

@@ -13,8 +13,8 @@ import (
 	"text/template"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
-	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // The files of a site. The leaf node link has its own file, so that an existing server can include it, and a new token
@@ -73,7 +73,7 @@ func (s Site) Write(dir string) error {
 	}
 
 	for name, data := range files {
-		if err := term.WriteFile(filepath.Join(dir, name), data, 0o600, false /* force */); err != nil {
+		if err := localfile.Create(filepath.Join(dir, name), data, 0o600); err != nil {
 			return errors.Join(err, os.RemoveAll(dir))
 		}
 	}

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"io/fs"
 	"os"
 	"slices"
 	"strings"
@@ -12,6 +13,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/localfile"
 )
 
 // A blocked read of stdin or write to a stalled pipe cannot be cancelled. Each therefore runs in a goroutine, which
@@ -168,3 +170,17 @@ func resolveStdinFlags(c *Console, command *cli.Command, values *cli.Context) er
 
 // IsStdin reports whether path is the temporary copy of stdin made by InputPath. Such a path must not be saved.
 func (c *Console) IsStdin(path string) bool { return c.stdinSpool != nil && path == c.stdinSpoolPath }
+
+// WriteFile writes a command's output file, as [localfile.Write] does. If path is "-", the data goes to stdout and the
+// command's other output goes to stderr.
+func (c *Console) WriteFile(path string, data []byte, mode fs.FileMode, force bool) error {
+	if path != "-" {
+		return localfile.Write(path, data, mode, force)
+	}
+
+	w, err := c.Stdout()
+	if err == nil {
+		_, err = w.Write(data)
+	}
+	return err
+}

@@ -3,8 +3,6 @@
 package term
 
 import (
-	"io/fs"
-	"os"
 	"os/exec"
 	"os/signal"
 	"syscall"
@@ -12,23 +10,6 @@ import (
 
 // SetProcessGroup runs cmd in its own process group, so that Ctrl-C reaches neither it nor its children.
 func SetProcessGroup(cmd *exec.Cmd) { cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} }
-
-// LockFile blocks until it has an exclusive lock on a file or directory. Closing f releases the lock.
-func LockFile(f *os.File) error { return syscall.Flock(int(f.Fd()), syscall.LOCK_EX) }
-
-// DiskSpace returns the free space and the size of a directory's file system, in bytes.
-func DiskSpace(dir string) (free, size uint64, err error) {
-	var fs syscall.Statfs_t
-	err = syscall.Statfs(dir, &fs)
-	return fs.Bavail * uint64(fs.Bsize), fs.Blocks * uint64(fs.Bsize), err
-}
-
-// keepOwner gives a new file the owner and mode of the file that it replaces, if this process is allowed to.
-func keepOwner(f *os.File, old fs.FileInfo) {
-	if s, ok := old.Sys().(*syscall.Stat_t); ok && f.Chown(int(s.Uid), int(s.Gid)) == nil {
-		_ = f.Chmod(old.Mode().Perm()) // never fails for the owner
-	}
-}
 
 // ignoreSIGTTIN makes terminal reads fail while the process is in the background, instead of stopping it.
 func ignoreSIGTTIN() { signal.Ignore(syscall.SIGTTIN) }

@@ -1,20 +1,9 @@
 package term
 
-import (
-	"io/fs"
-	"math"
-	"os"
-	"os/exec"
-)
+import "os/exec"
 
 // These fallbacks are untested on Windows. docs/operate/install.md lists their limitations.
 
 func SetProcessGroup(*exec.Cmd) {}
-
-func LockFile(*os.File) error { return nil }
-
-func DiskSpace(string) (free, size uint64, err error) { return math.MaxInt64, math.MaxInt64, nil }
-
-func keepOwner(*os.File, fs.FileInfo) {}
 
 func ignoreSIGTTIN() {}

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/localfile"
 )
 
 // prefsStore keeps the read cursor of each durable room, drafts and settings in a file beside the identity.
@@ -241,14 +241,14 @@ func (p *prefsStore) save() error {
 
 	// Lock the directory, because the file itself is replaced, so a lock on it would protect nothing.
 	if dir, err := os.Open(filepath.Dir(p.path)); err == nil {
-		defer dir.Close()      //nolint:errcheck // it is only read, and closing it releases the lock
-		_ = term.LockFile(dir) // without locking, another process's last update may be lost
+		defer dir.Close()       //nolint:errcheck // it is only read, and closing it releases the lock
+		_ = localfile.Lock(dir) // without locking, another process's last update may be lost
 	}
 
 	_ = p.load() // a missing or corrupt file is simply rewritten
 	data, err := json.Marshal(p.prefsFile)
 	if err == nil {
-		err = term.WriteFile(p.path, data, 0o600, true /* overwrite */)
+		err = localfile.Replace(p.path, data, 0o600)
 	}
 	if err != nil {
 		return fmt.Errorf("cannot save the record of which messages you have read: %w", err)

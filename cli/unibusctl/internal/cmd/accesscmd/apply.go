@@ -16,6 +16,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/access"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/grantcheck"
+	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -140,7 +141,7 @@ func isClusterFile(name string) bool {
 // isStrayNumber reports whether an argument is a number, and no file has that name.
 func isStrayNumber(arg string) bool {
 	_, err := strconv.ParseUint(arg, 10, 0)
-	return err == nil && !term.Exists(arg)
+	return err == nil && !localfile.Exists(arg)
 }
 
 // pruneFlag is the value of --prune and --prune=N.

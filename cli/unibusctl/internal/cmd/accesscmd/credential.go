@@ -15,6 +15,7 @@ import (
 	"unibus.internal/bus/client"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/consequence"
+	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/cli/unibusctl/internal/wording"
@@ -239,7 +240,7 @@ func reportMachineAccess(a *cmdutil.App, o credentialOptions, machine bus.UserDe
 type credentialOutput struct {
 	a          *cmdutil.App
 	path       string
-	file       *term.PendingFile // nil for stdout
+	file       *localfile.PendingFile // nil for stdout
 	overwrites bool
 }
 
@@ -247,12 +248,12 @@ type credentialOutput struct {
 // existing file, unless that file holds the credential of replacedUser, whose key is about to be revoked anyway.
 // replacedUser is nil for a new user.
 func openCredentialOutput(a *cmdutil.App, path string, replacedUser *bus.UserDetail) (out credentialOutput, err error) {
-	out = credentialOutput{a: a, path: path, overwrites: path != "" && term.Exists(path)}
+	out = credentialOutput{a: a, path: path, overwrites: path != "" && localfile.Exists(path)}
 	if path == "" {
 		return out, nil
 	}
 
-	if out.file, err = term.NewPendingFile(path, 0o600); err != nil {
+	if out.file, err = localfile.NewPendingFile(path, 0o600); err != nil {
 		return out, bus.E(bus.Invalid, "credential file %s cannot be written: %w", path, err)
 	}
 	if out.overwrites && !holdsCredentialOf(path, replacedUser) {
@@ -287,7 +288,7 @@ func (o credentialOutput) deliver(username bus.Handle, key bus.UserKey, credenti
 
 	_, err := o.file.WriteString(credential + "\n")
 	if err == nil {
-		err = term.CommitFile(o.file, o.path, o.overwrites)
+		err = localfile.Commit(o.file, o.path, o.overwrites)
 	}
 	if err == nil && o.a.JSON {
 		result["file"] = o.path

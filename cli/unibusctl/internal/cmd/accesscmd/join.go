@@ -17,6 +17,7 @@ import (
 	"unibus.internal/bus/client"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/join"
+	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
@@ -187,7 +188,7 @@ func (placeholderIdentity) Sign([]byte) ([]byte, error) { return nil, errors.New
 
 // planJoin prints the steps that join would take, for --dry-run.
 func planJoin(a *cmdutil.App, session *join.Session) error {
-	keyStep := map[bool]string{true: "use the key", false: "make a key"}[term.Exists(session.Profile.Identity)]
+	keyStep := map[bool]string{true: "use the key", false: "make a key"}[localfile.Exists(session.Profile.Identity)]
 	caStep := "trust " + cmp.Or(session.CA, session.Profile.CA)
 	if session.CAFingerprint != "" {
 		caStep = fmt.Sprintf("take the CA %s from the API and write it to %s", session.CAFingerprint, session.Profile.CA)
@@ -212,7 +213,7 @@ func runJoin(parent context.Context, a *cmdutil.App, session *join.Session, isLa
 	}
 
 	// Create a key, unless the profile already has one.
-	session.NewKey = !term.Exists(session.Profile.Identity)
+	session.NewKey = !localfile.Exists(session.Profile.Identity)
 	if session.NewKey {
 		if _, err := cmdutil.MakeIdentity(a, session.Profile.Identity, false /* force */); err != nil {
 			return err

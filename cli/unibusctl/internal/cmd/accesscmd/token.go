@@ -13,6 +13,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/consequence"
+	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/cli/unibusctl/internal/wording"
 )
@@ -129,7 +130,7 @@ func runTokenCreate(ctx context.Context, a *cmdutil.App, o tokenCreateOptions) e
 		return err
 	}
 	toFile := o.out != "" && o.out != "-"
-	if toFile && term.Exists(o.out) {
+	if toFile && localfile.Exists(o.out) {
 		return bus.E(bus.Conflict, "file %s already exists, and won't be overwritten because it may hold another token", o.out).
 			WithHint("choose another path for --out, or move the existing one out of the way")
 	}
@@ -178,7 +179,7 @@ func deliverToken(a *cmdutil.App, created bus.LoginTokenCreated, file string, to
 		describeTokenExpiry(created.LoginTokenInfo))
 	if toFile {
 		// Without the line feed, a shell's read of the file would fail.
-		if err := term.WriteFile(file, []byte(created.Token+"\n"), 0o600, false /* overwrite */); err != nil {
+		if err := localfile.Create(file, []byte(created.Token+"\n"), 0o600); err != nil {
 			return err
 		}
 		if a.JSON {

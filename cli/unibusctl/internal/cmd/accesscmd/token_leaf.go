@@ -6,6 +6,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/siteconf"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
@@ -24,7 +25,7 @@ func (o tokenCreateOptions) checkLeafUsage() error {
 			"account of its own")
 	case o.out == "" || o.out == "-":
 		return term.Usagef("--leaf needs --out DIR, a new directory for the leaf node's configuration")
-	case term.Exists(o.out):
+	case localfile.Exists(o.out):
 		return bus.E(bus.Conflict, "the --out path %s already exists, and won't be overwritten because it may hold another token", o.out).
 			WithHint("choose another path for --out, or move the existing one out of the way")
 	}

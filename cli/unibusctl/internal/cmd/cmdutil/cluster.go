@@ -7,9 +7,9 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/target"
-	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // InventoryFlag returns the --inventory flag, for commands that pass its value to FindCluster.
@@ -53,7 +53,7 @@ func (a *App) FindCluster(request target.Request) (*target.Cluster, error) {
 
 	switch profile := a.Settings.Profile.Name; {
 	case !cluster.IsProfileForeign: // the profile isn't for another cluster
-	case term.Exists(cluster.Reach(cluster.Parsed).OpsSeed):
+	case localfile.Exists(cluster.Reach(cluster.Parsed).OpsSeed):
 		a.Infof("Note: this command uses the cluster in %s. Your selected profile %s is for another cluster.", cluster.Inventory, profile)
 		a.replaceProfile(cluster.Reach(cluster.Parsed))
 	default: // the profile may lead to the same cluster through a tunnel

@@ -21,6 +21,7 @@ import (
 	"unibus.internal/bus/history"
 	"unibus.internal/bus/lease"
 	"unibus.internal/bus/stream"
+	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
@@ -202,7 +203,7 @@ type roomStorage struct {
 
 // connect connects to account BUS. It returns nil if the membership seed is missing.
 func (r *roomStorage) connect(ctx context.Context) (*nats.Conn, error) {
-	if !term.Exists(r.seed) {
+	if !localfile.Exists(r.seed) {
 		return nil, nil
 	}
 	return DialMembership(r.app, r.seed)(ctx)

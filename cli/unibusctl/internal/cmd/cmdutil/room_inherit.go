@@ -15,7 +15,7 @@ import (
 	"unibus.internal/bus/seal"
 	"unibus.internal/bus/sig"
 	"unibus.internal/cli/unibusctl/internal/join"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/localfile"
 )
 
 // An encrypted room admits only the keys in its roster. After a key rotation, the old key is needed to transfer these
@@ -231,7 +231,7 @@ func savePreviousSeed(a *App) (undo func(), err error) {
 	if bytes.HasPrefix(previousSeeds, line) { // already saved by an earlier attempt
 		return noUndo, nil
 	}
-	if err := term.WriteFile(path, slices.Concat(line, previousSeeds), 0o600, true /* overwrite */); err != nil {
+	if err := localfile.Replace(path, slices.Concat(line, previousSeeds), 0o600); err != nil {
 		return noUndo, err
 	}
 
@@ -240,6 +240,6 @@ func savePreviousSeed(a *App) (undo func(), err error) {
 			_ = os.Remove(path)
 			return
 		}
-		_ = term.WriteFile(path, previousSeeds, 0o600, true /* overwrite */)
+		_ = localfile.Replace(path, previousSeeds, 0o600)
 	}, nil
 }

@@ -20,6 +20,7 @@ import (
 	"unibus.internal/bus/audit"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/data/backup"
+	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/longwork"
 	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/backups"
@@ -331,20 +332,20 @@ func runBackupKey(a *cmdutil.App, path string) error {
 
 	publicPath := path + ".pub"
 	for _, file := range []string{publicPath, path} { // there is no --force: the old key is needed for the old backups
-		if term.Exists(file) {
+		if localfile.Exists(file) {
 			return bus.E(bus.Conflict, "cannot write the backup key: file %s exists already", file).WithHint("choose another file name with --out")
 		}
 	}
 
-	if err := term.WriteFile(path, []byte(key.String()+"\n"), 0o600, false /* overwrite */); err != nil {
+	if err := localfile.Create(path, []byte(key.String()+"\n"), 0o600); err != nil {
 		return err
 	}
-	if err := term.WriteFile(publicPath, []byte(key.Recipient().String()+"\n"), 0o644, false /* overwrite */); err != nil {
+	if err := localfile.Create(publicPath, []byte(key.Recipient().String()+"\n"), 0o644); err != nil {
 		return err
 	}
 
 	// A new key in the cluster's secrets directory is missing from existing recovery files.
-	if isInSecretsDir := term.Exists(filepath.Join(filepath.Dir(path), "ops.nk")); isInSecretsDir {
+	if isInSecretsDir := localfile.Exists(filepath.Join(filepath.Dir(path), "ops.nk")); isInSecretsDir {
 		defer warnRecoveryOutdated(a)
 	}
 

@@ -15,6 +15,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/inventoryedit"
 	"unibus.internal/cli/unibusctl/internal/ops/local"
@@ -201,7 +202,7 @@ func (b *backupSetup) storeSecrets(secretsDir string) (string, error) {
 		stored, err := bus.ReadFile(path, bus.MaxFileSize)
 		switch {
 		case err != nil: // not stored yet
-			err = term.WriteFile(path, files[name], 0o600, false /* overwrite */)
+			err = localfile.Create(path, files[name], 0o600)
 		case !bytes.Equal(stored, files[name]):
 			err = bus.E(bus.Conflict, "cannot save the backup credentials: file %s already exists "+
 				"with different contents", path).WithHint("edit the existing file, or move it elsewhere and run the command again")
@@ -217,13 +218,13 @@ func (b *backupSetup) storeSecrets(secretsDir string) (string, error) {
 // recipient).
 func ensureBackupKey(secretsDir string) (string, error) {
 	path := filepath.Join(secretsDir, nodeconf.BackupKeyFile)
-	if !term.Exists(path) {
+	if !localfile.Exists(path) {
 		key, err := age.GenerateHybridIdentity()
 		if err == nil {
 			err = os.MkdirAll(secretsDir, 0o700)
 		}
 		if err == nil {
-			err = term.WriteFile(path, []byte(key.String()+"\n"), 0o600, false /* overwrite */)
+			err = localfile.Create(path, []byte(key.String()+"\n"), 0o600)
 		}
 		if err != nil {
 			return "", fmt.Errorf("cannot create the backup key: %w", err)

@@ -14,6 +14,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/local"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
@@ -47,7 +48,7 @@ func (l *backupLocation) flags() []cli.Flag {
 // isLocalDir reports whether --backups names a directory on this host, rather than a destination that the nodes access.
 func (l *backupLocation) isLocalDir() bool {
 	_, err := offsite.Parse(l.path)
-	return l.path != "" && (term.Exists(l.path) || err != nil)
+	return l.path != "" && (localfile.Exists(l.path) || err != nil)
 }
 
 // open returns the off-site backup destination that --backups names, or else the one in the configured settings, or nil
@@ -106,7 +107,7 @@ func (s *backupSearch) search(ctx context.Context, a *cmdutil.App, catalog *reco
 // destination. For `backup drill`, which tests what would be left if the nodes were lost, or with --backups, only the
 // destination is used if there is one.
 func (s *backupSearch) sources(a *cmdutil.App) (sources []recovery.Source, _ error) {
-	if !term.Exists(s.files.Inventory) {
+	if !localfile.Exists(s.files.Inventory) {
 		return nil, &term.UsageError{
 			Problem: "cannot locate the backups: there is no " + s.files.Inventory + " to read the backup settings from",
 			Next:    "run the command in the cluster directory (which contains nodes.env), or add --backups DIR",

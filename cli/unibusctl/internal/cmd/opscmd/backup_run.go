@@ -22,6 +22,7 @@ import (
 	"unibus.internal/bus/audit"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/data/backup"
+	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/applied"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
@@ -276,7 +277,7 @@ func (j *backupJob) runState(ctx context.Context, a *cmdutil.App) error {
 			if !hasChanged {
 				return nil
 			}
-			return term.WriteFile(settingsFile, []byte(settings), 0o600, true /* overwrite */)
+			return localfile.Replace(settingsFile, []byte(settings), 0o600)
 		},
 	}, j.schedule.Recipients)
 }

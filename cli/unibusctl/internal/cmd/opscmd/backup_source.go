@@ -15,6 +15,7 @@ import (
 	"unibus.internal/bus/audit"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/data/backup"
+	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/longwork"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/recovery"
@@ -66,7 +67,7 @@ func (s *backupSource) fileArg() cmdutil.ValueParser {
 }
 
 // isListedName reports whether word is a backup name as shown by `backup list`, rather than a local file.
-func isListedName(word string) bool { return recovery.IsBackupName(word) && !term.Exists(word) }
+func isListedName(word string) bool { return recovery.IsBackupName(word) && !localfile.Exists(word) }
 
 func (s *backupSource) needsSearch() bool {
 	return s.path == "" || isListedName(s.path) || isListedName(s.statePath)
@@ -109,7 +110,7 @@ func (s *backupSource) keyDirs(a *cmdutil.App) (dirs []string) {
 	if a.Settings.OpsSeed != "" {
 		dirs = append(dirs, filepath.Dir(a.Settings.OpsSeed))
 	}
-	if term.Exists(inventory.FileName) { // this is a cluster directory
+	if localfile.Exists(inventory.FileName) { // this is a cluster directory
 		dirs = append(dirs, "secrets")
 	}
 	return dirs

@@ -7,6 +7,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -66,7 +67,7 @@ func loadOrCreateAdminKey(a *cmdutil.App, publicKey, seedFile string) (bus.UserK
 	if seedFile == "" {
 		return bus.ParseUserKey(publicKey)
 	}
-	if !term.Exists(seedFile) {
+	if !localfile.Exists(seedFile) {
 		return cmdutil.MakeIdentity(a, seedFile, false /* force */)
 	}
 	return cmdutil.ReadKey(seedFile)

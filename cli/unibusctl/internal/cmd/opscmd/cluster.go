@@ -7,6 +7,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/rollout"
 	"unibus.internal/cli/unibusctl/internal/ops/target"
@@ -132,7 +133,7 @@ func (o *rolloutOptions) applySettings(a *cmdutil.App) (err error) {
 
 	o.GateTimeout = a.Timeout
 	o.Live = a.OpenLiveAt
-	if o.Endpoints, err = cmdutil.EndpointsWithSysSeed(a, o.sysSeed); err == nil && !term.Exists(o.Endpoints.SysSeed) {
+	if o.Endpoints, err = cmdutil.EndpointsWithSysSeed(a, o.sysSeed); err == nil && !localfile.Exists(o.Endpoints.SysSeed) {
 		err = &term.UsageError{
 			Problem: "this command needs the system account key (sys.nk) to query the NATS servers: set --sys-seed FILE or UNIBUS_SYS_SEED",
 			Next:    "unibusctl env",

@@ -9,6 +9,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/gitguard"
+	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/applied"
 	"unibus.internal/cli/unibusctl/internal/ops/deploy"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
@@ -152,7 +153,7 @@ func (o clusterFetchOptions) writeFiles(ctx context.Context, a *cmdutil.App, rec
 	if err := remote.SaveLogins(ctx); err != nil {
 		a.WarnAlways("%v", err)
 	}
-	if !term.Exists(o.Inventory) {
+	if !localfile.Exists(o.Inventory) {
 		if err := gitguard.Protect(o.Inventory, gitguard.Secrets{Made: []string{o.Secrets, o.PKI}}); err != nil {
 			return nil, err
 		}

@@ -8,6 +8,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/deploy"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
@@ -109,7 +110,7 @@ func findClusterFiles(a *cmdutil.App, given target.Files) (target.Files, error) 
 	}
 
 	// Fail if no flag or variable named an inventory, and the default one doesn't exist.
-	if cluster.Parsed == nil && !cluster.IsNamed && !term.Exists(cluster.Inventory) {
+	if cluster.Parsed == nil && !cluster.IsNamed && !localfile.Exists(cluster.Inventory) {
 		return given, &term.UsageError{
 			Problem: "cannot find the cluster directory: there is no " + inventory.FileName + " here, and your profile doesn't lead to one",
 			Next:    "run the command in the cluster directory, or add --inventory FILE",

@@ -13,6 +13,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/applied"
 	"unibus.internal/cli/unibusctl/internal/ops/install"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
@@ -125,7 +126,7 @@ func (c *clusterInit) run(ctx context.Context) error {
 		return err
 	}
 
-	isUnfinished := term.Exists(c.unfinishedFile())
+	isUnfinished := localfile.Exists(c.unfinishedFile())
 	switch {
 	case c.cluster.HasStarted() && c.newInventory != nil:
 		return bus.E(bus.Conflict, "this cluster is already installed, but its inventory file %s is missing", c.files.Inventory).
@@ -134,7 +135,7 @@ func (c *clusterInit) run(ctx context.Context) error {
 		return c.writeInventoryOnly()
 	case c.cluster.HasStarted() && !isUnfinished:
 		return c.reportInstalled(ctx)
-	case !isUnfinished && term.Exists(applied.SeenPath(c.files.Inventory)): // the .seen file shows that this inventory was applied before
+	case !isUnfinished && localfile.Exists(applied.SeenPath(c.files.Inventory)): // the .seen file shows that this inventory was applied before
 		return bus.E(bus.Conflict, "cannot install: inventory file %s belongs to a cluster that was installed before. The hosts have "+
 			"none of that cluster's data, so you may need to restore the cluster from a backup instead", c.files.Inventory).
 			WithHint("to restore that cluster: unibusctl recovery restore; to continue after deploy stage: " +
@@ -204,7 +205,7 @@ func (c *clusterInit) unfinishedFile() string {
 // inventory from the hosts on the command line, and keeps its text in c.newInventory to be written later.
 func (c *clusterInit) loadOrBuildInventory(ctx context.Context) (err error) {
 	const progress = "Checking the machines."
-	if term.Exists(c.files.Inventory) {
+	if localfile.Exists(c.files.Inventory) {
 		if c.cluster.Inventory, err = inventory.Read(c.files.Inventory); err != nil {
 			return err
 		}
@@ -272,7 +273,7 @@ func (c *clusterInit) writeInventoryOnly() error {
 	if err := c.protectDirectory(); err != nil {
 		return err
 	}
-	if err := term.WriteFile(path, c.newInventory, 0o644, false /* overwrite */); err != nil {
+	if err := localfile.Create(path, c.newInventory, 0o644); err != nil {
 		return err
 	}
 

@@ -9,10 +9,10 @@ import (
 
 	"unibus.internal/bus/client"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
-	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // clusterProfile returns the operator's profile for a cluster directory, with the addresses from inv. It reuses the
@@ -64,7 +64,7 @@ func unusedProfile(a *cmdutil.App, name string) (client.Profile, error) {
 func isProfileTaken(dir string) bool {
 	entries, err := os.ReadDir(dir)
 	if err != nil {
-		return term.Exists(dir)
+		return localfile.Exists(dir)
 	}
 	return slices.ContainsFunc(entries, func(e os.DirEntry) bool { return !strings.HasPrefix(e.Name(), ".") })
 }

@@ -10,6 +10,7 @@ import (
 	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/gitguard"
+	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/install"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/ops/rollout"
@@ -72,7 +73,7 @@ func (c *clusterInit) runSteps(ctx context.Context, steps []initStep) error {
 		return err
 	}
 	const note = "unibusctl cluster init has not finished here. Repeat it.\n"
-	if err := term.WriteFile(c.unfinishedFile(), []byte(note), 0o644, true /* overwrite */); err != nil {
+	if err := localfile.Replace(c.unfinishedFile(), []byte(note), 0o644); err != nil {
 		return err
 	}
 
@@ -94,7 +95,7 @@ func (c *clusterInit) runSteps(ctx context.Context, steps []initStep) error {
 // writeFiles writes whatever the cluster directory lacks: the inventory, keys, certificates and backup settings.
 func (c *clusterInit) writeFiles(context.Context) error {
 	if c.newInventory != nil { // nil if the inventory already exists
-		if err := term.WriteFile(c.files.Inventory, c.newInventory, 0o644, false /* overwrite */); err != nil {
+		if err := localfile.Create(c.files.Inventory, c.newInventory, 0o644); err != nil {
 			return err
 		}
 	}
@@ -115,7 +116,7 @@ func (c *clusterInit) protectDirectory() error {
 // needsRecoveryFile reports whether the recovery file has yet to be written. Once a node has started, it was written,
 // even if the operator has since moved it away.
 func (c *clusterInit) needsRecoveryFile() bool {
-	return !c.cluster.HasStarted() && !term.Exists(c.recovery.path(c.files))
+	return !c.cluster.HasStarted() && !localfile.Exists(c.recovery.path(c.files))
 }
 
 func (c *clusterInit) writeRecoveryFile(context.Context) error {

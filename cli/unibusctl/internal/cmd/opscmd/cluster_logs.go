@@ -13,6 +13,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/ops/serverlog"
@@ -76,7 +77,7 @@ func clusterLogsCommand(a *cmdutil.App) *cli.Command {
 // runClusterLogs implements `cluster logs`. It reads the servers' logs and prints the client problems that match the
 // filters. If a node's log can't be read, it prints the rest and then returns an error.
 func runClusterLogs(ctx context.Context, a *cmdutil.App, o clusterLogsOptions) error {
-	if !term.Exists(o.Inventory) {
+	if !localfile.Exists(o.Inventory) {
 		return &term.UsageError{
 			Problem: "cannot find the nodes to read their logs, because there is no inventory " + wording.Quote(o.Inventory) + ": set --inventory FILE",
 			Next:    "unibusctl conn problems, for refused logins and slow consumers; unibusctl history ROOM, for messages",

@@ -18,6 +18,7 @@ import (
 	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/data/backup"
+	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/operation"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
@@ -342,7 +343,7 @@ func runClusterRepair(ctx context.Context, a *cmdutil.App, o clusterRepairOption
 // account's seed it also skips the check, which the repair itself makes later.
 func diagnoseFrozenStream(ctx context.Context, a *cmdutil.App, nc *nats.Conn, repair *backup.Repair, sysSeed string) error {
 	reach, err := cmdutil.EndpointsWithSysSeed(a, sysSeed)
-	if repair.State != rescue.StreamFrozen || err != nil || !term.Exists(reach.SysSeed) {
+	if repair.State != rescue.StreamFrozen || err != nil || !localfile.Exists(reach.SysSeed) {
 		return nil // the check is optional
 	}
 

@@ -9,6 +9,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/inventoryedit"
 	"unibus.internal/cli/unibusctl/internal/ops/local"
@@ -48,7 +49,7 @@ func openCluster(a *cmdutil.App, files *clusterFiles) (inventoryedit.Cluster, er
 
 	isInventoryGiven := a.Cluster.IsNamed
 	switch {
-	case !isInventoryGiven && !term.Exists(files.Inventory):
+	case !isInventoryGiven && !localfile.Exists(files.Inventory):
 		return nil, bus.E(bus.NotFound, "this command edits the cluster's inventory file, but there is no %s in the "+
 			"current directory", inventory.FileName).
 			WithHint("run the command in the cluster directory (which contains nodes.env), or add --inventory FILE")

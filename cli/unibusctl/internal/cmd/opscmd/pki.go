@@ -11,6 +11,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
@@ -137,7 +138,7 @@ func runPKIInit(a *cmdutil.App, o pkiInitOptions) error {
 		}
 	}
 
-	hadCAs := term.Exists(o.dir.CAKey(pki.ClientCA))
+	hadCAs := localfile.Exists(o.dir.CAKey(pki.ClientCA))
 
 	// With --force, existing CAs are replaced, and copies of their keys are kept.
 	err = changeKeysIf(a, o.force, string(o.dir), func() error { return o.dir.Init(newIssuer(a), importedCA, o.force) })

@@ -8,8 +8,8 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/target"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
@@ -88,7 +88,7 @@ func recoveryVerifyCommand(a *cmdutil.App) *cli.Command {
 			if err := files.resolve(a, target.AnyCluster); err != nil {
 				return err
 			}
-			return runRecoveryVerify(a, files, source, isDirGiven || term.Exists(files.Secrets))
+			return runRecoveryVerify(a, files, source, isDirGiven || localfile.Exists(files.Secrets))
 		},
 	}
 }

@@ -12,6 +12,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
 	"unibus.internal/cli/unibusctl/internal/ops/recovery"
 	"unibus.internal/cli/unibusctl/internal/term"
@@ -177,7 +178,7 @@ func (t *recoveryTarget) write(a *cmdutil.App, files clusterFiles) error {
 }
 
 func (t *recoveryTarget) checkNotExists(files clusterFiles) error {
-	if path := t.path(files); path != "-" && term.Exists(path) {
+	if path := t.path(files); path != "-" && localfile.Exists(path) {
 		return bus.E(bus.Conflict, "recovery file %s already exists, and "+
 			"won't be overwritten", path).WithHint("choose another file name with --%s FILE", t.fileFlag())
 	}

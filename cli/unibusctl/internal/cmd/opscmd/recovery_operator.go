@@ -12,6 +12,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/gitguard"
+	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
 	"unibus.internal/cli/unibusctl/internal/ops/recovery"
@@ -95,8 +96,8 @@ func (o *newOperator) writeKeys() error {
 // writeInventory writes inventory to nodes.env. It first writes settings to nats.conf, unless that file exists. The
 // order matters, because a repeated command takes nodes.env as a sign that both files are there.
 func (o *newOperator) writeInventory(inventory, settings []byte) error {
-	if len(settings) > 0 && !term.Exists(o.settingsPath()) {
-		if err := term.WriteFile(o.settingsPath(), settings, 0o644, false /* overwrite */); err != nil {
+	if len(settings) > 0 && !localfile.Exists(o.settingsPath()) {
+		if err := localfile.Create(o.settingsPath(), settings, 0o644); err != nil {
 			return err
 		}
 	}
@@ -106,7 +107,7 @@ func (o *newOperator) writeInventory(inventory, settings []byte) error {
 	if err != nil {
 		path = o.files.Inventory
 	}
-	return term.WriteFile(path, inventory, 0o644, true /* overwrite */)
+	return localfile.Replace(path, inventory, 0o644)
 }
 
 // ensureCertificates issues any node certificates that the PKI directory lacks.

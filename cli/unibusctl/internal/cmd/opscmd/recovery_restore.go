@@ -11,6 +11,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/data/backup"
+	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/install"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/recovery"
@@ -101,7 +102,7 @@ func (r *clusterRestore) run(ctx context.Context) error {
 	}
 	// Anyone who had root on a node could have signed a backup, so the hosts that a backup lists must not decide who
 	// gets the keys.
-	if len(r.logins) == 0 && !r.filesOnly && !term.Exists(r.files.Inventory) {
+	if len(r.logins) == 0 && !r.filesOnly && !localfile.Exists(r.files.Inventory) {
 		return term.Usagef("no hosts were given: name the empty machines to restore onto, with one USER@HOST argument for each node")
 	}
 	if err := r.loadProgress(); err != nil {
@@ -173,13 +174,13 @@ func (r *clusterRestore) chooseInventory() (err error) {
 
 	r.inventoryText = saved[inventory.FileName]
 	r.settingsText = saved[recovery.SettingsName]
-	if term.Exists(r.files.Inventory) {
+	if localfile.Exists(r.files.Inventory) {
 		if r.inventoryText, err = bus.ReadText(r.files.Inventory); err != nil {
 			return err
 		}
 		r.settingsText = nil // a local inventory doesn't get the backup's nats.conf
 	}
-	if term.Exists(r.settingsPath()) {
+	if localfile.Exists(r.settingsPath()) {
 		if r.settingsText, err = bus.ReadText(r.settingsPath()); err != nil {
 			return err
 		}
@@ -236,7 +237,7 @@ func (r *clusterRestore) prepareHosts(ctx context.Context) error {
 		return err
 	}
 	switch {
-	case r.cluster.HasStarted() && !term.Exists(r.progressFile()): // running, and not because of an earlier run of this restore
+	case r.cluster.HasStarted() && !localfile.Exists(r.progressFile()): // running, and not because of an earlier run of this restore
 		return bus.E(bus.Conflict, "these hosts have the cluster already installed, and a restore won't overwrite it").
 			WithHint("unibusctl status; to manage the cluster from this computer: unibusctl recovery use FILE")
 	case !r.cluster.HasStarted() && r.progress.IsRestored: // the progress file says that the data was restored, but these hosts have never run
@@ -261,7 +262,7 @@ func (r *clusterRestore) moveNodes(ctx context.Context) error {
 	}
 
 	hasSameLogins := slices.EqualFunc(oldInventory.Nodes, r.logins, func(n inventory.Node, login string) bool { return n.SSH == login })
-	if hasSameLogins && term.Exists(r.files.Inventory) { // the operator or an earlier run has already entered these hosts
+	if hasSameLogins && localfile.Exists(r.files.Inventory) { // the operator or an earlier run has already entered these hosts
 		return nil
 	}
 

@@ -10,6 +10,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/data/backup"
+	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
 	"unibus.internal/cli/unibusctl/internal/ops/recovery"
@@ -95,7 +96,7 @@ func (r *clusterRestore) newHosts() ([]*remote.Host, error) {
 	// Start from the recovery file's inventory, but prefer one in the cluster directory.
 	inv, err := inventory.Parse(inventory.FileName, r.file.Inventory)
 	switch {
-	case term.Exists(r.files.Inventory):
+	case localfile.Exists(r.files.Inventory):
 		inv, err = inventory.Read(r.files.Inventory)
 	case len(r.logins) == 0:
 		return nil, nil

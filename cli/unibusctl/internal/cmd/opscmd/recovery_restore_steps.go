@@ -15,9 +15,9 @@ import (
 	"unibus.internal/bus/admin"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/data/backup"
+	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/install"
 	"unibus.internal/cli/unibusctl/internal/ops/recovery"
-	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // restoreProgress is what a resumed `recovery restore` needs to know about the earlier run.
@@ -70,7 +70,7 @@ func (r *clusterRestore) saveProgress() error {
 	if err != nil {
 		return err
 	}
-	return term.WriteFile(r.progressFile(), data, 0o644, true /* overwrite */)
+	return localfile.Replace(r.progressFile(), data, 0o644)
 }
 
 // writeFiles writes the keys, nodes.env and nats.conf to the cluster directory.

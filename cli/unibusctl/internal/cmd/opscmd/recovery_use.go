@@ -9,12 +9,12 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/applied"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
 	"unibus.internal/cli/unibusctl/internal/ops/recovery"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
-	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // takeover is one run of `recovery use`, which sets up this host to manage a running cluster.
@@ -116,7 +116,7 @@ func (t *takeover) readFromNodes(ctx context.Context) error {
 	remote.SearchLogins(ctx, t.from)
 
 	// Start from the local inventory, or else the one in the recovery file. Either may be outdated.
-	t.hasInventory = term.Exists(t.files.Inventory)
+	t.hasInventory = localfile.Exists(t.files.Inventory)
 	inventoryText := t.file.Inventory
 	var err error
 	if t.hasInventory {

@@ -17,6 +17,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/hook"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/cli/unibusctl/internal/wording"
 )
@@ -138,7 +139,7 @@ func runHookCreate(ctx context.Context, a *cmdutil.App, o hookOptions, newHook b
 	}
 
 	for _, file := range secretFiles(o.out) {
-		if term.Exists(file) {
+		if localfile.Exists(file) {
 			return bus.E(bus.Conflict, "output file %s exists already, and may contain the secret of another hook", file).
 				WithHint("choose another name with --out, or move the existing file")
 		}
@@ -286,7 +287,7 @@ func issueHookSecret(
 		header := cmdutil.BearerHeaderPrefix + created.Secret
 		if files := secretFiles(o.out); files != nil {
 			for i, text := range []string{created.Secret, header} {
-				if err := term.ReplaceSecret(files[i], []byte(text+"\n")); err != nil {
+				if err := localfile.ReplaceSecret(files[i], []byte(text+"\n")); err != nil {
 					return bus.E(bus.Invalid, "the hook was created, but its secret is lost: %w", err).
 						WithHint("unibusctl hook renew %s %s", created.Hook.Room, created.Hook.Name)
 				}

@@ -14,6 +14,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/cli/unibusctl/internal/wording"
 )
@@ -221,10 +222,10 @@ func getFile(ctx context.Context, a *cmdutil.App, m cmdutil.MemberClient, o room
 		return err
 	}
 
-	if term.Exists(o.path) && !o.force {
-		return term.ExistsError(o.path)
+	if localfile.Exists(o.path) && !o.force {
+		return localfile.ExistsError(o.path)
 	}
-	f, err := term.NewPendingFile(o.path, 0o600)
+	f, err := localfile.NewPendingFile(o.path, 0o600)
 	if err != nil {
 		return fmt.Errorf("cannot write file %s: %w", o.path, err)
 	}
@@ -233,7 +234,7 @@ func getFile(ctx context.Context, a *cmdutil.App, m cmdutil.MemberClient, o room
 	if err != nil {
 		return err
 	}
-	if err := term.CommitFile(f, o.path, o.force); err != nil {
+	if err := localfile.Commit(f, o.path, o.force); err != nil {
 		return err
 	}
 

@@ -11,6 +11,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/busiest"
 	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/cli/unibusctl/internal/wording"
@@ -35,7 +36,7 @@ func runConnBusiest(ctx context.Context, a *cmdutil.App, q bus.ConnectionQuery) 
 		return cmdutil.QueryBackend(ctx, a, func(ctx context.Context, b cmdutil.Backend) (bus.ConnectionList, error) { return b.Connections(ctx, q) })
 	}
 	reach := a.Endpoints()
-	reachesEachServer := term.Exists(reach.OpsSeed) && len(reach.NATS) >= stream.Replicas
+	reachesEachServer := localfile.Exists(reach.OpsSeed) && len(reach.NATS) >= stream.Replicas
 	if reachesEachServer && q == (bus.ConnectionQuery{}) {
 		servers, err := busiest.Dial(ctx, reach)
 		if err != nil {

@@ -8,12 +8,12 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/applied"
 	"unibus.internal/cli/unibusctl/internal/ops/local"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
 	"unibus.internal/cli/unibusctl/internal/ops/recovery"
 	"unibus.internal/cli/unibusctl/internal/ops/target"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
@@ -56,7 +56,7 @@ func describeRecoveryFile(inventoryPath string, now time.Time) []string {
 			"WARNING: your recovery file is outdated: it is missing the current " + wording.JoinFirst(changed, 4, len(changed)),
 			"Next: unibusctl recovery create --out FILE; or, if another operator has a newer file: unibusctl recovery use FILE",
 		}
-	case err != nil && term.Exists(applied.SeenPath(inventoryPath)) && !local.IsInventory(inventoryPath):
+	case err != nil && localfile.Exists(applied.SeenPath(inventoryPath)) && !local.IsInventory(inventoryPath):
 		return []string{"Your recovery file hasn't been checked against this cluster, so it may be outdated. To check it: " +
 			"unibusctl recovery verify FILE"}
 	}

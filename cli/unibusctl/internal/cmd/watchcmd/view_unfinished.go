@@ -2,11 +2,11 @@ package watchcmd
 
 import (
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/install"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/operation"
 	"unibus.internal/cli/unibusctl/internal/ops/target"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
@@ -15,15 +15,15 @@ import (
 func noteUnfinished(a *cmdutil.App) {
 	// Prefer the inventory in the working directory. If there is none, use that of the cluster in use.
 	inventoryPath := inventory.FileName
-	if inv := target.InventoryInUse(&a.Console, a.TargetSettings()); inv != nil && !term.Exists(inventoryPath) {
+	if inv := target.InventoryInUse(&a.Console, a.TargetSettings()); inv != nil && !localfile.Exists(inventoryPath) {
 		inventoryPath = inv.Path
 	}
 
 	const repeat = "WARNING: `%s` has not finished in this cluster directory. Unless it is still running, run it again with the same arguments."
-	if term.Exists(install.UnfinishedInitFile(inventoryPath)) {
+	if localfile.Exists(install.UnfinishedInitFile(inventoryPath)) {
 		a.Infof(repeat, "unibusctl cluster init")
 	}
-	if term.Exists(install.UnfinishedRestoreFile(inventoryPath)) {
+	if localfile.Exists(install.UnfinishedRestoreFile(inventoryPath)) {
 		a.Infof(repeat, "unibusctl recovery restore")
 	}
 

@@ -20,7 +20,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/rescue"
 	"unibus.internal/bus/stream"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/localfile"
 )
 
 // backupVector is testdata/vector.json. Together with v1.backup it lets the
@@ -463,7 +463,7 @@ func TestBackupReservesDiskSpace(t *testing.T) {
 			t.Errorf("%d of %d bytes are free after %d: %v", x.free, x.size, x.written, err)
 		}
 	}
-	if free, size, err := term.DiskSpace(t.TempDir()); free == 0 || size < free || err != nil {
+	if free, size, err := localfile.DiskSpace(t.TempDir()); free == 0 || size < free || err != nil {
 		t.Errorf("%d of %d bytes, %v", free, size, err)
 	}
 }

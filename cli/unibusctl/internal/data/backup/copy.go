@@ -9,7 +9,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/rescue"
 	"unibus.internal/bus/stream"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
@@ -22,7 +22,7 @@ import (
 func SaveCopy(
 	path, name string, at time.Time, each func(emit func(stream.Record) error) (stream.Extent, error),
 ) (extent stream.Extent, err error) {
-	f, err := term.NewPendingFile(path, 0o600)
+	f, err := localfile.NewPendingFile(path, 0o600)
 	if err != nil {
 		return extent, fmt.Errorf("cannot write the stream's copy to file %s: %w", path, err)
 	}

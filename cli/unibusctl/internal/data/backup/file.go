@@ -24,6 +24,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/rescue"
 	"unibus.internal/bus/stream"
+	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/cli/unibusctl/internal/wording"
 )
@@ -241,13 +242,13 @@ func (to Target) saveToFile(
 ) ([]PartCount, *File, error) {
 	path := to.Path
 	dir := filepath.Dir(to.Path)
-	f, err := term.NewPendingFile(path, 0o600)
+	f, err := localfile.NewPendingFile(path, 0o600)
 	if err != nil {
 		return nil, nil, fmt.Errorf("cannot write backup file %s: %w", path, err)
 	}
 	defer f.Cleanup()
 
-	w := &diskReserveWriter{Writer: f, diskSpace: func() (free, size uint64, err error) { return term.DiskSpace(dir) }}
+	w := &diskReserveWriter{Writer: f, diskSpace: func() (free, size uint64, err error) { return localfile.DiskSpace(dir) }}
 	w.leavesTenthFree = to.LeavesTenthFree
 	counts, head, err := to.write(w, info, sources, recipients, signer)
 	if err == nil {

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/backups"
 )
@@ -140,7 +141,7 @@ func (s Scheduler) saveProgress(p *progress) error {
 	if err != nil {
 		return err
 	}
-	return term.WriteFile(filepath.Join(s.Dir, progressFile), data, 0o600, true /* overwrite */)
+	return localfile.Replace(filepath.Join(s.Dir, progressFile), data, 0o600)
 }
 
 // makeBackup writes a new backup into s.Dir, and removes old ones. An incomplete backup is kept, but returns an error.
@@ -252,7 +253,7 @@ func LockDir(dir string) (io.Closer, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := term.LockFile(f); err != nil {
+	if err := localfile.Lock(f); err != nil {
 		return nil, errors.Join(fmt.Errorf("cannot lock backup directory %s: %w", dir, err), f.Close())
 	}
 	return f, nil

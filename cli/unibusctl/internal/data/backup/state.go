@@ -17,7 +17,7 @@ import (
 	"unibus.internal/bus/lease"
 	"unibus.internal/bus/rescue"
 	"unibus.internal/bus/stream"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/localfile"
 )
 
 // This file makes state backups: the control-plane state without messages and files. One is made whenever the state
@@ -341,5 +341,5 @@ func (f FileCursor) Store(_ context.Context, c rescue.StateCursor) (uint64, erro
 	if err != nil {
 		return 0, err
 	}
-	return 0, term.WriteFile(string(f), append(data, '\n'), 0o600, true /* overwrite */)
+	return 0, localfile.Replace(string(f), append(data, '\n'), 0o600)
 }

@@ -12,6 +12,7 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
 	"unibus.internal/cli/unibusctl/internal/term"
@@ -86,7 +87,7 @@ func (s Seen) Write(inventoryPath string) error {
 	for _, item := range slices.Sorted(maps.Keys(s)) {
 		text = fmt.Appendf(text, "%s %s\n", s[item], term.OneLine(string(item)))
 	}
-	return term.WriteFile(SeenPath(inventoryPath), text, 0o644, true /* force */)
+	return localfile.Replace(SeenPath(inventoryPath), text, 0o644)
 }
 
 func natsConfPath(inventoryPath string) string {
@@ -132,12 +133,12 @@ func (r *Record) WriteFiles(inventoryPath string) (backupPaths []string, err err
 		if info, err := os.Stat(f.path); err == nil {
 			mode = info.Mode().Perm()
 			backupPath := unusedName(f.path + ".before-fetch")
-			if err := term.WriteFile(backupPath, []byte(f.before), mode, false /* force */); err != nil {
+			if err := localfile.Create(backupPath, []byte(f.before), mode); err != nil {
 				return backupPaths, err
 			}
 			backupPaths = append(backupPaths, backupPath)
 		}
-		if err := term.WriteFile(followLink(f.path), []byte(f.after), mode, true /* force */); err != nil {
+		if err := localfile.Replace(followLink(f.path), []byte(f.after), mode); err != nil {
 			return backupPaths, err
 		}
 	}
@@ -149,7 +150,7 @@ func (r *Record) WriteFiles(inventoryPath string) (backupPaths []string, err err
 // unusedName returns path, with a numeric suffix if that is needed to avoid an existing file.
 func unusedName(path string) string {
 	name := path
-	for i := 2; term.Exists(name); i++ {
+	for i := 2; localfile.Exists(name); i++ {
 		name = fmt.Sprintf("%s-%d", path, i)
 	}
 	return name

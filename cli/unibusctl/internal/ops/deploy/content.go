@@ -17,8 +17,8 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/deploy/systemd"
 )
 
@@ -129,7 +129,7 @@ func (s Sources) findUnits(bin string) (units fs.FS, dir string) {
 		return os.DirFS(s.Units), s.Units
 	}
 	for _, dir := range []string{DefaultUnitsDir, filepath.Join(bin, "..", DefaultUnitsDir)} {
-		if term.Exists(filepath.Join(dir, "unibus.target")) {
+		if localfile.Exists(filepath.Join(dir, "unibus.target")) {
 			return os.DirFS(dir), dir
 		}
 	}

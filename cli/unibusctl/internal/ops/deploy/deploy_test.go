@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/operation"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
@@ -177,7 +178,7 @@ func TestRepeatedStageFinishesInterruptedOne(t *testing.T) {
 	}
 	d.selected[0].probe = &remote.Probe{StageInterrupted: true}
 	plan := func(context.Context) (operation.Plan, error) { return operation.Plan{Act: d.installAll}, nil }
-	if err := d.runOperation(t.Context(), "", true, plan); err != nil || term.Exists(unfinished) {
+	if err := d.runOperation(t.Context(), "", true, plan); err != nil || localfile.Exists(unfinished) {
 		t.Errorf("the stage is not finished: %v", err)
 	}
 }

@@ -12,6 +12,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/stream"
+	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/applied"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
@@ -101,7 +102,7 @@ func (d *deployment) readNodes(ctx context.Context) error {
 // run doesn't reinstall the old ones.
 func (d *deployment) adoptCertificates(dir pki.Dir) error {
 	for _, h := range d.allNodes {
-		if !h.isDeployed() || !term.Exists(dir.CACert(pki.ClientCA)) { // there is nothing to copy from, or no PKI directory to copy to
+		if !h.isDeployed() || !localfile.Exists(dir.CACert(pki.ClientCA)) { // there is nothing to copy from, or no PKI directory to copy to
 			continue
 		}
 		hasChanged, err := dir.AdoptLeaves(h.Name, h.installedFiles)

@@ -6,10 +6,10 @@ import (
 	"path/filepath"
 	"strings"
 
+	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
 	"unibus.internal/cli/unibusctl/internal/ops/operation"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
-	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // UnfinishedInitFile returns the path of the file that exists while `cluster init` hasn't finished with an inventory.
@@ -97,7 +97,7 @@ func (c *Cluster) makeSecrets() error {
 // HasFiles reports whether dir contains any files. A directory that exists but can't be read counts as having some.
 func HasFiles(dir string) bool {
 	entries, err := os.ReadDir(dir)
-	return len(entries) > 0 || (err != nil && term.Exists(dir))
+	return len(entries) > 0 || (err != nil && localfile.Exists(dir))
 }
 
 // fillIfEmpty calls fill to write the files of dir, unless dir already has some. If dir doesn't exist, it is created
@@ -107,7 +107,7 @@ func fillIfEmpty(dir string, fill func(dir string) error) error {
 	switch {
 	case HasFiles(dir):
 		return nil
-	case term.Exists(dir): // it may be an encrypted volume, so don't write keys outside it
+	case localfile.Exists(dir): // it may be an encrypted volume, so don't write keys outside it
 		return fill(dir)
 	}
 

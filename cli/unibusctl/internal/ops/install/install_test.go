@@ -9,8 +9,8 @@ import (
 	"strings"
 	"testing"
 
+	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
-	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 func TestPrivateNetworks(t *testing.T) {
@@ -81,7 +81,7 @@ func TestKeysAppearWholeAndOnce(t *testing.T) {
 			return errors.Join(os.WriteFile(filepath.Join(dir, "key"), []byte(text), 0o600), failure)
 		})
 	}
-	if err := write("half", errors.New("no space")); err == nil || term.Exists(dir) {
+	if err := write("half", errors.New("no space")); err == nil || localfile.Exists(dir) {
 		t.Fatalf("half a directory is left: %v", err)
 	}
 	if err := errors.Join(write("first", nil), write("second", nil)); err != nil {

@@ -10,7 +10,7 @@ import (
 	"unicode/utf16"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
@@ -85,7 +85,7 @@ func (f *File) write() error {
 			f.Path).WithHint("repeat the command")
 	}
 
-	if err := term.ReplaceSecret(target, f.Bytes()); err != nil { // keeps the file's owner and mode
+	if err := localfile.ReplaceSecret(target, f.Bytes()); err != nil { // keeps the file's owner and mode
 		return err
 	}
 	f.onDisk = f.Bytes()

@@ -12,6 +12,7 @@ import (
 	"github.com/nats-io/nkeys"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
@@ -111,7 +112,7 @@ func (l *linter) checkKeys() {
 		effectIfMissing := "a service cannot log in"
 		if !k.OnNode {
 			effectIfMissing = "" // the file is not required
-			if term.Exists(at.file) {
+			if localfile.Exists(at.file) {
 				l.addCritical(at, "is a break-glass key, and no service of a node needs it",
 					"keep it off the nodes: move it to where config init made it")
 			}

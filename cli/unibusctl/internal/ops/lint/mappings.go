@@ -5,6 +5,7 @@ import (
 	"regexp"
 	"slices"
 
+	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
@@ -22,7 +23,7 @@ const (
 // JetStream gateway's key and mappings. Such a configuration works until the cluster's level is raised.
 func (l *linter) predatesGateway() bool {
 	return l.setting("accounts.BUS") != nil && l.setting(mappingsPath) == nil &&
-		!term.Exists(l.seedPath(nodeconf.Key{Name: nodeconf.GatewayKey}))
+		!localfile.Exists(l.seedPath(nodeconf.Key{Name: nodeconf.GatewayKey}))
 }
 
 // nodeName returns the server_name. ok is false if it is missing or wrong, which other rules report.

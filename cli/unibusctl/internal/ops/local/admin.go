@@ -15,6 +15,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
 	"unibus.internal/bus/stream"
+	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
@@ -68,14 +69,14 @@ func (c *Cluster) bootstrap(ctx context.Context, noAdmin bool) (wasEmpty bool, l
 // loadOrCreateAdminKey returns the admin's public key, first generating and saving a seed if there is none. The seed is
 // saved before the key is registered, because an admin whose seed is lost is useless.
 func (c *Cluster) loadOrCreateAdminKey() (bus.UserKey, error) {
-	if !term.Exists(c.adminSeedFile()) {
+	if !localfile.Exists(c.adminSeedFile()) {
 		pair, err := nkeys.CreatePairWithRand(nkeys.PrefixByteUser, c.Rand)
 		if err != nil {
 			return bus.UserKey{}, fmt.Errorf("cannot generate a key: %w", err)
 		}
 		defer pair.Wipe()
 		seed, _ := pair.Seed() // can't fail for a new key pair
-		if err := term.WriteFile(c.adminSeedFile(), seed, 0o600, false /* force */); err != nil {
+		if err := localfile.Create(c.adminSeedFile(), seed, 0o600); err != nil {
 			return bus.UserKey{}, err
 		}
 	}
@@ -135,7 +136,7 @@ func (c *Cluster) linkProfile() (name string, err error) {
 		} else if err != nil {
 			return "", err
 		}
-		if term.IsSameFile(link, c.Dir) {
+		if localfile.IsSameFile(link, c.Dir) {
 			break
 		}
 	}

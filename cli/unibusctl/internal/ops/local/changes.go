@@ -5,12 +5,12 @@ import (
 	"os"
 	"slices"
 
+	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/applied"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/inventoryedit"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
 	"unibus.internal/cli/unibusctl/internal/ops/operation"
-	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // applyAction is the audit log action for configuration changes, the same as on a three-host cluster.
@@ -19,7 +19,7 @@ const applyAction = "cluster.apply"
 // unrenderedChanges returns the changes in inv's accounts and shares, and in nats.conf, that aren't yet in the nodes'
 // generated configuration. It returns none for a cluster that has never run.
 func (c *Cluster) unrenderedChanges(inv *inventory.Inventory) ([]applied.Change, error) {
-	hasNeverRun := !term.Exists(c.path(stateFile))
+	hasNeverRun := !localfile.Exists(c.path(stateFile))
 	if hasNeverRun || len(c.localNodes()) == 0 {
 		return nil, nil
 	}
@@ -129,7 +129,7 @@ func (c *Cluster) applyAndAudit(ctx context.Context, changes []applied.Change, a
 // auditLater saves changes in the state file, so that they can be written to the audit log once the cluster has started
 // with them.
 func (c *Cluster) auditLater(changes []applied.Change) error {
-	if len(changes) == 0 || !term.Exists(c.path(stateFile)) {
+	if len(changes) == 0 || !localfile.Exists(c.path(stateFile)) {
 		return nil
 	}
 	c.state.Unaudited = append(c.state.Unaudited, applied.Texts(changes)...)

@@ -13,6 +13,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
 	"unibus.internal/bus/stream"
+	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/doctor"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/operation"
@@ -68,7 +69,7 @@ func Open(console *term.Console, o Options) (c *Cluster, err error) {
 	}
 
 	c = &Cluster{Console: console, Options: o}
-	if os.Geteuid() != 0 && term.Exists(c.Dir) { // root may inspect a service user's cluster, and move it to separate hosts
+	if os.Geteuid() != 0 && localfile.Exists(c.Dir) { // root may inspect a service user's cluster, and move it to separate hosts
 		if err := c.checkOwner(); err != nil {
 			return nil, err
 		}
@@ -92,8 +93,8 @@ func defaultDir(getenv func(string) string) string {
 
 	// If that directory doesn't exist but the profile "local" links to a cluster elsewhere, use that cluster, so that a
 	// command without --dir doesn't start a second one.
-	if profile, err := client.ProfileDir(getenv, profileName); err == nil && !term.Exists(dir) {
-		if linked, err := os.Readlink(profile); err == nil && term.Exists(filepath.Join(linked, stateFile)) {
+	if profile, err := client.ProfileDir(getenv, profileName); err == nil && !localfile.Exists(dir) {
+		if linked, err := os.Readlink(profile); err == nil && localfile.Exists(filepath.Join(linked, stateFile)) {
 			return linked
 		}
 	}

@@ -5,10 +5,10 @@ import (
 	"io/fs"
 	"os"
 
+	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
-	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 const optionsFile = "local.json"
@@ -87,7 +87,7 @@ func (c *Cluster) issuer() pki.Issuer { return pki.Issuer{Now: c.Now(), Rand: c.
 // createDirOnce creates dir and lets fill populate it, unless dir exists. fill writes to a temporary directory that is
 // then renamed, so that a crash or a full disk can't leave only some of the files.
 func createDirOnce(dir string, fill func(dir string) error) error {
-	if term.Exists(dir) {
+	if localfile.Exists(dir) {
 		return nil
 	}
 	tempDir := dir + ".incomplete"

@@ -17,6 +17,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/gitguard"
+	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/deploy"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
@@ -119,7 +120,7 @@ func (c *Cluster) newGrowth(o GrowOptions) (g *growth, err error) {
 	if g.targetDir, err = filepath.Abs(filepath.Dir(o.Inventory)); err != nil {
 		return nil, err
 	}
-	if term.IsSameFile(g.targetDir, c.Dir) {
+	if localfile.IsSameFile(g.targetDir, c.Dir) {
 		return nil, term.Usagef("the inventory for the three hosts must be outside of %s, because that directory is no longer used after the move",
 			c.Dir)
 	}
@@ -268,7 +269,7 @@ func tryConnect(ctx context.Context, address string) error {
 // balancer names and n1's address.
 func (g *growth) warnAboutLeftovers() {
 	for _, s := range []service{authcallout, membership} {
-		if term.Exists(g.settingsFile(s)) {
+		if localfile.Exists(g.settingsFile(s)) {
 			g.Infof("WARNING: the settings in %s won't be copied to the new hosts. Add them on each host first: "+
 				"systemctl edit --force unibus-%s",
 				g.settingsFile(s), s)

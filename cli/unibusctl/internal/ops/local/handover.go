@@ -9,10 +9,10 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
-	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 func (g *growth) targetPath(names ...string) string {
@@ -72,7 +72,7 @@ func (g *growth) checkTargetDir() error {
 		{"pki", "pki/client-ca.crt", "pki/client-ca.crt"},
 		{"admin.nk", "admin.nk", adminFiles["admin.nk"]},
 	} {
-		if check.original == "" || !term.Exists(g.targetPath(check.entry)) { // an admin key outside g.Dir isn't copied
+		if check.original == "" || !localfile.Exists(g.targetPath(check.entry)) { // an admin key outside g.Dir isn't copied
 			continue
 		}
 		original, err := dir.ReadFile(check.original)
@@ -111,7 +111,7 @@ func (g *growth) copyKeys() error {
 	}
 	files[nodeconf.CommonFile] = nodeconf.CommonFile // nats.conf; files maps each copy's name to its original
 	for name, from := range files {
-		if term.Exists(g.targetPath(name)) {
+		if localfile.Exists(g.targetPath(name)) {
 			continue
 		}
 		if err := copyFile(dir, from, g.targetPath(name)); err != nil && !errors.Is(err, fs.ErrNotExist) { // the trust file and nats.conf are optional
@@ -154,7 +154,7 @@ func copyFile(root *os.Root, src, dst string) error {
 	if err != nil {
 		return err
 	}
-	return term.WriteFile(dst, data, info.Mode().Perm()&0o644, false /* force */)
+	return localfile.Create(dst, data, info.Mode().Perm()&0o644)
 }
 
 // saveOperatorProfile saves a unibusctl profile for a cluster that has moved from a local directory to separate hosts.
@@ -189,7 +189,7 @@ func (g *growth) saveOperatorProfile() (name string, err error) {
 	}
 
 	selected := client.SelectedProfile(g.Getenv)
-	if selected == "" || term.IsSameFile(filepath.Join(filepath.Dir(p.Dir), selected), g.Dir) {
+	if selected == "" || localfile.IsSameFile(filepath.Join(filepath.Dir(p.Dir), selected), g.Dir) {
 		return p.Name, client.SelectProfile(g.Getenv, p.Name)
 	}
 	return p.Name, nil

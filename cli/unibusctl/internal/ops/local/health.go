@@ -16,9 +16,9 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/sys"
+	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
-	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 const (
@@ -88,7 +88,7 @@ func (c *Cluster) Status(ctx context.Context) (Status, error) {
 		return status, bus.E(bus.Unavailable, "the cluster is stopped").WithHint("%s", c.withDir("unibusctl local up"))
 	case !status.Healthy:
 		return status, bus.E(bus.Unavailable, "the cluster is not healthy").WithHint("%s", c.withDir("unibusctl local up"))
-	case !term.Exists(c.path("profile.json")): // scripts wait for this command to succeed, and then need the admin's profile
+	case !localfile.Exists(c.path("profile.json")): // scripts wait for this command to succeed, and then need the admin's profile
 		status.Healthy = false
 		return status, bus.E(bus.Unavailable, "the cluster has not finished its first start").WithHint("%s", c.withDir("unibusctl local up"))
 	}

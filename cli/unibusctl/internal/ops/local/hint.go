@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/term"
@@ -14,7 +15,7 @@ import (
 // Find returns the local cluster in dir. It returns nil if dir holds no readable cluster, or if any of its nodes has
 // moved to another host.
 func Find(console *term.Console, dir string) *Cluster {
-	if dir == "" || !term.Exists(filepath.Join(dir, stateFile)) {
+	if dir == "" || !localfile.Exists(filepath.Join(dir, stateFile)) {
 		return nil
 	}
 	if target, err := filepath.EvalSymlinks(dir); err == nil { // the profile "local" is a link

@@ -13,8 +13,8 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/stream"
+	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
@@ -86,7 +86,7 @@ func (c *Cluster) localNode(name string) (inventory.Node, error) {
 
 // IsInventory reports whether path is the inventory of a local cluster, and not a copy of one.
 func IsInventory(path string) bool {
-	hasRun := term.Exists(filepath.Join(filepath.Dir(path), stateFile))
+	hasRun := localfile.Exists(filepath.Join(filepath.Dir(path), stateFile))
 	if !hasRun || filepath.Base(path) != inventory.FileName {
 		return false
 	}
@@ -128,7 +128,7 @@ func (c *Cluster) loadInventory() error {
 // be mounted there.
 func (c *Cluster) checkDirUnused() error {
 	for _, name := range []string{"profile.json", "admin.nk", "secrets", "pki", "env", "cluster.json", "n1/etc", "n2/etc", "n3/etc"} {
-		if term.Exists(c.path(name)) && !term.Exists(c.path(stateFile)) {
+		if localfile.Exists(c.path(name)) && !localfile.Exists(c.path(stateFile)) {
 			return c.foreignFileError(name)
 		}
 	}
@@ -229,7 +229,7 @@ func (c *Cluster) writeNodeRows(rows []string) error {
 func (c *Cluster) replaceInventory(text []byte) error {
 	tempPath := c.path(inventory.FileName + ".new")
 	defer os.Remove(tempPath) //nolint:errcheck // it is gone after the rename
-	if err := term.WriteFile(tempPath, text, 0o600, true /* force */); err != nil {
+	if err := localfile.Replace(tempPath, text, 0o600); err != nil {
 		return err
 	}
 	if _, err := inventory.Read(tempPath); err != nil {

@@ -6,10 +6,10 @@ import (
 	"slices"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/ops/rollout"
-	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // renderedAccounts returns the application accounts in the generated configuration of the first local node.
@@ -31,7 +31,7 @@ func (c *Cluster) noteChangedAccounts(before []bus.AppAccount) error {
 	changed := slices.DeleteFunc(slices.Concat(before, after), func(name bus.AppAccount) bool {
 		return slices.Contains(before, name) == slices.Contains(after, name) || slices.Contains(c.state.ChangedAccounts, name)
 	})
-	hasNeverRun := !term.Exists(c.path(stateFile))
+	hasNeverRun := !localfile.Exists(c.path(stateFile))
 	if len(changed) == 0 || hasNeverRun {
 		return nil
 	}

@@ -15,6 +15,7 @@ import (
 	"testing"
 	"time"
 
+	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
@@ -158,7 +159,7 @@ func TestGrowFollowsNoLinkOutOfTheDirectory(t *testing.T) {
 	must(t, os.WriteFile(outside, []byte("private"), 0o600))
 	must(t, os.Symlink(outside, c.path("nats.conf")))
 	g := &growth{Cluster: c, targetDir: t.TempDir()}
-	if err := g.copyKeys(); err == nil || term.Exists(g.targetPath("nats.conf")) {
+	if err := g.copyKeys(); err == nil || localfile.Exists(g.targetPath("nats.conf")) {
 		t.Errorf("the link was followed: %v", err)
 	}
 }

@@ -9,10 +9,10 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/applied"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
 	"unibus.internal/cli/unibusctl/internal/ops/serverlog"
-	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // This file tries an edit of nats.conf on one running server at a time, and rolls it back if a server fails with it. A
@@ -56,7 +56,7 @@ func (c *Cluster) saveWorkingConf(node string) error {
 	if saved, err := os.ReadFile(c.path(node, workingConfFile)); err == nil && string(saved) == text {
 		return nil
 	}
-	return term.WriteFile(c.path(node, workingConfFile), []byte(text), 0o600, true /* force */)
+	return localfile.Replace(c.path(node, workingConfFile), []byte(text), 0o600)
 }
 
 // saveMissingWorkingConfs records the current nats.conf as working for each running server that has no such record,
@@ -64,7 +64,7 @@ func (c *Cluster) saveWorkingConf(node string) error {
 // profile.json yet.
 func (c *Cluster) saveMissingWorkingConfs() (err error) {
 	for _, n := range c.runningServers() {
-		if !term.Exists(c.path(n.Name, workingConfFile)) && term.Exists(c.path("profile.json")) {
+		if !localfile.Exists(c.path(n.Name, workingConfFile)) && localfile.Exists(c.path("profile.json")) {
 			err = errors.Join(err, c.saveWorkingConf(n.Name))
 		}
 	}

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/localfile"
 )
 
 // stopTimeout is how long a process may take to exit after SIGTERM, and again after SIGKILL.
@@ -106,7 +106,7 @@ func nodeProcessKeys(node string) (keys []string) {
 
 // Down stops every process of the cluster, including a supervisor. It reports whether anything was running.
 func (c *Cluster) Down(ctx context.Context) (wasRunning bool, err error) {
-	if !term.Exists(c.path(stateFile)) {
+	if !localfile.Exists(c.path(stateFile)) {
 		return false, nil
 	}
 	if wasRunning, err = c.stopSupervisor(ctx); err != nil {

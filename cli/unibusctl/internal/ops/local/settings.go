@@ -11,8 +11,8 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/setting"
+	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
-	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // This file reads and checks the operator's settings of the two services.
@@ -150,7 +150,7 @@ func (c *Cluster) checkSettings(keys []string) error {
 func (c *Cluster) checkSettingsOfStopped() error {
 	for _, s := range []service{authcallout, membership} {
 		i := slices.IndexFunc(c.localNodes(), func(n inventory.Node) bool { return !c.isRunning(n.Name, s) })
-		if i < 0 || !term.Exists(c.settingsFile(s)) {
+		if i < 0 || !localfile.Exists(c.settingsFile(s)) {
 			continue
 		}
 

@@ -11,10 +11,10 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/stream"
 	"unibus.internal/bus/sys"
+	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
 	"unibus.internal/cli/unibusctl/internal/ops/rollout"
-	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // warnOfDeletions warns about each added share of a consumer whose acks would let the importing account delete
@@ -117,7 +117,7 @@ func (c *Cluster) checkShareLevel(ctx context.Context, added []bus.AppShare) err
 // hasNoData reports whether the next start creates a new cluster, which gets the newest storage format level.
 func (c *Cluster) hasNoData() bool {
 	local := c.localNodes()
-	hasStore := func(n inventory.Node) bool { return term.Exists(filepath.Join(c.storeDir(n.Name), "jetstream")) }
+	hasStore := func(n inventory.Node) bool { return localfile.Exists(filepath.Join(c.storeDir(n.Name), "jetstream")) }
 	hasMovedNodes := c.inventory != nil && len(local) < len(c.inventory.Nodes)
 	return !hasMovedNodes && !slices.ContainsFunc(local, hasStore)
 }

@@ -17,9 +17,9 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/operation"
-	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 const (
@@ -267,5 +267,5 @@ func (c *Cluster) writeFile(name string, data []byte) error {
 	if old, err := os.ReadFile(c.path(name)); err == nil && bytes.Equal(old, data) {
 		return nil
 	}
-	return term.WriteFile(c.path(name), data, 0o600, true /* force */)
+	return localfile.Replace(c.path(name), data, 0o600)
 }

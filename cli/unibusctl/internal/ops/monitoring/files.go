@@ -12,9 +12,9 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/cli/unibusctl/internal/wording"
 	shipped "unibus.internal/deploy/monitoring"
 	"unibus.internal/internal/scrape"
@@ -87,7 +87,7 @@ func (d Dir) create() error {
 	const pattern = SecretFile + "*"
 	path := d.Path(".gitignore")
 	gitignore, err := bus.ReadFile(path, bus.MaxFileSize)
-	if err != nil && term.Exists(path) {
+	if err != nil && localfile.Exists(path) {
 		return err
 	}
 	if bytes.Contains(gitignore, []byte(pattern)) {
@@ -97,7 +97,7 @@ func (d Dir) create() error {
 	if len(gitignore) > 0 && !bytes.HasSuffix(gitignore, []byte("\n")) {
 		gitignore = append(gitignore, '\n')
 	}
-	return term.WriteFile(path, append(gitignore, pattern+"\n"...), 0o644, true /* overwrite */)
+	return localfile.Replace(path, append(gitignore, pattern+"\n"...), 0o644)
 }
 
 // HasJobs reports whether ConfigFile scrapes the cluster. A file that existed before unibus was set up may not.

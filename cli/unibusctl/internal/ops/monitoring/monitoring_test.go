@@ -9,10 +9,10 @@ import (
 	"strings"
 	"testing"
 
+	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/inventoryedit"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/scrape"
 )
 
@@ -98,7 +98,7 @@ func TestFailedReplacement(t *testing.T) {
 		must(t, err)
 		secret, err := d.readValidSecret(SecretFile, inv.MetricsHashes)
 		must(t, err)
-		if secret == "" || (secret != "a") != saves || term.Exists(d.Path(pendingSecretFile)) {
+		if secret == "" || (secret != "a") != saves || localfile.Exists(d.Path(pendingSecretFile)) {
 			t.Errorf("saved %t: Prometheus has %q", saves, secret)
 		}
 	}

@@ -12,10 +12,10 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/applied"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/inventoryedit"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/scrape"
 )
 
@@ -122,12 +122,12 @@ func (d Dir) stageSecret(s Secret) error {
 	if err := d.create(); err != nil {
 		return err
 	}
-	return term.WriteFile(d.Path(pendingSecretFile), []byte(s.Value+"\n"), 0o600, true /* overwrite */)
+	return localfile.Replace(d.Path(pendingSecretFile), []byte(s.Value+"\n"), 0o600)
 }
 
 // commitSecret moves a staged secret into the file that Prometheus reads. That file keeps its owner and mode.
 func (d Dir) commitSecret(s Secret) error {
-	if err := term.ReplaceSecret(d.Path(SecretFile), []byte(s.Value+"\n")); err != nil {
+	if err := localfile.ReplaceSecret(d.Path(SecretFile), []byte(s.Value+"\n")); err != nil {
 		return err
 	}
 	return os.Remove(d.Path(pendingSecretFile))

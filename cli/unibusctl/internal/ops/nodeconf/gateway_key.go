@@ -10,8 +10,8 @@ import (
 
 	"github.com/nats-io/nkeys"
 
+	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
-	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // GatewayKey is the name of the nkey with which the membership service's JetStream gateway connects to the NATS account
@@ -27,7 +27,7 @@ const gatewayKeyFile = GatewayKey + ".nk"
 // lacksGatewayKey reports whether dir has no seed file for GatewayKey, whether current, next or old.
 func lacksGatewayKey(dir string) bool {
 	files := []string{gatewayKeyFile, pki.GenerationPath(gatewayKeyFile, "next"), pki.GenerationPath(gatewayKeyFile, "old")}
-	return !slices.ContainsFunc(files, func(file string) bool { return term.Exists(filepath.Join(dir, file)) })
+	return !slices.ContainsFunc(files, func(file string) bool { return localfile.Exists(filepath.Join(dir, file)) })
 }
 
 // readCurrentSeed returns the current seed and public key of k from the secrets directory dir. It derives the gateway's key if
@@ -77,5 +77,5 @@ func saveDerivedGatewayKey(dir string) error {
 	if err != nil {
 		return err
 	}
-	return term.WriteFile(filepath.Join(dir, gatewayKeyFile), seed, 0o600, false /* force */)
+	return localfile.Create(filepath.Join(dir, gatewayKeyFile), seed, 0o600)
 }

@@ -15,8 +15,8 @@ import (
 	"github.com/nats-io/nkeys"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
-	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // Key is one nkey of a cluster. Its seed is in <secrets>/<name>.nk.
@@ -147,7 +147,7 @@ func makeKey(path string, prefix nkeys.PrefixByte, random io.Reader, force bool)
 	defer pair.Wipe()
 	seed, _ := pair.Seed() // can't fail for a new key pair
 	public, _ = pair.PublicKey()
-	return public, term.WriteFile(path, append(seed, '\n'), 0o600, force)
+	return public, localfile.Write(path, append(seed, '\n'), 0o600, force)
 }
 
 // makePassword writes a random 256-bit password to path, using only characters that need no quoting.
@@ -156,7 +156,7 @@ func makePassword(path string, random io.Reader, force bool) error {
 	if _, err := io.ReadFull(random, raw); err != nil {
 		return fmt.Errorf("cannot generate the route password: %w", err)
 	}
-	return term.WriteFile(path, []byte(base64.RawURLEncoding.EncodeToString(raw)+"\n"), 0o600, force)
+	return localfile.Write(path, []byte(base64.RawURLEncoding.EncodeToString(raw)+"\n"), 0o600, force)
 }
 
 // secrets holds the validated contents of the secrets directory.
@@ -203,7 +203,7 @@ func readSecrets(dir string) (*secrets, error) {
 		// rotation, the alternate seed is the current one.
 		for _, generation := range []string{"old", "next"} {
 			file := pki.GenerationPath(k.File(), generation)
-			if !term.Exists(filepath.Join(dir, file)) {
+			if !localfile.Exists(filepath.Join(dir, file)) {
 				continue
 			}
 			alternateSeed, alternatePublic, err := readSeed(dir, file, k)

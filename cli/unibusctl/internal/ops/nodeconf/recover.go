@@ -13,8 +13,8 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
-	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // NodeSecrets maps file names in the secrets directory to the secrets that a node stores. It never has ops.nk or sys.nk, which
@@ -132,7 +132,7 @@ func (n NodeSecrets) Recover(dir string, random io.Reader, force bool) (results 
 	}
 	var conflicting []string
 	for _, s := range Secrets() {
-		if term.Exists(filepath.Join(dir, s.file)) && slices.Contains(notInDir, s.Name) {
+		if localfile.Exists(filepath.Join(dir, s.file)) && slices.Contains(notInDir, s.Name) {
 			conflicting = append(conflicting, s.file)
 		}
 	}
@@ -160,17 +160,17 @@ func (n NodeSecrets) Recover(dir string, random io.Reader, force bool) (results 
 			}
 			if oldValue := n[oldFile]; oldValue != nil {
 				rotating = append(rotating, s.Name)
-				err = term.WriteFile(filepath.Join(dir, oldFile), oldValue, 0o600, true /* force */)
+				err = localfile.Replace(filepath.Join(dir, oldFile), oldValue, 0o600)
 			}
 			if err == nil {
-				err = term.WriteFile(path, nodeValue, 0o600, true /* force */)
+				err = localfile.Replace(path, nodeValue, 0o600)
 			}
-		case !term.Exists(path) && nodeValue != nil:
+		case !localfile.Exists(path) && nodeValue != nil:
 			// dir has no file for this secret, yet knows its value, so it is the gateway key that is derived from other
 			// keys. Save it, because the keys it is derived from may be replaced below.
 			result.State = "taken"
-			err = term.WriteFile(path, nodeValue, 0o600, true /* force */)
-		case !term.Exists(path):
+			err = localfile.Replace(path, nodeValue, 0o600)
+		case !localfile.Exists(path):
 			result.State = "new"
 			err = s.generate(path, random)
 		}

@@ -8,8 +8,8 @@ import (
 	"os"
 	"path/filepath"
 
+	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
-	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // Secret is a cluster secret that can be rotated while the nodes run, because they accept its old and new values at the same
@@ -46,9 +46,9 @@ func Secrets() []Secret {
 // renames NAME-next to NAME, so it is incomplete while both exist. The retire stage deletes NAME-old.
 func (s Secret) completedStage(dir string) string {
 	switch {
-	case term.Exists(filepath.Join(dir, pki.GenerationPath(s.file, "next"))):
+	case localfile.Exists(filepath.Join(dir, pki.GenerationPath(s.file, "next"))):
 		return pki.StageTrust
-	case term.Exists(filepath.Join(dir, pki.GenerationPath(s.file, "old"))):
+	case localfile.Exists(filepath.Join(dir, pki.GenerationPath(s.file, "old"))):
 		return pki.StageIssue
 	}
 	return ""
@@ -104,12 +104,12 @@ func (s Secret) ApplyStage(dir, stage string, random io.Reader) error {
 
 	switch stage {
 	case pki.StageTrust:
-		if term.Exists(next) {
+		if localfile.Exists(next) {
 			return nil
 		}
 		return s.generate(next, random)
 	case pki.StageIssue:
-		if !term.Exists(next) {
+		if !localfile.Exists(next) {
 			return nil
 		}
 		return pki.PromoteNext(current, "put the new "+s.Name+" in its place")

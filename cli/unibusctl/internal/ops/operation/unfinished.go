@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -34,7 +35,7 @@ type Note struct {
 // Command returns the shell command that runs the noted command again.
 func (n Note) Command() string {
 	command := bus.Command(term.Program+" %s", n.Args)
-	if n.Dir == "" || term.IsSameFile(n.Dir, ".") {
+	if n.Dir == "" || localfile.IsSameFile(n.Dir, ".") {
 		return command
 	}
 	return bus.Command("cd %s && ", n.Dir) + command
@@ -80,7 +81,7 @@ func (op Operation) actWithNote(ctx context.Context, c *term.Console, plan Plan,
 	note.Path = filepath.Join(filepath.Dir(c.InventoryPath), fmt.Sprintf("%s%x", notePrefix(c.InventoryPath), id[:4]))
 	note.Dir, _ = os.Getwd() // if this fails, the reminder only lacks its cd
 	if data, err := json.Marshal(note); err == nil {
-		_ = term.WriteFile(note.Path, data, 0o600, true /* overwrite */) // a read-only directory must not stop the change
+		_ = localfile.Replace(note.Path, data, 0o600) // a read-only directory must not stop the change
 	}
 
 	if err := act(context.WithValue(ctx, notedKey{}, true)); err != nil {

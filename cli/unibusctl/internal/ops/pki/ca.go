@@ -20,8 +20,8 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
@@ -250,7 +250,7 @@ func (p *KeyPair) write(certPath, keyPath string, force bool) error {
 	if err := p.writeKey(keyPath, force); err != nil {
 		return err
 	}
-	return term.WriteFile(certPath, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: p.Cert.Raw}), 0o644, force)
+	return localfile.Write(certPath, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: p.Cert.Raw}), 0o644, force)
 }
 
 func (p *KeyPair) writeKey(path string, force bool) error {
@@ -258,7 +258,7 @@ func (p *KeyPair) writeKey(path string, force bool) error {
 	if err != nil {
 		return fmt.Errorf("cannot encode %s: %w", path, err)
 	}
-	return term.WriteFile(path, pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: der}), 0o600, force)
+	return localfile.Write(path, pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: der}), 0o600, force)
 }
 
 // ReadCerts reads a file that contains one or more certificates and nothing else.

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/cli/unibusctl/internal/wording"
@@ -188,7 +189,7 @@ func (c *checker) checkCAKey(role CA, certs []*x509.Certificate) {
 	// The next and old keys exist only while the CA is being replaced.
 	for _, path := range []string{c.dir.nextKeyPath(role), c.dir.oldKeyPath(role), path} {
 		switch {
-		case !term.Exists(path):
+		case !localfile.Exists(path):
 		case c.onNode:
 			// Terminals show the first wording. Scripts get the second, which must not change.
 			c.addCriticalText(path, wording.Reworded(
@@ -426,7 +427,7 @@ func (d Dir) Nodes() []string {
 // hasNodeCerts reports whether dir directly contains a node's certificate or key. This distinguishes a node's tls directory from
 // the top of a PKI directory.
 func hasNodeCerts(dir LeafDir) bool {
-	return slices.ContainsFunc(LeafRoles(), func(r LeafRole) bool { return term.Exists(dir.Cert(r)) || term.Exists(dir.Key(r)) })
+	return slices.ContainsFunc(LeafRoles(), func(r LeafRole) bool { return localfile.Exists(dir.Cert(r)) || localfile.Exists(dir.Key(r)) })
 }
 
 // Verify checks the certificates and keys in a PKI directory, or in the tls directory of one node. If inv is not nil,

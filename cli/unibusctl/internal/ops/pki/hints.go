@@ -7,7 +7,7 @@ import (
 	"slices"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/localfile"
 )
 
 // This file builds the hints that tell an operator how to fix a finding. If one command is enough, the hint is that
@@ -87,7 +87,7 @@ func (c *checker) restoreHint(role CA) string {
 	if c.onNode {
 		return fmt.Sprintf("install %s.crt of the PKI directory again", role)
 	}
-	hasFiles := func(ca CA) bool { return term.Exists(c.dir.CACert(ca)) || term.Exists(c.dir.CAKey(ca)) }
+	hasFiles := func(ca CA) bool { return localfile.Exists(c.dir.CACert(ca)) || localfile.Exists(c.dir.CAKey(ca)) }
 	if !slices.ContainsFunc(CAs(), hasFiles) && len(c.dir.Nodes()) == 0 {
 		return bus.Command("unibusctl pki init --dir %s", c.dir)
 	}

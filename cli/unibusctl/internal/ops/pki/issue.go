@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/cli/unibusctl/internal/wording"
@@ -22,7 +23,7 @@ import (
 func (d Dir) Init(issuer Issuer, importedClientCA *KeyPair, force bool) error {
 	for _, role := range CAs() {
 		for _, path := range []string{d.CAKey(role), d.CACert(role)} {
-			if term.Exists(path) && !force {
+			if localfile.Exists(path) && !force {
 				return bus.E(bus.Conflict,
 					"%s already exists: creating a new CA would invalidate every certificate that the old one signed", path).
 					WithHint("unibusctl pki verify --dir %s, or the same command with --force", d)
@@ -161,7 +162,7 @@ func (d Dir) Issue(issuer Issuer, inventory string, nodes []inventory.Node, forc
 		for _, role := range LeafRoles() {
 			dir := d.Node(n.Name)
 			result := IssueResult{Node: n.Name, Role: role, File: dir.Cert(role), State: "issued"}
-			if term.Exists(dir.Cert(role)) || term.Exists(dir.Key(role)) {
+			if localfile.Exists(dir.Cert(role)) || localfile.Exists(dir.Key(role)) {
 				result.State = "replaced"
 				if !force {
 					check := &checker{dir: d, now: issuer.Now, inventory: inventory, trustedCAs: trustedCerts(cas)}

@@ -9,9 +9,9 @@ import (
 	"path/filepath"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
-	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // NodeFiles returns the certificates and keys to install on a node, named relative to its etc directory. It never includes the
@@ -142,5 +142,5 @@ func copyFile(from, to string, mode fs.FileMode) error {
 	if err != nil {
 		return fmt.Errorf("cannot copy a certificate: %w", err)
 	}
-	return term.WriteFile(to, data, mode, true /* force */)
+	return localfile.Replace(to, data, mode)
 }

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
@@ -60,7 +61,7 @@ func PromoteNext(file, operation string) error {
 	if err != nil {
 		return err
 	}
-	if err := term.WriteFile(GenerationPath(file, "old"), old, 0o600, true /* force */); err != nil {
+	if err := localfile.Replace(GenerationPath(file, "old"), old, 0o600); err != nil {
 		return err
 	}
 	if err := os.Rename(GenerationPath(file, "next"), file); err != nil {
@@ -264,7 +265,7 @@ func (d Dir) ApplyStage(issuer Issuer, nodes []inventory.Node, rotation Rotation
 
 	// The retire stage.
 	if rotation.stage == StageIssue { // the certificate file still has both CAs
-		if err := term.WriteFile(d.CACert(rotation.Role), encodeCerts(rotation.next), 0o644, true /* force */); err != nil {
+		if err := localfile.Replace(d.CACert(rotation.Role), encodeCerts(rotation.next), 0o644); err != nil {
 			return err
 		}
 	}
@@ -287,14 +288,14 @@ func (d Dir) addNextCA(issuer Issuer, rotation Rotation) (err error) {
 	}
 	// Remove any abandoned new CA from the certificate file before overwriting its key. Without that key, the
 	// certificate would be mistaken for the old CA in the issue stage.
-	if err := term.WriteFile(d.CACert(rotation.Role), encodeCerts(rotation.old), 0o644, true /* force */); err != nil {
+	if err := localfile.Replace(d.CACert(rotation.Role), encodeCerts(rotation.old), 0o644); err != nil {
 		return err
 	}
 	// The key is written first, because a CA whose key is lost is useless.
 	if err := next.writeKey(d.nextKeyPath(rotation.Role), true /* force */); err != nil {
 		return err
 	}
-	return term.WriteFile(d.CACert(rotation.Role), encodeCerts(rotation.old, next.Cert), 0o644, true /* force */)
+	return localfile.Replace(d.CACert(rotation.Role), encodeCerts(rotation.old, next.Cert), 0o644)
 }
 
 func encodeCerts(certs ...*x509.Certificate) []byte {

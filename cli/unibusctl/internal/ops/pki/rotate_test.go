@@ -8,8 +8,8 @@ import (
 	"testing"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
-	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 func (f *fixture) advanceRotation(role CA, stage string) {
@@ -94,7 +94,7 @@ func TestRotationStateSurvivesCrashes(t *testing.T) {
 			before = &KeyPair{Cert: current.next}
 			want("")
 			for _, key := range []string{f.dir.oldKeyPath(role), f.dir.nextKeyPath(role)} {
-				if term.Exists(key) {
+				if localfile.Exists(key) {
 					t.Errorf("%s is still there", key)
 				}
 			}
@@ -102,7 +102,7 @@ func TestRotationStateSurvivesCrashes(t *testing.T) {
 			f.write(f.dir.oldKeyPath(role), kept, 0o600)
 			want("")
 			f.advanceRotation(role, StageRetire)
-			if term.Exists(f.dir.oldKeyPath(role)) {
+			if localfile.Exists(f.dir.oldKeyPath(role)) {
 				t.Error("retire, repeated, left the old key")
 			}
 		})

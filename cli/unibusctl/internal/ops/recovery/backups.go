@@ -12,9 +12,9 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/data/backup"
+	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/longwork"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
@@ -273,7 +273,7 @@ func (c *Catalog) noChoiceError(passedOver []Rejection) error {
 // Open opens the backup with this name. If name is a local file, it is used directly. Otherwise Open tries each copy in
 // the catalog until one can be verified.
 func (c *Catalog) Open(ctx context.Context, name string) (Choice, error) {
-	if term.Exists(name) {
+	if localfile.Exists(name) {
 		b, err := readCandidate(name)
 		if err != nil {
 			return Choice{}, err

@@ -15,10 +15,10 @@ import (
 	"filippo.io/age"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
-	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // Keys holds the files at the top of secrets/ or pki/, and those in offsiteDir, by their relative paths.
@@ -170,7 +170,7 @@ func (k Keys) write(dir string) error {
 		if filepath.Ext(name) == ".crt" {
 			mode = 0o644
 		}
-		if err := term.WriteFile(path, data, mode, true /* overwrite */); err != nil {
+		if err := localfile.Replace(path, data, mode); err != nil {
 			return err
 		}
 	}
@@ -204,7 +204,7 @@ func Collect(inventoryPath, secrets string, cas pki.Dir, now time.Time) (*File, 
 	if f.Inventory, err = bus.ReadText(inventoryPath); err != nil {
 		return nil, err
 	}
-	if settings := filepath.Join(filepath.Dir(inventoryPath), SettingsName); term.Exists(settings) {
+	if settings := filepath.Join(filepath.Dir(inventoryPath), SettingsName); localfile.Exists(settings) {
 		f.Settings, err = bus.ReadText(settings)
 	}
 	return f, err

@@ -11,8 +11,8 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
-	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // This file detects whether the recovery file is outdated, although the file itself is encrypted and stored elsewhere.
@@ -46,7 +46,7 @@ func (f *File) Note(secrets string) error {
 	if err != nil {
 		return err
 	}
-	return term.WriteFile(filepath.Join(secrets, noteName), data, 0o600, true /* overwrite */)
+	return localfile.Replace(filepath.Join(secrets, noteName), data, 0o600)
 }
 
 // Outdated returns the items that have changed since the operator's last recovery file was made. [File.Note] recorded

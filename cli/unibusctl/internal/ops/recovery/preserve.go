@@ -11,8 +11,8 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
-	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // replacedDir is the subdirectory of secrets/ and pki/ that keeps the keys which commands have replaced. Nothing reads
@@ -102,7 +102,7 @@ func PreserveFile(path string, now time.Time) (string, error) {
 	copyPath := unusedPath(now, func(suffix string) string { return pki.GenerationPath(path, replacedDir+"-"+suffix) })
 	data, err := bus.ReadFile(path, bus.MaxFileSize)
 	if err == nil {
-		err = term.WriteFile(copyPath, data, 0o600, false /* overwrite */)
+		err = localfile.Create(copyPath, data, 0o600)
 	}
 	if err != nil {
 		return "", bus.E(bus.Conflict, "cannot keep a copy of %s, so it was not replaced: %w", path, err).

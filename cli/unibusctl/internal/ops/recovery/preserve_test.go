@@ -7,13 +7,13 @@ import (
 	"slices"
 	"testing"
 
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/localfile"
 )
 
 func TestPreserveKeepsWhatAChangeDestroys(t *testing.T) {
 	dir := t.TempDir()
 	check(Keys{"a.nk": []byte("first"), "a-old.nk": []byte("retired"), "offsite/b": []byte("stays")}.write(dir))
-	if got := must(Preserve(dir, noon, func() error { return nil })); got.IsChanged || term.Exists(filepath.Join(dir, replacedDir)) {
+	if got := must(Preserve(dir, noon, func() error { return nil })); got.IsChanged || localfile.Exists(filepath.Join(dir, replacedDir)) {
 		t.Errorf("no change has left %+v", got)
 	}
 	failure := errors.New("half done")

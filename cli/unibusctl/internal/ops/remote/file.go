@@ -13,7 +13,7 @@ import (
 	"slices"
 	"strings"
 
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/localfile"
 )
 
 // File is a file that a node should have.
@@ -109,7 +109,7 @@ func (f File) write(etcDir, target string) error {
 	if err := os.MkdirAll(filepath.Dir(target), dirMode); err != nil {
 		return fmt.Errorf("cannot write the configuration: %w", err)
 	}
-	return term.WriteFile(target, f.Data, f.Mode, true /* overwrite */)
+	return localfile.Replace(target, f.Data, f.Mode)
 }
 
 // EtcDir and State are the directories for configuration and data on a node that is

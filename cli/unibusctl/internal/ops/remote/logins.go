@@ -16,6 +16,7 @@ import (
 	"sync"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/cli/unibusctl/internal/wording"
@@ -149,7 +150,7 @@ func (o *operatorLogins) write() error {
 	if err := os.MkdirAll(o.dir, 0o700); err != nil {
 		return err
 	}
-	return term.WriteFile(filepath.Join(o.dir, loginsFile), text, 0o600, true /* overwrite */)
+	return localfile.Replace(filepath.Join(o.dir, loginsFile), text, 0o600)
 }
 
 // read returns the saved logins, by loginKey. A missing file counts as empty, and comments and malformed lines are

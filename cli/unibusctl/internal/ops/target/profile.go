@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/local"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
@@ -93,7 +94,7 @@ func (s Settings) inventoryPath(console *term.Console) string {
 // "".
 func inventoryBeside(opsSeed string) string {
 	path := filepath.Join(filepath.Dir(opsSeed), "..", inventory.FileName)
-	if opsSeed == "" || !term.Exists(path) {
+	if opsSeed == "" || !localfile.Exists(path) {
 		return ""
 	}
 	return path
@@ -106,7 +107,7 @@ func isForeign(p client.Profile, c *Cluster) bool {
 	if c.Parsed == nil || len(p.APIURLs) == 0 {
 		return false
 	}
-	return !term.IsSameFile(inventoryBeside(p.OpsSeed), c.Inventory) && !listsAny(c.Parsed, p.APIURLs)
+	return !localfile.IsSameFile(inventoryBeside(p.OpsSeed), c.Inventory) && !listsAny(c.Parsed, p.APIURLs)
 }
 
 // listsAny reports whether any of the API URLs points to one of inv's nodes, or to its load balancer.

@@ -11,6 +11,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/local"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
@@ -73,7 +74,7 @@ func Resolve(console *term.Console, s Settings, r Request) (*Cluster, error) {
 	case namedLocal != nil:
 		c.Inventory = namedLocal.InventoryFile()
 		c.IsNamed = true
-	case r.Scope == NewDirectory || term.Exists(inventory.FileName):
+	case r.Scope == NewDirectory || localfile.Exists(inventory.FileName):
 		c.Inventory = inventory.FileName
 	default:
 		c.Inventory = cmp.Or(s.inventoryPath(console), inventory.FileName)
@@ -105,7 +106,7 @@ func (c *Cluster) fillDefaults(console *term.Console) {
 	isLocalDirFromEnv := c.LocalDir == console.Getenv("UNIBUS_LOCAL")
 	hasSSHLogin := func(n inventory.Node) bool { return n.SSH != "" }
 	inventoryLocatesNodes := c.Local != nil || (c.Parsed != nil && slices.ContainsFunc(c.Parsed.Nodes, hasSSHLogin))
-	if isLocalDirFromEnv && inventoryLocatesNodes && !term.IsSameFile(dir, c.LocalDir) {
+	if isLocalDirFromEnv && inventoryLocatesNodes && !localfile.IsSameFile(dir, c.LocalDir) {
 		c.LocalDir = ""
 	}
 	if c.Local != nil {
@@ -116,7 +117,7 @@ func (c *Cluster) fillDefaults(console *term.Console) {
 // check returns an error if the command line could mean two different clusters, or if the command can't work on this
 // kind of cluster. localInUse is the local cluster that the settings point to, or nil.
 func (c *Cluster) check(s Settings, localInUse *local.Cluster, scope Scope) error {
-	differsFromLocal := localInUse != nil && !term.IsSameFile(c.Inventory, localInUse.InventoryFile())
+	differsFromLocal := localInUse != nil && !localfile.IsSameFile(c.Inventory, localInUse.InventoryFile())
 	switch {
 	case c.IsProfileForeign && s.IsProfileNamed: // the user chose a profile, and it is for another cluster
 		next := "run the command without the profile, or specify its inventory with --inventory FILE"

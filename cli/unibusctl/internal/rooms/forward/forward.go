@@ -18,6 +18,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/supervisor"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
@@ -110,7 +111,7 @@ func (f *Forwarder) SaveCursor(room bus.RoomID, next uint64, at time.Time) error
 	if err != nil {
 		return err
 	}
-	return term.WriteFile(f.CursorFile, append(raw, '\n'), 0o600, true /* overwrite */)
+	return localfile.Replace(f.CursorFile, append(raw, '\n'), 0o600)
 }
 
 // Deliver runs the command for m, retrying until it succeeds, and then saves the cursor. It gives up on a message that

@@ -7,7 +7,7 @@ import (
 	"io/fs"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/localfile"
 )
 
 // persistentState is the state that a pager saves in a local file, because it cannot get it from the cluster after a
@@ -63,7 +63,7 @@ func (p *pager) saveState() {
 	}
 
 	if err == nil {
-		err = term.WriteFile(p.opts.MemoryFile, raw, 0o600, true /* overwrite */)
+		err = localfile.Replace(p.opts.MemoryFile, raw, 0o600)
 	}
 	if err == nil {
 		p.lastSavedJSON = raw

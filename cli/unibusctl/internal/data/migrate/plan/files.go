@@ -9,8 +9,8 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/access"
+	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
-	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // The files of a plan. None has a secret.
@@ -85,7 +85,7 @@ func (p *Plan) Write(dir string, force bool) (paths []string, err error) {
 		// line is the same in every release.
 		isFromPlan := bytes.HasPrefix(existing, f.Text[:bytes.IndexByte(f.Text, '\n')]) || bytes.HasPrefix(existing, []byte(accountsHeading))
 		switch {
-		case !term.Exists(path) || bytes.Equal(existing, f.Text): // new or unchanged
+		case !localfile.Exists(path) || bytes.Equal(existing, f.Text): // new or unchanged
 		case !isFromPlan: // the old server's configuration is often called nats.conf too
 			return nil, bus.E(bus.Conflict, "nothing was written: %s exists, but was not created by unibusctl migrate plan", path).
 				WithHint("choose a new directory for --out")
@@ -104,7 +104,7 @@ func (p *Plan) Write(dir string, force bool) (paths []string, err error) {
 		return nil, bus.E(bus.Invalid, "%w", err)
 	}
 	for i, f := range files {
-		if err := term.WriteFile(paths[i], f.Text, 0o644, true /* overwrite */); err != nil {
+		if err := localfile.Replace(paths[i], f.Text, 0o644); err != nil {
 			return nil, bus.E(bus.Invalid, "%w", err)
 		}
 	}

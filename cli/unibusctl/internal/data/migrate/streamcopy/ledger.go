@@ -9,7 +9,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/stream"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/internal/jsapi"
 )
 
@@ -103,7 +103,7 @@ func (l *Ledger) update(edit func()) error {
 
 	data, err := json.Marshal(l.records)
 	if err == nil {
-		err = term.WriteFile(l.path, data, 0o600, true /* overwrite */)
+		err = localfile.Replace(l.path, data, 0o600)
 	}
 	if err != nil {
 		return bus.E(bus.Invalid, "cannot save the record of copied streams: %w", err)

@@ -16,7 +16,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/access"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/localfile"
 )
 
 // tokenName is the name of the tokens that this package creates, by which a later run recognizes them.
@@ -213,10 +213,10 @@ func (i *issuer) prepareDir() error {
 		return bus.E(bus.Invalid, "%w", err)
 	}
 	ignore := filepath.Join(i.Dir, ".gitignore")
-	if term.Exists(ignore) {
+	if localfile.Exists(ignore) {
 		return nil
 	}
-	return term.WriteFile(ignore, []byte("*.token\n"), 0o644, false /* overwrite */)
+	return localfile.Create(ignore, []byte("*.token\n"), 0o644)
 }
 
 // create creates the token for l, and writes it to l.File. It finishes even if ctx is canceled, so that no token is
@@ -232,7 +232,7 @@ func (i *issuer) create(ctx context.Context, l *Login) error {
 			WithHint("run the same command again; it keeps the tokens that were already created")
 	}
 
-	writeErr := term.WriteFile(l.File, []byte(created.Token+"\n"), 0o600, false /* overwrite */)
+	writeErr := localfile.Create(l.File, []byte(created.Token+"\n"), 0o600)
 	if writeErr == nil {
 		l.TokenID = created.ID
 		l.ExpiresAt = created.ExpiresAt

@@ -1,4 +1,4 @@
-package term
+package localfile
 
 import (
 	"errors"
@@ -9,25 +9,21 @@ import (
 	"unibus.internal/bus"
 )
 
-// WriteFile writes data to path atomically, so that neither a reader nor a crash can see a partial file. The exception
+// Write writes data to path atomically, so that neither a reader nor a crash can see a partial file. The exception
 // is a file that is itself a mount point. Without force, it never replaces an existing file, even if two processes
 // write at once, because a lost key can't be restored.
-func WriteFile(path string, data []byte, mode fs.FileMode, force bool) error {
+func Write(path string, data []byte, mode fs.FileMode, force bool) error {
 	return writeFileAtomic(path, data, mode, force, func(*PendingFile) {})
 }
 
-// WriteFile writes a command's output file, as the function [WriteFile] does. If path is "-", the data goes to stdout and the
-// command's other output goes to stderr.
-func (c *Console) WriteFile(path string, data []byte, mode fs.FileMode, force bool) error {
-	if path != "-" {
-		return WriteFile(path, data, mode, force)
-	}
+// Create is like [Write], but returns an error if path already exists.
+func Create(path string, data []byte, mode fs.FileMode) error {
+	return Write(path, data, mode, false /* force */)
+}
 
-	w, err := c.Stdout()
-	if err == nil {
-		_, err = w.Write(data)
-	}
-	return err
+// Replace is like [Write], but overwrites any existing file.
+func Replace(path string, data []byte, mode fs.FileMode) error {
+	return Write(path, data, mode, true /* force */)
 }
 
 // ReplaceSecret atomically creates or replaces a secret file that another program reads. An existing file keeps its owner and
@@ -60,7 +56,7 @@ func writeFileAtomic(path string, data []byte, mode fs.FileMode, force bool, pre
 	if _, err := f.Write(data); err != nil {
 		return fmt.Errorf("write %s: %w", path, err)
 	}
-	return CommitFile(f, path, force)
+	return Commit(f, path, force)
 }
 
 // Exists reports whether path exists. It also returns true if the path can't be examined, so that the caller doesn't

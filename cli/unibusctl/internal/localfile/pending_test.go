@@ -1,6 +1,6 @@
 //go:build unix
 
-package term
+package localfile
 
 import (
 	"errors"
@@ -17,7 +17,7 @@ func TestWriteFileReplacesNoPipeOrStream(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, path := range []string{pipe, stdout} {
-		err := WriteFile(path, []byte("secret"), 0o600, true)
+		err := Write(path, []byte("secret"), 0o600, true)
 		if info, _ := os.Lstat(path); err == nil || info.Mode().IsRegular() {
 			t.Errorf("%s is replaced by a file: %v", filepath.Base(path), err)
 		}

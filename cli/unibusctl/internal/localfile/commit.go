@@ -1,4 +1,4 @@
-package term
+package localfile
 
 import (
 	"errors"
@@ -7,9 +7,9 @@ import (
 	"os"
 )
 
-// CommitFile atomically moves a finished temporary file to path. Without force, it never overwrites a file, even one
+// Commit atomically moves a finished temporary file to path. Without force, it never overwrites a file, even one
 // that was created concurrently.
-func CommitFile(f *PendingFile, path string, force bool) error {
+func Commit(f *PendingFile, path string, force bool) error {
 	if !force {
 		// Unlike a rename, creating a hard link fails if path already exists.
 		err := f.Sync()

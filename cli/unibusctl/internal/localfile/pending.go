@@ -1,4 +1,4 @@
-package term
+package localfile
 
 import (
 	"errors"
@@ -8,11 +8,11 @@ import (
 	"strings"
 )
 
-// PendingFile is a temporary file in the directory of its destination. CommitFile moves it into place.
+// PendingFile is a temporary file in the directory of its destination. Commit moves it into place.
 type PendingFile struct{ *os.File }
 
 // NewPendingFile creates a temporary file that will replace path, with exactly the given mode. Always call Cleanup,
-// even after CommitFile.
+// even after Commit.
 func NewPendingFile(path string, mode fs.FileMode) (*PendingFile, error) {
 	if isSpecialFile(path) {
 		return nil, errors.New("the destination is not a regular file, so it won't be overwritten")

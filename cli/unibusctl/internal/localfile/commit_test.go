@@ -1,4 +1,4 @@
-package term
+package localfile
 
 import (
 	"os"
@@ -20,7 +20,7 @@ func TestCommitFileDoesNotOverwrite(t *testing.T) {
 		if _, err := f.WriteString(text); err != nil {
 			t.Fatal(err)
 		}
-		placed := CommitFile(f, path, force)
+		placed := Commit(f, path, force)
 		now, err := os.ReadFile(path)
 		if err != nil {
 			t.Fatal(err)
