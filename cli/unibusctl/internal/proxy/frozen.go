@@ -5,6 +5,8 @@ import (
 	"context"
 	"net"
 	"time"
+
+	"unibus.internal/bus/stream"
 )
 
 const (
@@ -67,7 +69,7 @@ func (p *nodePicker) acceptsNewConnection(ctx context.Context, node *nodeConn) b
 				cancel()
 			}
 		}()
-		sleep(ctx, greetingInterval)
+		_ = stream.Pause(ctx, greetingInterval)
 	}
 	return p.wasHeardRecently(name)
 }

@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"golang.org/x/sync/singleflight"
+
+	"unibus.internal/bus/stream"
 )
 
 const (
@@ -32,7 +34,7 @@ func (g *loginGate) waitUntilOpen(ctx context.Context, tryLogin func() error) bo
 	// Some logins run in the background, without their clients waiting for the result. Wait while there are too many of
 	// those, or while one is being retried.
 	for g.retryingLogins.Load() > 0 || g.unawaitedLogins.Load() >= maxUnawaitedLogins {
-		if !sleep(ctx, gateInterval) {
+		if stream.Pause(ctx, gateInterval) != nil {
 			return false
 		}
 	}
@@ -43,16 +45,6 @@ func (g *loginGate) waitUntilOpen(ctx context.Context, tryLogin func() error) bo
 	select {
 	case result := <-g.trialLogin.DoChan("", func() (any, error) { return nil, tryLogin() }):
 		return result.Err == nil
-	case <-ctx.Done():
-		return false
-	}
-}
-
-// sleep waits for d. It returns false if ctx is canceled first.
-func sleep(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-time.After(d):
-		return true
 	case <-ctx.Done():
 		return false
 	}

@@ -10,6 +10,7 @@ import (
 	"slices"
 	"time"
 
+	"unibus.internal/bus/stream"
 	"unibus.internal/internal/natswire"
 )
 
@@ -95,7 +96,7 @@ func (s *session) retryLogin(ctx context.Context) *nodeConn {
 	s.proxy.gate.retryingLogins.Add(1)
 	defer s.proxy.gate.retryingLogins.Add(-1)
 
-	for sleep(ctx, retryInterval) {
+	for stream.Pause(ctx, retryInterval) == nil {
 		if node, err := s.proxy.logIn(ctx, s.options); !errors.Is(err, errLoginClosed) {
 			return node
 		}

@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"unibus.internal/bus/stream"
 	"unibus.internal/bus/sys"
 )
 
@@ -52,7 +53,9 @@ func TestProxyLeavesOnlyAFrozenNode(t *testing.T) {
 		program.want("INFO")
 	})
 	runScene(t, "slow program", func(s *scene) {
-		program := s.connectWith(func(_ *peer, line string) bool { return line == "slow" && sleep(s.t.Context(), 15*time.Second) }, "SUB a 1")
+		program := s.connectWith(func(_ *peer, line string) bool {
+			return line == "slow" && stream.Pause(s.t.Context(), 15*time.Second) == nil
+		}, "SUB a 1")
 		s.set(faults{withoutGreeting: "n1"})
 		s.lastLink().send(message("MSG a 1", "slow"))
 		s.lastLink().send(message("MSG a 1", "x"))

@@ -11,6 +11,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
+	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -101,7 +102,7 @@ func (l *Lease) Run(
 		if !leaseLost { // the cluster is unavailable, perhaps because a node died together with the previous worker
 			l.Infof("WARNING: %v; trying again", err)
 		}
-		if err := sleep(ctx, pollInterval); err != nil {
+		if err := stream.Pause(ctx, pollInterval); err != nil {
 			return err
 		}
 	}
@@ -110,15 +111,6 @@ func (l *Lease) Run(
 // readState fetches the stored state of the forwarder.
 func (l *Lease) readState(ctx context.Context) (bus.ForwardInfo, time.Time, error) {
 	return l.API.Forwarder(ctx, l.Room, l.Name)
-}
-
-func sleep(ctx context.Context, d time.Duration) error {
-	select {
-	case <-ctx.Done():
-		return ctx.Err()
-	case <-time.After(d):
-		return nil
-	}
 }
 
 // ServerTime returns the current time of the cluster, even if the local clock is wrong.
@@ -168,7 +160,7 @@ func (l *Lease) acquire(ctx context.Context, firstCursor func(context.Context) (
 			return err
 		}
 
-		if err := sleep(ctx, pollInterval); err != nil {
+		if err := stream.Pause(ctx, pollInterval); err != nil {
 			return err
 		}
 	}
@@ -331,7 +323,7 @@ func (l *Lease) renewLoop(ctx context.Context) {
 		}
 
 		l.renew(ctx)
-		if sleep(ctx, minWriteInterval) != nil {
+		if stream.Pause(ctx, minWriteInterval) != nil {
 			return
 		}
 	}

@@ -8,6 +8,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
+	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -149,7 +150,7 @@ func (s *Session) senderName(ctx context.Context, key bus.UserKey, findName func
 
 	name, err := findName(ctx, key)
 	for delay := 250 * time.Millisecond; bus.CodeOf(err) == bus.Unavailable && ctx.Err() == nil; delay = min(2*delay, 4*time.Second) {
-		pause(ctx, delay)
+		_ = stream.Pause(ctx, delay)
 		name, err = findName(ctx, key)
 	}
 

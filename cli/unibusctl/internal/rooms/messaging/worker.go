@@ -15,6 +15,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
+	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/rooms/forward"
 	"unibus.internal/cli/unibusctl/internal/supervisor"
 )
@@ -228,7 +229,7 @@ func (w *worker) runJob(ctx, jobCtx context.Context, job *client.Job) error {
 		if code == exitTerminated {
 			// systemd signals a service's processes in no fixed order, so this worker's own SIGTERM may be about to
 			// arrive.
-			pause(ctx, signalDelay)
+			_ = stream.Pause(ctx, signalDelay)
 		}
 
 		// The job isn't to blame if the command couldn't start, or was perhaps interrupted by the signal that stops the
@@ -247,7 +248,7 @@ func (w *worker) runJob(ctx, jobCtx context.Context, job *client.Job) error {
 
 		w.Infof("WARNING: job %d is in its last delivery attempt, so this worker retries it instead of returning it to the queue: %v", job.Seq, failure)
 		if failedToStart {
-			pause(ctx, startFailureDelay)
+			_ = stream.Pause(ctx, startFailureDelay)
 		}
 	}
 }
@@ -265,13 +266,6 @@ func (w *worker) environment(job *client.Job) []string {
 		"UNIBUS_DELIVERIES=" + strconv.Itoa(job.Deliveries),
 		"UNIBUS_DEAD_TOPIC=" + deadLetterHeader.Get(bus.DeadLetterTopicHeader),
 		"UNIBUS_DEAD_REASON=" + deadLetterHeader.Get(bus.DeadLetterReasonHeader),
-	}
-}
-
-func pause(ctx context.Context, d time.Duration) {
-	select {
-	case <-ctx.Done():
-	case <-time.After(d):
 	}
 }
 

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/rooms/alerts"
 	"unibus.internal/cli/unibusctl/internal/rooms/ntfy"
 )
@@ -143,7 +144,7 @@ func (p *pager) listen(ctx context.Context, people []bus.Handle) {
 		} else if time.Since(start) >= time.Minute { // the connection lasted, so its end is no reason to back off
 			wait = time.Second
 		}
-		if !sleep(ctx, wait) {
+		if stream.Pause(ctx, wait) != nil {
 			return
 		}
 	}

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/rooms/ntfy"
 )
 
@@ -201,7 +202,7 @@ func (p *pager) watchCluster(ctx context.Context) {
 		}
 		p.saveState()
 
-		if !sleep(ctx, wait) {
+		if stream.Pause(ctx, wait) != nil {
 			return
 		}
 	}
@@ -347,7 +348,7 @@ func (p *pager) announceRosterNotes(ctx context.Context) {
 // watchLogin periodically checks that ntfy would accept pages and button presses, and records the result in the pager's
 // status, until ctx is canceled.
 func (p *pager) watchLogin(ctx context.Context) {
-	for checkedAt := (time.Time{}); sleep(ctx, time.Second/4); {
+	for checkedAt := (time.Time{}); stream.Pause(ctx, time.Second/4) == nil; {
 		interval := loginInterval
 		if p.status.get(checkLogin) != nil || p.status.get(checkSending) != nil {
 			interval = failedLoginInterval
@@ -383,7 +384,7 @@ func (p *pager) watchLogin(ctx context.Context) {
 func (p *pager) pingMonitor(ctx context.Context) {
 	var pingedAt time.Time
 	var lastFailure string
-	for sleep(ctx, time.Second) {
+	for stream.Pause(ctx, time.Second) == nil {
 		// With ntfy, wait until the login has been checked and the subscription to button presses has worked.
 		isNtfyVerified := p.opts.Ntfy == nil || (p.hasCheckedLogin.Load() && p.hasListened.Load())
 		if time.Since(pingedAt) < pingInterval || !isNtfyVerified || !p.status.isWorking() {

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/rooms/ntfy"
 )
 
@@ -127,7 +128,7 @@ func (p *pager) sendLastNotice(ctx context.Context, cause error) {
 	}
 
 	// A standby waits, so that the active process sends the notice first.
-	if !p.hasHeldLease.Load() && !sleep(ctx, requestTimeout) {
+	if !p.hasHeldLease.Load() && stream.Pause(ctx, requestTimeout) != nil {
 		return
 	}
 

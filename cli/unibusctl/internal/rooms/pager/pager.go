@@ -149,16 +149,6 @@ func newPager(c *term.Console, api *client.Client, o Options) *pager {
 // now returns the time of the cluster, even if the local clock is wrong.
 func (p *pager) now() time.Time { return p.Now().Round(0).Add(time.Duration(p.clockOffset.Load())) }
 
-// sleep waits for d, and returns false if ctx is canceled first.
-func sleep(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-ctx.Done():
-		return false
-	case <-time.After(d):
-		return true
-	}
-}
-
 // wake does a non-blocking send on c, which must have a buffer of one.
 func wake(c chan<- struct{}) {
 	select {

@@ -10,6 +10,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
+	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/rooms/alerts"
 )
 
@@ -250,7 +251,7 @@ func (p *pager) pollRequests(ctx context.Context, out chan<- []bus.AccessRequest
 			case <-ctx.Done():
 			}
 		}
-		if !sleep(ctx, requestsInterval) {
+		if stream.Pause(ctx, requestsInterval) != nil {
 			return
 		}
 	}
