@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"unibus.internal/bus/lease"
+	"unibus.internal/internal/atomicfile"
 )
 
 // This file checkpoints the position of the users stream on the node's disk, outside JetStream. A node
@@ -86,23 +87,5 @@ func writeCheckpoint(file string, state lease.PersistedState) error {
 		return err
 	}
 
-	tmp, err := os.OpenFile(file+".new", os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
-	if err != nil {
-		return err
-	}
-	_, err = tmp.Write(data)
-	if err := errors.Join(err, tmp.Sync(), tmp.Close()); err != nil {
-		return err
-	}
-
-	if err := os.Rename(tmp.Name(), file); err != nil {
-		return err
-	}
-
-	// Sync the directory, so that the rename is durable too.
-	dir, err := os.Open(filepath.Dir(file))
-	if err != nil {
-		return err
-	}
-	return errors.Join(dir.Sync(), dir.Close())
+	return atomicfile.Write(file, data, 0o600, atomicfile.SyncFileAndDir)
 }

@@ -7,6 +7,8 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+
+	"unibus.internal/internal/atomicfile"
 )
 
 const fileName = "last-lease.json"
@@ -59,9 +61,5 @@ func (f historyFile) save(h history) error {
 		return err
 	}
 
-	path := filepath.Join(f.dir, fileName)
-	if err := os.WriteFile(path+".new", data, 0o600); err != nil {
-		return err
-	}
-	return os.Rename(path+".new", path)
+	return atomicfile.Write(filepath.Join(f.dir, fileName), data, 0o600, atomicfile.SyncNothing)
 }

@@ -10,6 +10,8 @@ import (
 	"path/filepath"
 	"sync/atomic"
 	"time"
+
+	"unibus.internal/internal/atomicfile"
 )
 
 const (
@@ -102,12 +104,6 @@ func writeRequest(dir string, rate, serial int) error {
 		return os.RemoveAll(path)
 	}
 
-	tempPath := path + ".new"
-	if err := os.WriteFile(tempPath, fmt.Appendln(nil, rate, serial), 0o600); err != nil {
-		return err
-	}
-	if err := os.Chmod(tempPath, 0o644); err != nil { // unibus-pace.service runs as another user
-		return err
-	}
-	return os.Rename(tempPath, path)
+	// unibus-pace.service runs as another user, so the file must be readable by all.
+	return atomicfile.Write(path, fmt.Appendln(nil, rate, serial), 0o644, atomicfile.SyncNothing)
 }

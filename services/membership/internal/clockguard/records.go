@@ -7,6 +7,8 @@ import (
 	"os"
 	"path/filepath"
 	"time"
+
+	"unibus.internal/internal/atomicfile"
 )
 
 // The files in Guard.Dir. The manual tells operators to create the first and to delete the second.
@@ -72,13 +74,12 @@ func (g Guard) write(name string, s Skew) error {
 		return err
 	}
 
-	path := filepath.Join(g.Dir, name)
-	tmpPath := path + ".tmp"
-	// Chmod is needed because the systemd unit's umask would hide the file from the membership service.
-	if err := errors.Join(os.MkdirAll(g.Dir, 0o700), os.WriteFile(tmpPath, data, 0o600), os.Chmod(tmpPath, 0o644)); err != nil {
+	if err := os.MkdirAll(g.Dir, 0o700); err != nil {
 		return err
 	}
-	return os.Rename(tmpPath, path)
+
+	// The membership service must be able to read the file.
+	return atomicfile.Write(filepath.Join(g.Dir, name), data, 0o644, atomicfile.SyncNothing)
 }
 
 func (g Guard) remove(name string) error {

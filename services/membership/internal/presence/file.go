@@ -6,6 +6,8 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+
+	"unibus.internal/internal/atomicfile"
 )
 
 // fileName is the name of the ledger's file in the state directory.
@@ -39,9 +41,5 @@ func (l *ledger) save(dir string) error {
 		return err
 	}
 
-	file := filepath.Join(dir, fileName)
-	if err := os.WriteFile(file+".new", data, 0o600); err != nil {
-		return err
-	}
-	return os.Rename(file+".new", file)
+	return atomicfile.Write(filepath.Join(dir, fileName), data, 0o600, atomicfile.SyncNothing)
 }

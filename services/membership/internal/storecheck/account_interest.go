@@ -5,6 +5,8 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
+
+	"unibus.internal/internal/atomicfile"
 )
 
 // interestRetention is the retention of a stream that keeps a message only while a consumer wants it.
@@ -38,10 +40,10 @@ func (c *replicaCheck) restoreInterestSettings() error {
 		}
 
 		// Write meta.inf last, so that the next check finishes an interrupted copy.
-		if err := writeFile(filepath.Join(r.streamDir, "meta.sum"), checksum, 0o600, true /* sync */); err != nil {
+		if err := atomicfile.Write(filepath.Join(r.streamDir, "meta.sum"), checksum, 0o600, atomicfile.SyncFile); err != nil {
 			return err
 		}
-		return errors.Join(writeFile(filepath.Join(r.streamDir, "meta.inf"), settings, 0o600, true /* sync */), syncDir(r.streamDir))
+		return errors.Join(atomicfile.Write(filepath.Join(r.streamDir, "meta.inf"), settings, 0o600, atomicfile.SyncFile), atomicfile.SyncDir(r.streamDir))
 	}
 	return nil
 }

@@ -7,6 +7,8 @@ import (
 	"io/fs"
 	"os"
 	"time"
+
+	"unibus.internal/internal/atomicfile"
 )
 
 // Check looks for corruption while the server is stopped, quarantines corrupt replicas, and carries out the [Orders].
@@ -42,7 +44,7 @@ func (s *Store) Check(ctx context.Context, rereadTime time.Duration) (changed []
 		return changed, ignoreMissing(os.Remove(s.failurePath()))
 	}
 	if s.mkdir(s.stateDir) == nil {
-		_ = writeFile(s.failurePath(), []byte(firstLine(err)), 0o600, false /* sync */) // the caller logs it too
+		_ = atomicfile.Write(s.failurePath(), []byte(firstLine(err)), 0o600, atomicfile.SyncNothing) // the caller logs it too
 	}
 	return changed, err
 }

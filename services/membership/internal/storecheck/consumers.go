@@ -6,6 +6,8 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+
+	"unibus.internal/internal/atomicfile"
 )
 
 // This file checks a stream's consumers before the server starts. A running server keeps their state in memory, and
@@ -147,7 +149,7 @@ func (c *consumerCheck) resetState(history consumerHistory) error {
 		c.addDamage(PartConsumer, path, "its state has reached message %d, and its Raft log only %d",
 			max(state.delivered.stream, state.ackFloor.stream), loggedSeq)
 	}
-	return writeFile(path, baseData, 0o600, true /* sync */)
+	return atomicfile.Write(path, baseData, 0o600, atomicfile.SyncFile)
 }
 
 // baseState returns the encoded consumer state at the point where the Raft log begins, or nil if that can't be

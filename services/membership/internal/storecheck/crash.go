@@ -3,6 +3,8 @@ package storecheck
 import (
 	"os"
 	"path/filepath"
+
+	"unibus.internal/internal/atomicfile"
 )
 
 // This file repairs what a power cut leaves in otherwise healthy files, where the server couldn't start from them. All
@@ -96,8 +98,8 @@ func (in *inspection) appendBlock(encode func(key string) []byte) error {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return err
 	}
-	if err := writeFile(filepath.Join(dir, newBlock.name()), encode(blockKey(in.Stream, newBlock.Index)), 0o600, true /* sync */); err != nil {
+	if err := atomicfile.Write(filepath.Join(dir, newBlock.name()), encode(blockKey(in.Stream, newBlock.Index)), 0o600, atomicfile.SyncFile); err != nil {
 		return err
 	}
-	return syncDir(dir)
+	return atomicfile.SyncDir(dir)
 }

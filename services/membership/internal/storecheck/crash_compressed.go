@@ -6,6 +6,8 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+
+	"unibus.internal/internal/atomicfile"
 )
 
 // This file keeps a starting nats-server 2.15.3 from destroying a block of a compressed stream, which it would do on
@@ -106,8 +108,8 @@ func (in *inspection) decompressBlock(b block) error {
 		return err
 	}
 
-	if err := writeFile(path, records, 0o600, true /* sync */); err != nil {
+	if err := atomicfile.Write(path, records, 0o600, atomicfile.SyncFile); err != nil {
 		return err
 	}
-	return syncDir(filepath.Dir(path))
+	return atomicfile.SyncDir(filepath.Dir(path))
 }

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"unibus.internal/bus/stream"
+	"unibus.internal/internal/atomicfile"
 )
 
 // This file handles `unibusctl cluster refill`, which wipes a node's store. It copies the settings of interest streams
@@ -103,9 +104,9 @@ func (s *Store) copySettings(from, to, hashKey string) error {
 
 	return errors.Join(
 		s.mkdir(to),
-		writeFile(filepath.Join(to, "meta.sum"), checksum, 0o600, true /* sync */),
-		writeFile(filepath.Join(to, "meta.inf"), settings, 0o600, true /* sync */),
-		syncDir(to),
+		atomicfile.Write(filepath.Join(to, "meta.sum"), checksum, 0o600, atomicfile.SyncFile),
+		atomicfile.Write(filepath.Join(to, "meta.inf"), settings, 0o600, atomicfile.SyncFile),
+		atomicfile.SyncDir(to),
 	)
 }
 

@@ -6,6 +6,8 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+
+	"unibus.internal/internal/atomicfile"
 )
 
 // moveDurably renames a file or directory and syncs both parent directories. It does nothing if from doesn't exist.
@@ -16,15 +18,7 @@ func moveDurably(from, to string) error {
 	if err := os.Rename(from, to); err != nil {
 		return err
 	}
-	return errors.Join(syncDir(filepath.Dir(to)), syncDir(filepath.Dir(from)))
-}
-
-func syncDir(dir string) error {
-	f, err := os.Open(dir)
-	if err != nil {
-		return err
-	}
-	return errors.Join(f.Sync(), f.Close())
+	return errors.Join(atomicfile.SyncDir(filepath.Dir(to)), atomicfile.SyncDir(filepath.Dir(from)))
 }
 
 // mkdir durably creates a directory inside the store, along with any missing parents. It never creates the store's own
@@ -39,7 +33,7 @@ func (s *Store) mkdir(dir string) error {
 	if err := os.Mkdir(dir, 0o700); err != nil {
 		return err
 	}
-	return syncDir(filepath.Dir(dir))
+	return atomicfile.SyncDir(filepath.Dir(dir))
 }
 
 func readJSON(path string, into any) error {
@@ -50,33 +44,10 @@ func readJSON(path string, into any) error {
 	return json.Unmarshal(data, into)
 }
 
-func writeJSON(path string, v any, mode fs.FileMode, sync bool) error {
+func writeJSON(path string, v any, mode fs.FileMode, sync atomicfile.Sync) error {
 	data, err := json.Marshal(v)
 	if err != nil {
 		return err
 	}
-	return writeFile(path, data, mode, sync)
-}
-
-// writeFile atomically replaces the file at path, by way of a temporary file. If sync is set, a power cut leaves either
-// the old or the new content.
-func writeFile(path string, data []byte, mode fs.FileMode, sync bool) error {
-	f, err := os.OpenFile(path+".tmp", os.O_WRONLY|os.O_CREATE|os.O_TRUNC, mode)
-	if err != nil {
-		return err
-	}
-
-	_, err = f.Write(data)
-	if err == nil && mode != 0o600 {
-		err = f.Chmod(mode) // override the umask
-	}
-	if err == nil && sync {
-		err = f.Sync()
-	}
-	if err := errors.Join(err, f.Close()); err != nil {
-		_ = os.Remove(f.Name())
-		return err
-	}
-
-	return os.Rename(f.Name(), path)
+	return atomicfile.Write(path, data, mode, sync)
 }

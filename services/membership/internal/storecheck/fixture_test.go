@@ -8,6 +8,8 @@ import (
 	"path/filepath"
 	"testing"
 	"time"
+
+	"unibus.internal/internal/atomicfile"
 )
 
 // These tests write the files of a server by hand. The tests on live clusters and test/upstream prove that a real
@@ -64,7 +66,7 @@ func (f *fixture) must(err error) {
 // write replaces a file by a new one, as the server does.
 func (f *fixture) write(path string, data []byte) {
 	f.must(os.MkdirAll(filepath.Dir(path), 0o700))
-	f.must(writeFile(path, data, 0o600, false))
+	f.must(atomicfile.Write(path, data, 0o600, atomicfile.SyncNothing))
 }
 
 // edit changes a file in place, and leaves its time as it was.

@@ -6,6 +6,8 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+
+	"unibus.internal/internal/atomicfile"
 )
 
 // This file stores the ledgers.
@@ -39,11 +41,11 @@ func ledgerChecksum(data []byte) uint64 {
 	return h.Sum64()
 }
 
-func (s *Store) saveLedger(r *replica) error { return s.writeLedger(r, true /* sync */) }
+func (s *Store) saveLedger(r *replica) error { return s.writeLedger(r, atomicfile.SyncFile) }
 
-// writeLedger saves r's ledger (its last verified state) with a checksum. Without sync, a power cut may leave the
-// previous ledger, or none.
-func (s *Store) writeLedger(r *replica, sync bool) error {
+// writeLedger saves r's ledger (its last verified state) with a checksum. With SyncNothing, a power cut may leave
+// the previous ledger, or none.
+func (s *Store) writeLedger(r *replica, sync atomicfile.Sync) error {
 	data, err := json.Marshal(r.ledger)
 	if err != nil {
 		return err

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"unibus.internal/internal/atomicfile"
 	"unibus.internal/services/membership/internal/storedisk"
 )
 
@@ -132,13 +133,13 @@ func (s *Store) saveNotice(notice DamageNotice) error {
 	if err := s.mkdir(s.noticeDir(notice.Stream)); err != nil {
 		return err
 	}
-	if err := writeJSON(filepath.Join(s.noticeDir(notice.Stream), "notice.json"), notice, 0o600, true /* sync */); err != nil {
+	if err := writeJSON(filepath.Join(s.noticeDir(notice.Stream), "notice.json"), notice, 0o600, atomicfile.SyncFile); err != nil {
 		return err
 	}
 
 	// Touch the directory of all notices, which wakes up Watch.
 	now := s.now()
-	return errors.Join(syncDir(s.noticeDir(notice.Stream)), os.Chtimes(s.noticeDir(""), now, now))
+	return errors.Join(atomicfile.SyncDir(s.noticeDir(notice.Stream)), os.Chtimes(s.noticeDir(""), now, now))
 }
 
 // severity ranks the parts of a replica, the least serious first. The check repairs the first two immediately, and the

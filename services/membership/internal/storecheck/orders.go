@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"unibus.internal/bus/stream"
+	"unibus.internal/internal/atomicfile"
 )
 
 // The check sees only its own node's files, and has no network access. The membership service hears from all nodes, but
@@ -81,7 +82,7 @@ func ReadOrders(path string) (orders Orders) {
 
 // WriteOrders replaces the orders in a file, which it makes readable for the user that runs the server.
 func WriteOrders(path string, orders Orders) error {
-	return writeJSON(path, orders, 0o644, false /* sync */)
+	return writeJSON(path, orders, 0o644, atomicfile.SyncNothing)
 }
 
 // orderFor returns the stream's order if it was given for this version of its damage notice, and otherwise the zero

@@ -6,6 +6,8 @@ import (
 	"os"
 	"path/filepath"
 	"time"
+
+	"unibus.internal/internal/atomicfile"
 )
 
 // This file carries out the orders with which the nodes recover a stream that has fewer than two intact replicas.
@@ -121,7 +123,7 @@ func (c *replicaCheck) backUpOriginal(path, name string) ([]byte, error) {
 	if err := c.mkdir(dir); err != nil || exists(filepath.Join(dir, name)) {
 		return data, err
 	}
-	return data, errors.Join(writeFile(filepath.Join(dir, name), data, 0o600, true /* sync */), syncDir(dir))
+	return data, errors.Join(atomicfile.Write(filepath.Join(dir, name), data, 0o600, atomicfile.SyncFile), atomicfile.SyncDir(dir))
 }
 
 // salvageBlock backs up a message block and, if it has invalid records, rewrites it without them.
@@ -135,7 +137,7 @@ func (c *replicaCheck) salvageBlock(b block) error {
 	if b.Compressed {
 		data = readBlockRecords(path, b)
 	}
-	return writeFile(path, salvageRecords(data, blockKey(c.replica.Stream, b.Index)).data, 0o600, true /* sync */)
+	return atomicfile.Write(path, salvageRecords(data, blockKey(c.replica.Stream, b.Index)).data, 0o600, atomicfile.SyncFile)
 }
 
 // useIncompleteAsSource makes this replica the source for recovering the stream, although it is missing the last
@@ -212,7 +214,7 @@ func (s *Store) preserve(r *replica, notice DamageNotice) (DamageNotice, error) 
 			return notice, err
 		}
 	}
-	return notice, syncDir(backupDir)
+	return notice, atomicfile.SyncDir(backupDir)
 }
 
 // upgradeOldNotice fills in the fields that a damage notice from an earlier release lacks, and returns any other notice

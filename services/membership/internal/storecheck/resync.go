@@ -6,6 +6,8 @@ import (
 	"io/fs"
 	"path/filepath"
 	"time"
+
+	"unibus.internal/internal/atomicfile"
 )
 
 // This file records that the server started with an empty store (an "empty start"), and what has been done about
@@ -78,7 +80,7 @@ func (s *Store) saveResyncState(state *ResyncState) error {
 		if err := s.mkdir(s.stateDir); err != nil {
 			return err
 		}
-		return errors.Join(writeJSON(resyncStatePath(s.root), state, 0o600, true /* sync */), syncDir(s.stateDir))
+		return errors.Join(writeJSON(resyncStatePath(s.root), state, 0o600, atomicfile.SyncFile), atomicfile.SyncDir(s.stateDir))
 	}
 
 	// When nats-server starts or reloads, it removes every empty directory in the store. That can happen just after

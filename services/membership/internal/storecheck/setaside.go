@@ -8,6 +8,8 @@ import (
 	"path/filepath"
 	"slices"
 	"time"
+
+	"unibus.internal/internal/atomicfile"
 )
 
 // These subdirectories of a notice's directory hold the files that were set aside.
@@ -158,10 +160,10 @@ func (r *replica) hold() error {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return err
 	}
-	if err := writeFile(r.holdFile(), []byte("held by unibus\n"), 0o600, true /* sync */); err != nil {
+	if err := atomicfile.Write(r.holdFile(), []byte("held by unibus\n"), 0o600, atomicfile.SyncFile); err != nil {
 		return err
 	}
-	return errors.Join(syncDir(dir), syncDir(r.raftDir))
+	return errors.Join(atomicfile.SyncDir(dir), atomicfile.SyncDir(r.raftDir))
 }
 
 // releaseHold undoes hold, so that the server runs the replica again.
@@ -205,7 +207,7 @@ func (r *replica) repairMetadataFile(finding damage) error {
 		if err := os.MkdirAll(r.raftDir, 0o700); err != nil {
 			return err
 		}
-		return writeFile(finding.file, littleEndian.AppendUint64(nil, r.Term+1), 0o600, true /* sync */)
+		return atomicfile.Write(finding.file, littleEndian.AppendUint64(nil, r.Term+1), 0o600, atomicfile.SyncFile)
 	}
 	return nil
 }

@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"unibus.internal/bus/stream"
+	"unibus.internal/internal/atomicfile"
 )
 
 // stateDirName is the directory inside the store where this package keeps its state.
@@ -212,7 +213,11 @@ func (s *Store) commitInspection(result *inspection) error {
 		return nil
 	}
 
-	err := s.writeLedger(result.replica, needsSync)
+	sync := atomicfile.SyncNothing
+	if needsSync {
+		sync = atomicfile.SyncFile
+	}
+	err := s.writeLedger(result.replica, sync)
 	if err == nil {
 		result.unsaved = false
 		result.savedAt = result.now

@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"regexp"
 
+	"unibus.internal/internal/atomicfile"
 	"unibus.internal/internal/natsversion"
 )
 
@@ -43,7 +44,7 @@ func (s *Store) persistValue(name, value string) string {
 	}
 
 	if s.mkdir(s.stateDir) == nil {
-		_ = writeFile(path, []byte(value), 0o600, true /* sync */) // on error, the next check tries again
+		_ = atomicfile.Write(path, []byte(value), 0o600, atomicfile.SyncFile) // on error, the next check tries again
 	}
 	return value
 }

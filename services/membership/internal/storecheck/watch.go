@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"unibus.internal/bus/stream"
+	"unibus.internal/internal/atomicfile"
 )
 
 const (
@@ -108,7 +109,7 @@ func (s *Store) Watch(ctx context.Context, stop func() bool) {
 		if report.Problem != "" && (lastWritten == nil || lastWritten.Problem != report.Problem) {
 			s.log.Error("some files of the store are not checked", "why", report.Problem)
 		}
-		if err := writeJSON(s.reportPath, report, 0o644, false /* sync */); err != nil {
+		if err := writeJSON(s.reportPath, report, 0o644, atomicfile.SyncNothing); err != nil {
 			s.log.Error("the report cannot be written", "err", err)
 			return
 		}

@@ -7,6 +7,8 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+
+	"unibus.internal/internal/atomicfile"
 )
 
 // DefaultDir is where the systemd units keep the Records. Unlike anything in /var, it can't be missing while the node
@@ -129,30 +131,15 @@ func (r Records) write(path string, v any) error {
 		return err
 	}
 
-	f, err := r.create(path + ".tmp")
-	if err != nil {
+	if err := r.createDir(); err != nil {
 		return err
 	}
-	_, err = f.Write(append(data, '\n'))
-	if err := errors.Join(err, f.Sync(), f.Close()); err != nil {
-		return errors.Join(err, os.Remove(f.Name()))
-	}
-
-	if err := os.Rename(f.Name(), path); err != nil {
-		return err
-	}
-
-	// Sync the directory, so that the rename survives a power cut.
-	dir, err := os.Open(string(r))
-	if err != nil {
-		return err
-	}
-	return errors.Join(dir.Sync(), dir.Close())
+	return atomicfile.Write(path, append(data, '\n'), 0o644, atomicfile.SyncFileAndDir)
 }
 
 // create creates an empty file in the Records directory that the membership service can read, regardless of the umask.
 func (r Records) create(path string) (*os.File, error) {
-	if err := os.Mkdir(string(r), 0o700); err != nil && !errors.Is(err, fs.ErrExist) { // on a node, tmpfiles.d has already created it
+	if err := r.createDir(); err != nil {
 		return nil, err
 	}
 
@@ -164,4 +151,12 @@ func (r Records) create(path string) (*os.File, error) {
 		return nil, errors.Join(err, f.Close())
 	}
 	return f, nil
+}
+
+// createDir creates the Records directory if it is missing. On a node, tmpfiles.d has already created it.
+func (r Records) createDir() error {
+	if err := os.Mkdir(string(r), 0o700); err != nil && !errors.Is(err, fs.ErrExist) {
+		return err
+	}
+	return nil
 }
