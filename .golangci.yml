@@ -13,10 +13,12 @@ linters:
     - errorlint
     - forbidigo
     - govet
+    - ineffassign
     - misspell
     - nolintlint
     - sloglint
     - staticcheck
+    - unused
   settings:
     misspell:
       ignore-rules:

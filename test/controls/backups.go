@@ -180,6 +180,6 @@ var backupControls = []Control{
 	{
 		"special-files", "root replaces /dev/null by a file with a secret",
 		[]Edit{{"cli/unibusctl/internal/localfile/pending.go", "if isSpecialFile(path) {", "if false {"}},
-		[]Test{{Dir: "cli/unibusctl/internal/term", Name: "TestWriteFileReplacesNoPipeOrStream"}},
+		[]Test{{Dir: "cli/unibusctl/internal/localfile", Name: "TestWriteFileReplacesNoPipeOrStream"}},
 	},
 }
