@@ -59,7 +59,7 @@ var damageControls = []Control{
 	},
 	{
 		"consumer-state", "one flipped bit in the state of a queue skips its jobs",
-		[]Edit{{storeCheck + "/consumers.go", "return atomicfile.Write(path, baseData, 0o600, atomicfile.SyncFile)", "return nil"}},
+		[]Edit{{storeCheck + "/consumers.go", "return atomicfile.Write(path, baseData, 0o600, atomicfile.SyncFile)", "_ = atomicfile.Write\nreturn nil"}},
 		[]Test{{Dir: storeCheck, Name: "TestStateOfAConsumerComesFromItsLog"}},
 	},
 }
