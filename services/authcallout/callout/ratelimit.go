@@ -68,11 +68,11 @@ type appConnCount struct {
 }
 
 // recentPeak returns the most connections that were open at once within peakRetention, or else the current number.
-func (r appConnCount) recentPeak(now time.Time) int {
-	if now.Sub(r.peakAt) > peakRetention {
-		return r.open
+func (c appConnCount) recentPeak(now time.Time) int {
+	if now.Sub(c.peakAt) > peakRetention {
+		return c.open
 	}
-	return r.peak
+	return c.peak
 }
 
 // updateConnCount records that a connection with this rate limit key has opened (delta is +1) or closed (-1), and

@@ -43,8 +43,8 @@ func (m *largeMap[K, V]) UnmarshalYAML(decode func(any) error) error {
 // nodeCapture receives the node that is being decoded.
 type nodeCapture struct{ node *yaml.Node }
 
-func (f *nodeCapture) UnmarshalYAML(n *yaml.Node) error {
-	f.node = n
+func (c *nodeCapture) UnmarshalYAML(n *yaml.Node) error {
+	c.node = n
 	return nil
 }
 
