@@ -55,27 +55,38 @@ func (r AccountRights) mayLeak() bool {
 }
 
 // leakDenies returns deny rules that work around a flaw in nats-server 2.15.3: if orders.* is allowed, a client can
-// subscribe to orders.> and also receive longer subjects, such as orders.a.b. The rules deny those longer subjects
-// where that blocks nothing that p allows. Rules that would exceed maxAddedDenyBytes in total are omitted.
+// subscribe to orders.> and also receive longer subjects, such as orders.a.b.
+//
+// The rules deny as many of those longer subjects as possible without blocking anything that p allows:
+//
+//   - If p allows only orders.*, the result is orders.*.>.
+//   - If p also allows orders.*.created, three-token subjects must stay open, so the result is orders.*.*.>.
+//
+// Rules that would exceed maxAddedDenyBytes in total are omitted.
 func (p SubjectPatterns) leakDenies() (denies []string) {
 	totalBytes := 0
 	for _, pattern := range p.allowsEndingInStar() {
-		// Only the rules that match subjects below pattern are relevant.
+		// Collect the existing rules that match any of the longer subjects.
 		longerAllows := overlappingPatterns(p.Allow, pattern+".>")
 		longerDenies := overlappingPatterns(p.Deny, pattern+".>")
 
-		// A candidate is safe to deny if every allowed subject that it matches is denied anyway.
+		// A candidate rule is safe unless it takes access away. It does that if it overlaps an allow rule, and the
+		// existing deny rules leave that overlap open.
 		isSafeToDeny := func(candidate string) bool {
 			return !slices.ContainsFunc(longerAllows, func(allowed string) bool {
-				overlap, overlaps := wildcard.Intersect(allowed, candidate)
-				return overlaps && !anyPatternCovers(longerDenies, overlap)
+				overlap, hasOverlap := wildcard.Intersect(allowed, candidate)
+				return hasOverlap && !anyPatternCovers(longerDenies, overlap)
 			})
 		}
 
-		// Each candidate matches some of the longer subjects, such as orders.*.* or orders.*.*.>. Add it unless other
-		// deny rules already cover it.
-		for _, candidate := range selectLongerSubjects(pattern, slices.Concat(longerAllows, longerDenies), isSafeToDeny) {
+		// Get the safe candidates. There is one for each subject length (orders.*.*, orders.*.*.* and so on), except
+		// that a final candidate with > stands for all remaining lengths. The existing rules are passed only to show up
+		// to which length they make a difference.
+		for _, candidate := range filtersForLongerSubjects(pattern, slices.Concat(longerAllows, longerDenies), isSafeToDeny) {
 			fits := totalBytes+len(candidate) <= maxAddedDenyBytes
+
+			// Skip a candidate that is redundant, because p's deny rules cover it between them, or because one rule
+			// added earlier covers it.
 			if fits && !jointlyCover(longerDenies, candidate) && !anyPatternCovers(denies, candidate) {
 				denies = append(denies, candidate)
 				totalBytes += len(candidate)

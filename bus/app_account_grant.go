@@ -103,17 +103,19 @@ func (g AccountGrant) IsRevokedAt(now time.Time) bool {
 	return g.RevokedBy != "" && !hasTemporaryAccess
 }
 
-// validate checks g and the chain of grants that follow it when it expires. A follow-up grant must be for the same
-// account, and can't come from a single sign-on group.
-func (g AccountGrant) validate() error {
+// validateChain checks g and the chain of follow-up grants (Afterwards), each of which takes over when the one before
+// it expires. A follow-up grant must be for the same account, and can't come from a single sign-on group.
+func (g AccountGrant) validateChain() error {
+	// Check g itself. Validate covers only the account name and the permissions.
 	err := cmp.Or(g.Validate(), g.MaxConnections.Validate())
+
 	switch next := g.Afterwards; {
 	case err != nil || next == nil:
-		return err
+		return err // g is invalid, or it is valid and ends the chain
 	case next.Account != g.Account || next.IsByGroup():
 		return E(Invalid, "the grant for account %s is followed by that of a group, or of another account", g.Account)
 	default:
-		return next.validate()
+		return next.validateChain()
 	}
 }
 
@@ -150,12 +152,16 @@ func (u User) WithAccountGrants(grants []AccountGrant) User {
 	return u
 }
 
-// OwnGrant returns u's individual grant for an account, as opposed to one from a single sign-on group. It returns the
-// grant that is in effect at now, which may have been revoked or have expired.
+// OwnGrant returns u's individual grant for an account, as opposed to one from a single sign-on group. It returns false
+// if u has none.
+//
+// A temporary grant can name a follow-up grant that replaces it when it expires. If that has happened by now, the
+// result is the follow-up. The result isn't necessarily valid: the caller must check whether it has been revoked or has
+// expired.
 func (u User) OwnGrant(account AppAccount, now time.Time) (AccountGrant, bool) {
 	for _, g := range u.AccountGrants() {
 		if g.Account == account && !g.IsByGroup() {
-			return g.At(now), true
+			return g.At(now), true // skips ahead to the follow-up grant, if g has been replaced
 		}
 	}
 	return AccountGrant{}, false
@@ -175,38 +181,46 @@ func (u User) GroupGrant(account AppAccount) (AccountGrant, bool) {
 // GrantFor returns the grant that lets u use an application account at now. ok is false if there is none. It does not
 // consider the user's own status and expiry.
 //
-// A user can have an individual grant and a grant from single sign-on groups. The individual grant takes precedence,
-// unless it only limits the group grant. In that case the result is the group grant narrowed to those limits, with
-// their expiry and with LimitsGroup set.
+// A user can have a grant from single sign-on groups, and an individual grant. The individual grant decides how the two
+// combine:
+//
+//   - If it is revoked, the user has no access, whatever the groups give.
+//   - If it is an ordinary, valid grant, it replaces the group grant.
+//   - If it is a limit (LimitsGroup), it gives nothing itself, and only narrows the group grant. For example, full
+//     access from a group and a subscribe-only limit result in subscribe-only access.
+//   - If it is missing or has expired, the group grant applies as it is.
 func (u User) GrantFor(account AppAccount, now time.Time) (grant AccountGrant, ok bool) {
 	individual, hasIndividual := u.OwnGrant(account, now)
 	isIndividualValid := hasIndividual && individual.IsValidAt(now)
-	grant, ok = u.GroupGrant(account)
+
+	grant, ok = u.GroupGrant(account) // the group grant is the result unless a case below says otherwise
 
 	switch {
 	case individual.IsRevokedAt(now):
-		// A revocation also overrides the groups.
-		return AccountGrant{}, false
+		return AccountGrant{}, false // revoked, and no temporary grant suspends the revocation
 	case isIndividualValid && !individual.LimitsGroup:
-		return individual, true
+		return individual, true // an ordinary individual grant
+	// Only the group grant could still give access, but it is missing, has ended or is marked as revoked.
 	case !ok || !grant.IsValidAt(now) || grant.RevokedBy != "":
-		// From here on, access depends on a valid group grant.
 		return AccountGrant{}, false
+	// The individual grant is a limit, so apply it. FollowsGroups identifies a limit that restricts nothing, which can
+	// be skipped.
 	case isIndividualValid && !individual.FollowsGroups():
-		// The individual grant sets limits on the group grant.
 		grant.AccountRights = grant.Intersect(individual.AccountRights)
 		grant.MaxConnections = individual.MaxConnections
 		grant.ExpiresAt = individual.ExpiresAt
-		grant.LimitsGroup = true
+		grant.LimitsGroup = true // tells the caller that the result has been narrowed
 	}
 	return grant, true
 }
 
-// ValidGrants returns the grant in effect at now for each account that u may use, sorted by account. See GrantFor.
+// ValidGrants returns one grant for each application account that u may use at now, sorted by account. It is the grant
+// that is in effect, after combining u's individual grant with the one from single sign-on groups.
 func (u User) ValidGrants(now time.Time) (grants []AccountGrant) {
 	for _, stored := range u.AccountGrants() {
-		// An account can have both an individual and a group grant, and GrantFor returns the same result for both. Add
-		// that result only for the stored grant of the same kind, so that the account is listed once.
+		// Avoid duplicates. An account with both an individual and a group grant comes up twice in this loop, with the
+		// same effective grant. Add it only once: on the group grant's turn if it comes from the group, and otherwise
+		// on the individual grant's turn.
 		if effective, ok := u.GrantFor(stored.Account, now); ok && effective.IsByGroup() == stored.IsByGroup() {
 			grants = append(grants, effective)
 		}
@@ -218,7 +232,7 @@ func (u User) ValidGrants(now time.Time) (grants []AccountGrant) {
 // validateLogins checks the user's grants, default account, login tokens and workload logins.
 func (u User) validateLogins() error {
 	for _, g := range u.AccountGrants() {
-		if err := g.validate(); err != nil {
+		if err := g.validateChain(); err != nil {
 			return err
 		}
 	}

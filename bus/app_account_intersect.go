@@ -45,29 +45,32 @@ func (r AccountRights) intersect(other AccountRights) AccountRights {
 	return result.collapseToPresets(slices.Concat(r.Presets, other.Presets), cmp.Or(r.Inbox, other.Inbox))
 }
 
-// intersect returns patterns that allow only what both p and other allow. It keeps the deny rules of both, and the
-// allow patterns that both sides cover completely.
+// intersect returns patterns that allow only what both p and other allow. It keeps the deny rules of both, and those
+// allow patterns that both sides permit in full. For example, orders.> and orders.eu intersect to orders.eu.
 func (p SubjectPatterns) intersect(other SubjectPatterns) SubjectPatterns {
 	result := SubjectPatterns{Deny: withoutDuplicates(slices.Concat(p.Deny, other.Deny))}
 	if len(p.Allow) == 0 && len(other.Allow) == 0 {
 		return result // neither side has an allow list
 	}
 
-	// The candidates are the allow patterns of each side, also combined with the queue groups that the other side
-	// requires.
+	// Start with the allow patterns of both sides. Also add each side's patterns with the queue groups that the other
+	// side requires: "orders.eu" and "orders.> workers" yield "orders.eu workers".
 	candidates := slices.Concat(p.Allow, other.Allow, withQueueGroupsOf(p.Allow, other.Allow), withQueueGroupsOf(other.Allow, p.Allow))
 	result.Allow = withoutDuplicates(candidates)
 	allowedByP, allowedByOther := indexAllowed(p.effectiveAllows()), indexAllowed(other.effectiveAllows())
 
-	// Drop the candidates that either side doesn't allow. What a plain pattern allows depends on the list's queue-group
-	// patterns: without them, it allows every queue group again. So repeat until no queue-group pattern is dropped.
+	// Drop the patterns that permit more than one of the sides does.
+	//
+	// This can take several passes, because a pattern with a queue group restricts the other patterns in its list. Next
+	// to "orders.eu workers", the pattern "orders.>" lets only the group workers subscribe to orders.eu. If the first
+	// is dropped, "orders.>" admits every group there, and must be checked again.
 	for {
-		queued := selectWhere(result.Allow, hasQueue)
+		queuePatterns := selectWhere(result.Allow, hasQueue) // these restrict the patterns that are checked below
 		result.Allow = selectWhere(result.Allow, func(pattern string) bool {
-			return allowedByP.allowsAllOf(pattern, queued) && allowedByOther.allowsAllOf(pattern, queued)
+			return allowedByP.allowsAllOf(pattern, queuePatterns) && allowedByOther.allowsAllOf(pattern, queuePatterns)
 		})
-		if len(selectWhere(result.Allow, hasQueue)) == len(queued) {
-			break
+		if len(selectWhere(result.Allow, hasQueue)) == len(queuePatterns) {
+			break // no queue-group pattern was dropped, so another pass would change nothing
 		}
 	}
 
@@ -92,26 +95,30 @@ func withQueueGroupsOf(patterns, others []string) (queued []string) {
 	return queued
 }
 
-// withoutLeaksOf narrows the subscribe patterns p until none of them leaks a subject in denied. A leak is a flaw of
-// nats-server 2.15.3, where an allowed pattern such as a.* also delivers longer subjects.
+// withoutLeaksOf narrows the subscribe patterns p until a client can't receive any subject in denied through a leak. A
+// leak is a flaw of nats-server 2.15.3: if a.* is allowed, a client can subscribe to a.> and also receive longer
+// subjects, such as a.b.c.
 //
-// An intersection can open such a leak: when it drops an allowed pattern, the deny rule generated for that pattern goes
-// too, and that rule may have blocked the leak of another pattern.
+// It is needed after intersecting two sets of permissions, which can lose a deny rule that unibus had added
+// automatically to stop a leak.
 func (p SubjectPatterns) withoutLeaksOf(denied []string) SubjectPatterns {
 	for {
+		// Close one leak in each pass. Look at the permissions that a client would get at login, which include the
+		// automatic deny rules.
 		leak, leakedSubjects := AccountRights{Mode: AccountPatterns, Subscribe: p}.CredentialPermissions().firstLeakMatching(denied)
 		if len(leakedSubjects) == 0 {
 			return p
 		}
 
-		// Deny the leaked subjects, if all of them are valid patterns for a grant.
+		// Normally, just deny the leaked subjects. That works unless one of them is too long to be stored as a pattern
+		// in a grant (isGrantPattern).
 		if !slices.ContainsFunc(leakedSubjects, func(s string) bool { return !isGrantPattern(s) }) {
 			p.Deny = slices.Concat(p.Deny, leakedSubjects)
 			continue
 		}
 
-		// One of the deny rules would be too long to store, so drop the pattern that leaks instead. If any allowed
-		// pattern has a queue group, also drop all patterns that have none.
+		// Otherwise, remove the allow pattern that leaks. If the list has queue-group patterns, keep only those. They
+		// restrict the groups that plain patterns admit, so removing one could make a plain pattern allow more.
 		p.Allow = selectWhere(p.Allow, func(pattern string) bool {
 			subject, queue := splitQueue(pattern)
 			return subject != leak.Pattern && (queue != "" || !slices.ContainsFunc(p.Allow, hasQueue))

@@ -9,11 +9,15 @@ import (
 // maxOverlaps bounds the patterns that WithOverlaps adds in one direction.
 const maxOverlaps = 32
 
-// WithOverlaps returns permissions that are equivalent to r, but that also list the overlaps between r's allow patterns
-// and those of other. For example, orders.*.created and orders.eu.> overlap in orders.eu.created.
+// WithOverlaps prepares r for being intersected with other, by adding the subjects that their allow patterns have in
+// common as patterns of their own. The result allows exactly what r does.
 //
-// [AccountRights.Intersect] then keeps these overlaps. It must not compute them itself, because the services of all
-// releases have to derive the same permissions from a stored record.
+// For example, r allows orders.*.created and other allows orders.eu.>. [AccountRights.Intersect] keeps only patterns
+// that both sides allow in full, so it would drop both. WithOverlaps adds orders.eu.created to r, and that pattern
+// survives.
+//
+// Intersect can't be changed to do this itself, because every release of unibus must derive the same permissions from a
+// stored record.
 func (r AccountRights) WithOverlaps(other AccountRights) AccountRights {
 	publish, subscribe := r.Permissions()
 	otherPublish, otherSubscribe := other.Permissions()

@@ -42,25 +42,30 @@ type GroupLimit struct {
 	ExpiresAt      *time.Time      `json:"expires_at"`
 }
 
-// GroupLimits returns the current and future restrictions (limits and revocations) on what u's single sign-on groups
-// can grant, sorted by account and time.
+// GroupLimits lists the restrictions that keep u from getting everything that their single sign-on groups grant, now or
+// in the future. A restriction is either a limit, which caps the permissions in an account, or a revocation. The list
+// is sorted by account and time.
+//
+// For example, a revoked user who was given temporary access until Friday has one entry: a revocation from Friday on.
 func (u User) GroupLimits(now time.Time) (limits []GroupLimit) {
 	for _, stored := range u.AccountGrants() {
+		// Each stored grant starts a chain: when a grant expires, its Afterwards takes over. Walk the chain from the
+		// grant that applies now, and track when each grant will take over.
 		var startsAt *time.Time // nil means now
 
-		// Walk the chain of grants that replace each other as they expire (Afterwards), starting with the one in effect
-		// now.
 		for grant := new(stored.At(now)); grant != nil; grant = grant.Afterwards {
+			// Future grants pass this test too. It only skips grants that are already over, and so take up no time.
 			if grant.IsValidAt(now) {
-				// A grant with LimitsGroup gives nothing itself, and only narrows what the groups give. If it narrows
-				// nothing (FollowsGroups), it isn't listed.
+				// List the grant if it is a limit (LimitsGroup), unless it is one that restricts nothing
+				// (FollowsGroups).
 				if grant.LimitsGroup && !grant.FollowsGroups() {
-					limits = append(limits, GroupLimit{grant.Account, new(grant.AccountRights), grant.MaxConnections, startsAt, grant.ExpiresAt})
+					limits = append(limits, GroupLimit{grant.Account, new(grant.AccountRights), grant.MaxConnections, startsAt /* From */, grant.ExpiresAt})
 				}
-				startsAt = grant.ExpiresAt
+				startsAt = grant.ExpiresAt // the next grant starts when this one expires
 			}
 
-			// A revocation on the last grant of the chain applies permanently. It is listed without Rights.
+			// If the chain ends with a revoked grant, the revocation is permanent. An entry without Rights stands for a
+			// revocation.
 			if grant.RevokedBy != "" && grant.Afterwards == nil {
 				limits = append(limits, GroupLimit{Account: grant.Account, From: startsAt})
 			}

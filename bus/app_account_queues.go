@@ -118,29 +118,36 @@ func (index allowIndex) covers(pattern string) bool {
 	return index.contains[pattern] || anyPatternMatches(index.patterns, pattern, coversWithQueue)
 }
 
-// allowsAllOf compares two subscribe allow lists, one entry at a time. It reports whether the list in index certainly
-// permits every subscription that pattern, an entry of the other list, permits. otherQueuePatterns are the other list's
-// entries that name a queue group, as in "orders.> workers".
-func (index allowIndex) allowsAllOf(pattern string, otherQueuePatterns []string) bool {
-	subject, queue := splitQueue(pattern)
-	if queue != "" && anyPatternMatches(index.queuePatterns, pattern, coversWithQueue) {
+// allowsAllOf reports whether the allow list in index certainly permits every subscription that entry permits. entry
+// comes from a second allow list, and siblingQueueEntries are the entries of that second list that name a queue group.
+//
+// The siblings matter because in nats-server, an entry with a queue group restricts the rest of its list. The list
+// ["orders.>", "orders.eu workers"] lets any group subscribe to orders.us, but only workers to orders.eu. So that list
+// permits less than ["orders.>"] does.
+func (index allowIndex) allowsAllOf(entry string, siblingQueueEntries []string) bool {
+	subject, queue := splitQueue(entry)
+
+	// If entry names a queue group, it is enough that index names that group for the same subjects.
+	if queue != "" && anyPatternMatches(index.queuePatterns, entry, coversWithQueue) {
 		return true
 	}
 
-	// On subjects that match an entry with a queue group, nats-server allows only the named groups. So if such an entry
-	// in index overlaps pattern, index may reject groups that pattern permits. That is harmless only if pattern has no
-	// group, and the other list also limits those subjects to named groups.
-	for _, queuePattern := range index.queuePatterns {
-		restrictedSubject, _ := splitQueue(queuePattern)
+	// Check that index's queue-group restrictions reject nothing that entry permits.
+	for _, restriction := range index.queuePatterns {
+		restrictedSubject, _ := splitQueue(restriction)
 		overlap, overlaps := wildcard.Intersect(restrictedSubject, subject)
-		otherRestrictsToo := queue == "" && slices.ContainsFunc(otherQueuePatterns, func(otherPattern string) bool {
-			otherSubject, _ := splitQueue(otherPattern)
-			return overlaps && wildcard.Covers(otherSubject, overlap)
+
+		// A plain entry doesn't permit every group on the overlap if one of its siblings restricts those subjects too.
+		// Whether the sibling's group is acceptable is decided when the caller checks that sibling.
+		siblingRestrictsToo := queue == "" && slices.ContainsFunc(siblingQueueEntries, func(sibling string) bool {
+			siblingSubject, _ := splitQueue(sibling)
+			return overlaps && wildcard.Covers(siblingSubject, overlap)
 		})
-		if overlaps && !otherRestrictsToo {
+		if overlaps && !siblingRestrictsToo {
 			return false
 		}
 	}
 
-	return index.covers(pattern)
+	// Queue groups are no obstacle, so only the subjects remain to be compared.
+	return index.covers(entry)
 }

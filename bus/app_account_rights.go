@@ -60,13 +60,14 @@ func (p SubjectPatterns) withImpliedAllows(implied []string) SubjectPatterns {
 	return p
 }
 
-// includes reports whether p certainly allows every subject that other allows. If in doubt, it returns false.
+// includes reports whether p certainly allows everything that other allows. If in doubt, it returns false. For example,
+// a p that allows orders.> includes an other that allows orders.eu, unless p has a deny rule that other lacks.
 func (p SubjectPatterns) includes(other SubjectPatterns) bool {
 	if slices.Contains(other.Deny, ">") {
 		return true // other allows nothing
 	}
 
-	// Everything that p denies must be denied by other too.
+	// First the deny lists: fail if p has a deny rule that no deny rule of other covers.
 	if slices.ContainsFunc(p.Deny, func(pattern string) bool { return !anyPatternMatches(other.Deny, pattern, coversWithQueue) }) {
 		return false
 	}
@@ -74,11 +75,13 @@ func (p SubjectPatterns) includes(other SubjectPatterns) bool {
 		return true // without an allow list, p allows all remaining subjects
 	}
 
-	// A subject may be allowed for certain queue groups only, so the check needs the patterns of other that name a
-	// queue group.
-	allows, otherQueuePatterns := indexAllowed(p.Allow), selectWhere(other.Allow, hasQueue)
+	// Then the allow lists: p must permit each entry of other's list. (effectiveAllows turns an empty list into ">".)
+	//
+	// An entry such as "orders.eu workers" also limits which queue groups the plain entries of its list admit. So each
+	// entry is checked together with other's queue-group entries.
+	allowedByP, otherQueuePatterns := indexAllowed(p.Allow), selectWhere(other.Allow, hasQueue)
 	return !slices.ContainsFunc(other.effectiveAllows(), func(pattern string) bool {
-		return !allows.allowsAllOf(pattern, otherQueuePatterns)
+		return !allowedByP.allowsAllOf(pattern, otherQueuePatterns) // an entry that p doesn't permit
 	})
 }
 
@@ -282,19 +285,23 @@ func (r AccountRights) Equal(other AccountRights) bool {
 // Includes reports whether a connection with the permissions r can send and receive everything that one with other can,
 // on any nats-server version. If in doubt, it returns false.
 //
-// It ignores that presets allow [StreamLookupSubject], because its result decides which of a user's single sign-on
-// groups applies, and all releases must make the same choice.
+// One permission isn't compared: the request for stream names ([StreamLookupSubject]) that some presets add at login.
+// Includes decides which of a user's single sign-on groups applies, and all releases must make the same choice, whether
+// or not they add that permission.
 func (r AccountRights) Includes(other AccountRights) bool {
-	// Only full access includes full access, because no pattern lets a user read the traffic of backups.
+	// Full access includes everything, and nothing else includes it. Even the pattern ">" allows less, because unibus
+	// hides the subjects of its own backups from everybody without full access.
 	if r.Mode == AccountFull || other.Mode == AccountFull {
 		return r.Mode == AccountFull
 	}
 
-	// r must allow at least as many responses (NATS allow_responses) as other, and for at least as long.
+	// Compare the limits on replying to requests (NATS allow_responses). intersect takes the stricter count and
+	// duration. If that differs from other's limits, then r is stricter somewhere.
 	if r.possibleResponses().intersect(other.Responses) != other.Responses {
 		return false
 	}
 
+	// Compare the subject patterns. That settles it, unless other can receive more than its patterns say.
 	publish, subscribe := r.Permissions()
 	otherPublish, otherSubscribe := other.Permissions()
 	includesPatterns := publish.includes(otherPublish) && subscribe.includes(otherSubscribe)
@@ -302,7 +309,7 @@ func (r AccountRights) Includes(other AccountRights) bool {
 		return includesPatterns
 	}
 
-	// other has a subscribe pattern that ends in *. On nats-server 2.15.3, a pattern such as a.* also delivers
-	// ("leaks") longer subjects, such as a.b.c. r must not deny any subject that other receives in this way.
+	// It can if it has a subscribe pattern that ends in *: on nats-server 2.15.3, a.* also delivers ("leaks") longer
+	// subjects, such as a.b.c. So check that r denies none of the subjects that leak to other.
 	return !r.CredentialPermissions().deniesLeakOf(other.CredentialPermissions())
 }

@@ -59,12 +59,18 @@ func checkServiceCycles(shares []AppShare) error {
 	return nil
 }
 
-// findImportCycle imitates nats-server's search for an import cycle through the service share s. Starting at account,
-// it recursively follows each of that account's imports (To is the importer, From the exporter) whose subject overlaps
-// the name under which s is imported. visited records the accounts passed so far. It returns the first import that
-// leads back to one of them.
-func (s AppShare) findImportCycle(services []AppShare, account AppAccount, visited map[AppAccount]bool) (closing AppShare, isCycle bool) {
+// findImportCycle predicts whether nats-server would see an import cycle when it loads the service share s. A share
+// lets the account To import a service from the account From.
+//
+// For example, s lets A import "time" from B. If B imports "time" from C, and C imports it from A, the search arrives
+// back at A. It then returns C's import, which closes the cycle.
+//
+// The search is recursive. account is the account that it has reached, and visited holds those passed earlier. The
+// first call passes s.From, with s.To marked as visited.
+func (s AppShare) findImportCycle(services []AppShare, account AppAccount, visited map[AppAccount]bool) (closingImport AppShare, isCycle bool) {
 	for _, next := range services {
+		// Follow only account's own imports, and only those that could carry on a request for s. At every depth, that
+		// means a subject that overlaps the name under which s is imported.
 		if next.To != account || !wildcard.Overlaps(next.Subject, s.ImportedAs()) {
 			continue
 		}
@@ -72,9 +78,11 @@ func (s AppShare) findImportCycle(services []AppShare, account AppAccount, visit
 			return next, true
 		}
 
+		// Mark the account at the same point as nats-server does. The server doesn't clear the mark when it backtracks,
+		// so neither does this copy of its search.
 		visited[account] = true
-		if closing, isCycle = s.findImportCycle(services, next.From, visited); isCycle {
-			return closing, true
+		if closingImport, isCycle = s.findImportCycle(services, next.From, visited); isCycle {
+			return closingImport, true
 		}
 	}
 	return AppShare{}, false

@@ -82,14 +82,14 @@ type GrantDiff struct {
 	Narrows bool `json:"narrows,omitempty"`
 }
 
-// ConsequencesOf describes the effects of changing a user's access from before to after: whether they gain or lose
-// permissions, which credentials stop working, and which credentials that they know keep working.
+// ConsequencesOf describes how a change of a user's access, from before to after, affects their permissions and
+// credentials. Pass a future time as now to see the effects at that time, such as after an expiry.
 //
-// To predict a change, copy before and edit its User (for a key rotation, User.SignPub), Rooms and Grants. The effects
-// on credentials are derived from those. Seen holds the credentials of others that the user has created or seen.
-// after.Seen is not read, and after.Tokens is read only for tokens that are marked as ended. Pass a future time as now
-// to see the effects at that time, such as after an expiry.
+// To predict a change, make after a copy of before, and edit its User (for a key rotation, User.SignPub), Rooms and
+// Grants. There is no need to edit the credentials, because their fate is worked out from those fields. However, a
+// token that is marked as ended in after.Tokens does count as ended.
 func ConsequencesOf(before, after UserAccess, now time.Time) Consequences {
+	// Work out whether the user gains permissions (Widens), loses some (Narrows) or loses all access.
 	result := Consequences{Grants: diffGrants(before, after, now)}
 	result.Widens = after.exceedsIgnoringGrants(before, now) ||
 		slices.ContainsFunc(result.Grants, func(d GrantDiff) bool { return d.Widens })
@@ -98,7 +98,8 @@ func ConsequencesOf(before, after UserAccess, now time.Time) Consequences {
 	losesLastAccess := before.hasAnyAccess(now) && !after.hasAnyAccess(now)
 	result.LosesAccess = before.isActive(now) && (!after.isActive(now) || losesLastAccess)
 
-	// Find the credentials that the change invalidates, now or at a new expiry.
+	// Ended lists the credentials that stop working for good. before.Seen holds the credentials of others that the user
+	// has created or seen.
 	change := accessChange{before, after, now}
 	if change.invalidatesKey() {
 		result.Ended.Keys = []UserInfo{before.User}
@@ -108,12 +109,18 @@ func ConsequencesOf(before, after UserAccess, now time.Time) Consequences {
 	result.Ended.Hooks = selectWhere(before.Seen.Hooks, change.endsReadToken)
 	result.Ended.Invites = selectWhere(before.Seen.Invites, change.endsInvite)
 
+	// Expiring lists the credentials that work for now, but will stop sooner than they would have.
 	result.Expiring = change.expiringCredentials()
-	result.StillEnded = selectWhere(before.Workloads, change.workloadStaysEnded) // logins that ended with an earlier grant, and that a new grant doesn't revive
-	result.LeftIn = change.accountsLosingAccess()                                // accounts in which what the user has set up keeps running
 
-	// Find the credentials that the user has created or seen and that keep working (Left). Most of them matter only if
-	// the user doesn't remain an admin.
+	// StillEnded lists the workload logins that ended with an earlier grant, and that a new grant doesn't revive.
+	result.StillEnded = selectWhere(before.Workloads, change.workloadStaysEnded)
+
+	// LeftIn lists the accounts in which the user loses permissions, while the streams and consumers that they set up
+	// there keep running.
+	result.LeftIn = change.accountsLosingAccess()
+
+	// Left lists the credentials that are left behind: the user knows them, and they keep working. Apart from hooks,
+	// they matter only if the user doesn't remain an admin.
 	result.Left.Hooks = selectWhere(before.Seen.Hooks, change.leavesHookUsable)
 	if !change.remainsPermanentAdmin() {
 		// A suspended or expired key can work again, so only revoked keys are omitted.
@@ -306,32 +313,38 @@ func (c accessChange) leavesWorkloadUsable(w WorkloadInfo) bool {
 	return w.Ended == "" && (!isOwn || c.replacesKey())
 }
 
-// expiresSooner reports whether the user still has access, but the change has brought their expiry forward.
-func (c accessChange) expiresSooner() bool {
+// bringsUserExpiryForward reports whether the user still has access, but the change has brought their expiry forward.
+func (c accessChange) bringsUserExpiryForward() bool {
 	return c.after.isActive(c.now) && expiresLater(c.before.User.FixedExpiry(), c.after.User.FixedExpiry())
 }
 
-// expiringCredentials returns the credentials that still work after the change, but will stop working sooner because
+// expiringCredentials returns the credentials that still work after the change, but will stop working sooner, because
 // the change gives the user or one of their grants an earlier expiry.
 func (c accessChange) expiringCredentials() Credentials {
+	// Start with the user's own login tokens and workload logins.
 	expiring := Credentials{
 		Tokens:    selectWhere(c.before.Tokens, c.shortensToken),
 		Workloads: selectWhere(c.before.Workloads, c.shortensWorkload),
 	}
-	if !c.expiresSooner() {
+	if !c.bringsUserExpiryForward() {
 		return expiring
 	}
 
-	// The read tokens and invites that the user created stop working when the user expires. Simulate that expiry to
-	// find them, and list those that would otherwise last longer.
-	userExpiry := c.after.User.FixedExpiry()
-	atExpiry := accessChange{before: c.after, after: c.after, now: c.now}
-	atExpiry.after.User.ExpiresAt = &c.now
+	// The user now has a new, earlier expiry, so newExpiry isn't nil. The read tokens and invites that depend on the
+	// user will stop working then.
+	newExpiry := c.after.User.FixedExpiry()
+
+	// To find them, imagine a second change that makes the user expire right now, and ask what it would end. The exact
+	// time doesn't affect which credentials depend on the user.
+	expireNow := accessChange{before: c.after, after: c.after, now: c.now}
+	expireNow.after.User.ExpiresAt = &c.now
+
+	// List only those that wouldn't have expired by newExpiry anyway. Read tokens are stored as a kind of hook.
 	expiring.Hooks = selectWhere(c.before.Seen.Hooks, func(h HookInfo) bool {
-		return atExpiry.endsReadToken(h) && expiresLater(h.ExpiresAt, userExpiry)
+		return expireNow.endsReadToken(h) && expiresLater(h.ExpiresAt, newExpiry)
 	})
 	expiring.Invites = selectWhere(c.before.Seen.Invites, func(i InviteInfo) bool {
-		return atExpiry.endsInvite(i) && i.ExpiresAt.After(*userExpiry)
+		return expireNow.endsInvite(i) && i.ExpiresAt.After(*newExpiry)
 	})
 	return expiring
 }
@@ -368,7 +381,7 @@ func (c accessChange) accountsLosingAccess() (accounts []AppAccount) {
 		keepsPermissions := slices.ContainsFunc(remaining, func(k GrantInfo) bool {
 			return k.Account == grant.Account && k.Includes(grant.AccountRights)
 		})
-		losesPermissions := isRevoked || isDeactivated || c.expiresSooner() || !keepsPermissions
+		losesPermissions := isRevoked || isDeactivated || c.bringsUserExpiryForward() || !keepsPermissions
 		if losesPermissions && grant.Mode != AccountSubscribeOnly { // a user who cannot publish cannot have set anything up
 			accounts = append(accounts, grant.Account)
 		}
@@ -390,20 +403,24 @@ func (c accessChange) endsReadToken(h HookInfo) bool {
 	return h.Reads && h.SeenThrough == "" && c.isHookActive(h) && readsWholeRoom(c.before) && !readsWholeRoom(c.after)
 }
 
-// leavesHookUsable reports whether the webhook or read token h, whose secret the user may know, still gives access that
-// the user loses in the change.
+// leavesHookUsable reports whether the hook h is a back door after the change: the user may know its secret, it still
+// works, and it gives access that the user has lost. A hook is either a webhook, which posts to a room, or a read
+// token, which reads one.
 func (c accessChange) leavesHookUsable(h HookInfo) bool {
-	// SeenThrough names a machine user that has seen the secret, and whose key the user may have.
+	// Case 1: the user hasn't seen the secret, but could get it. They may have the key of a machine user (SeenThrough)
+	// that has seen it. That is harmless only if they stay an admin without an expiry.
 	if h.SeenThrough != "" {
 		return c.isHookActive(h) && !c.remainsPermanentAdmin()
 	}
+
+	// Case 2: a read token. If the user loses the room, the token stops by itself, so it is no back door. It survives a
+	// key replacement, though, and whoever had the old key may know it.
 	if h.Reads {
-		// A read token stops when the user loses the room, but keeps working when their key is replaced.
 		return c.isHookActive(h) && c.replacesKey() && !c.endsReadToken(h)
 	}
 
-	// A webhook matters only if it lets the user do something that they otherwise couldn't: if they are neither a
-	// permanent admin nor a permanent writer in its room.
+	// Case 3: a webhook. It is harmless if the user can post to the room anyway, and without an expiry, either as an
+	// admin or as a member who may publish.
 	membership, _ := c.after.room(h.Room)
 	keepsWriting := c.keepsPermanentAccess() && membership.Role.MayPublish()
 	return c.isHookActive(h) && !c.remainsPermanentAdmin() && !keepsWriting

@@ -30,14 +30,15 @@ func (u UserInfo) FixedExpiry() *time.Time {
 }
 
 // GrantEnd returns when the user will lose access to an account if nothing changes, or nil if they never will. If
-// another grant follows the current one without a gap, access continues. If the user has no access, the result is now.
+// another grant follows the current one without a gap, access continues. For example, with one grant until Monday and a
+// follow-up from Monday to Friday, the result is Friday. If the user has no access, the result is now.
 func (u User) GrantEnd(account AppAccount, now time.Time) *time.Time {
 	end := &now
 
 	// The periods are in order. Extend end for as long as the next one starts exactly there.
 	for _, period := range u.GrantPeriods(account, now) {
 		if period.From.Equal(*end) {
-			end = period.ExpiresAt
+			end = period.ExpiresAt // nil only for a period that never ends, which is the last one
 		}
 	}
 	return end

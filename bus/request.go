@@ -32,14 +32,17 @@ type UserPatch struct {
 	DisableKey bool
 }
 
-// Validate checks the patch's quota and expiry. A new expiry must be after now, and no later than the year 9999.
+// Validate checks the patch's quota multiplier (Budget) and expiry.
+//
+// The expiry takes two fields: the flag Expires says that the patch changes it, and ExpiresAt is the new value, or nil
+// for never. A new expiry must be after now. ExpiresAt must be before the year 10000 even if the flag isn't set.
 func (p UserPatch) Validate(now time.Time) error {
 	switch {
-	case p.Budget != nil && (*p.Budget < 1 || *p.Budget > MaxQuotaMultiplier): // Budget is the quota multiplier
+	case p.Budget != nil && (*p.Budget < 1 || *p.Budget > MaxQuotaMultiplier):
 		return E(Invalid, "the quota multiplier must be 1 to %d", MaxQuotaMultiplier)
-	case p.ExpiresAt == nil:
+	case p.ExpiresAt == nil: // there is no time to check
 		return nil
-	case p.Expires && !p.ExpiresAt.After(now): // Expires: the patch sets the expiry
+	case p.Expires && !p.ExpiresAt.After(now): // the patch would set an expiry in the past
 		return E(Invalid, "check that an expiry is in the future: %s has already passed", p.ExpiresAt.UTC().Format(time.RFC3339)).
 			WithHint("unibusctl user suspend takes access away now")
 	case p.ExpiresAt.UTC().Year() > 9999: // JSON can't represent such a time

@@ -80,15 +80,15 @@ type SSOProvider struct {
 	Same   bool   `json:"same_provider" doc:"people have the same subjects as then, so their accounts, revokes and suspensions go on"`
 }
 
-// PreviousOf returns the entry of s.Previous, the earlier identity providers, that has the same issuer and client ID as
-// a.
-func (s SSOSettings) PreviousOf(a Account) (p SSOProvider, listed bool) {
-	for _, p := range s.Previous {
-		if p.Issuer == a.Issuer && p.Client == a.Client {
-			return p, true
+// PreviousOf finds the earlier identity provider that a user's single sign-on identity belongs to. It searches
+// s.Previous by issuer and client ID. If that provider isn't listed, it returns the zero value and false.
+func (s SSOSettings) PreviousOf(identity Account) (provider SSOProvider, listed bool) {
+	for _, previous := range s.Previous {
+		if previous.Issuer == identity.Issuer && previous.Client == identity.Client {
+			return previous, true
 		}
 	}
-	return p, false
+	return provider, false
 }
 
 // SSOGroup maps a group of the identity provider to the rooms and application accounts that it grants.

@@ -211,31 +211,36 @@ func (p SubjectPatterns) acceptsSubscription(filter, queue string, match func(pa
 	return p.forQueueGroup(queue).accepts(filter, match) && !p.rejectsQueueGroup(filter, queue, match)
 }
 
-// findWiderSubscription looks for a way around a rejected subscription. It returns a subscription that covers filter,
-// that the server accepts in the given queue group, and that receives some of filter's messages. It returns "" if it
-// finds none. match is how the server version compares a pattern with a subscription.
-func (p SubjectPatterns) findWiderSubscription(filter, queue string, match func(pattern, subject string) bool) string {
+// findWiderSubscription looks for a loophole: the server rejects a subscription to the subject filter rejected, but
+// might accept a wider one that delivers some of the same messages. It returns such a subscription, or "" if it finds
+// none. For example, if orders.* is allowed, nats-server 2.15.3 rejects orders.a.b but accepts orders.>.
+//
+// queue is the subscriber's queue group, if any. serverMatches says whether the server version in question lets an
+// allow pattern match a subscription.
+func (p SubjectPatterns) findWiderSubscription(rejected, queue string, serverMatches func(pattern, subject string) bool) string {
 	rules := p.forQueueGroup(queue)
-	if jointlyCover(rules.Deny, filter) {
+	if jointlyCover(rules.Deny, rejected) {
 		return "" // deny rules block these messages for every subscription
 	}
 
-	// Try the allowed patterns themselves as subscriptions.
+	// Collect subscriptions to try. An allow pattern is itself a valid subscription, so start with those.
 	candidates := rules.effectiveAllows()
 	if queue != "" {
-		// A pattern that names another queue group rejects only the subscriptions that it matches, so a slightly wider
-		// filter may get past it.
-		candidates = slices.Concat(candidates, withOneMoreWildcard(filter))
+		// The rule "orders.eu workers" keeps other queue groups from subscribing to orders.eu, but doesn't apply to a
+		// subscription to orders.*. So also try the rejected filter with one more wildcard.
+		candidates = slices.Concat(candidates, withOneMoreWildcard(rejected))
 	}
 
-	for _, pattern := range candidates {
-		// Version 2.15.3 accepts > in place of a pattern's final *. Newer servers don't.
-		wider := widestSubscription(pattern)
-		if !match(pattern, wider) {
-			wider = pattern
+	for _, candidate := range candidates {
+		// Try the candidate with its final * replaced by >, which version 2.15.3 accepts. If this server version
+		// doesn't, try the candidate as it is.
+		subscription := widestSubscription(candidate)
+		if !serverMatches(candidate, subscription) {
+			subscription = candidate
 		}
-		if wildcard.Covers(wider, filter) && p.acceptsSubscription(wider, queue, match) {
-			return wider
+
+		if wildcard.Covers(subscription, rejected) && p.acceptsSubscription(subscription, queue, serverMatches) {
+			return subscription
 		}
 	}
 	return ""
@@ -286,37 +291,39 @@ func (p SubjectPatterns) allowsEndingInStar() []string {
 // or deny rule of p covers.
 func (p SubjectPatterns) unlistedLongerSubjects(pattern string) []string {
 	relevantRules := overlappingPatterns(slices.Concat(p.Allow, p.Deny), pattern+".>")
-	return selectLongerSubjects(pattern, relevantRules, func(subjects string) bool { return !anyPatternCovers(relevantRules, subjects) })
+	return filtersForLongerSubjects(pattern, relevantRules, func(subjects string) bool { return !anyPatternCovers(relevantRules, subjects) })
 }
 
-// selectLongerSubjects describes, as a short list of filters, those subjects that have more tokens than pattern and
-// that keep accepts. It offers keep one filter for each length: for the pattern a, those are a.*, a.*.* and so on. The
-// result has the accepted filters, shortest first. If all lengths from some point on are accepted, one final filter
-// such as a.*.*.> stands for them.
+// filtersForLongerSubjects goes through the subjects that extend pattern by one token, two tokens and so on, and asks
+// isWanted about each length. It returns filters for the wanted lengths, shortest first.
 //
-// rules are the patterns on which keep bases its decision. They serve only to bound the search: keep must give the same
-// result for all lengths beyond that of the longest rule.
-func selectLongerSubjects(pattern string, rules []string, keep func(filter string) bool) (filters []string) {
-	// Find how many tokens the longest rule has beyond pattern. All greater lengths behave alike.
-	depth := 0
+// For the pattern a, the lengths are a.*, a.*.*, a.*.*.* and so on. If all but the second are wanted, the result is a.*
+// and a.*.*.>, where the last filter stands for three or more extra tokens.
+//
+// rules are the patterns on which isWanted bases its answer. They only bound the search: isWanted must give the same
+// answer for all lengths beyond that of the longest rule.
+func filtersForLongerSubjects(pattern string, rules []string, isWanted func(filter string) bool) (filters []string) {
+	// extra is a number of tokens added to pattern. It starts at the length of the longest rule, and the two loops
+	// below count it down to zero between them.
+	extra := 0
 	for _, rule := range rules {
-		depth = max(depth, strings.Count(rule, ".")-strings.Count(pattern, "."))
+		extra = max(extra, strings.Count(rule, ".")-strings.Count(pattern, "."))
 	}
-	extendedBy := func(tokens int) string { return pattern + strings.Repeat(".*", tokens) }
+	withStars := func(count int) string { return pattern + strings.Repeat(".*", count) } // a and 2 give a.*.*
 
-	// If all lengths beyond depth are kept, one filter that ends in > covers them. Extend that filter downwards for as
-	// long as the shorter lengths are kept too.
-	if keep(extendedBy(depth) + ".>") {
-		for depth > 0 && keep(extendedBy(depth)) {
-			depth--
+	// First the filter that ends in >. Because > matches at least one token, it covers every length greater than extra.
+	// Let it absorb shorter lengths for as long as those are wanted too.
+	if isWanted(withStars(extra) + ".>") {
+		for extra > 0 && isWanted(withStars(extra)) {
+			extra--
 		}
-		filters = append(filters, extendedBy(depth)+".>")
+		filters = append(filters, withStars(extra)+".>")
 	}
 
-	// Check the remaining lengths one by one.
-	for ; depth > 0; depth-- {
-		if keep(extendedBy(depth)) {
-			filters = append(filters, extendedBy(depth))
+	// Each wanted length that is still left gets a filter of its own.
+	for ; extra > 0; extra-- {
+		if isWanted(withStars(extra)) {
+			filters = append(filters, withStars(extra))
 		}
 	}
 	slices.Reverse(filters)

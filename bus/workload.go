@@ -142,22 +142,22 @@ func (u User) WorkloadLogin(id string) (WorkloadLogin, bool) {
 	return WorkloadLogin{}, false
 }
 
-// WorkloadEnd returns the reason why u's workload login w has permanently stopped working at now, or "" if it hasn't.
+// WorkloadEnd returns the reason why u's workload login w has permanently stopped working at now, or "" if it hasn't. A
+// workload login lets a machine user log in with tokens from a platform such as Kubernetes.
 //
-// A workload login accepts the tokens of a platform such as Kubernetes, and has no secret of its own that could have
-// been stolen. Unlike a login token, it therefore survives a suspension, the user's expiry and a key rotation. See also
-// [User.OldestWorkloadToken].
+// A suspension, the user's expiry and a key rotation don't end a workload login, although they do end a login token.
+// The difference is that a workload login has no secret of its own that could have been stolen.
 func (u User) WorkloadEnd(w WorkloadLogin, now time.Time) TokenEnd {
 	_, hasGrant := u.GrantFor(w.Account, now)
 	switch {
-	case w.Ended != "":
+	case w.Ended != "": // the end has already been recorded
 		return w.Ended
 	case u.Status == Revoked:
-		return TokenInterrupted
+		return TokenInterrupted // there is no separate reason for a revoked user
 	case !hasGrant:
-		return TokenGrantEnded
+		return TokenGrantEnded // the user has lost access to the application account
 	case !u.Kind().IsMachine():
-		return TokenNoMachine
+		return TokenNoMachine // only machine users can have workload logins
 	}
 	return ""
 }

@@ -111,7 +111,7 @@ func (r WorkloadRule) requiredValue(name string) string {
 // placeholder literally, and so accepts no token under such a rule.
 var anySubject = Claim{Name: subjectClaim, Value: "unibus:any"}
 
-func needsAnySubject(owner Claim) bool {
+func isCircleCIOrBuildkiteClaim(owner Claim) bool {
 	return owner.Name == circleCIClaim || owner.Name == buildkiteClaim
 }
 
@@ -123,7 +123,7 @@ func (r WorkloadRule) RequiredClaims() []Claim {
 // StoredClaims returns the claims as they are stored in a user's record, sorted by name. If the rule identifies a
 // CircleCI project or a Buildkite pipeline, the result includes the placeholder sub=unibus:any, which requires nothing.
 func (r WorkloadRule) StoredClaims() []Claim {
-	if owner, _ := r.OwnerClaim(); needsAnySubject(owner) {
+	if owner, _ := r.OwnerClaim(); isCircleCIOrBuildkiteClaim(owner) {
 		return SortedClaims(append(r.RequiredClaims(), anySubject))
 	}
 	return r.RequiredClaims()

@@ -30,7 +30,7 @@ type platform struct {
 	subjectPrefix string         // recognizes an installation at another URL
 
 	ownerClaim    string // the claim with an ID that is never reused
-	ownerFormat   idFormat
+	ownerIDFormat idFormat
 	ownerHint     string
 	subjectPolicy subjectClaimPolicy
 
@@ -42,9 +42,9 @@ type platform struct {
 type subjectClaimPolicy int
 
 const (
-	subjectRejected subjectClaimPolicy = iota // sub contains names, which a stranger can take over
-	subjectWarned                             // sub contains names, but some tokens have nothing better
-	subjectAccepted                           // sub contains IDs
+	subjectRejected           subjectClaimPolicy = iota // sub contains names, which a stranger can take over
+	subjectAllowedWithWarning                           // sub contains names, but some tokens have nothing better
+	subjectAccepted                                     // sub contains IDs
 )
 
 type idFormat struct {
@@ -62,56 +62,61 @@ const claimsHint = "unibusctl workload test FILE --verbose lists the claims of a
 var platforms = []platform{
 	{
 		name: "GitHub", url: regexp.MustCompile(`^token\.actions\.|^[^/]+/_services/token$`), subjectPrefix: "repo:",
-		ownerClaim: repositoryClaim, ownerFormat: numberFormat, ownerHint: "gh api repos/OWNER/REPOSITORY --jq .id",
+		ownerClaim: repositoryClaim, ownerIDFormat: numberFormat, ownerHint: "gh api repos/OWNER/REPOSITORY --jq .id",
 		triggerClaims: []string{"event_name"},
 	},
 	{
 		name: "GitLab", url: regexp.MustCompile(`^gitlab\.`), subjectPrefix: "project_path:",
-		ownerClaim: projectClaim, ownerFormat: numberFormat, ownerHint: "you can find the ID in a CI job's CI_PROJECT_ID variable",
+		ownerClaim: projectClaim, ownerIDFormat: numberFormat, ownerHint: "you can find the ID in a CI job's CI_PROJECT_ID variable",
 		triggerClaims: []string{"pipeline_source"},
 	},
 	{
 		name: "Codeberg", url: regexp.MustCompile(`^codeberg\.org/`), // a Forgejo at which anybody can register
-		ownerClaim: repositoryClaim, ownerFormat: numberFormat, ownerHint: claimsHint,
+		ownerClaim: repositoryClaim, ownerIDFormat: numberFormat, ownerHint: claimsHint,
 		triggerClaims: []string{"event_name"},
 	},
 	{
 		name: "Forgejo", url: regexp.MustCompile(`/api/actions$`),
-		ownerClaim: repositoryClaim, ownerFormat: numberFormat, ownerHint: claimsHint, subjectPolicy: subjectWarned,
+		ownerClaim: repositoryClaim, ownerIDFormat: numberFormat, ownerHint: claimsHint, subjectPolicy: subjectAllowedWithWarning,
 		triggerClaims: []string{"event_name"},
 	},
 	{
 		name: "CircleCI", url: regexp.MustCompile(`^oidc\.circleci\.com(/|$)`),
-		ownerClaim: circleCIClaim, ownerFormat: uuidFormat, ownerHint: "you can find the ID in a CI job's CIRCLE_PROJECT_ID variable",
+		ownerClaim: circleCIClaim, ownerIDFormat: uuidFormat, ownerHint: "you can find the ID in a CI job's CIRCLE_PROJECT_ID variable",
 		subjectPolicy: subjectAccepted,
 		triggerClaims: []string{"oidc.circleci.com/vcs-origin", "oidc.circleci.com/vcs-ref"},
 	},
 	{
 		name: "Buildkite", url: regexp.MustCompile(`^agent\.buildkite\.com(/|$)`),
-		ownerClaim: buildkiteClaim, ownerFormat: uuidFormat, ownerHint: "you can find the ID in a CI job's BUILDKITE_PIPELINE_ID variable",
-		subjectPolicy: subjectWarned,
+		ownerClaim: buildkiteClaim, ownerIDFormat: uuidFormat, ownerHint: "you can find the ID in a CI job's BUILDKITE_PIPELINE_ID variable",
+		subjectPolicy: subjectAllowedWithWarning,
 		triggerClaims: []string{"build_branch"},
 	},
 }
 
-// detectPlatform returns the known CI platform that the rule is for, or false if there is none.
+// detectPlatform returns the known CI platform, such as GitHub or GitLab, whose tokens the rule accepts. It returns
+// false if it recognizes none.
 func (r WorkloadRule) detectPlatform(issuerURL string) (platform, bool) {
 	var hostAndPath string
 	if u, err := url.Parse(issuerURL); err == nil {
 		hostAndPath = strings.ToLower(u.Hostname()) + u.Path
 	}
 
-	owner, _ := r.OwnerClaim()
+	// The owner claim is the claim by which the rule identifies a repository, project or pipeline.
+	ownerClaim, _ := r.OwnerClaim()
 
-	// Match by the issuer's URL first, because Forgejo's sub claim looks like GitHub's. Then try the prefix of the sub
-	// claim, and last an owner claim that only one platform uses.
+	// Try three tests in order, and return the first platform that passes one.
 	for _, matches := range []func(platform) bool{
+		// The issuer's URL comes first, because Forgejo's sub claim looks like GitHub's.
 		func(p platform) bool { return p.url.MatchString(hostAndPath) },
+		// A self-hosted installation has another URL, but its sub claim has a typical prefix, such as "repo:".
 		func(p platform) bool {
 			return p.subjectPrefix != "" && strings.HasPrefix(r.requiredValue(subjectClaim), p.subjectPrefix)
 		},
-		// needsAnySubject is true for the owner claims of CircleCI and Buildkite.
-		func(p platform) bool { return p.ownerClaim == owner.Name && needsAnySubject(owner) },
+		// The owner claims of CircleCI and Buildkite identify the platform, because no other known platform uses them.
+		func(p platform) bool {
+			return p.ownerClaim == ownerClaim.Name && isCircleCIOrBuildkiteClaim(ownerClaim)
+		},
 	} {
 		if i := slices.IndexFunc(platforms, matches); i >= 0 {
 			return platforms[i], true
@@ -122,7 +127,7 @@ func (r WorkloadRule) detectPlatform(issuerURL string) (platform, bool) {
 
 // isOwnerIDRequiredBy reports whether r requires the platform's owner claim, with a value that looks like an ID.
 func (p platform) isOwnerIDRequiredBy(r WorkloadRule) bool {
-	return p.ownerFormat.pattern.MatchString(r.requiredValue(p.ownerClaim))
+	return p.ownerIDFormat.pattern.MatchString(r.requiredValue(p.ownerClaim))
 }
 
 // CheckFor is like Validate, but also rejects a rule that a stranger could satisfy at the issuer with this URL, for
@@ -144,31 +149,35 @@ func (r WorkloadRule) CheckFor(issuerURL string) error {
 		return nil
 	}
 	return E(Invalid, "a stranger could get a matching token from %s: also require the claim %s, which is %s",
-		p.name, p.ownerClaim, p.ownerFormat.name).
+		p.name, p.ownerClaim, p.ownerIDFormat.name).
 		WithHint("%s", ShellLiteral(p.ownerHint))
 }
 
-// WarningsFor returns warnings about who else could log in under a rule that has passed CheckFor, given the issuer's
-// URL. It can only warn about known CI platforms.
+// WarningsFor returns warnings about strangers who could log in under the rule, given the URL of the token issuer. The
+// rule must have passed CheckFor. Only known CI platforms produce warnings.
+//
+// Each warning ends with its remedy, "name CLAIM", which tells the admin to add that claim to the rule.
 func (r WorkloadRule) WarningsFor(issuerURL string) (warnings []string) {
-	p, isKnown := r.detectPlatform(issuerURL)
+	ci, isKnown := r.detectPlatform(issuerURL)
 	if !isKnown {
 		return nil
 	}
 
-	// On some platforms the token's sub claim consists of names, which a stranger can take over. Warn of that unless
-	// the rule requires the owner's ID, either as a claim of its own or as the sub claim itself (Buildkite's
-	// --subject-claim).
-	subjectIsID := p.ownerFormat.pattern.MatchString(r.requiredValue(subjectClaim))
-	if p.subjectPolicy == subjectWarned && !p.isOwnerIDRequiredBy(r) && !subjectIsID {
+	// Some platforms let a rule rely on the token's sub claim, although it normally consists of names, which a stranger
+	// can take over. Such a rule is safe only if it pins the owner's ID (a number or UUID that is never reused). It can
+	// do that in two ways: by requiring the platform's owner claim, or by requiring a sub that is itself such an ID
+	// (Buildkite's --subject-claim).
+	subHoldsOwnerID := ci.ownerIDFormat.pattern.MatchString(r.requiredValue(subjectClaim))
+	if ci.subjectPolicy == subjectAllowedWithWarning && !ci.isOwnerIDRequiredBy(r) && !subHoldsOwnerID {
 		warnings = append(warnings, fmt.Sprintf("whoever takes over a name in its sub at %s can log in: name %s, if the tokens have it",
-			p.name, p.ownerClaim))
+			ci.name, ci.ownerClaim))
 	}
 
-	// Unless the rule restricts what triggered the job, it also matches jobs that run the code of a pull request.
-	missing := selectWhere(p.triggerClaims, func(name string) bool { return r.requiredValue(name) == "" })
-	if len(missing) > 0 {
-		warnings = append(warnings, "jobs for pull requests may log in too: name "+strings.Join(missing, " and "))
+	// The trigger claims say what started a CI job. A rule that ignores one of them also admits jobs that run the code
+	// of a pull request.
+	uncheckedClaims := selectWhere(ci.triggerClaims, func(name string) bool { return r.requiredValue(name) == "" })
+	if len(uncheckedClaims) > 0 {
+		warnings = append(warnings, "jobs for pull requests may log in too: name "+strings.Join(uncheckedClaims, " and "))
 	}
 	return warnings
 }

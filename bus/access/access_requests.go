@@ -16,41 +16,47 @@ type pendingRequest struct {
 	membership        bus.Membership // the requester's membership in the requested room
 	selfApproval      bool           // the requester is also the approver, so only grant_to can approve
 	trustedMembership bus.Membership // the requester's membership in the grant_to room
-	maxExpiry         *time.Time     // the expiry of the user who set grant_to
+	setterExpiry      *time.Time     // the expiry of the user who set grant_to
 }
 
-// maxGrant returns the highest role and latest expiry that approving the request can grant. The role is at most writer.
+// maxGrant returns the most that approving a user's request for temporary access to a room can give them: the requested
+// role, for the requested duration. It returns an error if the request can't be approved.
 //
-// It returns errNoPendingRequest if the request is decided, expired or missing. Users can't approve their own requests,
-// unless they are members of the trusted room named in the room's GrantTo setting. In that case trustedRoom is set, and
-// the grant expires no later than their membership of that room.
+// Normally somebody else must approve. However, a room can trust another room (its GrantTo setting), whose members may
+// then approve their own requests. For such an approval, trustedRoom is set and the expiry may be earlier.
 func (p pendingRequest) maxGrant(now time.Time) (grant bus.MemberGrant, trustedRoom bus.RoomID, err error) {
 	request := p.request
 	expiry := now.Add(p.request.Duration()).UTC().Truncate(time.Millisecond)
 
-	// Membership.Answers is the time of the newest request that has been approved.
+	// The request is decided if it was denied, or if it or a later request was approved. The membership's Answers field
+	// holds the time at which the last approved request was made.
 	alreadyDecided := request.Refused || (p.membership.Answers != nil && !request.At.After(*p.membership.Answers))
 
 	switch {
-	case alreadyDecided, request.At.IsZero(), now.Sub(request.At) >= bus.AccessRequestTTL,
-		p.room.Status != bus.RoomActive, request.At.Before(p.room.CreatedAt):
+	case alreadyDecided,
+		request.At.IsZero(),                         // there is no request
+		now.Sub(request.At) >= bus.AccessRequestTTL, // it has expired
+		p.room.Status != bus.RoomActive,
+		request.At.Before(p.room.CreatedAt): // it is older than the room
 		return grant, "", errNoPendingRequest
 	case request.Role != bus.Reader && request.Role != bus.Writer:
 		return grant, "", bus.E(bus.Forbidden, "an access request can only grant the reader or writer role")
-	// Somebody else is approving the request, so it is granted as requested.
-	case !p.selfApproval:
-	// GrantTo doesn't apply to an encrypted room, because the room's key comes from an owner's client.
-	case p.room.GrantTo == "" || p.room.Encrypted || !qualifiesForGrantTo(p.trustedMembership, request.At):
+	case !p.selfApproval: // somebody else approves: success, with nothing to adjust
+	// Self-approval needs a trusted room that the user has been in since before the request. It never applies to an
+	// encrypted room, whose key must come from an owner's client.
+	case p.room.GrantTo == "" || p.room.Encrypted || !qualifiesForAutoApproval(p.trustedMembership, request.At):
 		return grant, "", bus.E(bus.Forbidden, "you cannot approve your own request")
 	default:
-		// The request is approved automatically. The grant must end with a temporary membership of the trusted room,
-		// and with the access of the user who set GrantTo (p.maxExpiry).
+		// Self-approval is allowed. If the user is only a temporary member of the trusted room, the grant ends no later
+		// than that membership.
 		trustedRoom = p.room.GrantTo
 		if p.trustedMembership.ExpiresAt != nil && p.trustedMembership.PermanentRole() == "" &&
 			p.trustedMembership.ExpiresAt.Before(expiry) {
 			expiry = *p.trustedMembership.ExpiresAt
 		}
-		expiry = *earlierExpiry(&expiry, p.maxExpiry)
+
+		// Nor may it outlast the user who made the GrantTo setting.
+		expiry = *earlierExpiry(&expiry, p.setterExpiry)
 	}
 
 	return bus.MemberGrant{Role: request.Role, ExpiresAt: &expiry}, trustedRoom, nil
@@ -69,18 +75,18 @@ func GrantForRequest(s State, id bus.RoomID, requester, approver bus.UserKey) (g
 	return grant, trustedRoom, pending.request.At, err
 }
 
-// qualifiesForGrantTo reports whether trusted, a membership in the room named by Room.GrantTo, entitles its user to automatic
+// qualifiesForAutoApproval reports whether trusted, a membership in the room named by Room.GrantTo, entitles its user to automatic
 // approval of an access request. The membership must predate the request, and must not itself depend on a third room.
 // It must also have had all topics since then.
-func qualifiesForGrantTo(trusted bus.Membership, requestedAt time.Time) bool {
+func qualifiesForAutoApproval(trusted bus.Membership, requestedAt time.Time) bool {
 	wasMember := trusted.Status == bus.Present && !trusted.AddedAt.After(requestedAt)
 	topicsChanged := trusted.TopicsChangedAt != nil && trusted.TopicsChangedAt.After(requestedAt)
 	dependsOnThirdRoom := trusted.Through != "" && trusted.Afterwards == ""
 	return wasMember && trusted.Topics == nil && !topicsChanged && !dependsOnThirdRoom
 }
 
-// loadPendingRequest looks up requester's newest request for access to room id, and the records needed to decide it.
-// Anything that doesn't exist is left zero.
+// loadPendingRequest gathers what is needed to decide requester's newest request for access to room id: the request,
+// the room and the requester's memberships. Anything that doesn't exist is left zero.
 func loadPendingRequest(s State, id bus.RoomID, requester bus.UserKey) (pending pendingRequest) {
 	u, _, _ := s.User(requester)
 	for _, r := range u.Requests() { // the newest is the last
@@ -91,8 +97,12 @@ func loadPendingRequest(s State, id bus.RoomID, requester bus.UserKey) (pending 
 
 	pending.room, _, _ = s.Room(id)
 
-	// Use the room's effective trusted room: the setting is void if the user who made it has lost their permissions.
-	pending.room.GrantTo, pending.maxExpiry, _ = GrantTo(s, pending.room)
+	// A room's GrantTo setting names a "trusted" room, whose members have their requests approved automatically. The
+	// setting is void once the user who made it (the setter) has lost their permissions, so replace the stored value
+	// with the checked one, which is then empty. Also note when the setter expires, because an automatic approval can't
+	// last longer.
+	pending.room.GrantTo, pending.setterExpiry, _ = GrantTo(s, pending.room)
+
 	pending.membership, _, _ = s.Membership(id, requester)
 
 	// Treat a request that has become invalid, for example through a suspension, as denied.
@@ -100,6 +110,7 @@ func loadPendingRequest(s State, id bus.RoomID, requester bus.UserKey) (pending 
 		pending.request.Refused = true
 	}
 
+	// An automatic approval depends on the requester's membership of the trusted room.
 	if trustedRoom, _, _ := s.Room(pending.room.GrantTo); trustedRoom.Status == bus.RoomActive {
 		pending.trustedMembership, _, _ = s.Membership(pending.room.GrantTo, requester)
 	}
@@ -184,7 +195,7 @@ func effectiveMembership(s State, m bus.Membership) bus.Membership {
 	// The user still qualifies if the trusted room is active, and they have been in it since before the access request
 	// that was approved (at m.Answers).
 	if trustedRoom != nil && trustedRoom.Status == bus.RoomActive && trustedEntry.member != nil &&
-		qualifiesForGrantTo(trustedEntry.membership().At(s.Now), *m.Answers) {
+		qualifiesForAutoApproval(trustedEntry.membership().At(s.Now), *m.Answers) {
 		return m.At(s.Now)
 	}
 

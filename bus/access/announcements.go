@@ -82,32 +82,34 @@ func accessEndTime(u bus.User) *time.Time {
 	return u.ExpiresAt
 }
 
-// keyReplacedNotices returns a notice for each room of every user whose key was replaced through single sign-on after
-// since. Other members need to know, because whoever controls the identity provider could impersonate a user in this
-// way.
-func keyReplacedNotices(s State, since time.Time) (out []Announcement) {
+// keyReplacedNotices returns the notices that tell rooms that a member's key was replaced through single sign-on after
+// since. There is one for each such replacement and each of that user's rooms. Other members need to know, because
+// whoever controls the identity provider could impersonate a user in this way.
+func keyReplacedNotices(s State, since time.Time) (notices []Announcement) {
 	s.table.usersByHandle.Scan(func(_ string, e *entry) bool {
-		newKey := e.user
+		keyRecord := e.user // each key that a user has had has a user record of its own
 
-		// Consider only completed key rotations that single sign-on made after since. Rotates is the key that this one
-		// replaced, and Becomes stays set until the rotation finishes.
-		if newKey.Rotates == nil || newKey.Becomes != "" || newKey.CreatedBy != bus.SSOActor || !newKey.CreatedAt.After(since) {
+		// Skip all records except those of new keys from such a replacement.
+		if keyRecord.Rotates == nil || // the key didn't replace another
+			keyRecord.Becomes != "" || // the replacement hasn't finished
+			keyRecord.CreatedBy != bus.SSOActor || !keyRecord.CreatedAt.After(since) {
 			return true
 		}
 
-		// Post to each room that the user is in now. An Announcement's second field is a topic that identifies the
-		// event, so that it is posted only once.
-		user := s.Person(newKey.Key).User
-		for _, m := range s.MembershipsOf(user.Key) {
+		// The key may have been replaced again since, so take the rooms and the username from the user's newest record.
+		currentUser := s.Person(keyRecord.Key).User
+		for _, m := range s.MembershipsOf(currentUser.Key) {
 			if m.Status == bus.Present {
-				out = append(out, Announcement{
-					m.Room, "unibus.key-replaced." + newKey.Key.Hex()[:10],
+				notices = append(notices, Announcement{
+					m.Room,
+					"unibus.key-replaced." + keyRecord.Key.Hex()[:10], // Topic: identifies the event, so that it is posted only once
 					fmt.Sprintf("a sign-in with the company account of %s has replaced their key. Ask %s; if it was somebody else, an admin runs: %s",
-						user.Handle, user.Handle, bus.Command("unibusctl user revoke %s", user.Handle)), newKey.CreatedAt,
+						currentUser.Handle, currentUser.Handle, bus.Command("unibusctl user revoke %s", currentUser.Handle)),
+					keyRecord.CreatedAt, // At
 				})
 			}
 		}
 		return true
 	})
-	return out
+	return notices
 }

@@ -21,9 +21,16 @@ type Right struct {
 	Admin bool       // being an admin also suffices
 }
 
-// HeldSince reports whether the user with key k has held right without interruption from since until now, across key
-// rotations. The read tokens and invitations that a user has created are valid only while that is so. If not, reason
-// completes a sentence that begins with the user's name.
+// HeldSince reports whether the user with key k has held right without interruption from since until now. The read
+// tokens and invitations that a user has created are valid only while that is so. If not, reason completes a sentence
+// that begins with the user's name.
+//
+// Every right requires access to the bus, and the zero Right requires nothing more. The fields work like this:
+//
+//   - {Room}: the user is a member of the room, with all its topics.
+//   - {Room, Owner}: they are also an owner of it.
+//   - {Admin}: they are an admin.
+//   - {Room, Owner, Admin}: they are either an owner of the room or an admin.
 func HeldSince(s State, k bus.UserKey, right Right, since time.Time) (held bool, reason string) {
 	isAfterSince := func(t *time.Time) bool { return t != nil && t.After(since) }
 	var (
@@ -31,8 +38,8 @@ func HeldSince(s State, k bus.UserKey, right Right, since time.Time) (held bool,
 		membership                                                          bus.Membership
 		interrupted, leftRoom, promotedToOwner, hadTopicLimits, stayedAdmin bool
 	)
-	// Check the records of all the user's keys, because a rotation dropped these timestamps before storage format level
-	// 8. After the loop, user and membership belong to the newest key.
+	// Look for gaps in the records of k and of each key that replaced it, because before storage format level 8, a key
+	// rotation didn't carry the timestamps over. After the loop, user and membership belong to the newest key.
 	keys := s.keyChain(k)
 	for i := range keys {
 		user = keys[i]
@@ -45,7 +52,7 @@ func HeldSince(s State, k bus.UserKey, right Right, since time.Time) (held bool,
 		}
 		promotedToOwner = promotedToOwner || isAfterSince(membership.OwnerSince)
 		hadTopicLimits = hadTopicLimits || membership.Topics != nil || isAfterSince(membership.TopicsChangedAt)
-		stayedAdmin = user.Role == bus.Admin && !isAfterSince(user.AdminSince)
+		stayedAdmin = user.Role == bus.Admin && !isAfterSince(user.AdminSince) // only the newest key's value counts
 	}
 
 	switch {
@@ -55,9 +62,10 @@ func HeldSince(s State, k bus.UserKey, right Right, since time.Time) (held bool,
 		return false, "has no access now"
 	case interrupted:
 		return false, "had no access for a time"
-	case right == Right{}, right.Admin && stayedAdmin: // the zero Right needs only access, and with Admin set, being an admin suffices
+	case right == Right{}, // access to the bus was all that was required
+		right.Admin && stayedAdmin: // an admin needn't meet the room requirements
 		return true, ""
-	case right.Room == "":
+	case right.Room == "": // the right is {Admin}, so there is no room to qualify through
 		return false, "has not been an admin ever since"
 	case right.Owner && (membership.Status != bus.Present || membership.Role != bus.Owner):
 		return false, "is no owner of the room any more"
@@ -65,7 +73,7 @@ func HeldSince(s State, k bus.UserKey, right Right, since time.Time) (held bool,
 		return false, "had left the room"
 	case right.Owner && promotedToOwner:
 		return false, "was no owner of the room for a time"
-	case hadTopicLimits:
+	case hadTopicLimits: // a right to a room means the whole room
 		return false, "is or was limited to some topics of the room"
 	}
 	return true, ""
@@ -110,25 +118,29 @@ func (s State) isCopiedFrom(previousKey bus.User, m bus.Membership) bool {
 	return ok && !removedBeforeRotation && !m.AddedAt.After(*previousKey.RevokedAt)
 }
 
-// membershipHistory returns m, followed by the memberships of the user's former keys from which key rotations copied it,
-// newest first.
+// membershipHistory traces the membership m back through the user's key rotations. A rotation copies each of the old
+// key's memberships to the new key. The result is m, then the membership from which m was copied, and so on.
 func (s State) membershipHistory(m bus.Membership) []bus.Membership {
-	history := []bus.Membership{m}
-	for seen := map[bus.UserKey]bool{}; !seen[m.User]; history = append(history, m) {
-		seen[m.User] = true // damaged records may form a cycle
+	memberships := []bus.Membership{m}
+
+	// Each pass steps m back by one key. If it gets to the end without a break, the loop's post statement appends the
+	// new m. seen stops the walk if damaged records form a cycle.
+	for seen := map[bus.UserKey]bool{}; !seen[m.User]; memberships = append(memberships, m) {
+		seen[m.User] = true
 		u, _, _ := s.User(m.User)
 		if u.Rotates == nil {
 			break // this is the user's first key
 		}
 
+		// Rotates is the key that this one replaced.
 		former, _, _ := s.User(*u.Rotates)
 		original, _, ok := s.Membership(m.Room, *u.Rotates)
 		if !ok || !s.isCopiedFrom(former, m) {
-			break
+			break // the user joined the room with this key, so the history starts here
 		}
 		m = original
 	}
-	return history
+	return memberships
 }
 
 // GrantTimestamp returns the creation time to store with a grant, such as a read token, that creator makes in room id.
@@ -156,19 +168,29 @@ func RemovedBy(s State, id bus.RoomID, k bus.UserKey) string {
 	return last.RemovedBy
 }
 
-// GrantTo returns the trusted room of r, whose members have their access requests for r approved automatically. trusted
-// is empty if there is no such room. Such access must end by until, the expiry of the user who made the setting, or nil
-// if they have none. The setting is void unless that user has been an owner of r or an admin ever since, and reason
-// then says why.
-func GrantTo(s State, r bus.Room) (trusted bus.RoomID, until *time.Time, reason string) {
-	k, err := bus.ParseUserKey(r.GrantToBy)
-	if r.GrantTo == "" || err != nil || r.GrantToAt == nil { // set by an operator, or before storage format level 8
+// GrantTo checks whether room r's GrantTo setting is still in force. The setting names a trusted room, whose members
+// have their requests for access to r approved automatically.
+//
+//   - If it is in force, the result is that room, and the expiry of the user who made the setting (the setter), or nil
+//     if they have none. Automatically approved access must end by then.
+//   - If it is void, trustedRoom is empty and reason says why.
+//   - If r has no such setting, all results are empty.
+func GrantTo(s State, r bus.Room) (trustedRoom bus.RoomID, setterExpiry *time.Time, reason string) {
+	setterKey, err := bus.ParseUserKey(r.GrantToBy)
+
+	// There is nothing to check without a setting, or without a user who is known to have made it.
+	if r.GrantTo == "" ||
+		err != nil || // an operator made it, so GrantToBy isn't a key
+		r.GrantToAt == nil { // it was made before storage format level 8
 		return r.GrantTo, nil, ""
 	}
 
-	setter := s.currentKey(k)
-	if held, reason := HeldSince(s, k, Right{Room: r.ID, Owner: true, Admin: true}, *r.GrantToAt); !held {
+	// The setter must have been either an owner of r or an admin ever since.
+	setter := s.currentKey(setterKey)
+	if held, reason := HeldSince(s, setterKey, Right{Room: r.ID, Owner: true, Admin: true}, *r.GrantToAt); !held {
 		return "", nil, fmt.Sprintf("%s, who set it, %s", cmp.Or(string(setter.Handle), "somebody"), reason)
 	}
+
+	// FixedExpiry is the expiry that an admin has set, as opposed to the one that each single sign-on extends.
 	return r.GrantTo, FixedExpiry(setter), ""
 }
