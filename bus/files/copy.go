@@ -26,11 +26,17 @@ import (
 // EndRecordSuffix is the key suffix of the record that ends a file in a backup copy. The full key is <id>.file.
 const EndRecordSuffix = "file"
 
-// Save backs up a room's files by passing their records to the callback each: first a file's chunks, then an end record
-// that describes the file. It returns the files that it copied completely. The end record is emitted only if the whole
-// file was read and its digest matches, so a file that is removed or replaced during the copy gets none. Memory use
-// does not depend on file size.
-func (s *Store) Save(ctx context.Context, roomID bus.RoomID, each func(stream.Record) error) ([]bus.StoredBlob, error) {
+// Save backs up a room's files. It turns each file into records and passes them to writeRecord: first the chunks, then
+// an end record that describes the file. For example, a file with ID "f" and two chunks becomes:
+//   - key "f.00000000", revision 1: the first chunk
+//   - key "f.00000001", revision 2: the second chunk
+//   - key "f." + EndRecordSuffix, revision 3: the file's name, size and digest as JSON
+//
+// A file gets its end record only if it was read completely and its digest matches. A file that is removed or replaced
+// during the backup gets none, and is skipped. Any other error stops the backup.
+//
+// Save returns the files that it copied completely. Memory use does not depend on file size.
+func (s *Store) Save(ctx context.Context, roomID bus.RoomID, writeRecord func(stream.Record) error) ([]bus.StoredBlob, error) {
 	dir, _, err := s.readDirectory(ctx, roomID)
 	if err != nil {
 		return nil, err
@@ -39,27 +45,27 @@ func (s *Store) Save(ctx context.Context, roomID bus.RoomID, each func(stream.Re
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	contents := s.prefetchFiles(ctx, roomID, dir.Blobs)
-	checker := CopyChecker{Room: roomID}
+	checker := CopyChecker{Room: roomID} // validates the records, and collects the complete files in checker.Files
 	for _, blob := range dir.Blobs {
-		recordCount := uint64(0)
+		emitted := uint64(0) // the number of this file's records so far
 
-		// emit validates a record and passes it on. It wraps its errors in abortError, to tell them from errors of
-		// reading the file.
+		// emit validates the file's next record and writes it. Its errors are marked as abortError, so that a NotFound
+		// from writeRecord isn't mistaken below for a removed file.
 		emit := func(keySuffix string, value []byte) error {
-			recordCount++
-			r := stream.Record{Key: blob.ID + "." + keySuffix, Revision: recordCount, At: blob.CreatedAt, Value: value}
+			emitted++
+			r := stream.Record{Key: blob.ID + "." + keySuffix, Revision: emitted, At: blob.CreatedAt, Value: value}
 			if err := checker.Add(r); err != nil {
 				return &abortError{bus.E(bus.Internal, "file %s: %w", blob.Name,
 					err).WithHint("unibusctl room rm %s %s, or leave files out: --without-files", roomID, blob.Name)}
 			}
-			if err := each(r); err != nil {
+			if err := writeRecord(r); err != nil {
 				return &abortError{err}
 			}
 			return nil
 		}
 
-		// A chunk's key ends in its number, which is the count of the file's records so far.
-		err := contents.read(blob, func(p []byte) error { return emit(fmt.Sprintf("%08d", recordCount), p) })
+		// Emit the chunks, numbered from 0, and then the end record.
+		err := contents.read(blob, func(p []byte) error { return emit(fmt.Sprintf("%08d", emitted), p) })
 		if err == nil {
 			var value []byte
 			if value, err = json.Marshal(blob); err == nil {
@@ -69,10 +75,10 @@ func (s *Store) Save(ctx context.Context, roomID bus.RoomID, each func(stream.Re
 
 		var abort *abortError
 		switch {
-		case errors.As(err, &abort):
+		case errors.As(err, &abort): // emit failed
 			return checker.Files, abort.error
 		case bus.CodeOf(err) == bus.NotFound: // the file was removed or replaced during the copy, so skip it
-		case err != nil:
+		case err != nil: // reading the file failed
 			return checker.Files, fmt.Errorf("file %s of room %s: %w", blob.Name, roomID, err)
 		}
 	}

@@ -26,9 +26,9 @@ const (
 	maxGrowths = 4
 )
 
-// isResizable reports whether a Store may change the size limit of the file stream, whose configuration is c. It may
+// supportsAutoResize reports whether a Store may change the size limit of the file stream, whose configuration is c. It may
 // not if an operator has set the limit manually.
-func isResizable(c jetstream.StreamConfig) bool {
+func supportsAutoResize(c jetstream.StreamConfig) bool {
 	if level, err := stream.LevelOf(c); err != nil || level < stream.Level8 { // earlier releases never enlarge it
 		return false
 	}
@@ -41,8 +41,8 @@ func isResizable(c jetstream.StreamConfig) bool {
 	return c.MaxBytes == StreamBytes
 }
 
-// withReservation returns c with a size limit of at least the given number of bytes.
-func withReservation(c jetstream.StreamConfig, bytes int64) jetstream.StreamConfig {
+// withSizeLimit returns c with a size limit of at least the given number of bytes.
+func withSizeLimit(c jetstream.StreamConfig, bytes int64) jetstream.StreamConfig {
 	c.MaxBytes = (bytes + reservationStep - 1) / reservationStep * reservationStep
 	c.Metadata = maps.Clone(c.Metadata)
 	c.Metadata[reservationKey] = strconv.FormatInt(c.MaxBytes, 10)
@@ -52,7 +52,7 @@ func withReservation(c jetstream.StreamConfig, bytes int64) jetstream.StreamConf
 // sizeLimit returns the largest size that the stream with this configuration may reach, in bytes. It returns 0 if only the storage
 // of the nodes limits it.
 func (s *Store) sizeLimit(config jetstream.StreamConfig) int64 {
-	if isResizable(config) {
+	if supportsAutoResize(config) {
 		return s.cfg.TotalBytes
 	}
 	return config.MaxBytes
@@ -82,7 +82,7 @@ func (s *Store) checkSpace(ctx context.Context, size int64) error {
 func limitError(c jetstream.StreamConfig, limit int64) *bus.Error {
 	e := bus.E(bus.Conflict, "the cluster has no space for this file: total file storage is limited to %d MiB", limit>>20)
 	switch level, _ := stream.LevelOf(c); {
-	case isResizable(c):
+	case supportsAutoResize(c):
 		return e.WithHint("unibusctl room rm ROOM FILE; or ask an operator to raise UNIBUS_FILE_STORAGE on every node")
 	case level < stream.Level8:
 		return e.WithHint("unibusctl room rm ROOM FILE; or an operator runs unibusctl cluster rollout finish, and raises UNIBUS_FILE_STORAGE")
@@ -92,7 +92,7 @@ func limitError(c jetstream.StreamConfig, limit int64) *bus.Error {
 
 // reserve sets the size limit of the stream, whose configuration is c, to at least the given number of bytes.
 func (s *Store) reserve(ctx context.Context, c jetstream.StreamConfig, bytes int64) error {
-	if _, err := s.js.UpdateStream(ctx, withReservation(c, bytes)); err != nil {
+	if _, err := s.js.UpdateStream(ctx, withSizeLimit(c, bytes)); err != nil {
 		return s.wrapStoreError(err, "the space for the file cannot be reserved now")
 	}
 	return nil
@@ -130,7 +130,7 @@ func (s *Store) grow(ctx context.Context) *bus.Error {
 	switch {
 	case limit > 0 && used+maxMessageSize > limit:
 		return limitError(info.Config, limit)
-	case !isResizable(info.Config) || used+headroomBytes <= info.Config.MaxBytes:
+	case !supportsAutoResize(info.Config) || used+headroomBytes <= info.Config.MaxBytes:
 		return nil
 	}
 
@@ -158,7 +158,7 @@ func (s *Store) releaseSpace(ctx context.Context) error {
 
 	info := blobStream.CachedInfo()
 	need := int64(info.State.Bytes) + headroomBytes
-	if !isResizable(info.Config) || info.Config.MaxBytes < need+reservationStep {
+	if !supportsAutoResize(info.Config) || info.Config.MaxBytes < need+reservationStep {
 		return nil
 	}
 	return s.reserve(ctx, info.Config, need)

@@ -164,20 +164,24 @@ func (u *Upload) writeFromBackup(savedID string, records <-chan stream.Record) e
 	return bus.E(bus.Invalid, "the backup ends partway through file %s of room %s", u.info.Name, u.room)
 }
 
-// addTo returns directory d with the batch's files added. It fails if a name is taken, the room is full, or an upload
-// has paused for so long that the background cleanup (Reconcile) may have removed its chunks.
+// addTo returns d, a room's list of files, with the batch's uploaded files added. The caller has just read d, and
+// stores the result with a compare-and-set. addTo fails if a name is taken, the room is full, or an upload has paused
+// for too long.
 func (b uploadBatch) addTo(d bus.BlobDirectory) (_ bus.BlobDirectory, err error) {
 	for _, u := range b {
 		if _, exists := findBlob(d, u.info.Name); exists {
 			return d, AlreadyExistsError(u.room, u.info.Name)
 		}
 
-		// An active upload keeps renewing its marker message. Check the marker's age here, after the directory has been
-		// read; Commit explains why.
+		// An upload shows that it is alive by renewing a marker message. If the marker gets too old, a background
+		// cleanup rewrites the directory and then removes the upload's chunks. A cleanup before d was read is caught by
+		// this check, and a later one makes the caller's compare-and-set fail.
 		if u.markerAge() > maxCommitMarkerAge {
 			return d, bus.E(bus.Unavailable, "the upload paused for too long")
 		}
-		if d, err = u.store.withFile(d, u.info, 0 /* no other pending bytes */); err != nil {
+
+		// Add the file, if it fits within the room's limits.
+		if d, err = u.store.withFile(d, u.info, 0 /* bytes to set aside for other uploads */); err != nil {
 			return d, err
 		}
 	}

@@ -128,24 +128,25 @@ func Open(cfg Config) *Store {
 	return s
 }
 
-// Bootstrap creates the file stream if it is missing, and verifies its configuration. If the cluster has a newer storage
-// level, it upgrades the stream to that level. It returns a bus.Unavailable error if the servers do not respond, and a
-// bus.Conflict error if the configuration is wrong.
+// Bootstrap prepares the stream that stores the rooms' files. It creates the stream if it is missing, verifies its
+// configuration, and upgrades it to the cluster's storage format version (level). It returns a bus.Unavailable error if
+// the servers do not respond, and a bus.Conflict error if the configuration is wrong.
 func (s *Store) Bootstrap(ctx context.Context) error {
 	clusterLevel := s.cfg.View.Level()
-	config := streamConfig(clusterLevel)
+	newStreamConfig := streamConfig(clusterLevel)
 
-	// Unless an operator has fixed the size limit, start small. The stream grows as files are added.
-	if isResizable(config) {
-		config = withReservation(config, headroomBytes)
+	// nats-server reserves disk space for a stream's whole size limit. From level 8 on, unibus raises the limit as
+	// files are added, so a new stream can start with a small one. Older levels need the full limit from the start.
+	if supportsAutoResize(newStreamConfig) {
+		newStreamConfig = withSizeLimit(newStreamConfig, headroomBytes)
 	}
 
-	actual, err := stream.Ensure(ctx, s.js, config, stream.APITimeout)
+	actual, err := stream.Ensure(ctx, s.js, newStreamConfig, stream.APITimeout)
 	if err != nil {
 		return err
 	}
 
-	// Verify the stream against the settings of its own level, then upgrade it.
+	// An existing stream may still be at an older level. Verify it against the settings of that level, then upgrade it.
 	streamLevel, err := stream.LevelOf(actual)
 	if err == nil {
 		err = stream.Verify(actual, streamConfig(streamLevel))
@@ -153,8 +154,11 @@ func (s *Store) Bootstrap(ctx context.Context) error {
 	if err == nil {
 		_, err = stream.RaiseLevel(ctx, s.js, Stream, clusterLevel)
 	}
+
+	// An upgraded stream may still have the large limit of an older level. Shrink the limit to what the files need. On
+	// failure, the periodic cleanup tries again.
 	if err == nil && clusterLevel >= stream.Level8 {
-		_ = s.releaseSpace(ctx) // shrinks the size limit to what the files need; on failure, Reconcile tries again
+		_ = s.releaseSpace(ctx)
 	}
 
 	return err

@@ -280,24 +280,30 @@ func (u *Upload) Abort(ctx context.Context) {
 	}
 }
 
-// Commit waits until all chunks are stored, and then adds the file to the room with one compare-and-set on the
-// directory. It replaces a file of the same name, or returns a bus.Conflict error instead if mustBeNew is true.
+// Commit completes an upload. It waits until all chunks are stored, and then makes the file visible by adding it to the
+// room's directory (its list of files) with one compare-and-set. A file of the same name is replaced. If mustBeNew is
+// true, such a file causes a bus.Conflict error instead.
 //
 // Just before the write, Commit checks c's permission again. Changes to c's access are not acknowledged until the write
-// completes. After a bus.Unavailable error, the file may exist. After any other error, nothing has changed and the
-// chunks are removed.
+// completes.
+//
+// After a bus.Unavailable error, the file may exist. After any other error, nothing has changed and the chunks are
+// removed.
 func (u *Upload) Commit(ctx context.Context, c change.Caller, mustBeNew bool) (bus.BlobInfo, error) {
 	u.writing.Wait()
 	if err := u.chunkErr(); err != nil {
 		u.Abort(ctx)
 		return bus.BlobInfo{}, err
 	}
-	if err := u.store.checkSpace(ctx, 0); bus.CodeOf(err) == bus.Conflict { // check that the store isn't over its limit, because other uploads may have begun at the same time
+
+	// Concurrent uploads may together have filled the store beyond its limit, which is reported as a Conflict. This
+	// file's chunks are already counted.
+	if err := u.store.checkSpace(ctx, 0 /* additional bytes */); bus.CodeOf(err) == bus.Conflict {
 		u.Abort(ctx)
 		return bus.BlobInfo{}, err
 	}
 
-	var replacedIDs []string
+	var replacedIDs []string // the ID of the file that this one replaces, or empty
 	err := u.store.updateDirectory(ctx, u.room, c, func(d bus.BlobDirectory) (bus.BlobDirectory, error) {
 		replacedIDs = replacedIDs[:0] // this function runs again after a lost compare-and-set
 		if i, exists := findBlob(d, u.info.Name); exists {
@@ -306,34 +312,36 @@ func (u *Upload) Commit(ctx context.Context, c change.Caller, mustBeNew bool) (b
 			}
 			replacedIDs = append(replacedIDs, d.Blobs[i].ID)
 		}
-		// Reconcile, the background cleanup, removes the chunks of an upload whose marker hasn't been renewed for too
-		// long, and rewrites the directory before it does so. This check must therefore come after reading the
-		// directory. If Reconcile has already run, the marker is too old here. If it runs later, the compare-and-set
-		// fails.
+		// An upload shows that it is alive by renewing a marker message. If the marker gets too old, the background
+		// cleanup rewrites the directory and then removes the upload's chunks. So check the age here, after d was read:
+		//   - If the cleanup ran before the read, this check fails.
+		//   - If it runs after the read, its rewrite makes the compare-and-set fail.
 		if u.markerAge() > maxCommitMarkerAge {
 			return d, bus.E(bus.Unavailable, "the upload paused for too long")
 		}
 
-		// Mark the replaced file, so that Reconcile removes its chunks if this call is interrupted.
+		// The replaced file's chunks are removed below. In case this process dies first, give that file a marker too.
+		// The cleanup finds leftover chunks only by their markers.
 		for _, blobID := range replacedIDs {
 			if err := u.store.writeMarker(ctx, u.room, blobID); err != nil {
 				return d, err
 			}
 		}
-		if !u.keepCreatedAt {
+		if !u.keepCreatedAt { // a file restored from a backup keeps its original time
 			u.info.CreatedAt = u.store.cfg.Now().UTC().Truncate(time.Millisecond)
 		}
-		return u.store.withFile(d, u.info, 0)
+		return u.store.withFile(d, u.info, 0 /* bytes to set aside for other uploads */)
 	})
 	switch {
 	case errors.Is(err, errUnconfirmed):
-		u.release() // the file may exist, so leave the chunks to Reconcile
+		u.release() // the file may exist, so keep the chunks and let the cleanup decide
 		return bus.BlobInfo{}, err
 	case err != nil:
 		u.Abort(ctx)
 		return bus.BlobInfo{}, err
 	}
 
+	// The file is in the directory. Stop tracking the upload, and delete what is no longer needed.
 	u.release()
 	for _, blobID := range replacedIDs {
 		u.store.removeChunks(ctx, u.room, blobID)

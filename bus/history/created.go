@@ -8,14 +8,14 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// originKey is the metadata key that marks a stream created at storage format level 8 or later. A stream that was
+// createdAtLevelKey is the metadata key that marks a stream created at storage format level 8 or later. A stream that was
 // created earlier and then upgraded does not have it.
-const originKey = "unibus-created-at-level"
+const createdAtLevelKey = "unibus-created-at-level"
 
 func streamMetadata(level stream.Level) map[string]string {
 	m := level.Metadata()
 	if level >= stream.Level8 {
-		m[originKey] = "8"
+		m[createdAtLevelKey] = "8"
 	}
 	return m
 }
@@ -24,7 +24,7 @@ func streamMetadata(level stream.Level) map[string]string {
 // ones may reuse the sequence numbers of lost messages. For a stream created before storage format level 8, Created
 // returns the zero time, because no node has recorded which readers have handled such a restore.
 func Created(info *jetstream.StreamInfo) time.Time {
-	if info.Config.Metadata[originKey] == "" {
+	if info.Config.Metadata[createdAtLevelKey] == "" {
 		return time.Time{}
 	}
 	return info.Created

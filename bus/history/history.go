@@ -61,19 +61,20 @@ func Stream(room bus.RoomID, retention bus.Retention, level stream.Level) jetstr
 	return config
 }
 
-// Verify checks that the stream configuration got matches want, as stream.Verify does. It ignores differences in the
-// retention limits, direct reads and the storage format level (kept in the metadata), because Ensure corrects those.
+// Verify checks that got, the actual configuration of a room's stream, matches want. It tolerates the differences that
+// Ensure goes on to correct: the retention limits, direct reads, the storage format level (kept in the metadata), and
+// an unfinished conversion of the room to a job queue.
 func Verify(got, want jetstream.StreamConfig) error {
 	if _, err := stream.LevelOf(got); err != nil {
 		return err
 	}
 
-	// A room can be converted to a job room (a job queue), which changes its discard policy. Either the stream or the
-	// room's record may show that first, so accept both policies.
+	// Converting a room to a job queue changes its discard policy from DiscardOld to DiscardNew. During the conversion,
+	// got and want disagree. Expect the policy that is right for the stream as it is now.
 	switch {
-	case isJobStream(got):
+	case isJobStream(got): // the stream is converted, even if want doesn't show that yet
 		want.Discard = jetstream.DiscardNew
-	case isJobStream(want):
+	case isJobStream(want): // a conversion is wanted, but the stream still has an ordinary room's policy
 		want.Discard = jetstream.DiscardOld
 	}
 
@@ -116,21 +117,30 @@ func mayCreateStream(room bus.Room, firstStoredAt, now time.Time, hasSeenStream 
 	return !hadStream && now.Sub(firstStoredAt) < newRoomGracePeriod
 }
 
-// EnsureUnlessLost creates or updates a room's stream like Ensure, for both new and existing rooms, but does not
-// recreate a lost stream. If state shows that the room had a stream that is now missing, it returns an error that wraps
-// ErrLost. hasSeenStream is true if the caller has seen the stream exist before.
+// EnsureUnlessLost creates or updates the stream that stores a room's messages, so that it has the limits in retention
+// and the storage format level. A new stream's sequence numbers start after those in deleted, the room's deleted
+// messages.
+//
+// If the room once had a stream that is now missing, an empty replacement would hide the loss. EnsureUnlessLost then
+// returns an error that wraps ErrLost. hasSeenStream is true if the caller has seen the stream exist before.
 func EnsureUnlessLost(
 	ctx context.Context, nc *nats.Conn, state access.State, room bus.RoomID, retention bus.Retention, deleted bus.Sequences,
 	level stream.Level, hasSeenStream bool,
 ) error {
 	record, _, _ := state.Room(room)
 
-	// If retention raises the limits in the room's record, make all nodes confirm them even if the stream already has
-	// them. An earlier attempt may have set them while a node was offline.
-	_, exceedsRecord := withHigherLimits(Stream(room, record.Retention, level), Stream(room, retention, level))
+	// Find out whether retention has higher limits than the room's record. Stream only builds the two configurations to
+	// compare.
+	_, raisesLimits := withHigherLimits(Stream(room, record.Retention, level), Stream(room, retention, level))
+
 	return ensureStream(ctx, nc, room, retention, deleted, level, ensureOptions{
-		mayCreate:   !record.Durable || mayCreateStream(record, access.OldestRecordTime(state, room), state.Now, hasSeenStream),
-		mustConfirm: record.Durable && exceedsRecord,
+		// A room that isn't durable yet has stored no messages, so it has no stream to lose. A durable room may get a
+		// stream only if there is no sign of an earlier one, and the room is new to this cluster, judging by the age of
+		// its oldest record.
+		mayCreate: !record.Durable || mayCreateStream(record, access.OldestRecordTime(state, room), state.Now, hasSeenStream),
+		// All nodes must confirm higher limits, even if the stream already has them. An earlier attempt may have set
+		// them while a node was offline.
+		mustConfirm: record.Durable && raisesLimits,
 	})
 }
 
@@ -180,8 +190,10 @@ type ensureOptions struct {
 	mustConfirm bool
 }
 
-// ensureStream finds or creates a room's stream, and then updates it to match retention and the storage format level. A
-// new stream's sequence numbers start after those in deleted, the room's individually deleted messages, so that no
+// ensureStream finds or creates a room's stream, and brings it up to date with retention and the storage format level.
+// That takes up to two updates: one that raises limits, and one for everything else.
+//
+// deleted lists the room's individually deleted messages. A new stream's sequence numbers start after them, so that no
 // number is reused.
 func ensureStream(
 	ctx context.Context, nc *nats.Conn, room bus.RoomID, retention bus.Retention, deleted bus.Sequences, level stream.Level, opts ensureOptions,
@@ -190,6 +202,7 @@ func ensureStream(
 	requestCtx, cancel := context.WithTimeout(ctx, ensureTimeout)
 	defer cancel()
 
+	// Find or create the stream, and check that it is configured as a room's stream.
 	want := Stream(room, retention, level)
 	if deleted != "" {
 		want.FirstSeq = deleted.Last() + 1
@@ -199,38 +212,42 @@ func ensureStream(
 		return err
 	}
 
-	got := s.CachedInfo().Config
-	if err := Verify(got, want); err != nil {
+	current := s.CachedInfo().Config
+	if err := Verify(current, want); err != nil {
 		return err
 	}
 
-	streamLevel, _ := stream.LevelOf(got) // Verify has already checked for an error
-	if streamLevel > level {              // this process has not seen the new level yet, and must not downgrade the stream
+	// The caller's information may be outdated, so correct want in two ways. First, never downgrade the stream's level.
+	streamLevel, _ := stream.LevelOf(current) // Verify has already checked for an error
+	if streamLevel > level {
 		want = Stream(room, retention, streamLevel)
 	}
 
-	want = withoutEvictingLimits(want, got)
+	// Second, never make a job queue or a state room (the latest value of each key) drop messages. A job queue stays
+	// one, and neither kind gets a lower size limit.
+	want = adjustToKeepMessages(want, current)
 
-	// Apply higher limits first, in a separate step that all nodes must confirm. A node that missed them would drop
-	// messages.
-	if raised, isRaised := withHigherLimits(got, want); isRaised || opts.mustConfirm {
+	// First update: raise any limits that are too low. All nodes must confirm this, because a node that missed it would
+	// drop messages by the old limits.
+	if raised, isRaised := withHigherLimits(current, want); isRaised || opts.mustConfirm {
 		if err := raiseLimits(ctx, js, room, s, raised); err != nil {
 			return err
 		}
-		got = raised
+		current = raised
 	}
 
-	// Apply the remaining changes, if there are any.
-	hasLimits := got.MaxBytes == want.MaxBytes && got.MaxMsgs == want.MaxMsgs && got.MaxAge == want.MaxAge && got.Discard == want.Discard
-	if streamLevel >= level && hasLimits && got.AllowDirect == want.AllowDirect {
+	// Second update: apply everything else, such as lower limits or a newer level. Skip it if nothing differs.
+	limitsMatch := current.MaxBytes == want.MaxBytes && current.MaxMsgs == want.MaxMsgs && current.MaxAge == want.MaxAge && current.Discard == want.Discard
+	if streamLevel >= level && limitsMatch && current.AllowDirect == want.AllowDirect {
 		return nil
 	}
 
-	want.FirstSeq = got.FirstSeq // an update must not move the beginning of the stream
+	want.FirstSeq = current.FirstSeq // an update must not move the beginning of the stream
 
-	// originKey marks a stream that was created at storage format level 8 or later, so an update must not add it.
-	if got.Metadata[originKey] == "" {
-		delete(want.Metadata, originKey)
+	// This metadata entry tells at which level the stream was created. An old stream has none, and an update must not
+	// give it one.
+	if current.Metadata[createdAtLevelKey] == "" {
+		delete(want.Metadata, createdAtLevelKey)
 	}
 
 	requestCtx, cancel = context.WithTimeout(ctx, ensureTimeout)
@@ -269,10 +286,10 @@ func findOrCreateStream(
 	return s, nil
 }
 
-// withoutEvictingLimits returns want, adjusted so that applying it can't make a state room or a job room drop messages.
+// adjustToKeepMessages returns want, adjusted so that applying it can't make a state room or a job room drop messages.
 // got is the stream's current configuration. This is needed because a service with an outdated room record may still
 // ask for the room's earlier limits.
-func withoutEvictingLimits(want, got jetstream.StreamConfig) jetstream.StreamConfig {
+func adjustToKeepMessages(want, got jetstream.StreamConfig) jetstream.StreamConfig {
 	// A stream that has become a job queue stays one.
 	if isJobStream(got) {
 		want = withJobSettings(want)

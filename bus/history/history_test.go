@@ -102,10 +102,10 @@ func TestWrapStreamError(t *testing.T) {
 func TestJobRoomStreamKeepsItsLimits(t *testing.T) {
 	jobs := Stream("ops", bus.Retention{Jobs: true, MaxBytes: 8 << 20}, stream.NewestLevel)
 	former := Stream("ops", bus.Retention{MaxBytes: 1 << 20, MaxMessages: 5, MaxAgeSeconds: 3600}, stream.NewestLevel)
-	if got := withoutEvictingLimits(former, jobs); !reflect.DeepEqual(got, jobs) || Verify(jobs, former) != nil {
+	if got := adjustToKeepMessages(former, jobs); !reflect.DeepEqual(got, jobs) || Verify(jobs, former) != nil {
 		t.Errorf("the stream becomes %+v", got)
 	}
-	if got := withoutEvictingLimits(former, former); !reflect.DeepEqual(got, former) {
+	if got := adjustToKeepMessages(former, former); !reflect.DeepEqual(got, former) {
 		t.Errorf("an ordinary stream becomes %+v", got)
 	}
 }

@@ -34,31 +34,37 @@ func withJobSettings(c jetstream.StreamConfig) jetstream.StreamConfig {
 // maxTailReads limits the extra reads of readJobRoom, which would otherwise never finish while jobs keep failing.
 const maxTailReads = 5
 
-// readJobRoom passes every message of a job room (a room used as a job queue) to each, in order.
+// readJobRoom calls visit for every message of a room that is used as a job queue, in order. It returns a summary of
+// the read, with the number of messages and their first and last sequence.
 //
-// A job that fails during the read is replaced by its dead letter, and a dead letter by its retry. The old message is
-// then gone, and the new one is past the end of the read. So readJobRoom also reads the messages added in the meantime,
-// and repeats that while they include such replacements, up to maxTailReads times.
-func readJobRoom(ctx context.Context, nc *nats.Conn, room bus.RoomID, each func(stream.Record) error) (replica.Comparison, error) {
-	comparison, err := Read(ctx, nc, room, each)
+// A plain read could miss a job. Say that the read covers sequences 1 to 100, and job 90 fails meanwhile. Message 90 is
+// then deleted and replaced by a dead letter at 101, so the read sees neither. Retrying a dead letter replaces it in
+// the same way. readJobRoom therefore goes on to read the newly added messages, until a pass finds no replacement, or
+// up to maxTailReads times.
+func readJobRoom(ctx context.Context, nc *nats.Conn, room bus.RoomID, visit func(stream.Record) error) (replica.Comparison, error) {
+	summary, err := Read(ctx, nc, room, visit)
 
-	// Dead letters and retries are written by the nodes, with the system key as their sender.
+	// Replacements are recognized by their subject, which names the system key as the sender.
 	systemPrefix := strings.TrimSuffix(bus.StoreSubject(room, bus.SystemKey(), ">"), ">")
-	mayHaveMoved := true
+	mayHaveMoreReplacements := true // assume that there were some during the first read
 	for range maxTailReads {
-		if err != nil || !mayHaveMoved {
+		if err != nil || !mayHaveMoreReplacements {
 			break
 		}
 
-		mayHaveMoved = false
-		err = replica.ReadRange(ctx, nc, bus.RoomStream(room), comparison.LastSeq+1, math.MaxUint64, func(m stream.Message) error {
-			mayHaveMoved = mayHaveMoved || strings.HasPrefix(m.Subject, systemPrefix)
-			if comparison.Messages++; comparison.Messages == 1 {
-				comparison.FirstSeq = m.Sequence
+		// Read from after the last message seen to the end of the stream.
+		mayHaveMoreReplacements = false
+		err = replica.ReadRange(ctx, nc, bus.RoomStream(room), summary.LastSeq+1, math.MaxUint64, func(m stream.Message) error {
+			mayHaveMoreReplacements = mayHaveMoreReplacements || strings.HasPrefix(m.Subject, systemPrefix)
+
+			// Count the message in the summary. If the room was empty so far, it is also the first message.
+			if summary.Messages++; summary.Messages == 1 {
+				summary.FirstSeq = m.Sequence
 			}
-			comparison.LastSeq = m.Sequence
-			return each(toRecord(m))
+			summary.LastSeq = m.Sequence
+
+			return visit(toRecord(m))
 		})
 	}
-	return comparison, err
+	return summary, err
 }

@@ -264,30 +264,39 @@ func (a *alertmanagerPayload) alerts() (out []Alert) {
 	return out
 }
 
-// report converts the payload to a Report. It adds placeholder alerts for alerts that the sender omitted or that could not
-// be parsed.
+// report converts an Alertmanager notification to a Report.
+//
+// A notification can be incomplete: Alertmanager's max_alerts option cuts off the list of alerts, and some may be
+// unparsable. So that these aren't overlooked, report adds a firing placeholder alert for each of the two cases, such
+// as "3 more alerts were left out".
 func (a *alertmanagerPayload) report() Report {
-	r := Report{Alerts: a.alerts(), Reminds: true} // Reminds: the sender repeats an alert while it fires
-	omittedID := "omitted " + bus.Truncate(a.GroupKey, maxDescriptionBytes)
+	r := Report{Alerts: a.alerts(), Reminds: true}                              // Reminds is set because Alertmanager repeats an alert while it fires
+	placeholderID := "omitted " + bus.Truncate(a.GroupKey, maxDescriptionBytes) // the same for all notifications of this alert group
 
 	switch {
 	case a.Omitted > 0:
-		// Which alerts are left out is unknown, so every notification but a reminder may be about a new one, and
-		// restarts the placeholder. Alertmanager computes the status and the common labels after it has cut the list,
-		// so neither describes the omitted alerts.
+		// Add the placeholder even if the notification's status is "resolved". That status covers only the listed
+		// alerts.
 		placeholder := newOmittedAlert(fmt.Sprintf("%d more alerts were left out of the notification (max_alerts)", a.Omitted))
-		placeholder.ID = omittedID
+		placeholder.ID = placeholderID
+
+		// The omitted alerts may be different ones each time. So the placeholder counts as a new alert even if it is
+		// already firing (Restarts), except in a periodic reminder.
 		placeholder.Restarts = !a.isReminder()
+
+		// The names of the omitted alerts are unknown. As a clue, give the name shared by the listed alerts, after
+		// which the list was cut.
 		if name := singleLine(a.CommonLabels["alertname"]); name != "" {
 			placeholder.Labels = map[string]string{"after": name}
 		}
 		if strings.HasPrefix(a.From, "http") { // From is the sender's external URL
 			placeholder.Links = []string{singleLine(a.From)}
 		}
+
 		r.Alerts = append(r.Alerts, placeholder)
 	case a.Unread == "": // nothing was omitted or unparsable
-		// The payload is complete, so resolve any earlier placeholder for this group.
-		r.Ends = []string{omittedID}
+		// The notification is complete, so resolve the placeholder of an earlier one.
+		r.Ends = []string{placeholderID} // Ends lists the IDs of alerts to resolve
 	}
 
 	if unparsed, ok := a.unparsedAlert(); ok {

@@ -93,28 +93,33 @@ func severityLabel(labels map[string]string) string {
 	return cmp.Or(labels["severity"], labels["priority"], labels["level"])
 }
 
-// parseDetails builds an alert's details from the parts of a text line written by formatLine. A missing or invalid time
-// is left zero.
-//
-//   - labels has the form " (a=1, b=2)".
-//   - times has the form "T UTC", or "T UTC, no longer reported since T UTC".
+// parseDetails builds an alert's details from the parts of its text line. name and summary are used as they are. The
+// other two parts are parsed:
+//   - labels looks like " (host=db1, mount=/var)".
+//   - times looks like "2025-01-02 15:04:05 UTC". For a resolved alert, ", no longer reported since " and a second time
+//     follow. A missing or invalid time is left zero.
 func parseDetails(name, summary, labels, times string) About {
 	about := About{Name: name, Summary: summary, Labels: map[string]string{}}
 
-	// labelPattern matches the start of a label, such as " (a=" or " b=", so each label runs from its own match to the
-	// next. match[0] is the index of the leading space, and match[2] that of the text after it.
+	// A value may contain spaces and commas, so split the labels where a " key=" begins. labelPattern finds those
+	// places. The example above yields the pieces "(host=db1," and "mount=/var)".
 	matches := labelPattern.FindAllStringSubmatchIndex(labels, -1)
 	for i, match := range matches {
+		// This piece ends where the next match begins (index 0 of a match), or else at the end of the text.
 		end := len(labels)
 		if i+1 < len(matches) {
 			end = matches[i+1][0]
 		}
-		k, v, _ := strings.Cut(strings.TrimLeft(labels[match[2]:end], "("), "=")
+
+		// The piece starts after the match's leading space (index 2). Split it at "=", and strip the list's
+		// punctuation: "(" before the first key, ")" after the last value, and "," after the others.
+		key, value, _ := strings.Cut(strings.TrimLeft(labels[match[2]:end], "("), "=")
 		if i+1 == len(matches) {
-			v = strings.TrimSuffix(v, ")")
+			value = strings.TrimSuffix(value, ")")
 		}
-		about.Labels[k] = strings.TrimSuffix(v, ",")
+		about.Labels[key] = strings.TrimSuffix(value, ",")
 	}
+
 	about.Severity = severityLabel(about.Labels)
 
 	since, until, _ := strings.Cut(times, " UTC, no longer reported since ")
@@ -127,9 +132,13 @@ func parseDetails(name, summary, labels, times string) About {
 // labelPattern misses such names.
 var dottedLabelPattern = regexp.MustCompile(` \([\w./-]+=`)
 
-// parseAlertLine parses a text line that begins with FIRING, TRIGGERED or RESOLVED into an alert. The line comes either
-// from the sender, or from formatLine if the message was stored without a Report. Its full form is "FIRING name:
-// summary (a=1, b=2), since TIME", in which only the status and the name are required.
+// parseAlertLine parses a line of text that reports an alert, such as:
+//
+// FIRING DiskFull: 95% used (host=db1, mount=/var), since 2025-01-02 15:04:05 UTC
+//
+// The parts are the status, name, summary, labels and time. Only the first two are required. The status must be FIRING,
+// TRIGGERED or RESOLVED, or else ok is false. The line is either the sender's own text, or unibus's rendering of an
+// Alertmanager alert.
 func parseAlertLine(line string) (a Alert, ok bool) {
 	status, rest, _ := strings.Cut(line, " ")
 	status = strings.TrimSuffix(status, ":")
@@ -138,26 +147,33 @@ func parseAlertLine(line string) (a Alert, ok bool) {
 		return a, false
 	}
 
+	// Cut the time off the end.
 	times := ""
 	if since := strings.LastIndex(rest, ", since "); since > 0 {
 		times = rest[since+len(", since "):]
 		rest = rest[:since]
 	}
 
-	// Find where the labels begin. labelPattern matches " (a=" or " b=", but not a name with dots. So if its first
-	// match isn't at the opening parenthesis, look for an earlier label such as " (k8s.pod.name=".
+	// Cut off the labels. Normally they begin at the first " (key=" or " key=", which labelPattern finds. A match is a
+	// pair of start and end indexes.
 	name, labels := rest, ""
-	labelsAt := labelPattern.FindStringIndex(rest)
-	if labelsAt == nil || rest[labelsAt[0]+1] != '(' {
-		if dotted := dottedLabelPattern.FindStringIndex(rest); dotted != nil && (labelsAt == nil || dotted[0] < labelsAt[0]) {
-			labelsAt = dotted
+	firstLabel := labelPattern.FindStringIndex(rest)
+
+	// labelPattern misses keys with dots. In " (k8s.pod=a, host=b)" it finds only " host=", where no "(" follows the
+	// space. In that case, or if nothing matched, search for an opening label with such a key, and use whichever match
+	// comes first.
+	if firstLabel == nil || rest[firstLabel[0]+1] != '(' {
+		if dottedLabel := dottedLabelPattern.FindStringIndex(rest); dottedLabel != nil && (firstLabel == nil || dottedLabel[0] < firstLabel[0]) {
+			firstLabel = dottedLabel
 		}
 	}
-	if labelsAt != nil {
-		name = rest[:labelsAt[0]]
-		labels = rest[labelsAt[0]:]
+
+	if firstLabel != nil {
+		name = rest[:firstLabel[0]]
+		labels = rest[firstLabel[0]:]
 	}
 
+	// What remains is "name: summary".
 	name, summary, _ := strings.Cut(name, ": ")
 	a.ID = name + labels
 	a.Says = rest // the one-line description

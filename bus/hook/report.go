@@ -88,28 +88,32 @@ func isAlertTopic(topic string) bool {
 	return topic == topicAlert || strings.HasPrefix(topic, topicAlert+".")
 }
 
-// readSimpleReport extracts the alerts from a webhook message whose sender is neither Alertmanager nor Grafana. It
-// first looks for a JSON document in a known format, or for FIRING and RESOLVED lines. Otherwise, "NAME is up" is a
-// possible resolution, and any other text under the "alert" topic is a firing alert.
+// readSimpleReport extracts the alerts from a webhook message whose sender is neither Alertmanager nor Grafana. text is
+// the message's text, and document its JSON, if any. It tries these forms in order:
+//   - A JSON document in a known format, or lines that begin with FIRING or RESOLVED.
+//   - "NAME is up", which resolves an earlier "NAME is down".
+//   - Any other text under the "alert" topic, which is one firing alert.
 //
-// A report with IsGuess set resolves an alert only if a matching one is firing. Otherwise the message counts as an
-// ordinary one.
+// Some texts only look like a resolution, such as "the error rate is up". The report then has IsGuess set, and resolves
+// an alert only if a matching one is firing. If none is, and the topic is "alert", the receiver raises a new alert with
+// the description in Alert.Says.
 func readSimpleReport(topic string, text, document []byte) Report {
 	firstLine, rest, _ := strings.Cut(strings.TrimSpace(string(text)), "\n")
 	if alerts := parseSimpleAlerts(text, document); alerts != nil {
-		// Under the alert topic, the first line may announce a problem in free text, while a later line happens to look
-		// like a resolution. Mark that as a guess and keep the first line as the alert's summary (Says), so that the
-		// problem isn't lost.
+		// Consider the text "Disk is full\nRESOLVED last week's ticket" under the alert topic. It parses as a
+		// resolution, but its free-text first line may announce a new problem. So mark the resolution as a guess, and
+		// use the first line as the description of the alert that the receiver may raise.
 		_, isStatusLine := parseAlertLine(strings.TrimSpace(firstLine))
 		_, isKnownDocument := parseSingleAlert(document)
 		isAnyFiring := slices.ContainsFunc(alerts, func(a Alert) bool { return a.Firing })
-		isGuess := isAlertTopic(topic) && !isStatusLine && !isKnownDocument && !isAnyFiring
-		if isGuess {
+		mayBeNewProblem := isAlertTopic(topic) && !isStatusLine && !isKnownDocument && !isAnyFiring // only resolutions, after a line of free text
+		if mayBeNewProblem {
 			alerts[0].Says = bus.Truncate(strings.TrimSpace(firstLine), maxDescriptionBytes)
 		}
-		return Report{Alerts: alerts, IsGuess: isGuess}
+		return Report{Alerts: alerts, IsGuess: mayBeNewProblem}
 	}
-	// Ignore the expiry notice that the API appends to a stored text.
+	// The message is free text, so describe it as one alert. Ignore the hook's expiry notice, which the API appends to
+	// a stored text.
 	if strings.HasPrefix(rest, "[this hook expires at ") {
 		rest = ""
 	}
@@ -123,9 +127,11 @@ func readSimpleReport(topic string, text, document []byte) Report {
 		alert.Firing = false
 		return Report{Alerts: []Alert{alert}, IsGuess: true}
 	}
+
 	if !isAlertTopic(topic) {
 		return Report{}
 	}
+
 	if name, isDown := strings.CutSuffix(firstLine, " is down"); isDown && rest == "" {
 		alert.ID = "check " + name
 	}
@@ -146,40 +152,51 @@ func (m Message) WithoutWatchdog() Message {
 	return m
 }
 
-// Encode encodes the message for storage in a room, in at most maxSize bytes. original is the offset of the JSON
-// document in data, or 0. header is the value for [AlertsHeader], and is empty if the message reports no alerts.
+// Encode prepares a webhook message for storage in a room. data is the body, of at most maxSize bytes: the text, and
+// then usually a JSON document, which starts at documentOffset (0 if there is none).
 //
-// If the message is too long, a compressed list of its alerts replaces the original document. If even that does not
-// fit, some alerts are dropped, and a placeholder alert gives their number.
-func (m Message) Encode(maxSize int) (data []byte, original int, header string) {
-	data, original = m.Payload(maxSize)
-	if len(m.report.Alerts)+len(m.report.Ends) == 0 {
-		return data, original, ""
+// header is the value for [AlertsHeader]. It is empty if the message reports no alerts. Otherwise it tells readers
+// where to find the alerts, in order of preference:
+//   - reportInline: in the header itself, as a packed (compressed) report.
+//   - reportInPayload: in the sender's own document or text, if that fits into data uncut.
+//   - reportPacked: in a packed report that replaces the sender's document. If even that is too large, some alerts are
+//     dropped, and a placeholder alert gives their number.
+func (m Message) Encode(maxSize int) (data []byte, documentOffset int, header string) {
+	data, documentOffset = m.Payload(maxSize)         // the text and the sender's document, cut to fit
+	if len(m.report.Alerts)+len(m.report.Ends) == 0 { // no firing or resolved alerts
+		return data, documentOffset, ""
 	}
 
-	// Prefer to put the packed (compressed) report in the header. If it is too large for that, readers can parse the
-	// alerts from the payload, provided that Payload has kept the sender's whole document or text.
-	isComplete := original > 0 || (m.Original == nil && len(m.Text) <= maxSize)
-	if isComplete && len(data) > 64*maxInlineBytes && len(m.report.Alerts) > 1 { // a report this large is unlikely to fit in the header, so skip packing
-		return data, original, reportInPayload
+	// Nothing was cut if data includes the sender's document, or if there is no document and the whole text fits.
+	payloadHasAllAlerts := documentOffset > 0 || (m.Original == nil && len(m.Text) <= maxSize)
+
+	// Don't bother packing several alerts whose body is over 64 times the header's size limit. They are unlikely to
+	// compress that well.
+	if payloadHasAllAlerts && len(data) > 64*maxInlineBytes && len(m.report.Alerts) > 1 {
+		return data, documentOffset, reportInPayload
 	}
-	packed := packReport(m.report)
+
+	packed := packReport(m.report) // "" if the report is too large to pack
 	switch {
 	case packed != "" && len(packed) <= maxInlineBytes:
-		return data, original, reportInline + packed
-	case isComplete:
-		return data, original, reportInPayload
+		return data, documentOffset, reportInline + packed
+	case payloadHasAllAlerts:
+		return data, documentOffset, reportInPayload
 	}
-	// Replace the document with the packed report, halving the number of alerts until it fits. 64 bytes are left for
-	// the JSON wrapper. The text gets only a quarter of the space, because an alert storm is reported again with each
-	// change, and must not fill the room.
+	// Neither the header nor the body can hold the alerts as they are, so build a new body: a short text and the packed
+	// report. The text gets only a quarter of maxSize, because an alert storm is reported again with each change, and
+	// must not fill the room.
 	text, _ := m.Payload(maxSize / 4)
+
+	// While the report doesn't fit beside the text and 64 bytes of JSON wrapper, shorten it. For 100 alerts, try all
+	// 100 without their descriptions, then 50, 25 and so on.
 	for keep := len(m.report.Alerts); keep > 0 && (packed == "" || len(packed) > maxSize-len(text)-64); keep /= 2 {
 		packed = packReport(m.report.shorten(keep))
 	}
-	if packed == "" || len(packed) > maxSize-len(text)-64 {
+	if packed == "" || len(packed) > maxSize-len(text)-64 { // not even one alert fits, so keep none
 		packed = packReport(m.report.shorten(0))
 	}
+
 	document, _ := json.Marshal(packedDocument{packed}) // encoding a string cannot fail
 	return slices.Concat(text, []byte("\n"), document), len(text) + 1, reportPacked
 }
@@ -234,16 +251,18 @@ type storedAbout struct {
 	Description string            `json:"description,omitempty"`
 }
 
-// packReport encodes a report as gzip-compressed JSON in base64. It returns "" if the report is too large for readers to
-// accept.
+// packReport compresses a report, the list of alerts in a webhook message, for storage. The result is gzip-compressed
+// JSON in base64. It returns "" if the report is too large for readers to accept.
 func packReport(r Report) string {
-	s := storedReport{Ends: r.Ends, Reminds: r.Reminds, IsGuess: r.IsGuess} // Ends lists further resolved alerts, and Reminds means that the sender repeats firing ones
+	// Convert the report to its JSON form. All fields are copied as they are, except that an alert's Firing is stored
+	// inverted, as Resolved.
+	stored := storedReport{Ends: r.Ends, Reminds: r.Reminds, IsGuess: r.IsGuess}
 	for _, a := range r.Alerts {
-		s.Alerts = append(s.Alerts, storedAlert{a.ID, a.Says, !a.Firing, a.Restarts, storedAbout(a.About)}) // the stored form has Resolved in place of Firing
+		stored.Alerts = append(stored.Alerts, storedAlert{a.ID, a.Says /* Text */, !a.Firing /* Resolved */, a.Restarts, storedAbout(a.About)})
 	}
 
-	plain, err := json.Marshal(s)
-	if err != nil || len(plain) > maxReportBytes || len(s.Alerts) > maxAlerts+2 { // +2 allows for the placeholder alerts
+	plain, err := json.Marshal(stored)
+	if err != nil || len(plain) > maxReportBytes || len(stored.Alerts) > maxAlerts+2 { // the two extra are placeholders that stand for omitted and unparsable alerts
 		return ""
 	}
 

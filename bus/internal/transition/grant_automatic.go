@@ -8,20 +8,27 @@ import (
 
 // This file has the grant transitions that no admin requests: an expiry, and the enrollment of a host.
 
-// ExpireGrants updates u's record for each application account grant that has expired, and returns the accounts of
-// those grants. It doesn't change what the user can access.
+// ExpireGrants writes down in u's record which of its grants for application accounts have expired. It returns the
+// updated record, and the accounts of those grants.
+//
+// This is only bookkeeping, because an expired grant stops working by itself. It lets the caller handle each expiry
+// once: write an audit entry, and confirm that the user's connections are closed.
 func ExpireGrants(u bus.User, now time.Time) (_ bus.User, expired []bus.AppAccount) {
-	for _, g := range u.AccountGrants() {
-		if g.EndedAt != nil || g.IsValidAt(now) {
-			continue // already recorded as ended, or still valid
+	for _, grant := range u.AccountGrants() {
+		// Skip a grant that is already marked as ended, or hasn't expired.
+		if grant.EndedAt != nil || grant.IsValidAt(now) {
+			continue
 		}
 
-		// Move on to the grant that takes over after the expiry, if any. If that isn't valid either, mark it as ended.
-		if g = g.At(now); g.EndedAt == nil && !g.IsValidAt(now) {
-			g.EndedAt = g.ExpiresAt
+		// An expired grant may have a successor, as when a day of full access is followed by read-only access. At(now)
+		// returns the successor that applies now, or the last grant if all have expired. In the latter case, mark that
+		// grant as ended.
+		if grant = grant.At(now); grant.EndedAt == nil && !grant.IsValidAt(now) {
+			grant.EndedAt = grant.ExpiresAt
 		}
-		u = withDirectGrant(u, g)
-		expired = append(expired, g.Account)
+
+		u = withDirectGrant(u, grant)
+		expired = append(expired, grant.Account)
 	}
 	return u, expired
 }
@@ -49,28 +56,32 @@ func (c Change) GrantToHost(host bus.User, inviteAccounts []bus.AccountAccess, p
 	return host
 }
 
-// inheritGrant returns the grant old, and the grants scheduled to follow it, narrowed to the permissions that an invite
-// offers. isComparable is false if neither set of permissions includes the other, so that an admin has to decide.
-func (c Change) inheritGrant(old bus.AccountGrant, offered bus.AccountRights) (_ bus.AccountGrant, isComparable bool) {
-	// old.Afterwards is the grant that takes over when old expires. Narrow that one first. If it isn't comparable, skip
-	// it and link to the grant after it.
-	if old.Afterwards != nil {
-		next, keepNext := c.inheritGrant(*old.Afterwards, offered)
-		if old.Afterwards = next.Afterwards; keepNext {
-			old.Afterwards = &next
+// inheritGrant works out the grant of a rebuilt host that joins with an invite. The host gets its previous grant or the
+// permissions that the invite offers, whichever is narrower. For example, a grant for "orders.>" and an offer of
+// "orders.eu.>" give "orders.eu.>".
+//
+// isComparable is false if neither includes the other, as with "orders.>" and "billing.>". The permissions are then
+// unchanged, and an admin has to decide.
+func (c Change) inheritGrant(grant bus.AccountGrant, offered bus.AccountRights) (_ bus.AccountGrant, isComparable bool) {
+	// Grants form a chain: Afterwards takes over when a grant expires. Narrow the rest of the chain in the same way.
+	if grant.Afterwards != nil {
+		next, isNextComparable := c.inheritGrant(*grant.Afterwards, offered)
+
+		// Link past next, which drops it from the chain. Put it back if it is comparable.
+		if grant.Afterwards = next.Afterwards; isNextComparable {
+			grant.Afterwards = &next
 		}
 	}
 
 	switch {
-	// There is nothing to narrow if the grant is no longer valid, if it only caps what the user's groups give, or if
-	// the invite offers at least as much.
-	case !old.IsValidAt(c.At) || old.LimitsGroup || offered.Includes(old.AccountRights):
-	case old.Includes(offered):
-		old.AccountRights = offered
-		old.GrantedAt = c.At
-		old.GrantedBy = c.By
+	// Keep the grant as it is if it has ended, only caps what the user's groups give, or is no wider than the offer.
+	case !grant.IsValidAt(c.At) || grant.LimitsGroup || offered.Includes(grant.AccountRights):
+	case grant.Includes(offered): // the offer is narrower
+		grant.AccountRights = offered
+		grant.GrantedAt = c.At
+		grant.GrantedBy = c.By
 	default:
-		return old, false
+		return grant, false
 	}
-	return old, true
+	return grant, true
 }

@@ -56,21 +56,29 @@ func isWithin(r, other bus.AccountRights) bool {
 	return findExcess(r, other) == ""
 }
 
-// findExcessPattern returns the first allow pattern of p that no single element of others allows in full, or "" if
-// there is none. Subjects that p itself denies don't count.
-func findExcessPattern(p bus.SubjectPatterns, others []bus.SubjectPatterns) string {
-	for _, pattern := range allowList(p) {
-		// Another permission set allows pattern if its allow rules cover it, and none of its deny rules takes a part
-		// away. A part that p denies too doesn't count.
-		deniesPartOfPattern := func(deny string) bool {
-			overlap, overlaps := overlapOf(pattern, deny)
-			return overlaps && !anyCovers(p.Deny, overlap) && !anyCovers(p.Deny, deny)
-		}
-		allowsPattern := func(other bus.SubjectPatterns) bool {
-			return anyCovers(allowList(other), pattern) && !slices.ContainsFunc(other.Deny, deniesPartOfPattern)
+// findExcessPattern looks for something that rules allows and the other rule sets don't. It returns the first allow
+// pattern of rules that no single one of others allows in full, or "" if there is none.
+//
+// For example, if rules allows "orders.>", and the other set allows ">" but denies "orders.eu.>", the result is
+// "orders.>". If rules denies "orders.eu.>" too, the result is "".
+func findExcessPattern(rules bus.SubjectPatterns, others []bus.SubjectPatterns) string {
+	for _, pattern := range allowList(rules) {
+		// blocksNeededSubject reports whether another set's deny rule blocks a part of pattern that rules allows.
+		blocksNeededSubject := func(otherDeny string) bool {
+			overlap, overlaps := overlapOf(pattern, otherDeny)
+
+			// The deny rule is harmless if rules also denies the overlap, or everything that the deny rule matches. The
+			// second test is for deny rules with a queue group, such as "orders.> workers", because overlap has no
+			// queue group.
+			return overlaps && !anyCovers(rules.Deny, overlap) && !anyCovers(rules.Deny, otherDeny)
 		}
 
-		if !anyCovers(p.Deny, pattern) && !slices.ContainsFunc(others, allowsPattern) {
+		allowsWholePattern := func(other bus.SubjectPatterns) bool {
+			return anyCovers(allowList(other), pattern) && !slices.ContainsFunc(other.Deny, blocksNeededSubject)
+		}
+
+		// A pattern that rules itself denies completely gives nothing, so it can't be an excess.
+		if !anyCovers(rules.Deny, pattern) && !slices.ContainsFunc(others, allowsWholePattern) {
 			return pattern
 		}
 	}

@@ -11,59 +11,69 @@ import (
 // one). A record stores it as the last grant in its sequence. If that grant has LimitsGroup set, it gives nothing by
 // itself, so there is no baseline and a command has to specify the permissions.
 
-// baselineGrant returns the permissions that a later grant would start from if u lost access to the account now. Those
-// are u's long-term permissions, ignoring temporary exceptions. s is what u's record says about the account. It returns
-// nil if u never had any permissions.
-func (c Change) baselineGrant(u bus.User, s grantState) *bus.AccountGrant {
-	periods := u.GrantPeriods(s.account, c.At)
+// baselineGrant returns u's long-term permissions in an application account, ignoring temporary exceptions. If u lost
+// access now, a later grant would start from these. For example, a read-only user with a day of full access has a
+// read-only baseline. It returns nil if u never had any permissions.
+//
+// grants describes the two sources of u's access: direct grants, such as an admin's, and single sign-on groups.
+func (c Change) baselineGrant(u bus.User, grants grantState) *bus.AccountGrant {
+	periods := u.GrantPeriods(grants.account, c.At) // u's current and future access from both sources, in time order
 
-	// Single sign-on groups play no part if they give nothing, if an admin has revoked the account, or if u has no
-	// current or future access. Then use the last grant in the sequence of u's direct grants, even if it has ended.
-	if s.fromGroups == nil || s.revokedBy != "" || len(periods) == 0 {
-		if s.lastDirect == nil {
+	// The groups don't count if they give nothing, if an admin has revoked the account, or if u has no current or
+	// future access. The baseline is then the final direct grant, even if it has ended.
+	if grants.fromGroups == nil || grants.revokedBy != "" || len(periods) == 0 {
+		if grants.lastDirect == nil {
 			return nil
 		}
-		sequence := Sequence(*s.lastDirect)
-		return &sequence[len(sequence)-1]
+		chain := Sequence(*grants.lastDirect) // the direct grant, and those that take over as each expires
+		return &chain[len(chain)-1]
 	}
 
-	// Otherwise use the last period of access. But if that period merely lifts a limit on the groups' grant, use the
-	// one before it, so that a revocation doesn't lift the limit early.
+	// Otherwise the baseline is u's final period of access, with one exception. Say that the groups give full access,
+	// but an admin has limited u to read-only until Friday. The final period is then the groups' wider access from
+	// Friday on. Use the limited period before it, or revoking and granting again would lift the limit early.
 	last := len(periods) - 1
-	if last > 0 && periods[last].IsByGroup() && covers(periods[last].AccountGrant, periods[last-1].AccountGrant) {
+	if last > 0 && periods[last].IsByGroup() && allowsAllOf(periods[last].AccountGrant, periods[last-1].AccountGrant) {
 		last--
 	}
-	periods[last].LimitsGroup = false // return a real grant, and not a limit on the groups' grant
+
+	// The period may be marked as a mere cap on the groups' access. The baseline must be a grant in its own right.
+	periods[last].LimitsGroup = false
 	return &periods[last].AccountGrant
 }
 
-// lacksBaseline reports whether the user has no access, and their record has only limits, which say what they may not
+// hasOnlyLimitsLeft reports whether the user has no access, and their record has only limits, which say what they may not
 // do.
-func (s grantState) lacksBaseline() bool {
+func (s grantState) hasOnlyLimitsLeft() bool {
 	return s.effective == nil && s.lastDirect != nil && s.lastDirect.LimitsGroup
 }
 
-// preserveBaseline returns the sequence of grants that starts with g, each linked to the next by Afterwards. s.baseline
-// is the user's long-term permissions, from which later grants start. If the sequence ends with a temporary exception,
-// preserveBaseline appends a grant that gives no access by itself, so that the exception doesn't become the new
-// baseline.
+// preserveBaseline keeps a temporary grant from becoming the user's new normal. A later grant command starts from the
+// last grant in the user's record. So if a former read-only user gets a day of full access, the record must still end
+// with "read-only". Those long-term permissions are s.baseline.
+//
+// g is the first of a chain of grants, in which Afterwards takes over when a grant expires. preserveBaseline returns
+// the chain, if necessary with one more grant at the end. That grant gives no access by itself.
 func (c Change) preserveBaseline(s grantState, g bus.AccountGrant) bus.AccountGrant {
-	isTemporary := g.ExpiresAt != nil && g.EndedAt == nil && !g.LimitsGroup
+	isTemporary := g.ExpiresAt != nil && g.EndedAt == nil && !g.LimitsGroup // LimitsGroup would make g a mere cap on what groups give
 	switch {
-	case g.Afterwards != nil: // only the last grant matters
+	case g.Afterwards != nil: // go on to the end of the chain
 		g.Afterwards = new(c.preserveBaseline(s, *g.Afterwards))
-	// The grant isn't temporary, there is no baseline to preserve, or the grant stays within the baseline.
-	case !isTemporary, s.baseline == nil, covers(*s.baseline, g) && !s.baseline.LimitsGroup:
+	// Nothing needs to be appended in any of three cases.
+	case !isTemporary,
+		s.baseline == nil, // there is nothing to preserve
+		allowsAllOf(*s.baseline, g) && !s.baseline.LimitsGroup: // g stays within a baseline that is a real grant
+	// The user has the account through single sign-on groups, and isn't revoked. After g, the groups decide again.
 	case s.fromGroups != nil && s.revokedBy == "":
-		g.Afterwards = c.noLimits(s.account) // return to what the single sign-on groups give
+		g.Afterwards = c.noLimits(s.account)
 	default:
-		// Append the baseline as a grant that has already ended.
+		// Append the baseline, marked as ended. It then gives no access, but the next grant command still finds it.
 		baseline := *s.baseline
 		baseline.EndedAt = cmp.Or(baseline.EndedAt, &c.At)
 
-		// If g doesn't include the baseline, nobody knows which of the two a later renewal means. Marking the baseline
-		// as only a limit (LimitsGroup) forces the next command to specify the permissions.
-		if s.revokedBy == "" && !covers(g, baseline) {
+		// If g lacks some of the baseline's permissions, a later "grant again" could mean either of the two. So store
+		// the baseline as a mere cap. A cap has no permissions to inherit, so that command will have to spell them out.
+		if s.revokedBy == "" && !allowsAllOf(g, baseline) {
 			baseline.LimitsGroup = true
 		}
 		g.Afterwards = &baseline

@@ -32,21 +32,28 @@ func (c Change) SetGroupGrants(u bus.User, fromGroups []bus.AccountAccess) bus.U
 // be rejected, and must not fill the record.
 const maxExpandedGrantBytes = 6 << 10
 
-// addOverlapsToLimits keeps a user's limits from taking away more than intended. A limit is a grant that only caps what
-// single sign-on groups give (fromGroups), and the intersection of the two drops patterns that overlap only partly. So
-// this function adds those overlaps to the limits for that account: for orders.*.created and orders.eu.>, it adds
-// orders.eu.created.
+// addOverlapsToLimits keeps a user's limits from taking away more than intended. A limit (LimitsGroup) is a grant that
+// only caps what the user's single sign-on groups give, fromGroups. The user gets the intersection of the two, but that
+// calculation drops patterns that overlap only partly.
 //
-// The limits allow no more than before. It returns grants unchanged if the result would be too large.
+// For example, a limit of orders.*.created and a group with orders.eu.> would leave nothing. So this function adds
+// their overlap, orders.eu.created, to the limit's list, where the intersection finds it. The limit matched that
+// subject already, so it allows nothing new.
+//
+// It returns an updated copy of grants, or grants itself if the copy would be too large.
 func addOverlapsToLimits(grants []bus.AccountGrant, fromGroups bus.AccountAccess) []bus.AccountGrant {
 	expanded := slices.Clone(grants)
 	for i := range expanded {
-		for g := &expanded[i]; g != nil && g.Account == fromGroups.Account; g = g.Afterwards { // each grant, and those that follow its expiry
-			if g.LimitsGroup {
-				g.AccountRights = g.WithOverlaps(fromGroups.AccountRights)
+		// For the groups' account, visit the grant and the chain of grants that take over when it expires (Afterwards).
+		for grant := &expanded[i]; grant != nil && grant.Account == fromGroups.Account; grant = grant.Afterwards {
+			if grant.LimitsGroup {
+				grant.AccountRights = grant.WithOverlaps(fromGroups.AccountRights)
 			}
-			if g.Afterwards != nil { // copy before modifying, because the cached record shares it
-				g.Afterwards = new(*g.Afterwards)
+
+			// slices.Clone didn't copy the chain, which the cached user record shares. Copy the next link before the
+			// next iteration modifies it.
+			if grant.Afterwards != nil {
+				grant.Afterwards = new(*grant.Afterwards)
 			}
 		}
 	}
@@ -57,17 +64,18 @@ func addOverlapsToLimits(grants []bus.AccountGrant, fromGroups bus.AccountAccess
 	return expanded
 }
 
-// ReturnToGroups drops a user's direct grant, limits or revocation for an account, so that only their single sign-on
-// groups decide.
+// ReturnToGroups lets a user's single sign-on groups alone decide their access to an account. It drops whatever was set
+// for the user directly: a grant, limits or a revocation.
 func (c Change) ReturnToGroups(u bus.User, account bus.AppAccount) bus.User {
 	if _, hasDirect := u.OwnGrant(account, c.At); !hasDirect {
 		return u
 	}
 
+	// Drop the direct entry. Any grant that remains for the account is the one from the groups.
 	grants := slices.Clone(withoutDirectGrant(u, account).AccountGrants())
 	for i, g := range grants {
-		// Set the time of the groups' grant to now. When a backup is restored, an unchanged time counts as proof that
-		// no revocation came in between, and one may just have been dropped.
+		// Make the groups' grant look new. A restore from backup revives the user's login tokens if GrantedAt is the
+		// same as in the backup. It must not do so after a revocation, and the entry just dropped may have been one.
 		if g.Account == account {
 			grants[i].GrantedAt = c.At
 		}
@@ -94,7 +102,7 @@ func (c Change) AdoptGroupGrants(u bus.User) bus.User {
 		// that the user has.
 		if s := c.grantsOf(u, g.Account); g.IsByGroup() && s.revokedBy == "" {
 			g.GrantedBy = c.By
-			adopted = withDirectGrant(adopted, c.detachFromGroups(s.direct, g))
+			adopted = withDirectGrant(adopted, c.detachFromGroups(s.validDirect, g))
 		}
 	}
 	return adopted

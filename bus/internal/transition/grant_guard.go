@@ -21,8 +21,8 @@ type requestScope struct {
 	exceptionEnd   *time.Time // if set, afterException replaces the allowance from this time on
 	afterException allowance
 
-	outlastsGroups bool // the user may keep these permissions after leaving their single sign-on groups
-	movesExpiry    bool // the request sets the expiry, so whatever was to follow the current grant may begin earlier
+	mayOutlastGroups bool // the user may keep these permissions after leaving their single sign-on groups
+	movesExpiry      bool // the request sets the expiry, so whatever was to follow the current grant may begin earlier
 }
 
 // An allowance is what a request may give at one time.
@@ -31,7 +31,7 @@ type allowance struct {
 	connections bus.ConnectionLimit
 }
 
-func (rs requestScope) isAfterException(t time.Time) bool { return !outlasts(rs.exceptionEnd, &t) }
+func (rs requestScope) isAfterException(t time.Time) bool { return !isLater(rs.exceptionEnd, &t) }
 
 func (rs requestScope) at(t time.Time) allowance {
 	if rs.isAfterException(t) {
@@ -46,88 +46,99 @@ type unrequestedGain struct {
 	period bus.GrantPeriod
 }
 
-// findUnrequestedGain guards against a grant command giving more than the admin asked for. It compares a user's old and
-// next records for an application account, at all times from now on. It returns the first thing that next allows
-// although neither old nor scope (what the request is entitled to give) does, or nil if there is none.
+// findUnrequestedGain guards against a grant command giving more than the admin asked for. old and next are the user's
+// record before and after the command, and scope is what the command asks for.
+//
+// At every time from now on, whatever next allows in the account must come from either old or scope.
+// findUnrequestedGain returns the first thing that doesn't, such as "publish to orders.>", or nil if all is well.
 func findUnrequestedGain(old, next bus.User, account bus.AppAccount, now time.Time, scope requestScope) *unrequestedGain {
-	for _, period := range comparePeriods(old, next, account, now, scope.until, scope.exceptionEnd) {
-		// Collect what the request permits in this period. It permits nothing after its expiry. Nor does it in a period
-		// that assumes that the user has left their single sign-on groups, unless it may outlast those groups.
+	// Check each span of time in which next gives access and nothing changes. Every span is checked as it stands, and
+	// again on the assumption that the user has left their single sign-on groups.
+	for _, span := range comparePeriods(old, next, account, now, scope.until, scope.exceptionEnd) {
+		// Collect the permissions and connection limits that are justified in this span.
 		var permitted []bus.AccountRights
 		var connectionLimits []bus.ConnectionLimit
-		isInTerm := outlasts(scope.until, &period.after.From) // the period begins before the request's expiry
-		allowed := scope.at(period.after.From)
-		if isInTerm && len(allowed.rights) > 0 && (scope.outlastsGroups || !period.isWithoutGroups) {
-			permitted = slices.Clone(allowed.rights)
-			connectionLimits = append(connectionLimits, allowed.connections)
+
+		// First, those that the command asks for. They count until the command's expiry. For a user who has left their
+		// groups, they count only if the command gives access that is independent of the groups.
+		isBeforeRequestExpiry := isLater(scope.until, &span.newPeriod.From)
+		requested := scope.at(span.newPeriod.From)
+		if isBeforeRequestExpiry && len(requested.rights) > 0 && (scope.mayOutlastGroups || !span.assumesGroupsLeft) {
+			permitted = slices.Clone(requested.rights)
+			connectionLimits = append(connectionLimits, requested.connections)
 		}
 
-		// Add what the old record gives at the same time. period.before also has the old record's later periods. If the
-		// request moved the expiry, those may begin earlier, so they count too once the new expiry has passed.
-		for _, oldPeriod := range period.before {
-			if !oldPeriod.From.After(period.after.From) || (scope.movesExpiry && !isInTerm) {
+		// Second, those that the user had anyway. oldPeriods lists the old record's access from this span on.
+		for _, oldPeriod := range span.oldPeriods {
+			// Normally only the period that has begun by now counts. But moving an expiry from Friday to Monday also
+			// brings forward whatever was to follow it. So after a moved expiry, the later periods count too.
+			if !oldPeriod.From.After(span.newPeriod.From) || (scope.movesExpiry && !isBeforeRequestExpiry) {
 				permitted = append(permitted, oldPeriod.AccountRights)
 				connectionLimits = append(connectionLimits, oldPeriod.MaxConnections)
 			}
 		}
 
-		// Describe whatever the new record gives beyond that.
-		excess := findExcess(period.after.AccountRights, permitted...)
+		// Describe whatever the new record gives beyond that. If nothing is justified, even connecting is too much.
+		excess := findExcess(span.newPeriod.AccountRights, permitted...)
 		switch {
-		case len(permitted) == 0 && period.isWithoutGroups:
+		case len(permitted) == 0 && span.assumesGroupsLeft:
 			excess = "keep the account without their groups"
 		case len(permitted) == 0:
 			excess = cmp.Or(excess, "connect")
-		case !slices.ContainsFunc(connectionLimits, func(l bus.ConnectionLimit) bool { return l.Includes(period.after.MaxConnections) }):
+		case !slices.ContainsFunc(connectionLimits, func(l bus.ConnectionLimit) bool { return l.Includes(span.newPeriod.MaxConnections) }): // more than any justified limit
 			excess = cmp.Or(excess, "open more connections")
 		}
 		if excess != "" {
-			return &unrequestedGain{excess, period.after}
+			return &unrequestedGain{excess, span.newPeriod}
 		}
 	}
 	return nil
 }
 
-// scopeOf returns what request is entitled to give to a user with the grants s, so that the result of the change can be
-// checked against it. Anything that the request leaves out defaults to the current grant, or else to the user's former
-// permissions, or else, for a first grant, to everything.
+// scopeOf works out the most that a grant request may give to a user, so that the result of applying the request can be
+// checked against it. That is what the request specifies, plus defaults from the user's existing grants for whatever it
+// leaves out.
 //
-// It deliberately works out these defaults independently of the code that applies the request. Otherwise it would allow
+// It deliberately shares no logic for these defaults with the code that applies the request. Otherwise it would allow
 // whatever that code inherits by mistake.
-func (c Change) scopeOf(s grantState, request bus.GrantChange) requestScope {
+func (c Change) scopeOf(grants grantState, request bus.GrantChange) requestScope {
 	scope := requestScope{movesExpiry: request.Expires} // Expires is true if the request sets the expiry
-	requested := s.requestedRights(request)
+	requested := grants.requestedRights(request)
 
+	// Choose the source of the defaults.
 	switch {
-	case s.effective != nil:
-		scope.allowance = allowanceFor(request, requested, *s.effective)
-		scope.until = s.effective.ExpiresAt
-	case s.lastDirect != nil:
-		scope.allowance = allowanceForEnded(request, requested, *s.lastDirect)
-	default:
-		scope.allowance = allowanceFor(request, requested, fullGrant(s.account))
+	case grants.effective != nil: // the user has access now, so use that
+		scope.allowance = allowanceFor(request, requested, *grants.effective)
+		scope.until = grants.effective.ExpiresAt
+	case grants.lastDirect != nil: // the user's access has ended, so use their former grant
+		scope.allowance = allowanceForEnded(request, requested, *grants.lastDirect)
+	default: // a first grant defaults to full access
+		scope.allowance = allowanceFor(request, requested, fullGrant(grants.account))
 	}
 
 	if request.Expires {
 		scope.until = request.ExpiresAt
 	}
 
-	// An exception is a temporary grant that overrides the usual one, the baseline. If the request changes only the
-	// expiry, it extends the exception. If it sets permissions or a limit, then from the exception's expiry on, what it
-	// leaves out defaults to the baseline.
-	if s.isException() && setsRightsOrLimit(request) {
-		scope.exceptionEnd = s.direct.ExpiresAt
-		scope.afterException = allowanceFor(request, requested, *s.baseline)
-		if s.baseline.EndedAt != nil || s.baseline.LimitsGroup { // the baseline gives no access by itself
-			scope.afterException = allowanceForEnded(request, requested, *s.baseline)
+	// The user may be in a temporary exception: say, full access until Friday (validDirect), and read-only as usual
+	// after that (baseline). A request that sets permissions or a connection limit must not prolong the exception. So
+	// from Friday on, its defaults come from the baseline. (A request that sets only an expiry does extend the
+	// exception.)
+	if grants.isException() && setsRightsOrLimit(request) {
+		scope.exceptionEnd = grants.validDirect.ExpiresAt
+		scope.afterException = allowanceFor(request, requested, *grants.baseline)
+		if grants.baseline.EndedAt != nil || grants.baseline.LimitsGroup { // the baseline has ended, or only caps what groups give
+			scope.afterException = allowanceForEnded(request, requested, *grants.baseline)
 		}
 	}
 
-	// Access through a single sign-on group keeps depending on the group, unless the request gives more than the group
-	// does or sets an expiry of its own. Older storage format levels can't store a limit on a group.
-	exceedsGroups := s.isByGroup() && len(requested) > 0 && !isWithin(requested[0], s.fromGroups.AccountRights)
-	setsOwnTerm := request.Expires && !request.Temporary
-	scope.outlastsGroups = !s.isByGroup() || exceedsGroups || setsOwnTerm || c.Level < LaterGrantsLevel
+	// Decide whether the user may keep the access after leaving their single sign-on groups.
+	exceedsGroups := grants.isByGroup() && len(requested) > 0 && !isWithin(requested[0], grants.fromGroups.AccountRights)
+	setsOwnExpiry := request.Expires && !request.Temporary // an expiry, other than for a temporary exception
+	scope.mayOutlastGroups = !grants.isByGroup() ||        // the access doesn't come from a group in the first place
+		exceedsGroups || // the request gives more than the groups do
+		setsOwnExpiry ||
+		c.Level < LaterGrantsLevel // the storage format is too old to tie the request to the groups
 	return scope
 }
 
@@ -174,9 +185,12 @@ func isOnlyLimit(request bus.GrantChange) bool {
 	return len(r.Presets)+len(r.Publish.Allow)+len(r.Subscribe.Allow) == 0
 }
 
-// requestedRights returns the permissions that request explicitly allows, as a list of at most one element. A request
-// either replaces the user's permissions or amends them. For an amendment, the result is only what it adds, subject to
-// the existing deny rules.
+// requestedRights returns the permissions that request explicitly asks for, without any defaults. The result has one
+// element, or none if request names no permissions. It is a list so that callers can append the defaults.
+//
+// A request either replaces the user's permissions or amends them. For an amendment, the result is only the newly
+// allowed subjects, minus those that the user is already denied. For example, allowing "orders.>" for a user who is
+// denied "orders.eu.>" doesn't ask for "orders.eu.>".
 func (s grantState) requestedRights(request bus.GrantChange) []bus.AccountRights {
 	if request.Rights == nil {
 		return nil
@@ -185,15 +199,18 @@ func (s grantState) requestedRights(request bus.GrantChange) []bus.AccountRights
 		return []bus.AccountRights{*request.Rights}
 	}
 
-	// The amendment applies to the current grant, or else the last one, or else to full access.
+	// Add the deny rules of the grant that is being amended: the current one, or else the user's last one, or else full
+	// access.
 	base := cmp.Or(s.effective, s.lastDirect, new(fullGrant(s.account)))
 	requested := withDeniesOf(base.AccountRights, *request.Rights)
 
-	// The user's own grant may only restrict what their single sign-on groups give. The effective grant may then lack
-	// some of its deny rules, so add those too.
-	if s.direct != nil && s.direct.LimitsGroup {
-		requested = withDeniesOf(s.direct.AccountRights, requested)
+	// If an admin has capped what the user's single sign-on groups give, add the cap's deny rules too. The current
+	// grant is the intersection of the cap and the groups' grant, and may not list them all.
+	if s.validDirect != nil && s.validDirect.LimitsGroup {
+		requested = withDeniesOf(s.validDirect.AccountRights, requested)
 	}
+
+	// An empty allow list normally means "everything". Here it must mean that nothing was requested.
 	return []bus.AccountRights{onlyAllowed(requested, base.Inbox)}
 }
 

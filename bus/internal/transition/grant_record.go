@@ -14,26 +14,27 @@ import (
 // come from single sign-on groups. With LimitsGroup set, it only limits what the groups give. Any grant that the user
 // doesn't have is nil.
 type grantState struct {
-	account    bus.AppAccount
-	direct     *bus.AccountGrant // the direct grant or limits, if valid
-	lastDirect *bus.AccountGrant // the direct grant or limits, even if ended
-	fromGroups *bus.AccountGrant // what the user's single sign-on groups give
-	effective  *bus.AccountGrant // what the user has as a result of direct and fromGroups
-	baseline   *bus.AccountGrant // what a later grant would start from: see baselineGrant
+	account     bus.AppAccount
+	validDirect *bus.AccountGrant // the direct grant or limits, if valid
+	lastDirect  *bus.AccountGrant // the direct grant or limits, even if ended
+	fromGroups  *bus.AccountGrant // what the user's single sign-on groups give
+	effective   *bus.AccountGrant // what the user has as a result of direct and fromGroups
+	baseline    *bus.AccountGrant // what a later grant would start from: see baselineGrant
 
 	revokedBy string // who has revoked the account, even if a temporary grant overrides that revocation
 	usesSSO   bool
 }
 
-// grantsOf collects u's grants for an application account at the time of the change: the direct grant, the grant from
-// single sign-on groups, and the effective result of the two.
+// grantsOf collects what u's record says about one application account, at the time of the change. Access has two
+// sources: a direct grant, such as an admin's, and single sign-on groups. The result describes each source, and the
+// effective access that they give together.
 func (c Change) grantsOf(u bus.User, account bus.AppAccount) grantState {
 	s := grantState{account: account, usesSSO: u.Kind().UsesSSO()}
 	if direct, ok := u.OwnGrant(account, c.At); ok {
-		s.lastDirect = &direct
+		s.lastDirect = &direct // set even if the grant has ended
 		s.revokedBy = direct.RevokedBy
 		if direct.IsValidAt(c.At) && !direct.IsRevokedAt(c.At) {
-			s.direct = &direct
+			s.validDirect = &direct
 		}
 	}
 
@@ -42,16 +43,19 @@ func (c Change) grantsOf(u bus.User, account bus.AppAccount) grantState {
 	}
 
 	if effective, ok := u.GrantFor(account, c.At); ok {
-		// LimitsGroup means that s.direct caps what the groups give. If that cap denies inboxes, express the result as
-		// explicit patterns. Otherwise the deny rule would be mistaken for the one that subscribe-only mode implies,
-		// which a preset can lift.
-		if effective.LimitsGroup && slices.Contains(s.direct.Subscribe.Deny, anyInbox) {
+		// LimitsGroup means that the effective access is the groups' grant, capped by a valid direct grant. So
+		// validDirect is set.
+		//
+		// If the admin's cap denies reply inboxes, that rule must survive later changes. Subscribe-only mode has the
+		// same rule built in, but there, adding a preset (a named set of permissions) lifts it. So replace the mode
+		// with its explicit allow and deny patterns, which a preset doesn't lift.
+		if effective.LimitsGroup && slices.Contains(s.validDirect.Subscribe.Deny, anyInbox) {
 			effective.AccountRights = asPatterns(effective.AccountRights)
 		}
 		s.effective = &effective
 	}
 
-	s.baseline = c.baselineGrant(u, s) // what a later grant would start from
+	s.baseline = c.baselineGrant(u, s) // the long-term permissions, ignoring temporary exceptions
 	return s
 }
 
@@ -60,12 +64,12 @@ func (s grantState) isByGroup() bool { return s.effective != nil && s.effective.
 // isException reports whether the user's current grant is a temporary one that overrides another. The other grant may
 // have ended.
 func (s grantState) isException() bool {
-	return s.effective != nil && s.direct != nil && s.direct.Afterwards != nil
+	return s.effective != nil && s.validDirect != nil && s.validDirect.Afterwards != nil
 }
 
 // groupExceeds reports whether the user's single sign-on groups would give more than g, if g were gone.
 func (s grantState) groupExceeds(g bus.AccountGrant) bool {
-	return s.fromGroups != nil && s.revokedBy == "" && !covers(g, *s.fromGroups)
+	return s.fromGroups != nil && s.revokedBy == "" && !allowsAllOf(g, *s.fromGroups)
 }
 
 // startingGrant returns the grant that a command modifies: the one in effect. If there is none, it has the permissions
@@ -84,20 +88,20 @@ func (s grantState) startingGrant() bus.AccountGrant {
 
 // hasInbox reports whether the user's direct grant, or one that follows it, has this private inbox.
 func (s grantState) hasInbox(inbox string) bool {
-	return s.direct != nil && slices.ContainsFunc(Sequence(*s.direct), func(g bus.AccountGrant) bool { return g.Inbox == inbox })
+	return s.validDirect != nil && slices.ContainsFunc(Sequence(*s.validDirect), func(g bus.AccountGrant) bool { return g.Inbox == inbox })
 }
 
 // store returns u with next as their direct grant, or u itself if that would change nothing but the author and the
 // time.
 func (s grantState) store(u bus.User, next bus.AccountGrant) bus.User {
-	if s.direct != nil && slices.EqualFunc(Sequence(*s.direct), Sequence(next), hasSameTerms) {
+	if s.validDirect != nil && slices.EqualFunc(Sequence(*s.validDirect), Sequence(next), hasSameTerms) {
 		return u
 	}
 	return withDirectGrant(u, next)
 }
 
 func hasSameTerms(a, b bus.AccountGrant) bool {
-	hasSameEnd := !outlasts(a.ExpiresAt, b.ExpiresAt) && !outlasts(b.ExpiresAt, a.ExpiresAt)
+	hasSameEnd := !isLater(a.ExpiresAt, b.ExpiresAt) && !isLater(b.ExpiresAt, a.ExpiresAt)
 	return a.Equal(b.AccountRights) && a.MaxConnections == b.MaxConnections &&
 		a.LimitsGroup == b.LimitsGroup && hasSameEnd
 }
@@ -115,13 +119,13 @@ func fullGrant(account bus.AppAccount) bus.AccountGrant {
 	return bus.AccountGrant{AccountAccess: bus.AccountAccess{Account: account, AccountRights: bus.AccountRights{Mode: bus.AccountFull}}}
 }
 
-// covers reports whether g allows every subject that other allows, and as many connections.
-func covers(g, other bus.AccountGrant) bool {
+// allowsAllOf reports whether g allows every subject that other allows, and as many connections.
+func allowsAllOf(g, other bus.AccountGrant) bool {
 	return g.Includes(other.AccountRights) && g.MaxConnections.Includes(other.MaxConnections)
 }
 
-// outlasts reports whether the expiry a is later than b. nil means never.
-func outlasts(a, b *time.Time) bool { return b != nil && (a == nil || a.After(*b)) }
+// isLater reports whether the expiry a is later than b. nil means never.
+func isLater(a, b *time.Time) bool { return b != nil && (a == nil || a.After(*b)) }
 
 // withDirectGrant returns u with g in place of their direct grant for that account.
 func withDirectGrant(u bus.User, g bus.AccountGrant) bus.User {

@@ -10,17 +10,21 @@ import (
 
 // This file builds the error message for a grant that the guard rejects.
 
-// unrequestedGainError returns the error for a command that would give a user more than it asked for. s holds the
-// user's current grants, scope what the command is entitled to give, and gain the excess. The hint shows the command
-// that would grant the same access explicitly.
-func unrequestedGainError(username bus.Handle, s grantState, scope requestScope, gain unrequestedGain) error {
-	// Explain the cause if it is a known one. An exception is a temporary grant that overrides the usual one.
+// unrequestedGainError builds the error for a grant command that would give a user more than the admin asked for.
+// grants holds the user's current grants, scope what the command asks for, and gain the excess. The hint shows the
+// command that would grant the same access explicitly.
+func unrequestedGainError(username bus.Handle, grants grantState, scope requestScope, gain unrequestedGain) error {
+	// Add an explanation for the three known causes.
 	reason := ""
 	switch {
-	case s.lacksBaseline():
+	// The user has no access, and their record only says what they may not do.
+	case grants.hasOnlyLimitsLeft():
 		reason = ": they have no access now, and no lasting rights to return to"
+	// The command asks for no permissions at all. That happens if it only sets a limit on a grant that has ended.
 	case len(scope.rights) == 0:
 		reason = ": their grant has ended, and a limit does not bring it back"
+	// The user has a temporary grant (an exception) that overrides the usual one. The excess begins only after that
+	// grant was due to end, and the command sets a new expiry.
 	case scope.isAfterException(gain.period.From) && scope.movesExpiry:
 		reason = ": their exception ends at " + scope.exceptionEnd.UTC().Format(time.RFC3339) + ", and the new expiry would prolong it"
 	}
@@ -28,11 +32,12 @@ func unrequestedGainError(username bus.Handle, s grantState, scope requestScope,
 	// For example: "that would let bob publish to orders.> in account shop, which the command does not name".
 	g := gain.period.AccountGrant
 	return bus.E(bus.Conflict, "that would let %s %s in account %s, which the command does not name%s", username, gain.what, g.Account, reason).
-		WithHint("if you intend to allow that, grant it explicitly: unibusctl account grant %s %s %s", g.Account, username, s.flagsFor(g))
+		WithHint("if you intend to allow that, grant it explicitly: unibusctl account grant %s %s %s", g.Account, username, grants.flagsFor(g))
 }
 
-// flagsFor returns the flags for "unibusctl account grant" that give exactly g to a user with the grants s.
-func (s grantState) flagsFor(g bus.AccountGrant) []string {
+// flagsFor returns the flags with which "unibusctl account grant" gives a user exactly the grant wanted. s describes
+// the user's existing grants, which matter because the command keeps any setting that has no flag.
+func (s grantState) flagsFor(wanted bus.AccountGrant) []string {
 	var flags []string
 	add := func(flag string, values ...string) {
 		for _, value := range values {
@@ -40,40 +45,43 @@ func (s grantState) flagsFor(g bus.AccountGrant) []string {
 		}
 	}
 
-	if g.Mode == bus.AccountSubscribeOnly {
+	// Always name a mode. Without one, the patterns below would amend the user's existing permissions. With --full,
+	// they start from full access instead, and narrow it.
+	if wanted.Mode == bus.AccountSubscribeOnly {
 		flags = append(flags, "--subscribe-only")
 	} else {
-		flags = append(flags, "--full") // next to patterns, this says that they are the whole grant
+		flags = append(flags, "--full")
 	}
-	for _, p := range g.Presets {
+	for _, p := range wanted.Presets {
 		add("preset", string(p))
 	}
-	add("allow-publish", g.Publish.Allow...)
-	add("deny-publish", g.Publish.Deny...)
-	add("allow-subscribe", g.Subscribe.Allow...)
-	add("deny-subscribe", g.Subscribe.Deny...)
-	if !g.Responses.IsZero() {
-		add("allow-responses", g.Responses.Text())
+	add("allow-publish", wanted.Publish.Allow...)
+	add("deny-publish", wanted.Publish.Deny...)
+	add("allow-subscribe", wanted.Subscribe.Allow...)
+	add("deny-subscribe", wanted.Subscribe.Deny...)
+	if !wanted.Responses.IsZero() {
+		add("allow-responses", wanted.Responses.Text())
 	}
-	if g.Inbox != "" {
+	if wanted.Inbox != "" {
 		flags = append(flags, "--private-inbox")
 	}
 
-	// A flag that is left out keeps its previous value, so an old connection limit or expiry must be cleared
-	// explicitly.
+	// Set the connection limit. If wanted has none, clear any limit that could be inherited from the user's last direct
+	// grant, or from the grants scheduled to follow that one.
 	isLimited := func(grant bus.AccountGrant) bool { return grant.MaxConnections != 0 }
 	switch {
-	case isLimited(g):
-		add("max-connections", strconv.Itoa(int(g.MaxConnections)))
-	case s.lastDirect != nil && slices.ContainsFunc(Sequence(*s.lastDirect), isLimited): // an earlier or scheduled grant of the user has a limit
+	case isLimited(wanted):
+		add("max-connections", strconv.Itoa(int(wanted.MaxConnections)))
+	case s.lastDirect != nil && slices.ContainsFunc(Sequence(*s.lastDirect), isLimited):
 		add("max-connections", "unlimited")
 	}
 
-	leavesGroup := s.isByGroup() && !g.IsByGroup() // g replaces access that came from a single sign-on group
-	wasTemporary := s.effective != nil && s.effective.ExpiresAt != nil
+	// Set the expiry. A permanent grant needs "--expires never" in two cases.
+	leavesGroup := s.isByGroup() && !wanted.IsByGroup()                // the access would otherwise stay tied to a single sign-on group
+	wasTemporary := s.effective != nil && s.effective.ExpiresAt != nil // the current expiry would otherwise be kept
 	switch {
-	case g.ExpiresAt != nil:
-		add("expires", g.ExpiresAt.UTC().Format(time.RFC3339))
+	case wanted.ExpiresAt != nil:
+		add("expires", wanted.ExpiresAt.UTC().Format(time.RFC3339))
 	case leavesGroup, wasTemporary:
 		add("expires", "never")
 	}

@@ -18,7 +18,7 @@ type GrantWidening struct {
 func CompareGrants(old, next bus.User, account bus.AppAccount, now time.Time) (gain GrantWidening) {
 	// Find the period of wider access that ends last. A nil end means never.
 	for _, p := range comparePeriods(old, next, account, now) {
-		if p.givesMore() && (!gain.Widens || outlasts(p.until, gain.Until)) {
+		if p.givesMore() && (!gain.Widens || isLater(p.until, gain.Until)) {
 			gain = GrantWidening{Widens: true, Until: p.until}
 		}
 	}
@@ -28,49 +28,56 @@ func CompareGrants(old, next bus.User, account bus.AppAccount, now time.Time) (g
 // A comparedPeriod is a span of time in which the newer of two records gives access, and neither record's access
 // changes.
 type comparedPeriod struct {
-	after  bus.GrantPeriod   // the newer record's access; From is the start of the span
-	before []bus.GrantPeriod // the older record's periods, from the start of the span on
-	until  *time.Time        // the end of the span; nil means never
+	newPeriod  bus.GrantPeriod   // the newer record's access; From is the start of the span
+	oldPeriods []bus.GrantPeriod // the older record's periods, from the start of the span on
+	until      *time.Time        // the end of the span; nil means never
 
-	isWithoutGroups bool // describes what the user has if they leave their single sign-on groups
+	assumesGroupsLeft bool // describes what the user has if they leave their single sign-on groups
 }
 
 func (p comparedPeriod) givesMore() bool {
-	if hadAccess := len(p.before) > 0 && !p.before[0].From.After(p.after.From); !hadAccess {
+	if hadAccess := len(p.oldPeriods) > 0 && !p.oldPeriods[0].From.After(p.newPeriod.From); !hadAccess {
 		return true
 	}
-	before, after := p.before[0].AccountGrant, p.after.AccountGrant
-	return !covers(before, after)
+	before, after := p.oldPeriods[0].AccountGrant, p.newPeriod.AccountGrant
+	return !allowsAllOf(before, after)
 }
 
 // comparePeriods lines up two versions of a user's record, so that their access to account can be compared. It cuts the
-// time from now on into spans in which neither version's access changes, and returns the spans in which next gives
-// access. It does so twice: with the user's single sign-on groups, and as if the user had left them. splits are
-// additional times at which to cut, and any of them may be nil.
+// time in which next gives access into spans, within which neither version's access changes. splits are additional
+// times at which to cut.
+//
+// For example, if old gives access until Monday and next until Friday, the spans are now to Monday, and Monday to
+// Friday.
+//
+// All this is done twice: for the records as they are, and as if the user had left their single sign-on groups.
+// Throughout, a nil time means never, and is later than any other time.
 func comparePeriods(old, next bus.User, account bus.AppAccount, now time.Time, splits ...*time.Time) (compared []comparedPeriod) {
-	for _, isWithoutGroups := range []bool{false, true} {
-		if isWithoutGroups {
+	for _, assumesGroupsLeft := range []bool{false, true} {
+		if assumesGroupsLeft {
 			old, next = withoutGroups(old), withoutGroups(next)
 		}
 
-		before := old.GrantPeriods(account, now) // in time order
-		for _, after := range next.GrantPeriods(account, now) {
-			// Cut this period of the new record into spans. A nil time means never, and outlasts(a, b) means that a is
-			// later than b.
-			for from := new(after.From); from != nil && outlasts(after.ExpiresAt, from); {
+		oldPeriods := old.GrantPeriods(account, now) // in time order
+		for _, period := range next.GrantPeriods(account, now) {
+			// Walk through this period of the new record, one span at a time, until the period expires.
+			for from := new(period.From); from != nil && isLater(period.ExpiresAt, from); {
 				// Drop the old periods that have expired by the start of the span.
-				for len(before) > 0 && !outlasts(before[0].ExpiresAt, from) {
-					before = before[1:]
+				for len(oldPeriods) > 0 && !isLater(oldPeriods[0].ExpiresAt, from) {
+					oldPeriods = oldPeriods[1:]
 				}
 
-				// The span lasts until the next boundary in either record, or the next split.
-				until := firstAfter(*from, after.ExpiresAt, firstAfter(*from, splits...))
-				if len(before) > 0 {
-					until = firstAfter(*from, until, &before[0].From, before[0].ExpiresAt)
+				// The span ends at the first of: this period's expiry, a split, and the start or expiry of the first
+				// old period.
+				until := firstAfter(*from, period.ExpiresAt, firstAfter(*from, splits...))
+				if len(oldPeriods) > 0 {
+					until = firstAfter(*from, until, &oldPeriods[0].From, oldPeriods[0].ExpiresAt)
 				}
 
-				after.From = *from
-				compared = append(compared, comparedPeriod{after, before, until, isWithoutGroups})
+				// Record the span, as a copy of the period that starts at from. Include all remaining old periods,
+				// because some callers need to know what was to come later.
+				period.From = *from
+				compared = append(compared, comparedPeriod{period, oldPeriods, until, assumesGroupsLeft})
 				from = until
 			}
 		}
@@ -81,7 +88,7 @@ func comparePeriods(old, next bus.User, account bus.AppAccount, now time.Time, s
 // firstAfter returns the earliest of times that is after t. nil means never.
 func firstAfter(t time.Time, times ...*time.Time) (first *time.Time) {
 	for _, other := range times {
-		if outlasts(first, other) && other.After(t) {
+		if isLater(first, other) && other.After(t) {
 			first = other
 		}
 	}

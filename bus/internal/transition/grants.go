@@ -51,8 +51,8 @@ func (c Change) applyGrant(u bus.User, s grantState, request bus.GrantChange) bu
 
 	// If the access comes from single sign-on groups, s.direct holds the limits that an admin has put on it. Their deny
 	// rules may not show in the effective grant, so include them when amending it.
-	if isAmendment(request) && s.isByGroup() && s.direct != nil {
-		next.AccountRights = amendRights(s.effective.AccountRights, withDeniesOf(s.direct.AccountRights, *request.Rights))
+	if isAmendment(request) && s.isByGroup() && s.validDirect != nil {
+		next.AccountRights = amendRights(s.effective.AccountRights, withDeniesOf(s.validDirect.AccountRights, *request.Rights))
 	}
 
 	// If the user has access through a group and the request stays within it, store only a limit, so that the access
@@ -65,7 +65,7 @@ func (c Change) applyGrant(u bus.User, s grantState, request bus.GrantChange) bu
 
 		// The cluster's storage format is too old for limits. If the request takes nothing away, change nothing rather
 		// than create a direct grant, which would be independent of the group.
-		if covers(next, *s.effective) {
+		if allowsAllOf(next, *s.effective) {
 			return u
 		}
 	}
@@ -79,8 +79,8 @@ func (c Change) applyGrant(u bus.User, s grantState, request bus.GrantChange) bu
 func (c Change) limitGroup(u bus.User, s grantState, request bus.GrantChange) bus.User {
 	// Start from the existing cap, or else from one that allows everything.
 	limits := fullGrant(s.account)
-	if s.direct != nil {
-		limits = *s.direct
+	if s.validDirect != nil {
+		limits = *s.validDirect
 	}
 
 	next := c.applyRequest(limits, request)
@@ -94,8 +94,8 @@ func (c Change) limitGroup(u bus.User, s grantState, request bus.GrantChange) bu
 	next = c.withAfterwards(s, next, request)
 
 	// Don't store a cap that has no effect, and remove any earlier one.
-	switch restrictsNothing := covers(next, fullGrant(s.account)) && next.Afterwards == nil; {
-	case restrictsNothing && s.direct == nil:
+	switch restrictsNothing := allowsAllOf(next, fullGrant(s.account)) && next.Afterwards == nil; {
+	case restrictsNothing && s.validDirect == nil:
 		return u
 	case restrictsNothing:
 		return withoutDirectGrant(u, s.account)
@@ -148,13 +148,13 @@ func (c Change) withAfterwards(s grantState, next bus.AccountGrant, request bus.
 	// An exception is a temporary grant after which the previous one applies again.
 	switch isException := request.Temporary || (setsOnlyExpiry && canStoreLater); {
 	case request.Expires: // the request sets a new expiry
-		next.Afterwards = s.remainderOf(s.direct, next, isException)
+		next.Afterwards = s.remainderOf(s.validDirect, next, isException)
 		if isException {
 			// Keep a later grant from taking the exception's permissions as its starting point.
 			next = c.preserveBaseline(s, next)
 		}
 	case canStoreLater: // the expiry is unchanged, so keep what follows it, within the requested limits
-		next.Afterwards = c.limitLaterGrants(s, s.direct.Afterwards, request)
+		next.Afterwards = c.limitLaterGrants(s, s.validDirect.Afterwards, request)
 	}
 	return next
 }
@@ -177,10 +177,10 @@ func (s grantState) remainderOf(g *bus.AccountGrant, next bus.AccountGrant, isEx
 	returnsToDirect := remainder.Afterwards != nil && !remainder.Afterwards.LimitsGroup // g is followed by a grant that isn't just a limit
 	switch {
 	// g expires no later than next, so nothing of it is left.
-	case !outlasts(g.ExpiresAt, next.ExpiresAt):
+	case !isLater(g.ExpiresAt, next.ExpiresAt):
 		return remainder.Afterwards
 	// A limit stays. So does a grant if next is an exception that allows something more.
-	case g.LimitsGroup, isException && !covers(*g, next):
+	case g.LimitsGroup, isException && !allowsAllOf(*g, next):
 		return &remainder
 	// Any other grant ends. But if the user would then fall back to groups that give more than g did, g stays as a
 	// limit on them.
