@@ -143,50 +143,57 @@ func readRecipients(keys []string, file string) ([]age.Recipient, error) {
 	return recipients, nil
 }
 
-// runBackupCreate implements `backup create`. It writes an encrypted backup, prunes old ones, and records the backup in
-// the cluster. It starts again if a node fails midway, unless output may already have been written.
+// runBackupCreate implements `backup create`. It writes a backup that is encrypted for recipients, prunes old backups,
+// and records the new one in the cluster. If a node fails midway, it starts over on new connections.
 func runBackupCreate(ctx context.Context, a *cmdutil.App, o backupCreateOptions, recipients []age.Recipient) (err error) {
 	// Log in, and sign the backup, with the membership service's key if it was given, or else with the operator's.
-	seed := o.membershipSeed
-	dial := cmdutil.DialMembership(a, o.membershipSeed)
-	if seed == "" {
+	seedPath := o.membershipSeed
+	dialCluster := cmdutil.DialMembership(a, o.membershipSeed)
+	if seedPath == "" {
 		if err := cmdutil.RequireDirect(a); err != nil {
 			return err
 		}
-		seed = a.Settings.OpsSeed
-		dial = a.Endpoints().DialOps
+		seedPath = a.Settings.OpsSeed
+		dialCluster = a.Endpoints().DialOps
 	}
 
-	// Messages and files of rooms are in another NATS account, which needs its own key.
+	// If the backup includes the messages or files of rooms, find the key for the separate NATS account that stores
+	// them.
 	busSeedPath := ""
 	if o.contents.Any() {
-		if busSeedPath, err = cmdutil.FindBusSeed(o.busSeed, seed, skipRoomDataHint); err != nil {
+		if busSeedPath, err = cmdutil.FindBusSeed(o.busSeed, seedPath, skipRoomDataHint); err != nil {
 			return err
 		}
 	}
 
+	// Choose where to write: to a timestamped file in --dir, to the file that --out names, or to stdout.
 	if o.dir != "" {
 		o.out = filepath.Join(o.dir, backup.FileName(a.Now()))
 	}
-	destination := backup.Target{Path: o.out, NameIfIncomplete: o.dir != ""} // in --dir, an incomplete backup gets a name that says so
+	destination := backup.Target{Path: o.out, NameIfIncomplete: o.dir != ""} // an incomplete backup in --dir is named as such
 	if o.out == "-" {
 		if destination.Stdout, err = a.Stdout(); err != nil {
 			return err
 		}
 	}
 
-	hasWritten := false
-	mayRetry := func() bool { return !hasWritten }
-	return retryWithRawState(ctx, a, dial, busSeedPath, mayRetry, func(ctx context.Context, live *admin.Live, rooms *backup.Rooms) error {
-		o.accounts.Login = accountLogin(ctx, a, live, seed)
+	// A retry is safe only while nothing has been output. After that, it would produce a second backup.
+	mayHaveOutput := false
+	mayRetry := func() bool { return !mayHaveOutput }
+
+	// Connect, and make the backup. The function below runs once per attempt. live reads the users and permissions as
+	// they are stored, and rooms reads the messages and files.
+	return withStoredDataAndRetries(ctx, a, dialCluster, busSeedPath, mayRetry, func(ctx context.Context, live *admin.Live, rooms *backup.Rooms) error {
+		// Tell the backup how to log in to the application accounts, whose streams it also copies.
+		o.accounts.Login = accountLogin(ctx, a, live, seedPath)
 
 		// Record the schedule first, so that the cluster also notices a timer whose backups all fail.
 		if o.recordsSchedule {
 			updateBackupRecord(ctx, a, live, func(r *backups.Record) { r.SetTimer(o.every, a.Now()) })
 		}
 
-		summary, err := backup.Create(ctx, destination, live.View, rooms, o.contents, o.accounts, recipients, audit.SeedSigner(seed))
-		hasWritten = err == nil || destination.Stdout != nil // stdout may have received partial output
+		summary, err := backup.Create(ctx, destination, live.View, rooms, o.contents, o.accounts, recipients, audit.SeedSigner(seedPath))
+		mayHaveOutput = err == nil || destination.Stdout != nil // a failed attempt may leave partial output on stdout
 		if err == nil && o.keepCount > 0 {
 			summary.Removed, err = backup.Prune(o.dir, o.keepCount, summary.File, a.Now())
 		}
@@ -194,8 +201,8 @@ func runBackupCreate(ctx context.Context, a *cmdutil.App, o backupCreateOptions,
 			return err
 		}
 
-		omitted := omittedFromBackup(summary, o.contents, o.accounts)
-		auditBackup(ctx, a, live, summary, omitted, o.membershipSeed != "")
+		omitted := omittedFromBackup(summary, o.contents, o.accounts) // what the backup lacks, or "" if it is complete
+		auditBackup(ctx, a, live, summary, omitted, o.membershipSeed != "" /* isMembershipKey */)
 
 		// Only a complete backup counts for status and alerts.
 		if omitted == "" {

@@ -66,7 +66,7 @@ func runRestoreAccount(ctx context.Context, a *cmdutil.App, source backupSource,
 		}
 	}
 
-	return withRawState(ctx, a, a.Endpoints().DialOps, "" /* no room data */, func(ctx context.Context, live *admin.Live, _ *backup.Rooms) error {
+	return withStoredData(ctx, a, a.Endpoints().DialOps, "" /* no room data */, func(ctx context.Context, live *admin.Live, _ *backup.Rooms) error {
 		o.Accounts.Login = accountLogin(ctx, a, live, a.Settings.OpsSeed)
 		report, err := opened.RestoreAccount(ctx, live, account, onlyStream, o, a.Infof)
 		if err != nil {

@@ -146,9 +146,9 @@ func (b *backupSetup) describe() string {
 	return daily + "; none leaves the site without --backup-place"
 }
 
-// inventoryLines stores the backup key and the upload credentials in secretsDir, and returns the inventory lines that
+// storeKeysAndFormatSettings stores the backup key and the upload credentials in secretsDir, and returns the inventory lines that
 // schedule backups. It is safe to repeat, and returns the same lines again.
-func (b *backupSetup) inventoryLines(secretsDir string) (string, error) {
+func (b *backupSetup) storeKeysAndFormatSettings(secretsDir string) (string, error) {
 	secrets, err := b.storeSecrets(secretsDir)
 	if err != nil {
 		return "", err

@@ -198,7 +198,7 @@ func (j *backupJob) create(ctx context.Context, a *cmdutil.App, destination back
 	hasBegun := false
 	mayRetry := func() bool { return summary.File == "" } // retry only if no file was written
 	dial := cmdutil.DialMembership(a, j.seed())
-	err = retryWithRawState(ctx, a, dial, busSeed, mayRetry, func(ctx context.Context, live *admin.Live, rooms *backup.Rooms) error {
+	err = withStoredDataAndRetries(ctx, a, dial, busSeed, mayRetry, func(ctx context.Context, live *admin.Live, rooms *backup.Rooms) error {
 		if live.View.State().UserRecordCount() == 0 {
 			return backup.ErrNoUsers
 		}

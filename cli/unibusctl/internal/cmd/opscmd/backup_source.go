@@ -66,11 +66,13 @@ func (s *backupSource) fileArg() cmdutil.ValueParser {
 	})
 }
 
-// isListedName reports whether word is a backup name as shown by `backup list`, rather than a local file.
-func isListedName(word string) bool { return recovery.IsBackupName(word) && !localfile.Exists(word) }
+// isCatalogBackupName reports whether word is a backup name as shown by `backup list`, rather than a local file.
+func isCatalogBackupName(word string) bool {
+	return recovery.IsBackupName(word) && !localfile.Exists(word)
+}
 
 func (s *backupSource) needsSearch() bool {
-	return s.path == "" || isListedName(s.path) || isListedName(s.statePath)
+	return s.path == "" || isCatalogBackupName(s.path) || isCatalogBackupName(s.statePath)
 }
 
 // findCluster finds the cluster directory, if it is needed to search for backups or --inventory was given. Otherwise
@@ -245,7 +247,7 @@ func openRestorableBackup(ctx context.Context, a *cmdutil.App, source backupSour
 
 // open opens and verifies the backup that s specifies: a local file, or else one from catalog.
 func (s *backupSource) open(ctx context.Context, a *cmdutil.App, catalog *recovery.Catalog) (*backup.Restorable, error) {
-	if s.path == "" || isListedName(s.path) {
+	if s.path == "" || isCatalogBackupName(s.path) {
 		return s.openFromCatalog(ctx, a, catalog)
 	}
 
@@ -263,7 +265,11 @@ func (s *backupSource) open(ctx context.Context, a *cmdutil.App, catalog *recove
 
 // openFromCatalog opens the backup named by s.path, or by default the newest suitable one in catalog, and tells the
 // user which backup it is using.
+//
+// The result can combine two files. A full backup (choice.Full) supplies the messages. The users and permissions
+// (choice.Access) come from the same file, or from a newer state backup, which is a file that holds no messages.
 func (s *backupSource) openFromCatalog(ctx context.Context, a *cmdutil.App, catalog *recovery.Catalog) (*backup.Restorable, error) {
+	// Accept only backups that are signed by a trusted key, and skip those named with --ignore-backup.
 	signers, err := s.signers(a)
 	if err != nil {
 		return nil, err
@@ -277,14 +283,19 @@ func (s *backupSource) openFromCatalog(ctx context.Context, a *cmdutil.App, cata
 	switch {
 	case s.path != "":
 		choice, err = catalog.Open(ctx, s.path)
-	case s.isDrill && s.statePath == "": // choose as `recovery restore` would
+	// A drill (test restore) rehearses the recovery of a lost cluster, so it makes the same choice as `recovery
+	// restore`: the newest complete backup, plus the newest users and permissions. With statePath, the user has chosen
+	// the source of the users instead.
+	case s.isDrill && s.statePath == "":
 		choice, err = catalog.ChooseForCluster(ctx, "" /* newest */)
-	default:
+	default: // the newest full backup that has the wanted data
 		choice, err = catalog.Choose(ctx, s.wanted)
 	}
 	if err != nil {
 		return nil, err
 	}
+
+	// A drill fails if the automatic choice had to fall back on an older or incomplete backup.
 	if s.isDrill && s.path == "" {
 		if err := checkDrillChoice(choice); err != nil {
 			choice.Close()
@@ -294,10 +305,10 @@ func (s *backupSource) openFromCatalog(ctx context.Context, a *cmdutil.App, cata
 
 	a.PrintHeading()
 	a.Infof("Using the backup taken at %s: %s.", describeTime(choice.CreatedAt, a.Now()), choice.Full)
-	if choice.Full.Kind != recovery.State {
+	if choice.Full.Kind != recovery.State { // a state backup has no messages to count
 		a.Infof("The backup contains %s.", choice.Count(s.wanted))
 	}
-	if choice.Access != choice.Full { // they come from a newer state backup
+	if choice.Access != choice.Full { // two files are combined
 		a.Infof("Users and permissions come from the backup taken at %s: %s.", wording.FormatTime(&choice.Access.CreatedAt), choice.Access)
 	}
 	if s.path == "" {

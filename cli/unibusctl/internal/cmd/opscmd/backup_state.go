@@ -96,14 +96,20 @@ func backupStateCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
-// runBackupState implements `backup state`. It uploads a state backup (users, rooms and permissions) if the records
-// have changed since the last upload. With --disable, it turns off the alert about overdue state backups instead.
+// runBackupState implements `backup state`. It uploads a state backup, which holds the records of users, rooms and
+// permissions, if they have changed since the last upload. With --disable, it turns off the alert about overdue state
+// backups instead.
+//
+// A backup.StateCopier does the work. This function configures one step by step, runs it, and prints the result.
 func runBackupState(ctx context.Context, a *cmdutil.App, o backupStateOptions, recipients []string) (err error) {
+	// Set up the operator's upload command, and whom to encrypt the backup for.
 	o.command.Environ = cmdutil.CommandEnviron()
 	o.command.Supervisor = new(supervisor.Supervisor)
-	copier := backup.StateCopier{Upload: o.command.Upload, Applied: o.applied, Node: o.node, Always: o.always, Now: a.Now, Warn: a.WarnAlways}
+
+	// Applied holds the cluster's configuration files, which a scheduled backup includes.
+	uploader := backup.StateCopier{Upload: o.command.Upload, Applied: o.applied, Node: o.node, Always: o.always, Now: a.Now, Warn: a.WarnAlways}
 	if !o.disable {
-		if copier.Recipients, err = readRecipients(recipients, o.recipientsFile); err != nil {
+		if uploader.Recipients, err = readRecipients(recipients, o.recipientsFile); err != nil {
 			return err
 		}
 	}
@@ -127,33 +133,39 @@ func runBackupState(ctx context.Context, a *cmdutil.App, o backupStateOptions, r
 	}
 	defer nc.Close()
 
-	// The cursor marks what has been uploaded. From storage format level 8 on, the nodes share it through the cluster.
+	// Choose where to store the cursor, which marks how far the records have been uploaded. From storage format level 8
+	// on, the cluster stores it, so that the nodes don't all upload the same changes.
 	switch {
-	case level < stream.Level8:
-		copier.Cursors = backup.FileCursor(o.cursorFile)
-	case o.declaration != nil: // a scheduled backup, which the inventory configures
-		copier.Cursors = backups.StateCursor{Conn: nc, Declaration: o.declaration}
-	default:
-		copier.Cursors = backup.ClusterCursor{Conn: nc}
+	case level < stream.Level8: // each node keeps its own cursor in a file
+		uploader.Cursors = backup.FileCursor(o.cursorFile)
+	case o.declaration != nil: // a backup that is scheduled in the inventory
+		uploader.Cursors = backups.StateCursor{Conn: nc, Declaration: o.declaration}
+	default: // a backup that the operator runs
+		uploader.Cursors = backup.ClusterCursor{Conn: nc}
 	}
 
 	if o.disable {
-		return disableStateBackups(ctx, a, copier.Cursors)
+		return disableStateBackups(ctx, a, uploader.Cursors)
 	}
 
-	copier.Signer = audit.SeedSigner(seed)
-	copier.Writes = func(ctx context.Context, c rescue.StateCursor) (rescue.Writes, error) { return c.WritesAfter(ctx, nc) }
+	uploader.Signer = audit.SeedSigner(seed)
 
-	// Load the records only if the copier asks for them.
+	// Writes is the cheap test for changes: it asks the cluster what was written after the cursor.
+	uploader.Writes = func(ctx context.Context, cursor rescue.StateCursor) (rescue.Writes, error) {
+		return cursor.WritesAfter(ctx, nc)
+	}
+
+	// Source loads all records, which is costly. Run calls it at most once, and only if a backup may be needed. So live
+	// stays nil unless there is something to close after Run.
 	var live *cmdutil.DirectBackend
-	copier.Source = func(ctx context.Context) (_ backup.StateSource, err error) {
+	uploader.Source = func(ctx context.Context) (_ backup.StateSource, err error) {
 		if live, err = a.OpenLive(ctx, cmdutil.LiveOptions{Dial: dial, Raw: true, SyncTimeout: initialSyncTimeout}); err != nil {
 			return nil, err
 		}
 		return backup.ViewSource{View: live.View}, nil
 	}
 
-	result, err := copier.Run(ctx)
+	result, err := uploader.Run(ctx)
 	if live != nil {
 		live.Close()
 	}

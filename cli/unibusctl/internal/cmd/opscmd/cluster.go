@@ -121,7 +121,8 @@ func (o *rolloutOptions) resolve(a *cmdutil.App, scope target.Scope) error {
 	return nil
 }
 
-// applySettings fills in the options that come from global settings. It requires the ops and sys seeds.
+// applySettings completes the rollout's options from the global settings. It returns a usage error unless the operator
+// has both keys that a rollout needs: the operator key (ops.nk) and the system account key (sys.nk).
 func (o *rolloutOptions) applySettings(a *cmdutil.App) (err error) {
 	if a.Settings.OpsSeed == "" {
 		return &term.UsageError{
@@ -131,8 +132,10 @@ func (o *rolloutOptions) applySettings(a *cmdutil.App) (err error) {
 		}
 	}
 
-	o.GateTimeout = a.Timeout
-	o.Live = a.OpenLiveAt
+	o.GateTimeout = a.Timeout // --timeout limits each wait for the cluster to be healthy
+	o.Live = a.OpenLiveAt     // the function that connects to the store of users and permissions
+
+	// Get the cluster's addresses and key paths. If that succeeds, also make sure that the system account key exists.
 	if o.Endpoints, err = cmdutil.EndpointsWithSysSeed(a, o.sysSeed); err == nil && !localfile.Exists(o.Endpoints.SysSeed) {
 		err = &term.UsageError{
 			Problem: "this command needs the system account key (sys.nk) to query the NATS servers: set --sys-seed FILE or UNIBUS_SYS_SEED",

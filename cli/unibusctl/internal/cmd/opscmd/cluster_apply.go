@@ -22,24 +22,24 @@ import (
 // applyOptions are the options of `cluster apply`, and of the commands that edit the inventory and apply it.
 type applyOptions struct {
 	clusterFiles
-	Programs bool
-	Restart  bool
-	DryRun   bool
-	Check    bool
+	InstallsPrograms    bool
+	RestartsForSettings bool
+	DryRun              bool
+	Check               bool
 
-	// Edit is set if the command has edited the inventory. A harmless plan that contains only this edit needs no
+	// InventoryEdit is set if the command has edited the inventory. A harmless plan that contains only this edit needs no
 	// confirmation.
-	Edit     *applied.Edit
-	NoResult bool // print to stderr, because the caller prints its own result
-	// Confirmed selects the changes that the operator has already agreed to. If it is set, a plan with any other change
+	InventoryEdit *applied.Edit
+	NoResult      bool // print to stderr, because the caller prints its own result
+	// IsChangeAllowed selects the changes that the operator has already agreed to. If it is set, a plan with any other change
 	// is rejected.
-	Confirmed func(applied.Change) bool
+	IsChangeAllowed func(applied.Change) bool
 
 	Question           string         // replaces the default confirmation question
 	Lost               inventory.Node // the node that Successor replaces
 	DiscardsLastCopies bool
 	IgnoresIncomplete  bool
-	Moves              bool
+	MovesRunningNode   bool
 	SkipsChecks        bool
 }
 
@@ -48,8 +48,8 @@ func clusterApplyCommand(a *cmdutil.App) *cli.Command {
 	flags := []cli.Flag{
 		term.DryRunFlag(&o.DryRun),
 		&cli.BoolFlag{Name: "check", Usage: "only compare, and exit with code 1 if the nodes differ from your files", Destination: &o.Check},
-		&cli.BoolFlag{Name: "programs", Usage: "also install this release's binaries, or those in --bin", Destination: &o.Programs},
-		&cli.BoolFlag{Name: "restart", Usage: "load an edited nats.conf by restarting each server, if a reload was rejected", Destination: &o.Restart},
+		&cli.BoolFlag{Name: "programs", Usage: "also install this release's binaries, or those in --bin", Destination: &o.InstallsPrograms},
+		&cli.BoolFlag{Name: "restart", Usage: "load an edited nats.conf by restarting each server, if a reload was rejected", Destination: &o.RestartsForSettings},
 		overwriteFlag(&o.Overwrite),
 		skipChecksFlag(&o.SkipsChecks),
 		ignoreIncompleteFlag(&o.IgnoresIncomplete),
@@ -85,7 +85,8 @@ func overwriteFlag(to *bool) cli.Flag {
 	}
 }
 
-// rolloutOptions reads the inventory, and returns the options for rollout.PlanApply and the hosts to lock.
+// rolloutOptions translates the flags of `cluster apply` into the options for rollout.PlanApply. It also returns the
+// hosts of all nodes in the inventory, which the caller must lock.
 func (o applyOptions) rolloutOptions(a *cmdutil.App) (options rollout.ApplyOptions, hosts []*remote.Host, err error) {
 	inv, _, err := o.ReadFiles()
 	if err != nil {
@@ -94,13 +95,21 @@ func (o applyOptions) rolloutOptions(a *cmdutil.App) (options rollout.ApplyOptio
 
 	access := remote.Access{SSHConfig: o.SSHConfig}
 	options = rollout.ApplyOptions{
-		Options: rollout.Options{Inventory: o.Inventory, Access: access, Endpoints: o.reach(a, inv), GateTimeout: a.Timeout, Live: a.OpenPatiently},
-		Files:   o.Options, Sources: o.Sources, Lost: o.Lost, Moves: o.Moves, SkipsChecks: o.SkipsChecks,
+		// How to reach the cluster. GateTimeout limits each wait for the cluster to be healthy. Live connects to the
+		// store of users and permissions, and waits out a leader election.
+		Options: rollout.Options{Inventory: o.Inventory, Access: access, Endpoints: o.endpoints(a, inv), GateTimeout: a.Timeout, Live: a.OpenPatiently},
+		// What to install: Files locates the inventory, and Sources the keys and binaries. Lost and Moves are for
+		// `cluster replace`: the node to replace, and whether it may still be running.
+		Files: o.Options, Sources: o.Sources, Lost: o.Lost, Moves: o.MovesRunningNode, SkipsChecks: o.SkipsChecks,
 	}
-	options.Sources.KeepsPrograms = !o.Programs && o.Bin == "" && o.Units == "" // keep the installed binaries unless a flag asks for new ones
+
+	// Keep the installed binaries unless a flag asks for new ones.
+	options.Sources.KeepsPrograms = !o.InstallsPrograms && o.Bin == "" && o.Units == ""
+
+	// Pass on the flags that override safety checks or force a restart.
 	options.DiscardsLastCopies = o.DiscardsLastCopies
 	options.IgnoresIncomplete = o.IgnoresIncomplete
-	options.RestartsForSettings = o.Restart
+	options.RestartsForSettings = o.RestartsForSettings
 
 	hosts, err = remote.Hosts(inv, access)
 	return options, hosts, err
@@ -113,7 +122,7 @@ func applyCluster(ctx context.Context, a *cmdutil.App, o applyOptions) error {
 	if err != nil {
 		return err
 	}
-	o.Sources = options.Sources
+	o.Sources = options.Sources // o needs the computed KeepsPrograms, which affects the printed plan
 	auditLog := newAuditLog(a, options.Endpoints)
 
 	a.PrintHeading()
@@ -122,27 +131,32 @@ func applyCluster(ctx context.Context, a *cmdutil.App, o applyOptions) error {
 	}
 	options.Files.Operator = auditLog.Operator(ctx) // who runs the command, for the record of applied settings
 
-	// operation.Run plans again after the confirmation, and each plan replaces the previous one.
-	var application *rollout.ApplyRun
-	closeApplication := func() {
-		if application != nil {
-			application.Close()
+	// operation.Run calls plan twice: to show the changes, and again after the confirmation. Each call closes the
+	// previous applyRun and prepares a new one.
+	var applyRun *rollout.ApplyRun
+	closeApplyRun := func() {
+		if applyRun != nil {
+			applyRun.Close()
 		}
 	}
-	defer closeApplication()
+	defer closeApplyRun()
 	plan := func(ctx context.Context) (_ operation.Plan, err error) {
-		closeApplication()
-		if application, err = rollout.PlanApply(ctx, &a.Console, options); err != nil {
+		closeApplyRun()
+		if applyRun, err = rollout.PlanApply(ctx, &a.Console, options); err != nil {
 			return operation.Plan{}, err
 		}
-		return o.operationPlan(ctx, a, application), nil
+		return o.operationPlan(ctx, a, applyRun), nil
 	}
 
-	// On success, clear the reminders about interrupted commands that this run supersedes.
 	op := operation.Operation{Action: "cluster.apply", Hosts: hosts, Log: auditLog, Plan: plan}
-	op.Finishes = []string{"cluster.apply", "cluster.stage", "cluster.rollback"} // repeating a rollback now would undo this run
 
-	// A run that installs binaries leaves its own kind of reminder, because only another such run can finish it.
+	// While a command changes the nodes, it keeps a note on disk, so that the operator is reminded to repeat it after
+	// an interruption. Finishes lists the commands whose notes are obsolete once this run succeeds. Rollback is among
+	// them because repeating it would undo this run.
+	op.Finishes = []string{"cluster.apply", "cluster.stage", "cluster.rollback"}
+
+	// Only a run that installs binaries can finish an interrupted installation of binaries. So such a run files its
+	// note under a separate name (NotedAs), which a plain apply doesn't clear.
 	if !options.Sources.KeepsPrograms {
 		op.NotedAs = "cluster.apply-programs"
 		op.Finishes = append(op.Finishes, op.NotedAs)
@@ -151,42 +165,44 @@ func applyCluster(ctx context.Context, a *cmdutil.App, o applyOptions) error {
 	if err := operation.Run(ctx, &a.Console, op); err != nil {
 		return err
 	}
-	return reportApplied(a, o, application)
+	return reportApplied(a, o, applyRun)
 }
 
-// operationPlan converts a planned rollout into the form that operation.Run needs: what to show, ask, audit and do.
-func (o applyOptions) operationPlan(ctx context.Context, a *cmdutil.App, application *rollout.ApplyRun) operation.Plan {
+// operationPlan describes a prepared `cluster apply` to operation.Run, which shows the plan, asks for confirmation,
+// writes the audit log and then acts.
+func (o applyOptions) operationPlan(ctx context.Context, a *cmdutil.App, applyRun *rollout.ApplyRun) operation.Plan {
 	plan := operation.Plan{
-		Show:    func() { printApplyPlan(ctx, a, o, application) },
-		Refusal: application.Refusal,
-		Terms:   application.Terms(),
-		Wait:    application.WaitForGate,
-		Changes: applied.Texts(application.Plan.Changes),
+		Show:    func() { printApplyPlan(ctx, a, o, applyRun) },
+		Refusal: applyRun.Refusal,     // if set, the reason why the plan can't be carried out
+		Terms:   applyRun.Terms(),     // details that must still hold after the confirmation
+		Wait:    applyRun.WaitForGate, // waits until the cluster can spare a node for a restart
+		Changes: applied.Texts(applyRun.Plan.Changes),
 		// A change normally needs its audit entry first. That doesn't apply if it only removes access, or if the
 		// cluster has no quorum to write one.
-		NeedsAudit: !onlyRemovesAccess(application.Plan.Changes) && !application.IsClusterStopped(),
-		IsUnproven: application.Plan.CheckDone() != nil, // a node that is down will miss the change
-		Act:        application.Run,
+		NeedsAudit: !onlyRemovesAccess(applyRun.Plan.Changes) && !applyRun.IsClusterStopped(),
+		IsUnproven: applyRun.Plan.CheckDone() != nil, // true if a node is down and will miss the change
+		Act:        applyRun.Run,
 	}
 
-	// If the caller has limited which changes are allowed, reject any others.
-	if o.Confirmed != nil && plan.Refusal == nil {
-		if unconfirmed := slices.DeleteFunc(slices.Clone(application.Plan.Changes), o.Confirmed); len(unconfirmed) > 0 { // Confirmed returns true for an allowed change
+	// A key rotation asks for confirmation only once, and then allows only its own changes. Remove the allowed changes
+	// from the list, and reject the plan if any are left.
+	if o.IsChangeAllowed != nil && plan.Refusal == nil {
+		if disallowed := slices.DeleteFunc(slices.Clone(applyRun.Plan.Changes), o.IsChangeAllowed); len(disallowed) > 0 {
 			plan.Refusal = bus.E(bus.Conflict, "your files have other changes that the nodes don't have yet: %s",
-				strings.Join(applied.Texts(unconfirmed), "; ")).WithHint("undo them, or first run: unibusctl cluster apply")
+				strings.Join(applied.Texts(disallowed), "; ")).WithHint("undo them, or first run: unibusctl cluster apply")
 		}
 	}
-	if !application.Plan.HasWork() {
+	if !applyRun.Plan.HasWork() {
 		return plan
 	}
 
 	// Test the backup destination only after the confirmation, because that sends its credentials to the nodes.
 	if !o.isDestinationTested {
 		plan.Act = func(ctx context.Context, lock remote.Lock) error {
-			if err := application.TryBackupDestination(ctx); err != nil {
+			if err := applyRun.TryBackupDestination(ctx); err != nil {
 				return err
 			}
-			return application.Run(ctx, lock)
+			return applyRun.Run(ctx, lock)
 		}
 	}
 
@@ -194,9 +210,9 @@ func (o applyOptions) operationPlan(ctx context.Context, a *cmdutil.App, applica
 		plan.Changes = []string{"activate the files that the nodes have"}
 	}
 
-	// Ask for confirmation, unless the plan is just the edit that the command asked for, and only adds things or raises
-	// limits.
-	if isHarmlessEdit := o.Edit != nil && application.IsOnlyEdit(*o.Edit) && application.Plan.IsHarmless(); !isHarmlessEdit {
+	// A command such as `account add` edits the inventory and then applies it. That needs no confirmation if the plan
+	// contains only that edit, and only adds things or raises limits. Every other plan does.
+	if isHarmlessEdit := o.InventoryEdit != nil && applyRun.IsOnlyEdit(*o.InventoryEdit) && applyRun.Plan.IsHarmless(); !isHarmlessEdit {
 		plan.Question = cmp.Or(o.Question, "apply this?")
 	}
 	return plan

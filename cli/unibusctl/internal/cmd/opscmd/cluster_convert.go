@@ -47,19 +47,25 @@ func clusterConvertCommand(a *cmdutil.App) *cli.Command {
 
 const convertTimeout = 4 * time.Hour
 
-// runClusterConvert converts the data of a pre-release build in place, after asking for confirmation.
+// runClusterConvert implements `cluster convert`. After asking for confirmation, it converts the data of a pre-release
+// build in place. busSeed is the value of --bus-seed.
 func runClusterConvert(ctx context.Context, a *cmdutil.App, busSeed string) error {
-	// Enforce the overall timeout by canceling ctx, because without a deadline each request gets its own timeout. That
-	// matters because a request that is sent while there is no leader never gets a response.
+	// Limit the total time with a timer that cancels ctx. A deadline on ctx wouldn't do, because it replaces the short
+	// default timeout of each request. A request that is sent during a leader election is never answered, and would
+	// then use up all of the time.
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer time.AfterFunc(cmp.Or(a.Timeout, convertTimeout), cancel).Stop()
 
+	// The data is in two NATS accounts. controlConn reaches the users and permissions, with the operator's key.
 	controlConn, err := dialOps(ctx, a)
 	if err != nil {
 		return err
 	}
 	defer controlConn.Close()
+
+	// roomsConn will reach the rooms' messages, with the membership service's key for the account BUS. Find that key
+	// before asking.
 	if busSeed, err = cmdutil.FindBusSeed(busSeed, a.Settings.OpsSeed, "unibusctl cluster convert --help"); err != nil {
 		return err
 	}
@@ -82,6 +88,8 @@ func runClusterConvert(ctx context.Context, a *cmdutil.App, busSeed string) erro
 	case result.Already:
 		return a.Printf("nothing is left to convert")
 	}
+
+	// ReleasedCount formats a number with its noun, such as "3 rooms".
 	return a.Reportf("converted %s, %s and %s. Next: unibusctl cluster wait",
 		wording.ReleasedCount(result.Rooms, "room"), wording.ReleasedCount(result.Members, "member"), wording.ReleasedCount(result.Messages, "message"))
 }

@@ -147,12 +147,16 @@ func (o clusterFetchOptions) fetchRecord(ctx context.Context, a *cmdutil.App) (*
 	return deploy.FetchRecordFrom(ctx, &a.Console, hosts, access)
 }
 
-// writeFiles writes the fetched nodes.env and nats.conf, and returns the paths at which the replaced files were saved.
-// It also saves the ssh logins that were used, and makes Git ignore the keys in a new cluster directory.
+// writeFiles saves what `cluster fetch` has downloaded into the cluster directory: nodes.env and nats.conf. If that
+// replaces existing files, it keeps copies of them and returns the copies' paths.
 func (o clusterFetchOptions) writeFiles(ctx context.Context, a *cmdutil.App, record *applied.Record) (backupPaths []string, err error) {
+	// ctx has collected the ssh logins that this command used. Save them for later commands.
 	if err := remote.SaveLogins(ctx); err != nil {
 		a.WarnAlways("%v", err)
 	}
+
+	// If there is no nodes.env yet, the directory is new. Set up its .gitignore, so that the keys in the secrets and
+	// PKI directories can't be committed. Made means that unibus, not the operator, creates the files there.
 	if !localfile.Exists(o.Inventory) {
 		if err := gitguard.Protect(o.Inventory, gitguard.Secrets{Made: []string{o.Secrets, o.PKI}}); err != nil {
 			return nil, err

@@ -72,7 +72,7 @@ func (f *clusterFiles) resolve(a *cmdutil.App, scope target.Scope) error {
 	f.Secrets = cluster.Secrets
 	f.PKI = cluster.PKI
 	if cluster.Parsed != nil {
-		f.Log = newAuditLog(a, f.reach(a, cluster.Parsed))
+		f.Log = newAuditLog(a, f.endpoints(a, cluster.Parsed))
 	}
 	return nil
 }
@@ -81,8 +81,8 @@ func (f *clusterFiles) paths() target.Files {
 	return target.Files{Inventory: f.Inventory, Secrets: f.Secrets, PKI: f.PKI}
 }
 
-// reach returns what is needed to connect to the nodes of inv: their addresses, and the keys in the cluster directory.
-func (f *clusterFiles) reach(a *cmdutil.App, inv *inventory.Inventory) nodes.Reach {
+// endpoints returns what is needed to connect to the nodes of inv: their addresses, and the keys in the cluster directory.
+func (f *clusterFiles) endpoints(a *cmdutil.App, inv *inventory.Inventory) nodes.Reach {
 	reach := f.paths().Reach(inv)
 	reach.Timeout = a.Timeout
 	return reach

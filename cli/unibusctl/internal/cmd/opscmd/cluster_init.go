@@ -108,6 +108,8 @@ func parseClusterName(s string) (string, error) {
 // steps. It resumes an interrupted installation, and leaves a finished one alone.
 func (c *clusterInit) run(ctx context.Context) error {
 	a := c.app
+
+	// Validate the backup flags. Then read the inventory, or build a new one (c.newInventory) from the command line.
 	if err := c.backups.check(); err != nil {
 		return err
 	}
@@ -116,52 +118,59 @@ func (c *clusterInit) run(ctx context.Context) error {
 		return err
 	}
 
-	// Use the ssh logins exactly as the operator typed them.
+	// If the operator gave ssh logins on the command line, they are in the inventory by now. Use them exactly as
+	// written there.
 	if len(c.logins) > 0 {
 		remote.UseWrittenLogins(ctx, c.cluster.Inventory)
 	}
 	a.Heading = c.cluster.Inventory.Heading()
 
+	// Look at each host over ssh. Afterwards, HasStarted tells whether a node has ever run on any of them.
 	if err := c.cluster.Inspect(ctx); err != nil {
 		return err
 	}
 
-	isUnfinished := localfile.Exists(c.unfinishedFile())
+	// Handle the cases in which nothing is to be installed. A marker file exists while an installation is unfinished.
+	wasInterrupted := localfile.Exists(c.unfinishedFile())
 	switch {
-	case c.cluster.HasStarted() && c.newInventory != nil:
+	case c.cluster.HasStarted() && c.newInventory != nil: // the hosts have a cluster, but we had no inventory for it
 		return bus.E(bus.Conflict, "this cluster is already installed, but its inventory file %s is missing", c.files.Inventory).
 			WithHint("restore the file from Git, or download it from a node: unibusctl cluster fetch --from USER@HOST")
-	case c.inventoryOnly:
+	case c.inventoryOnly: // the operator only wants the inventory file
 		return c.writeInventoryOnly()
-	case c.cluster.HasStarted() && !isUnfinished:
+	case c.cluster.HasStarted() && !wasInterrupted: // an earlier run has completed the installation
 		return c.reportInstalled(ctx)
-	case !isUnfinished && localfile.Exists(applied.SeenPath(c.files.Inventory)): // the .seen file shows that this inventory was applied before
+	case !wasInterrupted && localfile.Exists(applied.SeenPath(c.files.Inventory)): // the hosts are empty, but this inventory was deployed before
 		return bus.E(bus.Conflict, "cannot install: inventory file %s belongs to a cluster that was installed before. The hosts have "+
 			"none of that cluster's data, so you may need to restore the cluster from a backup instead", c.files.Inventory).
 			WithHint("to restore that cluster: unibusctl recovery restore; to continue after deploy stage: " +
 				"unibusctl deploy start; to create a new cluster, choose another --dir")
 	}
 
-	// An existing recovery file is acceptable only if an interrupted run wrote it. Any other may hold different keys.
-	if isResuming := isUnfinished && install.HasFiles(c.files.Secrets); !isResuming {
+	// The installation saves the cluster's keys in a recovery file. Don't overwrite an existing one, which may hold
+	// other keys, unless we are resuming the run that wrote it.
+	if isResuming := wasInterrupted && install.HasFiles(c.files.Secrets); !isResuming {
 		if err := c.recovery.checkNotExists(c.files); err != nil {
 			return err
 		}
 	}
 
-	// Check the recovery file's flags early. If a passphrase prompt is needed instead, it waits until after the plan.
+	// If flags say how to encrypt the recovery file, check them now. Otherwise a passphrase is asked for after the
+	// plan.
 	if c.needsRecoveryFile() && (c.recovery.passphraseFile != "" || c.recovery.hasPublicKeys()) {
 		if err := c.recovery.prepare(a); err != nil {
 			return err
 		}
 	}
 
-	// The host checks must allow for the backups that will be turned on.
-	if c.addsBackups() {
+	// Put the planned backup settings into the inventory, so that the checks below allow for them.
+	if c.needsBackupSettings() {
 		c.cluster.Inventory.Backup.Keep = inventory.DefaultBackupKeep
 		c.cluster.Inventory.Backup.Command = c.backups.command
 	}
 
+	// Check that we have binaries that can run on the hosts, that the hosts and their network suit a cluster, and that
+	// the backup destination works.
 	if err := c.cluster.CheckPrograms(); err != nil {
 		return err
 	}
@@ -174,11 +183,12 @@ func (c *clusterInit) run(ctx context.Context) error {
 		return err
 	}
 
+	// Show the plan and, once it is confirmed, install.
 	steps, err := c.steps()
 	if err != nil {
 		return err
 	}
-	summary, details := c.describePlan(steps, isUnfinished)
+	summary, details := c.describePlan(steps, wasInterrupted)
 	if c.dryRun {
 		return a.PrintPlan(summary, details...)
 	}

@@ -9,9 +9,9 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 )
 
-// addsBackups reports whether `cluster init` will turn on scheduled backups. It does if the inventory says nothing
+// needsBackupSettings reports whether `cluster init` will turn on scheduled backups. It does if the inventory says nothing
 // about backups and no node has started yet.
-func (c *clusterInit) addsBackups() bool {
+func (c *clusterInit) needsBackupSettings() bool {
 	settings := c.cluster.Inventory.Backup
 	return !settings.IsDeclared() && !settings.IsOff && !c.cluster.HasStarted()
 }
@@ -27,7 +27,7 @@ func (c *clusterInit) checkBackupFlags() error {
 	isSameDestination := c.backups.command == settings.Command && c.backups.destination == settings.Place
 	matchesInventory := isSameDestination && !slices.ContainsFunc(c.backups.secrets.Value(), isUndeclared)
 
-	if !c.backups.uploadsOffsite() || c.addsBackups() || matchesInventory {
+	if !c.backups.uploadsOffsite() || c.needsBackupSettings() || matchesInventory {
 		return nil
 	}
 	return bus.E(bus.Conflict, "the backup flags conflict with the backup settings in %s", c.files.Inventory).
@@ -47,7 +47,7 @@ func (c *clusterInit) testBackupDestination(ctx context.Context) error {
 
 // describeBackups returns the plan's lines about the backups that the cluster will make.
 func (c *clusterInit) describeBackups() (lines []string) {
-	if c.addsBackups() {
+	if c.needsBackupSettings() {
 		return []string{"backups: " + c.backups.describe()}
 	}
 
@@ -58,25 +58,25 @@ func (c *clusterInit) describeBackups() (lines []string) {
 	return lines
 }
 
-// setUpBackups stores the upload credentials. If the inventory has no backup settings yet, it also creates the backup
-// key and appends those settings to the inventory file.
+// setUpBackups prepares the new cluster's scheduled backups. It always stores the upload credentials in the secrets
+// directory. If the inventory has no backup settings yet, it also creates the backup key and adds the settings.
 func (c *clusterInit) setUpBackups() error {
-	if !c.addsBackups() {
+	if !c.needsBackupSettings() {
 		_, err := c.backups.storeSecrets(c.files.Secrets)
 		return err
 	}
 
-	// inventoryLines also stores the credentials and creates the key.
-	lines, err := c.backups.inventoryLines(c.files.Secrets)
+	settings, err := c.backups.storeKeysAndFormatSettings(c.files.Secrets)
 	if err != nil {
 		return err
 	}
 
+	// Append the settings to the inventory file, and update the parsed copy to match.
 	file, err := inventory.Open(c.files.Inventory)
 	if err != nil {
 		return err
 	}
-	file.Append(lines)
+	file.Append(settings)
 	if c.cluster.Inventory, err = file.Parse(); err != nil {
 		return err
 	}

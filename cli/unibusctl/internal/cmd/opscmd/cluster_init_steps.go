@@ -53,7 +53,7 @@ func (c *clusterInit) steps() (steps []initStep, err error) {
 	add(c.cluster.Start, "Starting the nodes", "start the nodes, now and at every boot")
 	add(c.becomeAdmin, "Making you the first admin", "register you as %s, and select your profile %s", c.handle, profile.Name)
 	add(c.verify, "Testing the cluster", "test the cluster")
-	if c.addsBackups() || c.cluster.Inventory.Backup.IsDeclared() {
+	if c.needsBackupSettings() || c.cluster.Inventory.Backup.IsDeclared() {
 		add(c.makeFirstBackup, "Making the first backup", "make the first backup, and verify it")
 	}
 	return steps, nil

@@ -119,26 +119,29 @@ func runClusterLogs(ctx context.Context, a *cmdutil.App, o clusterLogsOptions) e
 	return nil
 }
 
-// fetchUsernames returns the username for each user's nkey. userFilter is the value of --user: a username, a key or "".
+// fetchUsernames returns the username for each user's nkey, so that logs can show names. userFilter is the value of
+// --user: a username, an nkey or "".
+//
+// Logs are needed most when the cluster is down, so a failed lookup is normally just a warning, and gives an empty map.
+// But filtering by username requires the lookup, and requires that the user exists.
 func fetchUsernames(ctx context.Context, a *cmdutil.App, userFilter string) (map[string]bus.Handle, error) {
-	users, err := cmdutil.QueryBackend(ctx, a, func(ctx context.Context, b cmdutil.Backend) ([]bus.UserInfo, error) {
+	users, lookupErr := cmdutil.QueryBackend(ctx, a, func(ctx context.Context, b cmdutil.Backend) ([]bus.UserInfo, error) {
 		return b.AllUsers(ctx, bus.UserQuery{})
 	})
 	usernames := map[string]bus.Handle{}
-	for _, u := range users {
+	for _, u := range users { // empty if the lookup failed, which is handled below
 		usernames[u.NKey] = u.Handle
 	}
 
-	// The logs are needed most when the cluster is down, so a failed lookup is only a warning. The exception is a
-	// filter by username, which depends on the lookup. The filter is a username if it parses as one.
-	_, usernameErr := bus.ParseHandle(userFilter)
-	isKnown := slices.ContainsFunc(users, func(u bus.UserInfo) bool { return string(u.Handle) == userFilter })
+	// The filter is a username if it parses as one, that is, if parseErr is nil.
+	_, parseErr := bus.ParseHandle(userFilter)
+	filterMatchesUser := slices.ContainsFunc(users, func(u bus.UserInfo) bool { return string(u.Handle) == userFilter })
 	switch {
-	case err != nil && usernameErr == nil:
-		return nil, err
-	case err != nil:
-		a.Infof("WARNING: cannot look up usernames, so users are shown by their keys: %v", err)
-	case usernameErr == nil && !isKnown:
+	case lookupErr != nil && parseErr == nil: // the lookup failed, and the filter is a username
+		return nil, lookupErr
+	case lookupErr != nil: // the lookup failed, but the filter works without it
+		a.Infof("WARNING: cannot look up usernames, so users are shown by their keys: %v", lookupErr)
+	case parseErr == nil && !filterMatchesUser: // the filter is a username that nobody has
 		return nil, bus.E(bus.NotFound, "there is no user %s", userFilter).WithHint("unibusctl user list")
 	}
 	return usernames, nil

@@ -355,8 +355,11 @@ func diagnoseFrozenStream(ctx context.Context, a *cmdutil.App, nc *nats.Conn, re
 	return repair.CheckRestart(ctx, nc, system)
 }
 
-// printRepair prints the result of `cluster repair`. If the stream wasn't recreated, it prints the stream's state and
-// how to repair it instead.
+// printRepair prints the result of `cluster repair`, which recreates a stream that is missing or frozen (rejects all
+// writes). There are three outcomes:
+//   - The stream was left alone, because a restart may fix it. repair.Restart then names the node to restart.
+//   - The stream was only examined. Its state is printed, with advice on how to repair it.
+//   - The stream was recreated. repair.Restored then describes its contents.
 func printRepair(a *cmdutil.App, repair backup.Repair) error {
 	if a.JSON {
 		return a.Print(repair, nil)
@@ -364,12 +367,14 @@ func printRepair(a *cmdutil.App, repair backup.Repair) error {
 	printRestoredTokens(a, repair.Tokens)
 
 	if repair.Restored == nil { // the stream wasn't recreated
-		if repair.Restart != "" { // the node whose server should be restarted
-			// Adapt the command to the cluster: a local one needs a different command.
-			restart := cmdutil.NewHintRewriter(a)(repair.Restart, "systemctl restart unibus-nats")
-			return a.Printf("%s: frozen: first restart the server that leads it, on %s: %s", repair.Stream, repair.Restart, restart)
+		if repair.Restart != "" {
+			// A cluster that runs on this machine has no systemd units, so the command is rewritten for it.
+			restartCommand := cmdutil.NewHintRewriter(a)(repair.Restart, "systemctl restart unibus-nats")
+			return a.Printf("%s: frozen: first restart the server that leads it, on %s: %s", repair.Stream, repair.Restart, restartCommand)
 		}
 
+		// Print the advice for the stream's state, looked up in the map below. A room's stream is restored differently
+		// from the others.
 		missingAdvice := "missing: --from FILE makes it from a copy; without one, --empty, and then: unibusctl --direct restore FILE --merge"
 		if strings.HasPrefix(repair.Stream, bus.RoomStream("")) {
 			missingAdvice = "missing: unibusctl --direct restore FILE --merge; without a backup, --empty"
@@ -381,9 +386,10 @@ func printRepair(a *cmdutil.App, repair backup.Repair) error {
 		return err
 	}
 
+	// The stream was recreated. ReleasedCount formats a number with its noun, such as "3 messages".
 	err := a.Reportf("made %s again: %s, sequences %d to %d, three replicas current, takes writes, in %d ms",
 		repair.Stream, wording.ReleasedCount(repair.Restored.Messages, "message"), repair.Restored.FirstSeq, repair.Restored.LastSeq, repair.ElapsedMS)
-	if repair.Copy == "" { // recreated with --empty
+	if repair.Copy == "" { // it was recreated with --empty, so its data must come from a backup
 		a.Infof("Next: unibusctl --direct restore FILE --merge")
 		return err
 	}

@@ -34,14 +34,14 @@ func clusterReplaceCommand(a *cmdutil.App) *cli.Command {
 			Name: "private", Usage: "`ADDRESS` at which the other nodes reach the new node; default: its address on their network",
 			Action: cmdutil.ParseInto(&given.Private, parseNodeAddress),
 		},
-		&cli.BoolFlag{Name: "move", Usage: "move a running NODE, stopping it once the new host is prepared", Destination: &o.Moves},
+		&cli.BoolFlag{Name: "move", Usage: "move a running NODE, stopping it once the new host is prepared", Destination: &o.MovesRunningNode},
 		&cli.BoolFlag{
 			Name:        "discard-last-copies",
 			Usage:       "with --yes or --move: continue even though streams stored only on NODE will be lost",
 			Destination: &o.DiscardsLastCopies,
 		},
 		term.DryRunFlag(&o.DryRun),
-		&cli.BoolFlag{Name: "programs", Usage: "also install this release's binaries, or those in --bin, on all nodes", Destination: &o.Programs},
+		&cli.BoolFlag{Name: "programs", Usage: "also install this release's binaries, or those in --bin, on all nodes", Destination: &o.InstallsPrograms},
 		overwriteFlag(&o.Overwrite),
 		skipChecksFlag(&o.SkipsChecks),
 	}
@@ -68,9 +68,10 @@ func parseNodeAddress(s string) (string, error) {
 	return s, nil
 }
 
-// runClusterReplace implements `cluster replace`. It replaces the node named lost with a new host in a draft of the
-// inventory, and applies that. given has the new host's ssh login, and any name or addresses from the flags.
-func runClusterReplace(ctx context.Context, a *cmdutil.App, o applyOptions, lost string, given inventory.Node) (err error) {
+// runClusterReplace implements `cluster replace`. It replaces the node called lostName with a new host in a draft of
+// the inventory, and applies that draft. requested has the new host's ssh login, and any name or addresses from the
+// flags.
+func runClusterReplace(ctx context.Context, a *cmdutil.App, o applyOptions, lostName string, requested inventory.Node) (err error) {
 	if err := o.resolve(a, target.Deployed); err != nil {
 		return err
 	}
@@ -88,29 +89,32 @@ func runClusterReplace(ctx context.Context, a *cmdutil.App, o applyOptions, lost
 		return err
 	}
 
-	old, successor, err := install.FindSuccessor(ctx, &a.Console, remote.Access{SSHConfig: o.SSHConfig}, inv, lost, given)
+	// Build the inventory entry for the new node, the successor.
+	lostNode, successor, err := install.FindSuccessor(ctx, &a.Console, remote.Access{SSHConfig: o.SSHConfig}, inv, lostName, requested)
 	if err != nil {
 		return err
 	}
 
-	// Put the successor in the place of any entry that has the lost node's name or the new host.
-	for _, row := range inv.Nodes {
-		if row.Name != lost && row.SSHHost() != successor.SSHHost() {
+	// Overwrite one entry of the draft with the successor. Normally that is the lost node's entry. But an interrupted
+	// run or the operator may have replaced it already, and then it is the entry that has the new host.
+	for _, entry := range inv.Nodes {
+		if entry.Name != lostName && entry.SSHHost() != successor.SSHHost() {
 			continue
 		}
-		if err := o.Draft.ReplaceNode(row, successor); err != nil {
+		if err := o.Draft.ReplaceNode(entry, successor); err != nil {
 			return err
 		}
 	}
 
-	o.Lost = old
+	// Apply the draft as `cluster apply` would, but with a question that fits the replacement.
+	o.Lost = lostNode
 	o.Successor = successor.Name
-	if o.Moves {
-		o.Question = fmt.Sprintf("move node %s to host %s? The node must never be started on the old host again", lost, successor.SSHHost())
+	if o.MovesRunningNode {
+		o.Question = fmt.Sprintf("move node %s to host %s? The node must never be started on the old host again", lostName, successor.SSHHost())
 	} else {
 		// Without --yes, the operator sees the streams that will be lost before confirming, so no extra flag is needed.
 		o.DiscardsLastCopies = o.DiscardsLastCopies || !a.Yes
-		o.Question = fmt.Sprintf("replace node %s? Confirm that the old machine stays off, or that its disk is erased", lost)
+		o.Question = fmt.Sprintf("replace node %s? Confirm that the old machine stays off, or that its disk is erased", lostName)
 	}
 
 	if err := applyCluster(ctx, a, o); err != nil || o.DryRun {

@@ -77,6 +77,8 @@ func configInitCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
+// configRecoverCommand returns `config recover`, which rebuilds a lost secrets directory from the keys on a running
+// node, and prints what it did with each key.
 func configRecoverCommand(a *cmdutil.App) *cli.Command {
 	var secrets, inventoryPath, node string
 	var access remote.Access
@@ -97,6 +99,7 @@ func configRecoverCommand(a *cmdutil.App) *cli.Command {
 			localFlag(&access),
 		},
 		Action: func(c *cli.Context) error {
+			// Find the cluster's files, and check that the inventory lists the node.
 			paths, err := findClusterFiles(a, target.Files{Inventory: inventoryPath, Secrets: secrets, LocalDir: access.Local})
 			if err != nil {
 				return err
@@ -126,7 +129,9 @@ func configRecoverCommand(a *cmdutil.App) *cli.Command {
 			var recovered []nodeconf.Recovered
 			var unfinishedRotations []string
 
-			// Save the missing keys, and keep copies of any that are replaced.
+			// Recover writes the missing keys into the secrets directory. preserveKeys keeps a copy of any key that
+			// this overwrites. Its bool result, whether any key changed, isn't needed, because recovered has the
+			// details.
 			_, err = preserveKeys(a, secrets, func() (err error) {
 				recovered, unfinishedRotations, err = nodeconf.ParseNodeSecrets(files).Recover(secrets, a.Rand, force)
 				return err
@@ -135,13 +140,18 @@ func configRecoverCommand(a *cmdutil.App) *cli.Command {
 				return err
 			}
 
+			// bus.Command expands the list into one quoted shell word for each secret.
 			if len(unfinishedRotations) > 0 {
 				a.Infof("the rotation of %s was interrupted at an unknown stage. To finish it, run: %s. If the old secret was "+
 					"stolen, rotate it again afterwards.",
 					strings.Join(unfinishedRotations, ", "),
 					bus.Command("unibusctl config rotate %s --stage retire ...", unfinishedRotations))
 			}
-			if slices.ContainsFunc(recovered, func(r nodeconf.Recovered) bool { return r.State == "new" }) { // a key had to be generated, because the node doesn't have it
+
+			// Each key's State is "kept", "taken" (from the node) or "new" (generated, because nodes don't store it). A
+			// new key has yet to be deployed, and makes the operator's recovery file, a saved copy of all keys,
+			// outdated.
+			if slices.ContainsFunc(recovered, func(r nodeconf.Recovered) bool { return r.State == "new" }) {
 				warnRecoveryOutdated(a)
 				a.Infof("The servers do not know the new keys yet. Install them with `unibusctl deploy stage ... --yes`. Then, one " +
 					"node at a time, run `systemctl restart unibus-nats unibus-authcallout` followed by " +

@@ -13,10 +13,10 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// printDirectAccessGrants lists the access that operators have granted with --direct, which logs in with the shared ops
+// printGrantsIfRetiringOpsKey lists the access that operators have granted with --direct, which logs in with the shared ops
 // key. It does so only in the rotation stage that retires that key. Such access outlives the key, so it needs a review
 // when an operator leaves.
-func printDirectAccessGrants(ctx context.Context, a *cmdutil.App, o configRotateOptions) {
+func printGrantsIfRetiringOpsKey(ctx context.Context, a *cmdutil.App, o configRotateOptions) {
 	isOps := func(s nodeconf.Secret) bool { return s.Name == "ops" }
 	if o.stage != pki.StageRetire || !slices.ContainsFunc(o.secrets, isOps) {
 		return

@@ -120,8 +120,9 @@ func applySecretsStage(a *cmdutil.App, o configRotateOptions) error {
 	return nil
 }
 
-// rotateSecretsOneStage implements `config rotate --stage`. It runs one stage of a key rotation in the secrets
-// directory, which the operator must then apply to the nodes. Without --yes it only shows the plan.
+// rotateSecretsOneStage implements `config rotate --stage`. A key rotation has three stages: trust, issue and retire.
+// This runs one of them in the secrets directory, and the operator must then apply it to the nodes. Without --yes it
+// only shows the plan.
 func rotateSecretsOneStage(ctx context.Context, a *cmdutil.App, o configRotateOptions) error {
 	stage := o.stage
 	dir := o.node.Secrets
@@ -129,6 +130,7 @@ func rotateSecretsOneStage(ctx context.Context, a *cmdutil.App, o configRotateOp
 		return err
 	}
 
+	// Find out which of the secrets have yet to go through this stage.
 	var results []rotatedSecret
 	isAnyPending := false
 	for _, s := range o.secrets {
@@ -142,24 +144,26 @@ func rotateSecretsOneStage(ctx context.Context, a *cmdutil.App, o configRotateOp
 
 	// Before a later stage begins, the nodes must be running with the previous one. Trust is the first stage.
 	if isAnyPending && stage != pki.StageTrust {
-		reach, err := cmdutil.EndpointsWithSysSeed(a, o.sysSeed)
+		endpoints, err := cmdutil.EndpointsWithSysSeed(a, o.sysSeed)
 		if err != nil {
 			return err
 		}
 		if o.node.Inventory, err = inventory.Read(o.inventory); err != nil {
 			return err
 		}
-		if err := rollout.CheckDeployed(ctx, reach, o.access, o.node); err != nil {
+		if err := rollout.CheckDeployed(ctx, endpoints, o.access, o.node); err != nil {
 			return err
 		}
 	}
 
 	a.PrintHeading()
-	applyCommand := ""
+
+	// Each secret takes effect through either "cluster rollout reload" or "cluster rollout upgrade", which restarts the
+	// nodes. If any secret needs the restart, that covers the others too. max picks it, because "upgrade" sorts after
+	// "reload".
+	rolloutCommand := ""
 	for _, s := range o.secrets {
-		// Choose one command that applies the stage for all the secrets. max compares the strings, and so picks
-		// "rollout upgrade" over "rollout reload". The upgrade's restart also applies everything that a reload would.
-		applyCommand = max(applyCommand, s.ApplyCommand)
+		rolloutCommand = max(rolloutCommand, s.ApplyCommand)
 	}
 
 	if a.Yes {
@@ -167,9 +171,13 @@ func rotateSecretsOneStage(ctx context.Context, a *cmdutil.App, o configRotateOp
 			return err
 		}
 	}
-	printDirectAccessGrants(ctx, a, o)
 
-	nextSteps := fmt.Sprintf("unibusctl deploy stage ... --yes, and %s ... --yes", applyCommand)
+	// Access that was granted with the ops key outlives that key, so the operator should review it.
+	printGrantsIfRetiringOpsKey(ctx, a, o)
+
+	// There are two ways to apply the stage. The message for people suggests the simple one, `cluster apply`. The table
+	// for scripts, at the end, has the separate commands in its "then" column.
+	manualApplyCommands := fmt.Sprintf("unibusctl deploy stage ... --yes, and %s ... --yes", rolloutCommand)
 	if a.Yes {
 		a.Infof("Next: unibusctl cluster apply. Then run the next stage, unless this was the last one (retire).")
 	} else {
@@ -186,12 +194,13 @@ func rotateSecretsOneStage(ctx context.Context, a *cmdutil.App, o configRotateOp
 	}
 	return term.PrintRows(&a.Console, map[string]any{"stage": stage, "done": a.Yes, "secrets": results}, results,
 		table.Row{"secret", "stage", "done", "then"}, func(s rotatedSecret) table.Row {
-			return table.Row{s.Secret, stage, a.Yes || s.AlreadyAtStage, nextSteps}
+			return table.Row{s.Secret, stage, a.Yes || s.AlreadyAtStage, manualApplyCommands}
 		})
 }
 
-// rotateSecrets runs every remaining stage (trust, issue, retire) of the secrets' rotation, and applies each one to the
-// nodes.
+// rotateSecrets replaces the keys in o.secrets. It asks for confirmation once, and then runs the three stages of a
+// rotation: trust, issue and retire. Each stage changes the secrets directory and then runs `cluster apply`. After an
+// interruption, it continues with the stages that are left.
 func rotateSecrets(ctx context.Context, a *cmdutil.App, o configRotateOptions) error {
 	dir := o.node.Secrets
 	if o.access.Local != "" {
@@ -209,14 +218,14 @@ func rotateSecrets(ctx context.Context, a *cmdutil.App, o configRotateOptions) e
 		names = append(names, s.Name)
 	}
 
-	// The operator confirms the rotation only once, so each stage may apply only the changes that rotating these
-	// secrets causes. Confirmed accepts those changes.
-	apply := applyOptions{NoResult: true, Confirmed: func(c applied.Change) bool {
-		// The cluster tracks the credentials for off-site backups by digests that are salted with the xkey, so they
-		// seem to change with it.
-		isResalted := c.Item.Kind() == applied.Offsite && slices.Contains(names, "xkey")
-		// An interrupted run can leave generated files out of date.
-		return isResalted || c.Item.Kind() == applied.Templates || (c.Item.Kind() == applied.Key && slices.Contains(names, c.Item.Name()))
+	// Set up the `cluster apply` that follows each stage. It doesn't ask again, so it may make only these changes:
+	//   - the keys that are being rotated;
+	//   - generated files (Templates), which an interrupted run can leave out of date;
+	//   - the credentials for off-site backups, if the key named xkey is rotated. Changes to them are detected by a
+	//     hash that is salted with that key, so a new xkey makes them look changed.
+	apply := applyOptions{NoResult: true, IsChangeAllowed: func(change applied.Change) bool {
+		isXKeySideEffect := change.Item.Kind() == applied.Offsite && slices.Contains(names, "xkey")
+		return isXKeySideEffect || change.Item.Kind() == applied.Templates || (change.Item.Kind() == applied.Key && slices.Contains(names, change.Item.Name()))
 	}}
 	apply.Inventory = o.inventory
 	apply.Secrets = dir
@@ -226,7 +235,8 @@ func rotateSecrets(ctx context.Context, a *cmdutil.App, o configRotateOptions) e
 		return err
 	}
 
-	unapplied, drift, err := planUnapplied(ctx, a, apply)
+	// Compare the directory with the nodes. drift describes manual changes on the nodes, which the plan shows.
+	notYetOnNodes, drift, err := planUnapplied(ctx, a, apply)
 	if err != nil {
 		return err
 	}
@@ -236,12 +246,13 @@ func rotateSecrets(ctx context.Context, a *cmdutil.App, o configRotateOptions) e
 		plan.subject = "all keys and the route password"
 	}
 
-	// Find the stage at which each secret starts. An interrupted rotation repeats the stage that the secret's files
-	// have reached, because the nodes may not have all of it.
+	// Find each secret's first stage. Normally that is trust. An interrupted rotation repeats the last stage that it
+	// reached in the directory, because the nodes may not have received it. An interrupted retire stage leaves no trace
+	// in the directory, and shows only in that the secret is not yet on the nodes.
 	firstStage := map[string]string{}
 	for _, s := range o.secrets {
-		firstStage[s.Name] = s.ResumeStage(dir, slices.Contains(unapplied, s.Name))
-		if s.IsBeingRotated(dir) || firstStage[s.Name] != pki.StageTrust {
+		firstStage[s.Name] = s.ResumeStage(dir, slices.Contains(notYetOnNodes, s.Name))
+		if s.IsBeingRotated(dir) || firstStage[s.Name] != pki.StageTrust { // an earlier run began this rotation
 			plan.resumed = append(plan.resumed, s.Name)
 		}
 	}
@@ -249,12 +260,14 @@ func rotateSecrets(ctx context.Context, a *cmdutil.App, o configRotateOptions) e
 		return slices.Contains(pki.StagesFrom(firstStage[s.Name]), stage)
 	}
 
+	// Plan each stage that at least one secret needs.
 	for _, stage := range pki.Stages() {
 		if slices.ContainsFunc(o.secrets, func(s nodeconf.Secret) bool { return needsStage(s, stage) }) {
 			plan.stages = append(plan.stages, stage)
 		}
 	}
 
+	// To run a stage, change the secrets that need it, keeping copies of the old keys, and then update the nodes.
 	plan.runStage = func(ctx context.Context, stage string) error {
 		stageOptions := o
 		stageOptions.stage = stage
@@ -269,9 +282,10 @@ func rotateSecrets(ctx context.Context, a *cmdutil.App, o configRotateOptions) e
 		return err
 	}
 
-	// The last stage has now run, so list the access that outlives a retired ops key.
+	// Access that was granted with the ops key outlives that key, so list it for review. The list is printed only for
+	// the retire stage, which is the one that has just finished.
 	o.stage = pki.StageRetire
-	printDirectAccessGrants(ctx, a, o)
+	printGrantsIfRetiringOpsKey(ctx, a, o)
 	return plan.reportDone(a)
 }
 

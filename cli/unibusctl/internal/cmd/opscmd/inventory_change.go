@@ -65,14 +65,18 @@ type deployedCluster struct {
 	files *clusterFiles
 }
 
-// Change implements inventoryedit.Cluster. It applies the edited inventory as `cluster apply` would.
-func (c deployedCluster) Change(ctx context.Context, edit func(*inventoryedit.Draft) error) error {
-	d, err := inventoryedit.Edit(&c.app.Console, c, c.files.Inventory, edit)
+// Change implements inventoryedit.Cluster, for commands such as `account add`. It lets modify change a draft of the
+// inventory, and then applies the draft to the nodes as `cluster apply` would.
+func (c deployedCluster) Change(ctx context.Context, modify func(*inventoryedit.Draft) error) error {
+	draft, err := inventoryedit.Edit(&c.app.Console, c, c.files.Inventory, modify)
 	if err != nil {
 		return err
 	}
-	o := applyOptions{clusterFiles: *c.files, Edit: &d.Edit, NoResult: true}
-	o.Draft = d.File
+
+	// draft.Edit lists what modify changed, so that a harmless change can skip the confirmation. NoResult leaves
+	// printing the result to the calling command.
+	o := applyOptions{clusterFiles: *c.files, InventoryEdit: &draft.Edit, NoResult: true}
+	o.Draft = draft.File // the new inventory text, which is saved just before the first node changes
 	return applyCluster(ctx, c.app, o)
 }
 
@@ -84,7 +88,7 @@ func (c deployedCluster) Loaded(ctx context.Context) (loaded inventory.AccountRo
 	}
 
 	for _, n := range inv.Nodes {
-		varz, err := c.files.reach(c.app, inv).VarzOf(ctx, n)
+		varz, err := c.files.endpoints(c.app, inv).VarzOf(ctx, n)
 		if err != nil {
 			return loaded, bus.E(bus.Unavailable, "the account or share isn't in inventory file %s, but may still be active on node "+
 				"%s, which couldn't be checked: %w", inv.Path, n.Name, err).

@@ -75,10 +75,10 @@ func runWithStallTimeout(ctx context.Context, a *cmdutil.App, work func(context.
 	}
 }
 
-// withRawState connects to the cluster and calls do with access to the control-plane records (users, rooms and
+// withStoredData connects to the cluster and calls do with access to the control-plane records (users, rooms and
 // permissions) exactly as they are stored, for a backup or restore. If busSeedPath names a seed for the NATS account
 // BUS, do also gets access to the messages and files of rooms. The work is canceled if it stalls.
-func withRawState(ctx context.Context, a *cmdutil.App, dial dialFunc, busSeedPath string, do rawStateFunc) error {
+func withStoredData(ctx context.Context, a *cmdutil.App, dial dialFunc, busSeedPath string, do rawStateFunc) error {
 	return runWithStallTimeout(ctx, a, func(ctx context.Context) error {
 		dialRooms := sync.OnceValues(func() (*nats.Conn, error) {
 			reach := a.Endpoints()
@@ -129,9 +129,9 @@ func withFailover(a *cmdutil.App, dial dialFunc) dialFunc {
 	}
 }
 
-// retryWithRawState is like withRawState, for a backup. A node failure can break any step of a backup, so if do fails
+// withStoredDataAndRetries is like withStoredData, for a backup. A node failure can break any step of a backup, so if do fails
 // because something was unavailable, it is called again on new connections, as long as mayRetry returns true.
-func retryWithRawState(ctx context.Context, a *cmdutil.App, dial dialFunc, busSeedPath string, mayRetry func() bool, do rawStateFunc) error {
+func withStoredDataAndRetries(ctx context.Context, a *cmdutil.App, dial dialFunc, busSeedPath string, mayRetry func() bool, do rawStateFunc) error {
 	// Set a practically unlimited deadline. Without any, logins and requests would use their short default timeouts.
 	ctx, cancel := a.WithTimeout(ctx, farDeadline)
 	defer cancel()
@@ -139,7 +139,7 @@ func retryWithRawState(ctx context.Context, a *cmdutil.App, dial dialFunc, busSe
 	hasBegun := false
 	var firstFailedAt time.Time
 	for attempt := 1; ; attempt++ {
-		err := withRawState(ctx, a, dial, busSeedPath, func(ctx context.Context, live *admin.Live, rooms *backup.Rooms) error {
+		err := withStoredData(ctx, a, dial, busSeedPath, func(ctx context.Context, live *admin.Live, rooms *backup.Rooms) error {
 			hasBegun = true
 			return do(ctx, live, rooms)
 		})

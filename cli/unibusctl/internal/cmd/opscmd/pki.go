@@ -51,12 +51,15 @@ func pkiInventoryFlag(to *string) cli.Flag {
 	}
 }
 
-// findPKIFiles sets dir and inventoryPath to those of the cluster directory, unless --dir was given. That directory may be a
-// node's, or belong to another cluster, so it is never paired with an inventory that the operator hasn't named.
+// findPKIFiles fills in the defaults for a pki command's flags: dir (--dir, the certificates' directory) and
+// inventoryPath (--inventory). The defaults come from the operator's cluster directory.
 func findPKIFiles(a *cmdutil.App, dir *pki.Dir, inventoryPath *string) error {
+	// An explicit --dir may belong to a node or to another cluster, which the default inventory wouldn't match. So use
+	// only what the operator has given.
 	if *dir != "" {
 		return nil
 	}
+
 	files, err := findClusterFiles(a, target.Files{Inventory: *inventoryPath})
 	*dir = pki.Dir(files.PKI)
 	*inventoryPath = files.Inventory

@@ -96,15 +96,19 @@ func rotateCAOneStage(ctx context.Context, a *cmdutil.App, o rollout.Certificate
 	return nil
 }
 
-// rotateCA runs the remaining stages of a CA rotation. For the client CA, it stops with an error after the trust stage,
-// unless areClientsReady confirms that all clients have the new CA certificate.
+// rotateCA replaces the certificate authority for role. A rotation has three stages: trust the new CA, issue
+// certificates from it, and retire the old CA. rotateCA runs the stages that are left.
+//
+// Rotating the client CA takes two runs. The first pauses after the trust stage and returns an error, so that the
+// operator can give the new CA certificate to all clients. The second, with areClientsReady (--clients-ready), does the
+// rest.
 func rotateCA(ctx context.Context, a *cmdutil.App, o certificateOptions, role pki.CA, areClientsReady bool) error {
 	// Find the stage at which to start, which is a later one if an earlier run was interrupted.
 	var firstStage string
 	var dir pki.Dir
-	err := o.runWithTimeout(ctx, a, func(ctx context.Context, o rollout.CertificateOptions) (err error) {
-		dir = o.Dir
-		firstStage, err = rollout.ResumeStage(ctx, &a.Console, o, role)
+	err := o.runWithTimeout(ctx, a, func(ctx context.Context, resolved rollout.CertificateOptions) (err error) {
+		dir = resolved.Dir
+		firstStage, err = rollout.ResumeStage(ctx, &a.Console, resolved, role)
 		return err
 	})
 	if err != nil {
@@ -117,31 +121,39 @@ func rotateCA(ctx context.Context, a *cmdutil.App, o certificateOptions, role pk
 
 	plan := rotation{subject: "the " + role.Name() + " CA", stages: pki.StagesFrom(firstStage)}
 
-	// This run generates a new CA unless the operator has supplied one (Successor), or an earlier run has.
-	generatesCA := firstStage == pki.StageTrust && o.Successor == nil && !state.IsUnderWay()
-	pauses := role == pki.ClientCA && firstStage == pki.StageTrust && !areClientsReady
+	// The new CA comes from one of three places: the operator supplies it (o.Successor), an earlier run has created it,
+	// or this run generates it.
+	willGenerateCA := firstStage == pki.StageTrust && o.Successor == nil && !state.IsUnderWay()
+	willPause := role == pki.ClientCA && firstStage == pki.StageTrust && !areClientsReady
 	switch {
-	case generatesCA && areClientsReady:
+	case willGenerateCA && areClientsReady: // clients can't have a CA that doesn't exist yet
 		return &term.UsageError{
 			Problem: "--clients-ready continues a rotation of the client CA, but none is under way",
 			Next:    "to start a new rotation, run the command without --clients-ready",
 		}
-	case pauses:
-		plan.stages = plan.stages[:1]
+	case willPause:
+		plan.stages = plan.stages[:1] // only the trust stage
 		plan.details = []string{"The command then pauses, so that you can give clients the new CA certificate."}
 	}
-	if !generatesCA && o.Successor == nil && !areClientsReady { // the new CA comes from an earlier run
+
+	// If an interrupted run created the new CA, tell the operator that it is being reused. After the planned pause
+	// (areClientsReady), that needs no mention.
+	if !willGenerateCA && o.Successor == nil && !areClientsReady {
 		plan.resumed = []string{plan.subject}
 	}
-	if generatesCA && state.IsExternal() { // the current CA was imported by the operator
+	if willGenerateCA && state.IsExternal() { // the current CA is the operator's own, and would give way to a generated one
 		plan.details = append(plan.details, replacesOwnCAWarning)
 	}
 
+	// Confirm and run the stages. They print no result of their own, because reportDone prints one for all of them.
 	o.NoResult = true
 	plan.runStage = func(ctx context.Context, stage string) error {
-		return o.runWithTimeout(ctx, a, func(ctx context.Context, o rollout.CertificateOptions) error {
-			a.Heading = "" // the plan has already named the cluster
-			_, err := preserveKeys(a, string(dir), func() error { return rollout.RotateCA(ctx, &a.Console, o, role, stage) })
+		return o.runWithTimeout(ctx, a, func(ctx context.Context, resolved rollout.CertificateOptions) error {
+			// Don't repeat the heading with the cluster's name, which was printed above the plan.
+			a.Heading = ""
+
+			// preserveKeys keeps copies of the keys that the stage replaces.
+			_, err := preserveKeys(a, string(dir), func() error { return rollout.RotateCA(ctx, &a.Console, resolved, role, stage) })
 			return err
 		})
 	}
@@ -149,7 +161,7 @@ func rotateCA(ctx context.Context, a *cmdutil.App, o certificateOptions, role pk
 		return err
 	}
 
-	if pauses {
+	if willPause {
 		printWhoNeedsNewCA(ctx, a, dir)
 		return bus.E(bus.Unavailable, "the rotation is paused until every client has the new CA certificate").
 			WithHint("when they all have it: unibusctl %s --clients-ready", a.Argv)

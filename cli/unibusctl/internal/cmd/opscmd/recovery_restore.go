@@ -160,20 +160,23 @@ func (r *clusterRestore) checkNoConflictingKeys() error {
 	return nil
 }
 
-// chooseInventory sets r.inventoryText and r.settingsText, the nodes.env and nats.conf for the restored cluster. They
-// come from the cluster directory if it has them, and otherwise from the backup. Local files that differ from the
-// backup's are rejected without --own-inventory, because they may be older and would bring back access that was removed
-// since.
+// chooseInventory chooses the restored cluster's nodes.env and nats.conf, and stores them in r.inventoryText and
+// r.settingsText. It prefers the files in the cluster directory, and otherwise uses the backed-up ones.
+//
+// Local files that differ from the backed-up ones may be older, and could bring back access that has been removed. So
+// they are rejected unless --own-inventory is set.
 func (r *clusterRestore) chooseInventory() (err error) {
-	saved := r.backup.Applied() // the files that were last applied, as stored in the backup
-	if saved == nil {
+	// Get the backed-up files. If the backup has none, use the copies in the recovery file (r.file).
+	backedUp := r.backup.Applied()
+	if backedUp == nil {
 		r.app.WarnAlways("the backups hold no inventory (nodes.env), so the restore uses a saved copy, which may be outdated. Check that it lists " +
 			"your latest accounts and shares.")
-		saved = map[string][]byte{inventory.FileName: r.file.Inventory, recovery.SettingsName: r.file.Settings}
+		backedUp = map[string][]byte{inventory.FileName: r.file.Inventory, recovery.SettingsName: r.file.Settings}
 	}
 
-	r.inventoryText = saved[inventory.FileName]
-	r.settingsText = saved[recovery.SettingsName]
+	// Start with the backed-up files, and let local files override them.
+	r.inventoryText = backedUp[inventory.FileName]
+	r.settingsText = backedUp[recovery.SettingsName]
 	if localfile.Exists(r.files.Inventory) {
 		if r.inventoryText, err = bus.ReadText(r.files.Inventory); err != nil {
 			return err
@@ -186,18 +189,22 @@ func (r *clusterRestore) chooseInventory() (err error) {
 		}
 	}
 
-	// If a credential for off-site uploads is missing, turn them off. Do so in both versions, or that would count as a
-	// difference.
-	savedInventory := saved[inventory.FileName]
-	if err := r.adoptGivenSecrets(); err != nil {
+	backedUpInventory := backedUp[inventory.FileName]
+
+	// Add the credentials for off-site backup uploads that were given with --backup-secret.
+	if err := r.adoptUploadCredentials(); err != nil {
 		return err
 	}
+
+	// If an upload credential is still missing, turn the uploads off. Edit the backed-up inventory as well as the
+	// chosen one, so that this doesn't count as a difference below.
 	if !r.filesOnly {
-		savedInventory = r.withoutUnusableDestination(savedInventory)
+		backedUpInventory = r.withoutUnusableDestination(backedUpInventory)
 		r.inventoryText = r.withoutUnusableDestination(r.inventoryText)
 	}
 
-	changedLines := r.changesSince(savedInventory, saved[recovery.SettingsName])
+	// Compare the chosen files with the backed-up ones.
+	changedLines := r.changesSince(backedUpInventory, backedUp[recovery.SettingsName])
 	if len(changedLines) == 0 || r.ownInventory {
 		return nil
 	}

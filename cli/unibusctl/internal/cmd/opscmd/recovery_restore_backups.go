@@ -89,26 +89,32 @@ func (r *clusterRestore) listBackups(ctx context.Context) error {
 	return nil
 }
 
-// newHosts returns the hosts to restore onto: those on the command line, or else those in the cluster directory's
-// inventory, or else none. It never returns the lost hosts that only the recovery file lists, because they may now
+// newHosts returns the hosts to restore onto. These are:
+//   - the ssh logins on the command line (r.logins), if there are any;
+//   - otherwise, the hosts in the cluster directory's inventory, if it exists;
+//   - otherwise, none.
+//
+// The recovery file has an inventory too, but it supplies only node names. Its hosts are the lost ones, which may now
 // belong to someone else and must not be sent any secret.
 func (r *clusterRestore) newHosts() ([]*remote.Host, error) {
-	// Start from the recovery file's inventory, but prefer one in the cluster directory.
+	// Load an inventory. The recovery file's is the fallback, and an error in it matters only if it is used.
 	inv, err := inventory.Parse(inventory.FileName, r.file.Inventory)
 	switch {
-	case localfile.Exists(r.files.Inventory):
+	case localfile.Exists(r.files.Inventory): // the local inventory replaces it
 		inv, err = inventory.Read(r.files.Inventory)
-	case len(r.logins) == 0:
+	case len(r.logins) == 0: // no local inventory and no logins, so there are no hosts to use
 		return nil, nil
 	}
 	if err != nil {
 		return nil, err
 	}
+
+	// Without logins, inv is the local inventory at this point, so its hosts are safe to use.
 	if len(r.logins) == 0 {
 		return remote.Hosts(inv, r.access())
 	}
 
-	// Take the nodes' names from the inventory, and their logins from the command line.
+	// Keep the nodes' names, but give each node the next login from the command line.
 	inv.Nodes = inv.Nodes[:min(len(inv.Nodes), len(r.logins))]
 	for i := range inv.Nodes {
 		if !inventory.IsLogin(r.logins[i]) {
@@ -119,10 +125,10 @@ func (r *clusterRestore) newHosts() ([]*remote.Host, error) {
 	return remote.Hosts(inv, r.access().WithExplicitLogin())
 }
 
-// adoptGivenSecrets adds the --backup-secret files to the restored cluster's secrets, but only if the backup came from
+// adoptUploadCredentials adds the --backup-secret files to the restored cluster's secrets, but only if the backup came from
 // the destination that the inventory configures. If it came from somewhere else, such as the target of a custom upload
 // command, the credentials may allow more than the nodes should have.
-func (r *clusterRestore) adoptGivenSecrets() error {
+func (r *clusterRestore) adoptUploadCredentials() error {
 	inv, err := inventory.Parse(r.files.Inventory, r.inventoryText)
 	if err != nil || string(inv.Backup.Place) != r.backup.Full.Where { // Where is the location that the backup was read from
 		return err

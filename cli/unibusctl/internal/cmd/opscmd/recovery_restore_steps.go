@@ -166,7 +166,7 @@ func (r *clusterRestore) restoreData(ctx context.Context) error {
 
 	a := r.app
 	busSeed := filepath.Join(r.files.Secrets, cmdutil.MembershipBusSeedFile)
-	err := withRawState(ctx, a, a.Endpoints().DialOps, busSeed, func(ctx context.Context, live *admin.Live, rooms *backup.Rooms) error {
+	err := withStoredData(ctx, a, a.Endpoints().DialOps, busSeed, func(ctx context.Context, live *admin.Live, rooms *backup.Rooms) error {
 		report, err := restoreInto(ctx, a, live, rooms, r.backup.Restorable, r.options)
 		if err != nil {
 			return err
@@ -201,15 +201,20 @@ func (r *clusterRestore) backUp(ctx context.Context) error {
 	return err
 }
 
-// reviveCommand returns the command with which the operator can re-enable a restored login token.
+// reviveCommand returns the command with which the operator can re-enable a login token. A restore disables all tokens,
+// because some may have been revoked after the backup.
+//
+// The command is a second restore from the same backup, with --revive-tokens. It merges into the running cluster, and
+// skips messages and files, because tokens are stored with the users.
 func (r *clusterRestore) reviveCommand() string {
-	accessBackup := r.backup.Access
+	usersBackup := r.backup.Access // the backup file from which the users and permissions were restored
 	command := bus.Command("unibusctl --direct restore %s --signer %s --age-identity %s --merge --without-messages --without-files",
-		accessBackup.Name, accessBackup.Signer, r.backupKeyFile())
+		usersBackup.Name, usersBackup.Signer, r.backupKeyFile())
 
-	// If the backup isn't at the restored cluster's own destination, say where to find it.
-	if isListedName(accessBackup.Name) && accessBackup.Where != string(r.cluster.Inventory.Backup.Place) {
-		command += bus.Command(" --backups %s", accessBackup.Where)
+	// A backup that is given by name, and isn't a local file, is looked for at the cluster's backup destination. If
+	// this one came from somewhere else, add its location and the credentials for it.
+	if isCatalogBackupName(usersBackup.Name) && usersBackup.Where != string(r.cluster.Inventory.Backup.Place) {
+		command += bus.Command(" --backups %s", usersBackup.Where)
 		for _, file := range r.location.secrets.Value() {
 			command += bus.Command(" --backup-secret %s", file)
 		}

@@ -103,9 +103,9 @@ func RestoreCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
-// runRestore restores a whole backup into the cluster, after asking for confirmation, and prints the report. busSeed is
-// the value of --bus-seed.
-func runRestore(ctx context.Context, a *cmdutil.App, source backupSource, o backup.Options, busSeed string) error {
+// runRestore restores a whole backup into the cluster, after asking for confirmation, and prints the report.
+// busSeedPath is the value of --bus-seed: the key for the NATS account that stores the messages and files of rooms.
+func runRestore(ctx context.Context, a *cmdutil.App, source backupSource, o backup.Options, busSeedPath string) error {
 	if err := source.findRestoreTarget(a); err != nil {
 		return err
 	}
@@ -118,11 +118,11 @@ func runRestore(ctx context.Context, a *cmdutil.App, source backupSource, o back
 		return err
 	}
 
-	// Room data needs the seed for the NATS account BUS. Going without it is acceptable only if messages and files are
-	// skipped.
+	// Find that key if the backup has room data. If there is no key, busSeedPath ends up empty.
 	if !opened.HasRoomData() {
-		busSeed = ""
-	} else if busSeed, err = cmdutil.FindBusSeed(busSeed, a.Settings.OpsSeed, skipRoomDataHint); err != nil {
+		busSeedPath = "" // not needed
+	} else if busSeedPath, err = cmdutil.FindBusSeed(busSeedPath, a.Settings.OpsSeed, skipRoomDataHint); err != nil {
+		// The key is missing. That is fatal if messages or files are to be restored, and otherwise only a warning.
 		if o.Contents.Any() {
 			return err
 		}
@@ -139,7 +139,8 @@ func runRestore(ctx context.Context, a *cmdutil.App, source backupSource, o back
 		}
 	}
 
-	return withRawState(ctx, a, a.Endpoints().DialOps, busSeed,
+	// Connect and restore. live gives access to the stored users and permissions, and rooms to the messages and files.
+	return withStoredData(ctx, a, a.Endpoints().DialOps, busSeedPath,
 		func(ctx context.Context, live *admin.Live, rooms *backup.Rooms) error {
 			report, err := restoreInto(ctx, a, live, rooms, opened.Restorable, o)
 			if err != nil {
@@ -196,7 +197,7 @@ func runRestoreRoom(ctx context.Context, a *cmdutil.App, source backupSource, ro
 		}
 	}
 
-	return withRawState(ctx, a, a.Endpoints().DialOps, busSeed,
+	return withStoredData(ctx, a, a.Endpoints().DialOps, busSeed,
 		func(ctx context.Context, live *admin.Live, rooms *backup.Rooms) error {
 			report, err := opened.RestoreRoom(ctx, live, rooms, room, o, a.Infof)
 			if err != nil {
@@ -360,14 +361,22 @@ func revokedFlag(to *[]string) cli.Flag {
 // skipRoomDataHint is the hint for an operator who lacks the seed of account BUS.
 const skipRoomDataHint = "to skip messages and files, add --without-messages --without-files"
 
-// printRestore prints the result of a restore into a real cluster, followed by what the operator must review.
+// printRestore prints the result of a restore into a real cluster. The output has this order, with the most important
+// warning last, where it doesn't scroll away:
+//   - the report;
+//   - up to which time data was restored;
+//   - warnings that disabled keys may work again;
+//   - machine keys that a revoked user knows;
+//   - access that the cluster has kept although the backup revokes it.
 func printRestore(a *cmdutil.App, report backup.Report) error {
-	// The deferred warnings follow the report, in reverse order. So the one about extra access comes last, where it
-	// doesn't scroll away.
+	// Deferred calls run last to first, so these are in the opposite order.
 	defer warnOfWiderAccess(a, report.Wider)
 	defer warnOfExposedMachineKeys(a, report.Machines)
 	defer warnOfEnabledKeys(a, report.EnabledKeys)
-	if report.CanDisableKeys { // the cluster supports disabled keys, so report.EnabledKeys may be incomplete
+
+	// EnabledKeys lists only those who were machine users in the backup. Someone may have become one later, and had
+	// their key disabled. So add a general note if the cluster supports disabling keys.
+	if report.CanDisableKeys {
 		defer a.Infof("A restore can re-enable any key that you disabled after the backup was made, even if its user wasn't a machine " +
 			"user in the backup. To disable such a key again, run `unibusctl user set USER --machine --no-key`.")
 	}

@@ -86,26 +86,28 @@ func (o *shareOptions) parseAccounts() cli.BeforeFunc {
 	return cmdutil.ParseArgs(cmdutil.ParseInto(&o.from, bus.ParseAppAccount), cmdutil.ParseInto(&o.to, bus.ParseAppAccount))
 }
 
-// share builds and validates the share that the arguments and flags describe.
+// share builds and validates the share between two accounts that the arguments and flags describe. Exactly one of
+// --subjects, --service and --consumer must be set.
 func (o *shareOptions) share() (bus.AppShare, error) {
 	s := bus.AppShare{From: o.from, To: o.to}
 
-	// The concatenation equals one flag's value only if that is the only flag set.
-	switch given := o.subjects + o.service + o.consumer; given {
-	case "":
+	// Find out which flag is set by joining all three values. With only --service=b, the result "b" equals that flag's
+	// value. With --subjects=a as well, the result "ab" equals none of them, which leads to the default case.
+	switch joined := o.subjects + o.service + o.consumer; joined {
+	case "": // no flag is set
 		return s, term.Usagef("use --subjects, --service or --consumer to say what is shared between the two accounts")
 	case o.subjects:
-		s.Kind, s.Subject = bus.ShareSubjects, given
+		s.Kind, s.Subject = bus.ShareSubjects, joined
 	case o.service:
-		s.Kind, s.Subject = bus.ShareService, given
-	case o.consumer:
+		s.Kind, s.Subject = bus.ShareService, joined
+	case o.consumer: // the value is STREAM/CONSUMER
 		s.Kind = bus.ShareConsumer
-		s.Stream, s.Consumer, _ = strings.Cut(given, "/")
-	default:
+		s.Stream, s.Consumer, _ = strings.Cut(joined, "/")
+	default: // several flags are set
 		return s, term.Usagef("use only one of --subjects, --service and --consumer at a time")
 	}
 
-	// Renaming a subject to itself is the same as no renaming.
+	// --as renames the subject in the receiving account. Ignore it if the name stays the same.
 	if o.as != s.Subject {
 		s.As = o.as
 	}

@@ -76,23 +76,28 @@ func queueDeadCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
-// readDeadLetters returns up to limit of a queue's dead letters (permanently failed jobs), or all if limit is 0.
+// readDeadLetters returns up to limit of a queue's dead letters (permanently failed jobs), or all if limit is 0. It
+// reads them page by page. The result is the last page, which has the latest cursor and totals, extended with the
+// entries of all earlier pages.
 func readDeadLetters(ctx context.Context, api *client.Client, room bus.RoomID, name string, limit int) (bus.DeadLetterList, error) {
-	var list bus.DeadLetterList
+	var result bus.DeadLetterList
 	for {
-		size := maxPageSize
+		pageSize := maxPageSize
 		if limit > 0 {
-			size = min(size, limit-len(list.DeadLetters))
+			pageSize = min(pageSize, limit-len(result.DeadLetters))
 		}
 
-		page, err := api.DeadLetters(ctx, room, name, list.Next, size)
+		page, err := api.DeadLetters(ctx, room, name, result.Next, pageSize) // result.Next is the cursor, 0 at first
 
-		// Carry the earlier entries over into the new page, which has the current cursor and totals.
-		if len(list.DeadLetters) > 0 {
-			page.DeadLetters = append(list.DeadLetters, page.DeadLetters...)
+		// Put the entries that were read so far in front of this page's.
+		if len(result.DeadLetters) > 0 {
+			page.DeadLetters = append(result.DeadLetters, page.DeadLetters...)
 		}
-		if list = page; err != nil || list.Next == 0 || len(list.DeadLetters) == limit { // Next is 0 after the last page
-			return list, err
+
+		// The extended page becomes the result. Stop after an error, after the last page (Next is 0), or at the limit.
+		// A limit of 0 matches only while the result is empty.
+		if result = page; err != nil || result.Next == 0 || len(result.DeadLetters) == limit {
+			return result, err
 		}
 	}
 }

@@ -367,7 +367,8 @@ func roomMembersCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
-// runRoomMembers prints the members of a room, filtered by o.
+// runRoomMembers prints the members of a room. Former members are listed only with o.all, and o.machines limits the
+// list to machine users.
 func runRoomMembers(ctx context.Context, a *cmdutil.App, id bus.RoomID, o roomMembersOptions) error {
 	var members []bus.MemberInfo
 	var presence memberPresence
@@ -394,6 +395,7 @@ func runRoomMembers(ctx context.Context, a *cmdutil.App, id bus.RoomID, o roomMe
 	withReplacedKey := slices.DeleteFunc(slices.Clone(members), func(m bus.MemberInfo) bool { return m.KeyGiven == nil })
 	defer explainReplacedKeys(a, withReplacedKey)
 
+	// A terminal gets a short list, and --presence has its own format. Everything else gets the full table, or JSON.
 	if a.IsBrief() {
 		return showMembers(a, id, members, presence)
 	}
@@ -402,6 +404,9 @@ func runRoomMembers(ctx context.Context, a *cmdutil.App, id bus.RoomID, o roomMe
 	}
 
 	return a.Print(map[string]any{"room": id, "members": members}, func(t table.Writer) {
+		// "status" is the state of the membership, and "user" is the state of the user, such as revoked. A temporary
+		// role lasts "until" a time, and "then" is the role after that, or "out" if the member leaves the room.
+		//
 		// The key and topics columns appear only if some member needs them.
 		header := table.Row{"handle", "role", "status", "user", "nkey", "added", "until", "then"}
 		if len(withReplacedKey) > 0 {
@@ -419,15 +424,16 @@ func runRoomMembers(ctx context.Context, a *cmdutil.App, id bus.RoomID, o roomMe
 				roleAfterExpiry = cmp.Or(string(m.Afterwards), "out") // Afterwards is the permanent role, if any
 			}
 			row := table.Row{
-				m.DisplayName(), m.Role, m.Status, memberStatus(m), m.NKey, m.AddedAt.Format(time.DateOnly),
+				m.DisplayName(), m.Role, m.Status, userStatusOf(m), m.NKey, m.AddedAt.Format(time.DateOnly),
 				wording.FormatTime(m.ExpiresAt), roleAfterExpiry,
 			}
 			if keyChange := m.KeyGiven; keyChange != nil {
 				row = append(row, fmt.Sprintf("given by %s, %s", keyChange.RotatedByName(), keyChange.At.Format(time.DateOnly)))
 			}
 			if hasTopics {
-				// Topics is the last column. Before it, pad the row with "-" if the table has a key column but this row
-				// doesn't; otherwise the slicing drops the "-" again.
+				// The topics go into the last column, so the row needs exactly len(header)-1 cells before them. It is
+				// one cell short if the table has a key column but this member's key wasn't replaced. Appending "-" and
+				// then cutting the row to that length fills the gap, and changes nothing if there is no gap.
 				row = append(append(row, "-")[:len(header)-1], m.Topics.String())
 			}
 			t.AppendRow(row)
@@ -597,23 +603,28 @@ func roomArchiveCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
-// planArchive prints what `room archive` would do, including the members who would lose access.
+// planArchive prints what `room archive` would do, without doing it. The plan lists the members, who would all lose
+// access to the room.
 func planArchive(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, id bus.RoomID) error {
-	r, err := b.Room(ctx, id)
+	room, err := b.Room(ctx, id)
 	if err != nil {
 		return err
 	}
 
-	// Archiving an archived room changes nothing, and only confirms that all nodes know of it.
-	if r.Status == bus.RoomArchived {
+	// For a room that is archived already, the command changes nothing. It only gets every node to confirm once more
+	// that the room is archived, which the message calls "prove again".
+	if room.Status == bus.RoomArchived {
 		return a.PrintPlan(fmt.Sprintf("prove again that room %s is archived", id))
 	}
 
-	members := []string{}
-	for _, m := range r.Members {
-		members = append(members, fmt.Sprintf("%s, %s", m.Handle, m.Role))
+	losingAccess := []string{}
+	for _, m := range room.Members {
+		losingAccess = append(losingAccess, fmt.Sprintf("%s, %s", m.Handle, m.Role))
 	}
-	return a.PrintPlan(fmt.Sprintf("archive room %s %s, which these %d lose", id, cmdutil.PermanentlyLabel(a), len(members)), members...)
+
+	// This prints, for example, "archive room ops permanently, which these 2 lose", followed by the two members, such
+	// as "alice, owner".
+	return a.PrintPlan(fmt.Sprintf("archive room %s %s, which these %d lose", id, cmdutil.PermanentlyLabel(a), len(losingAccess)), losingAccess...)
 }
 
 // roomDeleteMessageCommand returns the "room delete-message" command.

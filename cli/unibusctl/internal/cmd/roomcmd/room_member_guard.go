@@ -7,20 +7,25 @@ import (
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 )
 
-// checkTopicOnlyChange checks a `room add` that sets topics but no role. Such a command must not bring back a
-// membership that has ended, or extend a temporary role above the permanent one. The cluster can't check this, because
-// every request includes a role. until is the value of --expires.
-func (o roomAddOptions) checkTopicOnlyChange(members []bus.MemberInfo, user string, until *time.Time) error {
+// checkTopicOnlyChange checks a `room add` that changes a member's topics and has no --role. Such a command must not
+// grant more by accident, so two cases are rejected:
+//   - The user's membership has ended, and the command would bring it back.
+//   - The user has a temporary promotion, such as a reader who is a writer until Friday, and newExpiry (--expires)
+//     would prolong it.
+//
+// The cluster can't check this itself, because every request that it receives includes a role.
+func (o roomAddOptions) checkTopicOnlyChange(members []bus.MemberInfo, user string, newExpiry *time.Time) error {
 	changesTopics := o.allTopics || o.topics.Permissions() != nil
 	if o.roleIsSet || !changesTopics {
 		return nil
 	}
 
+	// Both lookups return the zero value, whose Status is empty, if they find nothing.
 	current := cmdutil.FindMember(members, user)
 	former := findFormerMember(members, user)
-	hasTemporaryRole := current.ExpiresAt != nil && current.Afterwards != "" // Afterwards is the permanent role that returns at the expiry
+	isTemporarilyPromoted := current.ExpiresAt != nil && current.Afterwards != "" // Afterwards is the permanent role to return to
 	switch {
-	case current.Status == "" && former.Status != "": // the user is a former member
+	case current.Status == "" && former.Status != "": // no current membership, only one that has ended
 		// Suggest the lowest role that fits the topics, because the user's last role may have been a temporary one.
 		role := bus.Reader
 		if o.topics.Permissions().Validate(role) != nil {
@@ -28,13 +33,13 @@ func (o roomAddOptions) checkTopicOnlyChange(members []bus.MemberInfo, user stri
 		}
 		return bus.E(bus.Conflict, "the membership of user %s in room %s has ended. Add the user to the room again to change which topics they can use",
 			user, o.room).
-			WithHint("to add them again: unibusctl room add %s %s %s", o.room, user, o.flagsWithRole(role, until))
-	case hasTemporaryRole && until != nil && until.After(*current.ExpiresAt):
+			WithHint("to add them again: unibusctl room add %s %s %s", o.room, user, o.flagsWithRole(role, newExpiry))
+	case isTemporarilyPromoted && newExpiry != nil && newExpiry.After(*current.ExpiresAt):
 		return bus.E(bus.Conflict, "user %s is a temporary %s of room %s until %s. Your command does not name that role. To extend the "+
 			"temporary role, specify it with --role",
 			user, current.Role, o.room, current.ExpiresAt.UTC().Format(time.RFC3339)).
 			WithHint("to extend the role with their current topics: unibusctl room add %s %s --role %s --expires %s",
-				o.room, user, current.Role, until.UTC().Format(time.RFC3339))
+				o.room, user, current.Role, newExpiry.UTC().Format(time.RFC3339))
 	}
 	return nil
 }

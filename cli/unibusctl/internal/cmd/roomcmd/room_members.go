@@ -274,9 +274,9 @@ func changeMembers(
 	return lastErr
 }
 
-// memberStatus returns the user status to display for a room member. An active user whose access has expired is shown as
+// userStatusOf returns the user status to display for a room member. An active user whose access has expired is shown as
 // "expired".
-func memberStatus(m bus.MemberInfo) string {
+func userStatusOf(m bus.MemberInfo) string {
 	if m.UserStatus == bus.Active && m.Expired {
 		return cmdutil.StatusExpired
 	}

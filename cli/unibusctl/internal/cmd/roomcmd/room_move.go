@@ -145,7 +145,7 @@ func (r roomMove) memberGrant(m bus.MemberInfo, direct bool) (grant bus.MemberGr
 	}
 
 	grant, skipReason := grantAfterMove(m)
-	status := memberStatus(m)
+	status := userStatusOf(m)
 
 	// Only an admin or operator may add a user who isn't active, and never to an encrypted room, because nobody can
 	// give such a user the room's key.

@@ -110,7 +110,7 @@ func showMembers(a *cmdutil.App, id bus.RoomID, members []bus.MemberInfo, presen
 			}
 		}
 
-		status := cmp.Or(statusUnlessDefault(m.Status, bus.Present), memberStatus(m))
+		status := cmp.Or(statusUnlessDefault(m.Status, bus.Present), userStatusOf(m))
 		return table.Row{
 			cmdutil.MarkMachine(m.DisplayName(), m.Machine), describeRole(m), status, presence.describe(a, m),
 			cmdutil.AgeOf(a, m.AddedAt), expires, keyNote,
@@ -121,7 +121,7 @@ func showMembers(a *cmdutil.App, id bus.RoomID, members []bus.MemberInfo, presen
 	}
 
 	return cmdutil.ShowFolded(a, foldedMachines, func(m bus.MemberInfo) string {
-		return cmp.Or(string(presence.byNKey[m.NKey].State), statusUnlessDefault(m.Status, bus.Present), memberStatus(m))
+		return cmp.Or(string(presence.byNKey[m.NKey].State), statusUnlessDefault(m.Status, bus.Present), userStatusOf(m))
 	}, bus.Command("unibusctl room members %s --machines", id))
 }
 
