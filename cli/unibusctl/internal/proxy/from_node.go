@@ -17,17 +17,20 @@ type linkReader struct {
 	lastLineWasErr bool
 }
 
-// filterLine is the lineFilter for a node's protocol lines. It returns what to forward to the client, and the size of
-// the payload that follows. It answers the node's PINGs, and drops the responses to the proxy's own operations.
+// filterLine handles one protocol line that a node sends through the proxy. It returns what to forward to the client
+// (nil for nothing), and the size of the payload that follows. It answers the node's PINGs itself, and drops the
+// responses to the proxy's own operations.
 func (r *linkReader) filterLine(line []byte) (forward []byte, payloadSize int, err error) {
 	s := r.session
-	r.lastLineWasErr = natswire.HasVerb(line, "-ERR")
+	r.lastLineWasErr = natswire.HasVerb(line, "-ERR") // if the connection closes next, this tells a deliberate close from a crash
 
 	switch {
 	case natswire.HasVerb(line, "PING"):
-		r.pongSender.start(func() { s.sendOnLink(r.link, staticOps(pongLine)) }) // in the background, so that this reader never waits for a write
+		// Send the PONG from another goroutine, so that this reader never waits for a write.
+		r.pongSender.startUnlessRunning(func() { s.sendOnLink(r.link, staticOps(pongLine)) })
 		return nil, 0, nil
-	case natswire.HasVerb(line, "PONG") && r.link.countPong(): // the PONG answers the proxy's PING
+	// recordPong counts every PONG, and returns true if this one answers the proxy's PING rather than the client's.
+	case natswire.HasVerb(line, "PONG") && r.link.recordPong():
 		return nil, 0, nil
 	case r.extraOKs > 0 && natswire.HasVerb(line, "+OK"): // a +OK for one of the proxy's own operations
 		r.extraOKs--
@@ -36,18 +39,23 @@ func (r *linkReader) filterLine(line []byte) (forward []byte, payloadSize int, e
 
 	forward, payloadSize, err = s.filter.filterLine(line)
 
-	// Intercept the response to a request whose replica count the proxy has adjusted. Copy line, because reading the
-	// payload can overwrite it.
-	if payloadSize > 0 && s.raiser != nil && s.raiser.isAwaitedResponse(line) {
+	// The proxy can rewrite JetStream requests to ask for more replicas (replicaRaiser). The response to such a request
+	// is intercepted, in case the request must be retried. Copy line, because reading the payload can overwrite it.
+	if payloadSize > 0 && s.replicaRaiser != nil && s.replicaRaiser.isAwaitedResponse(line) {
 		return r.filterResponse(slices.Clone(line), payloadSize)
 	}
 	return forward, payloadSize, err
 }
 
-// filterResponse handles the response to a JetStream request whose replica count the proxy may adjust. line is its MSG
-// line, and size its payload size. It either forwards the response, or discards it and sends the node another form of
-// the request.
+// filterResponse handles the response to a JetStream request that the proxy has taken charge of, to adjust its replica
+// count. For example, the proxy asked for three replicas where the client asked for one. If that failed, the client
+// must not see the error. The proxy discards it, and sends the original request instead. Any other response is
+// forwarded.
+//
+// line is the response's MSG line, and size its payload size. The results are the line to forward (nil for none), and
+// the size of the payload still to be forwarded.
 func (r *linkReader) filterResponse(line []byte, size int) (forward []byte, payloadSize int, err error) {
+	// Look for an error in the payload, without consuming it.
 	var apiErr *apiError
 	if size <= maxLineSize { // an error response is never larger
 		data, err := r.link.in.Peek(size)
@@ -57,18 +65,19 @@ func (r *linkReader) filterResponse(line []byte, size int) (forward []byte, payl
 		apiErr = parseAPIError(data)
 	}
 
-	isHidden, operations := r.session.raiser.handleResponse(line, apiErr)
-	if !isHidden {
+	// retryOps are the NATS protocol operations, such as a PUB, that retry the request.
+	shouldDiscard, retryOps := r.session.replicaRaiser.handleResponse(line, apiErr)
+	if !shouldDiscard {
 		return line, size, nil
 	}
 
 	// On a verbose connection, the node answers each of these operations with a +OK that the client must not get.
 	if r.session.options.Verbose {
-		r.extraOKs += len(operations)
+		r.extraOKs += len(retryOps)
 	}
 
 	// Send in the background, because this reader must not wait for a write to the node.
-	go r.session.sendOnLink(r.link, staticOps(slices.Concat(operations...)))
+	go r.session.sendOnLink(r.link, staticOps(slices.Concat(retryOps...)))
 	_, err = r.link.in.Discard(size)
 	return nil, 0, err
 }

@@ -13,18 +13,20 @@ import (
 // node returns.
 const consumerDelay = 3 * time.Second
 
-// filterFromClient is the lineFilter for a client's protocol lines. It returns what to forward to the node, and the
-// size of the payload that follows. It also tracks subscriptions, and intercepts requests that declare streams or
-// consumers.
+// filterFromClient handles one protocol line that a client sends through the proxy. It returns what to forward to the
+// node (nil for nothing), and the size of the payload that follows. Most lines pass unchanged. JetStream requests that
+// create or update streams or consumers are intercepted, so that the proxy can adjust or delay them.
 func (s *session) filterFromClient(line []byte) (forward []byte, payloadSize int, err error) {
-	forward, payloadSize, err = filterClientLine(line)
+	forward, payloadSize, err = validateClientLine(line)
 	if err != nil || natswire.HasVerb(line, "PONG") { // a PONG is for the proxy, which is the only one to ping the client
 		return nil, 0, err
 	}
-	s.link.countOperation(natswire.HasVerb(line, "PING")) // tracks which operations a later PONG will confirm
+
+	// Count the operation, and whether it is a PING. The node's PONG then shows how many operations it has processed.
+	s.link.countOperation(natswire.HasVerb(line, "PING") /* isPing */)
 
 	switch {
-	case payloadSize > 0:
+	case payloadSize > 0: // a PUB or HPUB, which may be a JetStream request
 		req, ok := parseRequest(line, payloadSize)
 		if !s.hasSubscribed.Load() {
 			req.reply = "" // the client couldn't receive a response
@@ -35,8 +37,10 @@ func (s *session) filterFromClient(line []byte) (forward []byte, payloadSize int
 		}
 	case natswire.HasVerb(line, "SUB"):
 		s.hasSubscribed.Store(true)
-	case natswire.HasVerb(line, "UNSUB") && s.raiser != nil: // a hidden response may use up an auto-unsubscribing subscription
-		s.raiser.noteUnsubscribe(line)
+	case natswire.HasVerb(line, "UNSUB") && s.replicaRaiser != nil:
+		// Some libraries send "UNSUB sid 1", to end a subscription after one response. If the proxy discards that
+		// response to retry the request with another replica count, it must subscribe again. So take note.
+		s.replicaRaiser.noteUnsubscribe(line)
 	}
 	return forward, payloadSize, nil
 }
@@ -44,13 +48,16 @@ func (s *session) filterFromClient(line []byte) (forward []byte, payloadSize int
 // shouldIntercept reports whether the proxy reads a request in full before forwarding it. Any update could change the
 // replica count of an interest stream, so a proxy that raises replicas reads all updates.
 func (s *session) shouldIntercept(req request, payloadSize int) bool {
-	return (req.isUpdate && s.raiser != nil) || (req.reply != "" && payloadSize <= maxRequestSize)
+	return (req.isUpdate && s.replicaRaiser != nil) || (req.reply != "" && payloadSize <= maxRequestSize)
 }
 
-// interceptRequest reads the payload of a client's stream or consumer request, and returns the complete operation to
-// forward, with its replica count adjusted if that is enabled. It returns nil if the operation will be sent later.
+// interceptRequest reads the payload of a client's JetStream request to create or update a stream or consumer. It
+// returns the complete PUB operation to forward to the node. If the proxy is set to raise replica counts, the request
+// is rewritten accordingly. The result is nil if the operation has been scheduled for later instead.
 func (s *session) interceptRequest(req request, payloadSize int) (operation []byte, err error) {
-	if payloadSize > maxUpdateSize { // only a stream update is intercepted at such a size
+	// The whole payload is held in memory, so limit its size. Only stream updates can reach this limit, because other
+	// large requests aren't intercepted.
+	if payloadSize > maxUpdateSize {
 		return nil, errLargeUpdate
 	}
 
@@ -62,21 +69,23 @@ func (s *session) interceptRequest(req request, payloadSize int) (operation []by
 		return nil, errNotNATS
 	}
 
-	if s.raiser != nil {
-		operation = s.raiser.rewrite(req)
+	if s.replicaRaiser != nil {
+		operation = s.replicaRaiser.rewrite(req)
 	} else {
 		operation = req.formatWith(req.body())
 	}
 
-	if req.isForConsumer && s.delayAfterLinkBreak(operation) {
+	// Just after a node has crashed, JetStream could still place a new consumer on it. In that case, the request is
+	// sent a little later.
+	if req.isForConsumer && s.scheduleIfNodeJustFailed(operation) {
 		return nil, nil
 	}
 	return operation, nil
 }
 
-// delayAfterLinkBreak postpones a consumer request if a node may have crashed within the last consumerDelay, so that
+// scheduleIfNodeJustFailed postpones a consumer request if a node may have crashed within the last consumerDelay, so that
 // the consumer isn't placed on that node. It reports whether it did. The client's later operations are not held back.
-func (s *session) delayAfterLinkBreak(operation []byte) bool {
+func (s *session) scheduleIfNodeJustFailed(operation []byte) bool {
 	lastBreak := s.proxy.lastLinkBreak.Load()
 	if lastBreak == nil || time.Since(*lastBreak) >= consumerDelay || s.delayedBytes.Load() >= maxHeldBytes {
 		return false

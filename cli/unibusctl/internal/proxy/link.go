@@ -44,9 +44,9 @@ func (l *link) beginPing() []byte {
 	return []byte(pingLine)
 }
 
-// countPong counts a PONG from the node, and reports whether it answers the proxy's PING instead of one from the
+// recordPong counts a PONG from the node, and reports whether it answers the proxy's PING instead of one from the
 // client. If so, the operations sent before that PING are confirmed.
-func (l *link) countPong() (isForProxy bool) {
+func (l *link) recordPong() (isForProxy bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 

@@ -29,7 +29,7 @@ func (p *nodePinger) pingIfDue() {
 	}
 	if p.needsOwnPing() || p.session.proxy.nodes.claimProbe(p.link.facts.Name) {
 		p.pingedAt = time.Now()
-		p.sending.start(func() { p.session.sendOnLink(p.link, p.link.beginPing) })
+		p.sending.startUnlessRunning(func() { p.session.sendOnLink(p.link, p.link.beginPing) })
 	}
 }
 

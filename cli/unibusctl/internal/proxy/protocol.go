@@ -64,9 +64,9 @@ const (
 // noOpLine is an operation that changes nothing. Like a CONNECT, it gets +OK on a verbose connection.
 const noOpLine = "UNSUB unibus-proxy\r\n"
 
-// filterClientLine checks a protocol line from a client. It returns the line to forward to the node, and the size of
+// validateClientLine checks a protocol line from a client. It returns the line to forward to the node, and the size of
 // the payload that follows.
-func filterClientLine(line []byte) (forward []byte, payloadSize int, err error) {
+func validateClientLine(line []byte) (forward []byte, payloadSize int, err error) {
 	if cr := bytes.IndexByte(line, '\r'); cr >= 0 && cr != len(line)-len("\r\n") {
 		return nil, 0, errNotNATS // with a stray CR, the node could read a different payload size from this line
 	}
@@ -112,7 +112,7 @@ func parseFirstLine(line []byte) (clientOptions, error) {
 	if isHTTPRequest(line) {
 		return options, errHTTP
 	}
-	if _, _, err := filterClientLine(line); err != nil {
+	if _, _, err := validateClientLine(line); err != nil {
 		return options, err
 	}
 

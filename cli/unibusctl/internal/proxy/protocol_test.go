@@ -49,7 +49,7 @@ func TestProgramCannotLogInAgain(t *testing.T) {
 		"INFO {}\r\nPING\r\n":                           "",
 		"SUB " + strings.Repeat("a", 9000) + " 1\r\n":   "",
 	} {
-		if got, _ := relayAll(strings.NewReader(sent), filterClientLine); got != want {
+		if got, _ := relayAll(strings.NewReader(sent), validateClientLine); got != want {
 			t.Errorf("for %.60q the node gets %.60q, want %q", sent, got, want)
 		}
 	}
@@ -112,8 +112,8 @@ func FuzzProgram(f *testing.F) {
 	f.Add("HPUB a b 12 14\r\nNATS/1.0\r\n\r\nhi\r\nSUB a 1\nPUB a\r 20\nhi\r\nCONNECT {}\r\n")
 	f.Add("POST / HTTP/1.1\r\n\r\nPUB a 0\r\n\r\n")
 	f.Fuzz(func(t *testing.T, sent string) {
-		whole, _ := relayAll(strings.NewReader(sent), filterClientLine)
-		split, _ := relayAll(iotest.OneByteReader(strings.NewReader(sent)), filterClientLine)
+		whole, _ := relayAll(strings.NewReader(sent), validateClientLine)
+		split, _ := relayAll(iotest.OneByteReader(strings.NewReader(sent)), validateClientLine)
 		if whole != split || hasLogin(whole) {
 			t.Fatalf("the node gets %q, or byte by byte %q", whole, split)
 		}

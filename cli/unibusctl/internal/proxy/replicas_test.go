@@ -160,7 +160,7 @@ func FuzzRequests(f *testing.F) {
 	f.Add(message("HPUB $JS.API.CONSUMER.CREATE.S inbox 2", `ab{"config":{"num_replicas":1}}`) + "\r\nUNSUB 1 1\r\n")
 	f.Fuzz(func(t *testing.T, sent string) {
 		p := newProxy(Listener{}, Login{}, Options{}, new(recorder))
-		s := &session{proxy: p, link: new(link), raiser: newReplicaRaiser(p.log), in: newSource(iotest.OneByteReader(strings.NewReader(sent)))}
+		s := &session{proxy: p, link: new(link), replicaRaiser: newReplicaRaiser(p.log), in: newSource(iotest.OneByteReader(strings.NewReader(sent)))}
 		var got strings.Builder
 		_ = relay(&sink{conn: &got, buffers: p.buffers}, s.in, []byte("SUB inbox 1\r\n"), s.filterFromClient)
 		if hasLogin(got.String()) {

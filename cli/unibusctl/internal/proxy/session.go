@@ -37,7 +37,7 @@ type session struct {
 	toNode, toClient *sink
 	link             *link // changes under the lock of toNode
 	filter           nodeFilter
-	raiser           *replicaRaiser // nil unless the proxy raises replicas
+	replicaRaiser    *replicaRaiser // nil unless the proxy raises replicas
 	delayedBytes     atomic.Int64
 	hasSubscribed    atomic.Bool // the client has ever subscribed
 	hasClientLeft    atomic.Bool
@@ -86,7 +86,7 @@ func (s *session) run(ctx context.Context, node *nodeConn) {
 		onError:   func(e serverError) { s.proxy.log.warn(nodeErrors, "node %s reports: %.300s", s.link.address, e) },
 	}
 	if s.proxy.options.RaisesReplicas {
-		s.raiser = newReplicaRaiser(s.proxy.log)
+		s.replicaRaiser = newReplicaRaiser(s.proxy.log)
 	}
 
 	// Relay from the node to the client. If the link to the node breaks, replace it where that is safe.

@@ -83,7 +83,7 @@ func TestNoPingCompletesACutMessage(t *testing.T) {
 	var sent strings.Builder
 	out := &sink{conn: &sent, buffers: newBufferPool()}
 	const cut = "PUB a 6\r\nhi"
-	_ = relay(out, newSource(strings.NewReader(cut)), nil, filterClientLine)
+	_ = relay(out, newSource(strings.NewReader(cut)), nil, validateClientLine)
 	if out.inject(staticOps(pingLine)); sent.String() != cut {
 		t.Errorf("the node gets %q", sent.String())
 	}

@@ -48,8 +48,8 @@ func (m *silenceMeter) measure() (hasRead bool) {
 // singleTask runs work that may block in the background, one call at a time.
 type singleTask struct{ isRunning atomic.Bool }
 
-// start runs work in a goroutine, unless the previous work is still running.
-func (t *singleTask) start(work func()) {
+// startUnlessRunning runs work in a goroutine, unless the previous work is still running.
+func (t *singleTask) startUnlessRunning(work func()) {
 	if t.isRunning.CompareAndSwap(false, true) {
 		go func() {
 			defer t.isRunning.Store(false)
@@ -82,7 +82,7 @@ func (s *session) watch(ctx context.Context, l *link) {
 			s.closeLink(l, "the connection has been silent for two minutes")
 		// The node has been silent on all of the proxy's connections for a while, so check whether it is frozen.
 		case nodeMeter.silence >= suspectSilence && !s.proxy.nodes.wasHeardRecently(l.facts.Name):
-			frozenCheck.start(func() { s.closeLinkIfFrozen(ctx, l) })
+			frozenCheck.startUnlessRunning(func() { s.closeLinkIfFrozen(ctx, l) })
 		}
 		pinger.pingIfDue()
 
@@ -98,7 +98,7 @@ func (s *session) watch(ctx context.Context, l *link) {
 				"raise --ping-max", clientMeter.silence))
 			s.closeClient()
 		case silentIntervals > 0 && clientMeter.silence%clientPingInterval == 0: // once for each full interval of silence
-			clientPing.start(func() { s.toClient.inject(staticOps(pingLine)) })
+			clientPing.startUnlessRunning(func() { s.toClient.inject(staticOps(pingLine)) })
 		}
 	}
 }

@@ -25,27 +25,38 @@ func DeclaredAccounts(text []byte) (names []bus.AppAccount) {
 	return names
 }
 
-// RenderAccounts renders AccountsConf for a node with the given application accounts and shares, leaving out keys and
-// limits. Callers use the result to recognize the exports, imports and mappings that unibus generates.
+// RenderAccounts renders the nats-server accounts file (AccountsConf) for a node, with all keys and limits left out.
+// Callers use the result to recognize the exports, imports and mappings that unibus generates.
+//
+// accounts are the application accounts, leafAccounts those of them that accept leaf nodes, and shares what the
+// accounts export to each other.
 func RenderAccounts(node string, accounts, leafAccounts []bus.AppAccount, shares []bus.AppShare) string {
-	c := nodeConfig{Mappings: Mappings(node), Shares: shares, Key: map[string]string{}, Both: map[string][]string{}}
-	for _, k := range Keys() { // the template requires an entry for each key
-		c.Key[k.Name] = ""
-		c.Both[k.Name] = nil
+	config := nodeConfig{Mappings: Mappings(node), Shares: shares, Key: map[string]string{}, Both: map[string][]string{}}
+
+	// The template looks up each of the cluster's nkeys by name, so give each an empty entry. Key holds the current
+	// public key. Both holds all accepted public keys, of which there are two during a key rotation.
+	for _, k := range Keys() {
+		config.Key[k.Name] = ""
+		config.Both[k.Name] = nil
 	}
+
 	for _, name := range accounts {
-		c.Accounts = append(c.Accounts, inventory.Account{Name: name, AllowsLeaves: slices.Contains(leafAccounts, name)})
+		config.Accounts = append(config.Accounts, inventory.Account{Name: name, AllowsLeaves: slices.Contains(leafAccounts, name)})
 	}
-	return string(renderTemplate(AccountsConf, c))
+	return string(renderTemplate(AccountsConf, config))
 }
 
-// limitSettings formats the limits that belong in the named block of an account's NATS configuration, such as
-// "max_file: 1GB, max_mem: 32MB".
-func limitSettings(block string, limits bus.AppAccountLimits) string {
+// limitSettings formats an account's declared limits for one block of its nats-server configuration. For the
+// "jetstream" block, the result looks like "max_file: 1GB, max_mem: 32MB".
+func limitSettings(block string, declared bus.AppAccountLimits) string {
 	var settings []string
-	for _, limit := range applimit.Of(limits) {
+
+	// applimit.Of lists the kinds of limit (disk, memory and so on) that apply to this account.
+	for _, limit := range applimit.Of(declared) {
 		if limit.Block == block {
-			settings = append(settings, limit.Setting+": "+limit.Format(limit.ServerValue(limit.Get(limits))))
+			// Get picks this limit's number out of declared. ServerValue raises that number if unibus enforces the
+			// limit itself. Format adds the unit.
+			settings = append(settings, limit.Setting+": "+limit.Format(limit.ServerValue(limit.Get(declared))))
 		}
 	}
 	return strings.Join(settings, ", ")

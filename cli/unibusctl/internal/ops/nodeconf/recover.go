@@ -37,8 +37,11 @@ func NodeSecretFiles() []string {
 
 var routeURLPattern = regexp.MustCompile(`"nats-route://unibus-route:([A-Za-z0-9_-]+)@`)
 
-// ParseNodeSecrets extracts the secrets from files that were read from a node, keyed by their names on that node. If a
-// secret is being rotated, the result also has an "old" version of it. The result is empty if the node has no secrets.
+// ParseNodeSecrets turns the files read from a node, keyed by their names there, into the files of an operator's
+// secrets directory. The result is empty if the node has no secrets.
+//
+// A secrets directory marks a rotation in progress with an extra file, such as route-old.pass next to route.pass. The
+// result has such an "old" file for each secret that the node is rotating.
 func ParseNodeSecrets(files map[string][]byte) NodeSecrets {
 	nodeSecrets := NodeSecrets{}
 	for _, k := range Keys() {
@@ -48,16 +51,20 @@ func ParseNodeSecrets(files map[string][]byte) NodeSecrets {
 		}
 		nodeSecrets[k.File()] = seed
 
-		// The node's second seed file differs from the first only during a rotation.
+		// A node keeps the second accepted seed in NextFile, at every stage of a rotation. So despite that name, the
+		// seed can be the previous one or the coming one, and we record it as "old" either way. Outside a rotation,
+		// NextFile just repeats the current seed.
 		if alternate := files["creds/"+k.NextFile()]; alternate != nil && !equalTrimmed(alternate, seed) {
 			nodeSecrets[pki.GenerationPath(k.File(), "old")] = alternate
 		}
 	}
 
-	// Take the route password from the route URL in the server's configuration. The configuration also defines
-	// ROUTE_PASSWORD, except during a rotation, when the servers don't require the password.
+	// The route password is part of the route URL in the server's configuration.
 	if m := routeURLPattern.FindSubmatch(files[SecretsConf]); m != nil {
 		nodeSecrets[routePasswordFile] = append(slices.Clone(m[1]), '\n')
+
+		// ROUTE_PASSWORD is left undefined during a rotation, when the servers don't require a password. The node has
+		// no second password, so the "old" file gets the same value, and serves only to mark the rotation.
 		if !bytes.Contains(files[SecretsConf], []byte("ROUTE_PASSWORD:")) {
 			nodeSecrets[pki.GenerationPath(routePasswordFile, "old")] = nodeSecrets[routePasswordFile]
 		}
@@ -105,9 +112,13 @@ type Recovered struct {
 	State  string `json:"state"` // kept, taken (from the node), or new
 }
 
-// Recover fills in the secrets directory dir from a running node's secrets, and reports what it did with each one. It
-// generates new ops and sys keys if they are missing, because no node has them. A secret in dir that differs from the
-// node's is replaced only if force is set. rotating lists the secrets whose rotation was in progress.
+// Recover rebuilds the operator's secrets directory dir from n, the secrets of a running node. results says for each
+// secret whether it was "kept" as it is in dir, "taken" from the node, or generated "new". Only the ops and sys keys
+// are ever new, because no node has them. A secret in dir that differs from the node's is replaced only if force is
+// set.
+//
+// During a rotation, a secret such as route.pass has a companion file, route-next.pass or route-old.pass. rotating
+// lists the secrets that were taken from the node in the middle of a rotation.
 func (n NodeSecrets) Recover(dir string, random io.Reader, force bool) (results []Recovered, rotating []string, err error) {
 	// Check that the node has every secret that a node should have.
 	for _, k := range Keys() {
@@ -125,7 +136,8 @@ func (n NodeSecrets) Recover(dir string, random io.Reader, force bool) (results 
 			"another node with --node")
 	}
 
-	// Find the secrets for which dir has a file, but no version that matches the node's.
+	// notInDir names the node's secrets whose values dir doesn't have. If dir has a file for one of them anyway, that
+	// file holds a different value, which is a conflict.
 	notInDir, err := n.Unknown(dir)
 	if err != nil {
 		return nil, nil, err
@@ -151,7 +163,8 @@ func (n NodeSecrets) Recover(dir string, random io.Reader, force bool) (results 
 		oldFile := pki.GenerationPath(s.file, "old")
 		switch nodeValue := n[s.file]; {
 		case slices.Contains(notInDir, s.Name):
-			// Use the node's value, and replace any local rotation files with the node's.
+			// Take the node's value. The local companion files belong to the replaced value, so remove them, and copy
+			// the node's "old" file if there is one.
 			result.State = "taken"
 			for _, file := range []string{pki.GenerationPath(s.file, "next"), oldFile} {
 				if err := os.Remove(filepath.Join(dir, file)); err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -166,11 +179,11 @@ func (n NodeSecrets) Recover(dir string, random io.Reader, force bool) (results 
 				err = localfile.Replace(path, nodeValue, 0o600)
 			}
 		case !localfile.Exists(path) && nodeValue != nil:
-			// dir has no file for this secret, yet knows its value, so it is the gateway key that is derived from other
-			// keys. Save it, because the keys it is derived from may be replaced below.
+			// Only the gateway key gets here. Older directories have no file for it, and derive it from other keys.
+			// Those keys may be replaced in this loop, so save the gateway key in its own file.
 			result.State = "taken"
 			err = localfile.Replace(path, nodeValue, 0o600)
-		case !localfile.Exists(path):
+		case !localfile.Exists(path): // neither dir nor the node has this secret
 			result.State = "new"
 			err = s.generate(path, random)
 		}

@@ -233,25 +233,39 @@ func formatAccounts(accounts []inventory.Account) string {
 	return all.String()
 }
 
-// newNodeConfig builds the template data for node n's configuration files. etc and state are the node's configuration
-// and data directories.
+// newNodeConfig builds the data that the templates need to render node n's configuration files. etc and state are the
+// node's configuration and data directories.
 func newNodeConfig(inv *inventory.Inventory, n inventory.Node, s *secrets, etc, state string) nodeConfig {
 	c := nodeConfig{
 		Node: n.Name, Cluster: inv.Cluster, Etc: etc, State: state,
+		// Addresses.
 		Listen:      hostPort(listenHost(n.Public), n.Ports.NATS),
 		RouteListen: hostPort(routeListenHost(inv, n), n.Ports.Route),
 		APIListen:   hostPort(listenHost(n.Public), n.Ports.API),
 		Advertise:   n.NATSAddress(), Ports: n.Ports,
 		// Both has each user's accepted public keys: two while a key is replaced, and otherwise one. RouteDemands makes
 		// the servers require the route password.
-		Key: s.publicKeys, Both: s.acceptedPublicKeys, RoutePassword: s.routePassword, RouteDemands: !s.routePasswordOptional,
+
+		Key:           s.publicKeys,         // each nkey's current public key, by name
+		Both:          s.acceptedPublicKeys, // each nkey's accepted public keys: two during a rotation, otherwise one
+		RoutePassword: s.routePassword,
+		RouteDemands:  !s.routePasswordOptional, // whether the servers require the route password
+		// The public keys of the services that connect to account BUS.
 		BusServices: strings.Join(slices.Concat(
 			s.acceptedPublicKeys["authcallout-bus"], s.acceptedPublicKeys["membership-bus"], s.acceptedPublicKeys[GatewayKey]), ","),
+
+		// The logins for backing up application accounts are derived from other keys. The membership service's may only
+		// take snapshots. The operator's may also restore them.
 		BackupKeys:  strings.Join(s.backupLogins["membership-ctrl"], ","),
 		RestoreKeys: strings.Join(s.backupLogins["ops"], ","),
-		Mappings:    Mappings(n.Name),
-		Users:       stream.Users, Audit: stream.Audit,
-		Caps: splitStorage(inv.StorageGB), Server: newServerLimits(inv), ConnectionPacing: inv.ConnectionPacing,
+
+		// Subject mappings, streams and limits.
+		Mappings: Mappings(n.Name),
+		Users:    stream.Users, Audit: stream.Audit, // the names of the user bucket and the audit stream
+		Caps:   splitStorage(inv.StorageGB), // the storage limits
+		Server: newServerLimits(inv), ConnectionPacing: inv.ConnectionPacing,
+
+		// Application accounts and their leaf nodes.
 		Accounts: inv.Accounts, AccountsList: formatAccounts(inv.Accounts), Shares: inv.Shares,
 		LeafListen: hostPort(listenHost(n.Public), n.Ports.LeafPort()), LeafAdvertise: n.LeafAddress(), LeafAddresses: listLeafAddresses(inv),
 	}
@@ -268,17 +282,19 @@ func newNodeConfig(inv *inventory.Inventory, n inventory.Node, s *secrets, etc, 
 		natsURLs = append(natsURLs, other.NATSURL())
 		apiURLs = append(apiURLs, other.APIURL())
 	}
-	c.Authorities = strings.Join(inv.Authorities(n), ",")
+	c.Authorities = strings.Join(inv.Authorities(n), ",") // the names for which clients may sign requests to this node's API
 	c.NATSURLs = strings.Join(natsURLs, ",")
 	c.APIURLs = strings.Join(apiURLs, ",")
 
-	// All keys except the auth callout's signing and encryption keys are static users of nats-server.
+	// Static lists the nkeys that nats-server admits by itself, without the auth callout. That is all of them except
+	// "issuer" and "xkey", which aren't users: the callout signs and encrypts with them.
 	for _, k := range Keys() {
 		if k.Name != "issuer" && k.Name != "xkey" {
 			c.Static = append(c.Static, k.Name)
 		}
 	}
 
+	// List unibus's own streams, and the key-value buckets among them.
 	for _, definition := range stream.Definitions() {
 		c.Streams = append(c.Streams, definition.Name)
 		if bucket, ok := strings.CutPrefix(definition.Name, "KV_"); ok {

@@ -21,18 +21,22 @@ func (h Health) DescribeDoubts() string {
 	return h.Node + ": " + h.Doubts.What + "; next: " + h.Doubts.Next
 }
 
-// IsRepairing reports whether the node is carrying out an automatic repair that needs no operator. Only the node's own
-// response counts, because its peers keep its last report even after it has died.
+// IsRepairing reports whether the node is repairing its stream replicas by itself, so that the operator only has to
+// wait. It goes by the node's own /healthz response, because peers keep a node's last report even after it has died.
 func (n NodeVerdict) IsRepairing() bool {
 	health := n.Health
 	switch {
 	case health == nil, health.Hint != "":
 		return false // no response, or the operator has something to fix
 	case !health.Ready:
+		// The node is out of service. That counts as a repair if the code of its error says that it is restarting
+		// nats-server for one.
 		return condition.IsRepairRestart(condition.Of(health.fault()).Code)
 	}
 
-	// The node is serving, but has suspect replicas (Doubts). It asks other nodes not to restart yet, and its advice is
-	// simply to wait.
-	return len(n.Problems) > 0 && health.Doubts != nil && health.Doubts.Waits && health.Doubts.Next == WaitCommand
+	// The node is in service. It is repairing if all of the following are true.
+	return len(n.Problems) > 0 && // the verdict lists a problem for it
+		health.Doubts != nil && // some of its replicas may be missing messages
+		health.Doubts.Waits && // it asks the other nodes not to restart yet
+		health.Doubts.Next == WaitCommand // the next step that it suggests is just to wait
 }

@@ -360,7 +360,7 @@ func limitProblems(report *bus.Cluster, overview healthz.Overview, now time.Time
 			}
 		}
 	case overview.NearLimits > 0:
-		what := "the cluster will soon reach " + wording.Pluralize(overview.NearLimits, "limit") + forAdmins
+		what := "the cluster will soon reach " + wording.Pluralize(overview.NearLimits, "limit") + adminsCanListSuffix
 		problems = append(problems, Problem{Kind: ProblemLimit, Code: condition.LimitNear, What: what, Next: StatusCommand})
 	}
 	return problems

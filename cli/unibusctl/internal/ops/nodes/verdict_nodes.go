@@ -15,8 +15,8 @@ import (
 const (
 	// unnamedNode is the placeholder name for a member that hasn't reported since the responding nodes started.
 	unnamedNode = "another node"
-	// forAdmins is appended to a description that gives only the number of problems.
-	forAdmins = ", which admins can list"
+	// adminsCanListSuffix is appended to a description that gives only the number of problems.
+	adminsCanListSuffix = ", which admins can list"
 )
 
 // NodeState says whether a node is up and serving.
@@ -212,10 +212,14 @@ func (h Health) state() NodeState {
 	return NotReady
 }
 
-// findProblems collects all of the node's problems, from its own /healthz response, the detailed cluster report, and
-// entry, which is its entry in the cluster overview. It avoids listing a problem twice. isDeep means that the caller
-// compares the replicas itself.
-func (n NodeVerdict) findProblems(entry healthz.Node, isDeep bool, now time.Time) (problems []Problem) {
+// findProblems lists the node's problems. They come from three overlapping sources:
+//   - n.Health, the node's own /healthz response
+//   - overview, its entry in the public overview of the cluster
+//   - n.Report, its entry in the detailed report that only admins can read
+//
+// A problem that appears in several sources is listed once. callerComparesReplicas means that the caller makes its own
+// comparison, so the public one-line summaries of problems are left out.
+func (n NodeVerdict) findProblems(overview healthz.Node, callerComparesReplicas bool, now time.Time) (problems []Problem) {
 	add := func(kind ProblemKind, faults ...bus.NodeFault) {
 		for _, f := range faults {
 			p := Problem{Kind: kind, Nodes: []string{n.Name}, What: f.What, Next: f.Next, Code: condition.Of(f).Code}
@@ -223,36 +227,38 @@ func (n NodeVerdict) findProblems(entry healthz.Node, isDeep bool, now time.Time
 		}
 	}
 
-	// Start with the primary problem, unless the detailed report repeats it.
+	// Start with the node's primary problem, such as the reason why it isn't ready. Skip it if the detailed report has
+	// it too, because that version is added next.
 	report := cmp.Or(n.Report, &bus.ClusterNode{})
-	kind, primary := n.primaryProblem(report.Why, entry, now)
+	kind, primary := n.primaryProblem(report.Why, overview, now)
 	repeatsPrimary := func(f bus.NodeFault) bool { return strings.Contains(primary.What, f.What) }
 	if primary.What != "" && !slices.ContainsFunc(slices.Concat(report.Faults, report.Warnings), repeatsPrimary) {
 		add(kind, primary)
-		problems[0].IsOwnAnswer = n.Health != nil
+		problems[0].IsOwnAnswer = n.Health != nil // the problem comes from the node itself, not from its peers
 	}
 
-	// Add the problems from the detailed report. A copy in progress is added last, with its latest progress.
+	// Add the problems from the detailed report. Leave out the warning that the node is copying replicas, which is
+	// added at the end with the latest progress.
 	add(ProblemFault, report.Faults...)
 	isCopyWarning := func(f bus.NodeFault) bool { return f.Code == bus.FaultCopying }
 	add(ProblemWarning, slices.DeleteFunc(slices.Clone(report.Warnings), isCopyWarning)...)
 
-	// Add the conditions from /healthz that aren't covered yet.
-	detailed := slices.Clip(problems) // the problems so far
+	// Add the conditions from /healthz whose codes aren't listed yet.
+	alreadyListed := slices.Clip(problems)
 	seenCodes := map[bus.FaultCode]bool{}
-	for _, f := range n.publicConditions(entry, isDeep) {
-		// A serving node can list a code several times, such as once per full bucket. primaryProblem covers only the
-		// first.
-		isAdditional := n.State == Serving && seenCodes[f.Code]
-		if isAdditional || !hasCode(detailed, f.Code) {
+	for _, f := range n.publicConditions(overview, callerComparesReplicas) {
+		// A code can stand for several problems. For example, with two full buckets, the primary problem covers the
+		// first bucket. The second must be added, although its code is already listed.
+		isFurtherInstance := n.State == Serving && seenCodes[f.Code]
+		if isFurtherInstance || !hasCode(alreadyListed, f.Code) {
 			add(ProblemWarning, f)
 		}
 		seenCodes[f.Code] = true
 	}
 
-	// Older releases send only the number of problems.
-	if count := countProblemsExceptCopying(entry); n.Report == nil && len(problems) == 0 && count > 0 {
-		what := "it reports " + wording.Pluralize(count, "problem") + forAdmins
+	// If we have no details at all, fall back on the number of problems, which is all that older releases send.
+	if count := countProblemsExceptCopying(overview); n.Report == nil && len(problems) == 0 && count > 0 {
+		what := "it reports " + wording.Pluralize(count, "problem") + adminsCanListSuffix
 		add(ProblemWarning, bus.NodeFault{Code: condition.Unclassified, What: what, Next: StatusCommand})
 	}
 
@@ -263,23 +269,25 @@ func (n NodeVerdict) findProblems(entry healthz.Node, isDeep bool, now time.Time
 	return problems
 }
 
-// publicConditions returns the problems that /healthz lists for the node, leaving out those that the caller reports in
-// another way. The node's own response is preferred to entry, its entry in the cluster overview, because peers learn of
-// a change up to ten seconds later. isDeep means that the caller compares the replicas itself.
-func (n NodeVerdict) publicConditions(entry healthz.Node, isDeep bool) (faults []bus.NodeFault) {
-	listed := entry.Conditions
+// publicConditions returns the node's problems that anyone can see at /healthz, except those that the caller reports in
+// another way. overview is what the cluster's overview says about the node. callerComparesReplicas means that the
+// caller makes its own comparison of the replicas.
+//
+// A condition is either given in full, or is a summary (IsSummary): a generic line whose details only admins can get.
+func (n NodeVerdict) publicConditions(overview healthz.Node, callerComparesReplicas bool) (faults []bus.NodeFault) {
+	listed := overview.Conditions
 	if health := n.Health; health != nil && health.Reached {
-		// Start with the node's own list. From the overview, add only the conditions that peers have measured
-		// (IsSummary), and that the node doesn't list itself. Those are needed because an older node lists nothing, and
-		// no node sees its own clock skew.
-		isOutdated := func(c condition.Active) bool { return !c.IsSummary || condition.Has(health.Conditions, c.Code) }
-		listed = slices.Concat(health.Conditions, slices.DeleteFunc(slices.Clone(listed), isOutdated))
+		// The node responded itself. Its own list supersedes the overview, which can be ten seconds behind. Keep only
+		// the overview's summaries that the node doesn't list: an older node lists nothing, and no node can see its own
+		// clock skew.
+		isSuperseded := func(c condition.Active) bool { return !c.IsSummary || condition.Has(health.Conditions, c.Code) }
+		listed = slices.Concat(health.Conditions, slices.DeleteFunc(slices.Clone(listed), isSuperseded))
 	}
 
 	for _, c := range listed {
 		switch {
-		case c.Code == condition.Copying, c.Code == condition.NotReady: // the node's state shows these
-		case c.IsSummary && (isDeep || n.Report != nil): // the caller has its own comparison or the detailed report
+		case c.Code == condition.Copying, c.Code == condition.NotReady: // skip: the node's state already shows these
+		case c.IsSummary && (callerComparesReplicas || n.Report != nil): // skip the summary: the caller has the details
 		default:
 			faults = append(faults, c.NodeFault)
 		}

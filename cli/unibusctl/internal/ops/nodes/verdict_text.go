@@ -77,14 +77,18 @@ func (v Verdict) DescribeReady() wording.Text {
 	return wording.Reworded("%d of %d nodes are ready", "%d of %d nodes may serve", v.Serving(), len(v.Nodes))
 }
 
-// Check returns the verdict as a Nagios exit code and a one-line status: the cluster's main problem first, then other
-// problems and advisories. Scripts parse that line, so its released wording must not change.
+// Check condenses the verdict into a Nagios exit code and a one-line status. The line has three sections: a headline
+// about the state of the cluster, the problems that the headline doesn't cover, and the advisories.
+//
+// Scripts parse the line, so the wording that they get must not change.
 func (v Verdict) Check() term.CheckResult {
 	brokenStreams := v.ProblemsOf(ProblemBrokenStream)
-	otherProblems := v.additionalProblems()
 
-	// Describe the main problem, and decide which other problems remain to be listed. wording.Reworded takes the wording
-	// for terminals, and then the released one.
+	// toList holds the problems that follow the headline. Most headlines name each missing node with its first problem,
+	// so by default those problems are left out. The other headlines replace toList.
+	toList := v.additionalProblems()
+
+	// Choose the headline.
 	var parts []wording.Text
 	switch {
 	case v.State == Healthy:
@@ -92,24 +96,27 @@ func (v Verdict) Check() term.CheckResult {
 	case v.State == NoAnswer:
 		parts = append(parts, wording.Textf("no node answers: %s", v.describeMissing()))
 	case v.Serving() == 0:
+		// Terminals show the first wording. Scripts get the second.
 		parts = append(parts, wording.Reworded("no node is ready%s: %s", "no node may serve%s: %s", v.QuorumHint(), v.describeMissing()))
 	case len(brokenStreams) > 0:
 		parts = append(parts, brokenStreams[0].withNext())
-		otherProblems = slices.DeleteFunc(slices.Clone(v.Problems), func(p Problem) bool { return p.Kind == ProblemBrokenStream }) // of the rest, list all but the other broken streams
+
+		// The first broken stream stands for all of them. Every other kind of problem follows it.
+		toList = slices.DeleteFunc(slices.Clone(v.Problems), func(p Problem) bool { return p.Kind == ProblemBrokenStream })
 	case v.Outage != "":
 		parts = append(parts, wording.Textf("%s; next: %s", v.Outage, StatusCommand))
-		otherProblems = v.Problems
+		toList = v.Problems // this headline covers none of them
 	case len(v.Missing()) > 0:
 		parts = append(parts, wording.Textf("%s: %s", v.DescribeReady(), v.describeMissing()))
-	default: // there is no main problem, so list them all
-		otherProblems = v.Problems
+	default: // there is no headline
+		toList = v.Problems
 	}
 
-	listed := chooseForLine(otherProblems)
+	listed := chooseForLine(toList)
 	for _, p := range listed {
 		parts = append(parts, p.withNext())
 	}
-	if omitted := len(otherProblems) - len(listed); omitted > 0 {
+	if omitted := len(toList) - len(listed); omitted > 0 {
 		parts = append(parts, wording.Textf("and %d more", omitted))
 	}
 	for _, p := range v.Advisories {
@@ -120,16 +127,18 @@ func (v Verdict) Check() term.CheckResult {
 	return term.NewCheckResult(severity, wording.Textf("%s: %s", strings.ToUpper(severity.String()), wording.JoinTexts(parts, "; ")))
 }
 
-// additionalProblems returns the problems that a status line lists after its main message: those of links, nodes and
-// capacity limits. It leaves out the first problem of each node that isn't serving, because describeMissing already
-// reports that one.
+// additionalProblems returns the problems that a status line lists after its headline: those of the links between
+// nodes, of the nodes, and of capacity limits. The headline names each node that is down, unreachable or not ready,
+// along with its first problem, so that problem is left out here.
 func (v Verdict) additionalProblems() []Problem {
 	problems := v.LinkProblems()
 	for _, n := range v.Nodes {
+		// The headline doesn't name these nodes. Running means that the node is up, but a faulty link hides its
+		// reports.
 		if n.State == Serving || n.State == Running {
 			problems = append(problems, n.Problems...)
 		} else if len(n.Problems) > 0 {
-			problems = append(problems, n.Problems[1:]...)
+			problems = append(problems, n.Problems[1:]...) // the headline has the first
 		}
 	}
 	return append(problems, v.ProblemsOf(ProblemLimit)...)

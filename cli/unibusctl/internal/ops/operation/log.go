@@ -109,8 +109,9 @@ func (l *Log) Record(ctx context.Context, action string, plan Plan, act func() e
 	return err
 }
 
-// write stores a copy of entry in the audit log for each change, with its own request ID and detail. The actor is the
-// operator key that all operators share. The operator's name is unverified, so it appears only in the detail.
+// write records an operator's changes in the audit log, one entry for each. entry is the template for them, and
+// describes either the attempt or the outcome. Each copy gets its own request ID (entry.Request plus 0000, 0001, ...)
+// and its own detail.
 func (l *Log) write(ctx context.Context, timeout time.Duration, entry bus.AuditEntry, changes []string) error {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
@@ -122,6 +123,9 @@ func (l *Log) write(ctx context.Context, timeout time.Duration, entry bus.AuditE
 	defer live.Close()
 
 	requestPrefix := entry.Request
+
+	// All operators share one key, so the actor is always "direct". The operator's name is unverified, and appears only
+	// in the detail.
 	entry.Actor = admin.Direct
 	entry.At = l.Console.Now().UTC()
 	operator := l.operatorIn(live)
@@ -129,7 +133,9 @@ func (l *Log) write(ctx context.Context, timeout time.Duration, entry bus.AuditE
 		entry.Request = fmt.Sprintf("%s%04d", requestPrefix, i)
 		entry.Detail = fmt.Sprintf("by %s: %s", operator, change)
 		if entry.Kind == bus.AuditOutcome {
-			live.Config.Audit.RecordAsync(entry) // only RecordAsync also writes to the access log; Close waits for it
+			// The outcome of an access change also belongs in a second audit stream, which has a longer retention. Only
+			// RecordAsync writes to both streams. The deferred Close waits for it.
+			live.Config.Audit.RecordAsync(entry)
 		} else if err := live.Config.Audit.Record(ctx, entry); err != nil {
 			return err
 		}

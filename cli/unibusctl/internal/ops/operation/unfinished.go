@@ -63,19 +63,25 @@ func Unfinished(inventory string) (notes []Note) {
 	return notes
 }
 
-// notedKey marks the context of an operation that already has a Note.
-type notedKey struct{}
+// outerNoteKey marks the context of an operation that already has a Note.
+type outerNoteKey struct{}
 
-// actWithNote calls act, and keeps a Note file next to the inventory until it succeeds. If the command is interrupted
-// or fails, the note reminds the operator to run it again. An operation that runs inside another one gets no note of
-// its own.
+// actWithNote runs act, which applies plan, and leaves a reminder in case it doesn't finish. The reminder is a Note
+// file next to the inventory, which tells the operator to run the command again. It is written before act starts, and
+// removed when act succeeds.
 func (op Operation) actWithNote(ctx context.Context, c *term.Console, plan Plan, act func(context.Context) error) error {
-	if c.InventoryPath == "" || op.Action == "" || ctx.Value(notedKey{}) != nil { // there is no inventory or action name, or an outer operation has a note
+	// A note needs an inventory to sit next to, and an action to be about. An operation that runs inside another one is
+	// covered by the outer note.
+	if c.InventoryPath == "" || op.Action == "" || ctx.Value(outerNoteKey{}) != nil {
 		return act(ctx)
 	}
 
-	// Name the file after a hash of the command, so that running it again reuses the same note.
+	// The note is filed under the operation's action, such as "cluster.apply". op.NotedAs overrides that if only a run
+	// with the same flags can finish the work.
 	action := cmp.Or(op.NotedAs, op.Action)
+
+	// The file's name is a hash of the command without its flags (c.Args), so running it again reuses the same note.
+	// The note itself has the whole command line (c.Argv), for the operator to repeat.
 	id := sha256.Sum256(fmt.Appendf(nil, "%s %s %q", action, c.Command, c.Args))
 	note := Note{Action: action, Args: c.Argv, Began: c.Now()}
 	note.Path = filepath.Join(filepath.Dir(c.InventoryPath), fmt.Sprintf("%s%x", notePrefix(c.InventoryPath), id[:4]))
@@ -84,7 +90,7 @@ func (op Operation) actWithNote(ctx context.Context, c *term.Console, plan Plan,
 		_ = localfile.Replace(note.Path, data, 0o600) // a read-only directory must not stop the change
 	}
 
-	if err := act(context.WithValue(ctx, notedKey{}, true)); err != nil {
+	if err := act(context.WithValue(ctx, outerNoteKey{}, true)); err != nil {
 		// After Ctrl-C, say how to continue, unless the error already describes the outcome.
 		if outcome := new(term.OutcomeError); errors.Is(ctx.Err(), context.Canceled) && !errors.As(err, &outcome) {
 			c.Infof("The change is not finished. To continue, run the command again: %s", note.Command())
@@ -92,8 +98,8 @@ func (op Operation) actWithNote(ctx context.Context, c *term.Console, plan Plan,
 		return err
 	}
 
-	// Remove this note. If the change reached every node (IsUnproven is false), also remove the notes of the commands
-	// whose work it completed, which op.Finishes lists.
+	// Remove this note. This run may also have completed the work of earlier, interrupted commands (op.Finishes).
+	// Remove their notes too, provided that the change went to every node.
 	for _, other := range Unfinished(c.InventoryPath) {
 		if other.Path == note.Path || (!plan.IsUnproven && slices.Contains(op.Finishes, other.Action)) {
 			_ = os.Remove(other.Path) // a note that stays only causes a needless reminder

@@ -121,16 +121,17 @@ func (c *checker) checkCA(role CA) {
 	c.checkCAKey(role, certs)
 }
 
-// isInvalidSigner reports whether cert is outside its validity period and is the CA certificate that currently signs.
-// If the signing certificate can't be determined, it assumes that cert is the one.
+// isInvalidSigner reports whether cert is the CA certificate that signs new certificates, and is expired or not yet
+// valid. If the signing certificate can't be determined, it assumes that cert is the one.
 func (c *checker) isInvalidSigner(role CA, cert *x509.Certificate) bool {
 	if !c.now.Before(cert.NotBefore) && c.now.Before(cert.NotAfter) {
-		return false
+		return false // cert is within its validity period
 	}
 
-	// During a CA rotation two certificates are trusted, but only one of them signs.
+	// During a CA rotation, both the old and the new CA are trusted, but only one of them signs. TrustAfter returns the
+	// trusted CAs and the signer as of a stage of the rotation. It is safe to call even if Rotation failed.
 	rotation, err := c.dir.Rotation(role)
-	_, signer := rotation.TrustAfter("" /* the current stage */)
+	_, signer := rotation.TrustAfter("" /* as of now */)
 	return err != nil || cert.Equal(signer)
 }
 

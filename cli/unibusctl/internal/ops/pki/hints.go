@@ -50,8 +50,11 @@ func (c *checker) renewHint(node string, role LeafRole, cert *x509.Certificate) 
 		"; if no node runs: " + c.issueHint(node, true /* force */)
 }
 
-// rotateHint tells the operator how to fix a CA that has expired, expires soon or isn't valid yet. The hint is usually
-// the command for the next stage of the CA's rotation (trust, issue, retire).
+// rotateHint tells the operator how to fix a CA that has expired, expires soon or isn't valid yet. Usually the fix is
+// to rotate the CA, and the hint is the command for the next stage. The stages are:
+//  1. trust: the nodes trust a new CA besides the old one
+//  2. issue: the new CA signs the certificates
+//  3. retire: the old CA is removed
 func (c *checker) rotateHint(role CA, ca *x509.Certificate) string {
 	if c.now.Before(ca.NotBefore) {
 		return clockHint
@@ -60,18 +63,21 @@ func (c *checker) rotateHint(role CA, ca *x509.Certificate) string {
 		return "replace the CA from the operator's machine, with pki rotate-ca"
 	}
 
-	rotation, _ := c.dir.Rotation(role) // without the CA's key the stage is unknown, and is left empty
+	rotation, _ := c.dir.Rotation(role) // on error, lastStage is "", as if no rotation had begun
 
-	// If the CA expired before its successor started signing, the operator needs the recovery procedure instead.
-	if c.now.After(ca.NotAfter) && rotation.stage != StageIssue {
+	// An expired CA can still be retired if the new one already signs, which it does from the issue stage on. Before
+	// that stage, it is too late for a rotation, and the operator must create new CAs.
+	if c.now.After(ca.NotAfter) && rotation.lastStage != StageIssue {
 		return newCAsHint
 	}
 
-	nextStage := map[string]string{"": StageTrust, StageTrust: StageIssue, StageIssue: StageRetire}[rotation.stage] // rotation.stage is the last stage that was begun
+	// The map leads from the last stage that was begun to the one after it.
+	nextStage := map[string]string{"": StageTrust, StageTrust: StageIssue, StageIssue: StageRetire}[rotation.lastStage]
 	command := bus.Command("unibusctl pki rotate-ca --authority %s --stage %s --dir %s --inventory %s",
 		role.Name(), nextStage, c.dir, c.inventoryName())
 	if nextStage == StageTrust && subjectRole(ca) == "" {
-		// The CA was imported, so suggest importing its successor too. Otherwise unibus would generate one.
+		// The subject lacks the role that unibus puts into its own CAs, so the operator imported this one. Suggest
+		// importing the successor too, or unibus would generate one.
 		command += " --client-ca SUCCESSOR.crt --client-ca-key SUCCESSOR.key"
 	}
 	return command

@@ -40,10 +40,10 @@ func StagesFrom(first string) []string { return Stages()[slices.Index(Stages(), 
 //	old, new  old     new                       trust
 //	old, new  new                  old          issue
 type Rotation struct {
-	Role  CA
-	stage string            // the last stage that was begun: "", trust or issue
-	old   *x509.Certificate // the current CA
-	next  *x509.Certificate // the new CA; nil if no rotation is in progress
+	Role      CA
+	lastStage string            // the last stage that was begun: "", trust or issue
+	old       *x509.Certificate // the current CA
+	next      *x509.Certificate // the new CA; nil if no rotation is in progress
 
 	successor *KeyPair // the imported CA that the trust stage adds; if nil, that stage creates one
 }
@@ -70,20 +70,22 @@ func PromoteNext(file, operation string) error {
 	return nil
 }
 
-// CheckStageOrder returns an error if rotation stage want can't follow stage done, which is "" before the first stage.
-// The stages are trust, issue and retire, in that order. The last three arguments are alternative beginnings for the
-// error message: for when the new secret is already in use, doesn't exist, or isn't in use yet.
-func CheckStageOrder(done, want, ifInUse, ifMissing, ifNotInUse string) error {
+// CheckStageOrder returns an error if the operator requests a stage of a rotation out of order. The order is trust (add
+// the new secret), issue (start using it), retire (remove the old one). lastCompleted is "" before the first stage.
+//
+// Each error begins with one of the prefixes, in which the caller describes the state of its secret. For example,
+// prefixInUse can be "the new client CA is already signing certificates".
+func CheckStageOrder(lastCompleted, requested, prefixInUse, prefixMissing, prefixNotInUse string) error {
 	switch {
-	case want == StageTrust && done == StageIssue:
+	case requested == StageTrust && lastCompleted == StageIssue: // going back a stage
 		return bus.E(bus.Conflict, "%s: this CA rotation has already completed --stage issue, so continue with --stage retire",
-			ifInUse).WithHint("run the same command with --stage retire")
-	case want == StageIssue && done == "":
+			prefixInUse).WithHint("run the same command with --stage retire")
+	case requested == StageIssue && lastCompleted == "": // skipping trust
 		return bus.E(bus.Conflict, "%s: cannot run --stage issue of the CA rotation yet: the stage before is trust, so run --stage trust first",
-			ifMissing).WithHint("first run the same command with --stage trust")
-	case want == StageRetire && done == StageTrust:
+			prefixMissing).WithHint("first run the same command with --stage trust")
+	case requested == StageRetire && lastCompleted == StageTrust: // skipping issue
 		return bus.E(bus.Conflict, "%s: cannot run --stage retire of the CA rotation yet: the stage before is issue, so run --stage issue first",
-			ifNotInUse).WithHint("first run the same command with --stage issue")
+			prefixNotInUse).WithHint("first run the same command with --stage issue")
 	}
 	return nil
 }
@@ -122,7 +124,7 @@ func (d Dir) Rotation(role CA) (Rotation, error) {
 	signing := certs[signerIndex]
 	other := certs[1-signerIndex]
 	if nextKey, err := readKey(d.nextKeyPath(role)); err == nil && samePublicKey(other.PublicKey, nextKey.Public()) {
-		r.stage = StageTrust
+		r.lastStage = StageTrust
 		r.old = signing
 		r.next = other
 		return r, nil
@@ -133,7 +135,7 @@ func (d Dir) Rotation(role CA) (Rotation, error) {
 	if samePublicKey(other.PublicKey, signing.PublicKey) {
 		signing, other = other, signing
 	}
-	r.stage = StageIssue
+	r.lastStage = StageIssue
 	r.old = other
 	r.next = signing
 	return r, nil
@@ -146,8 +148,8 @@ func (r Rotation) ResumeStage(states []*State) string {
 	// missed that stage still trusts two CAs: the retired one, followed by r.old.
 	missedRetireStage := func(s *State) bool { return len(s.trustedCAs[r.Role]) == 2 && s.trustedCAs[r.Role][1].Equal(r.old) }
 	switch {
-	case r.stage != "":
-		return r.stage
+	case r.lastStage != "":
+		return r.lastStage
 	case slices.ContainsFunc(states, missedRetireStage):
 		return StageRetire
 	}
@@ -156,7 +158,7 @@ func (r Rotation) ResumeStage(states []*State) string {
 
 // CheckOrder returns an error if the stage want cannot follow the current one.
 func (r Rotation) CheckOrder(want string) error {
-	return CheckStageOrder(r.stage, want, fmt.Sprintf("the new %s is already signing certificates", r.Role),
+	return CheckStageOrder(r.lastStage, want, fmt.Sprintf("the new %s is already signing certificates", r.Role),
 		fmt.Sprintf("there is no new %s to issue from", r.Role), fmt.Sprintf("the new %s has signed nothing yet", r.Role))
 }
 
@@ -168,7 +170,7 @@ func (r Rotation) TrustAfter(stage string) (bundle []*x509.Certificate, signer *
 		return []*x509.Certificate{r.old}, r.old
 	case stage == StageRetire:
 		return []*x509.Certificate{r.next}, r.next
-	case stage == StageIssue || r.stage == StageIssue:
+	case stage == StageIssue || r.lastStage == StageIssue:
 		return []*x509.Certificate{r.old, r.next}, r.next
 	}
 	return []*x509.Certificate{r.old, r.next}, r.old
@@ -206,15 +208,15 @@ func CheckTrustOverlap(role CA, bundle []*x509.Certificate, signer *x509.Certifi
 	return nil
 }
 
-// Files returns the names of the files that the given rotation stage changes on the node with state s. A trust or
-// retire stage that is already done changes none.
-func (r Rotation) Files(stage string, s *State) []string {
+// Files returns the names of the files that a stage of the CA rotation would change on a node. The stages are trust
+// (add the new CA), issue (replace the certificates) and retire (remove the old CA).
+func (r Rotation) Files(stageToRun string, node *State) []string {
 	switch {
-	// The trust and retire stages change the CA file, unless they are already done. r.stage is the last stage that was
-	// begun.
-	case stage == StageTrust && r.stage == "", stage == StageRetire && r.stage == StageIssue:
+	// Trust and retire each change only the CA file. Trust has work to do if no rotation has begun, and retire if issue
+	// was the last stage.
+	case stageToRun == StageTrust && r.lastStage == "", stageToRun == StageRetire && r.lastStage == StageIssue:
 		return []string{caFile(r.Role)}
-	case stage != StageIssue:
+	case stageToRun != StageIssue: // trust or retire, with nothing to do
 		return nil
 	}
 
@@ -224,7 +226,7 @@ func (r Rotation) Files(stage string, s *State) []string {
 		if leaf.authority() != r.Role {
 			continue
 		}
-		if cert := s.diskCerts[leaf]; cert == nil || r.isFromOldCA(cert) {
+		if cert := node.diskCerts[leaf]; cert == nil || r.isFromOldCA(cert) {
 			names = append(names, leafFile(leaf), leafKeyFile(leaf))
 		}
 	}
@@ -243,13 +245,13 @@ func IsReadByServer(name string) bool {
 func (d Dir) ApplyStage(issuer Issuer, nodes []inventory.Node, rotation Rotation, stage string, signers map[CA]*KeyPair) error {
 	switch stage {
 	case StageTrust:
-		if rotation.stage != "" { // the new CA has already been added
+		if rotation.lastStage != "" { // the new CA has already been added
 			return nil
 		}
 		return d.addNextCA(issuer, rotation)
 	case StageIssue:
 		// Unless an earlier call has done so, switch to the new CA's key and reload the signers.
-		if rotation.stage == StageTrust {
+		if rotation.lastStage == StageTrust {
 			if err := PromoteNext(d.CAKey(rotation.Role), "switch to the new CA"); err != nil {
 				return err
 			}
@@ -264,7 +266,7 @@ func (d Dir) ApplyStage(issuer Issuer, nodes []inventory.Node, rotation Rotation
 	}
 
 	// The retire stage.
-	if rotation.stage == StageIssue { // the certificate file still has both CAs
+	if rotation.lastStage == StageIssue { // the certificate file still has both CAs
 		if err := localfile.Replace(d.CACert(rotation.Role), encodeCerts(rotation.next), 0o644); err != nil {
 			return err
 		}
@@ -277,8 +279,11 @@ func (d Dir) ApplyStage(issuer Issuer, nodes []inventory.Node, rotation Rotation
 	return nil
 }
 
-// addNextCA performs the trust stage of a rotation: it stores the new CA beside the old one. It creates the new CA,
-// unless rotation has an imported successor.
+// addNextCA performs the first stage (trust) of a CA rotation. Afterwards the CA's certificate file holds both the old
+// CA and the new one, and the new CA's key is in a file of its own. The new CA is rotation.successor if the operator
+// has imported one, and is generated otherwise.
+//
+// The three writes are ordered so that a crash between them leaves a usable directory.
 func (d Dir) addNextCA(issuer Issuer, rotation Rotation) (err error) {
 	next := rotation.successor
 	if next == nil {
@@ -286,15 +291,17 @@ func (d Dir) addNextCA(issuer Issuer, rotation Rotation) (err error) {
 			return err
 		}
 	}
-	// Remove any abandoned new CA from the certificate file before overwriting its key. Without that key, the
-	// certificate would be mistaken for the old CA in the issue stage.
+	//  1. Reduce the certificate file to the old CA. An abandoned rotation may have left another new CA in it, whose
+	//     key step 2 overwrites. Without its key, that CA would later be mistaken for the old one.
 	if err := localfile.Replace(d.CACert(rotation.Role), encodeCerts(rotation.old), 0o644); err != nil {
 		return err
 	}
-	// The key is written first, because a CA whose key is lost is useless.
+	//  2. Write the new key. It comes before its certificate, because a CA whose key is lost is useless.
 	if err := next.writeKey(d.nextKeyPath(rotation.Role), true /* force */); err != nil {
 		return err
 	}
+
+	//  3. Add the new certificate.
 	return localfile.Replace(d.CACert(rotation.Role), encodeCerts(rotation.old, next.Cert), 0o644)
 }
 

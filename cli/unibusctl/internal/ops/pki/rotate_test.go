@@ -38,8 +38,8 @@ func TestRotationStateSurvivesCrashes(t *testing.T) {
 			want := func(stage string) {
 				t.Helper()
 				r := f.rotation(role)
-				if r.stage != stage || !ours(r.old) || (r.next == nil) != (stage == "") {
-					t.Fatalf("stage %q, old one is ours: %v; want stage %q", r.stage, ours(r.old), stage)
+				if r.lastStage != stage || !ours(r.old) || (r.next == nil) != (stage == "") {
+					t.Fatalf("stage %q, old one is ours: %v; want stage %q", r.lastStage, ours(r.old), stage)
 				}
 				if code, out := f.verify(); code != 0 {
 					t.Fatalf("in stage %q: %s", stage, out)
@@ -130,7 +130,7 @@ func TestRotationStageOrder(t *testing.T) {
 		{StageIssue, StageIssue, true},
 		{StageIssue, StageRetire, true},
 	} {
-		err := Rotation{Role: ClientCA, stage: test.done}.CheckOrder(test.want)
+		err := Rotation{Role: ClientCA, lastStage: test.done}.CheckOrder(test.want)
 		if (err == nil) != test.allowed || (err != nil && bus.CodeOf(err) != bus.Conflict) {
 			t.Errorf("%s after %q: %v", test.want, test.done, err)
 		}

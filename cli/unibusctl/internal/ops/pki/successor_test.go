@@ -97,8 +97,8 @@ func TestUnfitSuccessorIsRefused(t *testing.T) {
 		t.Error("a CA signs that no node trusts")
 	}
 	f.requireNoError(f.rotateTo(successor, StageTrust))
-	if r := f.rotation(ClientCA); r.stage != StageTrust || !r.next.Equal(successor.Cert) {
-		t.Errorf("stage %q with %s", r.stage, r.next.Subject)
+	if r := f.rotation(ClientCA); r.lastStage != StageTrust || !r.next.Equal(successor.Cert) {
+		t.Errorf("stage %q with %s", r.lastStage, r.next.Subject)
 	}
 }
 

@@ -22,8 +22,8 @@ type accessSearch struct {
 
 	best        *Candidate // has the newest records so far
 	bestRecords *backup.Restorable
-	// coveredUntil is a time, not in the future, up to which best is known to include all changes. It is zero if there is none.
-	coveredUntil time.Time
+	// bestCoversUntil is a time, not in the future, up to which best is known to include all changes. It is zero if there is none.
+	bestCoversUntil time.Time
 
 	queue    []*Candidate    // files that have not been examined, latest date first
 	verified map[string]bool // by name, so that a second copy isn't fetched
@@ -79,7 +79,7 @@ func (s *accessSearch) canRevealWrongDate(b *Candidate) bool {
 	if slices.ContainsFunc(s.List, func(other *Candidate) bool { return other.Kind == State }) {
 		return b.Kind == State
 	}
-	return b.latestDate().Before(s.coveredUntil.Add(-maxClockError))
+	return b.latestDate().Before(s.bestCoversUntil.Add(-maxClockError))
 }
 
 // next removes and returns the first queued file that matches and hasn't been verified yet. It returns nil if there is
@@ -98,7 +98,7 @@ func (s *accessSearch) next(matches func(*Candidate) bool) *Candidate {
 // one don't count: `backup now` makes three within seconds, and each can take hours to download.
 func (s *accessSearch) mayBeNewer(b *Candidate) bool {
 	isEarlierFull := b.Kind != State && !b.latestDate().After(s.full.CreatedAt) && !s.IsInFuture(s.full)
-	return !isEarlierFull && !b.latestDate().Before(s.coveredUntil.Add(-maxClockError))
+	return !isEarlierFull && !b.latestDate().Before(s.bestCoversUntil.Add(-maxClockError))
 }
 
 // setBest makes b the file with the newest records so far.
@@ -106,21 +106,22 @@ func (s *accessSearch) setBest(b *Candidate, records *backup.Restorable) {
 	s.best = b
 	s.bestRecords = records
 	if !s.IsInFuture(b) {
-		s.coveredUntil = b.CreatedAt
+		s.bestCoversUntil = b.CreatedAt
 	}
 }
 
-// examine downloads and verifies b, and makes it the best file if its users and permissions are newer. It returns an
-// error if b can't be used or compared, unless it is safe to skip.
+// examine is one step in the search for the backup with the newest records (users and permissions). It downloads and
+// verifies b, and makes it s.best if its records are newer. It returns an error if b can't be compared, or if b is
+// unusable and can't safely be skipped.
 func (s *accessSearch) examine(ctx context.Context, b *Candidate) error {
-	s.fetchOnce(ctx, b)
+	s.fetchOnce(ctx, b) // a failure is kept in b, and reported by verifyAndDecrypt
 	defer b.release()
 
 	records, err := s.check(ctx, b)
 	if err != nil {
 		return cmp.Or(ctx.Err(), s.skipUnusable(b, err))
 	}
-	defer records.Close() // the records stay in memory
+	defer records.Close() // closes only the file, so records can still be kept as the best
 	s.verified[b.Name] = true
 
 	isNewer, err := s.isNewer(b, records)
@@ -129,10 +130,10 @@ func (s *accessSearch) examine(ctx context.Context, b *Candidate) error {
 		return err
 	case isNewer:
 		s.setBest(b, records)
-	// The best file is dated in the future, so its date says nothing. But it is at least as new as b, so it includes
-	// all changes up to b's date.
-	case s.IsInFuture(s.best) && !s.IsInFuture(b) && b.CreatedAt.After(s.coveredUntil):
-		s.coveredUntil = b.CreatedAt
+	// b isn't newer, but it can still tell us how recent s.best is. That helps if s.best has a date in the future,
+	// which must be wrong. For example, if b is from Monday, then s.best has all changes up to Monday.
+	case s.IsInFuture(s.best) && !s.IsInFuture(b) && b.CreatedAt.After(s.bestCoversUntil):
+		s.bestCoversUntil = b.CreatedAt
 	}
 	return nil
 }
@@ -143,7 +144,7 @@ func (s *accessSearch) skipUnusable(b *Candidate, cause error) error {
 
 	// A backup with an untrusted signer is safe to skip if the best file is known to cover its date. After a key
 	// rotation, the last backups that the old key signed can be only seconds older than the chosen one.
-	isFromOldKey := b.Signer != "" && !slices.Contains(s.Trust.Signers, b.Signer) && !b.latestDate().After(s.coveredUntil)
+	isFromOldKey := b.Signer != "" && !slices.Contains(s.Trust.Signers, b.Signer) && !b.latestDate().After(s.bestCoversUntil)
 
 	switch {
 	case hasOtherCopy:
@@ -165,17 +166,19 @@ func ignoreHint(b *Candidate) bus.ShellLiteral {
 		"--revoked to list the users revoked since the previous backup", b.Name))
 }
 
-// isNewer reports whether backup b was taken after s.best, the newest backup found so far. records is b's contents. It
-// goes by which of the two includes the other's records, and uses their dates to break ties. It returns an error if the
-// order can't be decided.
+// isNewer reports whether backup b, whose contents are records, was taken after s.best, the newest backup found so far.
+//
+// A newer backup includes every change that an older one has, so the contents decide. The dates only break ties and
+// serve as a cross-check, because clocks can be wrong. If the order can't be decided, isNewer returns an error.
 func (s *accessSearch) isNewer(b *Candidate, records *backup.Restorable) (bool, error) {
-	mismatch := records.CheckIncludes(s.bestRecords)
-	includesBest := mismatch == nil
-	isInBest := s.bestRecords.CheckIncludes(records) == nil
+	whyNotIncluded := records.CheckIncludes(s.bestRecords)
+	bIncludesBest := whyNotIncluded == nil
+	bestIncludesB := s.bestRecords.CheckIncludes(records) == nil
 
-	isDatedLater := b.CreatedAt.After(s.best.CreatedAt)
+	// earlier and later are the two backups in the order of their dates.
+	bIsDatedLater := b.CreatedAt.After(s.best.CreatedAt)
 	earlier, later := b, s.best
-	if isDatedLater {
+	if bIsDatedLater {
 		earlier, later = later, earlier
 	}
 
@@ -184,25 +187,30 @@ func (s *accessSearch) isNewer(b *Candidate, records *backup.Restorable) (bool, 
 	isMisdated := s.IsInFuture(later) || (!later.namedAt.IsZero() && earlier.namedAt.After(later.namedAt))
 
 	switch {
-	// Neither includes the other. That is an error unless b is from a time that s.best is known to cover.
-	case !includesBest && !isInBest && b.CreatedAt.After(s.coveredUntil):
-		return false, bus.E(bus.Invalid, "cannot combine %s with %s: %w", b, s.best, mismatch).WithHint("%s", ignoreHint(b))
-	case !includesBest && !isInBest: // for example, b is from before the cluster was last restored
+	// Each backup has changes that the other lacks. That is harmless if b is from a time whose changes s.best is known
+	// to have, as when b predates the cluster's last restore. Otherwise it is an error.
+	case !bIncludesBest && !bestIncludesB && b.CreatedAt.After(s.bestCoversUntil):
+		return false, bus.E(bus.Invalid, "cannot combine %s with %s: %w", b, s.best, whyNotIncluded).WithHint("%s", ignoreHint(b))
+	case !bIncludesBest && !bestIncludesB: // the harmless case
 		return false, nil
-	case includesBest && isInBest && isMisdated:
+	// The records are identical, but the configuration files in the backups can still differ. The dates are unreliable,
+	// so try the audit logs first.
+	case bIncludesBest && bestIncludesB && isMisdated:
 		// The records are the same, but the configuration files can still differ, so find the real order.
 		if order := records.CompareAuditLog(s.bestRecords); order != 0 {
 			return order > 0, nil
 		}
 		if s.IsInFuture(later) && !s.IsInFuture(earlier) {
-			return b == earlier, nil
+			return b == earlier, nil // prefer the backup whose date isn't in the future
 		}
-		return isDatedLater, nil
-	case includesBest && isInBest:
-		return isDatedLater, nil
-	// One file includes the other. Trust that if the dates agree, are known to be wrong, or are too close to tell.
-	case includesBest == isDatedLater, isMisdated, later.CreatedAt.Sub(earlier.CreatedAt) <= maxClockError:
-		return includesBest, nil
+		return bIsDatedLater, nil
+	case bIncludesBest && bestIncludesB: // identical records and reliable dates
+		return bIsDatedLater, nil
+	// One backup includes the other, so it is the newer one, provided that one of these is true.
+	case bIncludesBest == bIsDatedLater, // the dates say the same
+		isMisdated, // the dates are known to be wrong
+		later.CreatedAt.Sub(earlier.CreatedAt) <= maxClockError: // the dates are too close to tell
+		return bIncludesBest, nil
 	}
 
 	// The dates contradict the records. Revisions go back when nodes are rolled back to disk snapshots, so either file

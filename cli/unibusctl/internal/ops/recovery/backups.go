@@ -138,20 +138,27 @@ const maxSearched = 12
 // stream may have had a sibling with a similar name.
 const maxWithSimilar = 3
 
-// Choose opens the newest correctly signed full backup that has everything in wanted. It warns about each newer one
-// that it passes over. A backup that is dated in the future could be of any age, so it is only used if there is no
-// other.
+// Choose opens the newest correctly signed full backup that has everything in wanted. It tries the backups from the
+// newest down, and warns about each that it passes over. A backup that is dated in the future could be of any age, so
+// it is tried last.
+//
+// c.List can have several copies of one backup, under the same name but from different sources.
 func (c *Catalog) Choose(ctx context.Context, wanted backup.Wanted) (choice Choice, err error) {
 	c.warnOfFutureDates()
 
-	// State backups have no messages, so skip them. Any other is worth trying unless it has been rejected, or an
-	// equivalent one was readable and lacked something.
+	// isWorthTrying reports whether b should still be tried, given the rejections that the loop below has added to
+	// choice.PassedOver so far. It rules out:
+	//   - state backups, which have no messages
+	//   - files that were already rejected
+	//   - backups that would lack the same thing as a rejected one. If that one was unreadable instead (Err), then
+	//     another copy may still be fine.
 	wantsAll := wanted == backup.Wanted{}
 	isWorthTrying := func(b *Candidate) bool {
-		return b.Kind != State && !slices.ContainsFunc(choice.PassedOver, func(r Rejection) bool {
-			// A node that is down for a long time leaves many incomplete backups. The newest stands for all of them.
-			isEquivalent := r.Name == b.Name || (wantsAll && r.Kind == Incomplete && b.Kind == Incomplete)
-			return r.Candidate == b || (r.Err == nil && isEquivalent)
+		return b.Kind != State && !slices.ContainsFunc(choice.PassedOver, func(rejected Rejection) bool {
+			// Copies of one backup lack the same things. If everything is wanted, all incomplete backups count as alike
+			// too, because a node that is down for a long time leaves many of them.
+			hasSameContents := rejected.Name == b.Name || (wantsAll && rejected.Kind == Incomplete && b.Kind == Incomplete)
+			return rejected.Candidate == b || (rejected.Err == nil && hasSameContents)
 		})
 	}
 
@@ -174,8 +181,8 @@ func (c *Catalog) Choose(ctx context.Context, wanted backup.Wanted) (choice Choi
 		}
 		choice.PassedOver = append(choice.PassedOver, rejection)
 
-		// A failed download says nothing about the backup. Stop rather than fall back to an older one and lose its
-		// messages.
+		// A failed download says nothing about the backup. Unless another copy of it is left to try, stop here. Falling
+		// back to an older backup would lose messages.
 		hasOtherCopy := slices.ContainsFunc(c.List, func(other *Candidate) bool { return other.Name == b.Name && isWorthTrying(other) })
 		if b.fetchErr != nil && !hasOtherCopy {
 			return choice, b.fetchErr
@@ -184,7 +191,8 @@ func (c *Catalog) Choose(ctx context.Context, wanted backup.Wanted) (choice Choi
 		c.Console.WarnAlways("an unusable backup was passed over: %s", rejection)
 		b.release()
 
-		// Backups with a name similar to the wanted one suggest a typing error, so stop after a few of those.
+		// Similar is set if the backup lacks a wanted name but has one much like it. That suggests a typing error, so
+		// give up after a few such backups.
 		if rejection.Similar != "" {
 			similarCount++
 		}

@@ -78,27 +78,30 @@ func (f *File) CheckCurrent(byNode NodeFiles) error {
 			"unibusctl help certificates")
 }
 
-// differencesFrom returns the names of the keys and CAs in the recovery file that don't match files, which were read
-// from one node.
+// differencesFrom checks that the recovery file, the operator's copy of the cluster's keys, still matches a node. files
+// were read from that node. It returns the names of the CAs and secrets that differ.
+//
+// While a secret such as route.pass is being rotated, it has a second version, named route-next.pass or route-old.pass.
 func (f *File) differencesFrom(files map[string][]byte) (names []string) {
+	//  1. The CA certificates must be the same. With an empty directory, CACert returns just the file's name.
 	for _, role := range pki.CAs() {
 		if name := pki.Dir("").CACert(role); !isSameText(f.CAs[name], files["tls/"+name]) {
 			names = append(names, name)
 		}
 	}
 
-	// Compare the secrets that the node stores.
-	secrets := nodeconf.ParseNodeSecrets(files)
-	for name, value := range secrets {
-		// Skip derived keys, which the recovery file doesn't have. Also skip the second key that a node has during a
-		// key rotation: the node calls that key "old" at every stage, so its name can't be matched with the recovery
-		// file.
-		if ours := f.Secrets[name]; ours != nil && !strings.Contains(name, "-old.") && !isSameText(ours, value) {
+	//  2. The secrets that both sides have must be the same.
+	nodeSecrets := nodeconf.ParseNodeSecrets(files)
+	for name, onNode := range nodeSecrets {
+		// The recovery file has no derived keys, so those are nil. Second versions are left to steps 3 and 4, because
+		// nodeSecrets calls them all "-old", even those that the recovery file calls "-next".
+		if inRecoveryFile := f.Secrets[name]; inRecoveryFile != nil && !strings.Contains(name, "-old.") && !isSameText(inRecoveryFile, onNode) {
 			names = append(names, name)
 		}
 	}
 
-	// Each nkey in the recovery file must be in the server's configuration, or be staged on the node as the next key.
+	//  3. The node must know every version of every nkey in the recovery file. Either the public key is listed in the
+	//     server's configuration, or the seed is in NextFile, where a node keeps its second version.
 	for _, key := range nodeconf.Keys() {
 		for _, name := range generations(key.File()) {
 			seed := bus.NormalizeText(f.Secrets[name])
@@ -110,10 +113,10 @@ func (f *File) differencesFrom(files map[string][]byte) (names []string) {
 		}
 	}
 
-	// The servers require no route password while that password is being rotated. So if the recovery file was made
-	// during such a rotation, check that the node is still in the rotation, which its "old" password shows.
-	isReplacing := f.Secrets["route-next.pass"] != nil || f.Secrets["route-old.pass"] != nil
-	if isReplacing && secrets["route-old.pass"] == nil {
+	//  4. If the recovery file was made while the route password was being rotated, the node must still be in that
+	//     rotation. The node has no second password to compare: its "route-old.pass" only marks the rotation.
+	fileIsMidRotation := f.Secrets["route-next.pass"] != nil || f.Secrets["route-old.pass"] != nil
+	if fileIsMidRotation && nodeSecrets["route-old.pass"] == nil {
 		names = append(names, "route.pass")
 	}
 	return names

@@ -71,20 +71,20 @@ var (
 // selects lines by the same substrings.
 var lineMarkers = []string{" Violation - ", "Slow Consumer Detected", "maximum subscriptions exceeded", "TLS handshake error", "stream ingest rate"}
 
-// parseLine parses one line of a server's log. It returns false if the line isn't about a client problem. The entry's
-// node and times are left unset.
+// parseLine parses one line of nats-server's log. It returns false if the line isn't about a client problem. The
+// entry's node and times are left unset. Three forms of line are recognized, as shown below.
 func parseLine(line string) (Entry, bool) {
 	hasMarker := func(marker string) bool { return strings.Contains(line, marker) }
 	if !slices.ContainsFunc(lineMarkers, hasMarker) { // skip most lines without running a regexp
 		return Entry{}, false
 	}
 
-	// The pattern's group is the client's address.
+	// [ERR] <1: host>:4711 - cid:9 - TLS handshake error: ...
 	if match := tlsPattern.FindStringSubmatch(line); match != nil {
 		return Entry{Kind: TLSFailure, Address: match[1], Count: 1}, true
 	}
 
-	// The groups are the NATS account and the stream.
+	// [WRN] Dropping messages due to excessive stream ingest rate on '<1: account>' > '<2: stream>': ...
 	if match := overloadPattern.FindStringSubmatch(line); match != nil {
 		e := Entry{Kind: StreamOverload, NATSAccount: match[1], Stream: match[2], Count: 1}
 		if account, isApp := bus.AppAccountOf(e.NATSAccount); isApp {
@@ -93,7 +93,7 @@ func parseLine(line string) (Entry, bool) {
 		return e, true
 	}
 
-	// The groups are: 1 client details, 2 NATS account, 3 user nkey, 4 kind of problem, 5 the rest of the line.
+	// <1: client> - "<2: account>/user:<3: nkey>" - <4: kind of problem><5: details>
 	match := linePattern.FindStringSubmatch(line)
 	if match == nil {
 		return Entry{}, false
@@ -103,7 +103,7 @@ func parseLine(line string) (Entry, bool) {
 		e.Account = account
 	}
 
-	// The groups are the client's address, its connection ID and its quoted name.
+	// The client is described as: [ERR] <1: address> - cid:<2: connection ID> - <3: quoted name>
 	if client := clientPattern.FindStringSubmatch(match[1]); client != nil {
 		e.Address = client[1]
 		e.cid = client[2]
@@ -111,20 +111,21 @@ func parseLine(line string) (Entry, bool) {
 	}
 
 	switch {
-	case strings.HasPrefix(match[4], "Slow"):
+	case strings.HasPrefix(match[4], "Slow"): // "Slow Consumer Detected", the kind that e already has
 		return e, true
-	case strings.HasPrefix(match[4], "maximum"):
+	case strings.HasPrefix(match[4], "maximum"): // "maximum subscriptions exceeded"
 		e.Kind = SubscriptionLimit
 		return e, true
-	case strings.HasPrefix(match[4], "Subscription"):
+	case strings.HasPrefix(match[4], "Subscription"): // "Subscription Violation"
 		e.Kind = Subscribe
-	case strings.HasPrefix(match[5], "Reply"):
+	case strings.HasPrefix(match[5], "Reply"): // "Publish Violation", with details such as: Reply "$JS.ACK.x"
 		e.Kind = Reply
-	default:
+	default: // "Publish Violation", with details such as: Subject "orders.new"
 		e.Kind = Publish
 	}
 
-	// A permission violation names a subject. If its format is unexpected, keep the whole text.
+	// The details of a violation are: <1: Subject or Reply> <2: quoted subject>, Queue: <3: quoted queue group>. The
+	// queue group is optional. If the format is unexpected, keep the whole text.
 	e.Subject = match[5]
 	if subject := subjectPattern.FindStringSubmatch(match[5]); subject != nil {
 		e.Subject = unquote(subject[2])

@@ -64,16 +64,23 @@ type Cluster struct {
 	IsProfileForeign bool // the selected profile is for another cluster
 }
 
-// Resolve determines which cluster a command acts on. It uses the first of these inventories: the one in the request,
-// that of the local cluster in the request, the one in the working directory, and that of the profile. It returns a
-// usage error if the choice is ambiguous, as when an explicitly given profile is for another cluster.
+// Resolve determines which cluster a command acts on, by choosing an inventory, the file that describes a cluster. r
+// holds what the command line says, and s the user's selected profile. The first of these applies:
+//  1. the inventory that r names
+//  2. the inventory of the local cluster that r names
+//  3. the inventory in the working directory
+//  4. the profile's inventory
+//
+// It returns a usage error if the choice is ambiguous, as when an explicitly given profile is for another cluster.
 func Resolve(console *term.Console, s Settings, r Request) (*Cluster, error) {
 	c := &Cluster{Files: r.Files, IsNamed: r.Inventory != ""}
-	switch namedLocal := local.Find(console, r.LocalDir); {
-	case c.IsNamed: // use the given inventory
-	case namedLocal != nil:
-		c.Inventory = namedLocal.InventoryFile()
+	switch requestedLocal := local.Find(console, r.LocalDir); {
+	case c.IsNamed: // c.Inventory was already copied with r.Files
+	case requestedLocal != nil:
+		c.Inventory = requestedLocal.InventoryFile()
 		c.IsNamed = true
+	// Scope NewDirectory is for a command that creates a cluster. Its inventory goes into the working directory, so
+	// that file needn't exist yet.
 	case r.Scope == NewDirectory || localfile.Exists(inventory.FileName):
 		c.Inventory = inventory.FileName
 	default:
@@ -82,33 +89,39 @@ func Resolve(console *term.Console, s Settings, r Request) (*Cluster, error) {
 
 	c.fillDefaults(console)
 	if r.Scope == NewDirectory {
-		return c, nil // the profile belongs to another cluster
+		return c, nil // the cluster is only being created, so there is no profile or local cluster to check it against
 	}
 
 	c.IsProfileForeign = isForeign(s.Profile, c)
 	return c, c.check(s, LocalInUse(console, s), r.Scope)
 }
 
-// fillDefaults derives the rest of c from c.Inventory: the default directories next to it, the parsed inventory, and
-// the local cluster that it belongs to, if any.
+// fillDefaults completes c, given the path c.Inventory. The secrets and PKI directories default to those next to the
+// inventory. It also parses the inventory, and sets c.Local if "unibusctl local up" runs the cluster.
+//
+// Finally it settles c.LocalDir, the directory that holds the nodes if they are on this host. It may clear a value that
+// was meant for another cluster.
 func (c *Cluster) fillDefaults(console *term.Console) {
-	dir := filepath.Dir(c.Inventory)
-	c.Secrets = cmp.Or(c.Secrets, filepath.Join(dir, "secrets"))
-	c.PKI = cmp.Or(c.PKI, filepath.Join(dir, "pki"))
+	inventoryDir := filepath.Dir(c.Inventory)
+	c.Secrets = cmp.Or(c.Secrets, filepath.Join(inventoryDir, "secrets"))
+	c.PKI = cmp.Or(c.PKI, filepath.Join(inventoryDir, "pki"))
 	if inv, err := inventory.Read(c.Inventory); err == nil {
 		c.Parsed = inv
 	}
 	if local.IsInventory(c.Inventory) {
-		c.Local = local.Find(console, dir)
+		c.Local = local.Find(console, inventoryDir)
 	}
-	// Sourcing a local cluster's env file sets UNIBUS_LOCAL. Ignore that value if the inventory is for another cluster,
-	// and itself says where its nodes are.
+	// c.LocalDir may be left over in the environment. For example, the user has sourced the env file of a local test
+	// cluster, which sets UNIBUS_LOCAL, and now works on production. Drop such a value if it points away from this
+	// inventory, and we can find the nodes without it: in c.Local, or through their ssh logins.
 	isLocalDirFromEnv := c.LocalDir == console.Getenv("UNIBUS_LOCAL")
 	hasSSHLogin := func(n inventory.Node) bool { return n.SSH != "" }
-	inventoryLocatesNodes := c.Local != nil || (c.Parsed != nil && slices.ContainsFunc(c.Parsed.Nodes, hasSSHLogin))
-	if isLocalDirFromEnv && inventoryLocatesNodes && !localfile.IsSameFile(dir, c.LocalDir) {
+	knowsWhereNodesAre := c.Local != nil || (c.Parsed != nil && slices.ContainsFunc(c.Parsed.Nodes, hasSSHLogin))
+	if isLocalDirFromEnv && knowsWhereNodesAre && !localfile.IsSameFile(inventoryDir, c.LocalDir) {
 		c.LocalDir = ""
 	}
+
+	// The nodes of a local cluster are in that cluster's directory by default.
 	if c.Local != nil {
 		c.LocalDir = cmp.Or(c.LocalDir, c.Local.Dir)
 	}

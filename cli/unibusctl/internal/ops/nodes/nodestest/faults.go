@@ -21,8 +21,16 @@ type Fault struct {
 	cause func(c *cluster)
 }
 
-// faults returns the table of simulated failures. Each row has a name, the expected state, the exit codes of "cluster
-// check" and "status", the text that an admin must see, and a function that causes the failure.
+// faults returns the table of simulated failures. The columns are:
+//  1. the name of the case
+//  2. the expected state of the cluster
+//  3. the exit code of "cluster check": 0 OK, 1 warning, 2 critical, 3 unknown
+//  4. the exit code of "status": 0 OK, 3 unavailable
+//  5. text that an admin must see in the output, or "" if the case doesn't check the text
+//  6. a function that breaks a healthy cluster of the nodes n1 to n3
+//
+// c.kill(3) makes n3 stop responding. c.fail(3, code, text) makes it respond "not ready", with that reason code and
+// error text. The text "in any words" is a placeholder, for cases in which the code alone must decide the verdict.
 func faults() []Fault {
 	const congested = "link from n1 to n2 is congested: messages take 8 s"
 	congestion := []bus.LinkFault{{From: "n1", To: "n2", State: bus.LinkCongested, DelayMS: 8200}}
