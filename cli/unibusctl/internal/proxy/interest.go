@@ -19,7 +19,7 @@ const impossiblePlacement = `{"cluster":"unibus proxy probe"}`
 
 // The error codes with which JetStream rejects a probe.
 const (
-	codeMoveAndScale  = 10123 // the replica count or the retention differs
+	codeGuessDiffers  = 10123 // the replica count or the retention differs
 	codeNoPeers       = 10005 // this code and the next two mean that both match the stream
 	codeMoving        = 10124
 	codeReconfiguring = 10226
@@ -38,10 +38,10 @@ type streamGuess struct {
 
 // interestUpdate is the exchange for a stream update that asks for interest retention.
 type interestUpdate struct {
-	req     request
-	log     *limitedLog
-	guesses []streamGuess // the first one is being tried
-	isSent  bool          // the probes are over, and the real update has been sent
+	req              request
+	log              *limitedLog
+	guesses          []streamGuess // the first one is being tried
+	isRealUpdateSent bool          // the probes are over, and the real update has been sent
 }
 
 func isInterestUpdate(req request) bool {
@@ -73,25 +73,29 @@ func (u *interestUpdate) formatWith(fields jsonObject) []byte {
 	return u.req.formatWith(config.format())
 }
 
-// next handles the response to a probe or to the real update. A probe is an update with a guess at the stream's replica
-// count and retention, and an impossible placement. It always fails, but its error shows whether the guess was right.
-// next returns the operation to send next: another probe if the guess was wrong, or the real update if it was right. It
-// returns nil to pass the response on to the client. That includes any unexpected error, so the stream is never updated
-// with an unconfirmed replica count.
+// next decides what the proxy sends after each response while it updates an interest stream. The update must keep the
+// stream's replica count, which the proxy has to find by trial. It sends probes: copies of the update with a guessed
+// count and retention, which also ask to move the stream to a cluster that can't exist. Every probe fails, but the
+// error shows whether the guess was right.
+//
+// apiErr is the response's error. next returns another probe, or the real update, or nil to pass the response on to the
+// client. Unexpected errors are passed on too, so the stream is never updated with an unconfirmed count.
 func (u *interestUpdate) next(apiErr *apiError) []byte {
 	switch {
-	case apiErr == nil: // the update succeeded
+	case apiErr == nil: // only the real update can succeed
 		if kept := u.guesses[0].replicas; kept < RaisedReplicas {
 			u.log.warn(replicaErrors, "interest stream %.100q keeps its replica count of %d, because adding replicas in a stream update "+
 				"can lose messages; to add replicas safely, see unibusctl help stream-failures", u.req.stream, kept)
 		}
-	case u.isSent: // the real update failed
-	case apiErr.Code == codeMoveAndScale && len(u.guesses) > 1: // the guess was wrong
+	case u.isRealUpdateSent: // the real update failed, so pass on its error
+	// The server refuses to move and rescale a stream at once. So the guess differs from the stream: try the next one.
+	case apiErr.Code == codeGuessDiffers && len(u.guesses) > 1:
 		u.guesses = u.guesses[1:]
 		return u.probe()
-	case apiErr.Code == codeNoPeers, apiErr.Code == codeMoving, apiErr.Code == codeReconfiguring: // the guess was right, so send the update without the impossible placement
-		u.isSent = true
-		return u.formatWith(nil)
+	// The server objects only to the move, so the guess matches the stream. Send the real update with that count.
+	case apiErr.Code == codeNoPeers, apiErr.Code == codeMoving, apiErr.Code == codeReconfiguring:
+		u.isRealUpdateSent = true
+		return u.formatWith(nil /* without the probe's extra fields */)
 	}
 	return nil
 }

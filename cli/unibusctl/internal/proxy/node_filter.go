@@ -19,7 +19,9 @@ type nodeFilter struct {
 }
 
 // filterLine returns what the client gets for a protocol line from the node, and the size of the payload that follows.
-// It replaces the node's INFO with the proxy's own.
+//
+// The client never sees the node's INFO. It gets the proxy's own, f.info, and only after the first PONG has completed
+// its handshake.
 func (f *nodeFilter) filterLine(line []byte) (forward []byte, payloadSize int, err error) {
 	switch {
 	case natswire.HasVerb(line, "MSG"), natswire.HasVerb(line, "HMSG"):
@@ -27,12 +29,12 @@ func (f *nodeFilter) filterLine(line []byte) (forward []byte, payloadSize int, e
 	case natswire.HasVerb(line, "INFO"):
 		info, err := parseInfo(line)
 		f.info.serverFacts = info.serverFacts
-		return f.formatInfo(), 0, err
+		return f.infoLineIfDue(), 0, err // nil before the first PONG, or if the client wants no INFO updates
 	case natswire.HasVerb(line, "PONG") && !f.hasPonged:
 		f.hasPonged = true
 
-		// Send the INFO that was held back until the first PONG.
-		return slices.Concat(line, f.formatInfo()), 0, nil
+		// The handshake is complete, so the INFO is due now.
+		return slices.Concat(line, f.infoLineIfDue()), 0, nil
 	case natswire.HasVerb(line, "-ERR"):
 		failure := parseServerError(line)
 		f.onError(failure)
@@ -43,8 +45,8 @@ func (f *nodeFilter) filterLine(line []byte) (forward []byte, payloadSize int, e
 	return line, 0, nil
 }
 
-// formatInfo returns the proxy's INFO line, or nil if the client doesn't expect one at this point.
-func (f *nodeFilter) formatInfo() []byte {
+// infoLineIfDue returns the proxy's INFO line, or nil if the client doesn't expect one at this point.
+func (f *nodeFilter) infoLineIfDue() []byte {
 	if !f.wantsInfo || !f.hasPonged {
 		return nil
 	}

@@ -103,14 +103,17 @@ func staticOps[T string | []byte](operations T) func() []byte {
 // with the sink's lock held.
 type lineFilter func(line []byte) (forward []byte, payloadSize int, err error)
 
-// relay forwards operations from in to out, through filter, until either side fails, and returns that error. line is a
-// first protocol line that has already been read, or nil.
+// relay copies NATS protocol operations from in to out, through filter, until either side fails. It returns that error.
+// line is a first protocol line that the caller has already read, or nil.
 func relay(out *sink, in *source, line []byte, filter lineFilter) (err error) {
-	// Flush before each read. That way the proxy buffers no more than one read, and a slow receiver slows the sender
-	// down. passOperation already holds out.mu while it reads a payload, so beforeRead must not lock it then.
-	holdsLock := false
+	// out is flushed before each read from the network. That way the proxy buffers no more than one read, and a slow
+	// receiver slows the sender down.
+	//
+	// Flushing needs out.mu. Reads happen in two places: readLine runs without that lock, but passOperation locks it
+	// and may then read a payload. The flag tells the two apart, so that the hook doesn't lock twice.
+	isInPassOperation := false
 	in.beforeRead = func() error {
-		if !holdsLock {
+		if !isInPassOperation {
 			out.mu.Lock()
 			defer out.mu.Unlock()
 		}
@@ -121,15 +124,15 @@ func relay(out *sink, in *source, line []byte, filter lineFilter) (err error) {
 		line, err = readLine(in.Reader)
 	}
 	for err == nil {
-		holdsLock = true
+		isInPassOperation = true
 		err = passOperation(out, in, line, filter)
-		holdsLock = false
+		isInPassOperation = false
 		if err == nil {
 			line, err = readLine(in.Reader)
 		}
 	}
 
-	// Flush the operations that came before the error.
+	// There will be no more reads, so call the hook by hand to flush the last operations.
 	_ = in.beforeRead()
 	return err
 }

@@ -50,8 +50,8 @@ func parseAPIError(payload []byte) *apiError {
 	return response.Error
 }
 
-// exchange is a request that the proxy may send more than once, in different forms.
-type exchange interface {
+// responseHandler is a request that the proxy may send more than once, in different forms.
+type responseHandler interface {
 	// next returns the operation to send after a response, or nil to pass the response on to the client. apiErr is nil
 	// for a success.
 	next(apiErr *apiError) []byte
@@ -59,11 +59,11 @@ type exchange interface {
 
 // pendingRequest is an exchange that awaits a response.
 type pendingRequest struct {
-	exchange
-	size       int64
-	oneShots   []string // the raiser's oneShots at the time of the request
-	expiry     *time.Timer
-	hiddenFrom []string // the subscriptions from which the latest response was hidden
+	responseHandler
+	size            int64
+	oneShotSIDs     []string // the raiser's oneShotSIDs at the time of the request
+	expiry          *time.Timer
+	discardedOnSIDs []string // the subscriptions from which the latest response was hidden
 }
 
 // fallback is an exchange that sends a second form of a request if the server rejects the first.
@@ -109,9 +109,9 @@ type replicaRaiser struct {
 	log       *limitedLog
 	heldBytes atomic.Int64
 
-	mu       sync.Mutex
-	pending  map[string]*pendingRequest // by reply subject
-	oneShots []string                   // IDs of the latest subscriptions that end after one message; never changed in place
+	mu          sync.Mutex
+	pending     map[string]*pendingRequest // by reply subject
+	oneShotSIDs []string                   // IDs of the latest subscriptions that end after one message; never changed in place
 }
 
 func newReplicaRaiser(log *limitedLog) *replicaRaiser {
@@ -124,52 +124,60 @@ func (r *replicaRaiser) noteUnsubscribe(line []byte) {
 	if fields := splitFields(line); len(fields) == 3 && fields[2] == "1" {
 		r.mu.Lock()
 		defer r.mu.Unlock()
-		r.oneShots = append(r.oneShots[max(0, len(r.oneShots)-maxOneShots):], fields[1])
+		r.oneShotSIDs = append(r.oneShotSIDs[max(0, len(r.oneShotSIDs)-maxOneShots):], fields[1])
 	}
 }
 
-// rewrite returns the operation to send for a client's stream or consumer request, and remembers what to try next if it
-// fails. A stream with one replica is requested with three first, and then as the client wrote it. A consumer with one
-// replica is requested as written first, and then with its stream's replica count.
+// rewrite adjusts the replica count in a client's request to create or update a stream or consumer. It returns the
+// operation to send first, and registers what to send if that fails:
+//   - A stream with one replica is requested with three. The fallback is the request as written.
+//   - A consumer with one replica is requested as written. The fallback inherits the stream's replica count.
+//   - An update of a stream with interest retention must keep the stream's current count. It starts with a probe, a
+//     request that always fails but reveals that count. The real update follows when the response arrives.
 func (r *replicaRaiser) rewrite(req request) []byte {
-	// An update of a stream with interest retention must keep the stream's replica count. So first send a probe, a
-	// request that finds out that count. The remembered handler sends the update when the probe's response arrives.
 	if isInterestUpdate(req) {
 		update := newInterestUpdate(req, r.log)
 		probe := update.probe()
+
+		// Even if the real update can't follow, send the harmless probe and not the client's update, which could change
+		// the count. A client that waits for a reply then gets the probe's error.
 		switch {
 		case req.reply == "":
 			r.log.warn(replicaErrors, "an update of interest stream %.100q was not applied, because the application expects no reply; "+
 				"send the update as a request, with a reply subject", req.stream)
-		case !r.remember(req, update): // the client gets the probe's error
+		case !r.awaitResponse(req, update):
 			r.log.warn(replicaErrors, "an update of interest stream %.100q will fail, because too many requests through the proxy are "+
 				"waiting for a response", req.stream)
 		}
 		return probe
 	}
 
-	// Prepare the request's first form and its fallback. Both helpers return nil if there is nothing to change.
-	first, second := req.body(), req.body()
+	// One of the two attempts is the request as written, and the other is adjusted. A nil body means that the request
+	// needs no adjusting.
+	firstBody, fallbackBody := req.body(), req.body()
 	if req.isForConsumer {
-		second = inheritReplicas(second)
+		fallbackBody = inheritReplicas(fallbackBody)
 	} else {
-		first = raiseReplicas(first)
+		firstBody = raiseReplicas(firstBody)
 	}
-	if first == nil || second == nil || req.reply == "" { // nothing to change, or no response that could trigger the fallback
+
+	// A fallback also needs a reply subject, because it is triggered by the response.
+	if firstBody == nil || fallbackBody == nil || req.reply == "" {
 		return req.formatWith(req.body())
 	}
 
-	if !r.remember(req, &fallback{operation: req.formatWith(second), stream: req.stream, isForConsumer: req.isForConsumer, log: r.log}) {
+	if !r.awaitResponse(req, &fallback{operation: req.formatWith(fallbackBody), stream: req.stream, isForConsumer: req.isForConsumer, log: r.log}) {
 		r.log.warn(replicaErrors, "the proxy did not adjust the replica count in a request for stream %.100q, "+
 			"because too many requests are waiting for a response", req.stream)
 		return req.formatWith(req.body())
 	}
-	return req.formatWith(first)
+	return req.formatWith(firstBody)
 }
 
-// remember stores e as the handler for the response to req, for up to responseTimeout. It returns false if too many
-// requests are already waiting.
-func (r *replicaRaiser) remember(req request, e exchange) bool {
+// awaitResponse registers handler for the response to req. The handler will decide whether to retry the request in
+// another form. The registration expires after responseTimeout. awaitResponse returns false if too many requests are
+// already waiting.
+func (r *replicaRaiser) awaitResponse(req request, handler responseHandler) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 
@@ -180,9 +188,10 @@ func (r *replicaRaiser) remember(req request, e exchange) bool {
 
 	reply := req.reply
 
-	// oneShots are the client's subscriptions that end after one message. Hiding a response from one means recreating
-	// it.
-	pending := &pendingRequest{exchange: e, size: int64(len(req.payload) + len(req.lineStart)), oneShots: r.oneShots}
+	// Some clients receive the response on a subscription that ends after one message ("UNSUB sid 1"). A retry would
+	// have to recreate it. r.oneShotSIDs keeps only the client's latest such subscriptions, so save it as of this
+	// request.
+	pending := &pendingRequest{responseHandler: handler, size: int64(len(req.payload) + len(req.lineStart)), oneShotSIDs: r.oneShotSIDs}
 	pending.expiry = time.AfterFunc(responseTimeout, func() {
 		r.mu.Lock()
 		defer r.mu.Unlock()
@@ -215,12 +224,15 @@ func (r *replicaRaiser) isAwaitedResponse(line []byte) bool {
 	return len(fields) > 3 && r.pending[fields[1]] != nil // the line is "MSG subject sid size", and pending is keyed by reply subject
 }
 
-// handleResponse decides what to do with the response to a pending request. line is its MSG line, and apiErr its error,
-// if any. If isHidden is true, the client must not get the response, and operations must be sent to the node to try
-// another form of the request.
-func (r *replicaRaiser) handleResponse(line []byte, apiErr *apiError) (isHidden bool, operations [][]byte) {
+// handleResponse decides whether the client gets the response to a request that the proxy may retry in another form.
+// line is the response's MSG line, and apiErr its error, if any. If shouldDiscard is true, the client must not get the
+// message, and the caller must send retryOps to the node.
+//
+// A response arrives once for each matching subscription. For example, if subscriptions 1 and 2 both match the reply
+// subject, an error arrives twice. The first copy triggers the retry, and the second is just discarded.
+func (r *replicaRaiser) handleResponse(line []byte, apiErr *apiError) (shouldDiscard bool, retryOps [][]byte) {
 	fields := splitFields(line)
-	reply, sid := fields[1], fields[2]
+	reply, sid := fields[1], fields[2] // MSG <subject> <subscription ID> ...
 
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -228,23 +240,24 @@ func (r *replicaRaiser) handleResponse(line []byte, apiErr *apiError) (isHidden 
 	if pending == nil {
 		return false, nil
 	}
-	// The client gets a copy of the response on each matching subscription, and hiddenFrom lists those whose copy of
-	// the latest error was hidden. An error on another subscription is just one more copy, and is hidden too. Anything
-	// else is a new response, for which next decides whether to try another form.
+	// If this is a new response and not such a copy, ask the request's handler for the next attempt.
 	var nextOp []byte
-	if len(pending.hiddenFrom) == 0 || slices.Contains(pending.hiddenFrom, sid) || apiErr == nil {
+	if len(pending.discardedOnSIDs) == 0 || // it is the first response
+		slices.Contains(pending.discardedOnSIDs, sid) || // this subscription already had its copy of the last error
+		apiErr == nil { // only errors are discarded, so a success is no copy
 		if nextOp = pending.next(apiErr); nextOp == nil {
-			r.forgetLocked(reply)
+			r.forgetLocked(reply) // there is no further attempt, so the client gets this response
 			return false, nil
 		}
-		pending.hiddenFrom = nil
+		pending.discardedOnSIDs = nil
 	}
 
-	pending.hiddenFrom = append(pending.hiddenFrom, sid)
+	pending.discardedOnSIDs = append(pending.discardedOnSIDs, sid)
 
-	// If the hidden message has used up an auto-unsubscribing subscription, recreate that for the next response.
-	if slices.Contains(pending.oneShots, sid) {
-		operations = [][]byte{
+	// If the subscription was set to end after one message, the discarded message has used it up. Recreate it for the
+	// next response.
+	if slices.Contains(pending.oneShotSIDs, sid) {
+		retryOps = [][]byte{
 			fmt.Appendf(nil, "UNSUB %s\r\n", sid),
 			fmt.Appendf(nil, "SUB %s %s\r\n", reply, sid),
 			fmt.Appendf(nil, "UNSUB %s 1\r\n", sid),
@@ -252,9 +265,9 @@ func (r *replicaRaiser) handleResponse(line []byte, apiErr *apiError) (isHidden 
 	}
 
 	if nextOp != nil {
-		operations = append(operations, nextOp)
+		retryOps = append(retryOps, nextOp)
 	}
-	return true, operations
+	return true, retryOps
 }
 
 // report warns that the fallback was needed, so the replica count differs from what the proxy or the client asked for.

@@ -71,7 +71,12 @@ func (s *session) announceStop() {
 	s.setQuietDeadline()
 }
 
-// run relays traffic between the client and node in both directions, until the session ends or ctx is canceled.
+// run proxies one client's connection: it relays traffic between the client and node, in both directions. The client is
+// disconnected and run returns when the first of these happens:
+//   - The link to the node ends, and can't be replaced. This is also how a session ends normally, after the client has
+//     left.
+//   - closeTimeout has passed since relaying from the client ended.
+//   - ctx is canceled.
 func (s *session) run(ctx context.Context, node *nodeConn) {
 	ctx, abort := context.WithCancel(ctx)
 	defer abort()
@@ -79,6 +84,8 @@ func (s *session) run(ctx context.Context, node *nodeConn) {
 
 	s.link = &link{nodeConn: node}
 	s.toNode = &sink{conn: node, buffers: s.proxy.buffers}
+
+	// Ignore failed writes to the client. It may have left, but everything that it sent must still reach the node.
 	s.toClient = &sink{conn: ignoringErrors{s.clientConn}, buffers: s.proxy.buffers}
 	s.filter = nodeFilter{
 		info:      s.buildInfo(node.facts),
@@ -86,7 +93,7 @@ func (s *session) run(ctx context.Context, node *nodeConn) {
 		onError:   func(e serverError) { s.proxy.log.warn(nodeErrors, "node %s reports: %.300s", s.link.address, e) },
 	}
 	if s.proxy.options.RaisesReplicas {
-		s.replicaRaiser = newReplicaRaiser(s.proxy.log)
+		s.replicaRaiser = newReplicaRaiser(s.proxy.log) // rewrites JetStream requests to ask for three replicas
 	}
 
 	// Relay from the node to the client. If the link to the node breaks, replace it where that is safe.
@@ -94,23 +101,25 @@ func (s *session) run(ctx context.Context, node *nodeConn) {
 		defer abort()
 		s.relayLink(ctx, s.link)
 		for s.replaceLink(ctx) {
-			s.toClient.inject(s.filter.formatInfo) // tell the client about the new node
+			s.toClient.inject(s.filter.infoLineIfDue) // tell the client about the new node
 			s.relayLink(ctx, s.link)
 		}
 	}()
 
-	// Relay from the client to the node.
+	// Relay from the client to the node, starting with the line that was read when the client connected.
 	err := relay(s.toNode, s.in, s.firstLine, s.filterFromClient)
 	if errors.As(err, new(protocolError)) {
 		s.reportClientError(err)
 	}
-	// Close only the sending direction, and wait for the node to read the remaining data and close its side. Closing
-	// the whole connection first could reset it, and lose that data.
+	// Relaying from the client is over. Close only the sending direction, so that the node reads the remaining data and
+	// then closes its side. Closing the whole connection could reset it, and lose that data.
 	defer time.AfterFunc(closeTimeout, abort).Stop()
-	s.toNode.mu.Lock()
+	s.toNode.mu.Lock()                               // keeps replaceLink from switching s.link meanwhile
 	s.hasClientLeft.Store(!errors.Is(err, errWrite)) // a failed write is the node's fault; any other end is the client's
 	_ = s.link.tlsConn.CloseWrite()
 	s.toNode.mu.Unlock()
+
+	// Wait for the goroutine above to see the node close, or for the timer.
 	<-ctx.Done()
 }
 

@@ -199,24 +199,28 @@ func hasActionHeader(m client.Message) bool {
 	return strings.HasPrefix(m.Topic, topicAlert+".") && m.Header.Get(verbHeader) != ""
 }
 
-// applyAction applies the Action in m, for which IsAction must be true. topic is m's topic, split into tokens. A
-// malformed message changes nothing, so its alerts keep paging. The pager is the program that notifies people of the
-// room's alerts.
+// applyAction applies a message that acknowledges, snoozes or resolves alerts, or withdraws an acknowledgement.
+// IsAction(m) must be true. topic is m's topic, split into tokens. A malformed message changes nothing, so its alerts
+// keep paging.
+//
+// A message can act in another user's name. The pager, the program that notifies people of alerts, does that when
+// someone presses a button in a notification.
 func (s *State) applyAction(m client.Message, topic []string, sender bus.MemberInfo) []Event {
 	act := Action{Verb: Verb(m.Header.Get(verbHeader)), By: m.Header.Get(byHeader)}
 
-	// The topic ack.SEQRANGE.USERNAME names the user on whose behalf the sender acts.
+	// That user is named in a header, or in the topic. For example, ack.3-7.alice acknowledges the alerts of messages 3
+	// to 7 for alice.
 	if topic[0] == topicAck && len(topic) > 2 {
 		act.By = strings.Join(topic[2:], ".")
 	}
 
-	// Decide who is credited with the action.
+	// Decide who is shown as having acted.
 	switch {
-	case act.By == "":
-		act.By = cmp.Or(string(sender.Handle), "the pager")
-	case m.Sender == s.Pager: // the pager is trusted to act for others
+	case act.By == "": // no user is named, so it is the sender
+		act.By = cmp.Or(string(sender.Handle), "the pager") // a sender without a known username only gets here if it is the pager
+	case m.Sender == s.Pager: // the pager may name anyone
 	case s.Pager == (bus.UserKey{}):
-		// The pager's key is unknown, so accept the claim but show who made it.
+		// We don't know which member is the pager. So accept the name, but also show who sent the message.
 		act.By = bus.Truncate(act.By, maxByBytes) + " (via " + string(sender.Handle) + ")"
 	default:
 		return nil // other members may not act for someone else
@@ -236,10 +240,11 @@ func (s *State) applyAction(m client.Message, topic []string, sender bus.MemberI
 
 	if act.Verb == Resolve {
 		for _, a := range targets {
-			// The state is rebuilt by replaying messages. A replay that began at a reminder (a repeated report) might
-			// mistake it for a new alert, so record that it must not begin there.
+			// After a restart, the state is rebuilt by replaying the room from a saved position. If that position were
+			// between an alert's first report and this message, the replay could take a reminder (a repeated report)
+			// for a new alert. So make any such replay start at the first report.
 			if a.reminder != nil {
-				s.addReplaySpan(a, m.Seq)
+				s.forbidReplayStartAfterFirstReport(a, m.Seq)
 			}
 		}
 	}
@@ -279,50 +284,55 @@ func (s *State) findBySeq(seqRange string) (out []*Alert) {
 // Messages returns the room messages that apply act to exactly the alerts in targets. Call it before Do, which changes
 // the alerts' state.
 //
-// Older pagers (storage format level 7) read only the topic, ack.FIRST-LAST, which acknowledges all alerts in a range
-// of messages. For their sake, an acknowledgement or resolution uses such a topic wherever it covers no other alert.
-// They keep paging for the remaining alerts.
+// Each message lists its alerts in a header. But older pagers (storage format level 7) read only the topic
+// ack.FIRST-LAST, which silences all alerts reported by the room's messages FIRST to LAST. So an acknowledgement or
+// resolution also uses that topic, wherever it silences no other alert.
+//
+// For example, messages 3, 5 and 8 each reported an alert, and we acknowledge those of 3 and 8. The result has the
+// topics ack.1-3 and ack.6-8. If message 3 had also reported an alert that must keep paging, its chosen alert would be
+// listed only in a header, which older pagers ignore.
 func (s *State) Messages(act Action, targets []Alert) (out []client.OutgoingMessage) {
 	chosen := map[*Alert]bool{}
 	for _, a := range s.findOpenAlerts(targets) {
 		chosen[a] = true
 	}
 
-	// A chosen alert goes either into a range, which gets an ack topic, or into outsideRanges. inRange collects the
-	// chosen alerts since message rangeStart, as long as an ack topic can cover them.
-	var inRange, outsideRanges []*Alert
+	// currentRange collects the chosen alerts for the next ack.FIRST-LAST topic, whose FIRST is rangeStart. headerOnly
+	// collects those that no such topic can cover.
+	var currentRange, headerOnly []*Alert
 	rangeStart := uint64(1)
 	flushRange := func() {
-		if len(inRange) > 0 {
-			out = append(out, s.encodeAction(act, inRange, fmt.Sprintf("%d-%d", rangeStart, inRange[len(inRange)-1].Seq))...)
+		if len(currentRange) > 0 {
+			out = append(out, s.encodeAction(act, currentRange, fmt.Sprintf("%d-%d", rangeStart, currentRange[len(currentRange)-1].Seq))...)
 		}
-		inRange = nil
+		currentRange = nil
 	}
 
-	// Visit the open alerts in groups, one for each message that reported them.
+	// s.open is sorted by message. Each round of the outer loop handles one message, and the inner loop advances i over
+	// that message's alerts.
 	for i := 0; i < len(s.open); {
 		seq := s.open[i].Seq
-		breaksRange := act.Verb != Ack && act.Verb != Resolve // other actions never use an ack topic
+		mustStayOutOfRange := act.Verb != Ack && act.Verb != Resolve // other actions never use an ack topic
 		var chosenInMessage []*Alert
 		for ; i < len(s.open) && s.open[i].Seq == seq; i++ {
 			if a := &s.open[i]; chosen[a] {
 				chosenInMessage = append(chosenInMessage, a)
 			} else if a.AckedBy == "" && !a.AutoGranted {
-				breaksRange = true // an ack topic would silence this alert too
+				mustStayOutOfRange = true // this alert wasn't chosen and still needs a response, so no range may cover it
 			}
 		}
 
-		if breaksRange {
+		if mustStayOutOfRange {
 			flushRange()
-			outsideRanges = append(outsideRanges, chosenInMessage...)
+			headerOnly = append(headerOnly, chosenInMessage...)
 			rangeStart = seq + 1
 		} else {
-			inRange = append(inRange, chosenInMessage...)
+			currentRange = append(currentRange, chosenInMessage...)
 		}
 	}
 
 	flushRange()
-	return append(out, s.encodeAction(act, outsideRanges, "")...)
+	return append(out, s.encodeAction(act, headerOnly, "")...)
 }
 
 // encodeAction encodes an action on targets as room messages, each of which lists up to maxIDsPerMessage alerts. If

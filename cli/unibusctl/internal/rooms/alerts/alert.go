@@ -158,18 +158,22 @@ func (a *Alert) isRestartedBy(report hook.Alert) bool {
 	return report.Restarts || (!a.Since.IsZero() && report.Since.Unix() > a.Since.Unix())
 }
 
-// isNewerThan reports whether alert a began after the outage that report, a "resolved" notification, is about. If so,
-// report must not resolve a. Such a stale report can come from the slower of two redundant senders.
-func (a *Alert) isNewerThan(report hook.Alert) bool {
-	// Since and Until are the start and end times that the sender gives, and At is when a's first message was stored.
-	// If a client gives no start time, Alertmanager uses the end time as the start. That is in the future while the
-	// alert fires, and the present when it is resolved, so the start times can't be compared.
-	if a.Since.After(a.At) && report.Since.Equal(report.Until) {
+// isNewerThan reports whether the open alert a is about a later outage than the "resolved" notification, which then
+// must not close it. For example, a service is down from 10:00 to 10:05, and again from 10:06. The slower of two
+// redundant senders may report the end of the first outage after the second has opened a.
+//
+// Since and Until are an outage's start and end according to the sender. a.At is when the bus stored a's first message.
+func (a *Alert) isNewerThan(resolved hook.Alert) bool {
+	// Rule out made-up start times. If Alertmanager isn't given a start, it copies the end time. While the alert fires,
+	// that end is in the future, so a seems to start after it was stored. Once it is resolved, its start equals its
+	// end. Such times can't be compared.
+	if a.Since.After(a.At) && resolved.Since.Equal(resolved.Until) {
 		return false
 	}
 
-	hasTimes := !report.Since.IsZero() && !report.Until.IsZero()
-	return hasTimes && report.Since.Unix() < a.Since.Unix() && report.Until.Unix() <= a.Since.Unix()
+	// a is newer if the resolved outage began before a did, and was over when a began.
+	hasTimes := !resolved.Since.IsZero() && !resolved.Until.IsZero()
+	return hasTimes && resolved.Since.Unix() < a.Since.Unix() && resolved.Until.Unix() <= a.Since.Unix()
 }
 
 func (a *Alert) isUnacked() bool { return a.AckedBy == "" && a.SnoozedBy == "" && !a.AutoGranted }

@@ -80,50 +80,61 @@ type replaySpan struct {
 	at          time.Time // time of the first message
 }
 
-// Apply updates the state with the next message of the room, and returns the resulting changes to alerts. sender is
-// empty if the message's sender is unknown.
+// Apply updates the state with the next message of the room, and returns the resulting changes to alerts. A message
+// either reports alerts, or is a control message such as an acknowledgement, or is ordinary chat. sender is empty if
+// the message's sender is unknown.
 func (s *State) Apply(m client.Message, sender bus.MemberInfo) []Event {
+	// First end the acknowledgements and snoozes that ran out before this message.
 	events := s.Expire(m.Time)
 	s.lastSeq = max(s.lastSeq, m.Seq)
 
-	// The nodes themselves report a webhook that has gone silent, in the same format that a webhook uses. So treat them
-	// as an unknown sender, which counts as a webhook below.
+	// The nodes themselves send an alert when a webhook has gone silent, and use the webhook format for it. Clearing
+	// sender gets their message parsed that way below.
 	if m.Sender == bus.SystemKey() {
 		sender = bus.MemberInfo{}
 	}
 
-	changes, isControl := s.applyControl(m, sender) // a control message, such as an acknowledgement, reports no alert
+	changes, isControl := s.applyControl(m, sender)
 	if !isControl {
-		// Treat an unknown sender as a webhook, because a spurious page is better than a missed one.
+		// Parse the message in the webhook format if the sender is a webhook, or is unknown and so might be one. A
+		// spurious page is better than a missed one.
 		changes = s.applyReport(m, sender, ReadReport(m, sender.Kind().IsHook() || sender.Handle == ""))
-		changes = append(changes, s.Expire(m.Time)...) // a reminder can end an acknowledgement
+
+		// An acknowledgement can last beyond its end time, until the source reports that the alert still fires. This
+		// message may be that report, so check again.
+		changes = append(changes, s.Expire(m.Time)...)
 	}
 
 	if len(s.open) == 0 {
-		s.replaySpans = nil // with no open alert, Cursor needn't move back
+		s.replaySpans = nil // they only serve to rebuild open alerts after a restart
 	}
 	return append(events, changes...)
 }
 
-// applyControl applies m if it is an action on alerts or an access request, and skips it if it is the record of a page.
-// isControl is false for all other messages. Messages from webhooks are never control messages, because anyone with a
-// webhook's secret can choose its topics.
+// applyControl handles the messages that manage alerts rather than report them. isControl is true if m is such a
+// message, in which case the caller must not look for alerts in it. events are the resulting changes.
 func (s *State) applyControl(m client.Message, sender bus.MemberInfo) (events []Event, isControl bool) {
 	topic := strings.Split(m.Topic, ".")
-	fromPager := m.Sender == s.Pager                                   // s.Pager is the key of the process that sends pages
-	if sender.Kind().IsHook() || (sender.Handle == "" && !fromPager) { // an unknown sender may be a webhook
+
+	// The pager is the program that notifies people of alerts.
+	fromPager := m.Sender == s.Pager
+
+	// A webhook may not send control messages, because anyone with its secret can choose the topic. An unknown sender
+	// may be a webhook.
+	if sender.Kind().IsHook() || (sender.Handle == "" && !fromPager) {
 		return nil, false
 	}
 
-	// If the state doesn't know the pager's key, any member may announce an access request.
+	// The pager announces access requests. If we don't know its key, accept them from any member.
 	mayAnnounceRequests := fromPager || s.Pager == (bus.UserKey{})
 	switch {
-	case IsAction(m):
+	case IsAction(m): // an acknowledgement, snooze or the like
 		return s.applyAction(m, topic, sender), true
 	case topic[0] == topicRequest && len(topic) == requestTopicTokens && mayAnnounceRequests:
-		s.applyRequest(m, topic)
+		s.applyRequest(m, topic) // produces no events
 	default:
-		// The pager's record of a page changes nothing, but must not be read as an alert either.
+		// Two other topics are control messages that change nothing: the pager's log of a page that it sent, and a bare
+		// "ack" that names no alerts. Everything else is not a control message.
 		return nil, topic[0] == topicAck || topic[0] == topicPage
 	}
 	return nil, true
@@ -183,8 +194,8 @@ func (s *State) dropEnded() {
 	}
 }
 
-// addReplaySpan records that a replay must not begin between a's first report and message lastSeq.
-func (s *State) addReplaySpan(a *Alert, lastSeq uint64) {
+// forbidReplayStartAfterFirstReport records that a replay must not begin between a's first report and message lastSeq.
+func (s *State) forbidReplayStartAfterFirstReport(a *Alert, lastSeq uint64) {
 	if span := (replaySpan{a.Seq, lastSeq, a.At}); len(s.replaySpans) == 0 || s.replaySpans[len(s.replaySpans)-1] != span {
 		s.replaySpans = append(s.replaySpans, span)
 	}

@@ -27,29 +27,35 @@ func (v Verb) AppliesTo(a Alert) bool {
 	}
 }
 
-// Find returns the open alerts that match word. word is an alert ID or its prefix, a group ID, an alert name, or a message's
-// sequence number with an optional #. Find returns a bus.NotFound error if nothing matches, and a bus.Invalid error if word is
-// ambiguous.
+// Find returns the open alerts that a word on the command line refers to. The word can be an alert ID, a group ID, a
+// prefix of either, an alert name, or a message's sequence number such as 42 or #42.
+//
+// It returns a bus.NotFound error if nothing matches, and a bus.Invalid error if the word is ambiguous. For example,
+// "1234" is ambiguous if it is a prefix of one alert's ID, and also the number of the message that reported another.
 func Find(open []Alert, word string) ([]Alert, error) {
 	seq, _ := strconv.ParseUint(strings.TrimPrefix(word, "#"), 10, 64) // 0 if word is not a number
 	hasPrefix := func(id string) bool { return len(word) >= minPrefix && strings.HasPrefix(id, strings.ToLower(word)) }
 
-	// Collect the matching alerts for each way of interpreting word. Each alert ID and each group ID counts as a
-	// separate meaning, so that a prefix of two IDs is ambiguous.
-	matchesByMeaning := map[string][]Alert{}
+	// Collect the alerts that each possible reading of word selects. The map's keys only keep the readings apart.
+	alertsByReading := map[string][]Alert{}
 	for _, a := range open {
-		for meaning, matches := range map[string]bool{
-			a.ID(): hasPrefix(a.ID()), a.GroupID(): hasPrefix(a.GroupID()), "name": strings.EqualFold(a.Name, word), "message": a.IsReportedBy(seq),
+		// Try the four readings on this alert. All matches by name form one reading, as do all matches by message. But
+		// every ID is its own key, so a prefix of two different IDs gives two readings.
+		for reading, isMatch := range map[string]bool{
+			a.ID():      hasPrefix(a.ID()),
+			a.GroupID(): hasPrefix(a.GroupID()),
+			"name":      strings.EqualFold(a.Name, word),
+			"message":   a.IsReportedBy(seq),
 		} {
-			if matches {
-				matchesByMeaning[meaning] = append(matchesByMeaning[meaning], a)
+			if isMatch {
+				alertsByReading[reading] = append(alertsByReading[reading], a)
 			}
 		}
 	}
 
-	// word is ambiguous unless all interpretations select the same alerts.
+	// All readings must select the same alerts, or word is ambiguous.
 	var found []Alert
-	for _, matched := range matchesByMeaning {
+	for _, matched := range alertsByReading {
 		if found != nil && !slices.EqualFunc(found, matched, func(a, b Alert) bool { return a.ID() == b.ID() }) {
 			return nil, bus.E(bus.Invalid, "%.40q matches more than one alert: use a complete ID", word)
 		}

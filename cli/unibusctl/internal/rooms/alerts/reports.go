@@ -126,27 +126,31 @@ func (r *incomingReport) applyFiring(n int) {
 	r.added = append(r.added, fired)
 }
 
-// applyResolved handles an entry of the report that says that an alert is over. It resolves the open alerts with that
-// ID, except those that began after the outage that the entry is about.
+// applyResolved handles one entry of a webhook's report, which says that an alert is over. It closes the open alerts
+// with that entry's ID.
+//
+// r.IsGuess means that the sender didn't say so explicitly. The text merely reads like a recovery, as "web-1 is up"
+// does.
 func (r *incomingReport) applyResolved(reported hook.Alert) {
 	open := r.findOpen(reported.ID)
 
-	// IsGuess means that the text only looks like a resolution, such as "the error rate is up". If it matches no open
-	// alert and has an alert topic, it is a new one-off alert.
+	// With nothing to close, the guess was probably wrong, as for "the error rate is up". If the topic is that of an
+	// alert, open a one-off alert with the text instead.
 	if len(open) == 0 && r.IsGuess && isAlertTopic(r.message.Topic) {
-		event := hook.Report{Alerts: []hook.Alert{newSingleEvent(reported.Says, "")}}
-		r.added = append(r.added, newAlert(r.message, event, 0))
+		event := hook.Report{Alerts: []hook.Alert{newSingleEvent(reported.Says, "" /* severity */)}}
+		r.added = append(r.added, newAlert(r.message, event, 0 /* index in event.Alerts */))
 	}
 
 	for _, a := range open {
 		if a.isNewerThan(reported) {
-			continue
+			continue // a late report about an earlier outage
 		}
 		if r.IsGuess {
-			// The state is rebuilt by replaying messages. A replay that began after the alert's first report would not
-			// recognize this message as a resolution, so record that it must not begin there.
-			r.state.addReplaySpan(a, r.message.Seq)
+			// After a restart, the state is rebuilt by replaying the room from a saved position. A replay that missed
+			// a's first report would find nothing for this message to close, and would open an alert as above. So make
+			// any replay that includes this message start at that report.
+			r.state.forbidReplayStartAfterFirstReport(a, r.message.Seq)
 		}
-		r.events = r.state.resolve(r.events, a, "")
+		r.events = r.state.resolve(r.events, a, "" /* resolved by no user */)
 	}
 }

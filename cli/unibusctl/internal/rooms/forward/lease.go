@@ -53,9 +53,9 @@ type Lease struct {
 	failingSince time.Time // when writes of the record began to fail; zero: they succeed
 	warnedAt     time.Time // time of the last warning about failed writes
 
-	// lastCursor and initialCursor are accessed only by the goroutine that calls Run.
-	lastCursor    bus.Forward // the newest cursor that this process has read or reached
-	initialCursor bus.Forward // start of a new forwarder; "now" must not move while the record cannot be written
+	// lastSeenCursor and newForwarderCursor are accessed only by the goroutine that calls Run.
+	lastSeenCursor     bus.Forward // the newest cursor that this process has read or reached
+	newForwarderCursor bus.Forward // start of a new forwarder; "now" must not move while the record cannot be written
 
 	mu             sync.Mutex
 	record         bus.ForwardInfo
@@ -89,7 +89,7 @@ func (l *Lease) Run(
 		cancelWork(err)
 		<-renewDone
 
-		l.lastCursor = l.record.Forward // remembered in case the record is lost
+		l.lastSeenCursor = l.record.Forward // remembered in case the record is lost
 		leaseLost := errors.Is(context.Cause(workCtx), errLeaseLost)
 		if !leaseLost {
 			l.release(context.WithoutCancel(ctx))
@@ -122,14 +122,14 @@ func (l *Lease) ServerTime() time.Time {
 
 // standbyState is what a process remembers while it waits for the lease. Its times come from the local clock.
 type standbyState struct {
-	seenRevision    uint64    // the latest revision written by another worker
-	unchangedSince  time.Time // when that revision was first seen
-	unwritableSince time.Time // when the record became readable but not writable
-	lastNotice      string    // identifies the last message printed, to avoid repeating it
+	seenRevision   uint64    // the latest revision written by another worker
+	unchangedSince time.Time // when that revision was first seen
+	tryingSince    time.Time // when the record became readable but not writable
+	lastNotice     string    // identifies the last message printed, to avoid repeating it
 }
 
-// isNewNotice reports whether the notice with this key differs from the previous one, and remembers it.
-func (s *standbyState) isNewNotice(key string) bool {
+// shouldPrintOnce reports whether the notice with this key differs from the previous one, and remembers it.
+func (s *standbyState) shouldPrintOnce(key string) bool {
 	isNew := s.lastNotice != key
 	s.lastNotice = key
 	return isNew
@@ -152,8 +152,8 @@ func (l *Lease) acquire(ctx context.Context, firstCursor func(context.Context) (
 			// The active worker can't have renewed its lease either. Backdate the takeover timer so that it runs out
 			// requestTimeout from now, which gives that worker time to renew after the outage.
 			standby.unchangedSince = time.Now().Add(requestTimeout - takeoverTimeout)
-			standby.unwritableSince = time.Time{}
-			if standby.isNewNotice(string(code)) {
+			standby.tryingSince = time.Time{}
+			if standby.shouldPrintOnce(string(code)) {
 				l.Infof("WARNING: cannot find out which process is running forwarder %s: %v", l.Name, err)
 			}
 		default:
@@ -166,46 +166,53 @@ func (l *Lease) acquire(ctx context.Context, firstCursor func(context.Context) (
 	}
 }
 
-// takeOverIfFree tries to acquire the forwarder's lease, unless record, the lease record just read, shows that another
-// worker is alive. standby carries the timers from one poll to the next. firstCursor returns the position at which a
-// new forwarder starts. isActive reports whether this process is now the active worker. Temporary errors aren't
-// returned, because the caller polls again.
+// takeOverIfFree is one poll by a standby process. Several processes can share a forwarder, and only the holder of its
+// lease works. The holder keeps rewriting the lease record. If the record stays unchanged for takeoverTimeout, the
+// holder is presumed dead and this process takes over.
+//
+// record was just read, and standby keeps state between polls. firstCursor returns the position at which a new
+// forwarder starts. isActive reports whether this process now holds the lease. Temporary errors aren't returned,
+// because the caller polls again.
 func (l *Lease) takeOverIfFree(
 	ctx context.Context, standby *standbyState, record bus.ForwardInfo, firstCursor func(context.Context) (uint64, time.Time, error),
 ) (isActive bool, err error) {
-	// A new revision means that the record was renewed, so restart the takeover timer.
+	// The record has been rewritten since the last poll, so start waiting anew.
 	if record.Revision != standby.seenRevision {
 		standby.seenRevision = record.Revision
-		standby.unwritableSince = time.Time{}
+		standby.tryingSince = time.Time{} // not trying to take over
 		standby.unchangedSince = time.Now()
+
+		// record.Seen is when the holder wrote it. If that is long ago, skip the wait: the zero time is older than any
+		// timeout.
 		if l.ServerTime().Sub(record.Seen) > bus.ForwarderTimeout {
-			standby.unchangedSince = time.Time{} // the record is already stale, so don't wait
+			standby.unchangedSince = time.Time{}
 		}
 
-		// Remember the position, in case the record is lost later. Revision 0 means that there is no record.
+		// Remember how far the holder has got in the room, in case the record is lost later. Revision 0 means that
+		// there is no record.
 		if record.Revision > 0 {
-			l.lastCursor = record.Forward
+			l.lastSeenCursor = record.Forward
 		}
 	}
 
 	isFree := record.Holder == "" || record.Holder == l.WorkerID || time.Since(standby.unchangedSince) >= takeoverTimeout
 	if !isFree {
-		if standby.isNewNotice(record.Holder) {
+		if standby.shouldPrintOnce(record.Holder) {
 			l.Infof("process %s is running forwarder %s of room %s; waiting to take over", record.Holder, l.Name, l.Room)
 		}
 		return false, nil
 	}
 
-	// Start the clock at the first attempt to write. If writes keep failing for takeoverTimeout, tell tryAcquire to
-	// start working without the write.
-	standby.unwritableSince = cmp.Or(standby.unwritableSince, time.Now())
-	err = l.tryAcquire(ctx, record, firstCursor, time.Since(standby.unwritableSince) >= takeoverTimeout)
+	// Take over by writing the record. If we have been trying that for takeoverTimeout, force the takeover: start
+	// working even if the cluster can't store the record.
+	standby.tryingSince = cmp.Or(standby.tryingSince, time.Now()) // keeps the time of the first attempt
+	err = l.tryAcquire(ctx, record, firstCursor, time.Since(standby.tryingSince) >= takeoverTimeout)
 	if code := bus.CodeOf(err); code != bus.Conflict && code != bus.Unavailable {
-		return err == nil, err
+		return err == nil, err // success, or a permanent error
 	}
 
-	// Another process wrote the record first, or the cluster is unavailable.
-	if time.Since(standby.unwritableSince) >= takeoverTimeout && standby.isNewNotice(err.Error()) {
+	// Another process wrote the record first, or the cluster is unavailable. Warn only if that goes on.
+	if time.Since(standby.tryingSince) >= takeoverTimeout && standby.shouldPrintOnce(err.Error()) {
 		l.WarnAlways("forwarder %s cannot start yet: %v", l.Name, err)
 	}
 	return false, nil
@@ -220,35 +227,39 @@ func (l *Lease) isConfirmedNonMember(ctx context.Context) bool {
 	return err == nil && !slices.ContainsFunc(me.Rooms, func(g bus.RoomGrant) bool { return g.Room == l.Room })
 }
 
-// tryAcquire tries to make this process the active worker by writing the lease record, which the caller has just read.
-// It fails if another process wrote the record first. With force, it succeeds even if the cluster is unavailable for
-// writes. firstCursor returns the position at which a new forwarder starts. A cursor is the next sequence number to
-// deliver (Next) and the time of the message before it (At).
+// tryAcquire tries to make this process the forwarder's active worker, by writing its own ID into record, the lease
+// record that the caller has just read. It fails if another process wrote the record first. With force, it succeeds
+// even if the cluster is unavailable for writes.
+//
+// The record also holds the cursor: the next sequence number to deliver (Next), and the time of the message before it
+// (At). Work starts at the first of these that exists:
+//  1. the cursor in the record
+//  2. the cursor that this process saw last, if the record has vanished since
+//  3. firstCursor, for a new forwarder
 func (l *Lease) tryAcquire(
 	ctx context.Context, record bus.ForwardInfo, firstCursor func(context.Context) (uint64, time.Time, error), force bool) (err error,
 ) {
 	previousWorker := record.Holder
-	isNew := record.Revision == 0 || record.Ended // never stored, or removed since
+	hasNoStoredCursor := record.Revision == 0 || record.Ended // the record doesn't exist, or the forwarder was removed
 
-	// Backups contain no cursors, so the record disappears when the cluster is restored. This process may still
-	// remember the last cursor that it saw.
-	cursorLost := record.Revision == 0 && l.lastCursor.Next > 0 && !l.lastCursor.Ended
+	// Case 2 happens when the cluster is restored, because backups contain no cursors.
+	canRecoverCursor := record.Revision == 0 && l.lastSeenCursor.Next > 0 && !l.lastSeenCursor.Ended
 
-	// Choose where to start. A new forwarder's position is computed only once, so that it doesn't move between
-	// attempts.
-	if isNew && !cursorLost && l.initialCursor.Next == 0 {
-		if l.initialCursor.Next, l.initialCursor.At, err = firstCursor(ctx); err != nil {
-			l.initialCursor.Next = 0
+	// In case 3, call firstCursor only once and keep the result. Otherwise a start such as "now" would move with each
+	// failed attempt.
+	if hasNoStoredCursor && !canRecoverCursor && l.newForwarderCursor.Next == 0 {
+		if l.newForwarderCursor.Next, l.newForwarderCursor.At, err = firstCursor(ctx); err != nil {
+			l.newForwarderCursor.Next = 0
 			return err
 		}
 	}
 	switch {
-	case cursorLost:
-		record.Next = l.lastCursor.Next
-		record.At = l.lastCursor.At
-	case isNew:
-		record.Next = l.initialCursor.Next
-		record.At = l.initialCursor.At
+	case canRecoverCursor:
+		record.Next = l.lastSeenCursor.Next
+		record.At = l.lastSeenCursor.At
+	case hasNoStoredCursor:
+		record.Next = l.newForwarderCursor.Next
+		record.At = l.newForwarderCursor.At
 	}
 
 	record.V = 1 // record format version
@@ -263,12 +274,15 @@ func (l *Lease) tryAcquire(
 		return err
 	}
 
-	// This process is now the active worker. If the write failed, carry on with the unwritten record.
+	// This process is now the active worker. err is non-nil here only after a forced start.
 	l.failingSince = time.Time{}
-	l.initialCursor = bus.Forward{}
+	l.newForwarderCursor = bus.Forward{}
+
+	// After a forced start, work from the unwritten record. recordWriteResult warns once writes have been failing for
+	// takeoverTimeout. The caller has already waited that long, so count that time.
 	if err != nil {
 		stored = record
-		l.failingSince = time.Now().Add(-takeoverTimeout) // backdated, so that recordWriteResult warns immediately
+		l.failingSince = time.Now().Add(-takeoverTimeout)
 	}
 	l.recordWriteResult(err)
 	l.mu.Lock()
@@ -276,11 +290,11 @@ func (l *Lease) tryAcquire(
 	l.mu.Unlock()
 
 	switch {
-	case cursorLost:
+	case canRecoverCursor:
 		l.WarnAlways("the saved position of forwarder %s is gone from the cluster (such as after a restore). This process remembers the "+
 			"position, and continues with message %d",
 			l.Name, record.Next)
-	case isNew:
+	case hasNoStoredCursor:
 		l.Infof("forwarder %s of room %s is new, and begins with message %d", l.Name, l.Room, record.Next)
 	case previousWorker != "" && previousWorker != l.WorkerID:
 		l.Infof("forwarder process %s stopped responding: this process takes over at message %d", previousWorker, record.Next)

@@ -32,14 +32,16 @@ func (s *Session) RunForwarder(ctx context.Context, opts ForwarderOptions) error
 	})
 }
 
-// WithLease runs work in only one of the processes that share a forwarder, which delivers a room's messages to a
-// command. It waits until this process holds the forwarder's lease, and then calls work with the room and the stored
-// cursor: the next sequence number, and the time of the last processed message. It calls work again whenever it regains
-// the lease.
+// WithLease runs work in only one of the processes that share a forwarder, a named job that delivers a room's messages
+// to a command. It waits until this process holds the forwarder's lease, and then calls work. It calls work again
+// whenever it regains the lease.
+//
+// work gets the room and the stored cursor: the next sequence number, and the time of the last processed message.
 func (s *Session) WithLease(
 	ctx context.Context, opts ForwarderOptions, work func(ctx context.Context, r *client.Room, next uint64,
 		at time.Time) error,
 ) error {
+	// Connect and open the room. That is retried while the cluster is unavailable, until started is set.
 	return s.retryUntilStarted(ctx, func() (started bool, err error) {
 		err = s.withRoom(ctx, opts.Room, func(ctx context.Context, r *client.Room, o *outageReporter) error {
 			if !r.Durable() {
@@ -47,17 +49,18 @@ func (s *Session) WithLease(
 					opts.Room).WithHint("unibusctl room sub %s --exec COMMAND", opts.Room)
 			}
 
-			started = true // from here on, retryUntilStarted doesn't retry errors
+			started = true // the room is open, so later errors are final
 			opts.Forwarder.Lease = &forward.Lease{Console: s.Console, API: s.API, Room: opts.Room, Name: opts.Name, WorkerID: opts.WorkerID}
 
-			// Run calls the first callback only for a new forwarder, to choose where it starts, and the second while it
-			// holds the lease.
+			// Compete for the lease. Run takes two callbacks.
 			return opts.Forwarder.Lease.Run(ctx, func(ctx context.Context) (uint64, time.Time, error) {
-				// If there is a cursor file from `room sub --state`, continue from there.
+				// Callback 1 returns the cursor at which a brand-new forwarder starts. Prefer a cursor file left by
+				// `room sub --state`.
 				if next, at, err := opts.Forwarder.LoadCursor(opts.Room); err != nil || next > 0 {
 					return next, at, err
 				}
 
+				// Otherwise start at --from.
 				from, err := s.resolveFrom(ctx, r, opts.From)
 				if err != nil {
 					return 0, time.Time{}, err
@@ -65,7 +68,10 @@ func (s *Session) WithLease(
 				ctx, cancel := s.WithTimeout(ctx, term.ReadTimeout)
 				defer cancel()
 				return r.Cursor(ctx, from.start)
-			}, func(ctx context.Context, next uint64, at time.Time) error { return work(ctx, r, next, at) })
+			}, func(ctx context.Context, next uint64, at time.Time) error {
+				// Callback 2 runs while this process holds the lease.
+				return work(ctx, r, next, at)
+			})
 		})
 		return started, err
 	})

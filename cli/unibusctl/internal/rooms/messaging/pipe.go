@@ -240,9 +240,14 @@ type pipePublisher struct {
 	inFlight      sync.WaitGroup
 }
 
-// publishLine handles one line of a pipe's stdin and prints its result. The line is a message to publish, a request
-// that waits for responses, or a response to a request that the pipe received. Messages to one room are sent in line
-// order, and a stalled room does not delay other rooms. Results can be printed in any order.
+// publishLine handles one JSON line on the stdin of `room pipe`, and prints a result for it. There are three kinds of
+// line:
+//   - a message: {"room":"ops","text":"disk full"}
+//   - a request, whose "responses" field says how many responses to wait for
+//   - a response, whose "reply_to" field names a request that the pipe received
+//
+// Messages to one room are sent in line order, and a stalled room does not delay other rooms. Results can be printed in
+// any order.
 func (pp *pipePublisher) publishLine(ctx context.Context, lineNumber int, line stdinLine) {
 	p := pp.pipe
 	out := client.OutgoingMessage{Topic: "text"}
@@ -254,7 +259,7 @@ func (pp *pipePublisher) publishLine(ctx context.Context, lineNumber int, line s
 
 	roomID := in.Room
 	switch {
-	case err != nil: // reported below, like the result of a message
+	case err != nil: // an invalid line
 	case in.ReplyTo != 0: // a response
 		roomID, err = p.reply(ctx, in, out.Data)
 		p.printResult(pipeResponse{Sent: lineNumber, Room: roomID}, err)
@@ -268,17 +273,20 @@ func (pp *pipePublisher) publishLine(ctx context.Context, lineNumber int, line s
 		p.expectReplies(roomID, out)
 	}
 
-	// Chain this line to the room's previous line, so that the goroutines publish in order.
-	previousSent := pp.lastSent[roomID]
-	sentDone := make(chan struct{})
-	pp.lastSent[roomID] = sentDone
+	// What is left is a message, or an invalid line (err is set). Both go to a goroutine that prints the result. For an
+	// invalid line, it simply skips the publishing.
+	//
+	// To keep the order, each goroutine waits until the room's previous line has been sent.
+	previousLineSent := pp.lastSent[roomID]
+	thisLineSent := make(chan struct{})
+	pp.lastSent[roomID] = thisLineSent
 
 	pp.inFlightSlots <- struct{}{} // blocks only briefly: each line has a timeout
 	ctx, cancel := p.WithTimeout(ctx, term.ChangeTimeout)
 	pp.inFlight.Go(func() {
 		defer func() { cancel(); <-pp.inFlightSlots }()
-		if previousSent != nil {
-			<-previousSent
+		if previousLineSent != nil {
+			<-previousLineSent
 		}
 
 		resp := pipeResponse{Sent: lineNumber, Room: roomID}
@@ -289,7 +297,7 @@ func (pp *pipePublisher) publishLine(ctx context.Context, lineNumber int, line s
 				future = r.PublishAsync(ctx, out)
 			}
 		}
-		close(sentDone)
+		close(thisLineSent) // the next line may go now, without waiting for this one's acknowledgement
 
 		if err == nil {
 			resp.Seq, err = future.Wait(ctx)

@@ -30,9 +30,12 @@ type pipeLine struct {
 	Failure   *responseFailure `json:"failure"`
 }
 
-// parsePipeLine parses and validates one JSON line of a pipe's input, and stores the message that it describes in out.
+// parsePipeLine parses and validates one JSON line of a pipe's input. It returns the line's fields, and stores the
+// message to send in out. The line is a plain message, a request (it has "responses") or a response (it has
+// "reply_to").
 func parsePipeLine(line string, out *client.OutgoingMessage) (in pipeLine, err error) {
-	if err := decodeOutgoing(line, &in, &in.outgoingLine); err != nil {
+	// Decode into in. The last argument points out its embedded part, whose text and data fields are checked.
+	if err := decodeStrictly(line, &in, &in.outgoingLine); err != nil {
 		// A pipe prints this message to applications, so its wording must stay as released.
 		return in, bus.E(bus.Invalid, "a line of stdin is no message: %w", err).WithHint(exampleLine)
 	}
@@ -61,7 +64,8 @@ func parsePipeLine(line string, out *client.OutgoingMessage) (in pipeLine, err e
 		return in, bus.E(bus.Invalid, "%s", problem).WithHint("unibusctl help requests")
 	}
 
-	// A failure response needs no text, so pretend that an empty one was given.
+	// copyTo rejects a line that has neither text, data nor a topic. But a response that reports a failure needs no
+	// payload. So unless it has data, mark the text as given, even if it is empty.
 	if in.Failure != nil && !in.Data.present {
 		in.Text.present = true
 	}

@@ -88,20 +88,24 @@ func errNoMachines(o RequestOptions) error {
 		WithHint("unibusctl room members %s --machines", o.Room)
 }
 
-// collectResponses sends a request and prints its responses, until every machine user in pending has responded or the
-// time is up. pending maps nkeys to usernames, and each user is removed from it on responding. Responses from anyone
-// else are printed, but not counted in the summary.
+// collectResponses sends one request to a room and prints the responses, until every expected machine user has
+// responded or the time is up. pending maps the nkeys of the expected users to their usernames, and each is removed on
+// responding. Responses from anyone else are printed, but not counted in the summary.
 func (s *Session) collectResponses(
 	ctx context.Context, r *client.Room, o RequestOptions, pending map[string]bus.Handle,
 ) (requestSummary, error) {
 	summary := requestSummary{Expected: len(pending), Failed: []bus.Handle{}}
 	opts := client.RequestOptions{Header: nats.Header{}, Idle: o.Idle}
 	maps.Copy(opts.Header, o.Header)
-	opts.Header.Set(bus.OneEachHeader, "true") // ask for only the first response of each responder
 
-	// names resolves senders' keys to usernames for printing.
-	names := newSyncMemberCache(s, r)
-	names.cache.byKey = make(map[bus.UserKey]bus.MemberInfo)
+	// Ask the node that relays the responses to pass on only the first of each responder, and only one anonymous
+	// response.
+	opts.Header.Set(bus.OneEachHeader, "true")
+
+	// senderNames finds the username to print for a response. Its map normally appears with the first lookup. Create it
+	// now, so that the loop can add the names that we already know.
+	senderNames := newSyncMemberCache(s, r)
+	senderNames.cache.byKey = make(map[bus.UserKey]bus.MemberInfo)
 
 	waitCtx, cancel := s.WithTimeout(ctx, defaultRequestTimeout)
 	defer cancel()
@@ -113,15 +117,17 @@ func (s *Session) collectResponses(
 			return summary, err
 		}
 
+		// The relaying node puts the responder's nkey into this header. m.Sender is the responder's key in the form
+		// that the name cache uses.
 		nkey := m.Header.Get(bus.ResponderHeader)
 		handle, isPending := pending[nkey]
 		if isPending {
-			names.cache.byKey[m.Sender] = bus.MemberInfo{Handle: handle} // the name is known, so save a lookup
+			senderNames.cache.byKey[m.Sender] = bus.MemberInfo{Handle: handle} // saves a lookup
 		}
-		if err := s.printResponse(ctx, m, names, false /* payloadOnly */); err != nil {
+		if err := s.printResponse(ctx, m, senderNames, false /* payloadOnly */); err != nil {
 			return summary, err
 		}
-		if nkey == "" {
+		if nkey == "" { // the node drops any further ones, as requested above
 			s.Infof("WARNING: a response didn't identify its sender, so it isn't counted for any machine. Further anonymous responses " +
 				"are dropped. See: unibusctl help requests")
 		}

@@ -106,9 +106,11 @@ func findCrossReader(targets []requestTarget) bus.Handle {
 	return ""
 }
 
-// requestInBatches sends a request to each target, with up to batch.Size requests open at a time, and combines their
-// results. After an error, or a failed or missing response with batch.StopOnFailure, it starts no more requests, waits
-// for the open ones, and reports the remaining targets as skipped. A Size of 0 means maxBatch.
+// requestInBatches sends a request to each target, a few at a time, and adds up the results. At most batch.Size
+// requests run at once, where 0 means maxBatch.
+//
+// It stops early after an error, or with batch.StopOnFailure after a failed or missing response. It then waits for the
+// running requests, and reports the remaining targets as skipped.
 func (s *Session) requestInBatches(
 	ctx context.Context, r *client.Room, o RequestOptions, batch BatchOptions, targets []requestTarget,
 ) (total requestSummary, err error) {
@@ -118,13 +120,16 @@ func (s *Session) requestInBatches(
 	}
 	total = requestSummary{Expected: len(targets), Failed: []bus.Handle{}, Missing: []bus.Handle{}}
 	outcomes := make(chan outcome)
-	maxOpen := min(cmp.Or(batch.Size, maxBatch), maxBatch)
+	maxRunning := min(cmp.Or(batch.Size, maxBatch), maxBatch)
 
-	// Each iteration starts as many requests as it may, and then waits for one to finish.
-	for open := 0; ; open-- {
+	// running counts the requests in progress. Each round starts requests up to the limit (running++), and then
+	// collects exactly one result (running--).
+	for running := 0; ; running-- {
 		isStoppedByFailure := batch.StopOnFailure && len(total.Failed)+len(total.Missing) > 0
 		isStopped := err != nil || ctx.Err() != nil || isStoppedByFailure
-		for ; !isStopped && open < maxOpen && len(targets) > 0; open++ {
+
+		// Fill the free slots.
+		for ; !isStopped && running < maxRunning && len(targets) > 0; running++ {
 			target := targets[0]
 			targets = targets[1:]
 			request := o
@@ -139,9 +144,11 @@ func (s *Session) requestInBatches(
 			}()
 		}
 
-		if open == 0 {
-			break
+		if running == 0 {
+			break // nothing is running and nothing more could start, so we are done
 		}
+
+		// Wait for one request to finish.
 		result := <-outcomes
 		total.Responded += result.Responded
 		total.Failed = append(total.Failed, result.Failed...)

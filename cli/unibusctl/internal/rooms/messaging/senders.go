@@ -85,16 +85,20 @@ func (m *memberCache) lookupSender(ctx context.Context, key bus.UserKey) bus.Mem
 	return bus.MemberInfo{}
 }
 
-// loadUnknown looks up a sender who is not in the cache. If the sender still isn't found, that counts against the rate
-// limit for failed lookups.
+// loadUnknown fetches the member with this key, a sender who is not in the cache. It asks either for that one member,
+// or for the room's whole member list. If the sender still isn't found, that counts against the rate limit for failed
+// lookups.
 func (m *memberCache) loadUnknown(ctx context.Context, key bus.UserKey) error {
 	query := client.MemberQuery{User: key.NKey()}
 
-	// Load all members instead of one, because many hosts of a fleet tend to appear together. Don't if that was done
-	// very recently, or while a cache that expects few senders has seen only a few.
-	hasFewSenders := m.expectsFewSenders && len(m.byKey) < maxLookups/2
-	if !hasFewSenders && m.Now().Sub(m.loadedAt) >= memberRefreshInterval/maxLookups {
-		query.User = ""
+	// The whole list is usually better, because many hosts of a fleet tend to appear together. Ask for it unless:
+	//   - The cache expects few senders, and has fewer than 4 so far (maxLookups/2). Otherwise one request to a fleet
+	//     would make every host load the list of all hosts.
+	//   - The list was requested within the last 7.5 s. That is the spacing of maxLookups lookups per
+	//     memberRefreshInterval.
+	prefersSingleLookups := m.expectsFewSenders && len(m.byKey) < maxLookups/2
+	if !prefersSingleLookups && m.Now().Sub(m.loadedAt) >= memberRefreshInterval/maxLookups {
+		query.User = "" // all members
 		m.loadedAt = m.Now()
 	}
 

@@ -339,9 +339,10 @@ func (p *linePublisher) run(ctx context.Context) error {
 	return nil
 }
 
-// send publishes one line of stdin as a message, and skips blank lines. In a durable room, and for the first message in
-// any room, it waits for the result and retries while the room is full. Otherwise it waits only if too many messages
-// are in flight.
+// send publishes one line of stdin as a message, and skips blank lines. It works in one of two ways:
+//   - In a durable room, and for the first message in any room, it waits for the result. It retries while the room is
+//     full.
+//   - Otherwise it leaves the message in flight, and waits only if too many are.
 func (p *linePublisher) send(ctx context.Context, line stdinLine) error {
 	p.lineNumber++
 	out := client.OutgoingMessage{Topic: p.Topic, Data: []byte(line.text)}
@@ -359,25 +360,27 @@ func (p *linePublisher) send(ctx context.Context, line stdinLine) error {
 		return err
 	}
 
+	// The loop repeats only while the room is full.
 	for warned := false; ; warned = true {
 		p.inFlight = append(p.inFlight, p.room.PublishAsync(ctx, out))
 		if !p.room.Durable() && p.sent > 0 {
-			return p.drain(ctx, maxInFlightLines)
+			return p.drain(ctx, maxInFlightLines) // the second way: don't wait for this message
 		}
-		// Nothing else is in flight here, so inFlight[0] is this message. Retry if the room is full, because it frees
-		// space as its messages expire, and failing would lose the rest of stdin.
+		// The first way. Every earlier message was awaited too, so this one is alone in p.inFlight.
 		err = p.awaitAck(ctx, p.room, p.inFlight[0])
 		if bus.CodeOf(err) != bus.Conflict || !errors.Is(err, client.ErrRoomFull) {
-			return p.completeOldest(err)
+			return p.recordResult(err) // success, or any error other than a full room
 		}
 
+		// The room is full. It frees space as its messages expire, and giving up would lose the rest of stdin. So
+		// forget this attempt, and publish again after a pause.
 		p.inFlight = nil
 		if !warned {
 			p.Infof("WARNING: %v; still trying", err)
 		}
 		select {
 		case <-ctx.Done():
-			return p.completeOldest(err)
+			return p.recordResult(err) // with an error, this only reports it, and doesn't need p.inFlight
 		case <-time.After(fullRoomRetryInterval):
 		}
 	}
@@ -408,9 +411,9 @@ func (p *linePublisher) parseJSON(line string) (client.OutgoingMessage, error) {
 // fullRoomRetryInterval is the time between two attempts to send a line to a full room.
 const fullRoomRetryInterval = 3 * time.Second
 
-// completeOldest handles err, the publish result of the oldest in-flight message. On success it removes the message from
+// recordResult handles err, the publish result of the oldest in-flight message. On success it removes the message from
 // p.inFlight and counts it as sent. Otherwise it prints how many messages were sent and returns err.
-func (p *linePublisher) completeOldest(err error) error {
+func (p *linePublisher) recordResult(err error) error {
 	if err != nil {
 		if p.sent > 0 {
 			p.Infof("%s sent before the error", wording.CountWere(p.sent, "message"))
@@ -425,7 +428,7 @@ func (p *linePublisher) completeOldest(err error) error {
 // drain waits until at most limit messages are in flight.
 func (p *linePublisher) drain(ctx context.Context, limit int) error {
 	for len(p.inFlight) > limit {
-		if err := p.completeOldest(p.awaitAck(ctx, p.room, p.inFlight[0])); err != nil {
+		if err := p.recordResult(p.awaitAck(ctx, p.room, p.inFlight[0])); err != nil {
 			return err
 		}
 	}

@@ -135,36 +135,42 @@ var errNoText = bus.E(bus.Invalid, "a line of stdin has neither text nor data as
 
 const exampleLine = `{"room":"ops","topic":"log.n1","text":"disk full"}`
 
-// parseOutgoing parses one JSON input line into out, and returns the room that the line names, if any. out.Data is nil
-// if the line has neither text nor data. Such a line must at least name a topic; applications use `room pipe` to send
-// signals without content.
+// parseOutgoing parses one JSON input line, such as {"room":"ops","text":"disk full"}, into out. It returns the room
+// that the line names, if any.
+//
+// A line may have just a topic, as a signal without content. out.Data is then nil.
 func parseOutgoing(line string, lineNumber int, out *client.OutgoingMessage) (bus.RoomID, error) {
 	var in outgoingLine
 
-	// The line is decoded into in, which is also where decodeOutgoing looks for the text and data fields.
-	if err := decodeOutgoing(line, &in, &in); err != nil {
+	// The decoder takes a destination, and separately the part of it that holds the text and data. Other callers decode
+	// into a larger struct. Here both are the same.
+	if err := decodeStrictly(line, &in /* destination */, &in /* part with text and data */); err != nil {
 		return in.Room, bus.E(bus.Invalid, "stdin line %d is not a valid JSON message: %w", lineNumber, err).WithHint(exampleLine)
 	}
 	return in.Room, in.copyTo(out)
 }
 
-// decodeOutgoing decodes one JSON line into document. It rejects unknown fields, trailing input, and text and data
-// fields that disagree. document is an *outgoingLine, or a pointer to a struct that embeds one. In both cases, the
-// argument in points to that outgoingLine, whose text and data fields are checked after decoding.
-func decodeOutgoing(line string, document any, in *outgoingLine) error {
+// decodeStrictly decodes one JSON input line into the struct that dest points to. It rejects invalid UTF-8, unknown
+// fields, trailing input, and "text" and "data" fields that disagree.
+//
+// For that last check, message must point to the outgoingLine within dest. A call looks like decodeStrictly(line, &v,
+// &v.outgoingLine).
+func decodeStrictly(line string, dest any, message *outgoingLine) error {
 	decoder := json.NewDecoder(strings.NewReader(line))
 	decoder.DisallowUnknownFields()
-	err := decoder.Decode(document)
+	err := decoder.Decode(dest)
 
+	// Report the first problem that applies. The first two come before the decoder's own error: the decoder accepts
+	// invalid UTF-8, and describes a cut-off line only as "EOF".
 	switch {
 	case !utf8.ValidString(line):
 		err = errors.New("it is not in UTF-8")
 	case errors.Is(err, io.EOF), errors.Is(err, io.ErrUnexpectedEOF):
 		err = errors.New("it ends too early")
-	case err != nil: // keep the decoder's error
+	case err != nil: // any other decoding error is returned as it is
 	case decoder.More():
 		err = errors.New("something follows the first object on this line: write each JSON message on a separate line")
-	case in.Text.present && in.Data.present && in.Text.value != string(in.Data.value):
+	case message.Text.present && message.Data.present && message.Text.value != string(message.Data.value):
 		err = errors.New("text and data differ")
 	}
 	return err

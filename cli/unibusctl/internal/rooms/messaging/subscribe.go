@@ -54,10 +54,12 @@ func (s *Session) retryUntilStarted(ctx context.Context, try func() (started boo
 	}
 }
 
-// subscribeOnce makes one attempt to subscribe to a room, and prints its messages or forwards them to a command.
-// started reports whether the subscription was established.
+// subscribeOnce is one attempt to run `room sub`. It subscribes to a room, and prints the messages or, with
+// opts.Forwarder, passes them to a command. started reports whether the subscription was established.
 func (s *Session) subscribeOnce(ctx context.Context, opts SubscribeOptions) (started bool, err error) {
 	forwarder := opts.Forwarder
+
+	// A forwarder may have saved its position: the next sequence number, and the time of the message before it.
 	savedNext := uint64(0)
 	savedAt := time.Time{}
 	if forwarder != nil {
@@ -73,7 +75,8 @@ func (s *Session) subscribeOnce(ctx context.Context, opts SubscribeOptions) (sta
 		}
 		names := &memberCache{Session: s, room: r}
 
-		// With --from but without --follow, only print the stored messages.
+		// --from defaults to "now". With any other value, and without --follow, just print the stored messages and
+		// exit.
 		if forwarder == nil && opts.From.text != "now" && !opts.Follow {
 			_, err := s.printHistory(ctx, names, from, Filter{Topic: opts.Topic}, opts.Count)
 			return err
@@ -94,10 +97,14 @@ func (s *Session) subscribeOnce(ctx context.Context, opts SubscribeOptions) (sta
 				s.Infof("Subscribed to room %s. Press Ctrl-C to stop.", opts.Room)
 			}
 		})
-		// A conflict with a saved cursor that has no time means that the cursor is beyond the end of the room, as after
-		// a restore. Report a usage error, or systemd would keep restarting the command until the room's sequence
-		// numbers reached the stale cursor.
-		if !started && forwarder != nil && forwarder.CursorFile != "" && savedNext > 0 && savedAt.IsZero() && bus.CodeOf(err) == bus.Conflict {
+		// After the restore of an older backup, a saved position can lie beyond the end of the room. If the position
+		// has a time, the subscription corrects it by itself. Without one, subscribing fails with Conflict. Turn that
+		// into a usage error, or systemd would keep restarting the command until the room's sequence numbers had caught
+		// up.
+		if !started &&
+			forwarder != nil && forwarder.CursorFile != "" && savedNext > 0 && // the position came from a cursor file
+			savedAt.IsZero() && // and has no time
+			bus.CodeOf(err) == bus.Conflict {
 			return &term.UsageError{
 				Problem: err.Error(), Next: bus.Command("rm %s, then run the command again with --from set to the time of the backup", forwarder.CursorFile),
 			}
@@ -255,25 +262,29 @@ func (s *Session) History(ctx context.Context, id bus.RoomID, from *From, filter
 	return printed, err
 }
 
-// printHistory prints up to limit stored messages (0: all) that match filter, starting at from. It returns how many it
-// printed. names identifies the room, and resolves the names of senders.
+// printHistory prints up to limit stored messages (0: all) of a room that match filter, starting at from. It returns
+// how many it printed. members is the room's member cache, which provides both the room and the senders' names.
+//
+// A sender's messages can be stored out of order or twice, because they travel through different nodes. client.Ordered
+// (for a slice) and client.InOrder (for an iterator) restore the order in which they were sent, and drop the
+// duplicates.
 func (s *Session) printHistory(
-	ctx context.Context, names *memberCache, from From, filter Filter, limit int) (printed int, err error,
+	ctx context.Context, members *memberCache, from From, filter Filter, limit int) (printed int, err error,
 ) {
 	if err := filter.checkTopic(); err != nil {
 		return 0, err
 	}
-	query, err := s.historyQuery(ctx, names.room.ID(), from)
+	query, err := s.historyQuery(ctx, members.room.ID(), from)
 	if err != nil {
 		return 0, err
 	}
 
-	match := func(m client.Message) bool { return filter.Matches(m, names.lookupSender(ctx, m.Sender)) }
-	show := func(m client.Message) error { return s.printMessage(m, names.lookupSender(ctx, m.Sender)) }
+	match := func(m client.Message) bool { return filter.Matches(m, members.lookupSender(ctx, m.Sender)) }
+	show := func(m client.Message) error { return s.printMessage(m, members.lookupSender(ctx, m.Sender)) }
 
 	// Without a start position, print the newest messages, which requires searching backwards.
 	if query.Newest {
-		found, err := s.FindNewest(ctx, names.room, filter, match, limit)
+		found, err := s.FindNewest(ctx, members.room, filter, match, limit)
 		if err != nil {
 			return printed, err
 		}
@@ -288,7 +299,7 @@ func (s *Session) printHistory(
 	// Otherwise read forwards from the start position.
 	query.Topic = filter.topicHint()
 	query.Limit = limit
-	for m, err := range client.InOrder(s.readStored(ctx, names.room, query, math.MaxUint64, from.isCursor)) {
+	for m, err := range client.InOrder(s.readStored(ctx, members.room, query, math.MaxUint64 /* no end */, from.isCursor)) {
 		if err != nil {
 			return printed, err
 		}
@@ -360,18 +371,19 @@ const (
 	filteredReadCost, minDensePage = 4, 100
 )
 
-// readStored iterates in order over a room's stored messages, from query up to but excluding sequence number end.
-// query.Limit, if set, is the size of the first page, and later pages grow. query.Topic is only a hint, so the caller
-// must still filter.
+// readStored iterates over a room's stored messages, from the position in query up to but excluding sequence number
+// end. It fetches them in pages. query.Topic is only a hint, so the caller must still filter.
 //
-// It warns about each gap that it passes. Messages that expired before the first page count as a gap only if fromCursor
-// is set.
+// It warns about gaps in the sequence. Lost messages always get a warning. Messages that had already expired at the
+// start get one only with warnOfExpired, which is for callers that resume from a saved position.
 func (s *Session) readStored(
-	ctx context.Context, r *client.Room, query client.MessageQuery, end uint64, fromCursor bool,
+	ctx context.Context, r *client.Room, query client.MessageQuery, end uint64, warnOfExpired bool,
 ) iter.Seq2[client.Message, error] {
 	return func(yield func(client.Message, error) bool) {
-		for size := min(cmp.Or(query.Limit, maxHistoryPage), maxHistoryPage); query.After+1 < end; size = min(4*size, maxHistoryPage) {
-			query.Limit = int(min(uint64(size), end-1-query.After))
+		// The first page has query.Limit messages, if that is set. Each later page is four times as large, up to
+		// maxHistoryPage. query.After is the last sequence number read so far.
+		for pageSize := min(cmp.Or(query.Limit, maxHistoryPage), maxHistoryPage); query.After+1 < end; pageSize = min(4*pageSize, maxHistoryPage) {
+			query.Limit = int(min(uint64(pageSize), end-1-query.After)) // don't ask for more than is left before end
 			reqCtx, cancel := s.WithTimeout(ctx, term.ReadTimeout)
 			page, gaps, err := r.HistoryPage(reqCtx, query)
 			cancel()
@@ -383,7 +395,7 @@ func (s *Session) readStored(
 			// warnGapsBefore warns about, and removes, the gaps that begin before seq.
 			warnGapsBefore := func(seq uint64) {
 				for ; len(gaps) > 0 && gaps[0].First < seq; gaps = gaps[1:] {
-					if g := gaps[0]; fromCursor || g.Reason == client.GapLost {
+					if g := gaps[0]; warnOfExpired || g.Reason == client.GapLost {
 						g.Last = min(g.Last, end-1)
 						warnGap(s.Console, g)
 					}
@@ -401,14 +413,17 @@ func (s *Session) readStored(
 				return
 			}
 
-			// If the page shows that a large share of the messages have the topic, drop the filter. Reading all
-			// messages is then cheaper for the nodes.
+			// Filtering by topic costs the nodes about filteredReadCost (4) times as much per message as a plain read.
+			// So drop the filter if over a quarter of the messages match, as when 100 matches lie within 300 sequence
+			// numbers.
 			last := page[len(page)-1].Seq
 			if n := uint64(len(page)); n >= minDensePage && last-page[0].Seq < n*filteredReadCost {
 				query.Topic = ""
 			}
+
+			// Continue after this page. From here on, any expired message is one that we missed.
 			query = client.MessageQuery{After: last, Topic: query.Topic}
-			fromCursor = true // later pages continue from a known position
+			warnOfExpired = true
 		}
 	}
 }
