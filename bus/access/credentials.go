@@ -21,52 +21,55 @@ type Credential struct {
 	WorkloadToken string // a token from a platform such as Kubernetes, used instead of a key or login token
 }
 
-// ReadCredential extracts the credential from the fields of a client's CONNECT message. If there is no usable
-// credential, or an ambiguous one, reason is a short label for logs and metrics.
+// ReadCredential works out what a client is logging in with, from the fields of its CONNECT message. That is a login
+// token, a workload token or an nkey, optionally with the name of the application account that the client wants.
 //
-// Text that looks like neither a login token nor an account name is ignored, for compatibility with releases that had
-// neither.
+// If there is no usable credential, reason is a short label for logs and metrics.
 func ReadCredential(f ConnectFields) (c Credential, reason string) {
-	var keyInURL string
+	var keyFromText string
 
-	// Client libraries put the parts of a URL into different fields, so search all three.
+	// A client can put a token, an account name or a public key into its URL. Client libraries pass the parts of a URL
+	// on in different fields, so classify the text in all three by its form. Other text is ignored, for compatibility
+	// with releases that had neither tokens nor account names.
 	for _, text := range []string{f.Token, f.Password, f.User} {
 		text = strings.TrimSpace(text) // applications send the whole content of a file, with its final newline
 		_, isToken := bus.LoginTokenID(text)
 		account, isAccount := bus.AppAccountOf(text)
 		switch {
-		case isToken && c.Token != "" && c.Token != text, isAccount && c.Account != "" && c.Account != account:
+		case isToken && c.Token != "" && c.Token != text, // two different tokens
+			isAccount && c.Account != "" && c.Account != account: // two different accounts
 			return Credential{}, "ambiguous"
 		case isToken:
 			c.Token = text
 		case isAccount:
 			c.Account = account
-		// The text has the prefix of an account name, but is malformed. Reject it, so that a typo doesn't connect the
-		// client somewhere else.
+		// The text has the prefix that all account names share (the NATS name of an account with an empty name), but
+		// the rest is malformed. Reject it, so that a typo doesn't connect the client somewhere else.
 		case strings.HasPrefix(text, bus.AppAccount("").NATSAccount()):
-			return Credential{}, "no_grant"
+			return Credential{}, "no_grant" // as for any other account that the user can't use
 		case len(text) == nkeyLength && text[0] == 'U': // looks like a user's public nkey
-			keyInURL = text
+			keyFromText = text
 		}
 	}
 
+	// Decide which kind of credential the client is using.
 	switch {
-	case c.Token != "" && f.NKey != "":
+	case c.Token != "" && f.NKey != "": // both a token and a key
 		return Credential{}, "ambiguous"
 	case c.Token != "":
 		return c, ""
-	case f.NKey == "" && f.Signature == "":
+	case f.NKey == "" && f.Signature == "": // neither, so only a workload token is left
 		return withWorkloadToken(c, f)
-	// With a creds file, nats-server passes on the signature, but neither the JWT nor the key. So take the key from the
-	// fields searched above.
+	// There is a signature but no key. That happens with a creds file, for which nats-server passes on neither the JWT
+	// nor the key. So use the key that the loop found.
 	case f.NKey == "":
-		c.NKey = keyInURL
+		c.NKey = keyFromText
 	default:
 		c.NKey = f.NKey
 	}
 
 	if len(c.NKey) != nkeyLength {
-		return Credential{}, "key"
+		return Credential{}, "key" // the key is missing or malformed
 	}
 	return c, ""
 }

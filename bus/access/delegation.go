@@ -23,47 +23,53 @@ type Delegation struct {
 	Control bool
 }
 
-// MayDelegate returns a bus.Forbidden error if actor may not grant d. Nobody may grant more access than they have
-// themselves, or for longer. actor is a user's nkey, or else the name of an operator or a service, which have no limit.
-// The caller must check that actor is active.
+// MayDelegate returns a bus.Forbidden error if actor, the grantor, may not give somebody the access described by d.
+// Nobody may grant more access than they have themselves, or for longer. actor is a user's nkey, or else the name of an
+// operator or a service, which have no limit. The caller must check that actor is active.
 //
-// The grantor's admin-set expiry, or that of their temporary role, limits every grant.
+// A grantor can have three expiries:
+//
+//   - The end of their temporary role in the room. It limits every grant, unless they are an admin.
+//   - An expiry that an admin has set for them (FixedExpiry). It limits every grant.
+//   - For a single sign-on user, the end of the current sign-in (User.ExpiresAt), which each new sign-in extends. If
+//     this limited every grant, such a user could never add a permanent member. So it limits only grants with which the
+//     grantor could regain lost access (d.Control), such as the owner role.
 func MayDelegate(s State, actor string, d Delegation) error {
-	k, err := bus.ParseUserKey(actor)
+	grantorKey, err := bus.ParseUserKey(actor)
 	if err != nil {
 		return nil // an operator or a service
 	}
 
-	grantor, _, _ := s.User(k)
-	grantorMembership, _, _ := s.Membership(d.Room, k)
+	grantor, _, _ := s.User(grantorKey)
+	grantorMembership, _, _ := s.Membership(d.Room, grantorKey)
 	notAdmin := grantor.Role != bus.Admin
 
-	// Access that the identity provider keeps renewing has no known expiry. It limits only grants with which the
-	// grantor could regain lost access (d.Control), such as the owner role. Those must end with the current sign-in.
-	// Otherwise no single sign-on user could add a permanent member.
-	outlastsSignIn := grantor.Kind().UsesSSO() && d.Control && expiresAfter(d.Until, grantor.ExpiresAt)
+	controlOutlastsSignIn := grantor.Kind().UsesSSO() && d.Control && expiresAfter(d.Until, grantor.ExpiresAt)
 
 	switch {
+	// First, does the grantor have the necessary role?
 	case notAdmin && d.Room == "": // no room means access to the bus itself
 		return bus.E(bus.Forbidden, "only an admin may do this")
 	case notAdmin && (grantorMembership.Status != bus.Present || grantorMembership.Role != bus.Owner):
 		return bus.E(bus.Forbidden, "only an owner of the room or an admin may do this")
-	// A temporary owner can't grant access beyond the end of that role.
+	// Second, does the grant last too long? A temporary owner can't grant access beyond the end of that role.
 	case notAdmin && grantorMembership.PermanentRole() != bus.Owner &&
 		expiresAfter(d.Until, grantorMembership.ExpiresAt):
 		return grantTooLongError(d, grantorMembership.ExpiresAt, "you are owner of room %s until %s, and cannot grant access beyond that",
 			d.Room, formatRFC3339(grantorMembership.ExpiresAt))
-	// The grant ends at d.Until or when the recipient expires. That must not be later than the grantor's admin-set
-	// expiry.
+	// The grant ends at d.Until or when the recipient (d.To) expires, whichever is first. That must not be after the
+	// expiry that an admin has set for the grantor.
 	case expiresAfter(earlierExpiry(d.Until, FixedExpiry(d.To)), FixedExpiry(grantor)):
 		return grantTooLongError(d, FixedExpiry(grantor), "your own access ends at %s, and you cannot grant access beyond that",
 			formatRFC3339(FixedExpiry(grantor)))
-	// The grantor is an owner only through a single sign-on group.
-	case outlastsSignIn && notAdmin && grantorMembership.PermanentRole() == bus.Owner && grantorMembership.AddedBy == bus.SSOActor:
+	// Somebody who owns the room only through a single sign-on group can't hand out control of it that would survive
+	// their leaving the group.
+	case controlOutlastsSignIn && notAdmin && grantorMembership.PermanentRole() == bus.Owner && grantorMembership.AddedBy == bus.SSOActor:
 		return grantTooLongError(d, grantor.ExpiresAt,
 			"you own room %s through a single sign-on group, and this would outlast the group", d.Room)
-	// A single sign-on admin gives lasting control to a user whom the identity provider doesn't govern.
-	case outlastsSignIn && d.Room == "" && !d.To.Kind().UsesSSO():
+	// Likewise, a single sign-on admin can't hand out lasting control of the bus to a user whom the identity provider
+	// can't remove.
+	case controlOutlastsSignIn && d.Room == "" && !d.To.Kind().UsesSSO():
 		return grantTooLongError(d, grantor.ExpiresAt,
 			"your own access ends at %s unless you sign in again, and this would outlast it", formatRFC3339(grantor.ExpiresAt))
 	}
@@ -105,28 +111,33 @@ func UserDelegation(oldUser, newUser bus.User, caller bus.UserKey) (d Delegation
 	return Delegation{To: newUser, Until: FixedExpiry(newUser), Control: newUser.Role == bus.Admin || newUser.Key == caller}, ok
 }
 
-// MemberDelegation returns the access that applying grant gives to recipient in room id, for checking with MayDelegate.
-// existing is the recipient's current membership. ok is false if the grant adds nothing, because the recipient already
-// has the role for at least as long, and on terms that are no weaker.
-func MemberDelegation(existing bus.Membership, id bus.RoomID, recipient bus.User, grant bus.MemberGrant) (d Delegation, ok bool) {
-	present := existing.Status == bus.Present
+// MemberDelegation describes what recipient would gain if grant were applied to their existing membership of room id.
+// The caller passes d to MayDelegate, to check that the grantor may give that much. addsAccess is false if they would
+// gain nothing, because they already have the role for at least as long, and on terms that are no weaker.
+func MemberDelegation(existing bus.Membership, id bus.RoomID, recipient bus.User, grant bus.MemberGrant) (d Delegation, addsAccess bool) {
+	isMember := existing.Status == bus.Present
 
-	// Granting a role directly and without expiry adds something even if a single sign-on group already gives that
-	// role, because leaving the group then no longer removes it.
-	makesPermanent := present && existing.AddedBy == bus.SSOActor && grant.ExpiresAt == nil
+	// A member who has their role through a single sign-on group loses it when they leave the group. A direct grant
+	// without an expiry removes that link, so it adds access even if the role is the same.
+	detachesFromGroup := isMember && existing.AddedBy == bus.SSOActor && grant.ExpiresAt == nil
 
-	// The current role counts only if it lasts as long as the grant, and doesn't depend on membership of another room
-	// (Through).
+	// The existing membership covers the grant if it passes two tests. First, its role must be high enough: either the
+	// permanent role, or a temporary role that lasts as long as the grant and doesn't depend on membership of another
+	// room (Through).
 	hasRoleLongEnough := existing.Through == "" && existing.Role.Rank() >= grant.Role.Rank() &&
 		!expiresAfter(grant.ExpiresAt, existing.ExpiresAt)
-	hasRole := existing.PermanentRole().Rank() >= grant.Role.Rank() || hasRoleLongEnough
+	alreadyCovered := existing.PermanentRole().Rank() >= grant.Role.Rank() || hasRoleLongEnough
+
+	// Second, it must include any topics that the grant specifies.
 	if (grant.AllTopics || grant.Topics != nil) && !existing.Topics.Includes(grant.Topics) {
-		hasRole = false // the grant adds topics
+		alreadyCovered = false
 	}
 
-	// Control marks a grant with which the grantor could regain access after losing their own.
-	d = Delegation{Room: id, To: recipient, Until: grant.ExpiresAt, Control: makesPermanent || grant.Role == bus.Owner}
-	return d, makesPermanent || !present || !hasRole
+	// Control marks a grant that could serve as a back door once the grantor has lost their own access. That is true of
+	// the owner role, and of a membership that the identity provider can no longer take away.
+	d = Delegation{Room: id, To: recipient, Until: grant.ExpiresAt, Control: detachesFromGroup || grant.Role == bus.Owner}
+
+	return d, detachesFromGroup || !isMember || !alreadyCovered
 }
 
 // expiresAfter reports whether the expiry a is after the expiry b. nil means never.

@@ -47,27 +47,36 @@ func Digest(s State) string {
 	return hex.EncodeToString(hash.Sum(nil))
 }
 
-// withoutRoutineFields returns u without the fields that unibusctl doctor and single sign-on refreshes rewrite
-// regularly, so that those writes don't change a digest of the records. Both only extend an expiry, so an older copy of
-// the record never grants more.
+// withoutRoutineFields prepares the user record u for the hash by which a backup tells whether access has changed. It
+// blanks the fields that are rewritten all the time, so that they don't affect the hash.
+//
+// Those writes come from unibusctl doctor and from single sign-on refreshes. It is safe to ignore them because they
+// only push an expiry further out, so a backup that misses them grants no extra access.
 func withoutRoutineFields(u bus.User, sso bus.SSOSettings) bus.User {
-	if probes.IsProbe(u) { // a test user of unibusctl doctor
+	if probes.IsProbe(u) { // a test user, whose expiry each run of unibusctl doctor extends
 		return bus.User{Key: u.Key, Handle: u.Handle, Role: u.Role, Status: u.Status}
 	}
 	if u.Account == nil { // no single sign-on identity
 		return u
 	}
 
-	// Blank the times that each sign-in updates. A pointer to the zero time still shows that the field was set.
-	account := *u.Account
-	if u.ExpiresAt != nil && u.ExpiresAt.Equal(account.Expiry(sso)) {
-		u.ExpiresAt = &time.Time{} // derived from the account; any other expiry was set deliberately
+	// Each sign-in recomputes u's expiry from the single sign-on identity. Blank the expiry if that is where it came
+	// from, because any other value was set deliberately. Use the zero time rather than nil, which would mean "never
+	// expires".
+	identity := *u.Account
+	if u.ExpiresAt != nil && u.ExpiresAt.Equal(identity.Expiry(sso)) {
+		u.ExpiresAt = &time.Time{}
 	}
-	account.SeenAt = time.Time{}
-	account.SignedInAt = time.Time{}
-	if account.LacksAt != nil {
-		account.LacksAt = &time.Time{}
+
+	// Blank the times of the last token and the last interactive sign-in.
+	identity.SeenAt = time.Time{}
+	identity.SignedInAt = time.Time{}
+
+	// LacksAt is the time of a token that had none of the groups that give access. Whether it is set matters, but its
+	// value doesn't.
+	if identity.LacksAt != nil {
+		identity.LacksAt = &time.Time{}
 	}
-	u.Account = &account
+	u.Account = &identity
 	return u
 }

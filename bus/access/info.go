@@ -145,30 +145,35 @@ func MemberKeys(s State, room bus.RoomID) []bus.MemberKey {
 	return out
 }
 
-// Explain reports whether user k may connect, and lists their NATS publish and subscribe permissions, each with the
-// room and role that grant it. The lists are empty if the user can't connect, or connects to an application account by
-// default.
+// Explain describes user k's access for display: whether they may connect, their rooms and account grants, and their
+// NATS publish and subscribe permissions, each with the room and role that grant it. The NATS permissions are listed
+// only if the user may connect, and a login puts them in the rooms rather than in an application account.
 func Explain(s State, k bus.UserKey) (bus.AccessInfo, error) {
 	userAccess, err := requireAccess(s, k)
 	if err != nil {
 		return bus.AccessInfo{}, err
 	}
 
-	// Work out what a client gets if it logs in with this key and doesn't request an account.
+	// Two things can keep a user out. The first is their status, such as suspended or expired.
 	admitted, reason := userAccess.Admitted(s.Now)
+
+	// The second is that a default login, one that requests no account, is rejected. Simulate that login. Pretend that
+	// the key is enabled, because a machine user whose key is disabled still gets the same permissions with a token.
 	withKeyEnabled := *userAccess
-	withKeyEnabled.User.KeyDisabled = false                 // a machine user's tokens have these permissions even if its key is disabled
-	keyLogin, rejection := withKeyEnabled.ForKey("", s.Now) // "" means no account
-	if admitted && rejection != "" {
-		admitted, reason = false, rejection
+	withKeyEnabled.User.KeyDisabled = false
+	defaultLogin, loginRejection := withKeyEnabled.ForKey("" /* account */, s.Now)
+	if admitted && loginRejection != "" {
+		admitted, reason = false, loginRejection
 	}
 
-	out := bus.AccessInfo{
+	info := bus.AccessInfo{
 		User: s.UserInfo(UserRevision{userAccess.User, userAccess.Revision}), Admitted: admitted, Reason: reason, Rooms: userAccess.roomGrants(),
 		Publish: []bus.SubjectRule{}, Subscribe: []bus.SubjectRule{}, Grants: GrantInfos(userAccess.User, s.Now, false /* includeEnded */),
 	}
-	if admitted && keyLogin.login.Account == "" { // the login leads to the rooms, not to a default application account
-		out.Publish, out.Subscribe = userAccess.Permissions()
+
+	// An empty account means that the login leads to the rooms.
+	if admitted && defaultLogin.login.Account == "" {
+		info.Publish, info.Subscribe = userAccess.Permissions()
 	}
-	return out, nil
+	return info, nil
 }

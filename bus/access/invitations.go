@@ -17,34 +17,38 @@ func (s State) Inviter(m bus.Membership) bus.UserKey {
 	return s.currentKey(k).Key
 }
 
-// Invitation checks whether the room invitation m is still valid. That requires that the inviter has been allowed to
-// invite without interruption, and could issue the same invitation now. An invalid invitation is returned with the
-// status Declined and a reason. Valid invitations and other memberships are returned unchanged.
+// Invitation returns the membership m as it should be treated now, given that a pending invitation to a room lapses
+// when its sender loses the right to make it. A lapsed invitation is returned with the status Declined and a reason.
+// Any other membership is returned unchanged.
 func (s State) Invitation(m bus.Membership) (effective bus.Membership, reason string) {
 	if m.Status != bus.Invited {
 		return m, ""
 	}
-	k, err := bus.ParseUserKey(m.AddedBy)
-	if err != nil { // an operator
+	inviterKey, err := bus.ParseUserKey(m.AddedBy)
+	if err != nil { // sent by an operator, whose invitations don't lapse in this way
 		return m, ""
 	}
 
-	// The inviter may have replaced their key since. They must have been an owner of the room, or an admin, ever since
-	// the invitation, and their own access must last at least as long as the access that they offered.
-	inviter := s.currentKey(k)
+	// Describe the access that the invitation offers. The ignored result only says whether that is more than the
+	// invitee has already.
+	inviter := s.currentKey(inviterKey) // their newest record, in case they have replaced their key
 	invitee, _, _ := s.User(m.User)
-	delegation, _ := MemberDelegation(m, m.Room, invitee, bus.MemberGrant{Role: m.Role, ExpiresAt: m.ExpiresAt})
-	held, reason := HeldSince(s, k, Right{Room: m.Room, Owner: true, Admin: true}, s.invitedAt(m))
-	if held {
-		if MayDelegate(s, inviter.Key.NKey(), delegation) == nil {
+	offeredAccess, _ := MemberDelegation(m, m.Room, invitee, bus.MemberGrant{Role: m.Role, ExpiresAt: m.ExpiresAt})
+
+	// The invitation stands if two things are true. First, the inviter has been either an owner of the room or an admin
+	// ever since sending it. If they haven't, reason says why.
+	stayedOwnerOrAdmin, reason := HeldSince(s, inviterKey, Right{Room: m.Room, Owner: true, Admin: true}, s.invitedAt(m))
+	if stayedOwnerOrAdmin {
+		// Second, they could send it again today, because their own access lasts at least as long as the offer.
+		if MayDelegate(s, inviter.Key.NKey(), offeredAccess) == nil {
 			return m, ""
 		}
 		reason = "does not have the room for that long"
 	}
 
+	// The invitation has lapsed. The full reason reads like "alice, who made it, does not have the room for that long".
 	m.Status = bus.Declined
 
-	// For example: "alice, who made it, does not have the room for that long".
 	return m, fmt.Sprintf("%s, who made it, %s", cmp.Or(string(inviter.Handle), "somebody"), reason)
 }
 

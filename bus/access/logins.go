@@ -18,9 +18,12 @@ type Login struct {
 	Workload WorkloadSession // zero unless the client sent a token from a platform such as Kubernetes
 }
 
-// ForLogin narrows the user's access to what a connection with this login may use at now: either the user's rooms or
-// one application account. If the login must be rejected, scoped is nil and reason is a short label for logs, metrics
-// and the audit log. The caller must also check Admitted, which says whether the user may connect at all.
+// ForLogin returns the part of the user's access that one connection gets. A connection is either in the user's rooms
+// (login.Account is empty) or in one application account. It authenticates with the user's key, a login token or a
+// workload token.
+//
+// If the login must be rejected, scoped is nil and reason is a short label for logs, metrics and the audit log. The
+// caller must also check Admitted, which says whether the user may connect at all.
 func (a *Access) ForLogin(login Login, now time.Time) (scoped *Access, reason string) {
 	if usesKey := login.Token == "" && login.Workload == (WorkloadSession{}); usesKey && a.User.KeyDisabled {
 		return nil, "key_disabled"
@@ -28,34 +31,39 @@ func (a *Access) ForLogin(login Login, now time.Time) (scoped *Access, reason st
 	if login.Account == "" && a.User.DefaultAccount != "" {
 		return nil, "default_account" // a user with a default application account can't use rooms
 	}
-	if login == (Login{}) { // a login to the rooms with the user's key needs no narrowing
+	if login == (Login{}) { // the zero Login is a key login to the rooms, which gets everything in a
 		return a, ""
 	}
 
+	// Narrow a copy of the access to the rooms or to the account.
 	scoped = new(*a)
 	scoped.login = login
 	if login.Account == "" {
-		// A token gives no access to encrypted rooms.
+		// A key login to the rooms has returned above, so this one uses a token. Tokens give no access to encrypted
+		// rooms.
 		scoped.Rooms = slices.DeleteFunc(slices.Clone(a.Rooms), func(g Grant) bool { return g.Encrypted })
 	} else {
 		grant, ok := a.User.GrantFor(login.Account, now)
 		if !ok {
 			return nil, "no_grant"
 		}
+
+		// Replace everything that concerns rooms with the account grant.
 		scoped.Rooms = nil
 		scoped.Gateway = false        // no JetStream calls or requests in rooms
-		scoped.ShiftEnd = time.Time{} // expiries of room memberships don't apply in an account
+		scoped.ShiftEnd = time.Time{} // when the access must be recomputed; until here, the first expiry of a room membership
 		scoped.accountRights = &grant.AccountRights
-		scoped.rightsForDigest = digestedRights(a.User, &grant, now)
+		scoped.rightsForDigest = digestedRights(a.User, &grant, now) // hashed later, to detect changes of permissions
 		scoped.limitExpiry(grant.ExpiresAt)
 	}
 
+	// A login token must exist, be for this account, and have no reason to have ended (TokenEnd).
 	if login.Token != "" {
 		token, ok := a.User.LoginToken(login.Token)
 		if !ok || token.Account != login.Account || a.User.TokenEnd(token, now) != "" {
 			return nil, "token_ended"
 		}
-		if token.Leaf && !a.User.MayBeLeaf(login.Account, now) {
+		if token.Leaf && !a.User.MayBeLeaf(login.Account, now) { // a token for a leaf node requires sufficient permissions
 			return nil, "leaf_rights"
 		}
 		scoped.limitExpiry(token.ExpiresAt)
@@ -156,33 +164,37 @@ func (t *Table) indexLogins(e *entry, add bool) {
 	}
 }
 
-// GrantInfos describes u's access to application accounts at now, sorted by account. If includeEnded is true, it also
-// lists u's last direct grant for each account that u can no longer use.
+// GrantInfos describes u's access to application accounts at now, with one entry for each account, sorted by account.
+// If includeEnded is true, it also lists u's last direct grant for each account that u can no longer use.
 func GrantInfos(u bus.User, now time.Time, includeEnded bool) (infos []bus.GrantInfo) {
-	add := func(g bus.AccountGrant, hasEnded bool) {
+	// add appends the API's description of one grant.
+	add := func(grant bus.AccountGrant, hasEnded bool) {
 		info := bus.GrantInfo{
-			AccountAccess: g.AccountAccess, NKey: u.Key.NKey(), Handle: u.Handle, Status: u.Status, ExpiresAt: g.ExpiresAt,
-			Default: u.DefaultAccount == g.Account, GrantedAt: g.GrantedAt, GrantedBy: g.GrantedBy, Ended: hasEnded,
-			MaxConnections: g.MaxConnections, Limited: g.LimitsGroup,
+			AccountAccess: grant.AccountAccess, NKey: u.Key.NKey(), Handle: u.Handle, Status: u.Status, ExpiresAt: grant.ExpiresAt,
+			Default: u.DefaultAccount == grant.Account, GrantedAt: grant.GrantedAt, GrantedBy: grant.GrantedBy, Ended: hasEnded,
+			MaxConnections: grant.MaxConnections, Limited: grant.LimitsGroup, // a group's grant, narrowed by limits set for this user
 		}
 		if !hasEnded {
 			// OverrulesGroup marks a direct grant for an account that one of the user's groups also gives.
-			_, hasGroup := u.GroupGrant(g.Account)
-			info.OverrulesGroup = hasGroup && !g.IsByGroup()
+			_, hasGroup := u.GroupGrant(grant.Account)
+			info.OverrulesGroup = hasGroup && !grant.IsByGroup()
 
 			// Add the grants that will follow this one. The first period is the current one, so skip it.
-			info.Afterwards = nextGrant(u.GrantPeriods(g.Account, now)[1:])
+			info.Afterwards = nextGrant(u.GrantPeriods(grant.Account, now)[1:])
 		}
 		infos = append(infos, info)
 	}
 
-	// The stored grants are sorted by account. There can be two for one account: a direct grant, and one from the
-	// user's single sign-on groups. List only the one that is in effect.
+	// The stored grants are sorted by account, but an account can come up twice: once for a direct grant, and once for
+	// a grant from single sign-on groups. GrantFor combines the two, and so returns the same result on both turns.
 	for _, stored := range u.AccountGrants() {
 		effective, ok := u.GrantFor(stored.Account, now)
 		switch {
+		// To list the account once, add the result only on the turn of the stored grant that it came from.
 		case ok && effective.IsByGroup() == stored.IsByGroup():
 			add(effective, false /* hasEnded */)
+		// The account can't be used any more. A stored grant can be followed by others as it expires, and At picks the
+		// one that was reached last.
 		case !ok && includeEnded && !stored.IsByGroup():
 			add(stored.At(now), true /* hasEnded */)
 		}

@@ -11,9 +11,11 @@ import (
 // The lookups in this file use indexes, so their cost depends on the size of the result, not on the number of users and
 // members.
 
-// indexMember adds the membership e to the indexes of owners, invitations and temporary members, and to its room's
-// count of permanent members. If add is false, it removes the membership instead.
-func (t *Table) indexMember(e *entry, add bool) {
+// updateMemberIndexes keeps the Table's lookup structures in step with the membership e. If add is true, it enters e in
+// those that apply: the indexes of owners, invitations and temporary members, and the count of its room's permanent
+// members. If add is false, it takes e out of them. (setIf stores an entry if its last argument is true, and deletes it
+// otherwise.)
+func (t *Table) updateMemberIndexes(e *entry, add bool) {
 	membership := &e.member.fields
 
 	// Afterwards is the role that the member gets when a temporary role expires.
@@ -31,7 +33,9 @@ func (t *Table) indexMember(e *entry, add bool) {
 	case membership.Status == bus.Present:
 		room, _, _ := splitMemberKey(e.key)
 		count, _ := t.permanentCount.Get(room)
-		if count--; add { // the net change is +1 to add, and -1 to remove
+
+		// Add 1 to the count if add is true (-1 + 2), and otherwise subtract 1.
+		if count--; add {
 			count += 2
 		}
 		setIf(t.permanentCount, room, count, count > 0)
@@ -94,36 +98,39 @@ func InvitationsTo(s State, id bus.RoomID) []MembershipRevision {
 	})
 }
 
-// SelectMembers returns selected entries of MemberInfos for room id: those of user (a username, a key, or "" for
-// nobody), and those of the current owners if includeOwners is true. Invited and former members are left out unless
-// includeAbsent is true.
+// SelectMembers looks up a few members of room id without listing the whole room. It returns the memberships of user,
+// which is a username, a key, or "" for nobody. With includeOwners, it also returns the current owners. Invited and
+// former members are left out unless includeAbsent is true.
 func SelectMembers(s State, id bus.RoomID, includeAbsent bool, user string, includeOwners bool) []bus.MemberInfo {
-	var keys []bus.UserKey
+	var selectedKeys []bus.UserKey
 	if k, err := bus.ParseUserKey(user); err == nil {
-		keys = append(keys, k)
+		selectedKeys = append(selectedKeys, k)
 	} else if user != "" {
-		// After a key rotation, several keys share one username.
+		// After a key rotation, several keys share one username. The index is keyed by "<username> <key>".
 		for e := range withPrefix(s.table.usersByHandle, user+" ") {
-			keys = append(keys, e.user.Key)
+			selectedKeys = append(selectedKeys, e.user.Key)
 		}
 	}
 	if includeOwners {
 		for _, m := range s.owners(id) {
-			keys = append(keys, m.User)
+			selectedKeys = append(selectedKeys, m.User)
 		}
 	}
 
-	slices.SortFunc(keys, func(a, b bus.UserKey) int { return slices.Compare(a[:], b[:]) })
+	// Load each key's membership once. Compact removes duplicates in place, so it works on a copy: the list is used
+	// again below.
+	slices.SortFunc(selectedKeys, func(a, b bus.UserKey) int { return slices.Compare(a[:], b[:]) })
 	var members []MembershipRevision
-	for _, k := range slices.Compact(slices.Clone(keys)) {
+	for _, k := range slices.Compact(slices.Clone(selectedKeys)) {
 		if m, revision, ok := s.Membership(id, k); ok {
 			members = append(members, MembershipRevision{m, revision})
 		}
 	}
 
-	// memberInfos appends all the room's webhooks, so remove those that weren't selected.
+	// memberInfos converts the memberships for the API, but also appends every webhook of the room. Remove the webhooks
+	// whose key (SignPub) wasn't selected.
 	return slices.DeleteFunc(memberInfos(s, id, members, includeAbsent), func(m bus.MemberInfo) bool {
-		return m.Kind().IsHook() && !slices.Contains(keys, m.SignPub)
+		return m.Kind().IsHook() && !slices.Contains(selectedKeys, m.SignPub)
 	})
 }
 

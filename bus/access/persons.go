@@ -18,30 +18,36 @@ type Person struct {
 	keys     map[bus.UserKey]bool // false for a key from before the username was reclaimed: see bus.User.IsReclaimed
 }
 
-// Person returns the Person whose current or former key is k, by following the user's key rotations in both directions.
+// Person gathers all the keys that a user has had, given any one of them. Each key has a user record of its own, and a
+// key rotation links the records in both directions: Rotates names the previous key, and RotatedTo the next.
+//
+// For example, after rotations from A to B to C, any of the three keys yields a Person with First set to A, the keys A,
+// B and C, and C's record as the embedded User.
 func (s State) Person(k bus.UserKey) Person {
 	p := Person{First: k, keys: map[bus.UserKey]bool{}}
 
-	// Walk back to the first key. Rotates is the key that a key replaced. For now, p.keys only guards against cycles in
-	// damaged records.
-	for u, _, _ := s.User(k); u.Rotates != nil && !p.keys[p.First]; u, _, _ = s.User(p.First) {
+	// Step p.First back until its record has no previous key. p.keys is borrowed as a visited set, in case damaged
+	// records form a cycle.
+	for record, _, _ := s.User(k); record.Rotates != nil && !p.keys[p.First]; record, _, _ = s.User(p.First) {
 		p.keys[p.First] = true
-		p.First = *u.Rotates
+		p.First = *record.Rotates
 	}
 
-	// Walk forward to the newest key, and collect every key on the way.
+	// Empty the set, and fill it properly by walking forward. Each pass loads a key's record into p.User, so
+	// p.IsReclaimed and p.RotatedTo refer to that record. The walk ends at the newest key, or at a key that it has
+	// already seen.
 	clear(p.keys)
-	for next := &p.First; next != nil && !p.HasKey(*next); next = p.RotatedTo {
-		p.User, _, _ = s.User(*next)
+	for key := &p.First; key != nil && !p.HasKey(*key); key = p.RotatedTo {
+		p.User, _, _ = s.User(*key)
 
-		// A new host has taken over (reclaimed) the username with a reusable invite. It doesn't inherit the earlier
-		// keys' permissions, so they stay in p.keys with the value false.
+		// A key's value in p.keys says whether the current key inherits its permissions. It doesn't if a new host has
+		// since taken over (reclaimed) the username with a reusable invite.
 		if p.IsReclaimed() {
-			for former := range p.keys {
-				p.keys[former] = false
+			for earlierKey := range p.keys {
+				p.keys[earlierKey] = false
 			}
 		}
-		p.keys[*next] = true
+		p.keys[*key] = true
 	}
 	return p
 }
@@ -147,26 +153,32 @@ func (s State) Lineage(user string) (Lineage, error) {
 	return lineage, nil
 }
 
-// RelatedKeys returns the keys that must be revoked along with lineage.Last, the newest key that a revocation covers.
+// RelatedKeys returns the other keys that must be revoked when a user's key, lineage.Last, is revoked. A key rotation
+// can leave two kinds that might still work: keys that are about to replace it, and keys that it has only just
+// replaced.
 func (s State) RelatedKeys(lineage Lineage) (keys []bus.UserKey) {
-	// Include the new keys of its unfinished rotations, which have Becomes set. The index of rotations is keyed by the
-	// old key first. If a key rather than a username was revoked, include only the rotations that its holder began.
+	// Find the keys that are about to replace it. The rotations index holds the records of new keys, under index keys
+	// that begin with "<old key> ". Becomes is set in such a record until the rotation finishes.
 	for e := range withPrefix(s.table.rotations, lineage.Last.Hex()+" ") {
-		if u := e.user; u.Becomes != "" && (lineage.byHandle || IsSelfRotated(*u)) {
-			keys = append(keys, u.Key)
+		// Revoking a username covers all of them. Revoking one key covers only the rotations that were begun with that
+		// key.
+		if newKey := e.user; newKey.Becomes != "" && (lineage.byHandle || IsSelfRotated(*newKey)) {
+			keys = append(keys, newKey.Key)
 		}
 	}
 
-	// Include the keys that it replaced within the last MaxRevokeDelay, because their revocation may not be in effect
-	// everywhere yet.
-	for u, _, ok := s.User(lineage.Last); ok && u.Rotates != nil; {
-		previous, _, hasPrevious := s.User(*u.Rotates)
-		if !hasPrevious || previous.RotatedTo == nil || *previous.RotatedTo != u.Key || previous.RevokedAt == nil ||
-			s.Now.Sub(*previous.RevokedAt) > MaxRevokeDelay {
+	// Walk back through the keys that it replaced (Rotates), for as long as their own revocation is so recent that it
+	// may not be in effect everywhere.
+	for current, _, ok := s.User(lineage.Last); ok && current.Rotates != nil; {
+		previous, _, hasPrevious := s.User(*current.Rotates)
+		if !hasPrevious ||
+			previous.RotatedTo == nil || *previous.RotatedTo != current.Key || // it doesn't name this key as its successor
+			previous.RevokedAt == nil || // the rotation hasn't revoked it
+			s.Now.Sub(*previous.RevokedAt) > MaxRevokeDelay { // it was revoked long enough ago
 			break
 		}
 		keys = append(keys, previous.Key)
-		u = previous
+		current = previous
 	}
 	return keys
 }

@@ -57,49 +57,60 @@ func (g Grant) coversSubscriptions(other Grant) bool {
 	return g.Role.Rank() > 0 && coversDurable && coversPlain && coversQueues && g.Topics.Includes(other.Topics)
 }
 
-// Access returns the record and room permissions of the user with key k. It returns nil, nil if the user has no record,
-// and an error if the record is unreadable. In both cases the caller must deny access.
+// Access collects what is needed to authorize the user with key k: their record, and their permissions in each room. It
+// returns nil, nil if the user has no record, and an error if the record is unreadable. In both cases the caller must
+// deny access.
 func (s State) Access(k bus.UserKey) (*Access, error) {
 	e := s.table.find(k.Hex())
 	switch {
 	case e.err != nil:
-		return nil, s.UserNotFoundError(k)
+		return nil, s.UserNotFoundError(k) // despite its name, this returns an Internal error for an unreadable record
 	case e.user == nil:
 		return nil, nil
 	}
 
-	a := &Access{User: *e.user, Revision: e.revision, Rooms: []Grant{}}
+	result := &Access{User: *e.user, Revision: e.revision, Rooms: []Grant{}}
 
 	// A webhook has no memberships. Its own record names its single room.
 	if hook := e.user.Hook; hook != nil {
 		if r, _, _ := s.Room(hook.Room); r.Status == bus.RoomActive && r.Durable && !r.Encrypted {
-			a.Rooms = append(a.Rooms, Grant{Room: hook.Room, Role: hook.Role(), Durable: true})
+			result.Rooms = append(result.Rooms, Grant{Room: hook.Room, Role: hook.Role(), Durable: true})
 		}
-		return a, nil
+		return result, nil
 	}
 
-	a.Newest = max(e.revision, s.NewestMembership(k)) // the newest revision of any record that a depends on
-	a.Gateway = s.Level >= stream.Level8              // the user may make JetStream calls and requests in rooms
+	// Newest tracks the highest revision among all the records that are read here, so that callers can tell how up to
+	// date the result is.
+	result.Newest = max(e.revision, s.NewestMembership(k))
+
+	// From storage format level 8 on, users may make JetStream calls and requests in rooms, through the membership
+	// service's gateway.
+	result.Gateway = s.Level >= stream.Level8
+
 	for _, m := range s.MembershipsOf(k) {
 		room, _, ok := s.Room(m.Room)
-		a.Newest = max(a.Newest, s.table.find(RoomKey(m.Room)).revision)
+		result.Newest = max(result.Newest, s.table.find(RoomKey(m.Room)).revision)
 
-		// Topic limits can't be enforced in an encrypted room, so such a membership grants nothing.
+		// Only a current membership of an active room counts. Topic limits can't be enforced in an encrypted room, so a
+		// membership with such limits grants nothing there.
 		if !ok || room.Status != bus.RoomActive || m.Status != bus.Present || (room.Encrypted && m.Topics != nil) {
 			continue
 		}
 
-		// Track the earliest expiry, after which a must be recomputed.
-		if m.ExpiresAt != nil && (a.ShiftEnd.IsZero() || m.ExpiresAt.Before(a.ShiftEnd)) {
-			a.ShiftEnd = *m.ExpiresAt
+		// ShiftEnd is when the first temporary membership expires, and the result must be recomputed.
+		if m.ExpiresAt != nil && (result.ShiftEnd.IsZero() || m.ExpiresAt.Before(result.ShiftEnd)) {
+			result.ShiftEnd = *m.ExpiresAt
 		}
-		a.Rooms = append(a.Rooms, Grant{
-			Room: m.Room, Role: m.Role, Durable: room.Durable, Encrypted: room.Encrypted, Grown: room.DurableSince != nil, // Grown: made durable after its creation
-			OwnQueuesOnly: ownQueuesOnly(room, m.Role) || (room.RestrictQueues && m.Topics != nil), // the user can't join arbitrary queue groups
-			Topics:        m.Topics.Expand(e.user.Handle),
+
+		// If the room restricts queue groups, only members who may publish to the whole room can join any group.
+		// Readers (ownQueuesOnly) and members with topic limits can join only their own.
+		result.Rooms = append(result.Rooms, Grant{
+			Room: m.Room, Role: m.Role, Durable: room.Durable, Encrypted: room.Encrypted, Grown: room.DurableSince != nil, // Grown: the room was converted to durable
+			OwnQueuesOnly: ownQueuesOnly(room, m.Role) || (room.RestrictQueues && m.Topics != nil),
+			Topics:        m.Topics.Expand(e.user.Handle), // fills the username into the topic patterns
 		})
 	}
-	return a, nil
+	return result, nil
 }
 
 // IsCurrent reports whether no temporary membership has expired since the Access was computed.

@@ -25,29 +25,30 @@ func (a *Access) rightsDigest() string {
 	return hex.EncodeToString(sum[:16])
 }
 
-// digestedRights returns the permissions to hash into the session digest, by which services tell whether a connection's
-// permissions have changed. g is u's application account grant at now.
+// digestedRights returns the form of u's account grant that is hashed into a session's digest. Services compare digests
+// to tell whether a connection's permissions have changed, so all releases must hash the same thing.
 //
-// If g is the intersection of a group's grant and the user's own limits (LimitsGroup), bus.AccountRights.Intersect may
-// have added a deny rule for the stream lookup subject. That rule is left out, because the digest must be the same in
-// all releases.
-func digestedRights(u bus.User, g *bus.AccountGrant, now time.Time) *bus.AccountRights {
-	deniesLookup := func(r bus.AccountRights) bool { return slices.Contains(r.Publish.Deny, bus.StreamLookupSubject) }
-	if !g.LimitsGroup || !deniesLookup(g.AccountRights) {
-		return &g.AccountRights
+// Normally that is simply the grant's permissions. The exception is one deny rule that older releases don't generate.
+// Some presets implicitly allow $JS.API.STREAM.NAMES (StreamLookupSubject). When a group's grant is intersected with
+// the user's own limits, and one of the two doesn't allow that subject, a rule is added to deny it. digestedRights
+// removes that rule.
+func digestedRights(u bus.User, grant *bus.AccountGrant, now time.Time) *bus.AccountRights {
+	deniesStreamNames := func(r bus.AccountRights) bool { return slices.Contains(r.Publish.Deny, bus.StreamLookupSubject) }
+	if !grant.LimitsGroup || !deniesStreamNames(grant.AccountRights) { // not an intersection, or the rule isn't there
+		return &grant.AccountRights
 	}
 
-	// Keep the rule if it comes from either of the two stored grants.
-	group, _ := u.GroupGrant(g.Account)
-	limits, _ := u.OwnGrant(g.Account, now)
-	if deniesLookup(group.AccountRights) || deniesLookup(limits.AccountRights) {
-		return &g.AccountRights
+	// If one of the two stored grants has the rule, it wasn't generated, and all releases see it.
+	group, _ := u.GroupGrant(grant.Account)
+	limits, _ := u.OwnGrant(grant.Account, now)
+	if deniesStreamNames(group.AccountRights) || deniesStreamNames(limits.AccountRights) {
+		return &grant.AccountRights
 	}
 
-	r := g.AccountRights
-	r.Publish.Deny = slices.DeleteFunc(slices.Clone(r.Publish.Deny),
+	withoutRule := grant.AccountRights
+	withoutRule.Publish.Deny = slices.DeleteFunc(slices.Clone(withoutRule.Publish.Deny),
 		func(pattern string) bool { return pattern == bus.StreamLookupSubject })
-	return &r
+	return &withoutRule
 }
 
 // encodeForDigest encodes r as the text that is hashed into a session's digest. Different permissions give different
@@ -97,9 +98,13 @@ func encodeDigestList[T ~string](name string, values []T) []string {
 	return []string{strings.Join(words, " ")}
 }
 
-// encodeDigestResponses encodes the permission to respond to requests, for encodeForDigest. The text must never change.
+// encodeDigestResponses describes a NATS allow_responses limit, as in "3 responses within 1m to any subject that a
+// caller names". The text is hashed into a session's digest of permissions, which all releases must agree on, so it
+// must never change.
 func encodeDigestResponses(r bus.Responses) string {
-	count, ttl, _ := strings.Cut(r.Text(), "/") // exports use this format too, so it is stable
+	// r.Text returns COUNT/TIME, such as "3/1m" or "unlimited/unlimited". That format is safe to build on, because
+	// files that unibus exports depend on it too.
+	count, ttl, _ := strings.Cut(r.Text(), "/")
 	text := count + " responses"
 	if r.Max == 1 {
 		text = "1 response"

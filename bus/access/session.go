@@ -175,8 +175,8 @@ func ReadSession(tags []byte, start time.Time, isSuspended bool) Session {
 	return s
 }
 
-// Exceeds reports whether session has a permission that its user no longer has, in which case the connection must be
-// closed. current is the user's current access, or nil if they have none.
+// Exceeds reports whether a connection must be closed, because its session (what it was granted at login) includes a
+// permission that the user no longer has. current is the user's current access, or nil if they have none.
 func (s State) Exceeds(session Session, current *Access) bool {
 	if current == nil {
 		return true
@@ -185,68 +185,82 @@ func (s State) Exceeds(session Session, current *Access) bool {
 	mayConnect, _ := current.Admitted(s.Now)
 	scoped, _ := current.ForLogin(session.Login, s.Now) // the part of the access that applies to this session's kind of login
 	switch {
-	case session.isAheadOfView(current, s.Now):
-		return false // this service's records are too old to compare with
-	case scoped == nil: // this kind of login is no longer valid
+	// Another service authorized the session from records that haven't arrived here yet, so there is nothing to compare
+	// it with.
+	case session.isNewerThanLocalRecords(current, s.Now):
+		return false
+	case scoped == nil: // for example, the token has ended or the account grant is gone
 		return true
-	// The session was opened during a suspension, and has no permissions. After the user is resumed, it is closed only
-	// to make the client reconnect, which doesn't count here.
+	// Waits marks a session that was opened during a suspension. It has no permissions to lose, so it can stay while
+	// the user is suspended or active.
 	case session.Waits:
-		return !mayConnect && !current.IsSuspended(s.Now) // close it only if the user is neither active nor suspended any more
-	case session.Revision == 0: // the credential doesn't list its permissions
-		return !mayConnect || s.untaggedExceeds(session, current)
+		return !mayConnect && !current.IsSuspended(s.Now)
+	// Without a revision, the session has no readable record of its permissions. Close it if the user may have lost any
+	// since it started.
+	case session.Revision == 0:
+		return !mayConnect || s.mayHaveLostRightDuring(session, current)
 	}
-	// In an application account, any change of permissions closes the connection, because standard NATS clients ignore
-	// the notice that tells them to reconnect.
+	// In the rooms, close the connection if the session has room permissions that the user lacks now. In an application
+	// account, close it on any change of permissions (a different digest), even a gain, because standard NATS clients
+	// ignore the notice that asks them to reconnect.
 	return !mayConnect || HasExtraRights(scoped.Rooms, session.Rooms) || scoped.rightsDigest() != session.rightsDigest
 }
 
 // Lacks reports whether a, the user's current access for the session's login, includes a permission that the session
 // does not have.
 func (s Session) Lacks(a *Access, now time.Time) bool {
-	if s.Waits || s.isAheadOfView(a, now) {
+	if s.Waits || s.isNewerThanLocalRecords(a, now) {
 		return false
 	}
 	lacksGateway := a.Gateway && !s.Gateway
 	return lacksGateway || HasExtraRights(s.Rooms, a.Rooms)
 }
 
-// Suffices reports whether the session can stay open without missing anything that the user's current access (a)
-// grants. Unlike Lacks, it ignores that a room was made durable after its creation (Grown), because the session still
-// receives that room's messages on the non-durable subjects.
-func (s Session) Suffices(a *Access) bool {
-	rooms := slices.Clone(a.Rooms)
-	for i := range rooms {
-		if rooms[i].Grown {
-			rooms[i].Durable = false
-			rooms[i].Grown = false
+// Suffices reports whether the session, which keeps the permissions that it got at login, is still good enough for the
+// user's current access. It returns false if the client would have to reconnect to use something that the user has
+// gained.
+func (s Session) Suffices(current *Access) bool {
+	// A room that was converted to durable (Grown) still delivers its messages on the non-durable subjects. So the
+	// session needs only the permissions from before the conversion.
+	neededRooms := slices.Clone(current.Rooms)
+	for i := range neededRooms {
+		if neededRooms[i].Grown {
+			neededRooms[i].Durable = false
+			neededRooms[i].Grown = false
 		}
 	}
-	return (s.Gateway || !a.Gateway) && !HasExtraRights(s.Rooms, rooms) // Gateway is the permission to make JetStream calls in rooms
+
+	// The session needs the permission to make JetStream calls in rooms (Gateway) if the user has it, and neededRooms
+	// must contain nothing beyond the session's rooms.
+	return (s.Gateway || !current.Gateway) && !HasExtraRights(s.Rooms /* have */, neededRooms)
 }
 
-// isAheadOfView reports whether another service authorized the session from a record newer than those in a. The two
+// isNewerThanLocalRecords reports whether another service authorized the session from a record newer than those in a. The two
 // can't be compared until that record arrives here. After maxViewLag it returns false, because the revision must then
 // belong to an earlier stream that was lost.
-func (s Session) isAheadOfView(a *Access, now time.Time) bool {
+func (s Session) isNewerThanLocalRecords(a *Access, now time.Time) bool {
 	return s.Revision > a.Newest && now.Sub(s.Start) < maxViewLag
 }
 
-// HasExtraRights reports whether the room permissions in grants include one that is missing from those in have. Both
-// lists must be sorted by room.
-func HasExtraRights(have, grants []Grant) bool {
-	for _, g := range grants {
-		// Advance have to g's room.
+// HasExtraRights reports whether wanted includes a room permission that is missing from have. For example, it is true
+// if wanted has an additional room, or the writer role where have has only reader. Both lists must be sorted by room,
+// because they are walked in step.
+func HasExtraRights(have, wanted []Grant) bool {
+	for _, g := range wanted {
+		// Drop earlier rooms from have, so that have[0] is g's room if have contains that room at all.
 		for len(have) > 0 && have[0].Room < g.Room {
 			have = have[1:]
 		}
-		covered := len(have) > 0 && have[0].Room == g.Room && have[0].coversSubscriptions(g)
+		coversReading := len(have) > 0 && have[0].Room == g.Room && have[0].coversSubscriptions(g)
 
-		// Every valid role has a rank above 0, and allows subscribing.
-		if g.Role.Rank() > 0 && !covered {
+		// Check subscribing, which every known role allows. Only an unknown role has rank 0, and it allows nothing.
+		if g.Role.Rank() > 0 && !coversReading {
 			return true
 		}
-		if g.Role.MayPublish() && !have[0].Role.MayPublish() { // a role that may publish passed the check above, so have[0] is the same room
+
+		// Check publishing. A role that may publish is a known role, so getting here means that coversReading is true,
+		// and have[0] exists and is the same room.
+		if g.Role.MayPublish() && !have[0].Role.MayPublish() {
 			return true
 		}
 	}

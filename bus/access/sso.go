@@ -64,9 +64,16 @@ type Admission struct {
 	Lacks error
 }
 
-// Admit decides whether the holder of key may sign in with an ID token from the single sign-on provider, and returns
-// the user record to write. "Account" means the user's identity at that provider. If replace is set, key replaces the
-// key that the account has on another host. If Admit returns an error, the caller must write nothing.
+// Admit decides a single sign-on. Somebody presents an ID token from the identity provider, and the key that they want
+// to use. The result has the user record that the caller should write. "Account" here means the person's identity at
+// the provider. If that is linked to a key on another host, replace asks for key to take over from it.
+//
+// There are three outcomes:
+//
+//   - The sign-in succeeds: the error and Admission.Lacks are nil.
+//   - It is rejected with an error, and the caller must write nothing.
+//   - It is rejected because a known user has lost their groups. That loss must be stored, so the error is nil. The
+//     caller writes the record, and then reports Admission.Lacks.
 //
 // No token overrides a revocation or suspension. A token that isn't newer than the previous ones changes nothing, so a
 // stolen or replayed token can't restore a group.
@@ -82,22 +89,27 @@ func Admit(s State, token Token, key bus.UserKey, replace bool) (Admission, erro
 		return Admission{}, s.UserNotFoundError(key)
 	}
 
-	// Work out whose record to write, and whether a key rotation is needed. holder is the user who is already linked to
-	// the account.
+	// Work out who is signing in. Normally that is the user with this key, or a new user if the key is unregistered.
 	admission := Admission{New: !isRegistered, User: user}
-	holder, hasHolder := findAccountHolder(s, sso.SSOSettings, token.account(), key)
-	if hasHolder && holder.Key != key {
-		// The account is linked to another key. The new key counts as in use if it is registered, unless that happened
-		// in an unfinished rotation from the holder's key.
-		if err := checkKeyReplacement(sso, token, holder, isRegistered &&
-			(user.Rotates == nil || *user.Rotates != holder.Key), replace); err != nil {
+	linkedUser, hasLinkedUser := findAccountHolder(s, sso.SSOSettings, token.account(), key)
+	if hasLinkedUser && linkedUser.Key != key {
+		// The account belongs to a user with another key. So that user is the one signing in, and wants to replace
+		// their key. The new key must be unused: either unregistered, or registered by an earlier attempt at the same
+		// replacement (Rotates names the key that it replaces).
+		if err := checkKeyReplacement(sso, token, linkedUser,
+			/* keyInUse: */ isRegistered &&
+				(user.Rotates == nil || *user.Rotates != linkedUser.Key), replace); err != nil {
 			return Admission{}, err
 		}
-		admission.Replaces = holder.Key
+
+		// From here on, all checks apply to the linked user.
+		admission.Replaces = linkedUser.Key
 		admission.New = false
-		admission.User = holder
-		user = holder
-	} else if user.Becomes != "" { // key is the new key of an interrupted rotation
+		admission.User = linkedUser
+		user = linkedUser
+	} else if user.Becomes != "" {
+		// A replacement by this key was interrupted (Becomes is set until it finishes). Resume it only if the old key's
+		// record already names this key as its successor (RotatedTo).
 		oldKey, _, _ := s.User(*user.Rotates)
 		if oldKey.RotatedTo == nil || *oldKey.RotatedTo != key {
 			return Admission{}, bus.E(bus.Conflict, "the key rotation for %s hasn't finished, so the new key can't be used yet", user.Handle).
@@ -118,13 +130,12 @@ func Admit(s State, token Token, key bus.UserKey, replace bool) (Admission, erro
 	// Update the account from the token, and check that it still gives access.
 	account, groupErr := applyToken(s, sso, user, token)
 	expiry := account.Expiry(sso.SSOSettings)
-	isLinked := user.Account != nil && sameAccount(sso.SSOSettings, *user.Account, account)
+	wasAlreadyLinked := user.Account != nil && sameAccount(sso.SSOSettings, *user.Account, account)
 	replacesKey := admission.Replaces != bus.UserKey{}
 	switch {
-	case groupErr != nil && (!isLinked || replacesKey):
+	case groupErr != nil && (!wasAlreadyLinked || replacesKey):
 		return Admission{}, groupErr
-	// An already linked user has lost their groups. Reject the sign-in through Lacks, but have the caller store the
-	// updated account.
+	// Store the loss of the groups, and reject the sign-in through Lacks.
 	case groupErr != nil:
 		admission.User.Account = &account
 		admission.Lacks = groupErr
@@ -162,27 +173,35 @@ func signInAgainError() error {
 	return bus.E(bus.Forbidden, "sign in again").WithHint("unibusctl join")
 }
 
-// findAccountHolder returns the user who is linked to a single sign-on account. k is the key with which somebody is
-// signing in. During a key rotation both keys are linked, and the new one is returned once the rotation is complete.
+// findAccountHolder returns the user who is linked to a single sign-on account, or false if there is none. signInKey is
+// the key with which somebody is signing in.
 //
-// Two users can share an account if the person registered again before an admin declared two identity providers to be
-// the same. A revoked user then takes precedence, then a suspended user, and then the user with key k.
-func findAccountHolder(s State, sso bus.SSOSettings, account bus.Account, k bus.UserKey) (holder bus.User, ok bool) {
+// Several user records can match. During a key rotation, both keys are linked. Also, a person may have registered
+// twice, before an admin declared two identity providers to be the same. The order of preference is:
+//
+//   - a revoked user
+//   - a suspended user
+//   - the user with signInKey
+//   - any other active user
+//   - the new key of an unfinished rotation (Becomes is set)
+func findAccountHolder(s State, sso bus.SSOSettings, account bus.Account, signInKey bus.UserKey) (best bus.User, ok bool) {
 	for e := range withPrefix(s.table.accounts, accountPrefix(account.Subject)) {
-		u := e.user
-		if !sameAccount(sso, *u.Account, account) || u.RotatedTo != nil {
+		candidate := e.user
+		if !sameAccount(sso, *candidate.Account, account) || candidate.RotatedTo != nil {
 			continue // another account, or a key that has been replaced
 		}
 
-		// Becomes is set on the new key of an unfinished rotation, which any other match replaces. Otherwise, replace
-		// the match so far only with one that takes precedence.
-		preferred := holder.Status == bus.Active && u.Becomes == "" && (u.Status == bus.Suspended || u.Key == k)
-		if !ok || holder.Becomes != "" || u.Status == bus.Revoked || preferred {
-			holder = *u
+		// Keep the best match so far. An active user gives way to a suspended one, or to the one with signInKey.
+		beatsActiveUser := best.Status == bus.Active && candidate.Becomes == "" && (candidate.Status == bus.Suspended || candidate.Key == signInKey)
+		if !ok || // this is the first match
+			best.Becomes != "" || // anything beats an unfinished rotation
+			candidate.Status == bus.Revoked || // a revoked user beats anything
+			beatsActiveUser {
+			best = *candidate
 			ok = true
 		}
 	}
-	return holder, ok
+	return best, ok
 }
 
 // checkKeyReplacement returns an error unless a single sign-on with the ID token t may give holder a new key. holder is
@@ -231,8 +250,14 @@ func checkSignInAllowed(sso bus.SSO, u bus.User, t Token) error {
 	return nil
 }
 
-// applyToken returns u's single sign-on account, updated with the groups and times in an ID token. groupErr is set if
-// the newest token seen for the account has no group that grants access.
+// applyToken returns u's single sign-on account (their identity at the provider), updated from an ID token. groupErr is
+// set if the newest token seen for the account has no group that grants access.
+//
+// The account keeps three times:
+//
+//   - SeenAt: the newest token that had such a group.
+//   - LacksAt: a later token that had none, or nil.
+//   - SignedInAt: the last interactive sign-in, as opposed to a token refresh.
 func applyToken(s State, sso bus.SSO, u bus.User, token Token) (account bus.Account, groupErr error) {
 	// Start from the stored account if it is the same one. Otherwise carry over only the admin-set expiry (Until).
 	account = token.account()
@@ -246,8 +271,7 @@ func applyToken(s State, sso bus.SSO, u bus.User, token Token) (account bus.Acco
 		account.Until = u.ExpiresAt
 	}
 
-	// Take the groups only from a token that is newer than all earlier ones, so that a replay changes nothing. SeenAt
-	// records the newest token with a group that grants access, and LacksAt a later one without.
+	// Take the groups only from a token that is newer than all earlier ones, so that a replay changes nothing.
 	if grantingGroups := configuredGroups(sso, token.Groups); token.At.After(account.LastTokenTime()) {
 		issuedAt := token.At.UTC().Truncate(time.Millisecond)
 		switch {
@@ -255,8 +279,10 @@ func applyToken(s State, sso bus.SSO, u bus.User, token Token) (account bus.Acco
 			account.Groups = grantingGroups
 			account.SeenAt = issuedAt
 			account.LacksAt = nil
+		// The token has no usable groups claim, which doesn't prove that the user has no groups. Either the claim
+		// couldn't be read, or the provider omits it for so many users that it seems misconfigured.
 		case token.Groups == nil && (token.GroupsUnreadable || !missingClaimMeansNoGroups(s, sso.SSOSettings, u.Key)):
-			// The user's groups are unknown, so keep the stored ones, but don't extend access.
+			// Keep the stored groups, but don't extend the user's access.
 			account.LacksAt = &issuedAt
 		default: // the user is in no group that grants access
 			account.Groups = []string{}

@@ -56,49 +56,56 @@ func describeRestriction(s State, sso bus.SSOSettings, u bus.User) string {
 	return ""
 }
 
-// MayChangeProvider returns a bus.Invalid error if the proposed single sign-on settings would let a revoked, suspended
-// or otherwise restricted user sign in as a new user. Listing that user's identity provider in proposed.Previous avoids
-// the error.
+// MayChangeProvider returns a bus.Invalid error if it is unsafe to switch to the proposed single sign-on settings. The
+// main danger is that a revoked, suspended or otherwise restricted user isn't recognized at the new identity provider,
+// and signs in as a new user.
+//
+// The admin avoids the error by listing the old provider in proposed.Previous. An entry there is marked Same if its
+// users keep their identities at the current provider. (A bus.Account is such an identity.)
 func MayChangeProvider(s State, proposed bus.SSOSettings) error {
 	stored, _ := SSO(s)
 	providerChanged := stored.Issuer != proposed.Issuer || stored.Client != proposed.Client
-	if proposed.Issuer == "" || (!providerChanged && slices.Equal(stored.Previous, proposed.Previous)) {
+	if proposed.Issuer == "" || (!providerChanged && slices.Equal(stored.Previous, proposed.Previous)) { // single sign-on is being turned off, or the providers stay the same
 		return nil
 	}
 
-	// Previous lists the earlier providers, and Same marks one whose users keep their identity under the current
-	// provider. When switching to a different provider, reject a leftover entry with that mark. It would hand the
-	// accounts of one provider to the users of another.
+	// Reject a stale Same mark. Suppose that A was marked as the same as B, and B is now replaced by an unrelated C.
+	// Keeping the mark would hand A's identities to the users of C.
+	//
+	// BelongsTo looks only at the issuer and client, so an Account with just those asks whether proposed continues the
+	// stored provider.
 	if storedProvider := (bus.Account{Issuer: stored.Issuer, Client: stored.Client}); !storedProvider.BelongsTo(proposed) {
-		for _, p := range stored.Previous {
-			if p.Same && slices.Contains(proposed.Previous, p) {
+		for _, earlier := range stored.Previous {
+			if earlier.Same && slices.Contains(proposed.Previous, earlier) {
 				return bus.E(bus.Invalid,
 					"sso.previous sets same_provider for %s, but not for %s, which replaced it",
-					p.Issuer, stored.Issuer).
+					earlier.Issuer, stored.Issuer).
 					WithHint("list both in sso.previous, with the same value for same_provider")
 			}
 		}
 	}
 
-	// Find the restricted users whose provider the new settings don't mention. Use the stored accounts, because
+	// Find the restricted users whose provider the new settings don't mention. Go by the users' own identities, because
 	// switching single sign-on off discards the old settings.
-	var unlisted *bus.Account
+	var firstAtRisk *bus.Account // the identity of the first such user, or nil
 	var restrictedUsers []string
 	for _, u := range accountHolders(s) {
-		account := u.Account
-		if _, listed := proposed.PreviousOf(*account); listed || account.BelongsTo(proposed) {
+		identity := u.Account
+		if _, listed := proposed.PreviousOf(*identity); listed || identity.BelongsTo(proposed) {
 			continue
 		}
-		if unlisted != nil && (account.Issuer != unlisted.Issuer || account.Client != unlisted.Client) { // the error names one provider
+
+		// The error can name only one provider, so after the first find, skip the users of other providers.
+		if firstAtRisk != nil && (identity.Issuer != firstAtRisk.Issuer || identity.Client != firstAtRisk.Client) {
 			continue
 		}
 		if reason := describeRestriction(s, proposed, u); reason != "" {
-			unlisted = account
+			firstAtRisk = identity
 			restrictedUsers = append(restrictedUsers, fmt.Sprintf("%s (%s)", u.Handle, reason))
 		}
 	}
 
-	if unlisted == nil {
+	if firstAtRisk == nil {
 		return nil
 	}
 	const maxNamed = 10
@@ -106,27 +113,33 @@ func MayChangeProvider(s State, proposed bus.SSOSettings) error {
 		restrictedUsers = append(restrictedUsers[:maxNamed], fmt.Sprintf("and %d more", len(restrictedUsers)-maxNamed))
 	}
 	return bus.E(bus.Invalid, "%s could sign in under a new name: their accounts belong to issuer %s, client %s",
-		strings.Join(restrictedUsers, ", "), unlisted.Issuer, unlisted.Client).
+		strings.Join(restrictedUsers, ", "), firstAtRisk.Issuer, firstAtRisk.Client).
 		WithHint("add that issuer and client to sso.previous. Set same_provider to true if users keep their subject IDs, or false if not")
 }
 
-// checkNewUser returns an error if somebody who signs in for the first time, with the ID token t, appears to be a
-// revoked or otherwise restricted user of an earlier identity provider. A different person with the same name needs an
-// invite.
-func checkNewUser(s State, sso bus.SSOSettings, t Token) error {
-	// The candidates are the users with the same username, and those with the same subject (the provider's ID for a
-	// person). Only accounts from earlier providers matter.
-	sameName := slices.Collect(withPrefix(s.table.usersByHandle, string(bus.HandleFrom(t.Name))+" "))
-	for _, e := range slices.AppendSeq(sameName, withPrefix(s.table.accounts, accountPrefix(t.Subject))) {
+// checkNewUser keeps a revoked or otherwise restricted user from coming back as a new user after a change of identity
+// provider. It is called for a first sign-in, and returns an error if the ID token seems to belong to such a user.
+// Somebody who merely has the same name needs an invite.
+func checkNewUser(s State, sso bus.SSOSettings, token Token) error {
+	// Look at the users with the token's username, and those with its subject (the provider's ID for a person). The
+	// username index is keyed by "<username> <key>", so the trailing space makes the match exact.
+	sameNameUsers := slices.Collect(withPrefix(s.table.usersByHandle, string(bus.HandleFrom(token.Name))+" "))
+	for _, e := range slices.AppendSeq(sameNameUsers, withPrefix(s.table.accounts, accountPrefix(token.Subject))) {
 		u := *e.user
+
+		// Only users of other providers matter. BelongsTo accepts the current provider, and earlier ones that an admin
+		// has marked as the same.
 		if !holdsAccount(&u) || u.Account.BelongsTo(sso) {
 			continue
 		}
 
-		// The same username always counts as a match. The same subject counts unless an admin has declared the
-		// providers to be different, by listing the earlier one without marking it as the same.
-		_, declaredDifferent := sso.PreviousOf(*u.Account)
-		if u.Handle != bus.HandleFrom(t.Name) && (declaredDifferent || u.Account.Subject != t.Subject) {
+		// So if this user's provider is listed among the earlier ones, the admin has declared it unrelated, and an
+		// equal subject is a coincidence.
+		_, isUnrelatedProvider := sso.PreviousOf(*u.Account)
+
+		// With a different username, it can be the same person only if the subject is equal and the provider might be
+		// related.
+		if u.Handle != bus.HandleFrom(token.Name) && (isUnrelatedProvider || u.Account.Subject != token.Subject) {
 			continue
 		}
 		if reason := describeRestriction(s, sso, u); reason != "" {
@@ -140,31 +153,34 @@ func checkNewUser(s State, sso bus.SSOSettings, t Token) error {
 	return nil
 }
 
-// missingClaimMeansNoGroups reports whether an ID token without a groups claim should be taken to mean that user is in
-// no group, and so loses their rooms.
+// missingClaimMeansNoGroups decides how to read an ID token for user that has no groups claim. True means that they
+// really are in no group, and lose their rooms. False means that the provider seems misconfigured.
 //
 // Dex, Keycloak and Entra ID omit the claim for a user without groups, but a misconfigured provider omits it for
-// everybody. So the result is true only for the first few such users in a row. The count starts again when anybody's
-// token has groups.
+// everybody. So the first few users in a row are believed, and later ones are not. Any token that has groups ends the
+// streak.
 func missingClaimMeansNoGroups(s State, sso bus.SSOSettings, user bus.UserKey) bool {
 	users := slices.DeleteFunc(accountHolders(s), func(u bus.User) bool { return !u.Account.BelongsTo(sso) })
 	if len(users) == 0 {
 		return false
 	}
 
-	// Count the other users whose token had no group (LacksAt) since the last time that anybody's token had one
-	// (SeenAt).
+	// Each user's record has the time of their last token with groups (SeenAt), and of any later token without
+	// (LacksAt). So the current streak began at the latest SeenAt of all.
 	lastSeenWithGroups := slices.MaxFunc(users, func(a, b bus.User) int { return a.Account.SeenAt.Compare(b.Account.SeenAt) }).Account.SeenAt
-	active, withoutGroups := 0, 0
+
+	// The streak consists of the other users whose LacksAt is no earlier than that. How long it may get depends on the
+	// number of active users.
+	activeUsers, grouplessStreak := 0, 0
 	for _, u := range users {
 		if u.ActiveAt(s.Now) {
-			active++
+			activeUsers++
 		}
-		if at := u.Account.LacksAt; u.Key != user && u.Status != bus.Revoked && at != nil && !at.Before(lastSeenWithGroups) {
-			withoutGroups++
+		if lastSeenWithoutGroups := u.Account.LacksAt; u.Key != user && u.Status != bus.Revoked && lastSeenWithoutGroups != nil && !lastSeenWithoutGroups.Before(lastSeenWithGroups) {
+			grouplessStreak++
 		}
 	}
-	return withoutGroups < maxUsersWithoutClaim(active)
+	return grouplessStreak < maxUsersWithoutClaim(activeUsers)
 }
 
 // maxUsersWithoutClaim returns how many users in a row may lose their rooms because their ID token has no groups claim.

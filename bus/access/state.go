@@ -61,23 +61,27 @@ func (s State) UserByHandle(h bus.Handle) (owner bus.User, revision uint64, ok b
 	return owner, revision, ok
 }
 
-// handleRank ranks the keys that share a username during and after key rotations. The highest rank owns the username:
+// handleRank decides which record a username refers to. Each of a user's keys has a record, so key rotations leave
+// several with the same username. The one with the highest rank wins:
 //
 //   - 0: a key that has been replaced.
-//   - 1: a new key that the old key's record doesn't name as its successor.
-//   - 2: a revoked owner, who keeps the username until an admin gives it to another key.
-//   - 3: the owner.
+//   - 1: a new key whose rotation never took effect, because it is unfinished or was revoked before the old key handed
+//     over.
+//   - 2: a revoked user, who keeps the username until an admin gives it to another key.
+//   - 3: any other key, which is the user's current one.
 func (s State) handleRank(u bus.User) int {
-	isSuccessor := u.Rotates == nil // a user's first key needs no predecessor to name it
-	if !isSuccessor {
+	// A key has a valid claim to the username if it is the user's first, or if the key that it replaces (Rotates) names
+	// it as the successor (RotatedTo).
+	hasValidClaim := u.Rotates == nil
+	if !hasValidClaim {
 		previous, _, _ := s.User(*u.Rotates)
-		isSuccessor = previous.RotatedTo != nil && *previous.RotatedTo == u.Key
+		hasValidClaim = previous.RotatedTo != nil && *previous.RotatedTo == u.Key
 	}
 
 	switch {
 	case u.RotatedTo != nil:
 		return 0
-	case !isSuccessor && (u.Becomes != "" || u.Status == bus.Revoked): // Becomes is set until the rotation completes
+	case !hasValidClaim && (u.Becomes != "" || u.Status == bus.Revoked): // Becomes is set while the rotation is unfinished
 		return 1
 	case u.Status == bus.Revoked:
 		return 2
@@ -89,9 +93,12 @@ func (s State) handleRank(u bus.User) int {
 // that no user record has changed.
 func (s State) LastUserSequence() uint64 { return s.table.newestUserSeq }
 
-// UserRecordCount returns the number of user records, unreadable ones included.
+// UserRecordCount returns the number of user records, including those that can't be decoded.
 func (s State) UserRecordCount() int {
-	n := s.table.usersByHandle.Len()
+	n := s.table.usersByHandle.Len() // the readable ones
+
+	// Rooms and memberships are stored in the users bucket too, under key prefixes such as "room.". Split recognizes
+	// those prefixes, and returns stream.Users for a key without one.
 	for _, record := range s.UnreadableRecords() {
 		if bucket, _ := stream.Split(stream.Users, record.Key); bucket == stream.Users {
 			n++
@@ -113,9 +120,11 @@ func (s State) Room(id bus.RoomID) (bus.Room, uint64, bool) {
 // none.
 func RevisionOf(s State, key string) uint64 { return s.table.find(key).revision }
 
-// OldestRecordTime returns the earliest stream timestamp among a room's record and its membership records. After a
-// restore from backup, that is later than the room's creation. Rewriting the room's record changes the result only if
-// all its memberships have been rewritten too.
+// OldestRecordTime estimates when room id first appeared in this cluster. Callers use it to tell a new room from one
+// that has lost its stream. It differs from the room's creation time if the room was restored from a backup.
+//
+// The result is the earliest time at which JetStream stored the current version of the room's record, or of any of its
+// memberships. The memberships are included because an edit of the room gives its own record a new timestamp.
 func OldestRecordTime(s State, id bus.RoomID) time.Time {
 	oldest := s.table.find(RoomKey(id)).storedAt
 	for e := range withPrefix(s.table.records, memberKeyPrefix(id)) {

@@ -246,7 +246,7 @@ func (t *Table) put(e *entry) {
 	case e.err != nil:
 		t.unreadable.Set(e.key, e)
 	case e.member != nil:
-		t.indexMember(e, true /* add */)
+		t.updateMemberIndexes(e, true /* add */)
 	case e.user != nil:
 		t.usersByHandle.Set(indexKey, e)
 		t.indexUser(e, true /* add */)
@@ -266,7 +266,7 @@ func (t *Table) removeFromIndexes(old *entry) {
 	t.unreadable.Delete(old.key)
 	switch {
 	case old.member != nil:
-		t.indexMember(old, false /* add */)
+		t.updateMemberIndexes(old, false /* add */)
 	case old.user != nil:
 		t.indexUser(old, false /* add */)
 		t.unindexEnrollment(old)

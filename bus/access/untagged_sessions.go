@@ -12,9 +12,9 @@ import (
 // permissions of these sessions are unknown, so they are closed when their user may have lost any permission since they
 // began.
 
-// untaggedExceeds reports whether a session whose credential doesn't list its permissions must be closed, because the
+// mayHaveLostRightDuring reports whether a session whose credential doesn't list its permissions must be closed, because the
 // user may have lost one since it started. The caller has checked that the user may connect.
-func (s State) untaggedExceeds(session Session, a *Access) bool {
+func (s State) mayHaveLostRightDuring(session Session, a *Access) bool {
 	return s.MayHaveLostRightSince(a.User.Key, session.Start.Add(-stream.ClockTolerance))
 }
 
