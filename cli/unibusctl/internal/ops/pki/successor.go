@@ -20,7 +20,7 @@ func (r Rotation) IsUnderWay() bool { return r.lastStage != "" }
 // A rotation has three stages: trust adds the new CA, issue signs with it, and retire removes the old one. The new CA
 // is chosen in the trust stage. Running that stage again can change the choice, until the new CA starts signing.
 func (r Rotation) WithSuccessor(imported *KeyPair, stageToRun string, issuer Issuer, nodes []inventory.Node, cas map[CA]*KeyPair) (Rotation, error) {
-	if imported == nil || imported.Cert.Equal(r.next) {
+	if imported == nil || imported.Cert.Equal(r.next) { // r.next is the rotation's new CA
 		return r, nil // nothing was supplied, or the rotation already uses it
 	}
 

@@ -114,9 +114,10 @@ func (s *accessSearch) setBest(b *Candidate, records *backup.Restorable) {
 // verifies b, and makes it s.best if its records are newer. It returns an error if b can't be compared, or if b is
 // unusable and can't safely be skipped.
 func (s *accessSearch) examine(ctx context.Context, b *Candidate) error {
-	s.fetchOnce(ctx, b) // a failure is kept in b, and reported by verifyAndDecrypt
+	s.fetchOnce(ctx, b) // a failed download is recorded in b, and reported by the next step
 	defer b.release()
 
+	// Verify the signature, and decrypt the file.
 	records, err := s.check(ctx, b)
 	if err != nil {
 		return cmp.Or(ctx.Err(), s.skipUnusable(b, err))
