@@ -244,7 +244,7 @@ func (s *State) applyAction(m client.Message, topic []string, sender bus.MemberI
 			// between an alert's first report and this message, the replay could take a reminder (a repeated report)
 			// for a new alert. So make any such replay start at the first report.
 			if a.reminder != nil {
-				s.forbidReplayStartAfterFirstReport(a, m.Seq)
+				s.requireReplayFromFirstReport(a, m.Seq)
 			}
 		}
 	}

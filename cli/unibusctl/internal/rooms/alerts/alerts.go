@@ -194,8 +194,8 @@ func (s *State) dropEnded() {
 	}
 }
 
-// forbidReplayStartAfterFirstReport records that a replay must not begin between a's first report and message lastSeq.
-func (s *State) forbidReplayStartAfterFirstReport(a *Alert, lastSeq uint64) {
+// requireReplayFromFirstReport records that a replay must not begin between a's first report and message lastSeq.
+func (s *State) requireReplayFromFirstReport(a *Alert, lastSeq uint64) {
 	if span := (replaySpan{a.Seq, lastSeq, a.At}); len(s.replaySpans) == 0 || s.replaySpans[len(s.replaySpans)-1] != span {
 		s.replaySpans = append(s.replaySpans, span)
 	}

@@ -149,7 +149,7 @@ func (r *incomingReport) applyResolved(reported hook.Alert) {
 			// After a restart, the state is rebuilt by replaying the room from a saved position. A replay that missed
 			// a's first report would find nothing for this message to close, and would open an alert as above. So make
 			// any replay that includes this message start at that report.
-			r.state.forbidReplayStartAfterFirstReport(a, r.message.Seq)
+			r.state.requireReplayFromFirstReport(a, r.message.Seq)
 		}
 		r.events = r.state.resolve(r.events, a, "" /* resolved by no user */)
 	}
